@@ -61,7 +61,7 @@ var rules = []rule{
 // pure lists the packages that have no I/O, clock, randomness or goroutines.
 var pure = []string{
 	"api/...", "internal/domain/...", "internal/host/agent", "internal/sim",
-	"internal/proto/dhcp", "internal/proto/tftp", "internal/proto/amqp", "internal/proto/capture", "internal/proto/setup", "internal/proto/ticket", "internal/proto/yamlfmt",
+	"internal/proto/dhcp", "internal/proto/tftp", "internal/proto/amqp", "internal/proto/capture", "internal/proto/setup", "internal/proto/textfile", "internal/proto/ticket", "internal/proto/yamlfmt",
 }
 
 // pureImports lists the external packages that a pure package may import. A name that

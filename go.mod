@@ -30,7 +30,7 @@ require (
 	go.yaml.in/yaml/v3 v3.0.6 // YAML input and output
 	golang.org/x/crypto v0.59.0 // bcrypt, XChaCha20-Poly1305
 	golang.org/x/mod v0.43.0
-	golang.org/x/net v0.62.0 // router advertisements and DNS in the lab
+	golang.org/x/net v0.62.0 // proxy variables; router advertisements and DNS in the lab
 	golang.org/x/oauth2 v0.37.0 // single sign-on: the code and device flows
 	golang.org/x/sys v0.50.0 // mounts, modules, segmented sends, capabilities
 	golang.org/x/term v0.48.0 // password prompts, terminal width

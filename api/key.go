@@ -2,6 +2,8 @@ package api
 
 import (
 	"context"
+	"errors"
+	"strings"
 	"time"
 )
 
@@ -59,4 +61,22 @@ type KeyFilter struct {
 	Scope         Scope  `query:"scope" enum:"full,deploy,read_only,claims,metrics,audit_only,agent,booter,ur_enroll" doc:"Scope"`
 	ExcludeAgents bool   `query:"exclude_agents" doc:"Omit the keys of nodes' agents"`
 	Search        string `query:"search" maxLength:"256" doc:"Text in the ID, comment or server UUID, ignoring case"`
+}
+
+// Prefixes identify the kind of a secret to people and to leak scanners.
+const (
+	KeyPrefix   = "mus_"
+	TokenPrefix = "musop_"
+)
+
+// CheckKeyFormat returns an error unless s looks like an API key or an operator token, so that
+// a client can tell a damaged one from a revoked one. The error does not quote s.
+func CheckKeyFormat(s string) error {
+	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+	for _, prefix := range []string{KeyPrefix, TokenPrefix} {
+		if rest, ok := strings.CutPrefix(s, prefix); ok && len(rest) == 12+1+43 && rest[12] == '_' && strings.Trim(rest, alphabet) == "" {
+			return nil
+		}
+	}
+	return errors.New("this is not an API key or operator token, which is " + KeyPrefix + " or " + TokenPrefix + " and 56 more characters; copy it again")
 }

@@ -57,6 +57,11 @@ const (
 	// poll from a frozen replica.
 	KeepaliveHeader   = "Muster-Keepalive"
 	KeepaliveInterval = 4 * time.Second
+	// SlowKeepalives is the value of KeepaliveHeader that asks for SlowKeepaliveInterval instead.
+	// One interim response per long poll lets an agent with a single address notice a dropped
+	// connection. Responses to nodes have the same header, because older servers ignore it.
+	SlowKeepalives        = "slow"
+	SlowKeepaliveInterval = 30 * time.Second
 )
 
 // TypeNotStarted is the Problem.Type of a CodeUnavailable error that occurred before the

@@ -4,10 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"muster.internal/api"
 )
@@ -19,9 +22,13 @@ type Addresses struct {
 	// OnFailover, unless it is nil, is called when an address responds after another has failed.
 	// An outage of all addresses therefore causes at most one call. Set it before the first request.
 	OnFailover func(Failover)
+	// Proxy, unless it is nil, replaces http.ProxyFromEnvironment. Set it before creating a Client.
+	Proxy func(*http.Request) (*url.URL, error)
 
 	configured []string
 	save       func([]string)
+	// slowKeepalives is set if the last response offered api.SlowKeepalives.
+	slowKeepalives atomic.Bool
 
 	mu         sync.Mutex
 	list       []string // the first is in use
@@ -53,7 +60,10 @@ func NewAddresses(configured string, saved []string, save func([]string)) (*Addr
 	a := &Addresses{save: save}
 	for _, text := range strings.Split(configured, ",") {
 		text = strings.TrimSuffix(strings.TrimSpace(text), "/")
-		if u, err := url.Parse(text); err != nil || u.Scheme != "https" || u.Host == "" {
+		if strings.Contains(text, "@") { // not quoted, because it may have a password
+			return nil, errors.New("the control plane's address must be https://HOST:PORT, without a user name or password")
+		}
+		if !isAddress(text) {
 			return nil, fmt.Errorf("the control plane's address must be https://HOST:PORT, not %q", text)
 		}
 		a.configured = append(a.configured, text)
@@ -62,6 +72,16 @@ func NewAddresses(configured string, saved []string, save func([]string)) (*Addr
 	a.list = union(saved, a.configured)
 	a.saved = a.list
 	return a, nil
+}
+
+// isAddress reports whether API paths can be appended to s, and its host can be dialed.
+func isAddress(s string) bool {
+	u, err := url.Parse(s)
+	if err != nil || u.Scheme != "https" || u.Hostname() == "" || strings.HasSuffix(u.Host, ":") || strings.ContainsAny(s, `?#"' `) {
+		return false
+	}
+	_, err = strconv.ParseUint(u.Port(), 10, 16)
+	return err == nil || u.Port() == ""
 }
 
 // isOrigin reports whether s has exactly the form https://HOST[:PORT].

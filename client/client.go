@@ -90,6 +90,9 @@ func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, err
 		// Canceling a request leaves its HTTP/2 connection in use, even if the peer is gone.
 		HTTP2: &http.HTTP2Config{SendPingTimeout: 20 * time.Second, PingTimeout: 15 * time.Second},
 	}
+	if addresses.Proxy != nil {
+		transport.Proxy = addresses.Proxy
+	}
 	c := NewWithTransport("", token, t.follow(transport))
 	c.addresses, c.hasCertificate, c.tracesConnections = addresses, t.Pair != nil, true
 	c.learnsAddresses = len(t.CA) > 0 || t.Fingerprint != ""
@@ -164,6 +167,7 @@ func unreachable(address string, err error) *Unreachable {
 func (c *Client) interrupted(resp *http.Response, err error) error {
 	if !errors.Is(err, context.Canceled) {
 		c.addresses.markFailed(addressOf(resp), err)
+		c.http.CloseIdleConnections()
 	}
 	return unreachable(addressOf(resp), err)
 }

@@ -14,14 +14,15 @@ import (
 	"muster.internal/api"
 )
 
-// failoverTimeouts limit how long a client that has another address waits for a silent
-// replica. The kernel of a frozen replica still accepts connections and acknowledges data.
+// failoverTimeouts limit how long a client waits for a silent server. The kernel of a frozen
+// replica, or a relay that has lost a connection, still acknowledges data.
 type failoverTimeouts struct {
-	connect time.Duration // until the TLS handshake is complete
-	silence time.Duration // between keepalives
+	connect     time.Duration // until the TLS handshake is complete
+	silence     time.Duration // between keepalives
+	slowSilence time.Duration // between api.SlowKeepalives
 }
 
-var defaultFailoverTimeouts = failoverTimeouts{connect: 5 * time.Second, silence: 5 * api.KeepaliveInterval / 2}
+var defaultFailoverTimeouts = failoverTimeouts{connect: 5 * time.Second, silence: 5 * api.KeepaliveInterval / 2, slowSilence: 3 * api.SlowKeepaliveInterval / 2}
 
 var errSilent = errors.New("it stopped responding")
 
@@ -36,8 +37,16 @@ func (c *Client) send(ctx context.Context, k call, body func() io.Reader, size i
 		if err != nil {
 			return nil, err
 		}
-		// The server sends no keepalives during an upload.
-		resp, err := c.roundTrip(req, address, count > 1, advertises && k.stream == nil)
+		var silence time.Duration
+		switch {
+		case count > 1 && advertises && k.stream == nil: // the server sends no keepalives during an upload
+			req.Header.Set(api.KeepaliveHeader, "1")
+			silence = c.timeouts.silence
+		case k.wait > 0 && c.hasCertificate && c.addresses.slowKeepalives.Load(): // other clients have HTTP/2 pings
+			req.Header.Set(api.KeepaliveHeader, api.SlowKeepalives)
+			silence = c.timeouts.slowSilence
+		}
+		resp, err := c.roundTrip(req, address, count > 1, silence)
 		if err == nil {
 			if err = c.checkResponse(resp, address, k); err == nil {
 				return resp, nil
@@ -78,23 +87,20 @@ func explanatory(err error) int {
 }
 
 // roundTrip performs one request. With canFailOver it gives up early on a replica that does
-// not complete the handshake, and with keepalives also on one that falls silent afterward.
-func (c *Client) roundTrip(req *http.Request, address string, canFailOver, keepalives bool) (*http.Response, error) {
+// not complete the handshake, and unless silence is zero, on a server that is silent that long.
+func (c *Client) roundTrip(req *http.Request, address string, canFailOver bool, silence time.Duration) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(req.Context())
 	var connected atomic.Bool
 	var answered atomic.Bool
 	timer := time.AfterFunc(c.timeouts.connect, func() {
-		if canFailOver && !answered.Load() && (keepalives || !connected.Load()) {
+		if !answered.Load() && (connected.Load() && silence > 0 || !connected.Load() && canFailOver) {
 			cancel(errSilent)
 		}
 	})
 	defer timer.Stop()
-	if canFailOver && keepalives {
-		req.Header.Set(api.KeepaliveHeader, "1")
-	}
 	resp, err := c.http.Do(req.WithContext(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-		GotConn:        func(httptrace.GotConnInfo) { connected.Store(true); timer.Reset(c.timeouts.silence) },
-		Got1xxResponse: func(int, textproto.MIMEHeader) error { timer.Reset(c.timeouts.silence); return nil },
+		GotConn:        func(httptrace.GotConnInfo) { connected.Store(true); timer.Reset(silence) },
+		Got1xxResponse: func(int, textproto.MIMEHeader) error { timer.Reset(silence); return nil },
 	})))
 	answered.Store(true)
 	if err == nil {
@@ -103,6 +109,9 @@ func (c *Client) roundTrip(req *http.Request, address string, canFailOver, keepa
 	}
 	if context.Cause(ctx) == errSilent {
 		err = errSilent
+		c.addresses.slowKeepalives.Store(false) // an older replica behind the same address sends none
+	}
+	if err == errSilent || ctx.Err() == context.DeadlineExceeded {
 		c.http.CloseIdleConnections() // they are probably just as dead
 	}
 	cancel(nil)
@@ -135,6 +144,9 @@ func (c *Client) checkResponse(resp *http.Response, address string, k call) (err
 		return err
 	}
 	c.addresses.reportFailover(address)
+	if err == nil && c.hasCertificate {
+		c.addresses.slowKeepalives.Store(resp.Header.Get(api.KeepaliveHeader) == api.SlowKeepalives)
+	}
 	if c.learnsAddresses {
 		c.addresses.markWorking(address, resp.Header.Get(api.AddressesHeader))
 	}

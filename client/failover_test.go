@@ -128,6 +128,34 @@ func TestLongPollLeavesSilentReplica(t *testing.T) {
 	}
 }
 
+func TestLongPollNoticesDropAtOnlyAddress(t *testing.T) {
+	t.Parallel()
+	asked := make(chan string, 2)
+	var polls atomic.Int32
+	server := newTestReplica(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPost {
+			asked <- r.Header.Get(api.KeepaliveHeader)
+			if polls.Add(1) == 1 {
+				<-t.Context().Done()
+			}
+		}
+		w.Header().Set(api.KeepaliveHeader, api.SlowKeepalives)
+		respondOK(w, r)
+	})
+	c := clientOf(t, server, addressesOf(t, server.URL))
+	c.hasCertificate, c.timeouts.slowSilence = true, time.Second
+	if _, err := c.Version(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || <-asked != api.SlowKeepalives {
+		t.Fatalf("%v; want the poll to ask for keepalives and to end without them", err)
+	}
+	// The silent server may have been an older one.
+	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); err != nil || <-asked != "" {
+		t.Errorf("%v; want a poll that does not rely on keepalives", err)
+	}
+}
+
 func TestAddressesAreLearnedAndSaved(t *testing.T) {
 	t.Parallel()
 	second := newTestReplica(t, respondOK)

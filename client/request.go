@@ -92,6 +92,9 @@ func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.
 	if k.out == nil {
 		return nil
 	}
+	if k.wait > 0 { // what is left of the wait must not delay noticing a connection that drops now
+		resp.Body = idleLimitedBody{resp.Body, cancel}
+	}
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes+1))
 	if err != nil {
 		return c.interrupted(resp, err)

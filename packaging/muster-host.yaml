@@ -23,6 +23,9 @@ contents:
   - src: packaging/muster-host-rollback.timer
     dst: /usr/lib/systemd/system/muster-host-rollback.timer
     file_info: {mode: 0644}
+  - src: packaging/docker-proxy.conf
+    dst: /usr/lib/systemd/system/docker.service.d/muster-proxy.conf
+    file_info: {mode: 0644}
   - src: LICENSE
     dst: /usr/share/doc/muster-host/copyright
     file_info: {mode: 0644}

@@ -19,6 +19,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/booter"
 	"muster.internal/internal/clientfile"
+	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/proto/tftp"
 	"muster.internal/internal/sys/flock"
 	"muster.internal/internal/sys/logrepeat"
@@ -163,18 +164,21 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 		cfg.Address = a
 	}
 	trust := client.Trust{Fingerprint: s.ca}
-	if pem, err := os.ReadFile(s.ca); err == nil {
+	if pem, err := textfile.From(os.ReadFile(s.ca)); err == nil {
+		if len(pem) == 0 { // it would select the system's CAs
+			return cfg, fmt.Errorf("--ca: %s is empty", s.ca)
+		}
 		trust = client.Trust{CA: pem}
 	} else if strings.ContainsAny(s.ca, "./") {
 		return cfg, fmt.Errorf("--ca: %w", err)
 	}
 	ca := clientfile.OpenCA(filepath.Join(s.dir, "ca.json"), trust, func(err error) { cfg.Log.Warn(err.Error()) })
 	trust, cfg.SavedCA = ca.Trust, ca.Confirmation
-	key, err := readSecret("--key-file", s.keyFile)
+	key, err := readKey("--key-file", s.keyFile)
 	if err != nil {
 		return cfg, err
 	}
-	enrollKey, err := readSecret("--enroll-key-file", s.enrollKeyFile)
+	enrollKey, err := readKey("--enroll-key-file", s.enrollKeyFile)
 	if err != nil {
 		return cfg, err
 	}
@@ -193,13 +197,24 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	return cfg, nil
 }
 
+// readKey reads a file that contains an API key.
+func readKey(flag, file string) (string, error) {
+	key, err := readSecret(flag, file)
+	if err != nil {
+		return "", err
+	}
+	if err := api.CheckKeyFormat(key); err != nil {
+		return "", fmt.Errorf("%s: %s: %w", flag, file, err)
+	}
+	return key, nil
+}
+
 // readSecret reads a file that contains one secret.
 func readSecret(flag, file string) (string, error) {
-	b, err := os.ReadFile(file)
+	t, err := textfile.Value(os.ReadFile(file))
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", flag, err)
 	}
-	t := strings.TrimSpace(string(b))
 	if t == "" {
 		return "", fmt.Errorf("%s: %s is empty", flag, file)
 	}

@@ -42,7 +42,7 @@ func testFlags(t *testing.T, more ...string) []string {
 		t.Fatal(err)
 	}
 	for _, f := range []string{"key", "enroll"} {
-		if err := os.WriteFile(filepath.Join(dir, f), []byte("mus_aaaaaaaaaaaa_planted-secret\n"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, f), []byte("\ufeffmus_aaaaaaaaaaaa_planted-secret"+strings.Repeat("a", 29)+" \r\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -194,6 +194,7 @@ func TestSecondBooterNeedsOwnDirectory(t *testing.T) {
 func TestInvalidFlags(t *testing.T) {
 	for name, f := range map[string]func([]string) []string{
 		"no control plane":    func(a []string) []string { return a[1:] },
+		"malformed key":       func(a []string) []string { return append(a, "--key-file=main.go") },
 		"no such key file":    func(a []string) []string { return append(a, "--key-file=/nonexistent") },
 		"no such CA":          func(a []string) []string { return append(a, "--ca=/nonexistent.pem") },
 		"a bad fingerprint":   func(a []string) []string { return append(a, "--ca=abc") },

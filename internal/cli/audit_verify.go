@@ -16,6 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/proto/checkpoint"
+	"muster.internal/internal/proto/textfile"
 )
 
 func (a *app) auditCheckpoint() *cobra.Command {
@@ -104,7 +105,7 @@ and cannot be verified.`,
 func (a *app) readSavedProof(known *audit.Known, keyFile string, checkpointFiles []string) error {
 	// read accepts the text and the JSON output of muster audit checkpoint.
 	read := func(file string) (saved api.AuditCheckpoint, _ error) {
-		text, err := os.ReadFile(a.abs(file))
+		text, err := textfile.From(os.ReadFile(a.abs(file)))
 		if json.Unmarshal(text, &saved) != nil {
 			saved.PublicKey = strings.TrimSpace(strings.ReplaceAll(string(text), "\r", ""))
 			saved.Checkpoint = saved.PublicKey + "\n"
@@ -171,7 +172,11 @@ func (a *app) verifyFile(file string, known audit.Known) error {
 		defer f.Close()
 		in = f
 	}
-	err := a.verifyExport(in, known)
+	in, err := textfile.NewReader(in)
+	if err != nil {
+		return err
+	}
+	err = a.verifyExport(in, known)
 	if err == nil && known.PublicKey == "" && known.Signed {
 		fmt.Fprintln(a.stderr, "warning: the signature was checked with the key in the export, which a forger can replace; pass --public-key")
 	}

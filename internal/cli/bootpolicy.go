@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/proto/textfile"
 )
 
 func (a *app) policyCmd() *cobra.Command {
@@ -450,7 +451,7 @@ func (a *app) readFile(path string) ([]byte, error) {
 		defer f.Close()
 		in = f
 	}
-	b, err := io.ReadAll(io.LimitReader(in, maxFile+1))
+	b, err := textfile.ReadAll(in, maxFile)
 	if err == nil && len(b) > maxFile {
 		err = fmt.Errorf("%s is larger than %s", path, formatSize(maxFile))
 	}

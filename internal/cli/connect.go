@@ -19,6 +19,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/clientfile"
+	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -46,7 +47,7 @@ func (a *app) loadContext(name string) (session, error) {
 	if a.configDir == "" {
 		return s, nil
 	}
-	b, err := os.ReadFile(a.contextFile(name))
+	b, err := textfile.From(os.ReadFile(a.contextFile(name)))
 	if errors.Is(err, fs.ErrNotExist) {
 		return s, nil
 	}
@@ -107,7 +108,7 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 		return connection{}, err
 	}
 	c := connection{
-		url:      strings.TrimRight(firstNonEmpty(a.urlFlag, getenv("MUSTER_URL"), saved.URL), "/"),
+		url:      strings.TrimRight(strings.TrimSpace(firstNonEmpty(a.urlFlag, getenv("MUSTER_URL"), saved.URL)), "/"),
 		token:    getenv("MUSTER_KEY"),
 		context:  name,
 		savedURL: saved.URL,
@@ -134,6 +135,12 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 			return c, usagef("--key-file: %v", err)
 		}
 	}
+	if !login && c.token != "" {
+		c.token, _ = textfile.Value([]byte(c.token), nil) // MUSTER_KEY often comes from a file too
+		if err := api.CheckKeyFormat(c.token); err != nil {
+			return c, usagef("%s: %v", firstNonEmpty(a.keyFile, "MUSTER_KEY"), err)
+		}
+	}
 	if !login && c.token == "" && saved.URL == c.url {
 		if c.token = saved.Token; c.token != "" && !saved.ExpiresAt.IsZero() && saved.ExpiresAt.Before(a.now()) {
 			c.token = ""
@@ -148,8 +155,11 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 	}
 	switch path := firstNonEmpty(a.caFlag, getenv("MUSTER_CA")); {
 	case path != "":
-		if c.ca, err = os.ReadFile(a.abs(path)); err != nil {
+		if c.ca, err = textfile.From(os.ReadFile(a.abs(path))); err != nil {
 			return c, usagef("cannot read the CA certificate: %v", err)
+		}
+		if len(c.ca) == 0 { // it would select the system's CAs
+			return c, usagef("the CA certificate %s is empty", path)
 		}
 	case saved.URL == c.url && saved.CA != "":
 		c.ca = []byte(saved.CA)

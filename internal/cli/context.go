@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -55,7 +56,7 @@ func (a *app) currentContext() (string, error) {
 	if a.configDir == "" {
 		return defaultContext, nil
 	}
-	b, err := os.ReadFile(a.currentContextFile())
+	b, err := textfile.From(os.ReadFile(a.currentContextFile()))
 	if errors.Is(err, fs.ErrNotExist) {
 		return defaultContext, nil
 	} else if err != nil {

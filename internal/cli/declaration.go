@@ -16,6 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/proto/yamlfmt"
 )
 
@@ -101,10 +102,10 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 // can detect oversized input.
 func (a *app) readInput(file string, limit int64) (name string, text []byte, err error) {
 	if file == "-" {
-		text, err = io.ReadAll(io.LimitReader(a.stdin, limit+1))
+		text, err = textfile.ReadAll(a.stdin, limit)
 		return "standard input", text, err
 	}
-	text, err = os.ReadFile(a.abs(file))
+	text, err = textfile.From(os.ReadFile(a.abs(file)))
 	if errors.Is(err, fs.ErrNotExist) {
 		err = usagef("file %s not found", sanitize(file))
 	}

@@ -69,7 +69,8 @@ func TestDoctorExitCodes(t *testing.T) {
 	}
 	f.succeed("doctor --key-file "+keys["read_only"], `ok +database`)
 	f.expect(exitForbidden, "", "doctor --key-file "+keys["booter"], `ok +connection`, `failed +credentials`, "scope read_only")
-	f.expect(exitForbidden, "wrong\n", "doctor --key-file -", `failed +credentials`, "muster login")
+	f.expect(exitUsage, goodKey[:40]+"\n", "status --key-file -", "not an API key")
+	f.expect(exitForbidden, "\ufeff"+goodKey+" \r\n", "doctor --key-file -", `failed +credentials`, "muster login")
 	f.expect(exitUsage, "", "doctor --url http://plain", "requires TLS")
 	// Failover must not hide an address that is down.
 	f.expect(exitFailed, "", "doctor --url https://127.0.0.1:1,"+f.dev.URL(), `failed +connection +127.0.0.1:1: `, `ok +connection`, `ok +database`, "1 check failed",

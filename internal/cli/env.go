@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/proto/textfile"
 )
 
 // env holds the CLI's external dependencies, so that tests can replace them.
@@ -147,29 +148,9 @@ func osEnv() env {
 // readLine reads one line without buffering, so that the rest of r stays available to
 // the next reader.
 func readLine(r io.Reader) (string, error) {
-	var line []byte
-	for b := make([]byte, 1); ; {
-		n, err := r.Read(b)
-		switch {
-		case n == 1 && b[0] == '\n':
-			return trimCR(line), nil
-		case n == 1:
-			if line = append(line, b[0]); len(line) > 4096 {
-				return "", fmt.Errorf("the line is longer than 4096 bytes")
-			}
-		case err == io.EOF && len(line) > 0:
-			return trimCR(line), nil
-		case err == io.EOF:
-			return "", fmt.Errorf("no input on standard input")
-		case err != nil:
-			return "", err
-		}
+	line, err := textfile.ReadLine(r)
+	if err == io.EOF {
+		return "", errors.New("no input on standard input")
 	}
-}
-
-func trimCR(b []byte) string {
-	if n := len(b); n > 0 && b[n-1] == '\r' {
-		b = b[:n-1]
-	}
-	return string(b)
+	return line, err
 }

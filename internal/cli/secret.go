@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/proto/textfile"
 )
 
 func (a *app) secretCmd() *cobra.Command {
@@ -86,6 +87,10 @@ func (a *app) readSecretValue(ctx context.Context, name, file string) (string, e
 	}
 	return readInterruptibly(ctx, func() (string, error) {
 		b, err := io.ReadAll(io.LimitReader(from, api.MaxSecret+3))
+		// Only a single line, such as a password, is converted. Other values may be files.
+		if line := strings.TrimRight(string(textfile.Decode(b)), "\r\n"); len(b) < api.MaxSecret+3 && api.Printable(line) {
+			b = textfile.Decode(b)
+		}
 		if line, rest, ended := strings.Cut(string(b), "\n"); ended && rest == "" {
 			return strings.TrimSuffix(line, "\r"), err
 		}

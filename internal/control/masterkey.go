@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -98,7 +99,7 @@ func createMasterKey(path string) error {
 // readMasterKeys returns the keys in a file, which has one on each line. There is more than one
 // only around a rotation.
 func readMasterKeys(path string) (keys [][]byte, err error) {
-	b, err := os.ReadFile(path)
+	b, err := textfile.From(os.ReadFile(path))
 	if err != nil {
 		return nil, err
 	}

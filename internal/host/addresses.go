@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/client"
 	"muster.internal/internal/clientfile"
+	"muster.internal/internal/host/proxy"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -21,6 +22,7 @@ func (e *env) learnAddresses(state string, c setup.Credential) (addresses *clien
 	}
 	if err == nil {
 		addresses.OnFailover = func(f client.Failover) { e.logLimited(f.String()) }
+		useProxy(addresses, state)
 	}
 	return addresses, err
 }
@@ -32,5 +34,12 @@ func newCommandClient(state string, c setup.Credential, t client.Trust) (*client
 	if err != nil {
 		return nil, err
 	}
+	useProxy(addresses, state)
 	return client.NewWithAddresses(addresses, "", t)
+}
+
+// useProxy makes the clients of addresses follow the proxy setting in a state directory.
+func useProxy(addresses *client.Addresses, state string) {
+	proxy.UseStateDir(state)
+	addresses.Proxy = proxy.ForRequest
 }

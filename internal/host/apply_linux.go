@@ -25,6 +25,7 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/linux"
+	"muster.internal/internal/proto/textfile"
 )
 
 const showBytes = 256 << 10 // maximum size of a file shown as a diff
@@ -115,7 +116,10 @@ func (e *env) readInput(name string) ([]byte, error) {
 		in = f
 	}
 	_, err := b.ReadFrom(io.LimitReader(in, resource.MaxBytes+1))
-	return b.Bytes(), err
+	if b.Len() > resource.MaxBytes { // decoding could hide that it is truncated
+		return b.Bytes(), err
+	}
+	return textfile.From(b.Bytes(), err)
 }
 
 // applyAndPrint applies w and prints the report. The worst outcome determines the exit

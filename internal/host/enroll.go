@@ -21,6 +21,7 @@ import (
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/proto/textfile"
 )
 
 const (
@@ -101,12 +102,12 @@ func (e *env) obtainToken(from string) (string, error) {
 
 // readToken reads a token, limited to the maximum token size.
 func readToken(r io.Reader) (string, error) {
-	b, err := io.ReadAll(io.LimitReader(r, 4<<10))
+	b, err := textfile.From(io.ReadAll(io.LimitReader(r, 4<<10)))
 	return string(b), err
 }
 
 func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, dir string) error {
-	remote, err := client.New(t.Addresses(), "", client.Trust{CA: ca})
+	remote, err := newAnonymousClient(t.Addresses(), client.Trust{CA: ca})
 	if err != nil {
 		return err
 	}

@@ -95,3 +95,34 @@ func TestEnrollRejected(t *testing.T) {
 		t.Errorf("left %v, requests %q", left, c.requests)
 	}
 }
+
+func TestEnrollSavesProxy(t *testing.T) {
+	c := newControlPlane(t)
+	c.reply["/v1/agent/enrol"] = api.EnrollReply{NodeID: "N1", APIKey: "mus_planted"}
+	state := t.TempDir()
+	enroll := func(proxyURL string, want int) {
+		t.Helper()
+		t.Setenv("HTTPS_PROXY", proxyURL)
+		var out bytes.Buffer
+		token := strings.NewReader("\ufeff" + c.newToken(t, nil) + " \r\n")
+		if got := runCommand(t.Context(), []string{"enrol", "--token", "-", "--state", state, "--uuid", "4c4c4544-0043-5810-8032-b8c04f503533"}, token, &out, &out); got != want || strings.Contains(out.String(), "hunter2") {
+			t.Fatalf("exit status %d, want %d and no password: %s", got, want, &out)
+		}
+	}
+	enroll("http://u:hunter2/@proxy.example", exitUsage)
+	enroll("http://u:hunter2@proxy.example", 0) // loopback is reached directly
+	if saved, err := os.ReadFile(filepath.Join(state, "proxy.env")); !strings.Contains(string(saved), "https_proxy=http://u:hunter2@proxy.example\n") {
+		t.Errorf("saved %q, %v", saved, err)
+	}
+}
+
+func TestRegisterWithMalformedValueIsUsageError(t *testing.T) {
+	fingerprint := " --ca-fingerprint " + strings.Repeat("ab", 32)
+	for _, args := range []string{"--url https://h:1 --ca-fingerprint abc", "--url https://h:1 --ca /dev/null", "--url h:1" + fingerprint,
+		"--url https://h:84430" + fingerprint, "--url https://https://h" + fingerprint, "--url https://u:hunter2@h" + fingerprint} {
+		var out bytes.Buffer
+		if got := runCommand(t.Context(), strings.Fields("register --state "+t.TempDir()+" "+args), nil, &out, &out); got != exitUsage || strings.Contains(out.String(), "hunter2") {
+			t.Errorf("%s: exit status %d: %s", args, got, &out)
+		}
+	}
+}

@@ -25,6 +25,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/proxy"
 	"muster.internal/internal/sys/logrepeat"
 )
 
@@ -195,6 +196,9 @@ func (e *env) flagsAndArgs(name, what string, count int, more func(*flag.FlagSet
 	case e.output != "text" && e.output != "json":
 		fmt.Fprintf(e.err, "muster-host %s: --output must be text or json, not %q\n", name, e.output)
 		return nil, exitStatus(exitUsage)
+	}
+	if state := f.Lookup("state"); state != nil {
+		proxy.UseStateDir(state.Value.String())
 	}
 	return args, nil
 }

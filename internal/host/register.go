@@ -19,7 +19,9 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/proxy"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -55,7 +57,7 @@ func registerCommand(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	remote, err := client.New(url, "", client.Trust{CA: ca})
+	remote, err := newAnonymousClient(url, client.Trust{CA: ca})
 	if err != nil {
 		return err
 	}
@@ -78,14 +80,46 @@ func registerCommand(ctx context.Context, e *env) error {
 	return nil
 }
 
+// newAnonymousClient returns a client for a machine that is not enrolled yet. An error
+// means that an argument or the proxy setting is malformed.
+func newAnonymousClient(url string, t client.Trust) (*client.Client, error) {
+	addresses, err := client.NewAddresses(url, nil, nil)
+	if _, proxyErr := proxy.Load(); err != nil || proxyErr != nil {
+		return nil, exitError{exitUsage, errors.Join(err, proxyErr)}
+	}
+	addresses.Proxy = proxy.ForRequest
+	remote, err := client.NewWithAddresses(addresses, "", t)
+	if err != nil {
+		return nil, exitError{exitUsage, err}
+	}
+	return remote, nil
+}
+
+// saveProxy keeps the proxy that enrollment used for the service. A failure must not
+// discard the key, which is delivered only once.
+func (e *env) saveProxy(state string) {
+	if saved, err := proxy.SaveEnvironment(state); err != nil {
+		e.logf("warning: cannot save the proxy setting: %v; write %s yourself", err, proxy.File(state))
+	} else if saved {
+		e.logf("saved the proxy setting in %s", proxy.File(state))
+	}
+}
+
 // fetchCA returns the control plane's CA certificate, from a file or from the server. A
 // CA from the server must match the fingerprint. fetchCA also compares the clocks, and
 // fails if they are too far apart for certificates to be renewed in time.
 func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byte, error) {
 	if file != "" {
-		return os.ReadFile(file)
+		ca, err := textfile.From(os.ReadFile(file))
+		if block, _ := pem.Decode(ca); err == nil && block == nil {
+			err = fmt.Errorf("%s is not a PEM certificate", file)
+		}
+		if err != nil {
+			return nil, exitError{exitUsage, fmt.Errorf("--ca: %w", err)}
+		}
+		return ca, nil
 	}
-	remote, err := client.New(url, "", client.Trust{Fingerprint: fingerprint, AnyTime: true})
+	remote, err := newAnonymousClient(url, client.Trust{Fingerprint: fingerprint, AnyTime: true})
 	if err != nil {
 		return nil, err
 	}
@@ -152,6 +186,7 @@ func (d *enrollClient) Ready() error {
 // because the key is delivered only once.
 func (d *enrollClient) Store(key string) error {
 	d.credential.APIKey = key
+	d.e.saveProxy(d.state) // first, because the credential starts the agent
 	return replaceIdentity(d.state, d.Log, func() error { return credential.Store(credentialFile(d.state), d.credential) })
 }
 

@@ -1,7 +1,6 @@
 package host
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"flag"
@@ -17,6 +16,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/proto/ticket"
 )
 
@@ -44,7 +44,7 @@ func checkTicket(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	token, err := bufio.NewReader(io.LimitReader(e.in, maxTicket)).ReadString('\n')
+	token, err := textfile.ReadLine(io.LimitReader(e.in, maxTicket))
 	if err != nil && err != io.EOF {
 		return err
 	}

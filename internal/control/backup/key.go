@@ -8,17 +8,21 @@ import (
 	"strings"
 
 	"filippo.io/age"
+
+	"muster.internal/internal/proto/textfile"
 )
 
 // minPassphrase is the length below which an archive could be opened by guessing.
 const minPassphrase = 12
 
-func readPassphrase(file string) (string, error) {
+// readPassphrase returns the passphrase in a file. Earlier versions encrypted with verbatim,
+// which includes a byte order mark and spaces.
+func readPassphrase(file string) (passphrase, verbatim string, err error) {
 	text, err := os.ReadFile(file)
-	if err != nil {
-		return "", fmt.Errorf("cannot read the passphrase: %w", err)
+	if passphrase, err = textfile.Value(text, err); err != nil {
+		return "", "", fmt.Errorf("cannot read the passphrase: %w", err)
 	}
-	return strings.TrimRight(string(text), "\r\n"), nil
+	return passphrase, strings.TrimRight(string(text), "\r\n"), nil
 }
 
 // Recipients returns those who can decrypt a new archive: whoever knows the passphrase in
@@ -31,7 +35,7 @@ func Recipients(publicKeys []string, passphraseFile string) ([]age.Recipient, er
 		}
 		return all, nil
 	}
-	passphrase, err := readPassphrase(passphraseFile)
+	passphrase, _, err := readPassphrase(passphraseFile)
 	if err != nil {
 		return nil, err
 	}
@@ -46,17 +50,21 @@ func Recipients(publicKeys []string, passphraseFile string) ([]age.Recipient, er
 // keys in identityFile.
 func Identities(identityFile, passphraseFile string) ([]age.Identity, error) {
 	if passphraseFile != "" {
-		passphrase, err := readPassphrase(passphraseFile)
+		passphrase, verbatim, err := readPassphrase(passphraseFile)
 		if err != nil {
 			return nil, err
 		}
 		i, err := age.NewScryptIdentity(passphrase)
-		return []age.Identity{i}, err
+		if err != nil || verbatim == passphrase {
+			return []age.Identity{i}, err
+		}
+		earlier, err := age.NewScryptIdentity(verbatim)
+		return []age.Identity{i, earlier}, err
 	}
 	if strings.HasPrefix(identityFile, "AGE-SECRET-KEY-") {
 		return nil, errors.New("the identity must be the name of a file, not the key itself")
 	}
-	text, err := os.ReadFile(identityFile)
+	text, err := textfile.From(os.ReadFile(identityFile))
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the identity: %w", err)
 	}

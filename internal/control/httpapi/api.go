@@ -240,8 +240,8 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	start := time.Now()
 	q := new(requestInfo)
 	r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, q))
-	if wantsKeepalives(r) {
-		keepalives := newKeepaliveWriter(w, api.KeepaliveInterval)
+	if interval := keepaliveInterval(r); interval > 0 {
+		keepalives := newKeepaliveWriter(w, interval)
 		defer keepalives.stop()
 		w = keepalives
 	}

@@ -18,10 +18,14 @@ func (a *API) registerReplicaRoutes() {
 		})
 }
 
-// advertiseAddresses tells an authenticated caller where else it can reach the control plane.
+// advertiseAddresses tells an authenticated caller where else it can reach the control plane,
+// and a node that it can have slow keepalives.
 func (a *API) advertiseAddresses(h http.Header, c api.Caller) {
 	if a.addresses != nil && (c.Operator != "" || c.KeyID != "" || c.NodeID != "") {
 		h.Set(api.AddressesHeader, a.addresses())
+	}
+	if c.NodeID != "" {
+		h.Set(api.KeepaliveHeader, api.SlowKeepalives)
 	}
 }
 
@@ -45,10 +49,19 @@ type keepaliveWriter struct {
 	timer *time.Timer // nil once stopped
 }
 
-// wantsKeepalives reports whether r asks for keepalives and can get them. With Expect,
+// keepaliveInterval returns how often r gets keepalives, or 0 for never. With Expect,
 // net/http sends an interim response of its own, which must not be written concurrently.
-func wantsKeepalives(r *http.Request) bool {
-	return r.Header.Get(api.KeepaliveHeader) == "1" && r.Header.Get("Expect") == "" && r.ProtoAtLeast(1, 1)
+func keepaliveInterval(r *http.Request) time.Duration {
+	if r.Header.Get("Expect") != "" || !r.ProtoAtLeast(1, 1) {
+		return 0
+	}
+	switch r.Header.Get(api.KeepaliveHeader) {
+	case "1":
+		return api.KeepaliveInterval
+	case api.SlowKeepalives:
+		return api.SlowKeepaliveInterval
+	}
+	return 0
 }
 
 // newKeepaliveWriter starts sending keepalives. The caller must call stop.

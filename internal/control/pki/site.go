@@ -9,6 +9,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"muster.internal/internal/proto/textfile"
 )
 
 // A SiteCertificate is a server certificate from the site's own CA, which browsers
@@ -71,7 +73,7 @@ func (s *SiteCertificate) Reload(now time.Time) (changed bool, err error) {
 func (s *SiteCertificate) load(check func(*x509.Certificate) error) (changed bool, err error) {
 	var files [2][]byte
 	for i, name := range []string{s.certFile, s.keyFile} {
-		if files[i], err = os.ReadFile(name); err != nil {
+		if files[i], err = textfile.From(os.ReadFile(name)); err != nil {
 			return false, err
 		}
 	}

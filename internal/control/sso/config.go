@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/textfile"
 )
 
 // DefaultGroupsClaim is the claim in which most providers list a person's groups.
@@ -73,7 +74,7 @@ func (c Config) readSecret() (string, error) {
 	if c.ClientSecretFile == "" {
 		return "", nil
 	}
-	b, err := os.ReadFile(c.ClientSecretFile)
+	b, err := textfile.From(os.ReadFile(c.ClientSecretFile))
 	if err != nil {
 		return "", fmt.Errorf("--oidc-client-secret-file: %w", err)
 	}
@@ -91,7 +92,7 @@ const maxResponseBytes = 1 << 20
 func (c Config) newHTTPClient() (*http.Client, error) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	if c.CAFile != "" {
-		pem, err := os.ReadFile(c.CAFile)
+		pem, err := textfile.From(os.ReadFile(c.CAFile))
 		if err != nil {
 			return nil, fmt.Errorf("--oidc-ca: %w", err)
 		}

@@ -17,6 +17,8 @@ import (
 	"sync/atomic"
 
 	"github.com/google/uuid"
+
+	"muster.internal/api"
 )
 
 // A Vault holds the keys derived from the master keys that this process has. There are several
@@ -195,10 +197,10 @@ func (s *Store) RandomHex(n int) (string, error) {
 	return hex.EncodeToString(b), err
 }
 
-// Prefixes identify the kind of a secret to people and to leak scanners.
+// The prefixes of secrets.
 const (
-	KeyPrefix   = "mus_"
-	TokenPrefix = "musop_"
+	KeyPrefix   = api.KeyPrefix
+	TokenPrefix = api.TokenPrefix
 )
 
 // NewID returns the public part of a key: 12 characters that cannot be mistaken for a

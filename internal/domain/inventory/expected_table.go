@@ -2,7 +2,6 @@ package inventory
 
 import (
 	"bytes"
-	"encoding/binary"
 	"encoding/csv"
 	"encoding/json"
 	"errors"
@@ -11,10 +10,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode/utf16"
 	"unicode/utf8"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/textfile"
 )
 
 // A Table is a parsed table of machines to import.
@@ -33,7 +32,7 @@ func (t *Table) reject(line int, column, format string, args ...any) {
 // the columns in any order. Semicolons, tabs, byte order marks and UTF-16, as written by
 // spreadsheets, are accepted. PlanImport validates the values.
 func ParseTable(text []byte, columns ColumnMap) (t Table) {
-	text = bytes.TrimPrefix(fromUTF16(text), []byte("\xef\xbb\xbf"))
+	text = textfile.Decode(text)
 	if !utf8.Valid(text) {
 		t.reject(1+bytes.Count(text[:invalidAt(text)], []byte("\n")), "", "invalid UTF-8; save the table as UTF-8 text")
 		return t
@@ -60,21 +59,6 @@ func ParseTable(text []byte, columns ColumnMap) (t Table) {
 		t.reject(t.Rows[api.MaxImportRows].Line, "", "a table may have at most %d machines", api.MaxImportRows)
 	}
 	return t
-}
-
-// fromUTF16 converts text to UTF-8 if it starts with a UTF-16 byte order mark.
-func fromUTF16(text []byte) []byte {
-	for _, order := range []binary.ByteOrder{binary.LittleEndian, binary.BigEndian} {
-		if len(text) < 2 || order.Uint16(text) != 0xfeff {
-			continue
-		}
-		units := make([]uint16, len(text)/2)
-		for i := range units {
-			units[i] = order.Uint16(text[2*i:])
-		}
-		return []byte(string(utf16.Decode(units)))
-	}
-	return text
 }
 
 func invalidAt(text []byte) int {

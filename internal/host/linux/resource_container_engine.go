@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/moby/moby/client"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/proxy"
 )
 
 const (
@@ -26,7 +28,10 @@ const (
 
 // An engine is a client for a container runtime: Docker, or Podman through its
 // Docker-compatible API.
-type engine struct{ api *client.Client }
+type engine struct {
+	api      *client.Client
+	isPodman bool
+}
 
 // engineSockets lists the runtimes' sockets in order of preference.
 var engineSockets = []string{"/run/docker.sock", "/run/podman/podman.sock"}
@@ -53,7 +58,8 @@ func newEngine(socket string, options ...client.Opt) (*engine, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot use the container runtime at %s: %w", socket, err)
 	}
-	return &engine{api}, nil
+	target, _ := filepath.EvalSymlinks(socket) // podman-docker links Docker's socket to Podman's
+	return &engine{api: api, isPodman: filepath.Base(target) == "podman.sock"}, nil
 }
 
 // callEngine makes one call about a container or image, with a timeout.
@@ -134,20 +140,35 @@ func (e *engine) pull(r *resource.Container) error {
 	if err != nil {
 		return fmt.Errorf("cannot pull image %s: %w", r.Image, err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), pullTimeout)
-	defer cancel()
-	progress, err := e.api.ImagePull(ctx, r.Image, client.ImagePullOptions{RegistryAuth: auth})
-	if err == nil {
-		defer progress.Close()
-		err = progress.Wait(ctx)
+	via, err := proxy.Load()
+	if err != nil {
+		return fmt.Errorf("cannot pull image %s: %w", r.Image, err)
+	}
+	if via.IsSet() && e.isPodman {
+		err = pullWithPodman([]string{"podman"}, r.Image, auth, via)
+	} else {
+		err = e.pullWithAPI(r.Image, auth)
 	}
 	switch {
 	case err == nil:
 		return nil
 	case auth == "" && isAuthFailure(err):
 		return fmt.Errorf("cannot pull image %s: %w; if the image is private, give the container a \"registry\" login", r.Image, err)
+	case via.IsSet() && !e.isPodman && e.lacksProxy():
+		return fmt.Errorf("cannot pull image %s: %w; Docker is running without this node's proxy setting, which it reads at startup: systemctl restart docker", r.Image, err)
 	}
-	return fmt.Errorf("cannot pull image %s: %w", r.Image, err)
+	return fmt.Errorf("cannot pull image %s: %s", r.Image, via.Redact(err.Error()))
+}
+
+func (e *engine) pullWithAPI(image, auth string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), pullTimeout)
+	defer cancel()
+	progress, err := e.api.ImagePull(ctx, image, client.ImagePullOptions{RegistryAuth: auth})
+	if err != nil {
+		return err
+	}
+	defer progress.Close()
+	return progress.Wait(ctx)
 }
 
 // isAuthFailure reports whether a pull seems to have lacked credentials. Runtimes pass

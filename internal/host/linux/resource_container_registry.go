@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/proto/textfile"
 )
 
 // savedLogins lists the files in which docker login and podman login save root's
@@ -33,7 +34,7 @@ func registryAuth(r *resource.Container, files []string) (string, error) {
 	}
 	host := reference.Domain(image)
 	if l := r.Registry; l != nil {
-		password, err := readLoginFile(l.PasswordFile)
+		password, err := textfile.From(readLoginFile(l.PasswordFile))
 		if err != nil {
 			return "", fmt.Errorf("cannot read the registry password: %w; declare it as a secret file before the container", err)
 		}
@@ -52,7 +53,7 @@ func findSavedLogin(file, host string) (user, password string, found bool) {
 	var saved struct {
 		Auths map[string]struct{ Auth string }
 	}
-	if text, err := readLoginFile(file); err != nil || json.Unmarshal(text, &saved) != nil {
+	if text, err := textfile.From(readLoginFile(file)); err != nil || json.Unmarshal(text, &saved) != nil {
 		return "", "", false
 	}
 	keys := []string{host, "https://" + host, "http://" + host}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/proxy"
 )
 
 const (
@@ -296,12 +297,16 @@ func notOfferedError(r packageRule, providers []string) error {
 
 // run runs one package manager command, retrying while another process holds the lock.
 func (p *packageDriver) run(m *manager, command []string) (string, error) {
+	via, err := proxy.Load()
+	if err != nil {
+		return "", err
+	}
 	until := time.Now().Add(p.wait)
 	for {
 		// Keep the whole output: a removal that was cut off a simulation would go unchecked.
 		buffer := &tailBuffer{limit: 16 << 20}
-		err := runTo(buffer, command, installTimeout, slices.Concat(p.environment, m.environment))
-		out := buffer.String()
+		err := runTo(buffer, command, installTimeout, slices.Concat(p.environment, m.environment, via.Environment()))
+		out := via.Redact(buffer.String())
 		if err == nil || !m.locked.matches(out) {
 			return out, err
 		}

@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/proxy"
 )
 
 // downloadLimits bounds a download, which holds up the rest of the apply.
@@ -90,7 +91,7 @@ func (t timerReset) Write(b []byte) (int, error) {
 func newDownloadClient() *http.Client {
 	return &http.Client{
 		Transport: &http.Transport{
-			Proxy:                  http.ProxyFromEnvironment,
+			Proxy:                  proxy.ForRequest,
 			TLSClientConfig:        &tls.Config{RootCAs: currentRootCAs()},
 			DisableKeepAlives:      true,
 			DisableCompression:     true, // some servers label a .tar.gz as an encoded .tar

@@ -1,0 +1,154 @@
+// Package proxy holds the node's HTTP proxy setting: the variables http_proxy, https_proxy and
+// no_proxy, from the environment or else from a file in the state directory.
+//
+// Like the environment, the setting belongs to the process. The file is read at every use, so
+// a running agent follows enrollment and edits. Errors must never quote a value.
+package proxy
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"unicode"
+
+	"golang.org/x/net/http/httpproxy"
+
+	"muster.internal/internal/proto/textfile"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// File returns the path of the setting in a state directory. It is also a systemd environment file.
+func File(state string) string { return filepath.Join(state, "proxy.env") }
+
+var stateDir atomic.Value // string
+
+// UseStateDir selects the directory whose file Load reads.
+func UseStateDir(state string) { stateDir.Store(state) }
+
+// Settings are valid proxy variables. The zero value means direct connections.
+type Settings struct{ config httpproxy.Config }
+
+// IsSet reports whether there is a proxy.
+func (s Settings) IsSet() bool { return s.config.HTTPProxy+s.config.HTTPSProxy != "" }
+
+// Load returns the setting in effect.
+func Load() (Settings, error) {
+	s, err := parse(os.Getenv)
+	state, _ := stateDir.Load().(string)
+	if err != nil || s.IsSet() || state == "" {
+		return s, err
+	}
+	text, err := textfile.From(os.ReadFile(File(state)))
+	if errors.Is(err, fs.ErrNotExist) {
+		return s, nil
+	}
+	if err == nil {
+		s, err = parseFile(string(text))
+	}
+	if err != nil {
+		return Settings{}, fmt.Errorf("cannot use the proxy setting in %s: %w", File(state), err)
+	}
+	return s, nil
+}
+
+// SaveEnvironment stores the environment's proxy in the state directory, if there is one.
+func SaveEnvironment(state string) (saved bool, err error) {
+	s, err := parse(os.Getenv)
+	if err != nil || !s.IsSet() {
+		return false, err
+	}
+	text := fmt.Sprintf("http_proxy=%s\nhttps_proxy=%s\nno_proxy=%s\n", s.config.HTTPProxy, s.config.HTTPSProxy, s.config.NoProxy)
+	err = atomicfile.Replace(File(state), []byte(text), 0o600)
+	return err == nil, err
+}
+
+func parseFile(text string) (Settings, error) {
+	values := map[string]string{}
+	for i, line := range strings.Split(text, "\n") {
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+			continue
+		}
+		name, value, ok := strings.Cut(line, "=")
+		name = strings.ToLower(strings.TrimSpace(name))
+		if !ok || !slices.Contains([]string{"http_proxy", "https_proxy", "no_proxy"}, name) {
+			return Settings{}, fmt.Errorf("line %d must begin with http_proxy=, https_proxy= or no_proxy=", i+1)
+		}
+		values[name] = strings.Trim(value, ` "'`)
+	}
+	return parse(func(name string) string { return values[name] })
+}
+
+// parse brings the variables into the form on which Go, apt and libcurl agree.
+func parse(lookup func(string) string) (s Settings, err error) {
+	get := func(name string) string {
+		return strings.TrimSpace(cmp.Or(lookup(strings.ToUpper(name)), lookup(name)))
+	}
+	if s.config.HTTPProxy, err = parseURL("http_proxy", get("http_proxy")); err != nil {
+		return Settings{}, err
+	}
+	if s.config.HTTPSProxy, err = parseURL("https_proxy", get("https_proxy")); err != nil {
+		return Settings{}, err
+	}
+	hosts := strings.FieldsFunc(get("no_proxy"), func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+	s.config.NoProxy = strings.ReplaceAll(strings.Join(hosts, ","), "*.", ".")
+	return s, nil
+}
+
+func parseURL(name, value string) (string, error) {
+	if value == "" {
+		return "", nil
+	}
+	if !strings.Contains(value, "://") {
+		value = "http://" + value
+	}
+	u, err := url.Parse(strings.TrimSuffix(value, "/"))
+	// After an unescaped / ? or # in a password, its beginning would be taken for the port.
+	if err != nil || u.Hostname() == "" || u.Path+u.RawQuery+u.Fragment != "" || !slices.Contains([]string{"http", "https", "socks5", "socks5h"}, u.Scheme) {
+		return "", fmt.Errorf("%s must have the form http://[USER:PASSWORD@]HOST:PORT, with special characters in the password percent-encoded", name)
+	}
+	return u.String(), nil
+}
+
+// ForRequest is the Proxy function of an http.Transport.
+func ForRequest(r *http.Request) (*url.URL, error) {
+	s, err := Load()
+	if err != nil {
+		return nil, err
+	}
+	return s.config.ProxyFunc()(r.URL)
+}
+
+// Environment returns the variables for a program that downloads, in both cases of letters.
+// Like the agent, the program reaches this machine directly.
+func (s Settings) Environment() (all []string) {
+	if !s.IsSet() || slices.Contains(strings.Split(s.config.NoProxy, ","), "*") { // apt does not know *
+		return nil
+	}
+	direct := strings.TrimPrefix(s.config.NoProxy+",localhost,127.0.0.1", ",")
+	for _, v := range [][2]string{{"http_proxy", s.config.HTTPProxy}, {"https_proxy", s.config.HTTPSProxy}, {"no_proxy", direct}} {
+		if v[1] != "" {
+			all = append(all, v[0]+"="+v[1], strings.ToUpper(v[0])+"="+v[1])
+		}
+	}
+	return all
+}
+
+// Redact removes the proxies' passwords from the URLs in a program's output.
+func (s Settings) Redact(output string) string {
+	for _, address := range []string{s.config.HTTPProxy, s.config.HTTPSProxy} {
+		u, _ := url.Parse(address) // checked by parseURL
+		if password, _ := u.User.Password(); password != "" {
+			_, escaped, _ := strings.Cut(u.User.String(), ":")
+			output = strings.NewReplacer(":"+password+"@", ":xxxxx@", ":"+escaped+"@", ":xxxxx@").Replace(output)
+		}
+	}
+	return output
+}
