@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -10,6 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 const logHelp = `The node's agent sends the lines over its own connection, so the node must be
@@ -99,8 +102,36 @@ func (f *sinceFlag) Set(s string) (err error) {
 func (f *sinceFlag) String() string { return f.text }
 func (f *sinceFlag) Type() string   { return "time" }
 
+// A logReader streams the log of a node or placement.
+type logReader func(ctx context.Context, id string, q api.LogQuery, f func(api.LogBatch) error) error
+
+// resumingLogs makes a stream continue after its last line when its connection is lost.
+func (a *app) resumingLogs(read logReader) logReader {
+	return func(ctx context.Context, id string, q api.LogQuery, f func(api.LogBatch) error) error {
+		started := false
+		for failures := 0; ; failures++ {
+			err := read(ctx, id, q, func(b api.LogBatch) error {
+				started, failures = true, 0
+				if len(b.Lines) > 0 {
+					q.Since, q.Tail = b.Lines[len(b.Lines)-1].Time.Add(time.Microsecond), api.MaxLogTail
+				}
+				return f(b)
+			})
+			if !started || !errors.As(err, new(*client.Unreachable)) {
+				return err
+			}
+			if failures == 0 {
+				a.warn(a.stderr, "the log stream was interrupted; resuming (%s)", sanitize(err.Error()))
+			}
+			if err := ctxtime.Sleep(ctx, retryDelay(failures)); err != nil {
+				return err
+			}
+		}
+	}
+}
+
 // streamLogs prints the lines that read returns. Notices go to standard error.
-func (a *app) streamLogs(c *cobra.Command, read func(context.Context, string, api.LogQuery, func(api.LogBatch) error) error, id string, o logOptions) error {
+func (a *app) streamLogs(c *cobra.Command, read logReader, id string, o logOptions) error {
 	q := o.query
 	if q.Since = o.since.at; o.since.age > 0 {
 		q.Since = a.now().Add(-o.since.age)
@@ -110,6 +141,9 @@ func (a *app) streamLogs(c *cobra.Command, read func(context.Context, string, ap
 		q.Tail = api.MaxLogTail
 	} else if q.Tail == 0 {
 		q.Tail = api.NoLogTail
+	}
+	if q.Follow {
+		read = a.resumingLogs(read)
 	}
 	count, older := 0, false
 	err := read(c.Context(), id, q, func(b api.LogBatch) error {

@@ -1,0 +1,27 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+)
+
+func TestFollowedLogResumesAfterLastLine(t *testing.T) {
+	last := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	var queries []api.LogQuery
+	a := &app{env: env{stderr: io.Discard, getenv: func(string) string { return "" }}}
+	read := a.resumingLogs(func(_ context.Context, _ string, q api.LogQuery, f func(api.LogBatch) error) error {
+		if queries = append(queries, q); len(queries) > 1 {
+			return nil
+		}
+		return &client.Unreachable{Err: f(api.LogBatch{Lines: []api.LogLine{{Time: last}}})}
+	})
+	err := read(t.Context(), "n", api.LogQuery{Follow: true, Tail: 1}, func(api.LogBatch) error { return nil })
+	if err != nil || len(queries) != 2 || !queries[1].Since.Equal(last.Add(time.Microsecond)) || queries[1].Tail != api.MaxLogTail {
+		t.Errorf("%v after the queries %+v", err, queries)
+	}
+}
