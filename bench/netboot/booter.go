@@ -84,7 +84,7 @@ func (b *bench) prepareBooter(name string, records int, loader, initrd []byte) (
 		}
 	}
 	key := filepath.Join(dir, "key")
-	if err := os.WriteFile(key, []byte("mus_bench_bench"), 0o600); err != nil {
+	if err := os.WriteFile(key, []byte("mus_000000000000_"+strings.Repeat("0", 43)), 0o600); err != nil {
 		return server{}, "", err
 	}
 	program, err := filepath.Abs(b.booter)
