@@ -14,7 +14,10 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
+	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -51,12 +54,29 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if err == nil {
 		return 0
 	}
-	fmt.Fprintln(stderr, "musterd:", err)
 	if _, ok := err.(commandError); ok {
+		fmt.Fprintln(stderr, "musterd:", err)
 		return exitFailure
 	}
+	fmt.Fprintln(stderr, "musterd:", hideConnectionString(err, args))
 	fmt.Fprintln(stderr, "musterd: hint: musterd --help")
 	return exitUsage
+}
+
+// connectionString matches an argument that may hold a database password.
+var connectionString = regexp.MustCompile(`(?i)password\s*=|postgres(ql)?:`)
+
+var errStrayConnectionString = errors.New("an unexpected argument looks like part of a connection string; pass the whole string to --store in quotes, or set MUSTER_STORE")
+
+// hideConnectionString replaces a usage error that quotes such an argument.
+func hideConnectionString(err error, args []string) error {
+	for _, arg := range args {
+		escaped := strings.Trim(strconv.Quote(arg), `"`)
+		if connectionString.MatchString(arg) && (strings.Contains(err.Error(), arg) || strings.Contains(err.Error(), escaped)) {
+			return errStrayConnectionString
+		}
+	}
+	return err
 }
 
 // runE adapts f to cobra and wraps its errors in commandError.
@@ -83,6 +103,15 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 		Args:          cobra.NoArgs,
 		SilenceUsage:  true,
 		SilenceErrors: true,
+		PersistentPreRunE: func(cmd *cobra.Command, args []string) error {
+			if slices.ContainsFunc(args, connectionString.MatchString) {
+				return errStrayConnectionString
+			}
+			if cmd.Name() == "version" || cmd.Name() == "ca" || cmd.Name() == "help" {
+				return nil
+			}
+			return cfg.CheckStore()
+		},
 		RunE: runE(func(ctx context.Context, _ []string) error {
 			cfg.Names = append(cfg.Names, ips...)
 			level := slog.LevelInfo
@@ -97,7 +126,8 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	cmd.SetErr(stderr)
 	all := cmd.PersistentFlags()
 	all.StringVar(&cfg.Dir, "dir", control.DefaultDir(), "state directory")
-	all.StringVar(&cfg.Store, "store", os.Getenv("MUSTER_STORE"), "postgres://… or the path of a SQLite file (default DIR/muster.db; environment MUSTER_STORE)")
+	all.StringVar(&cfg.Store, "store", os.Getenv("MUSTER_STORE"), "PostgreSQL connection string (postgres://… or 'host=… dbname=…') or the path of a SQLite file (default DIR/muster.db; environment MUSTER_STORE)")
+	all.Lookup("store").DefValue = "" // --help would print the password
 	all.StringVar(&cfg.Blobs, "blobs", os.Getenv("MUSTER_BLOBS"), "s3://BUCKET[/PREFIX] for images and audit archives, with the server and credentials in the AWS_* variables (default: in DIR; environment MUSTER_BLOBS)")
 	all.StringVar(&cfg.MasterKeyFile, "master-key-file", masterKeyCredential(), "file that holds the master key (default: the systemd credential master.key, or else DIR/master.key)")
 	own := cmd.Flags()

@@ -42,7 +42,7 @@ type BackupSummary struct {
 func Backup(ctx context.Context, cfg Config, file string, to []age.Recipient) (BackupSummary, error) {
 	b := &backupJob{cfg: cfg, recipients: to}
 	if err := b.run(ctx, file); errors.Is(err, db.ErrNoDatabase) {
-		return b.BackupSummary, fmt.Errorf("cannot back up: %w at %s; use the same --dir and --store as the musterd service", err, cfg.describeStore())
+		return b.BackupSummary, fmt.Errorf("cannot back up: %w at %s; use the same --dir and --store as the musterd service", err, cfg.storeLocation())
 	} else if err != nil {
 		return b.BackupSummary, fmt.Errorf("cannot back up to %s: %w", file, err)
 	}
@@ -55,14 +55,6 @@ func Backup(ctx context.Context, cfg Config, file string, to []age.Recipient) (B
 		b.Warnings = append(b.Warnings, "the backup was not recorded in the database: "+err.Error())
 	}
 	return b.BackupSummary, nil
-}
-
-// describeStore names the database without its password.
-func (c Config) describeStore() string {
-	if strings.Contains(c.Store, "://") {
-		return "the URL given"
-	}
-	return c.storeURL()
 }
 
 type backupJob struct {
@@ -78,7 +70,7 @@ func (b *backupJob) run(ctx context.Context, file string) (err error) {
 	if _, err := os.Lstat(file); err == nil {
 		return errors.New("the file exists; choose a new name")
 	}
-	if err := errors.Join(b.cfg.checkStoreKind(), checkRestored(b.cfg.Dir)); err != nil {
+	if err := errors.Join(b.cfg.CheckStore(), checkRestored(b.cfg.Dir)); err != nil {
 		return err
 	}
 	if b.storage, err = blob.Open(b.cfg.Dir, b.cfg.Blobs); err != nil {

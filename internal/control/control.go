@@ -42,7 +42,7 @@ import (
 // Config configures a control plane. Only Dir is required.
 type Config struct {
 	Dir       string   // state directory: master key, images and the SQLite file
-	Store     string   // postgres://…, a SQLite file path, or memory:NAME; default DIR/muster.db
+	Store     string   // see db.ParseLocation; default DIR/muster.db
 	Blobs     string   // s3://BUCKET[/PREFIX] for images and audit archives; default in Dir
 	Listen    string   // host:port; default 127.0.0.1:8443
 	Advertise string   // https://host:port that machines use; default derived from Listen and Names
@@ -129,16 +129,21 @@ type Control struct {
 
 func (c Config) storeURL() string {
 	if c.Store == "" {
-		return filepath.Join(c.Dir, "muster.db")
+		return db.FilePrefix + filepath.Join(c.Dir, "muster.db")
 	}
 	return c.Store
 }
 
-func (c Config) checkStoreKind() error {
-	if kind, _, isURL := strings.Cut(c.Store, "://"); isURL && kind != "postgres" && kind != "postgresql" {
-		return fmt.Errorf("unknown store kind %.20q: use postgres://… or the path of a SQLite file", kind)
-	}
-	return nil
+// CheckStore returns an error if Store is malformed. The error does not quote it.
+func (c Config) CheckStore() error {
+	_, err := db.ParseLocation(c.storeURL())
+	return err
+}
+
+// storeLocation returns where the database is. Call CheckStore first.
+func (c Config) storeLocation() db.Location {
+	at, _ := db.ParseLocation(c.storeURL())
+	return at
 }
 
 // Open opens the database and state directory. On first start it creates the CA, the
@@ -183,10 +188,10 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 }
 
 func (c *Control) openState(ctx context.Context) (err error) {
-	if err := os.MkdirAll(c.cfg.Dir, 0o700); err != nil {
+	if err := c.cfg.CheckStore(); err != nil {
 		return err
 	}
-	if err := c.cfg.checkStoreKind(); err != nil {
+	if err := os.MkdirAll(c.cfg.Dir, 0o700); err != nil {
 		return err
 	}
 	if err := c.lockAll(); err != nil {
@@ -199,6 +204,8 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err := c.openSite(); err != nil {
 		return err
 	}
+	at := c.cfg.storeLocation()
+	c.log.Info("opening the database", "engine", at.Engine(), "location", at.String())
 	if c.store, err = openFleet(ctx, c.cfg, store.Options{Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget, AuditLimiter: c.auditLimiter}); err != nil {
 		return err
 	}
@@ -296,7 +303,9 @@ func (c *Control) Close() error {
 		c.hub.close()
 		c.watcher.close()
 		c.status.close()
-		if c.store != nil {
+		if c.store != nil && c.store.Outdated() != nil {
+			c.closed = c.store.Close() // it would refuse the buffered writes
+		} else if c.store != nil {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
 			c.closed = errors.Join(c.store.FlushLastSeen(ctx, c.now()), c.SaveLinks(ctx), c.saveRefusals(ctx, c.refusals.TakeAll), c.reportStopped(ctx), c.store.Close())

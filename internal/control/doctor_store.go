@@ -49,7 +49,7 @@ func (c *Control) checkSchema(ctx context.Context) (api.DoctorCheck, error) {
 	case len(s.Missing) > 0:
 		return failedCheck("restart musterd, which applies missing migrations", "the database lacks the migrations %v", s.Missing), nil
 	case len(s.Unknown) > 0:
-		return warningCheck("upgrade this replica", "a newer musterd has applied the migrations %v", s.Unknown), nil
+		return failedCheck("upgrade and restart this replica", "a newer musterd has applied the migrations %v", s.Unknown), nil
 	}
 	return okCheck("version %d", s.Version), nil
 }

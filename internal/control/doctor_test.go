@@ -73,8 +73,9 @@ func TestDoctorFindsDamageInTheDatabase(t *testing.T) {
 				p.Errorf("a new control plane: %+v", c)
 			}
 		}
-		p.execBehindItsBack(`INSERT INTO goose_db_version (version_id, is_applied) VALUES (9999, true)`)
-		p.wantCheck("schema", `^warning: a newer musterd .*9999`)
+		// As the last migration, it would make the control plane refuse the request.
+		p.execBehindItsBack(`INSERT INTO goose_db_version (id, version_id, is_applied) VALUES (-1, 9999, true)`)
+		p.wantCheck("schema", `^failed: a newer musterd .*9999`)
 		p.execBehindItsBack(`DELETE FROM goose_db_version WHERE version_id = 7`)
 		p.wantCheck("schema", `^failed: .*\[7\]`)
 

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"muster.internal/internal/control/db"
 	"muster.internal/internal/sys/flock"
 )
 
@@ -41,11 +40,10 @@ func (c *Control) lockAll() error {
 		return err
 	}
 	c.locks = append(c.locks, l)
-	url := c.cfg.storeURL()
-	if strings.Contains(url, "://") || strings.HasPrefix(url, db.Memory) {
+	file := c.cfg.storeLocation().File
+	if file == "" {
 		return nil
 	}
-	file := strings.TrimPrefix(url, "sqlite:")
 	if real, err := filepath.EvalSymlinks(file); err == nil {
 		file = real // use one lock for all symlinks to the file
 	}

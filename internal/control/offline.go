@@ -87,10 +87,10 @@ func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 
 // checkDatabaseExists keeps a command that lacks --store from creating an empty SQLite file.
 func (c Config) checkDatabaseExists() error {
-	if err := errors.Join(c.checkStoreKind(), checkRestored(c.Dir)); err != nil || !db.IsMissingFile(c.storeURL()) {
+	if err := errors.Join(c.CheckStore(), checkRestored(c.Dir)); err != nil || !db.IsMissingFile(c.storeURL()) {
 		return err
 	}
-	return fmt.Errorf("%w at %s; use the same --dir and --store as the musterd service", db.ErrNoDatabase, c.storeURL())
+	return fmt.Errorf("%w at %s; use the same --dir and --store as the musterd service", db.ErrNoDatabase, c.storeLocation())
 }
 
 // withDatabase opens an existing database and calls f. It works whether or not a control plane

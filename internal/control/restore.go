@@ -93,7 +93,7 @@ func (r *restoreJob) check(ctx context.Context, f *os.File, identities []age.Ide
 }
 
 func (r *restoreJob) checkTarget(ctx context.Context) (err error) {
-	if err := errors.Join(checkRestored(r.cfg.Dir), r.cfg.checkStoreKind()); err != nil {
+	if err := errors.Join(checkRestored(r.cfg.Dir), r.cfg.CheckStore()); err != nil {
 		return err
 	}
 	entries, err := os.ReadDir(r.cfg.Dir)

@@ -14,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,6 +32,7 @@ type DB struct {
 	readers         chan struct{}     // see acquireReader
 	readStmts       sync.Map          // *Query to *sql.Stmt, prepared on readPool
 	lastWriteFailed atomic.Bool       // the last write failed
+	newerSchema     atomic.Int64      // see Outdated
 	feed, commits   *notifier         // see Changed and Committed
 	changes         atomic.Uint64     // see ChangeCount
 	onCommit        func(CommitStats) // see OnCommit
@@ -42,8 +42,8 @@ type DB struct {
 	fault func(c *sql.Conn, point string) error // see InjectFault
 }
 
-// Open opens the database at url, creating and migrating it as needed. The url
-// is postgres://… (or postgresql://…), the path of a SQLite file, or memory:NAME.
+// Open opens the database at url, creating and migrating it as needed. It refuses a schema that
+// this program does not know. See ParseLocation for the forms of url.
 // log receives the causes that errors do not reveal to callers; it may be nil.
 func Open(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
 	return open(ctx, url, log, false)
@@ -56,8 +56,8 @@ func OpenImported(ctx context.Context, url string, log *slog.Logger) (*DB, error
 
 func open(ctx context.Context, url string, log *slog.Logger, importing bool) (*DB, error) {
 	d, err := openPools(ctx, url, log)
-	if err == nil && !importing {
-		if err = d.checkRestored(ctx); err != nil {
+	if err == nil {
+		if err = d.checkOpenable(ctx, importing); err != nil {
 			d.closePools()
 		}
 	}
@@ -77,12 +77,16 @@ func openPools(ctx context.Context, url string, log *slog.Logger) (d *DB, err er
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
+	at, err := ParseLocation(url)
+	if err != nil {
+		return nil, err
+	}
 	d = &DB{engine: &sqlite{}, readers: make(chan struct{}, sqliteReaders), log: log, feed: newNotifier(), commits: newNotifier()}
 	d.history.lost = make(chan struct{})
-	if strings.HasPrefix(url, "postgres://") || strings.HasPrefix(url, "postgresql://") {
+	if at.postgres != nil {
 		d.engine = &postgres{log: log}
 	}
-	d.writePool, d.readPool, err = d.engine.open(ctx, url)
+	d.writePool, d.readPool, err = d.engine.open(ctx, at)
 	return d, err
 }
 
@@ -107,11 +111,14 @@ func (d *DB) closePools() error {
 	return errors.Join(err, d.engine.close())
 }
 
-// Ping checks that the database responds and, if the last write failed, that it is
-// writable again.
+// Ping checks that the database responds, that its schema is still known and, if the last write
+// failed, that it is writable again.
 func (d *DB) Ping(ctx context.Context) error {
 	if err := d.Read(ctx, "ping", func(r *ReadTx) error {
 		var n int64
+		if err := d.checkSchema(r); err != nil {
+			return err
+		}
 		_, err := r.Get(HeadSeqQuery, nil, &n)
 		return err
 	}); err != nil || !d.lastWriteFailed.Load() {

@@ -25,7 +25,7 @@ import (
 // engine abstracts the differences between SQLite and PostgreSQL.
 type engine interface {
 	// open opens the connection pools for migrations and for reads.
-	open(ctx context.Context, url string) (writer, reader *sql.DB, err error)
+	open(ctx context.Context, at Location) (writer, reader *sql.DB, err error)
 	// connect opens the writer's connection.
 	connect(ctx context.Context) (*conn, error)
 	close() error
@@ -64,10 +64,6 @@ type sqlite struct {
 	anchor *sql.Conn   // keeps an in-memory database alive between connections
 }
 
-// Memory is the URL prefix of an in-memory database; the rest of the URL is its name.
-// The database exists for as long as this process has it open.
-const Memory = "memory:"
-
 // errFileReplaced prevents writes to an unlinked file, which would be lost when the process
 // exits.
 var errFileReplaced = errors.New("the database file was removed or replaced while it was open")
@@ -86,11 +82,11 @@ func (e *sqlite) checkPresent() error {
 	return errFileReplaced
 }
 
-func (e *sqlite) open(ctx context.Context, path string) (*sql.DB, *sql.DB, error) {
-	path = strings.TrimPrefix(path, "sqlite:")
-	if name, ok := strings.CutPrefix(path, Memory); ok {
+func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error) {
+	if name, ok := strings.CutPrefix(at.memory, Memory); ok {
 		return e.openMemory(ctx, name)
 	}
+	path := at.File
 	// Create the file here so that only the owner can read it, regardless of the umask.
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -222,27 +218,25 @@ type postgres struct {
 	db      *sql.DB
 }
 
-// readsStandby matches a URL that explicitly permits a standby, for example for a backup.
-var readsStandby = regexp.MustCompile(`[?&]target_session_attrs=(any|read-only|standby|prefer-standby)\b`)
+// readsStandby matches a connection string that explicitly permits a standby, for example for a backup.
+var readsStandby = regexp.MustCompile(`(^|[?&\s])target_session_attrs\s*=\s*'?(any|read-only|standby|prefer-standby)\b`)
 
-func (p *postgres) open(ctx context.Context, u string) (*sql.DB, *sql.DB, error) {
-	c, err := pgxpool.ParseConfig(u)
-	if err != nil {
-		// pgx redacts the password when it quotes the URL.
-		return nil, nil, err
-	}
+func (p *postgres) open(ctx context.Context, at Location) (_, _ *sql.DB, err error) {
+	c := at.postgres
 	c.ConnConfig.RuntimeParams["application_name"] = "muster"
 	c.ConnConfig.ConnectTimeout = cmp.Or(c.ConnConfig.ConnectTimeout, 5*time.Second) // for each host
-	p.monitor = newMonitor(c.ConnConfig, !readsStandby.MatchString(u), p.log)
+	p.monitor = newMonitor(c.ConnConfig, !readsStandby.MatchString(c.ConnString()), p.log)
+	if err := checkOwnSessions(ctx, &c.ConnConfig.Config); err != nil {
+		return nil, nil, err
+	}
 	c.BeforeConnect, c.AfterConnect = p.monitor.beforeConnect, p.monitor.afterConnect
 	if p.pool, err = pgxpool.NewWithConfig(ctx, c); err != nil {
 		return nil, nil, err
 	}
-	if err := p.pool.Ping(ctx); err != nil {
-		p.pool.Close()
-		return nil, nil, err
-	}
 	p.monitor.start(p.pool.Reset)
+	if err := p.pool.Ping(ctx); err != nil {
+		return nil, nil, errors.Join(err, p.close())
+	}
 	p.db = stdlib.OpenDBFromPool(p.pool)
 	return p.db, p.db, nil
 }
@@ -278,7 +272,7 @@ func (p *postgres) close() error {
 func (p *postgres) checkPresent() error                  { return p.monitor.check() }
 func (*postgres) dialect() goose.Dialect                 { return goose.DialectPostgres }
 func (*postgres) rewritePlaceholders(text string) string { return text }
-func (*postgres) beginWriteSQL() string                  { return "BEGIN ISOLATION LEVEL SERIALIZABLE" }
+func (*postgres) beginWriteSQL() string                  { return beginPostgresWrite }
 func (*postgres) isShared() bool                         { return true }
 
 func (*postgres) classifyError(err error) errorClass {

@@ -5,9 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math"
-	"os"
 	"slices"
 	"strings"
 
@@ -69,7 +67,7 @@ func WithExport(ctx context.Context, url string, f func(*Export) error) error {
 	if !slices.Contains(e.tables, goose.DefaultTablename) {
 		return ErrNoDatabase
 	}
-	e.Migrations, err = queryColumn[int64](ctx, tx, "SELECT DISTINCT version_id FROM "+goose.DefaultTablename+" WHERE version_id > 0 ORDER BY 1")
+	e.Migrations, err = appliedMigrations(ctx, tx)
 	if err != nil {
 		return err
 	}
@@ -169,36 +167,6 @@ func valueSize(v any) int {
 	text, _ := v.(string)
 	binary, _ := v.([]byte)
 	return 32 + len(text) + len(binary)
-}
-
-// CheckMigrations reports whether applied is the schema of this version. It returns an error
-// if a migration is unknown.
-func CheckMigrations(applied []int64) (current bool, err error) {
-	files, err := fs.Glob(Migrations, "migrations/*.sql")
-	if err != nil {
-		return false, err
-	}
-	known := make([]int64, len(files))
-	for i, f := range files {
-		if known[i], err = goose.NumericComponent(f); err != nil {
-			return false, err
-		}
-	}
-	for _, v := range applied {
-		if !slices.Contains(known, v) {
-			return false, fmt.Errorf("the database has schema version %d, but this musterd knows only versions up to %d; use a newer musterd", slices.Max(applied), slices.Max(known))
-		}
-	}
-	return slices.Equal(applied, known), nil
-}
-
-// IsMissingFile reports whether url names a SQLite file that does not exist.
-func IsMissingFile(url string) bool {
-	if strings.Contains(url, "://") || strings.HasPrefix(url, Memory) {
-		return false
-	}
-	_, err := os.Stat(strings.TrimPrefix(url, "sqlite:"))
-	return errors.Is(err, fs.ErrNotExist)
 }
 
 // allowLongTransaction lifts PostgreSQL's time limits, which suit requests but not a copy of

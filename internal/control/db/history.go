@@ -1,6 +1,7 @@
 package db
 
 import (
+	"cmp"
 	"context"
 	"sync"
 
@@ -138,7 +139,7 @@ func (d *DB) LastSeenPosition() Position { return d.history.position() }
 
 // checkUsable returns an error if the database is no longer the one that was opened.
 func (d *DB) checkUsable() error {
-	if err := d.history.err(); err != nil {
+	if err := cmp.Or(d.history.err(), d.Outdated()); err != nil {
 		return err
 	}
 	return d.engine.checkPresent()

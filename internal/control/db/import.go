@@ -43,15 +43,6 @@ func (d *DB) checkEmpty(ctx context.Context) error {
 	return err
 }
 
-// checkRestored returns ErrIncompleteRestore between Import and FinishImport.
-func (d *DB) checkRestored(ctx context.Context) error {
-	tables, err := d.listTables(ctx, d.readPool)
-	if slices.Contains(tables, importMarker) {
-		return ErrIncompleteRestore
-	}
-	return err
-}
-
 // Import runs the given migrations on the empty database at url, and then replaces its rows
 // with those that load passes to insert. It skips tables that the migrations do not create,
 // and returns their names. Open refuses the database until FinishImport is called.

@@ -2,11 +2,7 @@ package db
 
 import (
 	"context"
-	"io/fs"
-	"slices"
 	"time"
-
-	"github.com/pressly/goose/v3"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/audit"
@@ -37,44 +33,6 @@ func (d *DB) CheckWritable(ctx context.Context) error {
 		_, err := t.Exec(touchHeadQuery)
 		return err
 	})
-}
-
-// A SchemaState compares the migrations that a database has with those of this program.
-type SchemaState struct {
-	Version int64   // this program's newest migration
-	Missing []int64 // known, but not applied
-	Unknown []int64 // applied by a newer program
-}
-
-// Schema returns the state of the database's schema.
-func (d *DB) Schema(ctx context.Context) (s SchemaState, err error) {
-	rows, err := d.readPool.QueryContext(ctx, `SELECT DISTINCT version_id FROM goose_db_version WHERE version_id > 0 ORDER BY version_id`)
-	if err != nil {
-		return s, err
-	}
-	defer rows.Close()
-	for rows.Next() {
-		var version int64
-		if err := rows.Scan(&version); err != nil {
-			return s, err
-		}
-		s.Unknown = append(s.Unknown, version)
-	}
-	files, err := fs.Glob(Migrations, "migrations/*.sql")
-	if err != nil {
-		return s, err
-	}
-	for _, file := range files {
-		if s.Version, err = goose.NumericComponent(file); err != nil {
-			return s, err
-		}
-		if i := slices.Index(s.Unknown, s.Version); i >= 0 {
-			s.Unknown = slices.Delete(s.Unknown, i, i+1)
-		} else {
-			s.Missing = append(s.Missing, s.Version)
-		}
-	}
-	return s, rows.Err()
 }
 
 // VerifyRecentAudit verifies the hash chain of the newest limit entries, and that it ends at the

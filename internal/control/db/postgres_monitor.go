@@ -1,6 +1,7 @@
 package db
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -56,6 +57,7 @@ type monitor struct {
 	mu         sync.Mutex
 	conns      context.Context // canceling it closes every connection
 	closeConns context.CancelFunc
+	tracked    map[*trackedConn]bool
 	primary    string // address of the server that was last accepted
 	timeline   uint64 // of that server; every failover increases it
 	timelineAt time.Time
@@ -64,7 +66,7 @@ type monitor struct {
 // newMonitor hooks a monitor into config. With primaryOnly, connections are made only to the
 // current primary: any other server's data may be stale, and include revoked credentials.
 func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *monitor {
-	m := &monitor{log: log, config: config}
+	m := &monitor{log: log, config: config, tracked: map[*trackedConn]bool{}}
 	m.conns, m.closeConns = context.WithCancel(context.Background())
 	if primaryOnly {
 		requested := config.ValidateConnect
@@ -100,19 +102,9 @@ func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) err
 		if err != nil {
 			return nil, err
 		}
-		return trackedConn{c, context.AfterFunc(conns, func() { c.Close() })}, nil
+		return m.track(conns, c), nil
 	}
 	return nil
-}
-
-type trackedConn struct {
-	net.Conn
-	untrack func() bool
-}
-
-func (c trackedConn) Close() error {
-	c.untrack()
-	return c.Conn.Close()
 }
 
 // checkPrimary rejects a standby, and a former primary that was paused during a failover and
@@ -150,7 +142,7 @@ func preferHost(ctx context.Context, config *pgx.ConnConfig, address string) {
 		return
 	}
 	var first, rest []*pgconn.FallbackConfig
-	for _, f := range append([]*pgconn.FallbackConfig{{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig}}, config.Fallbacks...) {
+	for _, f := range servers(&config.Config) {
 		// Connecting reports the error of a failed lookup.
 		if ips, _ := config.LookupFunc(ctx, f.Host); slices.Contains(ips, ip) && strconv.Itoa(int(f.Port)) == port {
 			first = append(first, f)
@@ -187,10 +179,10 @@ func (m *monitor) watch(ctx context.Context) {
 	m.abandoned.Store(false)
 	for {
 		silent := time.AfterFunc(serverSilence, m.abandonServer) // which also ends the poll
-		err := m.evictStalled(ctx, c)
+		err := cmp.Or(m.evictStalled(ctx, c), m.closeDropped(ctx, c))
 		silent.Stop()
 		if refused := new(pgconn.PgError); errors.As(err, &refused) && refused.Severity == "ERROR" {
-			m.log.Warn("cannot look for frozen replicas that hold database locks", "error", err)
+			m.log.Warn("cannot look for frozen replicas and dropped database connections", "error", err)
 		} else if err != nil {
 			return
 		}
@@ -241,9 +233,18 @@ func (m *monitor) check() error {
 // session would otherwise count against max_connections for two hours.
 func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
 	m.abandoned.Store(false)
+	if err := identifyBackend(ctx, c.PgConn()); err != nil {
+		return err
+	}
 	_, err := c.Exec(ctx, "SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3")
 	return err
 }
+
+// beginPostgresWrite starts a transaction that shares the migration lock, so that no write overlaps
+// a migration. The session takes the lock first: a transaction that waited for it would have a
+// snapshot from before the migration, and miss the new schema version.
+var beginPostgresWrite = fmt.Sprintf(`BEGIN; SELECT pg_advisory_lock_shared(%d); COMMIT;
+BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT pg_advisory_xact_lock_shared(%[1]d), pg_advisory_unlock_shared(%[1]d)`, lock.DefaultLockID)
 
 // migrationLock is goose's session lock, except that it waits inside the server instead of
 // polling. The monitor can then see a replica that is frozen while holding it.

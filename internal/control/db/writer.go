@@ -229,6 +229,9 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 	if err = c.execSimple(ctx, l.db.engine.beginWriteSQL()); err != nil {
 		return false, err
 	}
+	if err = l.db.checkSchema(&Tx{ctx: ctx, conn: c}); err != nil {
+		return false, err
+	}
 	var chain auditHead
 	wrote, changed := false, false
 	l.audited = l.audited[:0]

@@ -13,6 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"muster.internal/internal/control/db"
 )
 
 // postgresql creates login roles that are members of a group role. Its own credential
@@ -27,6 +29,10 @@ const (
 )
 
 func (p postgresql) connect(ctx context.Context) (*pgx.Conn, error) {
+	// pgx would take a part of some malformed passwords for the host, and name it in errors.
+	if _, err := db.ParseLocation(p.url); err != nil {
+		return nil, fmt.Errorf("cannot use the provider's URL: %w", err)
+	}
 	conf, err := pgx.ParseConfig(p.url)
 	if err != nil {
 		return nil, errors.New("cannot parse the provider's URL") // omit err, which may contain the password

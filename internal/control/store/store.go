@@ -30,8 +30,7 @@ import (
 
 // Options configures a store.
 type Options struct {
-	// URL is postgres://… (or postgresql://…), the path of a SQLite file, or
-	// memory:NAME.
+	// URL names the database; see db.ParseLocation.
 	URL string
 	// MasterKey is 32 bytes. It encrypts stored secrets, declarations and the CA's key, and
 	// keys the hash of claim codes.

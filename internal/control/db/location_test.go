@@ -1,0 +1,52 @@
+package db
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestParseLocation(t *testing.T) {
+	for text, want := range map[string]string{
+		"postgres://app:Tulip@db:5433/fleet":                              "PostgreSQL app@db:5433/fleet",
+		"postgresql://app:Tu%40l%2Fip@a:1,[::1]:2/fleet":                  "PostgreSQL app@a:1,[::1]:2/fleet",
+		" postgres://db:1/fleet?user=app@site&password=Tu@lip\r\n":        "PostgreSQL app@site@db:1/fleet",
+		"postgres:///fleet?host=/run/postgresql&user=app&port=1":          "PostgreSQL app@/run/postgresql:1/fleet",
+		"host=db port=1 user=app password=Tulip dbname=fleet":             "PostgreSQL app@db:1/fleet",
+		"dbname = fleet password='Tu :// lip' user=app host=a,b port=1,2": "PostgreSQL app@a:1,b:2/fleet",
+		"muster.db":                      "SQLite muster.db",
+		"state/muster.db":                "SQLite state/muster.db",
+		"/srv/site=a/my fleet@2/m #1.db": "SQLite /srv/site=a/my fleet@2/m #1.db",
+		"./postgres":                     "SQLite ./postgres",
+		"sqlite:a=b.db":                  "SQLite a=b.db",
+		"memory:name":                    "SQLite memory:name",
+	} {
+		if at, err := ParseLocation(text); err != nil || at.Engine()+" "+at.String() != want {
+			t.Errorf("%q: got %s %s, %v; want %s", text, at.Engine(), at, err, want)
+		}
+	}
+}
+
+func TestMalformedStoreIsRefusedWithoutItsPassword(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for _, text := range []string{
+		"postgres:/app:Tulip@db/fleet", "postgres:app:Tulip@db", "postgres//app:Tulip@db", "postgress://app:Tulip@db", "POSTGRES://app:Tulip@db",
+		"jdbc:postgresql://db/fleet?password=Tulip", "app:Tulip@db", "//app:Tulip@db/fleet", "app:Tulip://x@db", "db:5432", "postgres", "$DATABASE_URL",
+		`"postgres://app:Tulip@db"`, "'host=db password=Tulip'", "MUSTER_STORE=postgres://app:Tulip@db", "/run/postgresql password=Tulip",
+		"Host=db;Username=app;Password=Tulip", "host=db;user=app;password=Tulip", "host=db,password=Tulip", "host=app:Tulip@db", "sqlite:", "sqlite://Tulip",
+		"host=db user= password=Tulip", "host=db password=x Tulip", "host=db password=x Tulip user=app", "host=db password='Tulip", "host=db sslmode= password=Tulip",
+		"host=db password = Tulip port=x", "host=db target_session_attrs= password=Tulip", "dbname=postgres://app:Tulip@db",
+		"postgres://app:x@Tulip@db/fleet", "postgres://app:x@Tulip/y@db/fleet", "postgres://app:1/Tulip@db/fleet", "postgres://app:/Tulip@db", "postgres://app:Tulip/x@db",
+		"postgres://app:Tulip%zz@db", "postgres://app:Tulip", "postgres://app%3ATulip@db", "postgres://db/fleet&password=Tulip",
+		"postgres://db/fleet?password=x&Tulip", "postgres://db:5432?password=x@Tulip",
+	} {
+		if at, err := ParseLocation(text); err == nil {
+			t.Errorf("%q was accepted as %s %s", text, at.Engine(), at)
+		} else if _, err := Open(t.Context(), text, nil); err == nil || strings.Contains(err.Error(), "Tulip") {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+	if files, err := os.ReadDir("."); err != nil || len(files) > 0 {
+		t.Errorf("created %v: %v", files, err)
+	}
+}

@@ -1,0 +1,116 @@
+package db
+
+import (
+	"context"
+	"crypto/tls"
+	"maps"
+	"net"
+	"slices"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// A firewall or relay can drop one connection while the monitor's still works, and may go on
+// acknowledging its TCP segments. A time limit would also end slow statements. Instead, the
+// monitor looks for connections on which both ends wait for the other.
+
+// droppedAfterPolls is the number of consecutive polls that must find both ends waiting.
+const droppedAfterPolls = 6
+
+// A trackedConn lets the monitor see whether this process waits for the server.
+type trackedConn struct {
+	net.Conn
+	untrack  func()
+	backend  atomic.Int64 // ID of the server process; 0 while connecting, when connect_timeout applies
+	waiting  atomic.Int32 // reads and writes in progress
+	finished atomic.Int64 // reads and writes that have returned
+
+	// Only the monitor uses these.
+	lastFinished int64
+	stuckPolls   int
+}
+
+func (c *trackedConn) Read(p []byte) (int, error)  { return c.transfer(c.Conn.Read, p) }
+func (c *trackedConn) Write(p []byte) (int, error) { return c.transfer(c.Conn.Write, p) }
+
+func (c *trackedConn) transfer(f func([]byte) (int, error), p []byte) (int, error) {
+	c.waiting.Add(1)
+	n, err := f(p)
+	c.finished.Add(1)
+	c.waiting.Add(-1)
+	return n, err
+}
+
+func (c *trackedConn) Close() error {
+	c.untrack()
+	return c.Conn.Close()
+}
+
+// track watches c until it is closed, and closes it when conns ends.
+func (m *monitor) track(conns context.Context, c net.Conn) net.Conn {
+	t := &trackedConn{Conn: c}
+	stop := context.AfterFunc(conns, func() { c.Close() })
+	t.untrack = func() {
+		stop()
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		delete(m.tracked, t)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.tracked[t] = true
+	return t
+}
+
+// identifyBackend records which server process serves c.
+func identifyBackend(ctx context.Context, c *pgconn.PgConn) error {
+	raw := c.Conn()
+	if encrypted, ok := raw.(*tls.Conn); ok {
+		raw = encrypted.NetConn()
+	}
+	t := raw.(*trackedConn)
+	t.backend.Store(-1) // no process has this ID, so the query below is watched too
+	pid, err := backendPID(ctx, c)
+	t.backend.Store(pid)
+	return err
+}
+
+const workingBackendsSQL = `
+SELECT pid::bigint FROM pg_stat_activity WHERE usename = session_user AND coalesce(wait_event, '') NOT IN ('ClientRead', 'ClientWrite')`
+
+// closeDropped closes the connections that wait for a server process which is gone, or which
+// waits for them.
+func (m *monitor) closeDropped(ctx context.Context, server *pgx.Conn) error {
+	m.mu.Lock()
+	all := slices.Collect(maps.Keys(m.tracked))
+	m.mu.Unlock()
+	var stuck []*trackedConn
+	for _, c := range all {
+		if finished := c.finished.Load(); finished == c.lastFinished && c.waiting.Load() > 0 && c.backend.Load() != 0 {
+			stuck = append(stuck, c)
+		} else {
+			c.lastFinished, c.stuckPolls = finished, 0
+		}
+	}
+	if len(stuck) == 0 {
+		return nil
+	}
+	rows, _ := server.Query(ctx, workingBackendsSQL) // CollectRows returns the error
+	working, err := pgx.CollectRows(rows, pgx.RowTo[int64])
+	if err != nil {
+		return err
+	}
+	for _, c := range stuck {
+		if c.stuckPolls++; slices.Contains(working, c.backend.Load()) {
+			c.stuckPolls = 0
+		}
+		if c.stuckPolls >= droppedAfterPolls {
+			m.log.Warn("a database connection was dropped silently; reconnecting", "server_address", c.RemoteAddr().String())
+			m.onReset() // idle connections have probably met the same fate
+			c.Close()
+		}
+	}
+	return nil
+}

@@ -1,0 +1,195 @@
+package db
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+func TestKeywordFormSelectsPostgres(t *testing.T) {
+	t.Parallel()
+	pg, name := newPostgresDatabase(t)
+	keywords := func(address string) string {
+		return "host=" + strings.Replace(address, ":", " port=", 1) + " user=muster dbname=" + name
+	}
+	check(t, auditOnce(t, openDB(t, keywords(pg.Address()))))
+	if n := count(t, openRaw(t, "pgx", pg.URL(name)), "audit"); n != 1 {
+		t.Errorf("PostgreSQL has %d entries, want 1", n)
+	}
+	for _, address := range []string{pg.Address(), pg.Pooler(t)} {
+		if _, err := Open(t.Context(), keywords(address)+" password=two tulip=s", nil); err == nil || strings.Contains(err.Error(), "tulip") {
+			t.Errorf("with an unquoted password: %v", err)
+		}
+	}
+}
+
+func TestPoolerNeedsSessionMode(t *testing.T) {
+	t.Parallel()
+	for _, settings := range []string{"session", "transaction", "statement", "transaction\nserver_round_robin = 1", "transaction\ndefault_pool_size = 1"} {
+		t.Run(settings, func(t *testing.T) {
+			pg, name := newPostgresDatabase(t)
+			url := urlAt(pg.Pooler(t, "pool_mode = "+settings), name)
+			other := openRaw(t, "pgx", url+"&default_query_exec_mode=simple_protocol")
+			var clients sync.WaitGroup
+			for range 2 { // so that the pool has several sessions
+				clients.Go(func() { _, _ = other.Exec("SELECT pg_sleep(0.1)") })
+			}
+			clients.Wait()
+			other.SetMaxIdleConns(0)
+			d, err := Open(t.Context(), url, nil)
+			if settings == "session" {
+				check(t, err)
+				check(t, errors.Join(auditOnce(t, d), d.Ping(t.Context()), d.Close()))
+			} else if !errors.Is(err, errSharedSessions) || count(t, other, "pg_tables WHERE schemaname = 'public'") > 0 {
+				t.Errorf("got %v, want a refusal before any change", err)
+			}
+			for range 4 {
+				if n := count(t, other, "pg_settings WHERE source = 'session' AND name <> 'application_name'") + count(t, other, "pg_prepared_statements"); n > 0 {
+					t.Errorf("another client inherited %d settings and statements", n)
+				}
+			}
+		})
+	}
+}
+
+// A relay forwards connections. One that it has dropped still acknowledges data, and discards it.
+type relay struct {
+	net.Listener
+	mu    sync.Mutex
+	links []*link
+}
+
+type link struct{ dropped, monitor atomic.Bool }
+
+func newRelay(t *testing.T, server string) *relay {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	check(t, err)
+	t.Cleanup(func() { l.Close() })
+	r := &relay{Listener: l}
+	go func() {
+		for {
+			client, err := l.Accept()
+			if err != nil {
+				return
+			}
+			upstream, err := net.Dial("tcp", server)
+			if err != nil {
+				return
+			}
+			context.AfterFunc(t.Context(), func() { client.Close(); upstream.Close() })
+			k := new(link)
+			r.mu.Lock()
+			r.links = append(r.links, k)
+			r.mu.Unlock()
+			go k.forward(upstream, client)
+			go k.forward(client, upstream)
+		}
+	}()
+	return r
+}
+
+func (k *link) forward(to io.WriteCloser, from io.Reader) {
+	for buf := make([]byte, 32<<10); ; {
+		n, err := from.Read(buf)
+		if strings.Contains(string(buf[:n]), "pg_blocking_pids") {
+			k.monitor.Store(true)
+		}
+		if !k.dropped.Load() {
+			if _, failed := to.Write(buf[:n]); failed != nil || err != nil {
+				to.Close()
+			}
+		}
+		if err != nil {
+			return
+		}
+	}
+}
+
+// drop drops either the monitor's connection or all the others. It first waits for the monitor.
+func (r *relay) drop(monitor bool) {
+	for found := false; !found; time.Sleep(10 * time.Millisecond) {
+		r.mu.Lock()
+		for _, k := range r.links {
+			found = found || k.monitor.Load()
+		}
+		for _, k := range r.links {
+			if found && k.monitor.Load() == monitor {
+				k.dropped.Store(true)
+			}
+		}
+		r.mu.Unlock()
+	}
+}
+
+func (r *relay) monitors() (n int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, k := range r.links {
+		if k.monitor.Load() {
+			n++
+		}
+	}
+	return n
+}
+
+// The cases run side by side, since they only wait.
+func TestDroppedConnectionRecovers(t *testing.T) {
+	t.Parallel()
+	pg, database := newPostgresDatabase(t)
+	openDB(t, pg.URL(database))
+	var cases sync.WaitGroup
+	defer cases.Wait()
+	for name, run := range map[string]func(ctx context.Context, d *DB, r *relay) error{
+		"idle connections": func(ctx context.Context, d *DB, r *relay) error {
+			r.drop(false)
+			return d.Ping(ctx)
+		},
+		"in a snapshot": func(ctx context.Context, d *DB, r *relay) error {
+			drop := sync.OnceFunc(func() { r.drop(false) })
+			return d.Snapshot(ctx, "reading", func(x *ReadTx) error {
+				drop()
+				_, err := FindPosition(x)
+				return err
+			})
+		},
+		"in a write that holds a lock": func(ctx context.Context, d *DB, r *relay) error {
+			drop := sync.OnceFunc(func() { r.drop(false) })
+			return d.Write(ctx, "writing", time.Now(), api.SystemCaller, func(x *Tx) error {
+				_, err := x.Exec(touchHeadQuery)
+				drop()
+				_, second := x.Audit("test", "group/test", Detail{})
+				return errors.Join(err, second)
+			})
+		},
+		"the monitor's": func(ctx context.Context, d *DB, r *relay) error {
+			for r.drop(true); r.monitors() < 2 && ctx.Err() == nil; {
+				time.Sleep(10 * time.Millisecond)
+			}
+			return d.Ping(ctx)
+		},
+		"a slow statement is not interrupted": func(ctx context.Context, d *DB, _ *relay) error {
+			_, err := d.readPool.ExecContext(ctx, "SELECT pg_sleep($1)", droppedAfterPolls+3)
+			return err
+		},
+	} {
+		r := newRelay(t, pg.Address())
+		d := openDB(t, urlAt(r.Addr().String(), database))
+		cases.Go(func() {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			began := time.Now()
+			if err := run(ctx, d, r); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+			t.Logf("%s: %.1f s", name, time.Since(began).Seconds())
+		})
+	}
+}

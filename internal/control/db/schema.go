@@ -1,0 +1,106 @@
+package db
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"slices"
+	"sync"
+
+	"github.com/pressly/goose/v3"
+
+	"muster.internal/api"
+)
+
+// knownMigrations returns this program's migrations in ascending order.
+var knownMigrations = sync.OnceValue(func() (known []int64) {
+	files, _ := fs.Glob(Migrations, "migrations/*.sql") // the pattern is valid
+	for _, f := range files {
+		v, err := goose.NumericComponent(f)
+		if err != nil {
+			panic(err) // the files are embedded
+		}
+		known = append(known, v)
+	}
+	return known
+})
+
+func appliedMigrations(ctx context.Context, from sqlQuerier) ([]int64, error) {
+	return queryColumn[int64](ctx, from, "SELECT DISTINCT version_id FROM goose_db_version WHERE version_id > 0 ORDER BY 1")
+}
+
+// without returns the elements of all that are not in some.
+func without(all, some []int64) []int64 {
+	return slices.DeleteFunc(slices.Clone(all), func(v int64) bool { return slices.Contains(some, v) })
+}
+
+// CheckMigrations reports whether applied is the schema of this version. It returns an error
+// if a migration is unknown.
+func CheckMigrations(applied []int64) (current bool, err error) {
+	known := knownMigrations()
+	if unknown := without(applied, known); len(unknown) > 0 {
+		return false, fmt.Errorf("the database has schema version %d, but this musterd knows only versions up to %d; "+
+			"use a newer musterd, or restore a backup from before the upgrade", slices.Max(unknown), slices.Max(known))
+	}
+	return slices.Equal(applied, known), nil
+}
+
+// checkOpenable refuses a database that a newer musterd has migrated. Unless importing is set, it
+// also refuses one between Import and FinishImport.
+func (d *DB) checkOpenable(ctx context.Context, importing bool) error {
+	tables, err := d.listTables(ctx, d.readPool)
+	if !importing && slices.Contains(tables, importMarker) {
+		return ErrIncompleteRestore
+	}
+	if err != nil || !slices.Contains(tables, goose.DefaultTablename) {
+		return err
+	}
+	applied, err := appliedMigrations(ctx, d.readPool)
+	if err == nil {
+		_, err = CheckMigrations(applied)
+	}
+	return err
+}
+
+// Open applies every known migration, so one that is applied later is both unknown and the last.
+var lastMigrationQuery = Define("schema/last", `SELECT version_id FROM goose_db_version WHERE id = (SELECT max(id) FROM goose_db_version)`)
+
+// checkSchema fails, now and for good, if a newer musterd has migrated the open database.
+func (d *DB) checkSchema(from Querier) error {
+	var last int64
+	if _, err := from.Get(lastMigrationQuery, nil, &last); err != nil || slices.Contains(knownMigrations(), last) {
+		return err
+	}
+	if d.newerSchema.Swap(last) == 0 {
+		d.log.Error("a newer musterd has migrated the database; this one refuses all requests until it is upgraded and restarted",
+			"database_schema", last, "known_schema", slices.Max(knownMigrations()))
+	}
+	return d.Outdated()
+}
+
+// Outdated returns an error once a write or Ping has found that a newer musterd migrated the
+// database. Every later operation fails with it, even a read: the data may have a new meaning.
+func (d *DB) Outdated() error {
+	version := d.newerSchema.Load()
+	if version == 0 {
+		return nil
+	}
+	p := api.Problemf(api.CodeUnavailable, "the database now has schema version %d, but this musterd knows only versions up to %d; "+
+		"nothing was changed: upgrade and restart this musterd", version, slices.Max(knownMigrations()))
+	p.RetryAfter = 2
+	return p
+}
+
+// A SchemaState compares the migrations that a database has with those of this program.
+type SchemaState struct {
+	Version int64   // this program's newest migration
+	Missing []int64 // known, but not applied
+	Unknown []int64 // applied by a newer program
+}
+
+// Schema returns the state of the database's schema.
+func (d *DB) Schema(ctx context.Context) (SchemaState, error) {
+	applied, err := appliedMigrations(ctx, d.readPool)
+	known := knownMigrations()
+	return SchemaState{Version: slices.Max(known), Missing: without(known, applied), Unknown: without(applied, known)}, err
+}

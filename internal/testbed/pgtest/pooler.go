@@ -1,0 +1,60 @@
+package pgtest
+
+import (
+	"bytes"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"muster.internal/internal/testbed"
+)
+
+// Address returns the server's HOST:PORT.
+func (p *Server) Address() string { return "127.0.0.1:" + strconv.Itoa(p.port) }
+
+// Pooler runs PgBouncer in front of the server until the test ends, and returns its HOST:PORT.
+// It skips the test if PgBouncer is not installed.
+func (p *Server) Pooler(t testing.TB, settings ...string) string {
+	t.Helper()
+	program, err := exec.LookPath("pgbouncer")
+	if err != nil {
+		if program, err = exec.LookPath("/usr/sbin/pgbouncer"); err != nil {
+			t.Skip("the package pgbouncer is not installed")
+		}
+	}
+	port := strconv.Itoa(testbed.Port())
+	file := filepath.Join(p.dir, "pgbouncer-"+port+".ini")
+	config := fmt.Sprintf("[databases]\n* = host=127.0.0.1 port=%d user=muster\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = %s\nunix_socket_dir =\nauth_type = any\n%s\n",
+		p.port, port, strings.Join(settings, "\n"))
+	as, err := serverCredential(p.dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	var output bytes.Buffer
+	cmd := exec.Command(program, file)
+	cmd.Stderr, cmd.SysProcAttr = &output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: as}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	stop := func() { _, _ = cmd.Process.Kill(), cmd.Wait() } // it may have exited already
+	t.Cleanup(stop)
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+		if c, err := net.Dial("tcp", "127.0.0.1:"+port); err == nil {
+			c.Close()
+			return "127.0.0.1:" + port
+		}
+	}
+	stop()
+	t.Fatalf("pgbouncer does not listen: %s", &output)
+	return ""
+}
