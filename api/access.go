@@ -153,7 +153,7 @@ var accessTable = map[Action]struct {
 	ActHealth:              {anonymous: true},
 	ActLogin:               {anonymous: true},
 	ActRegister:            {anonymous: true},
-	ActRefresh:             {scopes: []Scope{ScopeAgent}},
+	ActRefresh:             {scopes: []Scope{ScopeAgent}, node: true},
 	ActHeartbeat:           {scopes: []Scope{ScopeAgent}},
 	ActRegistrationRead:    {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActRegistrationApprove: {roles: []Role{Admin}},

@@ -170,11 +170,16 @@ func (h *simulatedHost) Describe() error {
 	if h.described {
 		return nil
 	}
-	if err := h.withAgentKey(func(c *client.Client) error {
-		_, err := timeCall(h.f, func() (api.Registration, error) {
-			return c.Refresh(h.power, api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build})
-		})
+	refresh := func(c *client.Client) error {
+		_, err := c.Refresh(h.power, api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build})
 		return err
+	}
+	if _, err := timeCall(h.f, func() (struct{}, error) {
+		err := refresh(h.certClient)
+		if api.IsCode(err, api.CodeForbidden) { // an older musterd, given with -against
+			err = h.withAgentKey(refresh)
+		}
+		return struct{}{}, err
 	}); err != nil {
 		return err
 	}

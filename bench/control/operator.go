@@ -113,10 +113,11 @@ func runOperator() error {
 	var l latencyTracker
 	go func() {
 		for ; ; time.Sleep(200 * time.Millisecond) {
-			l.since.Store(time.Now().UnixNano())
+			began := time.Now().UnixNano()
+			l.since.Store(began)
 			_, err := c.Node(context.Background(), s.Node)
 			l.recordWait() // a failed request counts as waiting too
-			if err != nil {
+			if err != nil && began > l.up.Load() { // no call can succeed while musterd is down
 				l.failed.Add(1)
 			}
 			l.since.Store(0)

@@ -406,7 +406,7 @@ func (l *link) Describe() error {
 	}
 	p := api.Profile{Profile: profile, Facts: l.e.nodeFacts(l.dir)}
 	if d := digestOf(p); d != l.described {
-		if err := (&heartbeatClient{ctx: l.ctx, e: l.e, remote: l.keyClient, epoch: l.credential.Epoch}).Refresh(); err != nil {
+		if err := l.refresh(); err != nil {
 			return err
 		}
 		if err := l.certClient.LinkProfile(l.ctx, p); err != nil {
@@ -419,6 +419,18 @@ func (l *link) Describe() error {
 	}
 	l.describedAt, l.describedDisks = up, disks
 	return nil
+}
+
+// refresh sends the inventory on the link's connection. A second connection would double the
+// handshakes when a whole site starts at once.
+func (l *link) refresh() error {
+	h := heartbeatClient{ctx: l.ctx, e: l.e, remote: l.certClient, epoch: l.credential.Epoch}
+	err := h.Refresh()
+	if api.IsCode(err, api.CodeForbidden) { // an older control plane accepts only the agent key
+		h.remote = l.keyClient
+		err = h.Refresh()
+	}
+	return err
 }
 
 func (l *link) Probe() { l.monitor.probeOnce(l.ctx) }
