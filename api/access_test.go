@@ -78,8 +78,8 @@ func TestAccessInvariants(t *testing.T) {
 			case !may && open:
 				t.Errorf("%s may not %s, which is open to all callers", c.name, a)
 			case !may || open:
-			case c.NodeID != "" && !strings.HasPrefix(string(a), "link"):
-				t.Errorf("%s may %s, which is not a link action", c.name, a)
+			case c.NodeID != "" && !strings.HasPrefix(string(a), "link") && a != api.ActRefresh:
+				t.Errorf("%s may %s, which is neither a link action nor its own inventory", c.name, a)
 			case c.Expired && a != "link_certificate":
 				t.Errorf("%s may %s, which requires an unexpired certificate", c.name, a)
 			case c.Operator == "" && c.KeyID == "" || c.Role == "" && c.Scope == "":

@@ -428,9 +428,9 @@ func TestDeclareRejectsOldAgent(t *testing.T) {
 func TestRefreshWithCertificate(t *testing.T) {
 	forEachEngine(t, func(p *testServer) {
 		a := p.newAgent(1)
-		r, err := a.c.Refresh(p.Context(), api.RefreshRequest{Version: "9.9"})
-		if p.ok(err); r.NodeID != a.node || r.AgentVersion != "9.9" {
-			p.Errorf("refreshed node %s to version %q; want %s and 9.9", r.NodeID, r.AgentVersion, a.node)
+		r, err := a.c.Refresh(p.Context(), api.RefreshRequest{Hostname: "renamed"})
+		if p.ok(err); r.NodeID != a.node || r.Hostname != "renamed" {
+			p.Errorf("refreshed node %s with hostname %q; want %s and renamed", r.NodeID, r.Hostname, a.node)
 		}
 	})
 }
