@@ -116,7 +116,7 @@ func runOperator() error {
 			began := time.Now().UnixNano()
 			l.since.Store(began)
 			_, err := c.Node(context.Background(), s.Node)
-			l.recordWait() // a failed request counts as waiting too
+			l.recordWait()                         // a failed request counts as waiting too
 			if err != nil && began > l.up.Load() { // no call can succeed while musterd is down
 				l.failed.Add(1)
 			}
