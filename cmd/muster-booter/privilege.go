@@ -118,7 +118,7 @@ type bindThread struct{ calls chan func() }
 func startBindThread() (*bindThread, error) {
 	t := &bindThread{make(chan func())}
 	go func() {
-		runtime.LockOSThread() // for good, so that no other goroutine gets the capabilities
+		runtime.LockOSThread() // never unlocked, so that no other goroutine gets the capabilities
 		for f := range t.calls {
 			f()
 		}

@@ -98,8 +98,8 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// siteFor returns the booter's services at the address that r came to, which the client
-// evidently can reach.
+// siteFor returns the booter's services at the address that r came to, because the client
+// can reach that one.
 func (b *Booter) siteFor(r *http.Request) boot.Site {
 	if at, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr); ok {
 		return b.site.At(at.AddrPort().Addr().Unmap())

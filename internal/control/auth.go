@@ -51,7 +51,7 @@ func (c *Control) identifyCaller(ctx context.Context, now time.Time, creds httpa
 		return c.identifyByCertificate(ctx, now, creds.Certificate, source)
 	}
 	bearer := creds.Bearer
-	known := "bearer " + bearer // so that no token has the cache entry of a certificate, which is public
+	known := "bearer " + bearer // the prefix keeps a token from matching the cache entry of a certificate, which is public
 	if caller, until, ok := c.keys.get(ctx, now, known); ok {
 		caller.Source = source
 		return caller, until, nil

@@ -108,7 +108,7 @@ func (m *monitor) closeDropped(ctx context.Context, server *pgx.Conn) error {
 		}
 		if c.stuckPolls >= droppedAfterPolls {
 			m.log.Warn("a database connection was dropped silently; reconnecting", "server_address", c.RemoteAddr().String())
-			m.onReset() // idle connections have probably met the same fate
+			m.onReset() // idle connections were probably dropped too
 			c.Close()
 		}
 	}

@@ -65,7 +65,7 @@ func (d *DB) checkOpenable(ctx context.Context, importing bool) error {
 // Open applies every known migration, so one that is applied later is both unknown and the last.
 var lastMigrationQuery = Define("schema/last", `SELECT version_id FROM goose_db_version WHERE id = (SELECT max(id) FROM goose_db_version)`)
 
-// checkSchema fails, now and for good, if a newer musterd has migrated the open database.
+// checkSchema fails if a newer musterd has migrated the open database. The failure is permanent.
 func (d *DB) checkSchema(from Querier) error {
 	var last int64
 	if _, err := from.Get(lastMigrationQuery, nil, &last); err != nil || slices.Contains(knownMigrations(), last) {

@@ -43,7 +43,7 @@ func (ownedRequest) Schema(r huma.Registry) *huma.Schema {
 
 func (ownedResponse) Schema(r huma.Registry) *huma.Schema { return ownedRequest{}.Schema(r) }
 
-// marshalBody encodes a response. It spares a stored list the copy that encoding/json makes.
+// marshalBody encodes a response. It writes a stored list directly, because encoding/json would copy it.
 func marshalBody(w io.Writer, v any) error {
 	owned, ok := v.(ownedResponse)
 	if !ok {

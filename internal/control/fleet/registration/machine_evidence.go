@@ -29,7 +29,7 @@ func findConflict(t *store.Tx, uuid string, sh *inventory.Shared, evidence inven
 		holders = append(holders, "")
 		return scan(&holders[len(holders)-1])
 	}
-	// Every NIC is checked, because a machine owns those that pass.
+	// Check every NIC, because the machine becomes the owner of all that it reports.
 	if err := t.EachBatch(macHoldersQuery, db.ColumnOf(evidence.MACs, func(mac string) string { return mac }), addHolder); err != nil {
 		return nil, inventory.Verdict{}, err
 	}
