@@ -97,7 +97,7 @@ var limitsByRoute = map[string]routeLimits{
 
 	"booter-feed":        {stores: "the booter's position"},
 	"booter-sightings":   {body: bodyLimit, objects: 2_000, stores: "5,000 unknown NICs for each booter, and 10,000 in total"},
-	"booter-traces":      {body: traceLimit, objects: 10_000, stores: "20,000 traces of 48 KiB in total, trimmed every minute"},
+	"booter-traces":      {body: traceLimit, objects: 10_000, stores: "20,000 traces in total, of at most 48 KiB each, trimmed every minute"},
 	"booter-status":      {body: bodyLimit, stores: storesNewest},
 	"announce":           {body: sysinfoLimit, stores: storesUnapproved},
 	"survey":             {body: bodyLimit, values: hardwareValues, stores: storesUnapproved},

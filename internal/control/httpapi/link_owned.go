@@ -96,10 +96,14 @@ func (o *ownedRequest) decodeObject(d *entryDecoder, size int) error {
 	if start, _ := d.Token(); start != json.Delim('{') {
 		return errNotJSON
 	}
-	for o.list = "[]"; d.More(); {
+	o.list = "[]"
+	for seen := false; d.More(); {
 		key, err := d.Token()
 		if name, _ := key.(string); strings.EqualFold(name, "owned") {
-			err = o.decodeList(d, size)
+			if seen { // each list would allocate room for the whole body
+				return markedError("owned", "appears more than once")
+			}
+			seen, err = true, o.decodeList(d, size)
 		} else if err == nil {
 			err = d.decode(new(json.RawMessage)) // from a newer agent
 		}

@@ -48,6 +48,7 @@ func TestOwnedListIsCheckedByEntry(t *testing.T) {
 		{body: `{"owned":[{},{"since":"0000-01-01T00:00:00Z"}]}`, field: "owned[1].since"},
 		{body: `{"owned":[{"ref":1}]}`, field: "owned.ref"},
 		{body: `{"owned":[` + strings.Repeat(`{"ref":"`+strings.Repeat("x", 190)+`"},`, 39_000) + `{}]}`, field: "owned"},
+		{body: `{"owned":[{}],"OWNED":[{}]}`, field: "owned"},
 		{body: `{"owned":{}}`, field: "owned"},
 		{body: `{"owned":[{}`, field: "body"},
 		{body: `{"owned":[{}]`, field: "body"},

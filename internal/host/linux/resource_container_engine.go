@@ -149,15 +149,16 @@ func (e *engine) pull(r *resource.Container) error {
 	} else {
 		err = e.pullWithAPI(r.Image, auth)
 	}
+	advice := ""
 	switch {
 	case err == nil:
 		return nil
 	case auth == "" && isAuthFailure(err):
-		return fmt.Errorf("cannot pull image %s: %w; if the image is private, give the container a \"registry\" login", r.Image, err)
+		advice = `; if the image is private, give the container a "registry" login`
 	case via.IsSet() && !e.isPodman && e.lacksProxy():
-		return fmt.Errorf("cannot pull image %s: %w; Docker is running without this node's proxy setting, which it reads at startup: systemctl restart docker", r.Image, err)
+		advice = "; Docker is running without this node's proxy setting, which it reads at startup: systemctl restart docker"
 	}
-	return fmt.Errorf("cannot pull image %s: %s", r.Image, via.Redact(err.Error()))
+	return fmt.Errorf("cannot pull image %s: %s%s", r.Image, via.Redact(err.Error()), advice)
 }
 
 func (e *engine) pullWithAPI(image, auth string) error {
