@@ -72,6 +72,11 @@ func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decisi
 	if d.Serve {
 		every = servedSightingInterval
 	}
+	if e.Interface == "" { // a packet can arrive on a new interface before its name is known
+		if e.Interface = s.links.name(index); e.Interface != "" {
+			every = 0
+		}
+	}
 	if e.queued || e.Arch == int(d.Arch) && now.Sub(e.reportedAt) < every {
 		return
 	}

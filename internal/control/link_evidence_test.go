@@ -115,7 +115,16 @@ func TestBrokenPollDisconnects(t *testing.T) {
 	f := newEvidenceFixture(t)
 	f.poll(f.a, api.LinkPoll{Capability: api.Capability, Probed: true}).End()
 	closed, cancel := context.WithCancel(t.Context())
-	cancel()
+	defer cancel()
+	go func() { // the connection closes once the poll waits
+		for w := f.a.watcher; closed.Err() == nil; time.Sleep(time.Millisecond) {
+			w.mu.Lock()
+			if len(w.waiting[f.node.NodeID]) > 0 {
+				cancel()
+			}
+			w.mu.Unlock()
+		}
+	}()
 	_, err := f.a.As(f.node).LinkNext(closed, api.LinkPoll{Capability: api.Capability})
 	f.ok(err)
 	f.expect("after the poll broke", true, noEvidence)
