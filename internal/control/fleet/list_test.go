@@ -141,6 +141,8 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 		{name: "secrets", fetch: fetcher(t, s.Secrets, func(p paging) api.SecretFilter { return api.SecretFilter{Paging: p} }), sources: one("secrets", "true", "name", nil)},
 		{name: "images", fetch: fetcher(t, s.Images, func(p paging) api.ImageFilter { return api.ImageFilter{Paging: p} }),
 			sources: one("images", "current", "digest", set{"name": "id"})},
+		{name: "packages", fetch: fetcher(t, s.Packages, func(p paging) api.PackageFilter { return api.PackageFilter{Paging: p} }),
+			sources: one("packages", "size = 1", "name", set{"version": "id"})},
 		{name: "modules", fetch: fetcher(t, s.Modules, func(p paging) api.ModuleFilter { return api.ModuleFilter{Paging: p} }),
 			sources: one("modules", "name = 'motd'", "name", set{"desired": "false"})},
 		{name: "module versions", fetch: fetcher(t, s.ModuleVersions, func(p paging) api.ModuleVersionFilter { return api.ModuleVersionFilter{Paging: p, Module: "motd"} }),

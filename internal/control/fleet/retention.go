@@ -68,7 +68,7 @@ var retentionRules = []retentionRule{
 	{"tokens", "Until they expire."},
 	{"idempotency_keys", fmt.Sprintf("For 24 hours, and at most %d per caller.", store.MaxIdempotencyKeys)},
 	{"webhook_deliveries", fmt.Sprintf("For %s after the last attempt. At most %d delivered and about %d pending ones per webhook.", days(webhook.Retention), webhook.MaxDelivered, api.WebhookQueueLimit)},
-	{"booters expected_machines expected_evidence firmware_minimums images operators providers secrets shared_identities webhooks", "Configuration; kept until an operator removes it."},
+	{"booters expected_machines expected_evidence firmware_minimums images operators packages providers secrets shared_identities webhooks", "Configuration; kept until an operator removes it."},
 	{"booter_keys", "Until the key is revoked or the booter is removed. At most 256 rows for each key."},
 }
 

@@ -1,0 +1,109 @@
+package api
+
+import (
+	"context"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// PackageService manages the agent's own packages. A node whose declaration names a version
+// of the package muster-host downloads it from the control plane.
+type PackageService interface {
+	// Packages returns one page of packages, ordered by file name.
+	Packages(ctx context.Context, f PackageFilter) (Page[Package], error)
+	// AddPackage publishes a file that was stored with PutBlob. Adding the same file again
+	// changes nothing. Other content for the same version, architecture and format is a conflict.
+	AddPackage(ctx context.Context, f PackageFile) (Package, error)
+	// RemovePackages deletes every package of a version.
+	RemovePackages(ctx context.Context, version string) error
+}
+
+// MaxPackageSize is the size limit of a package in bytes.
+const MaxPackageSize = 256 << 20
+
+// A PackageFormat is the kind of file that a package is.
+type PackageFormat string
+
+const (
+	DebPackage     PackageFormat = "deb"
+	RPMPackage     PackageFormat = "rpm"
+	PacmanPackage  PackageFormat = "pacman"
+	TarballPackage PackageFormat = "tarball"
+)
+
+// PackageFormats lists every format.
+var PackageFormats = []PackageFormat{DebPackage, RPMPackage, PacmanPackage, TarballPackage}
+
+// A PackageRef identifies a package.
+type PackageRef struct {
+	Version string        `json:"version"`
+	Arch    string        `json:"arch"` // as in GOARCH
+	Format  PackageFormat `json:"format"`
+}
+
+// String formats the reference for messages, such as "muster-host 1.2.0 (amd64 deb)".
+func (r PackageRef) String() string {
+	return "muster-host " + r.Version + " (" + r.Arch + " " + string(r.Format) + ")"
+}
+
+// A PackageFile is the name and content of a package.
+type PackageFile struct {
+	Name   string `json:"name" maxLength:"128"`  // as written by make package; see ParsePackageName
+	Digest string `json:"digest" maxLength:"71"` // "sha256:" and 64 hex digits
+	Size   int64  `json:"size"`                  // in bytes
+}
+
+// A Package is one version of the agent, for one architecture and in one format.
+type Package struct {
+	PackageRef
+	PackageFile
+	AddedAt time.Time `json:"added_at"`
+	AddedBy string    `json:"added_by"`
+}
+
+// A SignedPackage is a package as offered to a node.
+type SignedPackage struct {
+	PackageRef
+	PackageFile
+	// Signatures cover the version, architecture, format, digest and size. There is one from
+	// each trusted generation of the CA.
+	Signatures []string `json:"signatures"`
+}
+
+// A PackageFilter selects packages.
+type PackageFilter struct {
+	Paging
+	Search string `query:"search" maxLength:"256" doc:"Text in the file name, ignoring case"`
+}
+
+// packageNames has the pattern of each format's file name. V is the version and A the architecture.
+var packageNames = map[PackageFormat]string{
+	DebPackage:     `^muster-host_V_A\.deb$`,
+	RPMPackage:     `^muster-host-V-1\.A\.rpm$`,
+	PacmanPackage:  `^muster-host-V-1-A\.pkg\.tar\.zst$`,
+	TarballPackage: `^muster-host-V-linux-A\.tar\.gz$`,
+}
+
+// ParsePackageName returns the package that a file of this name holds, and reports whether
+// make package gives that name to a package of the agent.
+func ParsePackageName(name string) (PackageRef, bool) {
+	parts := strings.NewReplacer("V", `([0-9][0-9A-Za-z.+~_-]{0,63})`, "A", `(x86_64|[a-z0-9]{3,12})`)
+	for format, pattern := range packageNames {
+		if m := regexp.MustCompile(parts.Replace(pattern)).FindStringSubmatch(name); m != nil {
+			return PackageRef{Version: m[1], Arch: PackageArch(m[2]), Format: format}, true
+		}
+	}
+	return PackageRef{}, false
+}
+
+// PackageArch converts a package manager's name of an architecture to that in GOARCH.
+func PackageArch(name string) string {
+	switch name {
+	case "x86_64":
+		return "amd64"
+	case "aarch64":
+		return "arm64"
+	}
+	return name
+}
