@@ -96,6 +96,8 @@ type BooterStatus struct {
 	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
+	// Version is that of muster-booter. Older booters omit it.
+	Version string `json:"version,omitempty" maxLength:"256"`
 	// OtherAddresses are the addresses at which it serves further networks.
 	OtherAddresses []string `json:"other_addresses,omitempty" maxItems:"4096"`
 	// Offline is set while it has no working interface and address, and so serves no

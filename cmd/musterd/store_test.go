@@ -1,10 +1,19 @@
 package main
 
 import (
+	"bytes"
 	"database/sql"
+	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pressly/goose/v3"
+
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
 )
 
 func TestEveryCommandRefusesNewerSchema(t *testing.T) {
@@ -22,6 +31,64 @@ func TestEveryCommandRefusesNewerSchema(t *testing.T) {
 	} {
 		wantRun(t, exitFailure, "schema version 9999, but this musterd knows only", append(strings.Fields(command), "--dir", dir)...)
 	}
+}
+
+// newOlderStateDir returns the directory of a stopped control plane whose last migration is missing.
+func newOlderStateDir(t *testing.T) (dir string, version int64) {
+	dir = t.TempDir()
+	check(t, db.WithMigrator(t.Context(), filepath.Join(dir, "muster.db"), func(p *goose.Provider, raw *sql.DB) {
+		all := p.ListSources()
+		version = all[len(all)-2].Version
+		_, err := p.UpTo(t.Context(), version)
+		check(t, err)
+		_, err = raw.Exec("INSERT INTO master_key (id, fingerprint) VALUES (1, ?)", store.MasterKeyFingerprint(bytes.Repeat([]byte{7}, 32)))
+		check(t, err)
+	}))
+	check(t, os.WriteFile(filepath.Join(dir, "master.key"), []byte(strings.Repeat("07", 32)), 0o600))
+	return dir, version
+}
+
+func schemaVersion(t *testing.T, file string) (version int64) {
+	check(t, db.WithMigrator(t.Context(), file, func(p *goose.Provider, _ *sql.DB) {
+		var err error
+		version, err = p.GetDBVersion(t.Context())
+		check(t, err)
+	}))
+	return version
+}
+
+func TestOnlyAPreparedServerMigrates(t *testing.T) {
+	t.Parallel()
+	dir, older := newOlderStateDir(t)
+	file := filepath.Join(dir, "muster.db")
+	saved := fmt.Sprint(file, ".schema-", older)
+	refuses := func(command, message string) {
+		t.Helper()
+		wantRun(t, exitFailure, message, append(strings.Fields(command), "--dir", dir)...)
+		if got := schemaVersion(t, file); got != older {
+			t.Fatalf("musterd %s migrated the database to version %d", command, got)
+		}
+	}
+	for _, command := range []string{"key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key", "adopt-ca"} {
+		refuses(command, fmt.Sprintf("schema version %d, and this musterd needs version %d", older, older+1))
+	}
+	otherKey := filepath.Join(t.TempDir(), "key")
+	refuses("--listen 127.0.0.1:0 --master-key-file "+otherKey, "another master key") // missing
+	check(t, os.WriteFile(otherKey, []byte(strings.Repeat("08", 32)), 0o600))
+	refuses("--listen 127.0.0.1:0 --master-key-file "+otherKey, "another master key")
+	check(t, os.Mkdir(saved, 0o700))
+	refuses("--listen 127.0.0.1:0", "cannot copy it to "+saved)
+	check(t, os.Remove(saved))
+
+	c, err := control.Open(t.Context(), control.Config{Dir: dir})
+	check(t, err)
+	check(t, c.Close())
+	info, err := os.Stat(saved)
+	check(t, err)
+	if now, kept := schemaVersion(t, file), schemaVersion(t, saved); now != older+1 || kept != older || info.Mode().Perm() != 0o600 {
+		t.Errorf("the database has version %d, and its copy version %d and mode %v", now, kept, info.Mode())
+	}
+	wantAbsent(t, dir+"/*.partial")
 }
 
 func TestStorePasswordIsNeverPrinted(t *testing.T) {

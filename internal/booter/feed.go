@@ -224,7 +224,7 @@ func (b *Booter) reportShutdown() {
 // status returns the booter's status. The change feed position is read first, so the
 // status implies nothing about machines that were announced after that position.
 func (b *Booter) status() api.BooterStatus {
-	s := api.BooterStatus{Booter: b.cfg.Name, Seq: b.dir.Seq(), Time: b.now().UTC(),
+	s := api.BooterStatus{Booter: b.cfg.Name, Version: api.Build, Seq: b.dir.Seq(), Time: b.now().UTC(),
 		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.otherServers.list(), Loops: b.loopingMachines()}
 	if b.cfg.SavedCA != nil {
 		s.CA = b.cfg.SavedCA()

@@ -60,9 +60,9 @@ func (a *app) booterLs() *cobra.Command {
 				}
 				rows := make([][]string, len(bs))
 				for i, b := range bs {
-					rows[i] = []string{orDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.formatBooterSeen(b), orDash(strings.Join(b.Addresses(), ",")), yesNo(b.Proxy)}
+					rows[i] = []string{orDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.formatBooterSeen(b), orDash(strings.Join(b.Addresses(), ",")), yesNo(b.Proxy), orDash(b.Version)}
 				}
-				a.printWideTable(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN", "ADDRESS", "PROXY"}, 2, rows)
+				a.printWideTable(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN", "ADDRESS", "PROXY", "VERSION"}, 3, rows)
 				for _, b := range bs {
 					for _, e := range b.Errors {
 						a.warn(w, "%s: %s", sanitize(b.Booter), sanitize(e))

@@ -22,7 +22,7 @@ var bundleParts = []bundlePart{
 		attention.kind attention.severity attention.object.kind attention.object.id attention.message
 		installs.machine installs.started_at installs.percent`),
 	selectFields("replicas.json", fromFleet(fleet.Replicas), `id host url status answering version started_at last_seen clock_offset_ms`),
-	selectFields("booters.json", fromFleet(fleet.Booters), `booter address seq staged counters.* proxy bus_sessions stopped last_seen clock_skew_seconds
+	selectFields("booters.json", fromFleet(fleet.Booters), `booter version address seq staged counters.* proxy bus_sessions stopped last_seen clock_skew_seconds
 		other_servers.address other_servers.same other_servers.differs loops.mac loops.count`),
 	selectFields("config/boot-policy.json", fromFleet(fleet.BootPolicy), `seq adopt_disks answer_only_pxe auto_enroll
 		enrollment_pi.name enrollment_pi.digest rescue_pi.name rescue_pi.digest networks.name networks.prefix networks.start networks.end

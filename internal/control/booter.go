@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -89,7 +90,7 @@ func (s session) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 	if len(b.Sessions) > maxSessions {
 		return api.Invalid("sessions", "a report may contain at most %d boot bus sessions", maxSessions)
 	}
-	if err := checkBooter(b.Booter); err != nil {
+	if err := cmp.Or(checkBooter(b.Booter), checkText("version", b.Version)); err != nil {
 		return err
 	}
 	if err := s.store.AuthorizeBooter(ctx, s.now(), s.by, b.Booter); err != nil {

@@ -206,7 +206,7 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	}
 	at := c.cfg.storeLocation()
 	c.log.Info("opening the database", "engine", at.Engine(), "location", at.String())
-	if c.store, err = openFleet(ctx, c.cfg, store.Options{Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget, AuditLimiter: c.auditLimiter}); err != nil {
+	if c.store, err = c.openAndMigrate(ctx, store.Options{Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget, AuditLimiter: c.auditLimiter}); err != nil {
 		return err
 	}
 	if err := c.openAuthority(ctx, names); err != nil {

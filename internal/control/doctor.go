@@ -26,6 +26,7 @@ var doctorChecks = []struct {
 	{"recovery", (*Control).checkRecovery},
 	{"backup", (*Control).checkBackup},
 	{"replicas", (*Control).checkReplicas},
+	{"upgrade", (*Control).checkUpgrade},
 	{"certificates", (*Control).checkCertificates},
 	{"node-certificates", (*Control).checkNodeCertificates},
 	{"server-clocks", (*Control).checkServerClocks},

@@ -79,18 +79,25 @@ func (h *eventHub) dropLocked(s *subscriber) {
 
 // close drops all subscribers and waits for the hub to stop.
 func (h *eventHub) close() {
+	h.dropAll()
+	h.work.Wait()
+}
+
+func (h *eventHub) dropAll() {
 	h.mu.Lock()
+	defer h.mu.Unlock()
 	for s := range h.subs {
 		h.dropLocked(s)
 	}
-	h.mu.Unlock()
-	h.work.Wait()
 }
 
 func (h *eventHub) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := h.c.store.Committed()
 		if err := h.broadcastNew(ctx); err != nil {
+			if h.c.store.Outdated() != nil { // no more events will arrive here
+				h.dropAll()
+			}
 			if ctx.Err() == nil {
 				h.c.log.Warn("cannot read the change feed for the event stream; retrying", "error", err)
 				ctxtime.Sleep(ctx, time.Second)
@@ -268,6 +275,9 @@ func (r *eventReader) streamLive(ctx context.Context, sub *subscriber) error {
 		select {
 		case e, ok := <-sub.in:
 			if !ok {
+				if err := r.store.Outdated(); err != nil {
+					return err
+				}
 				return errTooSlow(r.pos)
 			}
 			if e.ID != 0 && e.ID <= r.pos {

@@ -81,7 +81,7 @@ func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 		}
 	}
 	load := func(bool) ([][]byte, error) { return readMasterKeys(cfg.masterKeyFile()) }
-	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), LoadMasterKeys: load}, time.Now(), Local,
+	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), LoadMasterKeys: load, KeepSchema: true}, time.Now(), Local,
 		func(generation int64) (store.Authority, error) { return newStoredCA(generation, time.Now()) })
 }
 
@@ -94,7 +94,7 @@ func (c Config) checkDatabaseExists() error {
 }
 
 // withDatabase opens an existing database and calls f. It works whether or not a control plane
-// is running.
+// is running, and never migrates.
 func withDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) error {
 	if err := cfg.checkDatabaseExists(); err != nil {
 		return err
@@ -107,7 +107,7 @@ func withAnyDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	s, err := openFleet(ctx, cfg, store.Options{})
+	s, err := openFleet(ctx, cfg, store.Options{KeepSchema: true})
 	if err != nil {
 		return err
 	}

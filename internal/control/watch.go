@@ -126,6 +126,9 @@ func (w *feedWatcher) run(ctx context.Context, pos int64) {
 		changed := w.c.store.Committed()
 		entries, err := w.c.store.AuditAfter(ctx, pos, "", eventPage)
 		if err != nil {
+			if w.c.store.Outdated() != nil { // the polls then fail, and their clients move to an upgraded replica
+				w.wakeAll()
+			}
 			if ctx.Err() == nil {
 				w.c.log.Warn("cannot read the change feed for long polls; retrying", "error", err)
 				ctxtime.Sleep(ctx, time.Second)

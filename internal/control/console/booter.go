@@ -18,14 +18,14 @@ func bootersPage(r *request) (*page, error) {
 	}
 	t := newTable(empty{Title: "No booter has reported", Text: "A booter serves DHCP and boot files on one network segment. It needs two API keys, with the scopes booter and ur_enroll.",
 		Command: "muster-booter --help", Buttons: []button{linkButton("Go to API keys", "/access/keys")}},
-		"Booter", "Status", "Address", "DHCP", "Staged images", "Connected machines", "Last report")
+		"Booter", "Status", "Address", "DHCP", "Staged images", "Connected machines", "Version", "Last report")
 	var findings itemList
 	for _, b := range booters {
 		state, dhcp := booterStatus(r, b), "Assigns addresses"
 		if b.Proxy {
 			dhcp = "Proxy"
 		}
-		t.add(b.Booter, text(b.Booter), badge(state), mono(strings.Join(b.Addresses(), " ")), text(dhcp), number(len(b.Staged)), number(b.SessionCount), at(orZero(b.LastSeen))).
+		t.add(b.Booter, text(b.Booter), badge(state), mono(strings.Join(b.Addresses(), " ")), text(dhcp), number(len(b.Staged)), number(b.SessionCount), text(b.Version), at(orZero(b.LastSeen))).
 			withMenu(r.button("booter-rm", "name", b.Booter).disabledIf(state == status.BooterRunning || state == status.BooterOffline, "The booter is running. Stop it first."))
 		findings = append(findings, booterFindings(r, b)...)
 	}

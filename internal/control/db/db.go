@@ -46,18 +46,32 @@ type DB struct {
 // this program does not know. See ParseLocation for the forms of url.
 // log receives the causes that errors do not reveal to callers; it may be nil.
 func Open(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
-	return open(ctx, url, log, false)
+	return open(ctx, url, log, openMigrating)
+}
+
+// OpenCurrent is like Open, but returns an *OlderSchemaError instead of migrating an existing
+// database. A migration would stop the older replicas that use it.
+func OpenCurrent(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
+	return open(ctx, url, log, openCurrent)
 }
 
 // OpenImported is like Open, for the process that has yet to call FinishImport.
 func OpenImported(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
-	return open(ctx, url, log, true)
+	return open(ctx, url, log, openImporting)
 }
 
-func open(ctx context.Context, url string, log *slog.Logger, importing bool) (*DB, error) {
+type openMode int
+
+const (
+	openMigrating openMode = iota
+	openCurrent
+	openImporting
+)
+
+func open(ctx context.Context, url string, log *slog.Logger, mode openMode) (*DB, error) {
 	d, err := openPools(ctx, url, log)
 	if err == nil {
-		if err = d.checkOpenable(ctx, importing); err != nil {
+		if err = d.checkOpenable(ctx, mode); err != nil {
 			d.closePools()
 		}
 	}

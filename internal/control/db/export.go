@@ -92,6 +92,14 @@ func (e *Export) EachChunk(f func(Chunk) error) error {
 	return nil
 }
 
+// EachChunkOf calls f with the rows of one table, if this schema version has it.
+func (e *Export) EachChunkOf(table string, f func(Chunk) error) error {
+	if !slices.Contains(e.tables, table) {
+		return nil
+	}
+	return e.exportTable(table, f)
+}
+
 func (e *Export) exportTable(table string, f func(Chunk) error) error {
 	rows, err := e.tx.QueryContext(e.ctx, "SELECT * FROM "+quoteName(table))
 	if err != nil {

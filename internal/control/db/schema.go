@@ -45,19 +45,34 @@ func CheckMigrations(applied []int64) (current bool, err error) {
 	return slices.Equal(applied, known), nil
 }
 
-// checkOpenable refuses a database that a newer musterd has migrated. Unless importing is set, it
-// also refuses one between Import and FinishImport.
-func (d *DB) checkOpenable(ctx context.Context, importing bool) error {
+// An OlderSchemaError says that a database lacks some of this program's migrations.
+type OlderSchemaError struct {
+	Version int64 // the database's newest migration
+	Known   int64 // this program's
+}
+
+func (e *OlderSchemaError) Error() string {
+	return fmt.Sprintf("the database has schema version %d, and this musterd needs version %d; nothing was changed: "+
+		"run this command with the older musterd, or first start the new one as a server, which migrates the database", e.Version, e.Known)
+}
+
+// checkOpenable refuses a database that a newer musterd has migrated, one between Import and
+// FinishImport unless mode is openImporting, and an older one if mode is openCurrent.
+func (d *DB) checkOpenable(ctx context.Context, mode openMode) error {
 	tables, err := d.listTables(ctx, d.readPool)
-	if !importing && slices.Contains(tables, importMarker) {
+	if mode != openImporting && slices.Contains(tables, importMarker) {
 		return ErrIncompleteRestore
 	}
 	if err != nil || !slices.Contains(tables, goose.DefaultTablename) {
 		return err
 	}
 	applied, err := appliedMigrations(ctx, d.readPool)
-	if err == nil {
-		_, err = CheckMigrations(applied)
+	if err != nil || len(applied) == 0 {
+		return err
+	}
+	current, err := CheckMigrations(applied)
+	if err == nil && !current && mode == openCurrent {
+		return &OlderSchemaError{Version: slices.Max(applied), Known: slices.Max(knownMigrations())}
 	}
 	return err
 }

@@ -51,6 +51,7 @@ type Options struct {
 	AuditLimiter *ratelimit.AuditLimiter
 
 	Importing          bool // the caller is restoring the database; see db.Import
+	KeepSchema         bool // refuse an older schema instead of migrating it; see db.OpenCurrent
 	SkipMasterKeyCheck bool // skip verifying the master key
 }
 
@@ -78,6 +79,8 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	open := db.Open
 	if o.Importing {
 		open = db.OpenImported
+	} else if o.KeepSchema {
+		open = db.OpenCurrent
 	}
 	d, err := open(ctx, o.URL, o.Log)
 	if err != nil {

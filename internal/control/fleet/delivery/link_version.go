@@ -1,0 +1,31 @@
+package delivery
+
+import (
+	"context"
+
+	"muster.internal/internal/control/db"
+)
+
+var agentVersionsQuery = db.Define("links/versions", `
+SELECT l.version, l.capability, count(*) FROM node_links l JOIN nodes n ON n.node_id = l.node_id
+WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged' GROUP BY l.version, l.capability`)
+
+// An AgentVersion says how many nodes last reported a version of the agent.
+type AgentVersion struct {
+	Version           string
+	Capability, Nodes int
+}
+
+// CountAgentVersions returns the agent versions of the nodes that have not been removed.
+func (s *Service) CountAgentVersions(ctx context.Context) (all []AgentVersion, err error) {
+	err = s.Read(ctx, "counting agent versions", func(r *db.ReadTx) error {
+		all = nil
+		return r.Each(agentVersionsQuery, nil, func(scan func(...any) error) error {
+			var v AgentVersion
+			err := scan(&v.Version, &v.Capability, &v.Nodes)
+			all = append(all, v)
+			return err
+		})
+	})
+	return all, err
+}
