@@ -11,7 +11,7 @@ FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
 SOAK    ?= 1m
 
-.PHONY: run build check race test test-full cluster firmware soak sim lab generate screenshots packages package bench bench-host bench-control bench-plan sizes
+.PHONY: run build check race test test-full cluster upgrade firmware soak sim lab generate screenshots packages package bench bench-host bench-control bench-plan sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -47,6 +47,9 @@ test-full: ## every test, including all VM tests, full matrices and fuzzing; tak
 cluster: ## kill, pause and partition three replicas and their database during rollouts; needs root and weed (FAULTS=50 SEED=1)
 	scripts/packages --full
 	MUSTER_SLOW=1 MUSTER_FAULTS=$(FAULTS) MUSTER_SEED=$(SEED) scripts/slow TestClusterForReal
+
+upgrade: packages ## upgrade older replicas, a booter and agents one at a time under load; needs root (FROM=git revision, or absolute directory of programs)
+	MUSTER_SLOW=1 MUSTER_UPGRADE_FROM=$(FROM) scripts/slow 'TestUpgrade.*ForReal'
 
 firmware: ## provision a VM with each kind of firmware, and print the time to each stage; needs root
 	scripts/slow TestLabProvision

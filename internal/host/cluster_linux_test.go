@@ -127,10 +127,7 @@ func pauseMember(m *member) func() {
 
 // pauseWithLock pauses a replica inside a transaction that has appended to the audit log.
 func pauseWithLock(m *member) func() {
-	children, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", m.process.Process.Pid))
-	m.mustSucceed(nil, err)
-	pid, err := strconv.Atoi(strings.TrimSpace(string(children)))
-	m.mustSucceed(nil, err)
+	pid := m.programPid()
 	ctx, stop := context.WithCancel(m.Context())
 	defer stop()
 	go func() {
@@ -158,7 +155,7 @@ func (r *clusterRun) addFleet() {
 	r.mustSucceed(r.admin.SetSecret(r.Context(), "web", api.SecretValue{Value: "1"}))
 	r.waitUntil("the CLI knows all replicas", func() bool {
 		out, err := r.cli("replicas")
-		return err == nil && strings.Count(out, " running") == 3
+		return err == nil && strings.Count(out, " running") == len(r.replicas)
 	})
 	for range 4 {
 		r.addMachine(0).enroll(map[string]string{"web": "yes", "zone": "0"})

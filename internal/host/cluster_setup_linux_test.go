@@ -51,14 +51,20 @@ type member struct {
 	direct             *client.Client // an admin's client that knows only this replica
 }
 
-func newCluster(t *testing.T) *cluster {
+// newEmptyCluster returns a cluster without members, whose examples come from a how-to page.
+func newEmptyCluster(t *testing.T, howTo string) *cluster {
 	c := &cluster{realFleet: newRealNetwork(t), bin: t.TempDir(), logs: t.ArtifactDir()}
 	c.timeout = 5 * time.Minute
-	must(t, exec.Command("go", "build", "-o", c.bin+"/", "../../cmd/musterd", "../../cmd/muster", "../../cmd/muster-booter"), "CGO_ENABLED=0")
-	t.Setenv("PATH", c.bin+":"+os.Getenv("PATH"))
-	page, err := os.ReadFile("../../docs/how-to/run-several-replicas.md")
+	page, err := os.ReadFile("../../docs/how-to/" + howTo)
 	c.mustSucceed(nil, errors.Join(err, os.MkdirAll("/run/netns", 0o755), unix.Mount("tmpfs", "/run/netns", "tmpfs", 0, "")))
 	c.howTo = strings.ReplaceAll(string(page), "192.0.2.", segment)
+	return c
+}
+
+func newCluster(t *testing.T) *cluster {
+	c := newEmptyCluster(t, "run-several-replicas.md")
+	must(t, exec.Command("go", "build", "-o", c.bin+"/", "../../cmd/musterd", "../../cmd/muster", "../../cmd/muster-booter"), "CGO_ENABLED=0")
+	t.Setenv("PATH", c.bin+":"+os.Getenv("PATH"))
 	c.startDatabases()
 	blobtest.SeaweedFS(t)
 	c.startLoadBalancer()
@@ -110,6 +116,15 @@ func (m *member) start() {
 	m.process.Dir, m.process.Stdout, m.process.Stderr = m.dir, log, log
 	m.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	m.mustSucceed(nil, m.process.Start())
+}
+
+// programPid returns the process ID of the member's program.
+func (m *member) programPid() int {
+	children, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", m.process.Process.Pid))
+	m.mustSucceed(nil, err)
+	pid, err := strconv.Atoi(strings.TrimSpace(string(children)))
+	m.mustSucceed(nil, err)
+	return pid
 }
 
 // signal signals every process of the member, and returns their number.
@@ -304,11 +319,16 @@ func (c *cluster) startReplicas() {
 		m.start()
 		c.waitUntil(m.name+" is ready", m.isReady)
 	}
+	c.logIn()
+	c.mustSucceed(nil, os.WriteFile(filepath.Join(c.balancer.dir, "ca.pem"), c.ca, 0o644))
+	c.balancer.start()
+}
+
+// logIn creates an admin's clients for the running replicas.
+func (c *cluster) logIn() {
 	first, err := control.ReadFirstLogin(c.replicas[0].dir)
 	c.mustSucceed(nil, err)
 	c.ca = []byte(first.CA)
-	c.mustSucceed(nil, os.WriteFile(filepath.Join(c.balancer.dir, "ca.pem"), c.ca, 0o644))
-	c.balancer.start()
 	anonymous, err := client.New(c.replicas[0].url(), "", client.Trust{CA: c.ca})
 	c.mustSucceed(nil, err)
 	login, err := anonymous.Login(c.Context(), api.Login{Name: first.Operator, Password: first.Password})
