@@ -118,11 +118,14 @@ var parseFailures = map[string]string{
 var (
 	credentialParameter = regexp.MustCompile(`[?&](user|password)=[^&]*`)
 	hostOrSocket        = regexp.MustCompile(`^([\pL\d_.-]+|/[^=]*)$`)
+	// misplacedPassword matches a name that has swallowed a URI, credentials or the password setting.
+	misplacedPassword = regexp.MustCompile(`(?i)://|:.*@|(password|pwd)\s*=`)
 )
 
 // parsePostgres also rejects a string that pgx accepts, if a password may have ended up in the
 // host, user or database. Those appear in logs, connection errors and DNS queries.
 func parsePostgres(text string) (*pgxpool.Config, error) {
+	onlyUser := false // the URI has USER@, without a password
 	if postgresURI.MatchString(text) {
 		authority, rest, _ := strings.Cut(postgresURI.ReplaceAllString(text, ""), "/")
 		userinfo, _, hasUser := strings.Cut(authority, "@")
@@ -130,6 +133,7 @@ func parsePostgres(text string) (*pgxpool.Config, error) {
 			strings.Contains(credentialParameter.ReplaceAllString(rest, ""), "@") {
 			return nil, malformedPostgres("it is unclear where the password ends")
 		}
+		onlyUser = hasUser && !strings.Contains(userinfo, ":")
 	}
 	config, err := pgxpool.ParseConfig(text)
 	if err != nil {
@@ -144,8 +148,11 @@ func parsePostgres(text string) (*pgxpool.Config, error) {
 		return nil, malformedPostgres("its syntax or one of its values is invalid")
 	}
 	c := &config.ConnConfig.Config
-	if strings.ContainsAny(c.User+c.Database, ":=;?") {
-		return nil, malformedPostgres("the name of the user or database contains one of : = ; ?")
+	if misplacedPassword.MatchString(c.User) || misplacedPassword.MatchString(c.Database) {
+		return nil, malformedPostgres("the name of the user or database seems to contain a password or another connection string")
+	}
+	if onlyUser && c.Password == "" && strings.ContainsAny(c.User, ":=;?") {
+		return nil, malformedPostgres("the user's name seems to include the password (write USER:PASSWORD@, or USER:@ if there is none)")
 	}
 	for _, s := range servers(c) {
 		if _, err := netip.ParseAddr(s.Host); err != nil && !hostOrSocket.MatchString(s.Host) {

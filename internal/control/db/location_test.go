@@ -14,6 +14,10 @@ func TestParseLocation(t *testing.T) {
 		"postgres:///fleet?host=/run/postgresql&user=app&port=1":          "PostgreSQL app@/run/postgresql:1/fleet",
 		"host=db port=1 user=app password=Tulip dbname=fleet":             "PostgreSQL app@db:1/fleet",
 		"dbname = fleet password='Tu :// lip' user=app host=a,b port=1,2": "PostgreSQL app@a:1,b:2/fleet",
+		"postgres://a%3Ab%3Dc%3Bd%3F:Tulip@db:1/e:f=g;h%3F":               "PostgreSQL a:b=c;d?@db:1/e:f=g;h?",
+		"postgres://team%3Aapp:@db:1/fleet":                               "PostgreSQL team:app@db:1/fleet",
+		"postgres://db:1/fleet?user=team:app":                             "PostgreSQL team:app@db:1/fleet",
+		"host=db port=1 user='CN=app;x' dbname=site:fleet?":               "PostgreSQL CN=app;x@db:1/site:fleet?",
 		"muster.db":                      "SQLite muster.db",
 		"state/muster.db":                "SQLite state/muster.db",
 		"/srv/site=a/my fleet@2/m #1.db": "SQLite /srv/site=a/my fleet@2/m #1.db",
@@ -39,6 +43,7 @@ func TestMalformedStoreIsRefusedWithoutItsPassword(t *testing.T) {
 		"postgres://app:x@Tulip@db/fleet", "postgres://app:x@Tulip/y@db/fleet", "postgres://app:1/Tulip@db/fleet", "postgres://app:/Tulip@db", "postgres://app:Tulip/x@db",
 		"postgres://app:Tulip%zz@db", "postgres://app:Tulip", "postgres://app%3ATulip@db", "postgres://db/fleet&password=Tulip",
 		"postgres://db/fleet?password=x&Tulip", "postgres://db:5432?password=x@Tulip",
+		"postgres://app;Tulip@db", "dbname=app:Tulip@db", "user=app;Pwd=Tulip", "dbname=fleet?password=Tulip",
 	} {
 		if at, err := ParseLocation(text); err == nil {
 			t.Errorf("%q was accepted as %s %s", text, at.Engine(), at)

@@ -3,6 +3,7 @@ package db
 import (
 	"context"
 	"crypto/tls"
+	"io"
 	"maps"
 	"net"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
 )
 
 // A firewall or relay can drop one connection while the monitor's still works, and may go on
@@ -24,7 +26,7 @@ type trackedConn struct {
 	net.Conn
 	untrack  func()
 	backend  atomic.Int64 // ID of the server process; 0 while connecting, when connect_timeout applies
-	waiting  atomic.Int32 // reads and writes in progress
+	waiting  atomic.Int32 // writes in progress, and reads whose result a caller awaits
 	finished atomic.Int64 // reads and writes that have returned
 
 	// Only the monitor uses these.
@@ -32,15 +34,45 @@ type trackedConn struct {
 	stuckPolls   int
 }
 
-func (c *trackedConn) Read(p []byte) (int, error)  { return c.transfer(c.Conn.Read, p) }
-func (c *trackedConn) Write(p []byte) (int, error) { return c.transfer(c.Conn.Write, p) }
+// Read does not count as waiting. After a slow write, pgx can leave a background read pending on
+// an idle connection. An awaitedReader counts the reads that matter.
+func (c *trackedConn) Read(p []byte) (int, error) {
+	defer c.finished.Add(1)
+	return c.Conn.Read(p)
+}
 
-func (c *trackedConn) transfer(f func([]byte) (int, error), p []byte) (int, error) {
+func (c *trackedConn) Write(p []byte) (int, error) {
 	c.waiting.Add(1)
-	n, err := f(p)
-	c.finished.Add(1)
-	c.waiting.Add(-1)
-	return n, err
+	defer c.waiting.Add(-1)
+	defer c.finished.Add(1)
+	return c.Conn.Write(p)
+}
+
+// An awaitedReader sits between pgx's protocol decoder and its background reader.
+type awaitedReader struct {
+	io.Reader
+	conn *trackedConn
+}
+
+func (r awaitedReader) Read(p []byte) (int, error) {
+	r.conn.waiting.Add(1)
+	defer r.conn.waiting.Add(-1)
+	return r.Reader.Read(p)
+}
+
+// trackReads installs an awaitedReader in the connections of config, which must be tracked.
+func trackReads(config *pgconn.Config) {
+	build := config.BuildFrontend
+	config.BuildFrontend = func(r io.Reader, conn io.Writer) *pgproto3.Frontend {
+		return build(awaitedReader{r, trackedConnOf(conn)}, conn)
+	}
+}
+
+func trackedConnOf(conn io.Writer) *trackedConn {
+	if encrypted, ok := conn.(*tls.Conn); ok {
+		conn = encrypted.NetConn()
+	}
+	return conn.(*trackedConn)
 }
 
 func (c *trackedConn) Close() error {
@@ -66,11 +98,7 @@ func (m *monitor) track(conns context.Context, c net.Conn) net.Conn {
 
 // identifyBackend records which server process serves c.
 func identifyBackend(ctx context.Context, c *pgconn.PgConn) error {
-	raw := c.Conn()
-	if encrypted, ok := raw.(*tls.Conn); ok {
-		raw = encrypted.NetConn()
-	}
-	t := raw.(*trackedConn)
+	t := trackedConnOf(c.Conn())
 	t.backend.Store(-1) // no process has this ID, so the query below is watched too
 	pid, err := backendPID(ctx, c)
 	t.backend.Store(pid)

@@ -88,6 +88,7 @@ func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) err
 	conns, primary := m.conns, m.primary
 	m.mu.Unlock()
 	preferHost(ctx, config, primary)
+	trackReads(&config.Config)
 	// pgx dials again to send a cancel request for a broken connection. For an abandoned one that
 	// must fail, or the request would occupy its place in the pool for 15 seconds.
 	dial := config.DialFunc

@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5"
 
 	"muster.internal/api"
 )
@@ -192,4 +195,70 @@ func TestDroppedConnectionRecovers(t *testing.T) {
 			t.Logf("%s: %.1f s", name, time.Since(began).Seconds())
 		})
 	}
+}
+
+// A slowWriter can delay a write until pgx's background reader has read the response and
+// begun another read, as happens when the process is short of CPU time.
+type slowWriter struct {
+	net.Conn
+	slow  atomic.Bool
+	reads atomic.Int32
+}
+
+func (c *slowWriter) Read(p []byte) (int, error) {
+	c.reads.Add(1)
+	return c.Conn.Read(p)
+}
+
+func (c *slowWriter) Write(p []byte) (int, error) {
+	before := c.reads.Load()
+	n, err := c.Conn.Write(p)
+	for err == nil && c.slow.Load() && c.reads.Load() < before+2 {
+		time.Sleep(time.Millisecond)
+	}
+	return n, err
+}
+
+func TestIdleConnectionWithBackgroundReadIsKept(t *testing.T) {
+	t.Parallel()
+	pg, name := newPostgresDatabase(t)
+	ctx := t.Context()
+	config, err := pgx.ParseConfig(pg.URL(name))
+	check(t, err)
+	server, err := pgx.ConnectConfig(ctx, config)
+	check(t, err)
+	defer server.Close(ctx)
+	var conn *slowWriter
+	config.DialFunc = func(_ context.Context, network, address string) (net.Conn, error) {
+		c, err := net.Dial(network, address)
+		conn = &slowWriter{Conn: c}
+		return conn, err
+	}
+	m := newMonitor(config, false, slog.New(slog.DiscardHandler))
+	m.onReset = func() { t.Error("the monitor reset the pool") }
+	check(t, m.beforeConnect(ctx, config))
+	idle, err := pgx.ConnectConfig(ctx, config)
+	check(t, err)
+	defer idle.Close(ctx)
+	check(t, m.afterConnect(ctx, idle))
+	check(t, idle.PgConn().SyncConn(ctx)) // an earlier write may have been slow too
+	conn.slow.Store(true)
+	check(t, idle.Ping(ctx))
+	conn.slow.Store(false)
+	for range 3 * droppedAfterPolls {
+		check(t, m.closeDropped(ctx, server))
+	}
+	check(t, idle.Ping(ctx))
+}
+
+func TestNamesWithPunctuationConnect(t *testing.T) {
+	t.Parallel()
+	pg, name := newPostgresDatabase(t)
+	odd := name + ":a=b;c?"
+	admin := openRaw(t, "pgx", pg.URL(name))
+	for _, statement := range []string{`CREATE ROLE "` + odd + `" LOGIN`, `CREATE DATABASE "` + odd + `" OWNER "` + odd + `"`} {
+		_, err := admin.Exec(statement)
+		check(t, err)
+	}
+	check(t, auditOnce(t, openDB(t, "host="+strings.Replace(pg.Address(), ":", " port=", 1)+" user="+odd+" dbname="+odd)))
 }
