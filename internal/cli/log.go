@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -105,16 +106,41 @@ func (f *sinceFlag) Type() string   { return "time" }
 // A logReader streams the log of a node or placement.
 type logReader func(ctx context.Context, id string, q api.LogQuery, f func(api.LogBatch) error) error
 
-// resumingLogs makes a stream continue after its last line when its connection is lost.
+type logLineKey struct {
+	time            int64
+	source, message string
+}
+
+func keyOfLogLine(l api.LogLine) logLineKey {
+	return logLineKey{l.Time.UnixNano(), l.Source, l.Message}
+}
+
+// resumingLogs makes a stream continue after its last line when its connection is lost. Several
+// lines can have the same time, so it resumes at that time and omits those already delivered.
 func (a *app) resumingLogs(read logReader) logReader {
 	return func(ctx context.Context, id string, q api.LogQuery, f func(api.LogBatch) error) error {
 		started := false
+		var newest []api.LogLine // the delivered lines that a query since q.Since returns again
 		for failures := 0; ; failures++ {
+			repeats := map[logLineKey]int{}
+			for _, l := range newest {
+				repeats[keyOfLogLine(l)]++
+			}
 			err := read(ctx, id, q, func(b api.LogBatch) error {
 				started, failures = true, 0
-				if len(b.Lines) > 0 {
-					q.Since, q.Tail = b.Lines[len(b.Lines)-1].Time.Add(time.Microsecond), api.MaxLogTail
+				var fresh []api.LogLine
+				for _, l := range b.Lines {
+					if key := keyOfLogLine(l); repeats[key] > 0 {
+						repeats[key]--
+						continue
+					}
+					if l.Time.After(q.Since) {
+						newest = slices.DeleteFunc(newest, func(old api.LogLine) bool { return old.Time.Before(l.Time) })
+					}
+					fresh, newest = append(fresh, l), append(newest, l)
+					q.Since, q.Tail = l.Time, api.MaxLogTail
 				}
+				b.Lines = fresh
 				return f(b)
 			})
 			if !started || !errors.As(err, new(*client.Unreachable)) {

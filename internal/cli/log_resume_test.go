@@ -21,7 +21,37 @@ func TestFollowedLogResumesAfterLastLine(t *testing.T) {
 		return &client.Unreachable{Err: f(api.LogBatch{Lines: []api.LogLine{{Time: last}}})}
 	})
 	err := read(t.Context(), "n", api.LogQuery{Follow: true, Tail: 1}, func(api.LogBatch) error { return nil })
-	if err != nil || len(queries) != 2 || !queries[1].Since.Equal(last.Add(time.Microsecond)) || queries[1].Tail != api.MaxLogTail {
+	if err != nil || len(queries) != 2 || !queries[1].Since.Equal(last) || queries[1].Tail != api.MaxLogTail {
 		t.Errorf("%v after the queries %+v", err, queries)
+	}
+}
+
+// The connection is lost after every new line, also between lines with equal times.
+func TestFollowedLogDeliversEachLineOnce(t *testing.T) {
+	t.Parallel()
+	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	log := []api.LogLine{{Time: at, Message: "a"}, {Time: at, Message: "a"}, {Time: at, Message: "b"}, {Time: at.Add(1), Message: "c"}}
+	a := &app{env: env{stderr: io.Discard, getenv: func(string) string { return "" }}}
+	written, got := 0, ""
+	read := a.resumingLogs(func(_ context.Context, _ string, q api.LogQuery, f func(api.LogBatch) error) error {
+		written++
+		for _, l := range log[:written] {
+			if !l.Time.Before(q.Since) {
+				f(api.LogBatch{Lines: []api.LogLine{l}})
+			}
+		}
+		if written == len(log) {
+			return nil
+		}
+		return &client.Unreachable{Err: io.ErrUnexpectedEOF}
+	})
+	err := read(t.Context(), "n", api.LogQuery{Follow: true}, func(b api.LogBatch) error {
+		for _, l := range b.Lines {
+			got += l.Message
+		}
+		return nil
+	})
+	if err != nil || got != "aabc" {
+		t.Errorf("got %q, %v; want aabc", got, err)
 	}
 }
