@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -90,11 +91,11 @@ give each its own --interface, --name and --dir.`,
 func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
 	who, err := lookupUser(s.user)
 	if err != nil {
-		return err
+		return usageError{err}
 	}
 	cfg, err := s.booterConfig(stderr)
 	if err != nil {
-		return err
+		return usageError{err}
 	}
 	if err := makeDir(s.dir, who); err != nil {
 		return err
@@ -104,8 +105,10 @@ func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
 		return err
 	}
 	defer lock.Close()
-	if cfg.BusPassword, err = s.busPassword(who); err != nil {
-		return err
+	if cfg.BusPassword == "" {
+		if cfg.BusPassword, err = s.storedBusPassword(who); err != nil {
+			return err
+		}
 	}
 	var binder *bindThread
 	if who.name != "" && os.Geteuid() == 0 && !cfg.Address.IsLoopback() { // loopback sockets are never replaced
@@ -115,6 +118,9 @@ func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
 		cfg.Privileged = binder.run
 	}
 	b, err := booter.Listen(cfg)
+	if errors.As(err, new(booter.ConfigError)) {
+		return usageError{err}
+	}
 	if err != nil {
 		return err
 	}
@@ -163,6 +169,9 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 		}
 		cfg.Address = a
 	}
+	if _, _, err := net.SplitHostPort(s.metricsListen); err != nil && s.metricsListen != "" {
+		return cfg, fmt.Errorf("--metrics-listen: %w", err)
+	}
 	trust := client.Trust{Fingerprint: s.ca}
 	if pem, err := textfile.From(os.ReadFile(s.ca)); err == nil {
 		if len(pem) == 0 { // it would select the system's CAs
@@ -181,6 +190,11 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	enrollKey, err := readKey("--enroll-key-file", s.enrollKeyFile)
 	if err != nil {
 		return cfg, err
+	}
+	if s.busPasswordFile != "" {
+		if cfg.BusPassword, err = readSecret("--bus-password-file", s.busPasswordFile); err != nil {
+			return cfg, err
+		}
 	}
 	addresses, err := clientfile.OpenAddresses(filepath.Join(s.dir, "addresses"), s.control, func(err error) { cfg.Log.Warn(err.Error()) })
 	if err != nil {
@@ -221,12 +235,9 @@ func readSecret(flag, file string) (string, error) {
 	return t, nil
 }
 
-// busPassword reads the boot bus password, or generates and stores one. It must
+// storedBusPassword reads the boot bus password, or generates and stores one. It must
 // persist, because booted machines keep using it after the booter restarts.
-func (s *settings) busPassword(who identity) (string, error) {
-	if s.busPasswordFile != "" {
-		return readSecret("--bus-password-file", s.busPasswordFile)
-	}
+func (s *settings) storedBusPassword(who identity) (string, error) {
 	const name = "bus-password"
 	// Another user owns the directory, so do not follow symlinks out of it.
 	root, err := os.OpenRoot(s.dir)

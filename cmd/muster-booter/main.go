@@ -8,6 +8,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/signal"
@@ -16,18 +17,28 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// Exit codes.
+const (
+	exitFailure = 1 // the command failed
+	exitUsage   = 2 // the command line, or a file that it names, is invalid
+)
+
+// A usageError is an invalid setting that is found after the flags were parsed.
+type usageError struct{ error }
+
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	c := newRootCommand(os.Stderr)
 	begun := false
-	c.PreRun = func(*cobra.Command, []string) { begun = true } // flags and arguments are valid
+	c.PersistentPreRun = func(c *cobra.Command, _ []string) { begun = c.ValidateRequiredFlags() == nil } // cobra checks those later
 	err := c.ExecuteContext(ctx)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "muster-booter:", err)
-		if !begun {
+		if !begun || errors.As(err, new(usageError)) {
 			fmt.Fprintln(os.Stderr, "muster-booter: hint: muster-booter --help")
+			os.Exit(exitUsage)
 		}
-		os.Exit(1)
+		os.Exit(exitFailure)
 	}
 }

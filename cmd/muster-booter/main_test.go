@@ -186,7 +186,7 @@ func TestSecondBooterNeedsOwnDirectory(t *testing.T) {
 	awaitServing(t, log)
 	second, log := startBooter(t, args)
 	output, _ := io.ReadAll(log)
-	if err := second.Wait(); err == nil || !bytes.Contains(output, []byte("another booter uses")) {
+	if err := second.Wait(); second.ProcessState.ExitCode() != exitFailure || !bytes.Contains(output, []byte("another booter uses")) {
 		t.Errorf("%v: %s", err, output)
 	}
 }
@@ -196,6 +196,8 @@ func TestInvalidFlags(t *testing.T) {
 		"no control plane":    func(a []string) []string { return a[1:] },
 		"malformed key":       func(a []string) []string { return append(a, "--key-file=main.go") },
 		"no such key file":    func(a []string) []string { return append(a, "--key-file=/nonexistent") },
+		"no bus password":     func(a []string) []string { return append(a, "--bus-password-file=/dev/null") },
+		"a tiny TFTP block":   func(a []string) []string { return append(a, "--tftp-max-blksize=8") },
 		"no such CA":          func(a []string) []string { return append(a, "--ca=/nonexistent.pem") },
 		"a bad fingerprint":   func(a []string) []string { return append(a, "--ca=abc") },
 		"root":                func(a []string) []string { return append(a, "--user=root") },
@@ -208,7 +210,7 @@ func TestInvalidFlags(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c, log := startBooter(t, f(testFlags(t)))
 			output, _ := io.ReadAll(log)
-			if err := c.Wait(); err == nil || !strings.Contains(string(output), "muster-booter: ") || strings.Contains(string(output), "planted-secret") {
+			if err := c.Wait(); c.ProcessState.ExitCode() != exitUsage || !strings.Contains(string(output), "muster-booter: ") || strings.Contains(string(output), "planted-secret") {
 				t.Errorf("%v: %s", err, output)
 			}
 		})

@@ -130,7 +130,7 @@ func Listen(cfg Config) (*Booter, error) {
 		b.cfg.readLinks = readLinks
 	}
 	if err := b.validateConfig(); err != nil {
-		return nil, err
+		return nil, ConfigError{err}
 	}
 	b.stage = newImageStager(filepath.Join(cfg.Dir, "images"), cfg.Control, b.dir, b.log, func() { trySignal(b.statusChanged) })
 	b.loaders = &loaders{dir: cfg.IPXE, log: b.log, extra: b.dir.quirkLoaders}
@@ -149,6 +149,9 @@ func Listen(cfg Config) (*Booter, error) {
 	}
 	return b, nil
 }
+
+// A ConfigError is the error of Listen for an invalid Config.
+type ConfigError struct{ error }
 
 func (b *Booter) validateConfig() error {
 	c := &b.cfg
