@@ -14,6 +14,9 @@ import (
 func Program(t testing.TB, name string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
+	if err != nil { // Debian gives only root this directory in PATH
+		path, err = exec.LookPath(filepath.Join("/usr/sbin", name))
+	}
 	if err != nil {
 		stop := t.Skipf
 		if os.Getenv("CI") != "" {

@@ -20,15 +20,9 @@ import (
 func (p *Server) Address() string { return "127.0.0.1:" + strconv.Itoa(p.port) }
 
 // Pooler runs PgBouncer in front of the server until the test ends, and returns its HOST:PORT.
-// It skips the test if PgBouncer is not installed.
 func (p *Server) Pooler(t testing.TB, settings ...string) string {
 	t.Helper()
-	program, err := exec.LookPath("pgbouncer")
-	if err != nil {
-		if program, err = exec.LookPath("/usr/sbin/pgbouncer"); err != nil {
-			t.Skip("the package pgbouncer is not installed")
-		}
-	}
+	program := testbed.Program(t, "pgbouncer")
 	port := strconv.Itoa(testbed.Port())
 	file := filepath.Join(p.dir, "pgbouncer-"+port+".ini")
 	config := fmt.Sprintf("[databases]\n* = host=127.0.0.1 port=%d user=muster\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = %s\nunix_socket_dir =\nauth_type = any\n%s\n",
