@@ -1,6 +1,7 @@
 package client
 
 import (
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -24,6 +25,8 @@ type Addresses struct {
 	OnFailover func(Failover)
 	// Proxy, unless it is nil, replaces http.ProxyFromEnvironment. Set it before creating a Client.
 	Proxy func(*http.Request) (*url.URL, error)
+
+	proxyRoots *x509.CertPool // replaces the system's CAs in tests
 
 	configured []string
 	save       func([]string)

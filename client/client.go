@@ -93,6 +93,7 @@ func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, err
 	if addresses.Proxy != nil {
 		transport.Proxy = addresses.Proxy
 	}
+	separateProxyTLS(transport, addresses.proxyRoots)
 	c := NewWithTransport("", token, t.follow(transport))
 	c.addresses, c.hasCertificate, c.tracesConnections = addresses, t.Pair != nil, true
 	c.learnsAddresses = len(t.CA) > 0 || t.Fingerprint != ""

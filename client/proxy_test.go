@@ -1,0 +1,93 @@
+package client
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// startWithOwnCA starts a TLS server that asks for client certificates, and whose certificate
+// no other server has.
+func startWithOwnCA(t *testing.T, h http.HandlerFunc) *httptest.Server {
+	public, private, _ := ed25519.GenerateKey(nil)
+	template := &x509.Certificate{IsCA: true, BasicConstraintsValid: true, NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := httptest.NewUnstartedServer(h)
+	s.TLS = &tls.Config{ClientAuth: tls.RequestClientCert, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}}}
+	s.StartTLS()
+	t.Cleanup(s.Close)
+	return s
+}
+
+func TestHTTPSProxyHasItsOwnTrust(t *testing.T) {
+	plane := startWithOwnCA(t, func(w http.ResponseWriter, r *http.Request) {
+		if len(r.TLS.PeerCertificates) == 0 {
+			t.Error("the control plane got no client certificate")
+		}
+		w.Header().Set("Content-Type", "application/json")
+		io.WriteString(w, "{}")
+	})
+	var tunnels atomic.Int32
+	proxy := startWithOwnCA(t, func(w http.ResponseWriter, r *http.Request) {
+		if len(r.TLS.PeerCertificates) > 0 || r.Header.Get("Proxy-Authorization") == "" {
+			t.Error("the proxy got the node's certificate, or no password")
+		}
+		tunnels.Add(1)
+		upstream, err := net.Dial("tcp", r.Host)
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		conn, _, _ := http.NewResponseController(w).Hijack()
+		defer conn.Close()
+		io.WriteString(conn, "HTTP/1.1 200 OK\r\n\r\n")
+		go func() { io.Copy(upstream, conn); upstream.Close() }()
+		io.Copy(conn, upstream)
+	})
+	call := func(trust Trust, proxyCA *httptest.Server) error {
+		addresses, err := NewAddresses(plane.URL, nil, nil)
+		if err != nil {
+			return err
+		}
+		addresses.Proxy = http.ProxyURL(&url.URL{Scheme: "https", User: url.UserPassword("node", "secret"), Host: proxy.Listener.Addr().String()})
+		addresses.proxyRoots = x509.NewCertPool()
+		addresses.proxyRoots.AddCert(proxyCA.Certificate())
+		trust.Pair = &plane.TLS.Certificates[0]
+		c, err := NewWithAddresses(addresses, "", trust)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		c.Pause = func(context.Context, time.Duration) {}
+		_, err = c.CAStatus(t.Context())
+		return err
+	}
+	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: plane.Certificate().Raw})
+	for name, trust := range map[string]Trust{"CA": {CA: ca}, "fingerprint": {Fingerprint: fingerprintOf(plane.Certificate())}, "following": {CA: ca, OnChange: func([]byte) {}}} {
+		if err := call(trust, proxy); err != nil || tunnels.Swap(0) != 1 {
+			t.Errorf("%s: %v, or the call bypassed the proxy", name, err)
+		}
+	}
+	if err := call(Trust{CA: ca}, plane); err == nil || !strings.Contains(err.Error(), "with the proxy") || tunnels.Load() > 0 {
+		t.Errorf("with an unknown proxy: %v", err)
+	}
+	if err := call(Trust{Fingerprint: fingerprintOf(proxy.Certificate())}, proxy); !errors.Is(err, ErrUntrusted) {
+		t.Errorf("with an unknown control plane: %v", err)
+	}
+}
