@@ -33,6 +33,9 @@ contents:
   - src: packaging/muster-booter.service
     dst: /usr/lib/systemd/system/muster-booter.service
     file_info: {mode: 0644}
+  - src: packaging/muster-booter@.service
+    dst: /usr/lib/systemd/system/muster-booter@.service
+    file_info: {mode: 0644}
   - src: packaging/muster.sysusers
     dst: /usr/lib/sysusers.d/muster.conf
     file_info: {mode: 0644}
