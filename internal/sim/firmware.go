@@ -28,6 +28,10 @@ const (
 // up after the last one.
 var defaultTimeouts = []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second}
 
+// PXETimeouts are the reply timeouts of a PXE ROM, from the PXE specification. OVMF's are
+// a fifth longer.
+var PXETimeouts = []time.Duration{4 * time.Second, 8 * time.Second, 16 * time.Second, 32 * time.Second}
+
 // Firmware boots one machine from the network.
 type Firmware struct {
 	Kind     FirmwareKind
@@ -35,7 +39,9 @@ type Firmware struct {
 	UUID     string // SMBIOS system UUID
 	Serial   string
 	Product  string
-	Timeouts []time.Duration // one per DHCP attempt; nil selects those of real firmware
+	Timeouts []time.Duration // one per DHCP attempt; nil selects those of iPXE
+	// ROMTimeouts, if set, replaces Timeouts until iPXE is loaded.
+	ROMTimeouts []time.Duration
 	// Loader reports whether this firmware can run a file fetched by TFTP. If nil, it
 	// can run any file.
 	Loader func(name string, content []byte) bool
@@ -84,6 +90,9 @@ func (f *Firmware) acquireLease(ctx context.Context, w Wire, ipxe bool) (lease, 
 	timeouts := f.Timeouts
 	if timeouts == nil {
 		timeouts = defaultTimeouts
+	}
+	if !ipxe && f.ROMTimeouts != nil {
+		timeouts = f.ROMTimeouts
 	}
 	for try, wait := range timeouts {
 		offer, err := f.exchangeDHCP(ctx, w, f.newRequest(dhcp.Discover, uint32(try), ipxe), dhcp.Offer, wait)

@@ -60,12 +60,12 @@ func (in *installation) startSecondBooter() (*booter.Booter, *wire) {
 		in.t.Cleanup(c.Close)
 		return c
 	}
-	ipxe, err := loaderDir(in.d.cfg.Dir)
+	ipxe, err := LoaderDir(in.d.cfg.Dir)
 	if err != nil {
 		in.t.Fatal(err)
 	}
 	b, err := booter.Listen(booter.Config{Name: "dev-2", Control: newKeyClient(api.ScopeBooter), Enroll: newKeyClient(api.ScopeURenroll), Dir: in.t.TempDir(),
-		IPXE: ipxe, Address: in.d.hostAddr(3), BusUser: "dev", BusPassword: read("bus.password"), Log: in.d.cfg.Log.With("booter", "dev-2")})
+		IPXE: ipxe, Address: hostAddr(in.d.cfg.Net, 3), BusUser: "dev", BusPassword: read("bus.password"), Log: in.d.cfg.Log.With("booter", "dev-2")})
 	if err != nil {
 		in.t.Fatal(err)
 	}
@@ -79,8 +79,8 @@ func (in *installation) startSecondBooter() (*booter.Booter, *wire) {
 		}
 	})
 	p := b.Ports()
-	return b, &wire{relay: in.d.hostAddr(2), circuit: "sim", speed: 20, http: &http.Client{Timeout: time.Minute}, print: func(string) {},
-		dhcp: netip.AddrPortFrom(in.d.hostAddr(3), uint16(p.DHCP)), tftp: netip.AddrPortFrom(in.d.hostAddr(3), uint16(p.TFTP))}
+	return b, &wire{relay: hostAddr(in.d.cfg.Net, 2), circuit: "sim", speed: 20, http: &http.Client{Timeout: time.Minute}, print: func(string) {},
+		dhcp: netip.AddrPortFrom(hostAddr(in.d.cfg.Net, 3), uint16(p.DHCP)), tftp: netip.AddrPortFrom(hostAddr(in.d.cfg.Net, 3), uint16(p.TFTP))}
 }
 
 // bootRequests returns the DHCP requests that a machine's firmware and iPXE send.
@@ -173,7 +173,7 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	}
 	var surveys, setups atomic.Int32
 	old := &busclient.Agent{
-		Options: busclient.Options{Addr: netip.AddrPortFrom(in.d.hostAddr(3), uint16(b2.Ports().Bus)).String(), User: "dev", Password: busPassword(in),
+		Options: busclient.Options{Addr: netip.AddrPortFrom(hostAddr(in.d.cfg.Net, 3), uint16(b2.Ports().Bus)).String(), User: "dev", Password: busPassword(in),
 			UUID: uuid, MAC: nic.String(), LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(rec.Address), 0))},
 		Log: slog.New(slog.DiscardHandler),
 		Sysinfo: func(context.Context) (json.RawMessage, error) {

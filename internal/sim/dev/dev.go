@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -156,7 +155,7 @@ func (d *Dev) open(ctx context.Context) error {
 	if err := d.openBooter(ctx); err != nil {
 		return fmt.Errorf("booter: %w", err)
 	}
-	if err := d.openPolicy(ctx); err != nil {
+	if err := PreparePolicy(ctx, d.adminSession(), d.cfg.Net); err != nil {
 		return fmt.Errorf("boot policy: %w", err)
 	}
 	p := d.booter.Ports()
@@ -171,9 +170,8 @@ func (d *Dev) open(ctx context.Context) error {
 		if m.probe == nil {
 			m.probe = m.probeWorkload
 		}
-		m.wire = &wire{relay: d.hostAddr(2), circuit: name, speed: d.cfg.Speed, http: &http.Client{Timeout: time.Minute},
-			dhcp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.DHCP)), tftp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.TFTP)),
-			print: func(line string) { m.log.Debug("screen", "line", line) }}
+		m.wire = newWire(d.cfg.Net, p.DHCP, p.TFTP, name, d.cfg.Speed)
+		m.wire.print = func(line string) { m.log.Debug("screen", "line", line) }
 		if d.names[m.hw.UUID] == "" {
 			d.names[m.hw.UUID] = name
 		} else {
@@ -187,9 +185,12 @@ func (d *Dev) open(ctx context.Context) error {
 	return nil
 }
 
-// hostAddr returns address n of the admin network.
-func (d *Dev) hostAddr(n int) netip.Addr {
-	a := d.cfg.Net.Masked().Addr().As4()
+// BooterAddr returns the booter's address in an admin network; see Config.Net.
+func BooterAddr(network netip.Prefix) netip.Addr { return hostAddr(network, 1) }
+
+// hostAddr returns address n of an admin network.
+func hostAddr(network netip.Prefix, n int) netip.Addr {
+	a := network.Masked().Addr().As4()
 	a[2], a[3] = a[2]+byte(n>>8), a[3]+byte(n)
 	return netip.AddrFrom4(a)
 }
@@ -320,7 +321,7 @@ func (d *Dev) openBooter(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	ipxe, err := loaderDir(d.cfg.Dir)
+	ipxe, err := LoaderDir(d.cfg.Dir)
 	if err != nil {
 		return err
 	}
@@ -330,15 +331,14 @@ func (d *Dev) openBooter(ctx context.Context) error {
 	}
 	d.booter, err = booter.Listen(booter.Config{
 		Name: "dev", Control: d.cfg.Intercept(serve), Enroll: d.cfg.Intercept(announce), Dir: filepath.Join(d.cfg.Dir, "booter"), IPXE: ipxe,
-		Address: d.hostAddr(1), BusUser: "dev", BusPassword: busPassword, MetricsListen: d.cfg.BooterMetrics, Log: d.cfg.Log,
+		Address: BooterAddr(d.cfg.Net), BusUser: "dev", BusPassword: busPassword, MetricsListen: d.cfg.BooterMetrics, Log: d.cfg.Log,
 	})
 	return err
 }
 
-// openPolicy fills in the enrollment image and the admin network if the boot policy has
+// PreparePolicy fills in the enrollment image and the admin network if the boot policy has
 // none. It preserves an operator's later changes.
-func (d *Dev) openPolicy(ctx context.Context) error {
-	f := d.adminSession()
+func PreparePolicy(ctx context.Context, f api.Fleet, network netip.Prefix) error {
 	ref, err := addDevImages(ctx, f)
 	if err != nil {
 		return err
@@ -352,8 +352,8 @@ func (d *Dev) openPolicy(ctx context.Context) error {
 		p.EnrollmentImage, changed = ref, true
 	}
 	if len(p.Networks) == 0 {
-		p.Networks, changed = []api.AdminNetwork{{Name: "dev", Prefix: d.cfg.Net.String(), Start: d.hostAddr(16).String(),
-			End: d.hostAddr(16 + 4095).String(), Giaddrs: []string{d.hostAddr(2).String()}}}, true
+		p.Networks, changed = []api.AdminNetwork{{Name: "dev", Prefix: network.String(), Start: hostAddr(network, 16).String(),
+			End: hostAddr(network, 16+4095).String(), Giaddrs: []string{hostAddr(network, 2).String()}}}, true
 	}
 	if changed {
 		_, err = f.SetBootPolicy(ctx, p)

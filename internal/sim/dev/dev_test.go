@@ -278,7 +278,7 @@ func impersonate(t *testing.T, in *installation, rec api.BootRecord) (scripts fu
 		t.Fatal(err)
 	}
 	a := &busclient.Agent{
-		Options: busclient.Options{Addr: fmt.Sprintf("%s:%d", in.d.hostAddr(1), in.d.booter.Ports().Bus), User: "dev", Password: strings.TrimSpace(string(password)),
+		Options: busclient.Options{Addr: fmt.Sprintf("%s:%d", hostAddr(in.d.cfg.Net, 1), in.d.booter.Ports().Bus), User: "dev", Password: strings.TrimSpace(string(password)),
 			UUID: impostor.UUID, MAC: rec.MAC, LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(rec.Address), 0))},
 		Sysinfo: func(context.Context) (json.RawMessage, error) { return impostor.Sysinfo("impostor"), nil },
 		Handle: func(_ context.Context, m busclient.Message) busclient.Reply {

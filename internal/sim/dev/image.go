@@ -65,9 +65,9 @@ func addSimulatedImage(ctx context.Context, f api.Fleet, name string, args ...st
 	return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
 }
 
-// loaderDir returns a directory with the x86 boot loaders: Debian's if installed,
+// LoaderDir returns a directory with the x86 boot loaders: Debian's if installed,
 // otherwise a subdirectory of dir with placeholders.
-func loaderDir(dir string) (string, error) {
+func LoaderDir(dir string) (string, error) {
 	complete := true
 	for _, name := range []string{"undionly.kpxe", "snponly.efi"} {
 		if _, err := os.Stat(filepath.Join(debianIPXE, name)); err != nil {

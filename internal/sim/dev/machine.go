@@ -52,10 +52,13 @@ type Event struct {
 // A machine runs a sim.Machine against the real booter, boot bus and control plane
 // until its context is done.
 type machine struct {
-	file string // stores the disk contents
+	file string // stores the disk contents; if empty, they are only in memory
 	wire *wire
 	log  *slog.Logger
 	emit func(Event)
+
+	romTimeouts []time.Duration // see sim.Firmware
+	progress    *progress       // nil outside a Hall
 
 	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine
@@ -93,6 +96,9 @@ func openMachine(file string, fresh *sim.Machine) (*machine, error) {
 
 // save writes the machine to its file. The file contains credentials.
 func (m *machine) save() error {
+	if m.file == "" {
+		return nil
+	}
 	b, err := json.MarshalIndent(m.hw, "", "  ")
 	if err != nil {
 		return err
@@ -130,6 +136,7 @@ func (m *machine) run(ctx context.Context) {
 			m.emitf(StageOff, "rebooting")
 			continue
 		}
+		m.progress.fail(err)
 		m.emitf(StageOff, "%v; power cycling", err)
 		if m.wire.Sleep(ctx, 5*time.Second) != nil {
 			return
@@ -151,8 +158,9 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		return err
 	}
 	m.emitf(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
-	f := sim.Firmware{Kind: hw.Firmware, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader}
+	f := sim.Firmware{Kind: hw.Firmware, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader, ROMTimeouts: m.romTimeouts}
 	loaded, err := f.Run(ctx, m.wire)
+	m.wire.http.CloseIdleConnections()
 	if err != nil {
 		return err
 	}
@@ -171,6 +179,9 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	m.mu.Unlock()
 	switch start.Role {
 	case agent.RoleNode:
+		if args.Mode == string(agent.RoleNode) {
+			m.progress.reach(BootedAsNode)
+		}
 		err := m.runNode(ctx, cred, args.Mode == string(agent.RoleEnroll))
 		for errors.Is(err, errRekeyed) {
 			err = m.runNode(ctx, m.rekeyed, false)

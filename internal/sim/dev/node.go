@@ -136,6 +136,7 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 	case api.LinkPoll:
 		a := out.(*api.LinkResponse)
 		v.Load = n.simulateLoad()
+		n.m.progress.reach(Polling)
 		*a, err = n.certClient.LinkNext(n.ctx, v)
 		n.logs.Start(*a, n.cred, n.certClient)
 	case nil:

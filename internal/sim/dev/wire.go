@@ -33,6 +33,15 @@ type wire struct {
 	speed   float64
 	http    *http.Client
 	print   func(string)
+	onReply func() // if set, called for each DHCP reply
+}
+
+// newWire returns a wire to the booter of an admin network that is laid out as in Config.Net.
+func newWire(network netip.Prefix, dhcpPort, tftpPort int, circuit string, speed float64) *wire {
+	server := BooterAddr(network)
+	return &wire{relay: hostAddr(network, 2), circuit: circuit, speed: speed, print: func(string) {},
+		http: &http.Client{Timeout: time.Minute, Transport: &http.Transport{}}, // machines do not share connections
+		dhcp: netip.AddrPortFrom(server, uint16(dhcpPort)), tftp: netip.AddrPortFrom(server, uint16(tftpPort))}
 }
 
 const maxBootFile = 256 << 20
@@ -62,6 +71,9 @@ func (w *wire) DHCP(ctx context.Context, message []byte, timeout time.Duration) 
 	n, err := c.Read(answer)
 	if err != nil {
 		return nil, w.mapError(ctx, err)
+	}
+	if w.onReply != nil {
+		w.onReply()
 	}
 	return w.stripRelayInfo(answer[:n])
 }

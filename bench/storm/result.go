@@ -1,0 +1,66 @@
+//go:build linux
+
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"time"
+)
+
+// maxGrowth is the goal for the ratio of the CPU times per machine in the two halls.
+const maxGrowth = 1.3
+
+// A result describes one storm.
+type result struct {
+	name                  string
+	machines, finished    int
+	offers                []time.Duration // from power-on to each machine's first offer, ascending
+	failures              []error         // of boots and of the operator's calls
+	elapsed               time.Duration
+	controlCPU, booterCPU time.Duration
+}
+
+const tableHeader = "storm                   machines  finished  failures  last offer s  time s  CPU ms per machine: musterd  booter"
+
+func (r result) String() string {
+	var slowest time.Duration
+	if n := len(r.offers); n > 0 {
+		slowest = r.offers[n-1]
+	}
+	return fmt.Sprintf("%-22s  %8d  %8d  %8d  %12.1f  %6.1f  %27.2f  %6.2f", r.name, r.machines, r.finished, len(r.failures),
+		slowest.Seconds(), r.elapsed.Seconds(), r.perMachine(r.controlCPU), r.perMachine(r.booterCPU))
+}
+
+// perMachine returns a machine's share of cpu, in milliseconds.
+func (r result) perMachine(cpu time.Duration) float64 {
+	return 1000 * cpu.Seconds() / float64(r.machines)
+}
+
+// check returns an error unless every machine finished at its first attempt.
+func (r result) check() error {
+	var missed []error
+	if r.finished != r.machines {
+		missed = append(missed, fmt.Errorf("%s: only %d of %d machines finished", r.name, r.finished, r.machines))
+	}
+	if n := len(r.failures); n > 0 {
+		missed = append(missed, fmt.Errorf("%s: %d failures among %d machines, such as:\n%w", r.name, n, r.machines, errors.Join(r.failures[:min(n, 5)]...)))
+	}
+	return errors.Join(missed...)
+}
+
+// judge prints the ratio for each storm and returns the missed goals.
+func judge(w io.Writer, small, large []result) error {
+	var missed []error
+	for i, l := range large {
+		s := small[i]
+		ratio := l.perMachine(l.controlCPU+l.booterCPU) / s.perMachine(s.controlCPU+s.booterCPU)
+		fmt.Fprintf(w, "%s: CPU time per machine is %.2f times that for %d machines (goal: at most %.1f)\n", l.name, ratio, s.machines, maxGrowth)
+		if !(ratio <= maxGrowth) { // also if no CPU time was measured
+			missed = append(missed, fmt.Errorf("%s: the ratio of %.2f misses the goal", l.name, ratio))
+		}
+		missed = append(missed, s.check(), l.check())
+	}
+	return errors.Join(missed...)
+}

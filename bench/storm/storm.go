@@ -1,0 +1,122 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/bench/measure"
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// maxApprovals is the number of approvals that the operator has in progress at once.
+const maxApprovals = 8
+
+// measureHall runs both storms in a hall of the given size, and prints their rows.
+func measureHall(ctx context.Context, set settings, size int) ([]result, error) {
+	s, err := newSite(ctx, set, size)
+	if err != nil {
+		return nil, err
+	}
+	defer s.close()
+	var results []result
+	for _, storm := range []func(context.Context) (result, error){s.bootUnknown, s.bootWithoutControlPlane} {
+		r, err := storm(ctx)
+		fmt.Println(r)
+		if err != nil {
+			return nil, errors.Join(err, r.check())
+		}
+		results = append(results, r)
+	}
+	return results, nil
+}
+
+// bootUnknown takes new machines to nodes in service.
+func (s *site) bootUnknown(ctx context.Context) (result, error) {
+	approving, stop := context.WithCancel(ctx)
+	failures := make(chan []error)
+	go func() { failures <- s.approveAll(approving) }()
+	r, err := s.powerOn(ctx, "unknown", dev.Polling)
+	stop()
+	r.failures = append(r.failures, <-failures...)
+	if err != nil {
+		return r, err
+	}
+	nodes, err := api.All(ctx, s.control.Admin.Nodes, api.NodeFilter{State: api.NodeInService})
+	r.finished = min(r.finished, len(nodes))
+	return r, err
+}
+
+// bootWithoutControlPlane boots the nodes as after a power loss from which only the booter
+// has returned.
+func (s *site) bootWithoutControlPlane(ctx context.Context) (result, error) {
+	if err := s.control.Kill(); err != nil {
+		return result{}, err
+	}
+	s.hall.PowerOff()
+	s.stopBooter(syscall.SIGTERM)
+	if err := s.startBooter(ctx); err != nil {
+		return result{}, err
+	}
+	return s.powerOn(ctx, "enrolled, musterd down", dev.BootedAsNode)
+}
+
+// powerOn starts the machines and measures the servers until all have reached goal.
+func (s *site) powerOn(ctx context.Context, name string, goal dev.Milestone) (result, error) {
+	control, booter := s.control.Pid(), s.booterCmd.Process.Pid
+	controlBefore, booterBefore, began := measure.CPU(control), measure.CPU(booter), time.Now()
+	s.hall.PowerOn(ctx, s.window)
+	err := s.await(ctx, "all machines", func() (bool, error) { return len(s.hall.Reached(goal)) == s.size, nil })
+	return result{name: name, machines: s.size, finished: len(s.hall.Reached(goal)), offers: s.hall.Reached(dev.Offered), failures: s.hall.Failures(),
+		elapsed: time.Since(began), controlCPU: measure.CPU(control) - controlBefore, booterCPU: measure.CPU(booter) - booterBefore}, err
+}
+
+// approveAll approves each machine whose disk survey appears in the audit log, until ctx is
+// done. It returns the errors of its calls.
+func (s *site) approveAll(ctx context.Context) (failures []error) {
+	var mu sync.Mutex
+	record := func(err error) {
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil && ctx.Err() == nil {
+			failures = append(failures, err)
+		}
+	}
+	var work sync.WaitGroup
+	slots := make(chan struct{}, maxApprovals)
+	filter := api.AuditFilter{Kind: "registration.survey", Wait: 25 * time.Second}
+	for ctxtime.Sleep(ctx, 200*time.Millisecond) == nil {
+		page, err := s.control.Admin.Audit(ctx, filter)
+		record(err)
+		for _, e := range page.Items {
+			filter.Paging = api.AfterSeq(e.Seq)
+			slots <- struct{}{}
+			work.Go(func() {
+				record(s.approve(ctx, strings.TrimPrefix(e.Subject, "registration/"), fmt.Sprint("storm-", e.Seq)))
+				<-slots
+			})
+		}
+	}
+	work.Wait()
+	return failures
+}
+
+func (s *site) approve(ctx context.Context, uuid, hostname string) error {
+	request := api.SetupRequest{Hostname: hostname}
+	plan, err := s.control.Admin.PlanSetup(ctx, uuid, request)
+	if err == nil {
+		_, err = s.control.Admin.ApproveSetup(ctx, uuid, api.SetupApproval{SetupRequest: request, Plan: plan.Digest, Confirm: plan.Serial})
+	}
+	if err != nil {
+		return fmt.Errorf("approving %s: %w", uuid, err)
+	}
+	return nil
+}
