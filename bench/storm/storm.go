@@ -3,9 +3,11 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"syscall"
@@ -44,7 +46,7 @@ func (s *site) bootUnknown(ctx context.Context) (result, error) {
 	approving, stop := context.WithCancel(ctx)
 	failures := make(chan []error)
 	go func() { failures <- s.approveAll(approving) }()
-	r, err := s.powerOn(ctx, "unknown", dev.Polling)
+	r, err := s.powerOn(ctx, "unknown", dev.Polling, s.installsEnded)
 	stop()
 	r.failures = append(r.failures, <-failures...)
 	if err != nil {
@@ -53,6 +55,13 @@ func (s *site) bootUnknown(ctx context.Context) (result, error) {
 	nodes, err := api.All(ctx, s.control.Admin.Nodes, api.NodeFilter{State: api.NodeInService})
 	r.finished = min(r.finished, len(nodes))
 	return r, err
+}
+
+// installsEnded reports whether the booter has learned from the change feed that every
+// install is over.
+func (s *site) installsEnded() (bool, error) {
+	log, err := os.ReadFile(s.path("booter.log"))
+	return bytes.Count(log, []byte(" step=gone ")) >= s.size, err
 }
 
 // bootWithoutControlPlane boots the nodes as after a power loss from which only the booter
@@ -66,15 +75,19 @@ func (s *site) bootWithoutControlPlane(ctx context.Context) (result, error) {
 	if err := s.startBooter(ctx); err != nil {
 		return result{}, err
 	}
-	return s.powerOn(ctx, "enrolled, musterd down", dev.BootedAsNode)
+	return s.powerOn(ctx, "enrolled, musterd down", dev.BootedAsNode, func() (bool, error) { return true, nil })
 }
 
-// powerOn starts the machines and measures the servers until all have reached goal.
-func (s *site) powerOn(ctx context.Context, name string, goal dev.Milestone) (result, error) {
+// powerOn starts the machines and measures the servers until all have reached goal and
+// the servers have settled.
+func (s *site) powerOn(ctx context.Context, name string, goal dev.Milestone, settled func() (bool, error)) (result, error) {
 	control, booter := s.control.Pid(), s.booterCmd.Process.Pid
 	controlBefore, booterBefore, began := measure.CPU(control), measure.CPU(booter), time.Now()
 	s.hall.PowerOn(ctx, s.window)
 	err := s.await(ctx, "all machines", func() (bool, error) { return len(s.hall.Reached(goal)) == s.size, nil })
+	if err == nil {
+		err = s.await(ctx, "the servers to settle", settled)
+	}
 	return result{name: name, machines: s.size, finished: len(s.hall.Reached(goal)), offers: s.hall.Reached(dev.Offered), failures: s.hall.Failures(),
 		elapsed: time.Since(began), controlCPU: measure.CPU(control) - controlBefore, booterCPU: measure.CPU(booter) - booterBefore}, err
 }

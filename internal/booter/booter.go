@@ -142,7 +142,7 @@ func Listen(cfg Config) (*Booter, error) {
 	b.env = boot.Env{Proxy: cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has, Loop: b.watch.Loop}
 	b.dir.proxy = cfg.Proxy
 	b.feedAnswered.Store(new(b.now()))
-	b.bus = newBus(busOptions{Booter: cfg.Name, User: cfg.BusUser, Password: cfg.BusPassword, Machines: b.dir, Control: cfg.Enroll, Log: b.log})
+	b.bus = newBus(busOptions{Booter: cfg.Name, User: cfg.BusUser, Password: cfg.BusPassword, Machines: b.dir, Control: newQueuedControl(cfg.Enroll), Log: b.log})
 	if err := b.bindSockets(); err != nil {
 		b.Close()
 		return nil, err
@@ -183,7 +183,7 @@ func (b *Booter) loadState() (err error) {
 		b.log.Warn("cannot read the cache; no machines are served until the control plane responds", "file", b.cacheFile(), "error", err)
 	}
 	b.loaders.refresh()
-	b.install, err = newInstaller(installerOptions{Journal: filepath.Join(b.cfg.Dir, "installs"), Machines: b.dir, Bus: b.bus, Control: b.cfg.Control,
+	b.install, err = newInstaller(installerOptions{Journal: filepath.Join(b.cfg.Dir, "installs"), Machines: b.dir, Bus: b.bus, Control: newQueuedControl(b.cfg.Control),
 		Log: b.log, Seen: b.seenMACs, Now: b.now})
 	return err
 }

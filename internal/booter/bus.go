@@ -42,16 +42,17 @@ type Bus struct {
 	run    string // identifies this booter process; boot bus sessions do not outlive it
 	counts *busCounters
 
-	mu       sync.Mutex
-	ctx      context.Context
-	conns    map[*busConn]struct{}
-	sources  map[netip.Addr]int
-	holders  map[string]*busConn // connections by canonical queue name
-	expected map[string]*expectation
-	changed  chan struct{} // closed when a session starts, ends or identifies itself
-	changes  sessionChanges
-	work     sync.WaitGroup
-	buffered int
+	mu        sync.Mutex
+	ctx       context.Context
+	conns     map[*busConn]struct{}
+	sources   map[netip.Addr]int
+	holders   map[string]*busConn // connections by canonical queue name
+	bySession map[string]*busConn // the holders by session ID
+	expected  map[string]*expectation
+	changed   chan struct{} // closed when a session starts, ends or identifies itself
+	changes   sessionChanges
+	work      sync.WaitGroup
+	buffered  int
 }
 
 // newBus returns a Bus. Call Serve to start it.
@@ -73,7 +74,7 @@ func newBus(o busOptions) *Bus {
 	}
 	return &Bus{
 		o: o, run: newNonce(), counts: newBusCounters(), conns: map[*busConn]struct{}{}, sources: map[netip.Addr]int{}, holders: map[string]*busConn{},
-		expected: map[string]*expectation{}, changed: make(chan struct{}), changes: newSessionChanges(),
+		bySession: map[string]*busConn{}, expected: map[string]*expectation{}, changed: make(chan struct{}), changes: newSessionChanges(),
 	}
 }
 
@@ -166,6 +167,7 @@ func (b *Bus) removeConn(c *busConn) {
 	held := c.name != "" && b.holders[c.name] == c
 	if held {
 		delete(b.holders, c.name)
+		delete(b.bySession, c.session)
 	}
 	b.buffered -= c.counted
 	stopping := b.ctx.Err() != nil
@@ -182,7 +184,10 @@ func (b *Bus) removeConn(c *busConn) {
 func (b *Bus) claimQueueName(c *busConn) {
 	b.mu.Lock()
 	old := b.holders[c.name]
-	b.holders[c.name] = c
+	if old != nil {
+		delete(b.bySession, old.session)
+	}
+	b.holders[c.name], b.bySession[c.session] = c, c
 	b.mu.Unlock()
 	if old != nil {
 		b.counts.add("bus_takeovers")
@@ -224,6 +229,7 @@ func (b *Bus) enforceReservations(ctx context.Context) {
 				c.close(amqp.ConnectionForced, reason)
 			}
 		}
+		ctxtime.Sleep(ctx, passPause(len(held)))
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -296,10 +302,5 @@ func (b *Bus) Sessions() (run string, sessions []string) {
 func (b *Bus) findSession(session string) *busConn {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, c := range b.holders {
-		if c.session == session {
-			return c
-		}
-	}
-	return nil
+	return b.bySession[session]
 }

@@ -88,7 +88,7 @@ func (c *busConn) requestSysinfo() {
 // announce sends the latest sysinfo to the control plane, retrying on transient errors.
 func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 	err = retry(ctx, func() error {
-		unlock := c.bus.changes.lock(c.uuid)
+		unlock := c.bus.changes.locks.lock(c.uuid)
 		defer unlock()
 		if err := c.bus.flushChanges(ctx, c.uuid); err != nil {
 			return err

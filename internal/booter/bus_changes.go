@@ -26,13 +26,8 @@ type sessionChanges struct {
 	mu      *sync.Mutex
 	pending map[string]map[string]change // by machine UUID, then by queue name
 	last    map[string]string            // last announced session, by queue name
-	locks   map[string]*machineLock
+	locks   *machineLocks
 	more    chan struct{}
-}
-
-type machineLock struct {
-	sync.Mutex
-	users int
 }
 
 // maxPending limits the unreported session changes, and so the memory that an attacker
@@ -41,7 +36,7 @@ const maxPending = 1024
 
 func newSessionChanges() sessionChanges {
 	return sessionChanges{mu: new(sync.Mutex), pending: map[string]map[string]change{}, last: map[string]string{},
-		locks: map[string]*machineLock{}, more: make(chan struct{}, 1)}
+		locks: new(machineLocks), more: make(chan struct{}, 1)}
 }
 
 func (s *sessionChanges) add(cs ...change) {
@@ -100,27 +95,6 @@ func (s *sessionChanges) pendingMachines() []string {
 	return out
 }
 
-// lock serializes the reports about one machine.
-func (s *sessionChanges) lock(uuid string) (unlock func()) {
-	s.mu.Lock()
-	l := s.locks[uuid]
-	if l == nil {
-		l = new(machineLock)
-		s.locks[uuid] = l
-	}
-	l.users++
-	s.mu.Unlock()
-	l.Lock()
-	return func() {
-		l.Unlock()
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if l.users--; l.users == 0 {
-			delete(s.locks, uuid)
-		}
-	}
-}
-
 // flushChanges reports a machine's pending session changes, and keeps those that fail
 // with a transient error. The caller holds the machine's lock.
 func (b *Bus) flushChanges(ctx context.Context, uuid string) error {
@@ -147,7 +121,7 @@ func (b *Bus) reportChanges(ctx context.Context) {
 		}
 		failed := false
 		for _, uuid := range b.changes.pendingMachines() {
-			unlock := b.changes.lock(uuid)
+			unlock := b.changes.locks.lock(uuid)
 			failed = b.flushChanges(ctx, uuid) != nil || failed
 			unlock()
 		}

@@ -28,6 +28,7 @@ type Directory struct {
 	reservations map[netip.Addr]dhcp.MAC // the machines by reserved address
 	policy       *boot.Policy
 	installs     []api.Install
+	installIndex map[string]int // positions in installs, by machine UUID
 	prefetch     []api.ImageRef
 	live         bool // the change feed has responded since this process started
 	proxy        bool // the site's DHCP server assigns addresses; use its observed leases instead of the boot records' addresses
@@ -108,6 +109,16 @@ func (d *Directory) Installs() []api.Install {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return slices.Clone(d.installs)
+}
+
+// install returns a machine's approved and unfinished setup, or nil.
+func (d *Directory) install(uuid string) *api.Install {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	if i, ok := d.installIndex[uuid]; ok {
+		return &d.installs[i]
+	}
+	return nil
 }
 
 // Changed returns a channel that is closed at the next change. Call it before reading,
@@ -209,6 +220,10 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 		d.policy = boot.NewPolicy(f.Policy)
 	}
 	d.seq, d.installs, d.prefetch, d.live = f.Seq, slices.Clone(f.Installs), slices.Clone(f.Prefetch), true
+	d.installIndex = make(map[string]int, len(d.installs))
+	for i, in := range d.installs {
+		d.installIndex[in.ServerUUID] = i
+	}
 	if changed {
 		d.notifyChanged()
 	}

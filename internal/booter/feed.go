@@ -95,8 +95,9 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		after, epoch = f.Seq, position.Epoch
 		b.feedAnswered.Store(new(b.now()))
 		polled()
-		if time.Since(began) < feedPause {
-			ctxtime.Sleep(ctx, feedPause)
+		// Every response lists all installs.
+		if pause := max(feedPause, passPause(len(f.Installs))); time.Since(began) < pause {
+			ctxtime.Sleep(ctx, pause)
 		}
 	}
 	return nil

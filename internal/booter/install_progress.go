@@ -17,7 +17,7 @@ const (
 	progressInterval    = 500 * time.Millisecond // between batches
 	maxBufferedProgress = api.MaxProgressSteps
 	progressGrace       = 30 * time.Second // after this, assume that the agent does not report progress
-	flushAtEnd          = 2 * time.Second
+	flushAtEnd          = 30 * time.Second // includes the wait for a turn in a boot storm
 )
 
 // progressBuffer holds setup progress until the control plane has received it. It keeps
@@ -28,7 +28,7 @@ type progressBuffer struct {
 	waiting       map[string]*progressBatch // by machine UUID
 	reportedEpoch map[string]int64          // by machine UUID, the setup attempt for which the agent has reported progress
 	more          chan struct{}
-	sending       sync.Mutex // one batch at a time, so that lines stay in order
+	sending       machineLocks // one batch of a machine at a time, so that its lines stay in order
 }
 
 type progressBatch struct{ api.SetupProgress }
@@ -178,8 +178,8 @@ func (i *installer) forwardProgress(ctx context.Context) {
 // flushProgress sends a machine's buffered progress. A rejected batch is dropped,
 // because the control plane has closed that setup's log.
 func (i *installer) flushProgress(ctx context.Context, uuid string) error {
-	i.progress.sending.Lock()
-	defer i.progress.sending.Unlock()
+	unlock := i.progress.sending.lock(uuid)
+	defer unlock()
 	b := i.progress.takeBatch(uuid)
 	if b == nil {
 		return nil
@@ -197,7 +197,7 @@ func (i *installer) flushProgress(ctx context.Context, uuid string) error {
 	return nil
 }
 
-// flushFinalProgress makes one short attempt to send the remaining progress before the
+// flushFinalProgress makes one attempt to send the remaining progress before the
 // outcome is reported, which closes the log.
 func (i *installer) flushFinalProgress(ctx context.Context, uuid string) {
 	ctx, cancel := context.WithTimeout(ctx, flushAtEnd)

@@ -7,7 +7,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"log/slog"
-	"slices"
 	"sync"
 	"time"
 
@@ -102,7 +101,7 @@ func bootID(session, publicKey string) string { return cmp.Or(publicKey, session
 // the control plane may not have recorded yet. If so, a boot record in state enrolling
 // is out of date.
 func (i *installer) finishedMAC(mac string) bool {
-	return i.journal.containsFunc(func(e *entry) bool { return e.succeeded() && slices.Contains(e.Outcome.MACs, mac) })
+	return i.journal.hasSucceeded(mac)
 }
 
 // Run processes installs until ctx is canceled.
@@ -117,8 +116,9 @@ func (i *installer) Run(ctx context.Context) error {
 	}
 	for {
 		machines, sessions := i.o.Machines.Changed(), i.o.Bus.Changed()
-		next := i.reconcile(ctx)
+		next, visited := i.reconcile(ctx)
 		t := time.NewTimer(next)
+		ctxtime.Sleep(ctx, passPause(visited))
 		select {
 		case <-machines:
 		case <-sessions:
@@ -133,9 +133,9 @@ func (i *installer) Run(ctx context.Context) error {
 }
 
 // reconcile starts the next action for every machine that has one. It returns how long
-// to wait before the next pass if nothing changes.
-func (i *installer) reconcile(ctx context.Context) time.Duration {
-	next := time.Hour
+// to wait before the next pass if nothing changes, and how many machines it visited.
+func (i *installer) reconcile(ctx context.Context) (next time.Duration, visited int) {
+	next = time.Hour
 	machines := map[string]bool{}
 	for _, in := range i.o.Machines.Installs() {
 		machines[in.ServerUUID] = true
@@ -151,7 +151,7 @@ func (i *installer) reconcile(ctx context.Context) time.Duration {
 			i.startAction(ctx, uuid)
 		}
 	}
-	return next
+	return next, len(machines)
 }
 
 // currentState collects the inputs of decideAction for one machine.
@@ -159,11 +159,7 @@ func (i *installer) currentState(uuid string) installState {
 	s := installState{now: i.o.Now(), seq: i.o.Machines.Seq()}
 	live := i.o.Machines.Live()
 	if live {
-		for _, in := range i.o.Machines.Installs() {
-			if in.ServerUUID == uuid {
-				s.install = &in
-			}
-		}
+		s.install = i.o.Machines.install(uuid)
 	}
 	session := ""
 	if e, ok := i.journal.get(uuid); ok {

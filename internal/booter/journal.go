@@ -87,15 +87,16 @@ type journal struct {
 
 	rewritten int64 // size after the last rewrite
 
-	mu      sync.Mutex
-	entries map[string]entry
+	mu            sync.Mutex
+	entries       map[string]entry
+	succeededMACs map[string]int // number of successful entries that list each MAC
 }
 
 // openJournal reads a journal. A missing file is an empty journal, and a torn last line
 // is ignored. Any other invalid line is an error, because it may have recorded that a
 // script was sent.
 func openJournal(path string, d disk) (*journal, error) {
-	j := &journal{path: path, disk: d, entries: map[string]entry{}}
+	j := &journal{path: path, disk: d, entries: map[string]entry{}, succeededMACs: map[string]int{}}
 	b, err := d.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("reading the install journal: %w", err)
@@ -125,11 +126,25 @@ func openJournal(path string, d disk) (*journal, error) {
 func (j *journal) applyEntry(e entry) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	j.countMACs(j.entries[e.ServerUUID], -1)
 	if e.Step == stepGone {
 		delete(j.entries, e.ServerUUID)
 		return
 	}
 	j.entries[e.ServerUUID] = e
+	j.countMACs(e, 1)
+}
+
+// countMACs updates succeededMACs for an entry that is added or removed. The caller holds j.mu.
+func (j *journal) countMACs(e entry, by int) {
+	if !e.succeeded() {
+		return
+	}
+	for _, mac := range e.Outcome.MACs {
+		if j.succeededMACs[mac] += by; j.succeededMACs[mac] == 0 {
+			delete(j.succeededMACs, mac)
+		}
+	}
 }
 
 // put durably writes e and then makes it the current entry. The machine's existing
@@ -225,16 +240,12 @@ func (j *journal) allEntries() []entry {
 	return out
 }
 
-// containsFunc reports whether any entry satisfies like. It does not allocate.
-func (j *journal) containsFunc(like func(*entry) bool) bool {
+// hasSucceeded reports whether a successful install's entry lists a MAC. It is called for
+// every packet of an enrolling machine.
+func (j *journal) hasSucceeded(mac string) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	for _, e := range j.entries {
-		if like(&e) {
-			return true
-		}
-	}
-	return false
+	return j.succeededMACs[mac] > 0
 }
 
 func (j *journal) close() error {

@@ -246,8 +246,9 @@ func (b *Booter) seenMACs(uuid string) []string {
 	b.sightings.mu.Lock()
 	defer b.sightings.mu.Unlock()
 	var macs []string
+	swapped := api.SwapUUID(uuid)
 	for _, e := range b.sightings.seen {
-		if uuid != "" && api.SameUUID(e.UUID, uuid) {
+		if uuid != "" && (e.UUID == uuid || e.UUID == swapped) {
 			macs = append(macs, e.MAC)
 		}
 	}

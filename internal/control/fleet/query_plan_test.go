@@ -19,7 +19,7 @@ import (
 var mayScan = strings.Fields(`
 booters/followed booters/list replicas/list firmware/list images/kept packages/blobs links/list
 operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list
-images/users images/assigned registrations/other-by-mac machines/unknown providers/all
+images/users images/assigned machines/unknown providers/all
 views/registrations views/machines views/boot-records views/nodes views/expected views/collections
 fleet/nodes fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
 expected/list fleet/secrets fleet/own-declarations own-declarations/unconverted secret-versions/unpinned rollouts/list impact/nodes

@@ -25,7 +25,9 @@ var (
 	countUnannouncedQuery = db.Define("unannounced/count", `
 SELECT origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END, count(*) FROM boot_records WHERE `+UnannouncedCondition+`
 GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
-	CountUnapprovedByMACQuery = db.Define("unapproved/by-mac", `SELECT count(*) FROM registrations WHERE state = 'awaiting_setup' AND boot_mac = $1`)
+	// The state is not in the WHERE clause, where it could select an index that has every waiting machine.
+	CountUnapprovedByMACQuery = db.Define("unapproved/by-mac", `
+SELECT count(CASE WHEN state = 'awaiting_setup' THEN 1 END) FROM registrations WHERE boot_mac = $1 AND boot_mac <> ''`)
 )
 
 // UnannouncedCounts holds the counts of NICs that requested a network boot but belong

@@ -125,7 +125,8 @@ func (s *Service) SetupComplete(ctx context.Context, now time.Time, by api.Calle
 }
 
 var machineByMACQuery = db.Define("registrations/other-by-mac", `
-SELECT server_uuid FROM registrations WHERE server_uuid <> $1 AND macs LIKE $2 LIMIT 1`)
+SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
+WHERE e.kind = 'mac' AND e.value = $2 AND m.state = 'known' AND m.server_uuid <> $1 LIMIT 1`)
 
 // excludeClaimedMACs drops the NICs that another machine has reported as its own. The UUID in a
 // boot request is untrusted: anyone on the segment could combine one machine's MAC with
@@ -134,7 +135,7 @@ func excludeClaimedMACs(t *store.Tx, uuid string, macs []string) ([]string, erro
 	var left []string
 	for _, mac := range macs {
 		var other string
-		found, err := t.Get(machineByMACQuery, []any{uuid, `%"` + mac + `"%`}, &other)
+		found, err := t.Get(machineByMACQuery, []any{uuid, mac}, &other)
 		if err != nil {
 			return nil, err
 		}

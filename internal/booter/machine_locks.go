@@ -1,0 +1,38 @@
+package booter
+
+import "sync"
+
+// machineLocks keeps the reports about one machine in order without delaying those about
+// others. The zero value is ready for use.
+type machineLocks struct {
+	mu    sync.Mutex
+	locks map[string]*machineLock // by machine UUID, while in use
+}
+
+type machineLock struct {
+	sync.Mutex
+	users int
+}
+
+func (s *machineLocks) lock(uuid string) (unlock func()) {
+	s.mu.Lock()
+	if s.locks == nil {
+		s.locks = map[string]*machineLock{}
+	}
+	l := s.locks[uuid]
+	if l == nil {
+		l = new(machineLock)
+		s.locks[uuid] = l
+	}
+	l.users++
+	s.mu.Unlock()
+	l.Lock()
+	return func() {
+		l.Unlock()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if l.users--; l.users == 0 {
+			delete(s.locks, uuid)
+		}
+	}
+}

@@ -1,0 +1,71 @@
+package booter
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+)
+
+// passPause returns how long a loop waits after a pass over n machines. In a boot storm
+// something changes all the time, so a pass after every change would take time in proportion
+// to the square of their number. With the pause, a loop's share of the CPU is constant.
+func passPause(n int) time.Duration { return min(time.Duration(n)*time.Millisecond, time.Second) }
+
+// maxMachineCalls limits the concurrent calls about single machines that use one API key. It
+// fills a commit of the control plane's writer, and leaves room in one HTTP/2 connection.
+const maxMachineCalls = 32
+
+// A queuedControl makes calls about single machines wait their turn in the booter. Otherwise
+// a boot storm queues them in the control plane, where they time out, and where they delay
+// the sightings for which firmware is waiting. Other calls pass without waiting.
+type queuedControl struct {
+	api.BooterService
+	slots chan struct{}
+}
+
+func newQueuedControl(control api.BooterService) queuedControl {
+	return queuedControl{control, make(chan struct{}, maxMachineCalls)}
+}
+
+func (q queuedControl) inTurn(ctx context.Context, call func() error) error {
+	select {
+	case q.slots <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	defer func() { <-q.slots }()
+	return call()
+}
+
+func (q queuedControl) Announce(ctx context.Context, a api.Announcement) (got api.Announced, err error) {
+	err = q.inTurn(ctx, func() error {
+		got, err = q.BooterService.Announce(ctx, a)
+		return err
+	})
+	return got, err
+}
+
+func (q queuedControl) Survey(ctx context.Context, uuid string, s api.Survey) error {
+	return q.inTurn(ctx, func() error { return q.BooterService.Survey(ctx, uuid, s) })
+}
+
+func (q queuedControl) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (got api.TakenBundle, err error) {
+	err = q.inTurn(ctx, func() error {
+		got, err = q.BooterService.TakeBundle(ctx, uuid, r)
+		return err
+	})
+	return got, err
+}
+
+func (q queuedControl) SetupProgress(ctx context.Context, uuid string, p api.SetupProgress) error {
+	return q.inTurn(ctx, func() error { return q.BooterService.SetupProgress(ctx, uuid, p) })
+}
+
+func (q queuedControl) SetupComplete(ctx context.Context, uuid string, o api.SetupOutcome) error {
+	return q.inTurn(ctx, func() error { return q.BooterService.SetupComplete(ctx, uuid, o) })
+}
+
+func (q queuedControl) SetupFailed(ctx context.Context, uuid string, o api.SetupOutcome) error {
+	return q.inTurn(ctx, func() error { return q.BooterService.SetupFailed(ctx, uuid, o) })
+}
