@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -73,5 +74,31 @@ func TestConflictsPerNICAreBounded(t *testing.T) {
 			t.Errorf("%d machines remain after the deadline", len(ms))
 		}
 		checkStore(t, s)
+	})
+}
+
+func TestWaitingMachinesPerSharedNICAreBounded(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		setUpSite(t, s)
+		dongle := machineNo(0).mac
+		must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedMAC, Value: dongle}))
+		announce := func(n int) error {
+			m := machineNo(n)
+			m.mac = dongle
+			_, err := s.Announce(ctx, startTime, booterCaller, m.announcement("s1"))
+			return err
+		}
+		announceAndSurvey(t, s, machineNo(0), startTime)
+		for n := 1; n < store.MaxUnapprovedPerMAC; n++ {
+			if err := announce(n); err != nil {
+				t.Fatal(err)
+			}
+		}
+		wantCode(t, announce(100), api.CodeTooMany)
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, machineNo(0).uuid, newApproval(t, s, machineNo(0), startTime)))
+		if err := announce(100); err != nil {
+			t.Errorf("after an approval: %v", err)
+		}
 	})
 }

@@ -268,3 +268,25 @@ func TestReconnectDuringSetupRequiresNewSurvey(t *testing.T) {
 		approve("s2")
 	})
 }
+
+// Anyone can send a boot request with one machine's MAC and another's UUID.
+func TestSetupDoesNotTakeAnotherMachinesNIC(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		setUpSite(t, s)
+		b, other, spare := machineNo(1), machineNo(2), machineNo(3).mac
+		announceAndSurvey(t, s, b, startTime)
+		announceAndSurvey(t, s, other, startTime)
+		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: spare, Arch: 7}}))
+		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		var k capturedSecrets
+		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+		o := api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac, other.mac, spare}}
+		if err := s.SetupComplete(ctx, startTime, booterCaller, b.uuid, o); err != nil {
+			t.Fatal(err)
+		}
+		if got := must[api.Registration](t)(s.Registration(ctx, b.uuid)).MACs; strings.Join(got, " ") != b.mac+" "+spare {
+			t.Errorf("the machine has NICs %v, want %s and %s", got, b.mac, spare)
+		}
+	})
+}
