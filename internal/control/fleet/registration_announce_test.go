@@ -269,7 +269,7 @@ func TestReconnectDuringSetupRequiresNewSurvey(t *testing.T) {
 	})
 }
 
-// Anyone can send a boot request with one machine's MAC and another's UUID.
+// Anyone can send a boot request with one machine's MAC and another's UUID and serial number.
 func TestSetupDoesNotTakeAnotherMachinesNIC(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -277,7 +277,8 @@ func TestSetupDoesNotTakeAnotherMachinesNIC(t *testing.T) {
 		b, other, spare := machineNo(1), machineNo(2), machineNo(3).mac
 		announceAndSurvey(t, s, b, startTime)
 		announceAndSurvey(t, s, other, startTime)
-		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: spare, Arch: 7}}))
+		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{
+			{MAC: spare, Arch: 7, ServiceTag: b.serial}, {MAC: other.mac, Arch: 7, ServiceTag: b.serial}}))
 		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		var k capturedSecrets
 		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
