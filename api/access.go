@@ -112,6 +112,8 @@ const (
 	ActEnrollmentChange    Action = "enrollment_change"
 	ActImageRead           Action = "image_read"
 	ActImageChange         Action = "image_change"
+	ActPackageRead         Action = "package_read"
+	ActPackageChange       Action = "package_change" // choose what nodes install as their agent
 	ActKeyRead             Action = "key_read"
 	ActKeyManage           Action = "key_manage"
 	ActCARotate            Action = "ca_rotate"
@@ -178,6 +180,8 @@ var accessTable = map[Action]struct {
 	ActEnrollmentChange:    {roles: []Role{Admin}},
 	ActImageRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActImageChange:         {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
+	ActPackageRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
+	ActPackageChange:       {roles: []Role{Admin}},
 	ActKeyRead:             {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActKeyManage:           {roles: []Role{Admin}},
 	ActCARotate:            {roles: []Role{Admin}},

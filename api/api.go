@@ -24,6 +24,7 @@ type Fleet interface {
 	BootPolicyService
 	BooterAdminService
 	ImageService
+	PackageService
 	NodeService
 	LogService
 	NodeEndpointService

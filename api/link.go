@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"io"
 	"time"
 
 	"muster.internal/api/resource"
@@ -42,6 +43,10 @@ type LinkService interface {
 	LinkKey(ctx context.Context) (LinkKey, error)
 	// LinkLogs submits a batch of log lines. It returns CodeGone once the reader has left.
 	LinkLogs(ctx context.Context, u LogUpload) (LogReceipt, error)
+	// LinkPackage returns the signed description of one of the agent's own packages.
+	LinkPackage(ctx context.Context, ref PackageRef) (SignedPackage, error)
+	// LinkPackageFile opens the file of that package. The caller must verify its content.
+	LinkPackageFile(ctx context.Context, ref PackageRef) (io.ReadCloser, error)
 }
 
 // A LinkKey is a node's next agent key.

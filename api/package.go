@@ -11,10 +11,10 @@ import (
 // of the package muster-host downloads it from the control plane.
 type PackageService interface {
 	// Packages returns one page of packages, ordered by file name.
-	Packages(ctx context.Context, f PackageFilter) (Page[Package], error)
+	Packages(ctx context.Context, f PackageFilter) (Page[AgentPackage], error)
 	// AddPackage publishes a file that was stored with PutBlob. Adding the same file again
 	// changes nothing. Other content for the same version, architecture and format is a conflict.
-	AddPackage(ctx context.Context, f PackageFile) (Package, error)
+	AddPackage(ctx context.Context, f PackageFile) (AgentPackage, error)
 	// RemovePackages deletes every package of a version.
 	RemovePackages(ctx context.Context, version string) error
 }
@@ -54,8 +54,8 @@ type PackageFile struct {
 	Size   int64  `json:"size"`                  // in bytes
 }
 
-// A Package is one version of the agent, for one architecture and in one format.
-type Package struct {
+// An AgentPackage is one version of the agent, for one architecture and in one format.
+type AgentPackage struct {
 	PackageRef
 	PackageFile
 	AddedAt time.Time `json:"added_at"`
@@ -66,9 +66,8 @@ type Package struct {
 type SignedPackage struct {
 	PackageRef
 	PackageFile
-	// Signatures cover the version, architecture, format, digest and size. There is one from
-	// each trusted generation of the CA.
-	Signatures []string `json:"signatures"`
+	// Signature is the CA's, of the version, architecture, format, digest and size.
+	Signature string `json:"signature"`
 }
 
 // A PackageFilter selects packages.

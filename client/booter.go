@@ -42,8 +42,13 @@ func (c *Client) ImageByDigest(ctx context.Context, digest string) (api.Image, e
 // Blob opens a blob for reading. The caller must close it and verify the digest. It fails
 // if no data arrives for 50 seconds, but has no other timeout than ctx.
 func (c *Client) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
+	return c.download(ctx, get("/v1/blobs", digest))
+}
+
+// download returns the body of a response, which may take any time as long as data arrives.
+func (c *Client) download(ctx context.Context, k call) (io.ReadCloser, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	resp, err := c.send(ctx, get("/v1/blobs", digest), nil, 0)
+	resp, err := c.send(ctx, k, nil, 0)
 	if err != nil {
 		cancel(nil)
 		return nil, err

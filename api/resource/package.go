@@ -1,5 +1,8 @@
 package resource
 
+// AgentPackage is the package that installs the agent.
+const AgentPackage Ref = Ref(KindPackage) + ":muster-host"
+
 // A Package is installed by the machine's own package manager.
 type Package struct {
 	Name    string `json:"name"`

@@ -92,6 +92,8 @@ type Report struct {
 	RevertReason string `json:"revert_reason,omitempty"`
 	// AgentRollback is set for as long as the agent runs in place of an update that failed.
 	AgentRollback *AgentRollback `json:"agent_rollback,omitempty"`
+	// Restarting is set if another version of the agent is installed and has not started yet.
+	Restarting bool `json:"restarting,omitempty"`
 }
 
 // An AgentRollback describes an update of the agent that was replaced by the last version

@@ -56,6 +56,7 @@ var completers = map[string]completer{
 	"rm VALUE":            completeSharedValues,
 	"rm VENDOR":           completeFirmwareVendors,
 	"rm PART":             completeFirmwareParts,
+	"rm VERSION":          completePackageVersions,
 	"set-desired VERSION": completeVersions,
 
 	"--node": completeNodes, "--as": completeNodes, "moves --machine": completeMachines,
@@ -220,6 +221,17 @@ func completeImages(ctx context.Context, f fleet, _ completionRequest) ([]string
 	var words []string
 	for _, i := range is {
 		words = append(words, i.Name+"\t"+i.Comment)
+	}
+	return words, err
+}
+
+func completePackageVersions(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Packages, api.PackageFilter{})
+	var words []string
+	for _, p := range all {
+		if !slices.Contains(words, p.Version) {
+			words = append(words, p.Version)
+		}
 	}
 	return words, err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -151,7 +152,7 @@ every digest.`,
 				return err
 			}
 			for _, file := range image.Files(i) {
-				if err := a.uploadBlob(c.Context(), f, blobs, file); err != nil {
+				if err := a.uploadBlob(c.Context(), f, file.Role, file.Digest, file.Size, blobs.Open); err != nil {
 					return err
 				}
 			}
@@ -163,22 +164,23 @@ every digest.`,
 	}
 }
 
-func (a *app) uploadBlob(ctx context.Context, f api.Fleet, blobs *image.Blobs, file api.ImageFile) error {
-	there, err := f.HasBlob(ctx, file.Digest)
+// uploadBlob uploads a file unless the control plane has it. label names it in messages.
+func (a *app) uploadBlob(ctx context.Context, f api.Fleet, label, digest string, size int64, open func(digest string) (*os.File, error)) error {
+	there, err := f.HasBlob(ctx, digest)
 	if err != nil {
 		return err
 	}
 	if there {
-		fmt.Fprintf(a.stderr, "%s (%s) already uploaded\n", file.Role, formatSize(file.Size))
+		fmt.Fprintf(a.stderr, "%s (%s) already uploaded\n", label, formatSize(size))
 		return nil
 	}
-	r, err := blobs.Open(file.Digest)
+	r, err := open(digest)
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	fmt.Fprintf(a.stderr, "uploading %s, %s\n", file.Role, formatSize(file.Size))
-	return f.PutBlob(ctx, file.Digest, file.Size, r)
+	fmt.Fprintf(a.stderr, "uploading %s, %s\n", label, formatSize(size))
+	return f.PutBlob(ctx, digest, size, r)
 }
 
 func (a *app) imageLs() *cobra.Command {

@@ -93,6 +93,7 @@ var commandTraits = map[string]commandTrait{
 	"node resume":                previewable | asynchronous,
 	"node retire":                destroysData | asynchronous,
 	"node revoke":                destructive | asynchronous,
+	"package rm":                 destructive,
 	"operator rm":                destructive,
 	"placement hooks":            watchable,
 	"placement moves":            watchable,

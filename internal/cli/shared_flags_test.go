@@ -80,6 +80,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		return firstNonEmpty(id, "no-"+field)
 	}
 	f.succeed("ca rotate")
+	f.succeed("package add " + f.writeFile("muster-host_1.0.0_amd64.deb", "a package"))
 	arguments := map[string]string{
 		"ca retire":                  "--force",
 		"apply":                      "-f " + f.moduleFile("issue", "each_node: true"),
@@ -110,6 +111,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"node reboot":                "web1",
 		"node retire":                "web1",
 		"node revoke":                "web1 app",
+		"package rm":                 "1.0.0",
 		"operator rm":                "maria",
 		"registration approve-setup": "SIM00002",
 		"registration cancel-setup":  "SIM00002",

@@ -106,7 +106,7 @@ func (b *backupJob) keepImageBlobs(ctx context.Context) error {
 	var used map[string]string
 	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
 		if b.currentSchema, err = db.CheckMigrations(e.Migrations); err == nil {
-			used, err = store.ImageBlobs(e)
+			used, err = usedBlobs(e)
 		}
 		return err
 	}); err != nil || !b.currentSchema || len(used) == 0 {
@@ -154,7 +154,7 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	if b.Seq == 0 { // such as the file that an older musterd without --store left beside a PostgreSQL replica
 		return db.ErrNoDatabase
 	}
-	used, err := store.ImageBlobs(e)
+	used, err := usedBlobs(e)
 	if err != nil {
 		return err
 	}
@@ -168,10 +168,24 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	for _, stored := range b.blobs[blob.Images] {
 		delete(used, stored.Digest)
 	}
-	for _, name := range slices.Compact(slices.Sorted(maps.Values(used))) {
-		b.Missing = append(b.Missing, "files of image "+name)
-	}
+	b.Missing = append(b.Missing, slices.Compact(slices.Sorted(maps.Values(used)))...)
 	return b.findMissingAuditArchives(e)
+}
+
+// usedBlobs returns the digests that images and packages refer to, each with a description.
+func usedBlobs(e *db.Export) (map[string]string, error) {
+	used, err := store.ImageBlobs(e)
+	for digest, name := range used {
+		used[digest] = "files of image " + name
+	}
+	if err != nil || !slices.Contains(e.Migrations, store.PackagesMigration) { // a backup before an upgrade
+		return used, err
+	}
+	packages, err := store.PackageBlobs(e)
+	for digest, name := range packages {
+		used[digest] = "package " + name
+	}
+	return used, err
 }
 
 func (b *backupJob) findMissingAuditArchives(e *db.Export) error {

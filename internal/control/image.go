@@ -114,8 +114,12 @@ func (s session) RemoveImage(ctx context.Context, name string) error {
 	if err := s.store.RemoveImage(ctx, s.now(), s.by, name); err != nil {
 		return err
 	}
-	if err := s.unlessRecovering(s.collectBlobs)(ctx); err != nil { // in recovery mode, lost images may need them
-		s.log.Error("cannot delete unreferenced blobs; will retry when the next image is removed", "error", err)
-	}
+	s.collectAfterRemoval(ctx)
 	return nil
+}
+
+func (c *Control) collectAfterRemoval(ctx context.Context) {
+	if err := c.unlessRecovering(c.collectBlobs)(ctx); err != nil { // in recovery mode, lost images may need them
+		c.log.Error("cannot delete unreferenced blobs; will retry when the next image or package is removed", "error", err)
+	}
 }

@@ -122,13 +122,18 @@ func (c *Control) missingFiles(ctx context.Context, i api.Image) ([]api.ImageFil
 	return ms, nil
 }
 
-// collectBlobs deletes the blobs that no manifest references and that nobody has stored or
-// asked for within blobGrace.
+// collectBlobs deletes the blobs that no manifest or package references and that nobody has
+// stored or asked for within blobGrace.
 func (c *Control) collectBlobs(ctx context.Context) error {
 	used, err := c.store.ImageBlobs(ctx)
 	if err != nil {
 		return err
 	}
+	packages, err := c.store.PackageBlobs(ctx)
+	if err != nil {
+		return err
+	}
+	maps.Copy(used, packages)
 	stored, err := c.blobs.Images.List(ctx)
 	if err != nil {
 		return err

@@ -168,10 +168,12 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 			status, body := c.raw.send(r.Method, path, a.body)
 			where := fmt.Sprintf("%s %s with %s", r.Method, r.Path, c.name)
 			p.checkNoSecrets(where, body)
+			// All booters share the images, and all nodes the agent's packages.
+			shared := slices.Contains(r.Actions, api.ActImageRead) || strings.HasPrefix(r.Path, "/v1/link/packages/")
 			switch allowed := slices.ContainsFunc(r.Actions, c.as.May); {
 			case !allowed && status != 401 && status != 403 && status != 429, allowed && listed && status != 403 && status != 409 && status != 410:
 				t.Errorf("%s: %d %s", where, status, body)
-			case allowed && !listed && strings.Contains(r.Path, "{") && !slices.Contains(r.Actions, api.ActImageRead): // all booters share the images
+			case allowed && !listed && strings.Contains(r.Path, "{") && !shared:
 				t.Errorf("%s: the route names a subject, so it needs an entry in attacks", where)
 			case allowed && selfService[r.Path] != nil && (status >= 300 || strings.Contains(body, `"node_id":"`+victim.node)):
 				t.Errorf("%s: %d %s", where, status, body)

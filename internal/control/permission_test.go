@@ -89,6 +89,10 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 		{"replace an image", func(c *client.Client) error {
 			return errorOf(c.AddImage(ctx, api.Image{Name: image.Name, Kind: image.Kind, Variants: image.Variants, Comment: "mine"}))
 		}},
+		{"publish an agent", func(c *client.Client) error {
+			kernel := image.Variants[0].Files[0]
+			return errorOf(c.AddPackage(ctx, api.PackageFile{Name: "muster-host_1.0.0_amd64.deb", Digest: kernel.Digest, Size: kernel.Size}))
+		}},
 		{"free an image's name", func(c *client.Client) error { return c.RemoveImage(ctx, "unused") }},
 		{"choose the enrollment image", setPolicy(func(b *api.BootPolicy) { b.EnrollmentImage = &api.ImageRef{Name: own.Name} })},
 		{"choose the rescue image", setPolicy(func(b *api.BootPolicy) { b.RescueImage = &api.ImageRef{Name: own.Name} })},

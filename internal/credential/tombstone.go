@@ -35,6 +35,11 @@ func SignTombstone(authority *ecdsa.PrivateKey, keyID string) (string, error) {
 // VerifyTombstone reports whether signed is a statement that the machine with this
 // agent key was expunged, signed by one of the PEM certificates in ca.
 func VerifyTombstone(ca []byte, key, signed string) bool {
+	return isSignedBy(ca, tombstoneDigest(KeyID(key)), signed)
+}
+
+// isSignedBy reports whether signed is a signature of digest by one of the PEM certificates in ca.
+func isSignedBy(ca, digest []byte, signed string) bool {
 	signature, err := base64.StdEncoding.DecodeString(signed)
 	if err != nil {
 		return false
@@ -44,7 +49,7 @@ func VerifyTombstone(ca []byte, key, signed string) bool {
 		if err != nil {
 			continue
 		}
-		if public, is := c.PublicKey.(*ecdsa.PublicKey); is && ecdsa.VerifyASN1(public, tombstoneDigest(KeyID(key)), signature) {
+		if public, is := c.PublicKey.(*ecdsa.PublicKey); is && ecdsa.VerifyASN1(public, digest, signature) {
 			return true
 		}
 	}

@@ -269,6 +269,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		l.ledgerWasIntact = lost != nil || s.ledgerIntact()
 		return r, cmp.Or(lost, err)
 	})
+	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
 	if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
 		l.describedAt = 0 // send the inventory again: the pool may have changed

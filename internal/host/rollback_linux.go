@@ -14,7 +14,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -129,18 +128,7 @@ func (r *rollback) check(ctx context.Context) (err error) {
 func (r *rollback) tryConnect(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	c, err := credential.Load(credentialFile(r.dir))
-	if err != nil {
-		return err
-	}
-	id, err := credential.LoadIdentity(identityFile(r.dir))
-	if err != nil {
-		return err
-	}
-	if id.Certificate == nil {
-		return errNoCertificate
-	}
-	remote, err := newCommandClient(r.dir, c, client.Trust{CA: []byte(c.CA), Pair: id.TLS()})
+	remote, _, err := openNodeClient(r.dir)
 	if err != nil {
 		return err
 	}
@@ -149,13 +137,31 @@ func (r *rollback) tryConnect(ctx context.Context) error {
 	return err
 }
 
+// openNodeClient returns a client with the node certificate in the state directory dir, and
+// the CA certificates that it trusts.
+func openNodeClient(dir string) (remote *client.Client, ca []byte, err error) {
+	c, err := credential.Load(credentialFile(dir))
+	if err != nil {
+		return nil, nil, err
+	}
+	id, err := credential.LoadIdentity(identityFile(dir))
+	if err != nil {
+		return nil, nil, err
+	}
+	if id.Certificate == nil {
+		return nil, nil, errNoCertificate
+	}
+	remote, err = newCommandClient(dir, c, client.Trust{CA: []byte(c.CA), Pair: id.TLS()})
+	return remote, []byte(c.CA), err
+}
+
 // restoreProven replaces the installed executable with the last version that reached
 // the control plane. It records the rollback first, so that repeating it after a power
 // loss loses nothing.
 func (r *rollback) restoreProven(cause string) error {
 	if r.installed != r.last.Digest || r.proven != r.last.Restored {
-		b := agent.RolledBack{Digest: r.installed, Package: packageVersion(), Reason: cause, At: time.Now(), Restored: r.proven}
-		if strings.TrimSuffix(b.Package, "-1") == api.Build { // the executable was replaced manually, so the package is not to blame
+		b := agent.RolledBack{Digest: r.installed, Package: packageVersion(r.dir), Reason: cause, At: time.Now(), Restored: r.proven}
+		if agent.IsAgentVersion(b.Package, api.Build) { // the executable was replaced manually, so the package is not to blame
 			b.Package = ""
 		}
 		if err := storeFile(filepath.Join(r.dir, rolledBackFile), b); err != nil {
@@ -192,7 +198,7 @@ func readRollback(dir string) (current *resource.AgentRollback, ever bool) {
 	if b.Restored != ownDigest() { // spares reading the package database
 		return nil, true
 	}
-	return b.InEffect(ownDigest(), packageVersion()), true
+	return b.InEffect(ownDigest(), packageVersion(dir)), true
 }
 
 var _ agent.RollbackReader = (*link)(nil)
@@ -201,12 +207,16 @@ func (l *link) Rollback() (*resource.AgentRollback, bool) { return readRollback(
 
 // packageVersion returns the installed version of the muster-host package, or "" if it
 // is unknown.
-func packageVersion() string {
+func packageVersion(dir string) string {
+	if program := tarballProgram(localUnitDir); program != "" {
+		digest, _ := digestFile(program)
+		return tarballVersion(dir, digest)
+	}
 	drivers, err := linux.NewResources(linux.New(slog.New(slog.DiscardHandler)), "")
 	if err != nil {
 		return ""
 	}
-	is, err := drivers.Read(resource.NewRef(resource.KindPackage, "muster-host"))
+	is, err := drivers.Read(resource.AgentPackage)
 	if err != nil {
 		return ""
 	}

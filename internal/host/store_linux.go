@@ -102,7 +102,7 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 		}
 	}
 	w.Root = e.linuxMachine().RootID()
-	r, err := agent.Apply(w, drivers, s.ledger)
+	r, err := agent.Apply(w, newAgentUpdater(drivers, s.path), s.ledger)
 	s.stateDisk = drivers.StateOn()
 	if err == nil && !w.DryRun {
 		err = s.saveReport(e, r)

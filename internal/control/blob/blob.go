@@ -55,7 +55,7 @@ var Names = []string{Images, Audit}
 
 // Storage is the stores of a control plane.
 type Storage struct {
-	Images Store // blobs that no image refers to are collected
+	Images Store // also holds packages; blobs that nothing refers to are collected
 	Audit  Store // never collected; backups include all of it
 	Shared bool  // every replica sees the same blobs
 

@@ -37,6 +37,7 @@ const (
 
 var exceptions = map[string]exception{
 	"add-image":                {console: needsFiles},
+	"add-package":              {console: "packages are files that the CLI uploads from where they were built"},
 	"has-blob":                 {console: needsFiles},
 	"put-blob":                 {console: needsFiles},
 	"get-blob":                 {"booters download images", "booters download images"},

@@ -56,6 +56,7 @@ func allPages() map[string]pageFunc {
 		"/plans/blueprints/{ref}":       blueprintTab(blueprintChangesTab),
 		"/plans/blueprints/{ref}/nodes": blueprintTab(blueprintNodesTab),
 
+		"/packages":      packagesPage,
 		"/images":        imagesPage,
 		"/images/{name}": imagePage,
 
@@ -91,7 +92,7 @@ func allActions() []*action {
 		moduleActions, claimActions, rolloutActions, budgetActions, planActions, blueprintActions,
 		allMachineActions(),
 		diskActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
-		imageActions, bootRecordActions, bootPolicyActions, booterActions,
+		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,
 		keyActions, caActions, operatorActions, secretActions, providerActions, auditActions, recoveryActions,
 		webhookActions,
 	)
@@ -120,7 +121,7 @@ func navigationFor(path string) []navigationGroup {
 	}
 	return []navigationGroup{
 		{"", []navigationItem{entry("Overview", "/", "overview")}},
-		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Enrollment", "/enrollment", "enroll")}},
+		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Enrollment", "/enrollment", "enroll"), entry("Agent packages", "/packages", "module")}},
 		{"Workloads", []navigationItem{entry("Modules", "/modules", "module"), entry("Placements", "/placements", "placement"), entry("Rollouts", "/rollouts", "rollout"), entry("Plans", "/plans", "plan")}},
 		{"Boot", []navigationItem{entry("Images", "/images", "image"), entry("Network boot", "/boot/records", "network")}},
 		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Webhooks", "/webhooks", "webhook"), entry("Audit log", "/audit", "audit"),

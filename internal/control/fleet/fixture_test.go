@@ -217,7 +217,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	ctx := t.Context()
 	must[api.Window](t)(s.OpenWindow(ctx, startTime, ada, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
 	issueToken(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
-	must[api.Package](t)(s.AddPackage(ctx, startTime, ada, api.PackageRef{Version: "1.0.0", Arch: "amd64", Format: api.DebPackage},
+	must[api.AgentPackage](t)(s.AddPackage(ctx, startTime, ada, api.PackageRef{Version: "1.0.0", Arch: "amd64", Format: api.DebPackage},
 		api.PackageFile{Name: "muster-host_1.0.0_amd64.deb", Digest: "sha256:" + strings.Repeat("1", 64), Size: 1}))
 	if err := s.KeepBlobs(ctx, startTime, startTime.Add(time.Hour), "sha256:"+strings.Repeat("0", 64)); err != nil {
 		t.Fatal(err)

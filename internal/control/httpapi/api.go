@@ -176,6 +176,7 @@ func (a *API) registerRoutes() {
 	a.registerBooterRoutes()
 	a.registerAgentRoutes()
 	a.registerImageRoutes()
+	a.registerPackageRoutes()
 	a.registerNodeRoutes()
 	a.registerLogRoutes()
 	a.registerNodeEndpointRoutes()

@@ -81,13 +81,15 @@ func (a *API) registerImageRoutes() {
 		})
 }
 
-// sendBlob writes a blob, with support for range requests if it is seekable.
+// sendBlob writes a blob, with support for range requests if it is seekable. digest is optional.
 func sendBlob(ctx huma.Context, digest string, blob io.ReadCloser) {
 	defer blob.Close()
 	r, w := humago.Unwrap(ctx)
 	h := w.Header()
 	h.Set("Content-Type", blobMediaType)
-	h.Set("ETag", `"`+digest+`"`)
+	if digest != "" {
+		h.Set("ETag", `"`+digest+`"`)
+	}
 	if file, ok := blob.(io.ReadSeeker); ok {
 		http.ServeContent(w, r, "", time.Time{}, file)
 		return

@@ -60,9 +60,19 @@ func (a *Authority) Verify(c *x509.Certificate) (expired bool, err error) {
 // SignTombstone returns a signed statement that the machine with the agent key keyID was
 // expunged.
 func (a *Authority) SignTombstone(keyID string) (string, error) {
-	ca := a.servingCA()
-	if ca.Key == nil {
-		ca = a.Newest()
+	return credential.SignTombstone(a.statementCA().Key, keyID)
+}
+
+// SignPackage returns a signed statement that the agent's package ref has the content f.
+func (a *Authority) SignPackage(ref api.PackageRef, f api.PackageFile) (api.SignedPackage, error) {
+	return credential.SignPackage(a.statementCA().Key, ref, f)
+}
+
+// statementCA returns the generation that signs statements for nodes, which is the one that
+// all of them trust unless its key is lost.
+func (a *Authority) statementCA() CA {
+	if ca := a.servingCA(); ca.Key != nil {
+		return ca
 	}
-	return credential.SignTombstone(ca.Key, keyID)
+	return a.Newest()
 }

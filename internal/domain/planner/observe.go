@@ -80,6 +80,7 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 	}
 	if h.Report != nil {
 		o.noteClock(h.Report.Finished)
+		o.restarting = h.Report.Restarting
 		for i := range h.Report.Lines {
 			o.lines[h.Report.Lines[i].Ref] = &h.Report.Lines[i]
 		}
@@ -117,6 +118,8 @@ type observer struct {
 	lines  map[resource.Ref]*resource.Line
 	health map[string]*api.PlacementHealth
 	clock  time.Time // the latest time that the node has reported
+
+	restarting bool // see resource.Report.Restarting
 }
 
 func (o *observer) noteClock(t time.Time) {
@@ -208,6 +211,8 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 			reason = fmt.Sprintf("the agent no longer manages %s", ref)
 		case l != nil && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged:
 			reason = fmt.Sprintf("%s is %s%s", ref, l.Outcome, reasonSuffix(l.Reason))
+		case ref == resource.AgentPackage && o.restarting:
+			reason = "the new version of the agent has not connected yet"
 		case l != nil:
 		case own == nil:
 			reason = fmt.Sprintf("the agent does not report %s", ref)

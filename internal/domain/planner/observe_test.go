@@ -246,3 +246,22 @@ func TestLongRefsHaveShortDistinctKeys(t *testing.T) {
 		t.Errorf("keys %q and %q", a, b)
 	}
 }
+
+// The agent that installs its successor cannot vouch for it.
+func TestObserveAgentUpgrade(t *testing.T) {
+	m, err := module.Parse("web", []byte(`{"module": "web", "version": 1, "place": {"replicas": 1}, "resources": [{"package": {"name": "muster-host", "version": "2"}}]}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := blueprint.NewRenderer(&api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 1, Placements: []api.BlueprintPlacement{webPlacement(1, api.PlacementReserved, 1, 0, false)}}}})
+	for restarting, want := range map[bool]planner.SeenPlacement{
+		true:  {ID: "1", Reason: "the new version of the agent has not connected yet"},
+		false: {ID: "1", Healthy: true, CaughtUp: true},
+	} {
+		report := parseReport(t, "1 timer: changed package:muster-host")
+		report.Restarting = restarting
+		if s := planner.Observe(r, "n", planner.Observed{Report: report}); len(s.Placements) != 1 || s.Placements[0] != want {
+			t.Errorf("restarting = %v: %+v", restarting, s.Placements)
+		}
+	}
+}

@@ -97,12 +97,16 @@ func (c Candidate) Judge(installed, proven string, last RolledBack, failed bool,
 	return c, Probation, ""
 }
 
-// ownPackage is the package that installs the agent.
-var ownPackage = resource.NewRef(resource.KindPackage, "muster-host")
+// IsAgentVersion reports whether installed, a version of the agent's package, is the declared
+// one. The release that rpm and pacman append is optional, so that one declaration suits
+// every distribution.
+func IsAgentVersion(installed, declared string) bool {
+	return installed == declared || installed == declared+"-1"
+}
 
 // blocksInstall reports whether r declares the version that was rolled back. That
 // version is never reinstalled, whatever an operator has installed since.
 func (b RolledBack) blocksInstall(r *resource.Resource, current resource.State) bool {
-	return b.Package != "" && r.Ref() == ownPackage &&
-		(r.Package.Version == b.Package || r.Package.Version == "" && current[resource.FieldVersion] == b.Package)
+	return b.Package != "" && r.Ref() == resource.AgentPackage &&
+		(IsAgentVersion(b.Package, r.Package.Version) || r.Package.Version == "" && current[resource.FieldVersion] == b.Package)
 }

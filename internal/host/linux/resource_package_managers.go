@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"muster.internal/api"
 )
 
 // A manager describes how to drive one package manager. All commands must be
@@ -42,6 +44,10 @@ type manager struct {
 	// broken matches the output after an interrupted run, which repair completes.
 	broken pattern
 	repair []string
+	// format is that of the agent's package, if one is built for this manager. Followed by such
+	// a file, describeFile prints its name, version and architecture, and installFile installs it.
+	format                    api.PackageFormat
+	describeFile, installFile []string
 	// environment is set for all commands.
 	environment []string
 }
@@ -66,27 +72,33 @@ var dnf = []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True"}
 // managers holds the supported package managers, keyed by their name in a profile.
 var managers = map[string]*manager{
 	"apt": {
-		list:        readDpkg,
-		refresh:     slices.Concat(aptGet, []string{"update"}),
-		sources:     []string{"etc/apt", "usr/share/keyrings", "var/lib/dpkg/arch"},
-		install:     slices.Concat(aptGet, []string{"install"}),
-		argument:    equalsArgument,
-		fetchFailed: `(?m)^[WE]: Failed to fetch `,
-		unknown:     `is not installable|Unable to fetch some archives`,
-		locked:      `Could not get lock|Unable to (acquire|lock)|is another process using it|dpkg frontend lock`,
-		locks:       []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"},
-		broken:      `dpkg was interrupted`,
-		repair:      []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
+		list:         readDpkg,
+		format:       api.DebPackage,
+		describeFile: []string{"dpkg-deb", "--show", "--showformat=${Package} ${Version} ${Architecture}\n"},
+		installFile:  []string{"dpkg", "--force-confdef", "--force-confold", "--install"},
+		refresh:      slices.Concat(aptGet, []string{"update"}),
+		sources:      []string{"etc/apt", "usr/share/keyrings", "var/lib/dpkg/arch"},
+		install:      slices.Concat(aptGet, []string{"install"}),
+		argument:     equalsArgument,
+		fetchFailed:  `(?m)^[WE]: Failed to fetch `,
+		unknown:      `is not installable|Unable to fetch some archives`,
+		locked:       `Could not get lock|Unable to (acquire|lock)|is another process using it|dpkg (frontend|database) lock`,
+		locks:        []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"},
+		broken:       `dpkg was interrupted`,
+		repair:       []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
 		environment: []string{"DEBIAN_FRONTEND=noninteractive", "DEBIAN_PRIORITY=critical", "APT_LISTCHANGES_FRONTEND=none",
 			"NEEDRESTART_SUSPEND=1"}, // needrestart would restart services, including the agent
 	},
 	"dnf": {
-		list:     readRPM,
-		refresh:  slices.Concat(dnf, []string{"makecache", "--refresh"}),
-		sources:  []string{"etc/yum.repos.d", "etc/dnf", "etc/pki/rpm-gpg"},
-		install:  slices.Concat(dnf, []string{"install"}),
-		remove:   []string{"rpm", "--erase"}, // dnf would remove the dependents too
-		argument: dnfArgument,
+		list:         readRPM,
+		format:       api.RPMPackage,
+		describeFile: []string{"rpm", "--query", "--queryformat=%{NAME} %{VERSION}-%{RELEASE} %{ARCH}\n", "--package"},
+		installFile:  []string{"rpm", "--upgrade", "--oldpackage"},
+		refresh:      slices.Concat(dnf, []string{"makecache", "--refresh"}),
+		sources:      []string{"etc/yum.repos.d", "etc/dnf", "etc/pki/rpm-gpg"},
+		install:      slices.Concat(dnf, []string{"install"}),
+		remove:       []string{"rpm", "--erase"}, // dnf would remove the dependents too
+		argument:     dnfArgument,
 		providers: func(name string) []string {
 			name, _ = cutRPMArchitecture(name)
 			return slices.Concat(dnf, []string{"repoquery", "--queryformat", providerMark + " %{name} %{name}.%{arch}\n", "--whatprovides", name})
@@ -103,12 +115,15 @@ var managers = map[string]*manager{
 		locks:       []string{"/var/lib/rpm/.rpm.lock", "/usr/lib/sysimage/rpm/.rpm.lock", "/var/cache/dnf/metadata_lock.pid", "/var/lib/dnf/rpmdb_lock.pid"},
 	},
 	"pacman": {
-		list:     readPacman,
-		refresh:  []string{"pacman", "-Sy", "--noconfirm", "--noprogressbar"},
-		sources:  []string{"etc/pacman.conf", "etc/pacman.d/mirrorlist"},
-		install:  []string{"pacman", "-S", "--noconfirm", "--noprogressbar", "--needed"},
-		remove:   []string{"pacman", "-R", "--noconfirm", "--noprogressbar"},
-		argument: equalsArgument,
+		list:         readPacman,
+		format:       api.PacmanPackage,
+		describeFile: []string{"pacman", "--query", "--file"}, // omits the architecture, which --upgrade checks
+		installFile:  []string{"pacman", "--upgrade", "--noconfirm", "--noprogressbar"},
+		refresh:      []string{"pacman", "-Sy", "--noconfirm", "--noprogressbar"},
+		sources:      []string{"etc/pacman.conf", "etc/pacman.d/mirrorlist"},
+		install:      []string{"pacman", "-S", "--noconfirm", "--noprogressbar", "--needed"},
+		remove:       []string{"pacman", "-R", "--noconfirm", "--noprogressbar"},
+		argument:     equalsArgument,
 		providers: func(name string) []string {
 			return []string{"pacman", "-Sdd", "--noconfirm", "--print-format", providerMark + " %n", name}
 		},

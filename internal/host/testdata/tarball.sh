@@ -20,10 +20,10 @@ agent_pid() { systemctl show --property MainPID --value muster-host.service; }
 runs() { [ "$(readlink "/proc/$(agent_pid)/exe")" = $program ]; }
 proven() { cmp -s $program /var/lib/muster-host/proven; }
 
-# The tarball adds one file, and leaves its directory as it was.
+# The tarball adds the program and its license, and leaves its directory as it was.
 before=$(stat -c '%a %U %G' /usr/local/bin)
 sh -eux /shared/install.sh
-[ "$(ls -A /usr/local/bin)" = muster-host ]
+[ "$(ls -A /usr/local/bin | xargs)" = "muster-host muster-host.LICENSE" ]
 [ "$(stat -c '%a %U %G' /usr/local/bin)" = "$before" ]
 systemctl --quiet is-enabled muster-host.service
 systemctl --quiet is-active muster-host-rollback.timer

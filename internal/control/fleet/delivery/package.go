@@ -20,7 +20,7 @@ var (
 INSERT INTO packages (name, version, arch, format, digest, size, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 )
 
-func scanPackage(scan func(...any) error) (p api.Package, err error) {
+func scanPackage(scan func(...any) error) (p api.AgentPackage, err error) {
 	var format string
 	var added int64
 	err = scan(&p.Name, &p.Version, &p.Arch, &format, &p.Digest, &p.Size, &added, &p.AddedBy)
@@ -28,7 +28,7 @@ func scanPackage(scan func(...any) error) (p api.Package, err error) {
 	return p, err
 }
 
-func findPackages(from db.Querier, version string) (all []api.Package, err error) {
+func findPackages(from db.Querier, version string) (all []api.AgentPackage, err error) {
 	err = from.Each(packagesOfVersionQuery, []any{version}, func(scan func(...any) error) error {
 		p, err := scanPackage(scan)
 		all = append(all, p)
@@ -38,20 +38,20 @@ func findPackages(from db.Querier, version string) (all []api.Package, err error
 }
 
 // Packages returns one page of the agent's packages.
-func (s *Service) Packages(ctx context.Context, f api.PackageFilter) (api.Page[api.Package], error) {
+func (s *Service) Packages(ctx context.Context, f api.PackageFilter) (api.Page[api.AgentPackage], error) {
 	q := packageList.Page(f.Paging)
 	q.Search(f.Search, "name")
 	return db.QueryPage(ctx, s.DB, "listing packages", q, scanPackage)
 }
 
 // Package returns one package. If there is none, the error names those of the same version.
-func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.Package, error) {
-	var all []api.Package
+func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.AgentPackage, error) {
+	var all []api.AgentPackage
 	if err := s.Read(ctx, "reading a package", func(r *db.ReadTx) (err error) {
 		all, err = findPackages(r, ref.Version)
 		return err
 	}); err != nil {
-		return api.Package{}, err
+		return api.AgentPackage{}, err
 	}
 	var others []string
 	for _, p := range all {
@@ -64,7 +64,7 @@ func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.Package,
 	if len(others) > 0 {
 		only = ", only " + strings.Join(others, ", ")
 	}
-	return api.Package{}, api.Problemf(api.CodeNotFound, "the control plane has no package %s%s; upload it with muster package add", ref, only)
+	return api.AgentPackage{}, api.Problemf(api.CodeNotFound, "the control plane has no package %s%s; upload it with muster package add", ref, only)
 }
 
 // PackageBlobs returns the digests of all packages, each with a file name.
@@ -77,7 +77,7 @@ func (s *Service) PackageBlobs(ctx context.Context) (used map[string]string, err
 }
 
 // AddPackage stores a package whose name and blob the caller has verified.
-func (s *Service) AddPackage(ctx context.Context, now time.Time, by api.Caller, ref api.PackageRef, f api.PackageFile) (p api.Package, err error) {
+func (s *Service) AddPackage(ctx context.Context, now time.Time, by api.Caller, ref api.PackageRef, f api.PackageFile) (p api.AgentPackage, err error) {
 	err = s.Write(ctx, "adding a package", now, by, func(t *store.Tx) error {
 		all, err := findPackages(t, ref.Version)
 		if err != nil {
@@ -92,7 +92,7 @@ func (s *Service) AddPackage(ctx context.Context, now time.Time, by api.Caller, 
 				return api.Problemf(api.CodeConflict, "cannot add %s: %s already exists with other content; build another version, or run muster package rm %s first", f.Name, ref, ref.Version)
 			}
 		}
-		p = api.Package{PackageRef: ref, PackageFile: f, AddedAt: t.Now, AddedBy: by.String()}
+		p = api.AgentPackage{PackageRef: ref, PackageFile: f, AddedAt: t.Now, AddedBy: by.String()}
 		if _, err := t.Exec(addPackageQuery, p.Name, p.Version, p.Arch, string(p.Format), p.Digest, p.Size, db.Micros(p.AddedAt), p.AddedBy); err != nil {
 			return err
 		}

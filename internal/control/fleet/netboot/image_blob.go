@@ -51,11 +51,14 @@ func (s *Service) KeepBlobs(ctx context.Context, now, until time.Time, digests .
 }
 
 // BeginBlobDeletion reports whether the caller may delete a blob before the given time. It
-// may not if a manifest refers to the blob or anyone holds its lease.
+// may not if a manifest or a package refers to the blob, or anyone holds its lease.
 func (s *Service) BeginBlobDeletion(ctx context.Context, now, until time.Time, digest string) (allowed bool, err error) {
 	err = s.writeBlobLeases(ctx, "deleting a blob", now, func(t *db.Tx) error {
 		allowed = false
 		if used, err := store.ImageBlobs(t); err != nil || used[digest] != "" {
+			return err
+		}
+		if used, err := store.PackageBlobs(t); err != nil || used[digest] != "" {
 			return err
 		}
 		n, err := t.Exec(beginBlobDeletionQuery, digest, db.Micros(until))

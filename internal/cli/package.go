@@ -1,0 +1,187 @@
+package cli
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) packageCmd() *cobra.Command {
+	return groupCmd("package", "Manage the agent's own packages",
+		`The control plane hosts packages of muster-host, so that an upgrade of the agents needs
+no package repository. A node downloads one when its declaration names that version of
+the package muster-host, and installs it after verifying its signature and digest.`,
+		a.packageAdd(), a.packageLs(), a.packageRm())
+}
+
+func (a *app) packageAdd() *cobra.Command {
+	return &cobra.Command{
+		Use:   "add PATH...",
+		Short: "Upload packages of the agent",
+		Long: `Upload the deb, rpm and Arch packages and the tarball of muster-host that "make package"
+builds. Each PATH is such a file, or a directory whose other files are ignored. A file
+must match the SHA256SUMS beside it, if that lists it.
+
+This takes an admin, because nodes run the packages as root. No node changes until a
+module or a declaration names the version.`,
+		Example: `  muster package add dist
+  muster package add dist/muster-host_1.2.0_amd64.deb`,
+		Args: func(c *cobra.Command, args []string) error {
+			return exactArgs("PATH")(c, args[:min(len(args), 1)])
+		},
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			files, err := a.findPackageFiles(args)
+			if err != nil {
+				return err
+			}
+			var added []api.AgentPackage
+			for _, file := range files {
+				open := func(string) (*os.File, error) { return os.Open(file.path) }
+				if err := a.uploadBlob(c.Context(), f, file.Name, file.Digest, file.Size, open); err != nil {
+					return err
+				}
+				p, err := f.AddPackage(c.Context(), file.PackageFile)
+				if err != nil {
+					return err
+				}
+				added = append(added, p)
+			}
+			return a.printResult(added, func(w io.Writer) {
+				for _, p := range added {
+					fmt.Fprintf(w, "%s added\n", sanitize(p.PackageRef.String()))
+				}
+			})
+		}),
+	}
+}
+
+// A localPackage is a package on the operator's computer.
+type localPackage struct {
+	api.PackageFile
+	path string
+}
+
+// findPackageFiles checks every file before any is uploaded, so that a bad one changes nothing.
+func (a *app) findPackageFiles(args []string) (files []localPackage, err error) {
+	for _, arg := range args {
+		paths, err := listPackagePaths(a.abs(arg))
+		if err != nil {
+			return nil, err
+		}
+		if len(paths) == 0 {
+			return nil, usagef("%s is not a package of muster-host and contains none; give the files that make package builds, under their original names", arg)
+		}
+		for _, path := range paths {
+			file, err := readPackageFile(path)
+			if err != nil {
+				return nil, fmt.Errorf("cannot add %s: %w", filepath.Base(path), err)
+			}
+			files = append(files, localPackage{file, path})
+		}
+	}
+	return files, nil
+}
+
+// listPackagePaths returns the agent's packages at path, which is a file or a directory.
+func listPackagePaths(path string) (paths []string, err error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	if !info.IsDir() {
+		if _, ok := api.ParsePackageName(info.Name()); !ok {
+			return nil, nil
+		}
+		return []string{path}, nil
+	}
+	entries, err := os.ReadDir(path)
+	for _, e := range entries {
+		if _, ok := api.ParsePackageName(e.Name()); ok {
+			paths = append(paths, filepath.Join(path, e.Name()))
+		}
+	}
+	return paths, err
+}
+
+func readPackageFile(path string) (api.PackageFile, error) {
+	file := api.PackageFile{Name: filepath.Base(path)}
+	r, err := os.Open(path)
+	if err != nil {
+		return file, err
+	}
+	defer r.Close()
+	sum := sha256.New()
+	if file.Size, err = io.Copy(sum, r); err != nil {
+		return file, err
+	}
+	if file.Size == 0 || file.Size > api.MaxPackageSize {
+		return file, fmt.Errorf("it is empty or larger than %s; build or copy it again", formatSize(api.MaxPackageSize))
+	}
+	file.Digest = fmt.Sprintf("sha256:%x", sum.Sum(nil))
+	sums, err := os.ReadFile(filepath.Join(filepath.Dir(path), "SHA256SUMS"))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return file, err
+	}
+	for line := range strings.Lines(string(sums)) {
+		if f := strings.Fields(line); len(f) == 2 && strings.TrimPrefix(f[1], "*") == file.Name && !strings.EqualFold("sha256:"+f[0], file.Digest) {
+			return file, errors.New("it does not match SHA256SUMS; build or copy it again")
+		}
+	}
+	return file, nil
+}
+
+func (a *app) packageLs() *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List the agent's packages",
+		Example: `  muster package ls`,
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			all, err := api.All(c.Context(), f.Packages, api.PackageFilter{})
+			if err != nil {
+				return err
+			}
+			return a.printResult(nonNil(all), func(w io.Writer) {
+				if len(all) == 0 {
+					fmt.Fprintln(a.stderr, "no packages found; run make package, then muster package add dist")
+					return
+				}
+				rows := make([][]string, len(all))
+				for n, p := range all {
+					rows[n] = []string{sanitize(p.Version), sanitize(p.Arch), sanitize(string(p.Format)), formatSize(p.Size), shortDigest(p.Digest), a.relativeTime(&p.AddedAt), sanitize(p.AddedBy), sanitize(p.Name), sanitize(p.Digest)}
+				}
+				a.printWideTable(w, []string{"VERSION", "ARCH", "FORMAT", "SIZE", "DIGEST", "ADDED", "BY", "FILE", "FULL DIGEST"}, 2, rows)
+			})
+		}),
+	}
+}
+
+func (a *app) packageRm() *cobra.Command {
+	return &cobra.Command{
+		Use:   "rm VERSION",
+		Short: "Remove the packages of one version",
+		Long: `Remove every package of one version of the agent. Nodes that have installed it keep it.
+Other nodes can no longer get it from the control plane, even if it is declared.`,
+		Example: `  muster package rm 1.1.0`,
+		Args:    exactArgs("VERSION"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			remove := func(ctx context.Context) error { return f.RemovePackages(ctx, args[0]) }
+			if err := a.confirmAndRemove(c, "remove the packages of muster-host "+args[0], remove); err != nil {
+				return err
+			}
+			return a.printResult(map[string]string{"version": args[0], "removed": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "packages of muster-host %s removed\n", sanitize(args[0]))
+			})
+		}),
+	}
+}
