@@ -47,6 +47,7 @@ func (c *Control) runMaintenance(ctx context.Context) {
 				c.log.Warn("cannot expire overdue state; will retry", "error", err)
 			}
 		case <-traces.C:
+			c.updateFleetSize(ctx)
 			if c.checkNotRecovering(ctx) != nil {
 				continue
 			}

@@ -60,6 +60,7 @@ func (c *Control) Start() error {
 	s.http = c.conns.NewServer(s.console, c.authority.Config())
 	ctx, quit := context.WithCancel(context.Background())
 	s.quit = quit
+	c.updateFleetSize(ctx)
 	s.done.Go(func() {
 		if err := s.http.ServeTLS(c.conns.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
 			s.failed <- err
@@ -88,6 +89,15 @@ func (c *Control) Start() error {
 	c.server = s
 	c.log.Info("serving", "listen", l.Addr().String(), "url", c.url, "fingerprint", c.Fingerprint())
 	return nil
+}
+
+// updateFleetSize tells the connection limiter how many agents to expect.
+func (c *Control) updateFleetSize(ctx context.Context) {
+	if nodes, err := c.store.CountNodes(ctx); err == nil {
+		c.conns.SetFleetSize(nodes)
+	} else if ctx.Err() == nil {
+		c.log.Warn("cannot count the nodes; will retry", "error", err)
+	}
 }
 
 // setChosenPort replaces port 0 in the advertised URL with the listener's port.

@@ -135,6 +135,7 @@ func TestLimitsReference(t *testing.T) {
 	table("Connections, by estimated memory",
 		row{"All connections before their TLS handshake", formatBytes(ratelimit.ConnectingBudget)},
 		row{"All other unauthenticated connections", formatBytes(ratelimit.AnonymousBudget)},
+		row{"Added to these for each node that is not connected", formatBytes(ratelimit.ConnectingReserve) + " and " + formatBytes(ratelimit.AnonymousReserve)},
 		row{"Files for both", fmt.Sprintf("1/%d of the process's limit", ratelimit.UnauthenticatedFileDivisor)},
 		row{"Each node", formatBytes(ratelimit.NodeShare)},
 		row{"Each booter key", formatBytes(ratelimit.BooterShare)},

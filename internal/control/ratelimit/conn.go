@@ -42,6 +42,7 @@ type ConnLimiter struct {
 	connecting, anonymous, authenticated connPool
 	clock                                int64 // counts uses of connections
 	proxyWarned                          ArrivalTime
+	nodes                                int // see SetFleetSize
 }
 
 // Estimated memory of a connection and its requests, in bytes.
@@ -68,10 +69,19 @@ func NewConnLimiter(proxies []netip.Prefix, log *slog.Logger) *ConnLimiter {
 	slots := 2 * runtime.GOMAXPROCS(0) // one running and one ready to run
 	return &ConnLimiter{
 		proxies: proxies, log: log, handshakes: NewQueue(slots, slots), handshakeTimeout: HandshakeQueueTimeout, fileLimit: fileLimit,
-		connecting:    connPool{budget: ConnectingBudget, owners: map[string]*connOwner{}},
-		anonymous:     connPool{budget: AnonymousBudget, owners: map[string]*connOwner{}},
+		connecting:    connPool{budget: ConnectingBudget, perAbsentNode: ConnectingReserve, owners: map[string]*connOwner{}},
+		anonymous:     connPool{budget: AnonymousBudget, perAbsentNode: AnonymousReserve, owners: map[string]*connOwner{}},
 		authenticated: connPool{budget: math.MaxInt64, maxCount: math.MaxInt, owners: map[string]*connOwner{}},
 	}
+}
+
+// SetFleetSize sets the number of nodes that may connect. The budgets of unauthenticated
+// connections grow for each one that is not connected, by less than its connection will take
+// anyway. Otherwise a fleet that returns at once would evict its own connections.
+func (lim *ConnLimiter) SetFleetSize(nodes int) {
+	lim.mu.Lock()
+	defer lim.mu.Unlock()
+	lim.nodes = nodes
 }
 
 func fileLimit() int {
@@ -85,6 +95,7 @@ func fileLimit() int {
 // A connPool holds the connections in one state. ConnLimiter.mu guards it.
 type connPool struct {
 	budget, cost    int64
+	perAbsentNode   int64 // added to budget; see ConnLimiter.SetFleetSize
 	maxCount, count int
 	owners          map[string]*connOwner
 	evicted         int64
@@ -188,12 +199,13 @@ func (lim *ConnLimiter) recount(c *conn) (victims []*conn) {
 		delta += c.inRequests
 	}
 	c.cost, o.cost, p.cost = c.cost+delta, o.cost+delta, p.cost+delta
+	budget := p.budget + p.perAbsentNode*int64(max(0, lim.nodes-len(lim.authenticated.owners)))
 	for {
 		var v *conn
 		switch {
 		case o.cost > o.share:
 			v = o.oldest()
-		case p.cost > p.budget || p.count > p.maxCount:
+		case p.cost > budget || p.count > p.maxCount:
 			v = p.heaviest(lim.clock).oldest()
 		default:
 			return victims
@@ -252,6 +264,12 @@ func (lim *ConnLimiter) AwaitHandshake(hello *tls.ClientHelloInfo) (*tls.Config,
 		return nil, fmt.Errorf("too many pending TLS handshakes: %w", err)
 	}
 	c.holdsSlot.Store(true)
+	// Leave the pool of waiting connections now. It evicts the oldest, which are the ones whose
+	// turn has come, so under overload no handshake would finish.
+	c.update(func() {
+		c.base, c.received, c.cancelHandshake = http1Cost, 0, nil
+		lim.attach(c, &lim.anonymous, c.source, math.MaxInt64)
+	})
 	return nil, nil
 }
 
@@ -280,13 +298,6 @@ func (c *conn) Read(b []byte) (n int, err error) {
 func (c *conn) Write(b []byte) (int, error) {
 	if c.answered.CompareAndSwap(false, true) {
 		c.releaseSlot()
-		c.update(func() {
-			c.cancelHandshake = nil
-			if c.owner.pool == &c.limiter.connecting {
-				c.base, c.received = http1Cost, 0
-				c.limiter.attach(c, &c.limiter.anonymous, c.source, math.MaxInt64)
-			}
-		})
 	}
 	return c.Conn.Write(b)
 }

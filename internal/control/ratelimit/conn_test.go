@@ -262,3 +262,26 @@ func TestUnreadResponsesCount(t *testing.T) {
 		}
 	})
 }
+
+func TestBudgetHasRoomForAbsentNodes(t *testing.T) {
+	withPipeServer(t, func(t *testing.T, s *pipeServer) {
+		const nodes = 20
+		s.connecting.budget = 2 * acceptedCost
+		s.SetFleetSize(nodes)
+		var fleet []net.Conn
+		for range nodes {
+			fleet = append(fleet, s.dial("192.0.2.1"))
+		}
+		for i, c := range fleet {
+			if exchange(c, "", fmt.Sprint("/?node=", i)) == "closed" {
+				t.Errorf("node %d was evicted while the fleet returned", i)
+			}
+		}
+		for range 10 {
+			s.dial("192.0.2.66")
+		}
+		if got := s.open(); got != nodes+2 {
+			t.Errorf("%d connections are open, want the fleet and 2 others", got)
+		}
+	})
+}

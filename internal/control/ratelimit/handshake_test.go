@@ -14,7 +14,8 @@ import (
 )
 
 // startLimitedServer starts a TLS server behind lim that writes "hello" to each client.
-func startLimitedServer(t *testing.T, lim *ConnLimiter) (address string, trust *tls.Config) {
+// It calls computing in each handshake, after the client's turn has come.
+func startLimitedServer(t *testing.T, lim *ConnLimiter, computing func(address string)) (address string, trust *tls.Config) {
 	t.Helper()
 	ca, err := pki.NewCA(1, time.Now())
 	if err != nil {
@@ -31,6 +32,11 @@ func startLimitedServer(t *testing.T, lim *ConnLimiter) (address string, trust *
 	t.Cleanup(func() { l.Close() })
 	config := a.Config()
 	config.GetConfigForClient = lim.AwaitHandshake
+	getCertificate := config.GetCertificate
+	config.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+		computing(l.Addr().String())
+		return getCertificate(hello)
+	}
 	behind := tls.NewListener(lim.Wrap(l), config)
 	go func() {
 		for {
@@ -67,7 +73,7 @@ func dialAndRead(address string, trust *tls.Config) error {
 func TestHandshakeLimiter(t *testing.T) {
 	lim := newTestLimiter()
 	lim.handshakes = NewQueue(2, 2)
-	address, trust := startLimitedServer(t, lim)
+	address, trust := startLimitedServer(t, lim, func(string) {})
 	for range 5 {
 		silent, err := net.Dial("tcp", address)
 		if err != nil {
@@ -120,7 +126,7 @@ func (c closeAfterWriteConn) Write(b []byte) (int, error) {
 func TestHandshakeLimiterTimeout(t *testing.T) {
 	lim := newTestLimiter()
 	lim.handshakes, lim.handshakeTimeout = NewQueue(1, 1), time.Millisecond
-	address, trust := startLimitedServer(t, lim)
+	address, trust := startLimitedServer(t, lim, func(string) {})
 	check(t, lim.handshakes.Acquire(t.Context(), "", 0))
 	if err := dialAndRead(address, trust); err == nil {
 		t.Fatal("the handshake succeeded without a free slot")
@@ -130,4 +136,22 @@ func TestHandshakeLimiterTimeout(t *testing.T) {
 	if err := dialAndRead(address, trust); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// When a whole fleet connects, the connection whose turn has come is the oldest of those that
+// waited. New arrivals must not evict it, or no handshake would finish.
+func TestHandshakeInProgressSurvivesOverload(t *testing.T) {
+	lim := newTestLimiter()
+	lim.connecting.budget = 3 * acceptedCost
+	address, trust := startLimitedServer(t, lim, func(address string) {
+		for lim.Stats()[0].Evicted < 5 {
+			c, err := net.Dial("tcp", address)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer c.Close()
+		}
+	})
+	check(t, dialAndRead(address, trust))
 }

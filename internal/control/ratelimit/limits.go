@@ -28,6 +28,10 @@ const (
 	BooterShare      = 24 << 20  // each booter key
 	OperatorShare    = 256 << 20 // each operator and each other API key
 
+	// Added to ConnectingBudget and AnonymousBudget for each node that is not connected.
+	ConnectingReserve = 12 << 10
+	AnonymousReserve  = 32 << 10
+
 	// UnauthenticatedFileDivisor limits unauthenticated connections to this fraction of the
 	// limit on open files.
 	UnauthenticatedFileDivisor = 2

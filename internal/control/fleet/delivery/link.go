@@ -25,6 +25,7 @@ ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, reported_dis
 	disconnectedLinksQuery = db.Define("links/disconnected", `
 SELECT l.node_id, l.linked_at FROM node_links l JOIN nodes n ON n.node_id = l.node_id
 WHERE l.linked_at <= $1 AND l.reported_disconnect_seconds < $2 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY l.linked_at`)
+	countNodesQuery       = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
 	getLoadQuery          = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
 	futureLinksQuery      = db.Define("links/ahead", `SELECT 1 FROM node_links WHERE linked_at > $1 LIMIT 1`)
 	resetFutureLinksQuery = db.Define("links/set-back", `UPDATE node_links SET linked_at = $1 WHERE linked_at > $2`)
@@ -129,6 +130,15 @@ func (s *Service) SaveNewLink(ctx context.Context, seen NodeSeen) error {
 		return err
 	}
 	return s.SaveLinks(ctx, seen.At, []NodeSeen{seen})
+}
+
+// CountNodes returns the number of nodes whose agents may connect.
+func (s *Service) CountNodes(ctx context.Context) (n int, err error) {
+	err = s.Read(ctx, "counting nodes", func(r *db.ReadTx) error {
+		_, err := r.Get(countNodesQuery, nil, &n)
+		return err
+	})
+	return n, err
 }
 
 // NodeLoad returns a node's stored load summary, or nil if it has none.
