@@ -66,7 +66,7 @@ type AgentPackage struct {
 type SignedPackage struct {
 	PackageRef
 	PackageFile
-	// Signature is the CA's, of the version, architecture, format, digest and size.
+	// Signature is made by the CA. It covers the version, architecture, format, digest and size.
 	Signature string `json:"signature"`
 }
 

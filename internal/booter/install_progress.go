@@ -17,7 +17,7 @@ const (
 	progressInterval    = 500 * time.Millisecond // between batches
 	maxBufferedProgress = api.MaxProgressSteps
 	progressGrace       = 30 * time.Second // after this, assume that the agent does not report progress
-	flushAtEnd          = 30 * time.Second // includes the wait for a turn in a boot storm
+	flushAtEnd          = 30 * time.Second // includes the wait in queuedControl during a boot storm
 )
 
 // progressBuffer holds setup progress until the control plane has received it. It keeps

@@ -246,7 +246,7 @@ func (b *Booter) seenMACs(uuid string) []string {
 	b.sightings.mu.Lock()
 	defer b.sightings.mu.Unlock()
 	var macs []string
-	swapped := api.SwapUUID(uuid)
+	swapped := api.SwapUUID(uuid) // api.SameUUID would allocate this for every sighting
 	for _, e := range b.sightings.seen {
 		if uuid != "" && (e.UUID == uuid || e.UUID == swapped) {
 			macs = append(macs, e.MAC)

@@ -12,8 +12,9 @@ import (
 // to the square of their number. With the pause, a loop's share of the CPU is constant.
 func passPause(n int) time.Duration { return min(time.Duration(n)*time.Millisecond, time.Second) }
 
-// maxMachineCalls limits the concurrent calls about single machines that use one API key. It
-// fills a commit of the control plane's writer, and leaves room in one HTTP/2 connection.
+// maxMachineCalls limits the concurrent calls about single machines that use one API key. It is
+// high enough for the control plane to commit them in batches, and leaves streams of the HTTP/2
+// connection free for other calls.
 const maxMachineCalls = 32
 
 // A queuedControl makes calls about single machines wait their turn in the booter. Otherwise
@@ -28,7 +29,8 @@ func newQueuedControl(control api.BooterService) queuedControl {
 	return queuedControl{control, make(chan struct{}, maxMachineCalls)}
 }
 
-func (q queuedControl) inTurn(ctx context.Context, call func() error) error {
+// withSlot runs call once fewer than maxMachineCalls are in progress, unless ctx ends first.
+func (q queuedControl) withSlot(ctx context.Context, call func() error) error {
 	select {
 	case q.slots <- struct{}{}:
 	case <-ctx.Done():
@@ -39,7 +41,7 @@ func (q queuedControl) inTurn(ctx context.Context, call func() error) error {
 }
 
 func (q queuedControl) Announce(ctx context.Context, a api.Announcement) (got api.Announced, err error) {
-	err = q.inTurn(ctx, func() error {
+	err = q.withSlot(ctx, func() error {
 		got, err = q.BooterService.Announce(ctx, a)
 		return err
 	})
@@ -47,11 +49,11 @@ func (q queuedControl) Announce(ctx context.Context, a api.Announcement) (got ap
 }
 
 func (q queuedControl) Survey(ctx context.Context, uuid string, s api.Survey) error {
-	return q.inTurn(ctx, func() error { return q.BooterService.Survey(ctx, uuid, s) })
+	return q.withSlot(ctx, func() error { return q.BooterService.Survey(ctx, uuid, s) })
 }
 
 func (q queuedControl) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (got api.TakenBundle, err error) {
-	err = q.inTurn(ctx, func() error {
+	err = q.withSlot(ctx, func() error {
 		got, err = q.BooterService.TakeBundle(ctx, uuid, r)
 		return err
 	})
@@ -59,13 +61,13 @@ func (q queuedControl) TakeBundle(ctx context.Context, uuid string, r api.TakeRe
 }
 
 func (q queuedControl) SetupProgress(ctx context.Context, uuid string, p api.SetupProgress) error {
-	return q.inTurn(ctx, func() error { return q.BooterService.SetupProgress(ctx, uuid, p) })
+	return q.withSlot(ctx, func() error { return q.BooterService.SetupProgress(ctx, uuid, p) })
 }
 
 func (q queuedControl) SetupComplete(ctx context.Context, uuid string, o api.SetupOutcome) error {
-	return q.inTurn(ctx, func() error { return q.BooterService.SetupComplete(ctx, uuid, o) })
+	return q.withSlot(ctx, func() error { return q.BooterService.SetupComplete(ctx, uuid, o) })
 }
 
 func (q queuedControl) SetupFailed(ctx context.Context, uuid string, o api.SetupOutcome) error {
-	return q.inTurn(ctx, func() error { return q.BooterService.SetupFailed(ctx, uuid, o) })
+	return q.withSlot(ctx, func() error { return q.BooterService.SetupFailed(ctx, uuid, o) })
 }

@@ -54,7 +54,7 @@ func (c *Control) prepareMigration(ctx context.Context, version int64) error {
 	if err := db.CopySQLite(ctx, c.cfg.storeURL(), saved); err != nil {
 		return fmt.Errorf("cannot copy it to %s: %w; check that the directory is writable and has room for a second copy", saved, err)
 	}
-	c.log.Info("saved a copy of the database; delete it once you will not go back", "file", saved)
+	c.log.Info("saved a copy of the database; delete it when you no longer need to downgrade", "file", saved)
 	return nil
 }
 

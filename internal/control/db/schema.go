@@ -45,7 +45,7 @@ func CheckMigrations(applied []int64) (current bool, err error) {
 	return slices.Equal(applied, known), nil
 }
 
-// An OlderSchemaError says that a database lacks some of this program's migrations.
+// An OlderSchemaError reports that a database lacks some of this program's migrations.
 type OlderSchemaError struct {
 	Version int64 // the database's newest migration
 	Known   int64 // this program's

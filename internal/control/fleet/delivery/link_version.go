@@ -10,7 +10,7 @@ var agentVersionsQuery = db.Define("links/versions", `
 SELECT l.version, l.capability, count(*) FROM node_links l JOIN nodes n ON n.node_id = l.node_id
 WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged' GROUP BY l.version, l.capability`)
 
-// An AgentVersion says how many nodes last reported a version of the agent.
+// An AgentVersion counts the nodes that last reported one version of the agent.
 type AgentVersion struct {
 	Version           string
 	Capability, Nodes int

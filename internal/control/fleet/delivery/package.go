@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -83,14 +84,12 @@ func (s *Service) AddPackage(ctx context.Context, now time.Time, by api.Caller, 
 		if err != nil {
 			return err
 		}
-		for _, p = range all {
-			switch {
-			case p.PackageRef != ref:
-			case p.Digest == f.Digest:
-				return nil
-			default:
+		if i := slices.IndexFunc(all, func(p api.AgentPackage) bool { return p.PackageRef == ref }); i >= 0 {
+			if all[i].Digest != f.Digest {
 				return api.Problemf(api.CodeConflict, "cannot add %s: %s already exists with other content; build another version, or run muster package rm %s first", f.Name, ref, ref.Version)
 			}
+			p = all[i]
+			return nil
 		}
 		p = api.AgentPackage{PackageRef: ref, PackageFile: f, AddedAt: t.Now, AddedBy: by.String()}
 		if _, err := t.Exec(addPackageQuery, p.Name, p.Version, p.Arch, string(p.Format), p.Digest, p.Size, db.Micros(p.AddedAt), p.AddedBy); err != nil {
