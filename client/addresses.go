@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"unicode"
 
 	"muster.internal/api"
 )
@@ -80,11 +82,22 @@ func NewAddresses(configured string, saved []string, save func([]string)) (*Addr
 // isAddress reports whether API paths can be appended to s, and its host can be dialed.
 func isAddress(s string) bool {
 	u, err := url.Parse(s)
-	if err != nil || u.Scheme != "https" || u.Hostname() == "" || strings.HasSuffix(u.Host, ":") || strings.ContainsAny(s, `?#"' `) {
+	if err != nil || u.Scheme != "https" || !isHost(u.Hostname()) || strings.HasSuffix(u.Host, ":") || strings.ContainsAny(s, `?#"' `) {
 		return false
 	}
-	_, err = strconv.ParseUint(u.Port(), 10, 16)
-	return err == nil || u.Port() == ""
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
+	return err == nil && port > 0 || u.Port() == ""
+}
+
+// isHost reports whether s is an IP address or has the form of a host name.
+func isHost(s string) bool {
+	if _, err := netip.ParseAddr(s); err == nil {
+		return true
+	}
+	labels := strings.Split(strings.TrimSuffix(s, "."), ".")
+	return strings.Trim(s, "0123456789.") != "" && !slices.Contains(labels, "") && !strings.ContainsFunc(s, func(r rune) bool {
+		return r <= unicode.MaxASCII && !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_.", r)
+	})
 }
 
 // isOrigin reports whether s has exactly the form https://HOST[:PORT].

@@ -61,7 +61,8 @@ var (
 
 // New returns a client for the control plane at rawURL (https://host:port, or several separated
 // by commas). It verifies the server according to t and authenticates with token, which may be
-// empty for anonymous calls. New does not connect; it fails only if rawURL or t is malformed.
+// empty for anonymous calls. New does not connect; it fails only if rawURL, t or
+// the variable https_proxy is malformed.
 func New(rawURL, token string, t Trust) (*Client, error) {
 	addresses, err := NewAddresses(rawURL, nil, nil)
 	if err != nil {
@@ -92,6 +93,8 @@ func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, err
 	}
 	if addresses.Proxy != nil {
 		transport.Proxy = addresses.Proxy
+	} else if err := checkProxyEnvironment(addresses.configured); err != nil {
+		return nil, err
 	}
 	separateProxyTLS(transport, addresses.proxyRoots)
 	c := NewWithTransport("", token, t.follow(transport))

@@ -20,9 +20,13 @@ type failoverTimeouts struct {
 	connect     time.Duration // until the TLS handshake is complete
 	silence     time.Duration // between keepalives
 	slowSilence time.Duration // between api.SlowKeepalives
+	// poll applies if the server may send no keepalives. Every version ends an agent's poll within 55 s.
+	poll time.Duration
 }
 
-var defaultFailoverTimeouts = failoverTimeouts{connect: 5 * time.Second, silence: 5 * api.KeepaliveInterval / 2, slowSilence: 3 * api.SlowKeepaliveInterval / 2}
+var defaultFailoverTimeouts = failoverTimeouts{
+	connect: 5 * time.Second, silence: 5 * api.KeepaliveInterval / 2, slowSilence: 3 * api.SlowKeepaliveInterval / 2, poll: 57 * time.Second,
+}
 
 var errSilent = errors.New("it stopped responding")
 
@@ -42,9 +46,12 @@ func (c *Client) send(ctx context.Context, k call, body func() io.Reader, size i
 		case count > 1 && advertises && k.stream == nil: // the server sends no keepalives during an upload
 			req.Header.Set(api.KeepaliveHeader, "1")
 			silence = c.timeouts.silence
-		case k.wait > 0 && c.hasCertificate && c.addresses.slowKeepalives.Load(): // other clients have HTTP/2 pings
+		case k.wait > 0 && c.hasCertificate: // other clients have HTTP/2 pings
 			req.Header.Set(api.KeepaliveHeader, api.SlowKeepalives)
-			silence = c.timeouts.slowSilence
+			silence = c.timeouts.poll
+			if c.addresses.slowKeepalives.Load() {
+				silence = c.timeouts.slowSilence
+			}
 		}
 		resp, err := c.roundTrip(req, address, count > 1, silence)
 		if err == nil {
@@ -100,7 +107,7 @@ func (c *Client) roundTrip(req *http.Request, address string, canFailOver bool, 
 	defer timer.Stop()
 	resp, err := c.http.Do(req.WithContext(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		GotConn:        func(httptrace.GotConnInfo) { connected.Store(true); timer.Reset(silence) },
-		Got1xxResponse: func(int, textproto.MIMEHeader) error { timer.Reset(silence); return nil },
+		Got1xxResponse: func(int, textproto.MIMEHeader) error { timer.Reset(min(silence, c.timeouts.slowSilence)); return nil },
 	})))
 	answered.Store(true)
 	if err == nil {

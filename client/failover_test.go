@@ -131,28 +131,50 @@ func TestLongPollLeavesSilentReplica(t *testing.T) {
 func TestLongPollNoticesDropAtOnlyAddress(t *testing.T) {
 	t.Parallel()
 	asked := make(chan string, 2)
-	var polls atomic.Int32
 	server := newTestReplica(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
 			asked <- r.Header.Get(api.KeepaliveHeader)
-			if polls.Add(1) == 1 {
-				<-t.Context().Done()
-			}
+			<-t.Context().Done()
 		}
 		w.Header().Set(api.KeepaliveHeader, api.SlowKeepalives)
 		respondOK(w, r)
 	})
 	c := clientOf(t, server, addressesOf(t, server.URL))
-	c.hasCertificate, c.timeouts.slowSilence = true, time.Second
+	c.hasCertificate, c.timeouts.slowSilence, c.timeouts.poll = true, time.Second/2, time.Second
 	if _, err := c.Version(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || <-asked != api.SlowKeepalives {
 		t.Fatalf("%v; want the poll to ask for keepalives and to end without them", err)
 	}
-	// The silent server may have been an older one.
-	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); err != nil || <-asked != "" {
-		t.Errorf("%v; want a poll that does not rely on keepalives", err)
+	// The silent server may have been an older one, so the next poll gets its full time.
+	start := time.Now()
+	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || <-asked != api.SlowKeepalives || time.Since(start) < c.timeouts.poll {
+		t.Errorf("%v after %v; want a second drop to be noticed once the poll is overdue", err, time.Since(start))
+	}
+}
+
+func TestMalformedHostIsRefused(t *testing.T) {
+	for host, valid := range map[string]bool{
+		"$HOST:8443": false, "a;b": false, "<host>": false, "10.0.0.256": false, "10.0.0:8443": false, "a..b": false, "*.example": false, "cp:0": false,
+		"cp": true, "cp_1.example.:8443": true, "10.0.0.1": true, "[fe80::1%25eth0]:8443": true, "1.example/prefix": true, "b\u00fcro.example": true,
+	} {
+		if _, err := NewAddresses("https://"+host, nil, nil); (err == nil) != valid {
+			t.Errorf("%s: %v", host, err)
+		}
+	}
+}
+
+func TestMalformedProxyIsRefusedWithoutItsPassword(t *testing.T) {
+	for _, value := range []string{"http://u:Tulip/x@proxy:3128", "http://u:x@Tulip/y@proxy", "http://u:12#Tulip@proxy", "htp://proxy:1", "http://proxy:1\r"} {
+		t.Setenv("HTTPS_PROXY", value)
+		t.Setenv("NO_PROXY", "direct.example")
+		if _, err := New("https://cp.example", "", Trust{}); err == nil || strings.Contains(err.Error(), "Tulip") {
+			t.Errorf("%q: %v", value, err)
+		}
+		if _, err := New("https://direct.example,https://127.0.0.1", "", Trust{}); err != nil {
+			t.Errorf("%q is not used, but: %v", value, err)
+		}
 	}
 }
 

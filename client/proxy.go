@@ -10,10 +10,49 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"unicode"
+
+	"golang.org/x/net/http/httpproxy"
 )
+
+// ParseProxyURL returns the value of the proxy variable name as a complete URL, or "" if it is
+// empty. Its error does not quote the value.
+func ParseProxyURL(name, value string) (string, error) {
+	if value == "" {
+		return "", nil
+	}
+	if !strings.Contains(value, "://") {
+		value = "http://" + value
+	}
+	u, err := url.Parse(strings.TrimSuffix(value, "/"))
+	// After an unescaped / ? or # in a password, its beginning would be taken for the port.
+	if err != nil || u.Hostname() == "" || u.Path+u.RawQuery+u.Fragment != "" || !slices.Contains([]string{"http", "https", "socks5", "socks5h"}, u.Scheme) {
+		return "", fmt.Errorf("%s must have the form http://[USER:PASSWORD@]HOST:PORT, with special characters in the password percent-encoded", name)
+	}
+	return u.String(), nil
+}
+
+// checkProxyEnvironment refuses a malformed https_proxy that applies to one of addresses.
+// net/http would ignore it, or dial a part of it, which may belong to the password.
+func checkProxyEnvironment(addresses []string) error {
+	config := httpproxy.FromEnvironment()
+	_, malformed := ParseProxyURL("https_proxy", config.HTTPSProxy)
+	if malformed == nil {
+		return nil
+	}
+	config.HTTPSProxy = "http://proxy" // any valid value shows where no_proxy applies
+	for _, address := range addresses {
+		if u, err := url.Parse(address); err == nil {
+			if proxy, _ := config.ProxyFunc()(u); proxy != nil {
+				return malformed
+			}
+		}
+	}
+	return nil
+}
 
 // separateProxyTLS makes transport verify an https:// proxy by roots, or by the system's CAs if
 // that is nil. net/http would use the control plane's TLS configuration for the proxy too, with

@@ -21,6 +21,7 @@ import (
 
 	"golang.org/x/net/http/httpproxy"
 
+	"muster.internal/client"
 	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -91,30 +92,15 @@ func parse(lookup func(string) string) (s Settings, err error) {
 	get := func(name string) string {
 		return strings.TrimSpace(cmp.Or(lookup(strings.ToUpper(name)), lookup(name)))
 	}
-	if s.config.HTTPProxy, err = parseURL("http_proxy", get("http_proxy")); err != nil {
+	if s.config.HTTPProxy, err = client.ParseProxyURL("http_proxy", get("http_proxy")); err != nil {
 		return Settings{}, err
 	}
-	if s.config.HTTPSProxy, err = parseURL("https_proxy", get("https_proxy")); err != nil {
+	if s.config.HTTPSProxy, err = client.ParseProxyURL("https_proxy", get("https_proxy")); err != nil {
 		return Settings{}, err
 	}
 	hosts := strings.FieldsFunc(get("no_proxy"), func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 	s.config.NoProxy = strings.ReplaceAll(strings.Join(hosts, ","), "*.", ".")
 	return s, nil
-}
-
-func parseURL(name, value string) (string, error) {
-	if value == "" {
-		return "", nil
-	}
-	if !strings.Contains(value, "://") {
-		value = "http://" + value
-	}
-	u, err := url.Parse(strings.TrimSuffix(value, "/"))
-	// After an unescaped / ? or # in a password, its beginning would be taken for the port.
-	if err != nil || u.Hostname() == "" || u.Path+u.RawQuery+u.Fragment != "" || !slices.Contains([]string{"http", "https", "socks5", "socks5h"}, u.Scheme) {
-		return "", fmt.Errorf("%s must have the form http://[USER:PASSWORD@]HOST:PORT, with special characters in the password percent-encoded", name)
-	}
-	return u.String(), nil
 }
 
 // ForRequest is the Proxy function of an http.Transport.
@@ -144,7 +130,7 @@ func (s Settings) Environment() (all []string) {
 // Redact removes the proxies' passwords from the URLs in a program's output.
 func (s Settings) Redact(output string) string {
 	for _, address := range []string{s.config.HTTPProxy, s.config.HTTPSProxy} {
-		u, _ := url.Parse(address) // checked by parseURL
+		u, _ := url.Parse(address) // checked by client.ParseProxyURL
 		if password, _ := u.User.Password(); password != "" {
 			_, escaped, _ := strings.Cut(u.User.String(), ":")
 			output = strings.NewReplacer(":"+password+"@", ":xxxxx@", ":"+escaped+"@", ":xxxxx@").Replace(output)
