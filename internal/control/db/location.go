@@ -119,7 +119,10 @@ var (
 	credentialParameter = regexp.MustCompile(`[?&](user|password)=[^&]*`)
 	hostOrSocket        = regexp.MustCompile(`^([\pL\d_.-]+|/[^=]*)$`)
 	// misplacedPassword matches a name that has swallowed a URI, credentials or the password setting.
-	misplacedPassword = regexp.MustCompile(`(?i)://|:.*@|(password|pwd)\s*=`)
+	misplacedPassword = regexp.MustCompile(`(?i)://|:.*@|(pass(word|wd)?|pwd)\s*=`)
+	// passwordSetting matches the keyword or URI parameter, even with an empty value.
+	passwordSetting  = regexp.MustCompile(`(^|[\s?&])password\s*=`)
+	userinfoPassword = regexp.MustCompile(`^postgres(ql)?://[^/@]*:[^/@]*@`)
 )
 
 // parsePostgres also rejects a string that pgx accepts, if a password may have ended up in the
@@ -153,6 +156,9 @@ func parsePostgres(text string) (*pgxpool.Config, error) {
 	}
 	if onlyUser && c.Password == "" && strings.ContainsAny(c.User, ":=;?") {
 		return nil, malformedPostgres("the user's name seems to include the password (write USER:PASSWORD@, or USER:@ if there is none)")
+	}
+	if c.Password == "" && strings.Contains(c.User, ":") && !passwordSetting.MatchString(text) && !userinfoPassword.MatchString(text) {
+		return nil, malformedPostgres("the user's name seems to include the password (use the setting password, with an empty value if there is none)")
 	}
 	for _, s := range servers(c) {
 		if _, err := netip.ParseAddr(s.Host); err != nil && !hostOrSocket.MatchString(s.Host) {

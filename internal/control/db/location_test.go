@@ -16,7 +16,7 @@ func TestParseLocation(t *testing.T) {
 		"dbname = fleet password='Tu :// lip' user=app host=a,b port=1,2": "PostgreSQL app@a:1,b:2/fleet",
 		"postgres://a%3Ab%3Dc%3Bd%3F:Tulip@db:1/e:f=g;h%3F":               "PostgreSQL a:b=c;d?@db:1/e:f=g;h?",
 		"postgres://team%3Aapp:@db:1/fleet":                               "PostgreSQL team:app@db:1/fleet",
-		"postgres://db:1/fleet?user=team:app":                             "PostgreSQL team:app@db:1/fleet",
+		"postgres://db:1/fleet?user=team:app&password=":                   "PostgreSQL team:app@db:1/fleet",
 		"host=db port=1 user='CN=app;x' dbname=site:fleet?":               "PostgreSQL CN=app;x@db:1/site:fleet?",
 		"muster.db":                      "SQLite muster.db",
 		"state/muster.db":                "SQLite state/muster.db",
@@ -44,6 +44,7 @@ func TestMalformedStoreIsRefusedWithoutItsPassword(t *testing.T) {
 		"postgres://app:Tulip%zz@db", "postgres://app:Tulip", "postgres://app%3ATulip@db", "postgres://db/fleet&password=Tulip",
 		"postgres://db/fleet?password=x&Tulip", "postgres://db:5432?password=x@Tulip",
 		"postgres://app;Tulip@db", "dbname=app:Tulip@db", "user=app;Pwd=Tulip", "dbname=fleet?password=Tulip",
+		"host=db user=app:Tulip", "postgres://db/fleet?user=app:Tulip", "user=app,passwd=Tulip", "user=app;pass=Tulip",
 	} {
 		if at, err := ParseLocation(text); err == nil {
 			t.Errorf("%q was accepted as %s %s", text, at.Engine(), at)
