@@ -24,11 +24,14 @@ func checkFreeSpace(dir string) error {
 	return nil
 }
 
-// DefaultDir returns the default state directory: /var/lib/musterd for root, and a
-// directory under the home directory for other users.
-func DefaultDir() string {
-	if os.Geteuid() == 0 {
-		return "/var/lib/musterd"
+// DefaultDir returns the default state directory: /var/lib/musterd for root and for its
+// owner, and a directory under the home directory for other users.
+func DefaultDir() string { return defaultDir("/var/lib/musterd", os.Geteuid()) }
+
+func defaultDir(packaged string, uid int) string {
+	var st syscall.Stat_t
+	if uid == 0 || syscall.Stat(packaged, &st) == nil && int(st.Uid) == uid {
+		return packaged
 	}
 	home, err := os.UserHomeDir()
 	if err != nil {
