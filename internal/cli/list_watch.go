@@ -11,8 +11,17 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// listWatchInterval is the shortest pause between two runs of a watched list.
-const listWatchInterval = time.Second
+// Limits of the pause between two runs of a watched list.
+const (
+	listWatchInterval    = time.Second
+	maxListWatchInterval = 15 * time.Second
+)
+
+// watchPause polls a list that is expensive to produce less often. A run is also slow when it
+// meets a dropped connection, which must not leave the list stale for minutes.
+func watchPause(took time.Duration) time.Duration {
+	return min(max(listWatchInterval, 5*took), maxListWatchInterval)
+}
 
 // withWatch wraps a list command so that --watch runs it repeatedly. On a terminal
 // the table is redrawn in place. Elsewhere the list is printed again only when it
@@ -49,8 +58,7 @@ func (a *app) withWatch(run func(*cobra.Command, []string) error) func(*cobra.Co
 				previous = data
 			}
 			unreachable = err != nil
-			// A list that is expensive to produce is polled less often.
-			if ctxtime.Sleep(ctx, max(listWatchInterval, 5*time.Since(start))) != nil {
+			if ctxtime.Sleep(ctx, watchPause(time.Since(start))) != nil {
 				return nil
 			}
 		}

@@ -119,6 +119,10 @@ func keyOfLogLine(l api.LogLine) logLineKey {
 // lines can have the same time, so it resumes at that time and omits those already delivered.
 func (a *app) resumingLogs(read logReader) logReader {
 	return func(ctx context.Context, id string, q api.LogQuery, f func(api.LogBatch) error) error {
+		resumeAt, err := firstNewLogTime(ctx, read, id, q)
+		if err != nil {
+			return err
+		}
 		started := false
 		var newest []api.LogLine // the delivered lines that a query since q.Since returns again
 		for failures := 0; ; failures++ {
@@ -146,6 +150,9 @@ func (a *app) resumingLogs(read logReader) logReader {
 			if !started || !errors.As(err, new(*client.Unreachable)) {
 				return err
 			}
+			if q.Tail == api.NoLogTail { // no line has arrived yet
+				q.Since, q.Tail = resumeAt, api.MaxLogTail
+			}
 			if failures == 0 {
 				a.warn(a.stderr, "the log stream was interrupted; resuming (%s)", sanitize(err.Error()))
 			}
@@ -154,6 +161,25 @@ func (a *app) resumingLogs(read logReader) logReader {
 			}
 		}
 	}
+}
+
+// firstNewLogTime returns the time at which the lines of a query without past lines begin.
+// It asks for the last line, because the node's clock may differ from this machine's.
+func firstNewLogTime(ctx context.Context, read logReader, id string, q api.LogQuery) (time.Time, error) {
+	first := q.Since
+	if q.Tail != api.NoLogTail {
+		return first, nil
+	}
+	q.Tail, q.Follow = 1, false
+	err := read(ctx, id, q, func(b api.LogBatch) error {
+		for _, l := range b.Lines {
+			if !l.Time.Before(first) {
+				first = l.Time.Add(time.Nanosecond)
+			}
+		}
+		return nil
+	})
+	return first, err
 }
 
 // streamLogs prints the lines that read returns. Notices go to standard error.

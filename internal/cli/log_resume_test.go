@@ -55,3 +55,33 @@ func TestFollowedLogDeliversEachLineOnce(t *testing.T) {
 		t.Errorf("got %q, %v; want aabc", got, err)
 	}
 }
+
+func TestFollowedLogWithoutPastLinesSurvivesEarlyOutage(t *testing.T) {
+	t.Parallel()
+	at := time.Date(2001, 1, 2, 3, 4, 5, 0, time.UTC) // the node's clock is wrong
+	log := []api.LogLine{{Time: at, Message: "past"}}
+	a := &app{env: env{stderr: io.Discard, getenv: func(string) string { return "" }}}
+	read := a.resumingLogs(func(_ context.Context, _ string, q api.LogQuery, f func(api.LogBatch) error) error {
+		if q.Follow && len(log) == 1 {
+			f(api.LogBatch{})
+			log = append(log, api.LogLine{Time: at.Add(time.Second), Message: "outage"})
+			return &client.Unreachable{Err: io.ErrUnexpectedEOF}
+		}
+		for _, l := range log {
+			if q.Tail != api.NoLogTail && !l.Time.Before(q.Since) {
+				f(api.LogBatch{Lines: []api.LogLine{l}})
+			}
+		}
+		return nil
+	})
+	got := ""
+	err := read(t.Context(), "n", api.LogQuery{Follow: true, Tail: api.NoLogTail}, func(b api.LogBatch) error {
+		for _, l := range b.Lines {
+			got += l.Message
+		}
+		return nil
+	})
+	if err != nil || got != "outage" {
+		t.Errorf("got %q, %v; want outage", got, err)
+	}
+}

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/textfile"
 )
 
 func (a *app) packageCmd() *cobra.Command {
@@ -128,7 +129,7 @@ func readPackageFile(path string) (api.PackageFile, error) {
 		return file, fmt.Errorf("it is empty or larger than %s; build or copy it again", formatSize(api.MaxPackageSize))
 	}
 	file.Digest = fmt.Sprintf("sha256:%x", sum.Sum(nil))
-	sums, err := os.ReadFile(filepath.Join(filepath.Dir(path), "SHA256SUMS"))
+	sums, err := textfile.From(os.ReadFile(filepath.Join(filepath.Dir(path), "SHA256SUMS")))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return file, err
 	}

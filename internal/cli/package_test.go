@@ -24,6 +24,9 @@ func TestUpgradeAgentsHowTo(t *testing.T) {
 	}
 	f.writeFile("dist/SHA256SUMS", strings.Repeat("0", 64)+"  muster-host_1.2.0_amd64.deb\n")
 	f.expect(exitFailed, "", "package add "+dist, "muster-host_1.2.0_amd64.deb: it does not match SHA256SUMS")
+	utf16 := strings.Join(strings.Split(strings.Repeat("0", 64)+"  muster-host_1.2.0_amd64.deb\r\n", ""), "\x00") + "\x00"
+	f.writeFile("dist/SHA256SUMS", "\xff\xfe"+utf16)
+	f.expect(exitFailed, "", "package add "+dist, "muster-host_1.2.0_amd64.deb: it does not match SHA256SUMS")
 	f.succeed("package ls", "no packages found")
 	f.writeFile("dist/SHA256SUMS", "")
 
