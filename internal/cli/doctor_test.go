@@ -205,7 +205,7 @@ func TestDoctorNamesTheStepThatFails(t *testing.T) {
 		ca   []byte
 		want string
 	}{
-		{"https://no..such.invalid:1", ca, "cannot resolve no..such.invalid"}, // refused without a DNS query
+		{"https://no-such-.invalid:1", ca, "cannot resolve no-such-.invalid"}, // refused without a DNS query
 		{"https://127.0.0.1:1", ca, "connection was refused"},
 		{"https://" + hostOf(plain.URL), ca, "does not speak TLS"},
 		{listen(func(net.Conn) {}), ca, "established, but failed"},
