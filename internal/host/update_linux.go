@@ -60,8 +60,8 @@ func (u *agentUpdater) Read(ref resource.Ref) (resource.State, error) {
 
 func (u *agentUpdater) Create(r *resource.Resource, text string) error { return u.Update(r, text, nil) }
 
-// Update prefers the control plane's package to the machine's package sources. It never turns
-// to those because a file failed verification.
+// Update turns to the machine's package sources only if the control plane has no such package.
+// Otherwise an outage, or someone who blocks the link, would decide which file is installed.
 func (u *agentUpdater) Update(r *resource.Resource, text string, current resource.State) error {
 	if r.Ref() != resource.AgentPackage || r.Package.Version == "" {
 		return u.Resources.Update(r, text, current)
@@ -91,10 +91,9 @@ func (u *agentUpdater) install(ref api.PackageRef) error {
 	defer cancel()
 	remote, ca, err := openNodeClient(u.dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = errors.New("this machine has no control plane")
-	}
-	if err != nil {
-		return notOfferedError{err}
+		return notOfferedError{errors.New("this machine has no control plane")}
+	} else if err != nil {
+		return err
 	}
 	defer remote.Close()
 	file, err := filepath.Abs(filepath.Join(u.dir, downloadFile))
@@ -111,7 +110,7 @@ func (u *agentUpdater) install(ref api.PackageRef) error {
 	return u.InstallAgentFile(file, ref)
 }
 
-// A notOfferedError means that the control plane lacks a package, or could not be asked.
+// A notOfferedError means that the control plane lacks a package, or that there is no control plane.
 type notOfferedError struct{ error }
 
 // A packageSource is the part of api.LinkService that serves packages.
@@ -124,8 +123,10 @@ type packageSource interface {
 // the PEM certificates in ca has signed for ref.
 func downloadPackage(ctx context.Context, from packageSource, ca []byte, ref api.PackageRef, file string) error {
 	p, err := from.LinkPackage(ctx, ref)
-	if err != nil {
+	if api.IsCode(err, api.CodeNotFound) { // also the answer of a musterd that hosts no packages
 		return notOfferedError{err}
+	} else if err != nil {
+		return err
 	}
 	if !credential.VerifyPackage(ca, ref, p) {
 		return fmt.Errorf("%s is not signed by this node's CA; compare with muster ca show", ref)
@@ -140,9 +141,12 @@ func downloadPackage(ctx context.Context, from packageSource, ca []byte, ref api
 		return err
 	}
 	sum := sha256.New()
-	_, err = io.Copy(io.MultiWriter(out, sum), io.LimitReader(body, p.Size+1))
+	size, err := io.Copy(io.MultiWriter(out, sum), io.LimitReader(body, p.Size+1))
 	if err = errors.Join(err, out.Close()); err != nil {
 		return fmt.Errorf("the download of %s failed: %w", p.Name, err)
+	}
+	if size < p.Size { // a response without a length ends normally if the storage fails
+		return fmt.Errorf("the download of %s ended after %d of %d bytes; if that repeats, check blob %s in the control plane's storage", p.Name, size, p.Size, p.Digest)
 	}
 	if fmt.Sprintf("sha256:%x", sum.Sum(nil)) != p.Digest {
 		return fmt.Errorf("%s does not match its signed digest; delete blob %s from the control plane's storage, and upload the package again", p.Name, p.Digest)

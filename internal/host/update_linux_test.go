@@ -86,7 +86,7 @@ func TestDownloadedPackageIsVerified(t *testing.T) {
 	}{
 		"intact":             {offeredPackage{sign(own, want), "agent"}, ""},
 		"altered":            {offeredPackage{sign(own, want), "Agent"}, altered},
-		"truncated":          {offeredPackage{sign(own, want), "agen"}, altered},
+		"truncated":          {offeredPackage{sign(own, want), "agen"}, "ended after 4 of 5 bytes"},
 		"extended":           {offeredPackage{sign(own, want), "agent and more"}, altered},
 		"other digest":       {offeredPackage{replaced, "other"}, unsigned},
 		"other CA":           {offeredPackage{sign(foreign, want), "agent"}, unsigned},
@@ -96,6 +96,31 @@ func TestDownloadedPackageIsVerified(t *testing.T) {
 		err := downloadPackage(t.Context(), c.offer, own.PEM(), want, filepath.Join(t.TempDir(), "file"))
 		if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) || errors.As(err, new(notOfferedError)) {
 			t.Errorf("%s: got %#v, want %q", name, err, c.err)
+		}
+	}
+}
+
+// A failingSource is a control plane that answers every request with an error.
+type failingSource struct {
+	packageSource
+	err error
+}
+
+func (f failingSource) LinkPackage(context.Context, api.PackageRef) (api.SignedPackage, error) {
+	return api.SignedPackage{}, f.err
+}
+
+func TestOnlyAMissingPackageAllowsOtherSources(t *testing.T) {
+	for cause, want := range map[error]bool{
+		api.Problemf(api.CodeNotFound, "no package"):     true,
+		api.Problemf(api.CodeUnavailable, "no database"): false,
+		api.Problemf(api.CodeTooMany, "slow down"):       false,
+		api.Problemf(api.CodeUnauthenticated, "revoked"): false,
+		errors.New("connection refused"):                 false,
+	} {
+		err := downloadPackage(t.Context(), failingSource{err: cause}, nil, api.PackageRef{}, filepath.Join(t.TempDir(), "file"))
+		if got := errors.As(err, new(notOfferedError)); err == nil || got != want {
+			t.Errorf("%v: other sources allowed = %v, want %v; error: %v", cause, got, want, err)
 		}
 	}
 }
