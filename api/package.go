@@ -15,7 +15,8 @@ type PackageService interface {
 	// AddPackage publishes a file that was stored with PutBlob. Adding the same file again
 	// changes nothing. Other content for the same version, architecture and format is a conflict.
 	AddPackage(ctx context.Context, f PackageFile) (AgentPackage, error)
-	// RemovePackages deletes every package of a version.
+	// RemovePackages deletes every package of a version. It is a conflict if a module or a
+	// declaration uses that version.
 	RemovePackages(ctx context.Context, version string) error
 }
 
@@ -45,6 +46,11 @@ type PackageRef struct {
 // String formats the reference for messages, such as "muster-host 1.2.0 (amd64 deb)".
 func (r PackageRef) String() string {
 	return "muster-host " + r.Version + " (" + r.Arch + " " + string(r.Format) + ")"
+}
+
+// PackageConflict is the error for a file whose package already exists with other content.
+func PackageConflict(name string, ref PackageRef) error {
+	return Problemf(CodeConflict, "cannot add %s: %s already exists with other content; build another version, or run muster package rm %s first", name, ref, ref.Version)
 }
 
 // A PackageFile is the name and content of a package.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bufio"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -43,6 +44,13 @@ module or a declaration names the version.`,
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			files, err := a.findPackageFiles(args)
 			if err != nil {
+				return err
+			}
+			existing, err := api.All(c.Context(), f.Packages, api.PackageFilter{})
+			if err != nil {
+				return err
+			}
+			if err := checkPackageConflicts(files, existing); err != nil {
 				return err
 			}
 			var added []api.AgentPackage
@@ -93,6 +101,34 @@ func (a *app) findPackageFiles(args []string) (files []localPackage, err error) 
 	return files, nil
 }
 
+// checkPackageConflicts finds beforehand what would make the control plane refuse one of several files.
+func checkPackageConflicts(files []localPackage, existing []api.AgentPackage) error {
+	digests := map[api.PackageRef]string{}
+	for _, p := range existing {
+		digests[p.PackageRef] = p.Digest
+	}
+	given := map[api.PackageRef]localPackage{}
+	for _, file := range files {
+		ref, _ := api.ParsePackageName(file.Name)
+		if digest, exists := digests[ref]; exists && digest != file.Digest {
+			return api.PackageConflict(file.Name, ref)
+		}
+		if other, twice := given[ref]; twice && other.Digest != file.Digest {
+			return usagef("%s and %s are different files for %s; give only one", other.path, file.path, ref)
+		}
+		given[ref] = file
+	}
+	return nil
+}
+
+// packageMagic has the bytes with which a file of each format begins.
+var packageMagic = map[api.PackageFormat]string{
+	api.DebPackage:     "!<arch>\n",
+	api.RPMPackage:     "\xed\xab\xee\xdb",
+	api.PacmanPackage:  "\x28\xb5\x2f\xfd", // zstd
+	api.TarballPackage: "\x1f\x8b",
+}
+
 // listPackagePaths returns the agent's packages at path, which is a file or a directory.
 func listPackagePaths(path string) (paths []string, err error) {
 	info, err := os.Stat(path)
@@ -121,12 +157,19 @@ func readPackageFile(path string) (api.PackageFile, error) {
 		return file, err
 	}
 	defer r.Close()
+	ref, _ := api.ParsePackageName(file.Name)
+	content, magic := bufio.NewReader(io.LimitReader(r, api.MaxPackageSize+1)), packageMagic[ref.Format]
+	if start, err := content.Peek(len(magic)); err != nil && err != io.EOF {
+		return file, err
+	} else if string(start) != magic {
+		return file, fmt.Errorf("it is empty or not in the format %s; build or copy it again", ref.Format)
+	}
 	sum := sha256.New()
-	if file.Size, err = io.Copy(sum, r); err != nil {
+	if file.Size, err = io.Copy(sum, content); err != nil {
 		return file, err
 	}
-	if file.Size == 0 || file.Size > api.MaxPackageSize {
-		return file, fmt.Errorf("it is empty or larger than %s; build or copy it again", formatSize(api.MaxPackageSize))
+	if file.Size > api.MaxPackageSize {
+		return file, fmt.Errorf("it is larger than %s; build or copy it again", formatSize(api.MaxPackageSize))
 	}
 	file.Digest = fmt.Sprintf("sha256:%x", sum.Sum(nil))
 	sums, err := textfile.From(os.ReadFile(filepath.Join(filepath.Dir(path), "SHA256SUMS")))
@@ -172,7 +215,8 @@ func (a *app) packageRm() *cobra.Command {
 		Use:   "rm VERSION",
 		Short: "Remove the packages of one version",
 		Long: `Remove every package of one version of the agent. Nodes that have installed it keep it.
-Other nodes can no longer get it from the control plane, even if it is declared.`,
+A version cannot be removed while a module, a placement or a node's own declaration
+names it, or an unfinished rollout could return to it.`,
 		Example: `  muster package rm 1.1.0`,
 		Args:    exactArgs("VERSION"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {

@@ -80,7 +80,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		return firstNonEmpty(id, "no-"+field)
 	}
 	f.succeed("ca rotate")
-	f.succeed("package add " + f.writeFile("muster-host_1.0.0_amd64.deb", "a package"))
+	f.succeed("package add " + f.writeFile("muster-host_1.0.0_amd64.deb", debMagic))
 	arguments := map[string]string{
 		"ca retire":                  "--force",
 		"apply":                      "-f " + f.moduleFile("issue", "each_node: true"),

@@ -34,7 +34,7 @@ var packageActions = []*action{{
 }, {
 	ID: "package-rm", Label: "Remove version", Permission: api.ActPackageChange, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
-		d.Subject, d.Text = r.query("version"), "Every package of this version is deleted. Nodes that have installed it keep it."
+		d.Subject, d.Text = r.query("version"), "Every package of this version is deleted. Nodes that have installed it keep it. A version that a module or a declaration uses cannot be removed."
 		d.Command, d.Done, d.Location = command("package", "rm", orPlaceholder(d.Subject, "VERSION")), "Removed the packages of version "+d.Subject, "/packages"
 		d.Run = func(ctx context.Context) error { return r.api.RemovePackages(ctx, d.Subject) }
 		return nil

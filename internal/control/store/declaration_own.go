@@ -16,6 +16,9 @@ import (
 var (
 	getOwnDeclarationQuery = db.Define("own-declarations/get", `
 SELECT generation, state, declared_at, declared_by, digest, sealed, fallback FROM own_declarations WHERE node_id = $1`)
+	activeOwnDeclarationsQuery = db.Define("own-declarations/active", `
+SELECT o.node_id, o.state, o.sealed, o.fallback FROM own_declarations o
+WHERE NOT EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND (n.state = 'decommissioned' OR n.policy = 'expunged'))`)
 	putOwnDeclarationQuery = db.Define("own-declarations/put", `
 INSERT INTO own_declarations (node_id, generation, state, declared_at, declared_by, digest, sealed, fallback) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
 ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, state = excluded.state, declared_at = excluded.declared_at,
@@ -56,6 +59,20 @@ func FindOwnDeclaration(from db.Querier, nodeID string) (o OwnDeclarationRow, er
 	o.Found, err = from.Get(getOwnDeclarationQuery, []any{nodeID}, &o.Generation, &o.state, &at, &o.DeclaredBy, &o.Digest, &o.sealed, &o.fallback)
 	o.nodeID, o.DeclaredAt, o.Reverted = nodeID, db.FromMicros(at), o.state == ownReverted
 	return o, err
+}
+
+// FindActiveOwnDeclarations returns, by node ID, the rows of the nodes that can still receive
+// a declaration. They hold only what OpenOwnInEffect needs.
+func FindActiveOwnDeclarations(from db.Querier) (map[string]OwnDeclarationRow, error) {
+	all := map[string]OwnDeclarationRow{}
+	err := from.Each(activeOwnDeclarationsQuery, nil, func(scan func(...any) error) error {
+		o := OwnDeclarationRow{Found: true}
+		err := scan(&o.nodeID, &o.state, &o.sealed, &o.fallback)
+		o.Reverted = o.state == ownReverted
+		all[o.nodeID] = o
+		return err
+	})
+	return all, err
 }
 
 // OpenOwn decrypts a node's newest own declaration, even if it was reverted.

@@ -2,11 +2,13 @@ package delivery
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 )
@@ -86,7 +88,7 @@ func (s *Service) AddPackage(ctx context.Context, now time.Time, by api.Caller, 
 		}
 		if i := slices.IndexFunc(all, func(p api.AgentPackage) bool { return p.PackageRef == ref }); i >= 0 {
 			if all[i].Digest != f.Digest {
-				return api.Problemf(api.CodeConflict, "cannot add %s: %s already exists with other content; build another version, or run muster package rm %s first", f.Name, ref, ref.Version)
+				return api.PackageConflict(f.Name, ref)
 			}
 			p = all[i]
 			return nil
@@ -101,7 +103,7 @@ func (s *Service) AddPackage(ctx context.Context, now time.Time, by api.Caller, 
 	return p, err
 }
 
-// RemovePackages deletes every package of a version.
+// RemovePackages deletes every package of a version. It fails if the version is in use.
 func (s *Service) RemovePackages(ctx context.Context, now time.Time, by api.Caller, version string) error {
 	return s.Write(ctx, "removing packages", now, by, func(t *store.Tx) error {
 		all, err := findPackages(t, version)
@@ -110,6 +112,9 @@ func (s *Service) RemovePackages(ctx context.Context, now time.Time, by api.Call
 		}
 		if len(all) == 0 {
 			return api.Problemf(api.CodeNotFound, "there is no package of version %s; list them with muster package ls", version)
+		}
+		if err := s.checkPackageUnused(t, version); err != nil {
+			return err
 		}
 		var digests []string
 		for _, p := range all {
@@ -120,5 +125,70 @@ func (s *Service) RemovePackages(ctx context.Context, now time.Time, by api.Call
 		}
 		_, err = t.Audit("remove_package", "package/"+version, db.Detail{"digests": digests})
 		return err
+	})
+}
+
+// checkPackageUnused returns a conflict if a node may still be told to install a version.
+func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
+	inUse := func(user, next string) error {
+		return api.Problemf(api.CodeConflict, "cannot remove the packages of muster-host %s: they are used by %s; %s", version, user, next)
+	}
+	desired, err := store.FindModules(t, store.DesiredModulesQuery)
+	if err != nil {
+		return err
+	}
+	for _, m := range desired {
+		if declaresAgent(version, m.Document.ResourceLists()...) {
+			return inUse("module "+m.Name, "first roll out another version, or remove the module")
+		}
+	}
+	_, b, err := s.FindTargetBlueprint(t)
+	if err != nil {
+		return err
+	}
+	for i := 0; b != nil && i < len(b.Modules); i++ {
+		if m := &b.Modules[i]; declaresAgent(version, m.ResourceLists()...) {
+			if user := findModuleUser(b, m.Name, m.Version); user != "" {
+				return inUse(user, "wait until module "+m.Name+" is rolled out or removed")
+			}
+		}
+	}
+	own, err := store.FindActiveOwnDeclarations(t)
+	if err != nil {
+		return err
+	}
+	for nodeID, row := range own {
+		d, err := s.OpenOwnInEffect(row)
+		if err != nil && !errors.Is(err, store.ErrUndecryptable) { // such a declaration is never delivered
+			return err
+		}
+		if declaresAgent(version, d.Resources) {
+			return inUse("the declaration of node "+store.NodeTitle(t, nodeID), "first declare another version")
+		}
+	}
+	return nil
+}
+
+// findModuleUser names a placement that has a version of a module, or a rollout that could
+// return to it. It returns "" if there is neither.
+func findModuleUser(b *api.Blueprint, name string, version int64) string {
+	for i := range b.Nodes {
+		for k := range b.Nodes[i].Placements {
+			if p := &b.Nodes[i].Placements[k]; p.Declared() && p.Module == name && p.Version == version {
+				return "placement " + p.Name
+			}
+		}
+	}
+	for _, r := range b.Rollouts {
+		if !r.State.Ended() && r.Module == name && r.From.Version == version {
+			return "the " + r.Title() + " if it is undone"
+		}
+	}
+	return ""
+}
+
+func declaresAgent(version string, lists ...[]resource.Resource) bool {
+	return slices.ContainsFunc(slices.Concat(lists...), func(r resource.Resource) bool {
+		return r.Ref() == resource.AgentPackage && r.Package.Version == version
 	})
 }
