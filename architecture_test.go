@@ -49,8 +49,8 @@ var rules = []rule{
 	{from: []string{fleet + "/*"}, deny: []string{control, control + "/httpapi", fleet + "/..."}},
 	{from: []string{control + "/store/..."}, deny: []string{control, control + "/httpapi", fleet + "/..."}},
 	{from: []string{control + "/db/..."}, deny: []string{control + "/..."}, except: []string{control + "/db/..."}},
-	// The CA, the rate limiters and the webhook sender are independent of the rest of the control plane.
-	{from: []string{control + "/pki", control + "/ratelimit", control + "/egress"}, deny: []string{control + "/..."}},
+	// The CA, the rate limiters, the webhook sender and the BMC drivers are independent of the rest of the control plane.
+	{from: []string{control + "/pki", control + "/ratelimit", control + "/egress", control + "/bmc"}, deny: []string{control + "/..."}},
 	{from: []string{control + "/refusal"}, deny: []string{control + "/..."}, except: []string{control + "/ratelimit"}},
 	// The console is an API client.
 	{from: []string{control + "/console"}, deny: []string{control + "/..."}},

@@ -1,0 +1,92 @@
+// Package bmc controls a machine through its baseboard management controller, by Redfish
+// or IPMI 2.0.
+//
+// A BMC is not trusted to be the right one or to do what it accepts. Every action first
+// checks the machine's identity, and returns only after its effect was read back.
+package bmc
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"muster.internal/api"
+)
+
+// An Endpoint says how to reach a BMC.
+type Endpoint struct {
+	Protocol api.BMCProtocol
+	// Address is HOST or HOST:PORT. The default port is 443 for Redfish and 623 for IPMI.
+	Address            string
+	Username, Password string
+	// Fingerprint is the hex SHA-256 of the BMC's certificate. Redfish requires it.
+	Fingerprint string
+	// CipherSuite is the IPMI cipher suite that worked last (see Info), or 0.
+	CipherSuite int
+	// AllowCipherSuite3 permits IPMI's SHA-1 suite for BMCs that lack suite 17.
+	AllowCipherSuite3 bool
+	// RequestTimeout bounds one request, and ActionTimeout the wait for an action's
+	// effect. Zero selects 30 seconds and 2 minutes.
+	RequestTimeout, ActionTimeout time.Duration
+}
+
+// An Identity names a machine by its SMBIOS values. Vendors' placeholders are ignored.
+type Identity struct{ UUID, Serial string }
+
+// Info describes the system that a Controller controls.
+type Info struct {
+	Identity            // as the BMC reports it
+	Manufacturer, Model string
+	CipherSuite         int // IPMI only; store it in Endpoint.CipherSuite
+}
+
+// A Controller acts on one machine. It is not safe for concurrent use.
+type Controller interface {
+	Info() Info
+	// Power returns the current state. With an error, the state is api.PowerUnknown.
+	Power(ctx context.Context) (api.PowerState, error)
+	// SetPower switches the machine on or off, and returns nil only after reading that
+	// state back. Off cuts the power without asking the operating system.
+	SetPower(ctx context.Context, want api.PowerState) error
+	// Cycle switches the machine off, reads that back, and switches it on.
+	Cycle(ctx context.Context) error
+	// SetNextBoot selects the device for the next boot only.
+	SetNextBoot(ctx context.Context, device api.BootDevice) error
+	// SetIdentify switches the identify light.
+	SetIdentify(ctx context.Context, on bool) error
+	// Console opens the serial console, which lasts until it is closed or ctx ends.
+	// Until then, no other method may be called. Only IPMI has one.
+	Console(ctx context.Context) (io.ReadWriteCloser, error)
+	// Close ends the session on the BMC, even if the context of Connect has ended.
+	Close() error
+}
+
+// Errors wrap one of these causes where it applies. None contains a credential.
+var (
+	ErrUnreachable  = errors.New("the BMC does not answer")
+	ErrCertificate  = errors.New("the BMC's certificate is not the pinned one")
+	ErrCredentials  = errors.New("the BMC refused the user name or password")
+	ErrWrongMachine = errors.New("the BMC does not belong to this machine")
+	ErrNoEffect     = errors.New("the BMC accepted the request, but its effect was not seen")
+	ErrUnsupported  = errors.New("not supported")
+)
+
+// Connect logs in to a BMC. It returns ErrWrongMachine unless the BMC proves to control
+// the expected machine.
+func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, error) {
+	return nil, ErrUnsupported
+}
+
+// A Certificate describes the certificate of a Redfish service.
+type Certificate struct {
+	Fingerprint     string // hex SHA-256
+	Subject, Issuer string
+	NotAfter        time.Time
+}
+
+// Probe returns the certificate at a Redfish address, for an operator to confirm. It
+// sends no request and no credential.
+func Probe(ctx context.Context, address string) (Certificate, error) {
+	return Certificate{}, ErrUnsupported
+}
