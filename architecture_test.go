@@ -75,6 +75,7 @@ var pureImports = []string{
 var extraImports = map[string][]string{
 	"internal/domain/audit":     {"bufio", "crypto/sha256"},                                                                                              // hashes the chain; reads exports
 	"internal/domain/boot":      {"crypto/sha1"},                                                                                                         // the only hash that the SmartOS kernel supports
+	"internal/domain/erasure":   {"crypto", "crypto/ecdsa", "crypto/sha256", "crypto/x509"},                                                              // signs deterministically
 	"internal/proto/setup":      {"crypto/ecdh", "crypto/hmac", "crypto/hpke", "crypto/sha256", "crypto/subtle"},                                         // seals bundles; never crypto/rand itself
 	"internal/domain/inventory": {"crypto/sha256", "reflect"},                                                                                            // derives UUIDs; cleans every field of a report
 	"api":                       {"crypto/sha256"},                                                                                                       // fingerprints SSH keys

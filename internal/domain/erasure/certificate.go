@@ -1,0 +1,162 @@
+// Package erasure chooses how to erase a disk, and signs and verifies certificates of erasure.
+package erasure
+
+import (
+	"bytes"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/hex"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+)
+
+// format names the document. It also starts the signed text, so that no other signature of the
+// CA is valid for a certificate of erasure.
+const format = "muster certificate of erasure v1"
+
+// A Certificate states that a disk was erased and read back.
+type Certificate struct {
+	Machine Machine `json:"machine"`
+	// ApprovedBy is the person who requested the erasure, and Reason is what they entered.
+	ApprovedBy string `json:"approved_by"`
+	Reason     string `json:"reason,omitempty"`
+	// ApprovedAt and IssuedAt are read from the control plane's clock.
+	ApprovedAt time.Time         `json:"approved_at"`
+	IssuedAt   time.Time         `json:"issued_at"`
+	Result     api.ErasureResult `json:"erasure"`
+}
+
+// A Machine is the machine that erased a disk.
+type Machine struct {
+	ID       string `json:"id"`
+	Hostname string `json:"hostname,omitempty"`
+	Serial   string `json:"serial,omitempty"`
+}
+
+// A document is a signed certificate.
+type document struct {
+	Format      string          `json:"format"`
+	Certificate json.RawMessage `json:"certificate"`
+	CA          string          `json:"ca_fingerprint"` // hex SHA-256 of the CA's DER certificate
+	Signature   []byte          `json:"signature"`      // ECDSA, ASN.1
+}
+
+var (
+	// ErrSignature is returned for a certificate that was altered.
+	ErrSignature = errors.New("the certificate of erasure was altered: its signature is not valid")
+	// ErrUnknownCA is returned if none of the given CAs is the one that the certificate names.
+	ErrUnknownCA = errors.New("the certificate of erasure was signed by another CA")
+	errMalformed = errors.New("not a muster certificate of erasure")
+)
+
+// CheckResult fails unless r is a complete, verified erasure of the disk that req names.
+func CheckResult(req api.ErasureRequest, r api.ErasureResult) error {
+	switch {
+	case r.ID != req.ID:
+		return fmt.Errorf("the result belongs to erasure %q", r.ID)
+	case !req.Disk.Matches(r.Disk) || r.Disk.Size != req.Disk.Size:
+		return fmt.Errorf("the result is for another disk: %s, %d bytes", r.Disk.Describe(), r.Disk.Size)
+	case r.Failure == nil && req.Method != "" && r.Method != req.Method:
+		return fmt.Errorf("the method was %s, not %s", r.Method, req.Method)
+	}
+	return checkErased(r)
+}
+
+func checkErased(r api.ErasureResult) error {
+	switch {
+	case r.Failure != nil:
+		return fmt.Errorf("the erasure failed: %s", r.Failure.Message)
+	case !r.Verification.Passed || r.Verification.BytesRead <= 0:
+		return errors.New("the erasure was not verified")
+	case r.Disk.Identity() == "":
+		return errors.New("the disk has no serial number or WWN")
+	case r.Bytes <= 0 || r.Bytes < r.Disk.Size:
+		return fmt.Errorf("only %d of %d bytes were erased", r.Bytes, r.Disk.Size)
+	case !slices.Contains(api.ErasureMethods, r.Method):
+		return fmt.Errorf("the method %q is unknown", r.Method)
+	case r.Category != api.ErasureClear && (r.Category != api.ErasurePurge || r.Method == api.ErasureOverwrite):
+		return fmt.Errorf("the method %s cannot have the category %q", r.Method, r.Category)
+	}
+	return nil
+}
+
+// Sign returns c as a JSON document, signed with the key of the fleet's CA. It refuses an
+// erasure that failed or was not verified. The signature is deterministic (RFC 6979), so a stored
+// Certificate can be signed on each download, by the CA that is current then.
+func Sign(c Certificate, ca *x509.Certificate, key *ecdsa.PrivateKey) ([]byte, error) {
+	err := checkErased(c.Result)
+	switch {
+	case err != nil:
+	case c.ApprovedBy == "" || c.Machine.ID == "":
+		err = errors.New("the approver or the machine is missing")
+	case key == nil || !key.PublicKey.Equal(ca.PublicKey):
+		err = errors.New("the CA's key is not available")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot certify erasure %s: %w", c.Result.ID, err)
+	}
+	d := document{Format: format, CA: fingerprint(ca.Raw)}
+	if d.Certificate, err = json.Marshal(c); err != nil {
+		return nil, err
+	}
+	if d.Signature, err = key.Sign(nil, d.digest(), crypto.SHA256); err != nil {
+		return nil, err
+	}
+	text, err := json.MarshalIndent(d, "", "  ")
+	return append(text, '\n'), err
+}
+
+// Verify returns the certificate in a document from Sign if one of the PEM certificates in cas
+// signed it. A CA's validity period does not matter, since a certificate of erasure outlives it.
+// Only white space may differ from what Sign returned.
+func Verify(signed, cas []byte) (Certificate, error) {
+	var compact bytes.Buffer
+	var d document
+	if json.Compact(&compact, signed) != nil || json.Unmarshal(compact.Bytes(), &d) != nil || d.Format != format {
+		return Certificate{}, errMalformed
+	}
+	// An added or repeated key would show a reader text that is not signed.
+	if again, err := json.Marshal(d); err != nil || !bytes.Equal(again, compact.Bytes()) {
+		return Certificate{}, ErrSignature
+	}
+	public := findKey(cas, d.CA)
+	if public == nil {
+		return Certificate{}, fmt.Errorf("%w, with the fingerprint %.64q; use the CA certificate of that time, or download the certificate of erasure again", ErrUnknownCA, d.CA)
+	}
+	if !ecdsa.VerifyASN1(public, d.digest(), d.Signature) {
+		return Certificate{}, ErrSignature
+	}
+	var c Certificate
+	if json.Unmarshal(d.Certificate, &c) != nil {
+		return Certificate{}, errMalformed
+	}
+	return c, nil
+}
+
+func (d document) digest() []byte {
+	sum := sha256.Sum256(append([]byte(format+"\n"+d.CA+"\n"), d.Certificate...))
+	return sum[:]
+}
+
+func findKey(cas []byte, want string) *ecdsa.PublicKey {
+	for block, rest := pem.Decode(cas); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil && fingerprint(c.Raw) == want {
+			public, _ := c.PublicKey.(*ecdsa.PublicKey)
+			return public
+		}
+	}
+	return nil
+}
+
+func fingerprint(der []byte) string {
+	sum := sha256.Sum256(der)
+	return hex.EncodeToString(sum[:])
+}
