@@ -6,9 +6,16 @@
 package bmc
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"net"
+	"net/netip"
+	"regexp"
+	"strconv"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -26,6 +33,9 @@ type Endpoint struct {
 	CipherSuite int
 	// AllowCipherSuite3 permits IPMI's SHA-1 suite for BMCs that lack suite 17.
 	AllowCipherSuite3 bool
+	// LegacyBoot says that the machine boots by BIOS, not UEFI. IPMI cannot select a boot
+	// device without also selecting one of the two.
+	LegacyBoot bool
 	// RequestTimeout bounds one request, and ActionTimeout the wait for an action's
 	// effect. Zero selects 30 seconds and 2 minutes.
 	RequestTimeout, ActionTimeout time.Duration
@@ -70,23 +80,54 @@ var (
 	ErrWrongMachine = errors.New("the BMC does not belong to this machine")
 	ErrNoEffect     = errors.New("the BMC accepted the request, but its effect was not seen")
 	ErrUnsupported  = errors.New("not supported")
+	ErrConsoleInUse = errors.New("another session has the serial console")
 )
 
 // Connect logs in to a BMC. It returns ErrWrongMachine unless the BMC proves to control
 // the expected machine.
 func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, error) {
-	return nil, ErrUnsupported
+	e.RequestTimeout = cmp.Or(e.RequestTimeout, 30*time.Second)
+	e.ActionTimeout = cmp.Or(e.ActionTimeout, 2*time.Minute)
+	c := &controller{endpoint: e}
+	var err error
+	switch {
+	case expected.usable() == Identity{}:
+		err = fmt.Errorf("%w, as far as muster can tell: the machine has neither a unique UUID nor a serial number; set one in its firmware", ErrWrongMachine)
+	case e.Protocol == api.BMCRedfish:
+		c.driver, err = connectRedfish(ctx, e, expected)
+	case e.Protocol == api.BMCIPMI:
+		c.driver, err = connectIPMI(ctx, e, expected)
+	default:
+		err = fmt.Errorf("protocol %q is %w; use redfish or ipmi", e.Protocol, ErrUnsupported)
+	}
+	if err != nil {
+		return nil, c.describe("connect", err)
+	}
+	return c, nil
 }
 
-// A Certificate describes the certificate of a Redfish service.
-type Certificate struct {
-	Fingerprint     string // hex SHA-256
-	Subject, Issuer string
-	NotAfter        time.Time
+// splitAddress returns the host and port of HOST, HOST:PORT or an IPv6 address.
+func splitAddress(address, defaultPort string) (host, port string, err error) {
+	if host, port, err = net.SplitHostPort(address); err != nil {
+		host, port = strings.Trim(address, "[]"), defaultPort
+	}
+	_, notIP := netip.ParseAddr(host)
+	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || notIP != nil && !hostName.MatchString(host) {
+		return "", "", errors.New("the address must have the form HOST or HOST:PORT")
+	}
+	return host, port, nil
 }
 
-// Probe returns the certificate at a Redfish address, for an operator to confirm. It
-// sends no request and no credential.
-func Probe(ctx context.Context, address string) (Certificate, error) {
-	return Certificate{}, ErrUnsupported
+var hostName = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,253}$`)
+
+// cleanText makes text from a BMC short and safe to print.
+func cleanText(s string) string {
+	s = strings.Map(func(r rune) rune {
+		if api.IsControlOrFormat(r) {
+			return -1
+		}
+		return r
+	}, s)
+	runes := []rune(strings.TrimSpace(s))
+	return string(runes[:min(len(runes), 100)])
 }

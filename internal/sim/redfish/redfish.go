@@ -3,11 +3,22 @@
 package redfish
 
 import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
 	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/hex"
-	"net/http"
+	"io"
+	"log"
+	"net"
 	"net/http/httptest"
+	"slices"
 	"sync"
+	"time"
 )
 
 // A Machine is what a Server switches. Its methods are never called concurrently.
@@ -28,40 +39,130 @@ type Config struct {
 }
 
 // Traits are the ways in which working BMCs differ. The zero value is a plain, recent one.
-type Traits struct{}
+type Traits struct {
+	ResetTypes     []string // nil for On, ForceOff and PowerCycle
+	ActionInfo     bool     // reset types are listed in a separate resource
+	GPUBoard       bool     // another system comes first
+	SerialInSKU    bool     // SerialNumber is the board's
+	SwappedUUID    bool     // the UUID has the other byte order
+	BootTargets    []string // nil for Pxe, Hdd and BiosSetup
+	Settings       bool     // the system has a resource for pending settings
+	BootInSettings bool     // only that resource takes a boot override, and no targets are listed
+	ETags          bool     // PATCH requires If-Match
+	StrongETags    bool     // If-Match must lack the W/ that the server sends
+	IndicatorLED   string   // the older property replaces LocationIndicatorActive, with this value for on
+	Dell           bool     // the manufacturer is Dell, whose IndicatorLED is Lit when idle
+	ChassisLight   bool     // the light belongs to the chassis
+	SessionsOnly   bool     // no Basic authentication
+	// Transition is the number of readings that show PoweringOn or PoweringOff after a change.
+	Transition int
+}
+
+// Vendors holds sets of traits that are modeled on vendors' BMCs. They are not exact copies.
+var Vendors = map[string]Traits{
+	"plain":      {},
+	"dell":       {SerialInSKU: true, Dell: true, IndicatorLED: "Blinking", Transition: 2},
+	"hpe":        {ResetTypes: []string{"On", "ForceOff", "PushPowerButton"}, IndicatorLED: "Lit", SessionsOnly: true},
+	"lenovo":     {ResetTypes: []string{"On", "ForceOn", "ForceOff"}, Settings: true, ETags: true, IndicatorLED: "Blinking"},
+	"supermicro": {ActionInfo: true, SwappedUUID: true, IndicatorLED: "Blinking", ChassisLight: true},
+	"dgx":        {ResetTypes: []string{"ForceOn", "ForceOff"}, ActionInfo: true, GPUBoard: true, Settings: true, BootInSettings: true, ETags: true, StrongETags: true},
+}
 
 // Faults are the ways in which a BMC fails.
 type Faults struct {
-	Hang       bool   // requests get no answer until the client gives up
+	Hang       bool   // requests get no answer until the client gives up or the fault ends
 	Ignore     bool   // actions are accepted and have no effect
 	PowerState string // JSON that replaces the value of PowerState, such as `"Paused"` or `null`
+	Busy       int    // this many actions are refused with 503
+}
+
+// State is what a test can observe of a Server, besides its Machine.
+type State struct {
+	NextBoot     string // a Redfish boot target, or empty
+	Identify     bool
+	Resets       []string // the reset types that were accepted, oldest first; the last 100
+	Sessions     int      // open now
+	FailedLogins int
+	Requests     int
 }
 
 // A Server is a Redfish service for one machine.
 type Server struct {
-	mu     sync.Mutex
-	config Config
-	faults Faults
+	mu         sync.Mutex
+	config     Config
+	faults     Faults
+	newFaults  chan struct{} // closed by SetFaults
+	state      State
+	sessions   map[string]string // token by path
+	transition int
+	revision   int
 }
 
 // New returns a Server without faults.
-func New(c Config) *Server { return &Server{config: c} }
+func New(c Config) *Server {
+	if c.Traits.ResetTypes == nil {
+		c.Traits.ResetTypes = []string{"On", "ForceOff", "PowerCycle"}
+	}
+	if c.Traits.BootTargets == nil {
+		c.Traits.BootTargets = []string{"Pxe", "Hdd", "BiosSetup"}
+	}
+	return &Server{config: c, sessions: map[string]string{}, newFaults: make(chan struct{})}
+}
+
+// State returns the server's current state.
+func (s *Server) State() State {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state := s.state
+	state.Resets, state.Sessions = slices.Clone(state.Resets), len(s.sessions)
+	return state
+}
+
+// SetIdentity puts another machine behind the same address.
+func (s *Server) SetIdentity(uuid, serial string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.config.UUID, s.config.Serial = uuid, serial
+}
 
 // SetFaults replaces the server's faults.
 func (s *Server) SetFaults(f Faults) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.faults = f
+	close(s.newFaults)
+	s.newFaults = make(chan struct{})
 }
-
-func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { http.NotFound(w, r) }
 
 // Listen serves s by HTTPS on a loopback port until stop is called. It returns HOST:PORT
 // and the hex SHA-256 of the certificate.
 func (s *Server) Listen() (address, fingerprint string, stop func()) {
-	ts := httptest.NewTLSServer(s)
-	sum := sha256.Sum256(ts.Certificate().Raw)
-	return ts.Listener.Addr().String(), hex.EncodeToString(sum[:]), ts.Close
+	ts := httptest.NewUnstartedServer(s)
+	certificate := newCertificate()
+	ts.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}}
+	ts.Config.ErrorLog = log.New(io.Discard, "", 0) // a client with another pin ends the handshake
+	ctx, endHangs := context.WithCancel(context.Background())
+	ts.Config.BaseContext = func(net.Listener) context.Context { return ctx }
+	ts.StartTLS()
+	sum := sha256.Sum256(certificate.Certificate[0])
+	return ts.Listener.Addr().String(), hex.EncodeToString(sum[:]), func() {
+		endHangs()
+		ts.Close()
+	}
+}
+
+// newCertificate returns a new self-signed certificate that has expired, as many BMCs' have.
+func newCertificate() tls.Certificate {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		panic(err)
+	}
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: "simulated BMC"}, NotBefore: time.Unix(0, 0), NotAfter: time.Unix(1e9, 0)}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		panic(err)
+	}
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
 // A Switch is a Machine that only remembers its state. It is safe for concurrent use.

@@ -1,0 +1,209 @@
+package bmc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A driver speaks one protocol. Its methods that change something check the machine's
+// identity first.
+type driver interface {
+	info() Info
+	power(ctx context.Context) (api.PowerState, error)
+	requestPower(ctx context.Context, on bool) error
+	requestNextBoot(ctx context.Context, device api.BootDevice) (readBack, error)
+	requestIdentify(ctx context.Context, on bool) (readBack, error)
+	console(ctx context.Context) (io.ReadWriteCloser, error)
+	close(ctx context.Context) error
+}
+
+// A readBack returns nil if a request has had its effect, and otherwise what it found.
+type readBack func(context.Context) error
+
+// errBusy marks a refusal that a BMC gives for a while, such as just after a power change.
+var errBusy = errors.New("the BMC is busy")
+
+const (
+	firstPollInterval = 50 * time.Millisecond
+	maxPollInterval   = 2 * time.Second
+	logoutTimeout     = 5 * time.Second
+)
+
+// controller adds to a driver the rules that hold for both protocols.
+type controller struct {
+	endpoint Endpoint
+	driver   driver
+	closed   bool
+}
+
+func (c *controller) Info() Info { return c.driver.info() }
+
+func (c *controller) Power(ctx context.Context) (api.PowerState, error) {
+	state, err := c.driver.power(ctx)
+	if err != nil {
+		return api.PowerUnknown, c.describe("read the power state", err)
+	}
+	return state, nil
+}
+
+func (c *controller) SetPower(ctx context.Context, want api.PowerState) error {
+	if want != api.PowerOn && want != api.PowerOff {
+		return fmt.Errorf("cannot set the power to %q: use on or off", want)
+	}
+	reached := func(ctx context.Context) error {
+		state, err := c.driver.power(ctx)
+		if err == nil && state != want {
+			err = fmt.Errorf("the power is still %s", state)
+		}
+		return err
+	}
+	return c.act(ctx, "power "+string(want), func(ctx context.Context) (readBack, error) {
+		// Some BMCs refuse a request for the state that they are in.
+		if err := reached(ctx); err == nil {
+			return nil, nil
+		} else if isFinal(err) || errors.Is(err, ErrUnreachable) {
+			return nil, err
+		}
+		err := c.driver.requestPower(ctx, want == api.PowerOn)
+		if err != nil && !isFinal(err) && reached(ctx) == nil {
+			return nil, nil // only the answer was lost
+		}
+		return reached, err
+	})
+}
+
+// Cycle does not use the protocols' own cycle commands. Several vendors lack them, and
+// their off phase can pass between two readings.
+func (c *controller) Cycle(ctx context.Context) error {
+	if err := c.SetPower(ctx, api.PowerOff); err != nil {
+		return err
+	}
+	if err := c.SetPower(ctx, api.PowerOn); err != nil {
+		return fmt.Errorf("the machine was powered off and may still be off: %w", err)
+	}
+	return nil
+}
+
+func (c *controller) SetNextBoot(ctx context.Context, device api.BootDevice) error {
+	if !slices.Contains(api.BootDevices, device) {
+		return api.OneOf("boot device", device, api.BootDevices)
+	}
+	return c.act(ctx, "set the next boot device to "+string(device), func(ctx context.Context) (readBack, error) {
+		return c.driver.requestNextBoot(ctx, device)
+	})
+}
+
+func (c *controller) SetIdentify(ctx context.Context, on bool) error {
+	return c.act(ctx, "switch the identify light", func(ctx context.Context) (readBack, error) {
+		return c.driver.requestIdentify(ctx, on)
+	})
+}
+
+func (c *controller) Console(ctx context.Context) (io.ReadWriteCloser, error) {
+	console, err := c.driver.console(ctx)
+	return console, c.describe("open the serial console", err)
+}
+
+func (c *controller) Close() error {
+	if c.closed {
+		return nil
+	}
+	c.closed = true
+	return c.describe("log out", logOut(c.driver))
+}
+
+// logOut has a deadline of its own, because a BMC has few sessions and the caller's
+// context has often ended.
+func logOut(d driver) error {
+	ctx, cancel := context.WithTimeout(context.Background(), logoutTimeout)
+	defer cancel()
+	return d.close(ctx)
+}
+
+// act sends a request, repeating it while the BMC is busy, and waits for its effect. A
+// request that returns no readBack needs no wait.
+func (c *controller) act(ctx context.Context, operation string, request func(context.Context) (readBack, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, c.endpoint.ActionTimeout)
+	defer cancel()
+	var check readBack
+	err := poll(ctx, func(ctx context.Context) (err error) {
+		check, err = request(ctx)
+		return err
+	}, func(err error) bool { return errors.Is(err, errBusy) })
+	if err != nil || check == nil {
+		return c.describe(operation, err)
+	}
+	// A BMC may stop answering for a moment while the power changes.
+	if err = poll(ctx, check, func(err error) bool { return !isFinal(err) }); err != nil && !isFinal(err) {
+		err = fmt.Errorf("%w: %w; check the machine, and reset the BMC if this persists", ErrNoEffect, err)
+	}
+	return c.describe(operation, err)
+}
+
+// poll calls try until it succeeds, fails with an error that retry rejects, or ctx ends.
+// It prefers the error of the last attempt that the end of ctx did not cut short.
+func poll(ctx context.Context, try func(context.Context) error, retry func(error) bool) error {
+	var last error
+	for wait := firstPollInterval; ; wait = min(2*wait, maxPollInterval) {
+		err := try(ctx)
+		if err != nil && last != nil && ctx.Err() != nil {
+			return last
+		}
+		if err == nil || !retry(err) {
+			return err
+		}
+		last = err
+		select {
+		case <-ctx.Done():
+			return last
+		case <-time.After(wait):
+		}
+	}
+}
+
+// isFinal reports whether repeating a request is useless, or could lock the account.
+func isFinal(err error) bool {
+	return errors.Is(err, ErrWrongMachine) || errors.Is(err, ErrCertificate) || errors.Is(err, ErrCredentials)
+}
+
+// quotedText matches the BMC's own text in an error, which is always formatted with %q.
+var quotedText = regexp.MustCompile(`"(\\.|[^"\\])*"`)
+
+// describe names the operation and the BMC in err, and removes the password from what the
+// BMC sent. A gap in muster's own words would reveal a password such as "password".
+func (c *controller) describe(operation string, err error) error {
+	if err == nil {
+		return nil
+	}
+	cause := err.Error()
+	if password := c.endpoint.Password; password != "" {
+		escaped := strconv.Quote(password)
+		cause = quotedText.ReplaceAllStringFunc(cause, func(text string) string {
+			return strings.ReplaceAll(text, escaped[1:len(escaped)-1], "[redacted]")
+		})
+	}
+	// An invalid address may be a URL with a password in it.
+	address := c.endpoint.Address
+	if _, _, invalid := splitAddress(address, "1"); invalid != nil {
+		address = "(invalid address)"
+	}
+	return &operationError{fmt.Sprintf("BMC %s: cannot %s: %s", address, operation, cause), err}
+}
+
+// An operationError matches its cause in errors.Is, but does not reveal the cause's text.
+type operationError struct {
+	text  string
+	cause error
+}
+
+func (e *operationError) Error() string        { return e.text }
+func (e *operationError) Is(target error) bool { return errors.Is(e.cause, target) }

@@ -1,0 +1,210 @@
+package bmc
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	ipmibmc "github.com/bougou/go-ipmi/pkg/bmc"
+	"github.com/bougou/go-ipmi/pkg/hal/mock"
+	"github.com/bougou/go-ipmi/pkg/server"
+	"github.com/bougou/go-ipmi/pkg/transport/udp"
+	"github.com/bougou/go-ipmi/pkg/types"
+	"github.com/google/uuid"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim/ipmisim"
+	"muster.internal/internal/sim/redfish"
+)
+
+func startIPMISim(t *testing.T) (*ipmisim.BMC, *redfish.Switch, Endpoint) {
+	t.Parallel()
+	power := &redfish.Switch{}
+	sim := ipmisim.Start(t, ipmisim.Config{UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: power})
+	return sim, power, Endpoint{Protocol: api.BMCIPMI, Address: sim.Address, Username: "admin", Password: password, AllowCipherSuite3: true}
+}
+
+func TestIPMIActions(t *testing.T) {
+	sim, power, e := startIPMISim(t)
+	c, ctx := connect(t, e), t.Context()
+	if got := c.Info(); got != (Info{machine, "muster", "simulated server", 3}) {
+		t.Errorf("Info: %+v", got)
+	}
+	for _, want := range []api.PowerState{api.PowerOn, api.PowerOff, api.PowerOn} {
+		check(t, c.SetPower(ctx, want))
+		if got, err := c.Power(ctx); got != want || err != nil || power.PoweredOn() != (want == api.PowerOn) {
+			t.Fatalf("after power %s: %s, %v", want, got, err)
+		}
+	}
+	check(t, c.Cycle(ctx))
+	for _, want := range []struct {
+		device api.BootDevice
+		name   string
+		light  bool
+	}{{api.BootDeviceDisk, "default", true}, {api.BootDeviceSetup, "bios", false}, {api.BootDeviceNetwork, "pxe", true}} {
+		check(t, c.SetNextBoot(ctx, want.device))
+		check(t, c.SetIdentify(ctx, want.light))
+		if name, light := sim.State(); name != want.name || light != want.light {
+			t.Errorf("got %s and %v, want %v", name, light, want)
+		}
+	}
+	sim.IgnoreActions()
+	wantNoEffect(t, c.Cycle)
+	wantNoEffect(t, func(ctx context.Context) error { return c.SetNextBoot(ctx, api.BootDeviceDisk) })
+	check(t, c.Close())
+}
+
+func TestIPMIRefusals(t *testing.T) {
+	_, _, e := startIPMISim(t)
+	strict, wrongPassword, wrongUser := e, e, e
+	strict.AllowCipherSuite3, strict.CipherSuite = false, 3
+	wrongPassword.Password, wrongUser.Username = "wrong", "nobody"
+	for want, e := range map[error]Endpoint{ErrUnsupported: strict, ErrCredentials: wrongUser} {
+		_, err := Connect(t.Context(), e, machine)
+		wantError(t, err, want)
+	}
+	// ipmi_sim has 63 sessions, so a leak would end these with another error.
+	wrongPassword.CipherSuite, e.CipherSuite = 3, 3
+	for range 70 {
+		_, err := Connect(t.Context(), wrongPassword, machine)
+		wantError(t, err, ErrCredentials)
+		_, err = Connect(t.Context(), e, Identity{otherUUID, machine.Serial})
+		wantError(t, err, ErrWrongMachine)
+		check(t, connect(t, e).Close())
+	}
+}
+
+func TestIPMIConsole(t *testing.T) {
+	_, _, e := startIPMISim(t)
+	for range 2 {
+		c := connect(t, e)
+		console, err := c.Console(t.Context())
+		check(t, err)
+		_, err = connect(t, e).Console(t.Context())
+		wantError(t, err, ErrConsoleInUse)
+		// The escape sequences of ipmitool and of telnet are ordinary data.
+		keys := strings.Repeat("root\r~.\xff\x00\x1b[A", 4)
+		go io.WriteString(console, keys)
+		got := make([]byte, len(keys))
+		_, err = io.ReadFull(console, got)
+		check(t, err)
+		if want := strings.ReplaceAll(keys, "root", "ROOT"); string(got) != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+		check(t, c.Close())
+	}
+}
+
+// relay forwards the datagrams of one client to a BMC, and answers with what tamper makes
+// of each reply.
+func relay(t *testing.T, address string, tamper func(reply []byte) [][]byte) string {
+	front, err := net.ListenPacket("udp", "127.0.0.1:0")
+	check(t, err)
+	back, err := net.Dial("udp", address)
+	check(t, err)
+	t.Cleanup(func() { front.Close(); back.Close() })
+	go func() {
+		for buf := make([]byte, 1500); ; {
+			n, client, err := front.ReadFrom(buf)
+			if err != nil {
+				return
+			}
+			back.Write(buf[:n])
+			if n, err = back.Read(buf); err != nil {
+				return
+			}
+			for _, packet := range tamper(bytes.Clone(buf[:n])) {
+				front.WriteTo(packet, client)
+			}
+		}
+	}()
+	return front.LocalAddr().String()
+}
+
+func TestIPMIIgnoresForgedPackets(t *testing.T) {
+	_, power, e := startIPMISim(t)
+	power.PowerOn("")
+	var attack atomic.Bool
+	e.Address = relay(t, e.Address, func(reply []byte) (packets [][]byte) {
+		if !attack.Load() {
+			return [][]byte{reply}
+		}
+		// The power bit is in the eighth byte of the message, which the IV covers.
+		flipped := bytes.Clone(reply)
+		flipped[payloadIndex+7] ^= 1
+		short := append(bytes.Clone(reply[:lengthIndex]), 1, 0, 0, 0, 0, 7)
+		for sequence := range byte(64) {
+			off := []byte{0x81, 0x04, 0x7b, 0x20, sequence << 2, 0x01, 0, 0, 0, 0, -(0x21 + sequence<<2)}
+			packets = append(packets, append([]byte{6, 0, 0xff, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, byte(len(off))}, off...))
+		}
+		return append(packets, flipped, short, reply)
+	})
+	c := connect(t, e)
+	attack.Store(true)
+	if got, err := c.Power(t.Context()); got != api.PowerOn {
+		t.Errorf("got %s, %v", got, err)
+	}
+}
+
+func TestIPMIRefusesDowngrade(t *testing.T) {
+	_, _, e := startIPMISim(t)
+	e.Address = relay(t, e.Address, func(reply []byte) [][]byte {
+		if types.PayloadType(reply[payloadTypeIndex]) == types.PayloadTypeRmcpOpenSessionResponse && len(reply) >= payloadIndex+36 {
+			reply[payloadIndex+32] = byte(types.CryptAlg_None)
+		}
+		return [][]byte{reply}
+	})
+	_, err := Connect(t.Context(), e, machine)
+	wantError(t, err, ErrUnsupported)
+}
+
+func TestIPMISilence(t *testing.T) {
+	t.Parallel()
+	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
+	check(t, err)
+	defer silent.Close()
+	_, err = Connect(t.Context(), Endpoint{Protocol: api.BMCIPMI, Address: silent.LocalAddr().String(), RequestTimeout: 50 * time.Millisecond}, machine)
+	wantError(t, err, ErrUnreachable)
+}
+
+// ipmi_sim lacks suite 17, so this uses go-ipmi's own server.
+func TestIPMICipherSuite17(t *testing.T) {
+	t.Parallel()
+	hal := mock.New()
+	product := "\x01\x02\x00\xc0\xc0\xc0\xc0\xc7" + machine.Serial + "\xc1"
+	check(t, hal.Storage().FRU().Write(t.Context(), 0, []byte("\x01\x00\x00\x00\x01\x00\x00\xfe"+product)))
+	b := ipmibmc.New(ipmibmc.DeviceInfo{IPMIVersion: 0x20}, [16]byte{}, hal)
+	user, err := b.Users.Add(2, "admin")
+	check(t, err)
+	user.SetPassword([]byte(password))
+	user.Enabled = true
+	user.ChannelAccess[1] = ipmibmc.UserChannelAccess{MaxPrivilege: ipmibmc.PrivilegeLevelAdministrator, Enabled: true}
+	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	check(t, err)
+	ctx, stop := context.WithCancel(context.Background())
+	t.Cleanup(func() { stop(); conn.Close() })
+	go server.NewServer(b, udp.Wrap(conn)).Serve(ctx)
+
+	e := Endpoint{Protocol: api.BMCIPMI, Address: conn.LocalAddr().String(), Username: "admin", Password: password, AllowCipherSuite3: true}
+	for remembered, want := range map[int]int{0: 17, 3: 3} {
+		e.CipherSuite = remembered
+		c := connect(t, e)
+		check(t, c.Cycle(ctx))
+		if got := c.Info().CipherSuite; got != want {
+			t.Errorf("with suite %d remembered: got %d, want %d", remembered, got, want)
+		}
+	}
+}
+
+func TestFormatGUID(t *testing.T) {
+	for _, guid := range []string{"d7419e3bc4126f4a8e550cc47a000001", "3b9e41d712c44a6f8e550cc47a000001", "0100007ac40c558e6f4ac412d7419e3b"} {
+		if got := formatGUID(uuid.MustParse(guid), machine); !api.SameUUID(got, machine.UUID) {
+			t.Errorf("%s: got %s", guid, got)
+		}
+	}
+}

@@ -1,0 +1,275 @@
+package bmc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim/redfish"
+)
+
+const (
+	password  = "hunter2-hunter2"
+	otherUUID = "7f1c2a90-55aa-4c1e-9d20-0cc47a000002"
+)
+
+var machine = Identity{"3b9e41d7-12c4-4a6f-8e55-0cc47a000001", "S123456"}
+
+func newServer(traits redfish.Traits) (*redfish.Server, *redfish.Switch) {
+	power := &redfish.Switch{}
+	return redfish.New(redfish.Config{UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: power, Traits: traits}), power
+}
+
+func listen(t *testing.T, h http.Handler) Endpoint {
+	s := httptest.NewUnstartedServer(h)
+	s.Config.ErrorLog = log.New(io.Discard, "", 0)
+	s.StartTLS()
+	t.Cleanup(s.Close)
+	return Endpoint{Protocol: api.BMCRedfish, Address: s.Listener.Addr().String(), Username: "admin", Password: password, Fingerprint: fingerprint(s.Certificate())}
+}
+
+func connect(t *testing.T, e Endpoint) Controller {
+	t.Helper()
+	c, err := Connect(t.Context(), e, machine)
+	check(t, err)
+	t.Cleanup(func() { c.Close() })
+	return c
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantError(t *testing.T, err, want error) {
+	t.Helper()
+	if !errors.Is(err, want) || strings.Contains(err.Error(), password) {
+		t.Fatalf("got %v, want %v without the password", err, want)
+	}
+}
+
+// wantNoEffect repeats an action with a growing deadline until the BMC has accepted it in time.
+func wantNoEffect(t *testing.T, action func(context.Context) error) {
+	t.Helper()
+	for limit := 100 * time.Millisecond; ; limit *= 2 {
+		ctx, cancel := context.WithTimeout(t.Context(), limit)
+		err := action(ctx)
+		cancel()
+		if errors.Is(err, ErrNoEffect) || !errors.Is(err, ErrUnreachable) || limit > 30*time.Second {
+			wantError(t, err, ErrNoEffect)
+			return
+		}
+	}
+}
+
+func TestRedfishVendors(t *testing.T) {
+	for name, traits := range redfish.Vendors {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			server, power := newServer(traits)
+			c, ctx := connect(t, listen(t, server)), t.Context()
+			for _, want := range []api.PowerState{api.PowerOn, api.PowerOn, api.PowerOff, api.PowerOn} {
+				check(t, c.SetPower(ctx, want))
+				if got, err := c.Power(ctx); got != want || err != nil || power.PoweredOn() != (want == api.PowerOn) {
+					t.Fatalf("after power %s: %s, %v", want, got, err)
+				}
+			}
+			server.SetFaults(redfish.Faults{Busy: 2})
+			check(t, c.Cycle(ctx))
+			if got := strings.ReplaceAll(strings.Join(server.State().Resets, " "), "Force", ""); got != "On Off On Off On" {
+				t.Errorf("resets: %s", got)
+			}
+			for device, want := range map[api.BootDevice]string{api.BootDeviceNetwork: "Pxe", api.BootDeviceDisk: "Hdd", api.BootDeviceSetup: "BiosSetup"} {
+				check(t, c.SetNextBoot(ctx, device))
+				if got := server.State().NextBoot; got != want {
+					t.Errorf("next boot is %q, want %s", got, want)
+				}
+			}
+			for _, on := range []bool{true, false} {
+				check(t, c.SetIdentify(ctx, on))
+				if server.State().Identify != on {
+					t.Errorf("the light is not %v", on)
+				}
+			}
+			check(t, c.Close())
+			if s := server.State(); s.Sessions != 0 || s.FailedLogins != 0 {
+				t.Errorf("%d sessions are left after %d failed logins", s.Sessions, s.FailedLogins)
+			}
+		})
+	}
+}
+
+func TestRedfishPowerStates(t *testing.T) {
+	server, _ := newServer(redfish.Traits{})
+	c := connect(t, listen(t, server))
+	for raw, want := range map[string]api.PowerState{
+		`"On"`: api.PowerOn, `"Off"`: api.PowerOff, `"OFF"`: api.PowerOff,
+		`"PoweringOff"`: api.PowerTransitioning, `"PoweringOn"`: api.PowerTransitioning, `"Reset"`: api.PowerTransitioning,
+		`"Paused"`: api.PowerUnknown, `null`: api.PowerUnknown, `""`: api.PowerUnknown, `0`: api.PowerUnknown, `false`: api.PowerUnknown,
+	} {
+		server.SetFaults(redfish.Faults{PowerState: raw})
+		if got, err := c.Power(t.Context()); got != want || (err != nil) != (want == api.PowerUnknown) {
+			t.Errorf("%s: got %s, %v; want %s", raw, got, err, want)
+		}
+	}
+}
+
+func TestRedfishActionsWithoutEffect(t *testing.T) {
+	t.Parallel()
+	server, power := newServer(redfish.Traits{})
+	c := connect(t, listen(t, server))
+	power.PowerOn("")
+	server.SetFaults(redfish.Faults{Ignore: true})
+	wantNoEffect(t, c.Cycle)
+	wantNoEffect(t, func(ctx context.Context) error { return c.SetNextBoot(ctx, api.BootDeviceNetwork) })
+	wantNoEffect(t, func(ctx context.Context) error { return c.SetIdentify(ctx, true) })
+
+	// The machine does go off, but the BMC never says so.
+	server.SetFaults(redfish.Faults{PowerState: "null"})
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() {
+		for ctx.Err() == nil && power.PoweredOn() {
+			time.Sleep(time.Millisecond)
+		}
+		time.AfterFunc(4*firstPollInterval, cancel)
+	}()
+	if err := c.Cycle(ctx); err == nil || !slices.Equal(server.State().Resets, []string{"ForceOff"}) {
+		t.Errorf("a cycle without off seen: %v after %v", err, server.State().Resets)
+	}
+}
+
+func TestRedfishUnsupported(t *testing.T) {
+	server, power := newServer(redfish.Traits{ResetTypes: []string{"PushPowerButton"}, ActionInfo: true, BootTargets: []string{"Hdd"}})
+	c := connect(t, listen(t, server))
+	power.PowerOn("")
+	wantError(t, c.SetPower(t.Context(), api.PowerOff), ErrUnsupported)
+	wantError(t, c.SetNextBoot(t.Context(), api.BootDeviceNetwork), ErrUnsupported)
+	_, err := c.Console(t.Context())
+	wantError(t, err, ErrUnsupported)
+}
+
+func TestIdentityMatches(t *testing.T) {
+	const vendorDefault = "03000200-0400-0500-0006-000700080009"
+	for _, c := range []struct {
+		name               string
+		expected, reported Identity
+		want               bool
+	}{
+		{"other byte order", machine, Identity{strings.ToUpper(api.SwapUUID(machine.UUID)), ""}, true},
+		{"padded serial", machine, Identity{"", " s123456 "}, true},
+		{"UUID with a placeholder serial", machine, Identity{machine.UUID, "To be filled by O.E.M."}, true},
+		{"serial with a placeholder UUID", Identity{vendorDefault, "S123456"}, machine, true},
+		{"blade with the chassis's serial", machine, Identity{otherUUID, machine.Serial}, false},
+		{"cloned UUID", machine, Identity{machine.UUID, "S654321"}, false},
+		{"placeholders", Identity{vendorDefault, "0123456789"}, Identity{vendorDefault, "0123456789"}, false},
+		{"nothing to compare", Identity{machine.UUID, ""}, Identity{"", machine.Serial}, false},
+		{"nothing reported", machine, Identity{}, false},
+	} {
+		if got := c.reported.matches(c.expected); got != c.want {
+			t.Errorf("%s: got %v", c.name, got)
+		}
+	}
+}
+
+func TestRedfishWrongMachine(t *testing.T) {
+	server, power := newServer(redfish.Traits{SessionsOnly: true})
+	e, ctx := listen(t, server), t.Context()
+	_, err := Connect(ctx, e, Identity{otherUUID, "S654321"})
+	wantError(t, err, ErrWrongMachine)
+	if n := server.State().Sessions; n != 0 {
+		t.Errorf("%d sessions are left", n)
+	}
+
+	c := connect(t, e)
+	server.SetIdentity(otherUUID, password)
+	state, err := c.Power(ctx)
+	for _, err := range []error{err, c.SetPower(ctx, api.PowerOn), c.SetPower(ctx, api.PowerOff), c.SetNextBoot(ctx, api.BootDeviceDisk), c.SetIdentify(ctx, true)} {
+		wantError(t, err, ErrWrongMachine)
+	}
+	if s := server.State(); state != api.PowerUnknown || power.PoweredOn() || s.NextBoot != "" || s.Identify {
+		t.Errorf("acted on another machine: %s, %+v", state, s)
+	}
+}
+
+func TestRedfishPin(t *testing.T) {
+	server, _ := newServer(redfish.Traits{})
+	address, pin, stop := server.Listen()
+	defer stop()
+	certificate, err := Probe(t.Context(), address)
+	if err != nil || certificate.Fingerprint != pin {
+		t.Fatalf("Probe: %+v, %v", certificate, err)
+	}
+	e := Endpoint{Protocol: api.BMCRedfish, Address: address, Username: "admin", Password: password}
+	for _, e.Fingerprint = range []string{"", strings.Repeat("ab", 32)} {
+		_, err := Connect(t.Context(), e, machine)
+		wantError(t, err, ErrCertificate)
+	}
+	if n := server.State().Requests; n != 0 {
+		t.Errorf("%d requests reached a BMC that is not pinned", n)
+	}
+	e.Fingerprint, e.Password = pin, "wrong"
+	_, err = Connect(t.Context(), e, machine)
+	wantError(t, err, ErrCredentials)
+	if n := server.State().FailedLogins; n != 1 {
+		t.Errorf("%d failed logins, want 1", n)
+	}
+}
+
+func TestRedfishHang(t *testing.T) {
+	t.Parallel()
+	server, _ := newServer(redfish.Traits{})
+	server.SetFaults(redfish.Faults{Hang: true})
+	e := listen(t, server)
+	e.RequestTimeout = 100 * time.Millisecond
+	_, err := Connect(t.Context(), e, machine)
+	wantError(t, err, ErrUnreachable)
+}
+
+func TestRedfishHostileResponses(t *testing.T) {
+	// httptest's servers share a certificate, so the pin alone would not stop these requests.
+	var leaked atomic.Int32
+	elsewhere := listen(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { leaked.Add(1) })).Address
+	for _, c := range []struct {
+		want    string
+		systems http.HandlerFunc
+	}{
+		{"another address", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "https://"+elsewhere, 307) }},
+		{"another address", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "http://"+r.Host, 307) }},
+		{"another address", func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintf(w, `{"Members":[{"@odata.id":"@%s/"}]}`, elsewhere)
+		}},
+		{"redirects too often", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, systemsPath, 307) }},
+		{"larger than 1 MiB", func(w http.ResponseWriter, _ *http.Request) {
+			for err := error(nil); err == nil; _, err = w.Write(make([]byte, 1<<16)) {
+			}
+		}},
+		{"not valid Redfish", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "<html>") }},
+		{"HTTP 500;", func(w http.ResponseWriter, r *http.Request) {
+			w.WriteHeader(500)
+			fmt.Fprintf(w, `{"error":{"code":%q}}`, r.Header.Get("Authorization"))
+		}},
+	} {
+		server, _ := newServer(redfish.Traits{})
+		mux := http.NewServeMux()
+		mux.Handle("/", server)
+		mux.Handle(systemsPath, c.systems)
+		if _, err := Connect(t.Context(), listen(t, mux), machine); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("got %v, want %s", err, c.want)
+		}
+	}
+	if leaked.Load() != 0 {
+		t.Error("a request went to another address")
+	}
+}

@@ -1,0 +1,179 @@
+package bmc
+
+import (
+	"bytes"
+	"context"
+	"crypto/aes"
+	"crypto/hmac"
+	"encoding/binary"
+	"errors"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/bougou/go-ipmi/pkg/crypto"
+	"github.com/bougou/go-ipmi/pkg/rmcpplus"
+	"github.com/bougou/go-ipmi/pkg/types"
+)
+
+// The layout of an RMCP+ packet (IPMI 2.0, section 13.6).
+const (
+	rmcpPlusPrefix   = "\x06\x00\xff\x07\x06"
+	rmcpHeaderSize   = 4
+	payloadTypeIndex = 5
+	sequenceIndex    = 10
+	lengthIndex      = 14
+	payloadIndex     = 16
+	protectedPayload = 0xc0 // encrypted and authenticated
+)
+
+// greet sends Get Channel Authentication Capabilities, with which every client starts, and
+// waits for any answer. Silence after that is a refusal, not an absent BMC.
+func greet(ctx context.Context, conn net.Conn, interval time.Duration, attempts int) (err error) {
+	const request = "\x06\x00\xff\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x09\x20\x18\xc8\x81\x00\x38\x8e\x04\xb5"
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	for range attempts {
+		conn.SetReadDeadline(time.Now().Add(interval))
+		if _, err = conn.Write([]byte(request)); err == nil {
+			_, err = conn.Read(make([]byte, 64))
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		}
+	}
+	return err
+}
+
+// A sessionConn drops the packets that do not belong to an RMCP+ session.
+//
+// go-ipmi v0.9.1 checks neither the integrity code nor the sequence number of what it
+// receives, so one forged datagram could report a running machine as off. It also panics
+// on a short or badly padded payload, in a goroutine of its own. It does not export the
+// session's keys, so sessionConn derives them again from the handshake.
+type sessionConn struct {
+	net.Conn
+	username, password string
+	auth               types.AuthAlg
+	integrity          types.IntegrityAlg
+	crypt              types.CryptAlg
+
+	mu       sync.Mutex
+	awaited  types.PayloadType // the answer to the last handshake message, if any
+	rakp1    []byte
+	k1, k2   []byte
+	sequence uint32 // the highest received
+}
+
+func newSessionConn(conn net.Conn, suite types.CipherSuiteID, username, password string) *sessionConn {
+	c := &sessionConn{Conn: conn, username: username, password: password}
+	c.auth, c.integrity, c.crypt, _ = types.GetCipherSuiteAlgorithms(suite)
+	return c
+}
+
+// Dial hands c to go-ipmi, which takes it for a proxy.
+func (c *sessionConn) Dial(_, _ string) (net.Conn, error) { return c, nil }
+
+// agreesWith reports whether the BMC chose the requested algorithms. go-ipmi would accept
+// any, including none.
+func (c *sessionConn) agreesWith(r *rmcpplus.OpenSessionResponse) bool {
+	return types.AuthAlg(r.AuthAlg) == c.auth && types.IntegrityAlg(r.IntegrityAlg) == c.integrity && types.CryptAlg(r.CryptAlg) == c.crypt
+}
+
+func (c *sessionConn) Write(packet []byte) (int, error) {
+	c.mu.Lock()
+	c.awaited = 0
+	switch kind := types.PayloadType(packet[payloadTypeIndex]); kind {
+	case types.PayloadTypeRAKPMessage1:
+		c.rakp1 = bytes.Clone(packet[payloadIndex:])
+		fallthrough
+	case types.PayloadTypeRmcpOpenSessionRequest, types.PayloadTypeRAKPMessage3:
+		c.awaited = kind + 1
+	}
+	c.mu.Unlock()
+	return c.Conn.Write(packet)
+}
+
+// abortHandshake frees the half-open session on the BMC, with a RAKP message 3 that has an
+// error status.
+func (c *sessionConn) abortHandshake() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	header := make([]byte, payloadIndex)
+	copy(header, rmcpPlusPrefix)
+	header[payloadTypeIndex], header[lengthIndex] = byte(types.PayloadTypeRAKPMessage3), 8
+	c.Conn.Write(slices.Concat(header, []byte{0, byte(types.RmcpStatusCodeInvalidIntegrityCheckValue), 0, 0}, c.rakp1[4:8]))
+}
+
+func (c *sessionConn) Read(buf []byte) (int, error) {
+	for {
+		if n, err := c.Conn.Read(buf); err != nil || c.accept(buf[:n]) {
+			return n, err
+		}
+	}
+}
+
+func (c *sessionConn) accept(packet []byte) bool {
+	// Some BMCs vary the RMCP sequence number in the third byte.
+	if len(packet) < payloadIndex || packet[0] != rmcpPlusPrefix[0] || string(packet[3:5]) != rmcpPlusPrefix[3:] {
+		return false
+	}
+	end := payloadIndex + int(binary.LittleEndian.Uint16(packet[lengthIndex:]))
+	if end > len(packet) {
+		return false
+	}
+	payload := packet[payloadIndex:end]
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch kind := types.PayloadType(packet[payloadTypeIndex]); {
+	case c.awaited == 0:
+		isData := kind == protectedPayload|types.PayloadTypeIPMI || kind == protectedPayload|types.PayloadTypeSOL
+		return isData && c.isAuthentic(packet, end) && c.isWellFormed(payload) && c.advance(binary.LittleEndian.Uint32(packet[sequenceIndex:]))
+	case kind != c.awaited:
+		return false
+	case kind == types.PayloadTypeRAKPMessage2 && len(payload) >= 24:
+		// go-ipmi authenticates this message, and gives up if it is forged.
+		sik, _ := crypto.DeriveSIK(c.auth, c.rakp1[8:24], payload[8:24], c.rakp1[24], c.username, crypto.PadPassword20([]byte(c.password)))
+		c.k1, _ = crypto.DeriveK1(c.auth, sik)
+		c.k2, _ = crypto.DeriveK2(c.auth, sik)
+	}
+	return true
+}
+
+// isAuthentic checks the integrity code at the end of a packet.
+func (c *sessionConn) isAuthentic(packet []byte, payloadEnd int) bool {
+	size := 16
+	if c.integrity == types.IntegrityAlg_HMAC_SHA1_96 {
+		size = 12
+	}
+	signed := len(packet) - size
+	if c.k1 == nil || signed < payloadEnd+2 {
+		return false
+	}
+	code, err := crypto.SessionIntegrityAuthCode(c.integrity, packet[rmcpHeaderSize:signed], c.k1, c.password)
+	return err == nil && hmac.Equal(code, packet[signed:])
+}
+
+// isWellFormed reports whether an encrypted payload has whole blocks and valid padding.
+func (c *sessionConn) isWellFormed(payload []byte) bool {
+	if len(payload) < 2*aes.BlockSize || len(payload)%aes.BlockSize != 0 {
+		return false
+	}
+	plain, err := crypto.DecryptAES(bytes.Clone(payload[aes.BlockSize:]), c.k2[:16], payload[:aes.BlockSize])
+	return err == nil && int(plain[len(plain)-1]) < len(plain)
+}
+
+// advance refuses replays. It tolerates the reordering that the specification allows;
+// within that window, the six-bit request number tells answers apart.
+func (c *sessionConn) advance(sequence uint32) bool {
+	const window = 16
+	if sequence+window <= c.sequence {
+		return false
+	}
+	c.sequence = max(c.sequence, sequence)
+	return true
+}

@@ -1,0 +1,197 @@
+// Package ipmisim runs OpenIPMI's BMC simulator, ipmi_sim, for tests. It has only cipher
+// suite 3.
+package ipmisim
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
+)
+
+// Config describes a simulated BMC.
+type Config struct {
+	UUID, Serial       string
+	Username, Password string
+	Machine            redfish.Machine
+	// SerialPort is the TCP address of the machine's serial port. If it is empty, the port
+	// echoes its input in upper case.
+	SerialPort string
+}
+
+// A BMC is a running ipmi_sim.
+type BMC struct {
+	Address string
+
+	machine  redfish.Machine
+	mu       sync.Mutex
+	boot     string
+	identify bool
+	ignore   bool
+}
+
+// Start runs ipmi_sim until the test ends.
+func Start(t testing.TB, c Config) *BMC {
+	t.Helper()
+	program, dir, port := testbed.Program(t, "ipmi_sim"), t.TempDir(), testbed.Port()
+	b := &BMC{Address: fmt.Sprintf("127.0.0.1:%d", port), machine: c.Machine, boot: "none"}
+	if c.SerialPort == "" {
+		c.SerialPort = serve(t, echoUpperCase)
+	}
+	guid := strings.ReplaceAll(api.SwapUUID(c.UUID), "-", "")
+	for name, text := range map[string]string{
+		"chassis": fmt.Sprintf("exec 3<>/dev/tcp/%s\necho \"$*\" >&3\ncat <&3\n", strings.Replace(serve(t, b.serveChassis), ":", "/", 1)),
+		"lan.conf": fmt.Sprintf(`name "bmc"
+set_working_mc 0x20
+startlan 1
+addr 127.0.0.1 %d
+priv_limit admin
+guid %s
+endlan
+chassis_control "/bin/bash %s/chassis"
+sol "tcp:%s" 115200
+user 2 true %q %q admin 10 md5
+`, port, guid, dir, c.SerialPort, c.Username, c.Password),
+		"commands": fmt.Sprintf(`mc_setbmc 0x20
+mc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02
+mc_add_fru_data 0x20 0 256 data %s
+mc_enable 0x20
+`, productFRU(c.Serial)),
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	cmd := exec.Command(program, "-n", "-c", dir+"/lan.conf", "-f", dir+"/commands", "-s", dir)
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = t.Output(), t.Output(), time.Second
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	})
+	for deadline := time.Now().Add(time.Minute); !answersPing(b.Address); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("ipmi_sim does not answer")
+		}
+	}
+	return b
+}
+
+// answersPing sends an ASF presence ping.
+func answersPing(address string) bool {
+	conn, err := net.Dial("udp", address)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(time.Second))
+	conn.Write([]byte("\x06\x00\xff\x06\x00\x00\x11\xbe\x80\x00\x00\x00"))
+	_, err = conn.Read(make([]byte, 64))
+	return err == nil
+}
+
+// productFRU returns the bytes of a FRU inventory that has only a product area.
+func productFRU(serial string) string {
+	area := []byte{1, 0, 0}
+	for _, field := range []string{"muster", "simulated server", "", "", serial} {
+		area = append(append(area, 0xc0|byte(len(field))), field...)
+	}
+	area = append(area, 0xc1)
+	area = append(area, make([]byte, 8-len(area)%8)...)
+	area[1] = byte(len(area) / 8)
+	var sum byte
+	for _, b := range area {
+		sum += b
+	}
+	area[len(area)-1] = -sum
+	return fmt.Sprintf("% #x", append([]byte{1, 0, 0, 0, 1, 0, 0, 0xfe}, area...))
+}
+
+// serve handles the connections to a new loopback port, and returns its address.
+func serve(t testing.TB, handle func(net.Conn)) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	go func() {
+		for {
+			conn, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer conn.Close()
+				handle(conn)
+			}()
+		}
+	}()
+	return l.Addr().String()
+}
+
+func echoUpperCase(conn net.Conn) {
+	for key := make([]byte, 1); ; {
+		if _, err := io.ReadFull(conn, key); err != nil {
+			return
+		}
+		if 'a' <= key[0] && key[0] <= 'z' {
+			key[0] -= 'a' - 'A'
+		}
+		conn.Write(key)
+	}
+}
+
+// serveChassis answers one call of the chassis_control program, such as "set power 1".
+func (b *BMC) serveChassis(conn net.Conn) {
+	line, _ := bufio.NewReader(conn).ReadString('\n')
+	call := strings.Join(strings.Fields(strings.ReplaceAll(line, `"`, "")), " ")
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case call == "get power" && b.machine.PoweredOn():
+		fmt.Fprintln(conn, "power:1")
+	case call == "get power":
+		fmt.Fprintln(conn, "power:0")
+	case call == "get boot":
+		fmt.Fprintln(conn, "boot:"+b.boot)
+	case b.ignore:
+	case call == "set power 0":
+		b.machine.PowerOff()
+	case call == "set power 1":
+		b.machine.PowerOn(map[string]string{"pxe": "Pxe", "default": "Hdd", "bios": "BiosSetup"}[b.boot])
+		b.boot = "none"
+	case strings.HasPrefix(call, "set boot "):
+		b.boot = strings.TrimPrefix(call, "set boot ")
+	case strings.HasPrefix(call, "set identify "):
+		b.identify = strings.Trim(strings.TrimPrefix(call, "set identify "), "0 ") != ""
+	}
+}
+
+// State returns ipmi_sim's name of the next boot device, and whether the light is on.
+func (b *BMC) State() (nextBoot string, identify bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.boot, b.identify
+}
+
+// IgnoreActions makes the BMC accept actions without carrying them out.
+func (b *BMC) IgnoreActions() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.ignore = true
+}

@@ -1,0 +1,313 @@
+package redfish
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+const (
+	rootPath       = "/redfish/v1"
+	sessionsPath   = rootPath + "/SessionService/Sessions"
+	systemsPath    = rootPath + "/Systems"
+	systemPath     = systemsPath + "/1"
+	gpuBoardPath   = systemsPath + "/Baseboard"
+	settingsPath   = systemPath + "/Pending"
+	actionInfoPath = systemPath + "/ResetActionInfo"
+	resetPath      = systemPath + "/Actions/ComputerSystem.Reset"
+	chassisPath    = rootPath + "/Chassis/1"
+)
+
+type object = map[string]any
+
+func link(path string) object { return object{"@odata.id": path} }
+
+// request holds the properties of every request body.
+type request struct {
+	UserName, Password      string
+	ResetType               string
+	Boot                    *struct{ BootSourceOverrideTarget, BootSourceOverrideEnabled string }
+	LocationIndicatorActive *bool
+	IndicatorLED            string
+}
+
+// A refusal is an error status with the name of a message in Redfish's base registry.
+type refusal struct {
+	status  int
+	message string
+}
+
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	// net/http notices a client that gave up only after the body was read.
+	data, _ := io.ReadAll(io.LimitReader(r.Body, 1<<16))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.state.Requests++
+	for s.faults.Hang {
+		changed := s.newFaults
+		s.mu.Unlock()
+		select {
+		case <-changed:
+		case <-r.Context().Done():
+		}
+		s.mu.Lock()
+		if r.Context().Err() != nil {
+			panic(http.ErrAbortHandler)
+		}
+	}
+	w.Header().Set("Content-Type", "application/json")
+	var body request
+	refused := &refusal{http.StatusBadRequest, "MalformedJSON"}
+	if len(data) == 0 || json.Unmarshal(data, &body) == nil {
+		refused = s.route(w, r, body)
+	}
+	if refused != nil {
+		w.WriteHeader(refused.status)
+		json.NewEncoder(w).Encode(object{"error": object{"code": "Base.1.8." + refused.message}})
+	}
+}
+
+func (s *Server) route(w http.ResponseWriter, r *http.Request, body request) *refusal {
+	path := strings.TrimSuffix(r.URL.Path, "/")
+	if r.Method == http.MethodPost && path == sessionsPath {
+		return s.logIn(w, body)
+	}
+	if path != rootPath && !s.authenticate(r) {
+		if !s.config.Traits.SessionsOnly {
+			w.Header().Set("WWW-Authenticate", `Basic realm="BMC"`)
+		}
+		return &refusal{http.StatusUnauthorized, "NoValidSession"}
+	}
+	var refused *refusal
+	switch {
+	case r.Method == http.MethodGet:
+		doc := s.document(path)
+		if doc == nil {
+			return &refusal{http.StatusNotFound, "ResourceMissingAtURI"}
+		}
+		doc["@odata.id"] = path
+		if s.config.Traits.ETags {
+			w.Header().Set("ETag", "W/"+s.etag(path))
+		}
+		json.NewEncoder(w).Encode(doc)
+		return nil
+	case r.Method == http.MethodDelete && s.sessions[path] != "":
+		delete(s.sessions, path)
+	case s.faults.Busy > 0:
+		s.faults.Busy--
+		refused = &refusal{http.StatusServiceUnavailable, "ServiceTemporarilyUnavailable"}
+	case s.faults.Ignore:
+	case r.Method == http.MethodPost && path == resetPath:
+		refused = s.reset(body.ResetType)
+	case r.Method == http.MethodPatch:
+		refused = s.patch(path, r.Header.Get("If-Match"), body)
+	default:
+		refused = &refusal{http.StatusMethodNotAllowed, "OperationNotAllowed"}
+	}
+	if refused == nil {
+		w.WriteHeader(http.StatusNoContent)
+	}
+	return refused
+}
+
+func (s *Server) checkPassword(username, password string) bool {
+	ok := username == s.config.Username && password == s.config.Password
+	if !ok {
+		s.state.FailedLogins++
+	}
+	return ok
+}
+
+func (s *Server) authenticate(r *http.Request) bool {
+	if username, password, ok := r.BasicAuth(); ok {
+		return !s.config.Traits.SessionsOnly && s.checkPassword(username, password)
+	}
+	for _, token := range s.sessions {
+		if token == r.Header.Get("X-Auth-Token") {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *Server) logIn(w http.ResponseWriter, body request) *refusal {
+	const maxSessions = 4
+	if !s.checkPassword(body.UserName, body.Password) {
+		return &refusal{http.StatusUnauthorized, "NoValidSession"}
+	}
+	if len(s.sessions) == maxSessions {
+		return &refusal{http.StatusServiceUnavailable, "SessionLimitExceeded"}
+	}
+	path := fmt.Sprintf("%s/%d", sessionsPath, s.state.Requests)
+	s.sessions[path] = rand.Text()
+	w.Header().Set("Location", path)
+	w.Header().Set("X-Auth-Token", s.sessions[path])
+	w.WriteHeader(http.StatusCreated)
+	return nil
+}
+
+func (s *Server) etag(path string) string { return fmt.Sprintf(`"%d-%d"`, len(path), s.revision) }
+
+// document returns the resource at path, or nil.
+func (s *Server) document(path string) object {
+	traits := s.config.Traits
+	switch {
+	case path == rootPath:
+		return object{"RedfishVersion": "1.15.0", "Systems": link(systemsPath), "Links": object{"Sessions": link(sessionsPath)}}
+	case path == systemsPath && traits.GPUBoard:
+		return object{"Members": []object{link(gpuBoardPath), link(systemPath)}}
+	case path == systemsPath:
+		return object{"Members": []object{link(systemPath)}}
+	case path == gpuBoardPath && traits.GPUBoard:
+		return object{"SerialNumber": "GPU-" + s.config.Serial, "PowerState": "Off"}
+	case path == systemPath:
+		return s.withLight(path, s.system())
+	case path == chassisPath:
+		return s.withLight(path, object{})
+	case path == settingsPath && traits.BootInSettings:
+		return object{"Boot": s.boot(s.state.NextBoot)}
+	case path == settingsPath && traits.Settings:
+		return object{"Boot": object{"BootOrder": []string{}}}
+	case path == actionInfoPath && traits.ActionInfo:
+		return object{"Parameters": []object{{"Name": "ResetType", "AllowableValues": traits.ResetTypes}}}
+	}
+	return nil
+}
+
+func (s *Server) system() object {
+	traits := s.config.Traits
+	reset := object{"target": resetPath, "ResetType@Redfish.AllowableValues": traits.ResetTypes}
+	if traits.ActionInfo {
+		reset = object{"target": resetPath, "@Redfish.ActionInfo": actionInfoPath}
+	}
+	boot := s.boot("")
+	if !traits.BootInSettings {
+		boot = s.boot(s.state.NextBoot)
+		boot["BootSourceOverrideTarget@Redfish.AllowableValues"] = traits.BootTargets
+	}
+	doc := object{
+		"UUID": s.config.UUID, "SerialNumber": s.config.Serial, "Manufacturer": "muster", "Model": "simulated server",
+		"PowerState": s.powerState(), "Boot": boot,
+		"Actions": object{"#ComputerSystem.Reset": reset}, "Links": object{"Chassis": []object{link(chassisPath)}},
+	}
+	if traits.SwappedUUID {
+		doc["UUID"] = strings.ToUpper(api.SwapUUID(s.config.UUID))
+	}
+	if traits.Dell {
+		doc["Manufacturer"] = "Dell Inc."
+	}
+	if traits.SerialInSKU {
+		doc["SerialNumber"], doc["SKU"] = "BOARD-"+s.config.Serial, s.config.Serial
+	}
+	if traits.Settings {
+		doc["@Redfish.Settings"] = object{"SettingsObject": link(settingsPath)}
+	}
+	return doc
+}
+
+func (s *Server) boot(target string) object {
+	enabled := "Once"
+	if target == "" {
+		enabled = "Disabled"
+	}
+	return object{"BootSourceOverrideTarget": cmp.Or(target, "None"), "BootSourceOverrideEnabled": enabled}
+}
+
+func (s *Server) powerState() any {
+	if s.faults.PowerState != "" {
+		return json.RawMessage(s.faults.PowerState)
+	}
+	state := "Off"
+	if s.config.Machine.PoweredOn() {
+		state = "On"
+	}
+	if s.transition > 0 {
+		s.transition--
+		return "Powering" + state
+	}
+	return state
+}
+
+func (s *Server) lightPath() string {
+	if s.config.Traits.ChassisLight {
+		return chassisPath
+	}
+	return systemPath
+}
+
+func (s *Server) withLight(path string, doc object) object {
+	switch lit := s.config.Traits.IndicatorLED; {
+	case path != s.lightPath():
+	case lit == "":
+		doc["LocationIndicatorActive"] = s.state.Identify
+	case s.state.Identify:
+		doc["IndicatorLED"] = lit
+	case s.config.Traits.Dell:
+		doc["IndicatorLED"] = "Lit"
+	default:
+		doc["IndicatorLED"] = "Off"
+	}
+	return doc
+}
+
+func (s *Server) reset(kind string) *refusal {
+	if !slices.Contains(s.config.Traits.ResetTypes, kind) {
+		return &refusal{http.StatusBadRequest, "ActionParameterValueNotInList"}
+	}
+	machine := s.config.Machine
+	wasOn := machine.PoweredOn()
+	wantOn := kind != "ForceOff" && (kind != "PushPowerButton" || !wasOn)
+	if wasOn == wantOn && kind != "PowerCycle" {
+		return &refusal{http.StatusConflict, "NoOperation"}
+	}
+	var err error
+	if wasOn {
+		err = machine.PowerOff()
+	}
+	if wantOn && err == nil {
+		err = machine.PowerOn(s.state.NextBoot)
+		s.state.NextBoot = ""
+	}
+	if err != nil {
+		return &refusal{http.StatusInternalServerError, "InternalError"}
+	}
+	s.state.Resets = append(s.state.Resets[max(0, len(s.state.Resets)-99):], kind)
+	s.transition = s.config.Traits.Transition
+	s.revision++
+	return nil
+}
+
+func (s *Server) patch(path, ifMatch string, body request) *refusal {
+	traits := s.config.Traits
+	etag, bootPath := "W/"+s.etag(path), systemPath
+	if traits.StrongETags {
+		etag = s.etag(path)
+	}
+	if traits.BootInSettings {
+		bootPath = settingsPath
+	}
+	isLight := path == s.lightPath()
+	switch {
+	case traits.ETags && ifMatch == "":
+		return &refusal{http.StatusPreconditionRequired, "PreconditionRequired"}
+	case traits.ETags && ifMatch != etag:
+		return &refusal{http.StatusPreconditionFailed, "PreconditionFailed"}
+	case body.Boot != nil && path == bootPath && body.Boot.BootSourceOverrideEnabled == "Once" && slices.Contains(traits.BootTargets, body.Boot.BootSourceOverrideTarget):
+		s.state.NextBoot = body.Boot.BootSourceOverrideTarget
+	case isLight && traits.IndicatorLED == "" && body.LocationIndicatorActive != nil:
+		s.state.Identify = *body.LocationIndicatorActive
+	case isLight && traits.IndicatorLED != "" && (body.IndicatorLED == "Off" || body.IndicatorLED == traits.IndicatorLED):
+		s.state.Identify = body.IndicatorLED != "Off"
+	default:
+		return &refusal{http.StatusBadRequest, "PropertyValueNotInList"}
+	}
+	s.revision++
+	return nil
+}
