@@ -234,6 +234,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
 	node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 	exerciseLink(t, s, node)
+	confirmTestBMC(t, s, machineNo(1).uuid)
 	if err := s.SaveHardware(ctx, startTime, api.Caller{NodeID: node}, hardwareWith(machineNo(1), poolDisks(machineNo(1))...)); err != nil {
 		t.Fatal(err)
 	}

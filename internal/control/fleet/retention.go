@@ -48,6 +48,7 @@ var retentionRules = []retentionRule{
 	{"disk_locations", "One per disk and machine, until " + days(historyRetention) + " after the disk left it. At most 1024 former disks per machine."},
 	{"install_logs install_lines", fmt.Sprintf("The last %d logs of each machine, with %d lines each. A deleted machine's are kept for %s.", store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(historyRetention))},
 	{"enrollment_tokens windows claims", "Until " + days(store.EndedRetention) + " after they end."},
+	{"bmcs machine_ownership", "One per machine, until it is deleted. A graceful removal also deletes its BMC."},
 	{"tombstones", "One per expunged machine, until it is readmitted."},
 	{"revoked_keys", "One per revoked agent key, until its registration is deleted. An expunged machine's are kept, to refuse it."},
 

@@ -156,6 +156,9 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	if err := t.saveTombstone(m, next, seq); err != nil {
 		return err
 	}
+	if err := t.endPowerControl(m, old, next); err != nil {
+		return err
+	}
 	if endsMembership(old, next) {
 		if _, err := t.Exec(DeleteRootPasswordQuery, m.UUID); err != nil {
 			return err

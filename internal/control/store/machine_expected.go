@@ -98,6 +98,9 @@ func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string
 	if _, err := t.Exec(matchExpectedQuery, x.ID, r.ServerUUID, db.Micros(t.Now), seq); err != nil {
 		return err
 	}
+	if err := t.attachExpectedBMC(x.ID, r); err != nil {
+		return err
+	}
 	return t.UpdateImportedLabels(r.ServerUUID, nil, x.Labels)
 }
 

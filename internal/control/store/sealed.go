@@ -13,6 +13,7 @@ import (
 // master key re-encrypts them. A column comes after those from which its values are copied.
 var SealedColumns = []*SealedColumn{
 	sealedColumn("authorities", "sealed_key", "authority/%d", "generation", int64(0)),
+	sealedColumn("bmcs", "sealed", "bmc %s", "bmc_id", ""),
 	sealedColumn("declarations", "sealed", "declaration %s %d", "node_id, generation", "", int64(0)),
 	sealedColumn("declarations", "share", "share %s %d", "node_id, generation", "", int64(0)),
 	sealedColumn("grants", "sealed", "grant %s", "name", ""),

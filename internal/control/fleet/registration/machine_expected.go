@@ -246,6 +246,11 @@ func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) e
 	if err := putExpectedEvidence(t, x); err != nil {
 		return err
 	}
+	if st.Old != nil && st.Old.Serial != x.Serial {
+		if err := t.DetachExpectedBMC(x.ID, "the imported serial number changed"); err != nil {
+			return err
+		}
+	}
 	if x.ServerUUID != "" {
 		return t.UpdateImportedLabels(x.ServerUUID, st.Old.Labels, r.Labels)
 	}
@@ -278,6 +283,9 @@ func (s *Service) RemoveExpected(ctx context.Context, now time.Time, by api.Call
 }
 
 func removeExpected(t *store.Tx, x api.ExpectedMachine) error {
+	if err := t.DetachExpectedBMC(x.ID, "its expected machine was removed"); err != nil {
+		return err
+	}
 	for _, q := range []*db.Query{dropExpectedEvidenceQuery, store.DeleteSeparationsQuery, dropExpectedQuery} {
 		if _, err := t.Exec(q, x.ID); err != nil {
 			return err

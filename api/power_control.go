@@ -1,0 +1,185 @@
+package api
+
+import (
+	"context"
+	"time"
+)
+
+// PowerService controls machines through their BMCs. A machine is named by its server UUID,
+// or by its expected machine's ID.
+type PowerService interface {
+	// PowerStates returns one page of the machines that have a confirmed BMC.
+	PowerStates(ctx context.Context, f PowerFilter) (Page[MachinePower], error)
+	// MachinePower returns one machine, whether or not it has a BMC.
+	MachinePower(ctx context.Context, machine string) (MachinePower, error)
+	// RequestPower queues an action for all the machines or for none. The outcome appears in
+	// each machine's Operation.
+	RequestPower(ctx context.Context, r PowerRequest) (RequestedPower, error)
+	// SetOwnership marks a registered machine. Marking it shared removes its BMC.
+	SetOwnership(ctx context.Context, machine string, r OwnershipRequest) (MachinePower, error)
+	// ProbeBMC returns the certificate at a Redfish address. It sends no credentials.
+	ProbeBMC(ctx context.Context, r ProbeBMCRequest) (BMCCertificate, error)
+	// ConfirmBMC logs in to a BMC, checks that it belongs to the machine, and stores it in
+	// place of any other.
+	ConfirmBMC(ctx context.Context, machine string, r ConfirmBMCRequest) (MachinePower, error)
+	// RemoveBMC ends power control. It succeeds if the machine has no BMC.
+	RemoveBMC(ctx context.Context, machine string) error
+}
+
+// Ownership says whether muster may power and erase a machine.
+type Ownership string
+
+const (
+	// FleetOwned is the default for expected machines and those that enrolled by network boot.
+	FleetOwned Ownership = "fleet"
+	// SharedMachine is the default for machines that enrolled with their own operating system.
+	SharedMachine Ownership = "shared"
+)
+
+// Ownerships lists every Ownership.
+var Ownerships = []Ownership{FleetOwned, SharedMachine}
+
+// An OwnershipRequest marks a machine as fleet-owned or shared.
+type OwnershipRequest struct {
+	Ownership Ownership `json:"ownership"`
+}
+
+// MaxPowerAge is the age at which an observed power state becomes unknown.
+const MaxPowerAge = 3 * time.Minute
+
+// MachinePower is what muster knows about a machine's power.
+type MachinePower struct {
+	// ID is the server UUID, or the ID of an expected machine that has not appeared.
+	ID        string    `json:"id"`
+	Name      string    `json:"name"`
+	Ownership Ownership `json:"ownership"`
+	// SuggestedAddress comes from the import table. It is not used until it is confirmed.
+	SuggestedAddress string `json:"suggested_address,omitempty"`
+	BMC              *BMC   `json:"bmc,omitempty"` // nil until an operator confirms one
+
+	// State is what the BMC reported at ObservedAt. It is unknown if the last call failed,
+	// or is older than MaxPowerAge.
+	State      PowerState `json:"state"`
+	ObservedAt time.Time  `json:"observed_at,omitzero"`
+	Error      string     `json:"error,omitempty"` // why the last call failed
+	// Operation is the latest requested action.
+	Operation *PowerOperation `json:"operation,omitempty"`
+}
+
+// A BMC is a confirmed baseboard management controller. It never contains the password.
+type BMC struct {
+	Protocol          BMCProtocol `json:"protocol"`
+	Address           string      `json:"address"`
+	Username          string      `json:"username"`
+	Fingerprint       string      `json:"fingerprint,omitempty"`  // hex SHA-256 of the pinned certificate
+	CipherSuite       int         `json:"cipher_suite,omitempty"` // the IPMI suite that worked at confirmation
+	AllowCipherSuite3 bool        `json:"allow_cipher_suite_3,omitempty"`
+	// UUID and Serial identify the machine. The BMC must prove them before every action.
+	UUID        string    `json:"uuid,omitempty"`
+	Serial      string    `json:"serial,omitempty"`
+	ConfirmedAt time.Time `json:"confirmed_at"`
+	ConfirmedBy string    `json:"confirmed_by"`
+}
+
+// A PowerFilter selects machines that have a BMC.
+type PowerFilter struct {
+	Paging
+}
+
+// A ProbeBMCRequest names a Redfish service as HOST or HOST:PORT.
+type ProbeBMCRequest struct {
+	Address string `json:"address"`
+}
+
+// A BMCCertificate is the certificate that a Redfish service presents. It is untrusted.
+type BMCCertificate struct {
+	Fingerprint string    `json:"fingerprint"` // hex SHA-256
+	Subject     string    `json:"subject"`
+	NotAfter    time.Time `json:"not_after"`
+}
+
+// A ConfirmBMCRequest describes a BMC completely. Nothing is taken from an earlier
+// confirmation, so a stored password can never be sent to another address.
+type ConfirmBMCRequest struct {
+	Protocol BMCProtocol `json:"protocol"`
+	Address  string      `json:"address"` // HOST or HOST:PORT
+	Username string      `json:"username"`
+	Password string      `json:"password"`
+	// Fingerprint is the certificate to pin. Redfish requires it.
+	Fingerprint string `json:"fingerprint,omitempty"`
+	// AllowCipherSuite3 permits IPMI's SHA-1 suite, for a BMC that lacks suite 17.
+	AllowCipherSuite3 bool `json:"allow_cipher_suite_3,omitempty"`
+}
+
+// A PowerAction is something that a BMC does to its machine.
+type PowerAction string
+
+const (
+	PowerActionOn          PowerAction = "on"
+	PowerActionOff         PowerAction = "off"
+	PowerActionCycle       PowerAction = "cycle"
+	PowerActionNextBoot    PowerAction = "next_boot"
+	PowerActionIdentifyOn  PowerAction = "identify_on"
+	PowerActionIdentifyOff PowerAction = "identify_off"
+)
+
+// PowerActions lists every PowerAction.
+var PowerActions = []PowerAction{PowerActionOn, PowerActionOff, PowerActionCycle, PowerActionNextBoot, PowerActionIdentifyOn, PowerActionIdentifyOff}
+
+// CutsPower reports whether a stops whatever runs on the machine.
+func (a PowerAction) CutsPower() bool { return a == PowerActionOff || a == PowerActionCycle }
+
+// PowersOn reports whether a leaves the machine switched on.
+func (a PowerAction) PowersOn() bool { return a == PowerActionOn || a == PowerActionCycle }
+
+// DefaultPowerStagger separates the machines of a request that powers them on.
+const DefaultPowerStagger = 2 * time.Second
+
+// MaxPowerMachines is the maximum number of machines in a PowerRequest.
+const MaxPowerMachines = 1000
+
+// A PowerRequest asks for one action on several machines.
+type PowerRequest struct {
+	Machines []string    `json:"machines"`
+	Action   PowerAction `json:"action"`
+	Device   BootDevice  `json:"device,omitempty"` // for PowerActionNextBoot
+	// StaggerSeconds replaces DefaultPowerStagger.
+	StaggerSeconds int `json:"stagger_seconds,omitempty"`
+	// Force cuts the power of nodes that are not drained, regardless of the disruption budget.
+	Force  bool   `json:"force,omitempty"`
+	Reason string `json:"reason,omitempty"`
+	// Confirm names the modules whose Impact is accepted.
+	Confirm []string `json:"confirm,omitempty"`
+}
+
+// RequestedPower is the result of a PowerRequest.
+type RequestedPower struct {
+	OperationID string   `json:"operation_id"` // the same on all the machines
+	Impacts     []Impact `json:"impacts,omitempty"`
+}
+
+// PowerOutcome is the state of a PowerOperation.
+type PowerOutcome string
+
+const (
+	PowerPending   PowerOutcome = "pending"
+	PowerSucceeded PowerOutcome = "succeeded" // its effect was read back
+	PowerFailed    PowerOutcome = "failed"
+)
+
+// A PowerOperation is one machine's part of a PowerRequest.
+type PowerOperation struct {
+	ID          string       `json:"operation_id"`
+	Action      PowerAction  `json:"action"`
+	Device      BootDevice   `json:"device,omitempty"`
+	Force       bool         `json:"force,omitempty"`
+	RequestedBy string       `json:"requested_by"`
+	StartAt     time.Time    `json:"start_at"`             // when it was requested, plus any stagger
+	OffAt       time.Time    `json:"off_at,omitzero"`      // when a cycle saw the machine off
+	FinishedAt  time.Time    `json:"finished_at,omitzero"` // zero while it is pending
+	Outcome     PowerOutcome `json:"outcome"`
+	Error       string       `json:"error,omitempty"`
+}
+
+// IsPending reports whether o has yet to finish. o may be nil.
+func (o *PowerOperation) IsPending() bool { return o != nil && o.Outcome == PowerPending }

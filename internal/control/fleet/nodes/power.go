@@ -1,0 +1,258 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	bmcList            = db.DefineList(&db.List{Name: "bmcs/page", Key: []db.Key{db.TextKey("bmc_id")}, Select: store.SelectBMCs})
+	expectedPowerQuery = db.Define("bmcs/expected", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
+)
+
+// Audit actions of power control; see also package store.
+const (
+	ActionConfirmBMC     = "confirm_bmc"
+	ActionSetOwnership   = "set_ownership"
+	ActionPowerSucceeded = "power_succeeded"
+	ActionPowerFailed    = "power_failed"
+)
+
+const maxPowerStagger = 10 * time.Minute
+
+// A powerTarget is a registered or expected machine, as power control sees it.
+type powerTarget struct {
+	id, name   string
+	ownership  api.Ownership
+	registered *store.Machine       // nil if it has not appeared
+	expected   *api.ExpectedMachine // nil if it was not imported
+	bmc        *store.BMC           // nil if none is confirmed
+}
+
+// findPowerTarget looks up a server UUID or the ID of an expected machine. The latter comes
+// first, because a machine chooses its own UUID.
+func findPowerTarget(from db.Querier, id string) (p powerTarget, err error) {
+	xs, err := store.FindExpected(from, expectedPowerQuery, id)
+	if err != nil {
+		return p, err
+	}
+	if len(xs) > 0 {
+		if x := &xs[0]; x.ServerUUID == "" {
+			p = powerTarget{id: id, name: inventory.ExpectedName(x.ExpectedRow), ownership: api.FleetOwned, expected: x}
+			p.bmc, err = store.FindExpectedBMC(from, id)
+			return p, err
+		}
+		id = xs[0].ServerUUID
+	}
+	m, err := store.FindMachine(from, id)
+	if err != nil {
+		return p, err
+	}
+	if m.StoredState == lifecycle.NoRegistration && m.Tombstone == nil {
+		return p, api.Problemf(api.CodeNotFound, "no registered or expected machine has the ID %.64q; list machines with muster machine ls", id)
+	}
+	p = powerTarget{id: m.UUID, name: cmp.Or(m.Registration.Hostname, m.Registration.Serial, m.UUID), registered: m}
+	if xs, err = store.FindExpected(from, store.MatchedExpectedQuery, m.UUID); err != nil {
+		return p, err
+	} else if len(xs) > 0 {
+		p.expected = &xs[0]
+	}
+	if p.bmc, err = store.FindBMC(from, m.UUID); err != nil {
+		return p, err
+	} else if p.bmc != nil {
+		p.name, p.ownership = p.bmc.Name(), p.bmc.Ownership
+		return p, nil
+	}
+	p.ownership, err = store.FindOwnership(from, m.UUID)
+	return p, err
+}
+
+func publicPower(b *store.BMC, now time.Time) api.MachinePower {
+	return api.MachinePower{ID: b.MachineID(), Name: b.Name(), Ownership: b.Ownership, BMC: &b.BMC,
+		State: b.StateAt(now), ObservedAt: b.ObservedAt, Error: b.Error, Operation: b.Operation}
+}
+
+func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePower, error) {
+	p, err := findPowerTarget(from, id)
+	out := api.MachinePower{ID: p.id, Name: p.name, Ownership: p.ownership, State: api.PowerUnknown}
+	if p.bmc != nil {
+		out = publicPower(p.bmc, now)
+	}
+	return out, err
+}
+
+// PowerStates returns one page of the machines that have a BMC.
+func (s *Service) PowerStates(ctx context.Context, now time.Time, f api.PowerFilter) (api.Page[api.MachinePower], error) {
+	return db.QueryPage(ctx, s.DB, "listing power states", bmcList.Page(f.Paging), func(scan func(...any) error) (api.MachinePower, error) {
+		b, err := store.ScanBMC(scan)
+		if err != nil {
+			return api.MachinePower{}, err
+		}
+		return publicPower(b, now), nil
+	})
+}
+
+// MachinePower returns the ownership, BMC and power state of one machine.
+func (s *Service) MachinePower(ctx context.Context, now time.Time, id string) (out api.MachinePower, err error) {
+	err = s.Snapshot(ctx, "reading a power state", func(r *db.ReadTx) error {
+		out, err = findMachinePower(r, now, id)
+		return err
+	})
+	return out, err
+}
+
+// SetOwnership marks a registered machine as fleet-owned or shared.
+func (s *Service) SetOwnership(ctx context.Context, now time.Time, by api.Caller, id string, o api.Ownership) (out api.MachinePower, err error) {
+	if err := api.OneOf("ownership", o, api.Ownerships); err != nil {
+		return out, err
+	}
+	err = s.Write(ctx, "setting a machine's ownership", now, by, func(t *store.Tx) error {
+		p, err := findPowerTarget(t, id)
+		if err != nil {
+			return err
+		}
+		if p.registered == nil {
+			return api.Problemf(api.CodeConflict, "cannot set the ownership of machine %s: it has not registered yet; until then it counts as fleet-owned", p.name)
+		}
+		if o == api.SharedMachine {
+			if err := t.RemoveBMC(p.bmc, "the machine was marked as shared"); err != nil {
+				return err
+			}
+		}
+		if _, err := t.Exec(store.PutOwnershipQuery, p.id, string(o)); err != nil {
+			return err
+		}
+		if o != p.ownership {
+			if _, err := t.Audit(ActionSetOwnership, store.RegistrationSubject(p.id), db.Detail{"ownership": o}); err != nil {
+				return err
+			}
+		}
+		out, err = findMachinePower(t, now, p.id)
+		return err
+	})
+	return out, err
+}
+
+func (p powerTarget) checkFleetOwned(operation string) error {
+	if p.ownership == api.FleetOwned {
+		return nil
+	}
+	return api.Problemf(api.CodeConflict, "cannot %s machine %s: it is shared, and muster never powers a shared machine; if it belongs to the fleet, run muster machine ownership %s fleet", operation, p.name, p.id)
+}
+
+func (p powerTarget) checkControllable() error {
+	if err := p.checkFleetOwned("control"); err != nil || p.bmc != nil {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "cannot control machine %s: it has no confirmed BMC; run muster bmc confirm %s", p.name, p.id)
+}
+
+// isWorking reports whether cutting the power would interrupt a node or a setup. A drained node
+// has already passed the disruption budget.
+func (p powerTarget) isWorking() bool {
+	m := p.registered
+	if m == nil {
+		return false
+	}
+	drained := m.Node.Policy == api.PolicyQuiesce && m.Node.State == api.NodeQuiesced
+	return m.StoredState == api.SettingUp || m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged && !drained
+}
+
+// checkAction returns a conflict if the machine's state forbids an action. It runs when the
+// action is requested, and again when it starts.
+func (p powerTarget) checkAction(action api.PowerAction, force bool) error {
+	switch m := p.registered; {
+	case action.PowersOn() && m != nil && m.Tombstone != nil:
+		return api.Problemf(api.CodeConflict, "cannot power on machine %s: it was expunged and may still hold old workloads; run muster registration readmit %s first", p.name, p.id)
+	case !action.CutsPower() || force || !p.isWorking():
+		return nil
+	case m.StoredState == api.SettingUp:
+		return api.Problemf(api.CodeConflict, "cannot cut the power of machine %s: it is being set up; wait for that, or force it with --now", p.name)
+	}
+	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster node drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
+}
+
+func validatePowerRequest(r api.PowerRequest) error {
+	if err := api.OneOf("action", r.Action, api.PowerActions); err != nil {
+		return err
+	}
+	switch {
+	case len(r.Machines) == 0 || len(r.Machines) > api.MaxPowerMachines:
+		return api.Invalid("machines", "name 1 to %d machines", api.MaxPowerMachines)
+	case r.StaggerSeconds < 0 || r.StaggerSeconds > int(maxPowerStagger/time.Second):
+		return api.Invalid("stagger_seconds", "must be between 1 second and %v", maxPowerStagger)
+	case r.StaggerSeconds != 0 && !r.Action.PowersOn():
+		return api.Invalid("stagger_seconds", "applies only to on and cycle")
+	case r.Force && !r.Action.CutsPower():
+		return api.Invalid("force", "applies only to off and cycle")
+	case r.Device != "" && r.Action != api.PowerActionNextBoot:
+		return api.Invalid("device", "applies only to next_boot")
+	}
+	if r.Action == api.PowerActionNextBoot {
+		if err := api.OneOf("device", r.Device, api.BootDevices); err != nil {
+			return err
+		}
+	}
+	if r.Reason != "" {
+		return store.ValidateReason(r.Reason)
+	}
+	return nil
+}
+
+// RequestPower queues an action for all the machines or for none. impactsOf returns the effect
+// of stopping nodes at once; it is needed only with r.Force.
+func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest, impactsOf func(nodeIDs []string) []api.Impact) (out api.RequestedPower, err error) {
+	if err := validatePowerRequest(r); err != nil {
+		return out, err
+	}
+	if out.OperationID, err = s.NewUUID(now.UnixMilli()); err != nil {
+		return out, err
+	}
+	err = s.Write(ctx, "requesting a power action", now, by, func(t *store.Tx) error {
+		o := api.PowerOperation{ID: out.OperationID, Action: r.Action, Device: r.Device, Force: r.Force, StartAt: t.Now}
+		var interrupted []string
+		for _, id := range r.Machines {
+			p, err := findPowerTarget(t, id)
+			if err != nil {
+				return err
+			}
+			if err := cmp.Or(p.checkControllable(), p.checkAction(r.Action, r.Force)); err != nil {
+				return err
+			}
+			if earlier := p.bmc.Operation; earlier.IsPending() && earlier.ID == o.ID {
+				continue // named twice
+			} else if earlier.IsPending() && r.Action != api.PowerActionOff {
+				return api.Problemf(api.CodeConflict, "cannot control machine %s now: the action %s that %s requested has not finished; see muster power status %s", p.name, earlier.Action, earlier.RequestedBy, p.id)
+			}
+			if err := t.QueuePower(p.bmc, o, r.Reason); err != nil {
+				return err
+			}
+			if r.Action.PowersOn() {
+				o.StartAt = o.StartAt.Add(cmp.Or(time.Duration(r.StaggerSeconds)*time.Second, api.DefaultPowerStagger))
+			}
+			if r.Force && p.isWorking() && p.registered.HasLiveNode() {
+				interrupted = append(interrupted, p.registered.Node.ID)
+			}
+		}
+		if len(interrupted) == 0 {
+			return nil
+		}
+		out.Impacts = impactsOf(slices.Clone(interrupted))
+		override := store.Override{Impacts: out.Impacts, Confirm: r.Confirm}
+		for _, id := range interrupted {
+			if _, err := t.Audit(store.ActionOverride, store.NodeSubject(id), db.Detail{"operation": "power_" + r.Action, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
+				return err
+			}
+		}
+		return override.Check()
+	})
+	return out, err
+}

@@ -1,0 +1,214 @@
+package nodes
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+const (
+	// PowerPollTimeout and PowerActionTimeout limit the calls of one lease. The lease lasts
+	// powerLeaseMargin longer, for logging out and saving the result.
+	PowerPollTimeout   = 45 * time.Second
+	PowerActionTimeout = 4 * time.Minute
+	powerLeaseMargin   = 30 * time.Second
+
+	powerPollInterval = time.Minute
+	// maxPowerBackoff is long enough not to trigger a BMC's lockout with a wrong password.
+	maxPowerBackoff = 16 * time.Minute
+	// powerStartDeadline keeps an outage or a restored database from carrying out an action
+	// that nobody expects any more.
+	powerStartDeadline = 10 * time.Minute
+
+	// maxPowerOnsPerLease keeps separate requests, and those that waited through an outage,
+	// from starting together.
+	maxPowerOnsPerLease = 2
+	maxPollsPerLease    = 250
+)
+
+var (
+	dueBMCsQuery   = db.Define("bmcs/due", store.SelectBMCs+` WHERE pending = $1 AND due_at <= $2 AND leased_until <= $2 ORDER BY due_at LIMIT $3`)
+	anyDueBMCQuery = db.Define("bmcs/any-due", `SELECT 1 FROM bmcs WHERE pending IN (TRUE, FALSE) AND due_at <= $1 AND leased_until <= $1 LIMIT 1`)
+	bmcByIDQuery   = db.Define("bmcs/get", store.SelectBMCs+` WHERE bmc_id = $1`)
+)
+
+// A BMCLease gives one replica the sole use of a BMC until LeasedUntil.
+type BMCLease struct {
+	*store.BMC
+	// Run is the operation to carry out, or nil for a poll.
+	Run *api.PowerOperation
+}
+
+// A PowerObservation is the result of a read of the power state that began at At.
+type PowerObservation struct {
+	State api.PowerState
+	At    time.Time
+}
+
+// LeaseBMCs leases the BMCs that are due for an operation or a poll. The caller must pass
+// each lease to ReleaseBMC; after a crash it expires.
+func (s *Service) LeaseBMCs(ctx context.Context, now time.Time) (leases []BMCLease, err error) {
+	due := false
+	if err := s.Read(ctx, "looking for due BMCs", func(r *db.ReadTx) (err error) {
+		due, err = r.Get(anyDueBMCQuery, []any{db.Micros(now)}, new(int))
+		return err
+	}); err != nil || !due {
+		return nil, err
+	}
+	err = s.Write(ctx, "leasing BMCs", now, api.SystemCaller, func(t *store.Tx) error {
+		leases = nil
+		operations, err := store.FindBMCs(t, dueBMCsQuery, true, db.Micros(t.Now), 10*api.MaxPowerMachines)
+		if err != nil {
+			return err
+		}
+		polls, err := store.FindBMCs(t, dueBMCsQuery, false, db.Micros(t.Now), maxPollsPerLease)
+		if err != nil {
+			return err
+		}
+		poweredOn := 0
+		for _, b := range append(operations, polls...) {
+			if b.Operation.IsPending() && b.Operation.Action.PowersOn() {
+				if poweredOn++; poweredOn > maxPowerOnsPerLease {
+					continue
+				}
+			}
+			l, err := leaseBMC(t, b)
+			if err != nil {
+				return err
+			}
+			if l.BMC != nil {
+				leases = append(leases, l)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return leases, nil
+}
+
+// leaseBMC returns a zero lease for a BMC that must not be called.
+func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
+	if b.Operation.IsPending() {
+		refusal, err := findStartRefusal(t, b)
+		if err == nil && refusal != "" {
+			err = finishOperation(t, b, refusal)
+		}
+		if err != nil {
+			return l, err
+		}
+	}
+	switch {
+	case !b.Controllable():
+		b.DueAt = t.Now.Add(powerPollInterval)
+	case b.Operation.IsPending():
+		l, b.LeasedUntil = BMCLease{b, b.Operation}, t.Now.Add(PowerActionTimeout+powerLeaseMargin)
+	default:
+		l, b.LeasedUntil = BMCLease{b, nil}, t.Now.Add(PowerPollTimeout+powerLeaseMargin)
+	}
+	b.LeasedUntil = b.LeasedUntil.Truncate(time.Microsecond) // as stored, because it identifies the lease
+	return l, t.PutBMC(b)
+}
+
+// findStartRefusal returns why the pending operation of b must not start or go on, or "".
+func findStartRefusal(t *store.Tx, b *store.BMC) (string, error) {
+	o := b.Operation
+	if t.Now.Sub(o.StartAt) > powerStartDeadline {
+		return fmt.Sprintf("the control plane could not carry it out within %v; request it again", powerStartDeadline), nil
+	}
+	p, err := findPowerTarget(t, b.MachineID())
+	if err == nil {
+		err = p.checkFleetOwned("control")
+	}
+	if err == nil {
+		err = p.checkAction(o.Action, o.Force || !o.OffAt.IsZero())
+	}
+	if problem, refused := err.(*api.Problem); refused && (problem.Code == api.CodeConflict || problem.Code == api.CodeNotFound) {
+		return problem.Detail, nil
+	}
+	return "", err
+}
+
+// finishOperation ends the pending operation of b. failure is empty if it succeeded.
+func finishOperation(t *store.Tx, b *store.BMC, failure string) error {
+	o := b.Operation
+	action, d := ActionPowerSucceeded, db.Detail{"operation_id": o.ID, "action": o.Action, "requested_by": o.RequestedBy, "power": b.StateAt(t.Now)}
+	o.Outcome, o.Error, o.FinishedAt = api.PowerSucceeded, failure, t.Now
+	if failure != "" {
+		o.Outcome, action, d["error"] = api.PowerFailed, ActionPowerFailed, failure
+	}
+	_, err := t.Audit(action, b.Subject(), d)
+	return err
+}
+
+// updateLeased saves change's edits to a leased BMC, unless it was removed or leased again.
+// current reports whether the lease's operation is still the pending one.
+func (s *Service) updateLeased(ctx context.Context, now time.Time, l BMCLease, change func(t *store.Tx, b *store.BMC, current bool) error) error {
+	return s.Write(ctx, "saving a power state", now, api.SystemCaller, func(t *store.Tx) error {
+		found, err := store.FindBMCs(t, bmcByIDQuery, l.ID)
+		if err != nil || len(found) == 0 || !found[0].LeasedUntil.Equal(l.LeasedUntil) {
+			return err
+		}
+		b := found[0]
+		if err := change(t, b, l.Run != nil && b.Operation.IsPending() && b.Operation.ID == l.Run.ID); err != nil {
+			return err
+		}
+		return t.PutBMC(b)
+	})
+}
+
+// SaveCycleOff records that a cycle has seen its machine off, so that it is not switched off
+// twice after a crash. It reports whether the machine may now be switched on.
+func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, seen PowerObservation) (proceed bool, err error) {
+	err = s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
+		b.State, b.ObservedAt, proceed = seen.State, seen.At, false
+		if !current {
+			return nil
+		}
+		b.Operation.OffAt = seen.At
+		refusal, err := findStartRefusal(t, b)
+		if proceed = refusal == ""; err != nil || proceed {
+			return err
+		}
+		return finishOperation(t, b, refusal)
+	})
+	return proceed && err == nil, err
+}
+
+// ReleaseBMC ends a lease, saves its observation and finishes its operation. failure is empty
+// if the calls succeeded. Polls are not audited.
+func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, seen PowerObservation, failure string) error {
+	return s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
+		b.State, b.ObservedAt, b.LeasedUntil = seen.State, seen.At, t.Now
+		if failure != "" && seen.State == api.PowerUnknown {
+			b.Error, b.Failures = failure, b.Failures+1
+		} else {
+			b.Error, b.Failures = "", 0
+		}
+		if current {
+			if err := finishOperation(t, b, failure); err != nil {
+				return err
+			}
+		}
+		if !b.Operation.IsPending() {
+			b.DueAt = t.Now.Add(min(powerPollInterval<<min(max(b.Failures-1, 0), 10), maxPowerBackoff))
+		}
+		return nil
+	})
+}
+
+// AbandonBMC ends a lease whose calls were interrupted by a shutdown. Its operation stays
+// pending, for another replica or the next start.
+func (s *Service) AbandonBMC(ctx context.Context, now time.Time, l BMCLease) error {
+	return s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, _ bool) error {
+		if b.LeasedUntil = t.Now; l.Run != nil {
+			b.State = api.PowerUnknown
+		}
+		return nil
+	})
+}

@@ -1,0 +1,218 @@
+package fleet
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const testBMCPassword = "planted-bmc-password"
+
+func confirmTestBMC(t testing.TB, s *Fleet, machine string) {
+	t.Helper()
+	must[api.MachinePower](t)(s.ConfirmBMC(t.Context(), startTime, ada, machine, nodes.VerifiedBMC{
+		ConfirmBMCRequest: api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: "192.0.2.9", Username: "root", Password: testBMCPassword},
+		Identity:          must[nodes.BMCIdentity](t)(s.BMCIdentity(t.Context(), machine)),
+		PowerObservation:  nodes.PowerObservation{State: api.PowerOn, At: startTime}}))
+}
+
+// poweredNode sets up machine n with a BMC, and returns its UUID and node ID.
+func poweredNode(t testing.TB, s *Fleet, n int) (uuid, node string) {
+	t.Helper()
+	setUpNode(t, s, machineNo(n), startTime)
+	confirmTestBMC(t, s, machineNo(n).uuid)
+	return machineNo(n).uuid, currentNode(t, s, machineNo(n).uuid).ID
+}
+
+func storedBMC(t testing.TB, s *Fleet, uuid string) (b *store.BMC) {
+	t.Helper()
+	if err := s.Read(t.Context(), "looking", func(r *db.ReadTx) (err error) {
+		b, err = store.FindBMC(r, uuid)
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+func requestPower(t testing.TB, s *Fleet, r api.PowerRequest) error {
+	return errorOf(s.RequestPower(t.Context(), startTime, ada, r, func([]string) []api.Impact { return nil }))
+}
+
+func leaseBMCs(t testing.TB, s *Fleet, now time.Time, want int) []nodes.BMCLease {
+	t.Helper()
+	leases := must[[]nodes.BMCLease](t)(s.LeaseBMCs(t.Context(), now))
+	if len(leases) != want {
+		t.Fatalf("%v after the start: %d leases, want %d", now.Sub(startTime), len(leases), want)
+	}
+	return leases
+}
+
+func mustSucceed(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestPowerControlEndsWithMembership(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		setUpSite(t, s)
+		removed, node := poweredNode(t, s, 1)
+		must[api.Node](t)(s.RemoveNode(ctx, startTime, ada, node, api.RemoveNodeRequest{}))
+		must[int](t)(s.AdvanceNodes(ctx, startTime))
+		deleted, _ := poweredNode(t, s, 2)
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, deleted, lifecycle.Disable))
+		mustSucceed(t, s.DeleteRegistration(ctx, startTime, ada, deleted))
+		shared, _ := poweredNode(t, s, 3)
+		must[api.MachinePower](t)(s.SetOwnership(ctx, startTime, ada, shared, api.SharedMachine))
+		expunged, node := poweredNode(t, s, 4)
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: expunged, Reason: "burnt"}))
+		must[int](t)(s.AdvanceNodes(ctx, startTime))
+
+		for uuid, want := range map[string]bool{removed: false, deleted: false, shared: false, expunged: true} {
+			if got := storedBMC(t, s, uuid).Controllable(); got != want {
+				t.Errorf("machine %s: controllable is %v, want %v", uuid, got, want)
+			}
+		}
+		wantCode(t, errorOf(s.BMCIdentity(ctx, shared)), api.CodeConflict)
+		wantCode(t, requestPower(t, s, api.PowerRequest{Machines: []string{expunged}, Action: api.PowerActionOn}), api.CodeConflict)
+		dump := dumpDB(t, rawDB(t, s))
+		if strings.Contains(dump, testBMCPassword) || strings.Count(dump, store.ActionRemoveBMC) != 3 {
+			t.Errorf("want three audited removals and no password in:\n%s", dump)
+		}
+	})
+}
+
+func TestExpectedMachineKeepsItsBMC(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
+	netbooted, claimed := machineNo(1), machineNo(2)
+	mustImport(t, s, api.ExpectedRow{Serial: netbooted.serial, Hostname: "a"}, api.ExpectedRow{Serial: claimed.serial, Hostname: "b"},
+		api.ExpectedRow{Serial: "GONE123", Hostname: "c"}, api.ExpectedRow{MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "d"})
+	for _, name := range []string{"a", "b", "c"} {
+		confirmTestBMC(t, s, expectedByHostname(t, s, name).ID)
+	}
+	wantCode(t, errorOf(s.BMCIdentity(ctx, expectedByHostname(t, s, "d").ID)), api.CodeConflict)
+	mustSucceed(t, s.RemoveExpected(ctx, startTime, ada, expectedByHostname(t, s, "c").ID))
+	announceAndSurvey(t, s, netbooted, startTime)
+	must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, claimed.registerRequest()))
+
+	if all := must[api.Page[api.MachinePower]](t)(s.PowerStates(ctx, startTime, api.PowerFilter{})).Items; len(all) != 2 {
+		t.Errorf("BMCs: %+v", all)
+	}
+	mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{netbooted.uuid}, Action: api.PowerActionOff}))
+	wantCode(t, requestPower(t, s, api.PowerRequest{Machines: []string{claimed.uuid}, Action: api.PowerActionOff}), api.CodeConflict)
+	leaseBMCs(t, s, startTime.Add(time.Minute), 1) // the shared machine is not even polled
+	must[api.MachinePower](t)(s.SetOwnership(ctx, startTime, ada, claimed.uuid, api.FleetOwned))
+	mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{claimed.uuid}, Action: api.PowerActionOff}))
+}
+
+func TestPowerPollsAreExclusiveAndBackOff(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		setUpSite(t, s)
+		uuid, _ := poweredNode(t, s, 1)
+		if got := storedBMC(t, s, uuid).StateAt(startTime.Add(api.MaxPowerAge + time.Second)); got != api.PowerUnknown {
+			t.Errorf("old evidence shows as %s", got)
+		}
+		entries := len(must[[]api.AuditEntry](t)(s.AuditAfter(ctx, 0, "", 1000)))
+		now := startTime
+		for _, minutes := range []time.Duration{1, 1, 2, 4, 8, 16, 16} {
+			now = now.Add(minutes * time.Minute)
+			leaseBMCs(t, s, now.Add(-time.Second), 0)
+			l := leaseBMCs(t, s, now, 1)[0]
+			leaseBMCs(t, s, now.Add(nodes.PowerPollTimeout), 0)
+			mustSucceed(t, s.ReleaseBMC(ctx, now, l, nodes.PowerObservation{State: api.PowerUnknown, At: now}, "no answer"))
+		}
+		if got := len(must[[]api.AuditEntry](t)(s.AuditAfter(ctx, 0, "", 1000))); got != entries {
+			t.Errorf("polls wrote %d audit entries", got-entries)
+		}
+
+		// The result of a replica that lost its lease is discarded.
+		lost := leaseBMCs(t, s, now.Add(time.Hour), 1)[0]
+		now = now.Add(2 * time.Hour)
+		leaseBMCs(t, s, now, 1)
+		mustSucceed(t, s.ReleaseBMC(ctx, now, lost, nodes.PowerObservation{State: api.PowerOff, At: now}, ""))
+		if storedBMC(t, s, uuid).OffSince(startTime, now) {
+			t.Error("an expired lease produced evidence")
+		}
+	})
+}
+
+func TestPowerOffInterruptsCycle(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
+	uuid, _ := poweredNode(t, s, 1)
+	mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionCycle, Force: true}))
+	cycle, off := leaseBMCs(t, s, startTime, 1)[0], nodes.PowerObservation{State: api.PowerOff, At: startTime}
+	if !must[bool](t)(s.SaveCycleOff(ctx, startTime, cycle, off)) || storedBMC(t, s, uuid).OffSince(startTime, startTime) {
+		t.Fatal("a cycle must go on, and its pause must not count as off")
+	}
+	mustSucceed(t, s.AbandonBMC(ctx, startTime, cycle))
+	if cycle = leaseBMCs(t, s, startTime, 1)[0]; cycle.Run.OffAt.IsZero() {
+		t.Error("a resumed cycle would power the machine off again")
+	}
+	mustSucceed(t, s.Write(ctx, "fencing", startTime, api.SystemCaller, func(tx *store.Tx) error { return errorOf(tx.RequestPowerOff(uuid, "expunged")) }))
+	if must[bool](t)(s.SaveCycleOff(ctx, startTime, cycle, off)) {
+		t.Error("the cycle would power the machine on after a request to power it off")
+	}
+	if storedBMC(t, s, uuid).OffSince(startTime, startTime) {
+		t.Error("the machine counts as off while the cycle's replica may still switch it on")
+	}
+	mustSucceed(t, s.ReleaseBMC(ctx, startTime, cycle, nodes.PowerObservation{State: api.PowerOn, At: startTime}, ""))
+	mustSucceed(t, s.ReleaseBMC(ctx, startTime, leaseBMCs(t, s, startTime, 1)[0], off, ""))
+	b := storedBMC(t, s, uuid)
+	if !b.OffSince(startTime, startTime) || b.OffSince(startTime.Add(time.Second), startTime.Add(time.Second)) || b.OffSince(startTime, startTime.Add(time.Hour)) {
+		t.Errorf("evidence: %+v", b)
+	}
+}
+
+func TestPowerOffNeedsDrainOrForce(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
+	uuid, node := poweredNode(t, s, 1)
+	off := api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionOff}
+	wantCode(t, requestPower(t, s, off), api.CodeConflict)
+	must[api.Node](t)(s.DrainNode(ctx, startTime, ada, node, api.Override{}))
+	must[int](t)(s.AdvanceNodes(ctx, startTime))
+	mustSucceed(t, requestPower(t, s, off))
+	must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.Resume))
+	poll := leaseBMCs(t, s, startTime, 1)[0]
+	if o := storedBMC(t, s, uuid).Operation; poll.Run != nil || o.Outcome != api.PowerFailed {
+		t.Errorf("the node returned to service before the action started: %+v", o)
+	}
+
+	off.Force = true
+	impacts := func([]string) []api.Impact { return []api.Impact{{Module: "db"}} }
+	if err := errorOf(s.RequestPower(ctx, startTime, ada, off, impacts)); api.ImpactsOf(err) == nil {
+		t.Errorf("unconfirmed impact: %v", err)
+	}
+	off.Confirm = []string{"db"}
+	mustSucceed(t, errorOf(s.RequestPower(ctx, startTime, ada, off, impacts)))
+	if late := leaseBMCs(t, s, startTime.Add(time.Hour), 1)[0]; late.Run != nil {
+		t.Error("an action started an hour after its request")
+	}
+}
+
+func TestPowerOnIsStaggered(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	var ids []string
+	for _, name := range []string{"a", "b", "c", "d", "e"} {
+		mustImport(t, s, api.ExpectedRow{Serial: "SER77" + name, Hostname: name})
+		ids = append(ids, expectedByHostname(t, s, name).ID)
+		confirmTestBMC(t, s, ids[len(ids)-1])
+	}
+	mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: ids, Action: api.PowerActionOn}))
+	leaseBMCs(t, s, startTime, 1)
+	leaseBMCs(t, s, startTime.Add(time.Second), 0)
+	leaseBMCs(t, s, startTime.Add(2*time.Second), 1)
+	leaseBMCs(t, s, startTime.Add(30*time.Second), 2) // three are overdue
+}

@@ -1,0 +1,270 @@
+package store
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// ownershipOf returns SQL for a machine's ownership, which is NULL if muster does not know it.
+func ownershipOf(uuid string) string {
+	return `COALESCE((SELECT o.ownership FROM machine_ownership o WHERE o.server_uuid = ` + uuid + `),
+ (SELECT CASE r.enrollment_method WHEN 'netboot' THEN 'fleet' ELSE 'shared' END FROM registrations r WHERE r.server_uuid = ` + uuid + `))`
+}
+
+// SelectBMCs reads the columns that ScanBMC expects.
+var SelectBMCs = `SELECT bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, due_at, leased_until,
+ COALESCE(` + ownershipOf("bmcs.server_uuid") + `, 'fleet'),
+ COALESCE((SELECT NULLIF(r.hostname, '') FROM registrations r WHERE r.server_uuid = bmcs.server_uuid),
+  (SELECT x.hostname FROM expected_machines x WHERE x.expected_id = bmcs.expected_id), '')
+FROM bmcs`
+
+var (
+	bmcOfMachineQuery  = db.Define("bmcs/of-machine", SelectBMCs+` WHERE server_uuid = $1 AND server_uuid <> ''`)
+	bmcOfExpectedQuery = db.Define("bmcs/of-expected", SelectBMCs+` WHERE expected_id = $1 AND expected_id <> ''`)
+	putBMCQuery        = db.Define("bmcs/put", `
+INSERT INTO bmcs (bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, pending, due_at, leased_until)
+VALUES (`+Placeholders(1, 13)+`)
+ON CONFLICT (bmc_id) DO UPDATE SET server_uuid = $2, expected_id = $3, document = $4, state = $6, observed_at = $7, error = $8, failures = $9,
+ operation = $10, pending = $11, due_at = $12, leased_until = $13`)
+	DeleteBMCQuery = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
+
+	ownershipQuery    = db.Define("ownership/get", `SELECT COALESCE(`+ownershipOf("$1")+`, 'shared')`)
+	PutOwnershipQuery = db.Define("ownership/put", `
+INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLICT (server_uuid) DO UPDATE SET ownership = $2`)
+	dropOwnershipQuery = db.Define("ownership/drop", `DELETE FROM machine_ownership WHERE server_uuid = $1`)
+)
+
+// Audit actions of power control.
+const (
+	ActionRemoveBMC    = "remove_bmc"
+	ActionRequestPower = "request_power"
+)
+
+// FindOwnership returns whether a machine is fleet-owned or shared. An unknown one is shared.
+func FindOwnership(from db.Querier, uuid string) (o api.Ownership, err error) {
+	_, err = from.Get(ownershipQuery, []any{uuid}, &o)
+	return o, err
+}
+
+// A BMC is a machine's confirmed BMC, with the last observation and the latest operation.
+type BMC struct {
+	api.BMC
+	ID, ServerUUID, ExpectedID string
+	Sealed                     []byte
+	Hostname                   string        // read only
+	Ownership                  api.Ownership // read only; shared if an expected machine enrolled that way
+
+	// State was true no earlier than ObservedAt. Decisions must use StateAt or OffSince.
+	State      api.PowerState
+	ObservedAt time.Time
+	Error      string
+	Failures   int
+	Operation  *api.PowerOperation
+
+	DueAt, LeasedUntil time.Time
+}
+
+// MachineID returns the ID by which the API names the BMC's machine.
+func (b *BMC) MachineID() string { return cmp.Or(b.ServerUUID, b.ExpectedID) }
+
+// Name returns the display name of the BMC's machine.
+func (b *BMC) Name() string { return cmp.Or(b.Hostname, b.Serial, b.MachineID()) }
+
+// Subject returns the audit subject of the BMC's machine.
+func (b *BMC) Subject() string {
+	if b.ServerUUID == "" {
+		return ExpectedSubject(b.ExpectedID)
+	}
+	return RegistrationSubject(b.ServerUUID)
+}
+
+// Controllable reports whether muster may call the BMC. b may be nil.
+func (b *BMC) Controllable() bool { return b != nil && b.Ownership == api.FleetOwned }
+
+// StateAt returns the observed state, or unknown if it is too old. b may be nil.
+func (b *BMC) StateAt(now time.Time) api.PowerState {
+	if !b.Controllable() || now.Sub(b.ObservedAt) > api.MaxPowerAge {
+		return api.PowerUnknown
+	}
+	return b.State
+}
+
+// OffSince reports whether the machine was seen off at or after since, that observation
+// is still recent, and no action is pending: it may be, or have replaced, one that is about to
+// power the machine on. b may be nil.
+func (b *BMC) OffSince(since, now time.Time) bool {
+	return b.StateAt(now) == api.PowerOff && !b.ObservedAt.Before(since) && !b.Operation.IsPending()
+}
+
+// ScanBMC reads a row of SelectBMCs.
+func ScanBMC(scan func(...any) error) (*BMC, error) {
+	b := new(BMC)
+	var document, operation string
+	var observed, due, leased int64
+	if err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, &document, &b.Sealed, &b.State, &observed, &b.Error, &b.Failures, &operation, &due, &leased, &b.Ownership, &b.Hostname); err != nil {
+		return nil, err
+	}
+	b.ObservedAt, b.DueAt, b.LeasedUntil = db.FromMicros(observed), db.FromMicros(due), db.FromMicros(leased)
+	if err := cmp.Or(json.Unmarshal([]byte(document), &b.BMC), json.Unmarshal([]byte(operation), &b.Operation)); err != nil {
+		return nil, fmt.Errorf("BMC of machine %s: %w", b.MachineID(), err)
+	}
+	return b, nil
+}
+
+// FindBMCs returns the BMCs that q selects with SelectBMCs.
+func FindBMCs(from db.Querier, q *db.Query, args ...any) (all []*BMC, err error) {
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		b, err := ScanBMC(scan)
+		all = append(all, b)
+		return err
+	})
+	return all, err
+}
+
+func findOneBMC(from db.Querier, q *db.Query, id string) (*BMC, error) {
+	all, err := FindBMCs(from, q, id)
+	if err != nil || len(all) == 0 {
+		return nil, err
+	}
+	return all[0], nil
+}
+
+// FindBMC returns the BMC of the machine with a server UUID, or nil.
+func FindBMC(from db.Querier, uuid string) (*BMC, error) {
+	return findOneBMC(from, bmcOfMachineQuery, uuid)
+}
+
+// FindExpectedBMC returns the BMC that was confirmed for an expected machine, or nil.
+func FindExpectedBMC(from db.Querier, expectedID string) (*BMC, error) {
+	return findOneBMC(from, bmcOfExpectedQuery, expectedID)
+}
+
+// PutBMC inserts or updates b. It never changes a stored password.
+func (t *Tx) PutBMC(b *BMC) error {
+	document, err := json.Marshal(b.BMC)
+	if err != nil {
+		return err
+	}
+	operation, err := json.Marshal(b.Operation)
+	if err != nil {
+		return err
+	}
+	_, err = t.Exec(putBMCQuery, b.ID, b.ServerUUID, b.ExpectedID, string(document), b.Sealed, string(b.State), db.Micros(b.ObservedAt), b.Error, b.Failures,
+		string(operation), b.Operation.IsPending(), db.Micros(b.DueAt), db.Micros(b.LeasedUntil))
+	return err
+}
+
+// RemoveBMC ends the power control of a machine and audits why. b may be nil.
+func (t *Tx) RemoveBMC(b *BMC, reason string) error {
+	if b == nil {
+		return nil
+	}
+	if _, err := t.Audit(ActionRemoveBMC, b.Subject(), db.Detail{"address": b.Address, "reason": reason}); err != nil {
+		return err
+	}
+	return t.UpdateOne(DeleteBMCQuery, b.ID)
+}
+
+// QueuePower makes o the BMC's pending operation, in place of any other, and audits it.
+func (t *Tx) QueuePower(b *BMC, o api.PowerOperation, reason string) error {
+	d := db.Detail{"operation_id": o.ID, "action": o.Action}
+	if o.Device != "" {
+		d["device"] = o.Device
+	}
+	if reason != "" {
+		d["reason"] = reason
+	}
+	if b.Operation.IsPending() {
+		d["replaces"] = b.Operation.ID
+	}
+	if _, err := t.Audit(ActionRequestPower, b.Subject(), d); err != nil {
+		return err
+	}
+	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending
+	b.Operation, b.DueAt = &o, o.StartAt
+	return t.PutBMC(b)
+}
+
+// powerOffRetryInterval keeps a caller that asks on every tick from hammering a broken BMC.
+const powerOffRetryInterval = time.Minute
+
+// RequestPowerOff has a machine powered off regardless of the disruption budget, and reports
+// whether it has a BMC that muster may use. The request replaces any other action. It is not
+// repeated while one is pending or has just failed. See BMC.OffSince for the result.
+func (t *Tx) RequestPowerOff(uuid, reason string) (controllable bool, err error) {
+	b, err := FindBMC(t, uuid)
+	if err != nil || !b.Controllable() {
+		return false, err
+	}
+	if o := b.Operation; o != nil && o.Action == api.PowerActionOff && o.Force &&
+		(o.IsPending() || o.Outcome == api.PowerFailed && t.Now.Sub(o.FinishedAt) < powerOffRetryInterval) {
+		return true, nil
+	}
+	id, err := t.Store.NewUUID(t.Now.UnixMilli())
+	if err != nil {
+		return false, err
+	}
+	return true, t.QueuePower(b, api.PowerOperation{ID: id, Action: api.PowerActionOff, Force: true, StartAt: t.Now}, reason)
+}
+
+// attachExpectedBMC gives the BMC of an expected machine to the registration that matched it.
+// A match by MAC address alone is not enough, because the BMC has proved only the serial number.
+func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {
+	b, err := FindExpectedBMC(t, expectedID)
+	if err != nil || b == nil || b.ServerUUID != "" || !strings.EqualFold(b.Serial, r.Serial) {
+		return err
+	}
+	if own, err := FindBMC(t, r.ServerUUID); err != nil || own != nil {
+		return cmp.Or(err, t.RemoveBMC(b, "its machine already has a BMC"))
+	}
+	b.ServerUUID = r.ServerUUID
+	return t.PutBMC(b)
+}
+
+// DetachExpectedBMC is called when an imported row is removed or describes another machine.
+// A machine that has appeared keeps its BMC.
+func (t *Tx) DetachExpectedBMC(expectedID, reason string) error {
+	b, err := FindExpectedBMC(t, expectedID)
+	if err != nil || b == nil {
+		return err
+	}
+	if b.ServerUUID == "" {
+		return t.RemoveBMC(b, reason)
+	}
+	b.ExpectedID = ""
+	return t.PutBMC(b)
+}
+
+// endPowerControl removes the BMC of a machine that a transition deletes or removes gracefully,
+// because it may then be someone else's. An expunged machine keeps its BMC, for fencing.
+func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
+	deleted := old.Registration != lifecycle.NoRegistration && next.Registration == lifecycle.NoRegistration
+	removed := old.NodeState != api.NodeDecommissioned && next.NodeState == api.NodeDecommissioned && next.NodePolicy != api.PolicyExpunged
+	expired := deleted && t.Caller == api.SystemCaller
+	if !deleted && !removed || expired && m.Tombstone != nil {
+		return nil
+	}
+	reason := "its node was removed"
+	if deleted {
+		reason = "its registration was deleted"
+		if _, err := t.Exec(dropOwnershipQuery, m.UUID); err != nil {
+			return err
+		}
+	}
+	b, err := FindBMC(t, m.UUID)
+	if err != nil || b == nil {
+		return err
+	}
+	if expired && b.ExpectedID != "" { // the machine is expected again
+		b.ServerUUID = ""
+		return t.PutBMC(b)
+	}
+	return t.RemoveBMC(b, reason)
+}
