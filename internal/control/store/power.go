@@ -197,7 +197,8 @@ const powerOffRetryInterval = time.Minute
 
 // RequestPowerOff has a machine powered off regardless of the disruption budget, and reports
 // whether it has a BMC that muster may use. The request replaces any other action. It is not
-// repeated while one is pending or has just failed. See BMC.OffSince for the result.
+// repeated while one is pending or has just failed. See BMC.OffSince for the result,
+// and check that first: it is false while a request is pending.
 func (t *Tx) RequestPowerOff(uuid, reason string) (controllable bool, err error) {
 	b, err := FindBMC(t, uuid)
 	if err != nil || !b.Controllable() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -19,6 +20,9 @@ func (p powerTarget) bmcIdentity() (id BMCIdentity, err error) {
 		return id, err
 	}
 	if m := p.registered; m != nil {
+		if slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool { return r.AssignedUUID == m.UUID }) {
+			return BMCIdentity{Serial: m.Registration.Serial}, nil // its BMC knows only the firmware's UUID
+		}
 		return BMCIdentity{m.UUID, m.Registration.Serial}, nil
 	}
 	if p.expected.Serial == "" {
