@@ -77,13 +77,8 @@ func (b *BMC) MachineID() string { return cmp.Or(b.ServerUUID, b.ExpectedID) }
 // Name returns the display name of the BMC's machine.
 func (b *BMC) Name() string { return cmp.Or(b.Hostname, b.Serial, b.MachineID()) }
 
-// Subject returns the audit subject of the BMC's machine.
-func (b *BMC) Subject() string {
-	if b.ServerUUID == "" {
-		return ExpectedSubject(b.ExpectedID)
-	}
-	return RegistrationSubject(b.ServerUUID)
-}
+// PowerSubject returns the audit subject of a machine's BMC, ownership and power actions.
+func PowerSubject(machine string) string { return "power/" + machine }
 
 // Controllable reports whether muster may call the BMC. b may be nil.
 func (b *BMC) Controllable() bool { return b != nil && b.Ownership == api.FleetOwned }
@@ -166,7 +161,7 @@ func (t *Tx) RemoveBMC(b *BMC, reason string) error {
 	if b == nil {
 		return nil
 	}
-	if _, err := t.Audit(ActionRemoveBMC, b.Subject(), db.Detail{"address": b.Address, "reason": reason}); err != nil {
+	if _, err := t.Audit(ActionRemoveBMC, PowerSubject(b.MachineID()), db.Detail{"address": b.Address, "reason": reason}); err != nil {
 		return err
 	}
 	return t.UpdateOne(DeleteBMCQuery, b.ID)
@@ -184,7 +179,7 @@ func (t *Tx) QueuePower(b *BMC, o api.PowerOperation, reason string) error {
 	if b.Operation.IsPending() {
 		d["replaces"] = b.Operation.ID
 	}
-	if _, err := t.Audit(ActionRequestPower, b.Subject(), d); err != nil {
+	if _, err := t.Audit(ActionRequestPower, PowerSubject(b.MachineID()), d); err != nil {
 		return err
 	}
 	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending

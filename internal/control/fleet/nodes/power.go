@@ -131,7 +131,7 @@ func (s *Service) SetOwnership(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		if o != p.ownership {
-			if _, err := t.Audit(ActionSetOwnership, store.RegistrationSubject(p.id), db.Detail{"ownership": o}); err != nil {
+			if _, err := t.Audit(ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": o}); err != nil {
 				return err
 			}
 		}

@@ -95,7 +95,7 @@ func (s *Service) ConfirmBMC(ctx context.Context, now time.Time, by api.Caller, 
 		if b.Sealed, err = t.SealJSON(v.ConfirmBMCRequest, bmcOwner(id)); err != nil {
 			return err
 		}
-		if _, err := t.Audit(ActionConfirmBMC, b.Subject(), db.Detail{"bmc": b.BMC}); err != nil {
+		if _, err := t.Audit(ActionConfirmBMC, store.PowerSubject(b.MachineID()), db.Detail{"bmc": b.BMC}); err != nil {
 			return err
 		}
 		if err := t.PutBMC(b); err != nil {

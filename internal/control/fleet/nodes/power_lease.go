@@ -142,7 +142,7 @@ func finishOperation(t *store.Tx, b *store.BMC, failure string) error {
 	if failure != "" {
 		o.Outcome, action, d["error"] = api.PowerFailed, ActionPowerFailed, failure
 	}
-	_, err := t.Audit(action, b.Subject(), d)
+	_, err := t.Audit(action, store.PowerSubject(b.MachineID()), d)
 	return err
 }
 
