@@ -66,7 +66,7 @@ type Controller interface {
 	// SetIdentify switches the identify light.
 	SetIdentify(ctx context.Context, on bool) error
 	// Console opens the serial console, which lasts until it is closed or ctx ends.
-	// Until then, no other method may be called. Only IPMI has one.
+	// Until then, no other method may be called. It always uses IPMI.
 	Console(ctx context.Context) (io.ReadWriteCloser, error)
 	// Close ends the session on the BMC, even if the context of Connect has ended.
 	Close() error

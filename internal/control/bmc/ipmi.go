@@ -33,6 +33,9 @@ const (
 	codeWrongState    = 0xd5
 )
 
+// ipmiPort is a variable for tests.
+var ipmiPort = "623"
+
 var errCipherSuite = errors.New("the BMC refused the cipher suite")
 
 type ipmiDriver struct {
@@ -85,7 +88,7 @@ func connectIPMI(ctx context.Context, e Endpoint, expected Identity) (driver, er
 // failure and starts a goroutine that competes with the console for packets.
 func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	e := d.endpoint
-	host, port, err := splitAddress(e.Address, "623")
+	host, port, err := splitAddress(e.Address, ipmiPort)
 	if err != nil {
 		return err
 	}

@@ -100,6 +100,23 @@ func TestIPMIConsole(t *testing.T) {
 	}
 }
 
+func TestRedfishConsoleUsesIPMI(t *testing.T) {
+	server, power := newServer(redfish.Traits{})
+	sim := ipmisim.Start(t, ipmisim.Config{UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: power})
+	defer func(port string) { ipmiPort = port }(ipmiPort)
+	_, ipmiPort, _ = net.SplitHostPort(sim.Address)
+	e := listen(t, server)
+	_, err := connect(t, e).Console(t.Context())
+	wantError(t, err, ErrUnsupported) // cipher suite 3 is not allowed
+	e.AllowCipherSuite3 = true
+	for range 2 { // the second time shows that Close released the console
+		c := connect(t, e)
+		_, err = c.Console(t.Context())
+		check(t, err)
+		check(t, c.Close())
+	}
+}
+
 // relay forwards the datagrams of one client to a BMC, and answers with what tamper makes
 // of each reply.
 func relay(t *testing.T, address string, tamper func(reply []byte) [][]byte) string {

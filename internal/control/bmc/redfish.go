@@ -69,6 +69,8 @@ func (r *resource) identity() Identity {
 func (r *resource) is(expected Identity) bool { return r.identity().matches(expected, r.SKU) }
 
 type redfishDriver struct {
+	endpoint   Endpoint
+	ipmi       driver // for the console
 	transport  *pinnedTransport
 	client     *gofish.APIClient
 	hasSession bool
@@ -81,7 +83,7 @@ func connectRedfish(ctx context.Context, e Endpoint, expected Identity) (driver,
 	if err != nil {
 		return nil, err
 	}
-	d := &redfishDriver{transport: transport, expected: expected}
+	d := &redfishDriver{endpoint: e, transport: transport, expected: expected}
 	// Basic authentication leaves no session behind, even if musterd is killed. A second
 	// attempt with a wrong password would count towards a lockout, so only a BMC that does
 	// not offer Basic gets one.
@@ -350,12 +352,27 @@ func (d *redfishDriver) requestIdentify(ctx context.Context, on bool) (readBack,
 
 var errLightUnchanged = errors.New("the light has not changed")
 
-func (d *redfishDriver) console(context.Context) (io.ReadWriteCloser, error) {
-	return nil, fmt.Errorf("a serial console is %w by Redfish; use IPMI for this BMC", ErrUnsupported)
+// console uses IPMI on the same host, because Redfish carries no console. That needs no pin:
+// IPMI never sends the password, and the BMC must prove that it knows it first.
+func (d *redfishDriver) console(ctx context.Context) (_ io.ReadWriteCloser, err error) {
+	if _, err := d.system(ctx); err != nil {
+		return nil, err
+	}
+	if d.ipmi == nil {
+		e := d.endpoint
+		e.Address = net.JoinHostPort(d.transport.host, ipmiPort)
+		if d.ipmi, err = connectIPMI(ctx, e, d.expected); err != nil {
+			return nil, fmt.Errorf("it needs IPMI over LAN on port %s, with the same account: %w", ipmiPort, err)
+		}
+	}
+	return d.ipmi.console(ctx)
 }
 
 func (d *redfishDriver) close(ctx context.Context) error {
 	defer d.transport.next.CloseIdleConnections()
+	if d.ipmi != nil {
+		logOut(d.ipmi)
+	}
 	if !d.hasSession {
 		return nil
 	}

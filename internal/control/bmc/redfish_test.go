@@ -156,8 +156,6 @@ func TestRedfishUnsupported(t *testing.T) {
 	power.PowerOn("")
 	wantError(t, c.SetPower(t.Context(), api.PowerOff), ErrUnsupported)
 	wantError(t, c.SetNextBoot(t.Context(), api.BootDeviceNetwork), ErrUnsupported)
-	_, err := c.Console(t.Context())
-	wantError(t, err, ErrUnsupported)
 }
 
 func TestIdentityMatches(t *testing.T) {
