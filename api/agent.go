@@ -20,6 +20,9 @@ type AgentService interface {
 	Refresh(ctx context.Context, r RefreshRequest) (Registration, error)
 	// Heartbeat reports that the machine is alive. It needs the machine's agent key.
 	Heartbeat(ctx context.Context, h Heartbeat) (HeartbeatReply, error)
+	// ConfirmStopped reports that an expunged machine has stopped its work. It needs only the
+	// revoked agent key, which no other call accepts.
+	ConfirmStopped(ctx context.Context, c StopConfirmation) (StopReceipt, error)
 }
 
 // A RegisterRequest starts enrollment by claim code. ConsolePort and ConsolePin must be

@@ -32,6 +32,9 @@ type NodeService interface {
 	// ExpungeNode permanently cuts a node off from the fleet, without waiting for its
 	// agent or workloads.
 	ExpungeNode(ctx context.Context, nodeID string, x ExpungeRequest) (NodeDetail, error)
+	// FenceNode records an operator's assertion that an expunged node's machine is off, so
+	// that placements which must not run twice are replaced. A fenced node is left unchanged.
+	FenceNode(ctx context.Context, nodeID string, r FenceRequest) (NodeDetail, error)
 	// AcknowledgeForeign accepts the loss of the workloads that currently run on the node and are
 	// not managed by muster.
 	AcknowledgeForeign(ctx context.Context, nodeID string) (NodeDetail, error)
@@ -117,6 +120,9 @@ type Node struct {
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`
 	Note      string            `json:"note,omitempty"`
+	// Fence is set once the node is expunged. Nodes that were expunged before muster had
+	// fencing have none, and count as fenced.
+	Fence *Fence `json:"fence,omitempty"`
 	// Status is set only in lists, by NodeFilter.WithStatus, unless the node is decommissioned.
 	Status *NodeStatus `json:"status,omitempty"`
 }
@@ -159,6 +165,8 @@ type NodeDetail struct {
 	// cannot be published.
 	DeliveryFailure *DeliveryFailure `json:"delivery_failure,omitempty"`
 	Expunged        *Expunged        `json:"expunged,omitempty"`
+	// ExpungeSteps is the progress of the node's expunge.
+	ExpungeSteps []ExpungeStep `json:"expunge_steps,omitempty"`
 	// AgentRollback is set while the agent runs in place of an update that failed.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
 	// InitrdOnlyImage is the name of the image that the node boots, if that image has
@@ -189,6 +197,8 @@ type RemoveNodeRequest struct {
 type ExpungeRequest struct {
 	Confirm string `json:"confirm"`
 	Reason  string `json:"reason"` // one line, for the audit log
+	// ConfirmOff also fences a node, like a FenceRequest. It is invalid for a disk.
+	ConfirmOff bool `json:"confirm_off,omitempty"`
 }
 
 // Expunged records when, by whom and why a machine was expunged, and which booters have
@@ -199,9 +209,6 @@ type Expunged struct {
 	Reason  string               `json:"reason,omitempty"`
 	Seq     int64                `json:"seq"`
 	Booters []BooterConfirmation `json:"booters,omitempty"`
-	// PowerVerified reports that the machine was confirmed to be powered off. Nothing
-	// sets it yet. Until it is set, the machine's workloads may still be running.
-	PowerVerified bool `json:"power_verified"`
 }
 
 // A BooterConfirmation reports whether a booter has received a change, such as an

@@ -42,6 +42,8 @@ type PlanLine struct {
 	Module    string `json:"module,omitempty"`
 	Placement string `json:"placement_id,omitempty"`
 	Text      string `json:"text"`
+	// AwaitsFence is set on the wait for evidence that the placement, on an expunged node, has stopped.
+	AwaitsFence bool `json:"awaits_fence,omitempty"`
 }
 
 // A PlanRun is the most recent planner run of the control plane replica that answered.
@@ -61,7 +63,8 @@ type WhatIf struct {
 	Disk         string         `json:"disk_id,omitempty"`
 	AddModule    *module.Module `json:"add_module,omitempty"`
 	RemoveModule string         `json:"remove_module,omitempty"`
-	Force        bool           `json:"force,omitempty"` // exempts the node's drain or removal from the disruption budget
+	Force        bool           `json:"force,omitempty"`       // exempts the node's drain or removal from the disruption budget
+	ConfirmOff   bool           `json:"confirm_off,omitempty"` // the expunged node is also fenced
 }
 
 // A PlanPreview compares the blueprint that the planner would create next with the

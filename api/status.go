@@ -140,6 +140,7 @@ type AttentionKind string
 const (
 	AttentionRecovery           AttentionKind = "recovery_mode"
 	AttentionNodesHeld          AttentionKind = "nodes_held"
+	AttentionFenceWaiting       AttentionKind = "fence_waiting"
 	AttentionBelowMinimum       AttentionKind = "below_minimum"
 	AttentionPoolUnhealthy      AttentionKind = "pool_unhealthy"
 	AttentionDiskMissing        AttentionKind = "disk_missing"
@@ -169,7 +170,7 @@ const (
 
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
-	AttentionRecovery, AttentionNodesHeld,
+	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
@@ -180,7 +181,7 @@ var AttentionKinds = []AttentionKind{
 // Severity returns the severity of the items of this kind.
 func (k AttentionKind) Severity() Severity {
 	switch k {
-	case AttentionRecovery, AttentionNodesHeld, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown:
+	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting:
 		return SeverityInfo

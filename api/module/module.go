@@ -153,6 +153,13 @@ type Hook struct {
 // replacement is up.
 func (m *Module) StartsFirst() bool { return m.Moves != Restart }
 
+// IsExclusive reports whether a lost placement is replaced only on evidence that it has
+// stopped. That holds for a module that moves by restart or live, and for a singleton: one
+// replica or one pinned node, with no explicit strategy.
+func (m *Module) IsExclusive() bool {
+	return m.Moves == Restart || m.Moves == Live || m.Moves == "" && m.Place.Replicas+len(m.Place.Pinned) == 1
+}
+
 // Surges reports whether a new version replaces replicas instead of restarting them.
 func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live }
 

@@ -202,6 +202,12 @@ func (h *simulatedHost) Mirror() error {
 // no load on the control plane.
 func (h *simulatedHost) Expunged(string) bool { return false }
 
+func (h *simulatedHost) CheckCredential() error { return nil }
+func (h *simulatedHost) PowerOff() error        { return errors.ErrUnsupported }
+func (h *simulatedHost) ConfirmStopped() (api.StopReceipt, error) {
+	return api.StopReceipt{}, errors.ErrUnsupported
+}
+
 // Health reports nothing, because the benchmark module has no health checks.
 func (h *simulatedHost) Health() error       { return nil }
 func (h *simulatedHost) Probe()              {}

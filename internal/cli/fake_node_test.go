@@ -95,6 +95,11 @@ func (m *fakeFleet) ExpungeNode(ctx context.Context, id string, x api.ExpungeReq
 	return m.Node(ctx, id)
 }
 
+func (m *fakeFleet) FenceNode(ctx context.Context, id string, r api.FenceRequest) (api.NodeDetail, error) {
+	m.appendAudit("fence", "node/"+id)
+	return m.Node(ctx, id)
+}
+
 func (m *fakeFleet) AcknowledgeForeign(ctx context.Context, id string) (api.NodeDetail, error) {
 	d, err := m.Node(ctx, id)
 	for i := range d.Foreign {

@@ -21,8 +21,11 @@ its boot records are no longer served, its disks are expunged and its placements
 lost. A tombstone blocks the machine from registering until an operator readmits it.
 This cannot be undone.
 
-Expunge does not wait for anything, including other schedulers' claims. To remove a
-working node, use graceful-remove.
+Expunge does not wait for other schedulers' claims. To remove a working node, use
+graceful-remove.
+
+A placement that must not run twice is replaced only once the node is fenced: see
+"muster node fence". --wait prints each step, and ends when the replacements are up.
 
 Requires an admin login, the machine's serial number and a reason. Expunging a node
 again keeps the original reason.`,
@@ -35,9 +38,9 @@ again keeps the original reason.`,
 				return err
 			}
 			change := pendingChange{action: "expunge node " + n.Title(), warning: "the node will be permanently removed and all of its placements lost",
-				hardware: machineIdentity(d.ServerUUID, d.Serial, d.Hostname), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Node: n.ID}}
+				hardware: machineIdentity(d.ServerUUID, d.Serial, d.Hostname), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Node: n.ID, ConfirmOff: x.ConfirmOff}}
 			change.request = func(ctx context.Context) error {
-				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: x.Reason}))
+				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: x.Reason, ConfirmOff: x.ConfirmOff}))
 			}
 			if x.Confirm, err = a.confirmChangeBySerial(c, change); err != nil {
 				return err
@@ -45,16 +48,20 @@ again keeps the original reason.`,
 			if d, err = f.ExpungeNode(c.Context(), n.ID, x); err != nil {
 				return err
 			}
-			return a.printResultAndWait(c.Context(), &d, nodeReachesPolicy(f, &d.Node), func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), &d, waitForAll([]waitCondition{nodeReachesPolicy(f, &d.Node), a.expungeIsDone(f, &d)}), func(w io.Writer) {
 				fmt.Fprintf(w, "%s (%s) expunged\n", d.ID, nodeName(d.Node))
 				a.printNodeClaims(w, d)
 				a.printTombstone(w, d.Expunged)
+				if !a.shared.wait {
+					a.printExpungeSteps(w, d.ExpungeSteps)
+				}
 				fmt.Fprintf(a.stderr, "see booter confirmations: muster node show %s\n", api.ShortID(d.ID))
 				a.printProgressHint(api.SubjectNode, api.ShortID(d.ID))
 			})
 		}),
 	}
 	requireReason(c, &x.Reason)
+	c.Flags().BoolVar(&x.ConfirmOff, "confirm-off", false, confirmOffUsage)
 	return c
 }
 

@@ -87,9 +87,6 @@ func (a *app) printTombstone(w io.Writer, x *api.Expunged) {
 		line += ": " + sanitize(x.Reason)
 	}
 	fmt.Fprintln(w, a.colorize(red, line))
-	if !x.PowerVerified {
-		fmt.Fprintln(w, "power-off was not verified: its workloads may still be running")
-	}
 	if len(x.Booters) > 0 {
 		fmt.Fprintln(w, a.formatConfirmations(x.Booters))
 	}

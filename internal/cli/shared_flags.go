@@ -80,6 +80,7 @@ var commandTraits = map[string]commandTrait{
 	"node add":                   destroysData | asynchronous,
 	"node declare":               previewable | asynchronous,
 	"node expunge":               destroysData | asynchronous,
+	"node fence":                 previewable | asynchronous,
 	"node graceful-remove":       destructive | asynchronous,
 	"node grant":                 asynchronous,
 	"node grants":                watchable,

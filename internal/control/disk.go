@@ -24,6 +24,9 @@ func (s session) TransitionDisk(ctx context.Context, diskID string, e api.Event)
 }
 
 func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
+	if x.ConfirmOff {
+		return api.NodeDisk{}, api.Invalid("confirm_off", "applies only to nodes; a disk's placements are replaced when its agent confirms or its node is fenced")
+	}
 	return s.store.TransitionDisk(ctx, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
 }
 

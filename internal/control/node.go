@@ -36,6 +36,9 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	} else if o != nil && findCommand(d, o.Kind) == nil {
 		d.Commands = append(d.Commands, *o)
 	}
+	if d.ExpungeSteps, err = s.expungeSteps(ctx, &d); err != nil {
+		return d, err
+	}
 	if d.Load, err = s.store.NodeLoad(ctx, nodeID); err != nil {
 		return d, err
 	}
@@ -113,7 +116,11 @@ func (s session) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNode
 }
 
 func (s session) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
-	return s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)
+	d, err := s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)
+	if err == nil {
+		d.ExpungeSteps, err = s.expungeSteps(ctx, &d)
+	}
+	return d, err
 }
 
 func (s session) AcknowledgeForeign(ctx context.Context, nodeID string) (api.NodeDetail, error) {

@@ -34,7 +34,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		if n.Disconnected {
 			n.InitrdOnlyImage, n.LastContact = from.InitrdOnlyImage, lastContact(from, now)
 		}
-		n.Forced, n.Boot = from.ForceReason != "", plannedBoot(from)
+		n.Forced, n.Unfenced, n.Boot = from.ForceReason != "", from.Unfenced(), plannedBoot(from)
 		n.Disks = plannedDisks(from)
 		addClaims(n, from.Claims)
 		if from.HasInventory {

@@ -107,6 +107,7 @@ func TestLostPlacementCallsWebhook(t *testing.T) {
 	lost.powerOff()
 	generation := lost.targetNode().Generation
 	lost.expunge()
+	lost.fence()
 	f.waitFor("module is rescheduled", func() bool { return strings.Contains(f.namesRunning("one"), fmt.Sprintf("w%d", other.n)) })
 	f.waitFor("webhook succeeds", func() bool {
 		p.advance(time.Minute) // skip the retry delays

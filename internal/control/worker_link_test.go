@@ -39,6 +39,14 @@ func (w *worker) Recover() error            { return nil }
 func (w *worker) MarkProven() error         { return nil }
 func (w *worker) Updated() bool             { return false }
 
+func (w *worker) CheckCredential() error { return nil }
+func (w *worker) PowerOff() error        { return errors.New("test workers cannot power off") }
+
+// ConfirmStopped fails, so that tests decide which evidence a fence gets.
+func (w *worker) ConfirmStopped() (api.StopReceipt, error) {
+	return api.StopReceipt{}, errors.New("test workers do not confirm")
+}
+
 func (w *worker) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone(w.f.ca, w.key, tombstone)
 }

@@ -157,6 +157,7 @@ func flowExpunge(t *testing.T, f *realFleet) {
 	f.waitUntil("there is a spare node", func() bool { return spare.state() == api.NodeInService })
 	m.powerOff()
 	f.expungeAndCheck(m)
+	f.mustSucceed(f.admin.FenceNode(t.Context(), node, api.FenceRequest{ConfirmOff: true, Reason: "test"}))
 	f.waitUntil("the replica has moved and the webhook was called", func() bool { return len(f.servingMachines()) == 3 && h.received("lost_placement") })
 	f.waitUntil("it is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
 	if all := f.placements("db"); len(all) != 3 || strings.Contains(strings.Join(all, ","), name+" ") {

@@ -36,7 +36,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	checkpoint := credential.LoadCheckpoint(dir)
 	ctx, stop := context.WithCancel(api.WithCheckpoint(ctx, checkpoint.Get))
 	defer stop()
-	l := &link{ctx: ctx, checkpoint: checkpoint, stop: stop, e: e, dir: dir, credential: c, restart: e.linuxMachine().Restart}
+	l := &link{ctx: ctx, checkpoint: checkpoint, stop: stop, e: e, dir: dir, credential: c, restart: e.linuxMachine().Restart, powerOff: e.linuxMachine().PowerOff}
 	if err := l.acquireRunLock(); err != nil {
 		return err
 	}
@@ -125,6 +125,7 @@ type link struct {
 	described       digest
 	hardware        digest
 	restart         func() error // reboots the machine
+	powerOff        func() error
 	describedAt     time.Duration
 	// describedDisks records which declared disks were present at describedAt, when the
 	// inventory was last sent. A change is reported immediately.

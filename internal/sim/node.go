@@ -36,6 +36,10 @@ type Transport interface {
 	// Expunged reports whether the node's CA signed this tombstone, the notice that the
 	// node was expunged.
 	Expunged(tombstone string) bool
+	// ConfirmStopped reports, with the revoked key, that the node's workloads have stopped.
+	ConfirmStopped() (api.StopReceipt, error)
+	// PowerOff schedules a shutdown and returns.
+	PowerOff() error
 	// DeleteIdentity discards the node's credentials.
 	DeleteIdentity() error
 	// Reboot schedules a reboot and returns.
@@ -189,6 +193,16 @@ func (l *Session) Node() string { return l.transport.Node() }
 
 // Expunged implements agent.Link.
 func (l *Session) Expunged(tombstone string) bool { return l.transport.Expunged(tombstone) }
+
+// CheckCredential implements agent.Link. It does not ask, because simulated workloads start
+// with their machine, before the agent.
+func (l *Session) CheckCredential() error { return nil }
+
+// ConfirmStopped implements agent.Link.
+func (l *Session) ConfirmStopped() (api.StopReceipt, error) { return l.transport.ConfirmStopped() }
+
+// PowerOff implements agent.Link.
+func (l *Session) PowerOff() error { return l.transport.PowerOff() }
 
 // Recover implements agent.Link.
 func (l *Session) Recover() error {

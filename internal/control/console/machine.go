@@ -127,15 +127,15 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 	}
 	if x := cmp.Or(node.Expunged, orZero(m.RegistrationRecord).Tombstone); x != nil {
 		n := notice{Tone: danger, Title: "Expunged " + relativeTime(x.At, r.now) + " by " + x.By, Text: sentence(x.Reason)}
-		if !x.PowerVerified {
-			n.Items = append(n.Items, "Power-off was not verified, so its workloads may still be running.")
-		}
 		for _, b := range x.Booters {
 			if !b.Confirmed {
 				n.Items = append(n.Items, "Booter "+b.Booter+" has not received the change.")
 			}
 		}
 		notices = append(notices, n)
+	}
+	if len(node.ExpungeSteps) > 0 {
+		notices = append(notices, expungeCard(r, node))
 	}
 	if warnings := orZero(m.RegistrationRecord).Warnings; len(warnings) > 0 {
 		n := notice{Tone: warning, Title: "Some values that the machine reported could not be used"}

@@ -157,8 +157,8 @@ var nodeActions = []machineAction{
 				d.Details = append(d.Details, notice{Tone: danger, Title: "This node is connected", Text: "To keep its data and avoid an outage, remove it from the fleet instead."})
 			}
 			reason := d.auditReason(true)
-			x := api.ExpungeRequest{Reason: reason.text, Confirm: confirmMachine(d, m.MachineView)}
-			d.Command, d.Done = command("node", "expunge", m.NodeID, reason.option()), "Expunged "+m.Name
+			x := api.ExpungeRequest{Reason: reason.text, ConfirmOff: d.checkbox(confirmOffField, false), Confirm: confirmMachine(d, m.MachineView)}
+			d.Command, d.Done = command("node", "expunge", m.NodeID, toggle("confirm-off", x.ConfirmOff), reason.option()), "Expunged "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x)) }
 			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.Expunge, Node: m.NodeID})
 		},

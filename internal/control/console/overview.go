@@ -76,6 +76,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("Review", "/audit/recovery")}
 	case a.Kind == api.AttentionSetupFailed:
 		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
+	case a.Kind == api.AttentionFenceWaiting:
+		i.Buttons = []button{r.button("node-fence", "id", a.Object.ID)}
 	case a.Kind == api.AttentionDrainWaiting:
 		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionApplyFailed:

@@ -89,7 +89,7 @@ func PagePatterns() []string { return slices.Sorted(maps.Keys(allPages())) }
 // allActions returns the actions of all resources.
 func allActions() []*action {
 	return slices.Concat(
-		moduleActions, claimActions, rolloutActions, budgetActions, planActions, blueprintActions,
+		moduleActions, claimActions, fenceActions, rolloutActions, budgetActions, planActions, blueprintActions,
 		allMachineActions(),
 		diskActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,

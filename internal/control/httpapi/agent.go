@@ -25,6 +25,10 @@ func (a *API) registerAgentRoutes() {
 		func(ctx context.Context, s Session, in *body[api.EnrollRequest]) (api.EnrollReply, error) {
 			return s.Enroll(ctx, in.Body)
 		})
+	handleJSON(a, op{method: post, path: "/v1/agent/stopped", id: "confirm-stopped", summary: "Confirm, with its revoked key, that an expunged machine has stopped its work", actions: anyOf(api.ActRegister)},
+		func(ctx context.Context, s Session, in *body[api.StopConfirmation]) (api.StopReceipt, error) {
+			return s.ConfirmStopped(ctx, in.Body)
+		})
 	handleJSON(a, op{method: post, path: "/v1/agent/refresh", id: "refresh", summary: "Update an enrolled machine's registration", actions: anyOf(api.ActRefresh), lenient: true},
 		func(ctx context.Context, s Session, in *body[api.RefreshRequest]) (api.Registration, error) {
 			return s.Refresh(ctx, in.Body)

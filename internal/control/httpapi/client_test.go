@@ -263,6 +263,8 @@ var methodCalls = []methodCall{
 		return e.TransitionNode(c, "n", "graceful_remove")
 	}),
 	call2("ExpungeNode", "admin", allServices.ExpungeNode),
+	call2("FenceNode", "admin", allServices.FenceNode),
+	call1("ConfirmStopped", "", allServices.ConfirmStopped),
 	call1("AcknowledgeForeign", "admin", allServices.AcknowledgeForeign),
 	call0("TransitionDisk", "admin", func(e allServices, c context.Context) (api.NodeDisk, error) {
 		return e.TransitionDisk(c, "d", "remove_disk")

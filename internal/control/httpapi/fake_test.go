@@ -354,6 +354,12 @@ func (s session) TransitionNode(_ ctx, id string, e api.Event) (api.Node, error)
 func (s session) ExpungeNode(_ ctx, id string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	return fakeResult[api.NodeDetail](s.f, "ExpungeNode", id, x)
 }
+func (s session) FenceNode(_ ctx, id string, r api.FenceRequest) (api.NodeDetail, error) {
+	return fakeResult[api.NodeDetail](s.f, "FenceNode", id, r)
+}
+func (s session) ConfirmStopped(_ ctx, c api.StopConfirmation) (api.StopReceipt, error) {
+	return fakeResult[api.StopReceipt](s.f, "ConfirmStopped", c)
+}
 func (s session) AcknowledgeForeign(_ ctx, id string) (api.NodeDetail, error) {
 	return fakeResult[api.NodeDetail](s.f, "AcknowledgeForeign", id)
 }

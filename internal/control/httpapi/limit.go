@@ -79,6 +79,7 @@ var limitsByRoute = map[string]routeLimits{
 	"finish-sso-login":  {body: ssoFinishLimit, stores: storesToken},
 	"register":          {body: bodyLimit, stores: storesUnapproved},
 	"register-status":   {stores: "one key, after approval"},
+	"confirm-stopped":   {body: loginLimit, stores: "one audit entry for each expunged node"},
 	"enroll":            {body: bodyLimit, stores: "one machine for each token"},
 
 	"refresh":           {body: sysinfoLimit, values: hardwareValues, queue: nodeQueue, stores: "the newest sysinfo and 50 inventories"},

@@ -50,6 +50,10 @@ func (a *API) registerNodeRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.ExpungeRequest]) (api.NodeDetail, error) {
 			return s.ExpungeNode(ctx, in.ID, in.Body)
 		})
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/fence", id: "fence-node", dryRun: true, summary: "Assert that an expunged node is off", actions: anyOf(api.ActExpunge)},
+		func(ctx context.Context, s Session, in *idBody[api.FenceRequest]) (api.NodeDetail, error) {
+			return s.FenceNode(ctx, in.ID, in.Body)
+		})
 	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/acknowledge-foreign", id: "acknowledge-foreign", summary: "Accept the loss of workloads that muster does not manage", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idInput) (api.NodeDetail, error) {
 			return s.AcknowledgeForeign(ctx, in.ID)

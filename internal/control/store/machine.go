@@ -204,7 +204,7 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		// Remember the revoked key of an approved machine: if the machine is expunged
 		// later, a request with that key must get the expunged error.
 		if m.StoredState == api.Approved {
-			if _, err := t.Exec(recordRevokedKeyQuery, m.UUID, db.Micros(t.Now)); err != nil {
+			if err := t.recordRevokedKey(m); err != nil {
 				return err
 			}
 		}

@@ -13,6 +13,7 @@ import (
 )
 
 const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir, note,
+ fence, fence_since, fenced_at, fenced_by, fence_reason,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + heldCondition + `), '')`
 
@@ -32,11 +33,17 @@ UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5, force_reason 
 // ScanNode reads a row of NodeColumns.
 func ScanNode(scan func(...any) error) (api.Node, error) {
 	var n api.Node
-	var created int64
-	var seen *int64
+	var fence api.Fence
+	var created, expunged int64
+	var seen, fenced *int64
 	var labels, reservoir string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
+	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir, &n.Note,
+		&fence.Evidence, &expunged, &fenced, &fence.By, &fence.Reason, &n.Serial, &n.Held); err != nil {
 		return n, err
+	}
+	if fence.Evidence != "" {
+		fence.Since, fence.At = db.FromMicros(expunged), db.FromNullableMicros(fenced)
+		n.Fence = new(fence)
 	}
 	n.KeepBootRecords = n.KeepBootRecords && n.Policy == api.PolicyGracefulRemove
 	n.CreatedAt, n.LastSeen = db.FromMicros(created), db.FromNullableMicros(seen)
@@ -85,6 +92,11 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 		}
 		if err := t.UpdateOne(setNodeQuery, n.ID, string(n.Policy), string(n.State), n.Hostname, seq, string(prev.Policy), string(prev.State), n.ForceReason); err != nil {
 			return err
+		}
+		if n.Policy == api.PolicyExpunged && prev.Policy != n.Policy { // also by a reset or deletion
+			if err := t.openFence(n); err != nil {
+				return err
+			}
 		}
 		if err := t.cancelObsoleteCommands(n); err != nil {
 			return err

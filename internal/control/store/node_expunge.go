@@ -18,8 +18,8 @@ var (
 	dropTombstoneQuery = db.Define("tombstones/drop", `DELETE FROM tombstones WHERE server_uuid = $1`)
 
 	recordRevokedKeyQuery = db.Define("revoked-keys/add", `
-INSERT INTO revoked_keys (id, secret_hash, server_uuid, revoked_at, expunged)
-SELECT id, secret_hash, server_uuid, $2, FALSE FROM api_keys WHERE server_uuid = $1 AND server_uuid <> '' AND scope = 'agent'`)
+INSERT INTO revoked_keys (id, secret_hash, server_uuid, revoked_at, expunged, node_id)
+SELECT id, secret_hash, server_uuid, $2, FALSE, $3 FROM api_keys WHERE server_uuid = $1 AND server_uuid <> '' AND scope = 'agent'`)
 	markKeysExpungedQuery = db.Define("revoked-keys/expunge", `UPDATE revoked_keys SET expunged = TRUE WHERE server_uuid = $1`)
 	dropRevokedKeysQuery  = db.Define("revoked-keys/prune", `DELETE FROM revoked_keys WHERE server_uuid = $1 AND NOT expunged`)
 	getRevokedKeyQuery    = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged FROM revoked_keys WHERE id = $1`)

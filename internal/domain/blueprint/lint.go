@@ -124,7 +124,7 @@ func (l *linter) checkNode(n *api.BlueprintNode) {
 			on("disk %s is unused as of future generation %d", d.ID, d.AsOf)
 		}
 		for _, p := range n.Placements {
-			if d.Ready && !p.Gone() && (p.Disk == d.ID || p.Transient == d.ID) {
+			if d.Ready && !p.Gone() && n.State != api.NodeDecommissioned && (p.Disk == d.ID || p.Transient == d.ID) {
 				on("disk %s is ready to be decommissioned but still has %s", d.ID, p.Name)
 			}
 		}
@@ -189,7 +189,7 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 		add("%s without a removal generation", p.State)
 	case p.Held && p.State != api.PlacementReserved && !ended:
 		add("%s but held", p.State)
-	case n.State == api.NodeDecommissioned && !p.Gone():
+	case n.State == api.NodeDecommissioned && !ended: // an ended one may wait for the node to be fenced
 		add("%s on a decommissioned node", p.State)
 	case n.State == api.NodeQuiesced && p.Declared() && p.Kind != api.PlacementBase:
 		add("declared on a quiesced node")

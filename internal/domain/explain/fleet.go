@@ -202,7 +202,7 @@ func (k *FleetInput) describeAgent() (is []string) {
 		is = append(is, nodeStatus(n))
 	}
 	if n.Expunged != nil {
-		is = append(is, fmt.Sprintf("it was expunged by %s at %s: %s; muster has not verified that it is powered off", n.Expunged.By, n.Expunged.At.UTC().Format(time.RFC3339), n.Expunged.Reason))
+		is = append(is, fmt.Sprintf("it was expunged by %s at %s: %s; %s", n.Expunged.By, n.Expunged.At.UTC().Format(time.RFC3339), n.Expunged.Reason, FenceEvidence(n.Fence)))
 	}
 	if n.State == api.NodeDecommissioned {
 		return is

@@ -67,7 +67,7 @@ func TestFleet(t *testing.T) {
 			"the agent on node web1 (n1) is connected and has generation 4"}},
 		{"gone", explain.FleetInput{Node: gone, Placed: placed(api.PlacementLost, ready), Target: goes}, []string{
 			"db-1 has been lost since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been fully removed from its node", "node web1 (n1) is decommissioned (policy expunged)",
-			"it was expunged by ada at 2026-05-04T10:00:00Z: it burnt; muster has not verified that it is powered off"}},
+			"it was expunged by ada at 2026-05-04T10:00:00Z: it burnt; there is no evidence that its workloads have stopped"}},
 		{"cleaned up", explain.FleetInput{Node: serving(), Placed: placed(api.PlacementRemoved, nil), Target: goes}, []string{
 			"db-1 has been removed since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up, and is no longer in the target blueprint",
 			"the agent on node web1 (n1) is connected and has generation 4"}},

@@ -120,8 +120,7 @@ func (p *plan) expungeNode(n *node) {
 		} else if pl.Declared() || pl.Held {
 			p.markLost(n, at, "with its node")
 		}
-		pl := n.editPlacement(at)
-		pl.Ready = true
+		p.releaseIfFenced(n, at)
 	}
 	for i := range n.now.Disks {
 		if d := &n.now.Disks[i]; !d.Ready {
@@ -134,7 +133,7 @@ func (p *plan) expungeNode(n *node) {
 		if n.in.Policy != api.PolicyExpunged {
 			reason = "removed"
 		}
-		p.reportDone(subject{node: n.now.ID}, "node %s is %s and decommissioned: it gets no more declarations, and was not powered off", n.title(), reason)
+		p.reportDone(subject{node: n.now.ID}, "node %s is %s and decommissioned: it gets no more declarations", n.title(), reason)
 	}
 }
 

@@ -65,6 +65,9 @@ type Node struct {
 	// the share need no pacing, and what the agent reports says nothing about the share.
 	Held bool
 
+	// Unfenced means that the node is expunged, with no evidence yet that its work has stopped.
+	Unfenced bool
+
 	Boot Boot
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.

@@ -52,6 +52,50 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	verifyNodes(t, in, parent, &b)
 	verifyPorts(t, parent, &b)
 	verifyMinimum(t, in, parent, &b)
+	verifyFencing(t, in, parent, &b)
+}
+
+// verifyFencing checks that a placement which must not run twice is not given up without
+// evidence, and that no plan starts another in its place.
+func verifyFencing(t tester, in planner.Input, parent, b *api.Blueprint) {
+	t.Helper()
+	unfenced := map[string]int{}
+	for _, n := range parent.Nodes {
+		i := slices.IndexFunc(in.Nodes, func(x planner.Node) bool { return x.ID == n.ID })
+		for _, p := range n.Placements {
+			m, now := findModule(parent, p.Module, p.Version), findPlacement(b, p.ID)
+			switch {
+			case i < 0 || p.Since == 0 || p.Ready || m == nil || !m.IsExclusive():
+			case in.Nodes[i].Unfenced && (now == nil || now.Ready):
+				t.Errorf("%s was given up, but %s is not fenced", p.Name, n.ID)
+			case in.Nodes[i].Unfenced || now != nil && now.State == api.PlacementLost && !now.Ready:
+				unfenced[p.Module]++
+			}
+		}
+	}
+	for _, m := range in.Modules {
+		running, started := unfenced[m.Name], ""
+		for _, n := range b.Nodes {
+			for _, p := range n.Placements {
+				source := findPlacement(parent, p.Replaces)
+				if unfenced[m.Name] == 0 || p.Module != m.Name || !p.Declared() || isMoveSource(source, findPlacement(b, p.Replaces)) {
+					continue
+				}
+				running++
+				if was := findPlacement(parent, p.ID); was == nil || !was.Declared() {
+					started = p.Name
+				}
+			}
+		}
+		if limit := m.Place.Replicas + len(m.Place.Pinned); started != "" && running > limit {
+			t.Errorf("%s was started, so %d placements of %s may be running instead of %d", started, running, m.Name, limit)
+		}
+	}
+}
+
+// isMoveSource reports whether a placement was declared before a plan and still is.
+func isMoveSource(was, is *api.BlueprintPlacement) bool {
+	return was != nil && was.Declared() && is != nil && is.Declared()
 }
 
 // verifyGenerations checks that a declaration changes only with its generation, and

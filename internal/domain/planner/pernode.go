@@ -248,6 +248,11 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		k.unplaced++
 		return
 	}
+	if p.pinAwaitsFence(k) {
+		k.unplaced++
+		p.reportWait(at, "%s is pending on %s: %s", k.name, n.title(), p.fenceReason(k.unfenced[0]))
+		return
+	}
 	p.computeCapacity()
 	reason := p.capacityShortfall(n, m)
 	if reason == "" && d != nil {

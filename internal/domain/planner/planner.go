@@ -11,7 +11,8 @@
 // its generation with the blueprint's before trusting it.
 //
 // budget.go decides whether something may be stopped, and verify.go when it counts as
-// serving again. rollout.go and reboot.go run the rollouts.
+// serving again. rollout.go and reboot.go run the rollouts. fence.go holds back the
+// replacements of lost placements that must not run twice.
 package planner
 
 import (
@@ -138,6 +139,7 @@ type moduleState struct {
 	name      string
 	desired   *module.Module // desired version, or nil if the module is no longer desired
 	all       []ref
+	unfenced  []ref // lost placements that must not run twice and may still be running
 	available int
 	moved     moved        // the node on which the module's set of placements changed
 	numbers   map[int]bool // replica numbers in use
@@ -370,6 +372,9 @@ func (p *plan) indexPlacements(n *node) {
 			k.all = slices.Grow(k.all, 3*len(k.all))
 		}
 		k.all = append(k.all, ref{n.index, at})
+		if p.isUnfenced(n, &n.now.Placements[at]) {
+			k.unfenced = append(k.unfenced, ref{n.index, at})
+		}
 		if n.up[at] {
 			k.available++
 		}

@@ -243,13 +243,14 @@ func (w *randomFleet) operatorAction() {
 	}
 }
 
-// changePolicy sets a random policy on a node.
+// changePolicy sets a random policy on a node, or fences an expunged one.
 func (w *randomFleet) changePolicy(n *planner.Node) {
 	if n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
+		n.Unfenced = false
 		return
 	}
 	n.Policy = rapid.SampledFrom([]api.NodePolicy{api.PolicyInService, api.PolicyInService, api.PolicyNoProvision, api.PolicyQuiesce, api.PolicyGracefulRemove, api.PolicyExpunged}).Draw(w.T, "policy")
-	if n.Policy == api.PolicyExpunged {
+	if n.Unfenced = n.Policy == api.PolicyExpunged; n.Unfenced {
 		for i := range n.Disks {
 			n.Disks[i].Policy = api.DiskPolicyExpunged
 		}
@@ -262,7 +263,7 @@ func (w *randomFleet) clearFaults() {
 		n := &w.f.nodes[i]
 		n.Disconnected, n.Claims, n.Registration, n.Reservoir = false, nil, api.Approved, module.Capacity{}
 		h := w.f.hosts[n.ID]
-		h.dead = false
+		h.dead, n.Unfenced = false, false
 		clear(h.unhealthy)
 		clear(h.behind)
 		clear(h.stuck)

@@ -215,8 +215,8 @@ func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module
 	return ""
 }
 
-// addMissing creates missing replicas and replacements for draining ones. It never
-// waits for lost replicas.
+// addMissing creates missing replicas and replacements for draining ones. One that must
+// wait for a lost replica to stop is only reserved.
 func (s *service) addMissing() {
 	p, k := s.p, s.k
 	missing := k.desired.Place.Replicas - len(s.staying)
@@ -283,6 +283,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if old != nil {
 		pl.Replaces = old.ID
 	}
+	pl.Held = pl.Held || s.awaitsFence(&pl)
 	made := p.createPlacement(i, k, s.chooser.m, pl)
 	s.chooser.commitChoice()
 	r := k.all[len(k.all)-1]
@@ -421,7 +422,7 @@ func (s *service) startHeld() {
 	s.startStaying(held, true)
 	for _, l := range s.draining {
 		_, pl := s.p.at(l.ref)
-		if s.stopped != "" && pl.Held && pl.Since > 0 && s.mayRun(pl.ID) && s.p.startHeld(s.k, l.ref) {
+		if s.stopped != "" && pl.Held && pl.Since > 0 && s.mayRun(pl.ID) && !s.awaitsFence(pl) && s.p.startHeld(s.k, l.ref) {
 			if _, has := s.replacements[pl.ID]; has {
 				s.markMoving(l.ref)
 			}
@@ -438,6 +439,8 @@ func (s *service) startStaying(held []ref, hasRun bool) {
 		case !pl.Held || (pl.Since > 0) != hasRun:
 		case pl.Since == 0 && s.stopped != "":
 			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
+		case s.awaitsFence(pl):
+			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: %s", pl.Name, n.title(), s.p.fenceReason(s.k.unfenced[0]))
 		case !s.mayRun(pl.ID):
 			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: the replica it replaces may still be running", pl.Name, n.title())
 		default:
@@ -449,8 +452,14 @@ func (s *service) startStaying(held []ref, hasRun bool) {
 // isActiveReplacement reports whether pl replaces a replica that still exists.
 // Replacing pl too would leave that replica without a replacement.
 func (s *service) isActiveReplacement(pl *api.BlueprintPlacement) bool {
+	old := s.replacedBy(pl)
+	return old != nil && (old.Declared() || old.Held)
+}
+
+// replacedBy returns the replica that pl replaces, or nil.
+func (s *service) replacedBy(pl *api.BlueprintPlacement) *api.BlueprintPlacement {
 	if pl.Replaces == "" {
-		return false
+		return nil
 	}
 	if s.byID == nil {
 		s.byID = make(map[string]ref, len(s.k.all))
@@ -461,10 +470,10 @@ func (s *service) isActiveReplacement(pl *api.BlueprintPlacement) bool {
 	}
 	r, found := s.byID[pl.Replaces]
 	if !found {
-		return false
+		return nil
 	}
 	_, old := s.p.at(r)
-	return old.Declared() || old.Held
+	return old
 }
 
 // surgeUpdate creates new-version replacements for the old replicas. They go to the

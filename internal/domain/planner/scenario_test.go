@@ -24,6 +24,7 @@ var update = flag.Bool("update", false, "rewrite golden files")
 //	want FILE, unwant MODULE        set the desired modules
 //	add NODE DISKS LABELS           add a node
 //	node NODE POLICY                set a node's policy
+//	fence NODE                      record that an expunged node has stopped
 //	disk DISK POLICY                set a disk's policy
 //	disable NODE, enable NODE       change the registration
 //	own NODE FILE...                set the files in a node's own declaration
@@ -96,12 +97,14 @@ func (s *scenario) run(fields []string) []string {
 		disks, _ := strconv.Atoi(arg(2))
 		f.add(arg(1), disks, arg(3))
 	case "node":
-		f.node(arg(1)).Policy = api.NodePolicy(arg(2))
+		f.node(arg(1)).Policy, f.node(arg(1)).Unfenced = api.NodePolicy(arg(2)), arg(2) == string(api.PolicyExpunged)
 		for i := range f.node(arg(1)).Disks {
 			if arg(2) == string(api.PolicyExpunged) {
 				f.node(arg(1)).Disks[i].Policy = api.DiskPolicyExpunged
 			}
 		}
+	case "fence":
+		f.node(arg(1)).Unfenced = false
 	case "disk":
 		f.disk(arg(1)).Policy = api.DiskPolicy(arg(2))
 	case "disable":

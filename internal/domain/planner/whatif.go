@@ -27,7 +27,7 @@ func Assume(in *Input, w api.WhatIf) error {
 		in.Modules = slices.DeleteFunc(slices.Clone(in.Modules), func(m module.Module) bool { return m.Name == w.RemoveModule })
 		return nil
 	case w.Node != "":
-		return in.assumeNode(w.Node, w.Event, w.Force)
+		return in.assumeNode(w)
 	case w.Disk != "":
 		return in.assumeDisk(w.Disk, w.Event)
 	case w.Event != "":
@@ -71,7 +71,8 @@ func (in *Input) assumeModule(m module.Module) error {
 var assumedPolicies = map[api.Event]api.NodePolicy{lifecycle.Expunge: api.PolicyExpunged, lifecycle.GracefulRemove: api.PolicyGracefulRemove,
 	lifecycle.Quiesce: api.PolicyQuiesce, lifecycle.NoProvision: api.PolicyNoProvision, lifecycle.Resume: api.PolicyInService}
 
-func (in *Input) assumeNode(id string, e api.Event, force bool) error {
+func (in *Input) assumeNode(w api.WhatIf) error {
+	id, e := w.Node, w.Event
 	policy, known := assumedPolicies[e]
 	if !known {
 		return api.Invalid("event", "cannot preview %.64q for a node; use expunge, graceful_remove, quiesce, no_provision or resume", e)
@@ -84,9 +85,9 @@ func (in *Input) assumeNode(id string, e api.Event, force bool) error {
 		if n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged {
 			return api.Problemf(api.CodeConflict, "cannot change node %s: its state is %s and its policy is %s", api.NodeTitle(id, n.Hostname, n.Serial), n.State, n.Policy)
 		}
-		n.Forced = force || n.Forced && n.Policy == policy
+		n.Forced = w.Force || n.Forced && n.Policy == policy
 		if n.Policy = policy; policy == api.PolicyExpunged {
-			n.Disks = slices.Clone(n.Disks)
+			n.Unfenced, n.Disks = !w.ConfirmOff, slices.Clone(n.Disks)
 			for k := range n.Disks {
 				n.Disks[k].Policy = api.DiskPolicyExpunged
 			}

@@ -272,6 +272,12 @@ func (f *Fleet) checkPlan(l *itemList) {
 	if f.Stopped != "" {
 		l.add(api.AttentionPlanningStopped, plannerSubject, "stopped by "+f.Stopped, "blueprint enable")
 	}
+	for _, line := range f.Waits {
+		if line.AwaitsFence {
+			message, _, _ := strings.Cut(line.Text, "; if you know") // the item has its own command
+			l.add(api.AttentionFenceWaiting, newSubject("module "+line.Module, api.RefNode, line.Node), message, api.FenceCommand(line.Node))
+		}
+	}
 	for _, line := range f.Refused {
 		if slices.ContainsFunc(f.Rollouts, func(r api.Rollout) bool {
 			return r.State == api.RolloutHalted && strings.Contains(line.Text, r.Title()+" is halted")

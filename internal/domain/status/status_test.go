@@ -136,6 +136,10 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Waits = []api.PlanLine{{Node: "n1", Text: "waits"}} }, ""},
 		{func(f *Fleet, _ *Records) { f.Webhooks = []api.Webhook{{Name: "chat", Failed: 2}} },
 			"webhook_failing|webhook chat||webhook chat: 2 events could not be delivered|muster webhook deliveries chat --state failed"},
+		{func(f *Fleet, _ *Records) {
+			f.Waits = []api.PlanLine{{Node: "n9", Module: "cron", Text: "cron-1 may run; if you know that it is off: fence it", AwaitsFence: true}}
+		},
+			"fence_waiting|node n9||module cron: cron-1 may run|muster node fence n9 --confirm-off --reason REASON"},
 		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster blueprint enable"},
 		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "app", Text: "no room"}} }, "plan_refused|module app||module app: no room|muster plan"},
 		{func(_ *Fleet, r *Records) { awaitSetup(r) },

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 )
 
@@ -13,11 +15,66 @@ import (
 // nothing.
 const TriggerCutOff = "cut_off"
 
+// The delay between attempts to confirm the stop doubles within these bounds.
+const (
+	minConfirmDelay = 2 * time.Second
+	maxConfirmDelay = time.Minute
+)
+
+// stopProgress tracks the confirmation that an expunged machine's workloads have stopped.
+// It is not saved: after a restart, the agent verifies and confirms everything again.
+type stopProgress struct {
+	verified     bool // a tombstone for the current credential was verified
+	stopped      bool // every workload was read back as stopped
+	acknowledged bool
+	confirmAt    time.Duration
+	delay        time.Duration
+}
+
+func (s *stopProgress) needsConfirmation() bool { return s.verified && s.stopped && !s.acknowledged }
+
+// isTombstone reports whether err is the control plane's signed notice that this machine
+// was expunged.
+func (n *node) isTombstone(err error) bool {
+	var p *api.Problem
+	return errors.As(err, &p) && isCredentialRejected(p) && p.Type == api.TypeExpunged && n.link.Expunged(p.Tombstone)
+}
+
+// askIfExpunged keeps an expunged machine from starting its workloads. Without an answer
+// they start, because a fleet must be able to boot while its control plane is down.
+func (n *node) askIfExpunged() {
+	if n.state.Declaration == nil || n.state.CutOff != "" {
+		return
+	}
+	if err := n.link.CheckCredential(); n.isTombstone(err) {
+		n.cutOff(err)
+	}
+}
+
+// confirmStop tells the control plane that the workloads have stopped, and powers off the
+// machine if the fleet owns it.
+func (n *node) confirmStop() {
+	receipt, err := n.link.ConfirmStopped()
+	if err == nil && receipt.PowerOff {
+		n.link.Log("powering off, because this machine belongs to the fleet that expunged it")
+		err = n.link.PowerOff()
+	}
+	if n.stop.acknowledged = err == nil; err == nil {
+		return
+	}
+	if n.stop.delay == 0 {
+		n.link.Log("the workloads have stopped, but completing the expunge failed and will be retried: " + err.Error())
+	}
+	n.stop.delay = min(max(2*n.stop.delay, minConfirmDelay), maxConfirmDelay)
+	n.stop.confirmAt = n.link.Moment().Up + n.stop.delay
+}
+
 // cutOff handles a verified tombstone, the control plane's signed notice that this
 // machine was expunged. It saves the fact before stopping anything, so that an agent
 // that is killed midway resumes stopping and restarts nothing.
 func (n *node) cutOff(reason error) {
 	known := n.state.CutOff != ""
+	n.stop.verified = true
 	n.state.CutOff, n.state.PendingConfirm = cmp.Or(n.state.CutOff, reason.Error()), nil
 	if !known || n.unsaved {
 		err := n.link.Save(n.state)
@@ -33,10 +90,15 @@ func (n *node) cutOff(reason error) {
 }
 
 // stopWork runs in place of reconcile on a machine that was expunged from the fleet.
-// Its report is discarded.
+// Its report is not sent.
 func (n *node) stopWork() {
-	if _, err := n.link.Apply(&resource.Declaration{Generation: n.state.Newest}, TriggerCutOff); err != nil {
+	r, err := n.link.Apply(&resource.Declaration{Generation: n.state.Newest}, TriggerCutOff)
+	if err != nil {
 		n.link.Log(err.Error())
+	}
+	failed := r.Outcome == resource.OutcomeFailed || r.Outcome == resource.OutcomeUnknown
+	if n.stop.stopped = err == nil && !failed; failed { // a replacement may be waiting
+		n.reconcileAt = min(n.reconcileAt, n.link.Moment().Up+workloadRetry)
 	}
 }
 
@@ -48,7 +110,7 @@ func (a *applier) stopAll() (err error) {
 	slices.SortStableFunc(all, func(x, y resource.Owned) int { return y.Position - x.Position }) // a workload may depend on earlier ones
 	for _, kind := range []resource.Kind{resource.KindContainer, resource.KindService} {         // containers first: their runtime may be a service
 		for _, o := range all {
-			if o.Ref.Kind() != kind || o.Origin != resource.OriginCreated || o.Local || o.Ref == agentService || !isActive(o.Applied) {
+			if o.Ref.Kind() != kind || !startedByAgent(o) || o.Local || o.Ref == agentService || !isActive(o.Applied) {
 				continue
 			}
 			line := a.stopWorkload(o.Ref)
@@ -61,6 +123,11 @@ func (a *applier) stopAll() (err error) {
 		}
 	}
 	return err
+}
+
+// startedByAgent reports whether a workload runs only because the agent started it.
+func startedByAgent(o resource.Owned) bool {
+	return o.Origin == resource.OriginCreated || o.Origin == resource.OriginAdopted && o.Ref.Kind() == resource.KindService && !isActive(o.Found)
 }
 
 // stopWorkload stops ref regardless of its current state, because a workload that is

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 )
 
@@ -79,5 +80,57 @@ func TestTombstoneSaveIsRetried(t *testing.T) {
 	}
 	if d.tries != 2 || n.trigger != TriggerCutOff {
 		t.Errorf("%d save attempts, trigger %q", d.tries, n.trigger)
+	}
+}
+
+func TestCutOffStopsAdoptedServiceThatItStarted(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	m.resources["service:cron.service"] = resource.State{"enabled": "no", "running": "no"}
+	apply(t, m, l, `resources: [{service: {name: cron}, adopt: true}]`)
+	if !isActive(m.resources["service:cron.service"]) {
+		t.Fatal("the service was not started")
+	}
+	if _, err := Apply(cutOffWork, m, l); err != nil || isActive(m.resources["service:cron.service"]) {
+		t.Errorf("machine has %v; %v", m.resources, err)
+	}
+}
+
+func TestStopConfirmation(t *testing.T) {
+	forged := &api.Problem{Code: api.CodeGone, Type: api.TypeExpunged, Tombstone: "another's"}
+	for name, c := range map[string]struct {
+		answer   error
+		outcome  resource.Outcome
+		applyErr error
+		owned    bool
+		want     string // events, without applies after the first
+	}{
+		"shared":           {answer: errExpunged, want: "0s apply nothing cut_off, 0s confirm, 2s confirm, 6s confirm"},
+		"fleet-owned":      {answer: errExpunged, owned: true, want: "0s apply nothing cut_off, 0s confirm, 2s confirm, 6s confirm, 6s power off"},
+		"still running":    {answer: errExpunged, outcome: resource.OutcomeFailed, want: "0s apply nothing cut_off"},
+		"state unreadable": {answer: errExpunged, outcome: resource.OutcomeUnknown, want: "0s apply nothing cut_off"},
+		"ledger lost":      {answer: errExpunged, applyErr: ErrLost, want: "0s apply nothing cut_off"},
+		"forged tombstone": {answer: forged, want: "0s apply 1 start"},
+		"cannot ask":       {answer: errors.New("no route to host"), want: "0s apply 1 start"},
+	} {
+		l := newFakeLink(func(*fakeLink, string, int64) (api.LinkResponse, error) { return api.LinkResponse{}, c.answer })
+		l.saved.Declaration, l.credentialErr, l.worst, l.full = newDeclaration(1, ""), c.answer, c.outcome, c.applyErr
+		attempts := 0
+		l.confirm = func() (api.StopReceipt, error) {
+			if attempts++; attempts < 3 {
+				return api.StopReceipt{}, errors.New("connection reset")
+			}
+			return api.StopReceipt{PowerOff: c.owned}, nil
+		}
+		_ = Run(l)
+		got := l.log[0]
+		for _, event := range l.log {
+			if strings.HasSuffix(event, " confirm") || strings.HasSuffix(event, "power off") {
+				got += ", " + event
+			}
+		}
+		if got != c.want {
+			t.Errorf("%s: got %s, want %s", name, got, c.want)
+		}
 	}
 }

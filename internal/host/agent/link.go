@@ -56,6 +56,8 @@ type Link interface {
 	MarkProven() error
 	// Reboot starts an orderly reboot and returns without waiting for it.
 	Reboot() error
+	// PowerOff starts an orderly shutdown and returns without waiting for it.
+	PowerOff() error
 	// DeleteIdentity deletes the key pair, certificate and credential.
 	DeleteIdentity() error
 
@@ -70,6 +72,11 @@ type Link interface {
 	// Expunged reports whether tombstone, a notice that the machine was expunged, was
 	// signed by this node's CA for this node's identity.
 	Expunged(tombstone string) bool
+	// CheckCredential asks the control plane whether it accepts this node's credential. It
+	// gives up after a few seconds.
+	CheckCredential() error
+	// ConfirmStopped reports, with the revoked credential, that the workloads have stopped.
+	ConfirmStopped() (api.StopReceipt, error)
 	// Describe sends the machine's OS profile to the control plane, and Mirror sends a
 	// copy of the ledger of owned resources. Both do nothing if the data was already
 	// sent.
@@ -112,6 +119,7 @@ var ErrUpdated = errors.New("another version of muster-host was installed; exiti
 func Run(l Link) error {
 	n := &node{link: l}
 	n.loadState()
+	n.askIfExpunged()
 	for {
 		if err := n.runOnce(); err != nil {
 			return err
@@ -143,6 +151,7 @@ type node struct {
 	applied       bool   // an apply has run since the last check for an agent update
 	proven        bool
 	probeWanted   bool // the control plane asked for a probe
+	stop          stopProgress
 }
 
 // loadState reads the saved state and checks the ledger of owned resources. Until that
@@ -196,6 +205,9 @@ func (n *node) runOnce() error {
 	if n.trigger != "" || n.link.Moment().Up >= n.reconcileAt {
 		n.reconcile()
 	}
+	if n.stop.needsConfirmation() && n.link.Moment().Up >= n.stop.confirmAt {
+		n.confirmStop()
+	}
 	if n.link.Moment().Up >= n.pollAt {
 		if err := n.poll(); err != nil {
 			return err
@@ -228,6 +240,9 @@ func (n *node) idleTime() time.Duration {
 		return 0
 	}
 	wait = min(wait, n.reconcileAt-now.Up)
+	if n.stop.needsConfirmation() {
+		wait = min(wait, n.stop.confirmAt-now.Up)
+	}
 	if t := n.state.PendingConfirm; t != nil {
 		wait = min(wait, max(t.Remaining(now), 0))
 	}
@@ -502,7 +517,7 @@ func (n *node) ignoreRejection(err error) error {
 // longer applies.
 func (n *node) markConnected() {
 	if n.state.CutOff != "" {
-		n.trigger = triggerReconnect
+		n.trigger, n.stop = triggerReconnect, stopProgress{}
 	}
 	if !n.proven {
 		n.proven = true
@@ -529,7 +544,7 @@ func (n *node) handleFailure(err error, took time.Duration) error {
 	}
 	var problem *api.Problem
 	refused := errors.As(err, &problem) && isCredentialRejected(problem)
-	cutOff := refused && problem.Type == api.TypeExpunged && n.link.Expunged(problem.Tombstone)
+	cutOff := n.isTombstone(err)
 	if refused && n.state.Retiring && n.clean { // the final report of the retirement can no longer be delivered
 		return n.finishRetirement()
 	}

@@ -53,6 +53,9 @@ type fakeLink struct {
 	plane   func(l *fakeLink, call string, holds int64) (api.LinkResponse, error)
 	log     []string
 	calls   []time.Duration // times at which Next was called
+
+	credentialErr error                           // returned by CheckCredential
+	confirm       func() (api.StopReceipt, error) // answers ConfirmStopped
 }
 
 func newFakeLink(plane func(l *fakeLink, call string, generation int64) (api.LinkResponse, error)) *fakeLink {
@@ -104,6 +107,16 @@ func (l *fakeLink) Apply(d *resource.Declaration, trigger string) (resource.Repo
 	return resource.Report{Generation: d.Generation, Trigger: trigger, Outcome: l.worst}, nil
 }
 func (l *fakeLink) Expunged(tombstone string) bool { return tombstone == errExpunged.Tombstone }
+
+func (l *fakeLink) CheckCredential() error { return l.credentialErr }
+func (l *fakeLink) PowerOff() error        { l.logEvent("power off"); return nil }
+func (l *fakeLink) ConfirmStopped() (api.StopReceipt, error) {
+	if l.confirm == nil {
+		return api.StopReceipt{}, nil
+	}
+	l.logEvent("confirm")
+	return l.confirm()
+}
 
 func (l *fakeLink) Updated() bool     { return l.updated != "" && l.updated == l.state }
 func (l *fakeLink) MarkProven() error { l.proven++; return nil }

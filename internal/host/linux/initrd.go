@@ -122,6 +122,15 @@ func (m *Machine) Restart() error {
 	return errors.New("PID 1 is neither systemd nor muster-host")
 }
 
+// PowerOff starts an orderly shutdown.
+func (m *Machine) PowerOff() error {
+	if m.Profile().ServiceManager != "systemd" {
+		return errors.New("cannot power off: PID 1 is not systemd")
+	}
+	_, err := m.run("systemctl", "poweroff")
+	return err
+}
+
 // Reboot syncs the file systems and reboots the machine.
 func Reboot() error {
 	unix.Sync()

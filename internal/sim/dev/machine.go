@@ -136,6 +136,10 @@ func (m *machine) run(ctx context.Context) {
 			m.emitf(StageOff, "rebooting")
 			continue
 		}
+		if errors.Is(err, errPoweredOff) {
+			m.emitf(StageOff, "%v", err)
+			return
+		}
 		m.progress.fail(err)
 		m.emitf(StageOff, "%v; power cycling", err)
 		if m.wire.Sleep(ctx, 5*time.Second) != nil {

@@ -181,6 +181,20 @@ func (n *nodeTransport) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone([]byte(n.cred.CA), n.cred.APIKey, tombstone)
 }
 
+// ConfirmStopped implements sim.Transport.
+func (n *nodeTransport) ConfirmStopped() (api.StopReceipt, error) {
+	return n.api.ConfirmStopped(n.ctx, api.StopConfirmation{APIKey: n.cred.APIKey})
+}
+
+// errPoweredOff stops a machine that was expunged.
+var errPoweredOff = errors.New("powered off after its expunge")
+
+// PowerOff implements sim.Transport.
+func (n *nodeTransport) PowerOff() error {
+	n.cancel(errPoweredOff)
+	return nil
+}
+
 // errRekeyed stops runNode so that it restarts with the new agent key.
 var errRekeyed = errors.New("agent key was rotated")
 
@@ -272,7 +286,7 @@ func (n *nodeTransport) Moment() agent.Moment {
 // stopCause returns the cause if the node stopped itself by rebooting, rekeying or
 // retiring, and nil otherwise.
 func stopCause(ctx context.Context) error {
-	if cause := context.Cause(ctx); errors.Is(cause, busclient.ErrReboot) || errors.Is(cause, errRekeyed) || errors.Is(cause, agent.ErrRetired) {
+	if cause := context.Cause(ctx); errors.Is(cause, busclient.ErrReboot) || errors.Is(cause, errRekeyed) || errors.Is(cause, errPoweredOff) || errors.Is(cause, agent.ErrRetired) {
 		return cause
 	}
 	return nil

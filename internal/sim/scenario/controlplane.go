@@ -252,6 +252,13 @@ func (p *controlPlane) receiveCall(m *machine, turn int, a request) {
 		return
 	}
 	p.countCall()
+	if a.call == callStopped {
+		out, err := decodeAndCall(a, func(q api.StopConfirmation) (any, error) {
+			return p.as(api.Caller{Source: m.node.Address}).ConfirmStopped(p.w.ctx, q)
+		})
+		p.w.sendReply(m, turn, a, out, err)
+		return
+	}
 	caller, err := p.c.Authenticate(p.w.ctx, a.credentials, m.node.Address)
 	if err != nil {
 		p.w.sendReply(m, turn, a, nil, err)

@@ -114,7 +114,7 @@ func (b *invariants) addRunning(w *simulation, of, name string, by int) {
 	if n := b.runs[of][name]; n > 1 {
 		w.fail("%s runs on %d machines at once, want at most one", name, n)
 	}
-	if n := len(b.runs[of]); n > m.Place.Replicas {
+	if n := len(b.runs[of]) + w.strayReplicas(of); n > m.Place.Replicas {
 		w.fail("%d replicas of %s are running, want at most %d", n, of, m.Place.Replicas)
 	}
 }

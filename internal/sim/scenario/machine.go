@@ -24,7 +24,8 @@ type machine struct {
 	nodeID      string
 	key         string // agent key
 	identity    credential.Identity
-	gone        bool // expunged or retired, so its replicas do not count
+	gone        bool // expunged or retired, so its replicas do not serve
+	assertedOff bool // an operator has fenced it
 	partitioned bool // cut off from the network
 	skew        time.Duration
 	slow        time.Duration // maximum extra delay per message

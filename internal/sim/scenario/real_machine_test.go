@@ -74,6 +74,12 @@ func (e *liveMachine) Node() string          { return e.identity.NodeID() }
 func (e *liveMachine) Reboot() error         { e.reboots = true; return nil }
 func (e *liveMachine) DeleteIdentity() error { return nil }
 
+func (e *liveMachine) PowerOff() error { return errors.New("a shared machine must not power off") }
+
+func (e *liveMachine) ConfirmStopped() (api.StopReceipt, error) {
+	return e.byKey.ConfirmStopped(e.ctx, api.StopConfirmation{APIKey: e.m.key})
+}
+
 func (e *liveMachine) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone(e.r.m.CA, e.m.key, tombstone)
 }

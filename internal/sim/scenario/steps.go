@@ -150,7 +150,7 @@ func (m *machine) adopt(labels map[string]string) error {
 	if err != nil {
 		return err
 	}
-	m.nodeID, m.key, m.gone = reply.NodeID, reply.APIKey, false
+	m.nodeID, m.key, m.gone, m.assertedOff = reply.NodeID, reply.APIKey, false, false
 	w.nodes[m.nodeID] = m
 	if len(labels) > 0 {
 		if _, err = w.plane.as(operator).LabelNode(w.ctx, m.nodeID, api.LabelChange{Set: labels}); err != nil {
@@ -195,6 +195,8 @@ func (m *machine) setPolicy(event string) error {
 	_, err := s.ExpungeNode(m.w.ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step"})
 	if err == nil {
 		m.markGone()
+		id := m.nodeID
+		m.w.scheduleAfter(operatorPatience, func() { m.fenceIfAwaited(id) })
 	}
 	return err
 }
@@ -215,6 +217,11 @@ func (m *machine) readd(labels map[string]string) error {
 	}
 	if n.State != api.NodeDecommissioned {
 		return fmt.Errorf("%s is not decommissioned: policy %s, state %s", m.name, n.Policy, n.State)
+	}
+	if n.Unfenced() {
+		if err := m.fence(); err != nil {
+			return err
+		}
 	}
 	if n.Expunged != nil {
 		if _, err := s.TransitionRegistration(w.ctx, m.node.Facts.UUID, lifecycle.Readmit); err != nil {

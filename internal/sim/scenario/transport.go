@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
@@ -70,6 +71,22 @@ func (l transport) Node() string { return l.identity.NodeID() }
 
 func (l transport) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone(l.w.plane.ca, l.key, tombstone) || credential.VerifyTombstone(l.w.plane.ca, l.nextKey, tombstone)
+}
+
+// callStopped confirms that an expunged machine's workloads have stopped.
+const callStopped = "stopped"
+
+func (l transport) ConfirmStopped() (r api.StopReceipt, err error) {
+	err = l.call(callStopped, api.StopConfirmation{APIKey: l.key}, &r, httpapi.Credentials{})
+	if l.nextKey != "" && api.IsCode(err, api.CodeUnauthenticated) {
+		err = l.call(callStopped, api.StopConfirmation{APIKey: l.nextKey}, &r, httpapi.Credentials{})
+	}
+	return r, err
+}
+
+func (l transport) PowerOff() error {
+	l.w.fail("%s powered itself off, but it is a shared machine", l.name)
+	return nil
 }
 
 func (l transport) DeleteIdentity() error {

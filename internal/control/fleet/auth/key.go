@@ -144,6 +144,21 @@ func (s *Service) AuthenticateUntil(ctx context.Context, now time.Time, secret, 
 	return api.Caller{}, nil, store.Unauthenticated()
 }
 
+// AuthenticateExpunged returns the caller identified by the revoked key of an expunged
+// machine. Its NodeID is empty unless that was the machine's last key.
+func (s *Service) AuthenticateExpunged(ctx context.Context, secret, source string) (api.Caller, error) {
+	id, ok := store.ParseSecretID(store.KeyPrefix, secret)
+	if !ok {
+		return api.Caller{}, store.Unauthenticated()
+	}
+	c := api.Caller{Source: source}
+	err := s.Read(ctx, "authenticating", func(r *db.ReadTx) (err error) {
+		c.NodeID, err = store.FindExpungedKeyNode(r, id, store.HashSecret(secret))
+		return err
+	})
+	return c, err
+}
+
 // AuthenticateNode returns the caller identified by a node certificate, which names the
 // node and the agent key that it was issued for. Revoking the key invalidates the
 // certificate.

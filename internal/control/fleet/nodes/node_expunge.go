@@ -53,10 +53,15 @@ func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller,
 		if err != nil {
 			return err
 		}
-		if !changed {
-			return checkRepeatedExpunge(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
+		if changed {
+			err = expungeMachine(t, m, next, x.Reason)
+		} else {
+			err = checkRepeatedExpunge(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
 		}
-		return expungeMachine(t, m, next, x.Reason)
+		if err != nil || !x.ConfirmOff {
+			return err
+		}
+		return t.Fence(m.Node, api.FenceOperator, x.Reason)
 	})
 	if err != nil {
 		return api.NodeDetail{}, err

@@ -1,0 +1,78 @@
+package api
+
+import "time"
+
+// FenceEvidence is how the work of an expunged node is known to have stopped.
+type FenceEvidence string
+
+const (
+	FencePending  FenceEvidence = "pending"   // there is no evidence yet
+	FencePowerOff FenceEvidence = "power_off" // the machine was seen off after the expunge
+	FenceAgent    FenceEvidence = "agent"     // its agent confirmed that it stopped its work
+	FenceOperator FenceEvidence = "operator"  // an operator asserted that it is off
+)
+
+// A Fence records whether the work of an expunged node has stopped. Until it has, placements
+// that must not run twice are not replaced. The first evidence is final.
+type Fence struct {
+	Evidence FenceEvidence `json:"evidence"`
+	Since    time.Time     `json:"since"` // when the node was expunged
+	// At, By and Reason are empty while the fence is pending.
+	At     *time.Time `json:"at,omitempty"`
+	By     string     `json:"by,omitempty"`
+	Reason string     `json:"reason,omitempty"`
+}
+
+// Unfenced reports whether the node was expunged and its work may still be running.
+func (n Node) Unfenced() bool { return n.Fence != nil && n.Fence.Evidence == FencePending }
+
+// A FenceRequest is an operator's assertion that an expunged node's machine is off.
+type FenceRequest struct {
+	ConfirmOff bool   `json:"confirm_off"` // must be true
+	Reason     string `json:"reason"`      // one line, for the audit log
+}
+
+// FenceCommand returns the arguments of the muster command that sends a FenceRequest.
+func FenceCommand(nodeID string) string {
+	return "node fence " + ShortID(nodeID) + " --confirm-off --reason REASON"
+}
+
+// A StopConfirmation is an expunged agent's report that its work has stopped.
+type StopConfirmation struct {
+	APIKey string `json:"api_key"` // the revoked agent key
+}
+
+// A StopReceipt acknowledges a StopConfirmation.
+type StopReceipt struct {
+	PowerOff bool `json:"power_off"` // the machine is fleet-owned, and must power itself off
+}
+
+// An ExpungeStep is one step of an expunge.
+type ExpungeStep struct {
+	Name   ExpungeStepName `json:"name"`
+	State  StepState       `json:"state"`
+	Detail string          `json:"detail,omitempty"`
+	// Command is what an operator can run to end the wait, or to find its cause.
+	Command string `json:"command,omitempty"`
+}
+
+// ExpungeStepName identifies a step of an expunge.
+type ExpungeStepName string
+
+// The steps of an expunge, in order.
+const (
+	StepPolicySet          ExpungeStepName = "policy_set"
+	StepCredentialRevoked  ExpungeStepName = "credential_revoked"
+	StepPowerOff           ExpungeStepName = "power_off"
+	StepFenced             ExpungeStepName = "fenced"
+	StepPlacementsReplaced ExpungeStepName = "placements_replaced"
+)
+
+// StepState is the progress of an ExpungeStep.
+type StepState string
+
+const (
+	StepDone    StepState = "done"
+	StepWaiting StepState = "waiting"
+	StepSkipped StepState = "skipped" // not done, and nothing waits for it
+)

@@ -1,0 +1,48 @@
+package console
+
+import (
+	"context"
+	"strings"
+
+	"muster.internal/api"
+)
+
+var confirmOffField = field{Name: "confirm_off", Label: "The machine is off and will stay off",
+	Help: "Placements that must not run twice are then replaced at once. If the machine is in fact running, they run twice."}
+
+var stepTones = map[api.StepState]tone{api.StepDone: good, api.StepWaiting: busy, api.StepSkipped: neutral}
+
+func expungeCard(r *request, node api.NodeDetail) component {
+	t := newTable(empty{}, "Step", "State", "Details")
+	for _, s := range node.ExpungeSteps {
+		t.add(string(s.Name), text(sentenceCase(strings.ReplaceAll(string(s.Name), "_", " "))),
+			value{Text: sentenceCase(string(s.State)), Badge: stepTones[s.State]}, text(s.Detail))
+	}
+	c := newCard("Expunge", t)
+	if node.Unfenced() {
+		return c.withButtons(r.button("node-fence", "id", node.ID))
+	}
+	return c
+}
+
+// fenceActions take a node ID, because the machine may have been deleted or become another node.
+var fenceActions = []*action{{
+	ID: "node-fence", Label: "Confirm that it is off", Permission: api.ActExpunge, Destructive: true,
+	Build: func(r *request, d *dialog) error {
+		n, err := r.api.Node(r.ctx, r.query("id"))
+		if err != nil {
+			return err
+		}
+		if !n.Unfenced() {
+			d.Blocked = "The node is not waiting to be fenced."
+		}
+		d.Subject, d.Submit = n.Title(), "Fence"
+		d.Text = "muster has no evidence that this expunged node has stopped. Your assertion is recorded in the audit log."
+		off, reason := d.checkbox(confirmOffField, false), d.auditReason(true)
+		d.Command, d.Done = command("node", "fence", n.ID, toggle("confirm-off", true), reason.option()), "Fenced "+n.Title()
+		d.Run = func(ctx context.Context) error {
+			return errorOf(r.api.FenceNode(ctx, n.ID, api.FenceRequest{ConfirmOff: off, Reason: reason.text}))
+		}
+		return nil
+	},
+}}

@@ -1,0 +1,136 @@
+package control_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func (w *worker) fence() {
+	w.f.Helper()
+	_, err := w.f.admin().FenceNode(w.f.Context(), w.node, api.FenceRequest{ConfirmOff: true, Reason: "unplugged"})
+	w.f.ok(err)
+}
+
+func (w *worker) detail() api.NodeDetail {
+	w.f.Helper()
+	d, err := w.f.admin().Node(w.f.Context(), w.node)
+	w.f.ok(err)
+	return d
+}
+
+// steps returns the state of each step of the worker's expunge.
+func (w *worker) steps() string {
+	var all []string
+	for _, s := range w.detail().ExpungeSteps {
+		all = append(all, string(s.State))
+	}
+	return strings.Join(all, " ")
+}
+
+// newSingleton returns a fleet in which the agent of lost has gone silent while running the
+// module "one".
+func newSingleton(p *testServer) (f *workerFleet, lost *worker) {
+	f = p.newWorkers()
+	f.addModules(oneModule)
+	lost = f.add(nil)
+	f.waitFor("w1 runs the module", func() bool { return f.namesRunning("one") == "w1" })
+	spare := f.add(nil)
+	f.waitFor("w2 is in service", func() bool { _, s := spare.state(); return s == api.NodeInService })
+	lost.powerOff()
+	return f, lost
+}
+
+// waitForFence waits until the replacement is reserved, and checks that it is not running.
+func (f *workerFleet) waitForFence(lost *worker) {
+	f.Helper()
+	f.waitFor("the plan waits", func() bool { return f.planMentions("is pending on") && f.planMentions(api.FenceCommand(lost.node)) })
+	if on := f.namesRunning("one"); strings.Contains(on, "w2") {
+		f.Fatalf("the module runs on %s before the fence", on)
+	}
+}
+
+func (f *workerFleet) waitForReplacement(lost *worker, evidence api.FenceEvidence) {
+	f.Helper()
+	f.waitFor("w2 runs the module", func() bool { return strings.Contains(f.namesRunning("one"), "w2") })
+	if got := lost.detail().Fence; got.Evidence != evidence || got.At == nil {
+		f.Errorf("fence %+v, want evidence %s", got, evidence)
+	}
+}
+
+func TestFenceByOperator(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, postgresURL(t))
+	f, lost := newSingleton(p)
+	if _, err := p.admin.FenceNode(t.Context(), lost.node, api.FenceRequest{ConfirmOff: true, Reason: "x"}); !api.IsCode(err, api.CodeConflict) {
+		t.Errorf("fencing a node that is not expunged: %v", err)
+	}
+	preview, err := p.admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Node: lost.node})
+	f.ok(err)
+	if !slices.ContainsFunc(preview.Final.Waits, func(l api.PlanLine) bool { return l.AwaitsFence }) {
+		t.Errorf("the preview ends with %+v", preview.Final)
+	}
+	lost.expunge()
+	f.waitForFence(lost)
+	f.waitFor("the steps show the wait", func() bool { return lost.steps() == "done done skipped waiting waiting" })
+	if _, err := p.admin.FenceNode(t.Context(), lost.node, api.FenceRequest{Reason: "x"}); !api.IsCode(err, api.CodeInvalid) {
+		t.Errorf("fencing without the assertion: %v", err)
+	}
+
+	// Neither readmitting nor deleting the machine is evidence.
+	f.waitFor("w1 is decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
+	_, err = p.admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
+	f.ok(err)
+	f.ok(p.admin.DeleteRegistration(t.Context(), lost.uuid))
+	f.waitForFence(lost)
+
+	lost.fence()
+	f.waitForReplacement(lost, api.FenceOperator)
+	entries, err := api.All(t.Context(), f.s.Audit, api.AuditFilter{})
+	f.ok(err)
+	if !slices.ContainsFunc(entries, func(e api.AuditEntry) bool { return e.Action == "fence" && strings.HasPrefix(e.Actor, "operator:") }) {
+		t.Error("the assertion was not audited")
+	}
+}
+
+func TestFenceByAgent(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, postgresURL(t))
+	f, lost := newSingleton(p)
+	anyone, err := client.New(p.c.URL(), "", client.Trust{CA: f.ca})
+	f.ok(err)
+	defer anyone.Close()
+	confirm := func(key string) (api.StopReceipt, error) {
+		return anyone.ConfirmStopped(t.Context(), api.StopConfirmation{APIKey: key})
+	}
+	if _, err := confirm(lost.key); !api.IsCode(err, api.CodeUnauthenticated) {
+		t.Errorf("confirming with a valid key: %v", err)
+	}
+	lost.expunge()
+	if _, err := confirm(lost.key[:len(lost.key)-8] + "00000000"); !api.IsCode(err, api.CodeUnauthenticated) {
+		t.Errorf("confirming with a wrong secret: %v", err)
+	}
+	f.waitForFence(lost)
+	for range 2 { // the first response may be lost
+		if r, err := confirm(lost.key); err != nil || r.PowerOff {
+			t.Errorf("confirming for a shared machine: %+v, %v", r, err)
+		}
+	}
+	f.waitForReplacement(lost, api.FenceAgent)
+	f.waitFor("every step has ended", func() bool { return lost.steps() == "done done skipped done done" })
+
+	// The old key says nothing about the machine's next node.
+	oldKey := lost.key
+	f.waitFor("w1 is decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
+	_, err = p.admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
+	f.ok(err)
+	lost.enroll()
+	lost.expunge()
+	if _, err := confirm(oldKey); err != nil || !lost.detail().Unfenced() {
+		t.Errorf("after a confirmation with an earlier key: %+v, %v", lost.detail().Fence, err)
+	}
+}

@@ -1,0 +1,129 @@
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+// ExpungeInput holds what the steps of an expunge are derived from.
+type ExpungeInput struct {
+	Node  *api.NodeDetail    // its Fence is not nil
+	Share *api.BlueprintNode // the node in the target blueprint, or nil
+	// Placements holds all placements, including ended ones, of each service that the node lost.
+	Placements map[string][]api.PlacementRecord
+}
+
+// ExpungeSteps returns the steps of a node's expunge. Once the machine has no tombstone,
+// it returns them only while a placement waits for the fence.
+func ExpungeSteps(in ExpungeInput) []api.ExpungeStep {
+	awaited := in.awaited()
+	if in.Node.Expunged == nil && len(awaited) == 0 {
+		return nil
+	}
+	return []api.ExpungeStep{
+		{Name: api.StepPolicySet, State: api.StepDone},
+		{Name: api.StepCredentialRevoked, State: api.StepDone},
+		in.powerStep(),
+		in.fenceStep(awaited),
+		in.replacementStep(awaited),
+	}
+}
+
+// awaited returns the names of the services that the target blueprint has not given up.
+func (in *ExpungeInput) awaited() (names []string) {
+	for i := 0; in.Share != nil && i < len(in.Share.Placements); i++ {
+		if p := &in.Share.Placements[i]; p.Kind == api.PlacementService && !p.Gone() {
+			names = append(names, p.Name)
+		}
+	}
+	return names
+}
+
+// isPlanned reports whether the target blueprint reflects the expunge.
+func (in *ExpungeInput) isPlanned() bool {
+	return in.Share == nil || in.Share.State == api.NodeDecommissioned
+}
+
+func (in *ExpungeInput) powerStep() api.ExpungeStep {
+	return api.ExpungeStep{Name: api.StepPowerOff, State: api.StepSkipped, Detail: "muster does not control this machine's power"}
+}
+
+func (in *ExpungeInput) fenceStep(awaited []string) api.ExpungeStep {
+	n := in.Node
+	if !n.Unfenced() {
+		return api.ExpungeStep{Name: api.StepFenced, State: api.StepDone, Detail: FenceEvidence(n.Fence)}
+	}
+	step := api.ExpungeStep{Name: api.StepFenced, State: api.StepWaiting, Detail: FenceEvidence(n.Fence), Command: "muster " + api.FenceCommand(n.ID)}
+	if len(awaited) == 0 {
+		step.State, step.Detail = api.StepSkipped, step.Detail+"; no replacement waits for that"
+	}
+	return step
+}
+
+// FenceEvidence says how an expunged node is known to have stopped.
+func FenceEvidence(f *api.Fence) string {
+	if f == nil || f.At == nil {
+		return "there is no evidence that its workloads have stopped"
+	}
+	at := f.At.UTC().Format(time.RFC3339)
+	switch f.Evidence {
+	case api.FencePowerOff:
+		return "its BMC reported it off at " + at
+	case api.FenceAgent:
+		return "its agent confirmed at " + at + " that its workloads have stopped"
+	}
+	return fmt.Sprintf("%s asserted at %s that it is off: %s", f.By, at, f.Reason)
+}
+
+func (in *ExpungeInput) replacementStep(awaited []string) api.ExpungeStep {
+	step := api.ExpungeStep{Name: api.StepPlacementsReplaced, State: api.StepWaiting, Command: "muster plan"}
+	switch {
+	case len(awaited) > 0 && in.Node.Unfenced() && in.isPlanned():
+		step.Detail, step.Command = strings.Join(awaited, ", ")+" must not run twice, so the node must be fenced first", ""
+		return step
+	case len(awaited) > 0:
+		step.Detail = "the next plan has not been made"
+		return step
+	}
+	var lines []string
+	starting, missing := false, false
+	for _, p := range in.Node.Placements {
+		if p.Kind != api.PlacementService {
+			continue
+		}
+		switch r := in.takeReplacement(p.Module); {
+		case r == nil:
+			lines, missing = append(lines, p.Module+" has no replacement"), true
+		case r.State == api.PlacementReserved:
+			lines, starting = append(lines, r.Name+" is not up yet on "+cmp.Or(r.NodeName, r.NodeID)), true
+		default:
+			lines = append(lines, r.Name+" on "+cmp.Or(r.NodeName, r.NodeID))
+		}
+	}
+	step.Detail = cmp.Or(strings.Join(lines, ", "), "it ran no services")
+	if !starting && missing {
+		step.State = api.StepSkipped
+	} else if !starting {
+		step.State, step.Command = api.StepDone, ""
+	}
+	return step
+}
+
+// takeReplacement removes and returns the module's oldest placement that was created since
+// the expunge, or nil.
+func (in *ExpungeInput) takeReplacement(module string) *api.PlacementRecord {
+	later := slices.DeleteFunc(in.Placements[module], func(p api.PlacementRecord) bool {
+		return p.CreatedAt.Before(in.Node.Fence.Since) || p.NodeID == in.Node.ID
+	})
+	if in.Placements[module] = nil; len(later) == 0 {
+		return nil
+	}
+	slices.SortStableFunc(later, func(a, b api.PlacementRecord) int { return a.CreatedAt.Compare(b.CreatedAt) })
+	in.Placements[module] = later[1:]
+	return &later[0]
+}

@@ -1,0 +1,95 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+)
+
+// isExclusive reports whether pl must not run twice. Its own version counts as well as
+// the desired one, so a new version cannot end a wait.
+func (p *plan) isExclusive(pl *api.BlueprintPlacement) bool {
+	if m := p.defs[key{pl.Module, pl.Version}]; m != nil && m.IsExclusive() {
+		return true
+	}
+	k := p.moduleStates[pl.Module]
+	return k != nil && k.desired != nil && k.desired.IsExclusive()
+}
+
+// isUnfenced reports whether pl must not run twice, was lost with its node or disk, and
+// may still be running.
+func (p *plan) isUnfenced(n *node, pl *api.BlueprintPlacement) bool {
+	lost := pl.State == api.PlacementLost || pl.State == api.PlacementRemoved && n.isGone()
+	return lost && !pl.Ready && p.isExclusive(pl)
+}
+
+// releaseIfFenced marks an ended placement of a node that left the fleet as gone, unless
+// that takes evidence which is still missing. Until then the placement stays in the
+// blueprint, and counts against its module's replicas.
+func (p *plan) releaseIfFenced(n *node, at int) {
+	pl := &n.now.Placements[at]
+	if n.in.Unfenced && p.isUnfenced(n, pl) {
+		p.reportWait(n.subjectOf(pl), "%s", p.fenceReason(ref{n.index, at}))
+		p.report.Waits[len(p.report.Waits)-1].AwaitsFence = true
+		return
+	}
+	if n.now.State == api.NodeDecommissioned && !pl.Ready {
+		reason := "its node is fenced"
+		if n.in.Unfenced {
+			reason = "its module may run twice"
+		}
+		p.reportDone(n.subjectOf(pl), "%s on %s is no longer waited for: %s", pl.Name, n.title(), reason)
+	}
+	n.editPlacement(at).Ready = true
+}
+
+// fenceReason says what an unfenced placement waits for, and how an operator ends the wait.
+func (p *plan) fenceReason(r ref) string {
+	n, pl := p.at(r)
+	text := fmt.Sprintf("%s must not run twice and may still be running on %s", pl.Name, n.title())
+	switch {
+	case n.isGone():
+		return text + "; waiting for the machine to be seen off or its agent to confirm; if you know that it is off: muster " + api.FenceCommand(n.now.ID)
+	case n.isReachable():
+		return text + "; waiting for its agent to confirm that it stopped"
+	}
+	return text + "; waiting for its agent to reconnect; if the machine is off for good: muster node expunge " + api.ShortID(n.now.ID) + " --confirm-off --reason REASON"
+}
+
+// awaitsFence reports whether starting pl would fill the place of an unfenced replica.
+// A move from a running replica fills none.
+func (s *service) awaitsFence(pl *api.BlueprintPlacement) bool {
+	taken := len(s.k.unfenced)
+	if taken == 0 || s.takesOver(pl) {
+		return false
+	}
+	for _, r := range s.k.all {
+		_, other := s.p.at(r)
+		returns := other.Held && other.Since > 0 && pl.Since == 0 && other.ID != pl.Replaces // a stopped replica keeps its place
+		if (other.Declared() || returns) && !s.takesOver(other) {
+			taken++
+		}
+	}
+	return taken >= s.k.desired.Place.Replicas
+}
+
+// takesOver reports whether pl is the destination of a move whose source is still declared.
+func (s *service) takesOver(pl *api.BlueprintPlacement) bool {
+	old := s.replacedBy(pl)
+	return old != nil && old.Declared()
+}
+
+// pinAwaitsFence is like awaitsFence, for a new placement of a pinned module.
+func (p *plan) pinAwaitsFence(k *moduleState) bool {
+	taken, pinned := len(k.unfenced), k.desired.Place.Pinned
+	if taken == 0 || len(pinned) == 0 {
+		return false
+	}
+	for _, r := range k.all {
+		if n, pl := p.at(r); (pl.Declared() || pl.Held) && slices.Contains(pinned, n.now.ID) {
+			taken++
+		}
+	}
+	return taken >= len(pinned)
+}

@@ -1,0 +1,29 @@
+package host
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+)
+
+// askTimeout is how long the question whether this machine was expunged may delay its workloads.
+const askTimeout = 3 * time.Second
+
+func (l *link) CheckCredential() error {
+	ctx, cancel := context.WithTimeout(l.ctx, askTimeout)
+	defer cancel()
+	_, err := l.keyClient.Heartbeat(ctx, api.Heartbeat{})
+	return err
+}
+
+// ConfirmStopped also tries the next key, which an interrupted key rotation may have activated.
+func (l *link) ConfirmStopped() (api.StopReceipt, error) {
+	r, err := l.keyClient.ConfirmStopped(l.ctx, api.StopConfirmation{APIKey: l.credential.APIKey})
+	if l.next != nil && api.IsCode(err, api.CodeUnauthenticated) {
+		return l.keyClient.ConfirmStopped(l.ctx, api.StopConfirmation{APIKey: l.next.APIKey})
+	}
+	return r, err
+}
+
+func (l *link) PowerOff() error { return l.powerOff() }
