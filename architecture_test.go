@@ -82,6 +82,7 @@ var extraImports = map[string][]string{
 	"api/resource":              {"crypto/sha256", "net/url", "go.yaml.in/yaml/v3"},                                                                      // redacts contents as hashes; parses URLs and YAML declarations
 	"internal/sim":              {"math/rand/v2"},                                                                                                        // seeded randomness
 	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds
+	"internal/domain/quorum":    {"crypto/aes", "crypto/cipher", "crypto/hkdf", "crypto/sha256", "log/slog", "github.com/cloudflare/circl/"},             // randomness is passed in; slog only to redact secrets
 	"internal/domain/blueprint": {"crypto/sha256"},                                                                                                       // names member lists by digest
 	"internal/proto/yamlfmt":    {"go.yaml.in/yaml/v3"},                                                                                                  // encodes to a writer that is passed in
 	"internal/proto/ticket":     {"crypto/hmac", "crypto/sha256", "github.com/golang-jwt/jwt/v5"},                                                        // derives keys; the time is passed in

@@ -6,6 +6,7 @@ go 1.26.0
 require (
 	filippo.io/age v1.3.2 // encrypts backups
 	github.com/bougou/go-ipmi v0.9.1 // BMCs: IPMI 2.0 and serial-over-LAN
+	github.com/cloudflare/circl v1.6.5 // Shamir's secret sharing, for the trust quorum
 	github.com/containerd/errdefs v1.0.0 // errors of the container client
 	github.com/coreos/go-oidc/v3 v3.22.0 // single sign-on: discovery and ID tokens
 	github.com/coreos/go-systemd/v22 v22.7.0 // services, over D-Bus
@@ -60,6 +61,7 @@ require (
 	github.com/BurntSushi/toml v1.6.0 // indirect
 	github.com/Microsoft/go-winio v0.6.4 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect
+	github.com/bwesterb/go-ristretto v1.2.4 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/chromedp/sysutil v1.1.0 // indirect
 	github.com/clipperhouse/uax29/v2 v2.7.0 // indirect

@@ -1,0 +1,157 @@
+// Package quorum is the trust quorum protocol: a group of nodes shares a secret so that
+// any K of them can derive their disk keys, and fewer cannot. No program uses it yet.
+//
+// [Member] is the state machine of a node. [Group] holds the control plane's decisions,
+// which involve no secret and no share. The caller supplies storage, transport, time,
+// randomness and signatures. docs/concepts/quorum.md has the threat model.
+package quorum
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Limits, which also bound what is decoded.
+const (
+	MaxMembers     = 32
+	MaxMessageSize = 1 << 20 // bytes; also the limit of a member's saved state
+
+	maxName      = 255
+	maxSignature = 8 << 10
+	maxRecovery  = 32 << 10
+	maxCarried   = 8192 // older secrets in a configuration
+	maxOlder     = maxCarried*(8+secretSize) + 16
+)
+
+// Reasons for rejecting input. None of them occurs between correct members.
+var (
+	ErrMalformed    = errors.New("malformed data")
+	ErrUnauthorized = errors.New("not authorized by the control plane")
+	ErrBadShare     = errors.New("share does not match the configuration")
+	ErrBadSecret    = errors.New("secret does not match the configuration")
+	ErrConflict     = errors.New("conflicting history; check whether the control plane was restored from a backup")
+)
+
+// An Epoch numbers a membership and its secret, from 1. Aborted numbers are not reused.
+type Epoch uint64
+
+// A MemberID is the identity that the transport authenticates: a node's ID.
+type MemberID string
+
+// A Digest is a SHA-256 hash. Its text form is hexadecimal.
+type Digest [sha256.Size]byte
+
+// MarshalText implements encoding.TextMarshaler.
+func (d Digest) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, d[:]), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (d *Digest) UnmarshalText(text []byte) error {
+	b, err := hex.AppendDecode(nil, text)
+	if err != nil || len(b) != len(d) {
+		return fmt.Errorf("%w: a digest has 64 hexadecimal digits", ErrMalformed)
+	}
+	*d = Digest(b)
+	return nil
+}
+
+// A Signer signs a statement with the control plane's key. Statements begin with a
+// label, so that the key can have other uses.
+type Signer func(statement []byte) (signature []byte)
+
+// A Verifier reports whether the control plane signed a statement.
+type Verifier func(statement, signature []byte) bool
+
+// A Proposal is the part of a configuration that the control plane chooses.
+type Proposal struct {
+	Quorum      string     `json:"quorum"` // unique in the fleet, and never reused
+	Epoch       Epoch      `json:"epoch"`
+	Previous    Epoch      `json:"previous"` // the committed epoch that this one replaces, or 0
+	Members     []MemberID `json:"members"`  // sorted
+	Threshold   int        `json:"threshold"`
+	Coordinator MemberID   `json:"coordinator"`
+	Recipient   string     `json:"recipient"` // public half of the recovery key
+}
+
+// A SignedProposal authorizes its coordinator to deal the shares of an epoch.
+type SignedProposal struct {
+	Proposal
+	Signature []byte `json:"signature"`
+}
+
+// A Config describes an epoch. It holds only hashes and ciphertext, so it is public.
+// It must not be modified.
+type Config struct {
+	Proposal
+	SecretDigest Digest   `json:"secret_digest"`
+	ShareDigests []Digest `json:"share_digests"` // in the order of Members
+	Older        []byte   `json:"older"`         // all earlier secrets, encrypted under this one
+	Recovery     []byte   `json:"recovery"`      // the secret, encrypted to Recipient
+}
+
+// A Certificate proves that the control plane committed a configuration. Members pass
+// it on, and need not trust the peer that it came from.
+type Certificate struct {
+	Config
+	Signature []byte `json:"signature"`
+}
+
+// Has reports whether id is a member.
+func (p *Proposal) Has(id MemberID) bool { return p.index(id) >= 0 }
+
+func (p *Proposal) index(id MemberID) int { return slices.Index(p.Members, id) }
+
+func (p *Proposal) validate() error {
+	var problem string
+	switch n := len(p.Members); {
+	case p.Quorum == "" || len(p.Quorum) > maxName:
+		problem = fmt.Sprintf("the quorum's name must have 1 to %d bytes", maxName)
+	case p.Epoch <= p.Previous:
+		problem = "the epoch must follow the previous one"
+	case n < 1 || n > MaxMembers:
+		problem = fmt.Sprintf("a quorum has 1 to %d members, not %d", MaxMembers, n)
+	case p.Threshold < 1 || p.Threshold > n:
+		problem = fmt.Sprintf("the threshold must be 1 to %d, not %d", n, p.Threshold)
+	case !p.Has(p.Coordinator):
+		problem = "the coordinator must be a member"
+	case p.Recipient == "" || len(p.Recipient) > maxRecovery:
+		problem = fmt.Sprintf("the recovery recipient must have 1 to %d bytes", maxRecovery)
+	default:
+		for i, id := range p.Members {
+			if id == "" || len(id) > maxName || i > 0 && id <= p.Members[i-1] {
+				return fmt.Errorf("%w: member IDs must be sorted and distinct, and have 1 to %d bytes", ErrMalformed, maxName)
+			}
+		}
+		return nil
+	}
+	return fmt.Errorf("%w: %s", ErrMalformed, problem)
+}
+
+func (c *Config) validate() error {
+	if len(c.ShareDigests) != len(c.Members) || len(c.Older) > maxOlder || len(c.Recovery) == 0 || len(c.Recovery) > maxRecovery {
+		return fmt.Errorf("%w: the configuration's digests or encrypted secrets have the wrong size", ErrMalformed)
+	}
+	return c.Proposal.validate()
+}
+
+// Digest identifies a configuration.
+func (c *Config) Digest() Digest { return sha256.Sum256(appendConfig(newBuffer(), c)) }
+
+func (p *Proposal) statement() []byte {
+	return appendProposal(append(newBuffer(), "muster quorum proposal v1\x00"...), p)
+}
+
+func (c *Config) commitStatement() []byte {
+	digest := c.Digest()
+	return append([]byte("muster quorum commit v1\x00"), digest[:]...)
+}
+
+// epoch returns 0 for a missing certificate.
+func (c *Certificate) epoch() Epoch {
+	if c == nil {
+		return 0
+	}
+	return c.Epoch
+}

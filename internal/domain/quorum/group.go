@@ -1,0 +1,297 @@
+package quorum
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// PrepareTimeout is how long an epoch may stay unfinished before it is aborted.
+const PrepareTimeout = 2 * time.Minute
+
+// An Instruction is the control plane's whole view of a quorum. Every member gets the
+// same one, whenever it changes and whenever the member connects.
+type Instruction struct {
+	Quorum    string          `json:"quorum"`
+	Committed *Certificate    `json:"committed,omitempty"`
+	Decided   Epoch           `json:"decided"` // the epochs after Committed, up to this one, are aborted
+	Proposal  *SignedProposal `json:"proposal,omitempty"`
+}
+
+// A Report is a member's status. It contains no secret and no share.
+type Report struct {
+	Committed Epoch   `json:"committed"`
+	HasShare  bool    `json:"has_share"` // of Committed
+	Unlocked  Epoch   `json:"unlocked"`
+	Expunged  bool    `json:"expunged,omitempty"`
+	Prepared  Digest  `json:"prepared,omitzero"` // the unfinished configuration whose share it has saved
+	Dealt     *Config `json:"dealt,omitempty"`   // that configuration, from its coordinator only
+	Dealing   bool    `json:"dealing,omitempty"` // the coordinator can still send the shares
+}
+
+// Reports holds the latest report of each node that is connected now.
+type Reports map[MemberID]Report
+
+// A Group is the control plane's record of a quorum. A new one needs only its name.
+// Methods return the changed record, which the caller must store, by compare-and-swap,
+// before anyone sees its Instruction. Storing a new Committed is the commit point.
+type Group struct {
+	Quorum    string       `json:"quorum"`
+	LastEpoch Epoch        `json:"last_epoch"`
+	Committed *Certificate `json:"committed,omitempty"` // alone defines who is a member
+	Pending   *Pending     `json:"pending,omitempty"`
+	Retiring  []Retiring   `json:"retiring,omitempty"`
+	Removed   []MemberID   `json:"removed,omitempty"`
+}
+
+// Pending is an epoch that is neither committed nor aborted.
+type Pending struct {
+	SignedProposal
+	Required int       `json:"required"` // members that must have saved their share
+	Deadline time.Time `json:"deadline"`
+}
+
+// Retiring is a replaced epoch of which enough shares may remain to unlock it. Until it
+// is gone from the Group, a removed member may still be able to open its disks.
+type Retiring struct {
+	Epoch     Epoch      `json:"epoch"`
+	Threshold int        `json:"threshold"`
+	Holders   []MemberID `json:"holders"` // have not reported a later epoch
+}
+
+// A Change asks for a new epoch. With the same members, it rotates the secret.
+type Change struct {
+	Members   []MemberID
+	Recipient string // of the recovery key; empty keeps the current one
+	// AllowStandalone accepts one or two members, each of which can then unlock alone.
+	AllowStandalone bool
+	// AllowNoMargin commits as soon as the threshold is prepared. Until the others catch
+	// up, losing one prepared member leaves only the recovery key.
+	AllowNoMargin bool
+}
+
+// Threshold returns how many of n members it takes to unlock: a majority, or one in a
+// quorum of two, where a majority would not survive any failure.
+func Threshold(n int) int {
+	if n <= 2 {
+		return 1
+	}
+	return n/2 + 1
+}
+
+// commitThreshold adds half of the remaining members, rounded up, as a margin.
+func commitThreshold(n int) int { return (Threshold(n) + n + 1) / 2 }
+
+// Instruction returns what to send to present, proposed and removed members.
+func (g Group) Instruction() Instruction {
+	in := Instruction{Quorum: g.Quorum, Committed: g.Committed, Decided: g.LastEpoch}
+	if g.Pending != nil {
+		in.Proposal, in.Decided = &g.Pending.SignedProposal, g.Pending.Epoch-1
+	}
+	return in
+}
+
+// Propose starts the next epoch. After an error, it returns g unchanged.
+func (g Group) Propose(change Change, reports Reports, now time.Time, sign Signer) (Group, error) {
+	p, err := g.nextProposal(change, reports)
+	if err != nil {
+		return g, fmt.Errorf("cannot change quorum %s: %w", g.Quorum, err)
+	}
+	g.LastEpoch = p.Epoch
+	g.Pending = &Pending{SignedProposal{p, sign(p.statement())}, commitThreshold(len(p.Members)), now.Add(PrepareTimeout)}
+	if change.AllowNoMargin {
+		g.Pending.Required = p.Threshold
+	}
+	return g, nil
+}
+
+func (g Group) nextProposal(change Change, reports Reports) (Proposal, error) {
+	members := slices.Compact(slices.Sorted(slices.Values(change.Members)))
+	p := Proposal{Quorum: g.Quorum, Epoch: g.LastEpoch + 1, Previous: g.Committed.epoch(), Members: members, Threshold: Threshold(len(members)), Recipient: change.Recipient}
+	if p.Recipient == "" && g.Committed != nil {
+		p.Recipient = g.Committed.Recipient
+	}
+	switch {
+	case g.Pending != nil:
+		return p, fmt.Errorf("epoch %d is unfinished; wait for it or abort it", g.Pending.Epoch)
+	case len(members) == 0:
+		return p, errors.New("it needs at least one member")
+	case p.Threshold == 1 && !change.AllowStandalone:
+		return p, errors.New("with fewer than 3 members, a stolen machine can unlock its own disks; add members or allow standalone mode")
+	case g.Committed != nil && !slices.ContainsFunc(members, g.Committed.Has):
+		return p, errors.New("one present member must stay to pass on the older secrets; replace the members in two steps")
+	}
+	var candidates []MemberID
+	for _, id := range members {
+		r, connected := reports[id]
+		switch {
+		case slices.Contains(g.Removed, id):
+			return p, fmt.Errorf("%s was removed from it; enroll the machine as a new node", id)
+		case r.Committed > p.Previous:
+			return p, fmt.Errorf("%s has committed epoch %d, and the control plane only epoch %d: %w", id, r.Committed, p.Previous, ErrConflict)
+		case connected && r.Unlocked == p.Previous && (g.Committed == nil || g.Committed.Has(id)):
+			candidates = append(candidates, id)
+		}
+	}
+	if len(candidates) == 0 {
+		return p, errors.New("no member that stays is connected and unlocked; start more members, or unlock one with the recovery key")
+	}
+	// Rotating means that a faulty coordinator does not fail every attempt.
+	p.Coordinator = candidates[p.Epoch%Epoch(len(candidates))]
+	return p, p.validate()
+}
+
+// Abort gives up an unfinished epoch. A committed epoch cannot be aborted.
+func (g Group) Abort(epoch Epoch) (Group, error) {
+	if g.Pending == nil || g.Pending.Epoch != epoch {
+		return g, fmt.Errorf("cannot abort epoch %d of quorum %s: it is not being prepared", epoch, g.Quorum)
+	}
+	g.Pending = nil
+	return g, nil
+}
+
+// An Outcome is what [Group.Decide] did with the pending epoch.
+type Outcome string
+
+// The outcomes.
+const (
+	Idle      Outcome = "idle"
+	Waiting   Outcome = "waiting"
+	Committed Outcome = "committed"
+	Aborted   Outcome = "aborted"
+)
+
+// A Decision is an outcome with its reason, for the audit log and the status.
+type Decision struct {
+	Outcome Outcome
+	Reason  string
+}
+
+// Decide commits or aborts the pending epoch when it is time, and updates Retiring.
+// Call it when a report changes, and periodically.
+func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decision) {
+	g.Retiring = updateRetiring(g.Retiring, reports)
+	p := g.Pending
+	if p == nil {
+		return g, Decision{Outcome: Idle}
+	}
+	coordinator := reports[p.Coordinator]
+	config, reason := coordinator.Dealt, fmt.Sprintf("coordinator %s has not reported epoch %d", p.Coordinator, p.Epoch)
+	if config != nil && config.validate() == nil && bytes.Equal(config.statement(), p.statement()) {
+		digest := config.Digest()
+		missing := slices.DeleteFunc(slices.Clone(p.Members), func(id MemberID) bool { return reports[id].Prepared == digest })
+		prepared := len(p.Members) - len(missing)
+		reason = fmt.Sprintf("%d/%d members have prepared epoch %d", prepared, len(p.Members), p.Epoch)
+		if prepared >= p.Required {
+			return g.commit(config, sign), Decision{Committed, reason}
+		}
+		reason += fmt.Sprintf(", %d required; missing: %v", p.Required, missing)
+		if !coordinator.Dealing {
+			g.Pending = nil
+			return g, Decision{Aborted, fmt.Sprintf("coordinator %s restarted: %s", p.Coordinator, reason)}
+		}
+	}
+	if now.Before(p.Deadline) {
+		return g, Decision{Waiting, reason}
+	}
+	g.Pending = nil
+	return g, Decision{Aborted, "timed out: " + reason}
+}
+
+func (g Group) commit(config *Config, sign Signer) Group {
+	if old := g.Committed; old != nil {
+		g.Retiring = append(slices.Clip(g.Retiring), Retiring{old.Epoch, old.Threshold, old.Members})
+		g.Removed = slices.Concat(g.Removed, slices.DeleteFunc(slices.Clone(old.Members), config.Has))
+	}
+	g.Committed, g.Pending = &Certificate{*config, sign(config.commitStatement())}, nil
+	return g
+}
+
+func updateRetiring(epochs []Retiring, reports Reports) (remaining []Retiring) {
+	for _, e := range epochs {
+		e.Holders = slices.DeleteFunc(slices.Clone(e.Holders), func(id MemberID) bool { return reports[id].Committed > e.Epoch })
+		if len(e.Holders) >= e.Threshold {
+			remaining = append(remaining, e)
+		}
+	}
+	return remaining
+}
+
+// A MemberState says what a member of the committed epoch contributes.
+type MemberState string
+
+// The states. Locked and unlocked members count toward the margin.
+const (
+	Disconnected MemberState = "disconnected"
+	CatchingUp   MemberState = "catching-up" // lacks its share
+	Locked       MemberState = "locked"      // has its share, and waits for those of its peers
+	Unlocked     MemberState = "unlocked"
+)
+
+// Status summarizes a quorum for an operator.
+type Status struct {
+	Epoch      Epoch                    `json:"epoch"`
+	Threshold  int                      `json:"threshold"`
+	Standalone bool                     `json:"standalone"`
+	Members    map[MemberID]MemberState `json:"members"`
+	// Margin is how many more members may fail. If it is negative, a member that restarts
+	// stays locked.
+	Margin   int        `json:"margin"`
+	Pending  Epoch      `json:"pending,omitempty"`
+	Retiring []Retiring `json:"retiring,omitempty"`
+}
+
+// Status describes the committed epoch.
+func (g Group) Status(reports Reports) Status {
+	s := Status{Members: map[MemberID]MemberState{}, Retiring: g.Retiring}
+	if g.Pending != nil {
+		s.Pending = g.Pending.Epoch
+	}
+	c := g.Committed
+	if c == nil {
+		return s
+	}
+	s.Epoch, s.Threshold, s.Standalone, s.Margin = c.Epoch, c.Threshold, c.Threshold == 1, -c.Threshold
+	for _, id := range c.Members {
+		switch r, connected := reports[id]; {
+		case !connected:
+			s.Members[id] = Disconnected
+		case !g.holdsShare(r):
+			s.Members[id] = CatchingUp
+		case r.Unlocked != c.Epoch:
+			s.Members[id], s.Margin = Locked, s.Margin+1
+		default:
+			s.Members[id], s.Margin = Unlocked, s.Margin+1
+		}
+	}
+	return s
+}
+
+func (g Group) holdsShare(r Report) bool { return r.HasShare && r.Committed == g.Committed.Epoch }
+
+// CheckDisruption returns the reason why the nodes in down must not be down together,
+// or nil. down must include the nodes that the caller has already decided to stop.
+func (g Group) CheckDisruption(down []MemberID, reports Reports) error {
+	c := g.Committed
+	affected := c != nil && slices.ContainsFunc(down, c.Has)
+	// A pending epoch can commit at any moment, with other members and another threshold.
+	if p := g.Pending; p != nil && (affected || slices.ContainsFunc(down, p.Has)) {
+		return fmt.Errorf("quorum %s is preparing epoch %d", g.Quorum, p.Epoch)
+	}
+	if !affected {
+		return nil
+	}
+	remaining := 0
+	for _, id := range c.Members {
+		// A standalone member unlocks itself when it returns.
+		if g.holdsShare(reports[id]) && (!slices.Contains(down, id) || c.Threshold == 1) {
+			remaining++
+		}
+	}
+	if remaining < c.Threshold {
+		return fmt.Errorf("quorum %s would have %d/%d members available, and needs %d to unlock", g.Quorum, remaining, len(c.Members), c.Threshold)
+	}
+	return nil
+}

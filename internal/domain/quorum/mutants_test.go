@@ -1,0 +1,63 @@
+package quorum
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+var plantedBugs = []struct{ name, file, correct, wrong string }{
+	{"acknowledges a prepare without saving it", "member.go", "= config, msg.share, nil, true", "= config, msg.share, nil, false"},
+	{"gives a share to a removed member", "member.go", "case !m.committed.Has(from):", "case false:"},
+	{"accepts a forged share", "member.go", "if !m.committed.isShareOf(from, msg.share) {", "if false {"},
+	{"prepares a damaged share", "member.go", "if !config.isShareOf(m.id, msg.share) {", "if false {"},
+	{"accepts a forged certificate", "member.go", " || !m.opts.Verify(c.commitStatement(), c.Signature)", ""},
+	{"accepts a forged proposal", "member.go", " || !m.opts.Verify(p.statement(), signature)", ""},
+	{"keeps the replaced share", "member.go", "= c, Secret{}, true", "= c, m.share, true"},
+	{"deals again after a restart", "member.go", "if m.prepared != nil && m.prepared.Epoch >= p.Epoch {", "if false {"},
+	{"forgets the older secrets", "member.go", "p.encryptOlder(secret, m.keys)", "p.encryptOlder(secret, nil)"},
+	{"reuses a secret", "member.go", "m.scheme.generate(seed)", "m.scheme.generate(make([]byte, 64))"},
+	{"aborts before it commits", "member.go", "// The commit comes first", "m.aborted = max(m.aborted, in.Decided)\nm.dropDecided()\n//"},
+	{"does not announce to members that were away", "member.go", "case !m.informed[id]:", "case false:"},
+	{"keeps its keys when expunged", "member.go", "m.keys = nil", ""},
+	{"commits one member early", "group.go", "prepared >= p.Required", "prepared >= p.Required-1"},
+	{"counts acknowledgments of another epoch", "group.go", "reports[id].Prepared == digest", "reports[id].Prepared == digest || reports[id].Prepared != Digest{}"},
+	{"reuses an aborted epoch", "group.go", "Epoch: g.LastEpoch + 1", "Epoch: g.Committed.epoch() + 1"},
+	{"retires an epoch too early", "group.go", "len(e.Holders) >= e.Threshold", "len(e.Holders) > e.Threshold"},
+	{"lets the budget go below the threshold", "group.go", "remaining < c.Threshold {", "remaining < c.Threshold-1 {"},
+}
+
+// TestPlantedBugs compiles the package with each bug and expects the simulation to find
+// it. Outside a soak run, it only checks that each bug can still be planted.
+func TestPlantedBugs(t *testing.T) {
+	for _, bug := range plantedBugs {
+		t.Run(bug.name, func(t *testing.T) {
+			source := string(must(os.ReadFile(bug.file)))
+			if n := strings.Count(source, bug.correct); n != 1 {
+				t.Fatalf("%s contains %q %d times, not once", bug.file, bug.correct, n)
+			}
+			if os.Getenv("MUSTER_SOAK") == "" {
+				return
+			}
+			mutant, overlay := filepath.Join(t.TempDir(), bug.file), filepath.Join(t.TempDir(), "overlay.json")
+			for path, data := range map[string][]byte{
+				mutant:  []byte(strings.Replace(source, bug.correct, bug.wrong, 1)),
+				overlay: must(json.Marshal(map[string]any{"Replace": map[string]string{must(filepath.Abs(bug.file)): mutant}})),
+			} {
+				if err := os.WriteFile(path, data, 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			out, err := exec.Command("go", "test", "-vet=off", "-overlay", overlay, "-run", "TestSimulation/SmallField", ".", "-seeds", "3000").CombinedOutput()
+			found := regexp.MustCompile(`seed \d+ violates .*`).Find(out)
+			if found == nil {
+				t.Fatalf("the simulation did not find the bug: %v\n%s", err, out)
+			}
+			t.Logf("%s", found)
+		})
+	}
+}

@@ -1,0 +1,220 @@
+package quorum
+
+import (
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"slices"
+
+	"github.com/cloudflare/circl/group"
+	"github.com/cloudflare/circl/math/polynomial"
+	"github.com/cloudflare/circl/secretsharing"
+)
+
+const (
+	secretSize = 32 // of a secret, a share and a disk key
+	redacted   = "[secret]"
+)
+
+// A Secret holds bytes that must not be printed, logged or encoded by accident.
+type Secret struct {
+	// fmt ignores the methods of a value in an unexported field, and follows pointers to
+	// arrays and slices. It never follows a pointer to a string.
+	value *string
+}
+
+func newSecret(b []byte) Secret { return Secret{new(string(b))} }
+
+// Reveal returns a copy of the bytes.
+func (s Secret) Reveal() []byte {
+	if s.IsZero() {
+		return nil
+	}
+	return []byte(*s.value)
+}
+
+// IsZero reports whether s holds nothing.
+func (s Secret) IsZero() bool { return s.value == nil }
+
+// String returns a placeholder.
+func (Secret) String() string { return redacted }
+
+// Format writes a placeholder for every verb.
+func (Secret) Format(f fmt.State, _ rune) { io.WriteString(f, redacted) }
+
+// LogValue returns a placeholder.
+func (Secret) LogValue() slog.Value { return slog.StringValue(redacted) }
+
+// MarshalText returns a placeholder.
+func (Secret) MarshalText() ([]byte, error) { return []byte(redacted), nil }
+
+// A scheme is a threshold secret sharing scheme. The large simulation substitutes a
+// small field.
+type scheme interface {
+	// generate maps random bytes to a secret.
+	generate(seed []byte) Secret
+	// split always returns the same shares for a secret. A member that has learned the
+	// secret, from peers or from the recovery key, can therefore compute its own share.
+	split(secret Secret, k, n int) ([]Secret, error)
+	// combine takes exactly k shares, by their index in the result of split.
+	combine(shares map[int]Secret) (Secret, error)
+}
+
+// shamir is Shamir's scheme over the scalars of ristretto255.
+type shamir struct{}
+
+func (shamir) generate(seed []byte) Secret {
+	return scalarSecret(group.Ristretto255.HashToScalar(seed, []byte("muster quorum secret v1")))
+}
+
+// split does not use secretsharing.New, which for this group ignores its reader and
+// draws the coefficients from crypto/rand.
+func (shamir) split(secret Secret, k, n int) ([]Secret, error) {
+	constant, err := parseScalar(secret)
+	if err != nil {
+		return nil, err
+	}
+	coefficients := []group.Scalar{constant}
+	for i := 1; i < k; i++ {
+		coefficients = append(coefficients, group.Ristretto255.HashToScalar(append(secret.Reveal(), byte(i)), []byte("muster quorum coefficient v1")))
+	}
+	poly, shares := polynomial.New(coefficients), make([]Secret, n)
+	for i := range shares {
+		shares[i] = scalarSecret(poly.Evaluate(shareID(i)))
+	}
+	return shares, nil
+}
+
+func (shamir) combine(shares map[int]Secret) (Secret, error) {
+	var points []secretsharing.Share
+	for i, share := range shares {
+		value, err := parseScalar(share)
+		if err != nil {
+			return Secret{}, err
+		}
+		points = append(points, secretsharing.Share{ID: shareID(i), Value: value})
+	}
+	secret, err := secretsharing.Recover(uint(len(points)-1), points)
+	if err != nil {
+		return Secret{}, err
+	}
+	return scalarSecret(secret), nil
+}
+
+// shareID is never 0, where the polynomial's value is the secret.
+func shareID(index int) group.Scalar {
+	return group.Ristretto255.NewScalar().SetUint64(uint64(index) + 1)
+}
+
+func parseScalar(s Secret) (group.Scalar, error) {
+	scalar := group.Ristretto255.NewScalar()
+	if scalar.UnmarshalBinary(s.Reveal()) != nil {
+		return nil, fmt.Errorf("%w: not a ristretto255 scalar", ErrMalformed)
+	}
+	return scalar, nil
+}
+
+func scalarSecret(s group.Scalar) Secret { return newSecret(must(s.MarshalBinary())) }
+
+// must is for library calls that fail only for a wrong size, which is a constant here.
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func secretDigest(secret Secret) Digest {
+	return sha256.Sum256(append([]byte("muster quorum secret digest v1\x00"), secret.Reveal()...))
+}
+
+func shareDigest(share Secret) Digest {
+	return sha256.Sum256(append([]byte("muster quorum share v1\x00"), share.Reveal()...))
+}
+
+// isShareOf reports whether share is the one that was dealt to id.
+func (c *Config) isShareOf(id MemberID, share Secret) bool {
+	i := c.index(id)
+	return i >= 0 && shareDigest(share) == c.ShareDigests[i]
+}
+
+func deriveKey(secret Secret, quorum string, epoch Epoch, context ...string) []byte {
+	info := appendEpoch(nil, epoch)
+	for _, part := range context {
+		info = appendBytes(info, part)
+	}
+	return must(hkdf.Key(sha256.New, secret.Reveal(), []byte(quorum), string(info), secretSize))
+}
+
+// olderCipher encrypts Config.Older. Its key encrypts one message, so the nonce is fixed.
+func (p *Proposal) olderCipher(secret Secret) (aead cipher.AEAD, nonce []byte) {
+	aead = must(cipher.NewGCM(must(aes.NewCipher(deriveKey(secret, p.Quorum, p.Epoch, "muster quorum older secrets v1")))))
+	return aead, make([]byte, aead.NonceSize())
+}
+
+// A Keyring holds the secrets of a committed epoch and of all committed epochs before it.
+type Keyring struct {
+	quorum  string
+	epoch   Epoch
+	secrets map[Epoch]Secret
+}
+
+// Epoch returns the newest epoch, to which disks should be rekeyed. It is 0 for nil.
+func (k *Keyring) Epoch() Epoch {
+	if k == nil {
+		return 0
+	}
+	return k.epoch
+}
+
+// DiskKey derives the 32-byte key of a node's disk in an epoch. The disk's identity must
+// stay the same for as long as its data is needed.
+func (k *Keyring) DiskKey(epoch Epoch, node MemberID, disk string) (Secret, error) {
+	switch {
+	case node == "" || disk == "":
+		return Secret{}, errors.New("cannot derive a disk key without the identities of the node and the disk")
+	case epoch > k.Epoch() || k == nil:
+		return Secret{}, fmt.Errorf("cannot derive the key of disk %s: epoch %d is not unlocked; wait for more members", disk, epoch)
+	case k.secrets[epoch].IsZero():
+		return Secret{}, fmt.Errorf("cannot derive the key of disk %s: quorum %s never committed epoch %d", disk, k.quorum, epoch)
+	}
+	return newSecret(deriveKey(k.secrets[epoch], k.quorum, epoch, "muster quorum disk key v1", string(node), disk)), nil
+}
+
+// Unlock returns the keyring, given the decrypted contents of c.Recovery. It needs no
+// member and no control plane.
+func (c *Config) Unlock(plaintext []byte) (*Keyring, error) {
+	secret := newSecret(plaintext)
+	if secretDigest(secret) != c.SecretDigest {
+		return nil, fmt.Errorf("cannot unlock epoch %d: %w", c.Epoch, ErrBadSecret)
+	}
+	aead, nonce := c.olderCipher(secret)
+	older, err := aead.Open(nil, nonce, c.Older, nil)
+	if err != nil || len(older)%(8+secretSize) != 0 {
+		return nil, fmt.Errorf("cannot unlock epoch %d: %w in its older secrets", c.Epoch, ErrMalformed)
+	}
+	keys := &Keyring{quorum: c.Quorum, epoch: c.Epoch, secrets: map[Epoch]Secret{c.Epoch: secret}}
+	for entry := range slices.Chunk(older, 8+secretSize) {
+		keys.secrets[Epoch(binary.BigEndian.Uint64(entry))] = newSecret(entry[8:])
+	}
+	return keys, nil
+}
+
+// encryptOlder encrypts the secrets of keys, which is nil in the first epoch.
+func (p *Proposal) encryptOlder(secret Secret, keys *Keyring) []byte {
+	var older []byte
+	if keys != nil {
+		for _, epoch := range slices.Sorted(maps.Keys(keys.secrets)) {
+			older = append(appendEpoch(older, epoch), keys.secrets[epoch].Reveal()...)
+		}
+	}
+	aead, nonce := p.olderCipher(secret)
+	return aead.Seal(nil, nonce, older, nil)
+}

@@ -1,0 +1,290 @@
+package quorum
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+	"time"
+)
+
+var (
+	seedCount = flag.Int("seeds", 0, "number of simulations to run")
+	firstSeed = flag.Uint64("from", 1, "first seed")
+)
+
+const universe = 20
+
+func TestSimulation(t *testing.T) {
+	t.Run("SmallField", func(t *testing.T) { runSeeds(t, cheapSuite, 100, 100_000) })
+	t.Run("Circl", func(t *testing.T) { runSeeds(t, realSuite, 2, 500) })
+}
+
+func runSeeds(t *testing.T, s suite, seeds, soakSeeds int) {
+	if *seedCount > 0 {
+		seeds = *seedCount
+	} else if os.Getenv("MUSTER_SOAK") != "" {
+		seeds = soakSeeds
+	}
+	var c counts
+	for seed := *firstSeed; seed < *firstSeed+uint64(seeds); seed++ {
+		if v := catch(newWorld(seed, s, &c).simulate); v != "" {
+			t.Fatalf("seed %d violates %s\nrepeat it with -run %s -seeds 1 -from %[1]d", seed, v, t.Name())
+		}
+	}
+	t.Logf("%+v", c)
+	if seeds >= 100 && (c.Commits < seeds || min(c.Aborts, c.CatchUps, c.SkippedEpochs, c.Expunged, c.CrashesInStep, c.Rejected, c.Recoveries) == 0) {
+		t.Error("the simulation no longer reaches the cases that it is meant to test")
+	}
+}
+
+func catch(f func()) (v violation) {
+	defer func() {
+		r := recover()
+		if v, _ = r.(violation); v == "" && r != nil {
+			panic(r)
+		}
+	}()
+	f()
+	return ""
+}
+
+func (w *world) simulate() {
+	w.Seeds++
+	all := w.addNodes(universe)
+	size, calm, loss := 3+w.rand.IntN(10), 1+w.rand.IntN(3), pick(w, []int{0, 2, 10, 25})
+	w.settle()
+	w.faults = true
+	for range w.rand.IntN(4) {
+		w.crash(pick(w, w.nodes))
+	}
+	for range 300 + w.rand.IntN(1200) {
+		w.randomEvent(size, calm, loss)
+	}
+	w.faults = false
+	for _, n := range w.nodes {
+		n.side = 0
+	}
+	if w.group.Committed != nil {
+		w.coldStart(all)
+	}
+
+	// Once everything works again, every member unlocks and the quorum can change.
+	for _, n := range w.nodes {
+		w.start(n)
+	}
+	w.reconnect()
+	w.now = w.now.Add(PrepareTimeout)
+	w.decide()
+	w.reconnect()
+	if w.group.Committed != nil {
+		w.checkUnlocked("after healing")
+	}
+	if w.group.Pending != nil || len(w.group.Retiring) > 0 {
+		w.fail("liveness", "pending %v, retiring %v", w.group.Pending, w.group.Retiring)
+	}
+	if w.group.Committed == nil || w.chance(25) {
+		w.change(Change{Members: w.nextMembers(size)})
+	}
+}
+
+func (w *world) randomEvent(size, calm, loss int) {
+	switch r := w.rand.IntN(1000); {
+	case r < 860 && len(w.network) > 0:
+		i := w.rand.IntN(len(w.network))
+		if w.chance(loss) {
+			w.Lost++
+			w.take(i)
+			return
+		}
+		if w.chance(3) {
+			w.Duplicated++
+			w.network = append(w.network, w.network[i])
+		} else if w.chance(3) {
+			w.delayed = append(w.delayed, w.network[i])
+		}
+		w.deliver(i)
+	case r < 930:
+		w.tick(w.randomNode())
+	case r < 950:
+		w.instruct(w.randomNode())
+	case r < 960:
+		w.start(pick(w, w.nodes))
+		w.start(w.randomNode())
+	case r < 970:
+		if w.now = w.now.Add(15 * time.Second); !w.controlDown {
+			if w.decide(); w.group.Pending == nil {
+				// A refusal is normal here: the members may be locked or disconnected.
+				_ = w.propose(Change{Members: w.nextMembers(size), AllowNoMargin: w.chance(30)})
+			}
+		}
+	case r < 973:
+		w.controlDown = false
+		for _, n := range w.nodes {
+			n.side = 0
+		}
+	case w.rand.IntN(calm) == 0:
+		w.randomFault()
+	}
+}
+
+func (w *world) randomFault() {
+	switch r := w.rand.IntN(100); {
+	case r < 40 && len(w.delayed) > 0: // possibly many epochs late
+		w.Duplicated++
+		w.network = append(w.network, pick(w, w.delayed))
+	case r < 75:
+		w.forge()
+	case r < 92:
+		w.Crashes++
+		w.crash(w.randomNode())
+	case r < 96:
+		w.Partitions++
+		for range 1 + w.rand.IntN(5) {
+			w.randomNode().side = 1
+		}
+	case r < 98:
+		w.controlDown = true
+		clear(w.reports)
+	case !w.controlDown:
+		w.abort()
+	}
+}
+
+// randomNode prefers the nodes that have something to do.
+func (w *world) randomNode() *node {
+	switch g := &w.group; {
+	case g.Pending != nil && w.chance(10):
+		return w.byID[g.Pending.Coordinator]
+	case g.Pending != nil && w.chance(30):
+		return w.byID[pick(w, g.Pending.Members)]
+	case g.Committed != nil && w.chance(80):
+		return w.byID[pick(w, g.Committed.Members)]
+	}
+	return pick(w, w.nodes)
+}
+
+// nextMembers removes and adds a few members, and keeps between 3 and 12.
+func (w *world) nextMembers(size int) (members []MemberID) {
+	if c := w.group.Committed; c != nil {
+		members, size = slices.Clone(c.Members), min(max(len(c.Members)+w.rand.IntN(3)-1, 3), 12)
+		w.rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
+		spare := len(w.nodes) - len(w.group.Removed) - len(members)
+		members = members[min(w.rand.IntN(3), spare):]
+	}
+	for _, i := range w.rand.Perm(len(w.nodes)) {
+		id := w.nodes[i].id
+		if !slices.Contains(w.group.Removed, id) && (w.group.Committed == nil || !w.group.Committed.Has(id)) {
+			members = append(members, id)
+		}
+	}
+	return members[:min(size, len(members))]
+}
+
+// forge sends what a node with a valid identity, such as an expunged one, could send.
+func (w *world) forge() {
+	c, from, to := w.group.Committed, pick(w, w.nodes), w.randomNode()
+	if c == nil {
+		return
+	}
+	wrong := w.scheme.generate(fmt.Appendf(nil, "%8d", w.rand.Uint32()))
+	fake := c.Config
+	fake.Previous, fake.Epoch, fake.Coordinator = c.Epoch, w.group.LastEpoch+1, pick(w, c.Members)
+	fake.ShareDigests = slices.Repeat([]Digest{shareDigest(wrong)}, len(c.Members))
+	msg := message{quorum: c.Quorum, epoch: c.Epoch, share: wrong}
+	switch w.rand.IntN(5) {
+	case 0:
+		msg.kind = kindRequest
+	case 1:
+		msg.kind, from = kindShare, w.byID[pick(w, c.Members)]
+	case 2:
+		msg.kind, msg.committed = kindAnnounce, &Certificate{fake, c.Signature}
+	case 3:
+		msg.kind, msg.committed, msg.config, msg.signature, from = kindPrepare, c, &fake, c.Signature, w.byID[fake.Coordinator]
+	case 4: // an authorized epoch, with a damaged share
+		p := w.group.Pending
+		if p == nil || w.reports[p.Coordinator].Dealt == nil || w.reports[p.Coordinator].Dealt.Epoch != p.Epoch {
+			return
+		}
+		msg.kind, msg.committed, msg.config, msg.signature, from = kindPrepare, c, w.reports[p.Coordinator].Dealt, p.Signature, w.byID[p.Coordinator]
+	}
+	data := msg.encode().Reveal()
+	if w.chance(15) {
+		data = data[:w.rand.IntN(len(data))]
+	}
+	w.Forged++
+	w.network = append(w.network, packet{from: from, to: to, data: newSecret(data), forged: true})
+}
+
+// coldStart cuts the power in whatever state the faults left, and keeps the control
+// plane down.
+func (w *world) coldStart(all []MemberID) {
+	c := w.group.Committed
+	w.ColdStarts++
+	switch w.rand.IntN(5) {
+	case 0: // All nodes return. Possibly none has heard of the newest commit.
+		w.powerCut(all...)
+		w.settle()
+		for _, n := range w.nodes {
+			if m := n.member; m.isMember() && m.isLocked() {
+				w.fail("liveness", "after a cold start, %s is locked in epoch %d", n.id, m.committed.Epoch)
+			}
+		}
+	case 1: // Only K holders return, of which one has heard of it, and those without a share.
+		holders := w.holders(&c.Config)
+		w.rand.Shuffle(len(holders), func(i, j int) { holders[i], holders[j] = holders[j], holders[i] })
+		w.powerCut(slices.DeleteFunc(slices.Clone(all), func(id MemberID) bool { return slices.Contains(holders[c.Threshold:], w.byID[id]) })...)
+		w.apply(holders[0], holders[0].member.Instruct(w.group.Instruction()), packet{})
+		w.settle()
+		w.checkUnlocked("with K members")
+	case 2: // The disruption budget is asked for as many nodes as it will give.
+		reports := Reports{}
+		for _, n := range w.nodes {
+			if n.member != nil {
+				reports[n.id] = n.member.Report()
+			}
+		}
+		var down, up []MemberID
+		for _, i := range w.rand.Perm(len(all)) {
+			if w.nodes[i].member == nil {
+				continue
+			}
+			if w.group.CheckDisruption(append(down, all[i]), reports) == nil {
+				down = append(down, all[i])
+			} else {
+				up = append(up, all[i])
+			}
+		}
+		w.powerCut(up...)
+		if w.settle(); slices.ContainsFunc(down, c.Has) {
+			w.checkUnlocked("within the disruption budget")
+		}
+	case 3: // One member returns, and the recovery key replaces the others.
+		survivor := w.byID[pick(w, c.Members)]
+		w.powerCut(survivor.id)
+		w.abort()
+		w.reconnect()
+		w.apply(survivor, survivor.member.Recover(w.secrets[c.SecretDigest].Reveal()), packet{})
+		members := append(w.addNodes(2), survivor.id)
+		w.settle()
+		w.change(Change{Members: members})
+		w.Recoveries++
+	case 4: // One member stays away until every member that it knows has been replaced.
+		away, keeper := c.Members[0], pick(w, c.Members[1:])
+		w.powerCut(all...)
+		w.abort()
+		w.apply(w.byID[keeper], w.member(keeper).Instruct(w.group.Instruction()), packet{})
+		w.settle()
+		w.crash(w.byID[away])
+		added := w.addNodes(3)
+		w.reconnect()
+		w.change(Change{Members: append([]MemberID{away, keeper}, added...)})
+		w.change(Change{Members: append([]MemberID{away}, added...), AllowNoMargin: true})
+		w.powerCut(added...)
+		w.settle()
+		w.start(w.byID[away])
+		w.settle()
+		w.checkUnlocked("after a long absence")
+	}
+}
