@@ -162,7 +162,7 @@ type TakeRequest struct {
 
 // A TakenBundle is sent to the machine to run its setup. Script is identical for all
 // nodes, and Env holds the node-specific values. Its secrets are encrypted to the
-// public key that the machine announced.
+// public key that the machine announced. SmartOS announces none, and gets them unencrypted.
 type TakenBundle struct {
 	Epoch  int64             `json:"setup_epoch"`
 	Script string            `json:"script"`

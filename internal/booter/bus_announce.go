@@ -3,6 +3,7 @@ package booter
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -148,7 +149,7 @@ func (c *busConn) surveyDisks(ctx context.Context) error {
 func (c *busConn) runSurvey(ctx context.Context) (api.Survey, error) {
 	limited, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	r, err := c.runScript(limited, setup.SurveyScript)
+	r, err := c.runScript(limited, c.surveyScript())
 	switch {
 	case err == nil:
 		return parseSurvey(r)
@@ -156,6 +157,20 @@ func (c *busConn) runSurvey(ctx context.Context) (api.Survey, error) {
 		return api.Survey{}, fmt.Errorf("the machine did not answer within %d minutes; a failing disk can block the survey", surveyTimeout/time.Minute)
 	}
 	return api.Survey{}, err
+}
+
+// surveyScript returns the survey for the machine's operating system. It can take the
+// machine's word for that, because a survey changes nothing and carries no secret.
+func (c *busConn) surveyScript() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var system struct {
+		Type string `json:"System Type"`
+	}
+	if json.Unmarshal(c.sysinfo, &system) == nil && system.Type == "SunOS" && c.publicKey == "" {
+		return setup.SmartOSSurveyScript
+	}
+	return setup.SurveyScript
 }
 
 func (c *busConn) reportSurvey(ctx context.Context, s api.Survey) error {

@@ -17,7 +17,8 @@ import (
 // A preparedSetup holds a setup plan and the inputs that its approval is bound to.
 type preparedSetup struct {
 	registration.SetupInputs
-	plan api.SetupPlan
+	plan  api.SetupPlan
+	image api.Image // the enrollment image
 }
 
 // prepareSetup builds a setup plan from a request and the surveyed disks. Unset request
@@ -48,6 +49,11 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 		q = withImportedDefaults(q, x.ExpectedRow, image.Kind)
 	}
 	q.Pool = cmp.Or(q.Pool, api.DefaultPool(image.Kind, q.Layout))
+	if p.image = image; image.Kind == api.SmartOSImage {
+		if err := checkSmartOSOptions(q); err != nil {
+			return p, err
+		}
+	}
 	if err := s.store.CheckHostnameAvailable(ctx, q.Hostname, uuid); err != nil {
 		return p, err
 	}
@@ -67,6 +73,9 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, which could not import a ZFS pool: %s; use btrfs, or select another image with muster policy set --enrollment-image", image.Name, reason)
 	}
 	p.plan.Warnings = slices.Concat(p.plan.Warnings, p.MissingDrivers, p.Warnings)
+	if image.Kind == api.SmartOSImage && p.Session.PublicKey == "" {
+		p.plan.Warnings = append(p.plan.Warnings, smartOSWarning)
+	}
 	p.plan.Image, p.plan.PublicKey = p.Image, p.Session.PublicKey
 	p.plan.Digest = setup.PlanDigest(p.plan)
 	return p, nil
@@ -109,8 +118,12 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 		return api.SetupGrant{}, err
 	}
 	if p.Session.ID != "" && p.Session.PublicKey == "" {
-		return api.SetupGrant{}, api.Problemf(api.CodeConflict,
-			"cannot approve the setup of machine %s: it announced no public key, so its credential cannot be encrypted on the boot network; boot it with an image built by muster", uuid)
+		if err := s.checkUnsealed(ctx, p.SetupInputs, p.image); err != nil {
+			return api.SetupGrant{}, err
+		}
+		if _, err := (setup.Order{Plan: p.plan}).SmartOSEnv(setup.Bundle{}); err != nil {
+			return api.SetupGrant{}, api.Problemf(api.CodeConflict, "cannot approve the setup of machine %s: %v", uuid, err)
+		}
 	}
 	now := s.now()
 	if err := checkSendable(p.plan, now); err != nil {
@@ -147,8 +160,8 @@ func isConfirmed(r api.Registration, reported string) bool {
 	return strings.EqualFold(reported, r.ServerUUID)
 }
 
-// TakeBundle encrypts the machine's newly created secrets to its public key and returns
-// them with the setup script and its environment.
+// TakeBundle returns the setup script and its environment, which holds the machine's newly
+// created secrets.
 func (s session) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRequest) (api.TakenBundle, error) {
 	uuid, err := machineUUID(serverUUID)
 	if err != nil {
@@ -163,21 +176,11 @@ func (s session) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRe
 	}
 	now := s.now()
 	return s.store.TakeBundle(ctx, now, s.by, uuid, r, func(reg api.Registration, publicKey string, secrets registration.Secrets) (api.TakenBundle, error) {
-		key, err := setup.ParsePublicKey(publicKey)
-		if err != nil {
-			return api.TakenBundle{}, err
-		}
-		sealed, err := setup.Seal(key, setup.Bundle{
+		order := setup.Order{ServerUUID: uuid, Epoch: reg.SetupEpoch, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, OtherURLs: others}
+		return packBundle(order, setup.Bundle{
 			ServerUUID: uuid, Epoch: reg.SetupEpoch, Plan: reg.DiskLayout.Digest, ProofKey: secrets.ProofKey,
 			URL: s.url, CA: string(s.authority.PEM()), APIKey: secrets.APIKey, Tickets: secrets.Tickets,
-		})
-		if err != nil {
-			return api.TakenBundle{}, err
-		}
-		env, err := setup.Order{
-			ServerUUID: uuid, Epoch: reg.SetupEpoch, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, Bundle: sealed, OtherURLs: others,
-		}.Env()
-		return api.TakenBundle{Epoch: reg.SetupEpoch, Script: setup.Script, Env: env}, err
+		}, publicKey)
 	})
 }
 

@@ -145,7 +145,7 @@ func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, bo
 		if b, err = p.chainScript(ctx, arg(len(leadingOptions(args)))); err == nil {
 			boot = &b
 		}
-	case "kernel", "initrd":
+	case "kernel", "initrd", "module":
 		err = p.loadImage(ctx, name, args[len(leadingOptions(args)):])
 	case "boot":
 		if p.kernel == nil {
@@ -184,7 +184,14 @@ func (p *ipxe) loadImage(ctx context.Context, name string, args []string) error 
 		return nil
 	}
 	if p.kernel == nil {
-		return errors.New("initrd loaded before the kernel")
+		return errors.New(name + " loaded before the kernel")
+	}
+	if name == "module" {
+		if p.kernel.Modules == nil {
+			p.kernel.Modules = map[string][]byte{}
+		}
+		p.kernel.Modules[args[0][strings.LastIndex(args[0], "/")+1:]] = b
+		return nil
 	}
 	p.kernel.Initrd = b
 	return nil

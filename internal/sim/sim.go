@@ -34,5 +34,6 @@ var ErrNoResponse = errors.New("no response")
 // A Boot is the kernel, initrd and command line that firmware loaded.
 type Boot struct {
 	Kernel, Initrd []byte
-	Args           []string // the kernel's command line
+	Args           []string          // the kernel's command line
+	Modules        map[string][]byte // multiboot modules, by file name
 }

@@ -40,7 +40,7 @@ const (
 
 // Errors for operations that are not supported on illumos.
 var (
-	ErrSetup  = errors.New("muster-host does not set up illumos machines: a SmartOS platform builds its own pool; nothing was changed. Boot a Linux image to have muster install this machine")
+	ErrSetup  = errors.New("muster-host does not set up illumos machines: a SmartOS platform builds its own pool; nothing was changed. Boot it from the network to have muster install this machine")
 	ErrBoot   = errors.New("muster-host acts as init only in Linux images; on illumos, run it as a service (muster-host smf prints the manifest)")
 	ErrSurvey = errors.New("sysinfo reports neither serial numbers nor disk contents, so it cannot be used to approve destroying data; run muster-host inventory to list the disks")
 )

@@ -1,5 +1,5 @@
 // Package setup defines the formats that the control plane and a machine exchange for
-// an approved setup: the two scripts sent over the boot bus, the order
+// an approved setup: the scripts sent over the boot bus, the order
 // (machine-specific parameters, as environment variables), the sealed bundle of
 // secrets, and the output lines that report progress and outcome.
 //

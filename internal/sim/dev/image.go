@@ -30,7 +30,8 @@ const debianIPXE = "/usr/lib/ipxe"
 const panicArg = "simulate_panic"
 
 // addDevImages uploads the image for simulated machines and returns its reference. It
-// adds two more for trying upgrades: one that works and one that does not boot.
+// adds two more for trying upgrades: one that works and one that does not boot. A fourth
+// stands for SmartOS.
 func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 	if _, err := addSimulatedImage(ctx, f, "simulated-2"); err != nil {
 		return nil, err
@@ -38,19 +39,28 @@ func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 	if _, err := addSimulatedImage(ctx, f, "simulated-broken", panicArg); err != nil {
 		return nil, err
 	}
+	if err := addSmartOSImage(ctx, f); err != nil {
+		return nil, err
+	}
 	return addSimulatedImage(ctx, f, devImage)
 }
 
-// addSimulatedImage uploads an image unless it exists, and returns its reference.
 func addSimulatedImage(ctx context.Context, f api.Fleet, name string, args ...string) (*api.ImageRef, error) {
+	i := api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", ZFS: &sim.ZFS, Args: append([]string{"quiet"}, args...)}}}
+	return uploadImage(ctx, f, i, "kernel", "initrd", "rootfs")
+}
+
+// uploadImage uploads an image with a file for each role, unless it exists, and returns
+// its reference.
+func uploadImage(ctx context.Context, f api.Fleet, i api.Image, roles ...string) (*api.ImageRef, error) {
+	name := i.Name
 	if i, err := f.Image(ctx, name); err == nil {
 		return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
 	} else if !api.IsCode(err, api.CodeNotFound) {
 		return nil, err
 	}
-	i := api.Image{Name: name, Kind: api.LinuxImage, Comment: "for simulated machines only; not bootable",
-		Variants: []api.ImageVariant{{Arch: "amd64", ZFS: &sim.ZFS, Args: append([]string{"quiet"}, args...)}}}
-	for _, role := range []string{"kernel", "initrd", "rootfs"} {
+	i.Comment = "for simulated machines only; not bootable"
+	for _, role := range roles {
 		content := bytes.Repeat([]byte("this "+role+" is for simulated machines\n"), 4096)
 		file := api.ImageFile{Role: role, Digest: image.DigestOf(content), Size: int64(len(content))}
 		if err := f.PutBlob(ctx, file.Digest, file.Size, bytes.NewReader(content)); err != nil {

@@ -171,6 +171,9 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	if slices.Contains(loaded.Args, panicArg) {
 		return errors.New("kernel panic")
 	}
+	if loaded.Modules["boot_archive"] != nil {
+		return m.runSmartOS(ctx, loaded)
+	}
 	args, err := agent.ParseArgs(strings.Join(loaded.Args, " "))
 	if err != nil {
 		return err
@@ -206,7 +209,7 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		return ctx.Err()
 	}
 	m.emitf(StageEnroll, "announcing to the booter: %s", start.Reason)
-	return m.serveBootBus(ctx, args)
+	return m.serveBootBus(ctx, args, func() (json.RawMessage, error) { return m.hw.Sysinfo(api.Build), nil }, m.executeScript)
 }
 
 // isLoader reports whether content is an EFI executable, which starts with MZ, or the
@@ -217,7 +220,7 @@ func isLoader(_ string, content []byte) bool {
 }
 
 // serveBootBus serves the boot bus until a setup requests a reboot.
-func (m *machine) serveBootBus(ctx context.Context, args agent.Args) error {
+func (m *machine) serveBootBus(ctx context.Context, args agent.Args, sysinfo func() (json.RawMessage, error), execute func(busclient.Message, func(setup.Progress)) busclient.Reply) error {
 	ctx, cancelBoot := context.WithCancelCause(ctx)
 	defer cancelBoot(nil)
 	var agent *busclient.Agent
@@ -228,10 +231,10 @@ func (m *machine) serveBootBus(ctx context.Context, args agent.Args) error {
 		Sysinfo: func(context.Context) (json.RawMessage, error) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
-			return m.hw.Sysinfo(api.Build), nil
+			return sysinfo()
 		},
 		Handle: func(ctx context.Context, msg busclient.Message) busclient.Reply {
-			r := m.executeScript(msg, func(p setup.Progress) { agent.Progress(msg.ID, p) })
+			r := execute(msg, func(p setup.Progress) { agent.Progress(msg.ID, p) })
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			if !m.hw.On() { // power was lost during the script, so send no reply
@@ -256,32 +259,39 @@ func (m *machine) executeScript(msg busclient.Message, report func(setup.Progres
 	defer m.mu.Unlock()
 	switch msg.Script {
 	case setup.SurveyScript:
-		disks, err := m.hw.Survey()
-		if err != nil {
-			return busclient.Reply{ExitStatus: 1, Stderr: err.Error()}
-		}
-		b, err := json.Marshal(disks)
-		if err != nil {
-			return busclient.Reply{ExitStatus: 1, Stderr: err.Error()}
-		}
-		m.emit(Event{time.Now(), m.hw.Name, StageEnroll, fmt.Sprintf("reported %s, waiting for approval: %s", pluralize(len(disks), "disk"), m.hw.Serial)})
-		return busclient.Reply{Stdout: string(b) + "\n"}
+		return m.surveyReply(m.hw.Survey())
 	case setup.Script:
-		r := m.setUp(msg.Env, report)
-		if err := m.save(); err != nil {
-			r = agent.Failed(err)
-		}
-		text := "setup done, rebooting"
-		switch reason, _ := setup.ParseFailure(r.Line); {
-		case !m.hw.On():
-			text = "lost power during setup"
-		case !r.OK:
-			text = "setup rejected: " + reason
-		}
-		m.emit(Event{time.Now(), m.hw.Name, StageSetup, text})
-		return busclient.Reply{ExitStatus: r.Exit, Stdout: r.Line + "\n"}
+		return m.setupReply(m.setUp(msg.Env, report))
 	}
 	return busclient.Reply{ExitStatus: 127, Stderr: "unknown script\n"}
+}
+
+func (m *machine) surveyReply(disks []api.Disk, err error) busclient.Reply {
+	if err != nil {
+		return busclient.Reply{ExitStatus: 1, Stderr: err.Error()}
+	}
+	b, err := json.Marshal(disks)
+	if err != nil {
+		return busclient.Reply{ExitStatus: 1, Stderr: err.Error()}
+	}
+	m.emitf(StageEnroll, "reported %s, waiting for approval: %s", pluralize(len(disks), "disk"), m.hw.Serial)
+	return busclient.Reply{Stdout: string(b) + "\n"}
+}
+
+// setupReply saves the disks after a setup and reports its result.
+func (m *machine) setupReply(r agent.Result) busclient.Reply {
+	if err := m.save(); err != nil {
+		r = agent.Failed(err)
+	}
+	text := "setup done, rebooting"
+	switch reason, _ := setup.ParseFailure(r.Line); {
+	case !m.hw.On():
+		text = "lost power during setup"
+	case !r.OK:
+		text = "setup rejected: " + reason
+	}
+	m.emitf(StageSetup, "%s", text)
+	return busclient.Reply{ExitStatus: r.Exit, Stdout: r.Line + "\n"}
 }
 
 func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agent.Result {

@@ -60,7 +60,9 @@ func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, e
 	if m.StoredState != api.SettingUp || c.Session != "" && (c.Session == m.Registration.SetupSession || c.Session == m.Registration.SessionID) {
 		return nil
 	}
-	f := lifecycle.Facts{OtherSession: true, OtherKey: c.PublicKey != "" && c.PublicKey != m.Registration.SetupKey}
+	// Without a key, nothing shows that a new connection comes from the approved boot.
+	keyless := m.Registration.SetupKey == "" && c.Session != ""
+	f := lifecycle.Facts{OtherSession: true, OtherKey: keyless || c.PublicKey != "" && c.PublicKey != m.Registration.SetupKey}
 	if _, _, err := m.Transition(lifecycle.Void, f); api.IsCode(err, api.CodeConflict) {
 		return nil // the same machine reconnected
 	}
@@ -68,7 +70,9 @@ func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, e
 	if endReason != "" {
 		reason = fmt.Sprintf("after the approval %s; an approval is valid for one connection only, and the machine reconnected from %s (NIC %s)", endReason, c.Source, c.MAC)
 		switch {
-		case !m.Registration.BundleTaken && f.OtherKey:
+		case m.Registration.BundleTaken && keyless:
+			reason += ", while its setup may have been running: restart it and check its disks before you approve again"
+		case !m.Registration.BundleTaken && f.OtherKey && !keyless:
 			reason += ", after a reboot; nothing was run on it: check its disks and approve again"
 		case !m.Registration.BundleTaken:
 			reason += "; nothing was run on it: approve again"

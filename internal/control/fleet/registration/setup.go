@@ -15,7 +15,7 @@ import (
 )
 
 // Secrets holds a machine's setup secrets. They are generated in the transaction that
-// delivers them, and leave it only encrypted for the machine.
+// delivers them, and leave it encrypted for the machine, unless that runs SmartOS.
 type Secrets struct {
 	APIKey   string
 	ProofKey []byte
@@ -60,7 +60,11 @@ func (s *Service) TakeBundle(ctx context.Context, now time.Time, by api.Caller, 
 		if err := t.SaveMachine(m, next, seq); err != nil {
 			return err
 		}
-		return t.AppendSetupSteps(m.UUID, []api.SetupStep{{At: t.Now, Step: "taken", Text: "the booter fetched the sealed bundle"}}, 0)
+		text := "the booter fetched the sealed bundle"
+		if m.Registration.SetupKey == "" {
+			text = "the booter fetched the bundle, which is not encrypted for SmartOS"
+		}
+		return t.AppendSetupSteps(m.UUID, []api.SetupStep{{At: t.Now, Step: "taken", Text: text}}, 0)
 	})
 	return taken, err
 }

@@ -22,6 +22,7 @@ type Session struct {
 type SetupInputs struct {
 	Registration api.Registration
 	Session      Session       // the boot bus session that an approval would be bound to
+	MAC          string        // the NIC of that session
 	Image        *api.ImageRef // the image that an approval would pin
 	// ZFS is the implementation that the machine announced, or nil.
 	ZFS *api.ZFSImplementation
@@ -57,6 +58,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 			return err
 		}
 		g = SetupInputs{Registration: m.Registration.Registration, Session: Session{m.Registration.SessionID, m.Registration.AnnouncedKey}, Image: policy.EnrollmentImage}
+		g.MAC = m.Registration.AnnouncedMAC
 		g.Registration.DisconnectReason = m.Registration.UnreachableReason()
 		for _, b := range m.BootRecords {
 			if b.State == api.BootDecommissioned {

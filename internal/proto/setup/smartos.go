@@ -1,0 +1,133 @@
+package setup
+
+import (
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+)
+
+var (
+	//go:embed smartos/disks.sh
+	smartOSDisks string
+	//go:embed smartos/survey.sh
+	smartOSSurvey string
+	//go:embed smartos/setup.sh
+	smartOSSetup string
+)
+
+// SmartOSScript and SmartOSSurveyScript replace Script and SurveyScript on a stock SmartOS
+// platform, which has no muster-host. They too are identical for every machine.
+var (
+	SmartOSScript       = withDiskFunctions(smartOSSetup)
+	SmartOSSurveyScript = withDiskFunctions(smartOSSurvey)
+)
+
+// withDiskFunctions inlines disks.sh, because the boot bus delivers a single file.
+func withDiskFunctions(script string) string {
+	return strings.Replace(script, "source ./disks.sh\n", smartOSDisks, 1)
+}
+
+// The environment of SmartOSScript, in addition to EnvServerUUID and EnvTime.
+const (
+	EnvDate        = "MUSTER_DATE"        // EnvTime as an argument of date
+	EnvDisks       = "MUSTER_DISKS"       // a SmartOSRecord for each planned disk, one per line
+	EnvVDevs       = "MUSTER_VDEVS"       // the arguments of zpool create after the pool's name
+	EnvUnequal     = "MUSTER_UNEQUAL"     // set if the disks of a vdev differ in size
+	EnvCapacity    = "MUSTER_CAPACITY"    // bytes
+	EnvCompression = "MUSTER_COMPRESSION" // one of api.Compressions
+	EnvRebuild     = "MUSTER_REBUILD"     // the GUID of the only pool that may be destroyed
+	EnvCredential  = "MUSTER_CREDENTIAL"  // secret: the Credential as JSON
+	EnvSentinel    = "MUSTER_SENTINEL"    // secret: the line to print on success
+)
+
+const smartOSDiskDir = "/dev/dsk/"
+
+// smartOSRecordPattern matches what disks.sh can print. The machine reported these values,
+// and the name becomes an argument of zpool and dd.
+var smartOSRecordPattern = regexp.MustCompile(`^c\d+(t[0-9A-Fa-f]+)?d\d+(\|[\w .+/#()-]*){3}\|\d+\|[\w .+/#():,-]*$`)
+
+// SmartOSRecord returns a disk's name, identity, size and contents in the format of disks.sh.
+func SmartOSRecord(d api.Disk) string {
+	var contents []string
+	for _, c := range d.Contents {
+		contents = append(contents, strings.Join([]string{c.Kind, c.Name, c.GUID, c.Stamp}, ":"))
+	}
+	return strings.Join([]string{strings.TrimPrefix(d.Path, smartOSDiskDir), d.Vendor, d.Model, d.Serial, strconv.FormatInt(d.Size, 10), strings.Join(contents, ",")}, "|")
+}
+
+// SmartOSEnv returns the environment of SmartOSScript. It ignores o.Bundle and carries the
+// secrets of b unencrypted, because the platform has no key to seal them to.
+func (o Order) SmartOSEnv(b Bundle) (map[string]string, error) {
+	p := o.Plan
+	var records []string
+	for _, d := range p.Members() {
+		record := SmartOSRecord(d)
+		if !smartOSRecordPattern.MatchString(record) {
+			return nil, fmt.Errorf("disk %q was not surveyed by SmartOS; restart the machine", d.Path)
+		}
+		records = append(records, record)
+	}
+	if len(records) == 0 {
+		return nil, errors.New("the plan has no disks")
+	}
+	c := b.Credential()
+	c.Hostname, c.OtherURLs = o.Hostname, o.OtherURLs
+	credential, err := json.Marshal(c)
+	if err != nil {
+		return nil, fmt.Errorf("encoding the credential of %s: %w", o.ServerUUID, err)
+	}
+	env := map[string]string{
+		EnvServerUUID:  o.ServerUUID,
+		EnvTime:        strconv.FormatInt(o.Time.Unix(), 10),
+		EnvDate:        o.Time.UTC().Format("010215042006.05"),
+		EnvDisks:       strings.Join(records, "\n"),
+		EnvVDevs:       strings.Join(vdevArguments(p), " "),
+		EnvCapacity:    strconv.FormatInt(p.Capacity, 10),
+		EnvCompression: p.Compression,
+		EnvRebuild:     replaceablePool(p),
+		EnvCredential:  string(credential),
+		EnvSentinel:    Sentinel(o.Epoch, Proof(b.ProofKey, o.ServerUUID, o.Epoch)),
+	}
+	for _, v := range p.VDevs {
+		if slices.ContainsFunc(v.Disks, func(d api.Disk) bool { return d.Size != v.Disks[0].Size }) {
+			env[EnvUnequal] = "yes"
+		}
+	}
+	return env, nil
+}
+
+func vdevArguments(p api.SetupPlan) (args []string) {
+	for _, v := range slices.Concat(p.VDevs, []api.VDev{{Type: "spare", Disks: p.Spares}, {Type: "log", Disks: p.Logs}, {Type: "cache", Disks: p.Cache}}) {
+		if v.Type != "" && len(v.Disks) > 0 {
+			args = append(args, v.Type)
+		}
+		for _, d := range v.Disks {
+			args = append(args, strings.TrimPrefix(d.Path, smartOSDiskDir))
+		}
+	}
+	return args
+}
+
+// replaceablePool returns the GUID of the machine's own pool if the operator saw it in the
+// plan and approved a rebuild, or "".
+func replaceablePool(p api.SetupPlan) string {
+	seen := p.Members()
+	for _, u := range p.Unused {
+		seen = append(seen, u.Disk)
+	}
+	for _, d := range seen {
+		for _, c := range d.Contents {
+			if p.Rebuild && c.Name == api.PoolName && c.Stamp == p.ServerUUID {
+				return c.GUID
+			}
+		}
+	}
+	return ""
+}

@@ -1,0 +1,283 @@
+package setup_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+	"os"
+	"os/exec"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/setup"
+)
+
+const (
+	smartOSUUID  = "4c4c4544-0042-4a10-8054-000000000001"
+	otherUUID    = "4c4c4544-0042-4a10-8054-000000000002"
+	fileDiskSize = 128 << 20
+)
+
+var smartOSBundle = setup.Bundle{ServerUUID: smartOSUUID, Epoch: 3, ProofKey: bytes.Repeat([]byte{7}, 32), URL: "https://muster.example:8443", CA: "two\nlines '$(reboot)'", APIKey: "secret-key"}
+
+func TestSmartOSScriptsPassShellcheck(t *testing.T) {
+	if _, err := exec.LookPath("shellcheck"); err != nil {
+		t.Skip("shellcheck is not installed")
+	}
+	for _, script := range []string{setup.SmartOSScript, setup.SmartOSSurveyScript} {
+		cmd := exec.Command("shellcheck", "-")
+		cmd.Stdin = strings.NewReader(script)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("%v: %s", err, out)
+		}
+	}
+}
+
+func TestSmartOSEnvRejectsHostileDisks(t *testing.T) {
+	for _, d := range []api.Disk{
+		{Path: "/dev/sda"}, {Path: "/dev/dsk/-f"}, {Path: "/dev/dsk/c0t0d0 c0t1d0"}, {Path: "/dev/dsk/../../etc/passwd"},
+		{Path: "/dev/dsk/c0t0d0", Serial: "S|1|\nc0t1d0"}, {Path: "/dev/dsk/c0t0d0", Contents: []api.Content{{Name: "\n"}}},
+	} {
+		o := setup.Order{Plan: api.SetupPlan{VDevs: []api.VDev{{Disks: []api.Disk{d}}}}}
+		if _, err := o.SmartOSEnv(smartOSBundle); err == nil {
+			t.Errorf("accepted %+v", d)
+		}
+	}
+}
+
+// TestSmartOSScriptsForReal runs the scripts under bash with the zpool and zfs of zfs-fuse,
+// and the stand-ins of testdata/smartos for the commands that only illumos has.
+func TestSmartOSScriptsForReal(t *testing.T) {
+	if os.Getenv("MUSTER_LAB") == "" || os.Getuid() != 0 {
+		t.Skip("needs root and zfs-fuse: run scripts/slow TestSmartOSScriptsForReal")
+	}
+	if os.Getenv("MUSTER_SMARTOS") == "" {
+		self, err := os.Open("/proc/self/exe") // the namespace may hide its path
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer self.Close()
+		cmd := exec.Command("unshare", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "testdata/smartos/platform.sh", "/proc/self/fd/3", "-test.v", "-test.run", "^"+t.Name()+"$")
+		cmd.ExtraFiles, cmd.Env = []*os.File{self}, append(os.Environ(), "MUSTER_SMARTOS=1")
+		out, err := cmd.CombinedOutput()
+		if t.Logf("%s", out); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	t.Run("survey", testSmartOSSurvey)
+	t.Run("setup and rebuild", testSmartOSSetup)
+	t.Run("interrupted", testSmartOSInterrupted)
+	for _, c := range smartOSRefusals {
+		t.Run("refuses "+c.name, func(t *testing.T) {
+			p := newPlatform(t)
+			env := p.approve(false)
+			p.shell(c.change)
+			before := p.checksum()
+			p.wantFailure(env, c.want)
+			if p.checksum() != before {
+				t.Error("a planned disk was written to")
+			}
+		})
+	}
+}
+
+// smartOSRefusals are changes between the approval and the setup. The third disk is not planned.
+var smartOSRefusals = []struct{ name, change, want string }{
+	{"a clock that cannot be set", "echo ^date -u >/mnt/fail", "setting the clock: date failed"},
+	{"a clock that stays wrong", "touch /mnt/stuck-clock", "but reads 1000"},
+	{"another machine", "sed -i s/0001/0002/ /mnt/sysinfo", "but this is " + otherUUID},
+	{"a pool smaller than memory", "sed -i 's/\"64\"/\"4096\"/' /mnt/sysinfo", "as large as memory"},
+	{"a swapped disk", "sed -i s/S1/S9/ /mnt/diskinfo", "disk c1t1d0 is now"},
+	{"a missing disk", "sed -i /S1/d /mnt/diskinfo", "disk c1t1d0 (serial S1) is missing"},
+	{"a repeated serial number", "sed -i s/S2/S1/ /mnt/diskinfo", "another disk has the serial number"},
+	{"new data", "echo data | dd of=/mnt/disks/c1t1d0 conv=notrunc", "unknown:::, but"},
+	{"an unstamped pool", "zpool create -m none zones c1t2d0; zpool export zones", "without a stamp"},
+	{"an inherited stamp", "zpool create -m none -O org.smartos:server_uuid=" + smartOSUUID + " zones c1t2d0; zfs create zones/var; zpool export zones", "without a stamp"},
+	{"a foreign pool", stampedPool(otherUUID), "of machine " + otherUUID},
+	{"its own pool without a rebuild", stampedPool(smartOSUUID), "does not allow replacing it"},
+	{"an imported pool", "zpool create -m none zones c1t2d0", "is imported"},
+	{"a btrfs pool", btrfsPool, "btrfs pool 'zones'"},
+	{"a failed search for pools", "echo '^zpool import$' >/mnt/fail", "cannot search for pools"},
+	{"a failed dry run", "echo '^zpool create -n' >/mnt/fail", "checking that the pool can be built"},
+	{"a second script", "mkdir /var/run/muster-disks", "another setup"},
+}
+
+const btrfsPool = "printf _BHRfS_M | dd of=/mnt/disks/c1t2d0 bs=1 seek=65600 conv=notrunc; printf zones | dd of=/mnt/disks/c1t2d0 bs=1 seek=65835 conv=notrunc"
+
+func stampedPool(uuid string) string {
+	return "zpool create -m none zones c1t2d0; zfs create -o org.smartos:server_uuid=" + uuid + " zones/var; zpool export zones"
+}
+
+func testSmartOSSurvey(t *testing.T) {
+	p := newPlatform(t)
+	p.shell(btrfsPool + `; zpool create -m none tank c1t1d0; zpool export tank
+		printf 'SCSI\tc2t5000CCA0160D6E5Dd0\t\t"odd"|  $(x)  \t-\t512\t??R-\t-1,-1\n' >>/mnt/diskinfo`)
+	before, disks := p.checksum(), p.survey()
+	if len(disks) != 4 || len(disks[1].Contents) != 1 || p.checksum() != before {
+		t.Fatalf("the survey wrote to a disk, or found %+v", disks)
+	}
+	disk := func(n int, c ...api.Content) api.Disk {
+		return api.Disk{Path: fmt.Sprintf("/dev/dsk/c1t%dd0", n), Vendor: "ACME", Model: "Flash 3", Serial: fmt.Sprint("S", n), Size: fileDiskSize, Transport: "SCSI", SSD: true, Contents: append([]api.Content{}, c...)}
+	}
+	guid := p.shell("zpool import | sed -n 's/^ *id: //p'")
+	want := []api.Disk{disk(0), disk(1, api.Content{Kind: "zpool", Name: "tank", GUID: guid}), disk(2, api.Content{Kind: "btrfs", Name: "zones"}),
+		{Path: "/dev/dsk/c2t5000CCA0160D6E5Dd0", Model: "odd (x)", WWN: "5000CCA0160D6E5D", Size: 512, Transport: "SCSI", Removable: true,
+			Contents: []api.Content{{Kind: "unreadable", Name: "cannot read /dev/rdsk/c2t5000CCA0160D6E5Dd0p0"}}}}
+	if !reflect.DeepEqual(disks, want) {
+		t.Errorf("got  %+v\nwant %+v", disks, want)
+	}
+}
+
+func testSmartOSSetup(t *testing.T) {
+	p := newPlatform(t)
+	p.shell("echo old | dd of=/mnt/disks/c1t1d0 conv=notrunc; echo keep | dd of=/mnt/disks/c1t2d0 conv=notrunc")
+	unplanned := p.shell("cksum /mnt/disks/c1t2d0")
+	env := p.approve(false)
+	p.wantSuccess(env)
+	if first := p.shell("head -1 /mnt/calls"); first != "date -u 030405062031.07" {
+		t.Errorf("the first command was %q", first)
+	}
+	p.wantFailure(env, "another setup")
+
+	p.reboot()
+	old := p.survey()[0].Contents
+	if len(old) != 1 || old[0].Name != "zones" || old[0].Stamp != smartOSUUID {
+		t.Fatalf("after the setup, the first disk holds %+v", old)
+	}
+	p.wantFailure(p.approve(false), "does not allow replacing it")
+	p.wantSuccess(p.approve(true))
+
+	p.reboot()
+	p.shell("zpool import -R /mnt/root zones; mkdir -p /mnt/root/var; mount -F zfs zones/var /mnt/root/var")
+	for command, want := range map[string]string{
+		"zpool status | grep -oE 'mirror|c1t.d0' | xargs":                   "mirror c1t0d0 c1t1d0",
+		"zpool list -H -o guid | grep -c " + old[0].GUID + " || true":       "0",
+		"zfs list -H -o name | xargs":                                       "zones zones/config zones/cores zones/cores/global zones/dump zones/opt zones/swap zones/var",
+		"zfs get -H -o value,source org.smartos:server_uuid zones/var":      smartOSUUID + "\tlocal",
+		"zfs get -H -o value compression zones":                             "gzip",
+		"cat /mnt/root/var/svc/marker":                                      "from the ramdisk",
+		"cd /mnt/root/var/lib/muster-host; stat -c %a . credential | xargs": "700 600",
+		"cksum /mnt/disks/c1t2d0":                                           unplanned,
+	} {
+		if got := p.shell(command); got != want {
+			t.Errorf("%s: got %q, want %q", command, got, want)
+		}
+	}
+	var stored setup.Credential
+	if err := json.Unmarshal([]byte(p.shell("cat /mnt/root/var/lib/muster-host/credential")), &stored); err != nil || !reflect.DeepEqual(stored, smartOSBundle.Credential()) {
+		t.Errorf("stored %+v: %v", stored, err)
+	}
+}
+
+// testSmartOSInterrupted checks that an unfinished pool has no credential, and can be rebuilt.
+func testSmartOSInterrupted(t *testing.T) {
+	p := newPlatform(t)
+	for _, command := range []string{"^zfs create .*zones/var", "^zfs create .*zones/swap", "^mount .*zones/var"} {
+		env := p.approve(true)
+		p.shell("echo '" + command + "' >/mnt/fail")
+		p.wantFailure(env, "injected failure")
+		p.shell("rm /mnt/fail; ! grep -q " + smartOSBundle.APIKey + " /mnt/disks/c1t0d0")
+	}
+	p.wantSuccess(p.approve(true))
+}
+
+// A platform is the stand-in for SmartOS that this process runs in.
+type platform struct{ *testing.T }
+
+// newPlatform gives the platform three blank disks and a wrong clock.
+func newPlatform(t *testing.T) platform {
+	p := platform{t}
+	p.reboot()
+	p.shell(fmt.Sprintf(`rm -f /mnt/{disks/*,fail,stuck-clock,diskinfo}; echo 1000 >/mnt/clock
+		printf '{\n "UUID": "%s",\n "MiB of Memory": "64"\n}\n' >/mnt/sysinfo
+		for n in 0 1 2; do
+			truncate -s %[2]d /mnt/disks/c1t${n}d0
+			ln -sf /mnt/disks/c1t${n}d0 /dev/rdsk/c1t${n}d0p0
+			printf 'SCSI\tc1t%%sd0\tACME    \tFlash 3\tS%%s\t%[2]d\t??-S\t-1,-1\n' $n $n >>/mnt/diskinfo
+		done`, strings.ToUpper(smartOSUUID), fileDiskSize))
+	return p
+}
+
+func (p platform) reboot() {
+	p.shell("rm -f /mnt/fail; zpool export zones 2>/dev/null || true; rm -rf /var/run/muster-disks")
+}
+
+func (p platform) shell(commands string) string {
+	p.Helper()
+	out, err := exec.Command("bash", "-ec", commands).CombinedOutput()
+	if err != nil {
+		p.Fatalf("%s: %v: %s", commands, err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// checksum covers the starts of the planned disks, which every write of the setup touches.
+func (p platform) checksum() uint32 {
+	return crc32.ChecksumIEEE([]byte(p.shell("head -c 5M /mnt/disks/c1t[01]d0")))
+}
+
+// run runs a script as the stock agent does: from a file, with only the given environment.
+func (p platform) run(script string, env map[string]string) (stdout, stderr string, status int) {
+	p.Helper()
+	p.shell(": >/mnt/calls")
+	if err := os.WriteFile("/mnt/script", []byte(script), 0o700); err != nil {
+		p.Fatal(err)
+	}
+	var out, errOut strings.Builder
+	cmd := exec.Command("/mnt/script")
+	cmd.Env, cmd.Stdout, cmd.Stderr = []string{}, &out, &errOut
+	for name, value := range env {
+		cmd.Env = append(cmd.Env, name+"="+value)
+	}
+	if err := cmd.Run(); cmd.ProcessState == nil {
+		p.Fatal(err)
+	}
+	if all := out.String() + errOut.String() + p.shell("cat /mnt/calls"); strings.Contains(all, smartOSBundle.APIKey) {
+		p.Errorf("the API key is in the output or in a command: %s", all)
+	}
+	return out.String(), errOut.String(), cmd.ProcessState.ExitCode()
+}
+
+func (p platform) survey() (disks []api.Disk) {
+	p.Helper()
+	stdout, stderr, status := p.run(setup.SmartOSSurveyScript, nil)
+	if err := json.Unmarshal([]byte(stdout), &disks); err != nil || status != 0 {
+		p.Fatalf("survey: status %d, %v: %s%s", status, err, stdout, stderr)
+	}
+	return disks
+}
+
+// approve surveys the disks and returns the environment for a mirror of the first two.
+func (p platform) approve(rebuild bool) map[string]string {
+	p.Helper()
+	disks := p.survey()
+	plan := api.SetupPlan{ServerUUID: smartOSUUID, VDevs: []api.VDev{{Type: "mirror", Disks: disks[:2]}}, Unused: []api.UnusedDisk{{Disk: disks[2]}},
+		Capacity: fileDiskSize, Compression: "gzip", Rebuild: rebuild}
+	env, err := setup.Order{ServerUUID: smartOSUUID, Epoch: 3, Time: time.Date(2031, 3, 4, 5, 6, 7, 0, time.UTC), Plan: plan}.SmartOSEnv(smartOSBundle)
+	if err != nil {
+		p.Fatal(err)
+	}
+	return env
+}
+
+func (p platform) wantSuccess(env map[string]string) {
+	p.Helper()
+	stdout, stderr, status := p.run(setup.SmartOSScript, env)
+	if epoch, proof, _ := setup.ParseSentinel(stdout); epoch != 3 || proof != setup.Proof(smartOSBundle.ProofKey, smartOSUUID, 3) || status != setup.ExitReboot {
+		p.Fatalf("status %d: %s%s", status, stdout, stderr)
+	}
+}
+
+func (p platform) wantFailure(env map[string]string, want string) {
+	p.Helper()
+	stdout, stderr, status := p.run(setup.SmartOSScript, env)
+	reason, _ := setup.ParseFailure(stdout)
+	if _, _, success := setup.ParseSentinel(stdout); success || status != 1 || !strings.Contains(reason, want) {
+		p.Fatalf("status %d, want 1 and %q: %s%s", status, want, stdout, stderr)
+	}
+}
