@@ -124,7 +124,13 @@ type Health struct {
 	// CaughtUp is an optional HTTP path that returns 2xx once a stateful replica is in
 	// sync with its peers.
 	CaughtUp string `json:"caught_up,omitempty"`
+	// Clock requires the node's clock to be synchronized. If it is the only field, no port
+	// is probed.
+	Clock bool `json:"clock,omitempty"`
 }
+
+// ProbesPort reports whether the check connects to a port. h may be nil.
+func (h *Health) ProbesPort() bool { return h != nil && *h != Health{Clock: true} }
 
 // A PortRange is an inclusive range of ports. Each placement keeps one, unique on its
 // node. It is available as {{ placement.port }}, and is the default for the health

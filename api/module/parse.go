@@ -220,7 +220,7 @@ func (m *Module) checkPorts(report reportFunc) {
 }
 
 func (m *Module) checkHealth(report reportFunc) {
-	if h := m.Health; h != nil {
+	if h := m.Health; h.ProbesPort() {
 		port := h.Port
 		if port == 0 && m.Ports != nil {
 			port = m.Ports.From

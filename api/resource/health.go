@@ -2,6 +2,7 @@ package resource
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -61,6 +62,9 @@ func (d *Declaration) checkHealthChecks(report reportFunc) {
 		ValidateProbe(c.Port, c.Path, c.CaughtUp, in)
 	}
 	d.checkWorkloads(report)
+	if len(d.ClockChecks) > MaxChecks || slices.ContainsFunc(d.ClockChecks, func(id string) bool { return id == "" || len(id) > 64 }) {
+		report("clock_checks", "must be at most %d placement IDs of at most 64 bytes", MaxChecks)
+	}
 }
 
 func (d *Declaration) checkWorkloads(report reportFunc) {

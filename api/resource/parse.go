@@ -120,6 +120,8 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 			err = in.Decode(&d.Checks)
 		case "workloads":
 			err = in.Decode(&d.Workloads)
+		case "clock_checks":
+			err = in.Decode(&d.ClockChecks)
 		default:
 			switch {
 			case !newer:

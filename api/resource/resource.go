@@ -95,6 +95,9 @@ type Declaration struct {
 	// Workloads lists the services and containers of each placement that runs any. Agents
 	// below capability 8 ignore them.
 	Workloads []Workload `json:"workloads,omitempty"`
+	// ClockChecks lists the placements that are healthy only while the node's clock is
+	// synchronized. It is separate from Checks so that older agents ignore it.
+	ClockChecks []string `json:"clock_checks,omitempty"`
 	// SecretVersions selects, for each secret file, the versions of the secrets that its
 	// template uses; the default is the newest. Only the control plane sets and reads it.
 	SecretVersions map[Ref]map[string]int64 `json:"secret_versions,omitempty"`

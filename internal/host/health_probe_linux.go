@@ -190,9 +190,9 @@ func probeAll(ctx context.Context, checks []agent.Target) []agent.Probe {
 		})
 	}
 	all.Wait()
-	states := linux.RunStates(ctx, running)
+	states, synchronized := linux.RunStates(ctx, running), linux.ClockSynchronized()
 	for i, c := range checks {
-		results[i] = c.Judge(results[i], states)
+		results[i] = c.JudgeClock(c.Judge(results[i], states), synchronized)
 	}
 	return results
 }

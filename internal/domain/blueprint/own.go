@@ -83,6 +83,7 @@ func Merge(share, own resource.Declaration) resource.Declaration {
 		}
 	}
 	d.Workloads = slices.Concat(share.Workloads, own.Workloads)
+	d.ClockChecks = slices.Concat(share.ClockChecks, own.ClockChecks)
 	if len(own.Resources) == 0 {
 		return d
 	}

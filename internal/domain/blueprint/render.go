@@ -136,7 +136,10 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			continue
 		}
 		m := r.modules[key{p.Module, p.Version}]
-		if h := m.Health; h != nil {
+		if m.Health != nil && m.Health.Clock {
+			d.ClockChecks = append(d.ClockChecks, p.ID)
+		}
+		if h := m.Health; h.ProbesPort() {
 			d.Checks = append(d.Checks, resource.Check{ID: p.ID, Port: cmp.Or(h.Port, p.Port), Path: h.Path, CaughtUp: h.CaughtUp})
 		}
 		if own := (resource.Declaration{Confirm: m.Confirm}); own.ConfirmTimeout() > d.ConfirmTimeout() {

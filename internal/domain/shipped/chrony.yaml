@@ -1,8 +1,11 @@
 # Synchronizes the clock with chrony. To use other time servers, add an edited copy of
-# this file as the next version.
+# this file as the next version. A new node enters service only once its clock is
+# synchronized.
 module: chrony
+base: true
 place: {each_node: true}
 needs: {service_manager: systemd, package_manager: apt}
+health: {clock: true}
 resources:
 - package: {name: chrony, replaces: [systemd-timesyncd]}
 - file:

@@ -41,6 +41,7 @@ type Probe struct {
 type Target struct {
 	resource.Check
 	Running []resource.Ref // services and containers that must be running
+	Clock   bool           // the node's clock must be synchronized
 }
 
 // A RunState is the observed state of a service or container.
@@ -72,6 +73,15 @@ func (t Target) Judge(checked Probe, states map[resource.Ref]RunState) Probe {
 	return p
 }
 
+// JudgeClock returns the result p of Judge, made unhealthy if the target needs a
+// synchronized clock and the node has none.
+func (t Target) JudgeClock(p Probe, synchronized bool) Probe {
+	if t.Clock && p.Healthy && !synchronized {
+		return Probe{Reason: "the clock is not synchronized; check that the node can reach its time servers", Instance: p.Instance}
+	}
+	return p
+}
+
 // probeTargets returns one target for each placement with a health check or a workload.
 func probeTargets(d *resource.Declaration) (all []Target) {
 	for _, c := range d.Checks {
@@ -83,12 +93,18 @@ func probeTargets(d *resource.Declaration) (all []Target) {
 			declared[r.Ref()] = true
 		}
 	}
-	for _, w := range d.Workloads {
-		i := slices.IndexFunc(all, func(t Target) bool { return t.ID == w.ID })
+	target := func(id string) *Target {
+		i := slices.IndexFunc(all, func(t Target) bool { return t.ID == id })
 		if i < 0 {
-			i, all = len(all), append(all, Target{Check: resource.Check{ID: w.ID}})
+			i, all = len(all), append(all, Target{Check: resource.Check{ID: id}})
 		}
-		all[i].Running = slices.DeleteFunc(slices.Clone(w.Resources), func(ref resource.Ref) bool { return !declared[ref] })
+		return &all[i]
+	}
+	for _, w := range d.Workloads {
+		target(w.ID).Running = slices.DeleteFunc(slices.Clone(w.Resources), func(ref resource.Ref) bool { return !declared[ref] })
+	}
+	for _, id := range d.ClockChecks {
+		target(id).Clock = true
 	}
 	return all
 }

@@ -253,3 +253,26 @@ func TestAgentAnswersProbeRequest(t *testing.T) {
 		}
 	}
 }
+
+func TestClockCheck(t *testing.T) {
+	d := &resource.Declaration{Resources: []resource.Resource{{Service: &resource.Service{Name: "chrony.service"}}}, ClockChecks: []string{"time"},
+		Workloads: []resource.Workload{{ID: "time", Resources: []resource.Ref{"service:chrony.service"}}, {ID: "other"}}}
+	targets := probeTargets(d)
+	for _, c := range []struct {
+		target        int
+		synchronized  bool
+		problem, want string
+	}{
+		{0, true, "", ""},
+		{0, false, "", "the clock is not synchronized"},
+		{0, false, "chrony has failed", "chrony has failed"},
+		{0, true, "chrony has failed", "chrony has failed"},
+		{1, false, "", ""},
+	} {
+		target := targets[c.target]
+		p := target.JudgeClock(target.Judge(Probe{}, map[resource.Ref]RunState{"service:chrony.service": {Problem: c.problem}}), c.synchronized)
+		if p.Healthy != (c.want == "") || !strings.HasPrefix(p.Reason, c.want) {
+			t.Errorf("%+v: got %+v", c, p)
+		}
+	}
+}
