@@ -109,10 +109,9 @@ func (a *app) imageImport() *cobra.Command {
 or a tar file of one, as SmartOS publishes it. The kernel and boot archive are
 required. The archive is verified against boot_archive.hash if that file exists.
 
-A machine that boots this image announces itself like any SmartOS machine. It cannot
-use approve-setup, because SmartOS has no program that surveys disks by serial number
-and installs onto them. Instead, run muster-host for illumos on the installed system
-and approve the machine by claim code.`,
+A machine that boots this image can be installed with approve-setup. Its credential
+then crosses the boot network unencrypted, and its node stays initializing until you
+install muster-host for illumos on it.`,
 		Example: `  muster image import platform-20260115T001122Z.tgz ./smartos
   muster image import /mnt/platform ./smartos --name smartos-lab --arg console=ttyb
   muster image add ./smartos`,

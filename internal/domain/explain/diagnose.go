@@ -214,7 +214,7 @@ func (c *diagnosis) checkRegistration() bool {
 func (c *diagnosis) diagnoseSurveyFailure(name string) {
 	c.setVerdict(api.BootStuck, "survey_failed", fmt.Sprintf("The machine booted and announced itself as %s, but its disk survey failed: %s. Setup cannot be approved without one. The booter retries about once a minute.",
 		name, strings.TrimSuffix(c.Machine.SurveyError, ".")))
-	c.advise("The survey runs muster-host on the machine. Check that the enrollment image comes from muster image build, with the same version of muster as the booter.", "muster policy show")
+	c.advise("Except on SmartOS, the survey runs muster-host. Check that the enrollment image comes from muster image build, with the same version of muster as the booter.", "muster policy show")
 	c.advise("If the image is right, check the machine's console for errors of a disk or its controller. To investigate, restart it into the rescue image.", "muster boot set "+c.mac+" --mode rescue")
 }
 

@@ -9,6 +9,7 @@ if [[ -s /mnt/fail ]] && grep -qEf /mnt/fail <<<"$tool $*"; then
 	echo "injected failure" >&2
 	exit 1
 fi
+PATH=/mnt/real:$PATH # zfs runs mount and umount
 args=()
 case $tool in
 diskinfo) [[ $* == -cHp ]] && cat /mnt/diskinfo ;;
@@ -45,12 +46,12 @@ zpool)
 		*) args+=("$1") ;;
 		esac
 	done
-	PATH=/mnt/real:$PATH exec /mnt/real/zpool "$verb" "${args[@]}"
+	exec /mnt/real/zpool "$verb" "${args[@]}"
 	;;
 zfs)
 	if [[ "$1 $2" == 'create -V' ]]; then # zfs-fuse has no volumes
 		set -- create -o mountpoint=none -o "test:volsize=$3" "${@: -1}"
 	fi
-	PATH=/mnt/real:$PATH exec /mnt/real/zfs "$@"
+	exec /mnt/real/zfs "$@"
 	;;
 esac
