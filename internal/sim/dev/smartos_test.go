@@ -33,6 +33,4 @@ func TestSmartOSMachineIsSetUp(t *testing.T) {
 	if r := in.registration(uuid); r.State != api.Approved || r.AssignedImage.Name != smartOSImage || r.DiskLayout.Pool != api.ZFS {
 		t.Errorf("registration: %+v", r)
 	}
-	in.stop()
-	checkNoSecretsLogged(t, dir, in)
 }

@@ -46,6 +46,15 @@ zpool)
 		*) args+=("$1") ;;
 		esac
 	done
+	if [[ $verb == destroy || $verb == export ]]; then # FUSE releases a file system after it is unmounted
+		for _ in {1..300}; do
+			out=$(/mnt/real/zpool "$verb" "${args[@]}" 2>&1) && exit
+			[[ $out == *busy* ]] || break
+			sleep 0.1
+		done
+		echo "$out" >&2
+		exit 1
+	fi
 	exec /mnt/real/zpool "$verb" "${args[@]}"
 	;;
 zfs)
