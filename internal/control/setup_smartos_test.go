@@ -51,6 +51,13 @@ func TestOnlySmartOSGoesUnsealed(t *testing.T) {
 		t.Errorf("registering by code: %v", err)
 	}
 
+	kept := p.newBareMachine(2)
+	kept.readyForApproval()
+	p.ok(p.admin.DeleteRegistration(ctx, kept.uuid))
+	if _, err := p.anonymous.Register(ctx, api.RegisterRequest{ServerUUID: kept.uuid, Hostname: "kept", Sysinfo: kept.sysinfo()}); err != nil {
+		t.Errorf("registering by code after removing the registration, as the refusal advises: %v", err)
+	}
+
 	smartOS := p.enrollWithSmartOS()
 	wantRefused("the policy changed after it booted Linux")
 	serve(smartOS, "enroll", "loader")

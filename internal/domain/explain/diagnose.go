@@ -242,6 +242,13 @@ func (c *diagnosis) checkRestart(name string) {
 		return
 	}
 	verdict, ago := api.BootUnderway, c.Now.Sub(*r.ApprovedAt)
+	if r.AssignedImage != nil && c.Image != nil {
+		if i := c.Image(r.AssignedImage.Digest); i != nil && i.Kind == api.SmartOSImage {
+			c.setVerdict(api.BootWaiting, "is_not_back", fmt.Sprintf("%s finished setup %s ago. SmartOS has no muster-host, so its node stays initializing.", name, formatAge(ago)))
+			c.advise("Install muster-host for illumos on the machine. It finds the credential that the setup stored.", "")
+			return
+		}
+	}
 	if ago > restartTimeout {
 		verdict = api.BootStuck
 		c.advise("Check its console. Network boot must be first in its boot order.", "")

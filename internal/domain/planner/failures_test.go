@@ -437,3 +437,17 @@ func TestModulesRefused(t *testing.T) {
 		t.Errorf("placements were removed: %s", f.lastReport())
 	}
 }
+
+// A node's inventory arrives before its profile. A base module is not skipped in between.
+func TestBaseModuleWaitsForProfile(t *testing.T) {
+	f := newFleet(t)
+	f.want(`{module: time, version: 1, base: true, place: {each_node: true}, needs: {package_manager: apt}, resources: [{package: {name: chrony}}]}`)
+	f.add("n1", 0, "").Seen = &planner.Seen{Capacity: plenty}
+	f.plan()
+	f.expectReport("it may need time, and its agent has not reported its operating system yet")
+	f.node("n1").Seen.Profile = inventory.Profile{Arch: "amd64", PackageManager: "dnf"}
+	f.converge()
+	if state := f.node("n1").State; state != api.NodeInService {
+		t.Errorf("a node that cannot run the module is %s", state)
+	}
+}

@@ -320,7 +320,14 @@ func (p *plan) notInitialized(n *node) string {
 		return "its agent has not reported yet"
 	}
 	for _, k := range p.order {
-		if k.desired == nil || !k.desired.Base || p.unmetRequirement(n, k.desired) != "" && !n.fallback.modules[k.name] {
+		if k.desired == nil || !k.desired.Base {
+			continue
+		}
+		if p.unmetRequirement(n, k.desired) != "" && !n.fallback.modules[k.name] {
+			// The profile arrives after the inventory. Until then, every need looks unmet.
+			if n.in.Seen.Profile.Arch == "" && n.in.InitrdOnlyImage == "" && len(k.desired.Needs) > 0 && module.Selects(k.desired.Place.Where, n.in.Labels) {
+				return "it may need " + k.name + ", and its agent has not reported its operating system yet"
+			}
 			continue
 		}
 		if !slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {

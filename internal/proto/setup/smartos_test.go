@@ -137,6 +137,7 @@ func testSmartOSSetup(t *testing.T) {
 	p := newPlatform(t)
 	p.shell("echo old | dd of=/mnt/disks/c1t1d0 conv=notrunc; echo keep | dd of=/mnt/disks/c1t2d0 conv=notrunc")
 	unplanned := p.shell("cksum /mnt/disks/c1t2d0")
+	p.shell("echo " + smartOSBundle.APIKey + " >/var/svc/log/agent.log") // as the stock agent does
 	env := p.approve(false)
 	p.wantSuccess(env)
 	if first := p.shell("head -1 /mnt/calls"); first != "date -u 030405062031.07" {
@@ -160,6 +161,7 @@ func testSmartOSSetup(t *testing.T) {
 		"zfs list -H -o name | xargs":                                       "zones zones/config zones/cores zones/cores/global zones/dump zones/opt zones/swap zones/var",
 		"zfs get -H -o value,source org.smartos:server_uuid zones/var":      smartOSUUID + "\tlocal",
 		"zfs get -H -o value compression zones":                             "gzip",
+		"cd /mnt/root/var; ls -d svc/log; grep -rl " + smartOSBundle.APIKey: "svc/log\nlib/muster-host/credential",
 		"cat /mnt/root/var/svc/marker":                                      "from the ramdisk",
 		"cd /mnt/root/var/lib/muster-host; stat -c %a . credential | xargs": "700 600",
 		"cksum /mnt/disks/c1t2d0":                                           unplanned,

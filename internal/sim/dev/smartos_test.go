@@ -1,6 +1,7 @@
 package dev
 
 import (
+	"strings"
 	"testing"
 
 	"muster.internal/api"
@@ -33,4 +34,8 @@ func TestSmartOSMachineIsSetUp(t *testing.T) {
 	if r := in.registration(uuid); r.State != api.Approved || r.AssignedImage.Name != smartOSImage || r.DiskLayout.Pool != api.ZFS {
 		t.Errorf("registration: %+v", r)
 	}
+	in.waitFor("boot explain to ask for muster-host", func() bool {
+		x, _ := in.d.Fleet().ExplainBoot(t.Context(), in.d.machines[0].hw.MACs[0])
+		return strings.Contains(x.Summary, "SmartOS has no muster-host")
+	})
 }

@@ -108,9 +108,10 @@ clear_disks() {
 }
 
 # copy_into fills dataset $1 from directory $2, which it will cover from the next boot on.
+# It leaves out the logs of services, because the agent has logged this script's environment.
 copy_into() {
 	must mount -F zfs "$1" "$mount"
-	(cd "$2" && find . -xdev -depth -print | cpio -pdm "$mount") >&2 || fail "cannot copy $2 to $1"
+	(cd "$2" && find . -xdev -depth -print | grep -v '^\./svc/log/' | cpio -pdm "$mount") >&2 || fail "cannot copy $2 to $1"
 	must umount "$mount"
 }
 

@@ -24,7 +24,7 @@ echo '# zone index' >/mnt/etc/zones/index
 mount --rbind /mnt/dev /dev
 mount --bind /mnt/etc /etc
 mount -t tmpfs none /var
-mkdir -p /var/{run,lock/zfs,lib,svc}
+mkdir -p /var/{run,lock/zfs,lib,svc/log}
 mount -t tmpfs none /var/run
 mkdir -p /var/run/{zfs,lock/zfs}
 echo 'from the ramdisk' >/var/svc/marker
