@@ -1,0 +1,182 @@
+package erase
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/erasure"
+)
+
+// A controller sends the commands of one protocol to the drive.
+type controller interface {
+	// probe fills in what the drive reports.
+	probe(ctx context.Context, d *erasure.Drive) error
+	// erase carries out a plan. It only starts a sanitize.
+	erase(ctx context.Context, p erasure.Plan) error
+}
+
+// A sanitizer is a controller whose drive erases in the background.
+type sanitizer interface {
+	canSanitize() bool
+	sanitizeStatus(ctx context.Context) (sanitizeStatus, error)
+}
+
+type sanitizeStatus struct {
+	running, failed bool
+	progress        uint16 // in 65,536ths
+}
+
+func isSanitize(m api.ErasureMethod) bool {
+	return m == api.ErasureNVMeSanitize || m == api.ErasureSCSISanitize
+}
+
+// probe asks the drive what it can do. The controller is nil if the drive does not answer.
+func (j *job) probe(ctx context.Context) (erasure.Drive, controller, error) {
+	d := erasure.Drive{Disk: j.disk.Disk, Supports: map[api.ErasureMethod][]erasure.Technique{}}
+	for _, s := range j.disk.siblings {
+		d.Siblings = append(d.Siblings, s.Path)
+	}
+	var c controller
+	switch d.Disk.Transport {
+	case "NVMe":
+		c = &nvme{job: j}
+	case "ATA":
+		c = &ata{job: j}
+	case "SCSI":
+		c = &scsi{job: j}
+	default:
+		return d, nil, nil
+	}
+	err := c.probe(ctx, &d)
+	if _, failed := errors.AsType[*failure](err); err == nil || failed {
+		return d, c, err
+	}
+	if j.commandMayRun() && j.Plan.Method == api.ErasureATASecureErase {
+		return d, nil, passwordRemains(err)
+	}
+	d.Unknown = err.Error()
+	return d, nil, nil
+}
+
+// checkSerial compares the serial number in the drive's own answer with the approved one. A RAID
+// controller or a bridge may pass commands to another drive than the one that it presents.
+func (j *job) checkSerial(field []byte) error {
+	reported := api.Disk{Serial: strings.Trim(string(field), " \x00")}
+	if reported.RealSerial() != j.disk.RealSerial() {
+		return fmt.Errorf("commands reach a drive with another serial number, %q", reported.Serial)
+	}
+	return nil
+}
+
+// waitForSanitize waits until the drive runs no sanitize, and fails if the last one failed.
+func (j *job) waitForSanitize(ctx context.Context, s sanitizer) error {
+	const maxUnanswered = 60
+	var last uint16
+	for unanswered, stalled := 0, 0; ; stalled++ {
+		status, err := s.sanitizeStatus(ctx)
+		switch {
+		case err != nil:
+			if unanswered++; unanswered >= maxUnanswered {
+				return fail(api.ErasureReasonDevice, destroyDrive, "cannot read the status of the sanitize: %v", err)
+			}
+		case status.failed:
+			return fail(api.ErasureReasonDevice, "reset the drive with nvme sanitize --sanact=1 or sg_sanitize --fail and erase it again, or destroy it physically",
+				"the drive reports that its sanitize did not succeed")
+		case !status.running:
+			return nil
+		case stalled >= commandPolls:
+			return fail(api.ErasureReasonDevice, destroyDrive, "the sanitize has made no progress for three days")
+		default:
+			if unanswered = 0; status.progress != last {
+				last, stalled = status.progress, 0
+			}
+			if j.reportIsDue() {
+				j.report(j.disk.Size/(1<<16)*int64(last), j.disk.Size)
+			}
+		}
+		if err := j.sleep(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// A toolRunner runs a program and returns its standard output. The program can open device,
+// which may be nil, as devicePath.
+type toolRunner func(ctx context.Context, device *os.File, name string, args ...string) ([]byte, error)
+
+// devicePath leads a tool to the device whose identity was checked, whatever its name is by now.
+const devicePath = "/proc/self/fd/3"
+
+const queryTimeout = time.Minute
+
+var packageOfTool = map[string]string{"nvme": "nvme-cli", "hdparm": "hdparm", "sg_opcodes": "sg3-utils", "sg_requests": "sg3-utils", "sg_sanitize": "sg3-utils"}
+
+func runTool(ctx context.Context, device *os.File, name string, args ...string) ([]byte, error) {
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.Env = append(os.Environ(), "LC_ALL=C")
+	if device != nil {
+		cmd.ExtraFiles = []*os.File{device}
+	}
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	if device == nil { // the sg tools print their version there
+		cmd.Stderr = &stdout
+	}
+	if err := cmd.Start(); errors.Is(err, exec.ErrNotFound) {
+		return nil, fmt.Errorf("%s is not installed (package %s)", name, packageOfTool[name])
+	} else if err != nil {
+		return nil, err
+	}
+	// A process that waits for a drive cannot be killed, so do not wait for it in turn.
+	done := make(chan error, 1)
+	go func() { done <- cmd.Wait() }()
+	select {
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%s did not finish: %w", name, ctx.Err())
+	case err := <-done:
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w: %.300s", name, err, strings.Join(strings.Fields(strings.ToValidUTF8(stderr.String(), "")), " "))
+		}
+		return stdout.Bytes(), nil
+	}
+}
+
+// command runs a tool on the disk for as long as it takes.
+func (j *job) command(ctx context.Context, name string, args ...string) error {
+	j.recordVersion(ctx, name)
+	_, err := j.tool(ctx, j.disk.file, name, append(args, devicePath)...)
+	return err
+}
+
+// query runs a tool on the disk, and fails unless it promptly prints at least size bytes.
+func (j *job) query(ctx context.Context, size int, name string, args ...string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	out, err := j.tool(ctx, j.disk.file, name, append(args, devicePath)...)
+	if err == nil && len(out) < size {
+		err = fmt.Errorf("%s %s printed only %d bytes", name, args[0], len(out))
+	}
+	return out, err
+}
+
+var versionNumber = regexp.MustCompile(`\d+(\.\d+)+`)
+
+func (j *job) recordVersion(ctx context.Context, name string) {
+	flag := "-V"
+	if name == "nvme" {
+		flag = "version"
+	}
+	out, _ := j.tool(ctx, nil, name, flag)
+	if v := strings.TrimSpace(name + " " + string(versionNumber.Find(out))); !slices.Contains(j.Result.Tools, v) {
+		j.Result.Tools = append(j.Result.Tools, v)
+	}
+}

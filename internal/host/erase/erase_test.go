@@ -1,0 +1,397 @@
+package erase
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/erasure"
+	"muster.internal/internal/host/linux"
+)
+
+const (
+	chunkSize = 1 << 20
+	testSize  = 2*chunkSize + 512 // ends within a block
+)
+
+var oldData = bytes.Repeat([]byte("customer's data\n"), testSize/16)
+
+// A testMachine has files for disks and a directory for sysfs.
+type testMachine struct {
+	*eraser
+	t     *testing.T
+	root  string
+	drive *fakeDrive
+	req   api.ErasureRequest
+}
+
+// newTestMachine returns a machine with one disk and a request to erase it. The kind is nvme,
+// ata, ata-ssd, scsi or virtio.
+func newTestMachine(t *testing.T, kind string, drive fakeDrive) *testMachine {
+	root := t.TempDir()
+	m := &testMachine{t: t, root: root, drive: &drive}
+	m.eraser = &eraser{sys: root + "/sys", tool: drive.run, chunk: chunkSize,
+		machine: &linux.Machine{Sys: os.DirFS(root + "/sys"), Proc: os.DirFS(root + "/proc"), Dev: root + "/dev"}}
+	name := map[string]string{"n": "nvme0n1", "a": "sda", "s": "sda", "v": "vda"}[kind[:1]]
+	drive.file = m.addDisk(name, "TARGET")
+	if drive.serial == "" {
+		drive.serial = "TARGET"
+	}
+	if kind[0] == 'a' {
+		m.write("sys/block/sda/device/vendor", "ATA")
+	}
+	if kind == "ata-ssd" {
+		m.write("sys/block/sda/queue/rotational", "0")
+	}
+	m.approve()
+	return m
+}
+
+func (m *testMachine) write(name, content string) string {
+	name = filepath.Join(m.root, name)
+	if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(content), 0o600)); err != nil {
+		m.t.Fatal(err)
+	}
+	return name
+}
+
+func (m *testMachine) addDisk(name, serial string) string {
+	for file, content := range map[string]string{
+		"size": fmt.Sprint(testSize / 512), "nsid": "1", "serial": serial, "device/serial": serial,
+		"device/vpd_pg80": "\x00\x80\x00" + string(rune(len(serial))) + serial,
+	} {
+		m.write("sys/block/"+name+"/"+file, content)
+	}
+	return m.write("dev/"+name, string(oldData))
+}
+
+// approve requests the erasure of the first disk.
+func (m *testMachine) approve() {
+	disks, err := linux.ReadDisks(m.machine.Sys, m.machine.Proc, m.machine.Dev)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	m.req = api.ErasureRequest{ID: "e1", Disk: disks[0]}
+}
+
+func (m *testMachine) erase(progress func(api.ErasureProgress)) api.ErasureResult {
+	m.t.Helper()
+	r, err := m.run(m.t.Context(), m.root+"/state", m.req, progress)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return r
+}
+
+// interrupt runs the erasure until it reports a progress that matches, or until it has run a
+// command that contains the text.
+func (m *testMachine) interrupt(when func(api.ErasureProgress) bool, command string) {
+	m.t.Helper()
+	ctx, cancel := context.WithCancel(m.t.Context())
+	defer cancel()
+	m.drive.afterCall = func(c string) error {
+		if command != "" && strings.Contains(c, command) {
+			cancel()
+		}
+		return ctx.Err()
+	}
+	r, err := m.run(ctx, m.root+"/state", m.req, func(p api.ErasureProgress) {
+		if when != nil && when(p) {
+			cancel()
+		}
+	})
+	if m.drive.afterCall = nil; !errors.Is(err, context.Canceled) {
+		m.t.Fatalf("not interrupted: %+v, %v", r, err)
+	}
+}
+
+func (m *testMachine) wantErased(r api.ErasureResult) {
+	m.t.Helper()
+	if err := erasure.CheckResult(m.req, r); err != nil || r.Verification.BytesRead != testSize {
+		m.t.Fatalf("%v: %+v", err, r)
+	}
+	b, _ := os.ReadFile(m.drive.file)
+	contents, _ := linux.Contents(bytes.NewReader(b), testSize)
+	if bytes.Contains(b, oldData[:16]) || bytes.Contains(b, []byte(markerText)) || len(contents) > 0 {
+		m.t.Errorf("the disk is not empty: %v", contents)
+	}
+}
+
+func (m *testMachine) wantFailure(r api.ErasureResult, reason api.ErasureFailureReason, message string) {
+	m.t.Helper()
+	f := r.Failure
+	if f == nil || f.Reason != reason || !strings.Contains(f.Message, message) || f.NextStep == "" {
+		m.t.Fatalf("got %+v, want %s: %q", f, reason, message)
+	}
+	if r.Category != "" || r.Bytes != 0 || r.Verification.Passed {
+		m.t.Errorf("the failure claims an erasure: %+v", r)
+	}
+	if isIntact(m.drive.file) == f.Modified {
+		m.t.Errorf("Modified is %v", f.Modified)
+	}
+}
+
+func isIntact(file string) bool {
+	b, _ := os.ReadFile(file)
+	return bytes.Equal(b, oldData)
+}
+
+const (
+	secure   = ataSupported | ataEnhanced
+	format   = "nvme format --namespace-id=1 --ses=1 --lbaf=2 --ms=1 --pi=1 --pil=1 --timeout=14400000 --force"
+	enhanced = "hdparm --security-erase-enhanced muster"
+	sg       = "sg_sanitize --quick --early --ause "
+)
+
+func TestMethods(t *testing.T) {
+	for _, c := range []struct {
+		name, kind string
+		drive      fakeDrive
+		want       string // method, category and what was found
+		command    string
+		note       string
+	}{
+		{"block erase", "nvme", fakeDrive{sanicap: 3}, "nvme_sanitize purge zeros", "nvme sanitize --sanact=2 --ause", ""},
+		{"crypto erase", "nvme", fakeDrive{sanicap: 1, fill: randomFill}, "nvme_sanitize purge random data", "nvme sanitize --sanact=4 --ause", "relies on"},
+		{"sanitize rejected", "nvme", fakeDrive{sanicap: 2, rejects: "sanact"}, "nvme_format purge zeros", format, "nvme_sanitize (block erase) failed"},
+		{"format with crypto erase", "nvme", fakeDrive{fna: 4, rejects: "ses=1", fill: randomFill}, "nvme_format purge random data", strings.Replace(format, "ses=1", "ses=2", 1), "relies on"},
+		{"detached namespace", "nvme", fakeDrive{sanicap: 3, namespaces: []int{10}}, "nvme_format clear zeros", format, "could also erase namespace 10"},
+		{"format of all namespaces", "nvme", fakeDrive{sanicap: 3, fna: 1, namespaces: []int{2}}, "overwrite clear zeros", "", "nvme_format was not used: it could also erase"},
+		{"erase of all namespaces", "nvme", fakeDrive{fna: 2, namespaces: []int{2}}, "overwrite clear zeros", "", "nvme_format was not used: it could also erase"},
+		{"unknown namespaces", "nvme", fakeDrive{sanicap: 3, fna: 1, unlisted: true}, "overwrite clear zeros", "", "does not list"},
+		{"another drive answers", "nvme", fakeDrive{sanicap: 3, serial: "OTHER"}, "overwrite clear zeros", "", "another serial number"},
+		{"no tools", "nvme", fakeDrive{noTools: true}, "overwrite clear zeros", "", "not installed"},
+		{"enhanced", "ata", fakeDrive{security: secure, fill: patternFill}, "ata_secure_erase purge a fixed pattern", enhanced, ""},
+		{"enhanced on flash", "ata-ssd", fakeDrive{security: secure}, "ata_secure_erase clear zeros", enhanced, ""},
+		{"normal", "ata", fakeDrive{security: ataSupported}, "ata_secure_erase clear zeros", "hdparm --security-erase muster", ""},
+		{"frozen", "ata", fakeDrive{security: secure | ataFrozen}, "overwrite clear zeros", "", "frozen"},
+		{"ATA erase rejected", "ata", fakeDrive{security: secure, rejects: "security-erase"}, "overwrite clear zeros", "", "(normal erase) failed"},
+		{"password of an earlier erasure", "ata", fakeDrive{security: secure | ataLocked, password: "muster"}, "ata_secure_erase purge zeros", enhanced, ""},
+		{"foreign password", "ata", fakeDrive{security: secure, password: "theirs"}, "overwrite clear zeros", "", "has an ATA password"},
+		{"hidden area", "ata", fakeDrive{security: secure, hidden: 2}, "ata_secure_erase purge zeros", enhanced, "1024 bytes of the host protected area"},
+		{"bridge to another drive", "ata", fakeDrive{security: secure, serial: "OTHER"}, "overwrite clear zeros", "", "not checked for a host protected area"},
+		{"SCSI block erase", "scsi", fakeDrive{scsiActions: []byte{1, 2, 3}}, "scsi_sanitize purge zeros", sg + "--block", ""},
+		{"SCSI overwrite", "scsi", fakeDrive{scsiActions: []byte{1, 0x1f}}, "scsi_sanitize purge zeros", sg + "--overwrite --zero", ""},
+		{"virtual disk", "virtio", fakeDrive{}, "overwrite clear zeros", "", "spare or remapped"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			m := newTestMachine(t, c.kind, c.drive)
+			r := m.erase(nil)
+			m.wantErased(r)
+			if got := fmt.Sprint(r.Method, " ", r.Category, " ", r.Verification.Found); got != c.want {
+				t.Errorf("got %s, want %s", got, c.want)
+			}
+			if got := strings.Join(m.drive.erasures, "; "); got != c.command {
+				t.Errorf("ran %q, want %q", got, c.command)
+			}
+			if tool, _, _ := strings.Cut(c.command, " "); tool != "" && !slices.Contains(r.Tools, tool+" 1.23") {
+				t.Errorf("tools: %q", r.Tools)
+			}
+			if !strings.Contains(strings.Join(r.Notes, "; "), c.note) {
+				t.Errorf("notes %q lack %q", r.Notes, c.note)
+			}
+			if m.drive.password == ataPassword {
+				t.Error("the temporary password remains")
+			}
+		})
+	}
+}
+
+func TestFailures(t *testing.T) {
+	const betweenMarkers = 5 * blockSize
+	for _, c := range []struct {
+		name, kind string
+		drive      fakeDrive
+		method     api.ErasureMethod
+		reason     api.ErasureFailureReason
+		message    string
+	}{
+		{"does nothing", "nvme", fakeDrive{sanicap: 1, skipTo: testSize}, "", api.ErasureReasonVerification, "marker at offset 0"},
+		{"skips the end", "ata", fakeDrive{security: secure, skipFrom: testSize - 8192, skipTo: testSize}, "", api.ErasureReasonVerification, "marker at offset"},
+		{"skips the last sector", "nvme", fakeDrive{skipFrom: testSize - 512, skipTo: testSize}, "", api.ErasureReasonVerification, "offset 2097152 still holds data"},
+		{"skips one block", "scsi", fakeDrive{scsiActions: []byte{3}, fill: randomFill, skipFrom: betweenMarkers, skipTo: betweenMarkers + blockSize}, "", api.ErasureReasonVerification, "offset 20480 still holds data"},
+		{"NVMe sanitize fails", "nvme", fakeDrive{sanicap: 2, sanitizeFails: true}, "", api.ErasureReasonDevice, "did not succeed"},
+		{"SCSI sanitize fails", "scsi", fakeDrive{scsiActions: []byte{2}, sanitizeFails: true}, "", api.ErasureReasonDevice, "did not succeed"},
+		{"no status", "nvme", fakeDrive{sanicap: 2, rejects: "sanitize-log"}, "", api.ErasureReasonDevice, "cannot read the status"},
+		{"named method rejected", "nvme", fakeDrive{rejects: "nvme format"}, api.ErasureNVMeFormat, api.ErasureReasonDevice, "nvme_format (user data erase) failed"},
+		{"named method with siblings", "nvme", fakeDrive{sanicap: 3, namespaces: []int{2}}, api.ErasureNVMeSanitize, api.ErasureReasonUnsupported, "namespace 2"},
+		{"named method frozen", "ata", fakeDrive{security: secure | ataFrozen}, api.ErasureATASecureErase, api.ErasureReasonUnsupported, "frozen"},
+		{"named method without tools", "scsi", fakeDrive{noTools: true}, api.ErasureSCSISanitize, api.ErasureReasonUnsupported, "not installed"},
+		{"method of another transport", "ata", fakeDrive{}, api.ErasureNVMeFormat, api.ErasureReasonUnsupported, "does not apply"},
+		{"unknown method", "ata", fakeDrive{}, "shred", api.ErasureReasonInvalid, "shred"},
+		{"frozen with a hidden area", "ata", fakeDrive{security: secure | ataFrozen, hidden: 2}, "", api.ErasureReasonUnsupported, "host protected area"},
+		{"locked", "ata", fakeDrive{security: secure | ataLocked, password: "theirs"}, "", api.ErasureReasonUnsupported, "locked"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			m := newTestMachine(t, c.kind, c.drive)
+			m.req.Method = c.method
+			m.wantFailure(m.erase(nil), c.reason, c.message)
+		})
+	}
+}
+
+func TestRefusals(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		change  func(*testMachine)
+		reason  api.ErasureFailureReason
+		message string
+	}{
+		{"another disk under the name", func(m *testMachine) { m.addDisk("sda", "OTHER") }, api.ErasureReasonNotFound, "not attached"},
+		{"twins", func(m *testMachine) { m.addDisk("sdb", "TARGET") }, api.ErasureReasonIdentity, "2 devices"},
+		{"another size", func(m *testMachine) { m.req.Disk.Size += 512 }, api.ErasureReasonIdentity, "differs"},
+		{"same WWN without the serial number", func(m *testMachine) {
+			m.write("sys/block/sda/device/wwid", "naa.5000c500a0000001")
+			m.approve()
+			m.addDisk("sda", "")
+		}, api.ErasureReasonIdentity, "differs"},
+		{"no identity", func(m *testMachine) { m.addDisk("sda", "0123456789"); m.approve() }, api.ErasureReasonIdentity, "no serial number"},
+		{"placeholder", func(m *testMachine) { m.addDisk("sda", "0123456789"); m.approve(); m.req.Disk = m.req.Disk.Recorded() }, api.ErasureReasonIdentity, "placeholder"},
+		{"node of another device", func(m *testMachine) { m.write("sys/block/sda/dev", "8:0") }, api.ErasureReasonIdentity, "but the disk is 8:0"},
+		{"read-only", func(m *testMachine) { m.write("sys/block/sda/ro", "1") }, api.ErasureReasonReadOnly, "read-only"},
+		{"mounted partition", func(m *testMachine) {
+			m.write("sys/block/sda/sda1/partition", "1")
+			m.write("proc/self/mountinfo", "30 1 0:31 / /srv rw - btrfs /dev/sda1 rw\n")
+		}, api.ErasureReasonInUse, "sda1 is mounted on /srv"},
+		{"unknown holder", func(m *testMachine) { m.write("sys/block/sda/holders/bcache0", "") }, api.ErasureReasonInUse, "bcache0 holds it"},
+		{"half-assembled array", func(m *testMachine) {
+			for _, name := range []string{"sda/holders/md127", "md127/slaves/sda", "md127/slaves/sdb", "md127/md/array_state"} {
+				m.write("sys/block/"+name, "inactive")
+			}
+		}, api.ErasureReasonInUse, "md127, which also uses"},
+		{"path as ID", func(m *testMachine) { m.req.ID = "../e1" }, api.ErasureReasonInvalid, "not the ID"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			m := newTestMachine(t, "scsi", fakeDrive{scsiActions: []byte{2}})
+			c.change(m)
+			m.wantFailure(m.erase(nil), c.reason, c.message)
+		})
+	}
+}
+
+func TestSecondLogicalUnitPreventsSanitize(t *testing.T) {
+	m := newTestMachine(t, "scsi", fakeDrive{scsiActions: []byte{2}})
+	m.addDisk("sdb", "TARGET")
+	m.write("sys/block/sda/device/wwid", "naa.5000c500a0000001")
+	m.write("sys/block/sdb/device/wwid", "naa.5000c500a0000002")
+	m.approve()
+	if m.wantErased(m.erase(nil)); len(m.drive.erasures) > 0 || !isIntact(m.root+"/dev/sdb") {
+		t.Errorf("ran %q", m.drive.erasures)
+	}
+}
+
+func TestResultIsFinal(t *testing.T) {
+	m := newTestMachine(t, "virtio", fakeDrive{})
+	first := m.erase(nil)
+	m.addDisk("vda", "TARGET") // in use again
+	if again := m.erase(nil); !reflect.DeepEqual(again, first) || !isIntact(m.drive.file) {
+		t.Errorf("got %+v, want %+v and no writes", again, first)
+	}
+	m.addDisk("vda", "OTHER")
+	m.approve()
+	m.wantFailure(m.erase(nil), api.ErasureReasonInvalid, "another disk")
+}
+
+func whileErasing(p api.ErasureProgress) bool {
+	return p.Phase == api.ErasurePhaseErasing && p.Done > 0
+}
+
+func TestOverwriteResumesUnderAnotherName(t *testing.T) {
+	m := newTestMachine(t, "virtio", fakeDrive{})
+	m.interrupt(whileErasing, "")
+	other, renamed := m.drive.file, m.addDisk("vdb", "TARGET")
+	os.Rename(other, renamed)
+	m.addDisk("vda", "OTHER")
+	m.drive.file = renamed
+	var done []int64
+	r := m.erase(func(p api.ErasureProgress) {
+		if p.Phase == api.ErasurePhaseErasing && p.Total > 0 {
+			done = append(done, p.Done)
+		}
+	})
+	if m.wantErased(r); r.Resumed != 1 || !isIntact(other) || !slices.Equal(done, []int64{chunkSize, 2 * chunkSize, testSize}) {
+		t.Errorf("resumed %d times, with progress %v", r.Resumed, done)
+	}
+}
+
+func TestWriteDuringInterruptionFailsVerification(t *testing.T) {
+	m := newTestMachine(t, "virtio", fakeDrive{})
+	m.interrupt(func(p api.ErasureProgress) bool { return p.Phase == api.ErasurePhaseVerifying && p.Done > 0 }, "")
+	b := make([]byte, testSize)
+	randomFill(b[:blockSize])
+	m.write("dev/vda", string(b))
+	m.wantFailure(m.erase(nil), api.ErasureReasonVerification, "offset 0 still holds data")
+}
+
+func TestSanitizeResumes(t *testing.T) {
+	for name, when := range map[string]func(api.ErasureProgress) bool{
+		"before the command": func(p api.ErasureProgress) bool { return p.Phase == api.ErasurePhaseErasing },
+		"while it runs":      whileErasing,
+	} {
+		for _, kind := range []string{"nvme", "scsi"} {
+			t.Run(kind+" "+name, func(t *testing.T) {
+				t.Parallel()
+				m := newTestMachine(t, kind, fakeDrive{sanicap: 2, scsiActions: []byte{2}, sanitizeLog: 1}) // the log of an older sanitize
+				m.interrupt(when, "")
+				r := m.erase(nil)
+				if m.wantErased(r); len(m.drive.erasures) != 1 || r.Category != api.ErasurePurge {
+					t.Errorf("ran %q: %+v", m.drive.erasures, r)
+				}
+			})
+		}
+	}
+}
+
+func TestNamespaceCreatedDuringInterruption(t *testing.T) {
+	m := newTestMachine(t, "nvme", fakeDrive{sanicap: 2, fna: 1})
+	m.interrupt(func(p api.ErasureProgress) bool { return p.Phase == api.ErasurePhaseErasing }, "")
+	m.drive.namespaces = []int{2}
+	if m.wantErased(m.erase(nil)); len(m.drive.erasures) > 0 {
+		t.Errorf("ran %q", m.drive.erasures)
+	}
+}
+
+func TestPowerCutWithATAPassword(t *testing.T) {
+	cut := func() *testMachine {
+		m := newTestMachine(t, "ata", fakeDrive{security: secure})
+		m.interrupt(nil, "set-pass")
+		m.drive.security |= ataLocked
+		return m
+	}
+	m := cut()
+	if m.wantErased(m.erase(nil)); m.drive.password != "" || len(m.drive.erasures) != 1 {
+		t.Errorf("password %q after %q", m.drive.password, m.drive.erasures)
+	}
+	m = cut()
+	m.drive.rejects = "unlock"
+	m.wantFailure(m.erase(nil), api.ErasureReasonDevice, `temporary ATA password "muster"`)
+}
+
+func TestCommandThatCrashesTheMachineIsAbandoned(t *testing.T) {
+	m := newTestMachine(t, "nvme", fakeDrive{})
+	for range maxAttempts {
+		m.interrupt(nil, "nvme format")
+	}
+	r := m.erase(nil)
+	if m.wantErased(r); r.Method != api.ErasureOverwrite || r.Resumed != maxAttempts {
+		t.Errorf("%+v", r)
+	}
+}
+
+func TestDiskMissingAfterInterruption(t *testing.T) {
+	m := newTestMachine(t, "virtio", fakeDrive{})
+	m.interrupt(whileErasing, "")
+	os.RemoveAll(m.root + "/sys/block/vda")
+	m.wantFailure(m.erase(nil), api.ErasureReasonNotFound, "not attached")
+}

@@ -1,0 +1,271 @@
+package erase
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+)
+
+// A stack lists the sysfs directories of a disk, its partitions and every block device on top
+// of them. Each comes before the devices below it.
+type stack []string
+
+func (e *eraser) addToStack(s stack, dir string) stack {
+	if slices.Contains(s, dir) {
+		return s
+	}
+	for _, above := range e.devicesOn(dir) {
+		s = e.addToStack(s, above)
+	}
+	return append(s, dir)
+}
+
+// devicesOn returns the partitions and holders of a device.
+func (e *eraser) devicesOn(dir string) (all []string) {
+	for _, p := range e.glob(dir + "/" + path.Base(dir) + "*/partition") {
+		all = append(all, path.Dir(p))
+	}
+	for _, h := range e.glob(dir + "/holders/*") {
+		all = append(all, "block/"+path.Base(h))
+	}
+	return all
+}
+
+func (s stack) has(name string) bool {
+	return slices.ContainsFunc(s, func(dir string) bool { return path.Base(dir) == name })
+}
+
+// release takes down the idle arrays and mappings that lie wholly on a disk, from the top. If
+// anything uses the disk or one of them, it fails and takes down nothing.
+func (j *job) release(ctx context.Context, d *disk) error {
+	s := j.addToStack(nil, d.dir)
+	holders := slices.DeleteFunc(slices.Clone(s), func(dir string) bool { return dir == d.dir || j.attribute(dir, "partition") != "" })
+	for _, dir := range s {
+		if err := j.checkNotMounted(dir); err != nil {
+			return err
+		}
+	}
+	for _, dir := range holders {
+		if err := j.checkRemovable(s, dir); err != nil {
+			return err
+		}
+	}
+	if err := j.checkNotInPool(ctx, d, s); err != nil {
+		return err
+	}
+	for _, check := range []func(stack) error{j.checkVolumeGroups, j.checkNotOpen, j.checkNotClaimed} {
+		if err := check(s); err != nil {
+			return err
+		}
+	}
+	for _, dir := range holders {
+		name := j.describe(dir)
+		if err := j.takeDown(dir); err != nil {
+			return inUse("stop what uses it", "cannot take down %s: %v", name, err)
+		}
+		j.note("took down " + name + ", which was idle")
+	}
+	return nil
+}
+
+func inUse(nextStep, format string, args ...any) *failure {
+	return fail(api.ErasureReasonInUse, nextStep+", then erase the disk again", "the disk is in use: "+format, args...)
+}
+
+func heldByKernel(name string) error {
+	return inUse("find the user with lsns -t mnt and findmnt -N, and stop it", "%s is held exclusively, for example by a mount in a container or by another erasure", name)
+}
+
+// node returns the path of a device.
+func (e *eraser) node(dir string) string {
+	return path.Join(e.machine.Dev, strings.ReplaceAll(path.Base(dir), "!", "/"))
+}
+
+func (e *eraser) describe(dir string) string {
+	if name := e.attribute(dir, "dm/name"); name != "" {
+		return path.Join(e.machine.Dev, "mapper", name)
+	}
+	return e.node(dir)
+}
+
+// deviceAt returns the device of the stack whose node is at this path, or "".
+func (e *eraser) deviceAt(s stack, name string) string {
+	var st unix.Stat_t
+	// Other paths may be on a network file system that hangs.
+	if !strings.HasPrefix(name, "/dev/") && !strings.HasPrefix(name, e.machine.Dev+"/") || unix.Stat(name, &st) != nil {
+		return ""
+	}
+	number := fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))
+	for _, dir := range s {
+		switch st.Mode & unix.S_IFMT {
+		case unix.S_IFBLK:
+			if e.attribute(dir, "dev") == number {
+				return dir
+			}
+		case unix.S_IFCHR: // passed through to a virtual machine, for example
+			if base := path.Base(name); e.attribute(dir, "device/scsi_generic/"+base+"/dev") == number || strings.Replace(base, "ng", "nvme", 1) == path.Base(dir) {
+				return dir
+			}
+		}
+	}
+	return ""
+}
+
+func (e *eraser) checkNotMounted(dir string) error {
+	if use, used := e.machine.DeviceUse(dir); used && use.Kind == disklayout.ContentMounted {
+		return inUse("unmount it", "%s is mounted on %s", e.describe(dir), use.Name)
+	} else if used {
+		return inUse("run swapoff", "%s is a swap area", e.describe(dir))
+	}
+	if pools := e.glob("fs/btrfs/*/devices/" + path.Base(dir)); len(pools) > 0 {
+		return inUse("remove it from the file system", "%s belongs to the mounted btrfs file system %s", e.describe(dir), strings.Split(pools[0], "/")[2])
+	}
+	return nil
+}
+
+// checkRemovable fails unless a holder is an md array or a mapping, and lies wholly on the stack.
+func (e *eraser) checkRemovable(s stack, dir string) error {
+	if e.attribute(dir, "dm/name") == "" && e.attribute(dir, "md/array_state") == "" {
+		return inUse("stop that device", "%s holds it", e.describe(dir))
+	}
+	for _, below := range e.glob(dir + "/slaves/*") {
+		if !s.has(path.Base(below)) {
+			return inUse("take the disk out of it, or stop it if none of its data is needed (mdadm --stop, vgchange -an)",
+				"it is part of %s, which also uses %s", e.describe(dir), e.node(below))
+		}
+	}
+	return nil
+}
+
+// checkNotInPool asks ZFS for the members of its pools, since it does not hold those that are
+// offline. A label alone proves nothing: a disk that was replaced keeps it.
+func (j *job) checkNotInPool(ctx context.Context, d *disk, s stack) error {
+	if !slices.ContainsFunc(d.Contents, func(c api.Content) bool { return strings.HasPrefix(c.Kind, disklayout.ContentPool) }) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	out, _ := j.tool(ctx, nil, "zpool", "status", "-P") // it fails on a machine without ZFS
+	if ctx.Err() != nil {
+		return inUse("repair the machine's ZFS pools", "it has a ZFS label, and zpool status does not answer")
+	}
+	var pool string
+	for line := range strings.Lines(string(out)) {
+		if f := strings.Fields(line); len(f) > 1 && f[0] == "pool:" {
+			pool = f[1]
+		} else if len(f) > 1 && j.deviceAt(s, f[0]) != "" {
+			return inUse("replace or detach it, or export the pool", "%s is a member of the imported ZFS pool %s", f[0], pool)
+		}
+	}
+	return nil
+}
+
+// checkVolumeGroups fails if the stack has a physical volume of an LVM group that is active
+// elsewhere. Such a volume need not have a holder.
+func (e *eraser) checkVolumeGroups(s stack) error {
+	for _, volume := range e.glob("block/dm-*") {
+		id, isLVM := strings.CutPrefix(e.attribute(volume, "dm/uuid"), "LVM-")
+		if !isLVM || len(id) < 32 || slices.Contains(s, volume) {
+			continue
+		}
+		group := strings.Join([]string{id[:6], id[6:10], id[10:14], id[14:18], id[18:22], id[22:26], id[26:32]}, "-")
+		for _, dir := range s {
+			if bytes.Contains(readLVMMetadata(e.node(dir)), []byte(group)) {
+				return inUse("take it out with vgreduce, or deactivate the group with vgchange -an",
+					"%s is in the volume group of %s, which is active on another disk", e.describe(dir), e.describe(volume))
+			}
+		}
+	}
+	return nil
+}
+
+// readLVMMetadata returns the default metadata area of a physical volume, or nil for another device.
+func readLVMMetadata(node string) []byte {
+	f, err := os.Open(node)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	b, _ := io.ReadAll(io.LimitReader(f, 1<<20))
+	if !bytes.Contains(b[:min(len(b), 2048)], []byte("LABELONE")) {
+		return nil
+	}
+	return b
+}
+
+// checkNotOpen finds the users that an exclusive open does not notice: loop devices, and
+// processes such as virtual machines.
+func (e *eraser) checkNotOpen(s stack) error {
+	for _, loop := range e.glob("block/loop*") {
+		if dir := e.deviceAt(s, e.attribute(loop, "loop/backing_file")); dir != "" {
+			return inUse("detach it with losetup -d", "%s backs %s", e.describe(dir), e.node(loop))
+		}
+	}
+	links, _ := fs.Glob(e.machine.Proc, "[0-9]*/fd/*")
+	for _, link := range links {
+		pid, _, _ := strings.Cut(link, "/")
+		target, _ := fs.ReadLink(e.machine.Proc, link)
+		if dir := e.deviceAt(s, target); dir != "" && pid != strconv.Itoa(os.Getpid()) {
+			name, _ := fs.ReadFile(e.machine.Proc, pid+"/comm")
+			name = bytes.TrimSpace(name)
+			f := inUse("stop that process", "process %s (%s) has %s open", pid, name, e.describe(dir))
+			f.heldByTool = packageOfTool[string(name)] != ""
+			return f
+		}
+	}
+	return nil
+}
+
+// checkNotClaimed fails if the kernel holds a device at the top of the stack.
+func (e *eraser) checkNotClaimed(s stack) error {
+	for _, dir := range s {
+		if e.hasHolder(dir) {
+			continue
+		}
+		f, err := os.OpenFile(e.node(dir), os.O_RDONLY|unix.O_EXCL, 0)
+		if errors.Is(err, unix.EBUSY) {
+			return heldByKernel(e.describe(dir))
+		}
+		f.Close()
+	}
+	return nil
+}
+
+// hasHolder reports whether another device holds this one or one of its partitions.
+func (e *eraser) hasHolder(dir string) bool {
+	return len(e.glob(dir+"/holders/*"))+len(e.glob(dir+"/"+path.Base(dir)+"*/holders/*")) > 0
+}
+
+// takeDown stops an md array or removes a mapping. The kernel refuses either if it is open.
+func (e *eraser) takeDown(dir string) error {
+	name := e.attribute(dir, "dm/name")
+	if name == "" {
+		return os.WriteFile(filepath.Join(e.sys, dir, "md/array_state"), []byte("clear"), 0o200)
+	}
+	control, err := os.OpenFile(path.Join(e.machine.Dev, "mapper/control"), os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer control.Close()
+	request := unix.DmIoctl{Version: [3]uint32{unix.DM_VERSION_MAJOR}, Data_size: unix.SizeofDmIoctl}
+	copy(request.Name[:len(request.Name)-1], name)
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, control.Fd(), unix.DM_DEV_REMOVE, uintptr(unsafe.Pointer(&request))); errno != 0 {
+		return errno
+	}
+	return nil
+}

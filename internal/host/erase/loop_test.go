@@ -1,0 +1,111 @@
+package erase
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+)
+
+func attachLoop(t *testing.T, file string) string {
+	out, err := exec.Command("losetup", "--find", "--show", file).Output()
+	if err != nil {
+		t.Skip("needs root and loop devices: ", err)
+	}
+	device := strings.TrimSpace(string(out))
+	t.Cleanup(func() { exec.Command("losetup", "--detach", device).Run() })
+	return device
+}
+
+// newLoopMachine returns a machine whose disk is a loop device, and that device's real path.
+func newLoopMachine(t *testing.T) (*testMachine, string) {
+	m := newTestMachine(t, "virtio", fakeDrive{})
+	device := attachLoop(t, m.write("backing", string(oldData)))
+	var st unix.Stat_t
+	err := errors.Join(unix.Stat(device, &st), os.Remove(m.drive.file),
+		os.Symlink("/sys/block/"+filepath.Base(device)+"/dev", m.root+"/sys/block/vda/dev"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Mknod(m.drive.file, unix.S_IFBLK|0o600, int(st.Rdev)); err != nil || !isIntact(m.drive.file) {
+		t.Skip("needs device nodes in the temporary directory: ", err)
+	}
+	return m, device
+}
+
+func TestLoopDeviceIsHeldExclusively(t *testing.T) {
+	m, device := newLoopMachine(t)
+	cached, err := os.Open(device) // keeps the former data in the page cache
+	if err != nil || !isIntact(device) {
+		t.Fatal(err)
+	}
+	defer cached.Close()
+	m.wantErased(m.erase(func(p api.ErasureProgress) {
+		if p.Method == "" {
+			return
+		}
+		if f, err := os.OpenFile(device, os.O_RDONLY|unix.O_EXCL, 0); !errors.Is(err, unix.EBUSY) {
+			f.Close()
+			t.Errorf("an exclusive open while %s: %v", p.Phase, err)
+		}
+	}))
+}
+
+func TestLoopDeviceInUse(t *testing.T) {
+	open := func(t *testing.T, device string, flags int) *os.File {
+		f, err := os.OpenFile(device, flags, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { f.Close() })
+		return f
+	}
+	for message, use := range map[string]func(*testMachine, string){
+		"is held exclusively": func(m *testMachine, device string) { open(m.t, device, unix.O_EXCL) },
+		"(sleep) has": func(m *testMachine, device string) {
+			c := exec.Command("sleep", "3600")
+			c.Stdin = open(m.t, device, os.O_RDONLY)
+			if err := c.Start(); err != nil {
+				m.t.Fatal(err)
+			}
+			m.t.Cleanup(func() { c.Process.Kill(); c.Wait() })
+			m.write("proc/swaps", "")
+			os.Symlink(fmt.Sprint("/proc/", c.Process.Pid), fmt.Sprint(m.root, "/proc/", c.Process.Pid))
+		},
+		"vda backs": func(m *testMachine, device string) {
+			name := filepath.Base(attachLoop(m.t, device))
+			os.Symlink("/sys/block/"+name, m.root+"/sys/block/"+name)
+		},
+	} {
+		t.Run(message, func(t *testing.T) {
+			m, device := newLoopMachine(t)
+			use(m, device)
+			m.wantFailure(m.erase(nil), api.ErasureReasonInUse, message)
+		})
+	}
+}
+
+func TestZFSLabelAloneIsNoUse(t *testing.T) {
+	m, device := newLoopMachine(t)
+	d := &disk{Disk: api.Disk{Contents: []api.Content{{Kind: "zpool", Name: "tank"}}}}
+	for member, want := range map[string]bool{
+		device + " OFFLINE 0 0 0":              true,
+		"9120372 UNAVAIL 0 0 0  was " + device: false,
+	} {
+		m.tool = func(context.Context, *os.File, string, ...string) ([]byte, error) {
+			return []byte("  pool: tank\nconfig:\n\ttank DEGRADED 0 0 0\n\t  " + member + "\n"), nil
+		}
+		err := (&job{eraser: m.eraser}).checkNotInPool(t.Context(), d, stack{"block/vda"})
+		if (err != nil) != want || want && !strings.Contains(err.Error(), "imported ZFS pool tank") {
+			t.Errorf("%s: %v", member, err)
+		}
+	}
+}

@@ -1,0 +1,87 @@
+package erase
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/erasure"
+)
+
+// scsi drives the tools of sg3-utils.
+type scsi struct {
+	*job
+	sanitizes bool
+}
+
+const scsiSanitize = 0x48
+
+// scsiActions lists the service actions of SANITIZE, best first.
+var scsiActions = []struct {
+	technique erasure.Technique
+	code      byte
+	options   []string
+}{
+	{erasure.BlockErase, 2, []string{"--block"}},
+	{erasure.CryptoErase, 3, []string{"--crypto"}},
+	{erasure.DriveOverwrite, 1, []string{"--overwrite", "--zero"}},
+}
+
+func (s *scsi) probe(ctx context.Context, d *erasure.Drive) error {
+	// A drive refuses to list its commands during a sanitize.
+	if status, err := s.sanitizeStatus(ctx); err == nil && status.running {
+		if err := s.waitForSanitize(ctx, s); err != nil {
+			return err
+		}
+	}
+	list, err := s.query(ctx, 4, "sg_opcodes", "--no-inquiry", "--raw")
+	if err != nil {
+		return err
+	}
+	for _, action := range scsiActions {
+		for command := range slices.Chunk(list[4:], 8) { // REPORT SUPPORTED OPERATION CODES
+			if len(command) == 8 && command[0] == scsiSanitize && command[3] == action.code {
+				d.Supports[api.ErasureSCSISanitize] = append(d.Supports[api.ErasureSCSISanitize], action.technique)
+				s.sanitizes = true
+			}
+		}
+	}
+	return nil
+}
+
+func (s *scsi) erase(ctx context.Context, p erasure.Plan) error {
+	// --quick skips the countdown, and --early returns once the drive has started. With --ause,
+	// a drive whose sanitize fails can be made usable again.
+	args := []string{"--quick", "--early", "--ause"}
+	for _, action := range scsiActions {
+		if action.technique == p.Technique {
+			args = append(args, action.options...)
+		}
+	}
+	if err := s.command(ctx, "sg_sanitize", args...); err != nil {
+		return &rejection{err}
+	}
+	return nil
+}
+
+func (s *scsi) canSanitize() bool { return s.sanitizes }
+
+// sanitizeStatus reads sense data in the fixed format, which the tool asks for.
+func (s *scsi) sanitizeStatus(ctx context.Context) (sanitizeStatus, error) {
+	sense, err := s.query(ctx, 18, "sg_requests", "--raw")
+	if err != nil {
+		return sanitizeStatus{}, err
+	}
+	const unitAttention, inProgress, failed = 6, 0x041b, 0x3103
+	if sense[0]&0x7e != 0x70 || sense[2]&0xf == unitAttention {
+		return sanitizeStatus{}, errors.New("the drive's sense data does not show its state")
+	}
+	code := binary.BigEndian.Uint16(sense[12:])
+	status := sanitizeStatus{running: code == inProgress, failed: code == failed}
+	if sense[15]&0x80 != 0 {
+		status.progress = binary.BigEndian.Uint16(sense[16:])
+	}
+	return status, nil
+}

@@ -1,0 +1,57 @@
+package linux
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+
+	"muster.internal/api"
+)
+
+// ErrDiskNotFound is returned by FindExactDisk if no attached disk has the identity.
+var ErrDiskNotFound = errors.New("the disk is not attached")
+
+// FindExactDisk returns the only attached disk that can be want, and the other disks of its
+// physical device. It is stricter than the lookup of a data disk: every identifier of want and
+// its size must match, and several paths to one disk count as several disks.
+func (m *Machine) FindExactDisk(want api.Disk) (d api.Disk, siblings []api.Disk, err error) {
+	if want.Identity() == "" {
+		return d, nil, errors.New("the disk has no serial number or WWN that identifies it")
+	}
+	all, err := ReadDisks(m.Sys, m.Proc, m.Dev)
+	if err != nil {
+		return d, nil, err
+	}
+	found := slices.DeleteFunc(slices.Clone(all), func(d api.Disk) bool { return !want.Matches(d) })
+	switch {
+	case len(found) == 0:
+		return d, nil, ErrDiskNotFound
+	case len(found) > 1:
+		return d, nil, fmt.Errorf("%d devices have the identity %q, including %s and %s", len(found), want.Identity(), found[0].Path, found[1].Path)
+	}
+	d = found[0].WithIdentity(want.Identity())
+	differs := func(want, got string) bool { return want != "" && want != got }
+	if d.Size != want.Size || differs(want.RealSerial(), d.RealSerial()) || differs(want.RealWWN(), d.RealWWN()) {
+		return api.Disk{}, nil, fmt.Errorf("%s (%s, %d bytes) differs from the approved disk in its size, serial number or WWN", d.Path, d.Describe(), d.Size)
+	}
+	if err := checkRealIdentity(d); err != nil {
+		return api.Disk{}, nil, err
+	}
+	return d, slices.DeleteFunc(all, func(o api.Disk) bool { return o.Path == d.Path || !d.SharesDevice(o) }), nil
+}
+
+// CheckOpenDisk fails unless, in the kernel's current view, f is the disk d.
+func (m *Machine) CheckOpenDisk(d api.Disk, f *os.File) error { return m.sameDiskCheck(d)(f) }
+
+// DeviceUse returns the mount or swap area on the block device with this sysfs directory.
+func (m *Machine) DeviceUse(dir string) (c api.Content, used bool) {
+	users := readDeviceUsers(m.Proc)
+	for _, key := range []string{readAttribute(m.Sys, path.Join(dir, "dev")), path.Base(dir), readAttribute(m.Sys, path.Join(dir, "dm/name"))} {
+		if c, used = users[key]; used {
+			break
+		}
+	}
+	return c, used
+}
