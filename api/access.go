@@ -107,6 +107,8 @@ const (
 	ActLogRead             Action = "log_read"      // read logs, which may contain secrets
 	ActExpunge             Action = "expunge"       // expunge a node or disk, or readmit an expunged machine
 	ActRootPassword        Action = "root_password" // set root's credentials: a machine's password, or the boot policy's SSH keys
+	ActPower               Action = "power"         // switch machines through their BMCs
+	ActBMCManage           Action = "bmc_manage"    // confirm and remove BMCs, and mark machines as fleet-owned or shared
 	ActTicketIssue         Action = "ticket_issue"
 	ActEnrollmentRead      Action = "enrollment_read" // read enrollment windows and enrollment tokens
 	ActEnrollmentChange    Action = "enrollment_change"
@@ -175,6 +177,8 @@ var accessTable = map[Action]struct {
 	ActLogRead:             {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActExpunge:             {roles: []Role{Admin}},
 	ActRootPassword:        {roles: []Role{Admin}},
+	ActPower:               {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
+	ActBMCManage:           {roles: []Role{Admin}},
 	ActTicketIssue:         {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActEnrollmentRead:      {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActEnrollmentChange:    {roles: []Role{Admin}},

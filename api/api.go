@@ -26,6 +26,7 @@ type Fleet interface {
 	ImageService
 	PackageService
 	NodeService
+	PowerService
 	LogService
 	NodeEndpointService
 	DiskService

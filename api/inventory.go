@@ -40,6 +40,8 @@ type Hardware struct {
 	DIMMs     []DIMM         `json:"dimms,omitempty"` // sorted by slot
 	NICs      []NIC          `json:"nics,omitempty"`  // sorted by permanent MAC address
 	Disks     []HardwareDisk `json:"disks,omitempty"` // sorted by path
+	// BMCAddress is where the machine says that its BMC is. It is only a suggestion.
+	BMCAddress string `json:"bmc_address,omitempty"`
 	// WithoutDriver lists the controllers whose disks or ports are missing above.
 	WithoutDriver []Controller `json:"without_driver,omitempty"`
 	// Foreign lists running workloads that muster does not manage. It is meaningful

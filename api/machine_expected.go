@@ -40,6 +40,8 @@ type ExpectedRow struct {
 	Layout string            `json:"layout,omitempty"`
 	Rack   string            `json:"rack,omitempty"` // becomes the label RackLabel
 	Labels map[string]string `json:"labels,omitempty"`
+	// BMC is the suggested address of the machine's BMC, as HOST or HOST:PORT.
+	BMC string `json:"bmc,omitempty"`
 }
 
 // A MachineImport is a table of machines to import. DryRun reports the result without

@@ -1,7 +1,13 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"net/netip"
+	"regexp"
+	"strconv"
+	"strings"
 	"time"
 )
 
@@ -53,9 +59,10 @@ type MachinePower struct {
 	ID        string    `json:"id"`
 	Name      string    `json:"name"`
 	Ownership Ownership `json:"ownership"`
-	// SuggestedAddress comes from the import table. It is not used until it is confirmed.
-	SuggestedAddress string `json:"suggested_address,omitempty"`
-	BMC              *BMC   `json:"bmc,omitempty"` // nil until an operator confirms one
+	// SuggestedAddress is set while there is no BMC. muster never calls it unasked.
+	SuggestedAddress string           `json:"suggested_address,omitempty"`
+	SuggestedBy      SuggestionSource `json:"suggested_by,omitempty"`
+	BMC              *BMC             `json:"bmc,omitempty"` // nil until an operator confirms one
 
 	// State is what the BMC reported at ObservedAt. It is unknown if the last call failed,
 	// or is older than MaxPowerAge.
@@ -64,6 +71,35 @@ type MachinePower struct {
 	Error      string     `json:"error,omitempty"` // why the last call failed
 	// Operation is the latest requested action.
 	Operation *PowerOperation `json:"operation,omitempty"`
+}
+
+// A SuggestionSource is where the address of an unconfirmed BMC comes from.
+type SuggestionSource string
+
+const (
+	SuggestedByImport    SuggestionSource = "import"
+	SuggestedByInventory SuggestionSource = "inventory" // reported by the machine, so untrusted
+)
+
+var bmcHostName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,252}$`)
+
+// SplitBMCAddress splits HOST or HOST:PORT. port is empty for the protocol's default. The
+// error does not quote the address, which may be a URL with a password.
+func SplitBMCAddress(address string) (host, port string, err error) {
+	host = address
+	if inner, bracketed := strings.CutPrefix(address, "["); bracketed && strings.HasSuffix(inner, "]") {
+		host = strings.TrimSuffix(inner, "]")
+	} else if with, err := netip.ParseAddrPort(address); err == nil {
+		host, port = with.Addr().String(), strconv.Itoa(int(with.Port()))
+	} else if name, after, _ := strings.Cut(address, ":"); after != "" && !strings.Contains(after, ":") {
+		host, port = name, after
+	}
+	ip, notIP := netip.ParseAddr(host)
+	n, notPort := strconv.ParseUint(cmp.Or(port, "1"), 10, 16)
+	if notPort != nil || n == 0 || notIP != nil && !bmcHostName.MatchString(host) || ip.Zone() != "" {
+		return "", "", errors.New("a BMC's address must have the form HOST or HOST:PORT")
+	}
+	return host, port, nil
 }
 
 // A BMC is a confirmed baseboard management controller. It never contains the password.

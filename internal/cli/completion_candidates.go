@@ -50,6 +50,7 @@ var completers = map[string]completer{
 	"MODULE":              completeModules,
 	"ROLLOUT":             completeRollouts,
 	"SHIPPED":             completeShipped,
+	"fleet|shared":        completeFixed(api.Ownerships),
 	"take|keep":           completeFixed([]string{"take", "keep"}),
 	"UUID":                completeMachines,
 	"uuid|serial|mac":     completeFixed(api.SharedKinds),

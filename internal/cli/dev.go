@@ -28,6 +28,9 @@ run this in another shell:
   muster registration ls
   muster registration approve-setup SIM00001
 
+Each machine has a Redfish BMC for "muster bmc confirm". Its address is in DIR/bmcs, and
+the password of its user admin is in DIR/bmc.password.
+
 With --demo, the fleet is already in use: three racks with 18 nodes, four modules,
 three machines that await approval, and one unhealthy replica to diagnose.
 

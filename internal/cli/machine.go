@@ -16,7 +16,7 @@ import (
 
 func (a *app) machineCmd() *cobra.Command {
 	return addHelpSections(groupCmd("machine", "List and inspect servers, and resolve identity conflicts", machineLong()),
-		newHelpSection("Basic", a.machineLs(), a.machineShow(), a.machineNote()),
+		newHelpSection("Basic", a.machineLs(), a.machineShow(), a.machineNote(), a.machineOwnership()),
 		newHelpSection("Import", a.machineImport(), a.machineRmExpected()),
 		newHelpSection("Identity Conflict",
 			a.machineTransitionCmd("accept", "Resolve an identity conflict: this is the known machine, with changed hardware",

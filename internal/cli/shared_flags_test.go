@@ -156,7 +156,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	digits := regexp.MustCompile(`\d+`) // durations differ between two runs
 	forEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
-		if !hasTrait(c, previewable) || name == "node add" || path[0] == "recovery" { // recovery.txtar covers those
+		if !hasTrait(c, previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" { // recovery.txtar and power_test.go cover those
 			return
 		}
 		args, ok := arguments[name]

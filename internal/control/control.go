@@ -74,6 +74,8 @@ type Config struct {
 	// WebhookAllow lists the loopback, link-local and metadata networks that webhooks may
 	// nevertheless connect to.
 	WebhookAllow []netip.Prefix
+	// BMCAllow is like WebhookAllow, for the addresses of BMCs.
+	BMCAllow []netip.Prefix
 	// ProxyFrom lists the networks of load balancers. Their connections must begin with a
 	// PROXY protocol header, which gives the client's address.
 	ProxyFrom []netip.Prefix

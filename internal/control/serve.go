@@ -84,6 +84,7 @@ func (c *Control) Start() error {
 	s.done.Go(func() { c.runRefusalLog(ctx) })
 	s.done.Go(func() { c.runRetention(ctx) })
 	s.done.Go(func() { c.runWebhooks(ctx) })
+	s.done.Go(func() { c.runPower(ctx) })
 	s.done.Go(func() { c.runReplicaSync(ctx) })
 	s.done.Go(func() { c.runPlanLoop(ctx) })
 	c.server = s

@@ -31,6 +31,8 @@ type Machine struct {
 	// Drift is the error of the hardware clock at power-on.
 	Drift time.Duration `json:"drift,omitempty"`
 
+	BMCAddress string `json:"-"` // set by whatever simulates the BMC
+
 	Faults Faults `json:"-"`
 	// TrueTime returns the correct time, from which the machine's clock drifts.
 	TrueTime func() time.Time `json:"-"`
@@ -151,6 +153,7 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 		return api.Hardware{}, err
 	}
 	h := inventory.HardwareOf(m.inventoryFacts())
+	h.BMCAddress = m.BMCAddress
 	for i, d := range disks {
 		h.Disks[i].Disk = d
 	}

@@ -161,7 +161,7 @@ func (n auditNames) subject(e api.AuditEntry) value {
 	json.Unmarshal(e.Detail, &detail) // all fields are optional
 	v := link(id, auditSubjectPages[kind])
 	switch kind {
-	case "node", "registration", "machine", "machine-of", "expected-machine", "disk":
+	case "node", "registration", "machine", "machine-of", "expected-machine", "power", "disk":
 		v = n.lookUp(kind, id)
 	case "boot-record":
 		v = bootRecordLink(id)

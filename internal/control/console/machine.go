@@ -25,7 +25,7 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 		}
 		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
 		base := href("/machines", r.PathValue("ref"))
-		tabs := []string{"Summary", base, "Hardware", base + "/hardware", "Disks", base + "/disks", "Network boot", base + "/network"}
+		tabs := []string{"Summary", base, "Hardware", base + "/hardware", "Disks", base + "/disks", "Network boot", base + "/network", "Power", base + "/power"}
 		if orZero(m.RegistrationRecord).SetupEpoch > 0 {
 			tabs = append(tabs, "Setup", base+"/setup")
 		}
@@ -233,7 +233,8 @@ func loadCard(r *request, node api.NodeDetail) card {
 
 // machineTimelineTab merges the audit entries of the machine's records, newest first.
 func machineTimelineTab(r *request, p *page, m api.MachineDetail) error {
-	subjects := []string{prefixed("registration/", m.ServerUUID), prefixed("node/", m.NodeID), prefixed("machine/", m.MachineID)}
+	subjects := []string{prefixed("registration/", m.ServerUUID), prefixed("node/", m.NodeID), prefixed("machine/", m.MachineID),
+		prefixed("power/", m.ServerUUID), prefixed("power/", m.ExpectedID)}
 	for _, b := range m.Boots {
 		subjects = append(subjects, "boot-record/"+b.MAC)
 	}

@@ -16,11 +16,14 @@ func allPages() map[string]pageFunc {
 		"/machines/{ref}/hardware":      machineTab(machineHardwareTab),
 		"/machines/{ref}/disks":         machineTab(machineDisksTab),
 		"/machines/{ref}/network":       machineTab(machineNetworkTab),
+		"/machines/{ref}/power":         machineTab(machinePowerTab),
 		"/machines/{ref}/setup":         machineTab(machineSetupTab),
 		"/machines/{ref}/configuration": machineTab(machineConfigurationTab),
 		"/machines/{ref}/logs":          machineTab(machineLogsTab),
 		"/machines/{ref}/lifecycles":    machineTab(machineLifecyclesTab),
 		"/machines/{ref}/timeline":      machineTab(machineTimelineTab),
+
+		"/power": powerPage,
 
 		"/disks":           disksPage,
 		"/disks/unadopted": unadoptedDisksPage,
@@ -121,7 +124,7 @@ func navigationFor(path string) []navigationGroup {
 	}
 	return []navigationGroup{
 		{"", []navigationItem{entry("Overview", "/", "overview")}},
-		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Enrollment", "/enrollment", "enroll"), entry("Agent packages", "/packages", "module")}},
+		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Power", "/power", "server"), entry("Enrollment", "/enrollment", "enroll"), entry("Agent packages", "/packages", "module")}},
 		{"Workloads", []navigationItem{entry("Modules", "/modules", "module"), entry("Placements", "/placements", "placement"), entry("Rollouts", "/rollouts", "rollout"), entry("Plans", "/plans", "plan")}},
 		{"Boot", []navigationItem{entry("Images", "/images", "image"), entry("Network boot", "/boot/records", "network")}},
 		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Webhooks", "/webhooks", "webhook"), entry("Audit log", "/audit", "audit"),

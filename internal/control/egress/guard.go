@@ -44,17 +44,38 @@ func (e *RefusedError) Error() string { return e.reason }
 
 // checkAddr returns a *RefusedError if addr is in a refused network and not in an allowed one.
 func (s *Sender) checkAddr(addr netip.Addr) error {
+	return checkAllowed(addr, s.allowed, "--webhook-allow")
+}
+
+// Resolve returns an address of host, for a caller that connects by itself. It returns a
+// *RefusedError if any of them is refused. flag is the option of musterd that sets allowed.
+func Resolve(ctx context.Context, host string, allowed []netip.Prefix, flag string) (netip.Addr, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	for _, addr := range addrs {
+		if err := checkAllowed(addr, allowed, flag); err != nil {
+			return netip.Addr{}, err
+		}
+	}
+	return addrs[0].Unmap(), nil
+}
+
+func checkAllowed(addr netip.Addr, allowed []netip.Prefix, flag string) error {
 	addr = addr.WithZone("").Unmap() // a prefix contains neither zoned nor mapped addresses
 	if b := addr.As16(); nat64.Contains(addr) {
 		addr = netip.AddrFrom4([4]byte(b[12:]))
 	}
 	contains := func(p netip.Prefix) bool { return p.Contains(addr) }
-	if slices.ContainsFunc(s.allowed, contains) {
+	if slices.ContainsFunc(allowed, contains) {
 		return nil
 	}
 	for _, r := range refused {
 		if slices.ContainsFunc(r.networks, contains) {
-			return &RefusedError{fmt.Sprintf("%s is %s address; to allow it, start musterd with --webhook-allow %s", addr, r.class, netip.PrefixFrom(addr, addr.BitLen()))}
+			return &RefusedError{fmt.Sprintf("%s is %s address; to allow it, start musterd with %s %s", addr, r.class, flag, netip.PrefixFrom(addr, addr.BitLen()))}
 		}
 	}
 	return nil

@@ -128,6 +128,10 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 			sources: one("machines", "state = 'known'", "machine_id", set{"server_uuid": "id"})},
 		{name: "expected machines", fetch: fetcher(t, s.ExpectedMachines, func(p paging) api.ExpectedMachineFilter { return api.ExpectedMachineFilter{Paging: p} }),
 			sources: append(one("expected_machines", "server_uuid = ''", "expected_id", set{"imported_at": "at"}), rowSource{"expected_evidence", "kind = 'mac'", "expected_id", set{"value": "id"}})},
+		{name: "power states", fetch: fetcher(t, func(ctx context.Context, f api.PowerFilter) (api.Page[api.MachinePower], error) {
+			return s.PowerStates(ctx, startTime, f)
+		},
+			func(p paging) api.PowerFilter { return api.PowerFilter{Paging: p} }), sources: one("bmcs", "true", "bmc_id", set{"server_uuid": "id"})},
 		{name: "boot records", fetch: fetcher(t, s.BootRecords, func(p paging) api.BootFilter { return api.BootFilter{Paging: p} }),
 			sources: one("boot_records", "state = 'enrolling'", "mac", set{"address": "''"})},
 		{name: "shared identities", fetch: fetcher(t, s.SharedIdentities, func(p paging) api.SharedIdentityFilter { return api.SharedIdentityFilter{Paging: p} }),

@@ -202,6 +202,7 @@ func (a *API) registerRoutes() {
 	a.registerRecoveryRoutes()
 	a.registerEventRoutes()
 	a.registerWebhookRoutes()
+	a.registerPowerRoutes()
 }
 
 // Drain ends all long polls and streams with a response that asks the client to retry.

@@ -280,6 +280,15 @@ var methodCalls = []methodCall{
 	call2("SetRootPassword", "admin", allServices.SetRootPassword),
 	call1("ClearRootPassword", "admin", noResult(allServices.ClearRootPassword)),
 	call2("TakeRootPassword", "key-booter", allServices.TakeRootPassword),
+	call0("PowerStates", "viewer", func(e allServices, c context.Context) (api.Page[api.MachinePower], error) {
+		return e.PowerStates(c, api.PowerFilter{Paging: api.Paging{After: "9", Limit: 5}})
+	}),
+	call1("MachinePower", "viewer", allServices.MachinePower),
+	call1("RequestPower", "key-full", allServices.RequestPower),
+	call2("SetOwnership", "admin", allServices.SetOwnership),
+	call1("ProbeBMC", "admin", allServices.ProbeBMC),
+	call2("ConfirmBMC", "admin", allServices.ConfirmBMC),
+	call1("RemoveBMC", "admin", noResult(allServices.RemoveBMC)),
 	call0("Webhooks", "viewer", allServices.Webhooks),
 	call1("Webhook", "viewer", allServices.Webhook),
 	call1("AddWebhook", "admin", allServices.AddWebhook),

@@ -101,6 +101,12 @@ func (s *Shared) normalizeRow(st *ImportStep) {
 	} else if r.Pool == api.Btrfs && strings.HasPrefix(r.Layout, "raidz") {
 		st.Refuse("layout", "btrfs supports only single and mirror, not %s", r.Layout)
 	}
+	if prefix, err := netip.ParsePrefix(r.BMC); err == nil { // as NetBox exports it
+		r.BMC = prefix.Addr().String()
+	}
+	if _, _, err := api.SplitBMCAddress(r.BMC); r.BMC != "" && err != nil {
+		st.Refuse("bmc", "%v", err)
+	}
 	normalizeLabels(st)
 }
 
@@ -290,7 +296,7 @@ func ExpectedEvidence(r api.ExpectedRow) string {
 }
 
 // recordChanges sets the row's outcome and changed fields. Once a machine has been
-// matched, only its labels can change, because the other values have already been used.
+// matched, only its labels and BMC can change, because the other values have already been used.
 func (st *ImportStep) recordChanges() {
 	st.Line.Outcome = api.ImportAdds
 	was := api.ExpectedRow{}
@@ -308,13 +314,14 @@ func (st *ImportStep) recordChanges() {
 		{Field: "hostname", From: was.Hostname, To: now.Hostname},
 		{Field: "pool", From: string(was.Pool), To: string(now.Pool)},
 		{Field: "layout", From: was.Layout, To: now.Layout},
+		{Field: "bmc", From: was.BMC, To: now.BMC},
 		{Field: "labels", From: LabelText(was.Labels), To: LabelText(now.Labels)},
 	} {
 		if f.From == f.To || st.Old == nil {
 			continue
 		}
 		st.Line.Changes = append(st.Line.Changes, f)
-		if st.Old.ServerUUID != "" && f.Field != "labels" {
+		if st.Old.ServerUUID != "" && f.Field != "labels" && f.Field != "bmc" {
 			st.Refuse(f.Field, "imported as %q and already matched to machine %s, so only labels can be changed; to change more, run \"muster machine rm-expected %s\" first",
 				f.From, st.Old.ServerUUID, ExpectedName(was))
 		} else if !st.isRefused() {

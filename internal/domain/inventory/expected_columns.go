@@ -10,7 +10,7 @@ import (
 )
 
 // TableColumns lists the fields of an import table, in display order.
-var TableColumns = []string{"serial", "macs", "rack", "labels", "hostname", "pool", "layout"}
+var TableColumns = []string{"serial", "macs", "rack", "labels", "hostname", "pool", "layout", "bmc"}
 
 // Targets of a ColumnMap other than TableColumns.
 const (
@@ -22,6 +22,7 @@ const (
 var columnAliases = map[string]string{
 	"name": "hostname", "host name": "hostname", "fqdn": "hostname",
 	"serial number": "serial", "service tag": "serial",
+	"bmc address": "bmc", "bmc ip": "bmc", "oob ip": "bmc",
 	"mac": "macs", "mac address": "macs", "mac addresses": "macs",
 }
 

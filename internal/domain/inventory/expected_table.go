@@ -201,6 +201,8 @@ func setField(r *api.ExpectedRow, column, value string) error {
 		r.Pool = api.PoolKind(value)
 	case "layout":
 		r.Layout = value
+	case "bmc":
+		r.BMC = value
 	case "labels":
 		for _, word := range splitList(value) {
 			key, of, is := strings.Cut(word, "=")

@@ -175,8 +175,8 @@ func TestImportOfOtherInventories(t *testing.T) {
 
 func TestParseTableErrors(t *testing.T) {
 	for text, want := range map[string]string{
-		"":                                    "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout), then one line per machine",
-		"serial\n":                            "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout), then one line per machine",
+		"":                                    "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout,bmc), then one line per machine",
+		"serial\n":                            "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout,bmc), then one line per machine",
 		"serial,rakc\nA,4\n":                  "1 rakc: unknown column; did you mean rack? Correct it, or map it to a field or to -",
 		"Serial Numbr,mac\nA,B\n":             "1 Serial Numbr: unknown column; did you mean serial? Correct it, or map it to a field or to -",
 		"A1,web1\nA2,web2\n":                  "1 : no column has serial numbers or MAC addresses; name one serial or macs in the header line, or map it",

@@ -21,7 +21,7 @@ import (
 // containers for which ours returns false. Anything unreadable is omitted.
 func (m *Machine) Hardware(ours func(container string) bool) (api.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
-	h.NICs, h.WithoutDriver = m.listNICs(), m.ControllersWithoutDriver()
+	h.NICs, h.WithoutDriver, h.BMCAddress = m.listNICs(), m.ControllersWithoutDriver(), readBMCAddress(m.Sys)
 	disks, err := m.scanDisks()
 	if err != nil {
 		return h, err

@@ -112,7 +112,7 @@ func Open(ctx context.Context, cfg Config) (*Dev, error) {
 		return nil, err
 	}
 	cfg.Dir = dir
-	for _, sub := range []string{"machines", "booter"} {
+	for _, sub := range []string{"machines", "bmcs", "booter"} {
 		if err := os.MkdirAll(filepath.Join(dir, sub), 0o700); err != nil {
 			return nil, err
 		}
@@ -181,6 +181,9 @@ func (d *Dev) open(ctx context.Context) error {
 			d.names[mac] = name
 		}
 		d.machines = append(d.machines, m)
+		if err := d.openBMC(m); err != nil {
+			return fmt.Errorf("BMC of machine %s: %w", name, err)
+		}
 	}
 	return nil
 }
@@ -209,7 +212,7 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 		return err
 	}
 	dir := filepath.Join(d.cfg.Dir, "control")
-	d.control, err = control.Open(ctx, control.Config{Dir: dir, Listen: remote, Log: d.cfg.Log, Now: d.cfg.Now, Budget: d.cfg.Budget, WebhookAllow: egress.Loopback})
+	d.control, err = control.Open(ctx, control.Config{Dir: dir, Listen: remote, Log: d.cfg.Log, Now: d.cfg.Now, Budget: d.cfg.Budget, WebhookAllow: egress.Loopback, BMCAllow: egress.Loopback})
 	if err != nil {
 		return err
 	}
@@ -397,7 +400,7 @@ func (d *Dev) Run(ctx context.Context) error {
 		fleet.Go(func() {
 			// Stagger power-on, as a rack PDU does.
 			if m.wire.Sleep(ctx, time.Duration(i)*150*time.Millisecond) == nil {
-				m.run(ctx)
+				m.power.supply(ctx, m)
 			}
 		})
 	}
@@ -416,6 +419,9 @@ func (d *Dev) Run(ctx context.Context) error {
 func (d *Dev) Close() error {
 	if d.booter != nil {
 		d.booter.Close()
+	}
+	for _, m := range d.machines {
+		defer m.closeBMC() // after the control plane, which would record the BMCs as failed
 	}
 	if d.control != nil {
 		return d.control.Close()

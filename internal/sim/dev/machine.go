@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"net/http/httptest"
 	"net/netip"
 	"os"
 	"slices"
@@ -22,6 +23,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/redfish"
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/ctxtime"
 
@@ -59,6 +61,10 @@ type machine struct {
 
 	romTimeouts []time.Duration // see sim.Firmware
 	progress    *progress       // nil outside a Hall
+
+	power     powerSupply // unused in a Hall, like the BMC
+	bmc       *redfish.Server
+	bmcServer *httptest.Server
 
 	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine

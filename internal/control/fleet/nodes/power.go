@@ -83,10 +83,31 @@ func publicPower(b *store.BMC, now time.Time) api.MachinePower {
 func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePower, error) {
 	p, err := findPowerTarget(from, id)
 	out := api.MachinePower{ID: p.id, Name: p.name, Ownership: p.ownership, State: api.PowerUnknown}
-	if p.bmc != nil {
+	switch {
+	case err != nil:
+	case p.bmc != nil:
 		out = publicPower(p.bmc, now)
+	case p.expected != nil && p.expected.BMC != "":
+		out.SuggestedAddress, out.SuggestedBy = p.expected.BMC, api.SuggestedByImport
+	case p.registered != nil:
+		if out.SuggestedAddress, err = findReportedBMC(from, p.id); out.SuggestedAddress != "" {
+			out.SuggestedBy = api.SuggestedByInventory
+		}
 	}
 	return out, err
+}
+
+// findReportedBMC returns the BMC address in a machine's newest inventory, if it is well-formed.
+func findReportedBMC(from db.Querier, uuid string) (string, error) {
+	c, err := store.FindLatestCollection(from, uuid)
+	if err != nil {
+		return "", err
+	}
+	h, err := c.Hardware()
+	if _, _, malformed := api.SplitBMCAddress(h.BMCAddress); err != nil || malformed != nil {
+		return "", err
+	}
+	return h.BMCAddress, nil
 }
 
 // PowerStates returns one page of the machines that have a BMC.

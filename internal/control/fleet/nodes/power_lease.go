@@ -3,6 +3,7 @@ package nodes
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -28,6 +29,8 @@ const (
 	// from starting together.
 	maxPowerOnsPerLease = 2
 	maxPollsPerLease    = 250
+
+	archBIOS = 0 // in DHCP option 93
 )
 
 var (
@@ -41,6 +44,8 @@ type BMCLease struct {
 	*store.BMC
 	// Run is the operation to carry out, or nil for a poll.
 	Run *api.PowerOperation
+	// LegacyBoot is set for a change of the boot device if the machine boots by BIOS.
+	LegacyBoot bool
 }
 
 // A PowerObservation is the result of a read of the power state that began at At.
@@ -107,9 +112,16 @@ func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
 	case !b.Controllable():
 		b.DueAt = t.Now.Add(powerPollInterval)
 	case b.Operation.IsPending():
-		l, b.LeasedUntil = BMCLease{b, b.Operation}, t.Now.Add(PowerActionTimeout+powerLeaseMargin)
+		l, b.LeasedUntil = BMCLease{BMC: b, Run: b.Operation}, t.Now.Add(PowerActionTimeout+powerLeaseMargin)
+		if l.Run.Action == api.PowerActionNextBoot && b.ServerUUID != "" {
+			m, err := t.LoadMachine(b.ServerUUID)
+			if err != nil {
+				return l, err
+			}
+			l.LegacyBoot = slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool { return r.MAC == m.Registration.AnnouncedMAC && r.Arch == archBIOS })
+		}
 	default:
-		l, b.LeasedUntil = BMCLease{b, nil}, t.Now.Add(PowerPollTimeout+powerLeaseMargin)
+		l, b.LeasedUntil = BMCLease{BMC: b}, t.Now.Add(PowerPollTimeout+powerLeaseMargin)
 	}
 	b.LeasedUntil = b.LeasedUntil.Truncate(time.Microsecond) // as stored, because it identifies the lease
 	return l, t.PutBMC(b)

@@ -1,0 +1,245 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+// maxConcurrentBMCCalls keeps a few dead BMCs from stalling the confirmation of a rack.
+const maxConcurrentBMCCalls = 16
+
+func (a *app) bmcCmd() *cobra.Command {
+	return groupCmd("bmc", "Confirm and remove the BMCs of machines",
+		`muster uses a machine's baseboard management controller (BMC) only after an admin has
+confirmed it. "muster power status" lists the confirmed ones.`, a.bmcConfirm(), a.bmcRm())
+}
+
+// A bmcCandidate is one machine of "bmc confirm", and its result.
+type bmcCandidate struct {
+	ID          string         `json:"id"`
+	Name        string         `json:"name"`
+	Address     string         `json:"address,omitempty"`
+	Source      string         `json:"source,omitempty"`
+	Fingerprint string         `json:"fingerprint,omitempty"`
+	State       api.PowerState `json:"state,omitempty"`
+	CipherSuite int            `json:"cipher_suite,omitempty"`
+	Error       string         `json:"error,omitempty"`
+}
+
+func (a *app) bmcConfirm() *cobra.Command {
+	var r api.ConfirmBMCRequest
+	var selector, passwordFile string
+	c := &cobra.Command{
+		Use:   "confirm [MACHINE...]",
+		Short: "Confirm the BMCs of machines, and store their credentials",
+		Long: `Show each BMC's address and certificate fingerprint, and ask before the password is sent.
+muster then logs in, checks that the BMC reports the machine's UUID or serial number,
+pins the certificate and stores the password encrypted. The password is read from
+--password-file, a prompt or standard input.
+
+The address comes from --address, an earlier confirmation, the import table's bmc column
+or the machine's inventory. A machine can report any address, so --yes does not accept
+one from its inventory. With --yes and no --fingerprint, the certificate that the BMC
+presents is pinned unchecked, unless another one is pinned already.
+
+Confirm a BMC again to change its address, password or certificate. A stored password is
+never reused. Loopback, link-local and cloud metadata addresses are refused unless musterd
+runs with --bmc-allow.`,
+		Example: `  muster bmc confirm web1 --address 10.0.9.11 --username root
+  muster bmc confirm --selector rack=r1 --username root --password-file bmc.txt`,
+		Args: func(c *cobra.Command, args []string) error {
+			switch {
+			case r.Username == "":
+				return usagef("--username is required")
+			case len(args) != 1 && (r.Address != "" || r.Fingerprint != ""):
+				return usagef("--address and --fingerprint apply to a single machine")
+			}
+			return machinesOrSelector(&selector)(c, args)
+		},
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			ctx := c.Context()
+			machines, err := findPowerTargets(ctx, f, args, selector)
+			if err != nil {
+				return err
+			}
+			all := a.probeBMCs(ctx, f, machines, r)
+			if err := a.confirmBMCs(c, all); err != nil {
+				return err
+			}
+			if r.Password, err = a.readSecretValue(ctx, "the BMC password", passwordFile); err != nil {
+				return fmt.Errorf("cannot read the BMC password: %w", err)
+			}
+			forEachBMC(all, func(b *bmcCandidate) error {
+				own := r
+				own.Address, own.Fingerprint = b.Address, b.Fingerprint
+				m, err := f.ConfirmBMC(ctx, b.ID, own)
+				b.State, b.CipherSuite = m.State, valueOrZero(m.BMC).CipherSuite
+				return err
+			})
+			return a.printConfirmedBMCs(all)
+		}),
+	}
+	f := c.Flags()
+	f.StringVar(&selector, "selector", "", powerSelectorUsage)
+	f.StringVar(&r.Address, "address", "", "the BMC's HOST or HOST:PORT")
+	choiceVar(c, &r.Protocol, "protocol", api.BMCRedfish, "protocol", api.BMCRedfish, api.BMCIPMI)
+	f.StringVar(&r.Username, "username", "", "the BMC's user name (required)")
+	f.StringVar(&passwordFile, "password-file", "", "file containing the BMC's password (default: prompt, or standard input)")
+	f.StringVar(&r.Fingerprint, "fingerprint", "", "SHA-256 of the certificate that the BMC must present")
+	f.BoolVar(&r.AllowCipherSuite3, "allow-cipher-suite-3", false, "for an old IPMI BMC that lacks cipher suite 17, allow SHA-1")
+	return c
+}
+
+// forEachBMC calls do for the candidates that have not failed, and records its errors.
+func forEachBMC(all []bmcCandidate, do func(*bmcCandidate) error) {
+	var calls sync.WaitGroup
+	slots := make(chan struct{}, maxConcurrentBMCCalls)
+	for i := range all {
+		if b := &all[i]; b.Error == "" {
+			slots <- struct{}{}
+			calls.Go(func() {
+				if err := do(b); err != nil {
+					b.Error = err.Error()
+				}
+				<-slots
+			})
+		}
+	}
+	calls.Wait()
+}
+
+// probeBMCs chooses each machine's address and reads the certificate there.
+func (a *app) probeBMCs(ctx context.Context, f fleet, machines []api.MachinePower, r api.ConfirmBMCRequest) []bmcCandidate {
+	all, pinned := make([]bmcCandidate, len(machines)), map[string]string{}
+	for i, m := range machines {
+		b := bmcCandidate{ID: m.ID, Name: m.Name, Address: m.SuggestedAddress, Source: string(m.SuggestedBy), Fingerprint: r.Fingerprint}
+		if r.Address != "" {
+			b.Address, b.Source = r.Address, "--address"
+		} else if m.BMC != nil {
+			b.Address, b.Source = m.BMC.Address, "confirmed"
+		}
+		switch {
+		case m.Ownership != api.FleetOwned:
+			b.Error = "it is shared; if it belongs to the fleet, run muster machine ownership " + m.ID + " fleet"
+		case b.Address == "":
+			b.Error = "no address is known; use --address, or the bmc column of muster machine import"
+		case a.shared.yes && b.Source == string(api.SuggestedByInventory):
+			b.Error = "the machine itself reported " + b.Address + "; check that address, and give it with --address or run without --yes"
+		}
+		if all[i] = b; m.BMC != nil && m.BMC.Address == b.Address {
+			pinned[m.ID] = m.BMC.Fingerprint
+		}
+	}
+	if r.Protocol == api.BMCRedfish && r.Fingerprint == "" {
+		forEachBMC(all, func(b *bmcCandidate) error {
+			certificate, err := f.ProbeBMC(ctx, api.ProbeBMCRequest{Address: b.Address})
+			if b.Fingerprint = certificate.Fingerprint; err != nil || pinned[b.ID] == "" || pinned[b.ID] == b.Fingerprint {
+				return err
+			}
+			if a.shared.yes {
+				return errors.New("its certificate has changed to " + b.Fingerprint + "; check that, and give it with --fingerprint or run without --yes")
+			}
+			b.Source += ", NEW CERTIFICATE"
+			return nil
+		})
+	}
+	return all
+}
+
+// confirmBMCs shows where the password would go, and asks.
+func (a *app) confirmBMCs(c *cobra.Command, all []bmcCandidate) error {
+	var rows [][]string
+	for _, b := range all {
+		if b.Error == "" {
+			rows = append(rows, []string{sanitize(b.Name), sanitize(b.Address), sanitize(b.Source), orDash(b.Fingerprint)})
+		} else if len(all) == 1 {
+			return fmt.Errorf("cannot confirm the BMC of %s: %s", b.Name, b.Error)
+		} else if !a.structuredOutput() || !a.shared.yes {
+			a.warn(a.stderr, "skipping %s: %s", sanitize(b.Name), sanitize(b.Error))
+		}
+	}
+	if len(rows) == 0 {
+		return fmt.Errorf("none of the %d BMCs can be confirmed; for %s, %s", len(all), all[0].Name, all[0].Error)
+	}
+	if !a.structuredOutput() || !a.shared.yes {
+		printTable(a.stderr, []string{"MACHINE", "ADDRESS", "SOURCE", "CERTIFICATE SHA-256"}, rows)
+	}
+	return a.confirmChange(c, pendingChange{action: "send the password to " + api.Count(len(rows), "BMC")})
+}
+
+func (a *app) printConfirmedBMCs(all []bmcCandidate) error {
+	err := a.printResult(all, func(w io.Writer) {
+		for _, b := range all {
+			result := fmt.Sprintf("BMC %s confirmed; power is %s", b.Address, b.State)
+			if b.Error != "" {
+				result = "failed: " + b.Error
+			} else if b.CipherSuite == 3 {
+				result += "; it uses cipher suite 3 (SHA-1)"
+			}
+			fmt.Fprintf(w, "%s: %s\n", sanitize(b.Name), sanitize(result))
+		}
+	})
+	if failed := slices.DeleteFunc(slices.Clone(all), func(b bmcCandidate) bool { return b.Error == "" }); err == nil && len(failed) > 0 {
+		return fmt.Errorf("%d of %s not confirmed", len(failed), api.Count(len(all), "BMC"))
+	}
+	return err
+}
+
+func (a *app) bmcRm() *cobra.Command {
+	return &cobra.Command{
+		Use:     "rm MACHINE",
+		Short:   "End the power control of a machine, and delete its BMC's password",
+		Example: `  muster bmc rm web1`,
+		Args:    exactArgs("MACHINE"),
+		RunE: withResolved(a, findMachinePower, func(c *cobra.Command, f fleet, m api.MachinePower) error {
+			if m.BMC == nil {
+				return api.Problemf(api.CodeNotFound, "machine %s has no confirmed BMC", m.Name)
+			}
+			if err := a.confirmAndRemove(c, "remove the BMC of "+m.Name, func(ctx context.Context) error { return f.RemoveBMC(ctx, m.ID) }); err != nil {
+				return err
+			}
+			return a.printResult(map[string]string{"id": m.ID}, func(w io.Writer) { fmt.Fprintf(w, "BMC of %s removed\n", sanitize(m.Name)) })
+		}),
+	}
+}
+
+func (a *app) machineOwnership() *cobra.Command {
+	return a.withSelector(&cobra.Command{
+		Use:   "ownership MACHINE fleet|shared",
+		Short: "Mark a machine as fleet-owned or shared",
+		Long: `muster never powers a shared machine. A machine that enrolled by network boot is
+fleet-owned; one that enrolled with its own operating system is shared until it is marked.
+Marking a machine as shared removes its BMC. "muster power status MACHINE" shows the ownership.`,
+		Example: `  muster machine ownership web1 fleet`,
+		Args:    exactArgs("MACHINE", "fleet|shared"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			ownership, err := choiceArg("ownership", args[1], api.Ownerships)
+			if err != nil {
+				return err
+			}
+			m, err := findMachinePower(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			note := ""
+			if ownership == api.SharedMachine && m.BMC != nil {
+				note = "; its BMC was removed"
+			}
+			if m, err = f.SetOwnership(c.Context(), m.ID, api.OwnershipRequest{Ownership: ownership}); err != nil {
+				return err
+			}
+			return a.printResult(m, func(w io.Writer) {
+				fmt.Fprintf(w, "machine %s is %s%s\n", sanitize(m.Name), cmp.Or(map[api.Ownership]string{api.FleetOwned: "fleet-owned"}[ownership], "shared"), note)
+			})
+		}),
+	}, "MACHINE", registrationTargets)
+}

@@ -1,0 +1,129 @@
+package cli
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net/http"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
+)
+
+// TestPowerHowTo runs the page's commands, and checks their effect on the simulated machines.
+func TestPowerHowTo(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("../../docs/how-to/control-power.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := newTestFleet(t, 2)
+	f.addNode("SIM00001", "web1")
+	f.addNode("SIM00002", "web2")
+	f.eventually("power status web1 web2", `(?s)not confirmed.*not confirmed`)
+	f.expect(exitFailed, "", "bmc confirm web1 --username admin --yes", "the machine itself reported")
+	_, first := f.dev.BMC(1)
+	_, second := f.dev.BMC(2)
+	local := strings.NewReplacer("10.0.9.11", first, "10.0.9.12", second, "bmc.password", f.dev.BMCPasswordFile(), "[y/N] y", "[y/N]")
+	varying := regexp.MustCompile(`[0-9a-f]{64}|\d+[sm] ago|\bnow\b`)
+	normalize := func(s string) string { return strings.Join(strings.Fields(varying.ReplaceAllString(s, "~")), " ") }
+	commands := 0
+	for _, block := range (testbed.Page{Text: string(text)}).Blocks("console") {
+		for _, step := range strings.Split("\n"+local.Replace(block), "\n$ muster ")[1:] {
+			command, want, _ := strings.Cut(step, "\n")
+			code, stdout, stderr := f.runCommand("y\n", command)
+			if commands++; code != exitOK || normalize(want) != "..." && normalize(stderr+stdout) != normalize(want) {
+				t.Fatalf("muster %s: exit code %d, output:\n%s%s\nwant:\n%s", command, code, stderr, stdout, want)
+			}
+			switch command {
+			case "power status":
+				f.expect(exitConflict, "", "power off web1 --yes", "not drained", "--now")
+				f.succeed("power off web1 --now --dry-run", "would power off web1")
+				f.succeed("power status web1", `web1 +on .* - +-`)
+			case "power off web1":
+				f.eventually("machine ls", `web1 .* disconnected`)
+			case "power on web1":
+				f.eventually("machine ls", `web1 .* connected`)
+			}
+		}
+	}
+	if commands < 11 {
+		t.Errorf("ran only %d commands", commands)
+	}
+	password, err := os.ReadFile(f.dev.BMCPasswordFile())
+	if err != nil {
+		t.Fatal(err)
+	}
+	audit := f.succeed("audit ls --limit 1000 -o json", "override_budget", "power_succeeded", "confirm_bmc", "remove_bmc")
+	if strings.Contains(audit+f.succeed("power status -o json"), strings.TrimSpace(string(password))) {
+		t.Error("the password is shown")
+	}
+}
+
+// TestPowerExpectedMachines controls machines that have never booted.
+func TestPowerExpectedMachines(t *testing.T) {
+	t.Parallel()
+	table := "serial,hostname,rack,bmc\n"
+	var servers []*redfish.Server
+	var machines []*redfish.Switch
+	var addresses []string
+	var stops []func()
+	for i := range 3 {
+		m, serial := new(redfish.Switch), fmt.Sprint("NEW7000", i)
+		s := redfish.New(redfish.Config{Serial: serial, Username: "root", Password: "the password", Machine: m})
+		address, _, stop := s.Listen()
+		t.Cleanup(stop)
+		stops = append(stops, stop)
+		servers, machines, addresses = append(servers, s), append(machines, m), append(addresses, address)
+		table += fmt.Sprintf("%s,new%d,r1,%s\n", serial, i, address)
+	}
+	f := newTestFleet(t, 0) // stops first, which ends the request that hangs
+	f.succeed("machine import " + f.writeFile("new.csv", table))
+	f.eventually("power status --selector rack=r1", `(?s)new0.*new1.*new2`)
+
+	const confirm = "bmc confirm --username root --yes "
+	f.expect(exitConflict, "", "power on new0", "no confirmed BMC")
+	f.expect(exitFailed, "wrong\n", confirm+"new0", "refused the user name or password")
+	f.expect(exitFailed, "the password\n", confirm+"new0 --address "+addresses[1], "does not belong to this machine")
+	f.expect(exitFailed, "the password\n", confirm+"new0 --fingerprint "+strings.Repeat("0", 64), "not the pinned one")
+	f.expect(exitFailed, "the password\n", confirm+"new0 --address 169.254.169.254", "--bmc-allow 169.254.169.254/32")
+	f.expect(exitFailed, "the password\n", confirm+"new0 --protocol ipmi --address [::]:623", "unspecified")
+	f.succeed("bmc confirm --username root --selector rack=r1 --dry-run", "would send the password to 3 BMCs")
+	f.succeed("power status", "no machine has a BMC")
+	f.expect(exitOK, "the password\n", confirm+"--selector rack=r1", "new2: BMC .* confirmed; power is off")
+	f.expect(exitUsage, "", "power next-boot new0", "--device is required")
+	f.succeed("bmc rm new0 --dry-run", "would remove the BMC of new0")
+
+	// A BMC that hangs delays no other. It is left hanging until the control plane stops.
+	servers[0].SetFaults(redfish.Faults{Hang: true})
+	hanging, err := findMachinePower(t.Context(), f.dev.Fleet(), "new0")
+	if err == nil {
+		_, err = f.dev.Fleet().RequestPower(t.Context(), api.PowerRequest{Machines: []string{hanging.ID}, Action: api.PowerActionOn})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.succeed("power on new1 new2 --stagger 1s", "new1: power is on", "new2: power is on")
+	if machines[0].PoweredOn() || !machines[1].PoweredOn() || !machines[2].PoweredOn() {
+		t.Error("the wrong machines are on")
+	}
+	f.succeed("power status new0", "on pending")
+
+	// A failure is reported, and the state becomes unknown rather than off.
+	stops[2]()
+	f.expect(exitFailed, "", "power off new1 new2 --yes", "new1: power is off", "new2: failed: .*does not answer", "failed on 1 of 2")
+	f.succeed("power status new2", `new2 +unknown`)
+
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(readText(t, f.vars["MUSTER_CA"])))
+	scraper := monitoredFleet{testFleet: f, http: &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}}
+	metrics, err := scraper.get(f.dev.URL()+"/metrics", f.vars["MUSTER_KEY"])
+	if !strings.Contains(metrics, `muster_machine_power{state="on"} 0`) || !strings.Contains(metrics, `muster_power_operations{outcome="succeeded"} 1`) {
+		t.Errorf("metrics: %v\n%s", err, metrics)
+	}
+}

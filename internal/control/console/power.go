@@ -1,0 +1,190 @@
+package console
+
+import (
+	"cmp"
+	"context"
+
+	"muster.internal/api"
+)
+
+// powerID returns the ID by which the power API knows a machine, or "" if it has none.
+func powerID(m api.MachineView) string { return cmp.Or(m.ServerUUID, m.ExpectedID) }
+
+func requirePowerID(m api.MachineView) string {
+	if powerID(m) == "" {
+		return "The machine is neither registered nor imported."
+	}
+	return ""
+}
+
+func powerState(m api.MachinePower) value {
+	v := badge(m.State).withDetail(m.Error)
+	if m.Error != "" {
+		v.Badge = danger
+	}
+	return v
+}
+
+func powerOperation(o *api.PowerOperation) value {
+	if o == nil {
+		return value{}
+	}
+	v := value{Text: stateLabel(o.Action) + ": " + string(o.Outcome), Badge: toneOf(o.Outcome)}
+	return v.withDetail(cmp.Or(o.Error, o.RequestedBy))
+}
+
+func powerPage(r *request) (*page, error) {
+	p := &page{Title: "Power"}
+	machines, err := r.api.PowerStates(r.ctx, api.PowerFilter{Paging: r.paging()})
+	if err != nil {
+		return p, err
+	}
+	t := newTable(empty{Title: "No BMCs", Text: "Confirm a machine's BMC on its Power tab, and muster can power it on and off.", Command: "muster bmc confirm MACHINE --username NAME"},
+		"Machine", "Power", "Observed", "BMC", "Last action")
+	t.Bulk = []button{r.button("power-on"), r.button("power-off"), r.button("power-cycle")}
+	for _, m := range machines.Items {
+		b := orZero(m.BMC)
+		t.add(m.ID, link(m.Name, href("/machines", m.ID, "power")), powerState(m), at(m.ObservedAt), mono(b.Address).withDetail(string(b.Protocol)), powerOperation(m.Operation))
+	}
+	return p.add(newCard("", t.paginate(r, machines.Next))), nil
+}
+
+func machinePowerTab(r *request, p *page, m api.MachineDetail) error {
+	if reason := requirePowerID(m.MachineView); reason != "" {
+		p.add(newCard("", empty{Title: "No power control", Text: reason}))
+		return nil
+	}
+	power, err := r.api.MachinePower(r.ctx, powerID(m.MachineView))
+	if err != nil {
+		return err
+	}
+	buttons := func(ids ...string) []button { return machineButtonsFor(r, m.MachineView, ids...) }
+	ownership := newCard("Ownership", properties{{"Ownership", text(stateLabel(power.Ownership)).withDetail("muster never powers a shared machine.")}}).withButtons(buttons("machine-ownership")...)
+	b := power.BMC
+	if b == nil {
+		p.add(newCard("BMC", empty{Title: "No confirmed BMC", Text: prefixed("Suggested address: ", power.SuggestedAddress)}).withButtons(buttons("bmc-confirm")...), ownership)
+		return nil
+	}
+	p.add(newCard("Power", properties{{"State", powerState(power)}, {"Observed", at(power.ObservedAt)}, {"Last action", powerOperation(power.Operation)}}.withoutEmpty()).
+		withButtons(buttons("power-on", "power-off", "power-cycle", "power-next-boot", "power-identify")...),
+		newCard("BMC", properties{{"Address", mono(b.Address)}, {"Protocol", text(b.Protocol)}, {"User", text(b.Username)},
+			{"Certificate SHA-256", mono(b.Fingerprint)}, {"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)}}.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...),
+		ownership)
+	return nil
+}
+
+// powerAction returns the action of "muster power VERB". fields adds its fields, completes
+// the request and returns the command's options.
+func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog, q *api.PowerRequest) []string) machineAction {
+	return machineAction{
+		action:  action{ID: "power-" + verb, Label: label, Permission: api.ActPower, Destructive: kind.CutsPower(), DryRun: true},
+		Blocker: requirePowerID,
+		Many: func(r *request, d *dialog, s machineSelection) error {
+			q := api.PowerRequest{Action: kind}
+			for _, m := range s.items {
+				q.Machines = append(q.Machines, powerID(m.MachineView))
+			}
+			options := fields(d, &q)
+			d.Command = command(append(append([]string{"power", verb}, q.Machines...), options...)...)
+			d.Done, d.Location = "Requested the action; its result appears once the BMC confirms it", "/power"
+			if len(q.Machines) == 1 {
+				d.Location = href("/machines", q.Machines[0], "power")
+			}
+			d.Run = func(ctx context.Context) error {
+				q.Confirm = d.confirmedModules(ctx)
+				return errorOf(r.api.RequestPower(ctx, q))
+			}
+			return nil
+		},
+	}
+}
+
+func cutPowerFields(d *dialog, q *api.PowerRequest) []string {
+	d.Text = "The operating system is not shut down. A node must be drained first."
+	q.Force = d.checkbox(field{Name: "force", Label: "Ignore the disruption budget", Help: "Also cuts the power of nodes that are not drained. The override is recorded in the audit log."}, false)
+	q.Reason = d.text(field{Name: "reason", Label: "Reason", Help: "It is recorded in the audit log."})
+	return []string{toggle("now", q.Force), option("reason", q.Reason)}
+}
+
+var powerActions = []machineAction{
+	powerAction("on", "Power on", api.PowerActionOn, func(d *dialog, _ *api.PowerRequest) []string {
+		d.Text = "Several machines start two seconds apart."
+		return nil
+	}),
+	powerAction("off", "Power off", api.PowerActionOff, cutPowerFields),
+	powerAction("cycle", "Power cycle", api.PowerActionCycle, cutPowerFields),
+	powerAction("next-boot", "Set next boot", api.PowerActionNextBoot, func(d *dialog, q *api.PowerRequest) []string {
+		d.Text = "It applies to the next boot only."
+		q.Device = api.BootDevice(d.choose(field{Name: "device", Label: "Device", Value: string(api.BootDeviceNetwork), Options: choicesOf(api.BootDevices...)}))
+		return []string{option("device", q.Device)}
+	}),
+	powerAction("identify", "Identify light", api.PowerActionIdentifyOn, func(d *dialog, q *api.PowerRequest) []string {
+		q.Action = api.PowerAction(d.choose(field{Name: "action", Label: "Light", Value: string(api.PowerActionIdentifyOn),
+			Options: []choice{{string(api.PowerActionIdentifyOn), "On"}, {string(api.PowerActionIdentifyOff), "Off"}}}))
+		return []string{toggle("off", q.Action == api.PowerActionIdentifyOff)}
+	}),
+	{
+		action:  action{ID: "bmc-confirm", Label: "Confirm BMC", Permission: api.ActBMCManage},
+		Blocker: requirePowerID,
+		One:     buildConfirmBMC,
+	}, {
+		action:  action{ID: "bmc-rm", Label: "Remove BMC", Permission: api.ActBMCManage, Destructive: true, DryRun: true},
+		Blocker: requirePowerID,
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			id := powerID(m.MachineView)
+			d.Text = "Its password is deleted, and muster can no longer power or fence the machine."
+			d.Command, d.Done = command("bmc", "rm", id), "Removed the BMC of "+m.Name
+			d.Run = func(ctx context.Context) error { return r.api.RemoveBMC(ctx, id) }
+			return nil
+		},
+	}, {
+		action:  action{ID: "machine-ownership", Label: "Change ownership", Permission: api.ActBMCManage, DryRun: true},
+		Blocker: requirePowerID,
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			power, err := r.api.MachinePower(r.ctx, powerID(m.MachineView))
+			ownership := d.choose(field{Name: "ownership", Label: "Ownership", Value: string(power.Ownership), Options: choicesOf(api.Ownerships...)})
+			d.Text = "muster never powers a shared machine. Marking it as shared removes its BMC."
+			d.Command, d.Done = command("machine", "ownership", power.ID, ownership), "Changed the ownership of "+m.Name
+			d.Run = func(ctx context.Context) error {
+				return errorOf(r.api.SetOwnership(ctx, power.ID, api.OwnershipRequest{Ownership: api.Ownership(ownership)}))
+			}
+			return err
+		},
+	},
+}
+
+// buildConfirmBMC shows the certificate on submission, so that merely opening the dialog
+// does not call an address that a machine has suggested.
+func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
+	power, err := r.api.MachinePower(r.ctx, powerID(m.MachineView))
+	old := orZero(power.BMC)
+	help := "HOST or HOST:PORT."
+	if power.BMC == nil && power.SuggestedBy == api.SuggestedByInventory {
+		help = "The machine itself reported this address. Check it, because it will receive the password."
+	}
+	q := api.ConfirmBMCRequest{
+		Protocol: api.BMCProtocol(d.choose(field{Name: "protocol", Label: "Protocol", Value: string(cmp.Or(old.Protocol, api.BMCRedfish)), Options: literalChoices(api.BMCRedfish, api.BMCIPMI)})),
+		Address:  d.text(field{Name: "address", Label: "Address", Required: true, Value: cmp.Or(old.Address, power.SuggestedAddress), Help: help}),
+		Username: d.text(field{Name: "username", Label: "User", Required: true, Value: old.Username}),
+		Password: d.password(field{Name: "password", Label: "Password", Required: true, Help: "It is stored encrypted and never shown."}),
+	}
+	if q.Protocol == api.BMCRedfish {
+		q.Fingerprint = d.text(field{Name: "fingerprint", Label: "Certificate SHA-256", Value: old.Fingerprint, Help: "Leave it empty and submit to see the BMC's certificate. The password is not sent until this is filled in."})
+	} else {
+		q.AllowCipherSuite3 = d.checkbox(field{Name: "allow_cipher_suite_3", Label: "Allow cipher suite 3 (SHA-1)", Help: "For an old BMC that lacks cipher suite 17."}, false)
+	}
+	d.Text, d.Done = "muster logs in and checks that the BMC reports this machine's UUID or serial number.", "Confirmed the BMC of "+m.Name
+	d.Command = command("bmc", "confirm", power.ID, option("protocol", q.Protocol), option("address", q.Address), option("username", orPlaceholder(q.Username, "NAME")),
+		option("fingerprint", q.Fingerprint), toggle("allow-cipher-suite-3", q.AllowCipherSuite3))
+	d.Run = func(ctx context.Context) error {
+		if q.Protocol != api.BMCRedfish || q.Fingerprint != "" {
+			return errorOf(r.api.ConfirmBMC(ctx, power.ID, q))
+		}
+		certificate, err := r.api.ProbeBMC(ctx, api.ProbeBMCRequest{Address: q.Address})
+		if err != nil {
+			return err
+		}
+		return api.Invalid("fingerprint", "the BMC presents %s; compare that with the BMC's own settings, and enter it here to pin it", certificate.Fingerprint)
+	}
+	return err
+}

@@ -1,0 +1,40 @@
+package console_test
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestPowerDialogs(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 179, dev.Config{Machines: 1})
+	v := f.signIn(f.URL(), "alice", api.Admin)
+	m := f.waitForStatus("SIM00001", api.MachineStatus(api.AwaitingSetup))
+	_, address := f.BMC(1)
+	password, err := os.ReadFile(f.BMCPasswordFile())
+	check(t, err)
+
+	confirm := "/actions/bmc-confirm?id=" + m.ID
+	fields := []string{"address", address, "username", dev.BMCUser, "password", strings.TrimSpace(string(password))}
+	probed := v.post(confirm, v.get(confirm).form(fields...))
+	fingerprint := regexp.MustCompile(`[0-9a-f]{64}`).FindString(textOf(probed.element("help-fingerprint")))
+	if probed.succeeded() || fingerprint == "" {
+		t.Fatalf("the certificate was not shown first:\n%s", textOf(probed.root))
+	}
+	if r := v.post(confirm, probed.form(append(fields, "fingerprint", fingerprint)...)); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+
+	off := "/actions/power-off?id=" + m.ServerUUID // as the list's selection names it
+	if r := v.post(off, v.get(off).form()); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+	for _, page := range []string{"/power", "/machines/" + m.ServerUUID + "/power"} {
+		waitFor(t, page+" to show the result", func() bool { return strings.Contains(textOf(v.get(page).root), "Off: succeeded") })
+	}
+}

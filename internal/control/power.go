@@ -1,0 +1,176 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"regexp"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
+	"muster.internal/internal/control/egress"
+	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
+)
+
+// confirmBMCTimeout is shorter than the client's timeout, so that the caller learns the cause.
+const confirmBMCTimeout = 25 * time.Second
+
+func (s session) PowerStates(ctx context.Context, f api.PowerFilter) (api.Page[api.MachinePower], error) {
+	return s.store.PowerStates(ctx, s.now(), f)
+}
+
+func (s session) MachinePower(ctx context.Context, machine string) (api.MachinePower, error) {
+	return s.store.MachinePower(ctx, s.now(), machine)
+}
+
+func (s session) SetOwnership(ctx context.Context, machine string, r api.OwnershipRequest) (api.MachinePower, error) {
+	return s.store.SetOwnership(ctx, s.now(), s.by, machine, r.Ownership)
+}
+
+func (s session) RemoveBMC(ctx context.Context, machine string) error {
+	return s.store.RemoveBMC(ctx, s.now(), s.by, machine)
+}
+
+func (s session) RequestPower(ctx context.Context, r api.PowerRequest) (out api.RequestedPower, err error) {
+	if err := s.checkNotRecovering(ctx); err != nil { // nothing would carry it out
+		return out, err
+	}
+	var in planner.Input
+	if r.Force {
+		if in, _, err = s.previewInput(ctx, api.WhatIf{}); err != nil {
+			return out, err
+		}
+	}
+	return s.store.RequestPower(ctx, s.now(), s.by, r, func(nodeIDs []string) []api.Impact { return planner.RebootImpacts(in, nodeIDs) })
+}
+
+// resolveBMC returns address with its host replaced by an IP address that musterd may call.
+// The drivers get no name, so a later DNS answer cannot bypass the check.
+func (c *Control) resolveBMC(ctx context.Context, address string) (string, error) {
+	host, port, err := api.SplitBMCAddress(address)
+	if err != nil {
+		return "", api.Invalid("address", "%v", err)
+	}
+	ip, err := egress.Resolve(ctx, host, c.cfg.BMCAllow, "--bmc-allow")
+	switch {
+	case errors.As(err, new(*egress.RefusedError)):
+		return "", api.Invalid("address", "%v", err)
+	case err != nil:
+		return "", fmt.Errorf("cannot resolve the BMC's name %s; check it, or use its IP address", host)
+	case port == "":
+		return ip.String(), nil
+	}
+	return net.JoinHostPort(ip.String(), port), nil
+}
+
+// dialBMC logs in to a BMC and checks its identity. tune may be nil.
+func (c *Control) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.Identity, tune func(*bmc.Endpoint)) (bmc.Controller, error) {
+	address, err := c.resolveBMC(ctx, r.Address)
+	if err != nil {
+		return nil, err
+	}
+	e := bmc.Endpoint{Protocol: r.Protocol, Address: address, Username: r.Username, Password: r.Password, Fingerprint: r.Fingerprint, AllowCipherSuite3: r.AllowCipherSuite3}
+	if tune != nil {
+		tune(&e)
+	}
+	return bmc.Connect(ctx, e, id)
+}
+
+// connectBMC logs in to a confirmed BMC and checks that it still belongs to its machine. b comes
+// from a lease, or from ControllableBMC. legacyBoot matters only to SetNextBoot.
+func (c *Control) connectBMC(ctx context.Context, b *store.BMC, legacyBoot bool) (bmc.Controller, error) {
+	credentials, err := c.store.BMCCredentials(b)
+	if err != nil {
+		return nil, err
+	}
+	return c.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, func(e *bmc.Endpoint) { e.CipherSuite, e.LegacyBoot = b.CipherSuite, legacyBoot })
+}
+
+// bmcProblem turns the failure of a call to a BMC into an error for the operator. It is not
+// CodeUnavailable, because a client would retry that and could lock the BMC's account.
+func bmcProblem(err error) error {
+	if errors.As(err, new(*api.Problem)) {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "%s", describeBMCError(err))
+}
+
+// describeBMCError returns one printable line. It may quote the BMC, which is untrusted.
+func describeBMCError(err error) string {
+	return fmt.Sprintf("%.600s", strings.Map(func(r rune) rune {
+		if api.IsControlOrFormat(r) {
+			return ' '
+		}
+		return r
+	}, err.Error()))
+}
+
+func (s session) ProbeBMC(ctx context.Context, r api.ProbeBMCRequest) (api.BMCCertificate, error) {
+	ctx, cancel := context.WithTimeout(ctx, confirmBMCTimeout)
+	defer cancel()
+	address, err := s.resolveBMC(ctx, r.Address)
+	if err != nil {
+		return api.BMCCertificate{}, bmcProblem(err)
+	}
+	certificate, err := bmc.Probe(ctx, address)
+	if err != nil {
+		return api.BMCCertificate{}, bmcProblem(err)
+	}
+	return api.BMCCertificate{Fingerprint: certificate.Fingerprint, Subject: certificate.Subject, NotAfter: certificate.NotAfter.UTC()}, nil
+}
+
+var sha256Hex = regexp.MustCompile(`^[0-9a-f]{64}$`)
+
+// normalizeBMC validates r. It accepts a fingerprint as browsers and openssl print it.
+func normalizeBMC(r *api.ConfirmBMCRequest) error {
+	r.Fingerprint = strings.ToLower(strings.NewReplacer(":", "", " ", "").Replace(r.Fingerprint))
+	isLine := func(s string) bool { return s != "" && len(s) <= 256 && api.Printable(s) }
+	switch redfish := r.Protocol == api.BMCRedfish; {
+	case !redfish && r.Protocol != api.BMCIPMI:
+		return api.Invalid("protocol", "must be redfish or ipmi")
+	case !isLine(r.Username):
+		return api.Invalid("username", "must be one line of 1 to 256 bytes")
+	case !isLine(r.Password):
+		return api.Invalid("password", "must be one line of 1 to 256 bytes")
+	case redfish && !sha256Hex.MatchString(r.Fingerprint):
+		return api.Invalid("fingerprint", "must be the SHA-256 of the BMC's certificate, as 64 hexadecimal digits")
+	case !redfish && r.Fingerprint != "":
+		return api.Invalid("fingerprint", "applies only to redfish; IPMI has no certificate")
+	case redfish && r.AllowCipherSuite3:
+		return api.Invalid("allow_cipher_suite_3", "applies only to ipmi")
+	}
+	return nil
+}
+
+func (s session) ConfirmBMC(ctx context.Context, machine string, r api.ConfirmBMCRequest) (out api.MachinePower, err error) {
+	if err := normalizeBMC(&r); err != nil {
+		return out, err
+	}
+	v := nodes.VerifiedBMC{ConfirmBMCRequest: r}
+	if v.Identity, err = s.store.BMCIdentity(ctx, machine); err != nil {
+		return out, err
+	}
+	if err := s.verifyBMC(ctx, &v); err != nil {
+		return out, bmcProblem(err)
+	}
+	return s.store.ConfirmBMC(ctx, s.now(), s.by, machine, v)
+}
+
+// verifyBMC logs in to a BMC that is not stored yet, and completes v.
+func (c *Control) verifyBMC(ctx context.Context, v *nodes.VerifiedBMC) error {
+	ctx, cancel := context.WithTimeout(ctx, confirmBMCTimeout)
+	defer cancel()
+	controller, err := c.dialBMC(ctx, v.ConfirmBMCRequest, bmc.Identity(v.Identity), nil)
+	if err != nil {
+		return err
+	}
+	defer controller.Close()
+	v.CipherSuite = controller.Info().CipherSuite
+	v.PowerObservation, err = c.observePower(ctx, controller)
+	return err
+}

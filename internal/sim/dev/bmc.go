@@ -1,0 +1,113 @@
+package dev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+
+	"muster.internal/internal/sim/redfish"
+)
+
+// BMCUser is the user name of every simulated BMC. The password is in BMCPasswordFile.
+const BMCUser = "admin"
+
+// BMCPasswordFile returns the path of the file with the simulated BMCs' password.
+func (d *Dev) BMCPasswordFile() string { return filepath.Join(d.cfg.Dir, "bmc.password") }
+
+// BMC returns the simulated BMC of machine n, counting from 1, and its address.
+func (d *Dev) BMC(n int) (server *redfish.Server, address string) {
+	m := d.machines[n-1]
+	return m.bmc, m.bmcServer.Listener.Addr().String()
+}
+
+// openBMC serves Redfish for m on loopback. It keeps the port of an earlier run if it is
+// free, so that a confirmed BMC stays valid.
+func (d *Dev) openBMC(m *machine) error {
+	password, err := loadOrCreateSecret(d.BMCPasswordFile(), randomHex)
+	if err != nil {
+		return err
+	}
+	file := filepath.Join(d.cfg.Dir, "bmcs", m.hw.Name)
+	m.bmc = redfish.New(redfish.Config{UUID: m.hw.UUID, Serial: m.hw.Serial, Username: BMCUser, Password: password, Machine: &m.power})
+	m.bmcServer = httptest.NewUnstartedServer(m.bmc)
+	m.bmcServer.Config.ErrorLog = log.New(io.Discard, "", 0) // a probe ends after the handshake
+	if previous, err := os.ReadFile(file); err == nil {
+		if l, err := net.Listen("tcp", strings.TrimSpace(string(previous))); err == nil {
+			m.bmcServer.Listener.Close()
+			m.bmcServer.Listener = l
+		}
+	}
+	m.bmcServer.StartTLS()
+	m.hw.BMCAddress = m.bmcServer.Listener.Addr().String()
+	return os.WriteFile(file, fmt.Appendln(nil, m.hw.BMCAddress), 0o644)
+}
+
+func (m *machine) closeBMC() {
+	if m.bmcServer != nil {
+		m.bmcServer.CloseClientConnections()
+		m.bmcServer.Close()
+	}
+}
+
+// A powerSupply implements redfish.Machine by starting and stopping a simulated machine.
+type powerSupply struct {
+	mu      sync.Mutex
+	machine *machine
+	ctx     context.Context // nil until the installation runs
+	cut     func()          // nil while the machine is off; waits until it has stopped
+}
+
+// supply powers m on and lets its BMC switch it until ctx is done.
+func (p *powerSupply) supply(ctx context.Context, m *machine) {
+	p.mu.Lock()
+	p.machine, p.ctx = m, ctx
+	p.mu.Unlock()
+	p.PowerOn("")
+	<-ctx.Done()
+	p.PowerOff()
+}
+
+func (p *powerSupply) PoweredOn() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.cut != nil
+}
+
+// PowerOn ignores the boot target, because simulated machines boot only from the network.
+func (p *powerSupply) PowerOn(string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ctx == nil || p.ctx.Err() != nil {
+		return errors.New("the rack has no power")
+	}
+	if p.cut != nil {
+		return nil
+	}
+	ctx, cancel := context.WithCancel(p.ctx)
+	var running sync.WaitGroup
+	m := p.machine
+	running.Go(func() { m.run(ctx) })
+	p.cut = func() { cancel(); running.Wait() }
+	return nil
+}
+
+func (p *powerSupply) PowerOff() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.cut == nil {
+		return nil
+	}
+	p.cut()
+	if p.cut = nil; p.ctx.Err() == nil {
+		p.machine.emitf(StageOff, "powered off by its BMC")
+	}
+	return nil
+}
