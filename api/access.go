@@ -106,6 +106,7 @@ const (
 	ActNodeChange          Action = "node_change"   // change the policy of nodes and disks
 	ActLogRead             Action = "log_read"      // read logs, which may contain secrets
 	ActExpunge             Action = "expunge"       // expunge a node or disk, or readmit an expunged machine
+	ActErase               Action = "erase"         // erase a disk, or cancel that
 	ActRootPassword        Action = "root_password" // set root's credentials: a machine's password, or the boot policy's SSH keys
 	ActPower               Action = "power"         // switch machines through their BMCs
 	ActBMCManage           Action = "bmc_manage"    // confirm and remove BMCs, and mark machines as fleet-owned or shared
@@ -176,6 +177,7 @@ var accessTable = map[Action]struct {
 	ActNodeChange:          {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActLogRead:             {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActExpunge:             {roles: []Role{Admin}},
+	ActErase:               {roles: []Role{Admin}},
 	ActRootPassword:        {roles: []Role{Admin}},
 	ActPower:               {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActBMCManage:           {roles: []Role{Admin}},

@@ -30,6 +30,7 @@ type Fleet interface {
 	LogService
 	NodeEndpointService
 	DiskService
+	ErasureService
 	InventoryService
 	ClaimService
 	DeclarationService

@@ -43,6 +43,8 @@ type LinkService interface {
 	LinkKey(ctx context.Context) (LinkKey, error)
 	// LinkLogs submits a batch of log lines. It returns CodeGone once the reader has left.
 	LinkLogs(ctx context.Context, u LogUpload) (LogReceipt, error)
+	// LinkErasure asks for permission to start an erasure, or reports its progress or result.
+	LinkErasure(ctx context.Context, r ErasureReport) (ErasureReceipt, error)
 	// LinkPackage returns the signed description of one of the agent's own packages.
 	LinkPackage(ctx context.Context, ref PackageRef) (SignedPackage, error)
 	// LinkPackageFile opens the file of that package. The caller must verify its content.
@@ -103,6 +105,8 @@ type LinkPoll struct {
 	// Probed is set if the agent has just probed its placements, as LinkResponse.Probe
 	// asked, and the control plane has accepted the results.
 	Probed bool `json:"probed,omitempty"`
+	// Erasing has the IDs of the erasures that the agent is working on, separated by spaces.
+	Erasing string `json:"erasing,omitempty"`
 	// Load is nil if the agent could not measure it.
 	Load *Load `json:"load,omitempty"`
 	// Time is the reading of the machine's clock. Older agents omit it.
@@ -121,6 +125,9 @@ type LinkResponse struct {
 	Probe bool `json:"probe,omitempty"`
 	// Logs lists the log requests that the agent has not answered yet.
 	Logs []LogRequest `json:"logs,omitempty"`
+	// Erasures lists the erasures that are due and missing from LinkPoll.Erasing. The agent must
+	// call LinkErasure before it touches a disk.
+	Erasures []ErasureRequest `json:"erasures,omitempty"`
 	// SSHKeys is set if the boot policy's keys differ from LinkPoll.SSHKeysDigest. An
 	// empty list revokes all keys.
 	SSHKeys *[]string `json:"ssh_keys,omitempty"`

@@ -42,4 +42,5 @@ var Build = "unknown"
 //	9  logs; load summaries
 //	10 users, groups, symlinks, downloads and archives; absent resources; validation;
 //	   reload_on; further container settings
-const Capability = 10
+//	11 erasure of disks
+const Capability = 11

@@ -24,6 +24,8 @@ var completers = map[string]completer{
 	"CLAIM":               completeClaims,
 	"DISK":                completeDisks,
 	"adopt DISK":          completeUnadoptedDisks,
+	"erase DISK":          completeUnadoptedDisks,
+	"ERASURE":             completeErasures,
 	"IMAGE":               completeImages,
 	"key ID":              completeKeys,
 	"token ID":            completeTokens,
@@ -140,8 +142,8 @@ func completeNodesAndDisks(ctx context.Context, f fleet, now completionRequest) 
 	return append(nodes, disks...), err
 }
 
-// completeUnadoptedDisks completes the adoptable disks of the node given as the first
-// argument.
+// completeUnadoptedDisks completes the adoptable or erasable disks of the node given as the
+// first argument.
 func completeUnadoptedDisks(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	if len(now.args) == 0 { // With --selector there is no single node.
 		return nil, nil
@@ -153,7 +155,7 @@ func completeUnadoptedDisks(ctx context.Context, f fleet, now completionRequest)
 	ds, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{})
 	var words []string
 	for _, d := range ds {
-		if d.NodeID == n.ID && d.Refused == "" {
+		if d.NodeID == n.ID && (d.Refused == "" || now.command.Name() == "erase") {
 			words = append(words, aliasCandidates(sanitize(d.Disk.Describe()), d.Name)...)
 		}
 	}

@@ -39,6 +39,8 @@ type hardwareIdentity struct {
 	title  string // how prompts name it, as in "machine web1 (UUID)"
 	// serialOnly rejects the ID as an answer if there is a serial number.
 	serialOnly bool
+	// serialName is what prompts call serial. The default is "serial number".
+	serialName string
 }
 
 func machineIdentity(uuid, serial, hostname string) *hardwareIdentity {
@@ -104,7 +106,7 @@ func isYes(answer string) bool {
 // confirmSerial returns the serial number or ID of h, as given by --serial or at a
 // prompt. It returns an error if the user supplied anything else.
 func (a *app) confirmSerial(ctx context.Context, h hardwareIdentity, warning string) (string, error) {
-	want, label := h.serial, "serial number"
+	want, label := h.serial, firstNonEmpty(h.serialName, "serial number")
 	if want == "" {
 		want, label = h.id, map[string]string{"machine": "UUID", "disk": "ID"}[h.kind]
 	}

@@ -22,11 +22,11 @@ func (a *app) diskCmd() *cobra.Command {
 		newHelpSection("Basic", a.diskLs(), a.withSelector(a.diskAdopt(), "NODE DISK", unadoptedDiskTargets), a.diskLabel()),
 		newHelpSection("Removal", selectable(a.diskRemove()), a.diskReplace(),
 			selectable(a.diskTransitionCmd("keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
-			selectable(a.diskExpunge())))
+			selectable(a.diskExpunge()), a.diskErase()))
 }
 
 func (a *app) diskRemove() *cobra.Command {
-	return a.diskTransitionCmd("graceful-remove", "Move placements off a disk, then remove it",
+	c := a.diskTransitionCmd("graceful-remove", "Move placements off a disk, then remove it",
 		`Move placements off a disk, then remove it. A pool member is removed only if all
 data stays readable without it. If the pool would lose redundancy, the command shows
 the effect and asks for the disk's serial number; --yes then requires --serial. To
@@ -43,6 +43,7 @@ swap in another disk instead, use "muster disk replace".`,
 			}
 			return a.confirmChange(c, change)
 		})
+	return a.withEraseOption(c, lifecycle.RemoveDisk, new(string))
 }
 
 // poolRemovalCost describes how removing d would affect its pool. It returns "" if
@@ -178,7 +179,7 @@ Requires an admin login and confirmation of the disk's serial number.`,
 		}),
 	}
 	requireReason(c, &reason)
-	return c
+	return a.withEraseOption(c, lifecycle.ExpungeDisk, &reason)
 }
 
 func (a *app) diskAdopt() *cobra.Command {
@@ -189,10 +190,10 @@ func (a *app) diskAdopt() *cobra.Command {
 is its serial number, WWN or path, as listed by "muster disk ls --unadopted". A
 decommissioned disk is adopted as a new disk.
 
-A disk that contains a pool, a file system or any other data is rejected: inspect and
-wipe it first. A disk that is in service on another node is also rejected. To
-automatically adopt empty disks that are new to a node, run "muster policy set
---adopt-disks auto".
+A disk that contains a pool, a file system or any other data is rejected: inspect it,
+then use "muster disk erase". A disk that is in service on another node is also
+rejected. To automatically adopt empty disks that are new to a node, run "muster policy
+set --adopt-disks auto".
 
 --selector matches adoptable disks by node, vendor and model, and by their nodes'
 labels.`,

@@ -11,7 +11,7 @@ func helpTopics() []*cobra.Command {
 	}
 }
 
-const removalHelp = `Choose the command by what you want to do. None of these commands erases a disk.
+const removalHelp = `Choose the command by what you want to do. Only "disk erase" and --erase erase a disk.
 
 YOU WANT TO                 COMMAND                     WORKLOADS       TO UNDO
 Do maintenance on a node    node quiesce (drain)        move or stop    node resume (uncordon)
@@ -32,6 +32,8 @@ Delete an imported entry    machine rm-expected         none            machine 
 Remove a working disk       disk graceful-remove        replaced first  disk keep, until done
 Swap a disk in the pool     disk replace                keep running    disk keep, until done
 Remove a dead disk          disk expunge                lost            not possible
+Destroy a disk's data       disk erase                  must be gone    erasure cancel, until
+                                                                          it starts
 
 If in doubt, use "node graceful-remove" for a machine that works and "node expunge"
 for one that does not. Add --dry-run to see the effect first. Some of these commands
@@ -52,9 +54,10 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     A command that destroys data or gives it up needs the serial number of the
     machine or disk even with --yes, so that a mistyped name cannot wipe the wrong
     one. These commands are registration approve-setup, node add, registration
-    factory-reset, node retire, node expunge and disk expunge. If the hardware has
-    no serial number, use the machine's UUID or the disk's ID. With --selector,
-    they prompt for each serial number and do not accept --yes.
+    factory-reset, node retire, node expunge, disk expunge, disk erase and any with
+    --erase. If the hardware has no serial number, use the machine's UUID or the
+    disk's ID, or its WWN to erase it. With --selector, they prompt for each serial
+    number and do not accept --yes.
 
     disk graceful-remove needs the serial number only if the disk's pool would
     lose redundancy. With --selector and --yes, it fails for such disks.
@@ -91,7 +94,7 @@ var removalCommands = []string{
 	"node quiesce", "node graceful-remove", "node retire", "node expunge",
 	"registration disable", "registration factory-reset", "registration rm",
 	"boot decommission", "machine forget", "machine rm-expected",
-	"disk graceful-remove", "disk replace", "disk expunge",
+	"disk graceful-remove", "disk replace", "disk expunge", "disk erase",
 }
 
 // linkRemovalHelp adds a reference to the removal topic to each of removalCommands.

@@ -19,6 +19,7 @@ import (
 func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *cobra.Command {
 	e := eventForVerb(lifecycle.Nodes, verb)
 	var removal api.RemoveNodeRequest
+	var erase bool
 	c := &cobra.Command{
 		Use:     verb + " NODE",
 		Short:   shortHelp,
@@ -51,7 +52,14 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 					return err
 				}
 			}
-			if err := a.confirmChange(c, change); err != nil {
+			confirm := a.confirmChange
+			switch {
+			case erase:
+				confirm = func(c *cobra.Command, change pendingChange) error { return a.confirmAndEraseNode(c, f, n, change) }
+			case a.shared.yes && a.shared.serial == "":
+				change.hardware = nil // only --erase needs --serial
+			}
+			if err := confirm(c, change); err != nil {
 				return err
 			}
 			was := n
@@ -93,6 +101,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 	}
 	if e == lifecycle.GracefulRemove {
 		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "keep serving the machine's image from its enrolled boot records")
+		c.Flags().BoolVar(&erase, "erase", false, "first remove and erase its data disks, but not those of its pool; requires --wait")
 	}
 	return c
 }

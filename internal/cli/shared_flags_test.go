@@ -104,6 +104,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"module rm":                  "motd",
 		"node declare":               "web1 " + f.writeFile("web1.yaml", "resources: []\n"),
 		"node expunge":               "web1 --reason test",
+		"node fence":                 "web1 --confirm-off --reason test",
 		"node graceful-remove":       "web1",
 		"node no-provision":          "web1",
 		"node resume":                "web1",
@@ -135,6 +136,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"firmware minimum rm":        "Acme",
 		"image rm":                   "simulated-1",
 		"machine forget":             "nothing to resolve",
+		"node fence":                 "expunge",
 		"node revoke":                "app",
 		"provider rm":                "app",
 		"registration factory-reset": "claim",
@@ -156,7 +158,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	digits := regexp.MustCompile(`\d+`) // durations differ between two runs
 	forEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
-		if !hasTrait(c, previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" { // recovery.txtar and power_test.go cover those
+		if !hasTrait(c, previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" ||
+			path[0] == "erasure" || name == "disk erase" { // recovery.txtar, power_test.go and disk_erase_test.go cover those
 			return
 		}
 		args, ok := arguments[name]
@@ -192,6 +195,9 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			if !strings.HasSuffix(name, "approve-setup") {
 				f.expect(exitFailed, "", name+" "+args, `Type the serial number of [^\n]*web1 \(`)
 				f.expect(exitFailed, "", name+" "+args+" --yes --serial WRONG --dry-run", "is not the serial number")
+			}
+			if name == "node graceful-remove" {
+				args += " --erase --wait"
 			}
 			f.expect(exitUsage, "", name+" "+args+" --yes", "requires --serial")
 			f.expect(exitFailed, "", name+" "+args+" --yes --serial WRONG", "is not the serial number")

@@ -131,6 +131,7 @@ var keyPreservingActions = func() map[string]bool {
 		lifecycle.Sight, lifecycle.Admit, lifecycle.StartProbe, lifecycle.Dismiss, lifecycle.SetRecord, lifecycle.Enroll,
 		lifecycle.Announce, lifecycle.Survey, lifecycle.ApproveSetup, lifecycle.Take, lifecycle.SetupComplete,
 		lifecycle.Refresh, lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.Register, lifecycle.Approve, lifecycle.Deliver, lifecycle.AdoptDisk,
+		store.ActionApproveErasure, lifecycle.ReleaseErasure, lifecycle.StartErasure, lifecycle.CompleteErasure, lifecycle.FailErasure,
 		// Anonymous clients cause these, and each flush makes every waiting poll authenticate again.
 		lifecycle.Contest, lifecycle.ExpireConflict, lifecycle.ExpireCode, lifecycle.Lapse, lifecycle.ExpireRecord, lifecycle.ExpireProbe,
 	} {

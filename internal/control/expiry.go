@@ -20,7 +20,7 @@ func (c *Control) Tick(ctx context.Context) error {
 	done, err := c.store.Expire(ctx, now)
 	if done != (fleet.Expired{}) {
 		c.log.Info("expired overdue state", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "claims", done.Claims,
-			"nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
+			"erasures", done.Erasures, "nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
 			"purged_tokens", done.PurgedTokens, "purged_windows", done.PurgedWindows, "purged_claims", done.PurgedClaims)
 	}
 	if err == nil && now.Sub(c.servingSince()) >= store.BooterSilence { // booters have had time to report

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -79,7 +80,7 @@ func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 
 // checkpointFor returns a checkpoint that covers a response.
 func (c *Control) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
-	if a.Declaration != nil || len(a.Commands) > 0 || a.SSHKeys != nil {
+	if a.Declaration != nil || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.SSHKeys != nil {
 		return c.Checkpoint(ctx)
 	}
 	return signedView(c.recentHistory(ctx))
@@ -197,6 +198,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		}
 	}
 	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: nextPollSeconds()}
+	if q.request.Capability >= api.ErasureCapability {
+		a.Erasures = slices.DeleteFunc(n.Erasures, func(e api.ErasureRequest) bool { return strings.Contains(q.request.Erasing, e.ID) })
+	}
 	if n.LogsRequested {
 		if a.Logs, err = q.logRequests(ctx); err != nil {
 			return a, false, err
@@ -228,7 +232,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if a.Probe = q.handle.takeProbeRequest(); a.Probe || len(a.Logs) > 0 {
 		a.NextSeconds = 1 // neither request may delay the next update
 	}
-	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0 || a.SSHKeys != nil, err
+	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0 || len(a.Erasures) > 0 || a.SSHKeys != nil, err
 }
 
 // changedSSHKeys returns the boot policy's SSH keys if the node uses them and has others,

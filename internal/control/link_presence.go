@@ -102,7 +102,7 @@ func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported 
 	n.polls++
 	stored := reported
 	stored.Busy, stored.Missed, stored.Probed, stored.Time = false, false, false, time.Time{} // transient fields
-	stored.Load, n.load = nil, cmp.Or(reported.Load, n.load)
+	stored.Erasing, stored.Load, n.load = "", nil, cmp.Or(reported.Load, n.load)
 	// After a missed response, any replica may have recorded the previous poll as broken.
 	n.changed = n.changed || n.request != stored || n.broken || reported.Missed || n.skew != skew
 	n.skew = skew

@@ -162,7 +162,8 @@ func (w *feedWatcher) run(ctx context.Context, pos int64) {
 func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 	id, isNode := strings.CutPrefix(e.Subject, "node/")
 	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot may now proceed
-	return id, isNode && (e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == store.ActionReadLogs || quiesced)
+	erasable := e.Action == store.ActionApproveErasure || e.Action == string(lifecycle.ReleaseErasure)
+	return id, isNode && (erasable || e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == store.ActionReadLogs || quiesced)
 }
 
 func (w *feedWatcher) wakeAll() {

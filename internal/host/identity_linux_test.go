@@ -13,6 +13,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/state"
 )
@@ -23,6 +24,7 @@ func (b *testHost) newLink() (*link, *strings.Builder) {
 	b.t.Helper()
 	output := new(strings.Builder)
 	l := &link{ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output}, dir: b.state, checkpoint: credential.LoadCheckpoint(b.state), monitor: newMonitor("", nil), logs: logstream.NewServer(b.t.Context(), nil)}
+	l.erasures = erasejob.NewRunner(l.ctx, erasingMachine{l}, erasejob.DefaultInterval)
 	var errs [3]error
 	l.credential, errs[0] = credential.Load(credentialFile(b.state))
 	l.identity, errs[1] = ownIdentity(b.state)

@@ -23,6 +23,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/state"
@@ -58,11 +59,15 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	if l.identity, err = ownIdentity(dir); err != nil {
 		return err
 	}
+	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
+	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
+	e.linuxMachine().IsErasing = l.erasures.IsErasing
 	l.monitor = newMonitor(l.boot, e.linuxMachine().DiskPresence)
 	defer l.monitor.run(ctx)()
 	defer func() { l.disconnect(); l.keyClient.Close() }()
 	l.logs = logstream.NewServer(ctx, linux.LogSources)
 	defer l.logs.Close()
+	defer l.erasures.Close()
 	if next, err := credential.Load(nextFile(dir)); err == nil {
 		l.next = &next
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -138,6 +143,9 @@ type link struct {
 	answered       bool   // the last poll succeeded
 	refusedAs      string // the type of the recovery refusal that was logged last
 	renewalOverdue bool   // certificate renewal is overdue
+
+	erasures          *erasejob.Runner
+	inventoryRequests chan chan struct{} // from erasures; each is closed once the inventory was sent
 }
 
 // A digest identifies data that was sent, so that it is not sent again. Zero means
@@ -234,6 +242,9 @@ func (l *link) Load() (h agent.PersistedState, err error) {
 		l.e.logf("the saved declaration is damaged; requesting it again: %v", err)
 		return agent.PersistedState{}, nil
 	}
+	if err == nil { // its disks are in use even if it cannot be applied
+		l.erasures.SetDeclaration(h.Declaration)
+	}
 	return h, err
 }
 
@@ -258,6 +269,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		defer l.disconnect()
 	}
 	l.logs.SetDeclaration(d)
+	l.erasures.SetDeclaration(d)
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
 	defer debug.FreeOSMemory() // the next apply is minutes away
 	defer limitMemory(d)()
@@ -391,7 +403,7 @@ func (l *link) Mirror() error {
 	return nil
 }
 
-func (l *link) Describe() error {
+func (l *link) describeIfDue() error {
 	up := l.Moment().Up
 	disks := l.monitor.lastDiskPresence()
 	if l.describedAt != 0 && up-l.describedAt < describeInterval && disks == l.describedDisks {
@@ -512,7 +524,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 		}
 	}()
 	q := l.newPollRequest(holds, false)
-	q.Missed, q.Probed = !l.answered, probed
+	q.Missed, q.Probed, q.Erasing = !l.answered, probed, l.erasures.Erasing()
 	if l.image != "" {
 		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
@@ -527,6 +539,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	}
 	l.keepCheckpoint(a)
 	l.logs.Start(a, l.credential, l.certClient)
+	l.erasures.Start(a.Erasures, l.certClient)
 	if a.SSHKeys != nil {
 		l.setSSHKeys(*a.SSHKeys)
 	}
@@ -547,7 +560,7 @@ const checkpointSaveInterval = time.Hour
 // response, so that a control plane that has lost the response is recognized after a restart too.
 func (l *link) keepCheckpoint(a api.LinkResponse) {
 	maxAge := checkpointSaveInterval
-	if a.Declaration != nil || len(a.Commands) > 0 || a.SSHKeys != nil {
+	if a.Declaration != nil || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.SSHKeys != nil {
 		maxAge = 0
 	}
 	if err := l.checkpoint.Set(a.Checkpoint, maxAge); err != nil {

@@ -53,6 +53,7 @@ type Pool struct {
 	Members    []string          `json:"members"` // disk identities
 	VDevs      []api.VDev        `json:"vdevs,omitempty"`
 	Offline    []string          `json:"offline,omitempty"` // identities of the members that are offline
+	Erased     []string          `json:"erased,omitempty"`  // identities of the offline members that were erased
 	Credential *setup.Credential `json:"credential,omitempty"`
 
 	imported bool
@@ -169,7 +170,7 @@ func (m *Machine) Survey() ([]api.Disk, error) {
 	for i, d := range m.Disks {
 		d.Contents = slices.Clone(d.Contents)
 		for _, p := range m.Pools {
-			if slices.ContainsFunc(p.Members, d.AnswersTo) {
+			if slices.ContainsFunc(p.Members, d.AnswersTo) && !slices.ContainsFunc(p.Erased, d.AnswersTo) {
 				kind := "zpool"
 				if p.Kind == api.Btrfs {
 					kind = "btrfs"

@@ -92,5 +92,6 @@ func (m *Machine) replaceMember(status *inventory.Pool, want *resource.PoolMembe
 func (m *Machine) Reattach(identity string) {
 	for i := range m.Pools {
 		m.Pools[i].Offline = slices.DeleteFunc(m.Pools[i].Offline, func(id string) bool { return id == identity })
+		m.Pools[i].Erased = slices.DeleteFunc(m.Pools[i].Erased, func(id string) bool { return id == identity })
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 func disksSection(r *request) *page {
-	return &page{Title: "Disks", Tabs: r.tabs("Adopted", "/disks", "Unadopted", "/disks/unadopted", "Firmware minimums", "/disks/firmware")}
+	return &page{Title: "Disks", Tabs: r.tabs("Adopted", "/disks", "Unadopted", "/disks/unadopted", "Erasures", "/disks/erasures", "Firmware minimums", "/disks/firmware")}
 }
 
 func disksPage(r *request) (*page, error) {
@@ -210,7 +210,7 @@ func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk) *table {
 		}
 		id := unadoptedDiskID(u)
 		t.add(id, mono(diskName(u.Disk.Disk)).withDetail(diskPaths(u.Disk.Disk)), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(formatDiskSize(u.Disk.Size)), text(u.Disk.Slot)).
-			withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)))
+			withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)), r.button("disk-erase", "id", id))
 	}
 	return t
 }

@@ -59,7 +59,10 @@ var diskActions = []*action{
 			if err != nil {
 				return err
 			}
-			d.Title, d.Text = "Remove", "Placements are moved off the disk, and then it is decommissioned. Until then, you can cancel. No data is erased."
+			d.Title, d.Text = "Remove", "Placements are moved off the disk, and then it is decommissioned. Until then, you can cancel."
+			if wantsErasure(d) {
+				return buildRemovalWithErasure(d, k, lifecycle.RemoveDisk, reasonInput{})
+			}
 			d.Command, d.Done = command("disk", "graceful-remove", k.ID), "Started to remove "+d.Subject
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.RemoveDisk)) }
 			affectsPool, err := showDiskLoss(d, k, lifecycle.GracefulRemove)
@@ -77,6 +80,9 @@ var diskActions = []*action{
 			}
 			d.Text = "For a failed or lost disk. All of its data is treated as lost, and workload claims on it are not waited for. This cannot be undone."
 			reason := d.auditReason(true)
+			if wantsErasure(d) {
+				return buildRemovalWithErasure(d, k, lifecycle.ExpungeDisk, reason)
+			}
 			confirmDisk(d, k)
 			d.Command, d.Done = command("disk", "expunge", k.ID, reason.option()), "Expunged "+d.Subject
 			d.Run = func(ctx context.Context) error {

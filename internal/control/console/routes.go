@@ -27,6 +27,7 @@ func allPages() map[string]pageFunc {
 
 		"/disks":           disksPage,
 		"/disks/unadopted": unadoptedDisksPage,
+		"/disks/erasures":  erasuresPage,
 		"/disks/firmware":  firmwarePage,
 		"/disks/{id}":      diskPage,
 
@@ -94,7 +95,7 @@ func allActions() []*action {
 	return slices.Concat(
 		moduleActions, claimActions, fenceActions, rolloutActions, budgetActions, planActions, blueprintActions,
 		allMachineActions(),
-		diskActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
+		diskActions, erasureActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,
 		keyActions, caActions, operatorActions, secretActions, providerActions, auditActions, recoveryActions,
 		webhookActions,

@@ -16,7 +16,7 @@ import (
 // Expired counts the items that one expiry pass ended.
 type Expired struct {
 	Setups, Codes, Keys, Rescues, Probes, Windows, Nodes int
-	Conflicts, Unapproved, NICs, Claims                  int
+	Conflicts, Unapproved, NICs, Claims, Erasures        int
 	// Ended records that were deleted after their retention period.
 	PurgedTokens, PurgedWindows, PurgedClaims int
 }
@@ -43,6 +43,7 @@ func (s *Fleet) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		{overdueSetupsQuery, now, &done.Setups, registration.ExpireSetup},
 		{overdueCodesQuery, now, &done.Codes, registration.ExpireClaimCode},
 		{overdueKeysQuery, now.Add(-lifecycle.ClaimDeadline), &done.Keys, registration.ExpireUndeliveredKey},
+		{nodes.OverdueErasuresQuery, now, &done.Erasures, nodes.ExpireErasure},
 		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
 		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},
 		{overdueProbesQuery, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},

@@ -147,6 +147,8 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 			sources: one("images", "current", "digest", set{"name": "id"})},
 		{name: "packages", fetch: fetcher(t, s.Packages, func(p paging) api.PackageFilter { return api.PackageFilter{Paging: p} }),
 			sources: one("packages", "size = 1", "name", set{"version": "id"})},
+		{name: "erasures", fetch: fetcher(t, s.Erasures, func(p paging) api.ErasureFilter { return api.ErasureFilter{Paging: p} }),
+			sources: one("erasures", "true", "erasure_id", set{"created_at": "at", "document": `'{"erasure_id":"' || id || '"}'`})},
 		{name: "modules", fetch: fetcher(t, s.Modules, func(p paging) api.ModuleFilter { return api.ModuleFilter{Paging: p} }),
 			sources: one("modules", "name = 'motd'", "name", set{"desired": "false"})},
 		{name: "module versions", fetch: fetcher(t, s.ModuleVersions, func(p paging) api.ModuleVersionFilter { return api.ModuleVersionFilter{Paging: p, Module: "motd"} }),

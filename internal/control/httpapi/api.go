@@ -181,6 +181,7 @@ func (a *API) registerRoutes() {
 	a.registerLogRoutes()
 	a.registerNodeEndpointRoutes()
 	a.registerDiskRoutes()
+	a.registerErasureRoutes()
 	a.registerInventoryRoutes()
 	a.registerClaimRoutes()
 	a.registerDeclarationRoutes()

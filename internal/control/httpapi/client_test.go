@@ -274,6 +274,13 @@ var methodCalls = []methodCall{
 	}),
 	call2("ExpungeDisk", "admin", allServices.ExpungeDisk),
 	call2("ReplaceDisk", "admin", allServices.ReplaceDisk),
+	call2("PlanErasure", "viewer", allServices.PlanErasure),
+	call2("EraseDisk", "admin", allServices.EraseDisk),
+	callList("Erasures", "viewer", allServices.Erasures),
+	call1("Erasure", "viewer", allServices.Erasure),
+	call2("CancelErasure", "admin", allServices.CancelErasure),
+	call1("ErasureCertificate", "viewer", allServices.ErasureCertificate),
+	call1("LinkErasure", "node", allServices.LinkErasure),
 	call0("Readmit", "admin", func(e allServices, c context.Context) (api.Registration, error) {
 		return e.TransitionRegistration(c, "u", "readmit")
 	}),

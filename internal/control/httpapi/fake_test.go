@@ -369,6 +369,27 @@ func (s session) TransitionDisk(_ ctx, id string, e api.Event) (api.NodeDisk, er
 func (s session) ExpungeDisk(_ ctx, id string, x api.ExpungeRequest) (api.NodeDisk, error) {
 	return fakeResult[api.NodeDisk](s.f, "ExpungeDisk", id, x)
 }
+func (s session) PlanErasure(_ ctx, id, disk string) (api.ErasurePlan, error) {
+	return fakeResult[api.ErasurePlan](s.f, "PlanErasure", id, disk)
+}
+func (s session) EraseDisk(_ ctx, id string, r api.EraseDiskRequest) (api.Erasure, error) {
+	return fakeResult[api.Erasure](s.f, "EraseDisk", id, r)
+}
+func (s session) Erasures(_ ctx, f api.ErasureFilter) (api.Page[api.Erasure], error) {
+	return fakeResult[api.Page[api.Erasure]](s.f, "Erasures", f)
+}
+func (s session) Erasure(_ ctx, id string) (api.Erasure, error) {
+	return fakeResult[api.Erasure](s.f, "Erasure", id)
+}
+func (s session) CancelErasure(_ ctx, id string, r api.CancelErasureRequest) (api.Erasure, error) {
+	return fakeResult[api.Erasure](s.f, "CancelErasure", id, r)
+}
+func (s session) ErasureCertificate(_ ctx, id string) (api.ErasureCertificate, error) {
+	return fakeResult[api.ErasureCertificate](s.f, "ErasureCertificate", id)
+}
+func (s session) LinkErasure(_ ctx, r api.ErasureReport) (api.ErasureReceipt, error) {
+	return fakeResult[api.ErasureReceipt](s.f, "LinkErasure", r)
+}
 func (s session) ReplaceDisk(_ ctx, id string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
 	return fakeResult[api.NodeDisk](s.f, "ReplaceDisk", id, r)
 }

@@ -111,10 +111,13 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 			return err
 		}
 	}
-	if changed {
-		return t.syncClaims(m.Node.ID)
+	if !changed {
+		return nil
 	}
-	return nil
+	if err := t.syncErasures(&m.Node, m.Disks); err != nil {
+		return err
+	}
+	return t.syncClaims(m.Node.ID)
 }
 
 const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, replaces`

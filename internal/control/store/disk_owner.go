@@ -33,12 +33,13 @@ func FindNodeDisks(from db.Querier, nodeID string) (all []api.NodeDisk, err erro
 // DisksInService holds disks that are in service anywhere in the fleet, by identity.
 type DisksInService map[string][]api.NodeDisk
 
-type batchQuerier interface {
+// A BatchQuerier is a transaction of either kind.
+type BatchQuerier interface {
 	EachBatch(q *db.BatchQuery, keys []any, f func(scan func(...any) error) error) error
 }
 
 // FindDisksInService returns the disks in service whose identity one of attached answers to.
-func FindDisksInService(from batchQuerier, attached ...api.Disk) (DisksInService, error) {
+func FindDisksInService(from BatchQuerier, attached ...api.Disk) (DisksInService, error) {
 	var identities []string
 	for _, d := range attached {
 		identities = append(identities, d.Identities()...)

@@ -101,6 +101,9 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 		if err := t.cancelObsoleteCommands(n); err != nil {
 			return err
 		}
+		if err := t.syncErasures(n, nil); err != nil {
+			return err
+		}
 		return t.syncClaims(n.ID)
 	}
 	id, err := t.Store.NewUUID(t.Now.UnixMilli())

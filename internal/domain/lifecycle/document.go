@@ -53,6 +53,8 @@ func Document() string {
 	d.writeLifecycle(rolloutLifecycle)
 	d.writeLine("\nOperators raise `%s`, `%s` and `%s` with `POST /v1/rollouts/<rollout>/<verb>`, where the verb is `pause`, `resume` or `undo`. "+
 		"The planner raises the other events, and `%[3]s` for an automatic rollback. See [Rollouts](../concepts/rollouts.md).", PauseRollout, ResumeRollout, UndoRollout)
+	d.writeLifecycle(erasureLifecycle)
+	d.writeLine("\nOperators raise `%s` with `POST /v1/erasures/<id>/cancel`, and `%s` by adding `force`. See [Erase a disk](../how-to/erase-a-disk.md).", CancelErasure, AbandonErasure)
 	return d.String()
 }
 
@@ -107,7 +109,7 @@ func (d *document) writeDeadlines() {
 	d.writeLine("Every transitional state has an exit. These states time out:")
 	d.writeLine("")
 	d.writeTableHeader("lifecycle", "state", "timeout", "event", "next state", "operator exit")
-	for _, l := range table.lifecycles {
+	for _, l := range append(slices.Clone(table.lifecycles), erasureLifecycle) {
 		for _, p := range l.states {
 			if e := p.End; e != nil && e.After > 0 {
 				lasts := formatDuration(e.After)
@@ -154,7 +156,7 @@ func (d *document) writeTransactions() {
 
 func (d *document) writeLifecycle(l *lifecycle) {
 	d.writeHeading(2, "%s", capitalize(l.name))
-	d.writeLine("%s (one %s).\n", capitalize(l.doc), [...]string{"per machine", "per NIC", "per disk", "per change"}[l.scope])
+	d.writeLine("%s (one %s).\n", capitalize(l.doc), [...]string{"per machine", "per NIC", "per disk", "per change", "per approval"}[l.scope])
 	d.writeLine("```mermaid\n%s```\n", l.mermaid())
 	d.writeTableHeader("state", "meaning")
 	for _, p := range l.states {

@@ -60,13 +60,18 @@ func rolloutRows() *lifecycle {
 // ApplyRollout returns a rollout's state after event e, and whether e is allowed in
 // state s.
 func ApplyRollout(s api.RolloutState, e api.Event) (next api.RolloutState, allowed bool) {
-	for _, r := range rolloutLifecycle.rows {
+	return applyAlone(rolloutLifecycle, s, e)
+}
+
+// applyAlone applies an event to a lifecycle that has no conditions and no field in State.
+func applyAlone[S ~string](l *lifecycle, s S, e api.Event) (next S, allowed bool) {
+	for _, r := range l.rows {
 		switch {
 		case r.On != e || !slices.Contains(r.From, string(s)):
 		case r.Already:
 			return s, true
 		default:
-			return api.RolloutState(r.To), true
+			return S(r.To), true
 		}
 	}
 	return s, false

@@ -8,8 +8,8 @@ import (
 	"muster.internal/api"
 )
 
-// scope is whether a lifecycle exists per machine, per boot record, per disk or per
-// rolled-out change.
+// scope is whether a lifecycle exists per machine, per boot record, per disk, per
+// rolled-out change or per approval.
 type scope int
 
 const (
@@ -17,6 +17,7 @@ const (
 	perRecord
 	perDisk
 	perChange
+	perApproval
 )
 
 // A row is one transition of one lifecycle. States are typed, so using another

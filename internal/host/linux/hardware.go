@@ -22,7 +22,7 @@ import (
 func (m *Machine) Hardware(ours func(container string) bool) (api.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
 	h.NICs, h.WithoutDriver, h.BMCAddress = m.listNICs(), m.ControllersWithoutDriver(), readBMCAddress(m.Sys)
-	disks, err := m.scanDisks()
+	disks, err := m.ScanDisks()
 	if err != nil {
 		return h, err
 	}

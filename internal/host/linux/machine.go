@@ -29,6 +29,10 @@ import (
 // A Machine is the local machine. Create one with New. Tests substitute other file
 // systems and roots.
 type Machine struct {
+	// IsErasing, if set, reports whether a disk must not be read: a drive that is erasing itself
+	// may answer only when it has finished.
+	IsErasing func(api.Disk) bool
+
 	Log *slog.Logger
 	// Sys and Proc are /sys and /proc; Dev is the path of /dev.
 	Sys, Proc fs.FS
@@ -106,7 +110,7 @@ func (m *Machine) Pools() ([]agent.Pool, error) {
 // survey reads every disk and its contents. It opens the pools with muster's pool name
 // to read which machine owns each (its stamp), and adds that to the contents.
 func (m *Machine) survey() ([]api.Disk, []agent.Pool, error) {
-	disks, err := m.scanDisks()
+	disks, err := m.ScanDisks()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -127,13 +131,17 @@ func (m *Machine) survey() ([]api.Disk, []agent.Pool, error) {
 	return disks, pools, nil
 }
 
-// scanDisks reads every disk and its contents without opening any pool.
-func (m *Machine) scanDisks() ([]api.Disk, error) {
+// ScanDisks reads every disk and its contents without opening any pool.
+func (m *Machine) ScanDisks() ([]api.Disk, error) {
 	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return nil, err
 	}
 	for i := range disks {
+		if m.IsErasing != nil && m.IsErasing(disks[i]) {
+			disks[i].Contents = append(disks[i].Contents, api.Content{Kind: disklayout.ContentHidden, Name: "it is being erased"})
+			continue
+		}
 		found, err := readContents(disks[i].Path, disks[i].Size)
 		if err != nil { // one bad disk must not hide the others
 			m.Log.Warn("cannot read disk", "disk", disks[i].Path, "which", disks[i].Describe(), "reason", err)

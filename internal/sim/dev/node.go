@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api/resource"
@@ -12,6 +13,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/busclient"
+	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
@@ -35,6 +37,8 @@ type nodeTransport struct {
 	bootedAt   time.Time
 	journal    *journal
 	logs       *logstream.Server
+	erasures   *erasejob.Runner
+	polling    atomic.Pointer[client.Client] // certClient as of the last poll, for erasures
 }
 
 var _ sim.Transport = (*nodeTransport)(nil)
@@ -59,7 +63,9 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	n := &nodeTransport{transport: &transport{ctx, m, l.api, l.epoch, nil}, cancel: cancelBoot, cred: cred, bootedAt: time.Now()}
 	n.journal = newJournal(m.node.Facts.Hostname)
 	n.logs = logstream.NewServer(ctx, n.journal.sources)
+	n.erasures = erasejob.NewRunner(ctx, erasingMachine{n}, eraseStep)
 	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
+	n.erasures.Close()
 	n.logs.Close()
 	if n.certClient != nil {
 		n.certClient.Close()
@@ -72,6 +78,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 // Apply implements agent.Link and logs the outcome.
 func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	l.transport.logs.SetDeclaration(d)
+	l.transport.erasures.SetDeclaration(d)
 	r, err := l.Session.Apply(d, trigger)
 	l.transport.journal.recordApply(d, r)
 	if err == nil && r.Summary() != "" {
@@ -124,7 +131,7 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 	case api.RefreshRequest:
 	case api.Profile:
 		if err = n.certClient.LinkProfile(n.ctx, v); err == nil {
-			err = n.reportHardware()
+			err = n.reportHardware(n.certClient)
 		}
 	case []resource.Owned:
 		err = n.certClient.SetLinkOwned(n.ctx, v)
@@ -135,10 +142,12 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		err = n.certClient.LinkReport(n.ctx, n.logs.AnnotateReport(v))
 	case api.LinkPoll:
 		a := out.(*api.LinkResponse)
-		v.Load = n.simulateLoad()
+		v.Load, v.Erasing = n.simulateLoad(), n.erasures.Erasing()
 		n.m.progress.reach(Polling)
 		*a, err = n.certClient.LinkNext(n.ctx, v)
 		n.logs.Start(*a, n.cred, n.certClient)
+		n.polling.Store(n.certClient)
+		n.erasures.Start(a.Erasures, n.certClient)
 	case nil:
 		*out.(*[]resource.Owned), err = n.certClient.LinkOwned(n.ctx)
 	default:
@@ -155,14 +164,14 @@ func (n *nodeTransport) Log(text string) {
 
 // reportHardware sends the hardware inventory, so that a disk outside the pool can be
 // adopted.
-func (n *nodeTransport) reportHardware() error {
+func (n *nodeTransport) reportHardware(c *client.Client) error {
 	n.m.mu.Lock()
 	h, err := n.m.hw.Hardware()
 	n.m.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	return n.certClient.LinkHardware(n.ctx, h)
+	return c.LinkHardware(n.ctx, h)
 }
 
 // Certify implements sim.Transport.

@@ -125,6 +125,7 @@ type PendingUpdates struct {
 	Generation  int64                 // generation of the latest declaration, or 0
 	Declaration *resource.Declaration // set if newer than the agent's current generation
 	Commands    []api.NodeCommand     // commands waiting for the agent
+	Erasures    []api.ErasureRequest  // erasures that the agent may start or resume
 	// Rebooting is set if a reboot has been delivered, even one that is no longer in
 	// Commands because an operator has ended the node's drain.
 	Rebooting bool
@@ -134,20 +135,26 @@ type PendingUpdates struct {
 
 var pendingSummaryQuery = db.Define("polls/summary", `
 SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0),
- EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1), EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0)`)
+ EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1), EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0),
+ EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL)`)
 
 // PendingUpdates returns the declaration and commands that a node's agent has not
 // received, given the generation of its current declaration.
 func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGeneration int64) (n PendingUpdates, err error) {
-	hasCommands := false
+	hasCommands, hasErasures := false, false
 	if err := s.Read(ctx, "checking for a node's pending updates", func(r *db.ReadTx) error {
-		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested)
+		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested, &hasErasures)
 		return err
-	}); err != nil || !hasCommands && n.Generation <= agentGeneration { // as for most polls
+	}); err != nil || !hasCommands && !hasErasures && n.Generation <= agentGeneration { // as for most polls
 		return n, err
 	}
 	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
 		n = PendingUpdates{LogsRequested: n.LogsRequested}
+		if hasErasures {
+			if n.Erasures, err = findDueErasures(r, nodeID); err != nil {
+				return err
+			}
+		}
 		if hasCommands {
 			if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
 				return err
@@ -165,6 +172,16 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		return err
 	})
 	return n, err
+}
+
+func findDueErasures(from db.Querier, nodeID string) (due []api.ErasureRequest, err error) {
+	open, err := store.FindOpenErasures(from, nodeID)
+	for _, e := range open {
+		if e.State != api.ErasureWaiting {
+			due = append(due, e.Request())
+		}
+	}
+	return due, err
 }
 
 // findDeliverable returns a node's latest declaration as its agent receives it, with secrets.

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -22,7 +23,7 @@ func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, n
 		if err != nil {
 			return err
 		}
-		attached, err := findAttachedDisks(t, m)
+		attached, err := findReportedDisks(t, m.Node)
 		if err != nil {
 			return err
 		}
@@ -49,24 +50,24 @@ func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, n
 	return out, err
 }
 
-// findAttachedDisks returns the disks that a node's agent last reported.
-func findAttachedDisks(t *store.Tx, m *store.Machine) ([]disklayout.Attached, error) {
-	last, err := store.FindLatestCollection(t, m.UUID)
+// findReportedDisks returns the disks that a node's agent last reported.
+func findReportedDisks(from db.Querier, n api.Node) ([]disklayout.Attached, error) {
+	last, err := store.FindLatestCollection(from, n.ServerUUID)
 	if err != nil {
 		return nil, err
 	}
 	if last.Source != api.SourceHost {
-		return nil, api.Problemf(api.CodeConflict, "node %s has not reported its disks yet; wait for its agent to connect", m.Node.Title())
+		return nil, api.Problemf(api.CodeConflict, "node %s has not reported its disks yet; wait for its agent to connect", n.Title())
 	}
 	h, err := last.Hardware()
 	if err != nil {
 		return nil, err
 	}
-	return recognizeDisks(t, m, h)
+	return recognizeDisks(from, n.ID, h)
 }
 
-func recognizeDisks(t *store.Tx, m *store.Machine, h api.Hardware) ([]disklayout.Attached, error) {
-	records, err := store.FindNodeDisks(t, m.Node.ID)
+func recognizeDisks(from db.Querier, nodeID string, h api.Hardware) ([]disklayout.Attached, error) {
+	records, err := store.FindNodeDisks(from, nodeID)
 	return disklayout.Recognize(h.Disks, records), err
 }
 
@@ -94,7 +95,11 @@ func adoptionBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached) (stri
 	if k, found := fleet.Elsewhere(d.Disk, m.Node.ID); found {
 		return store.DescribeMisplaced(k), err
 	}
-	return inventory.AdoptionBlocker(d.Identified), err
+	if err != nil {
+		return "", err
+	}
+	erasing, err := describeErasures(t, d.Disk)
+	return cmp.Or(erasing[d.PreciseIdentity()], inventory.AdoptionBlocker(d.Identified)), err
 }
 
 // adoptDisk applies the adopt event to a disk that has no adoptionBlocker. It fails if the
@@ -148,6 +153,11 @@ func adoptByPolicy(t *store.Tx, m *store.Machine, attached []disklayout.Attached
 	}
 	for _, d := range attached {
 		if d.Record.ID != "" || d.Removable {
+			continue
+		}
+		if erased, err := wasEverApprovedForErasure(t, m.Node.ID, d.Disk); err != nil {
+			return err
+		} else if erased { // it may be about to leave, or only look blank after a failure
 			continue
 		}
 		if reason, err := adoptionBlocker(t, m, d); err != nil {

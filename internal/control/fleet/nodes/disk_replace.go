@@ -28,7 +28,7 @@ func (s *Service) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		d = old
-		attached, unreported := findAttachedDisks(t, m)
+		attached, unreported := findReportedDisks(t, m.Node)
 		other, unknown := findNamedDisk(m, attached, r.By)
 		unknown = cmp.Or(unreported, unknown)
 		if d.ReplacedBy != "" {

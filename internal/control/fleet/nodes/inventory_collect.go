@@ -67,7 +67,7 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 		if err := t.SaveDiskLocations(m, h); err != nil {
 			return err
 		}
-		attached, err := recognizeDisks(t, m, h)
+		attached, err := recognizeDisks(t, m.Node.ID, h)
 		if err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -130,8 +131,13 @@ func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDis
 			all, disks = append(all, u), append(disks, d.Disk)
 		}
 	}
+	erasing, err := describeErasures(r, disks...)
+	if err != nil {
+		return nil, err
+	}
 	fleet, err := store.FindDisksInService(r, disks...)
 	for i, u := range all {
+		all[i].Refused = cmp.Or(erasing[u.Disk.PreciseIdentity()], u.Refused)
 		if k, found := fleet.Elsewhere(u.Disk.Disk, u.NodeID); found {
 			all[i].Refused = store.DescribeMisplaced(k)
 		}

@@ -34,6 +34,9 @@ func withdrawSingleUse(t *store.Tx) error {
 	if _, err := t.Exec(closeWindowsQuery, db.Micros(t.Now)); err != nil {
 		return err
 	}
+	if err := t.WithdrawErasures("the database went back in time, and may have lost what became of this erasure"); err != nil {
+		return err
+	}
 	var machines []string
 	if err := t.Each(unstartedSetupsQuery, nil, func(scan func(...any) error) error {
 		machines = append(machines, "")

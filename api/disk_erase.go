@@ -1,0 +1,168 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// ErasureService erases disks and certifies that they were erased.
+type ErasureService interface {
+	// PlanErasure returns the disk of a node that a name selects, for a person to review. It
+	// does not check whether the disk may be erased; a dry run of EraseDisk does.
+	PlanErasure(ctx context.Context, nodeID, disk string) (ErasurePlan, error)
+	// EraseDisk approves the erasure of a planned disk. The node's agent erases it later.
+	EraseDisk(ctx context.Context, nodeID string, r EraseDiskRequest) (Erasure, error)
+	// Erasures returns one page of erasures, newest first.
+	Erasures(ctx context.Context, f ErasureFilter) (Page[Erasure], error)
+	// Erasure returns one erasure.
+	Erasure(ctx context.Context, id string) (Erasure, error)
+	// CancelErasure ends an erasure that has not started.
+	CancelErasure(ctx context.Context, id string, r CancelErasureRequest) (Erasure, error)
+	// ErasureCertificate returns the certificate of a verified erasure, signed by the fleet's CA.
+	ErasureCertificate(ctx context.Context, id string) (ErasureCertificate, error)
+}
+
+// An ErasureState is the state of an Erasure.
+type ErasureState string
+
+const (
+	ErasureWaiting  ErasureState = "waiting" // for the disk's removal
+	ErasurePending  ErasureState = "pending" // the agent may start
+	ErasureRunning  ErasureState = "running"
+	ErasureErased   ErasureState = "erased"
+	ErasureFailed   ErasureState = "failed"
+	ErasureCanceled ErasureState = "canceled"
+	ErasureExpired  ErasureState = "expired"
+)
+
+// ErasureStates lists every state.
+var ErasureStates = []ErasureState{ErasureWaiting, ErasurePending, ErasureRunning, ErasureErased, ErasureFailed, ErasureCanceled, ErasureExpired}
+
+// Ended reports whether the state is final.
+func (s ErasureState) Ended() bool {
+	return s != ErasureWaiting && s != ErasurePending && s != ErasureRunning
+}
+
+// ErasureCapability is the lowest agent Capability that erases disks.
+const ErasureCapability = 11
+
+// MaxOpenErasures is the number of erasures that a node can have before any has ended. Their
+// IDs must fit in a LinkPoll.
+const MaxOpenErasures = 64
+
+// An ErasurePlan is the disk that an erasure would destroy.
+type ErasurePlan struct {
+	NodeID   string `json:"node_id"`
+	NodeName string `json:"node_name,omitempty"`
+	Disk     Disk   `json:"disk"`              // with the contents that the agent last reported
+	DiskID   string `json:"disk_id,omitempty"` // empty if the node never adopted the disk
+	// Epoch numbers the erasures of this disk on this node, so that an approval works once.
+	Epoch int64 `json:"epoch"`
+	// Digest covers the other fields, except for the node's name and the disk's path.
+	Digest string `json:"digest"`
+}
+
+// Confirmation returns what a person types to approve the plan, and its name.
+func (p ErasurePlan) Confirmation() (text, name string) {
+	if p.Disk.RealSerial() == "" && p.Disk.WWN != "" {
+		return strings.TrimSpace(p.Disk.WWN), "WWN"
+	}
+	return strings.TrimSpace(p.Disk.Serial), "serial number"
+}
+
+// An EraseDiskRequest approves an ErasurePlan.
+type EraseDiskRequest struct {
+	Disk    string        `json:"disk"`    // serial number, WWN, path or ID
+	Plan    string        `json:"plan"`    // ErasurePlan.Digest
+	Confirm string        `json:"confirm"` // ErasurePlan.Confirmation
+	Reason  string        `json:"reason,omitempty"`
+	Method  ErasureMethod `json:"method,omitempty"`
+	// Removal is remove_disk or expunge_disk for a disk that is in service. The removal starts in
+	// the same transaction, and the erasure waits until it is complete.
+	Removal Event `json:"removal,omitempty"`
+}
+
+// A CancelErasureRequest cancels an erasure.
+type CancelErasureRequest struct {
+	// Force also abandons a running erasure, which leaves the disk partly erased.
+	Force bool `json:"force,omitempty"`
+}
+
+// An Erasure is one approved attempt to erase a disk. It is kept forever.
+type Erasure struct {
+	ID    string       `json:"erasure_id"`
+	State ErasureState `json:"state"`
+	ErasurePlan
+	ServerUUID    string        `json:"server_uuid"`
+	MachineSerial string        `json:"machine_serial,omitempty"`
+	Method        ErasureMethod `json:"method,omitempty"`  // as requested
+	Removal       Event         `json:"removal,omitempty"` // see EraseDiskRequest
+	Reason        string        `json:"reason,omitempty"`
+	ApprovedBy    string        `json:"approved_by"`
+	ApprovedAt    time.Time     `json:"approved_at"`
+	// Deadline is when the current state times out. It is nil once the erasure has ended.
+	Deadline *time.Time       `json:"deadline,omitempty"`
+	EndedAt  *time.Time       `json:"ended_at,omitempty"`
+	Progress *ErasureProgress `json:"progress,omitempty"` // while it is running
+	Result   *ErasureResult   `json:"result,omitempty"`
+	// Problem says why the erasure ended without a certificate, and what became of the data.
+	Problem string `json:"problem,omitempty"`
+}
+
+// Request returns what the agent is asked to do.
+func (e Erasure) Request() ErasureRequest {
+	return ErasureRequest{ID: e.ID, Disk: e.Disk, Method: e.Method}
+}
+
+// Summary describes the progress or the outcome in one line.
+func (e Erasure) Summary() string {
+	switch p := e.Progress; {
+	case e.State == ErasureWaiting:
+		return "the disk is not decommissioned yet"
+	case e.State == ErasurePending:
+		return "the agent has not started yet"
+	case e.State == ErasureErased && e.Result != nil:
+		return fmt.Sprintf("%s, verified (NIST SP 800-88 %s)", e.Result.Method, e.Result.Category)
+	case e.State.Ended():
+		return e.Problem
+	case p == nil:
+		return string(ErasurePhasePreparing)
+	case p.Total > 0:
+		return fmt.Sprintf("%s, %.0f%%", p.Phase, 100*float64(min(p.Done, p.Total))/float64(p.Total))
+	default:
+		return string(p.Phase)
+	}
+}
+
+// An ErasureFilter selects erasures.
+type ErasureFilter struct {
+	Paging
+	NodeID string       `query:"node" maxLength:"256" doc:"ID of a node"`
+	State  ErasureState `query:"state" enum:"waiting,pending,running,erased,failed,canceled,expired" doc:"State"`
+	Search string       `query:"search" maxLength:"256" doc:"Text in the ID, the disk's serial number or WWN, or the node's name, ignoring case"`
+}
+
+// An ErasureCertificate holds a signed JSON document that can be verified offline.
+type ErasureCertificate struct {
+	Document string `json:"document"`
+}
+
+// An ErasureReport is an agent's message about an erasure. It has one of the optional fields.
+type ErasureReport struct {
+	ID string `json:"id" maxLength:"64"`
+	// Start asks for permission to start or resume, and describes the disk as it is now. Its
+	// Path is empty if it is not attached.
+	Start *Disk `json:"start,omitempty"`
+	// Refusal is the reason why the agent will not start, or has stopped.
+	Refusal  string           `json:"refusal,omitempty"`
+	Progress *ErasureProgress `json:"progress,omitempty"`
+	Result   *ErasureResult   `json:"result,omitempty"`
+}
+
+// An ErasureReceipt answers an ErasureReport.
+type ErasureReceipt struct {
+	// Proceed is set while the erasure is running. Otherwise the agent must leave the disk alone.
+	Proceed bool `json:"proceed"`
+}

@@ -1,0 +1,113 @@
+package console
+
+import (
+	"context"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func erasuresPage(r *request) (*page, error) {
+	p := disksSection(r).add(r.filters(
+		field{Name: "search", Label: "Search", Placeholder: "Serial number or machine"},
+		field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.ErasureStates...)}))
+	erasures, err := r.api.Erasures(r.ctx, api.ErasureFilter{Paging: r.paging(), Search: r.query("search"), State: api.ErasureState(r.query("state"))})
+	if err != nil {
+		return p, err
+	}
+	t := newTable(r.emptyUnlessFiltered(empty{Title: "No erasures yet", Text: "You can erase an unadopted disk, or a disk that you remove from the fleet."}, "search", "state"),
+		"Disk", "State", "Machine", "Model", "Size", "Approved")
+	for _, e := range erasures.Items {
+		t.add(e.ID, mono(diskName(e.Disk)), badge(e.State).withDetail(sentence(e.Summary())), text(nodeLink(e.NodeID, e.NodeName).Text), diskModel(e.Disk),
+			text(formatDiskSize(e.Disk.Size)), changedBy(e.ApprovedAt, e.ApprovedBy)).withMenu(
+			r.button("erasure-certificate", "id", e.ID).disabledIf(e.State != api.ErasureErased, "Only a verified erasure has a certificate."),
+			r.button("erasure-cancel", "id", e.ID).disabledIf(e.State.Ended(), "The erasure has ended."))
+	}
+	return p.add(newCard("", t.paginate(r, erasures.Next))), nil
+}
+
+var erasureActions = []*action{
+	{
+		ID: "disk-erase", Label: "Erase", Permission: api.ActErase, Destructive: true, DryRun: true,
+		Build: func(r *request, d *dialog) error {
+			nodeID, name, _ := strings.Cut(r.query("id"), "/")
+			d.Text = "All data on the disk is destroyed. You can cancel only until the agent starts. A verified erasure gets a signed certificate."
+			method := d.choose(field{Name: "method", Label: "Method", Options: append([]choice{{"", "The strongest that is safe for the disk"}}, literalChoices(api.ErasureMethods...)...)})
+			reason := d.auditReason(false)
+			d.Command = command("disk", "erase", option("method", method), reason.option(), orPlaceholder(nodeID, "NODE"), "--", orPlaceholder(name, "DISK"))
+			return buildErasure(d, nodeID, api.EraseDiskRequest{Disk: name, Method: api.ErasureMethod(method)}, reason)
+		},
+	}, {
+		ID: "erasure-cancel", Label: "Cancel erasure", Permission: api.ActErase, Destructive: true, DryRun: true,
+		Build: func(r *request, d *dialog) error {
+			e, err := r.api.Erasure(r.ctx, r.query("id"))
+			if err != nil {
+				return err
+			}
+			cancel := api.CancelErasureRequest{}
+			d.Subject, d.Text = diskName(e.Disk), "If the agent has not started, the disk keeps its data."
+			if e.State == api.ErasureRunning {
+				cancel.Force = d.checkbox(field{Name: "force", Label: "Abandon the running erasure", Help: "The disk is left partly erased, and gets no certificate."}, false)
+			}
+			d.Command, d.Done = command("erasure", "cancel", e.ID, toggle("force", cancel.Force)), "Ended the erasure of "+d.Subject
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.CancelErasure(ctx, e.ID, cancel)) }
+			return nil
+		},
+	}, {
+		ID: "erasure-certificate", Label: "Show certificate", Permission: api.ActNodeRead,
+		Build: func(r *request, d *dialog) error {
+			id := r.query("id")
+			signed, err := r.api.ErasureCertificate(r.ctx, id)
+			d.ReadOnly, d.Wide, d.Command = true, true, command("erasure", "certificate", id)
+			d.Text, d.Details = "Save this text in a file. Anyone who has the CA's certificate can check it with muster erasure verify.", []component{code{"Certificate of erasure", signed.Document}}
+			return err
+		},
+	},
+}
+
+// buildErasure completes a dialog that approves an erasure. Its details name the plan, so the
+// submission fails if the disk has changed since it was shown.
+func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason reasonInput) error {
+	r := d.request
+	p, err := r.api.PlanErasure(r.ctx, nodeID, req.Disk)
+	if err != nil {
+		return err
+	}
+	var contents []string
+	for _, c := range p.Disk.Contents {
+		contents = append(contents, disklayout.DescribeContent(c))
+	}
+	d.Subject = diskName(p.Disk)
+	if req.Removal == "" {
+		d.Details = []component{facts{{"Machine", text(nodeLink(p.NodeID, p.NodeName).Text)}, {"Path", mono(diskPaths(p.Disk))}, {"Model", text(diskModel(p.Disk).Text)}, {"Size", text(formatDiskSize(p.Disk.Size))}}}
+	}
+	d.Details = append(d.Details, notice{Tone: danger, Title: "All data on this disk will be destroyed", Text: "Plan " + abbreviateDigest(p.Digest) + ".", Items: contents})
+	answer, name := p.Confirmation()
+	d.confirmation(name, answer) // the dialog checks it, so a dry run can show a refusal before it is typed
+	d.Done, d.Location = "Approved the erasure of "+d.Subject, "/disks/erasures"
+	d.Run = func(ctx context.Context) error {
+		req.Plan, req.Confirm, req.Reason = p.Digest, answer, reason.value(ctx)
+		return errorOf(r.api.EraseDisk(ctx, nodeID, req))
+	}
+	return nil
+}
+
+// wantsErasure adds the option to erase a disk after its removal.
+func wantsErasure(d *dialog) bool {
+	return d.checkbox(field{Name: "erase", Label: "Erase the disk afterwards", Help: "Its data is destroyed once it is decommissioned."}, false)
+}
+
+// buildRemovalWithErasure completes the dialog of a removal that also erases the disk.
+func buildRemovalWithErasure(d *dialog, k api.NodeDisk, removal api.Event, reason reasonInput) error {
+	verb, whatIf := "graceful-remove", lifecycle.GracefulRemove
+	if removal == lifecycle.ExpungeDisk {
+		verb, whatIf = "expunge", lifecycle.Expunge
+	}
+	d.Command = command("disk", verb, k.ID, reason.option(), "--erase")
+	if _, err := showDiskLoss(d, k, whatIf); err != nil {
+		return err
+	}
+	return buildErasure(d, k.NodeID, api.EraseDiskRequest{Disk: k.ID, Removal: removal}, reason)
+}

@@ -1,0 +1,66 @@
+package console_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestErasureDialogs(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 213, dev.Config{Machines: 1, Linked: true})
+	ctx, v := t.Context(), f.signIn(f.URL(), "alice", api.Admin)
+	eventually := func(what string, done func() bool) {
+		t.Helper()
+		for deadline := time.Now().Add(waitTimeout); !done(); time.Sleep(20 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatalf("timed out waiting for %s", what)
+			}
+		}
+	}
+	erasures := func(state api.ErasureState) []api.Erasure {
+		all, err := api.All(ctx, f.admin.Erasures, api.ErasureFilter{State: state})
+		check(t, err)
+		return all
+	}
+	submit := func(path, confirm string, fields ...string) {
+		previewed := v.post(path, v.get(path).form(append(fields, "preview", "true")...))
+		v.post(path, previewed.form("confirm", confirm))
+	}
+	const serial = "SIM00001-1"
+	var disks []api.NodeDisk
+	eventually("a node whose disk can be removed", func() bool {
+		for r := range api.Each(ctx, f.admin.Registrations, api.RegistrationFilter{}) {
+			if p, err := f.admin.PlanSetup(ctx, r.ServerUUID, api.SetupRequest{}); err == nil && r.State == api.AwaitingSetup {
+				f.admin.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{Plan: p.Digest, Confirm: r.Serial})
+			}
+		}
+		disks, _ = api.All(ctx, f.admin.Disks, api.DiskFilter{Search: serial})
+		if len(disks) == 0 {
+			return false
+		}
+		p, _ := f.admin.PlanErasure(ctx, disks[0].NodeID, serial)
+		_, err := f.admin.EraseDisk(api.WithDryRun(ctx), disks[0].NodeID, api.EraseDiskRequest{Disk: serial, Plan: p.Digest, Confirm: serial, Removal: "remove_disk"})
+		return errors.Is(err, api.ErrDryRun)
+	})
+
+	remove := "/actions/disk-remove?id=" + disks[0].ID
+	if submit(remove, "SIM00001-2", "erase", "on"); len(erasures("")) > 0 {
+		t.Fatal("the serial number of another disk was accepted")
+	}
+	submit(remove, serial, "erase", "on")
+	eventually("the erasure", func() bool { return len(erasures(api.ErasureErased)) == 1 })
+	if text := textOf(v.get("/actions/erasure-certificate?id=" + erasures("")[0].ID).root); !strings.Contains(text, "operator:alice") || !strings.Contains(text, "signature") {
+		t.Errorf("the dialog lacks the certificate:\n%s", text)
+	}
+
+	submit("/actions/disk-erase?id="+disks[0].NodeID+"/"+serial, serial, "method", "nvme_format")
+	eventually("the failure", func() bool { return len(erasures(api.ErasureFailed)) == 1 })
+	if text := textOf(v.get("/disks/erasures").root); !strings.Contains(text, "verified") || !strings.Contains(text, "was not touched") {
+		t.Errorf("the page lacks the outcomes:\n%s", text)
+	}
+}

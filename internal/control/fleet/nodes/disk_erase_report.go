@@ -1,0 +1,98 @@
+package nodes
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/erasure"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// SaveErasureReport handles a report from the caller's agent. A report that is false or comes out
+// of order fails the erasure instead of being rejected, so that the agent does not repeat it.
+func (s *Service) SaveErasureReport(ctx context.Context, now time.Time, by api.Caller, r api.ErasureReport) (receipt api.ErasureReceipt, err error) {
+	err = s.Write(ctx, "saving the report of an erasure", now, by, func(t *store.Tx) error {
+		receipt = api.ErasureReceipt{}
+		t.AllowOverAuditBudget() // it answers an approval
+		e, err := store.FindErasure(t, r.ID)
+		if err != nil && !api.IsCode(err, api.CodeNotFound) {
+			return err
+		}
+		if e.NodeID != by.NodeID || e.State != api.ErasurePending && e.State != api.ErasureRunning {
+			return nil
+		}
+		if expired, err := expireIfOverdue(t, &e); err != nil || expired {
+			return err
+		}
+		err = applyErasureReport(t, &e, r)
+		receipt.Proceed = e.State == api.ErasureRunning
+		return err
+	})
+	return receipt, err
+}
+
+func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error {
+	fail := func(format string, args ...any) error {
+		return t.TransitionErasure(e, lifecycle.FailErasure, fmt.Sprintf("%.1000s", fmt.Sprintf(format, args...)))
+	}
+	switch {
+	case r.Refusal != "":
+		return fail("the agent refused: %s", r.Refusal)
+	case r.Start != nil:
+		if reason, err := startBlocker(t, *e, *r.Start); err != nil {
+			return err
+		} else if reason != "" {
+			return fail("the disk may no longer be erased: %s", reason)
+		}
+		return t.TransitionErasure(e, lifecycle.StartErasure, "")
+	case e.State != api.ErasureRunning:
+		return fail("the agent reported on an erasure that it had no permission to start")
+	case r.Result == nil:
+		t.LastSeenOnly, e.Progress = true, r.Progress
+		return t.PutErasure(e, e.State)
+	case r.Result.Failure != nil:
+		f, data := r.Result.Failure, "the disk was not touched"
+		if f.Modified {
+			data = "the disk may be partly erased"
+		}
+		e.Result = r.Result
+		return fail("%.600s; %s; %s", f.Message, data, f.NextStep)
+	}
+	if err := erasure.CheckResult(e.Request(), *r.Result); err != nil {
+		return fail("the agent's result is not valid: %v", err)
+	}
+	e.Result = r.Result
+	return t.TransitionErasure(e, lifecycle.CompleteErasure, "")
+}
+
+// startBlocker returns the reason why an agent that sees the disk as found must not start or
+// resume e, or "".
+func startBlocker(t *store.Tx, e api.Erasure, found api.Disk) (string, error) {
+	// After a reboot, a drive that is still erasing itself may be missing. The agent waits for it.
+	approved, resuming := e.Disk, e.State == api.ErasureRunning
+	if e.Removal != "" || resuming { // its contents were expected to change
+		approved.Contents = found.Contents
+	}
+	if found.Path == "" && !resuming {
+		return "it is not attached", nil
+	} else if difference := disklayout.Mismatch(approved, found); found.Path != "" && difference != "" {
+		return difference, nil
+	}
+	m, err := t.LoadMachineByNode(e.NodeID)
+	if err != nil {
+		return "", err
+	}
+	records, err := store.FindNodeDisks(t, e.NodeID)
+	if err != nil {
+		return "", err
+	}
+	d := disklayout.Recognize([]api.HardwareDisk{{Disk: e.Disk}}, records)[0]
+	if d.Record.ID != e.DiskID {
+		return "it was adopted after the approval", nil
+	}
+	return erasureBlocker(t, m, d, false)
+}

@@ -1,0 +1,164 @@
+package store
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// ActionApproveErasure is the audit action that creates an erasure. Its later entries are named
+// after the events of its lifecycle.
+const ActionApproveErasure = "approve_erasure"
+
+var (
+	erasureQuery      = db.Define("erasures/get", `SELECT document FROM erasures WHERE erasure_id = $1`)
+	openErasuresQuery = db.Define("erasures/open", `
+SELECT document FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL ORDER BY created_at, erasure_id`)
+	allOpenErasuresQuery = db.Define("erasures/all-open", `SELECT document FROM erasures WHERE deadline >= 0 ORDER BY deadline`)
+	addErasureQuery      = db.Define("erasures/add", `
+INSERT INTO erasures (erasure_id, node_id, identity, names, state, created_at, deadline, document) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
+	setErasureQuery = db.Define("erasures/set", `UPDATE erasures SET state = $3, deadline = $4, document = $5 WHERE erasure_id = $1 AND state = $2`)
+)
+
+// ScanErasure reads the document column of an erasure.
+func ScanErasure(scan func(...any) error) (e api.Erasure, err error) {
+	var document string
+	if err := scan(&document); err != nil {
+		return e, err
+	}
+	err = json.Unmarshal([]byte(document), &e)
+	return e, err
+}
+
+func findErasures(from db.Querier, q *db.Query, args ...any) (all []api.Erasure, err error) {
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		e, err := ScanErasure(scan)
+		all = append(all, e)
+		return err
+	})
+	return all, err
+}
+
+// FindErasure returns an erasure, or a not-found error.
+func FindErasure(from db.Querier, id string) (api.Erasure, error) {
+	all, err := findErasures(from, erasureQuery, id)
+	if err != nil {
+		return api.Erasure{}, err
+	}
+	if len(all) == 0 {
+		return api.Erasure{}, api.Problemf(api.CodeNotFound, "there is no erasure %.64q; see muster erasure ls", id)
+	}
+	return all[0], nil
+}
+
+// FindOpenErasures returns the erasures of a node that have not ended, oldest first.
+func FindOpenErasures(from db.Querier, nodeID string) ([]api.Erasure, error) {
+	return findErasures(from, openErasuresQuery, nodeID)
+}
+
+// encodeErasure sets the times that follow from the state of e, and returns its columns.
+func (t *Tx) encodeErasure(e *api.Erasure) (deadline any, document string, err error) {
+	if e.State.Ended() {
+		e.Deadline, e.Progress, e.EndedAt = nil, nil, new(t.Now.UTC())
+	} else {
+		e.Deadline = new(t.Now.Add(lifecycle.ErasureTimeout(e.State)).UTC())
+		deadline = db.Micros(*e.Deadline)
+	}
+	text, err := json.Marshal(e)
+	return deadline, string(text), err
+}
+
+// AddErasure stores and audits a new erasure.
+func (t *Tx) AddErasure(e *api.Erasure) error {
+	deadline, document, err := t.encodeErasure(e)
+	if err != nil {
+		return err
+	}
+	names := strings.Join([]string{e.Disk.Serial, e.Disk.WWN, e.NodeName}, " ")
+	if _, err := t.Exec(addErasureQuery, e.ID, e.NodeID, e.Disk.PreciseIdentity(), names, string(e.State), db.Micros(t.Now), deadline, document); err != nil {
+		return err
+	}
+	return t.auditErasure(ActionApproveErasure, e, db.Detail{"reason": e.Reason, "epoch": e.Epoch, "plan": e.Digest})
+}
+
+func (t *Tx) auditErasure(action string, e *api.Erasure, detail db.Detail) error {
+	detail["erasure_id"], detail["disk"], detail["to"] = e.ID, e.Disk.Describe(), e.State
+	_, err := t.Audit(action, NodeSubject(e.NodeID), detail)
+	return err
+}
+
+// PutErasure saves an erasure that is stored in state from, and restarts its timeout.
+func (t *Tx) PutErasure(e *api.Erasure, from api.ErasureState) error {
+	deadline, document, err := t.encodeErasure(e)
+	if err != nil {
+		return err
+	}
+	return t.UpdateOne(setErasureQuery, e.ID, string(from), string(e.State), deadline, document)
+}
+
+// TransitionErasure applies and audits an event. If the event ends the erasure without a
+// certificate, problem says why.
+func (t *Tx) TransitionErasure(e *api.Erasure, event api.Event, problem string) error {
+	from := e.State
+	next, allowed := lifecycle.ApplyErasure(from, event)
+	if !allowed {
+		p := api.Problemf(api.CodeConflict, "cannot %s %s: its state is %s", strings.ReplaceAll(string(event), "_", " "), e.ID, from)
+		p.State = string(from)
+		return p
+	}
+	if next == from {
+		return nil
+	}
+	e.State = next
+	detail := db.Detail{"from": from}
+	switch {
+	case next == api.ErasureErased:
+		detail["method"], detail["category"], detail["bytes"] = e.Result.Method, e.Result.Category, e.Result.Bytes
+	case !next.Ended():
+	case from != api.ErasureRunning:
+		e.Problem = problem + "; the disk was not touched"
+	case e.Result != nil && e.Result.Failure != nil:
+		e.Problem = problem // the agent has said what became of the data
+	default:
+		e.Problem = problem + "; the disk may be partly erased"
+	}
+	if e.Problem != "" {
+		detail["problem"] = e.Problem
+	}
+	if err := t.PutErasure(e, from); err != nil {
+		return err
+	}
+	return t.auditErasure(string(event), e, detail)
+}
+
+// syncErasures makes a node's erasures follow a change of the node or of its disks.
+func (t *Tx) syncErasures(n *api.Node, disks []*Disk) error {
+	open, err := FindOpenErasures(t, n.ID)
+	for _, e := range open {
+		i := slices.IndexFunc(disks, func(d *Disk) bool { return d.ID == e.DiskID })
+		switch {
+		case err != nil:
+		case n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned:
+			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the node left the fleet")
+		case e.State != api.ErasureWaiting || i < 0:
+		case disks[i].Policy == api.DiskPolicyInService:
+			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the disk's removal was canceled")
+		case disks[i].State == api.DiskDecommissioned:
+			err = t.TransitionErasure(&e, lifecycle.ReleaseErasure, "")
+		}
+	}
+	return err
+}
+
+// WithdrawErasures ends every erasure that has not ended.
+func (t *Tx) WithdrawErasures(problem string) error {
+	open, err := findErasures(t, allOpenErasuresQuery)
+	for i := 0; i < len(open) && err == nil; i++ {
+		err = t.TransitionErasure(&open[i], lifecycle.WithdrawErasure, problem)
+	}
+	return err
+}

@@ -1,0 +1,75 @@
+package lifecycle
+
+import (
+	"slices"
+	"time"
+
+	"muster.internal/api"
+)
+
+// Events of an erasure. Operators raise CancelErasure and AbandonErasure, the agent causes
+// StartErasure, CompleteErasure and FailErasure, and the control plane raises the others.
+const (
+	ReleaseErasure  api.Event = "release_erasure"
+	StartErasure    api.Event = "start_erasure"
+	CompleteErasure api.Event = "complete_erasure"
+	FailErasure     api.Event = "fail_erasure"
+	CancelErasure   api.Event = "cancel_erasure"
+	AbandonErasure  api.Event = "abandon_erasure"
+	WithdrawErasure api.Event = "withdraw_erasure"
+	ExpireErasure   api.Event = "expire_erasure"
+)
+
+// erasureLifecycle has no field in State, because an erasure outlives its disk and its machine.
+var erasureLifecycle = erasureRows()
+
+func erasureRows() *lifecycle {
+	const (
+		waiting  = api.ErasureWaiting
+		pending  = api.ErasurePending
+		running  = api.ErasureRunning
+		erased   = api.ErasureErased
+		failed   = api.ErasureFailed
+		canceled = api.ErasureCanceled
+		expired  = api.ErasureExpired
+	)
+	type R = row[api.ErasureState]
+	type X = stateExit[api.ErasureState]
+	return define("erasure", "one approved attempt to erase a disk", perApproval, nil,
+		[]stateDef[api.ErasureState]{
+			{State: waiting, Doc: "approved along with a removal that is not complete", End: &X{After: 7 * 24 * time.Hour, Raises: ExpireErasure, Leads: expired, Out: CancelErasure}},
+			{State: pending, Doc: "offered to the agent, which has not touched the disk", End: &X{After: time.Hour, Raises: ExpireErasure, Leads: expired, Out: CancelErasure}},
+			{State: running, Doc: "the agent is erasing or verifying; each of its reports restarts the timeout", End: &X{After: 24 * time.Hour, Raises: ExpireErasure, Leads: failed, Out: AbandonErasure}},
+			{State: erased, Doc: "erased and verified; only this state has a certificate"},
+			{State: failed, Doc: "not verified; the disk may still hold data"},
+			{State: canceled, Doc: "ended before it started"},
+			{State: expired, Doc: "not started in time"},
+		}, []R{
+			{On: ReleaseErasure, From: in(waiting), To: pending, Doc: "the disk was decommissioned"},
+			{On: StartErasure, From: in(pending), To: running, Doc: "every condition of the approval is checked again"},
+			{On: StartErasure, From: in(running), Already: true, Doc: "the agent resumes"},
+			{On: CompleteErasure, From: in(running), To: erased},
+			{On: FailErasure, From: in(pending, running), To: failed},
+			{On: CancelErasure, From: in(waiting, pending), To: canceled},
+			{On: CancelErasure, From: in(canceled), Already: true},
+			{On: AbandonErasure, From: in(running), To: failed},
+			{On: WithdrawErasure, From: in(waiting, pending), To: canceled, Doc: "the removal was canceled, the node left, or the database went back in time"},
+			{On: WithdrawErasure, From: in(running), To: failed},
+			{On: ExpireErasure, From: in(waiting, pending), To: expired},
+			{On: ExpireErasure, From: in(running), To: failed},
+		})
+}
+
+// ApplyErasure returns an erasure's state after event e, and whether e is allowed in state s.
+func ApplyErasure(s api.ErasureState, e api.Event) (next api.ErasureState, allowed bool) {
+	return applyAlone(erasureLifecycle, s, e)
+}
+
+// ErasureTimeout returns how long an erasure may stay in state s, or 0 if s is final.
+func ErasureTimeout(s api.ErasureState) time.Duration {
+	i := slices.IndexFunc(erasureLifecycle.states, func(d anyStateDef) bool { return d.State == string(s) })
+	if i < 0 || erasureLifecycle.states[i].End == nil {
+		return 0
+	}
+	return erasureLifecycle.states[i].End.After
+}
