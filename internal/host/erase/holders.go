@@ -186,7 +186,7 @@ func (e *eraser) checkVolumeGroups(s stack) error {
 		group := strings.Join([]string{id[:6], id[6:10], id[10:14], id[14:18], id[18:22], id[22:26], id[26:32]}, "-")
 		for _, dir := range s {
 			if bytes.Contains(readLVMMetadata(e.node(dir)), []byte(group)) {
-				return inUse("take it out with vgreduce, or deactivate the group with vgchange -an",
+				return inUse("take it out with vgreduce and pvremove, or deactivate the group with vgchange -an",
 					"%s is in the volume group of %s, which is active on another disk", e.describe(dir), e.describe(volume))
 			}
 		}
