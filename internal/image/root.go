@@ -28,9 +28,9 @@ import (
 var rootPackages = strings.Fields(`systemd-sysv dbus udev kmod login iproute2 iputils-ping libnss-myhostname
 	systemd-timesyncd ca-certificates openssh-server btrfs-progs`)
 
-// rescuePackages lists the disk repair tools. Rescue mode runs them from the root file
-// system, so that the initrd stays small.
-var rescuePackages = strings.Fields("e2fsprogs xfsprogs smartmontools nvme-cli fdisk mdadm")
+// rescuePackages lists the disk repair and erasure tools. Rescue mode runs them from the
+// root file system, so that the initrd stays small.
+var rescuePackages = strings.Fields("e2fsprogs xfsprogs smartmontools nvme-cli hdparm sg3-utils fdisk mdadm")
 
 // rootTools lists what an administrator expects to find on a server. Python is also
 // what Ansible needs.
@@ -112,6 +112,7 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 		`chroot "$1" depmod ` + g.version,
 		`chroot "$1" systemctl --quiet enable systemd-networkd.service`,
 		`for u in ` + strings.Join(unrequestedUnits, " ") + `; do find "$1/etc/systemd/system" -type l -lname "*/$u" -delete; done`,
+		`rm -f "$1/usr/lib/udev/rules.d/85-hdparm.rules"`, // it changes the power management of every drive
 		`chroot "$1" systemctl --quiet mask zfs-fuse.service zfs-import-cache.service zfs-import-scan.service`,
 	} {
 		args = append(args, "--customize-hook="+hook)
