@@ -103,13 +103,14 @@ const (
 	ActMachineChange       Action = "machine_change"  // notes and expected machines
 	ActIdentityChange      Action = "identity_change" // decide which hardware is which machine
 	ActNodeRead            Action = "node_read"
-	ActNodeChange          Action = "node_change"   // change the policy of nodes and disks
-	ActLogRead             Action = "log_read"      // read logs, which may contain secrets
-	ActExpunge             Action = "expunge"       // expunge a node or disk, or readmit an expunged machine
-	ActErase               Action = "erase"         // erase a disk, or cancel that
-	ActRootPassword        Action = "root_password" // set root's credentials: a machine's password, or the boot policy's SSH keys
-	ActPower               Action = "power"         // switch machines through their BMCs
-	ActBMCManage           Action = "bmc_manage"    // confirm and remove BMCs, and mark machines as fleet-owned or shared
+	ActNodeChange          Action = "node_change"    // change the policy of nodes and disks
+	ActLogRead             Action = "log_read"       // read logs, which may contain secrets
+	ActExpunge             Action = "expunge"        // expunge a node or disk, or readmit an expunged machine
+	ActErase               Action = "erase"          // erase a disk, or cancel that
+	ActRootPassword        Action = "root_password"  // set root's credentials: a machine's password, or the boot policy's SSH keys
+	ActPower               Action = "power"          // switch machines through their BMCs
+	ActBMCManage           Action = "bmc_manage"     // confirm and remove BMCs, and mark machines as fleet-owned or shared
+	ActSerialConsole       Action = "serial_console" // use a machine's firmware, boot loader and login prompt
 	ActTicketIssue         Action = "ticket_issue"
 	ActEnrollmentRead      Action = "enrollment_read" // read enrollment windows and enrollment tokens
 	ActEnrollmentChange    Action = "enrollment_change"
@@ -181,6 +182,7 @@ var accessTable = map[Action]struct {
 	ActRootPassword:        {roles: []Role{Admin}},
 	ActPower:               {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActBMCManage:           {roles: []Role{Admin}},
+	ActSerialConsole:       {roles: []Role{Admin}},
 	ActTicketIssue:         {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActEnrollmentRead:      {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActEnrollmentChange:    {roles: []Role{Admin}},

@@ -28,6 +28,7 @@ type Fleet interface {
 	NodeService
 	PowerService
 	LogService
+	SerialConsoleService
 	NodeEndpointService
 	DiskService
 	ErasureService

@@ -143,7 +143,8 @@ type ConfirmBMCRequest struct {
 	Password string      `json:"password"`
 	// Fingerprint is the certificate to pin. Redfish requires it.
 	Fingerprint string `json:"fingerprint,omitempty"`
-	// AllowCipherSuite3 permits IPMI's SHA-1 suite, for a BMC that lacks suite 17.
+	// AllowCipherSuite3 permits IPMI's SHA-1 suite, for a BMC that lacks suite 17. With Redfish,
+	// it applies to the serial console.
 	AllowCipherSuite3 bool `json:"allow_cipher_suite_3,omitempty"`
 }
 

@@ -28,18 +28,23 @@ type Musterd struct {
 	Token string // the token that Admin uses
 
 	program, address, store string
+	flags                   []string
 	cmd                     *exec.Cmd
 }
 
 // Start creates a control plane with SQLite in a temporary directory, starts it and logs in.
-func Start(ctx context.Context, program string) (*Musterd, error) { return StartOn(ctx, program, "") }
+// flags are passed to the server.
+func Start(ctx context.Context, program string, flags ...string) (*Musterd, error) {
+	return StartOn(ctx, program, "", flags...)
+}
 
 // StartOn is like Start, but uses the empty PostgreSQL database at the URL store, if set.
-func StartOn(ctx context.Context, program, store string) (*Musterd, error) {
+func StartOn(ctx context.Context, program, store string, flags ...string) (*Musterd, error) {
 	m, err := newMusterd(program, store)
 	if err != nil {
 		return nil, err
 	}
+	m.flags = flags
 	if err = m.Serve(ctx); err == nil {
 		err = m.login(ctx)
 	}
@@ -97,7 +102,7 @@ func (m *Musterd) arguments(more ...string) []string {
 
 // Serve starts the process and waits until it accepts connections.
 func (m *Musterd) Serve(ctx context.Context) error {
-	m.cmd = exec.Command(m.program, m.arguments("--listen", m.address, "--advertise", m.URL())...)
+	m.cmd = exec.Command(m.program, append(m.arguments("--listen", m.address, "--advertise", m.URL()), m.flags...)...)
 	log, err := os.OpenFile(filepath.Join(m.Dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err

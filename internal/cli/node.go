@@ -26,7 +26,7 @@ registration, host, vendor, model and serial. The command lists the matching nod
 asks you to type their count. A failure on one node does not stop the others,
 except with --wait.`)
 	return addHelpSections(c,
-		newHelpSection("Inspection", a.nodeLs(), a.nodeShow(), a.nodeLogs(), a.nodeInventory()),
+		newHelpSection("Inspection", a.nodeLs(), a.nodeShow(), a.nodeLogs(), a.nodeConsole(), a.nodeInventory()),
 		newHelpSection("Label and Capacity", a.nodeLabel(), a.nodeRename(), selectable(a.nodeNote()), selectable(a.nodeReservoir())),
 		newHelpSection("Configuration", selectable(a.nodeDeclare()), a.nodeDeclaration(), selectable(a.nodeReport()), a.nodeOwned(), selectable(a.nodeResolve())),
 		newHelpSection("Maintenance",

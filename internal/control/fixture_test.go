@@ -141,6 +141,7 @@ func (p *testServer) start() {
 	}
 	c, err := control.Open(p.Context(), control.Config{
 		WebhookAllow: allow,
+		BMCAllow:     allow,
 		Dir:          p.dir, Store: p.store, Listen: testbed.Address(), Now: now, SystemClock: p.systemClock, Provider: p.provider, Budget: &api.Budget{},
 		Log: slog.New(slog.NewTextHandler(p.log, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})

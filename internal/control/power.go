@@ -141,8 +141,6 @@ func normalizeBMC(r *api.ConfirmBMCRequest) error {
 		return api.Invalid("fingerprint", "must be the SHA-256 of the BMC's certificate, as 64 hexadecimal digits")
 	case !redfish && r.Fingerprint != "":
 		return api.Invalid("fingerprint", "applies only to redfish; IPMI has no certificate")
-	case redfish && r.AllowCipherSuite3:
-		return api.Invalid("allow_cipher_suite_3", "applies only to ipmi")
 	}
 	return nil
 }

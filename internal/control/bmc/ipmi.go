@@ -19,10 +19,13 @@ import (
 	"github.com/google/uuid"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // IPMI runs over UDP, so a request is repeated until RequestTimeout has passed.
 const ipmiRetryInterval = 2 * time.Second
+
+const ipmiKeepalive = 10 * time.Second
 
 // IPMI completion codes.
 const (
@@ -85,7 +88,7 @@ func connectIPMI(ctx context.Context, e Endpoint, expected Identity) (driver, er
 }
 
 // logIn opens a session. It does not use go-ipmi's Connect, which hides the cause of a
-// failure and starts a goroutine that competes with the console for packets.
+// failure and cannot be told to refuse weaker algorithms than it asked for.
 func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	e := d.endpoint
 	host, port, err := splitAddress(e.Address, ipmiPort)
@@ -338,7 +341,8 @@ func (d *ipmiDriver) console(ctx context.Context) (io.ReadWriteCloser, error) {
 	context.AfterFunc(ctx, func() { screenOut.Close() })
 	go func() {
 		defer close(done)
-		defer cancel()
+		var keepalive sync.WaitGroup
+		keepalive.Go(func() { d.keepAlive(ctx) })
 		err := d.client.SOLStream(ctx, keysIn, screenOut, nil)
 		if ctx.Err() != nil {
 			err = nil
@@ -347,6 +351,8 @@ func (d *ipmiDriver) console(ctx context.Context) (io.ReadWriteCloser, error) {
 		}
 		keysIn.CloseWithError(cmp.Or(err, io.ErrClosedPipe))
 		screenOut.CloseWithError(err)
+		cancel()
+		keepalive.Wait()
 		ctx, cancel := context.WithTimeout(context.Background(), logoutTimeout)
 		defer cancel()
 		// If this fails, closing the session deactivates the payload.
@@ -354,6 +360,14 @@ func (d *ipmiDriver) console(ctx context.Context) (io.ReadWriteCloser, error) {
 	}()
 	d.sol = c
 	return c, nil
+}
+
+// keepAlive sends a command now and then, because some BMCs let a session expire that carries
+// only the console. The BMC repeats any output that arrives meanwhile.
+func (d *ipmiDriver) keepAlive(ctx context.Context) {
+	for ctxtime.Sleep(ctx, ipmiKeepalive) == nil {
+		d.client.GetDeviceID(ctx) // the console reports a failure
+	}
 }
 
 // A solConsole is an active serial-over-LAN payload.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"net"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -98,6 +99,18 @@ func TestIPMIConsole(t *testing.T) {
 		}
 		check(t, c.Close())
 	}
+}
+
+func TestIPMIIdleConsole(t *testing.T) {
+	if os.Getenv("MUSTER_SLOW") == "" {
+		t.Skip("outlasts ipmi_sim's session timeout: set MUSTER_SLOW=1 to run it")
+	}
+	_, _, e := startIPMISim(t)
+	console, err := connect(t, e).Console(t.Context())
+	check(t, err)
+	defer time.AfterFunc(65*time.Second, func() { io.WriteString(console, "a") }).Stop()
+	_, err = io.ReadFull(console, make([]byte, 1))
+	check(t, err)
 }
 
 func TestRedfishConsoleUsesIPMI(t *testing.T) {

@@ -63,6 +63,8 @@ func New(apiHandler http.Handler, o Options) *Console {
 	c.mux.Handle("GET /actions/{action}", c.withSession(serveAction))
 	c.mux.Handle("POST /actions/{action}", c.withSession(serveAction))
 	c.mux.Handle("GET /logs/stream", c.withSession(serveLogStream))
+	c.mux.Handle("POST /serial/stream", c.withSession(serveSerialStream))
+	c.mux.Handle("POST /serial/input", c.withSession(serveSerialInput))
 	c.mux.HandleFunc("GET /static/", serveAsset)
 	c.registerSessionRoutes()
 	return c

@@ -62,6 +62,8 @@ type page struct {
 	Body     []component
 	// Static pages are too expensive to reload every few seconds. They have a Refresh button.
 	Static bool
+	// InlineStyles relaxes the content security policy for xterm.js, which writes style elements.
+	InlineStyles bool
 }
 
 // add appends components to the page's body.
@@ -140,6 +142,9 @@ type layout struct {
 func (l layout) HasPassword() bool { return !api.IsSSOOperator(l.Operator.Name) }
 
 func (r *request) writePage(status int, p *page) {
+	if p.InlineStyles {
+		r.w.Header().Set("Content-Security-Policy", strings.Replace(contentSecurityPolicy, "style-src 'self'", "style-src 'self' 'unsafe-inline'", 1))
+	}
 	template := "layout"
 	if isPartial(r.Request) {
 		template = "content"

@@ -20,6 +20,7 @@ func allPages() map[string]pageFunc {
 		"/machines/{ref}/setup":         machineTab(machineSetupTab),
 		"/machines/{ref}/configuration": machineTab(machineConfigurationTab),
 		"/machines/{ref}/logs":          machineTab(machineLogsTab),
+		"/machines/{ref}/console":       machineTab(machineConsoleTab),
 		"/machines/{ref}/lifecycles":    machineTab(machineLifecyclesTab),
 		"/machines/{ref}/timeline":      machineTab(machineTimelineTab),
 

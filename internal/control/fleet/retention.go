@@ -56,6 +56,7 @@ var retentionRules = []retentionRule{
 	{"node_links node_mirrors node_reports node_commands node_holds own_declarations delivery_failures log_excerpts secret_uses secret_pins", "Per node; new rows replace the old ones."},
 	{"erasures", "One per approved erasure. Kept, because certificates of erasure are made from them."},
 	{"declarations", fmt.Sprintf("The last %d of each node.", store.MaxDeclarations)},
+	{"serial_sessions", "Only open sessions. One that a crashed replica left is deleted when the next is opened."},
 	{"log_streams", "Only open streams."},
 	{"grants", "Until " + days(historyRetention) + " after their revocation."},
 

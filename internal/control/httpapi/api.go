@@ -179,6 +179,7 @@ func (a *API) registerRoutes() {
 	a.registerPackageRoutes()
 	a.registerNodeRoutes()
 	a.registerLogRoutes()
+	a.registerSerialRoutes()
 	a.registerNodeEndpointRoutes()
 	a.registerDiskRoutes()
 	a.registerErasureRoutes()

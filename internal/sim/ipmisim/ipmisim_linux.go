@@ -195,3 +195,23 @@ func (b *BMC) IgnoreActions() {
 	defer b.mu.Unlock()
 	b.ignore = true
 }
+
+// AddMachine imports an expected machine with the given hostname, and confirms a new BMC for
+// it. Its serial port echoes in upper case. AddMachine returns the machine's ID.
+func AddMachine(t testing.TB, f api.Fleet, hostname string) string {
+	t.Helper()
+	c := Config{UUID: "3b9e41d7-12c4-4a6f-8e55-0cc47a000001", Serial: "SN-" + hostname, Username: "admin", Password: "ipmi-password", Machine: &redfish.Switch{}}
+	b := Start(t, c)
+	if _, err := f.ImportMachines(t.Context(), api.MachineImport{Rows: []api.ExpectedRow{{Serial: c.Serial, Hostname: hostname}}}); err != nil {
+		t.Fatal(err)
+	}
+	page, err := f.ExpectedMachines(t.Context(), api.ExpectedMachineFilter{Search: c.Serial})
+	if err != nil || len(page.Items) != 1 {
+		t.Fatalf("expected machines: %v, %v", page.Items, err)
+	}
+	id := page.Items[0].ID
+	if _, err := f.ConfirmBMC(t.Context(), id, api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: b.Address, Username: c.Username, Password: c.Password, AllowCipherSuite3: true}); err != nil {
+		t.Fatal(err)
+	}
+	return id
+}

@@ -80,6 +80,7 @@ async function refresh() {
   showConnection(outcome);
   updateSelection();
   followLog();
+  loadTerminal();
   content.querySelectorAll(":popover-open").forEach(placeMenu); // its row may have moved
   scheduleRefresh();
 }
@@ -245,6 +246,23 @@ function followLog() {
 }
 
 followLog();
+
+// Serial console
+
+// The page's content security policy depends on whether it has a terminal, so one that
+// appears in a live update needs a reload.
+const hadTerminal = Boolean(content.querySelector(".serial"));
+const terminals = new WeakSet();
+
+function loadTerminal() {
+  const view = content.querySelector(".serial");
+  if (!view || terminals.has(view)) return;
+  if (!hadTerminal) return location.reload();
+  terminals.add(view);
+  import(view.dataset.script).then(({ mountTerminal }) => mountTerminal(view));
+}
+
+loadTerminal();
 
 // Events
 

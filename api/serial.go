@@ -1,0 +1,42 @@
+package api
+
+import (
+	"context"
+	"time"
+)
+
+// SerialConsoleService relays a machine's serial console from its BMC. A machine has one
+// session at a time. Opening and closing are audited; keys and output are not recorded.
+type SerialConsoleService interface {
+	// OpenSerialConsole starts a session and calls f with its output until ctx ends, f
+	// fails, or the caller's credential is revoked. The first call of f has no data, nor
+	// have those that keep the connection alive. A machine is named as in PowerService.
+	OpenSerialConsole(ctx context.Context, machine string, r SerialConsoleRequest, f func(SerialOutput) error) error
+	// SendSerialInput types into a session. It needs the credential that opened it.
+	SendSerialInput(ctx context.Context, sessionID string, in SerialInput) error
+}
+
+// Limits of a serial console session.
+const (
+	MaxSerialInput    = 4096      // bytes in one SerialInput
+	SerialIdleTimeout = time.Hour // without input
+)
+
+// A SerialConsoleRequest opens a serial console.
+type SerialConsoleRequest struct {
+	// TakeOver ends another operator's session instead of failing.
+	TakeOver bool
+}
+
+// SerialOutput is what a machine wrote to its serial port. It is untrusted and unfiltered.
+type SerialOutput struct {
+	SessionID string `json:"session_id"`
+	Data      []byte `json:"data,omitempty"`
+}
+
+// SerialInput is a piece of a session's input.
+type SerialInput struct {
+	// Offset is the number of bytes sent before, so that a repeated request types nothing twice.
+	Offset int64  `json:"offset"`
+	Data   []byte `json:"data"`
+}

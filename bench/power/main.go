@@ -1,0 +1,96 @@
+//go:build linux
+
+// Power benchmarks power control when some BMCs hang. It confirms simulated Redfish BMCs
+// with a musterd in a process of its own, and powers their machines off in pairs of rounds.
+//
+// In one round of a pair, a tenth of the BMCs accept connections and never answer. In the
+// other, the request leaves those machines out, so the rest do the same work in both. The
+// benchmark compares the time until musterd has seen the last of the rest off, and fails
+// if the median ratio exceeds the goal.
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/bench/measure"
+	"muster.internal/bench/plane"
+)
+
+const goal = 1.2
+
+func main() {
+	bmcs := flag.Int("bmcs", 1000, "number of BMCs, from 10 to 1000")
+	rounds := flag.Int("rounds", 7, "number of pairs of rounds")
+	musterd := flag.String("musterd", "bin/musterd", "`path` of musterd")
+	flag.Parse()
+	if *bmcs < hangingShare || *bmcs > api.MaxPowerMachines || *rounds < 1 {
+		flag.Usage()
+		os.Exit(2)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	pairs, err := run(ctx, *musterd, *bmcs, *rounds)
+	stop()
+	if err == nil {
+		err = judge(os.Stdout, pairs)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "power:", err)
+		os.Exit(1)
+	}
+}
+
+// A pair holds the times of the working BMCs, without and with hanging ones.
+type pair struct{ alone, withHanging time.Duration }
+
+func run(ctx context.Context, musterd string, bmcs, rounds int) (pairs []pair, _ error) {
+	m, err := plane.Start(ctx, musterd, "--bmc-allow", "127.0.0.0/8")
+	if err != nil {
+		return nil, err
+	}
+	defer m.Close()
+	h := &hall{admin: m.Admin}
+	defer h.close()
+	if err := h.build(ctx, bmcs); err != nil {
+		return nil, err
+	}
+	for i := range rounds {
+		var p pair
+		for _, hang := range []bool{i%2 == 0, i%2 != 0} { // the order alternates
+			took, err := h.powerOff(ctx, hang)
+			if err != nil {
+				return nil, err
+			}
+			if hang {
+				p.withHanging = took
+			} else {
+				p.alone = took
+			}
+		}
+		pairs = append(pairs, p)
+	}
+	return pairs, nil
+}
+
+// judge prints the results, and returns an error if they miss the goal.
+func judge(w io.Writer, pairs []pair) error {
+	var ratios []float64
+	fmt.Fprintln(w, "  alone  with hanging  ratio")
+	for i, p := range pairs {
+		ratios = append(ratios, p.withHanging.Seconds()/p.alone.Seconds())
+		fmt.Fprintf(w, "%5.2f s  %10.2f s  %5.2f\n", p.alone.Seconds(), p.withHanging.Seconds(), ratios[i])
+	}
+	ratio := measure.Median(ratios)
+	fmt.Fprintf(w, "median ratio %.2f, goal at most %.1f\n", ratio, goal)
+	if ratio > goal {
+		return fmt.Errorf("hanging BMCs slow the others by a factor of %.2f", ratio)
+	}
+	return nil
+}

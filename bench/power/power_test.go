@@ -1,0 +1,33 @@
+//go:build linux
+
+package main
+
+import (
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+func TestSmallHall(t *testing.T) {
+	if os.Getenv("MUSTER_SLOW") == "" {
+		t.Skip("builds musterd: set MUSTER_SLOW=1 to run it")
+	}
+	musterd := filepath.Join(t.TempDir(), "musterd")
+	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", musterd, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	if pairs, err := run(t.Context(), musterd, 20, 1); err != nil || pairs[0].alone <= 0 || pairs[0].withHanging <= 0 {
+		t.Errorf("got %v, %v", pairs, err)
+	}
+}
+
+func TestJudge(t *testing.T) {
+	if err := judge(io.Discard, []pair{{10, 11}, {10, 30}, {10, 9}}); err != nil {
+		t.Errorf("one outlier: %v", err)
+	}
+	if judge(io.Discard, []pair{{10, 13}, {10, 13}, {10, 9}}) == nil {
+		t.Error("a median ratio of 1.3 met the goal")
+	}
+}

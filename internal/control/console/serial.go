@@ -1,0 +1,71 @@
+package console
+
+import (
+	"encoding/json"
+	"net/http"
+	"strconv"
+
+	"muster.internal/api"
+)
+
+// A terminalView is filled by terminal.js. Only its buttons open a session, so loading the
+// page changes nothing.
+type terminalView struct{ Machine, CSRF string }
+
+func (terminalView) template() string { return "terminal" }
+
+func machineConsoleTab(r *request, p *page, m api.MachineDetail) error {
+	if !r.may(api.ActSerialConsole) {
+		p.add(newCard("", empty{Title: "Your role cannot use the serial console", Text: "It controls the firmware and the boot loader, so it requires the admin role."}))
+		return nil
+	}
+	var power api.MachinePower
+	if id := powerID(m.MachineView); id != "" {
+		var err error
+		if power, err = r.api.MachinePower(r.ctx, id); err != nil {
+			return err
+		}
+	}
+	if power.BMC == nil {
+		p.add(newCard("", empty{Title: "No serial console", Text: "The console comes from the machine's BMC. Confirm a BMC first."}))
+		return nil
+	}
+	p.InlineStyles = true
+	p.add(card{Title: "Serial console", Note: "connecting is recorded in the audit log; Ctrl-] disconnects", Body: []component{terminalView{power.ID, r.csrf}}})
+	return nil
+}
+
+// A terminalEvent is one line of the response of serveSerialStream. The last one has End set.
+type terminalEvent struct {
+	api.SerialOutput
+	End string `json:"end,omitempty"`
+}
+
+// serveSerialStream opens a serial console and streams it as lines of JSON.
+func serveSerialStream(r *request) {
+	r.w.Header().Set("Content-Type", "application/x-ndjson")
+	r.w.Header().Set("X-Accel-Buffering", "no")
+	ctl := http.NewResponseController(r.w)
+	send := func(e terminalEvent) error {
+		limitWrite(r.w)
+		json.NewEncoder(r.w).Encode(e) // Flush reports a failure
+		return ctl.Flush()
+	}
+	request := api.SerialConsoleRequest{TakeOver: r.PostForm.Get("take_over") == "true"}
+	err := r.api.OpenSerialConsole(r.ctx, r.PostForm.Get("machine"), request, func(out api.SerialOutput) error { return send(terminalEvent{SerialOutput: out}) })
+	if err != nil && r.ctx.Err() == nil {
+		send(terminalEvent{End: clean(sentence(r.console.toProblem(err).Error()))})
+	}
+}
+
+// serveSerialInput types the form's data into a session.
+func serveSerialInput(r *request) {
+	offset, _ := strconv.ParseInt(r.PostForm.Get("offset"), 10, 64)
+	err := r.api.SendSerialInput(r.ctx, r.PostForm.Get("session"), api.SerialInput{Offset: offset, Data: []byte(r.PostForm.Get("data"))})
+	if err != nil {
+		problem := r.console.toProblem(err)
+		http.Error(r.w, clean(sentence(problem.Error())), problem.Status)
+		return
+	}
+	r.w.WriteHeader(http.StatusNoContent)
+}
