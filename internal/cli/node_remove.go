@@ -19,7 +19,7 @@ func (a *app) nodeExpunge() *cobra.Command {
 		Long: `Immediately and permanently remove a failed, lost or stolen node. Its key is revoked,
 its boot records are no longer served, its disks are expunged and its placements are
 lost. A tombstone blocks the machine from registering until an operator readmits it.
-This cannot be undone.
+Until then, a fleet-owned machine is kept powered off. This cannot be undone.
 
 Expunge does not wait for other schedulers' claims. To remove a working node, use
 graceful-remove.

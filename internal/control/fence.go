@@ -27,6 +27,10 @@ func (s session) ConfirmStopped(ctx context.Context, c api.StopConfirmation) (ap
 	return s.store.ConfirmStopped(ctx, now, by)
 }
 
+func (c *Control) enforceFences(ctx context.Context) error {
+	return c.store.EnforceFences(ctx, c.now())
+}
+
 // expungeSteps returns the progress of a node's expunge, or nil if there is none to show.
 func (s session) expungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.ExpungeStep, error) {
 	if d.Fence == nil {
@@ -36,6 +40,11 @@ func (s session) expungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.Exp
 	_, target, err := s.store.Target(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if d.Expunged != nil {
+		if in.Power, err = s.store.MachinePower(ctx, s.now(), d.ServerUUID); err != nil {
+			return nil, err
+		}
 	}
 	if target != nil {
 		if i := slices.IndexFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == d.ID }); i >= 0 {

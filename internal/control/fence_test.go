@@ -3,11 +3,14 @@ package control_test
 import (
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sim/redfish"
 )
 
 func (w *worker) fence() {
@@ -132,5 +135,76 @@ func TestFenceByAgent(t *testing.T) {
 	lost.expunge()
 	if _, err := confirm(oldKey); err != nil || !lost.detail().Unfenced() {
 		t.Errorf("after a confirmation with an earlier key: %+v, %v", lost.detail().Fence, err)
+	}
+}
+
+// A powerSwitch is a machine that has only a power state.
+type powerSwitch struct{ off atomic.Bool }
+
+func (s *powerSwitch) PoweredOn() bool      { return !s.off.Load() }
+func (s *powerSwitch) PowerOn(string) error { s.off.Store(false); return nil }
+func (s *powerSwitch) PowerOff() error      { s.off.Store(true); return nil }
+
+func TestFenceByPower(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, postgresURL(t))
+	f, lost := newSingleton(p)
+	machine := new(powerSwitch)
+	bmc := redfish.New(redfish.Config{UUID: lost.uuid, Username: "root", Password: "secret", Machine: machine})
+	address, fingerprint, stop := bmc.Listen()
+	defer stop()
+	_, err := p.admin.SetOwnership(t.Context(), lost.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
+	f.ok(err)
+	_, err = p.admin.ConfirmBMC(t.Context(), lost.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
+	f.ok(err)
+	audited := func(action string) int {
+		entries, err := api.All(t.Context(), f.s.Audit, api.AuditFilter{})
+		f.ok(err)
+		return len(slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != action }))
+	}
+
+	bmc.SetIdentity("00000000-0000-4000-8000-00000000beef", "another") // every call fails
+	lost.expunge()
+	f.waitFor("the power-off fails", func() bool { return audited("power_failed") > 0 })
+	f.waitForFence(lost)
+	if got := lost.steps(); got != "done done waiting waiting waiting" || !machine.PoweredOn() {
+		t.Errorf("with a failing BMC, the steps are %s and the machine is on: %v", got, machine.PoweredOn())
+	}
+
+	bmc.SetIdentity(lost.uuid, "")
+	p.advance(61 * time.Second)
+	f.waitForReplacement(lost, api.FencePowerOff)
+	if machine.PoweredOn() {
+		t.Error("the node was fenced, but its machine is on")
+	}
+
+	machine.off.Store(false)
+	p.advance(61 * time.Second)
+	f.waitFor("the machine is off again", func() bool { return audited("power_succeeded") == 2 })
+	if n := audited("expunged_seen_on"); n != 1 || machine.PoweredOn() {
+		t.Errorf("%d events, and the machine is on: %v", n, machine.PoweredOn())
+	}
+	confirm := func() bool {
+		r, err := p.admin.ConfirmStopped(t.Context(), api.StopConfirmation{APIKey: lost.key})
+		f.ok(err)
+		return r.PowerOff
+	}
+	if !confirm() {
+		t.Error("the agent of a fleet-owned machine is not told to power off")
+	}
+
+	_, err = p.admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
+	f.ok(err)
+	machine.off.Store(false)
+	p.advance(61 * time.Second)
+	f.waitFor("the machine is seen on", func() bool {
+		power, err := p.admin.MachinePower(t.Context(), lost.uuid)
+		f.ok(err)
+		return power.State == api.PowerOn
+	})
+	requests := audited("request_power")
+	f.ok(f.s.EnforceFences(t.Context(), time.Now().Add(183*time.Second)))
+	if confirm() || audited("request_power") != requests || !machine.PoweredOn() {
+		t.Error("a readmitted machine is powered off")
 	}
 }

@@ -81,6 +81,9 @@ func (c *Control) Start() error {
 	s.done.Go(func() {
 		c.runEveryTick(ctx, c.saveLocalHistory, "cannot save a checkpoint in the state directory; will retry")
 	})
+	s.done.Go(func() {
+		c.runEveryTick(ctx, c.unlessRecovering(c.enforceFences), "cannot fence expunged machines; will retry")
+	})
 	s.done.Go(func() { c.runRefusalLog(ctx) })
 	s.done.Go(func() { c.runRetention(ctx) })
 	s.done.Go(func() { c.runWebhooks(ctx) })

@@ -152,7 +152,7 @@ var nodeActions = []machineAction{
 		action:  action{ID: "node-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true},
 		Blocker: nodeAccepts(lifecycle.Expunge),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text = "For a failed, lost or stolen machine. Its key is revoked at once, its disks are expunged and its placements are lost. This cannot be undone."
+			d.Text = "For a failed, lost or stolen machine. Its key is revoked at once, its disks are expunged and its placements are lost. A fleet-owned machine is powered off. This cannot be undone."
 			if m.Connected {
 				d.Details = append(d.Details, notice{Tone: danger, Title: "This node is connected", Text: "To keep its data and avoid an outage, remove it from the fleet instead."})
 			}

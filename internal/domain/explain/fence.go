@@ -14,6 +14,7 @@ import (
 type ExpungeInput struct {
 	Node  *api.NodeDetail    // its Fence is not nil
 	Share *api.BlueprintNode // the node in the target blueprint, or nil
+	Power api.MachinePower   // zero once the machine has no tombstone
 	// Placements holds all placements, including ended ones, of each service that the node lost.
 	Placements map[string][]api.PlacementRecord
 }
@@ -50,7 +51,29 @@ func (in *ExpungeInput) isPlanned() bool {
 }
 
 func (in *ExpungeInput) powerStep() api.ExpungeStep {
-	return api.ExpungeStep{Name: api.StepPowerOff, State: api.StepSkipped, Detail: "muster does not control this machine's power"}
+	n, p := in.Node, &in.Power
+	failure := p.Error
+	if o := p.Operation; failure == "" && o != nil && o.Outcome == api.PowerFailed && o.FinishedAt.After(n.Fence.Since) {
+		failure = o.Error
+	}
+	step := api.ExpungeStep{Name: api.StepPowerOff, State: api.StepSkipped}
+	switch {
+	case n.Expunged == nil:
+		step.Detail = "the machine is not locked out, so it may be on"
+	case p.Ownership != api.FleetOwned:
+		step.Detail = "the machine is shared, and muster never powers it"
+	case p.BMC == nil:
+		step.Detail = "the machine has no confirmed BMC"
+	case p.State == api.PowerOff && !p.ObservedAt.Before(n.Fence.Since), p.State != api.PowerOn && n.Fence.Evidence == api.FencePowerOff:
+		step.State = api.StepDone
+	case failure == "" && (n.Unfenced() || p.State == api.PowerOn):
+		step.State, step.Detail = api.StepWaiting, "asking the BMC at "+p.BMC.Address
+	case n.Unfenced():
+		step.State, step.Detail, step.Command = api.StepWaiting, "will retry: "+failure, "muster "+api.FenceCommand(n.ID)
+	default:
+		step.Detail = "the machine is powered off whenever it is seen on; " + cmp.Or(failure, "its state is "+string(p.State))
+	}
+	return step
 }
 
 func (in *ExpungeInput) fenceStep(awaited []string) api.ExpungeStep {
@@ -59,7 +82,7 @@ func (in *ExpungeInput) fenceStep(awaited []string) api.ExpungeStep {
 		return api.ExpungeStep{Name: api.StepFenced, State: api.StepDone, Detail: FenceEvidence(n.Fence)}
 	}
 	step := api.ExpungeStep{Name: api.StepFenced, State: api.StepWaiting, Detail: FenceEvidence(n.Fence), Command: "muster " + api.FenceCommand(n.ID)}
-	if len(awaited) == 0 {
+	if len(awaited) == 0 && in.powerStep().State == api.StepSkipped {
 		step.State, step.Detail = api.StepSkipped, step.Detail+"; no replacement waits for that"
 	}
 	return step

@@ -38,6 +38,16 @@ func (s *Service) ConfirmStopped(ctx context.Context, now time.Time, by api.Call
 		if err != nil {
 			return err
 		}
+		tombstone, err := store.FindTombstone(t, n.ServerUUID)
+		if err != nil {
+			return err
+		}
+		ownership, err := store.FindOwnership(t, n.ServerUUID)
+		if err != nil {
+			return err
+		}
+		// A readmitted machine must stay on to enroll.
+		receipt.PowerOff = ownership == api.FleetOwned && tombstone != nil && tombstone.NodeID == n.ID
 		return t.Fence(n, api.FenceAgent, "")
 	})
 	return receipt, err
