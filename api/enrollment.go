@@ -115,6 +115,9 @@ type IssueEnrollmentTokenRequest struct {
 	Comment   string `json:"comment,omitempty"`
 	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0 means one hour
 	AsNode    string `json:"as_node,omitempty"`
+	// ConfirmOff asserts that the machine of AsNode is off. Different hardware needs that to
+	// take over a placement which must not run twice.
+	ConfirmOff bool `json:"confirm_off,omitempty"`
 }
 
 // An EnrollmentToken describes a token without revealing its secret.

@@ -38,7 +38,9 @@ issued with --as NODE, which enrolls it as that node and revokes the old key.
 
 Use --as for a machine that was reinstalled or lost its key, or to replace hardware.
 Different hardware that redeems the token takes over the node, with its placements,
-disks and labels, and the old hardware is disabled at the same time.`,
+disks and labels, and the old hardware is disabled at the same time. If the node runs a
+placement that must not run twice, that needs evidence that the old hardware is off:
+its BMC's report, or --confirm-off.`,
 		Example: `  muster token issue --comment 'rack 7' --expires 2d
   muster token issue --as 8CX2P53
   umask 077; muster token issue > token; scp token new-machine:`,
@@ -68,6 +70,7 @@ disks and labels, and the old hardware is disabled at the same time.`,
 	f.StringVar(&n.Comment, "comment", "", "description of its purpose")
 	durationVar(f, &expires, "expires", time.Minute, api.MaxEnrollmentTokenTTL, "lifetime, such as 10m or 2d (default: 1h, at most 30d)")
 	f.StringVar(&n.AsNode, "as", "", "enroll the machine as this existing node")
+	f.BoolVar(&n.ConfirmOff, "confirm-off", false, "with --as, assert that the node's old hardware is off and will stay off")
 	return c
 }
 

@@ -1,6 +1,7 @@
 package control_test
 
 import (
+	"encoding/base64"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -206,5 +207,25 @@ func TestFenceByPower(t *testing.T) {
 	f.ok(f.s.EnforceFences(t.Context(), time.Now().Add(183*time.Second)))
 	if confirm() || audited("request_power") != requests || !machine.PoweredOn() {
 		t.Error("a readmitted machine is powered off")
+	}
+}
+
+func TestTakeoverNeedsEvidence(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, postgresURL(t))
+	f, lost := newSingleton(p)
+	facts := (&worker{n: 9, uuid: "5ca1ab1e-0000-4000-8000-000000000099"}).facts()
+	takeOver := func(confirmOff bool) error {
+		token, secret, err := f.s.IssueEnrollmentToken(t.Context(), time.Now(), ada, api.IssueEnrollmentTokenRequest{AsNode: lost.node, ConfirmOff: confirmOff})
+		f.ok(err)
+		_, err = f.s.Enroll(t.Context(), time.Now(), api.Caller{}, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret),
+			Nonce: strings.Repeat("9", 32), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
+		return err
+	}
+	if err := takeOver(false); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "--confirm-off") {
+		t.Errorf("a takeover without evidence: %v", err)
+	}
+	if err := takeOver(true); err != nil || lost.detail().ServerUUID != facts.UUID {
+		t.Errorf("a takeover with the assertion: %v", err)
 	}
 }

@@ -180,7 +180,9 @@ var enrollmentActions = []*action{{
 		}
 		as := d.text(field{Name: "as_node", Label: "Enroll as an existing node", Placeholder: "Name or serial number", Advanced: true,
 			Help: "For a reinstalled or replaced server. It takes over the node's placements, disks and labels, and the old key is revoked."})
-		d.Command = command("token", "issue", option("comment", n.Comment), option("expires", formatSeconds(n.ExpiresIn)), option("as", as))
+		n.ConfirmOff = d.checkbox(field{Name: "confirm_off", Label: "The node's old hardware is off and will stay off", Advanced: true,
+			Help: "Other hardware needs this to take over a placement that must not run twice."}, false)
+		d.Command = command("token", "issue", option("comment", n.Comment), option("expires", formatSeconds(n.ExpiresIn)), option("as", as), toggle("confirm-off", n.ConfirmOff))
 		d.Run = func(ctx context.Context) (err error) {
 			if n.AsNode, err = findNodeID(r, as); err != nil {
 				return err

@@ -35,6 +35,9 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.
 		}
 		return reply, nil, m.ExplainTakeoverRefusal(e, old, err)
 	}
+	if err := checkOldMachineStopped(t, old, e); err != nil {
+		return reply, nil, err
+	}
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}

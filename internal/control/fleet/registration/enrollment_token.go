@@ -98,6 +98,9 @@ func (s *Service) IssueEnrollmentToken(ctx context.Context, now time.Time, by ap
 }
 
 func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duration) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
+	if n.ConfirmOff && n.AsNode == "" {
+		return issued, nil, api.Invalid("confirm_off", "applies only to a token for an existing node")
+	}
 	if n.AsNode != "" {
 		m, err := loadTokenNode(t, n.AsNode)
 		if err != nil {
@@ -119,7 +122,11 @@ func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duratio
 	if _, err := t.Exec(addTokenQuery, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, db.Micros(t.Now), issued.CreatedBy, db.Micros(issued.ExpiresAt)); err != nil {
 		return issued, nil, err
 	}
-	_, err = t.Audit("issue_token", TokenSubject(id), db.Detail{"expires_at": issued.ExpiresAt, "comment": n.Comment, "as_node": n.AsNode})
+	d := db.Detail{"expires_at": issued.ExpiresAt, "comment": n.Comment, "as_node": n.AsNode}
+	if n.ConfirmOff {
+		d["confirm_off"] = true // read by confirmsOff
+	}
+	_, err = t.Audit(actionIssueToken, TokenSubject(id), d)
 	return issued, secret, err
 }
 
