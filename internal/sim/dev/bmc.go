@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"muster.internal/internal/sim/redfish"
 )
@@ -63,6 +64,7 @@ type powerSupply struct {
 	machine *machine
 	ctx     context.Context // nil until the installation runs
 	cut     func()          // nil while the machine is off; waits until it has stopped
+	halted  atomic.Bool     // the machine has stopped, perhaps by itself
 }
 
 // supply powers m on and lets its BMC switch it until ctx is done.
@@ -78,7 +80,7 @@ func (p *powerSupply) supply(ctx context.Context, m *machine) {
 func (p *powerSupply) PoweredOn() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.cut != nil
+	return p.cut != nil && !p.halted.Load()
 }
 
 // PowerOn ignores the boot target, because simulated machines boot only from the network.
@@ -88,13 +90,14 @@ func (p *powerSupply) PowerOn(string) error {
 	if p.ctx == nil || p.ctx.Err() != nil {
 		return errors.New("the rack has no power")
 	}
-	if p.cut != nil {
+	if p.cut != nil && !p.halted.Load() {
 		return nil
 	}
+	p.halted.Store(false)
 	ctx, cancel := context.WithCancel(p.ctx)
 	var running sync.WaitGroup
 	m := p.machine
-	running.Go(func() { m.run(ctx) })
+	running.Go(func() { m.run(ctx); cancel(); p.halted.Store(true) })
 	p.cut = func() { cancel(); running.Wait() }
 	return nil
 }
