@@ -14,6 +14,13 @@ import (
 	"muster.internal/internal/sim/redfish"
 )
 
+// expungeByAPI dates the expunge by the server's clock.
+func (w *worker) expungeByAPI() {
+	w.f.Helper()
+	_, err := w.f.admin().ExpungeNode(w.f.Context(), w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "unreachable"})
+	w.f.ok(err)
+}
+
 func (w *worker) fence() {
 	w.f.Helper()
 	_, err := w.f.admin().FenceNode(w.f.Context(), w.node, api.FenceRequest{ConfirmOff: true, Reason: "unplugged"})
@@ -68,7 +75,7 @@ func (f *workerFleet) waitForReplacement(lost *worker, evidence api.FenceEvidenc
 
 func TestFenceByOperator(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, postgresURL(t))
+	p := newTestServer(t, "")
 	f, lost := newSingleton(p)
 	if _, err := p.admin.FenceNode(t.Context(), lost.node, api.FenceRequest{ConfirmOff: true, Reason: "x"}); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("fencing a node that is not expunged: %v", err)
@@ -78,7 +85,7 @@ func TestFenceByOperator(t *testing.T) {
 	if !slices.ContainsFunc(preview.Final.Waits, func(l api.PlanLine) bool { return l.AwaitsFence }) {
 		t.Errorf("the preview ends with %+v", preview.Final)
 	}
-	lost.expunge()
+	lost.expungeByAPI()
 	f.waitForFence(lost)
 	f.waitFor("the steps show the wait", func() bool { return lost.steps() == "done done skipped waiting waiting" })
 	if _, err := p.admin.FenceNode(t.Context(), lost.node, api.FenceRequest{Reason: "x"}); !api.IsCode(err, api.CodeInvalid) {
@@ -103,7 +110,7 @@ func TestFenceByOperator(t *testing.T) {
 
 func TestFenceByAgent(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, postgresURL(t))
+	p := newTestServer(t, "")
 	f, lost := newSingleton(p)
 	anyone, err := client.New(p.c.URL(), "", client.Trust{CA: f.ca})
 	f.ok(err)
@@ -114,7 +121,7 @@ func TestFenceByAgent(t *testing.T) {
 	if _, err := confirm(lost.key); !api.IsCode(err, api.CodeUnauthenticated) {
 		t.Errorf("confirming with a valid key: %v", err)
 	}
-	lost.expunge()
+	lost.expungeByAPI()
 	if _, err := confirm(lost.key[:len(lost.key)-8] + "00000000"); !api.IsCode(err, api.CodeUnauthenticated) {
 		t.Errorf("confirming with a wrong secret: %v", err)
 	}
@@ -133,7 +140,7 @@ func TestFenceByAgent(t *testing.T) {
 	_, err = p.admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
 	f.ok(err)
 	lost.enroll()
-	lost.expunge()
+	lost.expungeByAPI()
 	if _, err := confirm(oldKey); err != nil || !lost.detail().Unfenced() {
 		t.Errorf("after a confirmation with an earlier key: %+v, %v", lost.detail().Fence, err)
 	}
@@ -148,7 +155,7 @@ func (s *powerSwitch) PowerOff() error      { s.off.Store(true); return nil }
 
 func TestFenceByPower(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, postgresURL(t))
+	p := newTestServer(t, "")
 	f, lost := newSingleton(p)
 	machine := new(powerSwitch)
 	bmc := redfish.New(redfish.Config{UUID: lost.uuid, Username: "root", Password: "secret", Machine: machine})
@@ -165,7 +172,7 @@ func TestFenceByPower(t *testing.T) {
 	}
 
 	bmc.SetIdentity("00000000-0000-4000-8000-00000000beef", "another") // every call fails
-	lost.expunge()
+	lost.expungeByAPI()
 	f.waitFor("the power-off fails", func() bool { return audited("power_failed") > 0 })
 	f.waitForFence(lost)
 	if got := lost.steps(); got != "done done waiting waiting waiting" || !machine.PoweredOn() {
@@ -212,7 +219,7 @@ func TestFenceByPower(t *testing.T) {
 
 func TestTakeoverNeedsEvidence(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, postgresURL(t))
+	p := newTestServer(t, "")
 	f, lost := newSingleton(p)
 	facts := (&worker{n: 9, uuid: "5ca1ab1e-0000-4000-8000-000000000099"}).facts()
 	takeOver := func(confirmOff bool) error {

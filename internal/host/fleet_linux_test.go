@@ -21,6 +21,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/egress"
 	"muster.internal/internal/testbed/pgtest"
 )
 
@@ -129,7 +130,7 @@ func newRealFleetWith(t *testing.T, planes int) *realFleet {
 	f := newRealNetwork(t)
 	budget := api.DefaultBudget
 	budget.MinHealthySeconds = int(minHealthy.Seconds())
-	config := control.Config{Listen: fmt.Sprint(segment, "1:", firstPlanePort), Budget: &budget}
+	config := control.Config{Listen: fmt.Sprint(segment, "1:", firstPlanePort), Budget: &budget, BMCAllow: egress.Loopback}
 	if planes > 1 {
 		pg, err := pgtest.Start()
 		if err != nil {
