@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -93,7 +94,7 @@ func (m *realMachine) waitForOff() {
 }
 
 // This test expunges the partitioned node of a singleton three times, while a probe counts
-// the copies that respond. It takes about three minutes.
+// the copies that respond. It takes about 80 seconds.
 func TestFencingForReal(t *testing.T) {
 	needReal(t)
 	debianRoot(t) // while the network is still available
@@ -182,5 +183,7 @@ func TestFencingForReal(t *testing.T) {
 	began := time.Now()
 	n1.waitForOff()
 	t.Logf("muster powered it off after %.0f s", time.Since(began).Seconds())
-	f.muster("audit ls --action expunged_seen_on", "expunged_seen_on")
+	if !slices.ContainsFunc(f.audited(0), func(e api.AuditEntry) bool { return e.Action == "expunged_seen_on" }) {
+		t.Error("its return was not recorded")
+	}
 }
