@@ -55,7 +55,7 @@ func TestArchivesAndChecksums(t *testing.T) {
 	}
 	must(t, exec.Command("../../scripts/package", "1", "muster-host", "darwin-arm64", "windows-amd64"), "BIN="+bin, "DIST="+dist, "ARCH=amd64", "PACKAGERS= ")
 	for file, want := range map[string]string{
-		"muster-host-1-linux-amd64.tar.gz": "muster-host\n",
+		"muster-host-1-linux-amd64.tar.gz": "muster-host\nmuster-host.LICENSE\n",
 		"muster-cli-1-darwin-arm64.tar.gz": "muster-cli-1/\nmuster-cli-1/LICENSE\nmuster-cli-1/muster\n",
 	} {
 		if got := must(t, exec.Command("tar", "-tzf", filepath.Join(dist, file))); got != want {
