@@ -61,6 +61,7 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 
     disk graceful-remove needs the serial number only if the disk's pool would
     lose redundancy. With --selector and --yes, it fails for such disks.
+    node graceful-remove needs it only with --erase.
 
 --abandon-data MODULE
     A change to modules or labels asks first if it would leave a module matching no
