@@ -223,3 +223,16 @@ func TestErasureEndsWithoutCertificate(t *testing.T) {
 		g.want(pending, api.ErasureCanceled, "went back in time")
 	})
 }
+
+func TestErasureDoesNotFollowTakeover(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	g, other := newErasureFixture(t, s), machineNo(7)
+	e := g.approve("X1")
+	token, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: g.nodes[0]})
+	must[api.EnrollReply](t)(s.Enroll(t.Context(), startTime, anonymous, other.enrollRequest(token, secret, 1)))
+	must[api.MachinePower](t)(s.SetOwnership(t.Context(), startTime, ada, other.uuid, api.FleetOwned))
+	if g.start(e) {
+		t.Error("an approval for one machine erases a disk in another")
+	}
+	g.want(e, api.ErasureFailed, "other hardware")
+}

@@ -86,6 +86,9 @@ func startBlocker(t *store.Tx, e api.Erasure, found api.Disk) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if m.UUID != e.ServerUUID { // the serial numbers of virtual disks repeat between machines
+		return "other hardware took over the node after the approval", nil
+	}
 	records, err := store.FindNodeDisks(t, e.NodeID)
 	if err != nil {
 		return "", err
