@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/fleet/recovery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -215,4 +216,59 @@ func TestPowerOnIsStaggered(t *testing.T) {
 	leaseBMCs(t, s, startTime.Add(time.Second), 0)
 	leaseBMCs(t, s, startTime.Add(2*time.Second), 1)
 	leaseBMCs(t, s, startTime.Add(30*time.Second), 2) // three are overdue
+}
+
+func TestPowerSparesNodeThatConflictsWithItsRow(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
+	m := machineNo(1)
+	mustImport(t, s, api.ExpectedRow{Serial: m.serial, MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "a"})
+	row := expectedByHostname(t, s, "a").ID
+	confirmTestBMC(t, s, row)
+	off := api.PowerRequest{Machines: []string{row}, Action: api.PowerActionOff}
+	mustSucceed(t, requestPower(t, s, off))
+	setUpNode(t, s, m, startTime)
+
+	if l := leaseBMCs(t, s, startTime, 1)[0]; l.Run != nil {
+		t.Error("a queued action on the row powers off the node")
+	}
+	wantCode(t, requestPower(t, s, off), api.CodeConflict)
+	off.Force = true // no impact would be shown
+	wantCode(t, requestPower(t, s, off), api.CodeConflict)
+	wantCode(t, errorOf(s.ControllableBMC(ctx, row)), api.CodeConflict)
+	confirmTestBMC(t, s, m.uuid)
+	off.Machines = []string{m.uuid}
+	mustSucceed(t, requestPower(t, s, off))
+}
+
+func TestRestoreRepeatsNoPowerAction(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		setUpSite(t, s)
+		cycled, _ := poweredNode(t, s, 1)
+		mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{cycled}, Action: api.PowerActionCycle, Force: true}))
+		readmittedLater, node := poweredNode(t, s, 2)
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: readmittedLater, Reason: "burnt"}))
+
+		must[bool](t)(s.EnterRecovery(ctx, startTime, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
+		mustSucceed(t, s.ResumeFromRecovery(ctx, startTime, ada))
+		mustSucceed(t, s.EnforceFences(ctx, startTime))
+		if l := leaseBMCs(t, s, startTime, 1)[0]; l.Run != nil || l.ServerUUID != cycled || l.State != api.PowerUnknown {
+			t.Errorf("want only a poll of a machine in an unknown state, got %+v with %+v", l.BMC, l.Run)
+		}
+	})
+}
+
+func TestOnlyAdminsImportBMCAddresses(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	importByKey := func(r api.ExpectedRow) error {
+		return errorOf(s.ImportMachines(t.Context(), startTime, scheduler, api.MachineImport{Rows: []api.ExpectedRow{r}}))
+	}
+	row := api.ExpectedRow{Serial: "SER7701", Hostname: "a", BMC: "192.0.2.9"}
+	wantCode(t, importByKey(row), api.CodeForbidden)
+	mustImport(t, s, row)
+	row.Hostname = "b"
+	mustSucceed(t, importByKey(row))
+	row.BMC = "192.0.2.66"
+	wantCode(t, importByKey(row), api.CodeForbidden)
 }

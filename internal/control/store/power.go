@@ -43,8 +43,10 @@ INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLI
 
 // Audit actions of power control.
 const (
-	ActionRemoveBMC    = "remove_bmc"
-	ActionRequestPower = "request_power"
+	ActionRemoveBMC      = "remove_bmc"
+	ActionRequestPower   = "request_power"
+	ActionPowerSucceeded = "power_succeeded"
+	ActionPowerFailed    = "power_failed"
 )
 
 // FindOwnership returns whether a machine is fleet-owned or shared. An unknown one is shared.
@@ -185,6 +187,18 @@ func (t *Tx) QueuePower(b *BMC, o api.PowerOperation, reason string) error {
 	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending
 	b.Operation, b.DueAt = &o, o.StartAt
 	return t.PutBMC(b)
+}
+
+// FinishPower ends the pending operation of b, which the caller saves. failure is empty if it succeeded.
+func (t *Tx) FinishPower(b *BMC, failure string) error {
+	o := b.Operation
+	action, d := ActionPowerSucceeded, db.Detail{"operation_id": o.ID, "action": o.Action, "requested_by": o.RequestedBy, "power": b.StateAt(t.Now)}
+	o.Outcome, o.Error, o.FinishedAt = api.PowerSucceeded, failure, t.Now
+	if failure != "" {
+		o.Outcome, action, d["error"] = api.PowerFailed, ActionPowerFailed, failure
+	}
+	_, err := t.Audit(action, PowerSubject(b.MachineID()), d)
+	return err
 }
 
 // powerOffRetryInterval keeps a caller that asks on every tick from hammering a broken BMC.

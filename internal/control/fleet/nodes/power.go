@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -20,10 +21,8 @@ var (
 
 // Audit actions of power control; see also package store.
 const (
-	ActionConfirmBMC     = "confirm_bmc"
-	ActionSetOwnership   = "set_ownership"
-	ActionPowerSucceeded = "power_succeeded"
-	ActionPowerFailed    = "power_failed"
+	ActionConfirmBMC   = "confirm_bmc"
+	ActionSetOwnership = "set_ownership"
 )
 
 const maxPowerStagger = 10 * time.Minute
@@ -169,9 +168,11 @@ func (p powerTarget) checkFleetOwned(operation string) error {
 	return api.Problemf(api.CodeConflict, "cannot %s machine %s: it is shared, and muster never powers a shared machine; if it belongs to the fleet, run muster machine ownership %s fleet", operation, p.name, p.id)
 }
 
-func (p powerTarget) checkControllable() error {
-	if err := p.checkFleetOwned("control"); err != nil || p.bmc != nil {
+func (p powerTarget) checkControllable(from db.Querier) error {
+	if err := p.checkFleetOwned("control"); err != nil {
 		return err
+	} else if p.bmc != nil {
+		return p.checkNoOtherMachine(from, p.bmc)
 	}
 	return api.Problemf(api.CodeConflict, "cannot control machine %s: it has no confirmed BMC; run muster bmc confirm %s", p.name, p.id)
 }
@@ -199,6 +200,41 @@ func (p powerTarget) checkAction(action api.PowerAction, force bool) error {
 		return api.Problemf(api.CodeConflict, "cannot cut the power of machine %s: it is being set up; wait for that, or force it with --now", p.name)
 	}
 	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster node drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
+}
+
+// checkNoOtherMachine returns a conflict if p's BMC, having proved only a serial number, may
+// belong to another registration that needs protection. That is so for a node that conflicts with
+// its imported row, and for one that came back under a new UUID.
+func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
+	if b.UUID != "" {
+		return nil
+	}
+	var others []string
+	if err := from.Each(store.EvidenceHoldersQuery, []any{"serial", strings.ToLower(b.Serial)}, func(scan func(...any) error) error {
+		others = append(others, "")
+		return scan(&others[len(others)-1])
+	}); err != nil {
+		return err
+	}
+	for _, uuid := range others {
+		if uuid == b.ServerUUID {
+			continue
+		}
+		m, err := store.FindMachine(from, uuid)
+		if err != nil {
+			return err
+		}
+		ownership, err := store.FindOwnership(from, uuid)
+		if err != nil {
+			return err
+		}
+		inUse := m.StoredState == api.SettingUp || m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged
+		offLimits := m.Tombstone != nil || m.StoredState != lifecycle.NoRegistration && ownership != api.FleetOwned
+		if inUse || b.ServerUUID == "" && offLimits {
+			return api.Problemf(api.CodeConflict, "cannot control machine %s: its BMC is known only by serial number %s, which machine %s also has; if the BMC is that machine's, run muster bmc confirm %s and control it by that ID", p.name, b.Serial, uuid, uuid)
+		}
+	}
+	return nil
 }
 
 func validatePowerRequest(r api.PowerRequest) error {
@@ -245,7 +281,7 @@ func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller
 			if err != nil {
 				return err
 			}
-			if err := cmp.Or(p.checkControllable(), p.checkAction(r.Action, r.Force)); err != nil {
+			if err := cmp.Or(p.checkControllable(t), p.checkAction(r.Action, r.Force)); err != nil {
 				return err
 			}
 			if earlier := p.bmc.Operation; earlier.IsPending() && earlier.ID == o.ID {

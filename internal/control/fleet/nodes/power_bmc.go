@@ -125,7 +125,7 @@ func (s *Service) ControllableBMC(ctx context.Context, machine string) (b *store
 		if b = p.bmc; err != nil {
 			return err
 		}
-		return p.checkControllable()
+		return p.checkControllable(r)
 	})
 	return b, err
 }

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -102,7 +103,7 @@ func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
 	if b.Operation.IsPending() {
 		refusal, err := findStartRefusal(t, b)
 		if err == nil && refusal != "" {
-			err = finishOperation(t, b, refusal)
+			err = t.FinishPower(b, refusal)
 		}
 		if err != nil {
 			return l, err
@@ -135,7 +136,7 @@ func findStartRefusal(t *store.Tx, b *store.BMC) (string, error) {
 	}
 	p, err := findPowerTarget(t, b.MachineID())
 	if err == nil {
-		err = p.checkFleetOwned("control")
+		err = cmp.Or(p.checkFleetOwned("control"), p.checkNoOtherMachine(t, b))
 	}
 	if err == nil {
 		err = p.checkAction(o.Action, o.Force || !o.OffAt.IsZero())
@@ -144,18 +145,6 @@ func findStartRefusal(t *store.Tx, b *store.BMC) (string, error) {
 		return problem.Detail, nil
 	}
 	return "", err
-}
-
-// finishOperation ends the pending operation of b. failure is empty if it succeeded.
-func finishOperation(t *store.Tx, b *store.BMC, failure string) error {
-	o := b.Operation
-	action, d := ActionPowerSucceeded, db.Detail{"operation_id": o.ID, "action": o.Action, "requested_by": o.RequestedBy, "power": b.StateAt(t.Now)}
-	o.Outcome, o.Error, o.FinishedAt = api.PowerSucceeded, failure, t.Now
-	if failure != "" {
-		o.Outcome, action, d["error"] = api.PowerFailed, ActionPowerFailed, failure
-	}
-	_, err := t.Audit(action, store.PowerSubject(b.MachineID()), d)
-	return err
 }
 
 // updateLeased saves change's edits to a leased BMC, unless it was removed or leased again.
@@ -187,7 +176,7 @@ func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, s
 		if proceed = refusal == ""; err != nil || proceed {
 			return err
 		}
-		return finishOperation(t, b, refusal)
+		return t.FinishPower(b, refusal)
 	})
 	return proceed && err == nil, err
 }
@@ -203,7 +192,7 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 			b.Error, b.Failures = "", 0
 		}
 		if current {
-			if err := finishOperation(t, b, failure); err != nil {
+			if err := t.FinishPower(b, failure); err != nil {
 				return err
 			}
 		}

@@ -78,7 +78,7 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 		if err != nil {
 			return err
 		}
-		if err := p.checkControllable(); err != nil {
+		if err := p.checkControllable(t); err != nil {
 			return err
 		}
 		if _, err := t.Exec(expireSerialQuery, db.Micros(t.Now), db.Micros(store.RetryHorizon(t.Now, SerialLease))); err != nil {

@@ -26,7 +26,8 @@ UPDATE enrollment_tokens SET revoked_at = $1, revoked_by = $2 WHERE used_at IS N
 )
 
 // withdrawSingleUse withdraws the permissions that work once, because the database no longer
-// knows whether they were used: enrollment tokens and windows, and approvals to wipe disks.
+// knows whether they were used: enrollment tokens and windows, power actions, and approvals
+// to wipe disks.
 func withdrawSingleUse(t *store.Tx) error {
 	if _, err := t.Exec(revokeUnusedTokensQuery, db.Micros(t.Now), t.Caller.String()); err != nil {
 		return err
@@ -35,6 +36,9 @@ func withdrawSingleUse(t *store.Tx) error {
 		return err
 	}
 	if err := t.WithdrawErasures("the database went back in time, and may have lost what became of this erasure"); err != nil {
+		return err
+	}
+	if err := withdrawPower(t); err != nil {
 		return err
 	}
 	var machines []string

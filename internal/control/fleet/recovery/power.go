@@ -1,0 +1,40 @@
+package recovery
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var allBMCsQuery = db.Define("recovery/bmcs", store.SelectBMCs+` ORDER BY bmc_id`)
+
+// withdrawPower cancels the power actions that may have been carried out since, and forgets the
+// observed states, which fencing takes as evidence. An expunged machine loses its BMC: it may have
+// been readmitted and be in use, and would be powered off as soon as recovery ends.
+func withdrawPower(t *store.Tx) error {
+	all, err := store.FindBMCs(t, allBMCsQuery)
+	if err != nil {
+		return err
+	}
+	for _, b := range all {
+		if b.Operation.IsPending() {
+			if err := t.FinishPower(b, "it was canceled because the database went back in time; request it again if it is still needed"); err != nil {
+				return err
+			}
+		}
+		tombstone, err := store.FindTombstone(t, b.ServerUUID)
+		if err != nil {
+			return err
+		}
+		if tombstone != nil {
+			err = t.RemoveBMC(b, "the database went back in time, and the expunged machine may have been readmitted since")
+		} else {
+			b.State, b.DueAt = api.PowerUnknown, t.Now
+			err = t.PutBMC(b)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
