@@ -33,7 +33,9 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	next.Parent, next.ID, next.Modules = &b, in.ID+"again", afterRollbacks(in.Modules, &b, b.Modules)
 	rolledBack := slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.State == api.RolloutRolledBack })
 	keptDependency := strings.Contains(reportText(report), "is not fully replaced")
-	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (keptDependency || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
+	// A node that leaves in this plan returns its part of the budget only to the next one.
+	freedBudget := strings.Contains(reportText(report), "is decommissioned") && strings.Contains(reportText(report), "the disruption budget allows")
+	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))
