@@ -243,12 +243,18 @@ func TestRedfishHostileResponses(t *testing.T) {
 		want    string
 		systems http.HandlerFunc
 	}{
-		{"another address", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "https://"+elsewhere, http.StatusTemporaryRedirect) }},
-		{"another address", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "http://"+r.Host, http.StatusTemporaryRedirect) }},
+		{"another address", func(w http.ResponseWriter, r *http.Request) {
+			http.Redirect(w, r, "https://"+elsewhere, http.StatusTemporaryRedirect)
+		}},
+		{"another address", func(w http.ResponseWriter, r *http.Request) {
+			http.Redirect(w, r, "http://"+r.Host, http.StatusTemporaryRedirect)
+		}},
 		{"another address", func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprintf(w, `{"Members":[{"@odata.id":"@%s/"}]}`, elsewhere)
 		}},
-		{"redirects too often", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, systemsPath, http.StatusTemporaryRedirect) }},
+		{"redirects too often", func(w http.ResponseWriter, r *http.Request) {
+			http.Redirect(w, r, systemsPath, http.StatusTemporaryRedirect)
+		}},
 		{"larger than 1 MiB", func(w http.ResponseWriter, _ *http.Request) {
 			for err := error(nil); err == nil; _, err = w.Write(make([]byte, 1<<16)) {
 			}
