@@ -272,3 +272,32 @@ func TestOnlyAdminsImportBMCAddresses(t *testing.T) {
 	row.BMC = "192.0.2.66"
 	wantCode(t, importByKey(row), api.CodeForbidden)
 }
+
+func TestPowerRefusesAmbiguousID(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	setUpSite(t, s)
+	mustImport(t, s, api.ExpectedRow{Serial: "SER7701", Hostname: "a"})
+	m := machineNo(1)
+	m.uuid = expectedByHostname(t, s, "a").ID
+	confirmTestBMC(t, s, m.uuid)
+	setUpNode(t, s, m, startTime)
+	wantCode(t, requestPower(t, s, api.PowerRequest{Machines: []string{m.uuid}, Action: api.PowerActionOff}), api.CodeConflict)
+}
+
+func TestReadmissionCancelsFencingPowerOff(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
+	uuid, node := poweredNode(t, s, 1)
+	must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: uuid, Reason: "burnt"}))
+	mustSucceed(t, s.EnforceFences(ctx, startTime))
+	at, _ := loadMachine(t, s, uuid)
+	s.mustExpire(t, startTime)
+	wantLifecycleState(t, s, at, uuid, noBlockers, lifecycle.DecommissionNode)
+	if !storedBMC(t, s, uuid).Operation.IsPending() {
+		t.Fatal("no power-off is queued")
+	}
+	must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, uuid, lifecycle.Readmit))
+	if l := leaseBMCs(t, s, startTime, 1)[0]; l.Run != nil {
+		t.Errorf("a readmitted machine gets %+v", l.Run)
+	}
+}

@@ -106,6 +106,9 @@ func (t *Tx) Readmit(m *Machine) error {
 	if err != nil {
 		return err
 	}
+	if err := t.cancelFencingPowerOff(m.UUID); err != nil {
+		return err
+	}
 	return t.SaveMachine(m, next, seq)
 }
 

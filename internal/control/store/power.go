@@ -224,6 +224,19 @@ func (t *Tx) RequestPowerOff(uuid, reason string) (controllable bool, err error)
 	return true, t.QueuePower(b, api.PowerOperation{ID: id, Action: api.PowerActionOff, Force: true, StartAt: t.Now}, reason)
 }
 
+// cancelFencingPowerOff cancels a pending power-off that no operator requested.
+func (t *Tx) cancelFencingPowerOff(uuid string) error {
+	b, err := FindBMC(t, uuid)
+	if err != nil || b == nil || !b.Operation.IsPending() || b.Operation.RequestedBy != api.SystemCaller.String() {
+		return err
+	}
+	if err := t.FinishPower(b, "it was canceled because the machine was readmitted"); err != nil {
+		return err
+	}
+	b.State = api.PowerUnknown // it may have replaced an action that is powering the machine on
+	return t.PutBMC(b)
+}
+
 // attachExpectedBMC gives the BMC of an expected machine to the registration that matched it.
 // A match by MAC address alone is not enough, because the BMC has proved only the serial number.
 func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {

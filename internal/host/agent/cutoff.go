@@ -92,7 +92,11 @@ func (n *node) cutOff(reason error) {
 // stopWork runs in place of reconcile on a machine that was expunged from the fleet.
 // Its report is not sent.
 func (n *node) stopWork() {
-	r, err := n.link.Apply(&resource.Declaration{Generation: n.state.Newest}, TriggerCutOff)
+	d := &resource.Declaration{Generation: n.state.Newest}
+	if last := n.state.Declaration; last != nil {
+		d.Workloads = last.Workloads
+	}
+	r, err := n.link.Apply(d, TriggerCutOff)
 	if err != nil {
 		n.link.Log(err.Error())
 	}
@@ -106,7 +110,7 @@ func (n *node) stopWork() {
 // since moved to other nodes. They stay in the ledger of owned resources in case the
 // machine enrolls again. Ledger errors do not prevent anything from stopping.
 func (a *applier) stopAll() (err error) {
-	all := a.ledger.All()
+	all, handled := a.ledger.All(), map[resource.Ref]bool{agentService: true}
 	slices.SortStableFunc(all, func(x, y resource.Owned) int { return y.Position - x.Position }) // a workload may depend on earlier ones
 	for _, kind := range []resource.Kind{resource.KindContainer, resource.KindService} {         // containers first: their runtime may be a service
 		for _, o := range all {
@@ -114,7 +118,7 @@ func (a *applier) stopAll() (err error) {
 				continue
 			}
 			line := a.stopWorkload(o.Ref)
-			line.Ref = o.Ref
+			line.Ref, handled[o.Ref] = o.Ref, true
 			a.report.Lines = append(a.report.Lines, line)
 			if !o.Halted { // so that the stop is not mistaken for drift
 				o.Halted = true
@@ -122,7 +126,31 @@ func (a *applier) stopAll() (err error) {
 			}
 		}
 	}
+	a.reportStillActive(handled)
 	return err
+}
+
+// reportStillActive fails the apply, and so withholds the confirmation, while a placement has
+// an active workload that the agent may not stop. Its replacement would run beside it.
+func (a *applier) reportStillActive(handled map[resource.Ref]bool) {
+	for _, w := range a.Declaration.Workloads {
+		for _, ref := range w.Resources {
+			if handled[ref] {
+				continue
+			}
+			var line resource.Line
+			switch current, err := a.machine.Read(ref); {
+			case err != nil:
+				line = unknownLine("cannot confirm that this expunged machine's work has stopped: %v", err)
+			case isActive(current):
+				line = failedLine("cannot confirm that this expunged machine's work has stopped: this resource is running or enabled, and the agent did not start it; stop and disable it, or power off the machine and fence its node")
+			default:
+				continue
+			}
+			line.Ref, handled[ref] = ref, true
+			a.report.Lines = append(a.report.Lines, line)
+		}
+	}
 }
 
 // startedByAgent reports whether a workload runs only because the agent started it.

@@ -134,3 +134,30 @@ func TestStopConfirmation(t *testing.T) {
 		}
 	}
 }
+
+// An applyingLink applies declarations to a fake machine.
+type applyingLink struct {
+	Link
+	machine *machine
+	ledger  *ledger
+}
+
+func (l applyingLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	return Apply(Work{Declaration: d, Trigger: trigger}, l.machine, l.ledger)
+}
+
+func TestActivePlacementWithholdsConfirmation(t *testing.T) {
+	for _, ref := range []resource.Ref{"service:found.service", "service:adopted.service"} {
+		m, l := machineWithWorkloads(t)
+		n := &node{link: applyingLink{newFakeLink(nil), m, l}}
+		n.state.Declaration = &resource.Declaration{Workloads: []resource.Workload{{ID: "p", Resources: []resource.Ref{"service:db.service", ref}}}}
+		n.stop.verified = true
+		if n.stopWork(); n.stop.needsConfirmation() {
+			t.Errorf("the stop is confirmed while %s runs", ref)
+		}
+		m.resources[ref] = resource.State{"enabled": "no", "running": "no"}
+		if n.stopWork(); !n.stop.needsConfirmation() { // the other service belongs to no placement
+			t.Errorf("the stop is not confirmed after %s stopped", ref)
+		}
+	}
+}

@@ -36,21 +36,33 @@ type powerTarget struct {
 	bmc        *store.BMC           // nil if none is confirmed
 }
 
-// findPowerTarget looks up a server UUID or the ID of an expected machine. The latter comes
-// first, because a machine chooses its own UUID.
+// findPowerTarget looks up a server UUID or the ID of an expected machine. It refuses an ID
+// that names two machines, which can happen because a machine chooses its own UUID.
 func findPowerTarget(from db.Querier, id string) (p powerTarget, err error) {
 	xs, err := store.FindExpected(from, expectedPowerQuery, id)
 	if err != nil {
 		return p, err
 	}
-	if len(xs) > 0 {
-		if x := &xs[0]; x.ServerUUID == "" {
-			p = powerTarget{id: id, name: inventory.ExpectedName(x.ExpectedRow), ownership: api.FleetOwned, expected: x}
-			p.bmc, err = store.FindExpectedBMC(from, id)
-			return p, err
-		}
-		id = xs[0].ServerUUID
+	if len(xs) == 0 || xs[0].ServerUUID == id {
+		return findRegisteredTarget(from, id)
 	}
+	x := &xs[0]
+	name := inventory.ExpectedName(x.ExpectedRow)
+	if m, err := store.FindMachine(from, id); err != nil {
+		return p, err
+	} else if m.StoredState != lifecycle.NoRegistration || m.Tombstone != nil {
+		return p, api.Problemf(api.CodeConflict, "cannot tell which machine %s is: it is the ID of imported machine %s, and another machine reported it as its UUID; delete that registration, or remove the row and import it again", id, name)
+	}
+	if x.ServerUUID != "" {
+		return findRegisteredTarget(from, x.ServerUUID)
+	}
+	p = powerTarget{id: id, name: name, ownership: api.FleetOwned, expected: x}
+	p.bmc, err = store.FindExpectedBMC(from, id)
+	return p, err
+}
+
+// findRegisteredTarget looks up a server UUID.
+func findRegisteredTarget(from db.Querier, id string) (p powerTarget, err error) {
 	m, err := store.FindMachine(from, id)
 	if err != nil {
 		return p, err
@@ -59,7 +71,7 @@ func findPowerTarget(from db.Querier, id string) (p powerTarget, err error) {
 		return p, api.Problemf(api.CodeNotFound, "no registered or expected machine has the ID %.64q; list machines with muster machine ls", id)
 	}
 	p = powerTarget{id: m.UUID, name: cmp.Or(m.Registration.Hostname, m.Registration.Serial, m.UUID), registered: m}
-	if xs, err = store.FindExpected(from, store.MatchedExpectedQuery, m.UUID); err != nil {
+	if xs, err := store.FindExpected(from, store.MatchedExpectedQuery, m.UUID); err != nil {
 		return p, err
 	} else if len(xs) > 0 {
 		p.expected = &xs[0]

@@ -134,7 +134,11 @@ func findStartRefusal(t *store.Tx, b *store.BMC) (string, error) {
 	if t.Now.Sub(o.StartAt) > powerStartDeadline {
 		return fmt.Sprintf("the control plane could not carry it out within %v; request it again", powerStartDeadline), nil
 	}
-	p, err := findPowerTarget(t, b.MachineID())
+	find := findPowerTarget
+	if b.ServerUUID != "" { // so that an ambiguous UUID does not prevent fencing
+		find = findRegisteredTarget
+	}
+	p, err := find(t, b.MachineID())
 	if err == nil {
 		err = cmp.Or(p.checkFleetOwned("control"), p.checkNoOtherMachine(t, b))
 	}
