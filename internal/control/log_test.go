@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/fleet/delivery"
 )
 
@@ -99,7 +100,7 @@ func (p *testServer) otherReplica() *control.Control {
 	key, err := os.ReadFile(filepath.Join(p.dir, "master.key"))
 	p.ok(err)
 	p.ok(os.WriteFile(filepath.Join(dir, "master.key"), key, 0o600))
-	c, err := control.Open(p.Context(), control.Config{Dir: dir, Store: p.store, Now: p.clock})
+	c, err := control.Open(p.Context(), control.Config{Dir: dir, Store: p.store, Now: p.clock, BMCAllow: egress.Loopback})
 	p.ok(err)
 	p.Cleanup(func() { c.Close() })
 	return c

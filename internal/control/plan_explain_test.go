@@ -45,8 +45,11 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 
 	d, err := p.admin.Plan(ctx, api.WhatIf{Node: a.node, Event: lifecycle.Expunge})
 	f.ok(err)
-	if text := fmt.Sprint(d.Report.Done); !strings.Contains(text, "is lost with its node") || !strings.Contains(text, "is scheduled on") {
+	if text := fmt.Sprint(d.Report.Done); !strings.Contains(text, "is lost with its node") || !strings.Contains(text, "is reserved on") {
 		t.Errorf("preview of an expunge = %s", text)
+	}
+	if text := fmt.Sprint(d.Report.Waits); !strings.Contains(text, "muster node fence") {
+		t.Errorf("the preview does not say that the replacement waits for fencing: %s", text)
 	}
 	_, err = p.admin.Plan(ctx, api.WhatIf{Node: "nobody", Event: lifecycle.Expunge})
 	p.wantProblem(err, api.CodeNotFound)

@@ -198,7 +198,11 @@ func checkCommand(t *testing.T, action, line string) {
 	const exitUsage = 2
 	muster := `"$SELF" "$@"`
 	if regexp.MustCompile(`[ =][A-Z]{3,}(=[A-Z]+)?( |$)|\.(yaml|csv)\b`).MatchString(line) { // a placeholder or a file that does not exist
-		muster += " --help"
+		if before, after, found := strings.Cut(line, " -- "); found { // no flag may follow
+			line = before + " --help -- " + after
+		} else {
+			muster += " --help"
+		}
 	}
 	if code, out := runInShell(t, muster, line); code == exitUsage || !strings.HasPrefix(line, "muster ") {
 		t.Errorf("action %s shows an invalid command: %s\n%s", action, line, out)

@@ -260,5 +260,5 @@ func TestNamesWithPunctuationConnect(t *testing.T) {
 		_, err := admin.Exec(statement)
 		check(t, err)
 	}
-	check(t, auditOnce(t, openDB(t, "host="+strings.Replace(pg.Address(), ":", " port=", 1)+" user="+odd+" dbname="+odd)))
+	check(t, auditOnce(t, openDB(t, "host="+strings.Replace(pg.Address(), ":", " port=", 1)+" user="+odd+" password='' dbname="+odd)))
 }
