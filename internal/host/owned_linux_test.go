@@ -93,6 +93,11 @@ func TestLedgerLostWhileRunning(t *testing.T) {
 			os.Remove(filepath.Join(b.state, "owned.b"))
 			if idle { // a command that ends the poll without an apply
 				p.sendCommand(id, api.CommandRekey)
+				// The agent skips its check while a local command holds the lock, so run none yet.
+				r.waitUntil(t, "a ledger is written", func() bool {
+					found, _ := filepath.Glob(filepath.Join(b.state, "owned.[ab]"))
+					return len(found) > 0
+				})
 				r.waitUntil(t, "it is recovered", func() bool { _, text := b.run("", "owned"); return strings.Contains(text, "motd") })
 			}
 			p.declare(b, id, "resources: []")
