@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/testbed"
 )
 
 const (
@@ -25,11 +26,9 @@ const (
 var smartOSBundle = setup.Bundle{ServerUUID: smartOSUUID, Epoch: 3, ProofKey: bytes.Repeat([]byte{7}, 32), URL: "https://muster.example:8443", CA: "two\nlines '$(reboot)'", APIKey: "secret-key"}
 
 func TestSmartOSScriptsPassShellcheck(t *testing.T) {
-	if _, err := exec.LookPath("shellcheck"); err != nil {
-		t.Skip("shellcheck is not installed")
-	}
+	shellcheck := testbed.Program(t, "shellcheck")
 	for _, script := range []string{setup.SmartOSScript, setup.SmartOSSurveyScript} {
-		cmd := exec.Command("shellcheck", "-")
+		cmd := exec.Command(shellcheck, "-")
 		cmd.Stdin = strings.NewReader(script)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("%v: %s", err, out)

@@ -1,0 +1,141 @@
+package host
+
+import (
+	"encoding/json"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/state"
+)
+
+func (l *link) Mirror() error {
+	if at := state.LedgerWritten(l.dir); !at.Equal(l.ledgerWritten) { // the ledger changed, possibly through a local muster-host command
+		if d, err := state.Open(l.dir, 0); err == nil { // do not wait for that command to finish
+			d.Close()
+			l.owned, l.ledgerWritten = digest{}, at
+		}
+	}
+	if l.owned == l.mirrored && l.owned != (digest{}) {
+		return nil
+	}
+	all := []resource.Owned{}
+	if err := l.withStore(func(s *store) error {
+		all = s.ledger.All()
+		return l.checkLedger(s)
+	}); err != nil {
+		return err
+	}
+	if l.owned = digestOf(all); l.owned == l.mirrored {
+		return nil
+	}
+	if err := l.certClient.SetLinkOwned(l.ctx, all); err != nil {
+		return err
+	}
+	l.mirrored = l.owned
+	return nil
+}
+
+func (l *link) describeIfDue() error {
+	up := l.Moment().Up
+	disks := l.monitor.lastDiskPresence()
+	if l.describedAt != 0 && up-l.describedAt < describeInterval && disks == l.describedDisks {
+		return nil
+	}
+	is := l.e.machine.Profile()
+	var err error
+	if is.Pool, err = l.e.linuxMachine().Pool(); err != nil {
+		l.e.logf("cannot inspect this machine's pool: %v", err) // the profile omits the pool
+	}
+	profile, err := json.Marshal(is)
+	if err != nil {
+		return err
+	}
+	p := api.Profile{Profile: profile, Facts: l.e.nodeFacts(l.dir)}
+	if d := digestOf(p); d != l.described {
+		if err := l.refresh(); err != nil {
+			return err
+		}
+		if err := l.certClient.LinkProfile(l.ctx, p); err != nil {
+			return err
+		}
+		l.described = d
+	}
+	if err := l.describeHardware(); err != nil {
+		return err
+	}
+	l.describedAt, l.describedDisks = up, disks
+	return nil
+}
+
+// refresh sends the inventory on the link's connection. A second connection would double the
+// handshakes when a whole site starts at once.
+func (l *link) refresh() error {
+	h := heartbeatClient{ctx: l.ctx, e: l.e, remote: l.certClient, epoch: l.credential.Epoch}
+	err := h.Refresh()
+	if api.IsCode(err, api.CodeForbidden) { // an older control plane accepts only the agent key
+		h.remote = l.keyClient
+		err = h.Refresh()
+	}
+	return err
+}
+
+func (l *link) Probe() { l.monitor.probeOnce(l.ctx) }
+
+// Health sends the latest check results if they have changed.
+func (l *link) Health() error {
+	all, complete := l.monitor.health()
+	if !complete {
+		// An incomplete list cannot be sent, so probe now. Otherwise the control plane
+		// would pair the report that follows with the results that it already has, which
+		// may predate both this process and an apply that restarted the services.
+		l.monitor.probeOnce(l.ctx)
+		all, complete = l.monitor.health()
+	}
+	d := digestOf(all)
+	if !complete || d == l.sentHealth {
+		return nil
+	}
+	err := l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all))
+	if err == nil || api.IsCode(err, api.CodeNotFound) { // an older control plane lacks this endpoint
+		l.sentHealth, err = d, nil
+	}
+	return err
+}
+
+// describeHardware sends the hardware inventory. If the hardware is unreadable or the
+// control plane does not accept the inventory, the agent stays connected.
+func (l *link) describeHardware() error {
+	ours := map[string]bool{}
+	if err := l.withStore(func(s *store) error {
+		for _, o := range s.ledger.All() {
+			if name, is := strings.CutPrefix(string(o.Ref), "container:"); is {
+				ours[name] = true
+			}
+		}
+		return nil
+	}); err != nil {
+		return err
+	}
+	h, err := l.e.linuxMachine().Hardware(func(name string) bool { return ours[name] })
+	if err != nil {
+		l.Log("cannot read the hardware inventory: " + err.Error())
+		return nil
+	}
+	d := digestOf(h)
+	if d == l.hardware {
+		return nil
+	}
+	if err := l.certClient.LinkHardware(l.ctx, h); err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeNotAllowed) {
+		return err
+	}
+	l.hardware = d
+	return nil
+}
+
+func (l *link) Report(r resource.Report) error {
+	if r.Trigger == resource.TriggerRequested {
+		l.describedAt = 0 // a request covers the inventory too, even if there was nothing to apply
+	}
+	return l.certClient.LinkReport(l.ctx, l.logs.AnnotateReport(r))
+}
