@@ -13,11 +13,12 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/amqp"
+	"muster.internal/internal/testbed"
 )
 
 // withVirtualTime runs a test against a bus in a synctest bubble.
 func withVirtualTime(t *testing.T, test func(t *testing.T, b *testBus, l *pipeListener)) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		l := newPipeListener()
 		b := serveBus(t, l, busOptions{}, newFakeControl())
 		defer b.stop()

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/testbed"
 )
 
 // TestInstallFromAnnouncementToCompletion runs an install without faults.
@@ -85,7 +86,7 @@ func TestFailingInstallSurvivesKill(t *testing.T) {
 // runs. The booter must remember the outcome, even across a restart, until the control
 // plane has recorded it.
 func TestFinishedInstallOverridesRecord(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
 		ctx, cancel := context.WithCancel(context.Background())
 		var work sync.WaitGroup
@@ -127,7 +128,7 @@ func TestFinishedInstallOverridesRecord(t *testing.T) {
 // TestCanceledWhileScriptRuns cancels a running setup, then reconnects the machine and
 // approves it again. No script may be sent until the first one has ended.
 func TestCanceledWhileScriptRuns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
 		ctx, cancel := context.WithCancel(context.Background())
 		var work sync.WaitGroup
@@ -183,7 +184,7 @@ func TestCanceledWhileScriptRuns(t *testing.T) {
 // receive no script, the epoch is voided, and the next approval sets up the machine.
 func TestImpostorAfterApproval(t *testing.T) {
 	for _, source := range []string{ipA, ipB} {
-		synctest.Test(t, func(t *testing.T) {
+		testbed.Synctest(t, func(t *testing.T) {
 			l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
 			l.plane.holdTake = true
 			ctx, cancel := context.WithCancel(context.Background())

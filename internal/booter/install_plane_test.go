@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/testbed"
 )
 
 // installPlane is a control plane with one machine that approves every survey. It
@@ -366,7 +367,7 @@ func successfulScript(epoch int64) busclient.Reply {
 // runInstallTest runs a machine and a booter in a synctest bubble. The booter is killed
 // at its n-th operation (never if n < 0) and restarted after down.
 func runInstallTest(t *testing.T, n int, down time.Duration, script func(int64) busclient.Reply, test func(l *installTest)) (died bool) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), began: time.Now(), runs: map[string]int{}}
 		ctx, cancel := context.WithCancel(context.Background())
 		var work sync.WaitGroup

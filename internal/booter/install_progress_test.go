@@ -8,12 +8,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/testbed"
 )
 
 // progressed returns the progress lines that the control plane received, and the number
@@ -59,7 +59,7 @@ func startInstaller(t *testing.T, l *pipeListener) (b *testBus, approve func(ses
 // TestProgressIsReported checks that progress is reported in batches, in order and
 // before the outcome, and is accepted only from the install's connection and epoch.
 func TestProgressIsReported(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		l := newPipeListener()
 		b, approve := startInstaller(t, l)
 		defer func() { b.stop() }()
@@ -96,7 +96,7 @@ func TestProgressIsReported(t *testing.T) {
 		approve(session)
 		b.control.await(t, "failed", nil)
 		lines, batches := b.control.progressed()
-		want := "sent 0 the script was sent to " + macA + "; s1 20 step [31m; s2 40 step [31m; s3 60 step [31m; s4 80 step [31m;  80 the last word"
+		want := "sent 0 sending the script to " + macA + "; s1 20 step [31m; s2 40 step [31m; s3 60 step [31m; s4 80 step [31m;  80 the last word"
 		if got := strings.Join(lines, "; "); got != want || batches < 4 || batches > 6 {
 			t.Errorf("%d batches: %s\nwant %s", batches, got, want)
 		}
@@ -116,7 +116,7 @@ func TestProgressIsReported(t *testing.T) {
 // TestSilentAgent checks that the booter generates progress lines for an agent that
 // reports none.
 func TestSilentAgent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		l := newPipeListener()
 		b, approve := startInstaller(t, l)
 		defer func() { b.stop() }()

@@ -298,6 +298,7 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 	i.mu.Unlock()
 	i.expectReply(e)
 	i.awaitReply(ctx, e)
+	i.addSentStep(e) // first, because the machine may report progress before Send returns
 	if err := i.o.Bus.Send(e.Session, e.Request, b.Script, b.Env); err != nil {
 		i.dropState(e)
 		i.mu.Lock()
@@ -305,6 +306,5 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 		i.mu.Unlock()
 		return i.recordOutcome(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot send the script; nothing was run on the machine: " + err.Error()}, false)
 	}
-	i.addSentStep(e)
 	return nil
 }

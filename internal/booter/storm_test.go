@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // slowControl holds calls about single machines until release is closed.
@@ -33,7 +34,7 @@ func (c *slowControl) SetupComplete(context.Context, string, api.SetupOutcome) e
 
 // In a storm, announcements and installs wait in the booter, each in a queue of their own.
 func TestStormIsQueuedInTheBooter(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		release := make(chan struct{})
 		control, enroll := &slowControl{release: release}, &slowControl{release: release}
 		b, err := Listen(Config{Name: "b", Dir: t.TempDir(), Control: control, Enroll: enroll, Address: netip.MustParseAddr("127.0.0.1"),

@@ -3,16 +3,16 @@ package control
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
 )
 
 func TestWorkEndsWithItsLease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		c, began, renewed := &Control{now: time.Now}, time.Now(), time.Now()
 		renew := func(_ context.Context, now time.Time) (bool, error) {
 			if now.Sub(renewed) > store.WorkLease/2 {

@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // The cost of a registration does not grow with the number of machines waiting for
 // approval, and each waiter wakes only for its own changes.
 func TestWaitersIgnoreUnrelatedChanges(t *testing.T) {
 	dir := migratedDir(t) // outside the bubble, because the template outlives it
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		ctx := t.Context()
 		var clockReads atomic.Int64 // each status check reads the clock
 		c, err := Open(ctx, Config{Dir: dir, Now: func() time.Time { clockReads.Add(1); return time.Now() }})

@@ -8,13 +8,14 @@ import (
 
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/testbed"
 )
 
 // Steps are always reported, other lines are rate limited, the proof is never sent, and
 // a stalled network does not block the setup.
 func TestProgressReporter(t *testing.T) {
 	order := busclient.Message{Script: setup.Script, Env: map[string]string{setup.EnvEpoch: "3"}}
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		var got []setup.Progress
 		tl := startProgress(order, func(p setup.Progress) error { got = append(got, p); return nil })
 		out := tl.newWriter()
@@ -33,7 +34,7 @@ func TestProgressReporter(t *testing.T) {
 			t.Errorf("at the end %+v", end)
 		}
 	})
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		stuck := make(chan struct{})
 		tl := startProgress(order, func(setup.Progress) error { <-stuck; return nil })
 		fmt.Fprint(tl.newWriter(), strings.Repeat("x\n", 5000))

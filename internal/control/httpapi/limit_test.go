@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/testbed"
 )
 
 // TestNodeLargeBodiesAreLimited checks that a node can send only one huge body at
@@ -60,7 +61,7 @@ func TestNodeLargeBodiesAreLimited(t *testing.T) {
 
 // TestOperatorHugeBodiesAreQueued checks that two huge bodies are read at once, and
 // that others wait instead of being rejected.
-func TestOperatorHugeBodiesAreQueued(t *testing.T) { synctest.Test(t, testOperatorHugeBodies) }
+func TestOperatorHugeBodiesAreQueued(t *testing.T) { testbed.Synctest(t, testOperatorHugeBodies) }
 
 func testOperatorHugeBodies(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
@@ -183,7 +184,7 @@ func (s slowVerifierSession) VerifyAudit(context.Context) (api.AuditVerdict, err
 }
 
 func TestExpensiveRequestsAreQueued(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		v := &slowVerifier{fake: new(fake), finish: make(chan struct{})}
 		a, codes := httpapi.New(v, httpapi.Options{}), make(chan int, 10)
 		for _, c := range []struct {
@@ -205,7 +206,7 @@ func TestExpensiveRequestsAreQueued(t *testing.T) {
 }
 
 func TestFailedRequestsDoNotFillTheLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		var log strings.Builder
 		a := httpapi.New(new(fake), httpapi.Options{Log: slog.New(slog.NewTextHandler(&log, nil))})
 		for range 300 {

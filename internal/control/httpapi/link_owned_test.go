@@ -12,6 +12,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/testbed"
 )
 
 // ownedStore is a service that keeps one list of owned resources.
@@ -73,7 +74,7 @@ type stalledWriter struct {
 func (w stalledWriter) Write(b []byte) (int, error) { <-w.resume; return len(b), nil }
 
 func TestUnreadHugeResponsesAreLimited(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		huge := `[{"ref":"` + strings.Repeat("x", 2<<20) + `"}]`
 		store, resume := &ownedStore{new(fake), huge}, make(chan struct{})
 		a, r := httpapi.New(store, httpapi.Options{}), httptest.NewRequest("GET", "/v1/link/owned", nil)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 func check(t testing.TB, err error) {
@@ -59,7 +60,7 @@ func (c addressedConn) RemoteAddr() net.Addr { return c.remote }
 // withPipeServer runs test with a server that responds with the client's address. The
 // query "node" authenticates, and the paths /wait, /large and /stream select other responses.
 func withPipeServer(t *testing.T, test func(*testing.T, *pipeServer)) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		s := &pipeServer{ConnLimiter: newTestLimiter(), incoming: make(chan net.Conn), http2: new(http.Protocols)}
 		s.close = sync.OnceFunc(func() { close(s.incoming) })
 		s.http2.SetUnencryptedHTTP2(true)

@@ -6,10 +6,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 func TestQueueServesKeysInTurn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		q := NewQueue(1, 1)
 		check(t, q.Acquire(t.Context(), "x", 0))
 		var order strings.Builder

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"muster.internal/internal/proto/amqp"
+	"muster.internal/internal/testbed"
 )
 
 // booter is a fake booter. It runs a Session per connection and records published
@@ -150,7 +151,7 @@ func (b *booter) published(prefix string) (keys, bodies []string) {
 
 // withAgent runs an agent and a fake booter in a synctest bubble.
 func withAgent(t *testing.T, handle func(context.Context, Message) Reply, test func(t *testing.T, b *booter, ended <-chan error)) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		b := &booter{t: t}
 		a := &Agent{
 			Options: Options{User: "u", Password: "p", UUID: uuid, MAC: mac, Connect: b.connect},

@@ -17,6 +17,7 @@ import (
 
 	"muster.internal/internal/proto/amqp"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/testbed"
 )
 
 const (
@@ -205,7 +206,7 @@ func TestSilentBooter(t *testing.T) {
 }
 
 func TestDialGivesUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		defer far.Close()
 		go io.Copy(io.Discard, far)
@@ -218,7 +219,7 @@ func TestDialGivesUp(t *testing.T) {
 }
 
 func TestWrongPassword(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		b := &booter{t: t}
 		_, err := Dial(t.Context(), Options{User: "u", Password: "wrong", UUID: uuid, MAC: mac, Connect: b.connect})
 		if !errors.Is(err, ErrClosed) || !strings.Contains(err.Error(), "403") || strings.Contains(err.Error(), "wrong user or password: wrong") {
@@ -300,7 +301,7 @@ func FuzzServer(f *testing.F) {
 	}
 	f.Add(amqp.AppendContent(full, 2, amqp.JSON, []byte("{}"), amqp.FrameMax))
 	f.Fuzz(func(t *testing.T, input []byte) {
-		synctest.Test(t, func(t *testing.T) {
+		testbed.Synctest(t, func(t *testing.T) {
 			defer time.Sleep(2 * time.Second) // let the bubble's goroutines finish
 			near, far := net.Pipe()
 			defer far.Close()

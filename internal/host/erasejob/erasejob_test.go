@@ -6,13 +6,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
 )
 
 var (
@@ -92,7 +92,7 @@ func TestRunner(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testbed.Synctest(t, func(t *testing.T) {
 				s := &site{disks: []api.Disk{disk}}
 				r := NewRunner(t.Context(), s, DefaultInterval)
 				if c.before != nil {
@@ -120,7 +120,7 @@ func TestRunner(t *testing.T) {
 
 // An agent that stops must not report a failure, or the erasure would not be resumed.
 func TestCloseReportsNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		s := &site{disks: []api.Disk{disk}}
 		r := NewRunner(t.Context(), s, DefaultInterval)
 		r.Start(offer, s)

@@ -7,12 +7,12 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
-	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // fakeLoader returns a loader on whose machine loading a driver reveals the devices that
@@ -60,7 +60,7 @@ func TestDriversLoadAfterLostEvents(t *testing.T) {
 }
 
 func TestSettleWaitsForSlowBuses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		start := time.Now()
 		l, _ := fakeLoader(fstest.MapFS{}, nil)
 		l.loadPresent()

@@ -16,6 +16,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/proto/ticket"
+	"muster.internal/internal/testbed"
 )
 
 // A fakeSource has past lines, and follows a channel.
@@ -67,7 +68,7 @@ type fixture struct {
 }
 
 func runFixture(t *testing.T, sources []*fakeSource, test func(*fixture)) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		f := &fixture{T: t, uploads: make(chan api.LogUpload), gone: make(chan struct{}),
 			credential: setup.Credential{ServerUUID: "m1", APIKey: "key", Tickets: setup.TicketKeys{Console: bytes.Repeat([]byte{1}, 32)}}}
 		var all []Source

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 // A lockedBuilder can be read while a timer writes a summary.
@@ -29,7 +31,7 @@ func (l *lockedBuilder) String() string {
 }
 
 func TestOutageIsSummarized(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		var out lockedBuilder
 		log := slog.New(NewHandler(slog.NewTextHandler(&out, nil)))
 		want := func(text string, n int) {

@@ -1,0 +1,48 @@
+package testbed
+
+import (
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+)
+
+// Synctest is synctest.Test, made safe under the race detector.
+//
+// Go 1.26 fires all timers of a bubble in one race detector context, and crashes when two
+// threads do so at once (https://go.dev/issue/78156). With one thread, they cannot.
+func Synctest(t *testing.T, f func(*testing.T)) {
+	t.Helper()
+	if raceEnabled() {
+		defer useOneThread()()
+	}
+	synctest.Test(t, f)
+}
+
+var raceEnabled = sync.OnceValue(func() bool {
+	info, ok := debug.ReadBuildInfo()
+	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
+})
+
+// oneThread counts the callers of useOneThread, because tests run in parallel.
+var oneThread struct {
+	sync.Mutex
+	users, previous int
+}
+
+func useOneThread() (restore func()) {
+	oneThread.Lock()
+	defer oneThread.Unlock()
+	if oneThread.users++; oneThread.users == 1 {
+		oneThread.previous = runtime.GOMAXPROCS(1)
+	}
+	return func() {
+		oneThread.Lock()
+		defer oneThread.Unlock()
+		if oneThread.users--; oneThread.users == 0 {
+			runtime.GOMAXPROCS(oneThread.previous)
+		}
+	}
+}
