@@ -13,6 +13,9 @@ type DataDisk struct {
 	Identity   string `json:"identity"`
 	Path       string `json:"path"` // mount point
 	Filesystem string `json:"filesystem"`
+	// Encrypted puts the file system in a LUKS2 volume whose key comes from the node's trust
+	// quorum. It cannot be changed once the disk is formatted.
+	Encrypted bool `json:"encrypted,omitempty"`
 }
 
 func (k *DataDisk) validateFields(report reportFunc) {

@@ -281,6 +281,9 @@ func (d *Declaration) LocalOnly() []Ref {
 
 // requiredCapability returns the lowest agent capability that supports every field that r uses.
 func (r *Resource) requiredCapability() int {
+	if r.Disk != nil && r.Disk.Encrypted {
+		return 12
+	}
 	if r.Absent || len(r.ReloadOn()) > 0 || r.hasUnusualName() {
 		return 10
 	}

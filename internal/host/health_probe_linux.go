@@ -152,6 +152,20 @@ func (m *monitor) probeOnce(ctx context.Context) {
 	}
 }
 
+// checkDisks triggers an apply if the declared disks or their keys have changed, without
+// waiting for the next poll.
+func (m *monitor) checkDisks() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.disks) == 0 {
+		return
+	}
+	if presence := m.diskPresence(m.disks); presence != m.presence {
+		m.presence, m.trigger = presence, agent.TriggerDisk
+		notify(m.updates)
+	}
+}
+
 func (m *monitor) takeTrigger() (trigger string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

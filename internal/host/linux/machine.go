@@ -32,6 +32,8 @@ type Machine struct {
 	// IsErasing, if set, reports whether a disk must not be read: a drive that is erasing itself
 	// may answer only when it has finished.
 	IsErasing func(api.Disk) bool
+	// DiskKeys is nil in a process that is not a quorum member, where encrypted disks stay locked.
+	DiskKeys DiskKeys
 
 	Log *slog.Logger
 	// Sys and Proc are /sys and /proc; Dev is the path of /dev.

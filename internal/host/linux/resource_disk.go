@@ -54,7 +54,7 @@ func escapeMount(path string) string {
 }
 
 // DiskPresence returns a string that changes whenever one of the disks is plugged in,
-// unplugged, mounted or unmounted.
+// unplugged, mounted or unmounted, or the keys of an encrypted one change.
 func (m *Machine) DiskPresence(all []resource.DataDisk) string {
 	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
@@ -64,6 +64,9 @@ func (m *Machine) DiskPresence(all []resource.DataDisk) string {
 	for _, k := range all {
 		mounts, _ := m.mountsAt(k.Path) // treat errors as not mounted
 		fmt.Fprintln(b, k.ID, len(disksWithIdentity(disks, k.Identity)), len(mounts))
+		if k.Encrypted {
+			fmt.Fprintln(b, m.keyState())
+		}
 	}
 	return b.String()
 }
@@ -139,6 +142,8 @@ func readSuperblock(r io.ReaderAt) (kind, id string, err error) {
 // put mounts a disk, formatting it first if it is blank.
 func (k *diskDriver) put(want *resource.DataDisk, current resource.State) error {
 	switch {
+	case want.Encrypted:
+		return errors.New("this agent cannot open encrypted disks")
 	case current[resource.FieldID] == resource.Gone: // the stale mount of a pulled disk is unusable
 		if err := unix.Unmount(want.Path, unix.MNT_DETACH); err != nil {
 			return wrapErrno("unmount", want.Path, err)
