@@ -107,6 +107,9 @@ type LinkPoll struct {
 	Probed bool `json:"probed,omitempty"`
 	// Erasing has the IDs of the erasures that the agent is working on, separated by spaces.
 	Erasing string `json:"erasing,omitempty"`
+	// Quorum is the Version of the agent's QuorumAssignment. It is empty until the agent has
+	// submitted a QuorumReport since it started.
+	Quorum string `json:"quorum,omitempty"`
 	// Load is nil if the agent could not measure it.
 	Load *Load `json:"load,omitempty"`
 	// Time is the reading of the machine's clock. Older agents omit it.
@@ -128,6 +131,9 @@ type LinkResponse struct {
 	// Erasures lists the erasures that are due and missing from LinkPoll.Erasing. The agent must
 	// call LinkErasure before it touches a disk.
 	Erasures []ErasureRequest `json:"erasures,omitempty"`
+	// Quorum asks for a QuorumReport, because the node's QuorumAssignment has another version than
+	// LinkPoll.Quorum. It is also set in the response to a Busy poll.
+	Quorum bool `json:"quorum,omitempty"`
 	// SSHKeys is set if the boot policy's keys differ from LinkPoll.SSHKeysDigest. An
 	// empty list revokes all keys.
 	SSHKeys *[]string `json:"ssh_keys,omitempty"`

@@ -43,4 +43,5 @@ var Build = "unknown"
 //	10 users, groups, symlinks, downloads and archives; absent resources; validation;
 //	   reload_on; further container settings
 //	11 erasure of disks
-const Capability = 11
+//	12 the trust quorum; encrypted data disks
+const Capability = 12

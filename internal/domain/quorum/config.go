@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // Limits, which also bound what is decoded.
@@ -20,7 +21,7 @@ const (
 	MaxMessageSize = 1 << 20 // bytes; also the limit of a member's saved state
 
 	maxName      = 255
-	maxSignature = 8 << 10
+	maxSignature = 4 << 10
 	maxRecovery  = 32 << 10
 	maxCarried   = 8192 // older secrets in a configuration
 	maxOlder     = maxCarried*(8+secretSize) + 16
@@ -38,8 +39,21 @@ var (
 // An Epoch numbers a membership and its secret, from 1. Aborted numbers are not reused.
 type Epoch uint64
 
-// A MemberID is the identity that the transport authenticates: a node's ID.
+// A MemberID is the identity that the transport authenticates.
 type MemberID string
+
+// NewMemberID returns the ID of a node's member that has a public key. The ID includes a hash of
+// the key, so a peer can verify it without a CA, and a node that loses the key is a new member.
+func NewMemberID(node string, publicKey []byte) MemberID {
+	sum := sha256.Sum256(publicKey)
+	return MemberID(node + "/" + hex.EncodeToString(sum[:20]))
+}
+
+// Node returns the ID of the member's node.
+func (id MemberID) Node() string {
+	node, _, _ := strings.Cut(string(id), "/")
+	return node
+}
 
 // A Digest is a SHA-256 hash. Its text form is hexadecimal.
 type Digest [sha256.Size]byte
@@ -96,6 +110,63 @@ type Config struct {
 type Certificate struct {
 	Config
 	Signature []byte `json:"signature"`
+}
+
+// A Revocation proves that the control plane expunged a member. It takes effect without a new
+// epoch, and members pass it on.
+type Revocation struct {
+	Member    MemberID `json:"member"`
+	Signature []byte   `json:"signature"`
+}
+
+// Revocations has at most one entry for each member of a committed epoch.
+type Revocations []Revocation
+
+// Has reports whether id is revoked.
+func (rs Revocations) Has(id MemberID) bool {
+	return slices.ContainsFunc(rs, func(r Revocation) bool { return r.Member == id })
+}
+
+// within drops the entries that c makes unnecessary, because it does not list their members.
+func (rs Revocations) within(c *Config) Revocations {
+	var kept Revocations
+	for _, r := range rs {
+		if c.Has(r.Member) {
+			kept = append(kept, r)
+		}
+	}
+	return kept
+}
+
+// mask has a bit for each member of c that is revoked.
+func (c *Certificate) mask(rs Revocations) (mask uint32) {
+	for _, r := range rs {
+		if i := c.index(r.Member); i >= 0 {
+			mask |= 1 << i
+		}
+	}
+	return mask
+}
+
+func revocationStatement(quorum string, id MemberID) []byte {
+	return appendBytes(appendBytes([]byte("muster quorum revocation v1\x00"), quorum), id)
+}
+
+func (r Revocation) verify(quorum string, verify Verifier) error {
+	if len(r.Signature) > maxSignature || !verify(revocationStatement(quorum, r.Member), r.Signature) {
+		return fmt.Errorf("the revocation of %s is %w", r.Member, ErrUnauthorized)
+	}
+	return nil
+}
+
+func (c *Certificate) verify(quorum string, verify Verifier) error {
+	if err := c.validate(); err != nil {
+		return err
+	}
+	if c.Quorum != quorum || len(c.Signature) > maxSignature || !verify(c.commitStatement(), c.Signature) {
+		return fmt.Errorf("the certificate of epoch %d is %w", c.Epoch, ErrUnauthorized)
+	}
+	return nil
 }
 
 // Has reports whether id is a member.

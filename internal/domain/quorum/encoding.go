@@ -17,7 +17,7 @@ type kind byte
 const (
 	kindPrepare  kind = iota + 1 // the coordinator deals a share
 	kindPrepared                 // the sender has saved its share of the epoch
-	kindAnnounce                 // the sender's newest certificate
+	kindAnnounce                 // the sender's newest certificate, and its revocations
 	kindKnown                    // the epoch of the sender's newest certificate
 	kindRequest                  // the sender asks for a share of the epoch
 	kindShare                    // the sender's share of the epoch
@@ -27,7 +27,9 @@ type message struct {
 	kind      kind
 	quorum    string
 	epoch     Epoch        // all but prepare and announce
+	mask      uint32       // with epoch: the members that the sender knows to be revoked, by index
 	committed *Certificate // announce; in prepare, that of the previous epoch
+	revoked   Revocations  // announce
 	config    *Config      // prepare
 	signature []byte       // prepare: of the proposal
 	share     Secret       // prepare and share
@@ -40,11 +42,11 @@ func (m *message) encode() Secret {
 		b = appendBytes(appendConfig(appendCertificate(b, m.committed), m.config), m.signature)
 		b = appendBytes(b, m.share.Reveal())
 	case kindAnnounce:
-		b = appendCertificate(b, m.committed)
+		b = appendRevocations(appendCertificate(b, m.committed), m.revoked)
 	case kindShare:
-		b = appendBytes(appendEpoch(b, m.epoch), m.share.Reveal())
+		b = appendBytes(binary.BigEndian.AppendUint32(appendEpoch(b, m.epoch), m.mask), m.share.Reveal())
 	default:
-		b = appendEpoch(b, m.epoch)
+		b = binary.BigEndian.AppendUint32(appendEpoch(b, m.epoch), m.mask)
 	}
 	return newSecret(b)
 }
@@ -58,13 +60,13 @@ func decodeMessage(data []byte) (message, error) {
 		m.committed, m.config, m.signature, m.share = d.certificate(), d.config(), bytes.Clone(d.bytes(maxSignature)), d.share()
 		d.require(!m.share.IsZero() && m.config.Previous == m.committed.epoch())
 	case kindAnnounce:
-		m.committed = d.certificate()
+		m.committed, m.revoked = d.certificate(), d.revocations()
 		d.require(m.committed != nil)
 	case kindShare:
-		m.epoch, m.share = d.epoch(), d.share()
+		m.epoch, m.mask, m.share = d.epoch(), d.uint32(), d.share()
 		d.require(!m.share.IsZero())
 	case kindPrepared, kindKnown, kindRequest:
-		m.epoch = d.epoch()
+		m.epoch, m.mask = d.epoch(), d.uint32()
 	default:
 		d.require(false)
 	}
@@ -78,6 +80,7 @@ type state struct {
 	id            MemberID
 	committed     *Certificate // the newest known, even if it does not list this member
 	share         Secret       // of committed
+	revoked       Revocations  // members of committed
 	prepared      *Config      // newer than committed and aborted
 	preparedShare Secret
 	aborted       Epoch // no epoch up to this one can be prepared any more
@@ -90,7 +93,7 @@ func (s *state) encode() Secret {
 	if b = appendBool(b, s.prepared != nil); s.prepared != nil {
 		b = appendBytes(appendConfig(b, s.prepared), s.preparedShare.Reveal())
 	}
-	b = appendBool(appendEpoch(b, s.aborted), s.expunged)
+	b = appendRevocations(appendBool(appendEpoch(b, s.aborted), s.expunged), s.revoked)
 	sum := sha256.Sum256(b)
 	return newSecret(append(b, sum[:]...))
 }
@@ -106,8 +109,8 @@ func decodeState(data []byte) (state, error) {
 	if d.bool() {
 		s.prepared, s.preparedShare = d.config(), d.share()
 	}
-	s.aborted, s.expunged = d.epoch(), d.bool()
-	d.require(s.committed != nil || s.share.IsZero() && !s.expunged)
+	s.aborted, s.expunged, s.revoked = d.epoch(), d.bool(), d.revocations()
+	d.require(s.committed != nil || s.share.IsZero() && !s.expunged && s.revoked == nil)
 	return s, d.finish()
 }
 
@@ -150,6 +153,14 @@ func appendCertificate(b []byte, c *Certificate) []byte {
 	return appendBytes(appendConfig(b, &c.Config), c.Signature)
 }
 
+func appendRevocations(b []byte, rs Revocations) []byte {
+	b = append(b, byte(len(rs)))
+	for _, r := range rs {
+		b = appendBytes(appendBytes(b, r.Member), r.Signature)
+	}
+	return b
+}
+
 // A decoder returns zero values after its first failure.
 type decoder struct {
 	rest   []byte
@@ -176,6 +187,8 @@ func (d *decoder) next(n int) []byte {
 
 func (d *decoder) byte() byte { return d.next(1)[0] }
 
+func (d *decoder) uint32() uint32 { return binary.BigEndian.Uint32(d.next(4)) }
+
 func (d *decoder) epoch() Epoch { return Epoch(binary.BigEndian.Uint64(d.next(8))) }
 
 func (d *decoder) bool() bool {
@@ -186,7 +199,7 @@ func (d *decoder) bool() bool {
 
 // bytes returns a part of the input, not a copy.
 func (d *decoder) bytes(limit uint32) []byte {
-	n := binary.BigEndian.Uint32(d.next(4))
+	n := d.uint32()
 	if d.require(n <= limit); d.failed {
 		return nil
 	}
@@ -227,4 +240,12 @@ func (d *decoder) certificate() *Certificate {
 		return nil
 	}
 	return &Certificate{Config: *d.config(), Signature: bytes.Clone(d.bytes(maxSignature))}
+}
+
+func (d *decoder) revocations() (rs Revocations) {
+	n := d.byte()
+	for d.require(n <= MaxMembers); n > 0 && !d.failed; n-- {
+		rs = append(rs, Revocation{MemberID(d.bytes(maxName)), bytes.Clone(d.bytes(maxSignature))})
+	}
+	return rs
 }

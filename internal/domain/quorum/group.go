@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 )
@@ -16,6 +17,7 @@ const PrepareTimeout = 2 * time.Minute
 type Instruction struct {
 	Quorum    string          `json:"quorum"`
 	Committed *Certificate    `json:"committed,omitempty"`
+	Revoked   Revocations     `json:"revoked,omitempty"`
 	Decided   Epoch           `json:"decided"` // the epochs after Committed, up to this one, are aborted
 	Proposal  *SignedProposal `json:"proposal,omitempty"`
 }
@@ -29,6 +31,11 @@ type Report struct {
 	Prepared  Digest  `json:"prepared,omitzero"` // the unfinished configuration whose share it has saved
 	Dealt     *Config `json:"dealt,omitempty"`   // that configuration, from its coordinator only
 	Dealing   bool    `json:"dealing,omitempty"` // the coordinator can still send the shares
+
+	// The rest is for [Group.Adopt].
+	LastEpoch   Epoch        `json:"last_epoch,omitempty"`  // the highest number that it has heard of
+	Certificate *Certificate `json:"certificate,omitempty"` // unless the last instruction had it
+	Revoked     Revocations  `json:"revoked,omitempty"`
 }
 
 // Reports holds the latest report of each node that is connected now.
@@ -40,7 +47,9 @@ type Reports map[MemberID]Report
 type Group struct {
 	Quorum    string       `json:"quorum"`
 	LastEpoch Epoch        `json:"last_epoch"`
+	Reserved  Epoch        `json:"reserved,omitempty"`  // numbers up to this one may have been used before a restore
 	Committed *Certificate `json:"committed,omitempty"` // alone defines who is a member
+	Revoked   Revocations  `json:"revoked,omitempty"`   // members of Committed that were expunged since
 	Pending   *Pending     `json:"pending,omitempty"`
 	Retiring  []Retiring   `json:"retiring,omitempty"`
 	Removed   []MemberID   `json:"removed,omitempty"`
@@ -65,7 +74,8 @@ type Retiring struct {
 type Change struct {
 	Members   []MemberID
 	Recipient string // of the recovery key; empty keeps the current one
-	// AllowStandalone accepts one or two members, each of which can then unlock alone.
+	// AllowStandalone accepts one or two members, each of which can then unlock alone. Without it,
+	// a quorum starts with at least three members, and if it shrinks to two, it takes both to unlock.
 	AllowStandalone bool
 	// AllowNoMargin commits as soon as the threshold is prepared. Until the others catch
 	// up, losing one prepared member leaves only the recovery key.
@@ -73,20 +83,20 @@ type Change struct {
 }
 
 // Threshold returns how many of n members it takes to unlock: a majority, or one in a
-// quorum of two, where a majority would not survive any failure.
-func Threshold(n int) int {
-	if n <= 2 {
+// standalone quorum of two.
+func Threshold(n int, allowStandalone bool) int {
+	if n == 2 && allowStandalone {
 		return 1
 	}
 	return n/2 + 1
 }
 
 // commitThreshold adds half of the remaining members, rounded up, as a margin.
-func commitThreshold(n int) int { return (Threshold(n) + n + 1) / 2 }
+func commitThreshold(k, n int) int { return (k + n + 1) / 2 }
 
 // Instruction returns what to send to present, proposed and removed members.
 func (g Group) Instruction() Instruction {
-	in := Instruction{Quorum: g.Quorum, Committed: g.Committed, Decided: g.LastEpoch}
+	in := Instruction{Quorum: g.Quorum, Committed: g.Committed, Revoked: g.Revoked, Decided: g.LastEpoch}
 	if g.Pending != nil {
 		in.Proposal, in.Decided = &g.Pending.SignedProposal, g.Pending.Epoch-1
 	}
@@ -100,7 +110,7 @@ func (g Group) Propose(change Change, reports Reports, now time.Time, sign Signe
 		return g, fmt.Errorf("cannot change quorum %s: %w", g.Quorum, err)
 	}
 	g.LastEpoch = p.Epoch
-	g.Pending = &Pending{SignedProposal{p, sign(p.statement())}, commitThreshold(len(p.Members)), now.Add(PrepareTimeout)}
+	g.Pending = &Pending{SignedProposal{p, sign(p.statement())}, commitThreshold(p.Threshold, len(p.Members)), now.Add(PrepareTimeout)}
 	if change.AllowNoMargin {
 		g.Pending.Required = p.Threshold
 	}
@@ -109,7 +119,7 @@ func (g Group) Propose(change Change, reports Reports, now time.Time, sign Signe
 
 func (g Group) nextProposal(change Change, reports Reports) (Proposal, error) {
 	members := slices.Compact(slices.Sorted(slices.Values(change.Members)))
-	p := Proposal{Quorum: g.Quorum, Epoch: g.LastEpoch + 1, Previous: g.Committed.epoch(), Members: members, Threshold: Threshold(len(members)), Recipient: change.Recipient}
+	p := Proposal{Quorum: g.Quorum, Epoch: max(g.LastEpoch, g.Reserved) + 1, Previous: g.Committed.epoch(), Members: members, Threshold: Threshold(len(members), change.AllowStandalone), Recipient: change.Recipient}
 	if p.Recipient == "" && g.Committed != nil {
 		p.Recipient = g.Committed.Recipient
 	}
@@ -118,7 +128,7 @@ func (g Group) nextProposal(change Change, reports Reports) (Proposal, error) {
 		return p, fmt.Errorf("epoch %d is unfinished; wait for it or abort it", g.Pending.Epoch)
 	case len(members) == 0:
 		return p, errors.New("it needs at least one member")
-	case p.Threshold == 1 && !change.AllowStandalone:
+	case !change.AllowStandalone && (len(members) == 1 || len(members) == 2 && g.Committed == nil):
 		return p, errors.New("with fewer than 3 members, a stolen machine can unlock its own disks; add members or allow standalone mode")
 	case g.Committed != nil && !slices.ContainsFunc(members, g.Committed.Has):
 		return p, errors.New("one present member must stay to pass on the older secrets; replace the members in two steps")
@@ -150,6 +160,72 @@ func (g Group) Abort(epoch Epoch) (Group, error) {
 	}
 	g.Pending = nil
 	return g, nil
+}
+
+// Revoke expunges a member at once: every peer that hears of it refuses the member, and the member
+// itself deletes its share. It aborts an unfinished epoch that lists the member, and no later
+// epoch can list it. The caller should then propose one without it. Repeating it changes nothing.
+func (g Group) Revoke(id MemberID, sign Signer) Group {
+	if slices.Contains(g.Removed, id) {
+		return g
+	}
+	return g.revoke(Revocation{id, sign(revocationStatement(g.Quorum, id))})
+}
+
+func (g Group) revoke(r Revocation) Group {
+	if g.Pending != nil && g.Pending.Has(r.Member) {
+		g.Pending = nil
+	}
+	if g.Committed != nil && g.Committed.Has(r.Member) {
+		g.Revoked = append(slices.Clip(g.Revoked), r)
+	}
+	return g.remove(r.Member)
+}
+
+func (g Group) remove(id MemberID) Group {
+	if !slices.Contains(g.Removed, id) {
+		g.Removed = append(slices.Clip(g.Removed), id)
+	}
+	return g
+}
+
+const (
+	// restoreGap is how many epoch numbers Adopt skips, in case only absent members heard of them.
+	restoreGap = 1000
+	// maxReportedEpoch keeps a member's unsigned claim from using up the numbers.
+	maxReportedEpoch = 1 << 40
+)
+
+// Adopt updates a record that was restored from a backup with what the members know: a newer
+// certificate, revocations, and epoch numbers that were used. It reports whether the record
+// changed, which it never does otherwise. Call it before Decide and Propose, with reports that
+// are not newer than the record.
+func (g Group) Adopt(reports Reports, verify Verifier) (Group, bool) {
+	ids, used, changed := slices.Sorted(maps.Keys(reports)), max(g.LastEpoch, g.Reserved), false
+	last := used
+	for _, id := range ids {
+		r := reports[id]
+		if r.LastEpoch <= maxReportedEpoch {
+			last = max(last, r.LastEpoch)
+		}
+		known := g.Committed.epoch()
+		if c := r.Certificate; c.epoch() > known && c.Previous >= known && c.verify(g.Quorum, verify) == nil {
+			g, last, changed = g.replace(c), max(last, c.Epoch), true
+			g.LastEpoch = max(g.LastEpoch, c.Epoch)
+		}
+	}
+	if changed || last > used {
+		// Raising LastEpoch would abort an epoch whose certificate may yet turn up.
+		g.Reserved, g.Pending, changed = last+restoreGap, nil, true
+	}
+	for _, id := range ids {
+		for _, r := range reports[id].Revoked {
+			if g.Committed != nil && g.Committed.Has(r.Member) && !g.Revoked.Has(r.Member) && r.verify(g.Quorum, verify) == nil {
+				g, changed = g.revoke(r), true
+			}
+		}
+	}
+	return g, changed
 }
 
 // An Outcome is what [Group.Decide] did with the pending epoch.
@@ -185,7 +261,7 @@ func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decis
 		prepared := len(p.Members) - len(missing)
 		reason = fmt.Sprintf("%d/%d members have prepared epoch %d", prepared, len(p.Members), p.Epoch)
 		if prepared >= p.Required {
-			return g.commit(config, sign), Decision{Committed, reason}
+			return g.replace(&Certificate{*config, sign(config.commitStatement())}), Decision{Committed, reason}
 		}
 		reason += fmt.Sprintf(", %d required; missing: %v", p.Required, missing)
 		if !coordinator.Dealing {
@@ -200,12 +276,14 @@ func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decis
 	return g, Decision{Aborted, "timed out: " + reason}
 }
 
-func (g Group) commit(config *Config, sign Signer) Group {
+func (g Group) replace(c *Certificate) Group {
 	if old := g.Committed; old != nil {
 		g.Retiring = append(slices.Clip(g.Retiring), Retiring{old.Epoch, old.Threshold, old.Members})
-		g.Removed = slices.Concat(g.Removed, slices.DeleteFunc(slices.Clone(old.Members), config.Has))
+		for _, id := range slices.DeleteFunc(slices.Clone(old.Members), c.Has) {
+			g = g.remove(id)
+		}
 	}
-	g.Committed, g.Pending = &Certificate{*config, sign(config.commitStatement())}, nil
+	g.Committed, g.Revoked, g.Pending = c, g.Revoked.within(&c.Config), nil
 	return g
 }
 
@@ -224,6 +302,7 @@ type MemberState string
 
 // The states. Locked and unlocked members count toward the margin.
 const (
+	Revoked      MemberState = "revoked" // expunged, and listed until the next epoch commits
 	Disconnected MemberState = "disconnected"
 	CatchingUp   MemberState = "catching-up" // lacks its share
 	Locked       MemberState = "locked"      // has its share, and waits for those of its peers
@@ -256,6 +335,8 @@ func (g Group) Status(reports Reports) Status {
 	s.Epoch, s.Threshold, s.Standalone, s.Margin = c.Epoch, c.Threshold, c.Threshold == 1, -c.Threshold
 	for _, id := range c.Members {
 		switch r, connected := reports[id]; {
+		case g.Revoked.Has(id):
+			s.Members[id] = Revoked
 		case !connected:
 			s.Members[id] = Disconnected
 		case !g.holdsShare(r):
@@ -275,7 +356,7 @@ func (g Group) holdsShare(r Report) bool { return r.HasShare && r.Committed == g
 // or nil. down must include the nodes that the caller has already decided to stop.
 func (g Group) CheckDisruption(down []MemberID, reports Reports) error {
 	c := g.Committed
-	affected := c != nil && slices.ContainsFunc(down, c.Has)
+	affected := c != nil && slices.ContainsFunc(down, func(id MemberID) bool { return c.Has(id) && !g.Revoked.Has(id) })
 	// A pending epoch can commit at any moment, with other members and another threshold.
 	if p := g.Pending; p != nil && (affected || slices.ContainsFunc(down, p.Has)) {
 		return fmt.Errorf("quorum %s is preparing epoch %d", g.Quorum, p.Epoch)
@@ -286,7 +367,7 @@ func (g Group) CheckDisruption(down []MemberID, reports Reports) error {
 	remaining := 0
 	for _, id := range c.Members {
 		// A standalone member unlocks itself when it returns.
-		if g.holdsShare(reports[id]) && (!slices.Contains(down, id) || c.Threshold == 1) {
+		if g.holdsShare(reports[id]) && !g.Revoked.Has(id) && (!slices.Contains(down, id) || c.Threshold == 1) {
 			remaining++
 		}
 	}

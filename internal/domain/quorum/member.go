@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 )
 
 // Options are a member's identity and the effects that it needs. All are required.
@@ -40,12 +41,13 @@ type Member struct {
 	scheme scheme
 	state
 
-	keys      *Keyring          // may be older than committed
-	collected map[int]Secret    // verified shares of committed, while it is locked
-	informed  map[MemberID]bool // members that are known to have committed
-	proposal  *SignedProposal   // to deal as soon as its previous epoch is unlocked
-	unacked   map[int]Secret    // dealt shares of prepared; nil unless this process dealt them
-	signature []byte            // of the proposal that was dealt
+	keys       *Keyring          // may be older than committed
+	collected  map[int]Secret    // verified shares of committed, while it is locked
+	informed   map[MemberID]bool // members that are known to have committed and revoked
+	proposal   *SignedProposal   // to deal as soon as its previous epoch is unlocked
+	unacked    map[int]Secret    // dealt shares of prepared; nil unless this process dealt them
+	signature  []byte            // of the proposal that was dealt
+	instructed Epoch             // committed, according to the last instruction
 
 	changed bool
 	outbox  []Envelope
@@ -81,8 +83,12 @@ func (m *Member) Certificate() *Certificate { return m.committed }
 // after connecting.
 func (m *Member) Report() Report {
 	r := Report{Committed: m.committed.epoch(), HasShare: !m.share.IsZero(), Unlocked: m.keys.Epoch(), Expunged: m.expunged, Dealing: m.unacked != nil}
+	r.LastEpoch, r.Revoked = max(r.Committed, m.aborted), m.revoked
+	if r.Committed > m.instructed {
+		r.Certificate = m.committed
+	}
 	if m.prepared != nil {
-		r.Prepared = m.prepared.Digest()
+		r.Prepared, r.LastEpoch = m.prepared.Digest(), m.prepared.Epoch
 		if m.prepared.Coordinator == m.id {
 			r.Dealt = m.prepared
 		}
@@ -107,7 +113,7 @@ func (m *Member) Tick() Output {
 				}
 			case !m.informed[id]:
 				if announce.IsZero() {
-					announce = m.encode(message{kind: kindAnnounce, committed: m.committed})
+					announce = m.announcement()
 				}
 				m.outbox = append(m.outbox, Envelope{id, announce})
 			}
@@ -156,9 +162,15 @@ func (m *Member) isLocked() bool { return m.keys.Epoch() != m.committed.epoch() 
 func (m *Member) isDecided(epoch Epoch) bool { return epoch <= max(m.committed.epoch(), m.aborted) }
 
 func (m *Member) encode(msg message) Secret {
-	msg.quorum = m.quorum
+	msg.quorum, msg.mask = m.quorum, m.revokedMask()
 	return msg.encode()
 }
+
+func (m *Member) announcement() Secret {
+	return m.encode(message{kind: kindAnnounce, committed: m.committed, revoked: m.revoked})
+}
+
+func (m *Member) revokedMask() uint32 { return m.committed.mask(m.revoked) }
 
 func (m *Member) send(to MemberID, msg message) {
 	m.outbox = append(m.outbox, Envelope{to, m.encode(msg)})
@@ -186,7 +198,8 @@ func (m *Member) applyInstruction(in Instruction) error {
 		}
 	}
 	// The commit comes first: the aborted range can include the committed epoch.
-	if err := m.commit(in.Committed); err != nil {
+	m.instructed = in.Committed.epoch()
+	if err := m.learn(in.Committed, in.Revoked); err != nil {
 		return err
 	}
 	if !m.isDecided(in.Decided) {
@@ -221,16 +234,16 @@ func (m *Member) handle(from MemberID, msg *message) error {
 			delete(m.unacked, m.prepared.index(from))
 		}
 	case kindAnnounce:
-		if err := m.commit(msg.committed); err != nil {
+		if err := m.learn(msg.committed, msg.revoked); err != nil {
 			return err
 		}
-		if m.compareEpochs(from, msg.committed.Epoch) {
+		if m.compareEpochs(from, msg.committed.Epoch, msg.committed.mask(msg.revoked)) {
 			m.send(from, message{kind: kindKnown, epoch: m.committed.Epoch})
 		}
 	case kindKnown:
-		m.compareEpochs(from, msg.epoch)
+		m.compareEpochs(from, msg.epoch, msg.mask)
 	case kindRequest:
-		return m.handleRequest(from, msg.epoch)
+		return m.handleRequest(from, msg.epoch, msg.mask)
 	case kindShare:
 		return m.handleShare(from, msg)
 	}
@@ -238,26 +251,29 @@ func (m *Member) handle(from MemberID, msg *message) error {
 }
 
 // compareEpochs reports whether a peer has committed the same epoch. A peer that is
-// behind gets the certificate, which is also how an expunged member learns of its removal.
-func (m *Member) compareEpochs(peer MemberID, epoch Epoch) bool {
-	if epoch < m.committed.epoch() {
-		m.send(peer, message{kind: kindAnnounce, committed: m.committed})
+// behind gets the certificate and the revocations, which is also how an expunged member
+// learns of its removal.
+func (m *Member) compareEpochs(peer MemberID, epoch Epoch, mask uint32) bool {
+	uninformed := epoch == m.committed.epoch() && m.revokedMask()&^mask != 0
+	if epoch < m.committed.epoch() || uninformed {
+		m.outbox = append(m.outbox, Envelope{peer, m.announcement()})
 	}
 	if m.committed == nil || epoch != m.committed.Epoch {
 		return false
 	}
-	if m.committed.Has(peer) {
+	if m.committed.Has(peer) && !uninformed {
 		m.informed[peer] = true
 	}
 	return true
 }
 
 // handleRequest never releases a prepared share, because its epoch may yet be aborted.
-func (m *Member) handleRequest(from MemberID, epoch Epoch) error {
+func (m *Member) handleRequest(from MemberID, epoch Epoch, mask uint32) error {
 	switch {
 	case epoch > m.committed.epoch():
 		m.send(from, message{kind: kindKnown, epoch: m.committed.epoch()})
-	case !m.compareEpochs(from, epoch):
+	case !m.compareEpochs(from, epoch, mask):
+	case m.revoked.Has(from):
 	case !m.committed.Has(from):
 		return fmt.Errorf("its request for a share of epoch %d is %w", epoch, ErrUnauthorized)
 	case !m.share.IsZero():
@@ -267,7 +283,7 @@ func (m *Member) handleRequest(from MemberID, epoch Epoch) error {
 }
 
 func (m *Member) handleShare(from MemberID, msg *message) error {
-	if !m.isMember() || msg.epoch != m.committed.Epoch || !m.compareEpochs(from, msg.epoch) || !m.isLocked() {
+	if !m.isMember() || msg.epoch != m.committed.Epoch || !m.compareEpochs(from, msg.epoch, msg.mask) || !m.isLocked() {
 		return nil
 	}
 	if !m.committed.isShareOf(from, msg.share) {
@@ -279,7 +295,7 @@ func (m *Member) handleShare(from MemberID, msg *message) error {
 
 func (m *Member) handlePrepare(from MemberID, msg *message) error {
 	config := msg.config
-	if m.expunged || m.isDecided(config.Epoch) || m.prepared != nil && config.Epoch < m.prepared.Epoch {
+	if m.expunged || m.revoked.Has(from) || m.isDecided(config.Epoch) || m.prepared != nil && config.Epoch < m.prepared.Epoch {
 		return nil
 	}
 	if from != config.Coordinator {
@@ -307,17 +323,42 @@ func (m *Member) handlePrepare(from MemberID, msg *message) error {
 	return nil
 }
 
+// learn adopts a certificate, and then the revocations that came with it.
+func (m *Member) learn(c *Certificate, revoked Revocations) error {
+	if err := m.commit(c); err != nil {
+		return err
+	}
+	for _, r := range revoked {
+		if m.committed == nil || !m.committed.Has(r.Member) || m.revoked.Has(r.Member) {
+			continue
+		}
+		if err := r.verify(m.quorum, m.opts.Verify); err != nil {
+			return err
+		}
+		m.revoked, m.changed = append(slices.Clip(m.revoked), r), true
+		clear(m.informed)
+		if r.Member == m.id {
+			m.expunge()
+		}
+	}
+	return nil
+}
+
+// expunge deletes every share and key, for good.
+func (m *Member) expunge() {
+	m.expunged, m.share, m.prepared, m.preparedShare, m.unacked = true, Secret{}, nil, Secret{}, nil
+	m.keys = nil
+	clear(m.collected)
+}
+
 // commit adopts a certificate if it is newer, and deletes the share of the older epoch.
 func (m *Member) commit(c *Certificate) error {
 	known := m.committed.epoch()
 	if c == nil || c.Epoch < known || m.committed != nil && c.Epoch == known && c.SecretDigest == m.committed.SecretDigest {
 		return nil
 	}
-	if err := c.validate(); err != nil {
+	if err := c.verify(m.quorum, m.opts.Verify); err != nil {
 		return err
-	}
-	if c.Quorum != m.quorum || len(c.Signature) > maxSignature || !m.opts.Verify(c.commitStatement(), c.Signature) {
-		return fmt.Errorf("the certificate of epoch %d is %w", c.Epoch, ErrUnauthorized)
 	}
 	// Such an epoch does not carry the secret that this member's disks may be using.
 	if c.Previous < known {
@@ -325,13 +366,14 @@ func (m *Member) commit(c *Certificate) error {
 	}
 	m.expunged = m.expunged || m.isMember() && !c.Has(m.id)
 	m.committed, m.share, m.changed = c, Secret{}, true
+	m.revoked = m.revoked.within(&c.Config)
 	clear(m.collected)
 	clear(m.informed)
 	if m.prepared != nil && m.prepared.Digest() == c.Digest() {
 		m.share = m.preparedShare
 	}
 	if m.expunged {
-		m.keys = nil
+		m.expunge()
 	}
 	m.dropDecided()
 	return nil
@@ -433,7 +475,7 @@ func (m *Member) sendPrepares() {
 		return
 	}
 	for i, id := range m.prepared.Members {
-		if share, ok := m.unacked[i]; ok {
+		if share, ok := m.unacked[i]; ok && !m.revoked.Has(id) {
 			m.send(id, message{kind: kindPrepare, committed: m.committed, config: m.prepared, signature: m.signature, share: share})
 		}
 	}

@@ -30,7 +30,7 @@ func founded(n int) (*world, []MemberID) {
 }
 
 func (w *world) diskKey(id MemberID, epoch Epoch) string {
-	return string(must(w.member(id).Keys().DiskKey(epoch, id, "wwn 1")).Reveal())
+	return string(must(w.member(id).Keys().DiskKey(epoch, id.Node(), "wwn 1")).Reveal())
 }
 
 func wantError(t *testing.T, err error, text string) {
@@ -80,8 +80,8 @@ func TestExpungedMemberUnlocksNothing(t *testing.T) {
 	}
 	w.powerCut(ids...)
 	w.settle()
-	if got, want := w.member(ids[4]).Report(), (Report{Committed: 2, Expunged: true}); got != want {
-		t.Errorf("got %+v, want %+v", got, want)
+	if r := w.member(ids[4]).Report(); r.Committed != 2 || !r.Expunged || r.HasShare || r.Unlocked != 0 {
+		t.Errorf("got %+v", r)
 	}
 	for epoch := range Epoch(4) {
 		request := w.member(ids[4]).encode(message{kind: kindRequest, epoch: epoch})
@@ -141,7 +141,7 @@ func TestUnfinishedEpoch(t *testing.T) {
 	wantError(t, err, "not being prepared")
 	first := w.group.Pending.Coordinator
 	w.abort()
-	if w.settle(); w.member(first).Report() != (Report{Committed: 1, HasShare: true, Unlocked: 1}) {
+	if w.settle(); !reflect.DeepEqual(w.member(first).Report(), Report{Committed: 1, HasShare: true, Unlocked: 1, LastEpoch: 2}) {
 		t.Errorf("after the abort: %+v", w.member(first).Report())
 	}
 
@@ -161,7 +161,7 @@ func TestUnfinishedEpoch(t *testing.T) {
 
 	change.AllowNoMargin = true
 	w.change(change)
-	_, err = w.member(first).Keys().DiskKey(3, first, "wwn 1")
+	_, err = w.member(first).Keys().DiskKey(3, first.Node(), "wwn 1")
 	wantError(t, err, "never committed epoch 3")
 }
 
@@ -190,7 +190,7 @@ func TestRecoveryKey(t *testing.T) {
 
 	c := w.member(survivor).Certificate()
 	secret := must(io.ReadAll(must(age.Decrypt(bytes.NewReader(c.Recovery), identity))))
-	if got := must(must(c.Unlock(secret)).DiskKey(1, survivor, "wwn 1")); string(got.Reveal()) != key {
+	if got := must(must(c.Unlock(secret)).DiskKey(1, survivor.Node(), "wwn 1")); string(got.Reveal()) != key {
 		t.Error("the recovery key alone does not open a disk of an older epoch")
 	}
 	if out := w.member(survivor).Recover(make([]byte, secretSize)); !errors.Is(out.Err, ErrBadSecret) {
@@ -223,7 +223,46 @@ func TestStandalone(t *testing.T) {
 	if w.group.Status(w.reports).Standalone || w.diskKey(ids[0], 1) != key {
 		t.Error("three members must form a real quorum with the old keys")
 	}
-	wantError(t, w.propose(Change{Members: ids[:2]}), "allow standalone mode")
+	wantError(t, w.propose(Change{Members: ids[:1]}), "allow standalone mode")
+}
+
+func TestTwoMembersNeedEachOther(t *testing.T) {
+	w, ids := founded(3)
+	_, err := Group{Quorum: "rack2"}.Propose(Change{Members: ids[:2]}, w.reports, w.now, w.sign)
+	wantError(t, err, "allow standalone mode")
+	w.change(Change{Members: ids[:2]})
+	w.powerCut(ids[0])
+	if w.settle(); w.member(ids[0]).Keys() != nil {
+		t.Error("one of two members unlocked alone")
+	}
+}
+
+// Only one member hears of the revocation, no epoch follows, and the control plane is down.
+func TestRevocationTakesEffectAtOnce(t *testing.T) {
+	w, ids := founded(5)
+	stolen := w.byID[ids[4]]
+	w.powerCut(ids[:3]...)
+	w.settle()
+	w.revoke(stolen.id)
+	w.apply(w.byID[ids[0]], w.member(ids[0]).Instruct(w.group.Instruction()), packet{})
+	w.settle()
+	w.powerCut(ids[1], ids[2])
+	w.start(stolen)
+	for mask := range uint32(1 << 5) {
+		request := message{kind: kindRequest, quorum: "rack1", epoch: 1, mask: mask}
+		for _, e := range w.member(ids[1]).Receive(stolen.id, request.encode().Reveal()).Send {
+			if !must(decodeMessage(e.Data.Reveal())).share.IsZero() {
+				t.Fatal("the revoked member got a share")
+			}
+		}
+	}
+	if w.settle(); !stolen.saved.expunged || !stolen.saved.share.IsZero() || stolen.member.Keys() != nil {
+		t.Errorf("the revoked member reports %+v", stolen.member.Report())
+	}
+	if s := w.group.Status(w.reports); s.Members[stolen.id] != Revoked {
+		t.Errorf("got %+v", s)
+	}
+	wantError(t, w.propose(Change{Members: ids}), "n04 was removed")
 }
 
 func TestLostStateCatchesUp(t *testing.T) {
@@ -255,10 +294,22 @@ func TestRestoredControlPlane(t *testing.T) {
 	for _, epoch := range []Epoch{2, 3} {
 		fork := backup.Committed.Config
 		fork.Previous, fork.Epoch = 1, epoch
-		out := w.member(ids[0]).Instruct(backup.commit(&fork, w.sign).Instruction())
+		out := w.member(ids[0]).Instruct(backup.replace(&Certificate{fork, w.sign(fork.commitStatement())}).Instruction())
 		if !errors.Is(out.Err, ErrConflict) || !out.Save.IsZero() {
 			t.Errorf("another epoch %d after epoch 1 gave %+v", epoch, out)
 		}
+	}
+
+	forged := *w.group.Committed
+	forged.Epoch++
+	lies := Reports{ids[0]: {Certificate: &forged, LastEpoch: 1 << 63, Revoked: Revocations{{ids[1], forged.Signature}}}}
+	if g, changed := backup.Adopt(lies, w.verify); changed {
+		t.Errorf("a member's lies gave %+v", g)
+	}
+	key := w.diskKey(ids[0], 2)
+	w.restore(backup)
+	if w.change(Change{Members: ids}); w.group.Committed.Epoch != 1003 || w.diskKey(ids[0], 2) != key {
+		t.Errorf("the epoch after the restore is %d, or it lacks the older secrets", w.group.Committed.Epoch)
 	}
 }
 
@@ -290,7 +341,7 @@ func TestOnlyTheCoordinatorDeals(t *testing.T) {
 
 func TestThresholds(t *testing.T) {
 	for n, want := range map[int][2]int{1: {1, 1}, 2: {1, 2}, 3: {2, 3}, 4: {3, 4}, 5: {3, 4}, 7: {4, 6}, 12: {7, 10}, 32: {17, 25}} {
-		if got := [2]int{Threshold(n), commitThreshold(n)}; got != want {
+		if got := [2]int{Threshold(n, true), commitThreshold(Threshold(n, true), n)}; got != want {
 			t.Errorf("%d members: got %v, want %v", n, got, want)
 		}
 	}
@@ -319,7 +370,7 @@ func TestStatusAndDisruption(t *testing.T) {
 // Disks in the field depend on these values. The key was computed independently.
 func TestDerivationsAreStable(t *testing.T) {
 	keys := &Keyring{quorum: "rack1", epoch: 7, secrets: map[Epoch]Secret{7: newSecret(bytes.Repeat([]byte{1}, secretSize))}}
-	key := func(node MemberID, disk string) string {
+	key := func(node, disk string) string {
 		return hex.EncodeToString(must(keys.DiskKey(7, node, disk)).Reveal())
 	}
 	if got := key("n1", "wwn 1"); got != "bbb26042d49ea96c2aacd30854271311fdf5ec0222240020a2b6a01b33a521fd" {
@@ -336,7 +387,7 @@ func TestDerivationsAreStable(t *testing.T) {
 	// The state contains a signed configuration, encrypted older secrets and a share.
 	w, ids := founded(3)
 	w.change(Change{Members: ids})
-	if got := fmt.Sprintf("%x", sha256.Sum256(w.byID[ids[0]].disk.Reveal())); got != "ea4cf103d08d80d7e0173a418ada7cecfb7a563ca69bf7a55cae978e1d0840e6" {
+	if got := fmt.Sprintf("%x", sha256.Sum256(w.byID[ids[0]].disk.Reveal())); got != "592ff2fa64c7b04a1715f1d4b6562d0559895f947a60803fa23f25ccb215d1b1" {
 		t.Errorf("the saved state has digest %s", got)
 	}
 }
@@ -345,7 +396,7 @@ func TestSecretsNeverPrint(t *testing.T) {
 	w, ids := founded(3)
 	g := must(w.group.Propose(Change{Members: ids}, w.reports, w.now, w.sign))
 	m := w.member(g.Pending.Coordinator)
-	out, key := m.Instruct(g.Instruction()), must(m.Keys().DiskKey(1, m.id, "wwn 1"))
+	out, key := m.Instruct(g.Instruction()), must(m.Keys().DiskKey(1, m.id.Node(), "wwn 1"))
 
 	var text bytes.Buffer
 	for _, v := range []any{m, *m, m.state, m.Keys(), *m.Keys(), out, key, &key, struct{ hidden Secret }{key}, m.Report(), g, g.Instruction(), g.Status(w.reports)} {
@@ -409,7 +460,7 @@ func FuzzReceive(f *testing.F) {
 	f.Add(prepare.Data.Reveal())
 	f.Add(target.disk.Reveal()[:len(target.disk.Reveal())-sha256.Size])
 	for k := kindPrepared; k <= kindShare; k++ {
-		f.Add(coordinator.encode(message{kind: k, epoch: 1, committed: g.Committed, share: coordinator.share}).Reveal())
+		f.Add(coordinator.encode(message{kind: k, epoch: 1, committed: g.Committed, revoked: Revocations{{ids[0], []byte("forged")}}, share: coordinator.share}).Reveal())
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		msg, err := decodeMessage(data)

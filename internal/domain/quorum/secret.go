@@ -176,7 +176,7 @@ func (k *Keyring) Epoch() Epoch {
 
 // DiskKey derives the 32-byte key of a node's disk in an epoch. The disk's identity must
 // stay the same for as long as its data is needed.
-func (k *Keyring) DiskKey(epoch Epoch, node MemberID, disk string) (Secret, error) {
+func (k *Keyring) DiskKey(epoch Epoch, node, disk string) (Secret, error) {
 	switch {
 	case node == "" || disk == "":
 		return Secret{}, errors.New("cannot derive a disk key without the identities of the node and the disk")
@@ -185,7 +185,7 @@ func (k *Keyring) DiskKey(epoch Epoch, node MemberID, disk string) (Secret, erro
 	case k.secrets[epoch].IsZero():
 		return Secret{}, fmt.Errorf("cannot derive the key of disk %s: quorum %s never committed epoch %d", disk, k.quorum, epoch)
 	}
-	return newSecret(deriveKey(k.secrets[epoch], k.quorum, epoch, "muster quorum disk key v1", string(node), disk)), nil
+	return newSecret(deriveKey(k.secrets[epoch], k.quorum, epoch, "muster quorum disk key v1", node, disk)), nil
 }
 
 // Unlock returns the keyring, given the decrypted contents of c.Recovery. It needs no

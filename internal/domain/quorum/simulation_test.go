@@ -34,7 +34,7 @@ func runSeeds(t *testing.T, s suite, seeds, soakSeeds int) {
 		}
 	}
 	t.Logf("%+v", c)
-	if seeds >= 100 && (c.Commits < seeds || min(c.Aborts, c.CatchUps, c.SkippedEpochs, c.Expunged, c.CrashesInStep, c.Rejected, c.Recoveries) == 0) {
+	if seeds >= 100 && (c.Commits < seeds || min(c.Aborts, c.CatchUps, c.SkippedEpochs, c.Expunged, c.CrashesInStep, c.Rejected, c.Recoveries, c.Revocations, c.Pairs, c.Restores) == 0) {
 		t.Error("the simulation no longer reaches the cases that it is meant to test")
 	}
 }
@@ -59,7 +59,11 @@ func (w *world) simulate() {
 	for range w.rand.IntN(4) {
 		w.crash(pick(w, w.nodes))
 	}
+	backup := w.group
 	for range 300 + w.rand.IntN(1200) {
+		if w.rand.IntN(300) == 0 {
+			backup = w.group
+		}
 		w.randomEvent(size, calm, loss)
 	}
 	w.faults = false
@@ -84,7 +88,14 @@ func (w *world) simulate() {
 	if w.group.Pending != nil || len(w.group.Retiring) > 0 {
 		w.fail("liveness", "pending %v, retiring %v", w.group.Pending, w.group.Retiring)
 	}
-	if w.group.Committed == nil || w.chance(25) {
+	restored := w.group.Committed != nil && w.chance(15)
+	if restored {
+		if backup.LastEpoch < w.group.LastEpoch {
+			w.proposed++ // only an absent member heard of this one
+		}
+		w.restore(backup)
+	}
+	if w.group.Committed == nil || restored || w.chance(15) {
 		w.change(Change{Members: w.nextMembers(size)})
 	}
 }
@@ -134,8 +145,12 @@ func (w *world) randomFault() {
 	case r < 40 && len(w.delayed) > 0: // possibly many epochs late
 		w.Duplicated++
 		w.network = append(w.network, pick(w, w.delayed))
-	case r < 75:
+	case r < 70:
 		w.forge()
+	case r < 75:
+		if c := w.group.Committed; c != nil && !w.controlDown {
+			w.revoke(pick(w, c.Members))
+		}
 	case r < 92:
 		w.Crashes++
 		w.crash(w.randomNode())
@@ -165,17 +180,17 @@ func (w *world) randomNode() *node {
 	return pick(w, w.nodes)
 }
 
-// nextMembers removes and adds a few members, and keeps between 3 and 12.
+// nextMembers removes and adds a few members, and keeps between 2 and 12.
 func (w *world) nextMembers(size int) (members []MemberID) {
 	if c := w.group.Committed; c != nil {
-		members, size = slices.Clone(c.Members), min(max(len(c.Members)+w.rand.IntN(3)-1, 3), 12)
+		members, size = w.members(), min(max(len(c.Members)+w.rand.IntN(3)-1, 2), 12)
 		w.rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
-		spare := len(w.nodes) - len(w.group.Removed) - len(members)
-		members = members[min(w.rand.IntN(3), spare):]
+		spare := len(w.nodes) - len(w.removed) - len(members)
+		members = members[min(w.rand.IntN(3), spare, len(members)-1):]
 	}
 	for _, i := range w.rand.Perm(len(w.nodes)) {
 		id := w.nodes[i].id
-		if !slices.Contains(w.group.Removed, id) && (w.group.Committed == nil || !w.group.Committed.Has(id)) {
+		if !w.removed[id] && (w.group.Committed == nil || !w.group.Committed.Has(id)) {
 			members = append(members, id)
 		}
 	}
@@ -193,9 +208,11 @@ func (w *world) forge() {
 	fake.Previous, fake.Epoch, fake.Coordinator = c.Epoch, w.group.LastEpoch+1, pick(w, c.Members)
 	fake.ShareDigests = slices.Repeat([]Digest{shareDigest(wrong)}, len(c.Members))
 	msg := message{quorum: c.Quorum, epoch: c.Epoch, share: wrong}
-	switch w.rand.IntN(5) {
+	switch w.rand.IntN(6) {
 	case 0:
 		msg.kind = kindRequest
+	case 5:
+		msg.kind, msg.committed, msg.revoked = kindAnnounce, c, Revocations{{pick(w, c.Members), c.Signature}}
 	case 1:
 		msg.kind, from = kindShare, w.byID[pick(w, c.Members)]
 	case 2:
@@ -232,12 +249,17 @@ func (w *world) coldStart(all []MemberID) {
 			}
 		}
 	case 1: // Only K holders return, of which one has heard of it, and those without a share.
-		holders := w.holders(&c.Config)
+		holders := w.usableHolders(&c.Config)
 		w.rand.Shuffle(len(holders), func(i, j int) { holders[i], holders[j] = holders[j], holders[i] })
 		w.powerCut(slices.DeleteFunc(slices.Clone(all), func(id MemberID) bool { return slices.Contains(holders[c.Threshold:], w.byID[id]) })...)
 		w.apply(holders[0], holders[0].member.Instruct(w.group.Instruction()), packet{})
 		w.settle()
 		w.checkUnlocked("with K members")
+		for _, id := range c.Members {
+			if w.member(id) != nil {
+				w.checkRevoked(w.byID[id], w.group.Revoked)
+			}
+		}
 	case 2: // The disruption budget is asked for as many nodes as it will give.
 		reports := Reports{}
 		for _, n := range w.nodes {
@@ -257,11 +279,11 @@ func (w *world) coldStart(all []MemberID) {
 			}
 		}
 		w.powerCut(up...)
-		if w.settle(); slices.ContainsFunc(down, c.Has) {
+		if w.settle(); slices.ContainsFunc(w.members(), func(id MemberID) bool { return slices.Contains(down, id) }) {
 			w.checkUnlocked("within the disruption budget")
 		}
 	case 3: // One member returns, and the recovery key replaces the others.
-		survivor := w.byID[pick(w, c.Members)]
+		survivor := w.byID[pick(w, w.members())]
 		w.powerCut(survivor.id)
 		w.abort()
 		w.reconnect()
@@ -271,7 +293,7 @@ func (w *world) coldStart(all []MemberID) {
 		w.change(Change{Members: members})
 		w.Recoveries++
 	case 4: // One member stays away until every member that it knows has been replaced.
-		away, keeper := c.Members[0], pick(w, c.Members[1:])
+		away, keeper := w.members()[0], pick(w, w.members()[1:])
 		w.powerCut(all...)
 		w.abort()
 		w.apply(w.byID[keeper], w.member(keeper).Instruct(w.group.Instruction()), packet{})

@@ -105,7 +105,7 @@ type packet struct {
 }
 
 type counts struct {
-	Seeds, Events, Commits, Aborts, CatchUps, SkippedEpochs, Expunged, Crashes, CrashesInStep, Lost, Duplicated, Partitions, Forged, Rejected, ColdStarts, Recoveries int
+	Seeds, Events, Commits, Aborts, CatchUps, SkippedEpochs, Expunged, Crashes, CrashesInStep, Lost, Duplicated, Partitions, Forged, Rejected, ColdStarts, Recoveries, Revocations, Pairs, Restores int
 }
 
 // A violation is the value with which the simulation panics.
@@ -133,6 +133,8 @@ type world struct {
 	secrets   map[Digest]Secret
 	configs   map[Epoch]Digest
 	committed []*Config
+	removed   map[MemberID]bool // revoked, or left out of an epoch
+	proposed  Epoch
 	required  int // holders that the newest committed epoch must always have
 }
 
@@ -140,7 +142,7 @@ func newWorld(seed uint64, s suite, c *counts) *world {
 	return &world{
 		suite: s, counts: c, rand: rand.New(rand.NewPCG(seed, 0)), entropy: rand.NewChaCha8(sha256.Sum256(fmt.Append(nil, seed))),
 		byID: map[MemberID]*node{}, now: time.Unix(0, 0).UTC(), group: Group{Quorum: "rack1"}, reports: Reports{},
-		secrets: map[Digest]Secret{}, configs: map[Epoch]Digest{},
+		secrets: map[Digest]Secret{}, configs: map[Epoch]Digest{}, removed: map[MemberID]bool{},
 		encrypt: func(string, Secret) ([]byte, error) { return []byte("ciphertext"), nil },
 	}
 }
@@ -269,6 +271,9 @@ func (w *world) apply(n *node, out Output, cause packet) {
 		w.checkKeys(n)
 		report := viaJSON(w, n.member.Report())
 		w.checkReport(n, report)
+		if in := cause.instruction; in != nil {
+			w.checkRevoked(n, in.Revoked)
+		}
 		if !w.controlDown {
 			w.network = append(w.network, packet{from: n, report: &report})
 		}
@@ -283,10 +288,49 @@ func (w *world) propose(change Change) error {
 	if errors.Is(err, ErrConflict) {
 		w.fail("no alarms", "%v", err)
 	}
-	if err == nil {
-		w.store(g)
+	if err != nil {
+		return err
 	}
-	return err
+	if g.Pending.Epoch <= w.proposed {
+		w.fail("fresh number", "epoch %d is proposed after epoch %d", g.Pending.Epoch, w.proposed)
+	}
+	if g.Pending.Threshold == 1 && !change.AllowStandalone {
+		w.fail("standalone", "one member of epoch %d unlocks alone", g.Pending.Epoch)
+	}
+	w.proposed = g.Pending.Epoch
+	w.store(g)
+	return nil
+}
+
+// revoke expunges a member, unless that would leave only the recovery key.
+func (w *world) revoke(id MemberID) {
+	c := w.group.Committed
+	remaining := len(slices.DeleteFunc(w.usableHolders(&c.Config), func(n *node) bool { return n.id == id }))
+	if remaining < c.Threshold {
+		return
+	}
+	w.Revocations++
+	w.removed[id], w.required = true, min(w.required, remaining)
+	w.store(w.group.Revoke(id, w.sign))
+}
+
+// restore replaces the control plane's record with an older one, which the members correct.
+func (w *world) restore(backup Group) {
+	lost := w.group
+	w.group, w.network, w.controlDown = backup, w.network[:0], true
+	for _, n := range w.nodes {
+		if n.member != nil {
+			w.apply(n, n.member.Instruct(backup.Instruction()), packet{})
+			w.reports[n.id] = viaJSON(w, n.member.Report())
+		}
+	}
+	w.group, _ = backup.Adopt(w.reports, w.verify)
+	if w.group.Committed.epoch() != lost.Committed.Epoch || len(w.group.Revoked) != len(lost.Revoked) {
+		w.fail("restored", "epoch %d with %d revocations became %+v", lost.Committed.Epoch, len(lost.Revoked), w.group)
+	}
+	w.Restores++
+	w.abort()
+	w.reconnect()
 }
 
 func (w *world) store(g Group) {
@@ -314,12 +358,15 @@ func (w *world) abort() {
 func (w *world) decide() {
 	w.Events++
 	before := w.group
+	if _, changed := before.Adopt(w.reports, w.verify); changed {
+		w.fail("no alarms", "the record seems to have been restored")
+	}
 	g, d := w.group.Decide(w.reports, w.now, w.sign)
 	switch w.group = g; d.Outcome {
 	case Committed:
 		w.Commits++
 		w.committed, w.required, w.decision = append(w.committed, &g.Committed.Config), before.Pending.Required, d
-		w.checkConfig(&g.Committed.Config)
+		w.checkCommit(before.Committed, g.Committed)
 		w.checkDurable()
 		w.store(g)
 	case Aborted:
@@ -361,6 +408,30 @@ func (w *world) configOf(epoch Epoch) *Config {
 	return nil
 }
 
+func (w *world) checkCommit(old, c *Certificate) {
+	w.checkConfig(&c.Config)
+	for _, n := range w.nodes {
+		if w.removed[n.id] && c.Has(n.id) {
+			w.fail("revoked", "%s is a member of epoch %d", n.id, c.Epoch)
+		}
+		if old != nil && old.Has(n.id) && !c.Has(n.id) {
+			w.removed[n.id] = true
+		}
+	}
+	if len(c.Members) == 2 {
+		w.Pairs++
+	}
+}
+
+// checkRevoked requires that a node has saved those revocations that concern its epoch.
+func (w *world) checkRevoked(n *node, revoked Revocations) {
+	for _, r := range revoked {
+		if s := &n.saved; s.committed.Has(r.Member) && !s.revoked.Has(r.Member) {
+			w.fail("revoked", "%s has not saved the revocation of %s", n.id, r.Member)
+		}
+	}
+}
+
 func (w *world) checkConfig(c *Config) {
 	digest := c.Digest()
 	if known, ok := w.configs[c.Epoch]; ok && known != digest {
@@ -398,7 +469,16 @@ func (w *world) save(n *node, data Secret) {
 		w.fail("valid shares", "%s keeps a share that is not its own of epoch %d", n.id, c.Epoch)
 	}
 	wasMember := old.committed != nil && old.committed.Has(n.id)
-	if s.expunged != (old.expunged || wasMember && !c.Has(n.id)) || s.expunged && !slices.Contains(w.group.Removed, n.id) {
+	w.checkRevoked(n, old.revoked)
+	for _, r := range s.revoked {
+		if !w.removed[r.Member] {
+			w.fail("revoked", "%s refuses %s, which the control plane did not revoke", n.id, r.Member)
+		}
+	}
+	if s.expunged && (!s.share.IsZero() || s.prepared != nil) {
+		w.fail("expunged", "%s keeps a share", n.id)
+	}
+	if s.expunged != (old.expunged || wasMember && !c.Has(n.id) || s.revoked.Has(n.id)) || s.expunged && !w.removed[n.id] {
 		w.fail("expunged", "%s has expunged=%v in epoch %d", n.id, s.expunged, c.Epoch)
 	}
 	if s.expunged && !old.expunged {
@@ -424,9 +504,18 @@ func (w *world) holders(c *Config) (holders []*node) {
 	return holders
 }
 
+func (w *world) usableHolders(c *Config) []*node {
+	return slices.DeleteFunc(w.holders(c), func(n *node) bool { return w.removed[n.id] })
+}
+
+// members returns those of the newest epoch that are not revoked.
+func (w *world) members() []MemberID {
+	return slices.DeleteFunc(slices.Clone(w.group.Committed.Members), func(id MemberID) bool { return w.removed[id] })
+}
+
 func (w *world) checkDurable() {
 	c := w.committed[len(w.committed)-1]
-	if n := len(w.holders(c)); n < max(w.required, c.Threshold) {
+	if n := len(w.usableHolders(c)); n < max(w.required, c.Threshold) {
 		w.fail("durable", "%d shares of epoch %d are saved, not %d", n, c.Epoch, max(w.required, c.Threshold))
 	}
 }
@@ -445,7 +534,11 @@ func (w *world) checkMessage(n *node, e Envelope) {
 	if k := kind((*e.Data.value)[1]); k != kindShare && k != kindPrepare && k != kindPrepared {
 		return
 	}
-	switch msg := must(decodeMessage(e.Data.Reveal())); msg.kind {
+	msg := must(decodeMessage(e.Data.Reveal()))
+	if !msg.share.IsZero() && n.saved.revoked.Has(e.To) {
+		w.fail("revoked", "%s sent a share to %s", n.id, e.To)
+	}
+	switch msg.kind {
 	case kindShare:
 		if c := w.configOf(msg.epoch); c == nil || !c.Has(e.To) || !c.isShareOf(n.id, msg.share) {
 			w.fail("secrecy", "%s sent a share of epoch %d to %s", n.id, msg.epoch, e.To)
@@ -507,7 +600,7 @@ func (w *world) checkKeys(n *node) {
 // its share.
 func (w *world) checkUnlocked(when string) {
 	c := w.group.Committed
-	for _, id := range c.Members {
+	for _, id := range w.members() {
 		if m := w.byID[id].member; m != nil && (m.Keys().Epoch() != c.Epoch || !m.Report().HasShare) {
 			w.fail("liveness", "%s, %s has not reached epoch %d: %+v", when, id, c.Epoch, m.Report())
 		}

@@ -1,0 +1,58 @@
+package api
+
+import "encoding/json"
+
+// QuorumCapability is the lowest agent Capability that can be a member of a trust quorum.
+const QuorumCapability = 12
+
+// Limits of a QuorumReport.
+const (
+	MaxQuorumAddresses  = 8
+	MaxQuorumReportSize = 2 << 20 // bytes of JSON
+)
+
+// A QuorumReport is the status of a node's member of the trust quorum. It has no secret and no
+// share. The agent sends it when LinkResponse.Quorum asks for it, whenever it changes, and every
+// few seconds while an epoch is being prepared. The response is the current QuorumAssignment.
+type QuorumReport struct {
+	// Key is the member's Ed25519 public key. With the node's ID, it determines the member's ID.
+	// It changes only if the node loses its state.
+	Key []byte `json:"key"`
+	// Addresses are where peers can reach the member, as IP:PORT.
+	Addresses []string `json:"addresses,omitempty"`
+	// Quorum names the quorum that State is about. It is empty before the first instruction.
+	Quorum string `json:"quorum,omitempty"`
+	// State is the quorum.Report.
+	State json.RawMessage `json:"state,omitempty"`
+	// Error is the member's current problem, such as a port that is taken.
+	Error string `json:"error,omitempty"`
+	// Disks lists the node's encrypted disks.
+	Disks []QuorumDisk `json:"disks,omitempty"`
+}
+
+// A QuorumDisk is the state of an encrypted disk's key.
+type QuorumDisk struct {
+	ID    string `json:"id"`    // the disk's ID in the control plane
+	Epoch uint64 `json:"epoch"` // the oldest epoch whose key opens it
+	Open  bool   `json:"open"`
+}
+
+// A QuorumAssignment tells a node's member what to do.
+type QuorumAssignment struct {
+	// Version changes whenever another field does. The agent returns it in LinkPoll.Quorum.
+	Version string `json:"version"`
+	// Instruction is the quorum.Instruction. It is empty if the node is in no quorum, which never
+	// makes a member give up its share.
+	Instruction json.RawMessage `json:"instruction,omitempty"`
+	// SigningKey is the Ed25519 public key that verifies the instruction. A member that has a
+	// certificate accepts no other key than the one that signed it.
+	SigningKey []byte `json:"signing_key,omitempty"`
+	// Peers lists the present and the proposed members.
+	Peers []QuorumPeer `json:"peers,omitempty"`
+}
+
+// A QuorumPeer is a member with its QuorumReport.Addresses.
+type QuorumPeer struct {
+	Member    string   `json:"member"` // a quorum.MemberID
+	Addresses []string `json:"addresses"`
+}
