@@ -24,9 +24,9 @@ import (
 )
 
 // rootPackages lists the packages in every root file system, in addition to apt and
-// Debian's required set. They provide init, networking, SSH and time synchronization.
+// Debian's required set. They provide init, networking, SSH, time synchronization and storage.
 var rootPackages = strings.Fields(`systemd-sysv dbus udev kmod login iproute2 iputils-ping libnss-myhostname
-	systemd-timesyncd ca-certificates openssh-server btrfs-progs`)
+	systemd-timesyncd ca-certificates openssh-server btrfs-progs cryptsetup-bin`)
 
 // rescuePackages lists the disk repair and erasure tools. Rescue mode runs them from the
 // root file system, so that the initrd stays small.
