@@ -9,6 +9,11 @@ description: |
   muster node agent
   Applies the configuration that a muster control plane declares for this machine,
   and changes nothing else. It stays idle until the machine is enrolled.
+overrides: # for encrypted data disks
+  deb:
+    recommends: [cryptsetup-bin]
+  rpm:
+    recommends: [cryptsetup]
 contents:
   - src: ${BIN}/muster-host
     dst: /usr/bin/muster-host

@@ -47,6 +47,9 @@ type Line struct {
 	// Crashed marks a failed service or container that stopped by itself. That is not a
 	// failure of the apply, so it blocks and reverts nothing.
 	Crashed bool `json:"crashed,omitempty"`
+	// Locked marks an encrypted disk that is waiting for its key, and the resources that depend
+	// on it. Their outcome is unknown.
+	Locked bool `json:"locked,omitempty"`
 	// Drift means that the resource matched its declaration and was then changed
 	// outside muster.
 	Drift bool `json:"drift,omitempty"`

@@ -38,6 +38,8 @@ const (
 	FieldIdentity    = "identity"   // disk WWN or serial number
 	FieldFilesystem  = "filesystem" // file system type on a disk
 	FieldID          = "id"         // file system UUID, or Gone if the disk is missing
+	FieldEncrypted   = "encrypted"  // Yes if the file system is in an encrypted volume
+	FieldUnlocked    = "unlocked"   // Yes if the workloads of an encrypted disk may start
 	FieldDone        = "done"       // Yes if an action's unless command succeeds
 )
 
@@ -147,7 +149,11 @@ func (r *Resource) DesiredState(names map[string]string) (State, error) {
 	case r.Container != nil:
 		return r.Container.State(true), nil
 	case r.Disk != nil:
-		return State{FieldType: string(KindDisk), FieldIdentity: r.Disk.Identity, FieldFilesystem: r.Disk.Filesystem, FieldID: r.Disk.ID}, nil
+		s := State{FieldType: string(KindDisk), FieldIdentity: r.Disk.Identity, FieldFilesystem: r.Disk.Filesystem, FieldID: r.Disk.ID}
+		if r.Disk.Encrypted {
+			s[FieldEncrypted], s[FieldUnlocked] = Yes, Yes
+		}
+		return s, nil
 	case r.PoolMember != nil:
 		return State{FieldType: string(KindPoolMember)}, nil
 	case r.FormerMember != nil:

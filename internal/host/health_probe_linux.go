@@ -166,6 +166,13 @@ func (m *monitor) checkDisks() {
 	}
 }
 
+func (m *monitor) requestApply() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.trigger = agent.TriggerDisk
+	notify(m.updates)
+}
+
 func (m *monitor) takeTrigger() (trigger string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

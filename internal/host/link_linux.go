@@ -273,6 +273,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
 	defer debug.FreeOSMemory() // the next apply is minutes away
 	defer limitMemory(d)()
+	keys := l.e.linuxMachine().KeyState()
 	r, err = l.applyAndMoveState(l.e.linuxMachine(), func(s *store) (resource.Report, error) {
 		lost := l.checkLedger(s)
 		if lost != nil && trigger != resource.TriggerRevert { // reverting may be the only way to reach the control plane and recover the ledger
@@ -284,6 +285,9 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	})
 	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
+	if keys != l.e.linuxMachine().KeyState() && len(linux.EncryptedDisks(d)) > 0 { // the monitor takes the new keys for applied
+		l.monitor.requestApply()
+	}
 	if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
 		l.describedAt = 0 // send the inventory again: the pool may have changed
 	}

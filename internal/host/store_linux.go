@@ -102,9 +102,11 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 		}
 	}
 	w.Root = e.linuxMachine().RootID()
+	w.Declaration = e.linuxMachine().GuardEncryptedDisks(w.Declaration)
 	r, err := agent.Apply(w, newAgentUpdater(drivers, s.path), s.ledger)
 	s.stateDisk = drivers.StateOn()
 	if err == nil && !w.DryRun {
+		e.linuxMachine().RekeyDisks(w.Declaration, &r)
 		err = s.saveReport(e, r)
 	}
 	return r, err

@@ -194,7 +194,7 @@ func (f *fleet) collectInventory(id string) {
 		}
 	}
 	for p := range h.runs {
-		s.Placements = append(s.Placements, planner.SeenPlacement{ID: p, Healthy: h.unhealthy[p] == "", CaughtUp: !h.behind[p], Reason: h.unhealthy[p]})
+		s.Placements = append(s.Placements, planner.SeenPlacement{ID: p, Healthy: h.unhealthy[p] == "", CaughtUp: !h.behind[p], Reason: h.unhealthy[p], Locked: h.unhealthy[p] == "locked"})
 	}
 	slices.SortFunc(s.Placements, func(a, b planner.SeenPlacement) int { return strings.Compare(a.ID, b.ID) })
 	n.Seen = s

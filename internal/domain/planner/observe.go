@@ -207,6 +207,8 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 		seen.Failed = seen.Failed || l != nil && l.Outcome == resource.OutcomeFailed
 		reason := ""
 		switch {
+		case l != nil && l.Locked:
+			seen.Locked, reason = true, fmt.Sprintf("%s: %s", ref, l.Reason)
 		case l != nil && l.Released():
 			reason = fmt.Sprintf("the agent no longer manages %s", ref)
 		case l != nil && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged:

@@ -256,7 +256,7 @@ func (p *plan) detectFailures(k *moduleState) {
 		}
 		reason := ""
 		switch v := pl.Unverified; {
-		case v == nil && watchVerified && n.isUnhealthy(at.at):
+		case v == nil && watchVerified && n.isUnhealthy(at.at) && !n.isLocked(at.at):
 			reason = "it became unhealthy" + reasonSuffix(n.currentState(at.at).Reason)
 			n.editPlacement(at.at).Unverified = p.newVerification(n, true)
 		case v == nil:

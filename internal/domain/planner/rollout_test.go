@@ -468,3 +468,22 @@ func TestHeldNodeFailsNoRollout(t *testing.T) {
 	f.expectVersions("222")
 	f.expectRollout(api.RolloutCompleted)
 }
+
+func TestLockedDiskFailsNoRollout(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode)
+	f.want(appModule(2, "b", eachNode))
+	f.plan()
+	f.expectVersions("211")
+	for id := range f.hosts["n1"].runs {
+		f.hosts["n1"].unhealthy[id] = "locked"
+	}
+	for range 2 {
+		f.converge()
+		f.advance(time.Hour)
+		f.expectVersions("222")
+	}
+	clear(f.hosts["n1"].unhealthy)
+	f.converge()
+	f.expectVersions("222")
+	f.expectRollout(api.RolloutCompleted)
+}

@@ -64,6 +64,13 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	if m == nil || !n.isReachable() {
 		return
 	}
+	if n.isLocked(at) { // the deadline starts again when the disk opens
+		if !pl.Unverified.StartedAt.IsZero() {
+			n.editPlacement(at).Unverified = &api.Verification{Restarted: pl.Unverified.Restarted}
+			p.reportDone(n.subjectOf(pl), "%s on %s is not verified while its disk is locked", pl.Name, n.title())
+		}
+		return
+	}
 	v, now, period := *pl.Unverified, p.in.CreatedAt, p.minHealthy(m)
 	if v.StartedAt.IsZero() && (!n.up[at] || period > 0) {
 		v.StartedAt = now
@@ -122,6 +129,13 @@ func (n *node) isUnhealthy(at int) bool {
 	return seen != nil && !seen.Healthy
 }
 
+// isLocked reports whether a placement waits for the key of its disk, which says nothing about
+// its revision.
+func (n *node) isLocked(at int) bool {
+	seen := n.currentState(at)
+	return seen != nil && seen.Locked && !seen.Failed
+}
+
 // verificationFailure returns why an unverified placement of m has failed, or "" if it
 // may still succeed.
 func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
@@ -136,6 +150,7 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 		}
 	case seen != nil && seen.Failed:
 		return "it could not be applied" + reasonSuffix(seen.Reason)
+	case n.isLocked(at):
 	case seen != nil && !seen.Healthy && !v.HealthyAt.IsZero():
 		return "it became unhealthy" + reasonSuffix(seen.Reason)
 	case v.Interruptions >= maxInterruptions:

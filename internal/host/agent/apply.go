@@ -51,6 +51,9 @@ type Resources interface {
 // ErrNotEmpty means that a directory contains files that the agent did not create.
 var ErrNotEmpty = errors.New("the directory contains files that the agent does not manage")
 
+// ErrLocked means that an encrypted disk is waiting for its key. That is not a failure.
+var ErrLocked = errors.New("locked")
+
 // A Ledger records the resources that the agent owns. Write and Forget only buffer
 // their changes. Sync makes them durable in call order, so the record of a change never
 // reaches the disk before the change itself.
@@ -99,6 +102,7 @@ type applier struct {
 	ledger     Ledger
 	failures   map[resource.Ref]resource.Outcome // resources whose failure blocks their dependents
 	missing    map[resource.Ref]bool             // missing disks and the resources that depend on them
+	locked     map[resource.Ref]bool             // those of them that only wait for a key
 	changed    map[resource.Ref]bool
 	dependents map[resource.Ref][]dependent // by trigger; nil until something changes
 	workloads  int                          // number of services and containers whose turn has come
@@ -117,7 +121,7 @@ type applier struct {
 // only its dependents. A ledger error aborts the apply and is returned, because a
 // change that cannot be recorded must not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
-	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, released: map[resource.Ref]bool{}, changed: map[resource.Ref]bool{}, intended: map[resource.Ref]bool{}}
+	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, locked: map[resource.Ref]bool{}, released: map[resource.Ref]bool{}, changed: map[resource.Ref]bool{}, intended: map[resource.Ref]bool{}}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
 	if reader, is := m.(DeclarationReader); is {
 		reader.Expect(w.Declaration, w.Names, a.mayChangePackage)
@@ -170,8 +174,8 @@ func (a *applier) applyAll() error {
 		}
 		if line.Outcome == resource.OutcomeFailed && !line.Crashed || line.Outcome == resource.OutcomeUnknown {
 			a.failures[line.Ref] = line.Outcome
-			if r.Disk != nil && line.Outcome == resource.OutcomeFailed {
-				a.missing[line.Ref] = true
+			if r.Disk != nil && line.Outcome == resource.OutcomeFailed || line.Locked {
+				a.missing[line.Ref], a.locked[line.Ref] = true, line.Locked
 			}
 		}
 		a.report.Lines = append(a.report.Lines, a.withRemarks(line))

@@ -49,7 +49,9 @@ func (m *machine) effect(ref resource.Ref, what string, do func()) error {
 	if m.consume() {
 		return errPowerLost
 	}
-	if reason := m.broken[ref]; reason != "" {
+	if reason := m.broken[ref]; reason == ErrLocked.Error() {
+		return ErrLocked
+	} else if reason != "" {
 		return errors.New(reason)
 	}
 	m.log = append(m.log, what+" "+string(ref))

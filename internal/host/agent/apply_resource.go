@@ -120,10 +120,17 @@ func unknownLine(format string, args ...any) resource.Line {
 	return resource.Line{Outcome: resource.OutcomeUnknown, Reason: fmt.Sprintf(format, args...)}
 }
 
-// haltDependent stops a managed workload whose disk is missing. It is restarted when
+func lockedLine(reason string) resource.Line {
+	return resource.Line{Outcome: resource.OutcomeUnknown, Locked: true, Reason: reason}
+}
+
+// haltDependent stops a managed workload whose disk is missing or locked. It is restarted when
 // the disk returns. Workloads that the agent does not own are left alone.
 func (a *applier) haltDependent(r *resource.Resource, on resource.Ref) (resource.Line, error) {
 	line := unknownLine("skipped: dependency %s failed", on)
+	if a.locked[on] {
+		line = lockedLine(fmt.Sprintf("waiting for %s, because an encrypted disk is locked", on))
+	}
 	o, known := a.ledger.Get(r.Ref())
 	if !known || o.Origin == resource.OriginFound || o.Conflict || !r.IsWorkload() || r.Ref() == agentService {
 		return line, nil
@@ -193,13 +200,16 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 
 // wasCreatedAs reports whether an attempt to create a resource with the intended state
 // can have left the current one. A container may have exited right after its start,
-// and a user exists before its keys do.
+// a user exists before its keys do, and a disk is mounted before it counts as unlocked.
 func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
 	if ref.Kind() == resource.KindContainer {
 		intended = withoutFields(intended, resource.FieldRunning)
 	}
 	if ref.Kind() == resource.KindUser {
 		intended = withoutFields(intended, resource.FieldSSHKeys)
+	}
+	if ref.Kind() == resource.KindDisk {
+		intended = withoutFields(intended, resource.FieldUnlocked)
 	}
 	return current.Satisfies(intended)
 }
@@ -345,6 +355,8 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	changeErr := a.change(r, current)
 	now, err := a.machine.Read(o.Ref)
 	switch {
+	case errors.Is(changeErr, ErrLocked):
+		return lockedLine(changeErr.Error()), undo()
 	case changeErr != nil:
 		bad := failedLine("%v", changeErr)
 		bad.Differences, bad.Drift = line.Differences, line.Drift

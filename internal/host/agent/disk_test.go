@@ -130,3 +130,36 @@ func TestDiskAlreadyMounted(t *testing.T) {
 		}
 	}
 }
+
+// A locked disk holds back what depends on it, and fails nothing.
+func TestLockedDisk(t *testing.T) {
+	m, l := newFake(), newLedger(&powerSupply{1 << 30})
+	d, err := resource.Parse("d", []byte(strings.Replace(onDisk, "xfs}", "xfs, encrypted: true}", 1)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	apply := func(want resource.Outcome, wantLocked int, wantLog string) {
+		t.Helper()
+		m.log = nil
+		r, err := Apply(Work{Declaration: &d}, m, l)
+		locked := 0
+		for _, line := range r.Lines {
+			if line.Locked {
+				locked++
+			}
+		}
+		if log := strings.Join(m.log, ", "); err != nil || r.Outcome != want || locked != wantLocked || !strings.HasSuffix(log, wantLog) {
+			t.Errorf("%+v, %v after %s", r, err, log)
+		}
+	}
+	lock := func() {
+		delete(m.resources, "disk:/srv/d")
+		m.broken["disk:/srv/d"] = ErrLocked.Error()
+	}
+	lock()
+	apply(resource.OutcomeUnknown, 5, "create service:other.service")
+	clear(m.broken)
+	apply(resource.OutcomeChanged, 0, "create container:cc, create service:found.service")
+	lock()
+	apply(resource.OutcomeUnknown, 5, "halt service:objects.service, halt container:cc, halt service:found.service")
+}

@@ -176,7 +176,8 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		if how == resource.RemovalRejoin {
 			line.Reason = "the pool uses it"
 		}
-		if how == resource.RemovalRemove && !dryRun { // clean up after an interrupted creation
+		// Clean up after an interrupted creation, or the mount point of a locked disk.
+		if (how == resource.RemovalRemove || o.Applied[resource.FieldEncrypted] == resource.Yes) && !dryRun {
 			if err := m.Remove(o.Ref); err != nil && !errors.Is(err, ErrNotEmpty) {
 				line.Outcome, line.Action, line.Reason = resource.OutcomeFailed, "", err.Error()
 			}

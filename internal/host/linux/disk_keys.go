@@ -1,6 +1,7 @@
 package linux
 
 import (
+	"errors"
 	"fmt"
 
 	"muster.internal/api/resource"
@@ -23,17 +24,90 @@ type DiskKeys interface {
 	Key(from KeySource, disk string) ([]byte, error)
 }
 
+// EncryptedDisks returns the encrypted disks of d.
+func EncryptedDisks(d *resource.Declaration) (all []resource.DataDisk) {
+	for i := range d.Resources {
+		if k := d.Resources[i].Disk; k != nil && k.Encrypted {
+			all = append(all, *k)
+		}
+	}
+	return all
+}
+
 // DiskKeySources returns, by disk ID, the oldest key that still opens each of the encrypted
 // disks. It leaves out disks that are missing or not formatted yet.
 func (m *Machine) DiskKeySources(all []resource.DataDisk) map[string]KeySource {
-	return nil
+	sources := map[string]KeySource{}
+	for _, k := range all {
+		v := m.findVolume(k)
+		if v == nil {
+			continue
+		}
+		if h, err := readLUKSHeader(v.file, k.ID); err == nil && len(h.slots()) > 0 {
+			sources[k.ID] = h.Tokens[h.slots()[0]].KeySource
+		}
+		v.file.Close()
+	}
+	return sources
 }
 
-// keyState returns a string that changes when keys arrive.
-func (m *Machine) keyState() string {
+// findVolume returns the volume of an encrypted disk that is present and formatted, or nil.
+// The caller closes its file.
+func (m *Machine) findVolume(k resource.DataDisk) *volume {
+	if !k.Encrypted {
+		return nil
+	}
+	d, err := m.findDisk(k.Identity, k.ID)
+	if err != nil {
+		return nil
+	}
+	v, err := m.openDiskVolume(k.ID, d)
+	if err == nil && !holdsVolume(v.file, k.ID) {
+		v.file.Close()
+		return nil
+	}
+	return v
+}
+
+// RekeyDisks gives the encrypted disks of d the newest key, and notes the results in r. It is
+// not part of the apply, where a failure would stop the workloads of a disk that still works.
+func (m *Machine) RekeyDisks(d *resource.Declaration, r *resource.Report) {
+	to, err := m.newestKey()
+	if err != nil {
+		return
+	}
+	for _, k := range EncryptedDisks(d) {
+		v := m.findVolume(k)
+		if v == nil {
+			continue
+		}
+		changed, err := v.rekey(to)
+		v.file.Close()
+		note := fmt.Sprintf("rekeyed to epoch %d", to.Epoch)
+		if err != nil {
+			note = fmt.Sprintf("cannot rekey it to epoch %d, will retry: %v", to.Epoch, err)
+		} else if !changed {
+			continue
+		}
+		m.Log.Info("encrypted disk " + k.ID + ": " + note)
+		for i := range r.Lines {
+			if l := &r.Lines[i]; l.Ref == resource.NewRef(resource.KindDisk, k.Path) && l.Reason == "" {
+				l.Reason = note
+			}
+		}
+	}
+}
+
+func (m *Machine) newestKey() (KeySource, error) {
 	if m.DiskKeys == nil {
-		return ""
+		return KeySource{}, locked(errors.New("only the running agent of a quorum member has its key"))
 	}
 	from, err := m.DiskKeys.Newest()
-	return fmt.Sprint(from, err)
+	if err != nil {
+		return from, locked(err)
+	}
+	return from, nil
 }
+
+// KeyState returns a string that changes when the keys of encrypted disks do.
+func (m *Machine) KeyState() string { return fmt.Sprint(m.newestKey()) }

@@ -146,7 +146,6 @@ type signature struct {
 
 var signatures = []signature{
 	{"xfs", 0, "XFSB", 108, 12},
-	{"luks", 0, "LUKS\xba\xbe", 0, 0},
 	{"squashfs", 0, "hsqs", 0, 0},
 	{"ntfs", 3, "NTFS    ", 0, 0},
 	{"fat", 82, "FAT32   ", 71, 11},
@@ -176,6 +175,7 @@ func probeRegion(g *region) []api.Content {
 			add(api.Content{Kind: m.kind, Name: printableText(g.read(m.label, m.n))})
 		}
 	}
+	add(luksContent(g.read(0, 72)))
 	add(extContent(g.read(1024, 264)))
 	add(btrfsContent(g.read(btrfsSuper, 4096)))
 	if end := (g.size &^ 0xffff) - 0x10000; g.size > 0x20000 && string(g.read(end, 4)) == "\xfc\x4e\x2b\xa9" {

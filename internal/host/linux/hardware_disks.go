@@ -229,8 +229,21 @@ func usersOfDisk(sys fs.FS, dir string, used map[string]api.Content) []api.Conte
 		add(c, ok)
 		holders, _ := fs.ReadDir(sys, path.Join(p, "holders"))
 		for _, h := range holders {
-			add(api.Content{Kind: disklayout.ContentInUse, Name: h.Name()}, true)
+			add(useByHolder(sys, h.Name(), used), true)
 		}
 	}
 	return all
+}
+
+// useByHolder describes a device that holds a disk. An encrypted disk counts as mounted where
+// its volume is.
+func useByHolder(sys fs.FS, holder string, used map[string]api.Content) api.Content {
+	if p, is := readMapping(sys, holder); is {
+		for _, key := range []string{p.number, p.device, mappingPrefix + p.id} {
+			if c, found := used[key]; found {
+				return c
+			}
+		}
+	}
+	return api.Content{Kind: disklayout.ContentInUse, Name: holder}
 }

@@ -65,7 +65,7 @@ func (m *Machine) DiskPresence(all []resource.DataDisk) string {
 		mounts, _ := m.mountsAt(k.Path) // treat errors as not mounted
 		fmt.Fprintln(b, k.ID, len(disksWithIdentity(disks, k.Identity)), len(mounts))
 		if k.Encrypted {
-			fmt.Fprintln(b, m.keyState())
+			fmt.Fprintln(b, m.KeyState())
 		}
 	}
 	return b.String()
@@ -73,7 +73,11 @@ func (m *Machine) DiskPresence(all []resource.DataDisk) string {
 
 // deviceNumber returns a disk's major:minor number, as used in mount tables.
 func (m *Machine) deviceNumber(d api.Disk) string {
-	return readAttribute(m.Sys, path.Join("block", strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!"), "dev"))
+	return readAttribute(m.Sys, path.Join(m.sysDir(d), "dev"))
+}
+
+func (m *Machine) sysDir(d api.Disk) string {
+	return path.Join("block", strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!"))
 }
 
 // read returns the disk mounted at a path. It fails while the agent's old state remains
@@ -101,13 +105,20 @@ func (m *Machine) mountedAt(at string) (resource.State, api.Disk, error) {
 	}
 	on := all[len(all)-1]
 	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.filesystem, resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
+	p, encrypted := m.mappingOf(on)
+	if encrypted {
+		_, err := os.Stat(m.mountedMark(p.id))
+		s[resource.FieldEncrypted], s[resource.FieldUnlocked] = resource.Yes, resource.YesNo(err == nil)
+	}
 	for _, d := range disks {
-		// btrfs uses its own device numbers, so match the mount source too.
-		if m.deviceNumber(d) != on.device && d.Path != on.source {
+		device := d.Path
+		if encrypted && m.isMappedBy(d, p) {
+			device = path.Join(m.Dev, p.device)
+		} else if m.deviceNumber(d) != on.device && d.Path != on.source { // btrfs uses its own device numbers
 			continue
 		}
 		s[resource.FieldIdentity] = d.LegacyIdentity()
-		f, err := os.Open(d.Path)
+		f, err := os.Open(device)
 		if err != nil {
 			return nil, d, err
 		}
@@ -142,23 +153,19 @@ func readSuperblock(r io.ReaderAt) (kind, id string, err error) {
 // put mounts a disk, formatting it first if it is blank.
 func (k *diskDriver) put(want *resource.DataDisk, current resource.State) error {
 	switch {
-	case want.Encrypted:
-		return errors.New("this agent cannot open encrypted disks")
 	case current[resource.FieldID] == resource.Gone: // the stale mount of a pulled disk is unusable
-		if err := unix.Unmount(want.Path, unix.MNT_DETACH); err != nil {
-			return wrapErrno("unmount", want.Path, err)
+		if err := k.unmount(want.Path, unix.MNT_DETACH); err != nil {
+			return err
 		}
 	case current != nil:
-		// The declared disk may be mounted already, under its other identity.
-		if _, d, err := k.m.mountedAt(want.Path); err == nil && d.AnswersTo(want.Identity) &&
-			current[resource.FieldID] == want.ID && current[resource.FieldFilesystem] == want.Filesystem {
-			return k.saveRecord(want, d)
-		}
-		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, current[resource.FieldFilesystem], orUnknown(current[resource.FieldID]), orUnknown(current[resource.FieldIdentity]))
+		return k.keepMount(want, current)
+	}
+	if want.Encrypted {
+		return k.putEncrypted(want)
 	}
 	d, f, err := k.m.openUnused(want.Identity, want.ID)
 	if errors.Is(err, errUnplugged) {
-		return fmt.Errorf("disk %s (%s) is missing", want.ID, want.Identity)
+		return missingDisk(want)
 	} else if err != nil {
 		return err
 	}
@@ -169,7 +176,29 @@ func (k *diskDriver) put(want *resource.DataDisk, current resource.State) error 
 	if err := k.saveRecord(want, d); err != nil {
 		return err
 	}
-	return k.mount(want, d)
+	return k.mount(want, d, d.Path)
+}
+
+// keepMount accepts an existing mount of the declared disk. That may be known under its other
+// identity, or the agent may have stopped just after mounting it.
+func (k *diskDriver) keepMount(want *resource.DataDisk, current resource.State) error {
+	_, d, err := k.m.mountedAt(want.Path)
+	switch {
+	case err != nil || !d.AnswersTo(want.Identity) || current[resource.FieldID] != want.ID || current[resource.FieldFilesystem] != want.Filesystem:
+		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, current[resource.FieldFilesystem], orUnknown(current[resource.FieldID]), orUnknown(current[resource.FieldIdentity]))
+	case !want.Encrypted:
+	case current[resource.FieldEncrypted] != resource.Yes:
+		return errors.New("the disk was formatted without encryption, and cannot be encrypted in place; remove it from the fleet, erase it and adopt it again")
+	default:
+		if err := os.MkdirAll(k.m.mountedMark(want.ID), 0o755); err != nil {
+			return err
+		}
+	}
+	return k.saveRecord(want, d)
+}
+
+func missingDisk(want *resource.DataDisk) error {
+	return fmt.Errorf("disk %s (%s) is missing", want.ID, want.Identity)
 }
 
 func orUnknown(s string) string {
@@ -204,12 +233,10 @@ func (m *Machine) openUnused(identity, filesystemID string) (api.Disk, *os.File,
 // exclusively opened disk. It is closed before formatting, because mkfs needs exclusive
 // access; a second descriptor keeps the device name from being reused meanwhile.
 func (k *diskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os.File) error {
-	mark := filepath.Join(k.stateDir, "formatting-"+want.ID)
-	begun, err := os.ReadFile(mark)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	again, err := k.wasFormatting(want, d)
+	if err != nil {
 		return err
 	}
-	again := string(begun) == d.Identity()
 	found, err := Contents(f, d.Size)
 	if err != nil {
 		return err
@@ -231,7 +258,7 @@ func (k *diskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os
 	if err := k.checkDeclaredDisk(want, d); err != nil && !ours {
 		return err
 	}
-	if err := atomicfile.Replace(mark, []byte(d.Identity()), 0o600); err != nil {
+	if err := atomicfile.Replace(k.formatMark(want), []byte(d.Identity()), 0o600); err != nil {
 		return err
 	}
 	hold, err := os.Open(d.Path)
@@ -243,16 +270,36 @@ func (k *diskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os
 	if err := k.m.sameDiskCheck(d)(hold); err != nil {
 		return err
 	}
-	if _, err := k.m.run("mkfs."+want.Filesystem, append(slices.Clone(mkfsArgs[want.Filesystem]), uuidArgument(want), d.Path)...); err != nil {
+	return k.makeFilesystem(want, hold)
+}
+
+// formatMark returns the file that names a disk while it is being formatted. The disk is not
+// mounted until the file is gone.
+func (k *diskDriver) formatMark(want *resource.DataDisk) string {
+	return filepath.Join(k.stateDir, "formatting-"+want.ID)
+}
+
+// wasFormatting reports whether the formatting of d was interrupted.
+func (k *diskDriver) wasFormatting(want *resource.DataDisk, d api.Disk) (bool, error) {
+	begun, err := os.ReadFile(k.formatMark(want))
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return string(begun) == d.Identity(), err
+}
+
+// makeFilesystem completes the formatting by creating the file system on a device.
+func (k *diskDriver) makeFilesystem(want *resource.DataDisk, device *os.File) error {
+	if _, err := k.m.run("mkfs."+want.Filesystem, append(slices.Clone(mkfsArgs[want.Filesystem]), uuidArgument(want), device.Name())...); err != nil {
 		return err
 	}
-	if err := hold.Sync(); err != nil {
+	if err := device.Sync(); err != nil {
 		return err
 	}
-	if kind, id, err := readSuperblock(hold); err != nil || kind != want.Filesystem || id != want.ID {
+	if kind, id, err := readSuperblock(device); err != nil || kind != want.Filesystem || id != want.ID {
 		return fmt.Errorf("the new file system reads back as %s %s, %v", kind, id, err)
 	}
-	if err := os.Remove(mark); err != nil {
+	if err := os.Remove(k.formatMark(want)); err != nil {
 		return err
 	}
 	return atomicfile.SyncDir(k.stateDir)
@@ -287,12 +334,19 @@ func blankThroughout(r io.ReaderAt, size int64) bool {
 	return true
 }
 
-// mount mounts the disk at its declared path without following symbolic links.
-func (k *diskDriver) mount(want *resource.DataDisk, d api.Disk) error {
-	if state, err := filepath.EvalSymlinks(k.stateDir); err != nil {
+func (k *diskDriver) checkStateNotHidden(at string) error {
+	state, err := filepath.EvalSymlinks(k.stateDir)
+	if err == nil && (state == at || strings.HasPrefix(state, at+"/")) {
+		err = fmt.Errorf("mounting a disk at %s would hide the agent's state directory (%s); declare another path", at, state)
+	}
+	return err
+}
+
+// mount mounts device, which is d or its volume, at the declared path without following
+// symbolic links.
+func (k *diskDriver) mount(want *resource.DataDisk, d api.Disk, device string) error {
+	if err := k.checkStateNotHidden(want.Path); err != nil {
 		return err
-	} else if state == want.Path || strings.HasPrefix(state, want.Path+"/") {
-		return fmt.Errorf("mounting a disk at %s would hide the agent's state directory (%s); declare another path", want.Path, state)
 	}
 	if err := os.MkdirAll(want.Path, 0o755); err != nil {
 		return err
@@ -307,7 +361,7 @@ func (k *diskDriver) mount(want *resource.DataDisk, d api.Disk) error {
 		return wrapErrno("open", want.Path, err)
 	}
 	defer unix.Close(at)
-	if err := unix.Mount(d.Path, fmt.Sprintf("/proc/self/fd/%d", at), want.Filesystem, unix.MS_NOATIME|unix.MS_NODEV|unix.MS_NOSUID, ""); err != nil {
+	if err := unix.Mount(device, fmt.Sprintf("/proc/self/fd/%d", at), want.Filesystem, unix.MS_NOATIME|unix.MS_NODEV|unix.MS_NOSUID, ""); err != nil {
 		return fmt.Errorf("mounting %s (%s) at %s: %w", d.Path, d.Describe(), want.Path, err)
 	}
 	return nil
@@ -326,8 +380,11 @@ func (k *diskDriver) holdsState(at string) bool {
 // kept.
 func (k *diskDriver) remove(at string) error {
 	current, err := k.read(at)
-	if err != nil || current == nil {
+	if err != nil {
 		return err
+	} else if current == nil {
+		removeMountPoint(at)
+		return nil
 	}
 	how := 0
 	if current[resource.FieldID] == resource.Gone {
@@ -341,11 +398,32 @@ func (k *diskDriver) remove(at string) error {
 		k.stateOn = at
 		return fmt.Errorf("the agent's state (%s) is on this disk; muster-host run will move it to the file system below %s and then unmount the disk", k.stateDir, at)
 	}
-	if err := unix.Unmount(at, how); errors.Is(err, unix.EBUSY) {
-		return errors.New("the disk is still in use; will retry")
-	} else if err != nil {
-		return wrapErrno("unmount", at, err)
+	if err := k.unmount(at, how); err != nil {
+		return err
 	}
-	_ = unix.Rmdir(at) // fails if the directory is not empty
+	removeMountPoint(at)
 	return k.deleteRecord(current[resource.FieldID])
+}
+
+// unmount unmounts a disk, and closes its volume if it is encrypted.
+func (k *diskDriver) unmount(at string, how int) error {
+	mounts, err := k.m.mountsAt(at)
+	if err != nil || len(mounts) == 0 {
+		return err
+	}
+	// This comes first, because nothing would lead to the volume after an interruption.
+	if p, encrypted := k.m.mappingOf(mounts[len(mounts)-1]); encrypted {
+		if err := errors.Join(removeIfExists(k.m.mountedMark(p.id)), k.m.closeWhenIdle(p.id)); err != nil {
+			return err
+		}
+	}
+	if err = unix.Unmount(at, how); errors.Is(err, unix.EBUSY) {
+		return errors.New("the disk is still in use; will retry")
+	}
+	return wrapErrno("unmount", at, err)
+}
+
+func removeMountPoint(at string) {
+	setImmutable(at, false)
+	_ = unix.Rmdir(at) // fails if the directory is not empty
 }

@@ -57,7 +57,7 @@ func holdsFilesystem(d api.Disk, id string) bool {
 	}
 	defer f.Close()
 	_, found, _ := readSuperblock(f)
-	return found == id
+	return found == id || holdsVolume(f, id)
 }
 
 func arePathsToOneDisk(devices []api.Disk) bool {

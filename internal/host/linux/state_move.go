@@ -1,6 +1,7 @@
 package linux
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -119,7 +120,7 @@ func (m *Machine) planMove(state, at string) (*stateMove, error) {
 		return nil, err
 	}
 	v.Disk.ID, v.Disk.Identity, v.Disk.Filesystem = current[resource.FieldID], current[resource.FieldIdentity], current[resource.FieldFilesystem]
-	if err := checkPersistent(v.below, v.old); err != nil {
+	if err := cmp.Or(m.checkNotEncrypted(filepath.Dir(at)), checkPersistent(v.below, v.old)); err != nil {
 		v.close()
 		return nil, fmt.Errorf("the agent's state (%s) is on this disk, and cannot be moved to the file system below %s: %w", state, at, err)
 	}
