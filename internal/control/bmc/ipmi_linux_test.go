@@ -113,6 +113,34 @@ func TestIPMIIdleConsole(t *testing.T) {
 	check(t, err)
 }
 
+func TestIPMIConsoleWithSlowReader(t *testing.T) {
+	if os.Getenv("MUSTER_SLOW") == "" {
+		t.Skip("depends on ipmi_sim's timers: set MUSTER_SLOW=1 to run it")
+	}
+	t.Parallel()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	check(t, err)
+	defer l.Close()
+	sim := ipmisim.Start(t, ipmisim.Config{UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: &redfish.Switch{}, SerialPort: l.Addr().String()})
+	console, err := connect(t, Endpoint{Protocol: api.BMCIPMI, Address: sim.Address, Username: "admin", Password: password, AllowCipherSuite3: true}).Console(t.Context())
+	check(t, err)
+	port, err := l.Accept()
+	check(t, err)
+	defer port.Close()
+	got := make([]byte, 4)
+	io.WriteString(port, "ab")
+	_, err = io.ReadFull(console, got[:1]) // the packet stays unacknowledged
+	check(t, err)
+	io.WriteString(port, "c")
+	time.Sleep(1500 * time.Millisecond) // ipmi_sim repeats it after a second, with the new byte
+	_, err = io.ReadFull(console, got[1:3])
+	check(t, err)
+	io.WriteString(port, "d")
+	if _, err = io.ReadFull(console, got[3:]); err != nil || string(got) != "abcd" {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
+
 func TestRedfishConsoleUsesIPMI(t *testing.T) {
 	server, power := newServer(redfish.Traits{})
 	sim := ipmisim.Start(t, ipmisim.Config{UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: power})

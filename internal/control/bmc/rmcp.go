@@ -67,6 +67,7 @@ type sessionConn struct {
 	rakp1    []byte
 	k1, k2   []byte
 	sequence uint32 // the highest received
+	lastSOL  []byte // the last console packet sent
 }
 
 func newSessionConn(conn net.Conn, suite types.CipherSuiteID, username, password string) *sessionConn {
@@ -93,6 +94,8 @@ func (c *sessionConn) Write(packet []byte) (int, error) {
 		fallthrough
 	case types.PayloadTypeRmcpOpenSessionRequest, types.PayloadTypeRAKPMessage3:
 		c.awaited = kind + 1
+	case protectedPayload | types.PayloadTypeSOL:
+		c.lastSOL = c.decrypt(packet[payloadIndex:][:binary.LittleEndian.Uint16(packet[lengthIndex:])])
 	}
 	c.mu.Unlock()
 	return c.Conn.Write(packet)
@@ -131,8 +134,12 @@ func (c *sessionConn) accept(packet []byte) bool {
 	defer c.mu.Unlock()
 	switch kind := types.PayloadType(packet[payloadTypeIndex]); {
 	case c.awaited == 0:
-		isData := kind == protectedPayload|types.PayloadTypeIPMI || kind == protectedPayload|types.PayloadTypeSOL
-		return isData && c.isAuthentic(packet, end) && c.isWellFormed(payload) && c.advance(binary.LittleEndian.Uint32(packet[sequenceIndex:]))
+		isSOL := kind == protectedPayload|types.PayloadTypeSOL
+		if !isSOL && kind != protectedPayload|types.PayloadTypeIPMI || !c.isAuthentic(packet, end) {
+			return false
+		}
+		plain := c.decrypt(payload)
+		return plain != nil && c.advance(binary.LittleEndian.Uint32(packet[sequenceIndex:])) && !(isSOL && c.isAcknowledged(plain))
 	case kind != c.awaited:
 		return false
 	case kind == types.PayloadTypeRAKPMessage2 && len(payload) >= 24:
@@ -158,13 +165,24 @@ func (c *sessionConn) isAuthentic(packet []byte, payloadEnd int) bool {
 	return err == nil && hmac.Equal(code, packet[signed:])
 }
 
-// isWellFormed reports whether an encrypted payload has whole blocks and valid padding.
-func (c *sessionConn) isWellFormed(payload []byte) bool {
+// decrypt returns a payload with its padding, or nil unless it has whole blocks and valid padding.
+func (c *sessionConn) decrypt(payload []byte) []byte {
 	if len(payload) < 2*aes.BlockSize || len(payload)%aes.BlockSize != 0 {
-		return false
+		return nil
 	}
 	plain, err := crypto.DecryptAES(bytes.Clone(payload[aes.BlockSize:]), c.k2[:16], payload[:aes.BlockSize])
-	return err == nil && int(plain[len(plain)-1]) < len(plain)
+	if err != nil || int(plain[len(plain)-1]) >= len(plain) {
+		return nil
+	}
+	return plain
+}
+
+// isAcknowledged reports whether a console packet was repeated before its acknowledgment
+// reached the BMC. A BMC may append output to it, and then sends that output again in its next
+// packet, so go-ipmi would show it twice.
+func (c *sessionConn) isAcknowledged(sol []byte) bool {
+	const number, acknowledges = 0, 1 // IPMI 2.0, section 15.9
+	return c.lastSOL != nil && sol[number] != 0 && sol[number] == c.lastSOL[acknowledges] && sol[acknowledges] != c.lastSOL[number]
 }
 
 // advance refuses replays. It tolerates the reordering that the specification allows;
