@@ -128,12 +128,20 @@ func TestLongPollLeavesSilentReplica(t *testing.T) {
 	}
 }
 
+type recordingTransport struct {
+	http.RoundTripper
+	last *http.Request
+}
+
+func (t *recordingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	t.last = r
+	return t.RoundTripper.RoundTrip(r)
+}
+
 func TestLongPollNoticesDropAtOnlyAddress(t *testing.T) {
 	t.Parallel()
-	asked := make(chan string, 2)
 	server := newTestReplica(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
-			asked <- r.Header.Get(api.KeepaliveHeader)
 			<-t.Context().Done()
 		}
 		w.Header().Set(api.KeepaliveHeader, api.SlowKeepalives)
@@ -141,15 +149,17 @@ func TestLongPollNoticesDropAtOnlyAddress(t *testing.T) {
 	})
 	c := clientOf(t, server, addressesOf(t, server.URL))
 	c.hasCertificate, c.timeouts.slowSilence, c.timeouts.poll = true, time.Second/2, time.Second
+	sent := &recordingTransport{RoundTripper: c.http.Transport} // a poll may end before the server has read it
+	c.http.Transport = sent
 	if _, err := c.Version(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || <-asked != api.SlowKeepalives {
+	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || sent.last.Header.Get(api.KeepaliveHeader) != api.SlowKeepalives {
 		t.Fatalf("%v; want the poll to ask for keepalives and to end without them", err)
 	}
 	// The silent server may have been an older one, so the next poll gets its full time.
 	start := time.Now()
-	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || <-asked != api.SlowKeepalives || time.Since(start) < c.timeouts.poll {
+	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || sent.last.Header.Get(api.KeepaliveHeader) != api.SlowKeepalives || time.Since(start) < c.timeouts.poll {
 		t.Errorf("%v after %v; want a second drop to be noticed once the poll is overdue", err, time.Since(start))
 	}
 }

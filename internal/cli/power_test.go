@@ -1,10 +1,15 @@
 package cli
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"io"
+	"log"
+	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"regexp"
 	"strings"
@@ -65,6 +70,19 @@ func TestPowerHowTo(t *testing.T) {
 	}
 }
 
+// serveAtReservedPort serves h over TLS, at a port that no other test gets after stop.
+func serveAtReservedPort(t *testing.T, h http.Handler) (address string, stop func()) {
+	l, err := net.Listen("tcp", testbed.Address())
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &httptest.Server{Listener: l, Config: &http.Server{Handler: h, ErrorLog: log.New(io.Discard, "", 0),
+		BaseContext: func(net.Listener) context.Context { return t.Context() }}}
+	s.StartTLS()
+	t.Cleanup(s.Close)
+	return l.Addr().String(), s.Close
+}
+
 // TestPowerExpectedMachines controls machines that have never booted.
 func TestPowerExpectedMachines(t *testing.T) {
 	t.Parallel()
@@ -76,8 +94,7 @@ func TestPowerExpectedMachines(t *testing.T) {
 	for i := range 3 {
 		m, serial := new(redfish.Switch), fmt.Sprint("NEW7000", i)
 		s := redfish.New(redfish.Config{Serial: serial, Username: "root", Password: "the password", Machine: m})
-		address, _, stop := s.Listen()
-		t.Cleanup(stop)
+		address, stop := serveAtReservedPort(t, s)
 		stops = append(stops, stop)
 		servers, machines, addresses = append(servers, s), append(machines, m), append(addresses, address)
 		table += fmt.Sprintf("%s,new%d,r1,%s\n", serial, i, address)

@@ -23,7 +23,7 @@ import (
 func openTerminal(t *testing.T) (operator, program *os.File) {
 	operator, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
-		t.Skip("needs a pseudo-terminal: ", err)
+		testbed.Missing(t, "needs a pseudo-terminal: %v", err)
 	}
 	t.Cleanup(func() { operator.Close() })
 	n, err := unix.IoctlGetInt(int(operator.Fd()), unix.TIOCGPTN)

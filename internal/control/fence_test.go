@@ -175,8 +175,9 @@ func TestFenceByPower(t *testing.T) {
 	lost.expungeByAPI()
 	f.waitFor("the power-off fails", func() bool { return audited("power_failed") > 0 })
 	f.waitForFence(lost)
-	if got := lost.steps(); got != "done done waiting waiting waiting" || !machine.PoweredOn() {
-		t.Errorf("with a failing BMC, the steps are %s and the machine is on: %v", got, machine.PoweredOn())
+	f.waitFor("the steps show the wait", func() bool { return lost.steps() == "done done waiting waiting waiting" })
+	if !machine.PoweredOn() {
+		t.Error("the machine was powered off through the BMC of another")
 	}
 
 	bmc.SetIdentity(lost.uuid, "")
@@ -201,6 +202,7 @@ func TestFenceByPower(t *testing.T) {
 		t.Error("the agent of a fleet-owned machine is not told to power off")
 	}
 
+	f.waitFor("w1 is decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
 	_, err = p.admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
 	f.ok(err)
 	machine.off.Store(false)

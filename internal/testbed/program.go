@@ -18,13 +18,19 @@ func Program(t testing.TB, name string) string {
 		path, err = exec.LookPath(filepath.Join("/usr/sbin", name))
 	}
 	if err != nil {
-		stop := t.Skipf
-		if os.Getenv("CI") != "" {
-			stop = t.Fatalf
-		}
-		stop("needs %s; run scripts/packages", name)
+		Missing(t, "needs %s; run scripts/packages", name)
 	}
 	return path
+}
+
+// Missing skips a test for which this machine lacks something, or fails it if the variable
+// CI is set.
+func Missing(t testing.TB, format string, args ...any) {
+	t.Helper()
+	if os.Getenv("CI") != "" {
+		t.Fatalf(format, args...)
+	}
+	t.Skipf(format, args...)
 }
 
 // NodeModules returns a node_modules directory with the npm packages that

@@ -13,12 +13,18 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 func attachLoop(t *testing.T, file string) string {
-	out, err := exec.Command("losetup", "--find", "--show", file).Output()
+	if os.Geteuid() != 0 {
+		t.Skip("attaches loop devices, which needs root")
+	}
+	cmd := exec.Command("losetup", "--find", "--show", file)
+	cmd.Stderr = t.Output()
+	out, err := cmd.Output()
 	if err != nil {
-		t.Skip("needs root and loop devices: ", err)
+		testbed.Missing(t, "needs losetup and a free loop device: %v", err)
 	}
 	device := strings.TrimSpace(string(out))
 	t.Cleanup(func() { exec.Command("losetup", "--detach", device).Run() })
@@ -36,7 +42,7 @@ func newLoopMachine(t *testing.T) (*testMachine, string) {
 		t.Fatal(err)
 	}
 	if err := unix.Mknod(m.drive.file, unix.S_IFBLK|0o600, int(st.Rdev)); err != nil || !isIntact(m.drive.file) {
-		t.Skip("needs device nodes in the temporary directory: ", err)
+		testbed.Missing(t, "needs device nodes in the temporary directory; set TMPDIR to a file system without nodev: %v", err)
 	}
 	return m, device
 }

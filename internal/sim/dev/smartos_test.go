@@ -1,6 +1,8 @@
 package dev
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -12,7 +14,7 @@ import (
 func TestSmartOSMachineIsSetUp(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	in := start(t, dir, 163, Config{Machines: 1})
+	in := start(t, dir, 163, Config{})
 	policy, err := in.d.Fleet().BootPolicy(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -22,6 +24,10 @@ func TestSmartOSMachineIsSetUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	in.stop()
+	// If the control plane were slow, the booter would serve the former image from its cache.
+	if err := os.RemoveAll(filepath.Join(dir, "booter", "directory.json")); err != nil {
+		t.Fatal(err)
+	}
 
 	in = start(t, dir, 163, Config{Machines: 1})
 	uuid := in.d.machines[0].hw.UUID

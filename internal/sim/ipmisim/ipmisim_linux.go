@@ -45,11 +45,24 @@ type BMC struct {
 // Start runs ipmi_sim until the test ends.
 func Start(t testing.TB, c Config) *BMC {
 	t.Helper()
-	program, dir, port := testbed.Program(t, "ipmi_sim"), t.TempDir(), testbed.Port()
-	b := &BMC{Address: fmt.Sprintf("127.0.0.1:%d", port), machine: c.Machine, boot: "none"}
 	if c.SerialPort == "" {
 		c.SerialPort = serve(t, echoUpperCase)
 	}
+	// testbed.Port reserves its number only for TCP, so a UDP socket may have it.
+	for range 5 {
+		if b := startAt(t, c, testbed.Port()); b != nil {
+			return b
+		}
+	}
+	t.Fatal("ipmi_sim keeps exiting")
+	return nil
+}
+
+// startAt returns nil if ipmi_sim exits, as it does when the port is in use.
+func startAt(t testing.TB, c Config, port int) *BMC {
+	t.Helper()
+	program, dir := testbed.Program(t, "ipmi_sim"), t.TempDir()
+	b := &BMC{Address: fmt.Sprintf("127.0.0.1:%d", port), machine: c.Machine, boot: "none"}
 	guid := strings.ReplaceAll(api.SwapUUID(c.UUID), "-", "")
 	for name, text := range map[string]string{
 		"chassis": fmt.Sprintf("exec 3<>/dev/tcp/%s\necho \"$*\" >&3\ncat <&3\n", strings.Replace(serve(t, b.serveChassis), ":", "/", 1)),
@@ -80,13 +93,22 @@ mc_enable 0x20
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+	exited := make(chan struct{})
+	go func() {
+		cmd.Wait()
+		close(exited)
+	}()
 	t.Cleanup(func() {
 		cmd.Process.Kill()
-		cmd.Wait()
+		<-exited
 	})
-	for deadline := time.Now().Add(time.Minute); !answersPing(b.Address); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
+	for deadline := time.After(time.Minute); !answersPing(b.Address); {
+		select {
+		case <-exited:
+			return nil
+		case <-deadline:
 			t.Fatal("ipmi_sim does not answer")
+		case <-time.After(10 * time.Millisecond):
 		}
 	}
 	return b
@@ -101,8 +123,9 @@ func answersPing(address string) bool {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(time.Second))
 	conn.Write([]byte("\x06\x00\xff\x06\x00\x00\x11\xbe\x80\x00\x00\x00"))
-	_, err = conn.Read(make([]byte, 64))
-	return err == nil
+	const pongSize = 28 // a socket that was given the same port reads its own, shorter ping
+	n, _ := conn.Read(make([]byte, 64))
+	return n >= pongSize
 }
 
 // productFRU returns the bytes of a FRU inventory that has only a product area.
