@@ -35,6 +35,7 @@ func TestContainersForReal(t *testing.T) {
 	}
 	for name, start := range map[string]func(*testing.T, string) *exec.Cmd{"docker": dockerd, "podman": podman} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel() // each has its own namespaces, and mostly waits
 			c, pid := startRuntime(t, start)
 			importBusybox(t, c)
 			t.Run("declared", func(t *testing.T) { testDeclared(t, c) })
