@@ -109,6 +109,15 @@ groups:
           summary: The last backup of the control plane is {{ $value | humanizeDuration }} old.
           description: Check the job that runs "musterd backup". A restore would lose every change since then.
 
+      - alert: MusterBMCFailing
+        expr: max without (instance, state) (muster_machine_power{state="unknown"}) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "BMCs that cannot be read: {{ $value }}."
+          description: muster cannot power or fence their machines. Run "muster power status" to see the errors.
+
       - alert: MusterStorageAtRisk
         expr: max without (instance, severity) (muster_attention_items{kind=~"pool_unhealthy|disk_missing"}) > 0
         for: 5m

@@ -128,6 +128,19 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="MusterBackupOld",severity="warning",job="old"}'}
 
+  - name: BMCs
+    interval: 1m
+    input_series:
+      - {series: 'muster_machine_power{job="broken",instance="a",state="unknown"}', values: 1x60}
+      - {series: 'muster_machine_power{job="broken",instance="b",state="unknown"}', values: 1x60}
+      - {series: 'muster_machine_power{job="updating",instance="a",state="unknown"}', values: 0x40 1x19}
+      - {series: 'muster_machine_power{job="updating",instance="a",state="off"}', values: 5x60}
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - {value: 1, labels: '{alertname="MusterBMCFailing",severity="warning",job="broken"}'}
+
   - name: booters
     interval: 1m
     input_series:
