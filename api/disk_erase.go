@@ -130,7 +130,7 @@ func (e Erasure) Summary() string {
 	case p == nil:
 		return string(ErasurePhasePreparing)
 	case p.Total > 0:
-		return fmt.Sprintf("%s, %.0f%%", p.Phase, 100*float64(min(p.Done, p.Total))/float64(p.Total))
+		return fmt.Sprintf("%s, %.0f%%", p.Phase, 100*float64(min(max(p.Done, 0), p.Total))/float64(p.Total))
 	default:
 		return string(p.Phase)
 	}

@@ -21,7 +21,7 @@ type PowerService interface {
 	// RequestPower queues an action for all the machines or for none. The outcome appears in
 	// each machine's Operation.
 	RequestPower(ctx context.Context, r PowerRequest) (RequestedPower, error)
-	// SetOwnership marks a registered machine. Marking it shared removes its BMC.
+	// SetOwnership marks a registered machine. Marking it shared removes its BMC and ends its erasures.
 	SetOwnership(ctx context.Context, machine string, r OwnershipRequest) (MachinePower, error)
 	// ProbeBMC returns the certificate at a Redfish address. It sends no credentials.
 	ProbeBMC(ctx context.Context, r ProbeBMCRequest) (BMCCertificate, error)
@@ -81,7 +81,11 @@ const (
 	SuggestedByInventory SuggestionSource = "inventory" // reported by the machine, so untrusted
 )
 
-var bmcHostName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,252}$`)
+var (
+	bmcHostName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,252}$`)
+	// mistypedIPv4 matches what is no address, such as 10.0.9.256, and must not pass as a name.
+	mistypedIPv4 = regexp.MustCompile(`^[0-9.]+$`)
+)
 
 // SplitBMCAddress splits HOST or HOST:PORT. port is empty for the protocol's default. The
 // error does not quote the address, which may be a URL with a password.
@@ -96,6 +100,9 @@ func SplitBMCAddress(address string) (host, port string, err error) {
 	}
 	ip, notIP := netip.ParseAddr(host)
 	n, notPort := strconv.ParseUint(cmp.Or(port, "1"), 10, 16)
+	if notIP != nil && mistypedIPv4.MatchString(host) {
+		return "", "", errors.New("a BMC's IPv4 address must have four numbers from 0 to 255, without leading zeros")
+	}
 	if notPort != nil || n == 0 || notIP != nil && !bmcHostName.MatchString(host) || ip.Zone() != "" {
 		return "", "", errors.New("a BMC's address must have the form HOST or HOST:PORT")
 	}

@@ -216,9 +216,10 @@ func (a *app) machineOwnership() *cobra.Command {
 	return a.withSelector(&cobra.Command{
 		Use:   "ownership MACHINE fleet|shared",
 		Short: "Mark a machine as fleet-owned or shared",
-		Long: `muster never powers a shared machine. A machine that enrolled by network boot is
+		Long: `muster never powers or erases a shared machine. A machine that enrolled by network boot is
 fleet-owned; one that enrolled with its own operating system is shared until it is marked.
-Marking a machine as shared removes its BMC. "muster power status MACHINE" shows the ownership.`,
+Marking a machine as shared removes its BMC and ends its erasures, even a running one.
+"muster power status MACHINE" shows the ownership.`,
 		Example: `  muster machine ownership web1 fleet`,
 		Args:    exactArgs("MACHINE", "fleet|shared"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {

@@ -171,6 +171,8 @@ func TestErasureEndsWithoutCertificate(t *testing.T) {
 			"another disk": func(r *api.ErasureResult) { r.Disk = g.blank.Disk },
 			"only 0 of":    func(r *api.ErasureResult) { r.Bytes = 0 },
 			"not verified": func(r *api.ErasureResult) { r.Verification.Passed = false },
+			"larger than":  func(r *api.ErasureResult) { r.Notes = []string{strings.Repeat("x", 1<<20)} },
+			"malformed":    func(r *api.ErasureResult) { r.StartedAt = startTime.In(time.FixedZone("", 24*60*60)) },
 			"frozen":       func(r *api.ErasureResult) { r.Failure = &api.ErasureFailure{Message: "frozen"} },
 		} {
 			e := g.approve("X1")
@@ -222,6 +224,35 @@ func TestErasureEndsWithoutCertificate(t *testing.T) {
 		g.want(running, api.ErasureFailed, "went back in time")
 		g.want(pending, api.ErasureCanceled, "went back in time")
 	})
+}
+
+func TestErasureResultNamesTheApprovedDisk(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	g := newErasureFixture(t, s)
+	g.old.WWN = "0x5000c500aabbcc01"
+	g.reportDisks(0, g.old)
+	e := g.approve("X1")
+	g.start(e)
+	result := verifiedResult(e)
+	result.Disk.Serial, result.Disk.Model = "", "another model"
+	g.report(0, api.ErasureReport{ID: e.ID, Result: result})
+	g.want(e, api.ErasureErased, "")
+	if got := must[api.Erasure](t)(s.Erasure(t.Context(), e.ID)).Result.Disk; got.Describe() != e.Disk.Describe() {
+		t.Errorf("the certificate would name %s, not %s", got.Describe(), e.Disk.Describe())
+	}
+}
+
+func TestMarkingSharedEndsErasures(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	g := newErasureFixture(t, s)
+	running, pending := g.approve("X1"), g.approve("X2")
+	g.start(running)
+	must[api.MachinePower](t)(s.SetOwnership(t.Context(), g.now, ada, running.ServerUUID, api.SharedMachine))
+	if g.report(0, api.ErasureReport{ID: running.ID, Progress: &api.ErasureProgress{}}) {
+		t.Error("a shared machine goes on erasing")
+	}
+	g.want(running, api.ErasureFailed, "shared")
+	g.want(pending, api.ErasureCanceled, "shared")
 }
 
 func TestErasureDoesNotFollowTakeover(t *testing.T) {

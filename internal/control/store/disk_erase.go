@@ -156,7 +156,16 @@ func (t *Tx) syncErasures(n *api.Node, disks []*Disk) error {
 
 // WithdrawErasures ends every erasure that has not ended.
 func (t *Tx) WithdrawErasures(problem string) error {
-	open, err := findErasures(t, allOpenErasuresQuery)
+	return t.withdrawErasures(problem, allOpenErasuresQuery)
+}
+
+// WithdrawNodeErasures ends the erasures of one node that have not ended.
+func (t *Tx) WithdrawNodeErasures(nodeID, problem string) error {
+	return t.withdrawErasures(problem, openErasuresQuery, nodeID)
+}
+
+func (t *Tx) withdrawErasures(problem string, q *db.Query, args ...any) error {
+	open, err := findErasures(t, q, args...)
 	for i := 0; i < len(open) && err == nil; i++ {
 		err = t.TransitionErasure(&open[i], lifecycle.WithdrawErasure, problem)
 	}

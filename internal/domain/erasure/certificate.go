@@ -54,7 +54,8 @@ var (
 	ErrSignature = errors.New("the certificate of erasure was altered: its signature is not valid")
 	// ErrUnknownCA is returned if none of the given CAs is the one that the certificate names.
 	ErrUnknownCA = errors.New("the certificate of erasure was signed by another CA")
-	errMalformed = errors.New("not a muster certificate of erasure")
+	errMalformed = errors.New("it is incomplete, or not a muster certificate of erasure")
+	errNoCA      = errors.New("the CA's file contains no PEM certificate; musterd ca prints one")
 )
 
 // CheckResult fails unless r is a complete, verified erasure of the disk that req names.
@@ -116,16 +117,20 @@ func Sign(c Certificate, ca *x509.Certificate, key *ecdsa.PrivateKey) ([]byte, e
 
 // Verify returns the certificate in a document from Sign if one of the PEM certificates in cas
 // signed it. A CA's validity period does not matter, since a certificate of erasure outlives it.
-// Only white space may differ from what Sign returned.
+// Only white space and the escaping of <, > and & may differ from what Sign returned.
 func Verify(signed, cas []byte) (Certificate, error) {
-	var compact bytes.Buffer
+	var escaped, compact bytes.Buffer
 	var d document
-	if json.Compact(&compact, signed) != nil || json.Unmarshal(compact.Bytes(), &d) != nil || d.Format != format {
+	json.HTMLEscape(&escaped, signed) // programs such as jq write "\u0026" as "&"
+	if json.Compact(&compact, escaped.Bytes()) != nil || json.Unmarshal(compact.Bytes(), &d) != nil || d.Format != format {
 		return Certificate{}, errMalformed
 	}
 	// An added or repeated key would show a reader text that is not signed.
 	if again, err := json.Marshal(d); err != nil || !bytes.Equal(again, compact.Bytes()) {
 		return Certificate{}, ErrSignature
+	}
+	if !x509.NewCertPool().AppendCertsFromPEM(cas) {
+		return Certificate{}, errNoCA
 	}
 	public := findKey(cas, d.CA)
 	if public == nil {

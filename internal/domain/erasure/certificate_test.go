@@ -49,10 +49,13 @@ func TestVerify(t *testing.T) {
 	}
 	var compact bytes.Buffer
 	json.Compact(&compact, signed)
-	for _, text := range [][]byte{signed, compact.Bytes(), bytes.ReplaceAll(signed, []byte("\n"), []byte("\r\n"))} {
+	for _, text := range [][]byte{signed, compact.Bytes(), bytes.ReplaceAll(signed, []byte(`\u003c`), []byte("<")), bytes.ReplaceAll(signed, []byte("\n"), []byte("\r\n"))} {
 		if got, err := Verify(text, slices.Concat(next, old)); err != nil || !reflect.DeepEqual(got, example()) {
 			t.Errorf("got %+v, %v", got, err)
 		}
+	}
+	if _, err := Verify(signed, signed); !errors.Is(err, errNoCA) {
+		t.Errorf("no CA: %v", err)
 	}
 	if _, err := Verify(signed, next); !errors.Is(err, ErrUnknownCA) {
 		t.Errorf("another CA: %v", err)

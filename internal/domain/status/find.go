@@ -68,7 +68,7 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 }
 
 func notFound(ref string) error {
-	return api.Problemf(api.CodeNotFound, "no machine has the ID, UUID, serial number or MAC address %.70q", ref)
+	return api.Problemf(api.CodeNotFound, "no machine has the name, ID, UUID, serial number or MAC address %.70q", ref)
 }
 
 func (s *Snapshot) filter(matches func(e *entry) bool) (found []*entry) {

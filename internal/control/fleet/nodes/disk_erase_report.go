@@ -2,6 +2,7 @@ package nodes
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"time"
 
@@ -11,6 +12,9 @@ import (
 	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/domain/lifecycle"
 )
+
+// maxErasureReportSize limits progress and results, which are stored for ever and listed by the page.
+const maxErasureReportSize = 64 << 10
 
 // SaveErasureReport handles a report from the caller's agent. A report that is false or comes out
 // of order fails the erasure instead of being rejected, so that the agent does not repeat it.
@@ -39,6 +43,7 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 	fail := func(format string, args ...any) error {
 		return t.TransitionErasure(e, lifecycle.FailErasure, fmt.Sprintf("%.1000s", fmt.Sprintf(format, args...)))
 	}
+	encoded, unencodable := json.Marshal(r) // such as a time whose zone is 24 hours ahead
 	switch {
 	case r.Refusal != "":
 		return fail("the agent refused: %s", r.Refusal)
@@ -51,6 +56,8 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 		return t.TransitionErasure(e, lifecycle.StartErasure, "")
 	case e.State != api.ErasureRunning:
 		return fail("the agent reported on an erasure that it had no permission to start")
+	case unencodable != nil || len(encoded) > maxErasureReportSize:
+		return fail("the agent's report is malformed or larger than %d KiB", maxErasureReportSize>>10)
 	case r.Result == nil:
 		t.LastSeenOnly, e.Progress = true, r.Progress
 		return t.PutErasure(e, e.State)
@@ -65,7 +72,11 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 	if err := erasure.CheckResult(e.Request(), *r.Result); err != nil {
 		return fail("the agent's result is not valid: %v", err)
 	}
-	e.Result = r.Result
+	// A disk matches by its WWN or its serial number, so the agent could choose the other one.
+	result := *r.Result
+	result.Disk = e.Disk
+	result.Disk.Path, result.Disk.Paths, result.Disk.Contents = r.Result.Disk.Path, r.Result.Disk.Paths, r.Result.Disk.Contents
+	e.Result = &result
 	return t.TransitionErasure(e, lifecycle.CompleteErasure, "")
 }
 

@@ -155,7 +155,11 @@ func (s *Service) SetOwnership(ctx context.Context, now time.Time, by api.Caller
 			return api.Problemf(api.CodeConflict, "cannot set the ownership of machine %s: it has not registered yet; until then it counts as fleet-owned", p.name)
 		}
 		if o == api.SharedMachine {
-			if err := t.RemoveBMC(p.bmc, "the machine was marked as shared"); err != nil {
+			const reason = "the machine was marked as shared"
+			if err := t.RemoveBMC(p.bmc, reason); err != nil {
+				return err
+			}
+			if err := t.WithdrawNodeErasures(p.registered.Node.ID, reason); err != nil {
 				return err
 			}
 		}
