@@ -30,7 +30,8 @@ func (a *app) powerCmd() *cobra.Command {
 	return groupCmd("power", "Power machines on and off through their BMCs",
 		`muster controls a fleet-owned machine once its BMC is confirmed; see "muster bmc".
 Each action waits until its effect has been read back from the BMC, and exits with 1 if
-it failed on any machine. Interrupting the command does not cancel the action.`,
+it failed on any machine. Interrupting the command does not cancel the action.
+"muster power on" takes the place of a cycle that has not finished.`,
 		a.powerStatus(),
 		a.powerAction(api.PowerActionOn, &cobra.Command{Use: "on [MACHINE...]", Short: "Power machines on, one after another",
 			Example: "  muster power on web1\n  muster power on --selector rack=r1 --stagger 5s"}),

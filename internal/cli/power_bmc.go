@@ -33,6 +33,16 @@ type bmcCandidate struct {
 	State       api.PowerState `json:"state,omitempty"`
 	CipherSuite int            `json:"cipher_suite,omitempty"`
 	Error       string         `json:"error,omitempty"`
+
+	request api.ConfirmBMCRequest // without the address, the fingerprint and the password
+	cause   error                 // of Error, if a call failed
+}
+
+// confirm sends the password to the candidate's BMC, unless ctx is a dry run.
+func (b *bmcCandidate) confirm(ctx context.Context, f fleet, password string) (api.MachinePower, error) {
+	r := b.request
+	r.Address, r.Fingerprint, r.Password = b.Address, b.Fingerprint, password
+	return f.ConfirmBMC(ctx, b.ID, r)
 }
 
 func (a *app) bmcConfirm() *cobra.Command {
@@ -44,16 +54,16 @@ func (a *app) bmcConfirm() *cobra.Command {
 		Long: `Show each BMC's address and certificate fingerprint, and ask before the password is sent.
 muster then logs in, checks that the BMC reports the machine's UUID or serial number,
 pins the certificate and stores the password encrypted. The password is read from
---password-file, a prompt or standard input.
+--password-file or a prompt, or with --yes from standard input.
 
 The address comes from --address, an earlier confirmation, the import table's bmc column
 or the machine's inventory. A machine can report any address, so --yes does not accept
 one from its inventory. With --yes and no --fingerprint, the certificate that the BMC
 presents is pinned unchecked, unless another one is pinned already.
 
-Confirm a BMC again to change its address, password or certificate. A stored password is
-never reused. Loopback, link-local and cloud metadata addresses are refused unless musterd
-runs with --bmc-allow.`,
+Confirm a BMC again to change its address, password or certificate. It keeps its protocol
+and --allow-cipher-suite-3 unless you give them. A stored password is never reused. Loopback,
+link-local and cloud metadata addresses are refused unless musterd runs with --bmc-allow.`,
 		Example: `  muster bmc confirm web1 --address 10.0.9.11 --username root
   muster bmc confirm --selector rack=r1 --username root --password-file bmc.txt`,
 		Args: func(c *cobra.Command, args []string) error {
@@ -71,7 +81,12 @@ runs with --bmc-allow.`,
 			if err != nil {
 				return err
 			}
-			all := a.probeBMCs(ctx, f, machines, r)
+			all := a.probeBMCs(c, f, machines, r)
+			if a.shared.dryRun {
+				forEachBMC(all, func(b *bmcCandidate) error {
+					return validateRequest(ctx, func(ctx context.Context) error { return errorOf(b.confirm(ctx, f, "not sent")) })
+				})
+			}
 			if err := a.confirmBMCs(c, all); err != nil {
 				return err
 			}
@@ -79,9 +94,7 @@ runs with --bmc-allow.`,
 				return fmt.Errorf("cannot read the BMC password: %w", err)
 			}
 			forEachBMC(all, func(b *bmcCandidate) error {
-				own := r
-				own.Address, own.Fingerprint = b.Address, b.Fingerprint
-				m, err := f.ConfirmBMC(ctx, b.ID, own)
+				m, err := b.confirm(ctx, f, r.Password)
 				b.State, b.CipherSuite = m.State, valueOrZero(m.BMC).CipherSuite
 				return err
 			})
@@ -108,7 +121,7 @@ func forEachBMC(all []bmcCandidate, do func(*bmcCandidate) error) {
 			slots <- struct{}{}
 			calls.Go(func() {
 				if err := do(b); err != nil {
-					b.Error = err.Error()
+					b.Error, b.cause = err.Error(), err
 				}
 				<-slots
 			})
@@ -118,10 +131,16 @@ func forEachBMC(all []bmcCandidate, do func(*bmcCandidate) error) {
 }
 
 // probeBMCs chooses each machine's address and reads the certificate there.
-func (a *app) probeBMCs(ctx context.Context, f fleet, machines []api.MachinePower, r api.ConfirmBMCRequest) []bmcCandidate {
+func (a *app) probeBMCs(c *cobra.Command, f fleet, machines []api.MachinePower, r api.ConfirmBMCRequest) []bmcCandidate {
 	all, pinned := make([]bmcCandidate, len(machines)), map[string]string{}
 	for i, m := range machines {
-		b := bmcCandidate{ID: m.ID, Name: m.Name, Address: m.SuggestedAddress, Source: string(m.SuggestedBy), Fingerprint: r.Fingerprint}
+		b := bmcCandidate{ID: m.ID, Name: m.Name, Address: m.SuggestedAddress, Source: string(m.SuggestedBy), Fingerprint: r.Fingerprint, request: r}
+		if m.BMC != nil && !c.Flags().Changed("protocol") {
+			b.request.Protocol = m.BMC.Protocol
+		}
+		if m.BMC != nil && !c.Flags().Changed("allow-cipher-suite-3") {
+			b.request.AllowCipherSuite3 = m.BMC.AllowCipherSuite3
+		}
 		if r.Address != "" {
 			b.Address, b.Source = r.Address, "--address"
 		} else if m.BMC != nil {
@@ -139,9 +158,12 @@ func (a *app) probeBMCs(ctx context.Context, f fleet, machines []api.MachinePowe
 			pinned[m.ID] = m.BMC.Fingerprint
 		}
 	}
-	if r.Protocol == api.BMCRedfish && r.Fingerprint == "" {
+	if r.Fingerprint == "" {
 		forEachBMC(all, func(b *bmcCandidate) error {
-			certificate, err := f.ProbeBMC(ctx, api.ProbeBMCRequest{Address: b.Address})
+			if b.request.Protocol != api.BMCRedfish {
+				return nil
+			}
+			certificate, err := f.ProbeBMC(c.Context(), api.ProbeBMCRequest{Address: b.Address})
 			if b.Fingerprint = certificate.Fingerprint; err != nil || pinned[b.ID] == "" || pinned[b.ID] == b.Fingerprint {
 				return err
 			}
@@ -155,8 +177,21 @@ func (a *app) probeBMCs(ctx context.Context, f fleet, machines []api.MachinePowe
 	return all
 }
 
+// commonRefusal returns the error with which the control plane refused every candidate alike,
+// such as a missing permission, so that the command has its exit code. Otherwise it returns nil.
+func commonRefusal(all []bmcCandidate) error {
+	if code := exitCode(all[0].cause); code == exitConflict || code == exitFailed ||
+		slices.ContainsFunc(all, func(b bmcCandidate) bool { return b.Error != all[0].Error }) {
+		return nil
+	}
+	return all[0].cause
+}
+
 // confirmBMCs shows where the password would go, and asks.
 func (a *app) confirmBMCs(c *cobra.Command, all []bmcCandidate) error {
+	if err := commonRefusal(all); err != nil {
+		return err
+	}
 	var rows [][]string
 	for _, b := range all {
 		if b.Error == "" {
@@ -177,6 +212,9 @@ func (a *app) confirmBMCs(c *cobra.Command, all []bmcCandidate) error {
 }
 
 func (a *app) printConfirmedBMCs(all []bmcCandidate) error {
+	if err := commonRefusal(all); err != nil {
+		return err
+	}
 	err := a.printResult(all, func(w io.Writer) {
 		for _, b := range all {
 			result := fmt.Sprintf("BMC %s confirmed; power is %s", b.Address, b.State)

@@ -16,6 +16,7 @@ func TestPowerByIPMI(t *testing.T) {
 	const confirm = "bmc confirm old --protocol ipmi --username root --yes"
 	f.expect(exitFailed, "swordfish\n", confirm, "cipher suite")
 	f.expect(exitOK, "swordfish\n", confirm+" --allow-cipher-suite-3", "power is off; it uses cipher suite 3")
+	f.expect(exitOK, "swordfish\n", "bmc confirm old --username root --yes", "it uses cipher suite 3") // as after a change of password
 	if f.succeed("power on old", "old: power is on"); !m.PoweredOn() {
 		t.Error("the machine is off")
 	}

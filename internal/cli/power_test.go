@@ -108,9 +108,14 @@ func TestPowerExpectedMachines(t *testing.T) {
 	f.expect(exitFailed, "wrong\n", confirm+"new0", "refused the user name or password")
 	f.expect(exitFailed, "the password\n", confirm+"new0 --address "+addresses[1], "does not belong to this machine")
 	f.expect(exitFailed, "the password\n", confirm+"new0 --fingerprint "+strings.Repeat("0", 64), "not the pinned one")
-	f.expect(exitFailed, "the password\n", confirm+"new0 --address 169.254.169.254", "--bmc-allow 169.254.169.254/32")
-	f.expect(exitFailed, "the password\n", confirm+"new0 --protocol ipmi --address [::]:623", "unspecified")
+	f.expect(exitUsage, "the password\n", confirm+"new0 --address 169.254.169.254", "--bmc-allow 169.254.169.254/32")
+	f.expect(exitUsage, "the password\n", confirm+"new0 --protocol ipmi --address [::]:623", "unspecified")
+	f.expect(exitUsage, "", confirm+"new0 --dry-run --protocol ipmi --address [::]:623", "unspecified")
+	f.expect(exitUsage, "", confirm+"new0 --dry-run --fingerprint AB:CD", "64 hexadecimal digits")
 	f.succeed("bmc confirm --username root --selector rack=r1 --dry-run", "would send the password to 3 BMCs")
+	if n := servers[2].State().Requests; n != 0 {
+		t.Errorf("a dry run sent %d requests to a BMC", n)
+	}
 	f.succeed("power status", "no machine has a BMC")
 	f.expect(exitOK, "the password\n", confirm+"--selector rack=r1", "new2: BMC .* confirmed; power is off")
 	f.expect(exitUsage, "", "power next-boot new0", "--device is required")

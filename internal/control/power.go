@@ -82,13 +82,17 @@ func (c *Control) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.I
 }
 
 // connectBMC logs in to a confirmed BMC and checks that it still belongs to its machine. b comes
-// from a lease, or from ControllableBMC. legacyBoot matters only to SetNextBoot.
+// from a lease, or from ControllableBMC. legacyBoot matters only to SetNextBoot. The controller changes
+// something only while b's operation is still the pending one.
 func (c *Control) connectBMC(ctx context.Context, b *store.BMC, legacyBoot bool) (bmc.Controller, error) {
 	credentials, err := c.store.BMCCredentials(b)
 	if err != nil {
 		return nil, err
 	}
-	return c.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, func(e *bmc.Endpoint) { e.CipherSuite, e.LegacyBoot = b.CipherSuite, legacyBoot })
+	return c.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, func(e *bmc.Endpoint) {
+		e.CipherSuite, e.LegacyBoot = b.CipherSuite, legacyBoot
+		e.BeforeRequest = func(ctx context.Context) error { return c.store.CheckPowerAction(ctx, b) }
+	})
 }
 
 // bmcProblem turns the failure of a call to a BMC into an error for the operator. It is not
@@ -152,6 +156,12 @@ func (s session) ConfirmBMC(ctx context.Context, machine string, r api.ConfirmBM
 	v := nodes.VerifiedBMC{ConfirmBMCRequest: r}
 	if v.Identity, err = s.store.BMCIdentity(ctx, machine); err != nil {
 		return out, err
+	}
+	if api.IsDryRun(ctx) { // it never sends the password
+		if _, err := s.resolveBMC(ctx, r.Address); err != nil {
+			return out, bmcProblem(err)
+		}
+		return out, api.ErrDryRun
 	}
 	if err := s.verifyBMC(ctx, &v); err != nil {
 		return out, bmcProblem(err)

@@ -106,7 +106,10 @@ func (c *Control) cyclePower(ctx context.Context, controller bmc.Controller, l n
 			return errors.New("the machine was left off, because the cycle was canceled")
 		}
 	}
-	return controller.SetPower(ctx, api.PowerOn)
+	if err := controller.SetPower(ctx, api.PowerOn); err != nil {
+		return fmt.Errorf("the machine was powered off and may still be off: %w", err)
+	}
+	return nil
 }
 
 var (

@@ -36,6 +36,9 @@ type Endpoint struct {
 	// LegacyBoot says that the machine boots by BIOS, not UEFI. IPMI cannot select a boot
 	// device without also selecting one of the two.
 	LegacyBoot bool
+	// BeforeRequest, if set, is called before each attempt to change something. Its error ends
+	// the action, because a busy BMC can delay one until it is no longer wanted.
+	BeforeRequest func(context.Context) error
 	// RequestTimeout bounds one request, and ActionTimeout the wait for an action's
 	// effect. Zero selects 30 seconds and 2 minutes.
 	RequestTimeout, ActionTimeout time.Duration

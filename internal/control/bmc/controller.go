@@ -136,6 +136,11 @@ func (c *controller) act(ctx context.Context, operation string, request func(con
 	defer cancel()
 	var check readBack
 	err := poll(ctx, func(ctx context.Context) (err error) {
+		if before := c.endpoint.BeforeRequest; before != nil {
+			if err := before(ctx); err != nil {
+				return err
+			}
+		}
 		check, err = request(ctx)
 		return err
 	}, func(err error) bool { return errors.Is(err, errBusy) })

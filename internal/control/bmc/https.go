@@ -209,7 +209,7 @@ func (e *statusError) Error() string {
 	}
 	switch e.code {
 	case http.StatusUnauthorized:
-		return fmt.Sprintf("%v (%s); correct the stored credentials", ErrCredentials, status)
+		return fmt.Sprintf("%v (%s); check them, and confirm the BMC again", ErrCredentials, status)
 	case http.StatusForbidden:
 		return fmt.Sprintf("the BMC's account lacks a privilege (%s); give it the Operator role", status)
 	}

@@ -39,10 +39,20 @@ func (id Identity) matches(expected Identity, otherSerials ...string) bool {
 	return haveUUIDs || haveSerials
 }
 
+// isComparableTo reports whether both have a UUID, or both a serial number.
+func (id Identity) isComparableTo(other Identity) bool {
+	a, b := id.usable(), other.usable()
+	return a.UUID != "" && b.UUID != "" || a.Serial != "" && b.Serial != ""
+}
+
 func wrongMachine(expected Identity, reported ...Identity) error {
 	var found []string
 	for _, id := range reported[:min(len(reported), 4)] {
 		found = append(found, id.describe())
+	}
+	if len(reported) == 1 && !reported[0].isComparableTo(expected) { // the address may well be right
+		return fmt.Errorf("%w, as far as muster can tell: the machine has %s and the BMC reports %s, which leaves nothing to compare; "+
+			"set the serial number in the BMC, or confirm it once the machine has booted and reported its UUID", ErrWrongMachine, expected.describe(), found[0])
 	}
 	return fmt.Errorf("%w: the machine has %s, but the BMC reports %s; check the BMC's address",
 		ErrWrongMachine, expected.describe(), cmp.Or(strings.Join(found, ", and "), "no system"))

@@ -52,7 +52,7 @@ type ipmiDriver struct {
 
 func connectIPMI(ctx context.Context, e Endpoint, expected Identity) (driver, error) {
 	if len(e.Username) > 16 || len(e.Password) > 20 {
-		return nil, fmt.Errorf("%w: IPMI allows 16 bytes in a user name and 20 in a password", ErrCredentials)
+		return nil, fmt.Errorf("a user name above 16 bytes or a password above 20 is %w by IPMI; shorten it in the BMC, and confirm the BMC again", ErrUnsupported)
 	}
 	suites := []int{17}
 	if e.AllowCipherSuite3 && e.CipherSuite == 3 {
@@ -132,7 +132,7 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	}
 	if errors.Is(err, ipmi.ErrRAKPAuthentication) || errors.As(err, &status) {
 		d.conn.abortHandshake()
-		return fmt.Errorf("%w; correct the stored credentials, and check that the account is an Administrator", ErrCredentials)
+		return fmt.Errorf("%w; check them and that the account is an Administrator, and confirm the BMC again", ErrCredentials)
 	}
 	d.found.CipherSuite = suite
 	return ipmiError(err)

@@ -158,6 +158,14 @@ func TestRedfishUnsupported(t *testing.T) {
 	wantError(t, c.SetNextBoot(t.Context(), api.BootDeviceNetwork), ErrUnsupported)
 }
 
+func TestWrongMachineAdvice(t *testing.T) {
+	for reported, want := range map[Identity]string{{UUID: otherUUID}: "nothing to compare", {Serial: "S654321"}: "check the BMC's address"} {
+		if err := wrongMachine(Identity{Serial: machine.Serial}, reported); !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
 func TestIdentityMatches(t *testing.T) {
 	const vendorDefault = "03000200-0400-0500-0006-000700080009"
 	for _, c := range []struct {

@@ -171,7 +171,7 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 	if q.Protocol == api.BMCRedfish {
 		q.Fingerprint = d.text(field{Name: "fingerprint", Label: "Certificate SHA-256", Value: old.Fingerprint, Help: "Leave it empty and submit to see the BMC's certificate. The password is not sent until this is filled in."})
 	}
-	q.AllowCipherSuite3 = d.checkbox(field{Name: "allow_cipher_suite_3", Label: "Allow cipher suite 3 (SHA-1)", Help: "For an old BMC that lacks IPMI's cipher suite 17. The serial console always uses IPMI."}, false)
+	q.AllowCipherSuite3 = d.checkbox(field{Name: "allow_cipher_suite_3", Label: "Allow cipher suite 3 (SHA-1)", Help: "For an old BMC that lacks IPMI's cipher suite 17. The serial console always uses IPMI."}, old.AllowCipherSuite3)
 	d.Text, d.Done = "muster logs in and checks that the BMC reports this machine's UUID or serial number.", "Confirmed the BMC of "+m.Name
 	d.Command = command("bmc", "confirm", power.ID, option("protocol", q.Protocol), option("address", q.Address), option("username", orPlaceholder(q.Username, "NAME")),
 		option("fingerprint", q.Fingerprint), toggle("allow-cipher-suite-3", q.AllowCipherSuite3))

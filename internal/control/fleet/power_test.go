@@ -176,6 +176,63 @@ func TestPowerOffInterruptsCycle(t *testing.T) {
 	}
 }
 
+func TestLateCycleIsNotLeftOff(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
+	uuid, _ := poweredNode(t, s, 1)
+	mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionCycle, Force: true}))
+	deadline := startTime.Add(10 * time.Minute)
+	cycle, off := leaseBMCs(t, s, deadline, 1)[0], nodes.PowerObservation{State: api.PowerOff, At: deadline.Add(time.Second)}
+	if !must[bool](t)(s.SaveCycleOff(ctx, off.At, cycle, off)) {
+		t.Fatal("a cycle that started in time leaves its machine off")
+	}
+	leaseBMCs(t, s, startTime.Add(time.Hour), 1) // after an outage
+	if o := storedBMC(t, s, uuid).Operation; !strings.Contains(o.Error, "left off") {
+		t.Errorf("the failure hides that the machine is off: %+v", o)
+	}
+}
+
+func TestPowerOnCallsOffWaitingCycle(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	setUpSite(t, s)
+	first, _ := poweredNode(t, s, 1)
+	second, _ := poweredNode(t, s, 2)
+	mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{first, second}, Action: api.PowerActionCycle, Force: true}))
+	leaseBMCs(t, s, startTime, 1)
+	wantCode(t, requestPower(t, s, api.PowerRequest{Machines: []string{second}, Action: api.PowerActionIdentifyOn}), api.CodeConflict)
+	mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{first, second}, Action: api.PowerActionOn}))
+	if l := leaseBMCs(t, s, startTime.Add(api.DefaultPowerStagger), 1)[0]; l.Run.Action != api.PowerActionOn {
+		t.Errorf("the second machine gets %+v", l.Run)
+	}
+}
+
+func TestRunningPowerActionIsCheckedAgain(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, n := t.Context(), 0
+		setUpSite(t, s)
+		for want, change := range map[string]func(uuid, node string) error{
+			"canceled": func(uuid, _ string) error {
+				return errorOf(s.SetOwnership(ctx, startTime, ada, uuid, api.SharedMachine))
+			},
+			"not drained": func(_, node string) error {
+				return errorOf(s.TransitionNode(ctx, startTime, ada, node, lifecycle.Resume))
+			},
+		} {
+			n++
+			uuid, node := poweredNode(t, s, n)
+			must[api.Node](t)(s.DrainNode(ctx, startTime, ada, node, api.Override{}))
+			must[int](t)(s.AdvanceNodes(ctx, startTime))
+			mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionOff}))
+			l := leaseBMCs(t, s, startTime, 1)[0]
+			mustSucceed(t, s.CheckPowerAction(ctx, l.BMC))
+			mustSucceed(t, change(uuid, node))
+			if err := s.CheckPowerAction(ctx, l.BMC); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		}
+	})
+}
+
 func TestPowerOffNeedsDrainOrForce(t *testing.T) {
 	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
 	setUpSite(t, s)

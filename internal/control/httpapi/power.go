@@ -30,7 +30,7 @@ func (a *API) registerPowerRoutes() {
 		func(ctx context.Context, s Session, in *ownership) (api.MachinePower, error) {
 			return s.SetOwnership(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: put, path: "/v1/power/{id}/bmc", id: "confirm-bmc", summary: "Log in to a BMC, check that it belongs to the machine, and store it", actions: anyOf(api.ActBMCManage)},
+	handleJSON(a, op{method: put, path: "/v1/power/{id}/bmc", id: "confirm-bmc", dryRun: true, summary: "Log in to a BMC, check that it belongs to the machine, and store it; a dry run does not call it", actions: anyOf(api.ActBMCManage)},
 		func(ctx context.Context, s Session, in *confirmation) (api.MachinePower, error) {
 			return s.ConfirmBMC(ctx, in.ID, in.Body)
 		})

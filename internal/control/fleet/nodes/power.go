@@ -280,6 +280,12 @@ func validatePowerRequest(r api.PowerRequest) error {
 	return nil
 }
 
+// mayReplace reports whether an action takes the place of a pending one. Powering on is the way
+// to call off a staggered cycle.
+func mayReplace(action, pending api.PowerAction) bool {
+	return action == api.PowerActionOff || action == api.PowerActionOn && pending == api.PowerActionCycle
+}
+
 // RequestPower queues an action for all the machines or for none. impactsOf returns the effect
 // of stopping nodes at once; it is needed only with r.Force.
 func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest, impactsOf func(nodeIDs []string) []api.Impact) (out api.RequestedPower, err error) {
@@ -302,7 +308,7 @@ func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller
 			}
 			if earlier := p.bmc.Operation; earlier.IsPending() && earlier.ID == o.ID {
 				continue // named twice
-			} else if earlier.IsPending() && r.Action != api.PowerActionOff {
+			} else if earlier.IsPending() && !mayReplace(r.Action, earlier.Action) {
 				return api.Problemf(api.CodeConflict, "cannot control machine %s now: the action %s that %s requested has not finished; see muster power status %s", p.name, earlier.Action, earlier.RequestedBy, p.id)
 			}
 			if err := t.QueuePower(p.bmc, o, r.Reason); err != nil {

@@ -3,6 +3,7 @@ package nodes
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -129,18 +130,47 @@ func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
 }
 
 // findStartRefusal returns why the pending operation of b must not start or go on, or "".
-func findStartRefusal(t *store.Tx, b *store.BMC) (string, error) {
+func findStartRefusal(t *store.Tx, b *store.BMC) (refusal string, err error) {
 	o := b.Operation
-	if t.Now.Sub(o.StartAt) > powerStartDeadline {
-		return fmt.Sprintf("the control plane could not carry it out within %v; request it again", powerStartDeadline), nil
+	since := cmp.Or(o.OffAt, o.StartAt) // a cycle that started late must still power its machine on
+	if t.Now.Sub(since) > powerStartDeadline {
+		refusal = fmt.Sprintf("the control plane could not carry it out within %v; request it again", powerStartDeadline)
+	} else if refusal, err = findStateRefusal(t, b); err != nil {
+		return "", err
 	}
-	find := findPowerTarget
+	if refusal != "" && !o.OffAt.IsZero() {
+		refusal = "the machine was powered off and left off: " + refusal
+	}
+	return refusal, nil
+}
+
+// CheckPowerAction fails unless the operation that leased was read with is still pending and
+// allowed.
+func (s *Service) CheckPowerAction(ctx context.Context, leased *store.BMC) error {
+	var refusal string
+	err := s.Snapshot(ctx, "checking a power action", func(r *db.ReadTx) error {
+		refusal = "the action was canceled"
+		found, err := store.FindBMCs(r, bmcByIDQuery, leased.ID)
+		if err == nil && len(found) > 0 && found[0].Operation.IsPending() && leased.Operation != nil && found[0].Operation.ID == leased.Operation.ID {
+			refusal, err = findStateRefusal(r, found[0])
+		}
+		return err
+	})
+	if err == nil && refusal != "" {
+		err = errors.New(refusal)
+	}
+	return err
+}
+
+// findStateRefusal returns why the machine's state forbids the pending operation of b, or "".
+func findStateRefusal(from db.Querier, b *store.BMC) (string, error) {
+	o, find := b.Operation, findPowerTarget
 	if b.ServerUUID != "" { // so that an ambiguous UUID does not prevent fencing
 		find = findRegisteredTarget
 	}
-	p, err := find(t, b.MachineID())
+	p, err := find(from, b.MachineID())
 	if err == nil {
-		err = cmp.Or(p.checkFleetOwned("control"), p.checkNoOtherMachine(t, b))
+		err = cmp.Or(p.checkFleetOwned("control"), p.checkNoOtherMachine(from, b))
 	}
 	if err == nil {
 		err = p.checkAction(o.Action, o.Force || !o.OffAt.IsZero())
