@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -273,12 +272,30 @@ Marking a machine as shared removes its BMC and ends its erasures, even a runnin
 			if ownership == api.SharedMachine && m.BMC != nil {
 				note = "; its BMC was removed"
 			}
-			if m, err = f.SetOwnership(c.Context(), m.ID, api.OwnershipRequest{Ownership: ownership}); err != nil {
+			r := api.OwnershipRequest{Ownership: ownership}
+			change := pendingChange{action: "mark machine " + m.Name + " as " + describeOwnership(ownership)}
+			change.request = func(ctx context.Context) error { return errorOf(f.SetOwnership(ctx, m.ID, r)) }
+			if ownership == api.SharedMachine && m.Ownership != ownership {
+				change.warning = "any BMC that it has is removed, and any erasure ends; muster can no longer fence it by power"
+			}
+			if change.warning != "" || a.shared.dryRun {
+				if err := a.confirmChange(c, change); err != nil {
+					return err
+				}
+			}
+			if m, err = f.SetOwnership(c.Context(), m.ID, r); err != nil {
 				return err
 			}
 			return a.printResult(m, func(w io.Writer) {
-				fmt.Fprintf(w, "machine %s is %s%s\n", sanitize(m.Name), cmp.Or(map[api.Ownership]string{api.FleetOwned: "fleet-owned"}[ownership], "shared"), note)
+				fmt.Fprintf(w, "machine %s is %s%s\n", sanitize(m.Name), describeOwnership(ownership), note)
 			})
 		}),
 	}, "MACHINE", registrationTargets)
+}
+
+func describeOwnership(o api.Ownership) string {
+	if o == api.FleetOwned {
+		return "fleet-owned"
+	}
+	return string(o)
 }

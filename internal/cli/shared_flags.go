@@ -77,6 +77,7 @@ var commandTraits = map[string]commandTrait{
 	"key revoke":                 destructive,
 	"machine forget":             destructive,
 	"machine import":             previewable | impactChecked,
+	"machine ownership":          destructive,
 	"machine rm-expected":        destructive,
 	"machine shared rm":          destructive,
 	"module add":                 previewable | asynchronous | impactChecked,

@@ -98,6 +98,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"key revoke":                 idOf("key create --scope read_only", "id"),
 		"machine forget":             "SIM00001",
 		"machine import":             f.writeFile("more.csv", "serial\nLATER02\n"),
+		"machine ownership":          "web1 shared",
 		"machine rm-expected":        "later",
 		"machine shared rm":          "serial ABC",
 		"module add":                 f.moduleFile("issue", "each_node: true"),
