@@ -107,6 +107,7 @@ const (
 	ActLogRead             Action = "log_read"       // read logs, which may contain secrets
 	ActExpunge             Action = "expunge"        // expunge a node or disk, or readmit an expunged machine
 	ActErase               Action = "erase"          // erase a disk, or cancel that
+	ActQuorumManage        Action = "quorum_manage"  // change the quorum policy and the recovery key, start and abort epochs
 	ActRootPassword        Action = "root_password"  // set root's credentials: a machine's password, or the boot policy's SSH keys
 	ActPower               Action = "power"          // switch machines through their BMCs
 	ActBMCManage           Action = "bmc_manage"     // confirm and remove BMCs, and mark machines as fleet-owned or shared
@@ -179,6 +180,7 @@ var accessTable = map[Action]struct {
 	ActLogRead:             {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActExpunge:             {roles: []Role{Admin}},
 	ActErase:               {roles: []Role{Admin}},
+	ActQuorumManage:        {roles: []Role{Admin}},
 	ActRootPassword:        {roles: []Role{Admin}},
 	ActPower:               {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActBMCManage:           {roles: []Role{Admin}},

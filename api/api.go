@@ -32,6 +32,7 @@ type Fleet interface {
 	NodeEndpointService
 	DiskService
 	ErasureService
+	QuorumService
 	InventoryService
 	ClaimService
 	DeclarationService

@@ -112,9 +112,11 @@ type NodeDisk struct {
 	CreatedAt time.Time  `json:"created_at"`
 	// Member is set if the disk belongs to the node's storage pool and is not available
 	// for placements.
-	Member bool              `json:"pool_member,omitempty"`
-	Labels map[string]string `json:"labels,omitempty"`
-	Claims []Claim           `json:"claims,omitempty"`
+	Member bool `json:"pool_member,omitempty"`
+	// Encrypted is set if the disk was adopted under the quorum policy. A pool member never is.
+	Encrypted bool              `json:"encrypted,omitempty"`
+	Labels    map[string]string `json:"labels,omitempty"`
+	Claims    []Claim           `json:"claims,omitempty"`
 	// MissingSince is set while the agent does not see the disk. The disk may return;
 	// neither event changes its policy or state.
 	MissingSince *time.Time `json:"missing_since,omitempty"`

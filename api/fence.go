@@ -63,6 +63,7 @@ type ExpungeStepName string
 const (
 	StepPolicySet          ExpungeStepName = "policy_set"
 	StepCredentialRevoked  ExpungeStepName = "credential_revoked"
+	StepQuorumLeft         ExpungeStepName = "quorum_left" // only for a member of a trust quorum
 	StepPowerOff           ExpungeStepName = "power_off"
 	StepFenced             ExpungeStepName = "fenced"
 	StepPlacementsReplaced ExpungeStepName = "placements_replaced"

@@ -11,6 +11,8 @@ import (
 // interrupts placements outside the disruption budget. Such a change is refused unless
 // the request confirms it by naming the module.
 type Impact struct {
+	// Module is the module's name, or QuorumImpactPrefix and the name of a trust quorum that would
+	// have too few members to unlock. Total and Outage then count members.
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
 	MatchesNoNode bool `json:"matches_no_node,omitempty"`
@@ -30,6 +32,9 @@ type Impact struct {
 	Outage *Outage `json:"outage,omitempty"`
 }
 
+// QuorumImpactPrefix marks the Impact on a trust quorum.
+const QuorumImpactPrefix = "quorum/"
+
 // An Outage is the immediate effect of overriding the disruption budget on one module.
 type Outage struct {
 	Interrupted int `json:"interrupted"` // placements that restart, stop or lose a credential
@@ -40,6 +45,9 @@ type Outage struct {
 // String describes the impact in one sentence.
 func (i Impact) String() string {
 	const maxNames = 5
+	if name, isQuorum := strings.CutPrefix(i.Module, QuorumImpactPrefix); isQuorum && i.Outage != nil {
+		return fmt.Sprintf("quorum %s would have %d of %s available, and needs %d to unlock disks", name, i.Outage.Available, Count(i.Total, "member"), i.Outage.Minimum)
+	}
 	var effects []string
 	if i.MatchesNoNode {
 		effects = append(effects, "match no node")

@@ -45,6 +45,8 @@ type LinkService interface {
 	LinkLogs(ctx context.Context, u LogUpload) (LogReceipt, error)
 	// LinkErasure asks for permission to start an erasure, or reports its progress or result.
 	LinkErasure(ctx context.Context, r ErasureReport) (ErasureReceipt, error)
+	// LinkQuorum submits the state of the node's member of the trust quorum, and returns what it must do.
+	LinkQuorum(ctx context.Context, r QuorumReport) (QuorumAssignment, error)
 	// LinkPackage returns the signed description of one of the agent's own packages.
 	LinkPackage(ctx context.Context, ref PackageRef) (SignedPackage, error)
 	// LinkPackageFile opens the file of that package. The caller must verify its content.

@@ -165,6 +165,8 @@ type NodeDetail struct {
 	// cannot be published.
 	DeliveryFailure *DeliveryFailure `json:"delivery_failure,omitempty"`
 	Expunged        *Expunged        `json:"expunged,omitempty"`
+	// Quorum is set if the node is in a trust quorum, or waits to join one.
+	Quorum *QuorumMember `json:"quorum,omitempty"`
 	// ExpungeSteps is the progress of the node's expunge.
 	ExpungeSteps []ExpungeStep `json:"expunge_steps,omitempty"`
 	// AgentRollback is set while the agent runs in place of an update that failed.

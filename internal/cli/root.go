@@ -150,7 +150,7 @@ func (a *app) rootCmd() *cobra.Command {
 
 	addHelpSections(root,
 		newHelpSection("Overview", a.statusCmd(), a.doctorCmd(), a.replicasCmd(), a.machineCmd(), a.explainCmd()),
-		newHelpSection("Machine", a.registrationCmd(), a.nodeCmd(), a.powerCmd(), a.bmcCmd(), a.diskCmd(), a.erasureCmd(), a.firmwareCmd(), a.packageCmd(), a.claimCmd()),
+		newHelpSection("Machine", a.registrationCmd(), a.nodeCmd(), a.powerCmd(), a.bmcCmd(), a.diskCmd(), a.erasureCmd(), a.quorumCmd(), a.firmwareCmd(), a.packageCmd(), a.claimCmd()),
 		newHelpSection("Workload", a.applyCmd(), a.exportCmd(), a.moduleCmd(), a.rolloutCmd(), a.budgetCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.providerCmd(), a.secretCmd()),
 		newHelpSection("Network Boot", a.bootCmd(), a.policyCmd(), a.imageCmd(), a.booterCmd(), a.layoutCmd()),
 		newHelpSection("Access", a.loginCmd(), a.logoutCmd(), a.contextCmd(), a.operatorCmd(), a.keyCmd(), a.caCmd(), a.windowCmd(), a.tokenCmd()),

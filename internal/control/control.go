@@ -94,6 +94,8 @@ type Control struct {
 	store  *fleet.Fleet
 	blobs  *blob.Storage
 
+	quorums quorumLoop
+
 	ticking    sync.Mutex    // keeps Tick from returning while another Tick is still running
 	loggedStep time.Duration // guarded by ticking
 	authority  *pki.Authority

@@ -61,7 +61,11 @@ func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 	defer q.End()
 	if p.Busy {
 		logs, err := q.logRequests(ctx)
-		return s.withTime(api.LinkResponse{Logs: logs, NextSeconds: int(api.LinkBusyInterval / time.Second)}), err
+		version := p.Quorum
+		if err == nil && version != "" {
+			version, err = s.store.QuorumVersion(ctx, s.by.NodeID)
+		}
+		return s.withTime(api.LinkResponse{Logs: logs, Quorum: version != p.Quorum, NextSeconds: int(api.LinkBusyInterval / time.Second)}), err
 	}
 	a, err := q.awaitUpdate(ctx)
 	if errors.Is(context.Cause(ctx), context.Canceled) && !s.stopping.Load() { // the agent closed the connection
@@ -80,7 +84,7 @@ func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 
 // checkpointFor returns a checkpoint that covers a response.
 func (c *Control) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
-	if a.Declaration != nil || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.SSHKeys != nil {
+	if a.Declaration != nil || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil {
 		return c.Checkpoint(ctx)
 	}
 	return signedView(c.recentHistory(ctx))
@@ -201,6 +205,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if q.request.Capability >= api.ErasureCapability {
 		a.Erasures = slices.DeleteFunc(n.Erasures, func(e api.ErasureRequest) bool { return strings.Contains(q.request.Erasing, e.ID) })
 	}
+	a.Quorum = q.request.Capability >= api.QuorumCapability && n.QuorumVersion != q.request.Quorum
 	if n.LogsRequested {
 		if a.Logs, err = q.logRequests(ctx); err != nil {
 			return a, false, err
@@ -232,7 +237,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if a.Probe = q.handle.takeProbeRequest(); a.Probe || len(a.Logs) > 0 {
 		a.NextSeconds = 1 // neither request may delay the next update
 	}
-	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0 || len(a.Erasures) > 0 || a.SSHKeys != nil, err
+	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil, err
 }
 
 // changedSSHKeys returns the boot policy's SSH keys if the node uses them and has others,

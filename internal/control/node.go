@@ -39,6 +39,9 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	if d.ExpungeSteps, err = s.expungeSteps(ctx, &d); err != nil {
 		return d, err
 	}
+	if err := s.addQuorum(ctx, &d); err != nil {
+		return d, err
+	}
 	if d.Load, err = s.store.NodeLoad(ctx, nodeID); err != nil {
 		return d, err
 	}
@@ -119,6 +122,9 @@ func (s session) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRe
 	d, err := s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)
 	if err == nil {
 		d.ExpungeSteps, err = s.expungeSteps(ctx, &d)
+	}
+	if err == nil {
+		err = s.addQuorum(ctx, &d)
 	}
 	return d, err
 }

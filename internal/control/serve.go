@@ -84,6 +84,9 @@ func (c *Control) Start() error {
 	s.done.Go(func() {
 		c.runEveryTick(ctx, c.unlessRecovering(c.enforceFences), "cannot fence expunged machines; will retry")
 	})
+	s.done.Go(func() {
+		c.runEveryTick(ctx, c.unlessRecovering(c.AdvanceQuorums), "cannot advance the trust quorums; will retry")
+	})
 	s.done.Go(func() { c.runRefusalLog(ctx) })
 	s.done.Go(func() { c.runRetention(ctx) })
 	s.done.Go(func() { c.runWebhooks(ctx) })

@@ -141,9 +141,10 @@ func (w *feedWatcher) run(ctx context.Context, pos int64) {
 			if id, wakes := NodeToWake(e); wakes {
 				w.wake(id)
 			}
-			if e.Subject == store.BootPolicySubject() { // its SSH keys concern every node
+			if e.Subject == store.BootPolicySubject() || e.Subject == store.QuorumPolicySubject { // both concern every node
 				w.wakeAll()
 			}
+			w.wakeMembers(ctx, e)
 			w.wake(e.Subject)
 			w.wake(anySubject)
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 func disksSection(r *request) *page {
-	return &page{Title: "Disks", Tabs: r.tabs("Adopted", "/disks", "Unadopted", "/disks/unadopted", "Erasures", "/disks/erasures", "Firmware minimums", "/disks/firmware")}
+	return &page{Title: "Disks", Tabs: r.tabs("Adopted", "/disks", "Unadopted", "/disks/unadopted", "Erasures", "/disks/erasures", "Encryption", "/disks/quorums", "Firmware minimums", "/disks/firmware")}
 }
 
 func disksPage(r *request) (*page, error) {

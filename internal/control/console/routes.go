@@ -29,6 +29,7 @@ func allPages() map[string]pageFunc {
 		"/disks":           disksPage,
 		"/disks/unadopted": unadoptedDisksPage,
 		"/disks/erasures":  erasuresPage,
+		"/disks/quorums":   quorumsPage,
 		"/disks/firmware":  firmwarePage,
 		"/disks/{id}":      diskPage,
 
@@ -96,7 +97,7 @@ func allActions() []*action {
 	return slices.Concat(
 		moduleActions, claimActions, fenceActions, rolloutActions, budgetActions, planActions, blueprintActions,
 		allMachineActions(),
-		diskActions, erasureActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
+		diskActions, erasureActions, quorumActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,
 		keyActions, caActions, operatorActions, secretActions, providerActions, auditActions, recoveryActions,
 		webhookActions,

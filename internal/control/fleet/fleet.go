@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/control/fleet/netboot"
 	"muster.internal/internal/control/fleet/nodes"
 	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/fleet/quorums"
 	"muster.internal/internal/control/fleet/recovery"
 	"muster.internal/internal/control/fleet/registration"
 	"muster.internal/internal/control/fleet/webhook"
@@ -31,6 +32,7 @@ type (
 	nodesService        = nodes.Service
 	deliveryService     = delivery.Service
 	planningService     = planning.Service
+	quorumsService      = quorums.Service
 	webhookService      = webhook.Service
 	recoveryService     = recovery.Service
 )
@@ -44,6 +46,7 @@ type Fleet struct {
 	*nodesService
 	*deliveryService
 	*planningService
+	*quorumsService
 	*webhookService
 	*recoveryService
 }
@@ -63,6 +66,7 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 		nodesService:        &nodes.Service{Store: s},
 		deliveryService:     &delivery.Service{Store: s},
 		planningService:     &planning.Service{Store: s},
+		quorumsService:      &quorums.Service{Store: s},
 		webhookService:      &webhook.Service{Store: s},
 		recoveryService:     &recovery.Service{Store: s},
 	}

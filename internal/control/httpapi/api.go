@@ -196,6 +196,7 @@ func (a *API) registerRoutes() {
 	a.registerPlanRoutes()
 	a.registerRolloutRoutes()
 	a.registerBudgetRoutes()
+	a.registerQuorumRoutes()
 	a.registerSSORoutes()
 	a.registerOperatorRoutes()
 	a.registerKeyRoutes()

@@ -113,3 +113,22 @@ func (s session) LabelNodes(_ ctx, c api.BulkLabelChange) ([]api.Node, error) {
 func (s session) LabelDisks(_ ctx, c api.BulkLabelChange) ([]api.NodeDisk, error) {
 	return fakeResult[[]api.NodeDisk](s.f, "LabelDisks", c)
 }
+
+func (s session) QuorumStatus(_ ctx, f api.QuorumFilter) (api.QuorumStatus, error) {
+	return fakeResult[api.QuorumStatus](s.f, "QuorumStatus", f)
+}
+func (s session) SetQuorumPolicy(_ ctx, c api.QuorumPolicyChange) (api.QuorumPolicy, error) {
+	return fakeResult[api.QuorumPolicy](s.f, "SetQuorumPolicy", c)
+}
+func (s session) RotateQuorum(_ ctx, name string, r api.RotateQuorumRequest) (api.Quorum, error) {
+	return fakeResult[api.Quorum](s.f, "RotateQuorum", name, r)
+}
+func (s session) AbortQuorumEpoch(_ ctx, name string, r api.AbortEpochRequest) (api.Quorum, error) {
+	return fakeResult[api.Quorum](s.f, "AbortQuorumEpoch", name, r)
+}
+func (s session) QuorumCertificate(_ ctx, name string) (api.QuorumCertificate, error) {
+	return fakeResult[api.QuorumCertificate](s.f, "QuorumCertificate", name)
+}
+func (s session) LinkQuorum(_ ctx, r api.QuorumReport) (api.QuorumAssignment, error) {
+	return fakeResult[api.QuorumAssignment](s.f, "LinkQuorum", r)
+}

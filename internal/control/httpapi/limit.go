@@ -95,6 +95,7 @@ var limitsByRoute = map[string]routeLimits{
 	"link-set-digests":  {body: mirrorLimit, queue: nodeQueue, stores: storesNewest},
 	"link-logs":         {body: api.MaxLogUpload, stores: "lines that a reader requested, until they are read"}, // at most largeBody, so logs never delay reports
 	"link-erasure":      {body: largeBody, stores: "the progress and the result of an approved erasure"},
+	"link-quorum":       {body: api.MaxQuorumReportSize, queue: nodeQueue, stores: storesNewest},
 	"link-package":      {stores: storesNothing},
 	"link-package-file": {stores: storesNothing},
 	"link-owned":        {queue: largeReadQueue, stores: storesNothing},

@@ -17,7 +17,8 @@ var (
 	disksOfNodeQuery = db.Define("disks/node", `
 SELECT disk_id, identity, policy, state, missing_since FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
 	addDiskQuery = db.Define("disks/add", `
-INSERT INTO disks (disk_id, node_id, identity, document, policy, state, created_at, seq, member) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
+INSERT INTO disks (disk_id, node_id, identity, document, policy, state, created_at, seq, member, encrypted)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`)
 	setDiskQuery = db.Define("disks/set", `
 UPDATE disks SET policy = $2, state = $3, seq = $4 WHERE disk_id = $1 AND policy = $5 AND state = $6`)
 )
@@ -106,8 +107,12 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 		if err != nil {
 			return err
 		}
+		policy, err := FindQuorumPolicy(t)
+		if err != nil {
+			return err
+		}
 		d.ID, d.Policy, d.State = id, to.Policy, to.State
-		if _, err := t.Exec(addDiskQuery, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State), db.Micros(t.Now), seq, d.ToAdopt == nil); err != nil {
+		if _, err := t.Exec(addDiskQuery, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State), db.Micros(t.Now), seq, d.ToAdopt == nil, d.ToAdopt != nil && policy.Enabled); err != nil {
 			return err
 		}
 	}
@@ -120,7 +125,7 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 	return t.syncClaims(m.Node.ID)
 }
 
-const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, replaces`
+const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, replaces, encrypted`
 
 var (
 	diskByIDQuery  = db.Define("disks/get", `SELECT `+DiskColumns+` FROM disks WHERE disk_id = $1`)
@@ -146,10 +151,10 @@ func ScanNodeDisk(scan func(...any) error) (d api.NodeDisk, err error) {
 	var document, labels, insteadOf string
 	var created int64
 	var missing *int64
-	if err := scan(&d.ID, &d.NodeID, &document, &d.Policy, &d.State, &created, &labels, &d.Member, &missing, &d.ReplacedBy, &insteadOf); err != nil {
+	if err := scan(&d.ID, &d.NodeID, &document, &d.Policy, &d.State, &created, &labels, &d.Member, &missing, &d.ReplacedBy, &insteadOf, &d.Encrypted); err != nil {
 		return d, err
 	}
-	d.CreatedAt = db.FromMicros(created)
+	d.CreatedAt, d.Encrypted = db.FromMicros(created), d.Encrypted && !d.Member
 	if d.State == api.DiskInService {
 		d.MissingSince, d.Replaces = db.FromNullableMicros(missing), insteadOf
 	}

@@ -100,6 +100,9 @@ func (s *Store) CompleteDeclaration(from db.Querier, nodeID string, d resource.D
 	}
 	d.Generation = 0
 	d.Resources = append(withoutPoolMembership(d.Resources), pool...)
+	if err := markEncrypted(from, nodeID, d.Resources); err != nil {
+		return d, nil, err
+	}
 	text, err := json.Marshal(d)
 	return d, text, err
 }

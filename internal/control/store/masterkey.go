@@ -72,7 +72,10 @@ func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 		return err
 	}
 	s.Vault.ring.Store(ring)
-	return s.openSigner(ctx, masters[current])
+	if err := s.openSigner(ctx, masters[current]); err != nil {
+		return err
+	}
+	return s.openQuorumKey(ctx)
 }
 
 // AdoptMasterKey switches the store to a new master key after the old one is lost. Open

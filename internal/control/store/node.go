@@ -98,6 +98,9 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 				return err
 			}
 		}
+		if err := t.syncQuorum(n, prev.Policy); err != nil {
+			return err
+		}
 		if err := t.cancelObsoleteCommands(n); err != nil {
 			return err
 		}

@@ -96,6 +96,11 @@ func (t *Tx) AdvanceNode(uuid string, retired bool) (moved bool, err error) {
 		if !s.AllowsTransition(m.Node, e) && !(retired && e == lifecycle.DecommissionNode) {
 			continue
 		}
+		if waits, err := awaitsQuorum(t, &m.Node, e); err != nil {
+			return moved, err
+		} else if waits {
+			continue
+		}
 		f := lifecycle.Facts{Inventory: m.Registration.RefreshedAt != nil && !m.Registration.RefreshedAt.Before(m.Node.CreatedAt), KeepRecords: m.Node.KeepBootRecords}
 		h.SetFacts(e, &f)
 		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !retired {

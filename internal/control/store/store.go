@@ -14,6 +14,7 @@ package store
 import (
 	"cmp"
 	"context"
+	"crypto/ed25519"
 	"crypto/rand"
 	"errors"
 	"io"
@@ -61,6 +62,8 @@ type Store struct {
 	Vault *Vault
 	// Signer signs checkpoints of the audit log. It is nil with Options.SkipMasterKeyCheck.
 	Signer *checkpoint.Signer
+	// QuorumKey signs the epochs of trust quorums. It is nil if Signer is.
+	QuorumKey ed25519.PrivateKey
 
 	InitialBudget api.Budget // see Options
 

@@ -131,25 +131,27 @@ type PendingUpdates struct {
 	Rebooting bool
 	// LogsRequested is set if PendingLogRequests may return something.
 	LogsRequested bool
+	// QuorumVersion is the version of the node's api.QuorumAssignment.
+	QuorumVersion string
 }
 
 var pendingSummaryQuery = db.Define("polls/summary", `
 SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0),
  EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1), EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0),
- EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL)`)
+ EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL), `+store.QuorumVersionSQL)
 
 // PendingUpdates returns the declaration and commands that a node's agent has not
 // received, given the generation of its current declaration.
 func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGeneration int64) (n PendingUpdates, err error) {
 	hasCommands, hasErasures := false, false
 	if err := s.Read(ctx, "checking for a node's pending updates", func(r *db.ReadTx) error {
-		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested, &hasErasures)
+		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested, &hasErasures, &n.QuorumVersion)
 		return err
 	}); err != nil || !hasCommands && !hasErasures && n.Generation <= agentGeneration { // as for most polls
 		return n, err
 	}
 	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
-		n = PendingUpdates{LogsRequested: n.LogsRequested}
+		n = PendingUpdates{LogsRequested: n.LogsRequested, QuorumVersion: n.QuorumVersion}
 		if hasErasures {
 			if n.Erasures, err = findDueErasures(r, nodeID); err != nil {
 				return err

@@ -62,6 +62,9 @@ func labelNode(t *store.Tx, n *api.Node, c api.LabelChange) error {
 		return err
 	}
 	n.Labels = next
+	if err := t.TouchQuorum(n.ID); err != nil {
+		return err
+	}
 	return t.SetAuditedField(store.ActionLabel, store.NodeSubject(n.ID), store.LabelDetail(c), store.SetNodeLabelsQuery, n.ID, next)
 }
 

@@ -161,6 +161,9 @@ func distrustState(t *store.Tx, st State, e Evidence) error {
 	if err := t.HoldAllNodes(asOf); err != nil {
 		return err
 	}
+	if err := t.DistrustQuorums(); err != nil {
+		return err
+	}
 	return withdrawSingleUse(t)
 }
 

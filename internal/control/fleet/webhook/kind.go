@@ -12,7 +12,7 @@ import (
 var SubjectTypes = []string{
 	"blueprint", "boot-policy", "boot-record", "boot-records", "booter", "budget", "claim", "disk",
 	"enrollment-token", "expected-machine", "firmware", "image", "key", "machine", "machine-of", "module",
-	"node", "operator", "package", "placement", "power", "provider", "registration", "rollout", "secret", "shared-identity", "store",
+	"node", "operator", "package", "placement", "power", "provider", "quorum", "quorum-policy", "registration", "rollout", "secret", "shared-identity", "store",
 	"webhook", "window",
 }
 

@@ -1,0 +1,226 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// QuorumService manages the trust quorums, whose secrets encrypt adopted disks. A quorum is
+// named by its name, or by its label value if no other has that value.
+type QuorumService interface {
+	// QuorumStatus returns the policy and the quorums.
+	QuorumStatus(ctx context.Context, f QuorumFilter) (QuorumStatus, error)
+	// SetQuorumPolicy changes the settings that c names, and keeps the others.
+	SetQuorumPolicy(ctx context.Context, c QuorumPolicyChange) (QuorumPolicy, error)
+	// RotateQuorum proposes an epoch with a new secret and the policy's recovery key. It returns
+	// CodeConflict if that epoch could not commit.
+	RotateQuorum(ctx context.Context, name string, r RotateQuorumRequest) (Quorum, error)
+	// AbortQuorumEpoch gives up an unfinished epoch, and delays the next automatic attempt.
+	AbortQuorumEpoch(ctx context.Context, name string, r AbortEpochRequest) (Quorum, error)
+	// QuorumCertificate returns the certificate of the committed epoch. With the private
+	// recovery key, it yields the key of every disk of the quorum.
+	QuorumCertificate(ctx context.Context, name string) (QuorumCertificate, error)
+}
+
+// A QuorumPolicy determines whether nodes form quorums and encrypt the disks that they adopt.
+type QuorumPolicy struct {
+	// Enabled covers every node. Clearing it leaves existing quorums and encrypted disks as they are.
+	Enabled bool `json:"enabled"`
+	// RecoveryKey is an age recipient, whose private half is kept offline.
+	RecoveryKey string `json:"recovery_key,omitempty"`
+	// Label groups the nodes, with one quorum for each value. Without it, there is one quorum.
+	Label string `json:"label,omitempty"`
+	// AllowStandalone accepts quorums of one or two nodes, each of which can unlock alone.
+	AllowStandalone bool `json:"allow_standalone"`
+}
+
+// IsPrivateRecoveryKey reports whether text contains the half of a recovery key that must stay offline.
+func IsPrivateRecoveryKey(text string) bool {
+	return strings.Contains(strings.ToUpper(text), "AGE-SECRET-KEY-")
+}
+
+// A QuorumPolicyChange changes the settings that are not nil.
+type QuorumPolicyChange struct {
+	Enabled         *bool   `json:"enabled,omitempty"`
+	RecoveryKey     *string `json:"recovery_key,omitempty" maxLength:"4096"`
+	Label           *string `json:"label,omitempty" maxLength:"256"`
+	AllowStandalone *bool   `json:"allow_standalone,omitempty"`
+}
+
+// Apply returns p with c applied.
+func (c QuorumPolicyChange) Apply(p QuorumPolicy) QuorumPolicy {
+	if c.Enabled != nil {
+		p.Enabled = *c.Enabled
+	}
+	if c.RecoveryKey != nil {
+		p.RecoveryKey = *c.RecoveryKey
+	}
+	if c.Label != nil {
+		p.Label = *c.Label
+	}
+	if c.AllowStandalone != nil {
+		p.AllowStandalone = *c.AllowStandalone
+	}
+	return p
+}
+
+// A QuorumFilter selects the contents of a QuorumStatus.
+type QuorumFilter struct {
+	Name string `query:"name" maxLength:"256" doc:"Name or label value of one quorum, which may be closed"`
+}
+
+// MaxQuorumWaiting limits QuorumStatus.Waiting.
+const MaxQuorumWaiting = 50
+
+// A QuorumStatus is the policy and its effect.
+type QuorumStatus struct {
+	Policy  QuorumPolicy `json:"policy"`
+	Quorums []Quorum     `json:"quorums"` // sorted by name, without the closed ones
+	// Waiting lists the first of the WaitingTotal nodes that need a quorum and are assigned to none.
+	Waiting      []QuorumMember `json:"waiting,omitempty"`
+	WaitingTotal int            `json:"waiting_total,omitempty"`
+}
+
+// A Quorum is a group of nodes, any Threshold of which can unlock their disks.
+type Quorum struct {
+	Name       string `json:"name"`
+	LabelValue string `json:"label_value"` // of the nodes that join it
+	// Closed is set once all its members have left the fleet.
+	Closed    bool   `json:"closed,omitempty"`
+	Epoch     uint64 `json:"epoch"` // 0 until the quorum has formed
+	Threshold int    `json:"threshold"`
+	Size      int    `json:"size"` // members of Epoch
+	// Margin is how many more members may fail. If it is negative, a member that restarts stays
+	// locked. It has no meaning if Threshold is 1 or less, because each member then unlocks itself.
+	Margin  int           `json:"margin"`
+	Pending *PendingEpoch `json:"pending,omitempty"`
+	// Changing is set while a new epoch is needed or being prepared.
+	Changing bool `json:"changing,omitempty"`
+	// Retiring lists the replaced epochs of which enough shares may remain to unlock them.
+	Retiring    []uint64       `json:"retiring,omitempty"`
+	RecoveryKey string         `json:"recovery_key,omitempty"` // of Epoch
+	Members     []QuorumMember `json:"members"`                // also those that are joining
+	// Next says what the quorum is waiting for, or what an operator should do.
+	Next string `json:"next,omitempty"`
+}
+
+// HasMargin reports whether Margin has a meaning.
+func (q *Quorum) HasMargin() bool { return q.Threshold > 1 && !q.Closed }
+
+// LockedDisks counts the disks that wait for the quorum.
+func (q *Quorum) LockedDisks() (n int) {
+	for _, m := range q.Members {
+		n += len(m.Locked)
+	}
+	return n
+}
+
+// DescribeEpoch returns the committed and the pending epoch.
+func (q *Quorum) DescribeEpoch() string {
+	text := fmt.Sprint(q.Epoch)
+	if q.Epoch == 0 {
+		text = "none"
+	}
+	if q.Closed {
+		text += ", closed"
+	} else if q.Pending != nil {
+		text += fmt.Sprintf(", preparing %d", q.Pending.Epoch)
+	}
+	return text
+}
+
+// DescribeThreshold returns how many members it takes to unlock, or "" if the quorum has not formed.
+func (q *Quorum) DescribeThreshold() string {
+	switch q.Threshold {
+	case 0:
+		return ""
+	case 1:
+		return fmt.Sprintf("1 of %d (standalone)", q.Size)
+	}
+	return fmt.Sprintf("%d of %d", q.Threshold, q.Size)
+}
+
+// DescribeDisks counts the disks that are locked, not rekeyed or unencrypted.
+func (q *Quorum) DescribeDisks() string {
+	var all QuorumMember
+	for _, m := range q.Members {
+		all.Locked, all.NotRekeyed, all.Unencrypted = append(all.Locked, m.Locked...), append(all.NotRekeyed, m.NotRekeyed...), append(all.Unencrypted, m.Unencrypted...)
+	}
+	return all.describeDisks(func(state string, disks []string) string { return fmt.Sprintf("%d %s", len(disks), state) })
+}
+
+// DescribeDisks names the disks that are locked, not rekeyed or unencrypted.
+func (m *QuorumMember) DescribeDisks() string {
+	return m.describeDisks(func(state string, disks []string) string { return state + ": " + strings.Join(disks, ", ") })
+}
+
+func (m *QuorumMember) describeDisks(format func(state string, disks []string) string) string {
+	var parts []string
+	for i, disks := range [][]string{m.Locked, m.NotRekeyed, m.Unencrypted} {
+		if len(disks) > 0 {
+			parts = append(parts, format([]string{"locked", "not rekeyed", "unencrypted"}[i], disks))
+		}
+	}
+	return strings.Join(parts, "; ")
+}
+
+// A PendingEpoch is neither committed nor aborted.
+type PendingEpoch struct {
+	Epoch     uint64    `json:"epoch"`
+	Size      int       `json:"size"`
+	Threshold int       `json:"threshold"`
+	Deadline  time.Time `json:"deadline"` // when it is aborted
+}
+
+// A QuorumMember is a node's part in a quorum.
+type QuorumMember struct {
+	NodeID string      `json:"node_id"`
+	Node   string      `json:"node"` // human-readable
+	Quorum string      `json:"quorum,omitempty"`
+	State  MemberState `json:"state"`
+	Detail string      `json:"detail,omitempty"`
+	// The lists name disks. Locked ones wait for the quorum, NotRekeyed ones still open with the key
+	// of an older epoch, and Unencrypted ones were adopted while the policy was off.
+	Locked      []string `json:"locked_disks,omitempty"`
+	NotRekeyed  []string `json:"not_rekeyed_disks,omitempty"`
+	Unencrypted []string `json:"unencrypted_disks,omitempty"`
+}
+
+// MemberState is what a node contributes to its quorum.
+type MemberState string
+
+// The states. Locked and unlocked members count toward the margin.
+const (
+	MemberJoining      MemberState = "joining" // not in the committed epoch yet
+	MemberUnlocked     MemberState = "unlocked"
+	MemberLocked       MemberState = "locked"      // has its share, and waits for those of its peers
+	MemberCatchingUp   MemberState = "catching-up" // lacks its share
+	MemberDisconnected MemberState = "disconnected"
+	MemberRevoked      MemberState = "revoked" // expunged, and listed until the next epoch commits
+	MemberRemoved      MemberState = "removed" // has left the quorum, but not the fleet yet
+)
+
+// A RotateQuorumRequest has the options of a new epoch.
+type RotateQuorumRequest struct {
+	// Force commits the epoch once its threshold of members has prepared, with no margin. It also
+	// lets a removal leave only two members.
+	Force bool `json:"force,omitempty"`
+	// Revoke lists the node IDs of members that the database lost in a restore, and that
+	// therefore cannot be expunged.
+	Revoke []string `json:"revoke,omitempty" maxItems:"32"`
+}
+
+// An AbortEpochRequest names the epoch, so that a late request cannot abort the next one.
+type AbortEpochRequest struct {
+	Epoch uint64 `json:"epoch"`
+}
+
+// A QuorumCertificate holds only hashes and ciphertext.
+type QuorumCertificate struct {
+	Quorum      string          `json:"quorum"`
+	Epoch       uint64          `json:"epoch"`
+	Certificate json.RawMessage `json:"certificate"`
+}

@@ -1,0 +1,344 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) quorumCmd() *cobra.Command {
+	return groupCmd("quorum", "Encrypt adopted disks with keys that a group of nodes shares",
+		`A trust quorum is a group of up to 32 nodes that share a secret, from which the keys of
+their adopted disks are derived. A majority of them, K, can unlock each other without the
+control plane. The system pool and the root file system are not encrypted.
+
+QUORUM is a quorum's name or its label value. It is optional if there is only one.`,
+		a.quorumStatus(), a.quorumEnable(), a.quorumDisable(), a.quorumRotate(), a.quorumAbort(), a.quorumExport())
+}
+
+func optionalQuorum(_ *cobra.Command, args []string) error {
+	if len(args) > 1 {
+		return usagef("unexpected argument %q; name at most one QUORUM", args[1])
+	}
+	return nil
+}
+
+// withQuorum finds the quorum that the optional argument names.
+func (a *app) withQuorum(do func(c *cobra.Command, f fleet, q api.Quorum) error) func(*cobra.Command, []string) error {
+	return a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+		s, err := f.QuorumStatus(c.Context(), api.QuorumFilter{Name: strings.Join(args, "")})
+		switch {
+		case err != nil:
+			return err
+		case len(s.Quorums) == 0:
+			return api.Problemf(api.CodeNotFound, "there is no quorum; see muster quorum status")
+		case len(s.Quorums) > 1:
+			return usagef("there are %d quorums; name one of those in muster quorum status", len(s.Quorums))
+		}
+		return do(c, f, s.Quorums[0])
+	})
+}
+
+func (a *app) quorumStatus() *cobra.Command {
+	return &cobra.Command{
+		Use:   "status [QUORUM]",
+		Short: "Show the quorums, their members and their margins",
+		Long: `Show the policy and each quorum, with what it is waiting for. If there are several
+quorums, name one to see its members.
+
+The margin is how many more members may fail. If it is negative, a member that restarts
+stays locked. With --wait, the command returns once every node has joined and is unlocked,
+and every disk has the newest key.`,
+		Example: `  muster quorum status
+  muster quorum status r1 --wait`,
+		Args: optionalQuorum,
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			var s api.QuorumStatus
+			read := func(ctx context.Context) (pending string, err error) {
+				s, err = f.QuorumStatus(ctx, api.QuorumFilter{Name: strings.Join(args, "")})
+				return quorumBacklog(s), err
+			}
+			_, err := read(c.Context())
+			if err == nil && a.shared.wait {
+				err = a.waitUntil(c.Context(), read)
+			}
+			if err != nil {
+				return err
+			}
+			return a.printResult(s, func(w io.Writer) { a.printQuorumStatus(w, s) })
+		}),
+	}
+}
+
+// quorumBacklog returns the first thing that is unfinished, or "".
+func quorumBacklog(s api.QuorumStatus) string {
+	for _, q := range s.Quorums {
+		if q.Changing {
+			return fmt.Sprintf("quorum %s: %s", q.Name, firstNonEmpty(q.Next, "it is changing"))
+		}
+		for _, m := range q.Members {
+			if m.State != api.MemberUnlocked && !q.Closed {
+				return fmt.Sprintf("node %s, which is %s", m.Node, m.State)
+			} else if len(m.NotRekeyed)+len(m.Locked) > 0 {
+				return "the disks of node " + m.Node
+			}
+		}
+	}
+	if len(s.Waiting) > 0 {
+		return fmt.Sprintf("node %s: %s", s.Waiting[0].Node, s.Waiting[0].Detail)
+	}
+	return ""
+}
+
+func quorumPolicyFields(p api.QuorumPolicy) []string {
+	if p == (api.QuorumPolicy{}) {
+		return []string{"policy", "off; see muster quorum enable --help"}
+	}
+	state, groups := "on", "one quorum for the fleet"
+	if !p.Enabled {
+		state = "off: no node joins and new disks are not encrypted; existing quorums keep working"
+	}
+	if p.Label != "" {
+		groups = "one quorum for each value of the label " + sanitize(p.Label)
+	}
+	if p.AllowStandalone {
+		groups += "; one or two nodes may unlock alone"
+	}
+	return []string{"policy", state, "groups", groups, "recovery key", sanitize(p.RecoveryKey)}
+}
+
+func (a *app) printQuorumStatus(w io.Writer, s api.QuorumStatus) {
+	a.printFields(w, quorumPolicyFields(s.Policy)...)
+	if len(s.Quorums) == 1 {
+		fmt.Fprintln(w)
+		a.printQuorum(w, &s.Quorums[0])
+	} else if len(s.Quorums) > 1 {
+		var rows [][]string
+		for i := range s.Quorums {
+			q := &s.Quorums[i]
+			rows = append(rows, []string{sanitize(q.Name), q.DescribeEpoch(), fmt.Sprint(q.Size), fmt.Sprint(q.Threshold), a.formatMargin(q), orDash(q.DescribeDisks()), orDash(q.Next)})
+		}
+		fmt.Fprintln(w)
+		printTable(w, []string{"QUORUM", "EPOCH", "MEMBERS", "K", "MARGIN", "DISKS", "NEXT"}, rows)
+	}
+	if len(s.Waiting) > 0 {
+		var rows [][]string
+		for _, m := range s.Waiting {
+			rows = append(rows, []string{sanitize(m.Node), sanitize(m.Detail)})
+		}
+		fmt.Fprintf(w, "\n%s without a quorum:\n", api.Count(s.WaitingTotal, "node"))
+		printTable(w, []string{"NODE", "REASON"}, rows)
+	}
+}
+
+func (a *app) formatMargin(q *api.Quorum) string {
+	switch {
+	case !q.HasMargin():
+		return "-"
+	case q.Margin <= 0:
+		return a.colorize(red, fmt.Sprint(q.Margin))
+	}
+	return fmt.Sprint(q.Margin)
+}
+
+func (a *app) printQuorum(w io.Writer, q *api.Quorum) {
+	fields := []string{"quorum", sanitize(q.Name), "epoch", q.DescribeEpoch()}
+	if q.Epoch > 0 {
+		fields = append(fields, "threshold", q.DescribeThreshold(), "margin", a.formatMargin(q))
+	}
+	if q.Next != "" {
+		fields = append(fields, "next", sanitize(q.Next))
+	}
+	a.printFields(w, fields...)
+	var rows [][]string
+	for _, m := range q.Members {
+		rows = append(rows, []string{sanitize(m.Node), sanitize(string(m.State)), orDash(m.DescribeDisks()), orDash(m.Detail)})
+	}
+	fmt.Fprintln(w)
+	printTable(w, []string{"NODE", "STATE", "DISKS", "DETAIL"}, rows)
+}
+
+func (a *app) quorumEnable() *cobra.Command {
+	var key, label string
+	var standalone bool
+	c := &cobra.Command{
+		Use:   "enable",
+		Short: "Form quorums, and encrypt the disks that are adopted from now on",
+		Long: `Switch the policy on, or change the settings that you name. Every node joins a quorum, and
+a new node enters service only after that. Disks that are adopted from now on are encrypted;
+those adopted before are not. Requires an admin login.
+
+The recovery key opens every disk if too many members are lost. Create it on a computer
+that is offline, keep two copies of the file in safe places, and give muster only the
+public key that age-keygen prints:
+
+  age-keygen -o muster-recovery.key
+
+A new recovery key starts a new epoch in every quorum. Keep the old one until muster quorum
+status shows that this has finished.
+
+A member stays in its quorum until it leaves the fleet, even if its label changes.`,
+		Example: `  muster quorum enable --recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p --label rack
+  muster quorum enable --allow-standalone`,
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			change := api.QuorumPolicyChange{Enabled: new(true)}
+			if api.IsPrivateRecoveryKey(key) {
+				return usagef("--recovery-key: this is a private key, which must stay offline; create another, and give its public key (age1...)")
+			}
+			if key != "" {
+				change.RecoveryKey = &key
+			}
+			if c.Flags().Changed("label") {
+				change.Label = &label
+			}
+			if c.Flags().Changed("allow-standalone") {
+				change.AllowStandalone = &standalone
+			}
+			return a.setQuorumPolicy(c, f, change, pendingChange{action: "enable the trust quorum"})
+		}),
+	}
+	c.Flags().StringVar(&key, "recovery-key", "", "public half of the offline recovery key, age1... (required the first time)")
+	c.Flags().StringVar(&label, "label", "", `label, such as rack, with one quorum for each value; "" means one for the fleet`)
+	c.Flags().BoolVar(&standalone, "allow-standalone", false, "accept quorums of one or two nodes, which protect a stolen disk but not a stolen machine")
+	allowEmpty(c, "label")
+	return c
+}
+
+func (a *app) setQuorumPolicy(c *cobra.Command, f fleet, r api.QuorumPolicyChange, change pendingChange) error {
+	change.request = func(ctx context.Context) error { return errorOf(f.SetQuorumPolicy(ctx, r)) }
+	if err := a.confirmChange(c, change); err != nil {
+		return err
+	}
+	p, err := f.SetQuorumPolicy(c.Context(), r)
+	if err != nil {
+		return err
+	}
+	return a.printResult(p, func(w io.Writer) { a.printFields(w, quorumPolicyFields(p)...) })
+}
+
+func (a *app) quorumDisable() *cobra.Command {
+	return &cobra.Command{
+		Use:   "disable",
+		Short: "Stop encrypting newly adopted disks",
+		Long: `Switch the policy off. New nodes no longer join a quorum, and disks that are adopted from
+now on are not encrypted. Encrypted disks stay encrypted, and their quorums keep working.
+Requires an admin login.`,
+		Example: `  muster quorum disable`,
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			return a.setQuorumPolicy(c, f, api.QuorumPolicyChange{Enabled: new(false)},
+				pendingChange{action: "disable the trust quorum", warning: "Disks that are adopted from now on are not encrypted, and lost members are not replaced."})
+		}),
+	}
+}
+
+func (a *app) quorumRotate() *cobra.Command {
+	var r api.RotateQuorumRequest
+	c := &cobra.Command{
+		Use:   "rotate [QUORUM]",
+		Short: "Start an epoch with a new secret",
+		Long: `Start an epoch with a new secret and the policy's recovery key. It includes any change of
+the members that is waiting. The members then rekey their disks. Requires an admin login.
+
+An epoch commits once K members and half of the others have their shares. If too many are
+away for that, --force commits it with only K. Until the others return, losing one of those
+leaves only the recovery key. --force also lets a removal leave two members, both of which
+are then needed to unlock.`,
+		Example: `  muster quorum rotate --wait
+  muster quorum rotate r1 --force`,
+		Args: optionalQuorum,
+		RunE: a.withQuorum(func(c *cobra.Command, f fleet, q api.Quorum) (err error) {
+			change := pendingChange{action: "start a new epoch of quorum " + q.Name}
+			if r.Force {
+				change.warning = "Until every member has its share, one failure can leave only the recovery key."
+			}
+			if len(r.Revoke) > 0 {
+				change.warning = strings.TrimSpace(change.warning + " The encrypted disks of revoked members do not open again.")
+			}
+			change.request = func(ctx context.Context) error { return errorOf(f.RotateQuorum(ctx, q.Name, r)) }
+			if err := a.confirmChange(c, change); err != nil {
+				return err
+			}
+			if q, err = f.RotateQuorum(c.Context(), q.Name, r); err != nil {
+				return err
+			}
+			return a.printResultAndWait(c.Context(), &q, epochIsCommitted(f, &q), func(w io.Writer) {
+				fmt.Fprintf(w, "quorum %s: epoch %s\n", sanitize(q.Name), q.DescribeEpoch())
+			})
+		}),
+	}
+	c.Flags().BoolVar(&r.Force, "force", false, "commit as soon as K members have their shares")
+	c.Flags().StringSliceVar(&r.Revoke, "revoke", nil, "node ID of a member that a restore of the database lost, and that therefore cannot be expunged")
+	return c
+}
+
+// epochIsCommitted waits for an epoch after that of *q, and keeps *q up to date.
+func epochIsCommitted(f api.Fleet, q *api.Quorum) waitCondition {
+	old := q.Epoch
+	return func(ctx context.Context) (pending string, _ error) {
+		s, err := f.QuorumStatus(ctx, api.QuorumFilter{Name: q.Name})
+		if err != nil {
+			return "", err
+		}
+		switch *q = s.Quorums[0]; {
+		case q.Epoch > old:
+			return "", nil
+		case q.Pending == nil:
+			return "", fmt.Errorf("quorum %s has no new epoch: %s", q.Name, q.Next)
+		}
+		return "the members: " + q.Next, nil
+	}
+}
+
+func (a *app) quorumAbort() *cobra.Command {
+	return &cobra.Command{
+		Use:   "abort [QUORUM]",
+		Short: "Abort an unfinished epoch",
+		Long: `Abort the epoch that is being prepared. The committed epoch stays in effect. If the members
+still need to change, muster tries again after ten minutes, or at once after an expunge or
+muster quorum rotate. An epoch is also aborted by itself after two minutes. Requires an admin
+login.`,
+		Example: `  muster quorum abort r1`,
+		Args:    optionalQuorum,
+		RunE: a.withQuorum(func(c *cobra.Command, f fleet, q api.Quorum) (err error) {
+			if q.Pending == nil {
+				return api.Problemf(api.CodeConflict, "cannot abort: quorum %s is not preparing an epoch, and a committed one cannot be undone", q.Name)
+			}
+			r := api.AbortEpochRequest{Epoch: q.Pending.Epoch}
+			change := pendingChange{action: fmt.Sprintf("abort epoch %d of quorum %s", r.Epoch, q.Name)}
+			change.request = func(ctx context.Context) error { return errorOf(f.AbortQuorumEpoch(ctx, q.Name, r)) }
+			if err := a.confirmChange(c, change); err != nil {
+				return err
+			}
+			if q, err = f.AbortQuorumEpoch(c.Context(), q.Name, r); err != nil {
+				return err
+			}
+			return a.printResult(q, func(w io.Writer) { fmt.Fprintf(w, "quorum %s: aborted epoch %d\n", sanitize(q.Name), r.Epoch) })
+		}),
+	}
+}
+
+func (a *app) quorumExport() *cobra.Command {
+	return &cobra.Command{
+		Use:   "export [QUORUM]",
+		Short: "Print the certificate that the recovery key opens",
+		Long: `Print the certificate of the committed epoch as JSON. It has the quorum's secrets, encrypted
+to the recovery key. Every member has a copy, so you need this one only to open a disk whose
+node lost its state. It does not open a disk that was rekeyed later. Requires an admin login.`,
+		Example: `  muster quorum export r1 > r1-certificate.json`,
+		Args:    optionalQuorum,
+		RunE: a.withQuorum(func(c *cobra.Command, f fleet, q api.Quorum) error {
+			out, err := f.QuorumCertificate(c.Context(), q.Name)
+			if err != nil {
+				return err
+			}
+			return a.printResult(out, func(w io.Writer) { fmt.Fprintf(w, "%s\n", out.Certificate) })
+		}),
+	}
+}

@@ -1,0 +1,164 @@
+package quorums
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/membership"
+	"muster.internal/internal/domain/quorum"
+)
+
+var (
+	dueQuery        = db.Define("quorums/due", `SELECT name FROM quorums WHERE due ORDER BY name`)
+	unassignedQuery = db.Define("quorum-members/unassigned", store.SelectQuorumNodes+`
+ WHERE node_id IN (SELECT node_id FROM quorum_members WHERE quorum = '' AND report <> '') AND state <> 'decommissioned' AND policy <> 'expunged'`)
+	assignNewQuery = db.Define("quorum-members/assign-new", `UPDATE quorum_members SET quorum = $2 WHERE node_id = $1 AND quorum = ''`)
+	markDueQuery   = db.Define("quorums/mark-due", `UPDATE quorums SET rev = rev + 1, due = TRUE WHERE name = $1 AND rev = $2`)
+)
+
+// AdvanceQuorums reviews the quorums that may need a change. A settled quorum is not read, and one
+// that keeps waiting costs no transaction.
+func (s *Service) AdvanceQuorums(ctx context.Context, now time.Time, fill store.LinkFiller) error {
+	var due []string
+	err := s.Read(ctx, "finding quorums to review", func(r *db.ReadTx) (err error) {
+		due, err = findNames(r, dueQuery)
+		return err
+	})
+	for _, name := range due {
+		err = errors.Join(err, s.advance(ctx, now, name, fill))
+	}
+	return err
+}
+
+func (s *Service) advance(ctx context.Context, now time.Time, name string, fill store.LinkFiller) error {
+	step := func(from db.Querier) (changed *edit, err error) {
+		e, err := s.beginEdit(from, now, name, fill)
+		if e == nil || err != nil {
+			return nil, err
+		}
+		if e.Step(); e.hasChanged() {
+			changed = e
+		}
+		return changed, nil
+	}
+	var changed *edit
+	if err := s.Snapshot(ctx, "reviewing a quorum", func(r *db.ReadTx) (err error) {
+		changed, err = step(r)
+		return err
+	}); err != nil || changed == nil {
+		return err
+	}
+	return s.Write(ctx, "changing a quorum", now, api.SystemCaller, func(t *store.Tx) error {
+		e, err := step(t)
+		if e == nil {
+			return err
+		}
+		return e.save(t)
+	})
+}
+
+// A destination is the quorum that a node claims, or else the label value that selects one.
+type destination struct{ claim, labelValue string }
+
+// AssignQuorums assigns the nodes that have announced a member key to quorums, and creates those
+// that are missing.
+func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
+	var order []destination
+	var nodes map[destination][]string
+	err := s.Snapshot(ctx, "finding nodes without a quorum", func(r *db.ReadTx) error {
+		order, nodes = nil, map[destination][]string{}
+		p, err := store.FindQuorumPolicy(r)
+		if err != nil {
+			return err
+		}
+		all, err := store.FindQuorumNodes(r, unassignedQuery)
+		for i := range all {
+			n := &all[i]
+			d := destination{claim: n.Report.Claim()}
+			if d.claim == "" && n.IsCovered(p) {
+				d.labelValue = membership.LabelValue(p, n.Labels)
+			}
+			if d == (destination{}) {
+				continue
+			}
+			if nodes[d] == nil && d.claim != "" { // first, so that a lost quorum is not created anew
+				order = slices.Insert(order, 0, d)
+			} else if nodes[d] == nil {
+				order = append(order, d)
+			}
+			nodes[d] = append(nodes[d], n.ID)
+		}
+		return err
+	})
+	for _, d := range order {
+		err = errors.Join(err, s.Write(ctx, "assigning nodes to a quorum", now, api.SystemCaller, func(t *store.Tx) error {
+			return s.assign(t, d, nodes[d])
+		}))
+	}
+	return err
+}
+
+var lockPolicyQuery = db.Define("quorum-policy/lock", `UPDATE quorum_policy SET id = id WHERE id = 1`)
+
+func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err error) {
+	name := d.claim
+	if name == "" {
+		name, err = s.findOrName(t, d.labelValue)
+	}
+	if err != nil {
+		return err
+	}
+	q, err := store.FindQuorum(t, name)
+	if err == nil && q == nil {
+		text, version := encode(&membership.Record{Group: quorum.Group{Quorum: name}})
+		if _, err = t.Exec(addQuorumQuery, name, cmp.Or(d.labelValue, membership.LabelValueOf(name)), text, version, d.claim != ""); err == nil {
+			q, err = store.FindQuorum(t, name)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	added := false
+	for _, id := range nodeIDs {
+		if d.claim == "" && q.IsFull() {
+			break
+		}
+		if _, err := t.Exec(assignNewQuery, id, name); err != nil {
+			return err
+		}
+		q.Nodes, added = append(q.Nodes, membership.Node{}), true
+	}
+	if !added {
+		return nil
+	}
+	if d.claim != "" { // the entry wakes the polls, so that the members send their certificate
+		if _, err := t.Audit(membership.ActionCatchUp, store.QuorumSubject(name), db.Detail{"claimed_by": nodeIDs}); err != nil {
+			return err
+		}
+	}
+	return t.UpdateOne(markDueQuery, name, q.Rev)
+}
+
+// findOrName returns the name of the open quorum for a label value, or else a new name.
+func (s *Service) findOrName(t *store.Tx, labelValue string) (string, error) {
+	names, err := findNames(t, byLabelQuery, labelValue)
+	if err == nil && len(names) == 0 { // look again under a lock, so that two replicas create one quorum
+		if _, err = t.Exec(lockPolicyQuery); err == nil {
+			names, err = findNames(t, byLabelQuery, labelValue)
+		}
+	}
+	if err != nil {
+		return "", err
+	}
+	if len(names) > 0 {
+		return names[0], nil
+	}
+	suffix, err := s.RandomHex(4)
+	return membership.NewName(labelValue, suffix), err
+}

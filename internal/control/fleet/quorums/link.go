@@ -1,0 +1,130 @@
+package quorums
+
+import (
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"net/netip"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/membership"
+	"muster.internal/internal/domain/quorum"
+)
+
+var (
+	getReportQuery = db.Define("quorum-members/report", `SELECT quorum, standing, report FROM quorum_members WHERE node_id = $1`)
+	putReportQuery = db.Define("quorum-members/put-report", `
+INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, '', '', $2) ON CONFLICT (node_id) DO UPDATE SET report = $2`)
+	versionQuery = db.Define("quorum-members/version", `SELECT `+store.QuorumVersionSQL)
+	nodeIDsQuery = db.Define("quorum-members/ids", `SELECT node_id FROM quorum_members WHERE quorum = $1`)
+)
+
+// Limits of a report.
+const (
+	maxReportedDisks = 1024
+	maxReportedError = 1024
+)
+
+func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) {
+	r := membership.Report{Member: quorum.NewMemberID(nodeID, in.Key), Addresses: in.Addresses, Quorum: in.Quorum, Disks: in.Disks}
+	switch {
+	case len(in.Key) != ed25519.PublicKeySize:
+		return r, api.Invalid("key", "must be an Ed25519 public key")
+	case len(in.Addresses) > api.MaxQuorumAddresses:
+		return r, api.Invalid("addresses", "a member may have at most %d", api.MaxQuorumAddresses)
+	case in.Quorum != "" && membership.LabelValueOf(in.Quorum) == "":
+		return r, api.Invalid("quorum", "is not the name of a quorum")
+	case len(in.Disks) > maxReportedDisks:
+		return r, api.Invalid("disks", "a member may have at most %d", maxReportedDisks)
+	case len(in.State) > 0 && json.Unmarshal(in.State, &r.State) != nil:
+		return r, api.Invalid("state", "is not the report of a member")
+	}
+	for _, a := range in.Addresses {
+		if _, err := netip.ParseAddrPort(a); err != nil || len(a) > 80 || !api.Printable(a) {
+			return r, api.Invalid("addresses", "%.80q is not IP:PORT", a)
+		}
+	}
+	for _, d := range in.Disks {
+		if len(d.ID) > 64 || !api.Printable(d.ID) {
+			return r, api.Invalid("disks", "%.64q is not the ID of a disk", d.ID)
+		}
+	}
+	text := []rune(in.Error)
+	for i, c := range text {
+		if api.IsControlOrFormat(c) {
+			text[i] = ' '
+		}
+	}
+	r.Error = string(text[:min(len(text), maxReportedError)])
+	return r, nil
+}
+
+// SaveQuorumReport stores the report of the caller's member, and returns its assignment. A
+// repeated report causes no write.
+func (s *Service) SaveQuorumReport(ctx context.Context, now time.Time, by api.Caller, in api.QuorumReport) (out api.QuorumAssignment, err error) {
+	report, err := parseReport(by.NodeID, in)
+	if err != nil {
+		return out, err
+	}
+	text, err := json.Marshal(report)
+	if err != nil {
+		return out, err
+	}
+	stored := ""
+	if err := s.Snapshot(ctx, "reading a member's assignment", func(r *db.ReadTx) error {
+		n, name := membership.Node{Report: &report}, ""
+		if _, err := r.Get(getReportQuery, []any{by.NodeID}, &name, &n.Standing, &stored); err != nil {
+			return err
+		}
+		out, err = s.findAssignment(r, name, &n)
+		return err
+	}); err != nil || stored == string(text) {
+		return out, err
+	}
+	return out, s.Write(ctx, "saving a member's report", now, by, func(t *store.Tx) error {
+		var prev membership.Report
+		if json.Unmarshal([]byte(stored), &prev); prev.Member != report.Member { // a first report has no JSON
+			if _, err := t.Audit(actionAnnounce, store.NodeSubject(by.NodeID), db.Detail{"member": report.Member}); err != nil {
+				return err
+			}
+		}
+		if _, err := t.Exec(putReportQuery, by.NodeID, string(text)); err != nil {
+			return err
+		}
+		return t.TouchQuorum(by.NodeID)
+	})
+}
+
+func (s *Service) findAssignment(from db.Querier, name string, n *membership.Node) (api.QuorumAssignment, error) {
+	q, err := store.FindQuorumRecord(from, name)
+	if q == nil {
+		return api.QuorumAssignment{Version: store.QuorumVersionNone}, err
+	}
+	a := api.QuorumAssignment{Version: q.Version}
+	if q.Instructs(n) {
+		a.SigningKey, a.Peers = s.publicKey(), q.Peers
+		a.Instruction, err = json.Marshal(q.Group.Instruction())
+	}
+	return a, err
+}
+
+// QuorumVersion returns the version of a node's assignment.
+func (s *Service) QuorumVersion(ctx context.Context, nodeID string) (version string, err error) {
+	err = s.Read(ctx, "reading the version of a member's assignment", func(r *db.ReadTx) error {
+		_, err := r.Get(versionQuery, []any{nodeID}, &version)
+		return err
+	})
+	return version, err
+}
+
+// QuorumNodeIDs returns the nodes that are assigned to a quorum.
+func (s *Service) QuorumNodeIDs(ctx context.Context, name string) (all []string, err error) {
+	err = s.Read(ctx, "listing a quorum's nodes", func(r *db.ReadTx) (err error) {
+		all, err = findNames(r, nodeIDsQuery, name)
+		return err
+	})
+	return all, err
+}

@@ -1,0 +1,122 @@
+package quorums
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"time"
+
+	"filippo.io/age"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/membership"
+	"muster.internal/internal/domain/quorum"
+)
+
+var (
+	// The update applies only if the row still has the values that were read.
+	setPolicyQuery = db.Define("quorum-policy/set", `
+INSERT INTO quorum_policy (id, enabled, recovery_key, label, allow_standalone) VALUES (1, $1, $2, $3, $4)
+ON CONFLICT (id) DO UPDATE SET enabled = $1, recovery_key = $2, label = $3, allow_standalone = $4
+WHERE quorum_policy.enabled = $5 AND quorum_policy.recovery_key = $6 AND quorum_policy.label = $7 AND quorum_policy.allow_standalone = $8`)
+	nonMemberLabelsQuery = db.Define("quorum-policy/labels", `
+SELECT labels FROM nodes WHERE state <> 'decommissioned' AND policy NOT IN ('expunged', 'graceful_remove') AND NOT `+store.HeldByQuorumSQL("nodes.node_id"))
+)
+
+// validatePolicy never quotes the key, which may be the private half by mistake.
+func validatePolicy(p api.QuorumPolicy) error {
+	const howTo = "create a key on an offline computer with age-keygen, and give its public key (age1...)"
+	switch _, err := age.ParseX25519Recipient(p.RecoveryKey); {
+	case api.IsPrivateRecoveryKey(p.RecoveryKey):
+		return api.Invalid("recovery_key", "this is a private key, which must stay offline; discard it, %s", howTo)
+	case p.RecoveryKey == "":
+		return api.Invalid("recovery_key", "is required; %s", howTo)
+	case err != nil:
+		return api.Invalid("recovery_key", "is not an age X25519 public key; %s", howTo)
+	case p.Label != "" && api.ValidateLabel(p.Label, "any") != nil:
+		return api.Invalid("label", "%.70q is not a label name; use the label that groups nodes, such as rack", p.Label)
+	}
+	return nil
+}
+
+// checkGroupSizes refuses a grouping in which muster would have to choose who is left out.
+func checkGroupSizes(from db.Querier, p api.QuorumPolicy) error {
+	all, err := findNames(from, nonMemberLabelsQuery)
+	if err != nil {
+		return err
+	}
+	sizes := map[string]int{}
+	for _, text := range all {
+		var labels map[string]string
+		if err := json.Unmarshal([]byte(text), &labels); err != nil {
+			return err
+		}
+		sizes[membership.LabelValue(p, labels)]++
+	}
+	for _, value := range slices.Sorted(maps.Keys(sizes)) {
+		switch n := sizes[value]; {
+		case value == "" || n <= quorum.MaxMembers:
+		case p.Label == "":
+			return api.Invalid("label", "is required, because the fleet has %d nodes and a quorum at most %d; use the label that groups nodes, such as rack", n, quorum.MaxMembers)
+		default:
+			return api.Invalid("label", "%d nodes have %s=%s, and a quorum has at most %d; use a label with smaller groups", n, p.Label, value, quorum.MaxMembers)
+		}
+	}
+	return nil
+}
+
+// SetQuorumPolicy applies c to the policy. A quorum whose recovery key or threshold no longer
+// matches gets a new epoch.
+func (s *Service) SetQuorumPolicy(ctx context.Context, now time.Time, by api.Caller, c api.QuorumPolicyChange) (p api.QuorumPolicy, err error) {
+	err = s.Write(ctx, "setting the quorum policy", now, by, func(t *store.Tx) error {
+		prev, err := store.FindQuorumPolicy(t)
+		if p = c.Apply(prev); err != nil || p == prev {
+			return err
+		}
+		if err := validatePolicy(p); err != nil {
+			return err
+		}
+		if p.Enabled && (!prev.Enabled || p.Label != prev.Label) {
+			if err := checkGroupSizes(t, p); err != nil {
+				return err
+			}
+		}
+		if err := t.UpdateOne(setPolicyQuery, p.Enabled, p.RecoveryKey, p.Label, p.AllowStandalone, prev.Enabled, prev.RecoveryKey, prev.Label, prev.AllowStandalone); err != nil {
+			return err
+		}
+		if _, err := t.Audit(actionSetPolicy, store.QuorumPolicySubject, db.Detail{"from": prev, "to": p}); err != nil {
+			return err
+		}
+		names, err := findNames(t, openNamesQuery)
+		for i := 0; err == nil && i < len(names); i++ {
+			err = followPolicy(t, names[i], prev, p)
+		}
+		return err
+	})
+	return p, err
+}
+
+func followPolicy(t *store.Tx, name string, prev, p api.QuorumPolicy) error {
+	q, err := store.FindQuorumRecord(t, name)
+	if q == nil {
+		return err
+	}
+	var newest *quorum.Proposal
+	if g := q.Group; g.Pending != nil {
+		newest = &g.Pending.Proposal
+	} else if g.Committed != nil {
+		newest = &g.Committed.Proposal
+	}
+	switch {
+	case newest == nil:
+	case p.RecoveryKey != prev.RecoveryKey && (newest.Recipient != p.RecoveryKey || q.Rotate != "" || q.Group.Pending != nil):
+		q.Rotate, q.RetryAt = p.RecoveryKey, time.Time{}
+	case q.Rotate == "" && newest.Threshold != quorum.Threshold(len(newest.Members), p.AllowStandalone):
+		q.Rotate = newest.Recipient
+	}
+	text, _ := encode(&q.Record)
+	return t.UpdateOne(setQuorumQuery, name, q.Rev, q.LabelValue, text, q.Version, q.Closed, q.Restored, true)
+}
