@@ -120,6 +120,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"registration disable":       "web1",
 		"registration factory-reset": "web1",
 		"registration rm":            "SIM00002",
+		"quorum disable":             "",
+		"quorum rotate":              "",
 		"rollout resume":             "motd --force --reason test",
 		"rollout undo":               "motd",
 		"secret rm":                  "smtp",
@@ -133,6 +135,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	refusals := map[string]string{
 		"blueprint set":              "does not differ",
 		"booter rm":                  "booter",
+		"quorum rotate":              "there is no quorum",
 		"disk replace":               "/dev/sdz",
 		"firmware minimum rm":        "Acme",
 		"image rm":                   "simulated-1",

@@ -21,10 +21,11 @@ const (
 )
 
 // QuorumVersionSQL is SQL for the version of the api.QuorumAssignment of node $1. It is empty if
-// the policy is off and the node has never reported.
+// the node needs no quorum and has never reported.
 const QuorumVersionSQL = `COALESCE((SELECT CASE WHEN m.report = '' THEN '` + QuorumVersionUnreported + `'
  ELSE COALESCE((SELECT q.version FROM quorums q WHERE q.name = m.quorum), '` + QuorumVersionNone + `') END FROM quorum_members m WHERE m.node_id = $1),
- (SELECT '` + QuorumVersionUnreported + `' FROM quorum_policy WHERE id = 1 AND enabled), '')`
+ (SELECT '` + QuorumVersionUnreported + `' FROM quorum_policy WHERE id = 1 AND enabled),
+ (SELECT '` + QuorumVersionUnreported + `' FROM disks WHERE node_id = $1 AND encrypted AND NOT member AND state = 'in_service' LIMIT 1), '')`
 
 // AwaitsQuorumSQL is the SQL condition that a row of nodes must join a quorum before it serves.
 const AwaitsQuorumSQL = `(EXISTS (SELECT 1 FROM quorum_policy p WHERE p.id = 1 AND p.enabled)

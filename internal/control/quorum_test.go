@@ -1,0 +1,548 @@
+package control_test
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/quorum"
+)
+
+// A quorumRack runs real members behind the link API, and carries their messages in memory.
+type quorumRack struct {
+	*testServer
+	recoveryKey *age.X25519Identity
+	members     []*rackMember
+}
+
+type rackMember struct {
+	*testAgent
+	name      string
+	publicKey []byte
+	member    *quorum.Member // nil before the first instruction
+	quorum    string
+	version   string
+	off, deaf bool // deaf ones reach only the control plane
+	disks     []api.QuorumDisk
+}
+
+func (m *rackMember) id() quorum.MemberID { return quorum.NewMemberID(m.node, m.publicKey) }
+
+func (m *rackMember) loseState() {
+	m.publicKey, _, _ = ed25519.GenerateKey(nil)
+	m.member, m.quorum, m.version = nil, "", ""
+}
+
+func newQuorumRack(p *testServer) *quorumRack {
+	key, err := age.GenerateX25519Identity()
+	p.ok(err)
+	return &quorumRack{testServer: p, recoveryKey: key}
+}
+
+func (r *quorumRack) setPolicy(c api.QuorumPolicyChange) {
+	r.Helper()
+	_, err := r.admin.SetQuorumPolicy(r.Context(), c)
+	r.ok(err)
+}
+
+func (r *quorumRack) enable(label string) {
+	r.Helper()
+	r.setPolicy(api.QuorumPolicyChange{Enabled: new(true), RecoveryKey: new(r.recoveryKey.Recipient().String()), Label: &label})
+}
+
+// add enrolls a node that has reported its inventory. rack may be empty.
+func (r *quorumRack) add(rack string) *rackMember {
+	r.Helper()
+	n := len(r.members) + 1
+	m := &rackMember{testAgent: r.newAgent(n), name: fmt.Sprint("n", n)}
+	m.loseState()
+	_, err := m.c.Refresh(r.Context(), api.RefreshRequest{Hostname: m.name, Sysinfo: inventory.Facts{UUID: m.uuid, Hostname: m.name, CPUs: 1, MemoryMiB: 1024}.Sysinfo()})
+	if r.ok(err); rack != "" {
+		r.label(m, rack)
+	}
+	r.members = append(r.members, m)
+	return m
+}
+
+func (r *quorumRack) label(m *rackMember, rack string) {
+	r.Helper()
+	_, err := r.admin.LabelNode(r.Context(), m.node, api.LabelChange{Set: map[string]string{"rack": rack}})
+	r.ok(err)
+}
+
+// form returns n members of a committed quorum.
+func (r *quorumRack) form(n int) []*rackMember {
+	r.Helper()
+	for range n {
+		r.add("")
+	}
+	r.enable("")
+	r.settle(n)
+	return slices.Clone(r.members)
+}
+
+func (r *quorumRack) agents() (all []*testAgent) {
+	for _, m := range r.members {
+		all = append(all, m.testAgent)
+	}
+	return all
+}
+
+func encryptTo(recipient string, secret quorum.Secret) ([]byte, error) {
+	to, err := age.ParseX25519Recipient(recipient)
+	if err != nil {
+		return nil, err
+	}
+	var sealed bytes.Buffer
+	w, err := age.Encrypt(&sealed, to)
+	if err != nil {
+		return nil, err
+	}
+	w.Write(secret.Reveal())
+	err = w.Close()
+	return sealed.Bytes(), err
+}
+
+// exchange reports the member's state, and applies the response.
+func (r *quorumRack) exchange(m *rackMember) {
+	r.Helper()
+	report := api.QuorumReport{Key: m.publicKey, Addresses: []string{"10.0.0.1:7000"}, Quorum: m.quorum, Disks: m.disks}
+	if m.member != nil {
+		report.State, _ = json.Marshal(m.member.Report())
+	}
+	r.ok(m.pollBusy(r.testServer, 0, ""))
+	a, err := m.c.LinkQuorum(r.Context(), report)
+	r.ok(err)
+	if m.version = a.Version; len(a.Instruction) == 0 {
+		return
+	}
+	var in quorum.Instruction
+	r.ok(json.Unmarshal(a.Instruction, &in))
+	if m.member == nil || m.member.Certificate() == nil && m.quorum != in.Quorum {
+		m.member, err = quorum.NewMember(quorum.Options{Quorum: in.Quorum, ID: m.id(), Rand: rand.Reader, Encrypt: encryptTo,
+			Verify: func(statement, signature []byte) bool { return ed25519.Verify(a.SigningKey, statement, signature) }}, nil)
+		r.ok(err)
+		m.quorum = in.Quorum
+	}
+	r.deliver(m, m.member.Instruct(in))
+	r.deliver(m, m.member.Tick())
+}
+
+func (r *quorumRack) deliver(from *rackMember, out quorum.Output) {
+	r.Helper()
+	r.ok(out.Err)
+	for _, e := range out.Send {
+		for _, to := range r.members {
+			if to.id() == e.To && to.member != nil && !to.off && !to.deaf && !from.deaf {
+				r.deliver(to, to.member.Receive(from.id(), e.Data.Reveal()))
+			}
+		}
+	}
+}
+
+// round lets a second pass. The server's own loop runs concurrently, like another replica.
+func (r *quorumRack) round() {
+	r.Helper()
+	r.advance(time.Second)
+	for _, m := range r.members {
+		if !m.off {
+			r.exchange(m)
+		}
+	}
+	r.ok(r.c.AdvanceQuorums(r.Context()))
+}
+
+func (r *quorumRack) until(what string, done func() bool) {
+	r.Helper()
+	for i := 0; !done(); i++ {
+		if i == 40 {
+			r.Fatalf("gave up waiting until %s: %+v", what, r.status())
+		}
+		r.round()
+	}
+}
+
+func (r *quorumRack) status() api.QuorumStatus {
+	r.Helper()
+	s, err := r.admin.QuorumStatus(r.Context(), api.QuorumFilter{})
+	r.ok(err)
+	return s
+}
+
+func (r *quorumRack) first() (q api.Quorum) {
+	r.Helper()
+	if all := r.status().Quorums; len(all) > 0 {
+		return all[0]
+	}
+	return q
+}
+
+// settle waits until the first quorum has n members, of which those that are on are unlocked.
+func (r *quorumRack) settle(n int) (q api.Quorum) {
+	r.Helper()
+	r.until(fmt.Sprint(n, " members are unlocked"), func() bool {
+		q = r.first()
+		return q.Size == n && !q.Changing && !slices.ContainsFunc(q.Members, func(m api.QuorumMember) bool {
+			return m.State != api.MemberUnlocked && m.State != api.MemberDisconnected
+		}) && !slices.ContainsFunc(r.members, func(m *rackMember) bool {
+			return !m.off && m.quorum == q.Name && uint64(m.member.Report().Committed) != q.Epoch
+		})
+	})
+	return q
+}
+
+func (r *quorumRack) waitForNext(text string) {
+	r.Helper()
+	r.until("the next step has "+text, func() bool { return strings.Contains(r.first().Next, text) })
+}
+
+func (r *quorumRack) switchOff(all ...*rackMember) {
+	r.Helper()
+	for _, m := range all {
+		m.off = true
+	}
+	for range 3 { // until the control plane has noticed, while the others stay connected
+		r.advance(45 * time.Second)
+		r.round()
+	}
+}
+
+func (r *quorumRack) node(m *rackMember) api.NodeDetail {
+	r.Helper()
+	r.ok(r.c.Tick(r.Context()))
+	d, err := r.admin.Node(r.Context(), m.node)
+	r.ok(err)
+	return d
+}
+
+func (r *quorumRack) transition(m *rackMember, e api.Event) error {
+	_, err := r.admin.TransitionNode(r.Context(), m.node, e)
+	return err
+}
+
+func (r *quorumRack) expunge(m *rackMember) {
+	r.Helper()
+	m.off = true
+	_, err := r.admin.ExpungeNode(r.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "stolen"})
+	r.ok(err)
+}
+
+func (r *quorumRack) rotate(request api.RotateQuorumRequest) error {
+	_, err := r.admin.RotateQuorum(r.Context(), r.first().Name, request)
+	return err
+}
+
+func (r *quorumRack) wantText(got, want string) {
+	r.Helper()
+	if !strings.Contains(got, want) {
+		r.Errorf("got %q, want it to contain %q", got, want)
+	}
+}
+
+func (r *quorumRack) diskKey(keys *quorum.Keyring, epoch uint64) string {
+	r.Helper()
+	key, err := keys.DiskKey(quorum.Epoch(epoch), "node", "disk")
+	r.ok(err)
+	return string(key.Reveal())
+}
+
+// openCertificate returns what a recovery key gets from the exported certificate, or nil.
+func (r *quorumRack) openCertificate(name string, key age.Identity) *quorum.Keyring {
+	r.Helper()
+	exported, err := r.admin.QuorumCertificate(r.Context(), name)
+	r.ok(err)
+	var c quorum.Certificate
+	r.ok(json.Unmarshal(exported.Certificate, &c))
+	plain, err := age.Decrypt(bytes.NewReader(c.Recovery), key)
+	if err != nil {
+		return nil
+	}
+	secret, err := io.ReadAll(plain)
+	r.ok(err)
+	keys, err := c.Unlock(secret)
+	r.ok(err)
+	return keys
+}
+
+func TestQuorumPolicy(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		r, ctx := newQuorumRack(p), p.Context()
+		a := r.add("")
+		public := r.recoveryKey.Recipient().String()
+		for want, c := range map[string]api.QuorumPolicyChange{
+			"is required":      {Enabled: new(true)},
+			"a private key":    {Enabled: new(true), RecoveryKey: new(r.recoveryKey.String())},
+			"not an age":       {Enabled: new(true), RecoveryKey: new(public[:len(public)-1])},
+			"not a label name": {Enabled: new(true), RecoveryKey: &public, Label: new("Rack 1")},
+		} {
+			_, err := p.admin.SetQuorumPolicy(ctx, c)
+			r.wantText(p.wantProblem(err, api.CodeInvalid).Error(), want)
+			if strings.Contains(err.Error(), "AGE-SECRET") {
+				p.Errorf("the error has the key: %v", err)
+			}
+		}
+		_, err := p.full.SetQuorumPolicy(ctx, api.QuorumPolicyChange{Enabled: new(true), RecoveryKey: &public})
+		p.wantProblem(err, api.CodeForbidden)
+		if got := r.status().Policy; got != (api.QuorumPolicy{}) {
+			p.Fatalf("refused changes left %+v", got)
+		}
+
+		// Enabling the policy, and each new epoch, ends a waiting poll.
+		wantWoken := func(change func()) {
+			answers, version := make(chan api.LinkResponse, 1), a.version
+			go func() {
+				answer, _ := a.c.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Quorum: version})
+				answers <- answer
+			}()
+			change()
+			select {
+			case answer := <-answers:
+				if !answer.Quorum {
+					p.Fatalf("the poll did not ask for a report: %+v", answer)
+				}
+			case <-time.After(40 * time.Second): // shorter than a poll
+				p.Fatal("the poll was not woken")
+			}
+		}
+		wantWoken(func() { r.enable("") })
+		r.waitForNext("--allow-standalone")
+		r.setPolicy(api.QuorumPolicyChange{AllowStandalone: new(true)})
+		first := r.settle(1)
+		wantWoken(func() { p.ok(r.rotate(api.RotateQuorumRequest{})) })
+		r.add("")
+		if q := r.settle(2); q.Threshold != 1 {
+			p.Errorf("a standalone quorum has the threshold %d", q.Threshold)
+		}
+
+		// Withdrawing the consent, and replacing the recovery key, reach the quorum.
+		r.setPolicy(api.QuorumPolicyChange{AllowStandalone: new(false)})
+		if q := r.settle(2); q.Threshold != 2 {
+			p.Errorf("without consent the threshold is %d", q.Threshold)
+		}
+		next, err := age.GenerateX25519Identity()
+		p.ok(err)
+		r.setPolicy(api.QuorumPolicyChange{RecoveryKey: new(next.Recipient().String())})
+		r.settle(2)
+		if r.openCertificate("fleet", r.recoveryKey) != nil || r.diskKey(r.openCertificate("fleet", next), first.Epoch) != r.diskKey(a.member.Keys(), first.Epoch) {
+			p.Error("only the new recovery key must yield the first epoch's disk key")
+		}
+	})
+}
+
+func TestQuorumFollowsNodes(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		r := newQuorumRack(p)
+		r.enable("rack")
+		a, b, c := r.add("r1"), r.add("r1"), r.add("")
+		r.waitForNext("2 of the 3 nodes")
+		for m, want := range map[*rackMember]string{a: "2 of the 3 nodes", c: "no label rack"} {
+			d := r.node(m)
+			if r.wantText(d.Quorum.Detail, want); d.State != api.NodeInitializing {
+				p.Errorf("%s is %s before it has joined", m.name, d.State)
+			}
+		}
+		r.label(c, "r2") // by mistake
+		r.until("r2 has a quorum", func() bool { return len(r.status().Quorums) == 2 })
+		r.label(c, "r1")
+		first := r.settle(3)
+		key := r.diskKey(a.member.Keys(), first.Epoch)
+		if n, state := len(r.status().Quorums), r.node(c).State; n != 1 || state != api.NodeInService || first.Threshold != 2 || first.Margin != 1 {
+			p.Fatalf("%d quorums, the first %+v; %s is %s", n, first, c.name, state)
+		}
+
+		// A member stays when its label changes, and a removal waits for a replacement.
+		r.label(b, "r2")
+		p.ok(r.transition(c, lifecycle.GracefulRemove))
+		r.waitForNext("removing n3 would leave fewer than 3")
+		r.wantText(r.node(b).Quorum.Detail, "it stays in this quorum")
+		if d := r.node(c); d.State != api.NodeInService || r.first().Epoch != first.Epoch {
+			p.Fatalf("the removal did not wait: %+v", d)
+		}
+		d := r.add("r1")
+		d.deaf = true
+		r.until("an epoch is pending", func() bool { return r.first().Pending != nil })
+		r.wantText(p.wantProblem(r.transition(c, lifecycle.Resume), api.CodeConflict).Error(), "muster quorum abort")
+		aborted := r.first().Pending.Epoch
+		_, err := p.admin.AbortQuorumEpoch(p.Context(), "r1", api.AbortEpochRequest{Epoch: aborted})
+		p.ok(err)
+		r.round()
+		r.wantText(r.first().Next, "an operator aborted it")
+		d.deaf, c.off = false, true // its key is about to be revoked
+		p.ok(r.rotate(api.RotateQuorumRequest{}))
+		if q := r.settle(3); q.Epoch <= aborted || r.node(c).State != api.NodeDecommissioned {
+			p.Fatalf("after the replacement: %+v", q)
+		}
+
+		// A node that lost its state rejoins, and can derive the keys of its disks again.
+		a.loseState()
+		r.until("n1 has rejoined", func() bool { return a.member != nil && a.member.Keys() != nil })
+		if r.settle(3); r.diskKey(a.member.Keys(), first.Epoch) != key {
+			p.Error("the first epoch's disk key has changed")
+		}
+
+		// An expunge needs no replacement, even with the policy off, and never lowers K to 1.
+		r.setPolicy(api.QuorumPolicyChange{Enabled: new(false)})
+		r.expunge(b)
+		if q := r.settle(2); q.Threshold != 2 || q.Margin != 0 {
+			p.Errorf("after the expunge: %+v", q)
+		}
+		if step := r.node(b).ExpungeSteps[2]; step.Name != api.StepQuorumLeft || step.State != api.StepDone {
+			p.Errorf("the expunge has the step %+v", step)
+		}
+
+		// The last members leave together, and the certificate outlives them.
+		a.off, d.off = true, true
+		p.ok(r.transition(a, lifecycle.GracefulRemove))
+		p.ok(r.transition(d, lifecycle.GracefulRemove))
+		r.until("the quorum is closed", func() bool { return len(r.status().Quorums) == 0 })
+		if r.node(a).State != api.NodeDecommissioned || r.diskKey(r.openCertificate(first.Name, r.recoveryKey), first.Epoch) != key {
+			p.Error("the closed quorum holds its nodes, or its certificate is wrong")
+		}
+	})
+}
+
+func TestQuorumWithMembersAway(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		r := newQuorumRack(p)
+		m := r.form(5)
+		r.switchOff(m[3], m[4])
+		r.wantText(p.wantProblem(r.rotate(api.RotateQuorumRequest{}), api.CodeConflict).Error(), "needs 4 of its 5 members, and 3 are connected; start n4 and n5")
+		before := r.first()
+		p.ok(r.rotate(api.RotateQuorumRequest{Force: true}))
+		if q := r.settle(5); q.Epoch != before.Epoch+1 || q.Margin != 0 {
+			p.Fatalf("after a forced rotation: %+v", q)
+		}
+
+		// The revocation does not wait for an epoch, which cannot commit now.
+		r.expunge(m[2])
+		r.until("a peer has the revocation", func() bool { return m[0].member.Report().Revoked.Has(m[2].id()) })
+		if step := r.node(m[2]).ExpungeSteps[2]; step.State != api.StepSkipped || r.first().Margin != -1 {
+			p.Errorf("the expunge has the step %+v", step)
+		}
+		m[3].off, m[4].off = false, false
+		r.expunge(m[4])
+		r.settle(3)
+	})
+}
+
+func TestQuorumEncryptsAdoptedDisks(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		r, ctx := newQuorumRack(p), p.Context()
+		a := r.add("")
+		var hardware api.Hardware
+		var want resource.Declaration
+		for _, serial := range []string{"OLD", "NEW"} {
+			hardware.Disks = append(hardware.Disks, api.HardwareDisk{Disk: api.Disk{Path: "/dev/" + serial, Serial: serial, Model: "m", Size: 1 << 40}})
+			p.ok(a.c.LinkHardware(ctx, hardware))
+			d, err := p.admin.AdoptDisk(ctx, a.node, api.AdoptDiskRequest{Disk: serial})
+			if p.ok(err); d.Encrypted != (serial == "NEW") {
+				p.Errorf("disk %s: encrypted is %t", serial, d.Encrypted)
+			}
+			want.Resources = append(want.Resources, resource.Resource{Disk: &resource.DataDisk{ID: d.ID, Identity: d.Disk.Identity(), Path: "/data/" + serial, Filesystem: "ext4"}})
+			r.enable("")
+		}
+		// The disk stays encrypted without the policy, so its node must still join.
+		r.setPolicy(api.QuorumPolicyChange{Enabled: new(false), AllowStandalone: new(true)})
+		if !a.mustPoll(p, 0).Quorum {
+			p.Error("the agent is not asked for a report")
+		}
+		r.settle(1)
+		_, err := p.admin.Declare(ctx, a.node, want)
+		p.ok(err)
+		if got := a.mustPoll(p, 0).Declaration.Resources; got[0].Disk.Encrypted || !got[1].Disk.Encrypted {
+			p.Errorf("declared %+v and %+v", got[0].Disk, got[1].Disk)
+		}
+		a.disks = []api.QuorumDisk{{ID: want.Resources[1].Disk.ID, Epoch: r.first().Epoch, Open: true}}
+		p.ok(r.rotate(api.RotateQuorumRequest{}))
+		if got := r.settle(1).Members[0].DescribeDisks(); got != "not rekeyed: NEW; unencrypted: OLD" {
+			p.Errorf("disks: %s", got)
+		}
+	})
+}
+
+// restoreAndResume puts back a copy of the database, as after restoring a backup.
+func (r *quorumRack) restoreAndResume(restore func()) {
+	r.Helper()
+	r.whileStopped(restore, r.agents()...)
+	if !r.recovery().Active {
+		r.Fatal("the restore was not noticed")
+	}
+	r.ok(r.admin.ResumeFromRecovery(r.Context()))
+}
+
+func TestQuorumCatchesUpAfterRestore(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		r := newQuorumRack(p)
+		var beforePolicy, atFirstEpoch func()
+		for range 3 {
+			r.add("")
+		}
+		p.whileStopped(func() { beforePolicy = p.copyDatabase() }, r.agents()...)
+		r.enable("")
+		first := r.settle(3)
+		key := r.diskKey(r.members[0].member.Keys(), first.Epoch)
+		if p.store == "" { // PostgreSQL keeps one copy
+			p.whileStopped(func() { atFirstEpoch = p.copyDatabase() }, r.agents()...)
+		}
+		p.connectBooter()
+		lost := r.add("")
+		newest := r.settle(4)
+		lost.off = true // the restored database does not know it
+		for _, restore := range []func(){atFirstEpoch, beforePolicy} {
+			if restore == nil {
+				continue
+			}
+			r.restoreAndResume(restore)
+			q := r.settle(4)
+			if r.wantText(fmt.Sprint(q.Members), "a restore lost this node"); q.Name != first.Name || q.Epoch != newest.Epoch {
+				p.Fatalf("caught up to %+v, want epoch %d", q, newest.Epoch)
+			}
+			p.ok(r.rotate(api.RotateQuorumRequest{Force: true}))
+			used := newest.Epoch
+			if newest = r.settle(4); newest.Epoch <= used+1 {
+				p.Errorf("epoch %d may have been used before the restore", newest.Epoch)
+			}
+		}
+		p.wantProblem(r.rotate(api.RotateQuorumRequest{Revoke: []string{r.members[0].node}}), api.CodeConflict)
+		p.ok(r.rotate(api.RotateQuorumRequest{Revoke: []string{lost.node}}))
+		if r.settle(3); r.diskKey(r.openCertificate("fleet", r.recoveryKey), first.Epoch) != key {
+			p.Error("the first epoch's disk key has changed")
+		}
+	})
+}
+
+// A node of one quorum must not get the secret of another by claiming to be its member.
+func TestQuorumIgnoresFalseClaim(t *testing.T) {
+	t.Parallel()
+	r := newQuorumRack(newTestServer(t, ""))
+	r.enable("rack")
+	for range 3 {
+		r.add("r1")
+	}
+	before := r.settle(3)
+	liar := r.add("r2")
+	liar.off = true
+	state, _ := json.Marshal(r.members[0].member.Report())
+	for range 4 {
+		r.ok(liar.pollBusy(r.testServer, 0, ""))
+		_, err := liar.c.LinkQuorum(t.Context(), api.QuorumReport{Key: liar.publicKey, Quorum: before.Name, State: state})
+		r.ok(err)
+		r.round()
+	}
+	if q := r.first(); q.Epoch != before.Epoch || q.Pending != nil || len(q.Members) != 4 {
+		t.Errorf("after the claim: %+v", q)
+	}
+}
