@@ -204,7 +204,7 @@ A member stays in its quorum until it leaves the fleet, even if its label change
 		}),
 	}
 	c.Flags().StringVar(&key, "recovery-key", "", "public half of the offline recovery key, age1... (required the first time)")
-	c.Flags().StringVar(&label, "label", "", `label, such as rack, with one quorum for each value; "" means one for the fleet`)
+	c.Flags().StringVar(&label, "label", "", `label, such as rack, with one quorum for each value; "" clears it`)
 	c.Flags().BoolVar(&standalone, "allow-standalone", false, "accept quorums of one or two nodes, which protect a stolen disk but not a stolen machine")
 	allowEmpty(c, "label")
 	return c

@@ -120,6 +120,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"registration disable":       "web1",
 		"registration factory-reset": "web1",
 		"registration rm":            "SIM00002",
+		"quorum abort":               "",
+		"quorum enable":              "--recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
 		"quorum disable":             "",
 		"quorum rotate":              "",
 		"rollout resume":             "motd --force --reason test",
@@ -135,6 +137,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	refusals := map[string]string{
 		"blueprint set":              "does not differ",
 		"booter rm":                  "booter",
+		"quorum abort":               "there is no quorum",
 		"quorum rotate":              "there is no quorum",
 		"disk replace":               "/dev/sdz",
 		"firmware minimum rm":        "Acme",

@@ -419,7 +419,7 @@ func TestQuorumWithMembersAway(t *testing.T) {
 		r := newQuorumRack(p)
 		m := r.form(5)
 		r.switchOff(m[3], m[4])
-		r.wantText(p.wantProblem(r.rotate(api.RotateQuorumRequest{}), api.CodeConflict).Error(), "needs 4 of its 5 members, and 3 are connected; start n4 and n5")
+		r.wantText(p.wantProblem(r.rotate(api.RotateQuorumRequest{}), api.CodeConflict).Error(), "needs 4 of its 5 members, and 3 are connected; away: n4, n5; start them")
 		before := r.first()
 		p.ok(r.rotate(api.RotateQuorumRequest{Force: true}))
 		if q := r.settle(5); q.Epoch != before.Epoch+1 || q.Margin != 0 {

@@ -96,7 +96,7 @@ func (t *Tx) AdvanceNode(uuid string, retired bool) (moved bool, err error) {
 		if !s.AllowsTransition(m.Node, e) && !(retired && e == lifecycle.DecommissionNode) {
 			continue
 		}
-		if waits, err := awaitsQuorum(t, &m.Node, e); err != nil {
+		if waits, err := AwaitsQuorum(t, &m.Node, e); err != nil {
 			return moved, err
 		} else if waits {
 			continue

@@ -187,8 +187,8 @@ func (t *Tx) syncQuorum(n *api.Node, was api.NodePolicy) error {
 	return err
 }
 
-// awaitsQuorum reports whether an automatic transition must wait for a new epoch.
-func awaitsQuorum(from db.Querier, n *api.Node, e api.Event) (bool, error) {
+// AwaitsQuorum reports whether an automatic transition must wait for a new epoch.
+func AwaitsQuorum(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 	switch {
 	case e == lifecycle.Confirm && n.State == api.NodeInitializing:
 		return from.Get(awaitsJoinQuery, []any{n.ID}, new(int))

@@ -272,11 +272,11 @@ func (s *Stepper) checkAttendance(p *quorum.Pending, reports quorum.Reports, ign
 	}
 	switch present := len(p.Members) - len(away); {
 	case present < p.Required:
-		next := "or expunge those that are lost"
+		next := "start them, or expunge those that are lost"
 		if present >= p.Threshold {
-			next = "expunge those that are lost, or run muster quorum rotate " + s.Name() + " --force"
+			next = "start them, expunge those that are lost, or run muster quorum rotate " + s.Name() + " --force"
 		}
-		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; start %s, %s", p.Required, len(p.Members), present, api.JoinList(s.names(away)), next)
+		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s", p.Required, len(p.Members), present, api.JoinList(s.names(away)), next)
 	case !ignoreDrains && p.Threshold > 1 && present-len(drained) < p.Threshold:
 		return fmt.Errorf("a new epoch would need %d members to unlock, and only %d are in service; resume %s", p.Threshold, present-len(drained), api.JoinList(s.names(drained)))
 	}

@@ -296,6 +296,9 @@ func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 	if shareOf, err := t.Store.TargetShares(t); err != nil || !shareOf(m.Node.ID).AllowsTransition(m.Node, lifecycle.Confirm) {
 		return err
 	}
+	if waits, err := store.AwaitsQuorum(t, &m.Node, lifecycle.Confirm); err != nil || waits {
+		return err
+	}
 	next, changed, err := m.Transition(lifecycle.Confirm, lifecycle.Facts{Inventory: arrived})
 	if api.IsCode(err, api.CodeConflict) || err == nil && !changed {
 		return nil // not ready yet, or already confirmed
