@@ -46,5 +46,9 @@ func TestNewNodeWaitsForClock(t *testing.T) {
 		t.Fatalf("with an unsynchronized clock, the node is %s", state)
 	}
 	synchronized.Store(true)
+	// A simulated node probes only between polls, which last almost a minute unless a command ends them.
+	if _, err := fleet.SendCommand(t.Context(), node().ID, api.CommandReportNow); err != nil {
+		t.Fatal(err)
+	}
 	in.waitFor("the node to enter service", func() bool { return node().State == api.NodeInService })
 }
