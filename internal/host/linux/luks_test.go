@@ -17,6 +17,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // fixedKeys has the keys of every epoch up to its own. Epoch 0 is locked.
@@ -43,7 +44,9 @@ func epoch(n uint64) KeySource { return KeySource(keysOf(n)) }
 
 // newVolume formats a file with the key of epoch 1.
 func newVolume(t *testing.T, name, id string) *volume {
-	requireTools(t, "cryptsetup")
+	if _, err := exec.LookPath("cryptsetup"); err != nil {
+		testbed.Missing(t, "needs cryptsetup in PATH; run scripts/packages")
+	}
 	f, err := os.OpenFile(name, os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
