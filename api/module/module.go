@@ -166,6 +166,13 @@ func (m *Module) IsExclusive() bool {
 	return m.Moves == Restart || m.Moves == Live || m.Moves == "" && m.Place.Replicas+len(m.Place.Pinned) == 1
 }
 
+// AsksAtBoot reports whether a placement starts after a boot only once the control plane has
+// answered, because it is exclusive and may have been replaced. The planner never replaces a
+// pinned placement by itself, so that one asks only if its module says moves: restart.
+func (m *Module) AsksAtBoot() bool {
+	return m.IsExclusive() && (m.Place.Replicas > 0 || len(m.Place.Pinned) > 0 && m.Moves == Restart)
+}
+
 // Surges reports whether a new version replaces replicas instead of restarting them.
 func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live }
 

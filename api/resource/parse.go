@@ -130,6 +130,8 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 				err = in.Decode(&d.ConfirmScope)
 			case field == "secret_versions": // likewise
 				err = in.Decode(&d.SecretVersions)
+			case field == "exclusive": // likewise
+				err = in.Decode(&d.Exclusive)
 			default:
 				err = in.Decode(new(json.RawMessage))
 			}

@@ -98,6 +98,11 @@ type Declaration struct {
 	// ClockChecks lists the placements that are healthy only while the node's clock is
 	// synchronized. It is separate from Checks so that older agents ignore it.
 	ClockChecks []string `json:"clock_checks,omitempty"`
+	// Exclusive lists the placements whose workloads start after a boot only once the control
+	// plane has accepted the node's credential. Agents below capability 12 ignore it.
+	Exclusive []string `json:"exclusive,omitempty"`
+	// MayBeReplaced is set by the agent until then. It is neither sent nor saved.
+	MayBeReplaced bool `json:"-"`
 	// SecretVersions selects, for each secret file, the versions of the secrets that its
 	// template uses; the default is the newest. Only the control plane sets and reads it.
 	SecretVersions map[Ref]map[string]int64 `json:"secret_versions,omitempty"`

@@ -28,7 +28,9 @@ resources:
     template: |
       [Service]
       ExecStart=/shared/replica -catch-up 0 :7000 {{ placement.name }}
-- service: {name: "{{ placement.name }}", enabled: false}
+      [Install]
+      WantedBy=multi-user.target
+- service: {name: "{{ placement.name }}"}
   after: ["file:/etc/systemd/system/{{ placement.name }}.service"]`
 
 // A containerPower lets a simulated BMC see and kill a container.
@@ -86,6 +88,12 @@ func (m *realMachine) setPartition(on bool) {
 	must(m.T, exec.Command("ip", "rule", map[bool]string{true: "add", false: "del"}[on], "to", m.address, "ipproto", "tcp", "sport", fmt.Sprint(firstPlanePort), "blackhole"))
 }
 
+// withholdsExclusive reports whether the agent has declined to start a singleton in this boot.
+func (m *realMachine) withholdsExclusive() bool {
+	log, _ := m.exec("journalctl", "-b", "-q", "-o", "cat", "-u", "muster-host")
+	return strings.Contains(log, "not started: it must not run twice")
+}
+
 // waitForOff waits until the machine has lost power or shut down.
 func (m *realMachine) waitForOff() {
 	m.Helper()
@@ -94,7 +102,7 @@ func (m *realMachine) waitForOff() {
 }
 
 // This test expunges the partitioned node of a singleton three times, while a probe counts
-// the copies that respond. It takes about 80 seconds.
+// the copies that respond. It takes about two minutes.
 func TestFencingForReal(t *testing.T) {
 	needReal(t)
 	debianRoot(t) // while the network is still available
@@ -170,20 +178,32 @@ func TestFencingForReal(t *testing.T) {
 		t.Error("the shared machine has powered itself off")
 	}
 
-	probe.finish(t)
-	for _, p := range probe.polls {
-		if len(p.who) > 1 {
-			t.Fatalf("at %v the singleton ran twice: %v", p.at, p.who)
-		}
-	}
-
-	t.Log("5. A fenced machine returns while partitioned, so it starts its old copy")
+	t.Log("5. A fenced machine returns while partitioned")
 	n1.powerOn()
-	power1.attach(n1)
+	f.waitUntil("its agent withholds the old copy", n1.withholdsExclusive)
+	power1.attach(n1) // only now, so that the power-off cannot hide a start
 	began := time.Now()
 	n1.waitForOff()
 	t.Logf("muster powered it off after %.0f s", time.Since(began).Seconds())
 	if !slices.ContainsFunc(f.audited(0), func(e api.AuditEntry) bool { return e.Action == "expunged_seen_on" }) {
 		t.Error("its return was not recorded")
+	}
+
+	t.Log("6. A node that was not fenced boots while partitioned")
+	n4.setPartition(true)
+	n4.powerOff()
+	n4.powerOn()
+	f.waitUntil("its agent withholds the singleton", n4.withholdsExclusive)
+	if n4.servingReplica() != "" {
+		t.Error("the singleton started without an answer")
+	}
+	n4.setPartition(false)
+	serves(n4)
+
+	probe.finish(t)
+	for _, p := range probe.polls {
+		if len(p.who) > 1 {
+			t.Fatalf("at %v the singleton ran twice: %v", p.at, p.who)
+		}
 	}
 }

@@ -154,6 +154,9 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		}
 		if running := runningRefs(filled); len(running) > 0 {
 			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running})
+			if m.AsksAtBoot() {
+				d.Exclusive = append(d.Exclusive, p.ID)
+			}
 		}
 		for i := range filled {
 			ref := filled[i].Ref()

@@ -57,21 +57,46 @@ func (p *plan) fenceReason(r ref) string {
 	return text + "; waiting for its agent to reconnect; if the machine is off for good: muster node expunge " + api.ShortID(n.now.ID) + " --confirm-off --reason REASON"
 }
 
-// awaitsFence reports whether starting pl would fill the place of an unfenced replica.
-// A move from a running replica fills none.
+// isOutOfReach reports whether pl must not run twice, and may be running on a node that would
+// neither hand it over nor stop it. Placements that are lost count as unfenced instead.
+func (p *plan) isOutOfReach(n *node, pl *api.BlueprintPlacement) bool {
+	return pl.Since > 0 && !pl.Ready && n.in != nil && !n.isReachable() && !n.isGone() && pl.State != api.PlacementLost && p.isExclusive(pl)
+}
+
+// awaitsFence reports whether pl must wait for another replica to stop.
 func (s *service) awaitsFence(pl *api.BlueprintPlacement) bool {
-	taken := len(s.k.unfenced)
-	if taken == 0 || s.takesOver(pl) {
-		return false
+	_, waits := s.awaited(pl)
+	return waits
+}
+
+// awaited returns a replica that may still be running although pl would fill its place. A move
+// from a running replica fills none, provided that its node can take part.
+func (s *service) awaited(pl *api.BlueprintPlacement) (first ref, waits bool) {
+	k := s.k
+	if s.takesOver(pl) {
+		source := s.byID[pl.Replaces]
+		return source, k.desired.StartsFirst() && s.p.isOutOfReach(s.p.at(source))
 	}
-	for _, r := range s.k.all {
+	unstopped := slices.Clip(k.unfenced)
+	if k.desired.StartsFirst() && k.desired.IsExclusive() { // otherwise mayRun counts them
+		for _, r := range k.all {
+			if n, other := s.p.at(r); !other.Declared() && other.ID != pl.ID && s.p.isOutOfReach(n, other) {
+				unstopped = append(unstopped, r)
+			}
+		}
+	}
+	taken := len(unstopped)
+	if taken == 0 {
+		return first, false
+	}
+	for _, r := range k.all {
 		_, other := s.p.at(r)
 		returns := other.Held && other.Since > 0 && pl.Since == 0 && other.ID != pl.Replaces // a stopped replica keeps its place
-		if (other.Declared() || returns) && !s.takesOver(other) {
+		if (other.Declared() || returns) && !s.takesOver(other) && !slices.Contains(unstopped, r) {
 			taken++
 		}
 	}
-	return taken >= s.k.desired.Place.Replicas
+	return unstopped[0], taken >= k.desired.Place.Replicas
 }
 
 // takesOver reports whether pl is the destination of a move whose source is still declared.
@@ -80,16 +105,22 @@ func (s *service) takesOver(pl *api.BlueprintPlacement) bool {
 	return old != nil && old.Declared()
 }
 
-// pinAwaitsFence is like awaitsFence, for a new placement of a pinned module.
-func (p *plan) pinAwaitsFence(k *moduleState) bool {
-	taken, pinned := len(k.unfenced), k.desired.Place.Pinned
-	if taken == 0 || len(pinned) == 0 {
-		return false
+// pinAwaited is like awaited, for a new placement of a pinned module.
+func (p *plan) pinAwaited(k *moduleState) (first ref, waits bool) {
+	pinned := k.desired.Place.Pinned
+	if len(pinned) == 0 {
+		return first, false
 	}
+	unstopped, staying := slices.Clip(k.unfenced), 0
 	for _, r := range k.all {
 		if n, pl := p.at(r); (pl.Declared() || pl.Held) && slices.Contains(pinned, n.now.ID) {
-			taken++
+			staying++
+		} else if p.isOutOfReach(n, pl) {
+			unstopped = append(unstopped, r)
 		}
 	}
-	return taken >= len(pinned)
+	if len(unstopped) == 0 {
+		return first, false
+	}
+	return unstopped[0], len(unstopped)+staying >= len(pinned)
 }

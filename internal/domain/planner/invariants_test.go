@@ -75,6 +75,23 @@ func verifyFencing(t tester, in planner.Input, parent, b *api.Blueprint) {
 			}
 		}
 	}
+	for _, n := range parent.Nodes {
+		if !slices.ContainsFunc(in.Nodes, func(x planner.Node) bool { return x.ID == n.ID && x.Disconnected }) {
+			continue
+		}
+		for _, source := range n.Placements {
+			if m := findModule(parent, source.Module, source.Version); m == nil || !m.IsExclusive() || !isMoveSource(&source, findPlacement(b, source.ID)) {
+				continue
+			}
+			for _, other := range b.Nodes {
+				for _, p := range other.Placements {
+					if was := findPlacement(parent, p.ID); p.Replaces == source.ID && p.Declared() && (was == nil || !was.Declared()) {
+						t.Errorf("%s was started beside %s, whose node cannot be reached", p.Name, source.Name)
+					}
+				}
+			}
+		}
+	}
 	for _, m := range in.Modules {
 		running, started := unfenced[m.Name], ""
 		for _, n := range b.Nodes {

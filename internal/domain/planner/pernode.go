@@ -248,9 +248,9 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		k.unplaced++
 		return
 	}
-	if p.pinAwaitsFence(k) {
+	if other, waits := p.pinAwaited(k); waits {
 		k.unplaced++
-		p.reportWait(at, "%s is pending on %s: %s", k.name, n.title(), p.fenceReason(k.unfenced[0]))
+		p.reportWait(at, "%s is pending on %s: %s", k.name, n.title(), p.fenceReason(other))
 		return
 	}
 	p.computeCapacity()

@@ -164,7 +164,11 @@ func (a *applier) applyAll() error {
 		if r.IsWorkload() {
 			a.workloads++
 		}
-		line, err := a.applyResource(r, dirs)
+		applyOne := a.applyResource
+		if a.isExclusive(r) {
+			applyOne = a.applyExclusive
+		}
+		line, err := applyOne(r, dirs)
 		if err != nil {
 			return ledgerError(ref, err)
 		}

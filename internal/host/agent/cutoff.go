@@ -41,12 +41,14 @@ func (n *node) isTombstone(err error) bool {
 }
 
 // askIfExpunged keeps an expunged machine from starting its workloads. Without an answer
-// they start, because a fleet must be able to boot while its control plane is down.
+// they start, because a fleet must be able to boot while its control plane is down. Only
+// exclusive placements wait.
 func (n *node) askIfExpunged() {
 	if n.state.Declaration == nil || n.state.CutOff != "" {
 		return
 	}
-	if err := n.link.CheckCredential(); n.isTombstone(err) {
+	err := n.link.CheckCredential()
+	if n.member = err == nil; n.isTombstone(err) {
 		n.cutOff(err)
 	}
 }

@@ -152,6 +152,7 @@ type node struct {
 	proven        bool
 	probeWanted   bool // the control plane asked for a probe
 	stop          stopProgress
+	member        bool // the control plane has accepted the credential since this process started
 }
 
 // loadState reads the saved state and checks the ledger of owned resources. Until that
@@ -305,7 +306,7 @@ func (n *node) scheduleReconcile() {
 
 // apply applies the saved declaration and keeps the report until it is delivered.
 func (n *node) apply(trigger string, generation int64) {
-	r, err := n.link.Apply(n.state.Declaration, trigger)
+	r, err := n.link.Apply(n.declarationToApply(), trigger)
 	if errors.Is(err, ErrLost) {
 		n.markLedgerLost()
 		return
@@ -430,6 +431,7 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 		n.ledgerLost, n.trigger = false, triggerStart
 		n.reconcile() // do not wait for the next long poll to return
 	}
+	n.startExclusive()
 	// Send health first: the control plane must learn that the earlier health results
 	// are stale before it learns that the apply succeeded.
 	if err := n.ignoreRejection(n.link.Health()); err != nil {
@@ -516,6 +518,7 @@ func (n *node) ignoreRejection(err error) error {
 // that would otherwise be reverted, and clears an expunged status (CutOff) that no
 // longer applies.
 func (n *node) markConnected() {
+	n.markMember()
 	if n.state.CutOff != "" {
 		n.trigger, n.stop = triggerReconnect, stopProgress{}
 	}

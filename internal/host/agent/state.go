@@ -36,6 +36,9 @@ type PersistedState struct {
 	// CutOff is set to the reason once the agent has verified that this machine was
 	// expunged. From then on nothing is applied and the fleet's workloads stay stopped.
 	CutOff string `json:"cut_off,omitempty"`
+	// MemberBoot is the boot in which exclusive placements were last allowed to start, so that
+	// they do not depend on the control plane when only the agent restarts.
+	MemberBoot string `json:"member_boot,omitempty"`
 }
 
 // A PendingConfirm tracks a commit-confirmed declaration, which is reverted unless the
@@ -126,7 +129,7 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 	if err := d.Validate(); err != nil {
 		return refuse("%v", err)
 	}
-	next := PersistedState{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d}
+	next := PersistedState{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d, MemberBoot: h.MemberBoot}
 	if h.Retiring { // rotating a secret creates a new generation, which must not bring back a retiring node's resources
 		return next.Retired(), nil
 	}
