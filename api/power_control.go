@@ -18,6 +18,10 @@ type PowerService interface {
 	PowerStates(ctx context.Context, f PowerFilter) (Page[MachinePower], error)
 	// MachinePower returns one machine, whether or not it has a BMC.
 	MachinePower(ctx context.Context, machine string) (MachinePower, error)
+	// ReadPower is like MachinePower, but first has the BMC read and waits up to 10 seconds
+	// for that. It returns the last observation if that is only seconds old, or the BMC is
+	// busy or failing.
+	ReadPower(ctx context.Context, machine string) (MachinePower, error)
 	// RequestPower queues an action for all the machines or for none. The outcome appears in
 	// each machine's Operation.
 	RequestPower(ctx context.Context, r PowerRequest) (RequestedPower, error)
@@ -73,6 +77,9 @@ type MachinePower struct {
 	Operation *PowerOperation `json:"operation,omitempty"`
 }
 
+// PowerID returns the ID by which a PowerService knows the machine, or "" if it has none.
+func (v MachineView) PowerID() string { return cmp.Or(v.ServerUUID, v.ExpectedID) }
+
 // A SuggestionSource is where the address of an unconfirmed BMC comes from.
 type SuggestionSource string
 
@@ -122,6 +129,23 @@ type BMC struct {
 	Serial      string    `json:"serial,omitempty"`
 	ConfirmedAt time.Time `json:"confirmed_at"`
 	ConfirmedBy string    `json:"confirmed_by"`
+	// ClockSkewSeconds is how far a Redfish BMC's clock was ahead at confirmation, or behind if
+	// it is negative. It is 0 below MinBMCClockSkew. muster never uses that clock.
+	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
+}
+
+// MinBMCClockSkew is the smallest error of a BMC's clock that is reported.
+const MinBMCClockSkew = 5 * time.Minute
+
+// DescribeClock returns how wrong the BMC's clock was, such as "3h0m0s behind", or "".
+func (b BMC) DescribeClock() string {
+	switch skew := (time.Duration(b.ClockSkewSeconds) * time.Second).Round(time.Minute); {
+	case skew > 0:
+		return skew.String() + " ahead"
+	case skew < 0:
+		return skew.Abs().String() + " behind"
+	}
+	return ""
 }
 
 // A PowerFilter selects machines that have a BMC.
@@ -161,6 +185,7 @@ type PowerAction string
 const (
 	PowerActionOn          PowerAction = "on"
 	PowerActionOff         PowerAction = "off"
+	PowerActionShutdown    PowerAction = "shutdown" // by the operating system; fails if that stays on
 	PowerActionCycle       PowerAction = "cycle"
 	PowerActionNextBoot    PowerAction = "next_boot"
 	PowerActionIdentifyOn  PowerAction = "identify_on"
@@ -168,10 +193,12 @@ const (
 )
 
 // PowerActions lists every PowerAction.
-var PowerActions = []PowerAction{PowerActionOn, PowerActionOff, PowerActionCycle, PowerActionNextBoot, PowerActionIdentifyOn, PowerActionIdentifyOff}
+var PowerActions = []PowerAction{PowerActionOn, PowerActionOff, PowerActionShutdown, PowerActionCycle, PowerActionNextBoot, PowerActionIdentifyOn, PowerActionIdentifyOff}
 
 // CutsPower reports whether a stops whatever runs on the machine.
-func (a PowerAction) CutsPower() bool { return a == PowerActionOff || a == PowerActionCycle }
+func (a PowerAction) CutsPower() bool {
+	return a == PowerActionOff || a == PowerActionShutdown || a == PowerActionCycle
+}
 
 // PowersOn reports whether a leaves the machine switched on.
 func (a PowerAction) PowersOn() bool { return a == PowerActionOn || a == PowerActionCycle }

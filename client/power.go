@@ -14,6 +14,10 @@ func (c *Client) MachinePower(ctx context.Context, machine string) (api.MachineP
 	return fetch[api.MachinePower](ctx, c, get("/v1/power", machine))
 }
 
+func (c *Client) ReadPower(ctx context.Context, machine string) (api.MachinePower, error) {
+	return fetch[api.MachinePower](ctx, c, get("/v1/power", machine, "reading"))
+}
+
 func (c *Client) RequestPower(ctx context.Context, r api.PowerRequest) (api.RequestedPower, error) {
 	return fetch[api.RequestedPower](ctx, c, postOnce(r, "/v1/power"))
 }

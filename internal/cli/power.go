@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,11 +21,13 @@ const (
 	powerPollInterval  = 300 * time.Millisecond
 	// maxPowerLookups is how many machines are fetched one by one instead of listing all.
 	maxPowerLookups = 10
+	// maxPowerReadings is the longest list whose BMCs "power status" has read.
+	maxPowerReadings = 64
 )
 
-const cutPowerHelp = `The operating system is not shut down. A node must be drained first, which is where the
-disruption budget applies. --now is the emergency override; it is recorded in the audit
-log, and if it interrupts placements, it shows the impact and asks first.`
+const cutPowerHelp = `A node must be drained first, which is where the disruption budget applies. --now is the
+emergency override; it is recorded in the audit log, and if it interrupts placements, it
+shows the impact and asks first.`
 
 func (a *app) powerCmd() *cobra.Command {
 	return groupCmd("power", "Power machines on and off through their BMCs",
@@ -36,19 +39,16 @@ it failed on any machine. Interrupting the command does not cancel the action.
 		a.powerAction(api.PowerActionOn, &cobra.Command{Use: "on [MACHINE...]", Short: "Power machines on, one after another",
 			Example: "  muster power on web1\n  muster power on --selector rack=r1 --stagger 5s"}),
 		a.powerAction(api.PowerActionOff, &cobra.Command{Use: "off [MACHINE...]", Short: "Cut the power of machines",
-			Long:    "Cut the power of machines, in place of any action that has not finished.\n\n" + cutPowerHelp,
-			Example: "  muster node drain web1 --wait\n  muster power off web1"}),
+			Long:    "Cut the power of machines, in place of any action that has not finished. The operating\nsystem is not shut down, unless you add --graceful.\n\n" + cutPowerHelp,
+			Example: "  muster node drain web1 --wait\n  muster power off web1 --graceful"}),
 		a.powerAction(api.PowerActionCycle, &cobra.Command{Use: "cycle [MACHINE...]", Short: "Power machines off and on again",
-			Long:    "Cut the power of machines, see that they are off, and power them on.\n\n" + cutPowerHelp,
+			Long:    "Cut the power of machines, see that they are off, and power them on. The operating\nsystem is not shut down.\n\n" + cutPowerHelp,
 			Example: `  muster power cycle web1 --now --reason "kernel is stuck"`}),
 		a.powerAction(api.PowerActionNextBoot, &cobra.Command{Use: "next-boot [MACHINE...]", Short: "Select the device for the next boot only",
 			Example: "  muster power next-boot web1 --device network"}),
 		a.powerAction(api.PowerActionIdentifyOn, &cobra.Command{Use: "identify [MACHINE...]", Short: "Switch the identify light of machines",
 			Example: "  muster power identify web1\n  muster power identify web1 --off"}))
 }
-
-// powerID returns the ID by which the power API knows a machine, or "" if it has none.
-func powerID(v api.MachineView) string { return cmp.Or(v.ServerUUID, v.ExpectedID) }
 
 func findMachinePower(ctx context.Context, f api.Fleet, ref string) (api.MachinePower, error) {
 	v, err := f.MachineView(ctx, ref)
@@ -57,10 +57,10 @@ func findMachinePower(ctx context.Context, f api.Fleet, ref string) (api.Machine
 	} else if err != nil {
 		return api.MachinePower{}, err
 	}
-	if powerID(v.MachineView) == "" {
+	if v.PowerID() == "" {
 		return api.MachinePower{}, &hintError{api.Problemf(api.CodeConflict, "machine %s is neither registered nor imported, so muster cannot identify its BMC", v.Name), "muster machine show " + v.ID}
 	}
-	return f.MachinePower(ctx, powerID(v.MachineView))
+	return f.MachinePower(ctx, v.PowerID())
 }
 
 // findPowerTargets returns the named machines, or the registered and expected ones that match selector.
@@ -86,7 +86,7 @@ func findPowerTargets(ctx context.Context, f api.Fleet, names []string, selector
 	}
 	var ids []string
 	for _, v := range views {
-		if id := powerID(v); id != "" {
+		if id := v.PowerID(); id != "" {
 			ids = append(ids, id)
 		}
 	}
@@ -135,9 +135,10 @@ func (a *app) powerStatus() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "status [MACHINE...]",
 		Short: "Show the power state, ownership and BMC of machines",
-		Long: `Show the named machines, or else all that have a BMC. muster reads each BMC once a minute
-and after every action. The state is unknown if the last read failed or is more than
-3 minutes old; unknown never means off.`,
+		Long: `Show the named machines, or else all that have a BMC. Up to 64 BMCs are read now; for
+more, and for one that is busy, failing or slow, OBSERVED gives the age of the last reading.
+muster also reads each BMC once a minute. The state is unknown if the last read failed or
+is more than 3 minutes old; unknown never means off.`,
 		Example: "  muster power status\n  muster power status --selector rack=r1",
 		Args: func(c *cobra.Command, args []string) error {
 			if selector == "" {
@@ -151,6 +152,9 @@ and after every action. The state is unknown if the last read failed or is more 
 				all, err = api.All(c.Context(), f.PowerStates, api.PowerFilter{})
 				slices.SortFunc(all, func(x, y api.MachinePower) int { return strings.Compare(x.Name, y.Name) })
 			}
+			if err == nil && len(all) <= maxPowerReadings {
+				err = readPower(c.Context(), f, all)
+			}
 			if err != nil {
 				return err
 			}
@@ -159,6 +163,23 @@ and after every action. The state is unknown if the last read failed or is more 
 	}
 	c.Flags().StringVar(&selector, "selector", "", powerSelectorUsage)
 	return c
+}
+
+// readPower replaces the last observations in all with new ones.
+func readPower(ctx context.Context, f api.Fleet, all []api.MachinePower) error {
+	var calls sync.WaitGroup
+	slots, errs := make(chan struct{}, maxConcurrentBMCCalls), make([]error, len(all))
+	for i, m := range all {
+		if m.BMC != nil {
+			slots <- struct{}{}
+			calls.Go(func() {
+				all[i], errs[i] = f.ReadPower(ctx, m.ID)
+				<-slots
+			})
+		}
+	}
+	calls.Wait()
+	return cmp.Or(errs...)
 }
 
 func (a *app) printPowerStates(w io.Writer, all []api.MachinePower) {
@@ -186,11 +207,14 @@ func (a *app) printPowerStates(w io.Writer, all []api.MachinePower) {
 func (a *app) powerAction(action api.PowerAction, c *cobra.Command) *cobra.Command {
 	var selector string
 	var stagger durationFlag
-	var lightOff bool
+	var lightOff, graceful bool
 	r, flags := api.PowerRequest{Action: action}, c.Flags()
 	flags.StringVar(&selector, "selector", "", powerSelectorUsage)
 	if action.PowersOn() {
 		durationVar(flags, &stagger, "stagger", time.Second, 10*time.Minute, "time between two machines (default: 2s)")
+	}
+	if action == api.PowerActionOff {
+		flags.BoolVar(&graceful, "graceful", false, "ask the operating system to shut down instead; fail if the machine is still on after 2 minutes")
 	}
 	switch {
 	case action.CutsPower():
@@ -210,6 +234,8 @@ func (a *app) powerAction(action api.PowerAction, c *cobra.Command) *cobra.Comma
 	c.RunE = a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 		if r.StaggerSeconds = int(stagger); lightOff {
 			r.Action = api.PowerActionIdentifyOff
+		} else if graceful {
+			r.Action = api.PowerActionShutdown
 		}
 		machines, err := findPowerTargets(c.Context(), f, args, selector)
 		if err == nil && selector != "" {
@@ -258,6 +284,8 @@ func describePowerAction(r api.PowerRequest, machines []api.MachinePower) string
 		subject = strings.Join(names, ", ")
 	}
 	switch r.Action {
+	case api.PowerActionShutdown:
+		return "shut down " + subject
 	case api.PowerActionNextBoot:
 		return "set the next boot device of " + subject + " to " + string(r.Device)
 	case api.PowerActionIdentifyOn, api.PowerActionIdentifyOff:
@@ -345,6 +373,8 @@ func powerFailure(m api.MachinePower, operation string) string {
 
 func describePowerResult(r api.PowerRequest) string {
 	switch r.Action {
+	case api.PowerActionShutdown:
+		return "shut down; power is off"
 	case api.PowerActionCycle:
 		return "seen off, and on again"
 	case api.PowerActionNextBoot:

@@ -31,6 +31,7 @@ type bmcCandidate struct {
 	Fingerprint string         `json:"fingerprint,omitempty"`
 	State       api.PowerState `json:"state,omitempty"`
 	CipherSuite int            `json:"cipher_suite,omitempty"`
+	Clock       string         `json:"clock,omitempty"` // how wrong it is
 	Error       string         `json:"error,omitempty"`
 
 	request api.ConfirmBMCRequest // without the address, the fingerprint and the password
@@ -56,9 +57,9 @@ pins the certificate and stores the password encrypted. The password is read fro
 --password-file or a prompt, or with --yes from standard input.
 
 The address comes from --address, an earlier confirmation, the import table's bmc column
-or the machine's inventory. A machine can report any address, so --yes does not accept
-one from its inventory. With --yes and no --fingerprint, the certificate that the BMC
-presents is pinned unchecked, unless another one is pinned already.
+or the machine's inventory. A machine can report any address, so --yes and --selector do
+not accept one from its inventory. With --yes and no --fingerprint, the certificate that the
+BMC presents is pinned unchecked, unless another one is pinned already.
 
 Confirm a BMC again to change its address, password or certificate. It keeps its protocol
 and --allow-cipher-suite-3 unless you give them. A stored password is never reused. Loopback,
@@ -80,7 +81,7 @@ link-local and cloud metadata addresses are refused unless musterd runs with --b
 			if err != nil {
 				return err
 			}
-			all := a.probeBMCs(c, f, machines, r)
+			all := a.probeBMCs(c, f, machines, r, selector != "")
 			if a.shared.dryRun {
 				forEachBMC(all, func(b *bmcCandidate) error {
 					return validateRequest(ctx, func(ctx context.Context) error { return errorOf(b.confirm(ctx, f, "not sent")) })
@@ -94,7 +95,8 @@ link-local and cloud metadata addresses are refused unless musterd runs with --b
 			}
 			forEachBMC(all, func(b *bmcCandidate) error {
 				m, err := b.confirm(ctx, f, r.Password)
-				b.State, b.CipherSuite = m.State, valueOrZero(m.BMC).CipherSuite
+				stored := valueOrZero(m.BMC)
+				b.State, b.CipherSuite, b.Clock = m.State, stored.CipherSuite, stored.DescribeClock()
 				return err
 			})
 			return a.printConfirmedBMCs(all)
@@ -130,7 +132,7 @@ func forEachBMC(all []bmcCandidate, do func(*bmcCandidate) error) {
 }
 
 // probeBMCs chooses each machine's address and reads the certificate there.
-func (a *app) probeBMCs(c *cobra.Command, f fleet, machines []api.MachinePower, r api.ConfirmBMCRequest) []bmcCandidate {
+func (a *app) probeBMCs(c *cobra.Command, f fleet, machines []api.MachinePower, r api.ConfirmBMCRequest, selected bool) []bmcCandidate {
 	all, pinned := make([]bmcCandidate, len(machines)), map[string]string{}
 	for i, m := range machines {
 		b := bmcCandidate{ID: m.ID, Name: m.Name, Address: m.SuggestedAddress, Source: string(m.SuggestedBy), Fingerprint: r.Fingerprint, request: r}
@@ -150,6 +152,8 @@ func (a *app) probeBMCs(c *cobra.Command, f fleet, machines []api.MachinePower, 
 			b.Error = "it is shared; if it belongs to the fleet, run muster machine ownership " + m.ID + " fleet"
 		case b.Address == "":
 			b.Error = "no address is known; use --address, or the bmc column of muster machine import"
+		case selected && b.Source == string(api.SuggestedByInventory):
+			b.Error = "the machine itself reported " + b.Address + "; check that address, and name the machine or import the address"
 		case a.shared.yes && b.Source == string(api.SuggestedByInventory):
 			b.Error = "the machine itself reported " + b.Address + "; check that address, and give it with --address or run without --yes"
 		}
@@ -221,6 +225,9 @@ func (a *app) printConfirmedBMCs(all []bmcCandidate) error {
 				result = "failed: " + b.Error
 			} else if b.CipherSuite == 3 {
 				result += "; it uses cipher suite 3 (SHA-1)"
+			}
+			if b.Clock != "" {
+				result += "; its clock is " + b.Clock + ", so its event log has wrong times"
 			}
 			fmt.Fprintf(w, "%s: %s\n", sanitize(b.Name), sanitize(result))
 		}

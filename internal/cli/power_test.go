@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -32,6 +33,7 @@ func TestPowerHowTo(t *testing.T) {
 	f.addNode("SIM00002", "web2")
 	f.eventually("power status web1 web2", `(?s)not confirmed.*not confirmed`)
 	f.expect(exitFailed, "", "bmc confirm web1 --username admin --yes", "the machine itself reported")
+	f.expect(exitFailed, "y\n", "bmc confirm --selector state=in_service --username admin", "the machine itself reported", "none of the 2 BMCs")
 	_, first := f.dev.BMC(1)
 	_, second := f.dev.BMC(2)
 	local := strings.NewReplacer("10.0.9.11", first, "10.0.9.12", second, "bmc.password", f.dev.BMCPasswordFile(), "[y/N] y", "[y/N]")
@@ -50,7 +52,22 @@ func TestPowerHowTo(t *testing.T) {
 				f.expect(exitConflict, "", "power off web1 --yes", "not drained", "--now")
 				f.succeed("power off web1 --now --dry-run", "would power off web1")
 				f.succeed("power status web1", `web1 +on .* - +-`)
-			case "power off web1":
+			case "power cycle web2 --now --reason \"kernel is stuck\" --yes":
+				screen, stdout := io.Pipe()
+				keys, typed := io.Pipe()
+				e, exit := f.newEnv(""), make(chan int, 1)
+				e.stdin, e.stdout, e.stderr = keys, stdout, t.Output()
+				go func() { exit <- run(t.Context(), e, []string{"node", "console", "web2"}); stdout.Close(); keys.Close() }()
+				io.WriteString(typed, "\r")
+				lines := bufio.NewScanner(screen)
+				for lines.Scan() && !strings.Contains(lines.Text(), "has no shell") {
+				}
+				go io.Copy(io.Discard, screen)
+				io.WriteString(typed, "\x1d")
+				if code := <-exit; code != exitOK {
+					t.Errorf("the serial console exited with %d", code)
+				}
+			case "power off web1 --graceful":
 				f.eventually("machine ls", `web1 .* disconnected`)
 			case "power on web1":
 				f.eventually("machine ls", `web1 .* connected`)
@@ -117,7 +134,8 @@ func TestPowerExpectedMachines(t *testing.T) {
 		t.Errorf("a dry run sent %d requests to a BMC", n)
 	}
 	f.succeed("power status", "no machine has a BMC")
-	f.expect(exitOK, "the password\n", confirm+"--selector rack=r1", "new2: BMC .* confirmed; power is off")
+	servers[1].SetFaults(redfish.Faults{DateTime: "1970-01-01T00:00:00Z"})
+	f.expect(exitOK, "the password\n", confirm+"--selector rack=r1", "new1: .*its clock is .* behind", "new2: BMC .* confirmed; power is off\n")
 	f.expect(exitUsage, "", "power next-boot new0", "--device is required")
 	f.succeed("bmc rm new0 --dry-run", "would remove the BMC of new0")
 

@@ -2,6 +2,7 @@ package control_test
 
 import (
 	"encoding/base64"
+	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/control/fleet/nodes"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/redfish"
 )
@@ -206,16 +208,47 @@ func TestFenceByPower(t *testing.T) {
 	_, err = p.admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
 	f.ok(err)
 	machine.off.Store(false)
-	p.advance(61 * time.Second)
-	f.waitFor("the machine is seen on", func() bool {
-		power, err := p.admin.MachinePower(t.Context(), lost.uuid)
-		f.ok(err)
-		return power.State == api.PowerOn
-	})
+	p.advance(6 * time.Second)
+	if power, err := p.admin.ReadPower(t.Context(), lost.uuid); err != nil || power.State != api.PowerOn {
+		t.Fatalf("a reading before the next poll: %+v, %v", power, err)
+	}
 	requests := audited("request_power")
 	f.ok(f.s.EnforceFences(t.Context(), time.Now().Add(183*time.Second)))
 	if confirm() || audited("request_power") != requests || !machine.PoweredOn() {
 		t.Error("a readmitted machine is powered off")
+	}
+}
+
+func TestFenceInterruptsLongShutdown(t *testing.T) {
+	if os.Getenv("MUSTER_SLOW") == "" {
+		t.Skip("outlasts a BMC's lease: set MUSTER_SLOW=1 to run it")
+	}
+	t.Parallel()
+	p := newTestServer(t, "")
+	f, lost := newSingleton(p)
+	bmc := redfish.New(redfish.Config{UUID: lost.uuid, Username: "root", Password: "secret", Machine: new(powerSwitch)})
+	address, fingerprint, stop := bmc.Listen()
+	defer stop()
+	_, err := p.admin.SetOwnership(t.Context(), lost.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
+	f.ok(err)
+	_, err = p.admin.ConfirmBMC(t.Context(), lost.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
+	f.ok(err)
+	bmc.SetFaults(redfish.Faults{Ignore: true})
+	_, err = p.admin.RequestPower(t.Context(), api.PowerRequest{Machines: []string{lost.uuid}, Action: api.PowerActionShutdown, Force: true, Confirm: []string{"one"}})
+	f.ok(err)
+	f.waitFor("the shutdown is read back", func() bool { return bmc.State().Requests > 15 })
+
+	// Without renewals, the shutdown would be requested again, and would now succeed.
+	bmc.SetFaults(redfish.Faults{})
+	time.Sleep(nodes.BMCLeaseTerm + 5*time.Second)
+	if resets := bmc.State().Resets; len(resets) > 0 {
+		t.Fatalf("the lease was lost: %v", resets)
+	}
+	lost.expungeByAPI()
+	began := time.Now()
+	f.waitForReplacement(lost, api.FencePowerOff)
+	if took := time.Since(began); took > nodes.BMCLeaseTerm {
+		t.Errorf("fencing waited %v for the shutdown", took)
 	}
 }
 

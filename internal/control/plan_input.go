@@ -35,7 +35,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 			n.InitrdOnlyImage, n.LastContact = from.InitrdOnlyImage, lastContact(from, now)
 		}
 		n.Forced, n.Unfenced, n.Boot = from.ForceReason != "", from.Unfenced(), plannedBoot(from)
-		n.Disks = plannedDisks(from)
+		n.Disks, n.Illumos = plannedDisks(from), from.Illumos
 		addClaims(n, from.Claims)
 		if from.HasInventory {
 			n.Seen = planner.Observe(r, from.ID, observedState(from, now))

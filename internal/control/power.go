@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/fleet/nodes"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // confirmBMCTimeout is shorter than the client's timeout, so that the caller learns the cause.
@@ -26,6 +27,26 @@ func (s session) PowerStates(ctx context.Context, f api.PowerFilter) (api.Page[a
 
 func (s session) MachinePower(ctx context.Context, machine string) (api.MachinePower, error) {
 	return s.store.MachinePower(ctx, s.now(), machine)
+}
+
+func (s session) ReadPower(ctx context.Context, machine string) (api.MachinePower, error) {
+	const timeout, interval = 10 * time.Second, 200 * time.Millisecond
+	last, err := s.MachinePower(ctx, machine)
+	if err != nil || last.BMC == nil || s.checkNotRecovering(ctx) != nil {
+		return last, err
+	}
+	if requested, err := s.store.RequestPowerPoll(ctx, s.now(), machine); err != nil || !requested {
+		return last, err
+	}
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); {
+		if err := ctxtime.Sleep(ctx, interval); err != nil {
+			return last, err
+		}
+		if m, err := s.MachinePower(ctx, machine); err != nil || !m.ObservedAt.Equal(last.ObservedAt) {
+			return m, err
+		}
+	}
+	return last, nil
 }
 
 func (s session) SetOwnership(ctx context.Context, machine string, r api.OwnershipRequest) (api.MachinePower, error) {
@@ -178,7 +199,10 @@ func (c *Control) verifyBMC(ctx context.Context, v *nodes.VerifiedBMC) error {
 		return err
 	}
 	defer controller.Close()
-	v.CipherSuite = controller.Info().CipherSuite
+	v.CipherSuite, v.ReportedUUID = controller.Info().CipherSuite, controller.Info().UniqueUUID()
+	if clock := controller.Clock(ctx); !clock.IsZero() {
+		v.ClockSkew = clock.Sub(c.now())
+	}
 	v.PowerObservation, err = c.observePower(ctx, controller)
 	return err
 }

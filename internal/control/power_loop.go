@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/sys/metrics"
 )
 
@@ -30,15 +31,50 @@ func (c *Control) runPower(ctx context.Context) {
 	}), "cannot load the BMCs that are due; will retry")
 }
 
+// A heldLease is a lease that is renewed while it is in use. Each renewal replaces it.
+type heldLease struct {
+	mu      sync.Mutex
+	current nodes.BMCLease
+}
+
+// renewBMCLease renews h until ctx ends. If it cannot, it calls lose before the lease expires.
+func (c *Control) renewBMCLease(ctx context.Context, h *heldLease, lose func()) {
+	const interval, safeTerm = nodes.BMCLeaseTerm / 4, nodes.BMCLeaseTerm * 3 / 4
+	expiry := time.AfterFunc(safeTerm, lose)
+	defer expiry.Stop()
+	for ctxtime.Sleep(ctx, interval) == nil {
+		began := time.Now()
+		renewCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), interval)
+		h.mu.Lock()
+		renewed, held, err := c.store.RenewBMC(renewCtx, c.now(), h.current)
+		h.current = renewed
+		h.mu.Unlock()
+		cancel()
+		if held {
+			expiry.Reset(safeTerm - time.Since(began))
+		} else if err == nil {
+			lose()
+		}
+	}
+}
+
 func (c *Control) useBMCLease(ctx context.Context, l nodes.BMCLease) {
-	seen, failure := c.callBMC(ctx, l)
+	h := &heldLease{current: l}
+	callCtx, stop := context.WithCancel(ctx)
+	var renewal sync.WaitGroup
+	renewal.Go(func() { c.renewBMCLease(callCtx, h, stop) })
+	seen, failure := c.callBMC(callCtx, l, h)
+	interrupted := callCtx.Err() != nil
+	stop()
+	renewal.Wait()
+	l = h.current
 	saveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), savePowerTimeout)
 	defer cancel()
 	var err error
 	switch {
 	case failure == nil:
 		err = c.store.ReleaseBMC(saveCtx, c.now(), l, seen, "")
-	case ctx.Err() != nil:
+	case interrupted:
 		err = c.store.AbandonBMC(saveCtx, c.now(), l)
 	default:
 		err = c.store.ReleaseBMC(saveCtx, c.now(), l, seen, describeBMCError(failure))
@@ -49,7 +85,7 @@ func (c *Control) useBMCLease(ctx context.Context, l nodes.BMCLease) {
 }
 
 // callBMC carries out the lease's operation, if it has one, and then reads the power state.
-func (c *Control) callBMC(ctx context.Context, l nodes.BMCLease) (nodes.PowerObservation, error) {
+func (c *Control) callBMC(ctx context.Context, l nodes.BMCLease, h *heldLease) (nodes.PowerObservation, error) {
 	timeout := nodes.PowerPollTimeout
 	if l.Run != nil {
 		timeout = nodes.PowerActionTimeout
@@ -64,7 +100,7 @@ func (c *Control) callBMC(ctx context.Context, l nodes.BMCLease) (nodes.PowerObs
 	if l.Run == nil {
 		return c.observePower(ctx, controller)
 	}
-	failure := c.runPowerAction(ctx, controller, l)
+	failure := c.runPowerAction(ctx, controller, l, h)
 	seen, _ := c.observePower(ctx, controller) // the action has read back its own effect
 	return seen, failure
 }
@@ -76,14 +112,16 @@ func (c *Control) observePower(ctx context.Context, controller bmc.Controller) (
 	return seen, err
 }
 
-func (c *Control) runPowerAction(ctx context.Context, controller bmc.Controller, l nodes.BMCLease) error {
+func (c *Control) runPowerAction(ctx context.Context, controller bmc.Controller, l nodes.BMCLease, h *heldLease) error {
 	switch action := l.Run.Action; action {
 	case api.PowerActionOn:
 		return controller.SetPower(ctx, api.PowerOn)
 	case api.PowerActionOff:
 		return controller.SetPower(ctx, api.PowerOff)
+	case api.PowerActionShutdown:
+		return controller.Shutdown(ctx)
 	case api.PowerActionCycle:
-		return c.cyclePower(ctx, controller, l)
+		return c.cyclePower(ctx, controller, l, h)
 	case api.PowerActionNextBoot:
 		return controller.SetNextBoot(ctx, l.Run.Device)
 	case api.PowerActionIdentifyOn, api.PowerActionIdentifyOff:
@@ -94,12 +132,14 @@ func (c *Control) runPowerAction(ctx context.Context, controller bmc.Controller,
 
 // cyclePower asks the database between its two halves, because the machine may have been
 // expunged meanwhile.
-func (c *Control) cyclePower(ctx context.Context, controller bmc.Controller, l nodes.BMCLease) error {
+func (c *Control) cyclePower(ctx context.Context, controller bmc.Controller, l nodes.BMCLease, h *heldLease) error {
 	if l.Run.OffAt.IsZero() {
 		if err := controller.SetPower(ctx, api.PowerOff); err != nil {
 			return err
 		}
-		proceed, err := c.store.SaveCycleOff(ctx, c.now(), l, nodes.PowerObservation{State: api.PowerOff, At: c.now()})
+		h.mu.Lock()
+		proceed, err := c.store.SaveCycleOff(ctx, c.now(), h.current, nodes.PowerObservation{State: api.PowerOff, At: c.now()})
+		h.mu.Unlock()
 		if err != nil {
 			return fmt.Errorf("the machine was left off, because its state could not be saved: %w; run muster power on %s", err, l.MachineID())
 		} else if !proceed {

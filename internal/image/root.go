@@ -33,8 +33,8 @@ var rootPackages = strings.Fields(`systemd-sysv dbus udev kmod login iproute2 ip
 var rescuePackages = strings.Fields("e2fsprogs xfsprogs smartmontools nvme-cli hdparm sg3-utils fdisk mdadm")
 
 // rootTools lists what an administrator expects to find on a server. Python is also
-// what Ansible needs.
-var rootTools = strings.Fields(`nano vim-tiny less curl sudo python3 procps pciutils ethtool nftables`)
+// what Ansible needs, and the agent reads the BMC's address with ipmitool.
+var rootTools = strings.Fields(`nano vim-tiny less curl sudo python3 procps pciutils ethtool nftables ipmitool`)
 
 // unrequestedUnits lists the units that these tools enable when they are installed. They
 // are disabled, so that a node runs them only if its declaration says so.

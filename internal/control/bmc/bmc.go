@@ -62,6 +62,11 @@ type Controller interface {
 	// SetPower switches the machine on or off, and returns nil only after reading that
 	// state back. Off cuts the power without asking the operating system.
 	SetPower(ctx context.Context, want api.PowerState) error
+	// Shutdown asks the operating system to shut down, and returns nil only after reading the
+	// power as off. It never cuts the power.
+	Shutdown(ctx context.Context) error
+	// Clock returns the BMC's time, or zero if it does not tell. Only Redfish does.
+	Clock(ctx context.Context) time.Time
 	// Cycle switches the machine off, reads that back, and switches it on.
 	Cycle(ctx context.Context) error
 	// SetNextBoot selects the device for the next boot only.

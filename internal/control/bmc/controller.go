@@ -19,12 +19,22 @@ import (
 type driver interface {
 	info() Info
 	power(ctx context.Context) (api.PowerState, error)
-	requestPower(ctx context.Context, on bool) error
+	requestPower(ctx context.Context, r powerRequest) error
+	clock(ctx context.Context) time.Time
 	requestNextBoot(ctx context.Context, device api.BootDevice) (readBack, error)
 	requestIdentify(ctx context.Context, on bool) (readBack, error)
 	console(ctx context.Context) (io.ReadWriteCloser, error)
 	close(ctx context.Context) error
 }
+
+// A powerRequest names a change of the power state, as in "cannot shut down".
+type powerRequest string
+
+const (
+	powerOn  powerRequest = "power on"
+	powerOff powerRequest = "power off"
+	shutDown powerRequest = "shut down"
+)
 
 // A readBack returns nil if a request has had its effect, and otherwise what it found.
 type readBack func(context.Context) error
@@ -56,9 +66,22 @@ func (c *controller) Power(ctx context.Context) (api.PowerState, error) {
 }
 
 func (c *controller) SetPower(ctx context.Context, want api.PowerState) error {
-	if want != api.PowerOn && want != api.PowerOff {
-		return fmt.Errorf("cannot set the power to %q: use on or off", want)
+	switch want {
+	case api.PowerOn:
+		return c.changePower(ctx, powerOn, want)
+	case api.PowerOff:
+		return c.changePower(ctx, powerOff, want)
 	}
+	return fmt.Errorf("cannot set the power to %q: use on or off", want)
+}
+
+func (c *controller) Shutdown(ctx context.Context) error {
+	return c.changePower(ctx, shutDown, api.PowerOff)
+}
+
+func (c *controller) Clock(ctx context.Context) time.Time { return c.driver.clock(ctx) }
+
+func (c *controller) changePower(ctx context.Context, r powerRequest, want api.PowerState) error {
 	reached := func(ctx context.Context) error {
 		state, err := c.driver.power(ctx)
 		if err == nil && state != want {
@@ -66,14 +89,14 @@ func (c *controller) SetPower(ctx context.Context, want api.PowerState) error {
 		}
 		return err
 	}
-	return c.act(ctx, "power "+string(want), func(ctx context.Context) (readBack, error) {
+	return c.act(ctx, string(r), func(ctx context.Context) (readBack, error) {
 		// Some BMCs refuse a request for the state that they are in.
 		if err := reached(ctx); err == nil {
 			return nil, nil
 		} else if isFinal(err) || errors.Is(err, ErrUnreachable) {
 			return nil, err
 		}
-		err := c.driver.requestPower(ctx, want == api.PowerOn)
+		err := c.driver.requestPower(ctx, r)
 		if err != nil && !isFinal(err) && reached(ctx) == nil {
 			return nil, nil // only the answer was lost
 		}

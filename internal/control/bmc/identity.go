@@ -19,6 +19,9 @@ func (id Identity) usable() Identity {
 	return Identity{uuid, inventory.RealSerial(cleanText(id.Serial))}
 }
 
+// UniqueUUID returns the UUID in canonical form, or "" if it is missing or a placeholder.
+func (id Identity) UniqueUUID() string { return id.usable().UUID }
+
 func (id Identity) describe() string {
 	id = id.usable()
 	return fmt.Sprintf("UUID %s and serial number %q", cmp.Or(id.UUID, "(none)"), id.Serial)

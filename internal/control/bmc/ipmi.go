@@ -259,17 +259,22 @@ func (d *ipmiDriver) power(ctx context.Context) (api.PowerState, error) {
 	return api.PowerOff, nil
 }
 
-func (d *ipmiDriver) requestPower(ctx context.Context, on bool) error {
+func (d *ipmiDriver) requestPower(ctx context.Context, r powerRequest) error {
 	if err := d.verify(ctx); err != nil {
 		return err
 	}
-	control := chassis.ChassisControlPowerDown
-	if on {
-		control = chassis.ChassisControlPowerUp
-	}
-	_, err := d.client.ChassisControl(ctx, control)
+	_, err := d.client.ChassisControl(ctx, ipmiControls[r])
 	return ipmiError(err)
 }
+
+var ipmiControls = map[powerRequest]chassis.ChassisControl{
+	powerOn:  chassis.ChassisControlPowerUp,
+	powerOff: chassis.ChassisControlPowerDown,
+	shutDown: chassis.ChassisControlSoftShutdown,
+}
+
+// clock returns zero, because IPMI's time has no reliable zone.
+func (d *ipmiDriver) clock(context.Context) time.Time { return time.Time{} }
 
 var ipmiBootDevices = map[api.BootDevice]types.BootDeviceSelector{
 	api.BootDeviceNetwork: types.BootDeviceSelectorForcePXE,

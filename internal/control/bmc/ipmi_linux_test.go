@@ -141,6 +141,15 @@ func TestIPMIConsoleWithSlowReader(t *testing.T) {
 	}
 }
 
+func TestIPMIShutdown(t *testing.T) {
+	_, power, e := startIPMISim(t)
+	check(t, power.PowerOn(""))
+	check(t, connect(t, e).Shutdown(t.Context()))
+	if power.PoweredOn() {
+		t.Error("the machine is on")
+	}
+}
+
 func TestRedfishConsoleUsesIPMI(t *testing.T) {
 	server, power := newServer(redfish.Traits{})
 	sim := ipmisim.Start(t, ipmisim.Config{UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: power})

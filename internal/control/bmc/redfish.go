@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/stmcginnis/gofish"
 	"github.com/stmcginnis/gofish/redfish"
@@ -29,8 +30,8 @@ type link struct {
 }
 
 // A resource holds the properties that muster reads from a ComputerSystem, its pending
-// settings, a Chassis, an ActionInfo or a collection. gofish's own types hide ActionInfo
-// and @Redfish.Settings, and cannot tell a missing property from false.
+// settings, a Chassis, a Manager, its protocols, an ActionInfo or a collection. gofish's own
+// types hide ActionInfo and @Redfish.Settings, and cannot tell a missing property from false.
 type resource struct {
 	path string
 	ETag string `json:"@odata.etag"`
@@ -52,12 +53,16 @@ type resource struct {
 		} `json:"#ComputerSystem.Reset"`
 	}
 	Settings   struct{ SettingsObject link } `json:"@Redfish.Settings"`
-	Links      struct{ Chassis []link }
+	Links      struct{ Chassis, ManagedBy []link }
 	Members    []link
 	Parameters []struct {
 		Name            string
 		AllowableValues []redfish.ResetType
 	}
+
+	DateTime        string
+	NetworkProtocol link
+	IPMI            struct{ Port uint16 }
 }
 
 func (r *resource) identity() Identity {
@@ -206,17 +211,19 @@ func (d *redfishDriver) power(ctx context.Context) (api.PowerState, error) {
 	return api.PowerUnknown, fmt.Errorf("the BMC reports the power state as %q, which is neither on nor off; check the machine", cleanText(system.PowerState))
 }
 
-func (d *redfishDriver) requestPower(ctx context.Context, on bool) error {
+// redfishResets lacks PushPowerButton: it toggles, so a repeated request would undo itself.
+var redfishResets = map[powerRequest][]redfish.ResetType{
+	powerOn:  {redfish.OnResetType, redfish.ForceOnResetType},
+	powerOff: {redfish.ForceOffResetType},
+	shutDown: {redfish.GracefulShutdownResetType},
+}
+
+func (d *redfishDriver) requestPower(ctx context.Context, r powerRequest) error {
 	system, err := d.system(ctx)
 	if err != nil {
 		return err
 	}
-	// PushPowerButton is never used: it toggles, so a repeated request would undo itself.
-	candidates := []redfish.ResetType{redfish.ForceOffResetType}
-	if on {
-		candidates = []redfish.ResetType{redfish.OnResetType, redfish.ForceOnResetType}
-	}
-	allowed := d.resetTypes(ctx, system)
+	candidates, allowed := redfishResets[r], d.resetTypes(ctx, system)
 	i := slices.IndexFunc(candidates, func(t redfish.ResetType) bool { return len(allowed) == 0 || slices.Contains(allowed, t) })
 	if i < 0 || system.Actions.Reset.Target == "" {
 		return fmt.Errorf("reset type %s is %w by this BMC; use IPMI", candidates[0], ErrUnsupported)
@@ -352,6 +359,32 @@ func (d *redfishDriver) requestIdentify(ctx context.Context, on bool) (readBack,
 
 var errLightUnchanged = errors.New("the light has not changed")
 
+// manager returns the BMC's own resource. It is empty if it cannot be read, since nothing
+// depends on it.
+func (d *redfishDriver) manager(ctx context.Context) *resource {
+	if links := d.found.Links.ManagedBy; len(links) > 0 {
+		if r, err := d.get(ctx, links[0].Path); err == nil {
+			return r
+		}
+	}
+	return &resource{}
+}
+
+func (d *redfishDriver) clock(ctx context.Context) time.Time {
+	t, _ := time.Parse(time.RFC3339, d.manager(ctx).DateTime) // zero if it is malformed
+	return t
+}
+
+// findIPMIPort returns the port that the BMC names for IPMI, or else the usual one.
+func (d *redfishDriver) findIPMIPort(ctx context.Context) string {
+	if path := d.manager(ctx).NetworkProtocol.Path; path != "" {
+		if r, err := d.get(ctx, path); err == nil && r.IPMI.Port != 0 {
+			return fmt.Sprint(r.IPMI.Port)
+		}
+	}
+	return ipmiPort
+}
+
 // console uses IPMI on the same host, because Redfish carries no console. That needs no pin:
 // IPMI never sends the password, and the BMC must prove that it knows it first.
 func (d *redfishDriver) console(ctx context.Context) (_ io.ReadWriteCloser, err error) {
@@ -359,10 +392,10 @@ func (d *redfishDriver) console(ctx context.Context) (_ io.ReadWriteCloser, err 
 		return nil, err
 	}
 	if d.ipmi == nil {
-		e := d.endpoint
-		e.Address = net.JoinHostPort(d.transport.host, ipmiPort)
+		e, port := d.endpoint, d.findIPMIPort(ctx)
+		e.Address = net.JoinHostPort(d.transport.host, port)
 		if d.ipmi, err = connectIPMI(ctx, e, d.expected); err != nil {
-			return nil, fmt.Errorf("it needs IPMI over LAN on port %s, with the same account: %w", ipmiPort, err)
+			return nil, fmt.Errorf("it needs IPMI over LAN on port %s, with the same account: %w", port, err)
 		}
 	}
 	return d.ipmi.console(ctx)

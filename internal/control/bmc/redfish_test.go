@@ -285,3 +285,31 @@ func TestRedfishHostileResponses(t *testing.T) {
 		t.Error("a request went to another address")
 	}
 }
+
+func TestRedfishShutdownNeverCutsPower(t *testing.T) {
+	server, power := newServer(redfish.Traits{})
+	c := connect(t, listen(t, server))
+	check(t, power.PowerOn(""))
+	server.SetFaults(redfish.Faults{Ignore: true})
+	wantNoEffect(t, c.Shutdown)
+	server.SetFaults(redfish.Faults{})
+	check(t, c.Shutdown(t.Context()))
+	if got := strings.Join(server.State().Resets, " "); got != "GracefulShutdown" || power.PoweredOn() {
+		t.Errorf("resets: %s; the machine is on: %v", got, power.PoweredOn())
+	}
+
+	server, power = newServer(redfish.Traits{ResetTypes: []string{"On", "ForceOff", "PushPowerButton"}})
+	check(t, power.PowerOn(""))
+	wantError(t, connect(t, listen(t, server)).Shutdown(t.Context()), ErrUnsupported)
+}
+
+func TestRedfishClock(t *testing.T) {
+	server, _ := newServer(redfish.Traits{})
+	c := connect(t, listen(t, server))
+	for text, want := range map[string]time.Time{"1970-01-01T05:45:10+05:45": time.Unix(10, 0), "yesterday": {}} {
+		server.SetFaults(redfish.Faults{DateTime: text})
+		if got := c.Clock(t.Context()); !got.Equal(want) {
+			t.Errorf("%s: got %v, want %v", text, got, want)
+		}
+	}
+}

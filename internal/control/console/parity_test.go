@@ -38,6 +38,7 @@ const (
 var exceptions = map[string]exception{
 	"add-image":                {console: needsFiles},
 	"add-package":              {console: "packages are files that the CLI uploads from where they were built"},
+	"read-power":               {console: "its pages show the last reading with its age, and do not wait for a BMC"},
 	"has-blob":                 {console: needsFiles},
 	"put-blob":                 {console: needsFiles},
 	"get-blob":                 {"booters download images", "booters download images"},

@@ -7,11 +7,8 @@ import (
 	"muster.internal/api"
 )
 
-// powerID returns the ID by which the power API knows a machine, or "" if it has none.
-func powerID(m api.MachineView) string { return cmp.Or(m.ServerUUID, m.ExpectedID) }
-
 func requirePowerID(m api.MachineView) string {
-	if powerID(m) == "" {
+	if m.PowerID() == "" {
 		return "The machine is neither registered nor imported."
 	}
 	return ""
@@ -54,7 +51,7 @@ func machinePowerTab(r *request, p *page, m api.MachineDetail) error {
 		p.add(newCard("", empty{Title: "No power control", Text: reason}))
 		return nil
 	}
-	power, err := r.api.MachinePower(r.ctx, powerID(m.MachineView))
+	power, err := r.api.MachinePower(r.ctx, m.PowerID())
 	if err != nil {
 		return err
 	}
@@ -68,7 +65,7 @@ func machinePowerTab(r *request, p *page, m api.MachineDetail) error {
 	p.add(newCard("Power", properties{{"State", powerState(power)}, {"Observed", at(power.ObservedAt)}, {"Last action", powerOperation(power.Operation)}}.withoutEmpty()).
 		withButtons(buttons("power-on", "power-off", "power-cycle", "power-next-boot", "power-identify")...),
 		newCard("BMC", properties{{"Address", mono(b.Address)}, {"Protocol", text(b.Protocol)}, {"User", text(b.Username)},
-			{"Certificate SHA-256", mono(b.Fingerprint)}, {"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)}}.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...),
+			{"Certificate SHA-256", mono(b.Fingerprint)}, {"Clock when confirmed", text(b.DescribeClock())}, {"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)}}.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...),
 		ownership)
 	return nil
 }
@@ -82,7 +79,7 @@ func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			q := api.PowerRequest{Action: kind}
 			for _, m := range s.items {
-				q.Machines = append(q.Machines, powerID(m.MachineView))
+				q.Machines = append(q.Machines, m.PowerID())
 			}
 			options := fields(d, &q)
 			d.Command = command(append(append([]string{"power", verb}, q.Machines...), options...)...)
@@ -100,7 +97,7 @@ func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog
 }
 
 func cutPowerFields(d *dialog, q *api.PowerRequest) []string {
-	d.Text = "The operating system is not shut down. A node must be drained first."
+	d.Text = "Cutting the power does not shut the operating system down. A node must be drained first."
 	q.Force = d.checkbox(field{Name: "force", Label: "Ignore the disruption budget", Help: "Also cuts the power of nodes that are not drained. The override is recorded in the audit log."}, false)
 	q.Reason = d.text(field{Name: "reason", Label: "Reason", Help: "It is recorded in the audit log."})
 	return []string{toggle("now", q.Force), option("reason", q.Reason)}
@@ -111,7 +108,13 @@ var powerActions = []machineAction{
 		d.Text = "Several machines start two seconds apart."
 		return nil
 	}),
-	powerAction("off", "Power off", api.PowerActionOff, cutPowerFields),
+	powerAction("off", "Power off", api.PowerActionOff, func(d *dialog, q *api.PowerRequest) []string {
+		graceful := d.checkbox(field{Name: "graceful", Label: "Shut down instead", Help: "Asks the operating system, and fails if the machine is still on after 2 minutes."}, false)
+		if graceful {
+			q.Action = api.PowerActionShutdown
+		}
+		return append(cutPowerFields(d, q), toggle("graceful", graceful))
+	}),
 	powerAction("cycle", "Power cycle", api.PowerActionCycle, cutPowerFields),
 	powerAction("next-boot", "Set next boot", api.PowerActionNextBoot, func(d *dialog, q *api.PowerRequest) []string {
 		d.Text = "It applies to the next boot only."
@@ -131,7 +134,7 @@ var powerActions = []machineAction{
 		action:  action{ID: "bmc-rm", Label: "Remove BMC", Permission: api.ActBMCManage, Destructive: true, DryRun: true},
 		Blocker: requirePowerID,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			id := powerID(m.MachineView)
+			id := m.PowerID()
 			d.Text = "Its password is deleted, and muster can no longer power or fence the machine."
 			d.Command, d.Done = command("bmc", "rm", id), "Removed the BMC of "+m.Name
 			d.Run = func(ctx context.Context) error { return r.api.RemoveBMC(ctx, id) }
@@ -141,7 +144,7 @@ var powerActions = []machineAction{
 		action:  action{ID: "machine-ownership", Label: "Change ownership", Permission: api.ActBMCManage, DryRun: true},
 		Blocker: requirePowerID,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			power, err := r.api.MachinePower(r.ctx, powerID(m.MachineView))
+			power, err := r.api.MachinePower(r.ctx, m.PowerID())
 			ownership := d.choose(field{Name: "ownership", Label: "Ownership", Value: string(power.Ownership), Options: choicesOf(api.Ownerships...)})
 			d.Text = "muster never powers or erases a shared machine. Marking it as shared removes its BMC and ends its erasures, even a running one."
 			d.Command, d.Done = command("machine", "ownership", power.ID, ownership), "Changed the ownership of "+m.Name
@@ -156,15 +159,15 @@ var powerActions = []machineAction{
 // buildConfirmBMC shows the certificate on submission, so that merely opening the dialog
 // does not call an address that a machine has suggested.
 func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
-	power, err := r.api.MachinePower(r.ctx, powerID(m.MachineView))
+	power, err := r.api.MachinePower(r.ctx, m.PowerID())
 	old := orZero(power.BMC)
-	help := "HOST or HOST:PORT."
+	address, help := cmp.Or(old.Address, power.SuggestedAddress), "HOST or HOST:PORT."
 	if power.BMC == nil && power.SuggestedBy == api.SuggestedByInventory {
-		help = "The machine itself reported this address. Check it, because it will receive the password."
+		address, help = "", "The machine itself reported "+address+". Check that before you enter it, because it will receive the password."
 	}
 	q := api.ConfirmBMCRequest{
 		Protocol: api.BMCProtocol(d.choose(field{Name: "protocol", Label: "Protocol", Value: string(cmp.Or(old.Protocol, api.BMCRedfish)), Options: literalChoices(api.BMCRedfish, api.BMCIPMI)})),
-		Address:  d.text(field{Name: "address", Label: "Address", Required: true, Value: cmp.Or(old.Address, power.SuggestedAddress), Help: help}),
+		Address:  d.text(field{Name: "address", Label: "Address", Required: true, Value: address, Help: help}),
 		Username: d.text(field{Name: "username", Label: "User", Required: true, Value: old.Username}),
 		Password: d.password(field{Name: "password", Label: "Password", Required: true, Help: "It is stored encrypted and never shown."}),
 	}

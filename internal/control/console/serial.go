@@ -20,7 +20,7 @@ func machineConsoleTab(r *request, p *page, m api.MachineDetail) error {
 		return nil
 	}
 	var power api.MachinePower
-	if id := powerID(m.MachineView); id != "" {
+	if id := m.PowerID(); id != "" {
 		var err error
 		if power, err = r.api.MachinePower(r.ctx, id); err != nil {
 			return err

@@ -80,6 +80,11 @@ func testTakeover(t *testing.T, s *Fleet, policy api.Event) {
 	if n := must[api.NodeDetail](t)(s.Node(ctx, node)); policy == "" && n.State != api.NodeInService {
 		t.Errorf("after its inventory: %+v", n.Node)
 	}
+	// From then on, the old hardware is told to stop. Its key does not speak for the node.
+	wantCode(t, errorOf(s.Authenticate(ctx, startTime, k.APIKey, "")), api.CodeGone)
+	if by := must[api.Caller](t)(s.AuthenticateExpunged(ctx, k.APIKey, "")); by.NodeID != "" {
+		t.Errorf("the old key could fence node %s", by.NodeID)
+	}
 	// A retry after a lost response works as usual, and the old hardware has no node.
 	again := must[api.EnrollReply](t)(s.Enroll(ctx, startTime.Add(time.Minute), anonymous, q))
 	if again.NodeID != node || again.APIKey == reply.APIKey {

@@ -130,7 +130,7 @@ func TestPowerPollsAreExclusiveAndBackOff(t *testing.T) {
 			now = now.Add(minutes * time.Minute)
 			leaseBMCs(t, s, now.Add(-time.Second), 0)
 			l := leaseBMCs(t, s, now, 1)[0]
-			leaseBMCs(t, s, now.Add(nodes.PowerPollTimeout), 0)
+			leaseBMCs(t, s, now.Add(nodes.BMCLeaseTerm-time.Second), 0)
 			mustSucceed(t, s.ReleaseBMC(ctx, now, l, nodes.PowerObservation{State: api.PowerUnknown, At: now}, "no answer"))
 		}
 		if got := len(must[[]api.AuditEntry](t)(s.AuditAfter(ctx, 0, "", 1000))); got != entries {
@@ -357,4 +357,92 @@ func TestReadmissionCancelsFencingPowerOff(t *testing.T) {
 	if l := leaseBMCs(t, s, startTime, 1)[0]; l.Run != nil {
 		t.Errorf("a readmitted machine gets %+v", l.Run)
 	}
+}
+
+func TestCrashedReplicaDelaysPowerOffByOneTerm(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		setUpSite(t, s)
+		uuid, _ := poweredNode(t, s, 1)
+		r := api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionShutdown, Force: true}
+		mustSucceed(t, requestPower(t, s, r))
+		l, now := leaseBMCs(t, s, startTime, 1)[0], startTime
+		renew := func() (held bool) {
+			now = now.Add(30 * time.Second)
+			renewed, held, err := s.RenewBMC(ctx, now, l)
+			mustSucceed(t, err)
+			l = renewed
+			return held
+		}
+		if !renew() || !renew() {
+			t.Fatal("a lease cannot be renewed")
+		}
+		r.Action = api.PowerActionOff
+		mustSucceed(t, requestPower(t, s, r))
+		if renew() {
+			t.Error("a shutdown keeps its lease while a power-off waits")
+		}
+		leaseBMCs(t, s, startTime.Add(99*time.Second), 0)
+		if next := leaseBMCs(t, s, startTime.Add(100*time.Second), 1)[0]; next.Run.Action != api.PowerActionOff || renew() {
+			t.Errorf("after the lease expired, the action is %s, or the old lease is still held", next.Run.Action)
+		}
+	})
+}
+
+func TestRequestedPollsSpareTheBMC(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
+	uuid, _ := poweredNode(t, s, 1)
+	request := func(now time.Time, want int) []nodes.BMCLease {
+		t.Helper()
+		if got := must[bool](t)(s.RequestPowerPoll(ctx, now, uuid)); got != (want == 1) {
+			t.Errorf("requested is %v", got)
+		}
+		return leaseBMCs(t, s, now, want)
+	}
+	request(startTime.Add(time.Second), 0)
+	now := startTime.Add(10 * time.Second)
+	mustSucceed(t, s.ReleaseBMC(ctx, now, request(now, 1)[0], nodes.PowerObservation{State: api.PowerUnknown, At: now}, "wrong password"))
+	request(now.Add(30*time.Second), 0)
+}
+
+func TestImpostorDoesNotInheritBMC(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
+	for n, reported := range map[int]string{1: api.SwapUUID(machineNo(1).uuid), 2: machineNo(9).uuid} {
+		m := machineNo(n)
+		mustImport(t, s, api.ExpectedRow{Serial: m.serial, Hostname: strings.ToLower(m.serial)})
+		must[api.MachinePower](t)(s.ConfirmBMC(ctx, startTime, ada, expectedByHostname(t, s, strings.ToLower(m.serial)).ID, nodes.VerifiedBMC{
+			ConfirmBMCRequest: api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: "192.0.2.9"}, Identity: nodes.BMCIdentity{Serial: m.serial}, ReportedUUID: reported}))
+		setUpNode(t, s, m, startTime)
+		if got := storedBMC(t, s, m.uuid) != nil; got != (n == 1) {
+			t.Errorf("machine %s has the BMC that reported %s: %v", m.uuid, reported, got)
+		}
+	}
+}
+
+func TestRestoreRepeatsEndOfPowerControl(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		before, after := s, openFleet(t, sqliteURL(t))
+		for _, f := range []*Fleet{before, after} {
+			setUpSite(t, f)
+			poweredNode(t, f, 1)
+			poweredNode(t, f, 2)
+			poweredNode(t, f, 3)
+		}
+		removed, shared, kept := machineNo(1).uuid, machineNo(2).uuid, machineNo(3).uuid
+		backup := must[[]api.AuditEntry](t)(after.AuditAfter(ctx, 0, "", 1000))
+		mustSucceed(t, after.RemoveBMC(ctx, startTime, ada, removed))
+		must[api.MachinePower](t)(after.SetOwnership(ctx, startTime, ada, shared, api.SharedMachine))
+		lost := must[[]api.AuditEntry](t)(after.AuditAfter(ctx, backup[len(backup)-1].Seq, "", 1000))
+
+		must[bool](t)(before.EnterRecovery(ctx, startTime, api.SystemCaller, recovery.Evidence{Cause: "the database was restored", Changes: lost}))
+		if storedBMC(t, s, removed) != nil || storedBMC(t, s, shared) != nil || storedBMC(t, s, kept) == nil {
+			t.Error("the wrong machines have BMCs")
+		}
+		if o := must[api.MachinePower](t)(s.MachinePower(ctx, startTime, shared)).Ownership; o != api.SharedMachine {
+			t.Errorf("the shared machine is %s", o)
+		}
+	})
 }

@@ -18,7 +18,7 @@ import (
 // everything that a heartbeat, announcement, sighting or poll runs.
 var mayScan = strings.Fields(`
 booters/followed booters/list replicas/list firmware/list images/kept packages/blobs links/list links/count-nodes
-operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list fences/bmcs
+operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list fences/bmcs revoked-keys/replaced
 images/users images/assigned machines/unknown providers/all
 views/registrations views/machines views/boot-records views/nodes views/expected views/collections
 fleet/nodes fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all

@@ -291,6 +291,7 @@ var methodCalls = []methodCall{
 		return e.PowerStates(c, api.PowerFilter{Paging: api.Paging{After: "9", Limit: 5}})
 	}),
 	call1("MachinePower", "viewer", allServices.MachinePower),
+	call1("ReadPower", "viewer", allServices.ReadPower),
 	call1("RequestPower", "key-full", allServices.RequestPower),
 	call2("SetOwnership", "admin", allServices.SetOwnership),
 	call1("ProbeBMC", "admin", allServices.ProbeBMC),

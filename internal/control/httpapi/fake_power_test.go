@@ -8,6 +8,9 @@ func (s session) PowerStates(_ ctx, f api.PowerFilter) (api.Page[api.MachinePowe
 func (s session) MachinePower(_ ctx, machine string) (api.MachinePower, error) {
 	return fakeResult[api.MachinePower](s.f, "MachinePower", machine)
 }
+func (s session) ReadPower(_ ctx, machine string) (api.MachinePower, error) {
+	return fakeResult[api.MachinePower](s.f, "ReadPower", machine)
+}
 func (s session) RequestPower(_ ctx, r api.PowerRequest) (api.RequestedPower, error) {
 	return fakeResult[api.RequestedPower](s.f, "RequestPower", r)
 }

@@ -26,6 +26,10 @@ func (a *API) registerPowerRoutes() {
 		func(ctx context.Context, s Session, in *idInput) (api.MachinePower, error) {
 			return s.MachinePower(ctx, in.ID)
 		})
+	handleJSON(a, op{method: get, path: "/v1/power/{id}/reading", id: "read-power", summary: "Have a machine's BMC read, and get its power state; waits up to 10 seconds", actions: anyOf(api.ActMachineRead)},
+		func(ctx context.Context, s Session, in *idInput) (api.MachinePower, error) {
+			return s.ReadPower(ctx, in.ID)
+		})
 	handleJSON(a, op{method: put, path: "/v1/power/{id}/ownership", id: "set-ownership", dryRun: true, summary: "Mark a machine as fleet-owned or shared", actions: anyOf(api.ActBMCManage)},
 		func(ctx context.Context, s Session, in *ownership) (api.MachinePower, error) {
 			return s.SetOwnership(ctx, in.ID, in.Body)

@@ -10,6 +10,8 @@ var (
 	closeFenceQuery = db.Define("fences/close", `
 UPDATE nodes SET fence = $2, fenced_at = $3, fenced_by = $4, fence_reason = $5, seq = $6 WHERE node_id = $1 AND fence = 'pending'`)
 	detachRevokedKeysQuery = db.Define("revoked-keys/detach", `UPDATE revoked_keys SET node_id = '' WHERE server_uuid = $1`)
+	attachRevokedKeyQuery  = db.Define("revoked-keys/attach", `UPDATE revoked_keys SET node_id = $2 WHERE id = $1`)
+	cutOffReplacedQuery    = db.Define("revoked-keys/replaced", `UPDATE revoked_keys SET expunged = TRUE, node_id = '' WHERE node_id = $1 AND server_uuid <> $2`)
 	revokedKeyNodeQuery    = db.Define("revoked-keys/node", `SELECT secret_hash, expunged, node_id FROM revoked_keys WHERE id = $1`)
 )
 
@@ -41,6 +43,23 @@ func (t *Tx) recordRevokedKey(m *Machine) error {
 		return err
 	}
 	_, err := t.Exec(recordRevokedKeyQuery, m.UUID, db.Micros(t.Now), m.Node.ID)
+	return err
+}
+
+// MarkReplaced records that a revoked key belonged to a node that other hardware has taken over.
+func (t *Tx) MarkReplaced(keyID, nodeID string) error {
+	_, err := t.Exec(attachRevokedKeyQuery, keyID, nodeID)
+	return err
+}
+
+// CutOffReplaced answers the keys of a node's former machines with a tombstone from now on, so
+// that their agents stop the node's workloads. The node's new machine must already use its own
+// key: it may have the old one's disks, and would otherwise stop its own work.
+func (t *Tx) CutOffReplaced(m *Machine) error {
+	if m.Node.ID == "" {
+		return nil
+	}
+	_, err := t.Exec(cutOffReplacedQuery, m.Node.ID, m.UUID)
 	return err
 }
 

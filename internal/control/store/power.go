@@ -43,6 +43,7 @@ INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLI
 
 // Audit actions of power control.
 const (
+	ActionSetOwnership   = "set_ownership"
 	ActionRemoveBMC      = "remove_bmc"
 	ActionRequestPower   = "request_power"
 	ActionPowerSucceeded = "power_succeeded"
@@ -238,11 +239,14 @@ func (t *Tx) cancelFencingPowerOff(uuid string) error {
 }
 
 // attachExpectedBMC gives the BMC of an expected machine to the registration that matched it.
-// A match by MAC address alone is not enough, because the BMC has proved only the serial number.
+// The registration must have the serial number and UUID that the BMC reported.
 func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {
 	b, err := FindExpectedBMC(t, expectedID)
 	if err != nil || b == nil || b.ServerUUID != "" || !strings.EqualFold(b.Serial, r.Serial) {
 		return err
+	}
+	if b.UUID != "" && !api.SameUUID(b.UUID, r.ServerUUID) {
+		return nil
 	}
 	if own, err := FindBMC(t, r.ServerUUID); err != nil || own != nil {
 		return cmp.Or(err, t.RemoveBMC(b, "its machine already has a BMC"))

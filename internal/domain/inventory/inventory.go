@@ -36,6 +36,8 @@ type Facts struct {
 	Tags         map[string][]string // SmartOS NIC tags by MAC address
 	Disks        []api.Disk          // only muster-host reports serial numbers
 	SetUp        bool                // the machine reports that it has been set up
+	// Illumos is set for SmartOS, where no agent applies declarations.
+	Illumos bool `json:",omitempty"`
 
 	// Only muster-host reports the remaining fields.
 	PublicKey string // base64; generated for each boot
@@ -81,7 +83,7 @@ func parse(b []byte) (f Facts, root map[string]any, err error) {
 	f = Facts{
 		Hostname: r.readString("Hostname"), Manufacturer: r.readString("Manufacturer"), Product: r.readString("Product"),
 		Serial: RealSerial(r.readString("Serial Number")), MemoryMiB: r.readInt("MiB of Memory", maxSizeMiB), CPUs: r.readInt("CPU Total Cores", maxThreads),
-		AdminIP: r.readString("Admin IP"), SetUp: r.readString("Setup") == "true",
+		AdminIP: r.readString("Admin IP"), SetUp: r.readString("Setup") == "true", Illumos: r.readString("System Type") == "SunOS",
 	}
 	if f.UUID, err = api.ParseUUID(r.readString("UUID")); err != nil {
 		return Facts{}, nil, api.Invalid(r.path("UUID"), "%v", err)

@@ -50,6 +50,8 @@ func (n *node) ineligibleReason(kind api.PlacementKind) string {
 		return "not approved (" + string(n.in.Registration) + ")"
 	case n.isGone() || n.now.State == api.NodeDecommissioned:
 		return "removed"
+	case n.in.Illumos:
+		return "running SmartOS, which cannot apply declarations"
 	case n.in.InitrdOnlyImage != "":
 		return "running image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
 	case n.keepsPlacements():

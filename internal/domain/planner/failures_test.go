@@ -439,6 +439,19 @@ func TestModulesRefused(t *testing.T) {
 }
 
 // A node's inventory arrives before its profile. A base module is not skipped in between.
+func TestSmartOSNodeTakesNoPlacements(t *testing.T) {
+	f := newFleet(t)
+	f.want(`{module: motd, version: 1, base: true, place: {each_node: true}, resources: [{file: {path: /etc/motd, content: hello}}]}`)
+	f.add("n1", 0, "").Illumos = true
+	f.converge()
+	f.want(`{module: web, version: 1, place: {replicas: 1}, resources: [{service: {name: web}}]}`)
+	f.plan()
+	f.expectReport("running SmartOS")
+	if state := f.node("n1").State; state != api.NodeInService {
+		t.Errorf("the node is %s", state)
+	}
+}
+
 func TestBaseModuleWaitsForProfile(t *testing.T) {
 	f := newFleet(t)
 	f.want(`{module: time, version: 1, base: true, place: {each_node: true}, needs: {package_manager: apt}, resources: [{package: {name: chrony}}]}`)

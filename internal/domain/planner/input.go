@@ -72,6 +72,8 @@ type Node struct {
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.
 	InitrdOnlyImage string
+	// Illumos means that the node runs SmartOS. It takes no placements, and needs no base modules.
+	Illumos bool
 }
 
 // A Disk is an adopted disk.

@@ -318,6 +318,8 @@ func (p *plan) notInitialized(n *node) string {
 		return "its registration is " + string(n.in.Registration)
 	case n.in.Seen == nil:
 		return "its agent has not reported yet"
+	case n.in.Illumos:
+		return ""
 	}
 	for _, k := range p.order {
 		if k.desired == nil || !k.desired.Base {

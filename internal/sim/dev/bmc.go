@@ -2,6 +2,7 @@ package dev
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -32,12 +33,16 @@ func (d *Dev) BMC(n int) (server *redfish.Server, address string) {
 // openBMC serves Redfish for m on loopback. It keeps the port of an earlier run if it is
 // free, so that a confirmed BMC stays valid.
 func (d *Dev) openBMC(m *machine) error {
-	password, err := loadOrCreateSecret(d.BMCPasswordFile(), randomHex)
+	password, err := loadOrCreateSecret(d.BMCPasswordFile(), func() (string, error) { return rand.Text()[:maxIPMIPassword], nil })
+	if err != nil {
+		return err
+	}
+	ipmiPort, err := m.serveSerialConsole(password)
 	if err != nil {
 		return err
 	}
 	file := filepath.Join(d.cfg.Dir, "bmcs", m.hw.Name)
-	m.bmc = redfish.New(redfish.Config{UUID: m.hw.UUID, Serial: m.hw.Serial, Username: BMCUser, Password: password, Machine: &m.power})
+	m.bmc = redfish.New(redfish.Config{UUID: m.hw.UUID, Serial: m.hw.Serial, Username: BMCUser, Password: password, Machine: &m.power, IPMIPort: ipmiPort})
 	m.bmcServer = httptest.NewUnstartedServer(m.bmc)
 	m.bmcServer.Config.ErrorLog = log.New(io.Discard, "", 0) // a probe ends after the handshake
 	if previous, err := os.ReadFile(file); err == nil {
@@ -55,6 +60,7 @@ func (m *machine) closeBMC() {
 	if m.bmcServer != nil {
 		m.bmcServer.CloseClientConnections()
 		m.bmcServer.Close()
+		m.stopIPMI()
 	}
 }
 

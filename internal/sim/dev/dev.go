@@ -171,7 +171,7 @@ func (d *Dev) open(ctx context.Context) error {
 			m.probe = m.probeWorkload
 		}
 		m.wire = newWire(d.cfg.Net, p.DHCP, p.TFTP, name, d.cfg.Speed)
-		m.wire.print = func(line string) { m.log.Debug("screen", "line", line) }
+		m.wire.print = func(line string) { m.log.Debug("screen", "line", line); m.serial.printLine(line) }
 		if d.names[m.hw.UUID] == "" {
 			d.names[m.hw.UUID] = name
 		} else {

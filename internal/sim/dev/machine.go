@@ -65,6 +65,8 @@ type machine struct {
 	power     powerSupply // unused in a Hall, like the BMC
 	bmc       *redfish.Server
 	bmcServer *httptest.Server
+	serial    serialPort
+	stopIPMI  func()
 
 	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine
@@ -120,7 +122,9 @@ func pluralize(n int, noun string) string {
 }
 
 func (m *machine) emitf(s Stage, format string, args ...any) {
-	m.emit(Event{time.Now(), m.hw.Name, s, fmt.Sprintf(format, args...)})
+	text := fmt.Sprintf(format, args...)
+	m.serial.printLine(text)
+	m.emit(Event{time.Now(), m.hw.Name, s, text})
 }
 
 // run boots the machine, and boots it again after each reboot or failure, until ctx is

@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/client"
+	"muster.internal/internal/domain/shipped"
 )
 
 // TestSmartOSMachineIsSetUp takes a machine without muster-host or a key from power-on to
@@ -43,5 +46,35 @@ func TestSmartOSMachineIsSetUp(t *testing.T) {
 	in.waitFor("boot explain to ask for muster-host", func() bool {
 		x, _ := in.d.Fleet().ExplainBoot(t.Context(), in.d.machines[0].hw.MACs[0])
 		return strings.Contains(x.Summary, "SmartOS has no muster-host")
+	})
+
+	// muster-host for illumos only reports its inventory, which must be enough despite a base module.
+	chrony, _ := shipped.Find("chrony")
+	base, err := module.ParseDraft(chrony.Name, chrony.Text)
+	if err == nil {
+		_, err = in.d.Fleet().AddModule(t.Context(), api.AddModuleRequest{Module: base})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := in.d.machines[0]
+	m.mu.Lock()
+	credential := *m.hw.Pools[0].Credential
+	sysinfo, err := m.hw.SmartOSSysinfo()
+	m.mu.Unlock()
+	if err != nil {
+		t.Fatal(err)
+	}
+	agent, err := client.New(credential.URL, credential.APIKey, client.Trust{CA: []byte(credential.CA)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer agent.Close()
+	if _, err := agent.Refresh(t.Context(), api.RefreshRequest{Epoch: credential.Epoch, Sysinfo: sysinfo, Version: api.Build}); err != nil {
+		t.Fatal(err)
+	}
+	in.waitFor("the node to enter service", func() bool {
+		n, _ := in.d.Fleet().Node(t.Context(), in.registration(uuid).NodeID)
+		return n.State == api.NodeInService
 	})
 }

@@ -193,7 +193,7 @@ func (b *BMC) serveChassis(conn net.Conn) {
 	case call == "get boot":
 		fmt.Fprintln(conn, "boot:"+b.boot)
 	case b.ignore:
-	case call == "set power 0":
+	case call == "set power 0", call == "set shutdown 1":
 		b.machine.PowerOff()
 	case call == "set power 1":
 		b.machine.PowerOn(map[string]string{"pxe": "Pxe", "default": "Hdd", "bios": "BiosSetup"}[b.boot])

@@ -36,11 +36,12 @@ type Config struct {
 	Username, Password string
 	Machine            Machine
 	Traits             Traits
+	IPMIPort           int // the port that it names for IPMI, if any
 }
 
 // Traits are the ways in which working BMCs differ. The zero value is a plain, recent one.
 type Traits struct {
-	ResetTypes     []string // nil for On, ForceOff and PowerCycle
+	ResetTypes     []string // nil for On, ForceOff, GracefulShutdown and PowerCycle
 	ActionInfo     bool     // reset types are listed in a separate resource
 	GPUBoard       bool     // another system comes first
 	SerialInSKU    bool     // SerialNumber is the board's
@@ -73,6 +74,7 @@ type Faults struct {
 	Hang       bool   // requests get no answer until the client gives up or the fault ends
 	Ignore     bool   // actions are accepted and have no effect
 	PowerState string // JSON that replaces the value of PowerState, such as `"Paused"` or `null`
+	DateTime   string // replaces the time of its clock
 	Busy       int    // this many actions are refused with 503
 }
 
@@ -101,7 +103,7 @@ type Server struct {
 // New returns a Server without faults.
 func New(c Config) *Server {
 	if c.Traits.ResetTypes == nil {
-		c.Traits.ResetTypes = []string{"On", "ForceOff", "PowerCycle"}
+		c.Traits.ResetTypes = []string{"On", "ForceOff", "GracefulShutdown", "PowerCycle"}
 	}
 	if c.Traits.BootTargets == nil {
 		c.Traits.BootTargets = []string{"Pxe", "Hdd", "BiosSetup"}

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 )
@@ -23,6 +24,8 @@ const (
 	actionInfoPath = systemPath + "/ResetActionInfo"
 	resetPath      = systemPath + "/Actions/ComputerSystem.Reset"
 	chassisPath    = rootPath + "/Chassis/1"
+	managerPath    = rootPath + "/Managers/1"
+	protocolsPath  = managerPath + "/NetworkProtocol"
 )
 
 type object = map[string]any
@@ -169,6 +172,10 @@ func (s *Server) document(path string) object {
 		return object{"SerialNumber": "GPU-" + s.config.Serial, "PowerState": "Off"}
 	case path == systemPath:
 		return s.withLight(path, s.system())
+	case path == managerPath:
+		return object{"DateTime": cmp.Or(s.faults.DateTime, time.Now().Format(time.RFC3339)), "NetworkProtocol": link(protocolsPath)}
+	case path == protocolsPath && s.config.IPMIPort != 0:
+		return object{"IPMI": object{"ProtocolEnabled": true, "Port": s.config.IPMIPort}}
 	case path == chassisPath:
 		return s.withLight(path, object{})
 	case path == settingsPath && traits.BootInSettings:
@@ -195,7 +202,7 @@ func (s *Server) system() object {
 	doc := object{
 		"UUID": s.config.UUID, "SerialNumber": s.config.Serial, "Manufacturer": "muster", "Model": "simulated server",
 		"PowerState": s.powerState(), "Boot": boot,
-		"Actions": object{"#ComputerSystem.Reset": reset}, "Links": object{"Chassis": []object{link(chassisPath)}},
+		"Actions": object{"#ComputerSystem.Reset": reset}, "Links": object{"Chassis": []object{link(chassisPath)}, "ManagedBy": []object{link(managerPath)}},
 	}
 	if traits.SwappedUUID {
 		doc["UUID"] = strings.ToUpper(api.SwapUUID(s.config.UUID))
@@ -263,7 +270,7 @@ func (s *Server) reset(kind string) *refusal {
 	}
 	machine := s.config.Machine
 	wasOn := machine.PoweredOn()
-	wantOn := kind != "ForceOff" && (kind != "PushPowerButton" || !wasOn)
+	wantOn := kind != "ForceOff" && kind != "GracefulShutdown" && (kind != "PushPowerButton" || !wasOn)
 	if wasOn == wantOn && kind != "PowerCycle" {
 		return &refusal{http.StatusConflict, "NoOperation"}
 	}

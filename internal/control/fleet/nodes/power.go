@@ -19,11 +19,8 @@ var (
 	expectedPowerQuery = db.Define("bmcs/expected", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
 )
 
-// Audit actions of power control; see also package store.
-const (
-	ActionConfirmBMC   = "confirm_bmc"
-	ActionSetOwnership = "set_ownership"
-)
+// ActionConfirmBMC is an audit action of power control; package store has the others.
+const ActionConfirmBMC = "confirm_bmc"
 
 const maxPowerStagger = 10 * time.Minute
 
@@ -167,7 +164,7 @@ func (s *Service) SetOwnership(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		if o != p.ownership {
-			if _, err := t.Audit(ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": o}); err != nil {
+			if _, err := t.Audit(store.ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": o}); err != nil {
 				return err
 			}
 		}
@@ -218,11 +215,11 @@ func (p powerTarget) checkAction(action api.PowerAction, force bool) error {
 	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster node drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
 }
 
-// checkNoOtherMachine returns a conflict if p's BMC, having proved only a serial number, may
+// checkNoOtherMachine returns a conflict if p's BMC, having been chosen by a serial number, may
 // belong to another registration that needs protection. That is so for a node that conflicts with
 // its imported row, and for one that came back under a new UUID.
 func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
-	if b.UUID != "" {
+	if b.UUID != "" && b.ServerUUID != "" {
 		return nil
 	}
 	var others []string
@@ -265,7 +262,7 @@ func validatePowerRequest(r api.PowerRequest) error {
 	case r.StaggerSeconds != 0 && !r.Action.PowersOn():
 		return api.Invalid("stagger_seconds", "applies only to on and cycle")
 	case r.Force && !r.Action.CutsPower():
-		return api.Invalid("force", "applies only to off and cycle")
+		return api.Invalid("force", "applies only to off, shutdown and cycle")
 	case r.Device != "" && r.Action != api.PowerActionNextBoot:
 		return api.Invalid("device", "applies only to next_boot")
 	}

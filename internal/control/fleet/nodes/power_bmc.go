@@ -49,6 +49,9 @@ type VerifiedBMC struct {
 	api.ConfirmBMCRequest
 	Identity    BMCIdentity
 	CipherSuite int
+	// ReportedUUID is the UUID of the BMC's machine, unless it reported none or a placeholder.
+	ReportedUUID string
+	ClockSkew    time.Duration
 	PowerObservation
 }
 
@@ -74,8 +77,12 @@ func (s *Service) ConfirmBMC(ctx context.Context, now time.Time, by api.Caller, 
 		b := &store.BMC{ID: id, State: v.State, ObservedAt: v.At, DueAt: t.Now.Add(powerPollInterval), LeasedUntil: t.Now, BMC: api.BMC{
 			Protocol: v.Protocol, Address: v.Address, Username: v.Username, Fingerprint: v.Fingerprint, CipherSuite: v.CipherSuite, AllowCipherSuite3: v.AllowCipherSuite3,
 			UUID: v.Identity.UUID, Serial: v.Identity.Serial, ConfirmedAt: t.Now, ConfirmedBy: by.String()}}
+		if v.ClockSkew.Abs() >= api.MinBMCClockSkew {
+			b.ClockSkewSeconds = int64(v.ClockSkew / time.Second)
+		}
 		if p.registered == nil {
-			b.ExpectedID = p.id
+			// A serial number is on the label, so the machine that claims this BMC must also have its UUID.
+			b.ExpectedID, b.UUID = p.id, v.ReportedUUID
 		} else {
 			b.ServerUUID = p.id
 			// Otherwise the machine could escape fencing by registering in another way.

@@ -14,11 +14,15 @@ import (
 )
 
 const (
-	// PowerPollTimeout and PowerActionTimeout limit the calls of one lease. The lease lasts
-	// powerLeaseMargin longer, for logging out and saving the result.
+	// PowerPollTimeout and PowerActionTimeout limit the calls of one lease.
 	PowerPollTimeout   = 45 * time.Second
 	PowerActionTimeout = 4 * time.Minute
-	powerLeaseMargin   = 30 * time.Second
+	// BMCLeaseTerm is how long a lease lasts unless it is renewed, and so how long a replica
+	// that crashed delays a power-off.
+	BMCLeaseTerm = 40 * time.Second
+
+	// minPowerReadInterval limits how often callers can have a BMC read.
+	minPowerReadInterval = 5 * time.Second
 
 	powerPollInterval = time.Minute
 	// maxPowerBackoff is long enough not to trigger a BMC's lockout with a wrong password.
@@ -114,7 +118,7 @@ func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
 	case !b.Controllable():
 		b.DueAt = t.Now.Add(powerPollInterval)
 	case b.Operation.IsPending():
-		l, b.LeasedUntil = BMCLease{BMC: b, Run: b.Operation}, t.Now.Add(PowerActionTimeout+powerLeaseMargin)
+		l, b.LeasedUntil = BMCLease{BMC: b, Run: b.Operation}, t.Now.Add(BMCLeaseTerm)
 		if l.Run.Action == api.PowerActionNextBoot && b.ServerUUID != "" {
 			m, err := t.LoadMachine(b.ServerUUID)
 			if err != nil {
@@ -123,7 +127,7 @@ func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
 			l.LegacyBoot = slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool { return r.MAC == m.Registration.AnnouncedMAC && r.Arch == archBIOS })
 		}
 	default:
-		l, b.LeasedUntil = BMCLease{BMC: b}, t.Now.Add(PowerPollTimeout+powerLeaseMargin)
+		l, b.LeasedUntil = BMCLease{BMC: b}, t.Now.Add(BMCLeaseTerm)
 	}
 	b.LeasedUntil = b.LeasedUntil.Truncate(time.Microsecond) // as stored, because it identifies the lease
 	return l, t.PutBMC(b)
@@ -195,6 +199,39 @@ func (s *Service) updateLeased(ctx context.Context, now time.Time, l BMCLease, c
 		}
 		return t.PutBMC(b)
 	})
+}
+
+// RenewBMC extends a lease, and returns the one that replaces it. held is false if the lease
+// was lost. A shutdown also loses it to a power-off, which must not wait for an operating system.
+func (s *Service) RenewBMC(ctx context.Context, now time.Time, l BMCLease) (renewed BMCLease, held bool, err error) {
+	copied := *l.BMC
+	err = s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
+		if held = current || l.Run == nil || l.Run.Action != api.PowerActionShutdown; held {
+			b.LeasedUntil = t.Now.Add(BMCLeaseTerm).Truncate(time.Microsecond)
+		}
+		copied.LeasedUntil = b.LeasedUntil
+		return nil
+	})
+	if err != nil {
+		return l, false, err
+	}
+	l.BMC = &copied
+	return l, held, nil
+}
+
+// RequestPowerPoll makes a machine's BMC due, and reports whether a new observation will follow.
+// It leaves a BMC alone that was just read, is busy, or is failing: a wrong password would lock it.
+func (s *Service) RequestPowerPoll(ctx context.Context, now time.Time, machine string) (requested bool, err error) {
+	err = s.Write(ctx, "requesting a power reading", now, api.SystemCaller, func(t *store.Tx) error {
+		p, err := findPowerTarget(t, machine)
+		b := p.bmc
+		if requested = err == nil && b.Controllable() && b.Failures == 0 && !b.Operation.IsPending() && t.Now.Sub(b.ObservedAt) >= minPowerReadInterval; !requested || !b.DueAt.After(t.Now) {
+			return err
+		}
+		b.DueAt = t.Now
+		return t.PutBMC(b)
+	})
+	return requested, err
 }
 
 // SaveCycleOff records that a cycle has seen its machine off, so that it is not switched off

@@ -325,6 +325,7 @@ func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
 		if err != nil {
 			continue // the parse error was reported on receipt
 		}
+		f.cacheFor(all[i].ID).reported.Illumos = facts.Illumos
 		m.CPUs, m.MemoryMiB, m.PoolMiB = facts.CPUs, facts.MemoryMiB, cmp.Or(m.PoolMiB, facts.RootMiB)
 	}
 	return nil

@@ -21,6 +21,7 @@ type ReportedState struct {
 	Owned    []planner.Owned
 	Profile  *api.Profile      // nil if the agent has never connected
 	System   inventory.Profile // decoded from Profile
+	Illumos  bool              // as in inventory.Facts
 	Health   []api.PlacementHealth
 	HealthAt time.Time // when Health was received
 	Capacity *Capacity // nil if the sysinfo is missing or unreadable

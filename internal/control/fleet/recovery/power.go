@@ -38,3 +38,29 @@ func withdrawPower(t *store.Tx) error {
 	}
 	return nil
 }
+
+// removeBMCAgain repeats the lost removal of the BMC of a registered or expected machine.
+func removeBMCAgain(t *store.Tx, machine string) error {
+	b, err := store.FindBMC(t, machine)
+	if err == nil && b == nil {
+		b, err = store.FindExpectedBMC(t, machine)
+	}
+	if err != nil {
+		return err
+	}
+	return t.RemoveBMC(b, "it was removed by a change that the database lost")
+}
+
+// shareAgain marks a machine as shared, as a lost change did.
+func shareAgain(t *store.Tx, uuid string) error {
+	if o, err := store.FindOwnership(t, uuid); err != nil || o == api.SharedMachine {
+		return err
+	}
+	if _, err := t.Exec(store.PutOwnershipQuery, uuid, string(api.SharedMachine)); err != nil {
+		return err
+	}
+	if _, err := t.Audit(store.ActionSetOwnership, store.PowerSubject(uuid), db.Detail{"ownership": api.SharedMachine}); err != nil {
+		return err
+	}
+	return removeBMCAgain(t, uuid)
+}

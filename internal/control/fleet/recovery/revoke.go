@@ -68,11 +68,12 @@ func transition(t *store.Tx, uuid string, e api.Event, reason string) error {
 // grants nothing, so a replacement that e issued stays unknown.
 func repeatRevocation(t *store.Tx, e api.AuditEntry) (err error) {
 	var d struct {
-		LostAction string `json:"lost_action"`
-		RevokedKey string `json:"revoked_key"`
-		Token      string `json:"token"`
-		Password   bool   `json:"password"`
-		To         string `json:"to"`
+		LostAction string        `json:"lost_action"`
+		RevokedKey string        `json:"revoked_key"`
+		Token      string        `json:"token"`
+		Password   bool          `json:"password"`
+		To         string        `json:"to"`
+		Ownership  api.Ownership `json:"ownership"`
 	}
 	_ = json.Unmarshal(e.Detail, &d) // other actions use these names with other types
 	kind, name, _ := strings.Cut(e.Subject, "/")
@@ -87,6 +88,12 @@ func repeatRevocation(t *store.Tx, e api.AuditEntry) (err error) {
 	switch action {
 	case "revoke_key", "rotate_key":
 		changed = exec(dropKeyQuery, name)
+	case store.ActionRemoveBMC:
+		return removeBMCAgain(t, name)
+	case store.ActionSetOwnership:
+		if d.Ownership == api.SharedMachine {
+			return shareAgain(t, name)
+		}
 	case "logout":
 		changed = exec(dropSessionQuery, d.Token)
 	case "remove_operator", "reset_password", "change_password", "change_operator":

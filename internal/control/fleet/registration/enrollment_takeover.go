@@ -81,10 +81,14 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by str
 	if _, err := t.Exec(store.DeleteRootPasswordQuery, old.UUID); err != nil {
 		return err
 	}
+	keyID, nodeID := old.Registration.BoundKeyID, old.Node.ID
 	old.Node, old.Disks = api.Node{}, nil
 	old.Registration.NodeID, old.Registration.DiskLayout = "", nil
 	moved := old.ReleaseEvidence(info)
 	if err := t.SaveMachine(old, next, seq); err != nil {
+		return err
+	}
+	if err := t.MarkReplaced(keyID, nodeID); err != nil {
 		return err
 	}
 	for _, mac := range moved {

@@ -250,6 +250,11 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 		return err
 	}
 	r := m.Registration
+	if r.RefreshedAt == nil {
+		if err := t.CutOffReplaced(m); err != nil {
+			return err
+		}
+	}
 	if len(info.Redacted) > 0 {
 		r.ApplySysinfo(info)
 	} else {
