@@ -33,6 +33,7 @@ func (b *testHost) newLink() (*link, *strings.Builder) {
 		b.t.Fatal(err)
 	}
 	b.t.Cleanup(func() { l.disconnect(); l.keyClient.Close() })
+	b.t.Cleanup(l.startQuorum())
 	if err := l.Certify(false, false); err != nil {
 		b.t.Fatal(err)
 	}

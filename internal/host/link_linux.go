@@ -26,6 +26,7 @@ import (
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
@@ -63,6 +64,8 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
 	e.linuxMachine().IsErasing = l.erasures.IsErasing
 	l.monitor = newMonitor(l.boot, e.linuxMachine().DiskPresence)
+	defer l.startQuorum()()
+	e.linuxMachine().DiskKeys = diskKeys{l.quorum}
 	defer l.monitor.run(ctx)()
 	defer func() { l.disconnect(); l.keyClient.Close() }()
 	l.logs = logstream.NewServer(ctx, linux.LogSources)
@@ -143,6 +146,9 @@ type link struct {
 	answered       bool   // the last poll succeeded
 	refusedAs      string // the type of the recovery refusal that was logged last
 	renewalOverdue bool   // certificate renewal is overdue
+
+	quorum    *quorumpeer.Peer
+	quorumDir quorumpeer.Dir
 
 	erasures          *erasejob.Runner
 	inventoryRequests chan chan struct{} // from erasures; each is closed once the inventory was sent
@@ -273,6 +279,9 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
 	defer debug.FreeOSMemory() // the next apply is minutes away
 	defer limitMemory(d)()
+	if trigger == agent.TriggerCutOff {
+		defer l.leaveQuorum()()
+	}
 	keys := l.e.linuxMachine().KeyState()
 	r, err = l.applyAndMoveState(l.e.linuxMachine(), func(s *store) (resource.Report, error) {
 		lost := l.checkLedger(s)
@@ -285,6 +294,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	})
 	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
+	l.reportDiskKeys(d)
 	if keys != l.e.linuxMachine().KeyState() && len(linux.EncryptedDisks(d)) > 0 { // the monitor takes the new keys for applied
 		l.monitor.requestApply()
 	}
@@ -309,11 +319,11 @@ func (l *link) sendKeepalives(every time.Duration, holds int64) (done func()) {
 		return func() {}
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
-	line, cred, ended := l.certClient, l.credential, make(chan struct{})
+	line, node, cred, ended := l.certClient, l.Node(), l.credential, make(chan struct{})
 	go func() {
 		defer close(ended)
 		for wait := min(every, firstKeepalive); ctxtime.Sleep(ctx, wait) == nil; wait = every {
-			a, _ := line.LinkNext(ctx, l.newPollRequest(holds, true)) // the next keepalive retries
+			a, _ := l.poll(ctx, line, node, l.newPollRequest(holds, true)) // the next keepalive retries
 			l.logs.Start(a, cred, line)
 		}
 	}()
@@ -336,7 +346,12 @@ func (l *link) MarkProven() error {
 
 func (l *link) Reboot() error { return l.restart() }
 func (l *link) DeleteIdentity() error {
-	return l.withLock(func(d *state.Dir) error { return deleteIdentity(l.dir, d) })
+	return l.withLock(func(d *state.Dir) error {
+		if err := l.quorum.Leave(); err != nil {
+			return err
+		}
+		return deleteIdentity(l.dir, d)
+	})
 }
 
 // Recover fetches the control plane's copy of the ledger of owned resources, and
@@ -401,7 +416,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	if l.image != "" {
 		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
-	a, err := l.certClient.LinkNext(ctx, q)
+	a, err := l.poll(ctx, l.certClient, l.Node(), q)
 	if l.answered = err == nil; l.answered {
 		l.refusedAs = ""
 	}
@@ -433,7 +448,7 @@ const checkpointSaveInterval = time.Hour
 // response, so that a control plane that has lost the response is recognized after a restart too.
 func (l *link) keepCheckpoint(a api.LinkResponse) {
 	maxAge := checkpointSaveInterval
-	if a.Declaration != nil || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.SSHKeys != nil {
+	if a.Declaration != nil || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil {
 		maxAge = 0
 	}
 	if err := l.checkpoint.Set(a.Checkpoint, maxAge); err != nil {

@@ -374,6 +374,8 @@ func TestLinkBusy(t *testing.T) {
 	}
 	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}}
 	l.logs = logstream.NewServer(t.Context(), nil)
+	l.dir, l.monitor = b.state, newMonitor("", nil)
+	defer l.startQuorum()()
 	l.sendKeepalives(time.Millisecond, 7)() // not connected yet
 	if err := l.connect(); err != nil {
 		t.Fatal(err)

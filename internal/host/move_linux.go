@@ -39,6 +39,8 @@ func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Repo
 // run" meanwhile, because the lock keeps the disk busy. The agent exits if it cannot
 // take the lock again.
 func (l *link) moveState(m stateMover, disk string) error {
+	l.quorumDir.Lock() // a write during the move could be lost
+	defer l.quorumDir.Unlock()
 	l.releaseRunLock()
 	cause := m.MoveState(l.dir, disk)
 	if l.fatalErr = m.RecoverState(l.dir); l.fatalErr == nil {

@@ -21,6 +21,7 @@ const systemUsage = `  apply FILE apply a local declaration in JSON or YAML (pre
   reconcile  apply the last declaration from the control plane now, or bootstrap
              a control plane from a bundle (preview with --dry-run)
   briefing   show the result of the last apply for each resource
+  quorum     open encrypted disks with the trust quorum's recovery key
   install-service
              run this program as a systemd service, if no package does
   rollback   roll back a failing agent version (run by the systemd unit)
@@ -30,7 +31,7 @@ const systemUsage = `  apply FILE apply a local declaration in JSON or YAML (pre
 var systemCommands = map[string]func(context.Context, *env) error{
 	"setup": setupCommand, "apply": applyFile, "owned": ownedCommand, "restore": restoreCommand,
 	"adopt": adoptCommand, "reconcile": reconcileCommand, "briefing": briefingCommand,
-	"rollback": rollbackCommand, "install-service": installServiceCommand,
+	"rollback": rollbackCommand, "install-service": installServiceCommand, "quorum": quorumCommand,
 }
 
 func newMachine(log *slog.Logger) system { return linuxSystem{linux.New(log)} }

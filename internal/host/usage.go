@@ -59,6 +59,25 @@ plane is reachable. The service does the same every ten minutes.
 On a machine without a control plane, it bootstraps one from a bundle in the
 package muster-bundle. It is safe to run again, even after an interruption.
 ` + appliedStatuses},
+	"quorum": {"quorum recover | quorum disk-key DEVICE", `Opens encrypted disks with the trust quorum's recovery key. Use "recover" on a member
+whose peers are lost, and "disk-key" for a disk whose node is lost. Add -h to either
+for details.
+`},
+	"quorum recover": {"quorum recover", `Unlocks this node's running agent with the recovery key, without its peers and without
+the control plane. The agent then opens its disks and starts their workloads. It stays
+unlocked until it restarts, and can pass the keys on to a new set of members. Neither
+the recovery key nor the quorum's secret is stored.
+`},
+	"quorum disk-key": {"quorum disk-key DEVICE", `Derives the key of an encrypted disk from the recovery key, and writes it to standard
+output. It works on any machine, needs no agent, and changes nothing:
+
+  muster-host quorum disk-key /dev/sdb --key-file recovery.key |
+    cryptsetup open --key-file - /dev/sdb rescued
+
+It also needs a certificate of the disk's quorum that is no older than the disk's key.
+Every member has one in /var/lib/muster-host/quorum-certificate.json, and the control
+plane prints one with "muster quorum certificate NAME".
+`},
 	"briefing": {"briefing", `Shows the result of the last apply. Each resource is ok (as declared), kept (it
 differs, and was left unchanged), unknown or failed. The overall outcome is the
 worst of these.

@@ -218,6 +218,29 @@ func (h *Driver) Release(p agent.Pool) error {
 	return nil
 }
 
+// ReadFile returns a file in the imported pool, or nil.
+func (h *Driver) ReadFile(name string) []byte {
+	if q := h.importedPool(); q != nil {
+		return q.Files[name]
+	}
+	return nil
+}
+
+// WriteFile replaces a file in the imported pool. Nil data deletes it.
+func (h *Driver) WriteFile(name string, data []byte) error {
+	q := h.importedPool()
+	if q == nil {
+		return errors.New("no pool is imported")
+	}
+	if q.Files == nil {
+		q.Files = map[string][]byte{}
+	}
+	if q.Files[name] = data; data == nil {
+		delete(q.Files, name)
+	}
+	return nil
+}
+
 func (h *Driver) importedPool() *Pool {
 	for i := range h.m.Pools {
 		if h.m.Pools[i].imported {

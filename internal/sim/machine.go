@@ -28,6 +28,8 @@ type Machine struct {
 	MACs         []string     `json:"macs"`           // the first is the admin NIC
 	Disks        []api.Disk   `json:"disks"`
 	Pools        []Pool       `json:"pools,omitempty"`
+	// Volumes holds the headers of the encrypted disks, by disk ID.
+	Volumes map[string]Volume `json:"volumes,omitempty"`
 	// Drift is the error of the hardware clock at power-on.
 	Drift time.Duration `json:"drift,omitempty"`
 
@@ -55,8 +57,17 @@ type Pool struct {
 	Offline    []string          `json:"offline,omitempty"` // identities of the members that are offline
 	Erased     []string          `json:"erased,omitempty"`  // identities of the offline members that were erased
 	Credential *setup.Credential `json:"credential,omitempty"`
+	Files      map[string][]byte `json:"files,omitempty"` // of the agent, by name
 
 	imported bool
+}
+
+// A Volume is the header of an encrypted disk: where its key comes from, and the key's hash.
+type Volume struct {
+	Quorum  string `json:"quorum"`
+	Epoch   uint64 `json:"epoch"`
+	Node    string `json:"node"`
+	KeyHash string `json:"key_hash"`
 }
 
 // ZFS is the implementation that simulated machines and their images claim to have.

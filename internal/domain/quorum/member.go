@@ -79,6 +79,22 @@ func (m *Member) Keys() *Keyring { return m.keys }
 // Certificate returns the newest certificate that the member has seen, or nil.
 func (m *Member) Certificate() *Certificate { return m.committed }
 
+// Expunged reports whether the member knows that it was removed or revoked.
+func (m *Member) Expunged() bool { return m.expunged }
+
+// Knows reports whether id is a member of the committed or the prepared epoch, and not revoked.
+func (m *Member) Knows(id MemberID) bool {
+	return (m.committed != nil && m.committed.Has(id) || m.prepared != nil && m.prepared.Has(id)) && !m.revoked.Has(id)
+}
+
+// WaitsFor reports whether the member lacks a peer's share, or its acknowledgment of a dealt one.
+func (m *Member) WaitsFor(id MemberID) bool {
+	if len(m.unacked) > 0 {
+		return !m.unacked[m.prepared.index(id)].IsZero()
+	}
+	return m.isMember() && m.isLocked() && m.committed.Has(id) && !m.revoked.Has(id) && m.collected[m.committed.index(id)].IsZero()
+}
+
 // Report returns the member's status. Send it to the control plane when it changes, and
 // after connecting.
 func (m *Member) Report() Report {

@@ -3,6 +3,9 @@ package linux
 import (
 	"errors"
 	"fmt"
+	"os"
+	"slices"
+	"strings"
 
 	"muster.internal/api/resource"
 )
@@ -49,6 +52,37 @@ func (m *Machine) DiskKeySources(all []resource.DataDisk) map[string]KeySource {
 		v.file.Close()
 	}
 	return sources
+}
+
+// ReadKeySources returns the ID of the encrypted disk at a path and the sources of its keys, newest
+// first. The disk may belong to another node.
+func ReadKeySources(device string) (disk string, sources []KeySource, err error) {
+	f, err := os.Open(device)
+	if err != nil {
+		return "", nil, err
+	}
+	defer f.Close()
+	err = errors.New("it is not a disk that muster encrypted")
+	for _, at := range []int64{0, luksHeaderSize} {
+		start := make([]byte, 72)
+		_, _ = f.ReadAt(start, at) // an unreadable copy has no label
+		id, labeled := strings.CutPrefix(printableText(start[24:]), luksLabel(""))
+		if !labeled {
+			continue
+		}
+		var h *luksHeader
+		if h, err = readLUKSHeader(f, id); err != nil {
+			continue
+		}
+		for _, slot := range slices.Backward(h.slots()) {
+			sources = append(sources, h.Tokens[slot].KeySource)
+		}
+		if sources == nil {
+			return "", nil, errors.New("its LUKS header has no key that muster created")
+		}
+		return id, sources, nil
+	}
+	return "", nil, err
 }
 
 // findVolume returns the volume of an encrypted disk that is present and formatted, or nil.

@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/egress"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sys/ctxtime"
 
@@ -69,6 +70,7 @@ type Dev struct {
 	control  *control.Control
 	booter   *booter.Booter
 	machines []*machine
+	peers    quorumpeer.Switch
 	demo     *demo             // nil without Config.Demo
 	names    map[string]string // machine name by UUID or MAC address
 	env      string
@@ -166,6 +168,7 @@ func (d *Dev) open(ctx context.Context) error {
 			return fmt.Errorf("machine %s: %w", fresh.Name, err)
 		}
 		name := m.hw.Name
+		m.peers = &d.peers
 		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
 		if m.probe == nil {
 			m.probe = m.probeWorkload

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/sim"
 )
 
@@ -35,6 +36,7 @@ type HallConfig struct {
 // retry as real firmware does, and keep their disks in memory.
 type Hall struct {
 	machines []*machine
+	peers    quorumpeer.Switch
 	cut      context.CancelFunc
 	running  sync.WaitGroup
 }
@@ -43,7 +45,7 @@ type Hall struct {
 func NewHall(cfg HallConfig) *Hall {
 	h := &Hall{cut: func() {}}
 	for n := 1; n <= cfg.Machines; n++ {
-		m := &machine{hw: sim.Hardware(n), log: slog.New(slog.DiscardHandler), emit: func(Event) {}, linked: true, romTimeouts: sim.PXETimeouts}
+		m := &machine{hw: sim.Hardware(n), log: slog.New(slog.DiscardHandler), emit: func(Event) {}, linked: true, peers: &h.peers, romTimeouts: sim.PXETimeouts}
 		m.hw.TrueTime, m.probe = time.Now, m.probeWorkload
 		m.wire = newWire(cfg.Net, cfg.DHCPPort, cfg.TFTPPort, m.hw.Name, cfg.Speed)
 		m.wire.onReply = func() { m.progress.reach(Offered) }

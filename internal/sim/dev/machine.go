@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/busclient"
+	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
@@ -76,6 +77,7 @@ type machine struct {
 	linked   bool
 	probe    func(agent.Target) agent.Probe // see Config.Probe
 	node     *sim.Node
+	peers    *quorumpeer.Switch // shared by all machines
 	identity credential.Identity
 	rekeyed  setup.Credential // the new credential, after errRekeyed
 	address  string           // valid for this boot only

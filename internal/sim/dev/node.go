@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sys/ctxtime"
 
 	"muster.internal/api"
 )
@@ -38,6 +39,7 @@ type nodeTransport struct {
 	journal    *journal
 	logs       *logstream.Server
 	erasures   *erasejob.Runner
+	quorum     *diskLock
 	polling    atomic.Pointer[client.Client] // certClient as of the last poll, for erasures
 }
 
@@ -64,7 +66,9 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	n.journal = newJournal(m.node.Facts.Hostname)
 	n.logs = logstream.NewServer(ctx, n.journal.sources)
 	n.erasures = erasejob.NewRunner(ctx, erasingMachine{n}, eraseStep)
+	n.quorum = m.startQuorum(ctx, n.Log)
 	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
+	n.quorum.Close()
 	n.erasures.Close()
 	n.logs.Close()
 	if n.certClient != nil {
@@ -79,6 +83,11 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	l.transport.logs.SetDeclaration(d)
 	l.transport.erasures.SetDeclaration(d)
+	end, err := l.transport.quorum.beginApply(d, trigger)
+	defer end()
+	if err != nil {
+		return resource.Report{}, err
+	}
 	r, err := l.Session.Apply(d, trigger)
 	l.transport.journal.recordApply(d, r)
 	if err == nil && r.Summary() != "" {
@@ -144,7 +153,7 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		a := out.(*api.LinkResponse)
 		v.Load, v.Erasing = n.simulateLoad(), n.erasures.Erasing()
 		n.m.progress.reach(Polling)
-		*a, err = n.certClient.LinkNext(n.ctx, v)
+		*a, err = n.poll(v)
 		n.logs.Start(*a, n.cred, n.certClient)
 		n.polling.Store(n.certClient)
 		n.erasures.Start(a.Erasures, n.certClient)
@@ -275,7 +284,7 @@ func (n *nodeTransport) Node() string { return n.m.identity.NodeID() }
 // DeleteIdentity implements sim.Transport.
 func (n *nodeTransport) DeleteIdentity() error {
 	n.m.identity, n.m.node = credential.Identity{}, nil
-	return nil
+	return n.quorum.Leave()
 }
 
 // Reboot implements sim.Transport.
@@ -285,7 +294,10 @@ func (n *nodeTransport) Reboot() error {
 }
 
 // Sleep implements sim.Transport.
-func (n *nodeTransport) Sleep(d time.Duration) error { return n.Pause(d) }
+func (n *nodeTransport) Sleep(d time.Duration) error {
+	_, err := n.quorum.interruptible(n.ctx, func(ctx context.Context) error { return ctxtime.Sleep(ctx, d) })
+	return err
+}
 
 // Moment implements sim.Transport.
 func (n *nodeTransport) Moment() agent.Moment {

@@ -1,0 +1,63 @@
+package quorumpeer
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+
+	"muster.internal/internal/domain/quorum"
+)
+
+// protocol names the framing in TLS's protocol negotiation (RFC 7301).
+const protocol = "muster-quorum/1"
+
+// An identity is a member's key pair. Its certificate only carries the key and the node's ID. Nobody
+// checks its issuer or its dates, so members recognize each other after any time without power.
+type identity struct {
+	id          quorum.MemberID
+	public      ed25519.PublicKey
+	certificate tls.Certificate
+}
+
+func newIdentity(node string, seed []byte) (*identity, error) {
+	if node == "" || len(seed) != ed25519.SeedSize {
+		return nil, errors.New("a member needs a node ID and a key")
+	}
+	key := ed25519.NewKeyFromSeed(seed)
+	public, template := key.Public().(ed25519.PublicKey), &x509.Certificate{Subject: pkix.Name{CommonName: node}}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
+	if err != nil {
+		return nil, err
+	}
+	return &identity{quorum.NewMemberID(node, public), public, tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}}, nil
+}
+
+// tlsConfig accepts only the peer want, or if that is empty, anyone who proves an identity.
+func (i *identity) tlsConfig(want quorum.MemberID) *tls.Config {
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, NextProtos: []string{protocol}, SessionTicketsDisabled: true,
+		Certificates: []tls.Certificate{i.certificate}, ClientAuth: tls.RequireAnyClientCert,
+		InsecureSkipVerify: true, // VerifyConnection replaces the check of the chain
+		VerifyConnection: func(s tls.ConnectionState) error {
+			if id := peerID(s); id == "" || want != "" && id != want {
+				return errors.New("something other than this member answers there")
+			}
+			return nil
+		},
+	}
+}
+
+// peerID returns "" if the peer has no Ed25519 key.
+func peerID(s tls.ConnectionState) quorum.MemberID {
+	if len(s.PeerCertificates) != 1 {
+		return ""
+	}
+	key, ok := s.PeerCertificates[0].PublicKey.(ed25519.PublicKey)
+	if !ok {
+		return ""
+	}
+	return quorum.NewMemberID(s.PeerCertificates[0].Subject.CommonName, key)
+}

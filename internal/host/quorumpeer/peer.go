@@ -1,0 +1,231 @@
+// Package quorumpeer runs a node's member of the trust quorum. It saves the member's key and
+// state, carries its messages to and from its peers, exchanges reports and instructions with the
+// control plane, and provides the keys of the node's encrypted disks.
+//
+// A [Peer] starts from its saved state, and needs no control plane to unlock. It has no listener
+// unless its node is in a quorum, and no timer while nothing is unanswered.
+// docs/concepts/quorum.md has the protocol and the threat model.
+package quorumpeer
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/quorum"
+)
+
+// tickInterval is how often a member repeats what is unanswered.
+const tickInterval = time.Second
+
+// Config holds what a Peer needs from its node. All fields are required.
+type Config struct {
+	Store   Store
+	Network Network
+	Log     func(text string)
+}
+
+// A Peer is a running member. Its methods are safe for concurrent use.
+type Peer struct {
+	cfg     Config
+	ctx     context.Context
+	stop    context.CancelFunc
+	running sync.WaitGroup
+
+	keys        atomic.Pointer[Keys]
+	keysChanged chan struct{}
+	tickNow     chan struct{}
+	reportNow   chan struct{}
+	exchanging  sync.Mutex // keeps reports and assignments in order
+
+	mu        sync.Mutex
+	loaded    bool
+	record    record
+	self      *identity      // nil until the control plane asks for a report
+	member    *quorum.Member // nil until the first instruction
+	unsaved   bool           // the member must not be used until record is saved
+	published *quorum.Certificate
+	proposed  []quorum.MemberID // of the epoch that is being prepared
+	problems  problems
+	logged    string // the problem that was logged last
+
+	listener net.Listener
+	remotes  map[quorum.MemberID]*remote
+	gate     gate
+
+	control  ControlPlane // nil while the node has no link
+	version  string       // of the last assignment
+	disks    []api.QuorumDisk
+	reported []byte // the last report that the control plane accepted
+}
+
+// problems holds what is wrong with a member, the most serious first.
+type problems struct{ store, assignment, listen, protocol error }
+
+// Start loads the saved state and runs the member until ctx is done or Close is called.
+func Start(ctx context.Context, cfg Config) *Peer {
+	p := &Peer{cfg: cfg, remotes: map[quorum.MemberID]*remote{}, keysChanged: make(chan struct{}, 1), tickNow: make(chan struct{}, 1), reportNow: make(chan struct{}, 1)}
+	p.ctx, p.stop = context.WithCancel(ctx)
+	p.keys.Store(&Keys{err: errNoQuorum})
+	busy := p.tick() // a standalone member has its keys before the first apply
+	p.running.Go(func() { p.tickWhileBusy(busy) })
+	p.running.Go(p.reportChanges)
+	return p
+}
+
+// Close stops the member and waits for it. Open disks stay open.
+func (p *Peer) Close() {
+	p.stop()
+	p.mu.Lock()
+	p.disconnect()
+	p.mu.Unlock()
+	p.running.Wait()
+}
+
+// Leave deletes the member's key and share, because its node was expunged or retired. If that
+// fails, the keys are withdrawn all the same, and the deletion is retried.
+func (p *Peer) Leave() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer p.publish()
+	if p.loaded && p.self == nil && !p.unsaved {
+		return nil
+	}
+	p.reset(record{}, nil)
+	p.loaded, p.unsaved, p.control = true, true, nil
+	p.save()
+	return p.problems.store
+}
+
+func (p *Peer) tickWhileBusy(busy bool) {
+	for {
+		var due <-chan time.Time
+		if busy {
+			due = time.After(tickInterval)
+		}
+		select {
+		case <-due:
+		case <-p.tickNow:
+		case <-p.ctx.Done():
+			return
+		}
+		busy = p.tick()
+	}
+}
+
+// tick repeats whatever has failed or is unanswered, and reports whether there was anything.
+func (p *Peer) tick() (busy bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer p.publish()
+	if !p.load() || !p.save() {
+		return true
+	}
+	p.updateListener()
+	if p.member != nil {
+		out := p.member.Tick()
+		p.apply(out)
+		busy = len(out.Send) > 0
+	}
+	return busy || p.unsaved || p.problems.listen != nil
+}
+
+// reset replaces the member's identity and state.
+func (p *Peer) reset(r record, self *identity) {
+	p.disconnect()
+	p.record, p.self, p.member, p.proposed, p.version, p.problems = r, self, nil, nil, "", problems{}
+}
+
+func newMember(r record, self *identity) (*quorum.Member, error) {
+	if len(r.SigningKey) != ed25519.PublicKeySize {
+		return nil, errors.New("the control plane's signing key is not an Ed25519 key")
+	}
+	verify := func(statement, signature []byte) bool { return ed25519.Verify(r.SigningKey, statement, signature) }
+	return quorum.NewMember(quorum.Options{Quorum: r.Quorum, ID: self.id, Verify: verify, Rand: rand.Reader, Encrypt: encrypt}, r.State)
+}
+
+// apply carries out a step of the member.
+func (p *Peer) apply(out quorum.Output) {
+	if !out.Save.IsZero() {
+		p.record.State, p.unsaved, p.problems.protocol = out.Save.Reveal(), true, nil
+		notify(p.tickNow)
+	}
+	if out.Err != nil {
+		p.problems.protocol = out.Err
+	}
+	if !p.save() {
+		return // the peers repeat their messages
+	}
+	for _, e := range out.Send {
+		p.send(e)
+	}
+}
+
+// isUsable reports whether the member may take a step.
+func (p *Peer) isUsable() bool { return p.member != nil && !p.unsaved }
+
+// isMember reports whether the newest certificate lists this member.
+func (p *Peer) isMember() bool {
+	return p.member != nil && p.member.Certificate() != nil && !p.member.Expunged() && p.member.Certificate().Has(p.self.id)
+}
+
+// knows reports whether id is a present or a proposed member. Anyone else is a stranger.
+func (p *Peer) knows(id quorum.MemberID) bool {
+	return p.member != nil && (p.member.Knows(id) || slices.Contains(p.proposed, id))
+}
+
+// publish makes the effects of a step visible to the disk driver, the log and the control plane.
+func (p *Peer) publish() {
+	if keys, old := p.currentKeys(), p.keys.Load(); keys.String() != old.String() {
+		p.keys.Store(keys)
+		p.cfg.Log(keys.String())
+		notify(p.keysChanged)
+	}
+	if problem := p.problem(); problem != p.logged {
+		if p.logged = problem; problem != "" {
+			p.cfg.Log("trust quorum: " + problem)
+		}
+	}
+	if p.self != nil {
+		notify(p.reportNow)
+	}
+}
+
+// problem describes what keeps the member from working, or returns "".
+func (p *Peer) problem() string {
+	if err := cmp.Or(p.problems.store, p.problems.assignment, p.problems.listen, p.problems.protocol); err != nil {
+		return err.Error()
+	}
+	if p.member == nil {
+		return ""
+	}
+	var unreachable []quorum.MemberID
+	for _, id := range slices.Sorted(maps.Keys(p.remotes)) {
+		if p.remotes[id].err != nil && p.member.WaitsFor(id) {
+			unreachable = append(unreachable, id)
+		}
+	}
+	if len(unreachable) == 0 {
+		return ""
+	}
+	first := unreachable[0]
+	return fmt.Sprintf("cannot reach %s; node %s: %v; check that it is running, and that no firewall blocks the port", api.Count(len(unreachable), "member"), first.Node(), p.remotes[first].err)
+}
+
+// notify signals c unless a signal is already pending.
+func notify(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

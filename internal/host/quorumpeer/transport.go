@@ -1,0 +1,408 @@
+package quorumpeer
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"muster.internal/internal/domain/quorum"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// A connection carries frames: a big-endian 32-bit length and that many bytes. The first is the
+// dialer's hello. The others are messages of the protocol, in both directions, so a pair of members
+// works as long as one can reach the other.
+
+const (
+	handshakeTimeout = 5 * time.Second  // also the lifetime of a stranger's connection
+	idleTimeout      = 10 * time.Second // also detects a peer that lost power
+	addressDelay     = 250 * time.Millisecond
+	maxHello         = 1 << 10
+	queueLength      = 16 // messages; the protocol repeats those that are dropped
+
+	// Limits of the delay between attempts to reach a peer. One that returns makes contact itself.
+	maxUrgentDelay = 4 * time.Second
+	maxDialDelay   = time.Minute
+)
+
+type hello struct {
+	Port uint16 `json:"port,omitempty"` // of the dialer's listener
+	// Secret is that of the committed epoch. Only the member's own key may send it; see Recover.
+	Secret []byte `json:"secret,omitempty"`
+}
+
+// A remote is this member's contact with a peer.
+type remote struct {
+	inbound, outbound *connection
+	current           *connection        // the one that was heard from last
+	queue             chan quorum.Secret // of the connection that is being dialed, or nil
+	err               error              // of the last attempt
+	delay             time.Duration
+	dialAt            time.Time
+}
+
+type connection struct {
+	peer  quorum.MemberID
+	raw   net.Conn // closing it never blocks, unlike closing tls
+	tls   *tls.Conn
+	queue chan quorum.Secret
+	// These are for inbound connections.
+	address  netip.AddrPort // of the peer's listener
+	stranger bool
+}
+
+func (c *connection) close() {
+	if c != nil {
+		c.raw.Close()
+	}
+}
+
+func writeFrame(w io.Writer, data []byte) error {
+	_, err := w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(data))), data...))
+	return err
+}
+
+func readFrame(r io.Reader, limit uint32) ([]byte, error) {
+	var size uint32
+	if err := binary.Read(r, binary.BigEndian, &size); err != nil {
+		return nil, err
+	}
+	if size > limit {
+		return nil, fmt.Errorf("a message has %d bytes, and the limit is %d", size, limit)
+	}
+	data, err := io.ReadAll(io.LimitReader(r, int64(size))) // allocates only for bytes that arrive
+	if err == nil && len(data) < int(size) {
+		err = io.ErrUnexpectedEOF
+	}
+	return data, err
+}
+
+// updateListener listens exactly while the node is a present or a proposed member.
+func (p *Peer) updateListener() {
+	p.problems.listen = nil
+	if p.member == nil || p.member.Expunged() || !p.knows(p.self.id) || p.ctx.Err() != nil {
+		p.disconnect()
+		return
+	}
+	for id, r := range p.remotes {
+		if !p.knows(id) && r.inbound == nil && r.outbound == nil && r.queue == nil {
+			delete(p.remotes, id)
+		}
+	}
+	if p.listener != nil {
+		return
+	}
+	l, err := p.cfg.Network.Listen()
+	if err != nil {
+		p.problems.listen = err
+		return
+	}
+	p.listener = l
+	p.running.Go(func() { p.accept(l) })
+	if address := l.Addr().String(); address != p.record.Listening {
+		p.record.Listening, p.unsaved = address, true
+		p.save()
+	}
+}
+
+func (p *Peer) disconnect() {
+	if p.listener != nil {
+		p.listener.Close()
+		p.listener = nil
+	}
+	p.gate.closeAll()
+	for _, r := range p.remotes {
+		r.inbound.close()
+		r.outbound.close()
+	}
+	clear(p.remotes)
+}
+
+func (p *Peer) accept(l net.Listener) {
+	for {
+		raw, err := l.Accept()
+		if err != nil {
+			if errors.Is(err, net.ErrClosed) || ctxtime.Sleep(p.ctx, tickInterval) != nil {
+				return
+			}
+			continue
+		}
+		from, _ := netip.ParseAddrPort(raw.RemoteAddr().String())
+		v := visitor{conn: raw, from: from.Addr().Unmap()}
+		p.mu.Lock()
+		v.stranger = !p.isPeerAddress(v.from)
+		if self := p.self; p.listener == l && p.gate.admit(v, time.Now()) {
+			p.running.Go(func() { p.serveInbound(self, v) })
+		} else {
+			raw.Close()
+		}
+		p.mu.Unlock()
+	}
+}
+
+// addressesOf returns a peer's addresses, the likeliest first.
+func (p *Peer) addressesOf(id quorum.MemberID) []string {
+	if seen := p.record.Seen[id]; seen != "" && !slices.Contains(p.record.Peers[id], seen) {
+		return append([]string{seen}, p.record.Peers[id]...)
+	}
+	return p.record.Peers[id]
+}
+
+// isPeerAddress includes the address from which Recover connects.
+func (p *Peer) isPeerAddress(ip netip.Addr) bool {
+	matches := func(address string) bool {
+		a, _ := netip.ParseAddrPort(address)
+		return a.Addr().Unmap() == ip
+	}
+	for id := range p.record.Peers {
+		if slices.ContainsFunc(p.record.Peers[id], matches) {
+			return true
+		}
+	}
+	for _, address := range p.record.Seen {
+		if matches(address) {
+			return true
+		}
+	}
+	return matches(localAddress(p.record.Listening))
+}
+
+func (p *Peer) serveInbound(self *identity, v visitor) {
+	defer func() {
+		v.conn.Close()
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.gate.release(v.conn)
+	}()
+	c := &connection{raw: v.conn, tls: tls.Server(v.conn, self.tlsConfig("")), queue: make(chan quorum.Secret, queueLength), stranger: true}
+	c.raw.SetDeadline(time.Now().Add(handshakeTimeout))
+	var h hello
+	if data, err := readFrame(c.tls, maxHello); err != nil || json.Unmarshal(data, &h) != nil {
+		return
+	}
+	if c.peer = peerID(c.tls.ConnectionState()); c.peer == self.id {
+		writeFrame(c.tls, []byte(p.recover(h.Secret))) // Recover reports a missing answer
+		return
+	}
+	c.address = netip.AddrPortFrom(v.from, h.Port)
+	p.serve(self, c)
+}
+
+// serve passes messages over a connection until it fails or is idle.
+func (p *Peer) serve(self *identity, c *connection) {
+	ctx, cancel := context.WithCancel(p.ctx)
+	defer cancel()
+	context.AfterFunc(ctx, c.close)
+	p.running.Go(func() {
+		defer cancel()
+		for {
+			select {
+			case data := <-c.queue:
+				if writeFrame(c.tls, data.Reveal()) != nil {
+					return
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	for count := 0; ; count++ {
+		data, err := readFrame(c.tls, quorum.MaxMessageSize)
+		if err != nil || !p.receive(self, c, data) || c.stranger && count >= maxStrangerMessages {
+			break
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if r := p.remotes[c.peer]; r != nil {
+		for _, slot := range []**connection{&r.inbound, &r.outbound, &r.current} {
+			if *slot == c {
+				*slot = nil
+			}
+		}
+	}
+}
+
+// receive hands a message to the member, and reports whether the connection may stay open.
+func (p *Peer) receive(self *identity, c *connection, data []byte) (ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.self != self || !p.isUsable() {
+		return false
+	}
+	out := p.member.Receive(c.peer, data)
+	// The message may have been the certificate that makes its sender a member.
+	if p.knows(c.peer) {
+		p.heardFrom(c)
+		p.apply(out)
+		p.publish()
+		return true
+	}
+	// A stranger must not be able to fill the log or the status, or to make this member dial.
+	replies, ok := out.Send, out.Err == nil
+	out.Send, out.Err = nil, nil
+	if p.apply(out); !out.Save.IsZero() {
+		p.publish()
+	}
+	for _, e := range replies {
+		if e.To == c.peer && !p.unsaved {
+			enqueue(c.queue, e.Data)
+		}
+	}
+	return ok
+}
+
+// heardFrom makes c the way to a member, and learns the member's address from it.
+func (p *Peer) heardFrom(c *connection) {
+	r := p.remote(c.peer)
+	r.current, r.err, r.delay, r.dialAt = c, nil, 0, time.Time{}
+	c.raw.SetDeadline(time.Now().Add(idleTimeout))
+	if !c.stranger {
+		return
+	}
+	p.gate.release(c.raw)
+	r.inbound.close()
+	r.inbound, c.stranger = c, false
+	if p.member.WaitsFor(c.peer) {
+		notify(p.tickNow)
+	}
+	if address := c.address.String(); c.address.Port() != 0 && !slices.Contains(p.addressesOf(c.peer), address) {
+		if p.record.Seen == nil {
+			p.record.Seen = map[quorum.MemberID]string{}
+		}
+		p.record.Seen[c.peer], p.unsaved = address, true
+	}
+}
+
+func (p *Peer) remote(id quorum.MemberID) *remote {
+	if p.remotes[id] == nil {
+		p.remotes[id] = &remote{}
+	}
+	return p.remotes[id]
+}
+
+func enqueue(queue chan quorum.Secret, data quorum.Secret) {
+	select {
+	case queue <- data:
+	default:
+	}
+}
+
+// send never blocks, and may drop the message.
+func (p *Peer) send(e quorum.Envelope) {
+	switch r := p.remote(e.To); {
+	case r.current != nil:
+		enqueue(r.current.queue, e.Data)
+	case r.queue != nil:
+		enqueue(r.queue, e.Data)
+	case !time.Now().Before(r.dialAt) && p.ctx.Err() == nil:
+		r.queue = make(chan quorum.Secret, queueLength)
+		r.queue <- e.Data
+		self, addresses := p.self, p.addressesOf(e.To)
+		var h hello
+		if p.listener != nil {
+			own, _ := netip.ParseAddrPort(p.record.Listening)
+			h.Port = own.Port()
+		}
+		p.running.Go(func() {
+			c, err := dial(p.ctx, p.cfg.Network, self, e.To, addresses, h)
+			if p.dialed(e.To, r, c, err) {
+				p.serve(self, c)
+			}
+		})
+	}
+}
+
+// dialed records the result of a dial, and reports whether c is now in use.
+func (p *Peer) dialed(id quorum.MemberID, r *remote, c *connection, err error) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	queue := r.queue
+	if r.queue = nil; p.remotes[id] != r || p.ctx.Err() != nil {
+		c.close()
+		return false
+	}
+	defer p.publish()
+	if err == nil {
+		r.outbound.close()
+		r.outbound, r.current, r.err, c.queue = c, c, nil, queue
+		c.raw.SetDeadline(time.Now().Add(idleTimeout))
+		return true
+	}
+	if r.current == nil {
+		limit := maxDialDelay
+		if p.member.WaitsFor(id) {
+			limit = maxUrgentDelay
+		}
+		r.err, r.dialAt, r.delay = err, time.Now().Add(r.delay), min(max(2*r.delay, tickInterval/2), limit)
+	}
+	return false
+}
+
+// dial tries the addresses in order without waiting for the earlier ones to fail, and greets the
+// first at which the member answers. The error is that of the first address.
+func dial(ctx context.Context, network Network, self *identity, id quorum.MemberID, addresses []string, h hello) (winner *connection, err error) {
+	if len(addresses) == 0 {
+		return nil, errors.New("its address is unknown")
+	}
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	errs, results := make([]error, len(addresses)), make(chan *connection)
+	for i, address := range addresses {
+		go func() {
+			var c *connection
+			if i == 0 || ctxtime.Sleep(ctx, time.Duration(i)*addressDelay) == nil {
+				c, errs[i] = handshake(ctx, network, self, id, address)
+			}
+			results <- c
+		}()
+	}
+	for range addresses {
+		if c := <-results; winner != nil {
+			c.close()
+		} else if winner = c; c != nil {
+			cancel()
+		}
+	}
+	if winner == nil {
+		return nil, fmt.Errorf("%s: %w", addresses[0], rootCause(errs[0]))
+	}
+	winner.raw.SetDeadline(time.Now().Add(handshakeTimeout))
+	if err := writeFrame(winner.tls, mustMarshal(h)); err != nil {
+		winner.close()
+		return nil, rootCause(err)
+	}
+	return winner, nil
+}
+
+func handshake(ctx context.Context, network Network, self *identity, id quorum.MemberID, address string) (*connection, error) {
+	raw, err := network.Dial(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	c := &connection{peer: id, raw: raw, tls: tls.Client(raw, self.tlsConfig(id))}
+	if err := c.tls.HandshakeContext(ctx); err != nil {
+		raw.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// rootCause leaves out the local port, which differs in each attempt.
+func rootCause(err error) error {
+	if errors.Is(err, context.DeadlineExceeded) {
+		return errors.New("no answer")
+	}
+	for errors.Unwrap(err) != nil {
+		err = errors.Unwrap(err)
+	}
+	return err
+}
