@@ -76,7 +76,7 @@ output. It works on any machine, needs no agent, and changes nothing:
 
 It also needs a certificate of the disk's quorum that is no older than the disk's key.
 Every member has one in /var/lib/muster-host/quorum-certificate.json, and the control
-plane prints one with "muster quorum certificate NAME".
+plane prints one with "muster quorum export NAME".
 `},
 	"briefing": {"briefing", `Shows the result of the last apply. Each resource is ok (as declared), kept (it
 differs, and was left unchanged), unknown or failed. The overall outcome is the
