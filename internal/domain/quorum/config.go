@@ -1,9 +1,10 @@
 // Package quorum is the trust quorum protocol: a group of nodes shares a secret so that
-// any K of them can derive their disk keys, and fewer cannot. No program uses it yet.
+// any K of them can derive their disk keys, and fewer cannot.
 //
 // [Member] is the state machine of a node. [Group] holds the control plane's decisions,
 // which involve no secret and no share. The caller supplies storage, transport, time,
-// randomness and signatures. docs/concepts/quorum.md has the threat model.
+// randomness and signatures. Package quorumpeer runs a Member on a node, and package
+// membership decides when a Group changes. docs/concepts/quorum.md has the threat model.
 package quorum
 
 import (
