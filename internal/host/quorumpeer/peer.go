@@ -211,7 +211,8 @@ func (p *Peer) problem() string {
 	}
 	var unreachable []quorum.MemberID
 	for _, id := range slices.Sorted(maps.Keys(p.remotes)) {
-		if p.remotes[id].err != nil && p.member.WaitsFor(id) {
+		// The first attempts often fail, because the peer is starting too.
+		if r := p.remotes[id]; r.err != nil && r.delay >= maxUrgentDelay && p.member.WaitsFor(id) {
 			unreachable = append(unreachable, id)
 		}
 	}
