@@ -119,6 +119,7 @@ const (
 	RefRollout      RefKind = "rollout"
 	RefBooter       RefKind = "booter"        // by name
 	RefWebhook      RefKind = "webhook"       // by name
+	RefQuorum       RefKind = "quorum"        // by name
 	RefBootRecord   RefKind = "boot_record"   // by MAC address
 	RefBootPolicy   RefKind = "boot_policy"   // has no ID
 	RefControlPlane RefKind = "control_plane" // the answering replica; has no ID
@@ -144,6 +145,9 @@ const (
 	AttentionBelowMinimum       AttentionKind = "below_minimum"
 	AttentionPoolUnhealthy      AttentionKind = "pool_unhealthy"
 	AttentionDiskMissing        AttentionKind = "disk_missing"
+	AttentionDisksLocked        AttentionKind = "disks_locked"
+	AttentionQuorumAtRisk       AttentionKind = "quorum_at_risk"
+	AttentionQuorumWaiting      AttentionKind = "quorum_waiting"
 	AttentionRolloutHalted      AttentionKind = "rollout_halted"
 	AttentionBooterDown         AttentionKind = "booter_down"
 	AttentionNodeDisconnected   AttentionKind = "node_disconnected"
@@ -171,17 +175,18 @@ const (
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting,
-	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown,
+	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
-	AttentionPlanningStopped, AttentionPlanRefused, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
+	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting,
 }
 
 // Severity returns the severity of the items of this kind.
 func (k AttentionKind) Severity() Severity {
 	switch k {
-	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown:
+	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDisksLocked, AttentionQuorumAtRisk,
+		AttentionRolloutHalted, AttentionBooterDown:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting:
 		return SeverityInfo

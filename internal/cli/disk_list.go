@@ -113,6 +113,9 @@ func (a *app) formatDiskState(d api.NodeDisk) string {
 	if d.MissingSince != nil {
 		return a.colorize(yellow, "missing since "+a.relativeTime(d.MissingSince))
 	}
+	if d.Encrypted {
+		return sanitize(string(d.State)) + " (encrypted)"
+	}
 	return sanitize(string(d.State))
 }
 

@@ -58,6 +58,9 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 	if d.DeliveryFailure != nil {
 		a.warn(w, "%s", sanitize(explain.DeliveryFailure(*d.DeliveryFailure)))
 	}
+	if q := d.Quorum; q != nil {
+		fmt.Fprintln(w, sanitize(strings.TrimSuffix(fmt.Sprintf("%s: %s; %s", strings.TrimSpace("quorum "+q.Quorum), q.State, q.Detail), "; ")))
+	}
 	a.printNodeClaims(w, d)
 	a.printTombstone(w, d.Expunged)
 	a.printExpungeSteps(w, d.ExpungeSteps)

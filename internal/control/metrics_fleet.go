@@ -35,6 +35,9 @@ var (
 	moduleDesired = metrics.Gauge("muster_module_desired_placements", "Placements that a module asks for.", "module")
 	moduleMinimum = metrics.Gauge("muster_module_minimum_placements", "Healthy placements that a module needs (place.minimum).", "module")
 
+	quorumsGauge = metrics.Gauge("muster_quorums", "Trust quorums by whether they could lose another member and still unlock disks.", "status")
+	lockedDisks  = metrics.Gauge("muster_quorum_locked_disks", "Encrypted disks of connected nodes that wait for their quorum.")
+
 	budgetLimit       = metrics.Gauge("muster_budget_limit_nodes", "Nodes that the disruption budget allows to be unavailable at once, or 0 if there is no limit.")
 	budgetUnavailable = metrics.Gauge("muster_budget_unavailable_nodes", "Nodes that count against the disruption budget.")
 	plannerEnabled    = metrics.Gauge("muster_planner_enabled", "0 if an operator has stopped planning, and otherwise 1.")
@@ -82,9 +85,31 @@ func (c *Control) collectFleet(s metrics.Scrape) {
 		s.Add(moduleDesired, float64(m.Desired), name)
 		s.Add(moduleMinimum, float64(m.Minimum), name)
 	}
+	addQuorumCounts(s, snapshot.Quorums())
 	s.Add(budgetLimit, float64(budget.Limit))
 	s.Add(budgetUnavailable, float64(len(budget.Unavailable)))
 	s.AddBool(plannerEnabled, fleet.AttentionTotals[string(api.AttentionPlanningStopped)] == 0)
+}
+
+func addQuorumCounts(s metrics.Scrape, all []api.Quorum) {
+	counts, locked := map[string]int{}, 0
+	for i := range all {
+		q, status := &all[i], "healthy"
+		switch {
+		case q.Epoch == 0:
+			status = "forming"
+		case !q.HasMargin():
+			status = "standalone"
+		case q.Margin < 0:
+			status = "below_threshold"
+		case q.Margin == 0:
+			status = "no_margin"
+		}
+		counts[status]++
+		locked += q.LockedDisks()
+	}
+	addCounts(s, quorumsGauge, counts, "forming", "standalone", "healthy", "no_margin", "below_threshold")
+	s.Add(lockedDisks, float64(locked))
 }
 
 // addCounts adds a sample for each state in counts, and a zero for each of the other

@@ -101,7 +101,7 @@ func (s session) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (imp
 	if err != nil {
 		return impact, err
 	}
-	impact.Impacts = planner.RebootImpacts(in, r.NodeIDs)
+	impact.Impacts = append(planner.RebootImpacts(in, r.NodeIDs), planner.QuorumImpacts(in, r.NodeIDs)...)
 	return impact, s.store.ForceReboot(ctx, s.now(), s.by, r, impact)
 }
 

@@ -2,6 +2,7 @@ package control
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -10,6 +11,7 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/membership"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -44,6 +46,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 			}
 		}
 	}
+	addQuorums(&in, &state)
 	if b := state.Blueprint; b != nil {
 		for i := range b.Nodes {
 			for k := range b.Nodes[i].Placements {
@@ -56,6 +59,41 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		}
 	}
 	return in
+}
+
+// addQuorums gives each node of in its trust quorum, with current names and connection states.
+func addQuorums(in *planner.Input, state *planning.FleetState) {
+	policy, full := state.QuorumPolicy, map[string]bool{}
+	for _, stored := range state.Quorums {
+		q := &membership.Quorum{Record: stored.Record, Nodes: slices.Clone(stored.Nodes)}
+		for k := range q.Nodes {
+			i, found := slices.BinarySearchFunc(state.Nodes, q.Nodes[k].ID, func(n planning.FleetNode, id string) int { return strings.Compare(n.ID, id) })
+			if found {
+				q.Nodes[k].Node, in.Nodes[i].Quorum = state.Nodes[i].Node, q
+				if l := q.Nodes[k].Link; l != nil { // the reader's owner updates the original
+					q.Nodes[k].Link = new(*l)
+				}
+			}
+		}
+		full[q.LabelValue] = full[q.LabelValue] || q.IsFull()
+	}
+	for i := range in.Nodes {
+		n, standing := &in.Nodes[i], membership.Candidate
+		if n.Quorum != nil {
+			standing = n.Quorum.Node(n.ID).Standing
+		}
+		switch {
+		case n.Policy == api.PolicyGracefulRemove:
+			if standing.Holds() {
+				n.QuorumWait = "it has not left quorum " + n.Quorum.Name() + ": " + n.Quorum.Wait(policy, n.ID)
+			}
+		case !policy.Enabled || standing == membership.Member || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned:
+		case n.Quorum != nil:
+			n.QuorumWait = "it has not joined quorum " + n.Quorum.Name() + ": " + n.Quorum.Wait(policy, n.ID)
+		default:
+			n.QuorumWait = "it has not joined a quorum: " + membership.Obstacle(policy, &state.Nodes[i].Node, func(value string) bool { return full[value] })
+		}
+	}
 }
 
 // lastContact returns when the node's agent last polled or reported. It ignores a time in
@@ -101,7 +139,7 @@ func plannedDisks(from *planning.FleetNode) []planner.Disk {
 	}
 	all := make([]planner.Disk, len(from.Disks))
 	for i, d := range from.Disks {
-		all[i] = planner.Disk{ID: d.ID, Title: d.Title(), Identity: d.Disk.Identity(), Policy: d.Policy, State: d.State, Labels: d.Labels, SizeMiB: d.Disk.Size >> 20, Member: d.Member, ReplacedBy: d.ReplacedBy}
+		all[i] = planner.Disk{ID: d.ID, Title: d.Title(), Identity: d.Disk.Identity(), Policy: d.Policy, State: d.State, Labels: d.Labels, SizeMiB: d.Disk.Size >> 20, Member: d.Member, Encrypted: d.Encrypted, ReplacedBy: d.ReplacedBy}
 	}
 	return all
 }

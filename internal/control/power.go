@@ -67,7 +67,7 @@ func (s session) RequestPower(ctx context.Context, r api.PowerRequest) (out api.
 			return out, err
 		}
 	}
-	return s.store.RequestPower(ctx, s.now(), s.by, r, func(nodeIDs []string) []api.Impact { return planner.RebootImpacts(in, nodeIDs) })
+	return s.store.RequestPower(ctx, s.now(), s.by, r, s.markConnected, func(nodeIDs []string) []api.Impact { return planner.RebootImpacts(in, nodeIDs) })
 }
 
 // resolveBMC returns address with its host replaced by an IP address that musterd may call.

@@ -546,3 +546,37 @@ func TestQuorumIgnoresFalseClaim(t *testing.T) {
 		t.Errorf("after the claim: %+v", q)
 	}
 }
+
+func TestQuorumLimitsDisruption(t *testing.T) {
+	t.Parallel()
+	r, ctx := newQuorumRack(newTestServer(t, "")), t.Context()
+	m := r.form(3)
+	reboot := func(ids ...string) error {
+		_, err := r.admin.ForceReboot(api.WithDryRun(ctx), api.ForceRebootRequest{NodeIDs: ids})
+		return err
+	}
+	if impacts := api.ImpactsOf(reboot(m[0].node)); len(impacts) > 0 {
+		t.Errorf("one of three has the impacts %v", impacts)
+	}
+	r.wantText(fmt.Sprint(api.ImpactsOf(reboot(m[0].node, m[1].node))), "would have 1 of 3 members available, and needs 2")
+
+	// Even without any module, a drain passes the planner.
+	r.node(m[0])
+	r.switchOff(m[2])
+	r.ok(r.transition(m[0], lifecycle.Quiesce))
+	plan, err := r.admin.Plan(ctx, api.WhatIf{})
+	r.ok(err)
+	if r.wantText(fmt.Sprint(plan), "would have 1/3 members available"); r.node(m[0]).State != api.NodeInService {
+		t.Error("the node was drained")
+	}
+
+	m[1].disks = []api.QuorumDisk{{ID: "d1", Epoch: 9}}
+	r.round()
+	status, err := r.admin.FleetStatus(ctx, api.StatusFilter{})
+	r.ok(err)
+	r.wantText(fmt.Sprint(status.Attention), "margin 0: 2 of 3 members are available")
+	metrics, err := r.admin.Metrics(ctx)
+	r.ok(err)
+	r.wantText(string(metrics), `muster_quorums{status="no_margin"} 1`)
+	r.wantText(string(metrics), "muster_quorum_locked_disks 1")
+}

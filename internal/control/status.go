@@ -108,10 +108,17 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	}
 	in := planInput(state, renderer, now)
 	f.Target, f.Health, f.Nodes = state.Blueprint, planner.Health(in), make(map[string]status.NodeFacts, len(state.Nodes))
+	described := map[string]bool{}
 	for i := range state.Nodes {
 		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
 			f.Health.Nodes[n.ID] = addReports(f.Health.Nodes[n.ID], n, now)
-			f.Nodes[n.ID] = status.NodeFacts{Capacity: nodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure}
+			facts := status.NodeFacts{Capacity: nodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure}
+			if q := in.Nodes[i].Quorum; q == nil {
+				facts.QuorumObstacle = in.Nodes[i].QuorumWait
+			} else if !described[q.Name()] {
+				described[q.Name()], f.Quorums = true, append(f.Quorums, q.Describe(state.QuorumPolicy, nil))
+			}
+			f.Nodes[n.ID] = facts
 		}
 	}
 	f.Budget = planner.DescribeBudget(in)

@@ -127,6 +127,25 @@ groups:
           summary: 'A pool is degraded or a disk is missing ({{ $labels.kind }}: {{ $value }}).'
           description: Run "muster status" to see the nodes.
 
+      # A quorum of three has no margin while one member reboots.
+      - alert: MusterQuorumAtRisk
+        expr: max without (instance) (muster_quorums{status=~"no_margin|below_threshold"}) > 0
+        for: 30m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A trust quorum cannot lose another member ({{ $labels.status }}: {{ $value }}).'
+          description: Encrypted disks may stay locked after a reboot. Run "muster quorum status".
+
+      - alert: MusterDisksLocked
+        expr: max without (instance) (muster_quorum_locked_disks) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Encrypted disks that wait for their trust quorum: {{ $value }}.'
+          description: Their workloads do not run. Run "muster quorum status".
+
       - alert: MusterNodesDisconnected
         expr: max without (instance) (muster_node_links{state="disconnected"}) > 0
         for: 15m

@@ -64,6 +64,9 @@ tests:
       - {series: 'muster_attention_items{instance="a",kind="pool_unhealthy",severity="critical"}', values: 0x40}
       - {series: 'muster_attention_items{instance="a",kind="apply_failed",severity="warning"}', values: 3x40}
       - {series: 'muster_attention_items{instance="a",kind="awaiting_approval",severity="info"}', values: 9x40}
+      - {series: 'muster_quorums{instance="a",status="no_margin"}', values: 1x40}
+      - {series: 'muster_quorums{instance="a",status="healthy"}', values: 3x40}
+      - {series: 'muster_quorum_locked_disks{instance="a"}', values: 2x40}
       - {series: 'muster_node_links{instance="a",state="disconnected"}', values: 2x40}
       - {series: 'muster_node_links{instance="b",state="disconnected"}', values: 2x40}
       - {series: 'muster_node_links{instance="a",state="connected"}', values: 8x40}
@@ -77,6 +80,8 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="MusterModuleBelowMinimum",severity="critical",module="etcd"}'}
           - {value: 1, labels: '{alertname="MusterDatabaseWentBack",severity="critical",kind="recovery_mode"}'}
+          - {value: 1, labels: '{alertname="MusterQuorumAtRisk",severity="critical",status="no_margin"}'}
+          - {value: 1, labels: '{alertname="MusterDisksLocked",severity="critical"}'}
           - {value: 1, labels: '{alertname="MusterStorageAtRisk",severity="critical",kind="disk_missing"}'}
           - {value: 1, labels: '{alertname="MusterFleetNeedsAttention",severity="warning",kind="apply_failed"}'}
           - {value: 1, labels: '{alertname="MusterNodesDisconnected",severity="warning",state="disconnected"}'}

@@ -97,10 +97,15 @@ func diskUse(k api.NodeDisk) value {
 		return value{}
 	case k.Member || k.Replaces != "":
 		return text("Pool")
-	case len(k.Claims) > 0:
-		return text("Placements").withDetail(api.Count(len(k.Claims), "workload claim"))
 	}
-	return text("Placements")
+	use := text("Placements")
+	if k.Encrypted {
+		use = text("Placements, encrypted")
+	}
+	if len(k.Claims) > 0 {
+		return use.withDetail(api.Count(len(k.Claims), "workload claim"))
+	}
+	return use
 }
 
 func diskButtons(r *request, k api.NodeDisk) []button {

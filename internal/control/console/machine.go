@@ -134,6 +134,9 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		}
 		notices = append(notices, n)
 	}
+	if q := node.Quorum; q != nil && q.Detail != "" {
+		notices = append(notices, notice{Tone: warning, Title: "Trust quorum: " + string(q.State), Text: sentence(q.Detail)})
+	}
 	if len(node.ExpungeSteps) > 0 {
 		notices = append(notices, expungeCard(r, node))
 	}

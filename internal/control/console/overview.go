@@ -102,6 +102,8 @@ func objectHref(o api.ObjectRef) string {
 		return href("/rollouts", o.ID)
 	case api.RefWebhook:
 		return href("/webhooks", o.ID)
+	case api.RefQuorum:
+		return quorumLink(o.ID)
 	case api.RefBooter:
 		return "/boot/booters"
 	case api.RefBootRecord:

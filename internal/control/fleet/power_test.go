@@ -43,7 +43,7 @@ func storedBMC(t testing.TB, s *Fleet, uuid string) (b *store.BMC) {
 }
 
 func requestPower(t testing.TB, s *Fleet, r api.PowerRequest) error {
-	return errorOf(s.RequestPower(t.Context(), startTime, ada, r, func([]string) []api.Impact { return nil }))
+	return errorOf(s.RequestPower(t.Context(), startTime, ada, r, nil, func([]string) []api.Impact { return nil }))
 }
 
 func leaseBMCs(t testing.TB, s *Fleet, now time.Time, want int) []nodes.BMCLease {
@@ -250,11 +250,11 @@ func TestPowerOffNeedsDrainOrForce(t *testing.T) {
 
 	off.Force = true
 	impacts := func([]string) []api.Impact { return []api.Impact{{Module: "db"}} }
-	if err := errorOf(s.RequestPower(ctx, startTime, ada, off, impacts)); api.ImpactsOf(err) == nil {
+	if err := errorOf(s.RequestPower(ctx, startTime, ada, off, nil, impacts)); api.ImpactsOf(err) == nil {
 		t.Errorf("unconfirmed impact: %v", err)
 	}
 	off.Confirm = []string{"db"}
-	mustSucceed(t, errorOf(s.RequestPower(ctx, startTime, ada, off, impacts)))
+	mustSucceed(t, errorOf(s.RequestPower(ctx, startTime, ada, off, nil, impacts)))
 	if late := leaseBMCs(t, s, startTime.Add(time.Hour), 1)[0]; late.Run != nil {
 		t.Error("an action started an hour after its request")
 	}

@@ -25,7 +25,7 @@ fleet/nodes fleet/addresses fleet/images fleet/assigned-images fleet/registratio
 expected/list fleet/secrets fleet/own-declarations own-declarations/active own-declarations/unconverted secret-versions/unpinned rollouts/list impact/nodes
 erasures/count serial/count serial/expire log-streams/count log-streams/expire expiry/windows expiry/windows-old traces/most
 fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count recovery/bmcs recovery/close-windows recovery/revoke-tokens
-quorums/open quorums/open-names quorums/restore quorum-members/restore
+quorums/open quorums/open-names quorums/restore quorum-members/restore quorum-members/draining
 webhooks/list webhook-deliveries/page
 `)
 

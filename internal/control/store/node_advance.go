@@ -27,8 +27,11 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 		return nil, err
 	}
 	planned := b != nil
-	if !planned {
-		if planned, err = from.Get(anyDesiredModuleQuery, nil, new(int)); err != nil {
+	for _, q := range []*db.Query{anyDesiredModuleQuery, AnyDrainingMemberQuery} {
+		if planned {
+			break
+		}
+		if planned, err = from.Get(q, nil, new(int)); err != nil {
 			return nil, err
 		}
 	}

@@ -53,6 +53,9 @@ var (
 	quorumNodeQuery  = db.Define("quorum-members/node", SelectQuorumNodes+` WHERE node_id = $1`)
 	standingQuery    = db.Define("quorum-members/standing", `SELECT quorum, standing FROM quorum_members WHERE node_id = $1`)
 	awaitsJoinQuery  = db.Define("quorum-members/awaited", `SELECT 1 FROM nodes WHERE node_id = $1 AND `+AwaitsQuorumSQL)
+	// AnyDrainingMemberQuery finds a drain that needs the planner's consent even if there are no modules.
+	AnyDrainingMemberQuery = db.Define("quorum-members/draining", `
+SELECT 1 FROM quorum_members m WHERE m.standing = 'member' AND (SELECT n.policy FROM nodes n WHERE n.node_id = m.node_id) = 'quiesce' LIMIT 1`)
 
 	restoreQuorumsQuery = db.Define("quorums/restore", `UPDATE quorums SET restored = TRUE, due = TRUE, rev = rev + 1`)
 	clearReportsQuery   = db.Define("quorum-members/restore", `UPDATE quorum_members SET report = ''`)
@@ -154,6 +157,28 @@ func LinkNodes(from db.Querier, all []membership.Node, fill LinkFiller) (err err
 func FindStanding(from db.Querier, nodeID string) (name string, s membership.Standing, err error) {
 	_, err = from.Get(standingQuery, []any{nodeID}, &name, &s)
 	return name, s, err
+}
+
+// FindQuorumImpacts returns the impact of stopping nodes at once on their quorums.
+func FindQuorumImpacts(from db.Querier, nodeIDs []string, fill LinkFiller) (all []api.Impact, err error) {
+	seen := map[string]bool{"": true}
+	for _, id := range nodeIDs {
+		name, _, err := FindStanding(from, id)
+		if err != nil {
+			return nil, err
+		} else if seen[name] {
+			continue
+		}
+		q, err := FindQuorum(from, name)
+		if q == nil {
+			return nil, err
+		}
+		if err := LinkNodes(from, q.Nodes, fill); err != nil {
+			return nil, err
+		}
+		seen[name], all = true, append(all, q.Impacts(nodeIDs)...)
+	}
+	return all, nil
 }
 
 // TouchQuorum has a node's quorum reviewed, and fails a concurrent review that missed this change.

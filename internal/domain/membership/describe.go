@@ -172,9 +172,9 @@ func (q *Quorum) Members(match func(nodeID string) bool) []quorum.MemberID {
 	return slices.DeleteFunc(slices.Concat(q.Committed(), q.proposed()), func(id quorum.MemberID) bool { return !match(id.Node()) })
 }
 
-// Impact returns the harm of stopping nodes at once, or nil if the quorum can still unlock. Drained
+// Impacts returns the harm of stopping nodes at once, or none if the quorum can still unlock. Drained
 // members count as stopped, because they may be switched off without another check.
-func (q *Quorum) Impact(nodeIDs []string) *api.Impact {
+func (q *Quorum) Impacts(nodeIDs []string) []api.Impact {
 	c := q.Group.Committed
 	if q.Closed || c == nil || c.Threshold == 1 {
 		return nil
@@ -192,5 +192,5 @@ func (q *Quorum) Impact(nodeIDs []string) *api.Impact {
 	if o.Interrupted == 0 || o.Available >= o.Minimum {
 		return nil
 	}
-	return &api.Impact{Module: api.QuorumImpactPrefix + q.Name(), Total: len(c.Members), Outage: &o}
+	return []api.Impact{{Module: api.QuorumImpactPrefix + q.Name(), Total: len(c.Members), Outage: &o}}
 }

@@ -10,7 +10,7 @@ import (
 
 // This file is the disruption budget. Every step that stops or restarts a placement by
 // choice asks disruptionBlocker, and every step that takes a whole node out of service
-// asks drainBlocker.
+// asks drainBlocker. A drain, a reboot and an update of the agent also ask quorumBlocker.
 
 // MaxEvidenceAge is how recently an agent must have confirmed a placement's health for
 // the planner to stop another placement on the strength of it.
@@ -101,6 +101,9 @@ func (p *plan) markDown(n *node, at int) {
 func (p *plan) disruptionBlocker(k *moduleState, n *node, at ...int) string {
 	if k.desired == nil || n.isForced() || !slices.ContainsFunc(at, n.isServing) {
 		return ""
+	}
+	if reason := p.agentRestartBlocker(k, n); reason != "" {
+		return reason
 	}
 	if least := k.desired.Minimum(); least > 0 {
 		switch have, reason := p.countOthers(k, n, at, least); {
@@ -243,7 +246,9 @@ func (p *plan) countUnavailable() {
 		case api.PolicyQuiesce:
 			unavailable = unavailable || n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Held && pl.Since > 0 })
 		case api.PolicyGracefulRemove:
-			unavailable = n.now.State == api.NodeQuiesced || n.isReachable() && p.isBeingEmptied(n)
+			// An empty node that waits for its quorum must not hold up the removals that it waits for.
+			waits := n.in.QuorumWait != "" && !slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return !pl.Gone() })
+			unavailable = n.now.State == api.NodeQuiesced && !waits || n.isReachable() && p.isBeingEmptied(n)
 		}
 		if unavailable {
 			p.markUnavailable(n)
@@ -295,11 +300,19 @@ func (p *plan) drainBlocker(n *node) string {
 	return ""
 }
 
+// stopBlocker returns why node n may not be drained now, after which it may be switched off, or "".
+func (p *plan) stopBlocker(n *node) string {
+	if reason := p.drainBlocker(n); reason != "" {
+		return reason
+	}
+	return p.quorumBlocker(n, nil)
+}
+
 // nodeBlocker returns why node i may not be rebooted now, or "". Replicas that move off
 // the node first are checked when they move.
 func (p *plan) nodeBlocker(i int) string {
 	n := &p.nodes[i]
-	if reason := p.drainBlocker(n); reason != "" {
+	if reason := p.stopBlocker(n); reason != "" {
 		return reason
 	}
 	_, reason := p.firstBlocker(n, n.selectPlacements(func(pl *api.BlueprintPlacement) bool {

@@ -45,7 +45,7 @@ func (p *plan) stopPlacements(n *node) bool {
 	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
 		return pl.Kind != api.PlacementBase && pl.Declared() && pl.State != api.PlacementMoving
 	})
-	if reason := p.drainBlocker(n); reason != "" && (len(stopping) > 0 || n.in.State != api.NodeQuiesced) {
+	if reason := p.stopBlocker(n); reason != "" && (len(stopping) > 0 || n.in.State != api.NodeQuiesced) {
 		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s", n.title(), reason)
 		return false
 	}
@@ -107,6 +107,10 @@ func (p *plan) removeNode(i int) {
 	}
 	if left != "" {
 		stays("waiting for the agent to remove %s", left)
+		return
+	}
+	if reason := p.quorumWait(n, true); reason != "" {
+		stays("%s", reason)
 		return
 	}
 	n.now.State, n.changed = api.NodeDecommissioned, true

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/membership"
 )
 
 // An Input holds everything that a plan depends on.
@@ -68,6 +69,11 @@ type Node struct {
 	// Unfenced means that the node is expunged, with no evidence yet that its work has stopped.
 	Unfenced bool
 
+	// Quorum is the trust quorum to which the node is assigned, or nil. It must not be modified.
+	Quorum *membership.Quorum
+	// QuorumWait is set while the node has yet to join a quorum, or to leave it for its removal.
+	QuorumWait string
+
 	Boot Boot
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.
@@ -78,14 +84,15 @@ type Node struct {
 
 // A Disk is an adopted disk.
 type Disk struct {
-	ID       string
-	Identity string // hardware identity by which the agent finds the disk
-	Title    string // display name; defaults to ID
-	Policy   api.DiskPolicy
-	State    api.DiskState
-	Labels   map[string]string
-	SizeMiB  int64
-	Member   bool // in the node's storage pool, so not available to placements
+	ID        string
+	Identity  string // hardware identity by which the agent finds the disk
+	Title     string // display name; defaults to ID
+	Policy    api.DiskPolicy
+	State     api.DiskState
+	Labels    map[string]string
+	SizeMiB   int64
+	Member    bool // in the node's storage pool, so not available to placements
+	Encrypted bool
 	// ReplacedBy is the ID of the disk that replaces this one in the pool.
 	ReplacedBy string
 	Claims     []string // external schedulers that hold a workload claim on the disk

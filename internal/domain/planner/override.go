@@ -56,7 +56,7 @@ func ForcedRolloutImpacts(in Input, r api.Rollout) []api.Impact {
 				remaining = append(remaining, n.ID)
 			}
 		}
-		return RebootImpacts(in, remaining)
+		return append(RebootImpacts(in, remaining), QuorumImpacts(in, remaining)...)
 	}
 	pending := map[string]bool{}
 	for _, pl := range DescribeRollout(in, r).Placements {

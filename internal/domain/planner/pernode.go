@@ -265,7 +265,10 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		p.reportRefusal(at, "cannot place %s on %s: node is %s", k.name, n.title(), reason)
 		return
 	}
-	if reason := p.newPlacementWait(k, n); reason != "" {
+	if reason = p.newPlacementWait(k, n); reason == "" && !k.isForced() {
+		reason = p.agentRestartBlocker(k, n)
+	}
+	if reason != "" {
 		if n.isReachable() {
 			k.unplaced++
 		} else {
@@ -282,7 +285,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	if disk != "" {
 		where += ", disk " + n.diskTitle(disk)
 	}
-	p.reportDone(n.subjectOf(pl), "%s is scheduled on %s: %s runs %s", pl.Name, where, k.name, describePlacement(m))
+	p.reportDone(n.subjectOf(pl), "%s is scheduled on %s: %s runs %s%s", pl.Name, where, k.name, describePlacement(m), n.encryptionNote(pl))
 }
 
 // activateNodes puts nodes in service once all their base modules are up, and after
@@ -320,6 +323,8 @@ func (p *plan) notInitialized(n *node) string {
 		return "its agent has not reported yet"
 	case n.in.Illumos:
 		return ""
+	case p.quorumWait(n, false) != "":
+		return n.in.QuorumWait
 	}
 	for _, k := range p.order {
 		if k.desired == nil || !k.desired.Base {

@@ -292,7 +292,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if reason == "" {
 		reason = "one of " + api.Count(k.desired.Place.Replicas, "replica")
 	}
-	if made.Held {
+	if reason += n.encryptionNote(made); made.Held {
 		p.reportDone(n.subjectOf(made), "%s is reserved on %s: %s", made.Name, n.title(), reason)
 	} else {
 		p.reportDone(n.subjectOf(made), "%s is scheduled on %s: %s", made.Name, n.title(), reason)

@@ -115,6 +115,9 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, connected bool) {
 	if wait := f.waits[n.ID]; draining && wait != "" {
 		l.add(api.AttentionDrainWaiting, node, wait, explain)
 	}
+	if facts.QuorumObstacle != "" && connected {
+		l.add(api.AttentionQuorumWaiting, node, facts.QuorumObstacle, "quorum status")
+	}
 	if d := facts.DeliveryFailure; d != nil {
 		l.add(api.AttentionDeliveryFailed, node, "cannot deliver its declaration: "+d.Error, explain)
 	}
@@ -222,9 +225,25 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
 			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")
 	}
+	f.checkQuorums(&l)
 	f.checkPlan(&l)
 	f.checkWebhooks(&l)
 	return l
+}
+
+func (f *Fleet) checkQuorums(l *itemList) {
+	for i := 0; !f.Recovering && i < len(f.Quorums); i++ { // recovery mode refuses the members' reports
+		q := &f.Quorums[i]
+		about, command := newSubject("quorum "+q.Name, api.RefQuorum, q.Name), "quorum status "+CommandArgument(q.Name, "")
+		if n := q.LockedDisks(); n > 0 {
+			l.add(api.AttentionDisksLocked, about, api.Count(n, "disk")+" cannot be opened, because too few members answer", command)
+		}
+		if q.HasMargin() && q.Margin <= 0 {
+			l.add(api.AttentionQuorumAtRisk, about, fmt.Sprintf("margin %d: %d of %d members are available, and it takes %d to unlock disks", q.Margin, q.Threshold+q.Margin, q.Size, q.Threshold), command)
+		} else if q.Changing && q.Pending == nil && q.Next != "" {
+			l.add(api.AttentionQuorumWaiting, about, q.Next, command)
+		}
+	}
 }
 
 func (f *Fleet) checkWebhooks(l *itemList) {

@@ -18,6 +18,7 @@ type Fleet struct {
 	Nodes    map[string]NodeFacts           // by node ID
 	Health   api.FleetHealth
 	Budget   api.BudgetStatus
+	Quorums  []api.Quorum   // the open ones
 	Target   *api.Blueprint // nil if there is none
 
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
@@ -46,6 +47,8 @@ type NodeFacts struct {
 	Capacity        module.Capacity
 	Disks           []api.NodeDisk
 	DeliveryFailure *api.DeliveryFailure
+	// QuorumObstacle is set if the node needs a trust quorum and is assigned to none.
+	QuorumObstacle string
 }
 
 // fleetFacts is a Fleet with indexes.

@@ -42,3 +42,6 @@ func (s *Snapshot) MaxClockSkew() (largest time.Duration) {
 
 // Budget returns the disruption budget and its use.
 func (s *Snapshot) Budget() api.BudgetStatus { return s.facts.Budget }
+
+// Quorums returns the trust quorums that are not closed.
+func (s *Snapshot) Quorums() []api.Quorum { return s.facts.Quorums }

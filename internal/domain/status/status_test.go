@@ -115,6 +115,18 @@ func TestAttention(t *testing.T) {
 			"clock_skew|node n1|m001-id|node web01: its clock is 1 hour 30 minutes behind the control plane's; synchronize it with NTP|muster node show web01"},
 		{func(f *Fleet, _ *Records) { f.Recovering = true },
 			"recovery_mode|control_plane ||control plane: is in recovery mode because its database went back in time; it serves only operators and delivers nothing|muster recovery show"},
+		{func(f *Fleet, _ *Records) { f.Quorums = []api.Quorum{{Name: "r1-ab", Size: 5, Threshold: 3}} },
+			"quorum_at_risk|quorum r1-ab||quorum r1-ab: margin 0: 3 of 5 members are available, and it takes 3 to unlock disks|muster quorum status r1-ab"},
+		{func(f *Fleet, _ *Records) { f.Quorums = []api.Quorum{{Name: "r1-ab", Size: 1, Threshold: 1}} }, ""},
+		{func(f *Fleet, _ *Records) {
+			f.Quorums = []api.Quorum{{Name: "r1-ab", Size: 3, Threshold: 2, Margin: 1, Members: []api.QuorumMember{{Locked: []string{"d1"}}}}}
+		}, "disks_locked|quorum r1-ab||quorum r1-ab: 1 disk cannot be opened, because too few members answer|muster quorum status r1-ab"},
+		{func(f *Fleet, _ *Records) {
+			f.Quorums = []api.Quorum{{Name: "r1-ab", Changing: true, Next: "add nodes"}}
+		},
+			"quorum_waiting|quorum r1-ab||quorum r1-ab: add nodes|muster quorum status r1-ab"},
+		{func(f *Fleet, _ *Records) { f.Nodes["n1"] = NodeFacts{QuorumObstacle: "no label"} },
+			"quorum_waiting|node n1|m001-id|node web01: no label|muster quorum status"},
 		{func(f *Fleet, _ *Records) { f.HeldNodes = 2 },
 			"nodes_held|control_plane ||control plane: holds 2 nodes whose declaration the database lost; a held node receives nothing|muster recovery show"},
 		{func(f *Fleet, _ *Records) {

@@ -285,7 +285,7 @@ func mayReplace(action, pending api.PowerAction) bool {
 
 // RequestPower queues an action for all the machines or for none. impactsOf returns the effect
 // of stopping nodes at once; it is needed only with r.Force.
-func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest, impactsOf func(nodeIDs []string) []api.Impact) (out api.RequestedPower, err error) {
+func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest, fill store.LinkFiller, impactsOf func(nodeIDs []string) []api.Impact) (out api.RequestedPower, err error) {
 	if err := validatePowerRequest(r); err != nil {
 		return out, err
 	}
@@ -294,7 +294,7 @@ func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller
 	}
 	err = s.Write(ctx, "requesting a power action", now, by, func(t *store.Tx) error {
 		o := api.PowerOperation{ID: out.OperationID, Action: r.Action, Device: r.Device, Force: r.Force, StartAt: t.Now}
-		var interrupted []string
+		var stopped, interrupted []string
 		for _, id := range r.Machines {
 			p, err := findPowerTarget(t, id)
 			if err != nil {
@@ -314,16 +314,27 @@ func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller
 			if r.Action.PowersOn() {
 				o.StartAt = o.StartAt.Add(cmp.Or(time.Duration(r.StaggerSeconds)*time.Second, api.DefaultPowerStagger))
 			}
+			if m := p.registered; r.Action.CutsPower() && m != nil && m.HasLiveNode() {
+				stopped = append(stopped, m.Node.ID)
+			}
 			if r.Force && p.isWorking() && p.registered.HasLiveNode() {
 				interrupted = append(interrupted, p.registered.Node.ID)
 			}
 		}
-		if len(interrupted) == 0 {
-			return nil
+		// A member of the quorum may have failed since the node was drained.
+		if out.Impacts, err = store.FindQuorumImpacts(t, stopped, fill); err != nil {
+			return err
 		}
-		out.Impacts = impactsOf(slices.Clone(interrupted))
+		if len(out.Impacts) == 0 {
+			stopped = interrupted
+		} else if !r.Force {
+			return api.Problemf(api.CodeConflict, "cannot cut the power: %s; start or resume its other members first, or override the disruption budget with --now", out.Impacts[0])
+		}
+		if len(interrupted) > 0 {
+			out.Impacts = append(impactsOf(slices.Clone(interrupted)), out.Impacts...)
+		}
 		override := store.Override{Impacts: out.Impacts, Confirm: r.Confirm}
-		for _, id := range interrupted {
+		for _, id := range stopped {
 			if _, err := t.Audit(store.ActionOverride, store.NodeSubject(id), db.Detail{"operation": "power_" + r.Action, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
 				return err
 			}

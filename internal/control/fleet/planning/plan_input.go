@@ -25,7 +25,7 @@ SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY
 	fleetRegistrationsQuery = db.Define("fleet/registrations", `
 SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrations WHERE node_id <> ''`)
 	fleetAddressesQuery   = db.Define("fleet/addresses", `SELECT server_uuid, address FROM boot_records WHERE server_uuid <> '' AND address <> '' ORDER BY mac`)
-	fleetDisksQuery       = db.Define("fleet/disks", `SELECT disk_id, node_id, policy, state, labels, member, missing_since, replaced_by FROM disks WHERE state <> 'decommissioned' ORDER BY node_id, disk_id`)
+	fleetDisksQuery       = db.Define("fleet/disks", `SELECT disk_id, node_id, policy, state, labels, member, missing_since, replaced_by, encrypted AND NOT member FROM disks WHERE state <> 'decommissioned' ORDER BY node_id, disk_id`)
 	fleetReportsQuery     = db.Define("fleet/reports", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest'`)
 	fleetMirrorsQuery     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
 	fleetGenerationsQuery = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
@@ -44,6 +44,8 @@ type FleetState struct {
 	Modules         []module.Module  // the desired module versions
 	Secrets         map[string]int64 // the newest version of each secret
 	Budget          api.Budget
+	QuorumPolicy    api.QuorumPolicy
+	Quorums         []*store.Quorum    // the open ones; their nodes have no connection status
 	Booters         []api.BooterStatus // read only while there is a reboot rollout
 	Seed            uint64             // constant for the lifetime of the fleet
 	NextBlueprintID string             // ID for a blueprint planned from this state
@@ -181,7 +183,13 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	if !state.Planned {
 		state.Planned, err = r.Get(anyLeavingDiskQuery, nil, new(int))
 	}
+	if err == nil && !state.Planned {
+		state.Planned, err = r.Get(store.AnyDrainingMemberQuery, nil, new(int))
+	}
 	if err != nil || !state.Planned && !includeNodes {
+		return err
+	}
+	if err := f.loadQuorums(r, state); err != nil {
 		return err
 	}
 	if state.Secrets, err = findNewestSecrets(r); err != nil {
@@ -391,7 +399,7 @@ func (f *FleetReader) loadDisks(r *db.ReadTx, all []FleetNode, at map[string]int
 		var d api.NodeDisk
 		var labels string
 		var missing *int64
-		if err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &missing, &d.ReplacedBy); err != nil {
+		if err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &missing, &d.ReplacedBy, &d.Encrypted); err != nil {
 			return err
 		}
 		seen[d.ID], d.MissingSince = true, db.FromNullableMicros(missing)

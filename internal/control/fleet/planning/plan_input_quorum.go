@@ -1,0 +1,40 @@
+package planning
+
+import (
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// loadQuorums fills in the policy and the open quorums. It decodes only those that have changed.
+func (f *FleetReader) loadQuorums(r *db.ReadTx, state *FleetState) (err error) {
+	if state.QuorumPolicy, err = store.FindQuorumPolicy(r); err != nil {
+		return err
+	}
+	cached := map[string]*store.Quorum{}
+	for _, q := range f.last.Quorums {
+		cached[q.Name()] = q
+	}
+	var names []string
+	if err := r.Each(store.OpenQuorumsQuery, nil, func(scan func(...any) error) error {
+		var name string
+		var rev int64
+		err := scan(&name, &rev)
+		if q := cached[name]; q != nil && q.Rev != rev {
+			delete(cached, name)
+		}
+		names = append(names, name)
+		return err
+	}); err != nil {
+		return err
+	}
+	for _, name := range names {
+		q := cached[name]
+		if q == nil {
+			if q, err = store.FindQuorum(r, name); err != nil {
+				return err
+			}
+		}
+		state.Quorums = append(state.Quorums, q)
+	}
+	return nil
+}
