@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/quorum"
+	"muster.internal/internal/sim/redfish"
 )
 
 // A quorumRack runs real members behind the link API, and carries their messages in memory.
@@ -568,6 +569,27 @@ func TestQuorumLimitsDisruption(t *testing.T) {
 	r.ok(err)
 	if r.wantText(fmt.Sprint(plan), "would have 1/3 members available"); r.node(m[0]).State != api.NodeInService {
 		t.Error("the node was drained")
+	}
+
+	// A drained node is not switched off if the quorum has come to need it.
+	_, err = r.admin.DrainNode(ctx, m[0].node, api.Override{Force: true, Reason: "test"})
+	r.ok(err)
+	for deadline := time.Now().Add(time.Minute); r.node(m[0]).State != api.NodeQuiesced; time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the forced drain did not finish")
+		}
+	}
+	machine := new(powerSwitch)
+	address, fingerprint, stop := redfish.New(redfish.Config{UUID: m[0].uuid, Username: "root", Password: "secret", Machine: machine}).Listen()
+	defer stop()
+	_, err = r.admin.ConfirmBMC(ctx, m[0].uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
+	r.ok(err)
+	off := api.PowerRequest{Action: api.PowerActionOff, Machines: []string{m[0].uuid}}
+	_, err = r.admin.RequestPower(ctx, off)
+	r.wantText(r.wantProblem(err, api.CodeConflict).Error(), "cannot cut the power: quorum")
+	off.Force = true
+	if _, err = r.admin.RequestPower(ctx, off); len(api.ImpactsOf(err)) != 1 {
+		t.Errorf("forcing the power off: %v", err)
 	}
 
 	m[1].disks = []api.QuorumDisk{{ID: "d1", Epoch: 9}}

@@ -94,7 +94,7 @@ func TestAgentUpgradesLeaveTheThreshold(t *testing.T) {
 	f := emptyQuorum(t, 5)
 	f.budget.MinHealthySeconds = 15
 	for version := 1; version <= 2; version++ {
-		f.want(fmt.Sprintf("name: agent\nversion: %d\nplace: {each_node: true}\nrollout: {batch: 100%%}\nresources:\n  - package: {name: muster-host, version: \"%[1]d.0\"}\n", version))
+		f.want(fmt.Sprintf(`{"module":"agent","version":%d,"place":{"each_node":true},"rollout":{"batch":"100%%"},"resources":[{"package":{"name":"muster-host","version":"%[1]d.0"}}]}`, version))
 		most := 0
 		for range 30 {
 			f.advance(10 * time.Second)
