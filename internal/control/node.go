@@ -97,7 +97,7 @@ func (s session) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (imp
 			return impact, err
 		}
 	}
-	in, _, err := s.previewInput(ctx, api.WhatIf{})
+	in, _, err := s.readInput(ctx, true) // a fleet without modules can have quorums
 	if err != nil {
 		return impact, err
 	}

@@ -80,7 +80,7 @@ func TestFirstDrainNeedsLivingMembers(t *testing.T) {
 }
 
 func TestRebootsLeaveTheThreshold(t *testing.T) {
-	u := newUpgrade(t, 3, "")
+	u := newUpgrade(t, 3, eachNode)
 	u.formQuorum()
 	u.setConnected("n3", false)
 	u.expect(api.RolloutProgressing, "pending pending pending")
