@@ -87,7 +87,7 @@ func addQuorums(in *planner.Input, state *planning.FleetState) {
 			if standing.Holds() {
 				n.QuorumWait = "it has not left quorum " + n.Quorum.Name() + ": " + n.Quorum.Wait(policy, n.ID)
 			}
-		case !policy.Enabled || standing == membership.Member || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned:
+		case !policy.Enabled || n.Illumos || standing == membership.Member || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned:
 		case n.Quorum != nil:
 			n.QuorumWait = "it has not joined quorum " + n.Quorum.Name() + ": " + n.Quorum.Wait(policy, n.ID)
 		default:

@@ -328,6 +328,14 @@ func TestQuorumPolicy(t *testing.T) {
 			p.Errorf("a standalone quorum has the threshold %d", q.Threshold)
 		}
 
+		// SmartOS has no agent that could join.
+		smartOS := p.newAgent(9)
+		_, err = smartOS.c.Refresh(ctx, api.RefreshRequest{Sysinfo: fmt.Appendf(nil, `{"UUID": %q, "System Type": "SunOS"}`, smartOS.uuid)})
+		p.ok(err)
+		if d := r.node(&rackMember{testAgent: smartOS}); d.State != api.NodeInService || d.Quorum != nil || r.status().WaitingTotal != 0 {
+			p.Errorf("a SmartOS node is %s and waits for %+v", d.State, d.Quorum)
+		}
+
 		// Withdrawing the consent, and replacing the recovery key, reach the quorum.
 		r.setPolicy(api.QuorumPolicyChange{AllowStandalone: new(false)})
 		if q := r.settle(2); q.Threshold != 2 {

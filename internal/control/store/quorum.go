@@ -27,9 +27,13 @@ const QuorumVersionSQL = `COALESCE((SELECT CASE WHEN m.report = '' THEN '` + Quo
  (SELECT '` + QuorumVersionUnreported + `' FROM quorum_policy WHERE id = 1 AND enabled),
  (SELECT '` + QuorumVersionUnreported + `' FROM disks WHERE node_id = $1 AND encrypted AND NOT member AND state = 'in_service' LIMIT 1), '')`
 
+// CanJoinQuorumSQL is the SQL condition that a row of nodes does not run SmartOS, where no agent
+// could be a member or format a disk.
+const CanJoinQuorumSQL = `NOT EXISTS (SELECT 1 FROM sysinfos y WHERE y.server_uuid = nodes.server_uuid AND y.document LIKE '%"System Type"%"SunOS"%')`
+
 // AwaitsQuorumSQL is the SQL condition that a row of nodes must join a quorum before it serves.
 const AwaitsQuorumSQL = `(EXISTS (SELECT 1 FROM quorum_policy p WHERE p.id = 1 AND p.enabled)
- AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.standing = 'member'))`
+ AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.standing = 'member') AND ` + CanJoinQuorumSQL + `)`
 
 // HeldByQuorumSQL returns SQL for membership.Standing.Holds of the node whose ID is in column.
 func HeldByQuorumSQL(column string) string {
@@ -212,11 +216,16 @@ func (t *Tx) syncQuorum(n *api.Node, was api.NodePolicy) error {
 	return err
 }
 
+// MustJoinQuorum reports whether the policy covers a node that is not a member.
+func MustJoinQuorum(from db.Querier, nodeID string) (bool, error) {
+	return from.Get(awaitsJoinQuery, []any{nodeID}, new(int))
+}
+
 // AwaitsQuorum reports whether an automatic transition must wait for a new epoch.
 func AwaitsQuorum(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 	switch {
 	case e == lifecycle.Confirm && n.State == api.NodeInitializing:
-		return from.Get(awaitsJoinQuery, []any{n.ID}, new(int))
+		return MustJoinQuorum(from, n.ID)
 	case e == lifecycle.DecommissionNode && n.Policy == api.PolicyGracefulRemove:
 		_, standing, err := FindStanding(from, n.ID)
 		return standing.Holds(), err

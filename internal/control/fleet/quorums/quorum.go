@@ -15,7 +15,8 @@ import (
 )
 
 var waitingNodesQuery = db.Define("quorum-members/waiting", store.SelectQuorumNodes+`
- WHERE state <> 'decommissioned' AND ($1 OR `+store.HasEncryptedDisksSQL+`) AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.quorum <> '')`)
+ WHERE state <> 'decommissioned' AND ($1 OR `+store.HasEncryptedDisksSQL+`) AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.quorum <> '')
+ AND `+store.CanJoinQuorumSQL)
 
 // QuorumStatus returns the policy, the quorums, and the nodes that wait for one.
 func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter, fill store.LinkFiller) (out api.QuorumStatus, err error) {
@@ -187,6 +188,9 @@ func (s *Service) NodeQuorum(ctx context.Context, n *api.Node, fill store.LinkFi
 }
 
 func describeUnassigned(from db.Querier, p api.QuorumPolicy, n *api.Node) (*api.QuorumMember, error) {
+	if must, err := store.MustJoinQuorum(from, n.ID); err != nil || !must {
+		return nil, err
+	}
 	names, err := findNames(from, byLabelQuery, membership.LabelValue(p, n.Labels))
 	var q *store.Quorum
 	if len(names) > 0 {
