@@ -23,6 +23,8 @@ type AgentService interface {
 	// ConfirmStopped reports that an expunged machine has stopped its work. It needs only the
 	// revoked agent key, which no other call accepts.
 	ConfirmStopped(ctx context.Context, c StopConfirmation) (StopReceipt, error)
+	// ReportMachineErasure is the only call that an erasure key allows.
+	ReportMachineErasure(ctx context.Context, r MachineErasureReport) (MachineErasureReceipt, error)
 }
 
 // A RegisterRequest starts enrollment by claim code. ConsolePort and ConsolePin must be

@@ -55,6 +55,8 @@ type BooterService interface {
 	// TakeRootPassword returns the crypt(3) hash of a machine's root password, for one
 	// network boot from an enrolled NIC. Each nonce works once.
 	TakeRootPassword(ctx context.Context, mac string, q BootSecretRequest) (BootSecret, error)
+	// RegisterErasureKey registers the key of a machine that has booted from a NIC to erase its disks.
+	RegisterErasureKey(ctx context.Context, mac string, r ErasureKeyRequest) (ErasureContact, error)
 }
 
 // A BooterFeed holds the changes that a booter has not seen, given its position in the

@@ -73,6 +73,8 @@ type BootRecord struct {
 	FirstSeen  *time.Time `json:"first_seen,omitempty"`
 	LastSeen   *time.Time `json:"last_seen,omitempty"`
 	Note       string     `json:"note,omitempty"` // human-readable reason why nothing can be served
+	// Erase is set while the NIC boots the enrollment image to erase its machine, in any state.
+	Erase bool `json:"erase,omitempty"`
 	// RootPassword tells booters that the machine has a root password. They fetch its
 	// hash separately for each boot.
 	RootPassword bool  `json:"root_password,omitempty"`

@@ -14,11 +14,17 @@ type ErasureService interface {
 	PlanErasure(ctx context.Context, nodeID, disk string) (ErasurePlan, error)
 	// EraseDisk approves the erasure of a planned disk. The node's agent erases it later.
 	EraseDisk(ctx context.Context, nodeID string, r EraseDiskRequest) (Erasure, error)
+	// PlanMachineErasure returns the disks of a node's machine, for a person to review. It fails if
+	// the machine cannot be erased.
+	PlanMachineErasure(ctx context.Context, nodeID string) (MachineErasurePlan, error)
+	// EraseMachine approves the erasure of a machine whose node has left the fleet or is being
+	// removed. RemoveNode and ExpungeNode take the same request, and do both in one transaction.
+	EraseMachine(ctx context.Context, nodeID string, r EraseMachineRequest) (NodeDetail, error)
 	// Erasures returns one page of erasures, newest first.
 	Erasures(ctx context.Context, f ErasureFilter) (Page[Erasure], error)
 	// Erasure returns one erasure.
 	Erasure(ctx context.Context, id string) (Erasure, error)
-	// CancelErasure ends an erasure that has not started.
+	// CancelErasure ends an erasure that has not started, and the others of its MachineErasure.
 	CancelErasure(ctx context.Context, id string, r CancelErasureRequest) (Erasure, error)
 	// ErasureCertificate returns the certificate of a verified erasure, signed by the fleet's CA.
 	ErasureCertificate(ctx context.Context, id string) (ErasureCertificate, error)
@@ -28,7 +34,7 @@ type ErasureService interface {
 type ErasureState string
 
 const (
-	ErasureWaiting  ErasureState = "waiting" // for the disk's removal
+	ErasureWaiting  ErasureState = "waiting" // for the disk's removal, or its machine's boot
 	ErasurePending  ErasureState = "pending" // the agent may start
 	ErasureRunning  ErasureState = "running"
 	ErasureErased   ErasureState = "erased"
@@ -102,6 +108,10 @@ type Erasure struct {
 	Reason        string        `json:"reason,omitempty"`
 	ApprovedBy    string        `json:"approved_by"`
 	ApprovedAt    time.Time     `json:"approved_at"`
+	// WholeMachine is set if it is part of a MachineErasure. Restarts counts the boots of the
+	// machine at which it started again from the beginning.
+	WholeMachine bool `json:"whole_machine,omitempty"`
+	Restarts     int  `json:"restarts,omitempty"`
 	// Deadline is when the current state times out. It is nil once the erasure has ended.
 	Deadline *time.Time       `json:"deadline,omitempty"`
 	EndedAt  *time.Time       `json:"ended_at,omitempty"`
@@ -119,6 +129,8 @@ func (e Erasure) Request() ErasureRequest {
 // Summary describes the progress or the outcome in one line.
 func (e Erasure) Summary() string {
 	switch p := e.Progress; {
+	case e.State == ErasureWaiting && e.WholeMachine:
+		return "the machine has not booted to erase its disks yet"
 	case e.State == ErasureWaiting:
 		return "the disk is not decommissioned yet"
 	case e.State == ErasurePending:

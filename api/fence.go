@@ -47,7 +47,7 @@ type StopReceipt struct {
 	PowerOff bool `json:"power_off"` // the machine is fleet-owned, and must power itself off
 }
 
-// An ExpungeStep is one step of an expunge.
+// An ExpungeStep is one step of an expunge, or of a MachineErasure.
 type ExpungeStep struct {
 	Name   ExpungeStepName `json:"name"`
 	State  StepState       `json:"state"`
@@ -76,4 +76,5 @@ const (
 	StepDone    StepState = "done"
 	StepWaiting StepState = "waiting"
 	StepSkipped StepState = "skipped" // not done, and nothing waits for it
+	StepFailed  StepState = "failed"
 )

@@ -169,6 +169,8 @@ type NodeDetail struct {
 	Quorum *QuorumMember `json:"quorum,omitempty"`
 	// ExpungeSteps is the progress of the node's expunge.
 	ExpungeSteps []ExpungeStep `json:"expunge_steps,omitempty"`
+	// Erasure is the newest erasure of the node's whole machine, or nil.
+	Erasure *MachineErasure `json:"erasure,omitempty"`
 	// AgentRollback is set while the agent runs in place of an update that failed.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
 	// InitrdOnlyImage is the name of the image that the node boots, if that image has
@@ -190,6 +192,8 @@ type RemoveNodeRequest struct {
 	// KeepBootRecords leaves the machine's boot records enrolled, so that it can still
 	// boot its image.
 	KeepBootRecords bool `json:"keep_boot_records"`
+	// Erase also erases the machine, once the node has left.
+	Erase *EraseMachineRequest `json:"erase,omitempty"`
 	Override
 }
 
@@ -201,6 +205,8 @@ type ExpungeRequest struct {
 	Reason  string `json:"reason"` // one line, for the audit log
 	// ConfirmOff also fences a node, like a FenceRequest. It is invalid for a disk.
 	ConfirmOff bool `json:"confirm_off,omitempty"`
+	// Erase also erases a node's machine. It is invalid for a disk; see EraseDiskRequest.Removal.
+	Erase *EraseMachineRequest `json:"erase,omitempty"`
 }
 
 // Expunged records when, by whom and why a machine was expunged, and which booters have

@@ -114,6 +114,7 @@ const (
 	RefMachine      RefKind = "machine" // by MachineView.ID
 	RefNode         RefKind = "node"
 	RefDisk         RefKind = "disk"
+	RefErasure      RefKind = "erasure"
 	RefPlacement    RefKind = "placement"
 	RefModule       RefKind = "module" // by name
 	RefRollout      RefKind = "rollout"
@@ -155,6 +156,7 @@ const (
 	AttentionApplyFailed        AttentionKind = "apply_failed"
 	AttentionDeliveryFailed     AttentionKind = "delivery_failed"
 	AttentionSetupFailed        AttentionKind = "setup_failed"
+	AttentionErasureFailed      AttentionKind = "erasure_failed"
 	AttentionConflict           AttentionKind = "conflict"
 	AttentionBooterError        AttentionKind = "booter_error"
 	AttentionBootLoop           AttentionKind = "boot_loop"
@@ -177,7 +179,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
-	AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
+	AttentionErasureFailed, AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting,
 }

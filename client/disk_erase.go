@@ -33,3 +33,19 @@ func (c *Client) ErasureCertificate(ctx context.Context, id string) (api.Erasure
 func (c *Client) LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error) {
 	return fetch[api.ErasureReceipt](ctx, c, post(r, "/v1/link/erasure").withCertificate())
 }
+
+func (c *Client) PlanMachineErasure(ctx context.Context, nodeID string) (api.MachineErasurePlan, error) {
+	return fetch[api.MachineErasurePlan](ctx, c, get("/v1/nodes", nodeID, "machine-erasure-plan"))
+}
+
+func (c *Client) EraseMachine(ctx context.Context, nodeID string, r api.EraseMachineRequest) (api.NodeDetail, error) {
+	return fetch[api.NodeDetail](ctx, c, postOnce(r, "/v1/nodes", nodeID, "machine-erasure"))
+}
+
+func (c *Client) RegisterErasureKey(ctx context.Context, mac string, r api.ErasureKeyRequest) (api.ErasureContact, error) {
+	return fetch[api.ErasureContact](ctx, c, post(r, "/v1/booter/boot-records", mac, "erasure-key"))
+}
+
+func (c *Client) ReportMachineErasure(ctx context.Context, r api.MachineErasureReport) (api.MachineErasureReceipt, error) {
+	return fetch[api.MachineErasureReceipt](ctx, c, post(r, "/v1/agent/erasure"))
+}

@@ -21,7 +21,7 @@ by its MAC address and has one of these states:
   discovered      is not served
   enrolling       boots the enrollment image
   enrolled        boots its assigned image
-  decommissioned  is not served, except in rescue mode
+  decommissioned  is not served, except in rescue mode or to be erased
 
 Records cannot be deleted, because that would release their address. Decommission a
 record instead; you can reactivate it later.
@@ -85,6 +85,9 @@ func (a *app) formatBootMode(r api.BootRecord) string {
 			s += ", " + formatRemaining(r.RescueUntil.Sub(a.now())) + " left"
 		}
 		return a.colorize(yellow, s)
+	}
+	if r.Erase {
+		return a.colorize(yellow, "erase")
 	}
 	return orDash(string(r.Mode))
 }

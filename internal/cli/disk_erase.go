@@ -134,7 +134,7 @@ func erasureSucceeds(f api.Fleet, e *api.Erasure) waitCondition {
 			return "", nil
 		case e.State.Ended():
 			return "", &hintError{fmt.Errorf("disk %s is not erased: %s", name, sanitize(e.Problem)), "muster erasure show " + e.ID}
-		case e.State == api.ErasureWaiting:
+		case e.State == api.ErasureWaiting && !e.WholeMachine:
 			return withBlocker(ctx, f, api.SubjectDisk, e.DiskID, "disk "+name+" to become decommissioned")
 		}
 		return "the erasure of disk " + name + ": " + e.Summary(), nil

@@ -41,6 +41,7 @@ func TestEraseADiskHowTo(t *testing.T) {
 	f.expect(exitUsage, "", erase+" --yes", "requires --serial")
 	f.expect(exitFailed, "", erase+" --method nvme_format --yes --serial SIM00001-3 --wait", "is not erased", "the disk was not touched")
 	f.expect(exitConflict, "", "erasure certificate SIM00001-3", "has no certificate")
+	f.eventually("status", "disk SIM00001-3.*is not erased")
 
 	var certificate string
 	for _, step := range consoleSteps(testbed.Page{Text: string(text)}) {
@@ -71,14 +72,6 @@ func TestEraseADiskHowTo(t *testing.T) {
 	if metrics, err := c.Metrics(t.Context()); err != nil || !strings.Contains(string(metrics), `muster_erasures{state="erased"} 3`) {
 		t.Errorf("the metrics do not count three erased disks: %v", err)
 	}
-
-	f.succeed("disk erase web1 SIM00001-4 --yes --serial SIM00001-4 --wait --timeout 2m")
-	f.succeed("disk adopt web1 SIM00001-4")
-	f.expect(exitUsage, "", "node graceful-remove web1 --erase", "requires --wait")
-	f.succeed("node graceful-remove web1 --erase --dry-run", `all data on [^;]*SIM00001-4[^;]* will be destroyed; the pool's disks are NOT erased: SIM00001-2;`)
-	f.succeed("node graceful-remove web1 --erase --wait --timeout 2m --yes --serial SIM00001", "done")
-	f.succeed("erasure show SIM00001-4", "erased: overwrite", "removal of its node")
-	f.succeed("erasure certificate SIM00001-4", "signature")
 
 	ca := f.vars["MUSTER_CA"]
 	f.vars, f.dial = nil, nil

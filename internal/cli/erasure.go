@@ -17,9 +17,9 @@ import (
 
 func (a *app) erasureCmd() *cobra.Command {
 	return groupCmd("erasure", "Follow disk erasures, and save and verify their certificates",
-		`"muster disk erase" and the --erase option of removals create erasures. They are kept
-after the disk and the node have left. ERASURE is an ID, an ID prefix, or the serial number
-or WWN of a disk, which selects its newest erasure.`,
+		`"muster disk erase", "muster node erase" and the --erase option of removals create one
+erasure for each disk. They are kept after the disk and the node have left. ERASURE is
+an ID, an ID prefix, or the serial number or WWN of a disk, which selects its newest erasure.`,
 		a.erasureLs(), a.erasureShow(), a.erasureCancel(), a.erasureCertificate(), a.erasureVerify())
 }
 
@@ -107,7 +107,8 @@ func (a *app) erasureCancel() *cobra.Command {
 		Use:   "cancel ERASURE",
 		Short: "Cancel an erasure that has not started",
 		Long: `Cancel an erasure that has not started. The disk keeps its data. A removal that was
-requested along with the erasure continues; "muster disk keep" cancels both.
+requested along with the erasure continues; "muster disk keep" cancels both. If the
+whole machine is being erased, the erasures of all its disks end.
 
 With --force, a running erasure is abandoned and counts as failed. The agent stops at its
 next report, but a drive that is erasing itself may continue.`,
@@ -115,6 +116,9 @@ next report, but a drive that is erasing itself may continue.`,
 		Args:    exactArgs("ERASURE"),
 		RunE: withResolved(a, findErasure, func(c *cobra.Command, f fleet, e api.Erasure) error {
 			change := pendingChange{action: "cancel the erasure of disk " + erasedDiskName(e.Disk)}
+			if e.WholeMachine {
+				change.action += " and the other disks of its machine"
+			}
 			change.request = func(ctx context.Context) error { return errorOf(f.CancelErasure(ctx, e.ID, r)) }
 			if err := a.confirmChange(c, change); err != nil {
 				return err

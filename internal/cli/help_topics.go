@@ -11,7 +11,7 @@ func helpTopics() []*cobra.Command {
 	}
 }
 
-const removalHelp = `Choose the command by what you want to do. Only "disk erase" and --erase erase a disk.
+const removalHelp = `Choose the command by what you want to do. Only "erase" and --erase erase a disk.
 
 YOU WANT TO                 COMMAND                     WORKLOADS       TO UNDO
 Do maintenance on a node    node quiesce (drain)        move or stop    node resume (uncordon)
@@ -20,6 +20,8 @@ Remove it and the identity  node retire                 replaced first  node res
   stored on the machine                                                   agent is notified
 Remove a dead or stolen     node expunge                lost            not possible
   node and keep it out
+Destroy all data on a       node erase (or --erase      must be gone    erasure cancel, until
+  machine that leaves         with its removal)                           it starts
 Revoke a machine's key now  registration disable        keep running    enroll it again
 Reinstall a machine         registration factory-reset  must be gone    not possible
 Delete a disabled or        registration rm             not stopped     not possible
@@ -54,10 +56,10 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     A command that destroys data or gives it up needs the serial number of the
     machine or disk even with --yes, so that a mistyped name cannot wipe the wrong
     one. These commands are registration approve-setup, node add, registration
-    factory-reset, node retire, node expunge, disk expunge, disk erase and any with
-    --erase. If the hardware has no serial number, use the machine's UUID or the
-    disk's ID, or its WWN to erase it. With --selector, they prompt for each serial
-    number and do not accept --yes.
+    factory-reset, node retire, node expunge, node erase, disk expunge, disk erase
+    and any with --erase. If the hardware has no serial number, use the machine's UUID
+    or the disk's ID, or its WWN to erase it. With --selector, they prompt for each
+    serial number and do not accept --yes.
 
     disk graceful-remove needs the serial number only if the disk's pool would
     lose redundancy. With --selector and --yes, it fails for such disks.
@@ -92,7 +94,7 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 
 // removalCommands are the commands in the table of removalHelp.
 var removalCommands = []string{
-	"node quiesce", "node graceful-remove", "node retire", "node expunge",
+	"node quiesce", "node graceful-remove", "node retire", "node expunge", "node erase",
 	"registration disable", "registration factory-reset", "registration rm",
 	"boot decommission", "machine forget", "machine rm-expected",
 	"disk graceful-remove", "disk replace", "disk expunge", "disk erase",

@@ -50,7 +50,7 @@ With --keep-boot-records, the machine still boots its image at its address, with
 root password. It is not a fleet member, and its disks are not touched until a factory
 reset and a new approval.`,
 				"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements")),
-			selectable(a.nodeRetire()), selectable(a.nodeExpunge()), a.nodeFence(), selectable(a.nodeAcknowledge())))
+			selectable(a.nodeRetire()), selectable(a.nodeExpunge()), a.nodeFence(), a.nodeErase(), selectable(a.nodeAcknowledge())))
 }
 
 func (a *app) nodeLs() *cobra.Command {

@@ -3,132 +3,118 @@ package cli
 import (
 	"context"
 	"fmt"
+	"io"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/lifecycle"
 )
 
-// A nodeErasure is what remains to be done until all data disks of a node are erased.
-type nodeErasure struct {
-	plans   []api.ErasurePlan
-	started []api.Erasure
-	kept    []api.NodeDisk // the members of its pool
-}
+const eraseMachineUsage = `then erase all of the machine's disks and power it off, as "muster node erase" does`
 
-// planNodeErasure covers every attached disk that the node has or had, except those in its pool.
-// It fails if a disk in service is missing, because the node would leave with its data.
-func planNodeErasure(ctx context.Context, f api.Fleet, nodeID string) (x nodeErasure, err error) {
-	disks, err := api.All(ctx, f.Disks, api.DiskFilter{NodeID: nodeID})
-	if err != nil {
-		return x, err
-	}
-	erasures, err := api.All(ctx, f.Erasures, api.ErasureFilter{NodeID: nodeID})
-	if err != nil {
-		return x, err
-	}
-	for _, d := range disks {
-		if d.Member && d.State == api.DiskInService {
-			x.kept = append(x.kept, d)
-			continue
-		}
-		if i := slices.IndexFunc(erasures, func(e api.Erasure) bool { return e.DiskID == d.ID }); i >= 0 && (erasures[i].State == api.ErasureErased || !erasures[i].State.Ended()) {
-			x.started = append(x.started, erasures[i])
-			continue
-		}
-		p, err := f.PlanErasure(ctx, nodeID, d.ID)
-		switch {
-		case err == nil:
-			x.plans = append(x.plans, p)
-		case !api.IsCode(err, api.CodeNotFound):
-			return x, err
-		case d.State == api.DiskInService:
-			return x, api.Problemf(api.CodeConflict, "cannot erase disk %s: it is missing; put it back, or expunge it first", d.Title())
-		}
-	}
-	return x, nil
-}
+func (a *app) nodeErase() *cobra.Command {
+	var reason string
+	c := &cobra.Command{
+		Use:   "erase NODE",
+		Short: "Erase all disks of a machine that has left (destroys its data)",
+		Long: `Erase all disks of a machine whose node was removed or expunged, including those of its
+pool. To do both at once, add --erase to "muster node graceful-remove" or "muster node expunge".
 
-func (x nodeErasure) describe() string {
-	var erased, kept []string
-	for _, p := range x.plans {
-		erased = append(erased, describeErasedDisk(p))
-	}
-	for _, d := range x.kept {
-		kept = append(kept, erasedDiskName(d.Disk))
-	}
-	text := "no further disk will be erased"
-	if len(erased) > 0 {
-		text = "all data on " + api.JoinList(erased) + " will be destroyed"
-	}
-	if len(kept) > 0 {
-		text += "; the pool's disks are NOT erased: " + api.JoinList(kept)
-	}
-	return text
-}
+The machine must be fleet-owned and boot from muster. Its BMC or its agent restarts it
+into the enrollment image, which erases and verifies the disks and then powers it off.
+If it has neither, power it on yourself. Each verified disk gets a certificate.
 
-// approve approves the erasure of every planned disk, or in a dry run checks that it could.
-func (x *nodeErasure) approve(ctx context.Context, f api.Fleet) error {
-	for _, p := range x.plans {
-		answer, _ := p.Confirmation()
-		r := api.EraseDiskRequest{Disk: p.DiskID, Plan: p.Digest, Confirm: answer, Removal: lifecycle.RemoveDisk, Reason: "removal of its node"}
-		if api.IsDryRun(ctx) {
-			if err := validateRequest(ctx, func(ctx context.Context) error { return errorOf(f.EraseDisk(ctx, p.NodeID, r)) }); err != nil {
+This requires an admin login and the machine's serial number. The approval is bound to
+the disks that are listed, and expires if the machine does not boot within a week.
+"muster node show" lists the steps, and "muster erasure cancel" cancels all of its disks.`,
+		Example: `  muster node erase 8CX2P53 --dry-run
+  muster node erase 8CX2P53 --reason "end of lease" --wait`,
+		Args: exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			ctx := c.Context()
+			change := pendingChange{action: "erase the machine of node " + n.Title()}
+			r, err := planMachineErasure(ctx, f, n, reason, &change)
+			if err != nil {
 				return err
 			}
-			continue
-		}
-		e, err := f.EraseDisk(ctx, p.NodeID, r)
-		if err != nil {
-			return err
-		}
-		x.started = append(x.started, e)
+			change.request = func(ctx context.Context) error { return errorOf(f.EraseMachine(ctx, n.ID, *r)) }
+			if err := validateRequest(ctx, change.request); err != nil { // do not make a person type for a request that will be refused
+				return err
+			}
+			if err := a.confirmChange(c, change); err != nil {
+				return err
+			}
+			d, err := f.EraseMachine(ctx, n.ID, *r)
+			if err != nil {
+				return err
+			}
+			return a.printResultAndWait(ctx, &d, a.machineIsErased(f, &d), func(w io.Writer) {
+				fmt.Fprintf(w, "%s of %s will be erased\n", api.Count(len(d.Erasure.Erasures), "disk"), sanitize(d.Title()))
+				if !a.shared.wait {
+					a.printErasureSteps(w, d.Erasure)
+				}
+			})
+		}),
 	}
-	return nil
+	c.Flags().StringVar(&reason, "reason", "", "one-line reason, recorded in the audit log and the certificates")
+	return c
 }
 
-// confirmAndEraseNode confirms change, a node's removal, by the machine's serial number, and
-// returns once its data disks are erased. The removal is requested only afterwards, so a failure
-// or an interruption leaves the node in the fleet, where its disks can still be erased.
-func (a *app) confirmAndEraseNode(c *cobra.Command, f fleet, n api.Node, change pendingChange) error {
-	ctx := c.Context()
-	if !a.shared.wait && !a.shared.dryRun {
-		return usagef("--erase requires --wait: this command requests the removal after the last disk is erased")
-	}
-	x, err := planNodeErasure(ctx, f, n.ID)
+// planMachineErasure makes change list the disks of n's machine and ask for its serial number.
+// Send the request that it returns only after change is confirmed.
+func planMachineErasure(ctx context.Context, f api.Fleet, n api.Node, reason string, change *pendingChange) (*api.EraseMachineRequest, error) {
+	p, err := f.PlanMachineErasure(ctx, n.ID)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if err := x.approve(api.WithDryRun(ctx), f); err != nil {
-		return err
+	var erased []string
+	for _, d := range p.Disks {
+		erased = append(erased, describeErasedDisk(d))
 	}
-	if err := validateRequest(ctx, change.request); err != nil {
-		return err
+	warning := "all data on " + api.JoinList(erased) + " will be destroyed"
+	for _, s := range p.Skipped {
+		warning += "; " + s.Disk.Describe() + " is NOT erased: " + s.Reason
 	}
-	change.warning = x.describe() + "; " + change.warning
+	change.warning = strings.TrimSuffix(warning+"; "+change.warning, "; ")
 	change.hardware = machineIdentity(n.ServerUUID, n.Serial, n.Hostname)
 	change.hardware.serialOnly = true
-	if err := a.confirmChange(c, change); err != nil {
-		return err
+	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: firstNonEmpty(n.Serial, n.ServerUUID), Reason: reason}, nil
+}
+
+// printErasureSteps prints nothing if x is nil.
+func (a *app) printErasureSteps(w io.Writer, x *api.MachineErasure) {
+	if x != nil {
+		fmt.Fprintln(w, "erasure of the machine:")
+		a.printExpungeSteps(w, x.Steps)
 	}
-	if err := x.approve(ctx, f); err != nil {
-		return err
+}
+
+// machineIsErased waits until the erasure of d's machine has ended, and fails unless every disk
+// was verified. It keeps *d up to date, and prints each step when it ends.
+func (a *app) machineIsErased(f api.Fleet, d *api.NodeDetail) waitCondition {
+	printed := 0
+	return func(ctx context.Context) (string, error) {
+		now, err := f.Node(ctx, d.ID)
+		if err != nil || now.Erasure == nil {
+			return "", err
+		}
+		*d = now
+		for steps := d.Erasure.Steps; printed < len(steps); printed++ {
+			if steps[printed].State == api.StepWaiting {
+				return "the step " + sanitize(describeStep(steps[printed])), nil
+			}
+			if !a.structuredOutput() {
+				a.printExpungeSteps(a.stdout, steps[printed:printed+1])
+			}
+		}
+		list := "muster erasure ls --search " + sanitize(firstNonEmpty(d.Hostname, d.Serial, d.ID))
+		if i := slices.IndexFunc(d.Erasure.Erasures, func(e api.Erasure) bool { return e.State != api.ErasureErased }); i >= 0 {
+			e := d.Erasure.Erasures[i]
+			return "", &hintError{fmt.Errorf("disk %s is not erased: %s", erasedDiskName(e.Disk), sanitize(e.Problem)), list}
+		}
+		fmt.Fprintf(a.stderr, "list the certificates: %s\n", list)
+		return "", nil
 	}
-	var erased []waitCondition
-	for i := range x.started {
-		erased = append(erased, erasureSucceeds(f, &x.started[i]))
-	}
-	if err := a.waitUntil(ctx, waitForAll(erased)); err != nil {
-		return fmt.Errorf("node %s was not removed: %w", n.Title(), err)
-	}
-	now, err := planNodeErasure(ctx, f, n.ID)
-	if err == nil && len(now.plans) > 0 {
-		err = fmt.Errorf("node %s was not removed: disk %s was adopted meanwhile; run the command again", n.Title(), erasedDiskName(now.plans[0].Disk))
-	}
-	if err == nil {
-		fmt.Fprintf(a.stderr, "%s erased; list the certificates: muster erasure ls --search %s\n", api.Count(len(x.started), "disk"), sanitize(firstNonEmpty(n.Hostname, n.Serial)))
-	}
-	return err
 }

@@ -29,7 +29,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			send := func(ctx context.Context) (api.Node, error) {
 				switch keep := c.Flags().Changed("keep-boot-records"); {
-				case keep:
+				case keep, erase:
 					return f.RemoveNode(ctx, n.ID, removal)
 				case removal.Force && e == lifecycle.GracefulRemove:
 					return f.RemoveNode(ctx, n.ID, api.RemoveNodeRequest{KeepBootRecords: n.KeepBootRecords, Override: removal.Override})
@@ -47,19 +47,21 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 					change.warning += "; first, " + explain.OwnRemoval
 				}
 			}
+			if erase {
+				var err error
+				if removal.Erase, err = planMachineErasure(c.Context(), f, n, "removal of its node", &change); err != nil {
+					return err
+				}
+			}
 			if removal.Force && !a.shared.dryRun {
 				if err := a.confirmForcedDrain(c, f, change); err != nil {
 					return err
 				}
 			}
-			confirm := a.confirmChange
-			switch {
-			case erase:
-				confirm = func(c *cobra.Command, change pendingChange) error { return a.confirmAndEraseNode(c, f, n, change) }
-			case a.shared.yes && a.shared.serial == "":
+			if !erase && a.shared.yes && a.shared.serial == "" {
 				change.hardware = nil // only --erase needs --serial
 			}
-			if err := confirm(c, change); err != nil {
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			was := n
@@ -71,13 +73,20 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 			if err != nil {
 				return err
 			}
-			return a.printResultAndWait(c.Context(), &n, nodeReachesPolicy(f, &n), func(w io.Writer) {
+			conditions := []waitCondition{nodeReachesPolicy(f, &n)}
+			if erase {
+				conditions = append(conditions, a.machineIsErased(f, &api.NodeDetail{Node: n}))
+			}
+			return a.printResultAndWait(c.Context(), &n, waitForAll(conditions), func(w io.Writer) {
 				result := done
 				if n.State == api.NodeDecommissioned {
 					result = "decommissioned"
 				}
 				fmt.Fprintf(w, "%s (%s) %s\n", n.ID, nodeName(n), result)
 				printKeptBootRecords(w, n)
+				if erase {
+					fmt.Fprintln(w, "its machine will then be erased and powered off")
+				}
 				a.warnForced(w, n)
 				if n.State != api.NodeDecommissioned {
 					a.warnHeld(was)
@@ -101,7 +110,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 	}
 	if e == lifecycle.GracefulRemove {
 		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "keep serving the machine's image from its enrolled boot records")
-		c.Flags().BoolVar(&erase, "erase", false, "first remove and erase its data disks, but not those of its pool; requires --wait")
+		c.Flags().BoolVar(&erase, "erase", false, eraseMachineUsage)
 	}
 	return c
 }

@@ -13,6 +13,7 @@ import (
 
 func (a *app) nodeExpunge() *cobra.Command {
 	var x api.ExpungeRequest
+	var erase bool
 	c := &cobra.Command{
 		Use:   "expunge NODE",
 		Short: "Permanently remove a failed, lost or stolen node",
@@ -39,8 +40,13 @@ again keeps the original reason.`,
 			}
 			change := pendingChange{action: "expunge node " + n.Title(), warning: "the node will be permanently removed and all of its placements lost",
 				hardware: machineIdentity(d.ServerUUID, d.Serial, d.Hostname), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Node: n.ID, ConfirmOff: x.ConfirmOff}}
+			if erase {
+				if x.Erase, err = planMachineErasure(c.Context(), f, n, x.Reason, &change); err != nil {
+					return err
+				}
+			}
 			change.request = func(ctx context.Context) error {
-				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: x.Reason, ConfirmOff: x.ConfirmOff}))
+				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: x.Reason, ConfirmOff: x.ConfirmOff, Erase: x.Erase}))
 			}
 			if x.Confirm, err = a.confirmChangeBySerial(c, change); err != nil {
 				return err
@@ -48,12 +54,17 @@ again keeps the original reason.`,
 			if d, err = f.ExpungeNode(c.Context(), n.ID, x); err != nil {
 				return err
 			}
-			return a.printResultAndWait(c.Context(), &d, waitForAll([]waitCondition{nodeReachesPolicy(f, &d.Node), a.expungeIsDone(f, &d)}), func(w io.Writer) {
+			conditions := []waitCondition{nodeReachesPolicy(f, &d.Node), a.expungeIsDone(f, &d)}
+			if erase {
+				conditions = append(conditions, a.machineIsErased(f, &d))
+			}
+			return a.printResultAndWait(c.Context(), &d, waitForAll(conditions), func(w io.Writer) {
 				fmt.Fprintf(w, "%s (%s) expunged\n", d.ID, nodeName(d.Node))
 				a.printNodeClaims(w, d)
 				a.printTombstone(w, d.Expunged)
 				if !a.shared.wait {
 					a.printExpungeSteps(w, d.ExpungeSteps)
+					a.printErasureSteps(w, d.Erasure)
 				}
 				fmt.Fprintf(a.stderr, "see booter confirmations: muster node show %s\n", api.ShortID(d.ID))
 				a.printProgressHint(api.SubjectNode, api.ShortID(d.ID))
@@ -62,6 +73,7 @@ again keeps the original reason.`,
 	}
 	requireReason(c, &x.Reason)
 	c.Flags().BoolVar(&x.ConfirmOff, "confirm-off", false, confirmOffUsage)
+	c.Flags().BoolVar(&erase, "erase", false, eraseMachineUsage)
 	return c
 }
 

@@ -64,6 +64,7 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 	a.printNodeClaims(w, d)
 	a.printTombstone(w, d.Expunged)
 	a.printExpungeSteps(w, d.ExpungeSteps)
+	a.printErasureSteps(w, d.Erasure)
 	a.printLoad(w, d.Load)
 	if len(d.Disks) > 0 {
 		slices.SortStableFunc(d.Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })

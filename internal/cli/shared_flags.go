@@ -85,6 +85,7 @@ var commandTraits = map[string]commandTrait{
 	"module set-desired":         asynchronous | impactChecked,
 	"node add":                   destroysData | asynchronous,
 	"node declare":               previewable | asynchronous,
+	"node erase":                 destroysData | asynchronous,
 	"node expunge":               destroysData | asynchronous,
 	"node fence":                 previewable | asynchronous,
 	"node graceful-remove":       destructive | serialConditional | asynchronous,

@@ -164,7 +164,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	forEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
 		if !hasTrait(c, previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" ||
-			path[0] == "erasure" || name == "disk erase" || name == "quorum rotate" { // their own tests cover those
+			path[0] == "erasure" || name == "disk erase" || name == "node erase" || name == "quorum rotate" { // their own tests cover those
 			return
 		}
 		args, ok := arguments[name]
@@ -202,7 +202,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 				f.expect(exitFailed, "", name+" "+args+" --yes --serial WRONG --dry-run", "is not the serial number")
 			}
 			if name == "node graceful-remove" {
-				args += " --erase --wait"
+				args += " --erase"
 			}
 			f.expect(exitUsage, "", name+" "+args+" --yes", "requires --serial")
 			f.expect(exitFailed, "", name+" "+args+" --yes --serial WRONG", "is not the serial number")

@@ -24,6 +24,9 @@ func (s session) TransitionDisk(ctx context.Context, diskID string, e api.Event)
 }
 
 func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
+	if x.Erase != nil {
+		return api.NodeDisk{}, api.Invalid("erase", "applies only to nodes; to expunge and erase a disk, approve its erasure with the removal expunge_disk")
+	}
 	if x.ConfirmOff {
 		return api.NodeDisk{}, api.Invalid("confirm_off", "applies only to nodes; a disk's placements are replaced when its agent confirms or its node is fenced")
 	}

@@ -5,7 +5,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/erasure"
-	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/sys/metrics"
 )
 
@@ -61,13 +60,7 @@ func (s session) LinkErasure(ctx context.Context, r api.ErasureReport) (api.Eras
 	if err := s.checkNotRecovering(ctx); err != nil && r.Start != nil {
 		return api.ErasureReceipt{}, err
 	}
-	if r.Start != nil && r.Start.Path != "" { // it is compared with a disk from the inventory, whose odd values were repaired
-		h := api.Hardware{Disks: []api.HardwareDisk{{Disk: *r.Start}}}
-		if inventory.CleanHardware(&h) == nil && len(h.Disks) == 1 {
-			h.Disks[0].Paths = r.Start.Paths
-			r.Start = &h.Disks[0].Disk
-		}
-	}
+	cleanStartReport(&r)
 	return s.store.SaveErasureReport(ctx, s.now(), s.by, r)
 }
 

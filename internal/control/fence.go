@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"muster.internal/api"
@@ -28,7 +29,7 @@ func (s session) ConfirmStopped(ctx context.Context, c api.StopConfirmation) (ap
 }
 
 func (c *Control) enforceFences(ctx context.Context) error {
-	return c.store.EnforceFences(ctx, c.now())
+	return errors.Join(c.store.EnforceFences(ctx, c.now()), c.store.PowerErasingMachines(ctx, c.now()))
 }
 
 // expungeSteps returns the progress of a node's expunge, or nil if there is none to show.

@@ -36,6 +36,9 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	} else if o != nil && findCommand(d, o.Kind) == nil {
 		d.Commands = append(d.Commands, *o)
 	}
+	if d.Erasure, err = s.machineErasure(ctx, d.Node); err != nil {
+		return d, err
+	}
 	if d.ExpungeSteps, err = s.expungeSteps(ctx, &d); err != nil {
 		return d, err
 	}
@@ -115,11 +118,20 @@ func findCommand(n api.NodeDetail, kind api.CommandKind) *api.NodeCommand {
 }
 
 func (s session) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (api.Node, error) {
+	if err := s.checkMayErase(ctx, r.Erase); err != nil {
+		return api.Node{}, err
+	}
 	return s.store.RemoveNode(ctx, s.now(), s.by, nodeID, r)
 }
 
 func (s session) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
+	if err := s.checkMayErase(ctx, x.Erase); err != nil {
+		return api.NodeDetail{}, err
+	}
 	d, err := s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)
+	if err == nil {
+		d.Erasure, err = s.machineErasure(ctx, d.Node)
+	}
 	if err == nil {
 		d.ExpungeSteps, err = s.expungeSteps(ctx, &d)
 	}

@@ -117,6 +117,7 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 		"/v1/booter/registrations/{uuid}/setup-failed":    {running.uuid, api.SetupOutcome{Epoch: epoch}},
 		"/v1/booter/registrations/{uuid}/setup-complete":  {running.uuid, api.SetupOutcome{Epoch: epoch, Proof: strings.Repeat("0", 64)}},
 		"/v1/booter/boot-records/{mac}/root-password":     {"", api.BootSecretRequest{Booter: "b1", Nonce: strings.Repeat("0", 32)}},
+		"/v1/booter/boot-records/{mac}/erasure-key":       {"", api.ErasureKeyRequest{Booter: "b1", KeyHash: strings.Repeat("0", 64)}},
 		"/v1/link/logs":                                   {"", api.LogUpload{ID: stream.request.ID, Seq: 2, End: true}},
 	}
 	// These may succeed, but only for the caller's own node.

@@ -83,6 +83,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.HeldNodes, _, err = c.store.CountHolds(ctx); err != nil {
 		return nil, err
 	}
+	if f.FailedErasures, err = c.store.FailedErasures(ctx, f.AsOf); err != nil {
+		return nil, err
+	}
 	if f.Webhooks, err = c.store.Webhooks(ctx); err != nil {
 		return nil, err
 	}

@@ -81,7 +81,11 @@ func runNetbooted(ctx context.Context, e *env) error {
 	}
 	b, cred := agent.Start(args.Mode, f.UUID, m)
 	e.logf("this machine (%s) starts as %s: %s", f.UUID, b.Role, b.Reason)
+	if b.Role == agent.RoleErase {
+		return runErasure(ctx, e, args, f)
+	}
 	if b.Role == agent.RoleNode {
+		go e.rebootWhenErasureIsDue(ctx)
 		e.logf("pool imported")
 		password := e.setRootPassword(ctx, args.Once)
 		m.UUID = cred.ServerUUID // the firmware may report it in the other byte order

@@ -73,7 +73,11 @@ func (l *link) credentialReplaced() bool {
 // rotation may have activated.
 func (l *link) Expunged(tombstone string) bool {
 	of := func(key string) bool { return credential.VerifyTombstone([]byte(l.credential.CA), key, tombstone) }
-	return !l.credentialReplaced() && (of(l.credential.APIKey) || l.next != nil && of(l.next.APIKey))
+	expunged := !l.credentialReplaced() && (of(l.credential.APIKey) || l.next != nil && of(l.next.APIKey))
+	if expunged {
+		l.e.hasLeft.Store(true)
+	}
+	return expunged
 }
 
 // renewCertificate requests a certificate for the current key pair. It authenticates
@@ -96,6 +100,7 @@ func (l *link) renewCertificate() error {
 	if errors.Is(err, errNoCertificate) || api.IsCode(err, api.CodeUnauthenticated) {
 		c, err = l.keyClient.LinkCertificate(l.ctx, q)
 	}
+	l.e.noteAnswer(err)
 	if err != nil {
 		return err
 	}

@@ -417,6 +417,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
 	a, err := l.poll(ctx, l.certClient, l.Node(), q)
+	l.e.noteAnswer(err)
 	if l.answered = err == nil; l.answered {
 		l.refusedAs = ""
 	}

@@ -20,6 +20,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 
 	"muster.internal/api"
@@ -88,6 +89,8 @@ type env struct {
 	machine  system
 	output   string            // json or text
 	repeats  logrepeat.Limiter // see logLimited
+	// hasLeft is set while the machine has no credential that the control plane accepts.
+	hasLeft atomic.Bool
 }
 
 // An exitStatus is an error that only sets the exit status. Any message has already

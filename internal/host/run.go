@@ -16,6 +16,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -59,8 +60,11 @@ func runAgent(ctx context.Context, e *env) (err error) {
 			return err
 		}
 	}
+	go e.rebootWhenErasureIsDue(ctx)
 	for {
+		e.hasLeft.Store(true)
 		c, err := awaitCredential(ctx, e, credentialFile(state))
+		e.hasLeft.Store(false)
 		if err != nil {
 			return ignoreIfCanceled(ctx, err)
 		}
@@ -158,6 +162,7 @@ func (l *heartbeatClient) Refresh() error {
 	if _, err = l.remote.Refresh(l.ctx, r); err == nil {
 		l.foreign, l.checkedAt = f.Foreign, time.Now()
 	}
+	l.e.noteAnswer(err)
 	return err
 }
 
@@ -174,7 +179,15 @@ func (l *heartbeatClient) Beat() (int, error) {
 		l.checkedAt = time.Now()
 	}
 	r, err := l.remote.Heartbeat(l.ctx, api.Heartbeat{Version: api.Build})
+	l.e.noteAnswer(err)
 	return r.NextSeconds, err
+}
+
+// noteAnswer records whether the control plane accepts the node's credential.
+func (e *env) noteAnswer(err error) {
+	if err == nil || erasejob.IsRejected(err) {
+		e.hasLeft.Store(err != nil)
+	}
 }
 
 func (l *heartbeatClient) Log(text string)             { l.e.logLimited(text) }

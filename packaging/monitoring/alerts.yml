@@ -146,6 +146,14 @@ groups:
           summary: 'Encrypted disks that wait for their trust quorum: {{ $value }}.'
           description: Their workloads do not run. Run "muster quorum status".
 
+      - alert: MusterErasureFailed
+        expr: max without (instance, severity) (muster_attention_items{kind="erasure_failed"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Disks that were to be erased may still hold data ({{ $value }}).'
+          description: Run "muster status" to see which. Erase them again, or destroy them.
+
       - alert: MusterNodesDisconnected
         expr: max without (instance) (muster_node_links{state="disconnected"}) > 0
         for: 15m

@@ -48,7 +48,10 @@ var erasureActions = []*action{
 			}
 			cancel := api.CancelErasureRequest{}
 			d.Subject, d.Text = diskName(e.Disk), "If the agent has not started, the disk keeps its data."
-			if e.State == api.ErasureRunning {
+			if e.WholeMachine {
+				d.Text += " The erasures of the machine's other disks end too."
+			}
+			if e.State == api.ErasureRunning || e.WholeMachine && e.State == api.ErasurePending {
 				cancel.Force = d.checkbox(field{Name: "force", Label: "Abandon the running erasure", Help: "The disk is left partly erased, and gets no certificate."}, false)
 			}
 			d.Command, d.Done = command("erasure", "cancel", e.ID, toggle("force", cancel.Force)), "Ended the erasure of "+d.Subject

@@ -63,4 +63,10 @@ func TestErasureDialogs(t *testing.T) {
 	if text := textOf(v.get("/disks/erasures").root); !strings.Contains(text, "verified") || !strings.Contains(text, "was not touched") {
 		t.Errorf("the page lacks the outcomes:\n%s", text)
 	}
+
+	submit("/actions/node-expunge?id="+disks[0].NodeID, "SIM00001", "erase", "on", "reason", "returned")
+	eventually("the erasure of the machine", func() bool { return len(erasures(api.ErasureErased)) == 3 })
+	if text := textOf(v.get("/machines/" + disks[0].NodeID).root); !strings.Contains(text, "2 of 2 verified") {
+		t.Errorf("the machine's page lacks the steps of its erasure:\n%s", text)
+	}
 }

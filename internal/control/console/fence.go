@@ -10,15 +10,19 @@ import (
 var confirmOffField = field{Name: "confirm_off", Label: "The machine is off and will stay off",
 	Help: "Placements that must not run twice are then replaced at once. If the machine is in fact running, they run twice."}
 
-var stepTones = map[api.StepState]tone{api.StepDone: good, api.StepWaiting: busy, api.StepSkipped: neutral}
+var stepTones = map[api.StepState]tone{api.StepDone: good, api.StepWaiting: busy, api.StepSkipped: neutral, api.StepFailed: danger}
 
-func expungeCard(r *request, node api.NodeDetail) component {
+func stepTable(steps []api.ExpungeStep) component {
 	t := newTable(empty{}, "Step", "State", "Details")
-	for _, s := range node.ExpungeSteps {
+	for _, s := range steps {
 		t.add(string(s.Name), text(sentenceCase(strings.ReplaceAll(string(s.Name), "_", " "))),
 			value{Text: sentenceCase(string(s.State)), Badge: stepTones[s.State]}, text(s.Detail))
 	}
-	c := newCard("Expunge", t)
+	return t
+}
+
+func expungeCard(r *request, node api.NodeDetail) component {
+	c := newCard("Expunge", stepTable(node.ExpungeSteps))
 	if node.Unfenced() {
 		return c.withButtons(r.button("node-fence", "id", node.ID))
 	}

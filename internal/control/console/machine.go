@@ -140,6 +140,9 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 	if len(node.ExpungeSteps) > 0 {
 		notices = append(notices, expungeCard(r, node))
 	}
+	if node.Erasure != nil {
+		notices = append(notices, machineErasureCard(r, node.Erasure))
+	}
 	if warnings := orZero(m.RegistrationRecord).Warnings; len(warnings) > 0 {
 		n := notice{Tone: warning, Title: "Some values that the machine reported could not be used"}
 		for _, w := range warnings {

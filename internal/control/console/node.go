@@ -126,14 +126,18 @@ var nodeActions = []machineAction{
 		action:  action{ID: "node-remove", Label: "Remove from the fleet", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.GracefulRemove),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Title, d.Text = "Remove", "The node is drained. Once it is empty, it and its disks are decommissioned and its key is revoked. Until then, you can return it to service. No data is erased."
+			d.Title, d.Text = "Remove", "The node is drained. Once it is empty, it and its disks are decommissioned and its key is revoked. Until then, you can return it to service."
 			// Only needed for the warning, and many nodes have no declaration.
 			if own, _ := r.api.Declaration(r.ctx, m.NodeID); len(own.OwnResources()) > 0 {
 				d.Details = append(d.Details, notice{Tone: warning, Text: "First, " + explain.OwnRemoval + "."})
 			}
 			removal := api.RemoveNodeRequest{KeepBootRecords: d.checkbox(field{Name: "keep_boot_records", Label: "Let it keep booting its image", Advanced: true}, false), Override: overrideFields(d)}
+			var err error
+			if removal.Erase, err = offerMachineErasure(d, m); err != nil {
+				return err
+			}
 			confirmMachine(d, m.MachineView)
-			d.Command = command("node", "graceful-remove", m.NodeID, toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
+			d.Command = command("node", "graceful-remove", m.NodeID, toggle("erase", removal.Erase != nil), toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
 			d.Done, d.Run = "Started to remove "+m.Name, func(ctx context.Context) error { return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal)) }
 			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID, Force: removal.Force})
 		},
@@ -157,8 +161,12 @@ var nodeActions = []machineAction{
 				d.Details = append(d.Details, notice{Tone: danger, Title: "This node is connected", Text: "To keep its data and avoid an outage, remove it from the fleet instead."})
 			}
 			reason := d.auditReason(true)
-			x := api.ExpungeRequest{Reason: reason.text, ConfirmOff: d.checkbox(confirmOffField, false), Confirm: confirmMachine(d, m.MachineView)}
-			d.Command, d.Done = command("node", "expunge", m.NodeID, toggle("confirm-off", x.ConfirmOff), reason.option()), "Expunged "+m.Name
+			erase, err := offerMachineErasure(d, m)
+			if err != nil {
+				return err
+			}
+			x := api.ExpungeRequest{Reason: reason.text, Erase: erase, ConfirmOff: d.checkbox(confirmOffField, false), Confirm: confirmMachine(d, m.MachineView)}
+			d.Command, d.Done = command("node", "expunge", m.NodeID, toggle("erase", erase != nil), toggle("confirm-off", x.ConfirmOff), reason.option()), "Expunged "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x)) }
 			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.Expunge, Node: m.NodeID})
 		},

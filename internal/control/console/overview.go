@@ -2,6 +2,7 @@ package console
 
 import (
 	"fmt"
+	"net/url"
 	"strconv"
 	"strings"
 
@@ -94,6 +95,8 @@ func objectHref(o api.ObjectRef) string {
 		return href("/machines", o.ID)
 	case api.RefDisk:
 		return href("/disks", o.ID)
+	case api.RefErasure:
+		return "/disks/erasures?search=" + url.QueryEscape(o.ID)
 	case api.RefPlacement:
 		return href("/placements", o.ID)
 	case api.RefModule:

@@ -280,6 +280,10 @@ var methodCalls = []methodCall{
 	call1("Erasure", "viewer", allServices.Erasure),
 	call2("CancelErasure", "admin", allServices.CancelErasure),
 	call1("ErasureCertificate", "viewer", allServices.ErasureCertificate),
+	call1("PlanMachineErasure", "viewer", allServices.PlanMachineErasure),
+	call2("EraseMachine", "admin", allServices.EraseMachine),
+	call2("RegisterErasureKey", "key-booter", allServices.RegisterErasureKey),
+	call1("ReportMachineErasure", "", allServices.ReportMachineErasure),
 	call1("LinkErasure", "node", allServices.LinkErasure),
 	call0("Readmit", "admin", func(e allServices, c context.Context) (api.Registration, error) {
 		return e.TransitionRegistration(c, "u", "readmit")

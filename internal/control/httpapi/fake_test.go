@@ -387,6 +387,18 @@ func (s session) CancelErasure(_ ctx, id string, r api.CancelErasureRequest) (ap
 func (s session) ErasureCertificate(_ ctx, id string) (api.ErasureCertificate, error) {
 	return fakeResult[api.ErasureCertificate](s.f, "ErasureCertificate", id)
 }
+func (s session) PlanMachineErasure(_ ctx, id string) (api.MachineErasurePlan, error) {
+	return fakeResult[api.MachineErasurePlan](s.f, "PlanMachineErasure", id)
+}
+func (s session) EraseMachine(_ ctx, id string, r api.EraseMachineRequest) (api.NodeDetail, error) {
+	return fakeResult[api.NodeDetail](s.f, "EraseMachine", id, r)
+}
+func (s session) RegisterErasureKey(_ ctx, m string, r api.ErasureKeyRequest) (api.ErasureContact, error) {
+	return fakeResult[api.ErasureContact](s.f, "RegisterErasureKey", m, r)
+}
+func (s session) ReportMachineErasure(_ ctx, r api.MachineErasureReport) (api.MachineErasureReceipt, error) {
+	return fakeResult[api.MachineErasureReceipt](s.f, "ReportMachineErasure", r)
+}
 func (s session) LinkErasure(_ ctx, r api.ErasureReport) (api.ErasureReceipt, error) {
 	return fakeResult[api.ErasureReceipt](s.f, "LinkErasure", r)
 }

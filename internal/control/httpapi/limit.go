@@ -82,6 +82,9 @@ var limitsByRoute = map[string]routeLimits{
 	"confirm-stopped":   {body: loginLimit, stores: "one audit entry for each expunged node"},
 	"enroll":            {body: bodyLimit, stores: "one machine for each token"},
 
+	"register-erasure-key":   {body: loginLimit, stores: storesState},
+	"report-machine-erasure": {body: largeBody, stores: "the progress and the results of a machine's approved erasure"},
+
 	"refresh":           {body: sysinfoLimit, values: hardwareValues, queue: nodeQueue, stores: "the newest sysinfo and 50 inventories"},
 	"heartbeat":         {body: loginLimit, stores: "the time"},
 	"link-certificate":  {body: loginLimit, stores: "an audit entry, within the audit budget"},

@@ -11,18 +11,18 @@ import (
 )
 
 const BootRecordColumns = `mac, seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
- kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified`
+ kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase`
 
 var (
 	getRecordQuery        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
 	recordsOfMachineQuery = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
 
 	addRecordQuery = db.Define("boot-records/add", `
-INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 24)+`)`)
+INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 25)+`)`)
 	setRecordQuery = db.Define("boot-records/set", `
 UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
- kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified) = (`+Placeholders(2, 24)+`)
-WHERE mac = $1 AND state = $25 AND seq = $26`)
+ kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase) = (`+Placeholders(2, 25)+`)
+WHERE mac = $1 AND state = $26 AND seq = $27`)
 	touchRecordQuery = db.Define("boot-records/seen", `
 UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1`)
 
@@ -98,7 +98,7 @@ func (r *BootRecord) rowValues() ([]any, error) {
 	return []any{
 		r.MAC, r.Seq, string(r.State), string(r.Mode), db.NullableMicros(r.RescueUntil), r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
 		string(list), db.NullableMicros(r.ProbeSince), r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, db.NullableMicros(r.FirstSeen), db.NullableMicros(r.LastSeen), r.Note,
-		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.origin, boolToInt(r.Touched),
+		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.origin, boolToInt(r.Touched), boolToInt(r.Erase),
 	}, nil
 }
 
@@ -108,17 +108,17 @@ func ScanBootRecord(scan func(...any) error) (*BootRecord, error) {
 	var rescue, probe, first, last *int64
 	var networking *string
 	var piName, piDigest, args string
-	var awaits, touched int64
+	var awaits, touched, erase int64
 	err := scan(
 		&r.MAC, &r.Seq, &r.State, &r.Mode, &rescue, &r.ServerUUID, &r.Network, &r.Address, &networking, &piName, &piDigest,
 		&args, &probe, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance, &first, &last, &r.Note,
-		&r.AssignedUUID, &awaits, &r.origin, &touched,
+		&r.AssignedUUID, &awaits, &r.origin, &touched, &erase,
 	)
 	if err != nil {
 		return nil, err
 	}
 	r.StoredState, r.StoredSeq = r.State, r.Seq
-	r.AwaitsUUID, r.Touched = awaits != 0, touched != 0
+	r.AwaitsUUID, r.Touched, r.Erase = awaits != 0, touched != 0, erase != 0
 	r.RescueUntil, r.ProbeSince = db.FromNullableMicros(rescue), db.FromNullableMicros(probe)
 	r.FirstSeen, r.LastSeen = db.FromNullableMicros(first), db.FromNullableMicros(last)
 	r.AssignedImage, r.Probe = imageRefOrNil(piName, piDigest), r.ProbeSince != nil
@@ -199,7 +199,7 @@ func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.Im
 	case lifecycle.BoundHere:
 		r.ServerUUID = uuid
 	case lifecycle.Unbound:
-		r.ServerUUID = ""
+		r.ServerUUID, r.Erase = "", false
 	}
 	switch {
 	case next.Assigned == lifecycle.NoImage:

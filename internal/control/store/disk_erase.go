@@ -132,7 +132,10 @@ func (t *Tx) TransitionErasure(e *api.Erasure, event api.Event, problem string) 
 	if err := t.PutErasure(e, from); err != nil {
 		return err
 	}
-	return t.auditErasure(string(event), e, detail)
+	if err := t.auditErasure(string(event), e, detail); err != nil || !e.WholeMachine || !next.Ended() {
+		return err
+	}
+	return t.endMachineErasureIfDone(e)
 }
 
 // syncErasures makes a node's erasures follow a change of the node or of its disks.
@@ -141,7 +144,7 @@ func (t *Tx) syncErasures(n *api.Node, disks []*Disk) error {
 	for _, e := range open {
 		i := slices.IndexFunc(disks, func(d *Disk) bool { return d.ID == e.DiskID })
 		switch {
-		case err != nil:
+		case err != nil || e.WholeMachine: // see SyncMachineErasure
 		case n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned:
 			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the node left the fleet")
 		case e.State != api.ErasureWaiting || i < 0:

@@ -186,6 +186,11 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	if err := t.saveRegistration(m, next, seq); err != nil {
 		return err
 	}
+	if old.Registration != next.Registration || old.NodePolicy != next.NodePolicy || old.NodeState != next.NodeState || old.Tombstone != next.Tombstone {
+		if err := t.SyncMachineErasure(m, old.Tombstone == lifecycle.Tombstoned && next.Tombstone == lifecycle.NoTombstone); err != nil {
+			return err
+		}
+	}
 	return t.syncInstallLog(m, prev, next.Registration)
 }
 

@@ -107,7 +107,7 @@ func (t *Tx) AdvanceNode(uuid string, retired bool) (moved bool, err error) {
 		f := lifecycle.Facts{Inventory: m.Registration.RefreshedAt != nil && !m.Registration.RefreshedAt.Before(m.Node.CreatedAt), KeepRecords: m.Node.KeepBootRecords}
 		h.SetFacts(e, &f)
 		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !retired {
-			if erasing, err := FindOpenErasures(t, m.Node.ID); err != nil || len(erasing) > 0 { // they need the agent
+			if erasing, err := FindOpenErasures(t, m.Node.ID); err != nil || len(erasing) > 0 && !erasing[0].WholeMachine { // they need the agent
 				return moved, err
 			}
 			if waits, err := t.awaitAgentRetirement(m, f); err != nil || waits {

@@ -278,6 +278,9 @@ func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
 	if !deleted && !removed || expired && m.Tombstone != nil {
 		return nil
 	}
+	if x, err := FindOpenMachineErasure(t, m.UUID); err != nil || x != nil && !deleted { // its end removes the BMC
+		return err
+	}
 	reason := "its node was removed"
 	if deleted {
 		reason = "its registration was deleted"

@@ -3,8 +3,8 @@
 // verdict together with its rule and reason.
 //
 // The package is pure: the time and the staged images are arguments. It must never
-// serve arguments that would destroy or import pools. Apart from probes and rescue, it
-// must never serve a discovered or decommissioned machine.
+// serve arguments that would destroy or import pools. Apart from probes, rescue and
+// an approved erasure, it must never serve a discovered or decommissioned machine.
 package boot
 
 import (
@@ -57,10 +57,13 @@ const (
 	Enroll
 	Node
 	Rescue
+	Erase // boot the enrollment image to erase the machine's disks
 )
 
 // String returns the mode as passed to the machine in muster.mode.
-func (m Mode) String() string { return [...]string{"nothing", "probe", "enroll", "node", "rescue"}[m] }
+func (m Mode) String() string {
+	return [...]string{"nothing", "probe", "enroll", "node", "rescue", "erase"}[m]
+}
 
 // A Decision is the result of Decide. If Serve is false, Reason explains why and the
 // other fields may be incomplete.
@@ -227,6 +230,8 @@ func (d *Decision) chooseMode(m *Machine, now time.Time) Reason {
 		return Unknown
 	case m.Mode == api.RescueMode && m.RescueUntil != nil && now.Before(*m.RescueUntil):
 		d.Mode, d.Rule = Rescue, RuleRescue
+	case m.Erase:
+		d.Mode, d.Rule = Erase, RuleErase
 	case m.State == api.Enrolling:
 		d.Mode, d.Rule = Enroll, RuleEnrolling
 		if m.AwaitsUUID && (d.Stage == Script || d.Stage == File) {
@@ -280,7 +285,7 @@ func (d *Decision) chooseLoader(q *Request, env *Env) Reason {
 // chooseImage selects the image and checks that it can be served.
 func (d *Decision) chooseImage(m *Machine, pol *Policy, env *Env) Reason {
 	switch d.Mode {
-	case Enroll:
+	case Enroll, Erase:
 		d.Named = pol.EnrollmentImage
 	case Node:
 		d.Named = m.AssignedImage
@@ -303,6 +308,9 @@ func (d *Decision) chooseImage(m *Machine, pol *Policy, env *Env) Reason {
 	}
 	if d.Image = env.Staged(d.Named.Digest); d.Image == nil {
 		return NotStaged
+	}
+	if d.Mode == Erase && d.Image.Kind != api.LinuxImage {
+		return NoImage
 	}
 	want := archOf(d.Arch).goarch
 	for i := range d.Image.Variants {

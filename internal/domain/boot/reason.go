@@ -19,6 +19,7 @@ const (
 	RuleEnrolling Rule = "enrolling-boots-enrollment-image"
 	RuleEnrolled  Rule = "enrolled-boots-assigned-image"
 	RuleRescue    Rule = "rescue-before-state"
+	RuleErase     Rule = "erasure-before-state"
 	RuleFirmware  Rule = "firmware-must-be-known"
 	RuleHolder    Rule = "holder-keeps-its-address"
 	RuleProxy     Rule = "site-gives-addresses"

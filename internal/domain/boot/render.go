@@ -93,6 +93,9 @@ const OncePath = "once/"
 // SSHKeysPath is the path of the boot policy's SSH keys, relative to a machine's URL.
 const SSHKeysPath = "authorized_keys"
 
+// ErasurePath is where a machine asks about its erasure, relative to its URL.
+const ErasurePath = "erasure"
+
 // Extra holds secrets for a single boot. Linux gets a nonce with which to fetch its
 // root password hash; SmartOS gets the hash itself.
 type Extra struct {
@@ -281,7 +284,7 @@ func (linux) render(w *script, in input) {
 	if in.x.Nonce != "" && in.Mode == Node {
 		args = append(args, "muster.once="+w.url+"/"+OncePath+in.x.Nonce)
 	}
-	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode != Enroll {
+	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode != Enroll && in.Mode != Erase {
 		args = append(args, "muster.root="+root, "muster.image="+in.Named.String())
 		if list := in.resolvers(); list != "" {
 			args = append(args, "muster.dns="+list)

@@ -24,7 +24,7 @@ func (c *diagnosis) diagnose() {
 		c.diagnoseUnanswered()
 	case !c.last.Serve && c.last.Via != boot.DHCP.String():
 		c.diagnoseRefused()
-	case c.Record.State == api.BootDecommissioned && c.Record.Mode != api.RescueMode:
+	case c.Record.State == api.BootDecommissioned && c.Record.Mode != api.RescueMode && !c.Record.Erase:
 		c.setVerdict(api.BootSilent, boot.Decommissioned.String(), "The last request was answered, but the next will not be: the boot record is now decommissioned.")
 		c.adviseDecommissioned()
 	default:
@@ -83,7 +83,7 @@ func (c *diagnosis) checkExpunged() bool {
 	case uuid == "" && c.x.Firmware != nil:
 		uuid = c.x.Firmware.UUID
 	}
-	if c.Tombstone == nil || uuid == "" || c.Record.Mode == api.RescueMode {
+	if c.Tombstone == nil || uuid == "" || c.Record.Mode == api.RescueMode || c.Record.Erase {
 		return false
 	}
 	x := c.Tombstone(uuid)

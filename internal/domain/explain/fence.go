@@ -64,6 +64,10 @@ func (in *ExpungeInput) powerStep() api.ExpungeStep {
 		step.Detail = "the machine is shared, and muster never powers it"
 	case p.BMC == nil:
 		step.Detail = "the machine has no confirmed BMC"
+	case n.Erasure.IsDue() && !n.Unfenced() && n.Fence.Evidence != api.FencePowerOff:
+		step.Detail = "the machine is powered off after its erasure"
+	case n.Erasure.IsDue() && !n.Unfenced():
+		step.State, step.Detail = api.StepDone, "it is powered on again only to be erased"
 	case p.State == api.PowerOff && !p.ObservedAt.Before(n.Fence.Since), p.State != api.PowerOn && n.Fence.Evidence == api.FencePowerOff:
 		step.State = api.StepDone
 	case failure == "" && (n.Unfenced() || p.State == api.PowerOn):
@@ -98,6 +102,9 @@ func FenceEvidence(f *api.Fence) string {
 	case api.FencePowerOff:
 		return "its BMC reported it off at " + at
 	case api.FenceAgent:
+		if f.Reason != "" {
+			return f.Reason + " at " + at
+		}
 		return "its agent confirmed at " + at + " that its workloads have stopped"
 	}
 	return fmt.Sprintf("%s asserted at %s that it is off: %s", f.By, at, f.Reason)

@@ -37,7 +37,7 @@ func erasureRows() *lifecycle {
 	type X = stateExit[api.ErasureState]
 	return define("erasure", "one approved attempt to erase a disk", perApproval, nil,
 		[]stateDef[api.ErasureState]{
-			{State: waiting, Doc: "approved along with a removal that is not complete", End: &X{After: 7 * 24 * time.Hour, Raises: ExpireErasure, Leads: expired, Out: CancelErasure}},
+			{State: waiting, Doc: "the disk's removal is not complete, or its machine has not booted to erase it", End: &X{After: 7 * 24 * time.Hour, Raises: ExpireErasure, Leads: expired, Out: CancelErasure}},
 			{State: pending, Doc: "offered to the agent, which has not touched the disk", End: &X{After: time.Hour, Raises: ExpireErasure, Leads: expired, Out: CancelErasure}},
 			{State: running, Doc: "the agent is erasing or verifying; each of its reports restarts the timeout", End: &X{After: 24 * time.Hour, Raises: ExpireErasure, Leads: failed, Out: AbandonErasure}},
 			{State: erased, Doc: "erased and verified; only this state has a certificate"},
@@ -45,7 +45,7 @@ func erasureRows() *lifecycle {
 			{State: canceled, Doc: "ended before it started"},
 			{State: expired, Doc: "not started in time"},
 		}, []R{
-			{On: ReleaseErasure, From: in(waiting), To: pending, Doc: "the disk was decommissioned"},
+			{On: ReleaseErasure, From: in(waiting), To: pending, Doc: "the disk was decommissioned, or its machine booted"},
 			{On: StartErasure, From: in(pending), To: running, Doc: "every condition of the approval is checked again"},
 			{On: StartErasure, From: in(running), Already: true, Doc: "the agent resumes"},
 			{On: CompleteErasure, From: in(running), To: erased},
@@ -53,7 +53,7 @@ func erasureRows() *lifecycle {
 			{On: CancelErasure, From: in(waiting, pending), To: canceled},
 			{On: CancelErasure, From: in(canceled), Already: true},
 			{On: AbandonErasure, From: in(running), To: failed},
-			{On: WithdrawErasure, From: in(waiting, pending), To: canceled, Doc: "the removal was canceled, the node left, or the database went back in time"},
+			{On: WithdrawErasure, From: in(waiting, pending), To: canceled, Doc: "the removal was canceled, the node left, the machine was readmitted or marked as shared, or the database went back in time"},
 			{On: WithdrawErasure, From: in(running), To: failed},
 			{On: ExpireErasure, From: in(waiting, pending), To: expired},
 			{On: ExpireErasure, From: in(running), To: failed},

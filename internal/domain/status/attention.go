@@ -226,6 +226,10 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")
 	}
 	f.checkQuorums(&l)
+	for _, e := range f.FailedErasures {
+		disk := newSubject("disk "+CommandArgument(strings.TrimSpace(e.Disk.Serial), e.ID), api.RefErasure, e.ID)
+		l.add(api.AttentionErasureFailed, disk, "is not erased: "+e.Problem, "erasure show "+e.ID)
+	}
 	f.checkPlan(&l)
 	f.checkWebhooks(&l)
 	return l

@@ -34,6 +34,8 @@ type Fleet struct {
 	Installs      []api.InstallLog // the running ones
 	Rollouts      []api.Rollout    // those that have not ended, newest first
 	Webhooks      []api.Webhook
+	// FailedErasures holds the recent failures of disks that have no newer erasure.
+	FailedErasures []api.Erasure
 
 	// Stopped names the operator who stopped planning, and the reason. Refused and Waits are
 	// from the plan made at PlannedAt.

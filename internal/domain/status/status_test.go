@@ -152,6 +152,10 @@ func TestAttention(t *testing.T) {
 			f.Waits = []api.PlanLine{{Node: "n9", Module: "cron", Text: "cron-1 may run; if you know that it is off: fence it", AwaitsFence: true}}
 		},
 			"fence_waiting|node n9||module cron: cron-1 may run|muster node fence n9 --confirm-off --reason REASON"},
+		{func(f *Fleet, _ *Records) {
+			f.FailedErasures = []api.Erasure{{ID: "e1", ErasurePlan: api.ErasurePlan{Disk: api.Disk{Serial: "S1"}}, Problem: "bad sector"}}
+		},
+			"erasure_failed|erasure e1||disk S1: is not erased: bad sector|muster erasure show e1"},
 		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster blueprint enable"},
 		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "app", Text: "no room"}} }, "plan_refused|module app||module app: no room|muster plan"},
 		{func(_ *Fleet, r *Records) { awaitSetup(r) },

@@ -18,7 +18,7 @@ type Args struct {
 	MAC     string // canonical MAC address of the boot NIC
 	Address netip.Prefix
 	Gateway netip.Addr // invalid if there is no gateway
-	Mode    string     // enroll, node or rescue
+	Mode    string     // enroll, node, rescue or erase
 	Time    time.Time  // the booter's clock when it rendered the command line
 	// Keys is the URL of the boot policy's SSH keys. Older booters omit it.
 	Keys string
@@ -70,9 +70,9 @@ func ParseArgs(cmdline string) (Args, error) {
 		}
 	}
 	switch a.Mode = params["muster.mode"]; Role(a.Mode) {
-	case RoleEnroll, RoleNode, RoleRescue:
+	case RoleEnroll, RoleNode, RoleRescue, RoleErase:
 	default:
-		return Args{}, fmt.Errorf("muster.mode=%q must be enroll, node or rescue", a.Mode)
+		return Args{}, fmt.Errorf("muster.mode=%q must be enroll, node, rescue or erase", a.Mode)
 	}
 	secs, err := strconv.ParseInt(params["muster.time"], 10, 64)
 	if err != nil || secs < 0 || secs > 253402300799 {
@@ -103,6 +103,14 @@ func ParseArgs(cmdline string) (Args, error) {
 	}
 	a.BusUser, a.BusPassword, a.BusAddr = bus[0], bus[1], at.String()
 	return a, nil
+}
+
+// ErasureURL returns where the machine asks the booter about its erasure, or "".
+func (a Args) ErasureURL() string {
+	if dir, _ := path.Split(a.Keys); dir != "" {
+		return dir + "erasure"
+	}
+	return ""
 }
 
 // parseRoot parses the parameters that describe the root file system.

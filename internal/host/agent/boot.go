@@ -18,6 +18,8 @@ const (
 	RoleNode Role = "node"
 	// RoleRescue imports no pools and offers only shells.
 	RoleRescue Role = "rescue"
+	// RoleErase imports no pools, and erases the disks that the control plane names.
+	RoleErase Role = "erase"
 )
 
 // A Boot is the role chosen at startup and the reason for it.
@@ -43,6 +45,9 @@ func Start(mode, serverUUID string, k PoolOpener) (Boot, setup.Credential) {
 	none := setup.Credential{}
 	if mode == string(RoleRescue) {
 		return Boot{Role: RoleRescue, Reason: "booted in rescue mode"}, none
+	}
+	if mode == string(RoleErase) {
+		return Boot{Role: RoleErase, Reason: "booted to erase its disks"}, none
 	}
 	enroll := func(format string, args ...any) (Boot, setup.Credential) {
 		return Boot{Role: RoleEnroll, Reason: fmt.Sprintf(format, args...)}, none

@@ -3,10 +3,15 @@ package dev
 import (
 	"context"
 	"errors"
+	"fmt"
+	"sync"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/busclient"
+	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -16,8 +21,20 @@ const (
 	eraseStep  = 250 * time.Millisecond
 )
 
-// An erasingMachine implements erasejob.Machine for a simulated node.
-type erasingMachine struct{ *nodeTransport }
+// An erasingMachine implements erasejob.Machine for a machine that was booted to erase its disks.
+type erasingMachine struct{ m *machine }
+
+func (e erasingMachine) Pool() (*inventory.Pool, error) { return nil, nil }
+func (e erasingMachine) SendInventory(context.Context)  {}
+func (e erasingMachine) Log(text string)                { e.m.emitf(StageErase, "%s", text) }
+
+// An erasingNode implements erasejob.Machine for a simulated node.
+type erasingNode struct {
+	erasingMachine
+	link *nodeTransport
+}
+
+func (e erasingNode) Log(text string) { e.link.Log(text) }
 
 func (e erasingMachine) Disks() ([]api.Disk, error) {
 	e.m.mu.Lock()
@@ -25,7 +42,7 @@ func (e erasingMachine) Disks() ([]api.Disk, error) {
 	return e.m.hw.Survey()
 }
 
-func (e erasingMachine) Pool() (*inventory.Pool, error) {
+func (e erasingNode) Pool() (*inventory.Pool, error) {
 	e.m.mu.Lock()
 	defer e.m.mu.Unlock()
 	return e.m.hw.PoolStatus(), nil
@@ -45,8 +62,51 @@ func (e erasingMachine) Erase(ctx context.Context, req api.ErasureRequest, progr
 	return result, errors.Join(err, e.m.save())
 }
 
-func (e erasingMachine) SendInventory(context.Context) {
-	if err := e.reportHardware(e.polling.Load()); err != nil {
+func (e erasingNode) SendInventory(context.Context) {
+	if err := e.link.reportHardware(e.link.polling.Load()); err != nil {
 		e.Log("cannot send the inventory: " + err.Error())
 	}
+}
+
+func (m *machine) netboot(args agent.Args) erasejob.Netboot {
+	return erasejob.Netboot{HTTP: m.wire.http, URL: args.ErasureURL(), Interval: eraseStep}
+}
+
+func (m *machine) noteAnswer(err error) {
+	if err == nil || erasejob.IsRejected(err) {
+		m.hasLeft.Store(err != nil)
+	}
+}
+
+// runUntilErasureIsDue calls run, and interrupts it with a reboot once the machine is to be erased.
+func (m *machine) runUntilErasureIsDue(ctx context.Context, args agent.Args, run func(context.Context) error) error {
+	ctx, stop := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer stop(nil)
+	m.hasLeft.Store(false)
+	watching.Go(func() {
+		if m.netboot(args).AwaitDue(ctx, m.hasLeft.Load) == nil {
+			stop(busclient.ErrReboot)
+		}
+	})
+	err := run(ctx)
+	if errors.Is(context.Cause(ctx), busclient.ErrReboot) {
+		return busclient.ErrReboot
+	}
+	return err
+}
+
+// runErasure runs a machine that was booted to erase its disks.
+func (m *machine) runErasure(ctx context.Context, args agent.Args) error {
+	m.mu.Lock()
+	uuid, serial := m.hw.EffectiveUUID(), m.hw.Serial
+	m.mu.Unlock()
+	switch powerOff, err := m.netboot(args).Erase(ctx, erasingMachine{m}, uuid, serial); {
+	case err != nil:
+		return err
+	case powerOff:
+		return fmt.Errorf("%w after its erasure", errPoweredOff)
+	}
+	return busclient.ErrReboot
 }

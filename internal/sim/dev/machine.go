@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/client"
@@ -41,6 +42,7 @@ const (
 	StageSetup    Stage = "setup"    // creating its pool
 	StageNode     Stage = "node"     // authenticated and sending heartbeats
 	StageRescue   Stage = "rescue"
+	StageErase    Stage = "erase"
 	StageControl  Stage = "control" // marks an action of the control plane
 )
 
@@ -83,6 +85,7 @@ type machine struct {
 	address  string           // valid for this boot only
 	image    string           // valid for this boot only
 	boots    int
+	hasLeft  atomic.Bool // the control plane rejects the node
 }
 
 // openMachine loads the machine stored in file, or uses fresh if the file does not
@@ -201,10 +204,13 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		if args.Mode == string(agent.RoleNode) {
 			m.progress.reach(BootedAsNode)
 		}
-		err := m.runNode(ctx, cred, args.Mode == string(agent.RoleEnroll))
-		for errors.Is(err, errRekeyed) {
-			err = m.runNode(ctx, m.rekeyed, false)
-		}
+		err := m.runUntilErasureIsDue(ctx, args, func(ctx context.Context) error {
+			err := m.runNode(ctx, cred, args.Mode == string(agent.RoleEnroll))
+			for errors.Is(err, errRekeyed) {
+				err = m.runNode(ctx, m.rekeyed, false)
+			}
+			return err
+		})
 		if !errors.Is(err, agent.ErrRefused) {
 			return err
 		}
@@ -215,6 +221,8 @@ func (m *machine) bootOnce(ctx context.Context) error {
 			return rerr
 		}
 		start.Reason = err.Error()
+	case agent.RoleErase:
+		return m.runErasure(ctx, args)
 	case agent.RoleRescue:
 		m.emitf(StageRescue, "rescue mode: %s", start.Reason)
 		<-ctx.Done()
@@ -368,12 +376,14 @@ func (l *transport) Refresh() error {
 	if _, err = l.api.Refresh(l.ctx, r); err == nil {
 		l.onAccepted()
 	}
+	l.m.noteAnswer(err)
 	return err
 }
 
 // Beat implements agent.Transport.
 func (l *transport) Beat() (int, error) {
 	r, err := l.api.Heartbeat(l.ctx, api.Heartbeat{Version: api.Build})
+	l.m.noteAnswer(err)
 	return r.NextSeconds, err
 }
 

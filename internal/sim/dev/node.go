@@ -65,7 +65,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	n := &nodeTransport{transport: &transport{ctx, m, l.api, l.epoch, nil}, cancel: cancelBoot, cred: cred, bootedAt: time.Now()}
 	n.journal = newJournal(m.node.Facts.Hostname)
 	n.logs = logstream.NewServer(ctx, n.journal.sources)
-	n.erasures = erasejob.NewRunner(ctx, erasingMachine{n}, eraseStep)
+	n.erasures = erasejob.NewRunner(ctx, erasingNode{erasingMachine{m}, n}, eraseStep)
 	n.quorum = m.startQuorum(ctx, n.Log)
 	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
 	n.quorum.Close()
@@ -154,6 +154,7 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		v.Load, v.Erasing = n.simulateLoad(), n.erasures.Erasing()
 		n.m.progress.reach(Polling)
 		*a, err = n.poll(v)
+		n.m.noteAnswer(err)
 		n.logs.Start(*a, n.cred, n.certClient)
 		n.polling.Store(n.certClient)
 		n.erasures.Start(a.Erasures, n.certClient)
@@ -196,6 +197,7 @@ func (n *nodeTransport) Certify(renew, rekey bool) error {
 
 // Expunged implements sim.Transport.
 func (n *nodeTransport) Expunged(tombstone string) bool {
+	n.m.hasLeft.Store(true)
 	return credential.VerifyTombstone([]byte(n.cred.CA), n.cred.APIKey, tombstone)
 }
 
@@ -204,12 +206,12 @@ func (n *nodeTransport) ConfirmStopped() (api.StopReceipt, error) {
 	return n.api.ConfirmStopped(n.ctx, api.StopConfirmation{APIKey: n.cred.APIKey})
 }
 
-// errPoweredOff stops a machine that was expunged.
-var errPoweredOff = errors.New("powered off after its expunge")
+// errPoweredOff stops a machine that was expunged or erased.
+var errPoweredOff = errors.New("powered off")
 
 // PowerOff implements sim.Transport.
 func (n *nodeTransport) PowerOff() error {
-	n.cancel(errPoweredOff)
+	n.cancel(fmt.Errorf("%w after its expunge", errPoweredOff))
 	return nil
 }
 
@@ -260,6 +262,7 @@ func (n *nodeTransport) requestCertificate(id credential.Identity, key string) (
 	}
 	defer agent.Close()
 	signed, err := agent.LinkCertificate(n.ctx, api.CertificateRequest{CSR: csr})
+	n.m.noteAnswer(err)
 	if err != nil {
 		return err
 	}

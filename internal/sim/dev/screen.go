@@ -23,7 +23,7 @@ type Screen struct {
 }
 
 var stageColors = map[Stage]string{
-	StageOff: "2", StageFirmware: "36", StageEnroll: "33", StageSetup: "35", StageNode: "32", StageRescue: "31", StageControl: "34",
+	StageOff: "2", StageFirmware: "36", StageEnroll: "33", StageSetup: "35", StageNode: "32", StageRescue: "31", StageErase: "31", StageControl: "34",
 }
 
 func (s *Screen) colorize(code, text string) string {
@@ -101,7 +101,7 @@ func (s *Screen) stageCounts() string {
 	if len(s.order) == 1 {
 		parts[0] = "1 machine"
 	}
-	for _, st := range []Stage{StageOff, StageFirmware, StageEnroll, StageSetup, StageNode, StageRescue} {
+	for _, st := range []Stage{StageOff, StageFirmware, StageEnroll, StageSetup, StageNode, StageRescue, StageErase} {
 		if n[st] > 0 {
 			parts = append(parts, s.colorize(stageColors[st], fmt.Sprintf("%d %s", n[st], st)))
 		}

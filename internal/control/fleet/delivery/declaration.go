@@ -179,7 +179,7 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 func findDueErasures(from db.Querier, nodeID string) (due []api.ErasureRequest, err error) {
 	open, err := store.FindOpenErasures(from, nodeID)
 	for _, e := range open {
-		if e.State != api.ErasureWaiting {
+		if e.State != api.ErasureWaiting && !e.WholeMachine {
 			due = append(due, e.Request())
 		}
 	}

@@ -50,14 +50,19 @@ func planErasure(from db.Querier, n api.Node, name string) (p api.ErasurePlan, d
 	} else if d, err = findAttachedDisk(n, attached, name); err != nil {
 		return p, d, err
 	}
-	p = api.ErasurePlan{NodeID: n.ID, NodeName: cmp.Or(n.Hostname, n.Serial), Disk: d.Disk, DiskID: d.Record.ID}
+	p, err = planDiskErasure(from, n, d)
+	return p, d, err
+}
+
+func planDiskErasure(from db.Querier, n api.Node, d disklayout.Attached) (api.ErasurePlan, error) {
+	p := api.ErasurePlan{NodeID: n.ID, NodeName: cmp.Or(n.Hostname, n.Serial), Disk: d.Disk, DiskID: d.Record.ID}
 	if _, err := from.Get(erasureEpochQuery, []any{d.PreciseIdentity(), n.ID}, &p.Epoch); err != nil {
-		return p, d, err
+		return p, err
 	}
 	text, err := json.Marshal([]any{p.NodeID, p.DiskID, p.Epoch, d.PreciseIdentity(), d.Size, d.Contents})
 	sum := sha256.Sum256(text)
 	p.Digest = hex.EncodeToString(sum[:])
-	return p, d, err
+	return p, err
 }
 
 // EraseDisk records a person's approval to erase a disk, and starts its removal if r asks for it.
@@ -124,6 +129,9 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 	if reason, err := erasureBlocker(t, m, d, removing); err != nil || reason != "" {
 		return reason, err
 	}
+	if x, err := store.FindOpenMachineErasure(t, m.UUID); err != nil || x != nil {
+		return "the erasure of its whole machine is approved; see muster node show " + api.ShortID(m.Node.ID), err
+	}
 	link, err := store.FindLink(t, m.Node.ID)
 	switch {
 	case err != nil:
@@ -144,20 +152,16 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 // and again whenever the agent starts or resumes. If removing is set, d may still be in service.
 func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removing bool) (string, error) {
 	if m.CheckNodeActive() != nil {
-		return "the node has left the fleet, so no agent can erase it; move the disk to another node", nil
+		return "the node has left the fleet, so no agent can erase it; to erase all disks of its machine, run muster node erase " + api.ShortID(m.Node.ID), nil
 	}
 	if o, err := store.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
-		return "its machine is shared, and muster never erases a shared machine; if the fleet owns it, mark it with muster machine ownership", err
+		return sharedIsNeverErased, err
 	}
 	if o, err := store.FindCommand(t, m.Node.ID, api.CommandRetire); err != nil || o != nil && o.DeliveredAt != nil {
 		return "the node's agent is retiring", err
 	}
-	if d.Problem != "" || d.PreciseIdentity() == "" {
-		return cmp.Or(d.Problem, "it cannot be identified reliably: it has no WWN or serial number"), nil
-	}
-	fleet, err := store.FindDisksInService(t, d.Disk)
-	if k, found := fleet.Elsewhere(d.Disk, m.Node.ID); found || err != nil {
-		return store.DescribeMisplaced(k), err
+	if reason, err := diskBlocker(t, m, d); err != nil || reason != "" {
+		return reason, err
 	}
 	switch {
 	case removing:
@@ -169,9 +173,23 @@ func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removi
 	}
 	pool, _, err := findPool(t, m.Node.ID)
 	if pool != nil && slices.ContainsFunc(d.Identities(), pool.Uses) {
-		return "the node's pool uses it", nil
+		return "the node's pool uses it; the pool is erased only with the whole machine, by muster node graceful-remove --erase", nil
 	}
 	return "", err
+}
+
+const sharedIsNeverErased = "the machine is shared, and muster never erases a shared machine; if the fleet owns it, mark it with muster machine ownership"
+
+// diskBlocker returns the reason why erasing d in m could destroy another disk or another node's data, or "".
+func diskBlocker(from store.BatchQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
+	if d.Problem != "" || d.PreciseIdentity() == "" {
+		return cmp.Or(d.Problem, "it cannot be identified reliably: it has no WWN or serial number"), nil
+	}
+	fleet, err := store.FindDisksInService(from, d.Disk)
+	if k, found := fleet.Elsewhere(d.Disk, m.Node.ID); found || err != nil {
+		return store.DescribeMisplaced(k), err
+	}
+	return "", nil
 }
 
 // describeErasures returns, by precise identity, why the disks that are being erased anywhere in
@@ -201,16 +219,25 @@ func (s *Service) CancelErasure(ctx context.Context, now time.Time, by api.Calle
 			return err
 		}
 		switch {
+		case e.WholeMachine && !e.State.Ended():
+			if err = cancelMachineErasure(t, e, r.Force); err == nil {
+				e, err = store.FindErasure(t, id)
+			}
+			return err
 		case e.State != api.ErasureRunning:
 			return t.TransitionErasure(&e, lifecycle.CancelErasure, "canceled by "+by.String())
 		case r.Force:
 			return t.TransitionErasure(&e, lifecycle.AbandonErasure, "abandoned by "+by.String())
 		}
-		p := api.Problemf(api.CodeConflict, "cannot cancel erasure %s: it has started, so the data cannot be saved; to abandon it and leave the disk partly erased, use --force", e.ID)
-		p.State = string(e.State)
-		return p
+		return alreadyStarted(e)
 	})
 	return e, err
+}
+
+func alreadyStarted(e api.Erasure) error {
+	p := api.Problemf(api.CodeConflict, "cannot cancel erasure %s: it has started, so the data cannot be saved; to abandon it and leave the disk partly erased, use --force", e.ID)
+	p.State = string(e.State)
+	return p
 }
 
 // ExpireErasure ends an erasure if its deadline has passed.
@@ -231,6 +258,9 @@ func expireIfOverdue(t *store.Tx, e *api.Erasure) (expired bool, err error) {
 		api.ErasurePending: "the agent did not start in time",
 		api.ErasureRunning: "the agent stopped reporting",
 	}[e.State]
+	if e.WholeMachine && e.State == api.ErasureWaiting {
+		problem = "the machine did not leave the fleet and boot to erase its disks in time"
+	}
 	return true, t.TransitionErasure(e, lifecycle.ExpireErasure, problem)
 }
 

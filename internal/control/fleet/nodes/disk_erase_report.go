@@ -20,23 +20,32 @@ const maxErasureReportSize = 64 << 10
 // of order fails the erasure instead of being rejected, so that the agent does not repeat it.
 func (s *Service) SaveErasureReport(ctx context.Context, now time.Time, by api.Caller, r api.ErasureReport) (receipt api.ErasureReceipt, err error) {
 	err = s.Write(ctx, "saving the report of an erasure", now, by, func(t *store.Tx) error {
-		receipt = api.ErasureReceipt{}
-		t.AllowOverAuditBudget() // it answers an approval
-		e, err := store.FindErasure(t, r.ID)
-		if err != nil && !api.IsCode(err, api.CodeNotFound) {
-			return err
-		}
-		if e.NodeID != by.NodeID || e.State != api.ErasurePending && e.State != api.ErasureRunning {
-			return nil
-		}
-		if expired, err := expireIfOverdue(t, &e); err != nil || expired {
-			return err
-		}
-		err = applyErasureReport(t, &e, r)
-		receipt.Proceed = e.State == api.ErasureRunning
+		receipt, err = saveErasureReport(t, r, false)
 		return err
 	})
 	return receipt, err
+}
+
+// saveErasureReport keeps an agent's credential and an erasure key to their own kind of erasure.
+func saveErasureReport(t *store.Tx, r api.ErasureReport, wholeMachine bool) (receipt api.ErasureReceipt, _ error) {
+	t.AllowOverAuditBudget() // it answers an approval
+	e, err := store.FindErasure(t, r.ID)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return receipt, err
+	}
+	if e.NodeID != t.Caller.NodeID || e.WholeMachine != wholeMachine || e.State != api.ErasurePending && e.State != api.ErasureRunning {
+		return receipt, nil
+	}
+	if expired, err := expireIfOverdue(t, &e); err != nil || expired {
+		return receipt, err
+	}
+	if r.Result != nil { // the machine has forgotten its earlier boots
+		result := *r.Result
+		result.Resumed += e.Restarts
+		r.Result = &result
+	}
+	err = applyErasureReport(t, &e, r)
+	return api.ErasureReceipt{Proceed: e.State == api.ErasureRunning}, err
 }
 
 func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error {
@@ -63,7 +72,7 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 		return t.PutErasure(e, e.State)
 	case r.Result.Failure != nil:
 		f, data := r.Result.Failure, "the disk was not touched"
-		if f.Modified {
+		if f.Modified || e.Restarts > 0 {
 			data = "the disk may be partly erased"
 		}
 		e.Result = r.Result
@@ -85,13 +94,16 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 func startBlocker(t *store.Tx, e api.Erasure, found api.Disk) (string, error) {
 	// After a reboot, a drive that is still erasing itself may be missing. The agent waits for it.
 	approved, resuming := e.Disk, e.State == api.ErasureRunning
-	if e.Removal != "" || resuming { // its contents were expected to change
+	if e.Removal != "" || e.WholeMachine || resuming { // its contents were expected to change
 		approved.Contents = found.Contents
 	}
 	if found.Path == "" && !resuming {
 		return "it is not attached", nil
 	} else if difference := disklayout.Mismatch(approved, found); found.Path != "" && difference != "" {
 		return difference, nil
+	}
+	if e.WholeMachine {
+		return machineStartBlocker(t, e)
 	}
 	m, err := t.LoadMachineByNode(e.NodeID)
 	if err != nil {

@@ -46,8 +46,12 @@ func (s *Service) ConfirmStopped(ctx context.Context, now time.Time, by api.Call
 		if err != nil {
 			return err
 		}
-		// A readmitted machine must stay on to enroll.
-		receipt.PowerOff = ownership == api.FleetOwned && tombstone != nil && tombstone.NodeID == n.ID
+		erasing, err := store.IsErasureDue(t, n.ServerUUID)
+		if err != nil {
+			return err
+		}
+		// A readmitted machine must stay on to enroll, and one that is to be erased reboots.
+		receipt.PowerOff = !erasing && ownership == api.FleetOwned && tombstone != nil && tombstone.NodeID == n.ID
 		return t.Fence(n, api.FenceAgent, "")
 	})
 	return receipt, err

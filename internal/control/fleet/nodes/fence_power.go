@@ -73,7 +73,9 @@ func enforceFence(t *store.Tx, uuid string) error {
 			return err
 		}
 	}
-	if w.returned {
+	if erased, err := wasOnToErase(t, uuid); err != nil {
+		return err
+	} else if w.returned && !erased {
 		if _, err := t.Audit(ActionExpungedSeenOn, store.RegistrationSubject(uuid), db.Detail{"observed_at": b.ObservedAt}); err != nil {
 			return err
 		}
@@ -97,6 +99,9 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 		}
 		return err
 	}); err != nil {
+		return w, err
+	}
+	if erasing, err := store.IsErasureDue(from, b.ServerUUID); err != nil || erasing && !unfenced {
 		return w, err
 	}
 	tombstone, err := store.FindTombstone(from, b.ServerUUID)

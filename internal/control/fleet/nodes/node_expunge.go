@@ -58,6 +58,11 @@ func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller,
 		} else {
 			err = checkRepeatedExpunge(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
 		}
+		if err == nil && x.Erase != nil {
+			erase := *x.Erase
+			erase.Reason = cmp.Or(erase.Reason, x.Reason)
+			err = approveMachineErasure(t, m, &erase)
+		}
 		if err != nil || !x.ConfirmOff {
 			return err
 		}

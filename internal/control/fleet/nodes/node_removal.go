@@ -26,9 +26,14 @@ func (s *Service) RemoveNode(ctx context.Context, now time.Time, by api.Caller, 
 		if err := applyOverride(t, m, r.Override); err != nil {
 			return err
 		}
-		err = setKeepBootRecords(t, m, r.KeepBootRecords)
+		if r.Erase != nil && r.KeepBootRecords {
+			return api.Invalid("keep_boot_records", "an erased machine has nothing left to boot its image with")
+		}
+		if err := setKeepBootRecords(t, m, r.KeepBootRecords); err != nil {
+			return err
+		}
 		n = m.Node
-		return err
+		return approveMachineErasure(t, m, r.Erase)
 	})
 	return n, err
 }

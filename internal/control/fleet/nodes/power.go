@@ -31,6 +31,7 @@ type powerTarget struct {
 	registered *store.Machine       // nil if it has not appeared
 	expected   *api.ExpectedMachine // nil if it was not imported
 	bmc        *store.BMC           // nil if none is confirmed
+	erasing    bool                 // it boots only to erase its disks
 }
 
 // findPowerTarget looks up a server UUID or the ID of an expected machine. It refuses an ID
@@ -72,6 +73,9 @@ func findRegisteredTarget(from db.Querier, id string) (p powerTarget, err error)
 		return p, err
 	} else if len(xs) > 0 {
 		p.expected = &xs[0]
+	}
+	if p.erasing, err = store.IsErasureDue(from, m.UUID); err != nil {
+		return p, err
 	}
 	if p.bmc, err = store.FindBMC(from, m.UUID); err != nil {
 		return p, err
@@ -205,7 +209,7 @@ func (p powerTarget) isWorking() bool {
 // action is requested, and again when it starts.
 func (p powerTarget) checkAction(action api.PowerAction, force bool) error {
 	switch m := p.registered; {
-	case action.PowersOn() && m != nil && m.Tombstone != nil:
+	case action.PowersOn() && m != nil && m.Tombstone != nil && !p.erasing:
 		return api.Problemf(api.CodeConflict, "cannot power on machine %s: it was expunged and may still hold old workloads; run muster registration readmit %s first", p.name, p.id)
 	case !action.CutsPower() || force || !p.isWorking():
 		return nil

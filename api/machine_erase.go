@@ -1,0 +1,101 @@
+package api
+
+import "time"
+
+// A MachineErasurePlan lists the disks that the erasure of a whole machine would destroy.
+type MachineErasurePlan struct {
+	Disks   []ErasurePlan `json:"disks"`
+	Skipped []SkippedDisk `json:"skipped,omitempty"`
+	// Digest covers the machine, and the identity, size and epoch of each disk. It does not cover
+	// their contents, which change until the node has left.
+	Digest string `json:"digest"`
+}
+
+// A SkippedDisk is a disk that the erasure of its machine does not cover.
+type SkippedDisk struct {
+	Disk   Disk   `json:"disk"`
+	Reason string `json:"reason"`
+}
+
+// An EraseMachineRequest approves a MachineErasurePlan.
+type EraseMachineRequest struct {
+	Plan    string `json:"plan"`    // MachineErasurePlan.Digest
+	Confirm string `json:"confirm"` // the machine's serial number, or its server UUID
+	Reason  string `json:"reason,omitempty"`
+}
+
+// A MachineErasure erases the disks of a machine whose node has left the fleet. The machine boots
+// the enrollment image, which runs from memory, and powers itself off afterwards.
+type MachineErasure struct {
+	NodeID     string        `json:"node_id"`
+	ServerUUID string        `json:"server_uuid"`
+	Plan       string        `json:"plan"` // the approved digest
+	ErasureIDs []string      `json:"erasure_ids"`
+	Skipped    []SkippedDisk `json:"skipped,omitempty"`
+	// DueAt is when the node left the fleet or, if it had already left, the time of the approval.
+	DueAt *time.Time `json:"due_at,omitempty"`
+	// BootedAt is when the machine last started to erase, and BootProblem is why a boot since
+	// then was refused.
+	BootedAt    *time.Time `json:"booted_at,omitempty"`
+	BootProblem string     `json:"boot_problem,omitempty"`
+	EndedAt     *time.Time `json:"ended_at,omitempty"`
+	// PoweredOffAt is when the machine was told to power itself off.
+	PoweredOffAt *time.Time `json:"powered_off_at,omitempty"`
+
+	Erasures []Erasure     `json:"erasures,omitempty"` // one for each disk
+	Steps    []ExpungeStep `json:"steps,omitempty"`
+}
+
+// IsOpen reports whether x is approved and has not ended. x may be nil.
+func (x *MachineErasure) IsOpen() bool { return x != nil && x.EndedAt == nil }
+
+// IsDue reports whether the machine should be erasing now. x may be nil.
+func (x *MachineErasure) IsDue() bool { return x.IsOpen() && x.DueAt != nil }
+
+// The steps of a MachineErasure, in order.
+const (
+	StepLeftFleet     ExpungeStepName = "left_the_fleet"
+	StepBootedToErase ExpungeStepName = "booted_to_erase"
+	StepDisksErased   ExpungeStepName = "disks_erased"
+	StepShutDown      ExpungeStepName = "shut_down"
+)
+
+// An ErasureKeyRequest registers the key of a machine that has booted to erase its disks. The
+// machine generates the key, so neither the booter nor the boot network sees it.
+type ErasureKeyRequest struct {
+	Booter  string `json:"booter"`
+	KeyHash string `json:"key_hash"` // SHA-256, in hex
+}
+
+// An ErasureContact tells a machine where to use its erasure key. It holds no secret.
+type ErasureContact struct {
+	NodeID string   `json:"node_id"`
+	URLs   []string `json:"urls"`
+	CA     string   `json:"ca"` // PEM
+}
+
+// A MachineErasureReport is a message from a machine that has booted to erase its disks. It has
+// either Machine or Erasure.
+type MachineErasureReport struct {
+	NodeID string `json:"node_id" maxLength:"64"`
+	Key    string `json:"key" maxLength:"128"`
+	// Machine asks which erasures are left. The key allows nothing else until the control plane
+	// has recognized the machine.
+	Machine *ErasingMachine `json:"machine,omitempty"`
+	Erasure *ErasureReport  `json:"erasure,omitempty"`
+}
+
+// An ErasingMachine is how a machine describes itself before it is told which disks to erase.
+type ErasingMachine struct {
+	UUID   string `json:"uuid" maxLength:"64"`
+	Serial string `json:"serial,omitempty" maxLength:"256"`
+	Disks  []Disk `json:"disks"`
+}
+
+// A MachineErasureReceipt answers a MachineErasureReport.
+type MachineErasureReceipt struct {
+	ErasureReceipt
+	Erasures []ErasureRequest `json:"erasures,omitempty"`
+	// PowerOff is set if no erasure is left, unless the machine is now shared or was readmitted.
+	PowerOff bool `json:"power_off,omitempty"`
+}

@@ -1,0 +1,81 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+)
+
+var eraseMachineAction = machineAction{
+	action: action{ID: "node-erase", Label: "Erase all disks", Permission: api.ActErase, Destructive: true, DryRun: true},
+	Blocker: func(m api.MachineView) string {
+		if m.NodeID == "" || isLiveNode(m) && m.NodePolicy != api.PolicyGracefulRemove && m.NodePolicy != api.PolicyExpunged {
+			return "Only a machine that is removed or expunged can be erased."
+		}
+		return ""
+	},
+	One: func(r *request, d *dialog, m api.MachineDetail) error {
+		d.Title, d.Submit = "Erase", "Erase"
+		d.Text = "The machine restarts into the enrollment image, erases and verifies its disks, and powers off. Each verified disk gets a signed certificate."
+		erase, err := showMachineErasure(d, m)
+		if err != nil {
+			return err
+		}
+		reason := d.auditReason(false)
+		confirmMachine(d, m.MachineView)
+		d.Command, d.Done = command("node", "erase", m.NodeID, reason.option()), "Approved the erasure of "+m.Name
+		d.Run = func(ctx context.Context) error {
+			erase.Reason = reason.value(ctx)
+			return errorOf(r.api.EraseMachine(ctx, m.NodeID, *erase))
+		}
+		return nil
+	},
+}
+
+// offerMachineErasure adds the option to erase a machine after its removal. It returns nil unless
+// the option is chosen.
+func offerMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineRequest, error) {
+	if !d.checkbox(field{Name: "erase", Label: "Erase all of its disks afterwards", Help: "The machine restarts to erase them, and then powers off."}, false) {
+		return nil, nil
+	}
+	return showMachineErasure(d, m)
+}
+
+// showMachineErasure lists the disks. The details name the plan, so the submission fails if the
+// disks have changed since they were shown. The dialog must ask for the machine's serial number.
+func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineRequest, error) {
+	p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)
+	if err != nil {
+		return nil, err
+	}
+	erased := notice{Tone: danger, Title: "All data on these disks will be destroyed", Text: "Plan " + abbreviateDigest(p.Digest) + "."}
+	for _, e := range p.Disks {
+		parts := []string{e.Disk.Describe(), formatDiskSize(e.Disk.Size)}
+		for _, c := range e.Disk.Contents {
+			parts = append(parts, disklayout.DescribeContent(c))
+		}
+		erased.Items = append(erased.Items, strings.Join(parts, ", "))
+	}
+	skipped := notice{Tone: warning, Title: "These disks will not be erased"}
+	for _, s := range p.Skipped {
+		skipped.Items = append(skipped.Items, s.Disk.Describe()+": "+s.Reason)
+	}
+	if d.Details = append(d.Details, erased); len(skipped.Items) > 0 {
+		d.Details = append(d.Details, skipped)
+	}
+	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(m.Serial, m.ServerUUID)}, nil
+}
+
+func machineErasureCard(r *request, x *api.MachineErasure) component {
+	buttons := []button{linkButton("View erasures", "/disks/erasures")}
+	for _, e := range x.Erasures {
+		if !e.State.Ended() {
+			buttons = append(buttons, r.button("erasure-cancel", "id", e.ID))
+			break
+		}
+	}
+	return newCard("Erasure", stepTable(x.Steps)).withButtons(buttons...)
+}

@@ -1,0 +1,163 @@
+package erasejob
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const (
+	booterTimeout  = 10 * time.Second
+	maxContactSize = 1 << 20
+)
+
+// A Netboot erases a whole machine that muster boots from the network. It keeps nothing on the
+// disks: after a power cut, the machine registers a new key and starts each unfinished disk again.
+type Netboot struct {
+	HTTP *http.Client
+	URL  string // the booter's; see agent.Args.ErasureURL
+	// Interval is the time between two questions to the booter, and between two reports.
+	Interval time.Duration
+}
+
+var errNotDue = errors.New("no erasure is due")
+
+func (n Netboot) askBooter(ctx context.Context, query string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, booterTimeout)
+	defer cancel()
+	q, err := http.NewRequestWithContext(ctx, http.MethodGet, n.URL+query, nil)
+	if err != nil {
+		return nil, err
+	}
+	q.Close = true // an idle connection would occupy one of the booter's slots
+	resp, err := n.HTTP.Do(q)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxContactSize))
+	switch resp.StatusCode {
+	case http.StatusOK:
+		return body, err
+	case http.StatusNotFound:
+		return nil, errNotDue
+	}
+	return nil, fmt.Errorf("the booter responded: %.300s", strings.TrimSpace(string(body)))
+}
+
+// AwaitDue returns nil when the machine should reboot to erase its disks. It asks the booter only
+// while hasLeft reports that the control plane rejects the node, because the booter's answer is not
+// authenticated.
+func (n Netboot) AwaitDue(ctx context.Context, hasLeft func() bool) error {
+	for ctxtime.Sleep(ctx, 2*n.Interval) == nil {
+		if !hasLeft() {
+			continue
+		}
+		if _, err := n.askBooter(ctx, ""); err == nil {
+			return nil
+		}
+	}
+	return ctx.Err()
+}
+
+// IsRejected reports whether err says that the control plane no longer accepts a credential.
+func IsRejected(err error) bool {
+	return api.IsCode(err, api.CodeUnauthenticated) || api.IsCode(err, api.CodeGone)
+}
+
+// Erase erases the disks that the control plane names, and reports whether the machine should then
+// power off. Otherwise it should reboot. It fails only when ctx ends.
+func (n Netboot) Erase(ctx context.Context, m Machine, uuid, serial string) (powerOff bool, _ error) {
+	p, said := &keyedPlane{key: rand.Text()}, ""
+	defer p.disconnect()
+	for delay := n.Interval; ctx.Err() == nil; delay = min(2*delay, 6*n.Interval) {
+		powerOff, err := n.eraseWithKey(ctx, m, p, api.ErasingMachine{UUID: uuid, Serial: serial})
+		if err == nil || errors.Is(err, errNotDue) {
+			return powerOff, nil
+		}
+		if IsRejected(err) {
+			p.disconnect()
+		}
+		if ctx.Err() == nil && err.Error() != said {
+			said = err.Error()
+			m.Log("cannot erase this machine's disks now; will retry: " + said)
+		}
+		_ = ctxtime.Sleep(ctx, delay) // the loop condition handles cancellation
+	}
+	return false, ctx.Err()
+}
+
+func (n Netboot) eraseWithKey(ctx context.Context, m Machine, p *keyedPlane, self api.ErasingMachine) (powerOff bool, err error) {
+	if p.remote == nil {
+		if err := n.registerKey(ctx, p); err != nil {
+			return false, err
+		}
+	}
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	p.onRejected = stop
+	for {
+		if self.Disks, err = m.Disks(); err != nil {
+			return false, fmt.Errorf("cannot list the disks: %w", err)
+		}
+		receipt, err := p.remote.ReportMachineErasure(ctx, api.MachineErasureReport{NodeID: p.nodeID, Key: p.key, Machine: &self})
+		if err != nil || len(receipt.Erasures) == 0 {
+			return receipt.PowerOff, err
+		}
+		r := NewRunner(ctx, m, n.Interval)
+		r.Start(receipt.Erasures, p)
+		r.running.Wait()
+		if r.Close(); ctx.Err() != nil {
+			return false, context.Cause(ctx)
+		}
+	}
+}
+
+func (n Netboot) registerKey(ctx context.Context, p *keyedPlane) error {
+	hash := sha256.Sum256([]byte(p.key))
+	text, err := n.askBooter(ctx, "?key="+hex.EncodeToString(hash[:]))
+	if err != nil {
+		return err
+	}
+	var c api.ErasureContact
+	if err := json.Unmarshal(text, &c); err != nil {
+		return fmt.Errorf("cannot read the booter's response: %w", err)
+	}
+	p.nodeID = c.NodeID
+	p.remote, err = client.New(strings.Join(c.URLs, ","), "", client.Trust{CA: []byte(c.CA)})
+	return err
+}
+
+// A keyedPlane implements ControlPlane with an erasure key.
+type keyedPlane struct {
+	remote      *client.Client // nil until the key is registered
+	nodeID, key string
+	onRejected  func(error) // stops all erasures, because another key or approval has replaced this one
+}
+
+func (p *keyedPlane) LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error) {
+	receipt, err := p.remote.ReportMachineErasure(ctx, api.MachineErasureReport{NodeID: p.nodeID, Key: p.key, Erasure: &r})
+	if IsRejected(err) {
+		p.onRejected(err)
+	}
+	return receipt.ErasureReceipt, err
+}
+
+func (p *keyedPlane) disconnect() {
+	if p.remote != nil {
+		p.remote.Close()
+		p.remote = nil
+	}
+}

@@ -1,0 +1,64 @@
+package host
+
+import (
+	"context"
+	"net/http"
+	"os"
+	"path/filepath"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/erase"
+	"muster.internal/internal/host/erasejob"
+	"muster.internal/internal/host/linux"
+)
+
+func newNetboot(args agent.Args) erasejob.Netboot {
+	direct := &http.Client{Transport: &http.Transport{}} // the booter knows a machine by its address
+	return erasejob.Netboot{HTTP: direct, URL: args.ErasureURL(), Interval: erasejob.DefaultInterval}
+}
+
+// rebootWhenErasureIsDue reboots a netbooted machine whose node has left the fleet, once its
+// erasure is approved. It returns at once on other machines.
+func (e *env) rebootWhenErasureIsDue(ctx context.Context) {
+	line, _ := os.ReadFile("/proc/cmdline")
+	args, _ := agent.ParseArgs(string(line))
+	for args.ErasureURL() != "" && newNetboot(args).AwaitDue(ctx, e.hasLeft.Load) == nil {
+		e.logf("rebooting, because an operator has approved the erasure of this machine")
+		if err := e.linuxMachine().Restart(); err != nil {
+			e.logf("cannot reboot; will retry: %v", err)
+		}
+	}
+}
+
+// runErasure runs a machine that was booted to erase its disks. It opens no pool.
+func runErasure(ctx context.Context, e *env, args agent.Args, f inventory.Facts) error {
+	powerOff, err := newNetboot(args).Erase(ctx, leavingMachine{e}, f.UUID, f.Serial)
+	if err != nil {
+		return ignoreIfCanceled(ctx, err)
+	}
+	if powerOff {
+		e.logf("the erasure has ended; powering off")
+		return linux.PowerOff()
+	}
+	e.logf("no erasure is due; restarting")
+	return linux.Reboot()
+}
+
+// A leavingMachine implements erasejob.Machine in the initrd.
+type leavingMachine struct{ e *env }
+
+// Disks does not read the disks, because one that is still erasing itself would block.
+func (m leavingMachine) Disks() ([]api.Disk, error) {
+	machine := m.e.linuxMachine()
+	return linux.ReadDisks(machine.Sys, machine.Proc, machine.Dev)
+}
+
+func (m leavingMachine) Pool() (*inventory.Pool, error) { return nil, nil }
+func (m leavingMachine) SendInventory(context.Context)  {}
+func (m leavingMachine) Log(text string)                { m.e.logf("%s", text) }
+
+func (m leavingMachine) Erase(ctx context.Context, req api.ErasureRequest, progress func(api.ErasureProgress)) (api.ErasureResult, error) {
+	return erase.Run(ctx, filepath.Join(m.e.linuxMachine().Run, "erasures"), req, progress)
+}
