@@ -41,20 +41,21 @@ type linkPlane struct {
 	issued  int64
 	certTTL time.Duration // lifetime of issued certificates
 
-	declaration *resource.Declaration
-	orders      []api.CommandKind
-	refusal     *api.Problem
-	keyRefresh  bool  // like an older control plane, accept a refresh only with the agent key
-	last        int64 // the agent is cut off once this generation is delivered
-	reports     []resource.Report
-	owned       []resource.Owned
-	profile     api.Profile
-	hardware    api.Hardware
-	health      [][]api.PlacementHealth // every health report received
-	requests    []string                // path and authentication method of each request
-	polls       []api.LinkPoll
-	from        []string // path and remote address of each request
-	onOwned     func()   // called when the mirror is requested
+	declaration   *resource.Declaration
+	orders        []api.CommandKind
+	refusal       *api.Problem
+	keyRefresh    bool  // like an older control plane, accept a refresh only with the agent key
+	last          int64 // the agent is cut off once this generation is delivered
+	reports       []resource.Report
+	owned         []resource.Owned
+	profile       api.Profile
+	hardware      api.Hardware
+	health        [][]api.PlacementHealth // every health report received
+	requests      []string                // path and authentication method of each request
+	polls         []api.LinkPoll
+	from          []string // path and remote address of each request
+	quorumVersion string   // of the assignment, which has no instruction
+	onOwned       func()   // called when the mirror is requested
 }
 
 func newLinkPlane(t *testing.T) *linkPlane {
@@ -148,6 +149,8 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 		json.NewEncoder(w).Encode(ownedList{p.owned})
 	case "PUT /v1/link/health":
 		p.health = append(p.health, decodeBody[struct{ Health []api.PlacementHealth }](r).Health)
+	case "PUT /v1/link/quorum":
+		json.NewEncoder(w).Encode(api.QuorumAssignment{Version: p.quorumVersion})
 	case "PUT /v1/link/profile":
 		p.profile = decodeBody[api.Profile](r)
 	case "PUT /v1/link/hardware":
@@ -201,7 +204,7 @@ func (p *linkPlane) certificate(q api.CertificateRequest) api.Certificate {
 
 func (p *linkPlane) next(q api.LinkPoll) api.LinkResponse {
 	p.polls = append(p.polls, q)
-	a := api.LinkResponse{NextSeconds: 1, Commands: p.orders}
+	a := api.LinkResponse{NextSeconds: 1, Commands: p.orders, Quorum: q.Quorum != p.quorumVersion}
 	p.orders = nil
 	if d := p.declaration; d != nil && d.Generation > q.CurrentGeneration {
 		a.Generation, a.Declaration = d.Generation, d

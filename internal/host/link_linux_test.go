@@ -383,6 +383,10 @@ func TestLinkBusy(t *testing.T) {
 	defer l.disconnect()
 	done := l.sendKeepalives(time.Millisecond, 7)
 	p.waitUntil("it reports being busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.CurrentGeneration == 7 })
+	p.mu.Lock()
+	p.quorumVersion = "2"
+	p.mu.Unlock()
+	p.waitUntil("it has fetched the quorum's assignment", func() bool { return p.polls[len(p.polls)-1].Quorum == "2" })
 	done()
 	p.mu.Lock()
 	output := len(p.polls) // one more may still be in flight
@@ -400,8 +404,10 @@ func TestRetireCommand(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newTestHost(t)
 	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
+	p.quorumVersion = "1"
 	r := b.start(p)
 	p.awaitReport(1, "declaration", resource.OutcomeChanged)
+	p.waitUntil("it has a member key", func() bool { _, err := os.Lstat(filepath.Join(b.state, "quorum")); return err == nil })
 	p.mu.Lock()
 	p.orders = []api.CommandKind{api.CommandRetire}
 	p.mu.Unlock()
@@ -410,7 +416,7 @@ func TestRetireCommand(t *testing.T) {
 	if code, text := r.stop(); code != 0 || !strings.Contains(text, "hosted") && !strings.Contains(text, "was retired") {
 		t.Errorf("%d %s", code, text)
 	}
-	for _, name := range []string{"credential", "identity.pem", "held.a", "held.b"} {
+	for _, name := range []string{"credential", "identity.pem", "held.a", "held.b", "quorum"} {
 		if _, err := os.Lstat(filepath.Join(b.state, name)); err == nil {
 			t.Errorf("%s is left", name)
 		}

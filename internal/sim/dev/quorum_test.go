@@ -1,0 +1,64 @@
+package dev
+
+import (
+	"slices"
+	"testing"
+
+	"filippo.io/age"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/sim"
+)
+
+// An encrypted disk stays locked while its node is alone, and opens when a peer returns.
+func TestEncryptedDiskFollowsTheQuorum(t *testing.T) {
+	t.Parallel()
+	in := start(t, t.TempDir(), 171, Config{Machines: 3, Linked: true})
+	fleet, hw := in.d.Fleet(), sim.Hardware(2)
+	key, err := age.GenerateX25519Identity()
+	if err == nil {
+		_, err = fleet.SetQuorumPolicy(t.Context(), api.QuorumPolicyChange{Enabled: new(true), RecoveryKey: new(key.Recipient().String())})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	in.approve(sim.Hardware(1).UUID, api.SetupRequest{})
+	in.approve(hw.UUID, api.SetupRequest{Layout: "mirror", Exclude: []string{"sdc", "sdd", "sde"}})
+	in.approve(sim.Hardware(3).UUID, api.SetupRequest{Exclude: []string{"sdb"}})
+	var disk api.AdoptedDisk
+	in.waitFor("the adoption to be accepted", func() bool {
+		disk, err = fleet.AdoptDisk(t.Context(), in.registration(hw.UUID).NodeID, api.AdoptDiskRequest{Disk: hw.Disks[2].Serial})
+		return err == nil
+	})
+	db := module.Module{Name: "db", Place: module.Rule{Replicas: 1},
+		Resources: []resource.Resource{{File: &resource.File{Path: "/etc/db", Content: "on"}}}}
+	db.Requests.DurableMiB = 10
+	if _, err := fleet.AddModule(t.Context(), api.AddModuleRequest{Module: db}); err != nil {
+		t.Fatal(err)
+	}
+	m := in.d.machines[1]
+	in.waitFor("the disk to be encrypted", func() bool {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.hw.Volumes[disk.ID].Epoch == 1
+	})
+	member := func(state api.MemberState, lockedDisks int) func() bool {
+		return func() bool {
+			s, _ := fleet.QuorumStatus(t.Context(), api.QuorumFilter{})
+			return len(s.Quorums) == 1 && slices.ContainsFunc(s.Quorums[0].Members, func(m api.QuorumMember) bool {
+				return m.NodeID == disk.NodeID && m.State == state && len(m.Locked) == lockedDisks
+			})
+		}
+	}
+	for _, m := range in.d.machines {
+		m.power.PowerOff()
+	}
+	m.power.PowerOn("")
+	in.waitFor("a locked disk", member(api.MemberLocked, 1))
+	applies := in.countEvents(hw.Name, "applied declaration")
+	in.d.machines[0].power.PowerOn("")
+	in.waitFor("an unlocked member", member(api.MemberUnlocked, 0))
+	in.waitFor("the disk to be mounted", func() bool { return in.countEvents(hw.Name, "applied declaration") > applies })
+}
