@@ -8,12 +8,23 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/api/resource"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/testbed"
 )
+
+const volumeModule = `
+module: volume
+place: {each_disk: true}
+resources:
+- disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: "/srv/{{ disk.id }}", filesystem: ext4}
+- service: {name: "{{ placement.name }}"}
+  after: ["disk:/srv/{{ disk.id }}"]`
 
 // An encrypted disk stays locked while its node is alone, and opens when a peer returns.
 func TestEncryptedDiskFollowsTheQuorum(t *testing.T) {
+	if !testbed.Thorough() {
+		t.Skip("takes 10 seconds: set MUSTER_THOROUGH=1 to run it")
+	}
 	t.Parallel()
 	in := start(t, t.TempDir(), 171, Config{Machines: 3, Linked: true})
 	fleet, hw := in.d.Fleet(), sim.Hardware(2)
@@ -32,10 +43,11 @@ func TestEncryptedDiskFollowsTheQuorum(t *testing.T) {
 		disk, err = fleet.AdoptDisk(t.Context(), in.registration(hw.UUID).NodeID, api.AdoptDiskRequest{Disk: hw.Disks[2].Serial})
 		return err == nil
 	})
-	db := module.Module{Name: "db", Place: module.Rule{Replicas: 1},
-		Resources: []resource.Resource{{File: &resource.File{Path: "/etc/db", Content: "on"}}}}
-	db.Requests.DurableMiB = 10
-	if _, err := fleet.AddModule(t.Context(), api.AddModuleRequest{Module: db}); err != nil {
+	volume, err := module.ParseDraft("volume", []byte(volumeModule))
+	if err == nil {
+		_, err = fleet.AddModule(t.Context(), api.AddModuleRequest{Module: volume, Confirm: []string{volume.Name}})
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 	m := in.d.machines[1]
@@ -57,8 +69,9 @@ func TestEncryptedDiskFollowsTheQuorum(t *testing.T) {
 	}
 	m.power.PowerOn("")
 	in.waitFor("a locked disk", member(api.MemberLocked, 1))
-	applies := in.countEvents(hw.Name, "applied declaration")
+	const started = "2 resources, changed"
+	before := in.countEvents(hw.Name, started)
 	in.d.machines[0].power.PowerOn("")
 	in.waitFor("an unlocked member", member(api.MemberUnlocked, 0))
-	in.waitFor("the disk to be mounted", func() bool { return in.countEvents(hw.Name, "applied declaration") > applies })
+	in.waitFor("the service to start", func() bool { return in.countEvents(hw.Name, started) > before })
 }
