@@ -154,7 +154,7 @@ func (r *quorumRack) deliver(from *rackMember, out quorum.Output) {
 	}
 }
 
-// round lets a second pass. The server's own loop runs concurrently, like another replica.
+// round lets a second pass.
 func (r *quorumRack) round() {
 	r.Helper()
 	r.advance(time.Second)

@@ -141,7 +141,7 @@ func (w *feedWatcher) run(ctx context.Context, pos int64) {
 			if id, wakes := NodeToWake(e); wakes {
 				w.wake(id)
 			}
-			if e.Subject == store.BootPolicySubject() || e.Subject == store.QuorumPolicySubject { // both concern every node
+			if e.Subject == store.BootPolicySubject() || e.Subject == store.QuorumPolicySubject() { // both concern every node
 				w.wakeAll()
 			}
 			w.wakeMembers(ctx, e)

@@ -259,7 +259,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	execSQL(t, s, "INSERT INTO secret_pins VALUES ('"+node+"', 'key', 1)")
 	must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "a newer secret"}))
 	domain := "rack"
-	must[api.QuorumPolicy](t)(s.SetQuorumPolicy(ctx, startTime, ada, api.QuorumPolicyChange{Enabled: new(true), Label: &domain, RecoveryKey: new("age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p")}))
+	must[api.QuorumPolicy](t)(s.SetQuorumPolicy(ctx, startTime, ada, api.QuorumPolicyChange{Enabled: new(true), Label: &domain, RecoveryKey: new(testRecoveryKey)}))
 	must[api.QuorumAssignment](t)(s.SaveQuorumReport(ctx, startTime, api.Caller{NodeID: node}, api.QuorumReport{Key: make([]byte, 32), Addresses: []string{"10.0.0.1:7443"}}))
 	if err := s.AssignQuorums(ctx, startTime); err != nil {
 		t.Fatal(err)

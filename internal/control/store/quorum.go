@@ -29,7 +29,7 @@ const QuorumVersionSQL = `COALESCE((SELECT CASE WHEN m.report = '' THEN '` + Quo
 
 // CanJoinQuorumSQL is the SQL condition that a row of nodes does not run SmartOS, where no agent
 // could be a member or format a disk.
-const CanJoinQuorumSQL = `NOT EXISTS (SELECT 1 FROM sysinfos y WHERE y.server_uuid = nodes.server_uuid AND y.document LIKE '%"System Type"%"SunOS"%')`
+const CanJoinQuorumSQL = `COALESCE((SELECT y.document FROM sysinfos y WHERE y.server_uuid = nodes.server_uuid), '') NOT LIKE '%"System Type"%"SunOS"%'`
 
 // AwaitsQuorumSQL is the SQL condition that a row of nodes must join a quorum before it serves.
 const AwaitsQuorumSQL = `(EXISTS (SELECT 1 FROM quorum_policy p WHERE p.id = 1 AND p.enabled)
@@ -65,8 +65,8 @@ SELECT 1 FROM quorum_members m WHERE m.standing = 'member' AND (SELECT n.policy 
 	clearReportsQuery   = db.Define("quorum-members/restore", `UPDATE quorum_members SET report = ''`)
 )
 
-// QuorumPolicySubject is the audit subject of the policy.
-const QuorumPolicySubject = "quorum-policy/fleet"
+// QuorumPolicySubject returns the audit subject of the policy.
+func QuorumPolicySubject() string { return "quorum-policy/fleet" }
 
 // QuorumSubject returns the audit subject of a quorum.
 func QuorumSubject(name string) string { return "quorum/" + name }

@@ -5,6 +5,7 @@ import (
 	"crypto/ed25519"
 	"encoding/json"
 	"net/netip"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -73,21 +74,28 @@ func (s *Service) SaveQuorumReport(ctx context.Context, now time.Time, by api.Ca
 	if err != nil {
 		return out, err
 	}
-	stored := ""
+	stored, ahead := "", false
 	if err := s.Snapshot(ctx, "reading a member's assignment", func(r *db.ReadTx) error {
 		n, name := membership.Node{Report: &report}, ""
 		if _, err := r.Get(getReportQuery, []any{by.NodeID}, &name, &n.Standing, &stored); err != nil {
 			return err
 		}
-		out, err = s.findAssignment(r, name, &n)
+		q, err := store.FindQuorumRecord(r, name)
+		if err != nil {
+			return err
+		}
+		ahead = q != nil && report.Quorum == name && report.State.LastEpoch > q.Group.LastEpoch
+		out, err = s.newAssignment(q, &n)
 		return err
 	}); err != nil || stored == string(text) {
 		return out, err
 	}
 	return out, s.Write(ctx, "saving a member's report", now, by, func(t *store.Tx) error {
 		var prev membership.Report
-		if json.Unmarshal([]byte(stored), &prev); prev.Member != report.Member { // a first report has no JSON
-			if _, err := t.Audit(actionAnnounce, store.NodeSubject(by.NodeID), db.Detail{"member": report.Member}); err != nil {
+		json.Unmarshal([]byte(stored), &prev) // a first report has no JSON
+		// A report that makes the quorum change spends the node's audit budget, which limits a faulty one.
+		if ahead || prev.Member != report.Member || prev.Claim() != report.Claim() || !slices.Equal(prev.Addresses, report.Addresses) {
+			if _, err := t.Audit(actionAnnounce, store.NodeSubject(by.NodeID), db.Detail{"member": report.Member, "addresses": report.Addresses, "quorum": report.Claim()}); err != nil {
 				return err
 			}
 		}
@@ -98,12 +106,12 @@ func (s *Service) SaveQuorumReport(ctx context.Context, now time.Time, by api.Ca
 	})
 }
 
-func (s *Service) findAssignment(from db.Querier, name string, n *membership.Node) (api.QuorumAssignment, error) {
-	q, err := store.FindQuorumRecord(from, name)
+// newAssignment returns a node's assignment in q, which may be nil.
+func (s *Service) newAssignment(q *store.Quorum, n *membership.Node) (a api.QuorumAssignment, err error) {
 	if q == nil {
-		return api.QuorumAssignment{Version: store.QuorumVersionNone}, err
+		return api.QuorumAssignment{Version: store.QuorumVersionNone}, nil
 	}
-	a := api.QuorumAssignment{Version: q.Version}
+	a = api.QuorumAssignment{Version: q.Version}
 	if q.Instructs(n) {
 		a.SigningKey, a.Peers = s.publicKey(), q.Peers
 		a.Instruction, err = json.Marshal(q.Group.Instruction())

@@ -87,7 +87,7 @@ func (s *Service) SetQuorumPolicy(ctx context.Context, now time.Time, by api.Cal
 		if err := t.UpdateOne(setPolicyQuery, p.Enabled, p.RecoveryKey, p.Label, p.AllowStandalone, prev.Enabled, prev.RecoveryKey, prev.Label, prev.AllowStandalone); err != nil {
 			return err
 		}
-		if _, err := t.Audit(actionSetPolicy, store.QuorumPolicySubject, db.Detail{"from": prev, "to": p}); err != nil {
+		if _, err := t.Audit(actionSetPolicy, store.QuorumPolicySubject(), db.Detail{"from": prev, "to": p}); err != nil {
 			return err
 		}
 		names, err := findNames(t, openNamesQuery)

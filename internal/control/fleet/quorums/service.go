@@ -131,8 +131,9 @@ func findNames(from db.Querier, q *db.Query, args ...any) (all []string, err err
 
 var (
 	openNamesQuery = db.Define("quorums/open-names", `SELECT name FROM quorums WHERE NOT closed ORDER BY name`)
-	byLabelQuery   = db.Define("quorums/by-label", `SELECT name FROM quorums WHERE label_value = $1 AND NOT closed ORDER BY name`)
-	existsQuery    = db.Define("quorums/exists", `SELECT 1 FROM quorums WHERE name = $1`)
+	// A quorum that exists only because a node claims it counts as restored, and comes last.
+	byLabelQuery = db.Define("quorums/by-label", `SELECT name FROM quorums WHERE label_value = $1 AND NOT closed ORDER BY restored, name`)
+	existsQuery  = db.Define("quorums/exists", `SELECT 1 FROM quorums WHERE name = $1`)
 )
 
 // resolve returns the name of the quorum that has ref as its name or its label value.
