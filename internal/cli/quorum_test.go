@@ -53,7 +53,7 @@ func TestEncryptDisksHowTo(t *testing.T) {
 		switch {
 		case strings.HasPrefix(command, "node label web4"):
 			f.succeed("module add --wait --timeout 2m " + f.writeFile("data.yaml", encryptedDataModule))
-			f.succeed("node declaration web1", `encrypted"?: true`)
+			f.succeed("node declaration web1 --all", `encrypted"?: true`)
 			addNode("4")
 			f.eventually("quorum status", `web4 +it has no label rack`)
 			f.eventually("plan", `web4.* is not in service yet: it has not joined a quorum`)
