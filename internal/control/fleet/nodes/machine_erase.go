@@ -57,7 +57,7 @@ func (s *Service) PlanMachineErasure(ctx context.Context, nodeID string) (p api.
 // machineErasureBlocker returns the reason why m cannot boot to erase its disks, or "".
 func machineErasureBlocker(from db.Querier, m *store.Machine) (string, error) {
 	if m.HasLeft() && m.StoredState != api.Disabled {
-		return "it was deleted, reset or registered again after its node left", nil
+		return "it was deleted, reset or registered again after its node left; if its registration is pending, disable that first, and otherwise set it up again and remove it with --erase", nil
 	}
 	if o, err := store.FindOwnership(from, m.UUID); err != nil || o != api.FleetOwned {
 		return sharedIsNeverErased, err
