@@ -1,4 +1,4 @@
-# Drops incoming connections except SSH, HTTP and HTTPS.
+# Drops incoming connections except SSH, HTTP, HTTPS and the trust quorum.
 #
 # Add the ports of everything else that the machine serves, including musterd and
 # muster-booter. confirm tests only the agent's outgoing connection.
@@ -21,6 +21,8 @@ resources:
             meta l4proto { icmp, ipv6-icmp } accept
             ip6 saddr fe80::/10 udp dport dhcpv6-client accept
             tcp dport { 22, 80, 443 } accept
+            # Members of a trust quorum need this to unlock their disks. Other nodes do not listen on it.
+            tcp dport 7443 accept
           }
         }
       validate: [nft, -c, -f, "%s"]

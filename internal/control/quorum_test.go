@@ -2,6 +2,7 @@ package control_test
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/json"
@@ -18,6 +19,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/membership"
 	"muster.internal/internal/domain/quorum"
 	"muster.internal/internal/sim/redfish"
 )
@@ -609,4 +611,113 @@ func TestQuorumLimitsDisruption(t *testing.T) {
 	r.ok(err)
 	r.wantText(string(metrics), `muster_quorums{status="no_margin"} 1`)
 	r.wantText(string(metrics), "muster_quorum_locked_disks 1")
+}
+
+// lie sends a report for a node whose honest member is off.
+func (r *quorumRack) lie(m *rackMember, name string, state quorum.Report) error {
+	r.Helper()
+	m.off = true
+	text, _ := json.Marshal(state)
+	r.ok(m.pollBusy(r.testServer, 0, ""))
+	_, err := m.c.LinkQuorum(r.Context(), api.QuorumReport{Key: m.publicKey, Quorum: name, State: text})
+	return err
+}
+
+func TestQuorumChangesDespiteLiars(t *testing.T) {
+	for name, c := range map[string]struct {
+		rack, claim string
+		state       func(n quorum.Epoch) quorum.Report
+	}{
+		"an outsider has heard of ever later epochs": {rack: "r2", state: func(n quorum.Epoch) quorum.Report { return quorum.Report{Committed: 1, LastEpoch: n * 5000} }},
+		"a newcomer has committed a later epoch":     {rack: "r1", state: func(quorum.Epoch) quorum.Report { return quorum.Report{Committed: 99} }},
+		"an outsider invents a quorum for the rack":  {rack: "r2", claim: "r1-", state: func(quorum.Epoch) quorum.Report { return quorum.Report{Committed: 1} }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newQuorumRack(newTestServer(t, ""))
+			r.enable("rack")
+			a, _, stolen := r.add("r1"), r.add("r1"), r.add("r1")
+			claim := cmp.Or(c.claim, r.settle(3).Name)
+			liar, n := r.add(c.rack), quorum.Epoch(0)
+			lie := func() {
+				n++
+				r.ok(r.lie(liar, claim, c.state(n)))
+				r.ok(r.c.AdvanceQuorums(t.Context()))
+			}
+			lie()
+			r.expunge(stolen)
+			next := r.add("r1")
+			r.until("the stolen member is replaced", func() bool {
+				lie()
+				c := a.member.Certificate()
+				return c.Has(next.id()) && !c.Has(stolen.id())
+			})
+			r.wantProblem(r.lie(liar, claim, quorum.Report{Revoked: make(quorum.Revocations, quorum.MaxMembers+1)}), api.CodeInvalid)
+		})
+	}
+}
+
+func TestQuorumLimitsRejoins(t *testing.T) {
+	t.Parallel()
+	r := newQuorumRack(newTestServer(t, ""))
+	a := r.form(3)[0]
+	rejoined := func() bool { return a.member != nil && a.member.Keys() != nil }
+	for range membership.MaxRejoins {
+		a.loseState()
+		r.until("n1 has rejoined", rejoined)
+		r.settle(3)
+	}
+	a.loseState()
+	for range 3 {
+		r.round()
+	}
+	if r.wantText(r.node(a).Quorum.Detail, "muster quorum rotate"); rejoined() || r.first().Pending != nil {
+		t.Fatal("a member can use up the epochs")
+	}
+	r.ok(r.rotate(api.RotateQuorumRequest{}))
+	r.until("n1 has rejoined", rejoined)
+}
+
+func TestQuorumKeepsOutNodeExpungedAfterBackup(t *testing.T) {
+	t.Parallel()
+	r := newQuorumRack(newTestServer(t, ""))
+	m := r.form(4)
+	var restore func()
+	r.whileStopped(func() { restore = r.copyDatabase() }, r.agents()...)
+	stolen := m[3]
+	r.expunge(stolen)
+	before := r.settle(3)
+	r.whileStopped(func() { restore(); r.forgetHistory() }, r.agents()...)
+	r.until("the control plane has caught up", func() bool { return r.first().Epoch == before.Epoch })
+	stolen.loseState()
+	stolen.off = false
+	for range 8 {
+		r.round()
+	}
+	if q := r.first(); q.Epoch != before.Epoch || q.Pending != nil || r.node(stolen).Quorum.State != api.MemberRemoved {
+		t.Errorf("the expunged node returned: %+v", q)
+	}
+}
+
+func TestQuorumRefusesResetBelowThreshold(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		r, ctx := newQuorumRack(p), p.Context()
+		m := r.form(3)
+		p.ok(m[0].c.LinkHardware(ctx, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdb", Serial: "B", Model: "m", Size: 1 << 40}}}}))
+		_, err := p.admin.AdoptDisk(ctx, m[0].node, api.AdoptDiskRequest{Disk: "B"})
+		p.ok(err)
+		p.addBootImage()
+		transition := func(m *rackMember, e api.Event) error {
+			_, err := p.admin.TransitionRegistration(ctx, m.uuid, e)
+			return err
+		}
+		m[2].off = true
+		p.ok(transition(m[2], lifecycle.FactoryReset))
+		const want = "only the recovery key would open the disks of n1"
+		r.wantText(p.wantProblem(transition(m[1], lifecycle.FactoryReset), api.CodeConflict).Error(), want)
+		r.settle(2)
+		p.ok(transition(m[1], lifecycle.Disable))
+		r.wantText(p.wantProblem(p.admin.DeleteRegistration(ctx, m[1].uuid), api.CodeConflict).Error(), want)
+		p.ok(transition(m[0], lifecycle.FactoryReset)) // n2 has no disk to lose
+	})
 }

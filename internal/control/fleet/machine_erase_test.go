@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet/nodes"
 	"muster.internal/internal/control/fleet/recovery"
 	"muster.internal/internal/control/store"
@@ -241,6 +242,18 @@ func TestMachineErasureFollowsGracefulRemoval(t *testing.T) {
 	if g.wantAll(api.ErasureErased, "", false); storedBMC(t, s, g.uuid) != nil {
 		t.Error("a removed machine keeps its BMC after its erasure")
 	}
+}
+
+func TestMachineErasureLetsMemberLeaveQuorum(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	g := newMachineErasureFixture(t, s)
+	n := must[api.Node](t)(s.RemoveNode(ctx, g.now, ada, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+	mustSucceed(t, s.Snapshot(ctx, "testing", func(r *db.ReadTx) error {
+		if !must[bool](t)(s.IsReadyToLeave(r, &n)) {
+			t.Error("the quorum waits for the erasure, which waits for the removal")
+		}
+		return nil
+	}))
 }
 
 func TestMachineErasureIsWithdrawn(t *testing.T) {

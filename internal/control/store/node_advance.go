@@ -107,7 +107,7 @@ func (t *Tx) AdvanceNode(uuid string, retired bool) (moved bool, err error) {
 		f := lifecycle.Facts{Inventory: m.Registration.RefreshedAt != nil && !m.Registration.RefreshedAt.Before(m.Node.CreatedAt), KeepRecords: m.Node.KeepBootRecords}
 		h.SetFacts(e, &f)
 		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !retired {
-			if erasing, err := FindOpenErasures(t, m.Node.ID); err != nil || len(erasing) > 0 && !erasing[0].WholeMachine { // they need the agent
+			if waits, err := awaitsErasures(t, m.Node.ID); err != nil || waits {
 				return moved, err
 			}
 			if waits, err := t.awaitAgentRetirement(m, f); err != nil || waits {
@@ -121,6 +121,13 @@ func (t *Tx) AdvanceNode(uuid string, retired bool) (moved bool, err error) {
 		moved = moved || m.Node.State != prev
 	}
 	return moved, nil
+}
+
+// awaitsErasures reports whether a node's removal must wait for erasures that need its agent. That
+// of the whole machine starts only after the removal.
+func awaitsErasures(from db.Querier, nodeID string) (bool, error) {
+	open, err := FindOpenErasures(from, nodeID)
+	return len(open) > 0 && !open[0].WholeMachine, err
 }
 
 // awaitAgentRetirement reports whether a node's removal must wait for its agent to retire, and

@@ -216,6 +216,24 @@ func (t *Tx) syncQuorum(n *api.Node, was api.NodePolicy) error {
 	return err
 }
 
+// CheckQuorumSurvives refuses a reset or a deletion that has just ended a node, if other nodes would
+// lose their disks. It comes last, when the quorum's row is locked. An expunge is never refused.
+func (t *Tx) CheckQuorumSurvives(verb string, n *api.Node) error {
+	name, _, err := FindStanding(t, n.ID)
+	if name == "" {
+		return err
+	}
+	q, err := FindQuorum(t, name)
+	if q == nil {
+		return err
+	}
+	if names := q.Strands(n.ID); len(names) > 0 {
+		return api.Problemf(api.CodeConflict, "cannot %s node %s: quorum %s would have fewer than %d shares, and after a restart only the recovery key would open the disks of %s; add a node and run muster quorum status --wait, or expunge the node if it is lost",
+			verb, n.Title(), name, q.Group.Committed.Threshold, api.JoinList(names))
+	}
+	return nil
+}
+
 // MustJoinQuorum reports whether the policy covers a node that is not a member.
 func MustJoinQuorum(from db.Querier, nodeID string) (bool, error) {
 	return from.Get(awaitsJoinQuery, []any{nodeID}, new(int))
@@ -243,7 +261,7 @@ func (s *Store) IsReadyToLeave(from db.Querier, n *api.Node) (bool, error) {
 	if err != nil || !shareOf(n.ID).AllowsTransition(*n, lifecycle.DecommissionNode) {
 		return false, err
 	}
-	if erasing, err := FindOpenErasures(from, n.ID); err != nil || len(erasing) > 0 {
+	if waits, err := awaitsErasures(from, n.ID); err != nil || waits {
 		return false, err
 	}
 	m, err := FindMachine(from, n.ServerUUID)

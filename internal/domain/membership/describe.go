@@ -52,8 +52,12 @@ func (q *Quorum) describeMember(p api.QuorumPolicy, id quorum.MemberID, state ap
 		m.State = api.MemberRemoved
 	case n == nil:
 		m.Detail = fmt.Sprintf("a restore lost this node; save its data, then run muster quorum rotate %s --revoke %s", q.Name(), id.Node())
+	case isOutdated(&n.Node):
+		m.Detail = describeOutdated(&n.Node)
 	case n.Report != nil && slices.Contains(q.Group.Removed, n.Report.Member):
 		m.Detail = "it has returned to a member key that was replaced; restore its newer state, or remove the node"
+	case n.Report != nil && n.Report.Member != id && !q.mayRejoin(n) && !slices.Contains(q.proposed(), n.Report.Member):
+		m.Detail = "it keeps losing its share; check the machine, then let it rejoin with muster quorum rotate " + q.Name()
 	case n.Report != nil && n.Report.Member != id:
 		m.Detail = "it lost its share, and rejoins with the next epoch"
 	case n.isConnected() && n.Report.Error != "":
@@ -71,6 +75,8 @@ func (q *Quorum) describeOther(p api.QuorumPolicy, n *Node) api.QuorumMember {
 	switch {
 	case n.Standing == Left:
 		m.State, m.Detail = api.MemberRemoved, "its encrypted disks do not open again; finish the node's removal"
+	case isOutdated(&n.Node):
+		m.Detail = describeOutdated(&n.Node)
 	case !n.isConnected():
 		m.Detail = "it is disconnected"
 	case n.Report.Error != "":
@@ -173,7 +179,8 @@ func (q *Quorum) Members(match func(nodeID string) bool) []quorum.MemberID {
 }
 
 // Impacts returns the harm of stopping nodes at once, or none if the quorum can still unlock. Drained
-// members count as stopped, because they may be switched off without another check.
+// members count as stopped, because they may be switched off without another check. Locked ones do not
+// count either; see quorum.Group.CheckDisruption.
 func (q *Quorum) Impacts(nodeIDs []string) []api.Impact {
 	c := q.Group.Committed
 	if q.Closed || c == nil || c.Threshold == 1 {
@@ -185,7 +192,7 @@ func (q *Quorum) Impacts(nodeIDs []string) []api.Impact {
 		case state != quorum.Locked && state != quorum.Unlocked:
 		case slices.Contains(nodeIDs, id.Node()):
 			o.Interrupted++
-		case q.Node(id.Node()).State != api.NodeQuiesced:
+		case state == quorum.Unlocked && q.Node(id.Node()).State != api.NodeQuiesced:
 			o.Available++
 		}
 	}

@@ -19,6 +19,10 @@ import (
 // minMembers is the smallest quorum that survives both the loss and the theft of a member.
 const minMembers = 3
 
+// MaxRejoins is how often a node rejoins with a new key before that takes an operator. Each time
+// costs one of the quorum's limited number of epochs.
+const MaxRejoins = 5
+
 // wholeFleet is the label value of every node if the policy has no label.
 const wholeFleet = "fleet"
 
@@ -121,14 +125,21 @@ func (n *Node) IsCovered(p api.QuorumPolicy) bool {
 }
 
 func (n *Node) isConnected() bool {
-	return n.Report != nil && n.Link != nil && n.Link.Linked && n.Held == ""
+	return n.Report != nil && n.Link != nil && n.Link.Linked && n.Held == "" && !isOutdated(&n.Node)
+}
+
+// isOutdated reports whether a node's agent runs no member. After a downgrade, the last report remains.
+func isOutdated(n *api.Node) bool { return n.Link != nil && n.Link.Capability < api.QuorumCapability }
+
+func describeOutdated(n *api.Node) string {
+	return fmt.Sprintf("its agent, muster-host %s, is too old for a quorum; update it", n.Link.Version)
 }
 
 // Obstacle returns why a covered node is assigned to no quorum.
 func Obstacle(p api.QuorumPolicy, n *api.Node, full func(labelValue string) bool) string {
 	switch value := LabelValue(p, n.Labels); {
-	case n.Link != nil && n.Link.Capability < api.QuorumCapability:
-		return fmt.Sprintf("its agent, muster-host %s, is too old for a quorum; update it", n.Link.Version)
+	case isOutdated(n):
+		return describeOutdated(n)
 	case value == "":
 		return fmt.Sprintf("it has no label %s; run muster node label %s %[1]s=VALUE", p.Label, api.ShortID(n.ID))
 	case full(value) && p.Label == "":
@@ -174,6 +185,43 @@ func (q *Quorum) proposed() []quorum.MemberID {
 
 func hasNode(ids []quorum.MemberID, node string) bool {
 	return slices.ContainsFunc(ids, func(id quorum.MemberID) bool { return id.Node() == node })
+}
+
+// mayRejoin reports whether a member's node can replace its key.
+func (q *Quorum) mayRejoin(n *Node) bool {
+	replaced := slices.DeleteFunc(slices.Clone(q.Group.Removed), func(id quorum.MemberID) bool { return id.Node() != n.ID })
+	return len(replaced) < MaxRejoins || q.Rotate != ""
+}
+
+// Strands returns the nodes whose encrypted disks would need the recovery key once a node is gone,
+// because fewer than K shares would remain anywhere.
+func (q *Quorum) Strands(nodeID string) (names []string) {
+	c := q.Group.Committed
+	if q.Closed || c == nil {
+		return nil
+	}
+	remaining, held := 0, false
+	for _, id := range c.Members {
+		n := q.Node(id.Node())
+		holds := !q.Group.Revoked.Has(id) && (n == nil || n.Report == nil || n.Report.Member == id)
+		switch {
+		case id.Node() == nodeID:
+			held = holds
+			continue
+		case n != nil && n.IsGone():
+			continue
+		case n == nil || n.HasEncryptedDisks:
+			names = append(names, q.name(id))
+		}
+		if holds {
+			remaining++
+		}
+	}
+	if !held || remaining >= c.Threshold {
+		return nil
+	}
+	slices.Sort(names)
+	return names
 }
 
 // IsFull reports whether no further node can be assigned.

@@ -110,7 +110,7 @@ func (s *Stepper) recordAbort(epoch quorum.Epoch, reason string, delay time.Dura
 func (s *Stepper) observe() bool {
 	s.Waiting = ""
 	reports := s.Reports()
-	if g, changed := s.Group.Adopt(reports, s.Verify); changed {
+	if g, changed := s.Group.Adopt(s.withoutOutsidersClaims(reports), s.Verify); changed {
 		if g.Committed != s.Group.Committed {
 			s.Rotate, s.Closed = "", false // the request is older than the certificate
 		}
@@ -134,6 +134,19 @@ func (s *Stepper) observe() bool {
 	}
 	s.followLabel()
 	return !s.Closed
+}
+
+// withoutOutsidersClaims drops the unsigned epoch numbers of nodes that are not members. Any node
+// could otherwise cancel every pending epoch.
+func (s *Stepper) withoutOutsidersClaims(reports quorum.Reports) quorum.Reports {
+	trusted := quorum.Reports{}
+	for id, r := range reports {
+		if c := s.Group.Committed; c != nil && !c.Has(id) {
+			r.LastEpoch = 0
+		}
+		trusted[id] = r
+	}
+	return trusted
 }
 
 func (s *Stepper) revoke(id quorum.MemberID) {
@@ -193,7 +206,7 @@ func (s *Stepper) roster() (r roster) {
 		case s.Group.Revoked.Has(id):
 		case n != nil && n.ReadyToLeave:
 			r.leaving = append(r.leaving, id)
-		case n != nil && canJoin(n): // with another key if it lost its state
+		case n != nil && canJoin(n) && s.mayRejoin(n): // with another key if it lost its state
 			r.staying = append(r.staying, n.Report.Member)
 		default: // even if the database lost the node, because its disks need the quorum
 			r.staying = append(r.staying, id)
@@ -201,12 +214,20 @@ func (s *Stepper) roster() (r roster) {
 	}
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if !hasNode(s.Committed(), n.ID) && canJoin(n) && n.IsCovered(s.Policy) && LabelValue(s.Policy, n.Labels) == s.LabelValue &&
+		if canJoin(n) && s.isNewcomer(n) && n.IsCovered(s.Policy) && LabelValue(s.Policy, n.Labels) == s.LabelValue &&
 			len(r.staying)+len(r.joining) < quorum.MaxMembers {
 			r.joining = append(r.joining, n.Report.Member)
 		}
 	}
 	return r
+}
+
+// isNewcomer reports whether a connected node is new to the quorum. A restore can bring back a node
+// that was expunged, and it must not return with a new key. Only after a restore can a newcomer
+// truly be ahead, which must delay the proposal.
+func (s *Stepper) isNewcomer(n *Node) bool {
+	ahead := n.Report.Claim() == s.Name() && s.Group.Committed != nil && n.Report.State.Committed > s.Group.Committed.Epoch
+	return !hasNode(s.Committed(), n.ID) && !hasNode(s.Group.Removed, n.ID) && (!ahead || s.Restored)
 }
 
 // propose starts an epoch if one is needed, or returns why it cannot.

@@ -20,7 +20,7 @@ func (f *fleet) formQuorum() *membership.Quorum {
 	for i := range f.nodes {
 		id := quorum.NewMemberID(f.nodes[i].ID, nil)
 		c.Members, f.nodes[i].Quorum = append(c.Members, id), q
-		q.Nodes = append(q.Nodes, membership.Node{Node: api.Node{ID: id.Node(), Link: &api.NodeLink{Linked: true}}, Standing: membership.Member,
+		q.Nodes = append(q.Nodes, membership.Node{Node: api.Node{ID: id.Node(), Link: &api.NodeLink{Linked: true, Capability: api.Capability}}, Standing: membership.Member,
 			Report: &membership.Report{Member: id, Quorum: "q", State: quorum.Report{Committed: 1, HasShare: true, Unlocked: 1}}})
 	}
 	f.budget.MaxUnavailable = "100%"
@@ -77,6 +77,13 @@ func TestFirstDrainNeedsLivingMembers(t *testing.T) {
 	}
 	f.hosts["n3"].dead = false
 	f.expectStates("quiesced in_service in_service", "")
+}
+
+func TestDowngradedMemberDoesNotCount(t *testing.T) {
+	f := emptyQuorum(t, 3)
+	f.node("n3").Quorum.Node("n3").Link.Capability = api.QuorumCapability - 1
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.expectStates("in_service in_service in_service", "would have 1/3 members")
 }
 
 func TestRebootsLeaveTheThreshold(t *testing.T) {

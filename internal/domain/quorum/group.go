@@ -353,7 +353,8 @@ func (g Group) Status(reports Reports) Status {
 func (g Group) holdsShare(r Report) bool { return r.HasShare && r.Committed == g.Committed.Epoch }
 
 // CheckDisruption returns the reason why the nodes in down must not be down together,
-// or nil. down must include the nodes that the caller has already decided to stop.
+// or nil. down must include the nodes that the caller has already decided to stop. Locked
+// members do not count: they may be unable to reach their peers, and the next to restart would be too.
 func (g Group) CheckDisruption(down []MemberID, reports Reports) error {
 	c := g.Committed
 	affected := c != nil && slices.ContainsFunc(down, func(id MemberID) bool { return c.Has(id) && !g.Revoked.Has(id) })
@@ -364,15 +365,19 @@ func (g Group) CheckDisruption(down []MemberID, reports Reports) error {
 	if !affected {
 		return nil
 	}
-	remaining := 0
+	remaining, note := 0, ""
 	for _, id := range c.Members {
 		// A standalone member unlocks itself when it returns.
 		if g.holdsShare(reports[id]) && !g.Revoked.Has(id) && (!slices.Contains(down, id) || c.Threshold == 1) {
-			remaining++
+			if reports[id].Unlocked == c.Epoch {
+				remaining++
+			} else {
+				note = "; locked members do not count"
+			}
 		}
 	}
 	if remaining < c.Threshold {
-		return fmt.Errorf("quorum %s would have %d/%d members available, and needs %d to unlock", g.Quorum, remaining, len(c.Members), c.Threshold)
+		return fmt.Errorf("quorum %s would have %d/%d members available, and needs %d to unlock%s", g.Quorum, remaining, len(c.Members), c.Threshold, note)
 	}
 	return nil
 }

@@ -362,6 +362,7 @@ func TestStatusAndDisruption(t *testing.T) {
 		t.Error(err)
 	}
 	wantError(t, w.group.CheckDisruption(ids[2:4], w.reports), "would have 3/7 members available, and needs 4")
+	wantError(t, w.group.CheckDisruption(ids[3:4], w.reports), "3/7 members available, and needs 4 to unlock; locked members do not count")
 	if err := w.group.CheckDisruption([]MemberID{"other"}, nil); err != nil {
 		t.Error(err)
 	}

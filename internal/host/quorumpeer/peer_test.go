@@ -392,3 +392,32 @@ func TestDir(t *testing.T) {
 		t.Errorf("deleting gave %v, or left a file", err)
 	}
 }
+
+func TestCertificateFile(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		r := formedRack(t, 3)
+		a := r.nodes[0]
+		first := must(a.Read(CertificateFile))
+		r.change(r.nodes...)
+		second := string(must(a.Read(CertificateFile)))
+		a.stop()
+		a.Write(CertificateFile, first) // the power failed between the two writes
+		if a.start(); string(must(a.Read(CertificateFile))) != second {
+			t.Error("the certificate is older than the key that the disks will get")
+		}
+
+		// The machines are enrolled again, after the control plane was lost.
+		for _, n := range r.nodes {
+			n.Leave()
+		}
+		r.edit(func() { r.group = quorum.Group{Quorum: "rack2"} })
+		for _, n := range r.nodes {
+			n.sync()
+		}
+		r.change(r.nodes...)
+		wantText(t, string(must(a.Read(CertificateFile))), "rack2")
+		if kept, _ := a.Read("quorum-certificate-rack1.json"); string(kept) != second {
+			t.Error("the recovery key can no longer open the old disks")
+		}
+	})
+}

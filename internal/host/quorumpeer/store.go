@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net/url"
 	"os"
 	"path/filepath"
 	"sync"
@@ -21,7 +22,7 @@ const (
 	// StateFile holds the member's private key and its share.
 	StateFile = "quorum"
 	// CertificateFile is a copy of the newest certificate, for use with the recovery key. It holds
-	// no secret, and stays when the member leaves.
+	// no secret, and stays when the member leaves. That of a former quorum is kept under its name.
 	CertificateFile = "quorum-certificate.json"
 )
 
@@ -112,6 +113,7 @@ func (p *Peer) load() (ok bool) {
 	switch r, self, m, err := readState(p.cfg.Store); {
 	case err == nil:
 		p.record, p.self, p.member = r, self, m
+		_ = p.saveCertificate() // in case the last save was cut short; a full disk must not stop the unlock
 	case errors.Is(err, errDamaged):
 		p.cfg.Log("the saved state of the trust quorum is damaged; this node will join as a new member")
 	case !errors.Is(err, fs.ErrNotExist):
@@ -136,10 +138,8 @@ func (p *Peer) save() (ok bool) {
 		maps.DeleteFunc(p.record.Seen, func(id quorum.MemberID, _ string) bool { return gone(id) })
 	}
 	err := p.cfg.Store.Write(StateFile, p.record.encode())
-	if err == nil && p.isMember() && p.member.Certificate() != p.published {
-		if err = p.cfg.Store.Write(CertificateFile, mustMarshal(p.member.Certificate())); err == nil {
-			p.published = p.member.Certificate()
-		}
+	if err == nil {
+		err = p.saveCertificate()
 	}
 	if err != nil {
 		// The path of the temporary file differs in each attempt.
@@ -154,6 +154,29 @@ func (p *Peer) save() (ok bool) {
 	}
 	p.unsaved, p.problems.store = false, nil
 	return true
+}
+
+// saveCertificate updates CertificateFile. It never discards another quorum's certificate, which may
+// be the last one with which the recovery key can open that quorum's disks.
+func (p *Peer) saveCertificate() error {
+	if !p.isMember() || p.member.Certificate() == p.published {
+		return nil
+	}
+	c := p.member.Certificate()
+	old, _ := p.cfg.Store.Read(CertificateFile) // an unreadable one is of no use
+	var former struct{ Quorum string }
+	if json.Unmarshal(old, &former) == nil && former.Quorum != c.Quorum {
+		if err := p.cfg.Store.Write("quorum-certificate-"+url.PathEscape(former.Quorum)+".json", old); err != nil {
+			return err
+		}
+	}
+	if data := mustMarshal(c); !bytes.Equal(data, old) {
+		if err := p.cfg.Store.Write(CertificateFile, data); err != nil {
+			return err
+		}
+	}
+	p.published = c
+	return nil
 }
 
 func mustMarshal(v any) []byte {

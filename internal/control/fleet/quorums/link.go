@@ -40,7 +40,7 @@ func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) 
 		return r, api.Invalid("quorum", "is not the name of a quorum")
 	case len(in.Disks) > maxReportedDisks:
 		return r, api.Invalid("disks", "a member may have at most %d", maxReportedDisks)
-	case len(in.State) > 0 && json.Unmarshal(in.State, &r.State) != nil:
+	case len(in.State) > 0 && json.Unmarshal(in.State, &r.State) != nil, len(r.State.Revoked) > quorum.MaxMembers:
 		return r, api.Invalid("state", "is not the report of a member")
 	}
 	for _, a := range in.Addresses {

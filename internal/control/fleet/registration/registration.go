@@ -137,8 +137,17 @@ func (s *Service) DeleteRegistration(ctx context.Context, now time.Time, by api.
 		if err := t.DeleteCredentials(m.UUID); err != nil {
 			return err
 		}
-		return t.SaveMachine(m, next, seq)
+		return endMachine(t, m, next, seq, "delete")
 	})
+}
+
+// endMachine saves a deletion or a factory reset, unless the node's quorum cannot spare it.
+func endMachine(t *store.Tx, m *store.Machine, next lifecycle.State, seq int64, verb string) error {
+	n := m.Node
+	if err := t.SaveMachine(m, next, seq); err != nil || n.ID == "" || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
+		return err
+	}
+	return t.CheckQuorumSurvives(verb, &n)
 }
 
 // factoryReset performs a factory reset, returning a machine to awaiting setup. It erases no
@@ -185,7 +194,7 @@ func factoryReset(t *store.Tx, m *store.Machine) error {
 	if err != nil {
 		return err
 	}
-	return t.SaveMachine(m, next, seq)
+	return endMachine(t, m, next, seq, "reset")
 }
 
 // saveSysinfo stores a machine's redacted sysinfo and adds it to the inventory.
