@@ -63,7 +63,8 @@ type Disk struct {
 	Transport string    `json:"transport,omitempty"` // SCSI, ATA, NVMe, MMC, virtio
 	SSD       bool      `json:"solid_state"`
 	Removable bool      `json:"removable,omitempty"`
-	Zoned     bool      `json:"zoned,omitempty"` // host-managed: it accepts only sequential writes
+	Remote    bool      `json:"remote,omitempty"` // on a storage network, where other machines may use it too
+	Zoned     bool      `json:"zoned,omitempty"`  // host-managed: it accepts only sequential writes
 	Contents  []Content `json:"contents,omitempty"`
 	// KnownAs is the disk's identity if its WWN is shared or an identifier is a
 	// placeholder. The control plane sets it.

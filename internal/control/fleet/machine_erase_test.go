@@ -291,3 +291,28 @@ func TestMachineErasureIsWithdrawn(t *testing.T) {
 		})
 	}
 }
+
+func TestMachineErasureLeavesRemoteVolumes(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		g := newMachineErasureFixture(t, s)
+		volume := diskInSlot("sdz", "LUN1")
+		volume.Remote = true
+		g.reportDisks(0, g.old, g.blank, volume)
+		mustSucceed(t, g.expunge(g.approval()))
+		if skipped := g.state().Skipped; len(skipped) != 1 || skipped[0].Disk.Serial != "LUN1" || !strings.Contains(skipped[0].Reason, "storage network") {
+			t.Fatalf("skipped %+v, want the volume", skipped)
+		}
+
+		// Only the enrollment image knows that the last disk is remote too.
+		g.self.Disks[len(g.self.Disks)-1].Remote = true
+		started := g.boot("key")
+		for _, e := range started {
+			if e.Disk.Matches(g.blank.Disk) {
+				t.Error("the erasure of a remote volume has started")
+			}
+		}
+		if want := len(g.self.Disks) - 1; len(started) != want {
+			t.Errorf("%d erasures have started, want %d", len(started), want)
+		}
+	})
+}

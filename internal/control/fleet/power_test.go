@@ -374,8 +374,10 @@ func TestCrashedReplicaDelaysPowerOffByOneTerm(t *testing.T) {
 			l = renewed
 			return held
 		}
-		if !renew() || !renew() {
-			t.Fatal("a lease cannot be renewed")
+		for range 2 {
+			if !renew() {
+				t.Fatal("a lease cannot be renewed")
+			}
 		}
 		r.Action = api.PowerActionOff
 		mustSucceed(t, requestPower(t, s, r))

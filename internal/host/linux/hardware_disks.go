@@ -7,6 +7,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"sort"
 	"strconv"
@@ -84,7 +85,8 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 	d := api.Disk{
 		Vendor: read("device/vendor"), Model: read("device/model"), Size: sectors * 512,
 		SSD: read("queue/rotational") == "0", Removable: read("removable") == "1",
-		Zoned: read("queue/zoned") == "host-managed" || read("device/type") == scsiZoned,
+		Zoned:  read("queue/zoned") == "host-managed" || read("device/type") == scsiZoned,
+		Remote: isRemote(sys, dir),
 	}
 	switch {
 	case strings.HasPrefix(name, "nvme"):
@@ -106,6 +108,21 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 		d.Contents = append(d.Contents, api.Content{Kind: disklayout.ContentInUse, Name: "write protection"})
 	}
 	return d, true
+}
+
+// remoteTarget matches the sysfs path of a device behind Fibre Channel or iSCSI.
+var remoteTarget = regexp.MustCompile(`/host\d+/(rport-[\d:-]+|session\d+)/target`)
+
+// isRemote reports whether the block device in dir is on a storage network.
+func isRemote(sys fs.FS, dir string) bool {
+	if to, _ := fs.ReadLink(sys, dir); remoteTarget.MatchString(to) {
+		return true
+	}
+	// An NVMe namespace belongs to a controller or, with multipathing, to a subsystem of several.
+	transports, _ := fs.Glob(sys, path.Join(dir, "device/nvme*/transport"))
+	return slices.ContainsFunc(append(transports, path.Join(dir, "device/transport")), func(name string) bool {
+		return oneOf(readAttribute(sys, name), "fc", "rdma", "tcp")
+	})
 }
 
 // scsiZoned is the SCSI device type of a host-managed zoned drive.

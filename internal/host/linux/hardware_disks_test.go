@@ -1,11 +1,13 @@
 package linux
 
 import (
+	"cmp"
 	"encoding/json"
 	"flag"
 	"fmt"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -146,6 +148,33 @@ func TestClearSharedIdentities(t *testing.T) {
 		d := m.ClearSharedIdentities([]api.Disk{{Path: node, Serial: "S1", WWN: "naa.5000c500a1b2c3d4"}})[0]
 		if has := d.Serial != "" && d.WWN != ""; has != c.want || has != (d.Identity() != "") {
 			t.Errorf("%s: %+v", name, d)
+		}
+	}
+}
+
+func TestRemoteDisks(t *testing.T) {
+	const pci = "devices/pci0000:00/0000:00:03.0/"
+	for _, c := range []struct {
+		device, attribute, value string
+		remote                   bool
+	}{
+		{device: pci + "ata1/host0/target0:0:0/0:0:0:0/block/sda"},
+		{device: pci + "host0/port-0:0/end_device-0:0/target0:0:0/0:0:0:0/block/sda"},
+		{device: pci + "host7/rport-7:0-2/target7:0:1/7:0:1:3/block/sda", remote: true},
+		{device: "devices/platform/host3/session12/target3:0:0/3:0:0:1/block/sda", remote: true},
+		{pci + "nvme/nvme0/nvme0n1", "transport", "pcie", false},
+		{"devices/virtual/nvme-subsystem/nvme-subsys0/nvme0n1", "nvme0/transport", "pcie", false},
+		{"devices/virtual/nvme-fabrics/ctl/nvme1/nvme1n1", "transport", "tcp", true},
+		{"devices/virtual/nvme-subsystem/nvme-subsys1/nvme1n1", "nvme2/transport", "rdma", true},
+	} {
+		sys := fstest.MapFS{
+			"block/" + path.Base(c.device):                       {Mode: fs.ModeSymlink, Data: []byte("../" + c.device)},
+			c.device + "/size":                                   {Data: []byte("2048\n")},
+			c.device + "/device/" + cmp.Or(c.attribute, "model"): {Data: []byte(c.value + "\n")},
+		}
+		disks, err := ReadDisks(sys, fstest.MapFS{}, "/dev")
+		if err != nil || len(disks) != 1 || disks[0].Remote != c.remote {
+			t.Errorf("%s: read %+v (%v), want remote = %v", c.device, disks, err, c.remote)
 		}
 	}
 }

@@ -152,7 +152,7 @@ func adoptByPolicy(t *store.Tx, m *store.Machine, attached []disklayout.Attached
 		return err
 	}
 	for _, d := range attached {
-		if d.Record.ID != "" || d.Removable {
+		if d.Record.ID != "" || d.Removable || d.Remote {
 			continue
 		}
 		if erased, err := wasEverApprovedForErasure(t, m.Node.ID, d.Disk); err != nil {

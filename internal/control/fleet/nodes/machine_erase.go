@@ -147,8 +147,13 @@ func findLastDisks(from db.Querier, m *store.Machine) (attached []disklayout.Att
 	return attached, missing, err
 }
 
+const remoteIsNotErased = "it is on a storage network, and other machines may use it; erase it on the storage system"
+
 // skipReason returns why the erasure of m leaves d out, or "".
 func skipReason(from diskQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
+	if d.Remote {
+		return remoteIsNotErased, nil
+	}
 	if reason, err := diskBlocker(from, m, d); err != nil || reason != "" {
 		return reason, err
 	}

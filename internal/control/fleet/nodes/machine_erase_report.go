@@ -139,7 +139,7 @@ func recognizeMachine(t *store.Tx, x *store.MachineErasure, booted api.ErasingMa
 		err = t.Fence(n, api.FenceAgent, "the machine booted to erase its disks")
 	}
 	for i := 0; i < len(open) && err == nil; i++ {
-		err = offerErasure(t, &open[i], attached(open[i]))
+		err = offerErasure(t, &open[i], booted.Disks)
 	}
 	return "", err
 }
@@ -175,7 +175,7 @@ func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk)
 }
 
 // offerErasure prepares e for a new boot of its machine.
-func offerErasure(t *store.Tx, e *api.Erasure, attached bool) error {
+func offerErasure(t *store.Tx, e *api.Erasure, attached []api.Disk) error {
 	if expired, err := expireIfOverdue(t, e); err != nil || expired {
 		return err
 	}
@@ -190,8 +190,10 @@ func offerErasure(t *store.Tx, e *api.Erasure, attached bool) error {
 			return err
 		}
 	}
-	if !attached {
+	if i := slices.IndexFunc(attached, e.Disk.Matches); i < 0 {
 		return t.TransitionErasure(e, lifecycle.FailErasure, "the disk is not attached to the machine")
+	} else if attached[i].Remote { // older agents do not report this in their inventory
+		return t.TransitionErasure(e, lifecycle.FailErasure, remoteIsNotErased)
 	}
 	return nil
 }
