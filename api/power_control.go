@@ -63,7 +63,7 @@ type MachinePower struct {
 	ID        string    `json:"id"`
 	Name      string    `json:"name"`
 	Ownership Ownership `json:"ownership"`
-	// SuggestedAddress is set while there is no BMC. muster never calls it unasked.
+	// SuggestedAddress is set while there is no BMC. muster calls it only once it is confirmed.
 	SuggestedAddress string           `json:"suggested_address,omitempty"`
 	SuggestedBy      SuggestionSource `json:"suggested_by,omitempty"`
 	BMC              *BMC             `json:"bmc,omitempty"` // nil until an operator confirms one
@@ -90,7 +90,7 @@ const (
 
 var (
 	bmcHostName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,252}$`)
-	// mistypedIPv4 matches what is no address, such as 10.0.9.256, and must not pass as a name.
+	// mistypedIPv4 keeps an invalid address, such as 10.0.9.256, from passing as a host name.
 	mistypedIPv4 = regexp.MustCompile(`^[0-9.]+$`)
 )
 
@@ -100,17 +100,17 @@ func SplitBMCAddress(address string) (host, port string, err error) {
 	host = address
 	if inner, bracketed := strings.CutPrefix(address, "["); bracketed && strings.HasSuffix(inner, "]") {
 		host = strings.TrimSuffix(inner, "]")
-	} else if with, err := netip.ParseAddrPort(address); err == nil {
-		host, port = with.Addr().String(), strconv.Itoa(int(with.Port()))
+	} else if addrPort, err := netip.ParseAddrPort(address); err == nil {
+		host, port = addrPort.Addr().String(), strconv.Itoa(int(addrPort.Port()))
 	} else if name, after, _ := strings.Cut(address, ":"); after != "" && !strings.Contains(after, ":") {
 		host, port = name, after
 	}
-	ip, notIP := netip.ParseAddr(host)
-	n, notPort := strconv.ParseUint(cmp.Or(port, "1"), 10, 16)
-	if notIP != nil && mistypedIPv4.MatchString(host) {
+	ip, ipErr := netip.ParseAddr(host)
+	n, portErr := strconv.ParseUint(cmp.Or(port, "1"), 10, 16)
+	if ipErr != nil && mistypedIPv4.MatchString(host) {
 		return "", "", errors.New("a BMC's IPv4 address must have four numbers from 0 to 255, without leading zeros")
 	}
-	if notPort != nil || n == 0 || notIP != nil && !bmcHostName.MatchString(host) || ip.Zone() != "" {
+	if portErr != nil || n == 0 || ipErr != nil && !bmcHostName.MatchString(host) || ip.Zone() != "" {
 		return "", "", errors.New("a BMC's address must have the form HOST or HOST:PORT")
 	}
 	return host, port, nil
@@ -185,7 +185,7 @@ type PowerAction string
 const (
 	PowerActionOn          PowerAction = "on"
 	PowerActionOff         PowerAction = "off"
-	PowerActionShutdown    PowerAction = "shutdown" // by the operating system; fails if that stays on
+	PowerActionShutdown    PowerAction = "shutdown" // graceful; fails if the machine stays on
 	PowerActionCycle       PowerAction = "cycle"
 	PowerActionNextBoot    PowerAction = "next_boot"
 	PowerActionIdentifyOn  PowerAction = "identify_on"

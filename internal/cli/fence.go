@@ -82,7 +82,8 @@ func (a *app) expungeIsDone(f api.Fleet, d *api.NodeDetail) waitCondition {
 			if printed[s.Name] != s && !a.structuredOutput() {
 				a.printExpungeSteps(a.stdout, []api.ExpungeStep{s})
 			}
-			if printed[s.Name] = s; s.State == api.StepWaiting && pending == "" {
+			printed[s.Name] = s
+			if s.State == api.StepWaiting && pending == "" {
 				pending = fmt.Sprintf("the step %q", strings.ReplaceAll(string(s.Name), "_", " "))
 			}
 		}

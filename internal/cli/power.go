@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,7 +20,7 @@ const (
 	powerPollInterval  = 300 * time.Millisecond
 	// maxPowerLookups is how many machines are fetched one by one instead of listing all.
 	maxPowerLookups = 10
-	// maxPowerReadings is the longest list whose BMCs "power status" has read.
+	// maxPowerReadings is the most BMCs that "power status" reads; for more, it shows stored readings.
 	maxPowerReadings = 64
 )
 
@@ -167,18 +166,12 @@ is more than 3 minutes old; unknown never means off.`,
 
 // readPower replaces the last observations in all with new ones.
 func readPower(ctx context.Context, f api.Fleet, all []api.MachinePower) error {
-	var calls sync.WaitGroup
-	slots, errs := make(chan struct{}, maxConcurrentBMCCalls), make([]error, len(all))
-	for i, m := range all {
-		if m.BMC != nil {
-			slots <- struct{}{}
-			calls.Go(func() {
-				all[i], errs[i] = f.ReadPower(ctx, m.ID)
-				<-slots
-			})
+	errs := make([]error, len(all))
+	callBMCs(len(all), func(i int) {
+		if all[i].BMC != nil {
+			all[i], errs[i] = f.ReadPower(ctx, all[i].ID)
 		}
-	}
-	calls.Wait()
+	})
 	return cmp.Or(errs...)
 }
 
@@ -203,7 +196,7 @@ func (a *app) printPowerStates(w io.Writer, all []api.MachinePower) {
 	printTable(w, []string{"MACHINE", "POWER", "OBSERVED", "OWNERSHIP", "BMC", "LAST ACTION", "ERROR"}, rows)
 }
 
-// powerAction completes c as the command of an action.
+// powerAction adds to c the flags and the implementation of an action.
 func (a *app) powerAction(action api.PowerAction, c *cobra.Command) *cobra.Command {
 	var selector string
 	var stagger durationFlag
@@ -232,7 +225,8 @@ func (a *app) powerAction(action api.PowerAction, c *cobra.Command) *cobra.Comma
 		return machinesOrSelector(&selector)(c, args)
 	}
 	c.RunE = a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-		if r.StaggerSeconds = int(stagger); lightOff {
+		r.StaggerSeconds = int(stagger)
+		if lightOff {
 			r.Action = api.PowerActionIdentifyOff
 		} else if graceful {
 			r.Action = api.PowerActionShutdown
@@ -346,7 +340,8 @@ func (a *app) waitForPower(ctx context.Context, f fleet, ids []string, operation
 				finished[waiting[i]] = m
 			}
 		}
-		if waiting = still; a.interactive && len(finished) > reported && len(waiting) > 0 {
+		waiting = still
+		if a.interactive && len(finished) > reported && len(waiting) > 0 {
 			reported = len(finished)
 			fmt.Fprintf(a.stderr, "%d of %d finished\n", reported, len(ids))
 		}

@@ -31,7 +31,7 @@ type bmcCandidate struct {
 	Fingerprint string         `json:"fingerprint,omitempty"`
 	State       api.PowerState `json:"state,omitempty"`
 	CipherSuite int            `json:"cipher_suite,omitempty"`
-	Clock       string         `json:"clock,omitempty"` // how wrong it is
+	Clock       string         `json:"clock,omitempty"` // its skew, such as "3h0m0s behind"
 	Error       string         `json:"error,omitempty"`
 
 	request api.ConfirmBMCRequest // without the address, the fingerprint and the password
@@ -115,18 +115,25 @@ link-local and cloud metadata addresses are refused unless musterd runs with --b
 
 // forEachBMC calls do for the candidates that have not failed, and records its errors.
 func forEachBMC(all []bmcCandidate, do func(*bmcCandidate) error) {
+	callBMCs(len(all), func(i int) {
+		if b := &all[i]; b.Error == "" {
+			if err := do(b); err != nil {
+				b.Error, b.cause = err.Error(), err
+			}
+		}
+	})
+}
+
+// callBMCs runs call for 0 to n-1, at most maxConcurrentBMCCalls at a time, and waits for all.
+func callBMCs(n int, call func(i int)) {
 	var calls sync.WaitGroup
 	slots := make(chan struct{}, maxConcurrentBMCCalls)
-	for i := range all {
-		if b := &all[i]; b.Error == "" {
-			slots <- struct{}{}
-			calls.Go(func() {
-				if err := do(b); err != nil {
-					b.Error, b.cause = err.Error(), err
-				}
-				<-slots
-			})
-		}
+	for i := range n {
+		slots <- struct{}{}
+		calls.Go(func() {
+			call(i)
+			<-slots
+		})
 	}
 	calls.Wait()
 }
@@ -157,7 +164,8 @@ func (a *app) probeBMCs(c *cobra.Command, f fleet, machines []api.MachinePower, 
 		case a.shared.yes && b.Source == string(api.SuggestedByInventory):
 			b.Error = "the machine itself reported " + b.Address + "; check that address, and give it with --address or run without --yes"
 		}
-		if all[i] = b; m.BMC != nil && m.BMC.Address == b.Address {
+		all[i] = b
+		if m.BMC != nil && m.BMC.Address == b.Address {
 			pinned[m.ID] = m.BMC.Fingerprint
 		}
 	}
@@ -167,7 +175,8 @@ func (a *app) probeBMCs(c *cobra.Command, f fleet, machines []api.MachinePower, 
 				return nil
 			}
 			certificate, err := f.ProbeBMC(c.Context(), api.ProbeBMCRequest{Address: b.Address})
-			if b.Fingerprint = certificate.Fingerprint; err != nil || pinned[b.ID] == "" || pinned[b.ID] == b.Fingerprint {
+			b.Fingerprint = certificate.Fingerprint
+			if err != nil || pinned[b.ID] == "" || pinned[b.ID] == b.Fingerprint {
 				return err
 			}
 			if a.shared.yes {

@@ -49,7 +49,7 @@ func (s session) expungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.Exp
 	}
 	if target != nil {
 		if i := slices.IndexFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == d.ID }); i >= 0 {
-			in.Share = &target.Nodes[i]
+			in.Planned = &target.Nodes[i]
 		}
 	}
 	for _, p := range d.Placements {

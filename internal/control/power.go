@@ -89,22 +89,22 @@ func (c *Control) resolveBMC(ctx context.Context, address string) (string, error
 	return net.JoinHostPort(ip.String(), port), nil
 }
 
-// dialBMC logs in to a BMC and checks its identity. tune may be nil.
-func (c *Control) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.Identity, tune func(*bmc.Endpoint)) (bmc.Controller, error) {
+// dialBMC logs in to a BMC and checks its identity. configure may be nil.
+func (c *Control) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.Identity, configure func(*bmc.Endpoint)) (bmc.Controller, error) {
 	address, err := c.resolveBMC(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}
 	e := bmc.Endpoint{Protocol: r.Protocol, Address: address, Username: r.Username, Password: r.Password, Fingerprint: r.Fingerprint, AllowCipherSuite3: r.AllowCipherSuite3}
-	if tune != nil {
-		tune(&e)
+	if configure != nil {
+		configure(&e)
 	}
 	return bmc.Connect(ctx, e, id)
 }
 
 // connectBMC logs in to a confirmed BMC and checks that it still belongs to its machine. b comes
-// from a lease, or from ControllableBMC. legacyBoot matters only to SetNextBoot. The controller changes
-// something only while b's operation is still the pending one.
+// from a lease, or from ControllableBMC. legacyBoot matters only to SetNextBoot. The
+// controller refuses every action unless b's operation is still pending.
 func (c *Control) connectBMC(ctx context.Context, b *store.BMC, legacyBoot bool) (bmc.Controller, error) {
 	credentials, err := c.store.BMCCredentials(b)
 	if err != nil {

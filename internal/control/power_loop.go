@@ -37,10 +37,10 @@ type heldLease struct {
 	current nodes.BMCLease
 }
 
-// renewBMCLease renews h until ctx ends. If it cannot, it calls lose before the lease expires.
-func (c *Control) renewBMCLease(ctx context.Context, h *heldLease, lose func()) {
+// renewBMCLease renews h until ctx ends. If it cannot, it calls onLost before the lease expires.
+func (c *Control) renewBMCLease(ctx context.Context, h *heldLease, onLost func()) {
 	const interval, safeTerm = nodes.BMCLeaseTerm / 4, nodes.BMCLeaseTerm * 3 / 4
-	expiry := time.AfterFunc(safeTerm, lose)
+	expiry := time.AfterFunc(safeTerm, onLost)
 	defer expiry.Stop()
 	for ctxtime.Sleep(ctx, interval) == nil {
 		began := time.Now()
@@ -53,11 +53,12 @@ func (c *Control) renewBMCLease(ctx context.Context, h *heldLease, lose func()) 
 		if held {
 			expiry.Reset(safeTerm - time.Since(began))
 		} else if err == nil {
-			lose()
+			onLost()
 		}
 	}
 }
 
+// useBMCLease makes the calls of l, renewing it meanwhile, and saves their result.
 func (c *Control) useBMCLease(ctx context.Context, l nodes.BMCLease) {
 	h := &heldLease{current: l}
 	callCtx, stop := context.WithCancel(ctx)
@@ -130,8 +131,9 @@ func (c *Control) runPowerAction(ctx context.Context, controller bmc.Controller,
 	return fmt.Errorf("this version of musterd does not know the action %s; upgrade every replica", l.Run.Action)
 }
 
-// cyclePower asks the database between its two halves, because the machine may have been
-// expunged meanwhile.
+// cyclePower powers the machine off and on. In between it checks that the cycle is still
+// allowed, because the machine may have been expunged meanwhile. It does not use the protocols'
+// own cycle commands: several vendors lack them, and their off phase can pass between two readings.
 func (c *Control) cyclePower(ctx context.Context, controller bmc.Controller, l nodes.BMCLease, h *heldLease) error {
 	if l.Run.OffAt.IsZero() {
 		if err := controller.SetPower(ctx, api.PowerOff); err != nil {
@@ -167,7 +169,8 @@ func (c *Control) collectPower(s metrics.Scrape) {
 	}
 	states, outcomes := map[string]int{}, map[string]int{}
 	for _, m := range all {
-		if states[string(m.State)]++; m.Operation != nil {
+		states[string(m.State)]++
+		if m.Operation != nil {
 			outcomes[string(m.Operation.Outcome)]++
 		}
 	}

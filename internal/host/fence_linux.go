@@ -7,11 +7,11 @@ import (
 	"muster.internal/api"
 )
 
-// askTimeout is how long the question whether this machine was expunged may delay its workloads.
-const askTimeout = 3 * time.Second
+// checkCredentialTimeout limits how long the check for an expunge delays workloads at startup.
+const checkCredentialTimeout = 3 * time.Second
 
 func (l *link) CheckCredential() error {
-	ctx, cancel := context.WithTimeout(l.ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(l.ctx, checkCredentialTimeout)
 	defer cancel()
 	_, err := l.keyClient.Heartbeat(ctx, api.Heartbeat{})
 	return err

@@ -2,6 +2,7 @@ package lab
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
 	"os"
@@ -158,15 +159,16 @@ func TestLabBMC(t *testing.T) {
 				}
 				t.Logf("%s: power %s, QEMU's process %d, boots from %q", name, state, guest.pid(), bootsFrom)
 			}
+			cycle := func() error { return errors.Join(c.SetPower(ctx, api.PowerOff), c.SetPower(ctx, api.PowerOn)) }
 			step("on", c.SetPower(ctx, api.PowerOn), "Hard Disk")
 			if err := c.SetNextBoot(ctx, api.BootDeviceNetwork); err != nil {
 				t.Fatal(err)
 			}
-			step("cycle after next boot", c.Cycle(ctx), "ROM")
+			step("cycle after next boot", cycle(), "ROM")
 			readUntil(t, console, "Ctrl-B")
 			io.WriteString(console, "\x02")
 			readUntil(t, console, "iPXE>")
-			step("cycle", c.Cycle(ctx), "Hard Disk")
+			step("cycle", cycle(), "Hard Disk")
 			step("off", c.SetPower(ctx, api.PowerOff), "")
 		})
 	}

@@ -11,10 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
-	"net/netip"
-	"regexp"
-	"strconv"
 	"strings"
 	"time"
 
@@ -36,8 +32,8 @@ type Endpoint struct {
 	// LegacyBoot says that the machine boots by BIOS, not UEFI. IPMI cannot select a boot
 	// device without also selecting one of the two.
 	LegacyBoot bool
-	// BeforeRequest, if set, is called before each attempt to change something. Its error ends
-	// the action, because a busy BMC can delay one until it is no longer wanted.
+	// BeforeRequest, if set, is called before each attempt to change something. If it fails,
+	// the action ends. This lets the caller cancel an action that a busy BMC has delayed.
 	BeforeRequest func(context.Context) error
 	// RequestTimeout bounds one request, and ActionTimeout the wait for an action's
 	// effect. Zero selects 30 seconds and 2 minutes.
@@ -65,10 +61,8 @@ type Controller interface {
 	// Shutdown asks the operating system to shut down, and returns nil only after reading the
 	// power as off. It never cuts the power.
 	Shutdown(ctx context.Context) error
-	// Clock returns the BMC's time, or zero if it does not tell. Only Redfish does.
+	// Clock returns the BMC's time, or zero if it is unknown, as it always is with IPMI.
 	Clock(ctx context.Context) time.Time
-	// Cycle switches the machine off, reads that back, and switches it on.
-	Cycle(ctx context.Context) error
 	// SetNextBoot selects the device for the next boot only.
 	SetNextBoot(ctx context.Context, device api.BootDevice) error
 	// SetIdentify switches the identify light.
@@ -91,8 +85,8 @@ var (
 	ErrConsoleInUse = errors.New("another session has the serial console")
 )
 
-// Connect logs in to a BMC. It returns ErrWrongMachine unless the BMC proves to control
-// the expected machine.
+// Connect logs in to a BMC. It returns ErrWrongMachine unless the BMC reports the
+// expected identity.
 func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, error) {
 	e.RequestTimeout = cmp.Or(e.RequestTimeout, 30*time.Second)
 	e.ActionTimeout = cmp.Or(e.ActionTimeout, 2*time.Minute)
@@ -109,24 +103,16 @@ func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, er
 		err = fmt.Errorf("protocol %q is %w; use redfish or ipmi", e.Protocol, ErrUnsupported)
 	}
 	if err != nil {
-		return nil, c.describe("connect", err)
+		return nil, c.wrapError("connect", err)
 	}
 	return c, nil
 }
 
-// splitAddress returns the host and port of HOST, HOST:PORT or an IPv6 address.
+// splitAddress is like api.SplitBMCAddress, but fills in a missing port.
 func splitAddress(address, defaultPort string) (host, port string, err error) {
-	if host, port, err = net.SplitHostPort(address); err != nil {
-		host, port = strings.Trim(address, "[]"), defaultPort
-	}
-	_, notIP := netip.ParseAddr(host)
-	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || notIP != nil && !hostName.MatchString(host) {
-		return "", "", errors.New("the address must have the form HOST or HOST:PORT")
-	}
-	return host, port, nil
+	host, port, err = api.SplitBMCAddress(address)
+	return host, cmp.Or(port, defaultPort), err
 }
-
-var hostName = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,253}$`)
 
 // cleanText makes text from a BMC short and safe to print.
 func cleanText(s string) string {

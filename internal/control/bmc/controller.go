@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // A driver speaks one protocol. Its methods that change something check the machine's
@@ -36,7 +37,8 @@ const (
 	shutDown powerRequest = "shut down"
 )
 
-// A readBack returns nil if a request has had its effect, and otherwise what it found.
+// A readBack returns nil if a request has had its effect, and otherwise an error that
+// describes the current state.
 type readBack func(context.Context) error
 
 // errBusy marks a refusal that a BMC gives for a while, such as just after a power change.
@@ -60,7 +62,7 @@ func (c *controller) Info() Info { return c.driver.info() }
 func (c *controller) Power(ctx context.Context) (api.PowerState, error) {
 	state, err := c.driver.power(ctx)
 	if err != nil {
-		return api.PowerUnknown, c.describe("read the power state", err)
+		return api.PowerUnknown, c.wrapError("read the power state", err)
 	}
 	return state, nil
 }
@@ -104,18 +106,6 @@ func (c *controller) changePower(ctx context.Context, r powerRequest, want api.P
 	})
 }
 
-// Cycle does not use the protocols' own cycle commands. Several vendors lack them, and
-// their off phase can pass between two readings.
-func (c *controller) Cycle(ctx context.Context) error {
-	if err := c.SetPower(ctx, api.PowerOff); err != nil {
-		return err
-	}
-	if err := c.SetPower(ctx, api.PowerOn); err != nil {
-		return fmt.Errorf("the machine was powered off and may still be off: %w", err)
-	}
-	return nil
-}
-
 func (c *controller) SetNextBoot(ctx context.Context, device api.BootDevice) error {
 	if !slices.Contains(api.BootDevices, device) {
 		return api.OneOf("boot device", device, api.BootDevices)
@@ -133,7 +123,7 @@ func (c *controller) SetIdentify(ctx context.Context, on bool) error {
 
 func (c *controller) Console(ctx context.Context) (io.ReadWriteCloser, error) {
 	console, err := c.driver.console(ctx)
-	return console, c.describe("open the serial console", err)
+	return console, c.wrapError("open the serial console", err)
 }
 
 func (c *controller) Close() error {
@@ -141,7 +131,7 @@ func (c *controller) Close() error {
 		return nil
 	}
 	c.closed = true
-	return c.describe("log out", logOut(c.driver))
+	return c.wrapError("log out", logOut(c.driver))
 }
 
 // logOut has a deadline of its own, because a BMC has few sessions and the caller's
@@ -168,13 +158,13 @@ func (c *controller) act(ctx context.Context, operation string, request func(con
 		return err
 	}, func(err error) bool { return errors.Is(err, errBusy) })
 	if err != nil || check == nil {
-		return c.describe(operation, err)
+		return c.wrapError(operation, err)
 	}
 	// A BMC may stop answering for a moment while the power changes.
 	if err = poll(ctx, check, func(err error) bool { return !isFinal(err) }); err != nil && !isFinal(err) {
 		err = fmt.Errorf("%w: %w; check the machine, and reset the BMC if this persists", ErrNoEffect, err)
 	}
-	return c.describe(operation, err)
+	return c.wrapError(operation, err)
 }
 
 // poll calls try until it succeeds, fails with an error that retry rejects, or ctx ends.
@@ -190,10 +180,8 @@ func poll(ctx context.Context, try func(context.Context) error, retry func(error
 			return err
 		}
 		last = err
-		select {
-		case <-ctx.Done():
+		if ctxtime.Sleep(ctx, wait) != nil {
 			return last
-		case <-time.After(wait):
 		}
 	}
 }
@@ -206,9 +194,10 @@ func isFinal(err error) bool {
 // quotedText matches the BMC's own text in an error, which is always formatted with %q.
 var quotedText = regexp.MustCompile(`"(\\.|[^"\\])*"`)
 
-// describe names the operation and the BMC in err, and removes the password from what the
-// BMC sent. A gap in muster's own words would reveal a password such as "password".
-func (c *controller) describe(operation string, err error) error {
+// wrapError adds the operation and the BMC's address to err, and redacts the password from
+// text that the BMC sent. It leaves muster's own text alone: redacting a common word there
+// would reveal that the word is the password.
+func (c *controller) wrapError(operation string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -221,7 +210,7 @@ func (c *controller) describe(operation string, err error) error {
 	}
 	// An invalid address may be a URL with a password in it.
 	address := c.endpoint.Address
-	if _, _, invalid := splitAddress(address, "1"); invalid != nil {
+	if _, _, invalid := api.SplitBMCAddress(address); invalid != nil {
 		address = "(invalid address)"
 	}
 	return &operationError{fmt.Sprintf("BMC %s: cannot %s: %s", address, operation, cause), err}

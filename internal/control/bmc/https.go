@@ -28,9 +28,9 @@ const (
 
 // A Certificate describes the certificate of a Redfish service.
 type Certificate struct {
-	Fingerprint     string // hex SHA-256
-	Subject, Issuer string
-	NotAfter        time.Time
+	Fingerprint string // hex SHA-256
+	Subject     string
+	NotAfter    time.Time
 }
 
 // Probe returns the certificate at a Redfish address, for an operator to confirm. It
@@ -48,7 +48,7 @@ func Probe(ctx context.Context, address string) (Certificate, error) {
 	}
 	defer conn.Close()
 	c := conn.(*tls.Conn).ConnectionState().PeerCertificates[0]
-	return Certificate{fingerprint(c), cleanText(c.Subject.String()), cleanText(c.Issuer.String()), c.NotAfter}, nil
+	return Certificate{fingerprint(c), cleanText(c.Subject.String()), c.NotAfter}, nil
 }
 
 func fingerprint(c *x509.Certificate) string {

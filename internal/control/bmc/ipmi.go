@@ -106,7 +106,7 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	}()
 	interval := min(ipmiRetryInterval, e.RequestTimeout)
 	attempts := int(e.RequestTimeout / interval)
-	if err := greet(ctx, udp, interval, attempts); err != nil {
+	if err := checkReachable(ctx, udp, interval, attempts); err != nil {
 		return unreachable(err)
 	}
 	d.conn = newSessionConn(udp, types.CipherSuiteID(suite), e.Username, e.Password)
@@ -321,18 +321,21 @@ func (d *ipmiDriver) console(ctx context.Context) (io.ReadWriteCloser, error) {
 	if err := d.verify(ctx); err != nil {
 		return nil, err
 	}
-	activate := func() error {
-		_, err := d.client.ActivatePayload(ctx, &transport.ActivatePayloadRequest{
-			PayloadType: types.PayloadTypeSOL, PayloadInstance: 1, EnableEncryption: true, EnableAuthentication: true,
-		})
-		return err
-	}
-	err := activate()
+	_, err := d.client.ActivatePayload(ctx, &transport.ActivatePayloadRequest{
+		PayloadType: types.PayloadTypeSOL, PayloadInstance: 1, EnableEncryption: true, EnableAuthentication: true,
+	})
 	if code, _ := completionCode(err); code == codePayloadActive {
 		return nil, fmt.Errorf("%w; close it, or wait a minute for an abandoned one to expire", ErrConsoleInUse)
 	} else if err != nil {
 		return nil, fmt.Errorf("%w; check that serial-over-LAN is enabled for the account", ipmiError(err))
 	}
+	d.sol = d.streamConsole(ctx)
+	return d.sol, nil
+}
+
+// streamConsole relays the active serial-over-LAN payload until the console is closed or ctx
+// ends, and then deactivates it.
+func (d *ipmiDriver) streamConsole(ctx context.Context) *solConsole {
 	ctx, cancel := context.WithCancel(ctx)
 	keysIn, keysOut := io.Pipe()
 	screenIn, screenOut := io.Pipe()
@@ -363,8 +366,7 @@ func (d *ipmiDriver) console(ctx context.Context) (io.ReadWriteCloser, error) {
 		// If this fails, closing the session deactivates the payload.
 		d.client.DeactivatePayload(ctx, &transport.DeactivatePayloadRequest{PayloadType: types.PayloadTypeSOL, PayloadInstance: 1})
 	}()
-	d.sol = c
-	return c, nil
+	return c
 }
 
 // keepAlive sends a command now and then, because some BMCs let a session expire that carries

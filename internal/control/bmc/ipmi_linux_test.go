@@ -42,7 +42,7 @@ func TestIPMIActions(t *testing.T) {
 			t.Fatalf("after power %s: %s, %v", want, got, err)
 		}
 	}
-	check(t, c.Cycle(ctx))
+	check(t, cycle(ctx, c))
 	for _, want := range []struct {
 		device api.BootDevice
 		name   string
@@ -55,7 +55,7 @@ func TestIPMIActions(t *testing.T) {
 		}
 	}
 	sim.IgnoreActions()
-	wantNoEffect(t, c.Cycle)
+	wantNoEffect(t, func(ctx context.Context) error { return cycle(ctx, c) })
 	wantNoEffect(t, func(ctx context.Context) error { return c.SetNextBoot(ctx, api.BootDeviceDisk) })
 	check(t, c.Close())
 }
@@ -261,7 +261,7 @@ func TestIPMICipherSuite17(t *testing.T) {
 	for remembered, want := range map[int]int{0: 17, 3: 3} {
 		e.CipherSuite = remembered
 		c := connect(t, e)
-		check(t, c.Cycle(ctx))
+		check(t, cycle(ctx, c))
 		if got := c.Info().CipherSuite; got != want {
 			t.Errorf("with suite %d remembered: got %d, want %d", remembered, got, want)
 		}

@@ -69,9 +69,9 @@ func (r *resource) identity() Identity {
 	return Identity{cleanText(r.UUID), cleanText(r.SerialNumber)}
 }
 
-// is reports whether the system r is the expected machine. Dell puts the SMBIOS serial
+// matches reports whether the system r is the expected machine. Dell puts the SMBIOS serial
 // number in SKU.
-func (r *resource) is(expected Identity) bool { return r.identity().matches(expected, r.SKU) }
+func (r *resource) matches(expected Identity) bool { return r.identity().matches(expected, r.SKU) }
 
 type redfishDriver struct {
 	endpoint   Endpoint
@@ -166,10 +166,10 @@ func (d *redfishDriver) findSystem(ctx context.Context) error {
 			return err
 		case err != nil:
 			unread = err // a GPU baseboard may fail while the host is off
-		case !system.is(d.expected):
+		case !system.matches(d.expected):
 			others = append(others, system.identity())
 		case d.found != nil:
-			return fmt.Errorf("%w alone: several of its systems match %s; give each a unique UUID", ErrWrongMachine, d.expected.describe())
+			return fmt.Errorf("%w, as far as muster can tell: several of its systems match %s; give each a unique UUID", ErrWrongMachine, d.expected.describe())
 		default:
 			d.found = system
 		}
@@ -185,7 +185,7 @@ func (d *redfishDriver) findSystem(ctx context.Context) error {
 // swapped behind the same path.
 func (d *redfishDriver) system(ctx context.Context) (*resource, error) {
 	system, err := d.get(ctx, d.found.path)
-	if err == nil && !system.is(d.expected) {
+	if err == nil && !system.matches(d.expected) {
 		return nil, wrongMachine(d.expected, system.identity())
 	}
 	return system, err

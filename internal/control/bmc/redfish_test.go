@@ -87,7 +87,7 @@ func TestRedfishVendors(t *testing.T) {
 				}
 			}
 			server.SetFaults(redfish.Faults{Busy: 2})
-			check(t, c.Cycle(ctx))
+			check(t, cycle(ctx, c))
 			if got := strings.ReplaceAll(strings.Join(server.State().Resets, " "), "Force", ""); got != "On Off On Off On" {
 				t.Errorf("resets: %s", got)
 			}
@@ -132,7 +132,7 @@ func TestRedfishActionsWithoutEffect(t *testing.T) {
 	c := connect(t, listen(t, server))
 	power.PowerOn("")
 	server.SetFaults(redfish.Faults{Ignore: true})
-	wantNoEffect(t, c.Cycle)
+	wantNoEffect(t, func(ctx context.Context) error { return cycle(ctx, c) })
 	wantNoEffect(t, func(ctx context.Context) error { return c.SetNextBoot(ctx, api.BootDeviceNetwork) })
 	wantNoEffect(t, func(ctx context.Context) error { return c.SetIdentify(ctx, true) })
 
@@ -145,9 +145,16 @@ func TestRedfishActionsWithoutEffect(t *testing.T) {
 		}
 		time.AfterFunc(4*firstPollInterval, cancel)
 	}()
-	if err := c.Cycle(ctx); err == nil || !slices.Equal(server.State().Resets, []string{"ForceOff"}) {
-		t.Errorf("a cycle without off seen: %v after %v", err, server.State().Resets)
+	if err := c.SetPower(ctx, api.PowerOff); err == nil || !slices.Equal(server.State().Resets, []string{"ForceOff"}) {
+		t.Errorf("a power-off that was never read back: %v after %v", err, server.State().Resets)
 	}
+}
+
+func cycle(ctx context.Context, c Controller) error {
+	if err := c.SetPower(ctx, api.PowerOff); err != nil {
+		return err
+	}
+	return c.SetPower(ctx, api.PowerOn)
 }
 
 func TestRedfishUnsupported(t *testing.T) {

@@ -29,9 +29,9 @@ const (
 	protectedPayload = 0xc0 // encrypted and authenticated
 )
 
-// greet sends Get Channel Authentication Capabilities, with which every client starts, and
+// checkReachable sends Get Channel Authentication Capabilities, with which every client starts, and
 // waits for any answer. Silence after that is a refusal, not an absent BMC.
-func greet(ctx context.Context, conn net.Conn, interval time.Duration, attempts int) (err error) {
+func checkReachable(ctx context.Context, conn net.Conn, interval time.Duration, attempts int) (err error) {
 	const request = "\x06\x00\xff\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x09\x20\x18\xc8\x81\x00\x38\x8e\x04\xb5"
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	for range attempts {
@@ -76,7 +76,7 @@ func newSessionConn(conn net.Conn, suite types.CipherSuiteID, username, password
 	return c
 }
 
-// Dial hands c to go-ipmi, which takes it for a proxy.
+// Dial implements go-ipmi's proxy interface, so that the library uses c as its connection.
 func (c *sessionConn) Dial(_, _ string) (net.Conn, error) { return c, nil }
 
 // agreesWith reports whether the BMC chose the requested algorithms. go-ipmi would accept
@@ -139,7 +139,7 @@ func (c *sessionConn) accept(packet []byte) bool {
 			return false
 		}
 		plain := c.decrypt(payload)
-		return plain != nil && c.advance(binary.LittleEndian.Uint32(packet[sequenceIndex:])) && !(isSOL && c.isAcknowledged(plain))
+		return plain != nil && c.acceptSequence(binary.LittleEndian.Uint32(packet[sequenceIndex:])) && !(isSOL && c.isAcknowledged(plain))
 	case kind != c.awaited:
 		return false
 	case kind == types.PayloadTypeRAKPMessage2 && len(payload) >= 24:
@@ -185,9 +185,9 @@ func (c *sessionConn) isAcknowledged(sol []byte) bool {
 	return c.lastSOL != nil && sol[number] != 0 && sol[number] == c.lastSOL[acknowledges] && sol[acknowledges] != c.lastSOL[number]
 }
 
-// advance refuses replays. It tolerates the reordering that the specification allows;
+// acceptSequence refuses replays. It tolerates the reordering that the specification allows;
 // within that window, the six-bit request number tells answers apart.
-func (c *sessionConn) advance(sequence uint32) bool {
+func (c *sessionConn) acceptSequence(sequence uint32) bool {
 	const window = 16
 	if sequence+window <= c.sequence {
 		return false

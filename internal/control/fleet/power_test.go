@@ -161,7 +161,7 @@ func TestPowerOffInterruptsCycle(t *testing.T) {
 	if cycle = leaseBMCs(t, s, startTime, 1)[0]; cycle.Run.OffAt.IsZero() {
 		t.Error("a resumed cycle would power the machine off again")
 	}
-	mustSucceed(t, s.Write(ctx, "fencing", startTime, api.SystemCaller, func(tx *store.Tx) error { return errorOf(tx.RequestPowerOff(uuid, "expunged")) }))
+	mustSucceed(t, s.Write(ctx, "fencing", startTime, api.SystemCaller, func(tx *store.Tx) error { return tx.RequestPowerOff(uuid, "expunged") }))
 	if must[bool](t)(s.SaveCycleOff(ctx, startTime, cycle, off)) {
 		t.Error("the cycle would power the machine on after a request to power it off")
 	}

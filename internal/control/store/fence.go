@@ -36,8 +36,8 @@ func (t *Tx) Fence(n api.Node, evidence api.FenceEvidence, reason string) error 
 	return t.UpdateOne(closeFenceQuery, n.ID, string(evidence), db.Micros(t.Now), t.Caller.String(), reason, seq)
 }
 
-// recordRevokedKey remembers a machine's agent key. Its earlier keys may have been revoked
-// because they leaked, so they no longer speak for any node.
+// recordRevokedKey records a machine's agent key. Its earlier keys may have been revoked
+// because they leaked, so they can no longer confirm that a node has stopped.
 func (t *Tx) recordRevokedKey(m *Machine) error {
 	if _, err := t.Exec(detachRevokedKeysQuery, m.UUID); err != nil {
 		return err
@@ -64,7 +64,7 @@ func (t *Tx) CutOffReplaced(m *Machine) error {
 }
 
 // FindExpungedKeyNode authenticates the revoked key of an expunged machine. It returns the
-// node that the key speaks for, or "" if there is none.
+// node whose stop the key may confirm, or "" if there is none.
 func FindExpungedKeyNode(from db.Querier, id string, given []byte) (nodeID string, err error) {
 	var hash []byte
 	var expunged bool

@@ -95,8 +95,8 @@ func (b *BMC) StateAt(now time.Time) api.PowerState {
 }
 
 // OffSince reports whether the machine was seen off at or after since, that observation
-// is still recent, and no action is pending: it may be, or have replaced, one that is about to
-// power the machine on. b may be nil.
+// is still recent, and no action is pending. Any pending action counts, because even a
+// power-off may have replaced a power-on that is still in flight. b may be nil.
 func (b *BMC) OffSince(since, now time.Time) bool {
 	return b.StateAt(now) == api.PowerOff && !b.ObservedAt.Before(since) && !b.Operation.IsPending()
 }
@@ -205,24 +205,24 @@ func (t *Tx) FinishPower(b *BMC, failure string) error {
 // powerOffRetryInterval keeps a caller that asks on every tick from hammering a broken BMC.
 const powerOffRetryInterval = time.Minute
 
-// RequestPowerOff has a machine powered off regardless of the disruption budget, and reports
-// whether it has a BMC that muster may use. The request replaces any other action. It is not
-// repeated while one is pending or has just failed. See BMC.OffSince for the result,
-// and check that first: it is false while a request is pending.
-func (t *Tx) RequestPowerOff(uuid, reason string) (controllable bool, err error) {
+// RequestPowerOff queues a power-off regardless of the disruption budget, in place of any other
+// action. It does nothing if the machine has no BMC that muster may use, or if such a request is
+// pending or has just failed. BMC.OffSince reports the result. Check that first, because it is
+// false while a request is pending.
+func (t *Tx) RequestPowerOff(uuid, reason string) error {
 	b, err := FindBMC(t, uuid)
 	if err != nil || !b.Controllable() {
-		return false, err
+		return err
 	}
 	if o := b.Operation; o != nil && o.Action == api.PowerActionOff && o.Force &&
 		(o.IsPending() || o.Outcome == api.PowerFailed && t.Now.Sub(o.FinishedAt) < powerOffRetryInterval) {
-		return true, nil
+		return nil
 	}
 	id, err := t.Store.NewUUID(t.Now.UnixMilli())
 	if err != nil {
-		return false, err
+		return err
 	}
-	return true, t.QueuePower(b, api.PowerOperation{ID: id, Action: api.PowerActionOff, Force: true, StartAt: t.Now}, reason)
+	return t.QueuePower(b, api.PowerOperation{ID: id, Action: api.PowerActionOff, Force: true, StartAt: t.Now}, reason)
 }
 
 // cancelFencingPowerOff cancels a pending power-off that no operator requested.
@@ -278,7 +278,7 @@ func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
 	if !deleted && !removed || expired && m.Tombstone != nil {
 		return nil
 	}
-	if x, err := FindOpenMachineErasure(t, m.UUID); err != nil || x != nil && !deleted { // its end removes the BMC
+	if x, err := FindOpenMachineErasure(t, m.UUID); err != nil || x != nil && !deleted { // the BMC is removed when the erasure ends
 		return err
 	}
 	reason := "its node was removed"

@@ -12,9 +12,9 @@ import (
 
 // ExpungeInput holds what the steps of an expunge are derived from.
 type ExpungeInput struct {
-	Node  *api.NodeDetail    // its Fence is not nil
-	Share *api.BlueprintNode // the node in the target blueprint, or nil
-	Power api.MachinePower   // zero once the machine has no tombstone
+	Node    *api.NodeDetail    // its Fence is not nil
+	Planned *api.BlueprintNode // the node in the target blueprint, or nil
+	Power   api.MachinePower   // zero once the machine has no tombstone
 	// Placements holds all placements, including ended ones, of each service that the node lost.
 	Placements map[string][]api.PlacementRecord
 }
@@ -22,7 +22,7 @@ type ExpungeInput struct {
 // ExpungeSteps returns the steps of a node's expunge. Once the machine has no tombstone,
 // it returns them only while a placement waits for the fence.
 func ExpungeSteps(in ExpungeInput) []api.ExpungeStep {
-	awaited := in.awaited()
+	awaited := in.remainingServices()
 	if in.Node.Expunged == nil && len(awaited) == 0 {
 		return nil
 	}
@@ -35,10 +35,14 @@ func ExpungeSteps(in ExpungeInput) []api.ExpungeStep {
 	}
 }
 
-// awaited returns the names of the services that the target blueprint has not given up.
-func (in *ExpungeInput) awaited() (names []string) {
-	for i := 0; in.Share != nil && i < len(in.Share.Placements); i++ {
-		if p := &in.Share.Placements[i]; p.Kind == api.PlacementService && !p.Gone() {
+// remainingServices returns the names of the service placements that the target blueprint
+// still counts on the node.
+func (in *ExpungeInput) remainingServices() (names []string) {
+	if in.Planned == nil {
+		return nil
+	}
+	for i := range in.Planned.Placements {
+		if p := &in.Planned.Placements[i]; p.Kind == api.PlacementService && !p.Gone() {
 			names = append(names, p.Name)
 		}
 	}
@@ -47,7 +51,7 @@ func (in *ExpungeInput) awaited() (names []string) {
 
 // isPlanned reports whether the target blueprint reflects the expunge.
 func (in *ExpungeInput) isPlanned() bool {
-	return in.Share == nil || in.Share.State == api.NodeDecommissioned
+	return in.Planned == nil || in.Planned.State == api.NodeDecommissioned
 }
 
 func (in *ExpungeInput) powerStep() api.ExpungeStep {
@@ -150,7 +154,8 @@ func (in *ExpungeInput) takeReplacement(module string) *api.PlacementRecord {
 	later := slices.DeleteFunc(in.Placements[module], func(p api.PlacementRecord) bool {
 		return p.CreatedAt.Before(in.Node.Fence.Since) || p.NodeID == in.Node.ID
 	})
-	if in.Placements[module] = nil; len(later) == 0 {
+	if len(later) == 0 {
+		in.Placements[module] = nil
 		return nil
 	}
 	slices.SortStableFunc(later, func(a, b api.PlacementRecord) int { return a.CreatedAt.Compare(b.CreatedAt) })

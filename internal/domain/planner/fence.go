@@ -57,30 +57,31 @@ func (p *plan) fenceReason(r ref) string {
 	return text + "; waiting for its agent to reconnect; if the machine is off for good: muster node expunge " + api.ShortID(n.now.ID) + " --confirm-off --reason REASON"
 }
 
-// isOutOfReach reports whether pl must not run twice, and may be running on a node that would
-// neither hand it over nor stop it. Placements that are lost count as unfenced instead.
-func (p *plan) isOutOfReach(n *node, pl *api.BlueprintPlacement) bool {
+// isExclusiveAndUnreachable reports whether pl must not run twice, and may be running on a node
+// that cannot be told to stop it. Placements that are lost count as unfenced instead.
+func (p *plan) isExclusiveAndUnreachable(n *node, pl *api.BlueprintPlacement) bool {
 	return pl.Since > 0 && !pl.Ready && n.in != nil && !n.isReachable() && !n.isGone() && pl.State != api.PlacementLost && p.isExclusive(pl)
 }
 
 // awaitsFence reports whether pl must wait for another replica to stop.
 func (s *service) awaitsFence(pl *api.BlueprintPlacement) bool {
-	_, waits := s.awaited(pl)
+	_, waits := s.blockingReplica(pl)
 	return waits
 }
 
-// awaited returns a replica that may still be running although pl would fill its place. A move
-// from a running replica fills none, provided that its node can take part.
-func (s *service) awaited(pl *api.BlueprintPlacement) (first ref, waits bool) {
+// blockingReplica returns a replica that may still be running, if starting pl would then exceed
+// the module's replica count. The destination of a move may overlap with its source, unless the
+// source's node is unreachable.
+func (s *service) blockingReplica(pl *api.BlueprintPlacement) (first ref, waits bool) {
 	k := s.k
 	if s.takesOver(pl) {
 		source := s.byID[pl.Replaces]
-		return source, k.desired.StartsFirst() && s.p.isOutOfReach(s.p.at(source))
+		return source, k.desired.StartsFirst() && s.p.isExclusiveAndUnreachable(s.p.at(source))
 	}
 	unstopped := slices.Clip(k.unfenced)
 	if k.desired.StartsFirst() && k.desired.IsExclusive() { // otherwise mayRun counts them
 		for _, r := range k.all {
-			if n, other := s.p.at(r); !other.Declared() && other.ID != pl.ID && s.p.isOutOfReach(n, other) {
+			if n, other := s.p.at(r); !other.Declared() && other.ID != pl.ID && s.p.isExclusiveAndUnreachable(n, other) {
 				unstopped = append(unstopped, r)
 			}
 		}
@@ -105,8 +106,8 @@ func (s *service) takesOver(pl *api.BlueprintPlacement) bool {
 	return old != nil && old.Declared()
 }
 
-// pinAwaited is like awaited, for a new placement of a pinned module.
-func (p *plan) pinAwaited(k *moduleState) (first ref, waits bool) {
+// blockingPinned is like blockingReplica, for a new placement of a pinned module.
+func (p *plan) blockingPinned(k *moduleState) (first ref, waits bool) {
 	pinned := k.desired.Place.Pinned
 	if len(pinned) == 0 {
 		return first, false
@@ -115,7 +116,7 @@ func (p *plan) pinAwaited(k *moduleState) (first ref, waits bool) {
 	for _, r := range k.all {
 		if n, pl := p.at(r); (pl.Declared() || pl.Held) && slices.Contains(pinned, n.now.ID) {
 			staying++
-		} else if p.isOutOfReach(n, pl) {
+		} else if p.isExclusiveAndUnreachable(n, pl) {
 			unstopped = append(unstopped, r)
 		}
 	}

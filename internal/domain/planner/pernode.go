@@ -248,7 +248,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		k.unplaced++
 		return
 	}
-	if other, waits := p.pinAwaited(k); waits {
+	if other, waits := p.blockingPinned(k); waits {
 		k.unplaced++
 		p.reportWait(at, "%s is pending on %s: %s", k.name, n.title(), p.fenceReason(other))
 		return

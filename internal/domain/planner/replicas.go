@@ -440,7 +440,7 @@ func (s *service) startStaying(held []ref, hasRun bool) {
 		case pl.Since == 0 && s.stopped != "":
 			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
 		case s.awaitsFence(pl):
-			other, _ := s.awaited(pl)
+			other, _ := s.blockingReplica(pl)
 			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: %s", pl.Name, n.title(), s.p.fenceReason(other))
 		case !s.mayRun(pl.ID):
 			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: the replica it replaces may still be running", pl.Name, n.title())

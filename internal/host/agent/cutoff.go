@@ -48,7 +48,8 @@ func (n *node) askIfExpunged() {
 		return
 	}
 	err := n.link.CheckCredential()
-	if n.member = err == nil; n.isTombstone(err) {
+	n.credentialAccepted = err == nil
+	if n.isTombstone(err) {
 		n.cutOff(err)
 	}
 }

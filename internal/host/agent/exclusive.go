@@ -14,7 +14,7 @@ const reasonMayBeReplaced = "not started: it must not run twice, and since this 
 // mayBeReplaced reports whether the declaration has exclusive placements that must not start yet.
 func (n *node) mayBeReplaced() bool {
 	d := n.state.Declaration
-	if n.member || d == nil || len(d.Exclusive) == 0 {
+	if n.credentialAccepted || d == nil || len(d.Exclusive) == 0 {
 		return false
 	}
 	return n.state.MemberBoot == "" || n.state.MemberBoot != n.link.Moment().Boot
@@ -36,18 +36,19 @@ func (n *node) declarationToApply() *resource.Declaration {
 	return h.Declaration
 }
 
-// markMember records that the control plane has accepted the credential.
-func (n *node) markMember() {
+// markCredentialAccepted records that the control plane has accepted the credential.
+func (n *node) markCredentialAccepted() {
 	if n.mayBeReplaced() && n.trigger == "" {
 		n.trigger = triggerReconnect
 	}
-	n.member = true
+	n.credentialAccepted = true
 }
 
-// startExclusive asks again, so that waiting placements need not also wait for a long poll.
+// startExclusive checks the credential again and starts the waiting placements, so that they
+// need not wait for a long poll to return.
 func (n *node) startExclusive() {
 	if n.mayBeReplaced() && n.state.CutOff == "" && n.link.CheckCredential() == nil {
-		n.markMember()
+		n.markCredentialAccepted()
 		n.reconcile()
 	}
 }
@@ -69,13 +70,14 @@ func (a *applier) isExclusive(r *resource.Resource) (exclusive bool) {
 }
 
 // applyExclusive is applyResource for a workload of an exclusive placement. The agent starts
-// such a service itself, because systemd would do so before anyone has asked.
+// such a service itself, because systemd would start it at boot, before the credential is checked.
 func (a *applier) applyExclusive(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
 	o, known := a.ledger.Get(r.Ref())
 	started := known && startedByAgent(o)
 	if started && a.Trigger == triggerStart && !o.Halted {
 		current, err := a.machine.Read(o.Ref)
-		if o.Halted = err == nil && current[resource.FieldRunning] != resource.Yes && current[resource.FieldFailure] == ""; o.Halted {
+		o.Halted = err == nil && current[resource.FieldRunning] != resource.Yes && current[resource.FieldFailure] == ""
+		if o.Halted {
 			if err := a.record(o); err != nil { // so that starting it is not mistaken for reverting drift
 				return resource.Line{}, err
 			}

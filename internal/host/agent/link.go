@@ -129,30 +129,30 @@ func Run(l Link) error {
 
 // A node holds the state of Run between iterations.
 type node struct {
-	link          Link
-	state         PersistedState
-	unsaved       bool // state has not been written to disk yet
-	ledgerLost    bool
-	accepted      bool          // a new declaration is waiting for its first apply
-	trigger       string        // reason to reconcile now; if empty, wait for the timer
-	reconcileAt   time.Duration // time of the next periodic reconcile, as time since boot
-	pollAt        time.Duration
-	report        *resource.Report // report awaiting delivery
-	clean         bool             // the last apply had no failed or unknown resources
-	failing       []resource.Ref   // resources that failed in the last apply
-	retryDelay    time.Duration    // current delay before retrying failed workloads
-	failures      int              // consecutive failures to reach the control plane
-	tried         bool             // a connection was attempted since the unconfirmed declaration was applied
-	recertify     bool
-	rebooting     bool // a reboot is in progress
-	rekey         bool
-	lastRejection string // last declaration rejection that was reported
-	loadError     string // why the saved state cannot be read
-	applied       bool   // an apply has run since the last check for an agent update
-	proven        bool
-	probeWanted   bool // the control plane asked for a probe
-	stop          stopProgress
-	member        bool // the control plane has accepted the credential since this process started
+	link               Link
+	state              PersistedState
+	unsaved            bool // state has not been written to disk yet
+	ledgerLost         bool
+	accepted           bool          // a new declaration is waiting for its first apply
+	trigger            string        // reason to reconcile now; if empty, wait for the timer
+	reconcileAt        time.Duration // time of the next periodic reconcile, as time since boot
+	pollAt             time.Duration
+	report             *resource.Report // report awaiting delivery
+	clean              bool             // the last apply had no failed or unknown resources
+	failing            []resource.Ref   // resources that failed in the last apply
+	retryDelay         time.Duration    // current delay before retrying failed workloads
+	failures           int              // consecutive failures to reach the control plane
+	tried              bool             // a connection was attempted since the unconfirmed declaration was applied
+	recertify          bool
+	rebooting          bool // a reboot is in progress
+	rekey              bool
+	lastRejection      string // last declaration rejection that was reported
+	loadError          string // why the saved state cannot be read
+	applied            bool   // an apply has run since the last check for an agent update
+	proven             bool
+	probeWanted        bool // the control plane asked for a probe
+	stop               stopProgress
+	credentialAccepted bool // by the control plane, since this process started
 }
 
 // loadState reads the saved state and checks the ledger of owned resources. Until that
@@ -518,7 +518,7 @@ func (n *node) ignoreRejection(err error) error {
 // that would otherwise be reverted, and clears an expunged status (CutOff) that no
 // longer applies.
 func (n *node) markConnected() {
-	n.markMember()
+	n.markCredentialAccepted()
 	if n.state.CutOff != "" {
 		n.trigger, n.stop = triggerReconnect, stopProgress{}
 	}

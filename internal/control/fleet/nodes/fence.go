@@ -12,7 +12,7 @@ import (
 // after the machine was deleted, or has become another node.
 func (s *Service) FenceNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.FenceRequest) error {
 	if !r.ConfirmOff {
-		return api.Invalid("confirm_off", "must be true: fencing by hand asserts that the machine is off")
+		return api.Invalid("confirm_off", "must be true: manual fencing asserts that the machine is off")
 	}
 	if err := store.ValidateReason(r.Reason); err != nil {
 		return err

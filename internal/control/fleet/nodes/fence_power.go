@@ -81,9 +81,9 @@ func enforceFence(t *store.Tx, uuid string) error {
 		}
 	}
 	if w.powerOff {
-		_, err = t.RequestPowerOff(uuid, "the machine is expunged")
+		return t.RequestPowerOff(uuid, "the machine is expunged")
 	}
-	return err
+	return nil
 }
 
 // findFenceWork decides what to do about the machine of b, which may be nil.
@@ -94,7 +94,8 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 	unfenced := false
 	if err := from.Each(unfencedNodesQuery, []any{b.ServerUUID}, func(scan func(...any) error) error {
 		n, err := store.ScanNode(scan)
-		if unfenced = true; err == nil && b.OffSince(n.Fence.Since, now) {
+		unfenced = true
+		if err == nil && b.OffSince(n.Fence.Since, now) {
 			w.seenOff = append(w.seenOff, n)
 		}
 		return err
@@ -111,11 +112,12 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 	o, on := b.Operation, b.StateAt(now) == api.PowerOn
 	switch {
 	case o == nil || o.Action != api.PowerActionOff || !o.Force || o.StartAt.Before(tombstone.At):
+		// No power-off has been requested since the expunge.
 		w.powerOff, w.returned = true, on && !unfenced && b.ObservedAt.After(tombstone.At)
-	case o.IsPending():
+	case o.IsPending(): // wait for its result
 	case o.Outcome == api.PowerSucceeded:
 		w.powerOff, w.returned = on, on
-	default: // once the node is fenced, a dead BMC is only polled
+	default: // It failed. Once the node is fenced, it is retried only if the machine is seen on.
 		delay := min(max(o.FinishedAt.Sub(tombstone.At)/2, minFenceRetry), maxFenceRetry)
 		if on && b.ObservedAt.After(o.FinishedAt) {
 			delay = minFenceRetry

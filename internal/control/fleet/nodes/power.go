@@ -3,7 +3,6 @@ package nodes
 import (
 	"cmp"
 	"context"
-	"slices"
 	"strings"
 	"time"
 
@@ -18,11 +17,6 @@ var (
 	bmcList            = db.DefineList(&db.List{Name: "bmcs/page", Key: []db.Key{db.TextKey("bmc_id")}, Select: store.SelectBMCs})
 	expectedPowerQuery = db.Define("bmcs/expected", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
 )
-
-// ActionConfirmBMC is an audit action of power control; package store has the others.
-const ActionConfirmBMC = "confirm_bmc"
-
-const maxPowerStagger = 10 * time.Minute
 
 // A powerTarget is a registered or expected machine, as power control sees it.
 type powerTarget struct {
@@ -202,7 +196,12 @@ func (p powerTarget) isWorking() bool {
 		return false
 	}
 	drained := m.Node.Policy == api.PolicyQuiesce && m.Node.State == api.NodeQuiesced
-	return m.StoredState == api.SettingUp || m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged && !drained
+	return isInUse(m) && (m.StoredState == api.SettingUp || !drained)
+}
+
+// isInUse reports whether m is being set up, or has a node that is not expunged.
+func isInUse(m *store.Machine) bool {
+	return m.StoredState == api.SettingUp || m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged
 }
 
 // checkAction returns a conflict if the machine's state forbids an action. It runs when the
@@ -219,9 +218,9 @@ func (p powerTarget) checkAction(action api.PowerAction, force bool) error {
 	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster node drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
 }
 
-// checkNoOtherMachine returns a conflict if p's BMC, having been chosen by a serial number, may
-// belong to another registration that needs protection. That is so for a node that conflicts with
-// its imported row, and for one that came back under a new UUID.
+// checkNoOtherMachine returns a conflict if b is identified only by a serial number that another
+// machine also has, and that machine must not be powered by mistake. This happens when a node
+// conflicts with its imported row, or has returned under a new UUID.
 func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
 	if b.UUID != "" && b.ServerUUID != "" {
 		return nil
@@ -245,105 +244,10 @@ func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
 		if err != nil {
 			return err
 		}
-		inUse := m.StoredState == api.SettingUp || m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged
 		offLimits := m.Tombstone != nil || m.StoredState != lifecycle.NoRegistration && ownership != api.FleetOwned
-		if inUse || b.ServerUUID == "" && offLimits {
+		if isInUse(m) || b.ServerUUID == "" && offLimits {
 			return api.Problemf(api.CodeConflict, "cannot control machine %s: its BMC is known only by serial number %s, which machine %s also has; if the BMC is that machine's, run muster bmc confirm %s and control it by that ID", p.name, b.Serial, uuid, uuid)
 		}
 	}
 	return nil
-}
-
-func validatePowerRequest(r api.PowerRequest) error {
-	if err := api.OneOf("action", r.Action, api.PowerActions); err != nil {
-		return err
-	}
-	switch {
-	case len(r.Machines) == 0 || len(r.Machines) > api.MaxPowerMachines:
-		return api.Invalid("machines", "name 1 to %d machines", api.MaxPowerMachines)
-	case r.StaggerSeconds < 0 || r.StaggerSeconds > int(maxPowerStagger/time.Second):
-		return api.Invalid("stagger_seconds", "must be between 1 second and %v", maxPowerStagger)
-	case r.StaggerSeconds != 0 && !r.Action.PowersOn():
-		return api.Invalid("stagger_seconds", "applies only to on and cycle")
-	case r.Force && !r.Action.CutsPower():
-		return api.Invalid("force", "applies only to off, shutdown and cycle")
-	case r.Device != "" && r.Action != api.PowerActionNextBoot:
-		return api.Invalid("device", "applies only to next_boot")
-	}
-	if r.Action == api.PowerActionNextBoot {
-		if err := api.OneOf("device", r.Device, api.BootDevices); err != nil {
-			return err
-		}
-	}
-	if r.Reason != "" {
-		return store.ValidateReason(r.Reason)
-	}
-	return nil
-}
-
-// mayReplace reports whether an action takes the place of a pending one. Powering on is the way
-// to call off a staggered cycle.
-func mayReplace(action, pending api.PowerAction) bool {
-	return action == api.PowerActionOff || action == api.PowerActionOn && pending == api.PowerActionCycle
-}
-
-// RequestPower queues an action for all the machines or for none. impactsOf returns the effect
-// of stopping nodes at once; it is needed only with r.Force.
-func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest, fill store.LinkFiller, impactsOf func(nodeIDs []string) []api.Impact) (out api.RequestedPower, err error) {
-	if err := validatePowerRequest(r); err != nil {
-		return out, err
-	}
-	if out.OperationID, err = s.NewUUID(now.UnixMilli()); err != nil {
-		return out, err
-	}
-	err = s.Write(ctx, "requesting a power action", now, by, func(t *store.Tx) error {
-		o := api.PowerOperation{ID: out.OperationID, Action: r.Action, Device: r.Device, Force: r.Force, StartAt: t.Now}
-		var stopped, interrupted []string
-		for _, id := range r.Machines {
-			p, err := findPowerTarget(t, id)
-			if err != nil {
-				return err
-			}
-			if err := cmp.Or(p.checkControllable(t), p.checkAction(r.Action, r.Force)); err != nil {
-				return err
-			}
-			if earlier := p.bmc.Operation; earlier.IsPending() && earlier.ID == o.ID {
-				continue // named twice
-			} else if earlier.IsPending() && !mayReplace(r.Action, earlier.Action) {
-				return api.Problemf(api.CodeConflict, "cannot control machine %s now: the action %s that %s requested has not finished; see muster power status %s", p.name, earlier.Action, earlier.RequestedBy, p.id)
-			}
-			if err := t.QueuePower(p.bmc, o, r.Reason); err != nil {
-				return err
-			}
-			if r.Action.PowersOn() {
-				o.StartAt = o.StartAt.Add(cmp.Or(time.Duration(r.StaggerSeconds)*time.Second, api.DefaultPowerStagger))
-			}
-			if m := p.registered; r.Action.CutsPower() && m != nil && m.HasLiveNode() {
-				stopped = append(stopped, m.Node.ID)
-			}
-			if r.Force && p.isWorking() && p.registered.HasLiveNode() {
-				interrupted = append(interrupted, p.registered.Node.ID)
-			}
-		}
-		// A member of the quorum may have failed since the node was drained.
-		if out.Impacts, err = store.FindQuorumImpacts(t, stopped, fill); err != nil {
-			return err
-		}
-		if len(out.Impacts) == 0 {
-			stopped = interrupted
-		} else if !r.Force {
-			return api.Problemf(api.CodeConflict, "cannot cut the power: %s; start or resume its other members first, or override the disruption budget with --now", out.Impacts[0])
-		}
-		if len(interrupted) > 0 {
-			out.Impacts = append(impactsOf(slices.Clone(interrupted)), out.Impacts...)
-		}
-		override := store.Override{Impacts: out.Impacts, Confirm: r.Confirm}
-		for _, id := range stopped {
-			if _, err := t.Audit(store.ActionOverride, store.NodeSubject(id), db.Detail{"operation": "power_" + r.Action, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
-				return err
-			}
-		}
-		return override.Check()
-	})
-	return out, err
 }

@@ -12,6 +12,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
+// ActionConfirmBMC is an audit action of power control; package store has the others.
+const ActionConfirmBMC = "confirm_bmc"
+
 // A BMCIdentity is what a BMC must report to prove that it belongs to a machine.
 type BMCIdentity struct{ UUID, Serial string }
 
@@ -55,6 +58,7 @@ type VerifiedBMC struct {
 	PowerObservation
 }
 
+// bmcOwner returns the name to which the vault binds a BMC's sealed credentials.
 func bmcOwner(id string) string { return "bmc " + id }
 
 // ConfirmBMC stores a machine's BMC in place of any other. A pending operation is dropped,
@@ -81,7 +85,8 @@ func (s *Service) ConfirmBMC(ctx context.Context, now time.Time, by api.Caller, 
 			b.ClockSkewSeconds = int64(v.ClockSkew / time.Second)
 		}
 		if p.registered == nil {
-			// A serial number is on the label, so the machine that claims this BMC must also have its UUID.
+			// Anyone can read a serial number from the chassis, so the machine that later claims this
+			// BMC must also have the UUID that the BMC reported.
 			b.ExpectedID, b.UUID = p.id, v.ReportedUUID
 		} else {
 			b.ServerUUID = p.id
@@ -129,9 +134,10 @@ func (s *Service) RemoveBMC(ctx context.Context, now time.Time, by api.Caller, m
 func (s *Service) ControllableBMC(ctx context.Context, machine string) (b *store.BMC, err error) {
 	err = s.Snapshot(ctx, "reading a BMC", func(r *db.ReadTx) error {
 		p, err := findPowerTarget(r, machine)
-		if b = p.bmc; err != nil {
+		if err != nil {
 			return err
 		}
+		b = p.bmc
 		return p.checkControllable(r)
 	})
 	return b, err

@@ -114,11 +114,13 @@ func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
 			return l, err
 		}
 	}
-	switch {
-	case !b.Controllable():
+	if !b.Controllable() {
 		b.DueAt = t.Now.Add(powerPollInterval)
-	case b.Operation.IsPending():
-		l, b.LeasedUntil = BMCLease{BMC: b, Run: b.Operation}, t.Now.Add(BMCLeaseTerm)
+		return l, t.PutBMC(b)
+	}
+	l.BMC, b.LeasedUntil = b, leaseExpiry(t.Now)
+	if b.Operation.IsPending() {
+		l.Run = b.Operation
 		if l.Run.Action == api.PowerActionNextBoot && b.ServerUUID != "" {
 			m, err := t.LoadMachine(b.ServerUUID)
 			if err != nil {
@@ -126,12 +128,13 @@ func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
 			}
 			l.LegacyBoot = slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool { return r.MAC == m.Registration.AnnouncedMAC && r.Arch == archBIOS })
 		}
-	default:
-		l, b.LeasedUntil = BMCLease{BMC: b}, t.Now.Add(BMCLeaseTerm)
 	}
-	b.LeasedUntil = b.LeasedUntil.Truncate(time.Microsecond) // as stored, because it identifies the lease
 	return l, t.PutBMC(b)
 }
+
+// leaseExpiry returns the end of a lease that starts now. That time also identifies the lease,
+// so it has the precision of the database.
+func leaseExpiry(now time.Time) time.Time { return now.Add(BMCLeaseTerm).Truncate(time.Microsecond) }
 
 // findStartRefusal returns why the pending operation of b must not start or go on, or "".
 func findStartRefusal(t *store.Tx, b *store.BMC) (refusal string, err error) {
@@ -148,8 +151,7 @@ func findStartRefusal(t *store.Tx, b *store.BMC) (refusal string, err error) {
 	return refusal, nil
 }
 
-// CheckPowerAction fails unless the operation that leased was read with is still pending and
-// allowed.
+// CheckPowerAction returns an error unless leased.Operation is still pending and allowed.
 func (s *Service) CheckPowerAction(ctx context.Context, leased *store.BMC) error {
 	var refusal string
 	err := s.Snapshot(ctx, "checking a power action", func(r *db.ReadTx) error {
@@ -202,12 +204,14 @@ func (s *Service) updateLeased(ctx context.Context, now time.Time, l BMCLease, c
 }
 
 // RenewBMC extends a lease, and returns the one that replaces it. held is false if the lease
-// was lost. A shutdown also loses it to a power-off, which must not wait for an operating system.
+// was lost. The lease of a graceful shutdown is also not renewed once a power-off has replaced
+// that action, so that the power-off does not wait for the operating system.
 func (s *Service) RenewBMC(ctx context.Context, now time.Time, l BMCLease) (renewed BMCLease, held bool, err error) {
 	copied := *l.BMC
 	err = s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
-		if held = current || l.Run == nil || l.Run.Action != api.PowerActionShutdown; held {
-			b.LeasedUntil = t.Now.Add(BMCLeaseTerm).Truncate(time.Microsecond)
+		held = current || l.Run == nil || l.Run.Action != api.PowerActionShutdown
+		if held {
+			b.LeasedUntil = leaseExpiry(t.Now)
 		}
 		copied.LeasedUntil = b.LeasedUntil
 		return nil
@@ -224,9 +228,13 @@ func (s *Service) RenewBMC(ctx context.Context, now time.Time, l BMCLease) (rene
 func (s *Service) RequestPowerPoll(ctx context.Context, now time.Time, machine string) (requested bool, err error) {
 	err = s.Write(ctx, "requesting a power reading", now, api.SystemCaller, func(t *store.Tx) error {
 		p, err := findPowerTarget(t, machine)
-		b := p.bmc
-		if requested = err == nil && b.Controllable() && b.Failures == 0 && !b.Operation.IsPending() && t.Now.Sub(b.ObservedAt) >= minPowerReadInterval; !requested || !b.DueAt.After(t.Now) {
+		if err != nil {
 			return err
+		}
+		b := p.bmc
+		requested = b.Controllable() && b.Failures == 0 && !b.Operation.IsPending() && t.Now.Sub(b.ObservedAt) >= minPowerReadInterval
+		if !requested || !b.DueAt.After(t.Now) {
+			return nil
 		}
 		b.DueAt = t.Now
 		return t.PutBMC(b)
@@ -244,7 +252,8 @@ func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, s
 		}
 		b.Operation.OffAt = seen.At
 		refusal, err := findStartRefusal(t, b)
-		if proceed = refusal == ""; err != nil || proceed {
+		proceed = refusal == ""
+		if err != nil || proceed {
 			return err
 		}
 		return t.FinishPower(b, refusal)
@@ -268,17 +277,24 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 			}
 		}
 		if !b.Operation.IsPending() {
-			b.DueAt = t.Now.Add(min(powerPollInterval<<min(max(b.Failures-1, 0), 10), maxPowerBackoff))
+			b.DueAt = t.Now.Add(powerPollDelay(b.Failures))
 		}
 		return nil
 	})
 }
 
-// AbandonBMC ends a lease whose calls were interrupted by a shutdown. Its operation stays
-// pending, for another replica or the next start.
+// powerPollDelay returns the time until the next poll. It doubles with each failure after the first.
+func powerPollDelay(failures int) time.Duration {
+	doublings := min(max(failures-1, 0), 10)
+	return min(powerPollInterval<<doublings, maxPowerBackoff)
+}
+
+// AbandonBMC ends a lease whose calls were interrupted, such as by musterd stopping. Its
+// operation stays pending, for another replica or the next start.
 func (s *Service) AbandonBMC(ctx context.Context, now time.Time, l BMCLease) error {
 	return s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, _ bool) error {
-		if b.LeasedUntil = t.Now; l.Run != nil {
+		b.LeasedUntil = t.Now
+		if l.Run != nil {
 			b.State = api.PowerUnknown
 		}
 		return nil

@@ -8,9 +8,9 @@ import (
 
 var allBMCsQuery = db.Define("recovery/bmcs", store.SelectBMCs+` ORDER BY bmc_id`)
 
-// withdrawPower cancels the power actions that may have been carried out since, and forgets the
-// observed states, which fencing takes as evidence. An expunged machine loses its BMC: it may have
-// been readmitted and be in use, and would be powered off as soon as recovery ends.
+// withdrawPower cancels pending power actions, which may already have been carried out, and
+// clears the observed states, which fencing takes as evidence. An expunged machine loses its BMC:
+// it may have been readmitted and be in use, and would be powered off as soon as recovery ends.
 func withdrawPower(t *store.Tx) error {
 	all, err := store.FindBMCs(t, allBMCsQuery)
 	if err != nil {
@@ -39,8 +39,8 @@ func withdrawPower(t *store.Tx) error {
 	return nil
 }
 
-// removeBMCAgain repeats the lost removal of the BMC of a registered or expected machine.
-func removeBMCAgain(t *store.Tx, machine string) error {
+// replayBMCRemoval repeats the lost removal of the BMC of a registered or expected machine.
+func replayBMCRemoval(t *store.Tx, machine string) error {
 	b, err := store.FindBMC(t, machine)
 	if err == nil && b == nil {
 		b, err = store.FindExpectedBMC(t, machine)
@@ -51,8 +51,8 @@ func removeBMCAgain(t *store.Tx, machine string) error {
 	return t.RemoveBMC(b, "it was removed by a change that the database lost")
 }
 
-// shareAgain marks a machine as shared, as a lost change did.
-func shareAgain(t *store.Tx, uuid string) error {
+// replayMarkShared marks a machine as shared, as a lost change did.
+func replayMarkShared(t *store.Tx, uuid string) error {
 	if o, err := store.FindOwnership(t, uuid); err != nil || o == api.SharedMachine {
 		return err
 	}
@@ -62,5 +62,5 @@ func shareAgain(t *store.Tx, uuid string) error {
 	if _, err := t.Audit(store.ActionSetOwnership, store.PowerSubject(uuid), db.Detail{"ownership": api.SharedMachine}); err != nil {
 		return err
 	}
-	return removeBMCAgain(t, uuid)
+	return replayBMCRemoval(t, uuid)
 }

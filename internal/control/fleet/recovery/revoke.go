@@ -89,10 +89,10 @@ func repeatRevocation(t *store.Tx, e api.AuditEntry) (err error) {
 	case "revoke_key", "rotate_key":
 		changed = exec(dropKeyQuery, name)
 	case store.ActionRemoveBMC:
-		return removeBMCAgain(t, name)
+		return replayBMCRemoval(t, name)
 	case store.ActionSetOwnership:
 		if d.Ownership == api.SharedMachine {
-			return shareAgain(t, name)
+			return replayMarkShared(t, name)
 		}
 	case "logout":
 		changed = exec(dropSessionQuery, d.Token)

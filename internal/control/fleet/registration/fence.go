@@ -12,7 +12,7 @@ import (
 const actionIssueToken = "issue_token"
 
 // checkOldMachineStopped refuses a takeover that could run a placement twice. The old
-// machine only loses its key, so it would keep running what it has.
+// machine keeps its workloads running until its agent receives a tombstone.
 func checkOldMachineStopped(t *store.Tx, old *store.Machine, e store.EnrollmentToken) error {
 	_, target, err := t.Store.FindTargetBlueprint(t)
 	if err != nil || target == nil {
