@@ -67,7 +67,7 @@ func (s session) ReportMachineErasure(ctx context.Context, r api.MachineErasureR
 		cleanStartReport(r.Erasure)
 	}
 	if r.Machine != nil {
-		r.Machine.Disks = repairedDisks(r.Machine.Disks...)
+		r.Machine.Disks = normalizeDisks(r.Machine.Disks...)
 	}
 	now := s.now()
 	receipt, err := s.store.SaveMachineErasureReport(ctx, now, s.by, r)
@@ -77,9 +77,9 @@ func (s session) ReportMachineErasure(ctx context.Context, r api.MachineErasureR
 	return receipt, err
 }
 
-// repairedDisks repairs odd values as in an inventory, with whose disks these are compared. It
-// returns nil if they are beyond repair.
-func repairedDisks(disks ...api.Disk) (cleaned []api.Disk) {
+// normalizeDisks normalizes disks in the same way as an inventory, so that the two can be
+// compared. It returns nil if they are invalid.
+func normalizeDisks(disks ...api.Disk) (cleaned []api.Disk) {
 	var h api.Hardware
 	for _, d := range disks {
 		h.Disks = append(h.Disks, api.HardwareDisk{Disk: d})
@@ -97,7 +97,7 @@ func cleanStartReport(r *api.ErasureReport) {
 	if r.Start == nil || r.Start.Path == "" {
 		return
 	}
-	if d := repairedDisks(*r.Start); len(d) == 1 {
+	if d := normalizeDisks(*r.Start); len(d) == 1 {
 		d[0].Paths = r.Start.Paths
 		r.Start = &d[0]
 	}

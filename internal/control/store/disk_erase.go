@@ -122,7 +122,7 @@ func (t *Tx) TransitionErasure(e *api.Erasure, event api.Event, problem string) 
 	case from != api.ErasureRunning:
 		e.Problem = problem + "; the disk was not touched"
 	case e.Result != nil && e.Result.Failure != nil:
-		e.Problem = problem // the agent has said what became of the data
+		e.Problem = problem // it already says whether the disk was touched
 	default:
 		e.Problem = problem + "; the disk may be partly erased"
 	}

@@ -15,10 +15,10 @@ const (
 )
 
 var (
-	machineErasureQuery       = db.Define("machine-erasures/get", `SELECT document FROM machine_erasures WHERE node_id = $1`)
-	openMachineErasureQuery   = db.Define("machine-erasures/open", `SELECT document FROM machine_erasures WHERE server_uuid = $1 AND active`)
-	allOpenMachineErasesQuery = db.Define("machine-erasures/all-open", `SELECT document FROM machine_erasures WHERE server_uuid > '' AND active`)
-	putMachineErasureQuery    = db.Define("machine-erasures/put", `
+	machineErasureQuery         = db.Define("machine-erasures/get", `SELECT document FROM machine_erasures WHERE node_id = $1`)
+	openMachineErasureQuery     = db.Define("machine-erasures/open", `SELECT document FROM machine_erasures WHERE server_uuid = $1 AND active`)
+	allOpenMachineErasuresQuery = db.Define("machine-erasures/all-open", `SELECT document FROM machine_erasures WHERE server_uuid > '' AND active`)
+	putMachineErasureQuery      = db.Define("machine-erasures/put", `
 INSERT INTO machine_erasures (node_id, server_uuid, active, document) VALUES ($1, $2, $3, $4)
 ON CONFLICT (node_id) DO UPDATE SET server_uuid = $2, active = $3, document = $4`)
 )
@@ -67,7 +67,7 @@ func FindOpenMachineErasure(from db.Querier, uuid string) (*MachineErasure, erro
 
 // FindOpenMachineErasures returns all erasures of machines that have not ended.
 func FindOpenMachineErasures(from db.Querier) ([]MachineErasure, error) {
-	return findMachineErasures(from, allOpenMachineErasesQuery)
+	return findMachineErasures(from, allOpenMachineErasuresQuery)
 }
 
 // IsErasureDue reports whether a machine should be on, and erasing its disks.
@@ -115,7 +115,7 @@ func (t *Tx) SyncMachineErasure(m *Machine, readmitted bool) error {
 		problem = "the machine's registration was deleted"
 	case m.Node.ID != x.NodeID:
 		problem = "the machine and its node were separated"
-	case m.HasLeft() && state != api.Disabled && state != api.Pending: // anyone can make it pending
+	case m.HasLeft() && state != api.Disabled && state != api.Pending: // an anonymous boot can make it pending, and must not end the erasure
 		problem = "the machine was reset"
 	case !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove:
 		problem = "the node's removal was canceled"

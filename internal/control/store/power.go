@@ -190,6 +190,16 @@ func (t *Tx) QueuePower(b *BMC, o api.PowerOperation, reason string) error {
 	return t.PutBMC(b)
 }
 
+// QueueAutomaticPower queues an action that muster chose itself. It starts at once, regardless of
+// the disruption budget.
+func (t *Tx) QueueAutomaticPower(b *BMC, action api.PowerAction, reason string) error {
+	id, err := t.Store.NewUUID(t.Now.UnixMilli())
+	if err != nil {
+		return err
+	}
+	return t.QueuePower(b, api.PowerOperation{ID: id, Action: action, Force: action.CutsPower(), StartAt: t.Now}, reason)
+}
+
 // FinishPower ends the pending operation of b, which the caller saves. failure is empty if it succeeded.
 func (t *Tx) FinishPower(b *BMC, failure string) error {
 	o := b.Operation
@@ -218,11 +228,7 @@ func (t *Tx) RequestPowerOff(uuid, reason string) error {
 		(o.IsPending() || o.Outcome == api.PowerFailed && t.Now.Sub(o.FinishedAt) < powerOffRetryInterval) {
 		return nil
 	}
-	id, err := t.Store.NewUUID(t.Now.UnixMilli())
-	if err != nil {
-		return err
-	}
-	return t.QueuePower(b, api.PowerOperation{ID: id, Action: api.PowerActionOff, Force: true, StartAt: t.Now}, reason)
+	return t.QueueAutomaticPower(b, api.PowerActionOff, reason)
 }
 
 // cancelFencingPowerOff cancels a pending power-off that no operator requested.

@@ -68,7 +68,7 @@ func (j *job) probe(ctx context.Context) (erasure.Drive, controller, error) {
 }
 
 // checkSerial compares the serial number in the drive's own answer with the approved one. A RAID
-// controller or a bridge may pass commands to another drive than the one that it presents.
+// controller or a bridge may pass commands to a different drive from the one that it presents.
 func (j *job) checkSerial(field []byte) error {
 	reported := api.Disk{Serial: strings.Trim(string(field), " \x00")}
 	if reported.RealSerial() != j.disk.RealSerial() {
@@ -85,7 +85,8 @@ func (j *job) waitForSanitize(ctx context.Context, s sanitizer) error {
 		status, err := s.sanitizeStatus(ctx)
 		switch {
 		case err != nil:
-			if unanswered++; unanswered >= maxUnanswered {
+			unanswered++
+			if unanswered >= maxUnanswered {
 				return fail(api.ErasureReasonDevice, destroyDrive, "cannot read the status of the sanitize: %v", err)
 			}
 		case status.failed:
@@ -96,7 +97,8 @@ func (j *job) waitForSanitize(ctx context.Context, s sanitizer) error {
 		case stalled >= commandPolls:
 			return fail(api.ErasureReasonDevice, destroyDrive, "the sanitize has made no progress for three days")
 		default:
-			if unanswered = 0; status.progress != last {
+			unanswered = 0
+			if status.progress != last {
 				last, stalled = status.progress, 0
 			}
 			if j.reportIsDue() {

@@ -13,6 +13,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/host/linux"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // Run erases the disk that req names. It may take hours, and calls progress on the caller's
@@ -32,7 +33,7 @@ type eraser struct {
 	sys     string // path of sysfs, for writing
 	tool    toolRunner
 	chunk   int64 // bytes per read or write; at most bufferSize
-	// poll is the time between two looks at a busy drive. Every wait is counted in polls, so
+	// poll is the time between two checks of a busy drive. Every wait is counted in polls, so
 	// that a step of the clock does not shorten it.
 	poll time.Duration
 	// interval is the least time between two reports of progress, and between two checkpoints.
@@ -214,14 +215,7 @@ func (j *job) report(done, total int64) {
 	}
 }
 
-func (j *job) sleep(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(j.poll):
-		return nil
-	}
-}
+func (j *job) sleep(ctx context.Context) error { return ctxtime.Sleep(ctx, j.poll) }
 
 // A failure ends an erasure for good. Any other error leaves it to be resumed.
 type failure struct {

@@ -42,9 +42,9 @@ var validID = regexp.MustCompile(`^[A-Za-z0-9-]{1,64}$`)
 
 // openRecord locks the record of an erasure, and reads or initializes it.
 func openRecord(ctx context.Context, dir string, req api.ErasureRequest) (*record, error) {
-	const again = "request a new erasure"
+	const requestAgain = "request a new erasure"
 	if !validID.MatchString(req.ID) {
-		return nil, fail(api.ErasureReasonInvalid, again, "%.80q is not the ID of an erasure", req.ID)
+		return nil, fail(api.ErasureReasonInvalid, requestAgain, "%.80q is not the ID of an erasure", req.ID)
 	}
 	if req.Method != "" && !slices.Contains(api.ErasureMethods, req.Method) {
 		return nil, fail(api.ErasureReasonInvalid, "upgrade the agent, or choose another method", "this agent does not know the method %.80q", req.Method)
@@ -74,7 +74,7 @@ func openRecord(ctx context.Context, dir string, req api.ErasureRequest) (*recor
 		err = json.Unmarshal(text, r)
 	}
 	if old := r.Request; err == nil && (old.Method != req.Method || old.Disk.PreciseIdentity() != req.Disk.PreciseIdentity() || old.Disk.Size != req.Disk.Size) {
-		err = fail(api.ErasureReasonInvalid, again, "erasure %s was already requested for another disk or method", req.ID)
+		err = fail(api.ErasureReasonInvalid, requestAgain, "erasure %s was already requested for another disk or method", req.ID)
 	}
 	if err != nil {
 		r.lock.Close()

@@ -145,7 +145,7 @@ const maxPatterns = 2
 
 var zeroBlock [blockSize]byte
 
-// learn takes a block that the drive is known to have erased.
+// learn adds the contents of a block that the drive is known to have erased.
 func (f *fill) learn(b []byte) {
 	switch {
 	case f.matches(b):

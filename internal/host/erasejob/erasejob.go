@@ -137,7 +137,7 @@ func (r *Runner) Start(offered []api.ErasureRequest, plane ControlPlane) {
 }
 
 // SetDeclaration must be called before d is applied. It stops the erasure of any disk that d
-// uses, and returns when that has let go of the disk. d may be nil.
+// uses, and returns once that erasure has released the disk. d may be nil.
 func (r *Runner) SetDeclaration(d *resource.Declaration) {
 	var declared []string
 	if d != nil {

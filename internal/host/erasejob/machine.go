@@ -28,7 +28,7 @@ const (
 type Netboot struct {
 	HTTP *http.Client
 	URL  string // the booter's; see agent.Args.ErasureURL
-	// Interval is the time between two questions to the booter, and between two reports.
+	// Interval is the time between two requests to the booter, and between two reports.
 	Interval time.Duration
 }
 
@@ -80,7 +80,7 @@ func IsRejected(err error) bool {
 // Erase erases the disks that the control plane names, and reports whether the machine should then
 // power off. Otherwise it should reboot. It fails only when ctx ends.
 func (n Netboot) Erase(ctx context.Context, m Machine, uuid, serial string) (powerOff bool, _ error) {
-	p, said := &keyedPlane{key: rand.Text()}, ""
+	p, lastLogged := &keyClient{key: rand.Text()}, ""
 	defer p.disconnect()
 	for delay := n.Interval; ctx.Err() == nil; delay = min(2*delay, 6*n.Interval) {
 		powerOff, err := n.eraseWithKey(ctx, m, p, api.ErasingMachine{UUID: uuid, Serial: serial})
@@ -90,16 +90,16 @@ func (n Netboot) Erase(ctx context.Context, m Machine, uuid, serial string) (pow
 		if IsRejected(err) {
 			p.disconnect()
 		}
-		if ctx.Err() == nil && err.Error() != said {
-			said = err.Error()
-			m.Log("cannot erase this machine's disks now; will retry: " + said)
+		if ctx.Err() == nil && err.Error() != lastLogged {
+			lastLogged = err.Error()
+			m.Log("cannot erase this machine's disks now; will retry: " + lastLogged)
 		}
 		_ = ctxtime.Sleep(ctx, delay) // the loop condition handles cancellation
 	}
 	return false, ctx.Err()
 }
 
-func (n Netboot) eraseWithKey(ctx context.Context, m Machine, p *keyedPlane, self api.ErasingMachine) (powerOff bool, err error) {
+func (n Netboot) eraseWithKey(ctx context.Context, m Machine, p *keyClient, self api.ErasingMachine) (powerOff bool, err error) {
 	if p.remote == nil {
 		if err := n.registerKey(ctx, p); err != nil {
 			return false, err
@@ -119,13 +119,14 @@ func (n Netboot) eraseWithKey(ctx context.Context, m Machine, p *keyedPlane, sel
 		r := NewRunner(ctx, m, n.Interval)
 		r.Start(receipt.Erasures, p)
 		r.running.Wait()
-		if r.Close(); ctx.Err() != nil {
+		r.Close()
+		if ctx.Err() != nil {
 			return false, context.Cause(ctx)
 		}
 	}
 }
 
-func (n Netboot) registerKey(ctx context.Context, p *keyedPlane) error {
+func (n Netboot) registerKey(ctx context.Context, p *keyClient) error {
 	hash := sha256.Sum256([]byte(p.key))
 	text, err := n.askBooter(ctx, "?key="+hex.EncodeToString(hash[:]))
 	if err != nil {
@@ -140,14 +141,14 @@ func (n Netboot) registerKey(ctx context.Context, p *keyedPlane) error {
 	return err
 }
 
-// A keyedPlane implements ControlPlane with an erasure key.
-type keyedPlane struct {
+// A keyClient implements ControlPlane with an erasure key.
+type keyClient struct {
 	remote      *client.Client // nil until the key is registered
 	nodeID, key string
 	onRejected  func(error) // stops all erasures, because another key or approval has replaced this one
 }
 
-func (p *keyedPlane) LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error) {
+func (p *keyClient) LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error) {
 	receipt, err := p.remote.ReportMachineErasure(ctx, api.MachineErasureReport{NodeID: p.nodeID, Key: p.key, Erasure: &r})
 	if IsRejected(err) {
 		p.onRejected(err)
@@ -155,7 +156,7 @@ func (p *keyedPlane) LinkErasure(ctx context.Context, r api.ErasureReport) (api.
 	return receipt.ErasureReceipt, err
 }
 
-func (p *keyedPlane) disconnect() {
+func (p *keyClient) disconnect() {
 	if p.remote != nil {
 		p.remote.Close()
 		p.remote = nil

@@ -59,10 +59,16 @@ func planDiskErasure(from db.Querier, n api.Node, d disklayout.Attached) (api.Er
 	if _, err := from.Get(erasureEpochQuery, []any{d.PreciseIdentity(), n.ID}, &p.Epoch); err != nil {
 		return p, err
 	}
-	text, err := json.Marshal([]any{p.NodeID, p.DiskID, p.Epoch, d.PreciseIdentity(), d.Size, d.Contents})
-	sum := sha256.Sum256(text)
-	p.Digest = hex.EncodeToString(sum[:])
+	var err error
+	p.Digest, err = erasurePlanDigest(p.NodeID, p.DiskID, p.Epoch, d.PreciseIdentity(), d.Size, d.Contents)
 	return p, err
+}
+
+// erasurePlanDigest hashes the values to which an approval is bound.
+func erasurePlanDigest(values ...any) (string, error) {
+	text, err := json.Marshal(values)
+	sum := sha256.Sum256(text)
+	return hex.EncodeToString(sum[:]), err
 }
 
 // EraseDisk records a person's approval to erase a disk, and starts its removal if r asks for it.
@@ -148,7 +154,7 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 	return erasing[d.PreciseIdentity()], err
 }
 
-// erasureBlocker returns the reason why d must not be erased, or "". It is asked at the approval,
+// erasureBlocker returns the reason why d must not be erased, or "". It runs at the approval,
 // and again whenever the agent starts or resumes. If removing is set, d may still be in service.
 func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removing bool) (string, error) {
 	if m.CheckNodeActive() != nil {

@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// maxErasureReportSize limits progress and results, which are stored for ever and listed by the page.
+// maxErasureReportSize limits progress and results, which are stored forever and returned in lists.
 const maxErasureReportSize = 64 << 10
 
 // SaveErasureReport handles a report from the caller's agent. A report that is false or comes out
@@ -26,9 +26,10 @@ func (s *Service) SaveErasureReport(ctx context.Context, now time.Time, by api.C
 	return receipt, err
 }
 
-// saveErasureReport keeps an agent's credential and an erasure key to their own kind of erasure.
+// saveErasureReport ignores a report on the wrong kind of erasure: an agent's credential covers
+// only single disks, and an erasure key only its whole machine.
 func saveErasureReport(t *store.Tx, r api.ErasureReport, wholeMachine bool) (receipt api.ErasureReceipt, _ error) {
-	t.AllowOverAuditBudget() // it answers an approval
+	t.AllowOverAuditBudget() // an admin approved the erasure, so its reports must not be refused
 	e, err := store.FindErasure(t, r.ID)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return receipt, err
@@ -39,7 +40,7 @@ func saveErasureReport(t *store.Tx, r api.ErasureReport, wholeMachine bool) (rec
 	if expired, err := expireIfOverdue(t, &e); err != nil || expired {
 		return receipt, err
 	}
-	if r.Result != nil { // the machine has forgotten its earlier boots
+	if r.Result != nil { // the machine does not know of its earlier boots, so add them
 		result := *r.Result
 		result.Resumed += e.Restarts
 		r.Result = &result
@@ -52,7 +53,7 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 	fail := func(format string, args ...any) error {
 		return t.TransitionErasure(e, lifecycle.FailErasure, fmt.Sprintf("%.1000s", fmt.Sprintf(format, args...)))
 	}
-	encoded, unencodable := json.Marshal(r) // such as a time whose zone is 24 hours ahead
+	encoded, encodeErr := json.Marshal(r) // such as a time whose zone is 24 hours ahead
 	switch {
 	case r.Refusal != "":
 		return fail("the agent refused: %s", r.Refusal)
@@ -65,7 +66,7 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 		return t.TransitionErasure(e, lifecycle.StartErasure, "")
 	case e.State != api.ErasureRunning:
 		return fail("the agent reported on an erasure that it had no permission to start")
-	case unencodable != nil || len(encoded) > maxErasureReportSize:
+	case encodeErr != nil || len(encoded) > maxErasureReportSize:
 		return fail("the agent's report is malformed or larger than %d KiB", maxErasureReportSize>>10)
 	case r.Result == nil:
 		t.LastSeenOnly, e.Progress = true, r.Progress

@@ -3,9 +3,6 @@ package nodes
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
@@ -17,8 +14,8 @@ import (
 )
 
 var (
-	erasedByMachineQuery = db.Define("erasures/erased", `SELECT document FROM erasures WHERE identity = $1 AND node_id = $2 ORDER BY created_at DESC LIMIT 1`)
-	failedErasuresQuery  = db.Define("erasures/failed", `
+	newestErasureQuery  = db.Define("erasures/erased", `SELECT document FROM erasures WHERE identity = $1 AND node_id = $2 ORDER BY created_at DESC LIMIT 1`)
+	failedErasuresQuery = db.Define("erasures/failed", `
 SELECT document FROM erasures e WHERE state IN ('failed', 'expired')
  AND NOT EXISTS (SELECT 1 FROM erasures later WHERE later.identity = e.identity AND later.created_at > e.created_at)`)
 )
@@ -71,7 +68,7 @@ func machineErasureBlocker(from db.Querier, m *store.Machine) (string, error) {
 		return "", err
 	}
 	if image, found, err := store.FindImageByReference(from, store.ImageRefOrZero(policy.EnrollmentImage).Digest); err != nil || !found || image.Kind != api.LinuxImage {
-		return "it would boot the enrollment image to do that, which must be a Linux image; set one with muster policy set --enrollment-image", err
+		return "erasing needs a Linux enrollment image, and none is set; set one with muster policy set --enrollment-image", err
 	}
 	return "", nil
 }
@@ -113,9 +110,7 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 	case len(p.Disks) > api.MaxOpenErasures:
 		return p, refuse(fmt.Sprintf("it has more than %d disks; detach some, or erase them one by one in a node", api.MaxOpenErasures))
 	}
-	text, err := json.Marshal(covered)
-	sum := sha256.Sum256(text)
-	p.Digest = hex.EncodeToString(sum[:])
+	p.Digest, err = erasurePlanDigest(covered...)
 	return p, err
 }
 
@@ -158,7 +153,7 @@ func skipReason(from diskQuerier, m *store.Machine, d disklayout.Attached) (stri
 		return reason, err
 	}
 	var newest api.Erasure
-	err := from.Each(erasedByMachineQuery, []any{d.PreciseIdentity(), m.Node.ID}, func(scan func(...any) error) (err error) {
+	err := from.Each(newestErasureQuery, []any{d.PreciseIdentity(), m.Node.ID}, func(scan func(...any) error) (err error) {
 		newest, err = store.ScanErasure(scan)
 		return err
 	})
@@ -179,7 +174,8 @@ func (s *Service) EraseMachine(ctx context.Context, now time.Time, by api.Caller
 	})
 }
 
-// approveMachineErasure does nothing if r is nil, or repeats the open approval.
+// approveMachineErasure records the approval to erase all disks of m. It does nothing if r is nil,
+// or if r repeats the open approval.
 func approveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineRequest) error {
 	if r == nil {
 		return nil
@@ -194,7 +190,7 @@ func approveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	case err != nil || x != nil && x.Plan == r.Plan:
 		return err
 	case x != nil:
-		return refuse("that is already approved; see muster node show %s", api.ShortID(m.Node.ID))
+		return refuse("its erasure is already approved; see muster node show %s", api.ShortID(m.Node.ID))
 	case !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove:
 		return refuse("the node is in the fleet; use muster node graceful-remove --erase, or muster node expunge --erase")
 	}

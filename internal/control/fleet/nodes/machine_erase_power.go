@@ -40,11 +40,7 @@ func powerForErasure(t *store.Tx, uuid string) error {
 	if err != nil || action == "" {
 		return err
 	}
-	id, err := t.Store.NewUUID(t.Now.UnixMilli())
-	if err != nil {
-		return err
-	}
-	return t.QueuePower(b, api.PowerOperation{ID: id, Action: action, Force: action.CutsPower(), StartAt: t.Now}, "the machine is to be erased")
+	return t.QueueAutomaticPower(b, action, "the machine is to be erased")
 }
 
 // findErasurePower returns the power action that x needs now, or "".

@@ -44,7 +44,8 @@ func (s *Service) RegisterErasureKey(ctx context.Context, now time.Time, by api.
 		if x == nil || !x.IsDue() {
 			return api.Problemf(api.CodeNotFound, "no erasure is due for the machine with NIC %s", mac)
 		}
-		if nodeID = x.NodeID; store.ConstantTimeEqual(x.KeyHash, hash) {
+		nodeID = x.NodeID
+		if store.ConstantTimeEqual(x.KeyHash, hash) {
 			return nil
 		}
 		if b, err := store.FindBMC(t, x.ServerUUID); err != nil {
@@ -122,7 +123,7 @@ func recognizeMachine(t *store.Tx, x *store.MachineErasure, booted api.ErasingMa
 	if difference != "" {
 		return difference, refuseBoot(t, x, "the machine that booted "+difference)
 	}
-	t.AllowOverAuditBudget() // it answers an approval
+	t.AllowOverAuditBudget() // an admin approved the erasure, so its boot must not be refused
 	if _, err := t.Audit(ActionBootToErase, store.NodeSubject(x.NodeID), db.Detail{"server_uuid": x.ServerUUID}); err != nil {
 		return "", err
 	}
@@ -198,7 +199,8 @@ func offerErasure(t *store.Tx, e *api.Erasure, attached []api.Disk) error {
 	return nil
 }
 
-// findErasureWork returns what is left for a machine to do.
+// findErasureWork returns a machine's open erasures or, once none is left, whether it should power
+// off. It records the first time that it says so.
 func findErasureWork(t *store.Tx, nodeID string) (receipt api.MachineErasureReceipt, err error) {
 	x, err := store.FindMachineErasure(t, nodeID)
 	if err != nil {
