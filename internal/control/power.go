@@ -103,7 +103,7 @@ func (c *Control) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.I
 }
 
 // connectBMC logs in to a confirmed BMC and checks that it still belongs to its machine. b comes
-// from a lease, or from ControllableBMC. legacyBoot matters only to SetNextBoot. The
+// from a lease or a serial session. legacyBoot matters only to SetNextBoot. The
 // controller refuses every action unless b's operation is still pending.
 func (c *Control) connectBMC(ctx context.Context, b *store.BMC, legacyBoot bool) (bmc.Controller, error) {
 	credentials, err := c.store.BMCCredentials(b)

@@ -292,7 +292,7 @@ func TestPowerSparesNodeThatConflictsWithItsRow(t *testing.T) {
 	wantCode(t, requestPower(t, s, off), api.CodeConflict)
 	off.Force = true // no impact would be shown
 	wantCode(t, requestPower(t, s, off), api.CodeConflict)
-	wantCode(t, errorOf(s.ControllableBMC(ctx, row)), api.CodeConflict)
+	wantCode(t, errorOf(s.OpenSerialSession(ctx, startTime, api.SystemCaller, row, api.SerialConsoleRequest{})), api.CodeConflict)
 	confirmTestBMC(t, s, m.uuid)
 	off.Machines = []string{m.uuid}
 	mustSucceed(t, requestPower(t, s, off))

@@ -130,19 +130,6 @@ func (s *Service) RemoveBMC(ctx context.Context, now time.Time, by api.Caller, m
 	})
 }
 
-// ControllableBMC returns a machine's BMC, or a conflict if it has none or is shared.
-func (s *Service) ControllableBMC(ctx context.Context, machine string) (b *store.BMC, err error) {
-	err = s.Snapshot(ctx, "reading a BMC", func(r *db.ReadTx) error {
-		p, err := findPowerTarget(r, machine)
-		if err != nil {
-			return err
-		}
-		b = p.bmc
-		return p.checkControllable(r)
-	})
-	return b, err
-}
-
 // BMCCredentials decrypts a BMC's password, together with the only address and certificate
 // that it may be sent to.
 func (s *Service) BMCCredentials(b *store.BMC) (r api.ConfirmBMCRequest, err error) {
