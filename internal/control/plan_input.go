@@ -84,14 +84,14 @@ func addQuorums(in *planner.Input, state *planning.FleetState) {
 		}
 		switch {
 		case n.Policy == api.PolicyGracefulRemove:
-			if standing.Holds() {
-				n.QuorumWait = "it has not left quorum " + n.Quorum.Name() + ": " + n.Quorum.Wait(policy, n.ID)
+			if standing.BlocksRemoval() {
+				n.QuorumWait = "it has not left quorum " + n.Quorum.Name() + ": " + n.Quorum.WaitReason(policy, n.ID)
 			}
 		case !policy.Enabled || n.Illumos || standing == membership.Member || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned:
 		case n.Quorum != nil:
-			n.QuorumWait = "it has not joined quorum " + n.Quorum.Name() + ": " + n.Quorum.Wait(policy, n.ID)
+			n.QuorumWait = "it has not joined quorum " + n.Quorum.Name() + ": " + n.Quorum.WaitReason(policy, n.ID)
 		default:
-			n.QuorumWait = "it has not joined a quorum: " + membership.Obstacle(policy, &state.Nodes[i].Node, func(value string) bool { return full[value] })
+			n.QuorumWait = "it has not joined a quorum: " + membership.UnassignedReason(policy, &state.Nodes[i].Node, func(value string) bool { return full[value] })
 		}
 	}
 }

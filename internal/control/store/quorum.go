@@ -227,7 +227,7 @@ func (t *Tx) CheckQuorumSurvives(verb string, n *api.Node) error {
 	if q == nil {
 		return err
 	}
-	if names := q.Strands(n.ID); len(names) > 0 {
+	if names := q.StrandedBy(n.ID); len(names) > 0 {
 		return api.Problemf(api.CodeConflict, "cannot %s node %s: quorum %s would have fewer than %d shares, and after a restart only the recovery key would open the disks of %s; add a node and run muster quorum status --wait, or expunge the node if it is lost",
 			verb, n.Title(), name, q.Group.Committed.Threshold, api.JoinList(names))
 	}
@@ -246,7 +246,7 @@ func AwaitsQuorum(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 		return MustJoinQuorum(from, n.ID)
 	case e == lifecycle.DecommissionNode && n.Policy == api.PolicyGracefulRemove:
 		_, standing, err := FindStanding(from, n.ID)
-		return standing.Holds(), err
+		return standing.BlocksRemoval(), err
 	}
 	return false, nil
 }

@@ -30,7 +30,7 @@ func (q *Quorum) Describe(p api.QuorumPolicy, disks map[string][]api.NodeDisk) a
 	}
 	for i := range q.Nodes {
 		if n := &q.Nodes[i]; !n.IsGone() && !hasNode(q.Committed(), n.ID) {
-			out.Members = append(out.Members, q.describeOther(p, n))
+			out.Members = append(out.Members, q.describeNonMember(p, n))
 		}
 	}
 	for i := range out.Members {
@@ -70,7 +70,7 @@ func (q *Quorum) describeMember(p api.QuorumPolicy, id quorum.MemberID, state ap
 	return m
 }
 
-func (q *Quorum) describeOther(p api.QuorumPolicy, n *Node) api.QuorumMember {
+func (q *Quorum) describeNonMember(p api.QuorumPolicy, n *Node) api.QuorumMember {
 	m := api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), Quorum: q.Name(), State: api.MemberJoining}
 	switch {
 	case n.Standing == Left:
@@ -92,7 +92,8 @@ func (q *Quorum) describeOther(p api.QuorumPolicy, n *Node) api.QuorumMember {
 func (q *Quorum) addDisks(m *api.QuorumMember, n *Node, adopted []api.NodeDisk) {
 	titles := map[string]string{}
 	for _, d := range adopted {
-		if titles[d.ID] = cmp.Or(d.Disk.Serial, d.ID); d.State == api.DiskInService && !d.Member && !d.Encrypted {
+		titles[d.ID] = cmp.Or(d.Disk.Serial, d.ID)
+		if d.State == api.DiskInService && !d.Member && !d.Encrypted {
 			m.Unencrypted = append(m.Unencrypted, titles[d.ID])
 		}
 	}
@@ -110,15 +111,15 @@ func (q *Quorum) addDisks(m *api.QuorumMember, n *Node, adopted []api.NodeDisk) 
 }
 
 func (q *Quorum) nextStep(p api.QuorumPolicy, s *api.Quorum) string {
-	var away []string
+	var disconnected []string
 	for _, m := range s.Members {
 		if m.State == api.MemberDisconnected {
-			away = append(away, m.Node)
+			disconnected = append(disconnected, m.Node)
 		}
 	}
 	remedy := "add a node"
-	if len(away) > 0 {
-		remedy = "start or replace " + api.JoinList(away)
+	if len(disconnected) > 0 {
+		remedy = "start or replace " + api.JoinList(disconnected)
 	} else if !p.Enabled {
 		remedy = "enable the policy and add a node"
 	}
@@ -143,11 +144,11 @@ func (q *Quorum) nextStep(p api.QuorumPolicy, s *api.Quorum) string {
 	return ""
 }
 
-// Wait returns why a node's joining or leaving is not complete.
-func (q *Quorum) Wait(p api.QuorumPolicy, nodeID string) string {
+// WaitReason returns why a node's joining or leaving is not complete.
+func (q *Quorum) WaitReason(p api.QuorumPolicy, nodeID string) string {
 	reason := q.Waiting
 	if n := q.Node(nodeID); n != nil && !hasNode(q.Committed(), nodeID) {
-		reason = cmp.Or(q.describeOther(p, n).Detail, reason)
+		reason = cmp.Or(q.describeNonMember(p, n).Detail, reason)
 	}
 	return cmp.Or(reason, "the next epoch has not been proposed yet")
 }
@@ -178,7 +179,7 @@ func (q *Quorum) Members(match func(nodeID string) bool) []quorum.MemberID {
 	return slices.DeleteFunc(slices.Concat(q.Committed(), q.proposed()), func(id quorum.MemberID) bool { return !match(id.Node()) })
 }
 
-// Impacts returns the harm of stopping nodes at once, or none if the quorum can still unlock. Drained
+// Impacts returns the impact of stopping nodes at once, or none if the quorum can still unlock. Drained
 // members count as stopped, because they may be switched off without another check. Locked ones do not
 // count either; see quorum.Group.CheckDisruption.
 func (q *Quorum) Impacts(nodeIDs []string) []api.Impact {

@@ -19,7 +19,7 @@ import (
 // minMembers is the smallest quorum that survives both the loss and the theft of a member.
 const minMembers = 3
 
-// MaxRejoins is how often a node rejoins with a new key before that takes an operator. Each time
+// MaxRejoins is how many times a node may rejoin with a new key without an operator. Each time
 // costs one of the quorum's limited number of epochs.
 const MaxRejoins = 5
 
@@ -91,7 +91,7 @@ func (r *Report) Claim() string {
 // A Standing is a node's relation to its quorum. The values are stored.
 type Standing string
 
-// The standings, in the order of a node's life.
+// The standings, in the order in which a node passes through them.
 const (
 	Candidate Standing = ""
 	Proposed  Standing = "proposed" // in the pending epoch only
@@ -100,8 +100,8 @@ const (
 	Left      Standing = "left"
 )
 
-// Holds reports whether the quorum must change before the node can be decommissioned.
-func (s Standing) Holds() bool { return s == Proposed || s == Member || s == Leaving }
+// BlocksRemoval reports whether the quorum must change before the node can be decommissioned.
+func (s Standing) BlocksRemoval() bool { return s == Proposed || s == Member || s == Leaving }
 
 // A Node is a node that is assigned to a quorum, or needs to be.
 type Node struct {
@@ -135,8 +135,8 @@ func describeOutdated(n *api.Node) string {
 	return fmt.Sprintf("its agent, muster-host %s, is too old for a quorum; update it", n.Link.Version)
 }
 
-// Obstacle returns why a covered node is assigned to no quorum.
-func Obstacle(p api.QuorumPolicy, n *api.Node, full func(labelValue string) bool) string {
+// UnassignedReason returns why a covered node is assigned to no quorum.
+func UnassignedReason(p api.QuorumPolicy, n *api.Node, full func(labelValue string) bool) string {
 	switch value := LabelValue(p, n.Labels); {
 	case isOutdated(n):
 		return describeOutdated(n)
@@ -193,9 +193,9 @@ func (q *Quorum) mayRejoin(n *Node) bool {
 	return len(replaced) < MaxRejoins || q.Rotate != ""
 }
 
-// Strands returns the nodes whose encrypted disks would need the recovery key once a node is gone,
+// StrandedBy returns the nodes whose encrypted disks would need the recovery key once a node is gone,
 // because fewer than K shares would remain anywhere.
-func (q *Quorum) Strands(nodeID string) (names []string) {
+func (q *Quorum) StrandedBy(nodeID string) (names []string) {
 	c := q.Group.Committed
 	if q.Closed || c == nil {
 		return nil

@@ -110,7 +110,7 @@ func (s *Stepper) recordAbort(epoch quorum.Epoch, reason string, delay time.Dura
 func (s *Stepper) observe() bool {
 	s.Waiting = ""
 	reports := s.Reports()
-	if g, changed := s.Group.Adopt(s.withoutOutsidersClaims(reports), s.Verify); changed {
+	if g, changed := s.Group.Adopt(s.withoutNonMemberEpochs(reports), s.Verify); changed {
 		if g.Committed != s.Group.Committed {
 			s.Rotate, s.Closed = "", false // the request is older than the certificate
 		}
@@ -136,9 +136,9 @@ func (s *Stepper) observe() bool {
 	return !s.Closed
 }
 
-// withoutOutsidersClaims drops the unsigned epoch numbers of nodes that are not members. Any node
+// withoutNonMemberEpochs drops the unsigned epoch numbers of nodes that are not members. Any node
 // could otherwise cancel every pending epoch.
-func (s *Stepper) withoutOutsidersClaims(reports quorum.Reports) quorum.Reports {
+func (s *Stepper) withoutNonMemberEpochs(reports quorum.Reports) quorum.Reports {
 	trusted := quorum.Reports{}
 	for id, r := range reports {
 		if c := s.Group.Committed; c != nil && !c.Has(id) {
@@ -196,7 +196,7 @@ func (s *Stepper) followLabel() {
 	}
 }
 
-// A roster sorts the members of the next epoch by what happens to them.
+// A roster groups the members of the next epoch by what happens to them.
 type roster struct{ staying, joining, leaving []quorum.MemberID }
 
 func (s *Stepper) roster() (r roster) {
@@ -214,7 +214,7 @@ func (s *Stepper) roster() (r roster) {
 	}
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if canJoin(n) && s.isNewcomer(n) && n.IsCovered(s.Policy) && LabelValue(s.Policy, n.Labels) == s.LabelValue &&
+		if canJoin(n) && s.isNewNode(n) && n.IsCovered(s.Policy) && LabelValue(s.Policy, n.Labels) == s.LabelValue &&
 			len(r.staying)+len(r.joining) < quorum.MaxMembers {
 			r.joining = append(r.joining, n.Report.Member)
 		}
@@ -222,10 +222,10 @@ func (s *Stepper) roster() (r roster) {
 	return r
 }
 
-// isNewcomer reports whether a connected node is new to the quorum. A restore can bring back a node
-// that was expunged, and it must not return with a new key. Only after a restore can a newcomer
-// truly be ahead, which must delay the proposal.
-func (s *Stepper) isNewcomer(n *Node) bool {
+// isNewNode reports whether a connected node is new to the quorum. A restore can bring back a node
+// that was expunged, and it must not return with a new key. A new node that reports a later
+// epoch than the database has counts only after a restore, when that can be true and must delay the proposal.
+func (s *Stepper) isNewNode(n *Node) bool {
 	ahead := n.Report.Claim() == s.Name() && s.Group.Committed != nil && n.Report.State.Committed > s.Group.Committed.Epoch
 	return !hasNode(s.Committed(), n.ID) && !hasNode(s.Group.Removed, n.ID) && (!ahead || s.Restored)
 }
@@ -236,21 +236,22 @@ func (s *Stepper) propose(force bool) error {
 		return fmt.Errorf("%s knows of an epoch that the database lost, and has not sent a valid certificate; if this lasts, restore a newer backup", s.name(s.Nodes[i].Report.Member))
 	}
 	r, urgent := s.roster(), len(s.Group.Revoked) > 0
-	if urgent && s.Failures%2 == 1 && len(r.staying) > 1 { // a faulty newcomer must not delay an expunge forever
+	if urgent && s.Failures%2 == 1 && len(r.staying) > 1 { // a faulty new node must not delay an expunge forever
 		r.joining = nil
 	}
-	members, least := slices.Concat(r.staying, r.joining), minMembers
+	members, minSize := slices.Concat(r.staying, r.joining), minMembers
 	if s.Policy.AllowStandalone {
-		least = 1
+		minSize = 1
 	} else if force {
-		least = 2
+		minSize = 2
 	}
 	var blocked error
-	if kept := min(len(r.leaving), least-len(members)); kept > 0 {
+	if kept := min(len(r.leaving), minSize-len(members)); kept > 0 {
 		members = append(members, r.leaving[:kept]...)
-		blocked = fmt.Errorf("removing %s would leave fewer than %d members; add a node first, or remove all the members", api.JoinList(s.names(r.leaving[:kept])), least)
+		blocked = fmt.Errorf("removing %s would leave fewer than %d members; add a node first, or remove all the members", api.JoinList(s.names(r.leaving[:kept])), minSize)
 	}
-	if slices.Sort(members); s.Group.Committed != nil && s.Rotate == "" && slices.Equal(members, s.Committed()) {
+	slices.Sort(members)
+	if s.Group.Committed != nil && s.Rotate == "" && slices.Equal(members, s.Committed()) {
 		return blocked
 	}
 	if s.Group.Committed == nil && len(members) < minMembers && (len(members) == 0 || !s.Policy.AllowStandalone) {
@@ -272,7 +273,7 @@ func (s *Stepper) propose(force bool) error {
 		return errors.New(s.withNames(cmp.Or(errors.Unwrap(err), err).Error(), members))
 	}
 	p := g.Pending
-	if err := s.checkAttendance(p, reports, force || urgent); err != nil {
+	if err := s.checkAvailability(p, reports, force || urgent); err != nil {
 		return err
 	}
 	s.Group, s.Restored, s.Waiting = g, false, fmt.Sprintf("coordinator %s has not reported epoch %d", s.name(p.Coordinator), p.Epoch)
@@ -280,24 +281,24 @@ func (s *Stepper) propose(force bool) error {
 	return nil
 }
 
-// checkAttendance returns an error if p cannot commit, or would leave too few members once the
+// checkAvailability returns an error if p cannot commit, or would leave too few members once the
 // drained ones are switched off.
-func (s *Stepper) checkAttendance(p *quorum.Pending, reports quorum.Reports, ignoreDrains bool) error {
-	var away, drained []quorum.MemberID
+func (s *Stepper) checkAvailability(p *quorum.Pending, reports quorum.Reports, ignoreDrains bool) error {
+	var disconnected, drained []quorum.MemberID
 	for _, id := range p.Members {
 		if _, connected := reports[id]; !connected {
-			away = append(away, id)
+			disconnected = append(disconnected, id)
 		} else if s.Node(id.Node()).Policy == api.PolicyQuiesce {
 			drained = append(drained, id)
 		}
 	}
-	switch present := len(p.Members) - len(away); {
+	switch present := len(p.Members) - len(disconnected); {
 	case present < p.Required:
 		next := "start them, or expunge those that are lost"
 		if present >= p.Threshold {
 			next = "start them, expunge those that are lost, or run muster quorum rotate " + s.Name() + " --force"
 		}
-		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s", p.Required, len(p.Members), present, api.JoinList(s.names(away)), next)
+		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s", p.Required, len(p.Members), present, api.JoinList(s.names(disconnected)), next)
 	case !ignoreDrains && p.Threshold > 1 && present-len(drained) < p.Threshold:
 		return fmt.Errorf("a new epoch would need %d members to unlock, and only %d are in service; resume %s", p.Threshold, present-len(drained), api.JoinList(s.names(drained)))
 	}

@@ -109,7 +109,7 @@ var lockPolicyQuery = db.Define("quorum-policy/lock", `UPDATE quorum_policy SET 
 func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err error) {
 	name := d.claim
 	if name == "" {
-		name, err = s.findOrName(t, d.labelValue)
+		name, err = s.findOrGenerateName(t, d.labelValue)
 	}
 	if err != nil {
 		return err
@@ -145,8 +145,8 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 	return t.UpdateOne(markDueQuery, name, q.Rev)
 }
 
-// findOrName returns the name of the open quorum for a label value, or else a new name.
-func (s *Service) findOrName(t *store.Tx, labelValue string) (string, error) {
+// findOrGenerateName returns the name of the open quorum for a label value, or else a new name.
+func (s *Service) findOrGenerateName(t *store.Tx, labelValue string) (string, error) {
 	names, err := findNames(t, byLabelQuery, labelValue)
 	if err == nil && len(names) == 0 { // look again under a lock, so that two replicas create one quorum
 		if _, err = t.Exec(lockPolicyQuery); err == nil {

@@ -77,7 +77,7 @@ func addWaiting(r *db.ReadTx, out *api.QuorumStatus, full map[string]bool, fill 
 	err = store.LinkNodes(r, all, fill)
 	for _, n := range all {
 		out.Waiting = append(out.Waiting, api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), State: api.MemberJoining,
-			Detail: membership.Obstacle(out.Policy, &n.Node, func(value string) bool { return full[value] })})
+			Detail: membership.UnassignedReason(out.Policy, &n.Node, func(value string) bool { return full[value] })})
 	}
 	return err
 }
@@ -178,8 +178,9 @@ func (s *Service) NodeQuorum(ctx context.Context, n *api.Node, fill store.LinkFi
 			if m.NodeID != n.ID {
 				continue
 			}
-			if member = &m; m.State == api.MemberJoining || n.Policy == api.PolicyGracefulRemove && standing.Holds() && q.Waiting != "" {
-				m.Detail = q.Wait(p, n.ID)
+			member = &m
+			if m.State == api.MemberJoining || n.Policy == api.PolicyGracefulRemove && standing.BlocksRemoval() && q.Waiting != "" {
+				m.Detail = q.WaitReason(p, n.ID)
 			}
 		}
 		return err
@@ -197,5 +198,5 @@ func describeUnassigned(from db.Querier, p api.QuorumPolicy, n *api.Node) (*api.
 		q, err = store.FindQuorum(from, names[0])
 	}
 	return &api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), State: api.MemberJoining,
-		Detail: membership.Obstacle(p, n, func(string) bool { return q != nil && q.IsFull() })}, err
+		Detail: membership.UnassignedReason(p, n, func(string) bool { return q != nil && q.IsFull() })}, err
 }

@@ -76,7 +76,8 @@ func encode(r *membership.Record) (text, version string) {
 	return string(all), hex.EncodeToString(sum[:12])
 }
 
-// isDue reports whether the quorum needs another review. After a catch-up, its nodes may be others.
+// isDue reports whether the quorum needs another review. It does after any event, because a
+// catch-up may change which nodes belong to it.
 func (e *edit) isDue() bool { return !e.IsSettled() || len(e.Events) > 0 }
 
 // hasChanged reports whether save would write anything new.
