@@ -236,6 +236,7 @@ func (p *Peer) setAddresses(peers []api.QuorumPeer) {
 		if p.record.Peers == nil {
 			p.record.Peers = map[quorum.MemberID][]string{}
 		}
-		p.record.Peers[id], p.unsaved = addresses, true
+		p.record.Peers[id] = addresses
+		p.noteMoved()
 	}
 }

@@ -54,6 +54,7 @@ type Peer struct {
 	self      *identity      // nil until the control plane asks for a report
 	member    *quorum.Member // nil until the first instruction
 	unsaved   bool           // the member must not be used until record is saved
+	moved     bool           // record has new addresses, which can wait if the disk is full
 	published *quorum.Certificate
 	proposed  []quorum.MemberID // of the epoch that is being prepared
 	problems  problems
@@ -137,7 +138,7 @@ func (p *Peer) tick() (busy bool) {
 		p.apply(out)
 		busy = len(out.Send) > 0
 	}
-	return busy || p.unsaved || p.problems.listen != nil
+	return busy || p.unsaved || p.moved || p.problems.listen != nil
 }
 
 // reset replaces the member's identity and state.

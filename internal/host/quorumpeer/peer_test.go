@@ -421,3 +421,20 @@ func TestCertificateFile(t *testing.T) {
 		}
 	})
 }
+
+func TestNewAddressWithFullDisk(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		r := formedRack(t, 3)
+		a, b := r.nodes[0], r.nodes[1]
+		r.powerCut(a)
+		a.setDiskError(syscall.ENOSPC)
+		b.network = r.Attach(address(50))
+		b.start()
+		r.wait(10 * time.Second)
+		a.wantEpoch(1)
+		b.wantEpoch(1)
+		a.setDiskError(nil)
+		r.wait(2 * time.Second)
+		wantText(t, string(must(a.Read(StateFile))), address(50).String())
+	})
+}

@@ -124,9 +124,14 @@ func (p *Peer) load() (ok bool) {
 	return true
 }
 
-// save writes the record if it has changed.
+func (p *Peer) noteMoved() {
+	p.moved = true
+	notify(p.tickNow) // starts the retries
+}
+
+// save writes the record if it has changed, and reports whether the member may be used.
 func (p *Peer) save() (ok bool) {
-	if !p.unsaved {
+	if !p.unsaved && !p.moved {
 		return true
 	}
 	if p.member != nil {
@@ -141,7 +146,9 @@ func (p *Peer) save() (ok bool) {
 	if err == nil {
 		err = p.saveCertificate()
 	}
-	if err != nil {
+	if err != nil && !p.unsaved {
+		return true
+	} else if err != nil {
 		// The path of the temporary file differs in each attempt.
 		if pathErr := (*fs.PathError)(nil); errors.As(err, &pathErr) {
 			err = pathErr.Err
@@ -152,7 +159,7 @@ func (p *Peer) save() (ok bool) {
 		p.problems.store = fmt.Errorf("cannot write to the agent's state directory, so this member answers no peer: %w", err)
 		return false
 	}
-	p.unsaved, p.problems.store = false, nil
+	p.unsaved, p.moved, p.problems.store = false, false, nil
 	return true
 }
 

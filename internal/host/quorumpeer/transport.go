@@ -108,7 +108,8 @@ func (p *Peer) updateListener() {
 	p.listener = l
 	p.running.Go(func() { p.accept(l) })
 	if address := l.Addr().String(); address != p.record.Listening {
-		p.record.Listening, p.unsaved = address, true
+		p.record.Listening = address
+		p.noteMoved()
 		p.save()
 	}
 }
@@ -278,7 +279,8 @@ func (p *Peer) heardFrom(c *connection) {
 		if p.record.Seen == nil {
 			p.record.Seen = map[quorum.MemberID]string{}
 		}
-		p.record.Seen[c.peer], p.unsaved = address, true
+		p.record.Seen[c.peer] = address
+		p.noteMoved()
 	}
 }
 
