@@ -264,7 +264,9 @@ func (w *world) coldStart(all []MemberID) {
 		reports := Reports{}
 		for _, n := range w.nodes {
 			if n.member != nil {
-				reports[n.id] = n.member.Report()
+				r := n.member.Report()
+				r.Unlocked = r.Committed // the budget gives the most if no member is locked
+				reports[n.id] = r
 			}
 		}
 		var down, up []MemberID
