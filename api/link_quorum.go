@@ -45,7 +45,7 @@ type QuorumAssignment struct {
 	// makes a member give up its share.
 	Instruction json.RawMessage `json:"instruction,omitempty"`
 	// SigningKey is the Ed25519 public key that verifies the instruction. A member that has a
-	// certificate accepts no other key than the one that signed it.
+	// certificate accepts only the key that signed it.
 	SigningKey []byte `json:"signing_key,omitempty"`
 	// Peers lists the present and the proposed members.
 	Peers []QuorumPeer `json:"peers,omitempty"`

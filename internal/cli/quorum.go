@@ -286,7 +286,8 @@ func epochIsCommitted(f api.Fleet, q *api.Quorum) waitCondition {
 		if err != nil {
 			return "", err
 		}
-		switch *q = s.Quorums[0]; {
+		*q = s.Quorums[0]
+		switch {
 		case q.Epoch > old:
 			return "", nil
 		case q.Pending == nil:

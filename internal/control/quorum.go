@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// markConnected is a store.LinkFiller.
+// markConnected is a store.LinkFiller: it sets whether n's agent is connected.
 func (c *Control) markConnected(n *api.Node) { c.presence.fillLink(c.now(), n) }
 
 func (s session) QuorumStatus(ctx context.Context, f api.QuorumFilter) (api.QuorumStatus, error) {
@@ -54,7 +54,8 @@ func (s session) LinkQuorum(ctx context.Context, r api.QuorumReport) (api.Quorum
 // addQuorum adds a node's part in its quorum to d, whose other expunge steps must be set.
 func (s session) addQuorum(ctx context.Context, d *api.NodeDetail) error {
 	member, step, err := s.store.NodeQuorum(ctx, &d.Node, s.markConnected)
-	if d.Quorum = member; step != nil && len(d.ExpungeSteps) > 0 {
+	d.Quorum = member
+	if step != nil && len(d.ExpungeSteps) > 0 {
 		d.ExpungeSteps = slices.Insert(d.ExpungeSteps, 2, *step) // after the credential
 	}
 	return err

@@ -12,7 +12,8 @@ import (
 	"muster.internal/internal/host/quorumpeer"
 )
 
-// quorumRetrySeconds delays the next poll after a failed report, which it would ask for again at once.
+// quorumRetrySeconds delays the next poll after a failed report. Otherwise the control plane would
+// ask for the report again at once.
 const quorumRetrySeconds = 5
 
 // startQuorum starts the node's member of the trust quorum from its saved state. It runs beside the

@@ -72,8 +72,8 @@ func (d *Digest) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// A Signer signs a statement with the control plane's key. Statements begin with a
-// label, so that the key can have other uses.
+// A Signer signs a statement with the control plane's key. Each kind of statement begins with
+// its own label, so that one cannot pass for another.
 type Signer func(statement []byte) (signature []byte)
 
 // A Verifier reports whether the control plane signed a statement.

@@ -283,13 +283,14 @@ func (m *Member) compareEpochs(peer MemberID, epoch Epoch, mask uint32) bool {
 	return true
 }
 
-// handleRequest never releases a prepared share, because its epoch may yet be aborted.
+// handleRequest answers a request for the committed share. It never releases a prepared share,
+// because that epoch may yet be aborted.
 func (m *Member) handleRequest(from MemberID, epoch Epoch, mask uint32) error {
 	switch {
 	case epoch > m.committed.epoch():
 		m.send(from, message{kind: kindKnown, epoch: m.committed.epoch()})
-	case !m.compareEpochs(from, epoch, mask):
-	case m.revoked.Has(from):
+	case !m.compareEpochs(from, epoch, mask): // the peer is behind, and is sent the certificate
+	case m.revoked.Has(from): // a revoked member gets no share
 	case !m.committed.Has(from):
 		return fmt.Errorf("its request for a share of epoch %d is %w", epoch, ErrUnauthorized)
 	case !m.share.IsZero():
@@ -404,7 +405,7 @@ func (m *Member) dropDecided() {
 	}
 }
 
-// advance unlocks and deals, if the member has what that takes.
+// advance unlocks the member once it has enough shares, and then deals a pending proposal.
 func (m *Member) advance() error {
 	if m.isMember() && m.isLocked() {
 		if !m.share.IsZero() {
@@ -437,7 +438,7 @@ func (m *Member) advance() error {
 	return nil
 }
 
-// unlock also computes the member's share, if it missed the prepare.
+// unlock derives the keys from secret. It also computes the member's share, if it missed the prepare.
 func (m *Member) unlock(secret Secret) error {
 	c := m.committed
 	keys, err := c.Unlock(secret.Reveal())

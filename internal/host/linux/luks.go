@@ -29,6 +29,12 @@ const (
 	luksHeaderSize  = 16 << 10 // as muster formats it
 	luksMaxKeySlots = 32
 	luksTokenType   = "muster"
+
+	// Fields of the binary part.
+	luksVersionLowByte                 = 7
+	luksSequenceStart                  = 16
+	luksLabelStart, luksLabelEnd       = 24, 72
+	luksChecksumStart, luksChecksumEnd = 448, 512
 )
 
 // cheapKDF selects the fastest key derivation, which is enough for keys that are random.
@@ -44,8 +50,8 @@ func luksContent(b []byte) api.Content {
 		return api.Content{}
 	}
 	c := api.Content{Kind: "luks"}
-	if len(b) >= 72 && b[7] == 2 && bytes.HasPrefix(b[24:], []byte(luksLabel(""))) {
-		c.Name = printableText(b[24:72])
+	if len(b) >= luksLabelEnd && b[luksVersionLowByte] == 2 && bytes.HasPrefix(b[luksLabelStart:], []byte(luksLabel(""))) {
+		c.Name = printableText(b[luksLabelStart:luksLabelEnd])
 	}
 	return c
 }
@@ -71,15 +77,15 @@ type luksHeader struct {
 // Unlike cryptsetup, which repairs the other copy, it never writes.
 func readLUKSHeader(r io.ReaderAt, id string) (*luksHeader, error) {
 	var newest []byte
-	for _, at := range []int64{0, luksHeaderSize} {
+	for _, offset := range []int64{0, luksHeaderSize} {
 		b := make([]byte, luksHeaderSize)
-		if _, err := r.ReadAt(b, at); err != nil {
+		if _, err := r.ReadAt(b, offset); err != nil {
 			return nil, fmt.Errorf("cannot read its LUKS header: %w", err)
 		}
-		sum := [sha256.Size]byte(b[448:])
-		clear(b[448:512])
-		if sha256.Sum256(b) == sum && printableText(b[24:72]) == luksLabel(id) &&
-			(newest == nil || binary.BigEndian.Uint64(b[16:]) > binary.BigEndian.Uint64(newest[16:])) {
+		sum := [sha256.Size]byte(b[luksChecksumStart:])
+		clear(b[luksChecksumStart:luksChecksumEnd])
+		if sha256.Sum256(b) == sum && printableText(b[luksLabelStart:luksLabelEnd]) == luksLabel(id) &&
+			(newest == nil || binary.BigEndian.Uint64(b[luksSequenceStart:]) > binary.BigEndian.Uint64(newest[luksSequenceStart:])) {
 			newest = b
 		}
 	}

@@ -19,8 +19,8 @@ import (
 
 const (
 	exchangeTimeout = 15 * time.Second
-	// pendingInterval is how often a member asks about an unfinished epoch. The link would tell it,
-	// but only every api.LinkBusyInterval during an apply.
+	// pendingInterval is how often a member asks about an unfinished epoch. The link also reports
+	// changes, but only every api.LinkBusyInterval during an apply.
 	pendingInterval = 2 * time.Second
 	reportSpacing   = 100 * time.Millisecond // combines the changes of one epoch into few reports
 	maxReportDelay  = time.Minute
@@ -83,7 +83,8 @@ func (p *Peer) reportChanges() {
 			return
 		}
 		pending, err := p.exchange(p.ctx, always)
-		if due = nil; pending {
+		due = nil
+		if pending {
 			due = time.After(pendingInterval)
 		}
 		if err == nil {
@@ -133,7 +134,7 @@ func (p *Peer) exchange(ctx context.Context, always bool) (pending bool, err err
 	return p.proposed != nil, nil
 }
 
-// ensureKey saves a new key before anyone learns of it.
+// ensureKey creates the member's key if there is none, and saves it before it can be reported.
 func (p *Peer) ensureKey() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -173,7 +174,8 @@ func (p *Peer) assign(a api.QuorumAssignment, changed bool) error {
 	if changed {
 		defer notify(p.tickNow)
 	}
-	if p.proposed = nil; len(a.Instruction) == 0 {
+	p.proposed = nil
+	if len(a.Instruction) == 0 {
 		return nil
 	}
 	var in quorum.Instruction
@@ -222,7 +224,7 @@ func (p *Peer) join(name string, signingKey []byte) error {
 	return nil
 }
 
-// setAddresses keeps those of members that the control plane says nothing about.
+// setAddresses updates the peers' addresses. A peer without a valid new one keeps its old ones.
 func (p *Peer) setAddresses(peers []api.QuorumPeer) {
 	for _, peer := range peers {
 		id := quorum.MemberID(peer.Member)

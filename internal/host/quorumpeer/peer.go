@@ -62,7 +62,7 @@ type Peer struct {
 
 	listener net.Listener
 	remotes  map[quorum.MemberID]*remote
-	gate     gate
+	limiter  connLimiter
 
 	control  ControlPlane // nil while the node has no link
 	version  string       // of the last assignment
@@ -155,7 +155,7 @@ func newMember(r record, self *identity) (*quorum.Member, error) {
 	return quorum.NewMember(quorum.Options{Quorum: r.Quorum, ID: self.id, Verify: verify, Rand: rand.Reader, Encrypt: encrypt}, r.State)
 }
 
-// apply carries out a step of the member.
+// apply saves the member's new state, and then sends its messages.
 func (p *Peer) apply(out quorum.Output) {
 	if !out.Save.IsZero() {
 		p.record.State, p.unsaved, p.problems.protocol = out.Save.Reveal(), true, nil
@@ -180,7 +180,7 @@ func (p *Peer) isMember() bool {
 	return p.member != nil && p.member.Certificate() != nil && !p.member.Expunged() && p.member.Certificate().Has(p.self.id)
 }
 
-// knows reports whether id is a present or a proposed member. Anyone else is a stranger.
+// knows reports whether id is a present or a proposed member.
 func (p *Peer) knows(id quorum.MemberID) bool {
 	return p.member != nil && (p.member.Knows(id) || slices.Contains(p.proposed, id))
 }
@@ -193,7 +193,8 @@ func (p *Peer) publish() {
 		notify(p.keysChanged)
 	}
 	if problem := p.problem(); problem != p.logged {
-		if p.logged = problem; problem != "" {
+		p.logged = problem
+		if problem != "" {
 			p.cfg.Log("trust quorum: " + problem)
 		}
 	}

@@ -360,7 +360,7 @@ func TestFloodDoesNotStarveMembers(t *testing.T) {
 		stop()
 		for _, n := range r.nodes[:2] {
 			n.Peer.mu.Lock()
-			if open := len(n.gate.waiting); open < maxStrangers || open > maxStrangers+maxPerAddress {
+			if open := len(n.limiter.waiting); open < maxUnknownConns || open > maxUnknownConns+maxPerAddress {
 				t.Errorf("%s has %d unidentified connections", n.name, open)
 			}
 			n.Peer.mu.Unlock()

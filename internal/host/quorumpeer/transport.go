@@ -22,27 +22,27 @@ import (
 // works as long as one can reach the other.
 
 const (
-	handshakeTimeout = 5 * time.Second  // also the lifetime of a stranger's connection
+	handshakeTimeout = 5 * time.Second  // also the lifetime of a non-member's connection
 	idleTimeout      = 10 * time.Second // also detects a peer that lost power
 	addressDelay     = 250 * time.Millisecond
 	maxHello         = 1 << 10
 	queueLength      = 16 // messages; the protocol repeats those that are dropped
 
-	// Limits of the delay between attempts to reach a peer. One that returns makes contact itself.
+	// Limits of the delay between attempts to reach a peer. A peer that restarts dials by itself.
 	maxUrgentDelay = 4 * time.Second
 	maxDialDelay   = time.Minute
 )
 
 type hello struct {
 	Port uint16 `json:"port,omitempty"` // of the dialer's listener
-	// Secret is that of the committed epoch. Only the member's own key may send it; see Recover.
+	// Secret is the committed epoch's secret. Only the member's own key may send it; see Recover.
 	Secret []byte `json:"secret,omitempty"`
 }
 
 // A remote is this member's contact with a peer.
 type remote struct {
 	inbound, outbound *connection
-	current           *connection        // the one that was heard from last
+	current           *connection        // the one that last received a message
 	queue             chan quorum.Secret // of the connection that is being dialed, or nil
 	err               error              // of the last attempt
 	delay             time.Duration
@@ -55,8 +55,8 @@ type connection struct {
 	tls   *tls.Conn
 	queue chan quorum.Secret
 	// These are for inbound connections.
-	address  netip.AddrPort // of the peer's listener
-	stranger bool
+	address     netip.AddrPort // of the peer's listener
+	unconfirmed bool           // the peer is not known to be a member yet
 }
 
 func (c *connection) close() {
@@ -119,7 +119,7 @@ func (p *Peer) disconnect() {
 		p.listener.Close()
 		p.listener = nil
 	}
-	p.gate.closeAll()
+	p.limiter.closeAll()
 	for _, r := range p.remotes {
 		r.inbound.close()
 		r.outbound.close()
@@ -137,10 +137,10 @@ func (p *Peer) accept(l net.Listener) {
 			continue
 		}
 		from, _ := netip.ParseAddrPort(raw.RemoteAddr().String())
-		v := visitor{conn: raw, from: from.Addr().Unmap()}
+		v := pendingConn{conn: raw, from: from.Addr().Unmap()}
 		p.mu.Lock()
-		v.stranger = !p.isPeerAddress(v.from)
-		if self := p.self; p.listener == l && p.gate.admit(v, time.Now()) {
+		v.unknown = !p.isPeerAddress(v.from)
+		if self := p.self; p.listener == l && p.limiter.admit(v, time.Now()) {
 			p.running.Go(func() { p.serveInbound(self, v) })
 		} else {
 			raw.Close()
@@ -157,7 +157,7 @@ func (p *Peer) addressesOf(id quorum.MemberID) []string {
 	return p.record.Peers[id]
 }
 
-// isPeerAddress includes the address from which Recover connects.
+// isPeerAddress reports whether ip belongs to a peer, or is the one from which Recover connects.
 func (p *Peer) isPeerAddress(ip netip.Addr) bool {
 	matches := func(address string) bool {
 		a, _ := netip.ParseAddrPort(address)
@@ -176,14 +176,14 @@ func (p *Peer) isPeerAddress(ip netip.Addr) bool {
 	return matches(localAddress(p.record.Listening))
 }
 
-func (p *Peer) serveInbound(self *identity, v visitor) {
+func (p *Peer) serveInbound(self *identity, v pendingConn) {
 	defer func() {
 		v.conn.Close()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.gate.release(v.conn)
+		p.limiter.release(v.conn)
 	}()
-	c := &connection{raw: v.conn, tls: tls.Server(v.conn, self.tlsConfig("")), queue: make(chan quorum.Secret, queueLength), stranger: true}
+	c := &connection{raw: v.conn, tls: tls.Server(v.conn, self.tlsConfig("")), queue: make(chan quorum.Secret, queueLength), unconfirmed: true}
 	c.raw.SetDeadline(time.Now().Add(handshakeTimeout))
 	var h hello
 	if data, err := readFrame(c.tls, maxHello); err != nil || json.Unmarshal(data, &h) != nil {
@@ -217,7 +217,7 @@ func (p *Peer) serve(self *identity, c *connection) {
 	})
 	for count := 0; ; count++ {
 		data, err := readFrame(c.tls, quorum.MaxMessageSize)
-		if err != nil || !p.receive(self, c, data) || c.stranger && count >= maxStrangerMessages {
+		if err != nil || !p.receive(self, c, data) || c.unconfirmed && count >= maxNonMemberMessages {
 			break
 		}
 	}
@@ -242,15 +242,16 @@ func (p *Peer) receive(self *identity, c *connection, data []byte) (ok bool) {
 	out := p.member.Receive(c.peer, data)
 	// The message may have been the certificate that makes its sender a member.
 	if p.knows(c.peer) {
-		p.heardFrom(c)
+		p.markActive(c)
 		p.apply(out)
 		p.publish()
 		return true
 	}
-	// A stranger must not be able to fill the log or the status, or to make this member dial.
+	// A non-member must not be able to fill the log or the status, or to make this member dial.
 	replies, ok := out.Send, out.Err == nil
 	out.Send, out.Err = nil, nil
-	if p.apply(out); !out.Save.IsZero() {
+	p.apply(out)
+	if !out.Save.IsZero() {
 		p.publish()
 	}
 	for _, e := range replies {
@@ -261,17 +262,17 @@ func (p *Peer) receive(self *identity, c *connection, data []byte) (ok bool) {
 	return ok
 }
 
-// heardFrom makes c the way to a member, and learns the member's address from it.
-func (p *Peer) heardFrom(c *connection) {
+// markActive makes c the connection for messages to its peer, and saves the peer's address.
+func (p *Peer) markActive(c *connection) {
 	r := p.remote(c.peer)
 	r.current, r.err, r.delay, r.dialAt = c, nil, 0, time.Time{}
 	c.raw.SetDeadline(time.Now().Add(idleTimeout))
-	if !c.stranger {
+	if !c.unconfirmed {
 		return
 	}
-	p.gate.release(c.raw)
+	p.limiter.release(c.raw)
 	r.inbound.close()
-	r.inbound, c.stranger = c, false
+	r.inbound, c.unconfirmed = c, false
 	if p.member.WaitsFor(c.peer) {
 		notify(p.tickNow)
 	}
@@ -328,7 +329,8 @@ func (p *Peer) dialed(id quorum.MemberID, r *remote, c *connection, err error) b
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	queue := r.queue
-	if r.queue = nil; p.remotes[id] != r || p.ctx.Err() != nil {
+	r.queue = nil
+	if p.remotes[id] != r || p.ctx.Err() != nil {
 		c.close()
 		return false
 	}
@@ -349,7 +351,7 @@ func (p *Peer) dialed(id quorum.MemberID, r *remote, c *connection, err error) b
 	return false
 }
 
-// dial tries the addresses in order without waiting for the earlier ones to fail, and greets the
+// dial tries the addresses in order without waiting for the earlier ones to fail, and sends h to the
 // first at which the member answers. The error is that of the first address.
 func dial(ctx context.Context, network Network, self *identity, id quorum.MemberID, addresses []string, h hello) (winner *connection, err error) {
 	if len(addresses) == 0 {
@@ -370,7 +372,8 @@ func dial(ctx context.Context, network Network, self *identity, id quorum.Member
 	for range addresses {
 		if c := <-results; winner != nil {
 			c.close()
-		} else if winner = c; c != nil {
+		} else if c != nil {
+			winner = c
 			cancel()
 		}
 	}
@@ -398,7 +401,8 @@ func handshake(ctx context.Context, network Network, self *identity, id quorum.M
 	return c, nil
 }
 
-// rootCause leaves out the local port, which differs in each attempt.
+// rootCause returns the innermost error. That leaves out the local port, which differs in each
+// attempt and would make the member's status change every time.
 func rootCause(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("no answer")
