@@ -103,7 +103,7 @@ var quorumActions = []*action{
 		Build: func(r *request, d *dialog) error {
 			q, err := dialogQuorum(d)
 			d.Text = "A new epoch gets a new secret and the policy's recovery key, and the members rekey their disks."
-			force := d.checkbox(field{Name: "force", Label: "Proceed although members are away", Help: "Until they return, one more failure can leave only the recovery key."}, false)
+			force := d.checkbox(field{Name: "force", Label: "Proceed although members are disconnected", Help: "Until they return, one more failure can leave only the recovery key."}, false)
 			d.Command, d.Done = command("quorum", "rotate", toggle("force", force), q.Name), "Started a new epoch of "+q.Name
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.RotateQuorum(ctx, q.Name, api.RotateQuorumRequest{Force: force}))

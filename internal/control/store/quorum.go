@@ -35,7 +35,7 @@ const CanJoinQuorumSQL = `COALESCE((SELECT y.document FROM sysinfos y WHERE y.se
 const AwaitsQuorumSQL = `(EXISTS (SELECT 1 FROM quorum_policy p WHERE p.id = 1 AND p.enabled)
  AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.standing = 'member') AND ` + CanJoinQuorumSQL + `)`
 
-// HeldByQuorumSQL returns SQL for membership.Standing.Holds of the node whose ID is in column.
+// HeldByQuorumSQL returns SQL for membership.Standing.BlocksRemoval of the node whose ID is in column.
 func HeldByQuorumSQL(column string) string {
 	return `EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = ` + column + ` AND m.standing IN ('proposed', 'member', 'leaving'))`
 }
@@ -279,7 +279,7 @@ func (s *Store) IsReadyToLeave(from db.Querier, n *api.Node) (bool, error) {
 }
 
 // markEncrypted asks for encryption in each resource for a disk that was adopted under the policy.
-// It replaces the elements of all, and leaves what they point to unchanged.
+// It replaces the Disk pointers in all, and does not modify the values that they pointed to.
 func markEncrypted(from db.Querier, nodeID string, all []resource.Resource) error {
 	if !slices.ContainsFunc(all, func(r resource.Resource) bool { return r.Disk != nil }) {
 		return nil

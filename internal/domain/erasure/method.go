@@ -70,9 +70,9 @@ func Choose(d Drive, wanted api.ErasureMethod) (plans []Plan, notes []string, fa
 	}
 	var nextStep string
 	for _, m := range methods {
-		if why, next := d.obstacle(m); why != "" {
+		if reason, next := d.obstacle(m); reason != "" {
 			if len(plans) == 0 {
-				notes, nextStep = append(notes, fmt.Sprintf("%s was not used: %s", m, why)), next
+				notes, nextStep = append(notes, fmt.Sprintf("%s was not used: %s", m, reason)), next
 			}
 			continue
 		}
@@ -97,7 +97,7 @@ func unsupported(message, nextStep string) *api.ErasureFailure {
 }
 
 // obstacle says why a method cannot be used and what to do about it, or returns "".
-func (d Drive) obstacle(m api.ErasureMethod) (why, nextStep string) {
+func (d Drive) obstacle(m api.ErasureMethod) (reason, nextStep string) {
 	switch {
 	case m == api.ErasureOverwrite && d.HiddenBytes > 0:
 		return fmt.Sprintf("it cannot reach the %d bytes of the host protected area", d.HiddenBytes),

@@ -17,7 +17,7 @@ const (
 	retryDelay = 5 * time.Second
 	// AbortDelay is how long automatic changes pause after an operator aborts an epoch.
 	AbortDelay = 10 * time.Minute
-	// restoreGap skips the epoch numbers that a restore lost and no connected member has heard of.
+	// restoreGap skips the epoch numbers that a restore lost and no connected member knows of.
 	restoreGap = 1000
 )
 

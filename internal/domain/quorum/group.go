@@ -33,7 +33,7 @@ type Report struct {
 	Dealing   bool    `json:"dealing,omitempty"` // the coordinator can still send the shares
 
 	// The rest is for [Group.Adopt].
-	LastEpoch   Epoch        `json:"last_epoch,omitempty"`  // the highest number that it has heard of
+	LastEpoch   Epoch        `json:"last_epoch,omitempty"`  // the highest number that it has seen
 	Certificate *Certificate `json:"certificate,omitempty"` // unless the last instruction had it
 	Revoked     Revocations  `json:"revoked,omitempty"`
 }
@@ -162,8 +162,8 @@ func (g Group) Abort(epoch Epoch) (Group, error) {
 	return g, nil
 }
 
-// Revoke expunges a member at once: every peer that hears of it refuses the member, and the member
-// itself deletes its share. It aborts an unfinished epoch that lists the member, and no later
+// Revoke expunges a member at once: every peer that receives the revocation refuses the member,
+// and the member itself deletes its share. It aborts an unfinished epoch that lists the member, and no later
 // epoch can list it. The caller should then propose one without it. Repeating it changes nothing.
 func (g Group) Revoke(id MemberID, sign Signer) Group {
 	if slices.Contains(g.Removed, id) {
@@ -190,7 +190,7 @@ func (g Group) remove(id MemberID) Group {
 }
 
 const (
-	// restoreGap is how many epoch numbers Adopt skips, in case only absent members heard of them.
+	// restoreGap is how many epoch numbers Adopt skips, in case only absent members know of them.
 	restoreGap = 1000
 	// maxReportedEpoch keeps a member's unsigned claim from using up the numbers.
 	maxReportedEpoch = 1 << 40
@@ -198,7 +198,7 @@ const (
 
 // Adopt updates a record that was restored from a backup with what the members know: a newer
 // certificate, revocations, and epoch numbers that were used. It reports whether the record
-// changed, which it never does otherwise. Call it before Decide and Propose, with reports that
+// changed, which happens only after a restore. Call it before Decide and Propose, with reports that
 // are not newer than the record.
 func (g Group) Adopt(reports Reports, verify Verifier) (Group, bool) {
 	ids, used, changed := slices.Sorted(maps.Keys(reports)), max(g.LastEpoch, g.Reserved), false
@@ -354,7 +354,8 @@ func (g Group) holdsShare(r Report) bool { return r.HasShare && r.Committed == g
 
 // CheckDisruption returns the reason why the nodes in down must not be down together,
 // or nil. down must include the nodes that the caller has already decided to stop. Locked
-// members do not count: they may be unable to reach their peers, and the next to restart would be too.
+// members do not count: they may be unable to reach their peers, in which case
+// a member that restarts would stay locked too.
 func (g Group) CheckDisruption(down []MemberID, reports Reports) error {
 	c := g.Committed
 	affected := c != nil && slices.ContainsFunc(down, func(id MemberID) bool { return c.Has(id) && !g.Revoked.Has(id) })

@@ -62,8 +62,8 @@ func (j *job) waitForDisk(ctx context.Context) (*disk, error) {
 	}
 }
 
-// rescanEmptyDisks makes the kernel ask again for the size of SCSI disks that have none. A drive
-// does not tell its size if the machine boots during a sanitize.
+// rescanEmptyDisks makes the kernel reread the size of SCSI disks that have none. A drive
+// does not report its size if the machine boots during a sanitize.
 func (j *job) rescanEmptyDisks() {
 	for _, dir := range j.glob("block/sd*") {
 		if j.attribute(dir, "size") == "0" {
@@ -157,8 +157,8 @@ func (d *disk) close() {
 	d.file.Close()
 }
 
-// forgetContents makes the kernel drop its cached blocks and the former partitions.
-func (d *disk) forgetContents() {
+// dropKernelCaches makes the kernel drop its cached blocks and the former partitions.
+func (d *disk) dropKernelCaches() {
 	unix.IoctlSetInt(int(d.file.Fd()), unix.BLKFLSBUF, 0)
 	unix.IoctlSetInt(int(d.file.Fd()), unix.BLKRRPART, 0)
 }

@@ -118,7 +118,7 @@ func (j *job) verify(ctx context.Context) error {
 			return err
 		}
 	}
-	d.forgetContents()
+	d.dropKernelCaches()
 	v.Passed, v.Found = true, expected.String()
 	return nil
 }

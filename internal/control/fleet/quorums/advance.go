@@ -27,7 +27,7 @@ var (
 func (s *Service) AdvanceQuorums(ctx context.Context, now time.Time, fill store.LinkFiller) error {
 	var due []string
 	err := s.Read(ctx, "finding quorums to review", func(r *db.ReadTx) (err error) {
-		due, err = findNames(r, dueQuery)
+		due, err = findStrings(r, dueQuery)
 		return err
 	})
 	for _, name := range due {
@@ -147,10 +147,10 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 
 // findOrGenerateName returns the name of the open quorum for a label value, or else a new name.
 func (s *Service) findOrGenerateName(t *store.Tx, labelValue string) (string, error) {
-	names, err := findNames(t, byLabelQuery, labelValue)
+	names, err := findStrings(t, byLabelQuery, labelValue)
 	if err == nil && len(names) == 0 { // look again under a lock, so that two replicas create one quorum
 		if _, err = t.Exec(lockPolicyQuery); err == nil {
-			names, err = findNames(t, byLabelQuery, labelValue)
+			names, err = findStrings(t, byLabelQuery, labelValue)
 		}
 	}
 	if err != nil {

@@ -131,7 +131,7 @@ func (s *Service) QuorumVersion(ctx context.Context, nodeID string) (version str
 // QuorumNodeIDs returns the nodes that are assigned to a quorum.
 func (s *Service) QuorumNodeIDs(ctx context.Context, name string) (all []string, err error) {
 	err = s.Read(ctx, "listing a quorum's nodes", func(r *db.ReadTx) (err error) {
-		all, err = findNames(r, nodeIDsQuery, name)
+		all, err = findStrings(r, nodeIDsQuery, name)
 		return err
 	})
 	return all, err

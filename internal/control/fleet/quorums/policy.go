@@ -44,7 +44,7 @@ func validatePolicy(p api.QuorumPolicy) error {
 
 // checkGroupSizes refuses a grouping in which muster would have to choose who is left out.
 func checkGroupSizes(from db.Querier, p api.QuorumPolicy) error {
-	all, err := findNames(from, nonMemberLabelsQuery)
+	all, err := findStrings(from, nonMemberLabelsQuery)
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (s *Service) SetQuorumPolicy(ctx context.Context, now time.Time, by api.Cal
 		if _, err := t.Audit(actionSetPolicy, store.QuorumPolicySubject(), db.Detail{"from": prev, "to": p}); err != nil {
 			return err
 		}
-		names, err := findNames(t, openNamesQuery)
+		names, err := findStrings(t, openNamesQuery)
 		for i := 0; err == nil && i < len(names); i++ {
 			err = followPolicy(t, names[i], prev, p)
 		}

@@ -27,7 +27,7 @@ func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter, fill sto
 		}
 		names := []string{f.Name}
 		if f.Name == "" {
-			names, err = findNames(r, openNamesQuery)
+			names, err = findStrings(r, openNamesQuery)
 		} else {
 			names[0], err = resolve(r, f.Name)
 		}
@@ -192,7 +192,7 @@ func describeUnassigned(from db.Querier, p api.QuorumPolicy, n *api.Node) (*api.
 	if must, err := store.MustJoinQuorum(from, n.ID); err != nil || !must {
 		return nil, err
 	}
-	names, err := findNames(from, byLabelQuery, membership.LabelValue(p, n.Labels))
+	names, err := findStrings(from, byLabelQuery, membership.LabelValue(p, n.Labels))
 	var q *store.Quorum
 	if len(names) > 0 {
 		q, err = store.FindQuorum(from, names[0])

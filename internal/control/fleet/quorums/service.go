@@ -121,8 +121,8 @@ func (e *edit) save(t *store.Tx) error {
 	return t.UpdateOne(setQuorumQuery, name, e.row.Rev, e.LabelValue, text, version, e.Closed, e.Restored, e.isDue())
 }
 
-// findNames returns the first column of a query's rows.
-func findNames(from db.Querier, q *db.Query, args ...any) (all []string, err error) {
+// findStrings returns the first column of a query's rows.
+func findStrings(from db.Querier, q *db.Query, args ...any) (all []string, err error) {
 	err = from.Each(q, args, func(scan func(...any) error) error {
 		all = append(all, "")
 		return scan(&all[len(all)-1])
@@ -142,7 +142,7 @@ func resolve(from db.Querier, ref string) (string, error) {
 	if found, err := from.Get(existsQuery, []any{ref}, new(int)); err != nil || found {
 		return ref, err
 	}
-	switch names, err := findNames(from, byLabelQuery, ref); {
+	switch names, err := findStrings(from, byLabelQuery, ref); {
 	case err != nil:
 		return "", err
 	case len(names) == 0:
