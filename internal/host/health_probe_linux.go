@@ -94,12 +94,7 @@ func (m *monitor) nextDelay() (time.Duration, bool) {
 // setDeclaration starts monitoring the checks and disks of d, which was applied with
 // the result r.
 func (m *monitor) setDeclaration(d *resource.Declaration, r resource.Report) {
-	var disks []resource.DataDisk
-	for _, r := range d.Resources {
-		if r.Disk != nil {
-			disks = append(disks, *r.Disk)
-		}
-	}
+	disks := declaredDisks(d)
 	presence := ""
 	if len(disks) > 0 {
 		presence = m.diskPresence(disks)
@@ -110,6 +105,15 @@ func (m *monitor) setDeclaration(d *resource.Declaration, r resource.Report) {
 	m.applies++
 	m.disks, m.presence = disks, presence
 	notify(m.reconfigured)
+}
+
+func declaredDisks(d *resource.Declaration) (all []resource.DataDisk) {
+	for i := range d.Resources {
+		if k := d.Resources[i].Disk; k != nil {
+			all = append(all, *k)
+		}
+	}
+	return all
 }
 
 // lastDiskPresence returns the most recent summary of which declared disks are present.

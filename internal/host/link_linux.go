@@ -282,7 +282,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	if trigger == agent.TriggerCutOff {
 		defer l.leaveQuorum()()
 	}
-	keys := l.e.linuxMachine().KeyState()
+	available := l.e.linuxMachine().DiskAvailability(declaredDisks(d))
 	r, err = l.applyAndMoveState(l.e.linuxMachine(), func(s *store) (resource.Report, error) {
 		lost := l.checkLedger(s)
 		if lost != nil && trigger != resource.TriggerRevert { // reverting may be the only way to reach the control plane and recover the ledger
@@ -295,7 +295,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
 	l.reportDiskKeys(d)
-	if keys != l.e.linuxMachine().KeyState() && len(linux.EncryptedDisks(d)) > 0 { // the monitor takes the new keys for applied
+	if available != l.e.linuxMachine().DiskAvailability(declaredDisks(d)) { // the monitor misses what changes during an apply
 		l.monitor.requestApply()
 	}
 	if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {

@@ -143,5 +143,5 @@ func (m *Machine) newestKey() (KeySource, error) {
 	return from, nil
 }
 
-// KeyState returns a string that changes when the keys of encrypted disks do.
-func (m *Machine) KeyState() string { return fmt.Sprint(m.newestKey()) }
+// keyState returns a string that changes when the keys of encrypted disks do.
+func (m *Machine) keyState() string { return fmt.Sprint(m.newestKey()) }

@@ -56,16 +56,28 @@ func escapeMount(path string) string {
 // DiskPresence returns a string that changes whenever one of the disks is plugged in,
 // unplugged, mounted or unmounted, or the keys of an encrypted one change.
 func (m *Machine) DiskPresence(all []resource.DataDisk) string {
+	text := m.DiskAvailability(all)
+	for _, k := range all {
+		mounts, _ := m.mountsAt(k.Path) // treat errors as not mounted
+		text += fmt.Sprintln(len(mounts))
+	}
+	return text
+}
+
+// DiskAvailability is the part of DiskPresence that an apply does not change.
+func (m *Machine) DiskAvailability(all []resource.DataDisk) string {
+	if len(all) == 0 {
+		return ""
+	}
 	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return err.Error()
 	}
 	b := new(strings.Builder)
 	for _, k := range all {
-		mounts, _ := m.mountsAt(k.Path) // treat errors as not mounted
-		fmt.Fprintln(b, k.ID, len(disksWithIdentity(disks, k.Identity)), len(mounts))
+		fmt.Fprintln(b, k.ID, len(disksWithIdentity(disks, k.Identity)))
 		if k.Encrypted {
-			fmt.Fprintln(b, m.KeyState())
+			fmt.Fprintln(b, m.keyState())
 		}
 	}
 	return b.String()
