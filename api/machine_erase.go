@@ -17,6 +17,9 @@ type SkippedDisk struct {
 	Reason string `json:"reason"`
 }
 
+// SkippedUnapproved is the Reason for a disk that was first seen when its machine booted to erase.
+const SkippedUnapproved = "it was not in the approved list"
+
 // An EraseMachineRequest approves a MachineErasurePlan.
 type EraseMachineRequest struct {
 	Plan    string `json:"plan"`    // MachineErasurePlan.Digest
@@ -38,7 +41,10 @@ type MachineErasure struct {
 	// then was refused.
 	BootedAt    *time.Time `json:"booted_at,omitempty"`
 	BootProblem string     `json:"boot_problem,omitempty"`
-	EndedAt     *time.Time `json:"ended_at,omitempty"`
+	// KeptOffBy is who switched the machine off while its erasure was due. muster leaves the power
+	// alone until someone switches it on.
+	KeptOffBy string     `json:"kept_off_by,omitempty"`
+	EndedAt   *time.Time `json:"ended_at,omitempty"`
 	// PoweredOffAt is when the machine was told to power itself off.
 	PoweredOffAt *time.Time `json:"powered_off_at,omitempty"`
 
@@ -51,6 +57,16 @@ func (x *MachineErasure) IsOpen() bool { return x != nil && x.EndedAt == nil }
 
 // IsDue reports whether the machine should be erasing now. x may be nil.
 func (x *MachineErasure) IsDue() bool { return x.IsOpen() && x.DueAt != nil }
+
+// UnapprovedDisk returns a disk that keeps its data although the plan did not say so, or nil.
+func (x *MachineErasure) UnapprovedDisk() *Disk {
+	for _, s := range x.Skipped {
+		if s.Reason == SkippedUnapproved {
+			return &s.Disk
+		}
+	}
+	return nil
+}
 
 // The steps of a MachineErasure, in order.
 const (

@@ -127,7 +127,12 @@ next report, but a drive that is erasing itself may continue.`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(e, func(w io.Writer) { fmt.Fprintf(w, "erasure %s: %s\n", e.ID, sanitize(e.Problem)) })
+			return a.printResult(e, func(w io.Writer) {
+				fmt.Fprintf(w, "erasure %s: %s\n", e.ID, sanitize(e.Problem))
+				if e.WholeMachine {
+					fmt.Fprintf(w, "the erasures of its machine's other disks have ended too; see muster node show %s\n", api.ShortID(e.NodeID))
+				}
+			})
 		}),
 	}
 	c.Flags().BoolVar(&r.Force, "force", false, "abandon the erasure if it is running, which leaves the disk partly erased")

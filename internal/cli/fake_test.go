@@ -468,3 +468,8 @@ func pageOf[T any](all []T, p api.Paging) api.Page[T] {
 	}
 	return api.Page[T]{Items: all[start:]}
 }
+
+// MachinePower reports that no machine has a BMC. Tests of power use simulated machines.
+func (f *fakeFleet) MachinePower(_ context.Context, id string) (api.MachinePower, error) {
+	return api.MachinePower{ID: id, State: api.PowerUnknown}, nil
+}

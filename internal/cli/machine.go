@@ -204,8 +204,8 @@ imported data.`,
   muster machine show 52:54:00:77:00:66
   muster machine show 019add0c`,
 		Args: exactArgs("MACHINE"),
-		RunE: withResolved(a, findMachineView, func(_ *cobra.Command, _ fleet, v api.MachineDetail) error {
-			return a.printResult(v, func(w io.Writer) { a.printMachineView(w, v) })
+		RunE: withResolved(a, findMachineView, func(c *cobra.Command, f fleet, v api.MachineDetail) error {
+			return a.printResult(v, func(w io.Writer) { a.printMachineView(w, v, a.describeLastPower(c.Context(), f, v.PowerID())) })
 		}),
 	}
 }

@@ -77,7 +77,23 @@ func (a *app) describeBoot(r api.BootRecord) string {
 	return firstNonEmpty(a.formatBootState(r.State), "-")
 }
 
-func (a *app) printMachineView(w io.Writer, v api.MachineDetail) {
+// describeLastPower returns the last reading of a machine's BMC. It returns "" if there is no BMC,
+// or the control plane does not tell, as an older one cannot.
+func (a *app) describeLastPower(ctx context.Context, f api.Fleet, id string) string {
+	if id == "" {
+		return ""
+	}
+	p, err := f.MachinePower(ctx, id)
+	switch {
+	case err != nil || p.BMC == nil:
+		return ""
+	case p.State == api.PowerUnknown:
+		return "unknown (see muster power status " + id + ")"
+	}
+	return sanitize(string(p.State)) + " (observed " + a.relativeTime(&p.ObservedAt) + ")"
+}
+
+func (a *app) printMachineView(w io.Writer, v api.MachineDetail, power string) {
 	r, n, m := valueOrZero(v.RegistrationRecord), valueOrZero(v.Node), valueOrZero(v.Identity)
 	var boots []string
 	for _, b := range v.BootRecords {
@@ -100,6 +116,7 @@ func (a *app) printMachineView(w io.Writer, v api.MachineDetail) {
 	a.printFields(w,
 		"name", sanitize(v.Name),
 		"status", sanitize(string(v.Status)),
+		"power", power,
 		"product", sanitize(strings.TrimSpace(v.Vendor+" "+v.Product)),
 		"serial", sanitize(v.Serial),
 		"uuid", v.UUID,

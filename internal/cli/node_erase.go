@@ -114,6 +114,9 @@ func (a *app) machineIsErased(f api.Fleet, d *api.NodeDetail) waitCondition {
 			e := d.Erasure.Erasures[i]
 			return "", &hintError{fmt.Errorf("disk %s is not erased: %s", erasedDiskName(e.Disk), sanitize(e.Problem)), list}
 		}
+		if disk := d.Erasure.UnapprovedDisk(); disk != nil {
+			return "", &hintError{fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it", erasedDiskName(*disk), api.SkippedUnapproved), list}
+		}
 		fmt.Fprintf(a.stderr, "list the certificates: %s\n", list)
 		return "", nil
 	}

@@ -44,6 +44,8 @@ again keeps the original reason.`,
 				if x.Erase, err = planMachineErasure(c.Context(), f, n, x.Reason, &change); err != nil {
 					return err
 				}
+			} else if d.Erasure.IsOpen() && !d.Erasure.IsDue() {
+				change.warning += "; the erasure that was approved with its removal is canceled, unless you add --erase"
 			}
 			change.request = func(ctx context.Context) error {
 				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: x.Reason, ConfirmOff: x.ConfirmOff, Erase: x.Erase}))

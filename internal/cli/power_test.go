@@ -69,6 +69,8 @@ func TestPowerHowTo(t *testing.T) {
 				}
 			case "power off web1 --graceful":
 				f.eventually("machine ls", `web1 .* disconnected`)
+				f.succeed("machine show web1", `power +off`)
+				f.succeed("explain node web1", "is powered off", "muster power on")
 			case "power on web1":
 				f.eventually("machine ls", `web1 .* connected`)
 			}

@@ -36,8 +36,8 @@ func (s session) machineErasure(ctx context.Context, n api.Node) (*api.MachineEr
 	if err != nil || x == nil {
 		return nil, err
 	}
-	power, err := s.store.MachinePower(ctx, s.now(), x.ServerUUID)
-	if err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeConflict) {
+	power, err := s.knownPower(ctx, x.ServerUUID)
+	if err != nil {
 		return nil, err
 	}
 	x.Steps = explain.ErasureSteps(explain.ErasureInput{Node: n, Erasure: x, Power: power, BootersBehind: behind, Now: s.now()})

@@ -33,6 +33,9 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 	if d, err := s.store.Declaration(ctx, k.Node.ID); err == nil { // many nodes have none
 		k.RevertedGeneration, k.OwnResources = s.revertedGeneration(ctx, d), len(d.OwnResources())
 	}
+	if k.Power, err = s.knownPower(ctx, k.Node.ServerUUID); err != nil {
+		return api.Explanation{}, err
+	}
 	k.LastChange, err = s.store.LastChange(ctx, kind, id)
 	return explain.Fleet(k), err
 }

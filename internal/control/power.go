@@ -206,3 +206,16 @@ func (c *Control) verifyBMC(ctx context.Context, v *nodes.VerifiedBMC) error {
 	v.PowerObservation, err = c.observePower(ctx, controller)
 	return err
 }
+
+// knownPower returns the last reading of a machine's power, or a zero value if uuid does not name
+// exactly one machine.
+func (s session) knownPower(ctx context.Context, uuid string) (api.MachinePower, error) {
+	if uuid == "" {
+		return api.MachinePower{}, nil
+	}
+	p, err := s.store.MachinePower(ctx, s.now(), uuid)
+	if api.IsCode(err, api.CodeNotFound) || api.IsCode(err, api.CodeConflict) {
+		return api.MachinePower{}, nil
+	}
+	return p, err
+}

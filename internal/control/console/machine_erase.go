@@ -39,6 +39,13 @@ var eraseMachineAction = machineAction{
 // the option is chosen.
 func offerMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineRequest, error) {
 	if !d.checkbox(field{Name: "erase", Label: "Erase all of its disks afterwards", Help: "The machine restarts to erase them, and then powers off."}, false) {
+		if m.Node != nil && m.NodePolicy == api.PolicyGracefulRemove {
+			n, err := d.request.api.Node(d.request.ctx, m.NodeID)
+			if err == nil && n.Erasure.IsOpen() && !n.Erasure.IsDue() {
+				d.Details = append(d.Details, notice{Tone: warning, Text: "An erasure was approved with this node's removal. An expunge cancels it, unless you choose to erase again."})
+			}
+			return nil, err
+		}
 		return nil, nil
 	}
 	return showMachineErasure(d, m)

@@ -27,7 +27,7 @@ func quorumsPage(r *request) (*page, error) {
 	p.Static, p.Buttons = len(s.Quorums) > 10, []button{r.button("quorum-policy").primary()} // the call reads every member
 	policy := tile{Label: "Encryption of new disks", Figure: "Off", Detail: "Existing quorums keep working"}
 	if s.Policy.Enabled {
-		policy.Figure, policy.Tone, policy.Detail = "On", good, "The system pool is not encrypted"
+		policy.Figure, policy.Detail = "On", "The system pool is not encrypted"
 	}
 	p.add(tiles{policy, {Label: "One quorum for", Figure: cmp.Or(s.Policy.Label, "The fleet"), Detail: "At most 32 members each"}})
 	quorums := newTable(empty{Title: "No quorum yet", Text: "A quorum lets a majority of its nodes unlock each other's encrypted disks."},

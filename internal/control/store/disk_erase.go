@@ -150,6 +150,8 @@ func (t *Tx) syncErasures(n *api.Node, disks []*Disk) error {
 		case e.State != api.ErasureWaiting || i < 0:
 		case disks[i].Policy == api.DiskPolicyInService:
 			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the disk's removal was canceled")
+		case disks[i].Policy == api.DiskPolicyExpunged && e.Removal == lifecycle.RemoveDisk: // it may have the only copy
+			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the disk was expunged before its data had moved")
 		case disks[i].State == api.DiskDecommissioned:
 			err = t.TransitionErasure(&e, lifecycle.ReleaseErasure, "")
 		}

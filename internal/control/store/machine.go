@@ -187,7 +187,7 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 		return err
 	}
 	if old.Registration != next.Registration || old.NodePolicy != next.NodePolicy || old.NodeState != next.NodeState || old.Tombstone != next.Tombstone {
-		if err := t.SyncMachineErasure(m, old.Tombstone == lifecycle.Tombstoned && next.Tombstone == lifecycle.NoTombstone); err != nil {
+		if err := t.SyncMachineErasure(m, old); err != nil {
 			return err
 		}
 	}

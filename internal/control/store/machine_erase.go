@@ -100,16 +100,16 @@ func (m *Machine) BootsFromNetwork() bool {
 	return false
 }
 
-// SyncMachineErasure makes the erasure of a machine follow a change of its membership. It
+// SyncMachineErasure makes the erasure of a machine follow a change from the state was. It
 // becomes due when the node leaves, and ends if the machine is wanted again.
-func (t *Tx) SyncMachineErasure(m *Machine, readmitted bool) error {
+func (t *Tx) SyncMachineErasure(m *Machine, was lifecycle.State) error {
 	x, err := FindOpenMachineErasure(t, m.UUID)
 	if err != nil || x == nil {
 		return err
 	}
 	problem := ""
 	switch state := m.Registration.State; {
-	case readmitted:
+	case was.Tombstone == lifecycle.Tombstoned && m.Tombstone == nil:
 		problem = "the machine was readmitted"
 	case state == lifecycle.NoRegistration:
 		problem = "the machine's registration was deleted"
@@ -121,6 +121,8 @@ func (t *Tx) SyncMachineErasure(m *Machine, readmitted bool) error {
 		problem = "the node's removal was canceled"
 	case !m.HasLeft() || x.IsDue():
 		return nil
+	case was.NodePolicy == api.PolicyGracefulRemove && m.Node.Policy == api.PolicyExpunged: // it may have the only copy
+		problem = "the node was expunged before its data had moved (to erase it anyway, run muster node erase " + api.ShortID(x.NodeID) + ")"
 	default:
 		x.DueAt = new(t.Now.UTC())
 		return t.publishMachineErasure(m, x, ActionMachineErasureDue)

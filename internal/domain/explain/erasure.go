@@ -60,8 +60,8 @@ func (in *ErasureInput) bootStep() api.ExpungeStep {
 		step.Detail = "a running agent reboots the machine; otherwise power it on or reset it"
 	case p.Error != "" || recent && o.Outcome == api.PowerFailed:
 		step.Detail = "its BMC fails: " + cmp.Or(p.Error, o.Error) + "; unless its agent reboots the machine, power it on or reset it"
-	case recent && o.Action == api.PowerActionOff && o.RequestedBy != api.SystemCaller.String():
-		step.Detail, step.Command = o.RequestedBy+" powered it off", "muster power on "+x.ServerUUID
+	case x.KeptOffBy != "":
+		step.Detail, step.Command = x.KeptOffBy+" powered it off", "muster power on "+x.ServerUUID
 	case recent && o.Action.PowersOn() && !o.IsPending():
 		step.Detail, step.Command = "it was powered on, and boots the enrollment image", "muster boot explain "+x.ServerUUID
 	default:
@@ -73,8 +73,11 @@ func (in *ErasureInput) bootStep() api.ExpungeStep {
 func (in *ErasureInput) eraseStep() api.ExpungeStep {
 	x := in.Erasure
 	var lines []string
-	erased := 0
+	erased, canceled := 0, 0
 	for _, e := range x.Erasures {
+		if e.State == api.ErasureCanceled {
+			canceled++
+		}
 		switch {
 		case e.State == api.ErasureErased:
 			erased++
@@ -86,8 +89,11 @@ func (in *ErasureInput) eraseStep() api.ExpungeStep {
 		lines = append(lines, diskName(s.Disk)+" is left out: "+s.Reason)
 	}
 	step := in.step(api.StepDisksErased, erased == len(x.Erasures))
-	if step.State == api.StepSkipped {
+	if !x.IsOpen() && (x.UnapprovedDisk() != nil || erased+canceled < len(x.Erasures)) {
 		step.State = api.StepFailed
+	}
+	if x.IsOpen() && x.BootedAt != nil && x.KeptOffBy != "" {
+		lines, step.Command = append(lines, x.KeptOffBy+" powered it off"), "muster power on "+x.ServerUUID
 	}
 	step.Detail = strings.Join(append([]string{fmt.Sprintf("%d of %d verified", erased, len(x.Erasures))}, lines...), "; ")
 	return step

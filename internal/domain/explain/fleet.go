@@ -19,6 +19,7 @@ type FleetInput struct {
 	DesiredVersion     int64                 // desired version of the placement's module, or 0
 	RevertedGeneration int64                 // the generation of the current or own declaration, if the agent has reverted it
 	OwnResources       int                   // the number of resources in the node's own declaration
+	Power              api.MachinePower      // of the node's machine
 	Target             api.BlueprintTarget
 	Preview            api.PlanReport       // report of a plan preview made now
 	Last               *api.PlanRun         // the last real planning run, or nil
@@ -210,6 +211,8 @@ func (k *FleetInput) describeAgent() (is []string) {
 	switch l := n.Link; {
 	case n.Held != "":
 		is = append(is, "node "+title+" is "+Held(n.Held)+"; to restore or remove it, see muster explain machine "+n.ServerUUID)
+	case k.Power.State == api.PowerOff && (l == nil || !l.Linked): // a connection is newer evidence
+		is = append(is, fmt.Sprintf("the machine of node %s is powered off (its BMC was read at %s); to start it, run muster power on %s", title, k.Power.ObservedAt.UTC().Format(time.RFC3339), n.ServerUUID))
 	case n.ImageProblem() != "":
 		is = append(is, "node "+title+": "+n.ImageProblem())
 	case l == nil:

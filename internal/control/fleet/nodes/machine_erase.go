@@ -149,7 +149,7 @@ func skipReason(from diskQuerier, m *store.Machine, d disklayout.Attached) (stri
 	if d.Remote {
 		return remoteIsNotErased, nil
 	}
-	if reason, err := diskBlocker(from, m, d); err != nil || reason != "" {
+	if reason, err := machineDiskBlocker(from, m, d); err != nil || reason != "" {
 		return reason, err
 	}
 	var newest api.Erasure
@@ -161,6 +161,37 @@ func skipReason(from diskQuerier, m *store.Machine, d disklayout.Attached) (stri
 		return "it is already erased; see muster erasure show " + newest.ID, err
 	}
 	return "", err
+}
+
+// machineDiskBlocker is diskBlocker for a disk that nobody chose by itself. It also protects a disk
+// that another node has not adopted but may use, such as one in a SAS enclosure with two hosts.
+func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
+	if reason, err := diskBlocker(from, m, d); err != nil || reason != "" || d.RealWWN() == "" { // the serial numbers of virtual disks repeat
+		return reason, err
+	}
+	var holders []string
+	for _, identity := range d.Identities() {
+		if err := from.Each(store.EvidenceHoldersQuery, []any{"disk", identity}, func(scan func(...any) error) error {
+			holders = append(holders, "")
+			return scan(&holders[len(holders)-1])
+		}); err != nil {
+			return "", err
+		}
+	}
+	for _, uuid := range holders {
+		other, err := store.FindMachine(from, uuid)
+		if err != nil {
+			return "", err
+		}
+		if uuid == m.UUID || !other.HasLiveNode() || other.HasLeft() {
+			continue
+		}
+		attached, _, err := findLastDisks(from, other)
+		if err != nil || slices.ContainsFunc(attached, func(a disklayout.Attached) bool { return a.PreciseIdentity() == d.PreciseIdentity() }) {
+			return "it is also attached to node " + other.Node.Title(), err
+		}
+	}
+	return "", nil
 }
 
 // EraseMachine approves the erasure of a machine whose node has left or is being removed.
@@ -224,7 +255,7 @@ func approveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	if err := t.PutMachineErasure(x); err != nil {
 		return err
 	}
-	return t.SyncMachineErasure(m, false)
+	return t.SyncMachineErasure(m, m.State())
 }
 
 // cancelMachineErasure ends the erasure of all disks of e's machine, so that one command stops

@@ -3,6 +3,7 @@ package nodes
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -52,6 +53,11 @@ func findErasurePower(s *store.Store, from db.Querier, x *store.MachineErasure, 
 	if n, err := store.FindNodeByID(from, x.NodeID); err != nil || n.Unfenced() { // fencing powers it off first
 		return nil, "", err
 	}
+	// After an outage, this can run before the expiry of an old approval.
+	open, err := store.FindOpenErasures(from, x.NodeID)
+	if err != nil || !slices.ContainsFunc(open, func(e api.Erasure) bool { return e.Deadline.After(now) }) {
+		return nil, "", err
+	}
 	// A booter that has missed the removal would boot the node, with its workloads.
 	if behind, err := findBootersBehind(s, from, x); err != nil || len(behind) > 0 {
 		return nil, "", err
@@ -66,9 +72,7 @@ func chooseErasurePower(b *store.BMC, x *store.MachineErasure, now time.Time) ap
 		delay = maxFenceRetry
 	}
 	switch {
-	case b.Operation.IsPending(), o.Action.PowersOn() && now.Sub(o.FinishedAt) < delay:
-		return ""
-	case o.Action == api.PowerActionOff && o.RequestedBy != api.SystemCaller.String(): // until the operator powers it on
+	case x.KeptOffBy != "", b.Operation.IsPending(), o.Action.PowersOn() && now.Sub(o.FinishedAt) < delay:
 		return ""
 	case b.StateAt(now) == api.PowerOff:
 		return api.PowerActionOn
@@ -76,6 +80,29 @@ func chooseErasurePower(b *store.BMC, x *store.MachineErasure, now time.Time) ap
 		return api.PowerActionCycle
 	}
 	return ""
+}
+
+// applyPowerToErasure checks and records an operator's action on a machine whose erasure is due.
+// The BMC keeps only its latest operation, so it cannot tell who wants the machine off.
+func applyPowerToErasure(t *store.Tx, p powerTarget, action api.PowerAction) error {
+	if !p.erasing || !action.PowersOn() && !action.CutsPower() {
+		return nil
+	}
+	x, err := store.FindOpenMachineErasure(t, p.registered.UUID)
+	if err != nil {
+		return err
+	}
+	if !action.PowersOn() {
+		x.KeptOffBy = t.Caller.String()
+		return t.PutMachineErasure(x)
+	}
+	if behind, err := findBootersBehind(t.Store, t, x); err != nil {
+		return err
+	} else if len(behind) > 0 && p.registered.Tombstone != nil {
+		return api.Problemf(api.CodeConflict, "cannot power on machine %s: booter %s has not received its erasure, and could start its expunged node; see muster booter ls", p.name, api.JoinList(behind))
+	}
+	x.KeptOffBy = ""
+	return t.PutMachineErasure(x)
 }
 
 // operationSince returns the BMC's latest operation, or a zero one if that is older than since.
@@ -87,13 +114,18 @@ func operationSince(b *store.BMC, since time.Time) api.PowerOperation {
 }
 
 // awaitsPowerCycle reports whether a working BMC has yet to restart the machine. Until then, the
-// node's old software could pose as the enrollment image. b may be nil.
-func awaitsPowerCycle(b *store.BMC, x *store.MachineErasure) bool {
+// node's old software could pose as the enrollment image, and while the machine is off, any host
+// could take its address. b may be nil.
+func awaitsPowerCycle(b *store.BMC, x *store.MachineErasure, now time.Time) bool {
+	if b.StateAt(now) == api.PowerOff {
+		return true
+	}
 	if !b.Controllable() || b.Error != "" || x.BootedAt != nil {
 		return false
 	}
 	o := operationSince(b, *x.DueAt)
-	return b.Operation.IsPending() || !o.Action.CutsPower() && !o.Action.PowersOn()
+	ignored := o.Action == api.PowerActionShutdown && o.Outcome == api.PowerFailed
+	return b.Operation.IsPending() || ignored || !o.Action.CutsPower() && !o.Action.PowersOn()
 }
 
 func findBootersBehind(s *store.Store, from db.Querier, x *store.MachineErasure) (names []string, err error) {

@@ -50,7 +50,7 @@ func (s *Service) RegisterErasureKey(ctx context.Context, now time.Time, by api.
 		}
 		if b, err := store.FindBMC(t, x.ServerUUID); err != nil {
 			return err
-		} else if awaitsPowerCycle(b, x) {
+		} else if awaitsPowerCycle(b, x, t.Now) {
 			return api.Problemf(api.CodeConflict, "machine %s may not start to erase until its BMC has restarted it", x.ServerUUID)
 		}
 		if _, err := t.Audit(ActionRegisterErasureKey, store.NodeSubject(x.NodeID), db.Detail{"booter": r.Booter, "mac": mac}); err != nil {
@@ -169,7 +169,7 @@ func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk)
 	for _, d := range disks {
 		known := slices.ContainsFunc(x.Skipped, func(s api.SkippedDisk) bool { return s.Disk.Describe() == d.Describe() })
 		if !known && len(x.Skipped) < 2*api.MaxOpenErasures {
-			x.Skipped = append(x.Skipped, api.SkippedDisk{Disk: disklayout.AtRest(d), Reason: "it was not in the approved list"})
+			x.Skipped = append(x.Skipped, api.SkippedDisk{Disk: disklayout.AtRest(d), Reason: api.SkippedUnapproved})
 		}
 	}
 	return nil
@@ -234,5 +234,5 @@ func machineStartBlocker(t *store.Tx, e api.Erasure) (string, error) {
 	if o, err := store.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
 		return sharedIsNeverErased, err
 	}
-	return diskBlocker(t, m, disklayout.Attached{Identified: disklayout.Identified{Disk: e.Disk}})
+	return machineDiskBlocker(t, m, disklayout.Attached{Identified: disklayout.Identified{Disk: e.Disk}})
 }

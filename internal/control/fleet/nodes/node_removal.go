@@ -26,8 +26,10 @@ func (s *Service) RemoveNode(ctx context.Context, now time.Time, by api.Caller, 
 		if err := applyOverride(t, m, r.Override); err != nil {
 			return err
 		}
-		if r.Erase != nil && r.KeepBootRecords {
-			return api.Invalid("keep_boot_records", "an erased machine has nothing left to boot its image with")
+		if x, err := store.FindOpenMachineErasure(t, m.UUID); err != nil {
+			return err
+		} else if (r.Erase != nil || x != nil) && r.KeepBootRecords {
+			return api.Invalid("keep_boot_records", "the machine is to be erased, which leaves nothing to boot its image with")
 		}
 		if err := setKeepBootRecords(t, m, r.KeepBootRecords); err != nil {
 			return err

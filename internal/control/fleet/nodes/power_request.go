@@ -106,6 +106,9 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 				return nil, nil, api.Problemf(api.CodeConflict, "cannot control machine %s now: the action %s that %s requested has not finished; see muster power status %s", p.name, earlier.Action, earlier.RequestedBy, p.id)
 			}
 		}
+		if err := applyPowerToErasure(t, p, r.Action); err != nil {
+			return nil, nil, err
+		}
 		if err := t.QueuePower(p.bmc, o, r.Reason); err != nil {
 			return nil, nil, err
 		}

@@ -1,0 +1,26 @@
+package explain
+
+import (
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+func TestErasureOutcome(t *testing.T) {
+	for _, c := range []struct {
+		disk    api.ErasureState
+		skipped string
+		want    api.StepState
+	}{
+		{api.ErasureErased, "it is already erased", api.StepDone},
+		{api.ErasureErased, api.SkippedUnapproved, api.StepFailed},
+		{api.ErasureExpired, "", api.StepFailed},
+		{api.ErasureCanceled, "", api.StepSkipped},
+	} {
+		in := ErasureInput{Erasure: &api.MachineErasure{EndedAt: new(time.Time), Erasures: []api.Erasure{{State: c.disk}}, Skipped: []api.SkippedDisk{{Reason: c.skipped}}}}
+		if got := in.eraseStep(); got.State != c.want {
+			t.Errorf("disk %s, left out %q: the step is %s, want %s", c.disk, c.skipped, got.State, c.want)
+		}
+	}
+}
