@@ -167,7 +167,7 @@ func (q *Quorum) ExpungeStep(nodeID string) api.ExpungeStep {
 	case listed:
 		step.State, step.Detail = api.StepSkipped, "its member is revoked, but the secret is not replaced yet: "+q.Waiting
 	case unlocks:
-		step.State, step.Detail = api.StepDone, "the secret is replaced, but enough old shares may remain to open its disks"
+		step.State, step.Detail = api.StepDone, "the secret is replaced; its disks may still open until the other members have connected and deleted their old shares"
 	default:
 		step.State, step.Detail, step.Command = api.StepDone, "the secret of quorum "+q.Name()+" is replaced", ""
 	}
