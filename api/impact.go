@@ -12,7 +12,8 @@ import (
 // the request confirms it by naming the module.
 type Impact struct {
 	// Module is the module's name, or QuorumImpactPrefix and the name of a trust quorum that would
-	// have too few members to unlock. Total and Outage then count members.
+	// have too few members to unlock. Total, Ended and Outage then count members. The impact
+	// of an expunge, which has Ended set, is only a warning.
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
 	MatchesNoNode bool `json:"matches_no_node,omitempty"`
@@ -46,7 +47,7 @@ type Outage struct {
 func (i Impact) String() string {
 	const maxNames = 5
 	if name, isQuorum := strings.CutPrefix(i.Module, QuorumImpactPrefix); isQuorum && i.Outage != nil {
-		return fmt.Sprintf("quorum %s would have %d of %s available, and needs %d to unlock disks", name, i.Outage.Available, Count(i.Total, "member"), i.Outage.Minimum)
+		return i.describeQuorum(name)
 	}
 	var effects []string
 	if i.MatchesNoNode {
@@ -71,6 +72,20 @@ func (i Impact) String() string {
 		effects = append(effects, "abandon the data there")
 	}
 	return "module " + i.Module + " would " + strings.Join(effects, " and ")
+}
+
+func (i Impact) describeQuorum(name string) string {
+	o := i.Outage
+	if i.Ended == 0 {
+		return fmt.Sprintf("quorum %s would have %d of %s available, and needs %d to unlock disks", name, o.Available, Count(i.Total, "member"), o.Minimum)
+	}
+	effect := "a member that restarts would need the recovery key"
+	if o.Available >= o.Minimum {
+		effect = "it would have no margin for another failure"
+	} else if i.Total-i.Ended >= o.Minimum {
+		effect += ", unless absent members return"
+	}
+	return fmt.Sprintf("quorum %s would have %s available, and needs %d to unlock disks: %s", name, Count(o.Available, "member"), o.Minimum, effect)
 }
 
 // TypeUnconfirmed is the problem type of a change that was refused because of its

@@ -16,8 +16,9 @@ const (
 // few seconds while an epoch is being prepared. The response is the current QuorumAssignment.
 type QuorumReport struct {
 	// Key is the member's Ed25519 public key. With the node's ID, it determines the member's ID.
-	// It changes only if the node loses its state.
-	Key []byte `json:"key"`
+	// It changes only if the node loses its state. A member that cannot read or save its key
+	// sends only Error.
+	Key []byte `json:"key,omitempty"`
 	// Addresses are where peers can reach the member, as IP:PORT.
 	Addresses []string `json:"addresses,omitempty"`
 	// Quorum names the quorum that State is about. It is empty before the first instruction.

@@ -78,7 +78,8 @@ type PlanPreview struct {
 	// the preview.
 	LaterSteps []PlannedStep `json:"later_steps,omitempty"`
 	Final      *PlanReport   `json:"final,omitempty"`
-	// Impacts lists the harm that adding or removing a module, or forcing a drain, would do.
+	// Impacts lists the harm that adding or removing a module, forcing a drain, or expunging a member
+	// of a trust quorum would do.
 	Impacts []Impact `json:"impacts,omitempty"`
 	// Stopped names the operator who stopped planning, and the reason. Nothing in the
 	// preview happens until planning resumes.

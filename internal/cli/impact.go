@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -117,6 +118,18 @@ func (a *app) printImpacts(w io.Writer, impacts []api.Impact) {
 	for _, i := range impacts {
 		a.warn(w, "%s", sanitize(i.String()))
 	}
+}
+
+// warnOfImpacts prints the impacts of a change that is never refused because of them, so a preview
+// that fails or is slow does not stop it either.
+func (a *app) warnOfImpacts(ctx context.Context, f api.PlanService, w api.WhatIf) {
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	plan, err := f.Plan(ctx, w)
+	if err != nil {
+		a.warn(a.stderr, "cannot preview the impact: %s", sanitize(err.Error()))
+	}
+	a.printImpacts(a.stderr, plan.Impacts)
 }
 
 func (a *app) printNotes(notes []string) {

@@ -50,6 +50,9 @@ again keeps the original reason.`,
 			change.request = func(ctx context.Context) error {
 				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: x.Reason, ConfirmOff: x.ConfirmOff, Erase: x.Erase}))
 			}
+			if d.Quorum != nil && !a.shared.dryRun { // a dry run prints the whole plan
+				a.warnOfImpacts(c.Context(), f, *change.whatIf)
+			}
 			if x.Confirm, err = a.confirmChangeBySerial(c, change); err != nil {
 				return err
 			}

@@ -1,10 +1,17 @@
 package cli
 
 import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
 	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
+	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
@@ -57,6 +64,12 @@ func TestEncryptDisksHowTo(t *testing.T) {
 			addNode("4")
 			f.eventually("quorum status", `web4 +it has no label rack`)
 			f.eventually("plan", `web4.* is not in service yet: it has not joined a quorum`)
+		case strings.HasPrefix(command, "node expunge"):
+			const warning = "it would have no margin"
+			f.succeed("quorum status --wait --timeout 2m")
+			f.eventually("plan --what-if expunge web2", warning)
+			f.succeed("node expunge web2 --reason stolen --dry-run", warning)
+			f.expect(exitFailed, "", "node expunge web2 --reason stolen --yes --serial wrong", warning)
 		case strings.HasPrefix(command, "quorum rotate"):
 			f.eventually("status", "margin 0")
 			f.expect(exitConflict, "", "quorum abort", "not preparing")
@@ -64,4 +77,43 @@ func TestEncryptDisksHowTo(t *testing.T) {
 		f.succeed(strings.ReplaceAll(command, "--wait", "--wait --timeout 2m"), step.patterns...)
 	}
 	f.succeed("quorum status --wait --timeout 2m", `policy +off: `, `web1 +unlocked +- `)
+
+	path := filepath.Join(f.dir, "bundle.tar.gz")
+	f.succeed("support-bundle " + path)
+	secrets := memberSecrets(t, filepath.Join(f.dir, "dev"))
+	for name, content := range readBundle(t, path) {
+		for _, secret := range secrets {
+			if slices.ContainsFunc(encodingsOf(secret), func(s string) bool { return strings.Contains(content, s) }) {
+				t.Fatalf("%s in the support bundle has a member's key or share", name)
+			}
+		}
+	}
+}
+
+// memberSecrets returns the private keys and pieces of the shares that the simulated machines have saved.
+func memberSecrets(t *testing.T, dir string) (secrets []string) {
+	t.Helper()
+	files, _ := filepath.Glob(filepath.Join(dir, "*", "*.json"))
+	for _, file := range files {
+		text, _ := os.ReadFile(file)
+		match := regexp.MustCompile(`"` + quorumpeer.StateFile + `": "([^"]{200,})"`).FindSubmatch(text)
+		if match == nil {
+			continue
+		}
+		data, _ := base64.StdEncoding.DecodeString(string(match[1]))
+		_, data, _ = bytes.Cut(data, []byte("\n"))
+		var saved struct{ Seed, State []byte }
+		if err := json.Unmarshal(data, &saved); err != nil {
+			t.Fatal(err)
+		}
+		secrets = append(secrets, string(saved.Seed))
+		// Only a few flags and a checksum follow the share.
+		for piece := range slices.Chunk(saved.State[len(saved.State)-96:], 16) {
+			secrets = append(secrets, string(piece))
+		}
+	}
+	if len(secrets) == 0 {
+		t.Fatal("found no member's saved state")
+	}
+	return secrets
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -36,6 +37,9 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 		if w.Force { // like a reboot, it may interrupt all of the node's placements at once
 			d.Impacts = append(d.Impacts, planner.RebootImpacts(before, []string{w.Node})...)
 		}
+	}
+	if w.Event == lifecycle.Expunge && w.Disk == "" {
+		d.Impacts = append(d.Impacts, planner.ExpungeImpacts(in, w.Node)...)
 	}
 	d.Last, d.DeliveryFailures = s.planning.lastRun(), undelivered
 	if !target.Planning {

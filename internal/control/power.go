@@ -112,7 +112,7 @@ func (c *Control) connectBMC(ctx context.Context, b *store.BMC, legacyBoot bool)
 	}
 	return c.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, func(e *bmc.Endpoint) {
 		e.CipherSuite, e.LegacyBoot = b.CipherSuite, legacyBoot
-		e.BeforeRequest = func(ctx context.Context) error { return c.store.CheckPowerAction(ctx, b) }
+		e.BeforeRequest = func(ctx context.Context) error { return c.store.CheckPowerAction(ctx, b, c.markConnected) }
 	})
 }
 

@@ -23,7 +23,7 @@ func (c *Control) runPower(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	c.runEveryTick(ctx, c.unlessRecovering(func(ctx context.Context) error {
-		leases, err := c.store.LeaseBMCs(ctx, c.now())
+		leases, err := c.store.LeaseBMCs(ctx, c.now(), c.markConnected)
 		for _, l := range leases {
 			calls.Go(func() { c.useBMCLease(ctx, l) })
 		}

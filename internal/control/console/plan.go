@@ -72,6 +72,11 @@ func showWhatIf(d *dialog, nodeID string, w api.WhatIf) error {
 		})
 	}
 	d.Preview = planSummary(preview)
+	if w.Event == lifecycle.Expunge { // it is never refused, so there is nothing to accept
+		for _, i := range preview.Impacts {
+			d.Preview = slices.Insert(d.Preview, 0, component(notice{Tone: danger, Text: sentence(i.String())}))
+		}
+	}
 	return err
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 
 	"muster.internal/api"
 )
@@ -104,9 +105,10 @@ var quorumActions = []*action{
 			q, err := dialogQuorum(d)
 			d.Text = "A new epoch gets a new secret and the policy's recovery key, and the members rekey their disks."
 			force := d.checkbox(field{Name: "force", Label: "Proceed although members are disconnected", Help: "Until they return, one more failure can leave only the recovery key."}, false)
-			d.Command, d.Done = command("quorum", "rotate", toggle("force", force), q.Name), "Started a new epoch of "+q.Name
+			revoke := d.words(field{Name: "revoke", Label: "Members to revoke", Help: "The node IDs of members that a restore of the database lost. Their encrypted disks do not open again."})
+			d.Command, d.Done = command("quorum", "rotate", toggle("force", force), option("revoke", strings.Join(revoke, ",")), q.Name), "Started a new epoch of "+q.Name
 			d.Run = func(ctx context.Context) error {
-				return errorOf(r.api.RotateQuorum(ctx, q.Name, api.RotateQuorumRequest{Force: force}))
+				return errorOf(r.api.RotateQuorum(ctx, q.Name, api.RotateQuorumRequest{Force: force, Revoke: revoke}))
 			}
 			return err
 		},

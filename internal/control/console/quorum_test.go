@@ -1,6 +1,7 @@
 package console_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -9,32 +10,41 @@ import (
 	"muster.internal/internal/sim/dev"
 )
 
+const recoveryKey = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
+
+// waitForQuorumEpoch sets up the machines, and waits until every member has unlocked an epoch.
+func waitForQuorumEpoch(t *testing.T, admin api.Fleet, epoch uint64) api.Quorum {
+	t.Helper()
+	ctx := t.Context()
+	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) {
+		for r := range api.Each(ctx, admin.Registrations, api.RegistrationFilter{}) {
+			if p, err := admin.PlanSetup(ctx, r.ServerUUID, api.SetupRequest{}); err == nil && r.State == api.AwaitingSetup {
+				admin.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{Plan: p.Digest, Confirm: r.Serial})
+			}
+		}
+		s, err := admin.QuorumStatus(ctx, api.QuorumFilter{})
+		check(t, err)
+		if len(s.Quorums) == 1 && s.Quorums[0].Epoch == epoch && !slices.ContainsFunc(s.Quorums[0].Members, func(m api.QuorumMember) bool { return m.State != api.MemberUnlocked }) {
+			return s.Quorums[0]
+		} else if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting for epoch %d: %+v", epoch, s)
+		}
+	}
+}
+
 func TestQuorumDialogs(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 231, dev.Config{Machines: 1, Linked: true})
-	ctx, v := t.Context(), f.signIn(f.URL(), "alice", api.Admin)
+	v := f.signIn(f.URL(), "alice", api.Admin)
 	submit := func(path string, fields ...string) { v.post(path, v.get(path).form(fields...)) }
-	waitForEpoch := func(epoch uint64) api.Quorum {
-		t.Helper()
-		for deadline := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) {
-			for r := range api.Each(ctx, f.admin.Registrations, api.RegistrationFilter{}) {
-				if p, err := f.admin.PlanSetup(ctx, r.ServerUUID, api.SetupRequest{}); err == nil && r.State == api.AwaitingSetup {
-					f.admin.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{Plan: p.Digest, Confirm: r.Serial})
-				}
-			}
-			s, err := f.admin.QuorumStatus(ctx, api.QuorumFilter{})
-			check(t, err)
-			if len(s.Quorums) == 1 && s.Quorums[0].Epoch == epoch && s.Quorums[0].Members[0].State == api.MemberUnlocked {
-				return s.Quorums[0]
-			} else if time.Now().After(deadline) {
-				t.Fatalf("timed out waiting for epoch %d: %+v", epoch, s)
-			}
-		}
+	submit("/actions/quorum-policy", "enabled", "on", "allow_standalone", "on", "recovery_key", recoveryKey)
+	name := waitForQuorumEpoch(t, f.admin, 1).Name
+	rotate := "/actions/quorum-rotate?id=" + name
+	if text := textOf(v.post(rotate, v.get(rotate).form("revoke", "other")).root); !strings.Contains(text, "is not the node ID of a member") {
+		t.Errorf("revoking a node that is no member:\n%s", text)
 	}
-	submit("/actions/quorum-policy", "enabled", "on", "allow_standalone", "on", "recovery_key", "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p")
-	name := waitForEpoch(1).Name
-	submit("/actions/quorum-rotate?id=" + name)
-	waitForEpoch(2)
+	submit(rotate)
+	waitForQuorumEpoch(t, f.admin, 2)
 	for path, want := range map[string]string{
 		"/disks/quorums?name=" + name:       "1 of 1 (standalone)",
 		"/actions/quorum-abort?id=" + name:  "No epoch is being prepared",
@@ -43,5 +53,17 @@ func TestQuorumDialogs(t *testing.T) {
 		if text := textOf(v.get(path).root); !strings.Contains(text, want) {
 			t.Errorf("%s lacks %q:\n%s", path, want, text)
 		}
+	}
+}
+
+func TestExpungeDialogWarnsOfQuorum(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 232, dev.Config{Machines: 3, Linked: true})
+	_, err := f.admin.SetQuorumPolicy(t.Context(), api.QuorumPolicyChange{Enabled: new(true), RecoveryKey: new(recoveryKey)})
+	check(t, err)
+	q := waitForQuorumEpoch(t, f.admin, 1)
+	text := textOf(f.signIn(f.URL(), "alice", api.Admin).get("/actions/node-expunge?id=" + q.Members[0].NodeID).root)
+	if !strings.Contains(text, "it would have no margin") {
+		t.Errorf("the dialog has no warning:\n%s", text)
 	}
 }

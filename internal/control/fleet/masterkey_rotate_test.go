@@ -177,7 +177,7 @@ func TestRotationKeepsDerivedValues(t *testing.T) {
 			t.Fatal(err)
 		}
 		signed := must[string](t)(s.Signer.Sign(checkpoint.Checkpoint{Seq: 1, Hash: strings.Repeat("a", 64), At: startTime}))
-		login := s.Vault.LookupKeys(startTime)[0].Login
+		login, quorumKey := s.Vault.LookupKeys(startTime)[0].Login, s.QuorumKey
 
 		must[store.Reencrypted](t)(switchMasterKey(t, s).Reencrypt(ctx, atStart, ada))
 		s, _ = mustOpenWithKeys(t, s, nextMasterKey)
@@ -187,6 +187,9 @@ func TestRotationKeepsDerivedValues(t *testing.T) {
 			t.Errorf("the same declaration became generation %d, from %d", again.Generation, declared.Generation)
 		}
 		must[checkpoint.Checkpoint](t)(s.Signer.Verify(signed))
+		if len(quorumKey) == 0 || !quorumKey.Equal(s.QuorumKey) {
+			t.Error("the key that signs for the quorums has changed")
+		}
 		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, code))
 		retry, response := s.NewIdempotencyKey(ada, "k", nil, "second"), ""
 		_, err := s.CreateKey(retry.Bind(ctx), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull})

@@ -48,7 +48,7 @@ func requestPower(t testing.TB, s *Fleet, r api.PowerRequest) error {
 
 func leaseBMCs(t testing.TB, s *Fleet, now time.Time, want int) []nodes.BMCLease {
 	t.Helper()
-	leases := must[[]nodes.BMCLease](t)(s.LeaseBMCs(t.Context(), now))
+	leases := must[[]nodes.BMCLease](t)(s.LeaseBMCs(t.Context(), now, func(*api.Node) {}))
 	if len(leases) != want {
 		t.Fatalf("%v after the start: %d leases, want %d", now.Sub(startTime), len(leases), want)
 	}
@@ -224,9 +224,9 @@ func TestRunningPowerActionIsCheckedAgain(t *testing.T) {
 			must[int](t)(s.AdvanceNodes(ctx, startTime))
 			mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionOff}))
 			l := leaseBMCs(t, s, startTime, 1)[0]
-			mustSucceed(t, s.CheckPowerAction(ctx, l.BMC))
+			mustSucceed(t, s.CheckPowerAction(ctx, l.BMC, func(*api.Node) {}))
 			mustSucceed(t, change(uuid, node))
-			if err := s.CheckPowerAction(ctx, l.BMC); err == nil || !strings.Contains(err.Error(), want) {
+			if err := s.CheckPowerAction(ctx, l.BMC, func(*api.Node) {}); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("got %v, want %q", err, want)
 			}
 		}

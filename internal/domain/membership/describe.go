@@ -48,6 +48,9 @@ func (q *Quorum) describeMember(p api.QuorumPolicy, id quorum.MemberID, state ap
 	m := api.QuorumMember{NodeID: id.Node(), Node: q.name(id), Quorum: q.Name(), State: state}
 	switch n := q.Node(id.Node()); {
 	case state == api.MemberRevoked:
+		if q.Successors[id] != "" && n != nil && !n.IsGone() {
+			m.Detail = "other hardware took over the node, and joins with the next epoch"
+		}
 	case q.Closed:
 		m.State = api.MemberRemoved
 	case n == nil:
@@ -201,4 +204,34 @@ func (q *Quorum) Impacts(nodeIDs []string) []api.Impact {
 		return nil
 	}
 	return []api.Impact{{Module: api.QuorumImpactPrefix + q.Name(), Total: len(c.Members), Outage: &o}}
+}
+
+// ExpungeImpacts returns the impact of expunging a node, or none if the quorum keeps a margin.
+func (q *Quorum) ExpungeImpacts(nodeID string) []api.Impact {
+	c := q.Group.Committed
+	if q.Closed || c == nil || c.Threshold == 1 {
+		return nil
+	}
+	o := api.Outage{Minimum: c.Threshold}
+	i := api.Impact{Module: api.QuorumImpactPrefix + q.Name(), Outage: &o}
+	for id, state := range q.Group.Status(q.Reports()).Members {
+		switch n := q.Node(id.Node()); {
+		case state == quorum.Revoked, n != nil && n.IsGone():
+			continue
+		case id.Node() == nodeID:
+			i.Ended++
+		case state == quorum.Locked, state == quorum.Unlocked:
+			o.Available++
+		}
+		i.Total++
+	}
+	remaining := i.Total - i.Ended
+	// If all the others are there, a new epoch follows at once, and it may have a lower threshold.
+	if o.Available == remaining && remaining >= c.Threshold {
+		o.Minimum = quorum.Threshold(remaining, false)
+	}
+	if i.Ended == 0 || remaining == 0 || o.Available > o.Minimum {
+		return nil
+	}
+	return []api.Impact{i}
 }

@@ -58,6 +58,11 @@ type Record struct {
 	// Restored is set from a restore of the database until the next proposal.
 	Restored bool `json:"-"`
 
+	// Machines has the UUID of the machine on which each committed member joined. Successors has the
+	// new member of each one that was revoked because other hardware took over its node.
+	Machines   map[quorum.MemberID]string          `json:"machines,omitempty"`
+	Successors map[quorum.MemberID]quorum.MemberID `json:"successors,omitempty"`
+
 	// Rotate asks for a new epoch with this recovery key. A key is never changed merely because the
 	// policy has another, since a restored policy may name one that was withdrawn.
 	Rotate string `json:"rotate,omitempty"`

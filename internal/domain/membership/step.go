@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -124,9 +125,10 @@ func (s *Stepper) observe() bool {
 		}
 	}
 	s.decide(reports)
+	s.revokeTakenOver(reports)
 	stays := func(id quorum.MemberID) bool {
 		n := s.Node(id.Node())
-		return !s.Group.Revoked.Has(id) && (n == nil || !n.ReadyToLeave)
+		return s.seatHolder(id) != "" && (n == nil || !n.ReadyToLeave)
 	}
 	if !s.Closed && s.Group.Committed != nil && s.Group.Pending == nil && !slices.ContainsFunc(s.Committed(), stays) {
 		s.Closed = true
@@ -157,9 +159,44 @@ func (s *Stepper) revoke(id quorum.MemberID) {
 	s.Group = s.Group.Revoke(id, s.Sign)
 	s.record(ActionRevoke, map[string]any{"node_id": id.Node(), "member": id})
 	if pending != nil && s.Group.Pending == nil {
-		s.recordAbort(pending.Epoch, s.name(id)+" was expunged", 0)
+		s.recordAbort(pending.Epoch, s.name(id)+" was revoked", 0)
 	}
 	s.RetryAt = time.Time{}
+}
+
+// revokeTakenOver revokes the members that stayed behind on a node's former machine. It waits for
+// the new machine to report another key, because that may have the old system disk and so be the
+// same member, and for K other members, because otherwise the old share may still be needed.
+func (s *Stepper) revokeTakenOver(reports quorum.Reports) {
+	// The old member has no report, so it is not part of the margin.
+	if status := s.Group.Status(reports); s.Closed || status.Standalone || status.Margin < 0 {
+		return
+	}
+	for _, id := range s.Committed() {
+		n, machine := s.Node(id.Node()), s.Machines[id]
+		if n == nil || machine == "" || machine == n.ServerUUID || s.Group.Revoked.Has(id) || !s.canJoin(n) || n.Report.Member == id {
+			continue
+		}
+		s.revoke(id)
+		successors := map[quorum.MemberID]quorum.MemberID{id: n.Report.Member}
+		maps.Copy(successors, s.Successors)
+		s.Successors = successors
+	}
+}
+
+// seatHolder returns the member that holds the place of a committed one, or "" if it is vacant.
+func (s *Stepper) seatHolder(id quorum.MemberID) quorum.MemberID {
+	if !s.Group.Revoked.Has(id) {
+		return id
+	}
+	if n := s.Node(id.Node()); n != nil && !n.IsGone() {
+		return s.Successors[id]
+	}
+	return ""
+}
+
+func (s *Stepper) canJoin(n *Node) bool {
+	return n.isConnected() && !slices.Contains(s.Group.Removed, n.Report.Member)
 }
 
 func (s *Stepper) decide(reports quorum.Reports) {
@@ -200,13 +237,12 @@ func (s *Stepper) followLabel() {
 type roster struct{ staying, joining, leaving []quorum.MemberID }
 
 func (s *Stepper) roster() (r roster) {
-	canJoin := func(n *Node) bool { return n.isConnected() && !slices.Contains(s.Group.Removed, n.Report.Member) }
-	for _, id := range s.Committed() {
-		switch n := s.Node(id.Node()); {
-		case s.Group.Revoked.Has(id):
+	for _, committed := range s.Committed() {
+		switch id, n := s.seatHolder(committed), s.Node(committed.Node()); {
+		case id == "":
 		case n != nil && n.ReadyToLeave:
 			r.leaving = append(r.leaving, id)
-		case n != nil && canJoin(n) && s.mayRejoin(n): // with another key if it lost its state
+		case n != nil && s.canJoin(n) && s.mayRejoin(n): // with another key if it lost its state
 			r.staying = append(r.staying, n.Report.Member)
 		default: // even if the database lost the node, because its disks need the quorum
 			r.staying = append(r.staying, id)
@@ -214,7 +250,7 @@ func (s *Stepper) roster() (r roster) {
 	}
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if canJoin(n) && s.isNewNode(n) && n.IsCovered(s.Policy) && LabelValue(s.Policy, n.Labels) == s.LabelValue &&
+		if s.canJoin(n) && s.isNewNode(n) && n.IsCovered(s.Policy) && LabelValue(s.Policy, n.Labels) == s.LabelValue &&
 			len(r.staying)+len(r.joining) < quorum.MaxMembers {
 			r.joining = append(r.joining, n.Report.Member)
 		}
@@ -324,6 +360,15 @@ func (s *Stepper) finish() {
 		default:
 			n.Standing = Candidate
 		}
+	}
+	machines := map[quorum.MemberID]string{}
+	for _, id := range s.Committed() {
+		if n := s.Node(id.Node()); n != nil {
+			machines[id] = cmp.Or(s.Machines[id], n.ServerUUID)
+		}
+	}
+	if s.Machines = machines; len(s.Group.Revoked) == 0 {
+		s.Successors = nil
 	}
 	known := s.Peers
 	s.Peers = nil

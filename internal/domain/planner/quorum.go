@@ -73,6 +73,16 @@ func QuorumImpacts(in Input, nodeIDs []string) (all []api.Impact) {
 	return all
 }
 
+// ExpungeImpacts returns the impact of expunging a node on its trust quorum.
+func ExpungeImpacts(in Input, nodeID string) []api.Impact {
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; n.ID == nodeID && n.Quorum != nil {
+			return n.Quorum.ExpungeImpacts(nodeID)
+		}
+	}
+	return nil
+}
+
 // encryptionNote returns a suffix that names the encrypted disks of a placement.
 func (n *node) encryptionNote(pl *api.BlueprintPlacement) string {
 	var titles []string

@@ -2,6 +2,7 @@ package quorumpeer
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -37,7 +38,7 @@ func (p *Peer) Connect(node string, c ControlPlane) (version string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.publish() // the addresses may have changed
-	if !p.loaded {
+	if p.link = c; !p.loaded {
 		return ""
 	}
 	if p.self != nil && p.record.Node != node {
@@ -62,11 +63,29 @@ func (p *Peer) SetDisks(disks []api.QuorumDisk) {
 // asks for it. The first call creates the member's key.
 func (p *Peer) Sync(ctx context.Context) error {
 	if err := p.ensureKey(); err != nil {
+		p.reportFailure(ctx)
 		return err
 	}
 	_, err := p.exchange(ctx, true)
 	notify(p.reportNow) // an unfinished epoch starts its timer
 	return err
+}
+
+// reportFailure tells the control plane why the member has no key, so that its last report no
+// longer counts. If that fails too, the next poll asks again.
+func (p *Peer) reportFailure(ctx context.Context) {
+	p.exchanging.Lock()
+	defer p.exchanging.Unlock()
+	p.mu.Lock()
+	link, hasKey := p.link, p.self != nil
+	problem := cmp.Or(p.problem(), "cannot save a key for the trust quorum; see the agent's log")
+	p.mu.Unlock()
+	if link == nil || hasKey {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
+	defer cancel()
+	_, _ = link.LinkQuorum(ctx, api.QuorumReport{Error: problem})
 }
 
 // reportChanges sends a report whenever it changes. It does not depend on the link's main loop,

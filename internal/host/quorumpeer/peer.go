@@ -64,7 +64,8 @@ type Peer struct {
 	remotes  map[quorum.MemberID]*remote
 	limiter  connLimiter
 
-	control  ControlPlane // nil while the node has no link
+	link     ControlPlane // nil while the node has no link
+	control  ControlPlane // link, once the saved state is known to be this node's
 	version  string       // of the last assignment
 	disks    []api.QuorumDisk
 	reported []byte // the last report that the control plane accepted
@@ -103,7 +104,7 @@ func (p *Peer) Leave() error {
 		return nil
 	}
 	p.reset(record{}, nil)
-	p.loaded, p.unsaved, p.control = true, true, nil
+	p.loaded, p.unsaved, p.link, p.control = true, true, nil, nil
 	p.save()
 	return p.problems.store
 }

@@ -191,6 +191,9 @@ func TestUnreadableStateIsNeverReplaced(t *testing.T) {
 		a.start()
 		a.Connect(a.name, a)
 		wantText(t, a.Sync(t.Context()), "cannot read the trust quorum's saved state: input/output error")
+		if got := a.reported(); got.State != nil || !strings.Contains(got.Error, "input/output error") {
+			t.Errorf("the control plane has the report %+v", got)
+		}
 		a.setDiskError(nil)
 		r.wait(5 * time.Second)
 		a.wantEpoch(1)

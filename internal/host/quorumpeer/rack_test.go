@@ -141,6 +141,9 @@ func (n *node) id() quorum.MemberID {
 
 func (n *node) LinkQuorum(_ context.Context, report api.QuorumReport) (a api.QuorumAssignment, err error) {
 	r, id := n.rack, quorum.NewMemberID(n.name, report.Key)
+	if report.Key == nil {
+		id = n.id()
+	}
 	n.mu.Lock()
 	n.memberID = id
 	n.mu.Unlock()

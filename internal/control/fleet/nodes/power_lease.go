@@ -62,7 +62,7 @@ type PowerObservation struct {
 
 // LeaseBMCs leases the BMCs that are due for an operation or a poll. The caller must pass
 // each lease to ReleaseBMC; after a crash it expires.
-func (s *Service) LeaseBMCs(ctx context.Context, now time.Time) (leases []BMCLease, err error) {
+func (s *Service) LeaseBMCs(ctx context.Context, now time.Time, fill store.LinkFiller) (leases []BMCLease, err error) {
 	due := false
 	if err := s.Read(ctx, "looking for due BMCs", func(r *db.ReadTx) (err error) {
 		due, err = r.Get(anyDueBMCQuery, []any{db.Micros(now)}, new(int))
@@ -87,7 +87,7 @@ func (s *Service) LeaseBMCs(ctx context.Context, now time.Time) (leases []BMCLea
 					continue
 				}
 			}
-			l, err := leaseBMC(t, b)
+			l, err := leaseBMC(t, b, fill)
 			if err != nil {
 				return err
 			}
@@ -104,9 +104,9 @@ func (s *Service) LeaseBMCs(ctx context.Context, now time.Time) (leases []BMCLea
 }
 
 // leaseBMC returns a zero lease for a BMC that must not be called.
-func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
+func leaseBMC(t *store.Tx, b *store.BMC, fill store.LinkFiller) (l BMCLease, err error) {
 	if b.Operation.IsPending() {
-		refusal, err := findStartRefusal(t, b)
+		refusal, err := findStartRefusal(t, b, fill)
 		if err == nil && refusal != "" {
 			err = t.FinishPower(b, refusal)
 		}
@@ -137,12 +137,12 @@ func leaseBMC(t *store.Tx, b *store.BMC) (l BMCLease, err error) {
 func leaseExpiry(now time.Time) time.Time { return now.Add(BMCLeaseTerm).Truncate(time.Microsecond) }
 
 // findStartRefusal returns why the pending operation of b must not start or go on, or "".
-func findStartRefusal(t *store.Tx, b *store.BMC) (refusal string, err error) {
+func findStartRefusal(t *store.Tx, b *store.BMC, fill store.LinkFiller) (refusal string, err error) {
 	o := b.Operation
 	since := cmp.Or(o.OffAt, o.StartAt) // a cycle that started late must still power its machine on
 	if t.Now.Sub(since) > powerStartDeadline {
 		refusal = fmt.Sprintf("the control plane could not carry it out within %v; request it again", powerStartDeadline)
-	} else if refusal, err = findStateRefusal(t, b); err != nil {
+	} else if refusal, err = findStateRefusal(t, b, fill); err != nil {
 		return "", err
 	}
 	if refusal != "" && !o.OffAt.IsZero() {
@@ -152,13 +152,13 @@ func findStartRefusal(t *store.Tx, b *store.BMC) (refusal string, err error) {
 }
 
 // CheckPowerAction returns an error unless leased.Operation is still pending and allowed.
-func (s *Service) CheckPowerAction(ctx context.Context, leased *store.BMC) error {
+func (s *Service) CheckPowerAction(ctx context.Context, leased *store.BMC, fill store.LinkFiller) error {
 	var refusal string
 	err := s.Snapshot(ctx, "checking a power action", func(r *db.ReadTx) error {
 		refusal = "the action was canceled"
 		found, err := store.FindBMCs(r, bmcByIDQuery, leased.ID)
 		if err == nil && len(found) > 0 && found[0].Operation.IsPending() && leased.Operation != nil && found[0].Operation.ID == leased.Operation.ID {
-			refusal, err = findStateRefusal(r, found[0])
+			refusal, err = findStateRefusal(r, found[0], fill)
 		}
 		return err
 	})
@@ -169,7 +169,7 @@ func (s *Service) CheckPowerAction(ctx context.Context, leased *store.BMC) error
 }
 
 // findStateRefusal returns why the machine's state forbids the pending operation of b, or "".
-func findStateRefusal(from db.Querier, b *store.BMC) (string, error) {
+func findStateRefusal(from db.Querier, b *store.BMC, fill store.LinkFiller) (string, error) {
 	o, find := b.Operation, findPowerTarget
 	if b.ServerUUID != "" { // so that an ambiguous UUID does not prevent fencing
 		find = findRegisteredTarget
@@ -178,8 +178,15 @@ func findStateRefusal(from db.Querier, b *store.BMC) (string, error) {
 	if err == nil {
 		err = cmp.Or(p.checkFleetOwned("control"), p.checkNoOtherMachine(from, b))
 	}
+	force := o.Force || !o.OffAt.IsZero()
 	if err == nil {
-		err = p.checkAction(o.Action, o.Force || !o.OffAt.IsZero())
+		err = p.checkAction(o.Action, force)
+	}
+	if m := p.registered; err == nil && !force && o.Action.CutsPower() && m != nil && m.HasLiveNode() {
+		var impacts []api.Impact
+		if impacts, err = store.FindQuorumImpacts(from, []string{m.Node.ID}, fill); len(impacts) > 0 {
+			err = quorumRefusal(impacts[0])
+		}
 	}
 	if problem, refused := err.(*api.Problem); refused && (problem.Code == api.CodeConflict || problem.Code == api.CodeNotFound) {
 		return problem.Detail, nil
@@ -251,7 +258,7 @@ func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, s
 			return nil
 		}
 		b.Operation.OffAt = seen.At
-		refusal, err := findStartRefusal(t, b)
+		refusal, err := findStartRefusal(t, b, nil) // with the power off, the quorum is not checked
 		proceed = refusal == ""
 		if err != nil || proceed {
 			return err

@@ -67,7 +67,7 @@ func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller
 		overridden := interrupted
 		if len(out.Impacts) > 0 {
 			if !r.Force {
-				return api.Problemf(api.CodeConflict, "cannot cut the power: %s; start or resume its other members first, or override the disruption budget with --now", out.Impacts[0])
+				return quorumRefusal(out.Impacts[0])
 			}
 			overridden = stopped
 		}
@@ -83,6 +83,10 @@ func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller
 		return override.Check()
 	})
 	return out, err
+}
+
+func quorumRefusal(i api.Impact) error {
+	return api.Problemf(api.CodeConflict, "cannot cut the power: %s; start or resume its other members first, or override the disruption budget with --now", i)
 }
 
 // queuePowerRequest queues the action of r on each of its machines. It returns the IDs of the

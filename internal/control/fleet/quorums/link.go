@@ -32,7 +32,7 @@ const (
 func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) {
 	r := membership.Report{Member: quorum.NewMemberID(nodeID, in.Key), Addresses: in.Addresses, Quorum: in.Quorum, Disks: in.Disks}
 	switch {
-	case len(in.Key) != ed25519.PublicKeySize:
+	case len(in.Key) != ed25519.PublicKeySize && (len(in.Key) > 0 || in.Error == ""):
 		return r, api.Invalid("key", "must be an Ed25519 public key")
 	case len(in.Addresses) > api.MaxQuorumAddresses:
 		return r, api.Invalid("addresses", "a member may have at most %d", api.MaxQuorumAddresses)
@@ -70,15 +70,17 @@ func (s *Service) SaveQuorumReport(ctx context.Context, now time.Time, by api.Ca
 	if err != nil {
 		return out, err
 	}
-	text, err := json.Marshal(report)
-	if err != nil {
-		return out, err
-	}
+	var prev membership.Report
 	stored, ahead := "", false
 	if err := s.Snapshot(ctx, "reading a member's assignment", func(r *db.ReadTx) error {
 		n, name := membership.Node{Report: &report}, ""
 		if _, err := r.Get(getReportQuery, []any{by.NodeID}, &name, &n.Standing, &stored); err != nil {
 			return err
+		}
+		prev = membership.Report{}
+		json.Unmarshal([]byte(stored), &prev) // a first report has no JSON
+		if len(in.Key) == 0 {                 // it stays the same member, but its share does not count
+			report = membership.Report{Member: prev.Member, Addresses: prev.Addresses, Quorum: prev.Quorum, Error: report.Error}
 		}
 		q, err := store.FindQuorumRecord(r, name)
 		if err != nil {
@@ -87,12 +89,14 @@ func (s *Service) SaveQuorumReport(ctx context.Context, now time.Time, by api.Ca
 		ahead = q != nil && report.Quorum == name && report.State.LastEpoch > q.Group.LastEpoch
 		out, err = s.newAssignment(q, &n)
 		return err
-	}); err != nil || stored == string(text) {
+	}); err != nil || report.Member == "" {
+		return out, err
+	}
+	text, err := json.Marshal(report)
+	if err != nil || stored == string(text) {
 		return out, err
 	}
 	return out, s.Write(ctx, "saving a member's report", now, by, func(t *store.Tx) error {
-		var prev membership.Report
-		json.Unmarshal([]byte(stored), &prev) // a first report has no JSON
 		// A report that makes the quorum change spends the node's audit budget, which limits a faulty one.
 		if ahead || prev.Member != report.Member || prev.Claim() != report.Claim() || !slices.Equal(prev.Addresses, report.Addresses) {
 			if _, err := t.Audit(actionAnnounce, store.NodeSubject(by.NodeID), db.Detail{"member": report.Member, "addresses": report.Addresses, "quorum": report.Claim()}); err != nil {

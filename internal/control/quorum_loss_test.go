@@ -1,0 +1,170 @@
+package control_test
+
+import (
+	"encoding/base64"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+
+	"muster.internal/api"
+	"muster.internal/internal/control"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sim/redfish"
+)
+
+func TestQuorumWarnsBeforeExpunge(t *testing.T) {
+	t.Parallel()
+	r := newQuorumRack(newTestServer(t, ""))
+	m := r.form(4)
+	for i, want := range []string{"", "2 members available, and needs 2 to unlock disks: it would have no margin", "1 member available, and needs 2 to unlock disks: a member that restarts would need the recovery key"} {
+		r.settle(4 - i)
+		plan, err := r.admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Node: m[i].node})
+		r.ok(err)
+		if r.wantText(fmt.Sprint(plan.Impacts), want); want == "" && len(plan.Impacts) > 0 {
+			t.Errorf("one of four has the impacts %v", plan.Impacts)
+		}
+		r.expunge(m[i])
+		r.round()
+	}
+}
+
+func TestQuorumMemberWithUnreadableStateDoesNotCount(t *testing.T) {
+	t.Parallel()
+	r := newQuorumRack(newTestServer(t, ""))
+	a := r.form(3)[0]
+	epoch := r.first().Epoch
+	_, err := a.c.LinkQuorum(t.Context(), api.QuorumReport{})
+	r.wantProblem(err, api.CodeInvalid)
+	a.off = true
+	_, err = a.c.LinkQuorum(t.Context(), api.QuorumReport{Error: "input/output error"})
+	r.ok(err)
+	r.round()
+	if q := r.first(); q.Margin != 0 || q.Pending != nil || q.Members[0].Detail != "input/output error" {
+		t.Errorf("after the error: %+v", q)
+	}
+	a.off = false
+	if q := r.settle(3); q.Epoch != epoch || q.Margin != 1 {
+		t.Errorf("after the error has passed: %+v", q)
+	}
+}
+
+// takeOver moves a node to other hardware, whose agent keeps the test's connection.
+func (r *quorumRack) takeOver(m *rackMember) {
+	r.Helper()
+	s, facts := r.newWorkers().s, (&worker{n: 9, uuid: "5ca1ab1e-0000-4000-8000-000000000099"}).facts()
+	token, secret, err := s.IssueEnrollmentToken(r.Context(), r.clock(), ada, api.IssueEnrollmentTokenRequest{AsNode: m.node})
+	r.ok(err)
+	reply, err := s.Enroll(r.Context(), r.clock(), api.Caller{}, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret),
+		Nonce: strings.Repeat("9", 32), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
+	r.ok(err)
+	cert, err := r.anonymous.WithToken(reply.APIKey).LinkCertificate(r.Context(), api.CertificateRequest{CSR: m.csr(r.testServer)})
+	r.ok(err)
+	m.useCertificate(r.testServer, cert)
+}
+
+func TestQuorumRevokesMemberAfterTakeover(t *testing.T) {
+	for name, c := range map[string]struct {
+		size                      int
+		takeover, newKey, revoked bool
+	}{
+		"other hardware":    {size: 3, takeover: true, newKey: true, revoked: true},
+		"moved system disk": {size: 3, takeover: true},
+		"lost state":        {size: 3, newKey: true},
+		"two members":       {size: 2, takeover: true, newKey: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newQuorumRack(newTestServer(t, ""))
+			m := r.form(3)
+			if c.size == 2 {
+				r.expunge(m[2])
+				r.round()
+			}
+			a, old, epoch := m[0], m[0].id(), r.settle(c.size).Epoch
+			key := r.diskKey(a.member.Keys(), epoch)
+			if c.takeover {
+				r.takeOver(a)
+			}
+			if c.newKey {
+				a.loseState()
+			}
+			a.deaf = true // so that no epoch commits
+			for range 3 {
+				r.round()
+			}
+			if got := m[1].member.Report().Revoked.Has(old); got != c.revoked || r.first().Epoch != epoch {
+				t.Fatalf("revoked is %t: %+v", got, r.first())
+			}
+			// The node keeps its place while it is away.
+			r.switchOff(a)
+			r.switchOff()
+			a.deaf, a.off = false, false
+			r.until("the node is unlocked", func() bool { return a.member != nil && a.member.Keys() != nil })
+			if r.settle(c.size); r.diskKey(a.member.Keys(), epoch) != key {
+				t.Error("the node's disk key has changed")
+			}
+		})
+	}
+}
+
+func TestQuorumIsCheckedWhenPowerActionStarts(t *testing.T) {
+	t.Parallel()
+	r, ctx := newQuorumRack(newTestServer(t, "")), t.Context()
+	m := r.form(5)
+	waitFor := func(what string, done func() bool) {
+		t.Helper()
+		for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(20 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatal("timed out waiting for " + what)
+			}
+		}
+	}
+	for _, m := range m[:2] {
+		r.node(m)
+		_, err := r.admin.DrainNode(ctx, m.node, api.Override{Force: true, Reason: "test"})
+		r.ok(err)
+		waitFor("the drain", func() bool { return r.node(m).State == api.NodeQuiesced })
+		address, fingerprint, stop := redfish.New(redfish.Config{UUID: m.uuid, Username: "root", Password: "secret", Machine: new(powerSwitch)}).Listen()
+		defer stop()
+		_, err = r.admin.ConfirmBMC(ctx, m.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
+		r.ok(err)
+	}
+	result := func(m *rackMember) (o *api.PowerOperation) {
+		waitFor("the cycle", func() bool {
+			p, err := r.admin.MachinePower(ctx, m.uuid)
+			r.ok(err)
+			o = p.Operation
+			return !o.IsPending()
+		})
+		return o
+	}
+	_, err := r.admin.RequestPower(ctx, api.PowerRequest{Action: api.PowerActionCycle, Machines: []string{m[0].uuid, m[1].uuid}, StaggerSeconds: 200})
+	r.ok(err)
+	if o := result(m[0]); o.Outcome != api.PowerSucceeded {
+		t.Fatalf("the first cycle: %+v", o)
+	}
+	r.switchOff(m[4])
+	r.switchOff() // until the second machine's turn
+	r.wantText(fmt.Sprint(result(m[1])), "would have 2 of 5 members available")
+}
+
+// Members accept only the key that formed their quorum.
+func TestQuorumSigningKeySurvivesBackupAndRestore(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	identity, err := age.GenerateX25519Identity()
+	p.ok(err)
+	file, target := filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "restored")
+	_, err = control.Backup(t.Context(), control.Config{Dir: p.dir}, file, []age.Recipient{identity.Recipient()})
+	p.ok(err)
+	_, err = control.Restore(t.Context(), control.Config{Dir: target}, file, []age.Identity{identity})
+	p.ok(err)
+	want := p.newWorkers().s.QuorumKey
+	if got := newWorkers(t, target, filepath.Join(target, "muster.db")).s.QuorumKey; len(want) == 0 || !got.Equal(want) {
+		t.Error("the restored control plane has another key")
+	}
+}
