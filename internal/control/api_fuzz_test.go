@@ -299,7 +299,7 @@ func (f *apiFuzzer) pathValue(op *apiOperation, p apiParameter) string {
 	}
 	parts := strings.Split(op.path, "/")
 	collection := parts[slices.Index(parts, "{"+p.Name+"}")-1]
-	if alias := map[string]string{"machine-views": "registrations", "grants": "providers", "{kind}": "nodes"}[collection]; alias != "" {
+	if alias := map[string]string{"machine-views": "registrations", "power": "registrations", "grants": "providers", "{kind}": "nodes"}[collection]; alias != "" {
 		collection = alias
 	}
 	return f.idOf(collection)

@@ -209,7 +209,7 @@ func TestReenrollWhileRunning(t *testing.T) {
 func TestTombstoneVerification(t *testing.T) {
 	t.Parallel()
 	p, other := newLinkPlane(t), newLinkPlane(t)
-	l := &link{dir: t.TempDir(), credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, next: &setup.Credential{APIKey: "mus_next_secret"}}
+	l := &link{e: new(env), dir: t.TempDir(), credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, next: &setup.Credential{APIKey: "mus_next_secret"}}
 	signed := func(by *linkPlane, keyID string) string {
 		s, err := credential.SignTombstone(by.key, keyID)
 		if err != nil {
