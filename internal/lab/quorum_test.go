@@ -105,7 +105,7 @@ func TestLabQuorum(t *testing.T) {
 	r.step("the raw disks hide the data, and the recovery key opens each")
 	for _, m := range []*installedMachine{a, b, c, d} {
 		r.host("grep", "-qF", plaintext, m.Disk(0)) // the same search finds the copy on the root disk
-		r.host("sh", "-c", `grep -qF "$1" "$2"; [ $? = 1 ]`, "sh", plaintext, m.Disk(1))
+		r.expectNoPlaintext(m.Disk(1))
 		r.host("sh", "-c", `"$1" quorum disk-key --certificate "$2" --key-file "$3" "$4" | cryptsetup open --test-passphrase --key-file - "$4"`,
 			"sh", s.programPath("muster-host"), certificate, r.recoveryKey, m.Disk(1))
 		t.Logf("%s: the text is on the root disk and not on the data disk, which accepts the recovered key", m.Name)
@@ -120,16 +120,71 @@ func TestLabQuorum(t *testing.T) {
 	r.checkDiskLife(a)
 }
 
+// countingModule counts its starts on its disk, and prints them with the device that they are on.
+const countingModule = `module: counter
+place: {each_disk: true}
+resources:
+- disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: "/srv/{{ disk.id }}", filesystem: ext4}
+- file:
+    path: "/etc/systemd/system/counter-{{ disk.id }}.service"
+    template: |
+      [Service]
+      WorkingDirectory=/srv/{{ disk.id }}
+      ExecStart=/bin/sh -c 'echo ` + plaintext + ` >>starts; sync; echo start $$(wc -l <starts) on $$(findmnt -no SOURCE .) >/dev/console; exec sleep infinity'
+      [Install]
+      WantedBy=multi-user.target
+- service: {name: "counter-{{ disk.id }}"}
+  after: ["disk:/srv/{{ disk.id }}"]
+`
+
+// TestLabEncryptedNetboot checks that a netbooted node, which keeps its share on its pool, opens
+// its disk after a power cut with the control plane down.
+func TestLabEncryptedNetboot(t *testing.T) {
+	ctx, s := newLabWith(t, 20*time.Minute, BIOS, rootImage)
+	r := &rack{installer: &installer{s, t, ctx, t.TempDir()}}
+	r.enable("--allow-standalone")
+	r.muster("module", "add", r.writeFile("counter.yaml", countingModule), "--yes")
+	m := s.addMachine(t, ctx, 1, BIOS)
+	m.PoolKind, m.CPU, m.Lifetime = api.Btrfs, quickCPU, time.Hour
+	provisionMachine(t, ctx, s, m, new(Stages))
+	id := s.linked(t, ctx, m, time.Time{})
+
+	disk := filepath.Join(r.dir, "data.raw")
+	r.host("truncate", "--size=512M", disk)
+	if err := m.PlugDisk(ctx, disk, "DATA"); err != nil {
+		t.Fatal(err)
+	}
+	must[api.NodeCommand](t)(s.Operator.SendCommand(ctx, id, api.CommandReportNow)) // for a new inventory
+	r.retry("disk", "adopt", m.Serial, "DATA", "--yes")
+	t.Log(must[Line](t)(m.WaitFor(ctx, 0, regexp.MustCompile(`start 1 on /dev/mapper/muster-`))).Text)
+	r.muster("quorum", "status", "--wait")
+
+	r.stopControlPlane()
+	m.Cut()
+	m.QEMUArgs = []string{"-drive", "if=none,id=data,format=raw,file=" + disk, "-device", "virtio-blk-pci,drive=data,serial=DATA"}
+	mark := m.Mark()
+	if err := m.PowerOn(); err != nil {
+		t.Fatal(err)
+	}
+	t.Log(must[Line](t)(m.WaitFor(ctx, mark, regexp.MustCompile(`start 2 on /dev/mapper/muster-`))).Text)
+	r.expectNoPlaintext(disk)
+}
+
+func (r *rack) expectNoPlaintext(disk string) {
+	r.t.Helper()
+	r.host("sh", "-c", `grep -qF "$1" "$2"; [ $? = 1 ]`, "sh", plaintext, disk)
+}
+
 func (r *rack) step(title string) {
 	r.t.Helper()
 	r.t.Logf("== %s %s", time.Now().Format(time.TimeOnly), title)
 }
 
-func (r *rack) enable() {
+func (r *rack) enable(flags ...string) {
 	r.recoveryKey = filepath.Join(r.dir, "recovery.key")
 	r.host("age-keygen", "-o", r.recoveryKey)
 	public := must[[]byte](r.t)(exec.CommandContext(r.ctx, "age-keygen", "-y", r.recoveryKey).Output())
-	r.muster("quorum", "enable", "--recovery-key", strings.TrimSpace(string(public)))
+	r.muster(append([]string{"quorum", "enable", "--recovery-key", strings.TrimSpace(string(public))}, flags...)...)
 }
 
 func (r *rack) privateKey() string {
