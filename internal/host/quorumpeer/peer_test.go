@@ -346,10 +346,11 @@ func TestFloodDoesNotStarveMembers(t *testing.T) {
 		r := formedRack(t, 3)
 		r.powerCut()
 		ctx, stop := context.WithCancel(t.Context())
+		targets := []string{r.nodes[0].network.Addresses()[0], r.nodes[1].network.Addresses()[0]}
 		var flood sync.WaitGroup
 		flood.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
-				if c, err := r.Attach(address(1000+i)).Dial(ctx, r.nodes[i%2].network.Addresses()[0]); err == nil {
+				if c, err := r.Attach(address(1000+i)).Dial(ctx, targets[i%2]); err == nil {
 					flood.Go(func() { io.Copy(io.Discard, c) })
 				}
 				time.Sleep(2 * time.Millisecond)
