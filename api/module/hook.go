@@ -47,7 +47,8 @@ func (m Module) Redacted() Module {
 	}
 	m.Resources = hide(m.Resources)
 	if m.HandOver != nil {
-		m.HandOver = &HandOver{Leaving: hide(m.HandOver.Leaving), Arriving: hide(m.HandOver.Arriving)}
+		m.HandOver = new(*m.HandOver)
+		m.HandOver.Leaving, m.HandOver.Arriving = hide(m.HandOver.Leaving), hide(m.HandOver.Arriving)
 	}
 	m.OnExpunge = slices.Clone(m.OnExpunge)
 	for i := range m.OnExpunge {

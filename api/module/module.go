@@ -106,11 +106,20 @@ const (
 // Movements lists every strategy.
 var Movements = []Movement{Restart, Surge, Live}
 
-// A HandOver holds the resources declared on the source and destination during a live
-// move. Afterwards the destination gets the module's regular resources.
+// A HandOver describes how a placement passes its work and its data on when it leaves.
 type HandOver struct {
-	Leaving  []resource.Resource `json:"leaving"`
-	Arriving []resource.Resource `json:"arriving"`
+	// Leaving and Arriving are the resources declared on the source and destination during a
+	// live move. Afterwards the destination gets the module's regular resources.
+	Leaving  []resource.Resource `json:"leaving,omitempty"`
+	Arriving []resource.Resource `json:"arriving,omitempty"`
+	// Drain is repeated while a running placement leaves for good. It starts the drain, and
+	// succeeds once the application is safe without the placement.
+	Drain Command `json:"drain,omitempty"`
+	// Cancel is repeated after a drain was canceled, until it succeeds.
+	Cancel Command `json:"cancel,omitempty"`
+	// Forget runs beside one surviving placement for each that has gone for good, until it
+	// succeeds.
+	Forget Command `json:"forget,omitempty"`
 }
 
 // Health is a check that the agent runs for each placement. Without one, a placement is
@@ -127,10 +136,20 @@ type Health struct {
 	// Clock requires the node's clock to be synchronized. If it is the only field, no port
 	// is probed.
 	Clock bool `json:"clock,omitempty"`
+	// Command must succeed for the placement to be healthy. A port is probed too only if
+	// Port, Path or CaughtUp is set.
+	Command Command `json:"command,omitempty"`
+	// OKToStop must have just succeeded before muster stops or restarts the placement by choice.
+	OKToStop Command `json:"ok_to_stop,omitempty"`
 }
 
 // ProbesPort reports whether the check connects to a port. h may be nil.
-func (h *Health) ProbesPort() bool { return h != nil && *h != Health{Clock: true} }
+func (h *Health) ProbesPort() bool {
+	return h != nil && (h.Port != 0 || h.Path != "" || h.CaughtUp != "" || !h.Clock && h.Command == nil && h.OKToStop == nil)
+}
+
+// HasCheck reports whether h, which may be nil, has a condition for being healthy.
+func (h *Health) HasCheck() bool { return h.ProbesPort() || h != nil && (h.Clock || h.Command != nil) }
 
 // A PortRange is an inclusive range of ports. Each placement keeps one, unique on its
 // node. It is available as {{ placement.port }}, and is the default for the health
@@ -176,10 +195,10 @@ func (m *Module) AsksAtBoot() bool {
 // Surges reports whether a new version replaces replicas instead of restarting them.
 func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live }
 
-// IsStateful reports whether placements are stateful: they have a durable disk or a
-// caught_up check.
+// IsStateful reports whether placements are stateful: they have a durable disk, a
+// caught_up check or a drain command.
 func (m *Module) IsStateful() bool {
-	return m.Requests.DurableMiB > 0 || m.Health != nil && m.Health.CaughtUp != ""
+	return m.Requests.DurableMiB > 0 || m.Health != nil && m.Health.CaughtUp != "" || m.Drains()
 }
 
 // Movable reports whether placements are stateless replicas, which can leave a quiesced

@@ -124,6 +124,7 @@ func (m *Module) Validate() (errs []error) {
 	}
 	m.checkPorts(report)
 	m.checkHealth(report)
+	m.checkCommands(report)
 	for i, name := range m.After {
 		if !isName(name) || name == m.Name || slices.Index(m.After, name) < i {
 			report("after", "%q must be the name of another module, listed once", name)
@@ -192,10 +193,10 @@ func (m *Module) checkMoves(report reportFunc) {
 		report("moves", "must be restart, surge or live, not %q", m.Moves)
 	case m.Surges() && m.Place.Replicas == 0:
 		report("moves", "%s requires replicas; each_node, each_disk and pinned placements do not move", m.Moves)
-	case m.Moves == Live && m.HandOver == nil:
-		report("hand_over", "is required for moves: live")
-	case m.Moves != Live && m.HandOver != nil:
-		report("hand_over", "is allowed only with moves: live")
+	case m.Moves == Live && !m.HasMoveResources():
+		report("hand_over", "leaving and arriving are required for moves: live")
+	case m.Moves != Live && m.HasMoveResources():
+		report("hand_over", "leaving and arriving are allowed only with moves: live")
 	}
 }
 

@@ -41,7 +41,9 @@ func (m *Module) RequiredLabels() (keys []string) {
 		if !isLabel {
 			continue
 		}
-		if _, err := Fill(slices.Concat(m.ResourceLists()...), func(other string) (string, bool) { return "x", other != name }); err != nil {
+		without := func(other string) (string, bool) { return "x", other != name }
+		_, inResources := Fill(slices.Concat(m.ResourceLists()...), without)
+		if _, inCommands := m.commandArgs().Fill(without); inResources != nil || inCommands != nil {
 			keys = append(keys, key)
 		}
 	}
@@ -49,10 +51,19 @@ func (m *Module) RequiredLabels() (keys []string) {
 }
 
 // SameWorkload reports whether m and o run the same thing, and differ at most in where
-// it is placed and how it is changed. Switching between them restarts nothing.
+// it is placed and how it is changed. Switching between them restarts nothing, so a faulty
+// drain or ok_to_stop command cannot block its own correction.
 func (m *Module) SameWorkload(o *Module) bool {
 	workload := func(m *Module) *Module {
-		return &Module{Requests: m.Requests, HandOver: m.HandOver, Health: m.Health, Ports: m.Ports, Resources: m.Resources}
+		w := &Module{Requests: m.Requests, Ports: m.Ports, Resources: m.Resources}
+		if m.HasMoveResources() {
+			w.HandOver = &HandOver{Leaving: m.HandOver.Leaving, Arriving: m.HandOver.Arriving}
+		}
+		if m.Health.HasCheck() {
+			w.Health = new(*m.Health)
+			w.Health.OKToStop = nil
+		}
+		return w
 	}
 	return workload(m).Equal(workload(o)) && maps.Equal(m.Values, o.Values) && !slices.Contains(m.Names(), "placement.version")
 }

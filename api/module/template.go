@@ -297,7 +297,7 @@ func cloneResource(r resource.Resource) resource.Resource {
 // ResourceLists returns the module's resources, followed by those for both ends of a live move,
 // if any.
 func (m *Module) ResourceLists() [][]resource.Resource {
-	if m.HandOver == nil {
+	if !m.HasMoveResources() {
 		return [][]resource.Resource{m.Resources}
 	}
 	return [][]resource.Resource{m.Resources, m.HandOver.Leaving, m.HandOver.Arriving}
@@ -312,12 +312,14 @@ func (m *Module) Secrets() []string {
 // Names returns the sorted dotted variables that the module uses.
 func (m *Module) Names() []string {
 	names := map[string]bool{}
-	for _, list := range m.ResourceLists() {
-		Fill(list, func(name string) (string, bool) { // Parse reports errors
-			names[name] = true
-			return "x", true
-		})
+	note := func(name string) (string, bool) {
+		names[name] = true
+		return "x", true
 	}
+	for _, list := range m.ResourceLists() {
+		Fill(list, note) // Parse reports errors
+	}
+	m.commandArgs().Fill(note)
 	return slices.Sorted(maps.Keys(names))
 }
 

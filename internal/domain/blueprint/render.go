@@ -270,7 +270,7 @@ func (r *Renderer) Refs(n *api.BlueprintNode, p *api.BlueprintPlacement) (now, b
 		return nil, nil, fmt.Errorf("node %s, placement %s: its module %s version %d is not in the blueprint", n.ID, p.Name, p.Module, p.Version)
 	}
 	value := r.templateValues(n, p)
-	if now, err = fillRefs(currentResources(m, p), value); err != nil || m.HandOver == nil {
+	if now, err = fillRefs(currentResources(m, p), value); err != nil || !m.HasMoveResources() {
 		return now, nil, err
 	}
 	besides, err = fillRefs(slices.Concat(m.Resources, m.HandOver.Leaving, m.HandOver.Arriving), value)
@@ -291,7 +291,7 @@ func fillRefs(all []resource.Resource, value module.Value) ([]resource.Ref, erro
 // HasHealthCheck reports whether the placement's module has a health check.
 func (r *Renderer) HasHealthCheck(p *api.BlueprintPlacement) bool {
 	m := r.modules[key{p.Module, p.Version}]
-	return m != nil && m.Health != nil
+	return m != nil && m.Health.HasCheck()
 }
 
 // Node returns the node with the given ID, or nil.

@@ -64,7 +64,7 @@ func (n *node) retains(pl *api.BlueprintPlacement) bool {
 // markPlaced marks a reserved placement as placed.
 func (p *plan) markPlaced(n *node, at int) {
 	m := p.defs[key{n.now.Placements[at].Module, n.now.Placements[at].Version}]
-	arrived := m != nil && m.HandOver != nil && n.now.Placements[at].Replaces != ""
+	arrived := m.HasMoveResources() && n.now.Placements[at].Replaces != ""
 	if arrived && n.keepsPlacements() {
 		return
 	}

@@ -189,8 +189,7 @@ func (s *service) cancelMove(r ref) {
 }
 
 func (s *service) hasHandOver(pl *api.BlueprintPlacement) bool {
-	m := s.p.defs[key{pl.Module, pl.Version}]
-	return m != nil && m.HandOver != nil
+	return s.p.defs[key{pl.Module, pl.Version}].HasMoveResources()
 }
 
 // drainReason returns why a replica must leave its node or disk, or "" if it can stay.

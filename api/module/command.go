@@ -1,0 +1,109 @@
+package module
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// A Command is a program and its arguments, which may contain template variables. The agent
+// runs it as root, without a shell. Exit status 0 means yes or done, and anything else means
+// no. It is repeated, so it must be idempotent.
+type Command []string
+
+const (
+	maxCommandArgs  = 64
+	maxCommandBytes = 8 << 10
+)
+
+// Fill returns a copy of c with the template variables substituted.
+func (c Command) Fill(value Value) ([]string, error) {
+	out := slices.Clone(c)
+	for i := range out {
+		var err error
+		if out[i], err = fillText(out[i], value, false); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+// Commands holds the commands of a module. Those that it lacks are nil.
+type Commands struct {
+	Health, OKToStop, Drain, Cancel, Forget Command
+}
+
+// Commands returns the commands of m, which may be nil.
+func (m *Module) Commands() (c Commands) {
+	if m != nil && m.Health != nil {
+		c.Health, c.OKToStop = m.Health.Command, m.Health.OKToStop
+	}
+	if m != nil && m.HandOver != nil {
+		c.Drain, c.Cancel, c.Forget = m.HandOver.Drain, m.HandOver.Cancel, m.HandOver.Forget
+	}
+	return c
+}
+
+// commandFields names the results of Commands.all.
+var commandFields = []string{"health.command", "health.ok_to_stop", "hand_over.drain", "hand_over.cancel", "hand_over.forget"}
+
+func (c Commands) all() []Command {
+	return []Command{c.Health, c.OKToStop, c.Drain, c.Cancel, c.Forget}
+}
+
+// HasCommands reports whether m, which may be nil, has any command.
+func (m *Module) HasCommands() bool {
+	c := m.Commands()
+	return len(c.Health)+len(c.OKToStop)+len(c.Drain)+len(c.Cancel)+len(c.Forget) > 0
+}
+
+// Drains reports whether a placement of m, which may be nil, must be drained before it is removed.
+func (m *Module) Drains() bool { return len(m.Commands().Drain) > 0 }
+
+// HasMoveResources reports whether m, which may be nil, declares other resources during a live move.
+func (m *Module) HasMoveResources() bool {
+	return m != nil && m.HandOver != nil && (m.HandOver.Leaving != nil || m.HandOver.Arriving != nil)
+}
+
+// commandArgs returns the arguments of all commands, for finding the variables that they use.
+func (m *Module) commandArgs() Command { return slices.Concat(m.Commands().all()...) }
+
+func (m *Module) checkCommands(report reportFunc) {
+	commands := m.Commands()
+	for i, c := range commands.all() {
+		if c == nil {
+			continue
+		}
+		if err := c.check(m.sampleValues("sample-1", "1")); err != nil {
+			report(commandFields[i], "%v", err)
+		}
+	}
+	if commands.Cancel != nil && commands.Drain == nil {
+		report("hand_over.cancel", "undoes a drain, so it requires hand_over.drain")
+	}
+	if commands.Drain != nil && m.Base {
+		report("hand_over.drain", "a base module cannot hold data")
+	}
+	if m.HandOver != nil && !m.HasMoveResources() && commands.Drain == nil && commands.Cancel == nil && commands.Forget == nil {
+		report("hand_over", "must have drain, forget, or leaving and arriving")
+	}
+}
+
+func (c Command) check(sample Value) error {
+	text := strings.Join(c, "")
+	switch {
+	case len(c) == 0 || c[0] == "":
+		return fmt.Errorf("must be a list that starts with a program, such as [/usr/local/bin/check, --quick]")
+	case len(c) > maxCommandArgs || len(text) > maxCommandBytes:
+		return fmt.Errorf("must have at most %d arguments and %d KiB; put a longer script in a file", maxCommandArgs, maxCommandBytes>>10)
+	case strings.ContainsRune(text, 0):
+		return fmt.Errorf("must not contain a NUL character")
+	case strings.Contains(text, "{{ secret_") || strings.Contains(text, "{{secret_"):
+		return fmt.Errorf("must not contain a secret, which would be visible in the process list; write it to a file")
+	}
+	filled, err := c.Fill(sample)
+	if err == nil && !strings.HasPrefix(filled[0], "/") && strings.ContainsAny(filled[0], "/ ") {
+		return fmt.Errorf("%q must be an absolute path or the name of a program; no shell is used, so list each argument separately", c[0])
+	}
+	return err
+}
