@@ -44,4 +44,5 @@ var Build = "unknown"
 //	   reload_on; further container settings
 //	11 erasure of disks
 //	12 the trust quorum; encrypted data disks
-const Capability = 12
+//	13 module commands; virtual machines; disk health
+const Capability = 13

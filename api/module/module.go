@@ -38,6 +38,9 @@ type Module struct {
 	Confirm string `json:"confirm,omitempty"`
 	// Values are the defaults of {{ values.NAME }}. A node's own values override them.
 	Values map[string]string `json:"values,omitempty"`
+	// GenerateSecrets names secrets that are set to 64 random hexadecimal digits if they do
+	// not exist when the module becomes desired.
+	GenerateSecrets []string `json:"generate_secrets,omitempty"`
 	// Ports is a range from which each placement gets a port that is unique on its
 	// node.
 	Ports     *PortRange `json:"ports,omitempty"`

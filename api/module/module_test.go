@@ -68,7 +68,7 @@ func TestErrors(t *testing.T) {
 		{`{"module":"a","version":1` + rest, `m: module a: place: must have exactly one of each_node, each_disk, replicas and pinned, but has 0`},
 		{`{"module":"a","version":1,"place":{"replicas":2,"each_node":true}` + rest, `m: module a: place: must have exactly one of each_node, each_disk, replicas and pinned, but has 2`},
 		{`{"module":"a","version":1,"place":{"replicas":-1}` + rest, `m: module a: place.replicas: -1 must be from 1 to 100,000`},
-		{`{"module":"a","version":1,"place":{"replicas":1},"resources":[{"file":{"path":"/x","source":"y"}}]}`, `m: module a: resources: file:/x cannot be declared remotely: actions and files with a source are allowed only in a bundle or with muster-host apply`},
+		{`{"module":"a","version":1,"place":{"replicas":1},"resources":[{"file":{"path":"/x","source":"y"}}]}`, `m: module a: resources: resource 1 (file:/x): source and template_source work only in a directory with a module.yaml`},
 		{`{"module":"a","version":1,"base":true,"place":{"replicas":1}` + rest, `m: module a: base: a base module must use each_node`},
 		{`{"module":"a","version":1,"place":{"each_node":true,"spread":"rack"}` + rest, `m: module a: place.spread: only replicas can be spread`},
 		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":3},"moves":"surge"` + rest, `m: module a: place.minimum: 3 is more than the 2 placements`},

@@ -41,6 +41,11 @@ func ParseDraft(source string, text []byte) (Module, error) {
 	if err != nil {
 		return Module{}, fmt.Errorf("%s: %w", source, err)
 	}
+	return validDraft(source, m)
+}
+
+// validDraft returns m if it is valid, with or without a version.
+func validDraft(source string, m Module) (Module, error) {
 	draft := m.Version == 0
 	if draft {
 		m.Version = 1
@@ -55,8 +60,9 @@ func ParseDraft(source string, text []byte) (Module, error) {
 }
 
 // validationError returns all validation errors joined, each prefixed with source.
-func (m *Module) validationError(source string) error {
-	errs := m.Validate()
+func (m *Module) validationError(source string) error { return joinErrors(source, m.Validate()) }
+
+func joinErrors(source string, errs []error) error {
 	for i, err := range errs {
 		errs[i] = fmt.Errorf("%s: %w", source, err)
 	}
@@ -128,6 +134,11 @@ func (m *Module) Validate() (errs []error) {
 	for i, name := range m.After {
 		if !isName(name) || name == m.Name || slices.Index(m.After, name) < i {
 			report("after", "%q must be the name of another module, listed once", name)
+		}
+	}
+	for i, name := range m.GenerateSecrets {
+		if !slices.Contains(m.Secrets(), name) || slices.Index(m.GenerateSecrets, name) < i {
+			report("generate_secrets", "%.64q must be listed once, and be used in a secret file's template as {{ secret_NAME }}", name)
 		}
 	}
 	m.checkResources(report)
@@ -254,9 +265,12 @@ func isWebhook(text string) bool {
 }
 
 // checkResources renders the resources for a sample placement and validates the result.
+// resourceListNames are the fields that hold the lists of ResourceLists.
+var resourceListNames = []string{"resources", "hand_over.leaving", "hand_over.arriving"}
+
 func (m *Module) checkResources(report reportFunc) {
 	for i, list := range m.ResourceLists() {
-		field := []string{"resources", "hand_over.leaving", "hand_over.arriving"}[i]
+		field := resourceListNames[i]
 		if len(list) == 0 {
 			report(field, "must name at least one resource")
 			continue
@@ -268,6 +282,10 @@ func (m *Module) checkResources(report reportFunc) {
 			}
 			if list[k].Action != nil {
 				report(field, "resource %d (%s): modules cannot contain actions, because agents reject them from the control plane", k+1, list[k].Ref())
+				return
+			}
+			if f := list[k].File; f != nil && f.Source+f.TemplateSource != "" {
+				report(field, "resource %d (%s): source and template_source work only in a directory with a %s; add that directory with the CLI, or use content or template", k+1, list[k].Ref(), DirectoryFile)
 				return
 			}
 			if name := variableInContent(&list[k], m.sampleValues("sample-1", "1")); name != "" {

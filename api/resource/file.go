@@ -21,12 +21,15 @@ type File struct {
 	// URL is where to download the content, which must have the checksum SHA256.
 	URL    string `json:"url,omitempty"`
 	SHA256 string `json:"sha256,omitempty"`
-	// Source is a file to copy, relative to the declaration. Only local declarations
-	// and bundles can use it.
+	// Source is a file to copy, relative to the declaration. Only local declarations,
+	// bundles and module directories can use it.
 	Source string `json:"source,omitempty"`
-	Mode   string `json:"mode,omitempty"`  // octal; see DefaultMode
-	Owner  string `json:"owner,omitempty"` // name or numeric ID; default "root"
-	Group  string `json:"group,omitempty"`
+	// TemplateSource is a file that holds the template. Only module directories can use it.
+	TemplateSource string `json:"template_source,omitempty"`
+
+	Mode  string `json:"mode,omitempty"`  // octal; see DefaultMode
+	Owner string `json:"owner,omitempty"` // name or numeric ID; default "root"
+	Group string `json:"group,omitempty"`
 	// Secret makes output and reports show only a hash of the content.
 	Secret bool `json:"secret,omitempty"`
 	// Validate is a command that must accept the new content before it is put in place.
@@ -74,6 +77,9 @@ func (f *File) checkContent(report reportFunc) {
 	}
 	if f.Source != "" && (path.IsAbs(f.Source) || path.Clean(f.Source) != f.Source || f.Source == "." || strings.HasPrefix(f.Source, "..")) {
 		report("source", "%q must be a clean relative path below the declaration's directory", f.Source)
+	}
+	if f.TemplateSource != "" {
+		report("template_source", "works only in a module's directory; use template")
 	}
 	if f.URL != "" || f.SHA256 != "" {
 		checkDownload(f.URL, f.SHA256, report)

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/cli/manifest"
 )
 
@@ -31,7 +32,8 @@ A module whose definition was rolled back is an error. To try it again, use "mus
 module set-desired".
 
 Directories are searched recursively for .yaml, .yml and .json files, skipping names
-that start with a dot. A file can hold several documents. One key gives each its kind:
+that start with a dot and files that a module.yaml uses as a source. A file can hold
+several documents. One key gives each its kind:
 
   module: NAME             a module, as for "muster module add"
   node: NAME               all labels of a node, by hostname, serial number or ID
@@ -68,14 +70,17 @@ func (a *app) readManifests(paths []string) (*manifest.Set, error) {
 	if len(paths) == 0 {
 		return nil, usagef("nothing to apply: give a file or directory with -f")
 	}
-	set := new(manifest.Set)
+	set, sources := new(manifest.Set), map[string]bool{}
 	for _, path := range paths {
 		files, err := a.manifestFiles(path)
 		if err != nil {
 			return nil, err
 		}
 		documents := 0
-		for _, file := range files {
+		for _, file := range modulesFirst(files) {
+			if file != path && sources[a.abs(file)] {
+				continue
+			}
 			name, text, err := a.readInput(file, api.MaxApplyBytes)
 			if err != nil {
 				return nil, err
@@ -83,7 +88,7 @@ func (a *app) readManifests(paths []string) (*manifest.Set, error) {
 			if len(text) > api.MaxApplyBytes {
 				return nil, usagef("cannot apply %s: it is larger than %d MiB", name, api.MaxApplyBytes>>20)
 			}
-			documents += set.Add(name, text)
+			documents += set.AddWithSources(name, text, a.sourceReader(file, sources))
 		}
 		if documents == 0 && len(set.Errors) == 0 {
 			return nil, usagef("cannot apply %s: it contains no YAML or JSON documents", path)
@@ -95,6 +100,20 @@ func (a *app) readManifests(paths []string) (*manifest.Set, error) {
 		return nil, p
 	}
 	return set, nil
+}
+
+// modulesFirst moves the definitions of module directories to the front, because the files
+// that they refer to are not documents.
+func modulesFirst(files []string) []string {
+	var first, rest []string
+	for _, file := range files {
+		if filepath.Base(file) == module.DirectoryFile {
+			first = append(first, file)
+		} else {
+			rest = append(rest, file)
+		}
+	}
+	return append(first, rest...)
 }
 
 // manifestFiles returns the YAML and JSON files below path, or path itself if it is not

@@ -6,6 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -50,6 +53,9 @@ command fails; to try it again, use "muster module set-desired".
 and minimum: M) or pinned: [NODE-ID, ...]. Add where: {LABEL: VALUE} to filter nodes.
 With ports: {from: N, to: M}, each placement is assigned its own port, available as
 {{ placement.port }}.
+
+FILE can also be a directory with a module.yaml, whose files may then take their content
+from the directory: {path: /usr/local/bin/start, source: start.sh}.
 
 A module cannot contain actions or literal secrets. Grant the node a credential with
 "muster node grant" and refer to it in the template of a "secret" file.
@@ -131,7 +137,11 @@ func (a *app) printModuleResult(w io.Writer, v api.ModuleVersion) {
 // readModule reads and validates a module without contacting the server.
 func (a *app) readModule(file string) (module.Module, error) {
 	if file != "-" && a.isDir(file) {
-		return module.Module{}, &hintError{usagef("%s is a directory", file), "to add every module in it: muster apply -f " + file}
+		dir := file
+		file = filepath.Join(dir, module.DirectoryFile)
+		if _, err := os.Stat(a.abs(file)); errors.Is(err, fs.ErrNotExist) {
+			return module.Module{}, &hintError{usagef("%s is a directory without a %s", dir, module.DirectoryFile), "to add every module in it: muster apply -f " + dir}
+		}
 	}
 	name, text, err := a.readInput(file, module.MaxBytes)
 	if slices.Contains(shipped.Names(), file) && errors.As(err, new(*usageError)) {
@@ -140,7 +150,12 @@ func (a *app) readModule(file string) (module.Module, error) {
 	if err != nil {
 		return module.Module{}, err
 	}
-	m, err := module.ParseDraft(name, unwrapModuleVersion(text))
+	var m module.Module
+	if read := a.sourceReader(file, nil); read != nil {
+		m, err = module.ParseDirectory(name, unwrapModuleVersion(text), read)
+	} else {
+		m, err = module.ParseDraft(name, unwrapModuleVersion(text))
+	}
 	if err != nil {
 		return m, usagef("%v", err)
 	}

@@ -14,7 +14,7 @@ func readShipped(name string) (module.Module, error) {
 	if !found {
 		return module.Module{}, usagef("no built-in module is named %.40q; available modules: %s", name, strings.Join(shipped.Names(), ", "))
 	}
-	return module.ParseDraft(name, m.Text)
+	return m.Parse()
 }
 
 func (a *app) showShipped() error {

@@ -3,6 +3,8 @@ package cli
 import (
 	"encoding/json"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +14,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/shipped"
+	"muster.internal/internal/testbed"
 )
 
 // Every built-in module is documented, is valid, and renders a declaration that an
@@ -21,7 +24,7 @@ func TestShippedModules(t *testing.T) {
 	if len(all) < 6 {
 		t.Fatalf("too few modules: %v", shipped.Names())
 	}
-	if _, err := readShipped("nothing"); exitCode(err) != exitUsage || !strings.Contains(err.Error(), "chrony, etcd, instance") {
+	if _, err := readShipped("nothing"); exitCode(err) != exitUsage || !strings.Contains(err.Error(), "chrony, ") {
 		t.Errorf("%v", err)
 	}
 	page, err := os.ReadFile("../../docs/reference/shipped-modules.md")
@@ -74,5 +77,13 @@ func TestShippedModules(t *testing.T) {
 		if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.File != nil && strings.Contains(r.File.Content, "{{") }) {
 			t.Errorf("%s: a file's content has template variables, which are only expanded in a template", s.Name)
 		}
+	}
+}
+
+func TestShippedScriptsPassShellcheck(t *testing.T) {
+	t.Parallel()
+	scripts, _ := filepath.Glob("../domain/shipped/*/*.sh")
+	if out, err := exec.Command(testbed.Program(t, "shellcheck"), append([]string{"--external-sources", "--source-path=SCRIPTDIR"}, scripts...)...).CombinedOutput(); err != nil {
+		t.Errorf("%v: %s", err, out)
 	}
 }

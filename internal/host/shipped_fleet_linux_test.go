@@ -2,8 +2,10 @@ package host
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"os"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -13,18 +15,29 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/shipped"
 )
 
 // addShippedModule adds a module that ships with muster, after replacing pairs of
-// strings in it.
+// strings in its files.
 func (f *realFleet) addShippedModule(name string, change ...string) int64 {
 	f.Helper()
-	text, err := os.ReadFile("../domain/shipped/" + name + ".yaml")
+	source, _ := shipped.Find(name)
+	edit := func(text []byte) []byte { return []byte(strings.NewReplacer(change...).Replace(string(text))) }
+	m, err := module.ParseDirectory(name, edit(source.Text), func(dir, file string) ([]byte, error) {
+		text, err := os.ReadFile(path.Join("../domain/shipped", name, dir, file))
+		return edit(text), err
+	})
 	if err != nil {
 		f.Fatal(err)
 	}
-	return f.addModule(strings.NewReplacer(change...).Replace(string(text)))
+	text, err := json.Marshal(m)
+	if err != nil {
+		f.Fatal(err)
+	}
+	return f.addModule(string(text))
 }
 
 // countPlaced returns how many placements of a module version the blueprint shows as

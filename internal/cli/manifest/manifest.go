@@ -33,6 +33,7 @@ type source struct {
 	file   string
 	node   *yaml.Node
 	prefix string // the key that the object is nested under, if any
+	read   module.SourceReader
 }
 
 // position returns "FILE:LINE" for a field of the object.
@@ -52,13 +53,16 @@ func (s *Set) reportf(at source, field, format string, args ...any) {
 
 // Add parses a file of YAML or JSON documents and returns how many it contains.
 // Problems are added to s.Errors.
-func (s *Set) Add(file string, text []byte) int {
+func (s *Set) Add(file string, text []byte) int { return s.AddWithSources(file, text, nil) }
+
+// AddWithSources is like Add. If read is not nil, modules can refer to files.
+func (s *Set) AddWithSources(file string, text []byte, read module.SourceReader) int {
 	if s.sources == nil {
 		s.sources, s.defined = map[string]source{}, map[string]source{}
 	}
 	documents, err := splitDocuments(text)
 	for _, node := range documents {
-		s.addDocument(source{file: file, node: node})
+		s.addDocument(source{file: file, node: node, read: read})
 	}
 	if err != nil {
 		s.Errors = append(s.Errors, syntaxError(file, err))
@@ -138,7 +142,14 @@ func (s *Set) addModule(at source, fields map[string]any) {
 	if m.Version == 0 {
 		numbered.Version = 1
 	}
-	for _, err := range numbered.Validate() {
+	var errs []error
+	if at.read != nil {
+		errs = m.InlineSources(at.read) // also changes numbered, which shares the resources
+	}
+	if len(errs) == 0 {
+		errs = numbered.Validate()
+	}
+	for _, err := range errs {
 		field, message, _ := strings.Cut(strings.TrimPrefix(err.Error(), "module "+m.Name+": "), ": ")
 		field, message = narrowToResource(field, message)
 		s.reportf(at, field, "%s", message)

@@ -25,7 +25,7 @@ var moduleActions = []*action{{
 		if !found {
 			return api.Problemf(api.CodeNotFound, "no built-in module is named %.40q", name)
 		}
-		m, err := module.ParseDraft(name, source.Text)
+		m, err := source.Parse()
 		if err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/fleet/delivery"
 	"muster.internal/internal/control/fleet/planning"
@@ -224,5 +225,36 @@ func TestSecretVersions(t *testing.T) {
 		want(5, "six", 1) // only the rollout refers to version 5
 		s.mustSetTarget(t, pinning(b4, "b5", 5, 6))
 		want(5, "six", 0)
+	})
+}
+
+// A module's generated secrets are created once, and never replace an operator's value.
+func TestGeneratedSecrets(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		value := func(name string) string { return must[string](t)(s.SecretValue(ctx, name)) }
+		add := func(template string, deploy bool) error {
+			m := module.Module{Name: "app", Place: module.Rule{EachNode: true}, GenerateSecrets: []string{"a", "b", "given"},
+				Resources: []resource.Resource{{File: &resource.File{Path: "/etc/key", Secret: true, Template: template}}}}
+			_, err := s.AddModule(ctx, startTime, ada, m, deploy, "app")
+			return err
+		}
+		const all = "{{ secret_a }} {{ secret_b }} {{ secret_given }}"
+		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "given", api.SecretValue{Value: "mine"}))
+		wantCode(t, add("{{ secret_a }}", true), api.CodeInvalid)
+		wantCode(t, add(all+"{{ secret_typo }}", true), api.CodeInvalid)
+		if err := add(all, false); err != nil || value("a") != "" {
+			t.Fatalf("a module that is not desired generated a secret, or failed: %v", err)
+		}
+		if err := add(all, true); err != nil {
+			t.Fatal(err)
+		}
+		first := value("a")
+		if raw, err := hex.DecodeString(first); err != nil || len(raw) != 32 || first == value("b") || value("given") != "mine" {
+			t.Errorf("a = %q, b = %q, given = %q", first, value("b"), value("given"))
+		}
+		if err := add(all+"\n", true); err != nil || value("a") != first {
+			t.Errorf("a new version changed the secret, or failed: %v", err)
+		}
 	})
 }

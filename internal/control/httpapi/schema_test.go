@@ -121,7 +121,8 @@ func TestEditorSchemasJudgeDocuments(t *testing.T) {
 		"{module: m, place: {replicas: 2}, rollout: {batch: 2}, needs: {zfs: true}, resources: [{file: {path: /a, content: b}}]}": "content",
 	}
 	shipped, _ := filepath.Glob("../../domain/shipped/*.yaml")
-	if len(shipped) == 0 {
+	directories, _ := filepath.Glob("../../domain/shipped/*/module.yaml")
+	if shipped = append(shipped, directories...); len(shipped) == 0 {
 		t.Fatal("found no shipped modules")
 	}
 	for _, path := range shipped {

@@ -4,25 +4,36 @@ package shipped
 
 import (
 	"embed"
+	"path"
 	"strings"
+
+	"muster.internal/api/module"
 )
 
-//go:embed *.yaml
+//go:embed *.yaml */*
 var files embed.FS
 
-// A Module is the source of a built-in module.
+// A Module is the source of a built-in module: NAME.yaml, or the directory NAME.
 type Module struct {
 	Name string `json:"module"`
 	What string `json:"what"` // the description from its leading comment
-	Text []byte `json:"-"`
+	Text []byte `json:"-"`    // the YAML file
+}
+
+// Parse returns the module's definition, without a version.
+func (m Module) Parse() (module.Module, error) {
+	return module.ParseDirectory(m.Name, m.Text, func(dir, name string) ([]byte, error) {
+		return files.ReadFile(path.Join(m.Name, dir, name))
+	})
 }
 
 // All returns the built-in modules, sorted by name.
 func All() (all []Module) {
 	entries, _ := files.ReadDir(".") // Reading embedded files cannot fail.
 	for _, e := range entries {
-		m, _ := Find(strings.TrimSuffix(e.Name(), ".yaml"))
-		all = append(all, m)
+		if m, found := Find(strings.TrimSuffix(e.Name(), ".yaml")); found {
+			all = append(all, m)
+		}
 	}
 	return all
 }
@@ -37,8 +48,11 @@ func Names() (names []string) {
 
 // Find returns the built-in module with the given name, and whether there is one.
 func Find(name string) (m Module, found bool) {
-	text, err := files.ReadFile(name + ".yaml")
+	text, err := files.ReadFile(name + "/" + module.DirectoryFile)
 	if err != nil {
+		text, err = files.ReadFile(name + ".yaml")
+	}
+	if err != nil || strings.Contains(name, "/") {
 		return m, false
 	}
 	var what []string

@@ -17,9 +17,6 @@ import (
 var (
 	secretList = db.DefineList(&db.List{Name: "secrets/list", Key: []db.Key{db.TextKey("name")},
 		Select: `SELECT name, version, set_at, set_by FROM secrets`})
-	putSecretQuery = db.Define("secrets/put", `
-INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
 	retainSecretQuery       = db.Define("secret-versions/add", `INSERT INTO secret_versions (name, version, sealed) VALUES ($1, $2, $3)`)
 	dropSecretVersionsQuery = db.Define("secret-versions/drop-all", `DELETE FROM secret_versions WHERE name = $1`)
 	dropSecretQuery         = db.Define("secrets/drop", `DELETE FROM secrets WHERE name = $1`)
@@ -30,14 +27,8 @@ FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
 WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id LIMIT $2`)
 )
 
-// Audit actions for secrets. The entries do not even hold a hash of the value, which
-// would let a short secret be guessed.
-const (
-	ActionSetSecret    = "set_secret"
-	ActionRemoveSecret = "remove_secret"
-)
-
-func secretOwner(name string) string { return "secret " + name }
+// ActionRemoveSecret is the audit action for the deletion of a secret.
+const ActionRemoveSecret = "remove_secret"
 
 // allNodes is a limit that no fleet reaches.
 const allNodes = 1 << 30
@@ -88,7 +79,7 @@ func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, n
 		if err := findSecretUses(t, allNodes, &x); err != nil {
 			return err
 		}
-		if prev, err := s.Vault.Open(sealed, secretOwner(name)); err == nil { // a value under a lost master key is of no use
+		if prev, err := s.Vault.Open(sealed, store.SecretOwner(name)); err == nil { // a value under a lost master key is of no use
 			if store.ConstantTimeEqual(prev, []byte(v.Value)) {
 				return nil
 			}
@@ -96,15 +87,7 @@ func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, n
 				return err
 			}
 		}
-		value, err := t.Seal([]byte(v.Value), secretOwner(name))
-		if err != nil {
-			return err
-		}
-		x.Version, x.SetAt, x.SetBy = x.Version+1, t.Now, by.String()
-		if _, err := t.Exec(putSecretQuery, name, x.Version, value, db.Micros(t.Now), x.SetBy); err != nil {
-			return err
-		}
-		if _, err := t.Audit(ActionSetSecret, "secret/"+name, db.Detail{"version": x.Version, "nodes": len(x.Nodes)}); err != nil {
+		if err := t.PutSecret(&x, v.Value); err != nil {
 			return err
 		}
 		for _, node := range x.Nodes {
@@ -258,7 +241,7 @@ func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none 
 		if err != nil {
 			return none, err
 		}
-		if value, err := s.Vault.Open(sealed, secretOwner(use.Name)); err == nil {
+		if value, err := s.Vault.Open(sealed, store.SecretOwner(use.Name)); err == nil {
 			return resource.SecretContent{Version: use.Version, Text: string(value)}, nil
 		}
 	}
@@ -266,7 +249,7 @@ func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none 
 	if err != nil || x.Version == 0 {
 		return none, err
 	}
-	value, err := s.Vault.Open(sealed, secretOwner(use.Name))
+	value, err := s.Vault.Open(sealed, store.SecretOwner(use.Name))
 	if err != nil {
 		return none, fmt.Errorf("secret %s: %w (was the master key changed? Set it again)", use.Name, err)
 	}

@@ -244,6 +244,9 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if v.Desired = true; from == v.Version {
 		return nil
 	}
+	if err := t.GenerateSecrets(v.Document.GenerateSecrets); err != nil {
+		return err
+	}
 	if err := store.CheckSecretsExist(t, v.Document.Secrets()); err != nil {
 		return err
 	}
