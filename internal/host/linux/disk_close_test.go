@@ -8,14 +8,18 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // The disks are in use. File systems in memory stand in for them, so there is no volume to close.
 func TestCloseEncryptedDisks(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("mounts file systems, which needs root")
+	}
 	m, encrypted, plain := New(slog.New(slog.DiscardHandler)), t.TempDir(), t.TempDir()
 	for _, dir := range []string{encrypted, plain} {
 		if err := unix.Mount("tmpfs", dir, "tmpfs", 0, ""); err != nil {
-			t.Skip("cannot mount:", err)
+			testbed.Missing(t, "cannot mount: %v", err)
 		}
 		defer unix.Unmount(dir, unix.MNT_DETACH)
 		f, err := os.Create(dir + "/data")

@@ -11,16 +11,7 @@ import (
 	"muster.internal/api"
 )
 
-// requireTools skips the test if one of the programs is not installed.
-func requireTools(t *testing.T, names ...string) {
-	t.Helper()
-	for _, n := range names {
-		if _, err := exec.LookPath(n); err != nil {
-			t.Skipf("%s is not installed", n)
-		}
-	}
-}
-
+// requirePrograms skips the test if one of the programs is not installed.
 func sparseFile(t testing.TB, path string, size int64) string {
 	t.Helper()
 	f, err := os.Create(path)
@@ -63,7 +54,7 @@ func TestContentsOfRealTools(t *testing.T) {
 		{"our btrfs", "mkfs.btrfs", []string{"-q", "-L", joinLabel(me), "-U", "01234567-89ab-cdef-0123-456789abcdef"}, list{{Kind: "btrfs", Name: "zones", GUID: "01234567-89ab-cdef-0123-456789abcdef", Stamp: me}}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			requireTools(t, c.tool)
+			requirePrograms(t, c.tool)
 			disk := sparseFile(t, filepath.Join(t.TempDir(), "disk"), imageSize)
 			mustRun(t, c.tool, append(c.args, disk)...)
 			got, err := readContents(disk, imageSize)
@@ -81,7 +72,7 @@ func TestContentsOfRealTools(t *testing.T) {
 }
 
 func TestContentsOfPartitions(t *testing.T) {
-	requireTools(t, "sfdisk", "mkfs.ext4")
+	requirePrograms(t, "sfdisk", "mkfs.ext4")
 	for label, script := range map[string]string{
 		"gpt": "label: gpt\n,100M\n,100M,S\n",
 		"dos": "label: dos\n,100M\n,100M,S\n",

@@ -129,7 +129,7 @@ func parallelExcept(t *testing.T, resource *sync.Mutex) (release func()) {
 }
 
 func TestNetworkUp(t *testing.T) {
-	requireTools(t, "ip")
+	requirePrograms(t, "ip")
 	if !runInNamespaces(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, func() { makeMountsPrivate(t); mount(t, "sysfs", "/sys", 0) }, func() {}) {
 		return
 	}

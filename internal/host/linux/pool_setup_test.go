@@ -153,7 +153,7 @@ func testPoolLifecycle(t *testing.T, l *testMachine, public []byte, kind api.Poo
 // TestSetupOnZFS runs in its own mount and PID namespaces, because zfs-fuse uses fixed
 // paths and must not outlive the test.
 func TestSetupOnZFS(t *testing.T) {
-	requireTools(t, "zfs-fuse", "zpool", "zfs")
+	requirePrograms(t, "zfs-fuse", "zpool", "zfs")
 	defer parallelExcept(t, &zfsFuse)()
 	dir := t.TempDir()
 	prepare := func() {
@@ -182,7 +182,7 @@ func TestSetupOnBtrfs(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
-	requireTools(t, "mkfs.btrfs", "losetup")
+	requirePrograms(t, "mkfs.btrfs", "losetup")
 	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {
 		t.Skip("this kernel does not support btrfs")
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/moby/moby/client"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // Containers are tested against real runtimes, whose responses are too quirky to fake.
@@ -98,7 +99,7 @@ func requirePrograms(t *testing.T, programs ...string) {
 	t.Helper()
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
-			t.Skipf("needs %s", p)
+			testbed.Missing(t, "needs %s; run scripts/packages", p)
 		}
 	}
 }

@@ -27,7 +27,7 @@ type diskFixture struct {
 
 // newDiskFixture returns a diskFixture. The test must have called ownMounts.
 func newDiskFixture(t *testing.T) *diskFixture {
-	requireTools(t, "losetup", "mkfs.xfs", "mkfs.ext4", "mkfs.btrfs")
+	requirePrograms(t, "losetup", "mkfs.xfs", "mkfs.ext4", "mkfs.btrfs")
 	dir := t.TempDir()
 	sys := fstest.MapFS{"block": &fstest.MapFile{Mode: os.ModeDir | 0o755}}
 	m := &Machine{Log: slog.New(slog.DiscardHandler), Sys: sys, Proc: os.DirFS("/proc"), Dev: "/dev"}

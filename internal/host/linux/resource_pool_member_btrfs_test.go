@@ -36,7 +36,7 @@ func TestMembersOfBtrfs(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
-	requireTools(t, "mkfs.btrfs", "btrfs", "losetup")
+	requirePrograms(t, "mkfs.btrfs", "btrfs", "losetup")
 	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {
 		t.Skip("this kernel does not support btrfs")
 	}

@@ -122,7 +122,7 @@ func TestParseReplacingWithinSpare(t *testing.T) {
 // machine with a pool.
 func withZFSPools(t *testing.T, test func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture)) {
 	t.Helper()
-	requireTools(t, "zfs-fuse", "zpool", "zfs")
+	requirePrograms(t, "zfs-fuse", "zpool", "zfs")
 	defer parallelExcept(t, &zfsFuse)()
 	dir := t.TempDir()
 	prepare := func() {
