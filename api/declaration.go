@@ -113,6 +113,8 @@ type PlacementHealth struct {
 	// Failing is set while the latest probe failed, but too few have failed in a row to
 	// change the verdict.
 	Failing bool `json:"failing,omitempty"`
+	// Guest is set if the placement has a virtual machine. It is not delayed like the verdict.
+	Guest *resource.GuestStatus `json:"guest,omitempty"`
 	// Log holds the placement's last log lines from when it became unhealthy. Only
 	// NodeHealth and Placement return it, and only to callers with ActLogRead.
 	Log []string `json:"log,omitempty"`

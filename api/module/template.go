@@ -196,6 +196,8 @@ func eachText(r *resource.Resource, do func(field string, text *string, template
 		eachRef(r.Service.ReloadOn, visit)
 	case r.Container != nil:
 		eachContainerText(r.Container, visit)
+	case r.VM != nil:
+		eachVMText(r.VM, visit)
 	case r.Disk != nil:
 		visit("id", &r.Disk.ID)
 		visit("identity", &r.Disk.Identity)
@@ -243,6 +245,27 @@ func eachContainerText(c *resource.Container, visit func(string, *string)) {
 	eachRef(c.RestartOn, visit)
 }
 
+func eachVMText(v *resource.VM, visit func(string, *string)) {
+	visit("name", &v.Name)
+	visit("cpu_model", &v.CPUModel)
+	visit("bridge", &v.Bridge)
+	visit("mac", &v.MAC)
+	visit("directory", &v.Directory)
+	visit("user_data_file", &v.UserDataFile)
+	visit("network_data_file", &v.NetworkDataFile)
+	for i := range v.Disks {
+		d := &v.Disks[i]
+		visit("url", &d.URL)
+		visit("sha256", &d.SHA256)
+		if c := d.Ceph; c != nil {
+			for _, text := range []*string{&c.Pool, &c.Image, &c.User, &c.KeyFile} {
+				visit("ceph", text)
+			}
+		}
+	}
+	eachRef(v.RestartOn, visit)
+}
+
 func eachRef(refs []resource.Ref, visit func(string, *string)) {
 	for i := range refs {
 		text := string(refs[i])
@@ -287,6 +310,8 @@ func cloneResource(r resource.Resource) resource.Resource {
 			c.Registry = new(*c.Registry)
 		}
 		r.Container = &c
+	case r.VM != nil:
+		r.VM = r.VM.Clone()
 	case r.Disk != nil:
 		c := *r.Disk
 		r.Disk = &c

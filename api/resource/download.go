@@ -108,8 +108,11 @@ func PublicURL(address string) string {
 	return address
 }
 
-// HasURLUser reports whether r's URL contains a user name or password.
+// HasURLUser reports whether one of r's URLs contains a user name or password.
 func (r *Resource) HasURLUser() bool {
-	u, err := url.Parse(r.DownloadURL())
-	return err == nil && u.User != nil
+	hasUser := func(address string) bool {
+		u, err := url.Parse(address)
+		return err == nil && u.User != nil
+	}
+	return hasUser(r.DownloadURL()) || r.VM != nil && slices.ContainsFunc(r.VM.Disks, func(d VMDisk) bool { return hasUser(d.URL) })
 }

@@ -95,6 +95,7 @@ var removals = map[Kind]map[Origin]Removal{
 	KindGroup:     {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
 	KindService:   {OriginCreated: RemovalStop, OriginAdopted: RemovalRestore},
 	KindContainer: {OriginCreated: RemovalRemove, OriginAdopted: RemovalForget},
+	KindVM:        {OriginCreated: RemovalRemove},                                                              // its disks stay
 	KindDisk:      {OriginCreated: RemovalUnmount, OriginAdopted: RemovalUnmount, OriginFound: RemovalUnmount}, // the file system ID proves ownership
 
 	KindFormerMember: {OriginCreated: RemovalRejoin, OriginAdopted: RemovalRejoin, OriginFound: RemovalRejoin},

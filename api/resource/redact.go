@@ -51,6 +51,14 @@ func (r Resource) mapSecrets(replace func(field, text string) string) Resource {
 	if address := r.DownloadURL(); PublicURL(address) != address {
 		r = r.withURL(visit(urlField, address))
 	}
+	if r.VM != nil {
+		r.VM = r.VM.Clone()
+		for i, d := range r.VM.Disks {
+			if PublicURL(d.URL) != d.URL {
+				r.VM.Disks[i].URL = visit(urlField, d.URL)
+			}
+		}
+	}
 	if r.Container != nil && len(r.Container.Environment) > 0 {
 		c := *r.Container
 		c.Environment = maps.Clone(c.Environment)

@@ -26,6 +26,7 @@ const (
 	KindPackage   Kind = "package"
 	KindService   Kind = "service"
 	KindContainer Kind = "container"
+	KindVM        Kind = "vm"
 	KindAction    Kind = "action"
 	KindDisk      Kind = "disk"
 	KindUser      Kind = "user"
@@ -37,14 +38,14 @@ const (
 )
 
 // Kinds lists every resource kind.
-var Kinds = []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindPackage, KindService, KindContainer, KindAction, KindDisk, KindUser, KindGroup, KindPoolMember, KindFormerMember}
+var Kinds = []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindPackage, KindService, KindContainer, KindVM, KindAction, KindDisk, KindUser, KindGroup, KindPoolMember, KindFormerMember}
 
 // kindCapability gives the lowest agent capability (api.Capability) that supports each kind. A
 // new kind needs a new capability.
-var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5, KindSymlink: 10, KindArchive: 10, KindUser: 10, KindGroup: 10}
+var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5, KindSymlink: 10, KindArchive: 10, KindUser: 10, KindGroup: 10, KindVM: 13}
 
-// IsWorkload reports whether k is a service or a container.
-func (k Kind) IsWorkload() bool { return k == KindService || k == KindContainer }
+// IsWorkload reports whether k is a service, a container or a virtual machine.
+func (k Kind) IsWorkload() bool { return k == KindService || k == KindContainer || k == KindVM }
 
 // IsAccount reports whether k is a user or a group.
 func (k Kind) IsAccount() bool { return k == KindUser || k == KindGroup }
@@ -117,6 +118,7 @@ type Resource struct {
 	Package   *Package   `json:"package,omitempty"`
 	Service   *Service   `json:"service,omitempty"`
 	Container *Container `json:"container,omitempty"`
+	VM        *VM        `json:"vm,omitempty"`
 	Action    *Action    `json:"action,omitempty"`
 	Disk      *DataDisk  `json:"disk,omitempty"`
 	User      *User      `json:"user,omitempty"`
@@ -169,6 +171,8 @@ func (r *Resource) Kind() Kind {
 		return KindService
 	case r.Container != nil:
 		return KindContainer
+	case r.VM != nil:
+		return KindVM
 	case r.Action != nil:
 		return KindAction
 	case r.Disk != nil:
@@ -207,6 +211,8 @@ func (r *Resource) key() string {
 		return r.Service.Name
 	case r.Container != nil:
 		return r.Container.Name
+	case r.VM != nil:
+		return r.VM.Name
 	case r.Action != nil:
 		return r.Action.Name
 	case r.Disk != nil:
@@ -232,6 +238,8 @@ func (r *Resource) RestartOn() []Ref {
 		return r.Service.RestartOn
 	case r.Container != nil:
 		return r.Container.RestartOn
+	case r.VM != nil:
+		return r.VM.RestartOn
 	}
 	return nil
 }
@@ -247,7 +255,7 @@ func (r *Resource) ReloadOn() []Ref {
 // Triggers returns the resources whose change restarts or reloads r.
 func (r *Resource) Triggers() []Ref { return slices.Concat(r.RestartOn(), r.ReloadOn()) }
 
-// IsWorkload reports whether r is a service or a container.
+// IsWorkload reports whether r is a service, a container or a virtual machine.
 func (r *Resource) IsWorkload() bool { return r.Kind().IsWorkload() }
 
 // IsStorage reports whether r describes a data disk or pool membership. The agent owns

@@ -28,6 +28,7 @@ func TestRemoval(t *testing.T) {
 		KindGroup:     {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
 		KindService:   {OriginCreated: "stop", OriginAdopted: "restore", OriginFound: "forget"},
 		KindContainer: {OriginCreated: "remove", OriginAdopted: "forget", OriginFound: "forget"},
+		KindVM:        {OriginCreated: "remove", OriginAdopted: "forget", OriginFound: "forget"},
 		KindAction:    {OriginCreated: "forget", OriginAdopted: "forget", OriginFound: "forget"},
 		KindDisk:      {OriginCreated: "unmount", OriginAdopted: "unmount", OriginFound: "unmount"},
 

@@ -148,6 +148,8 @@ func (r *Resource) DesiredState(names map[string]string) (State, error) {
 		return State{FieldEnabled: YesNo(orTrue(r.Service.Enabled)), FieldRunning: YesNo(orTrue(r.Service.Running))}, nil
 	case r.Container != nil:
 		return r.Container.State(true), nil
+	case r.VM != nil:
+		return r.VM.state(), nil
 	case r.Disk != nil:
 		s := State{FieldType: string(KindDisk), FieldIdentity: r.Disk.Identity, FieldFilesystem: r.Disk.Filesystem, FieldID: r.Disk.ID}
 		if r.Disk.Encrypted {

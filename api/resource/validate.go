@@ -55,7 +55,7 @@ func (d *Declaration) validate() (errs []error) {
 		r := &d.Resources[i]
 		at = i
 		if kinds := r.countKinds(); kinds != 1 && r.Unknown == nil {
-			report("kind", "must have exactly one of file, directory, symlink, archive, package, user, group, service, container, action and disk, but has %d", kinds)
+			report("kind", "must have exactly one of file, directory, symlink, archive, package, user, group, service, container, vm, action and disk, but has %d", kinds)
 			continue
 		}
 		if r.Service != nil {
@@ -81,7 +81,7 @@ func (d *Declaration) validate() (errs []error) {
 
 func (r *Resource) countKinds() int {
 	n := 0
-	for _, is := range []bool{r.File != nil, r.Directory != nil, r.Symlink != nil, r.Archive != nil, r.Package != nil, r.Service != nil, r.Container != nil, r.Action != nil, r.Disk != nil, r.User != nil, r.Group != nil, r.PoolMember != nil, r.FormerMember != nil} {
+	for _, is := range []bool{r.File != nil, r.Directory != nil, r.Symlink != nil, r.Archive != nil, r.Package != nil, r.Service != nil, r.Container != nil, r.VM != nil, r.Action != nil, r.Disk != nil, r.User != nil, r.Group != nil, r.PoolMember != nil, r.FormerMember != nil} {
 		if is {
 			n++
 		}
@@ -194,6 +194,11 @@ func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 		checkName(r.Service.Name, unitName, "name", "a unit", in)
 	case r.Container != nil:
 		r.Container.validateFields(in)
+	case r.VM != nil:
+		r.VM.validateFields(in)
+		if r.Adopt {
+			report("adopt", "virtual machines cannot be adopted; the agent never changes a domain that it did not create")
+		}
 	case r.Action != nil:
 		r.Action.validateFields(in)
 		if r.Adopt {

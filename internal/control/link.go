@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -384,7 +385,11 @@ func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 		return api.Invalid("health", "an agent may report the health of at most %d placements", resource.MaxChecks)
 	}
 	for _, p := range all {
-		for field, text := range map[string]string{"id": p.ID, "reason": p.Reason} {
+		texts := map[string]string{"id": p.ID, "reason": p.Reason}
+		if g := p.Guest; g != nil {
+			texts["guest"], texts["guest.error"] = fmt.Sprint(g.State, g.Attempt, g.Role, g.Peer, g.Step), g.Error
+		}
+		for field, text := range texts {
 			if err := checkText(field, text); err != nil {
 				return err
 			}

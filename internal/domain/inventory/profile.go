@@ -1,5 +1,7 @@
 package inventory
 
+import "muster.internal/api/resource"
+
 // A Profile describes a machine's operating system and capabilities. Its schema is
 // fixed, and module requirements are checked only against it. An empty string means
 // that the machine lacks the feature.
@@ -17,6 +19,8 @@ type Profile struct {
 	Pools            string `json:"zfs,omitempty"` // openzfs, zfs-fuse
 	// OSCodename is VERSION_CODENAME from os-release. Only the agent's templates use it.
 	OSCodename string `json:"-"`
+	// Hypervisor is nil unless libvirt answers and can run QEMU.
+	Hypervisor *resource.Hypervisor `json:"hypervisor,omitempty"`
 	// Pool is the machine's storage pool, or nil if it has none or cannot inspect it.
 	Pool *Pool `json:"pool,omitempty"`
 }

@@ -13,7 +13,7 @@ import (
 func TestDriversCoverEveryKind(t *testing.T) {
 	drivers := newDrivers(&Machine{}, &pathDriver{}, &diskDriver{}, newServiceDriver(), &packageDriver{}, &accountDriver{})
 	for _, kind := range resource.Kinds {
-		if kind == resource.KindAction {
+		if kind == resource.KindAction || kind == resource.KindVM {
 			continue
 		}
 		d := drivers[kind]

@@ -1,0 +1,272 @@
+package resource
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A VM is a virtual machine that libvirt runs. Secrets reach it through files on the machine,
+// usually declared secret files.
+type VM struct {
+	Name string `json:"name"`
+	// ID is a UUID that identifies the guest wherever it runs. The default derives from Name.
+	ID        string `json:"id,omitempty"`
+	CPUs      int    `json:"cpus"`
+	CPUModel  string `json:"cpu_model,omitempty"` // a named QEMU model; default: DefaultCPUModel
+	MemoryMiB int64  `json:"memory_mib"`
+	Bridge    string `json:"bridge,omitempty"` // default: no network
+	MAC       string `json:"mac,omitempty"`
+	// Disks are attached in this order, and the guest boots from the first.
+	Disks []VMDisk `json:"disks"`
+	// ExistingDisks forbids creating the first disk, because the guest has run before. Empty disks
+	// would hide the loss of its data.
+	ExistingDisks bool `json:"existing_disks,omitempty"`
+	// Directory holds a subdirectory with the guest's files. The default is DefaultVMDirectory.
+	Directory string `json:"directory,omitempty"`
+	// UserDataFile and NetworkDataFile are read into a cloud-init NoCloud seed at each start.
+	UserDataFile    string `json:"user_data_file,omitempty"`
+	NetworkDataFile string `json:"network_data_file,omitempty"`
+	// ShutdownTimeout is how long the guest has to power off before it is killed. Default: "1m".
+	ShutdownTimeout string `json:"shutdown_timeout,omitempty"`
+	// MigrationTimeout is how long a live migration may copy before it fails. Default: "1h".
+	MigrationTimeout string `json:"migration_timeout,omitempty"`
+	RestartOn        []Ref  `json:"restart_on,omitempty"`
+	// Migration is set by the control plane, at both ends of a live migration.
+	Migration *Migration `json:"migration,omitempty"`
+}
+
+// A VMDisk is a file on the machine, or an image in Ceph.
+type VMDisk struct {
+	Name    string `json:"name"` // also the serial number that the guest sees
+	SizeMiB int64  `json:"size_mib"`
+	// URL and SHA256 name a raw or qcow2 image that fills the disk when it is created.
+	URL    string    `json:"url,omitempty"`
+	SHA256 string    `json:"sha256,omitempty"`
+	Ceph   *CephDisk `json:"ceph,omitempty"`
+}
+
+// A CephDisk locates an RBD image in the cluster that /etc/ceph/ceph.conf names.
+type CephDisk struct {
+	Pool    string `json:"pool"`
+	Image   string `json:"image"`
+	User    string `json:"user"`     // without "client."
+	KeyFile string `json:"key_file"` // holds the user's key in base64
+}
+
+const (
+	// DefaultCPUModel has the x86-64-v2 instructions and AES. Servers since 2011 can run it.
+	DefaultCPUModel    = "Westmere"
+	DefaultVMDirectory = "/var/lib/muster-vm"
+
+	maxVMDisks          = 16
+	maxShutdownTimeout  = 10 * time.Minute
+	maxMigrationTimeout = 24 * time.Hour
+)
+
+// The fields of a virtual machine's State.
+const (
+	FieldCPUs      = "cpus"
+	FieldCPUModel  = "cpu_model"
+	FieldMemory    = "memory_mib"
+	FieldBridge    = "bridge"
+	FieldMAC       = "mac"
+	FieldDisks     = "disks"
+	FieldDirectory = "directory"
+	FieldCloudInit = "cloud_init"
+	FieldShutdown  = "shutdown_timeout"
+	FieldMigration = "migration"
+)
+
+// restartFields lists the fields that a running guest cannot change.
+var restartFields = []string{FieldBridge, FieldCloudInit, FieldCPUModel, FieldCPUs, FieldDirectory, FieldDisks, FieldID, FieldMAC, FieldMemory}
+
+var (
+	vmName     = namePattern{letters + digits, "_.-", 1, 63}
+	vmDiskName = namePattern{letters + digits, "_-", 1, 20} // the length of a virtio serial number
+	bridgeName = namePattern{letters + digits, "_.-", 1, 15}
+	cephName   = namePattern{letters + digits + "_", ".-", 1, 128}
+)
+
+// Model returns the guest's CPU model.
+func (v *VM) Model() string { return cmp.Or(v.CPUModel, DefaultCPUModel) }
+
+// UUID returns ID, or a version 8 UUID derived from the name.
+func (v *VM) UUID() string {
+	b := sha256.Sum256([]byte("muster vm " + v.Name))
+	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
+	return cmp.Or(v.ID, fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:16]))
+}
+
+// MACAddress returns the declared address, or a locally administered one derived from the UUID.
+func (v *VM) MACAddress() string {
+	if mac, err := net.ParseMAC(v.MAC); err == nil {
+		return mac.String()
+	}
+	sum := sha256.Sum256([]byte("muster vm mac " + v.UUID()))
+	return net.HardwareAddr(append([]byte{0x52}, sum[:5]...)).String()
+}
+
+// Path returns the directory of the guest's files.
+func (v *VM) Path() string { return cmp.Or(v.Directory, DefaultVMDirectory) + "/" + v.Name }
+
+// HasLocalDisks reports whether some of the guest's data would be lost with its machine.
+func (v *VM) HasLocalDisks() bool {
+	return slices.ContainsFunc(v.Disks, func(d VMDisk) bool { return d.Ceph == nil })
+}
+
+// ShutdownDuration returns ShutdownTimeout or its default.
+func (v *VM) ShutdownDuration() time.Duration {
+	d, _ := time.ParseDuration(v.ShutdownTimeout) // validated when parsed
+	return cmp.Or(d, time.Minute)
+}
+
+// MigrationDuration returns MigrationTimeout or its default.
+func (v *VM) MigrationDuration() time.Duration {
+	d, _ := time.ParseDuration(v.MigrationTimeout) // validated when parsed
+	return cmp.Or(d, time.Hour)
+}
+
+// Definition returns the state of a guest that was started as v. It omits what matters only
+// when a disk is created or opened: base images and keys.
+func (v *VM) Definition() State {
+	var disks []string
+	for _, d := range v.Disks {
+		text := fmt.Sprintf("%s %d MiB", d.Name, d.SizeMiB)
+		if d.Ceph != nil {
+			text += " on Ceph at " + d.Ceph.Pool + "/" + d.Ceph.Image
+		}
+		disks = append(disks, text)
+	}
+	return State{
+		FieldType: string(KindVM), FieldID: v.UUID(), FieldCPUs: strconv.Itoa(v.CPUs), FieldCPUModel: v.Model(), FieldMemory: strconv.FormatInt(v.MemoryMiB, 10),
+		FieldBridge: v.Bridge, FieldMAC: v.MACAddress(), FieldDisks: strings.Join(disks, ", "), FieldDirectory: v.Path(),
+		FieldCloudInit: strings.TrimSpace(v.UserDataFile + " " + v.NetworkDataFile), FieldShutdown: v.ShutdownDuration().String(),
+	}
+}
+
+// state returns the desired state. A migration postpones changes to the definition, and decides
+// by itself where the guest runs.
+func (v *VM) state() State {
+	if v.Migration != nil {
+		return State{FieldType: string(KindVM), FieldMigration: v.Migration.String(), FieldFailure: ""}
+	}
+	s := v.Definition()
+	s[FieldRunning], s[FieldMigration] = Yes, ""
+	return s
+}
+
+// VMRestartFields returns the fields that differ between two states of a virtual machine and
+// can change only with a restart.
+func VMRestartFields(is, want State) (fields []string) {
+	for _, d := range Differences(is, want) {
+		if slices.Contains(restartFields, d.Field) {
+			fields = append(fields, d.Field)
+		}
+	}
+	return fields
+}
+
+// Clone returns a deep copy of v.
+func (v *VM) Clone() *VM {
+	c := *v
+	c.Disks, c.RestartOn = slices.Clone(c.Disks), slices.Clone(c.RestartOn)
+	for i, d := range c.Disks {
+		if d.Ceph != nil {
+			c.Disks[i].Ceph = new(*d.Ceph)
+		}
+	}
+	if c.Migration != nil {
+		c.Migration = new(*c.Migration)
+	}
+	return &c
+}
+
+func (v *VM) validateFields(report reportFunc) {
+	checkName(v.Name, vmName, "name", "a virtual machine", report)
+	if v.ID != "" && !isUUID(v.ID) {
+		report("id", "%q must be a lowercase UUID", v.ID)
+	}
+	if v.CPUs < 1 || v.CPUs > 255 {
+		report("cpus", "must be from 1 to 255")
+	}
+	if v.MemoryMiB < 32 || v.MemoryMiB > 1<<24 {
+		report("memory_mib", "must be from 32 to %d", 1<<24)
+	}
+	if m := v.Model(); !vmName.matches(m) || m == "max" || m == "maximum" || strings.HasPrefix(m, "host") {
+		report("cpu_model", "%q must be a named model such as %s or EPYC-Rome, so that the guest can migrate", m, DefaultCPUModel)
+	}
+	if v.Bridge != "" {
+		checkName(v.Bridge, bridgeName, "bridge", "a network interface", report)
+	}
+	if mac, err := net.ParseMAC(v.MAC); v.MAC != "" && (err != nil || len(mac) != 6 || mac[0]&1 != 0 || mac[0] == 0xfe) {
+		report("mac", "%q must be a unicast MAC address that does not begin with fe, such as 52:54:00:12:34:56", v.MAC)
+	} else if v.MAC != "" && v.Bridge == "" {
+		report("mac", "requires bridge")
+	}
+	for _, p := range [][2]string{{"directory", v.Directory}, {"user_data_file", v.UserDataFile}, {"network_data_file", v.NetworkDataFile}} {
+		if p[1] != "" {
+			checkPath(p[1], func(_, format string, args ...any) { report(p[0], format, args...) })
+		}
+	}
+	if v.ShutdownTimeout != "" {
+		checkDuration(v.ShutdownTimeout, maxShutdownTimeout, "shutdown_timeout", report)
+	}
+	if v.MigrationTimeout != "" {
+		checkDuration(v.MigrationTimeout, maxMigrationTimeout, "migration_timeout", report)
+	}
+	if len(v.Disks) == 0 || len(v.Disks) > maxVMDisks {
+		report("disks", "must have from 1 to %d entries", maxVMDisks)
+	}
+	for i := range v.Disks {
+		v.Disks[i].validateFields(v.Disks[:i], func(field, format string, args ...any) {
+			report("disks", "disk %d: %s: %s", i+1, field, fmt.Sprintf(format, args...))
+		})
+	}
+	if v.Migration != nil {
+		v.Migration.validateFields(report)
+	}
+}
+
+func (d *VMDisk) validateFields(earlier []VMDisk, report reportFunc) {
+	checkName(d.Name, vmDiskName, "name", "a disk", report)
+	if d.SizeMiB < 1 || d.SizeMiB > 1<<26 {
+		report("size_mib", "must be from 1 to %d", 1<<26)
+	}
+	if d.URL != "" || d.SHA256 != "" {
+		checkDownload(d.URL, d.SHA256, report)
+	}
+	c := d.Ceph
+	for _, o := range earlier {
+		if o.Name == d.Name {
+			report("name", "%q is used twice", d.Name)
+		} else if c != nil && o.Ceph != nil && o.Ceph.Pool == c.Pool && o.Ceph.Image == c.Image {
+			report("ceph.image", "disk %s already uses this image", o.Name)
+		}
+	}
+	if c == nil {
+		return
+	}
+	checkName(c.Pool, cephName, "ceph.pool", "a pool", report)
+	checkName(c.Image, cephName, "ceph.image", "an image", report)
+	checkName(c.User, cephName, "ceph.user", "a Ceph user", report)
+	if !isCleanAbsolute(c.KeyFile) || strings.ContainsAny(c.KeyFile, `:\`) {
+		report("ceph.key_file", "must be a clean absolute path without colons or backslashes")
+	}
+}
+
+// texts returns the fields of v that have no length limit.
+func (v *VM) texts() []string {
+	all := []string{v.Directory, v.UserDataFile, v.NetworkDataFile}
+	for _, d := range v.Disks {
+		if all = append(all, d.Name, d.URL, d.SHA256); d.Ceph != nil {
+			all = append(all, d.Ceph.Pool, d.Ceph.Image, d.Ceph.User, d.Ceph.KeyFile)
+		}
+	}
+	return all
+}

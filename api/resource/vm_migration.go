@@ -1,0 +1,162 @@
+package resource
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+)
+
+// MigrationPort is the TCP port on which a destination listens while it expects a guest.
+const MigrationPort = 7444
+
+// A Migration tells one end of a live migration what to do. Both ends must declare the same
+// guest, except for its directory, bridge and files. Package domain/migration has the rules.
+type Migration struct {
+	// Attempt is never reused. A failed attempt cannot be resumed.
+	Attempt string          `json:"attempt"`
+	Role    MigrationRole   `json:"role"`
+	Action  MigrationAction `json:"action"`
+	// Peer is the ID of the node at the other end, which must present its node certificate.
+	Peer string `json:"peer"`
+	// Address is the destination's IP address. Only the source needs it.
+	Address string `json:"address,omitempty"`
+}
+
+// A MigrationRole is one end of a migration.
+type MigrationRole string
+
+const (
+	MigrationSource      MigrationRole = "source"
+	MigrationDestination MigrationRole = "destination"
+)
+
+// A MigrationAction is the control plane's current instruction for an attempt.
+type MigrationAction string
+
+const (
+	// MigrationStart makes the destination prepare, and the source send. The source must get it
+	// only after the destination has reported MigrationPrepared.
+	MigrationStart MigrationAction = "start"
+	// MigrationCancel ends the attempt, unless it is too late: the source has given the guest
+	// up, or the destination has accepted it.
+	MigrationCancel MigrationAction = "cancel"
+	// MigrationFinish passes on what the other end has reported. It tells the destination that
+	// the source has released the guest, and the source that the destination has accepted it.
+	MigrationFinish MigrationAction = "finish"
+	// MigrationRecover tells a node that the other end cannot run the guest, because it is fenced
+	// or, as the destination, has reported MigrationFailed. The node ends the attempt, and boots
+	// the guest if it does not have it and the disks have survived.
+	MigrationRecover MigrationAction = "recover"
+)
+
+// A MigrationStep is how far one end has come.
+type MigrationStep string
+
+const (
+	MigrationPrepared MigrationStep = "prepared" // destination: can run the guest, and listens
+	MigrationCopying  MigrationStep = "copying"  // the guest still belongs to the source
+	MigrationArrived  MigrationStep = "arrived"  // destination: has a complete, paused copy
+	MigrationGivenUp  MigrationStep = "given_up" // source: will not run the guest again
+	MigrationReleased MigrationStep = "released" // source: has also read its copy back as gone
+	MigrationDone     MigrationStep = "done"     // the destination has accepted the guest
+	// MigrationFailed is a promise. The source will never release the guest in this attempt, and
+	// the destination will never accept it.
+	MigrationFailed MigrationStep = "failed"
+)
+
+// IsFinal reports whether the attempt is over at this end.
+func (s MigrationStep) IsFinal() bool { return s == MigrationDone || s == MigrationFailed }
+
+// A GuestState is the state of a virtual machine on one node.
+type GuestState string
+
+const (
+	GuestRunning GuestState = "running"
+	GuestPaused  GuestState = "paused"
+	GuestStopped GuestState = "stopped" // includes a guest that has left or not yet arrived
+	GuestUnknown GuestState = "unknown" // libvirt does not answer
+)
+
+// A GuestStatus is the agent's report on a placement's virtual machine.
+type GuestStatus struct {
+	State GuestState `json:"state"`
+	// The other fields describe the placement's latest attempt, even if it is no longer declared.
+	Attempt string        `json:"attempt,omitempty"`
+	Role    MigrationRole `json:"role,omitempty"`
+	Peer    string        `json:"peer,omitempty"`
+	Step    MigrationStep `json:"step,omitempty"`
+	Error   string        `json:"error,omitempty"` // why it failed, in at most 250 bytes
+	// The source reports how much memory and disk data it has copied, and how long the guest was
+	// paused. TotalMiB grows while the guest writes.
+	CopiedMiB   int64 `json:"copied_mib,omitempty"`
+	TotalMiB    int64 `json:"total_mib,omitempty"`
+	PauseMillis int64 `json:"pause_millis,omitempty"`
+}
+
+// A Hypervisor describes which guests a node can run.
+type Hypervisor struct {
+	Accelerator string   `json:"accelerator"` // kvm, or qemu for emulation
+	QEMU        string   `json:"qemu"`        // version
+	CPUVendor   string   `json:"cpu_vendor,omitempty"`
+	CPUModels   []string `json:"cpu_models,omitempty"` // those whose features the node has
+	Bridges     []string `json:"bridges,omitempty"`
+	// Machine is the machine type of the guests that it boots, and Machines those that it accepts.
+	Machine  string   `json:"machine"`
+	Machines []string `json:"machines,omitempty"`
+}
+
+// Blocker returns why h cannot run v, or "". If from is not nil, the guest is to migrate from
+// there. h is nil for a node without libvirt.
+func (h *Hypervisor) Blocker(v *VM, from *Hypervisor) string {
+	switch {
+	case h == nil:
+		return "it has no working libvirt with QEMU"
+	case !slices.Contains(h.CPUModels, v.Model()):
+		return "its CPU lacks features of the model " + v.Model()
+	case v.Bridge != "" && !slices.Contains(h.Bridges, v.Bridge):
+		return "it has no bridge " + v.Bridge
+	case from == nil:
+	case h.Accelerator != from.Accelerator:
+		return fmt.Sprintf("it runs guests with %s, and the source with %s", h.Accelerator, from.Accelerator)
+	case h.Accelerator == "kvm" && h.CPUVendor != from.CPUVendor:
+		return fmt.Sprintf("its CPU is from %s, and the source's from %s", h.CPUVendor, from.CPUVendor)
+	case !slices.Contains(h.Machines, from.Machine):
+		return fmt.Sprintf("its QEMU %s lacks the machine type %s", h.QEMU, from.Machine)
+	}
+	return ""
+}
+
+// String returns the FieldMigration of m, which may be nil.
+func (m *Migration) String() string {
+	if m == nil {
+		return ""
+	}
+	return fmt.Sprintf("%s attempt %s as %s", m.Action, m.Attempt, m.Role)
+}
+
+// checkNoMigration rejects instructions that only the control plane may give.
+func (d *Declaration) checkNoMigration() (errs []error) {
+	for i := range d.Resources {
+		if v := d.Resources[i].VM; v != nil && v.Migration != nil {
+			errs = append(errs, fmt.Errorf("%s: vm.migration: only the control plane sets it; use a module with moves: live", d.describePosition(i)))
+		}
+	}
+	return errs
+}
+
+var attemptName = namePattern{letters + digits, "_.-", 1, 64}
+
+func (m *Migration) validateFields(report reportFunc) {
+	if !attemptName.matches(m.Attempt) || m.Peer == "" || len(m.Peer) > 64 {
+		report("migration", "needs an attempt and a peer of at most 64 letters, digits and dashes")
+	}
+	if m.Role != MigrationSource && m.Role != MigrationDestination {
+		report("migration", "role must be source or destination, not %q", m.Role)
+	}
+	if !slices.Contains([]MigrationAction{MigrationStart, MigrationCancel, MigrationFinish, MigrationRecover}, m.Action) {
+		report("migration", "action must be start, cancel, finish or recover, not %q", m.Action)
+	}
+	if _, err := netip.ParseAddr(m.Address); err != nil && (m.Address != "" || m.Role == MigrationSource && m.Action == MigrationStart) {
+		report("migration", "address %q is not an IP address", m.Address)
+	}
+}

@@ -1,0 +1,87 @@
+package resource
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+const sampleVM = `{"resources":[{"vm":{"name":"web","cpus":2,"memory_mib":512,"bridge":"br0","disks":[{"name":"root","size_mib":64}]}}]}`
+
+func parseVM(t *testing.T, replacements ...string) Declaration {
+	t.Helper()
+	d, err := Parse("d", []byte(strings.NewReplacer(replacements...).Replace(sampleVM)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+func TestInvalidVM(t *testing.T) {
+	const ceph = `"ceph":{"pool":"rbd","image":"a","user":"rbd","key_file":"/key"}`
+	for _, c := range []struct{ old, new, want string }{
+		{`"web"`, `"../web"`, "vm.name"},
+		{`"cpus":2`, `"cpus":0`, "vm.cpus"},
+		{`"cpus":2`, `"cpus":2,"id":"1"`, "vm.id"},
+		{`"cpus":2`, `"cpus":2,"cpu_model":"host-passthrough"`, "so that the guest can migrate"},
+		{`"cpus":2`, `"cpus":2,"mac":"01:00:5e:00:00:01"`, "unicast"},
+		{`"cpus":2`, `"cpus":2,"directory":"/var/lib/muster-host"`, "vm.directory"},
+		{`"cpus":2`, `"cpus":2,"shutdown_timeout":"1h"`, "vm.shutdown_timeout"},
+		{`"cpus":2`, `"cpus":2,"migration":{"attempt":"a","role":"source","action":"cancel","peer":"n"}`, "only the control plane"},
+		{`{"name":"root","size_mib":64}`, ``, "from 1 to 16"},
+		{`64}`, `64},{"name":"root","size_mib":1}`, "used twice"},
+		{`64}`, `64,"url":"https://example.net/a"}`, "disk 1: sha256"},
+		{`64}`, `64,` + ceph + `},{"name":"b","size_mib":1,` + ceph + `}`, "already uses this image"},
+		{`64}`, `64,` + strings.Replace(ceph, `"a"`, `"a:key=x"`, 1) + `}`, "ceph.image"},
+		{`]}}`, `]},"adopt":true}`, "cannot be adopted"},
+	} {
+		if _, err := Parse("d", []byte(strings.Replace(sampleVM, c.old, c.new, 1))); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: got %v, want %q", c.new, err, c.want)
+		}
+	}
+}
+
+// Existing guests would be restarted with another address if these changed.
+func TestVMIdentityIsStable(t *testing.T) {
+	d := parseVM(t)
+	if got := d.Resources[0].VM.UUID() + " " + d.Resources[0].VM.MACAddress(); got != "4816eeb0-b99b-8457-bd8a-bdc4d9d881ff 52:6f:02:3b:e4:da" {
+		t.Errorf("got %s", got)
+	}
+	if got := fmt.Sprint(d.Unsupported(12), d.Unsupported(13)); got != "[vm:web] []" {
+		t.Errorf("unsupported: %s", got)
+	}
+}
+
+func TestVMRestartFields(t *testing.T) {
+	was := parseVM(t).Resources[0].VM.Definition()
+	now := parseVM(t, `512`, `1024,"shutdown_timeout":"5s"`).Resources[0].VM.Definition()
+	if got := fmt.Sprint(VMRestartFields(was, now)); got != "[memory_mib]" {
+		t.Errorf("got %s", got)
+	}
+}
+
+func TestVMImageURLIsRedacted(t *testing.T) {
+	d := parseVM(t, `64}`, `64,"url":"https://u:planted@example.net/a","sha256":"`+strings.Repeat("a", 64)+`"}`)
+	if shown := string(mustJSON(t, d.Redacted(AsHidden))); strings.Contains(shown, "planted") || !d.Resources[0].HasURLUser() {
+		t.Errorf("shown as %s, and kept as %s", shown, d.Resources[0].VM.Disks[0].URL)
+	}
+}
+
+func TestHypervisorBlocker(t *testing.T) {
+	v := parseVM(t).Resources[0].VM
+	from := Hypervisor{Accelerator: "kvm", CPUVendor: "Intel", CPUModels: []string{"Westmere"}, Bridges: []string{"br0"}, Machine: "pc-9", Machines: []string{"pc-8", "pc-9"}}
+	for want, change := range map[string]func(*Hypervisor){
+		"":                  func(*Hypervisor) {},
+		"model Westmere":    func(h *Hypervisor) { h.CPUModels = []string{"Nehalem"} },
+		"no bridge br0":     func(h *Hypervisor) { h.Bridges = nil },
+		"with qemu":         func(h *Hypervisor) { h.Accelerator = "qemu" },
+		"from AMD":          func(h *Hypervisor) { h.CPUVendor = "AMD" },
+		"machine type pc-9": func(h *Hypervisor) { h.Machines = h.Machines[:1] },
+	} {
+		to := from
+		change(&to)
+		if got := to.Blocker(v, &from); !strings.Contains(got, want) || (got == "") != (want == "") {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
