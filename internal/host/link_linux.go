@@ -67,6 +67,8 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	defer l.startQuorum()()
 	e.linuxMachine().DiskKeys = diskKeys{l.quorum}
 	defer l.monitor.run(ctx)()
+	// sysfs sends no events, but a container's substitute for it does.
+	l.disks.start(ctx, e.linuxMachine(), func() { notify(l.monitor.updates) }, e.linuxMachine().Dev, "/sys/block")
 	defer func() { l.disconnect(); l.keyClient.Close() }()
 	l.logs = logstream.NewServer(ctx, linux.LogSources)
 	defer l.logs.Close()
@@ -138,6 +140,7 @@ type link struct {
 	// describedDisks records which declared disks were present at describedAt, when the
 	// inventory was last sent. A change is reported immediately.
 	describedDisks string
+	disks          diskWatcher
 	monitor        *monitor
 	logs           *logstream.Server
 	meter          linux.LoadMeter

@@ -37,6 +37,9 @@ func (l *link) Mirror() error {
 }
 
 func (l *link) describeIfDue() error {
+	if l.disks.changed.Swap(false) {
+		l.describedAt = 0
+	}
 	up := l.Moment().Up
 	disks := l.monitor.lastDiskPresence()
 	if l.describedAt != 0 && up-l.describedAt < describeInterval && disks == l.describedDisks {

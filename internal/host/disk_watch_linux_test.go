@@ -1,0 +1,36 @@
+package host
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"muster.internal/internal/host/linux"
+)
+
+func TestHotPluggedDiskIsNoticed(t *testing.T) {
+	t.Parallel()
+	sys := t.TempDir()
+	block, outside := filepath.Join(sys, "block"), filepath.Join(sys, "sdb")
+	if err := errors.Join(os.Mkdir(block, 0o755), os.MkdirAll(outside+"/device", 0o755), os.WriteFile(outside+"/size", []byte("2048"), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	var w diskWatcher
+	woken := make(chan struct{}, 1)
+	w.start(t.Context(), &linux.Machine{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) }, block)
+	for _, move := range [][2]string{{outside, block + "/sdb"}, {block + "/sdb", outside}} {
+		if err := os.Rename(move[0], move[1]); err != nil {
+			t.Fatal(err)
+		}
+		select {
+		case <-woken:
+		case <-time.After(storagePollInterval - 10*time.Second):
+			t.Fatalf("the move to %s was left to the next poll", move[1])
+		}
+		if !w.changed.Swap(false) {
+			t.Errorf("no inventory is due after the move to %s", move[1])
+		}
+	}
+}
