@@ -2,34 +2,33 @@ package api
 
 import (
 	"context"
-	"fmt"
 	"strings"
 	"time"
 )
 
-// GrantService manages the access of nodes to external databases (providers). A grant
-// is one node's own database credential, so revoking it at the provider locks out even
-// a node that is unreachable.
+// GrantService manages the access of nodes to databases, message brokers and object stores
+// (providers). A grant is one node's own credential, so revoking it at the provider locks
+// out even a node that is unreachable.
 type GrantService interface {
-	// AddProvider stores an external database and the credential used to create
-	// per-node credentials (grants) in it.
+	// AddProvider stores a provider and the credential used to create per-node credentials
+	// (grants) there, after checking that the credential has the necessary privileges.
 	AddProvider(ctx context.Context, n AddProviderRequest) (Provider, error)
-	// Providers returns the external databases at which nodes can be granted access,
+	// Providers returns the services at which nodes can be granted access,
 	// without their credentials.
 	Providers(ctx context.Context) ([]Provider, error)
 	// SetProviderRoles replaces the roles that nodes may be granted at a provider. Live
 	// grants of other roles stay until they are revoked.
 	SetProviderRoles(ctx context.Context, name string, r ProviderRoles) (Provider, error)
-	// RemoveProvider deletes a database provider. It fails while nodes have unrevoked
+	// RemoveProvider deletes a provider. It fails while nodes have unrevoked
 	// credentials (grants) there.
 	RemoveProvider(ctx context.Context, name string) error
-	// GrantNode creates a database credential for a node. It is delivered with the
+	// GrantNode creates a credential for a node. It is delivered with the
 	// node's declaration, for use in secret file templates.
 	GrantNode(ctx context.Context, nodeID string, n CreateGrantRequest) (Grant, error)
 	// NodeGrants returns a node's current and past credentials (grants), starting with
 	// the two built-in ones: its agent key and its connection to the control plane.
 	NodeGrants(ctx context.Context, nodeID string) ([]Grant, error)
-	// RevokeGrant starts revoking a node's database credential. The credential stops
+	// RevokeGrant starts revoking a node's credential. The credential stops
 	// working once the grant's state is GrantRevoked. It does not wait for the disruption
 	// budget, so confirm must name each module that uses the credential on the node.
 	RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (Grant, error)
@@ -40,6 +39,8 @@ type ProviderKind string
 
 const (
 	ProviderPostgreSQL ProviderKind = "postgresql"
+	ProviderRabbitMQ   ProviderKind = "rabbitmq"
+	ProviderS3         ProviderKind = "s3" // a store that also implements the IAM API
 	// ProviderAPIKey and ProviderLink are built in: they stand for the node's agent key
 	// and its connection to the control plane. Their grants start and end with the
 	// node's registration.
@@ -47,29 +48,48 @@ const (
 	ProviderLink   ProviderKind = "link"
 )
 
-// A Provider is an external database in which muster creates per-node credentials
+// ProviderKinds lists the kinds of provider that can be added.
+var ProviderKinds = []ProviderKind{ProviderPostgreSQL, ProviderRabbitMQ, ProviderS3}
+
+// URLForm returns the form of a provider's URL, or "" if no provider of this kind can be added.
+func (k ProviderKind) URLForm() string {
+	switch k {
+	case ProviderPostgreSQL:
+		return "postgres://USER:PASSWORD@HOST:PORT/DATABASE"
+	case ProviderRabbitMQ:
+		return "https://USER:PASSWORD@HOST:MANAGEMENT_PORT/VHOST"
+	case ProviderS3:
+		return "https://ACCESS_KEY:SECRET_KEY@HOST:PORT/BUCKET"
+	}
+	return ""
+}
+
+// A Provider is an external service in which muster creates per-node credentials
 // (grants).
 type Provider struct {
 	Name    string       `json:"name"`
 	Kind    ProviderKind `json:"kind"`
-	Address string       `json:"address"`         // host:port/database, without the credential
+	Address string       `json:"address"`         // the servers and the database, virtual host or bucket
 	Roles   []string     `json:"roles,omitempty"` // the roles that nodes may be granted
 	AddedAt time.Time    `json:"added_at"`
 	AddedBy string       `json:"added_by"`
 }
 
-// An AddProviderRequest describes a new provider. URL has the form
-// postgres://user:password@host:port/database, and its user must be allowed to create
-// roles.
+// An AddProviderRequest describes a new provider. URL has the form that Kind.URLForm
+// returns, and its user must be allowed to create accounts.
 type AddProviderRequest struct {
 	Name  string       `json:"name"`
 	Kind  ProviderKind `json:"kind"`
 	URL   string       `json:"url"`
 	Roles []string     `json:"roles,omitempty"` // see ProviderRoles
+	// Replace changes the URL of an existing provider, such as after its password or its
+	// servers changed. Its grants stay, and so do its roles if Roles is empty.
+	Replace bool `json:"replace,omitempty"`
 }
 
-// ProviderRoles lists the existing database roles that nodes may be granted. All others are
-// refused, because a provider's credential can often grant far more than is intended.
+// ProviderRoles lists the existing roles that nodes may be granted: PostgreSQL roles, RabbitMQ
+// users whose permissions are copied, or IAM groups. All others are refused, because a
+// provider's credential can often grant far more than is intended.
 type ProviderRoles struct {
 	Roles []string `json:"roles"`
 }
@@ -89,7 +109,7 @@ func (r ProviderRoles) Validate() error {
 	return nil
 }
 
-// GrantState is the lifecycle state of a node's database credential.
+// GrantState is the lifecycle state of a node's credential.
 type GrantState string
 
 const (
@@ -119,7 +139,10 @@ type Grant struct {
 	RetryAt  *time.Time `json:"retry_at,omitempty"`
 }
 
-// A CreateGrantRequest names the database provider and the role whose privileges the
+// RevocationGrace is how long a revocation may take, if no attempt fails, until it is overdue.
+const RevocationGrace = 30 * time.Second
+
+// A CreateGrantRequest names the provider and the role whose privileges the
 // node inherits.
 type CreateGrantRequest struct {
 	Provider string `json:"provider"`
@@ -136,12 +159,11 @@ func (n AddProviderRequest) Validate() error {
 	switch {
 	case !isProviderName(n.Name):
 		return Invalid("name", "invalid provider name %.40q: use at most 31 lowercase letters, digits and underscores, starting with a letter", n.Name)
-	case n.Kind != ProviderPostgreSQL:
-		return Invalid("kind", "unsupported provider kind %.40q: must be postgresql", n.Kind)
+	case n.Kind.URLForm() == "":
+		return Invalid("kind", "unsupported provider kind %.40q: must be postgresql, rabbitmq or s3", n.Kind)
 	}
 	return ProviderRoles{n.Roles}.Validate()
 }
 
-// GrantValue returns the template variable for one part of a database credential: user,
-// password, host, port or database.
-func GrantValue(provider, part string) string { return fmt.Sprintf("grant_%s_%s", provider, part) }
+// GrantValue returns the template variable for one part of a credential, such as password.
+func GrantValue(provider, part string) string { return "grant_" + provider + "_" + part }

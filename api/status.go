@@ -149,6 +149,7 @@ const (
 	AttentionDisksLocked        AttentionKind = "disks_locked"
 	AttentionQuorumAtRisk       AttentionKind = "quorum_at_risk"
 	AttentionQuorumWaiting      AttentionKind = "quorum_waiting"
+	AttentionRevocationOverdue  AttentionKind = "revocation_overdue"
 	AttentionRolloutHalted      AttentionKind = "rollout_halted"
 	AttentionBooterDown         AttentionKind = "booter_down"
 	AttentionNodeDisconnected   AttentionKind = "node_disconnected"
@@ -176,7 +177,7 @@ const (
 
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
-	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting,
+	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionErasureFailed, AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
@@ -188,7 +189,7 @@ var AttentionKinds = []AttentionKind{
 func (k AttentionKind) Severity() Severity {
 	switch k {
 	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDisksLocked, AttentionQuorumAtRisk,
-		AttentionRolloutHalted, AttentionBooterDown:
+		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting:
 		return SeverityInfo

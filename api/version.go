@@ -44,5 +44,5 @@ var Build = "unknown"
 //	   reload_on; further container settings
 //	11 erasure of disks
 //	12 the trust quorum; encrypted data disks
-//	13 module commands; virtual machines; disk health
+//	13 module commands; virtual machines; disk health; the variables of RabbitMQ and S3 grants
 const Capability = 13

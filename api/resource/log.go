@@ -3,7 +3,6 @@ package resource
 import (
 	"maps"
 	"slices"
-	"strings"
 )
 
 // HasLog reports whether r is a service or container with a valid name. Such a name is
@@ -13,12 +12,12 @@ func (r Ref) HasLog() bool {
 }
 
 // SecretTexts returns the texts in a delivered declaration that must not be shown: the
-// contents of secret files, and the values that they use. Of a database credential, only
-// the password is secret.
+// contents of secret files, and the values that they use. Of a grant, only the parts that
+// have its password or secret key are secret.
 func (d *Declaration) SecretTexts() (texts []string) {
 	secret := d.secretValues()
 	for _, name := range slices.Sorted(maps.Keys(d.Values)) {
-		if isGrantValue(name) && strings.HasSuffix(name, "_password") || !isGrantValue(name) && slices.Contains(secret, name) {
+		if _, part := splitGrantValue(name); slices.Contains(secretGrantParts, part) || part == "" && slices.Contains(secret, name) {
 			texts = append(texts, d.Values[name])
 		}
 	}

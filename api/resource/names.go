@@ -83,11 +83,30 @@ func isHash(text string) bool {
 	return is && len(sum) == 64 && consistsOf(sum, hexDigits)
 }
 
-// isGrantValue reports whether name refers to a field of a database credential (grant),
-// which the control plane fills in on delivery.
+// The parts of a credential (grant) that templates can use. None ends in another, so a
+// variable's name splits in only one way.
+var (
+	grantParts = []string{"user", "password", "host", "port", "database"}
+	// newerGrantParts need agent capability 13.
+	newerGrantParts  = []string{"hosts", "vhost", "url", "access_key", "secret_key", "endpoint", "region", "bucket"}
+	secretGrantParts = []string{"password", "url", "secret_key"}
+)
+
+// splitGrantValue splits grant_PROVIDER_PART. It returns empty strings for other names.
+func splitGrantValue(name string) (provider, part string) {
+	if rest, is := strings.CutPrefix(name, "grant_"); is {
+		for _, part := range slices.Concat(grantParts, newerGrantParts) {
+			if provider, is := strings.CutSuffix(rest, "_"+part); is && providerName.matches(provider) {
+				return provider, part
+			}
+		}
+	}
+	return "", ""
+}
+
+// isGrantValue reports whether name refers to a part of a credential (grant), which the
+// control plane fills in on delivery.
 func isGrantValue(name string) bool {
-	rest, is := strings.CutPrefix(name, "grant_")
-	at := strings.LastIndexByte(rest, '_')
-	return is && at >= 0 && providerName.matches(rest[:at]) &&
-		slices.Contains([]string{"user", "password", "host", "port", "database"}, rest[at+1:])
+	_, part := splitGrantValue(name)
+	return part != ""
 }

@@ -25,7 +25,7 @@ func TestNamePatterns(t *testing.T) {
 		{`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`, 36, isUUID, "0 a - -01ef -01EF 0123abcd 0123456789ab 00112233-4455-4677-8899-aabbccddeeff"},
 		{`^[a-z][a-z0-9_.]*$`, 64, valueName.matches, "a 0 _ . A"},
 		{`^sha256:[0-9a-f]{64}$`, MaxBytes, isHash, "sha256: 0 a F " + strings.Repeat("0a", 32) + " " + strings.Repeat("f", 31)},
-		{`^grant_[a-z][a-z0-9_]*_(user|password|host|port|database)$`, MaxBytes, isGrantValue, "grant_ a 0 _ _user _password _host _port _database user . A"},
+		{`^grant_[a-z][a-z0-9_]*_(user|password|host|port|database|hosts|vhost|url|access_key|secret_key|endpoint|region|bucket)$`, MaxBytes, isGrantValue, "grant_ a 0 _ _user _password _host _port _database _secret _key _url user . A"},
 	} {
 		expression := regexp.MustCompile(c.expression)
 		fits := 0

@@ -294,6 +294,9 @@ func (d *Declaration) LocalOnly() []Ref {
 
 // requiredCapability returns the lowest agent capability that supports every field that r uses.
 func (r *Resource) requiredCapability() int {
+	if r.usesNewerGrantPart() {
+		return 13
+	}
 	if r.Disk != nil && r.Disk.Encrypted {
 		return 12
 	}

@@ -54,11 +54,11 @@ func checkTemplate(template string, values map[string]string) error {
 	})
 }
 
-// UsesGrant reports whether f's template refers to the node's database credential at a
-// provider.
+// UsesGrant reports whether f's template refers to the node's credential at a provider.
 func (f *File) UsesGrant(provider string) (uses bool) {
 	_ = eachTag(f.Template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
-		uses = uses || isGrantValue(name) && name[:strings.LastIndexByte(name, '_')] == "grant_"+provider
+		p, part := splitGrantValue(name)
+		uses = uses || part != "" && p == provider
 		return nil
 	})
 	return uses
@@ -67,6 +67,19 @@ func (f *File) UsesGrant(provider string) (uses bool) {
 func usesGrant(template string) (uses bool) {
 	_ = eachTag(template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
 		uses = uses || isGrantValue(name)
+		return nil
+	})
+	return uses
+}
+
+// usesNewerGrantPart reports whether r's template uses one of newerGrantParts.
+func (r *Resource) usesNewerGrantPart() (uses bool) {
+	if r.File == nil || !strings.Contains(r.File.Template, "grant_") {
+		return false
+	}
+	_ = eachTag(r.File.Template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
+		_, part := splitGrantValue(name)
+		uses = uses || slices.Contains(newerGrantParts, part)
 		return nil
 	})
 	return uses

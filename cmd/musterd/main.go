@@ -147,6 +147,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.StringVar(&cfg.SSO.GroupsClaim, "oidc-groups-claim", sso.DefaultGroupsClaim, "claim that lists a person's groups")
 	own.StringVar(&cfg.SSO.CAFile, "oidc-ca", "", "PEM file with the CA of the provider's certificate (default: the system roots)")
 	own.Func("bmc-allow", "loopback, link-local or metadata `network` (CIDR) in which BMCs may be; may be repeated", appendNetwork(&cfg.BMCAllow))
+	own.Func("provider-allow", "loopback, link-local or metadata `network` (CIDR) in which RabbitMQ and S3 providers may be; may be repeated", appendNetwork(&cfg.ProviderAllow))
 	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", appendNetwork(&cfg.WebhookAllow))
 	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated", appendNetwork(&cfg.ProxyFrom))
 	own.Func("audit-retention", fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", control.DefaultAuditRetention/day), setDays(&cfg.AuditRetention))

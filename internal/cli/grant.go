@@ -12,55 +12,92 @@ import (
 )
 
 func (a *app) providerCmd() *cobra.Command {
-	return groupCmd("provider", "Manage databases that issue per-node credentials",
-		`A provider is a service that issues a separate credential to each node, so that a
-lost node's access can be revoked even if the node is unreachable. Only PostgreSQL is
-supported: each node gets a login role that is a member of a role you have created.
-Use "muster node grant" to create one.`,
+	return groupCmd("provider", "Manage the services that issue per-node credentials",
+		`A provider is a PostgreSQL server, a RabbitMQ broker or an S3-compatible store at which
+each node gets its own account, so that a lost node's access can be revoked even if the
+node is unreachable. Use "muster node grant" to create one.`,
 		a.providerAdd(), a.providerLs(), a.providerSetRoles(), a.providerRm())
 }
 
 func (a *app) providerAdd() *cobra.Command {
-	var roles []string
+	var n api.AddProviderRequest
 	c := &cobra.Command{
 		Use:   "add NAME",
-		Short: "Add a PostgreSQL server that issues per-node credentials",
-		Long: `Add a PostgreSQL provider. The command prompts for the URL, because it contains a
-password:
+		Short: "Add a database, message broker or object store that issues per-node credentials",
+		Long: `Add a provider. The command prompts for the URL, because it contains a password, and
+checks that its user has the necessary privileges. Name the existing roles that nodes may
+be granted with --role; all others are refused. NAME is used in templates and may contain
+lowercase letters, digits and underscores.
 
-  postgres://USER:PASSWORD@HOST:PORT/DATABASE
+postgresql  postgres://USER:PASSWORD@HOST:PORT[,HOST:PORT...]/DATABASE
+  List every standby. USER needs CREATEROLE, pg_signal_backend, and membership WITH
+  ADMIN OPTION in the roles.
 
-USER needs CREATEROLE, pg_signal_backend, and membership WITH ADMIN OPTION in the
-roles that nodes will be granted. Name those with --role; all others are refused. NAME
-is used in templates and may contain lowercase letters, digits and underscores.`,
+rabbitmq  https://USER:PASSWORD@HOST:MANAGEMENT_PORT/VHOST[?nodes=amqps://HOST:PORT]
+  USER needs the tag administrator. A role is a user whose permissions are copied.
+
+s3  https://ACCESS_KEY:SECRET_KEY@HOST:PORT/BUCKET[?region=REGION&iam=https://HOST]
+  The store must implement the IAM API. A role is a group.
+
+Percent-encode special characters: %40 for @, %2F for /. For rabbitmq and s3, loopback,
+link-local and cloud metadata addresses are refused unless musterd runs with
+--provider-allow.`,
 		Example: `  muster provider add app --role app_readwrite
-  muster provider add app --role app_readwrite --role app_readonly < url-file`,
+  muster provider add jobs --kind rabbitmq --role worker < url-file
+  muster provider add app --replace`,
 		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			u, err := a.promptSecret(c.Context(), "URL for "+args[0]+" (hidden): ")
-			if err != nil {
+			n.Name = args[0]
+			if err := completeProviderRequest(c, f, &n); err != nil {
+				return err
+			}
+			var err error
+			if n.URL, err = a.promptSecret(c.Context(), "URL for "+args[0]+" (hidden): "); err != nil {
 				return fmt.Errorf("cannot read URL: %w", err)
 			}
-			p, err := f.AddProvider(c.Context(), api.AddProviderRequest{Name: args[0], Kind: api.ProviderPostgreSQL, URL: u, Roles: roles})
+			p, err := f.AddProvider(c.Context(), n)
 			if err != nil {
 				return err
 			}
 			return a.printResult(p, func(w io.Writer) {
-				fmt.Fprintf(w, "provider %s (%s) added\n", sanitize(p.Name), sanitize(p.Address))
+				verb := "added"
+				if n.Replace {
+					verb = "replaced"
+				}
+				fmt.Fprintf(w, "provider %s (%s) %s\n", sanitize(p.Name), sanitize(p.Address), verb)
 				if len(p.Roles) == 0 {
 					a.warn(a.stderr, "it offers no role yet: muster provider set-roles %s ROLE", sanitize(p.Name))
 				}
 			})
 		}),
 	}
-	c.Flags().StringArrayVar(&roles, "role", nil, "a database role that nodes may be granted (repeatable)")
+	c.Flags().StringVar((*string)(&n.Kind), "kind", string(api.ProviderPostgreSQL), "postgresql, rabbitmq or s3")
+	c.Flags().StringArrayVar(&n.Roles, "role", nil, "a role that nodes may be granted (repeatable)")
+	c.Flags().BoolVar(&n.Replace, "replace", false, "change the URL of an existing provider, and keep its grants")
 	return c
+}
+
+// completeProviderRequest gives a replacement the provider's kind, and validates n before the
+// operator types a URL.
+func completeProviderRequest(c *cobra.Command, f fleet, n *api.AddProviderRequest) error {
+	if n.Replace && !c.Flags().Changed("kind") {
+		all, err := f.Providers(c.Context())
+		if err != nil {
+			return err
+		}
+		for _, p := range all {
+			if p.Name == n.Name {
+				n.Kind = p.Kind
+			}
+		}
+	}
+	return n.Validate()
 }
 
 func (a *app) providerSetRoles() *cobra.Command {
 	return &cobra.Command{
 		Use:   "set-roles NAME [ROLE...]",
-		Short: "Set the database roles that nodes may be granted at a provider",
+		Short: "Set the roles that nodes may be granted at a provider",
 		Long: `Replace the list of roles that nodes may be granted at a provider. Without roles, the
 list becomes empty. Live grants of other roles stay; end them with "muster node revoke".`,
 		Example: `  muster provider set-roles app app_readwrite app_readonly`,
@@ -102,7 +139,7 @@ func (a *app) providerLs() *cobra.Command {
 func (a *app) providerRm() *cobra.Command {
 	return &cobra.Command{
 		Use:     "rm NAME",
-		Short:   "Remove a credential provider at which no node has a login role",
+		Short:   "Remove a credential provider at which no node has an account",
 		Example: `  muster provider rm app`,
 		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
@@ -118,16 +155,22 @@ func (a *app) providerRm() *cobra.Command {
 func (a *app) nodeGrant() *cobra.Command {
 	return &cobra.Command{
 		Use:   "grant NODE PROVIDER ROLE",
-		Short: "Create a database login role (a grant) for a node at a credential provider",
-		Long: `Create a login role for a node at a provider, as a member of ROLE, which the provider
+		Short: "Create an account (a grant) for a node at a credential provider",
+		Long: `Create an account for a node at a provider, with the privileges of ROLE, which the provider
 must offer. Files marked "secret" in the node's declaration can use the credentials in
 their templates:
 
   postgres://{{ grant_app_user }}:{{ grant_app_password }}@{{ grant_app_host }}:{{ grant_app_port }}/{{ grant_app_database }}
 
+The variables are grant_PROVIDER_ followed by:
+
+  postgresql  user, password, host, port, hosts, database
+  rabbitmq    user, password, host, port, vhost, url
+  s3          access_key, secret_key, endpoint, region, bucket
+
 The grant is revoked automatically when the node is disabled, retired, removed or
-expunged: the role's logins are disabled, its connections are closed and it is
-dropped. Revocation is retried until it succeeds; "muster node grants" shows errors.`,
+expunged: the account is deleted and its connections stop working. Revocation is retried
+until it succeeds; "muster status" shows it while it is overdue.`,
 		Example: `  muster node grant 8CX2P53 app app_readwrite`,
 		Args:    exactArgs("NODE", "PROVIDER", "ROLE"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
@@ -150,8 +193,8 @@ dropped. Revocation is retried until it succeeds; "muster node grants" shows err
 func (a *app) nodeRevoke() *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke NODE PROVIDER",
-		Short: "Revoke a node's database login role (its grant) at a credential provider",
-		Long: `Revoke a node's login role at a provider. Its connections are closed at once, outside
+		Short: "Revoke a node's account (its grant) at a credential provider",
+		Long: `Revoke a node's account at a provider. Its connections are closed at once, outside
 the disruption budget. If placements on the node use the role, the command shows the
 impact on their modules and asks first, and the override is audited.
 
@@ -202,7 +245,7 @@ func (a *app) nodeGrants() *cobra.Command {
 		Short: "List a node's current and past credentials",
 		Long: `List a node's current and past credentials: its agent key and its connection to the
 control plane (link), which are revoked together with its registration, and its
-database login roles (grants) at providers. A grant that is "revoking" may still work,
+accounts (grants) at providers. A grant that is "revoking" may still work,
 because the provider has not responded yet.`,
 		Example: `  muster node grants 8CX2P53`,
 		Args:    exactArgs("NODE"),

@@ -50,8 +50,10 @@ func TestFuzzAPI(t *testing.T) {
 	t.Parallel()
 	for seed := *fuzzFrom; seed < *fuzzFrom+rounds; seed++ {
 		// The engines get different requests, which doubles the coverage of the code they share.
-		t.Run(fmt.Sprint(seed, "/sqlite"), func(t *testing.T) { newAPIFuzzer(newTestServer(t, ""), seed, 0).run(perOperation) })
-		t.Run(fmt.Sprint(seed, "/postgres"), func(t *testing.T) { newAPIFuzzer(newTestServer(t, postgresURL(t)), seed, 1).run(perOperation) })
+		t.Run(fmt.Sprint(seed, "/sqlite"), func(t *testing.T) { newAPIFuzzer(newTestServer(t, "", withIdleProviders), seed, 0).run(perOperation) })
+		t.Run(fmt.Sprint(seed, "/postgres"), func(t *testing.T) {
+			newAPIFuzzer(newTestServer(t, postgresURL(t), withIdleProviders), seed, 1).run(perOperation)
+		})
 	}
 }
 

@@ -65,7 +65,7 @@ type Config struct {
 	// Budget is the disruption budget until an operator sets one. The default is
 	// api.DefaultBudget.
 	Budget *api.Budget
-	// Provider returns the driver that creates and revokes nodes' database credentials
+	// Provider returns the driver that creates and revokes nodes' credentials
 	// (grants). The default is provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 	// AuditRetention is how long audit entries stay in the database before they are archived.
@@ -76,6 +76,8 @@ type Config struct {
 	WebhookAllow []netip.Prefix
 	// BMCAllow is like WebhookAllow, for the addresses of BMCs.
 	BMCAllow []netip.Prefix
+	// ProviderAllow is like WebhookAllow, for providers that are managed over HTTP.
+	ProviderAllow []netip.Prefix
 	// ProxyFrom lists the networks of load balancers. Their connections must begin with a
 	// PROXY protocol header, which gives the client's address.
 	ProxyFrom []netip.Prefix
@@ -119,7 +121,8 @@ type Control struct {
 	local       *localHistory // nil until the state is open
 	generations generationCache
 
-	webhookSender *egress.Sender // also for the hooks of modules
+	webhookSender  *egress.Sender // also for the hooks of modules
+	providerSender *egress.Sender
 
 	databaseCheck, blobCheck sharedCheck // see Ready
 
@@ -162,9 +165,6 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 	if cfg.Listen == "" {
 		cfg.Listen = "127.0.0.1:8443"
 	}
-	if cfg.Provider == nil {
-		cfg.Provider = provider.New
-	}
 	if cfg.Budget == nil {
 		cfg.Budget = &api.DefaultBudget
 	}
@@ -182,7 +182,8 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 	}
 	c.openClock()
 	c.opened = c.now()
-	c.webhookSender = egress.NewSender(cfg.WebhookAllow)
+	c.webhookSender = egress.NewSender(cfg.WebhookAllow, "--webhook-allow")
+	c.providerSender = egress.NewSender(cfg.ProviderAllow, "--provider-allow")
 	c.hub, c.watcher = newEventHub(c), newFeedWatcher(c)
 	if err := c.openState(ctx); err != nil {
 		c.Close()
@@ -304,6 +305,7 @@ func (c *Control) Close() error {
 			c.server.stop()
 		}
 		c.webhookSender.Close()
+		c.providerSender.Close()
 		c.hub.close()
 		c.watcher.close()
 		c.status.close()

@@ -82,13 +82,16 @@ func forEachEngineAlone(t *testing.T, f func(p *testServer)) {
 	t.Run("postgres", func(t *testing.T) { f(newTestServer(t, postgresURL(t))) })
 }
 
-func newTestServer(t testing.TB, storeURL string) *testServer {
+func newTestServer(t testing.TB, storeURL string, options ...func(*testServer)) *testServer {
 	t.Helper()
 	p := &testServer{TB: t, dir: t.TempDir(), store: storeURL, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
 	if storeURL == "" {
 		file, err := migratedSQLite()
 		p.ok(err)
 		p.ok(os.WriteFile(filepath.Join(p.dir, "muster.db"), file, 0o600))
+	}
+	for _, option := range options {
+		option(p)
 	}
 	p.bootstrap()
 	return p
@@ -140,9 +143,10 @@ func (p *testServer) start() {
 		now = nil
 	}
 	c, err := control.Open(p.Context(), control.Config{
-		WebhookAllow: allow,
-		BMCAllow:     allow,
-		Dir:          p.dir, Store: p.store, Listen: testbed.Address(), Now: now, SystemClock: p.systemClock, Provider: p.provider, Budget: &api.Budget{},
+		WebhookAllow:  allow,
+		BMCAllow:      allow,
+		ProviderAllow: allow,
+		Dir:           p.dir, Store: p.store, Listen: testbed.Address(), Now: now, SystemClock: p.systemClock, Provider: p.provider, Budget: &api.Budget{},
 		Log: slog.New(slog.NewTextHandler(p.log, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -134,12 +135,12 @@ type blockingProvider struct {
 	result           chan error
 }
 
-func (h blockingProvider) Create(ctx context.Context, r provider.Role, still func(context.Context) error) error {
+func (h blockingProvider) Create(ctx context.Context, r provider.Role, still func(context.Context) error) (string, error) {
 	h.started <- struct{}{}
 	<-h.release
-	err := h.Provider.Create(ctx, r, still)
+	secret, err := h.Provider.Create(ctx, r, still)
 	h.result <- err
-	return err
+	return secret, err
 }
 
 // One replica is about to create a role while another revokes it. No orphaned role may
@@ -158,7 +159,7 @@ func TestGrantRevokedDuringCreation(t *testing.T) {
 	h := blockingProvider{started: make(chan struct{}), release: make(chan struct{}), result: make(chan error)}
 	p := &testServer{TB: t, dir: t.TempDir(), store: dbURL, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
 	p.provider = func(kind api.ProviderKind, url string) (provider.Provider, error) {
-		at, err := provider.New(kind, url)
+		at, err := provider.New(kind, url, nil)
 		return blockingProvider{at, h.started, h.release, h.result}, err
 	}
 	p.bootstrap()
@@ -207,7 +208,7 @@ func requirePasswords(t *testing.T, super *sql.DB) {
 	if err := super.QueryRow("SHOW hba_file").Scan(&file); err != nil {
 		t.Fatal(err)
 	}
-	rules := "local all muster trust\nhost all muster all trust\nhost all all all scram-sha-256\n"
+	rules := "local all muster trust\nhost replication muster all trust\nhost all muster all trust\nhost all all all scram-sha-256\n"
 	if err := os.WriteFile(file, []byte(rules), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -216,19 +217,174 @@ func requirePasswords(t *testing.T, super *sql.DB) {
 	}
 }
 
-// An idleProvider accepts every request.
-type idleProvider struct{ provider.Provider }
-
-func (idleProvider) Create(context.Context, provider.Role, func(context.Context) error) error {
-	return nil
+// waitOnClock advances the control plane's clock, which retries follow, until check returns nil.
+func (p *testServer) waitOnClock(what string, check func() error) {
+	p.Helper()
+	for end := time.Now().Add(3 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
+		err := check()
+		if err == nil {
+			return
+		}
+		if time.Now().After(end) {
+			p.Fatalf("waiting for %s: %v", what, err)
+		}
+		p.advance(time.Second)
+	}
 }
-func (idleProvider) Revoke(context.Context, provider.Role) error { return nil }
+
+// grantAt returns a node's newest grant at a provider.
+func (p *testServer) grantAt(node, provider string) (newest api.Grant) {
+	p.Helper()
+	for _, g := range must(p, func(ctx context.Context) ([]api.Grant, error) { return p.admin.NodeGrants(ctx, node) }) {
+		if g.Provider == provider {
+			newest = g
+		}
+	}
+	return newest
+}
+
+func (p *testServer) waitForGrants(node string, state api.GrantState, providers ...string) {
+	p.Helper()
+	p.waitOnClock("grants to be "+string(state), func() error {
+		for _, name := range providers {
+			if g := p.grantAt(node, name); g.State != state {
+				return fmt.Errorf("%+v", g)
+			}
+		}
+		return nil
+	})
+}
+
+// waitForOverdue waits until the status shows n overdue revocations.
+func (p *testServer) waitForOverdue(n int) {
+	p.Helper()
+	p.waitOnClock(fmt.Sprint(n, " overdue revocations"), func() error {
+		s, err := p.admin.FleetStatus(p.Context(), api.StatusFilter{})
+		if err == nil && s.AttentionTotals[string(api.AttentionRevocationOverdue)] != n {
+			err = fmt.Errorf("%+v", s.Attention)
+		}
+		return err
+	})
+}
+
+// An idleProvider accepts every request.
+type idleProvider struct{}
+
+func withIdleProviders(p *testServer) {
+	p.provider = func(api.ProviderKind, string) (provider.Provider, error) { return idleProvider{}, nil }
+}
+
+func (idleProvider) Check(context.Context, []string) error        { return nil }
+func (idleProvider) Exists(context.Context, string) (bool, error) { return false, nil }
+func (idleProvider) Revoke(context.Context, provider.Role) error  { return nil }
+func (idleProvider) Create(_ context.Context, r provider.Role, _ func(context.Context) error) (string, error) {
+	return r.Secret, nil
+}
+
+// An awkwardProvider behaves as the host in its URL says: "taken" already has every account,
+// and "hung" never finishes a revocation.
+type awkwardProvider struct {
+	idleProvider
+	url     string
+	revoked *sync.Map // by account
+}
+
+func (a awkwardProvider) Exists(context.Context, string) (bool, error) {
+	return strings.Contains(a.url, "taken"), nil
+}
+
+func (a awkwardProvider) Revoke(ctx context.Context, r provider.Role) error {
+	if a.revoked.Store(r.Name, true); strings.Contains(a.url, "hung") {
+		<-ctx.Done()
+	}
+	return ctx.Err()
+}
+
+// grantAtAwkward adds a provider of each name, and gives a node a grant there.
+func (p *testServer) grantAtAwkward(node string, names ...string) {
+	for _, name := range names {
+		p.ok(errorOf(p.admin.AddProvider(p.Context(), api.AddProviderRequest{Name: name, Kind: api.ProviderPostgreSQL, URL: "postgres://u:p@" + name + "/db", Roles: []string{"rw"}})))
+		p.ok(errorOf(p.admin.GrantNode(p.Context(), node, api.CreateGrantRequest{Provider: name, MemberOf: "rw"})))
+	}
+}
+
+func newAwkwardServer(t *testing.T) (p *testServer, revoked *sync.Map) {
+	revoked = new(sync.Map)
+	p = newTestServer(t, "", func(p *testServer) {
+		p.provider = func(_ api.ProviderKind, url string) (provider.Provider, error) {
+			return awkwardProvider{url: url, revoked: revoked}, nil
+		}
+	})
+	p.addBootImage()
+	return p, revoked
+}
+
+func TestRevocationSkipsHungProviderAndForeignAccount(t *testing.T) {
+	t.Parallel()
+	p, revoked := newAwkwardServer(t)
+	h, ctx := p.newAgent(1), t.Context()
+	p.grantAtAwkward(h.node, "hung", "taken", "good")
+	p.waitForGrants(h.node, api.GrantLive, "hung", "good")
+	_, err := p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "good", Kind: api.ProviderPostgreSQL, URL: "postgres://u:p@other/db", Replace: true})
+	if !strings.Contains(fmt.Sprint(err), "lacks the accounts of its live grants") {
+		t.Errorf("moving a provider to another server: %v", err)
+	}
+	p.ok(errorOf(p.admin.RevokeGrant(ctx, h.node, "hung")))
+	p.waitOnClock("the first attempts", func() error {
+		if _, hangs := revoked.Load(p.grantAt(h.node, "hung").Name); !hangs || !strings.Contains(p.grantAt(h.node, "taken").Error, "muster did not create it") {
+			return fmt.Errorf("%+v", p.grantAt(h.node, "taken"))
+		}
+		return nil
+	})
+	p.ok(errorOf(p.admin.TransitionRegistration(ctx, h.uuid, "disable")))
+	p.waitForGrants(h.node, api.GrantRevoked, "taken", "good")
+	if g := p.grantAt(h.node, "hung"); g.Attempts > 0 {
+		t.Errorf("the other providers waited for %+v", g)
+	}
+	if _, deleted := revoked.Load(p.grantAt(h.node, "taken").Name); deleted {
+		t.Error("an account that muster did not create was deleted")
+	}
+	p.advance(api.RevocationGrace)
+	p.waitForOverdue(1)
+}
+
+// A restored database learns of the grants that were made and revoked since.
+func TestRestoreLosesNoGrant(t *testing.T) {
+	t.Parallel()
+	p, revoked := newAwkwardServer(t)
+	replaced, granted, ctx := p.newAgent(1), p.newAgent(2), t.Context()
+	p.grantAtAwkward(replaced.node, "a", "b")
+	var restore func()
+	p.whileStopped(func() { restore = p.copyDatabase() })
+	for _, name := range []string{"a", "b"} {
+		p.ok(errorOf(p.admin.RevokeGrant(ctx, replaced.node, name)))
+	}
+	p.waitForGrants(replaced.node, api.GrantRevoked, "a", "b")
+	p.advance(time.Second) // grants are listed by age
+	var lost []api.Grant
+	for _, h := range []*testAgent{replaced, granted} {
+		lost = append(lost, must(p, func(ctx context.Context) (api.Grant, error) {
+			return p.admin.GrantNode(ctx, h.node, api.CreateGrantRequest{Provider: "a", MemberOf: "rw"})
+		}))
+	}
+	p.whileStopped(restore)
+	for _, want := range lost {
+		if g := p.grantAt(want.NodeID, "a"); g.Name != want.Name || g.State != api.GrantLive || !strings.Contains(g.Error, "lost its secret") {
+			t.Errorf("got %+v, want %s", g, want.Name)
+		}
+	}
+	p.ok(errorOf(p.admin.TransitionRegistration(ctx, granted.uuid, "disable")))
+	p.waitForOverdue(2) // this one, and the repeated one at b
+	p.ok(p.admin.ResumeFromRecovery(ctx))
+	p.waitForGrants(granted.node, api.GrantRevoked, "a")
+	if _, deleted := revoked.Load(lost[1].Name); !deleted {
+		t.Error("the account of a lost grant was not deleted")
+	}
+}
 
 func TestRevokingUsedGrantIsAnOverride(t *testing.T) {
 	t.Parallel()
-	p := &testServer{TB: t, dir: t.TempDir(), log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
-	p.provider = func(api.ProviderKind, string) (provider.Provider, error) { return idleProvider{}, nil }
-	p.bootstrap()
+	p := newTestServer(t, "", withIdleProviders)
 	f, _ := p.newAppFleet()
 	ctx, node := p.Context(), f.all[0].node
 	for _, name := range []string{"db", "db_user"} {

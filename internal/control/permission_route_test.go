@@ -209,7 +209,7 @@ func TestBooterNamePassesToReplacementKey(t *testing.T) {
 // route. No image is added, so any SHA-256 hash in a response would be that of a content.
 func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := newTestServer(t, "", withIdleProviders)
 	ctx := p.Context()
 	const marker = "MARKER"
 	checksum := strings.TrimPrefix(resource.Hash(marker), "sha256:")

@@ -72,9 +72,7 @@ func (c *Control) Start() error {
 	s.done.Go(func() { c.checkSSO(ctx) })
 	s.done.Go(func() { c.watchKeys(ctx) })
 	s.done.Go(func() { c.runMaintenance(ctx) })
-	s.done.Go(func() {
-		c.runEveryTick(ctx, c.unlessRecovering(c.ProcessGrants), "cannot load pending database credentials (grants); will retry")
-	})
+	s.done.Go(func() { c.runGrants(ctx) })
 	s.done.Go(func() {
 		c.runEveryTick(ctx, c.unlessRecovering(c.ProcessHooks), "cannot load pending hook calls; will retry")
 	})

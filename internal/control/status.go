@@ -86,6 +86,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.FailedErasures, err = c.store.FailedErasures(ctx, f.AsOf); err != nil {
 		return nil, err
 	}
+	if f.Revocations, err = c.store.Revocations(ctx); err != nil {
+		return nil, err
+	}
 	if f.Webhooks, err = c.store.Webhooks(ctx); err != nil {
 		return nil, err
 	}

@@ -99,6 +99,15 @@ groups:
           summary: 'The database lost changes, and muster waits for an admin ({{ $labels.kind }}).'
           description: Run "muster recovery show".
 
+      - alert: MusterRevocationOverdue
+        expr: max without (instance, severity) (muster_attention_items{kind="revocation_overdue"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Revoked credentials of nodes may still work at a provider ({{ $value }}).'
+          description: Run "muster status".
+
       # The metric is 0 in an installation that has never run musterd backup, and may use other tools.
       - alert: MusterBackupOld
         expr: time() - (max without (instance) (muster_last_backup_timestamp_seconds) > 0) > 2 * 86400

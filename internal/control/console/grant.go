@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"slices"
 
 	"muster.internal/api"
 )
@@ -11,7 +12,7 @@ func grantsCard(r *request, m api.MachineDetail) (card, error) {
 	t := newTable(empty{Title: "The node has no credentials"}, "Provider", "Name", "Member of", "State", "Changed")
 	for _, g := range grants {
 		row := t.add(g.Provider+" "+g.Name, text(g.Provider), mono(g.Name), text(g.MemberOf), badge(g.State).withDetail(g.Error), at(g.ChangedAt))
-		if g.Kind == api.ProviderPostgreSQL && (g.State == api.GrantLive || g.State == api.GrantPending) {
+		if slices.Contains(api.ProviderKinds, g.Kind) && (g.State == api.GrantLive || g.State == api.GrantPending) {
 			row.withMenu(machineButton(r, "node-revoke", m.MachineView, "provider", g.Provider))
 		}
 	}
@@ -19,7 +20,7 @@ func grantsCard(r *request, m api.MachineDetail) (card, error) {
 }
 
 var grantActions = []machineAction{{
-	action:  action{ID: "node-grant", Label: "Grant database access", Permission: api.ActDeclare},
+	action:  action{ID: "node-grant", Label: "Grant access", Permission: api.ActDeclare},
 	Blocker: requireLiveNode,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		providers, err := r.api.Providers(r.ctx)
@@ -27,14 +28,14 @@ var grantActions = []machineAction{{
 			return err
 		}
 		if len(providers) == 0 {
-			d.Blocked = "No database provider has been added. Add one under Access."
+			d.Blocked = "No provider has been added. Add one under Access."
 			return nil
 		}
 		var options []choice
 		for _, p := range providers {
 			options = append(options, choice{p.Name, joinNonEmpty(p.Name, p.Address)})
 		}
-		d.Title, d.Submit, d.Text = "Grant database access to", "Grant", "The node gets its own login role, which its secret files can use in templates."
+		d.Title, d.Submit, d.Text = "Grant access to", "Grant", "The node gets its own account, which its secret files can use in templates."
 		g := api.CreateGrantRequest{
 			Provider: d.choose(field{Name: "provider", Label: "Provider", Options: options}),
 			MemberOf: d.text(field{Name: "member_of", Label: "Role to inherit from", Required: true, Help: "One of the roles that the provider offers."}),

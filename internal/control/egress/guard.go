@@ -44,7 +44,7 @@ func (e *RefusedError) Error() string { return e.reason }
 
 // checkAddr returns a *RefusedError if addr is in a refused network and not in an allowed one.
 func (s *Sender) checkAddr(addr netip.Addr) error {
-	return checkAllowed(addr, s.allowed, "--webhook-allow")
+	return checkAllowed(addr, s.allowed, s.flag)
 }
 
 // Resolve returns an address of host, for a caller that connects by itself. It returns a

@@ -1,5 +1,6 @@
-// Package egress posts JSON to URLs that operators supply: event webhooks and the hooks of
-// modules. It guards against server-side request forgery by refusing loopback, link-local and
+// Package egress sends requests to URLs that operators supply: event webhooks, the hooks of
+// modules, and providers.
+// It guards against server-side request forgery by refusing loopback, link-local and
 // cloud metadata addresses, and by following no redirects.
 //
 // A URL's user, path and query may be credentials, and a receiver may echo them. Errors
@@ -32,6 +33,7 @@ const Timeout = 15 * time.Second
 const (
 	lookupTimeout    = 3 * time.Second
 	maxResponseBytes = 64 << 10 // read and discarded, so that the connection can be reused
+	maxBodyBytes     = 4 << 20  // returned by Do
 )
 
 // A Sender posts requests. It is safe for concurrent use.
@@ -40,14 +42,15 @@ const (
 // itself, so the Sender can then check only what a name resolves to locally.
 type Sender struct {
 	allowed         []netip.Prefix
+	flag            string
 	proxy           func(*http.Request) (*url.URL, error)
 	direct, proxied *http.Transport
 }
 
 // NewSender returns a Sender that also connects to the allowed networks, which would
-// otherwise be refused.
-func NewSender(allowed []netip.Prefix) *Sender {
-	s := &Sender{allowed: allowed, proxy: http.ProxyFromEnvironment}
+// otherwise be refused. flag is the option of musterd that sets them.
+func NewSender(allowed []netip.Prefix, flag string) *Sender {
+	s := &Sender{allowed: allowed, flag: flag, proxy: http.ProxyFromEnvironment}
 	s.direct = newTransport(&net.Dialer{Control: s.checkDial})
 	s.proxied = newTransport(&net.Dialer{}) // the proxy itself may be on loopback
 	s.proxied.Proxy = func(r *http.Request) (*url.URL, error) { return s.proxy(r) }
@@ -97,16 +100,13 @@ func (s *Sender) Post(ctx context.Context, rawURL string, header http.Header, bo
 	}
 	maps.Copy(req.Header, header)
 	req.Header.Set("Content-Type", "application/json")
-	req.Header.Set("User-Agent", "muster/"+api.Build)
 	if u.User != nil {
 		password, _ := u.User.Password()
 		req.SetBasicAuth(u.User.Username(), password)
 	}
 	resp, err := s.roundTrip(req)
-	if refusal, ok := errors.AsType[*RefusedError](err); ok {
-		return 0, fmt.Errorf("refused to connect to %s: %w", u.Host, refusal)
-	} else if err != nil {
-		return 0, fmt.Errorf("%s did not respond: %s", u.Host, describeFailure(err))
+	if err != nil {
+		return 0, requestFailed(u.Host, err)
 	}
 	defer resp.Body.Close()
 	_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, maxResponseBytes))
@@ -120,8 +120,34 @@ func (s *Sender) Post(ctx context.Context, rawURL string, header http.Header, bo
 	return resp.StatusCode, fmt.Errorf("%s returned %s", u.Host, status)
 }
 
+// Do sends a request and returns the response's status and body. Any status is a response.
+func (s *Sender) Do(req *http.Request) (status int, body []byte, err error) {
+	ctx, cancel := context.WithTimeout(req.Context(), Timeout)
+	defer cancel()
+	resp, err := s.roundTrip(req.WithContext(ctx))
+	if err != nil {
+		return 0, nil, requestFailed(req.URL.Host, err)
+	}
+	defer resp.Body.Close()
+	if body, err = io.ReadAll(io.LimitReader(resp.Body, maxBodyBytes+1)); err != nil {
+		return 0, nil, requestFailed(req.URL.Host, err)
+	}
+	if len(body) > maxBodyBytes {
+		return 0, nil, fmt.Errorf("%s sent a response of more than %d MiB", req.URL.Host, maxBodyBytes>>20)
+	}
+	return resp.StatusCode, body, nil
+}
+
+func requestFailed(host string, err error) error {
+	if refusal, ok := errors.AsType[*RefusedError](err); ok {
+		return fmt.Errorf("refused to connect to %s: %w", host, refusal)
+	}
+	return fmt.Errorf("%s did not respond: %s", host, describeFailure(err))
+}
+
 // roundTrip sends one request. Unlike http.Client, it never follows a redirect.
 func (s *Sender) roundTrip(req *http.Request) (*http.Response, error) {
+	req.Header.Set("User-Agent", "muster/"+api.Build)
 	proxy, err := s.proxy(req)
 	if err != nil {
 		return nil, err

@@ -24,12 +24,12 @@ func TestCheckHost(t *testing.T) {
 		"2130706433": "standard notation", "0x7f.1": "standard notation", "127.1": "standard notation", "0177.0.0.1": "standard notation",
 		"10.0.0.1": "", "192.168.1.1": "", "203.0.113.7": "", "2001:db8::1": "", "fd12::1": "", "64:ff9b::cb00:7107": "",
 	} {
-		err := NewSender(nil).CheckHost(t.Context(), host)
+		err := NewSender(nil, "--webhook-allow").CheckHost(t.Context(), host)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", host, err, want)
 		}
 	}
-	s := NewSender(prefixes("127.0.0.1/32"))
+	s := NewSender(prefixes("127.0.0.1/32"), "--webhook-allow")
 	for host, allowed := range map[string]bool{"127.0.0.1": true, "::ffff:127.0.0.1": true, "127.0.0.2": false, "169.254.169.254": false} {
 		if err := s.CheckHost(t.Context(), host); (err == nil) != allowed {
 			t.Errorf("%s with 127.0.0.1 allowed: %v", host, err)
@@ -51,7 +51,7 @@ func accept(http.ResponseWriter, *http.Request) {}
 // can refuse these.
 func TestResolvedAddressIsCheckedAtDial(t *testing.T) {
 	srv, requests := countingServer(t, accept)
-	s := NewSender(nil)
+	s := NewSender(nil, "--webhook-allow")
 	s.proxy = http.ProxyURL(nil)
 	for _, host := range []string{"127.0.0.1", "localhost", "[::ffff:127.0.0.1]", "0.0.0.0"} {
 		_, err := s.Post(t.Context(), strings.Replace(srv.URL, "127.0.0.1", host, 1), nil, nil)
@@ -64,7 +64,7 @@ func TestResolvedAddressIsCheckedAtDial(t *testing.T) {
 func TestRedirectIsNotFollowed(t *testing.T) {
 	target, requests := countingServer(t, accept)
 	srv, _ := countingServer(t, http.RedirectHandler(target.URL, http.StatusTemporaryRedirect).ServeHTTP)
-	status, err := NewSender(Loopback).Post(t.Context(), srv.URL, nil, nil)
+	status, err := NewSender(Loopback, "--webhook-allow").Post(t.Context(), srv.URL, nil, nil)
 	if status != http.StatusTemporaryRedirect || err == nil || requests.Load() != 0 {
 		t.Errorf("status %d, error %v, %d requests to the target", status, err, requests.Load())
 	}
@@ -72,7 +72,7 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 
 func TestProxyCannotReachRefusedTargets(t *testing.T) {
 	proxy, requests := countingServer(t, accept)
-	s := NewSender(nil)
+	s := NewSender(nil, "--webhook-allow")
 	s.proxy = func(*http.Request) (*url.URL, error) { return url.Parse(proxy.URL) }
 	for _, target := range []string{"http://169.254.169.254/", "http://localhost/", "http://2852039166/"} {
 		if _, err := s.Post(t.Context(), target, nil, nil); !errors.As(err, new(*RefusedError)) {
@@ -108,7 +108,7 @@ func TestErrorsContainNoCredentials(t *testing.T) {
 		"http://127.0.0.1:99999":           "must have the form",
 		"ftp://127.0.0.1":                  "must have the form",
 	} {
-		_, err := NewSender(Loopback).Post(t.Context(), strings.Replace(target, "//", "//planted:planted2@", 1)+"/planted?planted", nil, nil)
+		_, err := NewSender(Loopback, "--webhook-allow").Post(t.Context(), strings.Replace(target, "//", "//planted:planted2@", 1)+"/planted?planted", nil, nil)
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "planted") {
 			t.Errorf("%s: %v, want %q", target, err, want)
 		}

@@ -59,7 +59,7 @@ func TestGrants(t *testing.T) {
 			}
 			now = now.Add(pause)
 			due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
-			if len(due) != 1 || due[0].URL != appProvider.URL || len(due[0].Password) != 39 || due[0].Attempts != i {
+			if len(due) != 1 || due[0].URL != appProvider.URL || len(due[0].Secret) != 39 || due[0].Attempts != i {
 				t.Fatalf("attempt %d: %+v", i, due)
 			}
 			if err := s.RecordGrantResult(ctx, now, due[0], errors.New("no route to host")); err != nil {
@@ -83,6 +83,9 @@ func TestGrants(t *testing.T) {
 
 		// Revoking the node's key revokes the grant.
 		if _, err := s.TransitionRegistration(ctx, now, ada, machineNo(1).uuid, lifecycle.Disable); err != nil {
+			t.Fatal(err)
+		}
+		if err := s.RevokeIneligibleGrants(ctx, now); err != nil {
 			t.Fatal(err)
 		}
 		due = must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
@@ -127,5 +130,63 @@ func TestPendingGrantNeedsOfferedRole(t *testing.T) {
 		wantCode(t, err, api.CodeInvalid)
 		must[api.Provider](t)(s.SetProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{"ro"}}))
 		wantCode(t, s.CheckGrantPending(ctx, work), api.CodeForbidden)
+	})
+}
+
+// Of two attempts to create an account, only the later can make the grant live. Since the
+// earlier may still reach the provider, the revocation is repeated for a while.
+func TestSlowCreationOfGrant(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, now := t.Context(), startTime
+		ok := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		due := func(after time.Duration, want int) (w delivery.GrantWork) {
+			t.Helper()
+			now = now.Add(after)
+			all := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
+			if len(all) != want {
+				t.Fatalf("due: %+v, want %d", all, want)
+			}
+			return append(all, w)[0]
+		}
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), now)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		must[api.Provider](t)(s.AddProvider(ctx, now, ada, appProvider))
+		must[api.Grant](t)(s.GrantNode(ctx, now, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		slow, simultaneous := due(0, 1), due(0, 1)
+		ok(s.BeginGrantCreation(ctx, now, &slow))
+		wantCode(t, s.BeginGrantCreation(ctx, now, &simultaneous), api.CodeConflict)
+		due(delivery.GrantTimeout-time.Second, 0)
+		later := due(time.Second, 1)
+		ok(s.BeginGrantCreation(ctx, now, &later))
+		wantCode(t, s.CheckGrantPending(ctx, slow), api.CodeConflict)
+		slow.Secret, later.Secret = "slow", "later"
+		ok(s.RecordGrantResult(ctx, now, slow, nil))
+		ok(s.RecordGrantResult(ctx, now, later, nil))
+
+		moved := api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:new@db1,db2/app", Replace: true}
+		if p := must[api.Provider](t)(s.AddProvider(ctx, now, ada, moved)); p.Address != "db1:5432,db2:5432/app" || len(p.Roles) != 1 {
+			t.Errorf("%+v", p)
+		}
+		must[api.Grant](t)(s.RevokeGrant(ctx, now, ada, node, "app", store.Override{}))
+		revocation := due(0, 1)
+		if revocation.Secret != "later" || revocation.URL != moved.URL {
+			t.Errorf("%+v", revocation)
+		}
+		ok(s.RecordGrantResult(ctx, now, revocation, nil))
+		ok(s.RecordGrantResult(ctx, now, due(time.Minute, 1), nil))
+		ok(s.RecordGrantResult(ctx, now, due(2*time.Hour, 1), errors.New("no route to host")))
+		ok(s.RecordGrantResult(ctx, now, due(time.Minute, 1), nil))
+		due(time.Hour, 0)
+		ok(s.RecordGrantResult(ctx, now, slow, nil)) // its replica was frozen
+		if w := due(0, 1); w.State != api.GrantRevoked {
+			t.Errorf("%+v", w)
+		}
+		checkStore(t, s)
 	})
 }

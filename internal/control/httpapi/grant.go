@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// registerGrantRoutes registers the routes for database providers and nodes'
+// registerGrantRoutes registers the routes for providers and nodes'
 // credentials (grants) at them.
 func (a *API) registerGrantRoutes() {
 	type provider struct {

@@ -13,72 +13,78 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-
-	"muster.internal/internal/control/db"
 )
 
 // postgresql creates login roles that are members of a group role. Its own credential
 // needs CREATEROLE, pg_signal_backend, and membership WITH ADMIN OPTION in the roles it
 // grants.
-type postgresql struct{ url string }
-
-const (
-	connectTimeout     = 5 * time.Second
-	disconnectAttempts = 20 // attempts to terminate a revoked role's connections
-	disconnectInterval = 100 * time.Millisecond
-)
-
-func (p postgresql) connect(ctx context.Context) (*pgx.Conn, error) {
-	// pgx would take a part of some malformed passwords for the host, and name it in errors.
-	if _, err := db.ParseLocation(p.url); err != nil {
-		return nil, fmt.Errorf("cannot use the provider's URL: %w", err)
-	}
-	conf, err := pgx.ParseConfig(p.url)
-	if err != nil {
-		return nil, errors.New("cannot parse the provider's URL") // omit err, which may contain the password
-	}
-	conf.ConnectTimeout = connectTimeout
-	return pgx.ConnectConfig(ctx, conf)
+type postgresql struct {
+	url      string
+	hosts    []string // HOST:PORT
+	database string
 }
 
-// lockRole locks the role until the transaction ends. A later revocation sees the
-// created role; an earlier one is already recorded in muster's database.
-func lockRole(ctx context.Context, t pgx.Tx, role string) error {
-	// A replica that freezes must not keep the others from revoking the role.
-	if _, err := t.Exec(ctx, "SET LOCAL idle_in_transaction_session_timeout = '5s'"); err != nil {
+func quote(name string) string { return pgx.Identifier{name}.Sanitize() }
+
+// Check implements Provider. The rules for granting a role depend on PostgreSQL's version, so
+// it tries, in a transaction that it rolls back.
+func (p postgresql) Check(ctx context.Context, roles []string) error {
+	return p.withServers(ctx, func(primaries, _ []server) error {
+		t, err := primaries[0].Begin(ctx)
+		if err != nil {
+			return err
+		}
+		defer t.Rollback(ctx)
+		probe := quote(probeName())
+		if _, err := t.Exec(ctx, "CREATE ROLE "+probe); isDenied(err) {
+			return errors.New("its user lacks CREATEROLE; run ALTER ROLE ... CREATEROLE")
+		} else if err != nil {
+			return err
+		}
+		signals := false
+		if err := t.QueryRow(ctx, "SELECT pg_has_role('pg_signal_backend', 'USAGE')").Scan(&signals); err != nil {
+			return err
+		}
+		if !signals {
+			return errors.New("its user lacks pg_signal_backend, and could not end sessions; run GRANT pg_signal_backend TO ...")
+		}
+		for _, role := range roles {
+			switch _, err := t.Exec(ctx, "GRANT "+quote(role)+" TO "+probe); {
+			case isUndefinedRole(err):
+				return fmt.Errorf("role %q does not exist; create it with CREATE ROLE", role)
+			case isDenied(err):
+				return fmt.Errorf("its user may not grant role %q; run GRANT %s TO ... WITH ADMIN OPTION", role, quote(role))
+			case err != nil:
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// Exists implements Provider.
+func (p postgresql) Exists(ctx context.Context, name string) (exists bool, err error) {
+	err = p.withPrimary(ctx, func(c *pgx.Conn) error {
+		exists, _, err = readRole(ctx, c, name)
 		return err
-	}
-	_, err := t.Exec(ctx, "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))", "muster grant "+role)
-	return err
+	})
+	return exists, err
 }
 
-// roleExists reports whether a role exists.
-func roleExists(ctx context.Context, t pgx.Tx, role string) (exists bool, err error) {
-	err = t.QueryRow(ctx, "SELECT EXISTS (SELECT 1 FROM pg_roles WHERE rolname = $1)", role).Scan(&exists)
-	return exists, err
+func readRole(ctx context.Context, c *pgx.Conn, name string) (exists, canLogIn bool, err error) {
+	err = c.QueryRow(ctx, "SELECT rolcanlogin FROM pg_roles WHERE rolname = $1", name).Scan(&canLogIn)
+	return err == nil, canLogIn, ignore(pgx.ErrNoRows, err)
 }
 
 // Create implements Provider. It sends only the password's SCRAM verifier, which is
 // what PostgreSQL stores.
-func (p postgresql) Create(ctx context.Context, r Role, stillWanted func(context.Context) error) error {
-	c, err := p.connect(ctx)
+func (p postgresql) Create(ctx context.Context, r Role, stillWanted func(context.Context) error) (string, error) {
+	verifier, err := scramVerifier(r.Secret)
 	if err != nil {
-		return err
+		return "", err
 	}
-	defer c.Close(context.WithoutCancel(ctx))
-	verifier, err := scramVerifier(r.Password)
-	if err != nil {
-		return err
-	}
-	name, group := pgx.Identifier{r.Name}.Sanitize(), pgx.Identifier{r.MemberOf}.Sanitize()
-	return pgx.BeginFunc(ctx, c, func(t pgx.Tx) error {
-		if err := lockRole(ctx, t, r.Name); err != nil {
-			return err
-		}
-		if err := stillWanted(ctx); err != nil {
-			return err
-		}
-		exists, err := roleExists(ctx, t, r.Name)
+	return r.Secret, p.withPrimary(ctx, func(c *pgx.Conn) error {
+		exists, _, err := readRole(ctx, c, r.Name)
 		if err != nil {
 			return err
 		}
@@ -86,69 +92,102 @@ func (p postgresql) Create(ctx context.Context, r Role, stillWanted func(context
 		if exists {
 			verb = "ALTER"
 		}
-		// CREATE ROLE and ALTER ROLE take no parameters. A verifier contains only
-		// letters, digits and $ : + / =.
-		if _, err := t.Exec(ctx, fmt.Sprintf("%s ROLE %s WITH LOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE PASSWORD '%s'", verb, name, verifier)); err != nil {
-			return err
-		}
-		_, err = t.Exec(ctx, fmt.Sprintf("GRANT %s TO %s", group, name))
-		return err
+		return pgx.BeginFunc(ctx, c, func(t pgx.Tx) error {
+			// The timeout keeps a replica that freezes from holding the role's lock. These
+			// statements take no parameters. A verifier contains only letters, digits and $ : + / =.
+			if _, err := t.Exec(ctx, fmt.Sprintf("SET LOCAL idle_in_transaction_session_timeout = '5s'; %s ROLE %s WITH LOGIN PASSWORD '%s'; GRANT %s TO %[2]s",
+				verb, quote(r.Name), verifier, quote(r.MemberOf))); err != nil {
+				return err
+			}
+			// Other attempts now wait for this transaction, so if it commits after a
+			// revocation, none of them can have led to the password's delivery.
+			return stillWanted(ctx)
+		})
 	})
 }
 
-// Revoke implements Provider. It removes the role's login and membership, terminates
-// its connections and drops it. A role that owns objects remains, without privileges.
+// Revoke implements Provider. It removes the role's login and membership, terminates its
+// sessions on every server, and drops it. A role that owns objects remains, without privileges.
 func (p postgresql) Revoke(ctx context.Context, r Role) error {
-	c, err := p.connect(ctx)
-	if err != nil {
-		return err
-	}
-	defer c.Close(context.WithoutCancel(ctx))
-	name, group := pgx.Identifier{r.Name}.Sanitize(), pgx.Identifier{r.MemberOf}.Sanitize()
 	exists := false
-	if err := pgx.BeginFunc(ctx, c, func(t pgx.Tx) (err error) {
-		if err := lockRole(ctx, t, r.Name); err != nil {
-			return err
+	if err := p.withServers(ctx, func(primaries, standbys []server) error {
+		var failures []error
+		for _, s := range primaries {
+			found, err := disable(ctx, s, r)
+			exists, failures = exists || found, append(failures, s.describe(err))
 		}
-		if exists, err = roleExists(ctx, t, r.Name); err != nil || !exists {
-			return err
-		}
-		_, err = t.Exec(ctx, "ALTER ROLE "+name+" WITH NOLOGIN PASSWORD NULL")
-		return err
+		return errors.Join(append(failures, eachServer(standbys, func(s server) error { return disconnect(ctx, s.Conn, r.Name, exists) }))...)
 	}); err != nil || !exists {
 		return err
 	}
-	if _, err := c.Exec(ctx, fmt.Sprintf("REVOKE %s FROM %s", group, name)); err != nil && !isUndefinedRole(err) {
-		return err
-	}
-	if err := disconnect(ctx, c, r.Name); err != nil {
-		return err
-	}
-	if _, err := c.Exec(ctx, "DROP ROLE "+name); err != nil && !hasDependents(err) && !isUndefinedRole(err) {
-		return err
-	}
-	return nil
-}
-
-// disconnect terminates a role's connections until none remain. It loops because a
-// connection may have authenticated just before login was disabled.
-func disconnect(ctx context.Context, c *pgx.Conn, role string) error {
-	for range disconnectAttempts {
-		left := 0
-		if err := c.QueryRow(ctx, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = $1", role).Scan(&left); err != nil {
+	// Only now, because the sessions of a dropped role cannot be found by its name.
+	return p.withPrimary(ctx, func(c *pgx.Conn) error {
+		if _, err := c.Exec(ctx, "DROP ROLE IF EXISTS "+quote(r.Name)); err != nil && !hasDependents(err) {
 			return err
 		}
-		if left == 0 {
-			return nil
-		}
+		return nil
+	})
+}
+
+// disable ends a role's access at a primary, and reports whether the role exists.
+func disable(ctx context.Context, s server, r Role) (bool, error) {
+	if exists, _, err := readRole(ctx, s.Conn, r.Name); err != nil || !exists {
+		return false, err
+	}
+	// A node can lock its own role, by changing its password in a transaction that it leaves
+	// open. So its sessions are terminated from a second connection while this one waits.
+	second, err := pgx.ConnectConfig(ctx, s.Config())
+	if err != nil {
+		return true, err
+	}
+	defer second.Close(ctx)
+	altered := make(chan error, 1)
+	go func() {
+		_, err := s.Exec(ctx, "ALTER ROLE "+quote(r.Name)+" WITH NOLOGIN PASSWORD NULL")
+		altered <- err
+	}()
+	for waiting := true; waiting; {
 		select {
-		case <-time.After(disconnectInterval):
-		case <-ctx.Done():
-			return ctx.Err()
+		case err = <-altered:
+			waiting = false
+		case <-time.After(pollInterval):
+			_, _ = terminate(ctx, second, r.Name) // disconnect reports failures
 		}
 	}
-	return fmt.Errorf("role %s can no longer log in, but one of its connections could not be terminated", role)
+	if err := errors.Join(err, disconnect(ctx, s.Conn, r.Name, false)); err != nil {
+		return true, err
+	}
+	if _, err := s.Exec(ctx, "REVOKE "+quote(r.MemberOf)+" FROM "+quote(r.Name)); err != nil && !isUndefinedRole(err) {
+		return true, err
+	}
+	return true, nil
 }
+
+func terminate(ctx context.Context, c *pgx.Conn, role string) (sessions int, err error) {
+	err = c.QueryRow(ctx, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = $1", role).Scan(&sessions)
+	return sessions, err
+}
+
+// disconnect terminates a role's sessions until it has none and cannot log in. If the role is
+// expected, a server that lacks it is a standby that has yet to replay its creation.
+func disconnect(ctx context.Context, c *pgx.Conn, role string, expected bool) error {
+	quiet := 0
+	timeout := fmt.Errorf("role %s can still log in or has a session; if this is a standby, check its replication", role)
+	return poll(ctx, timeout, func() (bool, error) {
+		exists, canLogIn, err := readRole(ctx, c, role)
+		if err != nil {
+			return false, err
+		}
+		sessions, err := terminate(ctx, c, role)
+		if quiet++; sessions > 0 || canLogIn || expected && !exists {
+			quiet = 0
+		}
+		return quiet == 2, err // a session appears a moment after it was authenticated
+	})
+}
+
+// isDenied reports whether err means that a privilege is missing.
+func isDenied(err error) bool { return sqlState(err) == "42501" }
 
 // isUndefinedRole reports whether err means that the role or its group role does not
 // exist.

@@ -1,5 +1,5 @@
-// Package provider creates and revokes per-node credentials (grants) in external
-// databases. It is stateless; grants are recorded in muster's own database.
+// Package provider creates and revokes per-node credentials (grants) in PostgreSQL, RabbitMQ
+// and S3-compatible stores. It is stateless; grants are recorded in muster's own database.
 //
 // It must never put a password in a statement, error or log, because others can read a
 // service's logs.
@@ -8,30 +8,92 @@ package provider
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/egress"
 )
 
-// A Role is one node's account in one external database.
+// A Role is one node's account at one provider.
 type Role struct {
-	Name, MemberOf, Password string
+	Name, MemberOf string
+	// Secret is what the node logs in with: a password, or ACCESS_KEY:SECRET_KEY for S3. It
+	// is empty if muster does not have it.
+	Secret string
 }
 
-// A Provider creates and revokes roles. Both operations are idempotent, and several
+// A Provider creates and revokes roles. Its operations are idempotent, and several
 // replicas may operate on the same role at once.
 type Provider interface {
-	// Create creates the role. It calls stillWanted after locking out concurrent
-	// revocations, and changes nothing if that returns an error.
-	Create(ctx context.Context, r Role, still func(context.Context) error) error
-	// Revoke returns once the role has lost all access, including on existing
-	// connections.
+	// Check returns an error that names what is missing, unless the provider's credential
+	// can create and revoke members of each of roles.
+	Check(ctx context.Context, roles []string) error
+	// Exists reports whether the provider has an account of that name.
+	Exists(ctx context.Context, name string) (bool, error)
+	// Create creates the role, or completes it after an earlier attempt, and returns its
+	// secret. That is r.Secret unless the provider chooses secrets itself.
+	//
+	// stillWanted fails once the grant is revoked or a later attempt has begun. Create calls
+	// it between creating the account and giving it access, so a request that reaches the
+	// provider after a revocation cannot restore a node's access.
+	Create(ctx context.Context, r Role, stillWanted func(context.Context) error) (secret string, err error)
+	// Revoke returns once it has read back that the role has lost all access, including on
+	// existing connections.
 	Revoke(ctx context.Context, r Role) error
 }
 
-// New returns a provider of the given kind. The URL includes the provider's credential.
-func New(kind api.ProviderKind, url string) (Provider, error) {
-	if kind == api.ProviderPostgreSQL {
-		return postgresql{url}, nil
+// A Location is a provider's parsed URL.
+type Location interface {
+	// Address returns the servers and the database, virtual host or bucket. It is safe to show.
+	Address() string
+	// Values returns the template values for a node, by the last part of their names.
+	Values(r Role) map[string]string
+
+	open(*egress.Sender) Provider
+}
+
+// Parse parses the URL of a provider. Its errors do not quote the URL, which has a password.
+func Parse(kind api.ProviderKind, url string) (Location, error) {
+	switch kind {
+	case api.ProviderPostgreSQL:
+		return parsePostgreSQL(url)
+	case api.ProviderRabbitMQ:
+		return parseRabbitMQ(url)
+	case api.ProviderS3:
+		return parseS3(url)
 	}
 	return nil, fmt.Errorf("provider kind %q is not supported by this version", kind)
+}
+
+// New returns a provider of the given kind, which makes any HTTP requests through sender.
+func New(kind api.ProviderKind, url string, sender *egress.Sender) (Provider, error) {
+	l, err := Parse(kind, url)
+	if err != nil {
+		return nil, err
+	}
+	return l.open(sender), nil
+}
+
+func errURLForm(kind api.ProviderKind) error {
+	return fmt.Errorf("must have the form %s; percent-encode special characters (%%40 for @, %%2F for /)", kind.URLForm())
+}
+
+const (
+	pollAttempts = 30
+	pollInterval = 100 * time.Millisecond
+)
+
+// poll calls done until it returns true or an error. After pollAttempts calls it returns timeout.
+func poll(ctx context.Context, timeout error, done func() (bool, error)) error {
+	for range pollAttempts {
+		if ok, err := done(); ok || err != nil {
+			return err
+		}
+		select {
+		case <-time.After(pollInterval):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return timeout
 }

@@ -232,6 +232,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	}
 	f.checkPlan(&l)
 	f.checkWebhooks(&l)
+	f.checkRevocations(&l)
 	return l
 }
 
@@ -247,6 +248,20 @@ func (f *Fleet) checkQuorums(l *itemList) {
 		} else if q.Changing && q.Pending == nil && q.Next != "" {
 			l.add(api.AttentionQuorumWaiting, about, q.Next, command)
 		}
+	}
+}
+
+func (f *Fleet) checkRevocations(l *itemList) {
+	for _, r := range f.Revocations {
+		reason := r.Error
+		switch {
+		case f.Recovering:
+			reason = "revocations are paused in recovery mode"
+		case r.Attempts == 0 && f.AsOf.Sub(r.ChangedAt) < api.RevocationGrace:
+			continue
+		}
+		l.add(api.AttentionRevocationOverdue, newSubject("node "+r.NodeTitle, api.RefNode, r.NodeID),
+			"its credential at provider "+r.Provider+" may still work: "+cmp.Or(reason, "the provider has not responded"), "node grants "+r.NodeID)
 	}
 }
 

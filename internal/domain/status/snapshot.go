@@ -34,6 +34,7 @@ type Fleet struct {
 	Installs      []api.InstallLog // the running ones
 	Rollouts      []api.Rollout    // those that have not ended, newest first
 	Webhooks      []api.Webhook
+	Revocations   []Revocation // the unfinished ones
 	// FailedErasures holds the recent failures of disks that have no newer erasure.
 	FailedErasures []api.Erasure
 
@@ -42,6 +43,12 @@ type Fleet struct {
 	Stopped        string
 	PlannedAt      time.Time
 	Refused, Waits []api.PlanLine
+}
+
+// A Revocation is a grant that is being revoked. Its node may have left the fleet.
+type Revocation struct {
+	api.Grant
+	NodeTitle string
 }
 
 // NodeFacts holds what the planner knows about a node and its record does not.

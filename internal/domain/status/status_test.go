@@ -146,6 +146,11 @@ func TestAttention(t *testing.T) {
 		},
 			"drain_waiting|node n1|m001-id|node web01: waits|muster explain node web01"},
 		{func(f *Fleet, _ *Records) { f.Waits = []api.PlanLine{{Node: "n1", Text: "waits"}} }, ""},
+		{func(f *Fleet, _ *Records) { f.Revocations = []Revocation{{Grant: api.Grant{ChangedAt: f.AsOf}}} }, ""},
+		{func(f *Fleet, _ *Records) {
+			f.Revocations = []Revocation{{api.Grant{NodeID: "n9", Provider: "mq", ChangedAt: f.AsOf, Attempts: 1, Error: "refused"}, "web09"}}
+		},
+			"revocation_overdue|node n9||node web09: its credential at provider mq may still work: refused|muster node grants n9"},
 		{func(f *Fleet, _ *Records) { f.Webhooks = []api.Webhook{{Name: "chat", Failed: 2}} },
 			"webhook_failing|webhook chat||webhook chat: 2 events could not be delivered|muster webhook deliveries chat --state failed"},
 		{func(f *Fleet, _ *Records) {

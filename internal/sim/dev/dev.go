@@ -215,7 +215,7 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 		return err
 	}
 	dir := filepath.Join(d.cfg.Dir, "control")
-	d.control, err = control.Open(ctx, control.Config{Dir: dir, Listen: remote, Log: d.cfg.Log, Now: d.cfg.Now, Budget: d.cfg.Budget, WebhookAllow: egress.Loopback, BMCAllow: egress.Loopback})
+	d.control, err = control.Open(ctx, control.Config{Dir: dir, Listen: remote, Log: d.cfg.Log, Now: d.cfg.Now, Budget: d.cfg.Budget, WebhookAllow: egress.Loopback, BMCAllow: egress.Loopback, ProviderAllow: egress.Loopback})
 	if err != nil {
 		return err
 	}

@@ -33,6 +33,10 @@ type Server struct {
 	dir    string
 	server *os.Process
 	ended  chan struct{}
+
+	bin      string
+	settings []string
+	as       *syscall.Credential
 }
 
 // Start starts a server without crash safety and waits until it responds. The server runs
@@ -48,6 +52,16 @@ func Start() (*Server, error) {
 // StartWith is like Start, but does not depend on testbed.Thorough, and leaves PostgreSQL's
 // defaults in place except for settings.
 func StartWith(settings ...string) (*Server, error) {
+	return start(settings, "initdb", "-A", "trust", "-U", "muster", "-N", "-E", "UTF8", "--locale=C")
+}
+
+// StartStandby starts a standby of a server from StartWith.
+func (p *Server) StartStandby() (*Server, error) {
+	return start(p.settings, "pg_basebackup", "-d", p.URL(""), "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
+}
+
+// start fills a data directory with the command create, and starts a server on it.
+func start(settings []string, create ...string) (*Server, error) {
 	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(installed) == 0 {
 		return nil, fmt.Errorf("%w: the package postgresql is not installed", ErrNoPostgres)
@@ -56,8 +70,8 @@ func StartWith(settings ...string) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &Server{port: testbed.Port(), dir: dir, ended: make(chan struct{})}
-	if err := p.start(filepath.Dir(installed[len(installed)-1]), settings); err != nil {
+	p := &Server{port: testbed.Port(), dir: dir, bin: filepath.Dir(installed[len(installed)-1]), settings: settings}
+	if err := p.create(create); err != nil {
 		p.Stop()
 		return nil, fmt.Errorf("starting PostgreSQL: %w", err)
 	}
@@ -67,6 +81,12 @@ func StartWith(settings ...string) (*Server, error) {
 // URL returns the connection URL of a database.
 func (p *Server) URL(database string) string {
 	return fmt.Sprintf("postgres://muster@127.0.0.1:%d/%s?sslmode=disable", p.port, database)
+}
+
+// Shutdown stops the server in order, and keeps its files for Restart.
+func (p *Server) Shutdown() {
+	_ = p.server.Signal(syscall.SIGINT) // it may have exited already
+	<-p.ended
 }
 
 // Pid returns the process ID of the server's main process.
@@ -81,27 +101,33 @@ func (p *Server) Stop() {
 	os.RemoveAll(p.dir)
 }
 
-func (p *Server) start(bin string, settings []string) error {
-	as, err := serverCredential(p.dir)
-	if err != nil {
+func (p *Server) command(name string, args ...string) *exec.Cmd {
+	cmd := exec.Command(filepath.Join(p.bin, name), append(args, "-D", filepath.Join(p.dir, "data"))...)
+	cmd.Dir, cmd.SysProcAttr = p.dir, &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT, Credential: p.as}
+	return cmd
+}
+
+func (p *Server) create(argv []string) (err error) {
+	if p.as, err = serverCredential(p.dir); err != nil {
 		return err
 	}
-	command := func(name string, args ...string) *exec.Cmd {
-		cmd := exec.Command(filepath.Join(bin, name), append(args, "-D", filepath.Join(p.dir, "data"))...)
-		cmd.Dir, cmd.SysProcAttr = p.dir, &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT, Credential: as}
-		return cmd
+	if out, err := p.command(argv[0], argv[1:]...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", argv[0], err, out)
 	}
-	if out, err := command("initdb", "-A", "trust", "-U", "muster", "-N", "-E", "UTF8", "--locale=C").CombinedOutput(); err != nil {
-		return fmt.Errorf("initdb: %w: %s", err, out)
-	}
-	server := command("postgres", append([]string{"-p", strconv.Itoa(p.port), "--listen_addresses=127.0.0.1", "--unix_socket_directories=" + p.dir}, settings...)...)
+	return p.Restart()
+}
+
+// Restart starts a server after Shutdown, and waits until it responds.
+func (p *Server) Restart() (err error) {
+	server := p.command("postgres", append([]string{"-p", strconv.Itoa(p.port), "--listen_addresses=127.0.0.1", "--unix_socket_directories=" + p.dir}, p.settings...)...)
 	var output bytes.Buffer
 	server.Stdout, server.Stderr = &output, &output
 	if err := server.Start(); err != nil {
 		return err
 	}
-	p.server = server.Process
-	go func() { _ = server.Wait(); close(p.ended) }()
+	ended := make(chan struct{})
+	p.server, p.ended = server.Process, ended
+	go func() { _ = server.Wait(); close(ended) }()
 	if p.Admin, err = sql.Open("pgx", p.URL("postgres")); err != nil {
 		return err
 	}

@@ -1,14 +1,12 @@
 package delivery
 
 import (
-	"cmp"
 	"context"
 	"encoding/base32"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -16,11 +14,13 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/store"
 )
 
 var (
 	addProviderQuery       = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by, roles) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	replaceProviderQuery   = db.Define("providers/replace", `UPDATE providers SET address = $2, sealed = $3, roles = $4 WHERE name = $1`)
 	setProviderRolesQuery  = db.Define("providers/set-roles", `UPDATE providers SET roles = $2 WHERE name = $1`)
 	allProvidersQuery      = db.Define("providers/all", `SELECT name, kind, address, sealed, added_at, added_by, roles FROM providers ORDER BY name`)
 	providerByNameQuery    = db.Define("providers/by-name", `SELECT name, kind, address, sealed, added_at, added_by, roles FROM providers WHERE name = $1`)
@@ -32,23 +32,27 @@ var (
 INSERT INTO grants (name, provider, node_id, member_of, state, sealed, created_at, created_by, changed_at, attempts, retry_at, error)
 VALUES ($1, $2, $3, $4, 'wanted', $5, $6, $7, $6, 0, $6, '')`)
 	updateGrantQuery = db.Define("grants/set", `
-UPDATE grants SET state = $2, changed_at = $3, attempts = $4, retry_at = $5, error = $6, sealed = $7 WHERE name = $1`)
+UPDATE grants SET state = $2, changed_at = $3, attempts = $4, retry_at = $5, error = $6, sealed = $7, creations = $8, recheck_until = $9 WHERE name = $1`)
 	nodeGrantsQuery  = db.Define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.created_at, g.name`)
 	grantByNameQuery = db.Define("grants/by-name", grantColumns+` WHERE g.name = $1`)
-	// Database credentials (grants) of nodes that have left the fleet or whose
+	// Credentials (grants) of nodes that have left the fleet or whose
 	// registration is not approved.
 	grantsToRevokeQuery = db.Define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
  SELECT 1 FROM nodes n JOIN registrations r ON r.node_id = n.node_id
  WHERE n.node_id = g.node_id AND n.state <> 'decommissioned' AND n.policy <> 'expunged' AND r.state = 'approved')`)
-	grantsDueQuery = db.Define("grants/due", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND (g.retry_at <= $1 OR g.retry_at > $2) ORDER BY g.retry_at, g.name`)
-	keyOfNodeQuery = db.Define("grants/key", `SELECT key_id FROM registrations WHERE node_id = $1 AND state = 'approved'`)
+	grantsDueQuery       = db.Define("grants/due", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND (g.retry_at <= $1 OR g.retry_at > $2) ORDER BY g.retry_at, g.name`)
+	grantsToRecheckQuery = db.Define("grants/to-recheck", grantColumns+` WHERE g.state = 'revoked' AND g.recheck_until IS NOT NULL AND (g.retry_at <= $1 OR g.retry_at > $2)`)
+	revokingGrantsQuery  = db.Define("grants/revoking", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND g.state <> 'wanted' ORDER BY g.retry_at`)
+	liveGrantsQuery      = db.Define("grants/live-at", grantColumns+` WHERE g.provider = $1 AND g.state = 'live'`)
+	keyOfNodeQuery       = db.Define("grants/key", `SELECT key_id FROM registrations WHERE node_id = $1 AND state = 'approved'`)
 )
 
 const grantColumns = `
-SELECT g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.created_at, g.created_by, g.changed_at, g.attempts, g.error, g.retry_at, g.sealed, p.sealed
+SELECT g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.created_at, g.created_by, g.changed_at, g.attempts, g.error, g.retry_at, g.sealed, p.sealed,
+ g.creations, g.recheck_until
 FROM grants g JOIN providers p ON p.name = g.provider`
 
-// Audit actions for nodes' database credentials (grants).
+// Audit actions for nodes' credentials (grants).
 const (
 	ActionGrant        = "grant"
 	ActionGrantLive    = "grant_live"
@@ -62,41 +66,147 @@ const (
 type grantRow struct {
 	api.Grant
 	secret, provider []byte // encrypted
+	creations        int
+	recheckUntil     *int64
 }
 
 func providerOwner(name string) string { return "provider " + name }
 func grantOwner(name string) string    { return "grant " + name }
 
-// AddProvider stores an external database and, encrypted, the credential for creating
-// roles in it.
-func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
+// providerFor returns the provider as it would be after n.
+func providerFor(from db.Querier, n api.AddProviderRequest) (p api.Provider, err error) {
 	if err := n.Validate(); err != nil {
 		return p, err
 	}
-	u, err := url.Parse(n.URL)
-	if err != nil || u.Scheme != "postgres" || u.Host == "" || u.User == nil || strings.Trim(u.Path, "/") == "" {
-		return p, api.Invalid("url", "must have the form postgres://USER:PASSWORD@HOST:PORT/DATABASE") // do not quote the URL: it contains a password
+	at, err := provider.Parse(n.Kind, n.URL)
+	if err != nil {
+		return p, api.Invalid("url", "the URL %v", err)
 	}
-	err = s.Write(ctx, "adding a provider", now, by, func(t *store.Tx) error {
-		found, err := findProvider(t, n.Name)
+	old, err := findProvider(from, n.Name)
+	switch {
+	case err != nil:
+		return p, err
+	case old == nil && n.Replace:
+		return p, api.Problemf(api.CodeNotFound, "there is no provider %q", n.Name)
+	case old == nil:
+		p = api.Provider{Name: n.Name, Kind: n.Kind}
+	case !n.Replace:
+		return p, api.Problemf(api.CodeConflict, "provider %s already exists, at %s; choose another name, or change its URL with --replace", n.Name, old.Address)
+	case old.Kind != n.Kind:
+		return p, api.Invalid("kind", "provider %s is of kind %s, which cannot change", n.Name, old.Kind)
+	default:
+		p = *old
+	}
+	if p.Address = at.Address(); len(n.Roles) > 0 {
+		p.Roles = sortedRoles(n.Roles)
+	}
+	return p, nil
+}
+
+// PreviewProvider returns the error that AddProvider would return, or else the roles that the
+// provider would offer and the accounts of its live grants.
+func (s *Service) PreviewProvider(ctx context.Context, n api.AddProviderRequest) (roles, accounts []string, err error) {
+	err = s.Snapshot(ctx, "reading a provider", func(r *db.ReadTx) error {
+		p, err := providerFor(r, n)
 		if err != nil {
 			return err
 		}
-		if found != nil {
-			return api.Problemf(api.CodeConflict, "provider %s already exists, at %s; remove it first, or choose another name", n.Name, found.Address)
+		live, err := findGrants(r, liveGrantsQuery, n.Name)
+		roles, accounts = p.Roles, nil
+		for _, g := range live {
+			accounts = append(accounts, g.Name)
+		}
+		return err
+	})
+	return roles, accounts, err
+}
+
+// AddProvider stores a provider and, encrypted, the credential for creating accounts there.
+func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
+	err = s.Write(ctx, "adding a provider", now, by, func(t *store.Tx) (err error) {
+		if p, err = providerFor(t, n); err != nil {
+			return err
 		}
 		sealed, err := t.Seal([]byte(n.URL), providerOwner(n.Name))
 		if err != nil {
 			return err
 		}
-		p = api.Provider{Name: n.Name, Kind: n.Kind, Address: u.Host + u.Path, Roles: sortedRoles(n.Roles), AddedAt: t.Now, AddedBy: by.String()}
-		if _, err := t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, sealed, db.Micros(t.Now), p.AddedBy, encodeRoles(p.Roles)); err != nil {
+		detail := db.Detail{"kind": p.Kind, "address": p.Address, "roles": p.Roles}
+		if n.Replace {
+			detail["replace"], err = true, s.replaceProvider(t, p, n.URL, sealed)
+		} else {
+			p.AddedAt, p.AddedBy = t.Now, by.String()
+			_, err = t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, sealed, db.Micros(t.Now), p.AddedBy, encodeRoles(p.Roles))
+		}
+		if err != nil {
 			return err
 		}
-		_, err = t.Audit("add_provider", "provider/"+p.Name, db.Detail{"kind": p.Kind, "address": p.Address, "roles": p.Roles})
+		_, err = t.Audit("add_provider", "provider/"+p.Name, detail)
 		return err
 	})
 	return p, err
+}
+
+// replaceProvider stores a provider's new URL, and sends it to the nodes whose values it changes.
+func (s *Service) replaceProvider(t *store.Tx, p api.Provider, url string, sealed []byte) error {
+	live, err := findGrants(t, liveGrantsQuery, p.Name)
+	if err != nil {
+		return err
+	}
+	if err := t.UpdateOne(replaceProviderQuery, p.Name, p.Address, sealed, encodeRoles(p.Roles)); err != nil || len(live) == 0 {
+		return err
+	}
+	at, err := provider.Parse(p.Kind, url)
+	if err != nil {
+		return err
+	}
+	if old, err := s.locationOf(&live[0]); err == nil && maps.Equal(old.Values(provider.Role{}), at.Values(provider.Role{})) {
+		return nil
+	}
+	for _, g := range live {
+		if err := redeclareNode(t, g.NodeID); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ProviderWithURL returns a provider and its URL, which has its credential.
+func (s *Service) ProviderWithURL(ctx context.Context, name string) (p api.Provider, url string, err error) {
+	var sealed []byte
+	err = s.Read(ctx, "reading a provider", func(r *db.ReadTx) error {
+		return r.Each(providerByNameQuery, []any{name}, func(scan func(...any) error) (err error) {
+			p, sealed, err = scanProvider(scan)
+			return err
+		})
+	})
+	if err == nil && sealed == nil {
+		err = api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
+	}
+	if err == nil {
+		url, err = s.unseal(sealed, providerOwner(name))
+	}
+	return p, url, err
+}
+
+func (s *Service) unseal(sealed []byte, owner string) (string, error) {
+	text, err := s.Vault.Open(sealed, owner)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w (was the master key changed?)", owner, err)
+	}
+	return string(text), nil
+}
+
+func (s *Service) locationOf(g *grantRow) (provider.Location, error) {
+	url, err := s.unseal(g.provider, providerOwner(g.Provider))
+	if err != nil {
+		return nil, err
+	}
+	at, err := provider.Parse(g.Kind, url)
+	if err != nil {
+		return nil, fmt.Errorf("provider %s: its URL %w", g.Provider, err)
+	}
+	return at, nil
 }
 
 // SetProviderRoles replaces the roles that nodes may be granted at a provider.
@@ -161,7 +271,7 @@ func findProvider(from db.Querier, name string) (found *api.Provider, err error)
 	return found, err
 }
 
-// Providers returns the external databases at which nodes can be granted access,
+// Providers returns the services at which nodes can be granted access,
 // without their credentials.
 func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error) {
 	err = s.Read(ctx, "listing providers", func(r *db.ReadTx) error {
@@ -175,7 +285,7 @@ func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error)
 	return all, err
 }
 
-// RemoveProvider deletes a database provider and the records of its revoked
+// RemoveProvider deletes a provider and the records of its revoked
 // credentials.
 func (s *Service) RemoveProvider(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing a provider", now, by, func(t *store.Tx) error {
@@ -204,7 +314,7 @@ func (s *Service) RemoveProvider(ctx context.Context, now time.Time, by api.Call
 	})
 }
 
-// GrantNode requests a dedicated database role for a node at a provider.
+// GrantNode requests a dedicated account for a node at a provider.
 func (s *Service) GrantNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, n api.CreateGrantRequest) (g api.Grant, err error) {
 	if n.MemberOf == "" || len(n.MemberOf) > 63 || strings.ContainsRune(n.MemberOf, 0) {
 		return g, api.Invalid("member_of", "name the provider role whose privileges the node receives, in at most 63 bytes")
@@ -274,7 +384,7 @@ func findGrants(from db.Querier, q *db.Query, args ...any) (all []grantRow, err 
 	err = from.Each(q, args, func(scan func(...any) error) error {
 		var g grantRow
 		var created, changed, retryAt int64
-		err := scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &created, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &retryAt, &g.secret, &g.provider)
+		err := scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &created, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &retryAt, &g.secret, &g.provider, &g.creations, &g.recheckUntil)
 		g.CreatedAt, g.ChangedAt = db.FromMicros(created), db.FromMicros(changed)
 		if g.State == api.GrantPending || g.State == api.GrantRevoking {
 			g.RetryAt = db.FromNullableMicros(&retryAt)
@@ -285,12 +395,12 @@ func findGrants(from db.Querier, q *db.Query, args ...any) (all []grantRow, err 
 	return all, err
 }
 
-// findActiveGrant returns the node's unrevoked database credential at a provider, or
+// findActiveGrant returns the node's unrevoked credential at a provider, or
 // nil.
-func findActiveGrant(from db.Querier, nodeID, provider string) (*grantRow, error) {
+func findActiveGrant(from db.Querier, nodeID, providerName string) (*grantRow, error) {
 	all, err := findGrants(from, nodeGrantsQuery, nodeID)
 	for i := range all {
-		if all[i].Provider == provider && all[i].State != api.GrantRevoked {
+		if all[i].Provider == providerName && all[i].State != api.GrantRevoked {
 			return &all[i], err
 		}
 	}
@@ -327,22 +437,22 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 	return all, err
 }
 
-// RevokeGrant starts revoking a node's database credential. It is idempotent. o
+// RevokeGrant starts revoking a node's credential. It is idempotent. o
 // applies only to a live credential, because no placement works with any other.
-func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, nodeID, provider string, o store.Override) (g api.Grant, err error) {
+func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, nodeID, providerName string, o store.Override) (g api.Grant, err error) {
 	err = s.Write(ctx, "revoking a grant", now, by, func(t *store.Tx) error {
 		if _, err := store.FindNodeByID(t, nodeID); err != nil {
 			return err
 		}
-		active, err := findActiveGrant(t, nodeID, provider)
+		active, err := findActiveGrant(t, nodeID, providerName)
 		if err != nil {
 			return err
 		}
 		if active == nil {
-			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), provider)
+			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), providerName)
 		}
 		if active.State == api.GrantLive {
-			if err := t.RecordOverride(o, store.NodeSubject(nodeID), db.Detail{"operation": ActionGrantRevoke, "provider": provider}); err != nil {
+			if err := t.RecordOverride(o, store.NodeSubject(nodeID), db.Detail{"operation": ActionGrantRevoke, "provider": providerName}); err != nil {
 				return err
 			}
 		}
@@ -369,128 +479,9 @@ func setGrant(t *store.Tx, g *grantRow) error {
 	if g.RetryAt != nil {
 		retryAt = *g.RetryAt
 	}
-	_, err := t.Exec(updateGrantQuery, g.Name, string(g.State), db.Micros(g.ChangedAt), g.Attempts, db.Micros(retryAt), g.Error, g.secret)
+	secret := append([]byte{}, g.secret...) // SQLite reads an empty value as nil, which is NULL
+	_, err := t.Exec(updateGrantQuery, g.Name, string(g.State), db.Micros(g.ChangedAt), g.Attempts, db.Micros(retryAt), g.Error, secret, g.creations, g.recheckUntil)
 	return err
-}
-
-// GrantWork is a pending creation or revocation of a database role, with the
-// credentials to carry it out.
-type GrantWork struct {
-	api.Grant
-	URL, Password string
-}
-
-// GrantsDue starts revoking the database credentials of nodes that have lost access,
-// and returns the role creations and revocations that are due.
-func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, err error) {
-	if err := s.revokeIneligibleGrants(ctx, now); err != nil {
-		return nil, err
-	}
-	var all []grantRow
-	if err := s.Read(ctx, "finding due grants", func(r *db.ReadTx) (err error) {
-		all, err = findGrants(r, grantsDueQuery, db.Micros(now), db.Micros(store.RetryHorizon(now, maxGrantRetryDelay)))
-		return err
-	}); err != nil {
-		return nil, err
-	}
-	for _, g := range all {
-		password := []byte{}
-		if g.State == api.GrantPending { // revocation needs no password
-			if password, err = s.Vault.Open(g.secret, grantOwner(g.Name)); err != nil {
-				return nil, fmt.Errorf("grant %s: %w (was the master key changed?)", g.Name, err)
-			}
-		}
-		address, err := s.Vault.Open(g.provider, providerOwner(g.Provider))
-		if err != nil {
-			return nil, fmt.Errorf("provider %s: %w (was the master key changed?)", g.Provider, err)
-		}
-		due = append(due, GrantWork{Grant: g.Grant, URL: string(address), Password: string(password)})
-	}
-	return due, nil
-}
-
-// CheckGrantPending returns an error if a database role that was due for creation is no
-// longer desired, or its provider no longer offers the role that it would be a member of.
-func (s *Service) CheckGrantPending(ctx context.Context, w GrantWork) error {
-	return s.Snapshot(ctx, "reading a grant", func(r *db.ReadTx) error {
-		all, err := findGrants(r, grantByNameQuery, w.Name)
-		if err == nil && (len(all) == 0 || all[0].State != api.GrantPending) {
-			err = api.Problemf(api.CodeConflict, "role %s no longer needs to be created", w.Name)
-		}
-		if err != nil {
-			return err
-		}
-		p, err := findProvider(r, w.Provider)
-		if err != nil || p == nil {
-			return cmp.Or[error](err, api.Problemf(api.CodeConflict, "provider %s was removed", w.Provider))
-		}
-		return checkRoleOffered(*p, w.MemberOf)
-	})
-}
-
-func (s *Service) revokeIneligibleGrants(ctx context.Context, now time.Time) error {
-	found := false
-	if err := s.Read(ctx, "finding database credentials to revoke", func(r *db.ReadTx) error {
-		grants, err := findGrants(r, grantsToRevokeQuery)
-		found = len(grants) > 0
-		return err
-	}); err != nil || !found {
-		return err
-	}
-	return s.Write(ctx, "revoking grants", now, api.SystemCaller, func(t *store.Tx) error {
-		grants, err := findGrants(t, grantsToRevokeQuery)
-		for i := range grants {
-			if err == nil {
-				_, err = startRevocation(t, &grants[i])
-			}
-		}
-		return err
-	})
-}
-
-// Backoff for creating and revoking database roles.
-const (
-	grantRetryDelay    = time.Second
-	maxGrantRetryDelay = time.Minute
-)
-
-// RecordGrantResult records the result of creating or revoking a database role. When
-// the credential becomes live or revoked, the agent receives the change in a new
-// generation of its declaration.
-func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantWork, failure error) error {
-	return s.Write(ctx, "recording the result of creating or revoking a database credential", now, api.SystemCaller, func(t *store.Tx) error {
-		all, err := findGrants(t, grantByNameQuery, w.Name)
-		if err != nil || len(all) == 0 || all[0].State != w.State {
-			return err // the grant changed in the meantime
-		}
-		g := &all[0]
-		action := ActionGrantLive
-		d := db.Detail{"provider": g.Provider, "role": g.Name}
-		switch {
-		case failure != nil:
-			g.Attempts, g.Error = g.Attempts+1, failure.Error()
-			retryAt := t.Now.Add(min(grantRetryDelay<<min(g.Attempts, 10), maxGrantRetryDelay))
-			g.RetryAt = &retryAt
-			if err := setGrant(t, g); err != nil || g.Attempts > 1 {
-				return err
-			}
-			d["state"], d["error"] = g.State, g.Error
-			_, err := t.Audit(ActionGrantFailed, store.NodeSubject(g.NodeID), d)
-			return err
-		case g.State == api.GrantPending:
-			g.State = api.GrantLive
-		default:
-			action, g.State, g.secret = ActionGrantRevoked, api.GrantRevoked, []byte{}
-		}
-		g.ChangedAt, g.Attempts, g.Error, g.RetryAt = t.Now, 0, "", nil
-		if err := setGrant(t, g); err != nil {
-			return err
-		}
-		if _, err := t.Audit(action, store.NodeSubject(g.NodeID), d); err != nil {
-			return err
-		}
-		return redeclareNode(t, g.NodeID)
-	})
 }
 
 // redeclareNode republishes a node's declaration under a new generation, because values
@@ -516,7 +507,7 @@ func redeclareNode(t *store.Tx, nodeID string) error {
 	return nil
 }
 
-// addGrants adds a node's live database credentials to the template values of its
+// addGrants adds a node's live credentials to the template values of its
 // declaration.
 func (s *Service) addGrants(from db.Querier, nodeID string, d *resource.Declaration) error {
 	all, err := findGrants(from, nodeGrantsQuery, nodeID)
@@ -524,30 +515,22 @@ func (s *Service) addGrants(from db.Querier, nodeID string, d *resource.Declarat
 		return err
 	}
 	for _, g := range all {
-		if g.State != api.GrantLive {
+		if g.State != api.GrantLive || len(g.secret) == 0 { // a recovery cannot restore the secret
 			continue
 		}
-		password, err := s.Vault.Open(g.secret, grantOwner(g.Name))
+		secret, err := s.unseal(g.secret, grantOwner(g.Name))
 		if err != nil {
-			return fmt.Errorf("grant %s: %w (was the master key changed?)", g.Name, err)
+			return err
 		}
-		address, err := s.Vault.Open(g.provider, providerOwner(g.Provider))
+		at, err := s.locationOf(&g)
 		if err != nil {
-			return fmt.Errorf("provider %s: %w (was the master key changed?)", g.Provider, err)
-		}
-		u, err := url.Parse(string(address))
-		if err != nil {
-			return fmt.Errorf("provider %s: cannot parse its URL", g.Provider)
-		}
-		port := u.Port()
-		if port == "" {
-			port = "5432"
+			return err
 		}
 		d.Values = maps.Clone(d.Values)
 		if d.Values == nil {
 			d.Values = map[string]string{}
 		}
-		for part, value := range map[string]string{"user": g.Name, "password": string(password), "host": u.Hostname(), "port": port, "database": strings.Trim(u.Path, "/")} {
+		for part, value := range at.Values(provider.Role{Name: g.Name, Secret: secret}) {
 			d.Values[api.GrantValue(g.Provider, part)] = value
 		}
 	}

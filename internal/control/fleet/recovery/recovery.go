@@ -164,6 +164,9 @@ func distrustState(t *store.Tx, st State, e Evidence) error {
 	if err := t.DistrustQuorums(); err != nil {
 		return err
 	}
+	if _, err := t.Exec(distrustGrantsQuery); err != nil {
+		return err
+	}
 	return withdrawSingleUse(t)
 }
 

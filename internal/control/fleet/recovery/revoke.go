@@ -94,6 +94,10 @@ func repeatRevocation(t *store.Tx, e api.AuditEntry) (err error) {
 		if d.Ownership == api.SharedMachine {
 			return replayMarkShared(t, name)
 		}
+	case "grant":
+		return restoreLostGrant(t, e, name)
+	case "revoke_grant":
+		return repeatGrantRevocation(t, e)
 	case "logout":
 		changed = exec(dropSessionQuery, d.Token)
 	case "remove_operator", "reset_password", "change_password", "change_operator":

@@ -1,0 +1,66 @@
+package cli
+
+import (
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/control/blob/blobtest"
+	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/pgtest"
+	"muster.internal/internal/testbed/providertest"
+)
+
+// TestGrantHowTo runs the page's commands against real providers and a simulated node.
+func TestGrantHowTo(t *testing.T) {
+	providertest.SkipUnlessSlow(t)
+	text, err := os.ReadFile("../../docs/how-to/give-nodes-their-own-credentials.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	page := testbed.Page{Text: string(text)}
+	db, err := pgtest.StartWith("--fsync=off")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Stop()
+	if _, err := db.Admin.Exec(page.Blocks("sql")[0]); err != nil {
+		t.Fatal(err)
+	}
+	mq, store := providertest.RabbitMQ(t), providertest.SeaweedFS(t, blobtest.Weed(t))
+	urls := map[string]string{
+		"app":   "postgres://granter:PASSWORD@" + db.Address() + "/postgres",
+		"jobs":  "http://granter:PASSWORD@" + mq.API + "/jobs",
+		"media": "http://" + url.UserPassword(providertest.Admin, providertest.Password).String() + "@" + store.API + "/media",
+	}
+	file := filepath.Join(t.TempDir(), "web1.yaml")
+	if err := os.WriteFile(file, []byte(page.Blocks("yaml")[0]), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f := newTestFleet(t, 1)
+	f.addNode("SIM00001", "web1")
+	for _, block := range page.Blocks("sh") {
+		switch {
+		case strings.HasPrefix(block, "rabbitmqctl"):
+			mq.Shell(block)
+			continue
+		case strings.HasPrefix(block, "iam()"):
+			store.Shell(block)
+			continue
+		}
+		for line := range strings.Lines(strings.ReplaceAll(block, "web1.yaml", file)) {
+			command, stdin := strings.TrimPrefix(line, "muster "), ""
+			if name, adds := strings.CutPrefix(command, "provider add "); adds {
+				stdin = urls[strings.Fields(name)[0]] + "\n"
+			}
+			f.expect(exitOK, stdin, command)
+			if strings.HasPrefix(command, "node declare") {
+				f.eventually("node grants web1", `(?s)(muster_\w+ +\w+ +live.*){3}`)
+				f.eventually("node owned web1", `/etc/app\.env`)
+			}
+		}
+	}
+	f.eventually("node grants web1", `(?s)(muster_\w+ +\w+ +revoked.*){3}`)
+}
