@@ -45,6 +45,7 @@ type Blueprint struct {
 	Rollouts []Rollout `json:"rollouts,omitempty"`
 	// Groups holds the member lists that BlueprintPlacement.Inputs refer to, by digest.
 	Groups map[string][]GroupMember `json:"groups,omitempty"`
+	DNS    *DNSZone                 `json:"dns,omitempty"`
 }
 
 // A GroupMember is a placement as it appears in template variables such as

@@ -24,6 +24,8 @@ type FleetHealth struct {
 type PlacementStatus struct {
 	Health HealthStatus `json:"health,omitempty"`
 	Reason string       `json:"health_reason,omitempty"` // why it is not healthy
+	// DNS is empty if the fleet has no DNS module, or the placement has no port or is stopped.
+	DNS DNSStatus `json:"dns,omitempty"`
 }
 
 // A ModuleStatus counts the placements of a module.

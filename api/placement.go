@@ -83,6 +83,7 @@ type PlacementDetail struct {
 	Hostname string `json:"hostname,omitempty"`
 	// Health is the agent's last check result, or nil if it has reported none.
 	Health *PlacementHealth `json:"health,omitempty"`
+	DNS    DNSStatus        `json:"dns,omitempty"` // as in PlacementStatus
 	// Hooks lists the hook calls made after the placement was lost.
 	Hooks []HookCall `json:"hooks,omitempty"`
 	// Target is the placement's entry in the target blueprint, or nil once it has none.

@@ -45,6 +45,8 @@ type Module struct {
 	// node.
 	Ports     *PortRange `json:"ports,omitempty"`
 	OnExpunge []Hook     `json:"on_expunge,omitempty"`
+	// DNS makes the module a server of the fleet's DNS records.
+	DNS *DNS `json:"dns,omitempty"`
 	// After lists modules that must be available somewhere before this one is placed.
 	// On a node that runs both, their resources are applied first.
 	After     []string            `json:"after,omitempty"`

@@ -129,6 +129,7 @@ func (m *Module) Validate() (errs []error) {
 		}
 	}
 	m.checkPorts(report)
+	m.checkDNS(report)
 	m.checkHealth(report)
 	m.checkCommands(report)
 	for i, name := range m.After {
@@ -365,6 +366,8 @@ func (m *Module) sampleValues(own, number string) Value {
 		of, what, isList := SplitListName(name)
 		named := strings.HasPrefix(name, "module.")
 		switch {
+		case name == DNSDomainVariable, name == DNSZoneVariable:
+			return "name", m.DNS != nil
 		case strings.HasPrefix(name, LabelPrefix):
 			return "1", name != LabelPrefix
 		case strings.HasPrefix(name, ValuePrefix):

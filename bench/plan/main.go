@@ -58,7 +58,7 @@ func run(rounds int) error {
 		fmt.Fprintf(t, "%d\t%d\t%.1f\t%.2f\t%.1f\t%.1f\t\n", r.nodes, r.count, r.first*1e3, r.none*1e3, r.expunged*1e3, r.bare*1e3)
 	}
 	t.Flush()
-	return checkGoals(all)
+	return errors.Join(measureDNS(1000, 100), measureDNS(1000, 1000), measureDNS(10_000, 1000), checkGoals(all))
 }
 
 func measureProblem(nodes, count, rounds int) (result, error) {

@@ -39,7 +39,10 @@ func (a *app) placementLs() *cobra.Command {
   unhealthy  its probe fails, or its resources could not be applied
   unknown    its node is disconnected, or it has not been probed since the last apply
 
-Use -o wide for the full reason.`,
+Use -o wide for the full reason.
+
+In a fleet with the dns module, the DNS column shows whether the module's name resolves to
+the placement: published, withdrawn (before a planned stop) or unpublished.`,
 		Example: `  muster placement ls
   muster placement ls --module web
   muster placement ls --node 8CX2P53 --state any`,
@@ -72,7 +75,16 @@ Use -o wide for the full reason.`,
 					rows[i] = []string{p.ID, orDash(p.Name), sanitize(p.Module), fmt.Sprint(p.Version), a.formatPlacementState(p.State) + a.heldSuffix(p.NodeHeld), a.relativeTime(&p.ChangedAt), listedNodeTitle(p.NodeID, p.NodeName), a.formatPlacementHealth(p.PlacementStatus),
 						orDash(string(p.Kind)), orDash(p.Disk), a.relativeTime(&p.CreatedAt)}
 				}
-				a.printWideTable(w, []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "HEALTH", "KIND", "DISK", "CREATED"}, 3, rows)
+				const wideColumns = 3
+				header := []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "HEALTH", "KIND", "DISK", "CREATED"}
+				if slices.ContainsFunc(entries, func(p placementEntry) bool { return p.DNS != "" }) {
+					at := len(header) - wideColumns
+					header = slices.Insert(header, at, "DNS")
+					for i, p := range entries {
+						rows[i] = slices.Insert(rows[i], at, orDash(string(p.DNS)))
+					}
+				}
+				a.printWideTable(w, header, wideColumns, rows)
 			})
 		}),
 	}
@@ -198,7 +210,7 @@ func formatRetryTime(at *time.Time) string {
 
 func (a *app) printPlacement(w io.Writer, d api.PlacementDetail) {
 	a.printFields(w, "placement", d.ID, "name", sanitize(d.Name), "module", fmt.Sprintf("%s version %d", sanitize(d.Module), d.Version), "kind", sanitize(string(d.Kind)),
-		"state", a.formatPlacementState(d.State)+", "+a.relativeTime(&d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+sanitize(d.Hostname)), "disk", sanitize(d.Disk), "transient disk", sanitize(d.Transient), "created", a.relativeTime(&d.CreatedAt))
+		"state", a.formatPlacementState(d.State)+", "+a.relativeTime(&d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+sanitize(d.Hostname)), "dns", sanitize(string(d.DNS)), "disk", sanitize(d.Disk), "transient disk", sanitize(d.Transient), "created", a.relativeTime(&d.CreatedAt))
 	if d.NodeHeld != "" {
 		a.warn(w, "the node is %s", sanitize(explain.Held(d.NodeHeld)))
 	}

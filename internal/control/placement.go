@@ -45,6 +45,11 @@ func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail,
 	if err != nil || target == nil {
 		return d, err
 	}
+	if z := target.DNS; z != nil {
+		if i := slices.IndexFunc(z.Records, func(r api.DNSRecord) bool { return r.Placement == id }); i >= 0 {
+			d.DNS = z.Records[i].Status()
+		}
+	}
 	for i := range target.Nodes {
 		n := &target.Nodes[i]
 		if n.ID != p.NodeID {

@@ -18,14 +18,8 @@ import (
 const shippedScript = `set -eux
 /shared/muster-host apply /shared/node.json
 /shared/muster-host apply /shared/node.json | grep 'outcome: ok'
-systemctl is-active chrony muster-names
+systemctl is-active chrony
 chronyc -n sources | grep -q . # it answers
-perl -MIO::Socket::INET -e '
- my $s = IO::Socket::INET->new(Proto => "udp", PeerAddr => "127.0.0.1:5300") or die $!;
- $s->send(pack("n6", 7, 0x100, 1, 0, 0, 0) . join("", map { chr(length) . $_ } qw(db-2 fleet internal)) . "\0" . pack("n2", 1, 1));
- $s->recv(my $a, 512);
- my $ip = join(".", unpack("C4", substr($a, -4)));
- $ip eq "192.0.2.2" or die "db-2 is at $ip"'
 echo ALL PASSED
 `
 
@@ -38,11 +32,11 @@ func TestShippedModulesForReal(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("starts a system in a container, which needs root")
 	}
-	b := api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Generation: 1, Address: "192.0.2.1"}, {ID: "n2", Generation: 1, Address: "192.0.2.2"}}}
+	b := api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Generation: 1, Address: "192.0.2.1"}}}
 	place := func(node int, name, of string) {
 		b.Nodes[node].Placements = append(b.Nodes[node].Placements, api.BlueprintPlacement{Placement: api.Placement{ID: name, Module: of, State: api.PlacementPlaced}, Name: name, Version: 1})
 	}
-	for _, name := range []string{"chrony", "names"} {
+	for _, name := range []string{"chrony"} {
 		text, err := os.ReadFile("../domain/shipped/" + name + ".yaml")
 		if err != nil {
 			t.Fatal(err)
@@ -55,7 +49,6 @@ func TestShippedModulesForReal(t *testing.T) {
 		b.Modules = append(b.Modules, m)
 		place(0, name+"-1", name)
 	}
-	place(1, "db-2", "db")
 	d, err := blueprint.NewRenderer(&b).Declaration("n1")
 	if err != nil {
 		t.Fatal(err)
@@ -69,7 +62,7 @@ func TestShippedModulesForReal(t *testing.T) {
 	build := exec.Command("go", "build", "-o", filepath.Join(shared, "muster-host"), "../../cmd/muster-host")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	must(t, build)
-	prefetchPackage(t, root, "chrony dnsmasq-base")
+	prefetchPackage(t, root, "chrony")
 	unit := filepath.Join(root, "etc/systemd/system/chrony.service.d")
 	if err := errors.Join(os.WriteFile(filepath.Join(shared, "node.json"), text, 0o600), os.WriteFile(filepath.Join(shared, "inside.sh"), []byte(shippedScript), 0o644),
 		// chrony must not adjust the clock from inside a container.

@@ -18,7 +18,7 @@ func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 		return nil, err
 	}
 	t := newTable(empty{Title: "No placements", Text: "The planner creates placements on the nodes that match a module's rule."},
-		"Placement", "Module", "Version", "Node", "State", "Since", "Health")
+		"Placement", "Module", "Version", "Node", "State", "Since", "Health", "DNS")
 	// The API orders by ID, which means nothing to a reader.
 	slices.SortFunc(placements.Items, func(a, b api.PlacementRecord) int {
 		urgency := func(p api.PlacementRecord) int {
@@ -28,7 +28,10 @@ func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 	})
 	for _, p := range placements.Items {
 		t.add(p.ID, placementLink(p.ID, p.Name), moduleLink(p.Module), versionLink(p.Module, p.Version),
-			nodeLink(p.NodeID, p.NodeName), placementState(p), at(p.ChangedAt), placementHealth(orZero(p.Status)))
+			nodeLink(p.NodeID, p.NodeName), placementState(p), at(p.ChangedAt), placementHealth(orZero(p.Status)), dnsStatus(orZero(p.Status).DNS))
+	}
+	if !slices.ContainsFunc(placements.Items, func(p api.PlacementRecord) bool { return orZero(p.Status).DNS != "" }) {
+		t.removeColumn("DNS")
 	}
 	if f.Module != "" {
 		t.removeColumn("Module")
@@ -44,6 +47,13 @@ func placementLink(id, name string) value {
 }
 
 func placementHealth(s api.PlacementStatus) value { return badge(s.Health).withDetail(s.Reason) }
+
+func dnsStatus(s api.DNSStatus) value {
+	if s == api.DNSWithdrawn {
+		return text(stateLabel(s)).withDetail("Before a planned stop")
+	}
+	return text(stateLabel(s))
+}
 
 // placementState returns a badge only for the states that need attention.
 func placementState(p api.PlacementRecord) value {
@@ -143,7 +153,7 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	disks := href("/machines", d.NodeID, "disks")
 	p.add(columns{
 		newCard("Status", properties{
-			{"Health", badge(status.Health)}, {"Health check", healthCheck(d.Health)}, {"Verification", verification},
+			{"Health", badge(status.Health)}, {"Health check", healthCheck(d.Health)}, {"Verification", verification}, {"DNS", dnsStatus(d.DNS)},
 			{"State", placementState(d.PlacementRecord)}, {"Since", at(d.ChangedAt)}, {"Declaration", text(sentence(explain.Target(d.Target)))},
 		}.withoutEmpty()),
 		newCard("Details", properties{

@@ -344,6 +344,8 @@ func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacemen
 			return p.Module, true
 		case "placement.version":
 			return strconv.FormatInt(p.Version, 10), true
+		case module.DNSDomainVariable, module.DNSZoneVariable:
+			return r.dnsVariable(p, name)
 		case "node.id":
 			return n.ID, true
 		case "node.hostname":

@@ -1,6 +1,7 @@
 package blueprint
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -19,7 +20,7 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 	r := &restorer{floors: floors, bumped: map[string]bool{}}
 	r.report.Parent, r.report.Blueprint = target.ID, id
 	then := NewRenderer(old).nodes
-	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts}
+	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts, DNS: cmp.Or(target.DNS, old.DNS)}
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		title := api.NodeTitle(n.ID, n.Hostname, "")

@@ -11,6 +11,7 @@ import (
 // This file is the disruption budget. Every step that stops or restarts a placement by
 // choice asks disruptionBlocker, and every step that takes a whole node out of service
 // asks drainBlocker. A drain, a reboot and an update of the agent also ask quorumBlocker.
+// Once the budget allows a stop, the step asks dnsBlocker.
 
 // MaxEvidenceAge is how recently an agent must have confirmed a placement's health for
 // the planner to stop another placement on the strength of it.
@@ -41,7 +42,7 @@ func (n *node) isFresh() bool { return n.in.Seen != nil && n.in.Seen.Age <= MaxE
 // minimum. After an interruption that muster did not cause, such as a power cut, it must
 // stay healthy for the minimum time again: a running process may not be serving yet.
 func (p *plan) isReliable(k *moduleState, n *node, at int) bool {
-	if !n.isVerified(at) || n.rebooting {
+	if !n.isVerified(at) || n.rebooting || p.isKeptOutOfDNS(&n.now.Placements[at]) {
 		return false
 	}
 	seen, period := n.in.Seen.findPlacement(n.now.Placements[at].ID, at), p.minHealthy(k.desired)
@@ -71,6 +72,8 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 		case n.rebooting && !pl.Gone():
 			e.disrupted[r.node] = true
 		case !n.isReachable() || k.desired.Place.Replicas > 0:
+		case p.isLeavingDNS(pl):
+			e.disrupted[r.node] = true
 		case pl.Held && pl.AsOf > 0 && n.now.State != api.NodeQuiesced,
 			pl.Declared() && v != nil && v.Restarted && !p.hasPassed(v.StartedAt.Add(k.desired.Rollout.DeadlineTime())):
 			e.disrupted[r.node] = true
@@ -250,7 +253,7 @@ func (p *plan) countUnavailable() {
 			waits := n.in.QuorumWait != "" && !slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return !pl.Gone() })
 			unavailable = n.now.State == api.NodeQuiesced && !waits || n.isReachable() && p.isBeingEmptied(n)
 		}
-		if unavailable {
+		if unavailable || n.isReachable() && p.isDrainingDNS(n) {
 			p.markUnavailable(n)
 		}
 	}

@@ -54,6 +54,12 @@ func (p *plan) stopPlacements(n *node) bool {
 		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), pl.Name)
 		return false
 	}
+	// Base modules keep running, but the node may be rebooted or switched off next.
+	leaving := n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return pl.Declared() && pl.State != api.PlacementMoving })
+	if reason := p.dnsBlocker(n, api.WithdrawForDrain, leaving...); reason != "" {
+		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s", n.title(), reason)
+		return false
+	}
 	for _, at := range stopping {
 		p.markDown(n, at)
 		pl := n.editPlacement(at)
@@ -92,6 +98,10 @@ func (p *plan) removeNode(i int) {
 	}
 	if pl, reason := p.firstBlocker(n, removing, p.removalBlocker); pl != nil {
 		stays("%s is still needed: %s", pl.Name, reason)
+		return
+	}
+	if reason := p.dnsBlocker(n, api.WithdrawForDrain, removing...); reason != "" {
+		stays("%s", reason)
 		return
 	}
 	for _, at := range removing {
@@ -233,12 +243,17 @@ func (p *plan) evacuateDisk(i int, in *Disk) string {
 		if pl.Disk == in.ID && p.isReplica(pl) {
 			return pl.Name + " is still on it"
 		}
-		blocker := p.disruptionBlocker
+		blocker, cause := p.disruptionBlocker, api.WithdrawForRestart
 		if pl.Disk == in.ID {
-			blocker = p.removalBlocker
+			blocker, cause = p.removalBlocker, api.WithdrawForRemoval
 		}
 		if reason := blocker(p.moduleState(pl.Module), n, at); reason != "" {
 			return pl.Name + " is still needed: " + reason
+		}
+		if m := p.defs[key{pl.Module, pl.Version}]; pl.Disk == in.ID || m != nil && p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk) != "" {
+			if reason := p.dnsBlocker(n, cause, at); reason != "" {
+				return reason
+			}
 		}
 		if pl.Disk == in.ID {
 			p.removePlacement(ref{i, at}, "its disk is being removed")

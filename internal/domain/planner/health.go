@@ -40,6 +40,7 @@ func Health(in Input) api.FleetHealth {
 			n.countHealth(&h, pl, desired[pl.Module], status.Health == api.Healthy)
 		}
 	}
+	addDNSStatus(h.Placements, b.DNS)
 	for name, m := range desired {
 		s := h.Modules[name]
 		if fixed := m.Place.Replicas + len(m.Place.Pinned); fixed > 0 {

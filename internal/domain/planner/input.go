@@ -66,6 +66,10 @@ type Node struct {
 	// the share need no pacing, and what the agent reports says nothing about the share.
 	Held bool
 
+	// Loopback is the node's reserved address if that is a loopback address, as in "muster dev".
+	// Only DNS uses it, and only if the node has no Address.
+	Loopback string
+
 	// Unfenced means that the node is expunged, with no evidence yet that its work has stopped.
 	Unfenced bool
 

@@ -35,6 +35,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	keptDependency := strings.Contains(reportText(report), "is not fully replaced")
 	// A node that leaves in this plan returns its part of the budget only to the next one.
 	freedBudget := strings.Contains(reportText(report), "is decommissioned") && strings.Contains(reportText(report), "the disruption budget allows")
+	freedBudget = freedBudget || endsWithdrawal(in.Parent, &b) // and so does a withdrawal from DNS that ends
 	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
@@ -55,6 +56,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	verifyPorts(t, parent, &b)
 	verifyMinimum(t, in, parent, &b)
 	verifyFencing(t, in, parent, &b)
+	verifyDNS(t, in, parent, &b)
 }
 
 // verifyFencing checks that a placement which must not run twice is not given up without

@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"cmp"
 	"slices"
 
 	"muster.internal/api"
@@ -17,7 +16,12 @@ func (p *plan) removeUnwanted() {
 		}
 	}
 	slices.Sort(names)
+	waits := p.withdrawUnwanted(names)
 	for _, name := range names {
+		if reason := waits[name]; reason != "" {
+			p.reportWait(subject{module: name}, "module %s is not removed yet: %s", name, reason)
+			continue
+		}
 		all := p.moduleStates[name].all
 		// Replicas whose first member was lost before any joined have nothing to return to.
 		// Retaining them would keep the module from ever starting again.
@@ -371,7 +375,11 @@ func (p *plan) placePinned() {
 		for _, r := range slices.Clone(k.all) {
 			n, pl := p.at(r)
 			if (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !slices.Contains(k.desired.Place.Pinned, n.now.ID) {
-				if reason := cmp.Or(p.repinWait(k, r), p.unselectWait(k, n, r.at)); reason != "" {
+				reason := p.repinWait(k, r)
+				if reason == "" {
+					reason = p.unselectWait(k, n, r.at)
+				}
+				if reason != "" {
 					k.unremoved++
 					p.reportWait(n.subjectOf(pl), "%s is no longer pinned to %s, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 					continue

@@ -12,7 +12,7 @@
 //
 // budget.go decides whether something may be stopped, and verify.go when it counts as
 // serving again. rollout.go and reboot.go run the rollouts. fence.go holds back the
-// replacements of lost placements that must not run twice.
+// replacements of lost placements that must not run twice. dns.go keeps the DNS records.
 package planner
 
 import (
@@ -49,6 +49,7 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p.noteDisputed()
 	p.noteBelowMinimum()
 	p.markRebooting()
+	p.loadZone()
 	p.countUnavailable()
 	return p
 }
@@ -100,6 +101,8 @@ type plan struct {
 	rolloutsChanged bool
 	fleetSize       int     // nodes that have not left the fleet
 	unavailable     []*node // nodes that use the fleet's disruption budget
+
+	zone *zone // nil in a fleet without a DNS module
 
 	// Caches.
 	inputs     map[*module.Module]*moduleInputs
@@ -153,6 +156,7 @@ type moduleState struct {
 	startRevision api.Revision   // the revision of starts
 	progress      progress
 	settled       bool     // every placement has the desired revision, and keeps it throughout this plan
+	leavingDNS    bool     // it is no longer desired, but its removal waits for DNS and can still be canceled
 	unplaced      int      // placements that are waiting to be created
 	refused       bool     // a node that the module selects cannot take it
 	unremoved     int      // placements that are waiting to be removed

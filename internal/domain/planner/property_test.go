@@ -94,6 +94,8 @@ var templates = map[string]string{
 	"one":    `{"module":"one","version":VERSION,"place":{"replicas":COUNT},"moves":"restart","needs":{"container_runtime":["podman","docker"]},"resources":[{"service":{"name":"one"}}]}`,
 	"share":  `{"module":"share","version":VERSION,"place":{"replicas":COUNT},"moves":"surge","resources":[{"file":{"path":"/srv/{{ node.address }}/share","content":"VERSION"}}]}`,
 	"quorum": `{"module":"quorum","version":VERSION,"place":{"replicas":COUNT},"resources":[{"file":{"path":"/etc/quorum","template":"VERSION {{ peers.addresses }}"}},{"service":{"name":"quorum","restart_on":["file:/etc/quorum"]}}]}`,
+	"api":    `{"module":"api","version":VERSION,"place":{"replicas":COUNT},"health":{"port":80},"resources":[{"file":{"path":"/etc/api","template":"VERSION {{ peers.addresses }}"}},{"service":{"name":"api","restart_on":["file:/etc/api"]}}]}`,
+	"dns":    dnsModule,
 	"front":  `{"module":"front","version":VERSION,"place":{"replicas":COUNT,"where":{"role":"front"}},"after":["db"],"moves":"surge","resources":[{"file":{"path":"/srv/front","template":"{{ module.db.names }}"}}]}`,
 }
 

@@ -429,7 +429,7 @@ func (b *reboot) recordProgress() {
 	// A rollback has already restored the boot images of the nodes that it cannot reach.
 	untried := r.Verified == 0 && len(r.Deferred) > 0 && r.RollbackOf == ""
 	hasDeadline := b.count(func(s api.RebootStep) bool { return s == api.RebootRebooting || s == api.RebootVerifying }) > 0
-	switch timeout := max(r.Deadline(), minStallTime); {
+	switch timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait(); {
 	case left == 0 && !untried:
 		b.transition(r, lifecycle.CompleteRollout, "")
 	case r.State == api.RolloutProgressing && !hasDeadline && b.hasPassed(r.ProgressAt.Add(timeout)):

@@ -371,7 +371,7 @@ func (s *service) replacementWait(l drainingReplica, r ref) string {
 
 // neededReason returns why a replica cannot be removed yet, or "".
 func (s *service) neededReason(r ref) string {
-	return s.p.removalBlocker(s.k, &s.p.nodes[r.node], r.at)
+	return s.p.departureBlocker(s.k, &s.p.nodes[r.node], r.at)
 }
 
 // removeUnreplaced removes a draining replica that needs no replacement because enough

@@ -94,7 +94,7 @@ func (k *moduleState) holdReason() string {
 // those that failed, and chooses the revision for new placements.
 func (p *plan) beginRollouts() {
 	for _, name := range sortedKeys(p.moduleRollouts) {
-		if k := p.moduleStates[name]; k == nil || k.desired == nil {
+		if k := p.moduleStates[name]; k == nil || k.desired == nil && !k.leavingDNS {
 			delete(p.moduleRollouts, name)
 			p.rolloutsChanged = true
 			p.reportDone(subject{module: name}, "module %s is no longer desired", name)
@@ -439,7 +439,7 @@ func (p *plan) finishRollouts() {
 				p.reportDone(subject{module: k.name}, "%s has updated %d of %d placements", describeRollout(r), r.Updated, r.Total)
 			}
 		}
-		timeout := max(k.desired.Rollout.DeadlineTime()+p.minHealthy(k.desired), minStallTime)
+		timeout := max(k.desired.Rollout.DeadlineTime()+p.minHealthy(k.desired), minStallTime) + p.maxDNSWait()
 		switch untested := c.verified == 0 && (len(deferred) > 0 || k.refused || r.State == api.RolloutHalted); {
 		case c.outdated+c.inFlight+missing+k.unremoved == 0 && !untested && !p.invalid.modules[k.name]:
 			p.transition(r, lifecycle.CompleteRollout, "")

@@ -78,12 +78,16 @@ func (s *service) removalOrder() []ref {
 	for i, r := range s.staying {
 		n, pl := p.at(r)
 		switch {
+		case p.isWithdrawn(pl, api.WithdrawForRemoval) && !n.isServing(r.at): // chosen by an earlier plan
+			all[i] = rank{ref: r, worth: -1}
+		case p.isWithdrawn(pl, api.WithdrawForRemoval):
+			all[i] = rank{ref: r, worth: 2}
 		case n.isServing(r.at) && !s.k.isUpdated(pl) && s.replacesUpdated(pl): // its update was undone
-			all[i] = rank{ref: r, worth: 2}
-		case n.isVerified(r.at):
 			all[i] = rank{ref: r, worth: 3}
+		case n.isVerified(r.at):
+			all[i] = rank{ref: r, worth: 4}
 		case n.isServing(r.at):
-			all[i] = rank{ref: r, worth: 2}
+			all[i] = rank{ref: r, worth: 3}
 		case pl.Since > 0 && !s.isArriving(r): // the replica has run and may have data
 			all[i] = rank{ref: r, worth: 1}
 		default:

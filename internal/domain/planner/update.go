@@ -140,6 +140,7 @@ func (p *plan) updatePlacements() {
 // The order in which placements are updated.
 const (
 	rankAbandoned = iota // unverified, or a failed replacement, with a revision that was abandoned
+	rankWithdrawn        // it has left DNS for its restart, and so has its place in the batch
 	rankServing
 	rankDown // down for another reason, and so a poor canary
 )
@@ -148,6 +149,8 @@ func (p *plan) updateRank(k *moduleState, r ref) int {
 	switch n, pl := p.at(r); {
 	case !k.isStable(pl) && (pl.Unverified != nil || pl.Replaces != "" && !n.isServing(r.at)):
 		return rankAbandoned
+	case p.isWithdrawn(pl, api.WithdrawForRestart):
+		return rankWithdrawn
 	case n.isServing(r.at):
 		return rankServing
 	}
@@ -167,12 +170,22 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 	if n.keepsPlacements() {
 		return // the plan report already gives the reason
 	}
-	if reason := p.updateWait(k, n, r.at); reason != "" {
+	wait := func(reason string) {
 		p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, reason)
+		if p.isWithdrawn(pl, api.WithdrawForRestart) {
+			k.countChange()
+		}
+	}
+	if reason := p.updateWait(k, n, r.at); reason != "" {
+		wait(reason)
 		return
 	}
 	if reason := p.updateBlocker(n, pl, k.desired); reason != "" {
 		p.reportRefusal(n.subjectOf(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.desired.Version, reason)
+		return
+	}
+	if reason := p.dnsBlocker(n, api.WithdrawForRestart, r.at); reason != "" {
+		wait(reason)
 		return
 	}
 	if pl.Version == k.target.Version {
@@ -277,7 +290,7 @@ func (p *plan) unselectWait(k *moduleState, n *node, at int) string {
 	if k.removing < 0 {
 		k.removing = 0
 		for _, r := range k.all {
-			if other, pl := p.at(r); pl.State == api.PlacementRemoved && !pl.Ready && other.isReachable() {
+			if other, pl := p.at(r); (pl.State == api.PlacementRemoved && !pl.Ready || p.isWithdrawn(pl, api.WithdrawForRemoval)) && other.isReachable() {
 				k.removing++
 			}
 		}
@@ -285,10 +298,10 @@ func (p *plan) unselectWait(k *moduleState, n *node, at int) string {
 	switch {
 	case k.holdReason() != "" && k.rollout.From.Version != 0 && !n.isUnhealthy(at):
 		return k.holdReason()
-	case n.isServing(at) && k.removing >= k.desired.Rollout.BatchSize(k.progress.total):
+	case n.isServing(at) && !p.isWithdrawn(&n.now.Placements[at], api.WithdrawForRemoval) && k.removing >= k.desired.Rollout.BatchSize(k.progress.total):
 		return "waiting for other placements to be removed"
 	}
-	return p.removalBlocker(k, n, at)
+	return p.departureBlocker(k, n, at)
 }
 
 // updateBlocker returns why a placement cannot be changed to version m in place, or "".

@@ -121,7 +121,7 @@ func (p *plan) refreshInputs() {
 		}
 		restarting := 0
 		for _, r := range k.all {
-			if n, pl := p.at(r); pl.Declared() && pl.Unverified != nil && pl.Unverified.Restarted && n.isReachable() {
+			if n, pl := p.at(r); pl.Declared() && (pl.Unverified != nil && pl.Unverified.Restarted || p.isWithdrawn(pl, api.WithdrawForRestart)) && n.isReachable() {
 				restarting++
 			}
 		}
@@ -154,7 +154,7 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 		}
 	}
 	changed = strings.TrimPrefix(changed, ", ")
-	counts := n.isServing(r.at) && (pl.Unverified == nil || !pl.Unverified.Restarted)
+	counts := n.isServing(r.at) && (pl.Unverified == nil || !pl.Unverified.Restarted) && !p.isWithdrawn(pl, api.WithdrawForRestart)
 	reason := ""
 	switch {
 	case n.in.Held:
@@ -166,12 +166,15 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	default:
 		reason = p.disruptionBlocker(k, n, r.at)
 	}
+	if reason == "" {
+		if counts {
+			*restarting++
+		}
+		reason = p.dnsBlocker(n, api.WithdrawForRestart, r.at)
+	}
 	if reason != "" {
 		p.reportWait(n.subjectOf(pl), "%s on %s must restart for a change in %s: %s", pl.Name, n.title(), changed, reason)
 		return
-	}
-	if counts {
-		*restarting++
 	}
 	p.restartPlacement(n, r.at).Inputs = inputs
 	p.reportDone(n.subjectOf(pl), "%s on %s is restarted for a change in %s", pl.Name, n.title(), changed)

@@ -1,0 +1,56 @@
+//go:build linux
+
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/shipped"
+)
+
+// measureDNS prints what one change of health costs if every node runs the shipped dns module.
+func measureDNS(nodes, count int) error {
+	source, _ := shipped.Find("dns")
+	dns, err := source.Parse()
+	if err != nil {
+		return err
+	}
+	in := newProblem(nodes, count)
+	dns.Version, dns.Needs, in.Modules[0].Health = 1, nil, &module.Health{Port: 80}
+	in.Modules = append(in.Modules, dns)
+	var b api.Blueprint
+	var report api.PlanReport
+	for step := range 10 {
+		b, report = planner.Plan(in)
+		for i := range in.Nodes {
+			in.Nodes[i].Seen.Placements = nil
+		}
+		in = afterApply(in, new(b))
+		in.ID, in.CreatedAt = fmt.Sprint(step), in.CreatedAt.Add(time.Minute)
+	}
+	if report.Blueprint != "" {
+		return errors.New("the fleet with DNS did not converge")
+	}
+	none := measureCPU(func() { planner.Plan(in) })
+	seen := in.Nodes[slices.IndexFunc(in.Nodes, func(n planner.Node) bool { return len(n.Seen.Placements) == 2 })].Seen
+	for i := range seen.Placements {
+		seen.Placements[i].Healthy = false
+	}
+	failed := measureCPU(func() { b, _ = planner.Plan(in) })
+	d, err := blueprint.NewRenderer(&b).Declaration(in.Nodes[0].ID)
+	size := 0
+	for _, r := range d.Resources {
+		if r.File != nil {
+			size += len(r.File.Content) + len(r.File.Template)
+		}
+	}
+	fmt.Printf("with DNS on %d nodes and %d replicas: nothing changed %.1f ms, one replica unhealthy %.1f ms and %d KiB for each node\n", nodes, count, none*1e3, failed*1e3, size>>10)
+	return err
+}

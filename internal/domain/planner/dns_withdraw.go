@@ -1,0 +1,253 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+)
+
+// Every step that stops or restarts a placement by choice asks dnsBlocker last, once nothing else
+// is in its way. The first call withdraws the placement, which then uses the disruption budget as
+// if it had stopped. The step asks again in each plan until the TTL has passed. A withdrawal that
+// no step asks for any more ends by itself, so canceling a stop needs no code of its own.
+
+const (
+	// confirmTimeout is how long a DNS server that fails or hangs can delay a withdrawal.
+	confirmTimeout = 30 * time.Second
+	// idleTimeout is how long a withdrawal outlasts its stop. The budget blocks a stop for a moment
+	// whenever its evidence is renewed, and that must not start the TTL again.
+	idleTimeout = 2 * MaxEvidenceAge
+)
+
+// recordOf returns a placement's record, or nil.
+func (p *plan) recordOf(pl *api.BlueprintPlacement) *record {
+	if p.zone == nil {
+		return nil
+	}
+	return p.zone.records[pl.ID]
+}
+
+// isLeavingDNS reports whether a placement has been withdrawn for a stop that has not happened yet.
+func (p *plan) isLeavingDNS(pl *api.BlueprintPlacement) bool {
+	r := p.recordOf(pl)
+	return r != nil && r.Withdrawal != nil && r.Since == pl.Since && pl.Declared()
+}
+
+// isWithdrawn is like isLeavingDNS for one cause.
+func (p *plan) isWithdrawn(pl *api.BlueprintPlacement, cause api.WithdrawalCause) bool {
+	return p.isLeavingDNS(pl) && p.recordOf(pl).Withdrawal.Cause == cause
+}
+
+// isKeptOutOfDNS reports whether a placement gets no clients even if it is healthy.
+func (p *plan) isKeptOutOfDNS(pl *api.BlueprintPlacement) bool {
+	r := p.recordOf(pl)
+	return r != nil && (r.Withdrawal != nil || p.isFlapping(r))
+}
+
+// isDrainingDNS reports whether a node's drain or removal has begun with a withdrawal.
+func (p *plan) isDrainingDNS(n *node) bool {
+	return p.zone != nil && slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return p.isWithdrawn(&pl, api.WithdrawForDrain) })
+}
+
+// dnsBlocker withdraws the given placements of node n from DNS. It returns why they may not be
+// stopped yet, or "". The caller must stop them if it gets "".
+func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, at ...int) (first string) {
+	if z := p.zone; z == nil || !z.desired || len(z.servers) == 0 || n.isForced() || p.in.assumeVerified || !n.isFrozen() && n.in.Held {
+		return ""
+	}
+	for _, i := range at {
+		if r := p.recordOf(&n.now.Placements[i]); r != nil {
+			first = cmp.Or(first, p.withdraw(r, cause))
+		}
+	}
+	if first != "" && cause == api.WithdrawForDrain && n.isReachable() {
+		p.markUnavailable(n)
+	}
+	return first
+}
+
+// departureBlocker is removalBlocker followed by dnsBlocker, for one placement.
+func (p *plan) departureBlocker(k *moduleState, n *node, at int) string {
+	if reason := p.removalBlocker(k, n, at); reason != "" {
+		return reason
+	}
+	pl := &n.now.Placements[at]
+	counted := p.isWithdrawn(pl, api.WithdrawForRemoval)
+	reason := p.dnsBlocker(n, api.WithdrawForRemoval, at)
+	if k.removing >= 0 && n.isReachable() { // a withdrawn placement has its place in the batch
+		if counted && reason == "" {
+			k.removing-- // removePlacement counts it again
+		} else if !counted && reason != "" {
+			k.removing++
+		}
+	}
+	return reason
+}
+
+func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
+	n, k := &p.nodes[r.node], p.moduleStates[r.Module]
+	if k.desired != nil && k.isForced() || !r.Published && r.Withdrawal == nil {
+		return ""
+	}
+	if r.Withdrawal == nil {
+		if others := p.zone.byModule[r.Module]; k.desired != nil && !slices.ContainsFunc(others, func(o *record) bool { return o != r && p.staysLive(o) }) {
+			if i := slices.IndexFunc(others, func(o *record) bool { return o != r && p.isReturning(o) }); i >= 0 && r.isLive() {
+				return fmt.Sprintf("%s is the last placement of %s in DNS until %s has restarted", r.Name, r.Module, others[i].Name)
+			}
+			if cause == api.WithdrawForRestart {
+				return "" // clients have nowhere else to go, so a withdrawal would only lengthen the outage
+			}
+		}
+		if e := k.evidence; e != nil {
+			p.discount(e, k, n, r.at)
+			e.disrupted[r.node] = true
+		}
+		r.Published, r.Withdrawal = false, &api.Withdrawal{Cause: cause, At: p.in.CreatedAt}
+	}
+	if w := *r.Withdrawal; !r.needed && (w.Cause != cause || !w.IdleAt.IsZero()) {
+		w.Cause, w.IdleAt = cause, time.Time{}
+		r.Withdrawal = &w
+	}
+	r.needed = true
+	switch w := r.Withdrawal; {
+	case w.ConfirmedAt.IsZero():
+		p.retryAt(p.confirmDeadline(w))
+		return fmt.Sprintf("waiting for %s to drop %s from DNS", p.describeUnconfirmed(w), r.Name)
+	case !p.hasPassed(w.ConfirmedAt.Add(p.zone.ttl)):
+		return fmt.Sprintf("%s has left DNS, and clients may have it cached for %v", r.Name, p.zone.ttl)
+	}
+	return ""
+}
+
+// staysLive reports whether a record is live, and this plan has not stopped its placement.
+func (p *plan) staysLive(r *record) bool {
+	_, pl := p.at(r.ref)
+	return r.isLive() && pl.Declared() && (r.Since == pl.Since || pl.Unverified == nil)
+}
+
+// isReturning reports whether a placement is out of DNS only for a restart.
+func (p *plan) isReturning(r *record) bool {
+	n, pl := p.at(r.ref)
+	return pl.Declared() && n.isReachable() && (r.condition == conditionRestarting || r.Since != pl.Since && pl.Unverified != nil || p.isWithdrawn(pl, api.WithdrawForRestart))
+}
+
+// maxDNSWait returns how long a withdrawal can delay a stop.
+func (p *plan) maxDNSWait() time.Duration {
+	if p.zone == nil {
+		return 0
+	}
+	return confirmTimeout + 3*p.zone.changeInterval() + p.zone.ttl
+}
+
+// confirmDeadline returns when a withdrawal stops waiting for the servers.
+func (p *plan) confirmDeadline(w *api.Withdrawal) time.Time {
+	from := w.At
+	if z := &p.zone.now; z.Isolated {
+		from = p.in.CreatedAt
+	} else if z.ReconnectedAt.After(from) {
+		from = z.ReconnectedAt
+	}
+	return from.Add(confirmTimeout + 2*p.zone.changeInterval())
+}
+
+// unconfirmedServers returns the nodes that may still answer with older records than those of the
+// parent blueprint, and can be expected to load them.
+func (p *plan) unconfirmedServers(limit int) (all []*node) {
+	z := p.zone
+	reconnecting := z.now.Isolated || p.in.CreatedAt.Before(z.now.ReconnectedAt.Add(reconnectGrace))
+	for i := 0; i < len(z.servers) && len(all) < limit; i++ {
+		n, pl := p.at(z.servers[i])
+		if n.isFrozen() || n.isGone() || !n.isReachable() && !reconnecting {
+			continue
+		}
+		if s := n.in.Seen; s == nil || s.Reconciled < n.now.Generation {
+			all = append(all, n)
+		} else if seen := s.findPlacement(pl.ID, z.servers[i].at); seen != nil && seen.Failed && pl.State != api.PlacementReserved { // one that was never up answers nobody
+			all = append(all, n)
+		}
+	}
+	return all
+}
+
+func (p *plan) describeUnconfirmed(w *api.Withdrawal) string {
+	const maxNames = 3
+	nodes := p.unconfirmedServers(maxNames + 1)
+	if len(nodes) == 0 || len(nodes) > maxNames || w.At.Equal(p.in.CreatedAt) {
+		return "the DNS servers"
+	}
+	var names []string
+	for _, n := range nodes {
+		names = append(names, n.title())
+	}
+	return api.JoinList(names)
+}
+
+// confirmWithdrawals starts the TTL of the withdrawals that the servers have loaded.
+func (p *plan) confirmWithdrawals() {
+	z := p.zone
+	for i := range z.was.Records {
+		r := z.records[z.was.Records[i].Placement]
+		if r == nil || r.Withdrawal == nil || !r.Withdrawal.ConfirmedAt.IsZero() {
+			continue
+		}
+		w := *r.Withdrawal
+		if w.At.Equal(p.in.CreatedAt) { // with no server to wait for, planning twice would differ
+			continue
+		}
+		if len(p.unconfirmedServers(1)) > 0 {
+			if !p.hasPassed(p.confirmDeadline(&w)) {
+				continue
+			}
+			n, pl := p.at(r.ref)
+			p.reportNote(n.subjectOf(pl), "no longer waiting for %s to drop %s from DNS; clients there may see errors", p.describeUnconfirmed(&w), r.Name)
+		}
+		w.ConfirmedAt = p.in.CreatedAt
+		r.Withdrawal = &w
+	}
+}
+
+// expireWithdrawals ends the withdrawals whose stop has been canceled or blocked.
+func (p *plan) expireWithdrawals() {
+	for _, r := range p.zone.records {
+		if r.Withdrawal == nil || r.needed {
+			continue
+		}
+		if w := *r.Withdrawal; w.IdleAt.IsZero() {
+			w.IdleAt = p.in.CreatedAt
+			r.Withdrawal = &w
+		}
+		if p.in.assumeVerified || p.hasPassed(r.Withdrawal.IdleAt.Add(idleTimeout)) {
+			r.Withdrawal = nil
+		}
+	}
+}
+
+// withdrawUnwanted withdraws the placements of the named modules, which are no longer desired. It
+// returns why each module may not be removed yet. A module waits with those that depend on it.
+func (p *plan) withdrawUnwanted(names []string) map[string]string {
+	if p.zone == nil {
+		return nil
+	}
+	waits := map[string]string{}
+	var hold func(name, reason string)
+	hold = func(name, reason string) {
+		if reason == "" || waits[name] != "" || !slices.Contains(names, name) {
+			return
+		}
+		waits[name], p.moduleStates[name].leavingDNS = reason, true
+		if m := p.newestVersion(name); m != nil {
+			for _, dependency := range m.After {
+				hold(dependency, name+" depends on it and is leaving DNS")
+			}
+		}
+	}
+	for _, name := range names {
+		for _, r := range p.moduleStates[name].all {
+			hold(name, p.dnsBlocker(&p.nodes[r.node], api.WithdrawForRemoval, r.at))
+		}
+	}
+	return waits
+}
