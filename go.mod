@@ -11,6 +11,7 @@ require (
 	github.com/coreos/go-oidc/v3 v3.22.0 // single sign-on: discovery and ID tokens
 	github.com/coreos/go-systemd/v22 v22.7.0 // services, over D-Bus
 	github.com/danielgtaylor/huma/v2 v2.37.2 // OpenAPI 3.1 and validation from the Go types
+	github.com/digitalocean/go-libvirt v0.0.0-20261013170128-efbbdf578ac8 // virtual machines: the libvirt protocol, without C
 	github.com/distribution/reference v0.6.0 // container image names
 	github.com/go-crypt/x v0.4.17 // SHA-512 crypt(3), for root passwords
 	github.com/golang-jwt/jwt/v5 v5.3.1 // tickets (HS256)
@@ -18,6 +19,7 @@ require (
 	github.com/gopacket/gopacket v1.7.7 // packet captures, pcap and pcapng
 	github.com/jackc/pgx/v5 v5.12.0 // PostgreSQL
 	github.com/jedib0t/go-pretty/v6 v6.8.3 // terminal tables
+	github.com/kdomanski/iso9660 v0.4.0 // cloud-init seeds
 	github.com/klauspost/compress v1.20.4 // zstd, for initrds
 	github.com/minio/minio-go/v7 v7.4.1 // S3-compatible storage
 	github.com/moby/moby/api v1.57.0 // types of the Docker API
@@ -40,6 +42,7 @@ require (
 	k8s.io/api v0.36.6 // Kubernetes nodes, pods and evictions
 	k8s.io/apimachinery v0.36.6 // Kubernetes object metadata
 	k8s.io/client-go v0.36.6 // kubeconfig, credentials and transport
+	libvirt.org/go/libvirtxml v1.12008.0 // libvirt's XML documents
 	modernc.org/sqlite v1.62.0 // the embedded store, without C
 )
 

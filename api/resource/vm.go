@@ -79,9 +79,14 @@ const (
 	FieldDisks     = "disks"
 	FieldDirectory = "directory"
 	FieldCloudInit = "cloud_init"
-	FieldShutdown  = "shutdown_timeout"
+	FieldTimeouts  = "timeouts"
 	FieldMigration = "migration"
+	// FieldStartPending is Yes if the guest belongs to this node and does not run.
+	FieldStartPending = "start_pending"
 )
+
+// TypeForeignDomain is the FieldType of a libvirt domain that muster did not create.
+const TypeForeignDomain = "foreign domain"
 
 // restartFields lists the fields that a running guest cannot change.
 var restartFields = []string{FieldBridge, FieldCloudInit, FieldCPUModel, FieldCPUs, FieldDirectory, FieldDisks, FieldID, FieldMAC, FieldMemory}
@@ -146,7 +151,8 @@ func (v *VM) Definition() State {
 	return State{
 		FieldType: string(KindVM), FieldID: v.UUID(), FieldCPUs: strconv.Itoa(v.CPUs), FieldCPUModel: v.Model(), FieldMemory: strconv.FormatInt(v.MemoryMiB, 10),
 		FieldBridge: v.Bridge, FieldMAC: v.MACAddress(), FieldDisks: strings.Join(disks, ", "), FieldDirectory: v.Path(),
-		FieldCloudInit: strings.TrimSpace(v.UserDataFile + " " + v.NetworkDataFile), FieldShutdown: v.ShutdownDuration().String(),
+		FieldCloudInit: strings.TrimSpace(v.UserDataFile + " " + v.NetworkDataFile),
+		FieldTimeouts:  fmt.Sprintf("shutdown %v, migration %v", v.ShutdownDuration(), v.MigrationDuration()),
 	}
 }
 
@@ -154,7 +160,7 @@ func (v *VM) Definition() State {
 // by itself where the guest runs.
 func (v *VM) state() State {
 	if v.Migration != nil {
-		return State{FieldType: string(KindVM), FieldMigration: v.Migration.String(), FieldFailure: ""}
+		return State{FieldType: string(KindVM), FieldMigration: v.Migration.String(), FieldStartPending: ""}
 	}
 	s := v.Definition()
 	s[FieldRunning], s[FieldMigration] = Yes, ""

@@ -18,6 +18,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/vm"
 )
 
 const (
@@ -33,6 +34,8 @@ type monitor struct {
 	diskPresence func([]resource.DataDisk) string // summarizes which disks are present
 	updates      chan struct{}                    // signals new health to report, or a reason to reconcile
 	reconfigured chan struct{}                    // signals a new declaration
+
+	guests *vm.Host // nil in some tests
 
 	round sync.Mutex // serializes probes, so that results are recorded in order
 
@@ -137,7 +140,7 @@ func (m *monitor) probeOnce(ctx context.Context) {
 	m.mu.Lock()
 	checks, disks, applies := m.tracker.Checks(), m.disks, m.applies
 	m.mu.Unlock()
-	results := probeAll(ctx, checks)
+	results := probeAll(ctx, checks, m.guests)
 	presence := ""
 	if len(disks) > 0 {
 		presence = m.diskPresence(disks)
@@ -170,10 +173,12 @@ func (m *monitor) checkDisks() {
 	}
 }
 
-func (m *monitor) requestApply() {
+func (m *monitor) requestApply() { m.requestApplyFor(agent.TriggerDisk) }
+
+func (m *monitor) requestApplyFor(trigger string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.trigger = agent.TriggerDisk
+	m.trigger = trigger
 	notify(m.updates)
 }
 
@@ -199,7 +204,7 @@ func (m *monitor) health() ([]api.PlacementHealth, bool) {
 }
 
 // probeAll probes every target once.
-func probeAll(ctx context.Context, checks []agent.Target) []agent.Probe {
+func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []agent.Probe {
 	results := make([]agent.Probe, len(checks))
 	slots := make(chan struct{}, maxConcurrentProbes)
 	var all sync.WaitGroup
@@ -215,7 +220,7 @@ func probeAll(ctx context.Context, checks []agent.Target) []agent.Probe {
 		})
 	}
 	all.Wait()
-	states, synchronized := linux.RunStates(ctx, running), linux.ClockSynchronized()
+	states, synchronized := linux.RunStates(ctx, running, guests), linux.ClockSynchronized()
 	for i, c := range checks {
 		results[i] = c.JudgeClock(c.Judge(results[i], states), synchronized)
 	}

@@ -56,7 +56,7 @@ func TestProbe(t *testing.T) {
 	} {
 		checks, want = append(checks, agent.Target{Check: c.check}), append(want, c.want)
 	}
-	for i, p := range probeAll(t.Context(), checks) {
+	for i, p := range probeAll(t.Context(), checks, nil) {
 		if got := fmt.Sprint(p.Healthy, p.CaughtUp, " "+p.Reason); strings.Replace(got, "  ", " ", 1) != want[i] {
 			t.Errorf("%+v: got %s, want %s", checks[i], got, want[i])
 		}

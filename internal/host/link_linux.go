@@ -66,6 +66,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	l.monitor = newMonitor(l.boot, e.linuxMachine().DiskPresence)
 	defer l.startQuorum()()
 	e.linuxMachine().DiskKeys = diskKeys{l.quorum}
+	defer l.startGuests()()
 	defer l.monitor.run(ctx)()
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, e.linuxMachine(), func() { notify(l.monitor.updates) }, e.linuxMachine().Dev, "/sys/block")
@@ -149,6 +150,9 @@ type link struct {
 	answered       bool   // the last poll succeeded
 	refusedAs      string // the type of the recovery refusal that was logged last
 	renewalOverdue bool   // certificate renewal is overdue
+
+	hypervisor          *resource.Hypervisor
+	describedHypervisor string // vm.Fingerprint at describedAt
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir

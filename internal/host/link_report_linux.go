@@ -2,11 +2,11 @@ package host
 
 import (
 	"encoding/json"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/state"
+	"muster.internal/internal/host/vm"
 )
 
 func (l *link) Mirror() error {
@@ -37,6 +37,9 @@ func (l *link) Mirror() error {
 }
 
 func (l *link) describeIfDue() error {
+	if now := vm.Fingerprint(); now != l.describedHypervisor {
+		l.describedHypervisor, l.describedAt = now, 0
+	}
 	if l.disks.changed.Swap(false) {
 		l.describedAt = 0
 	}
@@ -46,6 +49,7 @@ func (l *link) describeIfDue() error {
 		return nil
 	}
 	is := l.e.machine.Profile()
+	is.Hypervisor = l.describeHypervisor()
 	var err error
 	if is.Pool, err = l.e.linuxMachine().Pool(); err != nil {
 		l.e.logf("cannot inspect this machine's pool: %v", err) // the profile omits the pool
@@ -95,6 +99,7 @@ func (l *link) Health() error {
 		l.monitor.probeOnce(l.ctx)
 		all, complete = l.monitor.health()
 	}
+	l.monitor.addGuests(all)
 	d := digestOf(all)
 	if !complete || d == l.sentHealth {
 		return nil
@@ -109,22 +114,23 @@ func (l *link) Health() error {
 // describeHardware sends the hardware inventory. If the hardware is unreadable or the
 // control plane does not accept the inventory, the agent stays connected.
 func (l *link) describeHardware() error {
-	ours := map[string]bool{}
+	ours := map[resource.Ref]bool{}
 	if err := l.withStore(func(s *store) error {
 		for _, o := range s.ledger.All() {
-			if name, is := strings.CutPrefix(string(o.Ref), "container:"); is {
-				ours[name] = true
+			if o.Ref.Kind().IsWorkload() {
+				ours[o.Ref] = true
 			}
 		}
 		return nil
 	}); err != nil {
 		return err
 	}
-	h, err := l.e.linuxMachine().Hardware(func(name string) bool { return ours[name] })
+	h, err := l.e.linuxMachine().Hardware(func(name string) bool { return ours[resource.NewRef(resource.KindContainer, name)] })
 	if err != nil {
 		l.Log("cannot read the hardware inventory: " + err.Error())
 		return nil
 	}
+	h.Foreign = l.withoutOwnGuests(h.Foreign, ours)
 	d := digestOf(h)
 	if d == l.hardware {
 		return nil

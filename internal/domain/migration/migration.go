@@ -110,7 +110,10 @@ func (r *Record) begin(v *resource.VM, placement string) {
 }
 
 func (r *Record) recover(localDisks bool) {
-	r.Fail("the other node was lost")
+	if r.Step == resource.MigrationArrived {
+		r.Incoming = "" // it may be stale, so it is not booted, but it is the only copy left
+	}
+	r.Fail("the other node cannot continue")
 	if r.Holds || localDisks && (!r.isSource() || r.Step == resource.MigrationDone) {
 		return
 	}

@@ -226,6 +226,9 @@ func (a *applier) failedDependency(r *resource.Resource, dirs map[string]resourc
 		return ref, true
 	}
 	p := r.Path()
+	if r.VM != nil {
+		p = r.VM.Path()
+	}
 	if p == "" {
 		return "", false
 	}
@@ -334,9 +337,9 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 
 // isUnclaimed reports whether the agent can create r without touching anything it does
 // not own. The agent never owns a service's unit file, so a service that is stopped and
-// disabled counts as unclaimed.
+// disabled counts as unclaimed. So does a virtual machine that bears the agent's mark.
 func isUnclaimed(r *resource.Resource, current resource.State) bool {
-	return current == nil || r.Kind() == resource.KindService && !isActive(current)
+	return current == nil || r.Kind() == resource.KindService && !isActive(current) || current[resource.FieldType] == string(resource.KindVM)
 }
 
 // record writes an entry to the ledger of owned resources and syncs when needed. Files

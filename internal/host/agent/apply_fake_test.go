@@ -128,7 +128,7 @@ func (m *machine) Create(r *resource.Resource, text string) error {
 			m.start(unit)
 			maps.Copy(m.resources, m.ships)
 		}
-		if r.Service != nil || r.Container != nil {
+		if r.IsWorkload() {
 			m.start(r.Ref())
 		}
 	})

@@ -163,6 +163,9 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Differences: resource.Differences(current, want)}
 	line.Reason = fmt.Sprintf("this %s already existed and is not managed by the agent; set \"adopt\": true to manage it", r.Kind())
+	if r.VM != nil {
+		return failedLine("libvirt has a domain of this name that muster did not create, and will not change; rename one of them")
+	}
 	if r.Absent {
 		line.Reason = fmt.Sprintf("the agent did not create this %s; set \"adopt\": true and \"resolve\": \"take\" to delete it", r.Kind())
 	}
@@ -204,6 +207,9 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
 	if ref.Kind() == resource.KindContainer {
 		intended = withoutFields(intended, resource.FieldRunning)
+	}
+	if ref.Kind() == resource.KindVM { // the domain's mark proves it
+		intended = resource.State{resource.FieldType: string(resource.KindVM)}
 	}
 	if ref.Kind() == resource.KindUser {
 		intended = withoutFields(intended, resource.FieldSSHKeys)
@@ -320,6 +326,11 @@ func sameEntry(x, y resource.Owned) bool {
 func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line resource.Line, before resource.State) (resource.Line, error) {
 	o.RestartOn, o.ReloadOn, o.Position = r.RestartOn(), r.ReloadOn(), a.workloads
 	recreated := r.Container != nil && !before.Satisfies(o.Applied)
+	if v := r.VM; v != nil && v.Migration != nil && v.Migration.Role == resource.MigrationSource {
+		return line, nil // a restart waits for the migration to end
+	} else if v != nil { // an arriving guest counts as having loaded its triggers
+		recreated = v.Migration != nil || len(resource.VMRestartFields(before, o.Applied)) > 0
+	}
 	if recreated || before[resource.FieldRunning] != resource.Yes || o.Applied[resource.FieldRunning] != resource.Yes {
 		a.markLoaded(r, o) // it has just started, or will load its triggers when it does
 		return line, nil
@@ -334,12 +345,15 @@ func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line r
 // applyChange puts a resource into its declared state and reads it back.
 func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeChanged, Action: changeAction(r, o, current, want), Differences: resource.Differences(current, want)}
+	if fields := resource.VMRestartFields(current, want); r.VM != nil && len(fields) > 0 && current[resource.FieldRunning] == resource.Yes {
+		line.Reason = "needs a restart of the guest to change " + strings.Join(fields, ", ")
+	}
 	if on, failed := a.firstFailed(r.Triggers()); failed && o.Pending {
 		return unknownLine("not started: %s failed", on), nil
 	}
-	if newRoot := a.moveToRoot(&o); !newRoot && !a.expectsDifference(r, o, want) {
-		if failure := current[resource.FieldFailure]; failure != "" && want[resource.FieldRunning] == resource.Yes {
-			markCrashed(&line, failure+"; the agent starts it again")
+	if newRoot := a.moveToRoot(&o); !newRoot && !a.expectsDifference(r, o, want) && (r.VM == nil || hasCrashed(current, want)) {
+		if hasCrashed(current, want) {
+			markCrashed(&line, current[resource.FieldFailure]+"; the agent starts it again")
 			line.Action = "started"
 		} else if line.Drift = true; a.recordDrift(&o, &line, current) {
 			return line, nil
@@ -379,6 +393,12 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 		}
 	}
 	return line, a.record(o)
+}
+
+// hasCrashed reports whether a workload that should run has stopped by itself. A virtual machine
+// has no other drift: it also stops with its machine, and nothing else starts it.
+func hasCrashed(current, want resource.State) bool {
+	return current[resource.FieldFailure] != "" && want[resource.FieldRunning] == resource.Yes
 }
 
 // expectsDifference reports whether the agent itself can account for a resource that
@@ -421,7 +441,7 @@ func changeAction(r *resource.Resource, o resource.Owned, current, want resource
 		return "put into the pool"
 	case r.FormerMember != nil:
 		return "taken out"
-	case o.Halted, r.Service != nil && starts:
+	case o.Halted, starts && (r.Service != nil || r.VM != nil && current != nil && !o.Pending):
 		return "started"
 	case r.Service == nil && (current == nil || o.Pending):
 		return "created"

@@ -114,10 +114,10 @@ func (n *node) stopWork() {
 // machine enrolls again. Ledger errors do not prevent anything from stopping.
 func (a *applier) stopAll() (err error) {
 	all, handled := a.ledger.All(), map[resource.Ref]bool{agentService: true}
-	slices.SortStableFunc(all, func(x, y resource.Owned) int { return y.Position - x.Position }) // a workload may depend on earlier ones
-	for _, kind := range []resource.Kind{resource.KindContainer, resource.KindService} {         // containers first: their runtime may be a service
+	slices.SortStableFunc(all, func(x, y resource.Owned) int { return y.Position - x.Position })          // a workload may depend on earlier ones
+	for _, kind := range []resource.Kind{resource.KindVM, resource.KindContainer, resource.KindService} { // services last: a runtime may be one
 		for _, o := range all {
-			if o.Ref.Kind() != kind || !startedByAgent(o) || o.Local || o.Ref == agentService || !isActive(o.Applied) {
+			if o.Ref.Kind() != kind || !startedByAgent(o) || o.Local || o.Ref == agentService || !isActive(o.Applied) && kind != resource.KindVM {
 				continue
 			}
 			line := a.stopWorkload(o.Ref)

@@ -18,6 +18,8 @@ const (
 	triggerReconnect   = "reconnect"
 	// TriggerDisk means that a declared disk has disappeared or returned.
 	TriggerDisk = "disk"
+	// TriggerGuest means that a virtual machine has stopped by itself.
+	TriggerGuest = "guest"
 )
 
 const (

@@ -16,8 +16,7 @@ import (
 // machine.
 var libvirtDomains = []string{"etc/libvirt/qemu", "etc/libvirt/libxl", "etc/libvirt/ch", "run/libvirt/qemu", "run/libvirt/libxl", "run/libvirt/ch"}
 
-// listGuests returns the virtual machines on this machine. muster does not manage any,
-// so all are foreign, whichever service started them.
+// listGuests returns the virtual machines on this machine. It includes muster's own.
 func listGuests(proc, root fs.FS) (all []api.ForeignName) {
 	var names []string
 	for _, dir := range libvirtDomains {

@@ -23,6 +23,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/vm"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -34,6 +35,8 @@ type Machine struct {
 	IsErasing func(api.Disk) bool
 	// DiskKeys is nil in a process that is not a quorum member, where encrypted disks stay locked.
 	DiskKeys DiskKeys
+	// Guests is nil in a process that takes no part in migrations.
+	Guests *vm.Host
 
 	Log *slog.Logger
 	// Sys and Proc are /sys and /proc; Dev is the path of /dev.

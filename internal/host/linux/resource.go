@@ -28,7 +28,7 @@ type driver struct {
 
 // newDrivers returns the driver for each kind of resource. Actions have none:
 // they go through Done and Run.
-func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serviceDriver, packages *packageDriver, accounts *accountDriver) map[resource.Kind]driver {
+func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serviceDriver, packages *packageDriver, accounts *accountDriver, guests *vmDriver) map[resource.Kind]driver {
 	containers := newContainerDriver()
 	members := poolMemberDriver{m}
 	return map[resource.Kind]driver{
@@ -115,6 +115,16 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serv
 			stop:    containers.stop,
 			halt:    containers.halt,
 		},
+		resource.KindVM: {
+			read: guests.Read,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				return guests.put(r)
+			},
+			remove:  guests.Remove,
+			restart: guests.restart,
+			stop:    guests.Stop,
+			halt:    guests.Halt,
+		},
 		resource.KindDisk: {
 			read: disks.read,
 			put: func(r *resource.Resource, _ string, current resource.State) error {
@@ -147,6 +157,7 @@ type Resources struct {
 	services *serviceDriver
 	packages *packageDriver
 	accounts *accountDriver
+	guests   *vmDriver
 }
 
 var (
@@ -166,7 +177,11 @@ func NewResources(m *Machine, originals string) (*Resources, error) {
 	services := newServiceDriver()
 	packages := newPackageDriver()
 	accounts := &accountDriver{users: &paths.users, groups: &paths.groups, originals: originals}
-	return &Resources{newDrivers(m, paths, disks, services, packages, accounts), paths, disks, services, packages, accounts}, nil
+	guests := &vmDriver{Host: m.Guests}
+	if m.Guests == nil {
+		guests.Host = NewGuestHost(disks.stateDir)
+	}
+	return &Resources{newDrivers(m, paths, disks, services, packages, accounts, guests), paths, disks, services, packages, accounts, guests}, nil
 }
 
 // afterChange drops all cached state and returns err, the result of the change. Every
@@ -197,7 +212,7 @@ func (m *Resources) StateOn() string { return m.disks.stateOn }
 // Expect implements agent.DeclarationReader.
 func (m *Resources) Expect(d *resource.Declaration, names map[string]string, mayChange func(*resource.Resource) bool) {
 	m.packages.declared, m.packages.mayChange, m.accounts.declared = d.Resources, mayChange, d.Resources
-	m.services.declared = d.Resources
+	m.services.declared, m.guests.declaration = d.Resources, d
 	m.paths.declared, m.paths.names = map[string]*resource.Resource{}, names
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.Kind().IsPath() {

@@ -32,7 +32,7 @@ func (m *Machine) GuardEncryptedDisks(d *resource.Declaration) *resource.Declara
 			}
 			if r.Container != nil {
 				r.Container = m.guardContainer(*r.Container, disks)
-			} else {
+			} else if r.Service != nil {
 				guarded.Resources = append(guarded.Resources, guardService(&r, disks, d)...)
 			}
 		}
@@ -45,6 +45,9 @@ func (m *Machine) GuardEncryptedDisks(d *resource.Declaration) *resource.Declara
 // result for earlier resources.
 func neededDisks(r *resource.Resource, disks []*resource.DataDisk, needs map[resource.Ref][]*resource.DataDisk) []*resource.DataDisk {
 	paths := []string{r.Path()}
+	if r.VM != nil {
+		paths = append(paths, r.VM.Path())
+	}
 	if r.Container != nil {
 		for _, mount := range r.Container.Mounts {
 			paths = append(paths, mount.Source)

@@ -11,9 +11,9 @@ import (
 
 // Every kind has a driver with the operations that the removal table needs.
 func TestDriversCoverEveryKind(t *testing.T) {
-	drivers := newDrivers(&Machine{}, &pathDriver{}, &diskDriver{}, newServiceDriver(), &packageDriver{}, &accountDriver{})
+	drivers := newDrivers(&Machine{}, &pathDriver{}, &diskDriver{}, newServiceDriver(), &packageDriver{}, &accountDriver{}, &vmDriver{})
 	for _, kind := range resource.Kinds {
-		if kind == resource.KindAction || kind == resource.KindVM {
+		if kind == resource.KindAction {
 			continue
 		}
 		d := drivers[kind]

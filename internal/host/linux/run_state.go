@@ -7,18 +7,20 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/vm"
 )
 
 // runStateTimeout limits how long systemd and the container runtime each have to answer.
 const runStateTimeout = 5 * time.Second
 
-// RunStates returns the state of the given services and containers. One whose state
+// RunStates returns the state of the given workloads. One whose state
 // cannot be read does not count as running.
-func RunStates(ctx context.Context, refs []resource.Ref) map[resource.Ref]agent.RunState {
+func RunStates(ctx context.Context, refs []resource.Ref, guests *vm.Host) map[resource.Ref]agent.RunState {
 	names := map[resource.Kind][]string{}
 	for _, ref := range slices.Compact(slices.Sorted(slices.Values(refs))) {
 		names[ref.Kind()] = append(names[ref.Kind()], ref.Key())
@@ -39,6 +41,18 @@ func RunStates(ctx context.Context, refs []resource.Ref) map[resource.Ref]agent.
 	}
 	add(resource.KindService, unitStates)
 	add(resource.KindContainer, func(names []string) ([]agent.RunState, error) { return containerStates(ctx, engineSockets, names) })
+	add(resource.KindVM, func(names []string) ([]agent.RunState, error) { return guestStates(guests, names), nil })
+	return all
+}
+
+// guestStates probes the guests together, so that a hung libvirtd costs one timeout.
+func guestStates(guests *vm.Host, names []string) []agent.RunState {
+	all := make([]agent.RunState, len(names))
+	var probes sync.WaitGroup
+	for i, name := range names {
+		probes.Go(func() { all[i].Problem, all[i].Instance = guests.Probe(name) })
+	}
+	probes.Wait()
 	return all
 }
 

@@ -1,0 +1,367 @@
+package vm
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/kdomanski/iso9660"
+	"libvirt.org/go/libvirtxml"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+const (
+	// currentLink, in a guest's directory, names the copy of its disks that this node may boot.
+	currentLink = "current"
+	// unfinishedBytes are added to the size of an RBD image until it is filled. Any node can then
+	// tell that its creation was interrupted, since qemu-img cannot rename images.
+	unfinishedBytes  = 7 * 512
+	convertTimeout   = time.Hour
+	maxSeedFileBytes = 1 << 20
+)
+
+// makeCopyDirectory creates the directory for one copy of v's disks. QEMU may pass through it.
+func makeCopyDirectory(v *resource.VM, directory string) error {
+	all := []string{v.Path(), directory}
+	if v.Directory == "" {
+		all = append([]string{resource.DefaultVMDirectory}, all...)
+	}
+	for _, dir := range all {
+		if err := makeDirectory(dir, 0o711); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// linkCurrent makes currentLink match the record.
+func linkCurrent(r *record) error {
+	link := filepath.Join(r.VM.Path(), currentLink)
+	target, err := os.Readlink(link)
+	switch {
+	case r.Given != "" && target == filepath.Base(r.Given):
+		err = os.Remove(link)
+	case filepath.Dir(r.Disks) == r.VM.Path() && target != filepath.Base(r.Disks):
+		os.Remove(link) // Symlink reports a failure
+		if err = os.Symlink(filepath.Base(r.Disks), link); errors.Is(err, fs.ErrNotExist) {
+			return nil // the directory is not mounted, or was deleted
+		}
+	default:
+		return nil
+	}
+	return errors.Join(err, atomicfile.SyncDir(r.VM.Path()))
+}
+
+// deleteCopy deletes a copy of v's disks. Files of disks that are no longer declared did not
+// migrate, so they stay.
+func deleteCopy(v *resource.VM, directory string) error {
+	files := []string{filepath.Join(directory, seedFile)}
+	for _, d := range v.Disks {
+		if d.Ceph == nil {
+			files = append(files, diskFile(directory, d))
+		}
+	}
+	for _, f := range append(files, directory, filepath.Dir(directory)) {
+		if err := os.Remove(f); err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTEMPTY) {
+			return err
+		}
+	}
+	return nil
+}
+
+func runQEMUImg(timeout time.Duration, args ...string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	var problems bytes.Buffer
+	cmd := exec.CommandContext(ctx, "qemu-img", args...)
+	cmd.Env, cmd.Stderr = append(os.Environ(), "LC_ALL=C"), &problems
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // it must not write beside its successor
+	out, err := cmd.Output()
+	switch {
+	case errors.Is(err, exec.ErrNotFound):
+		return nil, errors.New("qemu-img is missing; install qemu-utils")
+	case ctx.Err() != nil:
+		return nil, fmt.Errorf("qemu-img %s did not finish within %v", args[0], timeout)
+	case err != nil:
+		return nil, fmt.Errorf("%w: %.400s", err, strings.Join(strings.Fields(problems.String()), " "))
+	}
+	return out, nil
+}
+
+// A volume is a disk as qemu-img opens it.
+type volume struct{ format, name string }
+
+func volumeOf(directory string, d resource.VMDisk) volume {
+	if c := d.Ceph; c != nil {
+		return volume{"raw", fmt.Sprintf("rbd:%s/%s:id=%s:conf=%s:keyfile=%s", c.Pool, c.Image, c.User, cephConfig, c.KeyFile)}
+	}
+	return volume{"qcow2", diskFile(directory, d)}
+}
+
+// size returns the volume's size in bytes, or 0 if it does not exist.
+func (v volume) size() (int64, error) {
+	if _, err := os.Stat(v.name); filepath.IsAbs(v.name) && errors.Is(err, fs.ErrNotExist) {
+		return 0, nil
+	}
+	out, err := runQEMUImg(callTimeout, "info", "--force-share", "--output=json", "-f", v.format, v.name)
+	if err != nil && strings.Contains(err.Error(), "error reading header") && strings.Contains(err.Error(), "No such file") { // of an RBD image
+		return 0, nil
+	}
+	var info struct {
+		Size int64 `json:"virtual-size"`
+	}
+	if err == nil {
+		err = json.Unmarshal(out, &info)
+	}
+	return info.Size, err
+}
+
+func (v volume) create(size int64) error {
+	if filepath.IsAbs(v.name) { // qemu-img would make it readable for everyone
+		if err := os.WriteFile(v.name, nil, 0o600); err != nil {
+			return err
+		}
+	}
+	_, err := runQEMUImg(callTimeout, "create", "-q", "-f", v.format, v.name, strconv.FormatInt(size, 10))
+	return err
+}
+
+func (v volume) resize(size int64, options ...string) error {
+	_, err := runQEMUImg(callTimeout, append(append([]string{"resize", "-q", "-f", v.format}, options...), v.name, strconv.FormatInt(size, 10))...)
+	return err
+}
+
+// provideDisk creates a disk if it is missing, and returns whether it must grow. It does not
+// disturb a running guest.
+func (h *Host) provideDisk(directory string, d resource.VMDisk, mustExist bool) (grow bool, err error) {
+	target, want := volumeOf(directory, d), d.SizeMiB<<20
+	size, err := target.size()
+	unfinished := d.Ceph != nil && size == want+unfinishedBytes
+	switch {
+	case err != nil:
+		return false, err
+	case size > want && !unfinished:
+		return false, fmt.Errorf("it has %d MiB and cannot shrink; declare at least that size", (size+1<<20-1)>>20)
+	case size > 0 && !unfinished:
+		return size < want, nil
+	case mustExist:
+		return false, errors.New("it does not exist here, although the guest has run before; restore it, or declare a new guest")
+	}
+	var image volume
+	if d.URL != "" {
+		image.name = filepath.Join(directory, ".download")
+		defer os.Remove(image.name)
+		if image.format, err = h.downloadImage(d, image.name); err != nil {
+			return false, err
+		}
+	}
+	if d.Ceph != nil {
+		return false, createInCeph(target, image, want, unfinished)
+	}
+	return false, createFile(target, image, want)
+}
+
+func createInCeph(target, image volume, size int64, unfinished bool) error {
+	if image.name == "" && !unfinished {
+		return target.create(size)
+	}
+	if !unfinished {
+		if err := target.create(size + unfinishedBytes); err != nil {
+			return err
+		}
+	}
+	if err := fill(target, image); err != nil {
+		return err
+	}
+	return target.resize(size, "--shrink")
+}
+
+func createFile(target, image volume, size int64) error {
+	partial := volume{target.format, filepath.Join(filepath.Dir(target.name), ".partial")}
+	defer os.Remove(partial.name)
+	if err := partial.create(size); err != nil {
+		return err
+	}
+	if err := fill(partial, image, "--target-is-zero"); err != nil {
+		return err
+	}
+	if err := syncFile(partial.name); err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(partial.name, target.name), atomicfile.SyncDir(filepath.Dir(target.name)))
+}
+
+func fill(target, image volume, options ...string) error {
+	if image.name == "" {
+		return nil
+	}
+	_, err := runQEMUImg(convertTimeout, append(append([]string{"convert", "-q", "-n", "-t", "writeback", "-f", image.format, "-O", target.format}, options...), image.name, target.name)...)
+	return err
+}
+
+func syncFile(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// downloadImage saves a disk's base image, and returns its format.
+func (h *Host) downloadImage(d resource.VMDisk, path string) (format string, err error) {
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	if err := h.download(f, d.URL, resource.ChecksumHash(d.SHA256)); err != nil {
+		return "", err
+	}
+	format, size, err := inspectImage(f)
+	if err == nil && size > uint64(d.SizeMiB)<<20 {
+		err = fmt.Errorf("it needs %d MiB; raise size_mib", (size-1)>>20+1)
+	}
+	if err != nil {
+		return "", fmt.Errorf("cannot use the image %s: %w", resource.PublicURL(d.URL), err)
+	}
+	return format, nil
+}
+
+// foreignMagic identifies formats that would be copied as if they were raw, and would not boot.
+var foreignMagic = map[string]string{"\x1f\x8b": "gzip", "\xfd7zXZ": "xz", "\x28\xb5\x2f\xfd": "zstd", "BZh": "bzip2", "PK\x03\x04": "zip", "KDMV": "VMDK", "vhdxfile": "VHDX", "conectix": "VHD"}
+
+// inspectImage returns the format and virtual size of an image. It reads the header itself,
+// because qemu-img would open the files that an image refers to, such as this machine's disks.
+func inspectImage(image io.ReadSeeker) (format string, size uint64, err error) {
+	header := make([]byte, 80) // QEMU's docs/interop/qcow2.rst
+	length, err := image.Seek(0, io.SeekEnd)
+	if err == nil {
+		_, err = image.Seek(0, io.SeekStart)
+	}
+	if err == nil {
+		_, err = io.ReadFull(image, header)
+	}
+	if err != nil {
+		return "", 0, fmt.Errorf("cannot read its header: %w", err)
+	}
+	for magic, name := range foreignMagic {
+		if bytes.HasPrefix(header, []byte(magic)) {
+			return "", 0, fmt.Errorf("it is a %s file; publish it as a raw or qcow2 image", name)
+		}
+	}
+	if !bytes.HasPrefix(header, []byte("QFI\xfb")) {
+		return "raw", uint64(length), nil
+	}
+	const externalDataFile = 1 << 2
+	version, backingFile, features := binary.BigEndian.Uint32(header[4:]), binary.BigEndian.Uint64(header[8:]), binary.BigEndian.Uint64(header[72:])
+	if backingFile != 0 || version > 2 && features&externalDataFile != 0 {
+		return "", 0, errors.New("it refers to a backing file or a data file; flatten it with qemu-img convert")
+	}
+	return "qcow2", binary.BigEndian.Uint64(header[24:]), nil
+}
+
+// buildSeed returns a cloud-init NoCloud volume, or nil if v has no cloud-init data.
+func buildSeed(v *resource.VM) ([]byte, error) {
+	if v.UserDataFile == "" && v.NetworkDataFile == "" {
+		return nil, nil
+	}
+	files := map[string][]byte{"meta-data": fmt.Appendf(nil, "instance-id: %s\nlocal-hostname: %q\n", v.UUID(), v.Name), "user-data": []byte("#cloud-config\n")}
+	for name, path := range map[string]string{"user-data": v.UserDataFile, "network-config": v.NetworkDataFile} {
+		if path == "" {
+			continue
+		}
+		var err error
+		if files[name], err = readSmallFile(path); err != nil {
+			return nil, fmt.Errorf("cannot read the guest's %s: %w", name, err)
+		}
+	}
+	w, err := iso9660.NewWriter() // its temporary directory is private
+	if err != nil {
+		return nil, err
+	}
+	defer w.Cleanup()
+	for name, content := range files {
+		if err := w.AddFile(bytes.NewReader(content), name); err != nil {
+			return nil, err
+		}
+	}
+	var seed bytes.Buffer
+	err = w.WriteTo(&seed, "cidata")
+	return seed.Bytes(), err
+}
+
+func readSmallFile(path string) ([]byte, error) {
+	if info, err := os.Stat(path); err != nil {
+		return nil, err
+	} else if !info.Mode().IsRegular() || info.Size() > maxSeedFileBytes {
+		return nil, fmt.Errorf("%s must be a regular file of at most 1 MiB", path)
+	}
+	return os.ReadFile(path)
+}
+
+func writeSeed(directory string, seed []byte) error {
+	if seed == nil {
+		return os.RemoveAll(filepath.Join(directory, seedFile))
+	}
+	return atomicfile.Replace(filepath.Join(directory, seedFile), seed, 0o600)
+}
+
+func secretUsage(v *resource.VM, d resource.VMDisk) string { return "muster:" + v.Name + ":" + d.Name }
+
+// cephUsage is VIR_SECRET_USAGE_TYPE_CEPH.
+const cephUsage = 2
+
+// setSecrets gives libvirt the keys of v's Ceph disks. It keeps them in memory, does not reveal
+// them, and needs them only to start QEMU.
+func (c *conn) setSecrets(v *resource.VM) error {
+	for _, d := range v.Disks {
+		if d.Ceph == nil {
+			continue
+		}
+		text, err := readSmallFile(d.Ceph.KeyFile)
+		if err != nil {
+			return fmt.Errorf("cannot read the Ceph key of disk %s: %w", d.Name, err)
+		}
+		key, err := base64.StdEncoding.DecodeString(string(bytes.TrimSpace(text)))
+		if err != nil {
+			return fmt.Errorf("%s must hold only a key in base64, as ceph auth get-key prints it", d.Ceph.KeyFile)
+		}
+		secret, err := c.SecretLookupByUsage(cephUsage, secretUsage(v, d))
+		if err != nil {
+			definition, _ := (&libvirtxml.Secret{Ephemeral: "yes", Private: "yes", Usage: &libvirtxml.SecretUsage{Type: "ceph", Name: secretUsage(v, d)}}).Marshal() // cannot fail
+			secret, err = c.SecretDefineXML(definition, 0)
+		}
+		if err == nil {
+			err = c.SecretSetValue(secret, key, 0)
+		}
+		if err != nil {
+			return fmt.Errorf("cannot give libvirt the Ceph key of disk %s: %w", d.Name, err)
+		}
+	}
+	return nil
+}
+
+func (c *conn) deleteSecrets(v *resource.VM) {
+	for _, d := range v.Disks {
+		if d.Ceph != nil {
+			if secret, err := c.SecretLookupByUsage(cephUsage, secretUsage(v, d)); err == nil {
+				_ = c.SecretUndefine(secret) // it ends with libvirtd in any case
+			}
+		}
+	}
+}

@@ -1,0 +1,415 @@
+package vm
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/digitalocean/go-libvirt"
+
+	"muster.internal/api/resource"
+)
+
+const (
+	// fenceTimeout shortens the shutdown on an expunged node, because a replacement may be waiting.
+	fenceTimeout = 10 * time.Second
+	pollInterval = 100 * time.Millisecond
+	// buttonInterval repeats the power button, which a guest ignores while it boots.
+	buttonInterval = 2 * time.Second
+)
+
+var errForeign = errors.New("libvirt has a domain of this name that muster did not create; rename one of them")
+
+// Read returns the state of a guest, or nil if it does not exist.
+func (h *Host) Read(name string) (resource.State, error) {
+	r, err := h.load(name)
+	if err != nil {
+		return nil, err
+	}
+	if r.IsActive() && r.Step != resource.MigrationReleased { // a hung libvirtd must not keep the attempt from being canceled
+		s := r.VM.Definition()
+		s[resource.FieldMigration], s[resource.FieldRunning], s[resource.FieldEnabled] = r.Instruction.String(), resource.YesNo(r.Holds), resource.Yes
+		return s, nil
+	}
+	d, err := h.inspect(name, &r, callTimeout)
+	if err == nil && d.state == resource.GuestRunning && r.VM.Name == "" {
+		r, err = h.rebuildRecord(name, d)
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case d.foreign:
+		return resource.State{resource.FieldType: resource.TypeForeignDomain}, nil
+	case !r.Declared && !d.exists():
+		return nil, nil
+	}
+	s := r.VM.Definition()
+	s[resource.FieldMigration], s[resource.FieldRunning], s[resource.FieldInstance] = r.Instruction.String(), resource.YesNo(d.exists() && r.Holds), r.Instance
+	switch {
+	case d.exists() && !r.Holds:
+		s[resource.FieldEnabled] = resource.Yes // a copy that has yet to be destroyed
+	case d.state == resource.GuestPaused && !r.MustResume:
+		s[resource.FieldFailure] = describePause(name, d)
+	case !d.exists() && r.mustRun():
+		if s[resource.FieldStartPending] = resource.Yes; r.hasCrashed() {
+			s[resource.FieldFailure] = "the guest has powered off, or QEMU has exited"
+		}
+	}
+	return s, nil
+}
+
+func describePause(name string, d domain) string {
+	if d.ioError {
+		return fmt.Sprintf("the guest is paused because a disk is full or failing; repair it, then run virsh resume %s", name)
+	}
+	return fmt.Sprintf("the guest is paused; run virsh resume %s", name)
+}
+
+// rebuildRecord restores the lost record of a running guest.
+func (h *Host) rebuildRecord(name string, d domain) (record, error) {
+	l, err := parseMarker(d.marker)
+	if err != nil || l.VM.Name != name {
+		return record{}, errForeign
+	}
+	return h.update(name, func(r *record) {
+		r.VM, r.Declared = l.VM, true
+		r.Boot(l.Directory)
+		r.markStarted()
+	})
+}
+
+// Put makes the guest match v, which the given placement declares. For a migration, it only
+// records the instruction, and the rest happens in the background.
+func (h *Host) Put(v *resource.VM, placement string) error {
+	r, err := h.instruct(v, placement)
+	if err != nil {
+		return err
+	}
+	if blocker := r.BootBlocker(v.Migration, placement); blocker != "" && v.Migration == nil {
+		return errors.New("not started: " + blocker)
+	} else if blocker != "" {
+		return nil
+	}
+	g := h.guest(v.Name)
+	g.changing.Lock()
+	defer g.changing.Unlock()
+	r, d, err := h.settleWithin(v.Name, time.Minute)
+	if err != nil {
+		return err
+	}
+	if d.exists() && (v.Migration != nil || len(resource.VMRestartFields(r.VM.Definition(), v.Definition())) == 0) {
+		return nil
+	}
+	return h.boot(v, &r)
+}
+
+func (h *Host) instruct(v *resource.VM, placement string) (record, error) {
+	m := v.Migration
+	if m != nil && h.server == nil {
+		return record{}, errors.New("only the running agent can take part in a migration")
+	}
+	r, err := h.load(v.Name)
+	if err != nil {
+		return r, err
+	}
+	var unfit error
+	arrives := r.IsNew(m) && m.Role == resource.MigrationDestination && !r.Holds
+	if arrives && m.Action == resource.MigrationStart {
+		unfit = h.server.prepare(v)
+	}
+	return h.update(v.Name, func(r *record) {
+		if r.IsNew(m) {
+			r.CopiedMiB, r.PauseMillis = 0, 0
+		}
+		held := r.Holds
+		if r.Instruct(v, placement); r.Holds && !held {
+			r.markStarted()
+		}
+		if unfit != nil {
+			r.Fail("the destination cannot take the guest: " + unfit.Error())
+		}
+		if arrives || r.VM.Name == "" {
+			r.define(v)
+		}
+		r.Declared, r.Instruction, r.DeclaredFor = true, m, placement
+		r.VM.ShutdownTimeout, r.VM.MigrationTimeout = v.ShutdownTimeout, v.MigrationTimeout
+	})
+}
+
+// Restart shuts the guest down and boots it as v.
+func (h *Host) Restart(v *resource.VM) error {
+	g := h.guest(v.Name)
+	g.changing.Lock()
+	defer g.changing.Unlock()
+	r, err := h.load(v.Name)
+	if err != nil {
+		return err
+	}
+	return h.boot(v, &r)
+}
+
+// boot starts the guest as v. If it is running, everything that can be checked or prepared comes
+// before its shutdown.
+func (h *Host) boot(v *resource.VM, r *record) error {
+	if blocker := r.BootBlocker(r.Instruction, r.DeclaredFor); blocker != "" {
+		return errors.New("not started: " + blocker)
+	}
+	hypervisor, err := checkHypervisor(v)
+	if err != nil {
+		return fmt.Errorf("this node cannot run the guest: %w", err)
+	}
+	seed, err := buildSeed(v)
+	if err != nil {
+		return err
+	}
+	directory, err := h.chooseDirectory(v, r)
+	if err != nil {
+		return err
+	}
+	var small []resource.VMDisk
+	for i, d := range v.Disks {
+		grow, err := h.provideDisk(directory, d, i == 0 && v.ExistingDisks)
+		if err != nil {
+			return fmt.Errorf("disk %s: %w", d.Name, err)
+		}
+		if grow {
+			small = append(small, d)
+		}
+	}
+	if err := h.shutDown(v.Name, v.ShutdownDuration()); err != nil {
+		return err
+	}
+	for _, d := range small {
+		if err := volumeOf(directory, d).resize(d.SizeMiB << 20); err != nil {
+			return fmt.Errorf("cannot grow disk %s: %w", d.Name, err)
+		}
+	}
+	if err := writeSeed(directory, seed); err != nil {
+		return err
+	}
+	return h.start(layout{VM: *v, Directory: directory, Accelerator: hypervisor.Accelerator, Machine: hypervisor.Machine, HasSeed: seed != nil})
+}
+
+// checkHypervisor returns this machine's hypervisor, or why it cannot run v.
+func checkHypervisor(v *resource.VM) (h *resource.Hypervisor, err error) {
+	err = withLibvirt(callTimeout, func(c *conn) error {
+		d, err := c.lookup(v.Name)
+		if err != nil {
+			return err
+		}
+		if d.foreign {
+			return errForeign
+		}
+		if h, err = c.hypervisor(); err != nil {
+			return err
+		}
+		if blocker := h.Blocker(v, nil); blocker != "" {
+			return errors.New(blocker)
+		}
+		return nil
+	})
+	return h, err
+}
+
+// chooseDirectory returns the directory of the disks that the guest boots with, and creates it if
+// there are none yet. A copy that was given up or has not fully arrived is never chosen.
+func (h *Host) chooseDirectory(v *resource.VM, r *record) (string, error) {
+	directory := r.Disks
+	if filepath.Dir(directory) != v.Path() {
+		target, err := os.Readlink(filepath.Join(v.Path(), currentLink))
+		directory = filepath.Join(v.Path(), filepath.Base(target))
+		if err != nil || directory == r.Given {
+			if _, err := os.Stat(r.Disks); err == nil && r.Holds && r.VM.HasLocalDisks() {
+				return "", fmt.Errorf("its disks are in %s; keep that directory, or stop the guest and move it to %s", r.VM.Path(), v.Path())
+			}
+			directory = filepath.Join(v.Path(), strings.ToLower(rand.Text()[:12]))
+		}
+	}
+	if err := makeCopyDirectory(v, directory); err != nil {
+		return "", err
+	}
+	_, err := h.update(v.Name, func(r *record) { r.Disks = directory }) // a later try continues there
+	return directory, err
+}
+
+func (h *Host) start(l layout) error {
+	r, err := h.update(l.VM.Name, func(r *record) {
+		r.define(&l.VM)
+		r.Boot(l.Directory)
+	})
+	if err == nil {
+		err = linkCurrent(&r)
+	}
+	if err != nil {
+		return err
+	}
+	l.VM = r.VM
+	text, err := l.domainXML()
+	if err != nil {
+		return err
+	}
+	err = withLibvirt(callTimeout, func(c *conn) error {
+		defer c.deleteSecrets(&l.VM)
+		if err := c.setSecrets(&l.VM); err != nil {
+			return err
+		}
+		if _, err := c.DomainCreateXML(text, libvirt.DomainNone); err != nil {
+			return fmt.Errorf("cannot start the guest: %w", describe(err))
+		}
+		return nil
+	})
+	if err == nil {
+		_, err = h.update(l.VM.Name, (*record).markStarted)
+	}
+	return err
+}
+
+// shutDown presses the power button, and kills the guest if it is paused or has not powered off
+// within the timeout.
+func (h *Host) shutDown(name string, timeout time.Duration) error {
+	if _, err := h.update(name, func(r *record) { r.Instance, r.BootID = "", "" }); err != nil {
+		timeout = 0 // the guest must stop even if the state directory is full
+	}
+	err := withLibvirt(timeout+callTimeout, func(c *conn) error {
+		var pressed time.Time
+		for began := time.Now(); ; time.Sleep(pollInterval) {
+			d, err := c.lookup(name)
+			switch {
+			case err != nil || !d.exists():
+				return err
+			case time.Since(began) >= timeout, d.state == resource.GuestPaused && pressed.IsZero():
+				return c.destroy(d)
+			case time.Since(pressed) >= buttonInterval:
+				pressed = time.Now()
+				_ = c.DomainShutdownFlags(d.handle, libvirt.DomainShutdownAcpiPowerBtn) // fails while it powers off
+			}
+		}
+	})
+	if err != nil && err != errNoLibvirt {
+		return fmt.Errorf("cannot stop the guest: %w", err)
+	}
+	return nil
+}
+
+func (c *conn) destroy(d domain) error {
+	err := c.DomainDestroy(d.handle)
+	if now, e := c.lookup(d.handle.Name); e == nil && !now.exists() {
+		return nil
+	}
+	return err
+}
+
+// Halt shuts the guest down until the next Put, and ends its migration.
+func (h *Host) Halt(name string) error {
+	return h.stop(name, "the guest was stopped", 0, func(*record) {})
+}
+
+// Stop is like Halt on a node that was expunged.
+func (h *Host) Stop(name string) error {
+	const reason = "the node was expunged"
+	return h.stop(name, reason, fenceTimeout, func(r *record) { r.Abandon(reason) })
+}
+
+// Remove shuts the guest down and forgets it. Its disks stay.
+func (h *Host) Remove(name string) error {
+	const reason = "the guest is no longer declared"
+	if r, err := h.load(name); err != nil || r.VM.Name == "" {
+		return errors.Join(err, h.shutDown(name, 0))
+	}
+	if err := h.stop(name, reason, 0, func(r *record) { r.Abandon(reason) }); err != nil {
+		return err
+	}
+	r, err := h.update(name, func(r *record) { r.Declared, r.Instruction = false, nil })
+	for _, directory := range []string{r.Disks, r.Given} {
+		if err == nil && directory != "" {
+			err = writeSeed(directory, nil) // it may hold secrets
+		}
+	}
+	return err
+}
+
+// stop shuts a guest down within its own timeout or, unless that is zero, within limit.
+func (h *Host) stop(name, reason string, limit time.Duration, stopped func(*record)) error {
+	g := h.guest(name)
+	r, saveErr := h.update(name, func(r *record) { r.Fail(reason) })
+	g.interrupt(errors.New(reason))
+	g.changing.Lock()
+	defer g.changing.Unlock()
+	timeout := r.VM.ShutdownDuration()
+	if limit > 0 {
+		timeout = min(timeout, limit)
+	} else {
+		_, _, _ = h.settleWithin(name, fenceTimeout) // resumes a guest that a migration has paused, which is killed otherwise
+	}
+	if err := h.shutDown(name, timeout); err != nil || saveErr != nil {
+		return errors.Join(saveErr, err)
+	}
+	if _, err := h.update(name, stopped); err != nil {
+		return err
+	}
+	_, _, err := h.settleWithin(name, fenceTimeout)
+	return err
+}
+
+// Probe returns why a guest does not count as running, or "", and what identifies its run.
+func (h *Host) Probe(name string) (problem, instance string) {
+	r, err := h.load(name)
+	if err != nil {
+		return err.Error(), ""
+	}
+	d, err := h.inspect(name, &r, probeTimeout)
+	switch {
+	case r.HasGivenUp() && !r.Holds && r.Placement == r.DeclaredFor:
+		return "the guest has migrated to node " + r.Migration.Peer, ""
+	case r.IsActive() && !r.Holds:
+		return "waiting for the guest to arrive", ""
+	case err != nil:
+		return "cannot get the state of the guest: " + cleanText(err.Error()), ""
+	case d.foreign:
+		return errForeign.Error(), ""
+	case !d.exists():
+		if h.server != nil && r.hasCrashed() {
+			h.server.reportCrash(h.guest(name))
+		}
+		return "the guest is not running", ""
+	case d.state == resource.GuestPaused && !r.MustResume:
+		return describePause(name, d), r.Instance
+	}
+	return "", r.Instance
+}
+
+// Status returns the guest's last observed state, and the progress of the placement's latest
+// migration. It does not wait for libvirt.
+func (h *Host) Status(name, placement string) *resource.GuestStatus {
+	r, _ := h.load(name) // Probe reports the error
+	g := h.guest(name)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	s := &resource.GuestStatus{State: g.seen.state}
+	if r.Step == "" || r.Placement != placement {
+		return s
+	}
+	s.Attempt, s.Role, s.Peer, s.Step, s.Error = r.Migration.Attempt, r.Migration.Role, r.Migration.Peer, r.Step, cleanText(r.Error)
+	s.CopiedMiB, s.TotalMiB, s.PauseMillis = r.CopiedMiB, r.CopiedMiB, r.PauseMillis
+	if g.transfer == s.Attempt && r.Step == resource.MigrationCopying {
+		s.CopiedMiB, s.TotalMiB = g.copied, g.total
+	}
+	return s
+}
+
+// IsForeign reports whether the name was last seen on a domain that muster did not create.
+func (h *Host) IsForeign(name string) bool {
+	g := h.guest(name)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.seen.foreign
+}
+
+// cleanText returns one short line of ASCII, which the control plane accepts.
+func cleanText(text string) string {
+	return fmt.Sprintf("%.250s", strings.Join(strings.FieldsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }), " "))
+}

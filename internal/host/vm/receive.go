@@ -1,0 +1,322 @@
+package vm
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// maxHandshakes limits the connections of callers that have not proved an identity yet.
+const maxHandshakes = 64
+
+// prepare returns why this node cannot take the guest. Otherwise it listens for the source.
+func (s *server) prepare(v *resource.VM) error {
+	if _, err := checkHypervisor(v); err != nil {
+		return err
+	}
+	if err := errors.Join(checkDiskRoom(v), checkMemory(v)); err != nil {
+		return err
+	}
+	for _, d := range v.Disks {
+		if d.Ceph == nil {
+			continue
+		}
+		if size, err := volumeOf("", d).size(); err != nil {
+			return fmt.Errorf("cannot open disk %s: %w", d.Name, err)
+		} else if size == 0 {
+			return fmt.Errorf("its Ceph cluster has no image %s/%s", d.Ceph.Pool, d.Ceph.Image)
+		}
+	}
+	s.listening.Lock()
+	defer s.listening.Unlock()
+	s.expected[v.Name] = *v.Migration
+	return s.listen()
+}
+
+func checkDiskRoom(v *resource.VM) error {
+	var needMiB int64
+	for _, d := range v.Disks {
+		if d.Ceph == nil {
+			needMiB += d.SizeMiB
+		}
+	}
+	if err := makeCopyDirectory(v, v.Path()); err != nil {
+		return err
+	}
+	var fs unix.Statfs_t
+	if err := unix.Statfs(v.Path(), &fs); err != nil {
+		return err
+	}
+	if freeMiB := int64(fs.Bavail) * int64(fs.Bsize) >> 20; freeMiB < needMiB {
+		return fmt.Errorf("its disks need %d MiB, and %s has %d MiB free", needMiB, filepath.Dir(v.Path()), freeMiB)
+	}
+	return nil
+}
+
+func checkMemory(v *resource.VM) error {
+	text, _ := os.ReadFile("/proc/meminfo")
+	_, rest, _ := strings.Cut(string(text), "MemAvailable:")
+	var freeKiB int64
+	if _, err := fmt.Sscan(rest, &freeKiB); err == nil && freeKiB>>10 < v.MemoryMiB {
+		return fmt.Errorf("it needs %d MiB of memory, and %d MiB are available", v.MemoryMiB, freeKiB>>10)
+	}
+	return nil
+}
+
+// expect keeps the port open exactly while some source may still connect. After the guest has
+// arrived, the source may not know that yet.
+func (s *server) expect(name string, r *record) {
+	s.listening.Lock()
+	defer s.listening.Unlock()
+	delete(s.expected, name)
+	if m := r.Migration; m.Role == resource.MigrationDestination && r.Step != resource.MigrationFailed && r.Instruction != nil && r.Instruction.Attempt == m.Attempt {
+		s.expected[name] = m
+	}
+	if len(s.expected) > 0 {
+		if err := s.listen(); err != nil { // the release can still come through the control plane
+			s.Log(err.Error())
+		}
+	} else if s.listener != nil {
+		s.listener.Close()
+		s.listener = nil
+	}
+}
+
+// listen is called with s.listening held.
+func (s *server) listen() error {
+	if s.listener != nil {
+		return nil
+	}
+	l, err := new(net.ListenConfig).Listen(s.ctx, "tcp", fmt.Sprint(":", resource.MigrationPort))
+	if err != nil {
+		return fmt.Errorf("cannot listen for migrations: %w", err)
+	}
+	s.listener = l
+	s.running.Go(func() {
+		defer context.AfterFunc(s.ctx, func() { l.Close() })()
+		handshakes := make(chan struct{}, maxHandshakes)
+		for {
+			c, err := l.Accept()
+			if errors.Is(err, net.ErrClosed) {
+				return
+			} else if err != nil { // such as too many open files
+				time.Sleep(pollInterval)
+				continue
+			}
+			handshakes <- struct{}{}
+			s.running.Go(func() {
+				defer c.Close()
+				defer context.AfterFunc(s.ctx, func() { c.Close() })()
+				in, err := s.authorize(c)
+				if <-handshakes; err == nil {
+					s.serve(in)
+				}
+			})
+		}
+	})
+	return nil
+}
+
+// An incoming connection comes from the source of an expected attempt.
+type incoming struct {
+	conn                  *tls.Conn
+	name, attempt, stream string
+}
+
+func (s *server) authorize(c net.Conn) (in incoming, err error) {
+	s.listening.Lock()
+	expected := maps.Clone(s.expected)
+	s.listening.Unlock()
+	config, err := s.tlsConfig(func(node string) bool {
+		return slices.ContainsFunc(slices.Collect(maps.Values(expected)), func(m resource.Migration) bool { return m.Peer == node })
+	})
+	if err != nil {
+		return in, err
+	}
+	in.conn = tls.Server(c, config)
+	c.SetDeadline(time.Now().Add(probeTimeout))
+	// Fscanln reads one byte at a time, so it leaves the rest of the stream alone.
+	if _, err := fmt.Fscanln(io.LimitReader(in.conn, 256), &in.name, &in.attempt, &in.stream); err != nil {
+		return in, err
+	}
+	if m := expected[in.name]; m.Attempt != in.attempt || m.Peer != in.conn.ConnectionState().PeerCertificates[0].Subject.CommonName {
+		return in, errors.New("unexpected attempt")
+	}
+	return in, c.SetDeadline(time.Time{})
+}
+
+func (s *server) serve(in incoming) {
+	g := s.guest(in.name)
+	if in.stream == streamMemory || in.stream == streamDisks {
+		g.mu.Lock()
+		ctx, isCurrent := g.streams, g.transfer == in.attempt
+		g.mu.Unlock()
+		if !isCurrent {
+			return
+		}
+		if local, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: filepath.Join(socketDirectory(in.name), in.stream)}); err == nil {
+			tunnel(ctx, local, in.conn)
+		}
+		return
+	}
+	p := s.newPeer(in.conn)
+	defer p.close(nil)
+	if in.stream == streamControl && !s.receive(g, in.attempt, p) {
+		return
+	}
+	_, err := p.await(p.ctx, kindReleased)
+	if failure, is := errors.AsType[peerFailure](err); is {
+		_, _ = s.step(in.name, in.attempt, func(r *record) bool { r.Fail(failure.Error()); return true }) // the control plane cancels it otherwise
+	}
+	if err != nil {
+		return
+	}
+	if _, err := s.step(in.name, in.attempt, (*record).accept); err != nil {
+		_ = p.send(message{Kind: kindFailed, Error: err.Error()})
+		return
+	}
+	g.changing.Lock()
+	_, _, _ = s.settle(in.name) // the guest's goroutine retries and logs
+	g.changing.Unlock()
+	if p.send(message{Kind: kindAccepted}) == nil {
+		<-p.ctx.Done() // closing first could discard the answer
+	}
+}
+
+func (r *record) accept() bool {
+	held := r.Holds
+	accepted := r.Accept()
+	if r.Holds && !held {
+		r.markStarted()
+	}
+	return accepted
+}
+
+// receive takes the guest from the source, and reports whether it has arrived. If it fails,
+// closing the connection makes libvirt end the incoming QEMU.
+func (s *server) receive(g *guest, attempt string, p *peer) bool {
+	g.changing.Lock()
+	defer g.changing.Unlock()
+	r, _, err := s.settle(g.name) // removes what an earlier attempt has left
+	if r.Step != resource.MigrationPrepared || r.Migration.Attempt != attempt {
+		return false
+	}
+	ctx, end := g.beginTransfer(s.ctx, &r)
+	defer end()
+	g.endWith(p)
+	defer os.RemoveAll(socketDirectory(g.name))
+	if err == nil {
+		r, err = s.step(g.name, attempt, func(r *record) bool { return r.Receive() })
+	}
+	if err == nil {
+		err = s.transferIn(ctx, &r, p)
+	}
+	if err != nil {
+		s.endAttempt(ctx, g.name, attempt, p, fmt.Errorf("at the destination: %w", describe(err)))
+		_, _ = p.await(timeLimit(p.ctx, time.Second), kindFailed) // closing first could discard the reason
+	}
+	return err == nil
+}
+
+func (s *server) transferIn(ctx context.Context, r *record, p *peer) error {
+	v := &r.VM
+	offer, err := p.await(ctx, kindOffer)
+	if err != nil {
+		return err
+	}
+	c, err := connect(ctx, v.MigrationDuration()+callTimeout)
+	if err != nil {
+		return err
+	}
+	defer c.close()
+	text, err := c.acceptOffer(r, offer)
+	if err != nil {
+		return err
+	}
+	params, flags := migrationOptions(v)
+	params = append(params, parameter("destination_xml", text))
+	cookie, _, err := c.DomainMigratePrepare3Params(params, offer.Cookie, uint32(flags))
+	c.deleteSecrets(v)
+	if err != nil {
+		return err
+	}
+	sent, err := p.ask(ctx, message{Kind: kindReady, Cookie: cookie}, kindSent)
+	if err != nil {
+		return err
+	}
+	if _, cookie, err = c.DomainMigrateFinish3Params(append(params, parameter("destination_name", v.Name)), sent.Cookie, uint32(flags), 0); err != nil {
+		return err
+	}
+	for _, d := range v.Disks {
+		if d.Ceph == nil {
+			if err := syncFile(diskFile(r.Incoming, d)); err != nil {
+				return err
+			}
+		}
+	}
+	if _, err := s.step(v.Name, r.Migration.Attempt, func(r *record) bool { return r.Arrive() }); err != nil {
+		return err
+	}
+	return p.send(message{Kind: kindArrived, Cookie: cookie})
+}
+
+// acceptOffer creates everything that the arriving guest needs, and returns its definition.
+func (c *conn) acceptOffer(r *record, offer message) (string, error) {
+	v := &r.VM
+	if err := checkOffer(v, offer); err != nil {
+		return "", err
+	}
+	h, err := c.hypervisor()
+	if err != nil {
+		return "", err
+	}
+	if blocker := h.Blocker(v, offer.Hypervisor); blocker != "" {
+		return "", errors.New(blocker)
+	}
+	if err := makeCopyDirectory(v, r.Incoming); err != nil {
+		return "", err
+	}
+	for _, d := range v.Disks {
+		if d.Ceph == nil {
+			if err := volumeOf(r.Incoming, d).create(d.SizeMiB << 20); err != nil {
+				return "", err
+			}
+		}
+	}
+	if _, _, err := c.makeSocketDirectory(v.Name); err != nil {
+		return "", err
+	}
+	if err := errors.Join(writeSeed(r.Incoming, offer.Seed), atomicfile.SyncDir(r.Incoming), c.setSecrets(v)); err != nil {
+		return "", err
+	}
+	return layout{VM: *v, Directory: r.Incoming, Accelerator: offer.Hypervisor.Accelerator, Machine: offer.Hypervisor.Machine, HasSeed: offer.Seed != nil}.domainXML()
+}
+
+// checkOffer returns an error unless the running guest has the hardware that v declares.
+func checkOffer(v *resource.VM, offer message) error {
+	if offer.Hypervisor == nil {
+		return errors.New("the source did not describe its hypervisor")
+	}
+	differing := slices.DeleteFunc(resource.VMRestartFields(offer.Definition, v.Definition()), func(field string) bool {
+		isLocal := field == resource.FieldDirectory || field == resource.FieldCloudInit
+		return isLocal || field == resource.FieldBridge && v.Bridge != "" && offer.Definition[field] != ""
+	})
+	if len(differing) > 0 {
+		return fmt.Errorf("the running guest differs from the declaration in %s; let it restart at the source first", strings.Join(differing, ", "))
+	}
+	return nil
+}

@@ -1,0 +1,153 @@
+package vm_test
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/testbed/vmtest"
+)
+
+// muster-host apply creates, changes and restarts a guest, and leaves other domains alone.
+func TestResourceForReal(t *testing.T) {
+	s := newSite(t, vmtest.Root)
+	if s == nil {
+		return
+	}
+	build := exec.Command("go", "build", "-o", s.Dir, "../../../cmd/muster-host")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	v, password := s.Guest(), "planted-1"
+	v.UserDataFile, v.NetworkDataFile, v.RestartOn = "/etc/user-data", "/shared/user-data", []resource.Ref{"file:/etc/user-data"}
+	apply := func(flags, want string) {
+		t.Helper()
+		seed := &resource.File{Path: v.UserDataFile, Content: vmtest.UserData(vmtest.GuestAddress+"/24") + "password: " + password, Secret: true}
+		text, _ := json.Marshal(resource.Declaration{Resources: []resource.Resource{{File: seed}, {VM: v}}})
+		s.check(os.WriteFile(filepath.Join(s.Dir, "declaration"), text, 0o600))
+		if out := s.run(s.from, "/shared/muster-host apply "+flags+" /shared/declaration 2>&1 || :"); !strings.Contains(out, want) || strings.Contains(out, "planted") {
+			t.Fatalf("want %q:\n%s", want, out)
+		}
+	}
+	requireBoots := func(want string) { // and shutdowns by the power button
+		t.Helper()
+		if s.connect(); s.ask("boots") != want {
+			t.Fatalf("got %s boots and shutdowns, want %s", s.ask("boots"), want)
+		}
+	}
+
+	s.run(s.from, `echo "<domain type='qemu'><name>guest</name><memory>65536</memory><os><type>hvm</type></os></domain>" | virsh define /dev/stdin`)
+	foreign := s.run(s.from, "virsh dumpxml guest")
+	apply("", "that muster did not create")
+	_, err := s.from.Call(vmtest.Request{Remove: true})
+	if s.check(err); s.run(s.from, "virsh dumpxml guest") != foreign {
+		t.Fatal("the foreign domain has changed")
+	}
+	s.run(s.from, "virsh undefine guest")
+
+	apply("--dry-run", "vm:guest  created")
+	s.run(s.from, "test ! -e /var/lib/muster-vm; test ! -e /var/lib/muster-host/vms")
+	apply("", "vm:guest  created")
+	requireBoots("1 0")
+	s.ask("count")
+	if !strings.Contains(s.ask("read /seed/user-data"), password) || !strings.Contains(s.ask("read /seed/network-config"), vmtest.GuestAddress) ||
+		!strings.Contains(s.ask("read /sys/class/net/eth0/address"), v.MACAddress()) {
+		t.Error("the guest lacks its cloud-init data or its MAC address")
+	}
+	s.run(s.from, `test -z "$(virsh list --all --persistent --name; find /var/lib/muster-vm -type f -perm /o+r; grep -rl planted /var/lib/muster-host/vms /run/libvirt /var/log/libvirt)"`)
+
+	v.ShutdownTimeout = "50s"
+	apply("", "vm:guest  updated")
+	s.run(s.from, "rm -r /var/lib/muster-host/vms")
+	apply("", "vm:guest  updated")
+	v.Disks[0].SizeMiB--
+	apply("", "cannot shrink")
+	v.Disks[0].SizeMiB, v.MemoryMiB = 2*vmtest.DiskMiB, v.MemoryMiB+16
+	apply("--dry-run", "needs a restart of the guest to change disks, memory_mib")
+	requireBoots("1 0")
+	apply("", "needs a restart")
+	if requireBoots("2 1"); !strings.Contains(s.ask("read /sys/block/vda/size"), "131072") {
+		t.Error("the disk has not grown")
+	}
+
+	s.ask("deaf")
+	v.ShutdownTimeout, password = "2s", "planted-2"
+	apply("", "vm:guest  restarted")
+	if requireBoots("3 1"); !strings.Contains(s.ask("read /seed/user-data"), password) {
+		t.Error("the guest has the old cloud-init data")
+	}
+	s.run(s.from, "virsh destroy guest")
+	apply("", "crashed: the guest has powered off")
+	requireBoots("4 1")
+	s.verifyDisk(1)
+
+	// The other agent has no record, as after a loss of its state. Disks outlive both that and a removal.
+	s.run(s.from, "virsh destroy guest")
+	for i, request := range []vmtest.Request{{Remove: true}, {Stop: true}} {
+		v.ShutdownTimeout = ""
+		s.check(s.declare(s.from, v))
+		requireBoots([]string{"5 1", "6 2"}[i])
+		s.verifyDisk(1)
+		_, err := s.from.Call(request)
+		s.check(err)
+		s.run(s.from, `test -z "$(virsh list --all --name; pgrep -x qemu-system-x86)"`)
+	}
+}
+
+// One monitor and one OSD in memory, on the first host.
+const startCeph = `
+cd /shared
+fsid=$(cat /proc/sys/kernel/random/uuid)
+printf '%s\n' '[global]' "fsid = $fsid" "mon_host = $address" 'osd_pool_default_size = 1' 'mon_data_avail_crit = 0' \
+	'osd_objectstore = memstore' 'osd_crush_update_on_start = true' >ceph.conf
+cp ceph.conf /etc/ceph/
+keyring=/etc/ceph/ceph.client.admin.keyring
+ceph-authtool -C $keyring -g -n mon. --cap mon 'allow *'
+ceph-authtool $keyring -g -n client.admin --cap mon 'allow *' --cap osd 'allow *'
+ceph-mon --mkfs -i a --keyring $keyring
+systemd-run ceph-mon -f -i a
+mkdir /var/lib/ceph/osd/ceph-0
+ceph osd new $fsid
+ceph auth get-or-create osd.0 mon 'allow profile osd' osd 'allow *' >/var/lib/ceph/osd/ceph-0/keyring
+ceph-osd -i 0 --mkfs --osd-uuid $fsid --no-mon-config
+systemd-run ceph-osd -f -i 0
+ceph osd pool create rbd 4
+ceph auth get-or-create-key client.rbd mon 'profile rbd' osd 'profile rbd pool=rbd' >rbd.key
+`
+
+// A guest boots from Ceph and migrates, with a local disk beside it and without. When its host is
+// lost, it boots on the other.
+func TestCephDiskForReal(t *testing.T) {
+	s := newSite(t, vmtest.RootWithCeph)
+	if s == nil {
+		return
+	}
+	s.run(s.from, "address="+s.from.Address+startCeph)
+	s.run(s.to, "cp /shared/ceph.conf /etc/ceph/")
+	v := s.Guest()
+	v.Disks[0].Ceph = &resource.CephDisk{Pool: "rbd", Image: "guest", User: "rbd", KeyFile: "/shared/rbd.key"}
+	mixed := v.Clone()
+	mixed.Disks = append(mixed.Disks, resource.VMDisk{Name: "scratch", SizeMiB: 8})
+	s.run(s.from, "rbd create --size 33558016B guest") // as an interrupted creation leaves it
+	s.check(s.declare(s.from, mixed))
+	s.connect()
+	s.requireFailure("", mixed, func() {})
+	s.run(s.from, `test -z "$(cat /proc/[0-9]*/cmdline /var/log/libvirt/qemu/* /run/libvirt/qemu/*.xml | grep -aFf /shared/rbd.key)"`)
+	s.check(s.declare(s.from, v))
+	s.connect()
+	s.requireFailure("", v, func() {}) // the detached disk stays behind
+	count := s.ask("count")
+
+	s.prepare(v)
+	_, err := s.from.Call(vmtest.Request{Stop: true})
+	s.check(err)
+	s.check(s.instruct(s.to, resource.MigrationRecover))
+	if s.connect(); s.ask("verify") != "ok "+count {
+		t.Errorf("after %s writes, the disk has: %s", count, s.ask("verify"))
+	}
+}

@@ -1,0 +1,252 @@
+package vm
+
+import (
+	"context"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/digitalocean/go-libvirt"
+	"libvirt.org/go/libvirtxml"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const (
+	progressInterval = 2 * time.Second
+	// arrivalTimeout limits how long the source keeps the guest paused for a slow destination.
+	arrivalTimeout = 30 * time.Second
+)
+
+// migrationOptions returns what both ends pass to libvirt's version 3 migration protocol.
+func migrationOptions(v *resource.VM) (params []libvirt.TypedParam, flags libvirt.DomainMigrateFlags) {
+	sockets := "unix://" + socketDirectory(v.Name) + "/"
+	params, flags = []libvirt.TypedParam{parameter("migrate_uri", sockets+streamMemory)}, libvirt.MigrateLive|libvirt.MigratePaused
+	for i, d := range v.Disks {
+		if d.Ceph == nil {
+			params = append(params, parameter("migrate_disks", diskTarget(i)))
+		}
+	}
+	if v.HasLocalDisks() { // synchronous writes make the copy of a busy disk converge
+		params, flags = append(params, parameter("disks_uri", sockets+streamDisks)), flags|libvirt.MigrateNonSharedDisk|libvirt.MigrateNonSharedSynchronousWrites
+	}
+	return params, flags
+}
+
+func parameter(name, value string) libvirt.TypedParam {
+	return libvirt.TypedParam{Field: name, Value: *libvirt.NewTypedParamValueString(value)}
+}
+
+// A sender is the source's side of one transfer.
+type sender struct {
+	*server
+	guest  *guest
+	record record
+	peer   *peer
+	paused time.Time
+}
+
+// send copies the guest to the destination and hands it over. It records the outcome. If it fails,
+// closing the streams and the connection makes libvirt end its job, and settle resumes the guest.
+func (s *server) send(g *guest) {
+	t := &sender{server: s, guest: g}
+	var err error
+	if t.record, err = s.load(g.name); err != nil {
+		return // advance reports it
+	}
+	attempt := t.record.Migration.Attempt
+	ctx, end := g.beginTransfer(s.ctx, &t.record)
+	defer end()
+	if _, err = s.step(g.name, attempt, func(r *record) bool { return r.Send() }); err != nil {
+		return
+	}
+	defer os.RemoveAll(socketDirectory(g.name))
+	if err = t.connect(ctx); err == nil {
+		defer t.peer.close(nil)
+		err = t.transfer(ctx)
+	}
+	if err != nil {
+		s.endAttempt(ctx, g.name, attempt, t.peer, err)
+		return
+	}
+	if r, _, err := s.settleWithin(g.name, probeTimeout); err == nil && r.Step == resource.MigrationReleased {
+		_ = s.release(t.peer, &r, t.paused) // advance repeats it
+	}
+}
+
+func (t *sender) connect(ctx context.Context) error {
+	c, err := t.dial(ctx, t.guest.name, t.record.Migration, streamControl)
+	if err != nil {
+		return err
+	}
+	t.peer = t.newPeer(c)
+	t.guest.endWith(t.peer)
+	return nil
+}
+
+// transfer returns nil once the guest has been given up.
+func (t *sender) transfer(ctx context.Context) error {
+	c, err := connect(ctx, t.record.VM.MigrationDuration()+callTimeout)
+	if err != nil {
+		return err
+	}
+	defer c.close()
+	d, err := c.lookup(t.guest.name)
+	if err != nil {
+		return err
+	}
+	if d.state != resource.GuestRunning {
+		return fmt.Errorf("the guest is %s at the source", d.state)
+	}
+	params, flags := migrationOptions(&t.record.VM)
+	flags |= libvirt.MigrateChangeProtection | libvirt.MigrateAutoConverge | libvirt.MigrateAbortOnError
+	cookie, definition, err := c.DomainMigrateBegin3Params(d.handle, params, uint32(flags))
+	if err != nil {
+		return err
+	}
+	offer, err := t.newOffer(c, definition)
+	if err != nil {
+		return err
+	}
+	offer.Cookie = cookie
+	ready, err := t.peer.ask(ctx, offer, kindReady)
+	if err != nil {
+		return err
+	}
+	streams, closeStreams := context.WithCancel(ctx)
+	defer closeStreams()
+	if err := t.forwardStreams(streams, c); err != nil {
+		return err
+	}
+	t.running.Go(func() { t.watchProgress(streams, c, d.handle) })
+	if cookie, err = c.DomainMigratePerform3Params(d.handle, nil, params, ready.Cookie, flags); err != nil {
+		_, _ = t.peer.await(timeLimit(ctx, time.Second), kindFailed) // the destination may know the cause, which then ends ctx
+		return fmt.Errorf("the copy failed: %w", describe(err))
+	}
+	copiedMiB, downtime := parseStatistics(cookie)
+	t.paused = time.Now().Add(-downtime)
+	arrived, err := t.peer.ask(timeLimit(ctx, arrivalTimeout), message{Kind: kindSent, Cookie: cookie}, kindArrived)
+	if err != nil {
+		return err
+	}
+	if d, err = c.lookup(t.guest.name); err != nil {
+		return err
+	} else if d.state != resource.GuestPaused {
+		return fmt.Errorf("the guest is %s at the source after it was copied", d.state)
+	}
+	_, err = t.step(t.guest.name, t.record.Migration.Attempt, func(r *record) bool {
+		r.CopiedMiB = copiedMiB
+		return r.GiveUp()
+	})
+	if err == nil {
+		_ = c.DomainMigrateConfirm3Params(d.handle, params, arrived.Cookie, uint32(flags), 0) // settle destroys the domain otherwise
+	}
+	return err
+}
+
+// timeLimit returns a context for one wait for the destination. Its resources are freed with ctx.
+func timeLimit(ctx context.Context, limit time.Duration) context.Context {
+	limited, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("the destination did not answer within %v", limit))
+	context.AfterFunc(ctx, cancel)
+	return limited
+}
+
+func (t *sender) newOffer(c *conn, definition string) (m message, err error) {
+	var running libvirtxml.Domain
+	if err := running.Unmarshal(definition); err != nil {
+		return m, err
+	}
+	h, err := c.hypervisor()
+	if err != nil {
+		return m, err
+	}
+	m = message{Kind: kindOffer, Definition: t.record.VM.Definition(),
+		Hypervisor: &resource.Hypervisor{Accelerator: running.Type, Machine: running.OS.Type.Machine, CPUVendor: h.CPUVendor}}
+	if m.Seed, err = os.ReadFile(filepath.Join(t.record.Disks, seedFile)); errors.Is(err, fs.ErrNotExist) {
+		return m, nil
+	}
+	return m, err
+}
+
+// forwardStreams listens where QEMU expects the destination, until ctx ends.
+func (t *sender) forwardStreams(ctx context.Context, c *conn) error {
+	uid, gid, err := c.makeSocketDirectory(t.guest.name)
+	if err != nil {
+		return err
+	}
+	for _, stream := range []string{streamMemory, streamDisks} {
+		path := filepath.Join(socketDirectory(t.guest.name), stream)
+		l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
+		if err != nil {
+			return err
+		}
+		l.SetUnlinkOnClose(false) // the path may belong to the next attempt by then
+		context.AfterFunc(ctx, func() { l.Close() })
+		if err := os.Lchown(path, uid, gid); err != nil {
+			return err
+		}
+		t.running.Go(func() {
+			for local, err := l.AcceptUnix(); err == nil; local, err = l.AcceptUnix() {
+				t.running.Go(func() {
+					defer local.Close()
+					if remote, err := t.dial(ctx, t.guest.name, t.record.Migration, stream); err == nil {
+						tunnel(ctx, local, remote)
+					}
+				})
+			}
+		})
+	}
+	return nil
+}
+
+func (t *sender) watchProgress(ctx context.Context, c *conn, d libvirt.Domain) {
+	for ctxtime.Sleep(ctx, progressInterval) == nil {
+		if _, copied, total, err := c.progress(d); err == nil && total > 0 {
+			t.guest.mu.Lock()
+			t.guest.copied, t.guest.total = copied, max(total, copied)
+			t.guest.mu.Unlock()
+			t.Changed()
+		}
+	}
+}
+
+// parseStatistics returns zeros if libvirt's cookie has no figures.
+func parseStatistics(cookie []byte) (copiedMiB int64, downtime time.Duration) {
+	var figures struct {
+		Memory         int64 `xml:"statistics>memory_processed"`
+		Disk           int64 `xml:"statistics>disk_processed"`
+		DowntimeMillis int64 `xml:"statistics>downtime"`
+	}
+	_ = xml.Unmarshal(cookie, &figures)
+	return (figures.Memory + figures.Disk) >> 20, time.Duration(figures.DowntimeMillis) * time.Millisecond
+}
+
+// release tells the destination that it may run the guest. paused is zero if it is unknown.
+func (s *server) release(p *peer, r *record, paused time.Time) error {
+	if _, err := p.ask(p.ctx, message{Kind: kindReleased}, kindAccepted); err != nil {
+		return fmt.Errorf("cannot release the guest to the destination: %w", err)
+	}
+	_, err := s.step(r.VM.Name, r.Migration.Attempt, func(r *record) bool {
+		if r.Acknowledge(); !paused.IsZero() {
+			r.PauseMillis = time.Since(paused).Milliseconds()
+		}
+		return true
+	})
+	return err
+}
+
+func (s *server) repeatRelease(r *record) error {
+	c, err := s.dial(s.ctx, r.VM.Name, r.Migration, streamRelease)
+	if err != nil {
+		return err
+	}
+	p := s.newPeer(c)
+	defer p.close(nil)
+	return s.release(p, r, time.Time{})
+}

@@ -1,0 +1,205 @@
+// Package vm runs virtual machines on the local libvirt, and migrates them between agents.
+//
+// Domains are transient, so nothing but the agent can start one. Package migration decides
+// when it may. Each agent talks only to its own libvirtd, and tunnels QEMU's streams to the other.
+package vm
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/migration"
+	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/flock"
+)
+
+// A Host manages the guests of this machine. It takes part in migrations only after Serve.
+type Host struct {
+	dir      string
+	download Downloader
+	server   *server // nil unless serving
+
+	mu     sync.Mutex
+	guests map[string]*guest
+}
+
+// A Downloader writes a URL to w, and fails unless the content has the given resource.Hash.
+type Downloader func(w io.Writer, url, hash string) error
+
+// NewHost returns a Host that keeps its records below the agent's state directory.
+func NewHost(stateDir string, download Downloader) *Host {
+	return &Host{dir: filepath.Join(stateDir, "vms"), download: download, guests: map[string]*guest{}}
+}
+
+// A record is the saved state of one guest. It outlives the guest's declaration.
+type record struct {
+	migration.Record
+	// VM is the definition that the guest was started with, without URLs.
+	VM resource.VM `json:"vm"`
+	// Declared is set until the guest is removed. Instruction and DeclaredFor, a placement, are from
+	// the latest declaration.
+	Declared    bool                `json:"declared,omitempty"`
+	Instruction *resource.Migration `json:"instruction,omitempty"`
+	DeclaredFor string              `json:"declared_for,omitempty"`
+	// Instance identifies the guest's current run, and BootID the machine's. Both are empty if the
+	// agent has stopped the guest.
+	Instance string `json:"instance,omitempty"`
+	BootID   string `json:"boot_id,omitempty"`
+	// The source's figures for the latest attempt, once it has given the guest up.
+	CopiedMiB   int64 `json:"copied_mib,omitempty"`
+	PauseMillis int64 `json:"pause_millis,omitempty"`
+}
+
+// A guest is what this process knows about a virtual machine beyond its record.
+type guest struct {
+	name string
+	// changing is held while the domain or its disks are changed, and for a whole transfer.
+	changing sync.Mutex
+	saving   sync.Mutex
+	wake     chan struct{}
+
+	mu            sync.Mutex
+	working       bool   // a goroutine runs server.work
+	seen          domain // when it was last inspected
+	copied, total int64
+	transfer      string          // the attempt that holds changing
+	streams       context.Context // ends with that transfer
+	endTransfer   context.CancelCauseFunc
+	crashReported time.Time
+}
+
+func (h *Host) guest(name string) *guest {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.guests[name] == nil {
+		h.guests[name] = &guest{name: name, wake: make(chan struct{}, 1), seen: domain{state: resource.GuestUnknown}}
+	}
+	return h.guests[name]
+}
+
+func (h *Host) recordFile(name string) string { return filepath.Join(h.dir, name+".json") }
+
+// load returns the zero record if there is none.
+func (h *Host) load(name string) (r record, err error) {
+	text, err := os.ReadFile(h.recordFile(name))
+	if errors.Is(err, fs.ErrNotExist) {
+		return r, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(text, &r)
+	}
+	if err != nil {
+		return record{}, fmt.Errorf("cannot read %s, which says whether this node may run the guest: %w; make sure that it runs nowhere else, then delete the file", h.recordFile(name), err)
+	}
+	return r, nil
+}
+
+// names returns the guests that have a record.
+func (h *Host) names() (all []string) {
+	files, _ := os.ReadDir(h.dir) // missing until there is a guest
+	for _, f := range files {
+		if name, is := strings.CutSuffix(f.Name(), ".json"); is {
+			all = append(all, name)
+		}
+	}
+	return all
+}
+
+// update changes a guest's record durably, and returns the result.
+func (h *Host) update(name string, change func(*record)) (record, error) {
+	g := h.guest(name)
+	g.saving.Lock()
+	defer g.saving.Unlock()
+	before, after, err := h.save(name, change)
+	if err != nil {
+		return before, err
+	}
+	if h.server != nil && !reflect.DeepEqual(before, after) {
+		h.server.recordChanged(g, before, after)
+	}
+	return after, nil
+}
+
+func (h *Host) save(name string, change func(*record)) (before, after record, err error) {
+	lock, err := h.lockRecords()
+	if err != nil {
+		return before, after, fmt.Errorf("cannot lock %s: %w", h.dir, err)
+	}
+	defer lock.Close()
+	if before, err = h.load(name); err != nil {
+		return before, after, err
+	}
+	after = before
+	if change(&after); reflect.DeepEqual(before, after) {
+		return before, after, nil
+	}
+	text, err := json.Marshal(after)
+	if err == nil {
+		err = atomicfile.Replace(h.recordFile(name), text, 0o600)
+	}
+	return before, after, err
+}
+
+// lockRecords excludes a local muster-host command.
+func (h *Host) lockRecords() (*flock.Lock, error) {
+	if err := makeDirectory(h.dir, 0o700); err != nil {
+		return nil, err
+	}
+	dir, err := os.Open(h.dir)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	return flock.Wait(ctx, dir)
+}
+
+// makeDirectory durably creates a directory whose parent exists.
+func makeDirectory(dir string, mode fs.FileMode) error {
+	err := os.Mkdir(dir, mode)
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.Chmod(dir, mode), atomicfile.SyncDir(filepath.Dir(dir)))
+}
+
+// define records the definition with which the guest is started.
+func (r *record) define(v *resource.VM) {
+	r.VM = *v.Clone()
+	r.VM.Migration, r.VM.RestartOn = nil, nil
+	for i := range r.VM.Disks {
+		r.VM.Disks[i].URL = "" // it may contain a password
+	}
+}
+
+// markStarted records a new run of the guest.
+func (r *record) markStarted() {
+	r.Instance, r.BootID = time.Now().UTC().Format(time.RFC3339Nano), bootID()
+}
+
+// mustRun reports whether the guest is declared, and nothing keeps this node from booting it.
+func (r *record) mustRun() bool {
+	return r.Declared && r.BootBlocker(r.Instruction, r.DeclaredFor) == ""
+}
+
+// hasCrashed reports whether the guest, which does not run, has stopped by itself.
+func (r *record) hasCrashed() bool { return r.mustRun() && r.Holds && r.BootID == bootID() }
+
+var bootID = sync.OnceValue(func() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return "boot " + strings.TrimSpace(string(id))
+})

@@ -1,0 +1,69 @@
+// Command agent is muster-host's virtual machine driver without a control plane. It reads
+// vmtest.Requests from its standard input, and answers each with a vmtest.Response.
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"log"
+	"os"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/vm"
+	"muster.internal/internal/testbed/vmtest"
+)
+
+func main() {
+	log.SetFlags(log.Lmicroseconds)
+	certificate, err := tls.LoadX509KeyPair(os.Args[1], os.Args[1])
+	if err != nil {
+		log.Fatal(err)
+	}
+	authorities := x509.NewCertPool()
+	ca, _ := os.ReadFile(os.Args[2])
+	authorities.AppendCertsFromPEM(ca)
+	var breakpoint atomic.Value
+	var waiting atomic.Bool
+	host := linux.NewGuestHost("/var/lib")
+	defer host.Serve(context.Background(), vm.Agent{
+		Identity: func() (*tls.Certificate, *x509.CertPool, error) { return &certificate, authorities, nil },
+		Changed:  func() {},
+		Apply:    func() {},
+		Log: func(text string) { // each step is logged after it was saved, and before it has any effect
+			log.Print(text)
+			for step := breakpoint.Load(); strings.HasSuffix(text, fmt.Sprint(": ", step)) && breakpoint.Load() == step; time.Sleep(10 * time.Millisecond) {
+				waiting.Store(true)
+			}
+		},
+	})()
+	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); ; {
+		var q vmtest.Request
+		if in.Decode(&q) != nil {
+			return
+		}
+		if q.Breakpoint != nil {
+			breakpoint.Store(string(*q.Breakpoint))
+			waiting.Store(false)
+		}
+		var err error
+		switch {
+		case q.Put != nil:
+			err = host.Put(q.Put, q.Placement)
+		case q.Remove:
+			err = host.Remove(q.Name)
+		case q.Stop:
+			err = host.Stop(q.Name)
+		}
+		a := vmtest.Response{GuestStatus: *host.Status(q.Name, q.Placement), Waiting: waiting.Load()}
+		if err != nil {
+			a.Failure = err.Error()
+		}
+		out.Encode(a)
+	}
+}

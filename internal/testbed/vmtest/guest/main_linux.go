@@ -1,0 +1,151 @@
+// Command guest is the only process of a test guest. Package vmtest describes what it does.
+package main
+
+import (
+	"bufio"
+	"crypto/rand"
+	"encoding/binary"
+	"fmt"
+	"log"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// The log follows the boot file system. Its first sector has the counter.
+const (
+	logOffset  = 24 << 20
+	logSectors = 8192
+)
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func main() {
+	for dir, kind := range map[string]string{"/dev": "devtmpfs", "/proc": "proc", "/sys": "sysfs"} {
+		os.Mkdir(dir, 0o755)
+		check(unix.Mount(kind, dir, kind, 0, ""))
+	}
+	modules, _ := filepath.Glob("/modules/*")
+	for _, path := range modules {
+		f, err := os.Open(path)
+		check(err)
+		check(unix.FinitModule(int(f.Fd()), "", unix.MODULE_INIT_COMPRESSED_FILE))
+	}
+	check(os.Mkdir("/seed", 0o755))
+	disks, _ := filepath.Glob("/dev/vd?")
+	check(unix.Mount(disks[len(disks)-1], "/seed", "iso9660", unix.MS_RDONLY, ""))
+	userData, err := os.ReadFile("/seed/user-data")
+	check(err)
+	_, address, _ := strings.Cut(string(userData), "# address ")
+	for _, command := range []string{"ip link set eth0 up", "ip addr add " + strings.Fields(address)[0] + " dev eth0"} {
+		check(exec.Command("/busybox", strings.Fields(command)...).Run())
+	}
+	g := &guest{boot: rand.Text()}
+	g.disk, err = os.OpenFile("/dev/vda", os.O_RDWR|unix.O_DIRECT|unix.O_DSYNC, 0)
+	check(err)
+	g.sector, err = unix.Mmap(-1, 0, 512, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE) // aligned
+	check(err)
+	g.count = g.read(0)
+	g.write(logSectors+1, g.read(logSectors+1)+1)
+	go g.awaitPowerButton()
+	l, err := net.Listen("tcp", ":7000")
+	check(err)
+	for {
+		c, err := l.Accept()
+		check(err)
+		go func() {
+			defer c.Close()
+			for lines := bufio.NewScanner(c); lines.Scan(); {
+				fmt.Fprintln(c, g.answer(lines.Text()))
+			}
+		}()
+	}
+}
+
+type guest struct {
+	mu     sync.Mutex
+	boot   string
+	disk   *os.File
+	sector []byte
+	count  uint64
+	deaf   bool
+}
+
+func (g *guest) read(sector uint64) uint64 {
+	_, err := g.disk.ReadAt(g.sector, logOffset+int64(sector)*512)
+	check(err)
+	return binary.BigEndian.Uint64(g.sector)
+}
+
+func (g *guest) write(sector, value uint64) {
+	binary.BigEndian.PutUint64(g.sector, value)
+	_, err := g.disk.WriteAt(g.sector, logOffset+int64(sector)*512)
+	check(err)
+}
+
+func (g *guest) answer(request string) string {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	switch verb, path, _ := strings.Cut(request, " "); verb {
+	case "count":
+		g.count++
+		g.write(1+g.count%logSectors, g.count)
+		g.write(0, g.count)
+		return fmt.Sprint(g.count)
+	case "verify":
+		for n := g.count; n > 0 && n+logSectors-1 > g.count; n-- {
+			if got := g.read(1 + n%logSectors); got != n {
+				return fmt.Sprintf("write %d reads back as %d", n, got)
+			}
+		}
+		return fmt.Sprint("ok ", g.count)
+	case "boot":
+		return g.boot
+	case "boots":
+		return fmt.Sprint(g.read(logSectors+1), " ", g.read(logSectors+2))
+	case "read":
+		text, _ := os.ReadFile(path)
+		return strconv.Quote(string(text))
+	case "busy":
+		go dirtyMemory()
+	case "deaf":
+		g.deaf = true
+	}
+	return request
+}
+
+func dirtyMemory() {
+	pages := make([]byte, 32<<20)
+	for {
+		for i := 0; i < len(pages); i += 4096 {
+			pages[i]++
+		}
+		time.Sleep(time.Millisecond)
+	}
+}
+
+func (g *guest) awaitPowerButton() {
+	button, err := os.Open("/dev/input/event0")
+	check(err)
+	for {
+		_, err := button.Read(make([]byte, 1024))
+		check(err)
+		g.mu.Lock()
+		if !g.deaf {
+			g.write(logSectors+2, g.read(logSectors+2)+1)
+			check(unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF))
+		}
+		g.mu.Unlock()
+	}
+}

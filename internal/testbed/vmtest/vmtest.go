@@ -1,0 +1,213 @@
+// Package vmtest provides hosts with libvirt, and a tiny guest, for tests and benchmarks.
+//
+// The guest takes its address from UserData, and answers each line on TCP port 7000:
+//
+//	count      increments a counter, writes it to the disk, and answers with it
+//	verify     reads the recent writes back from the disk; "ok N" if they are intact
+//	boot       an ID that changes with every boot
+//	boots      how often this disk was booted, and how often it was shut down by the power button
+//	read PATH  a file, quoted; the cloud-init seed is in /seed
+//	busy       keeps changing 32 MiB of memory from now on
+//	deaf       ignores the power button from now on
+package vmtest
+
+import (
+	"bufio"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+)
+
+// What the guest needs.
+const (
+	MemoryMiB = 160
+	DiskMiB   = 32
+)
+
+// Debian 12 has QEMU 7.2, which corrupts emulated guests in a migration.
+const (
+	release  = "trixie"
+	packages = "systemd-sysv,dbus,iproute2,procps,busybox-static,libvirt-daemon,libvirt-daemon-driver-qemu,libvirt-daemon-driver-secret," +
+		"libvirt-daemon-log,libvirt-clients,qemu-system-x86,qemu-utils,qemu-block-extra"
+	unpackKernel = `chroot $1 sh -c 'mkdir /opt/guest && cd /opt/guest &&
+		apt-get download $(apt-cache depends linux-image-cloud-amd64 | sed -n "s/.*Depends: //p") && dpkg-deb -x *.deb . && rm *.deb'`
+)
+
+func run(c *exec.Cmd) (string, error) {
+	out, err := c.CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("%v: %w: %s", c.Args, err, out)
+	}
+	return strings.TrimSpace(string(out)), err
+}
+
+// Root returns a cached Debian root with systemd, libvirt and QEMU. Building it needs the network.
+func Root() (string, error) { return cachedRoot("debian-libvirt", packages) }
+
+// RootWithCeph is like Root, and adds Ceph's monitor and OSD.
+func RootWithCeph() (string, error) {
+	return cachedRoot("debian-libvirt-ceph", packages+",ceph-mon,ceph-osd")
+}
+
+func cachedRoot(name, packages string) (string, error) {
+	cache := os.Getenv("MUSTER_LAB_CACHE")
+	if cache == "" {
+		dir, err := os.UserCacheDir()
+		if err != nil {
+			return "", err
+		}
+		cache = filepath.Join(dir, "muster")
+	}
+	root := filepath.Join(cache, name)
+	if _, err := os.Stat(root); err == nil {
+		return root, nil
+	}
+	if err := os.MkdirAll(cache, 0o755); err != nil {
+		return "", err
+	}
+	made := fmt.Sprint(root, ".", os.Getpid()) // another test may be building it
+	defer os.RemoveAll(made)
+	if _, err := run(exec.Command("mmdebstrap", "--variant=minbase", "--include="+packages, "--customize-hook="+unpackKernel, release, made)); err != nil {
+		return "", err
+	}
+	if err := os.Rename(made, root); err != nil && !errors.Is(err, fs.ErrExist) {
+		return "", err
+	}
+	return root, nil
+}
+
+// Configure makes a writable copy of Root work in systemd-nspawn. Each needs its own machine ID.
+func Configure(root string) error {
+	return errors.Join(
+		os.WriteFile(filepath.Join(root, "etc/libvirt/qemu.conf"), []byte("cgroup_controllers = []\n"), 0o600),
+		os.WriteFile(filepath.Join(root, "etc/libvirt/libvirtd.conf"), []byte("host_uuid_source = \"machine-id\"\n"), 0o644),
+		os.RemoveAll(filepath.Join(root, "etc/machine-id")),
+		os.RemoveAll(filepath.Join(root, "var/lib/dbus/machine-id")),
+		os.WriteFile(filepath.Join(root, "etc/machine-id"), nil, 0o444),
+	)
+}
+
+// BridgeScript returns shell commands that put a container's host0 into a bridge br0, which gets
+// the address, such as 10.99.0.11/24.
+func BridgeScript(address string) string {
+	return "ip addr flush dev host0 && ip link add br0 type bridge && ip link set host0 master br0 up && ip addr add " + address + " dev br0 && ip link set br0 up"
+}
+
+const imageScript = `
+mkdir -p initrd/modules
+i=10
+for m in virtio_blk failover net_failover virtio_net cdrom isofs evdev button; do
+	cp "$(find "$1"/opt/guest -name "$m.ko.xz")" initrd/modules/$((i += 1))
+done
+cp "$1"/usr/bin/busybox init initrd/
+(cd initrd && find . | cpio --quiet -o -H newc) >initrd.img
+echo 'default /vmlinuz initrd=/initrd.img console=ttyS0 quiet panic=0 no_timer_check cryptomgr.notests mitigations=off' >syslinux.cfg
+truncate -s 24M disk.img
+mformat -i disk.img -T 49152 -h 16 -s 32 ::
+mcopy -i disk.img "$1"/opt/guest/boot/vmlinuz-* ::vmlinuz
+mcopy -i disk.img initrd.img syslinux.cfg ::
+syslinux --install disk.img
+qemu-img convert -O qcow2 disk.img guest.qcow2
+rm -r initrd initrd.img disk.img init syslinux.cfg
+`
+
+// Image builds the guest's disk image in dir, and returns its path and checksum. It needs go,
+// cpio, mtools, syslinux and qemu-img, but no network.
+func Image(root, dir string) (path, checksum string, err error) {
+	if err := build(filepath.Join(dir, "init"), "guest"); err != nil {
+		return "", "", err
+	}
+	script := exec.Command("sh", "-ec", imageScript, "sh", root)
+	script.Dir = dir
+	if _, err := run(script); err != nil {
+		return "", "", err
+	}
+	path = filepath.Join(dir, "guest.qcow2")
+	image, err := os.ReadFile(path)
+	return path, fmt.Sprintf("%x", sha256.Sum256(image)), err
+}
+
+func build(output, program string) error {
+	c := exec.Command("go", "build", "-ldflags=-s -w", "-o", output, "muster.internal/internal/testbed/vmtest/"+program)
+	c.Env = append(os.Environ(), "CGO_ENABLED=0")
+	_, err := run(c)
+	return err
+}
+
+// UserData returns cloud-init data that gives the guest an address such as 10.99.0.200/24.
+func UserData(address string) string { return "#cloud-config\n# address " + address + "\n" }
+
+// A Client is one TCP connection to a guest. It never reconnects.
+type Client struct {
+	mu    sync.Mutex
+	conn  net.Conn
+	lines *bufio.Reader
+}
+
+// Dial waits until the guest at an IP address accepts a connection.
+func Dial(address string, timeout time.Duration) (*Client, error) {
+	for began := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+		c, err := net.DialTimeout("tcp", net.JoinHostPort(address, "7000"), time.Second)
+		if err == nil {
+			return &Client{conn: c, lines: bufio.NewReader(c)}, nil
+		}
+		if time.Since(began) > timeout {
+			return nil, err
+		}
+	}
+}
+
+func (c *Client) Close() error { return c.conn.Close() }
+
+// Ask sends a request and returns the answer. It outwaits a guest that is paused for minutes.
+func (c *Client) Ask(request string) (string, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.conn.SetDeadline(time.Now().Add(3 * time.Minute))
+	if _, err := fmt.Fprintln(c.conn, request); err != nil {
+		return "", err
+	}
+	answer, err := c.lines.ReadString('\n')
+	return strings.TrimSpace(answer), err
+}
+
+// Count keeps the guest counting until stop is called. stop returns the last count and the longest
+// wait for an answer, or an error if the connection broke or a count was skipped or repeated.
+func (c *Client) Count() (stop func() (last int, pause time.Duration, err error)) {
+	var last int
+	var pause time.Duration
+	var err error
+	stopping, stopped := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for final := false; !final; {
+			select {
+			case <-stopping:
+				final = true
+			case <-time.After(20 * time.Millisecond):
+			}
+			began, answer, n := time.Now(), "", 0
+			if answer, err = c.Ask("count"); err != nil {
+				return
+			}
+			if fmt.Sscan(answer, &n); n == 0 || last > 0 && n != last+1 {
+				err = fmt.Errorf("the guest counted %q after %d", answer, last)
+				return
+			}
+			last, pause = n, max(pause, time.Since(began))
+		}
+	}()
+	return func() (int, time.Duration, error) {
+		close(stopping)
+		<-stopped
+		return last, pause, err
+	}
+}
