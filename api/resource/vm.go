@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -110,11 +109,18 @@ func (v *VM) UUID() string {
 
 // MACAddress returns the declared address, or a locally administered one derived from the UUID.
 func (v *VM) MACAddress() string {
-	if mac, err := net.ParseMAC(v.MAC); err == nil {
-		return mac.String()
+	if v.MAC != "" {
+		return strings.ToLower(v.MAC)
 	}
 	sum := sha256.Sum256([]byte("muster vm mac " + v.UUID()))
-	return net.HardwareAddr(append([]byte{0x52}, sum[:5]...)).String()
+	return strings.ReplaceAll(fmt.Sprintf("52 % x", sum[:5]), " ", ":")
+}
+
+// isGuestMAC reports whether mac is a unicast address. libvirt reserves those that begin with fe.
+func isGuestMAC(mac string) bool {
+	octets := strings.Split(mac, ":")
+	isInvalid := func(octet string) bool { return len(octet) != 2 || !consistsOf(octet, hexDigits) }
+	return len(octets) == 6 && !slices.ContainsFunc(octets, isInvalid) && consistsOf(mac[1:2], "02468ace") && octets[0] != "fe"
 }
 
 // Path returns the directory of the guest's files.
@@ -210,7 +216,7 @@ func (v *VM) validateFields(report reportFunc) {
 	if v.Bridge != "" {
 		checkName(v.Bridge, bridgeName, "bridge", "a network interface", report)
 	}
-	if mac, err := net.ParseMAC(v.MAC); v.MAC != "" && (err != nil || len(mac) != 6 || mac[0]&1 != 0 || mac[0] == 0xfe) {
+	if !isGuestMAC(v.MACAddress()) {
 		report("mac", "%q must be a unicast MAC address that does not begin with fe, such as 52:54:00:12:34:56", v.MAC)
 	} else if v.MAC != "" && v.Bridge == "" {
 		report("mac", "requires bridge")
