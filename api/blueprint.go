@@ -121,6 +121,11 @@ type BlueprintPlacement struct {
 	// Retained is set on a placement that held data when its module was removed. If the
 	// module is desired again, the placement returns with the same identity.
 	Retained bool `json:"retained,omitempty"`
+	// Drain, StopCheck and Forget are the module commands that the planner is waiting for. Like
+	// Unverified, they must not be modified.
+	Drain     *Drain     `json:"drain,omitempty"`
+	StopCheck *StopCheck `json:"stop_check,omitempty"`
+	Forget    *Forget    `json:"forget,omitempty"`
 }
 
 // A Verification tracks a placement that was started or restarted.

@@ -115,6 +115,10 @@ type PlacementHealth struct {
 	Failing bool `json:"failing,omitempty"`
 	// Guest is set if the placement has a virtual machine. It is not delayed like the verdict.
 	Guest *resource.GuestStatus `json:"guest,omitempty"`
+	// RanCommand is set if the verdict includes the module's health command.
+	RanCommand bool `json:"ran_command,omitempty"`
+	// Tasks holds the results of the placement's other commands.
+	Tasks []TaskResult `json:"tasks,omitempty"`
 	// Log holds the placement's last log lines from when it became unhealthy. Only
 	// NodeHealth and Placement return it, and only to callers with ActLogRead.
 	Log []string `json:"log,omitempty"`

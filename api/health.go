@@ -18,6 +18,8 @@ type FleetHealth struct {
 	Modules    map[string]ModuleStatus    `json:"modules"`    // desired modules, by name
 	Nodes      map[string]NodeStatus      `json:"nodes"`      // by node ID; excludes decommissioned nodes
 	Placements map[string]PlacementStatus `json:"placements"` // by placement ID; excludes ended placements
+	// HandOvers lists the placements that are being drained or forgotten.
+	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 }
 
 // A PlacementStatus is the health of a placement in the target blueprint.
@@ -26,6 +28,8 @@ type PlacementStatus struct {
 	Reason string       `json:"health_reason,omitempty"` // why it is not healthy
 	// DNS is empty if the fleet has no DNS module, or the placement has no port or is stopped.
 	DNS DNSStatus `json:"dns,omitempty"`
+	// HandOver is the Summary of its HandOverStatus, if it has one.
+	HandOver string `json:"hand_over,omitempty"`
 }
 
 // A ModuleStatus counts the placements of a module.

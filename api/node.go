@@ -158,6 +158,8 @@ type NodeDetail struct {
 	Claims []Claim `json:"claims"`
 	// Health holds the agent's placement health check results.
 	Health []PlacementHealth `json:"health,omitempty"`
+	// HandOvers lists its placements that are being drained or forgotten.
+	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 	// Load is the agent's latest load summary, or nil. It is kept while the node is
 	// disconnected, so check its age.
 	Load *Load `json:"load,omitempty"`

@@ -72,7 +72,8 @@ type PlacementRecord struct {
 	NodeHeld RegistrationState `json:"node_held,omitempty"`
 	// NodeName is the hostname or else the serial number of the node. Only lists set it.
 	NodeName string `json:"node_name,omitempty"`
-	// Status is set only in lists, by PlacementFilter.WithStatus, unless the placement has ended.
+	// Status is set only in lists, by PlacementFilter.WithStatus, until the placement has ended
+	// and is forgotten.
 	Status *PlacementStatus `json:"status,omitempty"`
 }
 
@@ -84,6 +85,8 @@ type PlacementDetail struct {
 	// Health is the agent's last check result, or nil if it has reported none.
 	Health *PlacementHealth `json:"health,omitempty"`
 	DNS    DNSStatus        `json:"dns,omitempty"` // as in PlacementStatus
+	// HandOver is set while the placement is being drained or forgotten.
+	HandOver *HandOverStatus `json:"hand_over,omitempty"`
 	// Hooks lists the hook calls made after the placement was lost.
 	Hooks []HookCall `json:"hooks,omitempty"`
 	// Target is the placement's entry in the target blueprint, or nil once it has none.

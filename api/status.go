@@ -163,6 +163,7 @@ const (
 	AttentionBootLoop           AttentionKind = "boot_loop"
 	AttentionNoEnrollmentImage  AttentionKind = "no_enrollment_image"
 	AttentionRolloutStalled     AttentionKind = "rollout_stalled"
+	AttentionHandOverStalled    AttentionKind = "hand_over_stalled"
 	AttentionPlanningStopped    AttentionKind = "planning_stopped"
 	AttentionPlanRefused        AttentionKind = "plan_refused"
 	AttentionAgentOutdated      AttentionKind = "agent_outdated"
@@ -173,6 +174,7 @@ const (
 	AttentionAwaitingApproval   AttentionKind = "awaiting_approval"
 	AttentionRolloutPaused      AttentionKind = "rollout_paused"
 	AttentionDrainWaiting       AttentionKind = "drain_waiting"
+	AttentionForgetPending      AttentionKind = "forget_pending"
 )
 
 // AttentionKinds lists every kind, most urgent first.
@@ -180,9 +182,9 @@ var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
-	AttentionErasureFailed, AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
+	AttentionErasureFailed, AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
-	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting,
+	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending,
 }
 
 // Severity returns the severity of the items of this kind.
@@ -191,7 +193,7 @@ func (k AttentionKind) Severity() Severity {
 	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDisksLocked, AttentionQuorumAtRisk,
 		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue:
 		return SeverityCritical
-	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting:
+	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending:
 		return SeverityInfo
 	}
 	return SeverityWarning

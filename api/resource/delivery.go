@@ -41,7 +41,7 @@ func (d *Declaration) checkSize(limit int) error {
 	for i := range d.Resources {
 		most += around + escaped*d.Resources[i].variableLength()
 	}
-	if most < limit {
+	if most < limit && len(d.Commands) == 0 {
 		return nil
 	}
 	if text, err := json.Marshal(d); err != nil || len(text) <= limit {

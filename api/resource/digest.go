@@ -6,13 +6,18 @@ import (
 	"slices"
 )
 
-// Digests returns a hash of each resource, by Ref, and of each value, by value:NAME. Secrets
-// can be guessed from these hashes, so treat them as secrets.
+// Digests returns a hash of each resource, by Ref, and of each value, by value:NAME, and a key
+// drain:NAME for each placement that is draining. Secrets can be guessed from these hashes, so treat them as secrets.
 func (d Declaration) Digests() map[string]string {
 	all := make(map[string]string, len(d.Resources)+len(d.Values))
 	for i := range d.Resources {
 		text, _ := json.Marshal(d.Resources[i]) // a declaration was decoded from JSON
 		all[string(d.Resources[i].Ref())] = Hash(string(text))
+	}
+	for _, c := range d.Commands {
+		if slices.ContainsFunc(c.Tasks, func(t Task) bool { return t.Kind == TaskDrain }) {
+			all["drain:"+c.Name] = Hash(c.ID) // a drain that the database has lost would never be undone
+		}
 	}
 	for name, value := range d.Values {
 		all["value:"+name] = Hash(value)

@@ -62,6 +62,7 @@ func (d *Declaration) checkHealthChecks(report reportFunc) {
 		ValidateProbe(c.Port, c.Path, c.CaughtUp, in)
 	}
 	d.checkWorkloads(report)
+	d.checkCommands(report)
 	if len(d.ClockChecks) > MaxChecks || slices.ContainsFunc(d.ClockChecks, func(id string) bool { return id == "" || len(id) > 64 }) {
 		report("clock_checks", "must be at most %d placement IDs of at most 64 bytes", MaxChecks)
 	}

@@ -132,6 +132,8 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 				err = in.Decode(&d.SecretVersions)
 			case field == "exclusive": // likewise
 				err = in.Decode(&d.Exclusive)
+			case field == "commands": // likewise
+				err = in.Decode(&d.Commands)
 			default:
 				err = in.Decode(new(json.RawMessage))
 			}

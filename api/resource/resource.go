@@ -102,6 +102,9 @@ type Declaration struct {
 	// Exclusive lists the placements whose workloads start after a boot only once the control
 	// plane has accepted the node's credential. Agents below capability 12 ignore it.
 	Exclusive []string `json:"exclusive,omitempty"`
+	// Commands has an entry for each placement whose module has commands. Only the planner sets
+	// it. Agents below capability 13 ignore it.
+	Commands []PlacementCommands `json:"commands,omitempty"`
 	// MayBeReplaced is set by the agent until then. It is neither sent nor saved.
 	MayBeReplaced bool `json:"-"`
 	// SecretVersions selects, for each secret file, the versions of the secrets that its

@@ -147,6 +147,7 @@ func (a *app) printFleetDisks(w io.Writer, ds []api.NodeDisk) {
 			a.warn(w, "disk %s: %s", sanitize(d.Title()), sanitize(explain.Misplaced(*d.FoundIn, title(d))))
 		}
 		a.printClaims(w, d.Claims)
+		a.printHandOvers(w, d.HandOvers...)
 	}
 }
 

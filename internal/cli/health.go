@@ -52,6 +52,13 @@ func (a *app) formatPlacementHealth(s api.PlacementStatus) string {
 	return text + ": " + string(reason)
 }
 
+// printHandOvers prints the progress of placements that are being drained or forgotten.
+func (a *app) printHandOvers(w io.Writer, all ...api.HandOverStatus) {
+	for _, h := range all {
+		fmt.Fprintf(w, "%s on %s, started %s: %s\n", sanitize(h.Name), sanitize(h.NodeName), a.relativeTime(&h.Since), sanitize(h.Summary()))
+	}
+}
+
 // formatNodeHealth returns text such as "3/3" or "2/3, 1 resource failed".
 func (a *app) formatNodeHealth(n api.Node) string {
 	s := valueOrZero(n.Status)

@@ -87,6 +87,7 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 		fmt.Fprintln(w)
 		printTable(w, []string{"PLACEMENT", "MODULE", "KIND", "STATE", "HEALTH", "SINCE"}, rows)
 	}
+	a.printHandOvers(w, d.HandOvers...)
 	for _, v := range d.Moves {
 		fmt.Fprintf(w, "move %s: %s from %s to %s, started %s\n", v.ID, v.Placement, v.From, v.To, a.relativeTime(&v.StartedAt))
 	}

@@ -85,6 +85,11 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 					}
 				}
 				a.printWideTable(w, header, wideColumns, rows)
+				for _, p := range entries {
+					if p.HandOver != "" {
+						fmt.Fprintf(w, "%s: %s\n", sanitize(p.Name), sanitize(p.HandOver))
+					}
+				}
 			})
 		}),
 	}
@@ -216,6 +221,9 @@ func (a *app) printPlacement(w io.Writer, d api.PlacementDetail) {
 	}
 	if d.Health != nil {
 		fmt.Fprintf(w, "the agent %s\n", sanitize(explain.Health(*d.Health)))
+	}
+	if d.HandOver != nil {
+		a.printHandOvers(w, *d.HandOver)
 	}
 	for _, c := range d.Hooks {
 		fmt.Fprintln(w, sanitize(explain.Hook(c)))

@@ -2,13 +2,24 @@ package control
 
 import (
 	"context"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
 )
 
 func (s session) Disks(ctx context.Context, f api.DiskFilter) (api.Page[api.NodeDisk], error) {
-	return s.store.Disks(ctx, f)
+	page, err := s.store.Disks(ctx, f)
+	if err != nil {
+		return page, err
+	}
+	all, err := s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Disk != "" })
+	for _, h := range all {
+		if i := slices.IndexFunc(page.Items, func(d api.NodeDisk) bool { return d.ID == h.Disk }); i >= 0 {
+			page.Items[i].HandOvers = append(page.Items[i].HandOvers, h)
+		}
+	}
+	return page, err
 }
 
 func (s session) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter) (api.Page[api.UnadoptedDisk], error) {

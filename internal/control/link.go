@@ -221,6 +221,13 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	var undelivered []api.CommandKind
 	for _, o := range n.Commands {
 		kind := o.Kind
+		if kind == api.CommandRetire && o.DeliveredAt == nil {
+			if held, err := q.mustHoldRetire(ctx); err != nil {
+				return a, false, err
+			} else if held {
+				continue
+			}
+		}
 		if kind == api.CommandRebootDrained {
 			if q.rebootHeld {
 				continue
@@ -394,6 +401,9 @@ func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 				return err
 			}
 		}
+		if err := checkTaskResults(p.Tasks); err != nil {
+			return err
+		}
 	}
 	all, err := detachExcerpts(ctx, s, delivery.HealthExcerpts, all, healthExcerpt)
 	if err != nil {
@@ -406,6 +416,18 @@ func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 		s.flaps.recordChanges(now, node, changes, hasUpdate)
 	}
 	return err
+}
+
+func checkTaskResults(all []api.TaskResult) error {
+	if len(all) > resource.MaxChecks {
+		return api.Invalid("tasks", "an agent may report at most %d results for a placement", resource.MaxChecks)
+	}
+	for _, r := range all {
+		if err := cmp.Or(checkText("kind", string(r.Kind)), checkText("gone", r.Gone), checkText("output", r.Output)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s session) LinkKey(ctx context.Context) (k api.LinkKey, err error) {

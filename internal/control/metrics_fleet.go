@@ -22,6 +22,7 @@ var (
 	disksGauge         = metrics.Gauge("muster_disks", "Adopted disks by policy, without decommissioned ones. A disk that should be in service and is absent counts as missing.", "status")
 	placementsGauge    = metrics.Gauge("muster_placements", "Placements that have not ended, by state.", "state")
 	placementHealth    = metrics.Gauge("muster_placement_health", "Placements that have not ended, by health.", "health")
+	handOversGauge     = metrics.Gauge("muster_hand_overs", "Placements that are being drained or forgotten, by step. Stalled ones are among muster_attention_items.", "step")
 	rolloutsGauge      = metrics.Gauge("muster_rollouts", "Rollouts that have not ended, by state.", "state")
 	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane. An offline booter reports, but has no working interface or address.", "status")
 	attentionGauge     = metrics.Gauge("muster_attention_items", "Items in `muster status` that need a person, by kind.", "kind", "severity")
@@ -68,6 +69,11 @@ func (c *Control) collectFleet(s metrics.Scrape) {
 	addCounts(s, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
 	addCounts(s, placementsGauge, fleet.Placements, api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving)
 	addCounts(s, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthStarting, api.HealthStopped, api.Unhealthy, api.HealthUnknown)
+	steps := map[string]int{}
+	for _, h := range snapshot.Health().HandOvers {
+		steps[string(h.Step)]++
+	}
+	addCounts(s, handOversGauge, steps, api.HandOverSteps...)
 	addCounts(s, rolloutsGauge, fleet.RolloutTotals, api.RolloutProgressing, api.RolloutStalled, api.RolloutPaused, api.RolloutHalted)
 	addCounts(s, bootersGauge, fleet.Booters, "running", "offline", "silent", "stopped")
 	for _, kind := range api.AttentionKinds {

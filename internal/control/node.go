@@ -49,6 +49,9 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 		return d, err
 	}
 	d.Load = s.presence.newerLoad(nodeID, d.Load)
+	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
+		return d, err
+	}
 	h, err := s.store.NodeHealth(ctx, nodeID)
 	d.Health = h.Placements
 	return d, err

@@ -17,6 +17,8 @@ func (s session) Placements(ctx context.Context, f api.PlacementFilter) (api.Pag
 	for i, p := range page.Items {
 		if status, ok := health.Placements[p.ID]; ok {
 			page.Items[i].Status = &status
+		} else if k := slices.IndexFunc(health.HandOvers, func(h api.HandOverStatus) bool { return h.Placement == p.ID }); k >= 0 {
+			page.Items[i].Status = &api.PlacementStatus{HandOver: health.HandOvers[k].Summary()}
 		}
 	}
 	return page, err
@@ -30,6 +32,11 @@ func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail,
 	d := api.PlacementDetail{PlacementRecord: p}
 	if d.Hooks, err = s.store.PlacementHooks(ctx, id); err != nil {
 		return d, err
+	}
+	if found, err := s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Placement == id }); err != nil {
+		return d, err
+	} else if len(found) > 0 {
+		d.HandOver = &found[0]
 	}
 	h, err := s.store.NodeHealth(ctx, p.NodeID)
 	if err != nil {

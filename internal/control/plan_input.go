@@ -41,6 +41,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		}
 		n.Forced, n.Unfenced, n.Boot = from.ForceReason != "", from.Unfenced(), plannedBoot(from)
 		n.Disks, n.Illumos = plannedDisks(from), from.Illumos
+		n.IgnoresTasks = from.Link != nil && from.Link.Capability < api.TaskCapability
 		addClaims(n, from.Claims)
 		if from.HasInventory {
 			n.Seen = planner.Observe(r, from.ID, observedState(from, now))
@@ -55,7 +56,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 			for k := range b.Nodes[i].Placements {
 				// The placement's cleanup was committed together with the blueprint
 				// that marks it as gone.
-				if p := &b.Nodes[i].Placements[k]; p.Gone() {
+				if p := &b.Nodes[i].Placements[k]; p.Gone() && p.Forget == nil {
 					in.Cleaned[p.ID] = true
 				}
 			}

@@ -32,8 +32,10 @@ const (
 type monitor struct {
 	boot         string
 	diskPresence func([]resource.DataDisk) string // summarizes which disks are present
-	updates      chan struct{}                    // signals new health to report, or a reason to reconcile
-	reconfigured chan struct{}                    // signals a new declaration
+	runCommand   commandFunc
+	tasks        *taskRunner
+	updates      chan struct{} // signals new health to report, or a reason to reconcile
+	reconfigured chan struct{} // signals a new declaration
 
 	guests *vm.Host // nil in some tests
 
@@ -48,7 +50,9 @@ type monitor struct {
 }
 
 func newMonitor(boot string, diskPresence func([]resource.DataDisk) string) *monitor {
-	return &monitor{boot: boot, diskPresence: diskPresence, updates: make(chan struct{}, 1), reconfigured: make(chan struct{}, 1)}
+	m := &monitor{boot: boot, diskPresence: diskPresence, updates: make(chan struct{}, 1), reconfigured: make(chan struct{}, 1)}
+	m.tasks = &taskRunner{monitor: m, wake: make(chan struct{}, 1), kill: map[*agent.Task]context.CancelFunc{}}
+	return m
 }
 
 // run probes in the background until stop is called.
@@ -141,6 +145,7 @@ func (m *monitor) probeOnce(ctx context.Context) {
 	checks, disks, applies := m.tracker.Checks(), m.disks, m.applies
 	m.mu.Unlock()
 	results := probeAll(ctx, checks, m.guests)
+	m.runHealthCommands(ctx, checks, results)
 	presence := ""
 	if len(disks) > 0 {
 		presence = m.diskPresence(disks)
@@ -201,6 +206,31 @@ func (m *monitor) health() ([]api.PlacementHealth, bool) {
 		}
 	}
 	return m.tracker.Health()
+}
+
+// runHealthCommands runs the health command of each target that is otherwise healthy, and amends
+// its result.
+func (m *monitor) runHealthCommands(ctx context.Context, checks []agent.Target, results []agent.Probe) {
+	slots := make(chan struct{}, maxConcurrentProbes)
+	var all sync.WaitGroup
+	for i, c := range checks {
+		if c.Command == nil || !results[i].Healthy {
+			continue
+		}
+		slots <- struct{}{}
+		all.Go(func() {
+			results[i] = c.JudgeCommand(results[i], m.runCommand(ctx, c.Command, c.Environment, agent.HealthCommandTimeout))
+			<-slots
+		})
+	}
+	all.Wait()
+}
+
+// generation returns the generation of the declaration that is monitored.
+func (m *monitor) generation() int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.tracker.Generation()
 }
 
 // probeAll probes every target once.

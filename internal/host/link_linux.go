@@ -67,9 +67,11 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	defer l.startQuorum()()
 	e.linuxMachine().DiskKeys = diskKeys{l.quorum}
 	defer l.startGuests()()
+	l.monitor.runCommand = l.runModuleCommand
 	defer l.monitor.run(ctx)()
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, e.linuxMachine(), func() { notify(l.monitor.updates) }, e.linuxMachine().Dev, "/sys/block")
+	defer l.monitor.tasks.start(ctx)()
 	defer func() { l.disconnect(); l.keyClient.Close() }()
 	l.logs = logstream.NewServer(ctx, linux.LogSources)
 	defer l.logs.Close()
@@ -301,6 +303,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	})
 	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
+	l.monitor.tasks.setDeclaration(d, trigger)
 	l.reportDiskKeys(d)
 	if available != l.e.linuxMachine().DiskAvailability(declaredDisks(d)) { // the monitor misses what changes during an apply
 		l.monitor.requestApply()
@@ -442,7 +445,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	if err != nil && interrupted && l.ctx.Err() == nil {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
-	if err != nil {
+	if l.monitor.tasks.polled(a, err); err != nil {
 		l.sentHealth = digest{} // the next control plane replica to respond may not have the health report
 		l.handleRecovery(err)
 	}

@@ -87,7 +87,10 @@ func (l *link) refresh() error {
 	return err
 }
 
-func (l *link) Probe() { l.monitor.probeOnce(l.ctx) }
+func (l *link) Probe() {
+	defer l.sendKeepalives(api.LinkBusyInterval, l.monitor.generation())() // health commands may be slow
+	l.monitor.probeOnce(l.ctx)
+}
 
 // Health sends the latest check results if they have changed.
 func (l *link) Health() error {
@@ -96,10 +99,11 @@ func (l *link) Health() error {
 		// An incomplete list cannot be sent, so probe now. Otherwise the control plane
 		// would pair the report that follows with the results that it already has, which
 		// may predate both this process and an apply that restarted the services.
-		l.monitor.probeOnce(l.ctx)
+		l.Probe()
 		all, complete = l.monitor.health()
 	}
 	l.monitor.addGuests(all)
+	all = l.monitor.tasks.annotate(all)
 	d := digestOf(all)
 	if !complete || d == l.sentHealth {
 		return nil
@@ -107,6 +111,8 @@ func (l *link) Health() error {
 	err := l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all))
 	if err == nil || api.IsCode(err, api.CodeNotFound) { // an older control plane lacks this endpoint
 		l.sentHealth, err = d, nil
+	} else {
+		l.monitor.tasks.polled(api.LinkResponse{}, err) // no poll follows
 	}
 	return err
 }

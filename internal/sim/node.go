@@ -68,6 +68,10 @@ type Node struct {
 	OnSave func(was, is agent.PersistedState)
 	// Probe, if set, probes one placement. By default every probe succeeds.
 	Probe func(agent.Target) agent.Probe
+	// OnTask, if set, is called after each run of a module command.
+	OnTask func(*agent.Task, agent.TaskOutcome)
+
+	drains map[string]time.Time // when each placement's drain began
 }
 
 // A Session is one boot of a Node, from power-on to power-off. It implements
@@ -79,6 +83,8 @@ type Session struct {
 
 	// Tracker evaluates the health probes of placements.
 	Tracker agent.HealthTracker
+	// Tasks schedules the commands of modules; see RunTasks.
+	Tasks agent.TaskTracker
 
 	transport Transport
 	sent      map[string][]byte // last request that the control plane accepted, by call
@@ -115,6 +121,7 @@ func (l *Session) Probe() {
 		if found[i] = (agent.Probe{Healthy: true, CaughtUp: true}); l.node.Probe != nil {
 			found[i] = l.node.Probe(t)
 		}
+		found[i] = t.JudgeCommand(found[i], runCommand(t.Command))
 	}
 	l.Tracker.Record(found, l.Moment().Wall)
 }
@@ -127,7 +134,8 @@ func (l *Session) Health() error {
 		l.Probe()
 		all, _ = l.Tracker.Health()
 	}
-	return l.sendIfChanged(CallHealth, all)
+	l.RunTasks()
+	return l.sendIfChanged(CallHealth, l.Tasks.Annotate(all, l.Moment().Up))
 }
 
 // Load implements agent.Link.
@@ -160,6 +168,7 @@ func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Rep
 	r, err = agent.Apply(agent.Work{Declaration: d, Names: l.templateValues(d), Trigger: trigger, Version: api.Build}, l.node.Resources, l.node.Resources)
 	l.LastReport = r
 	l.Tracker.Applied(d, r, l.Moment())
+	l.Tasks.Applied(d, trigger, l.Moment().Up)
 	return r, err
 }
 
@@ -255,5 +264,6 @@ func (l *Session) Next(generation int64, probed bool) (a api.LinkResponse, err e
 	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered, Probed: probed}
 	err = l.transport.Call(CallNext, poll, &a)
 	l.answered = err == nil
+	l.Tasks.Polled(a, err)
 	return a, err
 }

@@ -170,6 +170,7 @@ func diskPage(r *request) (*page, error) {
 			about = slices.Insert(about, 1, property{name, diskLink(other)})
 		}
 	}
+	p.add(handOverNotices(k.HandOvers...)...)
 	history, err := historyCard(r, "disk/"+k.ID, k.NodeID)
 	if err != nil {
 		return p, err

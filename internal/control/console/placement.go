@@ -46,7 +46,24 @@ func placementLink(id, name string) value {
 	return link(cmp.Or(name, api.ShortID(id)), href("/placements", id))
 }
 
-func placementHealth(s api.PlacementStatus) value { return badge(s.Health).withDetail(s.Reason) }
+func placementHealth(s api.PlacementStatus) value {
+	if s.Health == "" && s.HandOver != "" {
+		return text(s.HandOver)
+	}
+	return badge(s.Health).withDetail(cmp.Or(s.HandOver, s.Reason))
+}
+
+// handOverNotices returns a notice for each placement that is being drained or forgotten.
+func handOverNotices(all ...api.HandOverStatus) (notices []component) {
+	for _, h := range all {
+		n := notice{Tone: busy, Title: h.Name, Text: h.Summary(), Buttons: []button{linkButton("Explain", href("/placements", h.Placement, "explanation"))}}
+		if h.Stalled {
+			n.Tone = warning
+		}
+		notices = append(notices, n)
+	}
+	return notices
+}
 
 func dnsStatus(s api.DNSStatus) value {
 	if s == api.DNSWithdrawn {
@@ -136,6 +153,9 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	}
 	if d.NodeHeld != "" {
 		p.add(notice{Tone: warning, Text: "The node is " + explain.Held(d.NodeHeld) + "."})
+	}
+	if d.HandOver != nil {
+		p.add(handOverNotices(*d.HandOver)...)
 	}
 	var port, replaces, verification value
 	if target.Port != 0 {

@@ -56,6 +56,9 @@ func findBlueprintNode(b *api.Blueprint, nodeID string) *api.BlueprintNode {
 // transition. While the blueprint has placements on a node, only it records what runs
 // there. Without a target, the stored state alone decides.
 func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
+	if e == lifecycle.Resumed && n.Policy == api.PolicyGracefulRemove { // only to drain its placements
+		return s.share != nil && s.share.State == api.NodeInService
+	}
 	if !s.Planned {
 		return true
 	}

@@ -101,7 +101,8 @@ func placementNames(p *api.BlueprintPlacement) (string, string) { return p.ID, p
 
 func placementFields(p *api.BlueprintPlacement) []field {
 	return []field{{"module", p.Module}, {"version", formatNumber(p.Version)}, {"state", string(p.State)}, {"disk", p.Disk}, {"transient disk", p.Transient}, {"port", formatNumber(int64(p.Port))},
-		{"first", formatFlag(p.First)}, {"since generation", formatNumber(p.Since)}, {"held", formatFlag(p.Held)}, {"removed in generation", formatNumber(p.AsOf)}, {"ready for clean-up", formatFlag(p.Ready)}, {"replaces", p.Replaces}}
+		{"first", formatFlag(p.First)}, {"since generation", formatNumber(p.Since)}, {"held", formatFlag(p.Held)}, {"removed in generation", formatNumber(p.AsOf)}, {"ready for clean-up", formatFlag(p.Ready)}, {"replaces", p.Replaces},
+		{"hand-over", describeHandOver(p)}}
 }
 
 func diskFields(d *api.BlueprintDisk) []field {

@@ -25,6 +25,8 @@ type Renderer struct {
 	lists   map[string]string            // cached member lists, by group or digest and field
 	members map[string][]api.GroupMember // by module name
 	nodes   map[string]*api.BlueprintNode
+
+	unforgotten map[string][]gonePlacement // by the survivor's ID
 }
 
 type key struct {
@@ -39,7 +41,7 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 		m := &b.Modules[i]
 		r.modules[key{m.Name, m.Version}] = m
 	}
-	r.order = sortModules(b.Modules)
+	r.order, r.unforgotten = sortModules(b.Modules), indexUnforgotten(b.Nodes)
 	for i := range b.Nodes {
 		r.nodes[b.Nodes[i].ID] = &b.Nodes[i]
 	}
@@ -146,6 +148,9 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			d.Confirm = m.Confirm
 		}
 		filled, err := module.Fill(currentResources(m, p), r.templateValues(n, p))
+		if err == nil {
+			err = r.appendCommands(&d, n, p, m)
+		}
 		if err != nil {
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 )
 
 // Restore returns a child of target that has the placements of the older blueprint old,
@@ -15,11 +16,12 @@ import (
 // floors[nodeID], the newest that its agent may have received.
 //
 // Restore preserves current facts: nodes that joined later or are out of service are
-// unchanged, and no placement is assumed gone without confirmation.
+// unchanged, and no placement is assumed gone without confirmation. It neither removes a
+// placement that needs a drain, nor brings back one that was drained or forgotten.
 func Restore(old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64) (api.Blueprint, api.PlanReport) {
-	r := &restorer{floors: floors, bumped: map[string]bool{}}
+	r := &restorer{floors: floors, bumped: map[string]bool{}, old: NewRenderer(old), target: NewRenderer(target), at: at}
 	r.report.Parent, r.report.Blueprint = target.ID, id
-	then := NewRenderer(old).nodes
+	then := r.old.nodes
 	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts, DNS: cmp.Or(target.DNS, old.DNS)}
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
@@ -34,6 +36,7 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 		}
 	}
 	r.cancelOrphanedMoves(&b)
+	r.outdateAnswers(&b)
 	b.Modules, b.Groups = UsedModules(&b, old.Modules, target.Modules), UsedGroups(b.Nodes, old.Groups, target.Groups)
 	return b, r.report
 }
@@ -42,6 +45,9 @@ type restorer struct {
 	floors map[string]int64
 	bumped map[string]bool // nodes that have a new generation
 	report api.PlanReport
+
+	old, target *Renderer
+	at          time.Time
 }
 
 func (r *restorer) reportNote(n *api.BlueprintNode, format string, args ...any) {
@@ -76,8 +82,12 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 	back := map[string]bool{}
 	for _, p := range intendedPlacements(was) {
 		now := counterpart(n, &p)
-		if now != nil {
-			p.ID, p.Name = now.ID, now.Name
+		if r.wasHandedOver(&p, now) {
+			r.reportNote(n, "%s on %s is not restored: the application has given up its data", p.Name, title)
+			continue
+		}
+		if p.Drain, p.StopCheck = nil, nil; now != nil {
+			p.ID, p.Name, p.Drain = now.ID, now.Name, now.Drain
 		}
 		back[p.ID] = true
 		if now != nil && (now.Declared() || now.Held) && sameIntent(p, *now) {
@@ -107,7 +117,15 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		if back[p.ID] {
 			continue
 		}
-		if p.Declared() {
+		m := r.target.modules[key{p.Module, p.Version}]
+		if live := p.Since > 0 && (p.Declared() || p.Held); live && m.Drains() {
+			r.reportNote(n, "%s on %s was added later, but stays: it holds data, and only the planner can drain it", p.Name, title)
+			all = append(all, p)
+			continue
+		} else if live && m.Commands().Forget != nil {
+			p.Forget = &api.Forget{EndedAt: r.at, Hostname: n.Hostname, Address: n.Address}
+		}
+		if p.StopCheck = nil; p.Declared() {
 			p.State, p.AsOf, p.Replaces = api.PlacementRemoved, next, ""
 			r.reportDone(n, &p, "%s on %s is removed: it was added later", p.Name, title)
 		} else if p.Held {
@@ -122,6 +140,39 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		n.Variables = variables
 	}
 	n.Placements, n.IDCounter = all, max(n.IDCounter, was.IDCounter)
+}
+
+// wasHandedOver reports whether p, of the older blueprint, has since ended after a drain or with a
+// forget command. now is its counterpart, or nil.
+func (r *restorer) wasHandedOver(p, now *api.BlueprintPlacement) bool {
+	if now != nil && (now.Declared() || now.Held || now.Retained) {
+		return false
+	}
+	hasCommand := func(m *module.Module) bool { return m.Drains() || m.Commands().Forget != nil }
+	return hasCommand(r.old.modules[key{p.Module, p.Version}]) || now != nil && now.Forget != nil ||
+		slices.ContainsFunc(r.target.b.Modules, func(m module.Module) bool { return m.Name == p.Module && hasCommand(&m) })
+}
+
+// outdateAnswers keeps the planner from relying on what applications said before the restore.
+func (r *restorer) outdateAnswers(b *api.Blueprint) {
+	for i := 0; len(r.bumped) > 0 && i < len(b.Nodes); i++ {
+		n := &b.Nodes[i]
+		for at, p := range n.Placements {
+			if p.StopCheck == nil && (p.Drain == nil || p.Drain.Request == 0) {
+				continue
+			}
+			if p.StopCheck != nil {
+				p.StopCheck = nil
+				r.bumpGeneration(n)
+			}
+			if p.Drain != nil {
+				p.Drain = new(*p.Drain)
+				p.Drain.Outdated = true
+			}
+			n.Placements = slices.Clone(n.Placements)
+			n.Placements[at] = p
+		}
+	}
 }
 
 // counterpart returns the node's current version of p: the placement with the same ID

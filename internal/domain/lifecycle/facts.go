@@ -191,9 +191,9 @@ var (
 		})
 	toQuiesce = stateFact("to quiesce", "its policy is quiesce", "its policy is not quiesce",
 		func(s *State, _ int) bool { return s.NodePolicy == api.PolicyQuiesce })
-	toServe = stateFact("to serve", "its policy is in_service or no_provision", "its policy is neither in_service nor no_provision",
+	toServe = stateFact("to serve", "its policy is in_service, no_provision or graceful_remove", "its policy is not in_service, no_provision or graceful_remove",
 		func(s *State, _ int) bool {
-			return s.NodePolicy == api.PolicyInService || s.NodePolicy == api.PolicyNoProvision
+			return s.NodePolicy == api.PolicyInService || s.NodePolicy == api.PolicyNoProvision || s.NodePolicy == api.PolicyGracefulRemove
 		})
 	mayVoid = either("void", "the setup's credential bundle has not been fetched, or the other connection announced a different public key",
 		"the setup's credential bundle has been fetched and the other connection announced the same public key, so it is the same machine reconnecting", bundleReady, otherKey)

@@ -67,7 +67,7 @@ var nodeSteps = []stepInvariant{
 		return s.e == Quiesced && !s.already() && !(s.f.NothingRuns && s.f.Unclaimed && s.old.NodePolicy == api.PolicyQuiesce && s.next.NodeState == api.NodeQuiesced)
 	}},
 	{"a quiesced node returns to service only when its policy allows", func(s *step) bool {
-		return s.e == Resumed && !s.already() && !(among(s.old.NodePolicy, api.PolicyInService, api.PolicyNoProvision) && s.old.NodeState == api.NodeQuiesced && s.next.NodeState == api.NodeInService)
+		return s.e == Resumed && !s.already() && !(among(s.old.NodePolicy, api.PolicyInService, api.PolicyNoProvision, api.PolicyGracefulRemove) && s.old.NodeState == api.NodeQuiesced && s.next.NodeState == api.NodeInService)
 	}},
 	{"the control plane's reports about a node change its state only", func(s *step) bool {
 		want := *s.old

@@ -100,7 +100,7 @@ var possible = []stepInvariant{
 	}},
 	{"a node can reach the state that its policy asks for", func(s *step) bool {
 		return s.e == Quiesced && !gone(s.old) && s.old.NodePolicy == api.PolicyQuiesce && s.f.NothingRuns && s.f.Unclaimed ||
-			s.e == Resumed && s.old.NodeState == api.NodeQuiesced && among(s.old.NodePolicy, api.PolicyInService, api.PolicyNoProvision)
+			s.e == Resumed && s.old.NodeState == api.NodeQuiesced && among(s.old.NodePolicy, api.PolicyInService, api.PolicyNoProvision, api.PolicyGracefulRemove)
 	}},
 	{"an empty node marked for removal can be decommissioned", func(s *step) bool {
 		return s.e == DecommissionNode && !gone(s.old) && s.f.NothingPlaced && s.f.Unclaimed && among(s.old.NodePolicy, api.PolicyExpunged, api.PolicyGracefulRemove)

@@ -23,7 +23,7 @@ graceful_remove   Ri  Rs  Rq  Rd      Ri  Rs  Rq  Rd      Ri  Rs  Rq  Rd      = 
 expunge           Ei  Es  Eq  Ed      Ei  Es  Eq  Ed      Ei  Es  Eq  Ed      Ei  Es  Eq  -       =   =   =   =
 confirm           Ss  =   -   -       Ns  =   -   -       Qs  =   -   -       Rs  =   -   -       -   =   -   -
 quiesced          -   -   =   -       -   -   =   -       Qq  Qq  =   -       -   -   =   -       -   -   =   -
-resumed           -   =   Ss  -       -   =   Ns  -       -   =   -   -       -   =   -   -       -   =   -   -
+resumed           -   =   Ss  -       -   =   Ns  -       -   =   -   -       -   =   Rs  -       -   =   -   -
 decommission_node -   -   -   =       -   -   -   =       -   -   -   =       Rd  Rd  Rd  =       Ed  Ed  Ed  =
 `
 

@@ -85,7 +85,9 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 
 // markDown records that a placement stops being available in this plan.
 func (p *plan) markDown(n *node, at int) {
-	if k := p.moduleStates[n.now.Placements[at].Module]; p.indexed {
+	k := p.moduleState(n.now.Placements[at].Module)
+	k.tasks.disrupted = k.tasks.disrupted || n.now.Placements[at].Declared()
+	if p.indexed {
 		if n.up[at] {
 			k.available--
 		}
@@ -102,9 +104,22 @@ func (p *plan) markDown(n *node, at int) {
 // disruptionBlocker returns why the given placements of a module, all on node n, may
 // not be stopped or restarted now, or "" if they may.
 func (p *plan) disruptionBlocker(k *moduleState, n *node, at ...int) string {
-	if k.desired == nil || n.isForced() || !slices.ContainsFunc(at, n.isServing) {
+	if k.desired == nil || n.isForced() {
 		return ""
 	}
+	reason, asked := p.stopCheckBlocker(k, n, at)
+	if reason == "" && slices.ContainsFunc(at, n.isServing) {
+		reason = p.availabilityBlocker(k, n, at)
+	}
+	if reason == "" && asked {
+		return p.confirmAnswers(n)
+	}
+	return reason
+}
+
+// availabilityBlocker returns why too few placements of a module would remain available without
+// the given ones, or "".
+func (p *plan) availabilityBlocker(k *moduleState, n *node, at []int) string {
 	if reason := p.agentRestartBlocker(k, n); reason != "" {
 		return reason
 	}
@@ -177,7 +192,16 @@ func (e *evidence) describeStale(n *node) string {
 // dataBlocker returns why removing the given placements of a module, all on node n,
 // could abandon the only copy of its data, or "". No override skips this check.
 func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
-	if k.desired == nil || !k.desired.IsStateful() || !slices.ContainsFunc(at, func(i int) bool { return n.now.Placements[i].Since > 0 }) {
+	if k.desired == nil {
+		return ""
+	}
+	if reason := p.handOverBlocker(k, n, at...); reason != "" {
+		return reason
+	}
+	if slices.ContainsFunc(at, func(i int) bool { return p.needsDrain(&n.now.Placements[i]) }) {
+		return p.confirmAnswers(n) // the application knows better than a count of placements
+	}
+	if !k.desired.IsStateful() || !slices.ContainsFunc(at, func(i int) bool { return n.now.Placements[i].Since > 0 }) {
 		return ""
 	}
 	if slices.Contains(k.desired.Place.Pinned, n.now.ID) {
@@ -197,6 +221,9 @@ func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
 // removalBlocker returns why the given placements of a module, all on node n, may not
 // be removed now, or "".
 func (p *plan) removalBlocker(k *moduleState, n *node, at ...int) string {
+	if reason := p.handOverBlocker(k, n, at...); reason != "" {
+		return reason
+	}
 	if reason := p.disruptionBlocker(k, n, at...); reason != "" {
 		return reason
 	}

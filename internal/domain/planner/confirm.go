@@ -34,9 +34,14 @@ func (p *plan) confirmProgress(n *node) {
 	}
 }
 
+// isCleaned reports whether nothing remains to be done for an ended placement.
+func (p *plan) isCleaned(pl *api.BlueprintPlacement) bool {
+	return pl.Gone() && pl.Forget == nil && p.in.Cleaned[pl.ID]
+}
+
 // dropCleaned removes placements that are gone and cleaned up.
 func (p *plan) dropCleaned(n *node) {
-	clean := func(pl api.BlueprintPlacement) bool { return pl.Gone() && p.in.Cleaned[pl.ID] && !n.retains(&pl) }
+	clean := func(pl api.BlueprintPlacement) bool { return p.isCleaned(&pl) && !n.retains(&pl) }
 	if len(p.in.Cleaned) == 0 || !slices.ContainsFunc(n.now.Placements, clean) {
 		return
 	}
@@ -158,6 +163,7 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 		pl.Ready = true
 	}
 	pl.Held = false
+	p.endTasks(n, pl)
 }
 
 // expungeDisk marks the placements on a disk as lost. A placement that used it only as

@@ -91,6 +91,10 @@ func (p *plan) removeNode(i int) {
 			return
 		}
 	}
+	if reason := p.removeDrained(n); reason != "" {
+		stays("%s", reason)
+		return
+	}
 	removing := n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return pl.Declared() || pl.Held })
 	if reason := p.drainBlocker(n); reason != "" && len(removing) > 0 {
 		stays("%s", reason)

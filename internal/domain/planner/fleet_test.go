@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/planner"
@@ -31,6 +32,7 @@ type fleet struct {
 	budget   api.Budget
 	booters  []planner.Booter
 	secrets  map[string]int64
+	app      application
 	now      time.Time // advanced by wait, and by converge if there is a minimum healthy time
 }
 
@@ -52,6 +54,9 @@ type host struct {
 	stuck             map[string]bool   // placements that cannot be removed
 	pulled            map[string]bool   // detached disks
 	dead              bool              // the agent does not respond
+
+	commands []resource.PlacementCommands // of the declaration applied last
+	refuses  map[string]string            // output of each failing command, by kind and placement name
 }
 
 func newFleet(t tester) *fleet {
@@ -69,7 +74,7 @@ func (f *fleet) add(id string, disks int, labels string) *planner.Node {
 	}
 	f.nodes = append(f.nodes, n)
 	slices.SortFunc(f.nodes, func(a, b planner.Node) int { return strings.Compare(a.ID, b.ID) })
-	f.hosts[id] = &host{runs: map[string]int64{}, unhealthy: map[string]string{}, behind: map[string]bool{}, stuck: map[string]bool{}, pulled: map[string]bool{}}
+	f.hosts[id] = &host{runs: map[string]int64{}, unhealthy: map[string]string{}, behind: map[string]bool{}, stuck: map[string]bool{}, pulled: map[string]bool{}, refuses: map[string]string{}}
 	f.collectInventory(id)
 	return f.node(id)
 }
@@ -144,6 +149,7 @@ func (f *fleet) planOn(in planner.Input) bool {
 	b, report := planner.Plan(in)
 	f.report = report
 	verify(f.t, in, b, report)
+	f.verifyHandOvers(in, &b)
 	changed := report.Blueprint != ""
 	if changed {
 		f.made++
@@ -197,6 +203,7 @@ func (f *fleet) collectInventory(id string) {
 		s.Placements = append(s.Placements, planner.SeenPlacement{ID: p, Healthy: h.unhealthy[p] == "", CaughtUp: !h.behind[p], Reason: h.unhealthy[p], Locked: h.unhealthy[p] == "locked"})
 	}
 	slices.SortFunc(s.Placements, func(a, b planner.SeenPlacement) int { return strings.Compare(a.ID, b.ID) })
+	s.Tasks = f.runTasks(n, h)
 	n.Seen = s
 }
 
@@ -251,7 +258,9 @@ func (f *fleet) reconcile(id string) {
 	for p, v := range want {
 		h.runs[p] = v
 	}
-	h.reconciled = h.holds
+	var d struct{ Commands []resource.PlacementCommands }
+	json.Unmarshal(h.declaration, &d) // there may be none
+	h.reconciled, h.commands = h.holds, d.Commands
 }
 
 // deploy applies the target on the given nodes (default all) and refreshes their
@@ -291,7 +300,7 @@ func (f *fleet) execute() {
 			}
 		}
 		for _, p := range b.Placements {
-			if p.Gone() {
+			if p.Gone() && p.Forget == nil {
 				f.cleaned[p.ID] = true
 			}
 		}

@@ -41,6 +41,13 @@ func Health(in Input) api.FleetHealth {
 		}
 	}
 	addDNSStatus(h.Placements, b.DNS)
+	h.HandOvers = listHandOvers(&in, nodes, func(name string) bool { return desired[name] != nil })
+	for _, handOver := range h.HandOvers {
+		if status, found := h.Placements[handOver.Placement]; found {
+			status.HandOver = handOver.Summary()
+			h.Placements[handOver.Placement] = status
+		}
+	}
 	for name, m := range desired {
 		s := h.Modules[name]
 		if fixed := m.Place.Replicas + len(m.Place.Pinned); fixed > 0 {

@@ -82,6 +82,8 @@ type Node struct {
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.
 	InitrdOnlyImage string
+	// IgnoresTasks means that the agent is too old to run the commands of modules.
+	IgnoresTasks bool
 	// Illumos means that the node runs SmartOS. It takes no placements, and needs no base modules.
 	Illumos bool
 }
@@ -116,6 +118,7 @@ type Seen struct {
 	Capacity   module.Capacity
 	Disks      []SeenDisk // attached disks
 	Placements []SeenPlacement
+	Tasks      map[string][]api.TaskResult // by placement ID
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
 	// reason.
 	Pooled map[string]string

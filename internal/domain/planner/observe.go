@@ -70,6 +70,12 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 	for i := range h.Health {
 		o.health[h.Health[i].ID] = &h.Health[i]
 		o.noteClock(h.Health[i].Since)
+		if results := h.Health[i].Tasks; len(results) > 0 {
+			if s.Tasks == nil {
+				s.Tasks = map[string][]api.TaskResult{}
+			}
+			s.Tasks[h.Health[i].ID] = results
+		}
 	}
 	var mounted []string // disk IDs; a Ref has only the path
 	for i := range h.Owned {
@@ -166,7 +172,7 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 				// Without a check, only newer agents report health: the state of the
 				// placement's services and containers.
 				if r.HasHealthCheck(p) || o.health[p.ID] != nil {
-					o.applyHealth(&seen, p.Since)
+					o.applyHealth(&seen, p.Since, r.HasHealthCommand(p))
 				}
 				all = append(all, seen)
 			}
@@ -233,12 +239,12 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 }
 
 // applyHealth adds a placement's health check result.
-func (o *observer) applyHealth(seen *SeenPlacement, since int64) {
+func (o *observer) applyHealth(seen *SeenPlacement, since int64, hasCommand bool) {
 	if !seen.Healthy {
 		return
 	}
 	h := o.health[seen.ID]
-	if h == nil {
+	if h == nil || hasCommand && !h.RanCommand && h.Generation >= since {
 		seen.Healthy, seen.CaughtUp, seen.Reason = false, false, "its agent has not reported its health; check that muster-host is up to date"
 		return
 	}

@@ -177,7 +177,7 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 	for _, r := range there {
 		_, pl := p.at(r)
 		switch {
-		case pl.Gone():
+		case pl.Gone() && pl.Forget == nil: // otherwise its successor, of the same name and disk, could be forgotten
 		case pl.State == api.PlacementRemoved || pl.State == api.PlacementLost:
 			going = true
 		case !selected && pl.Declared() && n.in.Disconnected: // it may be serving, and the budget cannot tell
@@ -192,7 +192,7 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 				p.removePlacement(r, "the labels no longer match")
 			}
 			return
-		case pl.Held && n.disk(pl.Disk).isReleased() && p.dataBlocker(k, n, r.at) == "": // no point in restarting it just to remove it
+		case pl.Held && n.disk(pl.Disk).isReleased() && !p.needsDrain(pl) && p.dataBlocker(k, n, r.at) == "": // no point in restarting it just to remove it
 			p.removePlacement(r, "its disk is being removed")
 			return
 		default:
@@ -211,7 +211,10 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 // its node was quiesced) to its node's declaration. It reports whether it did.
 func (p *plan) startHeld(k *moduleState, r ref) bool {
 	n, _ := p.at(r)
-	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove {
+	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce {
+		return false
+	}
+	if n.in.Policy == api.PolicyGracefulRemove && (n.now.Placements[r.at].Since == 0 || n.now.State == api.NodeQuiesced || !p.runsToDrain(n)) {
 		return false
 	}
 	hasRun := n.now.Placements[r.at].Since > 0
@@ -304,6 +307,9 @@ func (p *plan) activateNodes() {
 		case n.now.State == api.NodeQuiesced && (n.in.Policy == api.PolicyInService || n.in.Policy == api.PolicyNoProvision):
 			n.now.State, n.changed = api.NodeInService, true
 			p.reportDone(subject{node: n.now.ID}, "node %s is back in service", n.title())
+		case n.now.State == api.NodeQuiesced && p.runsToDrain(n):
+			n.now.State, n.changed = api.NodeInService, true
+			p.reportDone(subject{node: n.now.ID}, "node %s is no longer quiesced: its placements must run to hand over their data", n.title())
 		case n.now.State != api.NodeInitializing:
 		default:
 			if reason := p.notInitialized(n); reason != "" {

@@ -46,6 +46,7 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 		p.indexPlacements(n)
 	}
 	p.indexed = true
+	p.confirmForgotten()
 	p.noteDisputed()
 	p.noteBelowMinimum()
 	p.markRebooting()
@@ -76,6 +77,7 @@ func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report 
 	p.updatePlacements()
 	p.updateVariables()
 	p.refreshInputs()
+	p.updateTasks()
 	p.finishRollouts()
 	b, report = p.finish()
 	return b, report, p.findInvalid(&b)
@@ -149,6 +151,7 @@ type moduleState struct {
 	lowest    int          // all lower replica numbers are in use
 	evidence  *evidence    // nil until needed
 	readiness *readiness   // nil until a dependent module needs it
+	tasks     moduleTasks
 
 	rollout       *api.Rollout   // the latest rollout, or nil
 	target        api.Revision   // the desired version with the newest secrets
@@ -324,7 +327,7 @@ func (p *plan) loadMissingNode(was *api.BlueprintNode) {
 
 // needsCleanup reports whether the node has a placement that is not cleaned up yet.
 func (p *plan) needsCleanup(was *api.BlueprintNode) bool {
-	return slices.ContainsFunc(was.Placements, func(pl api.BlueprintPlacement) bool { return !pl.Gone() || !p.in.Cleaned[pl.ID] })
+	return slices.ContainsFunc(was.Placements, func(pl api.BlueprintPlacement) bool { return !p.isCleaned(&pl) })
 }
 
 // addNode adds a node that is in the database. It fills the node in place, because a
@@ -376,6 +379,7 @@ func (p *plan) indexPlacements(n *node) {
 			k.all = slices.Grow(k.all, 3*len(k.all))
 		}
 		k.all = append(k.all, ref{n.index, at})
+		k.tasks.active = k.tasks.active || hasTask(&n.now.Placements[at])
 		if p.isUnfenced(n, &n.now.Placements[at]) {
 			k.unfenced = append(k.unfenced, ref{n.index, at})
 		}

@@ -66,7 +66,7 @@ func (in Input) afterApplying(b *api.Blueprint) Input {
 	for i := range b.Nodes {
 		share := &b.Nodes[i]
 		for k := range share.Placements {
-			if p := &share.Placements[k]; p.Gone() {
+			if p := &share.Placements[k]; p.Gone() && p.Forget == nil {
 				in.Cleaned[p.ID] = true
 			}
 		}
@@ -95,6 +95,7 @@ func (n *Node) simulateApply(share *api.BlueprintNode) {
 	n.Floor = max(n.Floor, share.Generation)
 	seen := *n.Seen
 	seen.CurrentGeneration, seen.Reconciled, seen.Placements, seen.Age = share.Generation, share.Generation, nil, 0
+	seen.Tasks = nil // pollTask assumes that every command succeeds
 	used := map[string]bool{}
 	for i := range share.Placements {
 		if p := &share.Placements[i]; p.Declared() {

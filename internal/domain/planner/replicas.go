@@ -312,7 +312,11 @@ func (s *service) mayRun(id string) bool {
 	there := s.unconfirmed
 	for _, r := range s.k.all {
 		_, pl := s.p.at(r)
-		if stopping := pl.Held && pl.AsOf > 0 && !pl.Ready; pl.Declared() || stopping && pl.ID != id {
+		returns := pl.Held && s.p.needsDrain(pl) // it keeps its place, because it must run even to leave
+		if returns && pl.ID == id {
+			return true
+		}
+		if stopping := pl.Held && pl.AsOf > 0 && !pl.Ready; pl.Declared() || returns || stopping && pl.ID != id {
 			there++
 		}
 	}
@@ -421,7 +425,7 @@ func (s *service) startHeld() {
 	s.startStaying(held, true)
 	for _, l := range s.draining {
 		_, pl := s.p.at(l.ref)
-		if s.stopped != "" && pl.Held && pl.Since > 0 && s.mayRun(pl.ID) && !s.awaitsFence(pl) && s.p.startHeld(s.k, l.ref) {
+		if (s.stopped != "" || s.p.needsDrain(pl)) && pl.Held && pl.Since > 0 && s.mayRun(pl.ID) && !s.awaitsFence(pl) && s.p.startHeld(s.k, l.ref) {
 			if _, has := s.replacements[pl.ID]; has {
 				s.markMoving(l.ref)
 			}

@@ -21,7 +21,7 @@ func (s *service) removeSurplus() {
 			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: its node's declaration cannot be changed", pl.Name, n.title())
 			continue
 		}
-		if reason := s.neededReason(r); reason != "" && !s.isArriving(r) {
+		if reason := s.surplusWait(r); reason != "" {
 			s.k.unremoved++
 			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			continue
@@ -33,6 +33,14 @@ func (s *service) removeSurplus() {
 			return
 		}
 	}
+}
+
+// surplusWait returns why a surplus replica cannot be removed yet, or "".
+func (s *service) surplusWait(r ref) string {
+	if s.isArriving(r) {
+		return ""
+	}
+	return s.neededReason(r)
 }
 
 // dropReplacement records that a replica lost its replacement. If it was draining only
@@ -53,7 +61,7 @@ func (s *service) dropReplacement(id string) (stays bool) {
 // holds no data of its own.
 func (s *service) isArriving(r ref) bool {
 	n, pl := s.p.at(r)
-	return pl.State == api.PlacementReserved && !n.up[r.at] && s.isActiveReplacement(pl)
+	return pl.State == api.PlacementReserved && !n.up[r.at] && s.isActiveReplacement(pl) && !(s.p.needsDrain(pl) && s.p.mayHoldData(pl))
 }
 
 // replacesUpdated reports whether pl replaces a replica that has the desired revision and
@@ -78,6 +86,8 @@ func (s *service) removalOrder() []ref {
 	for i, r := range s.staying {
 		n, pl := p.at(r)
 		switch {
+		case isDraining(pl): // choosing another would move the data twice
+			all[i] = rank{ref: r, worth: -2}
 		case p.isWithdrawn(pl, api.WithdrawForRemoval) && !n.isServing(r.at): // chosen by an earlier plan
 			all[i] = rank{ref: r, worth: -1}
 		case p.isWithdrawn(pl, api.WithdrawForRemoval):

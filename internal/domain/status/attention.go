@@ -230,10 +230,23 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		disk := newSubject("disk "+CommandArgument(strings.TrimSpace(e.Disk.Serial), e.ID), api.RefErasure, e.ID)
 		l.add(api.AttentionErasureFailed, disk, "is not erased: "+e.Problem, "erasure show "+e.ID)
 	}
+	f.checkHandOvers(&l)
 	f.checkPlan(&l)
 	f.checkWebhooks(&l)
 	f.checkRevocations(&l)
 	return l
+}
+
+func (f *Fleet) checkHandOvers(l *itemList) {
+	for _, h := range f.Health.HandOvers {
+		about, command := newSubject("module "+h.Module, api.RefPlacement, h.Placement), "explain placement "+h.Placement
+		switch message := h.Name + " on " + h.NodeName + ": " + h.Summary(); {
+		case h.Stalled:
+			l.add(api.AttentionHandOverStalled, about, message, command)
+		case h.Step == api.HandOverForgetting:
+			l.add(api.AttentionForgetPending, about, message, command)
+		}
+	}
 }
 
 func (f *Fleet) checkQuorums(l *itemList) {

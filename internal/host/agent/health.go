@@ -42,6 +42,8 @@ type Target struct {
 	resource.Check
 	Running []resource.Ref // services and containers that must be running
 	Clock   bool           // the node's clock must be synchronized
+	// Command is the module's health command, or nil, and Environment its variables.
+	Command, Environment []string
 }
 
 // A RunState is the observed state of a service or container.
@@ -82,7 +84,7 @@ func (t Target) JudgeClock(p Probe, synchronized bool) Probe {
 	return p
 }
 
-// probeTargets returns one target for each placement with a health check or a workload.
+// probeTargets returns one target for each placement with a health check, a workload or commands.
 func probeTargets(d *resource.Declaration) (all []Target) {
 	for _, c := range d.Checks {
 		all = append(all, Target{Check: c})
@@ -106,6 +108,10 @@ func probeTargets(d *resource.Declaration) (all []Target) {
 	for _, id := range d.ClockChecks {
 		target(id).Clock = true
 	}
+	for _, c := range d.Commands {
+		t := target(c.ID)
+		t.Command, t.Environment = c.Health, c.Env()
+	}
 	return all
 }
 
@@ -124,7 +130,8 @@ type verdict struct {
 	since      time.Time
 	misses     int       // consecutive probes that disagree with the current health verdict
 	missedAt   time.Time // when misses last increased
-	failing    bool      // the latest probe was worse than the healthy verdict
+	ranCommand bool
+	failing    bool // the latest probe was worse than the healthy verdict
 }
 
 // Applied records that declaration d was applied with the result r. A new generation,
@@ -145,6 +152,9 @@ func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now 
 	}
 	t.verdicts = kept
 }
+
+// Generation returns the generation of the declaration applied last.
+func (t *HealthTracker) Generation() int64 { return t.generation }
 
 // Checks returns what to probe for the declaration applied last.
 func (t *HealthTracker) Checks() []Target { return t.checks }
@@ -176,7 +186,7 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 			t.verdicts[c.ID] = v
 		}
 		changed = v.record(p, now) || changed
-		v.generation = t.generation
+		v.generation, v.ranCommand = t.generation, c.Command != nil
 	}
 	return changed
 }
@@ -210,7 +220,7 @@ func (v *verdict) record(p Probe, now time.Time) (changed bool) {
 func (t *HealthTracker) Health() (all []api.PlacementHealth, complete bool) {
 	all = make([]api.PlacementHealth, 0, len(t.verdicts))
 	for id, v := range t.verdicts {
-		all = append(all, api.PlacementHealth{ID: id, Generation: v.generation, Healthy: v.Healthy, CaughtUp: v.CaughtUp, Reason: v.Reason, Since: v.since.UTC(), Failing: v.failing})
+		all = append(all, api.PlacementHealth{ID: id, Generation: v.generation, Healthy: v.Healthy, CaughtUp: v.CaughtUp, Reason: v.Reason, Since: v.since.UTC(), Failing: v.failing, RanCommand: v.ranCommand})
 	}
 	sort.Slice(all, func(i, k int) bool { return all[i].ID < all[k].ID })
 	return all, len(all) == len(t.checks)

@@ -3,7 +3,9 @@ package logstream
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
+	"unicode"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -58,6 +60,24 @@ func (s *Server) AnnotateHealth(all []api.PlacementHealth) []api.PlacementHealth
 	defer s.mu.Unlock()
 	s.excerpts = current
 	return all
+}
+
+// maxOutputBytes keeps a command's output, with a prefix, within what the control plane accepts.
+const maxOutputBytes = 200
+
+// SanitizeOutput returns a line of a command's output without secrets and unprintable characters,
+// and shortened.
+func (s *Server) SanitizeOutput(line string) string {
+	line = strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return ' '
+		}
+		return r
+	}, s.masker.sanitize(api.LogLine{Message: line}).Message)
+	if len(line) > maxOutputBytes {
+		line = strings.ToValidUTF8(line[:maxOutputBytes], "") + "…"
+	}
+	return line
 }
 
 // readExcerpt returns the last lines of the logs of refs, or nil if they cannot be read.

@@ -40,6 +40,7 @@ type nodeTransport struct {
 	logs       *logstream.Server
 	erasures   *erasejob.Runner
 	quorum     *diskLock
+	hasTasks   bool                          // the declaration has module commands to repeat
 	polling    atomic.Pointer[client.Client] // certClient as of the last poll, for erasures
 }
 
@@ -125,6 +126,15 @@ func (p savedPool) Reattach(identity string) error {
 	defer p.m.mu.Unlock()
 	p.m.hw.Reattach(identity)
 	return p.m.save()
+}
+
+// taskPollLimit ends a poll in time for the next run of the modules' commands.
+const taskPollLimit = 4500 * time.Millisecond
+
+// Next implements agent.Link.
+func (l *linkedNode) Next(generation int64, probed bool) (api.LinkResponse, error) {
+	l.transport.hasTasks = !l.Tasks.Idle()
+	return l.Session.Next(generation, probed)
 }
 
 // Health implements agent.Link.

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -141,11 +142,18 @@ func (k *diskLock) interruptible(parent context.Context, wait func(context.Conte
 // poll calls LinkNext, and sends the quorum's report if the response asks for it.
 func (n *nodeTransport) poll(q api.LinkPoll) (a api.LinkResponse, err error) {
 	q.Quorum = n.quorum.Connect(n.Node(), n.certClient)
-	interrupted, err := n.quorum.interruptible(n.ctx, func(ctx context.Context) (err error) {
+	limited := n.ctx
+	if n.hasTasks {
+		var cancel context.CancelFunc
+		limited, cancel = context.WithCancel(n.ctx)
+		defer cancel()
+		defer time.AfterFunc(taskPollLimit, cancel).Stop()
+	}
+	interrupted, err := n.quorum.interruptible(limited, func(ctx context.Context) (err error) {
 		a, err = n.certClient.LinkNext(ctx, q)
 		return err
 	})
-	if interrupted {
+	if interrupted || err != nil && limited.Err() != nil && n.ctx.Err() == nil {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
 	if a.Quorum {

@@ -37,6 +37,7 @@ var catalog = map[string]catalogEntry{
 	"queue":  {`"place":{"replicas":3,"minimum":2},"moves":"restart"`, peerList + " " + secretValue, true},
 	"one":    {fields: `"place":{"replicas":1,"minimum":0},"moves":"restart"`, config: peerList},
 	"volume": {fields: `"place":{"each_disk":true}`},
+	"shard":  {fields: `"place":{"each_disk":true},"health":{"ok_to_stop":["ok"]},"hand_over":{"drain":["drain"],"cancel":["cancel"],"forget":["forget"]}`},
 	"vault":  {fields: `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
 }
 

@@ -97,6 +97,9 @@ func (m *machine) scheduleProbe(loop int) {
 	})
 }
 
+// taskInterval is how often a machine repeats the commands of modules.
+const taskInterval = 5 * time.Second
+
 // onPollParked runs when the agent's poll starts to wait, by which time the control plane
 // has all the health that the agent sent.
 func (m *machine) onPollParked() {
@@ -106,6 +109,13 @@ func (m *machine) onPollParked() {
 	}
 	for _, p := range m.processes {
 		p.reported = p.probedUp
+	}
+	if parked := m.poll; !m.session.Tasks.Idle() { // the session runs them before each poll
+		m.w.scheduleAfter(taskInterval, func() {
+			if m.poll == parked {
+				m.interruptPoll()
+			}
+		})
 	}
 }
 

@@ -242,5 +242,8 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 	}
 }
 
-// moduleNames returns the sorted names of the catalog's modules.
-func moduleNames() []string { return slices.Sorted(maps.Keys(catalog)) }
+// moduleNames returns the sorted names of the modules that generated scenarios deploy. They leave
+// out shard, because the invariants do not expect a removal to wait for an application.
+func moduleNames() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool { return name == "shard" })
+}

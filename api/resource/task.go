@@ -1,0 +1,61 @@
+package resource
+
+import (
+	"fmt"
+	"slices"
+)
+
+// PlacementCommands holds the module commands that the agent runs for one placement.
+type PlacementCommands struct {
+	ID     string   `json:"id"` // placement ID
+	Name   string   `json:"name"`
+	Health []string `json:"health,omitempty"` // runs with every health probe
+	Tasks  []Task   `json:"tasks,omitempty"`
+}
+
+// TaskKind names the module command that a Task runs.
+type TaskKind string
+
+const (
+	TaskOKToStop TaskKind = "ok_to_stop"
+	TaskDrain    TaskKind = "drain"
+	TaskCancel   TaskKind = "cancel"
+	TaskForget   TaskKind = "forget"
+)
+
+// A TaskID identifies a task among those of one placement.
+type TaskID struct {
+	Kind TaskKind `json:"kind"`
+	// Request is the generation of the declaration that first had the task. A result counts
+	// only for its own request, so it cannot predate the reason for asking.
+	Request int64  `json:"request"`
+	Gone    string `json:"gone,omitempty"` // ID of the placement to forget
+}
+
+// A Task is a module command that the agent repeats while its declaration has it.
+type Task struct {
+	TaskID
+	Command     []string `json:"command"`
+	Environment []string `json:"environment,omitempty"` // NAME=VALUE
+}
+
+// Env returns the environment variables that all commands of the placement get.
+func (c *PlacementCommands) Env() []string {
+	return []string{"MUSTER_PLACEMENT_ID=" + c.ID, "MUSTER_PLACEMENT_NAME=" + c.Name}
+}
+
+func (d *Declaration) checkCommands(report reportFunc) {
+	if len(d.Commands) > MaxChecks {
+		report("commands", "more than %d entries", MaxChecks)
+	}
+	seen := map[string]bool{}
+	for i, c := range d.Commands {
+		field := fmt.Sprintf("commands %d (%.64s)", i+1, c.ID)
+		if c.ID == "" || len(c.ID) > 64 || seen[c.ID] {
+			report(field+": id", "must be a unique placement ID of at most 64 bytes")
+		}
+		if seen[c.ID] = true; slices.ContainsFunc(c.Tasks, func(t Task) bool { return len(t.Command) == 0 }) {
+			report(field+": tasks", "each needs a command")
+		}
+	}
+}

@@ -1,0 +1,127 @@
+package blueprint
+
+import (
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+)
+
+// A gonePlacement is a placement that has ended and is not forgotten yet.
+type gonePlacement struct {
+	nodeID string
+	*api.BlueprintPlacement
+}
+
+// indexUnforgotten groups the placements that await the forget command by the ID of the
+// survivor beside which it runs.
+func indexUnforgotten(nodes []api.BlueprintNode) map[string][]gonePlacement {
+	all := map[string][]gonePlacement{}
+	for i := range nodes {
+		for at := range nodes[i].Placements {
+			if p := &nodes[i].Placements[at]; p.Forget != nil && p.Forget.Survivor != "" {
+				all[p.Forget.Survivor] = append(all[p.Forget.Survivor], gonePlacement{nodes[i].ID, p})
+			}
+		}
+	}
+	return all
+}
+
+// DrainTask returns the ID of the task that a drain or its cancellation runs.
+func DrainTask(d *api.Drain) resource.TaskID {
+	if d.Canceled {
+		return resource.TaskID{Kind: resource.TaskCancel, Request: d.Request}
+	}
+	return resource.TaskID{Kind: resource.TaskDrain, Request: d.Request}
+}
+
+// StopTask returns the ID of the task that a stop check runs.
+func StopTask(c *api.StopCheck) resource.TaskID {
+	return resource.TaskID{Kind: resource.TaskOKToStop, Request: c.Request}
+}
+
+// ForgetTask returns the ID of the task that forgets p, whose Forget must be set.
+func ForgetTask(p *api.BlueprintPlacement) resource.TaskID {
+	return resource.TaskID{Kind: resource.TaskForget, Request: p.Forget.Request, Gone: p.ID}
+}
+
+// appendCommands adds the commands that the agent runs for placement p of module m.
+func (r *Renderer) appendCommands(d *resource.Declaration, n *api.BlueprintNode, p *api.BlueprintPlacement, m *module.Module) (err error) {
+	if !m.HasCommands() {
+		return nil
+	}
+	commands, value := m.Commands(), r.templateValues(n, p)
+	out := resource.PlacementCommands{ID: p.ID, Name: p.Name}
+	out.Health, err = commands.Health.Fill(value)
+	add := func(id resource.TaskID, c module.Command, environment []string) {
+		if err == nil && c != nil && id.Request != 0 {
+			t := resource.Task{TaskID: id, Environment: environment}
+			t.Command, err = c.Fill(value)
+			out.Tasks = append(out.Tasks, t)
+		}
+	}
+	if drain := p.Drain; drain != nil && drain.Canceled {
+		add(DrainTask(drain), commands.Cancel, nil)
+	} else if drain != nil {
+		add(DrainTask(drain), commands.Drain, nil)
+	}
+	if c := p.StopCheck; c != nil {
+		add(StopTask(c), commands.OKToStop, stoppingEnvironment(n, c.Together))
+	}
+	for _, gone := range r.unforgotten[p.ID] {
+		add(ForgetTask(gone.BlueprintPlacement), commands.Forget, gone.environment())
+	}
+	d.Commands = append(d.Commands, out)
+	return err
+}
+
+func stoppingEnvironment(n *api.BlueprintNode, ids []string) []string {
+	var names, disks []string
+	for i := range n.Placements {
+		if p := &n.Placements[i]; slices.Contains(ids, p.ID) {
+			if names = append(names, p.Name); p.Disk != "" {
+				disks = append(disks, p.Disk)
+			}
+		}
+	}
+	return []string{"MUSTER_STOPPING_IDS=" + strings.Join(ids, " "), "MUSTER_STOPPING_NAMES=" + strings.Join(names, " "), "MUSTER_STOPPING_DISKS=" + strings.Join(disks, " ")}
+}
+
+func (g gonePlacement) environment() []string {
+	return []string{"MUSTER_GONE_ID=" + g.ID, "MUSTER_GONE_NAME=" + g.Name, "MUSTER_GONE_DISK=" + g.Disk, "MUSTER_GONE_NODE=" + g.nodeID,
+		"MUSTER_GONE_HOSTNAME=" + g.Forget.Hostname, "MUSTER_GONE_ADDRESS=" + g.Forget.Address, "MUSTER_GONE_REASON=" + string(g.State)}
+}
+
+// HasHealthCommand reports whether the placement's module has a health command.
+func (r *Renderer) HasHealthCommand(p *api.BlueprintPlacement) bool {
+	return r.modules[key{p.Module, p.Version}].Commands().Health != nil
+}
+
+// MustAskBeforeRemoval reports whether a node has a placement with a drain or ok_to_stop command.
+func MustAskBeforeRemoval(b *api.Blueprint, nodeID string) bool {
+	i := slices.IndexFunc(b.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID })
+	return i >= 0 && slices.ContainsFunc(b.Nodes[i].Placements, func(p api.BlueprintPlacement) bool {
+		return (p.Declared() || p.Held) && slices.ContainsFunc(b.Modules, func(m module.Module) bool {
+			return m.Name == p.Module && m.Version == p.Version && (m.Drains() || m.Commands().OKToStop != nil)
+		})
+	})
+}
+
+// describeHandOver summarizes a placement's tasks for a diff.
+func describeHandOver(p *api.BlueprintPlacement) string {
+	var steps []string
+	switch {
+	case p.Forget != nil:
+		steps = append(steps, string(api.HandOverForgetting))
+	case p.Drain != nil && p.Drain.Canceled:
+		steps = append(steps, string(api.HandOverCanceling))
+	case p.Drain != nil:
+		steps = append(steps, string(api.HandOverDraining))
+	}
+	if p.StopCheck != nil {
+		steps = append(steps, "asking whether it may stop")
+	}
+	return strings.Join(steps, " and ")
+}

@@ -1,0 +1,382 @@
+package planner_test
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+)
+
+// An application records what the commands of modules have seen and done.
+type application struct {
+	// reliedOn holds the placements that were running when a command last said yes, by kind and
+	// placement ID.
+	reliedOn  map[string][]string
+	out       map[string]bool   // names of the placements whose drain has begun and was not canceled
+	forgotten map[string]string // environment of the forget command, by the gone placement's name
+}
+
+// runTasks runs a host's module commands once. They succeed unless the host refuses them.
+func (f *fleet) runTasks(n *planner.Node, h *host) map[string][]api.TaskResult {
+	if f.app.out == nil {
+		f.app = application{map[string][]string{}, map[string]bool{}, map[string]string{}}
+	}
+	results := map[string][]api.TaskResult{}
+	for _, c := range h.commands {
+		for i := 0; i < len(c.Tasks) && !n.IgnoresTasks; i++ {
+			task := c.Tasks[i]
+			refusal := h.refuses[string(task.Kind)+" "+c.Name]
+			results[c.ID] = append(results[c.ID], api.TaskResult{TaskID: task.TaskID, OK: refusal == "", Output: refusal})
+			switch {
+			case task.Kind == resource.TaskDrain:
+				f.app.out[c.Name] = true
+			case refusal != "":
+			case task.Kind == resource.TaskCancel:
+				delete(f.app.out, c.Name)
+			case task.Kind == resource.TaskForget:
+				f.app.forgotten[strings.TrimPrefix(task.Environment[1], "MUSTER_GONE_NAME=")] = strings.Join(task.Environment, " ") + " by " + c.Name
+			}
+			if key := fmt.Sprint(task.TaskID, c.ID); refusal == "" && f.app.reliedOn[key] == nil { // the first answer is the most outdated
+				for _, other := range f.hosts {
+					for id := range other.runs {
+						f.app.reliedOn[key] = append(f.app.reliedOn[key], id)
+					}
+				}
+			}
+		}
+	}
+	return results
+}
+
+// verifyHandOvers checks that a plan removes a placement with a drain command, or stops one with
+// ok_to_stop, only on an answer that did not rely on another that was leaving.
+func (f *fleet) verifyHandOvers(in planner.Input, b *api.Blueprint) {
+	f.t.Helper()
+	for i := 0; in.Parent != nil && i < len(in.Parent.Nodes); i++ {
+		share := &in.Parent.Nodes[i]
+		k := slices.IndexFunc(in.Nodes, func(n planner.Node) bool { return n.ID == share.ID })
+		for _, was := range share.Placements {
+			m, is := findModule(in.Parent, was.Module, was.Version), findPlacement(b, was.ID)
+			if k < 0 || is == nil || !m.HasCommands() || was.Since == 0 || is.State == api.PlacementLost || is.Retained || !slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.Module == m.Name }) {
+				continue
+			}
+			n := &in.Nodes[k]
+			arriving := was.Replaces != "" && was.State == api.PlacementReserved && !was.Held
+			if m.Drains() && (was.Declared() || was.Held) && is.State == api.PlacementRemoved && !arriving && n.State != api.NodeDecommissioned {
+				if was.Drain == nil || was.Drain.Canceled {
+					f.t.Fatalf("%s was removed without a drain", was.Name)
+				}
+				f.verifyAnswer(n, b, &was, blueprint.DrainTask(was.Drain), func(other *api.BlueprintPlacement) bool { return other.State == api.PlacementRemoved })
+			}
+			if m.Commands().OKToStop != nil && isUp(n, &was) && !n.Forced && (!is.Declared() || is.Since != was.Since) && !onExpungedDisk(n, &was) {
+				if was.StopCheck == nil {
+					f.t.Fatalf("%s was stopped without asking", was.Name)
+				}
+				f.verifyAnswer(n, b, &was, blueprint.StopTask(was.StopCheck), func(other *api.BlueprintPlacement) bool {
+					return !other.Declared() && other.State != api.PlacementLost && !slices.Contains(was.StopCheck.Together, other.ID)
+				})
+			}
+		}
+	}
+}
+
+func (f *fleet) verifyAnswer(n *planner.Node, b *api.Blueprint, p *api.BlueprintPlacement, task resource.TaskID, isMissing func(*api.BlueprintPlacement) bool) {
+	f.t.Helper()
+	if n.Disconnected || n.Seen.Age > planner.MaxEvidenceAge || !slices.Contains(n.Seen.Tasks[p.ID], api.TaskResult{TaskID: task, OK: true}) {
+		f.t.Fatalf("%s was stopped without a current yes to %s", p.Name, task.Kind)
+	}
+	for _, share := range b.Nodes {
+		for _, other := range share.Placements {
+			if other.ID != p.ID && other.Module == p.Module && share.State != api.NodeDecommissioned && isMissing(&other) && slices.Contains(f.app.reliedOn[fmt.Sprint(task, p.ID)], other.ID) {
+				f.t.Fatalf("the yes of %s to %s may have relied on %s, which has stopped", p.Name, task.Kind, other.Name)
+			}
+		}
+	}
+}
+
+// storeModule returns a module that has every command, with the given placement rule.
+func storeModule(version any, place string) string {
+	return fmt.Sprintf(`{"module":"store","version":%v,"place":%s,"health":{"ok_to_stop":["ok"]},"hand_over":{"drain":["drain"],"cancel":["cancel"],"forget":["forget"]},
+"resources":[{"file":{"path":"/srv/{{ placement.name }}","content":"data"}}]}`, version, place)
+}
+
+func newStoreFleet(t *testing.T, place string) *fleet {
+	f := newFleet(t)
+	for _, id := range []string{"a", "b", "c"} {
+		f.add(id, 2, "role=store")
+	}
+	f.want(storeModule(1, place))
+	f.converge()
+	return f
+}
+
+func (f *fleet) wantReport(text string) {
+	f.t.Helper()
+	if !strings.Contains(f.lastReport(), text) {
+		f.t.Fatalf("the report lacks %q:\n%s", text, f.lastReport())
+	}
+}
+
+// refuseAll makes a command fail for every placement of store, or succeed if output is empty.
+func (f *fleet) refuseAll(kind resource.TaskKind, output string) {
+	for _, n := range f.target.Nodes {
+		for _, p := range n.Placements {
+			f.hosts[n.ID].refuses[string(kind)+" "+p.Name] = output
+		}
+	}
+}
+
+func TestEveryDepartureWaitsForTheDrain(t *testing.T) {
+	const perDisk, perNode, replicas, pinned = `{"each_disk":true}`, `{"each_node":true,"where":{"role":"store"}}`, `{"replicas":2,"where":{"role":"store"}}`, `{"pinned":["a","b"]}`
+	policy := func(p api.NodePolicy) func(*fleet) { return func(f *fleet) { f.node("a").Policy = p } }
+	diskPolicy := func(p api.DiskPolicy) func(*fleet) { return func(f *fleet) { f.disk("ad1").Policy = p } }
+	label := func(l string) func(*fleet) { return func(f *fleet) { f.node("a").Labels = labelsOf(l) } }
+	version := func(text string) func(*fleet) {
+		return func(f *fleet) { f.want(strings.Replace(text, "VERSION", fmt.Sprint(len(f.versions)+1), 1)) }
+	}
+	remove, resume := policy(api.PolicyGracefulRemove), policy(api.PolicyInService)
+	removeDrained := func(f *fleet) { f.node("a").Policy = api.PolicyQuiesce; f.converge(); remove(f) }
+	for name, c := range map[string]struct {
+		place       string
+		leave, stay func(*fleet) // stay is nil if the departure cannot be canceled
+	}{
+		"node with disks":     {perDisk, remove, resume},
+		"node":                {perNode, remove, resume},
+		"node with a replica": {replicas, remove, resume},
+		"pinned node":         {pinned, remove, resume},
+		"forced":              {perDisk, func(f *fleet) { remove(f); f.node("a").Forced = true }, resume},
+		"quiesced node":       {perDisk, removeDrained, resume},
+		"quiesced replica":    {replicas, removeDrained, resume},
+		"unhealthy":           {perNode, func(f *fleet) { f.hosts["a"].unhealthy[f.on("store", "a").ID] = "it crashed"; remove(f) }, resume},
+		"disk":                {perDisk, diskPolicy(api.DiskPolicyGracefulRemove), diskPolicy(api.DiskPolicyInService)},
+		"label":               {perNode, label(""), label("role=store")},
+		"label of a replica":  {replicas, label(""), label("role=store")},
+		"scale down":          {replicas, version(storeModule("VERSION", `{"replicas":1}`)), version(storeModule("VERSION", `{"replicas":2}`))},
+		"unpin":               {pinned, version(storeModule("VERSION", `{"pinned":["b"]}`)), version(storeModule("VERSION", pinned))},
+		"surge":               {replicas + `,"moves":"surge"`, version(strings.Replace(storeModule("VERSION", replicas+`,"moves":"surge"`), `"data"`, `"new"`, 1)), nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, cancel := range []bool{false, true} {
+				f := newStoreFleet(t, c.place)
+				f.refuseAll(resource.TaskDrain, "7 objects left")
+				c.leave(f)
+				f.converge()
+				f.wantReport("it is draining: 7 objects left")
+				h := planner.Health(f.input()).HandOvers
+				if len(h) == 0 || h[0].Summary() != "draining: 7 objects left" || !f.app.out[h[0].Name] || len(f.app.forgotten) > 0 {
+					t.Fatalf("hand-overs: %+v, application: %+v", h, f.app)
+				}
+				if cancel && c.stay != nil {
+					c.stay(f)
+					f.converge()
+					if p := findPlacement(f.target, h[0].Placement); c.place != replicas && (p == nil || !p.Declared()) || p != nil && (f.app.out[p.Name] && p.Drain == nil || p.Drain != nil && c.place != replicas) {
+						t.Fatalf("after the cancel: %+v, application: %+v\n%s", p, f.app, f.lastReport())
+					}
+					continue
+				}
+				f.refuseAll(resource.TaskDrain, "")
+				f.converge()
+				if findPlacement(f.target, h[0].Placement) != nil || !strings.Contains(f.app.forgotten[h[0].Name], "MUSTER_GONE_REASON=removed") || len(planner.Health(f.input()).HandOvers) > 0 {
+					t.Fatalf("%s was not removed and forgotten: %+v\n%s", h[0].Name, f.app.forgotten, f.lastReport())
+				}
+			}
+		})
+	}
+}
+
+func TestUnknownIsNotDrained(t *testing.T) {
+	for want, fault := range map[string]func(*fleet){
+		"its node is disconnected":                 func(f *fleet) { f.node("a").Disconnected = true },
+		"its agent is too old":                     func(f *fleet) { f.node("a").IgnoresTasks = true },
+		"its node is held":                         func(f *fleet) { f.node("a").Held = true },
+		"waiting for node a to confirm":            func(f *fleet) { f.node("a").Seen.Age = time.Minute },
+		"it is stopped; start it with: muster nod": nil,
+	} {
+		f := newStoreFleet(t, `{"each_disk":true}`)
+		if fault == nil {
+			f.node("a").Policy = api.PolicyQuiesce
+			f.converge()
+		}
+		f.disk("ad1").Policy = api.DiskPolicyGracefulRemove
+		for range 2 { // the drain and the stop check say yes
+			f.plan()
+			f.deploy()
+		}
+		if fault != nil {
+			fault(f)
+		}
+		f.plan()
+		if f.wantReport(strings.Replace(want, "node a", "a", 1)); len(f.targetNode("a").Placements) != 2 || f.targetNode("a").Placements[0].State == api.PlacementRemoved {
+			t.Errorf("%s: the placement was removed", want)
+		}
+	}
+}
+
+func TestYesDoesNotSurviveACancel(t *testing.T) {
+	f := newStoreFleet(t, `{"each_disk":true}`)
+	for _, policy := range []api.DiskPolicy{api.DiskPolicyGracefulRemove, api.DiskPolicyInService, api.DiskPolicyGracefulRemove} {
+		f.disk("ad1").Policy = policy
+		if f.plan(); len(f.app.out) == 0 {
+			f.deploy() // it says yes to the first attempt, and then reports nothing more
+		}
+	}
+	f.plan()
+	f.wantReport("it is draining: waiting for its agent")
+}
+
+func TestDrainedPlacementsLeaveOneAtATime(t *testing.T) {
+	f := newStoreFleet(t, `{"each_disk":true}`)
+	f.disk("ad1").Policy, f.disk("ad2").Policy, f.disk("bd1").Policy = api.DiskPolicyGracefulRemove, api.DiskPolicyGracefulRemove, api.DiskPolicyGracefulRemove
+	for len(f.where("store")) == 6 {
+		f.deploy()
+		if !f.plan() {
+			t.Fatalf("stuck:\n%s", f.lastReport())
+		}
+	}
+	f.refuseAll(resource.TaskDrain, "the last copy is here")
+	if f.converge(); len(f.where("store")) != 5 {
+		t.Errorf("store is on %v", f.where("store"))
+	}
+}
+
+func TestStopCheck(t *testing.T) {
+	f := newStoreFleet(t, `{"each_disk":true}`)
+	f.refuseAll(resource.TaskOKToStop, "degraded")
+	f.node("a").Policy, f.node("b").Policy = api.PolicyQuiesce, api.PolicyQuiesce
+	f.converge()
+	f.wantReport("store has not agreed that store-ad1 may stop: degraded")
+	if env := f.hosts["a"].commands[1].Tasks[0].Environment; !slices.Contains(env, "MUSTER_STOPPING_DISKS=ad1 ad2") {
+		t.Errorf("the command gets %v", env)
+	}
+	f.refuseAll(resource.TaskOKToStop, "")
+	f.deploy()
+	f.plan()
+	f.refuseAll(resource.TaskOKToStop, "a is down")
+	if f.converge(); !slices.Equal(f.where("store"), []string{"b", "b", "c", "c"}) {
+		t.Errorf("both said yes at once, and store runs on %v", f.where("store"))
+	}
+	f.want(strings.Replace(storeModule(2, `{"each_disk":true}`), `"data"`, `"new"`, 1))
+	f.converge()
+	f.wantReport("stays at version 1: store has not agreed")
+	f.node("b").Forced = true
+	if f.converge(); f.node("b").State != api.NodeQuiesced {
+		t.Errorf("a forced drain waits:\n%s", f.lastReport())
+	}
+}
+
+func TestLostPlacementIsForgotten(t *testing.T) {
+	f := newStoreFleet(t, `{"each_node":true}`)
+	f.hosts["b"].refuses["forget store-b"] = "no quorum"
+	f.node("a").Policy, f.node("a").Unfenced = api.PolicyExpunged, true
+	f.plan()
+	if f.deploy(); len(f.hosts["b"].commands[0].Tasks) != 1 {
+		t.Fatalf("the first plan after the expunge starts no forget:\n%s", f.lastReport())
+	}
+	f.converge()
+	f.wantReport("store-a is not forgotten yet: beside store-b on b: no quorum")
+	if h := planner.Health(f.input()).HandOvers; len(h) != 1 || h[0].Step != api.HandOverForgetting || f.node("a").State != api.NodeDecommissioned {
+		t.Fatalf("hand-overs: %+v, node: %s", h, f.node("a").State)
+	}
+	f.now = f.now.Add(time.Minute)
+	f.converge()
+	if got := f.app.forgotten["store-a"]; !strings.HasSuffix(got, "MUSTER_GONE_NODE=a MUSTER_GONE_HOSTNAME=a MUSTER_GONE_ADDRESS=10.0.0.1 MUSTER_GONE_REASON=lost by store-c") || f.targetNode("a") != nil {
+		t.Errorf("forgotten: %q\n%s", got, f.lastReport())
+	}
+}
+
+func TestRemovedModuleIsNeitherDrainedNorForgotten(t *testing.T) {
+	f := newStoreFleet(t, `{"each_disk":true}`)
+	f.refuseAll(resource.TaskDrain, "7 objects left")
+	f.disk("ad1").Policy = api.DiskPolicyGracefulRemove
+	f.node("b").Policy = api.PolicyGracefulRemove
+	f.converge()
+	f.node("b").Policy = api.PolicyInService
+	f.unwant("store")
+	if f.converge(); len(f.where("store")) > 0 || len(f.app.forgotten) > 0 || f.disk("ad1").State != api.DiskDecommissioned {
+		t.Fatalf("store is on %v, forgotten: %v\n%s", f.where("store"), f.app.forgotten, f.lastReport())
+	}
+	f.want(storeModule(1, `{"each_disk":true}`))
+	if f.converge(); len(f.where("store")) != 5 || f.app.out["store-bd1"] {
+		t.Errorf("after its return, store is on %v, and these are out: %v", f.where("store"), f.app.out)
+	}
+}
+
+func TestRestoreRespectsHandOvers(t *testing.T) {
+	f := newStoreFleet(t, `{"each_disk":true}`)
+	old := f.target
+	f.node("b").Disks = append(f.node("b").Disks, planner.Disk{ID: "bd3", Policy: api.DiskPolicyInService, State: api.DiskInService, SizeMiB: 1 << 20})
+	f.disk("ad1").Policy = api.DiskPolicyExpunged
+	f.refuseAll(resource.TaskForget, "no quorum")
+	f.converge()
+	b, _ := blueprint.Restore(old, f.target, "restored", f.now, "test", nil)
+	if findings := blueprint.Lint(&b); len(findings) > 0 {
+		t.Fatal(findings)
+	}
+	f.target = &b
+	if lost := f.targetNode("a").Placements; !slices.Equal(f.where("store"), []string{"a", "b", "b", "b", "c", "c"}) || !slices.ContainsFunc(lost, func(p api.BlueprintPlacement) bool { return p.Forget != nil }) {
+		t.Errorf("store is on %v; node a has %+v", f.where("store"), lost)
+	}
+}
+
+func TestPreviewAssumesThatDrainsFinish(t *testing.T) {
+	f := newStoreFleet(t, `{"each_disk":true}`)
+	f.node("a").Policy = api.PolicyGracefulRemove
+	if p := planner.Preview(f.input()); p.Final == nil || len(p.Final.Waits) > 0 {
+		t.Errorf("the preview ends with %+v", p.Final)
+	}
+}
+
+// TestRandomHistoriesWithHandOvers relies on verifyHandOvers, and expects every hand-over to end.
+func TestRandomHistoriesWithHandOvers(t *testing.T) {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+		f.Value.Set("10")
+		defer f.Value.Set(f.DefValue)
+	}
+	rapid.Check(t, func(rt *rapid.T) {
+		w := &randomFleet{T: rt, f: newFleet(rt), version: 1}
+		for range 4 {
+			w.addNode()
+		}
+		w.want("time")
+		w.want(rapid.SampledFrom([]string{"osd", "shard", "ring", "solo"}).Draw(rt, "module"))
+		w.f.converge()
+		for range rapid.IntRange(20, 80).Draw(rt, "steps") {
+			w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 0, time.Minute}).Draw(rt, "wait"))
+			if w.step(); rapid.Bool().Draw(rt, "plan") {
+				w.f.plan()
+				w.f.deploy(w.anyNode().ID)
+			}
+		}
+		w.clearFaults()
+		for i := range w.f.nodes {
+			if n := &w.f.nodes[i]; n.Policy == api.PolicyQuiesce {
+				n.Policy = api.PolicyInService
+			}
+		}
+		for w.f.converge(); w.fixAddresses() || w.f.resumeHalted(); {
+			w.f.converge()
+		}
+		w.checkConverged()
+		for _, h := range planner.Health(w.f.input()).HandOvers {
+			if h.Step != api.HandOverDrained {
+				rt.Errorf("%s is still %s\n%s", h.Name, h.Summary(), w.f.lastReport())
+			}
+		}
+	})
+}
+
+func init() {
+	for name, place := range map[string]string{"osd": `{"each_disk":true}`, "shard": `{"each_node":true,"where":{"role":"front"}}`, "ring": `{"replicas":COUNT},"moves":"surge"`, "solo": `{"replicas":COUNT},"moves":"restart"`} {
+		templates[name] = strings.NewReplacer(`"store"`, `"`+name+`"`, `"data"`, `"VERSION"`).Replace(storeModule("VERSION", place))
+	}
+}

@@ -1,0 +1,130 @@
+package planner
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
+)
+
+// A module's ok_to_stop command is part of the disruption budget. An answer counts only if it was
+// requested after the module's previous stop or restart had taken effect, so two answers given
+// at the same time permit one stop.
+
+const (
+	// maxStopGroups limits how many groups of a module's placements are asked at once. Only one
+	// can stop, and each request is a new declaration.
+	maxStopGroups = 8
+	// stopCheckLinger is how long a request is kept although no step needs it. Its declaration
+	// briefly makes the node's health unknown, which may itself hold the step back.
+	stopCheckLinger = 30 * time.Second
+)
+
+// needsStopCheck reports whether the application must agree before a placement stops. One that is
+// known to be down, or has never been up, is not asked: its repair could never begin.
+func (p *plan) needsStopCheck(n *node, at int) bool {
+	pl := &n.now.Placements[at]
+	if !pl.Declared() || p.versionOf(pl).Commands().OKToStop == nil || n.isUnhealthy(at) {
+		return false
+	}
+	return pl.State != api.PlacementReserved || n.currentState(at) != nil || pl.Unverified == nil || pl.Unverified.Restarted
+}
+
+// stopCheckBlocker asks whether the given placements of a module, all on node n, may stop together.
+// It returns why not, or "". asked is false if none of them needs to be asked.
+func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int) (reason string, asked bool) {
+	var group []int
+	var ids []string
+	for _, at := range selected {
+		if p.needsStopCheck(n, at) {
+			group, ids = append(group, at), append(ids, n.now.Placements[at].ID)
+		}
+	}
+	if len(group) == 0 {
+		return "", false
+	}
+	if obstacle := n.taskObstacle(&n.now.Placements[group[0]]); obstacle != "" {
+		return k.name + " cannot be asked whether it may stop: " + obstacle, true
+	}
+	if !k.tasks.wantStopCheck(n, group, ids) {
+		return "other placements of " + k.name + " are asked first whether they may stop", true
+	}
+	if reason := p.disruptionInProgress(k, n, ids); reason != "" {
+		return reason, true
+	}
+	for _, at := range group {
+		pl := &n.now.Placements[at]
+		c := pl.StopCheck
+		if c == nil || k.tasks.disrupted || c.Request < pl.Since || slices.ContainsFunc(ids, func(id string) bool { return !slices.Contains(c.Together, id) }) {
+			c = &api.StopCheck{}
+		}
+		if result := p.pollTask(n, pl, blueprint.StopTask(c)); !result.OK {
+			reason = cmp.Or(reason, k.name+" has not agreed that "+pl.Name+" may stop"+reasonSuffix(result.Output))
+		}
+	}
+	return reason, true
+}
+
+// wantStopCheck notes that a group of placements must be asked, and reports whether there is room.
+// A placement is asked about the first group that wants it.
+func (t *moduleTasks) wantStopCheck(n *node, group []int, ids []string) bool {
+	if t.stopping == nil {
+		t.stopping = map[ref][]string{}
+	}
+	if t.stopping[ref{n.index, group[0]}] == nil {
+		if t.stopGroups == maxStopGroups {
+			return false
+		}
+		t.stopGroups++
+	}
+	for _, at := range group {
+		if r := (ref{n.index, at}); t.stopping[r] == nil {
+			t.stopping[r] = ids
+		}
+	}
+	t.active = true
+	return true
+}
+
+// disruptionInProgress returns which stop or restart of a module's placement the application may
+// not have noticed yet, or "". It leaves out the placements with the given IDs, on node asking.
+func (p *plan) disruptionInProgress(k *moduleState, asking *node, ids []string) string {
+	for _, r := range k.all {
+		n, pl := p.at(r)
+		switch v := pl.Unverified; {
+		case n.isGone() || pl.Ready || n == asking && slices.Contains(ids, pl.ID):
+		case n.rebooting && !asking.rebooting:
+			return "waiting for " + n.title() + " to finish its reboot"
+		case !pl.Declared() && pl.AsOf > 0 && (pl.State != api.PlacementLost || n.isReachable()):
+			return "waiting for " + pl.Name + " on " + n.title() + " to stop"
+		case pl.Declared() && v != nil && v.Restarted && n.isReachable() && !p.hasPassed(v.StartedAt.Add(k.desired.Rollout.DeadlineTime())):
+			return "waiting for " + pl.Name + " on " + n.title() + " to be verified after its restart"
+		}
+	}
+	return ""
+}
+
+// updateStopCheck starts, renews or withdraws the question whether a placement may stop.
+func (p *plan) updateStopCheck(k *moduleState, r ref) {
+	n, pl := p.at(r)
+	was, ids := pl.StopCheck, k.tasks.stopping[r]
+	valid := was != nil && !k.tasks.disrupted && was.Request >= pl.Since
+	if ids == nil && valid && !p.hasPassed(was.AskedAt.Add(stopCheckLinger)) {
+		ids = was.Together
+	}
+	if ids != nil && (k.desired == nil || !pl.Declared() || pl.Since == n.newGeneration || p.disruptionInProgress(k, n, ids) != "") {
+		ids = nil
+	}
+	switch {
+	case ids == nil && was == nil, valid && slices.Equal(ids, was.Together):
+	case ids == nil:
+		n.bumpGeneration()
+		n.editPlacement(r.at).StopCheck = nil
+		p.reportDone(n.subjectOf(pl), "%s on %s is no longer asked whether it may stop", pl.Name, n.title())
+	default:
+		n.editPlacement(r.at).StopCheck = &api.StopCheck{AskedAt: p.in.CreatedAt, Request: n.bumpGeneration(), Together: ids}
+		p.reportDone(n.subjectOf(pl), "%s on %s is asked whether it may stop", pl.Name, n.title())
+	}
+}

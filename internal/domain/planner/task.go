@@ -1,0 +1,127 @@
+package planner
+
+import (
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+)
+
+// The planner asks applications through the commands of their modules: drain and cancel
+// (handover.go), ok_to_stop (stopcheck.go) and forget (forget.go). The steps of a plan only note
+// what they need to know, and read the answers to the requests in the parent blueprint.
+// updateTasks then writes the requests, once it is known what this plan has stopped.
+
+// moduleTasks is what one plan has found out about a module's tasks.
+type moduleTasks struct {
+	active     bool             // a placement has a task, or needs one
+	leaving    map[ref]bool     // placements that a step wants to remove
+	stopping   map[ref][]string // placements that a step wants to stop, with the IDs of their group
+	stopGroups int              // number of those groups
+	shrunk     bool             // a placement has ended in this plan
+	disrupted  bool             // one was stopped or restarted in this plan
+}
+
+// versionOf returns the module version that a placement runs, or nil.
+func (p *plan) versionOf(pl *api.BlueprintPlacement) *module.Module {
+	return p.defs[key{pl.Module, pl.Version}]
+}
+
+func hasTask(pl *api.BlueprintPlacement) bool {
+	return pl.Drain != nil || pl.StopCheck != nil || pl.Forget != nil
+}
+
+// modulesWithTasks returns the modules that have or need tasks, sorted by name.
+func (p *plan) modulesWithTasks() (all []*moduleState) {
+	for _, k := range p.moduleStates {
+		if k.tasks.active {
+			all = append(all, k)
+		}
+	}
+	slices.SortFunc(all, func(a, b *moduleState) int { return strings.Compare(a.name, b.name) })
+	return all
+}
+
+// updateTasks starts, renews and withdraws tasks. It runs after every step that stops placements.
+func (p *plan) updateTasks() {
+	for _, k := range p.modulesWithTasks() {
+		p.updateForgets(k)
+		unsettled := p.departureInProgress(k) != ""
+		for _, r := range k.all {
+			if n, pl := p.at(r); n.in != nil && (pl.Declared() || pl.Held) {
+				p.updateDrain(k, r, unsettled)
+				p.updateStopCheck(k, r)
+			}
+		}
+	}
+}
+
+// findResult returns what the node's agent last reported about a task, or nil.
+func (n *node) findResult(placementID string, id resource.TaskID) *api.TaskResult {
+	if s := n.seen(); s != nil {
+		if i := slices.IndexFunc(s.Tasks[placementID], func(r api.TaskResult) bool { return r.TaskID == id }); i >= 0 {
+			return &s.Tasks[placementID][i]
+		}
+	}
+	return nil
+}
+
+// taskObstacle returns why the node's agent cannot run a command for a placement, or "".
+func (n *node) taskObstacle(pl *api.BlueprintPlacement) string {
+	switch {
+	case n.isFrozen():
+		return "its node's registration is not approved"
+	case n.in.Disconnected:
+		return "its node is disconnected"
+	case n.in.Held:
+		return heldReason
+	case n.in.IgnoresTasks:
+		return "its agent is too old to run the module's commands; update muster-host"
+	case pl.Held && n.in.Policy == api.PolicyQuiesce:
+		return "it is stopped; start it with: muster node resume " + api.ShortID(n.now.ID)
+	case pl.Held:
+		return "it is stopped"
+	}
+	return ""
+}
+
+const awaitingAgent = "waiting for its agent to run the command"
+
+// taskState returns a task's latest result. If there is none that counts, it returns a failure
+// that gives the reason.
+func (n *node) taskState(pl *api.BlueprintPlacement, id resource.TaskID) api.TaskResult {
+	if reason := n.taskObstacle(pl); reason != "" {
+		return api.TaskResult{Output: reason, Stalled: true}
+	}
+	if r := n.findResult(pl.ID, id); r != nil {
+		return *r
+	}
+	return api.TaskResult{Output: awaitingAgent}
+}
+
+// pollTask is like taskState, for a step that waits for the task.
+func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID) api.TaskResult {
+	r := n.taskState(pl, id)
+	if id.Request != 0 && r.Output == awaitingAgent {
+		if p.in.assumeVerified {
+			return api.TaskResult{OK: true}
+		}
+		// An agent that has restarted runs no task until a poll has confirmed its declaration.
+		// A probe ends the poll.
+		if s := n.seen(); s != nil && s.Reconciled >= id.Request {
+			p.requestProbe(n)
+		}
+	}
+	return r
+}
+
+// confirmAnswers returns "" if the node's agent has just confirmed its results, and otherwise asks it to.
+func (p *plan) confirmAnswers(n *node) string {
+	if n.isFresh() {
+		return ""
+	}
+	p.requestProbe(n)
+	return "waiting for " + n.title() + " to confirm that it is safe"
+}

@@ -1,0 +1,72 @@
+package agent
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+func declareTask(kind resource.TaskKind, request int64) *resource.Declaration {
+	task := resource.Task{TaskID: resource.TaskID{Kind: kind, Request: request}, Command: []string{"run"}}
+	return &resource.Declaration{Generation: request, Commands: []resource.PlacementCommands{{ID: "p", Tasks: []resource.Task{task}}}}
+}
+
+func TestDrainResultAges(t *testing.T) {
+	var tasks TaskTracker
+	tasks.Applied(declareTask(resource.TaskDrain, 1), triggerDeclaration, 0)
+	run := func(now time.Duration, o TaskOutcome) api.TaskResult {
+		t.Helper()
+		due := tasks.Start(now)
+		if len(due) != 1 || len(tasks.Start(now)) > 0 {
+			t.Fatalf("%d tasks are due at %v, or one runs twice", len(due), now)
+		}
+		tasks.Finish(due[0], o, now)
+		return tasks.Results(now)[0]
+	}
+	for _, c := range []struct {
+		at      time.Duration
+		output  string
+		stalled bool
+	}{{0, "9 left", false}, {api.StallTime, "8 left", false}, {2*api.StallTime - 10*time.Second, "8 left", false}, {2 * api.StallTime, "8 left", true}} {
+		if r := run(c.at, TaskOutcome{Output: c.output}); r.OK || r.Stalled != c.stalled {
+			t.Errorf("at %v: %+v", c.at, r)
+		}
+	}
+	if r := run(time.Hour, TaskOutcome{OK: true}); !r.OK || r.Stalled || tasks.Results(time.Hour + 16*time.Second)[0].OK {
+		t.Errorf("a yes is reported as %+v, or never expires", r)
+	}
+	if tasks.Applied(declareTask(resource.TaskDrain, 2), triggerDeclaration, time.Hour); len(tasks.Results(time.Hour)) > 0 {
+		t.Error("a yes answers a later request")
+	}
+}
+
+func TestCancelWaitsForTheDrainAndRunsOnce(t *testing.T) {
+	var tasks TaskTracker
+	tasks.Applied(declareTask(resource.TaskDrain, 1), triggerDeclaration, 0)
+	drain := tasks.Start(0)
+	if withdrawn := tasks.Applied(declareTask(resource.TaskCancel, 2), triggerDeclaration, 0); !slices.Equal(withdrawn, drain) || len(tasks.Start(0)) > 0 {
+		t.Fatal("the drain was not withdrawn, or the cancel overlaps with it")
+	}
+	tasks.Finish(drain[0], TaskOutcome{OK: true}, 0)
+	tasks.Finish(tasks.Start(0)[0], TaskOutcome{OK: true}, 0)
+	if r := tasks.Results(time.Hour); len(tasks.Start(time.Hour)) > 0 || len(r) != 1 || r[0].Kind != resource.TaskCancel || !r[0].OK {
+		t.Errorf("the cancel runs again, or its result is %+v", r)
+	}
+}
+
+func TestTasksNeedTheNewestDeclaration(t *testing.T) {
+	var tasks TaskTracker
+	tasks.Applied(declareTask(resource.TaskForget, 1), triggerStart, 0)
+	for _, step := range []func(){func() {}, func() { tasks.Polled(api.LinkResponse{}, errors.New("timeout")) }, func() { tasks.Polled(api.LinkResponse{Generation: 2}, nil) }} {
+		if step(); len(tasks.Start(0)) > 0 {
+			t.Fatal("a task runs although it may have been withdrawn")
+		}
+	}
+	if tasks.Polled(api.LinkResponse{Generation: 1}, nil); len(tasks.Start(0)) != 1 {
+		t.Error("the task does not run after a poll")
+	}
+}

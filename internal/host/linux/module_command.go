@@ -1,0 +1,50 @@
+package linux
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"strings"
+	"time"
+
+	"muster.internal/internal/host/agent"
+)
+
+// maxCommandOutput is how much of the end of a module command's output is kept.
+const maxCommandOutput = 16 << 10
+
+// RunModuleCommand runs a command of a module, and kills its process group when ctx ends or after
+// the timeout. The outcome's output is the last line that it printed, and is not sanitized.
+func RunModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	out := &tailBuffer{limit: maxCommandOutput}
+	cmd := newCommand(ctx, command, environment)
+	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.WaitDelay = out, out, "/", time.Second
+	err := cmd.Run()
+	line := lastLine(out)
+	var exit *exec.ExitError
+	switch {
+	case ctx.Err() != nil:
+		return agent.TaskOutcome{Broken: true, Output: strings.TrimSuffix(fmt.Sprintf("the command did not finish within %v: %s", timeout, line), ": ")}
+	case err == nil || errors.Is(err, exec.ErrWaitDelay): // it may have left a child running
+		return agent.TaskOutcome{OK: true, Output: line}
+	case !errors.As(err, &exit):
+		return agent.TaskOutcome{Broken: true, Output: "cannot run the command: " + err.Error()}
+	case line == "":
+		line = exit.Error()
+	}
+	return agent.TaskOutcome{Output: line}
+}
+
+// lastLine returns the last line of the output that is not blank. A line whose beginning was lost
+// is not returned, because it may start with the end of a secret, which could not be masked.
+func lastLine(out *tailBuffer) string {
+	text := strings.TrimSpace(out.String())
+	start := strings.LastIndexAny(text, "\r\n") + 1
+	if start == 0 && len(out.b) == out.limit {
+		return "(the last line of the output is too long)"
+	}
+	return strings.TrimSpace(text[start:])
+}

@@ -1,0 +1,117 @@
+package host
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/linux"
+)
+
+const (
+	// taskTick is how often due tasks are started, and expired results noticed.
+	taskTick = time.Second
+	// withdrawnTaskGrace is how long a run may go on after its task was withdrawn.
+	withdrawnTaskGrace = 5 * time.Second
+)
+
+// A taskRunner runs the drain, cancel, forget and ok_to_stop commands of modules in the
+// background. It sets no timer while the declaration has none.
+type taskRunner struct {
+	monitor *monitor
+	wake    chan struct{}
+
+	mu       sync.Mutex
+	tracker  agent.TaskTracker
+	kill     map[*agent.Task]context.CancelFunc
+	reported []api.TaskResult
+}
+
+// A commandFunc runs a module command, and returns an outcome that is fit to be reported.
+type commandFunc func(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome
+
+// runModuleCommand implements commandFunc.
+func (l *link) runModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome {
+	o := linux.RunModuleCommand(ctx, command, environment, timeout)
+	o.Output = l.logs.SanitizeOutput(o.Output)
+	return o
+}
+
+func (r *taskRunner) now() time.Duration { return momentOf(r.monitor.boot).Up }
+
+// start runs tasks until stop is called.
+func (r *taskRunner) start(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var work sync.WaitGroup
+	work.Go(func() {
+		for ctx.Err() == nil {
+			var tick <-chan time.Time
+			if idle := r.startDue(ctx, &work); !idle {
+				tick = time.After(taskTick)
+			}
+			select {
+			case <-tick:
+			case <-r.wake:
+			case <-ctx.Done():
+			}
+		}
+	})
+	return func() { cancel(); work.Wait() }
+}
+
+// startDue announces changed results, and starts the tasks that are due.
+func (r *taskRunner) startDue(ctx context.Context, work *sync.WaitGroup) (idle bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if results := r.tracker.Results(r.now()); !slices.Equal(results, r.reported) {
+		r.reported = results
+		notify(r.monitor.updates)
+	}
+	for _, task := range r.tracker.Start(r.now()) {
+		ctx, kill := context.WithCancel(ctx)
+		r.kill[task] = kill
+		work.Go(func() {
+			defer kill()
+			r.finish(task, r.monitor.runCommand(ctx, task.Command, task.Environment, task.Timeout()))
+		})
+	}
+	return r.tracker.Idle()
+}
+
+func (r *taskRunner) finish(task *agent.Task, o agent.TaskOutcome) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.kill, task)
+	r.tracker.Finish(task, o, r.now())
+	notify(r.wake)
+}
+
+// setDeclaration switches to the tasks of d, which has just been applied.
+func (r *taskRunner) setDeclaration(d *resource.Declaration, trigger string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, task := range r.tracker.Applied(d, trigger, r.now()) {
+		time.AfterFunc(withdrawnTaskGrace, r.kill[task])
+	}
+	notify(r.wake)
+}
+
+// polled passes on the outcome of a poll.
+func (r *taskRunner) polled(a api.LinkResponse, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.tracker.Polled(a, err); !r.tracker.Idle() {
+		notify(r.wake)
+	}
+}
+
+// annotate adds the results of the tasks to the health of their placements.
+func (r *taskRunner) annotate(all []api.PlacementHealth) []api.PlacementHealth {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.tracker.Annotate(all, r.now())
+}

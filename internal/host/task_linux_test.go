@@ -1,0 +1,34 @@
+package host
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/logstream"
+)
+
+func TestModuleCommandOutcomes(t *testing.T) {
+	l := &link{logs: logstream.NewServer(t.Context(), nil)}
+	defer l.logs.Close()
+	l.logs.SetDeclaration(&resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: "/key", Secret: true, Content: "hunter2hunter2"}}}})
+	for script, want := range map[string]agent.TaskOutcome{
+		`echo one; echo "$NAME" >&2; echo`: {OK: true, Output: "value"},
+		`exit 3`:                           {Output: "exit status 3"},
+		`printf '\033[31mkey\thunter2hunter2'; exit 1`:  {Output: "key [secret]"},
+		`printf '%0195dhunter2hunter2' 0`:               {OK: true, Output: strings.Repeat("0", 195) + "[secr…"},
+		`head -c 1000000 /dev/zero | tr '\0' x; exit 1`: {Output: "(the last line of the output is too long)"},
+	} {
+		if got := l.runModuleCommand(t.Context(), []string{"sh", "-c", script}, []string{"NAME=value"}, time.Minute); got != want {
+			t.Errorf("%s: got %+v, want %+v", script, got, want)
+		}
+	}
+	for want, command := range map[string][]string{"did not finish within": {"sleep", "600"}, "cannot run the command": {"/absent"}} {
+		timeout := map[bool]time.Duration{true: 10 * time.Millisecond, false: time.Minute}[command[0] == "sleep"]
+		if got := l.runModuleCommand(t.Context(), command, nil, timeout); got.OK || !got.Broken || !strings.Contains(got.Output, want) {
+			t.Errorf("%v: got %+v", command, got)
+		}
+	}
+}
