@@ -21,6 +21,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/blob/blobtest"
+	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/testbed/pgtest"
 	"muster.internal/internal/testbed/providertest"
@@ -199,6 +200,7 @@ func TestRevocationAtRealProviders(t *testing.T) {
 	p.addBootImage()
 	p.addSecrets("planted-granter", providertest.Password, url.QueryEscape(providertest.Password))
 	checkRefusedProviders(t, p, r)
+	checkOvertakenCreation(p, r.requests[1:])
 	for _, n := range r.requests {
 		p.ok(errorOf(p.admin.AddProvider(ctx, n)))
 	}
@@ -300,6 +302,24 @@ func checkRefusedProviders(t *testing.T, p *testServer, r *realProviders) {
 		_, err := p.admin.AddProvider(p.Context(), n)
 		if p.checkNoSecrets("the error", fmt.Sprint(err)); !api.IsCode(err, api.CodeInvalid) || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", n.Kind, err, c.want)
+		}
+	}
+}
+
+// checkOvertakenCreation lets a revocation overtake a creation that has just been told to continue.
+func checkOvertakenCreation(p *testServer, requests []api.AddProviderRequest) {
+	sender := egress.NewSender(egress.Loopback, "")
+	defer sender.Close()
+	for _, n := range requests {
+		at, err := provider.New(n.Kind, n.URL, sender)
+		p.ok(err)
+		role := provider.Role{Name: "overtaken", MemberOf: "rw", Secret: "secret"}
+		_, created := at.Create(p.Context(), role, func(ctx context.Context) error {
+			p.ok(at.Revoke(ctx, role))
+			return nil
+		})
+		if exists, err := at.Exists(p.Context(), role.Name); created == nil || exists || err != nil {
+			p.Errorf("%s: the creation returned %v; the account exists: %v, %v", n.Kind, created, exists, err)
 		}
 	}
 }
