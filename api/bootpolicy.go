@@ -41,7 +41,7 @@ type DiskAdoption string
 
 const (
 	AdoptExplicit DiskAdoption = "explicit" // an operator adopts each disk
-	AdoptAuto     DiskAdoption = "auto"     // automatically, if the disk is empty and was never adopted on that node
+	AdoptAuto     DiskAdoption = "auto"     // automatically, if the disk is empty, has no warnings, and was never adopted on that node
 )
 
 // DiskAdoptions lists every mode.

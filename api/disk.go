@@ -66,6 +66,8 @@ type Disk struct {
 	Remote    bool      `json:"remote,omitempty"` // on a storage network, where other machines may use it too
 	Zoned     bool      `json:"zoned,omitempty"`  // host-managed: it accepts only sequential writes
 	Contents  []Content `json:"contents,omitempty"`
+	// Failing is the reason why the drive reports that it is failing. Only a survey sets it.
+	Failing string `json:"failing,omitempty"`
 	// KnownAs is the disk's identity if its WWN is shared or an identifier is a
 	// placeholder. The control plane sets it.
 	KnownAs string `json:"known_as,omitempty"`
@@ -121,6 +123,9 @@ type NodeDisk struct {
 	// MissingSince is set while the agent does not see the disk. The disk may return;
 	// neither event changes its policy or state.
 	MissingSince *time.Time `json:"missing_since,omitempty"`
+	// Health and Slot, where the disk was last seen, are set in lists, for disks in service.
+	Health DiskHealth `json:"health,omitzero"`
+	Slot   string     `json:"slot,omitempty"`
 	// FoundIn is the other machine that reports a missing disk. Only lists set it.
 	FoundIn *DiskLocation `json:"found_in,omitempty"`
 	// ReplacedBy is the ID of the disk that is replacing, or has replaced, this one in
@@ -172,7 +177,10 @@ type UnadoptedDisk struct {
 	// PreviousDiskID is the disk's former ID, if it was adopted on this node before.
 	PreviousDiskID string `json:"previous_disk_id,omitempty"`
 	// Refused is the reason why the disk cannot be adopted, if any.
-	Refused string `json:"refused,omitempty"`
+	Refused string     `json:"refused,omitempty"`
+	Health  DiskHealth `json:"health,omitzero"`
+	// Warnings lists outdated firmware and a failing verdict. Only a person adopts such a disk.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // An AdoptDiskRequest names a disk of a node by serial number, WWN or path.

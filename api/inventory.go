@@ -40,6 +40,8 @@ type Hardware struct {
 	DIMMs     []DIMM         `json:"dimms,omitempty"` // sorted by slot
 	NICs      []NIC          `json:"nics,omitempty"`  // sorted by permanent MAC address
 	Disks     []HardwareDisk `json:"disks,omitempty"` // sorted by path
+	// DiskVerdicts is set only in an agent's report. It is not part of a stored inventory.
+	DiskVerdicts []DiskVerdict `json:"disk_verdicts,omitempty"`
 	// BMCAddress is where the machine says that its BMC is. It is only a suggestion.
 	BMCAddress string `json:"bmc_address,omitempty"`
 	// WithoutDriver lists the controllers whose disks or ports are missing above.

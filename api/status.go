@@ -146,6 +146,8 @@ const (
 	AttentionBelowMinimum       AttentionKind = "below_minimum"
 	AttentionPoolUnhealthy      AttentionKind = "pool_unhealthy"
 	AttentionDiskMissing        AttentionKind = "disk_missing"
+	AttentionDiskFailing        AttentionKind = "disk_failing"
+	AttentionUnusedDiskFailing  AttentionKind = "unused_disk_failing"
 	AttentionDisksLocked        AttentionKind = "disks_locked"
 	AttentionQuorumAtRisk       AttentionKind = "quorum_at_risk"
 	AttentionQuorumWaiting      AttentionKind = "quorum_waiting"
@@ -180,9 +182,9 @@ const (
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue,
-	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
+	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
-	AttentionErasureFailed, AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled,
+	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending,
 }
@@ -190,7 +192,7 @@ var AttentionKinds = []AttentionKind{
 // Severity returns the severity of the items of this kind.
 func (k AttentionKind) Severity() Severity {
 	switch k {
-	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDisksLocked, AttentionQuorumAtRisk,
+	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk,
 		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending:

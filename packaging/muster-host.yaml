@@ -9,11 +9,11 @@ description: |
   muster node agent
   Applies the configuration that a muster control plane declares for this machine,
   and changes nothing else. It stays idle until the machine is enrolled.
-overrides: # for encrypted data disks
+overrides: # for encrypted data disks, and the health of ATA and SCSI disks
   deb:
-    recommends: [cryptsetup-bin]
+    recommends: [cryptsetup-bin, smartmontools]
   rpm:
-    recommends: [cryptsetup]
+    recommends: [cryptsetup, smartmontools]
 contents:
   - src: ${BIN}/muster-host
     dst: /usr/bin/muster-host

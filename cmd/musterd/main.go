@@ -151,6 +151,12 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", appendNetwork(&cfg.WebhookAllow))
 	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated", appendNetwork(&cfg.ProxyFrom))
 	own.Func("audit-retention", fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", control.DefaultAuditRetention/day), setDays(&cfg.AuditRetention))
+	own.Func("disconnect-after", fmt.Sprintf("`duration` of silence after which a node raises the event node.disconnected (default %v)", control.DefaultDisconnectAfter), func(text string) (err error) {
+		if cfg.DisconnectAfter, err = time.ParseDuration(text); err != nil || cfg.DisconnectAfter < control.MinDisconnectAfter {
+			return fmt.Errorf("want a duration of at least %v, such as 15m or 2h", control.MinDisconnectAfter)
+		}
+		return nil
+	})
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
 	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout), newRotateMasterKeyCommand(&cfg, stdout))
 	cmd.AddCommand(newBackupCommand(&cfg, stdout, stderr), newRestoreCommand(&cfg, stdout, stderr))

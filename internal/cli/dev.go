@@ -39,6 +39,9 @@ so you can try modules, plans and removals. To make a module version fail, set t
 of its health check to /missing. To try disk adoption, keep a disk out of the pool with
 approve-setup --exclude.
 
+To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
+by "failing" or "removed". Removing a member degrades its pool. Delete a line to undo it.
+
 State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 		Example: `  muster dev
   muster dev --demo

@@ -113,10 +113,25 @@ func (a *app) formatDiskState(d api.NodeDisk) string {
 	if d.MissingSince != nil {
 		return a.colorize(yellow, "missing since "+a.relativeTime(d.MissingSince))
 	}
+	if d.Health.Failing() {
+		return a.colorize(red, "failing")
+	}
 	if d.Encrypted {
 		return sanitize(string(d.State)) + " (encrypted)"
 	}
 	return sanitize(string(d.State))
+}
+
+// formatDiskHealth returns a disk's condition with its reason and age.
+func (a *app) formatDiskHealth(h api.DiskHealth) string {
+	text := string(h.Condition)
+	if h.Reason != "" {
+		text += " (" + h.Reason + ")"
+	}
+	if !h.CheckedAt.IsZero() {
+		text += ", checked " + a.relativeTime(&h.CheckedAt)
+	}
+	return orDash(text)
 }
 
 func formatPoolMembership(d api.NodeDisk) string {
@@ -139,12 +154,15 @@ func (a *app) printFleetDisks(w io.Writer, ds []api.NodeDisk) {
 	rows := make([][]string, len(ds))
 	for i, d := range ds {
 		rows[i] = []string{d.ID, title(d), diskPaths(d.Disk), orDash(d.Disk.Serial), formatSize(d.Disk.Size), formatPoolMembership(d), formatDiskPolicy(d), a.formatDiskState(d), orDash(formatLabels(d.Labels)),
-			orDash(d.Disk.Vendor), orDash(d.Disk.Model), orDash(d.Disk.WWN)}
+			orDash(d.Disk.Vendor), orDash(d.Disk.Model), orDash(d.Disk.WWN), orDash(d.Slot), a.formatDiskHealth(d.Health)}
 	}
-	a.printWideTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS", "VENDOR", "MODEL", "WWN"}, 3, rows)
+	a.printWideTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS", "VENDOR", "MODEL", "WWN", "SLOT", "HEALTH"}, 5, rows)
 	for _, d := range ds {
 		if d.FoundIn != nil {
 			a.warn(w, "disk %s: %s", sanitize(d.Title()), sanitize(explain.Misplaced(*d.FoundIn, title(d))))
+		}
+		if d.Health.Failing() {
+			a.warn(w, "disk %s is %s; run muster %s", sanitize(d.Title()), a.formatDiskHealth(d.Health), explain.ReplacementCommand(d, explain.NewDisk))
 		}
 		a.printClaims(w, d.Claims)
 		a.printHandOvers(w, d.HandOvers...)
@@ -168,4 +186,9 @@ func (a *app) printUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
 		rows[i] = []string{orDash(cmp.Or(u.Hostname, u.NodeID)), diskPaths(u.Disk.Disk), orDash(u.Disk.Vendor), orDash(u.Disk.Model), orDash(u.Disk.Serial), formatSize(u.Disk.Size), sanitize(next)}
 	}
 	printTable(w, []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"}, rows)
+	for _, u := range ds {
+		for _, warning := range u.Warnings {
+			a.warn(w, "%s", sanitize(warning))
+		}
+	}
 }

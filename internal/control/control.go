@@ -62,6 +62,9 @@ type Config struct {
 	// HeartbeatInterval is how often machines should send a heartbeat. The default is
 	// 30 seconds.
 	HeartbeatInterval time.Duration
+	// DisconnectAfter is how long a node must be silent to raise the event disconnected. The
+	// default is DefaultDisconnectAfter.
+	DisconnectAfter time.Duration
 	// Budget is the disruption budget until an operator sets one. The default is
 	// api.DefaultBudget.
 	Budget *api.Budget
@@ -97,6 +100,7 @@ type Control struct {
 	blobs  *blob.Storage
 
 	quorums quorumLoop
+	uptime  uptimeTracker
 
 	ticking    sync.Mutex    // keeps Tick from returning while another Tick is still running
 	loggedStep time.Duration // guarded by ticking

@@ -54,15 +54,15 @@ func (c *Control) runMaintenance(ctx context.Context) {
 			if err := c.store.ExpireTraces(ctx, c.now()); err != nil && ctx.Err() == nil {
 				c.log.Warn("cannot prune boot traces; will retry", "error", err)
 			}
+			if err := c.store.ExpireDiskVerdicts(ctx, c.now()); err != nil && ctx.Err() == nil {
+				c.log.Warn("cannot expire old verdicts on disks; will retry", "error", err)
+			}
 			if err := errors.Join(c.store.PurgeWebhookDeliveries(ctx, c.now()), c.store.PurgeIdempotencyKeys(ctx, c.now())); err != nil && ctx.Err() == nil {
 				c.log.Warn("cannot purge old webhook deliveries and idempotency keys; will retry", "error", err)
 			}
 		case <-flush.C:
-			if err := c.store.FlushLastSeen(ctx, c.now()); err != nil && ctx.Err() == nil {
-				c.log.Warn("cannot save last-seen times; will retry", "error", err)
-			}
-			if err := c.SaveLinks(ctx); err != nil && ctx.Err() == nil {
-				c.log.Warn("cannot save agents' connection states; will retry", "error", err)
+			if err := c.flushContacts(ctx); err != nil && ctx.Err() == nil {
+				c.log.Warn("cannot save last-seen times and agents' connection states; will retry", "error", err)
 			}
 		}
 	}

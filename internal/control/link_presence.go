@@ -293,8 +293,7 @@ func allowedSilence(l *api.NodeLink) time.Duration {
 const linkBatchSize = 500
 
 // SaveLinks saves which nodes are connected and emits events for those that
-// disconnected. After startup, agents get linkGrace to reconnect before any is reported
-// as disconnected.
+// disconnected or returned.
 func (c *Control) SaveLinks(ctx context.Context) error {
 	now := c.now()
 	seen := c.presence.unsavedNodes(now)
@@ -306,9 +305,5 @@ func (c *Control) SaveLinks(ctx context.Context) error {
 		c.presence.markSaved(now, seen[:n])
 		seen = seen[n:]
 	}
-	if now.Sub(c.opened) < linkGrace {
-		return nil
-	}
-	_, err := c.store.EmitDisconnected(ctx, now)
-	return err
+	return c.emitOutages(ctx, now)
 }

@@ -20,6 +20,7 @@ var (
 	nodeLinksGauge     = metrics.Gauge("muster_node_links", "Nodes by whether their agent is connected to any replica.", "state")
 	clockSkewGauge     = metrics.Gauge("muster_node_clock_skew_max_seconds", "The largest difference between the clock of a connected node and the control plane's, or 0 if it is under a minute.")
 	disksGauge         = metrics.Gauge("muster_disks", "Adopted disks by policy, without decommissioned ones. A disk that should be in service and is absent counts as missing.", "status")
+	diskHealthGauge    = metrics.Gauge("muster_disk_health", "Adopted disks by their SMART or NVMe verdict, without decommissioned and expunged ones.", "condition")
 	placementsGauge    = metrics.Gauge("muster_placements", "Placements that have not ended, by state.", "state")
 	placementHealth    = metrics.Gauge("muster_placement_health", "Placements that have not ended, by health.", "health")
 	handOversGauge     = metrics.Gauge("muster_hand_overs", "Placements that are being drained or forgotten, by step. Stalled ones are among muster_attention_items.", "step")
@@ -67,6 +68,9 @@ func (c *Control) collectFleet(s metrics.Scrape) {
 	addCounts(s, nodeLinksGauge, fleet.Nodes, "connected", "disconnected")
 	s.Add(clockSkewGauge, snapshot.MaxClockSkew().Seconds())
 	addCounts(s, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
+	if health, err := c.store.CountDiskHealth(ctx); err == nil { // otherwise muster_database_up tells
+		addCounts(s, diskHealthGauge, health, api.DiskHealthy, api.DiskFailing, api.DiskUnknown, api.DiskPending)
+	}
 	addCounts(s, placementsGauge, fleet.Placements, api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving)
 	addCounts(s, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthStarting, api.HealthStopped, api.Unhealthy, api.HealthUnknown)
 	steps := map[string]int{}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
@@ -95,6 +96,27 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	return status.New(f, records), nil
 }
 
+// readStorage fills in the disks of the few nodes whose storage has a fault.
+func (s *statusCache) readStorage(ctx context.Context, f *status.Fleet, nodes []planning.FleetNode) (err error) {
+	var faulty []string
+	for i := range nodes {
+		n := &nodes[i]
+		if pool := n.System.Pool; pool != nil && pool.Degraded() || slices.ContainsFunc(n.Disks, func(d api.NodeDisk) bool { return d.MissingSince != nil }) {
+			faulty = append(faulty, n.ID)
+		}
+	}
+	if f.Storage, err = s.c.store.FaultyStorage(ctx, faulty); err != nil {
+		return err
+	}
+	for i := range nodes {
+		if storage, found := f.Storage[nodes[i].ID]; found {
+			storage.Pool = nodes[i].System.Pool
+			f.Storage[nodes[i].ID] = storage
+		}
+	}
+	return nil
+}
+
 // readPlannerState fills in the parts of f that come from the planner's input and its last
 // report. Evaluating the same input keeps lists and plans from disagreeing about health.
 func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) error {
@@ -126,6 +148,9 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 			}
 			f.Nodes[n.ID] = facts
 		}
+	}
+	if err := s.readStorage(ctx, f, state.Nodes); err != nil {
+		return err
 	}
 	f.Budget = planner.DescribeBudget(in)
 	if !state.Target.Planning {

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -16,9 +17,14 @@ const (
 	deviceSettleTime = time.Second
 )
 
-// A diskWatcher notices changes of the machine's disks and pool between two inventories.
+// A diskWatcher notices changes of the machine's disks, their health and its pool between two
+// inventories.
 type diskWatcher struct {
-	changed atomic.Bool // since the last inventory
+	// changed and newVerdict are set by a change, and cleared by the main loop.
+	changed, newVerdict atomic.Bool
+
+	checker  *linux.DiskChecker
+	requests chan struct{} // to check every disk now
 }
 
 // start watches in the background until ctx is done, and calls wake after each change. The
@@ -26,21 +32,49 @@ type diskWatcher struct {
 func (w *diskWatcher) start(ctx context.Context, m *linux.Machine, wake func(), dirs ...string) {
 	events := make(chan struct{}, 1)
 	linux.WatchDevices(ctx, events, dirs...)
-	_, last := m.StorageState()
+	w.requests = make(chan struct{}, 1)
+	w.checker = m.NewDiskChecker(func() {
+		if !w.newVerdict.Swap(true) {
+			wake()
+		}
+	})
+	disks, last := m.StorageState()
+	w.checker.Start(ctx, disks, false)
 	go func() {
 		for {
+			requested := false
 			select {
 			case <-time.After(storagePollInterval):
 			case <-events:
 				ctxtime.Sleep(ctx, deviceSettleTime)
+			case <-w.requests:
+				requested = true
 			case <-ctx.Done():
 				return
 			}
-			if _, state := m.StorageState(); state != last {
+			disks, state := m.StorageState()
+			wait := w.checker.Start(ctx, disks, requested)
+			if requested { // even a verdict that has not changed is younger afterward
+				go func() { wait(); w.newVerdict.Store(true); wake() }()
+			}
+			if state != last {
 				last = state
 				w.changed.Store(true)
 				wake()
 			}
 		}
 	}()
+}
+
+// verdicts returns the last verdicts on the disks, and a digest of them without their ages.
+// perishable reports whether one of them came from a drive.
+func (w *diskWatcher) verdicts(disks []api.HardwareDisk) (all []api.DiskVerdict, d digest, perishable bool) {
+	var ageless []api.DiskVerdict
+	for _, disk := range disks {
+		v := w.checker.Verdict(disk.Disk)
+		all = append(all, v)
+		v.AgeSeconds, perishable = 0, perishable || v.Condition == api.DiskHealthy || v.Condition == api.DiskFailing
+		ageless = append(ageless, v)
+	}
+	return all, digestOf(ageless), perishable
 }

@@ -24,13 +24,12 @@ func TestHotPluggedDiskIsNoticed(t *testing.T) {
 		if err := os.Rename(move[0], move[1]); err != nil {
 			t.Fatal(err)
 		}
-		select {
-		case <-woken:
-		case <-time.After(storagePollInterval - 10*time.Second):
-			t.Fatalf("the move to %s was left to the next poll", move[1])
-		}
-		if !w.changed.Swap(false) {
-			t.Errorf("no inventory is due after the move to %s", move[1])
+		for timeout := time.After(storagePollInterval - 10*time.Second); !w.changed.Swap(false); {
+			select {
+			case <-woken: // possibly by a verdict
+			case <-timeout:
+				t.Fatalf("the move to %s was left to the next poll", move[1])
+			}
 		}
 	}
 }

@@ -83,6 +83,9 @@ func printDisks(w io.Writer, disks []api.Disk) {
 		if d.Problem != "" {
 			fmt.Fprintf(w, "           %s\n", d.Problem)
 		}
+		if d.Failing != "" {
+			fmt.Fprintf(w, "           failing: %s\n", d.Failing)
+		}
 		for _, c := range d.Contents {
 			stamp := ""
 			if c.Stamp != "" {

@@ -137,7 +137,10 @@ type link struct {
 	mirrored        digest // digest of the ledger copy last sent to the control plane
 	described       digest
 	hardware        digest
-	restart         func() error // reboots the machine
+	contents        linux.ContentCache
+	hardwareSentAt  time.Duration
+	scanned         *api.Hardware // the last inventory
+	restart         func() error  // reboots the machine
 	powerOff        func() error
 	describedAt     time.Duration
 	// describedDisks records which declared disks were present at describedAt, when the

@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/host/vm"
 )
@@ -46,7 +47,10 @@ func (l *link) describeIfDue() error {
 	up := l.Moment().Up
 	disks := l.monitor.lastDiskPresence()
 	if l.describedAt != 0 && up-l.describedAt < describeInterval && disks == l.describedDisks {
-		return nil
+		return l.sendHardware()
+	}
+	if l.describedAt == 0 { // only a periodic inventory spares the disks that may be asleep
+		l.contents = linux.ContentCache{}
 	}
 	is := l.e.machine.Profile()
 	is.Hypervisor = l.describeHypervisor()
@@ -131,26 +135,44 @@ func (l *link) describeHardware() error {
 	}); err != nil {
 		return err
 	}
-	h, err := l.e.linuxMachine().Hardware(func(name string) bool { return ours[resource.NewRef(resource.KindContainer, name)] })
+	h, err := l.e.linuxMachine().Hardware(func(name string) bool { return ours[resource.NewRef(resource.KindContainer, name)] }, l.contents)
 	if err != nil {
 		l.Log("cannot read the hardware inventory: " + err.Error())
 		return nil
 	}
 	h.Foreign = l.withoutOwnGuests(h.Foreign, ours)
-	d := digestOf(h)
-	if d == l.hardware {
+	l.scanned = &h
+	return l.sendHardware()
+}
+
+// sendHardware sends the last inventory with the current verdicts on its disks, if either has
+// changed or the verdicts are due to be confirmed. It reads no disk.
+func (l *link) sendHardware() error {
+	if l.disks.newVerdict.Swap(false) {
+		l.hardware = digest{}
+	}
+	if l.scanned == nil {
 		return nil
 	}
-	if err := l.certClient.LinkHardware(l.ctx, h); err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeNotAllowed) {
+	h, up := *l.scanned, l.Moment().Up
+	verdicts, verdictDigest, perishable := l.disks.verdicts(h.Disks)
+	d := digestOf([]any{h, verdictDigest})
+	if d == l.hardware && (!perishable || up-l.hardwareSentAt < api.DiskVerdictInterval) {
+		return nil
+	}
+	h.DiskVerdicts = verdicts
+	err := l.certClient.LinkHardware(l.ctx, h)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeNotAllowed) {
 		return err
 	}
-	l.hardware = d
+	l.hardware, l.hardwareSentAt = d, up
 	return nil
 }
 
 func (l *link) Report(r resource.Report) error {
 	if r.Trigger == resource.TriggerRequested {
 		l.describedAt = 0 // a request covers the inventory too, even if there was nothing to apply
+		notify(l.disks.requests)
 	}
 	return l.certClient.LinkReport(l.ctx, l.logs.AnnotateReport(r))
 }

@@ -51,9 +51,14 @@ func (m linuxSystem) Disks() ([]api.Disk, error) {
 	return m.ClearSharedIdentities(disks), err
 }
 
-func (m linuxSystem) Survey() ([]api.Disk, error) { return m.Machine.Disks() }
-func (m linuxSystem) Identify(uuid string)        { m.UUID = uuid }
-func (m linuxSystem) Prepare() error              { return nil }
+func (m linuxSystem) Survey() ([]api.Disk, error) {
+	disks, err := m.Machine.Disks()
+	m.MarkFailing(disks)
+	return disks, err
+}
+
+func (m linuxSystem) Identify(uuid string) { m.UUID = uuid }
+func (m linuxSystem) Prepare() error       { return nil }
 
 // Foreign returns nil. On Linux, the agent's main loop reports unmanaged workloads
 // instead, because telling them from managed ones needs its ledger of owned resources.

@@ -131,7 +131,7 @@ func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string,
 	if err := checkStatic(v.host, arch); err != nil {
 		return nil, err
 	}
-	packages := append([]string{"busybox-static", "kmod", "btrfs-progs", "nvme-cli", "hdparm", "sg3-utils"}, zfsPackages[o.ZFS]...)
+	packages := append([]string{"busybox-static", "kmod", "btrfs-progs", "nvme-cli", "hdparm", "sg3-utils", "smartmontools"}, zfsPackages[o.ZFS]...)
 	a := &apt{work: o.Cache, release: o.Release, arch: arch, archives: o.aptSources, logf: logf}
 	var kernel string
 	if v.debs, kernel, err = a.fetch(ctx, kernelFlavors[o.Kernel].meta+arch, packages); err != nil {

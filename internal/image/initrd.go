@@ -17,7 +17,7 @@ var zfsPackages = map[string][]string{
 
 // programs lists the tools to include for each ZFS option, by path in their packages.
 var programs = map[string][]string{
-	"":        {"bin/btrfs", "sbin/mkfs.btrfs", "sbin/nvme", "sbin/hdparm", "bin/sg_opcodes", "bin/sg_requests", "bin/sg_sanitize"},
+	"":        {"bin/btrfs", "sbin/mkfs.btrfs", "sbin/nvme", "sbin/hdparm", "sbin/smartctl", "bin/sg_opcodes", "bin/sg_requests", "bin/sg_sanitize"},
 	"fuse":    {"sbin/zpool", "sbin/zfs", "sbin/zfs-fuse", "sbin/zdb"},
 	"openzfs": {"sbin/zpool", "sbin/zfs", "sbin/zdb", "bin/udevadm"},
 	"none":    {},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -88,7 +89,17 @@ type Faults struct {
 	// Swapped is the path of a disk that is replaced by another of the same size just
 	// after the disk survey.
 	Swapped string
+	// Disks holds lasting faults, by serial number.
+	Disks map[string]DiskFault
 }
+
+// A DiskFault is a lasting fault of a disk.
+type DiskFault string
+
+const (
+	DiskFailing DiskFault = "failing" // it works, and predicts its failure
+	DiskRemoved DiskFault = "removed"
+)
 
 // ErrPower is returned by every change attempted after a power cut.
 var ErrPower = errors.New("power lost")
@@ -167,7 +178,12 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 	h := inventory.HardwareOf(m.inventoryFacts())
 	h.BMCAddress = m.BMCAddress
 	for i, d := range disks {
-		h.Disks[i].Disk = d
+		v := api.DiskVerdict{Path: d.Path, Condition: api.DiskHealthy}
+		if d.Failing != "" {
+			v.Condition, v.Reason, d.Failing = api.DiskFailing, d.Failing, ""
+		}
+		h.Disks[i].Disk, h.DiskVerdicts = d, append(h.DiskVerdicts, v)
+		h.Disks[i].Slot = fmt.Sprint("bay ", 1+slices.IndexFunc(m.Disks, func(k api.Disk) bool { return k.Path == d.Path }))
 	}
 	return h, nil
 }
@@ -177,8 +193,14 @@ func (m *Machine) Survey() ([]api.Disk, error) {
 	if !m.on {
 		return nil, ErrOff
 	}
-	all := make([]api.Disk, len(m.Disks))
-	for i, d := range m.Disks {
+	all := make([]api.Disk, 0, len(m.Disks))
+	for _, d := range m.Disks {
+		switch m.Faults.Disks[d.Serial] {
+		case DiskRemoved:
+			continue
+		case DiskFailing:
+			d.Failing = "SMART: Reallocated_Sector_Ct"
+		}
 		d.Contents = slices.Clone(d.Contents)
 		for _, p := range m.Pools {
 			if slices.ContainsFunc(p.Members, d.AnswersTo) && !slices.ContainsFunc(p.Erased, d.AnswersTo) {
@@ -189,7 +211,7 @@ func (m *Machine) Survey() ([]api.Disk, error) {
 				d.Contents = append(d.Contents, api.Content{Kind: kind, Name: p.Name, GUID: p.GUID, Stamp: p.Stamp})
 			}
 		}
-		all[i] = d
+		all = append(all, d)
 	}
 	if s := m.diskByPath(m.Faults.Swapped); s != nil {
 		s.Serial, s.WWN, s.Contents = s.Serial+"X", "", nil

@@ -27,6 +27,9 @@ func (m *Machine) PoolStatus() *inventory.Pool {
 			if slices.Contains(p.Offline, d.Identity()) {
 				member.State = inventory.MemberOffline
 			}
+			if m.Faults.Disks[d.Serial] == DiskRemoved { // a pool cannot identify a disk that is gone
+				member.Identity, member.State = "", inventory.MemberAbsent
+			}
 			g.Members = append(g.Members, member)
 		}
 		status.Groups = append(status.Groups, g)

@@ -136,6 +136,15 @@ groups:
           summary: 'A pool is degraded or a disk is missing ({{ $labels.kind }}: {{ $value }}).'
           description: Run "muster status" to see the nodes.
 
+      - alert: MusterDiskFailing
+        expr: max without (instance, condition) (muster_disk_health{condition="failing"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Disks in use that report their own failure: {{ $value }}.'
+          description: Run "muster status" to see where they are, and the command that replaces each.
+
       # A quorum of three has no margin while one member reboots.
       - alert: MusterQuorumAtRisk
         expr: max without (instance) (muster_quorums{status=~"no_margin|below_threshold"}) > 0
@@ -190,7 +199,7 @@ groups:
           description: Run "muster rollout ls --all" to see the reason.
 
       - alert: MusterFleetNeedsAttention
-        expr: max without (instance, severity) (muster_attention_items{kind=~"placement_unhealthy|apply_failed|agent_rolled_back|delivery_failed|setup_failed|conflict|plan_refused|booter_down|webhook_failing"}) > 0
+        expr: max without (instance, severity) (muster_attention_items{kind=~"placement_unhealthy|apply_failed|agent_rolled_back|delivery_failed|setup_failed|conflict|plan_refused|booter_down|webhook_failing|unused_disk_failing"}) > 0
         for: 30m
         labels:
           severity: warning

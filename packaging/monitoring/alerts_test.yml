@@ -68,6 +68,8 @@ tests:
       - {series: 'muster_attention_items{instance="a",kind="awaiting_approval",severity="info"}', values: 9x40}
       - {series: 'muster_quorums{instance="a",status="no_margin"}', values: 1x40}
       - {series: 'muster_quorums{instance="a",status="healthy"}', values: 3x40}
+      - {series: 'muster_disk_health{instance="a",condition="failing"}', values: 1x40}
+      - {series: 'muster_disk_health{instance="a",condition="unknown"}', values: 7x40}
       - {series: 'muster_quorum_locked_disks{instance="a"}', values: 2x40}
       - {series: 'muster_node_links{instance="a",state="disconnected"}', values: 2x40}
       - {series: 'muster_node_links{instance="b",state="disconnected"}', values: 2x40}
@@ -84,6 +86,7 @@ tests:
           - {value: 1, labels: '{alertname="MusterDatabaseWentBack",severity="critical",kind="recovery_mode"}'}
           - {value: 1, labels: '{alertname="MusterQuorumAtRisk",severity="critical",status="no_margin"}'}
           - {value: 1, labels: '{alertname="MusterRevocationOverdue",severity="critical",kind="revocation_overdue"}'}
+          - {value: 1, labels: '{alertname="MusterDiskFailing",severity="critical"}'}
           - {value: 1, labels: '{alertname="MusterDisksLocked",severity="critical"}'}
           - {value: 1, labels: '{alertname="MusterStorageAtRisk",severity="critical",kind="disk_missing"}'}
           - {value: 1, labels: '{alertname="MusterErasureFailed",severity="warning",kind="erasure_failed"}'}

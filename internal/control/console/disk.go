@@ -83,12 +83,22 @@ func diskStatus(k api.NodeDisk) value {
 		return value{Text: "Being replaced", Badge: busy}
 	case k.MissingSince != nil:
 		return badge("missing")
+	case k.Health.Failing() && k.Policy == api.DiskPolicyInService:
+		return value{Text: "Failing", Badge: danger}
 	case k.Policy == api.DiskPolicyGracefulRemove:
 		return value{Text: "Removing", Badge: busy}
 	case k.Replaces != "":
 		return value{Text: "Joining the pool", Badge: busy}
 	}
 	return badge(k.State)
+}
+
+func diskHealth(r *request, h api.DiskHealth) value {
+	detail := h.Reason
+	if !h.CheckedAt.IsZero() {
+		detail = joinNonEmpty(detail, "checked "+relativeTime(h.CheckedAt, r.now))
+	}
+	return text(string(h.Condition)).withDetail(detail)
 }
 
 func diskUse(k api.NodeDisk) value {
@@ -152,10 +162,19 @@ func diskPage(r *request) (*page, error) {
 		p.add(notice{Tone: danger, Title: "This disk is in the wrong machine", Text: sentence(explain.Misplaced(*k.FoundIn, machine.Text))})
 	case k.MissingSince != nil:
 		p.add(notice{Tone: danger, Title: "The agent lost sight of this disk " + relativeTime(*k.MissingSince, r.now), Text: "It stays in the fleet in case it returns. If it has failed, replace or expunge it."})
+	case k.Health.Failing():
+		action := r.button("disk-remove", "id", k.ID)
+		if k.Member {
+			action = r.button("disk-replace", "id", k.ID)
+		}
+		p.add(notice{Tone: danger, Title: "This disk is failing", Buttons: []button{action},
+			Text: sentence(k.Health.Reason) + " Nothing new is placed on it. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk)})
 	}
 	about := properties{
 		{"Machine", machine.linkedTo(machine.Href + "/disks")},
 		{"Use", diskUse(k)},
+		{"Health", diskHealth(r, k.Health)},
+		{"Slot", mono(k.Slot)},
 		{"Model", diskModel(k.Disk)},
 		{"Size", text(formatDiskSize(k.Disk.Size))},
 		{"Serial number", mono(k.Disk.Serial)},
@@ -211,6 +230,8 @@ func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk) *table {
 		status := value{Text: "Can be adopted", Badge: good}
 		if u.Refused != "" {
 			status = value{Text: "Cannot be adopted", Badge: warning, Detail: sentence(u.Refused)}
+		} else if len(u.Warnings) > 0 {
+			status = value{Text: "Check before adopting", Badge: warning, Detail: sentence(strings.Join(u.Warnings, "; "))}
 		} else if u.PreviousDiskID != "" {
 			status.Detail = "It was in the fleet before."
 		}

@@ -104,6 +104,11 @@ func buildDiskAdopt(r *request, d *dialog) error {
 	if len(s.items) == 1 {
 		d.Blocked = sentence(s.items[0].Refused)
 	}
+	for _, u := range s.items {
+		if len(u.Warnings) > 0 {
+			d.Details = append(d.Details, notice{Tone: warning, Title: "Check " + name(u) + " before adopting it", Items: u.Warnings})
+		}
+	}
 	s.setCommand(func(u api.UnadoptedDisk) []string {
 		return []string{"disk", "adopt", u.NodeID, "--", name(u)} // the name could look like a flag
 	})
@@ -146,15 +151,15 @@ func replacementChoices(r *request, old api.NodeDisk) (options []choice, err err
 		if err != nil {
 			return nil, err
 		}
-		if u.Refused == "" && u.Disk.Identity() != old.Disk.Identity() {
-			add(u.Name, u.Disk.Disk, "")
+		if u.Refused == "" && !u.Health.Failing() && u.Disk.Identity() != old.Disk.Identity() {
+			add(u.Name, u.Disk.Disk, strings.Join(u.Warnings, "; "))
 		}
 	}
 	for k, err := range api.Each(r.ctx, r.api.Disks, api.DiskFilter{NodeID: nodeID, State: api.DiskInService, Policy: api.DiskPolicyInService}) {
 		if err != nil {
 			return nil, err
 		}
-		if !k.Member && k.Replaces == "" && k.MissingSince == nil {
+		if !k.Member && k.Replaces == "" && k.MissingSince == nil && !k.Health.Failing() {
 			add(k.ID, k.Disk, "adopted")
 		}
 	}

@@ -135,8 +135,8 @@ func TestFutureLinkTimeIsReset(t *testing.T) {
 		for _, c := range []struct {
 			after time.Duration
 			want  int
-		}{{0, 0}, {delivery.DisconnectThresholds[0] - time.Second, 0}, {delivery.DisconnectThresholds[0] + time.Second, 1}, {delivery.DisconnectThresholds[0] + time.Minute, 0}} {
-			if n := must[int](t)(s.EmitDisconnected(ctx, startTime.Add(c.after))); n != c.want {
+		}{{0, 0}, {5*time.Minute - time.Second, 0}, {5*time.Minute + time.Second, 1}, {5*time.Minute + time.Minute, 0}} {
+			if n := must[int](t)(s.EmitOutages(ctx, startTime.Add(c.after), 5*time.Minute)); n != c.want {
 				t.Errorf("after %v: %d events, want %d", c.after, n, c.want)
 			}
 		}
@@ -354,23 +354,23 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 		var events []string
 		for _, after := range []time.Duration{time.Minute, 5 * time.Minute, 6 * time.Minute, time.Hour, 24 * time.Hour, 7 * 24 * time.Hour, 70 * 24 * time.Hour} {
 			head := must[int64](t)(s.Head(ctx))
-			must[int](t)(s.EmitDisconnected(ctx, startTime.Add(after)))
+			must[int](t)(s.EmitOutages(ctx, startTime.Add(after), 5*time.Minute))
 			events = append(events, strings.Join(nodeAuditActions(t, s, node, head), "+"))
 		}
-		if got := strings.Join(events, " "); got != " disconnected  disconnected disconnected disconnected " {
+		if got := strings.Join(events, " "); got != " disconnected     " {
 			t.Errorf("events %q", got)
 		}
 		seen(startTime.Add(71 * 24 * time.Hour))
 		seen(startTime.Add(71*24*time.Hour + time.Minute))
-		// A node that passes several thresholds between checks gets one event.
-		if n := must[int](t)(s.EmitDisconnected(ctx, startTime.Add(73*24*time.Hour))); n != 1 {
+		must[int](t)(s.EmitOutages(ctx, startTime.Add(71*24*time.Hour+time.Minute), 5*time.Minute))
+		if n := must[int](t)(s.EmitOutages(ctx, startTime.Add(73*24*time.Hour), 5*time.Minute)); n != 1 {
 			t.Errorf("%d events, want 1", n)
 		}
 		if got := strings.Join(nodeAuditActions(t, s, node, 0), " "); !strings.HasSuffix(got, "disconnected reconnected disconnected") {
 			t.Errorf("audit actions: %s", got)
 		}
 		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "gone"}))
-		if n := must[int](t)(s.EmitDisconnected(ctx, startTime.Add(173*24*time.Hour))); n != 0 {
+		if n := must[int](t)(s.EmitOutages(ctx, startTime.Add(173*24*time.Hour), 5*time.Minute)); n != 0 {
 			t.Errorf("an expunged node was reported as disconnected")
 		}
 		checkStore(t, s)

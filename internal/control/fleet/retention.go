@@ -57,6 +57,7 @@ var retentionRules = []retentionRule{
 	{"node_links node_mirrors node_reports node_commands node_holds quorum_members own_declarations delivery_failures log_excerpts secret_uses secret_pins", "Per node; new rows replace the old ones."},
 	{"quorums", "One per trust quorum that ever formed. A closed one is kept, because its certificate can recover disks."},
 	{"machine_erasures", "One per node whose machine's erasure was approved. A new approval replaces it."},
+	{"disk_health", "One per disk that is attached to a node or in service on it. The last ones are kept with the node."},
 	{"erasures", "One per approved erasure. Kept, because certificates of erasure are made from them."},
 	{"declarations", fmt.Sprintf("The last %d of each node.", store.MaxDeclarations)},
 	{"serial_sessions", "Only open sessions. One that a crashed replica left is deleted when the next is opened."},

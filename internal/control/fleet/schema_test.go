@@ -225,7 +225,6 @@ var (
 		"node_commands.asked_at":     "requested_at",
 		"node_commands.asked_by":     "requested_by",
 		"node_commands.told_at":      "delivered_at",
-		"node_links.told":            "reported_disconnect_seconds",
 		"node_links.holds":           "current_generation",
 		"node_mirrors.said_at":       "reported_at",
 		"nodes.by_hand":              "manual",
@@ -247,6 +246,9 @@ func checkRowsSurvived(t *testing.T, before map[string][]row, s *Fleet) {
 		for _, prev := range rows {
 			if !slices.ContainsFunc(after, func(current row) bool {
 				for c, v := range prev.values {
+					if table == "node_links" && (c == "told" || c == "reported_disconnect_seconds") {
+						continue // replaced by nodes.disconnected_since
+					}
 					// A missing column reads as "", which is not a SQL literal.
 					if current.values[cmp.Or(renamedColumns[table+"."+c], c)] != v {
 						return false

@@ -7,10 +7,10 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-const selectLinks = `SELECT node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links`
+const selectLinks = `SELECT node_id, linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links`
 
 var (
-	getLinkQuery  = db.Define("links/get", `SELECT linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links WHERE node_id = $1`)
+	getLinkQuery  = db.Define("links/get", `SELECT linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links WHERE node_id = $1`)
 	allLinksQuery = db.Define("links/list", selectLinks)
 	linksQuery    = db.DefineLookup("links/of-nodes", selectLinks+` WHERE node_id IN %s`)
 )
@@ -34,7 +34,7 @@ func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	var l api.NodeLink
 	var at, polled, broken, probed int64
 	var image string
-	err := scan(append(dest, &at, new(int64), &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image, &polled, &broken, &probed, &l.ClockSkewSeconds)...)
+	err := scan(append(dest, &at, &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image, &polled, &broken, &probed, &l.ClockSkewSeconds)...)
 	l.LastLinked, l.Image, l.Broken = db.FromMicros(at), api.ParseImageRef(image), broken == at
 	if polled != 0 {
 		l.PolledAt = db.FromMicros(polled)

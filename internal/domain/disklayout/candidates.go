@@ -125,6 +125,8 @@ func unusableReason(d api.Disk) string {
 		}
 	}
 	switch {
+	case d.Failing != "":
+		return "failing: " + d.Failing
 	case d.Zoned:
 		return ZonedReason
 	case d.Removable:

@@ -49,8 +49,8 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, re
 		unused = append(unused, api.UnusedDisk{Disk: byPath[name], Reason: reason})
 	}
 	for i := range unused {
-		// An older image refuses a plan that has this field, so only the pool's disks keep it.
-		unused[i].KnownAs = ""
+		// An older image refuses a plan that has these fields, so only the pool's disks keep them.
+		unused[i].KnownAs, unused[i].Failing = "", ""
 	}
 	slices.SortStableFunc(unused, func(a, b api.UnusedDisk) int { return comparePaths(a.Path, b.Path) })
 	p.Unused = unused

@@ -283,6 +283,9 @@ func (k *FleetInput) describeDisk() (is []string) {
 	if d.FoundIn != nil {
 		is = append(is, Misplaced(*d.FoundIn, "node "+k.Node.Title()))
 	}
+	if d.Health.Failing() {
+		is = append(is, "it is failing ("+d.Health.Reason+"), so nothing new is placed on it")
+	}
 	if d.Member {
 		is = append(is, "it is a member of its node's pool and gets no placements of its own")
 	}

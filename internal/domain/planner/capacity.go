@@ -129,11 +129,11 @@ func (p *plan) capacityShortfall(n *node, m *module.Module) string {
 	durable := ""
 	if m.Requests.DurableMiB > 0 {
 		if durable = p.findDisk(n, m, m.Requests.DurableMiB, ""); durable == "" {
-			return "missing a disk with enough space"
+			return n.noDiskReason(m, "missing a disk with enough space")
 		}
 	}
 	if m.Requests.TransientMiB > 0 && p.findDisk(n, m, m.Requests.TransientMiB, durable) == "" {
-		return "missing a transient disk with enough space"
+		return n.noDiskReason(m, "missing a transient disk with enough space")
 	}
 	return ""
 }

@@ -99,6 +99,7 @@ type Disk struct {
 	SizeMiB   int64
 	Member    bool // in the node's storage pool, so not available to placements
 	Encrypted bool
+	Failing   bool // the drive says so; it keeps its placements and gets no new ones
 	// ReplacedBy is the ID of the disk that replaces this one in the pool.
 	ReplacedBy string
 	Claims     []string // external schedulers that hold a workload claim on the disk

@@ -267,7 +267,7 @@ func verifyDisk(t tester, x *planner.Node, name, id string) {
 	}
 	i := slices.IndexFunc(x.Disks, func(d planner.Disk) bool { return d.ID == id })
 	there := slices.ContainsFunc(x.Seen.Disks, func(d planner.SeenDisk) bool { return d.ID == id })
-	if i < 0 || x.Disks[i].Policy != api.DiskPolicyInService || x.Disks[i].State != api.DiskInService || x.Disks[i].Member || !there {
+	if i < 0 || x.Disks[i].Policy != api.DiskPolicyInService || x.Disks[i].State != api.DiskInService || x.Disks[i].Member || x.Disks[i].Failing || !there {
 		t.Errorf("%s is new on ineligible disk %s", name, id)
 	}
 }

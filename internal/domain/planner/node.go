@@ -123,7 +123,10 @@ func (n *node) diskAttached(id string) bool {
 }
 
 // diskUsable reports whether d can take new placements.
-func (n *node) diskUsable(d *Disk) bool {
+func (n *node) diskUsable(d *Disk) bool { return n.diskOffered(d) && !d.Failing }
+
+// diskOffered is like diskUsable, but ignores the disk's health.
+func (n *node) diskOffered(d *Disk) bool {
 	return d.Policy == api.DiskPolicyInService && d.State == api.DiskInService && !d.Member && n.diskAttached(d.ID)
 }
 

@@ -134,9 +134,9 @@ func (p *plan) misfitReason(n *node, m *module.Module) string {
 		}
 	}
 	if usable {
-		return "missing a disk with the required labels"
+		return n.noDiskReason(m, "missing a disk with the required labels")
 	}
-	return "missing an in-service disk outside the pool"
+	return n.noDiskReason(m, "missing an in-service disk outside the pool")
 }
 
 // placeOnNode plans a per-node or per-disk module on node i.
@@ -160,6 +160,8 @@ func (p *plan) placeOnNode(k *moduleState, i int, there []ref) {
 		switch absent := disk.Policy == api.DiskPolicyInService && disk.State == api.DiskInService && !disk.Member && n.in.Seen != nil && !n.diskAttached(disk.ID); {
 		case len(here) > 0 || n.diskUsable(disk):
 			p.reconcileSlot(k, i, disk.ID, here)
+		case n.wouldUseIfHealthy(disk, m) && n.ineligibleReason(kindOf(m)) == "" && p.unmetRequirement(n, m) == "":
+			p.reportWait(subject{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is not placed on disk %s of %s: the disk is failing", k.name, disk.title(), n.title())
 		case absent && n.ineligibleReason(kindOf(m)) == "":
 			p.reportWait(subject{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is pending on disk %s of %s: the disk is not attached", k.name, disk.title(), n.title())
 		}

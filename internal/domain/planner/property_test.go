@@ -210,7 +210,7 @@ func (w *randomFleet) injectFault() {
 
 func (w *randomFleet) operatorAction() {
 	n := w.anyNode()
-	switch rapid.SampledFrom([]string{"policy", "policy", "policy", "disk", "disk", "add node", "add disk", "module", "unwant", "label", "reservoir", "claim", "address"}).Draw(w.T, "operator") {
+	switch rapid.SampledFrom([]string{"policy", "policy", "policy", "disk", "disk", "disk health", "add node", "add disk", "module", "unwant", "label", "reservoir", "claim", "address"}).Draw(w.T, "operator") {
 	case "policy":
 		w.changePolicy(n)
 	case "disk":
@@ -219,6 +219,11 @@ func (w *randomFleet) operatorAction() {
 			if d.Policy != api.DiskPolicyExpunged && d.State != api.DiskDecommissioned {
 				d.Policy = rapid.SampledFrom([]api.DiskPolicy{api.DiskPolicyInService, api.DiskPolicyGracefulRemove, api.DiskPolicyExpunged}).Draw(w.T, "disk policy")
 			}
+		}
+	case "disk health":
+		if len(n.Disks) > 0 {
+			d := &n.Disks[rapid.IntRange(0, len(n.Disks)-1).Draw(w.T, "disk")]
+			d.Failing = !d.Failing
 		}
 	case "add node":
 		if len(w.f.nodes) < 9 {

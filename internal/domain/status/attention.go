@@ -106,11 +106,7 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, connected bool) {
 		l.add(api.AttentionNodeDisconnected, node, "disconnected since "+n.Link.LastLinked.UTC().Format(time.DateTime)+" UTC", explain)
 	}
 	facts := f.Nodes[n.ID]
-	for _, d := range facts.Disks {
-		if diskStatus(d) == diskMissing {
-			l.add(api.AttentionDiskMissing, newSubject("disk "+cmp.Or(d.Disk.Serial, d.ID), api.RefDisk, d.ID), "no longer visible to its node", "explain disk "+d.ID)
-		}
-	}
+	f.checkDisks(l, n, node, name, connected)
 	draining := n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced || n.Policy == api.PolicyGracefulRemove
 	if wait := f.waits[n.ID]; draining && wait != "" {
 		l.add(api.AttentionDrainWaiting, node, wait, explain)
@@ -138,9 +134,6 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	}
 	if b := status.AgentRollback; b != nil {
 		l.add(api.AttentionAgentRolledBack, node, b.String(), "node show "+name)
-	}
-	if status.Pool != "" && status.Pool != "healthy" {
-		l.add(api.AttentionPoolUnhealthy, node, "its pool is "+status.Pool, "node inventory --profile "+name)
 	}
 	if problem := n.Link.ClockProblem(); problem != "" {
 		l.add(api.AttentionClockSkew, node, problem, "node show "+name)

@@ -16,6 +16,7 @@ type Fleet struct {
 	AsOf     time.Time
 	Hardware map[string]api.HardwareSummary // by server UUID
 	Nodes    map[string]NodeFacts           // by node ID
+	Storage  map[string]Storage             // by node ID; only of nodes with a faulty disk or pool
 	Health   api.FleetHealth
 	Budget   api.BudgetStatus
 	Quorums  []api.Quorum   // the open ones

@@ -50,6 +50,18 @@ func healthyFleet(n int) (f Fleet, r Records) {
 	return f, r
 }
 
+var worn = api.DiskHealth{Condition: api.DiskFailing, Reason: "worn", CheckedAt: now}
+
+// failingDisk returns the storage of node n1, with a failing disk of 2 GB.
+func failingDisk(member bool, unadopted ...api.UnadoptedDisk) map[string]Storage {
+	return map[string]Storage{"n1": {Unadopted: unadopted, Disks: []api.NodeDisk{
+		{ID: "d1", Disk: api.Disk{Serial: "S1", Size: 2e9}, Policy: api.DiskPolicyInService, State: api.DiskInService, Member: member, Health: worn, Slot: "bay 1"}}}}
+}
+
+func spare(serial string, size int64) api.UnadoptedDisk {
+	return api.UnadoptedDisk{Name: serial, Disk: api.HardwareDisk{Disk: api.Disk{Serial: serial, Size: size}}}
+}
+
 func TestAttention(t *testing.T) {
 	rollout := func(state api.RolloutState) []api.Rollout {
 		return []api.Rollout{{ID: "ro", Kind: api.RolloutModule, Module: "app", To: api.Revision{Version: 2}, State: state, Reason: "reason"}}
@@ -71,7 +83,19 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Pool: "degraded"} },
 			"pool_unhealthy|node n1|m001-id|node web01: its pool is degraded|muster node inventory --profile web01"},
 		{func(f *Fleet, _ *Records) { f.Nodes["n1"].Disks[0].MissingSince = &now },
-			"disk_missing|disk d1|m001-id|disk d1: no longer visible to its node|muster explain disk d1"},
+			"disk_missing|disk d1|m001-id|disk d1: no longer visible to node web01|muster explain disk d1"},
+		{func(f *Fleet, _ *Records) { f.Storage = failingDisk(false) },
+			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk graceful-remove d1"},
+		{func(f *Fleet, _ *Records) {
+			f.Storage = failingDisk(true, spare("small", 1e9), spare("$(reboot)", 2e9), spare("large", 4e9), spare("fits", 3e9))
+		}, "disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk replace d1 --by fits"},
+		{func(f *Fleet, _ *Records) { f.Storage = failingDisk(true, spare("small", 1e9)) },
+			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn; attach a blank disk at least as large (2.0 GB)|muster disk replace d1 --by NEW_DISK"},
+		{func(f *Fleet, _ *Records) {
+			u := spare("U", 1e9)
+			u.Health = worn
+			f.Storage = map[string]Storage{"n1": {Unadopted: []api.UnadoptedDisk{u}}}
+		}, "unused_disk_failing|node n1|m001-id|disk U: failing in node web01 as of 2026-05-04 10:00 UTC: worn; muster does not use it|muster disk ls --unadopted --node web01"},
 		{func(f *Fleet, _ *Records) {
 			f.Rollouts, f.Refused = rollout(api.RolloutHalted), []api.PlanLine{{Text: "the rollout of app version 2 is halted"}}
 		}, "rollout_halted|rollout ro||rollout of app version 2: halted: reason|muster rollout status app"},

@@ -40,12 +40,14 @@ func WatchDevices(ctx context.Context, changed chan<- struct{}, dirs ...string) 
 }
 
 // StorageState returns the attached disks, and a text that changes when one of them is added,
-// removed, resized or updated, or when the state of the ZFS pool changes. It opens no disk.
+// removed, resized, updated or taken offline, or when the state of the ZFS pool changes. It
+// opens no disk.
 func (m *Machine) StorageState() (disks []api.Disk, state string) {
 	disks, _ = ReadDisks(m.Sys, m.Proc, m.Dev) // the inventory reports the error
 	var b strings.Builder
 	for _, d := range disks {
-		fmt.Fprintln(&b, deviceKey(d), d.Size, diskFirmware(m.Sys, path.Base(d.Path)))
+		name := path.Base(d.Path)
+		fmt.Fprintln(&b, deviceKey(d), d.Size, diskFirmware(m.Sys, name), readAttribute(m.Sys, path.Join("block", name, "device/state")))
 	}
 	return disks, b.String() + m.zfsState()
 }
@@ -64,4 +66,30 @@ func (m *Machine) zfsState() string {
 	}
 	state, _ := runBounded([]string{"zpool", "list", "-H", "-o", "health", api.PoolName}, 10*time.Second, nil)
 	return state
+}
+
+// A ContentCache holds the contents of hard disks by deviceKey, so that an inventory need not
+// wake a disk that nothing has written to since the last one.
+type ContentCache map[string]cachedContents
+
+type cachedContents struct {
+	written  string // sectors written and discarded before the contents were read
+	contents []api.Content
+}
+
+func (c ContentCache) read(sys fs.FS, d api.Disk) ([]api.Content, error) {
+	dir := path.Join("block", path.Base(d.Path))
+	stat := strings.Fields(readAttribute(sys, path.Join(dir, "stat")))
+	if d.SSD || d.Remote || len(stat) < 14 || readAttribute(sys, path.Join(dir, "queue/iostats")) != "1" {
+		return readContents(d.Path, d.Size)
+	}
+	written := stat[6] + " " + stat[13]
+	if last := c[deviceKey(d)]; last.written == written {
+		return last.contents, nil
+	}
+	contents, err := readContents(d.Path, d.Size)
+	if err == nil {
+		c[deviceKey(d)] = cachedContents{written, contents}
+	}
+	return contents, err
 }

@@ -19,10 +19,10 @@ import (
 
 // Hardware returns the machine's hardware, its virtual machines, and the running
 // containers for which ours returns false. Anything unreadable is omitted.
-func (m *Machine) Hardware(ours func(container string) bool) (api.Hardware, error) {
+func (m *Machine) Hardware(ours func(container string) bool, cache ContentCache) (api.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
 	h.NICs, h.WithoutDriver, h.BMCAddress = m.listNICs(), m.ControllersWithoutDriver(), readBMCAddress(m.Sys)
-	disks, err := m.ScanDisks()
+	disks, err := m.scanDisks(cache)
 	if err != nil {
 		return h, err
 	}

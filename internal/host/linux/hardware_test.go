@@ -69,11 +69,11 @@ func TestThisMachinesHardware(t *testing.T) {
 	meminfo, _ := fs.ReadFile(m.Proc, "meminfo")
 	m.Proc = fstest.MapFS{"meminfo": {Data: meminfo}, "7/cmdline": {Data: []byte("kvm\x00-name\x00theirs\x00")}} // real guests come and go
 	ours := func(string) bool { return false }
-	a, err := m.Hardware(ours)
+	a, err := m.Hardware(ours, ContentCache{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := m.Hardware(ours)
+	b, err := m.Hardware(ours, ContentCache{})
 	if err != nil || !reflect.DeepEqual(a, b) {
 		t.Errorf("%v\n%+v\n%+v", err, a, b)
 	}

@@ -137,7 +137,9 @@ func (m *Machine) survey() ([]api.Disk, []agent.Pool, error) {
 }
 
 // ScanDisks reads every disk and its contents without opening any pool.
-func (m *Machine) ScanDisks() ([]api.Disk, error) {
+func (m *Machine) ScanDisks() ([]api.Disk, error) { return m.scanDisks(ContentCache{}) }
+
+func (m *Machine) scanDisks(cache ContentCache) ([]api.Disk, error) {
 	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return nil, err
@@ -147,7 +149,7 @@ func (m *Machine) ScanDisks() ([]api.Disk, error) {
 			disks[i].Contents = append(disks[i].Contents, api.Content{Kind: disklayout.ContentHidden, Name: "it is being erased"})
 			continue
 		}
-		found, err := readContents(disks[i].Path, disks[i].Size)
+		found, err := cache.read(m.Sys, disks[i])
 		if err != nil { // one bad disk must not hide the others
 			m.Log.Warn("cannot read disk", "disk", disks[i].Path, "which", disks[i].Describe(), "reason", err)
 			found = []api.Content{{Kind: disklayout.ContentHidden, Name: errorWithoutPath(err)}}

@@ -396,6 +396,7 @@ func (d *Dev) Run(ctx context.Context) error {
 	})
 	work.Go(func() { d.watchAudit(ctx) })
 	work.Go(func() { d.renewEnv(ctx) })
+	work.Go(func() { d.followDiskFaults(ctx) })
 	if d.demo != nil {
 		work.Go(func() { d.demo.run(ctx) })
 	}

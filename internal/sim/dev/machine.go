@@ -73,6 +73,10 @@ type machine struct {
 
 	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine
+	// These are guarded by mu too. See takeDiskFaults.
+	hardwareSentAt time.Time
+	faultsChanged  bool // since the agent last looked
+	interruptPoll  func()
 
 	// The remaining fields are for nodes that apply declarations (Config.Linked), and
 	// survive a reboot.

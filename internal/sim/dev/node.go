@@ -101,9 +101,18 @@ func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Re
 func (l *linkedNode) Describe() error {
 	m := l.transport.m
 	m.mu.Lock()
-	m.node.Profile.Pool = m.hw.PoolStatus()
+	m.node.Profile.Pool, m.faultsChanged = m.hw.PoolStatus(), false
 	m.mu.Unlock()
-	return l.Session.Describe()
+	if err := l.Session.Describe(); err != nil {
+		return err
+	}
+	m.mu.Lock()
+	due := m.isHardwareDue()
+	m.mu.Unlock()
+	if due {
+		return l.transport.reportHardware(l.transport.certClient)
+	}
+	return nil
 }
 
 // A savedPool implements sim.PoolMembership, and saves each change with the machine.
@@ -187,11 +196,17 @@ func (n *nodeTransport) Log(text string) {
 func (n *nodeTransport) reportHardware(c *client.Client) error {
 	n.m.mu.Lock()
 	h, err := n.m.hw.Hardware()
+	n.m.hardwareSentAt = time.Now()
 	n.m.mu.Unlock()
-	if err != nil {
-		return err
+	if err == nil {
+		err = c.LinkHardware(n.ctx, h)
 	}
-	return c.LinkHardware(n.ctx, h)
+	if err != nil {
+		n.m.mu.Lock()
+		n.m.hardwareSentAt = time.Time{}
+		n.m.mu.Unlock()
+	}
+	return err
 }
 
 // Certify implements sim.Transport.

@@ -142,11 +142,9 @@ func (k *diskLock) interruptible(parent context.Context, wait func(context.Conte
 // poll calls LinkNext, and sends the quorum's report if the response asks for it.
 func (n *nodeTransport) poll(q api.LinkPoll) (a api.LinkResponse, err error) {
 	q.Quorum = n.quorum.Connect(n.Node(), n.certClient)
-	limited := n.ctx
+	limited, cancel := n.m.untilDiskFault(n.ctx)
+	defer cancel()
 	if n.hasTasks {
-		var cancel context.CancelFunc
-		limited, cancel = context.WithCancel(n.ctx)
-		defer cancel()
 		defer time.AfterFunc(taskPollLimit, cancel).Stop()
 	}
 	interrupted, err := n.quorum.interruptible(limited, func(ctx context.Context) (err error) {

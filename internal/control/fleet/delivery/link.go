@@ -3,7 +3,6 @@ package delivery
 import (
 	"context"
 	"encoding/json"
-	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -13,23 +12,17 @@ import (
 
 var (
 	linksByNodeQuery = db.DefineBatch("links/some", func(n int) string {
-		return `SELECT node_id, linked_at, polled_at, reported_disconnect_seconds FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
+		return `SELECT node_id, linked_at, polled_at FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
-INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, load_summary, clock_skew_seconds) VALUES ` + db.ValuesList(n, 13) + `
-ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, reported_disconnect_seconds = excluded.reported_disconnect_seconds, current_generation = excluded.current_generation, version = excluded.version,
+INSERT INTO node_links (node_id, linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, load_summary, clock_skew_seconds) VALUES ` + db.ValuesList(n, 12) + `
+ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, current_generation = excluded.current_generation, version = excluded.version,
  capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image, polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at,
  load_summary = excluded.load_summary, clock_skew_seconds = excluded.clock_skew_seconds`
 	})
-	disconnectedLinksQuery = db.Define("links/disconnected", `
-SELECT l.node_id, l.linked_at FROM node_links l JOIN nodes n ON n.node_id = l.node_id
-WHERE l.linked_at <= $1 AND l.reported_disconnect_seconds < $2 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY l.linked_at`)
-	countNodesQuery       = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
-	getLoadQuery          = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
-	futureLinksQuery      = db.Define("links/ahead", `SELECT 1 FROM node_links WHERE linked_at > $1 LIMIT 1`)
-	resetFutureLinksQuery = db.Define("links/set-back", `UPDATE node_links SET linked_at = $1 WHERE linked_at > $2`)
-	markLinkReportedQuery = db.Define("links/mark-reported", `UPDATE node_links SET reported_disconnect_seconds = $2 WHERE node_id = $1 AND reported_disconnect_seconds < $2 AND linked_at = $3`)
+	countNodesQuery = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
+	getLoadQuery    = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
 )
 
 // NodeSeen records when a node's agent last polled the control plane, and the poll's
@@ -46,11 +39,7 @@ type NodeSeen struct {
 	Broken             bool
 }
 
-// DisconnectThresholds lists the durations of disconnection after which an event is emitted.
-var DisconnectThresholds = []time.Duration{5 * time.Minute, time.Hour, 24 * time.Hour, 7 * 24 * time.Hour}
-
-// SaveLinks stores when nodes were last connected. It emits a reconnection event for
-// nodes that were reported as disconnected.
+// SaveLinks stores when nodes were last connected.
 func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
 	return s.saveLinks(ctx, now, seen, true)
 }
@@ -76,12 +65,12 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []NodeSeen,
 		for _, n := range seen {
 			keys = append(keys, n.NodeID)
 		}
-		type link struct{ at, polledAt, reportedAfter int64 }
+		type link struct{ at, polledAt int64 }
 		stored := map[string]link{}
 		if err := t.EachBatch(linksByNodeQuery, keys, func(scan func(...any) error) error {
 			var id string
 			var l link
-			err := scan(&id, &l.at, &l.polledAt, &l.reportedAfter)
+			err := scan(&id, &l.at, &l.polledAt)
 			stored[id] = l
 			return err
 		}); err != nil {
@@ -103,15 +92,9 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []NodeSeen,
 			if n.Load != nil {
 				load, _ = json.Marshal(n.Load) // it was decoded from JSON
 			}
-			rows = append(rows, n.NodeID, at, 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt), string(load), int64(n.ClockSkew/time.Second))
-			if prev.reportedAfter == 0 {
-				continue
-			}
-			if _, err := t.Audit("reconnected", store.NodeSubject(n.NodeID), db.Detail{"away_since": db.FromMicros(prev.at)}); err != nil {
-				return err
-			}
+			rows = append(rows, n.NodeID, at, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt), string(load), int64(n.ClockSkew/time.Second))
 		}
-		_, err := t.ExecBatch(putLinksQuery, 13, rows)
+		_, err := t.ExecBatch(putLinksQuery, 12, rows)
 		return err
 	})
 }
@@ -151,75 +134,6 @@ func (s *Service) NodeLoad(ctx context.Context, nodeID string) (load *api.Load, 
 		return json.Unmarshal([]byte(text), &load)
 	})
 	return load, err
-}
-
-// EmitDisconnected emits an event for each disconnected node, once per threshold in
-// DisconnectThresholds. It returns the number of events.
-func (s *Service) EmitDisconnected(ctx context.Context, now time.Time) (emitted int, err error) {
-	if err := s.resetFutureLinkTimes(ctx, now); err != nil {
-		return 0, err
-	}
-	for _, limit := range slices.Backward(DisconnectThresholds) { // longest first, so a node that is gone for a week gets no one-hour event
-		n, err := s.emitDisconnectedAfter(ctx, now, limit)
-		if emitted += n; err != nil {
-			return emitted, err
-		}
-	}
-	return emitted, nil
-}
-
-// resetFutureLinkTimes resets nodes' last-connected times that lie in the future to
-// now. They came from a clock that was ahead, so the true time is unknown.
-func (s *Service) resetFutureLinkTimes(ctx context.Context, now time.Time) error {
-	ahead, horizon := false, db.Micros(now.Add(store.MaxClockSkew))
-	if err := s.Read(ctx, "finding nodes whose last-connected time is in the future", func(r *db.ReadTx) (err error) {
-		ahead, err = r.Get(futureLinksQuery, []any{horizon}, new(int))
-		return err
-	}); err != nil || !ahead {
-		return err
-	}
-	return s.Write(ctx, "resetting last-connected times that are in the future", now, api.SystemCaller, func(t *store.Tx) error {
-		_, err := t.Exec(resetFutureLinksQuery, db.Micros(now), horizon)
-		return err
-	})
-}
-
-func (s *Service) emitDisconnectedAfter(ctx context.Context, now time.Time, limit time.Duration) (emitted int, err error) {
-	type disconnected struct {
-		node string
-		at   int64
-	}
-	var due []disconnected
-	seconds := int64(limit / time.Second)
-	if err := s.Read(ctx, "finding disconnected nodes", func(r *db.ReadTx) error {
-		due = due[:0]
-		return r.Each(disconnectedLinksQuery, []any{db.Micros(now.Add(-limit)), seconds}, func(scan func(...any) error) error {
-			var a disconnected
-			err := scan(&a.node, &a.at)
-			due = append(due, a)
-			return err
-		})
-	}); err != nil || len(due) == 0 {
-		return 0, err
-	}
-	err = s.Write(ctx, "recording disconnected nodes", now, api.SystemCaller, func(t *store.Tx) error {
-		emitted = 0
-		for _, a := range due {
-			n, err := t.Exec(markLinkReportedQuery, a.node, seconds, a.at)
-			if err != nil {
-				return err
-			}
-			if n == 0 {
-				continue // it reconnected, or another replica emitted the event
-			}
-			emitted++
-			if _, err := t.Audit("disconnected", store.NodeSubject(a.node), db.Detail{"since": db.FromMicros(a.at), "seconds": seconds}); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	return emitted, err
 }
 
 // RecordCertificate audits the issuance of a node certificate. caGeneration is as in

@@ -129,11 +129,16 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 func EventRefs(all []resource.Ref) []string {
 	names := make([]string, min(len(all), MaxEventRefs))
 	for i := range names {
-		if names[i] = string(all[i]); len(names[i]) > maxEventRefBytes {
-			names[i] = strings.ToValidUTF8(names[i][:maxEventRefBytes], "") + "…"
-		}
+		names[i] = truncateName(string(all[i]))
 	}
 	return names
+}
+
+func truncateName(name string) string {
+	if len(name) > maxEventRefBytes {
+		return strings.ToValidUTF8(name[:maxEventRefBytes], "") + "…"
+	}
+	return name
 }
 
 // selectRefs returns a function that selects the resources of a report's matching lines, or
@@ -258,7 +263,11 @@ func (s *Service) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, 
 // SaveProfile stores the machine profile reported by the caller's agent.
 func (s *Service) SaveProfile(ctx context.Context, now time.Time, by api.Caller, p api.Profile) error {
 	return s.saveMirror(ctx, now, by, store.ProfileMirror, p, func(t *store.Tx, _ string) error {
-		return t.FinishDiskReplacements(by.NodeID, store.PoolFromProfile(p))
+		pool := store.PoolFromProfile(p)
+		if err := t.FinishDiskReplacements(by.NodeID, pool); err != nil {
+			return err
+		}
+		return emitPoolEvent(t, by.NodeID, pool)
 	})
 }
 

@@ -116,6 +116,9 @@ func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (page api.Page[ap
 		if page, err = db.ReadPage(r, q, store.ScanNamedDisk); err != nil {
 			return err
 		}
+		if err := addDiskHealth(r, page.Items); err != nil {
+			return err
+		}
 		on := map[string][]api.Claim{}
 		err := r.EachBatch(diskClaimsQuery, db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID }), func(scan func(...any) error) error {
 			c, err := store.ScanClaim(scan)

@@ -43,11 +43,21 @@ func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, n
 		if out.NodeDisk, err = store.FindDiskByID(t, id); err != nil {
 			return err
 		}
-		minimums, err := store.FindFirmwareMinimums(t)
-		out.Warnings = inventory.BelowMinimum(api.Hardware{Disks: []api.HardwareDisk{d.Hardware()}}, minimums)
+		_, out.Warnings, err = inspectDisk(t, nodeID, d)
 		return err
 	})
 	return out, err
+}
+
+// inspectDisk returns the health of an attached disk, and the warnings about adopting it.
+func inspectDisk(from db.Querier, nodeID string, d disklayout.Attached) (api.DiskHealth, []string, error) {
+	rows, err := store.FindDiskHealth(from, nodeID)
+	if err != nil {
+		return api.DiskHealth{}, nil, err
+	}
+	health := rows.Of(nodeID, d.Disk).DiskHealth
+	minimums, err := store.FindFirmwareMinimums(from)
+	return health, inventory.AdoptionWarnings(d.Hardware(), health, minimums), err
 }
 
 // findReportedDisks returns the disks that a node's agent last reported.
@@ -145,7 +155,7 @@ func adoptDisk(t *store.Tx, m *store.Machine, d disklayout.Attached) (id string,
 
 // adoptByPolicy adopts new disks if the boot policy enables automatic adoption. It
 // skips disks that this node held before: they were removed for a reason, so only an
-// operator may adopt them again.
+// operator may adopt them again. The same goes for failing disks and outdated firmware.
 func adoptByPolicy(t *store.Tx, m *store.Machine, attached []disklayout.Attached) error {
 	p, err := store.FindBootPolicy(t)
 	if err != nil || p.AdoptDisks != api.AdoptAuto {
@@ -153,6 +163,11 @@ func adoptByPolicy(t *store.Tx, m *store.Machine, attached []disklayout.Attached
 	}
 	for _, d := range attached {
 		if d.Record.ID != "" || d.Removable || d.Remote {
+			continue
+		}
+		if health, warnings, err := inspectDisk(t, m.Node.ID, d); err != nil {
+			return err
+		} else if len(warnings) > 0 || health.Condition == api.DiskPending {
 			continue
 		}
 		if erased, err := wasEverApprovedForErasure(t, m.Node.ID, d.Disk); err != nil {

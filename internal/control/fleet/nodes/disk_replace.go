@@ -124,6 +124,13 @@ func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d dis
 		func() (string, error) { return describeDiskUse(t, d.Record) },
 		func() (string, error) { return adoptionBlocker(t, m, d) },
 		func() (string, error) { return poolMembershipBlocker(t, old, d, attached) },
+		func() (string, error) {
+			health, _, err := inspectDisk(t, m.Node.ID, d)
+			if health.Failing() {
+				return "it is failing (" + health.Reason + "); use another disk", err
+			}
+			return "", err
+		},
 	} {
 		if reason, err := check(); err != nil {
 			return err

@@ -3,6 +3,7 @@ package nodes
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -28,14 +29,17 @@ const (
 	ActionDiskReturned = "disk_returned"
 )
 
-// SaveHardware stores the hardware inventory reported by the caller's agent, if it has
-// changed.
-func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller, h api.Hardware) error {
+// SaveHardware stores the hardware inventory reported by the caller's agent and the health of
+// its disks, if they have changed.
+func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller, report api.Hardware) error {
+	h := report
+	h.DiskVerdicts = nil
 	_, digest, err := store.EncodeHardware(h)
 	if err != nil {
 		return err
 	}
 	same := false
+	var health []healthChange
 	if err := s.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, by.NodeID)
 		if err != nil {
@@ -45,11 +49,20 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 		if same = last.Repeats(by.NodeID, api.SourceHost, digest); err != nil || !same {
 			return err
 		}
+		if health, err = findHealthChanges(r, by.NodeID, report, now); err != nil {
+			return err
+		}
 		reg, err := store.FindRegistration(r, n.ServerUUID)
 		same = reg == nil || !reg.SetWarnings(api.SourceHost, h.Warnings)
 		return err
-	}); err != nil || same {
+	}); err != nil || same && len(health) == 0 {
 		return err
+	}
+	if same && !slices.ContainsFunc(health, func(c healthChange) bool { return !c.onlyYounger() }) {
+		return s.Write(ctx, "saving the health of disks", now, by, func(t *store.Tx) error {
+			t.LastSeenOnly = true
+			return saveDiskHealth(t, by.NodeID, report)
+		})
 	}
 	return s.Write(ctx, "saving an inventory", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(by.NodeID)
@@ -75,6 +88,9 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		if err := t.SaveForeignWorkloads(m, h); err != nil {
+			return err
+		}
+		if err := saveDiskHealth(t, m.Node.ID, report); err != nil {
 			return err
 		}
 		return adoptByPolicy(t, m, attached)

@@ -110,12 +110,20 @@ func cutUnadoptedDisks(disks []api.UnadoptedDisk, nodes api.Page[nodeInventory],
 // findUnadoptedDisks returns the disks in the inventories that are not in service on their
 // node. It notes those that were adopted there before or are in service elsewhere.
 func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDisk, error) {
-	records := map[string][]api.NodeDisk{}
-	if err := r.EachBatch(disksOfNodesQuery, db.ColumnOf(nodes, func(n nodeInventory) string { return n.id }), func(scan func(...any) error) error {
+	records, ids := map[string][]api.NodeDisk{}, db.ColumnOf(nodes, func(n nodeInventory) string { return n.id })
+	if err := r.EachBatch(disksOfNodesQuery, ids, func(scan func(...any) error) error {
 		d, err := store.ScanNodeDisk(scan)
 		records[d.NodeID] = append(records[d.NodeID], d)
 		return err
 	}); err != nil {
+		return nil, err
+	}
+	health, err := store.FindDiskHealthOf(r, ids)
+	if err != nil {
+		return nil, err
+	}
+	minimums, err := store.FindFirmwareMinimums(r)
+	if err != nil {
 		return nil, err
 	}
 	all := []api.UnadoptedDisk{}
@@ -125,6 +133,8 @@ func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDis
 		slices.SortStableFunc(attached, func(a, b disklayout.Attached) int { return strings.Compare(a.Path, b.Path) }) // the order of the cursor
 		for _, d := range slices.DeleteFunc(attached, disklayout.Attached.InService) {
 			u := api.UnadoptedDisk{NodeID: n.id, Hostname: n.hostname, Disk: d.Hardware(), Name: d.Name, Refused: inventory.AdoptionBlocker(d.Identified)}
+			u.Health = health.Of(n.id, d.Disk).DiskHealth
+			u.Warnings = inventory.AdoptionWarnings(u.Disk, u.Health, minimums)
 			if d.Record.State == api.DiskDecommissioned {
 				u.PreviousDiskID = d.Record.ID
 			}

@@ -388,10 +388,17 @@ func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int
 
 // loadDisks fills in the disks that are in service or still named by the blueprint.
 func (f *FleetReader) loadDisks(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Blueprint) error {
+	failing, err := store.FindFailingDisks(r)
+	if err != nil {
+		return err
+	}
 	var toLoad []string
 	seen := map[string]bool{}
 	add := func(d api.NodeDisk) {
 		if i, exists := at[d.NodeID]; exists {
+			if len(failing) > 0 { // the planner needs no other verdict
+				d.Health = failing[store.DiskKey{NodeID: d.NodeID, Identity: d.Disk.Identity()}].DiskHealth
+			}
 			all[i].Disks = append(all[i].Disks, d)
 		}
 	}

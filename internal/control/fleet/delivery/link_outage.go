@@ -1,0 +1,101 @@
+package delivery
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// contactsTable has the last contact with each node in the fleet: its agent's last poll, its
+// last heartbeat if it applies no declarations, or else its creation.
+const contactsTable = `(
+SELECT n.node_id, n.disconnected_since,
+ CASE WHEN l.linked_at IS NULL THEN COALESCE(n.last_seen, n.created_at) WHEN n.last_seen > l.linked_at THEN n.last_seen ELSE l.linked_at END AS contact
+FROM nodes n LEFT JOIN node_links l ON l.node_id = n.node_id WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged') contacts`
+
+var (
+	outageChangesQuery = db.Define("outages/changes", `SELECT node_id, contact, disconnected_since FROM `+contactsTable+`
+WHERE disconnected_since IS NULL AND contact <= $1 OR contact > disconnected_since OR contact > $2 ORDER BY contact, node_id`)
+	setOutageQuery       = db.Define("outages/set", `UPDATE nodes SET disconnected_since = $2 WHERE node_id = $1`)
+	resetFutureLinkQuery = db.Define("links/set-back", `UPDATE node_links SET linked_at = $2 WHERE node_id = $1 AND linked_at > $2`)
+	resetFutureSeenQuery = db.Define("nodes/set-back", `UPDATE nodes SET last_seen = $2 WHERE node_id = $1 AND COALESCE(last_seen, created_at) > $2`)
+)
+
+// An outageChange is a node that has gone silent, has returned, or has a last contact in the future.
+type outageChange struct {
+	node    string
+	contact time.Time
+	since   *time.Time // of the outage that was reported
+}
+
+// EmitOutages emits an event for each node that has been silent for threshold, once per outage,
+// and another when it returns. With a threshold of 0 it emits only the latter. It returns the
+// number of new outages.
+func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time.Duration) (begun int, err error) {
+	var changes []outageChange
+	if err := s.Read(ctx, "finding disconnected nodes", func(r *db.ReadTx) (err error) {
+		changes, err = findOutageChanges(r, now, threshold)
+		return err
+	}); err != nil || len(changes) == 0 {
+		return 0, err
+	}
+	err = s.Write(ctx, "recording disconnected nodes", now, api.SystemCaller, func(t *store.Tx) error {
+		changes, err := findOutageChanges(t, now, threshold) // another replica may have been first
+		if begun = 0; err != nil {
+			return err
+		}
+		for _, c := range changes {
+			switch {
+			case c.contact.After(now.Add(store.MaxClockSkew)):
+				err = resetFutureContact(t, c.node)
+			case c.since != nil:
+				err = recordOutage(t, c.node, nil, "reconnected", db.Detail{"away_since": *c.since})
+			default:
+				begun++
+				err = recordOutage(t, c.node, db.Micros(c.contact), "disconnected", db.Detail{"since": c.contact, "seconds": int64(threshold / time.Second)})
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return begun, err
+}
+
+func findOutageChanges(from db.Querier, now time.Time, threshold time.Duration) (all []outageChange, err error) {
+	var silentSince int64
+	if threshold > 0 {
+		silentSince = db.Micros(now.Add(-threshold))
+	}
+	err = from.Each(outageChangesQuery, []any{silentSince, db.Micros(now.Add(store.MaxClockSkew))}, func(scan func(...any) error) error {
+		var node string
+		var contact int64
+		var since *int64
+		err := scan(&node, &contact, &since)
+		all = append(all, outageChange{node, db.FromMicros(contact), db.FromNullableMicros(since)})
+		return err
+	})
+	return all, err
+}
+
+func recordOutage(t *store.Tx, node string, since any, action string, d db.Detail) error {
+	if err := t.UpdateOne(setOutageQuery, node, since); err != nil {
+		return err
+	}
+	_, err := t.Audit(action, store.NodeSubject(node), d)
+	return err
+}
+
+// resetFutureContact sets a node's last contact to now. It came from a clock that was ahead,
+// so the true time is unknown.
+func resetFutureContact(t *store.Tx, node string) error {
+	if _, err := t.Exec(resetFutureLinkQuery, node, db.Micros(t.Now)); err != nil {
+		return err
+	}
+	_, err := t.Exec(resetFutureSeenQuery, node, db.Micros(t.Now))
+	return err
+}

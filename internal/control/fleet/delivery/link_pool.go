@@ -1,0 +1,41 @@
+package delivery
+
+import (
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/inventory"
+)
+
+// Audit actions for a node's pool.
+const (
+	ActionPoolDegraded  = "pool_degraded"
+	ActionPoolRecovered = "pool_recovered"
+)
+
+var setPoolDegradedQuery = db.Define("nodes/pool-degraded", `UPDATE nodes SET pool_degraded = $2 WHERE node_id = $1 AND pool_degraded <> $2`)
+
+// emitPoolEvent emits an event if a node's pool has become degraded or has recovered. A pool
+// that the agent cannot inspect, or that is still copying data, has not recovered.
+func emitPoolEvent(t *store.Tx, nodeID string, p *inventory.Pool) error {
+	if p == nil || !p.Degraded() && p.Busy != "" {
+		return nil
+	}
+	if n, err := t.Exec(setPoolDegradedQuery, nodeID, p.Degraded()); err != nil || n == 0 {
+		return err
+	}
+	if !p.Degraded() {
+		return t.AuditNotice(ActionPoolRecovered, store.NodeSubject(nodeID), db.Detail{})
+	}
+	disks, err := store.FindNodeDisks(t, nodeID)
+	if err != nil {
+		return err
+	}
+	detail := db.Detail{"reason": truncateName(p.Health())}
+	for _, d := range disks {
+		if d.Member && p.Lacks(d) {
+			detail["serial"], detail["command"] = d.Disk.Serial, "muster "+explain.ReplacementCommand(d, explain.NewDisk)
+		}
+	}
+	return t.AuditNotice(ActionPoolDegraded, store.NodeSubject(nodeID), detail)
+}

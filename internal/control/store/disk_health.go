@@ -1,0 +1,64 @@
+package store
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+const selectDiskHealth = `SELECT node_id, identity, slot, verdict, reason, checked_at FROM disk_health`
+
+var (
+	diskHealthQuery   = db.Define("disk-health/node", selectDiskHealth+` WHERE node_id = $1`)
+	diskHealthOfQuery = db.DefineLookup("disk-health/of-nodes", selectDiskHealth+` WHERE node_id IN %s`)
+	failingDisksQuery = db.Define("disk-health/failing", selectDiskHealth+` WHERE verdict = 'failing'`)
+)
+
+// A DiskKey identifies a disk of a node, whether or not it is adopted.
+type DiskKey struct{ NodeID, Identity string }
+
+// A DiskHealthRow is a disk's health and the slot in which it was last seen.
+type DiskHealthRow struct {
+	api.DiskHealth
+	Slot string
+}
+
+// DiskHealthRows holds rows of the table disk_health.
+type DiskHealthRows map[DiskKey]DiskHealthRow
+
+func (all DiskHealthRows) add(scan func(...any) error) error {
+	var k DiskKey
+	var row DiskHealthRow
+	var checked *int64
+	err := scan(&k.NodeID, &k.Identity, &row.Slot, &row.Condition, &row.Reason, &checked)
+	if checked != nil {
+		row.CheckedAt = db.FromMicros(*checked)
+	}
+	all[k] = row
+	return err
+}
+
+// Of returns the row of a node's disk. The health of a disk without one is unknown.
+func (all DiskHealthRows) Of(nodeID string, d api.Disk) DiskHealthRow {
+	if row, found := all[DiskKey{nodeID, d.Identity()}]; found {
+		return row
+	}
+	return DiskHealthRow{DiskHealth: api.DiskHealth{Condition: api.DiskUnknown, Reason: "its agent has not reported it"}}
+}
+
+// FindDiskHealth returns the rows of a node's disks.
+func FindDiskHealth(from db.Querier, nodeID string) (DiskHealthRows, error) {
+	all := DiskHealthRows{}
+	return all, from.Each(diskHealthQuery, []any{nodeID}, all.add)
+}
+
+// FindDiskHealthOf is like FindDiskHealth for several nodes.
+func FindDiskHealthOf(from *db.ReadTx, nodeIDs []any) (DiskHealthRows, error) {
+	all := DiskHealthRows{}
+	return all, from.EachBatch(diskHealthOfQuery, nodeIDs, all.add)
+}
+
+// FindFailingDisks returns the rows of the fleet's failing disks.
+func FindFailingDisks(from db.Querier) (DiskHealthRows, error) {
+	all := DiskHealthRows{}
+	return all, from.Each(failingDisksQuery, nil, all.add)
+}

@@ -1,0 +1,133 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/inventory"
+)
+
+// Storage describes the disks of a node in full, with their health and slots.
+type Storage struct {
+	Pool      *inventory.Pool // nil if it is unknown
+	Disks     []api.NodeDisk  // including decommissioned ones, whose places the pool may keep
+	Unadopted []api.UnadoptedDisk
+}
+
+// checkDisks adds the items for a node's pool and disks. name is the node's.
+func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name string, connected bool) {
+	s, found := f.Storage[n.ID]
+	if !found {
+		s.Disks = f.Nodes[n.ID].Disks
+	}
+	r := repairs{Storage: s, spares: map[string]string{}}
+	if pool := f.Health.Nodes[n.ID].Pool; connected && pool != "" && pool != "healthy" {
+		message, command := "its pool is "+pool, "node inventory --profile "+name
+		if d, lacks := r.firstLackedMember(); lacks {
+			advice, replace := r.advise(d)
+			message, command = message+"; it lacks "+diskSubject(d.Disk, d.ID, "").text+inSlot(d.Slot)+advice, replace
+		}
+		l.add(api.AttentionPoolUnhealthy, node, message, command)
+	}
+	for _, d := range s.Disks {
+		disk, where := diskSubject(d.Disk, d.ID, d.ID), "node "+name+inSlot(d.Slot)
+		switch {
+		case d.State != api.DiskInService || d.Policy == api.DiskPolicyExpunged:
+		case diskStatus(d) == diskMissing && d.Member:
+			advice, command := r.advise(d)
+			l.add(api.AttentionDiskMissing, disk, "no longer visible to "+where+advice, command)
+		case diskStatus(d) == diskMissing:
+			l.add(api.AttentionDiskMissing, disk, "no longer visible to "+where, "explain disk "+d.ID)
+		case d.Health.Failing():
+			advice, command := r.advise(d)
+			l.add(api.AttentionDiskFailing, disk, describeFailure(where, d.Health)+advice, command)
+		}
+	}
+	for _, u := range s.Unadopted {
+		if u.Health.Failing() {
+			disk := subject{diskSubject(u.Disk.Disk, u.Disk.Path, "").text, node.object}
+			l.add(api.AttentionUnusedDiskFailing, disk, describeFailure("node "+name+inSlot(u.Disk.Slot), u.Health)+"; muster does not use it", "disk ls --unadopted --node "+name)
+		}
+	}
+}
+
+func diskSubject(d api.Disk, otherName, id string) subject {
+	return newSubject("disk "+cmp.Or(strings.TrimSpace(d.Serial), d.WWN, otherName), api.RefDisk, id)
+}
+
+func inSlot(slot string) string {
+	if slot == "" {
+		return ""
+	}
+	return " (slot " + slot + ")"
+}
+
+func describeFailure(where string, h api.DiskHealth) string {
+	return fmt.Sprintf("failing in %s as of %s UTC: %s", where, h.CheckedAt.UTC().Format("2006-01-02 15:04"), h.Reason)
+}
+
+// repairs chooses the commands for the faulty disks of one node.
+type repairs struct {
+	Storage
+	spares map[string]string // the ID of the disk that each proposed spare would replace
+}
+
+// firstLackedMember returns a member that the pool lacks, preferring one in service and then
+// the newest.
+func (r *repairs) firstLackedMember() (lacked api.NodeDisk, found bool) {
+	for _, d := range r.Disks {
+		if r.Pool != nil && d.Member && r.Pool.Lacks(d) && lacked.State != api.DiskInService {
+			lacked, found = d, true
+		}
+	}
+	return lacked, found
+}
+
+// advise returns the command that takes d out of use, and what to add to the message.
+func (r *repairs) advise(d api.NodeDisk) (advice, command string) {
+	command = explain.ReplacementCommand(d, explain.NewDisk)
+	if !strings.HasSuffix(command, explain.NewDisk) {
+		return "", command
+	}
+	if r.Pool != nil {
+		if g, _ := r.Pool.Find(d.Disk.Identity()); g != nil && (g.Type == "cache" || g.Type == "spare") {
+			return "", "disk graceful-remove " + d.ID
+		}
+		if reason := r.Pool.ReplacementBlocker(d.Disk.Identity()); reason != "" {
+			return "; it cannot be replaced: " + reason, "explain disk " + d.ID
+		}
+	}
+	if spare := r.takeSpare(d); spare != "" {
+		return "", explain.ReplacementCommand(d, spare)
+	}
+	return fmt.Sprintf("; attach a blank disk at least as large (%.1f GB)", float64(d.Disk.Size)/1e9), command
+}
+
+// takeSpare returns the name of the smallest unadopted disk that can replace d and is not
+// proposed for another, or "".
+func (r *repairs) takeSpare(d api.NodeDisk) string {
+	var best *api.UnadoptedDisk
+	for i := range r.Unadopted {
+		u := &r.Unadopted[i]
+		sharesDevice := slices.ContainsFunc(r.Disks, func(o api.NodeDisk) bool {
+			return o.Member && o.State == api.DiskInService && o.Disk.RealSerial() != "" && o.Disk.RealSerial() == u.Disk.RealSerial()
+		})
+		unsuitable := u.Refused != "" || len(u.Warnings) > 0 || u.PreviousDiskID != "" || u.Disk.Removable || u.Disk.Remote || u.Disk.Size < d.Disk.Size || sharesDevice
+		if !unsuitable && spareName(u) != "" && cmp.Or(r.spares[spareName(u)], d.ID) == d.ID && (best == nil || u.Disk.Size < best.Disk.Size) {
+			best = u
+		}
+	}
+	if best == nil {
+		return ""
+	}
+	r.spares[spareName(best)] = d.ID
+	return spareName(best)
+}
+
+// spareName returns a name that is safe to paste, or "". A path is not, because it may refer
+// to another disk by then.
+func spareName(u *api.UnadoptedDisk) string { return CommandArgument(u.Name, "") }
