@@ -47,7 +47,8 @@ func (p *plan) confirmForgotten() {
 	for _, k := range p.modulesWithTasks() {
 		for _, r := range k.all {
 			if _, pl := p.at(r); pl.Forget != nil && !p.dropForget(k, r) {
-				if n, survivor := p.findSurvivor(k, pl.Forget.Survivor); survivor != nil && p.pollTask(n, survivor, blueprint.ForgetTask(pl)).OK {
+				n, survivor := p.findSurvivor(k, pl.Forget.Survivor)
+				if survivor != nil && p.canForget(survivor) && p.pollTask(n, survivor, blueprint.ForgetTask(pl)).OK {
 					p.setForget(k, r, nil, "is forgotten by "+survivor.Name+" on "+n.title())
 				}
 			}
@@ -106,10 +107,15 @@ func (p *plan) updateForget(k *moduleState, r ref) {
 	p.reportWait(n.subjectOf(pl), "%s is not forgotten yet: %s", pl.Name, forgetState(pl, at, survivor).Output)
 }
 
+// canForget reports whether a forget task for pl would reach its node's declaration.
+func (p *plan) canForget(pl *api.BlueprintPlacement) bool {
+	return pl.Declared() && p.versionOf(pl).Commands().Forget != nil
+}
+
 // usableSurvivors returns the placements of a module beside which its forget command can run now.
 func (p *plan) usableSurvivors(k *moduleState) (all []ref) {
 	for _, r := range k.all {
-		if n, pl := p.at(r); pl.Declared() && p.versionOf(pl).Commands().Forget != nil && n.taskObstacle(pl) == "" && !n.keepsPlacements() {
+		if n, pl := p.at(r); p.canForget(pl) && n.taskObstacle(pl) == "" && !n.keepsPlacements() {
 			all = append(all, r)
 		}
 	}

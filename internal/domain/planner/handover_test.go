@@ -127,7 +127,7 @@ func (f *fleet) wantReport(text string) {
 	}
 }
 
-// refuseAll makes a command fail for every placement of store, or succeed if output is empty.
+// refuseAll makes a command fail for every placement, or succeed if output is empty.
 func (f *fleet) refuseAll(kind resource.TaskKind, output string) {
 	for _, n := range f.target.Nodes {
 		for _, p := range n.Placements {
@@ -271,6 +271,35 @@ func TestStopCheck(t *testing.T) {
 	f.node("b").Forced = true
 	if f.converge(); f.node("b").State != api.NodeQuiesced {
 		t.Errorf("a forced drain waits:\n%s", f.lastReport())
+	}
+}
+
+func TestRebootsAskOneAtATime(t *testing.T) {
+	u := newUpgrade(t, 3, eachNode+`,"health":{"ok_to_stop":["ok"]}`)
+	u.budget.MaxUnavailable = "3"
+	u.refuseAll(resource.TaskOKToStop, "degraded")
+	u.expect(api.RolloutProgressing, "pending pending pending")
+	u.wantReport("may stop: degraded")
+	u.refuseAll(resource.TaskOKToStop, "")
+	u.expect(api.RolloutProgressing, "rebooting pending pending")
+	u.boot("n1", newImage)
+	u.settle(2 * time.Minute)
+	u.expect(api.RolloutProgressing, "done rebooting pending")
+}
+
+func TestRemovedModuleKeepsItsForgetTaskQuietly(t *testing.T) {
+	f := newStoreFleet(t, `{"each_node":true}`)
+	f.refuseAll(resource.TaskForget, "no quorum")
+	f.node("a").Policy = api.PolicyExpunged
+	f.converge()
+	f.unwant("store")
+	if f.converge(); len(f.report.Probes)+len(f.report.Waits) > 0 {
+		t.Errorf("probes: %v\n%s", f.report.Probes, f.lastReport())
+	}
+	f.refuseAll(resource.TaskForget, "")
+	f.want(storeModule(1, `{"each_node":true}`))
+	if f.converge(); f.app.forgotten["store-a"] == "" {
+		t.Errorf("store-a is not forgotten after the module's return:\n%s", f.lastReport())
 	}
 }
 
