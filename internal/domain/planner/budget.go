@@ -358,7 +358,9 @@ func (p *plan) takeNode(i int) {
 	n := &p.nodes[i]
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if k := p.moduleState(pl.Module); k.evidence != nil && !pl.Gone() {
+		k := p.moduleState(pl.Module)
+		k.tasks.disrupted = k.tasks.disrupted || pl.Declared()
+		if k.evidence != nil && !pl.Gone() {
 			k.evidence.disrupted[i] = true
 			p.discount(k.evidence, k, n, at)
 		}

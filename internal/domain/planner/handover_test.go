@@ -284,7 +284,8 @@ func TestRebootsAskOneAtATime(t *testing.T) {
 	u.expect(api.RolloutProgressing, "rebooting pending pending")
 	u.boot("n1", newImage)
 	u.settle(2 * time.Minute)
-	u.expect(api.RolloutProgressing, "done rebooting pending")
+	// verifyHandOvers checks that n3 was asked after n2 had stopped.
+	u.expect(api.RolloutProgressing, "done rebooting rebooting")
 }
 
 func TestRemovedModuleKeepsItsForgetTaskQuietly(t *testing.T) {

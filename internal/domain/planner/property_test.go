@@ -275,6 +275,9 @@ func (w *randomFleet) clearFaults() {
 		clear(h.behind)
 		clear(h.stuck)
 		clear(h.pulled)
+		for d := range n.Disks {
+			n.Disks[d].Failing = false
+		}
 	}
 }
 

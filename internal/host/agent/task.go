@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"reflect"
 	"slices"
 	"time"
 
@@ -44,6 +43,10 @@ func (t *Task) isQuestion() bool {
 	return t.Kind == resource.TaskDrain || t.Kind == resource.TaskOKToStop
 }
 
+func (t *Task) equals(o *Task) bool {
+	return t.Placement == o.Placement && t.TaskID == o.TaskID && slices.Equal(t.Command, o.Command) && slices.Equal(t.Environment, o.Environment)
+}
+
 // excludes reports whether two tasks must not run at the same time. A drain that overlapped with
 // its cancellation could have the last word.
 func (t *Task) excludes(o *Task) bool {
@@ -77,7 +80,7 @@ func (t *TaskTracker) Applied(d *resource.Declaration, trigger string, now time.
 		for _, declared := range c.Tasks {
 			declared.Environment = append(c.Env(), declared.Environment...)
 			task := &Task{Task: declared, Placement: c.ID, changedAt: now}
-			if i := slices.IndexFunc(was, func(o *Task) bool { return o.Placement == c.ID && reflect.DeepEqual(o.Task, declared) }); i >= 0 {
+			if i := slices.IndexFunc(was, task.equals); i >= 0 {
 				task = was[i]
 			}
 			t.tasks = append(t.tasks, task)
