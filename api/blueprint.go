@@ -43,6 +43,8 @@ type Blueprint struct {
 	// Rollouts holds the latest rollout of each desired module, and the reboot rollouts.
 	// A rollout that is dropped before it has ended was superseded.
 	Rollouts []Rollout `json:"rollouts,omitempty"`
+	// Guests holds the virtual machines of all modules, sorted by module and number.
+	Guests []Guest `json:"guests,omitempty"`
 	// Groups holds the member lists that BlueprintPlacement.Inputs refer to, by digest.
 	Groups map[string][]GroupMember `json:"groups,omitempty"`
 	DNS    *DNSZone                 `json:"dns,omitempty"`
@@ -110,6 +112,8 @@ type BlueprintPlacement struct {
 	Ready bool  `json:"ready,omitempty"`
 	// Replaces is the ID of the placement that this one replaces.
 	Replaces string `json:"replaces,omitempty"`
+	// Guest is the ID of the entry in Blueprint.Guests that the placement runs.
+	Guest string `json:"guest_id,omitempty"`
 	// Inputs and Secrets fix the template variables and secret versions whose change
 	// would restart the placement, so that they change only within the disruption
 	// budget. For a group such as peers, the value is a key of Blueprint.Groups.

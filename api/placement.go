@@ -118,7 +118,7 @@ type MoveOutcome string
 
 const (
 	MoveDone      MoveOutcome = "done"
-	MoveFailed    MoveOutcome = "failed"    // the replacement was lost
+	MoveFailed    MoveOutcome = "failed"    // the replacement was lost, or the migration failed
 	MoveCancelled MoveOutcome = "cancelled" // the move was no longer needed
 )
 
@@ -136,6 +136,8 @@ type MoveRecord struct {
 	// FromName and ToName are the hostnames or else the serial numbers of the two nodes.
 	FromName string `json:"from_name,omitempty"`
 	ToName   string `json:"to_name,omitempty"`
+	// Migration is set if the move is the live migration of a virtual machine.
+	Migration *MigrationAttempt `json:"migration,omitempty"`
 }
 
 // A MoveFilter selects moves.

@@ -104,7 +104,7 @@ const (
 	Restart Movement = "restart"
 	// Surge stops the old replica only after the new one is healthy and caught up.
 	Surge Movement = "surge"
-	// Live is Surge with a handover phase.
+	// Live is Surge with a handover phase. For a virtual machine, it is a live migration.
 	Live Movement = "live"
 )
 
@@ -198,12 +198,12 @@ func (m *Module) AsksAtBoot() bool {
 }
 
 // Surges reports whether a new version replaces replicas instead of restarting them.
-func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live }
+func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live && m.Guest() == nil }
 
 // IsStateful reports whether placements are stateful: they have a durable disk, a
-// caught_up check or a drain command.
+// caught_up check, a drain command or a guest.
 func (m *Module) IsStateful() bool {
-	return m.Requests.DurableMiB > 0 || m.Health != nil && m.Health.CaughtUp != "" || m.Drains()
+	return m.Requests.DurableMiB > 0 || m.Health != nil && m.Health.CaughtUp != "" || m.Drains() || m.Guest() != nil
 }
 
 // Movable reports whether placements are stateless replicas, which can leave a quiesced

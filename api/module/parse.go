@@ -111,6 +111,7 @@ func (m *Module) Validate() (errs []error) {
 	}
 	m.checkPlace(report)
 	m.checkMoves(report)
+	m.checkGuest(report)
 	m.checkRollout(report)
 	m.checkSettings(report)
 	for name, words := range m.Needs {
@@ -203,9 +204,9 @@ func (m *Module) checkMoves(report reportFunc) {
 	switch {
 	case m.Moves != "" && !slices.Contains(Movements, m.Moves):
 		report("moves", "must be restart, surge or live, not %q", m.Moves)
-	case m.Surges() && m.Place.Replicas == 0:
+	case (m.Moves == Surge || m.Moves == Live) && m.Place.Replicas == 0:
 		report("moves", "%s requires replicas; each_node, each_disk and pinned placements do not move", m.Moves)
-	case m.Moves == Live && !m.HasMoveResources():
+	case m.Moves == Live && !m.HasMoveResources() && m.Guest() == nil:
 		report("hand_over", "leaving and arriving are required for moves: live")
 	case m.Moves != Live && m.HasMoveResources():
 		report("hand_over", "leaving and arriving are allowed only with moves: live")

@@ -232,14 +232,19 @@ func (a *app) printModules(w io.Writer, vs []api.ModuleVersion) {
 
 func (a *app) moduleShow() *cobra.Command {
 	var version int64
+	var builtin bool
 	c := &cobra.Command{
 		Use:   "show NAME",
 		Short: "Show a module's versions and definition",
 		Long: `Show a module's versions and the definition of one of them: the version given by
 --version, otherwise the desired version, otherwise the newest. With -o json or
--o yaml, the output can be passed to "muster module add".`,
+-o yaml, the output can be passed to "muster module add".
+
+With --shipped, print a built-in module, to add an edited copy of it. Use -o yaml for one
+that has further source files.`,
 		Example: `  muster module show web
-  muster module show web --version 3 -o json > web-3.json`,
+  muster module show web --version 3 -o json > web-3.json
+  muster module show --shipped vm > mail.yaml`,
 		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			vs, err := api.All(c.Context(), f.ModuleVersions, api.ModuleVersionFilter{Module: args[0]})
@@ -265,7 +270,15 @@ func (a *app) moduleShow() *cobra.Command {
 			})
 		}),
 	}
+	showStored := c.RunE
+	c.RunE = func(c *cobra.Command, args []string) error {
+		if builtin {
+			return a.printShipped(args[0])
+		}
+		return showStored(c, args)
+	}
 	numberVar(c.Flags(), &version, "version", 0, 1, maxSeq, "version to show (default: the desired version, or the newest)")
+	c.Flags().BoolVar(&builtin, "shipped", false, "print the built-in module with this name")
 	return c
 }
 

@@ -17,6 +17,16 @@ func readShipped(name string) (module.Module, error) {
 	return m.Parse()
 }
 
+// printShipped prints a built-in module's source, which has its comments.
+func (a *app) printShipped(name string) error {
+	m, err := readShipped(name)
+	if err != nil {
+		return err
+	}
+	source, _ := shipped.Find(name)
+	return a.printResult(m, func(w io.Writer) { fmt.Fprintf(w, "%s", source.Text) })
+}
+
 func (a *app) showShipped() error {
 	all := shipped.All()
 	return a.printResult(all, func(w io.Writer) {

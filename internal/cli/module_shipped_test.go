@@ -64,6 +64,7 @@ func TestShippedModules(t *testing.T) {
 			t.Error(err)
 			continue
 		}
+		d.Exclusive = nil // only the control plane may set it
 		text, err := json.Marshal(d)
 		if err != nil {
 			t.Fatal(err)

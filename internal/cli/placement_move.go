@@ -14,10 +14,12 @@ import (
 func (a *app) placementMoves() *cobra.Command {
 	var q api.MoveFilter
 	c := &cobra.Command{
-		Use:   "moves",
-		Short: "List placement moves between nodes",
+		Use:     "moves",
+		Aliases: []string{"migrations"},
+		Short:   "List placement moves between nodes, including live migrations",
 		Long: `List placement moves between nodes, oldest first. A move is in progress, done,
-failed (the replacement was lost) or canceled.
+failed (the replacement was lost) or canceled. Each attempt to migrate a virtual
+machine is a move, and also shows its state, reason, progress and error.
 
 Moves are kept after their nodes are removed. Identify a deleted machine by its full
 UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --all".`,
@@ -56,11 +58,21 @@ func (a *app) printMoves(w io.Writer, vs []api.MoveRecord, title func(string) st
 		fmt.Fprintln(a.stderr, "no moves found")
 		return
 	}
-	rows := make([][]string, len(vs))
+	header, rows := []string{"MOVE", "PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}, make([][]string, len(vs))
+	anyLive := slices.ContainsFunc(vs, func(v api.MoveRecord) bool { return v.Migration != nil })
+	if anyLive {
+		header = append(header, "DETAILS")
+	}
 	for i, v := range vs {
 		rows[i] = []string{v.ID, sanitize(firstNonEmpty(v.Name, v.Placement)), title(v.From), title(v.To), a.relativeTime(&v.StartedAt), a.formatElapsed(v.StartedAt, v.EndedAt), sanitize(firstNonEmpty(string(v.Outcome), "in progress"))}
+		if m := v.Migration; m != nil {
+			rows[i][6] = sanitize(string(m.State))
+			rows[i] = append(rows[i], sanitize(m.Details()))
+		} else if anyLive {
+			rows[i] = append(rows[i], "")
+		}
 	}
-	printTable(w, []string{"MOVE", "PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}, rows)
+	printTable(w, header, rows)
 }
 
 // formatElapsed returns the time from since to until, or to now if until is nil.

@@ -125,6 +125,9 @@ var keyPreservingActions = func() map[string]bool {
 	for _, action := range planning.RolloutActions {
 		m[action] = true
 	}
+	for _, state := range api.MigrationStates {
+		m[planning.ActionMigration(state)] = true
+	}
 	for _, state := range api.PlacementStates {
 		m[store.ActionPlacement(state)] = true
 	}

@@ -117,6 +117,9 @@ func (m *replicaMetrics) addTransitions() {
 	for _, s := range api.PlacementStates {
 		add("placement", store.ActionPlacement(s))
 	}
+	for _, s := range api.MigrationStates {
+		add("placement", planning.ActionMigration(s))
+	}
 	for _, action := range planning.RolloutActions {
 		add("rollout", action)
 	}

@@ -81,7 +81,21 @@ func (s session) Moves(ctx context.Context, f api.MoveFilter) (page api.Page[api
 			return page, err
 		}
 	}
-	return s.store.Moves(ctx, f)
+	if page, err = s.store.Moves(ctx, f); err != nil {
+		return page, err
+	}
+	for _, v := range page.Items { // the stored progress is that of the last change of state
+		if m := v.Migration; m != nil && !m.State.Ended() {
+			h, err := s.store.NodeHealth(ctx, v.From)
+			if err != nil && !api.IsCode(err, api.CodeNotFound) {
+				return page, err
+			}
+			if i := slices.IndexFunc(h.Placements, func(h api.PlacementHealth) bool { return h.ID == v.Placement }); i >= 0 {
+				*m = m.WithProgress(h.Placements[i].Guest)
+			}
+		}
+	}
+	return page, nil
 }
 
 func (s session) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.HookCall], error) {

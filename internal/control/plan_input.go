@@ -31,7 +31,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		from := &state.Nodes[i]
 		n := &in.Nodes[i]
 		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].addr, Disputed: addresses[i].disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
-			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Held: from.Held, Floor: from.DeclaredGeneration, Planned: from.PlannedGeneration,
+			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Held: from.Held, Unchecked: from.Unchecked, Floor: from.DeclaredGeneration, Planned: from.PlannedGeneration,
 			Values: from.Own.Values, Own: from.Own.Resources}
 		if strings.HasPrefix(from.ReservedAddress, "127.") {
 			n.Loopback = from.ReservedAddress

@@ -68,10 +68,18 @@ type Node struct {
 	OnSave func(was, is agent.PersistedState)
 	// Probe, if set, probes one placement. By default every probe succeeds.
 	Probe func(agent.Target) agent.Probe
+	// Hypervisor, if set, runs the virtual machines among Resources.
+	Hypervisor Hypervisor
 	// OnTask, if set, is called after each run of a module command.
 	OnTask func(*agent.Task, agent.TaskOutcome)
 
 	drains map[string]time.Time // when each placement's drain began
+}
+
+// A Hypervisor runs and migrates simulated guests. Package hypervisor implements it.
+type Hypervisor interface {
+	Declare(*resource.Declaration)
+	Status(placementID string) *resource.GuestStatus
 }
 
 // A Session is one boot of a Node, from power-on to power-off. It implements
@@ -134,6 +142,12 @@ func (l *Session) Health() error {
 		l.Probe()
 		all, _ = l.Tracker.Health()
 	}
+	for i := 0; l.node.Hypervisor != nil && i < len(all); i++ {
+		h := &all[i]
+		if h.Guest = l.node.Hypervisor.Status(h.ID); h.Guest != nil && h.Guest.State == resource.GuestStopped {
+			h.Healthy, h.CaughtUp, h.Reason = false, false, "its guest is not running"
+		}
+	}
 	l.RunTasks()
 	return l.sendIfChanged(CallHealth, l.Tasks.Annotate(all, l.Moment().Up))
 }
@@ -166,6 +180,15 @@ func (l *Session) LedgerLost() (bool, error) { return len(l.node.Resources.All()
 // Apply implements agent.Link.
 func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
 	r, err = agent.Apply(agent.Work{Declaration: d, Names: l.templateValues(d), Trigger: trigger, Version: api.Build}, l.node.Resources, l.node.Resources)
+	if h := l.node.Hypervisor; h != nil {
+		guests := resource.Declaration{Workloads: d.Workloads}
+		for i := range d.Resources {
+			if vm := &d.Resources[i]; vm.VM != nil && l.node.Resources.Entries[vm.Ref()].Running() {
+				guests.Resources = append(guests.Resources, *vm)
+			}
+		}
+		h.Declare(&guests)
+	}
 	l.LastReport = r
 	l.Tracker.Applied(d, r, l.Moment())
 	l.Tasks.Applied(d, trigger, l.Moment().Up)

@@ -63,6 +63,9 @@ type Entry struct {
 
 // Running reports whether the resource is running.
 func (t Entry) Running() bool {
+	if t.From != nil && t.From.VM != nil { // during a migration, its state does not say
+		return t.State != nil && t.State[resource.FieldRunning] != "no"
+	}
 	return t.State != nil && t.State[resource.FieldRunning] == resource.Yes
 }
 
@@ -250,7 +253,7 @@ func (g *FakeResources) Stop(ref resource.Ref) error {
 	if g.Entries[ref].State == nil {
 		return nil
 	}
-	if ref.Kind() == resource.KindContainer {
+	if ref.Kind() == resource.KindContainer || ref.Kind() == resource.KindVM {
 		return g.Halt(ref) // simulated containers never start on their own
 	}
 	return g.applyEffect(ref, Entry{State: resource.State{resource.FieldEnabled: "no", resource.FieldRunning: "no"}})

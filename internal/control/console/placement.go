@@ -227,12 +227,16 @@ func movesPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No moves", Text: "The planner moves a replica to another node when its own is drained or removed."}, "machine"),
+	t := newTable(r.emptyUnlessFiltered(empty{Title: "No moves", Text: "The planner moves a replica, or migrates a virtual machine, to another node when its own is drained or removed."}, "machine"),
 		"Placement", "Outcome", "Module", "From", "To", "Started", "Duration")
 	slices.SortStableFunc(moves.Items, func(a, b api.MoveRecord) int { return b.StartedAt.Compare(a.StartedAt) })
 	for _, m := range moves.Items {
 		end := cmp.Or(m.EndedAt, &r.now)
-		t.add(m.ID, placementLink(m.Placement, m.Name), badge(cmp.Or(m.Outcome, "moving")), moduleLink(m.Module),
+		outcome := badge(cmp.Or(m.Outcome, "moving"))
+		if m.Migration != nil {
+			outcome = badge(m.Migration.State).withDetail(m.Migration.Details())
+		}
+		t.add(m.ID, placementLink(m.Placement, m.Name), outcome, moduleLink(m.Module),
 			nodeLink(m.From, m.FromName), nodeLink(m.To, m.ToName), at(m.StartedAt), text(formatDuration(max(0, end.Sub(m.StartedAt)))))
 	}
 	return p.add(newCard("", t.paginate(r, moves.Next))), nil

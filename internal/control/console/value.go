@@ -26,7 +26,7 @@ var stateTones = func() map[string]tone {
 	m := map[string]tone{}
 	for t, states := range map[tone]string{
 		good:    "on succeeded in_service approved enrolled healthy running connected ok complete completed done booted active open live staged delivered erased converged",
-		busy:    "initializing setting_up installing progressing underway quiesce graceful_remove draining rebooting verifying starting enrolling reserved moving",
+		busy:    "initializing setting_up installing progressing underway quiesce graceful_remove draining rebooting verifying starting enrolling reserved moving preparing copying canceling handing_over recovering cleaning_up",
 		warning: "warning pending awaiting_setup waiting paused stalled no_provision rescue degraded rolled_back reverted drifted expired partial",
 		danger:  "conflict survey_failed setup_failed failed unhealthy halted disconnected silent offline refused stuck loop elsewhere missing expunged error",
 	} {

@@ -146,7 +146,9 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 		add("duplicate ID %s", p.ID)
 	}
 	l.ids[p.ID] = p
-	if other, taken := l.names[p.Name]; taken {
+	if p.Guest != "" {
+		l.checkGuest(p, add)
+	} else if other, taken := l.names[p.Name]; taken {
 		add("same name as placement %s", other)
 	} else if !p.Gone() {
 		l.names[p.Name] = p.ID
@@ -209,7 +211,7 @@ func (l *linter) checkMoves() {
 		to[p.Replaces] = p
 	}
 	for id, p := range l.ids {
-		if p.State == api.PlacementMoving && to[id] == nil {
+		if p.State == api.PlacementMoving && to[id] == nil && p.Guest == "" {
 			l.addFinding("%s is moving but has no replacement", p.Name)
 		}
 	}

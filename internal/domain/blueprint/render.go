@@ -25,6 +25,7 @@ type Renderer struct {
 	lists   map[string]string            // cached member lists, by group or digest and field
 	members map[string][]api.GroupMember // by module name
 	nodes   map[string]*api.BlueprintNode
+	guests  map[string]*api.Guest
 
 	unforgotten map[string][]gonePlacement // by the survivor's ID
 }
@@ -40,6 +41,10 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 	for i := range b.Modules {
 		m := &b.Modules[i]
 		r.modules[key{m.Name, m.Version}] = m
+	}
+	r.guests = make(map[string]*api.Guest, len(b.Guests))
+	for i := range b.Guests {
+		r.guests[b.Guests[i].ID] = &b.Guests[i]
 	}
 	r.order, r.unforgotten = sortModules(b.Modules), indexUnforgotten(b.Nodes)
 	for i := range b.Nodes {
@@ -154,6 +159,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		if err != nil {
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 		}
+		r.fillGuest(p, filled)
 		if m.Confirm != "" {
 			d.ConfirmScope = appendRefs(d.ConfirmScope, filled)
 		}
@@ -306,6 +312,7 @@ func (r *Renderer) Node(id string) *api.BlueprintNode { return r.nodes[id] }
 // the destination of a live move declare different lists.
 func currentResources(m *module.Module, p *api.BlueprintPlacement) []resource.Resource {
 	switch {
+	case p.Guest != "": // see fillGuest
 	case m.Moves == module.Live && p.State == api.PlacementMoving:
 		return m.HandOver.Leaving
 	case m.Moves == module.Live && p.State == api.PlacementReserved && p.Replaces != "":

@@ -22,7 +22,8 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 	r := &restorer{floors: floors, bumped: map[string]bool{}, old: NewRenderer(old), target: NewRenderer(target), at: at}
 	r.report.Parent, r.report.Blueprint = target.ID, id
 	then := r.old.nodes
-	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts, DNS: cmp.Or(target.DNS, old.DNS)}
+	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts, Guests: target.Guests, DNS: cmp.Or(target.DNS, old.DNS)}
+	r.noteGuests(old, target)
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		title := api.NodeTitle(n.ID, n.Hostname, "")
@@ -59,10 +60,10 @@ func (r *restorer) reportDone(n *api.BlueprintNode, p *api.BlueprintPlacement, f
 }
 
 // intendedPlacements returns the placements that a node should have, whether they are
-// running or held stopped, sorted by ID.
+// running or held stopped, sorted by ID. It omits guests, which are never restored.
 func intendedPlacements(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 	for _, p := range n.Placements {
-		if p.Declared() || p.Held {
+		if (p.Declared() || p.Held) && p.Guest == "" {
 			all = append(all, p)
 		}
 	}
@@ -115,6 +116,10 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 	}
 	for _, p := range n.Placements {
 		if back[p.ID] {
+			continue
+		}
+		if p.Guest != "" {
+			all = append(all, p)
 			continue
 		}
 		m := r.target.modules[key{p.Module, p.Version}]
@@ -213,7 +218,7 @@ func (r *restorer) cancelOrphanedMoves(b *api.Blueprint) {
 		n := &b.Nodes[i]
 		own := false
 		for at, p := range n.Placements {
-			if p.State != api.PlacementMoving || replaced[p.ID] {
+			if p.State != api.PlacementMoving || replaced[p.ID] || p.Guest != "" {
 				continue
 			}
 			if !own {

@@ -66,10 +66,12 @@ func ApplyErasure(s api.ErasureState, e api.Event) (next api.ErasureState, allow
 }
 
 // ErasureTimeout returns how long an erasure may stay in state s, or 0 if s is final.
-func ErasureTimeout(s api.ErasureState) time.Duration {
-	i := slices.IndexFunc(erasureLifecycle.states, func(d anyStateDef) bool { return d.State == string(s) })
-	if i < 0 || erasureLifecycle.states[i].End == nil {
+func ErasureTimeout(s api.ErasureState) time.Duration { return erasureLifecycle.timeout(string(s)) }
+
+func (l *lifecycle) timeout(state string) time.Duration {
+	i := slices.IndexFunc(l.states, func(d anyStateDef) bool { return d.State == state })
+	if i < 0 || l.states[i].End == nil {
 		return 0
 	}
-	return erasureLifecycle.states[i].End.After
+	return l.states[i].End.After
 }

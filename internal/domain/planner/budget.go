@@ -345,9 +345,12 @@ func (p *plan) nodeBlocker(i int) string {
 	if reason := p.stopBlocker(n); reason != "" {
 		return reason
 	}
+	if reason := p.migrationBlocker(n); reason != "" {
+		return reason
+	}
 	_, reason := p.firstBlocker(n, n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
 		m := p.moduleState(pl.Module).desired
-		return pl.Declared() && m != nil && !(m.Movable() && m.Minimum() == m.Place.Replicas)
+		return pl.Declared() && m != nil && pl.Guest == "" && !(m.Movable() && m.Minimum() == m.Place.Replicas)
 	}), p.disruptionBlocker)
 	return reason
 }

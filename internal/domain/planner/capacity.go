@@ -34,7 +34,7 @@ func (p *plan) computeCapacity() {
 			}
 			n.total++
 			if last != nil {
-				n.free = n.free.Minus(last.Requests)
+				n.free = n.free.Minus(last.Demand())
 			}
 		}
 	}
@@ -102,19 +102,23 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 			return "missing label " + label
 		}
 	}
+	if m.Guest() != nil {
+		return n.hypervisorReason(m, nil)
+	}
 	return ""
 }
 
 // capacityShortfall returns the resource that the node is short of or the conflict that
 // excludes m, or "" if m fits.
 func (p *plan) capacityShortfall(n *node, m *module.Module) string {
-	left := n.free.Minus(m.Requests)
+	need := m.Demand()
+	left := n.free.Minus(need)
 	switch {
-	case left.CPUMillis < 0 && m.Requests.CPUMillis > 0:
+	case left.CPUMillis < 0 && need.CPUMillis > 0:
 		return "short of CPU"
-	case left.MemoryMiB < 0 && m.Requests.MemoryMiB > 0:
+	case left.MemoryMiB < 0 && need.MemoryMiB > 0:
 		return "short of memory"
-	case left.DiskMiB < 0 && m.Requests.DiskMiB > 0:
+	case left.DiskMiB < 0 && need.DiskMiB > 0:
 		return "short of disk space"
 	}
 	if reason := p.conflictReason(n, m); reason != "" {
@@ -254,8 +258,10 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 	}
 	pl.ID, pl.Module, pl.Kind, pl.State, pl.Version = n.nextID(p.in.Seed), k.name, blueprint.KindOf(m), api.PlacementReserved, m.Version
 	if m.Place.Replicas > 0 {
-		pl.Number, pl.First = k.nextNumber(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return o.Declared() || o.Held })
-		pl.Name = fmt.Sprintf("%s-%d", k.name, pl.Number)
+		if pl.Guest == "" {
+			pl.Number, pl.First = k.nextNumber(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return o.Declared() || o.Held })
+			pl.Name = fmt.Sprintf("%s-%d", k.name, pl.Number)
+		}
 		if m.Requests.DurableMiB > 0 {
 			pl.Disk = p.findDisk(n, m, m.Requests.DurableMiB, "")
 		}
@@ -282,7 +288,7 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 	}
 	n.now.Placements, n.up = append(n.now.Placements, pl), append(n.up, false)
 	k.all = append(k.all, ref{i, len(n.now.Placements) - 1})
-	n.free, n.total = n.free.Minus(m.Requests), n.total+1
+	n.free, n.total = n.free.Minus(m.Demand()), n.total+1
 	return &n.now.Placements[len(n.now.Placements)-1]
 }
 

@@ -23,6 +23,7 @@ type chooser struct {
 	k               *moduleState
 	m               *module.Module // the version to place
 	connectedOnly   bool
+	reject          func(*node) string // may be nil
 	allowColocation bool
 	groups          groups
 	byLabel         map[string]*group
@@ -46,9 +47,9 @@ func (c candidate) compare(o candidate) int {
 	return cmp.Or(cmp.Compare(c.offline, o.offline), cmp.Compare(c.staying, o.staying), cmp.Compare(c.count, o.count), cmp.Compare(c.total, o.total), cmp.Compare(c.node, o.node))
 }
 
-func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool) *chooser {
+func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool, reject func(*node) string) *chooser {
 	p.computeCapacity()
-	c := &chooser{p: p, k: k, m: m, connectedOnly: connectedOnly, byLabel: map[string]*group{}, allowColocation: m.AllowsTwoPerNode() && k.desired.AllowsTwoPerNode()}
+	c := &chooser{p: p, k: k, m: m, connectedOnly: connectedOnly, reject: reject, byLabel: map[string]*group{}, allowColocation: m.AllowsTwoPerNode() && k.desired.AllowsTwoPerNode()}
 	stay := make([]int, len(p.nodes))
 	for _, r := range staying {
 		c.groupOf(&p.nodes[r.node]).staying++
@@ -111,6 +112,11 @@ func (c *chooser) rejectReason(n *node, count int) string {
 	}
 	if reason := c.p.unmetRequirement(n, c.m); reason != "" {
 		return reason
+	}
+	if c.reject != nil {
+		if reason := c.reject(n); reason != "" {
+			return reason
+		}
 	}
 	if count > 0 && !c.allowColocation {
 		return "already hosting a replica"

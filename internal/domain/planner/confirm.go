@@ -22,6 +22,7 @@ func (p *plan) confirmProgress(n *node) {
 		}
 		switch {
 		case n.isGone(): // handled by handleExpunged
+		case pl.Declared() && pl.InMigration(): // handled by followMigration
 		case pl.Declared() && n.up[at]:
 			p.markPlaced(n, at)
 		case pl.Declared() && pl.State == api.PlacementReserved:

@@ -19,6 +19,10 @@ func (p *plan) quiesce(i int) {
 		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s still needs it", n.title(), strings.Join(n.in.Claims, ", "))
 		return
 	}
+	if name := n.leavingGuest(); name != "" {
+		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), name)
+		return
+	}
 	if !p.stopPlacements(n) {
 		return
 	}

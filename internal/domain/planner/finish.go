@@ -14,7 +14,7 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	zone, zoneChanged := p.finishZone()
 	p.bumpDependents()
 	p.bumpSuperseded()
-	changed := p.dropped || p.rolloutsChanged || zoneChanged
+	changed := p.dropped || p.rolloutsChanged || zoneChanged || p.guestsChanged
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.newGeneration > 0 {
@@ -31,7 +31,7 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 			return *p.in.Parent, p.report
 		}
 	}
-	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.CreatedAt, Reason: p.in.Reason, Nodes: p.blueprintNodes(), Rollouts: p.collectRollouts(), DNS: zone}
+	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.CreatedAt, Reason: p.in.Reason, Nodes: p.blueprintNodes(), Rollouts: p.collectRollouts(), Guests: p.collectGuests(), DNS: zone}
 	known := make([]module.Module, 0, len(p.defs))
 	for _, m := range p.defs {
 		known = append(known, *m)

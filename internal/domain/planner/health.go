@@ -112,6 +112,8 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 	switch {
 	case pl.Held:
 		status.Health = api.HealthStopped
+	case pl.InMigration():
+		status.Health, status.Reason = api.HealthStarting, "its guest is being migrated"
 	case s.Reverted != 0 && s.Reconciled < pl.Since:
 	case s.Reconciled < pl.Since:
 		status.Health = api.HealthStarting

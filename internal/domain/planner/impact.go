@@ -183,6 +183,8 @@ func Obstacles(before, after *Input) (all []Obstacle) {
 			field := "place"
 			if placed := p.newestVersion(m.Name); placed != nil && describePlacement(placed) == describePlacement(m) && placed.Ports.String() != m.Ports.String() {
 				field = "ports"
+			} else if placed.Guest() != nil || m.Guest() != nil {
+				field = "resources"
 			}
 			all = append(all, Obstacle{m.Name, field, reason})
 		}

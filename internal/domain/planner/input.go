@@ -65,9 +65,11 @@ type Node struct {
 	// until its share equals that declaration or an admin accepts the difference, so changes to
 	// the share need no pacing, and what the agent reports says nothing about the share.
 	Held bool
+	// Unchecked means that the database went back in time, and the agent has not reported since.
+	Unchecked bool
 
 	// Loopback is the node's reserved address if that is a loopback address, as in "muster dev".
-	// Only DNS uses it, and only if the node has no Address.
+	// Only DNS and migrations use it, and only if the node has no Address.
 	Loopback string
 
 	// Unfenced means that the node is expunged, with no evidence yet that its work has stopped.
@@ -120,6 +122,9 @@ type Seen struct {
 	Disks      []SeenDisk // attached disks
 	Placements []SeenPlacement
 	Tasks      map[string][]api.TaskResult // by placement ID
+	// StrayGuests names the virtual machines that the agent manages although neither a placement
+	// nor the node's own declaration has them.
+	StrayGuests []string
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
 	// reason.
 	Pooled map[string]string
@@ -151,6 +156,9 @@ type SeenPlacement struct {
 	Since    time.Time // start of the current healthy period, by the node's clock
 	// HealthyFor is a lower bound on the length of that period, from the node's reports.
 	HealthyFor time.Duration
+	// Guest is the state of its virtual machine, or nil. GuestOutdated is like Outdated.
+	Guest         *resource.GuestStatus
+	GuestOutdated bool
 }
 
 // profileLookup returns a function that reads a field of a node's OS profile by the

@@ -36,7 +36,11 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	// A node that leaves in this plan returns its part of the budget only to the next one.
 	freedBudget := strings.Contains(reportText(report), "is decommissioned") && strings.Contains(reportText(report), "the disruption budget allows")
 	freedBudget = freedBudget || endsWithdrawal(in.Parent, &b) // and so does a withdrawal from DNS that ends
-	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
+	// A placement that returns on an unreachable node starts with its old version, and then adopts an equivalent one.
+	adopts := func(r api.PlanReport) bool {
+		return strings.Contains(reportText(report), "is starting on") && len(r.Done) > 0 && strings.HasSuffix(r.Done[0].Text, "without a restart")
+	}
+	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (adopts(r) || keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))

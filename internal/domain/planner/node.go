@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 )
 
 // title returns the node's display name.
@@ -133,7 +134,7 @@ func (n *node) diskOffered(d *Disk) bool {
 // isAvailable reports whether a placement is declared and was seen healthy in an
 // inventory no older than that declaration.
 func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
-	if !pl.Declared() || !n.isReachable() {
+	if !pl.Declared() || !n.isReachable() || pl.IsIncoming() {
 		return false
 	}
 	s := n.in.Seen
@@ -141,7 +142,7 @@ func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
 		return false
 	}
 	o := s.findPlacement(pl.ID, at)
-	return o != nil && o.Healthy && o.CaughtUp && (!o.Outdated || pl.Since == 0) && (pl.Disk == "" || n.diskAttached(pl.Disk)) && (pl.Transient == "" || n.diskAttached(pl.Transient))
+	return o != nil && (o.Guest == nil || o.Guest.State != resource.GuestStopped) && o.Healthy && o.CaughtUp && (!o.Outdated || pl.Since == 0) && (pl.Disk == "" || n.diskAttached(pl.Disk)) && (pl.Transient == "" || n.diskAttached(pl.Transient))
 }
 
 // mayServe reports whether a placement was healthy when last seen and is unavailable
@@ -185,6 +186,8 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 			return "its agent has not probed it since the last apply; if this persists, update muster-host"
 		case !o.Healthy:
 			return "it is unhealthy" + reasonSuffix(o.Reason)
+		case o.Guest != nil && o.Guest.State == resource.GuestStopped:
+			return "its guest is not running"
 		}
 		return "it has not caught up" + reasonSuffix(o.Reason)
 	}

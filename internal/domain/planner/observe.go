@@ -105,7 +105,25 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 	if n := r.Node(nodeID); n != nil {
 		s.Placements = o.observePlacements(r, n, h.Own)
 	}
+	s.StrayGuests = strayGuests(r, nodeID, h)
 	return s
+}
+
+// strayGuests returns Seen.StrayGuests.
+func strayGuests(r *blueprint.Renderer, nodeID string, h Observed) (names []string) {
+	for i := range h.Owned {
+		ref := resource.Ref(h.Owned[i].Ref)
+		if ref.Kind() != resource.KindVM || h.Owned[i].Local || slices.ContainsFunc(h.Own, func(own resource.Resource) bool { return own.Ref() == ref }) {
+			continue
+		}
+		if n := r.Node(nodeID); n == nil || !slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
+			refs, _, _ := r.Refs(n, &p)
+			return !p.Gone() && slices.Contains(refs, ref)
+		}) {
+			names = append(names, ref.Key())
+		}
+	}
+	return names
 }
 
 // poolReason returns the agent's reason that a disk is still in the pool.
@@ -173,6 +191,9 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 				// placement's services and containers.
 				if r.HasHealthCheck(p) || o.health[p.ID] != nil {
 					o.applyHealth(&seen, p.Since, r.HasHealthCommand(p))
+				}
+				if h := o.health[p.ID]; h != nil && h.Guest != nil {
+					seen.Guest, seen.GuestOutdated = h.Guest, h.Generation < p.Since
 				}
 				all = append(all, seen)
 			}

@@ -27,7 +27,7 @@ func (p *plan) removeUnwanted() {
 		// Retaining them would keep the module from ever starting again.
 		started := slices.ContainsFunc(all, func(r ref) bool { _, pl := p.at(r); return p.mayHoldData(pl) })
 		for _, r := range all {
-			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements {
+			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !pl.InMigration() { // a migration first settles where the guest is
 				m := p.defs[key{pl.Module, pl.Version}]
 				hasData := started && m != nil && m.IsStateful() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
 				p.removePlacement(r, "its module is no longer desired")
@@ -42,7 +42,7 @@ func (p *plan) mayHoldData(pl *api.BlueprintPlacement) bool {
 	if !pl.Declared() {
 		return pl.Held && pl.Since > 0 || pl.Retained
 	}
-	return pl.First || !p.isReplica(pl) || pl.State != api.PlacementReserved || pl.Unverified == nil || pl.Unverified.Restarted
+	return pl.First || pl.Guest != "" || !p.isReplica(pl) || pl.State != api.PlacementReserved || pl.Unverified == nil || pl.Unverified.Restarted
 }
 
 // restoreRetained brings back the placements that held data when their module was

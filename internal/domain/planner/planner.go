@@ -13,6 +13,7 @@
 // budget.go decides whether something may be stopped, and verify.go when it counts as
 // serving again. rollout.go and reboot.go run the rollouts. fence.go holds back the
 // replacements of lost placements that must not run twice. dns.go keeps the DNS records.
+// guest.go and migration.go place and move virtual machines.
 package planner
 
 import (
@@ -37,6 +38,7 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 		inputs: map[*module.Module]*moduleInputs{}, workloads: map[[2]*module.Module]bool{}}
 	p.loadRollouts()
 	p.loadModules()
+	p.loadGuests()
 	p.loadNodes()
 	p.updateAddresses()
 	for i := range p.nodes {
@@ -59,7 +61,9 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 // declarations.
 func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
 	p := loadPlan(in, invalid)
+	p.followGuests()
 	p.removeUnwanted()
+	p.retireGuests()
 	p.restoreRetained()
 	p.beginRollouts()
 	p.placeEverywhere(api.PlacementBase)
@@ -101,6 +105,8 @@ type plan struct {
 	rollouts        []api.Rollout           // the other rollouts
 	reboots         []*reboot               // those of them that have not ended
 	rolloutsChanged bool
+	guests          []*api.Guest
+	guestsChanged   bool
 	fleetSize       int     // nodes that have not left the fleet
 	unavailable     []*node // nodes that use the fleet's disruption budget
 
@@ -126,8 +132,9 @@ type node struct {
 	in            *Node // nil if the node is not in the database
 	now           api.BlueprintNode
 	fallback      fallback
-	newGeneration int64  // the new generation, or 0 if the declaration is unchanged
-	up            []bool // availability of each placement
+	newGeneration int64    // the new generation, or 0 if the declaration is unchanged
+	up            []bool   // availability of each placement
+	stoppable     []string // placements of guests that a drain stops instead of migrating them
 	free          module.Capacity
 	total         int  // number of placements that use capacity
 	copied        bool // now.Placements has been copied from the parent blueprint and may be modified
@@ -145,6 +152,7 @@ type moduleState struct {
 	desired   *module.Module // desired version, or nil if the module is no longer desired
 	all       []ref
 	unfenced  []ref // lost placements that must not run twice and may still be running
+	guests    []*api.Guest
 	available int
 	moved     moved        // the node on which the module's set of placements changed
 	numbers   map[int]bool // replica numbers in use
@@ -261,6 +269,8 @@ func (p *plan) validateModule(m *module.Module) string {
 		return fmt.Sprintf("version %d runs %s, but this one runs %s; use a different module name", old.Version, describePlacement(old), describePlacement(m))
 	} else if old != nil && old.Ports.String() != m.Ports.String() {
 		return fmt.Sprintf("version %d has %s, but this one has %s; existing placements keep their ports, so use a different module name", old.Version, old.Ports, m.Ports)
+	} else if old.Guest() != nil && m.GuestChange(old) != "" {
+		return fmt.Sprintf("compared with version %d, this one %s; existing guests keep their names and disks, so use a different module name", old.Version, m.GuestChange(old))
 	}
 	return ""
 }
@@ -276,6 +286,8 @@ func describePlacement(m *module.Module) string {
 		return "on every disk"
 	case len(m.Place.Pinned) > 0:
 		return "on its pinned nodes"
+	case m.Guest() != nil:
+		return "as virtual machines"
 	}
 	return "as replicas"
 }

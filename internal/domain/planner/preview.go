@@ -71,7 +71,7 @@ func (in Input) afterApplying(b *api.Blueprint) Input {
 			}
 		}
 		if k, there := at[share.ID]; there {
-			in.Nodes[k].simulateApply(share)
+			in.Nodes[k].simulateApply(b, share)
 		}
 	}
 	return in
@@ -79,7 +79,7 @@ func (in Input) afterApplying(b *api.Blueprint) Input {
 
 // simulateApply updates the node as if it had applied its part of a blueprint. A
 // disconnected or expunged agent applies nothing.
-func (n *Node) simulateApply(share *api.BlueprintNode) {
+func (n *Node) simulateApply(b *api.Blueprint, share *api.BlueprintNode) {
 	if leaves := n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged; share.State != api.NodeDecommissioned || leaves {
 		n.State = share.State
 	}
@@ -101,8 +101,11 @@ func (n *Node) simulateApply(share *api.BlueprintNode) {
 		if p := &share.Placements[i]; p.Declared() {
 			used[p.Disk], used[p.Transient] = true, true
 			next := SeenPlacement{ID: p.ID, Healthy: true, CaughtUp: true}
+			if g := b.Guest(p.Guest); g != nil {
+				next.Guest = previewGuest(g, p.ID)
+			}
 			// A placement that has failed does not recover unless it is restarted.
-			if was := n.Seen.findPlacement(p.ID, i); was != nil && !was.Healthy && !was.Outdated && n.Seen.Reconciled >= p.Since && (p.Unverified == nil || was.Failed) {
+			if was := n.Seen.findPlacement(p.ID, i); was != nil && !was.Healthy && !was.Outdated && n.Seen.Reconciled >= p.Since && (p.Unverified == nil || was.Failed) && !p.InMigration() && !wasMigrating(was) {
 				next = *was
 			}
 			seen.Placements = append(seen.Placements, next)

@@ -15,6 +15,10 @@ func (p *plan) placeReplicas() {
 		if k.desired == nil || k.desired.Place.Replicas == 0 {
 			continue
 		}
+		if k.desired.Guest() != nil {
+			p.placeGuests(k)
+			continue
+		}
 		if !k.settled {
 			p.cancelAbandoned(k)
 		}
@@ -200,7 +204,7 @@ func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module
 	switch {
 	case n.in.Policy == api.PolicyGracefulRemove:
 		return "its node is being removed"
-	case n.in.Policy == api.PolicyQuiesce && m.Movable():
+	case n.in.Policy == api.PolicyQuiesce && (m.Movable() || pl.Guest != ""):
 		return nodeQuiesced
 	case !module.Selects(m.Place.Where, n.in.Labels):
 		return "its node no longer has the required labels"
@@ -263,9 +267,9 @@ func (s *service) waitsOutReboot(l *drainingReplica) bool {
 // nodeChooser returns the chooser for new replicas, creating it on first use.
 func (s *service) nodeChooser() *chooser {
 	if s.chooser == nil && s.updating {
-		s.chooser = s.p.newChooser(s.k, s.k.desired, s.staying, true)
+		s.chooser = s.p.newChooser(s.k, s.k.desired, s.staying, true, nil)
 	} else if s.chooser == nil {
-		s.chooser = s.p.newChooser(s.k, s.k.starts, s.staying, false)
+		s.chooser = s.p.newChooser(s.k, s.k.starts, s.staying, false, nil)
 	}
 	return s.chooser
 }

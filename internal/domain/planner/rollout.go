@@ -251,7 +251,7 @@ func (p *plan) detectFailures(k *moduleState) {
 	watchVerified := canSpread && !r.Forced && p.changesWorkload(k)
 	for _, at := range k.all {
 		n, pl := p.at(at)
-		if !pl.Declared() || !k.isUpdated(pl) || n.keepsPlacements() || n.rebooting { // a reboot has its own verification
+		if !pl.Declared() || !k.isUpdated(pl) || n.keepsPlacements() || n.rebooting || pl.InMigration() { // a reboot or migration has its own verification
 			continue
 		}
 		reason := ""
@@ -351,6 +351,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		}
 		if pl.State != api.PlacementMoving {
 			c.total++
+		}
+		if pl.IsIncoming() {
+			continue // its source stands for the guest
 		}
 		if n.isServing(r.at) {
 			c.serving++

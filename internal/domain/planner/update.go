@@ -114,7 +114,7 @@ func (p *plan) updatePlacements() {
 		}
 		var old []ref
 		for _, r := range k.all {
-			if _, pl := p.at(r); !k.isUpdated(pl) && pl.Declared() && pl.State != api.PlacementMoving {
+			if _, pl := p.at(r); !k.isUpdated(pl) && pl.Declared() && pl.State != api.PlacementMoving && !pl.InMigration() {
 				old = append(old, r)
 			}
 		}
@@ -208,7 +208,7 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 // in its requests.
 func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision) {
 	if old := p.defs[key{pl.Module, pl.Version}]; old != nil && p.capacityComputed {
-		n.free = n.free.Plus(old.Requests).Minus(p.defs[key{pl.Module, to.Version}].Requests)
+		n.free = n.free.Plus(old.Demand()).Minus(p.defs[key{pl.Module, to.Version}].Demand())
 	}
 	pl.Version, pl.Secrets = to.Version, to.Secrets
 }
@@ -321,13 +321,14 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 		return "unable to change the placement's disks; a new version must keep its disk requests"
 	}
 	p.computeCapacity()
-	free := n.free.Plus(old.Requests).Minus(m.Requests)
+	had, need := old.Demand(), m.Demand()
+	free := n.free.Plus(had).Minus(need)
 	switch {
-	case free.CPUMillis < 0 && m.Requests.CPUMillis > old.Requests.CPUMillis:
+	case free.CPUMillis < 0 && need.CPUMillis > had.CPUMillis:
 		return "short of CPU"
-	case free.MemoryMiB < 0 && m.Requests.MemoryMiB > old.Requests.MemoryMiB:
+	case free.MemoryMiB < 0 && need.MemoryMiB > had.MemoryMiB:
 		return "short of memory"
-	case free.DiskMiB < 0 && m.Requests.DiskMiB > old.Requests.DiskMiB:
+	case free.DiskMiB < 0 && need.DiskMiB > had.DiskMiB:
 		return "short of disk space"
 	}
 	sibling := func(o api.BlueprintPlacement) bool { return o.Module == pl.Module && o.ID != pl.ID && !o.Gone() }

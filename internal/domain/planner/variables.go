@@ -144,7 +144,7 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	case pl.Since == n.newGeneration: // it starts in this plan anyway
 		n.editPlacement(r.at).Inputs = inputs
 		return
-	case n.keepsPlacements() || k.desired == nil:
+	case n.keepsPlacements() || k.desired == nil || pl.InMigration():
 		return
 	}
 	changed := ""

@@ -325,7 +325,7 @@ func (t *totals) add(f *fleetFacts, e *entry, sign int) {
 func (f *fleetFacts) requests(p *api.BlueprintPlacement) module.Capacity {
 	for i := range f.Target.Modules {
 		if m := &f.Target.Modules[i]; m.Name == p.Module && m.Version == p.Version {
-			return m.Requests
+			return m.Demand()
 		}
 	}
 	return module.Capacity{}

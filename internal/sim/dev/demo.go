@@ -78,7 +78,7 @@ func (m *demo) buildOnce(ctx context.Context) error {
 	if err := m.enrollNodes(ctx); err != nil {
 		return fmt.Errorf("enroll nodes: %w", err)
 	}
-	for _, files := range [][]string{{"ntp", "orders-db", "cache", "storefront-1"}, {"storefront-2"}} {
+	for _, files := range [][]string{{"ntp", "orders-db", "cache", "build-vm", "storefront-1"}, {"storefront-2"}} {
 		if err := m.rollOut(ctx, files); err != nil {
 			return fmt.Errorf("roll out modules: %w", err)
 		}

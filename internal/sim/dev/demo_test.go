@@ -67,8 +67,8 @@ func (in *installation) checkDemo() (faulty string) {
 		t.Errorf("awaiting setup: %v, want SIM00001 to SIM00003", waiting)
 	}
 	rollouts, err := api.All(t.Context(), f.Rollouts, api.RolloutFilter{})
-	if err != nil || len(rollouts) != 5 || slices.ContainsFunc(rollouts, func(r api.Rollout) bool { return r.State != api.RolloutCompleted }) {
-		t.Errorf("rollouts = %+v (%v), want 5 that are completed", rollouts, err)
+	if err != nil || len(rollouts) != 6 || slices.ContainsFunc(rollouts, func(r api.Rollout) bool { return r.State != api.RolloutCompleted }) {
+		t.Errorf("rollouts = %+v (%v), want 6 that are completed", rollouts, err)
 	}
 	return faulty
 }

@@ -21,6 +21,7 @@ import (
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/hypervisor"
 	"muster.internal/internal/sys/ctxtime"
 
 	"muster.internal/api"
@@ -71,6 +72,7 @@ type Dev struct {
 	booter   *booter.Booter
 	machines []*machine
 	peers    quorumpeer.Switch
+	guests   hypervisor.Network
 	demo     *demo             // nil without Config.Demo
 	names    map[string]string // machine name by UUID or MAC address
 	env      string
@@ -168,7 +170,7 @@ func (d *Dev) open(ctx context.Context) error {
 			return fmt.Errorf("machine %s: %w", fresh.Name, err)
 		}
 		name := m.hw.Name
-		m.peers = &d.peers
+		m.peers, m.guests = &d.peers, &d.guests
 		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
 		if m.probe == nil {
 			m.probe = m.probeWorkload

@@ -25,6 +25,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/hypervisor"
 	"muster.internal/internal/sim/redfish"
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/ctxtime"
@@ -83,7 +84,8 @@ type machine struct {
 	linked   bool
 	probe    func(agent.Target) agent.Probe // see Config.Probe
 	node     *sim.Node
-	peers    *quorumpeer.Switch // shared by all machines
+	peers    *quorumpeer.Switch  // shared by all machines
+	guests   *hypervisor.Network // likewise
 	identity credential.Identity
 	rekeyed  setup.Credential // the new credential, after errRekeyed
 	address  string           // valid for this boot only

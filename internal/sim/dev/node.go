@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/hypervisor"
 	"muster.internal/internal/sys/ctxtime"
 
 	"muster.internal/api"
@@ -40,7 +41,8 @@ type nodeTransport struct {
 	logs       *logstream.Server
 	erasures   *erasejob.Runner
 	quorum     *diskLock
-	hasTasks   bool                          // the declaration has module commands to repeat
+	hasTasks   bool // the declaration has module commands to repeat
+	guests     *guestHost
 	polling    atomic.Pointer[client.Client] // certClient as of the last poll, for erasures
 }
 
@@ -52,7 +54,7 @@ var _ sim.Transport = (*nodeTransport)(nil)
 func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
 	if m.node == nil {
 		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", OSCodename: "bookworm", Kernel: "6.1.0",
-			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"}}
+			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman", Hypervisor: hypervisor.Profile()}}
 		m.node.Resources.Start, m.node.Resources.Pool = m.startContainer, savedPool{m}
 		if m.hw.Firmware == sim.UEFI {
 			m.node.Profile.Firmware = "uefi"
@@ -68,7 +70,10 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	n.logs = logstream.NewServer(ctx, n.journal.sources)
 	n.erasures = erasejob.NewRunner(ctx, erasingNode{erasingMachine{m}, n}, eraseStep)
 	n.quorum = m.startQuorum(ctx, n.Log)
+	n.guests = m.startGuests(ctx, n.Node)
+	m.node.Hypervisor = n.guests
 	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
+	n.guests.stop()
 	n.quorum.Close()
 	n.erasures.Close()
 	n.logs.Close()
@@ -148,6 +153,7 @@ func (l *linkedNode) Next(generation int64, probed bool) (api.LinkResponse, erro
 
 // Health implements agent.Link.
 func (l *linkedNode) Health() error {
+	l.transport.guests.markReported()
 	l.Probe()
 	return l.Session.Health()
 }

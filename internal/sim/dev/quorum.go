@@ -148,7 +148,7 @@ func (n *nodeTransport) poll(q api.LinkPoll) (a api.LinkResponse, err error) {
 		defer time.AfterFunc(taskPollLimit, cancel).Stop()
 	}
 	interrupted, err := n.quorum.interruptible(limited, func(ctx context.Context) (err error) {
-		a, err = n.certClient.LinkNext(ctx, q)
+		a, err = n.guests.pollUntilChange(ctx, func(ctx context.Context) (api.LinkResponse, error) { return n.certClient.LinkNext(ctx, q) })
 		return err
 	})
 	if interrupted || err != nil && limited.Err() != nil && n.ctx.Err() == nil {

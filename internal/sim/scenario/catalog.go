@@ -45,7 +45,7 @@ func (e catalogEntry) usesSecret() bool { return strings.Contains(e.config, secr
 
 // checkModule returns an error unless the catalog has the module.
 func checkModule(name string) error {
-	if _, known := catalog[name]; !known {
+	if _, known := catalog[name]; !known && guestDisks[name] == "" {
 		return fmt.Errorf("unknown module %q", name)
 	}
 	return nil
@@ -69,6 +69,9 @@ func (d defect) lifetime() (time.Duration, error) {
 // catalogModule returns a version of a catalog module. The container's environment tells
 // the simulated machine how it behaves.
 func catalogModule(name string, version int, d defect) (*module.Module, error) {
+	if guestDisks[name] != "" {
+		return guestModule(name, version)
+	}
 	e := catalog[name]
 	disk, diskID, restartOn := "", "", ""
 	if strings.Contains(e.fields, "disk") || strings.Contains(e.fields, "durable") {

@@ -45,7 +45,7 @@ func (w *simulation) checkConverged() {
 	w.checkRolloutsConverged(target, report)
 	for name, m := range w.invariants.desired {
 		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == name })
-		if n := len(w.invariants.runs[name]); m.Place.Replicas > 0 && n != m.Place.Replicas && !refused {
+		if n := len(w.invariants.runs[name]) + len(w.guests.Running(name+"-1")); m.Place.Replicas > 0 && n != m.Place.Replicas && !refused {
 			w.fail("%d replicas of %s are running, want %d, and the plan gives no reason", n, name, m.Place.Replicas)
 		}
 	}
@@ -82,7 +82,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 	for _, image := range m.runningImages() {
 		w.finalCounts[image]++
 	}
-	there := m.runningContainers()
+	there := slices.Sorted(slices.Values(append(m.runningContainers(), m.runningGuests(target)...)))
 	w.logf("%s is %s: %s", m.name, n.State, cmp.Or(strings.Join(there, ", "), "nothing"))
 	if !slices.Equal(there, should) {
 		w.fail("%s runs %s, want %s", m.name, there, should)

@@ -20,6 +20,7 @@ type monitoredSession struct {
 func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	r, err := s.Session.Apply(d, trigger)
 	s.m.onApplied(r)
+	s.m.stepGuests()
 	s.m.probing = false // an apply restarts the probe timer
 	s.m.startProbing()
 	return r, err
@@ -48,6 +49,9 @@ func (m *machine) probeHealth(t agent.Target) agent.Probe {
 		default:
 			checked = agent.Probe{Healthy: true, CaughtUp: true}
 		}
+	}
+	if m.hypervisor().Status(t.ID) != nil { // the session adds the guest's state
+		state = agent.RunState{}
 	}
 	states := map[resource.Ref]agent.RunState{}
 	for _, ref := range t.Running {

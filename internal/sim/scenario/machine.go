@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/hypervisor"
 )
 
 // A machine is a simulated machine whose agent runs as a coroutine. When resumed, the
@@ -52,6 +53,7 @@ type machine struct {
 	probeLoop      int                  // identifies the current probe loop; older loops stop
 	probing        bool                 // a probe is scheduled
 	probesLeft     int
+	stepping       bool // a step of its hypervisor is scheduled
 	healthChanged  bool // a verdict has changed since the agent last sent its health
 
 	generation   int64               // the node's generation in the target
@@ -82,7 +84,8 @@ func (w *simulation) addMachine(name string) *machine {
 	m := &machine{w: w, name: name, unhealthyUntil: map[string]time.Time{}, node: &sim.Node{
 		Facts: inventory.Facts{UUID: fmt.Sprintf("5ca1ab1e-%04x-4000-8000-525400790000", n), Hostname: name, Manufacturer: "Muster Simulation", Product: "Simulated 1U",
 			Serial: fmt.Sprintf("W%05d", n), MemoryMiB: 65536, CPUs: 16, MACs: []string{mac}, AdminMAC: mac, Firmware: "uefi"},
-		Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", OSCodename: "bookworm", Kernel: "6.1.0", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"},
+		Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", OSCodename: "bookworm", Kernel: "6.1.0", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman",
+			Hypervisor: hypervisor.Profile()},
 		Address: fmt.Sprintf("10.1.%d.%d", n/250, n%250+1),
 	}}
 	m.node.Hardware = m.hardwareInventory
@@ -118,7 +121,7 @@ func (m *machine) powerOn() {
 	m.rebooting = false
 	m.on, m.lostPower, m.exitErr, m.since = true, false, nil, m.w.now
 	m.w.invariants.onPower(m)
-	m.node.Probe = m.probeHealth
+	m.node.Probe, m.node.Hypervisor = m.probeHealth, m.hypervisor()
 	m.session = m.node.PowerOn(transport{m})
 	m.next, m.stop = iter.Pull(func(yield func(request) bool) {
 		defer func() {
@@ -153,6 +156,7 @@ func (m *machine) powerOff() {
 func (m *machine) losePower() {
 	m.injectFault(func() { m.on = false })
 	clear(m.processes)
+	m.hypervisor().PowerOff()
 	m.probing = false
 	m.probeLoop++
 	m.turn++

@@ -62,6 +62,7 @@ func (s Scenario) String() string {
 //	adopt MACHINE [LABEL=VALUE]...         enroll a new machine with a token
 //	label MACHINE LABEL=VALUE...           set labels
 //	deploy MODULE VERSION [DEFECT]         add a version of a catalog module; DEFECT is broken or crash=D
+//	deploy vm|ceph-vm VERSION              add a version of a virtual machine with local or Ceph disks
 //	reboot MACHINE...                      start a rolling reboot
 //	rollout MODULE|reboot ACTION           pause, resume, force or undo
 //	secret VALUE                           rotate the secret that the catalog's modules use

@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/sim/hypervisor"
 )
 
 // startTime is the simulated time at which every scenario begins.
@@ -33,6 +34,7 @@ var startTime = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 
 // A simulation is the state of one scenario run.
 type simulation struct {
+	guests      hypervisor.Network
 	ctx         context.Context // never canceled, because watching it would cost a goroutine per query
 	interrupted func() error    // returns why the run must end early, or nil
 	rng         *rand.Rand

@@ -251,6 +251,8 @@ func (m *machine) partition(d time.Duration) {
 		return
 	}
 	m.injectFault(func() { m.partitioned = true })
+	h := m.hypervisor()
+	h.SetCutOff(true)
 	turn := m.turn
 	if m.poll != nil {
 		m.abandonPoll()
@@ -258,6 +260,7 @@ func (m *machine) partition(d time.Duration) {
 	}
 	w.scheduleAfter(d, func() {
 		m.partitioned = false
+		h.SetCutOff(false)
 		w.invariants.noteActivity(w)
 	})
 }

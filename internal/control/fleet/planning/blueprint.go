@@ -153,6 +153,9 @@ func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint,
 	if err := syncPlacements(t, parent, b.Blueprint, seq, prev); err != nil {
 		return e, err
 	}
+	if err := syncMigrations(t, parent, b.Blueprint); err != nil {
+		return e, err
+	}
 	return e, syncRollouts(t, parent, b.Blueprint)
 }
 

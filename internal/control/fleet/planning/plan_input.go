@@ -29,7 +29,7 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrat
 	fleetReportsQuery     = db.Define("fleet/reports", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest'`)
 	fleetMirrorsQuery     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
 	fleetGenerationsQuery = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
-	fleetHoldsQuery       = db.Define("fleet/holds", `SELECT node_id FROM node_holds WHERE generation >= 0 AND NOT accepted`)
+	fleetHoldsQuery       = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE (generation >= 0 OR restored) AND NOT accepted`)
 	anyLeavingDiskQuery   = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery  = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 )
@@ -70,6 +70,7 @@ type FleetNode struct {
 	Own             resource.Declaration // the node's own declaration that is in effect
 	DeliveryFailure *api.DeliveryFailure
 	Held            bool // its agent keeps a declaration that the database lost
+	Unchecked       bool // its agent has not reported since the database went back in time
 	ReportedState
 
 	Reboot          RebootState
@@ -360,9 +361,10 @@ func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int
 	}
 	if err := r.Each(fleetHoldsQuery, nil, func(scan func(...any) error) error {
 		var id string
-		err := scan(&id)
+		var generation int64
+		err := scan(&id, &generation)
 		if i, exists := at[id]; exists {
-			all[i].Held = true
+			all[i].Held, all[i].Unchecked = generation >= 0, generation < 0
 		}
 		return err
 	}); err != nil {

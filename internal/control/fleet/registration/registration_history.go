@@ -2,6 +2,7 @@ package registration
 
 import (
 	"context"
+	"encoding/json"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -11,7 +12,7 @@ import (
 
 var (
 	moveList = db.DefineList(&db.List{Name: "moves/list", Key: []db.Key{db.TextKey("v.move_id")},
-		Select: `SELECT v.move_id, v.placement_id, v.from_node, v.to_node, v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at,
+		Select: `SELECT v.move_id, v.placement_id, v.from_node, v.to_node, v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at, v.migration,
  COALESCE(p.module, ''), COALESCE(p.name, ''), ` + store.NodeNameOf("v.from_node") + `, ` + store.NodeNameOf("v.to_node") + `
 FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id`})
 	machineAuditQuery = db.Define("audit/machine", db.SelectWithExcerpts(`subject IN ($1, $2)`)+` ORDER BY seq`)
@@ -27,8 +28,12 @@ func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (api.Page[api.Mov
 	return db.QueryPage(ctx, s.DB, "listing moves", q, func(scan func(...any) error) (v api.MoveRecord, err error) {
 		var started int64
 		var ended *int64
-		err = scan(&v.ID, &v.Placement, &v.From, &v.To, &v.FromMachine, &v.ToMachine, &v.Outcome, &started, &ended, &v.Module, &v.Name, &v.FromName, &v.ToName)
+		var migration string
+		err = scan(&v.ID, &v.Placement, &v.From, &v.To, &v.FromMachine, &v.ToMachine, &v.Outcome, &started, &ended, &migration, &v.Module, &v.Name, &v.FromName, &v.ToName)
 		v.StartedAt, v.EndedAt = db.FromMicros(started), db.FromNullableMicros(ended)
+		if err == nil && migration != "" {
+			err = json.Unmarshal([]byte(migration), &v.Migration)
+		}
 		return v, err
 	})
 }

@@ -1,7 +1,7 @@
-# An example customer instance: a web server in a container. A move starts the new
-# instance before it stops the old one. Each instance has its own port, so several can
-# run on one node.
-module: instance
+# A small example: a BusyBox web server in a container. A move starts the new replica
+# before it stops the old one. Each replica has its own port, so several can run on one
+# node.
+module: hello
 place: {replicas: 1}
 moves: surge
 needs: {container_runtime: [docker, podman]}

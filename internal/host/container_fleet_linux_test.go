@@ -12,7 +12,7 @@ import (
 )
 
 // containersDebian returns a Debian root with Podman configured to run nested in a
-// container. It includes a busybox image for the instance module, so nothing is pulled
+// container. It includes a busybox image for the hello module, so nothing is pulled
 // from a registry.
 func containersDebian(t *testing.T) string {
 	return cachedDebian(t, "debian-containers", "systemd-sysv,dbus,podman,runc,containernetworking-plugins,iptables,busybox-static",
@@ -21,11 +21,11 @@ func containersDebian(t *testing.T) string {
 		`--customize-hook=printf '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\ngraphroot="/var/lib/containers/storage"\n' >"$1/etc/containers/storage.conf"`)
 }
 
-// A customer instance runs in a Podman container with data from its machine's disk.
+// The hello module runs in a Podman container with data from its machine's disk.
 // During a graceful removal it starts on another machine first, so requests never fail.
 // It is then upgraded, and finally removed without leftovers. Run it by name:
-// scripts/slow PlacedInstance.
-func TestPlacedInstance(t *testing.T) {
+// scripts/slow PlacedContainer.
+func TestPlacedContainer(t *testing.T) {
 	needReal(t)
 	root := containersDebian(t) // while the network is still available
 	if !inNamespace(t) {
@@ -41,7 +41,7 @@ func TestPlacedInstance(t *testing.T) {
 	}
 	first, second := f.machines[0], f.machines[1]
 	first.enroll(nil)
-	f.addShippedModule("instance")
+	f.addShippedModule("hello")
 	addresses := func(m *realMachine) (all []string) {
 		for port := range 2 { // the old one and the new one
 			all = append(all, fmt.Sprintf("%s:%d", m.address, 20100+port))
@@ -56,28 +56,28 @@ func TestPlacedInstance(t *testing.T) {
 		return output
 	}
 	up := func(m *realMachine, version int64) bool {
-		return f.countPlaced("instance", version) == 1 && strings.HasPrefix(at(m), "instance-") && strings.Contains(at(m), " on "+m.name)
+		return f.countPlaced("hello", version) == 1 && strings.HasPrefix(at(m), "hello-") && strings.Contains(at(m), " on "+m.name)
 	}
-	f.waitUntil("the instance is up on "+first.name, func() bool { return up(first, 1) })
+	f.waitUntil("the container is up on "+first.name, func() bool { return up(first, 1) })
 	second.enroll(nil)
 	f.waitUntil(second.name+" serves", func() bool { return second.state() == api.NodeInService })
 	probe := startProbe(append(addresses(first), addresses(second)...), 1)
 	first.transition(lifecycle.GracefulRemove)
 	f.waitUntil(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
-	f.waitUntil("the instance is up on "+second.name, func() bool { return up(second, 1) })
+	f.waitUntil("the container is up on "+second.name, func() bool { return up(second, 1) })
 	nothingLeft := func(m *realMachine) bool {
 		ps, err := m.exec("podman", "ps", "-aq")
-		files, _ := filepath.Glob(filepath.Join(m.root, "srv/instance-*"))
+		files, _ := filepath.Glob(filepath.Join(m.root, "srv/hello-*"))
 		return err == nil && ps == "" && len(files) == 0 && at(m) == ""
 	}
 	f.waitUntil("nothing is left on "+first.name, func() bool { return nothingLeft(first) })
-	f.addShippedModule("instance", " on {{ node.hostname }}", " anew on {{ node.hostname }}")
-	f.waitUntil("the instance is up in its new version", func() bool {
-		return up(second, 2) && strings.Count(at(second), "instance-") == 1 && strings.Contains(at(second), " anew on ")
+	f.addShippedModule("hello", " on {{ node.hostname }}", " anew on {{ node.hostname }}")
+	f.waitUntil("the container is up in its new version", func() bool {
+		return up(second, 2) && strings.Count(at(second), "hello-") == 1 && strings.Contains(at(second), " anew on ")
 	})
 	if fewest, _ := probe.finish(t); fewest < 1 {
-		t.Error("at some point no instance responded")
+		t.Error("at some point no container responded")
 	}
-	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "instance", "instance"))
+	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "hello", "hello"))
 	f.waitUntil("nothing is left on "+second.name, func() bool { return nothingLeft(second) })
 }

@@ -1,0 +1,429 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
+)
+
+// This file places guests, the replicas of a module with a virtual machine. A guest is not
+// interchangeable like other replicas. It belongs to one placement at a time, and gets another
+// only through a migration (migration.go), or once all its placements are confirmed gone.
+
+// loadGuests copies the parent blueprint's guests, so that steps can change them.
+func (p *plan) loadGuests() {
+	for i := 0; p.in.Parent != nil && i < len(p.in.Parent.Guests); i++ {
+		g := p.in.Parent.Guests[i]
+		k := p.moduleState(g.Module)
+		p.guests, k.guests = append(p.guests, &g), append(k.guests, &g)
+	}
+}
+
+// collectGuests returns the new blueprint's guests.
+func (p *plan) collectGuests() (all []api.Guest) {
+	for _, g := range p.guests {
+		all = append(all, *g)
+	}
+	slices.SortFunc(all, func(a, b api.Guest) int {
+		return cmp.Or(strings.Compare(a.Module, b.Module), cmp.Compare(a.Number, b.Number))
+	})
+	return all
+}
+
+// A site is a placement of a guest. Its zero value is one that the blueprint no longer has.
+type site struct {
+	n  *node
+	at int
+}
+
+func (s site) placement() *api.BlueprintPlacement { return &s.n.now.Placements[s.at] }
+func (s site) ref() ref                           { return ref{s.n.index, s.at} }
+
+// hasEnded reports whether the placement is removed or lost. It may still be running.
+func (s site) hasEnded() bool { return s.n == nil || !s.placement().Declared() && !s.placement().Held }
+
+// isGone reports whether the placement is known not to run.
+func (s site) isGone() bool { return s.n == nil || s.placement().Gone() }
+
+// seen returns the latest report on the placement, of any age, or nil.
+func (s site) seen() *SeenPlacement {
+	if s.n == nil || s.n.seen() == nil {
+		return nil
+	}
+	return s.n.seen().findPlacement(s.placement().ID, s.at)
+}
+
+// guestState returns the state of the guest under the placement's current revision.
+func (s site) guestState() resource.GuestState {
+	if seen := s.n.currentState(s.at); seen != nil && seen.Guest != nil && !seen.GuestOutdated {
+		return seen.Guest.State
+	}
+	return resource.GuestUnknown
+}
+
+func (p *plan) findSite(nodeID, placementID string) site {
+	i, found := slices.BinarySearchFunc(p.nodes, nodeID, func(n node, id string) int { return compareID(n.now.ID, id) })
+	if !found {
+		return site{}
+	}
+	at := slices.IndexFunc(p.nodes[i].now.Placements, func(pl api.BlueprintPlacement) bool { return pl.ID == placementID })
+	if at < 0 {
+		return site{}
+	}
+	return site{&p.nodes[i], at}
+}
+
+func (p *plan) ownerOf(g *api.Guest) site { return p.findSite(g.Node, g.Placement) }
+
+// unstopped returns a placement of g that is not confirmed gone, or the zero site.
+func (p *plan) unstopped(g *api.Guest) site {
+	for _, r := range p.moduleState(g.Module).all {
+		if n, pl := p.at(r); pl.Guest == g.ID && !pl.Gone() {
+			return site{n, r.at}
+		}
+	}
+	return site{}
+}
+
+func (p *plan) subjectOfGuest(g *api.Guest) subject {
+	if owner := p.ownerOf(g); owner.n != nil {
+		return owner.n.subjectOf(owner.placement())
+	}
+	return subject{module: g.Module}
+}
+
+// changeGuest calls change, and gives a new generation to each node whose declaration that alters.
+func (p *plan) changeGuest(g *api.Guest, change func()) {
+	before := *g
+	change()
+	p.guestsChanged = true
+	for _, r := range p.moduleState(g.Module).all {
+		n, pl := p.at(r)
+		if pl.Guest == g.ID && pl.Declared() && (before.Booted != g.Booted || blueprint.Instruction(&before, pl.ID).String() != blueprint.Instruction(g, pl.ID).String()) {
+			n.bumpGeneration()
+		}
+	}
+}
+
+// followGuests records what has happened to each guest, and advances the migrations.
+func (p *plan) followGuests() {
+	for _, g := range p.guests {
+		if g.IsMigrating() {
+			p.followMigration(g)
+		}
+		owner := p.ownerOf(g)
+		if !owner.hasEnded() && !owner.n.keepsPlacements() && !g.Booted && owner.guestState() == resource.GuestRunning {
+			p.changeGuest(g, func() { g.Booted = true })
+			p.reportDone(p.subjectOfGuest(g), "%s is running on %s", g.Name, owner.n.title())
+		}
+	}
+}
+
+// retireGuests drops the guests that are no longer desired and have no placement to return to.
+// Until it has stopped, a guest keeps its name and its disks from being used again.
+func (p *plan) retireGuests() {
+	p.guests = slices.DeleteFunc(p.guests, func(g *api.Guest) bool {
+		k, owner := p.moduleState(g.Module), p.ownerOf(g)
+		if !g.Retired && k.desired.Guest() == nil && !g.IsMigrating() && owner.hasEnded() && (owner.n == nil || !owner.n.retains(owner.placement())) {
+			p.retireGuest(g, "its module is no longer desired")
+		}
+		if !g.Retired || p.unstopped(g).n != nil || !p.isRested(g) {
+			return false
+		}
+		k.guests, p.guestsChanged = slices.DeleteFunc(k.guests, func(o *api.Guest) bool { return o == g }), true
+		p.reportDone(subject{module: g.Module}, "guest %s is dropped from the blueprint", g.Name)
+		return true
+	})
+}
+
+func (p *plan) retireGuest(g *api.Guest, reason string) {
+	g.Retired, p.guestsChanged = true, true
+	p.reportDone(p.subjectOfGuest(g), "guest %s is retired: %s", g.Name, reason)
+}
+
+// placeGuests is placeReplicas for a module with a virtual machine.
+func (p *plan) placeGuests(k *moduleState) {
+	for _, g := range k.guests {
+		if !g.Retired && !g.IsMigrating() && !p.adoptStray(k, g) {
+			p.noteIfLost(k, g)
+		}
+	}
+	p.removeSurplusGuests(k)
+	p.retireGuests()
+	for _, g := range k.guests {
+		switch owner := p.ownerOf(g); {
+		case g.Retired || g.IsMigrating():
+		case g.Lost != "":
+			p.reportRefusal(subject{module: k.name}, "%s was lost %s, and so were its local disks; to start an empty guest in its place, lower the module's replicas and raise them again, "+
+				"or run \"muster module rm %s --wait\" and add the module again", g.Name, g.Lost, k.name)
+		case owner.hasEnded():
+			p.restartGuest(k, g)
+		case !owner.n.keepsPlacements():
+			p.keepOrMove(k, g, owner)
+		}
+	}
+	p.addGuests(k)
+}
+
+// noteIfLost marks a guest whose local disks went with its placement.
+func (p *plan) noteIfLost(k *moduleState, g *api.Guest) {
+	owner := p.ownerOf(g)
+	if g.Lost != "" || g.Placement == "" || !owner.hasEnded() || !k.desired.Guest().HasLocalDisks() || owner.n != nil && owner.n.retains(owner.placement()) {
+		return
+	}
+	switch g.Lost, p.guestsChanged = "with node "+api.ShortID(g.Node), true; {
+	case owner.n == nil:
+	case owner.n.isGone() || owner.placement().Disk == "":
+		g.Lost = "with node " + owner.n.title()
+	default:
+		g.Lost = "with disk " + owner.n.diskTitle(owner.placement().Disk) + " of " + owner.n.title()
+	}
+	p.reportDone(p.subjectOfGuest(g), "guest %s is not replaced: it was lost %s", g.Name, g.Lost)
+}
+
+// removeSurplusGuests retires the guests beyond the desired count: lost ones, then those with the
+// highest numbers. Health plays no part, because it would choose whose data is abandoned.
+func (p *plan) removeSurplusGuests(k *moduleState) {
+	all := slices.DeleteFunc(slices.Clone(k.guests), func(g *api.Guest) bool { return g.Retired })
+	slices.SortFunc(all, func(a, b *api.Guest) int {
+		return cmp.Or(cmp.Compare(min(len(a.Lost), 1), min(len(b.Lost), 1)), cmp.Compare(a.Number, b.Number))
+	})
+	for _, g := range all[min(len(all), k.desired.Place.Replicas):] {
+		owner, wait := p.ownerOf(g), ""
+		switch {
+		case g.IsMigrating():
+			wait = "it is being migrated"
+		case owner.hasEnded():
+		case owner.n.keepsPlacements():
+			wait = "its node's declaration cannot be changed"
+		default:
+			wait = p.disruptionBlocker(k, owner.n, owner.at)
+		}
+		if wait != "" {
+			k.unremoved++
+			p.reportWait(p.subjectOfGuest(g), "%s is surplus but cannot be removed yet: %s", g.Name, wait)
+			continue
+		}
+		reason := "scaling down to " + api.Count(k.desired.Place.Replicas, "replica")
+		if !owner.hasEnded() {
+			p.removePlacement(owner.ref(), reason)
+		} else if owner.n != nil {
+			owner.n.editPlacement(owner.at).Retained = false
+		}
+		p.retireGuest(g, reason)
+	}
+}
+
+// addGuests creates the missing guests.
+func (p *plan) addGuests(k *moduleState) {
+	taken := map[int]bool{}
+	for _, g := range k.guests {
+		if taken[g.Number] = true; g.Retired && len(k.guests) <= k.desired.Place.Replicas {
+			p.reportWait(subject{module: k.name}, "a new %s is pending: the previous one may still be running", g.Name)
+		}
+	}
+	want := k.desired.Place.Replicas
+	if len(k.guests) >= want || p.invalid.modules[k.name] || p.blockedByDependency(k.desired, subject{module: k.name}, api.Count(want-len(k.guests), "guest")+" of "+k.name) {
+		return
+	}
+	c := p.guestChooser(k, k.starts, nil)
+	for number := 1; len(k.guests) < want; number++ {
+		if taken[number] {
+			continue
+		}
+		g := &api.Guest{Module: k.name, Name: fmt.Sprintf("%s-%d", k.name, number), Number: number}
+		if reason := p.strayReason(k, g); reason != "" {
+			p.reportWait(subject{module: k.name}, "%s is pending: %s", g.Name, reason)
+			return
+		}
+		i, ok := c.next()
+		if !ok {
+			p.reportRefusal(subject{module: k.name}, "%s has %d/%d guests; %s", k.name, len(k.guests), want, c.explainShortage())
+			return
+		}
+		g.ID = deriveID(p.in.Seed, 0, p.in.ID+"/guest/"+g.Name)
+		p.guests, k.guests = append(p.guests, g), append(k.guests, g)
+		s := p.assignGuest(k, g, i, k.starts)
+		c.commitChoice()
+		p.reportDone(s.n.subjectOf(s.placement()), "%s is scheduled on %s: one of %s%s", g.Name, s.n.title(), api.Count(want, "guest"), s.n.encryptionNote(s.placement()))
+	}
+}
+
+// addSite creates a placement of g on node i. Agents remember its ID as that of an attempt, so it
+// comes from the blueprint's ID, which a restored database does not repeat.
+func (p *plan) addSite(k *moduleState, g *api.Guest, i int, m *module.Module) site {
+	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Guest: g.ID, Name: g.Name, Number: g.Number})
+	pl.ID = deriveID(p.in.Seed, 0, p.in.ID+"/"+g.ID)
+	return site{&p.nodes[i], len(p.nodes[i].now.Placements) - 1}
+}
+
+// assignGuest gives g to a new placement on node i.
+func (p *plan) assignGuest(k *moduleState, g *api.Guest, i int, m *module.Module) site {
+	s := p.addSite(k, g, i, m)
+	g.Node, g.Placement, g.FailedOn, p.guestsChanged = s.n.now.ID, s.placement().ID, nil, true
+	return s
+}
+
+// guestChooser returns a chooser for version m. Unless reject is nil, it skips disconnected nodes
+// and those for which reject gives a reason.
+func (p *plan) guestChooser(k *moduleState, m *module.Module, reject func(*node) string) *chooser {
+	var staying []ref
+	for _, r := range k.all {
+		if n, pl := p.at(r); (pl.Declared() || pl.Held) && pl.State != api.PlacementMoving && p.drainReason(n, pl, k.desired) == "" {
+			staying = append(staying, r)
+		}
+	}
+	return p.newChooser(k, m, staying, reject != nil, reject)
+}
+
+// restartGuest boots a guest elsewhere whose placement has ended and whose disks have survived.
+func (p *plan) restartGuest(k *moduleState, g *api.Guest) {
+	about, owner := subject{module: k.name}, p.ownerOf(g)
+	if owner.n != nil && owner.n.retains(owner.placement()) || p.invalid.modules[k.name] {
+		return // the plan report already gives the reason
+	}
+	if s := p.unstopped(g); s.n != nil {
+		p.reportWait(about, "%s cannot restart on another node yet: %s", g.Name, p.fenceReason(s.ref()))
+		return
+	}
+	if reason := p.strayReason(k, g); reason != "" {
+		p.reportWait(about, "%s cannot restart on another node yet: %s", g.Name, reason)
+		return
+	}
+	c := p.guestChooser(k, k.starts, func(*node) string { return "" })
+	i, ok := c.next()
+	if !ok {
+		p.reportRefusal(about, "%s cannot restart on another node; %s", g.Name, c.explainShortage())
+		return
+	}
+	s := p.assignGuest(k, g, i, k.starts)
+	p.reportDone(s.n.subjectOf(s.placement()), "%s restarts on %s: it has stopped on its previous node, and left no data there", g.Name, s.n.title())
+}
+
+// keepOrMove starts a guest that was stopped, or moves one that must leave its node.
+func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
+	n, pl := owner.n, owner.placement()
+	reason, about := p.drainReason(n, pl, k.desired), n.subjectOf(pl)
+	if reason == "" && g.FailedOn != nil {
+		g.FailedOn, p.guestsChanged = nil, true
+		p.reportDone(about, "%s no longer has to leave %s", g.Name, n.title())
+	}
+	if pl.Held && p.startHeld(k, owner.ref()) {
+		pl = owner.placement()
+	}
+	stopped := pl.Held || owner.guestState() == resource.GuestStopped
+	switch {
+	case reason == "":
+	case stopped && reason == nodeQuiesced:
+		n.stoppable = append(n.stoppable, pl.ID)
+	case stopped && g.Booted && k.desired.Guest().HasLocalDisks():
+		p.reportRefusal(about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; cancel the removal until the guest runs, or expunge to discard its data", g.Name, n.title(), reason)
+	case stopped:
+		p.removePlacement(owner.ref(), reason+", and it is not running")
+		g.Placement, p.guestsChanged = "", true
+		p.restartGuest(k, g)
+	case !p.startMigration(k, g, owner, reason) && reason == nodeQuiesced && n.isForced():
+		n.stoppable = append(n.stoppable, pl.ID)
+	}
+}
+
+// leavingGuest returns the name of a guest that must move before the rest of a drained node
+// stops, or "". It may need the other placements, such as its storage client.
+func (n *node) leavingGuest() string {
+	for at := range n.now.Placements {
+		if pl := &n.now.Placements[at]; pl.Guest != "" && pl.Declared() && !slices.Contains(n.stoppable, pl.ID) {
+			return pl.Name
+		}
+	}
+	return ""
+}
+
+// hypervisorReason returns why node n cannot run the guest of m, or "". from is the
+// hypervisor that the guest migrates from, or nil.
+func (n *node) hypervisorReason(m *module.Module, from *resource.Hypervisor) string {
+	h, v := n.in.Seen.Profile.Hypervisor, m.Guest()
+	if h == nil {
+		return "missing libvirt, or running an agent that is too old for guests"
+	}
+	filled, err := module.Fill([]resource.Resource{{VM: &resource.VM{Bridge: v.Bridge}}}, func(name string) (string, bool) {
+		value := n.in.Labels[strings.TrimPrefix(name, module.LabelPrefix)]
+		if own, isValue := strings.CutPrefix(name, module.ValuePrefix); isValue {
+			value = cmp.Or(n.in.Values[own], m.Values[own])
+		}
+		return value, value != "" && module.IsNodeVariable(name)
+	})
+	needs := &resource.VM{CPUModel: v.CPUModel}
+	if err == nil { // otherwise only the agent checks the bridge
+		needs.Bridge = filled[0].VM.Bridge
+	}
+	if reason := h.Blocker(needs, from); reason != "" {
+		return "unsuitable (" + reason + ")"
+	}
+	return ""
+}
+
+// straysOf returns the nodes that have the virtual machine of g although no placement puts it
+// there. That takes a database that went back in time.
+func (p *plan) straysOf(k *moduleState, g *api.Guest) (all []*node) {
+	v, err := k.desired.GuestOf(g.Number)
+	for i := 0; err == nil && i < len(p.nodes); i++ {
+		if n := &p.nodes[i]; n.seen() != nil && (!n.isGone() || n.in.Unfenced) && slices.Contains(n.in.Seen.StrayGuests, v.Name) {
+			all = append(all, n)
+		}
+	}
+	return all
+}
+
+// uncheckedNode returns a node that may run anything, because it has not reported since the
+// database went back in time. It returns nil if there is none.
+func (p *plan) uncheckedNode() *node {
+	for i := range p.nodes {
+		if n := &p.nodes[i]; n.in != nil && n.in.Unchecked && (!n.isGone() || n.in.Unfenced) {
+			return n
+		}
+	}
+	return nil
+}
+
+// strayReason returns why g may be running without the blueprint knowing, or "".
+func (p *plan) strayReason(k *moduleState, g *api.Guest) string {
+	if n := p.uncheckedNode(); n != nil {
+		return "node " + n.title() + " has not reported since the database was restored, and may be running it; connect the node, or expunge and fence it"
+	}
+	if all := p.straysOf(k, g); len(all) > 0 {
+		return "node " + all[0].title() + " already has a guest of that name; see muster recovery show"
+	}
+	return ""
+}
+
+// adoptStray gives g to the held node that it moved to after the backup was made. The node gets
+// that declaration only once an admin accepts it. adoptStray reports whether it did.
+func (p *plan) adoptStray(k *moduleState, g *api.Guest) bool {
+	owner := p.ownerOf(g)
+	left := owner.isGone() || owner.n.in != nil && owner.n.in.Held && !owner.n.keepsPlacements() && (owner.seen() == nil || owner.seen().Guest == nil)
+	if !left {
+		return false
+	}
+	strays := p.straysOf(k, g)
+	if len(strays) != 1 || strays[0] == owner.n || !strays[0].in.Held || strays[0].isGone() || strays[0].keepsPlacements() || strays[0].fallback.modules[k.name] || p.uncheckedNode() != nil {
+		return false
+	}
+	n, m := strays[0], k.starts
+	if p.computeCapacity(); m.Requests.DurableMiB > 0 && p.findDisk(n, m, m.Requests.DurableMiB, "") == "" {
+		return false
+	}
+	if !owner.hasEnded() {
+		m = p.defs[key{k.name, owner.placement().Version}]
+		p.removePlacement(owner.ref(), "it has moved to "+n.title())
+	}
+	g.Lost, g.Booted = "", true
+	s := p.assignGuest(k, g, n.index, m)
+	p.reportDone(n.subjectOf(s.placement()), "%s stays on %s, where it moved after the database's backup", g.Name, n.title())
+	return true
+}
