@@ -292,6 +292,13 @@ func TestMigrationForReal(t *testing.T) {
 		s.from.declared.MigrationTimeout = ""
 		s.run(s.from, "virsh migrate-setspeed guest 10000")
 	})
+	s.subtest("hung destination", func() {
+		s.run(s.from, "virsh migrate-setspeed guest 1")
+		s.requireFailure("nothing was copied", s.Guest(), func() {
+			s.awaitProgress()
+			s.run(s.to, "pkill -STOP -x qemu-system-x86")
+		})
+	})
 	s.subtest("busy guest", func() {
 		s.ask("busy")
 		s.run(s.from, "virsh migrate-setspeed guest 24") // less than the guest changes

@@ -20,6 +20,8 @@ import (
 
 const (
 	progressInterval = 2 * time.Second
+	// stallTimeout ends a copy to a hung destination, which would block the guest's own writes.
+	stallTimeout = time.Minute
 	// arrivalTimeout limits how long the source keeps the guest paused for a slow destination.
 	arrivalTimeout = 30 * time.Second
 )
@@ -206,10 +208,19 @@ func (t *sender) forwardStreams(ctx context.Context, c *conn) error {
 }
 
 func (t *sender) watchProgress(ctx context.Context, c *conn, d libvirt.Domain) {
+	stalled := time.AfterFunc(stallTimeout, func() {
+		if ctx.Err() == nil {
+			t.guest.interrupt(fmt.Errorf("nothing was copied for %v; check the disks and QEMU at both ends", stallTimeout))
+		}
+	})
+	defer stalled.Stop()
+	var last job
 	for ctxtime.Sleep(ctx, progressInterval) == nil {
-		if _, copied, total, err := c.progress(d); err == nil && total > 0 {
+		if now, err := c.job(d); err == nil && now != last && now.kind != libvirt.DomainJobNone {
+			last = now
+			stalled.Reset(stallTimeout)
 			t.guest.mu.Lock()
-			t.guest.copied, t.guest.total = copied, max(total, copied)
+			t.guest.copied, t.guest.total = int64(now.copied>>20), int64((now.copied+now.remaining)>>20)
 			t.guest.mu.Unlock()
 			t.Changed()
 		}

@@ -59,11 +59,11 @@ func (c *conn) resume(name string) error {
 	if err != nil || !d.exists() {
 		return err
 	}
-	job, _, _, err := c.progress(d.handle)
+	job, err := c.job(d.handle)
 	if err != nil {
 		return err
 	}
-	if job != libvirt.DomainJobNone {
+	if job.kind != libvirt.DomainJobNone {
 		return errors.Join(errors.New("libvirt is still migrating the guest"), c.DomainAbortJob(d.handle))
 	}
 	if d, err = c.lookup(name); err != nil || d.state != resource.GuestPaused {
@@ -75,9 +75,15 @@ func (c *conn) resume(name string) error {
 	return nil
 }
 
-func (c *conn) progress(d libvirt.Domain) (job libvirt.DomainJobType, copiedMiB, totalMiB int64, err error) {
-	kind, _, _, total, copied, _, _, _, _, _, _, _, err := c.DomainGetJobInfo(d)
-	return libvirt.DomainJobType(kind), int64(copied >> 20), int64(total >> 20), err
+// A job is what libvirt is doing with a domain. The figures are bytes of memory and disks.
+type job struct {
+	kind              libvirt.DomainJobType
+	copied, remaining uint64
+}
+
+func (c *conn) job(d libvirt.Domain) (job, error) {
+	kind, _, _, _, copied, remaining, _, _, _, _, _, _, err := c.DomainGetJobInfo(d)
+	return job{libvirt.DomainJobType(kind), copied, remaining}, err
 }
 
 // emptyTrash deletes the copies that are known to be stale or incomplete.

@@ -58,7 +58,10 @@ func main() {
 	check(err)
 	g.count = g.read(0)
 	g.write(logSectors+1, g.read(logSectors+1)+1)
-	go g.awaitPowerButton()
+	inputs, _ := filepath.Glob("/dev/input/event*")
+	for _, path := range inputs {
+		go g.awaitPowerButton(path)
+	}
 	l, err := net.Listen("tcp", ":7000")
 	check(err)
 	for {
@@ -135,8 +138,9 @@ func dirtyMemory() {
 	}
 }
 
-func (g *guest) awaitPowerButton() {
-	button, err := os.Open("/dev/input/event0")
+// awaitPowerButton takes any input for the button, since nobody uses the guest's keyboard.
+func (g *guest) awaitPowerButton(device string) {
+	button, err := os.Open(device)
 	check(err)
 	for {
 		_, err := button.Read(make([]byte, 1024))
