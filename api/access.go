@@ -122,6 +122,7 @@ const (
 	ActKeyRead             Action = "key_read"
 	ActKeyManage           Action = "key_manage"
 	ActCARotate            Action = "ca_rotate"
+	ActMasterKey           Action = "master_key" // choose the nodes that receive it, and rotate it
 	ActOperatorManage      Action = "operator_manage"
 	ActAuditRead           Action = "audit_read"
 	ActRecoveryRead        Action = "recovery_read"
@@ -195,6 +196,7 @@ var accessTable = map[Action]struct {
 	ActKeyRead:             {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActKeyManage:           {roles: []Role{Admin}},
 	ActCARotate:            {roles: []Role{Admin}},
+	ActMasterKey:           {roles: []Role{Admin}},
 	ActOperatorManage:      {roles: []Role{Admin}},
 	ActAuditRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeAuditOnly}},
 	ActRecoveryRead:        {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull}},

@@ -47,6 +47,7 @@ type Fleet interface {
 	BudgetService
 	KeyService
 	CAService
+	MasterKeyService
 	AuditService
 	RecoveryService
 	EventService

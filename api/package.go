@@ -31,10 +31,12 @@ const (
 	RPMPackage     PackageFormat = "rpm"
 	PacmanPackage  PackageFormat = "pacman"
 	TarballPackage PackageFormat = "tarball"
+	// ServerPackage is the Debian package muster, from which replicas of a module take musterd.
+	ServerPackage PackageFormat = "server"
 )
 
 // PackageFormats lists every format.
-var PackageFormats = []PackageFormat{DebPackage, RPMPackage, PacmanPackage, TarballPackage}
+var PackageFormats = []PackageFormat{DebPackage, RPMPackage, PacmanPackage, TarballPackage, ServerPackage}
 
 // A PackageRef identifies a package.
 type PackageRef struct {
@@ -45,6 +47,9 @@ type PackageRef struct {
 
 // String formats the reference for messages, such as "muster-host 1.2.0 (amd64 deb)".
 func (r PackageRef) String() string {
+	if r.Format == ServerPackage {
+		return "muster " + r.Version + " (" + r.Arch + " deb)"
+	}
 	return "muster-host " + r.Version + " (" + r.Arch + " " + string(r.Format) + ")"
 }
 
@@ -85,6 +90,7 @@ type PackageFilter struct {
 // packageNames has the pattern of each format's file name. V is the version and A the architecture.
 var packageNames = map[PackageFormat]string{
 	DebPackage:     `^muster-host_V_A\.deb$`,
+	ServerPackage:  `^muster_V_A\.deb$`,
 	RPMPackage:     `^muster-host-V-1\.A\.rpm$`,
 	PacmanPackage:  `^muster-host-V-1-A\.pkg\.tar\.zst$`,
 	TarballPackage: `^muster-host-V-linux-A\.tar\.gz$`,

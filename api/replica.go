@@ -16,7 +16,8 @@ type ReplicaService interface {
 type Replica struct {
 	ID        string        `json:"id"` // derived from the host name and the state directory
 	Host      string        `json:"host"`
-	URL       string        `json:"url"` // advertised address; replicas behind a load balancer share one
+	NodeID    string        `json:"node_id,omitempty"` // the node on which it runs, if it runs on one
+	URL       string        `json:"url"`               // advertised address; replicas behind a load balancer share one
 	Status    ReplicaStatus `json:"status" enum:"running,silent,stopped"`
 	Answering bool          `json:"answering,omitempty"` // this replica answered the request
 	Version   string        `json:"version"`

@@ -143,6 +143,7 @@ const (
 	AttentionRecovery           AttentionKind = "recovery_mode"
 	AttentionNodesHeld          AttentionKind = "nodes_held"
 	AttentionFenceWaiting       AttentionKind = "fence_waiting"
+	AttentionMasterKeyExposed   AttentionKind = "master_key_exposed"
 	AttentionBelowMinimum       AttentionKind = "below_minimum"
 	AttentionPoolUnhealthy      AttentionKind = "pool_unhealthy"
 	AttentionDiskMissing        AttentionKind = "disk_missing"
@@ -183,7 +184,7 @@ const (
 var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
-	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
+	AttentionMasterKeyExposed, AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending,

@@ -67,6 +67,9 @@ type Rule struct {
 	// Minimum is the number of placements that must stay available when muster stops
 	// one. The default is Replicas - 1.
 	Minimum *int `json:"minimum,omitempty"`
+	// ControlPlane marks replicas of musterd. They run only on the nodes that an admin has
+	// allowed to receive the master key.
+	ControlPlane bool `json:"control_plane,omitempty"`
 	// Where and WhereDisk are labels that the node and the disk must have.
 	Where     map[string]string `json:"where,omitempty"`
 	WhereDisk map[string]string `json:"where_disk,omitempty"`
@@ -254,6 +257,9 @@ func (r Rule) String() string {
 		words = fmt.Sprintf("%d replicas", r.Replicas)
 	default:
 		words = "pinned to " + strings.Join(r.Pinned, ", ")
+	}
+	if r.ControlPlane {
+		words += " of the control plane"
 	}
 	if r.Spread != "" {
 		words += " over " + r.Spread

@@ -187,6 +187,9 @@ func (m *Module) checkPlace(report reportFunc) {
 	case r.Minimum != nil && most > 0 && *r.Minimum == most && !m.Surges():
 		report("place.minimum", "keeping all %d available would block every move and update; lower the minimum or set moves: surge", most)
 	}
+	if r.ControlPlane && (r.Replicas < 2 || m.Minimum() < 1 || m.IsExclusive()) {
+		report("place.control_plane", "one replica must always run, and start without the control plane; use at least 2 replicas, a minimum of at least 1, and neither moves: restart nor live")
+	}
 	for i, id := range r.Pinned {
 		if id == "" || slices.Index(r.Pinned, id) < i {
 			report("place.pinned", "%q must be a node ID, listed once", id)

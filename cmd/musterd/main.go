@@ -114,6 +114,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 		},
 		RunE: runE(func(ctx context.Context, _ []string) error {
 			cfg.Names = append(cfg.Names, ips...)
+			cfg.BootID = bootID()
 			level := slog.LevelInfo
 			if verbose {
 				level = slog.LevelDebug
@@ -159,7 +160,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	})
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
 	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout), newRotateMasterKeyCommand(&cfg, stdout))
-	cmd.AddCommand(newBackupCommand(&cfg, stdout, stderr), newRestoreCommand(&cfg, stdout, stderr))
+	cmd.AddCommand(newBackupCommand(&cfg, stdout, stderr), newRestoreCommand(&cfg, stdout, stderr), newPrepareDatabaseCommand(&cfg, stdout), newReadyCommand(&cfg))
 	return cmd
 }
 

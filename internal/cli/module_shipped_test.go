@@ -65,6 +65,10 @@ func TestShippedModules(t *testing.T) {
 			continue
 		}
 		d.Exclusive = nil // only the control plane may set it
+		if err := d.ValidateForDelivery(); err != nil {
+			t.Error(err)
+		}
+		d.Commands = nil // a file cannot have them
 		text, err := json.Marshal(d)
 		if err != nil {
 			t.Fatal(err)

@@ -124,6 +124,7 @@ func checkPackageConflicts(files []localPackage, existing []api.AgentPackage) er
 // packageMagic has the bytes with which a file of each format begins.
 var packageMagic = map[api.PackageFormat]string{
 	api.DebPackage:     "!<arch>\n",
+	api.ServerPackage:  "!<arch>\n",
 	api.RPMPackage:     "\xed\xab\xee\xdb",
 	api.PacmanPackage:  "\x28\xb5\x2f\xfd", // zstd
 	api.TarballPackage: "\x1f\x8b",
@@ -143,7 +144,7 @@ func listPackagePaths(path string) (paths []string, err error) {
 	}
 	entries, err := os.ReadDir(path)
 	for _, e := range entries {
-		if _, ok := api.ParsePackageName(e.Name()); ok {
+		if ref, ok := api.ParsePackageName(e.Name()); ok && ref.Format != api.ServerPackage { // few sites need that, so it must be named
 			paths = append(paths, filepath.Join(path, e.Name()))
 		}
 	}

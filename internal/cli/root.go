@@ -153,7 +153,7 @@ func (a *app) rootCmd() *cobra.Command {
 		newHelpSection("Machine", a.registrationCmd(), a.nodeCmd(), a.powerCmd(), a.bmcCmd(), a.diskCmd(), a.erasureCmd(), a.quorumCmd(), a.firmwareCmd(), a.packageCmd(), a.claimCmd()),
 		newHelpSection("Workload", a.applyCmd(), a.exportCmd(), a.moduleCmd(), a.rolloutCmd(), a.budgetCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.providerCmd(), a.secretCmd()),
 		newHelpSection("Network Boot", a.bootCmd(), a.policyCmd(), a.imageCmd(), a.booterCmd(), a.layoutCmd()),
-		newHelpSection("Access", a.loginCmd(), a.logoutCmd(), a.contextCmd(), a.operatorCmd(), a.keyCmd(), a.caCmd(), a.windowCmd(), a.tokenCmd()),
+		newHelpSection("Access", a.loginCmd(), a.logoutCmd(), a.contextCmd(), a.operatorCmd(), a.keyCmd(), a.caCmd(), a.masterKeyCmd(), a.windowCmd(), a.tokenCmd()),
 		newHelpSection("History", a.eventsCmd(), a.auditCmd(), a.recoveryCmd(), a.webhookCmd()),
 		newHelpSection("Development", a.devCmd(), a.labCmd()),
 		newHelpSection("Other", a.ansibleInventoryCmd(), a.supportBundleCmd(), a.versionCmd()))

@@ -142,6 +142,7 @@ func (f httpBackend) As(api.Caller) httpapi.Session {
 		api.BooterService
 		api.AgentService
 		api.LinkService
+		api.ReplicaLinkService
 	}{fakeFleet: f.m, BooterService: withImages{m: f.m}}
 }
 

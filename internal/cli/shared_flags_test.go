@@ -101,6 +101,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"machine ownership":          "web1 shared",
 		"machine rm-expected":        "later",
 		"machine shared rm":          "serial ABC",
+		"master-key allow":           "web1",
 		"module add":                 f.moduleFile("issue", "each_node: true"),
 		"module rm":                  "motd",
 		"node declare":               "web1 " + f.writeFile("web1.yaml", "resources: []\n"),

@@ -24,6 +24,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"filippo.io/age"
+
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/db"
@@ -50,6 +52,9 @@ type Config struct {
 	Log       *slog.Logger
 	// MasterKeyFile holds the master key, and is never created. The default is DIR/master.key.
 	MasterKeyFile string
+	// BootID is the kernel's boot ID, by which the control plane recognizes the node on which it
+	// runs. If it is empty, it runs on none.
+	BootID string
 	// Now replaces the control plane's clock, for simulations. By default that clock starts at
 	// SystemClock, whose default is time.Now, and ignores its steps.
 	Now, SystemClock func() time.Time
@@ -99,8 +104,9 @@ type Control struct {
 	store  *fleet.Fleet
 	blobs  *blob.Storage
 
-	quorums quorumLoop
-	uptime  uptimeTracker
+	uptime    uptimeTracker
+	quorums   quorumLoop
+	masterKey keyState
 
 	ticking    sync.Mutex    // keeps Tick from returning while another Tick is still running
 	loggedStep time.Duration // guarded by ticking
@@ -142,7 +148,7 @@ func (c Config) storeURL() string {
 	if c.Store == "" {
 		return db.FilePrefix + filepath.Join(c.Dir, "muster.db")
 	}
-	return c.Store
+	return c.followedStore()
 }
 
 // CheckStore returns an error if Store is malformed. The error does not quote it.
@@ -215,7 +221,13 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	}
 	at := c.cfg.storeLocation()
 	c.log.Info("opening the database", "engine", at.Engine(), "location", at.String())
-	if c.store, err = c.openAndMigrate(ctx, store.Options{Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget, AuditLimiter: c.auditLimiter}); err != nil {
+	if c.cfg.MasterKeyFile == "" {
+		if c.masterKey.identity, err = age.GenerateX25519Identity(); err != nil {
+			return err
+		}
+	}
+	self := store.Self{ReplicaID: c.replicas.id, BootID: c.cfg.BootID, FillLink: func(n *api.Node) { c.presence.fillLink(c.now(), n) }}
+	if c.store, err = c.openAndMigrate(ctx, store.Options{Self: self, Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget, AuditLimiter: c.auditLimiter}); err != nil {
 		return err
 	}
 	if err := c.openAuthority(ctx, names); err != nil {

@@ -45,6 +45,8 @@ type testServer struct {
 	firstLogin           api.Login
 	// refuseLoopback applies the default restrictions on webhook targets at the next start.
 	refuseLoopback bool
+	// bootID is that of the control plane's machine from the next start.
+	bootID string
 
 	anonymous, admin, viewer, full, booter, enroll *client.Client
 	secrets                                        []string // values that must not leak
@@ -146,6 +148,7 @@ func (p *testServer) start() {
 		WebhookAllow:  allow,
 		BMCAllow:      allow,
 		ProviderAllow: allow,
+		BootID:        p.bootID,
 		Dir:           p.dir, Store: p.store, Listen: testbed.Address(), Now: now, SystemClock: p.systemClock, Provider: p.provider, Budget: &api.Budget{},
 		Log: slog.New(slog.NewTextHandler(p.log, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/coreos/go-systemd/v22/daemon"
+
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/pki"
@@ -169,6 +171,9 @@ func (c *Control) watchKeys(ctx context.Context) {
 	c.runEveryTick(ctx, func(ctx context.Context) error {
 		if err := c.RefreshKeys(ctx); err == nil {
 			logged = ""
+			// A watchdog restarts a replica that has lost its database or lacks the key. The
+			// module's unit then fetches both again.
+			_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
 		} else if err.Error() != logged {
 			logged = err.Error()
 			return err

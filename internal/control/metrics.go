@@ -58,7 +58,7 @@ const (
 
 func newReplicaMetrics(c *Control) *replicaMetrics {
 	registry := metrics.NewRegistry("muster", api.Build)
-	registry.MustRegister(metrics.Collector(c.collectReplica), metrics.Collector(c.collectFleet), metrics.Collector(c.collectCA), metrics.Collector(c.collectPower),
+	registry.MustRegister(metrics.Collector(c.collectReplica), metrics.Collector(c.collectFleet), metrics.Collector(c.collectCA), metrics.Collector(c.collectKeyHolders), metrics.Collector(c.collectPower),
 		metrics.Collector(c.collectErasures), newDoctorCollector(c))
 	add := promauto.With(registry)
 	m := &replicaMetrics{

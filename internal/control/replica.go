@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,7 +18,7 @@ import (
 )
 
 // Replicas that share a database list themselves in it, so that clients can learn all
-// addresses from any of them. No decision depends on the list.
+// addresses from any of them. The list also shows whether a node runs the last one.
 
 // replicaReportInterval is how often a replica updates its own row.
 const replicaReportInterval = 5 * time.Second
@@ -27,6 +28,7 @@ type replicaSet struct {
 	id, host string
 
 	mu         sync.Mutex
+	node       string        // on which this replica runs, or ""
 	offset     time.Duration // of this replica's clock from the database server's
 	reportedAt time.Time     // by the monotonic clock
 	addresses  []string      // of all listed replicas
@@ -58,6 +60,21 @@ func (s *replicaSet) clockOffset() time.Duration {
 	return s.offset
 }
 
+// setNode records this replica's node. A change is reported at the next tick.
+func (s *replicaSet) setNode(id string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.node != id {
+		s.node, s.reportedAt = id, time.Time{}
+	}
+}
+
+func (s *replicaSet) ownNode() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.node
+}
+
 // addressesHeader returns the value of api.AddressesHeader.
 func (c *Control) addressesHeader() string {
 	c.replicas.mu.Lock()
@@ -68,7 +85,7 @@ func (c *Control) addressesHeader() string {
 // describeSelf returns this replica, with times by the database server's clock.
 func (c *Control) describeSelf(status api.ReplicaStatus) api.Replica {
 	offset := c.replicas.clockOffset()
-	return api.Replica{ID: c.replicas.id, Host: c.replicas.host, URL: c.url, Status: status, Version: api.Build,
+	return api.Replica{ID: c.replicas.id, Host: c.replicas.host, NodeID: c.replicas.ownNode(), URL: c.url, Status: status, Version: api.Build,
 		StartedAt: c.opened.Add(-offset), LastSeen: c.now().Add(-offset), ClockOffsetMillis: offset.Milliseconds()}
 }
 
@@ -97,6 +114,8 @@ func (c *Control) runReplicaSync(ctx context.Context) {
 	for c.store.Shared() {
 		if err := c.syncReplicas(ctx); err != nil && ctx.Err() == nil {
 			c.log.Warn("cannot update the list of replicas; will retry", "error", err)
+		} else if err := errors.Join(c.followDatabase(ctx), c.acceptMasterKey(ctx)); err != nil && ctx.Err() == nil {
+			c.log.Warn("cannot follow the database's servers and master key; will retry", "error", err)
 		}
 		if ctxtime.Sleep(ctx, tickInterval) != nil {
 			return

@@ -61,6 +61,9 @@ func (c *Control) Start() error {
 	ctx, quit := context.WithCancel(context.Background())
 	s.quit = quit
 	c.updateFleetSize(ctx)
+	if own, err := c.store.RecordOwnNode(ctx, c.now()); err == nil { // before the first report; SyncKeyHolders retries
+		c.replicas.setNode(own)
+	}
 	s.done.Go(func() {
 		if err := s.http.ServeTLS(c.conns.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
 			s.failed <- err
@@ -84,6 +87,9 @@ func (c *Control) Start() error {
 	})
 	s.done.Go(func() {
 		c.runEveryTick(ctx, c.unlessRecovering(c.AdvanceQuorums), "cannot advance the trust quorums; will retry")
+	})
+	s.done.Go(func() {
+		c.runEveryTick(ctx, c.unlessRecovering(c.SyncKeyHolders), "cannot update the nodes that have the master key; will retry")
 	})
 	s.done.Go(func() { c.runRefusalLog(ctx) })
 	s.done.Go(func() { c.runRetention(ctx) })
@@ -167,7 +173,7 @@ func runOnce(ctx context.Context, cfg Config) error {
 		return errors.Join(err, c.Close())
 	}
 	// Notify systemd. This does nothing without a service manager.
-	if _, err := daemon.SdNotify(true, daemon.SdNotifyReady); err != nil {
+	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady); err != nil {
 		c.log.Warn("cannot notify the service manager of readiness", "error", err)
 	}
 	select {

@@ -84,6 +84,11 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.HeldNodes, _, err = c.store.CountHolds(ctx); err != nil {
 		return nil, err
 	}
+	key, err := session{Control: c}.MasterKey(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f.KeyExposedTo = key.Exposed()
 	if f.FailedErasures, err = c.store.FailedErasures(ctx, f.AsOf); err != nil {
 		return nil, err
 	}

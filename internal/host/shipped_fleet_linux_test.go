@@ -127,6 +127,8 @@ func debianWithRepository(t *testing.T, release, name, packages string) string {
 		`--customize-hook=echo "deb [trusted=yes] file:/srv/packages ./" >"$1/etc/apt/sources.list"`)
 }
 
+const databasePassword = "change-me"
+
 // A rowWriter inserts rows until stopped, through whichever machine accepts writes.
 type rowWriter struct {
 	url   string
@@ -142,7 +144,7 @@ func (f *realFleet) write() *rowWriter {
 	for _, m := range f.machines {
 		addresses = append(addresses, m.address+":5432")
 	}
-	w := &rowWriter{url: "postgres://postgres@" + strings.Join(addresses, ",") + "/postgres?target_session_attrs=read-write&connect_timeout=2", stop: make(chan struct{})}
+	w := &rowWriter{url: "postgres://admin:" + databasePassword + "@" + strings.Join(addresses, ",") + "/postgres?sslmode=require&channel_binding=require&target_session_attrs=read-write&connect_timeout=2", stop: make(chan struct{})}
 	w.done.Go(func() {
 		last := time.Now()
 		for {
@@ -240,6 +242,7 @@ func TestPlacedDatabase(t *testing.T) {
 	f := newRealFleet(t)
 	f.debian, f.timeout = root, 15*time.Minute // each machine installs packages
 	f.addShippedModule("etcd")
+	f.mustSucceed(f.admin.SetSecret(t.Context(), "postgres_admin_password", api.SecretValue{Value: databasePassword}))
 	f.addShippedModule("postgres")
 	for range 3 {
 		f.addMachine(0).enroll(nil)

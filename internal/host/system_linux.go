@@ -22,6 +22,8 @@ const systemUsage = `  apply FILE apply a local declaration in JSON or YAML (pre
              a control plane from a bundle (preview with --dry-run)
   briefing   show the result of the last apply for each resource
   quorum     open encrypted disks with the trust quorum's recovery key
+  fetch-replica
+             get the files of a replica of musterd (run by the module musterd)
   install-service
              run this program as a systemd service, if no package does
   rollback   roll back a failing agent version (run by the systemd unit)
@@ -32,6 +34,7 @@ var systemCommands = map[string]func(context.Context, *env) error{
 	"setup": setupCommand, "apply": applyFile, "owned": ownedCommand, "restore": restoreCommand,
 	"adopt": adoptCommand, "reconcile": reconcileCommand, "briefing": briefingCommand,
 	"rollback": rollbackCommand, "install-service": installServiceCommand, "quorum": quorumCommand,
+	"fetch-replica": fetchReplicaCommand,
 }
 
 func newMachine(log *slog.Logger) system { return linuxSystem{linux.New(log)} }

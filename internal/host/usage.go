@@ -31,6 +31,11 @@ last declaration, whether or not the control plane is reachable. It logs each ap
 that changed something or failed. Exit status 6: another agent is already using
 this state directory.
 `},
+	"fetch-replica": {"fetch-replica DIR", `Writes the program musterd, the master key and a database login to DIR, for its owner.
+The shipped module musterd runs this before each start. The control plane refuses it
+unless an admin has allowed this node with "muster master-key allow". Without an
+answer, the command succeeds if DIR has the files from an earlier run.
+`},
 	"install-service": {"install-service", `Runs this program as the service muster-host.service. Use it, as root, after
 unpacking the tarball; a package needs no such step. It writes the agent's units to
 /etc/systemd/system, then enables and starts the service. It is safe to run again,

@@ -16,7 +16,7 @@ func grantsCard(r *request, m api.MachineDetail) (card, error) {
 			row.withMenu(machineButton(r, "node-revoke", m.MachineView, "provider", g.Provider))
 		}
 	}
-	return newCard("Credentials", t).withButtons(machineButton(r, "node-grant", m.MachineView)), err
+	return newCard("Credentials", t).withButtons(machineButton(r, "node-grant", m.MachineView), machineButton(r, "master-key-allow", m.MachineView)), err
 }
 
 var grantActions = []machineAction{{

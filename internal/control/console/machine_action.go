@@ -22,7 +22,7 @@ type machineSelection = selection[api.MachineDetail]
 
 func allMachineActions() []*action {
 	var actions []*action
-	for _, m := range slices.Concat([]machineAction{approveSetupAction, eraseMachineAction}, identityActions, registrationActions, nodeActions, powerActions, declarationActions, grantActions) {
+	for _, m := range slices.Concat([]machineAction{approveSetupAction, eraseMachineAction, allowMasterKeyAction}, identityActions, registrationActions, nodeActions, powerActions, declarationActions, grantActions) {
 		a := m.action
 		a.Build, a.machineBlocker = m.build, m.Blocker
 		actions = append(actions, &a)

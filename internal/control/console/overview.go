@@ -75,6 +75,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{r.button("approve-machine", "id", a.Machine)}
 	case a.Kind == api.AttentionRecovery, a.Kind == api.AttentionNodesHeld:
 		i.Buttons = []button{linkButton("Review", "/audit/recovery")}
+	case a.Kind == api.AttentionMasterKeyExposed:
+		i.Buttons = []button{r.button("master-key-rotate")}
 	case a.Kind == api.AttentionSetupFailed:
 		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
 	case a.Kind == api.AttentionFenceWaiting:

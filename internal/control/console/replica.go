@@ -17,5 +17,6 @@ func replicasPage(r *request) (*page, error) {
 		offset := time.Duration(x.ClockOffsetMillis) * time.Millisecond
 		t.add(x.ID, name, badge(string(x.Status)), mono(x.URL), text(x.Version), text(offset.String()), at(x.StartedAt), at(x.LastSeen))
 	}
-	return p.add(newCard("", t)), nil
+	key, err := masterKeyCard(r)
+	return p.add(newCard("", t), key), err
 }

@@ -99,7 +99,7 @@ func allActions() []*action {
 		allMachineActions(),
 		diskActions, erasureActions, quorumActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,
-		keyActions, caActions, operatorActions, secretActions, providerActions, auditActions, recoveryActions,
+		keyActions, caActions, masterKeyActions, operatorActions, secretActions, providerActions, auditActions, recoveryActions,
 		webhookActions,
 	)
 }

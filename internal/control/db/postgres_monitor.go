@@ -11,6 +11,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,7 +41,7 @@ const (
 // of lock and every point in the protocol, and spares slow sessions that block nobody.
 const evictStalledSQL = `
 SELECT coalesce(host(client_addr), 'local'), pg_terminate_backend(pid) FROM pg_stat_activity
-WHERE application_name = 'muster' AND usename = session_user AND wait_event IN ('ClientRead', 'ClientWrite')
+WHERE application_name = 'muster' AND (usename = session_user OR pg_has_role('pg_signal_backend', 'USAGE') AND usename LIKE 'muster%') AND wait_event IN ('ClientRead', 'ClientWrite')
 AND state_change < clock_timestamp() - make_interval(secs => $1)
 AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity
  WHERE application_name = 'muster' AND datname = current_database() AND wait_event_type = 'Lock')`
@@ -57,6 +58,7 @@ type monitor struct {
 	mu         sync.Mutex
 	conns      context.Context // canceling it closes every connection
 	closeConns context.CancelFunc
+	target     *pgx.ConnConfig // has the servers to connect to; see DB.SetHosts
 	tracked    map[*trackedConn]bool
 	primary    string // address of the server that was last accepted
 	timeline   uint64 // of that server; every failover increases it
@@ -66,7 +68,7 @@ type monitor struct {
 // newMonitor hooks a monitor into config. With primaryOnly, connections are made only to the
 // current primary: any other server's data may be stale, and include revoked credentials.
 func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *monitor {
-	m := &monitor{log: log, config: config, tracked: map[*trackedConn]bool{}}
+	m := &monitor{log: log, config: config, target: config, tracked: map[*trackedConn]bool{}}
 	m.conns, m.closeConns = context.WithCancel(context.Background())
 	if primaryOnly {
 		requested := config.ValidateConnect
@@ -85,8 +87,9 @@ func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *mon
 // beforeConnect prepares the configuration of one connection, so that abandonServer can close it.
 func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) error {
 	m.mu.Lock()
-	conns, primary := m.conns, m.primary
+	conns, primary, target := m.conns, m.primary, m.target.Copy()
 	m.mu.Unlock()
+	config.Host, config.Port, config.TLSConfig, config.Fallbacks = target.Host, target.Port, target.TLSConfig, target.Fallbacks
 	preferHost(ctx, config, primary)
 	trackReads(&config.Config)
 	// pgx dials again to send a cancel request for a broken connection. For an abandoned one that
@@ -236,6 +239,11 @@ func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
 	m.abandoned.Store(false)
 	if err := identifyBackend(ctx, c.PgConn()); err != nil {
 		return err
+	}
+	if strings.HasPrefix(c.Config().User, loginPrefix) {
+		if _, err := c.Exec(ctx, becomeOwnerSQL); err != nil {
+			return err
+		}
 	}
 	_, err := c.Exec(ctx, "SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3")
 	return err

@@ -277,6 +277,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	if err := s.SaveReplica(ctx, api.Replica{ID: "r1", Host: "cp1", URL: "https://cp1:8443", Version: "1", StartedAt: startTime, LastSeen: startTime}); err != nil {
 		t.Fatal(err)
 	}
+	execSQL(t, s, `INSERT INTO key_holders VALUES ('`+node+`', 'allowed', 1, 'operator:admin', '', '', '')`)
 	execSQL(t, s, `INSERT INTO machine_erasures VALUES ('`+node+`', 'u1', FALSE, '{"ended_at":"2026-01-01T00:00:00Z"}')`)
 	execSQL(t, s, `INSERT INTO erasures VALUES ('e1', '`+node+`', 'wwn 1', 'X1', 'canceled', 1, NULL, '{"erasure_id":"e1","state":"canceled"}')`)
 	execSQL(t, s, "INSERT INTO recovery VALUES (1, FALSE, 2, 'the database was restored', 1, 1, '', '')")

@@ -38,6 +38,7 @@ var retentionRules = []retentionRule{
 	{"authorities", "One per rotation of the CA; kept."},
 	{"blob_leases", "Until they expire, after a day at most."},
 	{"lost_changes", "Those of the latest recovery."},
+	{"key_holders", "One per node that has the master key, and per former one until the key is rotated."},
 	{"replicas", "One per replica, until a day after its last report."},
 
 	{"registrations machines evidence distinct_machines sysinfos ticket_keys root_passwords foreign_workloads",

@@ -53,6 +53,7 @@ type Session interface {
 	api.BooterService
 	api.AgentService
 	api.LinkService
+	api.ReplicaLinkService
 	api.OperatorService
 	api.SSOService
 	OwnedJSONService
@@ -201,6 +202,7 @@ func (a *API) registerRoutes() {
 	a.registerOperatorRoutes()
 	a.registerKeyRoutes()
 	a.registerCARoutes()
+	a.registerMasterKeyRoutes()
 	a.registerAuditRoutes()
 	a.registerRecoveryRoutes()
 	a.registerEventRoutes()

@@ -48,6 +48,7 @@ type allServices interface {
 	api.BooterService
 	api.AgentService
 	api.LinkService
+	api.ReplicaLinkService
 	api.OperatorService
 	api.SSOService
 }

@@ -16,7 +16,7 @@ type packageVersion struct {
 type packageRef struct {
 	Version string `path:"version" maxLength:"128"`
 	Arch    string `path:"arch" maxLength:"128" doc:"As in GOARCH, such as amd64"`
-	Format  string `path:"format" maxLength:"128" doc:"deb, rpm, pacman or tarball"`
+	Format  string `path:"format" maxLength:"128" doc:"deb, rpm, pacman, tarball or server"`
 }
 
 func (p *packageRef) ref() api.PackageRef {

@@ -33,6 +33,10 @@ func (t *Tx) ReviewChange(change func() error) (Review, error) {
 	if _, before.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
 		return Review{}, err
 	}
+	plane, err := t.Store.findControlPlane(t, t.Now)
+	if err != nil {
+		return Review{}, err
+	}
 	if err := change(); err != nil {
 		return Review{}, err
 	}
@@ -40,7 +44,9 @@ func (t *Tx) ReviewChange(change func() error) (Review, error) {
 	if err != nil {
 		return Review{}, err
 	}
-	return Review{planner.Obstacles(before, after), planner.Impacts(before, after)}, nil
+	impacts := planner.Impacts(before, after)
+	fatal, err := t.controlPlaneObstacles(&plane, before, after, impacts)
+	return Review{append(fatal, planner.Obstacles(before, after)...), impacts}, err
 }
 
 // GuardChange runs change, and returns an error if it cannot take effect or has an

@@ -22,6 +22,7 @@ type Machine struct {
 	Tombstone    *Tombstone // nil unless the machine is expunged
 
 	ExpungeReason string // reason for the expunge being saved
+	ConfirmedOff  bool   // an admin says that the machine is off
 	// The tail of the setup script's output, for the install log.
 	Stdout, Stderr string
 }
@@ -152,6 +153,9 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 		if err := t.Caller.Require(api.ActExpunge, "expunge node "+m.Node.Title()+" together with its registration"); err != nil {
 			return err
 		}
+	}
+	if err := t.guardControlPlane(m, old, next); err != nil {
+		return err
 	}
 	if err := t.saveTombstone(m, next, seq); err != nil {
 		return err

@@ -13,8 +13,8 @@ import (
 )
 
 // A rotation has three steps, and can resume after a crash in any of them: ProposeMasterKey,
-// SwitchMasterKey and Reencrypt. The new key never passes through the database, where the old
-// one could reveal it.
+// SwitchMasterKey and Reencrypt. The database never has the new key in a form that the old
+// one could reveal.
 
 var (
 	proposeKeyQuery  = db.Define("master/propose", `UPDATE master_key SET next_fingerprint = $1, next_missing_at = '' WHERE id = 1`)
@@ -27,6 +27,9 @@ UPDATE master_key SET previous_fingerprint = fingerprint, fingerprint = next_fin
 
 // ErrNoNewMasterKey means that the database has used every master key that this process has.
 var ErrNoNewMasterKey = errors.New("there is no new master key")
+
+// ErrReplicaLacksKey is wrapped by the error of a rotation to which a replica has objected.
+var ErrReplicaLacksKey = errors.New("lacks the new master key")
 
 // ProposeMasterKey asks the replicas whether they have the last of this process's master keys
 // that the database has never used. If a rotation is unfinished, it reports that instead.
@@ -99,7 +102,7 @@ func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Calle
 		return err
 	})
 	if err == nil && missingAt != "" {
-		return fmt.Errorf("the replica %s lacks the new master key; nothing was changed: add the key to the master key file of every replica, then run this command again", missingAt)
+		return fmt.Errorf("the replica %s %w; nothing was changed: add the key to the master key file of every replica, then run this command again", missingAt, ErrReplicaLacksKey)
 	}
 	return err
 }
@@ -131,6 +134,9 @@ func (s *Store) Reencrypt(ctx context.Context, now func() time.Time, by api.Call
 	}
 	return done, s.Write(ctx, "finishing the rotation of the master key", now(), by, func(t *Tx) error {
 		if n, err := t.Exec(finishRotationQuery, key.fingerprint); err != nil || n == 0 {
+			return err
+		}
+		if _, err := t.Exec(dropKeyHoldersQuery, key.fingerprint); err != nil {
 			return err
 		}
 		_, err := t.Audit("reencrypt", "store", db.Detail{"key": key.fingerprint, "unreadable": done.Unreadable})

@@ -10,10 +10,10 @@ import (
 
 var (
 	allReplicasQuery = db.Define("replicas/list", `
-SELECT replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped FROM replicas ORDER BY replica_id`)
+SELECT replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped, node_id FROM replicas ORDER BY replica_id`)
 	saveReplicaQuery = db.Define("replicas/save", `
-INSERT INTO replicas (replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
-ON CONFLICT (replica_id) DO UPDATE SET url = $3, version = $4, started_at = $5, last_seen = $6, clock_offset_ms = $7, stopped = $8`)
+INSERT INTO replicas (replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped, node_id) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
+ON CONFLICT (replica_id) DO UPDATE SET url = $3, version = $4, started_at = $5, last_seen = $6, clock_offset_ms = $7, stopped = $8, node_id = $9`)
 	clearReplicasQuery = db.Define("replicas/clear", `DELETE FROM replicas WHERE replica_id > ''`)
 	dropReplicaQuery   = db.Define("replicas/drop", `DELETE FROM replicas WHERE replica_id = $1 AND last_seen = $2`)
 )
@@ -21,7 +21,7 @@ ON CONFLICT (replica_id) DO UPDATE SET url = $3, version = $4, started_at = $5, 
 // SaveReplica records a replica's report. Its times must be by the database server's clock.
 func (s *Store) SaveReplica(ctx context.Context, r api.Replica) error {
 	return s.writeBookkeeping(ctx, "saving a replica's report", saveReplicaQuery,
-		r.ID, r.Host, r.URL, r.Version, db.Micros(r.StartedAt), db.Micros(r.LastSeen), r.ClockOffsetMillis, r.Status == api.ReplicaStopped)
+		r.ID, r.Host, r.URL, r.Version, db.Micros(r.StartedAt), db.Micros(r.LastSeen), r.ClockOffsetMillis, r.Status == api.ReplicaStopped, r.NodeID)
 }
 
 // DeleteReplica deletes a replica, unless it has reported since r was read.
@@ -32,6 +32,9 @@ func (s *Store) DeleteReplica(ctx context.Context, r api.Replica) error {
 // ClearReplicas deletes all replicas; the running ones report again within seconds. A restored
 // copy of a database must not send its clients to the replicas of the original.
 func (t *Tx) ClearReplicas() error {
+	if _, err := t.Exec(detachReplicasQuery, ""); err != nil {
+		return err
+	}
 	_, err := t.Exec(clearReplicasQuery)
 	return err
 }
@@ -47,22 +50,27 @@ func (s *Store) writeBookkeeping(ctx context.Context, name string, q *db.Query, 
 // Replicas returns every stored replica with its status at now, which is by the database
 // server's clock.
 func (s *Store) Replicas(ctx context.Context, now time.Time) (all []api.Replica, err error) {
-	err = s.Read(ctx, "listing replicas", func(tx *db.ReadTx) error {
-		all = nil
-		return tx.Each(allReplicasQuery, nil, func(scan func(...any) error) error {
-			var r api.Replica
-			var started, seen int64
-			var stopped bool
-			err := scan(&r.ID, &r.Host, &r.URL, &r.Version, &started, &seen, &r.ClockOffsetMillis, &stopped)
-			r.StartedAt, r.LastSeen, r.Status = db.FromMicros(started), db.FromMicros(seen), api.ReplicaRunning
-			if stopped {
-				r.Status = api.ReplicaStopped
-			} else if now.Sub(r.LastSeen) >= api.ReplicaSilence {
-				r.Status = api.ReplicaSilent
-			}
-			all = append(all, r)
-			return err
-		})
+	err = s.Read(ctx, "listing replicas", func(tx *db.ReadTx) (err error) {
+		all, err = findReplicas(tx, now)
+		return err
+	})
+	return all, err
+}
+
+func findReplicas(from db.Querier, now time.Time) (all []api.Replica, err error) {
+	err = from.Each(allReplicasQuery, nil, func(scan func(...any) error) error {
+		var r api.Replica
+		var started, seen int64
+		var stopped bool
+		err := scan(&r.ID, &r.Host, &r.URL, &r.Version, &started, &seen, &r.ClockOffsetMillis, &stopped, &r.NodeID)
+		r.StartedAt, r.LastSeen, r.Status = db.FromMicros(started), db.FromMicros(seen), api.ReplicaRunning
+		if stopped {
+			r.Status = api.ReplicaStopped
+		} else if now.Sub(r.LastSeen) >= api.ReplicaSilence {
+			r.Status = api.ReplicaSilent
+		}
+		all = append(all, r)
+		return err
 	})
 	return all, err
 }

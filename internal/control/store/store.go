@@ -51,6 +51,8 @@ type Options struct {
 	// AuditLimiter limits the audit entries of machines and anonymous clients. It may be nil.
 	AuditLimiter *ratelimit.AuditLimiter
 
+	Self Self
+
 	Importing          bool // the caller is restoring the database; see db.Import
 	KeepSchema         bool // refuse an older schema instead of migrating it; see db.OpenCurrent
 	SkipMasterKeyCheck bool // skip verifying the master key
@@ -66,6 +68,7 @@ type Store struct {
 	QuorumKey ed25519.PrivateKey
 
 	InitialBudget api.Budget // see Options
+	Self          Self
 
 	auditLimiter *ratelimit.AuditLimiter
 
@@ -89,7 +92,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{DB: d, rand: o.Rand, InitialBudget: o.InitialBudget, auditLimiter: o.AuditLimiter}
+	s := &Store{DB: d, rand: o.Rand, InitialBudget: o.InitialBudget, Self: o.Self, auditLimiter: o.AuditLimiter}
 	if s.rand == nil {
 		s.rand = rand.Reader
 	}

@@ -86,6 +86,9 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 	if !module.Selects(m.Place.Where, n.in.Labels) {
 		return "missing required labels"
 	}
+	if m.Place.ControlPlane && !n.in.KeyHolder {
+		return "not allowed the master key (see muster master-key allow)"
+	}
 	if n.fallback.modules[m.Name] {
 		return "where this module renders an invalid declaration"
 	}

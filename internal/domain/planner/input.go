@@ -72,6 +72,9 @@ type Node struct {
 	// Only DNS and migrations use it, and only if the node has no Address.
 	Loopback string
 
+	// KeyHolder means that an admin has allowed the node to run the control plane.
+	KeyHolder bool
+
 	// Unfenced means that the node is expunged, with no evidence yet that its work has stopped.
 	Unfenced bool
 

@@ -208,6 +208,8 @@ func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module
 		return nodeQuiesced
 	case !module.Selects(m.Place.Where, n.in.Labels):
 		return "its node no longer has the required labels"
+	case m.Place.ControlPlane && !n.in.KeyHolder:
+		return "its node is no longer allowed the master key"
 	}
 	if d := n.disk(pl.Disk); d != nil && d.Policy == api.DiskPolicyGracefulRemove {
 		return "its disk is being removed"

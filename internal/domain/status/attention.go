@@ -214,6 +214,9 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	if f.HeldNodes > 0 {
 		l.add(api.AttentionNodesHeld, controlPlane, "holds "+api.Count(f.HeldNodes, "node")+" whose declaration the database lost; a held node receives nothing", "recovery show")
 	}
+	if len(f.KeyExposedTo) > 0 {
+		l.add(api.AttentionMasterKeyExposed, controlPlane, "its master key is known to "+strings.Join(f.KeyExposedTo, ", ")+", which it no longer trusts", "master-key rotate")
+	}
 	if f.ClockStep != 0 {
 		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
 			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")

@@ -28,6 +28,8 @@ type Fleet struct {
 	// accept a rollback.
 	Recovering bool
 	HeldNodes  int
+	// KeyExposedTo names the nodes that have left with the master key.
+	KeyExposedTo []string
 
 	Booters       []api.BooterStatus
 	BooterSilence time.Duration // how long a running booter can go without reporting

@@ -151,6 +151,8 @@ func TestAttention(t *testing.T) {
 			"quorum_waiting|quorum r1-ab||quorum r1-ab: add nodes|muster quorum status r1-ab"},
 		{func(f *Fleet, _ *Records) { f.Nodes["n1"] = NodeFacts{QuorumObstacle: "no label"} },
 			"quorum_waiting|node n1|m001-id|node web01: no label|muster quorum status"},
+		{func(f *Fleet, _ *Records) { f.KeyExposedTo = []string{"cp1", "cp2"} },
+			"master_key_exposed|control_plane ||control plane: its master key is known to cp1, cp2, which it no longer trusts|muster master-key rotate"},
 		{func(f *Fleet, _ *Records) { f.HeldNodes = 2 },
 			"nodes_held|control_plane ||control plane: holds 2 nodes whose declaration the database lost; a held node receives nothing|muster recovery show"},
 		{func(f *Fleet, _ *Records) {

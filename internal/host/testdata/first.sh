@@ -97,16 +97,12 @@ second() {
 	control_plane_is_up
 	until_true linked
 
-	# The node retires like any other. Declared resources are removed, and those
-	# from the bundle stay, even after the agent is uninstalled.
+	# The node cannot be removed, because it runs the control plane. The resources
+	# from the bundle stay even after the agent is uninstalled.
 	id=$(muster node ls --output json | sed -n 's/.*"node_id": "\(.*\)".*/\1/p')
 	uuid=$(muster node show "$id" --output json | sed -n 's/.*"server_uuid": "\(.*\)".*/\1/p' | head -n 1)
 	serial=$(muster node show "$id" --output json | sed -n 's/.*"serial": "\(..*\)".*/\1/p' | head -n 1)
-	muster node retire "$id" --yes --serial "${serial:-$uuid}"
-	until_true test ! -e /etc/hello
-	until_true test ! -e /var/lib/muster-host/credential
-	shown 'muster-host owned'
-	shown 'muster-host reconcile'
+	muster node retire "$id" --yes --serial "${serial:-$uuid}" 2>&1 | grep 'it runs the last replica'
 	nothing_to_do
 	apt-get -qq -y purge muster-bundle muster-host
 	[ ! -e /var/lib/muster-host ]

@@ -138,7 +138,7 @@ func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
 		return err
 	}
 	for _, m := range desired {
-		if declaresAgent(version, m.Document.ResourceLists()...) {
+		if declaresAgent(version, m.Document.ResourceLists()...) || m.Document.Place.ControlPlane && m.Document.Values["musterd_version"] == version {
 			return inUse("module "+m.Name, "first roll out another version, or remove the module")
 		}
 	}

@@ -53,7 +53,7 @@ func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller,
 		if err != nil {
 			return err
 		}
-		if changed {
+		if m.ConfirmedOff = x.ConfirmOff; changed {
 			err = expungeMachine(t, m, next, x.Reason)
 		} else {
 			err = checkRepeatedExpunge(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)

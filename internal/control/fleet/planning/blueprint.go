@@ -95,6 +95,9 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 			return err
 		}
 		if manual {
+			if err := t.CheckBlueprintKeepsControlPlane(b); err != nil {
+				return err
+			}
 			err = t.RecordOverride(*override, "blueprint/"+b.ID, db.Detail{"operation": ActionSetTarget, "reason": b.Reason})
 		} else { // a restored blueprint gets the newest value for a version that is gone
 			err = checkSecretVersionsExist(t, parent, b)

@@ -69,6 +69,7 @@ type FleetNode struct {
 	Lagging         map[int64]int64
 	Own             resource.Declaration // the node's own declaration that is in effect
 	DeliveryFailure *api.DeliveryFailure
+	KeyHolder       bool // an admin has allowed it to run the control plane
 	Held            bool // its agent keeps a declaration that the database lost
 	Unchecked       bool // its agent has not reported since the database went back in time
 	ReportedState
@@ -249,6 +250,15 @@ func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, er
 	for _, read := range []func(*db.ReadTx, []FleetNode, map[string]int) error{f.loadLinks, f.loadDeclarations, f.loadReports} {
 		if err := read(r, all, at); err != nil {
 			return nil, err
+		}
+	}
+	holders, err := store.FindKeyHolders(r)
+	if err != nil {
+		return nil, err
+	}
+	for _, h := range holders {
+		if i, exists := at[h.NodeID]; exists {
+			all[i].KeyHolder = h.State == api.HolderAllowed
 		}
 	}
 	if err := loadReboots(r, all, at, b); err != nil {

@@ -38,6 +38,12 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.
 	if err := checkOldMachineStopped(t, old, e); err != nil {
 		return reply, nil, err
 	}
+	if old.ConfirmedOff, err = confirmsOff(t, e); err != nil {
+		return reply, nil, err
+	}
+	if err := t.CheckControlPlaneSurvives(old, false); err != nil {
+		return reply, nil, err
+	}
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}
@@ -79,6 +85,9 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by str
 		return err
 	}
 	if _, err := t.Exec(store.DeleteRootPasswordQuery, old.UUID); err != nil {
+		return err
+	}
+	if err := t.EndKeyHolder(old.Node.ID); err != nil { // the admin chose the old machine
 		return err
 	}
 	keyID, nodeID := old.Registration.BoundKeyID, old.Node.ID

@@ -1,0 +1,89 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"time"
+)
+
+// MasterKeyService decides which nodes have the master key, and replaces it. No method returns it.
+type MasterKeyService interface {
+	// MasterKey describes the key and the nodes that have it.
+	MasterKey(ctx context.Context) (MasterKeyStatus, error)
+	// AllowKeyHolder lets a node run a replica of the control plane, and so fetch the master key.
+	AllowKeyHolder(ctx context.Context, nodeID string) (MasterKeyStatus, error)
+	// DenyKeyHolder ends that. The node's replica is first replaced.
+	DenyKeyHolder(ctx context.Context, nodeID string) (MasterKeyStatus, error)
+	// RotateMasterKey gives every running replica a new key, and encrypts the database with it. It
+	// resumes a rotation that was interrupted.
+	RotateMasterKey(ctx context.Context) (MasterKeyStatus, error)
+}
+
+// MasterKeyStatus describes the master key.
+type MasterKeyStatus struct {
+	Fingerprint string `json:"fingerprint"` // identifies the key without revealing it
+	// Unfinished is set while some values are encrypted with the previous key.
+	Unfinished bool        `json:"unfinished,omitempty"`
+	Holders    []KeyHolder `json:"holders" nullable:"false"`
+}
+
+// Exposed returns the names of the nodes that have left with a key that is still in use.
+func (s MasterKeyStatus) Exposed() (names []string) {
+	for _, h := range s.Holders {
+		if h.Exposed {
+			names = append(names, h.Title())
+		}
+	}
+	return names
+}
+
+// A KeyHolder is a node that has the master key, or may fetch it.
+type KeyHolder struct {
+	NodeID    string      `json:"node_id"`
+	Node      string      `json:"node,omitempty"` // its hostname or serial number
+	State     HolderState `json:"state" enum:"allowed,installed,leaving,revoking,released"`
+	Login     string      `json:"login,omitempty"` // its own role in PostgreSQL
+	ChangedAt time.Time   `json:"changed_at"`
+	ChangedBy string      `json:"changed_by"`
+	// Exposed is set from the end of the node's trust until the key is rotated.
+	Exposed bool `json:"exposed,omitempty"`
+}
+
+// Title returns the node's name for messages.
+func (h KeyHolder) Title() string { return cmp.Or(h.Node, h.NodeID) }
+
+// HolderState says why a node has the master key.
+type HolderState string
+
+const (
+	HolderAllowed   HolderState = "allowed"   // an admin chose it
+	HolderInstalled HolderState = "installed" // a musterd that was installed by hand has run there
+	HolderLeaving   HolderState = "leaving"   // an admin denied it, and its replica has not gone yet
+	HolderRevoking  HolderState = "revoking"  // it is no longer trusted, and may still reach the database
+	HolderReleased  HolderState = "released"  // it is no longer trusted, and has no login of its own
+)
+
+// ReplicaLinkService is what a node calls, with its certificate, before it starts a replica. Both
+// methods return CodeForbidden unless an admin has allowed that node.
+type ReplicaLinkService interface {
+	// LinkReplica returns the replica's secrets, and sets the password of its database login.
+	LinkReplica(ctx context.Context, r ReplicaRequest) (ReplicaSetup, error)
+	// LinkReplicaProgram opens the program of the answering musterd.
+	LinkReplicaProgram(ctx context.Context) (io.ReadCloser, error)
+}
+
+// A ReplicaRequest has the password that a node has chosen. The control plane does not keep it.
+type ReplicaRequest struct {
+	Password string `json:"password" maxLength:"128"` // at least 26 letters and digits
+}
+
+// A ReplicaSetup is what a replica needs to start.
+type ReplicaSetup struct {
+	MasterKeys string `json:"master_keys"`        // the text of master.key
+	Store      string `json:"store"`              // the database's URL, with the node's login
+	StoreCA    string `json:"store_ca,omitempty"` // PEM certificates that verify the database server
+	// Arch and Program describe the file of LinkReplicaProgram.
+	Arch    string      `json:"arch"`
+	Program PackageFile `json:"program"`
+}

@@ -1,0 +1,116 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) masterKeyCmd() *cobra.Command {
+	return groupCmd("master-key", "Choose the nodes that run the control plane, and rotate its key",
+		`The master key decrypts every secret in the database, so each replica of musterd needs it.
+The shipped module musterd runs only on the nodes that an admin has allowed to receive it.`,
+		a.masterKeyShow(), a.masterKeyAllow(), a.masterKeyDeny(), a.masterKeyRotate())
+}
+
+func (a *app) masterKeyShow() *cobra.Command {
+	return &cobra.Command{
+		Use:   "show",
+		Short: "List the nodes that have the master key",
+		Long: `List the nodes that have the master key, or may fetch it. The key is never shown.
+
+  allowed    an admin chose the node
+  installed  a musterd that was installed by hand has run there
+  leaving    an admin denied the node, and its replica has not gone yet
+  revoking   the node has left, and its database login is being revoked
+  released   the node has left; it is listed until the key is rotated`,
+		Example: `  muster master-key show`,
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			return a.printMasterKey(f.MasterKey(c.Context()))
+		}),
+	}
+}
+
+func (a *app) masterKeyAllow() *cobra.Command {
+	return &cobra.Command{
+		Use:   "allow NODE",
+		Short: "Let a node receive the master key and run a replica",
+		Long: `Let a node fetch the master key and a database login. Whoever is root there then controls
+the whole fleet. Only an admin can do this; no API key, label or module can.`,
+		Example: `  muster master-key allow cp1`,
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			if err := validateRequest(c.Context(), func(ctx context.Context) error { return errorOf(f.AllowKeyHolder(ctx, n.ID)) }); err != nil {
+				return err
+			}
+			if err := a.confirmChange(c, pendingChange{action: "give the master key to node " + n.Title(), warning: "Whoever is root on it can then read every secret and control the fleet."}); err != nil {
+				return err
+			}
+			return a.printMasterKey(f.AllowKeyHolder(c.Context(), n.ID))
+		}),
+	}
+}
+
+func (a *app) masterKeyDeny() *cobra.Command {
+	return &cobra.Command{
+		Use:   "deny NODE",
+		Short: "Move a node's replica away, and revoke its database login",
+		Long: `Stop using a node for the control plane. Its replica runs until another allowed node has
+replaced it. Its login is then revoked, and "muster status" asks for a rotation, because
+the node still has the key. To end its access at once, expunge or disable the node.`,
+		Example: `  muster master-key deny cp1`,
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			return a.printMasterKey(f.DenyKeyHolder(c.Context(), n.ID))
+		}),
+	}
+}
+
+func (a *app) masterKeyRotate() *cobra.Command {
+	return &cobra.Command{
+		Use:   "rotate",
+		Short: "Replace the master key on every replica",
+		Long: `Create a new master key, give it to every running replica, and encrypt the database with
+it. The API stays up. If it is interrupted, run it again.
+
+The new key exists only on the replicas, so take a backup afterwards. A stopped replica of
+the module fetches it when it starts. One that was installed by hand needs a copy of the
+file master.key.`,
+		Example: `  muster master-key rotate`,
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			if err := a.confirmChange(c, pendingChange{action: "rotate the master key", warning: "Your copies of master.key become useless; take a backup afterwards."}); err != nil {
+				return err
+			}
+			return a.printMasterKey(f.RotateMasterKey(c.Context()))
+		}),
+	}
+}
+
+func (a *app) printMasterKey(s api.MasterKeyStatus, err error) error {
+	if err != nil {
+		return err
+	}
+	return a.printResult(s, func(w io.Writer) {
+		fmt.Fprintf(w, "The master key has the fingerprint %.8s.\n", s.Fingerprint)
+		if len(s.Holders) > 0 {
+			rows := make([][]string, len(s.Holders))
+			for i, h := range s.Holders {
+				rows[i] = []string{h.Title(), string(h.State), orDash(h.Login), a.relativeTime(&h.ChangedAt), h.ChangedBy, h.NodeID}
+			}
+			fmt.Fprintln(w)
+			a.printWideTable(w, []string{"NODE", "STATE", "LOGIN", "CHANGED", "BY", "ID"}, 1, rows)
+		}
+		if exposed := s.Exposed(); s.Unfinished {
+			fmt.Fprintln(w, "\nA rotation is unfinished. Run: muster master-key rotate")
+		} else if len(exposed) > 0 {
+			fmt.Fprintf(w, "\nIt is known to %s, which the control plane no longer trusts. Run: muster master-key rotate\n", strings.Join(exposed, ", "))
+		}
+	})
+}

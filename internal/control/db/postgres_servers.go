@@ -1,0 +1,143 @@
+package db
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// DefaultPort is PostgreSQL's usual port.
+const DefaultPort = 5432
+
+// Servers says where a database is.
+type Servers struct {
+	// Local is set if the database is on this machine.
+	Local bool
+	// Primary is the address of the server that takes the writes. It is invalid for a file or a
+	// UNIX socket.
+	Primary netip.AddrPort
+	// Hosts are the names and addresses that connections are made to.
+	Hosts []string
+}
+
+// Servers returns where the database was at the last connection.
+func (d *DB) Servers() Servers {
+	p, is := d.engine.(*postgres)
+	if !is {
+		return Servers{Local: true}
+	}
+	p.monitor.mu.Lock()
+	address, config := p.monitor.primary, p.monitor.target
+	p.monitor.mu.Unlock()
+	var s Servers
+	for _, server := range servers(&config.Config) {
+		if !slices.Contains(s.Hosts, server.Host) {
+			s.Hosts = append(s.Hosts, server.Host)
+		}
+	}
+	primary, err := netip.ParseAddrPort(address)
+	s.Primary, s.Local = primary, address != "" && (err != nil || isOwnAddress(primary.Addr()))
+	return s
+}
+
+func isOwnAddress(a netip.Addr) bool {
+	own, _ := net.InterfaceAddrs() // without them, only loopback is recognized
+	return a.IsLoopback() || slices.ContainsFunc(own, func(o net.Addr) bool {
+		n, is := o.(*net.IPNet)
+		return is && n.IP.Equal(a.AsSlice())
+	})
+}
+
+// withSettings returns a PostgreSQL connection string in which settings replace those that it has.
+// The values must need no quoting in the keyword form.
+func withSettings(text string, settings url.Values) string {
+	if text = strings.TrimSpace(text); !postgresURI.MatchString(text) {
+		for name := range settings {
+			text += " " + name + "=" + settings.Get(name)
+		}
+		return text
+	}
+	if strings.Contains(text, "?") {
+		return text + "&" + settings.Encode()
+	}
+	return text + "?" + settings.Encode()
+}
+
+// WithHosts returns a PostgreSQL connection string for the same database on other hosts, at
+// DefaultPort.
+func WithHosts(text string, hosts []string) string {
+	return withSettings(text, url.Values{"host": {strings.Join(hosts, ",")}, "port": {strconv.Itoa(DefaultPort)}})
+}
+
+// SetHosts makes new connections to a shared database go to other hosts, at DefaultPort.
+func (d *DB) SetHosts(hosts []string) error {
+	m := d.engine.(*postgres).monitor
+	config, err := parsePostgres(WithHosts(m.config.ConnString(), hosts))
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.target = config.ConnConfig
+	return nil
+}
+
+// portableSetting matches the settings that mean the same on another machine, and sslrootcert.
+var portableSetting = regexp.MustCompile(`(?:^|[?&\s])(sslmode|sslrootcert|channel_binding|require_auth|connect_timeout)\s*=\s*'?([^\s&']+)`)
+
+// loginURL returns a URL for another login at the servers of config. It has none of config's
+// credentials.
+func loginURL(config *pgx.ConnConfig, user *url.Userinfo, database string) (u url.URL) {
+	var hosts []string
+	settings := url.Values{}
+	for _, s := range servers(&config.Config) {
+		if strings.HasPrefix(s.Host, "/") {
+			settings.Set("host", s.Host)
+			settings.Set("port", strconv.Itoa(int(s.Port)))
+		} else {
+			hosts = append(hosts, net.JoinHostPort(s.Host, strconv.Itoa(int(s.Port))))
+		}
+	}
+	for _, m := range portableSetting.FindAllStringSubmatch(config.ConnString(), -1) {
+		if value, err := url.PathUnescape(m[2]); err == nil {
+			settings.Set(m[1], value)
+		}
+	}
+	return url.URL{Scheme: "postgres", User: user, Host: strings.Join(slices.Compact(hosts), ","), Path: "/" + database, RawQuery: settings.Encode()}
+}
+
+// RemoteURL returns the URL at which another replica reaches a shared database as login. If this
+// process verifies the server with a file of certificates, rootCA is its content, and the URL
+// names no such file.
+func (d *DB) RemoteURL(login, password string, sameMachine bool) (text, rootCA string, err error) {
+	m := d.engine.(*postgres).monitor
+	m.mu.Lock()
+	config := m.target
+	m.mu.Unlock()
+	if !sameMachine && slices.ContainsFunc(servers(&config.Config), func(s *pgconn.FallbackConfig) bool {
+		a, _ := netip.ParseAddr(s.Host)
+		return strings.HasPrefix(s.Host, "/") || s.Host == "localhost" || a.IsLoopback()
+	}) {
+		return "", "", fmt.Errorf("this replica reaches PostgreSQL at %s, which other machines cannot; put the server's address in MUSTER_STORE", config.Host)
+	}
+	u := loginURL(config, url.UserPassword(login, password), config.Database)
+	settings := u.Query()
+	if file := settings.Get("sslrootcert"); file != "" && file != "system" {
+		pem, err := os.ReadFile(file)
+		if err != nil {
+			return "", "", err
+		}
+		settings.Del("sslrootcert")
+		rootCA, u.RawQuery = string(pem), settings.Encode()
+	}
+	return u.String(), rootCA, nil
+}

@@ -1,0 +1,146 @@
+package store
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"filippo.io/age"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+// A new master key reaches the running replicas through their rows. Each has a key pair that exists
+// only in its memory, so neither the old master key nor a copy of the database reveals the new one.
+// An offer is also sealed with the current key, so that write access to the database is not enough
+// to make one or to receive one.
+
+var (
+	getOfferQuery     = db.Define("replicas/offer", `SELECT recipient, offered_key FROM replicas WHERE replica_id = $1`)
+	setRecipientQuery = db.Define("replicas/set-recipient", `UPDATE replicas SET recipient = $2, offered_key = '' WHERE replica_id = $1 AND offered_key = $3`)
+	setOfferQuery     = db.Define("replicas/set-offer", `UPDATE replicas SET offered_key = $2 WHERE replica_id = $1`)
+)
+
+const offerOwner = "offered master key"
+
+// OfferMasterKey encrypts key for each of the replicas. It refuses while a node that is no longer
+// trusted could receive it.
+func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller, key []byte, replicas []api.Replica) error {
+	return s.Write(ctx, "offering a master key", now, by, func(t *Tx) error {
+		holders, err := FindKeyHolders(t)
+		if err != nil {
+			return err
+		}
+		for _, h := range holders {
+			name := api.NodeTitle(h.NodeID, h.Node, "")
+			if h.State == api.HolderRevoking {
+				return api.Problemf(api.CodeConflict, "cannot rotate the master key: the database login of node %s is not revoked yet; try again in a moment, or see the musterd log", name)
+			}
+			if !h.holds() && slices.ContainsFunc(replicas, func(r api.Replica) bool { return r.NodeID == h.NodeID || r.ID == h.ReplicaID }) {
+				return api.Problemf(api.CodeConflict, "cannot rotate the master key: the replica on node %s still reaches the database, with a login that muster cannot revoke; stop it, and change that login's password", name)
+			}
+		}
+		sealed, err := t.sealKey(key, offerOwner)
+		if err != nil {
+			return err
+		}
+		for _, r := range replicas {
+			var text string
+			if _, err := t.Get(getOfferQuery, []any{r.ID}, &text, new(string)); err != nil {
+				return err
+			}
+			recipient, err := age.ParseX25519Recipient(text)
+			if err != nil {
+				return api.Problemf(api.CodeConflict, "cannot rotate the master key: the replica on %s cannot receive a key, because it has just started or its key file was given to it; try again, or use musterd rotate-master-key", r.Host)
+			}
+			offer, err := encryptFor(recipient, sealed)
+			if err != nil {
+				return err
+			}
+			if _, err := t.Exec(setOfferQuery, r.ID, base64.StdEncoding.EncodeToString(offer)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// HasOffer reports whether a replica has yet to take the key that it was offered.
+func (s *Store) HasOffer(ctx context.Context, replicaID string) (bool, error) {
+	_, offer, err := s.readOffer(ctx, replicaID)
+	return offer != "", err
+}
+
+func (s *Store) readOffer(ctx context.Context, replicaID string) (recipient, offer string, err error) {
+	err = s.Read(ctx, "looking for a new master key", func(r *db.ReadTx) error {
+		_, err := r.Get(getOfferQuery, []any{replicaID}, &recipient, &offer)
+		return err
+	})
+	return recipient, offer, err
+}
+
+// AcceptMasterKey publishes this replica's recipient, and passes a key that was offered to it to save.
+func (s *Store) AcceptMasterKey(ctx context.Context, identity *age.X25519Identity, save func(key []byte) error) error {
+	own := identity.Recipient().String()
+	recipient, offer, err := s.readOffer(ctx, s.Self.ReplicaID)
+	if err != nil || recipient == own && offer == "" {
+		return err
+	}
+	// An offer to an earlier process is dropped. The rotation then stops, because this one objects.
+	if sealed, err := decryptWith(identity, offer); err == nil {
+		if key, err := s.Vault.ring.Load().current.open(sealed, offerOwner); err == nil {
+			if err := save(key); err != nil {
+				return err
+			}
+		}
+	}
+	return s.writeBookkeeping(ctx, "accepting a master key", setRecipientQuery, s.Self.ReplicaID, own, offer)
+}
+
+// NeededMasterKeys returns those of keys that the database uses or may come to use.
+func (s *Store) NeededMasterKeys(ctx context.Context, keys [][]byte) ([][]byte, error) {
+	row, err := s.loadKeyring(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(keys, func(k []byte) bool { return MasterKeyFingerprint(k) == row.current }) {
+		return nil, api.Problemf(api.CodeUnavailable, "this replica's key file lacks the master key %.8s; %s", row.current, MasterKeyAdvice)
+	}
+	replaced := s.Vault.ring.Load().replaced
+	return slices.DeleteFunc(slices.Clone(keys), func(k []byte) bool {
+		f := MasterKeyFingerprint(k)
+		return f != row.previous && f != row.current && slices.ContainsFunc(replaced, func(r replacedKey) bool { return r.Fingerprint == f })
+	}), nil
+}
+
+// MasterKeyState returns the fingerprint of the current key, and whether values may still be
+// encrypted with the one before.
+func (s *Store) MasterKeyState(ctx context.Context) (fingerprint string, unfinished bool, err error) {
+	row, err := s.readMasterKeyRow(ctx)
+	return row.current, row.previous != "", err
+}
+
+func encryptFor(recipient age.Recipient, plain []byte) ([]byte, error) {
+	var out bytes.Buffer
+	w, err := age.Encrypt(&out, recipient)
+	if err != nil {
+		return nil, err
+	}
+	_, err = w.Write(plain)
+	err = errors.Join(err, w.Close())
+	return out.Bytes(), err
+}
+
+func decryptWith(identity age.Identity, text string) ([]byte, error) {
+	r, err := age.Decrypt(base64.NewDecoder(base64.StdEncoding, strings.NewReader(text)), identity)
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(r)
+}

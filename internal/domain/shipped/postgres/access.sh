@@ -1,0 +1,94 @@
+#!/bin/sh
+# Creates the server's certificate and pg_hba.conf. With the argument "watch", it then keeps
+# pg_hba.conf in step with the members, and the roles with their secrets.
+set -eu
+umask 077
+home=/var/lib/postgresql
+hba=$home/muster-hba.conf
+
+sql() { psql -qtAX -v ON_ERROR_STOP=1 "$@"; }
+
+# Superuser and replication logins are for members only, so that the passwords on a removed
+# node's disk are of no use.
+rules() {
+  echo "local all all peer"
+  for address in 127.0.0.1 ::1 $(tr , ' ' </etc/patroni/members); do
+    case $address in *:*) bits=128 ;; *) bits=32 ;; esac
+    echo "hostssl all postgres $address/$bits scram-sha-256"
+    echo "hostssl replication replicator $address/$bits scram-sha-256"
+  done
+  echo "host all postgres,replicator all reject"
+  echo "hostssl all all samenet scram-sha-256"
+}
+
+write_rules() {
+  rules >"$hba.$$"
+  mv "$hba.$$" "$hba"
+}
+
+apply_rules() {
+  write_rules
+  sql -v members="127.0.0.1,::1,$(cat /etc/patroni/members)" >/dev/null <<'SQL'
+SELECT pg_reload_conf();
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+WHERE usename IN ('postgres', 'replicator') AND host(client_addr) <> ALL (string_to_array(:'members', ','));
+SQL
+}
+
+# A standby with an old password cannot confirm the commit, so do not wait for one.
+apply_passwords() {
+  [ "$(sql -c 'SELECT pg_is_in_recovery()')" = f ] || return 1
+  sql >/dev/null <<'SQL'
+SET synchronous_commit = local;
+\set member `sed -n 1p /etc/patroni/passwords`
+\set admin `sed -n 2p /etc/patroni/passwords`
+ALTER ROLE postgres PASSWORD :'member';
+ALTER ROLE replicator PASSWORD :'member';
+SELECT 'CREATE ROLE admin SUPERUSER' WHERE NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'admin') \gexec
+SELECT :'admin' = 'disabled' AS disabled \gset
+\if :disabled
+ALTER ROLE admin NOLOGIN PASSWORD NULL;
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'admin';
+\else
+ALTER ROLE admin LOGIN PASSWORD :'admin';
+\endif
+SQL
+}
+
+# A primary that was expunged keeps its role for as long as it runs, so ask it to step down.
+# Only the synchronous standby asks, because only it has every acknowledged write.
+replace_former_primary() {
+  primary=$(sql -c 'SELECT sender_host FROM pg_stat_wal_receiver')
+  case ",$members," in *",$primary,"*) return ;; esac
+  case ",$former," in *",$primary,"*) ;; *) return ;; esac
+  [ -n "$primary" ] || return 0
+  python3 -c 'import http.client as h; c = h.HTTPConnection("127.0.0.1", 8008, timeout=5); c.request("GET", "/synchronous"); exit(c.getresponse().status != 200)' || return 0
+  patronictl -c /etc/patroni/config.yml failover --force --candidate "$(sed -n 's/^name: //p' /etc/patroni/config.yml)"
+}
+
+if [ "${1:-}" != watch ]; then
+  if [ ! -s "$home/muster-server.crt" ]; then
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 36500 -subj /CN=postgres \
+      -keyout "$home/muster-server.key" -out "$home/muster-server.crt"
+  fi
+  write_rules
+  exit
+fi
+
+members='' former='' checks=0 passwords='' seen=$(sha256sum </etc/patroni/passwords)
+while sleep 2; do
+  now=$(cat /etc/patroni/members)
+  if [ "$now" != "$members" ] && apply_rules 2>/dev/null; then former=$former,$members members=$now checks=60; fi
+  if [ $checks -gt 0 ]; then
+    checks=$((checks - 1))
+    replace_former_primary || :
+  fi
+  now=$(sha256sum </etc/patroni/passwords)
+  if [ "$now" != "$seen" ]; then
+    sleep 2 # config.yml is written after it
+    pid=$(systemctl show --property=MainPID --value patroni)
+    [ "$pid" = 0 ] || kill -HUP "$pid"
+    seen=$now
+  fi
+  if [ "$now" != "$passwords" ] && apply_passwords 2>/dev/null; then passwords=$now; fi
+done

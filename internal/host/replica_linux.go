@@ -1,0 +1,202 @@
+package host
+
+import (
+	"archive/tar"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// The master key travels only here, and never in a declaration.
+
+const (
+	// replicaSetupTimeout is how long a cold start waits for a control plane that is not there.
+	replicaSetupTimeout = 20 * time.Second
+	// runningVersion selects the program of the replica that answers.
+	runningVersion = "running"
+)
+
+// A replicaDir is the state directory of a musterd that a module runs.
+type replicaDir struct {
+	path     string
+	uid, gid int // of its owner, who runs musterd
+}
+
+// fetchReplicaCommand fills or refreshes the state directory of a replica.
+func fetchReplicaCommand(ctx context.Context, e *env) error {
+	state, version := stateDir, runningVersion
+	args, err := e.flagsAndArgs("fetch-replica", "DIR", 1, func(f *flag.FlagSet) {
+		f.StringVar(&state, "state", stateDir, "the agent's state directory")
+		f.StringVar(&version, "version", runningVersion, "version of an uploaded package of musterd, or that of the running replicas")
+	})
+	if err != nil {
+		return err
+	}
+	info, err := os.Stat(args[0])
+	if err != nil {
+		return err
+	}
+	owner := info.Sys().(*syscall.Stat_t)
+	d := replicaDir{args[0], int(owner.Uid), int(owner.Gid)}
+	remote, ca, err := openNodeClient(state)
+	var setup api.ReplicaSetup
+	if err == nil {
+		defer remote.Close()
+		setup, err = d.fetchSetup(ctx, remote)
+	}
+	if err != nil && d.has("store.env") && d.has("musterd") {
+		fmt.Fprintf(e.err, "muster-host: starting the replica with the files that it has: %v\n", err)
+		return nil
+	} else if err != nil {
+		return fmt.Errorf("cannot get the replica's key and database login: %w", err)
+	}
+	if err := d.saveSetup(setup); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, packageDownloadTimeout)
+	defer cancel()
+	if version == runningVersion {
+		err = d.copyRunningProgram(ctx, remote, setup)
+	} else {
+		err = d.installPackage(ctx, remote, ca, api.PackageRef{Version: version, Arch: runtime.GOARCH, Format: api.ServerPackage})
+	}
+	if err != nil {
+		return fmt.Errorf("cannot install musterd: %w", err)
+	}
+	return nil
+}
+
+func (d replicaDir) file(name string) string { return filepath.Join(d.path, name) }
+
+func (d replicaDir) has(name string) bool {
+	_, err := os.Stat(d.file(name))
+	return err == nil
+}
+
+func (d replicaDir) write(name, text string) error {
+	if err := atomicfile.Replace(d.file(name), []byte(text), 0o600); err != nil {
+		return err
+	}
+	return os.Lchown(d.file(name), d.uid, d.gid)
+}
+
+// fetchSetup keeps the password, so that store.env stays valid if a response is lost.
+func (d replicaDir) fetchSetup(ctx context.Context, from api.ReplicaLinkService) (api.ReplicaSetup, error) {
+	password, err := os.ReadFile(d.file("password"))
+	if err != nil {
+		password = []byte(rand.Text())
+		if err := d.write("password", string(password)); err != nil {
+			return api.ReplicaSetup{}, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, replicaSetupTimeout)
+	defer cancel()
+	return from.LinkReplica(ctx, api.ReplicaRequest{Password: string(password)})
+}
+
+func (d replicaDir) saveSetup(s api.ReplicaSetup) error {
+	if s.StoreCA != "" {
+		if err := d.write("database-ca.pem", s.StoreCA); err != nil {
+			return err
+		}
+		separator := "?"
+		if strings.Contains(s.Store, "?") {
+			separator = "&"
+		}
+		s.Store += separator + "sslrootcert=" + url.PathEscape(d.file("database-ca.pem"))
+	}
+	if err := d.write("master.key", s.MasterKeys); err != nil {
+		return err
+	}
+	// The URL has the present servers, so those that musterd saved are older.
+	if err := os.Remove(d.file("database-hosts")); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return d.write("store.env", "MUSTER_STORE='"+s.Store+"'\n")
+}
+
+func (d replicaDir) copyRunningProgram(ctx context.Context, from api.ReplicaLinkService, s api.ReplicaSetup) error {
+	if s.Arch != runtime.GOARCH {
+		return fmt.Errorf("the running replica is built for %s, and this machine is %s; upload the package muster with muster package add, and set the module's musterd_version", s.Arch, runtime.GOARCH)
+	}
+	if f, err := os.Open(d.file("musterd")); err == nil {
+		sum := sha256.New()
+		_, err := io.Copy(sum, f)
+		if f.Close(); err == nil && fmt.Sprintf("sha256:%x", sum.Sum(nil)) == s.Program.Digest {
+			return nil
+		}
+	}
+	body, err := from.LinkReplicaProgram(ctx)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	return d.replaceProgram(io.LimitReader(body, s.Program.Size+1), s.Program.Digest)
+}
+
+// installPackage takes musterd out of the package muster, without installing the rest.
+func (d replicaDir) installPackage(ctx context.Context, from *client.Client, ca []byte, ref api.PackageRef) error {
+	file := d.file("muster.deb")
+	defer os.Remove(file)
+	if err := downloadPackage(ctx, from, ca, ref, file); err != nil {
+		return err
+	}
+	unpack := exec.CommandContext(ctx, "dpkg-deb", "--fsys-tarfile", file)
+	out, err := unpack.StdoutPipe()
+	if err == nil {
+		err = unpack.Start()
+	}
+	if err != nil {
+		return err
+	}
+	defer func() {
+		out.Close()
+		_ = unpack.Wait() // it fails once the pipe is closed
+	}()
+	for files := tar.NewReader(out); ; {
+		if h, err := files.Next(); err != nil {
+			return fmt.Errorf("cannot find usr/bin/musterd in %s: %w", ref, err)
+		} else if filepath.Clean("/"+h.Name) == "/usr/bin/musterd" {
+			return d.replaceProgram(files, "")
+		}
+	}
+}
+
+// replaceProgram installs content, if it has the digest or that is empty.
+func (d replicaDir) replaceProgram(content io.Reader, digest string) error {
+	fresh := d.file("musterd.new")
+	os.Remove(fresh)
+	defer os.Remove(fresh)
+	f, err := os.OpenFile(fresh, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o755)
+	if err != nil {
+		return err
+	}
+	sum := sha256.New()
+	_, err = io.Copy(io.MultiWriter(f, sum), content)
+	if err = errors.Join(err, f.Chmod(0o755), f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if digest != "" && fmt.Sprintf("sha256:%x", sum.Sum(nil)) != digest {
+		return errors.New("the download is incomplete, or came from a replica with another version; the next start tries again")
+	}
+	if err := os.Rename(fresh, d.file("musterd")); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(d.path)
+}
