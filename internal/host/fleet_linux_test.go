@@ -34,6 +34,7 @@ type realFleet struct {
 	shared     string       // mounted at /shared on every machine
 	debian     string
 	timeout    time.Duration // timeout for each step
+	diskSize   int64         // of each machine's disks
 	syncs      bool          // allow sync calls, which runc requires
 	machines   []*realMachine
 	left       *realMachine             // the machine most recently removed or expunged
@@ -59,8 +60,8 @@ type realMachine struct {
 // plugged in.
 type realDisk struct{ device, wwn string }
 
-// diskSize is large enough for every file system.
-const diskSize = 400 << 20
+// defaultDiskSize is large enough for every file system.
+const defaultDiskSize = 400 << 20
 
 // segment is the address prefix of the test network.
 const segment = "10.99.0."
@@ -117,7 +118,7 @@ func newRealNetwork(t *testing.T) *realFleet {
 	for _, c := range []string{"link set lo up", "link add muster0 type bridge", "addr add " + segment + "1/24 dev muster0", "link set muster0 up"} {
 		must(t, exec.Command("ip", strings.Fields(c)...))
 	}
-	f := &realFleet{whole: t, shared: t.TempDir(), debian: debianRoot(t), timeout: 2 * time.Minute, invariants: map[string]func() string{}}
+	f := &realFleet{whole: t, shared: t.TempDir(), debian: debianRoot(t), timeout: 2 * time.Minute, diskSize: defaultDiskSize, invariants: map[string]func() string{}}
 	must(t, exec.Command("go", "build", "-o", f.shared+"/", "../../cmd/muster-host", "./testdata/replica"), "CGO_ENABLED=0")
 	f.realPlane = &realPlane{T: t}
 	return f
@@ -161,7 +162,7 @@ func (f *realFleet) addMachine(disks int) *realMachine {
 	}
 	for i := range disks {
 		file := filepath.Join(f.whole.TempDir(), "disk")
-		must(f.T, exec.Command("truncate", "-s", fmt.Sprint(diskSize), file))
+		must(f.T, exec.Command("truncate", "-s", fmt.Sprint(f.diskSize), file))
 		d := realDisk{strings.TrimSpace(must(f.T, exec.Command("losetup", "-f", "--show", file))), fmt.Sprintf("naa.5000c500000000%d%d", n, i)}
 		m.disks = append(m.disks, d)
 		f.whole.Cleanup(func() { exec.Command("losetup", "-d", d.device).Run() })
@@ -297,7 +298,7 @@ func (m *realMachine) plug(n int) {
 	dir := filepath.Join(m.dir, "new")
 	var st unix.Stat_t
 	err := errors.Join(unix.Stat(d.device, &st), os.MkdirAll(dir+"/device", 0o755), os.MkdirAll(dir+"/queue", 0o755))
-	for name, text := range map[string]string{"device/type": "0", "device/vendor": "LAB", "device/model": "DISK", "size": fmt.Sprint(diskSize / 512), "queue/rotational": "1",
+	for name, text := range map[string]string{"device/type": "0", "device/vendor": "LAB", "device/model": "DISK", "size": fmt.Sprint(m.diskSize / 512), "queue/rotational": "1",
 		"device/wwid": d.wwn, "dev": fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))} {
 		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}

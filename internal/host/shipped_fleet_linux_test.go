@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"os"
 	"path"
 	"slices"
@@ -59,55 +58,6 @@ func (f *realFleet) countPlaced(module string, version int64) (n int) {
 		}
 	}
 	return n
-}
-
-// An object store runs on each of a machine's two disks, each on its own port. The
-// stores start, are upgraded with their data intact, and are removed. It takes minutes;
-// run it by name: scripts/slow PlacedObjects.
-func TestPlacedObjects(t *testing.T) {
-	needReal(t)
-	root := modulesDebian(t) // while the network is still available
-	if !inNamespace(t) {
-		return
-	}
-	f := newRealFleet(t)
-	f.debian, f.timeout = root, 15*time.Minute // each machine installs packages
-	m := f.addMachine(2)
-	m.plug(0)
-	m.plug(1)
-	m.enroll(nil)
-	f.waitUntil("a report is requested", func() bool {
-		_, err := f.admin.SendCommand(t.Context(), m.node, api.CommandReportNow)
-		return err == nil
-	})
-	f.waitUntil("both disks can be adopted", func() bool {
-		all, err := api.All(t.Context(), f.admin.UnadoptedDisks, api.UnadoptedDiskFilter{})
-		return err == nil && len(all) == 2
-	})
-	for _, d := range m.disks {
-		f.mustSucceed(f.admin.AdoptDisk(t.Context(), m.node, api.AdoptDiskRequest{Disk: d.device}))
-	}
-	f.addShippedModule("objects")
-	owner := func(n int) string { return strings.TrimSpace(httpGet(fmt.Sprintf("%s:%d/owner", m.address, 20000+n))) }
-	up := func(version int64) bool {
-		return f.countPlaced("objects", version) == 2 && strings.HasPrefix(owner(0), "objects-") && strings.HasPrefix(owner(1), "objects-") && owner(0) != owner(1)
-	}
-	f.waitUntil("an object store is up on each disk", func() bool { return up(1) })
-	m.mustExec("sh", "-c", "for d in /srv/disks/*/objects; do echo kept >$d/one; mountpoint -q ${d%/objects}; done")
-	f.addShippedModule("objects", "Objects on disk", "Objects, anew, on disk")
-	f.waitUntil("each has its new version", func() bool { return up(2) })
-	for n := range m.disks {
-		if got := httpGet(fmt.Sprintf("%s:%d/one", m.address, 20000+n)); got != "kept\n" {
-			t.Errorf("disk %d has %q", n, got)
-		}
-	}
-	if err := f.admin.RemoveModule(t.Context(), "objects", "objects"); err != nil {
-		t.Fatal(err)
-	}
-	f.waitUntil("nothing is left of them", func() bool {
-		left, err := m.exec("sh", "-c", "! grep /srv/disks /proc/mounts && ! ls -d /etc/systemd/system/objects-*")
-		return err == nil && left != "" && owner(0)+owner(1) == ""
-	})
 }
 
 // modulesDebian returns a Debian root without the packages that modules install, and

@@ -1,0 +1,48 @@
+#!/bin/sh
+# Runs a Ceph manager, and answers muster's questions about it.
+set -eu
+# shellcheck source=../ceph-mon/common.sh
+. "$(dirname "$0")/common.sh"
+
+name=$(daemon_name "$(setting placement_name)" "$(setting placement_id)")
+state=/var/lib/ceph/muster-$name
+
+cluster() { ceph_as client.muster-mgr "$(key_from "$here/mgr.secret")" "$@"; }
+
+# register gets the manager's key only once, so that an expunged manager cannot return.
+register() {
+	[ ! -e "$state/keyring" ] || return 0
+	user=$(cluster auth get-or-create "mgr.$name" mon 'allow profile mgr' osd 'allow *' mds 'allow *') || no "waiting for the monitors to issue a key"
+	key=$(echo "$user" | jq -er '.[0].key')
+	write_keyring "$state/keyring" "mgr.$name" "$key"
+}
+
+run() {
+	mkdir -p "$state"
+	wait_for "$state/reason" register
+	chown -R ceph:ceph "$state"
+	exec ceph-mgr -f --conf "$here/ceph.conf" --id "$name" --mgr-data "$state" --mon-host "$(setting monitors)" --setuser ceph --setgroup ceph
+}
+
+# stopped lets a standby take over at once, instead of after 30 seconds of silence.
+stopped() { cluster mgr fail "$name"; }
+
+# The status command exists only once the manager has authenticated.
+health() { ask_daemon "/run/ceph/ceph-mgr.$name.asok" status | grep -q '^{' || not_running "$state/reason"; }
+
+ok_to_stop() {
+	map=$(cluster mgr dump) || no "the monitors have no quorum, or cannot be reached"
+	echo "$map" | jq -e --arg name "$name" '[select(.available).active_name, .standbys[].name] - [$name] | any' >/dev/null ||
+		no "no other manager is ready to take over from mgr.$name"
+}
+
+forget() {
+	gone=$(daemon_name "$MUSTER_GONE_NAME" "$MUSTER_GONE_ID")
+	cluster auth rm "mgr.$gone" || no "cannot delete the key of mgr.$gone"
+	cluster mgr fail "$gone" || no "cannot replace mgr.$gone"
+}
+
+case $1 in
+run | stopped | health | ok_to_stop | forget) "$1" ;;
+*) no "unknown command $1" ;;
+esac

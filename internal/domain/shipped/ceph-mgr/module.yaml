@@ -1,0 +1,60 @@
+# Two Ceph managers, of which one is active. Without one, no OSD can be drained or
+# stopped.
+module: ceph-mgr
+place: {replicas: 2, minimum: 1}
+after: [ceph-mon]
+needs: {service_manager: systemd, package_manager: apt}
+generate_secrets: [ceph_mgr_key]
+values: {ceph_options: ""} # more lines for the daemon's ceph.conf
+health:
+  command: [sh, /etc/ceph/muster-mgr/mgr.sh, health]
+  ok_to_stop: [sh, /etc/ceph/muster-mgr/mgr.sh, ok_to_stop]
+hand_over:
+  forget: [sh, /etc/ceph/muster-mgr/mgr.sh, forget]
+resources:
+- package: {name: ceph-mgr}
+- package: {name: jq}
+- package: {name: socat}
+- directory: {path: /etc/ceph/muster-mgr}
+  after: ["package:ceph-mgr"]
+- file: {path: /etc/ceph/muster-mgr/common.sh, source: ../ceph-mon/common.sh}
+- file: {path: /etc/ceph/muster-mgr/mgr.sh, source: mgr.sh}
+- file: {path: /etc/ceph/muster-mgr/mgr.secret, template: "{{ secret_ceph_mgr_key }}", secret: true}
+- file:
+    path: /etc/ceph/muster-mgr/settings
+    template: |
+      placement_id={{ placement.id }}
+      placement_name={{ placement.name }}
+      monitors={{ module.ceph-mon.addresses }}
+- file:
+    path: /etc/ceph/muster-mgr/ceph.conf
+    template: |
+      [global]
+      public_addr = {{ node.address }}
+      {{ values.ceph_options }}
+- file:
+    path: /etc/systemd/system/muster-ceph-mgr.service
+    content: |
+      [Unit]
+      Description=Ceph manager
+      Wants=network-online.target
+      After=network-online.target time-sync.target
+      StartLimitIntervalSec=0
+      [Service]
+      Type=exec
+      ExecStart=/bin/sh /etc/ceph/muster-mgr/mgr.sh run
+      ExecStopPost=-/bin/sh /etc/ceph/muster-mgr/mgr.sh stopped
+      Restart=always
+      RestartSec=5
+      LimitNOFILE=1048576
+      TasksMax=infinity
+      ProtectHome=true
+      [Install]
+      WantedBy=multi-user.target
+- service:
+    name: muster-ceph-mgr
+    restart_on:
+    - file:/etc/systemd/system/muster-ceph-mgr.service
+    - file:/etc/ceph/muster-mgr/ceph.conf
+    - package:ceph-mgr
+  after: ["package:jq", "package:socat", "file:/etc/ceph/muster-mgr/common.sh", "file:/etc/ceph/muster-mgr/mgr.sh", "file:/etc/ceph/muster-mgr/mgr.secret", "file:/etc/ceph/muster-mgr/settings"]

@@ -1,0 +1,77 @@
+# shellcheck shell=sh
+# Functions that the Ceph modules share. Each placement has its own copy, beside its
+# script, settings and secrets, so that two versions can run on one node.
+
+here=$(dirname "$0")
+
+# setting prints a value from the settings file, which is never evaluated.
+setting() { sed -n "s/^$1=//p" "$here/settings"; }
+
+# yes and no end a command. muster shows their line to the operator.
+yes() {
+	echo "$*"
+	exit 0
+}
+no() {
+	echo "$*"
+	exit 1
+}
+
+# key_from prints the cephx key for a secret file: a fixed header and 128 bits of its hash.
+key_from() {
+	[ -s "$1" ] || return 1
+	printf AQAAAAAAAAAAABAA
+	sha256sum <"$1" | cut -c 1-32 | tr a-f A-F | basenc --base16 --decode | base64
+}
+
+# ceph_as runs a Ceph command. Its first arguments are a user and that user's key. The key
+# is passed in the environment, because every account can read a command line.
+ceph_as() (
+	export CEPH_ARGS="--key=$2"
+	user=$1
+	shift 2
+	exec timeout 25 ceph --conf=/dev/null --keyring=/dev/null --mon-host="$(setting monitors)" --name="$user" --format=json "$@"
+)
+
+# write_keyring replaces a keyring. Its arguments are the path, a user and a key.
+write_keyring() (
+	umask 077
+	printf '[%s]\n\tkey = %s\n' "$2" "$3" >"$1.new"
+	sync "$1.new"
+	mv "$1.new" "$1"
+)
+
+# ask_daemon prints the local daemon's answer to an admin socket command. Health probes
+# use it, because the ceph program takes far longer to start.
+ask_daemon() {
+	printf '{"prefix": "%s"}\0' "$2" | socat -t 8 - "UNIX-CONNECT:$1,shut-none" 2>/dev/null | tail -c +5 | grep .
+}
+
+# daemon_name prints the Ceph name of a replica, given its placement's name and ID. The
+# name alone will not do, because muster reuses it.
+daemon_name() { echo "$1-$(printf %s "$2" | tail -c 8)"; }
+
+# wait_for repeats a function until it succeeds, and keeps its last line for the health
+# check in the file $1. The function runs in a subshell of its own, where "set -e" applies.
+wait_for() {
+	set +e
+	pause=1
+	while :; do
+		output=$(
+			set -e
+			"$2" 2>&1
+		)
+		# shellcheck disable=SC2181 # Testing the assignment itself would disable "set -e".
+		[ $? != 0 ] || break
+		[ "$(echo "$output" | tail -n 1)" = "$(cat "$1" 2>/dev/null)" ] || echo "$output"
+		echo "$output" | tail -n 1 >"$1"
+		sleep $pause
+		[ $pause -ge 15 ] || pause=$((pause + 1))
+	done
+	set -e
+	rm -f "$1"
+	[ -z "$output" ] || echo "$output"
+}
+
+# not_running ends a health check with the reason that wait_for has kept in the file $1.
+not_running() { no "$(cat "$1" 2>/dev/null || echo "the daemon does not answer")"; }

@@ -1,0 +1,281 @@
+#!/bin/sh
+# Runs the Ceph OSD of one disk, and answers muster's questions about it. The OSD's UUID is
+# the disk's ID. Its number is always looked up by that, because Ceph reuses numbers.
+# shellcheck disable=SC2016 # The programs in single quotes are jq's.
+set -eu
+# shellcheck source=../ceph-mon/common.sh
+. "$(dirname "$0")/common.sh"
+
+disk=$(setting disk)
+mount=/srv/ceph/$disk
+data=$mount/osd
+state=/var/lib/ceph/muster-osd-$(setting placement_id) # not on the disk, which may be dead
+socket=/run/ceph/muster-osd-$disk.asok
+
+# After an OSD goes up or down, the statistics describe the past for up to this many seconds.
+statistics_lag=15
+
+cluster() { ceph_as client.muster-osd "$(key_from "$here/osd.secret")" "$@"; }
+
+# batch runs several commands with one start of the ceph program, and prints an array of
+# their answers. It fails if one is missing.
+batch() { printf '%s\n' "$@" | cluster | jq -cse --argjson n $# 'select(length == $n)'; }
+
+take_snapshot() {
+	snapshot=$(batch status 'osd dump' 'osd tree' 'osd crush rule dump') || no "the Ceph monitors have no quorum, or cannot be reached"
+}
+
+# query runs a jq program on the snapshot, with the definitions of cluster.jq.
+query() {
+	program=$1
+	shift
+	printf %s "$snapshot" | jq -r -L "$here" "$@" 'include "cluster"; {status: .[0], map: .[1], tree: .[2], rules: .[3]} | '"$program"
+}
+
+find_osd() { query 'osd_on($disk).osd' --arg disk "$1"; }
+weight_of() { query 'weight_of($id)' --argjson id "$1"; }
+
+# A host bucket is found by the end of its node's ID, so that renaming a node cannot make
+# two failure domains of it.
+host_suffix() { echo "-$(printf %s "$1" | tail -c 12)"; }
+suffix=$(host_suffix "$(setting node)")
+bucket_name() { printf %s "$1" | tr -c 'A-Za-z0-9_.-' _; }
+labeled_rack() { bucket_name "$(setting rack | sed 's/^./rack-&/')"; }
+
+# remove_empty_rack fails harmlessly if the rack has hosts.
+remove_empty_rack() { [ -z "$1" ] || cluster osd crush rm "$1" 2>/dev/null || :; }
+
+# locate_host puts the node's bucket into the rack that its label names, unless that would
+# leave a pool with too few racks. It sets $host and $rack.
+locate_host() {
+	rack=$(labeled_rack)
+	host=$(query 'host_with($suffix).name' --arg suffix "$suffix")
+	was=$(query 'host_with($suffix).rack' --arg suffix "$suffix")
+	[ -z "$host" ] || [ "$was" != "$rack" ] || return 0
+	refusal=$(query 'refusal($suffix; $rack)' --arg suffix "$suffix" --arg rack "$rack")
+	[ -z "$refusal" ] || no "$refusal"
+	if [ -z "$host" ]; then
+		host=$(bucket_name "$(setting hostname)")$suffix
+		cluster osd crush add-bucket "$host" host
+	fi
+	cluster osd crush move "$host" root=default ${rack:+"rack=$rack"}
+	remove_empty_rack "$was"
+}
+
+# spread_over_racks is never undone by these scripts, because that would reduce safety.
+spread_over_racks() {
+	take_snapshot
+	query pools_for_racks | while read -r pool; do
+		cluster osd pool set "$pool" crush_rule replicated_rack
+	done
+}
+
+holds_osd() { [ -e "$data/ready" ] || [ "$(head -c 22 "$data/block" 2>/dev/null | tr -d '\0')" = "bluestore block device" ]; }
+erase_hint="remove the disk from the fleet, erase it and adopt it again"
+
+# create registers and formats a new OSD. It continues after an interruption, and never
+# formats one that has been up.
+create() {
+	exec 9>"$state/lock"
+	flock 9
+	[ ! -e "$state/draining" ] || no "the disk is being removed"
+	take_snapshot
+	if [ -z "$(find_osd "$disk")" ]; then
+		! holds_osd || no "the disk holds an OSD that is not in the cluster; $erase_hint"
+	elif [ ! -e "$data/ready" ] && [ "$(query 'osd_on($disk).up_from' --arg disk "$disk")" != 0 ]; then
+		no "the disk has lost the files of its OSD; $erase_hint"
+	fi
+	locate_host
+	mkdir -p "$data"
+	chmod 700 "$data"
+	if [ ! -e "$data/ready" ]; then
+		[ -e "$data/key.json" ] || {
+			ceph-authtool --gen-print-key | jq -R '{cephx_secret: .}' >"$data/key.new"
+			sync "$data/key.new"
+			mv "$data/key.new" "$data/key.json"
+			sync "$data"
+		}
+		id=$(cluster osd new "$disk" -i "$data/key.json" | jq -e .osdid)
+		write_keyring "$data/keyring" "osd.$id" "$(jq -r .cephx_secret "$data/key.json")"
+		# The file system needs some space for the other files, and for the extents of this one.
+		[ -s "$data/block" ] || fallocate -l "$(($(df -BM --output=avail "$mount" | tr -dc 0-9) * 99 / 100 - 32))MiB" "$data/block"
+		chown -R ceph:ceph "$data"
+		ceph-osd --mkfs --conf "$here/ceph.conf" --no-mon-config --fsid "$(query .map.fsid)" \
+			--id "$id" --osd-data "$data" --osd-uuid "$disk" --setuser ceph --setgroup ceph
+	fi
+	tebibytes=$(stat -c %s "$data/block" | jq '. / pow(2; 40) * 65536 | ceil / 65536')
+	cluster osd crush create-or-move "osd.$(cat "$data/whoami")" "$tebibytes" "host=$host" root=default ${rack:+"rack=$rack"}
+	rm -f "$data/key.json"
+	touch "$data/registered"
+	sync -f "$data"
+}
+
+prepare() {
+	mountpoint -q "$mount" || no "the disk is not mounted"
+	[ -e "$data/registered" ] || create
+	# Only for a clear reason: a purged OSD cannot authenticate anyway.
+	map=$(cluster osd dump) || return 0
+	case $map in *"$disk"*) ;; *) no "the disk holds an OSD that is not in the cluster; $erase_hint" ;; esac
+}
+
+is_active() { ask_daemon "$socket" status | grep -q '"state": *"active"'; }
+
+# allow_out undoes what stopping did. Doing so before the OSD is up would start a rebalance.
+allow_out() {
+	[ -e "$state/noout" ] || return 0
+	is_active || no "waiting for the OSD to come up"
+	cluster osd unset-group noout "osd.$(cat "$data/whoami")"
+	rm "$state/noout"
+}
+
+apply_label() {
+	take_snapshot
+	locate_host
+	spread_over_racks
+}
+
+# follow_label runs beside the OSD, so that a new rack label needs no restart.
+follow_label() {
+	wait_for "$state/starting" allow_out
+	while :; do
+		applied=$(setting rack)
+		wait_for "$state/label-refused" apply_label
+		while [ "$(setting rack)" = "$applied" ]; do sleep 5; done
+	done
+}
+
+run() {
+	mkdir -p "$state"
+	wait_for "$state/reason" prepare
+	(follow_label &)
+	exec ceph-osd -f --conf "$here/ceph.conf" --id "$(cat "$data/whoami")" --osd-data "$data" --admin-socket "$socket" \
+		--mon-host "$(setting monitors)" --setuser ceph --setgroup ceph
+}
+
+# stopping keeps Ceph from rebuilding the data of an OSD that is stopped on purpose, however
+# long the reboot takes. It does nothing after a crash, or if the disk has failed.
+stopping() {
+	[ -n "${MAINPID:-}" ] && [ ! -e "$state/draining" ] || return 0
+	timeout 10 dd if="$data/block" of=/dev/null iflag=direct bs=4096 count=1 status=none || return 0
+	take_snapshot
+	id=$(find_osd "$disk")
+	[ -n "$id" ] || return 0
+	# A flag that an operator has set must outlast the restart.
+	[ "$(query 'osd_on($disk).state | any(. == "noout")' --arg disk "$disk")" = false ] || return 0
+	touch "$state/noout"
+	sync -f "$state"
+	cluster osd set-group noout "osd.$id"
+}
+
+health() {
+	status=$(ask_daemon "$socket" status) || not_running "$state/reason"
+	echo "$status" | grep -q '"state": *"active"' || no "the OSD is running, but is not up in the cluster"
+}
+
+# not_yet ends a command with the reason why the placement groups are not clean.
+not_yet() { no "$1$(query '("stalled: " + stall) // progress')"; }
+
+ok_to_stop() {
+	if [ "${MUSTER_STOPPING_DISKS:-$disk}" = "$disk" ] && [ -n "$(find "$state/empty" -newermt '15 seconds ago' 2>/dev/null)" ]; then
+		yes "the drain has just found the OSD empty"
+	fi
+	take_snapshot
+	ids=$(query '[osd_on($disks | split(" ")[]) | select(.up == 1).osd] | join(" ")' --arg disks "${MUSTER_STOPPING_DISKS:-$disk}")
+	[ -n "$ids" ] || yes "the OSD is down already"
+	[ "$(query .status.mgrmap.available)" = true ] || no "no Ceph manager is active"
+	if [ "$(query '[weight_of($ids | split(" ")[] | tonumber)] | add > 0' --arg ids "$ids")" = true ]; then
+		[ ! -e "$state/label-refused" ] || no "Ceph has not taken this node's rack: $(cat "$state/label-refused")"
+		changed=$(date +%s -d "$(query .map.last_up_change)")
+		[ $(($(date +%s) - changed)) -ge $statistics_lag ] || no "an OSD has just gone up or down; waiting for new statistics"
+	fi
+	answers=$(batch 'pg stat' "osd ok-to-stop $ids") || not_yet "Ceph does not agree to stop the OSD: "
+	echo "$answers" | jq -e -L "$here" 'include "cluster"; all(.[0].pg_summary.num_pg_by_state[].name; has_all_copies)' >/dev/null ||
+		not_yet "Ceph has not finished recovering: "
+	echo "$answers" | jq -e '.[1].ok_to_stop' >/dev/null || no "some data would be unavailable without the OSD"
+	yes "all placement groups have all their copies"
+}
+
+# empty_osd moves the data off an OSD, and returns only once Ceph is safe without it. It
+# changes the CRUSH weight, because after "osd out", safe-to-destroy agrees while objects
+# still lack a copy. That command also exits with 0 when it disagrees, so its JSON decides.
+empty_osd() {
+	if [ "$(weight_of "$1")" != 0 ]; then
+		cluster osd crush reweight "osd.$1" 0
+		no "osd.$1: started to move its data"
+	fi
+	[ "$(query .status.mgrmap.available)" = true ] || not_yet "osd.$1: "
+	answers=$(batch "osd safe-to-destroy $1" 'pg stat') || not_yet "osd.$1: the manager cannot tell yet whether it is safe; "
+	echo "$answers" | jq -e -L "$here" --argjson id "$1" \
+		'include "cluster"; .[0].safe_to_destroy == [$id] and all(.[1].pg_summary.num_pg_by_state[].name; is_clean)' >/dev/null &&
+		return
+	[ "$(query count_unclean)" = 0 ] || not_yet "osd.$1: "
+	no "osd.$1: waiting for Ceph to report it safe to destroy"
+}
+
+drain() {
+	mkdir -p "$state"
+	exec 9>"$state/lock"
+	flock -w 20 9 || no "the OSD is being created"
+	trap 'if [ $? = 0 ]; then touch "$state/empty"; else rm -f "$state/empty"; fi' EXIT
+	take_snapshot
+	touch "$state/draining"
+	id=$(find_osd "$disk")
+	if [ -z "$id" ]; then
+		! holds_osd || [ "$(cat "$data/ceph_fsid")" = "$(query .map.fsid)" ] || no "stalled: the disk holds an OSD of another cluster; expunge it to discard the data"
+		! holds_osd || [ "$(query '.status.mgrmap.available and count_unclean == 0')" = true ] || not_yet "the OSD was purged: "
+		yes "the cluster has no OSD on this disk"
+	fi
+	weight=$(weight_of "$id")
+	if [ "$weight" != 0 ]; then
+		echo "$weight" >"$state/weight"
+		sync -f "$state"
+	fi
+	[ "$weight" != 0 ] || [ "$(query 'osd_on($disk).up_from' --arg disk "$disk")" != 0 ] || yes "osd.$id has never held data"
+	empty_osd "$id"
+	yes "osd.$id is empty, and all placement groups are clean"
+}
+
+cancel() {
+	rm -f "$state/empty"
+	if [ -s "$state/weight" ]; then
+		take_snapshot
+		id=$(find_osd "$disk")
+		[ -z "$id" ] || cluster osd crush reweight "osd.$id" "$(cat "$state/weight")"
+	fi
+	rm -f "$state/weight" "$state/draining"
+	yes "the OSD has its weight again"
+}
+
+forget() {
+	take_snapshot
+	id=$(find_osd "$MUSTER_GONE_DISK")
+	if [ -n "$id" ]; then
+		if [ "$MUSTER_GONE_REASON" = lost ]; then
+			# It may still be running. These steps end that, and start the recovery even without a manager.
+			cluster auth rm "osd.$id"
+			cluster osd stop "osd.$id"
+			[ "$(weight_of "$id")" = 0 ] || cluster osd crush reweight "osd.$id" 0
+		elif [ "$(query 'osd_on($disk).up' --arg disk "$MUSTER_GONE_DISK")" = 1 ]; then
+			no "osd.$id is still up"
+		elif [ "$(query 'osd_on($disk).up_from' --arg disk "$MUSTER_GONE_DISK")" != 0 ]; then
+			empty_osd "$id"
+		fi
+		cluster osd purge "osd.$id" --force || no "cannot purge osd.$id; is a Ceph manager active?"
+		# An OSD that was just starting can put itself back into the map.
+		[ "$MUSTER_GONE_REASON" != lost ] || no "osd.$id is purged; checking that it does not return"
+		take_snapshot
+	fi
+	gone=$(host_suffix "$MUSTER_GONE_NODE")
+	host=$(query 'host_with($suffix) | select(.is_empty).name' --arg suffix "$gone")
+	if [ -n "$host" ]; then
+		cluster osd crush rm "$host"
+		remove_empty_rack "$(query 'host_with($suffix).rack' --arg suffix "$gone")"
+	fi
+	spread_over_racks # in case that was the last node without a rack
+	yes "the OSD is purged"
+}
+
+case $1 in
+run | stopping | health | ok_to_stop | drain | cancel | forget) "$1" ;;
+*) no "unknown command $1" ;;
+esac

@@ -1,0 +1,63 @@
+package shipped
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/testbed"
+)
+
+// cephSnapshot is abridged from Ceph 18.2. It has four hosts with an OSD each, in three racks.
+const cephSnapshot = `{
+"status": {"health": {"checks": {}}, "mgrmap": {"available": true}, "pgmap": {"pgs_by_state": [{"state_name": "active+clean", "count": 8}], "num_pgs": 8}},
+"map": {"flags_set": ["sortbitwise"], "pools": [{"pool_name": "rbd", "size": 3, "crush_rule": 0}],
+	"osds": [{"osd": 0, "up": 1, "in": 1}, {"osd": 1, "up": 1, "in": 1}, {"osd": 2, "up": 1, "in": 1}, {"osd": 3, "up": 1, "in": 1}]},
+"tree": {"nodes": [{"id": -1, "name": "default", "type": "root", "children": [-8, -7, -6]},
+	{"id": -6, "name": "rack-a", "type": "rack", "children": [-5, -2]},
+	{"id": -7, "name": "rack-b", "type": "rack", "children": [-3]},
+	{"id": -8, "name": "rack-c", "type": "rack", "children": [-4]},
+	{"id": -2, "name": "n-0", "type": "host", "children": [0]}, {"id": 0, "type": "osd", "crush_weight": 0.5, "reweight": 1},
+	{"id": -3, "name": "n-1", "type": "host", "children": [1]}, {"id": 1, "type": "osd", "crush_weight": 0.5, "reweight": 1},
+	{"id": -4, "name": "n-2", "type": "host", "children": [2]}, {"id": 2, "type": "osd", "crush_weight": 0.5, "reweight": 1},
+	{"id": -5, "name": "n-3", "type": "host", "children": [3]}, {"id": 3, "type": "osd", "crush_weight": 0.5, "reweight": 1}]},
+"rules": [{"rule_id": 0, "rule_name": "replicated_rule", "steps": [{"op": "take"}, {"op": "chooseleaf_firstn", "type": "host"}, {"op": "emit"}]},
+	{"rule_id": 1, "rule_name": "replicated_rack", "steps": [{"op": "take"}, {"op": "chooseleaf_firstn", "type": "rack"}, {"op": "emit"}]}]}`
+
+func TestCephOSDDecisions(t *testing.T) {
+	jq := testbed.Program(t, "jq")
+	const definitions = `include "cluster";
+		def drain($id): (.tree.nodes[] | select(.id == $id).crush_weight) = 0;
+		def by_rack: .map.pools[0].crush_rule = 1;
+		def unlabel: (.tree.nodes[] | select(.name == "rack-a").children) = [-2];`
+	for _, c := range []struct{ program, want string }{
+		{`drain(1) | stall`, ""},
+		{`drain(1) | drain(2) | stall`, "pool rbd needs 3 hosts, and only 2 can take data; add a disk in another host"},
+		{`by_rack | drain(0) | stall`, ""},
+		{`by_rack | drain(1) | stall`, "pool rbd needs 3 racks, and only 2 can take data; add a disk in another rack"},
+		{`.status.mgrmap.available = false | stall`, "no Ceph manager is active"},
+		{`.status.health.checks.PG_BACKFILL_FULL = {} | stall`, "the other disks are too full (PG_BACKFILL_FULL); add a disk or delete data"},
+		{`.map.flags_set += ["norebalance"] | stall`, "the flag norebalance is set; run: ceph osd unset norebalance"},
+		{`.map.osds[1, 2].up = 0 | drain(1) | .status.pgmap.misplaced_objects = 7 | .status.pgmap.pgs_by_state[0].state_name += "+remapped" | progress`,
+			"0/8 placement groups are clean, 7 object copies to move; down: osd.2"},
+		{`"active+clean+scrubbing+deep", "active+clean+remapped", "stale+active+clean", "active+clean+inconsistent", "active+undersized", "unknown" | select(is_clean)`,
+			"active+clean+scrubbing+deep"},
+		{`pools_for_racks`, "rbd"},
+		{`unlabel | pools_for_racks`, ""},
+		{`unlabel | drain(3) | pools_for_racks`, "rbd"},
+		{`.map.pools[0].size = 4 | pools_for_racks`, ""},
+		{`refusal("-1"; "")`, ""},
+		{`by_rack | refusal("-3"; "rack-b"), refusal("-1"; "rack-d"), refusal("-new"; "rack-a")`, ""},
+		{`by_rack | refusal("-1"; "rack-a")`, "pool rbd needs 3 racks, and this node's rack label would leave 2"},
+		{`by_rack | refusal("-new"; "")`, "pool rbd keeps its copies in different racks, and this node has no rack label"},
+	} {
+		t.Run(c.program, func(t *testing.T) {
+			t.Parallel()
+			cmd := exec.Command(jq, "-r", "-L", "ceph-osd", definitions+c.program)
+			cmd.Stdin = strings.NewReader(cephSnapshot)
+			if out, err := cmd.CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != c.want {
+				t.Errorf("got %q, %v; want %q", out, err, c.want)
+			}
+		})
+	}
+}
