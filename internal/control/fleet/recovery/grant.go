@@ -9,7 +9,8 @@ import (
 )
 
 var (
-	// The account of a pending grant may have been created since, and is then muster's.
+	// The account of a pending grant may have been created since, and is then muster's. The first
+	// condition selects the partial index.
 	distrustGrantsQuery = db.Define("recovery/distrust-grants", `UPDATE grants SET creations = creations + 1 WHERE state IN ('wanted', 'revoking') AND state <> 'revoking'`)
 
 	canRestoreGrantQuery = db.Define("recovery/can-restore-grant", `
@@ -49,12 +50,12 @@ func restoreLostGrant(t *store.Tx, e api.AuditEntry, nodeID string) error {
 	if _, err := t.Exec(restoreGrantQuery, g.Role, g.Provider, nodeID, g.MemberOf, []byte{}, db.Micros(t.Now), e.Actor, problem); err != nil {
 		return err
 	}
-	_, err := t.Audit("grant", e.Subject, db.Detail{"provider": g.Provider, "role": g.Role, "member_of": g.MemberOf, "lost_action": "grant"})
+	_, err := t.Audit("grant", store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Role, "member_of": g.MemberOf, "lost_action": "grant"})
 	return err
 }
 
 // repeatGrantRevocation revokes the grant that the lost change e had revoked.
-func repeatGrantRevocation(t *store.Tx, e api.AuditEntry) error {
+func repeatGrantRevocation(t *store.Tx, e api.AuditEntry, nodeID string) error {
 	var g lostGrant
 	if err := json.Unmarshal(e.Detail, &g); err != nil {
 		return err
@@ -62,6 +63,6 @@ func repeatGrantRevocation(t *store.Tx, e api.AuditEntry) error {
 	if changed, err := t.Exec(revokeGrantQuery, g.Role, db.Micros(t.Now)); err != nil || changed == 0 {
 		return err
 	}
-	_, err := t.Audit("revoke_grant", e.Subject, db.Detail{"provider": g.Provider, "role": g.Role, "lost_action": "revoke_grant"})
+	_, err := t.Audit("revoke_grant", store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Role, "lost_action": "revoke_grant"})
 	return err
 }

@@ -97,7 +97,7 @@ func repeatRevocation(t *store.Tx, e api.AuditEntry) (err error) {
 	case "grant":
 		return restoreLostGrant(t, e, name)
 	case "revoke_grant":
-		return repeatGrantRevocation(t, e)
+		return repeatGrantRevocation(t, e, name)
 	case "logout":
 		changed = exec(dropSessionQuery, d.Token)
 	case "remove_operator", "reset_password", "change_password", "change_operator":
