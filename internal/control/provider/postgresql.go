@@ -57,9 +57,25 @@ func (p postgresql) Check(ctx context.Context, roles []string) error {
 			case err != nil:
 				return err
 			}
+			if err := checkRevocable(ctx, t, role); err != nil {
+				return err
+			}
 		}
 		return nil
 	})
+}
+
+// checkRevocable returns an error if a member of role could get itself another login. With
+// SET ROLE, it can act as any role that it belongs to, and can set that role's password.
+func checkRevocable(ctx context.Context, t pgx.Tx, role string) error {
+	var name, attribute string
+	err := t.QueryRow(ctx, `
+SELECT rolname, CASE WHEN rolsuper THEN 'SUPERUSER' WHEN rolcreaterole THEN 'CREATEROLE' ELSE 'LOGIN' END FROM pg_roles
+WHERE (rolsuper OR rolcreaterole OR rolcanlogin) AND pg_has_role($1::name, oid, 'MEMBER') ORDER BY rolname <> $1::name, rolname LIMIT 1`, role).Scan(&name, &attribute)
+	if err != nil {
+		return ignore(pgx.ErrNoRows, err)
+	}
+	return fmt.Errorf("a node with role %q could keep access after its revocation, because it can act as %q, which has %s; grant the privileges to a role without that attribute", role, name, attribute)
 }
 
 // Exists implements Provider.
@@ -97,6 +113,9 @@ func (p postgresql) Create(ctx context.Context, r Role, stillWanted func(context
 			// statements take no parameters. A verifier contains only letters, digits and $ : + / =.
 			if _, err := t.Exec(ctx, fmt.Sprintf("SET LOCAL idle_in_transaction_session_timeout = '5s'; %s ROLE %s WITH LOGIN PASSWORD '%s'; GRANT %s TO %[2]s",
 				verb, quote(r.Name), verifier, quote(r.MemberOf))); err != nil {
+				return err
+			}
+			if err := checkRevocable(ctx, t, r.MemberOf); err != nil { // it may have changed since Check
 				return err
 			}
 			// Other attempts now wait for this transaction, so if it commits after a
@@ -171,19 +190,48 @@ func terminate(ctx context.Context, c *pgx.Conn, role string) (sessions int, err
 // disconnect terminates a role's sessions until it has none and cannot log in. If the role is
 // expected, a server that lacks it is a standby that has yet to replay its creation.
 func disconnect(ctx context.Context, c *pgx.Conn, role string, expected bool) error {
-	quiet := 0
 	timeout := fmt.Errorf("role %s can still log in or has a session; if this is a standby, check its replication", role)
-	return poll(ctx, timeout, func() (bool, error) {
+	lockedOut := func() (bool, error) {
 		exists, canLogIn, err := readRole(ctx, c, role)
 		if err != nil {
 			return false, err
 		}
 		sessions, err := terminate(ctx, c, role)
-		if quiet++; sessions > 0 || canLogIn || expected && !exists {
-			quiet = 0
-		}
-		return quiet == 2, err // a session appears a moment after it was authenticated
-	})
+		return sessions == 0 && !canLogIn && (exists || !expected), err
+	}
+	if err := poll(ctx, timeout, lockedOut); err != nil {
+		return err
+	}
+	if err := settleStartingSessions(ctx, c); err != nil {
+		return err
+	}
+	return poll(ctx, timeout, lockedOut)
+}
+
+// startingSessions selects the sessions that have logged in, but whose user is not shown yet.
+// Each holds a lock on its database. $1 limits them to some process IDs, unless it is NULL.
+const startingSessions = `
+SELECT DISTINCT pid FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass AND ($1::int[] IS NULL OR pid = ANY ($1))
+ AND pid NOT IN (SELECT pid FROM pg_stat_activity WHERE usesysid IS NOT NULL OR backend_type <> 'client backend')`
+
+// settleStartingSessions waits for the sessions that are starting, and terminates those that
+// take seconds, whoever they belong to. Any client can hide in that state for half an hour,
+// with the option post_auth_delay.
+func settleStartingSessions(ctx context.Context, c *pgx.Conn) error {
+	time.Sleep(pollInterval) // a session takes its lock a moment after it was authenticated
+	var pids []int32
+	stuck := errors.New("a session that hides its user is still starting")
+	settled := func() (bool, error) {
+		err := c.QueryRow(ctx, "SELECT array_agg(pid) FROM ("+startingSessions+") s", pids).Scan(&pids)
+		return len(pids) == 0, err
+	}
+	if err := poll(ctx, stuck, settled); !errors.Is(err, stuck) {
+		return err
+	}
+	if _, err := c.Exec(ctx, "SELECT pg_terminate_backend(pid) FROM ("+startingSessions+") s", pids); err != nil {
+		return err
+	}
+	return poll(ctx, stuck, settled)
 }
 
 // isDenied reports whether err means that a privilege is missing.

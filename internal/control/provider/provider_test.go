@@ -93,6 +93,7 @@ type strictIAM struct {
 	keys, groups map[string]bool
 	issued       int
 	denied       string
+	cachedKey    string // which the S3 endpoint still knows
 }
 
 func (s *strictIAM) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -109,7 +110,15 @@ func (s *strictIAM) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	switch {
-	case action == "" || action == s.denied:
+	case action == "": // no key may list the bucket
+		code := "InvalidAccessKeyId"
+		if strings.Contains(r.Header.Get("Authorization"), "="+s.cachedKey+"/") {
+			code = "AccessDenied"
+		}
+		w.WriteHeader(403)
+		fmt.Fprintf(w, "<Error><Code>%s</Code></Error>", code)
+		return
+	case action == s.denied:
 		fail(403, "AccessDenied")
 		return
 	case action == "CreateUser" && s.exists:
@@ -170,5 +179,16 @@ func TestS3WithStrictIAM(t *testing.T) {
 	}
 	if err := p.Revoke(ctx, r); err != nil || state("") != "false []" {
 		t.Errorf("after the revocation: %v; the store has %s", err, state(""))
+	}
+}
+
+func TestS3KeyThatIsOnlyDeniedIsNotRevoked(t *testing.T) {
+	server := httptest.NewServer(&strictIAM{cachedKey: "K1"})
+	defer server.Close()
+	p := openAt(t, api.ProviderS3, server.URL, true).(s3)
+	for key, want := range map[string]bool{"K1:S": false, "K2:S": true} {
+		if got, err := p.refuses(t.Context(), key); got != want || err != nil {
+			t.Errorf("%s: got %v, %v; want %v", key, got, err, want)
+		}
 	}
 }

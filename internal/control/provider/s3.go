@@ -80,7 +80,7 @@ func (s s3) send(ctx context.Context, method, target, body, service, region, id,
 type iamResponse struct {
 	XMLName   xml.Name
 	Code      string   `xml:"Error>Code"`
-	S3Code    string   `xml:"Code"` // SeaweedFS reports failed authentication in S3's format
+	S3Code    string   `xml:"Code"` // SeaweedFS uses S3's format for failed authentication at the IAM API too
 	KeyID     string   `xml:"CreateAccessKeyResult>AccessKey>AccessKeyId"`
 	SecretKey string   `xml:"CreateAccessKeyResult>AccessKey>SecretAccessKey"`
 	Keys      []string `xml:"ListAccessKeysResult>AccessKeyMetadata>member>AccessKeyId"`
@@ -154,7 +154,7 @@ func (s s3) Check(ctx context.Context, roles []string) error {
 	if refused, err := s.refuses(ctx, probe+":"+probe); err != nil {
 		return err
 	} else if !refused {
-		return fmt.Errorf("%s does not refuse an unknown access key, so no key could be revoked; check the port, and enable authentication", s.host)
+		return fmt.Errorf("%s does not answer an unknown access key with InvalidAccessKeyId, so no revocation could be confirmed; check the port, and enable authentication", s.host)
 	}
 	calls := [][]string{{"GetUser"}, {"ListAccessKeys"}, {"ListGroupsForUser"}, {"CreateAccessKey"}, {"DeleteAccessKey", "AccessKeyId", "AKIA0000000000000000"}, {"DeleteUser"}}
 	for _, role := range roles {
@@ -260,13 +260,15 @@ func (s s3) removeAccess(ctx context.Context, user string) error {
 	return err
 }
 
-// refuses reports whether the endpoint that nodes use refuses ACCESS_KEY:SECRET_KEY. It may
-// learn of a deletion later than the IAM API.
+// refuses reports whether the endpoint that nodes use refuses ACCESS_KEY:SECRET_KEY as unknown.
+// It may learn of a deletion later than the IAM API. AccessDenied is no proof: a valid key gets
+// that too, if its policy does not allow listing.
 func (s s3) refuses(ctx context.Context, key string) (bool, error) {
 	id, secret, _ := strings.Cut(key, ":")
-	status, _, err := s.send(ctx, http.MethodGet, s.origin()+"/"+s.path+"?max-keys=1", "", "s3", s.region, id, secret)
+	status, text, err := s.send(ctx, http.MethodGet, s.origin()+"/"+s.path+"?max-keys=1", "", "s3", s.region, id, secret)
 	if err == nil && status != http.StatusOK && status/100 != 4 {
 		err = unexpectedStatus(s.host, status)
 	}
-	return status == http.StatusForbidden, err
+	var r iamResponse
+	return status == http.StatusForbidden && xml.Unmarshal(text, &r) == nil && iamErrors[r.S3Code] == errUnknownKey, err
 }
