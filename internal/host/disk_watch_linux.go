@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// storagePollInterval bounds the delay for changes that create or remove no device.
-	storagePollInterval = time.Minute
+	// minStoragePollInterval spaces the searches for changes that create or remove no device.
+	minStoragePollInterval = api.MaxLinkWait / 2
 	// deviceSettleTime lets the kernel finish adding a disk, and merges a burst of events.
 	deviceSettleTime = time.Second
 )
@@ -25,6 +25,17 @@ type diskWatcher struct {
 
 	checker  *linux.DiskChecker
 	requests chan struct{} // to check every disk now
+	polls    chan struct{} // to look for changes, and start the checks that are due
+	polledAt time.Duration
+}
+
+// pollIfDue is called by the main loop before each long poll. A timer would wake an idle agent
+// once more.
+func (w *diskWatcher) pollIfDue(up time.Duration) {
+	if up-w.polledAt >= minStoragePollInterval {
+		w.polledAt = up
+		notify(w.polls)
+	}
 }
 
 // start watches in the background until ctx is done, and calls wake after each change. The
@@ -32,7 +43,7 @@ type diskWatcher struct {
 func (w *diskWatcher) start(ctx context.Context, m *linux.Machine, wake func(), dirs ...string) {
 	events := make(chan struct{}, 1)
 	linux.WatchDevices(ctx, events, dirs...)
-	w.requests = make(chan struct{}, 1)
+	w.requests, w.polls = make(chan struct{}, 1), make(chan struct{}, 1)
 	w.checker = m.NewDiskChecker(func() {
 		if !w.newVerdict.Swap(true) {
 			wake()
@@ -44,7 +55,7 @@ func (w *diskWatcher) start(ctx context.Context, m *linux.Machine, wake func(), 
 		for {
 			requested := false
 			select {
-			case <-time.After(storagePollInterval):
+			case <-w.polls:
 			case <-events:
 				ctxtime.Sleep(ctx, deviceSettleTime)
 			case <-w.requests:

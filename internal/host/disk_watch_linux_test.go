@@ -24,12 +24,31 @@ func TestHotPluggedDiskIsNoticed(t *testing.T) {
 		if err := os.Rename(move[0], move[1]); err != nil {
 			t.Fatal(err)
 		}
-		for timeout := time.After(storagePollInterval - 10*time.Second); !w.changed.Swap(false); {
+		for timeout := time.After(time.Minute); !w.changed.Swap(false); {
 			select {
 			case <-woken: // possibly by a verdict
 			case <-timeout:
-				t.Fatalf("the move to %s was left to the next poll", move[1])
+				t.Fatalf("the move to %s was not noticed", move[1])
 			}
+		}
+	}
+}
+
+func TestPollNoticesChangeWithoutAnEvent(t *testing.T) {
+	t.Parallel()
+	sys := t.TempDir()
+	var w diskWatcher
+	woken := make(chan struct{}, 1)
+	w.start(t.Context(), &linux.Machine{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) })
+	if err := errors.Join(os.MkdirAll(sys+"/block/sdb/device", 0o755), os.WriteFile(sys+"/block/sdb/size", []byte("2048"), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	w.pollIfDue(minStoragePollInterval)
+	for timeout := time.After(time.Minute); !w.changed.Load(); {
+		select {
+		case <-woken:
+		case <-timeout:
+			t.Fatal("the new disk was not noticed")
 		}
 	}
 }

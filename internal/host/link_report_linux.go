@@ -45,6 +45,7 @@ func (l *link) describeIfDue() error {
 		l.describedAt = 0
 	}
 	up := l.Moment().Up
+	l.disks.pollIfDue(up)
 	disks := l.monitor.lastDiskPresence()
 	if l.describedAt != 0 && up-l.describedAt < describeInterval && disks == l.describedDisks {
 		return l.sendHardware()

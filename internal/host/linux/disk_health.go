@@ -100,7 +100,8 @@ func (c *DiskChecker) run(ctx context.Context, d api.Disk, k *diskCheck) {
 	case <-ctx.Done():
 	}
 	c.mu.Lock()
-	changed := k.condition != next.condition || k.reason != next.reason
+	// After a pause in the checks, the last verdict may have been reported as too old.
+	changed := k.condition != next.condition || k.reason != next.reason || time.Since(k.at) >= api.DiskVerdictInterval
 	k.condition, k.reason, k.at = next.condition, next.reason, time.Now()
 	c.mu.Unlock()
 	if changed {
