@@ -55,8 +55,9 @@ type MachineView struct {
 	RunningImage string    `json:"running_image,omitempty"`
 	LastSeen     time.Time `json:"last_seen,omitzero"`
 
-	// Connected reports whether the agent is connected and receives updates. LastLinked is when
-	// it last was, or zero if the node is decommissioned or its agent has never connected.
+	// Connected reports whether the agent is connected and receives updates, or still sends
+	// heartbeats if it applies no declarations. LastLinked is when it last was, or zero if the
+	// node is decommissioned or its agent has never connected.
 	Connected         bool      `json:"connected"`
 	LastLinked        time.Time `json:"last_linked,omitzero"`
 	Placements        int       `json:"placements"`

@@ -127,6 +127,12 @@ type Node struct {
 	Status *NodeStatus `json:"status,omitempty"`
 }
 
+// SendsOnlyHeartbeats reports whether the node's agent has been heard from but has never asked for
+// a declaration, as on SmartOS or in an initrd-only image. LastSeen is then its last heartbeat.
+func (n Node) SendsOnlyHeartbeats() bool {
+	return n.Link == nil && n.LastSeen != nil && n.LastSeen.After(n.CreatedAt)
+}
+
 // A RenameRequest gives a node a new name.
 type RenameRequest struct {
 	Hostname string `json:"hostname"` // RFC 1123 label

@@ -63,5 +63,6 @@ func TestReplaceADiskHowTo(t *testing.T) {
 	f.writeFile("dev/disk-faults", "SIM00002-5 failing")
 	remove := f.attentionCommand(api.AttentionDiskFailing)
 	f.succeed("placement ls", `volume.* placed`)
+	f.succeed("node show web2", `SIM00002-3 .* healthy`, `SIM00002-5 .* is failing .*; run muster disk graceful-remove`)
 	f.succeed(remove + " --yes --wait --timeout 2m")
 }

@@ -134,6 +134,12 @@ func (a *app) formatDiskHealth(h api.DiskHealth) string {
 	return orDash(text)
 }
 
+func (a *app) warnFailingDisk(w io.Writer, d api.NodeDisk) {
+	if d.Health.Failing() {
+		a.warn(w, "disk %s is %s; run muster %s", sanitize(d.Title()), a.formatDiskHealth(d.Health), explain.ReplacementCommand(d, explain.NewDisk))
+	}
+}
+
 func formatPoolMembership(d api.NodeDisk) string {
 	if d.Member && d.State != api.DiskDecommissioned {
 		return "member"
@@ -161,9 +167,7 @@ func (a *app) printFleetDisks(w io.Writer, ds []api.NodeDisk) {
 		if d.FoundIn != nil {
 			a.warn(w, "disk %s: %s", sanitize(d.Title()), sanitize(explain.Misplaced(*d.FoundIn, title(d))))
 		}
-		if d.Health.Failing() {
-			a.warn(w, "disk %s is %s; run muster %s", sanitize(d.Title()), a.formatDiskHealth(d.Health), explain.ReplacementCommand(d, explain.NewDisk))
-		}
+		a.warnFailingDisk(w, d)
 		a.printClaims(w, d.Claims)
 		a.printHandOvers(w, d.HandOvers...)
 	}

@@ -110,7 +110,9 @@ func (a *app) printMachineView(w io.Writer, v api.MachineDetail, power string) {
 		nodeState = fmt.Sprintf("%s %s (policy: %s)", sanitize(string(n.State)), n.ID, formatNodePolicy(n, r.Tombstone))
 		connection = "never connected"
 	}
-	if n.Link != nil {
+	if n.SendsOnlyHeartbeats() {
+		connection = "sends only heartbeats (last " + a.relativeTime(n.LastSeen) + ")"
+	} else if n.Link != nil {
 		connection = fmt.Sprintf("%s (version %s, generation %d)", a.formatLink(n), orDash(n.Link.Version), n.Link.CurrentGeneration)
 	}
 	a.printFields(w,

@@ -70,10 +70,13 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 		slices.SortStableFunc(d.Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })
 		rows := make([][]string, len(d.Disks))
 		for i, k := range d.Disks {
-			rows[i] = []string{k.ID, orDash(k.Disk.Path), orDash(k.Disk.Serial), formatSize(k.Disk.Size), formatPoolMembership(k), formatDiskPolicy(k), a.formatDiskState(k), orDash(formatLabels(k.Labels))}
+			rows[i] = []string{k.ID, orDash(k.Disk.Path), orDash(k.Disk.Serial), formatSize(k.Disk.Size), formatPoolMembership(k), formatDiskPolicy(k), a.formatDiskState(k), orDash(string(k.Health.Condition)), orDash(formatLabels(k.Labels))}
 		}
 		fmt.Fprintln(w)
-		printTable(w, []string{"DISK", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"}, rows)
+		printTable(w, []string{"DISK", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "HEALTH", "LABELS"}, rows)
+		for _, k := range d.Disks {
+			a.warnFailingDisk(w, k)
+		}
 	}
 	if len(d.Placements) > 0 {
 		rows := make([][]string, len(d.Placements))

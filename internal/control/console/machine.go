@@ -199,6 +199,8 @@ func identityProperties(m api.MachineDetail) properties {
 func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 	connection := badge("connected")
 	switch {
+	case node.SendsOnlyHeartbeats():
+		return properties{{"Connection", text("Heartbeats only")}, {"Last heartbeat", at(*node.LastSeen)}}
 	case node.Link == nil:
 		return properties{{"Connection", text("Never connected")}}
 	case !m.Connected:

@@ -65,7 +65,7 @@ func Fleet(k FleetInput) api.Explanation {
 
 // neverConnected reports whether the node's agent has never connected but still could.
 func (k *FleetInput) neverConnected() bool {
-	return k.Node.Link == nil && k.Node.Held == "" && k.Node.State != api.NodeDecommissioned && k.Node.Policy != api.PolicyExpunged
+	return k.Node.Link == nil && !k.Node.SendsOnlyHeartbeats() && k.Node.Held == "" && k.Node.State != api.NodeDecommissioned && k.Node.Policy != api.PolicyExpunged
 }
 
 // neverConnectedAdvice explains the wait for an agent's first connection.
@@ -215,6 +215,8 @@ func (k *FleetInput) describeAgent() (is []string) {
 		is = append(is, fmt.Sprintf("the machine of node %s is powered off (its BMC was read at %s); to start it, run muster power on %s", title, k.Power.ObservedAt.UTC().Format(time.RFC3339), n.ServerUUID))
 	case n.ImageProblem() != "":
 		is = append(is, "node "+title+": "+n.ImageProblem())
+	case n.SendsOnlyHeartbeats():
+		is = append(is, fmt.Sprintf("the agent on node %s sends only heartbeats (the last at %s), and applies no declarations", title, n.LastSeen.UTC().Format(time.RFC3339)))
 	case l == nil:
 		is = append(is, fmt.Sprintf("the agent on node %s has never connected", title))
 	case !l.Linked:

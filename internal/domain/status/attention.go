@@ -42,7 +42,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 		}
 	}
 	if inFleet(v) {
-		f.checkNode(&l, &s.node, v.Connected)
+		f.checkNode(&l, &s.node, v)
 	}
 	for i := range l {
 		l[i].Machine = v.ID
@@ -92,18 +92,18 @@ func CommandArgument(name, id string) string {
 	return name
 }
 
-func (f *fleetFacts) checkNode(l *itemList, n *api.Node, connected bool) {
-	name := CommandArgument(n.Hostname, n.ID)
+func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
+	name, connected := CommandArgument(n.Hostname, n.ID), v.Connected
 	node, explain := newSubject("node "+name, api.RefNode, n.ID), "explain node "+name
 	switch {
 	case connected:
 		f.checkReports(l, n, node, name)
 	case n.Held != "":
 		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held), "explain machine "+n.ServerUUID)
-	case n.Link == nil:
+	case n.Link == nil && !n.SendsOnlyHeartbeats():
 		l.add(api.AttentionNodeDisconnected, node, "its agent has never connected", explain)
 	case n.State != api.NodeQuiesced: // a quiesced node may be disconnected for maintenance
-		l.add(api.AttentionNodeDisconnected, node, "disconnected since "+n.Link.LastLinked.UTC().Format(time.DateTime)+" UTC", explain)
+		l.add(api.AttentionNodeDisconnected, node, "disconnected since "+v.LastLinked.UTC().Format(time.DateTime)+" UTC", explain)
 	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)

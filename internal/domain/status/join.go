@@ -98,8 +98,11 @@ func valueOrZero[T any](p *T) (value T) {
 	return value
 }
 
+// heartbeatSilence is how long a node that sends only heartbeats counts as connected after one.
+const heartbeatSilence = 2 * time.Minute
+
 // view returns the parts of the server's view that come from its records.
-func (s *server) view() api.MachineView {
+func (s *server) view(now time.Time) api.MachineView {
 	m, r, n, x := &s.identity, &s.registration, &s.node, &s.expected
 	v := api.MachineView{
 		ID:     cmp.Or(m.ID, r.ServerUUID, x.ID, s.boot.MAC),
@@ -129,6 +132,8 @@ func (s *server) view() api.MachineView {
 	if l := n.Link; l != nil && n.State != api.NodeDecommissioned {
 		// A held node's key is revoked, however recently it connected.
 		v.Connected, v.LastLinked, v.RunningImage = l.Linked && n.Held == "", l.LastLinked, l.Image.Name
+	} else if n.SendsOnlyHeartbeats() && inFleet(&v) {
+		v.Connected, v.LastLinked = now.Sub(*n.LastSeen).Abs() < heartbeatSilence && n.Held == "", *n.LastSeen
 	}
 	return v
 }

@@ -105,7 +105,7 @@ type entry struct {
 
 func (f *fleetFacts) newEntry(r *api.MachineRecords) *entry {
 	s := newServer(r)
-	e := &entry{MachineView: s.view(), reservoir: s.node.Reservoir, clockSkew: s.node.Link.ClockSkew(), expectedHostname: s.expected.Hostname, expectedNote: s.expected.Note}
+	e := &entry{MachineView: s.view(f.AsOf), reservoir: s.node.Reservoir, clockSkew: s.node.Link.ClockSkew(), expectedHostname: s.expected.Hostname, expectedNote: s.expected.Note}
 	e.HardwareSummary = f.Hardware[e.ServerUUID]
 	if inFleet(&e.MachineView) {
 		h := f.Health.Nodes[e.NodeID]

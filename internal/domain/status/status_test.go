@@ -121,6 +121,13 @@ func TestAttention(t *testing.T) {
 			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 10:00:00 UTC|muster explain node web01"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].Hostname = nil, "$(reboot)" },
 			"node_disconnected|node n1|m001-id|node n1: its agent has never connected|muster explain node n1"},
+		{func(_ *Fleet, r *Records) {
+			r.Nodes[0].Link, r.Nodes[0].LastSeen, r.Nodes[0].CreatedAt = nil, &now, now
+		},
+			"node_disconnected|node n1|m001-id|node web01: its agent has never connected|muster explain node web01"},
+		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].LastSeen = nil, &now }, ""}, // it sends only heartbeats
+		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].LastSeen = nil, new(now.Add(-time.Hour)) },
+			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 09:00:00 UTC|muster explain node web01"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Held = api.Disabled },
 			"node_disconnected|node n1|m001-id|node web01: receives no updates because its registration is disabled|muster explain machine " + uuidOf(1)},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked, r.Nodes[0].State = false, api.NodeQuiesced }, ""},

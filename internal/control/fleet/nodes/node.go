@@ -104,6 +104,9 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 		}); err != nil {
 			return err
 		}
+		if err := addDiskHealth(r, d.Disks); err != nil {
+			return err
+		}
 		claims, err := store.FindClaims(r, store.NodeClaimsQuery, nodeID)
 		if err != nil {
 			return err
