@@ -81,7 +81,7 @@ var commandTraits = map[string]commandTrait{
 	"machine rm-expected":        destructive,
 	"machine shared rm":          destructive,
 	"master-key allow":           destructive,
-	"master-key rotate":          prompting,
+	"master-key rotate":          destructive,
 	"master-key show":            watchable,
 	"module add":                 previewable | asynchronous | impactChecked,
 	"module rm":                  destructive | asynchronous | impactChecked,

@@ -102,6 +102,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"machine rm-expected":        "later",
 		"machine shared rm":          "serial ABC",
 		"master-key allow":           "web1",
+		"master-key rotate":          "",
 		"module add":                 f.moduleFile("issue", "each_node: true"),
 		"module rm":                  "motd",
 		"node declare":               "web1 " + f.writeFile("web1.yaml", "resources: []\n"),
