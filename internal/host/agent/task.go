@@ -13,7 +13,9 @@ const (
 	HealthCommandTimeout = 10 * time.Second
 	// taskInterval is the pause between two runs of a task.
 	taskInterval = 5 * time.Second
-	// maxAnswerAge is how long a successful drain or ok_to_stop counts if no other run follows it.
+	// maxAnswerAge is how long a successful drain or ok_to_stop counts, beyond the time that its run
+	// took. The next run takes as long, and a stop needs a yes that lasts: from several commands at
+	// once, and while the placement leaves DNS.
 	maxAnswerAge = 15 * time.Second
 )
 
@@ -23,9 +25,10 @@ type Task struct {
 	Placement     string
 
 	result    api.TaskResult
-	running   bool
 	ran       bool
-	endedAt   time.Duration // of the last run; all times are since boot
+	startedAt time.Duration // of the newest run; all times are since boot
+	endedAt   time.Duration // of the last run that has ended
+	expiresAt time.Duration // when its yes no longer counts
 	changedAt time.Duration // when the output last changed
 }
 
@@ -103,7 +106,7 @@ func (t *TaskTracker) Start(now time.Duration) (due []*Task) {
 	for _, task := range t.tasks {
 		waits := task.ran && (now-task.endedAt < taskInterval || task.result.OK && !task.isQuestion())
 		if t.current && !waits && !slices.ContainsFunc(t.running, task.excludes) {
-			task.running, t.running, due = true, append(t.running, task), append(due, task)
+			task.startedAt, t.running, due = now, append(t.running, task), append(due, task)
 		}
 	}
 	return due
@@ -115,7 +118,7 @@ func (t *TaskTracker) Finish(task *Task, o TaskOutcome, now time.Duration) {
 	if o.OK || o.Output != task.result.Output {
 		task.changedAt = now
 	}
-	task.running, task.ran, task.endedAt = false, true, now
+	task.ran, task.endedAt, task.expiresAt = true, now, now+(now-task.startedAt)+maxAnswerAge
 	task.result = api.TaskResult{OK: o.OK, Output: o.Output, Stalled: o.Broken || now-task.changedAt >= api.StallTime}
 }
 
@@ -144,12 +147,12 @@ func (t *TaskTracker) Results(now time.Duration) (all []api.TaskResult) {
 // hasResult reports whether there is anything to report about a task. A suspended one has no
 // result, which makes the control plane end the next poll at once.
 func (t *TaskTracker) hasResult(task *Task) bool {
-	return t.current && (task.ran || task.running) || task.result.OK && !task.isQuestion()
+	return t.current && (task.ran || slices.Contains(t.running, task)) || task.result.OK && !task.isQuestion()
 }
 
 func (t *Task) currentResult(now time.Duration) api.TaskResult {
 	r := t.result
-	if !t.ran || r.OK && t.isQuestion() && now-t.endedAt > maxAnswerAge {
+	if !t.ran || r.OK && t.isQuestion() && now > t.expiresAt {
 		r = api.TaskResult{Output: "the command has not finished yet"}
 	}
 	r.TaskID = t.TaskID

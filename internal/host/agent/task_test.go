@@ -70,3 +70,18 @@ func TestTasksNeedTheNewestDeclaration(t *testing.T) {
 		t.Error("the task does not run after a poll")
 	}
 }
+
+// A stop needs a yes from several commands at once, and for as long as it takes to leave DNS.
+func TestSlowCommandKeepsItsYesBetweenRuns(t *testing.T) {
+	const takes = 25 * time.Second
+	var tasks TaskTracker
+	tasks.Applied(declareTask(resource.TaskDrain, 1), triggerDeclaration, 0)
+	tasks.Finish(tasks.Start(0)[0], TaskOutcome{OK: true}, takes)
+	tasks.Start(takes + taskInterval)
+	if r := tasks.Results(takes + taskInterval + takes)[0]; !r.OK {
+		t.Errorf("the yes has expired before the next run could end: %+v", r)
+	}
+	if tasks.Results(2*takes + 16*time.Second)[0].OK {
+		t.Error("the yes outlasts a run that hangs")
+	}
+}
