@@ -10,6 +10,7 @@ import (
 // ones become placed and removed ones become gone. It never moves one backwards,
 // because the reports may be stale.
 func (p *plan) confirmProgress(n *node) {
+	p.loseRetained(n)
 	p.dropCleaned(n)
 	n.up = make([]bool, len(n.now.Placements))
 	for at := range n.now.Placements {
@@ -60,10 +61,7 @@ func (p *plan) dropCleaned(n *node) {
 // retains reports whether the node still has the data of a removed placement that may
 // return.
 func (n *node) retains(pl *api.BlueprintPlacement) bool {
-	usable := func(id string) bool {
-		d := n.disk(id)
-		return id == "" || d != nil && d.Policy == api.DiskPolicyInService
-	}
+	usable := func(id string) bool { return id == "" || n.diskInService(id) }
 	return pl.Retained && !n.isGone() && (n.in == nil || n.in.Policy != api.PolicyGracefulRemove && usable(pl.Disk) && usable(pl.Transient))
 }
 

@@ -93,7 +93,7 @@ func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementP
 	if !up {
 		reason = n.unavailableReason(pl, r.at)
 	}
-	if deferred := n.deferReason(pl); deferred != "" && (!updated || !up) {
+	if deferred := p.deferReason(n, pl); deferred != "" && (!updated || !up) {
 		return api.ProgressDeferred, deferred
 	}
 	switch {

@@ -32,6 +32,23 @@ func (p *plan) endTasks(n *node, pl *api.BlueprintPlacement) {
 	}
 }
 
+// loseRetained has the placements of a removed module forgotten if their data is expunged, because
+// the module may return without them.
+func (p *plan) loseRetained(n *node) {
+	for at := range n.now.Placements {
+		pl := &n.now.Placements[at]
+		if !pl.Retained || n.in == nil || p.versionOf(pl).Commands().Forget == nil {
+			continue
+		}
+		if d := n.disk(pl.Disk); n.in.Policy == api.PolicyExpunged || d != nil && d.Policy == api.DiskPolicyExpunged {
+			pl = n.editPlacement(at)
+			pl.State, pl.Retained = api.PlacementLost, false
+			p.endTasks(n, pl)
+			p.reportDone(n.subjectOf(pl), "the data that %s left on %s is lost", pl.Name, n.title())
+		}
+	}
+}
+
 // findSurvivor returns the placement of module k that has the given ID.
 func (p *plan) findSurvivor(k *moduleState, id string) (n *node, pl *api.BlueprintPlacement) {
 	for i := 0; id != "" && i < len(k.all); i++ {
@@ -62,11 +79,22 @@ func (p *plan) dropForget(k *moduleState, gone ref) bool {
 		n, pl := p.at(r)
 		return (pl.Declared() || pl.Held || n.retains(pl)) && (p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil)
 	}
-	if slices.ContainsFunc(k.all, canRun) {
+	if slices.ContainsFunc(k.all, canRun) || p.awaitsNextPlacement(k, gone) {
 		return false
 	}
 	p.setForget(k, gone, nil, "needs no forgetting: no placement of "+k.name+" is left to do it")
 	return true
+}
+
+// awaitsNextPlacement reports whether a future placement of module k can forget a lost one. The
+// application may outlive all of them, as Ceph outlives its OSDs. A successor on the same node or
+// disk cannot do it, because it has the same name.
+func (p *plan) awaitsNextPlacement(k *moduleState, gone ref) bool {
+	n, pl := p.at(gone)
+	if pl.State != api.PlacementLost || k.desired.Commands().Forget == nil {
+		return false
+	}
+	return p.isReplica(pl) || n.isGone() || k.desired.Place.EachDisk && !n.diskInService(pl.Disk)
 }
 
 // setForget replaces the forget task of an ended placement. f may be nil.

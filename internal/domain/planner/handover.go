@@ -2,6 +2,7 @@ package planner
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"muster.internal/api"
@@ -13,9 +14,10 @@ import (
 // may drain at once, but they leave one at a time, and each departure outdates the answers of
 // the others, which may have relied on the one that left.
 
-// needsDrain reports whether pl must be drained before it is removed.
+// needsDrain reports whether pl must be drained before it is removed. If only the desired version
+// has a drain command, it must be updated first. A replica need not be, because it may be replaced instead.
 func (p *plan) needsDrain(pl *api.BlueprintPlacement) bool {
-	return pl.Since > 0 && p.versionOf(pl).Drains()
+	return pl.Since > 0 && (p.versionOf(pl).Drains() || p.moduleState(pl.Module).desired.Drains() && !p.isReplica(pl))
 }
 
 // handOverBlocker has the given placements of a module drained, and returns why the application
@@ -37,6 +39,9 @@ func (p *plan) drainWait(k *moduleState, r ref) string {
 	n, pl := p.at(r)
 	if pl.Held && !p.isReplica(pl) && p.startHeld(k, r) { // service.startHeld starts replicas
 		_, pl = p.at(r)
+	}
+	if !p.versionOf(pl).Drains() {
+		return fmt.Sprintf("it holds data, and must be updated to version %d before it can be drained", k.desired.Version)
 	}
 	d := pl.Drain
 	if d == nil || d.Canceled {
@@ -90,7 +95,7 @@ func isDraining(pl *api.BlueprintPlacement) bool { return pl.Drain != nil && !pl
 func (p *plan) updateDrain(k *moduleState, r ref, unsettled bool) {
 	n, pl := p.at(r)
 	leaves := k.tasks.leaving[r] || isDraining(pl) && (k.desired == nil || p.mustLeave(n, pl, k.desired))
-	if !leaves || !p.needsDrain(pl) {
+	if !leaves || pl.Since == 0 || !p.versionOf(pl).Drains() {
 		p.cancelDrain(n, r.at)
 		return
 	}

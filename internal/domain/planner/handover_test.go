@@ -3,6 +3,7 @@ package planner_test
 import (
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -44,7 +45,9 @@ func (f *fleet) runTasks(n *planner.Node, h *host) map[string][]api.TaskResult {
 			case task.Kind == resource.TaskCancel:
 				delete(f.app.out, c.Name)
 			case task.Kind == resource.TaskForget:
-				f.app.forgotten[strings.TrimPrefix(task.Environment[1], "MUSTER_GONE_NAME=")] = strings.Join(task.Environment, " ") + " by " + c.Name
+				name := strings.TrimPrefix(task.Environment[1], "MUSTER_GONE_NAME=")
+				f.app.forgotten[name] = strings.Join(task.Environment, " ") + " by " + c.Name
+				delete(f.app.out, name)
 			}
 			if key := fmt.Sprint(task.TaskID, c.ID); refusal == "" && f.app.reliedOn[key] == nil { // the first answer is the most outdated
 				for _, other := range f.hosts {
@@ -366,7 +369,85 @@ func TestPreviewAssumesThatDrainsFinish(t *testing.T) {
 	}
 }
 
-// TestRandomHistoriesWithHandOvers relies on verifyHandOvers, and expects every hand-over to end.
+func TestLastPlacementIsForgottenByTheNext(t *testing.T) {
+	for _, place := range []string{`{"replicas":1}`, `{"each_disk":true,"where":{"role":"only"}}`} {
+		f := newFleet(t)
+		f.add("a", 1, "role=only")
+		f.want(storeModule(1, place))
+		f.converge()
+		lost := f.on("store", "a").Name
+		f.node("a").Policy = api.PolicyExpunged
+		f.converge()
+		f.add("b", 1, "role=only")
+		if f.converge(); f.app.forgotten[lost] == "" {
+			t.Errorf("%s: %s was not forgotten:\n%s", place, lost, f.lastReport())
+		}
+	}
+}
+
+func TestOnlyPlacementDoesNotBlockItsSuccessor(t *testing.T) {
+	f := newFleet(t)
+	f.add("a", 2, "")
+	f.want(storeModule(1, `{"each_node":true},"asks":{"durable_mib":1000}`))
+	f.converge()
+	f.disk(f.on("store", "a").Disk).Policy = api.DiskPolicyExpunged
+	if f.converge(); len(f.where("store")) != 1 {
+		t.Errorf("store has no placement:\n%s", f.lastReport())
+	}
+}
+
+func TestLossWhileTheModuleIsAbsentIsForgotten(t *testing.T) {
+	f := newStoreFleet(t, `{"each_disk":true}`)
+	f.unwant("store")
+	f.converge()
+	f.node("a").Policy, f.disk("bd1").Policy = api.PolicyExpunged, api.DiskPolicyExpunged
+	f.converge()
+	f.want(storeModule(1, `{"each_disk":true}`))
+	f.converge()
+	if got := slices.Sorted(maps.Keys(f.app.forgotten)); !slices.Equal(got, []string{"store-ad1", "store-ad2", "store-bd1"}) {
+		t.Errorf("forgotten: %v\n%s", got, f.lastReport())
+	}
+}
+
+func TestDrainOfANewVersionProtectsOldPlacements(t *testing.T) {
+	for name, leave := range map[string]func(*fleet){
+		"disk": func(f *fleet) { f.disk("cd2").Policy = api.DiskPolicyGracefulRemove },
+		"node": func(f *fleet) { f.node("c").Policy = api.PolicyGracefulRemove },
+	} {
+		f := newFleet(t)
+		for _, id := range []string{"a", "b", "c"} {
+			f.add(id, 2, "")
+		}
+		f.want(`{"module":"store","version":1,"place":{"each_disk":true},"resources":[{"file":{"path":"/srv/{{ placement.name }}","content":"old"}}]}`)
+		f.converge()
+		f.refuseAll(resource.TaskDrain, "7 objects left")
+		f.want(storeModule(2, `{"each_disk":true}`))
+		leave(f)
+		if f.converge(); len(f.where("store")) != 6 || !f.app.out["store-cd2"] {
+			t.Errorf("%s: store is on %v, and these are draining: %v\n%s", name, f.where("store"), f.app.out, f.lastReport())
+		}
+	}
+}
+
+func TestRevertRemovesNoPlacementWithData(t *testing.T) {
+	f := newFleet(t)
+	f.add("a", 0, "")
+	f.add("b", 0, "")
+	f.converge()
+	f.hosts["b"].dead = true // so that the first rollout never ends
+	f.want(storeModule(1, `{"each_node":true},"confirm":"1m"`))
+	f.converge()
+	f.node("a").Policy = api.PolicyQuiesce
+	f.converge()
+	f.node("a").Policy = api.PolicyInService
+	f.plan()
+	seen := f.node("a").Seen
+	seen.Reconciled, seen.Reverted = 0, f.targetNode("a").Generation
+	f.plan()
+	f.wantReport("store-a stays on a although its node reverted the change")
+}
+
+// TestRandomHistoriesWithHandOvers relies on verifyHandOvers and verifyDNS, and expects every hand-over to end.
 func TestRandomHistoriesWithHandOvers(t *testing.T) {
 	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
 		f.Value.Set("10")
@@ -379,10 +460,24 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 		}
 		w.want("time")
 		w.want(rapid.SampledFrom([]string{"osd", "shard", "ring", "solo"}).Draw(rt, "module"))
-		w.f.converge()
+		if rapid.Bool().Draw(rt, "dns") {
+			w.f.budget = api.DefaultBudget
+			w.want("dns")
+		}
+		w.f.convergeDNS()
 		for range rapid.IntRange(20, 80).Draw(rt, "steps") {
-			w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 0, time.Minute}).Draw(rt, "wait"))
-			if w.step(); rapid.Bool().Draw(rt, "plan") {
+			w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 0, 5 * time.Second, time.Minute}).Draw(rt, "wait"))
+			w.step()
+			switch rapid.IntRange(0, 7).Draw(rt, "next") {
+			case 0:
+				kinds := []resource.TaskKind{resource.TaskDrain, resource.TaskCancel, resource.TaskForget, resource.TaskOKToStop}
+				w.f.refuseAll(rapid.SampledFrom(kinds).Draw(rt, "command"), rapid.SampledFrom([]string{"", "no"}).Draw(rt, "answer"))
+			case 1:
+				w.operatorAction()
+			case 2, 3:
+				w.f.plan()
+				w.f.deploy()
+			case 4, 5:
 				w.f.plan()
 				w.f.deploy(w.anyNode().ID)
 			}
@@ -393,12 +488,12 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 				n.Policy = api.PolicyInService
 			}
 		}
-		for w.f.converge(); w.fixAddresses() || w.f.resumeHalted(); {
-			w.f.converge()
+		for w.f.convergeDNS(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses(); {
+			w.f.convergeDNS()
 		}
 		w.checkConverged()
 		for _, h := range planner.Health(w.f.input()).HandOvers {
-			if h.Step != api.HandOverDrained {
+			if h.Step != api.HandOverDrained && len(w.f.where(h.Module)) > 0 {
 				rt.Errorf("%s is still %s\n%s", h.Name, h.Summary(), w.f.lastReport())
 			}
 		}
@@ -407,6 +502,6 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 
 func init() {
 	for name, place := range map[string]string{"osd": `{"each_disk":true}`, "shard": `{"each_node":true,"where":{"role":"front"}}`, "ring": `{"replicas":COUNT},"moves":"surge"`, "solo": `{"replicas":COUNT},"moves":"restart"`} {
-		templates[name] = strings.NewReplacer(`"store"`, `"`+name+`"`, `"data"`, `"VERSION"`).Replace(storeModule("VERSION", place))
+		templates[name] = strings.NewReplacer(`"store"`, `"`+name+`"`, `"data"`, `"VERSION"`).Replace(storeModule("VERSION", place+`,"ports":{"from":20000,"to":20099}`))
 	}
 }

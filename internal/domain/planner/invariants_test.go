@@ -40,7 +40,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	adopts := func(r api.PlanReport) bool {
 		return strings.Contains(reportText(report), "is starting on") && len(r.Done) > 0 && strings.HasSuffix(r.Done[0].Text, "without a restart")
 	}
-	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (adopts(r) || keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
+	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (adopts(r) || onlyTidies(report, r) || keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))
@@ -61,6 +61,22 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	verifyMinimum(t, in, parent, &b)
 	verifyFencing(t, in, parent, &b)
 	verifyDNS(t, in, parent, &b)
+}
+
+// onlyTidies reports whether a second plan only ends what the first one's tasks made needless.
+func onlyTidies(first, second api.PlanReport) bool {
+	after := reportText(first)
+	return len(second.Done) > 0 && !slices.ContainsFunc(second.Done, func(l api.PlanLine) bool {
+		switch {
+		case strings.HasSuffix(l.Text, "is no longer asked whether it may stop"): // a later step took the budget
+			return false
+		case l.Text == "the state of the DNS records is updated": // a withdrawal is idle until the new answer
+			return !strings.Contains(after, "asked")
+		case strings.HasSuffix(l.Text, "dropped from the blueprint"): // it was cleaned up before it was lost
+			return !strings.Contains(after, "is forgotten by") && !strings.Contains(after, "needs no forgetting")
+		}
+		return true
+	})
 }
 
 // verifyFencing checks that a placement which must not run twice is not given up without

@@ -123,6 +123,12 @@ func (n *node) diskAttached(id string) bool {
 	return s != nil && slices.ContainsFunc(s.Disks, func(d SeenDisk) bool { return d.ID == id })
 }
 
+// diskInService reports whether the node has the disk, and is to keep it.
+func (n *node) diskInService(id string) bool {
+	d := n.disk(id)
+	return d != nil && d.Policy == api.DiskPolicyInService
+}
+
 // diskUsable reports whether d can take new placements.
 func (n *node) diskUsable(d *Disk) bool { return n.diskOffered(d) && !d.Failing }
 

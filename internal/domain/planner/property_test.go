@@ -275,6 +275,7 @@ func (w *randomFleet) clearFaults() {
 		clear(h.behind)
 		clear(h.stuck)
 		clear(h.pulled)
+		clear(h.refuses)
 		for d := range n.Disks {
 			n.Disks[d].Failing = false
 		}

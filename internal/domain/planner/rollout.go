@@ -320,6 +320,8 @@ func (p *plan) restoreReverted(k *moduleState) {
 			pl = p.restartPlacement(n, r.at)
 			pl.Version, pl.Secrets = from.Version, from.Secrets
 			p.reportDone(n.subjectOf(pl), "%s on %s returns to version %d: its node reverted the change", pl.Name, n.title(), pl.Version)
+		case p.needsDrain(pl) && (pl.State != api.PlacementReserved || pl.Unverified.Restarted):
+			p.reportNote(n.subjectOf(pl), "%s stays on %s although its node reverted the change: it holds data", pl.Name, n.title())
 		case k.desired.Place.Replicas == 0:
 			p.removePlacement(r, "its node reverted the change")
 		}
@@ -374,9 +376,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 			if rollingOut && n.in.Disconnected {
 				c.lost++
 			}
-		case updated && pl.Held && n.deferReason(pl) == "":
+		case updated && pl.Held && p.deferReason(n, pl) == "":
 			c.outdated++
-		case updated || n.deferReason(pl) != "":
+		case updated || p.deferReason(n, pl) != "":
 			if c.deferred = append(c.deferred, n.now.ID); updated && pl.Held && pl.AsOf > 0 && !pl.Ready && n.isReachable() {
 				c.stopping++
 			}
@@ -390,13 +392,14 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 }
 
 // deferReason returns why a placement is left out of rollouts for now, or "".
-func (n *node) deferReason(pl *api.BlueprintPlacement) string {
+func (p *plan) deferReason(n *node, pl *api.BlueprintPlacement) string {
 	switch {
 	case n.keepsPlacements():
 		return "its node's declaration cannot be changed"
 	case n.isFrozen():
 		return "its node's registration is not approved"
-	case n.in.Policy == api.PolicyQuiesce && pl.Kind != api.PlacementBase || n.in.Policy == api.PolicyGracefulRemove:
+	case n.in.Policy == api.PolicyQuiesce && pl.Kind != api.PlacementBase,
+		n.in.Policy == api.PolicyGracefulRemove && (!p.needsDrain(pl) || p.isReplica(pl)): // the update may repair a stalled drain
 		return "its node is " + describePolicy(n.in.Policy)
 	case n.in.Disconnected:
 		return "its node is disconnected"

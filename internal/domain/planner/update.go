@@ -226,7 +226,7 @@ func (p *plan) updateWait(k *moduleState, n *node, at int) string {
 	// passed, or at once if no member is serving and a canary could not pass alone.
 	repairs := pl.Unverified != nil && !k.isStable(pl) && !n.isServing(at) && k.holdReason() == "" &&
 		(k.canaryPassed() || p.mayNeedPeers(k.desired) && k.progress.serving == 0 && n.isReachable())
-	switch reason := n.deferReason(pl); {
+	switch reason := p.deferReason(n, pl); {
 	case repairs && !n.isFrozen() && n.in.Disconnected:
 		return "" // so that the node does not return to a failed version
 	case reason != "":
