@@ -141,7 +141,12 @@ func (d *DB) DisableLogin(ctx context.Context, login string) error {
 	if _, err := d.readPool.ExecContext(ctx, setLoginSQL, login, nil); err != nil {
 		return err
 	}
-	// A session may have authenticated just before, and appear only later.
+	if _, err := d.readPool.ExecContext(ctx, endLoginSQL, login); err != nil {
+		return err
+	}
+	if err := SettleStartingSessions(ctx, func(sql, arg string) pgx.Row { return d.readPool.QueryRowContext(ctx, sql, arg) }); err != nil {
+		return fmt.Errorf("a session of %s may remain: %w", login, err)
+	}
 	for left := 1; left > 0; {
 		if err := ctxtime.Sleep(ctx, 100*time.Millisecond); err != nil {
 			return fmt.Errorf("a session of %s has not ended: %w", login, err)
@@ -167,8 +172,10 @@ func (m *monitor) endSessionsEverywhere(ctx context.Context, login string) {
 		config.Host, config.Port, config.TLSConfig, config.Fallbacks, config.ValidateConnect = s.Host, s.Port, s.TLSConfig, nil, nil
 		all.Go(func() {
 			_ = withConnection(ctx, config, func(c *pgx.Conn) error {
-				_, err := c.Exec(ctx, endLoginSQL, login)
-				return err
+				_, first := c.Exec(ctx, endLoginSQL, login)
+				settled := SettleStartingSessions(ctx, func(sql, arg string) pgx.Row { return c.QueryRow(ctx, sql, arg) })
+				_, last := c.Exec(ctx, endLoginSQL, login)
+				return errors.Join(first, settled, last)
 			})
 		})
 	}

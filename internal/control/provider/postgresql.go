@@ -13,6 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"muster.internal/internal/control/db"
 )
 
 // postgresql creates login roles that are members of a group role. Its own credential
@@ -202,36 +204,10 @@ func disconnect(ctx context.Context, c *pgx.Conn, role string, expected bool) er
 	if err := poll(ctx, timeout, lockedOut); err != nil {
 		return err
 	}
-	if err := settleStartingSessions(ctx, c); err != nil {
+	if err := db.SettleStartingSessions(ctx, func(sql, arg string) pgx.Row { return c.QueryRow(ctx, sql, arg) }); err != nil {
 		return err
 	}
 	return poll(ctx, timeout, lockedOut)
-}
-
-// startingSessions selects the sessions that have logged in, but whose user is not shown yet.
-// Each holds a lock on its database. $1 limits them to some process IDs, unless it is NULL.
-const startingSessions = `
-SELECT DISTINCT pid FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass AND ($1::int[] IS NULL OR pid = ANY ($1))
- AND pid NOT IN (SELECT pid FROM pg_stat_activity WHERE usesysid IS NOT NULL OR backend_type <> 'client backend')`
-
-// settleStartingSessions waits for the sessions that are starting, and terminates those that
-// take seconds, whoever they belong to. Any client can hide in that state for half an hour,
-// with the option post_auth_delay.
-func settleStartingSessions(ctx context.Context, c *pgx.Conn) error {
-	time.Sleep(pollInterval) // a session takes its lock a moment after it was authenticated
-	var pids []int32
-	stuck := errors.New("a session that hides its user is still starting")
-	settled := func() (bool, error) {
-		err := c.QueryRow(ctx, "SELECT array_agg(pid) FROM ("+startingSessions+") s", pids).Scan(&pids)
-		return len(pids) == 0, err
-	}
-	if err := poll(ctx, stuck, settled); !errors.Is(err, stuck) {
-		return err
-	}
-	if _, err := c.Exec(ctx, "SELECT pg_terminate_backend(pid) FROM ("+startingSessions+") s", pids); err != nil {
-		return err
-	}
-	return poll(ctx, stuck, settled)
 }
 
 // isDenied reports whether err means that a privilege is missing.
