@@ -42,7 +42,6 @@ func (l *linter) checkGuest(p *api.BlueprintPlacement, add func(string, ...any))
 // noteGuests reports that a restore leaves guests alone. An older placement would start a guest
 // on a node that it has left, or from disks that it has outgrown.
 func (r *restorer) noteGuests(old, target *api.Blueprint) {
-
 	if len(old.Guests)+len(target.Guests) > 0 {
 		r.report.Notes = append(r.report.Notes, api.PlanLine{Text: "virtual machines keep their current nodes and versions; change them with their modules"})
 	}

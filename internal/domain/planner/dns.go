@@ -286,7 +286,7 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 		}
 	}
 	slices.SortFunc(z.now.Records, func(a, b api.DNSRecord) int {
-		return cmp.Or(strings.Compare(a.Module, b.Module), strings.Compare(a.Name, b.Name))
+		return cmp.Or(strings.Compare(a.Module, b.Module), strings.Compare(a.Name, b.Name), strings.Compare(a.Placement, b.Placement)) // both ends of a migration have one name
 	})
 	switch interval := z.changeInterval(); {
 	case slices.EqualFunc(z.was.Records, z.now.Records, sameAnswers):

@@ -61,10 +61,17 @@ func (s site) seen() *SeenPlacement {
 
 // guestState returns the state of the guest under the placement's current revision.
 func (s site) guestState() resource.GuestState {
-	if seen := s.n.currentState(s.at); seen != nil && seen.Guest != nil && !seen.GuestOutdated {
+	if seen := s.n.currentState(s.at); seen != nil && seen.Guest != nil && !seen.GuestOutdated && !s.lagsBehindMigration() {
 		return seen.Guest.State
 	}
 	return resource.GuestUnknown
+}
+
+// lagsBehindMigration reports whether the latest report on the placement is from before a
+// hand-over. The other end may have reported the outcome since.
+func (s site) lagsBehindMigration() bool {
+	seen := s.seen()
+	return seen != nil && seen.Guest != nil && slices.Contains([]resource.MigrationStep{resource.MigrationPrepared, resource.MigrationCopying, resource.MigrationArrived}, seen.Guest.Step)
 }
 
 func (p *plan) findSite(nodeID, placementID string) site {
@@ -203,7 +210,9 @@ func (p *plan) removeSurplusGuests(k *moduleState) {
 		case owner.n.keepsPlacements():
 			wait = "its node's declaration cannot be changed"
 		default:
-			wait = p.disruptionBlocker(k, owner.n, owner.at)
+			if wait = p.disruptionBlocker(k, owner.n, owner.at); wait == "" {
+				wait = p.dnsBlocker(owner.n, api.WithdrawForRemoval, owner.at)
+			}
 		}
 		if wait != "" {
 			k.unremoved++
@@ -232,7 +241,7 @@ func (p *plan) addGuests(k *moduleState) {
 	if len(k.guests) >= want || p.invalid.modules[k.name] || p.blockedByDependency(k.desired, subject{module: k.name}, api.Count(want-len(k.guests), "guest")+" of "+k.name) {
 		return
 	}
-	c := p.guestChooser(k, k.starts, nil)
+	c, users := p.guestChooser(k, k.starts, nil), p.cephImageUsers()
 	for number := 1; len(k.guests) < want; number++ {
 		if taken[number] {
 			continue
@@ -241,6 +250,12 @@ func (p *plan) addGuests(k *moduleState) {
 		if reason := p.strayReason(k, g); reason != "" {
 			p.reportWait(subject{module: k.name}, "%s is pending: %s", g.Name, reason)
 			return
+		}
+		for _, image := range cephImages(k.desired, number) {
+			if user := users[image]; user != "" {
+				p.reportRefusal(subject{module: k.name}, "%s is not created: %s uses its Ceph image %s; include {{ placement.name }} in the image's name", g.Name, user, image)
+				return
+			}
 		}
 		i, ok := c.next()
 		if !ok {
@@ -253,6 +268,32 @@ func (p *plan) addGuests(k *moduleState) {
 		c.commitChoice()
 		p.reportDone(s.n.subjectOf(s.placement()), "%s is scheduled on %s: one of %s%s", g.Name, s.n.title(), api.Count(want, "guest"), s.n.encryptionNote(s.placement()))
 	}
+}
+
+// cephImageUsers returns the name of the guest that uses each Ceph image. Two guests that write
+// to one image destroy it.
+func (p *plan) cephImageUsers() map[string]string {
+	users := map[string]string{}
+	for _, g := range p.guests {
+		for _, image := range cephImages(p.newestVersion(g.Module), g.Number) {
+			users[image] = g.Name
+		}
+	}
+	return users
+}
+
+// cephImages returns the images of one guest of m, which may be nil, as POOL/IMAGE.
+func cephImages(m *module.Module, number int) (all []string) {
+	if v := m.Guest(); v == nil || !slices.ContainsFunc(v.Disks, func(d resource.VMDisk) bool { return d.Ceph != nil }) {
+		return nil
+	}
+	v, err := m.GuestOf(number)
+	for i := 0; err == nil && i < len(v.Disks); i++ { // Validate reports the error
+		if c := v.Disks[i].Ceph; c != nil {
+			all = append(all, c.Pool+"/"+c.Image)
+		}
+	}
+	return all
 }
 
 // addSite creates a placement of g on node i. Agents remember its ID as that of an attempt, so it

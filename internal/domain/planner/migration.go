@@ -90,6 +90,10 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 	wait := func(format string, args ...any) {
 		p.reportWait(about, "%s must leave %s (%s) but cannot be migrated yet: %s", g.Name, n.title(), reason, fmt.Sprintf(format, args...))
 	}
+	if n.isReachable() && source.lagsBehindMigration() {
+		wait("waiting for its node to report the end of the previous migration")
+		return true
+	}
 	if state := source.guestState(); state != resource.GuestRunning || n.in.Unchecked {
 		if n.isReachable() && n.currentState(source.at) != nil {
 			wait("the state of the guest is %s", state)
@@ -125,6 +129,10 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		return false
 	case !ok || n.countMigrations() >= maxMigrations || !p.isRested(g):
 		wait("waiting for other migrations to end")
+		return true
+	}
+	if reason := p.dnsBlocker(n, api.WithdrawForRestart, source.at); reason != "" { // its record has the node's address
+		wait("%s", reason)
 		return true
 	}
 	to := p.addSite(k, g, i, p.defs[key{k.name, pl.Version}])
@@ -177,8 +185,12 @@ func (p *plan) followMigration(g *api.Guest) {
 		was = g.Migration
 		a.step()
 	}
-	if g.IsMigrating() {
-		a.reportProgress()
+	if !g.IsMigrating() {
+		return
+	}
+	a.reportProgress()
+	if !a.source.hasEnded() && p.isLeavingDNS(a.source.placement()) {
+		p.dnsBlocker(a.source.n, api.WithdrawForRestart, a.source.at) // the withdrawal ends unless a step asks for it
 	}
 }
 
@@ -187,7 +199,7 @@ func (a *attempt) step() {
 	m := a.g.Migration
 	gaveUp := a.sent.Step == resource.MigrationGivenUp || a.sent.Step == resource.MigrationReleased
 	switch {
-	case (a.received.Step == resource.MigrationDone || a.sent.Step == resource.MigrationDone) && a.g.Placement != m.Destination.Placement:
+	case (a.received.Step == resource.MigrationDone && !a.runsAtSource() || a.sent.Step == resource.MigrationDone) && a.g.Placement != m.Destination.Placement:
 		a.arrive()
 	case m.State == api.MigrationCleaningUp:
 		a.cleanUp()
@@ -226,13 +238,23 @@ func (a *attempt) step() {
 	}
 }
 
+// runsAtSource reports whether the source contradicts a destination that claims to have the guest.
+// A source that was told to send and then lost its connection may have done so since its report.
+func (a *attempt) runsAtSource() bool {
+	seen := a.source.seen()
+	if a.source.hasEnded() || seen == nil || seen.Guest == nil || seen.Guest.State != resource.GuestRunning {
+		return false
+	}
+	return a.source.n.isReachable() || a.g.Migration.Source.Action == ""
+}
+
 func (a *attempt) isOverdue() bool {
 	m := a.g.Migration
 	return a.hasPassed(m.ProgressAt.Add(lifecycle.MigrationTimeout(m.State)))
 }
 
-// failure returns the error with which an attempt ends that its source has given up on. It is
-// empty after a cancellation.
+// failure returns the error of an attempt that has failed at the source. It is empty after a
+// cancellation.
 func (a *attempt) failure() string {
 	if m := a.g.Migration; m.State == api.MigrationCanceling || m.State == api.MigrationRecovering {
 		return m.Error
@@ -249,6 +271,8 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 		return "the source was lost", true
 	case a.destination.hasEnded():
 		return "the destination was lost", true
+	case a.destination.n.isFrozen(): // the source does not know that its certificate is revoked
+		return "the destination is " + string(a.destination.n.in.Registration), true
 	case a.received.Step == resource.MigrationFailed:
 		return cmp.Or(a.received.Error, "the destination gave no reason"), true
 	case desired.Guest() == nil || a.drainReason(a.source.n, a.source.placement(), desired) == "" || a.drainReason(a.destination.n, a.destination.placement(), desired) != "":

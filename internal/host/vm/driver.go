@@ -172,7 +172,7 @@ func (h *Host) boot(v *resource.VM, r *record) error {
 	}
 	var small []resource.VMDisk
 	for i, d := range v.Disks {
-		grow, err := h.provideDisk(directory, d, i == 0 && v.ExistingDisks)
+		grow, err := h.provideDisk(directory, d, r.mustExist(v, i))
 		if err != nil {
 			return fmt.Errorf("disk %s: %w", d.Name, err)
 		}
@@ -394,6 +394,9 @@ func (h *Host) Status(name, placement string) *resource.GuestStatus {
 		return s
 	}
 	s.Attempt, s.Role, s.Peer, s.Step, s.Error = r.Migration.Attempt, r.Migration.Role, r.Migration.Peer, r.Step, cleanText(r.Error)
+	if s.State == resource.GuestStopped && r.Step == resource.MigrationDone && r.MustResume { // last inspected before it arrived
+		s.State = resource.GuestPaused
+	}
 	s.CopiedMiB, s.TotalMiB, s.PauseMillis = r.CopiedMiB, r.CopiedMiB, r.PauseMillis
 	if g.transfer == s.Attempt && r.Step == resource.MigrationCopying {
 		s.CopiedMiB, s.TotalMiB = g.copied, g.total

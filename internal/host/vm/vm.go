@@ -14,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -56,6 +57,8 @@ type record struct {
 	// agent has stopped the guest.
 	Instance string `json:"instance,omitempty"`
 	BootID   string `json:"boot_id,omitempty"`
+	// UsedDisks names the disks of the guest's latest run on this node.
+	UsedDisks []string `json:"used_disks,omitempty"`
 	// The source's figures for the latest attempt, once it has given the guest up.
 	CopiedMiB   int64 `json:"copied_mib,omitempty"`
 	PauseMillis int64 `json:"pause_millis,omitempty"`
@@ -189,6 +192,16 @@ func (r *record) define(v *resource.VM) {
 // markStarted records a new run of the guest.
 func (r *record) markStarted() {
 	r.Instance, r.BootID = time.Now().UTC().Format(time.RFC3339Nano), bootID()
+	r.UsedDisks = nil
+	for _, d := range r.VM.Disks {
+		r.UsedDisks = append(r.UsedDisks, d.Name)
+	}
+}
+
+// mustExist reports whether disk i of v holds data, so that an empty one must not replace it. A
+// later disk that this node has not used may have been added since the guest last ran.
+func (r *record) mustExist(v *resource.VM, i int) bool {
+	return v.ExistingDisks && (i == 0 || r.VM.UUID() == v.UUID() && slices.Contains(r.UsedDisks, v.Disks[i].Name))
 }
 
 // mustRun reports whether the guest is declared, and nothing keeps this node from booting it.

@@ -30,7 +30,7 @@ func Profile() *resource.Hypervisor {
 type Network struct {
 	mu        sync.Mutex
 	hosts     map[string]*Host // by node ID
-	booted    map[string]bool  // by guest ID
+	boots     map[string]int   // by guest ID
 	violation string
 }
 
@@ -40,6 +40,13 @@ func (n *Network) Violation() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.violation
+}
+
+// Boots returns how often the guest with this ID has been booted.
+func (n *Network) Boots(id string) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.boots[id]
 }
 
 // Running returns the sorted IDs of the nodes that run the named guest.
@@ -64,7 +71,7 @@ func (n *Network) Host(nodeID string) *Host {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.hosts == nil {
-		n.hosts, n.booted = map[string]*Host{}, map[string]bool{}
+		n.hosts, n.boots = map[string]*Host{}, map[string]int{}
 	}
 	if n.hosts[nodeID] == nil {
 		n.hosts[nodeID] = &Host{network: n, node: nodeID, guests: map[string]*guest{}}
@@ -199,16 +206,17 @@ func (h *Host) tend(g *guest) {
 	if g.vm == nil || g.domain != "" || r.BootBlocker(g.vm.Migration, g.placement) != "" {
 		return
 	}
-	if n := h.network; r.Disks == "" && g.vm.HasLocalDisks() && n.booted[g.vm.ID] {
+	if n := h.network; r.Disks == "" && g.vm.HasLocalDisks() && n.boots[g.vm.ID] > 0 {
 		n.violation = cmp.Or(n.violation, fmt.Sprintf("%s booted from empty disks on %s", g.vm.Name, h.node))
 	}
 	r.Boot(cmp.Or(r.Disks, g.vm.Path()))
+	h.network.boots[g.vm.ID]++
 	h.run(g)
 }
 
 func (h *Host) run(g *guest) {
 	n := h.network
-	g.domain, n.booted[g.vm.ID] = resource.GuestRunning, true
+	g.domain = resource.GuestRunning
 	if nodes := n.running(g.vm.Name); len(nodes) > 1 && g.vm.ID != "" { // without an ID, each node has its own guest
 		n.violation = cmp.Or(n.violation, fmt.Sprintf("%s runs on %v", g.vm.Name, nodes))
 	}

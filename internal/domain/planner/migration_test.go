@@ -1,0 +1,169 @@
+package planner_test
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// The source reports the hand-over first, so the destination's last report still says that it has no guest.
+func TestArrivedGuestIsNotTakenForStopped(t *testing.T) {
+	for name, policy := range map[string]api.NodePolicy{"drain": api.PolicyQuiesce, "forced drain": api.PolicyQuiesce, "removal": api.PolicyGracefulRemove} {
+		t.Run(name, func(t *testing.T) {
+			f := startGuest(t, 3, cephDisk)
+			f.node("n1").Policy = api.PolicyQuiesce
+			f.runUntilStep(resource.MigrationDone)
+			f.sendReport("n1")
+			f.node("n2").Policy, f.node("n2").Forced = policy, name == "forced drain"
+			f.settle()
+			if f.wantRunning("n3"); f.migration().Source.Node != "n2" || f.migration().State != api.MigrationCompleted {
+				t.Errorf("the guest did not leave n2 live: %+v", f.migration())
+			}
+		})
+	}
+}
+
+func TestDestinationCannotClaimGuest(t *testing.T) {
+	for _, state := range []api.MigrationState{api.MigrationPreparing, api.MigrationCopying} {
+		f := startGuest(t, 2, localDisk)
+		f.node("n1").Policy = api.PolicyGracefulRemove
+		f.runUntil("it is "+string(state), func() bool { return f.migration().State == state })
+		f.hosts["n2"].dead = true // its forged report stands
+		f.network.Host("n2").SetCutOff(true)
+		seen := f.node("n2").Seen.Placements[0].Guest
+		seen.State, seen.Step = resource.GuestRunning, resource.MigrationDone
+		for range 3 {
+			f.settle()
+			f.now = f.now.Add(time.Hour)
+		}
+		if f.wantRunning("n1"); f.node("n1").State == api.NodeDecommissioned {
+			t.Errorf("%s: n1 was released with the only copy", state)
+		}
+	}
+}
+
+func TestDisabledDestinationGetsNoGuest(t *testing.T) {
+	f := startGuest(t, 2, localDisk)
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.runUntilStep(resource.MigrationCopying)
+	f.node("n2").Registration, f.node("n2").Disconnected = api.Disabled, true
+	f.settle()
+	if f.wantRunning("n1"); f.migration().Error != "the destination is disabled" {
+		t.Errorf("migration = %+v", f.migration())
+	}
+}
+
+func TestGuestsLeaveDNSFirst(t *testing.T) {
+	withPort := []string{`"moves"`, `"health":{"port":80},"moves"`}
+	for name, leave := range map[string]func(*guestFleet){
+		"scale-down": func(f *guestFleet) { f.want(guestModule(2, 1, localDisk, withPort...)) },
+		"migration":  func(f *guestFleet) { f.node("n2").Policy = api.PolicyQuiesce },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newGuestFleet(t, 3)
+			f.want(dnsModule)
+			f.want(guestModule(1, 2, localDisk, withPort...))
+			f.settle()
+			id, publishedAt := f.on("vm", "n2").ID, time.Time{}
+			leave(f)
+			f.runUntil("vm-2 has left n2", func() bool {
+				if slices.ContainsFunc(f.target.DNS.Records, func(r api.DNSRecord) bool { return r.Placement == id && r.Published }) {
+					publishedAt = f.now
+				}
+				return !slices.Contains(f.network.Running("vm-2"), "n2")
+			})
+			if publishedAt.IsZero() || f.now.Sub(publishedAt) < dnsTTL {
+				t.Errorf("vm-2 left n2 at %v, and was in DNS until %v", f.now, publishedAt)
+			}
+		})
+	}
+}
+
+// Both ends of a migration have the same name.
+func TestMigrationKeepsOrderOfDNSRecords(t *testing.T) {
+	f := newGuestFleet(t, 8)
+	f.want(dnsModule)
+	for i := range 8 {
+		f.want(guestModule(1, 2, localDisk, `"vm","version"`, fmt.Sprintf(`"vm%d","version"`, i), "4096", "64", `"cpus":2`, `"cpus":1`))
+	}
+	f.settle()
+	f.node("n1").Policy, f.node("n2").Policy = api.PolicyQuiesce, api.PolicyQuiesce
+	f.round()
+	f.plan()
+	for range 20 {
+		if f.plan() {
+			t.Fatalf("the blueprint changes although nothing has happened:\n%s", f.lastReport())
+		}
+	}
+}
+
+func TestGuestsShareNoCephImage(t *testing.T) {
+	image := []string{`"image":"{{ placement.name }}"`, `"image":"root-{{ placement.number }}"`}
+	f := startGuest(t, 2, cephDisk, image...)
+	f.want(guestModule(1, 1, cephDisk, append(image, `"vm","version"`, `"copy","version"`)...))
+	f.settle()
+	if f.wantReport("refused: copy-1 is not created: vm-1 uses its Ceph image rbd/root-1"); len(f.target.Guests) != 1 {
+		t.Errorf("guests = %+v", f.target.Guests)
+	}
+}
+
+// TestPlannedOperationsKeepGuestsRunning lets the planner and each node act in any order. Unless a
+// machine fails or a drain is forced, no guest may stop.
+func TestPlannedOperationsKeepGuestsRunning(t *testing.T) {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+		f.Value.Set("5")
+		defer f.Value.Set(f.DefValue)
+	}
+	rapid.Check(t, func(t *rapid.T) {
+		f := newGuestFleet(t, 3)
+		f.want(guestModule(1, 2, rapid.SampledFrom([]string{localDisk, cephDisk}).Draw(t, "disk")))
+		f.settle()
+		for range 300 {
+			n := &f.nodes[rapid.IntRange(0, len(f.nodes)-1).Draw(t, "node")]
+			if n.State == api.NodeDecommissioned {
+				continue
+			}
+			switch rapid.SampledFrom([]string{"plan", "apply", "step", "report", "round", "policy", "connection", "peers"}).Draw(t, "what") {
+			case "plan":
+				f.now = f.now.Add(rapid.SampledFrom([]time.Duration{time.Second, 15 * time.Second, 11 * time.Minute}).Draw(t, "wait"))
+				f.plan()
+				f.execute()
+			case "apply":
+				f.apply(n.ID)
+			case "step":
+				for range rapid.IntRange(1, 10).Draw(t, "steps") {
+					f.network.Host(n.ID).Step()
+				}
+			case "report":
+				f.sendReport(n.ID)
+			case "round":
+				f.round()
+			case "policy":
+				n.Policy = rapid.SampledFrom([]api.NodePolicy{api.PolicyInService, api.PolicyQuiesce, api.PolicyInService, api.PolicyGracefulRemove}).Draw(t, "policy")
+			case "connection":
+				n.Disconnected = rapid.IntRange(0, 5).Draw(t, "disconnected") == 5
+			case "peers":
+				f.network.Host(n.ID).SetCutOff(rapid.IntRange(0, 5).Draw(t, "cut off") == 5)
+			}
+			f.checkGuests()
+		}
+		f.repair()
+		for range 3 {
+			f.now = f.now.Add(time.Hour)
+			f.settle()
+		}
+		for _, g := range f.target.Guests {
+			if running := f.network.Running(g.Name); g.IsMigrating() || f.network.Boots(g.ID) != 1 || !slices.Equal(running, []string{g.Node}) {
+				t.Fatalf("%+v was booted %d times, and runs on %v\n%s", g, f.network.Boots(g.ID), running, f.lastReport())
+			}
+		}
+	})
+}
