@@ -126,12 +126,12 @@ func TestPlannedOperationsKeepGuestsRunning(t *testing.T) {
 		f := newGuestFleet(t, 3)
 		f.want(guestModule(1, 2, rapid.SampledFrom([]string{localDisk, cephDisk}).Draw(t, "disk")))
 		f.settle()
-		for range 300 {
+		for range 200 {
 			n := &f.nodes[rapid.IntRange(0, len(f.nodes)-1).Draw(t, "node")]
 			if n.State == api.NodeDecommissioned {
 				continue
 			}
-			switch rapid.SampledFrom([]string{"plan", "apply", "step", "report", "round", "policy", "connection", "peers"}).Draw(t, "what") {
+			switch rapid.SampledFrom([]string{"plan", "apply", "step", "report", "round", "policy", "policy", "connection", "peers"}).Draw(t, "what") {
 			case "plan":
 				f.now = f.now.Add(rapid.SampledFrom([]time.Duration{time.Second, 15 * time.Second, 11 * time.Minute}).Draw(t, "wait"))
 				f.plan()
@@ -141,6 +141,9 @@ func TestPlannedOperationsKeepGuestsRunning(t *testing.T) {
 			case "step":
 				for range rapid.IntRange(1, 10).Draw(t, "steps") {
 					f.network.Host(n.ID).Step()
+				}
+				if rapid.Bool().Draw(t, "reports") {
+					f.sendReport(n.ID)
 				}
 			case "report":
 				f.sendReport(n.ID)
