@@ -170,3 +170,20 @@ func TestPlannedOperationsKeepGuestsRunning(t *testing.T) {
 		}
 	})
 }
+
+// The blueprint still has the older version, so it is not validated again.
+func TestUndoKeepsDisks(t *testing.T) {
+	for want, disks := range map[string]string{"shrinks disk root": `{"name":"root","size_mib":2048}`, "removes a disk": localDisk + `,{"name":"data","size_mib":1}`} {
+		f := newGuestFleet(t, 2)
+		f.want(guestModule(1, 2, localDisk))
+		f.settle()
+		f.want(guestModule(2, 2, disks))
+		f.runUntil("a guest is updated", func() bool { return f.on("vm", "n1").Version == 2 })
+		f.want(guestModule(1, 2, localDisk))
+		f.settle()
+		if f.on("vm", "n1").Version != 2 {
+			t.Errorf("the guest returned to a version that %s", want)
+		}
+		f.wantReport(want)
+	}
+}

@@ -320,6 +320,9 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if m.Requests.DurableMiB != old.Requests.DurableMiB || m.Requests.TransientMiB != old.Requests.TransientMiB {
 		return "unable to change the placement's disks; a new version must keep its disk requests"
 	}
+	if pl.Guest != "" && m.Guest() != nil && m.GuestChange(old) != "" { // an undo returns to a version that was valid before
+		return "hosting a guest that would lose data, because that version " + m.GuestChange(old) + "; add a corrected version"
+	}
 	p.computeCapacity()
 	had, need := old.Demand(), m.Demand()
 	free := n.free.Plus(had).Minus(need)
