@@ -14,7 +14,7 @@ type ReplicaService interface {
 
 // A Replica is one musterd process.
 type Replica struct {
-	ID        string        `json:"id"` // derived from the host name and the state directory
+	ID        string        `json:"id"` // derived from the host name, the state directory and the database login
 	Host      string        `json:"host"`
 	NodeID    string        `json:"node_id,omitempty"` // the node on which it runs, if it runs on one
 	URL       string        `json:"url"`               // advertised address; replicas behind a load balancer share one

@@ -188,7 +188,7 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 		presence: &presenceTracker{nodes: map[string]*nodePresence{}},
 		flaps:    newFlapTracker(),
 		refusals: &refusalLog{Aggregator: refusal.NewAggregator()},
-		replicas: newReplicaSet(cfg.Dir),
+		replicas: newReplicaSet(cfg.Dir, cfg.storeLocation().ReplicaLogin()),
 	}
 	c.openClock()
 	c.opened = c.now()

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
 	"os"
 	"regexp"
 	"runtime"
@@ -101,7 +100,8 @@ func (s session) switchToNewKey(ctx context.Context) error {
 	others = slices.DeleteFunc(others, func(r api.Replica) bool { return r.Status != api.ReplicaRunning })
 	key := make([]byte, 32)
 	rand.Read(key)
-	if err := s.store.OfferMasterKey(ctx, s.now(), s.by, key, others); err != nil {
+	holders, err := s.store.OfferMasterKey(ctx, s.now(), s.by, key, others)
+	if err != nil {
 		return err
 	}
 	if err := s.saveMasterKey(ctx, key); err != nil {
@@ -128,7 +128,7 @@ func (s session) switchToNewKey(ctx context.Context) error {
 			return err
 		}
 	}
-	err = s.store.SwitchMasterKey(ctx, s.now(), s.by)
+	err = s.store.SwitchMasterKey(ctx, s.now(), s.by, holders...)
 	if errors.Is(err, store.ErrReplicaLacksKey) {
 		return api.Problemf(api.CodeConflict, "a replica that started meanwhile lacks the new master key, so the old one stays in use; try again")
 	}
@@ -244,19 +244,11 @@ func (s session) LinkReplica(ctx context.Context, r api.ReplicaRequest) (none ap
 	if err != nil {
 		return none, err
 	}
-	if setup.Store, setup.StoreCA, err = s.store.RemoteURL(login, r.Password, isLoopback(s.by.Source)); err != nil {
+	if setup.Store, setup.StoreCA, err = s.store.RemoteURL(login, r.Password, store.ParseAddress(s.by.Source).IsLoopback()); err != nil {
 		return none, api.Problemf(api.CodeConflict, "cannot describe the database: %v", err)
 	}
 	setup.MasterKeys = string(formatMasterKeys(keys))
 	return setup, nil
-}
-
-func isLoopback(source string) bool {
-	a, err := netip.ParseAddr(source)
-	if withPort, portErr := netip.ParseAddrPort(source); err != nil && portErr == nil {
-		a = withPort.Addr()
-	}
-	return a.IsLoopback()
 }
 
 func (s session) LinkReplicaProgram(ctx context.Context) (io.ReadCloser, error) {

@@ -37,13 +37,14 @@ type replicaSet struct {
 }
 
 // newReplicaSet identifies this replica by its host and state directory, which it has locked.
-// An ID in a file would be duplicated along with the directory.
-func newReplicaSet(dir string) *replicaSet {
+// An ID in a file would be duplicated along with the directory. A database login of its own
+// tells it from the module's other replicas, whose nodes may all have one host name.
+func newReplicaSet(dir, login string) *replicaSet {
 	host, _ := os.Hostname() // only informational
 	if abs, err := filepath.Abs(dir); err == nil {
 		dir = abs
 	}
-	sum := sha256.Sum256([]byte(host + "\x00" + dir))
+	sum := sha256.Sum256([]byte(host + "\x00" + dir + login))
 	return &replicaSet{id: hex.EncodeToString(sum[:6]), host: host, added: make(chan struct{})}
 }
 

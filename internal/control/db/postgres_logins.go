@@ -31,8 +31,23 @@ func NewLoginName() string { return loginPrefix + strings.ToLower(rand.Text()[:1
 
 // OwnLogin returns the login of this process if it is one that DisableLogin can end, or "".
 func (d *DB) OwnLogin() string {
-	if p, is := d.engine.(*postgres); is && strings.HasPrefix(p.monitor.config.User, loginPrefix) {
-		return p.monitor.config.User
+	if p, is := d.engine.(*postgres); is {
+		return replicaLogin(p.monitor.config)
+	}
+	return ""
+}
+
+// ReplicaLogin returns what OwnLogin will return once the database is open.
+func (l Location) ReplicaLogin() string {
+	if l.postgres == nil {
+		return ""
+	}
+	return replicaLogin(l.postgres.ConnConfig)
+}
+
+func replicaLogin(config *pgx.ConnConfig) string {
+	if strings.HasPrefix(config.User, loginPrefix) {
+		return config.User
 	}
 	return ""
 }

@@ -61,6 +61,7 @@ type monitor struct {
 	target     *pgx.ConnConfig // has the servers to connect to; see DB.SetHosts
 	tracked    map[*trackedConn]bool
 	primary    string // address of the server that was last accepted
+	cluster    string // its cluster_name
 	timeline   uint64 // of that server; every failover increases it
 	timelineAt time.Time
 }
@@ -114,7 +115,7 @@ func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) err
 // checkPrimary rejects a standby, and a former primary that was paused during a failover and
 // has not noticed it yet.
 func (m *monitor) checkPrimary(ctx context.Context, c *pgconn.PgConn) error {
-	results, err := c.Exec(ctx, `SELECT pg_is_in_recovery();
+	results, err := c.Exec(ctx, `SELECT pg_is_in_recovery(); SHOW cluster_name;
 SELECT CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) END`).ReadAll()
 	value := func(i int) string {
 		if i >= len(results) || len(results[i].Rows) == 0 {
@@ -128,13 +129,13 @@ SELECT CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_
 	case value(0) == "", err != nil && !errors.As(err, new(*pgconn.PgError)): // some hosted services hide the WAL
 		return err
 	}
-	timeline, _ := strconv.ParseUint(value(1), 16, 32)
+	timeline, _ := strconv.ParseUint(value(2), 16, 32)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if timeline < m.timeline && time.Since(m.timelineAt) < timelineMemory {
 		return fmt.Errorf("the server is a former primary: it is on timeline %d, and %s was on timeline %d", timeline, m.primary, m.timeline)
 	}
-	m.primary, m.timeline, m.timelineAt = c.Conn().RemoteAddr().String(), timeline, time.Now()
+	m.primary, m.cluster, m.timeline, m.timelineAt = c.Conn().RemoteAddr().String(), value(1), timeline, time.Now()
 	return nil
 }
 

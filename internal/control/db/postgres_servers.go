@@ -27,6 +27,8 @@ type Servers struct {
 	Primary netip.AddrPort
 	// Hosts are the names and addresses that connections are made to.
 	Hosts []string
+	// Cluster is the primary's cluster_name.
+	Cluster string
 }
 
 // Servers returns where the database was at the last connection.
@@ -37,19 +39,20 @@ func (d *DB) Servers() Servers {
 	}
 	p.monitor.mu.Lock()
 	address, config := p.monitor.primary, p.monitor.target
+	s := Servers{Cluster: p.monitor.cluster}
 	p.monitor.mu.Unlock()
-	var s Servers
 	for _, server := range servers(&config.Config) {
 		if !slices.Contains(s.Hosts, server.Host) {
 			s.Hosts = append(s.Hosts, server.Host)
 		}
 	}
 	primary, err := netip.ParseAddrPort(address)
-	s.Primary, s.Local = primary, address != "" && (err != nil || isOwnAddress(primary.Addr()))
+	s.Primary, s.Local = primary, address != "" && (err != nil || IsOwnAddress(primary.Addr()))
 	return s
 }
 
-func isOwnAddress(a netip.Addr) bool {
+// IsOwnAddress reports whether a is an address of this machine.
+func IsOwnAddress(a netip.Addr) bool {
 	own, _ := net.InterfaceAddrs() // without them, only loopback is recognized
 	return a.IsLoopback() || slices.ContainsFunc(own, func(o net.Addr) bool {
 		n, is := o.(*net.IPNet)

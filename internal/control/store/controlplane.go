@@ -22,8 +22,8 @@ import (
 // dead node, which runs nothing, can always be removed.
 
 var nodesByBootQuery = db.Define("links/by-boot", `
-SELECT l.node_id FROM node_links l JOIN nodes n ON n.node_id = l.node_id
-WHERE l.boot_id = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' LIMIT 2`)
+SELECT l.node_id, r.source FROM node_links l JOIN nodes n ON n.node_id = l.node_id JOIN registrations r ON r.server_uuid = n.server_uuid
+WHERE l.boot_id = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged'`)
 
 // Self identifies the musterd that has opened a store. It is zero for commands and simulations.
 type Self struct {
@@ -38,14 +38,26 @@ func (s *Store) findOwnNode(from db.Querier) (id string, certain bool, err error
 	if s.Self.BootID == "" {
 		return "", false, nil
 	}
-	matches := 0
+	type match struct{ nodeID, source string }
+	var matches []match
 	if err := from.Each(nodesByBootQuery, []any{s.Self.BootID}, func(scan func(...any) error) error {
-		matches++
-		return scan(&id)
-	}); err != nil || matches == 1 {
-		return id, err == nil, err
-	} else if matches > 1 { // agents that share a kernel are not machines of their own
-		return "", false, nil
+		var m match
+		err := scan(&m.nodeID, &m.source)
+		matches = append(matches, m)
+		return err
+	}); err != nil {
+		return "", false, err
+	}
+	if len(matches) > 1 {
+		// Any node can claim a boot ID, but not the address from which it enrolled. If that does not
+		// decide, the agents share a kernel, and are not machines of their own.
+		matches = slices.DeleteFunc(matches, func(m match) bool { return !db.IsOwnAddress(ParseAddress(m.source)) })
+		if len(matches) != 1 {
+			return "", false, nil
+		}
+	}
+	if len(matches) == 1 {
+		return matches[0].nodeID, true, nil
 	}
 	holders, err := FindKeyHolders(from)
 	if i := slices.IndexFunc(holders, func(h KeyHolder) bool { return h.ReplicaID == s.Self.ReplicaID }); i >= 0 {
@@ -97,7 +109,10 @@ func (s *Store) findControlPlane(from db.Querier, now time.Time) (p controlPlane
 func (p *controlPlane) eachPlacement(match func(*module.Module) bool, visit func(*api.BlueprintNode, *api.BlueprintPlacement)) {
 	for i := range p.target.Modules {
 		m := &p.target.Modules[i]
-		for k := 0; k < len(p.target.Nodes) && (k > 0 || match(m)); k++ {
+		if !match(m) {
+			continue
+		}
+		for k := range p.target.Nodes {
 			n := &p.target.Nodes[k]
 			for at := range n.Placements {
 				if pl := &n.Placements[at]; pl.Module == m.Name && pl.Version == m.Version && pl.Declared() {
@@ -138,28 +153,35 @@ func (p *controlPlane) isPrimary(nodeID string, addresses ...string) bool {
 		return nodeID == p.ownNode
 	}
 	primary := p.servers.Primary.Addr()
-	return primary.IsGlobalUnicast() && slices.ContainsFunc(addresses, func(text string) bool {
-		a, err := netip.ParseAddr(text)
-		if err != nil {
-			withPort, _ := netip.ParseAddrPort(text)
-			a = withPort.Addr()
-		}
-		return a.Unmap() == primary.Unmap()
-	})
+	return primary.IsGlobalUnicast() && slices.ContainsFunc(addresses, func(text string) bool { return ParseAddress(text) == primary.Unmap() })
+}
+
+// ParseAddress returns the IP address in text, which may have a port. It is invalid if there is none.
+func ParseAddress(text string) netip.Addr {
+	a, err := netip.ParseAddr(text)
+	if err != nil {
+		withPort, _ := netip.ParseAddrPort(text)
+		a = withPort.Addr()
+	}
+	return a.Unmap()
 }
 
 // databaseModules returns the newest placed version of the database's module, followed by those
-// of the replicated modules that it needs.
+// of the replicated or pinned modules that any placed version needs.
 func (p *controlPlane) databaseModules() (all []*module.Module) {
 	for names := []string{p.database}; len(names) > 0; names = names[1:] {
 		var newest *module.Module
+		var needs []string
 		for i := range p.target.Modules {
-			if m := &p.target.Modules[i]; m.Name == names[0] && (newest == nil || m.Version > newest.Version) {
-				newest = m
+			if m := &p.target.Modules[i]; m.Name == names[0] {
+				needs = append(needs, m.After...)
+				if newest == nil || m.Version > newest.Version {
+					newest = m
+				}
 			}
 		}
-		if newest != nil && !slices.Contains(all, newest) && (len(all) == 0 || newest.Place.Replicas > 0) {
-			all, names = append(all, newest), append(names, newest.After...)
+		if newest != nil && !slices.Contains(all, newest) && (len(all) == 0 || newest.Place.Replicas+len(newest.Place.Pinned) > 0) {
+			all, names = append(all, newest), append(names, needs...)
 		}
 	}
 	return all
@@ -167,13 +189,22 @@ func (p *controlPlane) databaseModules() (all []*module.Module) {
 
 // DatabaseHosts returns the addresses at which a replicated module runs this database, or nil if none
 // does. A server that is leaving is listed until it has stopped and is not the primary.
-func (s *Store) DatabaseHosts(ctx context.Context, now time.Time) (hosts []string, err error) {
+func (s *Store) DatabaseHosts(ctx context.Context, now time.Time) ([]string, error) {
 	var p controlPlane
 	if err := s.Read(ctx, "finding the database's nodes", func(r *db.ReadTx) (err error) {
 		p, err = s.findControlPlane(r, now)
 		return err
-	}); err != nil || p.database == "" || p.databaseModules()[0].Place.Replicas < 2 {
+	}); err != nil {
 		return nil, err
+	}
+	return p.databaseHosts(), nil
+}
+
+func (p *controlPlane) databaseHosts() (hosts []string) {
+	// A node of another module could claim the database's address, and so be sent the replicas'
+	// logins. The server must therefore name the module, as Patroni does with its scope.
+	if p.database == "" || p.servers.Cluster != p.database || p.databaseModules()[0].Place.Replicas < 2 {
+		return nil
 	}
 	// The primary comes first, because a client gives up at a stale standby that lacks its login.
 	if primary := p.servers.Primary.Addr(); primary.IsGlobalUnicast() {
@@ -187,8 +218,17 @@ func (s *Store) DatabaseHosts(ctx context.Context, now time.Time) (hosts []strin
 			hosts = append(hosts, n.Address)
 		}
 	}
-	return hosts, nil
+	return hosts
 }
+
+// A Departure says how a node stops serving the fleet.
+type Departure int
+
+const (
+	LeavesAtOnce     Departure = iota // it is expunged, reset, deleted or taken over
+	LeavesGracefully                  // the planner first moves what can move
+	IsDisabled                        // it is cut off, but its workloads keep running
+)
 
 // guardControlPlane refuses a transition by which an operator or a key would take away the last
 // replica or the database, and ends the master key's use on a node that leaves.
@@ -196,23 +236,37 @@ func (t *Tx) guardControlPlane(m *Machine, old, next lifecycle.State) error {
 	if !m.HasLiveNode() || old.NodePolicy == api.PolicyExpunged {
 		return nil
 	}
-	leaves := next.NodePolicy == api.PolicyExpunged || next.NodeState == api.NodeDecommissioned || old.Registration == api.Approved && next.Registration != api.Approved
-	graceful := next.NodePolicy == api.PolicyGracefulRemove && old.NodePolicy != next.NodePolicy
-	byChoice := t.Caller != api.SystemCaller && !t.Caller.IsMachine() && t.Caller.String() != "anonymous"
-	if byChoice && (leaves || graceful) {
-		if err := t.CheckControlPlaneSurvives(m, !leaves); err != nil {
+	var how Departure
+	switch {
+	case endsNode(next):
+		how = LeavesAtOnce
+	case old.Registration == api.Approved && next.Registration == api.Disabled:
+		how = IsDisabled
+	case old.Registration == api.Approved && next.Registration != api.Approved:
+		how = LeavesAtOnce
+	case next.NodePolicy == api.PolicyGracefulRemove && old.NodePolicy != next.NodePolicy:
+		how = LeavesGracefully
+	default:
+		return nil
+	}
+	if t.Caller != api.SystemCaller && !t.Caller.IsMachine() && t.Caller.String() != "anonymous" {
+		if err := t.CheckControlPlaneSurvives(m, how); err != nil {
 			return err
 		}
 	}
-	if leaves {
-		return t.EndKeyHolder(m.Node.ID)
+	if how == LeavesGracefully {
+		return nil
 	}
-	return nil
+	return t.EndKeyHolder(m.Node.ID)
+}
+
+func endsNode(next lifecycle.State) bool {
+	return next.NodePolicy == api.PolicyExpunged || next.NodeState == api.NodeDecommissioned
 }
 
 // CheckControlPlaneSurvives returns a conflict if m's node runs the last replica, or the database
-// cannot do without it. With graceful, the planner would first move what can move.
-func (t *Tx) CheckControlPlaneSurvives(m *Machine, graceful bool) error {
+// cannot do without it.
+func (t *Tx) CheckControlPlaneSurvives(m *Machine, how Departure) error {
 	p, err := t.Store.findControlPlane(t, t.Now)
 	if err != nil {
 		return err
@@ -228,7 +282,7 @@ func (t *Tx) CheckControlPlaneSurvives(m *Machine, graceful bool) error {
 	}
 	reason, err := t.lastReplicaReason(&p, m.Node.ID)
 	if err == nil && reason == "" {
-		reason, err = t.databaseReason(&p, m, "", graceful)
+		reason, err = t.databaseReason(&p, m, "", how)
 	}
 	if err != nil || reason == "" {
 		return err
@@ -241,16 +295,23 @@ func (t *Tx) CheckControlPlaneSurvives(m *Machine, graceful bool) error {
 
 // guardDatabaseDisks refuses to take away a disk that the database cannot do without.
 func (t *Tx) guardDatabaseDisks(m *Machine, next lifecycle.State) error {
+	// The end of a whole node is judged by guardControlPlane, which knows whether it is off.
+	if !t.Store.Shared() || endsNode(next) || t.Caller == api.SystemCaller || t.Caller.IsMachine() {
+		return nil
+	}
 	for i, d := range m.Disks {
-		if !t.Store.Shared() || i >= len(next.Disks) || next.NodePolicy != m.Node.Policy || d.MissingSince != nil ||
-			next.Disks[i].Policy == d.Policy || next.Disks[i].Policy == api.DiskPolicyInService || t.Caller == api.SystemCaller || t.Caller.IsMachine() {
+		if i >= len(next.Disks) || d.MissingSince != nil || next.Disks[i].Policy == d.Policy || next.Disks[i].Policy == api.DiskPolicyInService {
 			continue
+		}
+		how := LeavesAtOnce
+		if next.Disks[i].Policy == api.DiskPolicyGracefulRemove {
+			how = LeavesGracefully
 		}
 		p, err := t.Store.findControlPlane(t, t.Now)
 		if err != nil {
 			return err
 		}
-		if reason, err := t.databaseReason(&p, m, d.ID, next.Disks[i].Policy == api.DiskPolicyGracefulRemove); err != nil {
+		if reason, err := t.databaseReason(&p, m, d.ID, how); err != nil {
 			return err
 		} else if reason != "" {
 			return api.Problemf(api.CodeConflict, "cannot remove disk %s: %s", d.ID, reason)
@@ -285,47 +346,72 @@ func (t *Tx) hasReplicaExcept(p *controlPlane, lost func(nodeID string) bool) (b
 		if id == "" {
 			return true, nil
 		}
-		if n, err := FindNodeByID(t, id); err != nil || !lost(id) && staysInFleet(n) {
-			return err == nil, err
+		if lost(id) {
+			continue
+		}
+		if stays, err := t.replicaStays(p, id); err != nil || stays {
+			return stays, err
 		}
 	}
 	return false, nil
 }
 
+// replicaStays reports whether the replica that runs on a node will keep running. A module's replica
+// still reports for a while after its module or its placement was removed.
+func (t *Tx) replicaStays(p *controlPlane, nodeID string) (stays bool, err error) {
+	n, err := FindNodeByID(t, nodeID)
+	if err != nil || !staysInFleet(n) {
+		return false, err
+	}
+	h, err := findKeyHolder(t, nodeID)
+	if err != nil {
+		return false, err
+	}
+	if fetchedLogin := h.State == api.HolderAllowed && h.Login != ""; !fetchedLogin && !p.hasPlacedReplica(nodeID) {
+		return true, nil // it was installed by hand
+	}
+	desired, err := FindModules(t, DesiredModulesQuery)
+	if err != nil {
+		return false, err
+	}
+	for _, d := range desired {
+		p.eachPlacement(func(m *module.Module) bool { return m.Name == d.Name && runsReplicas(d.Document) }, func(n *api.BlueprintNode, _ *api.BlueprintPlacement) {
+			stays = stays || n.ID == nodeID
+		})
+	}
+	return stays, nil
+}
+
 // databaseReason says why the database cannot do without m's node, or without one of its disks if
 // diskID is set. It returns "" if it can.
-func (t *Tx) databaseReason(p *controlPlane, m *Machine, diskID string, graceful bool) (string, error) {
+func (t *Tx) databaseReason(p *controlPlane, m *Machine, diskID string, how Departure) (string, error) {
 	modules := p.databaseModules()
 	if diskID == "" && (len(modules) == 0 || modules[0].Place.Replicas < 2) {
-		addresses, err := t.nodeAddresses(m)
+		// A node must not escape being disabled by claiming the database's address.
+		addresses, err := t.nodeAddresses(m, how != IsDisabled)
 		if err != nil || p.isPrimary(m.Node.ID, addresses...) {
 			return "it runs the control plane's database; move the database to another machine first", err
 		}
 	}
 	for _, needed := range modules {
 		var here bool
-		var others []string
+		left := 0
+		var err error
 		p.eachPlacement(func(o *module.Module) bool { return o.Name == needed.Name }, func(n *api.BlueprintNode, pl *api.BlueprintPlacement) {
 			if n.ID == m.Node.ID {
 				here = here || (diskID == "" || pl.Disk == diskID) && (pl.State != api.PlacementReserved || p.isPrimary(n.ID, n.Address))
-			} else if pl.State != api.PlacementReserved {
-				others = append(others, n.ID)
+			} else if pl.State != api.PlacementReserved && err == nil {
+				var serves bool
+				if serves, err = t.stillServes(n.ID, pl.Disk); serves {
+					left++
+				}
 			}
 		})
-		if !here || graceful && needed.Place.Replicas > 1 {
-			continue
+		if err != nil {
+			return "", err
 		}
-		left := 0
-		for _, id := range others {
-			n, err := FindNodeByID(t, id)
-			if err != nil {
-				return "", err
-			}
-			if connected, err := t.isConnected(n); err != nil {
-				return "", err
-			} else if connected {
-				left++
-			}
+		if !here || how == LeavesGracefully && needed.Place.Replicas > 1 {
+			continue
 		}
 		if least := max(1, needed.Minimum()); left < least {
 			return fmt.Sprintf("the control plane's database needs %s of module %s, and only %d would be left; add a node, and wait until muster placement ls --module %[2]s shows a replacement",
@@ -335,20 +421,39 @@ func (t *Tx) databaseReason(p *controlPlane, m *Machine, diskID string, graceful
 	return "", nil
 }
 
-// nodeAddresses returns the addresses that m's node is known to have.
-func (t *Tx) nodeAddresses(m *Machine) ([]string, error) {
-	var document string
-	var profile api.Profile
-	if found, err := t.Get(MirrorQuery, []any{m.Node.ID, ProfileMirror}, new(int64), new([]byte), &document); err != nil {
-		return nil, err
-	} else if found {
-		_ = json.Unmarshal([]byte(document), &profile) // it was stored as JSON
+// stillServes reports whether a placement on this node and disk can be counted on. The blueprint
+// does not say so, because it lags behind the removal just before this one.
+func (t *Tx) stillServes(nodeID, diskID string) (bool, error) {
+	n, err := FindNodeByID(t, nodeID)
+	if err != nil || n.Held != "" {
+		return false, err
 	}
-	all := []string{profile.Facts["address"], m.Registration.SourceAddress}
+	disks, err := FindDisks(t, nodeID, nil)
+	if err != nil || slices.ContainsFunc(disks, func(d *Disk) bool {
+		return d.ID == diskID && (d.Policy == api.DiskPolicyExpunged || d.MissingSince != nil)
+	}) {
+		return false, err
+	}
+	return t.isConnected(n)
+}
+
+// nodeAddresses returns the addresses at which m's node was seen, and with claimed, the one that its
+// agent reports.
+func (t *Tx) nodeAddresses(m *Machine, claimed bool) ([]string, error) {
+	all := []string{m.Registration.SourceAddress}
 	for _, r := range m.BootRecords {
 		all = append(all, r.Address)
 	}
-	return all, nil
+	if !claimed {
+		return all, nil
+	}
+	var document string
+	var profile api.Profile
+	found, err := t.Get(MirrorQuery, []any{m.Node.ID, ProfileMirror}, new(int64), new([]byte), &document)
+	if found {
+		_ = json.Unmarshal([]byte(document), &profile) // it was stored as JSON
+	}
+	return append(all, profile.Facts["address"]), err
 }
 
 // controlPlaneObstacles returns the changes from before to after that would stop the last replica

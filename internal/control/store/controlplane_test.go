@@ -1,10 +1,14 @@
 package store
 
 import (
+	"net/netip"
+	"slices"
 	"testing"
 
+	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
 )
 
 func TestRunsPostgreSQL(t *testing.T) {
@@ -17,5 +21,35 @@ func TestRunsPostgreSQL(t *testing.T) {
 		if got := runsPostgreSQL(&module.Module{Resources: []resource.Resource{{Container: &resource.Container{Image: image}}}}); got != want {
 			t.Errorf("image %s: %v", image, got)
 		}
+	}
+}
+
+func TestReplicasFollowOnlyTheirOwnDatabase(t *testing.T) {
+	p := controlPlane{database: "postgres", servers: db.Servers{Primary: netip.MustParseAddrPort("192.0.2.1:5432")},
+		target: &api.Blueprint{Modules: []module.Module{{Name: "postgres", Place: module.Rule{Replicas: 2}}}}}
+	for _, address := range []string{"192.0.2.2", "192.0.2.1"} {
+		p.target.Nodes = append(p.target.Nodes, api.BlueprintNode{Address: address, Placements: []api.BlueprintPlacement{{Placement: api.Placement{Module: "postgres", State: api.PlacementPlaced}}}})
+	}
+	for cluster, want := range map[string][]string{"postgres": {"192.0.2.1", "192.0.2.2"}, "15/main": nil, "": nil} {
+		if p.servers.Cluster = cluster; !slices.Equal(p.databaseHosts(), want) {
+			t.Errorf("with cluster_name %q: %v, want %v", cluster, p.databaseHosts(), want)
+		}
+	}
+}
+
+func TestDatabaseModules(t *testing.T) {
+	p := controlPlane{database: "postgres", target: &api.Blueprint{Modules: []module.Module{
+		{Name: "postgres", Version: 1, After: []string{"etcd", "chrony"}, Place: module.Rule{Replicas: 3}},
+		{Name: "postgres", Version: 2, After: []string{"storage"}, Place: module.Rule{Replicas: 3}},
+		{Name: "etcd", Place: module.Rule{Replicas: 3}},
+		{Name: "storage", Place: module.Rule{Pinned: []string{"a"}}},
+		{Name: "chrony", Place: module.Rule{EachNode: true}},
+	}}}
+	var got []string
+	for _, m := range p.databaseModules() {
+		got = append(got, m.Name)
+	}
+	if want := []string{"postgres", "etcd", "storage"}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

@@ -24,6 +24,7 @@ INSERT INTO key_holders (node_id, state, changed_at, changed_by, replica_id, log
 ON CONFLICT (node_id) DO UPDATE SET state = $2, changed_at = $3, changed_by = $4, replica_id = $5, login = $6`)
 	releaseKeyHolderQuery = db.Define("key-holders/release", `
 UPDATE key_holders SET state = 'released', login = '', exposed_key = (SELECT fingerprint FROM master_key WHERE id = 1) WHERE node_id = $1 AND state = 'revoking'`)
+	exposeKeyQuery        = db.Define("key-holders/expose", `UPDATE key_holders SET exposed_key = $2 WHERE node_id = $1 AND state = 'released'`)
 	dropKeyHoldersQuery   = db.Define("key-holders/drop", `DELETE FROM key_holders WHERE node_id > '' AND state = 'released' AND exposed_key <> $1`)
 	detachReplicasQuery   = db.Define("key-holders/detach", `UPDATE key_holders SET replica_id = '' WHERE node_id > '' AND (replica_id = $1 OR $1 = '')`)
 	dropNodeReplicasQuery = db.Define("replicas/drop-node", `DELETE FROM replicas WHERE replica_id > '' AND node_id = $1`)
@@ -156,6 +157,16 @@ func (t *Tx) EndKeyHolder(nodeID string) error {
 	return t.setKeyHolderState(h, api.HolderRevoking, ActionMasterKeyExposed, db.Detail{"next": "muster master-key rotate"})
 }
 
+// SuspendKeyHolder denies an allowed node whose credential goes to whoever holds an enrollment
+// token. Its replica keeps running until it is replaced, or an admin allows the node again.
+func (t *Tx) SuspendKeyHolder(nodeID string) error {
+	h, err := findKeyHolder(t, nodeID)
+	if err != nil || h.State != api.HolderAllowed {
+		return err
+	}
+	return t.setKeyHolderState(h, api.HolderLeaving, ActionDenyReplica, db.Detail{"reason": "the node was enrolled again"})
+}
+
 // SetReplicaLogin gives the calling node a database login with the password that has this
 // verifier, and records that it receives the master key. newLogin is used if it has no login yet.
 func (s *Store) SetReplicaLogin(ctx context.Context, now time.Time, by api.Caller, newLogin, verifier string) (login string, err error) {
@@ -219,8 +230,8 @@ func (s *Store) RecordOwnNode(ctx context.Context, now time.Time) (nodeID string
 		if h.ReplicaID = s.Self.ReplicaID; h.State == "" {
 			h.State, h.ChangedAt, h.ChangedBy = api.HolderInstalled, t.Now, t.Caller.String()
 		}
-		if h.Login == "" && h.holds() {
-			h.Login = s.OwnLogin()
+		if login := s.OwnLogin(); login != "" && (h.State == api.HolderInstalled || h.Login == "" && h.holds()) {
+			h.Login = login
 		}
 		return t.putKeyHolder(h)
 	})

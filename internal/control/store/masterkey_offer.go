@@ -30,19 +30,23 @@ var (
 const offerOwner = "offered master key"
 
 // OfferMasterKey encrypts key for each of the replicas. It refuses while a node that is no longer
-// trusted could receive it.
-func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller, key []byte, replicas []api.Replica) error {
-	return s.Write(ctx, "offering a master key", now, by, func(t *Tx) error {
+// trusted could receive it. It returns the nodes that may learn the key, for SwitchMasterKey.
+func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller, key []byte, replicas []api.Replica) (trusted []string, err error) {
+	err = s.Write(ctx, "offering a master key", now, by, func(t *Tx) error {
 		holders, err := FindKeyHolders(t)
 		if err != nil {
 			return err
 		}
+		trusted = nil
 		for _, h := range holders {
-			name := api.NodeTitle(h.NodeID, h.Node, "")
-			if h.State == api.HolderRevoking {
+			switch name := api.NodeTitle(h.NodeID, h.Node, ""); {
+			case h.holds():
+				trusted = append(trusted, h.NodeID)
+			case h.Login != "" && h.Login == s.OwnLogin() && !SharesLogin(holders, h):
+				return api.Problemf(api.CodeConflict, "cannot rotate the master key: this replica uses the database login of node %s, which has left; use another replica, or give this one a new login with musterd prepare-database", name)
+			case h.State == api.HolderRevoking:
 				return api.Problemf(api.CodeConflict, "cannot rotate the master key: the database login of node %s is not revoked yet; try again in a moment, or see the musterd log", name)
-			}
-			if !h.holds() && slices.ContainsFunc(replicas, func(r api.Replica) bool { return r.NodeID == h.NodeID || r.ID == h.ReplicaID }) {
+			case slices.ContainsFunc(replicas, func(r api.Replica) bool { return r.NodeID == h.NodeID || r.ID == h.ReplicaID }):
 				return api.Problemf(api.CodeConflict, "cannot rotate the master key: the replica on node %s still reaches the database, with a login that muster cannot revoke; stop it, and change that login's password", name)
 			}
 		}
@@ -69,6 +73,7 @@ func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller
 		}
 		return nil
 	})
+	return trusted, err
 }
 
 // HasOffer reports whether a replica has yet to take the key that it was offered.

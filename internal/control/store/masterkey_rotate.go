@@ -64,8 +64,9 @@ func (t *Tx) masterKeyState() (masterKeyRow, *keyring, error) {
 }
 
 // SwitchMasterKey makes every replica write with the proposed key. If one has reported that it
-// lacks the key, the proposal is withdrawn instead.
-func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Caller) error {
+// lacks the key, the proposal is withdrawn instead. knownTo lists the nodes that may already have
+// the key; for one that has left meanwhile, the request for a rotation stays.
+func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Caller, knownTo ...string) error {
 	var missingAt string
 	err := s.Write(ctx, "switching to a new master key", now, by, func(t *Tx) error {
 		row, ring, err := t.masterKeyState()
@@ -97,6 +98,11 @@ func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Calle
 		}
 		if _, err := t.Exec(switchKeyQuery, sealed); err != nil {
 			return err
+		}
+		for _, nodeID := range knownTo {
+			if _, err := t.Exec(exposeKeyQuery, nodeID, row.next); err != nil {
+				return err
+			}
 		}
 		_, err = t.Audit("rotate_master_key", "store", db.Detail{"from": row.current, "to": row.next})
 		return err

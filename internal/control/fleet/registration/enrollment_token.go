@@ -294,6 +294,11 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}
+	if e.AsNode != "" {
+		if err := t.SuspendKeyHolder(e.AsNode); err != nil {
+			return reply, nil, err
+		}
+	}
 	reply, err = completeRedemption(t, m, next, redemption{event: lifecycle.Redeem, token: e, request: q, info: info, outcome: outcome, retry: retry})
 	return reply, nil, err
 }
