@@ -24,7 +24,11 @@ func (p *plan) needsDrain(pl *api.BlueprintPlacement) bool {
 // is not safe without them yet, or "". No override skips this check.
 func (p *plan) handOverBlocker(k *moduleState, n *node, selected ...int) (first string) {
 	for _, at := range selected {
-		if k.desired != nil && p.needsDrain(&n.now.Placements[at]) {
+		switch {
+		case !p.needsDrain(&n.now.Placements[at]):
+		case k.desired == nil: // while it leaves DNS, the module may return, and then needs its data
+			return "its module is being removed"
+		default:
 			first = cmp.Or(first, p.drainWait(k, ref{n.index, at}))
 		}
 	}

@@ -429,6 +429,22 @@ func TestDrainOfANewVersionProtectsOldPlacements(t *testing.T) {
 	}
 }
 
+func TestModuleThatReturnsWhileLeavingDNSKeepsItsDrain(t *testing.T) {
+	const place = `{"each_disk":true},"ports":{"from":20000,"to":20099}`
+	f := newStoreFleet(t, place)
+	f.want(dnsModule)
+	f.convergeDNS()
+	f.refuseAll(resource.TaskDrain, "7 objects left")
+	f.hosts["a"].unhealthy[f.targetNode("a").Placements[0].ID] = "it crashed" // so it has no TTL to wait for
+	f.disk(f.targetNode("a").Placements[0].Disk).Policy = api.DiskPolicyGracefulRemove
+	f.converge()
+	f.unwant("store")
+	f.converge()
+	f.want(storeModule(1, place))
+	f.converge()
+	f.wantReport("it is draining: 7 objects left")
+}
+
 func TestRevertRemovesNoPlacementWithData(t *testing.T) {
 	f := newFleet(t)
 	f.add("a", 0, "")

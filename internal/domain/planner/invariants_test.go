@@ -40,7 +40,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	adopts := func(r api.PlanReport) bool {
 		return strings.Contains(reportText(report), "is starting on") && len(r.Done) > 0 && strings.HasSuffix(r.Done[0].Text, "without a restart")
 	}
-	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (adopts(r) || onlyTidies(report, r) || keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
+	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (adopts(r) || followsUp(report, r) || keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))
@@ -63,8 +63,8 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	verifyDNS(t, in, parent, &b)
 }
 
-// onlyTidies reports whether a second plan only ends what the first one's tasks made needless.
-func onlyTidies(first, second api.PlanReport) bool {
+// followsUp reports whether a second plan only does what the last steps of the first made possible.
+func followsUp(first, second api.PlanReport) bool {
 	after := reportText(first)
 	return len(second.Done) > 0 && !slices.ContainsFunc(second.Done, func(l api.PlanLine) bool {
 		switch {
@@ -74,6 +74,10 @@ func onlyTidies(first, second api.PlanReport) bool {
 			return !strings.Contains(after, "asked")
 		case strings.HasSuffix(l.Text, "dropped from the blueprint"): // it was cleaned up before it was lost
 			return !strings.Contains(after, "is forgotten by") && !strings.Contains(after, "needs no forgetting")
+		case strings.Contains(l.Text, " is scheduled on "): // a rollout that has ended no longer defers it
+			return !slices.ContainsFunc(first.Waits, func(w api.PlanLine) bool {
+				return w.Node == l.Node && w.Module == l.Module && strings.Contains(w.Text, " is pending on ") && strings.HasSuffix(w.Text, "its node is disconnected")
+			})
 		}
 		return true
 	})
