@@ -70,6 +70,8 @@ func followsUp(first, second api.PlanReport) bool {
 		switch {
 		case strings.HasSuffix(l.Text, "is no longer asked whether it may stop"): // a later step took the budget
 			return false
+		case strings.HasSuffix(l.Text, "is asked whether it may stop"): // not in the plan that starts it
+			return !slices.ContainsFunc(first.Done, func(d api.PlanLine) bool { return d.Node == l.Node && d.Module == l.Module })
 		case l.Text == "the state of the DNS records is updated": // a withdrawal is idle until the new answer
 			return !strings.Contains(after, "asked")
 		case strings.HasSuffix(l.Text, "dropped from the blueprint"): // it was cleaned up before it was lost
