@@ -277,6 +277,18 @@ func TestStopCheck(t *testing.T) {
 	}
 }
 
+func TestStopCheckNamesUnhealthyPlacementsToo(t *testing.T) {
+	f := newStoreFleet(t, `{"each_disk":true}`)
+	f.refuseAll(resource.TaskOKToStop, "degraded")
+	f.hosts["a"].unhealthy[f.targetNode("a").Placements[0].ID] = "it is slow"
+	f.deploy()
+	f.node("a").Policy = api.PolicyQuiesce
+	f.converge()
+	if env := f.hosts["a"].commands[1].Tasks[0].Environment; !slices.Contains(env, "MUSTER_STOPPING_DISKS=ad1 ad2") {
+		t.Errorf("the command gets %v", env)
+	}
+}
+
 func TestRebootsAskOneAtATime(t *testing.T) {
 	u := newUpgrade(t, 3, eachNode+`,"health":{"ok_to_stop":["ok"]}`)
 	u.budget.MaxUnavailable = "3"

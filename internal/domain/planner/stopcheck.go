@@ -38,8 +38,11 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int) (reason
 	var group []int
 	var ids []string
 	for _, at := range selected {
+		if pl := &n.now.Placements[at]; pl.Declared() { // also one that is not asked: the application may still count on it
+			ids = append(ids, pl.ID)
+		}
 		if p.needsStopCheck(n, at) {
-			group, ids = append(group, at), append(ids, n.now.Placements[at].ID)
+			group = append(group, at)
 		}
 	}
 	if len(group) == 0 {
