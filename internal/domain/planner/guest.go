@@ -51,6 +51,9 @@ func (s site) hasEnded() bool { return s.n == nil || !s.placement().Declared() &
 // isGone reports whether the placement is known not to run.
 func (s site) isGone() bool { return s.n == nil || s.placement().Gone() }
 
+// isRetained reports whether the placement was removed with its module, and may still return.
+func (s site) isRetained() bool { return s.n != nil && s.placement().Retained }
+
 // seen returns the latest report on the placement, of any age, or nil.
 func (s site) seen() *SeenPlacement {
 	if s.n == nil || s.n.seen() == nil {
@@ -137,7 +140,7 @@ func (p *plan) followGuests() {
 func (p *plan) retireGuests() {
 	p.guests = slices.DeleteFunc(p.guests, func(g *api.Guest) bool {
 		k, owner := p.moduleState(g.Module), p.ownerOf(g)
-		if !g.Retired && k.desired.Guest() == nil && !g.IsMigrating() && owner.hasEnded() && (owner.n == nil || !owner.n.retains(owner.placement())) {
+		if !g.Retired && k.desired.Guest() == nil && !g.IsMigrating() && owner.hasEnded() && !owner.isRetained() {
 			p.retireGuest(g, "its module is no longer desired")
 		}
 		if !g.Retired || p.unstopped(g).n != nil || !p.isRested(g) {
@@ -181,7 +184,7 @@ func (p *plan) placeGuests(k *moduleState) {
 // noteIfLost marks a guest whose local disks went with its placement.
 func (p *plan) noteIfLost(k *moduleState, g *api.Guest) {
 	owner := p.ownerOf(g)
-	if g.Lost != "" || g.Placement == "" || !owner.hasEnded() || !k.desired.Guest().HasLocalDisks() || owner.n != nil && owner.n.retains(owner.placement()) {
+	if g.Lost != "" || g.Placement == "" || !owner.hasEnded() || !k.desired.Guest().HasLocalDisks() || owner.isRetained() {
 		return
 	}
 	switch g.Lost, p.guestsChanged = "with node "+api.ShortID(g.Node), true; {
@@ -222,7 +225,7 @@ func (p *plan) removeSurplusGuests(k *moduleState) {
 		reason := "scaling down to " + api.Count(k.desired.Place.Replicas, "replica")
 		if !owner.hasEnded() {
 			p.removePlacement(owner.ref(), reason)
-		} else if owner.n != nil {
+		} else if owner.isRetained() {
 			owner.n.editPlacement(owner.at).Retained = false
 		}
 		p.retireGuest(g, reason)
@@ -326,7 +329,7 @@ func (p *plan) guestChooser(k *moduleState, m *module.Module, reject func(*node)
 // restartGuest boots a guest elsewhere whose placement has ended and whose disks have survived.
 func (p *plan) restartGuest(k *moduleState, g *api.Guest) {
 	about, owner := subject{module: k.name}, p.ownerOf(g)
-	if owner.n != nil && owner.n.retains(owner.placement()) || p.invalid.modules[k.name] {
+	if owner.isRetained() || p.invalid.modules[k.name] {
 		return // the plan report already gives the reason
 	}
 	if s := p.unstopped(g); s.n != nil {
@@ -364,7 +367,7 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 	case stopped && reason == nodeQuiesced:
 		n.stoppable = append(n.stoppable, pl.ID)
 	case stopped && g.Booted && k.desired.Guest().HasLocalDisks():
-		p.reportRefusal(about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; cancel the removal until the guest runs, or expunge to discard its data", g.Name, n.title(), reason)
+		p.reportRefusal(about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; see why with muster explain placement %[1]s, or expunge to discard its data", g.Name, n.title(), reason)
 	case stopped:
 		p.removePlacement(owner.ref(), reason+", and it is not running")
 		g.Placement, p.guestsChanged = "", true
@@ -372,6 +375,11 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 	case !p.startMigration(k, g, owner, reason) && reason == nodeQuiesced && n.isForced():
 		n.stoppable = append(n.stoppable, pl.ID)
 	}
+}
+
+// hasLocalGuest reports whether pl has a guest with local disks, which leave only while it runs.
+func (p *plan) hasLocalGuest(pl *api.BlueprintPlacement) bool {
+	return pl.Guest != "" && pl.Since > 0 && p.defs[key{pl.Module, pl.Version}].Guest().HasLocalDisks()
 }
 
 // leavingGuest returns the name of a guest that must move before the rest of a drained node
@@ -459,7 +467,9 @@ func (p *plan) adoptStray(k *moduleState, g *api.Guest) bool {
 	if p.computeCapacity(); m.Requests.DurableMiB > 0 && p.findDisk(n, m, m.Requests.DurableMiB, "") == "" {
 		return false
 	}
-	if !owner.hasEnded() {
+	if owner.isRetained() {
+		owner.n.editPlacement(owner.at).Retained = false
+	} else if !owner.hasEnded() {
 		m = p.defs[key{k.name, owner.placement().Version}]
 		p.removePlacement(owner.ref(), "it has moved to "+n.title())
 	}

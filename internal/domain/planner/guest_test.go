@@ -85,8 +85,10 @@ func (f *guestFleet) round() bool {
 	f.t.Helper()
 	f.now = f.now.Add(time.Second)
 	for i := 0; f.target != nil && len(f.modules) > 0 && i < len(f.target.Nodes); i++ {
+		n := f.node(f.target.Nodes[i].ID)
+		stays := n.Policy != api.PolicyGracefulRemove && n.Policy != api.PolicyExpunged
 		for _, p := range f.target.Nodes[i].Placements {
-			if p.Retained { // it may return and be removed in one plan, and is cleaned up after that
+			if p.Retained && stays && (p.Disk == "" || f.disk(p.Disk).Policy == api.DiskPolicyInService) { // it may return and be removed in one plan, and is cleaned up after that
 				delete(f.cleaned, p.ID)
 			}
 		}
@@ -110,6 +112,23 @@ func (f *guestFleet) checkGuests() {
 	for _, n := range f.target.Nodes {
 		if count := len(slices.DeleteFunc(slices.Clone(n.Placements), func(p api.BlueprintPlacement) bool { return !p.Declared() || !p.InMigration() })); count > 2 {
 			f.t.Fatalf("%s takes part in %d migrations", n.ID, count)
+		}
+	}
+}
+
+// verifyGuestStarts checks that a guest gets a placement that may boot it only once its others are gone.
+func verifyGuestStarts(t tester, parent, b *api.Blueprint) {
+	t.Helper()
+	for _, g := range b.Guests {
+		if g.Placement == "" || findPlacement(parent, g.Placement) != nil || findPlacement(b, g.Placement) == nil {
+			continue
+		}
+		for _, n := range b.Nodes {
+			for _, p := range n.Placements {
+				if p.Name == g.Name && p.ID != g.Placement && !p.Gone() && p.State != api.PlacementRemoved { // after a restored database, the guest already runs
+					t.Errorf("%s was started, but is still %s on %s", g.Name, p.State, n.ID)
+				}
+			}
 		}
 	}
 }
@@ -250,6 +269,21 @@ func TestGuestWithNowhereToGo(t *testing.T) {
 		f.node("n1").Policy = api.PolicyInService
 		f.settle()
 		f.wantRunning("n1")
+	}
+}
+
+func TestStoppedGuestLeavesWithItsData(t *testing.T) {
+	for _, disk := range []string{localDisk, cephDisk} {
+		f := startGuest(t, 1, disk)
+		f.node("n1").Policy, f.node("n1").Forced = api.PolicyQuiesce, true
+		f.settle()
+		f.wantRunning()
+		f.addHypervisor("n2")
+		f.node("n1").Policy, f.node("n1").Forced = api.PolicyGracefulRemove, false
+		f.settle()
+		if f.wantRunning("n2"); f.node("n1").State != api.NodeDecommissioned || (f.migration().State == api.MigrationCompleted) != (disk == localDisk) {
+			t.Errorf("n1 is %s after %+v", f.node("n1").State, f.migration())
+		}
 	}
 }
 

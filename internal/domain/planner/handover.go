@@ -160,7 +160,7 @@ func (p *plan) cancelDrain(n *node, at int) {
 // placements then start again, including those that the drain may depend on.
 func (p *plan) runsToDrain(n *node) bool {
 	return n.in.Policy == api.PolicyGracefulRemove && !n.isFrozen() && slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-		return (pl.Declared() || pl.Held) && p.needsDrain(&pl) && p.moduleState(pl.Module).desired != nil
+		return (pl.Declared() || pl.Held) && (p.needsDrain(&pl) || p.hasLocalGuest(&pl)) && p.moduleState(pl.Module).desired != nil
 	})
 }
 

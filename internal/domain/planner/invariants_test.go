@@ -121,6 +121,10 @@ func verifyFencing(t tester, in planner.Input, parent, b *api.Blueprint) {
 		}
 	}
 	for _, m := range in.Modules {
+		if m.Guest() != nil { // each guest counts by itself
+			verifyGuestStarts(t, parent, b)
+			continue
+		}
 		running, started := unfenced[m.Name], ""
 		for _, n := range b.Nodes {
 			for _, p := range n.Placements {

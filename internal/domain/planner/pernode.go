@@ -46,10 +46,11 @@ func (p *plan) mayHoldData(pl *api.BlueprintPlacement) bool {
 }
 
 // restoreRetained brings back the placements that held data when their module was
-// removed, once it is desired again. They start like placements stopped by a drain.
+// removed, once it is desired again. They start like placements stopped by a drain. A guest can
+// also return later, when the removal of its node is canceled.
 func (p *plan) restoreRetained() {
 	for _, k := range p.order {
-		for i := 0; k.desired != nil && p.moduleRollouts[k.name] == nil && i < len(k.all); i++ {
+		for i := 0; k.desired != nil && (p.moduleRollouts[k.name] == nil || k.guests != nil) && i < len(k.all); i++ {
 			n, pl := p.at(k.all[i])
 			if !n.retains(pl) {
 				continue
