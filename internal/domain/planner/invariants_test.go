@@ -327,7 +327,7 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 					continue
 				}
 				before++
-				if in.Nodes[k].Forced || isInForcedReboot(b, n.ID) {
+				if in.Nodes[k].Forced || isInForcedReboot(b, n.ID) || p.InMigration() { // the end that is removed does not have the guest
 					after++
 				} else if now := findPlacement(b, p.ID); now != nil && now.Declared() && !restarts(parent, b, &p, now) {
 					after++

@@ -52,9 +52,9 @@ func run(c *exec.Cmd) (string, error) {
 // Root returns a cached Debian root with systemd, libvirt and QEMU. Building it needs the network.
 func Root() (string, error) { return cachedRoot("debian-libvirt", packages) }
 
-// RootWithCeph is like Root, and adds Ceph's monitor and OSD.
+// RootWithCeph is like Root, and adds the packages of the shipped Ceph modules.
 func RootWithCeph() (string, error) {
-	return cachedRoot("debian-libvirt-ceph", packages+",ceph-mon,ceph-osd")
+	return cachedRoot("debian13-libvirt-ceph", packages+",ceph-mon,ceph-mgr,ceph-osd,xfsprogs,jq,socat")
 }
 
 func cachedRoot(name, packages string) (string, error) {
