@@ -252,6 +252,7 @@ func TestPlacedGuest(t *testing.T) {
 	f.waitFor("the source has resumed the guest", func(running []*realMachine) bool { return slices.Equal(running, []*realMachine{second}) })
 	began := time.Now()
 	f.waitFor("the destination has had time to resume it too", func([]*realMachine) bool { return time.Since(began) > 20*time.Second })
+	second.mustExec("virsh", "migrate-setspeed", "vm-1", "10000") // libvirt has restored the limit from before the attempt
 	second.setSwitchPort(true)
 	f.waitFor("the migration is repeated", func([]*realMachine) bool { return f.lastMigration().Attempt > 1 })
 	f.waitForGuestOn(first)
