@@ -40,7 +40,7 @@ type Withdrawal struct {
 	At    time.Time       `json:"at"`
 	// ConfirmedAt is when the DNS servers had loaded the change. The TTL counts from then.
 	ConfirmedAt time.Time `json:"confirmed_at,omitzero"`
-	// IdleAt is when the stop was canceled or blocked. If that lasts, the placement returns.
+	// IdleAt is when the stop was canceled or blocked. If that lasts, the placement is published again.
 	IdleAt time.Time `json:"idle_at,omitzero"`
 }
 

@@ -13,7 +13,7 @@ type MasterKeyService interface {
 	MasterKey(ctx context.Context) (MasterKeyStatus, error)
 	// AllowKeyHolder lets a node run a replica of the control plane, and so fetch the master key.
 	AllowKeyHolder(ctx context.Context, nodeID string) (MasterKeyStatus, error)
-	// DenyKeyHolder ends that. The node's replica is first replaced.
+	// DenyKeyHolder withdraws that permission. The node's replica is replaced first.
 	DenyKeyHolder(ctx context.Context, nodeID string) (MasterKeyStatus, error)
 	// RotateMasterKey gives every running replica a new key, and encrypts the database with it. It
 	// resumes a rotation that was interrupted.

@@ -46,7 +46,8 @@ func (b *Blueprint) Guest(id string) *Guest {
 // IsIncoming reports whether p is the destination of a migration, and does not have the guest.
 func (p *BlueprintPlacement) IsIncoming() bool { return p.Guest != "" && p.Replaces != "" }
 
-// InMigration reports whether p is an end of a migration, which alone may change or remove it.
+// InMigration reports whether p is the source or destination of a migration. Only the migration may
+// then change or remove p.
 func (p *BlueprintPlacement) InMigration() bool {
 	return p.IsIncoming() || p.Guest != "" && p.State == PlacementMoving
 }

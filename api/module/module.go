@@ -107,7 +107,7 @@ const (
 	Restart Movement = "restart"
 	// Surge stops the old replica only after the new one is healthy and caught up.
 	Surge Movement = "surge"
-	// Live is Surge with a handover phase. For a virtual machine, it is a live migration.
+	// Live is Surge with a hand-over phase. For a virtual machine, it is a live migration.
 	Live Movement = "live"
 )
 

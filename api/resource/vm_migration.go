@@ -59,7 +59,7 @@ const (
 	MigrationGivenUp  MigrationStep = "given_up" // source: will not run the guest again
 	MigrationReleased MigrationStep = "released" // source: has also read its copy back as gone
 	MigrationDone     MigrationStep = "done"     // the destination has accepted the guest
-	// MigrationFailed is a promise. The source will never release the guest in this attempt, and
+	// MigrationFailed is final. The source will never release the guest in this attempt, and
 	// the destination will never accept it.
 	MigrationFailed MigrationStep = "failed"
 )

@@ -295,7 +295,7 @@ func (t *Tx) CheckControlPlaneSurvives(m *Machine, how Departure) error {
 
 // guardDatabaseDisks refuses to take away a disk that the database cannot do without.
 func (t *Tx) guardDatabaseDisks(m *Machine, next lifecycle.State) error {
-	// The end of a whole node is judged by guardControlPlane, which knows whether it is off.
+	// The removal of a whole node is checked by guardControlPlane, which knows whether it is off.
 	if !t.Store.Shared() || endsNode(next) || t.Caller == api.SystemCaller || t.Caller.IsMachine() {
 		return nil
 	}

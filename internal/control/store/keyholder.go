@@ -10,7 +10,7 @@ import (
 )
 
 // A key holder is a node that has the master key or may fetch it. Only ChooseKeyHolder makes a
-// node eligible, and every end of its membership ends that.
+// node eligible, and it stops being eligible whenever it leaves the fleet.
 
 const selectKeyHolders = `
 SELECT h.node_id, h.state, h.changed_at, h.changed_by, h.replica_id, h.login, h.exposed_key <> '' AND EXISTS (

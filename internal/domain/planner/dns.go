@@ -191,7 +191,7 @@ func (p *plan) publish(all []*record) {
 		}
 	}
 	if !slices.ContainsFunc(all, (*record).isLive) {
-		// Any healthy placement is better than none. So is one whose state is unknown: it stays.
+		// Any healthy placement is better than none, and so is a published one whose state is unknown.
 		for _, r := range all {
 			if r.condition == conditionHealthy && (r.Withdrawal == nil || failed) {
 				r.Published, r.Withdrawal = true, nil

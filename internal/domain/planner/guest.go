@@ -143,7 +143,7 @@ func (p *plan) retireGuests() {
 		if !g.Retired && k.desired.Guest() == nil && !g.IsMigrating() && owner.hasEnded() && !owner.isRetained() {
 			p.retireGuest(g, "its module is no longer desired")
 		}
-		if !g.Retired || p.unstopped(g).n != nil || !p.isRested(g) {
+		if !g.Retired || p.unstopped(g).n != nil || !p.isOutcomeStored(g) {
 			return false
 		}
 		k.guests, p.guestsChanged = slices.DeleteFunc(k.guests, func(o *api.Guest) bool { return o == g }), true

@@ -29,9 +29,9 @@ const (
 	maxRememberedFailures = 100
 )
 
-// isRested reports whether the outcome of the guest's last attempt is in a stored blueprint, so
+// isOutcomeStored reports whether the outcome of the guest's last attempt is in a stored blueprint, so
 // that its record may be replaced.
-func (p *plan) isRested(g *api.Guest) bool {
+func (p *plan) isOutcomeStored(g *api.Guest) bool {
 	return g.Migration == nil || p.in.assumeVerified || p.hasPassed(g.Migration.ProgressAt.Add(time.Microsecond))
 }
 
@@ -127,7 +127,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		}
 		p.reportRefusal(about, "%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, p.destinationChooser(k, source, nil, false).explainShortage(), advice)
 		return false
-	case !ok || n.countMigrations() >= maxMigrations || !p.isRested(g):
+	case !ok || n.countMigrations() >= maxMigrations || !p.isOutcomeStored(g):
 		wait("waiting for other migrations to end")
 		return true
 	}

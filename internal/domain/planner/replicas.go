@@ -171,7 +171,7 @@ func (s *service) unlink(r ref, reason string) {
 	pl := n.editPlacement(r.at)
 	pl.Replaces = ""
 	s.p.reportDone(n.subjectOf(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), reason)
-	if s.hasHandOver(pl) && pl.State == api.PlacementReserved && !pl.Held {
+	if s.hasMoveResources(pl) && pl.State == api.PlacementReserved && !pl.Held {
 		pl.Since = n.bumpGeneration()
 	}
 }
@@ -182,7 +182,7 @@ func (s *service) cancelMove(r ref) {
 	if pl.State != api.PlacementMoving {
 		return
 	}
-	live := s.hasHandOver(pl)
+	live := s.hasMoveResources(pl)
 	pl = n.editPlacement(r.at)
 	pl.State = api.PlacementPlaced
 	s.p.reportDone(n.subjectOf(pl), "%s stays on %s: its move is canceled", pl.Name, n.title())
@@ -192,7 +192,7 @@ func (s *service) cancelMove(r ref) {
 	}
 }
 
-func (s *service) hasHandOver(pl *api.BlueprintPlacement) bool {
+func (s *service) hasMoveResources(pl *api.BlueprintPlacement) bool {
 	return s.p.defs[key{pl.Module, pl.Version}].HasMoveResources()
 }
 
@@ -407,7 +407,7 @@ func (s *service) markMoving(r ref) {
 	if !pl.Declared() || pl.State == api.PlacementMoving {
 		return
 	}
-	live := s.hasHandOver(pl)
+	live := s.hasMoveResources(pl)
 	pl = n.editPlacement(r.at)
 	pl.State = api.PlacementMoving
 	at, replacement := s.p.at(s.replacements[pl.ID])

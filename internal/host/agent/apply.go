@@ -337,7 +337,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 
 // isUnclaimed reports whether the agent can create r without touching anything it does
 // not own. The agent never owns a service's unit file, so a service that is stopped and
-// disabled counts as unclaimed. So does a virtual machine that bears the agent's mark.
+// disabled counts as unclaimed. So does a virtual machine that has the agent's marker.
 func isUnclaimed(r *resource.Resource, current resource.State) bool {
 	return current == nil || r.Kind() == resource.KindService && !isActive(current) || current[resource.FieldType] == string(resource.KindVM)
 }
