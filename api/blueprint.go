@@ -125,6 +125,9 @@ type BlueprintPlacement struct {
 	// Retained is set on a placement that held data when its module was removed. If the
 	// module is desired again, the placement returns with the same identity.
 	Retained bool `json:"retained,omitempty"`
+	// Stranded is set on a retained placement whose node or disk was already being removed
+	// gracefully. That removal waits until the module returns.
+	Stranded bool `json:"stranded,omitempty"`
 	// Drain, StopCheck and Forget are the module commands that the planner is waiting for. Like
 	// Unverified, they must not be modified.
 	Drain     *Drain     `json:"drain,omitempty"`

@@ -11,6 +11,7 @@ import (
 // because the reports may be stale.
 func (p *plan) confirmProgress(n *node) {
 	p.loseRetained(n)
+	p.releaseStranded(n)
 	p.dropCleaned(n)
 	n.up = make([]bool, len(n.now.Placements))
 	for at := range n.now.Placements {
@@ -38,7 +39,7 @@ func (p *plan) confirmProgress(n *node) {
 
 // isCleaned reports whether nothing remains to be done for an ended placement.
 func (p *plan) isCleaned(pl *api.BlueprintPlacement) bool {
-	return pl.Gone() && pl.Forget == nil && p.in.Cleaned[pl.ID]
+	return pl.Gone() && pl.Forget == nil && !pl.Stranded && p.in.Cleaned[pl.ID]
 }
 
 // dropCleaned removes placements that are gone and cleaned up.
@@ -62,6 +63,9 @@ func (p *plan) dropCleaned(n *node) {
 // return.
 func (n *node) retains(pl *api.BlueprintPlacement) bool {
 	usable := func(id string) bool { return id == "" || n.diskInService(id) }
+	if pl.Stranded && pl.Retained && !n.isGone() {
+		return n.in == nil || pl.Transient == pl.Disk || usable(pl.Transient)
+	}
 	return pl.Retained && !n.isGone() && (n.in == nil || n.in.Policy != api.PolicyGracefulRemove && usable(pl.Disk) && usable(pl.Transient))
 }
 

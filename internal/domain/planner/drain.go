@@ -89,6 +89,10 @@ func (p *plan) removeNode(i int) {
 		stays("%s still needs it", strings.Join(n.in.Claims, ", "))
 		return
 	}
+	if reason := n.strandedBlocker(""); reason != "" {
+		stays("%s", reason)
+		return
+	}
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; !pl.Gone() && p.isReplica(pl) {
 			stays("%s is still on it", pl.Name)
@@ -242,6 +246,9 @@ func (p *plan) evacuateDisk(i int, in *Disk) string {
 	n := &p.nodes[i]
 	if in.Policy != api.DiskPolicyExpunged && len(in.Claims) > 0 {
 		return strings.Join(in.Claims, ", ") + " still needs it"
+	}
+	if reason := n.strandedBlocker(in.ID); reason != "" {
+		return reason
 	}
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]

@@ -228,6 +228,9 @@ func (p *plan) removeSurplusGuests(k *moduleState) {
 		} else if owner.isRetained() {
 			owner.n.editPlacement(owner.at).Retained = false
 		}
+		if owner.n != nil && g.Lost == "" && k.desired.Guest().HasLocalDisks() {
+			reason += "; its local disks stay on " + owner.n.title() + ", and a later " + g.Name + " starts empty on any other node"
+		}
 		p.retireGuest(g, reason)
 	}
 }

@@ -403,6 +403,33 @@ func TestModuleChangesDuringMigration(t *testing.T) {
 	}
 }
 
+func TestRemovedModuleReleasesNoLocalDisksOfAGuest(t *testing.T) {
+	f := startGuest(t, 2, localDisk)
+	id := f.target.Guests[0].ID
+	f.node("n1").Policy = api.PolicyGracefulRemove
+	f.unwant("vm")
+	f.settle()
+	f.wantReport("module vm was removed before the data of vm-1 had moved")
+	f.want(guestModule(2, 1, localDisk))
+	f.settle()
+	f.wantRunning("n2")
+	if f.target.Guests[0].ID != id || f.migration().State == "" || f.node("n1").State != api.NodeDecommissioned {
+		t.Errorf("the guest did not migrate, or its node stays:\n%s", f.lastReport())
+	}
+}
+
+func TestScaleDownSaysWhereLocalDisksStay(t *testing.T) {
+	f := startGuest(t, 2, localDisk)
+	f.want(guestModule(2, 2, localDisk))
+	f.settle()
+	f.want(guestModule(3, 1, localDisk))
+	for i := 0; i < 10 && !strings.Contains(f.lastReport(), "is retired"); i++ {
+		f.deploy()
+		f.plan()
+	}
+	f.wantReport("its local disks stay on n2, and a later vm-2 starts empty on any other node")
+}
+
 func TestVersionKeepsGuestAndDisks(t *testing.T) {
 	f := startGuest(t, 2, localDisk)
 	placement := f.target.Guests[0].Placement

@@ -347,12 +347,83 @@ func TestRemovedModuleIsNeitherDrainedNorForgotten(t *testing.T) {
 	f.converge()
 	f.node("b").Policy = api.PolicyInService
 	f.unwant("store")
-	if f.converge(); len(f.where("store")) > 0 || len(f.app.forgotten) > 0 || f.disk("ad1").State != api.DiskDecommissioned {
+	if f.converge(); len(f.where("store")) > 0 || len(f.app.forgotten) > 0 {
 		t.Fatalf("store is on %v, forgotten: %v\n%s", f.where("store"), f.app.forgotten, f.lastReport())
 	}
+	f.refuseAll(resource.TaskDrain, "")
 	f.want(storeModule(1, `{"each_disk":true}`))
 	if f.converge(); len(f.where("store")) != 5 || f.app.out["store-bd1"] {
 		t.Errorf("after its return, store is on %v, and these are out: %v", f.where("store"), f.app.out)
+	}
+}
+
+func TestRemovedModuleReleasesNoUndrainedData(t *testing.T) {
+	for _, place := range []string{`{"each_disk":true}`, `{"each_node":true}`, `{"replicas":2}`} {
+		for _, what := range []string{"disk", "node"} {
+			for _, wayOut := range []string{"restore", "repeat", "expunge"} {
+				if what == "disk" && place != `{"each_disk":true}` {
+					continue
+				}
+				t.Run(place+" "+what+" "+wayOut, func(t *testing.T) {
+					f := newStoreFleet(t, place)
+					set := func(d api.DiskPolicy, n api.NodePolicy) {
+						if what == "disk" {
+							f.disk("ad1").Policy = d
+						} else {
+							f.node("a").Policy = n
+						}
+						f.converge()
+					}
+					isReleased := func() bool {
+						return f.disk("ad1").State == api.DiskDecommissioned || f.node("a").State == api.NodeDecommissioned
+					}
+					f.refuseAll(resource.TaskDrain, "7 objects left")
+					set(api.DiskPolicyGracefulRemove, api.PolicyGracefulRemove)
+					f.unwant("store")
+					if f.converge(); isReleased() || len(f.where("store")) > 0 {
+						t.Fatalf("released without a yes, or store still runs:\n%s", f.lastReport())
+					}
+					f.wantReport("module store was removed before the data of")
+					switch wayOut {
+					case "restore":
+						f.want(storeModule(1, place))
+						f.converge()
+						f.wantReport("7 objects left")
+						f.refuseAll(resource.TaskDrain, "")
+						f.converge()
+					case "repeat":
+						set(api.DiskPolicyInService, api.PolicyInService)
+						set(api.DiskPolicyGracefulRemove, api.PolicyGracefulRemove)
+					case "expunge":
+						set(api.DiskPolicyExpunged, api.PolicyExpunged)
+					}
+					if !isReleased() {
+						t.Errorf("not released:\n%s", f.lastReport())
+					}
+				})
+			}
+		}
+	}
+}
+
+func TestRefusingGroupsStarveNoOther(t *testing.T) {
+	f := newFleet(t)
+	f.budget.MaxUnavailable = "100%"
+	for i := range 10 {
+		f.add(fmt.Sprint("n", i), 0, "")
+	}
+	f.want(storeModule(1, `{"each_node":true}`))
+	f.converge()
+	f.refuseAll(resource.TaskOKToStop, "degraded")
+	clear(f.hosts["n8"].refuses)
+	for i := range 9 {
+		f.node(fmt.Sprint("n", i)).Policy = api.PolicyQuiesce
+	}
+	f.converge()
+	f.wantReport("are asked first")
+	f.now = f.now.Add(api.StallTime)
+	if f.converge(); f.node("n8").State != api.NodeQuiesced || len(f.where("store")) != 9 {
+		t.Errorf("store runs on %v:\n%s", f.where("store"), f.lastReport())
 	}
 }
 

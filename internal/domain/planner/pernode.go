@@ -31,7 +31,8 @@ func (p *plan) removeUnwanted() {
 				m := p.defs[key{pl.Module, pl.Version}]
 				hasData := started && m != nil && m.IsStateful() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
 				p.removePlacement(r, "its module is no longer desired")
-				n.editPlacement(r.at).Retained = hasData
+				pl = n.editPlacement(r.at)
+				pl.Retained, pl.Stranded = hasData, hasData && p.wouldStrand(n, pl)
 			}
 		}
 	}
@@ -63,7 +64,7 @@ func (p *plan) restoreRetained() {
 				}
 			}
 			pl = n.editPlacement(k.all[i].at)
-			pl.State, pl.Held, pl.Retained, pl.Replaces, pl.Port = api.PlacementReserved, true, false, "", port
+			pl.State, pl.Held, pl.Retained, pl.Stranded, pl.Replaces, pl.Port = api.PlacementReserved, true, false, false, "", port
 			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
 		}
 	}

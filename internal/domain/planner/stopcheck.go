@@ -15,7 +15,8 @@ import (
 
 const (
 	// maxStopGroups limits how many groups of a module's placements are asked at once. Only one
-	// can stop, and each request is a new declaration.
+	// can stop, and each request is a new declaration. A group that has been asked for
+	// api.StallTime no longer counts, so that it cannot keep the others from being asked.
 	maxStopGroups = 8
 	// stopCheckLinger is how long a request is kept although no step needs it. Its declaration
 	// briefly makes the node's health unknown, which may itself hold the step back.
@@ -51,7 +52,9 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int) (reason
 	if obstacle := n.taskObstacle(&n.now.Placements[group[0]]); obstacle != "" {
 		return k.name + " cannot be asked whether it may stop: " + obstacle, true
 	}
-	if !k.tasks.wantStopCheck(n, group, ids) {
+	was := n.now.Placements[group[0]].StopCheck
+	stalled := was != nil && !k.tasks.disrupted && p.hasPassed(was.AskedAt.Add(api.StallTime))
+	if !k.tasks.wantStopCheck(n, group, ids, stalled) {
 		return "other placements of " + k.name + " are asked first whether they may stop", true
 	}
 	if reason := p.disruptionInProgress(k, n, ids); reason != "" {
@@ -72,11 +75,11 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int) (reason
 
 // wantStopCheck notes that a group of placements must be asked, and reports whether there is room.
 // A placement is asked about the first group that wants it.
-func (t *moduleTasks) wantStopCheck(n *node, group []int, ids []string) bool {
+func (t *moduleTasks) wantStopCheck(n *node, group []int, ids []string, stalled bool) bool {
 	if t.stopping == nil {
 		t.stopping = map[ref][]string{}
 	}
-	if t.stopping[ref{n.index, group[0]}] == nil {
+	if t.stopping[ref{n.index, group[0]}] == nil && !stalled {
 		if t.stopGroups == maxStopGroups {
 			return false
 		}

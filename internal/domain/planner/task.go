@@ -19,7 +19,7 @@ type moduleTasks struct {
 	active     bool             // a placement has a task, or needs one
 	leaving    map[ref]bool     // placements that a step wants to remove
 	stopping   map[ref][]string // placements that a step wants to stop, with the IDs of their group
-	stopGroups int              // number of those groups
+	stopGroups int              // number of those groups that have not stalled
 	shrunk     bool             // a placement has ended in this plan
 	disrupted  bool             // one was stopped or restarted in this plan
 }
