@@ -11,8 +11,10 @@ import (
 const (
 	// HealthCommandTimeout limits a module's health command.
 	HealthCommandTimeout = 10 * time.Second
-	// taskInterval is the pause between two runs of a task.
+	// taskInterval is the time between the starts of two runs of a task. A slow command is
+	// followed by a pause of only minTaskPause, because its answer is already old.
 	taskInterval = 5 * time.Second
+	minTaskPause = time.Second
 	// maxAnswerAge is how long a successful drain or ok_to_stop counts, beyond the time that its run
 	// took. The next run takes as long, and a stop needs a yes that lasts: from several commands at
 	// once, and while the placement leaves DNS.
@@ -104,7 +106,7 @@ func (t *TaskTracker) Idle() bool { return len(t.tasks) == 0 }
 // Start returns the tasks that are due. The caller must run each and call Finish.
 func (t *TaskTracker) Start(now time.Duration) (due []*Task) {
 	for _, task := range t.tasks {
-		waits := task.ran && (now-task.endedAt < taskInterval || task.result.OK && !task.isQuestion())
+		waits := task.ran && (now-task.startedAt < taskInterval || now-task.endedAt < minTaskPause || task.result.OK && !task.isQuestion())
 		if t.current && !waits && !slices.ContainsFunc(t.running, task.excludes) {
 			task.startedAt, t.running, due = now, append(t.running, task), append(due, task)
 		}

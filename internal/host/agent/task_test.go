@@ -85,3 +85,14 @@ func TestSlowCommandKeepsItsYesBetweenRuns(t *testing.T) {
 		t.Error("the yes outlasts a run that hangs")
 	}
 }
+
+func TestRunTimeCountsTowardTheInterval(t *testing.T) {
+	for takes, next := range map[time.Duration]time.Duration{0: 5 * time.Second, 3 * time.Second: 5 * time.Second, 8 * time.Second: 9 * time.Second} {
+		var tasks TaskTracker
+		tasks.Applied(declareTask(resource.TaskDrain, 1), triggerDeclaration, 0)
+		tasks.Finish(tasks.Start(0)[0], TaskOutcome{}, takes)
+		if len(tasks.Start(next-time.Millisecond)) > 0 || len(tasks.Start(next)) != 1 {
+			t.Errorf("a command that takes %v does not run again at %v", takes, next)
+		}
+	}
+}
