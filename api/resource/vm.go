@@ -23,8 +23,8 @@ type VM struct {
 	MAC       string `json:"mac,omitempty"`
 	// Disks are attached in this order, and the guest boots from the first.
 	Disks []VMDisk `json:"disks"`
-	// ExistingDisks forbids creating the first disk, or another that the node has used, because the
-	// guest has run before. Empty disks would hide the loss of its data.
+	// ExistingDisks forbids creating disks, except those added since the guest ran on this node,
+	// because it has run before. Empty disks would hide the loss of its data.
 	ExistingDisks bool `json:"existing_disks,omitempty"`
 	// Directory holds a subdirectory with the guest's files. The default is DefaultVMDirectory.
 	Directory string `json:"directory,omitempty"`

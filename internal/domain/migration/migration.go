@@ -124,6 +124,14 @@ func (r *Record) recover(localDisks bool) {
 	r.unbar()
 }
 
+// LeftBehind returns the copies of the disks that the record has stopped tracking since before,
+// without discarding them.
+func (r *Record) LeftBehind(before *Record) []string {
+	return slices.DeleteFunc([]string{before.Incoming, before.Given}, func(d string) bool {
+		return d == "" || d == r.Disks || d == r.Incoming || d == r.Given || slices.Contains(r.Trash, d)
+	})
+}
+
 func (r *Record) unbar() {
 	r.Barred = slices.DeleteFunc(slices.Clone(r.Barred), func(p string) bool { return p == r.Placement })
 }

@@ -20,9 +20,6 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// maxHandshakes limits the connections of callers that have not proved an identity yet.
-const maxHandshakes = 64
-
 // prepare returns why this node cannot take the guest. Otherwise it listens for the source.
 func (s *server) prepare(v *resource.VM) error {
 	if _, err := checkHypervisor(v); err != nil {
@@ -108,7 +105,7 @@ func (s *server) listen() error {
 	s.listener = l
 	s.running.Go(func() {
 		defer context.AfterFunc(s.ctx, func() { l.Close() })()
-		handshakes := make(chan struct{}, maxHandshakes)
+		var unproved handshakes
 		for {
 			c, err := l.Accept()
 			if errors.Is(err, net.ErrClosed) {
@@ -117,12 +114,12 @@ func (s *server) listen() error {
 				time.Sleep(pollInterval)
 				continue
 			}
-			handshakes <- struct{}{}
+			unproved.add(c)
 			s.running.Go(func() {
 				defer c.Close()
 				defer context.AfterFunc(s.ctx, func() { c.Close() })()
 				in, err := s.authorize(c)
-				if <-handshakes; err == nil {
+				if unproved.remove(c); err == nil {
 					s.serve(in)
 				}
 			})

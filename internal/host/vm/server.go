@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -74,6 +75,9 @@ func (s *server) recordChanged(g *guest, before, after record) {
 	}
 	g.mu.Unlock()
 	s.expect(g.name, &after)
+	if left := after.LeftBehind(&before.Record); len(left) > 0 && before.VM.HasLocalDisks() {
+		s.Log(fmt.Sprintf("vm:%s: %s may hold the only copy of the guest's disks; it is neither booted nor deleted, so rescue or delete it", g.name, strings.Join(left, " or ")))
+	}
 	if before.Step != after.Step || before.Migration.Attempt != after.Migration.Attempt {
 		text := fmt.Sprintf("vm:%s: migration %s, as the %s: %s", g.name, after.Migration.Attempt, after.Migration.Role, after.Step)
 		if after.Error != "" {

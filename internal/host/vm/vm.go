@@ -198,10 +198,11 @@ func (r *record) markStarted() {
 	}
 }
 
-// mustExist reports whether disk i of v holds data, so that an empty one must not replace it. A
-// later disk that this node has not used may have been added since the guest last ran.
+// mustExist reports whether disk i of v holds data, so that an empty one must not replace it. Only a
+// node that has run the guest can tell that a later disk was added since.
 func (r *record) mustExist(v *resource.VM, i int) bool {
-	return v.ExistingDisks && (i == 0 || r.VM.UUID() == v.UUID() && slices.Contains(r.UsedDisks, v.Disks[i].Name))
+	hasRun := r.VM.UUID() == v.UUID() && len(r.UsedDisks) > 0
+	return v.ExistingDisks && (i == 0 || !hasRun || slices.Contains(r.UsedDisks, v.Disks[i].Name))
 }
 
 // mustRun reports whether the guest is declared, and nothing keeps this node from booting it.

@@ -1,6 +1,8 @@
 package vm
 
 import (
+	"context"
+	"strings"
 	"testing"
 
 	"muster.internal/api/resource"
@@ -10,6 +12,9 @@ func TestUsedDiskIsNotCreatedAgain(t *testing.T) {
 	v := &resource.VM{Name: "db", ExistingDisks: true, Disks: []resource.VMDisk{{Name: "root"}, {Name: "data"}}}
 	var r record
 	r.define(v)
+	if !r.mustExist(v, 1) {
+		t.Error("a node that never ran the guest may create its second disk")
+	}
 	r.markStarted()
 	v.Disks = append(v.Disks, resource.VMDisk{Name: "added"})
 	for i, want := range []bool{true, true, false} {
@@ -32,5 +37,27 @@ func TestAcceptedGuestIsNotReportedStopped(t *testing.T) {
 	})
 	if s := h.Status(v.Name, "p"); err != nil || s.Step != resource.MigrationDone || s.State != resource.GuestPaused {
 		t.Errorf("status = %+v, %v", s, err)
+	}
+}
+
+func TestCopyThatIsLeftBehindIsLogged(t *testing.T) {
+	for action, want := range map[resource.MigrationAction]bool{resource.MigrationRecover: true, resource.MigrationCancel: false, resource.MigrationFinish: false} {
+		v := &resource.VM{Name: "db", Disks: []resource.VMDisk{{Name: "root"}}, Migration: &resource.Migration{Attempt: "a", Role: resource.MigrationDestination, Action: resource.MigrationStart}}
+		var before record
+		before.define(v)
+		before.Instruct(v, "p")
+		before.Receive()
+		before.Arrive()
+		after := before
+		v.Migration.Action = action
+		after.Instruct(v, "p")
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel() // so that no background work starts
+		logged := ""
+		s := &server{Host: NewHost(t.TempDir(), nil), ctx: ctx, Agent: Agent{Changed: func() {}, Log: func(text string) { logged += text }}}
+		s.recordChanged(s.guest(v.Name), before, after)
+		if strings.Contains(logged, "/var/lib/muster-vm/db/a may hold the only copy") != want {
+			t.Errorf("%s: logged %q", action, logged)
+		}
 	}
 }

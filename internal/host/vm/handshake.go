@@ -1,0 +1,47 @@
+package vm
+
+import (
+	"net"
+	"slices"
+	"sync"
+)
+
+// maxHandshakes limits the connections of callers that have not proved an identity yet.
+const maxHandshakes = 64
+
+// handshakes holds the connections that are not authorized yet, oldest first.
+type handshakes struct {
+	mu      sync.Mutex
+	pending []net.Conn
+}
+
+func callerOf(c net.Conn) string {
+	host, _, _ := net.SplitHostPort(c.RemoteAddr().String())
+	return host
+}
+
+// add admits c. At the limit, it closes the oldest connection of the address that has the most,
+// so a caller that floods the port displaces only itself.
+func (h *handshakes) add(c net.Conn) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.pending = append(h.pending, c); len(h.pending) <= maxHandshakes {
+		return
+	}
+	counts, most := map[string]int{}, 0
+	for _, o := range h.pending {
+		caller := callerOf(o)
+		counts[caller]++
+		most = max(most, counts[caller])
+	}
+	i := slices.IndexFunc(h.pending, func(o net.Conn) bool { return counts[callerOf(o)] == most })
+	h.pending[i].Close()
+	h.pending = slices.Delete(h.pending, i, i+1)
+}
+
+// remove ends the handshake of c.
+func (h *handshakes) remove(c net.Conn) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.pending = slices.DeleteFunc(h.pending, func(o net.Conn) bool { return o == c })
+}
