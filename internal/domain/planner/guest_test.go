@@ -88,7 +88,7 @@ func (f *guestFleet) round() bool {
 		n := f.node(f.target.Nodes[i].ID)
 		stays := n.Policy != api.PolicyGracefulRemove && n.Policy != api.PolicyExpunged
 		for _, p := range f.target.Nodes[i].Placements {
-			if p.Retained && stays && (p.Disk == "" || f.disk(p.Disk).Policy == api.DiskPolicyInService) { // it may return and be removed in one plan, and is cleaned up after that
+			if p.Stranded || p.Retained && stays && (p.Disk == "" || f.disk(p.Disk).Policy == api.DiskPolicyInService) { // it may return and be removed in one plan, and is cleaned up after that
 				delete(f.cleaned, p.ID)
 			}
 		}
