@@ -1,10 +1,6 @@
 package planner
 
-import (
-	"fmt"
-
-	"muster.internal/api"
-)
+import "muster.internal/api"
 
 // Removing a module stops its placements without a drain or a migration. That must not complete a
 // graceful removal that was waiting for their data, because an approved erasure may follow. A
@@ -36,12 +32,14 @@ func (p *plan) releaseStranded(n *node) {
 }
 
 // strandedBlocker returns which stranded data blocks the removal of a disk, or "". An empty disk
-// means the whole node.
-func (n *node) strandedBlocker(disk string) string {
+// means the whole node. It reports a refusal, because only an operator can end the wait.
+func (p *plan) strandedBlocker(n *node, disk string) string {
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; pl.Stranded && (disk == "" || pl.Disk == disk) {
-			return fmt.Sprintf("module %s was removed before the data of %s had moved; restore it with muster module set-desired, "+
-				"or give up the data: cancel this removal and start it again", pl.Module, pl.Name)
+			reason := "module " + pl.Module + " was removed before the data of " + pl.Name + " had moved"
+			p.reportRefusal(subject{node: n.now.ID, disk: disk}, "a removal on %s cannot finish: %s; restore the module with muster module set-desired, "+
+				"or give up the data: cancel the removal and start it again", n.title(), reason)
+			return reason
 		}
 	}
 	return ""
