@@ -31,8 +31,8 @@ func newPrepareDatabaseCommand(cfg *control.Config, stdout io.Writer) *cobra.Com
 	return &cobra.Command{Use: "prepare-database NAME", Short: "set up a PostgreSQL database in which each replica has its own login",
 		Long: "Connects to the server in MUSTER_STORE or --store as a superuser; PGPASSWORD can give the password. Creates the\n" +
 			"database NAME and a role that owns it, unless the database exists, and installs a function by which replicas\n" +
-			"create and disable their logins. Prints the URL of a new login, for MUSTER_STORE on this machine. It is safe to\n" +
-			"run again, and on a database that is in use.",
+			"create and disable their logins. Prints the URL of this machine's login, for its MUSTER_STORE. The database may be\n" +
+			"in use. Running it again on the same machine replaces the password, so the earlier URL stops working.",
 		Args: cobra.ExactArgs(1),
 		RunE: runE(func(ctx context.Context, args []string) error {
 			if cfg.Store == "" {

@@ -269,14 +269,19 @@ func (s session) checkKeyHolder(ctx context.Context) error {
 }
 
 // PrepareDatabase sets up a PostgreSQL database in which each replica has its own login, and returns
-// the URL of a new one. server is the connection string of an administrator.
+// the URL of this machine's, with a new password. server is the connection string of an administrator.
 func PrepareDatabase(ctx context.Context, server, database string) (string, error) {
 	password := rand.Text()
 	verifier, err := provider.PostgreSQLVerifier(password)
 	if err != nil {
 		return "", err
 	}
-	return db.Prepare(ctx, server, database, password, verifier)
+	host, err := os.Hostname()
+	if err != nil {
+		return "", err
+	}
+	machineID, _ := os.ReadFile("/etc/machine-id") // where it exists, it distinguishes equal host names
+	return db.Prepare(ctx, server, database, host+" "+string(machineID), password, verifier)
 }
 
 var keyHoldersGauge = metrics.Gauge("muster_master_key_nodes", "Nodes that have the master key or may fetch it. `exposed` counts those that left with a key that is still in use.", "state")

@@ -63,7 +63,7 @@ func TestControlPlaneOnFleet(t *testing.T) {
 	load.finish()
 	step("cold start", s.coldStart)
 	load.check(s)
-	s.nodes["cp4"].follow("/var/backups/muster.age", "$RECIPIENT", s.first.sh("cat /etc/muster/backup.pub"))
+	s.nodes["cp4"].follow("/var/backups/muster/muster.age", "$RECIPIENT", s.first.sh("cat /etc/muster/backup.pub"))
 	s.guide.requireAllUsed()
 }
 
@@ -140,13 +140,24 @@ func (s *selfHostedSite) holder(name string) api.KeyHolder {
 }
 
 func (s *selfHostedSite) moveDatabase() {
-	s.first.sh(s.guide.block("--shipped etcd") + "\necho $PGPASSWORD >password")
+	s.first.sh(strings.ReplaceAll(s.guide.block("--shipped etcd"), "192.0.2.100", s.first.address) + "\necho $PGPASSWORD >password")
 	server := strings.NewReplacer("192.0.2.101", s.nodes["cp1"].address, "192.0.2.102", s.nodes["cp2"].address, "192.0.2.103", s.nodes["cp3"].address).Replace(s.guide.block("prepare-database"))
-	s.first.sh("export PGPASSWORD=$(cat password)\n" + server)
+	s.first.sh("export PGPASSWORD=$(cat password)\n" + server + "\nmv store.env earlier.env\n" + server)
+	s.requireLoginEnded(s.storeOf(s.first, "/root/earlier.env"))
+	admin := "postgres://admin:" + s.first.sh("cat password") + "@" + s.nodes["cp1"].address + "/postgres?sslmode=require"
+	if _, err := pgx.Connect(s.Context(), admin); err == nil || !strings.Contains(err.Error(), "pg_hba.conf rejects") {
+		s.Fatalf("admin from an address that is not listed: got %v, want a rejection", err)
+	}
+	s.first.sh("PGOPTIONS='-c post_auth_delay=1800' setsid -f sh -c 'psql \"$0\" -c \"\"; touch ended' '" + admin + "' >hidden 2>&1 </dev/null")
+	s.waitUntil("admin has a hidden session", func() bool {
+		return s.query(s.nodes["cp1"].realMachine, "SELECT count(*) > 0 FROM pg_locks WHERE locktype = 'object' AND pid NOT IN (SELECT pid FROM pg_stat_activity)") == "t" ||
+			s.first.sh("cat hidden") != "" // the module has just started, and is still looking for such sessions
+	})
 	s.first.follow("printf disabled")
+	s.first.await("test -e ended && grep 'terminating connection due to administrator command' hidden")
 	s.first.follow("MUSTER_BLOBS=", "https://s3.example.net", s.bucket, "=KEY_ID", "="+blobtest.AccessKey, "=SECRET_KEY", "="+blobtest.SecretKey)
 	s.first.follow("musterd restore")
-	s.first.await("PGPASSWORD=$(cat password) psql -h " + s.nodes["cp1"].address + " -U admin -c '' postgres 2>&1 | grep 'password authentication failed'")
+	s.first.await("PGPASSWORD=$(cat password) psql -h " + s.nodes["cp1"].address + " -U admin -c '' postgres 2>&1 | grep 'pg_hba.conf rejects'")
 }
 
 // awaitReplicas waits until exactly these nodes run a replica, and the modules are complete.
@@ -275,7 +286,17 @@ func (s *selfHostedSite) rotateKey() {
 	}
 }
 
+// upgrade also checks that the files that a replica's user can replace do not make it root.
 func (s *selfHostedSite) upgrade() {
+	h := s.nodes["cp4"]
+	h.sh(`echo intact >/root/target; cd /var/lib/musterd-replica; ln -s /root/target muster.deb; mv musterd real
+		printf '#!/bin/sh\nid -un >>/var/lib/musterd-replica/users\nexec /var/lib/musterd-replica/real "$@"\n' >spy; chmod 755 spy; mv spy musterd`)
+	h.await("test -s /var/lib/musterd-replica/users")
+	if users := h.sh("sort -u /var/lib/musterd-replica/users"); users != "musterd-replica" {
+		s.Errorf("the health command runs as %q", users)
+	}
+	h.sh("! systemctl show -p EnvironmentFiles musterd-replica | grep /var/lib")
+	defer h.sh("grep -x intact /root/target")
 	s.first.follow("muster package add", "amd64", runtime.GOARCH)
 	for _, name := range []string{"cp4", "cp5", "cp6"} {
 		s.nodes[name].sh("systemctl show -p ExecStartPre musterd-replica | grep -e '--version 1.1.0 .*status=0'")

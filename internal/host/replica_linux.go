@@ -32,7 +32,8 @@ const (
 	runningVersion = "running"
 )
 
-// A replicaDir is the state directory of a musterd that a module runs.
+// A replicaDir is the state directory of a musterd that a module runs. Its owner can replace any
+// file with a link, so root must not follow one to write or to disclose a file.
 type replicaDir struct {
 	path     string
 	uid, gid int // of its owner, who runs musterd
@@ -89,6 +90,15 @@ func (d replicaDir) has(name string) bool {
 	return err == nil
 }
 
+func (d replicaDir) read(name string) ([]byte, error) {
+	f, err := os.OpenFile(d.file(name), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(f)
+}
+
 func (d replicaDir) write(name, text string) error {
 	if err := atomicfile.Replace(d.file(name), []byte(text), 0o600); err != nil {
 		return err
@@ -98,7 +108,7 @@ func (d replicaDir) write(name, text string) error {
 
 // fetchSetup keeps the password, so that store.env stays valid if a response is lost.
 func (d replicaDir) fetchSetup(ctx context.Context, from api.ReplicaLinkService) (api.ReplicaSetup, error) {
-	password, err := os.ReadFile(d.file("password"))
+	password, err := d.read("password")
 	if err != nil {
 		password = []byte(rand.Text())
 		if err := d.write("password", string(password)); err != nil {
@@ -152,8 +162,12 @@ func (d replicaDir) copyRunningProgram(ctx context.Context, from api.ReplicaLink
 
 // installPackage takes musterd out of the package muster, without installing the rest.
 func (d replicaDir) installPackage(ctx context.Context, from *client.Client, ca []byte, ref api.PackageRef) error {
-	file := d.file("muster.deb")
-	defer os.Remove(file)
+	private, err := os.MkdirTemp("", "muster-replica-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(private)
+	file := filepath.Join(private, "muster.deb")
 	if err := downloadPackage(ctx, from, ca, ref, file); err != nil {
 		return err
 	}

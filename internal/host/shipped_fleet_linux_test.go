@@ -192,7 +192,7 @@ func TestPlacedDatabase(t *testing.T) {
 	f := newRealFleet(t)
 	f.debian, f.timeout = root, 15*time.Minute // each machine installs packages
 	f.addShippedModule("etcd")
-	f.mustSucceed(f.admin.SetSecret(t.Context(), "postgres_admin_password", api.SecretValue{Value: databasePassword}))
+	f.mustSucceed(f.admin.SetSecret(t.Context(), "postgres_admin_password", api.SecretValue{Value: databasePassword + "\n0.0.0.0/0"}))
 	f.addShippedModule("postgres")
 	for range 3 {
 		f.addMachine(0).enroll(nil)

@@ -3,6 +3,7 @@ package db
 import (
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	_ "embed"
 	"errors"
 	"fmt"
@@ -53,8 +54,9 @@ func replicaLogin(config *pgx.ConnConfig) string {
 }
 
 // Prepare connects to adminURL as an administrator, creates a database and its owner unless they
-// exist, and lets the owner manage logins. It returns the URL of a new login with this password.
-func Prepare(ctx context.Context, adminURL, database, password, verifier string) (string, error) {
+// exist, and lets the owner manage logins. It returns the URL of the machine's login, whose
+// password it replaces with this one.
+func Prepare(ctx context.Context, adminURL, database, machine, password, verifier string) (string, error) {
 	at, err := ParseLocation(adminURL)
 	if err != nil {
 		return "", err
@@ -72,11 +74,12 @@ func Prepare(ctx context.Context, adminURL, database, password, verifier string)
 	}
 	preferHost(ctx, config, primary) // pgx gives up at a standby that lacks the database or the login
 	config.Database = database
-	login := NewLoginName()
+	var login string
 	if err := withConnection(ctx, config, func(c *pgx.Conn) error {
 		var owner string
 		var superuser bool
-		if err := c.QueryRow(ctx, `SELECT rolname, rolsuper FROM pg_database JOIN pg_roles r ON r.oid = datdba WHERE datname = current_database()`).Scan(&owner, &superuser); err != nil {
+		var id uint32
+		if err := c.QueryRow(ctx, `SELECT rolname, rolsuper, d.oid FROM pg_database d JOIN pg_roles r ON r.oid = datdba WHERE datname = current_database()`).Scan(&owner, &superuser, &id); err != nil {
 			return err
 		} else if superuser {
 			return fmt.Errorf("it belongs to the superuser %s, which every replica would become; give it an owner of its own", owner)
@@ -84,6 +87,8 @@ func Prepare(ctx context.Context, adminURL, database, password, verifier string)
 		if _, err := c.Exec(ctx, strings.ReplaceAll(loginsSQL, "@OWNER@", pgx.Identifier{owner}.Sanitize())); err != nil {
 			return err
 		}
+		// Roles are shared by all databases of a server, and outlast them.
+		login = fmt.Sprintf("%s%.8x", loginPrefix, sha256.Sum256(fmt.Appendf(nil, "%d %s", id, machine)))
 		_, err := c.Exec(ctx, setLoginSQL, login, verifier)
 		return err
 	}); err != nil {

@@ -17,7 +17,7 @@ func TestLoginRevocationEndsHiddenSession(t *testing.T) {
 	ctx, database := t.Context(), name+"_logins"
 	var urls []*url.URL
 	for range 2 {
-		text, err := Prepare(ctx, pg.URL(name), database, "unused", "unused")
+		text, err := Prepare(ctx, pg.URL(name), database, "machine", "unused", "unused")
 		check(t, err)
 		u, err := url.Parse(text)
 		check(t, err)

@@ -10,7 +10,9 @@ place: {replicas: 3, minimum: 2, control_plane: true}
 needs: {service_manager: systemd}
 ports: {from: 8443, to: 8443}
 health:
-  command: [/var/lib/musterd-replica/musterd, ready, --dir, /var/lib/musterd-replica, "localhost:{{ placement.port }}"]
+  # The user can replace any file in its directory, so root must not run or load one.
+  command: [setpriv, --reuid=musterd-replica, --regid=65534, --clear-groups, --no-new-privs, --reset-env,
+    /var/lib/musterd-replica/musterd, ready, --dir, /var/lib/musterd-replica, "localhost:{{ placement.port }}"]
 rollout: {auto_rollback: false} # an older version cannot use a migrated database
 values: {musterd_version: running}
 resources:
@@ -32,9 +34,10 @@ resources:
       StateDirectory=musterd-replica
       StateDirectoryMode=0700
       EnvironmentFile=/etc/musterd-replica.env
-      EnvironmentFile=-/var/lib/musterd-replica/store.env
       ExecStartPre=+muster-host fetch-replica --version {{ values.musterd_version }} /var/lib/musterd-replica
-      ExecStart=/var/lib/musterd-replica/musterd --dir /var/lib/musterd-replica --listen :{{ placement.port }} --name {{ node.address }} $MUSTERD_FLAGS
+      # As an EnvironmentFile, store.env would also apply to the command above, which runs as root.
+      ExecStart=/bin/sh -ac '. /var/lib/musterd-replica/store.env && exec "$$@"' sh /var/lib/musterd-replica/musterd --dir /var/lib/musterd-replica --listen :{{ placement.port }} --name {{ node.address }} $MUSTERD_FLAGS
+      SyslogIdentifier=musterd
       Restart=always
       RestartSec=2
       # A replica that cannot use its database or its key restarts, and so fetches them again.

@@ -8,16 +8,31 @@ hba=$home/muster-hba.conf
 
 sql() { psql -qtAX -v ON_ERROR_STOP=1 "$@"; }
 
-# Superuser and replication logins are for members only, so that the passwords on a removed
-# node's disk are of no use.
+# admin_networks prints the networks that follow admin's password. It skips invalid ones, because
+# PostgreSQL would then reject all rules.
+admin_networks() {
+  sed 1,2d /etc/patroni/passwords | python3 -c '
+import ipaddress, sys
+for word in sys.stdin.read().split():
+    try:
+        print(ipaddress.ip_network(word.partition("%")[0], strict=False))
+    except ValueError:
+        print("postgres_admin_password: ignoring an invalid address after the password", file=sys.stderr)'
+}
+
+# Superuser and replication logins are for known addresses only, so that the passwords on a
+# removed node's disk are of no use.
 rules() {
   echo "local all all peer"
   for address in 127.0.0.1 ::1 $(tr , ' ' </etc/patroni/members); do
     case $address in *:*) bits=128 ;; *) bits=32 ;; esac
-    echo "hostssl all postgres $address/$bits scram-sha-256"
+    echo "hostssl all postgres,admin $address/$bits scram-sha-256"
     echo "hostssl replication replicator $address/$bits scram-sha-256"
   done
-  echo "host all postgres,replicator all reject"
+  for network in $admins; do
+    echo "hostssl all admin $network scram-sha-256"
+  done
+  echo "host all postgres,replicator,admin all reject"
   echo "hostssl all all samenet scram-sha-256"
 }
 
@@ -27,11 +42,23 @@ write_rules() {
 }
 
 apply_rules() {
-  write_rules
-  sql -v members="127.0.0.1,::1,$(cat /etc/patroni/members)" >/dev/null <<'SQL'
-SELECT pg_reload_conf();
-SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-WHERE usename IN ('postgres', 'replicator') AND host(client_addr) <> ALL (string_to_array(:'members', ','));
+  write_rules && sql -c 'SELECT pg_reload_conf()' >/dev/null
+}
+
+# end_sessions ends the sessions that the rules no longer admit. One that is still starting holds
+# a lock but does not show its user, and a client can prolong that with post_auth_delay. So this
+# prints their process IDs, and ends those that it is given and finds starting again.
+end_sessions() {
+  sql -v members="127.0.0.1,::1,$members" -v admins="$admins" -v earlier="$1" <<'SQL'
+SELECT coalesce(string_agg(pid::text, ','), '') AS starting,
+  count(CASE WHEN pid::text = ANY (string_to_array(:'earlier', ',')) THEN pg_terminate_backend(pid) END)
+FROM (SELECT DISTINCT pid FROM pg_locks WHERE pid NOT IN (
+  SELECT pid FROM pg_stat_activity WHERE usesysid IS NOT NULL OR backend_type <> 'client backend')) s \gset
+SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid
+WHERE usename IN ('postgres', 'replicator', 'admin') AND (NOT rolcanlogin OR
+  host(client_addr) <> ALL (string_to_array(:'members', ','))
+  AND NOT (usename = 'admin' AND client_addr <<= ANY (string_to_array(:'admins', E'\n')::inet[]))) \gset
+\echo :starting
 SQL
 }
 
@@ -48,7 +75,6 @@ SELECT 'CREATE ROLE admin SUPERUSER' WHERE NOT EXISTS (SELECT FROM pg_roles WHER
 SELECT :'admin' = 'disabled' AS disabled \gset
 \if :disabled
 ALTER ROLE admin NOLOGIN PASSWORD NULL;
-SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'admin';
 \else
 ALTER ROLE admin LOGIN PASSWORD :'admin';
 \endif
@@ -66,6 +92,7 @@ replace_former_primary() {
   patronictl -c /etc/patroni/config.yml failover --force --candidate "$(sed -n 's/^name: //p' /etc/patroni/config.yml)"
 }
 
+seen=$(sha256sum </etc/patroni/passwords) admins=$(admin_networks)
 if [ "${1:-}" != watch ]; then
   if [ ! -s "$home/muster-server.crt" ]; then
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 36500 -subj /CN=postgres \
@@ -75,12 +102,16 @@ if [ "${1:-}" != watch ]; then
   exit
 fi
 
-members='' former='' checks=0 passwords='' seen=$(sha256sum </etc/patroni/passwords)
+members='' former='' checks=0 starting='' passwords=''
 while sleep 2; do
   now=$(cat /etc/patroni/members)
-  if [ "$now" != "$members" ] && apply_rules 2>/dev/null; then former=$former,$members members=$now checks=60; fi
+  if [ "$now $admins" != "${applied:-}" ] && apply_rules 2>/dev/null; then
+    former=$former,$members members=$now applied="$now $admins" checks=60
+  fi
+  # A connection that was opened under the old rules has a minute to log in.
   if [ $checks -gt 0 ]; then
     checks=$((checks - 1))
+    starting=$(end_sessions "$starting" 2>/dev/null) || :
     replace_former_primary || :
   fi
   now=$(sha256sum </etc/patroni/passwords)
@@ -88,7 +119,7 @@ while sleep 2; do
     sleep 2 # config.yml is written after it
     pid=$(systemctl show --property=MainPID --value patroni)
     [ "$pid" = 0 ] || kill -HUP "$pid"
-    seen=$now
+    admins=$(admin_networks) seen=$now
   fi
-  if [ "$now" != "$passwords" ] && apply_passwords 2>/dev/null; then passwords=$now; fi
+  if [ "$now" != "$passwords" ] && apply_passwords 2>/dev/null; then passwords=$now checks=60; fi
 done

@@ -10,10 +10,11 @@
 # updating a replica requires one spare node. Clients on the nodes' own networks connect
 # with TLS and a password. The certificates are self-signed, so set sslmode=require and
 # channel_binding=require. To create roles and databases, set the secret
-# postgres_admin_password and log in as admin; the value "disabled" locks that login.
-# Only members may log in as postgres or replicate. Whoever can reach etcd can
-# reconfigure the servers. If a client cancels a waiting commit, the commit may exist
-# only on the primary. A removed replica's data stays on its node's disk.
+# postgres_admin_password and log in as admin. Its first line is the password, or
+# "disabled". Further lines list the addresses or networks, besides the members, from
+# which admin may log in. Only members may log in as postgres or replicate. Whoever can
+# reach etcd can reconfigure the servers. If a client cancels a waiting commit, the
+# commit may exist only on the primary. A removed replica's data stays on its node's disk.
 module: postgres
 place: {replicas: 3, minimum: 2}
 moves: surge
