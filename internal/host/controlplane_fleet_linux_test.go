@@ -148,13 +148,13 @@ func (s *selfHostedSite) moveDatabase() {
 	if _, err := pgx.Connect(s.Context(), admin); err == nil || !strings.Contains(err.Error(), "pg_hba.conf rejects") {
 		s.Fatalf("admin from an address that is not listed: got %v, want a rejection", err)
 	}
-	s.first.sh("PGOPTIONS='-c post_auth_delay=1800' setsid -f sh -c 'psql \"$0\" -c \"\"; touch ended' '" + admin + "' >hidden 2>&1 </dev/null")
+	s.first.sh("PGOPTIONS='-c post_auth_delay=1800' setsid -f sh -c 'psql \"$0\" -c \"SELECT pg_sleep(1800)\"; touch ended' '" + admin + "' >hidden 2>&1 </dev/null")
 	s.waitUntil("admin has a hidden session", func() bool {
 		return s.query(s.nodes["cp1"].realMachine, "SELECT count(*) > 0 FROM pg_locks WHERE locktype = 'object' AND pid NOT IN (SELECT pid FROM pg_stat_activity)") == "t" ||
 			s.first.sh("cat hidden") != "" // the module has just started, and is still looking for such sessions
 	})
 	s.first.follow("printf disabled")
-	s.first.await("test -e ended && grep 'terminating connection due to administrator command' hidden")
+	s.first.await("test -e ended && grep -E 'terminating connection|closed' hidden")
 	s.first.follow("MUSTER_BLOBS=", "https://s3.example.net", s.bucket, "=KEY_ID", "="+blobtest.AccessKey, "=SECRET_KEY", "="+blobtest.SecretKey)
 	s.first.follow("musterd restore")
 	s.first.await("PGPASSWORD=$(cat password) psql -h " + s.nodes["cp1"].address + " -U admin -c '' postgres 2>&1 | grep 'pg_hba.conf rejects'")

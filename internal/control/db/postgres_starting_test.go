@@ -16,8 +16,8 @@ func TestLoginRevocationEndsHiddenSession(t *testing.T) {
 	pg, name := newPostgresDatabase(t)
 	ctx, database := t.Context(), name+"_logins"
 	var urls []*url.URL
-	for range 2 {
-		text, err := Prepare(ctx, pg.URL(name), database, "machine", "unused", "unused")
+	for _, machine := range []string{"one", "two"} {
+		text, err := Prepare(ctx, pg.URL(name), database, machine, "unused", "unused")
 		check(t, err)
 		u, err := url.Parse(text)
 		check(t, err)
