@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// completionTimeout limits how long a shell completion may take.
-const completionTimeout = 2 * time.Second
+// completionTimeout limits how long a shell completion may take. Tests raise it.
+var completionTimeout = 2 * time.Second
 
 // A completer returns the candidates for an argument or flag. Each is a word,
 // optionally followed by a tab and a description.

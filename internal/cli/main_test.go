@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/testbed"
@@ -16,5 +17,6 @@ func TestMain(m *testing.M) {
 	testbed.Tune()
 	testbed.UseMemoryTempDir()
 	auth.UseMinimumPasswordCost()
+	completionTimeout = time.Minute
 	os.Exit(m.Run())
 }

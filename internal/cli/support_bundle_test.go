@@ -5,6 +5,7 @@ import (
 	"compress/gzip"
 	"encoding/base64"
 	"encoding/hex"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -16,6 +17,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/testbed/pgtest"
 )
 
 // readBundle returns the files of a support bundle by name.
@@ -92,7 +94,17 @@ resources:
 	plant("", "blueprint disable --reason @@-reason")
 	plant("@@-root-password\n", "registration root-password web1")
 	plant("@@-operator-password\n", "operator create ada --role viewer")
-	plant("postgres://@@-user:@@-password@127.0.0.1:1/@@-database\n", "provider add app")
+	if db, err := pgtest.Start(); err == nil { // adding a provider checks its credential
+		defer db.Stop()
+		for _, statement := range []string{`CREATE ROLE "` + marker + `-user" LOGIN SUPERUSER`, `CREATE DATABASE "` + marker + `-database"`} {
+			if _, err := db.Admin.Exec(statement); err != nil {
+				t.Fatal(err)
+			}
+		}
+		plant("postgres://@@-user:@@-password@"+db.Address()+"/@@-database\n", "provider add app")
+	} else if !errors.Is(err, pgtest.ErrNoPostgres) {
+		t.Fatal(err)
+	}
 	hook := plant("http://127.0.0.1:1/@@-path?token=@@-query\n", "webhook add pager -")
 	f.expect(exitFailed, "", "webhook test pager")
 	secrets = append(secrets, regexp.MustCompile(`whsec_\S+`).FindString(hook), strings.TrimSpace(plant("", "token issue")))
