@@ -48,7 +48,7 @@ func (p postgresql) Check(ctx context.Context, roles []string) error {
 			return err
 		}
 		if !signals {
-			return errors.New("its user lacks pg_signal_backend, and could not end sessions; run GRANT pg_signal_backend TO ...")
+			return errors.New("its user lacks pg_signal_backend, and could not end sessions; grant it that role")
 		}
 		for _, role := range roles {
 			switch _, err := t.Exec(ctx, "GRANT "+quote(role)+" TO "+probe); {

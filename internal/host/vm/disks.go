@@ -52,7 +52,8 @@ func makeCopyDirectory(v *resource.VM, directory string) error {
 // linkCurrent makes currentLink match the record.
 func linkCurrent(r *record) error {
 	link := filepath.Join(r.VM.Path(), currentLink)
-	target, err := os.Readlink(link)
+	target, _ := os.Readlink(link) // empty if there is no link
+	var err error
 	switch {
 	case r.Given != "" && target == filepath.Base(r.Given):
 		err = os.Remove(link)
