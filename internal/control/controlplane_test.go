@@ -88,8 +88,8 @@ func TestHandOverFromASharedLogin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	(&testServer{TB: t, store: admin}).execSQL(admin, "ALTER ROLE "+database+" LOGIN")
-	u.User, u.Path = url.User(database), "/"+database
+	(&testServer{TB: t, store: admin}).execSQL(admin, "ALTER ROLE "+database+" LOGIN PASSWORD 'shared-login'")
+	u.User, u.Path = url.UserPassword(database, "shared-login"), "/"+database
 	p := newTestServer(t, u.String())
 	p.restartOn("first")
 	p.addBootImage()

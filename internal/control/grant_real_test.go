@@ -53,7 +53,9 @@ func startPostgreSQLPair(t *testing.T) (primary, standby *pgtest.Server, provide
 	t.Cleanup(primary.Stop)
 	execSQL(t, primary.Admin, `CREATE ROLE rw; CREATE TABLE things (n int); GRANT SELECT ON things TO rw;
 		CREATE ROLE granter LOGIN CREATEROLE PASSWORD 'planted-granter' IN ROLE pg_signal_backend; GRANT rw TO granter WITH ADMIN OPTION`)
-	requirePasswords(t, primary.Admin)
+	if err := requirePasswords(primary); err != nil {
+		t.Fatal(err)
+	}
 	if standby, err = primary.StartStandby(); err != nil {
 		t.Fatal(err)
 	}

@@ -169,7 +169,7 @@ func TestExpungedReplicaLosesAccess(t *testing.T) {
 		t.Error("its session is still open")
 	}
 	_, err = pgx.Connect(ctx, expunged.store)
-	p.wantErrorText(err, "not permitted to log in")
+	p.wantErrorText(err, "password authentication failed")
 	if all := must(p, p.admin.Replicas); len(all) != 2 {
 		t.Errorf("the expunged replica is still advertised: %+v", all)
 	}

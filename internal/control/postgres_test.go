@@ -76,8 +76,25 @@ var cluster = sync.OnceValues(func() (*pgtest.Server, error) {
 		return nil, err
 	}
 	stopCluster = pg.Stop
+	if err := requirePasswords(pg); err != nil {
+		return nil, err
+	}
 	if _, err := pg.Admin.Exec("CREATE DATABASE migrated"); err != nil {
 		return nil, err
 	}
 	return pg, createTemplate("pgx", pg.URL("migrated"))
 })
+
+// requirePasswords makes the server require a password from everyone except its owner.
+func requirePasswords(pg *pgtest.Server) error {
+	file := ""
+	if err := pg.Admin.QueryRow("SHOW hba_file").Scan(&file); err != nil {
+		return err
+	}
+	rules := "local all muster trust\nhost replication muster all trust\nhost all muster all trust\nhost all all all scram-sha-256\n"
+	if err := os.WriteFile(file, []byte(rules), 0o600); err != nil {
+		return err
+	}
+	_, err := pg.Admin.Exec("SELECT pg_reload_conf()")
+	return err
+}
