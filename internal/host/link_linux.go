@@ -150,7 +150,8 @@ type link struct {
 	monitor        *monitor
 	logs           *logstream.Server
 	meter          linux.LoadMeter
-	sentHealth     digest // health last sent to the control plane
+	sentHealth     digest // of lastHealth, or zero if the control plane may not have that
+	lastHealth     []api.PlacementHealth
 	resentFor      string // the checkpoint at the last recovery of the control plane
 	answered       bool   // the last poll succeeded
 	refusedAs      string // the type of the recovery refusal that was logged last
@@ -289,6 +290,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	l.logs.SetDeclaration(d)
 	l.erasures.SetDeclaration(d)
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
+	stopVerdicts := l.sendVerdicts(busyHealthInterval)
 	defer debug.FreeOSMemory() // the next apply is minutes away
 	defer limitMemory(d)()
 	if trigger == agent.TriggerCutOff {
@@ -304,6 +306,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		l.ledgerWasIntact = lost != nil || s.ledgerIntact()
 		return r, cmp.Or(lost, err)
 	})
+	stopVerdicts()
 	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
 	l.monitor.tasks.setDeclaration(d, trigger)

@@ -15,6 +15,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/proto/setup"
 )
@@ -396,6 +397,51 @@ func TestLinkBusy(t *testing.T) {
 	defer p.mu.Unlock()
 	if len(p.polls) > output+1 {
 		t.Error("keepalives continued after done")
+	}
+}
+
+// A placement that fails during a long apply is reported before the apply ends.
+func TestHealthDuringApply(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newTestHost(t)
+	r := b.start(p)
+	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
+	r.stop()
+	id, err := credential.LoadIdentity(identityFile(b.state))
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}, logs: logstream.NewServer(t.Context(), nil), monitor: newMonitor("", nil)}
+	if err := l.connect(); err != nil {
+		t.Fatal(err)
+	}
+	defer l.disconnect()
+	now := time.Now()
+	probe := func(result agent.Probe) {
+		l.monitor.mu.Lock()
+		defer l.monitor.mu.Unlock()
+		now = now.Add(time.Minute)
+		l.monitor.tracker.Record([]agent.Probe{result, result}, now)
+	}
+	l.monitor.setDeclaration(&resource.Declaration{Generation: 3, Checks: []resource.Check{{ID: "guest", Port: 1}, {ID: "web", Port: 2}}}, resource.Report{})
+	probe(agent.Probe{Healthy: true, CaughtUp: true})
+	if err := l.Health(); err != nil {
+		t.Fatal(err)
+	}
+	l.lastHealth[0].Guest = &resource.GuestStatus{State: resource.GuestRunning}
+
+	done := l.sendVerdicts(time.Millisecond)
+	for range 3 {
+		probe(agent.Probe{Reason: "connection refused"})
+	}
+	var last []api.PlacementHealth
+	p.waitUntil("it reports the failure", func() bool {
+		last = p.health[len(p.health)-1]
+		return len(last) == 2 && !last[1].Healthy
+	})
+	done()
+	if guest, web := last[0], last[1]; web.Reason != "connection refused" || web.Generation != 3 || guest.Guest == nil || !guest.Healthy || guest.Failing {
+		t.Errorf("it reported %+v", last)
 	}
 }
 

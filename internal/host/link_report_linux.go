@@ -1,13 +1,17 @@
 package host
 
 import (
+	"context"
 	"encoding/json"
+	"slices"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/host/vm"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 func (l *link) Mirror() error {
@@ -115,11 +119,60 @@ func (l *link) Health() error {
 	}
 	err := l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all))
 	if err == nil || api.IsCode(err, api.CodeNotFound) { // an older control plane lacks this endpoint
-		l.sentHealth, err = d, nil
+		l.sentHealth, l.lastHealth, err = d, all, nil
 	} else {
 		l.monitor.tasks.polled(api.LinkResponse{}, err) // no poll follows
 	}
 	return err
+}
+
+const (
+	busyHealthInterval = 2 * time.Second
+	busyHealthTimeout  = 10 * time.Second
+)
+
+// sendVerdicts reports changes of health until done is called, while the main loop is in an apply.
+// Installing packages takes minutes, for which a failed placement would otherwise stay in DNS.
+func (l *link) sendVerdicts(every time.Duration) (done func()) {
+	if l.certClient == nil || len(l.lastHealth) == 0 {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(l.ctx)
+	line, ended := l.certClient, make(chan struct{})
+	go func() {
+		defer close(ended)
+		for ctxtime.Sleep(ctx, every) == nil {
+			all := l.monitor.withCurrentVerdicts(l.lastHealth)
+			d := digestOf(all)
+			if d == l.sentHealth {
+				continue
+			}
+			// done waits for the request. A canceled one could arrive after the apply's own results.
+			request, release := context.WithTimeout(l.ctx, busyHealthTimeout)
+			l.sentHealth = digest{}
+			if line.SetLinkHealth(request, l.logs.AnnotateHealth(all)) == nil {
+				l.sentHealth, l.lastHealth = d, all
+			}
+			release()
+		}
+	}()
+	return func() { cancel(); <-ended }
+}
+
+// withCurrentVerdicts returns an updated copy of a health report. It leaves guests as they were,
+// because the planner must not act on a step of a migration that is half applied.
+func (m *monitor) withCurrentVerdicts(reported []api.PlacementHealth) []api.PlacementHealth {
+	m.mu.Lock()
+	current, _ := m.tracker.Health()
+	m.mu.Unlock()
+	all := slices.Clone(reported)
+	for i, was := range all {
+		if at := slices.IndexFunc(current, func(h api.PlacementHealth) bool { return h.ID == was.ID }); at >= 0 && was.Guest == nil {
+			all[i] = current[at]
+		}
+		all[i].Tasks = nil
+	}
+	return m.tasks.annotate(all)
 }
 
 // describeHardware sends the hardware inventory. If the hardware is unreadable or the

@@ -189,7 +189,7 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 		case o == nil:
 			return "the agent does not report it"
 		case o.Outdated:
-			return "its agent has not probed it since the last apply; if this persists, update muster-host"
+			return "its agent has not probed it since the last apply"
 		case !o.Healthy:
 			return "it is unhealthy" + reasonSuffix(o.Reason)
 		case o.Guest != nil && o.Guest.State == resource.GuestStopped:
