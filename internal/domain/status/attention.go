@@ -198,7 +198,11 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkBooters(&l)
 	for _, name := range slices.Sorted(maps.Keys(f.Health.Modules)) {
 		if m := f.Health.Modules[name]; m.Healthy < m.Minimum {
-			l.add(api.AttentionBelowMinimum, moduleSubject(name), fmt.Sprintf("below its minimum of %d: %d of %d placements healthy", m.Minimum, m.Healthy, m.Desired), "placement ls --module "+name)
+			command := "placement ls --module " + name
+			if !f.isPlaced(name) {
+				command = "plan" // there is nothing to list, and the plan says why
+			}
+			l.add(api.AttentionBelowMinimum, moduleSubject(name), fmt.Sprintf("below its minimum of %d: %d of %d placements healthy", m.Minimum, m.Healthy, m.Desired), command)
 		}
 	}
 	kinds := map[api.RolloutState]api.AttentionKind{api.RolloutHalted: api.AttentionRolloutHalted, api.RolloutStalled: api.AttentionRolloutStalled, api.RolloutPaused: api.AttentionRolloutPaused}
@@ -231,6 +235,13 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkWebhooks(&l)
 	f.checkRevocations(&l)
 	return l
+}
+
+// isPlaced reports whether a module has a placement that has not ended.
+func (f *Fleet) isPlaced(module string) bool {
+	return f.Target != nil && slices.ContainsFunc(f.Target.Nodes, func(n api.BlueprintNode) bool {
+		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Module == module && p.Declared() })
+	})
 }
 
 func (f *Fleet) checkHandOvers(l *itemList) {

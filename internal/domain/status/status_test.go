@@ -80,6 +80,8 @@ func TestAttention(t *testing.T) {
 			f.Health.Modules["app"] = api.ModuleStatus{Desired: 3, Healthy: 1, Minimum: 2}
 		},
 			"below_minimum|module app||module app: below its minimum of 2: 1 of 3 placements healthy|muster placement ls --module app"},
+		{func(f *Fleet, _ *Records) { f.Health.Modules["db"] = api.ModuleStatus{Desired: 3, Minimum: 2} },
+			"below_minimum|module db||module db: below its minimum of 2: 0 of 3 placements healthy|muster plan"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Pool: "degraded"} },
 			"pool_unhealthy|node n1|m001-id|node web01: its pool is degraded|muster node inventory --profile web01"},
 		{func(f *Fleet, _ *Records) { f.Nodes["n1"].Disks[0].MissingSince = &now },
