@@ -1,6 +1,7 @@
 package shipped
 
 import (
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -59,5 +60,18 @@ func TestCephOSDDecisions(t *testing.T) {
 				t.Errorf("got %q, %v; want %q", out, err, c.want)
 			}
 		})
+	}
+}
+
+// The tests with real daemons install all of Ceph's packages, and so cannot miss this one.
+func TestCephDaemonsDeclareBase(t *testing.T) {
+	for _, name := range []string{"ceph-mon", "ceph-mgr"} {
+		text, err := os.ReadFile(name + "/module.yaml")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(string(text), "- package: {name: ceph-base}") || !strings.Contains(string(text), `"package:ceph-base"`) {
+			t.Errorf("%s does not install ceph-base before its service, and its package does not depend on that in Debian 13", name)
+		}
 	}
 }

@@ -13,6 +13,7 @@ hand_over:
   forget: [sh, /etc/ceph/muster-mgr/mgr.sh, forget]
 resources:
 - package: {name: ceph-mgr}
+- package: {name: ceph-base} # see ceph-mon
 - package: {name: jq}
 - package: {name: socat}
 - directory: {path: /etc/ceph/muster-mgr}
@@ -57,4 +58,4 @@ resources:
     - file:/etc/systemd/system/muster-ceph-mgr.service
     - file:/etc/ceph/muster-mgr/ceph.conf
     - package:ceph-mgr
-  after: ["package:jq", "package:socat", "file:/etc/ceph/muster-mgr/common.sh", "file:/etc/ceph/muster-mgr/mgr.sh", "file:/etc/ceph/muster-mgr/mgr.secret", "file:/etc/ceph/muster-mgr/settings"]
+  after: ["package:ceph-base", "package:jq", "package:socat", "file:/etc/ceph/muster-mgr/common.sh", "file:/etc/ceph/muster-mgr/mgr.sh", "file:/etc/ceph/muster-mgr/mgr.secret", "file:/etc/ceph/muster-mgr/settings"]

@@ -16,6 +16,7 @@ hand_over:
   forget: [sh, /etc/ceph/muster-mon/mon.sh, forget]
 resources:
 - package: {name: ceph-mon}
+- package: {name: ceph-base} # has monmaptool and plugins, but Debian 13's ceph-mon does not depend on it
 - package: {name: jq}
 - package: {name: socat}
 - package: {name: ceph-common}
@@ -80,4 +81,4 @@ resources:
     - file:/etc/ceph/muster-mon/osd.secret
     - file:/etc/ceph/muster-mon/rbd.secret
     - package:ceph-mon
-  after: ["package:jq", "package:socat", "file:/etc/ceph/muster-mon/settings", "file:/etc/ceph/muster-mon/placements"]
+  after: ["package:ceph-base", "package:jq", "package:socat", "file:/etc/ceph/muster-mon/settings", "file:/etc/ceph/muster-mon/placements"]

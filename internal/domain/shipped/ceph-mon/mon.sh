@@ -45,7 +45,8 @@ create_store() {
 		key=$(ceph-authtool --gen-print-key)
 	else
 		cluster mon getmap -o "$new/map" || no "waiting for a quorum to join; a new cluster is created only by the first monitor, while no manager or OSD is placed"
-		! monmaptool --print "$new/map" | grep -qF "v2:$address:3300/" || no "waiting until the previous monitor at $address is forgotten"
+		members=$(monmaptool --print "$new/map")
+		! echo "$members" | grep -qF "v2:$address:3300/" || no "waiting until the previous monitor at $address is forgotten"
 		key=$(cluster auth get-key mon. | jq -er .key)
 	fi
 	write_keyring "$new/keyring" mon. "$key"
