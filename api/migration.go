@@ -30,6 +30,9 @@ type Guest struct {
 	FailedOn []string `json:"failed_on,omitempty"`
 }
 
+// SourceLost is the error of an attempt whose source was expunged.
+const SourceLost = "the source was lost"
+
 // IsMigrating reports whether the guest has an attempt that has not ended.
 func (g *Guest) IsMigrating() bool { return g.Migration != nil && !g.Migration.State.Ended() }
 

@@ -42,6 +42,8 @@ type PlanLine struct {
 	Module    string `json:"module,omitempty"`
 	Placement string `json:"placement_id,omitempty"`
 	Text      string `json:"text"`
+	// Guest is the name of the guest that a refusal leaves lost, or unable to leave its node.
+	Guest string `json:"guest,omitempty"`
 	// AwaitsFence is set on the wait for evidence that the placement, on an expunged node, has stopped.
 	AwaitsFence bool `json:"awaits_fence,omitempty"`
 }

@@ -30,6 +30,7 @@ func TestVirtualMachinesHowTo(t *testing.T) {
 		}
 		f.expect(step.code, "", command, step.patterns...)
 	}
+	f.succeed("status -o json", `"kind": "guest_lost",\s+"severity": "critical"`)
 	f.succeed("audit ls", `(?s)migration_preparing.*migration_copying.*migration_completed|migration_completed.*migration_copying.*migration_preparing`)
 }
 
@@ -41,5 +42,6 @@ func TestFailedMigration(t *testing.T) {
 	f.eventually("placement moves", `vm-1 +web1.* web2.* failed +live migration: its node is quiesced; .*it did not finish within 1s`)
 	f.succeed("placement moves -o json", `"outcome": "failed"`)
 	f.eventually("explain node web1", `vm-1 stays on web1.*: attempt \d to migrate it failed`)
+	f.eventually("status", `(?s)guest vm-1.*to migrate it failed.*muster explain placement`)
 	f.succeed("placement ls", `vm-1 .*web1.* healthy`)
 }

@@ -91,6 +91,14 @@ groups:
           summary: Module {{ $labels.module }} has fewer healthy placements than its minimum.
           description: Run "muster placement ls" to see which are unhealthy, and why.
 
+      - alert: MusterGuestLost
+        expr: max without (instance, severity) (muster_attention_items{kind="guest_lost"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Virtual machines that were lost with their local disks: {{ $value }}.'
+          description: muster does not replace them. Run "muster status".
+
       - alert: MusterDatabaseWentBack
         expr: max without (instance, severity) (muster_attention_items{kind=~"recovery_mode|nodes_held"}) > 0
         labels:
@@ -199,7 +207,7 @@ groups:
           description: Run "muster rollout ls --all" to see the reason.
 
       - alert: MusterFleetNeedsAttention
-        expr: max without (instance, severity) (muster_attention_items{kind=~"master_key_exposed|placement_unhealthy|apply_failed|agent_rolled_back|delivery_failed|setup_failed|conflict|plan_refused|booter_down|webhook_failing|unused_disk_failing"}) > 0
+        expr: max without (instance, severity) (muster_attention_items{kind=~"master_key_exposed|placement_unhealthy|apply_failed|agent_rolled_back|delivery_failed|setup_failed|conflict|plan_refused|guest_stuck|booter_down|webhook_failing|unused_disk_failing"}) > 0
         for: 30m
         labels:
           severity: warning

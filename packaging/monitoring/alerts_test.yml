@@ -64,6 +64,7 @@ tests:
       - {series: 'muster_attention_items{instance="a",kind="pool_unhealthy",severity="critical"}', values: 0x40}
       - {series: 'muster_attention_items{instance="a",kind="apply_failed",severity="warning"}', values: 3x40}
       - {series: 'muster_attention_items{instance="a",kind="revocation_overdue",severity="critical"}', values: 1x40}
+      - {series: 'muster_attention_items{instance="a",kind="guest_lost",severity="critical"}', values: 0x39 1}
       - {series: 'muster_attention_items{instance="a",kind="erasure_failed",severity="warning"}', values: 1x40}
       - {series: 'muster_attention_items{instance="a",kind="awaiting_approval",severity="info"}', values: 9x40}
       - {series: 'muster_quorums{instance="a",status="no_margin"}', values: 1x40}
@@ -83,6 +84,7 @@ tests:
         eval_time: 40m
         exp_samples:
           - {value: 1, labels: '{alertname="MusterModuleBelowMinimum",severity="critical",module="etcd"}'}
+          - {value: 1, labels: '{alertname="MusterGuestLost",severity="critical",kind="guest_lost"}'}
           - {value: 1, labels: '{alertname="MusterDatabaseWentBack",severity="critical",kind="recovery_mode"}'}
           - {value: 1, labels: '{alertname="MusterQuorumAtRisk",severity="critical",status="no_margin"}'}
           - {value: 1, labels: '{alertname="MusterRevocationOverdue",severity="critical",kind="revocation_overdue"}'}

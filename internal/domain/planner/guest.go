@@ -170,7 +170,7 @@ func (p *plan) placeGuests(k *moduleState) {
 		switch owner := p.ownerOf(g); {
 		case g.Retired || g.IsMigrating():
 		case g.Lost != "":
-			p.reportRefusal(subject{module: k.name}, "%s was lost %s, and so were its local disks; to start an empty guest in its place, lower the module's replicas and raise them again, "+
+			p.refuseGuest(g, subject{module: k.name}, "%s was lost %s, and so were its local disks; to start an empty guest in its place, lower the module's replicas and raise them again, "+
 				"or run \"muster module rm %s --wait\" and add the module again", g.Name, g.Lost, k.name)
 		case owner.hasEnded():
 			p.restartGuest(k, g)
@@ -346,7 +346,7 @@ func (p *plan) restartGuest(k *moduleState, g *api.Guest) {
 	c := p.guestChooser(k, k.starts, func(*node) string { return "" })
 	i, ok := c.next()
 	if !ok {
-		p.reportRefusal(about, "%s cannot restart on another node; %s", g.Name, c.explainShortage())
+		p.refuseGuest(g, about, "%s cannot restart on another node; %s", g.Name, c.explainShortage())
 		return
 	}
 	s := p.assignGuest(k, g, i, k.starts)
@@ -370,7 +370,7 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 	case stopped && reason == nodeQuiesced:
 		n.stoppable = append(n.stoppable, pl.ID)
 	case stopped && g.Booted && k.desired.Guest().HasLocalDisks():
-		p.reportRefusal(about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; see why with muster explain placement %[1]s, or expunge to discard its data", g.Name, n.title(), reason)
+		p.refuseGuest(g, about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; see why with muster explain placement %[1]s, or expunge to discard its data", g.Name, n.title(), reason)
 	case stopped:
 		p.removePlacement(owner.ref(), reason+", and it is not running")
 		g.Placement, p.guestsChanged = "", true

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -198,6 +199,11 @@ func (f *guestFleet) wantReport(text string) {
 	f.t.Helper()
 	if !strings.Contains(f.lastReport(), text) {
 		f.t.Fatalf("the report lacks %q:\n%s", text, f.lastReport())
+	}
+	for _, l := range f.report.Refused {
+		if strings.Contains("refused: "+l.Text, text) && regexp.MustCompile(`vm-1 (was lost|must leave|stays on|cannot restart)|has stalled`).MatchString(l.Text) && l.Guest != "vm-1" {
+			f.t.Fatalf("the refusal is not marked with its guest: %+v", l)
+		}
 	}
 }
 

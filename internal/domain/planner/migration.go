@@ -107,7 +107,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		if n.isForced() && reason == nodeQuiesced {
 			return false
 		} else if !p.in.assumeVerified && !p.hasPassed(g.Migration.ProgressAt.Add(pause)) {
-			p.reportRefusal(about, "%s stays on %s: attempt %d to migrate it failed, and is repeated after %v: %s", g.Name, n.title(), failures, pause, g.Migration.Error)
+			p.refuseGuest(g, about, "%s stays on %s: attempt %d to migrate it failed, and is repeated after %v: %s", g.Name, n.title(), failures, pause, g.Migration.Error)
 			return true
 		}
 	}
@@ -125,7 +125,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		if reason == nodeQuiesced {
 			advice = "; to stop it instead, drain with --force"
 		}
-		p.reportRefusal(about, "%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, p.destinationChooser(k, source, nil, false).explainShortage(), advice)
+		p.refuseGuest(g, about, "%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, p.destinationChooser(k, source, nil, false).explainShortage(), advice)
 		return false
 	case !ok || n.countMigrations() >= maxMigrations || !p.isOutcomeStored(g):
 		wait("waiting for other migrations to end")
@@ -206,7 +206,7 @@ func (a *attempt) step() {
 	case a.sent.Step == resource.MigrationFailed:
 		a.stay(lifecycle.SettleMigration, a.failure())
 	case a.source.isGone() && (a.destination.isGone() || a.received.Step == resource.MigrationFailed):
-		a.stay(lifecycle.SettleMigration, "the source was lost")
+		a.stay(lifecycle.SettleMigration, api.SourceLost)
 	case m.State == api.MigrationRecovering:
 	case m.State == api.MigrationPreparing && !gaveUp:
 		if failure, aborts := a.abortReason(); aborts {
@@ -224,7 +224,7 @@ func (a *attempt) step() {
 		a.raise(lifecycle.ReleaseGuest, func(m *api.MigrationAttempt) { m.Destination.Action = resource.MigrationFinish })
 	case a.source.isGone(): // its word may have reached the destination, so ask
 		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
-			m.Destination.Action, m.Error = resource.MigrationCancel, "the source was lost"
+			m.Destination.Action, m.Error = resource.MigrationCancel, api.SourceLost
 			if pl := a.destination.placement(); a.defs[key{pl.Module, pl.Version}].Guest().HasLocalDisks() {
 				m.Destination.Action = resource.MigrationRecover // it then keeps a complete copy for a manual rescue, and does not boot it
 			}
@@ -268,7 +268,7 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 	m, desired := a.g.Migration, a.moduleState(a.g.Module).desired
 	switch {
 	case a.source.hasEnded():
-		return "the source was lost", true
+		return api.SourceLost, true
 	case a.destination.hasEnded():
 		return "the destination was lost", true
 	case a.destination.n.isFrozen(): // the source does not know that its certificate is revoked
@@ -381,9 +381,9 @@ func (a *attempt) reportProgress() {
 	case !a.isOverdue() || silent.n == nil:
 		a.reportWait(about, "%s", a.describe(&m))
 	case silent.hasEnded():
-		a.reportRefusal(about, "%s and has stalled: %s", a.describe(&m), a.fenceReason(silent.ref()))
+		a.refuseGuest(a.g, about, "%s and has stalled: %s", a.describe(&m), a.fenceReason(silent.ref()))
 	default:
-		a.reportRefusal(about, "%s and has stalled: %s has not answered for %v, and the guest may be paused; repair that node, or expunge and fence it", a.describe(&m), silent.n.title(), lifecycle.MigrationTimeout(m.State))
+		a.refuseGuest(a.g, about, "%s and has stalled: %s has not answered for %v, and the guest may be paused; repair that node, or expunge and fence it", a.describe(&m), silent.n.title(), lifecycle.MigrationTimeout(m.State))
 	}
 }
 

@@ -25,6 +25,13 @@ func (p *plan) reportRefusal(l subject, format string, args ...any) {
 	p.report.Refused = append(p.report.Refused, l.planLine(format, args))
 }
 
+// refuseGuest reports a refusal that leaves g lost, or unable to move.
+func (p *plan) refuseGuest(g *api.Guest, l subject, format string, args ...any) {
+	line := l.planLine(format, args)
+	line.Guest = g.Name
+	p.report.Refused = append(p.report.Refused, line)
+}
+
 func (p *plan) reportNote(l subject, format string, args ...any) {
 	p.report.Notes = append(p.report.Notes, l.planLine(format, args))
 }

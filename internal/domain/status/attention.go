@@ -231,6 +231,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		l.add(api.AttentionErasureFailed, disk, "is not erased: "+e.Problem, "erasure show "+e.ID)
 	}
 	f.checkHandOvers(&l)
+	f.checkLostGuests(&l)
 	f.checkPlan(&l)
 	f.checkWebhooks(&l)
 	f.checkRevocations(&l)
@@ -341,6 +342,10 @@ func (f *Fleet) checkPlan(l *itemList) {
 			return r.State == api.RolloutHalted && strings.Contains(line.Text, r.Title()+" is halted")
 		}) {
 			continue // the rollout has its own item
+		}
+		if line.Guest != "" {
+			f.addStuckGuest(l, line)
+			continue
 		}
 		s := plannerSubject
 		if line.Module != "" {

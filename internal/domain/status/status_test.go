@@ -207,6 +207,20 @@ func TestAttention(t *testing.T) {
 			"erasure_failed|erasure e1||disk S1: is not erased: bad sector|muster erasure show e1"},
 		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster blueprint enable"},
 		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "app", Text: "no room"}} }, "plan_refused|module app||module app: no room|muster plan"},
+		{func(f *Fleet, _ *Records) {
+			f.Target.Guests = []api.Guest{{Module: "vm", Name: "vm-1", Lost: "with node web2"}, {Module: "vm", Name: "vm-2", Lost: "with node web2", Retired: true}, {Module: "other"}}
+			f.Refused = []api.PlanLine{{Module: "vm", Guest: "vm-1", Text: "vm-1 was lost"}}
+		}, "guest_lost|module vm||guest vm-1: was lost with node web2, and so were its local disks; for an empty guest, remove its module and add it again|muster module rm vm --wait"},
+		{func(f *Fleet, _ *Records) {
+			f.Target.Nodes[0].Hostname = "web01"
+			f.Target.Guests = []api.Guest{{Module: "vm", Name: "vm-1"}, {Module: "vm", Name: "vm-2", Placement: "p9", Lost: "with node web2",
+				Migration: &api.MigrationAttempt{Error: api.SourceLost, Source: api.MigrationEnd{Placement: "p9"}, Destination: api.MigrationEnd{Node: "n1"}}}}
+		}, "guest_lost|module vm||guest vm-2: was lost with node web2, and so were its local disks; if its migration to " + api.NodeTitle("n1", "web01", "") + " left a copy, the agent's log there names the directory; " +
+			"for an empty guest, lower the replicas in its module and raise them again|muster module show vm -o yaml"},
+		{func(f *Fleet, _ *Records) {
+			f.Refused = []api.PlanLine{{Module: "vm", Guest: "vm-1", Placement: "p9", Text: "no room"}}
+		}, "guest_stuck|placement p9||guest vm-1: no room|muster explain placement p9"},
+		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "vm", Guest: "vm-1", Text: "no room"}} }, "guest_stuck|module vm||guest vm-1: no room|muster plan"},
 		{func(_ *Fleet, r *Records) { awaitSetup(r) },
 			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster registration approve-setup SN98"},
 		{func(_ *Fleet, r *Records) { awaitSetup(r).Serial = "--yes" },

@@ -1,0 +1,54 @@
+package status
+
+import (
+	"slices"
+
+	"muster.internal/api"
+)
+
+func (f *Fleet) guests() []api.Guest {
+	if f.Target == nil {
+		return nil
+	}
+	return f.Target.Guests
+}
+
+// checkLostGuests reads the target and not the plan report, so that a loss stays visible while
+// planning is stopped.
+func (f *Fleet) checkLostGuests(l *itemList) {
+	for _, g := range f.guests() {
+		if g.Lost == "" || g.Retired {
+			continue
+		}
+		message := "was lost " + g.Lost + ", and so were its local disks; "
+		if m := g.Migration; m != nil && m.Error == api.SourceLost && m.Source.Placement == g.Placement {
+			message += "if its migration to " + f.nodeTitle(m.Destination.Node) + " left a copy, the agent's log there names the directory; "
+		}
+		// Removing the module would shut down the guests that survived.
+		advice, command := "remove its module and add it again", "module rm "+g.Module+" --wait"
+		if slices.ContainsFunc(f.guests(), func(o api.Guest) bool { return o.Module == g.Module && o.Lost == "" && !o.Retired }) {
+			advice, command = "lower the replicas in its module and raise them again", "module show "+g.Module+" -o yaml"
+		}
+		l.add(api.AttentionGuestLost, newSubject("guest "+g.Name, api.RefModule, g.Module), message+"for an empty guest, "+advice, command)
+	}
+}
+
+func (f *Fleet) nodeTitle(id string) string {
+	hostname := ""
+	if i := slices.IndexFunc(f.Target.Nodes, func(n api.BlueprintNode) bool { return n.ID == id }); i >= 0 {
+		hostname = f.Target.Nodes[i].Hostname
+	}
+	return api.NodeTitle(id, hostname, "")
+}
+
+// addStuckGuest adds the item for a refusal about a guest, unless checkLostGuests covers it.
+func (f *Fleet) addStuckGuest(l *itemList, line api.PlanLine) {
+	if slices.ContainsFunc(f.guests(), func(g api.Guest) bool { return g.Name == line.Guest && g.Lost != "" }) {
+		return
+	}
+	about, command := newSubject("guest "+line.Guest, api.RefPlacement, line.Placement), "explain placement "+line.Placement
+	if line.Placement == "" {
+		about.object, command = api.ObjectRef{Kind: api.RefModule, ID: line.Module}, "plan"
+	}
+	l.add(api.AttentionGuestStuck, about, line.Text, command)
+}
