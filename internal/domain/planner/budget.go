@@ -280,7 +280,7 @@ func (p *plan) countUnavailable() {
 			waits := n.in.QuorumWait != "" && !slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return !pl.Gone() })
 			unavailable = n.now.State == api.NodeQuiesced && !waits || n.isReachable() && p.isBeingEmptied(n)
 		}
-		if unavailable || n.isReachable() && p.isDrainingDNS(n) {
+		if unavailable || !n.in.Disconnected && p.isDrainingDNS(n) {
 			p.markUnavailable(n)
 		}
 	}

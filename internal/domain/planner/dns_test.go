@@ -1,6 +1,7 @@
 package planner_test
 
 import (
+	"encoding/json"
 	"flag"
 	"fmt"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -73,12 +75,28 @@ func endsWithdrawal(parent, b *api.Blueprint) bool {
 func (f *fleet) convergeDNS() {
 	f.t.Helper()
 	for range 400 {
-		if f.converge(); f.target.DNS == nil || !strings.Contains(f.lastReport(), "DNS") && !slices.ContainsFunc(f.target.DNS.Records, func(r api.DNSRecord) bool { return r.Withdrawal != nil }) {
+		if f.converge(); f.target.DNS == nil || !strings.Contains(f.lastReport(), "DNS") && !slices.ContainsFunc(f.target.DNS.Records, f.isWithdrawing) {
 			return
 		}
 		f.now = f.now.Add(time.Minute)
 	}
-	f.t.Fatalf("DNS did not converge:\n%s", f.lastReport())
+	f.t.Fatalf("DNS did not converge:\n%s%s", f.lastReport(), zoneText(f.target))
+}
+
+// isWithdrawing reports whether r has a withdrawal that should end by itself. A placement of a
+// removed module stays out of DNS while its node cannot get a new declaration.
+func (f *fleet) isWithdrawing(r api.DNSRecord) bool {
+	return r.Withdrawal != nil && (module.Find(f.modules, r.Module) != nil || !slices.ContainsFunc(f.target.Nodes, func(n api.BlueprintNode) bool {
+		return n.Address == r.Address && isBlocked(f.report, n.ID)
+	}))
+}
+
+func zoneText(b *api.Blueprint) (text string) {
+	for i := 0; b.DNS != nil && i < len(b.DNS.Records); i++ {
+		line, _ := json.Marshal(b.DNS.Records[i])
+		text += string(line) + "\n"
+	}
+	return text
 }
 
 func dnsFleet(t *testing.T, nodes int, config, fields string) *fleet {
@@ -339,22 +357,24 @@ func TestRandomHistoriesWithDNS(t *testing.T) {
 		f.Value.Set("5")
 		defer f.Value.Set(f.DefValue)
 	}
-	rapid.Check(t, func(rt *rapid.T) {
-		w := newRandomFleet(rt)
-		w.f.budget = api.DefaultBudget
-		w.want("web")
-		w.want("volume")
-		w.want("api")
-		w.want("dns")
+	rapid.Check(t, runRandomDNSHistory)
+}
+
+func runRandomDNSHistory(rt *rapid.T) {
+	w := newRandomFleet(rt)
+	w.f.budget = api.DefaultBudget
+	w.want("web")
+	w.want("volume")
+	w.want("api")
+	w.want("dns")
+	w.f.convergeDNS()
+	for range rapid.IntRange(5, 60).Draw(rt, "steps") {
+		w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 5 * time.Second, 20 * time.Second, 11 * time.Minute}).Draw(rt, "wait"))
+		w.step()
+	}
+	w.clearFaults()
+	for w.f.convergeDNS(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses(); {
 		w.f.convergeDNS()
-		for range rapid.IntRange(5, 60).Draw(rt, "steps") {
-			w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 5 * time.Second, 20 * time.Second, 11 * time.Minute}).Draw(rt, "wait"))
-			w.step()
-		}
-		w.clearFaults()
-		for w.f.convergeDNS(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses(); {
-			w.f.convergeDNS()
-		}
-		w.checkConverged()
-	})
+	}
+	w.checkConverged()
 }

@@ -63,7 +63,7 @@ func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, at ...int) (first 
 			first = cmp.Or(first, p.withdraw(r, cause))
 		}
 	}
-	if first != "" && cause == api.WithdrawForDrain && n.isReachable() {
+	if first != "" && cause == api.WithdrawForDrain && n.in != nil && !n.in.Disconnected { // as in drainBlocker
 		p.markUnavailable(n)
 	}
 	return first

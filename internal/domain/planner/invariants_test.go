@@ -43,7 +43,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (adopts(r) || followsUp(report, r) || keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
-		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))
+		t.Fatalf("a second plan changed something:\n%s%s\nafter the first:\n%s%s\nafter the second:\n%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)), reportText(report), zoneText(&b), zoneText(&twice))
 	}
 	parent := &api.Blueprint{}
 	if in.Parent != nil {

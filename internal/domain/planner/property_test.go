@@ -61,6 +61,10 @@ func TestRegressionSeeds(t *testing.T) {
 		flag.Set("rapid.seed", seed)
 		rapid.Check(t, runRandomHistory)
 	}
+	for _, seed := range []string{"11566532070996208626", "12058738180166760056"} {
+		flag.Set("rapid.seed", seed)
+		rapid.Check(t, runRandomDNSHistory)
+	}
 }
 
 func runRandomHistory(rt *rapid.T) {
