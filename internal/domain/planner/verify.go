@@ -47,6 +47,9 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl := &n.now.Placements[at]
 	restarted := n.up[at] || n.mayServe(pl, at) || pl.Held && pl.Since > 0 || pl.Unverified != nil && pl.Unverified.Restarted
+	if p.isWithdrawn(pl, api.WithdrawForRestart) { // also if it was not serving
+		p.recordOf(pl).Withdrawal = nil
+	}
 	p.markDown(n, at)
 	pl = n.editPlacement(at)
 	pl.Since, pl.Unverified = n.bumpGeneration(), p.newVerification(n, restarted)
