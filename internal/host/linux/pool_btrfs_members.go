@@ -177,7 +177,8 @@ func (b *btrfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
 			return fmt.Errorf("wiping the leftovers of an earlier attempt from disk %s (%s): %w", d.Path, d.Describe(), err)
 		}
 	}
-	return b.m.startBackground("btrfs", "replace", "start", "-B", m.Name, d.Path, b.mountPoint())
+	// -r prefers the other copy, because the old disk is usually failing or has been pulled.
+	return b.m.startBackground("btrfs", "replace", "start", "-B", "-r", m.Name, d.Path, b.mountPoint())
 }
 
 // rebalance converts data that was written to a single disk back to a mirror.
