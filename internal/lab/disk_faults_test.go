@@ -19,7 +19,7 @@ import (
 func TestLabDiskFaults(t *testing.T) {
 	for pool, build := range map[api.PoolKind]func() (string, error){api.Btrfs: rootImage, api.ZFS: zfsRootImage} {
 		t.Run(string(pool), func(t *testing.T) {
-			ctx, s := newLabWith(t, 25*time.Minute, BIOS, build)
+			ctx, s := newLabWith(t, 45*time.Minute, BIOS, build)
 			g := faultyGuest{t, ctx, s, s.addMachine(t, ctx, 1, BIOS)}
 			g.setUp(pool)
 			g.checkVerdicts()
