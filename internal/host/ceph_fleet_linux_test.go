@@ -27,34 +27,11 @@ type cephFleet struct {
 // expunged, a removal stalls and is canceled, the OSDs are upgraded, and a disk is added and
 // removed. It takes about 15 minutes: MUSTER_SLOW=1 scripts/slow CephForReal.
 func TestCephForReal(t *testing.T) {
-	needReal(t)
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("takes 15 minutes: set MUSTER_SLOW=1 to run it")
-	}
-	root := cephDebian(t) // while the network is still available
-	if !inNamespace(t) {
+	f := newCephFleet(t)
+	if f == nil {
 		return
 	}
-	f := &cephFleet{realFleet: newRealFleet(t), guide: readHowTo(t, "run-ceph.md")}
-	f.debian, f.timeout = root, 10*time.Minute
-	must(t, exec.Command("go", "build", "-o", f.shared+"/", "../../cmd/muster"), "CGO_ENABLED=0")
-	must(t, exec.Command("cp", "testdata/ceph/client.py", f.shared))
-	f.mustSucceed(nil, os.WriteFile(f.shared+"/ca.pem", f.CA(), 0o644))
-	f.mustSucceed(nil, os.WriteFile(f.shared+"/small.yaml", []byte(f.guide.block("ceph_options:")), 0o644))
-	f.env = []string{"PATH=" + f.shared + ":" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "MUSTER_URL=" + f.URL(), "MUSTER_KEY=" + f.token, "MUSTER_CA=ca.pem"}
-
-	n1, n2, n3 := f.addNode(1), f.addNode(1), f.addNode(1)
-	f.client = n2
-	for _, m := range f.machines {
-		f.addDisk(m, 0)
-	}
-	f.follow("--shipped ceph-mon")
-	f.waitForCleanCeph(3)
-	f.waitUntil("the client has its key", func() bool { return f.countPlaced("ceph-client", 1) == 3 })
-	f.onClient(f.guide.block("ceph status"))
-	f.onClient(f.guide.block("rbd --id rbd"))
-	f.onClient("systemd-run -q -u writer -p StandardOutput=append:/shared/acknowledged python3 /shared/client.py write")
-
+	n1, n2, n3 := f.machines[0], f.machines[1], f.machines[2]
 	n4 := f.addNode(2)
 	f.addDisk(n4, 0)
 	f.waitForCleanCeph(4)
@@ -75,6 +52,51 @@ func TestCephForReal(t *testing.T) {
 	f.verifyWrites()
 	f.changeClientKey()
 	f.guide.requireAllUsed()
+}
+
+// TestCephDiskRelease measures what docs/reference/benchmarks.md reports. It asserts no time.
+func TestCephDiskRelease(t *testing.T) {
+	f := newCephFleet(t)
+	if f == nil {
+		return
+	}
+	f.addCapacity(f.machines[0])
+	f.removeDisk(f.machines[0], f.machines[1:]...)
+	f.verifyWrites()
+}
+
+// newCephFleet starts Ceph on three nodes, and a writer. The first node has a second disk that is
+// not plugged in. It returns nil if the test has run in a child process.
+func newCephFleet(t *testing.T) *cephFleet {
+	needReal(t)
+	if os.Getenv("MUSTER_SLOW") == "" {
+		t.Skip("takes several minutes: set MUSTER_SLOW=1 to run it")
+	}
+	root := cephDebian(t) // while the network is still available
+	if !inNamespace(t) {
+		return nil
+	}
+	f := &cephFleet{realFleet: newRealFleet(t), guide: readHowTo(t, "run-ceph.md")}
+	f.debian, f.timeout = root, 10*time.Minute
+	must(t, exec.Command("go", "build", "-o", f.shared+"/", "../../cmd/muster"), "CGO_ENABLED=0")
+	must(t, exec.Command("cp", "testdata/ceph/client.py", f.shared))
+	f.mustSucceed(nil, os.WriteFile(f.shared+"/ca.pem", f.CA(), 0o644))
+	f.mustSucceed(nil, os.WriteFile(f.shared+"/small.yaml", []byte(f.guide.block("ceph_options:")), 0o644))
+	f.env = []string{"PATH=" + f.shared + ":" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "MUSTER_URL=" + f.URL(), "MUSTER_KEY=" + f.token, "MUSTER_CA=ca.pem"}
+
+	f.addNode(2)
+	f.client = f.addNode(1)
+	f.addNode(1)
+	for _, m := range f.machines {
+		f.addDisk(m, 0)
+	}
+	f.follow("--shipped ceph-mon")
+	f.waitForCleanCeph(3)
+	f.waitUntil("the client has its key", func() bool { return f.countPlaced("ceph-client", 1) == 3 })
+	f.onClient(f.guide.block("ceph status"))
+	f.onClient(f.guide.block("rbd --id rbd"))
+	f.onClient("systemd-run -q -u writer -p StandardOutput=append:/shared/acknowledged python3 /shared/client.py write")
+	return f
 }
 
 // shell runs a script as the operator.
