@@ -17,8 +17,12 @@ import (
 // TestLabDiskFaults follows a critical warning from an NVMe drive to the status, and then
 // pulls and replaces a disk of a running mirror.
 func TestLabDiskFaults(t *testing.T) {
-	for pool, build := range map[api.PoolKind]func() (string, error){api.Btrfs: rootImage, api.ZFS: zfsRootImage} {
+	for _, pool := range []api.PoolKind{api.Btrfs, api.ZFS} {
 		t.Run(string(pool), func(t *testing.T) {
+			build := rootImage
+			if pool == api.ZFS { // zfs-fuse is too slow for a root file system
+				build = openZFSImage(t, image.Options{})
+			}
 			ctx, s := newLabWith(t, 45*time.Minute, BIOS, build)
 			g := faultyGuest{t, ctx, s, s.addMachine(t, ctx, 1, BIOS)}
 			g.setUp(pool)
@@ -26,12 +30,6 @@ func TestLabDiskFaults(t *testing.T) {
 			g.checkMirror()
 		})
 	}
-}
-
-func zfsRootImage() (string, error) {
-	programs, _ := builtPrograms()
-	return image.Build(context.Background(), image.Options{Name: "lab-zfs-root", ZFS: "fuse", Out: filepath.Join(builtDir, "image-zfs-root"), Cache: labCache(),
-		Host: filepath.Join(programs, "muster-host"), Args: quickKernelArgs, Progress: os.Stderr})
 }
 
 type faultyGuest struct {
