@@ -33,21 +33,23 @@ func TestRandomHistoriesWithBudget(t *testing.T) {
 		f.Value.Set("15")
 		defer f.Value.Set(f.DefValue)
 	}
-	rapid.Check(t, func(rt *rapid.T) {
-		w := newRandomFleet(rt)
-		w.f.budget = api.DefaultBudget
-		w.want("quorum")
+	rapid.Check(t, runRandomBudgetHistory)
+}
+
+func runRandomBudgetHistory(rt *rapid.T) {
+	w := newRandomFleet(rt)
+	w.f.budget = api.DefaultBudget
+	w.want("quorum")
+	w.f.converge()
+	for range rapid.IntRange(5, 60).Draw(rt, "steps") {
+		w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 20 * time.Second, 11 * time.Minute}).Draw(rt, "wait"))
+		w.step()
+	}
+	w.clearFaults()
+	for w.f.converge(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses(); {
 		w.f.converge()
-		for range rapid.IntRange(5, 60).Draw(rt, "steps") {
-			w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 20 * time.Second, 11 * time.Minute}).Draw(rt, "wait"))
-			w.step()
-		}
-		w.clearFaults()
-		for w.f.converge(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses(); {
-			w.f.converge()
-		}
-		w.checkConverged()
-	})
+	}
+	w.checkConverged()
 }
 
 // TestRegressionSeeds replays seeds that once failed. Changing the random draws changes
@@ -65,6 +67,8 @@ func TestRegressionSeeds(t *testing.T) {
 		flag.Set("rapid.seed", seed)
 		rapid.Check(t, runRandomDNSHistory)
 	}
+	flag.Set("rapid.seed", "4964786062557755160")
+	rapid.Check(t, runRandomBudgetHistory)
 }
 
 func runRandomHistory(rt *rapid.T) {
