@@ -203,22 +203,22 @@ func TestPlacedDNS(t *testing.T) {
 		leave(m, api.NodeQuiesced)
 		m.transition(lifecycle.Resume)
 	})
-	watch("forced drain, which skips the withdrawal", true, func() {
-		m := host()
-		f.mustSucceed(f.admin.DrainNode(t.Context(), m.node, api.Override{Force: true, Reason: "test"}))
-		leave(m, api.NodeQuiesced)
-		m.transition(lifecycle.Resume)
-	})
+	// A forced drain skips the withdrawal. Whether a request fails depends on how soon the agent acts.
+	forced := host()
+	f.mustSucceed(f.admin.DrainNode(t.Context(), forced.node, api.Override{Force: true, Reason: "test"}))
+	leave(forced, api.NodeQuiesced)
+	forced.transition(lifecycle.Resume)
 	watch("removal", false, func() {
 		m := host()
 		m.transition(lifecycle.GracefulRemove)
 		leave(m, api.NodeDecommissioned)
 	})
 
-	sick, began := host(), time.Now()
-	sick.mustExec("systemctl", "kill", "--signal=STOP", "web")
-	f.waitUntil("the unhealthy replica has left DNS", func() bool { return len(plain.resolve(webName)) == 2 })
-	t.Logf("an unhealthy replica left DNS after %v", time.Since(began).Round(time.Second))
+	sick := host()
+	watch("a replica hangs until it has left DNS", true, func() { // shows that the clients notice failures
+		sick.mustExec("systemctl", "kill", "--signal=STOP", "web")
+		f.waitUntil("the unhealthy replica has left DNS", func() bool { return len(plain.resolve(webName)) == 2 })
+	})
 	sick.mustExec("systemctl", "kill", "--signal=CONT", "web")
 	f.waitUntil("it has returned", func() bool { return settled("b") })
 
