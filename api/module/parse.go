@@ -101,7 +101,7 @@ func (m *Module) Validate() (errs []error) {
 	}
 	if !isName(m.Name) {
 		report("module", "invalid name %q: use at most 40 lowercase letters, digits and hyphens, starting with a letter", m.Name)
-	} else if m.Name == Peers || m.Name == Fleet || m.Name == "placement" || m.Name == "node" {
+	} else if m.Name == Peers || m.Name == Fleet || m.Name == Admitted || m.Name == "placement" || m.Name == "node" {
 		report("module", "%q is reserved for template variables", m.Name)
 	}
 	if m.Version < 1 {
@@ -377,7 +377,7 @@ func (m *Module) sampleValues(own, number string) Value {
 		case strings.HasPrefix(name, ValuePrefix):
 			v, ok := m.Values[strings.TrimPrefix(name, ValuePrefix)]
 			return v, ok
-		case isList && named && of != m.Name && !slices.Contains(m.After, of), isList && !named && of != Peers && of != Fleet:
+		case isList && named && of != m.Name && !slices.Contains(m.After, of), isList && !named && of != Peers && of != Fleet && of != Admitted:
 			return "", false
 		case isList && what == "endpoints":
 			return "192.0.2.1:1", true

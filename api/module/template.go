@@ -22,6 +22,9 @@ var listNames = []string{"addresses", "endpoints", "hosts", "names"}
 const (
 	Peers = "peers" // the other placements of the same module
 	Fleet = "fleet" // every placement of every module
+	// Admitted holds the placements of the module, and of those that list it in after, until
+	// they have stopped or are lost.
+	Admitted = "admitted"
 )
 
 // Prefixes of the variables that differ from node to node at the operator's choice.

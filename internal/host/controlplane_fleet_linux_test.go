@@ -4,6 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
+	"net"
+	"net/http"
 	"os/exec"
 	"path/filepath"
 	"runtime"
@@ -37,7 +40,7 @@ type selfHostedSite struct {
 func TestControlPlaneOnFleet(t *testing.T) {
 	needReal(t)
 	// The packages are installed but not set up, because seven machines would take too long.
-	root := cachedDebian(t, "debian-postgres", "systemd-sysv,dbus,postgresql-15,python3-etcd,patroni,etcd-server,etcd-client,age,jq",
+	root := cachedDebian(t, "debian-control-plane", "systemd-sysv,dbus,postgresql-15,python3-etcd,patroni,etcd-server,etcd-client,nftables,age,jq",
 		`--setup-hook=mkdir -p "$1/etc/postgresql-common/createcluster.d" && echo "create_main_cluster = false" >"$1/etc/postgresql-common/createcluster.d/test.conf"`,
 		`--customize-hook=chroot "$1" systemctl disable etcd patroni postgresql && rm -r "$1/etc/postgresql-common/createcluster.d"`)
 	must(t, exec.Command("go", "tool", "-modfile=../../packaging/nfpm.mod", "nfpm", "--version"))
@@ -236,23 +239,82 @@ func (s *selfHostedSite) replaceByExpunge() {
 	s.mustSucceed(nil, err)
 	defer session.Close(context.Background())
 	s.mustSucceed(session.Exec(s.Context(), "SELECT count(*) FROM secrets"))
+	// The node's own firewall is no protection, so it runs without.
+	lost.sh("systemctl stop etcd-firewall postgres-firewall; nft flush ruleset")
+	patch := `python3 -c 'import base64, http.client as h; c = h.HTTPConnection("` + third.address + `", 8008)
+password = open("/etc/patroni/passwords", "rb").readline().strip()
+c.request("PATCH", "/config", "{\"loop_wait\": 3}", {"Authorization": b"Basic " + base64.b64encode(b"patroni:" + password)})
+print(c.getresponse().status)'`
+	lost.await(patch + " | grep -x 200")
+	lost.sh("etcdctl --endpoints=" + third.address + ":2379 put /stolen no")
+	awaitTakeOver := s.holdDelivery(lost)
 	expunged := time.Now()
 	s.first.sh("muster node expunge " + s.lost + " --yes --reason stolen --serial " + lost.uuid)
 	s.waitUntil("its open session has ended", func() bool { return session.Ping(s.Context()) != nil })
 	s.Logf("the expunged replica's session ended after %v", time.Since(expunged).Round(100*time.Millisecond))
 	s.waitUntil("its login is revoked", func() bool { return s.holder(s.lost).State == api.HolderReleased })
 	s.requireLoginEnded(store)
+	awaitTakeOver()
 	lost.await("! /var/lib/musterd-replica/musterd ready --dir /var/lib/musterd-replica localhost:8443")
 	for _, user := range []string{"postgres", "replicator"} {
 		lost.await("PGPASSWORD=$(head -n 1 /etc/patroni/passwords) psql -h " + third.address + " -U " + user + " -c '' postgres 2>&1 | grep 'pg_hba.conf rejects'")
 	}
 	s.waitUntil("it is not the primary", func() bool { return s.query(lost.realMachine, "SELECT pg_is_in_recovery()") == "t" })
-	lost.setCable(false)
+	for _, h := range []siteHost{third, s.nodes["cp4"]} {
+		lost.await("! (: </dev/tcp/" + h.address + "/2379) && ! (: </dev/tcp/" + h.address + "/2380)")
+		h.sh("(: </dev/tcp/" + lost.address + "/2379); ! runuser -u postgres -- bash -c ': </dev/tcp/" + lost.address + "/2379'")
+	}
+	lost.await("! etcdctl put /stolen yes") // through its own member
+	lost.await(patch + " | grep -x 403")
+	s.Logf("etcd and Patroni refused the expunged node after at most %v", time.Since(expunged).Round(time.Second))
+	third.await(`test "$(etcdctl get --print-value-only /stolen)" = no`)
 	s.first.await("muster node expunge " + s.third + " --dry-run --reason test 2>&1 | grep 'database needs 2 placements'")
 	s.enrollNode("cp5")
 	s.first.sh("muster master-key allow cp5 --yes")
 	s.awaitReplicas(s.third, "cp4", "cp5")
 	lost.powerOff()
+}
+
+// holdDelivery returns once h's replica is in the middle of a webhook call, which is never answered.
+// The result waits until another replica has delivered the same event.
+func (s *selfHostedSite) holdDelivery(h siteHost) (awaitTakeOver func()) {
+	var held, delivered sync.Map // by message ID
+	l, err := net.Listen("tcp", segment+"1:0")
+	s.mustSucceed(nil, err)
+	s.whole.Cleanup(func() { l.Close() })
+	go http.Serve(l, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if !strings.HasPrefix(r.RemoteAddr, h.address+":") {
+			delivered.Store(r.Header.Get("Webhook-Id"), true)
+			return
+		}
+		held.Store(r.Header.Get("Webhook-Id"), true)
+		io.Copy(io.Discard, r.Body)
+		<-r.Context().Done()
+	}))
+	// The client's writes provide the events.
+	s.mustSucceed(s.admin.AddWebhook(s.Context(), api.AddWebhookRequest{Name: "held", URL: "http://" + l.Addr().String(), Kinds: []string{"secret"}}))
+	var id any
+	s.waitUntil(h.name+" is calling the webhook", func() bool {
+		for id = range held.Range {
+			break
+		}
+		return id != nil
+	})
+	return func() {
+		s.waitUntil("another replica has finished its call", func() bool { _, found := delivered.Load(id); return found })
+		s.waitUntil("the delivery is recorded", func() bool {
+			all, _ := api.All(s.Context(), s.admin.WebhookDeliveries, api.WebhookDeliveryFilter{Webhook: "held", State: api.DeliveryDelivered})
+			i := slices.IndexFunc(all, func(d api.WebhookDelivery) bool { return d.MessageID == id })
+			if i >= 0 { // more than one if the call timed out before the expunge
+				s.Logf("another replica finished the call, with %d recorded attempts", all[i].Attempts)
+			}
+			return i >= 0
+		})
+		s.waitUntil("the webhook is removed", func() bool {
+			err := s.admin.RemoveWebhook(s.Context(), "held")
+			return err == nil || api.IsCode(err, api.CodeNotFound)
+		})
+	}
 }
 
 func (s *selfHostedSite) replaceThird() {

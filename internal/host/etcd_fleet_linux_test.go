@@ -31,13 +31,14 @@ func TestPlacedEtcd(t *testing.T) {
 	for range 4 {
 		f.addMachine(0).enroll(nil)
 	}
-	f.version = f.addShippedModule("etcd")
+	f.version = f.addEtcd()
 	f.awaitCluster()
 	for _, c := range []struct {
 		name    string
 		minimum int
 		run     func()
 	}{
+		{"firewall", 2, f.testFirewall},
 		{"module removal", 0, f.testModuleRemoval},
 		{"scale down and up", 1, f.testScale}, // soon after all members have announced a stop
 		{"version", 2, f.testVersion},
@@ -45,6 +46,7 @@ func TestPlacedEtcd(t *testing.T) {
 		{"removal of a drained node", 2, f.testDrainedNodeRemoval},
 		{"drain", 2, f.testDrain},
 		{"reboot", 2, func() { f.startReboot()() }},
+		{"expunge", 2, f.testExpunge},
 	} {
 		passed := t.Run(c.name, func(t *testing.T) {
 			f.forSubtest(t)
@@ -72,6 +74,17 @@ type etcdFleet struct {
 	attempts int
 	acked    []string     // owned by the writer while it runs
 	writes   atomic.Int64 // length of acked
+}
+
+// addEtcd adds a version of the module that admits the test, next to a mistyped address.
+func (f *etcdFleet) addEtcd(change ...string) int64 {
+	return f.addShippedModule("etcd", append(change, `etcd_clients: ""`, `etcd_clients: "10.99.0.300 `+segment+`1"`)...)
+}
+
+// canConnect reports whether a user of one machine can connect to a port of another.
+func canConnect(from *realMachine, user string, to *realMachine, port string) bool {
+	_, err := from.exec("setpriv", "--reuid="+user, "bash", "-c", ": </dev/tcp/"+to.address+"/"+port)
+	return err == nil
 }
 
 // awaitCluster waits until the current version has all its placements verified, and they
@@ -183,6 +196,63 @@ func (f *etcdFleet) awaitStopped(m *realMachine) {
 	})
 }
 
+// A node without a placement is not admitted. Rules that are flushed return, and a member that
+// cannot apply them is unhealthy and does not start.
+func (f *etcdFleet) testFirewall() {
+	members := f.awaitCluster()
+	m, spare := members[0], f.machines[slices.IndexFunc(f.machines, func(m *realMachine) bool { return !slices.Contains(members, m) })]
+	for _, port := range []string{"2379", "2380"} {
+		if member, other := canConnect(members[1], "root", m, port), canConnect(spare, "root", m, port); !member || other {
+			f.Fatalf("port %s admits a member: %v, and another node: %v", port, member, other)
+		}
+	}
+	m.mustExec("nft", "flush", "ruleset")
+	f.waitUntil("the rules are restored", func() bool { return !canConnect(spare, "root", m, "2379") })
+
+	m.mustExec("mount", "--bind", "/bin/false", "/usr/sbin/nft")
+	f.waitUntil("the failure is reported", func() bool {
+		detail, err := json.Marshal(m.detail())
+		return err == nil && bytes.Contains(detail, []byte("cannot apply the firewall for etcd"))
+	})
+	if _, err := m.exec("systemctl", "restart", "etcd"); err == nil {
+		f.Error("etcd started without its firewall")
+	}
+	m.mustExec("umount", "/usr/sbin/nft")
+}
+
+// An expunged member that keeps running, without its own firewall, is shut out and replaced.
+func (f *etcdFleet) testExpunge() {
+	members := f.awaitCluster()
+	lost, other := members[0], members[1]
+	lost.mustExec("sh", "-c", "systemctl stop muster-host etcd-firewall && nft flush ruleset")
+	watched := "/shared/" + lost.name + "/watched"
+	lost.mustExec("sh", "-c", "setsid -f etcdctl --endpoints="+other.address+":2379 watch /key >"+watched+" 2>&1 </dev/null")
+	sees := func(value string) bool {
+		err := callEtcd(other, "kv/put", map[string][]byte{"key": []byte("/key"), "value": []byte(value)}, &struct{}{})
+		return err == nil && strings.Contains(lost.mustExec("cat", watched), value)
+	}
+	f.waitUntil("its watch works", func() bool { return sees("before") })
+	began := time.Now()
+	lost.expunge()
+	for _, m := range members[1:] {
+		f.waitUntil(m.name+" shuts it out", func() bool {
+			return !canConnect(lost, "root", m, "2379") && !canConnect(lost, "root", m, "2380") && !canConnect(m, "etcd", lost, "2380")
+		})
+	}
+	f.Logf("shut out after %v", time.Since(began).Round(100*time.Millisecond))
+	f.awaitWrite()
+	if out, err := lost.exec("etcdctl", "put", "/key", "stolen"); err == nil {
+		f.Errorf("the expunged member can still write: %s", out)
+	}
+	f.waitUntil("the key changes", func() bool {
+		return callEtcd(other, "kv/put", map[string][]byte{"key": []byte("/key"), "value": []byte("after")}, &struct{}{}) == nil
+	})
+	f.awaitCluster()
+	if sees("after") {
+		f.Error("the expunged node's open watch still works")
+	}
+}
+
 func (f *etcdFleet) testDrain() {
 	for _, m := range f.awaitCluster() { // one of them is the leader
 		m.drain()
@@ -194,7 +264,7 @@ func (f *etcdFleet) testDrain() {
 
 func (f *etcdFleet) testVersion() {
 	const flag = "--heartbeat-interval=400"
-	f.version = f.addShippedModule("etcd", "--heartbeat-interval=500", flag)
+	f.version = f.addEtcd("--heartbeat-interval=500", flag)
 	f.awaitRollout("etcd", f.version, api.RolloutCompleted)
 	for _, m := range f.awaitCluster() {
 		pid := m.mustExec("systemctl", "show", "--value", "-p", "MainPID", "etcd")
@@ -206,10 +276,10 @@ func (f *etcdFleet) testVersion() {
 
 // One member cannot form a quorum of three, so the others must leave before they stop.
 func (f *etcdFleet) testScale() {
-	f.replicas, f.version = 1, f.addShippedModule("etcd", "replicas: 3, minimum: 2", "replicas: 1, minimum: 1")
+	f.replicas, f.version = 1, f.addEtcd("replicas: 3, minimum: 2", "replicas: 1, minimum: 1")
 	f.awaitCluster()
 	f.awaitWrite()
-	f.replicas, f.version = 3, f.addShippedModule("etcd")
+	f.replicas, f.version = 3, f.addEtcd()
 }
 
 // The member must leave by itself. Until the leader evicted it, one more failure would cost

@@ -64,7 +64,7 @@ func (f *realFleet) countPlaced(module string, version int64) (n int) {
 // with a local repository that provides them. The machines have no other package
 // source.
 func modulesDebian(t *testing.T) string {
-	return debianWithRepository(t, "bookworm", "debian-repository", "busybox xfsprogs postgresql-15 python3-etcd patroni etcd-server etcd-client")
+	return debianWithRepository(t, "bookworm", "debian-modules", "busybox xfsprogs postgresql-15 python3-etcd patroni etcd-server etcd-client nftables")
 }
 
 // debianWithRepository returns a cached root whose only package source is /srv/packages.

@@ -123,7 +123,10 @@ func (p *controlPlane) eachPlacement(match func(*module.Module) bool, visit func
 	}
 }
 
-func runsPostgreSQL(m *module.Module) bool {
+func runsPostgreSQL(m *module.Module) bool { return runsAny(m, "patroni", "postgres", "postgresql") }
+
+// runsAny reports whether m has a service or a container image with one of these names.
+func runsAny(m *module.Module, names ...string) bool {
 	return slices.ContainsFunc(m.Resources, func(r resource.Resource) bool {
 		name := ""
 		if r.Service != nil {
@@ -134,8 +137,16 @@ func runsPostgreSQL(m *module.Module) bool {
 		if end := strings.IndexAny(name, ".@:"); end >= 0 {
 			name = name[:end]
 		}
-		return name == "patroni" || name == "postgres" || name == "postgresql"
+		return slices.Contains(names, name)
 	})
+}
+
+// placementsNeeded returns how many placements of one of its modules the database cannot do without.
+func placementsNeeded(m *module.Module) int {
+	if runsAny(m, "etcd") { // it needs a majority, whatever its minimum says
+		return max(m.Minimum(), (m.Place.Replicas+len(m.Place.Pinned))/2+1)
+	}
+	return max(1, m.Minimum())
 }
 
 func runsReplicas(m *module.Module) bool { return m.Place.ControlPlane }
@@ -228,6 +239,7 @@ const (
 	LeavesAtOnce     Departure = iota // it is expunged, reset, deleted or taken over
 	LeavesGracefully                  // the planner first moves what can move
 	IsDisabled                        // it is cut off, but its workloads keep running
+	IsDrained                         // its modules move or stop, and everything else keeps running
 )
 
 // guardControlPlane refuses a transition by which an operator or a key would take away the last
@@ -246,6 +258,8 @@ func (t *Tx) guardControlPlane(m *Machine, old, next lifecycle.State) error {
 		how = LeavesAtOnce
 	case next.NodePolicy == api.PolicyGracefulRemove && old.NodePolicy != next.NodePolicy:
 		how = LeavesGracefully
+	case next.NodePolicy == api.PolicyQuiesce && old.NodePolicy != next.NodePolicy:
+		how = IsDrained
 	default:
 		return nil
 	}
@@ -254,7 +268,7 @@ func (t *Tx) guardControlPlane(m *Machine, old, next lifecycle.State) error {
 			return err
 		}
 	}
-	if how == LeavesGracefully {
+	if how == LeavesGracefully || how == IsDrained {
 		return nil
 	}
 	return t.EndKeyHolder(m.Node.ID)
@@ -270,6 +284,9 @@ func (t *Tx) CheckControlPlaneSurvives(m *Machine, how Departure) error {
 	p, err := t.Store.findControlPlane(t, t.Now)
 	if err != nil {
 		return err
+	}
+	if how == IsDrained {
+		return t.checkDatabaseSurvivesDrain(&p, m)
 	}
 	connected, err := t.isConnected(m.Node)
 	if err != nil {
@@ -291,6 +308,19 @@ func (t *Tx) CheckControlPlaneSurvives(m *Machine, how Departure) error {
 		reason += "; if the node is dead, expunge it with --confirm-off"
 	}
 	return api.Problemf(api.CodeConflict, "cannot remove or disable node %s: %s", m.Node.Title(), reason)
+}
+
+// checkDatabaseSurvivesDrain refuses a drain that would stop the database, because nothing could
+// then resume the node. The planner protects replicated modules, including that of musterd.
+func (t *Tx) checkDatabaseSurvivesDrain(p *controlPlane, m *Machine) error {
+	if p.database == "" {
+		return nil
+	}
+	reason, err := t.databaseReason(p, m, "", LeavesGracefully)
+	if err != nil || reason == "" {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "cannot drain node %s: %s", m.Node.Title(), reason)
 }
 
 // guardDatabaseDisks refuses to take away a disk that the database cannot do without.
@@ -413,7 +443,7 @@ func (t *Tx) databaseReason(p *controlPlane, m *Machine, diskID string, how Depa
 		if !here || how == LeavesGracefully && needed.Place.Replicas > 1 {
 			continue
 		}
-		if least := max(1, needed.Minimum()); left < least {
+		if least := placementsNeeded(needed); left < least {
 			return fmt.Sprintf("the control plane's database needs %s of module %s, and only %d would be left; add a node, and wait until muster placement ls --module %[2]s shows a replacement",
 				api.Count(least, "placement"), needed.Name, left), nil
 		}
@@ -518,7 +548,7 @@ func (t *Tx) CheckBlueprintKeepsControlPlane(b *api.Blueprint) error {
 				keeps++
 			}
 		})
-		if keeps < min(has, max(1, needed.Minimum())) {
+		if keeps < min(has, placementsNeeded(needed)) {
 			return api.Problemf(api.CodeConflict, "cannot set the target: it would stop placements of module %s that the control plane's database needs; choose a newer blueprint", needed.Name)
 		}
 	}

@@ -53,3 +53,15 @@ func TestDatabaseModules(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestPlacementsNeeded(t *testing.T) {
+	for _, c := range []struct {
+		service                 string
+		replicas, minimum, want int
+	}{{"etcd", 3, 1, 2}, {"etcd", 2, 1, 2}, {"etcd", 5, 4, 4}, {"patroni", 3, 1, 1}, {"patroni", 1, 0, 1}} {
+		m := &module.Module{Place: module.Rule{Replicas: c.replicas, Minimum: &c.minimum}, Resources: []resource.Resource{{Service: &resource.Service{Name: c.service}}}}
+		if got := placementsNeeded(m); got != c.want {
+			t.Errorf("%+v: got %d", c, got)
+		}
+	}
+}

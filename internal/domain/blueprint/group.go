@@ -27,11 +27,33 @@ func Members(nodes []api.BlueprintNode) map[string][]api.GroupMember {
 		}
 	}
 	for _, all := range members {
-		slices.SortFunc(all, func(a, b api.GroupMember) int {
-			return cmp.Or(cmp.Compare(a.Number, b.Number), strings.Compare(a.Name, b.Name))
-		})
+		slices.SortFunc(all, compareMembers)
 	}
 	return members
+}
+
+func compareMembers(a, b api.GroupMember) int {
+	return cmp.Or(cmp.Compare(a.Number, b.Number), strings.Compare(a.Name, b.Name))
+}
+
+// Admitted returns the group module.Admitted of the named module. Unlike other groups, it keeps
+// a placement that is stopping, which may need the module to leave in order. find returns a
+// module version, or nil.
+func Admitted(name string, nodes []api.BlueprintNode, find func(name string, version int64) *module.Module) (all []api.GroupMember) {
+	for i := range nodes {
+		n := &nodes[i]
+		for at := range n.Placements {
+			p := &n.Placements[at]
+			if n.State == api.NodeDecommissioned || p.State == api.PlacementLost || p.Gone() {
+				continue
+			}
+			if m := find(p.Module, p.Version); p.Module == name || m != nil && slices.Contains(m.After, name) {
+				all = append(all, api.GroupMember{ID: p.ID, Name: p.Name, Address: n.Address, Number: p.Number, Port: p.Port})
+			}
+		}
+	}
+	slices.SortFunc(all, compareMembers)
+	return all
 }
 
 // GroupDigest returns the key of a member list in api.Blueprint.Groups.

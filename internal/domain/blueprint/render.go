@@ -383,6 +383,13 @@ func (r *Renderer) memberList(p *api.BlueprintPlacement, group, what string) str
 	if group == module.Peers {
 		members = r.members[p.Module]
 	}
+	if group == module.Admitted {
+		id = group + " " + p.Module
+		if _, known := r.members[id]; !known {
+			r.members[id] = Admitted(p.Module, r.b.Nodes, func(name string, version int64) *module.Module { return r.modules[key{name, version}] })
+		}
+		members = r.members[id]
+	}
 	if digest, pinned := p.Inputs[group]; pinned {
 		id, members = "@"+digest, r.b.Groups[digest]
 	}

@@ -282,3 +282,35 @@ func TestRefusedRemovalKeepsMinimum(t *testing.T) {
 	f.expectVersions("-11")
 	f.expectReport("cannot remove module app: client depends on it")
 }
+
+// A placement stays admitted while it stops, but not once it has stopped or is lost.
+func TestAdmittedPlacements(t *testing.T) {
+	for name, restartOn := range map[string]string{"at once": ``, "with a restart": `"file:/admitted"`} {
+		t.Run(name, func(t *testing.T) {
+			f := newFleet(t)
+			for _, id := range []string{"n1", "n2", "n3", "n4", "n5"} {
+				f.add(id, 1, "")
+			}
+			f.want(`{"module":"app","version":1,"place":{"pinned":["n1"]},"resources":[{"file":{"path":"/admitted","template":"{{ admitted.addresses }}"}},{"service":{"name":"app","restart_on":[` + restartOn + `]}}]}`)
+			f.want(`{"module":"user","version":1,"place":{"pinned":["n2","n3","n4"]},"after":["app"],"resources":[{"file":{"path":"/user","content":"x"}}]}`)
+			f.want(`{"module":"other","version":1,"place":{"each_node":true},"resources":[{"file":{"path":"/other","content":"x"}}]}`)
+			expect := func(when, want string) {
+				t.Helper()
+				got := strings.Split(f.fileOn("n1"), ",")
+				if slices.Sort(got); strings.Join(got, ",") != want {
+					t.Errorf("%s: admitted are %v, want %s", when, got, want)
+				}
+			}
+			f.converge()
+			expect("at first", "10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4")
+			f.node("n4").Policy = api.PolicyExpunged
+			f.converge()
+			expect("after an expunge", "10.0.0.1,10.0.0.2,10.0.0.3")
+			f.unwant("user")
+			f.plan()
+			expect("while they stop", "10.0.0.1,10.0.0.2,10.0.0.3")
+			f.converge()
+			expect("after they have stopped", "10.0.0.1")
+		})
+	}
+}

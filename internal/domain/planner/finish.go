@@ -97,6 +97,13 @@ func (p *plan) bumpSuperseded() {
 // db.addresses) that changed, and those that use their own node's address or hostname.
 func (p *plan) affectedModules() (lists, own map[key]bool) {
 	lists, own = map[key]bool{}, map[key]bool{}
+	for k, m := range p.defs {
+		// This list also changes when a stop is confirmed, which moves no placement.
+		if in := p.inputsOf(m); in.usesAdmitted && !slices.Contains(in.pinned, module.Admitted) && p.in.Parent != nil &&
+			!slices.Equal(p.admitted(k.name, p.in.Parent.Nodes), p.admitted(k.name, p.blueprintNodes())) {
+			lists[k] = true
+		}
+	}
 	found := false
 	for _, k := range p.moduleStates {
 		found = found || k.moved != nowhere

@@ -17,6 +17,7 @@ type moduleInputs struct {
 	nodeVariables  []string // labels and values
 	requiredLabels []string
 	usesPeers      bool
+	usesAdmitted   bool
 }
 
 // inputsOf returns the inputs of a module version, computing them on first use.
@@ -35,6 +36,7 @@ func (p *plan) inputsOf(m *module.Module) *moduleInputs {
 		if module.IsNodeVariable(name) {
 			in.nodeVariables = append(in.nodeVariables, name)
 		}
+		in.usesAdmitted = in.usesAdmitted || blueprint.InputKey(name) == module.Admitted
 		in.usesPeers = in.usesPeers || slices.Contains([]string{module.Peers, m.Name}, blueprint.InputKey(name))
 	}
 	p.inputs[m] = in
@@ -197,6 +199,8 @@ func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
 			inputs[name] = n.now.Variables[name]
 		case name == module.Peers:
 			inputs[name] = p.groupDigest(m.Name)
+		case name == module.Admitted:
+			inputs[name] = p.admittedDigest(m.Name)
 		default:
 			inputs[name] = p.groupDigest(name)
 		}
@@ -206,15 +210,33 @@ func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
 
 // groupDigest returns the digest of the current members of a module or of the fleet.
 func (p *plan) groupDigest(name string) string {
-	if p.members == nil {
-		p.members, p.digests, p.groups = blueprint.Members(p.blueprintNodes()), map[string]string{}, map[string][]api.GroupMember{}
-	}
+	p.indexMembers()
 	digest, known := p.digests[name]
 	if !known {
 		digest = blueprint.GroupDigest(p.members[name])
 		p.digests[name], p.groups[digest] = digest, p.members[name]
 	}
 	return digest
+}
+
+// admittedDigest is groupDigest for the placements that a module admits.
+func (p *plan) admittedDigest(name string) string {
+	p.indexMembers()
+	group := module.Admitted + " " + name
+	if _, known := p.members[group]; !known {
+		p.members[group] = p.admitted(name, p.blueprintNodes())
+	}
+	return p.groupDigest(group)
+}
+
+func (p *plan) admitted(name string, nodes []api.BlueprintNode) []api.GroupMember {
+	return blueprint.Admitted(name, nodes, func(name string, version int64) *module.Module { return p.defs[key{name, version}] })
+}
+
+func (p *plan) indexMembers() {
+	if p.members == nil {
+		p.members, p.digests, p.groups = blueprint.Members(p.blueprintNodes()), map[string]string{}, map[string][]api.GroupMember{}
+	}
 }
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

@@ -1,6 +1,6 @@
 #!/bin/sh
 # On the leader: promotes learners that have caught up, and evicts members that are
-# no longer placed and have been unreachable for a minute.
+# no longer placed and have been unreachable or shut out for a minute.
 # shellcheck source=/dev/null
 . /etc/etcd/placement
 export ETCDCTL_API=3
@@ -17,7 +17,8 @@ while sleep 1; do
     address=${peer#http://}
     case ",$NODE_ADDRESS:2379,$(cat /etc/etcd/peers)," in *",${address%:*}:2379,"*) placed=yes ;; *) placed=no ;; esac
     silent=/run/etcd-silent/$id
-    if [ $placed = yes ] || $ctl --endpoints="${address%:*}:2379" endpoint status >/dev/null 2>&1; then
+    # Ask as etcd's user, because an expunged member may still answer others.
+    if [ $placed = yes ] || setpriv --reuid=etcd etcdctl --command-timeout=5s --endpoints="${address%:*}:2379" endpoint status >/dev/null 2>&1; then
       rm -f "$silent"
     elif [ ! -e "$silent" ]; then
       touch "$silent"

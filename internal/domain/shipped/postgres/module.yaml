@@ -12,15 +12,19 @@
 # channel_binding=require. To create roles and databases, set the secret
 # postgres_admin_password and log in as admin. Its first line is the password, or
 # "disabled". Further lines list the addresses or networks, besides the members, from
-# which admin may log in. Only members may log in as postgres or replicate. Whoever can
-# reach etcd can reconfigure the servers. If a client cancels a waiting commit, the
-# commit may exist only on the primary. A removed replica's data stays on its node's disk.
+# which admin may log in. Only members may log in as postgres or replicate. Only members may
+# make changes through Patroni's API, but whoever etcd admits can reconfigure the servers.
+# If a client cancels a waiting commit, the commit may exist only on the primary. A
+# removed replica's data stays on its node's disk.
 module: postgres
 place: {replicas: 3, minimum: 2}
 moves: surge
 needs: {service_manager: systemd, package_manager: apt, os: debian}
 ports: {from: 8008, to: 8008}
-health: {path: /readiness, caught_up: "/read-only?lag=65536"}
+health:
+  path: /readiness
+  caught_up: "/read-only?lag=65536"
+  command: [sh, /etc/patroni/firewall, client, /etc/patroni/etcd] # fails if the rules cannot be applied
 after: [etcd]
 generate_secrets: [postgres_admin_password, postgres_member_password]
 resources:
@@ -32,6 +36,11 @@ resources:
 - package: {name: postgresql-15}
 - package: {name: python3-etcd}
 - package: {name: patroni}
+- package: {name: nftables}
+- file: {path: /etc/patroni/etcd, template: "{{ module.etcd.addresses }}\n"}
+  after: ["package:patroni"]
+- file: {path: /etc/patroni/firewall, source: ../etcd/firewall.sh}
+  after: ["package:patroni"]
 - file: {path: /etc/patroni/members, template: "{{ node.address }},{{ peers.addresses }}\n"}
   after: ["package:patroni"]
 - file:
@@ -54,6 +63,9 @@ resources:
         listen: 0.0.0.0:8008
         connect_address: {{ node.address }}:8008
         authentication: {username: patroni, password: '{{ secret_postgres_member_password }}'}
+        # A removed node knows the password. It is no member once its key in etcd has expired.
+        allowlist: [127.0.0.1]
+        allowlist_include_members: true
       etcd3:
         hosts: {{ module.etcd.endpoints }}
       bootstrap:
@@ -90,7 +102,20 @@ resources:
     path: /etc/systemd/system/patroni.service.d/muster.conf
     content: |
       [Service]
+      ExecStartPre=+/bin/sh /etc/patroni/firewall client /etc/patroni/etcd
       ExecStartPre=/bin/sh /etc/patroni/access
+- file:
+    path: /etc/systemd/system/postgres-firewall.service
+    content: |
+      [Unit]
+      Description=Keep Patroni away from former members of etcd
+      StartLimitIntervalSec=0
+      [Service]
+      ExecStart=/bin/sh /etc/patroni/firewall client /etc/patroni/etcd watch
+      Restart=always
+      RestartSec=1
+      [Install]
+      WantedBy=multi-user.target
 - file:
     path: /etc/systemd/system/postgres-access.service
     content: |
@@ -106,8 +131,11 @@ resources:
       [Install]
       WantedBy=multi-user.target
 - service:
+    name: postgres-firewall
+  after: ["package:nftables", "package:postgresql-15", "file:/etc/patroni/firewall", "file:/etc/patroni/etcd"]
+- service:
     name: patroni # discovers etcd members itself, so it needs no restart when they change
-  after: ["package:postgresql-15", "package:python3-etcd", "package:patroni", "file:/etc/patroni/config.yml", "file:/etc/patroni/members", "file:/etc/patroni/access"]
+  after: ["package:postgresql-15", "package:python3-etcd", "package:patroni", "file:/etc/patroni/config.yml", "file:/etc/patroni/members", "file:/etc/patroni/access", "service:postgres-firewall"]
 - service:
     name: postgres-access
   after: ["service:patroni", "file:/etc/patroni/passwords"]
