@@ -61,6 +61,9 @@ type ImageKind string
 const (
 	LinuxImage   ImageKind = "linux"
 	SmartOSImage ImageKind = "smartos"
+	// A CloudImage is a distribution's disk image. Setup writes it to a disk, from which the
+	// machine then boots.
+	CloudImage ImageKind = "cloud"
 )
 
 // An ImageVariant is an image's content for one architecture, named as in GOARCH
@@ -71,10 +74,23 @@ type ImageVariant struct {
 	Args  []string    `json:"args,omitempty"` // kernel arguments for every boot
 	// ZFS is nil for SmartOS and for images from older versions of muster.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
+	// Disk is set only for a cloud image.
+	Disk *DiskImage `json:"disk,omitempty"`
 }
 
-// An ImageFile is one file of an image. Role is kernel, initrd or rootfs for Linux, and
-// unix, boot_archive or hash for SmartOS. Size is in bytes.
+// A DiskImage describes the uncompressed content of a cloud image, a raw disk with 512-byte
+// sectors and a GPT or an MBR.
+type DiskImage struct {
+	Size   int64  `json:"size"`   // bytes; a multiple of 512
+	Digest string `json:"digest"` // "sha256:" and 64 hex digits
+	// Firmware lists what the image has a boot loader for: bios, uefi or both.
+	Firmware []string `json:"firmware"`
+	// EFIVolume is the serial number of the EFI system partition's file system, such as 1A2B-3C4D.
+	EFIVolume string `json:"efi_volume,omitempty"`
+}
+
+// An ImageFile is one file of an image. Role is kernel, initrd or rootfs for Linux,
+// unix, boot_archive or hash for SmartOS, and disk for a cloud image. Size is in bytes.
 type ImageFile struct {
 	Role   string `json:"role"`
 	Digest string `json:"digest"` // "sha256:" and 64 hex digits

@@ -73,6 +73,16 @@ type SetupRequest struct {
 	// Rebuild allows replacing an existing pool that is stamped with this machine's
 	// server UUID. Any other pool is never replaced.
 	Rebuild bool `json:"rebuild,omitempty"`
+
+	// Image names a cloud image to write to one disk, instead of building a pool. The
+	// remaining fields need it.
+	Image string `json:"image,omitempty"`
+	// SSHKeys are OpenSSH public keys, in addition to those of the boot policy.
+	SSHKeys []string `json:"ssh_keys,omitempty"`
+	// Network is netplan version 2 YAML. By default, the boot NIC keeps its address.
+	Network string `json:"network,omitempty"`
+	// UserData is cloud-init user data of at most MaxUserData bytes. It is never returned.
+	UserData string `json:"user_data,omitempty"`
 }
 
 // A SetupPlan is the exact storage pool that approving a setup would build, disk by
@@ -98,6 +108,8 @@ type SetupPlan struct {
 	Warnings  []string `json:"warnings,omitempty"`
 	// ZFS is the implementation that builds a ZFS pool. Older agents do not report it.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
+	// Install is set if the plan writes a cloud image instead of building a pool.
+	Install *ImageInstall `json:"install,omitempty"`
 	// Digest covers all fields above, so that an approval applies to exactly the plan
 	// that the operator saw.
 	Digest string `json:"digest"`
@@ -151,6 +163,8 @@ type Install struct {
 	Taken       bool      `json:"taken"`
 	Deadline    time.Time `json:"deadline"`
 	OperationID string    `json:"operation_id"`
+	// CloudImage is the image that the setup writes to a disk, if any.
+	CloudImage *ImageRef `json:"cloud_image,omitempty"`
 }
 
 // A TakeRequest requests the credential bundle of an approved setup, which is delivered

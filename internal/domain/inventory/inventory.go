@@ -45,6 +45,9 @@ type Facts struct {
 	Firmware  string // bios or uefi
 	// ZFS is what a machine that awaits its setup would build a ZFS pool with.
 	ZFS *api.ZFSImplementation
+	// InstallArch is the architecture, as in GOARCH, of the cloud images that the agent can
+	// install. It is empty if the agent cannot install any.
+	InstallArch string `json:",omitempty"`
 	// RootMiB is the size of the root file system, if that persists across reboots.
 	RootMiB int64
 	// Foreign lists the workloads that muster does not manage, for a machine whose
@@ -203,6 +206,7 @@ func (f *Facts) readStockDisks(r *reader) error {
 func (f *Facts) readAgentFields(m *reader) (err error) {
 	f.PublicKey, f.Version, f.Firmware = m.readString("public_key"), m.readString("version"), m.readString("firmware")
 	f.RootMiB = m.readInt("root_mib", maxSizeMiB)
+	f.InstallArch = m.readString("install_arch")
 	f.ZFS = readZFS(m.object["zfs"])
 	for _, s := range m.readStrings("macs") {
 		if mac := m.parseMAC("macs", s); mac != "" {
@@ -274,6 +278,9 @@ func (f Facts) agentFields() map[string]any {
 	}
 	if f.ZFS != nil {
 		own["zfs"] = f.ZFS
+	}
+	if f.InstallArch != "" {
+		own["install_arch"] = f.InstallArch
 	}
 	if f.Foreign != nil {
 		own["foreign"] = f.Foreign

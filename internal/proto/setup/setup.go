@@ -54,6 +54,8 @@ type Bundle struct {
 	CA       string     `json:"ca"` // PEM
 	APIKey   string     `json:"api_key"`
 	Tickets  TicketKeys `json:"ticket_keys"`
+	// UserData is the operator's cloud-init user data, for a plan that installs a cloud image.
+	UserData []byte `json:"user_data,omitempty"`
 }
 
 // A Credential is the identity that a machine stores on its pool or in its state

@@ -1,0 +1,26 @@
+package api
+
+const (
+	// MaxUserData is the size limit of a setup's cloud-init user data, in bytes.
+	MaxUserData = 48 << 10
+	// InstallOverhead is the space, in bytes, that a disk needs beyond a cloud image for
+	// cloud-init's seed partition and the agent.
+	InstallOverhead = 256 << 20
+)
+
+// An ImageInstall is the part of a setup plan that writes a cloud image to a disk. Such a
+// plan has no pool. Its only member is the target disk, and its Image is the cloud image.
+type ImageInstall struct {
+	Arch string `json:"arch"`
+	// File is the disk image, compressed with zstd. While the setup runs, the booter serves
+	// it to the machine like any other image file.
+	File ImageFile `json:"file"`
+	Disk DiskImage `json:"disk"`
+	// SSHKeys may log in as the image's default user.
+	SSHKeys []string `json:"ssh_keys,omitempty"`
+	// NetworkConfig is the content of cloud-init's network-config file, in version 2.
+	NetworkConfig string `json:"network_config"`
+	// UserDataSize is in bytes. The user data can hold secrets, so neither it nor its hash is
+	// part of the plan.
+	UserDataSize int `json:"user_data_size,omitempty"`
+}
