@@ -45,4 +45,5 @@ var Build = "unknown"
 //	11 erasure of disks
 //	12 the trust quorum; encrypted data disks
 //	13 module commands; virtual machines; disk health; the variables of RabbitMQ and S3 grants
-const Capability = 13
+//	14 the network resource
+const Capability = 14

@@ -298,7 +298,7 @@ func (m *Module) checkResources(report reportFunc) {
 				return
 			}
 		}
-		filled, err := Fill(withSampleLabels(list), m.sampleValues("sample-1", "1"))
+		filled, err := Fill(m.withSampleLabels(list), m.sampleValues("sample-1", "1"))
 		if err != nil {
 			report(field, "%v; available: %s", err, strings.Join(append(slices.Clone(placementNames), "node.labels.KEY", "values.NAME for each name in values", "and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"), ", "))
 			continue
@@ -331,10 +331,13 @@ var labelSamples = map[string]string{"url": "https://example.net/sample", "sha25
 
 // withSampleLabels returns copies of the resources with labelSamples in the fields that
 // start with a label. Their real values are validated for each node.
-func withSampleLabels(list []resource.Resource) []resource.Resource {
+func (m *Module) withSampleLabels(list []resource.Resource) []resource.Resource {
 	out := make([]resource.Resource, len(list))
 	for i := range list {
 		out[i] = cloneResource(list[i])
+		if n := out[i].Network; n != nil {
+			useNetworkSamples(n, m.sampleValues("sample-1", "1"))
+		}
 		_ = eachText(&out[i], func(field string, text *string, _ bool) error {
 			rest, isVariable := strings.CutPrefix(*text, "{{")
 			if sample := labelSamples[field]; sample != "" && isVariable && strings.HasPrefix(strings.TrimSpace(rest), LabelPrefix) {

@@ -201,6 +201,8 @@ func eachText(r *resource.Resource, do func(field string, text *string, template
 		eachContainerText(r.Container, visit)
 	case r.VM != nil:
 		eachVMText(r.VM, visit)
+	case r.Network != nil:
+		r.Network.EachText(visit)
 	case r.Disk != nil:
 		visit("id", &r.Disk.ID)
 		visit("identity", &r.Disk.Identity)
@@ -315,6 +317,8 @@ func cloneResource(r resource.Resource) resource.Resource {
 		r.Container = &c
 	case r.VM != nil:
 		r.VM = r.VM.Clone()
+	case r.Network != nil:
+		r.Network = r.Network.Clone()
 	case r.Disk != nil:
 		c := *r.Disk
 		r.Disk = &c

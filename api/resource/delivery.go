@@ -76,6 +76,8 @@ func (r *Resource) variableLength() (n int) {
 		add(r.User.Group, r.User.Home, r.User.Shell)
 		add(r.User.Groups...)
 		add(r.User.SSHKeys...)
+	case r.Network != nil:
+		add(string(r.Network.encode()))
 	case r.VM != nil:
 		add(r.VM.texts()...)
 	case r.Container != nil:

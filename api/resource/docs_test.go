@@ -32,7 +32,7 @@ func TestDeclarationsPage(t *testing.T) {
 	if d, err := Parse("README.md", []byte(example)); err != nil || len(d.Resources) != 3 {
 		t.Errorf("%d resources in %q: %v", len(d.Resources), example, err)
 	}
-	for _, k := range []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindService, KindContainer, KindVM, KindPackage, KindUser, KindGroup, KindAction, KindDisk, KindPoolMember, KindFormerMember} {
+	for _, k := range []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindService, KindContainer, KindVM, KindNetwork, KindPackage, KindUser, KindGroup, KindAction, KindDisk, KindPoolMember, KindFormerMember} {
 		row := "| " + string(k)
 		for _, o := range []Origin{OriginCreated, OriginAdopted, OriginFound} {
 			row += " | " + string(Owned{Ref: NewRef(k, "x"), Origin: o}.Removal())
@@ -44,7 +44,7 @@ func TestDeclarationsPage(t *testing.T) {
 	if facts := "`" + strings.Join(factNames, "`, `") + "`"; !strings.Contains(strings.ReplaceAll(page, "\n", " "), facts) {
 		t.Errorf("%s lacks the facts %s", declarationsPage, facts)
 	}
-	for _, v := range []any{Declaration{}, Resource{}, File{}, Directory{}, Symlink{}, Archive{}, Package{}, User{}, Group{}, Service{}, Container{}, Mount{}, RegistryLogin{}, Port{}, VM{}, VMDisk{}, CephDisk{}, Action{}, DataDisk{}, PoolMember{}, FormerMember{}, Check{}} {
+	for _, v := range []any{Declaration{}, Resource{}, File{}, Directory{}, Symlink{}, Archive{}, Package{}, User{}, Group{}, Service{}, Container{}, Mount{}, RegistryLogin{}, Port{}, VM{}, VMDisk{}, CephDisk{}, Network{}, LinkSettings{}, Route{}, Nameservers{}, Ethernet{}, NICMatch{}, Bond{}, BondParameters{}, VLAN{}, Bridge{}, BridgeParameters{}, Action{}, DataDisk{}, PoolMember{}, FormerMember{}, Check{}} {
 		for i := range reflect.TypeOf(v).NumField() {
 			name, _, _ := strings.Cut(reflect.TypeOf(v).Field(i).Tag.Get("json"), ",")
 			if name != "-" && !regexp.MustCompile(`\b`+name+`\b`).MatchString(page) {

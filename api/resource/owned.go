@@ -96,6 +96,7 @@ var removals = map[Kind]map[Origin]Removal{
 	KindService:   {OriginCreated: RemovalStop, OriginAdopted: RemovalRestore},
 	KindContainer: {OriginCreated: RemovalRemove, OriginAdopted: RemovalForget},
 	KindVM:        {OriginCreated: RemovalRemove},                                                              // its disks stay
+	KindNetwork:   {OriginCreated: RemovalRemove, OriginFound: RemovalRemove},                                  // only the agent writes its files
 	KindDisk:      {OriginCreated: RemovalUnmount, OriginAdopted: RemovalUnmount, OriginFound: RemovalUnmount}, // the file system ID proves ownership
 
 	KindFormerMember: {OriginCreated: RemovalRejoin, OriginAdopted: RemovalRejoin, OriginFound: RemovalRejoin},

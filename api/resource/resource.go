@@ -31,6 +31,7 @@ const (
 	KindDisk      Kind = "disk"
 	KindUser      Kind = "user"
 	KindGroup     Kind = "group"
+	KindNetwork   Kind = "network"
 
 	// Only the control plane declares KindPoolMember and KindFormerMember.
 	KindPoolMember   Kind = "pool_member"
@@ -38,11 +39,11 @@ const (
 )
 
 // Kinds lists every resource kind.
-var Kinds = []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindPackage, KindService, KindContainer, KindVM, KindAction, KindDisk, KindUser, KindGroup, KindPoolMember, KindFormerMember}
+var Kinds = []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindPackage, KindService, KindContainer, KindVM, KindAction, KindDisk, KindUser, KindGroup, KindNetwork, KindPoolMember, KindFormerMember}
 
 // kindCapability gives the lowest agent capability (api.Capability) that supports each kind. A
 // new kind needs a new capability.
-var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5, KindSymlink: 10, KindArchive: 10, KindUser: 10, KindGroup: 10, KindVM: 13}
+var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5, KindSymlink: 10, KindArchive: 10, KindUser: 10, KindGroup: 10, KindVM: 13, KindNetwork: 14}
 
 // IsWorkload reports whether k is a service, a container or a virtual machine.
 func (k Kind) IsWorkload() bool { return k == KindService || k == KindContainer || k == KindVM }
@@ -126,6 +127,7 @@ type Resource struct {
 	Disk      *DataDisk  `json:"disk,omitempty"`
 	User      *User      `json:"user,omitempty"`
 	Group     *Group     `json:"group,omitempty"`
+	Network   *Network   `json:"network,omitempty"`
 
 	PoolMember   *PoolMember   `json:"pool_member,omitempty"`
 	FormerMember *FormerMember `json:"former_member,omitempty"`
@@ -184,6 +186,8 @@ func (r *Resource) Kind() Kind {
 		return KindUser
 	case r.Group != nil:
 		return KindGroup
+	case r.Network != nil:
+		return KindNetwork
 	case r.PoolMember != nil:
 		return KindPoolMember
 	case r.FormerMember != nil:
@@ -224,6 +228,8 @@ func (r *Resource) key() string {
 		return r.User.Name
 	case r.Group != nil:
 		return r.Group.Name
+	case r.Network != nil:
+		return NetworkRef.Key()
 	case r.PoolMember != nil:
 		return r.PoolMember.Identity
 	case r.FormerMember != nil:

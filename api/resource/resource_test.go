@@ -29,6 +29,7 @@ func TestRemoval(t *testing.T) {
 		KindService:   {OriginCreated: "stop", OriginAdopted: "restore", OriginFound: "forget"},
 		KindContainer: {OriginCreated: "remove", OriginAdopted: "forget", OriginFound: "forget"},
 		KindVM:        {OriginCreated: "remove", OriginAdopted: "forget", OriginFound: "forget"},
+		KindNetwork:   {OriginCreated: "remove", OriginAdopted: "forget", OriginFound: "remove"},
 		KindAction:    {OriginCreated: "forget", OriginAdopted: "forget", OriginFound: "forget"},
 		KindDisk:      {OriginCreated: "unmount", OriginAdopted: "unmount", OriginFound: "unmount"},
 

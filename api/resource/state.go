@@ -150,6 +150,8 @@ func (r *Resource) DesiredState(names map[string]string) (State, error) {
 		return r.Container.State(true), nil
 	case r.VM != nil:
 		return r.VM.state(), nil
+	case r.Network != nil:
+		return r.Network.State(), nil
 	case r.Disk != nil:
 		s := State{FieldType: string(KindDisk), FieldIdentity: r.Disk.Identity, FieldFilesystem: r.Disk.Filesystem, FieldID: r.Disk.ID}
 		if r.Disk.Encrypted {

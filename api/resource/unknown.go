@@ -72,6 +72,9 @@ func guessKind(fields map[string]json.RawMessage) (kind Kind, known bool) {
 
 // guessKey returns the path or name in a resource's JSON.
 func guessKey(kind Kind, known bool, text json.RawMessage) (key string) {
+	if kind == KindNetwork {
+		return NetworkRef.Key()
+	}
 	var fields map[string]json.RawMessage
 	_ = json.Unmarshal(text, &fields)
 	words := []string{"path", "name"}

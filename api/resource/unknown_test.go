@@ -88,7 +88,7 @@ func TestUnsupported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	seen := map[Kind]bool{KindSymlink: true, KindArchive: true, KindUser: true, KindGroup: true, KindVM: true} // these have their own tests
+	seen := map[Kind]bool{KindSymlink: true, KindArchive: true, KindUser: true, KindGroup: true, KindVM: true, KindNetwork: true} // these have their own tests
 	for _, ref := range d.Unsupported(0) {
 		seen[ref.Kind()] = true
 	}

@@ -55,7 +55,7 @@ func (d *Declaration) validate() (errs []error) {
 		r := &d.Resources[i]
 		at = i
 		if kinds := r.countKinds(); kinds != 1 && r.Unknown == nil {
-			report("kind", "must have exactly one of file, directory, symlink, archive, package, user, group, service, container, vm, action and disk, but has %d", kinds)
+			report("kind", "must have exactly one of file, directory, symlink, archive, package, user, group, service, container, vm, network, action and disk, but has %d", kinds)
 			continue
 		}
 		if r.Service != nil {
@@ -63,7 +63,9 @@ func (d *Declaration) validate() (errs []error) {
 		}
 		r.validateFields(d.Values, report)
 		ref := r.Ref()
-		if first, twice := earlier[ref]; twice {
+		if first, twice := earlier[ref]; twice && r.Network != nil {
+			report("network", "resource %d already declares the network; put all interfaces in one resource", first+1)
+		} else if twice {
 			report(keyField(r.Kind()), "resource %d already declares %s", first+1, ref)
 		} else if first := paths[r.Path()]; r.Path() != "" && first != i {
 			report(keyField(r.Kind()), "resource %d already uses this path", first+1)
@@ -81,7 +83,7 @@ func (d *Declaration) validate() (errs []error) {
 
 func (r *Resource) countKinds() int {
 	n := 0
-	for _, is := range []bool{r.File != nil, r.Directory != nil, r.Symlink != nil, r.Archive != nil, r.Package != nil, r.Service != nil, r.Container != nil, r.VM != nil, r.Action != nil, r.Disk != nil, r.User != nil, r.Group != nil, r.PoolMember != nil, r.FormerMember != nil} {
+	for _, is := range []bool{r.File != nil, r.Directory != nil, r.Symlink != nil, r.Archive != nil, r.Package != nil, r.Service != nil, r.Container != nil, r.VM != nil, r.Action != nil, r.Disk != nil, r.User != nil, r.Group != nil, r.Network != nil, r.PoolMember != nil, r.FormerMember != nil} {
 		if is {
 			n++
 		}
@@ -198,6 +200,11 @@ func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 		r.VM.validateFields(in)
 		if r.Adopt {
 			report("adopt", "virtual machines cannot be adopted; the agent never changes a domain that it did not create")
+		}
+	case r.Network != nil:
+		r.Network.validateFields(in)
+		if r.Adopt {
+			report("adopt", "a network cannot be adopted; it overrides the machine's own configuration until it is removed")
 		}
 	case r.Action != nil:
 		r.Action.validateFields(in)

@@ -30,7 +30,7 @@ func TestCommandLine(t *testing.T) {
 		stdout string
 		stderr string
 	}{
-		{[]string{"version"}, 0, `^musterd \S+ \(capability 13\)\n$`, `^$`},
+		{[]string{"version"}, 0, `^musterd \S+ \(capability 14\)\n$`, `^$`},
 		{[]string{"--help"}, 0, `reset-password`, `^$`},
 		{[]string{"ca", "--dir", dir}, exitFailure, `^$`, `^musterd: no CA in .*state: musterd creates it on first start\n$`},
 		{[]string{"key", "create", "--dir", dir}, exitUsage, `^$`, `scope`},

@@ -31,7 +31,7 @@ func TestCommandLine(t *testing.T) {
 		{[]string{"enroll"}, exitUsage, `unknown command "enroll": did you mean enrol?`},
 		{[]string{"brief"}, exitUsage, "did you mean briefing?"},
 		{[]string{"version"}, 0, "muster-host unknown"},
-		{[]string{"version", "--output", "json"}, 0, `"capability": 13`},
+		{[]string{"version", "--output", "json"}, 0, `"capability": 14`},
 		{[]string{"version", "--output", "xml"}, exitUsage, "text or json"},
 		{[]string{"version", "now"}, exitUsage, `unexpected argument "now"`},
 		{[]string{"version", "--loud"}, exitUsage, "loud"},

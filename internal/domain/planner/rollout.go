@@ -305,7 +305,7 @@ func (p *plan) wasReverted(n *node, pl *api.BlueprintPlacement) bool {
 		return false
 	}
 	m := p.defs[key{pl.Module, pl.Version}]
-	return m != nil && m.Confirm != ""
+	return m != nil && m.IsConfirmed()
 }
 
 // restoreReverted takes a change that an agent reverted out of its node's declaration.

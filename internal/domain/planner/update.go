@@ -263,7 +263,7 @@ func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 	default:
 		return ""
 	}
-	batched := m.Rollout.Batch != "" || m.Confirm != ""
+	batched := m.Rollout.Batch != "" || m.IsConfirmed()
 	switch paced := batched || m.Rollout.Canary != nil || p.minHealthy(m) > 0 && !p.mayNeedPeers(m); {
 	case k.holdReason() != "" && (k.rollout.State == api.RolloutPaused || batched || !k.canaryPassed()):
 		return k.holdReason()

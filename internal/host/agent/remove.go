@@ -12,7 +12,7 @@ import (
 
 // removalOrder lists kinds in the order of removal: workloads go before the things they
 // need.
-var removalOrder = []resource.Kind{resource.KindVM, resource.KindContainer, resource.KindService, resource.KindFile, resource.KindSymlink, resource.KindArchive, resource.KindDirectory, resource.KindUser, resource.KindGroup, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindPackage, resource.KindAction}
+var removalOrder = []resource.Kind{resource.KindVM, resource.KindContainer, resource.KindService, resource.KindFile, resource.KindSymlink, resource.KindArchive, resource.KindDirectory, resource.KindUser, resource.KindGroup, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindNetwork, resource.KindPackage, resource.KindAction}
 
 // removeUndeclared deletes, stops, restores or leaves each owned resource that is no
 // longer declared, depending on its kind and on whether the agent created or adopted

@@ -1,0 +1,87 @@
+package resource
+
+import (
+	"maps"
+	"strings"
+	"testing"
+)
+
+const bondedNetwork = `
+network:
+  version: 2
+  ethernets:
+    a: {match: {macaddress: "52:54:00:00:00:0A"}}
+    eno2: {}
+  bonds:
+    bond0:
+      interfaces: [a, eno2]
+      parameters: {mode: 802.3ad}
+      mtu: 9000
+      addresses: [192.0.2.10/24, "2001:DB8:0::10/64"]
+      gateway4: 192.0.2.1
+      routes: [{to: default, via: "2001:db8::1", metric: 50}]
+  vlans:
+    v20: {id: 20, link: bond0}
+    spare: {id: 21, link: bond0, optional: true, dhcp4: true}
+  bridges:
+    br0: {interfaces: [v20], dhcp4: true}
+    br1: {}
+`
+
+func TestNetworkState(t *testing.T) {
+	n, err := ParseNetwork("n", []byte(bondedNetwork))
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := n.State()
+	want := State{"type": "network", "content": got["content"], "a.member_of": "bond0", "eno2.member_of": "bond0",
+		"bond0.link": "up", "bond0.mode": "802.3ad", "bond0.lacp_partner": "yes", "bond0.mtu": "9000",
+		"bond0.addresses": "192.0.2.10/24, 2001:db8::10/64", "bond0.routes": "::/0 via 2001:db8::1 metric 50, 0.0.0.0/0 via 192.0.2.1",
+		"v20.link": "up", "v20.vlan": "20 on bond0", "v20.member_of": "br0", "br0.link": "up", "br0.dhcp4_lease": "yes"}
+	if !maps.Equal(got, want) {
+		t.Errorf("got %v\nwant %v", got, want)
+	}
+	again, err := ParseNetwork("netplan", n.Netplan())
+	if err != nil || !maps.Equal(again.State(), want) || again.Bonds["bond0"].Parameters.MIIMonitorInterval != 100 {
+		t.Errorf("%v, after reading\n%s", err, n.Netplan())
+	}
+	with, same, without := &Declaration{Resources: []Resource{{Network: n}}}, &Declaration{Resources: []Resource{{Network: again}}}, &Declaration{}
+	if len(with.Unsupported(13)) != 1 || len(with.Unsupported(14)) != 0 {
+		t.Error("a network must need capability 14")
+	}
+	if !with.ChangesNetwork(nil) || !without.ChangesNetwork(with) || same.ChangesNetwork(with) || without.ChangesNetwork(nil) {
+		t.Error("adding and removing a network must be changes, and spelling out its defaults must not")
+	}
+}
+
+func TestInvalidNetworks(t *testing.T) {
+	for _, c := range [][3]string{
+		{"version: 2", "version: 1", "version: must be 2"},
+		{"version: 2", "wifis: {}", `unknown field "wifis"`},
+		{"eno2: {}", "eno2: {dhcp4: true}", "ethernets.eno2.addresses: a member of bond0 cannot"},
+		{"eno2: {}", "eno2: {mtu: 1500}", "bonds.bond0.mtu: must be 1500"},
+		{"eno2: {}", `eno2: {match: {name: "e\n[Network]"}}`, "ethernets.eno2.match: "},
+		{"eno2: {}", `eno2: {match: {macaddress: "52:54:00:00:00:0a"}}`, "ethernet a already has the NIC"},
+		{"eno2: {}", "eno2: {set-name: x}", "needs match.macaddress"},
+		{"[a, eno2]", "[a, eno3]", `"eno3" is not declared`},
+		{"[a, eno2]", "[a, a]", "a is listed twice"},
+		{"802.3ad", "lacp", "must be 802.3ad (LACP) or active-backup"},
+		{"802.3ad", "active-backup, lacp-rate: fast", "need the mode 802.3ad"},
+		{"192.0.2.10/24", "192.0.2.10", "with a prefix length"},
+		{"to: default", "to: 10.0.0.0/8", "of the same IP version"},
+		{"to: default", "to: 10.0.0.1/8", "must be default or a network"},
+		{"id: 20", "id: 4095", "vlans.v20.id: 4095 must be from 1 to 4094"},
+		{"id: 20", "id: 21", "already has VLAN 21 on bond0"},
+		{"id: 20, link: bond0", "id: 20, link: eno2", "eno2 is a member of bond0"},
+		{"id: 20, link: bond0", "id: 20, link: br0", "is itself built on"},
+		{"id: 20", "id: 20, mtu: 9100", "more than the MTU of bond0"},
+		{"br1: {}", "br1: {interfaces: [v20]}", "v20 is a member of br0"},
+		{"br1: {}", "bond0: {}", "already has the name bond0"},
+		{"br1: {}", "../x: {}", "not a valid name"},
+		{"br1: {}", "br1: {addresses: [192.0.2.10/32]}", "already has the address"},
+	} {
+		if _, err := ParseNetwork("n", []byte(strings.Replace(bondedNetwork, c[0], c[1], 1))); err == nil || !strings.Contains(err.Error(), c[2]) {
+			t.Errorf("%s: got %v, want %s", c[1], err, c[2])
+		}
+	}
+}
