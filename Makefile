@@ -13,7 +13,7 @@ FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
 SOAK    ?= 1m
 
-.PHONY: run build check race test test-full cluster upgrade firmware soak sim lab generate screenshots packages package bench bench-host bench-control bench-storm bench-power bench-migrate bench-plan sizes
+.PHONY: run build check race test test-full cluster upgrade firmware soak sim lab generate screenshots packages package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -99,6 +99,9 @@ bench-power: ## power off 1,000 simulated machines while 100 of their BMCs hang 
 
 bench-migrate: ## compare a live migration with virsh migrate; needs root (BENCH='-rounds 9')
 	scripts/bench-migrate $(BENCH)
+
+bench-image: ## compare writing a cloud image with curl, zstd and dd (BENCH='-image FILE.raw')
+	scripts/bench-image $(BENCH)
 
 bench-plan: ## compare the planner with a plain scan, on 1,000 to 50,000 nodes (BENCH='-rounds 9')
 	scripts/bench-plan $(BENCH)

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -169,6 +170,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 		return fmt.Errorf("saving this boot's key: %w", err)
 	}
 	f.PublicKey, f.ZFS = setup.EncodePublicKey(public), machine.ZFS()
+	f.InstallArch = runtime.GOARCH
 	if f.Disks, err = machine.Disks(); err != nil {
 		e.logf("cannot read the disks' contents, announcing only their sizes: %v", err)
 		if f.Disks, err = linux.ReadDisks(machine.Sys, machine.Proc, machine.Dev); err != nil {

@@ -360,7 +360,13 @@ func (l *link) MarkProven() error {
 	return saveProven(l.dir)
 }
 
-func (l *link) Reboot() error { return l.restart() }
+func (l *link) Reboot() error {
+	if err := restoreBootOrder(); err != nil {
+		l.Log(err.Error())
+	}
+	return l.restart()
+}
+
 func (l *link) DeleteIdentity() error {
 	return l.withLock(func(d *state.Dir) error {
 		if err := l.quorum.Leave(); err != nil {

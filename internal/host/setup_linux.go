@@ -54,7 +54,7 @@ func trySetup(e *env) agent.Result {
 	if m.Key, err = os.ReadFile(filepath.Join(m.Run, keyFile)); err != nil {
 		return agent.Failed(fmt.Errorf("this boot's key: %w", err))
 	}
-	r := agent.Setup(o, m, func(p agent.Progress) { e.logf("%s", setup.StepLine(p.Step, p.Of, p.Name, p.Text)) })
+	r := agent.Setup(o, imageInstaller{m, e}, func(p agent.Progress) { e.logf("%s", setup.StepLine(p.Step, p.Of, p.Name, p.Text)) })
 	if r.OK {
 		e.logf("setup is complete; rebooting")
 	}

@@ -61,7 +61,7 @@ func (m linuxSystem) Survey() ([]api.Disk, error) {
 }
 
 func (m linuxSystem) Identify(uuid string) { m.UUID = uuid }
-func (m linuxSystem) Prepare() error       { return nil }
+func (m linuxSystem) Prepare() error       { return restoreBootOrder() }
 
 // Foreign returns nil. On Linux, the agent's main loop reports unmanaged workloads
 // instead, because telling them from managed ones needs its ledger of owned resources.

@@ -113,6 +113,14 @@ func (a Args) ErasureURL() string {
 	return ""
 }
 
+// FileURL returns where the booter serves the machine a file of an image, or "".
+func (a Args) FileURL(sha256 string) string {
+	if dir, _ := path.Split(a.Keys); dir != "" {
+		return dir + "file/" + sha256
+	}
+	return ""
+}
+
 // parseRoot parses the parameters that describe the root file system.
 func (a *Args) parseRoot(params map[string]string) error {
 	if a.Root = params["muster.root"]; a.Root == "" {

@@ -60,13 +60,17 @@ var setupSteps = []setupStep{
 	{"close", "closing the pool", func(j *setupJob) error { return j.Export(j.plan) }},
 }
 
-// Setup carries out an approved order to build the machine's storage pool and store its
-// credential, or rejects the order. It calls progress before each step. After a power
+// Setup carries out an approved order to build the machine's storage pool or install a cloud
+// image, and to store its credential, or rejects the order. It calls progress before each step. After a power
 // loss at any point, Start and a new approval can recover the machine.
 func Setup(o setup.Order, h SetupDriver, progress func(Progress)) Result {
 	j := &setupJob{SetupDriver: h, order: o}
-	for i, s := range setupSteps {
-		progress(Progress{i + 1, len(setupSteps), s.name, s.text})
+	steps := setupSteps
+	if o.Plan.Install != nil {
+		steps = installSteps
+	}
+	for i, s := range steps {
+		progress(Progress{i + 1, len(steps), s.name, s.text})
 		if err := s.do(j); err != nil {
 			if j.built { // close the pool so that a later disk survey can read its contents
 				err = errors.Join(err, j.Export(j.plan))
@@ -228,9 +232,11 @@ func (j *setupJob) buildPool() error {
 	return err
 }
 
-func (j *setupJob) storeCredential() error {
+func (j *setupJob) storeCredential() error { return j.WriteCredential(j.credential()) }
+
+func (j *setupJob) credential() setup.Credential {
 	c := j.bundle.Credential()
 	c.OtherURLs = j.order.OtherURLs
 	c.Hostname = j.order.Hostname
-	return j.WriteCredential(c)
+	return c
 }

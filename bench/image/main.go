@@ -1,0 +1,188 @@
+//go:build linux
+
+// Image compares the agent's writer of cloud images with `curl | zstd -d | dd`. Both fetch the same
+// file over HTTP, compute the SHA-256 of the download, and flush the result to a temporary file.
+// It fails if the writer misses a goal.
+package main
+
+import (
+	"crypto/sha256"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/klauspost/compress/zstd"
+
+	"muster.internal/api"
+	"muster.internal/bench/measure"
+	"muster.internal/internal/host/diskimage"
+)
+
+const (
+	maxRatio  = 1.2
+	maxMemory = 128e6
+	// pipeline takes the URL, the checksum, the disk and dd's output flags. OpenSSL uses the
+	// processor's SHA instructions, as Go does; some builds of sha256sum are several times slower.
+	pipeline = `set -eo pipefail
+		sum=$({ curl -sSf --noproxy '*' "$1" | tee >(openssl dgst -sha256 -r >&3) | zstd -dc | dd of="$3" bs=4M iflag=fullblock $4 conv=fsync,notrunc status=none; } 3>&1)
+		test "${sum%% *}" = "$2"`
+)
+
+func main() {
+	rounds := flag.Int("rounds", 5, "number of rounds")
+	raw := flag.String("image", "", "a raw cloud image `file` (default: a generated one)")
+	size := flag.Int64("size", 2048, "size of the generated image in `MiB`")
+	write := flag.Int64("write", 0, "run as the writer of an image of this many `bytes`")
+	flag.Parse()
+	var err error
+	if *write > 0 {
+		err = runWriter(flag.Arg(0), flag.Arg(1), flag.Arg(2), *write)
+	} else {
+		err = run(*rounds, *raw, *size<<20)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "image:", err)
+		os.Exit(1)
+	}
+}
+
+// runWriter does what the agent does, with this program in the seed. It prints its process status,
+// because the peak memory that wait4 reports includes that of the parent.
+func runWriter(url, sum, path string, size int64) error {
+	program, err := os.Open("/proc/self/exe")
+	if err != nil {
+		return err
+	}
+	seed, err := diskimage.NewSeed(map[string]io.Reader{"muster-host": program})
+	if err != nil {
+		return err
+	}
+	defer seed.Close()
+	disk, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	open := func() (io.ReadCloser, error) { return diskimage.Download(url, time.Minute), nil }
+	if _, err = diskimage.Write(disk, size+api.InstallOverhead, diskimage.Image{Open: open, SHA256: sum, RawSize: size}, seed, func(int64) {}); err != nil {
+		return err
+	}
+	status, err := os.ReadFile("/proc/self/status")
+	os.Stdout.Write(status)
+	return err
+}
+
+// generate writes an image with one partition. Half of it is zeros, and the rest compresses to
+// about a third, as a root file system does.
+func generate(w io.Writer, size int64) error {
+	random := rand.NewChaCha8([32]byte{})
+	words, chunk := make([]byte, 1<<16), make([]byte, 1<<20)
+	random.Read(words)
+	copy(chunk[446:], "\x80\x00\x00\x00\x83\x00\x00\x00\x00\x08\x00\x00\x00\x08\x00\x00")
+	copy(chunk[510:], "\x55\xaa")
+	for n := range size >> 20 {
+		if _, err := w.Write(chunk); err != nil {
+			return err
+		}
+		clear(chunk)
+		for at := 0; n%128 < 64 && at < len(chunk); {
+			r := random.Uint64()
+			at += copy(chunk[at:], words[r%4096*15:][:4+r>>32%12])
+		}
+	}
+	return nil
+}
+
+// compress writes the image to the file to, and returns its raw size and its checksum.
+func compress(to, raw string, size int64) (int64, string, error) {
+	f, err := os.Create(to)
+	if err != nil {
+		return 0, "", err
+	}
+	defer f.Close()
+	hash := sha256.New()
+	w, err := zstd.NewWriter(io.MultiWriter(f, hash))
+	if err != nil {
+		return 0, "", err
+	}
+	var from *os.File
+	if raw == "" {
+		err = generate(w, size)
+	} else if from, err = os.Open(raw); err == nil {
+		defer from.Close()
+		size, err = io.Copy(w, from)
+	}
+	err = errors.Join(err, w.Close(), f.Sync())
+	return size, fmt.Sprintf("%x", hash.Sum(nil)), err
+}
+
+var peakMemory = regexp.MustCompile(`VmHWM:\s*(\d+) kB`)
+
+func run(rounds int, raw string, size int64) error {
+	dir, err := os.MkdirTemp("", "muster-bench-image")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	size, sum, err := compress(filepath.Join(dir, "image"), raw, size)
+	if err != nil {
+		return err
+	}
+	server := httptest.NewServer(http.FileServer(http.Dir(dir)))
+	defer server.Close()
+	url, disk := server.URL+"/image", filepath.Join(dir, "disk")
+	tools := []struct {
+		name           string
+		command        []string
+		seconds, inCPU []float64
+	}{
+		{name: "muster", command: []string{"/proc/self/exe", "-write", fmt.Sprint(size), url, sum, disk}},
+		{name: "curl | zstd -d | dd", command: []string{"bash", "-c", pipeline, "-", url, sum, disk, ""}},
+		{name: "the same, oflag=direct", command: []string{"bash", "-c", pipeline, "-", url, sum, disk, "oflag=direct"}},
+	}
+	if err := os.WriteFile(disk, nil, 0o600); err != nil {
+		return err
+	}
+	var memory float64
+	for round := -1; round < rounds; round++ { // the first round allocates the file, and does not count
+		for n := range tools {
+			t := &tools[n]
+			c := exec.Command(t.command[0], t.command[1:]...)
+			start := time.Now()
+			out, err := c.CombinedOutput()
+			if err != nil {
+				return fmt.Errorf("%s: %w: %s", t.name, err, out)
+			}
+			if round >= 0 {
+				t.seconds = append(t.seconds, time.Since(start).Seconds())
+				t.inCPU = append(t.inCPU, (c.ProcessState.UserTime() + c.ProcessState.SystemTime()).Seconds())
+			}
+			if m := peakMemory.FindSubmatch(out); m != nil {
+				kib, _ := strconv.ParseFloat(string(m[1]), 64) // digits
+				memory = max(memory, kib*1024)
+			}
+		}
+	}
+	load, _ := os.ReadFile("/proc/loadavg")
+	fmt.Printf("%d MiB, medians of %d rounds; load at the end %s\n", size>>20, rounds, strings.TrimSpace(string(load)))
+	for _, t := range tools {
+		fmt.Printf("%-24s %6.2f s (%.2f to %.2f), %.2f s of CPU\n", t.name, measure.Median(t.seconds), slices.Min(t.seconds), slices.Max(t.seconds), measure.Median(t.inCPU))
+	}
+	ratio := measure.Median(tools[0].seconds) / min(measure.Median(tools[1].seconds), measure.Median(tools[2].seconds))
+	fmt.Printf("muster takes %.2f times as long as the faster pipeline (goal: at most %.1f), in %.0f MB of memory (goal: under %.0f)\n", ratio, maxRatio, memory/1e6, maxMemory/1e6)
+	if ratio > maxRatio || memory == 0 || memory >= maxMemory {
+		return errors.New("a goal was missed")
+	}
+	return nil
+}

@@ -1,0 +1,70 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/setup"
+)
+
+// An Installation is a cloud image, its approved disk, and what the installed system receives.
+type Installation struct {
+	api.ImageInstall
+	Target     api.Disk // with its current path
+	UserData   []byte
+	Credential setup.Credential
+}
+
+// An ImageDriver is a SetupDriver that can also install cloud images.
+type ImageDriver interface {
+	// CheckImage checks that the image can be fetched and fits the disk, without changing anything.
+	CheckImage(Installation) error
+	// WriteImage writes the image and cloud-init's seed to the wiped disk, and makes the firmware
+	// try that disk after the network. The disk gets a partition table only once it is complete.
+	WriteImage(Installation) error
+}
+
+// installSteps replaces setupSteps in a plan for a cloud image.
+var installSteps = []setupStep{
+	{"clock", "setting the clock", (*setupJob).setClock},
+	{"bundle", "opening the setup bundle", (*setupJob).openBundle},
+	{"disks", "comparing the disks with the approved plan", (*setupJob).verifyDisks},
+	{"pools", "looking for existing pools", (*setupJob).checkPools},
+	{"dry-run", "checking that the image can be installed", (*setupJob).checkImage},
+	{"old-pool", "removing this machine's previous pool, if there is one", (*setupJob).destroyOldPool},
+	{"wipe", "clearing the planned disk", func(j *setupJob) error { return j.Wipe(j.plan) }},
+	{"image", "writing the image", func(j *setupJob) error { return j.SetupDriver.(ImageDriver).WriteImage(j.installation()) }},
+}
+
+func (j *setupJob) installation() Installation {
+	return Installation{ImageInstall: *j.plan.Install, Target: j.plan.Members()[0], UserData: j.bundle.UserData, Credential: j.credential()}
+}
+
+func (j *setupJob) checkImage() error {
+	driver, ok := j.SetupDriver.(ImageDriver)
+	if !ok {
+		return errors.New("this agent cannot install cloud images")
+	}
+	if n := len(j.plan.Members()); n != 1 {
+		return fmt.Errorf("the plan has %d disks, but an image is written to one", n)
+	}
+	i := j.installation()
+	if len(i.UserData) != i.UserDataSize {
+		return fmt.Errorf("the setup bundle has %d bytes of user data, but the plan has %d; approve the setup again", len(i.UserData), i.UserDataSize)
+	}
+	disks, err := j.Disks()
+	if err != nil {
+		return err
+	}
+	for _, d := range disks {
+		for _, c := range d.Contents {
+			// cloud-init and the boot loader search all disks by label and UUID.
+			if d.Path != i.Target.Path && (c.Kind == "iso9660" || c.Kind == "fat") && strings.EqualFold(c.Name, "cidata") {
+				return fmt.Errorf("%s (%s) has the cloud-init seed of another installation, which the new system could use instead of its own; install to that disk, or erase or remove it", d.Path, d.Describe())
+			}
+		}
+	}
+	return driver.CheckImage(i)
+}

@@ -1,0 +1,65 @@
+package agent_test
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/proto/setup"
+)
+
+// An installingMachine is a machine that can install cloud images.
+type installingMachine struct {
+	*machine
+	written agent.Installation
+}
+
+func (m *installingMachine) CheckImage(agent.Installation) error { return m.fail["check"] }
+
+func (m *installingMachine) WriteImage(i agent.Installation) error {
+	m.written = i
+	return m.effect("image")
+}
+
+func TestInstall(t *testing.T) {
+	seed := []api.Content{{Kind: "iso9660", Name: "cidata"}}
+	for name, c := range map[string]struct {
+		change func(*machine)
+		want   string // the reason for a refusal
+	}{
+		"renamed disks":   {change: func(m *machine) { m.disks[0].Path, m.disks[1].Path = m.disks[1].Path, m.disks[0].Path }},
+		"replaced disk":   {func(m *machine) { m.disks[1].Serial = "C" }, "is missing"},
+		"unusable image":  {func(m *machine) { m.fail["check"] = errors.New("too small") }, "too small"},
+		"seed on another": {func(m *machine) { m.disks[0].Contents = seed }, "/dev/vdb (serial A) has the cloud-init seed of another installation"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := &installingMachine{machine: newMachine(twoDisks()...)}
+			m.disks[1].Contents = seed
+			p := api.SetupPlan{ServerUUID: me, Hostname: "n1", VDevs: []api.VDev{{Disks: slices.Clone(m.disks[1:])}}, Install: &api.ImageInstall{UserDataSize: 4}}
+			p.Digest = setup.PlanDigest(p)
+			sealed, err := setup.Seal(m.public, setup.Bundle{ServerUUID: me, Epoch: 1, Plan: p.Digest, ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: "key", UserData: []byte("data")})
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.change(m.machine)
+			r := agent.Setup(setup.Order{ServerUUID: me, Epoch: 1, Time: time.Unix(1700000000, 0), Hostname: "n1", Plan: p, Bundle: sealed}, m, func(agent.Progress) {})
+			if c.want != "" {
+				if r.OK || !strings.Contains(r.Line, c.want) || !slices.Equal(m.log, []string{"clock"}) {
+					t.Errorf("result %q after %v; want %q before any change", r.Line, m.log, c.want)
+				}
+				return
+			}
+			if i := m.written; !r.OK || i.Target.Serial != "B" || i.Target.Path != "/dev/vdb" || string(i.UserData) != "data" || i.Credential.APIKey != "key" || i.Credential.Hostname != "n1" {
+				t.Errorf("result %q; installed %+v", r.Line, i)
+			}
+			if len(m.disks[0].Contents) == 0 {
+				t.Error("the data disk was wiped")
+			}
+		})
+	}
+}

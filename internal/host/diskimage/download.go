@@ -1,0 +1,97 @@
+package diskimage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// A download reads a file over HTTP, and resumes after a failure.
+type download struct {
+	ctx      context.Context
+	cancel   func()
+	url      string
+	patience time.Duration
+	offset   int64
+	body     io.ReadCloser
+	abort    func() // ends the current request
+}
+
+// Download returns the file at url. The booter may still be fetching the file, or may restart, so
+// reading fails only after no data has arrived for the duration patience.
+func Download(url string, patience time.Duration) io.ReadCloser {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &download{ctx: ctx, cancel: cancel, url: url, patience: patience}
+}
+
+// Close may be called during a Read, and interrupts it.
+func (d *download) Close() error {
+	d.cancel()
+	return nil
+}
+
+func (d *download) Read(p []byte) (int, error) {
+	deadline := time.Now().Add(d.patience)
+	for {
+		n, err := d.readOnce(p)
+		d.offset += int64(n)
+		if err == nil || err == io.EOF {
+			return n, err
+		}
+		d.abort()
+		d.body = nil
+		if n > 0 {
+			return n, nil
+		}
+		if time.Now().After(deadline) || ctxtime.Sleep(d.ctx, d.patience/100) != nil {
+			return 0, fmt.Errorf("no data from the booter for %s: %w", d.patience, err)
+		}
+	}
+}
+
+func (d *download) readOnce(p []byte) (n int, err error) {
+	ctx := d.ctx
+	if d.body == nil {
+		ctx, d.abort = context.WithCancel(ctx)
+	}
+	stalled := time.AfterFunc(d.patience/4, d.abort)
+	defer func() {
+		if !stalled.Stop() && err != nil && err != io.EOF {
+			err = errors.New("the connection stalled")
+		}
+	}()
+	if d.body == nil {
+		if d.body, err = d.request(ctx); err != nil {
+			return 0, err
+		}
+	}
+	return d.body.Read(p)
+}
+
+func (d *download) request(ctx context.Context) (io.ReadCloser, error) {
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, d.url, nil)
+	if err != nil {
+		return nil, err
+	}
+	want := http.StatusOK
+	if d.offset > 0 {
+		r.Header.Set("Range", fmt.Sprintf("bytes=%d-", d.offset))
+		want = http.StatusPartialContent
+	}
+	response, err := http.DefaultClient.Do(r)
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode != want {
+		defer response.Body.Close()
+		cause, _ := io.ReadAll(io.LimitReader(response.Body, 200))
+		return nil, fmt.Errorf("it returned %s: %s", response.Status, strings.TrimSpace(string(cause)))
+	}
+	return response.Body, nil
+}

@@ -1,0 +1,169 @@
+// Package diskimage writes a cloud image to a disk: it streams the image, fits its partition table
+// to the disk, and adds a cloud-init seed. The caller chooses, verifies and opens the disk.
+package diskimage
+
+import (
+	"bufio"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+const (
+	mib = 1 << 20
+	// headSize is the part of an image that is written last. It holds the partition table.
+	headSize = mib
+	// maxWindow, chunkSize and chunkCount bound the memory that Write uses.
+	maxWindow  = 32 * mib
+	chunkSize  = 2 * mib
+	chunkCount = 4
+	// blockSize is a multiple of the alignment that direct I/O needs.
+	blockSize = 4096
+)
+
+// An Image is a raw disk image, compressed with zstd.
+type Image struct {
+	Open    func() (io.ReadCloser, error) // returns the compressed image
+	SHA256  string                        // of the compressed image, in hexadecimal
+	RawSize int64
+}
+
+// A stream decompresses an image and hashes what it has read.
+type stream struct {
+	*zstd.Decoder
+	source io.Closer
+	sum    func([]byte) []byte
+	head   []byte
+}
+
+// start opens the image and reads its head.
+func (i Image) start() (*stream, error) {
+	if i.RawSize <= headSize {
+		return nil, fmt.Errorf("the image has only %d bytes", i.RawSize)
+	}
+	source, err := i.Open()
+	if err != nil {
+		return nil, err
+	}
+	hash := sha256.New()
+	decoder, err := zstd.NewReader(bufio.NewReaderSize(io.TeeReader(source, hash), 256<<10), zstd.WithDecoderMaxWindow(maxWindow), zstd.WithDecoderLowmem(false))
+	if err != nil {
+		source.Close()
+		return nil, err
+	}
+	s := &stream{Decoder: decoder, source: source, sum: hash.Sum, head: make([]byte, headSize)}
+	if _, err := io.ReadFull(s, s.head); err != nil {
+		s.close()
+		return nil, fmt.Errorf("reading the image: %w", err)
+	}
+	return s, nil
+}
+
+func (s *stream) close() {
+	s.source.Close() // first, because the decoder waits for its pending read
+	s.Decoder.Close()
+}
+
+// Check returns the layout that Write would give a disk, or the reason why it cannot. It reads only
+// the start of the image.
+func Check(i Image, diskSize, seedSize int64) (Layout, error) {
+	s, err := i.start()
+	if err != nil {
+		return Layout{}, err
+	}
+	defer s.close()
+	return fit(s.head, i.RawSize, diskSize, seedSize)
+}
+
+// Write writes the image, including its zeros, and the seed to disk, which must have no partition
+// table. The table is written last, after the checksum has matched and everything else is durable,
+// so an interrupted installation never boots. progress receives the number of bytes written.
+func Write(disk *os.File, diskSize int64, i Image, seed *Seed, progress func(written int64)) (Layout, error) {
+	s, err := i.start()
+	if err != nil {
+		return Layout{}, err
+	}
+	defer s.close()
+	l, err := fit(s.head, i.RawSize, diskSize, seed.Size())
+	if err != nil {
+		return l, err
+	}
+	if err := copyBody(disk, s, i.RawSize, progress); err != nil {
+		return l, err
+	}
+	switch _, err := io.ReadFull(s, make([]byte, 1)); {
+	case err == nil:
+		return l, fmt.Errorf("the image is larger than the %d bytes in its manifest; import it again", i.RawSize)
+	case err != io.EOF:
+		return l, fmt.Errorf("reading the image: %w", err)
+	}
+	if got := hex.EncodeToString(s.sum(nil)); got != i.SHA256 {
+		return l, fmt.Errorf("the download does not match the image: its SHA-256 is %s, want %s", got, i.SHA256)
+	}
+	if err := seed.writeAt(disk, l.SeedOffset); err != nil {
+		return l, fmt.Errorf("writing the cloud-init seed: %w", err)
+	}
+	for _, e := range l.table {
+		if err := disk.Sync(); err != nil {
+			return l, err
+		}
+		if _, err := disk.WriteAt(e.data, e.offset); err != nil {
+			return l, err
+		}
+	}
+	return l, disk.Sync()
+}
+
+// An extent is data and its position on the disk.
+type extent struct {
+	offset int64
+	data   []byte
+}
+
+// copyBody copies the image after its head, writing one chunk while it decompresses the next.
+func copyBody(disk *os.File, image io.Reader, size int64, progress func(int64)) error {
+	memory, restore, err := startDirectIO(disk, chunkCount*chunkSize)
+	if err != nil {
+		return err
+	}
+	defer restore()
+	free, full := make(chan []byte, chunkCount), make(chan extent, chunkCount)
+	for n := range chunkCount {
+		free <- memory[n*chunkSize:][:chunkSize]
+	}
+	var readErr, writeErr error
+	go func() {
+		defer close(free)
+		for e := range full {
+			if _, writeErr = disk.WriteAt(e.data, e.offset); writeErr != nil {
+				return
+			}
+			progress(min(e.offset+int64(len(e.data)), size))
+			free <- e.data
+		}
+	}()
+	for offset := int64(headSize); offset < size; offset += chunkSize {
+		chunk, ok := <-free
+		if !ok {
+			break
+		}
+		n := min(chunkSize, size-offset)
+		if got, err := io.ReadFull(image, chunk[:n]); err != nil {
+			readErr = fmt.Errorf("reading the image after %d of %d bytes: %w", offset+int64(got), size, err)
+			break
+		}
+		clear(chunk[n:])
+		full <- extent{offset, chunk[:roundUp(n, blockSize)]}
+	}
+	close(full)
+	for range free { // wait for the writer
+	}
+	return errors.Join(writeErr, readErr)
+}
+
+func roundUp(n, unit int64) int64 { return (n + unit - 1) / unit * unit }

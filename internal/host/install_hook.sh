@@ -1,0 +1,47 @@
+#cloud-boothook
+#!/bin/sh
+# Installs muster's agent from the seed. cloud-init runs this early in every boot, whatever the
+# user data and the image's list of modules, so an interrupted first boot is repeated.
+set -eu
+PATH=$PATH:/usr/sbin:/sbin
+umask 022
+program=/usr/local/bin/muster-host
+state=/var/lib/muster-host
+# Not in the state directory: a node that has left the fleet must not get its credential back.
+installed=/var/lib/cloud/muster-host-installed
+
+if [ "$(cat $installed 2>/dev/null)" != "${INSTANCE_ID:-yes}" ]; then
+	device=/dev/disk/by-label/cidata
+	[ -e $device ] || device=$(findfs LABEL=cidata)
+	seed=$(mktemp -d)
+	mount -t iso9660 -o ro,mode=0400 "$device" "$seed"
+	trap 'umount "$seed"; rmdir "$seed"' EXIT
+
+	mkdir -p /usr/local/bin $state
+	chmod 700 $state
+	cat "$seed/muster-host" >$program.new
+	chmod 755 $program.new
+	mv $program.new $program
+	for file in netboot-entry credential; do
+		(umask 077 && cat "$seed/$file" >$state/$file.new)
+		mv $state/$file.new $state/$file
+	done
+	if [ -d /run/systemd/system ]; then
+		for unit in "$seed"/units/*; do
+			cat "$unit" >"/etc/systemd/system/${unit##*/}"
+		done
+		if command -v restorecon >/dev/null; then
+			restorecon -R $program $state /etc/systemd/system/muster-host* || true
+		fi
+		systemctl --quiet enable muster-host.service
+		# The service is ordered after this stage of cloud-init, so waiting for it would deadlock.
+		systemctl --no-block restart muster-host.service
+	fi
+	sync
+	echo "${INSTANCE_ID:-yes}" >$installed
+	sync
+fi
+
+if [ ! -d /run/systemd/system ]; then
+	setsid sh -c "while :; do $program run --supervised; sleep 5; done" </dev/null >>/var/log/muster-host.log 2>&1 &
+fi

@@ -1,0 +1,220 @@
+package host
+
+import (
+	"bytes"
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/diskimage"
+	"muster.internal/internal/host/efiboot"
+	"muster.internal/internal/host/linux"
+)
+
+const (
+	// cloudProgram is where the agent is installed on a cloud image.
+	cloudProgram = "/usr/local/bin/muster-host"
+	// netbootFile, in the seed and the state directory, holds the device path of the UEFI entry
+	// that booted the machine for its setup. It is empty under BIOS.
+	netbootFile = "netboot-entry"
+	// downloadPatience is how long an installation waits for the booter.
+	downloadPatience = 2 * time.Minute
+)
+
+// installHook is the seed's vendor data. It leaves the user data entirely to the operator.
+//
+//go:embed install_hook.sh
+var installHook string
+
+// defaultLoaders are the files that firmware boots from a disk without a boot entry. A cloud image
+// must have one, since a new virtual machine has no entries.
+var defaultLoaders = map[string]string{"amd64": `\EFI\BOOT\BOOTX64.EFI`, "arm64": `\EFI\BOOT\BOOTAA64.EFI`}
+
+// An imageInstaller implements agent.ImageDriver.
+type imageInstaller struct {
+	*linux.Machine
+	e *env
+}
+
+var _ agent.ImageDriver = imageInstaller{}
+
+func (m imageInstaller) CheckImage(i agent.Installation) error {
+	if i.Arch != runtime.GOARCH {
+		return fmt.Errorf("the image is for %s, but this machine is %s; choose another image", i.Arch, runtime.GOARCH)
+	}
+	disk, err := m.openTarget(i, os.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	if size, err := unix.IoctlGetUint32(int(disk.Fd()), unix.BLKSSZGET); err == nil && size != diskimage.SectorSize {
+		return fmt.Errorf("%s (%s) has %d-byte sectors, but the image needs 512-byte sectors; choose another disk, or reformat this one", i.Target.Path, i.Target.Describe(), size)
+	}
+	image, err := booterImage(i)
+	if err != nil {
+		return err
+	}
+	seed, err := newSeed(i, nil)
+	if err != nil {
+		return err
+	}
+	defer seed.Close()
+	_, err = diskimage.Check(image, i.Target.Size, seed.Size())
+	return err
+}
+
+func (m imageInstaller) WriteImage(i agent.Installation) error {
+	image, err := booterImage(i)
+	if err != nil {
+		return err
+	}
+	var netboot efiboot.DevicePath
+	variables, efiErr := efiboot.Open()
+	isBIOS := errors.Is(efiErr, fs.ErrNotExist)
+	if efiErr == nil {
+		netboot, efiErr = variables.Netboot()
+	}
+	seed, err := newSeed(i, netboot)
+	if err != nil {
+		return err
+	}
+	defer seed.Close()
+	disk, err := m.openTarget(i, os.O_RDWR)
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	layout, err := diskimage.Write(disk, i.Target.Size, image, seed, m.progressLogger(image.RawSize))
+	if err != nil {
+		return err
+	}
+
+	// Most machines boot without the following, so a failure is only a warning.
+	if efiErr == nil && layout.ESP.Number != 0 {
+		efiErr = variables.SetEntry("muster cloud image", efiboot.LoaderPath(efiboot.Partition(layout.ESP), defaultLoaders[i.Arch]), netboot)
+	}
+	if efiErr != nil && !isBIOS {
+		m.e.logf("warning: cannot add a UEFI boot entry: %v; if the disk does not boot, put it after the network in the firmware's boot order", efiErr)
+	}
+	if err := m.SaveClock(); err != nil { // the installed system does not take the time from the booter
+		m.e.logf("warning: %v", err)
+	}
+	return nil
+}
+
+// progressLogger returns a function that logs every tenth of size.
+func (m imageInstaller) progressLogger(size int64) func(written int64) {
+	var logged int64
+	return func(written int64) {
+		if tenth := written * 10 / size; tenth > logged {
+			logged = tenth
+			m.e.logf("wrote %d of %d MiB", written>>20, size>>20)
+		}
+	}
+}
+
+// openTarget opens the approved disk exclusively, and verifies that its path still leads to it.
+func (m imageInstaller) openTarget(i agent.Installation, mode int) (*os.File, error) {
+	disk, err := os.OpenFile(i.Target.Path, mode|unix.O_EXCL|unix.O_NOFOLLOW, 0)
+	if err == nil {
+		if err = m.CheckOpenDisk(i.Target, disk); err == nil {
+			return disk, nil
+		}
+		disk.Close()
+	}
+	return nil, fmt.Errorf("cannot use %s (%s): %w", i.Target.Path, i.Target.Describe(), err)
+}
+
+// booterImage returns the image as served by the booter that booted this machine.
+func booterImage(i agent.Installation) (diskimage.Image, error) {
+	line, err := os.ReadFile("/proc/cmdline")
+	if err != nil {
+		return diskimage.Image{}, err
+	}
+	args, err := agent.ParseArgs(string(line))
+	if err != nil {
+		return diskimage.Image{}, err
+	}
+	sum := strings.TrimPrefix(i.File.Digest, "sha256:")
+	url := args.FileURL(sum)
+	if url == "" {
+		return diskimage.Image{}, errors.New("the booter is too old to serve cloud images; upgrade it and reboot the machine")
+	}
+	open := func() (io.ReadCloser, error) { return diskimage.Download(url, downloadPatience), nil }
+	return diskimage.Image{Open: open, SHA256: sum, RawSize: i.Disk.Size}, nil
+}
+
+// newSeed returns the seed with this program as the agent.
+func newSeed(i agent.Installation, netboot efiboot.DevicePath) (*diskimage.Seed, error) {
+	program, err := os.Open("/proc/self/exe")
+	if err != nil {
+		return nil, err
+	}
+	defer program.Close()
+	files, err := seedFiles(i, netboot)
+	if err != nil {
+		return nil, err
+	}
+	readers := map[string]io.Reader{"muster-host": program}
+	for name, content := range files {
+		readers[name] = bytes.NewReader(content)
+	}
+	return diskimage.NewSeed(readers)
+}
+
+// seedFiles returns the seed's files, except for the agent. The credential has a file of its own,
+// because cloud-init copies and logs the others.
+func seedFiles(i agent.Installation, netboot efiboot.DevicePath) (map[string][]byte, error) {
+	c := i.Credential
+	metadata, err := json.Marshal(map[string]any{ // JSON is YAML
+		"instance-id":    fmt.Sprintf("muster-%s-%d", c.ServerUUID, c.Epoch),
+		"local-hostname": c.Hostname,
+		"public-keys":    append([]string{}, i.SSHKeys...),
+	})
+	if err != nil {
+		return nil, err
+	}
+	credential, err := json.Marshal(c)
+	if err != nil {
+		return nil, err
+	}
+	files := map[string][]byte{
+		"meta-data": metadata, "user-data": i.UserData, "network-config": []byte(i.NetworkConfig), "vendor-data": []byte(installHook),
+		"credential": append(credential, '\n'), netbootFile: netboot,
+	}
+	if len(i.UserData) == 0 {
+		files["user-data"] = []byte("#cloud-config\n{}\n")
+	}
+	for name, text := range agentUnits(cloudProgram) {
+		files["units/"+name] = []byte(text)
+	}
+	return files, nil
+}
+
+// restoreBootOrder puts netboot first again on a node that runs a cloud image, so that rescue and
+// factory reset keep working.
+func restoreBootOrder() error {
+	netboot, _ := os.ReadFile(filepath.Join(stateDir, netbootFile)) // other nodes have no such file
+	if len(netboot) == 0 {
+		return nil
+	}
+	variables, err := efiboot.Open()
+	if err == nil {
+		err = variables.PutFirst(netboot)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot put netboot first in the UEFI boot order: %w; rescue and factory reset may need the firmware's boot menu", err)
+	}
+	return nil
+}
