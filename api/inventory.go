@@ -74,7 +74,18 @@ type BIOS struct {
 	Vendor  string `json:"vendor,omitempty"`
 	Version string `json:"version,omitempty"`
 	Date    string `json:"date,omitempty"` // in the firmware's own format
+	// SecureBoot is empty if the machine did not report it.
+	SecureBoot SecureBootState `json:"secure_boot,omitempty"`
 }
+
+// SecureBootState tells whether the firmware verified the loader of the current boot. It is
+// the machine's own claim, not an attestation.
+type SecureBootState string
+
+const (
+	SecureBootOn  SecureBootState = "on"
+	SecureBootOff SecureBootState = "off" // also after a legacy BIOS boot
+)
 
 // A CPU is one processor. If Socket is empty, it describes all processors together.
 type CPU struct {

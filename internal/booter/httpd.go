@@ -90,6 +90,10 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 		q.reject(describePath(file), boot.Malformed, "its method is "+escapeText(r.Method)+", not GET or HEAD")
 		w.Header().Set("Allow", "GET, HEAD")
 		writeError(w, http.StatusMethodNotAllowed, "only GET and HEAD are served")
+	case boot.IsOptionalFile(r.URL.Path) && !q.policy.IsLoader(file):
+		writeError(w, http.StatusNotFound, "no such file")
+	case boot.IsGRUBConfig(r.URL.Path):
+		b.serveGRUBConfig(w, r, &q)
 	case !named:
 		q.reject(describePath(file), boot.NoSuchFile, "")
 		writeError(w, http.StatusNotFound, "no such file; paths are /boot/MAC-WITH-HYPHENS/…")
@@ -122,7 +126,10 @@ func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fil
 	case "start.ipxe":
 		b.serveStartScript(w, r, q)
 	case "script.ipxe":
-		b.serveScript(w, r, q)
+		arch, hasArch := buildArch(r.URL.RawQuery)
+		b.serveScript(w, r, q, scriptRequest{file, r.URL.Query().Get("uuid"), serviceTag(r.URL.RawQuery), arch, hasArch, boot.Render})
+	case boot.GRUBScriptPath:
+		b.serveScript(w, r, q, grubScriptRequest(r))
 	case autoexec: // iPXE first looks for this file next to its own binary
 		if d, _ := q.decide(boot.Autoexec); authorize(w, q, autoexec, &d, 0) {
 			writeText(w, r, nil)
@@ -193,16 +200,24 @@ func (b *Booter) serveStartScript(w http.ResponseWriter, r *http.Request, q *fil
 	}
 }
 
-// serveScript serves the machine's boot script. The query string carries the UUID and
+// A scriptRequest is a loader's request for its boot script. It carries the UUID and
 // serial number that the firmware reports, which is all that a service tag probe needs.
-func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequest) {
-	if arch, ok := buildArch(r.URL.RawQuery); ok {
-		q.setArch(arch)
+type scriptRequest struct {
+	file, uuid, serviceTag string
+	arch                   uint16
+	hasArch                bool
+	render                 func(boot.Decision, *api.BootRecord, boot.Site, time.Time, boot.Extra) ([]byte, error)
+}
+
+// serveScript serves the machine's boot script.
+func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequest, asked scriptRequest) {
+	if asked.hasArch {
+		q.setArch(asked.arch)
 	}
 	q.reached(boot.Script)
 	d, rec := q.decide(boot.Script)
-	if tag := serviceTag(r.URL.RawQuery); tag != "" || d.Reason == boot.AwaitingUUID {
-		uuid, err := api.ParseUUID(r.URL.Query().Get("uuid"))
+	if tag := asked.serviceTag; tag != "" || d.Reason == boot.AwaitingUUID {
+		uuid, err := api.ParseUUID(asked.uuid)
 		if err != nil {
 			uuid = ""
 		}
@@ -210,10 +225,10 @@ func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequ
 			q.setIdentity(rec, uuid, tag)
 		}
 	}
-	if !authorize(w, q, "script.ipxe", &d, 0) {
+	if !authorize(w, q, asked.file, &d, 0) {
 		return
 	}
-	s, err := boot.Render(d, rec, b.siteFor(r), b.now(), b.bootSecrets(r, q.mac, &d, rec))
+	s, err := asked.render(d, rec, b.siteFor(r), b.now(), b.bootSecrets(r, q.mac, &d, rec))
 	if err != nil {
 		q.finish(outcomeFailed, "", 0)
 		b.counters.add(countRenderErrors)

@@ -95,10 +95,29 @@ func (l *loaders) refresh() {
 				"directory", l.dir, "files", strings.Join(set.Files, " or "), "hint", set.Remedy)
 		}
 	}
+	l.refreshSigned(files, stamps)
 	l.refreshExtra(files, stamps)
 	maps.DeleteFunc(files, func(name string, _ []byte) bool { _, ok := stamps[name]; return !ok })
 	l.stamp = stamps
 	l.files.Store(&files)
+}
+
+// refreshSigned adds shim and GRUB to files and stamps.
+func (l *loaders) refreshSigned(files map[string][]byte, stamps map[string]loaderStamp) {
+	for i, name := range boot.SignedLoaders() {
+		content, stamp, err := l.read(name)
+		_, had := l.stamp[name]
+		switch {
+		case err == nil:
+			if stamps[name] = stamp; content != nil {
+				files[name] = content
+			}
+		case had || l.stamp == nil && !errors.Is(err, fs.ErrNotExist):
+			l.log.Warn("cannot use boot loader", "file", filepath.Join(l.dir, name), "error", err)
+		case l.stamp == nil && i == 0:
+			l.log.Info("no signed boot loaders; machines cannot boot with Secure Boot on", "directory", l.dir, "hint", boot.FetchLoadersHint)
+		}
+	}
 }
 
 // refreshExtra adds the loaders that quirks name to files and stamps.

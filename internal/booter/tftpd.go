@@ -104,6 +104,11 @@ func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.Add
 	case !strings.EqualFold(r.Mode, "octet"):
 		q.reject(escapeText(file), boot.Malformed, "its transfer mode is '"+escapeText(r.Mode)+"', not octet")
 		return tftp.CodeUndefined, "only mode octet (binary) is supported"
+	case boot.IsOptionalFile(r.Name) && !q.policy.IsLoader(file):
+		return tftp.CodeNotFound, "no such file"
+	case boot.IsGRUBConfig(r.Name):
+		file = grubConfig
+		content, d = q.decideGRUBConfig(b.site.At(t.local))
 	case named && file == autoexec:
 		d, _ = q.decide(boot.Autoexec)
 	case named && q.policy.IsLoader(file):

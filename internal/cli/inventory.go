@@ -119,7 +119,8 @@ func (a *app) printInventory(w io.Writer, c api.Collection) {
 	h := c.Hardware
 	a.printFields(w, "collection", fmt.Sprintf("%d, by %s, %s", c.Number, c.Source, a.relativeTime(&c.CollectedAt)), "machine", c.ServerUUID,
 		"product", sanitize(strings.TrimSpace(h.Vendor+" "+h.Product)), "serial", sanitize(h.Serial),
-		"firmware", sanitize(strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date)), "memory", formatMemory(h.MemoryMiB))
+		"firmware", sanitize(strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date)),
+		"secure boot", sanitize(string(h.BIOS.SecureBoot)), "memory", formatMemory(h.MemoryMiB))
 	for _, p := range h.CPUs {
 		fmt.Fprintf(w, "processor %s\n", sanitize(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), formatThreads(p))), " ")))
 	}

@@ -10,7 +10,7 @@ type labOptions struct {
 }
 
 // labFirmware repeats lab.FirmwareChoices, because package lab builds only on Linux.
-var labFirmware = []string{"bios", "uefi", "uefi-http", "arm64", "arm64-http", "both", "all"}
+var labFirmware = []string{"bios", "uefi", "uefi-http", "arm64", "arm64-http", "secure-boot", "secure-boot-http", "both", "all"}
 
 // labCmd runs real virtual machines. It affects only the installation that it creates.
 func (a *app) labCmd() *cobra.Command {
@@ -24,6 +24,8 @@ and show their progress until interrupted. --firmware selects how the machines b
   bios               SeaBIOS and iPXE
   uefi, uefi-http    OVMF, using PXE or HTTP
   arm64, arm64-http  AAVMF on 64-bit ARM; approve these with --pool btrfs
+  secure-boot        OVMF with Microsoft's keys, using PXE
+  secure-boot-http   the same, using HTTP
   both               alternate between bios and uefi
   all                cycle through every type
 

@@ -66,6 +66,9 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 		}
 		return p, err
 	}
+	if err := disklayout.CheckSecureBoot(p.plan, p.SecureBoot, p.ZFS, image); err != nil {
+		return p, err
+	}
 	if err := disklayout.BindZFS(&p.plan, p.ZFS); err != nil {
 		return p, err
 	}

@@ -33,11 +33,11 @@ type LoaderOptions struct {
 	Progress io.Writer // receives one line per step; may be nil
 }
 
-// FetchLoaders extracts the iPXE loaders, including those for arm64, from a newer
-// Debian's package without installing it, and returns their file names. It uses this
+// FetchLoaders extracts the iPXE loaders, including those for arm64, and the signed shim
+// and GRUB from a newer Debian's packages without installing them, and returns their file names. It uses this
 // system's apt mirror.
 //
-// It prefers the tested package version and verifies its pinned SHA-256. If the mirror
+// For iPXE, it prefers the tested version and verifies its pinned SHA-256. If the mirror
 // no longer has that version, it uses the release's current one, verified against apt's
 // index and this system's Debian keys.
 func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
@@ -68,10 +68,36 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 		return nil, err
 	}
 	names, err := copyLoaders(filepath.Join(root, "usr/lib/ipxe"), o.Dir)
-	if err == nil {
-		logf("ipxe %s: %s are in %s", d.version, strings.Join(names, ", "), o.Dir)
+	if err != nil {
+		return nil, err
 	}
-	return names, err
+	logf("ipxe %s: %s are in %s", d.version, strings.Join(names, ", "), o.Dir)
+	for _, chain := range boot.SignedChains {
+		l, err := FetchSignedLoaders(ctx, o.Cache, "", chain.Arch, logf)
+		if err == nil {
+			err = errors.Join(installLoader(l.NetGRUB, o.Dir, chain.GRUB), installLoader(l.Shim, o.Dir, chain.Shim))
+		}
+		if err != nil {
+			return nil, err
+		}
+		logf("%s: %s, %s are in %s", l.Versions, chain.Shim, chain.GRUB, o.Dir)
+		names = append(names, chain.Shim, chain.GRUB)
+	}
+	return names, nil
+}
+
+// installLoader copies a file into dir. It replaces an existing file atomically, because
+// a booter may be reading it.
+func installLoader(from, dir, name string) error {
+	b, err := os.ReadFile(from)
+	if err != nil {
+		return err
+	}
+	tmp := filepath.Join(dir, "."+name+".new")
+	if err := os.WriteFile(tmp, b, 0o644); err != nil {
+		return err
+	}
+	return os.Rename(tmp, filepath.Join(dir, name))
 }
 
 // fetchIPXE returns the verified ipxe package, downloading it if it is not cached.
@@ -122,23 +148,18 @@ func newerDebian(ctx context.Context) ([]string, error) {
 	return sources[:1], nil
 }
 
-// copyLoaders copies the loaders that a booter can serve. It replaces existing files
-// atomically, because a booter may be reading them.
+// copyLoaders copies the iPXE loaders that a booter can serve.
 func copyLoaders(from, to string) ([]string, error) {
 	if err := os.MkdirAll(to, 0o755); err != nil {
 		return nil, err
 	}
 	var names []string
 	for _, n := range boot.Loaders() {
-		b, err := os.ReadFile(filepath.Join(from, n))
+		err := installLoader(filepath.Join(from, n), to, n)
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
 		if err != nil {
-			return nil, err
-		}
-		tmp := filepath.Join(to, "."+n+".new")
-		if err := errors.Join(os.WriteFile(tmp, b, 0o644), os.Rename(tmp, filepath.Join(to, n))); err != nil {
 			return nil, err
 		}
 		names = append(names, n)

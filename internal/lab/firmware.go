@@ -18,10 +18,13 @@ const (
 	UEFIHTTP  Firmware = "uefi-http"  // OVMF with its own HTTP boot, which loads iPXE
 	ARM64     Firmware = "arm64"      // AAVMF with its own PXE, which loads iPXE
 	ARM64HTTP Firmware = "arm64-http" // AAVMF with its own HTTP boot, which loads iPXE
+	// SecureBoot and SecureBootHTTP are OVMF with Microsoft's keys, which loads shim and GRUB.
+	SecureBoot     Firmware = "secure-boot"
+	SecureBootHTTP Firmware = "secure-boot-http"
 )
 
 // Firmwares lists all kinds of firmware, in the order shown in help.
-var Firmwares = []Firmware{BIOS, UEFI, UEFIHTTP, ARM64, ARM64HTTP}
+var Firmwares = []Firmware{BIOS, UEFI, UEFIHTTP, ARM64, ARM64HTTP, SecureBoot, SecureBootHTTP}
 
 // A board is the QEMU machine type for a kind of firmware.
 type board struct {
@@ -34,6 +37,10 @@ type board struct {
 var (
 	x64 = board{arch: "amd64", qemu: "qemu-system-x86_64", options: []string{"-machine", "q35,smm=off", "-cpu", "max"},
 		code: "/usr/share/OVMF/OVMF_CODE_4M.fd", vars: "/usr/share/OVMF/OVMF_VARS_4M.fd"}
+	// Only code in system management mode may write the keys.
+	x64Secure = board{arch: "amd64", qemu: "qemu-system-x86_64", options: []string{"-machine", "q35,smm=on", "-cpu", "max",
+		"-global", "driver=cfi.pflash01,property=secure,value=on", "-global", "ICH9-LPC.disable_s3=1"},
+		code: "/usr/share/OVMF/OVMF_CODE_4M.ms.fd", vars: "/usr/share/OVMF/OVMF_VARS_4M.ms.fd"}
 	// Without graphics, SeaBIOS and iPXE use the serial console. If the network boot
 	// fails, retry instead of halting.
 	pc = board{arch: "amd64", qemu: "qemu-system-x86_64",
@@ -46,11 +53,18 @@ func (f Firmware) board() board {
 	switch f {
 	case UEFI, UEFIHTTP:
 		return x64
+	case SecureBoot, SecureBootHTTP:
+		return x64Secure
 	case ARM64, ARM64HTTP:
 		return virt
 	default:
 		return pc
 	}
+}
+
+// needsFetchedLoaders reports whether Debian 12's ipxe package cannot boot the firmware.
+func (f Firmware) needsFetchedLoaders() bool {
+	return f.board().arch == "arm64" || f == SecureBoot || f == SecureBootHTTP
 }
 
 // qemuArgs returns the QEMU arguments for the board and firmware, excluding the NIC.
@@ -61,7 +75,7 @@ func (f Firmware) qemuArgs() []string {
 		a = append(a, "-drive", "if=pflash,format=raw,unit=0,readonly=on,file="+b.code,
 			"-drive", "if=pflash,format=raw,unit=1,file=nvram")
 	}
-	if f == UEFIHTTP || f == ARM64HTTP { // disable PXE, leaving only HTTP boot
+	if f == UEFIHTTP || f == ARM64HTTP || f == SecureBootHTTP { // disable PXE, leaving only HTTP boot
 		for _, v := range []string{"IPv4", "IPv6"} {
 			a = append(a, "-fw_cfg", "name=opt/org.tianocore/"+v+"PXESupport,string=n")
 		}

@@ -48,7 +48,7 @@ var builtArtifacts = sync.OnceValues(func() (b struct{ programs, image string },
 // newerLoaders returns a directory of boot loaders that includes arm64, fetched once
 // for all tests.
 var newerLoaders = sync.OnceValues(func() (string, error) {
-	if _, err := builtArtifacts(); err != nil {
+	if _, err := builtPrograms(); err != nil {
 		return "", err
 	}
 	dir := filepath.Join(builtDir, "ipxe")
@@ -107,7 +107,7 @@ func newLabWith(t *testing.T, limit time.Duration, f Firmware, image func() (str
 		t.Fatal(err)
 	}
 	loaders := ""
-	if f.board().arch == "arm64" {
+	if f.needsFetchedLoaders() {
 		loaders = must[string](t)(newerLoaders())
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), limit)

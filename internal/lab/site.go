@@ -51,8 +51,9 @@ type SiteConfig struct {
 	// Arches are the architectures of the image to build. The default is amd64.
 	Arches []string
 	// Loaders is the directory of boot loaders. The default is the installed ipxe
-	// package or, if Arches includes arm64, one downloaded from a newer Debian release.
-	Loaders string
+	// package or, with FetchLoaders, one downloaded from a newer Debian release.
+	Loaders      string
+	FetchLoaders bool
 	// Progress, if set, receives one line per step.
 	Progress io.Writer
 	// Watch, if set, receives every output line of the programs and machines.
@@ -83,7 +84,7 @@ func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 			return nil, err
 		}
 	}
-	if c.Loaders == "" && slices.Contains(c.Arches, "arm64") {
+	if c.Loaders == "" && c.FetchLoaders {
 		c.Loaders = filepath.Join(c.Dir, "ipxe")
 		if _, err = image.FetchLoaders(ctx, image.LoaderOptions{Dir: c.Loaders, Cache: c.Cache, Progress: c.Progress}); err != nil {
 			return nil, err

@@ -30,6 +30,7 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 		{"Model", text(strings.TrimSpace(h.Vendor + " " + h.Product))},
 		{"Serial number", mono(h.Serial)},
 		{"Firmware", text(joinNonEmpty(h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date))},
+		{"Secure Boot", text(string(h.BIOS.SecureBoot))},
 		{"Memory", text(formatMebibytes(h.MemoryMiB))},
 	}
 	for _, cpu := range h.CPUs {

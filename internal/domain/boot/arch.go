@@ -118,7 +118,7 @@ func LoaderSets() []LoaderSet {
 	return []LoaderSet{{"BIOS", biosLoaders, anyIPXE}, {"UEFI x64", x64Loaders, anyIPXE}, {"UEFI arm64", arm64Loaders, arm64IPXE}}
 }
 
-// Loaders returns the name of every loader file that a booter serves without a quirk.
+// Loaders returns the name of every iPXE file that a booter serves without a quirk.
 func Loaders() []string {
 	var names []string
 	for _, s := range LoaderSets() {
@@ -127,16 +127,16 @@ func Loaders() []string {
 	return names
 }
 
-// isStandardLoader reports whether name is one of Loaders.
+// isStandardLoader reports whether name is one of Loaders or SignedLoaders.
 func isStandardLoader(name string) bool {
-	return slices.Contains(biosLoaders, name) || slices.Contains(x64Loaders, name) || slices.Contains(arm64Loaders, name)
+	return slices.Contains(biosLoaders, name) || slices.Contains(x64Loaders, name) || slices.Contains(arm64Loaders, name) || IsShim(name) || IsGRUB(name)
 }
 
 // builds maps iPXE build architectures to codes. A 32-bit BIOS build can boot 64-bit
 // kernels.
 var builds = map[string]uint16{"i386": 0, "x86_64": 7, "arm64": 11}
 
-// ArchOfBuild converts iPXE's ${buildarch} to an architecture code.
+// ArchOfBuild converts iPXE's ${buildarch} or GRUB's $grub_cpu to an architecture code.
 func ArchOfBuild(name string) (uint16, bool) {
 	a, ok := builds[name]
 	return a, ok

@@ -140,6 +140,9 @@ func decide(q *Request, m *Machine, pol *Policy, env *Env) Decision {
 		r = d.chooseImage(m, pol, env)
 	}
 	if r == Served {
+		r = d.matchLoaderToImage(env)
+	}
+	if r == Served {
 		r = d.chooseAddress(q, m, pol, env)
 	}
 	if r == Served {
@@ -274,6 +277,10 @@ func (d *Decision) chooseLoader(q *Request, env *Env) Reason {
 		if !env.HasLoader(d.Loader) {
 			return LoaderMissing
 		}
+		return Served
+	}
+	if d.offersSignedChain(env) {
+		d.Loader = x64Chain.Shim
 		return Served
 	}
 	if d.Loader, there = a.findLoader(env.HasLoader); !there {

@@ -10,8 +10,10 @@ import (
 // SplitTFTPName splits a requested name into the machine's directory and the file in it.
 // It accepts the backslashes and redundant slashes that some firmware sends.
 func SplitTFTPName(name string) (m dhcp.MAC, file string, ok bool) {
-	return splitMachinePath(path.Clean("/"+strings.ReplaceAll(name, `\`, "/")), "/")
+	return splitMachinePath(cleanName(name), "/")
 }
+
+func cleanName(name string) string { return path.Clean("/" + strings.ReplaceAll(name, `\`, "/")) }
 
 // SplitHTTPPath splits a URL's path into the machine's directory and the file in it. It
 // resolves redundant slashes and dots itself, because firmware may not follow redirects.

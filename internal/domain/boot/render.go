@@ -122,6 +122,21 @@ func ValidShadow(hash string) bool {
 // Render returns the iPXE boot script for a decision to serve. It returns an error if
 // any value has characters that are unsafe in a script.
 func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]byte, error) {
+	return renderScript(input{d, rec, s, now, x}, func(w *script, r renderer, in input) {
+		w.writeLine("#!ipxe")
+		w.writeLine("echo " + w.announcement(in))
+		r.render(w, in)
+		w.writeLine("boot || goto failed")
+		w.writeLine(":failed")
+		w.writeLine("echo muster: that did not boot, trying again")
+		w.writeLine("sleep 5")
+		w.writeLine("chain --replace --autofree " + w.url + "/start.ipxe")
+	})
+}
+
+// renderScript makes the checks that all loaders share, and returns what write wrote.
+func renderScript(in input, write func(*script, renderer, input)) ([]byte, error) {
+	d, s := in.Decision, in.site
 	if !d.Serve || d.Image == nil || d.Variant == nil {
 		return nil, fmt.Errorf("machine %s has no image to boot", d.MAC)
 	}
@@ -133,19 +148,12 @@ func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]
 		return nil, fmt.Errorf("image %s has unsupported kind %q", d.Image.Name, d.Image.Kind)
 	}
 	w := &script{url: s.URL(d.MAC)}
-	w.writeLine("#!ipxe")
-	w.writeLine("echo muster: " + d.MAC.String() + " boots " + w.checkValue("image name", d.Image.Name) + ", mode " + d.Mode.String())
 	for _, a := range d.Variant.Args {
 		if HarmsPools(a) && w.err == nil {
 			w.err = fmt.Errorf("argument %.80q of image %s would destroy or import pools", a, d.Image.Name)
 		}
 	}
-	r.render(w, input{d, rec, s, now, x})
-	w.writeLine("boot || goto failed")
-	w.writeLine(":failed")
-	w.writeLine("echo muster: that did not boot, trying again")
-	w.writeLine("sleep 5")
-	w.writeLine("chain --replace --autofree " + w.url + "/start.ipxe")
+	write(w, r, in)
 	if w.err != nil {
 		return nil, fmt.Errorf("machine %s: %w", d.MAC, w.err)
 	}
@@ -232,6 +240,11 @@ type script struct {
 
 func (w *script) writeLine(s string) { w.b.WriteString(s + "\n") }
 
+// announcement returns the line that tells the machine's console what it boots.
+func (w *script) announcement(in input) string {
+	return "muster: " + in.MAC.String() + " boots " + w.checkValue("image name", in.Image.Name) + ", mode " + in.Mode.String()
+}
+
 // checkValue returns value, and records an error if it is unsafe in a boot script.
 func (w *script) checkValue(what, value string) string {
 	if w.err == nil && !api.ValidArg(value) {
@@ -265,13 +278,24 @@ type linux struct{}
 func (linux) fileRole(*Decision, string) string { return "" }
 
 func (linux) render(w *script, in input) {
-	args := append([]string{"initrd=initrd"}, mergeArgs(in.Variant.Args, in.kernelArgs())...)
+	args := linuxArgs(w, in, siteLease{"${netX/ip}/${netX/netmask}", "${netX/gateway}", "${netX/dns}"})
+	w.writeLine("kernel --name kernel " + w.requireFile(w.fileURL(in.Variant, "kernel"), "kernel") + " initrd=initrd " + strings.Join(args, " ") + " || goto failed")
+	w.writeLine("initrd --name initrd " + w.requireFile(w.fileURL(in.Variant, "initrd"), "initrd") + " || goto failed")
+}
+
+// A siteLease holds the settings that another DHCP server gave the loader, as text for a
+// script. The text is trusted.
+type siteLease struct{ address, gateway, dns string }
+
+// linuxArgs returns the kernel command line.
+func linuxArgs(w *script, in input, lease siteLease) []string {
+	args := mergeArgs(in.Variant.Args, in.kernelArgs())
 	args = append(args, "muster.keys="+w.url+"/"+SSHKeysPath, "muster.mac="+in.MAC.String())
 	own := []string(nil)
 	if in.Address.IsValid() {
 		args = append(args, "muster.ip="+in.Address.String())
-	} else { // another server assigned the address; use iPXE's variables, which bypass the check below
-		own = []string{"muster.ip=${netX/ip}/${netX/netmask}", "muster.gw=${netX/gateway}"}
+	} else { // another server assigned the address; iPXE's variables must bypass the check below
+		own = []string{"muster.ip=" + lease.address, "muster.gw=" + lease.gateway}
 	}
 	if in.Gateway.IsValid() {
 		args = append(args, "muster.gw="+in.Gateway.String())
@@ -290,7 +314,7 @@ func (linux) render(w *script, in input) {
 			args = append(args, "muster.dns="+list)
 		}
 		if !in.Address.IsValid() {
-			own = append(own, "muster.dns=${netX/dns}", "muster.dhcp=site")
+			own = append(own, "muster.dns="+lease.dns, "muster.dhcp=site")
 		}
 	}
 	for _, a := range args {
@@ -298,9 +322,7 @@ func (linux) render(w *script, in input) {
 			w.err = fmt.Errorf("kernel argument %.80q is not valid in a boot script", a)
 		}
 	}
-	args = append(args, own...)
-	w.writeLine("kernel --name kernel " + w.requireFile(w.fileURL(in.Variant, "kernel"), "kernel") + " " + strings.Join(args, " ") + " || goto failed")
-	w.writeLine("initrd --name initrd " + w.requireFile(w.fileURL(in.Variant, "initrd"), "initrd") + " || goto failed")
+	return append(args, own...)
 }
 
 // resolvers returns the network's name servers, comma-separated.

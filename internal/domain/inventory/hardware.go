@@ -36,6 +36,9 @@ func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 	d.compareField("machine", "the machine", "product", a.Product, b.Product)
 	d.compareField("machine", "the machine", "serial", a.Serial, b.Serial)
 	d.compareField("bios", "the firmware", "version", a.BIOS.Version, b.BIOS.Version)
+	if a.BIOS.SecureBoot != "" && b.BIOS.SecureBoot != "" { // upgrading the agent changes no hardware
+		d.compareField("bios", "the firmware", "Secure Boot", string(a.BIOS.SecureBoot), string(b.BIOS.SecureBoot))
+	}
 	d.compareField("memory", "the memory", "size", formatMiB(a.MemoryMiB), formatMiB(b.MemoryMiB))
 	diffParts(&d, a.CPUs, b.CPUs, cpuParts)
 	diffParts(&d, a.DIMMs, b.DIMMs, dimmParts)

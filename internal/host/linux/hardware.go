@@ -72,6 +72,7 @@ func hardwareFrom(sys, proc, root fs.FS) api.Hardware {
 		return firstNonEmpty(readAttribute(sys, "class/dmi/id/"+name), otherwise)
 	}
 	h.BIOS = api.BIOS{Vendor: dmi("bios_vendor", h.BIOS.Vendor), Version: dmi("bios_version", h.BIOS.Version), Date: dmi("bios_date", h.BIOS.Date)}
+	h.BIOS.SecureBoot = secureBootState(sys)
 	if len(h.CPUs) == 0 {
 		h.CPUs = []api.CPU{{Model: cpuModel(proc), Threads: f.CPUs}}
 	}

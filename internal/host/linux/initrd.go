@@ -37,6 +37,8 @@ func PrepareInitrd() error {
 			return fmt.Errorf("mounting %s: %w", m.on, err)
 		}
 	}
+	// This fails on a BIOS machine. The kernel loads the module by itself.
+	unix.Mount("efivarfs", "/sys/firmware/efi/efivars", "efivarfs", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
 	return openConsole()
 }
 

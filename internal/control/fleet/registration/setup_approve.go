@@ -26,6 +26,8 @@ type SetupInputs struct {
 	Image        *api.ImageRef // the image that an approval would pin
 	// ZFS is the implementation that the machine announced, or nil.
 	ZFS *api.ZFSImplementation
+	// SecureBoot is the state that the machine announced.
+	SecureBoot api.SecureBootState
 	// Expected is the imported row for this machine, or nil.
 	Expected *api.ExpectedMachine
 	// Reserved lists the surveyed disks that belong to other nodes.
@@ -73,7 +75,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 			return err
 		}
 		if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
-			g.ZFS = facts.ZFS
+			g.ZFS, g.SecureBoot = facts.ZFS, inventory.HardwareOf(facts).BIOS.SecureBoot
 		}
 		return g.loadImportAndWarnings(r)
 	})

@@ -1,0 +1,35 @@
+package booter
+
+import (
+	"net/http"
+	"strings"
+
+	"muster.internal/internal/domain/boot"
+)
+
+// grubConfig is the name of GRUB's first-stage script in traces.
+const grubConfig = "grub.cfg"
+
+// decideGRUBConfig returns GRUB's first-stage script. Every client gets it: it holds no
+// secret, and without it GRUB would wait at its prompt forever. The request that the script
+// makes is the one that can be refused.
+func (q *fileRequest) decideGRUBConfig(s boot.Site) ([]byte, boot.Decision) {
+	q.reached(boot.Start)
+	d, _ := q.decide(boot.Start)
+	d.Serve, d.Reason = true, boot.Served
+	return boot.GRUBConfig(s), d
+}
+
+func (b *Booter) serveGRUBConfig(w http.ResponseWriter, r *http.Request, q *fileRequest) {
+	content, d := q.decideGRUBConfig(b.siteFor(r))
+	q.record(grubConfig, &d, int64(len(content)))
+	writeText(w, r, content)
+	q.finish(outcomeDone, "", int64(len(content)))
+}
+
+func grubScriptRequest(r *http.Request) scriptRequest {
+	query := boot.ParseGRUBQuery(r.URL.RawQuery)
+	arch, hasArch := boot.ArchOfBuild(query.CPU)
+	tag := strings.TrimSpace(sanitizeBytes([]byte(query.Serial), 64))
+	return scriptRequest{boot.GRUBScriptPath, query.UUID, tag, arch, hasArch, boot.RenderGRUB}
+}

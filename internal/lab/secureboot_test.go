@@ -1,0 +1,76 @@
+package lab
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/image"
+)
+
+// unsignedZFSImage has the cloud kernel and OpenZFS, whose modules Secure Boot rejects.
+var unsignedZFSImage = sync.OnceValues(func() (string, error) {
+	programs, err := builtPrograms()
+	if err != nil {
+		return "", err
+	}
+	return image.Build(context.Background(), image.Options{Name: "lab-unsigned-zfs", ZFS: "openzfs", Out: filepath.Join(builtDir, "image-unsigned-zfs"),
+		Cache: labCache(), Host: filepath.Join(programs, "muster-host"), Args: quickKernelArgs, Progress: os.Stderr})
+})
+
+// TestSecureBootInVM takes a machine with Microsoft's keys from empty disks to a connected
+// node, through shim and GRUB. Run it with scripts/slow SecureBootInVM.
+func TestSecureBootInVM(t *testing.T) {
+	for _, f := range []Firmware{SecureBoot, SecureBootHTTP} {
+		t.Run(string(f), func(t *testing.T) {
+			ctx, s := newLabWith(t, 30*time.Minute, f, unsignedZFSImage)
+			m := s.addMachine(t, ctx, 1, f)
+			m.CPU, m.MemoryMB = quickCPU, 1024
+			cli := func(args ...string) string {
+				t.Helper()
+				out := must[string](t)(s.CLI(ctx, args...))
+				t.Logf("[%.0f s] muster %s\n%s", m.Since().Seconds(), strings.Join(args, " "), out)
+				return out
+			}
+			if err := m.PowerOn(); err != nil {
+				t.Fatal(err)
+			}
+			must[api.Registration](t)(s.Surveyed(ctx, m))
+			if out := cli("node", "inventory", m.UUID); !regexp.MustCompile(`secure boot:? +on\n`).MatchString(out) {
+				t.Error("the inventory does not show that Secure Boot is on")
+			}
+			out := cli("boot", "explain", m.MAC)
+			for _, want := range []string{"shimx64.efi", "grubx64.efi", "grub.cfg", "script.grub", "waiting for an operator"} {
+				if !strings.Contains(out, want) {
+					t.Errorf("boot explain does not mention %q", want)
+				}
+			}
+			if strings.Contains(out, "no_such_file") {
+				t.Error("boot explain reports a file that shim or GRUB does not need")
+			}
+			_, err := s.CLI(ctx, "registration", "approve-setup", m.Serial, "--pool", "zfs", "--yes", "--serial", m.Serial)
+			if t.Log(err); err == nil || !strings.Contains(err.Error(), "Secure Boot on") {
+				t.Fatal("the approval of an OpenZFS pool was not refused because of Secure Boot")
+			}
+			// Unquoted, GRUB would expand the variable and end the command.
+			const arg = "probe=$root;reboot&{a}*"
+			cli("boot", "set", m.MAC, "--kernel-arg", arg)
+			cli("registration", "approve-setup", m.Serial, "--yes", "--serial", m.Serial, "--disk-compress", "off")
+			n := &zfsNode{t: t, ctx: ctx, site: s, machine: m, id: s.linked(t, ctx, m, time.Time{})}
+			t.Logf("connected %.0f s after power-on", m.Since().Seconds())
+			n.run("lockdown", `
+				grep -F '[integrity]' /sys/kernel/security/lockdown
+				grep -F ' `+arg+` ' /proc/cmdline
+				test ! -e /sys/module/zfs
+				modprobe bonding
+				if dmesg | grep 'Lockdown: .* is restricted' | grep -v -e hibernation -e 'unsigned module'; then exit 1; fi`)
+			cli("node", "inventory", m.UUID)
+		})
+	}
+}
