@@ -109,6 +109,8 @@ type BooterStatus struct {
 	CA string `json:"ca,omitempty" maxLength:"64"`
 	// Proxy is set if the site's DHCP server, not the booter, assigns addresses.
 	Proxy bool `json:"proxy,omitempty"`
+	// SignedLoaders is set if it has shim and GRUB for x64, which Secure Boot requires.
+	SignedLoaders bool `json:"signed_loaders,omitempty"`
 	// Run identifies this booter process. Sessions lists its open boot bus sessions as
 	// of Seq; sessions that are not listed or belong to an earlier process have ended.
 	// Operators see only SessionCount.

@@ -72,7 +72,7 @@ give each its own --interface, --name and --dir.`,
 	f.IntVar(&s.amqp, "bus-port", 5672, "TCP `PORT` for the boot bus; negative to disable")
 	f.StringVar(&s.metricsListen, "metrics-listen", "", "`HOST:PORT` at which to serve Prometheus metrics, without authentication; keep it off the boot network (default: disabled)")
 	f.StringVar(&s.dir, "dir", "/var/lib/muster-booter", "`DIRECTORY` for cache, images and journal")
-	f.StringVar(&s.ipxe, "ipxe", "/usr/lib/ipxe", "`DIRECTORY` with undionly.kpxe, snponly.efi and, for arm64, ipxe-arm64.efi")
+	f.StringVar(&s.ipxe, "ipxe", "/usr/lib/ipxe", "`DIRECTORY` of boot loaders; for Secure Boot or arm64, fill one with the loaders command")
 	f.IntVar(&s.tftpMaxBlkSize, "tftp-max-blksize", tftp.MaxBlkSize, "largest TFTP block in `BYTES`, at least 512; for an MTU below 1500, use the MTU minus 32")
 	f.BoolVar(&s.proxy, "proxy", false, "ProxyDHCP mode: supply only the boot file; the site's DHCP server must reserve an address for each machine")
 	f.StringVar(&s.busUser, "bus-user", "muster", "user `NAME` that machines use to log in to the boot bus")

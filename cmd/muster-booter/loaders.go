@@ -8,21 +8,22 @@ import (
 	"muster.internal/internal/image"
 )
 
-// newLoadersCommand returns the command that downloads the boot loaders missing from an
-// older Debian's ipxe package.
+// newLoadersCommand returns the command that downloads the boot loaders that the
+// installed ipxe package lacks.
 func newLoadersCommand() *cobra.Command {
 	var o image.LoaderOptions
 	c := &cobra.Command{
 		Use:   "loaders DIR",
-		Short: "Download boot loaders for all firmware types, including arm64, into a directory",
-		Long: `Debian 12's ipxe package has no loader for arm64; Debian 13's does. This command
-downloads the newer package from the system's apt mirror and extracts the
-loaders without installing anything. It uses the version that muster is tested
-with and verifies its SHA-256. If the mirror has only a newer version, it uses
-that one and verifies it against Debian's signed index. On Debian 13 and later,
-install the ipxe package instead.`,
-		Example: `  muster-booter loaders /var/lib/muster-booter/ipxe
-  muster-booter --ipxe /var/lib/muster-booter/ipxe …`,
+		Short: "Download boot loaders for all firmware types, including Secure Boot and arm64, into a directory",
+		Long: `Download Debian 13's iPXE and its signed shim and GRUB from the system's apt mirror,
+and extract them without installing anything. A booter that has shim and GRUB gives
+them to x64 UEFI firmware, which can then boot with Secure Boot on.
+
+Shim and GRUB are the current versions, verified against Debian's signed index. Run
+the command again when Debian updates them; a running booter notices the new files.
+iPXE is the version that muster is tested with, if the mirror still has it.`,
+		Example: `  muster-booter loaders /var/lib/muster-loaders
+  muster-booter --ipxe /var/lib/muster-loaders …`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			o.Dir, o.Progress = args[0], c.ErrOrStderr()

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/sys/atomicfile"
@@ -230,6 +231,7 @@ func (b *Booter) status() api.BooterStatus {
 	if b.cfg.SavedCA != nil {
 		s.CA = b.cfg.SavedCA()
 	}
+	s.SignedLoaders = boot.HasSignedChain(b.loaders.has)
 	n := b.network.Load()
 	s.Address, s.OtherAddresses = n.reported()
 	s.Offline = n.offline

@@ -7,9 +7,6 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-// grubConfig is the name of GRUB's first-stage script in traces.
-const grubConfig = "grub.cfg"
-
 // decideGRUBConfig returns GRUB's first-stage script. Every client gets it: it holds no
 // secret, and without it GRUB would wait at its prompt forever. The request that the script
 // makes is the one that can be refused.
@@ -22,7 +19,7 @@ func (q *fileRequest) decideGRUBConfig(s boot.Site) ([]byte, boot.Decision) {
 
 func (b *Booter) serveGRUBConfig(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	content, d := q.decideGRUBConfig(b.siteFor(r))
-	q.record(grubConfig, &d, int64(len(content)))
+	q.record(boot.GRUBConfigName, &d, int64(len(content)))
 	writeText(w, r, content)
 	q.finish(outcomeDone, "", int64(len(content)))
 }

@@ -107,7 +107,7 @@ func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.Add
 	case boot.IsOptionalFile(r.Name) && !q.policy.IsLoader(file):
 		return tftp.CodeNotFound, "no such file"
 	case boot.IsGRUBConfig(r.Name):
-		file = grubConfig
+		file = boot.GRUBConfigName
 		content, d = q.decideGRUBConfig(b.site.At(t.local))
 	case named && file == autoexec:
 		d, _ = q.decide(boot.Autoexec)

@@ -154,6 +154,7 @@ func (k *bootConfig) siteFor(r api.BootRecord) explain.Site {
 	}
 	for _, b := range k.booters {
 		s.Servers = append(s.Servers, explain.Addresses(&b)...)
+		s.Signed = s.Signed || explain.OffersSignedLoaders(&b)
 	}
 	return s
 }

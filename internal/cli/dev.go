@@ -8,6 +8,7 @@ type devOptions struct {
 	API, Dir   string
 	Demo, Auto bool
 	Speed      float64
+	SecureBoot bool
 }
 
 func (a *app) devCmd() *cobra.Command {
@@ -60,6 +61,7 @@ State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 	f.StringVar(&cfg.Dir, "dir", "muster-dev", "state directory")
 	f.BoolVar(&cfg.Demo, "demo", false, "start with racks of nodes, running modules and a problem to diagnose")
 	f.BoolVar(&cfg.Auto, "auto", false, "approve every setup automatically")
+	f.BoolVar(&cfg.SecureBoot, "secure-boot", false, "turn Secure Boot on in the UEFI machines, which have even numbers")
 	f.Float64Var(&cfg.Speed, "speed", 1, "speed up simulated firmware delays by this factor")
 	f.BoolVarP(&verbose, "verbose", "v", false, "enable debug logging for the control plane and booter")
 	return linuxOnly(c)

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) runDev(c *cobra.Command, o devOptions, verbose bool) error {
-	cfg := dev.Config{Machines: o.Machines, API: o.API, Dir: a.abs(o.Dir), Demo: o.Demo, Auto: o.Auto, Speed: o.Speed}
+	cfg := dev.Config{Machines: o.Machines, API: o.API, Dir: a.abs(o.Dir), Demo: o.Demo, Auto: o.Auto, Speed: o.Speed, SecureBoot: o.SecureBoot}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}

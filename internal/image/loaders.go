@@ -94,7 +94,8 @@ func installLoader(from, dir, name string) error {
 		return err
 	}
 	tmp := filepath.Join(dir, "."+name+".new")
-	if err := os.WriteFile(tmp, b, 0o644); err != nil {
+	// The booter reads the file as an unprivileged user, whatever the umask is here.
+	if err := errors.Join(os.WriteFile(tmp, b, 0o644), os.Chmod(tmp, 0o644)); err != nil {
 		return err
 	}
 	return os.Rename(tmp, filepath.Join(dir, name))
@@ -150,8 +151,10 @@ func newerDebian(ctx context.Context) ([]string, error) {
 
 // copyLoaders copies the iPXE loaders that a booter can serve.
 func copyLoaders(from, to string) ([]string, error) {
-	if err := os.MkdirAll(to, 0o755); err != nil {
-		return nil, err
+	if _, err := os.Stat(to); err != nil {
+		if err := errors.Join(os.MkdirAll(to, 0o755), os.Chmod(to, 0o755)); err != nil {
+			return nil, err
+		}
 	}
 	var names []string
 	for _, n := range boot.Loaders() {

@@ -1,12 +1,8 @@
 package lab
 
 import (
-	"context"
-	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -14,22 +10,12 @@ import (
 	"muster.internal/internal/image"
 )
 
-// unsignedZFSImage has the cloud kernel and OpenZFS, whose modules Secure Boot rejects.
-var unsignedZFSImage = sync.OnceValues(func() (string, error) {
-	programs, err := builtPrograms()
-	if err != nil {
-		return "", err
-	}
-	return image.Build(context.Background(), image.Options{Name: "lab-unsigned-zfs", ZFS: "openzfs", Out: filepath.Join(builtDir, "image-unsigned-zfs"),
-		Cache: labCache(), Host: filepath.Join(programs, "muster-host"), Args: quickKernelArgs, Progress: os.Stderr})
-})
-
 // TestSecureBootInVM takes a machine with Microsoft's keys from empty disks to a connected
 // node, through shim and GRUB. Run it with scripts/slow SecureBootInVM.
 func TestSecureBootInVM(t *testing.T) {
 	for _, f := range []Firmware{SecureBoot, SecureBootHTTP} {
 		t.Run(string(f), func(t *testing.T) {
-			ctx, s := newLabWith(t, 30*time.Minute, f, unsignedZFSImage)
+			ctx, s := newLabWith(t, 30*time.Minute, f, openZFSImage(t, image.Options{}))
 			m := s.addMachine(t, ctx, 1, f)
 			m.CPU, m.MemoryMB = quickCPU, 1024
 			cli := func(args ...string) string {
@@ -61,7 +47,7 @@ func TestSecureBootInVM(t *testing.T) {
 			// Unquoted, GRUB would expand the variable and end the command.
 			const arg = "probe=$root;reboot&{a}*"
 			cli("boot", "set", m.MAC, "--kernel-arg", arg)
-			cli("registration", "approve-setup", m.Serial, "--yes", "--serial", m.Serial, "--disk-compress", "off")
+			cli("registration", "approve-setup", m.Serial, "--yes", "--serial", m.Serial, "--compression", "off")
 			n := &zfsNode{t: t, ctx: ctx, site: s, machine: m, id: s.linked(t, ctx, m, time.Time{})}
 			t.Logf("connected %.0f s after power-on", m.Since().Seconds())
 			n.run("lockdown", `

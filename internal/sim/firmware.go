@@ -8,19 +8,20 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"path"
 	"strings"
 	"time"
 
 	"muster.internal/internal/proto/dhcp"
 )
 
-// FirmwareKind identifies the firmware that runs between power-on and iPXE.
+// FirmwareKind identifies the firmware that runs between power-on and the loader.
 type FirmwareKind string
 
 const (
 	// BIOSiPXE is a BIOS whose NIC has iPXE in its ROM.
 	BIOSiPXE FirmwareKind = "bios"
-	// UEFI is a UEFI x64 PXE client that loads its iPXE by TFTP.
+	// UEFI is a UEFI x64 PXE client that loads iPXE or shim by TFTP.
 	UEFI FirmwareKind = "uefi"
 )
 
@@ -34,12 +35,14 @@ var PXETimeouts = []time.Duration{4 * time.Second, 8 * time.Second, 16 * time.Se
 
 // Firmware boots one machine from the network.
 type Firmware struct {
-	Kind     FirmwareKind
-	MAC      dhcp.MAC
-	UUID     string // SMBIOS system UUID
-	Serial   string
-	Product  string
-	Timeouts []time.Duration // one per DHCP attempt; nil selects those of iPXE
+	Kind    FirmwareKind
+	MAC     dhcp.MAC
+	UUID    string // SMBIOS system UUID
+	Serial  string
+	Product string
+	// SecureBoot makes UEFI firmware reject every loader but shim.
+	SecureBoot bool
+	Timeouts   []time.Duration // one per DHCP attempt; nil selects those of iPXE
 	// ROMTimeouts, if set, replaces Timeouts until iPXE is loaded.
 	ROMTimeouts []time.Duration
 	// Loader reports whether this firmware can run a file fetched by TFTP. If nil, it
@@ -64,6 +67,12 @@ func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 		}
 		if f.Loader != nil && !f.Loader(l.file, content) {
 			return Boot{}, fmt.Errorf("%s (%d bytes) is not executable by this firmware", l.file, len(content))
+		}
+		if path.Base(l.file) == "shimx64.efi" {
+			return f.runShim(ctx, w, l)
+		}
+		if f.SecureBoot {
+			return Boot{}, fmt.Errorf("access denied: Secure Boot rejects %s", l.file)
 		}
 	}
 	l, err := f.acquireLease(ctx, w, true)

@@ -25,7 +25,8 @@ type segment struct {
 	pol      api.BootPolicy
 	image    api.Image
 	files    map[string][]byte
-	drop     int // number of initial messages to drop
+	drop     int  // number of initial messages to drop
+	signed   bool // the server has shim and GRUB
 	started  bool
 	console  []string
 	requests []string
@@ -38,7 +39,7 @@ var (
 )
 
 func (s *segment) env() boot.Env {
-	return boot.Env{Now: time.Unix(1795000000, 0), Server: server, HasLoader: func(string) bool { return true },
+	return boot.Env{Now: time.Unix(1795000000, 0), Server: server, HasLoader: func(name string) bool { return s.signed || !boot.IsShim(name) },
 		Staged: func(string) *api.Image { return &s.image }}
 }
 
@@ -66,6 +67,9 @@ func (s *segment) DHCP(_ context.Context, b []byte, _ time.Duration) ([]byte, er
 
 func (s *segment) TFTP(_ context.Context, _ netip.Addr, name string) ([]byte, error) {
 	s.requests = append(s.requests, "tftp "+name)
+	if boot.IsGRUBConfig(name) {
+		return boot.GRUBConfig(site), nil
+	}
 	return []byte("loader"), nil
 }
 
@@ -73,14 +77,17 @@ func (s *segment) HTTP(_ context.Context, url string) ([]byte, error) {
 	s.requests = append(s.requests, url)
 	mac, _ := dhcp.ParseMAC(s.rec.MAC)
 	d := boot.Decide(boot.Request{Via: boot.HTTP, MAC: mac, Want: boot.Script}, boot.NewMachine(s.rec), boot.NewPolicy(&s.pol), s.env())
-	rest := strings.TrimPrefix(url, site.URL(mac)+"/")
+	_, rest, _ := boot.SplitHTTPPath(strings.TrimPrefix(url, "http://"+server.String()))
 	switch {
 	case rest == "start.ipxe":
 		return boot.StartScript(site, mac), nil
-	case strings.HasPrefix(rest, "script.ipxe?"):
+	case strings.HasPrefix(rest, "script."):
 		if !s.started {
 			s.started = true
 			return nil, errors.New("404") // the script retries after a delay
+		}
+		if strings.HasPrefix(rest, boot.GRUBScriptPath) {
+			return boot.RenderGRUB(d, s.rec, site, s.env().Now, boot.Extra{})
 		}
 		return boot.Render(d, s.rec, site, s.env().Now, boot.Extra{})
 	}

@@ -19,6 +19,7 @@ import (
 type Machine struct {
 	Name         string       `json:"name"`
 	Firmware     FirmwareKind `json:"firmware"`
+	SecureBoot   bool         `json:"-"`
 	UUID         string       `json:"uuid"`
 	Hostname     string       `json:"hostname,omitempty"` // assigned during setup
 	Serial       string       `json:"serial"`
@@ -153,6 +154,9 @@ func (m *Machine) PublicKey() string { return setup.EncodePublicKey(m.public) }
 func (m *Machine) Sysinfo(version string) json.RawMessage {
 	f := m.inventoryFacts()
 	f.Version, f.ZFS = version, &ZFS
+	if m.SecureBoot { // the modules are unsigned
+		f.ZFS = &api.ZFSImplementation{Name: api.NoZFS}
+	}
 	return f.Sysinfo()
 }
 
@@ -161,10 +165,14 @@ func (m *Machine) LogicalCPUs() int64 { return cmp.Or(m.CPUs, 8) }
 
 func (m *Machine) inventoryFacts() inventory.Facts {
 	disks, _ := m.Survey()
+	var revisions *inventory.Revisions
+	if m.SecureBoot {
+		revisions = &inventory.Revisions{BIOS: api.BIOS{SecureBoot: api.SecureBootOn}}
+	}
 	return inventory.Facts{
 		UUID: m.EffectiveUUID(), Hostname: m.Hostname, Manufacturer: m.Manufacturer, Product: m.Product, Serial: m.Serial,
 		MemoryMiB: m.MemoryMiB, CPUs: m.LogicalCPUs(), MACs: m.MACs, AdminMAC: m.MACs[0], Disks: disks,
-		PublicKey: m.PublicKey(), Firmware: string(m.Firmware),
+		PublicKey: m.PublicKey(), Firmware: string(m.Firmware), Revisions: revisions,
 	}
 }
 

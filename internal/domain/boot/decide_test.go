@@ -38,7 +38,7 @@ func linuxImage(name, c string) *api.Image {
 }
 
 func env(images ...*api.Image) Env {
-	return Env{Now: now, Server: server, HasLoader: func(string) bool { return true },
+	return Env{Now: now, Server: server, HasLoader: func(name string) bool { return !IsShim(name) },
 		Staged: func(d string) *api.Image {
 			for _, i := range images {
 				if i.Digest == d {
@@ -146,7 +146,9 @@ func TestDecide(t *testing.T) {
 	}
 	show("arm64, image for amd64 only", discover(11), rec(api.Enrolling), policy(), images)
 	old := both
-	old.HasLoader = func(name string) bool { return !strings.Contains(name, "arm64") && name != "snponly.efi" }
+	old.HasLoader = func(name string) bool {
+		return !strings.Contains(name, "arm64") && name != "snponly.efi" && !IsShim(name)
+	}
 	show("arm64, loader missing", discover(11), rec(api.Enrolling), policy(), old)
 	show("x64, only the second loader is there", discover(7), rec(api.Enrolling), policy(), old)
 	show("arm64 HTTP boot, loader missing", with(discover(19), func(q *Request) { q.Class = dhcp.HTTPClass }), rec(api.Enrolling), policy(), old)

@@ -10,7 +10,9 @@ import (
 const (
 	// GRUBConfigPath is where Debian's signed GRUB looks for its configuration. The path is
 	// part of the signed file, so it cannot name the machine.
-	GRUBConfigPath = "/grub/grub.cfg"
+	GRUBConfigPath = "/grub/" + GRUBConfigName
+	// GRUBConfigName is that file's name in boot traces.
+	GRUBConfigName = "grub.cfg"
 	// GRUBScriptPath is the path of GRUB's boot script, relative to a machine's URL.
 	GRUBScriptPath = "script.grub"
 )

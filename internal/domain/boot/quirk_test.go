@@ -159,7 +159,7 @@ func policyWith(t *testing.T, specs ...string) *Policy {
 func answerWith(t *testing.T, p *dhcp.Packet, specs ...string) (Decision, *dhcp.Packet) {
 	t.Helper()
 	e, pol := env(linuxImage("enroll-1", "a")), policyWith(t, specs...)
-	e.HasLoader = func(name string) bool { return name != "absent.efi" }
+	e.HasLoader = func(name string) bool { return name != "absent.efi" && !IsShim(name) }
 	var x Exchange
 	out, err := x.Answer(p.Append(nil), false, func(q Request) (Decision, *api.BootRecord) {
 		return Decide(q, NewMachine(rec(api.Enrolling)), pol, e), nil

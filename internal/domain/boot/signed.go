@@ -52,8 +52,11 @@ func (d *Decision) offersSignedChain(env *Env) bool {
 	default:
 		return false
 	}
-	return env.HasLoader(x64Chain.Shim) && env.HasLoader(x64Chain.GRUB)
+	return HasSignedChain(env.HasLoader)
 }
+
+// HasSignedChain reports whether both loaders for x64 are available.
+func HasSignedChain(has func(name string) bool) bool { return has(x64Chain.Shim) && has(x64Chain.GRUB) }
 
 // matchLoaderToImage replaces shim with iPXE for SmartOS, which GRUB cannot start.
 func (d *Decision) matchLoaderToImage(env *Env) Reason {
@@ -72,7 +75,7 @@ func (d *Decision) matchLoaderToImage(env *Env) Reason {
 func IsOptionalFile(name string) bool {
 	dir, file := path.Split(cleanName(name))
 	if strings.HasPrefix(dir, "/grub/") {
-		return strings.HasSuffix(file, ".lst") || strings.HasPrefix(file, "grub.cfg") && dir+file != GRUBConfigPath
+		return strings.HasSuffix(file, ".lst") || strings.HasPrefix(file, GRUBConfigName) && dir+file != GRUBConfigPath
 	}
 	return strings.HasSuffix(file, ".efi") && (strings.HasPrefix(file, "revocations") || strings.HasPrefix(file, "shim_certificate"))
 }

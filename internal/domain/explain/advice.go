@@ -57,7 +57,7 @@ var adviceByReason = map[string]func(c *diagnosis){
 		c.advise("No action needed: this booter runs in proxyDHCP mode. If the machine gets no address, check the site's DHCP server.", "")
 	},
 	boot.Looping.String(): func(c *diagnosis) {
-		c.advise("Check the machine's console: the file it was served did not start. Secure Boot rejects iPXE silently, so turn it off.", "")
+		c.adviseSilentLoader("Check the machine's console: the file it was served did not start.")
 		c.advise("The booter resumes serving after a pause. Assigning a new image or changing the record resets the count.", "muster boot show "+c.mac)
 	},
 	boot.NoImage.String(): func(c *diagnosis) {
@@ -100,6 +100,10 @@ var adviceByReason = map[string]func(c *diagnosis){
 		c.advise("No action needed: the machine should drop its old address and request a new one. If it keeps using a cached lease, restart it.", "")
 	},
 	boot.LoaderMissing.String(): func(c *diagnosis) {
+		if c.last != nil && slices.Contains(boot.SignedLoaders(), c.last.Loader) {
+			c.advise(fetchLoadersAdvice, fetchLoadersCommand)
+			return
+		}
 		if c.last != nil && c.last.Loader != "" && !slices.Contains(boot.Loaders(), c.last.Loader) {
 			c.advise("Copy "+c.last.Loader+" to the booter's iPXE directory, or change the firmware quirk that names it.", "muster policy show")
 			return

@@ -15,6 +15,9 @@ import (
 
 // Capture analysis of file transfers: TFTP and HTTP.
 
+// optionalFile marks a request whose failure is normal.
+const optionalFile = " (optional)"
+
 func (w *captureReader) tftpRequest(f *capture.Frame) {
 	r, err := tftp.ParseRequest(f.Payload)
 	if err != nil {
@@ -28,7 +31,9 @@ func (w *captureReader) tftpRequest(f *capture.Frame) {
 	if r.Write {
 		l.Text = fmt.Sprintf("tries to write %s to %s", printable([]byte(r.Name), 128), f.Dst.Addr())
 	}
-	if m, file, ok := boot.SplitTFTPName(r.Name); ok {
+	if boot.IsOptionalFile(r.Name) {
+		l.Text += optionalFile
+	} else if m, file, ok := boot.SplitTFTPName(r.Name); ok {
 		l.Verdict = w.decideTFTP(m, file)
 	}
 	if old := w.transfers[f.Src]; old != nil {
@@ -115,7 +120,9 @@ func (w *captureReader) readHTTP(f *capture.Frame) bool {
 		mac := w.macAt(f.Src, f.SrcMAC)
 		path, _, _ := strings.Cut(words[1], "?") // the query may contain sensitive data
 		l.Text = fmt.Sprintf("%s %s from %s", words[0], path, hostOf(f.Dst))
-		if m, stage, ok := parseBootPath(path); ok {
+		if boot.IsOptionalFile(path) {
+			l.Text += optionalFile
+		} else if m, stage, ok := parseBootPath(path); ok {
 			mac = m
 			l.Verdict = w.decideFile(m, boot.HTTP, stage)
 		}
@@ -135,7 +142,7 @@ func parseBootPath(path string) (mac string, stage boot.Stage, ok bool) {
 	switch file {
 	case "start.ipxe":
 		return m.String(), boot.Start, true
-	case "script.ipxe":
+	case "script.ipxe", boot.GRUBScriptPath:
 		return m.String(), boot.Script, true
 	}
 	return m.String(), boot.File, true

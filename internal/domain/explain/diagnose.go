@@ -17,6 +17,7 @@ func (c *diagnosis) diagnose() {
 		c.diagnoseNeverSeen()
 	case c.checkConflict():
 	case c.checkRegistration():
+	case c.checkRejectedKernel():
 	case c.checkLoop():
 	case !c.last.Serve && c.last.Reason == boot.OtherServer.String():
 		c.diagnoseOtherServer()
@@ -310,12 +311,12 @@ func (c *diagnosis) checkLoop() bool {
 	c.x.Since = &first
 	switch stage {
 	case boot.Loader.String():
-		c.advise("Either the loader does not start, or its DHCP request is not recognized as iPXE. Check the machine's console. Secure Boot rejects iPXE silently, so turn it off.", "")
+		c.adviseSilentLoader("Either the loader does not start, or its DHCP request is not recognized as iPXE. Check the machine's console.")
 		c.advise("Check whether another DHCP server answers the loader.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 	case boot.File.String():
 		c.advise("The machine loads the whole image and then restarts, so the kernel fails early. Check its console, or add a serial console.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
 	default:
-		c.advise("iPXE keeps restarting. The console shows the line that fails.", "")
+		c.advise(c.loaderName()+" keeps restarting. The console shows the line that fails.", "")
 	}
 	return true
 }
@@ -400,11 +401,16 @@ func (c *diagnosis) diagnoseProgress() {
 	case s.Via == boot.DHCP.String():
 		c.setStuck("script_unasked", "iPXE accepted its address and was directed to load its script over HTTP, but never requested it.",
 			"Allow TCP port 80 on the booter, and check that this iPXE build supports HTTP. The console shows the error.")
-	case s.Via == boot.TFTP.String():
-		c.setStuck("loader_silent", fmt.Sprintf("The machine loaded %s and has sent nothing since.", s.Request),
-			"Secure Boot rejects iPXE silently, so turn it off. Otherwise the loader hangs or has no driver for the NIC; check the console.")
+	case s.Stage == boot.Loader.String(), s.Stage == boot.Autoexec.String():
+		c.setVerdict(api.BootStuck, "loader_silent", fmt.Sprintf("The machine loaded %s and has sent nothing since.", s.Request))
+		c.x.Since = new(s.At)
+		c.adviseSilentLoader("The loader may hang or have no driver for the NIC; check the console.")
+		c.adviseCapture()
+	case s.Stage == boot.Start.String() && c.usesGRUB():
+		c.setStuck("script_unasked", "GRUB loaded its configuration, but never requested its script over HTTP.",
+			"Allow TCP port 80 on the booter. The console shows the error.")
 	case s.Stage == boot.Start.String(), s.Stage == boot.Script.String():
-		c.setStuck(s.Stage+"_silent", fmt.Sprintf("The machine loaded %s and then stopped.", s.Request), "The iPXE console shows the line at which it stopped.")
+		c.setStuck(s.Stage+"_silent", fmt.Sprintf("The machine loaded %s and then stopped.", s.Request), "The "+c.loaderName()+" console shows the line at which it stopped.")
 	default:
 		c.diagnoseLoaded()
 	}
@@ -454,6 +460,10 @@ func (c *diagnosis) setStuck(cause, summary, hint string) {
 	at := c.last.At
 	c.x.Since = &at
 	c.advise(hint, "")
+	c.adviseCapture()
+}
+
+func (c *diagnosis) adviseCapture() {
 	c.advise("Capture the traffic on the booter's machine.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 }
 

@@ -19,6 +19,8 @@ type Site struct {
 	Servers  []netip.Addr                   // booter addresses; the first is the default
 	Image    func(digest string) *api.Image // returns an image that the booter has downloaded, or nil
 	NoLoader map[string]bool                // loader files that are missing
+	// Signed is set if the booter offers shim and GRUB to UEFI firmware.
+	Signed bool
 	// Unreachable is set if the machine has no route to the booter.
 	Unreachable bool
 }
@@ -44,8 +46,16 @@ func (s Site) Ask(q boot.Request) boot.Decision {
 		server = q.ServerID
 	}
 	return boot.Decide(q, boot.NewMachine(s.Record), boot.NewPolicy(&s.Policy), boot.Env{Now: s.Now, Server: server, Unreachable: s.Unreachable, Staged: s.staged,
-		HasLoader: func(name string) bool { return !s.NoLoader[name] }})
+		HasLoader: s.hasLoader})
 }
+
+// hasLoader assumes that a booter has every loader that it is not known to lack.
+func (s Site) hasLoader(name string) bool {
+	return !s.NoLoader[name] && (s.Signed || !boot.IsGRUB(name))
+}
+
+// OffersSignedLoaders reports whether a booter gives shim to x64 UEFI firmware.
+func OffersSignedLoaders(b *api.BooterStatus) bool { return b.SignedLoaders && !b.Proxy }
 
 func (s Site) staged(digest string) *api.Image {
 	if s.Image == nil {

@@ -38,6 +38,8 @@ type Config struct {
 	// rolls out modules and creates one problem; see WaitForDemo. Demo implies Linked, and
 	// replaces Machines and Hardware.
 	Demo bool
+	// SecureBoot turns Secure Boot on in the UEFI machines, and gives the booter signed loaders.
+	SecureBoot bool
 	// Net is the admin network, a loopback prefix: .1 is the booter, .2 is the relay,
 	// and machine addresses start at .16. The default is 127.77.0.0/16.
 	Net netip.Prefix
@@ -170,6 +172,7 @@ func (d *Dev) open(ctx context.Context) error {
 			return fmt.Errorf("machine %s: %w", fresh.Name, err)
 		}
 		name := m.hw.Name
+		m.hw.SecureBoot = d.cfg.SecureBoot && m.hw.Firmware == sim.UEFI
 		m.peers, m.guests = &d.peers, &d.guests
 		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
 		if m.probe == nil {
@@ -329,7 +332,7 @@ func (d *Dev) openBooter(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	ipxe, err := LoaderDir(d.cfg.Dir)
+	ipxe, err := d.loaderDir()
 	if err != nil {
 		return err
 	}

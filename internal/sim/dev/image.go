@@ -87,11 +87,22 @@ func LoaderDir(dir string) (string, error) {
 	if complete {
 		return debianIPXE, nil
 	}
-	dir = filepath.Join(dir, "ipxe")
+	return writePlaceholders(filepath.Join(dir, "ipxe"), boot.Loaders())
+}
+
+func (d *Dev) loaderDir() (string, error) {
+	if d.cfg.SecureBoot {
+		return writePlaceholders(filepath.Join(d.cfg.Dir, "signed-loaders"), append(boot.Loaders(), boot.SignedLoaders()...))
+	}
+	return LoaderDir(d.cfg.Dir)
+}
+
+// writePlaceholders creates the named loaders in dir, and returns dir.
+func writePlaceholders(dir string, names []string) (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
 	}
-	for _, name := range boot.Loaders() {
+	for _, name := range names {
 		err := os.WriteFile(filepath.Join(dir, name), []byte(placeholder), 0o644)
 		if err != nil && !os.IsExist(err) {
 			return "", err

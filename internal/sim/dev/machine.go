@@ -183,7 +183,7 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		return err
 	}
 	m.emitf(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
-	f := sim.Firmware{Kind: hw.Firmware, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader, ROMTimeouts: m.romTimeouts}
+	f := sim.Firmware{Kind: hw.Firmware, SecureBoot: hw.SecureBoot, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader, ROMTimeouts: m.romTimeouts}
 	loaded, err := f.Run(ctx, m.wire)
 	m.wire.http.CloseIdleConnections()
 	if err != nil {

@@ -1,0 +1,101 @@
+package explain
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
+)
+
+const (
+	fetchLoadersAdvice  = "On the booter's machine, download the current signed loaders, and start muster-booter with --ipxe and that directory."
+	fetchLoadersCommand = "muster-booter loaders /var/lib/muster-loaders"
+)
+
+// lastLoader returns the latest step that downloaded a loader, or nil.
+func (c *diagnosis) lastLoader() *api.ExplainedStep {
+	for i := len(c.x.Steps) - 1; i >= 0; i-- {
+		if s := &c.x.Steps[i]; s.Serve && s.Via != boot.DHCP.String() && s.Stage == boot.Loader.String() {
+			return s
+		}
+	}
+	return nil
+}
+
+// usesGRUB reports whether the latest boot got as far as GRUB.
+func (c *diagnosis) usesGRUB() bool {
+	for _, s := range slices.Backward(c.x.Steps) {
+		if s.Stage == boot.Start.String() || s.Stage == boot.Script.String() {
+			return s.Request == boot.GRUBConfigName || s.Request == boot.GRUBScriptPath
+		}
+	}
+	return false
+}
+
+func (c *diagnosis) loaderName() string {
+	if c.usesGRUB() {
+		return "GRUB"
+	}
+	return "iPXE"
+}
+
+// adviseSilentLoader gives the advice for a loader that was downloaded and did nothing.
+// general is the advice that has nothing to do with Secure Boot.
+func (c *diagnosis) adviseSilentLoader(general string) {
+	s := c.lastLoader()
+	if s == nil || c.last.Stage == boot.Autoexec.String() || c.x.Firmware != nil && c.x.Firmware.Arch == 0 { // the loader started, or this is a BIOS
+		c.advise(general, "")
+		return
+	}
+	switch {
+	case boot.IsShim(s.Request):
+		c.advise("Shim never requested GRUB. If the console says Access Denied or Security Violation, the firmware does not trust Microsoft's UEFI CA for third parties, or has revoked this shim.", "")
+	case boot.IsGRUB(s.Request):
+		c.advise("GRUB never requested its configuration. If the console says Verification failed or SBAT, shim has revoked this GRUB. If it shows a grub> prompt, the DHCP reply did not name the booter as the next server.", "")
+	default:
+		c.advise(general, "")
+		c.adviseSignedChain(s)
+		return
+	}
+	c.advise(fetchLoadersAdvice, fetchLoadersCommand)
+	c.advise("With Secure Boot off, the machine can use iPXE instead.", c.quirkCommand("loader=snponly.efi"))
+}
+
+// adviseSignedChain tells how a machine that got iPXE in step s can get shim instead.
+func (c *diagnosis) adviseSignedChain(s *api.ExplainedStep) {
+	const rejects = "Secure Boot rejects iPXE silently. "
+	i := slices.IndexFunc(c.Booters, func(b api.BooterStatus) bool { return b.Booter == s.Booter })
+	switch {
+	case i < 0 || !c.Booters[i].SignedLoaders:
+		c.advise(rejects+fetchLoadersAdvice, fetchLoadersCommand)
+	case c.x.Now != nil && boot.IsShim(c.x.Now.Loader):
+		c.advise(rejects+"The booter now has the signed loaders, so restart the machine.", "")
+	default:
+		c.advise(rejects+"Turn it off for SmartOS. With a proxy booter, on arm64, or if a quirk names the loader, see \"Boot with Secure Boot on\" in the documentation.", "")
+	}
+}
+
+// checkRejectedKernel diagnoses a loader that downloaded the kernel and did not go on to the
+// initrd, and reports whether it did.
+func (c *diagnosis) checkRejectedKernel() bool {
+	kernels := 0
+	for _, s := range slices.Backward(c.x.Steps) {
+		if s.Via == boot.DHCP.String() || s.Request == "initrd" || s.Request == "kernel" && s.Outcome != "done" {
+			break
+		}
+		if s.Request == "kernel" && s.Sent > 0 { // not a request for the size
+			kernels++
+		}
+	}
+	if kernels < 2 || c.x.Firmware != nil && c.x.Firmware.Arch == 0 {
+		return false
+	}
+	c.setVerdict(api.BootLoop, "kernel_rejected", fmt.Sprintf("%s downloads the kernel again and again, but never the initrd, so it rejects the kernel.", c.loaderName()))
+	if c.usesGRUB() {
+		c.advise("If the console says bad shim signature, Debian did not sign this kernel, or has revoked it. Build a new image and assign it.", "muster image build")
+	} else {
+		c.advise("With Secure Boot on, an iPXE in the NIC's ROM cannot start Debian's kernel. Make it load shim.", c.quirkCommand("client=ipxe,treat-as=pxe"))
+	}
+	return true
+}

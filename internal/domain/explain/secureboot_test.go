@@ -1,0 +1,39 @@
+package explain
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+)
+
+func TestSignedChain(t *testing.T) {
+	shim, grub := step(590, "TFTP", "shimx64.efi", "loader", "done"), step(580, "TFTP", "grubx64.efi", "loader", "done")
+	config, script := step(570, "TFTP", "grub.cfg", "start", "done"), step(560, "HTTP", "script.grub", "script", "done")
+	kernel, initrd := step(550, "HTTP", "kernel", "file", "done"), step(540, "HTTP", "initrd", "file", "done")
+	size := kernel
+	kernel.Sent = 1 << 20
+	for name, c := range map[string]struct {
+		steps         []api.BootStep
+		cause, advice string
+	}{
+		"iPXE is rejected":         {[]api.BootStep{step(590, "TFTP", "snponly.efi", "loader", "done")}, "loader_silent", "muster-booter loaders"},
+		"the same after HTTP boot": {[]api.BootStep{step(590, "HTTP", "snponly.efi", "loader", "done")}, "loader_silent", "muster-booter loaders"},
+		"shim is rejected":         {[]api.BootStep{shim}, "loader_silent", "Microsoft's UEFI CA"},
+		"GRUB is rejected":         {[]api.BootStep{shim, grub}, "loader_silent", "shim has revoked this GRUB"},
+		"HTTP is blocked":          {[]api.BootStep{shim, grub, config}, "script_unasked", "TCP port 80"},
+		"the script stops":         {[]api.BootStep{shim, grub, config, script}, "script_silent", "The GRUB console"},
+		"the kernel is rejected":   {[]api.BootStep{shim, grub, config, script, kernel, script, kernel}, "kernel_rejected", "bad shim signature"},
+		"the size is asked first":  {[]api.BootStep{shim, grub, config, script, size, kernel}, "no_announce", ""},
+		"a retry succeeds":         {[]api.BootStep{config, script, kernel, script, kernel, initrd}, "no_announce", ""},
+	} {
+		policy := api.DefaultBootPolicy()
+		policy.AutoEnroll = true
+		x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolling}, Policy: policy,
+			Traces: []api.BootTrace{{Booter: "b1", Steps: c.steps}}, Image: func(string) *api.Image { return nil }})
+		if advice := fmt.Sprint(x.Advice); x.Cause != c.cause || !strings.Contains(advice, c.advice) {
+			t.Errorf("%s: cause %s, want %s and advice with %q: %s", name, x.Cause, c.cause, c.advice, advice)
+		}
+	}
+}
