@@ -311,7 +311,7 @@ func TestFailedDownloadsAreExplained(t *testing.T) {
 	loader := machineDir + "/snponly.efi"
 	for want, r := range map[string]tftp.Request{
 		`TFTP snponly.efi\xff no_such_file`:                          {Name: loader + "\xff"},
-		"TFTP /grub/grub.cfg no_such_file":                           {Name: "/grub/grub.cfg"}, // identified by its address
+		"TFTP /pxelinux.cfg/default no_such_file":                    {Name: "/pxelinux.cfg/default"}, // identified by its address
 		"TFTP snponly.efi malformed its transfer mode is 'netascii'": {Name: loader, Mode: "netascii"},
 		"TFTP dump malformed it tried to write":                      {Name: "dump", Write: true},
 	} {

@@ -1,6 +1,7 @@
 package booter
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 
@@ -14,7 +15,7 @@ func (q *fileRequest) decideGRUBConfig(s boot.Site) ([]byte, boot.Decision) {
 	q.reached(boot.Start)
 	d, _ := q.decide(boot.Start)
 	d.Serve, d.Reason = true, boot.Served
-	return boot.GRUBConfig(s), d
+	return boot.GRUBConfig(s, q.b.cfg.Proxy), d
 }
 
 func (b *Booter) serveGRUBConfig(w http.ResponseWriter, r *http.Request, q *fileRequest) {
@@ -24,9 +25,28 @@ func (b *Booter) serveGRUBConfig(w http.ResponseWriter, r *http.Request, q *file
 	q.finish(outcomeDone, "", int64(len(content)))
 }
 
+// A grubErrorWriter turns the text of an error response into a script that prints it.
+type grubErrorWriter struct {
+	http.ResponseWriter
+	failed bool
+}
+
+func (w *grubErrorWriter) WriteHeader(status int) {
+	w.failed = status != http.StatusOK
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *grubErrorWriter) Write(b []byte) (int, error) {
+	if !w.failed {
+		return w.ResponseWriter.Write(b)
+	}
+	_, err := fmt.Fprintln(w.ResponseWriter, boot.GRUBRefusal(strings.TrimSpace(string(b))))
+	return len(b), err
+}
+
 func grubScriptRequest(r *http.Request) scriptRequest {
 	query := boot.ParseGRUBQuery(r.URL.RawQuery)
 	arch, hasArch := boot.ArchOfBuild(query.CPU)
 	tag := strings.TrimSpace(sanitizeBytes([]byte(query.Serial), 64))
-	return scriptRequest{boot.GRUBScriptPath, query.UUID, tag, arch, hasArch, boot.RenderGRUB}
+	return scriptRequest{boot.GRUBScriptPath, query.UUID, tag, arch, hasArch, query.Render}
 }

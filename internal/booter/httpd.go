@@ -129,7 +129,7 @@ func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fil
 		arch, hasArch := buildArch(r.URL.RawQuery)
 		b.serveScript(w, r, q, scriptRequest{file, r.URL.Query().Get("uuid"), serviceTag(r.URL.RawQuery), arch, hasArch, boot.Render})
 	case boot.GRUBScriptPath:
-		b.serveScript(w, r, q, grubScriptRequest(r))
+		b.serveScript(&grubErrorWriter{ResponseWriter: w}, r, q, grubScriptRequest(r))
 	case autoexec: // iPXE first looks for this file next to its own binary
 		if d, _ := q.decide(boot.Autoexec); authorize(w, q, autoexec, &d, 0) {
 			writeText(w, r, nil)

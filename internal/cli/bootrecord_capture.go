@@ -154,7 +154,7 @@ func (k *bootConfig) siteFor(r api.BootRecord) explain.Site {
 	}
 	for _, b := range k.booters {
 		s.Servers = append(s.Servers, explain.Addresses(&b)...)
-		s.Signed = s.Signed || explain.OffersSignedLoaders(&b)
+		s.Signed = s.Signed || b.SignedLoaders
 	}
 	return s
 }

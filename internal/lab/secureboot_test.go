@@ -1,6 +1,8 @@
 package lab
 
 import (
+	"errors"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -32,7 +34,7 @@ func TestSecureBootInVM(t *testing.T) {
 				t.Error("the inventory does not show that Secure Boot is on")
 			}
 			out := cli("boot", "explain", m.MAC)
-			for _, want := range []string{"shimx64.efi", "grubx64.efi", "grub.cfg", "script.grub", "waiting for an operator"} {
+			for _, want := range []string{"shimx64.efi", "grubx64.efi", "grub.cfg", "script.grub", "is awaiting setup"} {
 				if !strings.Contains(out, want) {
 					t.Errorf("boot explain does not mention %q", want)
 				}
@@ -57,6 +59,31 @@ func TestSecureBootInVM(t *testing.T) {
 				modprobe bonding
 				if dmesg | grep 'Lockdown: .* is restricted' | grep -v -e hibernation -e 'unsigned module'; then exit 1; fi`)
 			cli("node", "inventory", m.UUID)
+		})
+	}
+}
+
+// TestSecureBootWithSiteDHCP boots through a proxy booter, with the address that another
+// server assigns.
+func TestSecureBootWithSiteDHCP(t *testing.T) {
+	for _, f := range []Firmware{SecureBoot, SecureBootHTTP} {
+		t.Run(string(f), func(t *testing.T) {
+			ctx, s := newLabWith(t, 20*time.Minute, f, func() (string, error) {
+				return image.Build(t.Context(), image.Options{Name: "lab", InitrdOnly: true, Out: t.TempDir(), Cache: labCache(), Args: quickKernelArgs,
+					Host: filepath.Join(must[string](t)(builtPrograms()), "muster-host")})
+			})
+			s.startSiteDHCP(t, ctx, "10.77.0.66")
+			if err := s.Booter.Stop(); err != nil {
+				t.Fatal(err)
+			}
+			s.Booter = s.newBooter(s.namespace, "muster-booter", s.Bridge, "--proxy")
+			m := s.addMachine(t, ctx, 1, f)
+			m.CPU = quickCPU
+			if err := errors.Join(s.Serve(ctx, s.Booter), m.PowerOn()); err != nil {
+				t.Fatal(err)
+			}
+			must[api.Registration](t)(s.Surveyed(ctx, m))
+			must[Line](t)(m.WaitFor(ctx, 0, regexp.MustCompile(`network up: 10\.77\.0\.2\d\d/24`)))
 		})
 	}
 }

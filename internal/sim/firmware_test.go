@@ -68,7 +68,7 @@ func (s *segment) DHCP(_ context.Context, b []byte, _ time.Duration) ([]byte, er
 func (s *segment) TFTP(_ context.Context, _ netip.Addr, name string) ([]byte, error) {
 	s.requests = append(s.requests, "tftp "+name)
 	if boot.IsGRUBConfig(name) {
-		return boot.GRUBConfig(site), nil
+		return boot.GRUBConfig(site, false), nil
 	}
 	return []byte("loader"), nil
 }
@@ -87,7 +87,7 @@ func (s *segment) HTTP(_ context.Context, url string) ([]byte, error) {
 			return nil, errors.New("404") // the script retries after a delay
 		}
 		if strings.HasPrefix(rest, boot.GRUBScriptPath) {
-			return boot.RenderGRUB(d, s.rec, site, s.env().Now, boot.Extra{})
+			return new(boot.GRUBQuery).Render(d, s.rec, site, s.env().Now, boot.Extra{})
 		}
 		return boot.Render(d, s.rec, site, s.env().Now, boot.Extra{})
 	}

@@ -1,6 +1,10 @@
 package boot
 
 import (
+	"encoding/hex"
+	"errors"
+	"net/netip"
+	"net/url"
 	"strings"
 	"time"
 
@@ -21,12 +25,21 @@ const (
 // machine. It never ends, because GRUB would then wait at its prompt forever.
 //
 // GRUB cannot escape a URL. The serial number is therefore the last parameter, ends before
-// its first unprintable character, and has only its spaces replaced.
-func GRUBConfig(s Site) []byte {
+// its first unprintable character, and has only its spaces replaced. For a proxy, GRUB also
+// reports its lease, which it has only in hex.
+func GRUBConfig(s Site, proxy bool) []byte {
+	readLease, lease := "", ""
+	if proxy {
+		readLease = `net_get_dhcp_option mask $net_default_interface 1 hex
+net_get_dhcp_option routers $net_default_interface 3 hex
+net_get_dhcp_option dns $net_default_interface 6 hex
+`
+		lease = "&ip=$net_default_ip&mask=$mask&routers=$routers&dns=$dns"
+	}
 	return []byte(`echo "muster: $net_default_mac asks what to boot"
-smbios --type 1 --get-uuid 8 --set uuid
+` + readLease + `smbios --type 1 --get-uuid 8 --set uuid
 smbios --type 1 --get-string 7 --set serial
-regexp --set 1:query '^([ -~]*)' "uuid=$uuid&cpu=$grub_cpu&serial=$serial"
+regexp --set 1:query '^([ -~]*)' "uuid=$uuid&cpu=$grub_cpu` + lease + `&serial=$serial"
 while regexp --set 1:head --set 2:tail '^([^ ]*) (.*)$' "$query"; do set query="$head%20$tail"; done
 for try in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do
 source "` + grubDevice(s) + `/boot/$net_default_mac/` + GRUBScriptPath + `?$query"
@@ -47,33 +60,47 @@ func grubDevice(s Site) string {
 }
 
 // A GRUBQuery is what GRUBConfig reports about a machine. Its values are untrusted.
-type GRUBQuery struct{ UUID, CPU, Serial string }
+type GRUBQuery struct {
+	UUID, CPU, Serial string
+
+	lease siteLease
+}
 
 // ParseGRUBQuery parses the query string of a request for GRUBScriptPath.
-func ParseGRUBQuery(query string) (q GRUBQuery) {
+func ParseGRUBQuery(query string) GRUBQuery {
 	query, serial, _ := strings.Cut(query, "&serial=")
-	q.Serial = strings.ReplaceAll(serial, "%20", " ")
-	for pair := range strings.SplitSeq(query, "&") {
-		switch name, value, _ := strings.Cut(pair, "="); name {
-		case "uuid":
-			q.UUID = value
-		case "cpu":
-			q.CPU = value
-		}
+	values, _ := url.ParseQuery(query)
+	q := GRUBQuery{UUID: values.Get("uuid"), CPU: values.Get("cpu"), Serial: strings.ReplaceAll(serial, "%20", " ")}
+	if ip, mask := parse4(values.Get("ip")), hexAddresses(values.Get("mask"), 1); ip.IsValid() && mask != "" {
+		q.lease = siteLease{ip.String() + "/" + mask, hexAddresses(values.Get("routers"), 1), hexAddresses(values.Get("dns"), 3)}
 	}
 	return q
 }
+
+// hexAddresses returns up to limit IPv4 addresses of a DHCP option, comma-separated.
+func hexAddresses(option string, limit int) string {
+	var all []string
+	for b, _ := hex.DecodeString(option); len(b) >= 4 && len(all) < limit; b = b[4:] {
+		all = append(all, netip.AddrFrom4([4]byte(b)).String())
+	}
+	return strings.Join(all, ",")
+}
+
+// GRUBRefusal returns the body of an error response to a request for GRUBScriptPath. GRUB
+// runs the body whatever the status is.
+func GRUBRefusal(reason string) string { return "echo " + grubQuote("muster: "+reason) }
 
 // grubScriptUnit is what a script's size is rounded up to. After HTTP boot, GRUB asks for
 // the size first and then reads no more than that, but only its second request gets a nonce.
 const grubScriptUnit = 4096
 
-// RenderGRUB is Render for GRUB. If the script fails to boot, GRUBConfig asks again.
-func RenderGRUB(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]byte, error) {
+// Render returns the boot script for the GRUB that sent q, as the function Render does for
+// iPXE. If the script fails to boot, GRUBConfig asks again.
+func (q GRUBQuery) Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]byte, error) {
 	return renderScript(input{d, rec, s, now, x}, func(w *script, _ renderer, in input) {
 		w.writeLine("echo " + grubQuote(w.announcement(in)))
 		if in.Image.Kind == api.LinuxImage {
-			w.writeGRUBLinux(in)
+			w.writeGRUBLinux(in, q.lease)
 		} else { // the machine was admitted, or its image changed, after it got its loader
 			w.writeLine("echo 'muster: this image needs iPXE, starting over'")
 			w.writeLine("reboot")
@@ -82,13 +109,16 @@ func RenderGRUB(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra)
 	})
 }
 
-func (w *script) writeGRUBLinux(in input) {
+func (w *script) writeGRUBLinux(in input, lease siteLease) {
+	if w.err == nil && !in.Address.IsValid() && lease.address == "" {
+		w.err = errors.New("GRUB did not report the address and netmask that the site's DHCP server assigned; boot by PXE")
+	}
 	file := func(role string) string {
-		url := w.requireFile(w.fileURL(in.Variant, role), role)
-		_, path, _ := strings.Cut(strings.TrimPrefix(url, "http://"), "/")
+		location := w.requireFile(w.fileURL(in.Variant, role), role)
+		_, path, _ := strings.Cut(strings.TrimPrefix(location, "http://"), "/")
 		return grubQuote(grubDevice(in.site) + "/" + path)
 	}
-	args := linuxArgs(w, in, siteLease{})
+	args := linuxArgs(w, in, lease)
 	for i, a := range args {
 		args[i] = grubQuote(a)
 	}

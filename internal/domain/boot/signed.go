@@ -40,19 +40,8 @@ func IsGRUB(loader string) bool {
 
 // offersSignedChain reports whether firmware gets shim instead of iPXE. DHCP does not tell
 // whether Secure Boot is on, so all x64 UEFI firmware does, if the booter has the files.
-// A proxy offers it only for HTTP boot: after PXE, GRUB reads only the reply that gave the
-// address, and would ask the site's server for its configuration.
 func (d *Decision) offersSignedChain(env *Env) bool {
-	switch d.Arch {
-	case 7, 9:
-		if env.Proxy {
-			return false
-		}
-	case 16, 17:
-	default:
-		return false
-	}
-	return HasSignedChain(env.HasLoader)
+	return slices.Contains(archOf(d.Arch).loaders, x64Loaders[0]) && HasSignedChain(env.HasLoader)
 }
 
 // HasSignedChain reports whether both loaders for x64 are available.

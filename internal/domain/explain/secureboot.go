@@ -72,7 +72,7 @@ func (c *diagnosis) adviseSignedChain(s *api.ExplainedStep) {
 	case c.x.Now != nil && boot.IsShim(c.x.Now.Loader):
 		c.advise(rejects+"The booter now has the signed loaders, so restart the machine.", "")
 	default:
-		c.advise(rejects+"Turn it off for SmartOS. With a proxy booter, on arm64, or if a quirk names the loader, see \"Boot with Secure Boot on\" in the documentation.", "")
+		c.advise(rejects+"Turn it off for SmartOS. On arm64, or if a quirk names the loader, see \"Use Secure Boot\" in the documentation.", "")
 	}
 }
 

@@ -54,9 +54,6 @@ func (s Site) hasLoader(name string) bool {
 	return !s.NoLoader[name] && (s.Signed || !boot.IsGRUB(name))
 }
 
-// OffersSignedLoaders reports whether a booter gives shim to x64 UEFI firmware.
-func OffersSignedLoaders(b *api.BooterStatus) bool { return b.SignedLoaders && !b.Proxy }
-
 func (s Site) staged(digest string) *api.Image {
 	if s.Image == nil {
 		return nil
