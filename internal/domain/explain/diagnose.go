@@ -390,6 +390,9 @@ func (c *diagnosis) diagnoseProgress() {
 	case !quiet:
 		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine is booting: its %s request for %s was answered %s ago.", s.Via, requestedItem(s), formatAge(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
+	case s.Stage == boot.File.String() && s.Outcome == "" && c.age < restartTimeout: // GRUB downloads slowly
+		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine has been downloading its %s for %s.", s.Request, formatAge(c.age)))
+		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Via == boot.DHCP.String() && s.Request == "DISCOVER":
 		c.setStuck("offer_unheard", fmt.Sprintf("The machine is offered %s but never requests it. Either the offers do not reach it or it accepts another server's.", s.Address),
 			"The booter's broadcasts must reach the machine's port, and any relay must forward replies. Look for the OFFER on both sides.")

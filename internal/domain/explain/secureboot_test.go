@@ -26,6 +26,7 @@ func TestSignedChain(t *testing.T) {
 		"the script stops":         {[]api.BootStep{shim, grub, config, script}, "script_silent", "The GRUB console"},
 		"the kernel is rejected":   {[]api.BootStep{shim, grub, config, script, kernel, script, kernel}, "kernel_rejected", "bad shim signature"},
 		"the size is asked first":  {[]api.BootStep{shim, grub, config, script, size, kernel}, "no_announce", ""},
+		"a slow download":          {[]api.BootStep{config, script, kernel, step(540, "HTTP", "initrd", "file", "")}, "", "Follow its progress"},
 		"a retry succeeds":         {[]api.BootStep{config, script, kernel, script, kernel, initrd}, "no_announce", ""},
 	} {
 		policy := api.DefaultBootPolicy()
