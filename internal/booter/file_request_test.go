@@ -339,8 +339,8 @@ func TestFailedDownloadsAreExplained(t *testing.T) {
 	c.send(tftp.AppendError(nil, tftp.CodeBadOption, "no"))
 	s.expectStep(mac(1), "client_error TFTP error 8: no (blksize 1024, windowsize 1)", "")
 
-	s.request(ownAddress, "GET", "/boot/"+machineDir+"/grubx64.efi")
-	s.expectStep(mac(1), "HTTP grubx64.efi not_offered", "reason=not_offered")
+	s.request(ownAddress, "GET", "/boot/"+machineDir+"/elilo.efi")
+	s.expectStep(mac(1), "HTTP elilo.efi not_offered", "reason=not_offered")
 	s.request(ownAddress, "GET", "/ipxe.efi?password=hidden")
 	s.expectStep(mac(1), "HTTP /ipxe.efi no_such_file", "file=/ipxe.efi")
 	s.request(ownAddress, "POST", "/boot/"+machineDir+"/once/hidden")

@@ -243,6 +243,8 @@ ExecStartPre=
 ExecStartPre=/bin/sh -c 'k=/etc/ssh/keys/ssh_host_ed25519_key; [ -s $k ] || { rm -f $k* && ssh-keygen -q -t ed25519 -N "" -f $k.new && sync $k.new && mv $k.new.pub $k.pub && mv $k.new $k; }'
 ExecStartPre=/usr/sbin/sshd -t
 `)
+	// The initrd has already tried. The unit would fail on every node that has Secure Boot on.
+	t.addText("usr/lib/systemd/system/zfs-load-module.service.d/muster.conf", "[Unit]\nConditionSecurity=!uefi-secureboot\n")
 	// Skip the post-update services on first boot (systemd-update-done.service(8)).
 	t.addText("etc/.updated", "")
 	t.addText("var/.updated", "")

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -15,9 +16,10 @@ import (
 // TestSecureBootInVM takes a machine with Microsoft's keys from empty disks to a connected
 // node, through shim and GRUB. Run it with scripts/slow SecureBootInVM.
 func TestSecureBootInVM(t *testing.T) {
+	unsignedZFS := sync.OnceValues(openZFSImage(t, image.Options{}))
 	for _, f := range []Firmware{SecureBoot, SecureBootHTTP} {
 		t.Run(string(f), func(t *testing.T) {
-			ctx, s := newLabWith(t, 30*time.Minute, f, openZFSImage(t, image.Options{}))
+			ctx, s := newLabWith(t, 30*time.Minute, f, unsignedZFS)
 			m := s.addMachine(t, ctx, 1, f)
 			m.CPU, m.MemoryMB = quickCPU, 1024
 			cli := func(args ...string) string {
@@ -56,6 +58,7 @@ func TestSecureBootInVM(t *testing.T) {
 				grep -F '[integrity]' /sys/kernel/security/lockdown
 				grep -F ' `+arg+` ' /proc/cmdline
 				test ! -e /sys/module/zfs
+				systemctl is-system-running --wait || { systemctl --failed; exit 1; }
 				modprobe bonding
 				if dmesg | grep 'Lockdown: .* is restricted' | grep -v -e hibernation -e 'unsigned module'; then exit 1; fi`)
 			cli("node", "inventory", m.UUID)
