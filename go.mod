@@ -21,6 +21,7 @@ require (
 	github.com/jedib0t/go-pretty/v6 v6.8.3 // terminal tables
 	github.com/kdomanski/iso9660 v0.4.0 // cloud-init seeds
 	github.com/klauspost/compress v1.20.4 // zstd, for initrds
+	github.com/lima-vm/go-qcow2reader v0.8.0 // qcow2, for importing cloud images
 	github.com/minio/minio-go/v7 v7.4.1 // S3-compatible storage
 	github.com/moby/moby/api v1.57.0 // types of the Docker API
 	github.com/moby/moby/client v0.6.3 // containers, on Docker and Podman

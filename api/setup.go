@@ -164,7 +164,7 @@ type Install struct {
 	Deadline    time.Time `json:"deadline"`
 	OperationID string    `json:"operation_id"`
 	// CloudImage is the image that the setup writes to a disk, if any.
-	CloudImage *ImageRef `json:"cloud_image,omitempty"`
+	CloudImage ImageRef `json:"cloud_image,omitzero"`
 }
 
 // A TakeRequest requests the credential bundle of an approved setup, which is delivered

@@ -24,3 +24,11 @@ type ImageInstall struct {
 	// part of the plan.
 	UserDataSize int `json:"user_data_size,omitempty"`
 }
+
+// Install returns the cloud image installation that was approved for the machine, or nil.
+func (r Registration) Install() *ImageInstall {
+	if r.DiskLayout == nil {
+		return nil
+	}
+	return r.DiskLayout.Install
+}

@@ -183,7 +183,7 @@ func (b *Booter) loadState() (err error) {
 		b.log.Warn("cannot read the cache; no machines are served until the control plane responds", "file", b.cacheFile(), "error", err)
 	}
 	b.loaders.refresh()
-	b.install, err = newInstaller(installerOptions{Journal: filepath.Join(b.cfg.Dir, "installs"), Machines: b.dir, Bus: b.bus, Control: newQueuedControl(b.cfg.Control),
+	b.install, err = newInstaller(installerOptions{Journal: filepath.Join(b.cfg.Dir, "installs"), Machines: b.dir, Bus: b.bus, Control: newQueuedControl(b.cfg.Control), Staged: b.stage.lookup,
 		Log: b.log, Seen: b.seenMACs, Now: b.now})
 	return err
 }
@@ -360,7 +360,9 @@ func (b *Booter) decideFor(q boot.Request, m *boot.Machine, pol *boot.Policy, en
 		// The setup has finished, but the control plane has not recorded it yet.
 		own := *m
 		own.State = api.Enrolled
-		if own.AssignedImage == nil {
+		if installed := b.install.cloudImageOf(m.MAC); installed.Digest != "" {
+			own.AssignedImage = &installed
+		} else if own.AssignedImage == nil {
 			own.AssignedImage = pol.EnrollmentImage
 		}
 		m = &own

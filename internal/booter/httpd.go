@@ -301,6 +301,9 @@ func (b *Booter) serveRendered(w http.ResponseWriter, r *http.Request, q *fileRe
 func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, q *fileRequest, path string) {
 	d, _ := q.decide(boot.File)
 	f, ok := d.Find(path)
+	if !ok && d.Mode == boot.Enroll {
+		f, ok = boot.FindInstallFile(b.stage.lookup(b.install.cloudImageOf(q.mac.String()).Digest), path)
+	}
 	if d.Serve && !ok {
 		d = d.Deny(boot.NotOffered)
 	}

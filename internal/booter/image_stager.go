@@ -270,6 +270,9 @@ func (d *Directory) referencedImages() map[string]string {
 	for _, r := range d.machines {
 		add(r.AssignedImage)
 	}
+	for _, in := range d.installs {
+		add(&in.CloudImage)
+	}
 	for _, r := range d.prefetch {
 		add(&r)
 	}

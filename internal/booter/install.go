@@ -33,6 +33,7 @@ type installState struct {
 	alive   bool         // the approved boot bus session is live on this booter and belongs to the machine
 	holding bool         // the credential bundle of the entry's setup attempt is in memory
 	running bool         // an earlier script is still running in this boot of the machine
+	staging bool         // the install's cloud image cannot be served yet
 	seq     int64        // change feed position of the Directory
 	now     time.Time
 }
@@ -63,6 +64,8 @@ func decideAction(s installState) (action, string) {
 			return actWait, "" // another booter has the credential bundle, or the machine is not connected here
 		case s.running:
 			return actFail, reasonBusy
+		case s.staging:
+			return actWait, ""
 		}
 		return actTake, ""
 	}

@@ -24,6 +24,8 @@ type installerOptions struct {
 	// Seen returns the MACs from which a machine sent boot requests during its current
 	// boot.
 	Seen func(serverUUID string) []string
+	// Staged returns the image with a digest if the booter can serve it, or nil.
+	Staged func(digest string) *api.Image
 	// Now is the clock for deadlines. It defaults to time.Now.
 	Now func() time.Time
 
@@ -104,6 +106,15 @@ func (i *installer) finishedMAC(mac string) bool {
 	return i.journal.hasSucceeded(mac)
 }
 
+// cloudImageOf returns the image that the latest install of the machine with this MAC
+// writes to its disk, or the zero value.
+func (i *installer) cloudImageOf(mac string) api.ImageRef {
+	if i == nil {
+		return api.ImageRef{}
+	}
+	return i.journal.cloudImageOf(mac)
+}
+
 // Run processes installs until ctx is canceled.
 func (i *installer) Run(ctx context.Context) error {
 	defer i.journal.close()
@@ -147,8 +158,11 @@ func (i *installer) reconcile(ctx context.Context) (next time.Duration, visited 
 		}
 	}
 	for uuid := range machines {
-		if a, _ := decideAction(i.currentState(uuid)); a != actWait {
+		s := i.currentState(uuid)
+		if a, _ := decideAction(s); a != actWait {
 			i.startAction(ctx, uuid)
+		} else if s.staging {
+			next = time.Second
 		}
 	}
 	return next, len(machines)
@@ -169,6 +183,7 @@ func (i *installer) currentState(uuid string) installState {
 		session = s.install.Session
 	}
 	holder, _, key, here := i.o.Bus.Holder(session)
+	s.staging = s.install != nil && s.install.CloudImage.Digest != "" && i.o.Staged(s.install.CloudImage.Digest) == nil
 	s.alive = here && api.SameUUID(holder, uuid)
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -208,7 +223,7 @@ func (i *installer) performAction(ctx context.Context, uuid string, s installSta
 	if s.entry != nil {
 		e = *s.entry
 	} else if in := s.install; in != nil {
-		e = entry{ServerUUID: uuid, Epoch: in.Epoch, Session: in.Session, FeedSeq: s.seq, GiveUp: in.Deadline}
+		e = entry{ServerUUID: uuid, Epoch: in.Epoch, Session: in.Session, FeedSeq: s.seq, GiveUp: in.Deadline, CloudImage: in.CloudImage}
 		_, e.MAC, e.PublicKey, _ = i.o.Bus.Holder(in.Session)
 	}
 	switch a, reason := decideAction(s); a {

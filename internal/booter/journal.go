@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -39,10 +40,11 @@ type entry struct {
 	Session    string            `json:"session,omitempty"`
 	MAC        string            `json:"mac,omitempty"`
 	PublicKey  string            `json:"public_key,omitempty"`
-	Request    string            `json:"request,omitempty"`  // ID of the boot bus request (ur.execute) that carried the script
-	FeedSeq    int64             `json:"feed_seq,omitempty"` // change feed position at which the install appeared
-	GiveUp     time.Time         `json:"give_up,omitzero"`   // deadline for the reply
-	Script     string            `json:"script,omitempty"`   // digest of the fetched script
+	Request    string            `json:"request,omitempty"`    // ID of the boot bus request (ur.execute) that carried the script
+	FeedSeq    int64             `json:"feed_seq,omitempty"`   // change feed position at which the install appeared
+	GiveUp     time.Time         `json:"give_up,omitzero"`     // deadline for the reply
+	Script     string            `json:"script,omitempty"`     // digest of the fetched script
+	CloudImage api.ImageRef      `json:"cloud_image,omitzero"` // see api.Install
 	Success    bool              `json:"success,omitempty"`
 	Outcome    *api.SetupOutcome `json:"outcome,omitempty"`
 }
@@ -246,6 +248,19 @@ func (j *journal) hasSucceeded(mac string) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.succeededMACs[mac] > 0
+}
+
+// cloudImageOf returns the cloud image of the newest entry that names a MAC.
+func (j *journal) cloudImageOf(mac string) api.ImageRef {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	var newest entry
+	for _, e := range j.entries {
+		if (e.MAC == mac || e.succeeded() && slices.Contains(e.Outcome.MACs, mac)) && e.At.After(newest.At) {
+			newest = e
+		}
+	}
+	return newest.CloudImage
 }
 
 func (j *journal) close() error {

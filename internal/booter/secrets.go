@@ -73,7 +73,7 @@ func (b *Booter) isFromMachine(d *boot.Decision, remote string) bool {
 // bootSecrets returns the secret inputs of a boot script: a nonce for fetching the root
 // password hash or, if the boot loader must pass it to the kernel, the hash itself.
 func (b *Booter) bootSecrets(r *http.Request, m dhcp.MAC, d *boot.Decision, rec *api.BootRecord) (x boot.Extra) {
-	if r.Method != http.MethodGet || d.Mode != boot.Node || !rec.RootPassword || d.Image == nil {
+	if r.Method != http.MethodGet || d.Mode != boot.Node || !rec.RootPassword || d.Image == nil || d.BootsDisk() {
 		return x
 	}
 	if !b.isFromMachine(d, r.RemoteAddr) {

@@ -234,23 +234,9 @@ func (o *policyFlags) editSSHKeys(a *app, keys []string) ([]string, error) {
 		}
 	}
 	for _, path := range o.sshKeys {
-		// The error of readFile would print a key that was given in place of its file.
-		if strings.Contains(path, "PRIVATE KEY") {
-			return nil, usagef("--ssh-key: this is a private key; give the path of the matching .pub file")
-		}
-		if strings.Contains(path, " AAAA") {
-			return nil, usagef("--ssh-key takes a file, not the key itself; give the path of the .pub file, or pipe the key to --ssh-key -")
-		}
-		file, err := a.readFile(path)
+		added, err := a.readSSHKeys(path)
 		if err != nil {
 			return nil, err
-		}
-		if bytes.Contains(file, []byte("PRIVATE KEY")) { // it must not leave this computer
-			return nil, usagef("--ssh-key: %s contains a private key; use the matching .pub file", path)
-		}
-		added := api.ParseAuthorizedKeys(string(file))
-		if len(added) == 0 {
-			return nil, usagef("--ssh-key: %s contains no key", path)
 		}
 		for _, key := range added {
 			fingerprint, _ := api.DescribeSSHKey(key)
@@ -456,4 +442,27 @@ func (a *app) readFile(path string) ([]byte, error) {
 		err = fmt.Errorf("%s is larger than %s", path, formatSize(maxFile))
 	}
 	return b, err
+}
+
+// readSSHKeys returns the public keys in the file that --ssh-key names.
+func (a *app) readSSHKeys(path string) ([]string, error) {
+	// The error of readFile would print a key that was given in place of its file.
+	if strings.Contains(path, "PRIVATE KEY") {
+		return nil, usagef("--ssh-key: this is a private key; give the path of the matching .pub file")
+	}
+	if strings.Contains(path, " AAAA") {
+		return nil, usagef("--ssh-key takes a file, not the key itself; give the path of the .pub file, or pipe the key to --ssh-key -")
+	}
+	file, err := a.readFile(path)
+	if err != nil {
+		return nil, err
+	}
+	if bytes.Contains(file, []byte("PRIVATE KEY")) { // it must not leave this computer
+		return nil, usagef("--ssh-key: %s contains a private key; use the matching .pub file", path)
+	}
+	keys := api.ParseAuthorizedKeys(string(file))
+	if len(keys) == 0 {
+		return nil, usagef("--ssh-key: %s contains no key", path)
+	}
+	return keys, nil
 }

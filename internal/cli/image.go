@@ -100,42 +100,6 @@ architecture requires the package qemu-user-static.`,
 	return linuxOnly(c)
 }
 
-func (a *app) imageImport() *cobra.Command {
-	var p image.Platform
-	c := &cobra.Command{
-		Use:   "import PLATFORM DIR",
-		Short: "Create an image from a SmartOS platform",
-		Long: `Create an image directory from a SmartOS platform: a directory that contains i86pc/,
-or a tar file of one, as SmartOS publishes it. The kernel and boot archive are
-required. The archive is verified against boot_archive.hash if that file exists.
-
-A machine that boots this image can be installed with approve-setup. Its credential
-then crosses the boot network unencrypted, and its node stays initializing until you
-install muster-host for illumos on it.`,
-		Example: `  muster image import platform-20260115T001122Z.tgz ./smartos
-  muster image import /mnt/platform ./smartos --name smartos-lab --arg console=ttyb
-  muster image add ./smartos`,
-		Args: exactArgs("PLATFORM", "DIR"),
-		RunE: func(_ *cobra.Command, args []string) error {
-			p.From, p.Out = a.abs(args[0]), a.abs(args[1])
-			i, err := image.ImportPlatform(p)
-			if err != nil {
-				return err
-			}
-			return a.printResult(map[string]any{"directory": p.Out, "image": i}, func(w io.Writer) {
-				if len(i.Variants[0].Files) < 3 {
-					a.warn(a.stderr, "the platform has no boot_archive.hash: corruption during download will not be detected")
-				}
-				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %s\n", i.Name, formatSize(imageSize(i)), args[1], args[1])
-			})
-		},
-	}
-	f := c.Flags()
-	f.StringVar(&p.Name, "name", "", "image name (default smartos-STAMP)")
-	f.StringArrayVar(&p.Args, "arg", nil, "boot property as NAME=VALUE (repeatable)")
-	return c
-}
-
 func (a *app) imageAdd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "add DIR",
@@ -146,21 +110,26 @@ every digest.`,
 		Example: `  muster image add ./debian-12-3`,
 		Args:    exactArgs("DIR"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			i, blobs, err := image.ReadDir(a.abs(args[0]))
-			if err != nil {
-				return err
-			}
-			for _, file := range image.Files(i) {
-				if err := a.uploadBlob(c.Context(), f, file.Role, file.Digest, file.Size, blobs.Open); err != nil {
-					return err
-				}
-			}
-			if i, err = f.AddImage(c.Context(), i); err != nil {
-				return err
-			}
-			return a.printResult(i, func(w io.Writer) { fmt.Fprintf(w, "image %s added, %s\n", i.Name, i.Digest) })
+			return a.addImage(c.Context(), f, a.abs(args[0]))
 		}),
 	}
+}
+
+// addImage uploads the image in dir.
+func (a *app) addImage(ctx context.Context, f api.Fleet, dir string) error {
+	i, blobs, err := image.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	for _, file := range image.Files(i) {
+		if err := a.uploadBlob(ctx, f, file.Role, file.Digest, file.Size, blobs.Open); err != nil {
+			return err
+		}
+	}
+	if i, err = f.AddImage(ctx, i); err != nil {
+		return err
+	}
+	return a.printResult(i, func(w io.Writer) { fmt.Fprintf(w, "image %s added, %s\n", i.Name, i.Digest) })
 }
 
 // uploadBlob uploads a file unless the control plane has it. label names it in messages.
@@ -179,7 +148,12 @@ func (a *app) uploadBlob(ctx context.Context, f api.Fleet, label, digest string,
 	}
 	defer r.Close()
 	fmt.Fprintf(a.stderr, "uploading %s, %s\n", label, formatSize(size))
-	return f.PutBlob(ctx, digest, size, r)
+	if !a.terminal {
+		return f.PutBlob(ctx, digest, size, r)
+	}
+	bar := &progressBar{app: a}
+	defer bar.finish()
+	return f.PutBlob(ctx, digest, size, &progressReader{ReadSeeker: r, show: func(done int64) { bar.show("uploading", done, size) }})
 }
 
 func (a *app) imageLs() *cobra.Command {
@@ -246,6 +220,9 @@ func (a *app) imageShow() *cobra.Command {
 					fmt.Fprintln(w)
 					zfs := cmp.Or(v.ZFS, new(api.ZFSImplementation))
 					a.printFields(w, "architecture", sanitize(v.Arch), "zfs", sanitize(zfs.String()), "arguments", sanitize(strings.Join(v.Args, " ")))
+					if d := v.Disk; d != nil {
+						a.printFields(w, "firmware", sanitize(strings.Join(d.Firmware, ", ")), "disk size", formatSize(d.Size), "disk digest", sanitize(d.Digest))
+					}
 					rows := make([][]string, len(v.Files))
 					for n, file := range v.Files {
 						rows[n] = []string{sanitize(file.Role), formatSize(file.Size), sanitize(file.Digest)}

@@ -21,6 +21,11 @@ the plan, including the data that each disk would lose, and asks you to type the
 machine's serial number (or its UUID, if it has none). With --dry-run it only shows the
 plan, which a read-only key may do too.
 
+Setup builds a pool for muster's own image. With --image, it instead writes a cloud
+image (see "muster image import") to one disk, and leaves the others untouched.
+cloud-init gets the hostname, the network, the user data, and the SSH keys of
+--ssh-key and of the boot policy.
+
 The approval is bound to the disks shown. If a disk has changed by the time setup
 starts, the machine refuses to install.
 
@@ -34,6 +39,9 @@ confirmed in turn, and --yes is not allowed.`,
   muster registration approve-setup 8CX2P53 --dry-run
   muster registration approve-setup 8CX2P53 --dry-run --layout mirror --exclude S4EVNX0R
   muster registration approve-setup 8CX2P53 --dry-run --disks S4EVNX0T,S4EVNX0V
+
+  # Install a distribution's cloud image
+  muster registration approve-setup 8CX2P53 --image ubuntu-24.04 --ssh-key ada.pub --user-data web.yaml
 
   # In a script: wait for the result and exit 1 on failure
   muster registration approve-setup 8CX2P53 --hostname web1 --yes --serial 8CX2P53 --wait`,
@@ -51,6 +59,9 @@ confirmed in turn, and --yes is not allowed.`,
 // approval until the plan has been shown and the serial number confirmed.
 func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *setupFlags) error {
 	ctx := c.Context()
+	if err := o.readFiles(a); err != nil {
+		return err
+	}
 	req := o.buildRequest(c)
 	p, err := f.PlanSetup(ctx, r.ServerUUID, req)
 	if err != nil {

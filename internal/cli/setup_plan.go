@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -17,6 +18,9 @@ import (
 type setupFlags struct {
 	req           api.SetupRequest
 	spares, width int
+	// The files to read for a cloud image. They are read once, even for several machines.
+	sshKeys           []string
+	userData, network string
 }
 
 func (s *setupFlags) addFlags(a *app, c *cobra.Command) {
@@ -31,6 +35,42 @@ func (s *setupFlags) addFlags(a *app, c *cobra.Command) {
 	choiceVar(c, &s.req.Compression, "compression", "", "pool compression (default: on)", api.Compressions...)
 	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, as a single DNS label")
 	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
+	f.StringVar(&s.req.Image, "image", "", "cloud image to write to one disk, instead of building a pool")
+	f.StringArrayVar(&s.sshKeys, "ssh-key", nil, "with --image: file of SSH public keys for the image's default user (repeatable)")
+	f.StringVar(&s.userData, "user-data", "", "with --image: file of cloud-init user data")
+	f.StringVar(&s.network, "network", "", "with --image: netplan version 2 file (default: the boot NIC keeps its address)")
+}
+
+// readFiles moves the content of the files that the flags name into the request.
+func (s *setupFlags) readFiles(a *app) error {
+	for _, path := range s.sshKeys {
+		keys, err := a.readSSHKeys(path)
+		if err != nil {
+			return err
+		}
+		s.req.SSHKeys = append(s.req.SSHKeys, keys...)
+	}
+	for _, f := range []struct {
+		flag, path string
+		text       *string
+	}{{"--user-data", s.userData, &s.req.UserData}, {"--network", s.network, &s.req.Network}} {
+		if f.path == "" {
+			continue
+		}
+		if strings.Contains(f.path, "\n") { // the error of readFile would print it
+			return usagef("%s takes a file, not its content", f.flag)
+		}
+		content, err := a.readFile(f.path)
+		if err != nil {
+			return err
+		}
+		if len(content) == 0 || !utf8.Valid(content) {
+			return usagef("%s: %s is empty or not UTF-8 text", f.flag, f.path)
+		}
+		*f.text = string(content)
+	}
+	s.sshKeys, s.userData, s.network = nil, "", ""
+	return nil
 }
 
 func (s *setupFlags) buildRequest(c *cobra.Command) api.SetupRequest {
@@ -46,15 +86,14 @@ func (s *setupFlags) buildRequest(c *cobra.Command) api.SetupRequest {
 
 // printSetupPlan prints the pool that would be created and the data that would be lost.
 func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
-	a.printFields(w,
+	fields := []string{
 		"machine", p.ServerUUID,
 		"serial", firstNonEmpty(sanitize(p.Serial), "none (confirm with the UUID)"),
-		"hardware", sanitize(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
+		"hardware", sanitize(strings.TrimSpace(r.Manufacturer + " " + r.Product)),
 		"mac", sanitize(strings.Join(r.MACs, ", ")),
 		"hostname", sanitize(p.Hostname),
-		"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, sanitize(p.FileSystem()), p.Layout, formatSize(p.Capacity), p.Compression),
-		"image", strings.TrimPrefix(imageName(p.Image), "-"),
-	)
+	}
+	a.printFields(w, append(fields, setupResultFields(p)...)...)
 	fmt.Fprintln(w)
 	header := []string{"ROLE", "PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "CONTENTS"}
 	var rows [][]string
@@ -63,6 +102,9 @@ func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 	}
 	for i, v := range p.VDevs {
 		role := firstNonEmpty(v.Type, "data")
+		if p.Install != nil {
+			role = "system"
+		}
 		if len(p.VDevs) > 1 {
 			role = fmt.Sprintf("%s %d", role, i+1)
 		}
@@ -91,6 +133,22 @@ func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 	for _, s := range p.Warnings {
 		a.warn(w, "%s", sanitize(s))
 	}
+}
+
+// setupResultFields describes the pool or the cloud image of a plan, for printFields.
+func setupResultFields(p api.SetupPlan) []string {
+	in := p.Install
+	if in == nil {
+		return []string{
+			"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, sanitize(p.FileSystem()), p.Layout, formatSize(p.Capacity), p.Compression),
+			"image", strings.TrimPrefix(imageName(p.Image), "-"),
+		}
+	}
+	fields := []string{"image", fmt.Sprintf("%s (%s, %s), grown to fill the disk", imageName(p.Image), sanitize(in.Arch), formatSize(in.Disk.Size))}
+	for _, s := range explain.CloudInitSettings(in) {
+		fields = append(fields, s.Name, sanitize(s.Value))
+	}
+	return fields
 }
 
 // diskCells returns a disk's path, vendor, model, serial, WWN, size and contents.

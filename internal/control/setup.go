@@ -39,6 +39,13 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 		return p, api.Problemf(api.CodeConflict,
 			"cannot plan the setup of machine %s: its disks were not surveyed yet; wait for the booter to survey it, and run muster boot explain %[1]s if that does not happen", uuid)
 	}
+	if q.Image != "" {
+		p.plan, err = s.planInstall(ctx, p.SetupInputs, q)
+		return p, err
+	}
+	if err := checkPoolRequest(q); err != nil {
+		return p, err
+	}
 	image := api.Image{Kind: api.LinuxImage}
 	if p.Image != nil {
 		if image, err = s.store.Image(ctx, cmp.Or(p.Image.Digest, p.Image.Name)); err != nil {
@@ -140,6 +147,7 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 		LayoutValid:    true,
 		Confirmed:      isConfirmed(p.Registration, a.Confirm),
 		Deadline:       now.Add(api.SetupDeadline),
+		UserData:       a.UserData,
 	})
 }
 
@@ -182,7 +190,7 @@ func (s session) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRe
 		order := setup.Order{ServerUUID: uuid, Epoch: reg.SetupEpoch, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, OtherURLs: others}
 		return packBundle(order, setup.Bundle{
 			ServerUUID: uuid, Epoch: reg.SetupEpoch, Plan: reg.DiskLayout.Digest, ProofKey: secrets.ProofKey,
-			URL: s.url, CA: string(s.authority.PEM()), APIKey: secrets.APIKey, Tickets: secrets.Tickets,
+			URL: s.url, CA: string(s.authority.PEM()), APIKey: secrets.APIKey, Tickets: secrets.Tickets, UserData: secrets.UserData,
 		}, publicKey)
 	})
 }

@@ -23,6 +23,7 @@ import (
 var roles = map[api.ImageKind]struct{ needed, optional []string }{
 	api.LinuxImage:   {needed: []string{"kernel", "initrd"}, optional: []string{"rootfs"}},
 	api.SmartOSImage: {needed: []string{"unix", "boot_archive"}, optional: []string{"hash"}},
+	api.CloudImage:   {needed: []string{DiskRole}},
 }
 
 // Arches lists the supported architectures, by GOARCH name.
@@ -73,7 +74,7 @@ func Verify(i api.Image) error {
 	}
 	role, known := roles[i.Kind]
 	if !known {
-		return api.Invalid("kind", "%q is not one of linux, smartos", i.Kind)
+		return api.Invalid("kind", "%q is not one of linux, smartos, cloud", i.Kind)
 	}
 	if len(i.Variants) == 0 {
 		return api.Invalid("variants", "an image needs a variant for at least one architecture")
@@ -128,7 +129,7 @@ func verifyVariant(field string, kind api.ImageKind, v api.ImageVariant, needed,
 			return api.Invalid(fmt.Sprintf("%s.args[%d]", field, n), "%q would make the platform destroy or import pools", a)
 		}
 	}
-	return nil
+	return verifyDisk(field, kind, v)
 }
 
 // Files returns the files of all variants of an image, without duplicate digests.

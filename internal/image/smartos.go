@@ -234,3 +234,22 @@ func (f *prefixWriter) Write(p []byte) (int, error) {
 	}
 	return len(p), nil
 }
+
+// IsPlatform reports whether name has the form of a platform: a directory, or a tar file
+// that may be gzipped.
+func IsPlatform(name string) bool {
+	if st, err := os.Stat(name); err != nil || st.IsDir() {
+		return err == nil
+	}
+	f, err := os.Open(name)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	var src io.Reader = io.NewSectionReader(f, 0, 1<<20)
+	if z, err := gzip.NewReader(f); err == nil {
+		src = z
+	}
+	_, err = tar.NewReader(src).Next()
+	return err == nil
+}

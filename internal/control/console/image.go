@@ -75,7 +75,8 @@ func imagePurposes(i api.Image, p api.BootPolicy) (purposes []string) {
 func imageButtons(r *request, i api.Image, p api.BootPolicy) (buttons []button) {
 	purposes := imagePurposes(i, p)
 	for _, purpose := range []string{"enrollment", "rescue"} {
-		buttons = append(buttons, r.button("policy-"+purpose+"-image", "name", i.Name, "digest", i.Digest).disabledIf(slices.Contains(purposes, purpose), "It is already the "+purpose+" image."))
+		buttons = append(buttons, r.button("policy-"+purpose+"-image", "name", i.Name, "digest", i.Digest).disabledIf(slices.Contains(purposes, purpose), "It is already the "+purpose+" image.").
+			disabledIf(i.Kind == api.CloudImage, "A cloud image cannot boot from the network."))
 	}
 	return append(buttons, r.button("image-rm", "name", i.Name).disabledIf(len(purposes) > 0, "The boot policy uses this image."))
 }
@@ -102,6 +103,9 @@ func imagePage(r *request) (*page, error) {
 	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "SHA-256")
 	for _, v := range i.Variants {
 		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))}, property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())})
+		if d := v.Disk; d != nil {
+			about = append(about, property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))}, property{"Disk size, " + v.Arch, text(formatBytes(d.Size))})
+		}
 		for _, f := range v.Files {
 			files.add("", text(f.Role), text(v.Arch), text(formatBytes(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))
 		}
@@ -111,15 +115,23 @@ func imagePage(r *request) (*page, error) {
 
 // chooseImage adds a drop-down list of the images, and returns a name or "" for none.
 func (d *dialog) chooseImage(f field, current *api.ImageRef) string {
-	f.Value, f.Options = orZero(current).Name, []choice{{"", "None"}}
+	f.Value, f.Options = orZero(current).Name, append([]choice{{"", "None"}}, d.imageChoices(false)...)
+	if c := (choice{f.Value, f.Value}); f.Value != "" && !slices.Contains(f.Options, c) {
+		f.Options = append(f.Options, c) // an installed cloud image
+	}
+	return d.choose(f)
+}
+
+// imageChoices returns either the cloud images, or those that boot from the network.
+func (d *dialog) imageChoices(cloud bool) (choices []choice) {
 	for i, err := range api.Each(d.request.ctx, d.request.api.Images, api.ImageFilter{}) {
 		if err != nil {
 			d.Blocked = sentence(d.request.console.toProblem(err).Error())
-		} else if c := (choice{i.Name, i.Name}); !slices.Contains(f.Options, c) {
-			f.Options = append(f.Options, c)
+		} else if c := (choice{i.Name, i.Name}); (i.Kind == api.CloudImage) == cloud && !slices.Contains(choices, c) {
+			choices = append(choices, c)
 		}
 	}
-	return d.choose(f)
+	return choices
 }
 
 var imageActions = []*action{{
@@ -128,6 +140,7 @@ var imageActions = []*action{{
 		d.ReadOnly, d.Text = true, "Images are built and uploaded from the command line."
 		d.Details = []component{
 			code{"Linux, from Debian packages", imageUploadCommand},
+			code{"A distribution's cloud image, raw or qcow2", "muster image import cloud.qcow2 --name NAME"},
 			code{"SmartOS, from a platform archive", "muster image import platform.tgz ./image && muster image add ./image"},
 		}
 		return nil

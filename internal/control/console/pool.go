@@ -36,8 +36,13 @@ type poolDisk struct {
 func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 	p := poolDiagram{Title: formatDiskSize(plan.Capacity) + " usable",
 		Detail: joinNonEmpty(plan.FileSystem(), plan.Layout, "compression "+plan.Compression, prefixed("hostname ", plan.Hostname), prefixed("image ", orZero(plan.Image).Name))}
+	single := "data, without redundancy"
+	if in := plan.Install; in != nil {
+		p.Title, single = "Image "+orZero(plan.Image).Name, "system disk"
+		p.Detail = joinNonEmpty(in.Arch, formatBytes(in.Disk.Size)+", grown to fill the disk", prefixed("hostname ", plan.Hostname))
+	}
 	for i, v := range plan.VDevs {
-		role := sentenceCase(cmp.Or(v.Type, "data, without redundancy"))
+		role := sentenceCase(cmp.Or(v.Type, single))
 		if len(plan.VDevs) > 1 {
 			role += " " + strconv.Itoa(i+1)
 		}

@@ -26,10 +26,13 @@ var approveSetupAction = machineAction{
 		d.Details = []component{machineFacts(m.MachineView)}
 		plan, err := r.api.PlanSetup(r.ctx, m.ServerUUID, request)
 		if err != nil {
-			d.Details = append(d.Details, surveyedDisks(m))
+			d.Details = append(d.Details, surveyedDisks(m, request))
 			return err
 		}
 		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan), newPoolDiagram(plan)) // a large pool must not push the notice out of view
+		if plan.Install != nil {
+			d.Details = append(d.Details, cloudInitProperties(plan.Install))
+		}
 		for _, w := range plan.Warnings {
 			if !strings.HasSuffix(w, "it will be destroyed") { // destructionNotice lists these
 				d.Details = append(d.Details, notice{Tone: warning, Text: sentence(w)})
@@ -47,8 +50,13 @@ var approveSetupAction = machineAction{
 func setupFields(d *dialog, m api.MachineDetail) (s api.SetupRequest, args []string) {
 	automatic := []choice{{"", "Automatic"}}
 	s.Hostname = d.text(field{Name: "hostname", Label: "Hostname", Placeholder: cmp.Or(orZero(m.Expected).Hostname, "Optional")})
-	s.Layout = d.choose(field{Name: "layout", Label: "Layout", Options: append(automatic, literalChoices(api.Layouts...)...)})
-	s.Pool = api.PoolKind(d.choose(field{Name: "pool", Label: "File system", Options: append(automatic, literalChoices(api.PoolKinds...)...)}))
+	if images := d.imageChoices(true); len(images) > 0 {
+		s.Image = d.choose(field{Name: "image", Label: "Operating system", Options: append([]choice{{"", "muster's image, with a pool"}}, images...)})
+	}
+	if s.Image == "" {
+		s.Layout = d.choose(field{Name: "layout", Label: "Layout", Options: append(automatic, literalChoices(api.Layouts...)...)})
+		s.Pool = api.PoolKind(d.choose(field{Name: "pool", Label: "File system", Options: append(automatic, literalChoices(api.PoolKinds...)...)}))
+	}
 	var disks []choice
 	hasOwnPool := false
 	surveyed := disklayout.Identify(orZero(m.RegistrationRecord).Disks)
@@ -60,6 +68,9 @@ func setupFields(d *dialog, m api.MachineDetail) (s api.SetupRequest, args []str
 	if hasOwnPool {
 		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace this machine's existing pool, and lose its data"}, false)
 	}
+	if s.Image != "" {
+		return installFields(d, s, append(automatic, disks...))
+	}
 	s.Exclude = d.checkboxes(field{Name: "exclude", Label: "Leave these disks untouched", Options: disks})
 	s.Disks = d.checkboxes(field{Name: "disks", Label: "Use only these disks", Options: disks, Advanced: true})
 	s.Width = d.optionalNumber(field{Name: "width", Label: "Disks per group", Placeholder: "Automatic", Advanced: true})
@@ -70,6 +81,35 @@ func setupFields(d *dialog, m api.MachineDetail) (s api.SetupRequest, args []str
 		option("hostname", s.Hostname), option("layout", s.Layout), option("pool", s.Pool), option("exclude", strings.Join(s.Exclude, ",")), option("disks", strings.Join(s.Disks, ",")),
 		numberOption("width", s.Width), numberOption("spares", s.Spares), option("compression", s.Compression), toggle("no-cache", s.NoCache), toggle("rebuild", s.Rebuild),
 	}
+}
+
+// installFields adds the choices for a cloud image to those in s.
+func installFields(d *dialog, s api.SetupRequest, disks []choice) (api.SetupRequest, []string) {
+	disk := d.choose(field{Name: "disks", Label: "Disk to overwrite", Options: disks})
+	if disk != "" {
+		s.Disks = []string{disk}
+	}
+	s.SSHKeys = api.ParseAuthorizedKeys(d.textarea(field{Name: "ssh_keys", Label: "SSH public keys", Help: "One per line, for the image's default user. The boot policy's keys are added."}))
+	s.Network = d.textarea(field{Name: "network", Label: "Network", Help: "Netplan version 2. By default, the boot NIC keeps its address."})
+	s.UserData = d.textarea(field{Name: "user_data", Label: "User data", Placeholder: "#cloud-config"})
+	args := []string{option("hostname", s.Hostname), option("image", s.Image), option("disks", disk), toggle("rebuild", s.Rebuild)}
+	if len(s.SSHKeys) > 0 {
+		args = append(args, option("ssh-key", "keys.pub"))
+	}
+	if s.Network != "" {
+		args = append(args, option("network", "network.yaml"))
+	}
+	if s.UserData != "" {
+		args = append(args, option("user-data", "user-data.yaml"))
+	}
+	return s, args
+}
+
+func cloudInitProperties(in *api.ImageInstall) (all properties) {
+	for _, s := range explain.CloudInitSettings(in) {
+		all = append(all, property{sentenceCase(strings.Replace(s.Name, "ssh", "SSH", 1)), mono(s.Value)})
+	}
+	return all
 }
 
 func destructionNotice(plan api.SetupPlan) notice {
@@ -85,8 +125,11 @@ func destructionNotice(plan api.SetupPlan) notice {
 }
 
 // surveyedDisks draws a machine's disks while there is no plan for them.
-func surveyedDisks(m api.MachineDetail) poolDiagram {
+func surveyedDisks(m api.MachineDetail, s api.SetupRequest) poolDiagram {
 	p := poolDiagram{Title: "No pool can be built with these choices"}
+	if s.Image != "" {
+		p.Title = "The image cannot be installed with these choices"
+	}
 	p.addGroup("Disks", false, orZero(m.RegistrationRecord).Disks, m.ServerUUID)
 	return p
 }
@@ -110,6 +153,9 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 		p.add(notice{Tone: danger, Title: "Setup failed", Text: sentence(log.Reason)})
 	case api.InstallComplete:
 		next := "The pool is built and the machine has its credential."
+		if orZero(m.RegistrationRecord).Install() != nil {
+			next = "The image is written and the machine has its credential."
+		}
 		if m.NodeState == api.NodeInitializing {
 			next += " It joins the fleet when it has rebooted."
 		}
@@ -133,7 +179,11 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 	status.Body = []component{meters{{text(stateLabel(log.Outcome)), progress(log.Percent, 100, done[len(done)-1].Tone, strconv.Itoa(log.Percent)+"%")}}, done}
 	var side stack
 	if plan := orZero(m.RegistrationRecord).DiskLayout; plan != nil && log.Epoch == m.RegistrationRecord.SetupEpoch {
-		side = append(side, newCard("Approved pool", newPoolDiagram(*plan)))
+		if plan.Install != nil {
+			side = append(side, newCard("Approved installation", newPoolDiagram(*plan), cloudInitProperties(plan.Install)))
+		} else {
+			side = append(side, newCard("Approved pool", newPoolDiagram(*plan)))
+		}
 	}
 	if text := cmp.Or(output.String(), strings.TrimSpace(log.Stdout+"\n"+log.Stderr)); text != "" {
 		side = append(side, newCard("Output", code{Text: text}))

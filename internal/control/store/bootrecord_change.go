@@ -151,7 +151,7 @@ func (c *BootRecordChange) pinImage(name string) error {
 	if err != nil {
 		return err
 	}
-	if err := c.Machine.CheckPoolImportable("assigned_pi", image); err != nil {
+	if err := c.Machine.checkAssignable("assigned_pi", image); err != nil {
 		return err
 	}
 	if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {

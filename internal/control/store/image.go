@@ -18,10 +18,14 @@ var (
 )
 
 // SelectSetupImages selects the image of every enrolled boot record whose machine was set
-// up by muster. A machine that enrolled from an installed system boots that system.
+// up by muster. A machine that enrolled from an installed system, or got a cloud image, boots
+// from its disk.
 const SelectSetupImages = `
 SELECT b.server_uuid, b.pi_digest FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
-WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND r.pi_digest <> ''`
+WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND ` + BootsFromNetwork
+
+// BootsFromNetwork is the condition that registration r was set up for a network boot image.
+const BootsFromNetwork = `r.pi_digest <> '' AND NOT EXISTS (SELECT 1 FROM images i WHERE i.digest = r.pi_digest AND i.kind = 'cloud')`
 
 // FindInitrdOnlyImages returns, by server UUID, the image name of each machine that
 // boots an initrd-only image from all its NICs. q extends SelectSetupImages.

@@ -222,6 +222,11 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		}
 		r.BoundKeyID = ""
 	}
+	if r.BundleState == lifecycle.BundleReady && next.Bundle != lifecycle.BundleReady {
+		if _, err := t.Exec(setUserDataQuery, m.UUID, nil); err != nil {
+			return err
+		}
+	}
 	r.State, r.CredentialState, r.BundleState = next.Registration, next.Credential, next.Bundle
 	r.BundleTaken, r.wasDisabled = r.BundleState == lifecycle.BundleTaken, next.Past == lifecycle.WasDisabled
 	if next.Claim == lifecycle.NoClaim {

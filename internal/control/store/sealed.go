@@ -26,6 +26,7 @@ var SealedColumns = []*SealedColumn{
 	sealedColumn("own_declarations", "sealed", "own declaration %s", "node_id", ""),
 	sealedColumn("own_declarations", "fallback", "own declaration %s", "node_id", ""),
 	sealedColumn("providers", "sealed", "provider %s", "name", ""),
+	sealedColumn("registrations", "user_data", userDataOwner+"%s", "server_uuid", ""),
 	sealedColumn("root_passwords", "sealed", "%s/root-password", "server_uuid", ""),
 	sealedColumn("secrets", "sealed", "secret %s", "name", ""),
 	sealedColumn("secret_versions", "sealed", "secret %[1]s", "name, version", "", int64(0)),

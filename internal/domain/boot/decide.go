@@ -300,7 +300,7 @@ func (d *Decision) chooseImage(m *Machine, pol *Policy, env *Env) Reason {
 		if d.Named = pol.RescueImage; d.Named == nil {
 			d.Named = m.AssignedImage
 		}
-		if d.Named == nil {
+		if d.Named == nil || d.Stage != Address && isCloudImage(env.Staged(d.Named.Digest)) {
 			d.Named = pol.EnrollmentImage
 		}
 	}

@@ -143,6 +143,9 @@ func renderScript(in input, write func(*script, renderer, input)) ([]byte, error
 	if err := s.Check(); err != nil {
 		return nil, err
 	}
+	if d.BootsDisk() {
+		return diskScript(d), nil
+	}
 	r := renderers[d.Image.Kind]
 	if r == nil {
 		return nil, fmt.Errorf("image %s has unsupported kind %q", d.Image.Name, d.Image.Kind)
@@ -215,7 +218,7 @@ var renderers = map[api.ImageKind]renderer{api.LinuxImage: linux{}, api.SmartOSI
 
 // Find returns the image file at path, which is relative to the machine's URL.
 func (d Decision) Find(path string) (api.ImageFile, bool) {
-	if d.Image == nil || d.Variant == nil {
+	if d.Image == nil || d.Variant == nil || d.BootsDisk() {
 		return api.ImageFile{}, false
 	}
 	role := ""

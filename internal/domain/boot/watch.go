@@ -109,6 +109,7 @@ func (w *Watch) Served(d *Decision, xid uint32, now time.Time) Loop {
 		*c = progress{mode: d.Mode, image: image}
 	}
 	c.xid, c.requested, c.loaded = xid, c.requested && d.Stage != Loader, d.Stage == Loader
+	c.file = c.file || d.Stage == Script && d.BootsDisk() // no file follows this script
 	r := &c.stages[i]
 	if now.UnixNano()-r.last > int64(loopWindow) {
 		r.count = 0

@@ -14,6 +14,19 @@ const ZonedReason = "it is a host-managed zoned drive, which accepts only sequen
 // chooseCandidates returns the disks that the layout rules may use, and the others with
 // their reasons.
 func chooseCandidates(disks []Identified, q api.SetupRequest, reserved []api.UnusedDisk) (candidates []api.Disk, unused []api.UnusedDisk, err error) {
+	if candidates, unused, err = usableDisks(disks, q, reserved); err != nil {
+		return nil, nil, err
+	}
+	for _, d := range candidates {
+		if err := checkForeign(d); err != nil {
+			return nil, nil, err
+		}
+	}
+	return candidates, unused, nil
+}
+
+// usableDisks is chooseCandidates without regard to the pools on the disks.
+func usableDisks(disks []Identified, q api.SetupRequest, reserved []api.UnusedDisk) (candidates []api.Disk, unused []api.UnusedDisk, err error) {
 	selected, err := resolveNames("disks", q.Disks, disks)
 	if err != nil {
 		return nil, nil, err
@@ -55,11 +68,6 @@ func chooseCandidates(disks []Identified, q api.SetupRequest, reserved []api.Unu
 			}
 		}
 		candidates = others
-	}
-	for _, d := range candidates {
-		if err := checkForeign(d); err != nil {
-			return nil, nil, err
-		}
 	}
 	return candidates, unused, nil
 }

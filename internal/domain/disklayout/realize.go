@@ -48,14 +48,19 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, re
 	for name, reason := range res.Unused {
 		unused = append(unused, api.UnusedDisk{Disk: byPath[name], Reason: reason})
 	}
+	p.Unused = sortUnused(unused)
+	p.Warnings = planWarnings(p, candidates)
+	return p, nil
+}
+
+// sortUnused prepares the unused disks for a plan.
+func sortUnused(unused []api.UnusedDisk) []api.UnusedDisk {
 	for i := range unused {
 		// An older image refuses a plan that has these fields, so only the pool's disks keep them.
 		unused[i].KnownAs, unused[i].Failing = "", ""
 	}
 	slices.SortStableFunc(unused, func(a, b api.UnusedDisk) int { return comparePaths(a.Path, b.Path) })
-	p.Unused = unused
-	p.Warnings = planWarnings(p, candidates)
-	return p, nil
+	return unused
 }
 
 // planPool applies the layout rules to the candidates.

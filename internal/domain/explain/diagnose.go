@@ -252,7 +252,11 @@ func (c *diagnosis) checkRestart(name string) {
 	}
 	if ago > restartTimeout {
 		verdict = api.BootStuck
-		c.advise("Check its console. Network boot must be first in its boot order.", "")
+		if r.Install() != nil {
+			c.advise("Check its console. Its disk must follow the network in its boot order, and the image needs cloud-init and drivers for this hardware.", "")
+		} else {
+			c.advise("Check its console. Network boot must be first in its boot order.", "")
+		}
 	}
 	c.setVerdict(verdict, "is_not_back", fmt.Sprintf("%s finished setup %s ago, but has not reconnected with its own key since restarting.", name, formatAge(ago)))
 }

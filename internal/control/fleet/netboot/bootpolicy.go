@@ -68,11 +68,24 @@ func ApplyBootPolicy(t *store.Tx, p api.BootPolicy) error {
 }
 
 func resolvePolicyImages(t *store.Tx, p api.BootPolicy) (_ api.BootPolicy, err error) {
-	if p.EnrollmentImage, err = store.ResolveImage(t, "enrollment_pi", p.EnrollmentImage); err != nil {
+	if p.EnrollmentImage, err = resolveNetbootImage(t, "enrollment_pi", p.EnrollmentImage); err != nil {
 		return p, err
 	}
-	p.RescueImage, err = store.ResolveImage(t, "rescue_pi", p.RescueImage)
+	p.RescueImage, err = resolveNetbootImage(t, "rescue_pi", p.RescueImage)
 	return p, err
+}
+
+// resolveNetbootImage is store.ResolveImage for an image that must boot from the network.
+func resolveNetbootImage(t *store.Tx, field string, r *api.ImageRef) (*api.ImageRef, error) {
+	r, err := store.ResolveImage(t, field, r)
+	if err != nil || r == nil {
+		return nil, err
+	}
+	image, _, err := store.FindImageByReference(t, r.Digest)
+	if image.Kind == api.CloudImage {
+		return nil, store.NotNetbootable(field, r.Name)
+	}
+	return r, err
 }
 
 // savePolicy stores p and sets its sequence number.
@@ -115,7 +128,7 @@ func authorizePolicyChange(by api.Caller, old, next api.BootPolicy) error {
 
 // checkPolicy normalizes a policy and runs the validations that need no database.
 func checkPolicy(p *api.BootPolicy) (err error) {
-	if p.SSHKeys, err = checkSSHKeys(p.SSHKeys); err != nil {
+	if p.SSHKeys, err = CheckSSHKeys(p.SSHKeys); err != nil {
 		return err
 	}
 	p.Allow = append([]api.AllowEntry{}, p.Allow...)

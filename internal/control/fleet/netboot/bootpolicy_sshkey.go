@@ -21,8 +21,8 @@ const (
 // sshKeyTypes lists the key types that a current sshd accepts in authorized_keys.
 var sshKeyTypes = []string{ssh.KeyAlgoED25519, ssh.KeyAlgoSKED25519, ssh.KeyAlgoECDSA256, ssh.KeyAlgoECDSA384, ssh.KeyAlgoECDSA521, ssh.KeyAlgoSKECDSA256, ssh.KeyAlgoRSA}
 
-// checkSSHKeys validates the boot policy's SSH keys and returns them in canonical form.
-func checkSSHKeys(keys []string) (checked []string, err error) {
+// CheckSSHKeys validates SSH public keys and returns them in canonical form.
+func CheckSSHKeys(keys []string) (checked []string, err error) {
 	if len(keys) > api.MaxSSHKeys {
 		return nil, api.Invalid("ssh_keys", "must contain at most %d keys", api.MaxSSHKeys)
 	}

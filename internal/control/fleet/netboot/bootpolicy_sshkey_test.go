@@ -17,7 +17,7 @@ const (
 )
 
 func TestCheckSSHKeys(t *testing.T) {
-	got, err := checkSSHKeys([]string{" " + ed25519Key + "\tAda's  laptop\n", ecdsaKey})
+	got, err := CheckSSHKeys([]string{" " + ed25519Key + "\tAda's  laptop\n", ecdsaKey})
 	if want := []string{ed25519Key + " Ada's laptop", ecdsaKey}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %q, %v", got, err)
 	}
@@ -38,7 +38,7 @@ func TestCheckSSHKeys(t *testing.T) {
 		{[]string{ed25519Key + " one", ed25519Key + " two"}, "SHA256:ZcVGzXtCQc+D9PAS+sTokuERR4RV7bBm52QfN9do75U is listed twice"},
 		{make([]string, api.MaxSSHKeys+1), "at most 100"},
 	} {
-		if _, err := checkSSHKeys(c.keys); !api.IsCode(err, api.CodeInvalid) || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "planted") {
+		if _, err := CheckSSHKeys(c.keys); !api.IsCode(err, api.CodeInvalid) || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "planted") {
 			t.Errorf("%.60q: got %v, want %q", c.keys, err, c.want)
 		}
 	}

@@ -19,7 +19,7 @@ SELECT n.node_id, n.reboots, o.requested_at, o.delivered_at FROM nodes n LEFT JO
 WHERE n.state <> 'decommissioned'`)
 	fleetAssignedImagesQuery = db.Define("fleet/assigned-images", `
 SELECT r.node_id, b.pi_name, b.pi_digest, b.seq FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
-WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND r.pi_digest <> '' ORDER BY b.mac`)
+WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND `+store.BootsFromNetwork+` ORDER BY b.mac`)
 	setupImagesOfMachineQuery = db.Define("images/set-up-with", store.SelectSetupImages+` AND b.server_uuid = $1`)
 )
 
@@ -135,6 +135,8 @@ func findBootableImage(from db.Querier, name string) (api.Image, error) {
 		return image, err
 	case !found:
 		return image, api.Invalid("image", "there is no image %.80s; list images with muster image ls", name)
+	case image.Kind == api.CloudImage:
+		return image, store.NotNetbootable("image", image.Name)
 	case image.Kind != api.LinuxImage || image.InitrdOnly():
 		return image, api.Invalid("image", "%s has no Linux root file system, so its nodes could not apply declarations; build an image without --initrd-only", image.Name)
 	}

@@ -20,6 +20,7 @@ type Secrets struct {
 	APIKey   string
 	ProofKey []byte
 	Tickets  setup.TicketKeys
+	UserData []byte // from the approval, for a cloud image
 }
 
 // Sealer builds the credential bundle for r's setup from its new secrets, encrypted to
@@ -47,6 +48,9 @@ func (s *Service) TakeBundle(ctx context.Context, now time.Time, by api.Caller, 
 		}
 		secrets, err := mintSecrets(t, m)
 		if err != nil {
+			return err
+		}
+		if secrets.UserData, err = t.UserData(m); err != nil {
 			return err
 		}
 		if taken, err = seal(m.Registration.Registration, m.Registration.SetupKey, secrets); err != nil {

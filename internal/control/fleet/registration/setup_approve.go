@@ -28,6 +28,11 @@ type SetupInputs struct {
 	ZFS *api.ZFSImplementation
 	// SecureBoot is the state that the machine announced.
 	SecureBoot api.SecureBootState
+	// InstallArch and Firmware are as the machine announced them; see inventory.Facts.
+	InstallArch, Firmware string
+	Policy                api.BootPolicy
+	// BootRecord is that of MAC, if the machine has the address that it reserves.
+	BootRecord *api.BootRecord
 	// Expected is the imported row for this machine, or nil.
 	Expected *api.ExpectedMachine
 	// Reserved lists the surveyed disks that belong to other nodes.
@@ -60,9 +65,12 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 			return err
 		}
 		g = SetupInputs{Registration: m.Registration.Registration, Session: Session{m.Registration.SessionID, m.Registration.AnnouncedKey}, Image: policy.EnrollmentImage}
-		g.MAC = m.Registration.AnnouncedMAC
+		g.MAC, g.Policy = m.Registration.AnnouncedMAC, policy
 		g.Registration.DisconnectReason = m.Registration.UnreachableReason()
 		for _, b := range m.BootRecords {
+			if b.MAC == g.MAC && b.Address != "" && b.Address == m.Registration.SourceAddress {
+				g.BootRecord = &b.BootRecord
+			}
 			if b.State == api.BootDecommissioned {
 				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot reactivate %[1]s", b.MAC))
 			}
@@ -76,6 +84,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		}
 		if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
 			g.ZFS, g.SecureBoot = facts.ZFS, inventory.HardwareOf(facts).BIOS.SecureBoot
+			g.InstallArch, g.Firmware = facts.InstallArch, facts.Firmware
 		}
 		return g.loadImportAndWarnings(r)
 	})
@@ -123,6 +132,7 @@ type Approval struct {
 	LayoutValid    bool // the layout can be built from the surveyed disks
 	Confirmed      bool // the operator confirmed the serial number
 	Deadline       time.Time
+	UserData       string // see api.SetupRequest
 }
 
 // ApproveSetup approves a setup. It is the only transition into setting_up. It
@@ -149,14 +159,19 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if err != nil {
 		return grant, err
 	}
-	r := m.Registration
+	r, image := m.Registration, policy.EnrollmentImage
+	if a.Plan.Install != nil {
+		if image, err = store.ResolveImage(t, "image", a.Plan.Image); err != nil { // it may have been removed since
+			return grant, err
+		}
+	}
 	next, _, err := m.Transition(lifecycle.ApproveSetup, lifecycle.Facts{
 		SessionAlive:    r.SessionID != "" && r.SessionID == a.Session.ID && r.AnnouncedKey == a.Session.PublicKey,
 		Surveyed:        r.SurveyedAt != nil && r.SurveySession == r.SessionID,
 		Layout:          a.LayoutValid,
-		PlanSeen:        a.ReviewedDigest == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.SurveyedAt) && store.ImageRefOrZero(a.Plan.Image) == store.ImageRefOrZero(policy.EnrollmentImage),
+		PlanSeen:        a.ReviewedDigest == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.SurveyedAt) && store.ImageRefOrZero(a.Plan.Image) == store.ImageRefOrZero(image),
 		Confirmed:       a.Confirmed,
-		EnrollmentImage: policy.EnrollmentImage != nil,
+		EnrollmentImage: image != nil,
 	})
 	if err != nil {
 		return grant, m.ExplainUnreachable(err)
@@ -172,7 +187,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	}
 	r.SetupEpoch++
 	r.SetupDeadline, r.SetupSession, r.SetupKey = &a.Deadline, r.SessionID, r.AnnouncedKey
-	r.AssignedImage, r.DiskLayout, r.LastSetupError = policy.EnrollmentImage, &a.Plan, ""
+	r.AssignedImage, r.DiskLayout, r.LastSetupError = image, &a.Plan, ""
 	if m.Disks, err = store.FindDisks(t, m.Node.ID, r.DiskLayout); err != nil {
 		return grant, err
 	}
@@ -189,6 +204,9 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 		return grant, err
 	}
 	if err := t.SaveMachine(m, next, seq); err != nil {
+		return grant, err
+	}
+	if err := t.SaveUserData(m.UUID, a.UserData); err != nil {
 		return grant, err
 	}
 	return api.SetupGrant{Registration: r.Registration, OperationID: r.OperationID, Epoch: r.SetupEpoch, Deadline: a.Deadline}, nil

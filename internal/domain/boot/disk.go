@@ -1,0 +1,47 @@
+package boot
+
+import (
+	"net/netip"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// BootsDisk reports whether the decision sends the machine to a system on its own disk.
+func (d *Decision) BootsDisk() bool { return isCloudImage(d.Image) }
+
+func isCloudImage(i *api.Image) bool { return i != nil && i.Kind == api.CloudImage }
+
+// diskScript returns the iPXE script for a machine with an installed cloud image. UEFI
+// firmware tries its next boot entry only after a failure, and many a BIOS hangs when iPXE exits.
+func diskScript(d Decision) []byte {
+	return []byte(`#!ipxe
+echo muster: ` + d.MAC.String() + ` boots from its disk
+iseq ${platform} pcbios && sanboot --no-describe --drive 0x80 ||
+exit 1
+`)
+}
+
+// FindInstallFile returns the file of a cloud image at path, which is relative to a machine's URL.
+func FindInstallFile(image *api.Image, path string) (api.ImageFile, bool) {
+	if hash, ok := strings.CutPrefix(path, "file/"); ok && image != nil {
+		for _, v := range image.Variants {
+			if v.Files[0].Digest == "sha256:"+hash {
+				return v.Files[0], true
+			}
+		}
+	}
+	return api.ImageFile{}, false
+}
+
+// Addressing returns the network settings that a booter gives the machine. The prefix is
+// invalid if it has none.
+func (m *Machine) Addressing(pol *Policy) (address netip.Prefix, gateway netip.Addr, dns []string) {
+	n := m.effectiveNetwork(pol)
+	for _, a := range n.dns {
+		if a.IsValid() {
+			dns = append(dns, a.String())
+		}
+	}
+	return netip.PrefixFrom(m.address, n.bits), n.gateway, dns
+}

@@ -1,0 +1,47 @@
+package explain
+
+import (
+	"cmp"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// A CloudInitSetting is one thing that cloud-init is told, for display.
+type CloudInitSetting struct{ Name, Value string }
+
+// CloudInitSettings describes the interfaces, SSH keys and user data of an installation.
+func CloudInitSettings(in *api.ImageInstall) (all []CloudInitSetting) {
+	if n, err := resource.ParseNetwork("", []byte(in.NetworkConfig)); err == nil {
+		for _, l := range n.Links() {
+			all = append(all, CloudInitSetting{"interface", describeInterface(l, n.Ethernets[l.ID].Match)})
+		}
+	}
+	for _, key := range in.SSHKeys {
+		fingerprint, comment := api.DescribeSSHKey(key)
+		all = append(all, CloudInitSetting{"ssh key", strings.TrimSpace(fingerprint + " " + comment)})
+	}
+	if in.UserDataSize > 0 {
+		all = append(all, CloudInitSetting{"user data", api.Count(in.UserDataSize, "byte")})
+	}
+	return all
+}
+
+func describeInterface(l resource.Link, match *resource.NICMatch) string {
+	parts := []string{l.ID}
+	if match != nil {
+		parts[0] += " (" + cmp.Or(match.MACAddress, match.Name, match.Driver) + ")"
+	}
+	if len(l.Lower) > 0 {
+		parts = append(parts, l.Type+" on "+strings.Join(l.Lower, " and "))
+	}
+	parts = append(parts, l.Addresses...)
+	if l.DHCP4 || l.DHCP6 {
+		parts = append(parts, "DHCP")
+	}
+	for _, r := range l.AllRoutes() {
+		parts = append(parts, r.String())
+	}
+	return strings.Join(parts, ", ")
+}

@@ -1,0 +1,183 @@
+package image
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"regexp"
+	"slices"
+)
+
+const (
+	sectorSize  = 512
+	maxDiskSize = 16 << 40
+	// efiSystemType is the GPT type of an EFI system partition, in the order of its bytes on disk.
+	efiSystemType = "\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc9\x3b"
+)
+
+var volumeSerial = regexp.MustCompile(`^[0-9A-F]{4}-[0-9A-F]{4}$`)
+
+// A bootSupport describes the boot loaders on a disk.
+type bootSupport struct {
+	firmware  []string // see api.DiskImage
+	efiVolume string
+	arches    []string // empty if unknown
+}
+
+// A partition is an entry of a GPT or an MBR. It ends before sector end.
+type partition struct {
+	start, end uint64
+	efiSystem  bool
+}
+
+// inspectDisk checks that a disk is complete and can boot.
+func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
+	head := make([]byte, 16*sectorSize)
+	if _, err := disk.ReadAt(head, 0); err != nil && err != io.EOF {
+		return b, err
+	}
+	partitions, sectors, err := readPartitionTable(disk, head)
+	if err != nil {
+		return b, err
+	}
+	for _, p := range partitions {
+		sectors = max(sectors, p.end)
+	}
+	switch {
+	case sectors > uint64(disk.Size()/sectorSize):
+		return b, fmt.Errorf("it is truncated: its partition table describes %d bytes, but the disk has %d; download it again", sectors*sectorSize, disk.Size())
+	case disk.Size()%sectorSize != 0:
+		return b, fmt.Errorf("its size of %d bytes is not a multiple of 512, so it is truncated or damaged; download it again", disk.Size())
+	}
+	if hasBootCode(head) {
+		b.firmware = []string{"bios"}
+	}
+	if i := slices.IndexFunc(partitions, func(p partition) bool { return p.efiSystem }); i >= 0 {
+		p := partitions[i]
+		if err := b.inspectEFI(io.NewSectionReader(disk, int64(p.start)*sectorSize, int64(p.end-p.start)*sectorSize)); err != nil {
+			return b, err
+		}
+	}
+	if len(b.firmware) == 0 {
+		return b, errors.New("it has no boot loader, neither in its first sector nor on an EFI system partition; use an image that boots by itself")
+	}
+	if len(b.arches) == 0 && b.firmware[0] == "bios" {
+		b.arches = []string{"amd64"}
+	}
+	return b, nil
+}
+
+// hasBootCode reports whether an MBR has a BIOS boot loader. GNU Parted puts a stub of 75
+// bytes on every disk, which is none.
+func hasBootCode(mbr []byte) bool { return len(bytes.TrimRight(mbr[:440], "\x00")) > 128 }
+
+// readPartitionTable returns the partitions of a disk that starts with head, and the number
+// of sectors that a GPT was made for.
+func readPartitionTable(disk io.ReaderAt, head []byte) (all []partition, sectors uint64, err error) {
+	const signature = "EFI PART"
+	switch {
+	case bytes.HasPrefix(head[sectorSize:], []byte(signature)):
+		return readGPT(disk, head[sectorSize:2*sectorSize])
+	case bytes.HasPrefix(head[4096:], []byte(signature)):
+		return nil, 0, errors.New("it was made for 4096-byte sectors; use the image for 512-byte sectors")
+	}
+	for e := range slices.Chunk(head[446:510], 16) {
+		start, length := uint64(binary.LittleEndian.Uint32(e[8:])), uint64(binary.LittleEndian.Uint32(e[12:]))
+		if e[4] == 0xee {
+			return nil, 0, errDamagedGPT
+		}
+		if e[0]&0x7f == 0 && e[4] != 0 && start > 0 && length > 0 {
+			all = append(all, partition{start, start + length, e[4] == 0xef})
+		}
+	}
+	switch {
+	case string(head[510:512]) != "\x55\xaa" || len(all) == 0:
+		return nil, 0, errors.New("it has no partition table; use a raw or qcow2 image of a whole disk, not an installer, an archive or a file system")
+	case len(all) == 4:
+		return nil, 0, errors.New("its MBR has no free entry for cloud-init's seed partition; use an image with a GPT")
+	}
+	return all, 0, nil
+}
+
+var errDamagedGPT = errors.New("its partition table is truncated or damaged; download it again")
+
+// readGPT reads the table that a GPT header refers to (UEFI 2.10, section 5.3).
+func readGPT(disk io.ReaderAt, header []byte) (all []partition, sectors uint64, err error) {
+	le32, le64 := binary.LittleEndian.Uint32, binary.LittleEndian.Uint64
+	const maxSector = maxDiskSize / sectorSize
+	backup, first, count, size := le64(header[32:]), le64(header[72:]), le32(header[80:]), le32(header[84:])
+	if backup >= maxSector || first >= maxSector || count > 1024 || size < 128 || size > 4096 {
+		return nil, 0, errDamagedGPT
+	}
+	table := make([]byte, count*size)
+	if _, err := disk.ReadAt(table, int64(first)*sectorSize); err != nil && err != io.EOF {
+		return nil, 0, err
+	}
+	if crc32.ChecksumIEEE(table) != le32(header[88:]) {
+		return nil, 0, errDamagedGPT
+	}
+	for e := range slices.Chunk(table, int(size)) {
+		switch start, last := le64(e[32:]), le64(e[40:]); {
+		case [16]byte(e) == [16]byte{}:
+		case last < start || last >= maxSector:
+			return nil, 0, errDamagedGPT
+		default:
+			all = append(all, partition{start, last + 1, string(e[:16]) == efiSystemType})
+		}
+	}
+	return all, backup + 1, nil
+}
+
+// efiArches maps the suffixes of UEFI loaders' file names to architectures.
+var efiArches = map[string]string{"X64": "amd64", "AA64": "arm64", "IA32": "386", "ARM": "arm", "RI~1": "riscv64", "LO~1": "loong64"}
+
+// efiLoaderEntry matches the start of the FAT directory entry of an EFI program.
+var efiLoaderEntry = regexp.MustCompile(`^(?:(?:BOOT|SHIM|GRUB)([A-Z0-9~]{3,4})|[A-Z0-9~_-]+) *EFI[\x00-\x07\x20-\x27]$`)
+
+// inspectEFI looks for boot loaders on an EFI system partition. FAT's directory entries are
+// aligned to 32 bytes, so it finds them without following cluster chains.
+func (b *bootSupport) inspectEFI(volume io.Reader) error {
+	r := bufio.NewReaderSize(io.LimitReader(volume, 2<<30), 1<<20)
+	serial := ""
+	if sector, err := r.Peek(sectorSize); err != nil {
+		return err
+	} else if at := fatSerialOffset(sector); at > 0 {
+		serial = fmt.Sprintf("%04X-%04X", binary.LittleEndian.Uint16(sector[at+2:]), binary.LittleEndian.Uint16(sector[at:]))
+	}
+	for entry := make([]byte, 32); ; {
+		if _, err := io.ReadFull(r, entry); err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		if string(entry[8:11]) != "EFI" {
+			continue
+		}
+		match := efiLoaderEntry.FindSubmatch(entry[:12])
+		if match == nil {
+			continue
+		}
+		if !slices.Contains(b.firmware, "uefi") {
+			b.firmware, b.efiVolume = append(b.firmware, "uefi"), serial
+		}
+		if arch := efiArches[string(match[1])]; arch != "" && !slices.Contains(b.arches, arch) {
+			b.arches = append(b.arches, arch)
+		}
+	}
+}
+
+// fatSerialOffset returns where a FAT boot sector has its volume's serial number, or 0.
+func fatSerialOffset(sector []byte) int {
+	at := 39
+	if binary.LittleEndian.Uint16(sector[22:]) == 0 { // FAT32 has a longer parameter block
+		at = 67
+	}
+	if sector[at-1] != 0x29 {
+		return 0
+	}
+	return at
+}

@@ -1,0 +1,99 @@
+package image
+
+import (
+	"compress/flate"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+
+	"github.com/klauspost/compress/zstd"
+	"github.com/lima-vm/go-qcow2reader/image/qcow2"
+)
+
+const qcow2Magic = "QFI\xfb"
+
+// The incompatible features of a qcow2 header that an import refuses.
+const (
+	qcow2Corrupt      = 1 << 1
+	qcow2ExternalData = 1 << 2
+)
+
+// checkQcow2Header must pass before the library sees a file. The library would open a
+// backing file, which can be any file on this computer, and allocate what the header asks for.
+func checkQcow2Header(head []byte, size int64) error {
+	be32, be64 := binary.BigEndian.Uint32, binary.BigEndian.Uint64
+	version, features := be32(head[4:]), uint64(0)
+	if version >= 3 {
+		features = be64(head[72:])
+	}
+	const flatten = "; if you trust it, make a self-contained copy with qemu-img convert -O qcow2"
+	switch clusterBits, l1Entries := be32(head[20:]), be32(head[36:]); {
+	case version != 2 && version != 3:
+		return fmt.Errorf("qcow version %d is not supported; convert it with qemu-img convert -O qcow2", version)
+	case be64(head[8:]) != 0:
+		return errors.New("it has a backing file" + flatten)
+	case features&qcow2ExternalData != 0:
+		return errors.New("it has an external data file" + flatten)
+	case be32(head[32:]) != 0:
+		return errors.New("it is encrypted; decrypt it with qemu-img convert")
+	case features&qcow2Corrupt != 0:
+		return errors.New("it is marked as corrupt; download it again")
+	case clusterBits < 9 || clusterBits > 21 || l1Entries > 4<<20 || be32(head[60:]) > 1<<16 || be64(head[24:]) > maxDiskSize:
+		return errors.New("its qcow2 header is damaged; download it again")
+	case be64(head[40:]) > uint64(size) || be64(head[40:])+8*uint64(l1Entries) > uint64(size):
+		return qcow2ReadError(io.ErrUnexpectedEOF)
+	}
+	return nil
+}
+
+func qcow2ReadError(err error) error {
+	return fmt.Errorf("the qcow2 file is truncated or damaged (%v); download it again", err)
+}
+
+var registerDecompressors = sync.OnceFunc(func() {
+	qcow2.SetDecompressor(qcow2.CompressionTypeZlib, func(r io.Reader) (io.ReadCloser, error) {
+		return fullReader{flate.NewReader(r)}, nil
+	})
+	qcow2.SetDecompressor(qcow2.CompressionTypeZstd, func(r io.Reader) (io.ReadCloser, error) {
+		z, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(8<<20))
+		if err != nil {
+			return nil, err
+		}
+		return fullReader{z.IOReadCloser()}, nil
+	})
+})
+
+// A fullReader fills the buffer or fails. The library calls Read once for each compressed
+// cluster, and treats an io.EOF that accompanies the last bytes as a failure.
+type fullReader struct{ io.ReadCloser }
+
+func (r fullReader) Read(p []byte) (int, error) { return io.ReadFull(r.ReadCloser, p) }
+
+// openQcow2 returns the disk in a qcow2 file whose first sector is head.
+func openQcow2(file io.ReaderAt, size int64, head []byte) (*io.SectionReader, error) {
+	if err := checkQcow2Header(head, size); err != nil {
+		return nil, err
+	}
+	registerDecompressors()
+	q, err := qcow2.Open(file, nil)
+	if err == nil {
+		err = q.Readable()
+	}
+	if err != nil {
+		return nil, qcow2ReadError(err)
+	}
+	return io.NewSectionReader(qcow2Disk{q}, 0, q.Size()), nil
+}
+
+// A qcow2Disk keeps the end of a truncated file from passing for the end of the disk.
+type qcow2Disk struct{ image *qcow2.Qcow2 }
+
+func (d qcow2Disk) ReadAt(p []byte, offset int64) (int, error) {
+	n, err := d.image.ReadAt(p, offset)
+	if n < len(p) || err != nil && err != io.EOF {
+		return 0, qcow2ReadError(err)
+	}
+	return n, nil
+}

@@ -1,0 +1,126 @@
+package image
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/sha512"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+)
+
+// IsURL reports whether the source of an import is to be downloaded.
+func IsURL(source string) bool {
+	return strings.HasPrefix(source, "http://") || strings.HasPrefix(source, "https://")
+}
+
+// describeSource omits the parts of a URL that can hold credentials.
+func describeSource(source string) string {
+	if !IsURL(source) {
+		return source
+	}
+	u, err := url.Parse(source)
+	if err != nil {
+		return "the URL"
+	}
+	return u.Scheme + "://" + u.Host + u.Path
+}
+
+func defaultCloudName(source string) string {
+	name := path.Base(filepath.ToSlash(describeSource(source)))
+	for _, extension := range []string{".qcow2", ".img", ".raw"} {
+		name = strings.TrimSuffix(name, extension)
+	}
+	return name
+}
+
+// parseChecksum returns the hash function that a checksum needs, and its hex digits.
+func parseChecksum(checksum string) (hash.Hash, string, error) {
+	name, digits, named := strings.Cut(strings.ToLower(checksum), ":")
+	if !named {
+		digits = name
+	}
+	sum, err := hex.DecodeString(digits)
+	switch {
+	case err == nil && len(sum) == sha256.Size && (!named || name == "sha256"):
+		return sha256.New(), digits, nil
+	case err == nil && len(sum) == sha512.Size && (!named || name == "sha512"):
+		return sha512.New(), digits, nil
+	}
+	return nil, "", fmt.Errorf("the checksum %.140q is neither SHA-256 (64 hex digits) nor SHA-512 (128)", checksum)
+}
+
+// open returns the source file, downloaded if necessary, once its checksum has matched.
+func (s CloudSource) open(ctx context.Context) (f *os.File, size int64, release func(), err error) {
+	var h hash.Hash
+	var want string
+	if s.Checksum != "" {
+		if h, want, err = parseChecksum(s.Checksum); err != nil {
+			return nil, 0, nil, err
+		}
+	}
+	switch {
+	case IsURL(s.From) && h == nil:
+		return nil, 0, nil, errors.New("a URL needs --checksum; the distribution publishes it next to the image, in a file such as SHA256SUMS")
+	case IsURL(s.From):
+		if f, err = os.CreateTemp("", "muster-download-"); err != nil {
+			return nil, 0, nil, err
+		}
+		release = func() { f.Close(); os.Remove(f.Name()) }
+		size, err = s.download(ctx, io.MultiWriter(f, h))
+	default:
+		if f, err = os.Open(s.From); err != nil {
+			return nil, 0, nil, errors.Unwrap(err) // the caller names the file
+		}
+		release = func() { f.Close() }
+		if size, err = f.Seek(0, io.SeekEnd); err == nil && h != nil {
+			_, err = s.copyStep(ctx, "verifying", h, io.NewSectionReader(f, 0, size), size)
+		}
+	}
+	if err == nil && h != nil && hex.EncodeToString(h.Sum(nil)) != want {
+		err = fmt.Errorf("its checksum is %x, not %s; the file is damaged, or the checksum is that of another file", h.Sum(nil), want)
+	}
+	if err != nil {
+		release()
+		return nil, 0, nil, err
+	}
+	return f, size, release, nil
+}
+
+func (s CloudSource) download(ctx context.Context, to io.Writer) (int64, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.From, nil)
+	if err != nil {
+		return 0, withoutURL(err)
+	}
+	request.Header.Set("Accept-Encoding", "identity") // the checksum is that of the file as stored
+	request.Close = true
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return 0, withoutURL(err)
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return 0, fmt.Errorf("the server answered %d %s; check the URL", response.StatusCode, http.StatusText(response.StatusCode))
+	}
+	n, err := s.copyStep(ctx, "downloading", to, response.Body, response.ContentLength)
+	if err != nil {
+		return n, fmt.Errorf("the download stopped after %d bytes: %w", n, err)
+	}
+	return n, nil
+}
+
+// withoutURL removes the URL, which can hold credentials, from an error of net/http.
+func withoutURL(err error) error {
+	if e, ok := errors.AsType[*url.Error](err); ok {
+		return e.Err
+	}
+	return err
+}
