@@ -126,6 +126,9 @@ func fillSealedColumns(t *testing.T, s *Fleet) {
 	if err := s.SaveIdempotentResponse(ctx, startTime, key, "a response"); err != nil {
 		t.Fatal(err)
 	}
+	if err := s.Write(ctx, "saving user data", startTime, ada, func(tx *store.Tx) error { return tx.SaveUserData(machineNo(1).uuid, "#cloud-config") }); err != nil {
+		t.Fatal(err)
+	}
 	for i := range 40 { // more than a page
 		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "s"+strings.Repeat("x", i), api.SecretValue{Value: "v"}))
 	}

@@ -1,0 +1,181 @@
+package image
+
+import (
+	"bytes"
+	"crypto/sha512"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/klauspost/compress/zstd"
+
+	"muster.internal/api"
+	"muster.internal/internal/testbed"
+)
+
+// importBytes imports a file with the given content, and returns the raw disk that was stored.
+func importBytes(t *testing.T, content []byte, s CloudSource) (api.Image, []byte, error) {
+	t.Helper()
+	dir := t.TempDir()
+	if s.Out = filepath.Join(dir, "out"); s.From == "" {
+		s.From = filepath.Join(dir, "noble.img")
+		if err := os.WriteFile(s.From, content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	_, importErr := ImportCloud(t.Context(), s)
+	i, blobs, err := ReadDir(s.Out)
+	if importErr != nil {
+		if left, _ := filepath.Glob(filepath.Join(s.Out, blobsName, "*")); err == nil || len(left) > 0 {
+			t.Errorf("a failed import left an image or the files %v", left)
+		}
+		return i, nil, importErr
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	digest := i.Variants[0].Files[0].Digest
+	if err := blobs.Check(digest); err != nil {
+		t.Fatal(err)
+	}
+	f, err := blobs.Open(digest)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	z, err := zstd.NewReader(f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer z.Close()
+	raw, err := io.ReadAll(z)
+	return i, raw, err
+}
+
+func TestImportCloudDescribesDisk(t *testing.T) {
+	for _, c := range []struct {
+		bios                 bool
+		loader, arch, volume string
+		firmware             []string
+	}{
+		{true, "BOOTX64", "amd64", "1A2B-3C4D", []string{"bios", "uefi"}},
+		{true, "", "amd64", "", []string{"bios"}},
+		{false, "SHIMAA64", "arm64", "1A2B-3C4D", []string{"uefi"}},
+	} {
+		disk := testbed.CloudDisk(c.bios, c.loader)
+		i, raw, err := importBytes(t, disk, CloudSource{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := &api.DiskImage{Size: 1 << 20, Digest: DigestOf(disk), Firmware: c.firmware, EFIVolume: c.volume}
+		if v := i.Variants[0]; i.Name != "noble" || i.Kind != api.CloudImage || v.Arch != c.arch || !reflect.DeepEqual(v.Disk, want) || !bytes.Equal(raw, disk) {
+			t.Errorf("%+v: got %+v with disk %+v", c, i, v.Disk)
+		}
+	}
+}
+
+func TestImportCloudRefusals(t *testing.T) {
+	good := testbed.CloudDisk(true, "BOOTX64")
+	with := func(at int, text string) []byte {
+		disk := bytes.Clone(good)
+		copy(disk[at:], text)
+		return disk
+	}
+	for _, c := range []struct {
+		content []byte
+		source  CloudSource
+		want    string
+	}{
+		{nil, CloudSource{}, "has only 0 bytes"},
+		{good[:1<<19+4096], CloudSource{}, "it is truncated: its partition table describes 1048576 bytes, but the disk has 528384"},
+		{good[:len(good)-1], CloudSource{}, "it is truncated"},
+		{good[:1024], CloudSource{}, "partition table is truncated or damaged"},
+		{with(1100, "x"), CloudSource{}, "partition table is truncated or damaged"},
+		{with(0, "\xfd7zXZ\x00"), CloudSource{}, "run unxz"},
+		{bytes.Repeat([]byte("<html>"), 512), CloudSource{}, "no partition table"},
+		{testbed.CloudDisk(false, ""), CloudSource{}, "no boot loader"},
+		{testbed.CloudDisk(false, "BOOTRI~1"), CloudSource{}, "is for riscv64"},
+		{testbed.CloudDisk(false, "LOADER"), CloudSource{}, "specify --arch"},
+		{good, CloudSource{Arch: "arm64"}, "is for amd64, not arm64"},
+		{good, CloudSource{Checksum: DigestOf(nil)}, "its checksum is " + DigestOf(good)[7:]},
+		{good, CloudSource{Checksum: "d41d8cd98f00b204e9800998ecf8427e"}, "neither SHA-256"},
+		{good, CloudSource{Name: "a b"}, "not an image name"},
+		{nil, CloudSource{From: "https://images.example.net/a.img"}, "needs --checksum"},
+	} {
+		if _, _, err := importBytes(t, c.content, c.source); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("got %v, want %q", err, c.want)
+		}
+	}
+}
+
+func TestImportCloudQcow2(t *testing.T) {
+	testbed.Program(t, "qemu-img")
+	disk, dir := testbed.CloudDisk(true, "BOOTX64"), t.TempDir()
+	raw := filepath.Join(dir, "disk.raw")
+	if err := os.WriteFile(raw, disk, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	convert := func(options string) []byte {
+		command := exec.Command("qemu-img", strings.Fields("convert -O qcow2 "+options+" disk.raw disk.qcow2")...)
+		command.Dir = dir
+		if out, err := command.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		content, err := os.ReadFile(filepath.Join(dir, "disk.qcow2"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return content
+	}
+	for _, options := range []string{"", "-o compat=0.10", "-c", "-c -o cluster_size=4096", "-c -o compression_type=zstd"} {
+		content := convert(options)
+		if _, got, err := importBytes(t, content, CloudSource{}); err != nil || !bytes.Equal(got, disk) {
+			t.Errorf("%q: the disk differs (%v)", options, err)
+		}
+		for _, size := range []int{600, len(content) / 2, len(content) - 1024} {
+			if _, _, err := importBytes(t, content[:size], CloudSource{}); err == nil || !strings.Contains(err.Error(), "truncated") {
+				t.Errorf("%q, cut to %d of %d bytes: %v", options, size, len(content), err)
+			}
+		}
+	}
+	for options, want := range map[string]string{"-F raw -B " + raw: "has a backing file", "-o data_file=data": "has an external data file"} {
+		if _, _, err := importBytes(t, convert(options), CloudSource{}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v", options, err)
+		}
+	}
+}
+
+func TestImportCloudFromURL(t *testing.T) {
+	disk := testbed.CloudDisk(true, "BOOTX64")
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Length", fmt.Sprint(len(disk)))
+		switch r.URL.Path {
+		case "/rocky-9.qcow2":
+			w.Write(disk)
+		case "/cut":
+			w.Write(disk[:1000])
+		default:
+			w.WriteHeader(http.StatusNotFound)
+		}
+	}))
+	defer server.Close()
+	done := map[string]int64{}
+	s := CloudSource{From: server.URL + "/rocky-9.qcow2?token=hunter2", Checksum: fmt.Sprintf("%X", sha512.Sum512(disk)), Progress: func(step string, n, _ int64) { done[step] = n }}
+	i, raw, err := importBytes(t, nil, s)
+	if err != nil || i.Name != "rocky-9" || !bytes.Equal(raw, disk) || done["downloading"] != 1<<20 || done["converting"] != 1<<20 {
+		t.Errorf("image %q, progress %v: %v", i.Name, done, err)
+	}
+	for path, want := range map[string]string{"/cut": "stopped after 1000 bytes", "/missing": "404 Not Found"} {
+		s.From = server.URL + path + "?token=hunter2"
+		if _, _, err := importBytes(t, nil, s); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: %v", path, err)
+		}
+	}
+}
