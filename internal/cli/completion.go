@@ -149,8 +149,9 @@ func (c completionRequest) whatIfPlaceholder() string {
 // fileCompletions lists the placeholders that the shell completes: files with the given
 // extensions, all files (nil) or directories ("/").
 var fileCompletions = map[string][]string{
-	"FILE": {"yaml", "yml", "json"}, "import FILE": {"csv"}, "DIR": {"/"}, "PLATFORM": nil,
+	"FILE": {"yaml", "yml", "json"}, "import FILE": {"csv"}, "DIR": {"/"}, "SOURCE": nil,
 	"--file": nil, "--pcap": nil, "--disks": {"json"}, "--key-file": nil, "--ca": {"pem"}, "--kubeconfig": nil, "--host": nil,
+	"--user-data": nil, "approve-setup --network": {"yaml", "yml"},
 	"--dir": {"/"}, "--cache": {"/"},
 }
 

@@ -281,6 +281,7 @@ func (p *testServer) addBootImage() api.Image {
 // A bareMachine is a machine with empty disks, as a booter sees it.
 type bareMachine struct {
 	zfs           *api.ZFSImplementation // nil, as from an older agent
+	installArch   string
 	p             *testServer
 	uuid, mac     string
 	serial        string
@@ -332,7 +333,7 @@ func (m *bareMachine) sysinfo() json.RawMessage {
 		"UUID": m.uuid, "Hostname": "bare", "Manufacturer": "ACME", "Product": "Server 1", "Serial Number": m.serial, "MiB of Memory": 2048,
 		"Boot Parameters":    map[string]string{"muster.bus": "guest:" + bootPassword + ":10.77.0.1:5672", "rabbitmq": "guest:" + bootPassword + ":10.77.0.1:5672", "root_shadow": bootPassword},
 		"Network Interfaces": map[string]any{"eth0": map[string]any{"MAC Address": m.mac, "ip4addr": m.addr, "Link Status": "up", "NIC Names": []string{"admin"}}},
-		"Muster":             map[string]any{"public_key": m.public, "version": "1", "macs": []string{m.mac}, "boot_mac": m.mac, "firmware": "uefi", "zfs": m.zfs},
+		"Muster":             map[string]any{"public_key": m.public, "version": "1", "macs": []string{m.mac}, "boot_mac": m.mac, "firmware": "uefi", "zfs": m.zfs, "install_arch": m.installArch},
 	})
 	m.p.ok(err)
 	return b

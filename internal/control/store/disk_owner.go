@@ -88,7 +88,7 @@ func FindReservedDisks(r *db.ReadTx, m *Machine) (reserved []api.UnusedDisk, err
 		}
 		// A node that is down reports no disk as missing, so the contents decide. Virtual
 		// machines may have equal serial numbers on different disks.
-		if k.MissingSince != nil || k.Member && disklayout.HoldsPool(d) || !k.Member && len(d.Contents) > 0 {
+		if k.MissingSince != nil || k.Member && (disklayout.HoldsPool(d) || disklayout.HoldsSeed(d)) || !k.Member && len(d.Contents) > 0 {
 			reserved = append(reserved, api.UnusedDisk{Disk: d, Reason: DescribeMisplaced(k)})
 		}
 	}

@@ -35,7 +35,7 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 			unused = append(unused, api.UnusedDisk{Disk: d, Reason: "the image is written to one disk only"})
 		}
 	}
-	if i := slices.IndexFunc(unused, func(u api.UnusedDisk) bool { return hasSeed(u.Disk) }); i >= 0 {
+	if i := slices.IndexFunc(unused, func(u api.UnusedDisk) bool { return HoldsSeed(u.Disk) }); i >= 0 {
 		return api.SetupPlan{}, api.Problemf(api.CodeConflict,
 			"disk %s holds an earlier installation, whose boot loader and cloud-init seed would conflict with the new ones; install to that disk, or erase or remove it first", describe(unused[i].Disk))
 	}
@@ -71,7 +71,7 @@ func checkInstallRequest(q api.SetupRequest) error {
 // chooseTarget returns the disk of an earlier installation, or the only disk, or the smallest
 // that fits if all are empty. It never guesses which of several disks holds data worth keeping.
 func chooseTarget(candidates []api.Disk, size int64) (api.Disk, error) {
-	if seeded := slices.DeleteFunc(slices.Clone(candidates), func(d api.Disk) bool { return !hasSeed(d) }); len(seeded) > 0 {
+	if seeded := slices.DeleteFunc(slices.Clone(candidates), func(d api.Disk) bool { return !HoldsSeed(d) }); len(seeded) > 0 {
 		candidates = seeded
 	}
 	candidates = slices.SortedStableFunc(slices.Values(candidates), func(a, b api.Disk) int {
@@ -97,8 +97,8 @@ func chooseTarget(candidates []api.Disk, size int64) (api.Disk, error) {
 	return candidates[smallest], nil
 }
 
-// hasSeed reports whether a disk has a file system that cloud-init takes for a NoCloud seed.
-func hasSeed(d api.Disk) bool {
+// HoldsSeed reports whether a disk has a file system that cloud-init takes for a NoCloud seed.
+func HoldsSeed(d api.Disk) bool {
 	return slices.ContainsFunc(d.Contents, func(c api.Content) bool {
 		return (c.Kind == "fat" || c.Kind == "iso9660") && strings.EqualFold(c.Name, "cidata")
 	})

@@ -17,6 +17,9 @@ import (
 // findPool returns the pool that a node's agent last reported, or the reason why it is
 // unknown.
 func findPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string, err error) {
+	if installed, err := hasCloudImage(from, nodeID); err != nil || installed {
+		return nil, "the node has no pool, and runs a cloud image from a single system disk; to move to another disk, reinstall it", err
+	}
 	link, err := store.FindLink(from, nodeID)
 	if err != nil {
 		return nil, "", err
@@ -36,6 +39,15 @@ func findPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string
 		return nil, "its agent has not reported an open pool with this machine's stamp, or cannot inspect pools", nil
 	}
 	return p, "", nil
+}
+
+func hasCloudImage(from db.Querier, nodeID string) (bool, error) {
+	n, err := store.FindNodeByID(from, nodeID)
+	if err != nil {
+		return false, err
+	}
+	r, err := store.FindRegistration(from, n.ServerUUID)
+	return r != nil && r.Install() != nil, err
 }
 
 // reasonPoolNeedsDisk returns the reason why a disk cannot leave its node's pool. It returns ""
