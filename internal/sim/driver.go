@@ -218,25 +218,36 @@ func (h *Driver) Release(p agent.Pool) error {
 	return nil
 }
 
-// ReadFile returns a file in the imported pool, or nil.
+// ReadFile returns one of the agent's files, or nil.
 func (h *Driver) ReadFile(name string) []byte {
-	if q := h.importedPool(); q != nil {
-		return q.Files[name]
+	if files := h.agentFiles(); files != nil {
+		return (*files)[name]
 	}
 	return nil
 }
 
-// WriteFile replaces a file in the imported pool. Nil data deletes it.
+// WriteFile replaces one of the agent's files. Nil data deletes it.
 func (h *Driver) WriteFile(name string, data []byte) error {
-	q := h.importedPool()
-	if q == nil {
+	files := h.agentFiles()
+	if files == nil {
 		return errors.New("no pool is imported")
 	}
-	if q.Files == nil {
-		q.Files = map[string][]byte{}
+	if *files == nil {
+		*files = map[string][]byte{}
 	}
-	if q.Files[name] = data; data == nil {
-		delete(q.Files, name)
+	if (*files)[name] = data; data == nil {
+		delete(*files, name)
+	}
+	return nil
+}
+
+// agentFiles returns the files on the running system or the imported pool, or nil.
+func (h *Driver) agentFiles() *map[string][]byte {
+	if h.m.bootedDisk {
+		return &h.m.System.Files
+	}
+	if q := h.importedPool(); q != nil {
+		return &q.Files
 	}
 	return nil
 }

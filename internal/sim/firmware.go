@@ -84,7 +84,14 @@ func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 	}
 	w.Print("iPXE: " + l.address.String() + ", " + l.file)
 	p := &ipxe{wire: w, vars: map[string]string{"uuid": f.UUID, "serial": f.Serial, "product": f.Product, "net0/mac": f.MAC.String(), "mac": f.MAC.String()}}
-	return p.chainScript(ctx, l.file)
+	if p.vars["platform"] = "pcbios"; f.Kind == UEFI {
+		p.vars["platform"] = "efi"
+	}
+	b, err := p.chainScript(ctx, l.file)
+	if b.Disk {
+		b.Address = l.address
+	}
+	return b, err
 }
 
 // A lease is the result of a DHCP exchange.

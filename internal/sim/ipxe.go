@@ -138,6 +138,12 @@ func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, bo
 		}
 	case "goto":
 		label = arg(0)
+	case "sanboot", "exit":
+		// UEFI has no BIOS drives, and after a loader's success it shows its menu.
+		if efi := p.vars["platform"] == "efi"; efi && (name == "sanboot" || arg(0) != "1") {
+			return "", nil, fmt.Errorf("%s does not reach the disk with UEFI", strings.Join(words, " "))
+		}
+		boot = &Boot{Disk: true}
 	case "reboot":
 		err = errReboot
 	case "chain":

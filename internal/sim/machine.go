@@ -30,6 +30,7 @@ type Machine struct {
 	MACs         []string     `json:"macs"`           // the first is the admin NIC
 	Disks        []api.Disk   `json:"disks"`
 	Pools        []Pool       `json:"pools,omitempty"`
+	System       *System      `json:"system,omitempty"`
 	// Volumes holds the headers of the encrypted disks, by disk ID.
 	Volumes map[string]Volume `json:"volumes,omitempty"`
 	// Drift is the error of the hardware clock at power-on.
@@ -46,6 +47,7 @@ type Machine struct {
 	private, public []byte        // valid for this boot only
 	effects         int           // number of changes to a disk or the clock in this boot
 	on              bool
+	bootedDisk      bool // System is running
 }
 
 // A Pool is a storage pool. It is visible only while all its member disks are present.
@@ -122,7 +124,7 @@ func (m *Machine) PowerOn() error {
 
 // PowerOff cuts the power. Disk contents persist, except on Faults.LossyDisk.
 func (m *Machine) PowerOff() {
-	m.on, m.private, m.public = false, nil, nil
+	m.on, m.bootedDisk, m.private, m.public = false, false, nil, nil
 	for i := range m.Pools {
 		m.Pools[i].imported = false
 	}
@@ -153,7 +155,7 @@ func (m *Machine) PublicKey() string { return setup.EncodePublicKey(m.public) }
 // Sysinfo returns the sysinfo that the machine announces on the boot bus.
 func (m *Machine) Sysinfo(version string) json.RawMessage {
 	f := m.inventoryFacts()
-	f.Version, f.ZFS = version, &ZFS
+	f.Version, f.ZFS, f.InstallArch = version, &ZFS, "amd64"
 	if m.SecureBoot { // the modules are unsigned
 		f.ZFS = &api.ZFSImplementation{Name: api.NoZFS}
 	}

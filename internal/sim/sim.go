@@ -36,4 +36,7 @@ type Boot struct {
 	Kernel, Initrd []byte
 	Args           []string          // the kernel's command line
 	Modules        map[string][]byte // multiboot modules, by file name
+	// Disk is set instead if the script sent the machine to its disk. Address is its lease.
+	Disk    bool
+	Address netip.Addr
 }

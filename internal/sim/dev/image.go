@@ -31,7 +31,7 @@ const panicArg = "simulate_panic"
 
 // addDevImages uploads the image for simulated machines and returns its reference. It
 // adds two more for trying upgrades: one that works and one that does not boot. A fourth
-// stands for SmartOS.
+// stands for SmartOS, and a fifth for a cloud image.
 func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 	if _, err := addSimulatedImage(ctx, f, "simulated-2"); err != nil {
 		return nil, err
@@ -40,6 +40,9 @@ func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 		return nil, err
 	}
 	if err := addSmartOSImage(ctx, f); err != nil {
+		return nil, err
+	}
+	if err := addCloudImage(ctx, f); err != nil {
 		return nil, err
 	}
 	return addSimulatedImage(ctx, f, devImage)

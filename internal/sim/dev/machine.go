@@ -81,17 +81,18 @@ type machine struct {
 
 	// The remaining fields are for nodes that apply declarations (Config.Linked), and
 	// survive a reboot.
-	linked   bool
-	probe    func(agent.Target) agent.Probe // see Config.Probe
-	node     *sim.Node
-	peers    *quorumpeer.Switch  // shared by all machines
-	guests   *hypervisor.Network // likewise
-	identity credential.Identity
-	rekeyed  setup.Credential // the new credential, after errRekeyed
-	address  string           // valid for this boot only
-	image    string           // valid for this boot only
-	boots    int
-	hasLeft  atomic.Bool // the control plane rejects the node
+	linked     bool
+	probe      func(agent.Target) agent.Probe // see Config.Probe
+	node       *sim.Node
+	peers      *quorumpeer.Switch  // shared by all machines
+	guests     *hypervisor.Network // likewise
+	identity   credential.Identity
+	rekeyed    setup.Credential          // the new credential, after errRekeyed
+	address    string                    // valid for this boot only
+	image      string                    // valid for this boot only
+	fetchImage func(api.ImageFile) error // likewise
+	boots      int
+	hasLeft    atomic.Bool // the control plane rejects the node
 }
 
 // openMachine loads the machine stored in file, or uses fresh if the file does not
@@ -189,6 +190,9 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if loaded.Disk {
+		return m.runInstalledSystem(ctx, loaded.Address)
+	}
 	if slices.Contains(loaded.Args, panicArg) {
 		return errors.New("kernel panic")
 	}
@@ -210,12 +214,9 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		if args.Mode == string(agent.RoleNode) {
 			m.progress.reach(BootedAsNode)
 		}
+		m.emitf(StageNode, "booted from its pool, authenticating")
 		err := m.runUntilErasureIsDue(ctx, args, func(ctx context.Context) error {
-			err := m.runNode(ctx, cred, args.Mode == string(agent.RoleEnroll))
-			for errors.Is(err, errRekeyed) {
-				err = m.runNode(ctx, m.rekeyed, false)
-			}
-			return err
+			return m.runAgent(ctx, cred, args.Mode == string(agent.RoleEnroll))
 		})
 		if !errors.Is(err, agent.ErrRefused) {
 			return err
@@ -235,6 +236,7 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		return ctx.Err()
 	}
 	m.emitf(StageEnroll, "announcing to the booter: %s", start.Reason)
+	m.fetchImage = func(f api.ImageFile) error { return m.wire.fetchImage(ctx, args, f) }
 	return m.serveBootBus(ctx, args, func() (json.RawMessage, error) { return m.hw.Sysinfo(api.Build), nil }, m.executeScript)
 }
 
@@ -325,7 +327,7 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 	if err != nil {
 		return agent.Failed(err)
 	}
-	r := agent.Setup(o, m.hw.Driver(), func(p agent.Progress) {
+	r := agent.Setup(o, sim.ImageDriver{Driver: m.hw.Driver(), Fetch: m.fetchImage}, func(p agent.Progress) {
 		m.emit(Event{time.Now(), m.hw.Name, StageSetup, fmt.Sprintf("setup %d/%d: %s", p.Step, p.Of, p.Text)})
 		report(setup.Progress{Epoch: o.Epoch, Step: p.Name, Percent: setup.StepPercent(p.Step, p.Of), Text: p.Text})
 	})
@@ -333,6 +335,15 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 		m.hw.Hostname = o.Hostname
 	}
 	return r
+}
+
+// runAgent is runNode, repeated with each new credential.
+func (m *machine) runAgent(ctx context.Context, cred setup.Credential, once bool) error {
+	err := m.runNode(ctx, cred, once)
+	for errors.Is(err, errRekeyed) {
+		err = m.runNode(ctx, m.rekeyed, false)
+	}
+	return err
 }
 
 // runNode authenticates and then sends heartbeats indefinitely. With Config.Linked, an
@@ -344,7 +355,6 @@ func (m *machine) runNode(ctx context.Context, cred setup.Credential, once bool)
 		return err
 	}
 	defer c.Close()
-	m.emitf(StageNode, "booted from its pool, authenticating")
 	ctx, cancelBoot := context.WithCancelCause(ctx)
 	var linkDone sync.WaitGroup
 	defer linkDone.Wait()

@@ -1,0 +1,31 @@
+package console_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestApproveCloudImage(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 212, dev.Config{Machines: 1})
+	v := f.signIn(f.URL(), "alice", api.Admin)
+	m := f.waitForStatus("SIM00001", api.MachineStatus(api.AwaitingSetup))
+	approve := "/actions/approve-setup?id=" + m.ID
+	chosen := v.post(approve, v.get(approve).form("image", "simulated-cloud", "preview", "true"))
+	shown := v.post(approve, chosen.form("user_data", "#cloud-config", "disks", "SIM00001-2", "preview", "true"))
+	for _, want := range []string{"Image simulated-cloud", "System disk", "13 bytes", "--user-data"} {
+		if text := textOf(shown.root); !strings.Contains(text, want) {
+			t.Errorf("no %q in the dialog:\n%s", want, text)
+		}
+	}
+	if r := v.post(approve, shown.form("confirm", "SIM00001", "user_data", "#cloud-config")); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+	f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	if text := textOf(v.get("/machines/" + m.ID + "/setup").root); !strings.Contains(text, "The image is written") {
+		t.Errorf("the setup tab says:\n%s", text)
+	}
+}

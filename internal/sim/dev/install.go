@@ -1,0 +1,59 @@
+package dev
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"path"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/image"
+)
+
+const cloudImage = "simulated-cloud"
+
+func addCloudImage(ctx context.Context, f api.Fleet) error {
+	disk := &api.DiskImage{Size: 3 << 30, Digest: image.DigestOf(nil), Firmware: []string{"bios", "uefi"}}
+	_, err := uploadImage(ctx, f, api.Image{Name: cloudImage, Kind: api.CloudImage, Variants: []api.ImageVariant{{Arch: "amd64", Disk: disk}}}, image.DiskRole)
+	return err
+}
+
+// fetchImage downloads and verifies a cloud image without keeping it, since it can be a real one.
+func (w *wire) fetchImage(ctx context.Context, args agent.Args, f api.ImageFile) error {
+	dir, _ := path.Split(args.Keys)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, dir+"file/"+strings.TrimPrefix(f.Digest, "sha256:"), nil)
+	if err != nil {
+		return err
+	}
+	response, err := w.http.Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	hash := sha256.New()
+	if _, err := io.Copy(hash, response.Body); err != nil {
+		return err
+	}
+	if fmt.Sprintf("sha256:%x", hash.Sum(nil)) != f.Digest {
+		return fmt.Errorf("the booter answered %s without the image", response.Status)
+	}
+	return nil
+}
+
+// runInstalledSystem runs a machine that the booter sent to its disk.
+func (m *machine) runInstalledSystem(ctx context.Context, address netip.Addr) error {
+	m.mu.Lock()
+	m.address, m.image = address.String(), ""
+	credential, err := m.hw.BootDisk()
+	m.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	m.emitf(StageNode, "booted from its disk, authenticating")
+	return m.runAgent(ctx, credential, false)
+}

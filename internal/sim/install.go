@@ -1,0 +1,58 @@
+package sim
+
+import (
+	"errors"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/proto/setup"
+)
+
+// A System is a cloud image that was installed on a disk.
+type System struct {
+	Credential    setup.Credential  `json:"credential"`
+	SSHKeys       []string          `json:"ssh_keys,omitempty"`
+	NetworkConfig string            `json:"network_config"`
+	UserData      string            `json:"user_data,omitempty"`
+	Files         map[string][]byte `json:"files,omitempty"` // of the agent, by name
+}
+
+// seed is what a survey finds on the disk of a System, which is gone once that is.
+var seed = api.Content{Kind: "fat", Name: "CIDATA"}
+
+// An ImageDriver is a Driver that also implements agent.ImageDriver.
+type ImageDriver struct {
+	*Driver
+	// Fetch downloads and verifies an image file.
+	Fetch func(api.ImageFile) error
+}
+
+var _ agent.ImageDriver = ImageDriver{}
+
+// CheckImage implements agent.ImageDriver.
+func (h ImageDriver) CheckImage(i agent.Installation) error { return h.Fetch(i.File) }
+
+// WriteImage implements agent.ImageDriver. A power cut can strike before the partition table
+// is written, or after it.
+func (h ImageDriver) WriteImage(i agent.Installation) error {
+	if err := h.m.countEffect(); err != nil {
+		return err
+	}
+	h.m.diskByPath(i.Target.Path).Contents = []api.Content{{Kind: "partitions", Name: "gpt"}, {Kind: "ext4"}, seed}
+	h.m.System = &System{Credential: i.Credential, SSHKeys: i.SSHKeys, NetworkConfig: i.NetworkConfig, UserData: string(i.UserData)}
+	return h.m.countEffect()
+}
+
+// BootDisk starts the installed system, and returns its agent's credential.
+func (m *Machine) BootDisk() (setup.Credential, error) {
+	bootable := func(d api.Disk) bool {
+		return slices.Contains(d.Contents, seed) && m.Faults.Disks[d.Serial] != DiskRemoved
+	}
+	if m.System == nil || !slices.ContainsFunc(m.Disks, bootable) {
+		return setup.Credential{}, errors.New("no bootable disk")
+	}
+	m.bootedDisk = true
+	m.AssignUUID(m.System.Credential.ServerUUID)
+	return m.System.Credential, nil
+}
