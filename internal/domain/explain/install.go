@@ -2,6 +2,7 @@ package explain
 
 import (
 	"cmp"
+	"encoding/json"
 	"strings"
 
 	"muster.internal/api"
@@ -13,7 +14,8 @@ type CloudInitSetting struct{ Name, Value string }
 
 // CloudInitSettings describes the interfaces, SSH keys and user data of an installation.
 func CloudInitSettings(in *api.ImageInstall) (all []CloudInitSetting) {
-	if n, err := resource.ParseNetwork("", []byte(in.NetworkConfig)); err == nil {
+	var config struct{ Network resource.Network } // as written by Network.Netplan
+	if n := &config.Network; json.Unmarshal([]byte(in.NetworkConfig), &config) == nil {
 		for _, l := range n.Links() {
 			all = append(all, CloudInitSetting{"interface", describeInterface(l, n.Ethernets[l.ID].Match)})
 		}
