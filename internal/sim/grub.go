@@ -32,6 +32,9 @@ func (f *Firmware) runShim(ctx context.Context, w Wire, l lease) (Boot, error) {
 	g := &grub{wire: w, firmware: f, vars: map[string]string{"net_default_mac": f.MAC.String(), "grub_cpu": "x86_64"}}
 	switch _, err := g.run(ctx, splitGRUBScript(string(config))); {
 	case errors.Is(err, errBooted):
+		if g.kernel.Disk {
+			g.kernel.Address = l.address
+		}
 		return *g.kernel, nil
 	case err != nil:
 		return Boot{}, err
@@ -157,6 +160,11 @@ func (g *grub) runCommand(ctx context.Context, words []string) (ok bool, err err
 		err = g.wire.Sleep(ctx, time.Duration(seconds)*time.Second)
 	case "source", "linux", "initrd":
 		return g.load(ctx, name, args)
+	case "search": // the disk is taken to be there; Machine.BootDisk decides
+	case "chainloader":
+		g.kernel = &Boot{Disk: true}
+	case "exit":
+		err = errors.New("the firmware waits in its menu")
 	case "boot":
 		if g.kernel == nil {
 			return false, nil

@@ -12,14 +12,24 @@ func (d *Decision) BootsDisk() bool { return isCloudImage(d.Image) }
 
 func isCloudImage(i *api.Image) bool { return i != nil && i.Kind == api.CloudImage }
 
-// diskScript returns the iPXE script for a machine with an installed cloud image. UEFI
-// firmware tries its next boot entry only after a failure, and many a BIOS hangs when iPXE exits.
-func diskScript(d Decision) []byte {
-	return []byte(`#!ipxe
-echo muster: ` + d.MAC.String() + ` boots from its disk
-iseq ${platform} pcbios && sanboot --no-describe --drive 0x80 ||
-exit 1
-`)
+// writeIPXEDisk sends a machine to its disk. UEFI firmware tries its next boot entry only after
+// a failure, and some BIOSes hang when iPXE exits.
+func (w *script) writeIPXEDisk() {
+	w.writeLine("iseq ${platform} pcbios && sanboot --no-describe --drive 0x80 ||")
+	w.writeLine("exit 1")
+}
+
+// writeGRUBDisk starts the loader on the EFI system partition with the given serial number. Exiting
+// is the last resort, because GRUB then reports success, and firmware may open its menu.
+func (w *script) writeGRUBDisk(volume string) {
+	if volume != "" {
+		w.writeLine("if search --no-floppy --fs-uuid --set=root " + grubQuote(volume) + "; then")
+		w.writeLine("for loader in /EFI/BOOT/BOOTX64.EFI /EFI/*/shimx64.efi /EFI/*/grubx64.efi; do")
+		w.writeLine(`if chainloader "$loader"; then boot; fi`)
+		w.writeLine("done")
+		w.writeLine("fi")
+	}
+	w.writeLine("exit 1")
 }
 
 // FindInstallFile returns the file of a cloud image at path, which is relative to a machine's URL.

@@ -31,6 +31,10 @@ func TestInstalledMachineBootsItsDisk(t *testing.T) {
 			t.Fatal("the image is offered after its installation")
 		}
 	}
+	text, err := GRUBQuery{}.Render(decide(script), r, site(), now, Extra{})
+	if err != nil || !strings.Contains(string(text), "--fs-uuid --set=root '1A2B-3C4D'; then\nfor loader in /EFI/BOOT/BOOTX64.EFI") || len(text)%grubScriptUnit != 0 {
+		t.Errorf("GRUB's script: %v\n%s", err, text)
+	}
 	rescue(r, now.Add(time.Hour))
 	if d := decide(script); !d.Serve || d.Image.Name != "enroll-1" {
 		t.Errorf("rescue mode: %+v", d)

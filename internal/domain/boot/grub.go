@@ -99,9 +99,12 @@ const grubScriptUnit = 4096
 func (q GRUBQuery) Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]byte, error) {
 	return renderScript(input{d, rec, s, now, x}, func(w *script, _ renderer, in input) {
 		w.writeLine("echo " + grubQuote(w.announcement(in)))
-		if in.Image.Kind == api.LinuxImage {
+		switch in.Image.Kind {
+		case api.LinuxImage:
 			w.writeGRUBLinux(in, q.lease)
-		} else { // the machine was admitted, or its image changed, after it got its loader
+		case api.CloudImage:
+			w.writeGRUBDisk(in.Variant.Disk.EFIVolume)
+		default: // the machine was admitted, or its image changed, after it got its loader
 			w.writeLine("echo 'muster: this image needs iPXE, starting over'")
 			w.writeLine("reboot")
 		}

@@ -125,6 +125,10 @@ func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]
 	return renderScript(input{d, rec, s, now, x}, func(w *script, r renderer, in input) {
 		w.writeLine("#!ipxe")
 		w.writeLine("echo " + w.announcement(in))
+		if in.BootsDisk() {
+			w.writeIPXEDisk()
+			return
+		}
 		r.render(w, in)
 		w.writeLine("boot || goto failed")
 		w.writeLine(":failed")
@@ -143,11 +147,8 @@ func renderScript(in input, write func(*script, renderer, input)) ([]byte, error
 	if err := s.Check(); err != nil {
 		return nil, err
 	}
-	if d.BootsDisk() {
-		return diskScript(d), nil
-	}
 	r := renderers[d.Image.Kind]
-	if r == nil {
+	if r == nil && !d.BootsDisk() {
 		return nil, fmt.Errorf("image %s has unsupported kind %q", d.Image.Name, d.Image.Kind)
 	}
 	w := &script{url: s.URL(d.MAC)}
@@ -245,6 +246,9 @@ func (w *script) writeLine(s string) { w.b.WriteString(s + "\n") }
 
 // announcement returns the line that tells the machine's console what it boots.
 func (w *script) announcement(in input) string {
+	if in.BootsDisk() {
+		return "muster: " + in.MAC.String() + " boots from its disk"
+	}
 	return "muster: " + in.MAC.String() + " boots " + w.checkValue("image name", in.Image.Name) + ", mode " + in.Mode.String()
 }
 

@@ -18,7 +18,7 @@ import (
 const cloudImage = "simulated-cloud"
 
 func addCloudImage(ctx context.Context, f api.Fleet) error {
-	disk := &api.DiskImage{Size: 3 << 30, Digest: image.DigestOf(nil), Firmware: []string{"bios", "uefi"}}
+	disk := &api.DiskImage{Size: 3 << 30, Digest: image.DigestOf(nil), Firmware: []string{"bios", "uefi"}, EFIVolume: "1A2B-3C4D"}
 	_, err := uploadImage(ctx, f, api.Image{Name: cloudImage, Kind: api.CloudImage, Variants: []api.ImageVariant{{Arch: "amd64", Disk: disk}}}, image.DiskRole)
 	return err
 }
