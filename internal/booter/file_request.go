@@ -31,6 +31,7 @@ type fileRequest struct {
 	machine *boot.Machine // nil without a boot record
 	policy  *boot.Policy
 	own     bool // src is the machine's address
+	head    bool // an HTTP request for the size only
 
 	arch    uint16 // the architecture that this request reports
 	hasArch bool
@@ -105,6 +106,9 @@ func (q *fileRequest) reject(asked string, r boot.Reason, detail string) {
 // finish records the outcome of a transfer, and logs one that the client did not
 // complete.
 func (q *fileRequest) finish(outcome, detail string, sent int64) {
+	if q.head && outcome == outcomeDone {
+		outcome, sent = outcomeSizeProbe, 0
+	}
 	if q.own {
 		q.b.traces.recordResult(q.trace, outcome, detail, sent, q.b.now())
 	}

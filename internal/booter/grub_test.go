@@ -38,3 +38,11 @@ func TestSignedChain(t *testing.T) {
 		t.Errorf("a refusal is not a script that prints the reason: %s", got)
 	}
 }
+
+// After HTTP boot, GRUB asks for the size of every file first. That is not a download.
+func TestHEADIsTracedAsSizeProbe(t *testing.T) {
+	t.Parallel()
+	s := newSegment(t, nil)
+	s.request(ownAddress, "HEAD", boot.GRUBConfigPath)
+	s.expectStep(mac(1), "HTTP grub.cfg served aborted", "")
+}

@@ -82,6 +82,7 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	src, _ := netip.ParseAddrPort(r.RemoteAddr)
 	m, file, named := boot.SplitHTTPPath(r.URL.Path)
 	q := b.newFileRequest(boot.HTTP, m, src)
+	q.head = r.Method == http.MethodHead
 	if !named {
 		file = r.URL.Path
 	}
@@ -236,8 +237,10 @@ func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequ
 		writeError(w, http.StatusInternalServerError, "cannot render boot script: "+err.Error())
 		return
 	}
-	b.counters.add(countScripts)
-	if q.own {
+	if !q.head {
+		b.counters.add(countScripts)
+	}
+	if q.own && !q.head {
 		address := cmp.Or(d.Address.Addr(), q.src.Addr().Unmap()) // the site's DHCP server may have assigned it
 		b.log.Info("boots", "mac", q.mac.String(), "mode", d.Mode.String(), "image", d.Image.Name, "digest", d.Image.Digest, "address", address.String(), "rule", string(d.Rule))
 	}

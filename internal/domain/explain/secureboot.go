@@ -81,10 +81,10 @@ func (c *diagnosis) adviseSignedChain(s *api.ExplainedStep) {
 func (c *diagnosis) checkRejectedKernel() bool {
 	kernels := 0
 	for _, s := range slices.Backward(c.x.Steps) {
-		if s.Via == boot.DHCP.String() || s.Request == "initrd" || s.Request == "kernel" && s.Outcome != "done" {
+		if s.Via == boot.DHCP.String() || s.Request == "initrd" || s.Request == "kernel" && s.Outcome != "done" && s.Outcome != "aborted" {
 			break
 		}
-		if s.Request == "kernel" && s.Sent > 0 { // not a request for the size
+		if s.Request == "kernel" && s.Outcome == "done" {
 			kernels++
 		}
 	}

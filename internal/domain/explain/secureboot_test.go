@@ -12,8 +12,7 @@ func TestSignedChain(t *testing.T) {
 	shim, grub := step(590, "TFTP", "shimx64.efi", "loader", "done"), step(580, "TFTP", "grubx64.efi", "loader", "done")
 	config, script := step(570, "TFTP", "grub.cfg", "start", "done"), step(560, "HTTP", "script.grub", "script", "done")
 	kernel, initrd := step(550, "HTTP", "kernel", "file", "done"), step(540, "HTTP", "initrd", "file", "done")
-	size := kernel
-	kernel.Sent = 1 << 20
+	size := step(550, "HTTP", "kernel", "file", "aborted")
 	for name, c := range map[string]struct {
 		steps         []api.BootStep
 		cause, advice string
@@ -24,7 +23,7 @@ func TestSignedChain(t *testing.T) {
 		"GRUB is rejected":         {[]api.BootStep{shim, grub}, "loader_silent", "shim has revoked this GRUB"},
 		"HTTP is blocked":          {[]api.BootStep{shim, grub, config}, "script_unasked", "TCP port 80"},
 		"the script stops":         {[]api.BootStep{shim, grub, config, script}, "script_silent", "The GRUB console"},
-		"the kernel is rejected":   {[]api.BootStep{shim, grub, config, script, kernel, script, kernel}, "kernel_rejected", "bad shim signature"},
+		"the kernel is rejected":   {[]api.BootStep{shim, grub, config, script, size, kernel, script, size, kernel}, "kernel_rejected", "bad shim signature"},
 		"the size is asked first":  {[]api.BootStep{shim, grub, config, script, size, kernel}, "no_announce", ""},
 		"a slow download":          {[]api.BootStep{config, script, kernel, step(540, "HTTP", "initrd", "file", "")}, "", "Follow its progress"},
 		"a retry succeeds":         {[]api.BootStep{config, script, kernel, script, kernel, initrd}, "no_announce", ""},
