@@ -37,7 +37,7 @@ func TestHardwareWithoutSystemCalls(t *testing.T) {
 	proc := fstest.MapFS{"meminfo": {Data: []byte("MemTotal:       2097152 kB\n")}, "cpuinfo": {Data: []byte("processor : 0\nmodel name\t: Xeon  Silver\n")}}
 	h := hardwareFrom(sys, proc, fstest.MapFS{})
 	h.CPUs[0].Threads = 0 // depends on the test machine
-	want := api.Hardware{Vendor: "Dell Inc.", Product: "PowerEdge R640", BIOS: api.BIOS{Version: "2.8.1"}, MemoryMiB: 2048,
+	want := api.Hardware{Vendor: "Dell Inc.", Product: "PowerEdge R640", BIOS: api.BIOS{Version: "2.8.1", SecureBoot: api.SecureBootOff}, MemoryMiB: 2048,
 		CPUs: []api.CPU{{Model: "Xeon Silver"}}, DIMMs: []api.DIMM{{Slot: "A1", SizeMiB: 16384, Vendor: "Hynix", Serial: "S1", Part: "P1"}}}
 	if !reflect.DeepEqual(h, want) {
 		t.Errorf("got  %+v\nwant %+v", h, want)
