@@ -48,6 +48,8 @@ type Blueprint struct {
 	// Groups holds the member lists that BlueprintPlacement.Inputs refer to, by digest.
 	Groups map[string][]GroupMember `json:"groups,omitempty"`
 	DNS    *DNSZone                 `json:"dns,omitempty"`
+	// LastOverlayAddress is the overlay address that was assigned most recently.
+	LastOverlayAddress string `json:"last_overlay_address,omitempty"`
 }
 
 // A GroupMember is a placement as it appears in template variables such as
@@ -67,6 +69,8 @@ type BlueprintNode struct {
 	Address  string `json:"address,omitempty"`
 	// AddressAt is when Address last changed from one address to another.
 	AddressAt time.Time `json:"address_at,omitzero"`
+	// Overlay is nil if the node has never had an overlay address. It must not be modified.
+	Overlay *OverlayMember `json:"overlay,omitempty"`
 	// Variables holds the node's labels and values that templates use, by variable name.
 	Variables map[string]string `json:"variables,omitempty"`
 	State     NodeState         `json:"state"`

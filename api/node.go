@@ -175,6 +175,8 @@ type NodeDetail struct {
 	Expunged        *Expunged        `json:"expunged,omitempty"`
 	// Quorum is set if the node is in a trust quorum, or waits to join one.
 	Quorum *QuorumMember `json:"quorum,omitempty"`
+	// Overlay is set if the node has an address in the WireGuard overlay.
+	Overlay *OverlayMember `json:"overlay,omitempty"`
 	// ExpungeSteps is the progress of the node's expunge.
 	ExpungeSteps []ExpungeStep `json:"expunge_steps,omitempty"`
 	// Erasure is the newest erasure of the node's whole machine, or nil.

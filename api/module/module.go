@@ -47,6 +47,8 @@ type Module struct {
 	OnExpunge []Hook     `json:"on_expunge,omitempty"`
 	// DNS makes the module a server of the fleet's DNS records.
 	DNS *DNS `json:"dns,omitempty"`
+	// Overlay makes the module join its nodes to the fleet's WireGuard network.
+	Overlay *Overlay `json:"overlay,omitempty"`
 	// After lists modules that must be available somewhere before this one is placed.
 	// On a node that runs both, their resources are applied first.
 	After     []string            `json:"after,omitempty"`

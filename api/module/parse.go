@@ -131,6 +131,7 @@ func (m *Module) Validate() (errs []error) {
 	}
 	m.checkPorts(report)
 	m.checkDNS(report)
+	m.checkOverlay(report)
 	m.checkHealth(report)
 	m.checkCommands(report)
 	for i, name := range m.After {
@@ -375,6 +376,8 @@ func (m *Module) sampleValues(own, number string) Value {
 		switch {
 		case name == DNSDomainVariable, name == DNSZoneVariable:
 			return "name", m.DNS != nil
+		case name == OverlayAddressVariable, name == OverlayNetworkVariable, name == OverlayPortVariable, name == OverlayPeersVariable:
+			return "1", m.Overlay != nil
 		case strings.HasPrefix(name, LabelPrefix):
 			return "1", name != LabelPrefix
 		case strings.HasPrefix(name, ValuePrefix):

@@ -55,7 +55,7 @@ func (m *Module) RequiredLabels() (keys []string) {
 // drain or ok_to_stop command cannot block its own correction.
 func (m *Module) SameWorkload(o *Module) bool {
 	workload := func(m *Module) *Module {
-		w := &Module{Requests: m.Requests, Ports: m.Ports, DNS: m.DNS, Resources: m.Resources}
+		w := &Module{Requests: m.Requests, Ports: m.Ports, DNS: m.DNS, Overlay: m.Overlay, Resources: m.Resources}
 		if m.HasMoveResources() {
 			w.HandOver = &HandOver{Leaving: m.HandOver.Leaving, Arriving: m.HandOver.Arriving}
 		}

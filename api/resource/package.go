@@ -10,4 +10,6 @@ type Package struct {
 	// Replaces names the packages that may be removed if they conflict with this
 	// one. No other package is ever removed. Only apt supports it.
 	Replaces []string `json:"replaces,omitempty"`
+	// SkipRecommended leaves out the packages that this one only recommends.
+	SkipRecommended bool `json:"skip_recommended,omitempty"`
 }

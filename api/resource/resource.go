@@ -303,6 +303,9 @@ func (d *Declaration) LocalOnly() []Ref {
 
 // requiredCapability returns the lowest agent capability that supports every field that r uses.
 func (r *Resource) requiredCapability() int {
+	if r.Package != nil && r.Package.SkipRecommended {
+		return 14
+	}
 	if r.usesNewerGrantPart() {
 		return 13
 	}

@@ -344,6 +344,9 @@ func (s session) LinkProfile(ctx context.Context, p api.Profile) error {
 	if err := checkProfile(p); err != nil {
 		return err
 	}
+	if err := checkOverlayKey(p, s.by.NodeID); err != nil {
+		return err
+	}
 	return s.store.SaveProfile(ctx, s.now(), s.by, p)
 }
 

@@ -45,6 +45,9 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	if err := s.addQuorum(ctx, &d); err != nil {
 		return d, err
 	}
+	if d.Overlay, err = s.overlayMember(ctx, d.ID); err != nil {
+		return d, err
+	}
 	if d.Load, err = s.store.NodeLoad(ctx, nodeID); err != nil {
 		return d, err
 	}

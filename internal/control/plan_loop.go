@@ -112,6 +112,9 @@ func (c *Control) Plan(ctx context.Context) error {
 	previous := state.Blueprint
 	if awaited := p.awaitedNode(&state); awaited != "" {
 		p.setReport(api.PlanReport{Waits: []api.PlanLine{{Node: awaited, Text: "planning has not started: the control plane has just started and is waiting for agents to reconnect"}}})
+		if err := p.revokeOverlayPeers(ctx, &state); err != nil {
+			return err
+		}
 		_, err := p.executeTarget(ctx, state)
 		return err
 	}
@@ -236,7 +239,7 @@ func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, beg
 	if !state.Target.Planning {
 		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: planningStopped + state.Target.SetBy + " stopped it: " + state.Target.Reason}}}
 		p.setReport(report)
-		return nil
+		return p.revokeOverlayPeers(ctx, state)
 	}
 	if report.Blueprint == "" {
 		p.setReport(report)

@@ -141,7 +141,7 @@ func deleteIdentity(dir string, d *state.Dir) error {
 			return err
 		}
 	}
-	if err := credential.Drop(credentialFile(dir)); err != nil {
+	if err := errors.Join(credential.Drop(filepath.Join(dir, overlayKeyFile)), credential.Drop(credentialFile(dir))); err != nil {
 		return err
 	}
 	return deleteNodeState(dir, d)

@@ -215,6 +215,7 @@ func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 		{"Version", text(node.Link.Version)},
 		{"Running image", imageNameLink(m.RunningImage)},
 		{"Declaration", link("Generation "+strconv.FormatInt(node.Link.CurrentGeneration, 10), href("/machines", m.ID, "configuration"))},
+		{"Overlay", text(node.Overlay.String())},
 		{"Reserved capacity", text(joinNonEmpty(reserved...))},
 	}.withoutEmpty()
 }

@@ -94,7 +94,7 @@ func nodeNames(n *api.BlueprintNode) (string, string) {
 }
 
 func nodeFields(n *api.BlueprintNode) []field {
-	return []field{{"hostname", n.Hostname}, {"address", n.Address}, {"state", string(n.State)}, {"generation", formatNumber(n.Generation)}}
+	return []field{{"hostname", n.Hostname}, {"address", n.Address}, {"overlay", n.Overlay.String()}, {"state", string(n.State)}, {"generation", formatNumber(n.Generation)}}
 }
 
 func placementNames(p *api.BlueprintPlacement) (string, string) { return p.ID, p.Name }

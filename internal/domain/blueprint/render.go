@@ -358,6 +358,8 @@ func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacemen
 			return strconv.FormatInt(p.Version, 10), true
 		case module.DNSDomainVariable, module.DNSZoneVariable:
 			return r.dnsVariable(p, name)
+		case module.OverlayAddressVariable, module.OverlayNetworkVariable, module.OverlayPortVariable, module.OverlayPeersVariable:
+			return r.overlayVariable(n, p, name)
 		case "node.id":
 			return n.ID, true
 		case "node.hostname":

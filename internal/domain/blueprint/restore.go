@@ -22,7 +22,8 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 	r := &restorer{floors: floors, bumped: map[string]bool{}, old: NewRenderer(old), target: NewRenderer(target), at: at}
 	r.report.Parent, r.report.Blueprint = target.ID, id
 	then := r.old.nodes
-	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts, Guests: target.Guests, DNS: cmp.Or(target.DNS, old.DNS)}
+	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts, Guests: target.Guests, DNS: cmp.Or(target.DNS, old.DNS),
+		LastOverlayAddress: target.LastOverlayAddress}
 	r.noteGuests(old, target)
 	for i := range b.Nodes {
 		n := &b.Nodes[i]

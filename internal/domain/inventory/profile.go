@@ -21,6 +21,9 @@ type Profile struct {
 	OSCodename string `json:"-"`
 	// Hypervisor is nil unless libvirt answers and can run QEMU.
 	Hypervisor *resource.Hypervisor `json:"hypervisor,omitempty"`
+	// OverlayKey is the node's WireGuard public key. See package overlaykey for OverlayProof.
+	OverlayKey   string `json:"overlay_key,omitempty"`
+	OverlayProof string `json:"overlay_proof,omitempty"`
 	// Pool is the machine's storage pool, or nil if it has none or cannot inspect it.
 	Pool *Pool `json:"pool,omitempty"`
 }

@@ -97,6 +97,9 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 			return "missing " + what
 		}
 	}
+	if reason := n.overlayRequirement(m); reason != "" {
+		return reason
+	}
 	if m.Place.Spread != "" && n.in.Labels[m.Place.Spread] == "" {
 		return "missing label " + m.Place.Spread
 	}

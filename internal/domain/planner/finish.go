@@ -12,6 +12,7 @@ import (
 // blueprint.
 func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	zone, zoneChanged := p.finishZone()
+	p.updateOverlayPeers()
 	p.bumpDependents()
 	p.bumpSuperseded()
 	changed := p.dropped || p.rolloutsChanged || zoneChanged || p.guestsChanged
@@ -31,7 +32,8 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 			return *p.in.Parent, p.report
 		}
 	}
-	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.CreatedAt, Reason: p.in.Reason, Nodes: p.blueprintNodes(), Rollouts: p.collectRollouts(), Guests: p.collectGuests(), DNS: zone}
+	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.CreatedAt, Reason: p.in.Reason, Nodes: p.blueprintNodes(), Rollouts: p.collectRollouts(), Guests: p.collectGuests(), DNS: zone,
+		LastOverlayAddress: p.lastOverlayAddress}
 	known := make([]module.Module, 0, len(p.defs))
 	for _, m := range p.defs {
 		known = append(known, *m)

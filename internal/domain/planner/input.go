@@ -69,8 +69,11 @@ type Node struct {
 	Unchecked bool
 
 	// Loopback is the node's reserved address if that is a loopback address, as in "muster dev".
-	// Only DNS and migrations use it, and only if the node has no Address.
+	// Only DNS, migrations and the overlay use it, and only if the node has no Address.
 	Loopback string
+
+	// OverlayKey is the WireGuard public key that the agent has proved to hold, or "".
+	OverlayKey string
 
 	// KeyHolder means that an admin has allowed the node to run the control plane.
 	KeyHolder bool

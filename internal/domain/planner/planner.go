@@ -13,7 +13,7 @@
 // budget.go decides whether something may be stopped, and verify.go when it counts as
 // serving again. rollout.go and reboot.go run the rollouts. fence.go holds back the
 // replacements of lost placements that must not run twice. dns.go keeps the DNS records.
-// guest.go and migration.go place and move virtual machines.
+// guest.go and migration.go place and move virtual machines. overlay.go keeps the WireGuard peers.
 package planner
 
 import (
@@ -41,6 +41,7 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p.loadGuests()
 	p.loadNodes()
 	p.updateAddresses()
+	p.assignOverlayAddresses()
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		p.confirmProgress(n)
@@ -111,6 +112,8 @@ type plan struct {
 	unavailable     []*node // nodes that use the fleet's disruption budget
 
 	zone *zone // nil in a fleet without a DNS module
+
+	lastOverlayAddress string
 
 	// Caches.
 	inputs     map[*module.Module]*moduleInputs
@@ -260,7 +263,7 @@ func (p *plan) validateModule(m *module.Module) string {
 	if d := p.defs[key{m.Name, m.Version}]; d != nil && !d.Equal(m) {
 		return "the blueprint has this version with different content; use a new version number"
 	} else if d != nil {
-		return ""
+		return p.overlayConflict(m)
 	}
 	if errs := m.Validate(); len(errs) > 0 {
 		return errs[0].Error()
@@ -272,7 +275,7 @@ func (p *plan) validateModule(m *module.Module) string {
 	} else if old.Guest() != nil && m.GuestChange(old) != "" {
 		return fmt.Sprintf("compared with version %d, this one %s; existing guests keep their names and disks, so use a different module name", old.Version, m.GuestChange(old))
 	}
-	return ""
+	return p.overlayConflict(m)
 }
 
 // describePlacement describes where a module runs.

@@ -14,10 +14,16 @@ func Address() string {
 			return c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().String()
 		}
 	}
-	all, _ := net.InterfaceAddrs() // on error, fall back to loopback
-	for _, a := range all {
-		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
-			return p.Addr().String()
+	links, _ := net.Interfaces() // on error, fall back to loopback
+	for _, link := range links {
+		if link.Flags&net.FlagPointToPoint != 0 { // a tunnel, such as the overlay, needs another address to carry it
+			continue
+		}
+		all, _ := link.Addrs()
+		for _, a := range all {
+			if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
+				return p.Addr().String()
+			}
 		}
 	}
 	return "127.0.0.1"

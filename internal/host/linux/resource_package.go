@@ -51,6 +51,7 @@ type packageDriver struct {
 type packageRule struct {
 	name, version string
 	replaces      []string
+	minimal       bool // without recommended packages
 	absent        bool
 	// blocked means that the rule is not met, and the agent may not carry it out.
 	blocked bool
@@ -110,7 +111,7 @@ func (p *packageDriver) read(name string) (resource.State, error) {
 
 // install installs, upgrades or downgrades a package.
 func (p *packageDriver) install(want *resource.Package) error {
-	if err := p.change(packageRule{name: want.Name, version: want.Version, replaces: want.Replaces}); err != nil {
+	if err := p.change(packageRule{name: want.Name, version: want.Version, replaces: want.Replaces, minimal: want.SkipRecommended}); err != nil {
 		return fmt.Errorf("cannot install %s: %w", joinVersion(want.Name, " ", want.Version), err)
 	}
 	return nil
@@ -189,7 +190,7 @@ func (p *packageDriver) otherRules(except string) (rules []packageRule, err erro
 		if d.Package == nil || d.Package.Name == except {
 			continue
 		}
-		r := packageRule{name: d.Package.Name, version: d.Package.Version, replaces: d.Package.Replaces, absent: d.Absent}
+		r := packageRule{name: d.Package.Name, version: d.Package.Version, replaces: d.Package.Replaces, minimal: d.Package.SkipRecommended, absent: d.Absent}
 		if !r.isMet(p.installed) && !p.mayChange(d) {
 			if version := p.installed[r.name]; version != "" && !r.absent {
 				r.version = version // it must stay as it is
@@ -223,7 +224,7 @@ func (p *packageDriver) changeWithoutPlan(m *manager, target packageRule, others
 		if out, err := p.checkOffered(m, target); err != nil {
 			return out, err
 		}
-		command = slices.Concat(m.install, []string{m.argument(target.name, target.version)})
+		command = append(m.installCommand(target), m.argument(target.name, target.version))
 		for _, r := range others {
 			if m.protect != nil && r.isMet(installed) && (r.absent || r.version != "") {
 				command = append(command, m.protect(r))

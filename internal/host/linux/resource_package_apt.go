@@ -148,7 +148,7 @@ func (s *aptSolver) candidates(plan aptPlan) []packageRule {
 }
 
 func (s *aptSolver) command(request []packageRule) []string {
-	command := slices.Clone(s.manager.install)
+	command := s.manager.installCommand(s.target)
 	if slices.ContainsFunc(request, func(r packageRule) bool { return r.version != "" }) {
 		command = append(command, "--allow-downgrades")
 	}

@@ -135,6 +135,15 @@ func TestAptRemovesNoUndeclaredDependent(t *testing.T) {
 	h.expectPackages("likes=1")
 }
 
+func TestAptSkipsRecommended(t *testing.T) {
+	h := newAptHost(t, "Package: kernel\nVersion: 1", "Package: tools\nVersion: 1\nRecommends: kernel", "Package: other\nVersion: 1\nRecommends: kernel")
+	const tools = `{package: {name: tools, skip_recommended: true}}`
+	h.apply(tools, "changed created")
+	h.expectPackages("tools=1")
+	h.apply(tools+`, {package: {name: other}}`, "ok", "changed created")
+	h.expectPackages("kernel=1 other=1 tools=1")
+}
+
 // A later package is installed early only if it is the declared choice among alternatives.
 func TestAptPrefersDeclaredProvider(t *testing.T) {
 	const mta = "\nVersion: 1\nProvides: mta\nConflicts: mta"

@@ -50,6 +50,16 @@ type manager struct {
 	describeFile, installFile []string
 	// environment is set for all commands.
 	environment []string
+	// skipRecommended holds options for install. It is nil if the manager never adds optional packages.
+	skipRecommended []string
+}
+
+// installCommand returns the command that installs target, without the packages' names.
+func (m *manager) installCommand(target packageRule) []string {
+	if target.minimal {
+		return slices.Concat(m.install, m.skipRecommended)
+	}
+	return slices.Clone(m.install)
 }
 
 // A pattern is a regular expression for a command's output. It is compiled only after a
@@ -79,13 +89,16 @@ var managers = map[string]*manager{
 		refresh:      slices.Concat(aptGet, []string{"update"}),
 		sources:      []string{"etc/apt", "usr/share/keyrings", "var/lib/dpkg/arch"},
 		install:      slices.Concat(aptGet, []string{"install"}),
-		argument:     equalsArgument,
-		fetchFailed:  `(?m)^[WE]: Failed to fetch `,
-		unknown:      `is not installable|Unable to fetch some archives`,
-		locked:       `Could not get lock|Unable to (acquire|lock)|is another process using it|dpkg (frontend|database) lock`,
-		locks:        []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"},
-		broken:       `dpkg was interrupted`,
-		repair:       []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
+
+		skipRecommended: []string{"--no-install-recommends"},
+
+		argument:    equalsArgument,
+		fetchFailed: `(?m)^[WE]: Failed to fetch `,
+		unknown:     `is not installable|Unable to fetch some archives`,
+		locked:      `Could not get lock|Unable to (acquire|lock)|is another process using it|dpkg (frontend|database) lock`,
+		locks:       []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"},
+		broken:      `dpkg was interrupted`,
+		repair:      []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
 		environment: []string{"DEBIAN_FRONTEND=noninteractive", "DEBIAN_PRIORITY=critical", "APT_LISTCHANGES_FRONTEND=none",
 			"NEEDRESTART_SUSPEND=1"}, // needrestart would restart services, including the agent
 	},
@@ -97,8 +110,11 @@ var managers = map[string]*manager{
 		refresh:      slices.Concat(dnf, []string{"makecache", "--refresh"}),
 		sources:      []string{"etc/yum.repos.d", "etc/dnf", "etc/pki/rpm-gpg"},
 		install:      slices.Concat(dnf, []string{"install"}),
-		remove:       []string{"rpm", "--erase"}, // dnf would remove the dependents too
-		argument:     dnfArgument,
+
+		skipRecommended: []string{"--setopt=install_weak_deps=False"},
+
+		remove:   []string{"rpm", "--erase"}, // dnf would remove the dependents too
+		argument: dnfArgument,
 		providers: func(name string) []string {
 			name, _ = cutRPMArchitecture(name)
 			return slices.Concat(dnf, []string{"repoquery", "--queryformat", providerMark + " %{name} %{name}.%{arch}\n", "--whatprovides", name})

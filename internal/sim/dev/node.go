@@ -2,6 +2,7 @@ package dev
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -15,6 +16,7 @@ import (
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/proto/overlaykey"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/hypervisor"
@@ -108,6 +110,8 @@ func (l *linkedNode) Describe() error {
 	m.mu.Lock()
 	m.node.Profile.Pool, m.faultsChanged = m.hw.PoolStatus(), false
 	m.mu.Unlock()
+	key := overlaykey.Derive(sha256.Sum256([]byte(l.transport.cred.APIKey)), l.Node()) // no tunnel uses it
+	m.node.Profile.OverlayKey, m.node.Profile.OverlayProof = key.Public, key.Proof
 	if err := l.Session.Describe(); err != nil {
 		return err
 	}

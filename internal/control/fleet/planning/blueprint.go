@@ -45,7 +45,7 @@ func (s *Service) NewBlueprintID(now time.Time) (string, error) { return s.NewUU
 // afterwards.
 func (s *Service) SetTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
 	for {
-		e, err = s.setTarget(ctx, now, by, b, report, nil)
+		e, err = s.setTarget(ctx, now, by, b, report, nil, false)
 		if !haltRefusedRollback(b, err) {
 			return e, err
 		}
@@ -55,11 +55,17 @@ func (s *Service) SetTarget(ctx context.Context, now time.Time, by api.Caller, b
 // SetTargetManually is like SetTarget, but requires planning to be stopped. Operators use
 // it to restore an older blueprint.
 func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, o store.Override) (e api.BlueprintEntry, err error) {
-	return s.setTarget(ctx, now, by, b, report, &o)
+	return s.setTarget(ctx, now, by, b, report, &o, false)
+}
+
+// SetRevocationTarget is like SetTarget, for a blueprint that only revokes access. It works
+// while planning is stopped.
+func (s *Service) SetRevocationTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (api.BlueprintEntry, error) {
+	return s.setTarget(ctx, now, by, b, report, nil, true)
 }
 
 // setTarget stores a planned blueprint if override is nil, and otherwise an operator's.
-func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, override *store.Override) (e api.BlueprintEntry, err error) {
+func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, override *store.Override, revokes bool) (e api.BlueprintEntry, err error) {
 	manual := override != nil
 	encoded, err := encodeBlueprint(b, report)
 	if err != nil {
@@ -91,7 +97,7 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 				return err
 			}
 		}
-		if err := checkPlanningMode(prev, manual); err != nil {
+		if err := checkPlanningMode(prev, manual); err != nil && !revokes {
 			return err
 		}
 		if manual {

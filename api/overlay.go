@@ -1,0 +1,26 @@
+package api
+
+import "time"
+
+// An OverlayMember is a node's place in the fleet's WireGuard network.
+type OverlayMember struct {
+	// Address stays the same for as long as the node exists and the network contains it.
+	Address string `json:"address"`
+	// PublicKey is empty while the node is not a peer of the others.
+	PublicKey string `json:"public_key,omitempty"`
+	// Endpoint is the address at which peers reach the node, if it is known.
+	Endpoint string `json:"endpoint,omitempty"`
+	// KeyAt is when PublicKey last changed from one key to another.
+	KeyAt time.Time `json:"key_at,omitzero"`
+}
+
+// String describes m for operators. It returns "" if m is nil.
+func (m *OverlayMember) String() string {
+	switch {
+	case m == nil:
+		return ""
+	case m.PublicKey == "":
+		return m.Address + ", reserved; the node is not a peer"
+	}
+	return m.Address + ", public key " + m.PublicKey
+}

@@ -1,0 +1,68 @@
+#!/bin/sh
+# Runs this node's end of the overlay.
+# Usage: tunnel.sh run | reload | remove
+set -eu
+
+link=muster-wg
+table=muster_wireguard
+key=/var/lib/muster-host/wireguard.conf # written by the agent
+peers=/etc/muster-wireguard/peers.conf
+
+has_link() { [ -e "/sys/class/net/$link" ]; }
+
+create_link() {
+	ip link add name "$link" type wireguard 2>/dev/null && return
+	echo "the kernel has no WireGuard driver; using wireguard-go"
+	# Debian 12 names the program wireguard. It returns once the link exists.
+	"$(command -v wireguard-go || command -v wireguard)" "$link"
+}
+
+# Linux accepts a packet for any of its addresses on any link. Without these rules, a machine on
+# the same segment could reach the overlay address, or pose as a peer, without a key.
+add_rules() {
+	case $OVERLAY_NETWORK in
+	*:*) family=ip6 ;;
+	*) family=ip ;;
+	esac
+	nft -f - <<-EOF
+		table inet $table
+		delete table inet $table
+		table inet $table {
+			chain prerouting {
+				type filter hook prerouting priority raw
+				iifname { "lo", "$link" } accept
+				$family saddr $OVERLAY_NETWORK drop
+				$family daddr $OVERLAY_ADDRESS drop
+			}
+		}
+	EOF
+}
+
+# syncconf changes only what differs, so the other tunnels keep their sessions.
+load_peers() {
+	config=$(cat "$key" && echo "ListenPort = $OVERLAY_PORT" && cat "$peers")
+	printf '%s\n' "$config" | wg syncconf "$link" /dev/stdin
+}
+
+case $1 in
+run)
+	add_rules
+	create_link
+	load_peers
+	ip address add "$OVERLAY_ADDRESS/${OVERLAY_NETWORK#*/}" dev "$link"
+	ip link set dev "$link" up
+	systemd-notify --ready
+	while sleep 2 && has_link; do
+		nft list table inet "$table" >/dev/null 2>&1 || add_rules # as after "nft flush ruleset"
+	done
+	echo "$link has disappeared" >&2
+	exit 1
+	;;
+reload)
+	load_peers
+	;;
+remove)
+	! has_link || ip link delete dev "$link" || ! has_link # wireguard-go may be deleting it too
+	printf 'table inet %s\ndelete table inet %s\n' "$table" "$table" | nft -f -
+	;;
+esac

@@ -1,0 +1,86 @@
+// Package overlaykey derives a node's WireGuard key pair, and a proof that the node holds it.
+//
+// Peers know each other's public keys, so without a proof one node could report another's.
+// X25519 keys cannot sign. The pair is therefore the Montgomery form of an Ed25519 pair
+// (RFC 7748, section 4.1), whose Edwards form signs the node's ID.
+package overlaykey
+
+import (
+	"crypto/ecdh"
+	"crypto/ed25519"
+	"crypto/sha512"
+	"encoding/base64"
+	"errors"
+	"math/big"
+	"slices"
+)
+
+const (
+	keySize      = 32
+	proofContext = "muster overlay key v1\x00"
+)
+
+// A Seed is the secret from which a key pair is derived.
+type Seed [ed25519.SeedSize]byte
+
+// A Key holds base64 values. Private and Public are in the form that wg(8) reads.
+type Key struct{ Private, Public, Proof string }
+
+var encoding = base64.StdEncoding
+
+// Derive returns the key pair for a seed, with a proof that is valid only for the given node.
+func Derive(seed Seed, nodeID string) Key {
+	signer := ed25519.NewKeyFromSeed(seed[:])
+	edwards := signer.Public().(ed25519.PublicKey)
+	scalar := sha512.Sum512(seed[:]) // RFC 8032, section 5.1.5
+	scalar[0], scalar[31] = scalar[0]&248, scalar[31]&127|64
+	return Key{
+		Private: encoding.EncodeToString(scalar[:keySize]),
+		Public:  encoding.EncodeToString(montgomery(edwards)),
+		Proof:   encoding.EncodeToString(slices.Concat(edwards, ed25519.Sign(signer, []byte(proofContext+nodeID)))),
+	}
+}
+
+// Verify returns an error unless proof shows that the node holds the private half of public.
+func Verify(public, proof, nodeID string) error {
+	b, err := encoding.DecodeString(proof)
+	if err != nil || len(b) != keySize+ed25519.SignatureSize {
+		return errors.New("the proof of possession is missing or malformed")
+	}
+	point := montgomery(b[:keySize])
+	if encoding.EncodeToString(point) != public || !ed25519.Verify(b[:keySize], []byte(proofContext+nodeID), b[keySize:]) || hasLowOrder(point) {
+		return errors.New("the proof of possession is not for this key and this node")
+	}
+	return nil
+}
+
+// IsPublicKey reports whether s is a public key in its only valid encoding.
+func IsPublicKey(s string) bool {
+	b, err := encoding.DecodeString(s)
+	return err == nil && len(b) == keySize && encoding.EncodeToString(b) == s
+}
+
+// montgomery returns u = (1+y)/(1-y) for an encoded Edwards point. The point is public, so the
+// time that this takes may vary.
+func montgomery(edwards []byte) []byte {
+	b := slices.Clone(edwards)
+	b[keySize-1] &= 127 // the sign of x
+	slices.Reverse(b)
+	one, y := big.NewInt(1), new(big.Int).SetBytes(b)
+	p := new(big.Int).Sub(new(big.Int).Lsh(one, 255), big.NewInt(19))
+	u := new(big.Int).Sub(one, y)
+	if u.ModInverse(u.Mod(u, p), p) == nil {
+		return make([]byte, keySize) // the identity
+	}
+	u.Mod(u.Mul(u, y.Add(y, one)), p).FillBytes(b)
+	slices.Reverse(b)
+	return b
+}
+
+// hasLowOrder reports whether anyone can sign for the point.
+func hasLowOrder(point []byte) bool {
+	private, _ := ecdh.X25519().NewPrivateKey(make([]byte, keySize)) // both fail only for a wrong size
+	public, _ := ecdh.X25519().NewPublicKey(point)
+	_, err := private.ECDH(public)
+	return err != nil
+}
