@@ -215,7 +215,7 @@ func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 	}
 	for i := 0; len(changed) > 0 && i < len(p.nodes); i++ {
 		n := &p.nodes[i]
-		if !p.declaresOverlay(n) || n.isGone() {
+		if !p.declaresOverlay(n) {
 			continue
 		}
 		if at := slices.Index(changed, n); at >= 0 && left[at] || n.now.Overlay.PublicKey != "" && (rekeyed || len(changed) > 1 || at < 0) {

@@ -157,6 +157,9 @@ func TestOverlayRefusals(t *testing.T) {
 	}
 	f.expectOverlay("n1", "10.213.0.1 10.213.0.2 10.213.0.3")
 	f.unwant("wg")
+	f.unwant("another")
+	f.converge()
+	f.want(overlayModule("another", 1, "10.214.0.0/16"))
 	f.converge()
 	f.expectOverlay("n1", "10.214.0.2 10.214.0.1 10.214.0.3 10.214.0.4")
 }
