@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"time"
 )
@@ -113,6 +114,28 @@ type NIC struct {
 	Driver   string   `json:"driver,omitempty"`
 	Firmware string   `json:"firmware,omitempty"`
 	Tags     []string `json:"tags,omitempty"` // SmartOS NIC tags
+	// Neighbor is nil until a switch has announced itself on the NIC.
+	Neighbor *Neighbor `json:"neighbor,omitempty"`
+}
+
+// A Neighbor is the switch port at the other end of a cable, as announced by LLDP. Nothing
+// authenticates it, and muster bases no decision on it.
+type Neighbor struct {
+	Chassis         string `json:"chassis"`        // usually the switch's MAC address
+	Name            string `json:"name,omitempty"` // the switch's hostname
+	Port            string `json:"port"`
+	PortDescription string `json:"port_description,omitempty"`
+}
+
+// Describe returns the switch and the port for display. Both are empty if n is nil.
+func (n *Neighbor) Describe() (device, port string) {
+	if n == nil {
+		return "", ""
+	}
+	if port = n.Port; n.PortDescription != "" && n.PortDescription != n.Port {
+		port += " (" + n.PortDescription + ")"
+	}
+	return cmp.Or(n.Name, n.Chassis), port
 }
 
 // A Controller is a PCI device that disks or network ports are attached to.
@@ -148,7 +171,7 @@ const (
 var CollectionSources = []CollectionSource{SourceSysinfo, SourceSurvey, SourceHost}
 
 // A Collection is a snapshot of a machine's hardware. A new one with the next number is
-// stored whenever the hardware changes.
+// stored whenever the hardware changes. A change of neighbors only updates the newest.
 type Collection struct {
 	Number      int64            `json:"number"`
 	ServerUUID  string           `json:"server_uuid"`

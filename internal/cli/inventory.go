@@ -131,9 +131,10 @@ func (a *app) printInventory(w io.Writer, c api.Collection) {
 	printSection(w, []string{"MEMORY SLOT", "SIZE", "VENDOR", "PART", "SERIAL"}, rows)
 	rows = nil
 	for _, n := range h.NICs {
-		rows = append(rows, []string{n.MAC, orDash(n.Name), orDash(n.Part), orDash(n.Driver), orDash(n.Firmware), orDash(strings.Join(n.Tags, " "))})
+		device, port := n.Neighbor.Describe()
+		rows = append(rows, []string{n.MAC, orDash(n.Name), orDash(n.Part), orDash(n.Driver), orDash(n.Firmware), orDash(strings.Join(n.Tags, " ")), orDash(device), orDash(port)})
 	}
-	printSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS"}, rows)
+	printSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS", "SWITCH", "PORT"}, rows)
 	rows = nil
 	for _, d := range h.Disks {
 		rows = append(rows, []string{orDash(d.Path), orDash(d.Slot), orDash(strings.TrimSpace(d.Vendor + " " + d.Model)), orDash(d.Serial), formatSize(d.Size), orDash(d.Firmware), orDash(formatDiskContents(d.Disk))})

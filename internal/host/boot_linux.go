@@ -178,6 +178,8 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 		}
 	}
 	f.Revisions = machine.Revisions(f.Disks)
+	neighbors := machine.WatchNeighbors(ctx)
+	go machine.RaiseIdleNICs(neighbors.Annotate(f.Revisions.NICs)) // some drivers take seconds
 	output := false
 	var agent *busclient.Agent
 	agent = &busclient.Agent{
@@ -190,8 +192,10 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 				e.logf("waiting for approval before changing anything; run: muster registration approve-setup %s", displayName(f))
 				output = true
 			}
+			f.Revisions.NICs = neighbors.Annotate(f.Revisions.NICs)
 			return f.Sysinfo(), nil
 		},
+		SysinfoChanged: neighbors.Changed,
 		Handle: func(ctx context.Context, m busclient.Message) busclient.Reply {
 			return runScript(ctx, e.out, m, func(p setup.Progress) error { return agent.Progress(m.ID, p) })
 		},

@@ -71,6 +71,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	defer l.monitor.run(ctx)()
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, e.linuxMachine(), func() { notify(l.monitor.updates) }, e.linuxMachine().Dev, "/sys/block")
+	l.neighbors = e.linuxMachine().WatchNeighbors(ctx)
 	defer l.monitor.tasks.start(ctx)()
 	defer func() { l.disconnect(); l.keyClient.Close() }()
 	l.logs = logstream.NewServer(ctx, linux.LogSources)
@@ -139,6 +140,7 @@ type link struct {
 	hardware        digest
 	contents        linux.ContentCache
 	hardwareSentAt  time.Duration
+	neighbors       *linux.NeighborWatcher
 	scanned         *api.Hardware // the last inventory
 	restart         func() error  // reboots the machine
 	powerOff        func() error

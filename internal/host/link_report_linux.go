@@ -214,6 +214,7 @@ func (l *link) sendHardware() error {
 		return nil
 	}
 	h, up := *l.scanned, l.Moment().Up
+	h.NICs = l.neighbors.Annotate(h.NICs)
 	verdicts, verdictDigest, perishable := l.disks.verdicts(h.Disks)
 	d := digestOf([]any{h, verdictDigest})
 	if d == l.hardware && (!perishable || up-l.hardwareSentAt < api.DiskVerdictInterval) {

@@ -18,6 +18,7 @@ func Hardware(n int) *Machine {
 		MemoryMiB: 65536,
 		MACs:      []string{macAddress(0, n), macAddress(1, n)},
 	}
+	m.Cable(1, n)
 	if n%2 == 1 {
 		m.Firmware = BIOSiPXE
 	}
@@ -34,6 +35,14 @@ func Hardware(n int) *Machine {
 		m.Disks[1].Contents = []api.Content{{Kind: "ext4", Name: "old-root"}}
 	}
 	return m
+}
+
+// Cable connects each NIC to the same port of another of a rack's switches.
+func (m *Machine) Cable(rack, port int) {
+	m.Neighbors = map[string]api.Neighbor{}
+	for i, mac := range m.MACs {
+		m.Neighbors[mac] = api.Neighbor{Chassis: macAddress(8+i, rack), Name: fmt.Sprintf("r%d-tor-%c", rack, 'a'+i), Port: fmt.Sprint("Ethernet", port)}
+	}
 }
 
 func macAddress(nic, n int) string {

@@ -33,6 +33,8 @@ type Machine struct {
 	System       *System      `json:"system,omitempty"`
 	// Volumes holds the headers of the encrypted disks, by disk ID.
 	Volumes map[string]Volume `json:"volumes,omitempty"`
+	// Neighbors holds the switch port of each NIC, by MAC address.
+	Neighbors map[string]api.Neighbor `json:"neighbors,omitempty"`
 	// Drift is the error of the hardware clock at power-on.
 	Drift time.Duration `json:"drift,omitempty"`
 
@@ -167,14 +169,19 @@ func (m *Machine) LogicalCPUs() int64 { return cmp.Or(m.CPUs, 8) }
 
 func (m *Machine) inventoryFacts() inventory.Facts {
 	disks, _ := m.Survey()
-	var revisions *inventory.Revisions
+	var revisions inventory.Revisions
 	if m.SecureBoot {
-		revisions = &inventory.Revisions{BIOS: api.BIOS{SecureBoot: api.SecureBootOn}}
+		revisions.BIOS.SecureBoot = api.SecureBootOn
+	}
+	for _, mac := range m.MACs {
+		if n, cabled := m.Neighbors[mac]; cabled {
+			revisions.NICs = append(revisions.NICs, api.NIC{MAC: mac, Neighbor: &n})
+		}
 	}
 	return inventory.Facts{
 		UUID: m.EffectiveUUID(), Hostname: m.Hostname, Manufacturer: m.Manufacturer, Product: m.Product, Serial: m.Serial,
 		MemoryMiB: m.MemoryMiB, CPUs: m.LogicalCPUs(), MACs: m.MACs, AdminMAC: m.MACs[0], Disks: disks,
-		PublicKey: m.PublicKey(), Firmware: string(m.Firmware), Revisions: revisions,
+		PublicKey: m.PublicKey(), Firmware: string(m.Firmware), Revisions: &revisions,
 	}
 }
 

@@ -44,9 +44,10 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	if err != nil {
 		return err
 	}
-	nics := newTable(empty{Title: "No adapters were reported"}, "Interface", "MAC address", "Model", "Driver", "Firmware")
+	nics := newTable(empty{Title: "No adapters were reported"}, "Interface", "MAC address", "Switch", "Port", "Model", "Driver", "Firmware")
 	for _, n := range h.NICs {
-		nics.add("", text(n.Name), mono(n.MAC), text(joinNonEmpty(n.Vendor, n.Part)), text(n.Driver), text(n.Firmware))
+		device, port := n.Neighbor.Describe()
+		nics.add("", text(n.Name), mono(n.MAC), text(device), text(port), text(joinNonEmpty(n.Vendor, n.Part)), text(n.Driver), text(n.Firmware))
 	}
 	disks := newTable(empty{Title: "No disks were reported"}, "Disk", "Model", "Size", "Slot", "Firmware", "Contents")
 	for _, d := range h.Disks {

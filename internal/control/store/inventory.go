@@ -28,8 +28,9 @@ const (
 var (
 	newestCollectionQuery = db.Define("collections/newest", `
 SELECT number, node_id, source, digest, document FROM collections WHERE server_uuid = $1 ORDER BY number DESC LIMIT 1`)
-	addCollectionQuery  = db.Define("collections/add", `INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
-	trimCollectionQuery = db.Define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
+	addCollectionQuery   = db.Define("collections/add", `INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	amendCollectionQuery = db.Define("collections/amend", `UPDATE collections SET digest = $3, document = $4 WHERE server_uuid = $1 AND number = $2`)
+	trimCollectionQuery  = db.Define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
 	// Keep the hardware snapshots of a former node as its history.
 	dropCollectionsQuery = db.Define("collections/drop", `
 DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
@@ -86,6 +87,23 @@ func (n Collection) Hardware() (h api.Hardware, err error) {
 	return h, err
 }
 
+// differsOnlyInNeighbors reports whether h would repeat n if its NICs had the same neighbors.
+func (n Collection) differsOnlyInNeighbors(nodeID string, from api.CollectionSource, h api.Hardware) bool {
+	if n.Source != from {
+		return false
+	}
+	was, err := n.Hardware()
+	if err != nil || len(was.NICs) != len(h.NICs) {
+		return false
+	}
+	h.NICs = slices.Clone(h.NICs)
+	for i := range h.NICs {
+		h.NICs[i].Neighbor = was.NICs[i].Neighbor
+	}
+	_, digest, err := EncodeHardware(h)
+	return err == nil && n.Repeats(nodeID, from, digest)
+}
+
 // SaveCollection adds a hardware snapshot if it differs from the previous one. Once a
 // node's agent has reported, the less detailed data from enrollment is ignored.
 func (t *Tx) SaveCollection(m *Machine, from api.CollectionSource, h api.Hardware) error {
@@ -106,6 +124,10 @@ func (t *Tx) SaveCollection(m *Machine, from api.CollectionSource, h api.Hardwar
 	}
 	if last.Repeats(node, from, digest) || node != "" && last.Source == api.SourceHost && from != api.SourceHost {
 		return nil
+	}
+	if last.differsOnlyInNeighbors(node, from, h) { // whoever sends LLDP frames must not push out the history
+		_, err := t.Exec(amendCollectionQuery, m.UUID, last.Number, digest, document)
+		return err
 	}
 	if _, err := t.Exec(addCollectionQuery, m.UUID, last.Number+1, node, string(from), db.Micros(t.Now), digest, document); err != nil {
 		return err

@@ -48,6 +48,8 @@ type Agent struct {
 	// Sysinfo returns the machine's description. It is called each time the machine
 	// announces itself to the booter.
 	Sysinfo func(ctx context.Context) (json.RawMessage, error)
+	// SysinfoChanged, which may be nil, causes an announcement before the next one is due.
+	SysinfoChanged <-chan struct{}
 	// Handle runs a script. As with the stock agent, calls may be concurrent.
 	Handle func(ctx context.Context, m Message) Reply
 	Log    *slog.Logger
@@ -157,6 +159,8 @@ func (a *Agent) serveConn(ctx context.Context, cancel context.CancelCauseFunc, c
 		case d := <-c.in:
 			err = a.handleDelivery(ctx, cancel, c, d)
 		case <-t.C:
+			err = a.announce(ctx, c, "ur.sysinfo."+a.UUID+"."+randomID())
+		case <-a.SysinfoChanged:
 			err = a.announce(ctx, c, "ur.sysinfo."+a.UUID+"."+randomID())
 		case <-c.ended:
 			return c.err

@@ -42,11 +42,13 @@ func demoMachines() (all []demoMachine) {
 		for i, model := range demoRack {
 			hw := sim.Hardware(100*rack + i + 1)
 			hw.Name, hw.Product, hw.CPUs, hw.MemoryMiB, hw.Disks = name(i+1), model.product, model.cpus, model.memoryGiB<<10, nil
+			hw.Cable(rack, i+1)
 			hw.AddDisks(model.disks, model.diskBytes, model.ssd)
 			all = append(all, demoMachine{hw, map[string]string{"rack": fmt.Sprint("r", rack), "role": model.role}})
 		}
 		hw := sim.Hardware(rack)
 		hw.Name = name(len(demoRack) + 1)
+		hw.Cable(rack, len(demoRack)+1)
 		all = append(all, demoMachine{hw: hw})
 	}
 	return all
