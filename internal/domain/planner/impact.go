@@ -162,7 +162,7 @@ type Obstacle struct {
 // Obstacles returns the changes from before to after that the planner would refuse.
 func Obstacles(before, after *Input) (all []Obstacle) {
 	was, now := newFleetRules(before), newFleetRules(after)
-	p := &plan{defs: map[key]*module.Module{}}
+	p := &plan{in: before, defs: map[key]*module.Module{}}
 	if b := before.Parent; b != nil {
 		for i := range b.Modules {
 			p.defs[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
@@ -179,7 +179,9 @@ func Obstacles(before, after *Input) (all []Obstacle) {
 		if old != nil && old.Version == m.Version {
 			continue
 		}
-		if reason := p.validateModule(m); reason != "" {
+		if reason := cmp.Or(rivalOverlay(m, after.Modules), p.overlayConflict(m)); reason != "" {
+			all = append(all, Obstacle{m.Name, "overlay", reason})
+		} else if reason := p.validateModule(m); reason != "" {
 			field := "place"
 			if placed := p.newestVersion(m.Name); placed != nil && describePlacement(placed) == describePlacement(m) && placed.Ports.String() != m.Ports.String() {
 				field = "ports"

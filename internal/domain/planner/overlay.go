@@ -26,9 +26,19 @@ func (p *plan) overlayConflict(m *module.Module) string {
 	case m.Overlay == nil || other == nil:
 		return ""
 	case other.Name != m.Name:
-		return fmt.Sprintf("module %s already provides an overlay; remove it first", other.Name)
+		return rivalOverlay(m, []module.Module{*other})
 	case *other.Overlay != *m.Overlay:
 		return fmt.Sprintf("version %d has %s, but this one has %s; all peers must agree, so remove the module first", other.Version, other.Overlay, m.Overlay)
+	}
+	return ""
+}
+
+// rivalOverlay is like overlayConflict for modules that need not be placed yet.
+func rivalOverlay(m *module.Module, all []module.Module) string {
+	for i := range all {
+		if m.Overlay != nil && all[i].Overlay != nil && all[i].Name != m.Name {
+			return fmt.Sprintf("module %s already provides an overlay; remove it first", all[i].Name)
+		}
 	}
 	return ""
 }

@@ -149,8 +149,12 @@ func TestOverlayRefusals(t *testing.T) {
 	f.add("old", 0, "")
 	inside := f.add("inside", 0, "")
 	inside.OverlayKey, inside.Address = overlayKey(9), "10.213.0.2"
+	before := f.input()
 	f.want(overlayModule("another", 1, "10.214.0.0/16"))
 	f.want(overlayModule("wg", 2, "10.215.0.0/16"))
+	if got := planner.Obstacles(&before, new(f.input())); len(got) != 2 || got[0].Field != "overlay" || got[1].Field != "overlay" {
+		t.Errorf("obstacles: %+v", got)
+	}
 	f.converge()
 	for _, text := range []string{"upgrade its agent", "inside the overlay's own network", "module wg already provides an overlay", "all peers must agree"} {
 		f.expectReported(text)
