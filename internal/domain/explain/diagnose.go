@@ -17,6 +17,7 @@ func (c *diagnosis) diagnose() {
 		c.diagnoseNeverSeen()
 	case c.checkConflict():
 	case c.checkRegistration():
+	case c.checkSentToDisk():
 	case c.checkRejectedKernel():
 	case c.checkLoop():
 	case !c.last.Serve && c.last.Reason == boot.OtherServer.String():
@@ -253,7 +254,7 @@ func (c *diagnosis) checkRestart(name string) {
 	if ago > restartTimeout {
 		verdict = api.BootStuck
 		if r.Install() != nil {
-			c.advise("Check its console. Its disk must follow the network in its boot order, and the image needs cloud-init and drivers for this hardware.", "")
+			c.advise(diskBootAdvice, "")
 		} else {
 			c.advise("Check its console. Network boot must be first in its boot order.", "")
 		}

@@ -3,10 +3,12 @@ package explain
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/boot"
 )
 
 // A CloudInitSetting is one thing that cloud-init is told, for display.
@@ -46,4 +48,22 @@ func describeInterface(l resource.Link, match *resource.NICMatch) string {
 		parts = append(parts, r.String())
 	}
 	return strings.Join(parts, ", ")
+}
+
+const diskBootAdvice = "Check its console. Its system disk must follow the network in its boot order, and the image needs cloud-init and drivers for this hardware."
+
+// checkSentToDisk diagnoses a machine with a cloud image whose last request was for its boot
+// script, and reports whether it did. No download follows that script.
+func (c *diagnosis) checkSentToDisk() bool {
+	s := c.last
+	if c.Machine == nil || c.Machine.Install() == nil || !s.Serve || s.Stage != boot.Script.String() || s.Mode != boot.Node.String() {
+		return false
+	}
+	verdict := api.BootUnderway
+	if c.age > restartTimeout {
+		verdict = api.BootStuck
+		c.advise(diskBootAdvice, "")
+	}
+	c.setVerdict(verdict, "sent_to_disk", fmt.Sprintf("%s was sent to its disk %s ago, and its agent has not reported since.", nameOf(c.Machine), formatAge(c.age)))
+	return true
 }
