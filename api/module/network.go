@@ -10,8 +10,11 @@ import (
 
 // IsConfirmed reports whether nodes revert a change of m that disconnects them. A change of the
 // network is always confirmed.
-func (m *Module) IsConfirmed() bool {
-	return m.Confirm != "" || slices.ContainsFunc(m.Resources, func(r resource.Resource) bool { return r.Network != nil })
+func (m *Module) IsConfirmed() bool { return m.Confirm != "" || m.HasNetwork() }
+
+// HasNetwork reports whether m declares its nodes' network.
+func (m *Module) HasNetwork() bool {
+	return slices.ContainsFunc(m.Resources, func(r resource.Resource) bool { return r.Network != nil })
 }
 
 // useNetworkSamples puts a valid sample in each field of n that has known variables. Their real

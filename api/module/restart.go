@@ -9,7 +9,7 @@ import (
 )
 
 // RestartInputs returns the template variables and the secrets whose change restarts a
-// placement of m: those used by a workload, a disk or a resource named in
+// placement of m: those used by a workload, a disk, the network or a resource named in
 // restart_on or reload_on. Variables that are fixed for a placement, such as placement.name, are
 // omitted. Both lists are sorted.
 func (m *Module) RestartInputs() (variables, secrets []string) {
@@ -22,7 +22,7 @@ func (m *Module) RestartInputs() (variables, secrets []string) {
 			triggers = append(triggers, filled[i].Triggers()...)
 		}
 		for i := range filled {
-			if r := &filled[i]; r.IsWorkload() || r.Disk != nil || slices.Contains(triggers, r.Ref()) {
+			if r := &filled[i]; r.IsWorkload() || r.Disk != nil || r.Network != nil || slices.Contains(triggers, r.Ref()) {
 				restarting = append(restarting, list[i])
 			}
 		}

@@ -237,6 +237,10 @@ func (n *Network) WithDefaults() *Network {
 		b.Parameters.STP = cmp.Or(b.Parameters.STP, new(false))
 		c.Bridges[id] = b
 	}
+	for id, v := range c.VLANs { // the kernel would follow its link's MTU only downward
+		v.MTU = cmp.Or(v.MTU, c.Ethernets[v.Link].MTU, c.Bonds[v.Link].MTU, c.Bridges[v.Link].MTU)
+		c.VLANs[id] = v
+	}
 	c.eachSettings(func(s *LinkSettings) { s.Routes, s.Gateway4, s.Gateway6 = s.AllRoutes(), "", "" })
 	return c
 }
@@ -342,7 +346,8 @@ func LinkField(id, property string) string { return id + "." + property }
 // State returns the desired state: a digest of the configuration, and what the kernel must
 // show for each interface that is not optional.
 func (n *Network) State() State {
-	s := State{FieldType: string(KindNetwork), FieldContent: Hash(string(n.WithDefaults().encode()))}
+	n = n.WithDefaults()
+	s := State{FieldType: string(KindNetwork), FieldContent: Hash(string(n.encode()))}
 	for _, l := range n.Links() {
 		set := func(property, value string) {
 			if value != "" && !l.Optional {

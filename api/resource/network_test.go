@@ -37,7 +37,7 @@ func TestNetworkState(t *testing.T) {
 	want := State{"type": "network", "content": got["content"], "a.member_of": "bond0", "eno2.member_of": "bond0",
 		"bond0.link": "up", "bond0.mode": "802.3ad", "bond0.lacp_partner": "yes", "bond0.mtu": "9000",
 		"bond0.addresses": "192.0.2.10/24, 2001:db8::10/64", "bond0.routes": "::/0 via 2001:db8::1 metric 50, 0.0.0.0/0 via 192.0.2.1",
-		"v20.link": "up", "v20.vlan": "20 on bond0", "v20.member_of": "br0", "br0.link": "up", "br0.dhcp4_lease": "yes"}
+		"v20.link": "up", "v20.mtu": "9000", "v20.vlan": "20 on bond0", "v20.member_of": "br0", "br0.link": "up", "br0.dhcp4_lease": "yes"}
 	if !maps.Equal(got, want) {
 		t.Errorf("got %v\nwant %v", got, want)
 	}

@@ -212,7 +212,7 @@ func (b Bond) validateFields(report reportFunc) {
 }
 
 func isHostAddress(a netip.Addr) bool {
-	return (a.IsGlobalUnicast() || a.IsLinkLocalUnicast()) && a.Zone() == "" && !a.Is4In6()
+	return (a.IsGlobalUnicast() || a.IsLinkLocalUnicast() || a.IsLoopback()) && a.Zone() == "" && !a.Is4In6()
 }
 
 // isPlainWord reports whether s has only letters, digits, dots, hyphens, underscores and the

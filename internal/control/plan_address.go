@@ -61,6 +61,9 @@ func (a *addressResolver) indexNode(i int) {
 	if r := routableAddress(n.ReservedAddress); r != "" {
 		a.reserved[r] = i
 	}
+	for _, r := range n.OtherReserved {
+		a.reserved[r] = i
+	}
 	source, reported := routableAddress(n.SourceAddress), reportedAddress(n)
 	a.bySource[source] = append(a.bySource[source], i)
 	a.reported[reported] = append(a.reported[reported], i)
@@ -68,6 +71,11 @@ func (a *addressResolver) indexNode(i int) {
 
 func (a *addressResolver) resolve(i int) nodeAddress {
 	n := &a.nodes[i]
+	for _, r := range n.OtherReserved { // booting from another member of its bond must not renumber a node
+		if a.targetOwner[r] == n.ID {
+			return nodeAddress{addr: r}
+		}
+	}
 	if r := routableAddress(n.ReservedAddress); r != "" {
 		return nodeAddress{addr: r}
 	}

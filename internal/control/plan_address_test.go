@@ -54,3 +54,10 @@ func TestResolveAddresses(t *testing.T) {
 		}
 	}
 }
+
+func TestSecondBootRecordKeepsNodeAddress(t *testing.T) {
+	nodes := []planning.FleetNode{{Node: api.Node{ID: "n1", State: api.NodeInService}, ReservedAddress: "10.0.0.2", OtherReserved: []string{"10.0.0.1"}}}
+	if got := resolveAddresses(nodes, &api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Address: "10.0.0.1"}}}); got[0].addr != "10.0.0.1" {
+		t.Errorf("the node was renumbered to %s", got[0].addr)
+	}
+}

@@ -286,9 +286,12 @@ func (l *link) LedgerLost() (lost bool, err error) {
 }
 
 func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
-	if d.Confirm != "" { // reconnect to confirm the declaration: a firewall may block only new connections
-		defer l.disconnect()
-	}
+	defer func() { // reconnect to confirm the declaration: a firewall may block only new connections
+		touchedNetwork := func(l resource.Line) bool { return l.Ref == resource.NetworkRef && l.Outcome != resource.OutcomeOK }
+		if d.Confirm != "" || slices.ContainsFunc(r.Lines, touchedNetwork) {
+			l.disconnect()
+		}
+	}()
 	l.logs.SetDeclaration(d)
 	l.erasures.SetDeclaration(d)
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()

@@ -62,7 +62,11 @@ func (a *Admission) RecordSighting(v api.Sighting) (*BootRecord, error) {
 		return nil, err
 	}
 	e := api.Event("")
-	if r.State == api.Discovered {
+	if joined, err := a.joinMachine(r, v); err != nil {
+		return nil, err
+	} else if joined {
+		e = lifecycle.JoinNIC
+	} else if r.State == api.Discovered {
 		if e, err = a.applyPolicy(r, a.selectNetwork(v)); err != nil {
 			return nil, err
 		}

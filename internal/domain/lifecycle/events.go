@@ -137,7 +137,7 @@ func allEvents() []Info {
 		{ExpireRescue, Clock, BootRecords, "mode", "", "end rescue mode after its timeout"},
 		{Pin, Operator, BootRecords, "assigned image", "set", "assign an image to the record"},
 		{Unpin, Operator, BootRecords, "assigned image", "set", "remove the record's assigned image"},
-		{JoinNIC, Operator, BootRecords, "boot record", "", "attach the NIC to this machine and serve it the same image as the machine's other NICs"},
+		{JoinNIC, Operator, BootRecords, "boot record", "", "attach the NIC to this machine and serve it the same image as the machine's other NICs. Automatic if an approved machine boots from a NIC that it has reported"},
 
 		{Confirm, Control, Nodes, "node state", "", "put the node in service once its inventory has arrived"},
 		{NoProvision, Operator, Nodes, "node policy", "no-provision", "cordon the node: schedule nothing new on it"},

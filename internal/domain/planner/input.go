@@ -119,6 +119,8 @@ type Seen struct {
 	CurrentGeneration int64 // the declaration generation that the agent has received
 	Reconciled        int64 // the declaration generation that the agent has applied and verified
 	Reverted          int64 // the generation that the agent reverted after losing its connection, or 0
+	// RevertFailure is set if it reverted that generation because a resource failed instead.
+	RevertFailure string
 	// Age is the time since the agent last confirmed the health of its placements.
 	Age time.Duration
 	// HealthAt is when the control plane received the latest change to that health.

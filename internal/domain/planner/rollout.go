@@ -267,6 +267,8 @@ func (p *plan) detectFailures(k *moduleState) {
 			}
 			r.ProgressAt, p.rolloutsChanged = p.in.CreatedAt, true // so that it cannot stall before this attempt's deadline
 			p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
+		case p.wasReverted(n, pl) && n.seen().RevertFailure != "":
+			reason = "its node reverted the change" + reasonSuffix(n.seen().RevertFailure)
 		case p.wasReverted(n, pl):
 			reason = "its node lost the connection to the control plane and reverted the change"
 		default:

@@ -191,6 +191,8 @@ func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
 	inputs := make(map[string]string, len(pinned))
 	for _, name := range pinned {
 		switch {
+		case name == "node.address" && n.now.Address == "" && m.HasNetwork(): // a simulated node
+			inputs[name] = n.in.Loopback
 		case name == "node.address":
 			inputs[name] = n.now.Address
 		case name == "node.hostname":

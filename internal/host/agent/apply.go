@@ -337,9 +337,10 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 
 // isUnclaimed reports whether the agent can create r without touching anything it does
 // not own. The agent never owns a service's unit file, so a service that is stopped and
-// disabled counts as unclaimed. So does a virtual machine that has the agent's marker.
+// disabled counts as unclaimed. So does a virtual machine that has the agent's marker, and
+// the network, which exists only as the agent's files.
 func isUnclaimed(r *resource.Resource, current resource.State) bool {
-	return current == nil || r.Kind() == resource.KindService && !isActive(current) || current[resource.FieldType] == string(resource.KindVM)
+	return current == nil || r.Network != nil || r.Kind() == resource.KindService && !isActive(current) || current[resource.FieldType] == string(resource.KindVM)
 }
 
 // record writes an entry to the ledger of owned resources and syncs when needed. Files

@@ -208,8 +208,8 @@ func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
 	if ref.Kind() == resource.KindContainer {
 		intended = withoutFields(intended, resource.FieldRunning)
 	}
-	if ref.Kind() == resource.KindVM { // the domain's mark proves it
-		intended = resource.State{resource.FieldType: string(resource.KindVM)}
+	if k := ref.Kind(); k == resource.KindVM || k == resource.KindNetwork { // the domain's mark, or the agent's own files, prove it
+		intended = resource.State{resource.FieldType: string(k)}
 	}
 	if ref.Kind() == resource.KindUser {
 		intended = withoutFields(intended, resource.FieldSSHKeys)
@@ -402,9 +402,10 @@ func hasCrashed(current, want resource.State) bool {
 }
 
 // expectsDifference reports whether the agent itself can account for a resource that
-// differs from want. Otherwise the resource has crashed or was changed outside muster.
+// differs from want. Otherwise the resource has crashed or was changed outside muster. The network
+// also differs after a lost link or a failed change, and its revert must never be given up as drift.
 func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want resource.State) bool {
-	return o.Pending || o.Halted || r.IsStorage() || a.intact[o.Ref] || !maps.Equal(o.Applied, want) ||
+	return o.Pending || o.Halted || r.IsStorage() || r.Network != nil || a.intact[o.Ref] || !maps.Equal(o.Applied, want) ||
 		r.IsWorkload() && (a.dueReaction(r, o) != noReaction || slices.ContainsFunc(r.After, a.hasChanged))
 }
 

@@ -321,7 +321,7 @@ func (n *node) apply(trigger string, generation int64) {
 	r.Generation, r.Reverted, n.applied = generation, n.state.revertedGeneration(), true
 	n.report, n.clean = &r, err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
 	r.RevertReason = n.state.RevertReason
-	failed, found := firstNewFailure(r, n.failing, n.state.Declaration.ConfirmScope)
+	failed, found := firstNewFailure(r, n.failing, n.state.confirmScope())
 	n.scheduleRetry(r)
 	t := n.state.PendingConfirm
 	if t == nil || t.Applied {

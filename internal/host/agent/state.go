@@ -133,7 +133,7 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 	if h.Retiring { // rotating a secret creates a new generation, which must not bring back a retiring node's resources
 		return next.Retired(), nil
 	}
-	if within := d.ConfirmTimeout(); within > 0 {
+	if within := confirmTimeout(&d, h.Declaration); within > 0 {
 		next.PendingConfirm = &PendingConfirm{Before: h.Declaration, Within: within, Since: now}
 	}
 	return next, nil

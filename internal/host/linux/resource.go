@@ -125,6 +125,7 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serv
 			stop:    guests.Stop,
 			halt:    guests.Halt,
 		},
+		resource.KindNetwork: newNetworkDriver(),
 		resource.KindDisk: {
 			read: disks.read,
 			put: func(r *resource.Resource, _ string, current resource.State) error {

@@ -57,9 +57,10 @@ type FleetState struct {
 type FleetNode struct {
 	api.Node
 	Registration       api.RegistrationState
-	ReservedAddress    string // address reserved in its boot record
-	SourceAddress      string // address that it registered from
-	HasInventory       bool   // the machine has reported inventory since this node was created
+	ReservedAddress    string   // address reserved in its boot record
+	OtherReserved      []string // those of its other NICs
+	SourceAddress      string   // address that it registered from
+	HasInventory       bool     // the machine has reported inventory since this node was created
 	Disks              []api.NodeDisk
 	Claims             []api.Claim // claims by other schedulers on the node or its disks
 	DeclaredGeneration int64       // generation of the latest published declaration
@@ -291,6 +292,8 @@ func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
 		err := scan(&uuid, &address)
 		if i, exists := indexByUUID[uuid]; exists && all[i].ReservedAddress == "" {
 			all[i].ReservedAddress = address
+		} else if exists {
+			all[i].OtherReserved = append(all[i].OtherReserved, address)
 		}
 		return err
 	}); err != nil {

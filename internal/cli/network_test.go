@@ -1,0 +1,20 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestNetworksHowTo runs the console block of the guide. TestNetworkInVM applies its module to a kernel.
+func TestNetworksHowTo(t *testing.T) {
+	t.Parallel()
+	page, f := readPage(t, "how-to/configure-networks.md"), newWebNodes(t)
+	f.succeed("budget set --min-healthy 0s")
+	file := f.writeFile("network.yaml", page.Blocks("yaml")[0])
+	for _, step := range consoleSteps(page) {
+		f.expect(step.code, "", strings.Replace(step.command, "network.yaml", file, 1), step.patterns...)
+	}
+	f.succeed("node declaration web2 --all --output json", `10\.20\.0\.12/24`, `fd00:20::12/64`)
+	f.succeed("node label web2 host=13")
+	f.eventually("node declaration web2 --all --output json", `10\.20\.0\.13/24`)
+}

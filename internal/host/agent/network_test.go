@@ -1,0 +1,79 @@
+package agent
+
+import (
+	"maps"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// withNetwork returns newDeclaration with a network of the given MTU, or none for 0.
+func withNetwork(generation int64, mtu int) *resource.Declaration {
+	d := newDeclaration(generation, "")
+	if mtu != 0 {
+		d.Resources = append(d.Resources, resource.Resource{Network: &resource.Network{Ethernets: map[string]resource.Ethernet{"eno1": {LinkSettings: resource.LinkSettings{MTU: mtu}}}}})
+	}
+	return d
+}
+
+func TestNetworkChangeIsAlwaysConfirmed(t *testing.T) {
+	for _, c := range []struct {
+		name          string
+		before, after int
+		want          string
+	}{{"added", 0, 9000, "1"}, {"changed", 1500, 9000, "1"}, {"removed", 9000, 0, "1"}, {"unchanged", 9000, 9000, "2"}} {
+		l := newFakeLink(func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
+			if l.state == "2" {
+				return api.LinkResponse{}, errUnreachable
+			}
+			return serving(withNetwork(2, c.after))(l, call, generation)
+		})
+		l.saved = stateWith(withNetwork(1, c.before))
+		l.saved.PendingConfirm = nil
+		if Run(l); l.state != c.want {
+			t.Errorf("%s: declaration %s is in effect, want %s", c.name, l.state, c.want)
+		}
+	}
+}
+
+func TestOnlyTheNetworksFailureRevertsIt(t *testing.T) {
+	for ref, want := range map[resource.Ref]string{resource.NetworkRef: "1", "file:/a": "2"} {
+		for _, scope := range [][]resource.Ref{nil, {"file:/b"}} {
+			next := withNetwork(2, 9000)
+			if next.ConfirmScope = scope; scope != nil { // another module's
+				next.Confirm = "5m"
+			}
+			l := newFakeLink(serving(next))
+			l.saved = stateWith(withNetwork(1, 1500))
+			l.saved.PendingConfirm = nil
+			if Run(failingLink{l, resource.Line{Ref: ref, Outcome: resource.OutcomeFailed}, []string{"2"}}); l.state != want {
+				t.Errorf("%s failed with scope %v: declaration %s is in effect, want %s", ref, scope, l.state, want)
+			}
+		}
+	}
+}
+
+// A network that fails is left half applied, unlike most resources.
+func TestFailedNetworkIsAlwaysUndone(t *testing.T) {
+	const good, ref = `resources: [{network: {ethernets: {eno1: {mtu: 1500}}}}]`, resource.NetworkRef
+	halfApplied := func() resource.State {
+		return resource.State{resource.FieldType: "network", resource.FieldContent: "bad", "eno1.link": "no carrier"}
+	}
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	m.broken[ref] = "no carrier"
+	apply(t, m, l, good)
+	m.resources[ref], m.broken[ref] = halfApplied(), ""
+	if apply(t, m, l, "resources: []"); m.resources[ref] != nil {
+		t.Fatalf("a first network that failed was not removed: %v", m.resources[ref])
+	}
+	apply(t, m, l, good)
+	want := maps.Clone(m.resources[ref])
+	for attempt := range maxDriftReverts + 2 {
+		m.resources[ref] = halfApplied()
+		if apply(t, m, l, good); !maps.Equal(m.resources[ref], want) {
+			t.Fatalf("attempt %d was not reverted: %v", attempt+1, m.resources[ref])
+		}
+	}
+}

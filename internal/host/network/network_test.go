@@ -1,0 +1,170 @@
+package network
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api/resource"
+)
+
+var update = flag.Bool("update", false, "rewrite the golden files")
+
+// bonded is the network that the files testdata/*.json show. They are the output of ip(8) in
+// a virtual machine. TestNetworkInVM checks the effect of the commands that these tests only record.
+const bonded = `
+ethernets:
+  uplinks: {match: {name: "en*"}}
+bonds:
+  bond0: {interfaces: [uplinks], parameters: {mode: 802.3ad, lacp-rate: fast}, mtu: 9000, addresses: [10.77.0.101/24]}
+vlans:
+  storage:
+    id: 20
+    link: bond0
+    addresses: [10.20.0.11/24, "fd00:20::11/64"]
+    routes: [{to: 10.21.0.0/16, via: 10.20.0.1}, {to: "fd00:21::/48", via: "fd00:20::1", metric: 50}]
+  guests: {id: 30, link: bond0, mtu: 1500}
+bridges:
+  br0: {interfaces: [guests]}
+`
+
+// A testHost answers queries with recorded output, and logs every other command.
+type testHost struct {
+	Host
+	edit     *strings.Replacer // changes the recorded output
+	commands []string
+}
+
+func newTestHost(t *testing.T, running string) *testHost {
+	h := &testHost{Host: Host{Root: t.TempDir()}, edit: strings.NewReplacer()}
+	h.Run = func(command ...string) (string, error) {
+		switch {
+		case command[1] == "-json":
+			text, err := os.ReadFile("testdata/" + map[string]string{"-details": "address", "-4": "route4", "-6": "route6"}[command[2]] + ".json")
+			return h.edit.Replace(string(text)), err
+		case command[1] != "is-active":
+			h.commands = append(h.commands, strings.Join(command, " "))
+		case command[3] != running:
+			return "", errors.New("inactive")
+		}
+		return "", nil
+	}
+	return h
+}
+
+// parse returns bonded after replacing pairs of strings.
+func parse(t *testing.T, changes ...string) *resource.Network {
+	t.Helper()
+	n, err := resource.ParseNetwork("test", []byte(strings.NewReplacer(changes...).Replace(bonded)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+func configured(t *testing.T) *testHost {
+	t.Helper()
+	h := newTestHost(t, networkd.unit)
+	if err := h.Put(parse(t)); err != nil {
+		t.Fatal(err)
+	}
+	h.commands = nil
+	return h
+}
+
+func TestFiles(t *testing.T) {
+	for _, m := range managers {
+		h, n := newTestHost(t, m.unit), parse(t)
+		if err := h.Put(n); err != nil {
+			t.Fatal(err)
+		}
+		if is, err := h.Read(); err != nil || !maps.Equal(is, n.State()) {
+			t.Errorf("%v: %v", err, resource.Differences(is, n.State()))
+		}
+		got, files := "", h.files(m)
+		for _, name := range slices.Sorted(maps.Keys(files)) {
+			got += fmt.Sprintf("==> %s%s\n%s\n", m.prefix, name, files[name])
+		}
+		golden := "testdata/" + strings.TrimSuffix(m.unit, ".service") + ".golden"
+		if *update {
+			os.WriteFile(golden, []byte(got), 0o644)
+		}
+		want, _ := os.ReadFile(golden)
+		if diff := cmp.Diff(string(want), got); diff != "" {
+			t.Error(diff)
+		}
+		os.Remove(h.Root + m.prefix + slices.Min(slices.Collect(maps.Keys(files))))
+		if is, _ := h.Read(); is.Satisfies(n.State()) {
+			t.Error("a deleted file, which would break the next boot, was not noticed")
+		}
+		if err := h.Remove(); err != nil || len(h.files(m)) > 0 {
+			t.Errorf("%v; left: %v", err, h.files(m))
+		}
+		if is, err := h.Read(); is != nil || err != nil {
+			t.Errorf("after removal: %v, %v", is, err)
+		}
+	}
+}
+
+func TestKernelIsReadBack(t *testing.T) {
+	for _, c := range [][3]string{
+		{"802.3ad, lacp-rate: fast", "active-backup", "bond0.mode is 802.3ad and should be active-backup"},
+		{"id: 20", "id: 21", "storage.vlan is 20 on bond0 and should be 21 on bond0"},
+		{"9000", "8000", "bond0.mtu is 9000"},
+		{"11/64", "11/80", "storage.addresses is 10.20.0.11/24 and"},
+		{"metric: 50", "metric: 51", "storage.routes is 10.21.0.0/16 via 10.20.0.1 and"},
+		{"10.20.0.1}", "10.20.0.1, table: 7}", "storage.routes is fd00:21::/48"},
+		{"br0", "br1", "guests.member_of is br0 and should be br1"},
+		{"mtu: 9000,", "mtu: 9000, dhcp4: true,", "bond0 got no address by DHCP"},
+		{`name: "en*"`, `macaddress: "52:54:00:77:01:02"`, "no NIC matches the ethernet uplinks"},
+		{`name: "en*"`, `macaddress: "52:54:00:77:01:01"`, "<nil>"}, // the bond has replaced its current address
+		{`name: "en*"`, `name: enp0s3`, "<nil>"},                    // an alternative name
+	} {
+		if err := configured(t).Put(parse(t, c[0], c[1])); !strings.Contains(fmt.Sprint(err), c[2]) {
+			t.Errorf("%s: got %v, want %s", c[1], err, c[2])
+		}
+	}
+}
+
+func TestLostPartnerIsReportedWithoutInterruption(t *testing.T) {
+	h := configured(t)
+	h.edit = strings.NewReplacer("02:00:00:00:5e:01", "00:00:00:00:00:00")
+	if err := h.Put(parse(t)); !strings.Contains(fmt.Sprint(err), "bond0 has no LACP partner") || len(h.commands) > 0 {
+		t.Errorf("%v, after %q", err, h.commands)
+	}
+}
+
+func TestFirstNetworkIsCheckedBeforeAnyChange(t *testing.T) {
+	for running, want := range map[string]string{networkd.unit: "This machine has enx525400770001 (", "": "needs systemd-networkd.service or NetworkManager.service"} {
+		h := newTestHost(t, running)
+		err := h.Put(parse(t, "en*", "eth9"))
+		if left, _ := os.ReadDir(h.Root); !strings.Contains(fmt.Sprint(err), want) || len(h.commands)+len(left) > 0 {
+			t.Errorf("%v, after %q and %v", err, h.commands, left)
+		}
+	}
+}
+
+func TestChangeDeletesOnlyWhatItMust(t *testing.T) {
+	for _, c := range [][3]string{
+		{"10.21.0.0/16", "10.22.0.0/16", "ip route delete 10.21.0.0/16 via 10.20.0.1 dev storage\n"},
+		{", addresses: [10.77.0.101/24]", "", "ip address delete 10.77.0.101/24 dev bond0\n"},
+		{"[guests]", "[guests], parameters: {stp: true}", ""},
+		{"lacp-rate: fast", "lacp-rate: slow", "ip link delete dev bond0\n"},
+		{"id: 30", "id: 31", "ip link delete dev guests\n"},
+		{"storage:", "backup:", "ip link delete dev storage\n"},
+		{" mtu: 9000,", "", "ip link delete dev storage\nip link set dev bond0 mtu 1500\nip link set dev storage mtu 1500\n"},
+	} {
+		h := configured(t)
+		h.Put(parse(t, c[0], c[1])) // it may fail, because the recorded state does not change
+		if got, want := strings.Join(h.commands, "\n"), c[2]+"systemctl restart systemd-networkd.service"; got != want {
+			t.Errorf("%s:\n%s\nwant:\n%s", c[1], got, want)
+		}
+	}
+}
