@@ -70,28 +70,24 @@ func TestSecureBootInVM(t *testing.T) {
 // server assigns. An allowlist makes the booter refuse GRUB's first request, which reports
 // the serial number.
 func TestSecureBootWithSiteDHCP(t *testing.T) {
-	for _, f := range []Firmware{SecureBoot, SecureBootHTTP} {
-		t.Run(string(f), func(t *testing.T) {
-			ctx, s := newLabWith(t, 20*time.Minute, f, func() (string, error) {
-				return image.Build(t.Context(), image.Options{Name: "lab", InitrdOnly: true, Out: t.TempDir(), Cache: labCache(), Args: quickKernelArgs,
-					Host: filepath.Join(must[string](t)(builtPrograms()), "muster-host")})
-			})
-			s.startSiteDHCP(t, ctx, "10.77.0.66")
-			if err := s.Booter.Stop(); err != nil {
-				t.Fatal(err)
-			}
-			s.Booter = s.newBooter(s.namespace, "muster-booter", s.Bridge, "--proxy")
-			m := s.addMachine(t, ctx, 1, f)
-			m.CPU, m.Serial = quickCPU, "LAB 1&$x"
-			policy := must[api.BootPolicy](t)(s.Operator.BootPolicy(ctx))
-			policy.Allow = []api.AllowEntry{{ServiceTag: m.Serial}}
-			must[api.BootPolicy](t)(s.Operator.SetBootPolicy(ctx, policy))
-			if err := errors.Join(s.Serve(ctx, s.Booter), m.PowerOn()); err != nil {
-				t.Fatal(err)
-			}
-			must[Line](t)(m.WaitFor(ctx, 0, regexp.MustCompile(`nothing to boot yet`)))
-			must[api.Registration](t)(s.Surveyed(ctx, m))
-			must[Line](t)(m.WaitFor(ctx, 0, regexp.MustCompile(`network up: 10\.77\.0\.2\d\d/24`)))
-		})
+	ctx, s := newLabWith(t, 20*time.Minute, SecureBoot, func() (string, error) {
+		return image.Build(t.Context(), image.Options{Name: "lab", InitrdOnly: true, Out: t.TempDir(), Cache: labCache(), Args: quickKernelArgs,
+			Host: filepath.Join(must[string](t)(builtPrograms()), "muster-host")})
+	})
+	s.startSiteDHCP(t, ctx, "10.77.0.66")
+	if err := s.Booter.Stop(); err != nil {
+		t.Fatal(err)
 	}
+	s.Booter = s.newBooter(s.namespace, "muster-booter", s.Bridge, "--proxy")
+	m := s.addMachine(t, ctx, 1, SecureBoot)
+	m.CPU, m.Serial = quickCPU, "LAB 1&$x"
+	policy := must[api.BootPolicy](t)(s.Operator.BootPolicy(ctx))
+	policy.Allow = []api.AllowEntry{{ServiceTag: m.Serial}}
+	must[api.BootPolicy](t)(s.Operator.SetBootPolicy(ctx, policy))
+	if err := errors.Join(s.Serve(ctx, s.Booter), m.PowerOn()); err != nil {
+		t.Fatal(err)
+	}
+	must[Line](t)(m.WaitFor(ctx, 0, regexp.MustCompile(`nothing to boot yet`)))
+	must[api.Registration](t)(s.Surveyed(ctx, m))
+	must[Line](t)(m.WaitFor(ctx, 0, regexp.MustCompile(`network up: 10\.77\.0\.2\d\d/24`)))
 }

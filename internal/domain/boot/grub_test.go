@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/dhcp"
 )
 
 func TestSignedChainIsOffered(t *testing.T) {
@@ -14,14 +15,15 @@ func TestSignedChainIsOffered(t *testing.T) {
 		change func(*Env, *api.BootPolicy)
 		want   string
 	}{
-		"PXE":          {arch: 7, want: "shimx64.efi"},
-		"byte code":    {arch: 9, want: "shimx64.efi"},
-		"HTTP boot":    {arch: 16, want: "shimx64.efi"},
-		"BIOS":         {arch: 0, want: "undionly.kpxe"},
-		"arm64":        {arch: 11, want: "snponly-arm64.efi"},
-		"without GRUB": {7, func(e *Env, _ *api.BootPolicy) { e.HasLoader = func(n string) bool { return !IsGRUB(n) } }, "snponly.efi"},
-		"proxy":        {7, func(e *Env, _ *api.BootPolicy) { e.Proxy = true }, "shimx64.efi"},
-		"SmartOS":      {7, func(e *Env, _ *api.BootPolicy) { e.Staged = env(smartImage("enroll-1", "a")).Staged }, "snponly.efi"},
+		"PXE":                 {arch: 7, want: "shimx64.efi"},
+		"byte code":           {arch: 9, want: "shimx64.efi"},
+		"HTTP boot":           {arch: 16, want: "shimx64.efi"},
+		"BIOS":                {arch: 0, want: "undionly.kpxe"},
+		"arm64":               {arch: 11, want: "snponly-arm64.efi"},
+		"without GRUB":        {7, func(e *Env, _ *api.BootPolicy) { e.HasLoader = func(n string) bool { return !IsGRUB(n) } }, "snponly.efi"},
+		"proxy":               {7, func(e *Env, _ *api.BootPolicy) { e.Proxy = true }, "shimx64.efi"},
+		"HTTP boot and proxy": {16, func(e *Env, _ *api.BootPolicy) { e.Proxy = true }, "snponly.efi"},
+		"SmartOS":             {7, func(e *Env, _ *api.BootPolicy) { e.Staged = env(smartImage("enroll-1", "a")).Staged }, "snponly.efi"},
 		"quirk": {7, func(_ *Env, p *api.BootPolicy) {
 			p.Quirks = []api.FirmwareQuirk{{Name: "old", Match: api.QuirkMatch{MACPrefixes: []string{"52:54"}}, Effect: api.QuirkEffect{Loader: "ipxe.efi"}}}
 		}, "ipxe.efi"},
@@ -31,7 +33,11 @@ func TestSignedChainIsOffered(t *testing.T) {
 		if c.change != nil {
 			c.change(&e, p)
 		}
-		if d := Decide(discover(c.arch), NewMachine(rec(api.Enrolling)), NewPolicy(p), e); !d.Serve || d.Loader != c.want {
+		q := discover(c.arch)
+		if c.arch == 16 {
+			q.Class = dhcp.HTTPClass
+		}
+		if d := Decide(q, NewMachine(rec(api.Enrolling)), NewPolicy(p), e); !d.Serve || d.Loader != c.want {
 			t.Errorf("%s: loader %q, want %q: %s", name, d.Loader, c.want, d.Why())
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/dhcp"
 )
 
 // A SignedChain names the two loaders that UEFI firmware accepts with Secure Boot on. The
@@ -40,7 +41,11 @@ func IsGRUB(loader string) bool {
 
 // offersSignedChain reports whether firmware gets shim instead of iPXE. DHCP does not tell
 // whether Secure Boot is on, so all x64 UEFI firmware does, if the booter has the files.
+// The exception is HTTP boot through a proxy, after which GRUB cannot report its netmask.
 func (d *Decision) offersSignedChain(env *Env) bool {
+	if env.Proxy && d.Class == dhcp.HTTPClass {
+		return false
+	}
 	return slices.Contains(archOf(d.Arch).loaders, x64Loaders[0]) && HasSignedChain(env.HasLoader)
 }
 

@@ -3,6 +3,7 @@ package explain
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
@@ -31,6 +32,10 @@ func (c *diagnosis) usesGRUB() bool {
 		}
 	}
 	return false
+}
+
+func (c *diagnosis) usesHTTPBoot() bool {
+	return c.x.Firmware != nil && strings.HasPrefix(c.x.Firmware.Class, "HTTPClient")
 }
 
 func (c *diagnosis) loaderName() string {
@@ -67,6 +72,8 @@ func (c *diagnosis) adviseSignedChain(s *api.ExplainedStep) {
 	const rejects = "Secure Boot rejects iPXE silently. "
 	i := slices.IndexFunc(c.Booters, func(b api.BooterStatus) bool { return b.Booter == s.Booter })
 	switch {
+	case i >= 0 && c.Booters[i].Proxy && s.Via == boot.HTTP.String():
+		c.advise(rejects+"A proxy booter offers the signed loaders only by PXE, so switch the firmware from HTTP boot to PXE.", "")
 	case i < 0 || !c.Booters[i].SignedLoaders:
 		c.advise(rejects+fetchLoadersAdvice, fetchLoadersCommand)
 	case c.x.Now != nil && boot.IsShim(c.x.Now.Loader):
