@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path"
 	"regexp"
 	"slices"
@@ -58,8 +57,9 @@ type grub struct {
 }
 
 var (
-	grubToken = regexp.MustCompile(`#.*|[;\n]|(?:'[^']*'|"[^"]*"|\\.|[^\s;'"\\])+`)
-	grubPart  = regexp.MustCompile(`'[^']*'|"[^"]*"|\\.|[^'"\\]+`)
+	grubToken    = regexp.MustCompile(`#.*|[;\n]|(?:'[^']*'|"[^"]*"|\\.|[^\s;'"\\])+`)
+	grubVariable = regexp.MustCompile(`\$\w+`)
+	grubPart     = regexp.MustCompile(`'[^']*'|"[^"]*"|\\.|[^'"\\]+`)
 )
 
 // splitGRUBScript returns the words of each command, still quoted.
@@ -87,7 +87,7 @@ func (g *grub) expand(words []string) (plain []string) {
 			case '\\':
 				return part[1:]
 			}
-			return os.Expand(strings.Trim(part, `"`), func(name string) string { return g.vars[name] })
+			return grubVariable.ReplaceAllStringFunc(strings.Trim(part, `"`), func(v string) string { return g.vars[v[1:]] })
 		}))
 	}
 	return plain

@@ -4,7 +4,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"net/netip"
-	"net/url"
 	"strings"
 	"time"
 
@@ -69,10 +68,14 @@ type GRUBQuery struct {
 // ParseGRUBQuery parses the query string of a request for GRUBScriptPath.
 func ParseGRUBQuery(query string) GRUBQuery {
 	query, serial, _ := strings.Cut(query, "&serial=")
-	values, _ := url.ParseQuery(query)
-	q := GRUBQuery{UUID: values.Get("uuid"), CPU: values.Get("cpu"), Serial: strings.ReplaceAll(serial, "%20", " ")}
-	if ip, mask := parse4(values.Get("ip")), hexAddresses(values.Get("mask"), 1); ip.IsValid() && mask != "" {
-		q.lease = siteLease{ip.String() + "/" + mask, hexAddresses(values.Get("routers"), 1), hexAddresses(values.Get("dns"), 3)}
+	values := map[string]string{}
+	for pair := range strings.SplitSeq(query, "&") {
+		name, value, _ := strings.Cut(pair, "=")
+		values[name] = value
+	}
+	q := GRUBQuery{UUID: values["uuid"], CPU: values["cpu"], Serial: strings.ReplaceAll(serial, "%20", " ")}
+	if ip, mask := parse4(values["ip"]), hexAddresses(values["mask"], 1); ip.IsValid() && mask != "" {
+		q.lease = siteLease{ip.String() + "/" + mask, hexAddresses(values["routers"], 1), hexAddresses(values["dns"], 3)}
 	}
 	return q
 }
