@@ -183,6 +183,8 @@ type NodeDetail struct {
 	Erasure *MachineErasure `json:"erasure,omitempty"`
 	// AgentRollback is set while the agent runs in place of an update that failed.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
+	// LocalBoot is nil unless the node's pool has EFI partitions.
+	LocalBoot *LocalBoot `json:"local_boot,omitempty"`
 	// InitrdOnlyImage is the name of the image that the node boots, if that image has
 	// no root file system. See [NodeDetail.ImageProblem].
 	InitrdOnlyImage string `json:"initrd_only_image,omitempty"`

@@ -110,6 +110,8 @@ type SetupPlan struct {
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
 	// Install is set if the plan writes a cloud image instead of building a pool.
 	Install *ImageInstall `json:"install,omitempty"`
+	// LocalBoot gives each disk an EFI partition, from which the node boots when no booter answers.
+	LocalBoot bool `json:"local_boot,omitempty"`
 	// Digest covers all fields above, so that an approval applies to exactly the plan
 	// that the operator saw.
 	Digest string `json:"digest"`

@@ -45,5 +45,5 @@ var Build = "unknown"
 //	11 erasure of disks
 //	12 the trust quorum; encrypted data disks
 //	13 module commands; virtual machines; disk health; the variables of RabbitMQ and S3 grants
-//	14 the network resource; overlay keys; packages without their recommendations
+//	14 the network resource; overlay keys; packages without their recommendations; booting from disk
 const Capability = 14

@@ -37,12 +37,15 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 	}
 	a.printFields(w, "node", d.ID, "machine", d.ServerUUID, "hostname", sanitize(d.Hostname), "serial", sanitize(d.Serial),
 		"policy", formatNodePolicy(d.Node, d.Expunged), "state", sanitize(string(d.State))+a.heldSuffix(d.Held), "created", a.relativeTime(&d.CreatedAt), "seen", a.relativeTime(d.LastSeen), "agent", a.formatLink(d.Node), "generation", generation, "version", version, "image", sanitize(valueOrZero(d.Link).Image.Name),
-		"overlay", sanitize(d.Overlay.String()), "labels", sanitize(formatLabels(d.Labels)), "reserved", formatCapacity(d.Reservoir), "note", sanitize(d.Note))
+		"boots from", sanitize(d.BootSources()), "overlay", sanitize(d.Overlay.String()), "labels", sanitize(formatLabels(d.Labels)), "reserved", formatCapacity(d.Reservoir), "note", sanitize(d.Note))
 	if d.Held != "" {
 		a.warn(w, "the node is %s", sanitize(explain.Held(d.Held)))
 	}
 	if reason := d.ImageProblem(); reason != "" {
 		a.warn(w, "%s", sanitize(reason))
+	}
+	if problem := valueOrZero(d.LocalBoot).Problem; problem != "" {
+		a.warn(w, "booting from disk: %s", sanitize(problem))
 	}
 	a.warnClockSkew(w, d.Link)
 	a.warnAgentRollback(w, d.AgentRollback)

@@ -141,6 +141,7 @@ func setupResultFields(p api.SetupPlan) []string {
 	if in == nil {
 		return []string{
 			"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, sanitize(p.FileSystem()), p.Layout, formatSize(p.Capacity), p.Compression),
+			"boots from", p.BootSources(),
 			"image", strings.TrimPrefix(imageName(p.Image), "-"),
 		}
 	}

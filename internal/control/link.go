@@ -267,6 +267,9 @@ func (q *Poll) mustHoldReboot(ctx context.Context, due []api.NodeCommand) (bool,
 	if !slices.ContainsFunc(due, func(o api.NodeCommand) bool { return o.Kind == api.CommandRebootDrained && o.DeliveredAt == nil }) {
 		return false, nil
 	}
+	if lacks, err := q.lacksBooter(ctx); lacks || err != nil {
+		return lacks, err
+	}
 	since := q.c.now().Add(-store.BooterSilence)
 	if since.Before(q.c.servingSince()) { // running booters may not have reconnected yet
 		since = time.Time{}

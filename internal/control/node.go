@@ -48,6 +48,9 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	if d.Overlay, err = s.overlayMember(ctx, d.ID); err != nil {
 		return d, err
 	}
+	if d.LocalBoot, err = s.localBoot(ctx, d.Node); err != nil {
+		return d, err
+	}
 	if d.Load, err = s.store.NodeLoad(ctx, nodeID); err != nil {
 		return d, err
 	}
@@ -83,6 +86,9 @@ func (s session) checkRebootImages(ctx context.Context, nodeIDs []string, image 
 		if err != nil {
 			return err
 		}
+		if err := s.checkCanBoot(ctx, n, image); err != nil {
+			return err
+		}
 		if image == "" {
 			n.Link = nil // being connected proves nothing about the next boot
 		}
@@ -103,6 +109,9 @@ func (s session) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (imp
 			return impact, err
 		}
 		if err := checkNodeImage(n, "send a command to"); err != nil {
+			return impact, err
+		}
+		if err := s.checkCanBoot(ctx, n, ""); err != nil {
 			return impact, err
 		}
 	}

@@ -132,6 +132,9 @@ func plannedBoot(from *planning.FleetNode) planner.Boot {
 	r := &from.Reboot
 	b := planner.Boot{Assigned: r.Assigned, RecordSeq: r.RecordSeq, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed,
 		ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
+	if local := from.System.LocalBoot; local.CanBoot() {
+		b.OnDisk = local.Image
+	}
 	if l := from.Link; l != nil {
 		b.ID, b.Running, b.AnswersProbes = l.BootID, l.Image, l.Capability >= api.ProbeCapability
 	}

@@ -79,6 +79,9 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 	if err := disklayout.BindZFS(&p.plan, p.ZFS); err != nil {
 		return p, err
 	}
+	if p.LocalBoot && image.Kind == api.LinuxImage && !image.InitrdOnly() {
+		disklayout.AddLocalBoot(&p.plan)
+	}
 	if reason := image.PoolBlocker(p.plan); reason != "" { // the policy may have changed since the machine booted
 		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, which could not import a ZFS pool: %s; use btrfs, or select another image with muster policy set --enrollment-image", image.Name, reason)
 	}

@@ -68,13 +68,18 @@ func runNetbooted(ctx context.Context, e *env) error {
 	for _, warning := range inventory.MissingDrivers(m.ControllersWithoutDriver()) {
 		e.logf("%s", warning)
 	}
-	if err != nil {
+	if err != nil && !args.Local {
 		return err
+	} else if err != nil {
+		e.logf("continuing without the boot network: %v", err)
 	}
 	m.UUID = args.UUID // if empty, the firmware's UUID is used
 	f, err := m.Facts()
 	if err != nil {
 		return err
+	}
+	if args.Local && args.UUID != "" && !slices.Contains(f.MACs, args.MAC) { // the UUID came from the disk, so it proves nothing
+		return e.refuseLocalBoot(ctx, "the disk belongs to the machine with the NIC "+args.MAC)
 	}
 	f.AdminMAC, f.AdminIP, f.Version = args.MAC, args.Address.Addr().String(), api.Build
 	if err := linux.WriteHostID(f.UUID); err != nil {
@@ -82,18 +87,32 @@ func runNetbooted(ctx context.Context, e *env) error {
 	}
 	b, cred := agent.Start(args.Mode, f.UUID, m)
 	e.logf("this machine (%s) starts as %s: %s", f.UUID, b.Role, b.Reason)
+	if args.Local {
+		if b.Role != agent.RoleNode {
+			return e.refuseLocalBoot(ctx, b.Reason)
+		}
+		if reason := e.localBootBlocker(ctx, args, cred); reason != "" {
+			return e.refuseLocalBoot(ctx, reason)
+		}
+	}
 	if b.Role == agent.RoleErase {
 		return runErasure(ctx, e, args, f)
 	}
 	if b.Role == agent.RoleNode {
 		go e.rebootWhenErasureIsDue(ctx)
 		e.logf("pool imported")
-		password := e.setRootPassword(ctx, args.Once)
+		password := "" // a boot from disk keeps the last one
+		if !args.Local {
+			password = e.setRootPassword(ctx, args.Once)
+		}
 		m.UUID = cred.ServerUUID // the firmware may report it in the other byte order
 		if err := m.SetHostname(cmp.Or(cred.Hostname, f.Hostname)); err != nil {
 			e.logf("%v", err)
 		}
 		if args.Root != "" {
+			if err := e.tryImage(args); err != nil {
+				return err
+			}
 			return enterRootWithRetry(ctx, e, b.Pool, args, password, cred)
 		}
 		// If the control plane rejects the credential of a machine that was booted to
@@ -171,6 +190,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	}
 	f.PublicKey, f.ZFS = setup.EncodePublicKey(public), machine.ZFS()
 	f.InstallArch = runtime.GOARCH
+	f.LocalBoot = machine.SupportsLocalBoot()
 	if f.Disks, err = machine.Disks(); err != nil {
 		e.logf("cannot read the disks' contents, announcing only their sizes: %v", err)
 		if f.Disks, err = linux.ReadDisks(machine.Sys, machine.Proc, machine.Dev); err != nil {

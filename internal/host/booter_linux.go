@@ -57,6 +57,9 @@ func askBooter(ctx context.Context, args agent.Args) (booterReply, error) {
 // uptime before now. Without a reply from the booter, only the time of the boot script is
 // known, and the boot may have taken long since.
 func bootClockStep(now time.Time, uptime time.Duration, args agent.Args, r booterReply) time.Duration {
+	if r.date.IsZero() && args.Local {
+		return 0
+	}
 	if r.date.IsZero() {
 		return agent.ClockStep(now, args.Time.Add(uptime), agent.MaxLoaderTime)
 	}

@@ -77,6 +77,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	l.logs = logstream.NewServer(ctx, linux.LogSources)
 	defer l.logs.Close()
 	defer l.erasures.Close()
+	defer l.stopBootKeeper()
 	if next, err := credential.Load(nextFile(dir)); err == nil {
 		l.next = &next
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -161,6 +162,8 @@ type link struct {
 
 	hypervisor          *resource.Hypervisor
 	describedHypervisor string // vm.Fingerprint at describedAt
+
+	bootKeeper bootKeeper
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -300,6 +303,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	defer limitMemory(d)()
 	if trigger == agent.TriggerCutOff {
 		defer l.leaveQuorum()()
+		defer l.leaveBootDisks()
 	}
 	available := l.e.linuxMachine().DiskAvailability(declaredDisks(d))
 	r, err = l.applyAndMoveState(l.e.linuxMachine(), func(s *store) (resource.Report, error) {
@@ -377,6 +381,7 @@ func (l *link) DeleteIdentity() error {
 		if err := l.quorum.Leave(); err != nil {
 			return err
 		}
+		l.leaveBootDisks()
 		return deleteIdentity(l.dir, d)
 	})
 }

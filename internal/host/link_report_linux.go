@@ -68,6 +68,7 @@ func (l *link) describeIfDue() error {
 		l.e.logf("cannot load or save this node's WireGuard key: %v", err) // the profile omits the key
 	}
 	is.OverlayKey, is.OverlayProof = key.Public, key.Proof
+	is.LocalBoot = l.localBootStatus(is.Pool)
 	profile, err := json.Marshal(is)
 	if err != nil {
 		return err
@@ -82,6 +83,7 @@ func (l *link) describeIfDue() error {
 		}
 		l.described = d
 	}
+	l.keepBootDisks(is)
 	if err := l.describeHardware(); err != nil {
 		return err
 	}

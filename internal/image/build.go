@@ -112,6 +112,7 @@ type variantInputs struct {
 	root    string // directory of the unpacked packages
 	version string // kernel version
 	drivers drivers
+	loaders tree   // the root's files for booting from disk; empty if there are none
 	rootfs  string // root file system archive; empty if there is none
 }
 
@@ -147,6 +148,7 @@ func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string,
 		return nil, err
 	}
 	if v.drivers, err = v.fetchDrivers(ctx, a); err == nil && !o.InitrdOnly {
+		v.loaders = o.fetchDiskLoaders(ctx, logf)
 		v.rootfs, err = v.makeRoot(ctx, a, logf)
 	}
 	return v, err
@@ -311,6 +313,9 @@ func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any
 	}
 	if err := g.addDrivers(t); err != nil {
 		return v, err
+	}
+	if len(g.loaders) > 0 {
+		t.addText(localBootMark, "")
 	}
 	defer os.Remove(tmp)
 	if err := t.writeCompressed(tmp, g.drivers.microcode, g.Compress); err != nil {

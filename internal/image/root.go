@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path"
@@ -81,7 +82,7 @@ func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, 
 		}
 	}
 	out := filepath.Join(g.Cache, partial+"root-"+g.arch)
-	return out, assembleRoot(out, base, g.host, g.drivers.firmware, epoch)
+	return out, assembleRoot(out, base, g.host, g.drivers.firmware, g.loaders, epoch)
 }
 
 // bootstrapArgs returns the arguments for mmdebstrap and the packages to install.
@@ -253,8 +254,9 @@ ExecStartPre=/usr/sbin/sshd -t
 
 // assembleRoot writes a complete root file system: the Debian base followed by muster's
 // files and the initrd's firmware, which drivers load again when they reset a device.
-func assembleRoot(to, base, host string, firmware tree, epoch time.Time) error {
+func assembleRoot(to, base, host string, firmware, loaders tree, epoch time.Time) error {
 	own := ownFiles()
+	maps.Copy(own, loaders)
 	if err := own.addFirmwareMissingFrom(base, firmware); err != nil {
 		return err
 	}

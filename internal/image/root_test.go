@@ -63,7 +63,7 @@ func TestRootIsReproducible(t *testing.T) {
 		if err := writeTar(base, false, func(w *tar.Writer) error { return normalizeTar(w, from) }); err != nil {
 			t.Fatal(err)
 		}
-		if err := assembleRoot(out, base, host, nil, time.Unix(1700000000, 0)); err != nil {
+		if err := assembleRoot(out, base, host, nil, nil, time.Unix(1700000000, 0)); err != nil {
 			t.Fatal(err)
 		}
 		all[n], _ = os.ReadFile(out)

@@ -122,7 +122,7 @@ func (h *Driver) Create(p api.SetupPlan) error {
 	if err := h.DryRun(api.SetupPlan{VDevs: p.VDevs, Spares: p.Spares, Logs: p.Logs, Cache: p.Cache}); err != nil {
 		return err
 	}
-	q := Pool{Kind: p.Pool, Name: api.PoolName, GUID: h.m.nextGUID(), Stamp: p.ServerUUID, imported: true}
+	q := Pool{Kind: p.Pool, Name: api.PoolName, GUID: h.m.nextGUID(), Stamp: p.ServerUUID, LocalBoot: p.LocalBoot, imported: true}
 	for _, v := range p.VDevs {
 		q.VDevs = append(q.VDevs, api.VDev{Type: v.Type, Disks: slices.Clone(v.Disks)})
 	}

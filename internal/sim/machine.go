@@ -60,8 +60,9 @@ type Pool struct {
 	Stamp      string            `json:"stamp,omitempty"`
 	Members    []string          `json:"members"` // disk identities
 	VDevs      []api.VDev        `json:"vdevs,omitempty"`
-	Offline    []string          `json:"offline,omitempty"` // identities of the members that are offline
-	Erased     []string          `json:"erased,omitempty"`  // identities of the offline members that were erased
+	Offline    []string          `json:"offline,omitempty"`    // identities of the members that are offline
+	Erased     []string          `json:"erased,omitempty"`     // identities of the offline members that were erased
+	LocalBoot  bool              `json:"local_boot,omitempty"` // its disks have EFI partitions
 	Credential *setup.Credential `json:"credential,omitempty"`
 	Files      map[string][]byte `json:"files,omitempty"` // of the agent, by name
 
@@ -161,6 +162,7 @@ func (m *Machine) Sysinfo(version string) json.RawMessage {
 	if m.SecureBoot { // the modules are unsigned
 		f.ZFS = &api.ZFSImplementation{Name: api.NoZFS}
 	}
+	f.LocalBoot = m.Firmware == UEFI
 	return f.Sysinfo()
 }
 

@@ -37,6 +37,21 @@ func (m *Machine) PoolStatus() *inventory.Pool {
 	return status
 }
 
+// LocalBoot returns the state of the EFI partitions of a node that has linked with image, or nil
+// if it has none. They are written instantly.
+func (m *Machine) LocalBoot(image string) *api.LocalBoot {
+	if len(m.Pools) == 0 || !m.Pools[0].LocalBoot {
+		return nil
+	}
+	b := &api.LocalBoot{Image: api.ParseImageRef(image)}
+	for _, member := range m.PoolStatus().Groups[0].Members {
+		if b.Disks++; member.State == inventory.MemberOnline {
+			b.Ready++
+		}
+	}
+	return b
+}
+
 // ReadMembership returns the state of a pool_member or former_member resource, or nil if
 // the pool does not match it.
 func (m *Machine) ReadMembership(ref resource.Ref) resource.State {

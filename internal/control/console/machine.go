@@ -157,6 +157,9 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 	if problem := node.ImageProblem(); problem != "" {
 		notices = append(notices, notice{Tone: warning, Text: sentence(problem)})
 	}
+	if b := node.LocalBoot; b != nil && b.Problem != "" {
+		notices = append(notices, notice{Tone: warning, Title: "Booting from disk needs attention", Text: sentence(b.Problem)})
+	}
 	if b := node.AgentRollback; b != nil {
 		notices = append(notices, notice{Tone: warning, Title: "The agent runs its previous version", Text: b.String() + "."})
 	}
@@ -214,6 +217,7 @@ func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 		{"Connection", connection},
 		{"Version", text(node.Link.Version)},
 		{"Running image", imageNameLink(m.RunningImage)},
+		{"Boots from", text(node.BootSources())},
 		{"Declaration", link("Generation "+strconv.FormatInt(node.Link.CurrentGeneration, 10), href("/machines", m.ID, "configuration"))},
 		{"Overlay", text(node.Overlay.String())},
 		{"Reserved capacity", text(joinNonEmpty(reserved...))},

@@ -33,6 +33,9 @@ var approveSetupAction = machineAction{
 		if plan.Install != nil {
 			d.Details = append(d.Details, cloudInitProperties(plan.Install))
 		}
+		if sources := plan.BootSources(); sources != "" {
+			d.Details = append(d.Details, notice{Text: "The node will boot from the " + sources + "."})
+		}
 		for _, w := range plan.Warnings {
 			if !strings.HasSuffix(w, "it will be destroyed") { // destructionNotice lists these
 				d.Details = append(d.Details, notice{Tone: warning, Text: sentence(w)})

@@ -93,6 +93,9 @@ const OncePath = "once/"
 // SSHKeysPath is the path of the boot policy's SSH keys, relative to a machine's URL.
 const SSHKeysPath = "authorized_keys"
 
+// LocalBootPath is where a machine that has booted from its disks asks whether it may go on.
+const LocalBootPath = "local-boot"
+
 // ErasurePath is where a machine asks about its erasure, relative to its URL.
 const ErasurePath = "erasure"
 
@@ -317,6 +320,11 @@ func linuxArgs(w *script, in input, lease siteLease) []string {
 	}
 	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode != Enroll && in.Mode != Erase {
 		args = append(args, "muster.root="+root, "muster.image="+in.Named.String())
+		for _, role := range []string{"kernel", "initrd"} { // for its EFI partitions; the EFI stub would take muster.initrd= for initrd=
+			if in.Mode == Node {
+				args = append(args, "muster."+role+"_sum="+strings.TrimPrefix(w.fileURL(in.Variant, role), w.url+"/file/"))
+			}
+		}
 		if list := in.resolvers(); list != "" {
 			args = append(args, "muster.dns="+list)
 		}

@@ -43,6 +43,8 @@ type Facts struct {
 	PublicKey string // base64; generated for each boot
 	Version   string
 	Firmware  string // bios or uefi
+	// LocalBoot is set if a machine that awaits its setup could boot its image from disk.
+	LocalBoot bool
 	// ZFS is what a machine that awaits its setup would build a ZFS pool with.
 	ZFS *api.ZFSImplementation
 	// InstallArch is the architecture, as in GOARCH, of the cloud images that the agent can
@@ -207,6 +209,7 @@ func (f *Facts) readAgentFields(m *reader) (err error) {
 	f.PublicKey, f.Version, f.Firmware = m.readString("public_key"), m.readString("version"), m.readString("firmware")
 	f.RootMiB = m.readInt("root_mib", maxSizeMiB)
 	f.InstallArch = m.readString("install_arch")
+	f.LocalBoot = m.object["local_boot"] == true
 	f.ZFS = readZFS(m.object["zfs"])
 	for _, s := range m.readStrings("macs") {
 		if mac := m.parseMAC("macs", s); mac != "" {
@@ -275,6 +278,9 @@ func (f Facts) agentFields() map[string]any {
 	own := map[string]any{"public_key": f.PublicKey, "version": f.Version, "macs": f.MACs, "boot_mac": f.AdminMAC, "firmware": f.Firmware, "disks": f.Disks}
 	if f.RootMiB > 0 {
 		own["root_mib"] = f.RootMiB
+	}
+	if f.LocalBoot {
+		own["local_boot"] = true
 	}
 	if f.ZFS != nil {
 		own["zfs"] = f.ZFS

@@ -1,6 +1,9 @@
 package inventory
 
-import "muster.internal/api/resource"
+import (
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
 
 // A Profile describes a machine's operating system and capabilities. Its schema is
 // fixed, and module requirements are checked only against it. An empty string means
@@ -26,4 +29,6 @@ type Profile struct {
 	OverlayProof string `json:"overlay_proof,omitempty"`
 	// Pool is the machine's storage pool, or nil if it has none or cannot inspect it.
 	Pool *Pool `json:"pool,omitempty"`
+	// LocalBoot is nil unless the pool has EFI partitions.
+	LocalBoot *api.LocalBoot `json:"local_boot,omitempty"`
 }

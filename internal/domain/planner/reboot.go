@@ -37,6 +37,7 @@ type Boot struct {
 	ID                string       // the kernel's boot ID
 	Running           api.ImageRef // zero if the agent does not report it
 	Assigned          api.ImageRef // zero if the machine boots an installed system
+	OnDisk            api.ImageRef // what it boots when no booter answers; zero if nothing
 	RecordSeq         int64        // change feed position of the last change to its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
@@ -181,6 +182,8 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 			b.setStep(entry, api.RebootPending, "it disconnected while draining")
 		case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
 			b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster booter ls", b.in.Booters[stale].Name)
+		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot.Assigned) != "": // likewise
+			b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot.Assigned))
 		default:
 			b.wait(entry, "is draining before its reboot; see muster explain node %s", api.ShortID(entry.ID))
 		}
@@ -340,7 +343,8 @@ func (b *reboot) deferReason(n *node) string {
 // rebootBlocker returns why a reachable node may not begin its turn now, or "".
 func (b *reboot) rebootBlocker(entry *api.RolloutNode, n *node) string {
 	// Even a forced rollout waits for the booters: the node would not come back.
-	if reason := b.booterBlocker(cmp.Or(entry.Image, n.in.Boot.Assigned)); reason != "" {
+	image := cmp.Or(entry.Image, n.in.Boot.Assigned)
+	if reason := b.booterBlocker(image); reason != "" && image.Digest != n.in.Boot.OnDisk.Digest {
 		b.retryAt(b.in.CreatedAt.Add(booterRecheck))
 		return reason
 	}

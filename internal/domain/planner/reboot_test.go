@@ -182,6 +182,16 @@ func TestRebootWaitsForBooters(t *testing.T) {
 	u.expect(api.RolloutProgressing, "done rebooting")
 }
 
+func TestRebootNeedsNoBooterForTheImageOnDisk(t *testing.T) {
+	u := newUpgrade(t, 1, eachNode)
+	u.booters = []planner.Booter{{Name: "b1"}}
+	u.node("n1").Boot.OnDisk = oldImage
+	u.expect(api.RolloutProgressing, "pending")
+	u.expectReport("no booter is running")
+	u.node("n1").Boot.OnDisk = newImage
+	u.expect(api.RolloutProgressing, "rebooting")
+}
+
 func TestBlockedRebootStalls(t *testing.T) {
 	u := newUpgrade(t, 2, `"place":{"each_node":true,"minimum":2}`)
 	u.settle(30 * time.Minute)

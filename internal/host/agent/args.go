@@ -33,6 +33,11 @@ type Args struct {
 	Root, RootSum string
 	// Image is the image that Root belongs to, as NAME@DIGEST.
 	Image string
+	// KernelSum and InitrdSum are the SHA-256 of the image's other files, which are next to Root.
+	// Older booters omit them.
+	KernelSum, InitrdSum string
+	// Local is set if the machine booted from its own disks. It then has no Time, Once or boot bus.
+	Local bool
 	// Resolvers are the DNS servers for the root file system. Leased means that the
 	// address is leased from the site's DHCP server and must be renewed there.
 	Resolvers []netip.Addr
@@ -74,11 +79,6 @@ func ParseArgs(cmdline string) (Args, error) {
 	default:
 		return Args{}, fmt.Errorf("muster.mode=%q must be enroll, node, rescue or erase", a.Mode)
 	}
-	secs, err := strconv.ParseInt(params["muster.time"], 10, 64)
-	if err != nil || secs < 0 || secs > 253402300799 {
-		return Args{}, fmt.Errorf("muster.time=%q is not a time in seconds since 1970", params["muster.time"])
-	}
-	a.Time = time.Unix(secs, 0).UTC()
 	if u := params["muster.uuid"]; u != "" {
 		if a.UUID, err = api.ParseUUID(u); err != nil {
 			return Args{}, fmt.Errorf("muster.uuid: %w", err)
@@ -93,6 +93,14 @@ func ParseArgs(cmdline string) (Args, error) {
 	if err := a.parseRoot(params); err != nil {
 		return Args{}, err
 	}
+	if a.Local = params["muster.local"] != ""; a.Local {
+		return a, nil
+	}
+	secs, err := strconv.ParseInt(params["muster.time"], 10, 64)
+	if err != nil || secs < 0 || secs > 253402300799 {
+		return Args{}, fmt.Errorf("muster.time=%q is not a time in seconds since 1970", params["muster.time"])
+	}
+	a.Time = time.Unix(secs, 0).UTC()
 	bus := strings.Split(params["muster.bus"], ":")
 	if len(bus) != 4 || bus[0] == "" || bus[1] == "" {
 		return Args{}, fmt.Errorf("muster.bus is not USER:PASSWORD:ADDRESS:PORT")
@@ -106,20 +114,22 @@ func ParseArgs(cmdline string) (Args, error) {
 }
 
 // ErasureURL returns where the machine asks the booter about its erasure, or "".
-func (a Args) ErasureURL() string {
+func (a Args) ErasureURL() string { return a.booterURL("erasure") }
+
+// LocalBootURL returns where the machine asks the booter whether it may boot from disk, or "".
+func (a Args) LocalBootURL() string { return a.booterURL("local-boot") }
+
+func (a Args) booterURL(name string) string {
 	if dir, _ := path.Split(a.Keys); dir != "" {
-		return dir + "erasure"
+		return dir + name
 	}
 	return ""
 }
 
 // FileURL returns where the booter serves the machine a file of an image, or "".
-func (a Args) FileURL(sha256 string) string {
-	if dir, _ := path.Split(a.Keys); dir != "" {
-		return dir + "file/" + sha256
-	}
-	return ""
-}
+func (a Args) FileURL(sha256 string) string { return a.booterURL("file/" + sha256) }
+
+func isSHA256(s string) bool { return len(s) == 64 && strings.Trim(s, "0123456789abcdef") == "" }
 
 // parseRoot parses the parameters that describe the root file system.
 func (a *Args) parseRoot(params map[string]string) error {
@@ -128,10 +138,13 @@ func (a *Args) parseRoot(params map[string]string) error {
 	}
 	at, sum := path.Split(a.Root)
 	server, http := strings.CutPrefix(at, "http://")
-	if !http || len(server) < 2 || len(sum) != 64 || strings.Trim(sum, "0123456789abcdef") != "" {
+	if !http || len(server) < 2 || !isSHA256(sum) {
 		return fmt.Errorf("muster.root=%q is not an http URL that ends in a SHA-256", a.Root)
 	}
 	a.RootSum, a.Image, a.Leased = sum, params["muster.image"], params["muster.dhcp"] != ""
+	if kernel, initrd := params["muster.kernel_sum"], params["muster.initrd_sum"]; isSHA256(kernel) && isSHA256(initrd) {
+		a.KernelSum, a.InitrdSum = kernel, initrd
+	}
 	for _, s := range strings.FieldsFunc(params["muster.dns"], func(r rune) bool { return r == ',' }) {
 		addr, err := netip.ParseAddr(s)
 		if err != nil {

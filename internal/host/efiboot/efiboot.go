@@ -205,9 +205,7 @@ func (v Variables) SetEntry(label string, loader, netboot DevicePath) error {
 			number = n
 		}
 	}
-	const active = 1
-	header := le.AppendUint16(le.AppendUint32(nil, active), uint16(len(loader)))
-	if err := v.write(entryName(number), slices.Concat(header, encodeText(label), loader)); err != nil {
+	if err := v.write(entryName(number), loadOption(label, loader)); err != nil {
 		return err
 	}
 	return v.write("BootOrder", encodeNumbers(arrange(all, order, netboot, number)))

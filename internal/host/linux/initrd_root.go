@@ -116,7 +116,9 @@ func download(ctx context.Context, url, sum, file string) (err error) {
 	if err != nil {
 		return err
 	}
-	resp, err := http.DefaultClient.Do(r)
+	r.Close = true
+	direct := &http.Client{Transport: &http.Transport{}} // the booter is never behind the agent's proxy
+	resp, err := direct.Do(r)
 	if err != nil {
 		return fmt.Errorf("downloading it: %w", err)
 	}

@@ -3,7 +3,8 @@
 // as PID 1 in an initrd, and applies files, packages, services, containers and disks.
 //
 // The package makes no decisions; those belong to package agent. It must never write to
-// a raw disk except in Wipe and Create, on the disks passed to them, never trust the
+// a raw disk except in Wipe and Create, on the disks passed to them, and to the EFI
+// partitions that it made for this machine. It must never trust the
 // contents of a disk, and never follow a symbolic link on the way to a declared path.
 package linux
 

@@ -104,7 +104,13 @@ func (b *btrfs) create(p api.SetupPlan) error {
 	}
 	args = append([]string{"-q", "-L", joinLabel(p.ServerUUID)}, args...)
 	for _, d := range p.Members() {
-		args = append(args, d.Path)
+		device := d.Path
+		if p.LocalBoot {
+			if device, err = b.m.partitionForBoot(d, p.ServerUUID); err != nil {
+				return err
+			}
+		}
+		args = append(args, device)
 	}
 	_, err = b.m.run("mkfs.btrfs", args...) // no -f, so that mkfs rejects disks that are not blank
 	return err
@@ -136,7 +142,7 @@ func (b *btrfs) mount(paths []string) error {
 func (b *btrfs) stamp(p api.SetupPlan) error {
 	var paths []string
 	for _, d := range p.Members() {
-		paths = append(paths, d.Path)
+		paths = append(paths, poolDevice(d))
 	}
 	if err := b.mount(paths); err != nil {
 		return err
@@ -222,7 +228,7 @@ func (b *btrfs) open(p agent.Pool) error {
 	if !b.isMounted() {
 		var paths []string
 		for _, d := range ds {
-			paths = append(paths, d.Path)
+			paths = append(paths, poolDevice(d))
 		}
 		if err := b.mount(paths); err != nil {
 			return err

@@ -177,8 +177,18 @@ func (b *btrfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
 			return fmt.Errorf("wiping the leftovers of an earlier attempt from disk %s (%s): %w", d.Path, d.Describe(), err)
 		}
 	}
+	p, err := b.status()
+	if err != nil {
+		return err
+	}
+	device := d.Path
+	if b.m.HasBootDisks(p) {
+		if device, err = b.m.partitionForBoot(d, b.m.UUID); err != nil {
+			return err
+		}
+	}
 	// -r prefers the other copy, because the old disk is usually failing or has been pulled.
-	return b.m.startBackground("btrfs", "replace", "start", "-B", "-r", m.Name, d.Path, b.mountPoint())
+	return b.m.startBackground("btrfs", "replace", "start", "-B", "-r", m.Name, device, b.mountPoint())
 }
 
 // rebalance converts data that was written to a single disk back to a mirror.

@@ -134,7 +134,7 @@ func (k poolMemberDriver) startReplace(editor poolEditor, p *inventory.Pool, wan
 	if err != nil {
 		return err
 	}
-	stale, err := freeForPool(p, f, d.Size)
+	stale, err := freeForPool(p, k.m.UUID, f, d.Size)
 	f.Close() // the pool tools need exclusive access
 	if err == nil {
 		err = k.checkReplacement(p, want, d)
@@ -160,14 +160,18 @@ func (k poolMemberDriver) checkReplacement(p *inventory.Pool, want *resource.Poo
 
 // freeForPool checks that a disk may be added to the pool. The disk must be blank or
 // stale, meaning that it holds only leftovers of this same pool from an interrupted
-// attempt.
-func freeForPool(p *inventory.Pool, f *os.File, size int64) (stale bool, err error) {
+// attempt, or the partitions that the machine owner made for it.
+func freeForPool(p *inventory.Pool, owner string, f *os.File, size int64) (stale bool, err error) {
 	found, err := Contents(f, size)
 	if err != nil {
 		return false, err
 	}
+	layout, ok := readBootLayout(f, size)
+	ownLayout := ok && api.SameUUID(layout.owner, owner)
+	stale = ownLayout
 	for _, c := range found {
 		switch {
+		case ownLayout && c == api.Content{Kind: "fat", Name: efiLabel}:
 		case c.GUID == p.GUID && (c.Kind == disklayout.ContentPool || c.Kind == disklayout.ContentBtrfs):
 			stale = true
 		case c.Kind != "partitions":

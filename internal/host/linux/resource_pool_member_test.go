@@ -57,7 +57,7 @@ func TestFreeForPool(t *testing.T) {
 		if c.at != 0 {
 			f.WriteAt([]byte("x"), c.at)
 		}
-		stale, err := freeForPool(&inventory.Pool{GUID: ours, Damaged: c.damaged}, f, poolDisk)
+		stale, err := freeForPool(&inventory.Pool{GUID: ours, Damaged: c.damaged}, "", f, poolDisk)
 		f.Close()
 		if stale != c.stale || (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, %v; want %v, %q", c.what, stale, err, c.stale, c.want)
@@ -98,7 +98,12 @@ type poolFixture struct {
 // newPoolFixture creates the pool as setup does, and leaves it open.
 func (l *testMachine) newPoolFixture(t *testing.T, kind api.PoolKind, vdev string, disks ...string) *poolFixture {
 	t.Helper()
-	p := api.SetupPlan{ServerUUID: me, Pool: kind, Compression: "on", VDevs: []api.VDev{{Type: vdev}}}
+	return l.newPlannedFixture(t, api.SetupPlan{ServerUUID: me, Pool: kind, Compression: "on", VDevs: []api.VDev{{Type: vdev}}}, disks...)
+}
+
+// newPlannedFixture adds the disks to the plan's group, and creates its pool.
+func (l *testMachine) newPlannedFixture(t *testing.T, p api.SetupPlan, disks ...string) *poolFixture {
+	t.Helper()
 	all, err := l.Disks()
 	if err != nil {
 		t.Fatal(err)

@@ -109,6 +109,7 @@ func (l *linkedNode) Describe() error {
 	m := l.transport.m
 	m.mu.Lock()
 	m.node.Profile.Pool, m.faultsChanged = m.hw.PoolStatus(), false
+	m.node.Profile.LocalBoot = m.hw.LocalBoot(m.image)
 	m.mu.Unlock()
 	key := overlaykey.Derive(sha256.Sum256([]byte(l.transport.cred.APIKey)), l.Node()) // no tunnel uses it
 	m.node.Profile.OverlayKey, m.node.Profile.OverlayProof = key.Public, key.Proof

@@ -33,6 +33,8 @@ type SetupInputs struct {
 	Policy                api.BootPolicy
 	// BootRecord is that of MAC, if the machine has the address that it reserves.
 	BootRecord *api.BootRecord
+	// LocalBoot is set if the machine announced that it could boot from its disks.
+	LocalBoot bool
 	// Expected is the imported row for this machine, or nil.
 	Expected *api.ExpectedMachine
 	// Reserved lists the surveyed disks that belong to other nodes.
@@ -85,6 +87,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
 			g.ZFS, g.SecureBoot = facts.ZFS, inventory.HardwareOf(facts).BIOS.SecureBoot
 			g.InstallArch, g.Firmware = facts.InstallArch, facts.Firmware
+			g.LocalBoot = facts.LocalBoot
 		}
 		return g.loadImportAndWarnings(r)
 	})

@@ -1,0 +1,44 @@
+package api
+
+import "fmt"
+
+// EFIPartitionSize is the size in bytes of the EFI partition on each disk of a pool that
+// boots locally. It holds two images while one replaces the other.
+const EFIPartitionSize = 512 << 20
+
+// LocalBoot describes what a node boots from its own disks when no booter answers.
+type LocalBoot struct {
+	// Image is the last image with which the agent linked. It is zero until a disk has it.
+	Image ImageRef `json:"image,omitzero"`
+	// Ready is how many of the pool's disks can boot Image, and Disks how many it has.
+	Ready int `json:"ready"`
+	Disks int `json:"disks"`
+	// Problem is why the agent could not update a disk or the firmware's boot order.
+	Problem string `json:"problem,omitempty"`
+}
+
+// CanBoot reports whether at least one disk is bootable. b may be nil.
+func (b *LocalBoot) CanBoot() bool { return b != nil && b.Ready > 0 && b.Image.Digest != "" }
+
+// BootSources describes where a node that runs one of muster's images boots from. It
+// returns "" for other nodes.
+func (d NodeDetail) BootSources() string {
+	switch b := d.LocalBoot; {
+	case b.CanBoot():
+		return fmt.Sprintf("network, then %d of %s (%s)", b.Ready, Count(b.Disks, "disk"), b.Image.Name)
+	case b != nil:
+		return "network only, until its EFI partitions are written"
+	case d.Link != nil && d.Link.Image.Digest != "":
+		return "network only"
+	}
+	return ""
+}
+
+// BootSources describes where the machine will boot from, or returns "" if the plan has no
+// EFI partitions.
+func (p *SetupPlan) BootSources() string {
+	if !p.LocalBoot {
+		return ""
+	}
+	return fmt.Sprintf("network, then an EFI partition of %d MiB on each disk", EFIPartitionSize>>20)
+}

@@ -1,0 +1,21 @@
+package booter
+
+import (
+	"net/http"
+
+	"muster.internal/api"
+)
+
+// serveLocalBoot answers a machine that has booted from its disks. Firmware goes on to the disks
+// when the booter ignores it, so that silence alone does not keep a machine down. A NIC without a
+// record is not refused, because this booter may not have received its records yet.
+func serveLocalBoot(w http.ResponseWriter, r *http.Request, q *fileRequest) {
+	switch m := q.machine; {
+	case m != nil && m.Erase:
+		writeError(w, http.StatusConflict, "this machine is due to be erased")
+	case m != nil && m.State != api.Enrolled:
+		writeError(w, http.StatusConflict, "the boot record of "+q.mac.String()+" is "+string(m.State))
+	default:
+		writeText(w, r, []byte("ok\n"))
+	}
+}

@@ -1,0 +1,69 @@
+package dev
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim"
+)
+
+// An offlineBooter reports that it cannot serve, once offline is set.
+type offlineBooter struct {
+	api.BooterService
+	offline *atomic.Bool
+	last    *atomic.Pointer[func() error] // repeats the last report
+}
+
+func (b offlineBooter) ReportBooter(ctx context.Context, s api.BooterStatus) error {
+	report := func(ctx context.Context) error {
+		s := s
+		s.Offline = b.offline.Load()
+		return b.BooterService.ReportBooter(ctx, s)
+	}
+	again := func() error { return report(context.WithoutCancel(ctx)) }
+	b.last.Store(&again)
+	return report(ctx)
+}
+
+func TestRebootNeedsABooterOrABootDisk(t *testing.T) {
+	t.Parallel()
+	booter := offlineBooter{offline: new(atomic.Bool), last: new(atomic.Pointer[func() error])}
+	in := start(t, t.TempDir(), 187, Config{Machines: 2, Linked: true, Intercept: func(f api.BooterService) api.BooterService {
+		return offlineBooter{f, booter.offline, booter.last}
+	}})
+	f, ctx := in.d.Fleet(), t.Context()
+	var ids []string
+	for i, want := range []string{"network only", "network, then 4 of 4 disks (simulated-1)"} {
+		uuid := sim.Hardware(i + 1).UUID
+		in.approve(uuid, api.SetupRequest{})
+		in.waitFor("a node that boots from "+want, func() bool {
+			n, err := f.Node(ctx, in.registration(uuid).NodeID)
+			return err == nil && n.BootSources() == want
+		})
+		ids = append(ids, in.registration(uuid).NodeID)
+	}
+	booter.offline.Store(true)
+	in.waitFor("the booter to be offline", func() bool {
+		(*booter.last.Load())()
+		all, err := f.Booters(ctx)
+		return err == nil && all[0].Offline
+	})
+	expectRefusal := func(reason string, err error) {
+		t.Helper()
+		if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), reason+", and no booter is serving") {
+			t.Errorf("got %v, want a conflict because %s", err, reason)
+		}
+	}
+	_, err := f.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids})
+	expectRefusal("it boots only from the network", err)
+	_, err = f.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: ids[:1]})
+	expectRefusal("it boots only from the network", err)
+	_, err = f.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids[1:], Image: "simulated-2"})
+	expectRefusal("it must fetch image simulated-2 from the network", err)
+	if _, err := f.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids[1:]}); err != nil {
+		t.Errorf("rebooting the node that has boot disks: %v", err)
+	}
+}
