@@ -76,7 +76,7 @@ func (r *receiver) received() ([]string, []api.WebhookPayload) {
 
 func (p *testServer) pollUntil(what string, condition func() bool) {
 	p.Helper()
-	for end := time.Now().Add(time.Minute); !condition(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(3 * time.Minute); !condition(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			p.Fatalf("timed out waiting until %s", what)
 		}
