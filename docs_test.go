@@ -86,15 +86,17 @@ func TestDocIndexListsEveryPage(t *testing.T) {
 	}
 }
 
-// Every YAML example is a valid module, declaration or file for apply, unless it is for Kubernetes or Prometheus.
+// Every YAML example is a valid module, declaration, network or file for apply, unless it is for Kubernetes, Prometheus or cloud-init.
 func TestDocExamplesParse(t *testing.T) {
 	count := 0
 	for _, page := range testbed.Pages(t, ".") {
 		for i, example := range page.Blocks("yaml") {
 			var err error
 			switch {
-			case strings.HasPrefix(example, "apiVersion:"), strings.HasPrefix(example, "# /etc/prometheus/"):
+			case strings.HasPrefix(example, "apiVersion:"), strings.HasPrefix(example, "# /etc/prometheus/"), strings.HasPrefix(example, "#cloud-config"):
 				continue
+			case strings.HasPrefix(example, "network:"):
+				_, err = resource.ParseNetwork(page.Path, []byte(example))
 			case strings.HasPrefix(example, "# fleet/"):
 				var set manifest.Set
 				if set.Add(page.Path, []byte(example)); len(set.Errors) > 0 {

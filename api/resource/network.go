@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -405,5 +404,7 @@ func (d *Declaration) ChangesNetwork(before *Declaration) bool {
 	if was == nil || is == nil {
 		return was != is
 	}
-	return !reflect.DeepEqual(was.WithDefaults(), is.WithDefaults())
+	old, _ := json.Marshal(was.WithDefaults()) // the type holds nothing that cannot be encoded
+	now, _ := json.Marshal(is.WithDefaults())
+	return string(old) != string(now)
 }
