@@ -24,7 +24,7 @@ rm -f root/etc/ssh/ssh_host_* root/etc/hostname
 mkdir -p root/boot/grub root/boot/efi
 cat >root/etc/fstab <<END
 UUID=$uuid / ext4 defaults 0 1
-LABEL=UEFI /boot/efi vfat defaults 0 0
+LABEL=UEFI /boot/efi vfat x-systemd.device-timeout=30min 0 0
 END
 # The arguments after quiet save time under emulation.
 cat >root/boot/grub/grub.cfg <<END
