@@ -167,7 +167,7 @@ func TestScripts(t *testing.T) {
 		{"failure is caught", "#!ipxe\nkernel http://404 || goto other\n:other\nkernel http://k x\nboot", "x"},
 		{"failure is not caught", "#!ipxe\nkernel http://404\nkernel http://k x\nboot", "error: 404"},
 		{"no such label", "#!ipxe\ngoto nowhere\n", `error: the boot script has no label "nowhere"`},
-		{"no such command", "#!ipxe\nsanboot x\n", `error: unknown iPXE command "sanboot"`},
+		{"no such command", "#!ipxe\nsanhook x\n", `error: unknown iPXE command "sanhook"`},
 		{"no boot command", "#!ipxe\necho hello\n", "error: the boot script ended without booting"},
 		{"infinite loop", "#!ipxe\n:a\ngoto a\n", "error: the boot script does not terminate"},
 		{"reboot", "#!ipxe\nreboot\n", "error: the boot script requested a reboot"},

@@ -9,10 +9,12 @@ import (
 	"net/netip"
 	"path"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/image"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 const cloudImage = "simulated-cloud"
@@ -56,4 +58,19 @@ func (m *machine) runInstalledSystem(ctx context.Context, address netip.Addr) er
 	}
 	m.emitf(StageNode, "booted from its disk, authenticating")
 	return m.runAgent(ctx, credential, false)
+}
+
+// awaitBooter stands for the firmware's self-test, which on a server takes far longer than a changed
+// boot record needs to reach the booter. Without it, a machine that is restarted just after a
+// factory reset would be sent to its old system.
+func (d *Dev) awaitBooter(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	dir := d.booter.Directory()
+	f, err := d.feed.Feed(ctx, "dev", dir.Seq(), 0)
+	for err == nil && len(f.Records) > 0 && dir.Seq() < f.Seq {
+		if err = ctxtime.Sleep(ctx, 20*time.Millisecond); err == nil {
+			f, err = d.feed.Feed(ctx, "dev", dir.Seq(), 0)
+		}
+	}
 }

@@ -63,8 +63,9 @@ type machine struct {
 	log  *slog.Logger
 	emit func(Event)
 
-	romTimeouts []time.Duration // see sim.Firmware
-	progress    *progress       // nil outside a Hall
+	romTimeouts []time.Duration       // see sim.Firmware
+	progress    *progress             // nil outside a Hall
+	selfTest    func(context.Context) // nil in a Hall
 
 	power     powerSupply // unused in a Hall, like the BMC
 	bmc       *redfish.Server
@@ -182,6 +183,9 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	mac, err := dhcp.ParseMAC(hw.MACs[0])
 	if err != nil {
 		return err
+	}
+	if hw.System != nil && m.selfTest != nil {
+		m.selfTest(ctx)
 	}
 	m.emitf(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
 	f := sim.Firmware{Kind: hw.Firmware, SecureBoot: hw.SecureBoot, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader, ROMTimeouts: m.romTimeouts}
