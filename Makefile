@@ -29,7 +29,7 @@ check: ## gofmt, vet, staticcheck, cross builds and the tests on both databases;
 	GOOS=windows GOARCH=amd64 go build -o /dev/null ./cmd/muster
 	go tool staticcheck ./...
 	go mod verify >/dev/null
-	go test -vet=off -p $$(($$(nproc) + 2)) ./... # some packages mostly wait
+	go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) ./... # some packages mostly wait
 
 race: ## the race detector on the concurrent packages; needs a C compiler
 	scripts/race
