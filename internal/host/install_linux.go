@@ -102,7 +102,7 @@ func (m imageInstaller) WriteImage(i agent.Installation) error {
 
 	// Most machines boot without the following, so a failure is only a warning.
 	if efiErr == nil && layout.ESP.Number != 0 {
-		efiErr = variables.SetEntry("muster cloud image", efiboot.LoaderPath(efiboot.Partition(layout.ESP), defaultLoaders[i.Arch]), netboot)
+		efiErr = variables.SetEntries(netboot, efiboot.LoaderPath(efiboot.Partition(layout.ESP), defaultLoaders[i.Arch]))
 	}
 	if efiErr != nil && !isBIOS {
 		m.e.logf("warning: cannot add a UEFI boot entry: %v; if the disk does not boot, put it after the network in the firmware's boot order", efiErr)

@@ -195,7 +195,7 @@ func (l *cloudLab) install() {
 func (l *cloudLab) checkBootOrder() {
 	const order = "/sys/firmware/efi/efivars/BootOrder-8be4df61-93ca-11d2-aa0d-00e098032b8c"
 	const firstEntry = "od -An -tx2 -j4 -N2 " + order
-	must[Line](l.T)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`starting Boot\w+ "muster cloud image"`)))
+	must[Line](l.T)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`starting Boot\w+ "muster"`)))
 	netboot := l.expect(firstEntry, ``)
 	current := strings.Replace(order, "BootOrder", "BootCurrent", 1)
 	if l.expect("{ head -c4 "+order+"; tail -c2 "+current+"; cat "+order+" | tail -c+5; } >order; sudo dd if=order of="+order+" conv=notrunc; "+firstEntry, ``) == netboot {

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"unicode/utf16"
 
 	"golang.org/x/sys/unix"
@@ -22,8 +23,11 @@ import (
 const (
 	mountPoint = "/sys/firmware/efi/efivars"
 	globalGUID = "-8be4df61-93ca-11d2-aa0d-00e098032b8c"
+	musterGUID = "-6d0c5a1e-74b3-4f29-9c57-e2a8d41b30f6" // for the variables whose names start with Muster
 	// attributes precede a variable's value: non-volatile, and visible before and after boot.
 	attributes = "\x07\x00\x00\x00"
+	// ownLabel names the boot entries that muster creates.
+	ownLabel = "muster"
 
 	messagingNode, macSubtype                = 3, 11
 	mediaNode, partitionSubtype, fileSubtype = 4, 1, 4
@@ -73,15 +77,19 @@ func node(kind, subtype byte, data []byte) []byte {
 	return append(le.AppendUint16([]byte{kind, subtype}, uint16(4+len(data))), data...)
 }
 
-func (p DevicePath) isNetwork() bool {
+// protocol returns a value that is equal for the entries of different NICs that boot in the same
+// way, such as PXE over IPv4. It returns "" if the path has no NIC.
+func (p DevicePath) protocol() (subtypes string) {
 	for len(p) >= 4 && p[0] != endOfPath[0] {
-		if p[0] == messagingNode && p[1] == macSubtype {
-			return true
+		if p[0] == messagingNode && (p[1] == macSubtype || subtypes != "") {
+			subtypes += string(p[1:2])
 		}
 		p = p[min(len(p), max(4, int(le.Uint16(p[2:])))):]
 	}
-	return false
+	return subtypes
 }
+
+func (p DevicePath) isNetwork() bool { return p.protocol() != "" }
 
 func encodeText(s string) []byte { return encodeNumbers(utf16.Encode([]rune(s + "\x00"))) }
 
@@ -92,7 +100,12 @@ func encodeNumbers(numbers []uint16) (b []byte) {
 	return b
 }
 
-func (v Variables) file(name string) string { return filepath.Join(string(v), name+globalGUID) }
+func (v Variables) file(name string) string {
+	if strings.HasPrefix(name, "Muster") {
+		return filepath.Join(string(v), name+musterGUID)
+	}
+	return filepath.Join(string(v), name+globalGUID)
+}
 
 // read returns nil if the variable does not exist.
 func (v Variables) read(name string) ([]byte, error) {
@@ -103,10 +116,19 @@ func (v Variables) read(name string) ([]byte, error) {
 	return b[min(len(b), len(attributes)):], err
 }
 
-// write skips a value that is unchanged, because the firmware's flash memory wears out.
+// write deletes the variable if value is empty. It skips a value that is unchanged, because the
+// firmware's flash memory wears out.
 func (v Variables) write(name string, value []byte) error {
 	if old, err := v.read(name); err == nil && bytes.Equal(old, value) {
 		return nil
+	}
+	// The kernel marks variables that it does not know as immutable. A failure shows below.
+	if f, err := os.Open(v.file(name)); err == nil {
+		_ = unix.IoctlSetPointerInt(int(f.Fd()), unix.FS_IOC_SETFLAGS, 0)
+		f.Close()
+	}
+	if len(value) == 0 {
+		return os.Remove(v.file(name))
 	}
 	return os.WriteFile(v.file(name), append([]byte(attributes), value...), 0o644)
 }
@@ -124,6 +146,13 @@ func entryName(n uint16) string { return fmt.Sprintf("Boot%04X", n) }
 type entry struct {
 	label []byte // as encodeText returns it
 	path  DevicePath
+}
+
+func (e entry) isOwn() bool { return bytes.Equal(e.label, encodeText(ownLabel)) }
+
+func loadOption(label string, loader DevicePath) []byte {
+	const active = 1
+	return slices.Concat(le.AppendUint16(le.AppendUint32(nil, active), uint16(len(loader))), encodeText(label), loader)
 }
 
 // entries returns all boot entries, and the boot order. A malformed entry is empty.
@@ -152,70 +181,4 @@ func parseEntry(b []byte) entry {
 		}
 	}
 	return entry{}
-}
-
-// Netboot returns the network entry that booted the machine, or else the first one in the boot
-// order. It returns nil if there is none.
-func (v Variables) Netboot() (DevicePath, error) {
-	all, order, err := v.entries()
-	if err != nil {
-		return nil, err
-	}
-	current, err := v.readNumbers("BootCurrent")
-	for _, n := range append(current, order...) {
-		if all[n].path.isNetwork() {
-			return all[n].path, err
-		}
-	}
-	return nil, err
-}
-
-// arrange returns order, starting with the entry for netboot and the network entries that precede
-// it, and then the entries next. Later network entries stay behind those, since the firmware waits
-// a minute or more for each one that nothing answers.
-func arrange(all map[uint16]entry, order []uint16, netboot DevicePath, next ...uint16) []uint16 {
-	isNetboot := func(n uint16) bool { return len(netboot) > 0 && bytes.Equal(all[n].path, netboot) }
-	first := slices.Clone(order[:slices.IndexFunc(order, isNetboot)+1])
-	first = slices.DeleteFunc(first, func(n uint16) bool { return !all[n].path.isNetwork() })
-	if len(first) == 0 { // a BMC can boot an entry that is not in the order
-		for n := range all {
-			if isNetboot(n) && (len(first) == 0 || n < first[0]) {
-				first = []uint16{n}
-			}
-		}
-	}
-	first = append(first, next...)
-	return append(first, slices.DeleteFunc(slices.Clone(order), func(n uint16) bool { return slices.Contains(first, n) })...)
-}
-
-// SetEntry creates or replaces the entry with this label, and puts it directly behind netboot.
-func (v Variables) SetEntry(label string, loader, netboot DevicePath) error {
-	all, order, err := v.entries()
-	if err != nil {
-		return err
-	}
-	var number uint16
-	for ; number < 0xffff; number++ {
-		if _, used := all[number]; !used && !slices.Contains(order, number) {
-			break
-		}
-	}
-	for n, e := range all {
-		if bytes.Equal(e.label, encodeText(label)) {
-			number = n
-		}
-	}
-	if err := v.write(entryName(number), loadOption(label, loader)); err != nil {
-		return err
-	}
-	return v.write("BootOrder", encodeNumbers(arrange(all, order, netboot, number)))
-}
-
-// PutFirst moves netboot ahead of all disks. Shim and grub-install put their own entries first.
-func (v Variables) PutFirst(netboot DevicePath) error {
-	all, order, err := v.entries()
-	if err != nil {
-		return err
-	}
-	return v.write("BootOrder", encodeNumbers(arrange(all, order, netboot)))
 }

@@ -227,8 +227,12 @@ func loaderPaths(disks []bootLayout) (all []efiboot.DevicePath) {
 
 func setBootDisks(disks []bootLayout, netbooted bool) error {
 	v, err := efiboot.Open()
+	var netboot efiboot.DevicePath
+	if err == nil && netbooted {
+		netboot, err = v.Netboot()
+	}
 	if err == nil {
-		err = v.SetEntries("muster", loaderPaths(disks), netbooted)
+		err = v.SetEntries(netboot, loaderPaths(disks)...)
 	}
 	if err != nil {
 		return fmt.Errorf("updating the firmware's boot order: %w; make sure that it lists the network, then the pool's disks", err)
@@ -391,17 +395,9 @@ func (m *Machine) CancelTrialDeadline() error { return removeIfExists(m.trialDea
 
 // BootNextFromDisk makes the firmware skip the network at the next boot.
 func (m *Machine) BootNextFromDisk() error {
-	disks, err := m.bootDisks()
-	if err != nil {
-		return err
-	}
-	var layouts []bootLayout
-	for _, d := range disks {
-		layouts = append(layouts, d.bootLayout)
-	}
 	v, err := efiboot.Open()
 	if err != nil {
 		return err
 	}
-	return v.BootNext(loaderPaths(layouts))
+	return v.BootNextFromDisk()
 }
