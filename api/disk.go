@@ -66,6 +66,8 @@ type Disk struct {
 	Remote    bool      `json:"remote,omitempty"` // on a storage network, where other machines may use it too
 	Zoned     bool      `json:"zoned,omitempty"`  // host-managed: it accepts only sequential writes
 	Contents  []Content `json:"contents,omitempty"`
+	// SectorSize is the logical sector size in bytes. It is omitted if it is 512 or unknown.
+	SectorSize int `json:"sector_size,omitempty"`
 	// Failing is the reason why the drive reports that it is failing. Only a survey sets it.
 	Failing string `json:"failing,omitempty"`
 	// KnownAs is the disk's identity if its WWN is shared or an identifier is a

@@ -183,7 +183,7 @@ func (b *Booter) loadState() (err error) {
 		b.log.Warn("cannot read the cache; no machines are served until the control plane responds", "file", b.cacheFile(), "error", err)
 	}
 	b.loaders.refresh()
-	b.install, err = newInstaller(installerOptions{Journal: filepath.Join(b.cfg.Dir, "installs"), Machines: b.dir, Bus: b.bus, Control: newQueuedControl(b.cfg.Control), Staged: b.stage.lookup,
+	b.install, err = newInstaller(installerOptions{Journal: filepath.Join(b.cfg.Dir, "installs"), Machines: b.dir, Bus: b.bus, Control: newQueuedControl(b.cfg.Control), IsInstallable: b.stage.isInstallable,
 		Log: b.log, Seen: b.seenMACs, Now: b.now})
 	return err
 }

@@ -16,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/host/busclient"
+	"muster.internal/internal/image"
 	"muster.internal/internal/proto/dhcp"
 )
 
@@ -288,6 +289,33 @@ func TestStaging(t *testing.T) {
 	waitStaged(t, b, ref)
 	if raw, err := os.ReadFile(blob); err != nil || string(raw) == "damaged" || p.blobGets != 1 {
 		t.Errorf("%q, %v, %d fetched", raw, err, p.blobGets)
+	}
+}
+
+// TestCloudImageFileIsStagedOnlyForAnInstall also checks that a corrupt file is fetched again.
+func TestCloudImageFileIsStagedOnlyForAnInstall(t *testing.T) {
+	p, content := newFakePlane(), []byte("the disk")
+	file := api.ImageFile{Role: image.DiskRole, Digest: image.DigestOf(content), Size: int64(len(content))}
+	i := api.Image{Name: "noble", Kind: api.CloudImage, Variants: []api.ImageVariant{{Arch: "amd64", Files: []api.ImageFile{file},
+		Disk: &api.DiskImage{Size: 1 << 30, Digest: file.Digest, Firmware: []string{"uefi"}}}}}
+	ref := api.ImageRef{Name: i.Name, Digest: image.Digest(i)}
+	p.do(func() { p.policy.Networks, p.images[ref.Digest], p.blobs[file.Digest] = adminNetwork(), i, content })
+	p.set(enrolledRecord(1, &ref))
+	b, _ := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, &ref)
+	if b.stage.blobs.Has(file.Digest) || b.stage.isInstallable(ref.Digest) {
+		t.Fatal("the file was fetched for a machine that is already installed")
+	}
+	path, _ := b.stage.blobs.Path(file.Digest)
+	if err := os.WriteFile(path, []byte("damaged"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	p.do(func() {
+		p.installs = []api.Install{{ServerUUID: "11111111-2222-3333-4444-555555555555", Epoch: 1, CloudImage: ref}}
+	})
+	waitFor(t, "the file is staged", func() bool { return b.stage.isInstallable(ref.Digest) })
+	if err := b.stage.blobs.Check(file.Digest); err != nil {
+		t.Error(err)
 	}
 }
 

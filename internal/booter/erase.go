@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
 )
 
 // erasureKeyTimeout limits how long a machine waits for the control plane before it asks again.
@@ -34,5 +35,15 @@ func (b *Booter) serveErasure(w http.ResponseWriter, r *http.Request, q *fileReq
 		}
 		text, _ := json.Marshal(contact)
 		writeText(w, r, text)
+	}
+}
+
+// serveMode tells the agent of a cloud image what a network boot would start now. It answers any
+// address, because the installed system may have another. The requests are not traced.
+func serveMode(w http.ResponseWriter, r *http.Request, q *fileRequest) {
+	if d, _ := q.decide(boot.Start); d.Serve {
+		writeText(w, r, []byte(d.Mode.String()+"\n"))
+	} else {
+		writeError(w, http.StatusNotFound, d.Why())
 	}
 }

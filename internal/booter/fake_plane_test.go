@@ -35,6 +35,7 @@ type fakePlane struct {
 	seq        int64
 	records    map[string]api.BootRecord
 	policy     api.BootPolicy
+	installs   []api.Install
 	images     map[string]api.Image
 	blobs      map[string][]byte
 	admit      func(api.Sighting, api.BootRecord) api.BootRecord // computes the record that results from a sighting
@@ -107,7 +108,7 @@ func (p *fakePlane) Feed(ctx context.Context, booter string, after int64, wait t
 		if after != p.seq {
 			defer p.mu.Unlock()
 			pol := p.policy
-			f := api.BooterFeed{Seq: p.seq, Policy: &pol, Checkpoint: p.checkpoint()}
+			f := api.BooterFeed{Seq: p.seq, Policy: &pol, Installs: p.installs, Checkpoint: p.checkpoint()}
 			for _, r := range p.records {
 				if r.Seq > after {
 					f.Records = append(f.Records, r)

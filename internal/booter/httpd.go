@@ -140,6 +140,8 @@ func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fil
 		serveSSHKeys(w, r, q)
 	case boot.LocalBootPath:
 		serveLocalBoot(w, r, q)
+	case boot.ModePath:
+		serveMode(w, r, q)
 	case boot.ErasurePath:
 		b.serveErasure(w, r, q)
 	case boot.NetworkingPath, boot.NetworkingPath + boot.HashSuffix:

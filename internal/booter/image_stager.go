@@ -22,7 +22,9 @@ import (
 )
 
 // An imageStager downloads the images that the policy, boot records and rollouts reference.
-// An image is served only after it is complete and its digests are verified.
+// An image is served only after it is complete and its digests are verified. The exception
+// is a cloud image: its manifest is enough to send a machine to its disk, so its large file is
+// fetched and verified only for an install.
 type imageStager struct {
 	dir     string       // manifest directory; files are named by digest
 	blobs   *image.Blobs // opened by Booter.Run
@@ -33,12 +35,13 @@ type imageStager struct {
 
 	mu     sync.RWMutex
 	images map[string]*api.Image // by manifest digest
+	disks  map[string]bool       // cloud images whose file is verified, by manifest digest
 	errs   map[string]string     // staging errors, by manifest digest
 }
 
 func newImageStager(dir string, control api.BooterService, d *Directory, log *slog.Logger, changed func()) *imageStager {
 	return &imageStager{dir: dir, control: control, machine: d, log: log, changed: changed,
-		images: map[string]*api.Image{}, errs: map[string]string{}}
+		images: map[string]*api.Image{}, disks: map[string]bool{}, errs: map[string]string{}}
 }
 
 // lookup returns a downloaded and verified image, or nil. It is called for every
@@ -48,6 +51,13 @@ func (s *imageStager) lookup(digest string) *api.Image {
 	i := s.images[digest]
 	s.mu.RUnlock()
 	return i
+}
+
+// isInstallable reports whether the file of a cloud image can be served.
+func (s *imageStager) isInstallable(digest string) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.disks[digest]
 }
 
 // status returns the digests of the staged images and the current staging errors.
@@ -136,16 +146,25 @@ func (s *imageStager) loadImage(digest string) error {
 	if err := verifyManifest(&i, digest); err != nil {
 		return err
 	}
-	for _, f := range image.Files(i) {
-		if err := s.blobs.Check(f.Digest); err != nil {
-			if !errors.Is(err, fs.ErrNotExist) {
-				err = errors.Join(err, s.blobs.Remove(f.Digest))
-			}
+	if i.Kind != api.CloudImage {
+		if err := s.checkFiles(i); err != nil {
 			return err
 		}
 	}
 	s.markStaged(digest, &i)
 	return nil
+}
+
+// checkFiles verifies the files of an image, and removes those that are corrupt.
+func (s *imageStager) checkFiles(i api.Image) (all error) {
+	for _, f := range image.Files(i) {
+		err := s.blobs.Check(f.Digest)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			err = errors.Join(err, s.blobs.Remove(f.Digest))
+		}
+		all = errors.Join(all, err)
+	}
+	return all
 }
 
 func (s *imageStager) manifestPath(digest string) string {
@@ -171,23 +190,27 @@ func (s *imageStager) markStaged(digest string, i *api.Image) {
 	s.changed()
 }
 
-// missingImages returns the referenced images that are not staged. It also clears the
-// errors of images that are no longer referenced.
+// missingImages returns the referenced images that are not staged, followed by the cloud images
+// whose file an install waits for. It also clears the errors of all other images.
 func (s *imageStager) missingImages() []api.ImageRef {
-	wanted := s.machine.referencedImages()
+	wanted, installs := s.machine.referencedImages(), s.machine.Installs()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for d := range s.errs {
-		if _, ok := wanted[d]; !ok {
-			delete(s.errs, d)
-		}
-	}
-	var refs []api.ImageRef
+	var refs, disks []api.ImageRef
 	for _, d := range slices.Sorted(maps.Keys(wanted)) {
 		if s.images[d] == nil {
 			refs = append(refs, api.ImageRef{Name: wanted[d], Digest: d})
 		}
 	}
+	for _, in := range installs {
+		if r := in.CloudImage; r.Digest != "" && !s.disks[r.Digest] && !slices.Contains(disks, r) {
+			disks = append(disks, r)
+		}
+	}
+	refs = append(refs, disks...)
+	maps.DeleteFunc(s.errs, func(digest, _ string) bool {
+		return !slices.ContainsFunc(refs, func(r api.ImageRef) bool { return r.Digest == digest })
+	})
 	return refs
 }
 
@@ -216,10 +239,14 @@ func (s *imageStager) stageImage(ctx context.Context, ref api.ImageRef) bool {
 }
 
 // downloadImage fetches the manifest and the missing blobs, so an interrupted download
-// resumes at the incomplete blob.
+// resumes at the incomplete blob. For a cloud image, the first call fetches the manifest, and
+// the second the file.
 func (s *imageStager) downloadImage(ctx context.Context, digest string) (bytes int64, err error) {
 	if !image.ValidDigest(digest) {
 		return 0, fmt.Errorf("%q is not a digest", digest)
+	}
+	if staged := s.lookup(digest); staged != nil {
+		return s.downloadDisk(ctx, staged)
 	}
 	i, err := s.control.ImageByDigest(ctx, digest)
 	if err != nil {
@@ -228,11 +255,10 @@ func (s *imageStager) downloadImage(ctx context.Context, digest string) (bytes i
 	if err := verifyManifest(&i, digest); err != nil {
 		return 0, err
 	}
-	for _, f := range s.blobs.Missing(i) {
-		if err := s.downloadBlob(ctx, f); err != nil {
-			return bytes, fmt.Errorf("%s: %w", f.Role, err)
+	if i.Kind != api.CloudImage {
+		if bytes, err = s.downloadFiles(ctx, i); err != nil {
+			return bytes, err
 		}
-		bytes += f.Size
 	}
 	raw, err := json.Marshal(i)
 	if err != nil {
@@ -242,6 +268,27 @@ func (s *imageStager) downloadImage(ctx context.Context, digest string) (bytes i
 		return bytes, err
 	}
 	s.markStaged(digest, &i)
+	return bytes, nil
+}
+
+func (s *imageStager) downloadDisk(ctx context.Context, i *api.Image) (bytes int64, err error) {
+	_ = s.checkFiles(*i) // what is missing or corrupt is downloaded next
+	if bytes, err = s.downloadFiles(ctx, *i); err == nil {
+		s.mu.Lock()
+		s.disks[i.Digest] = true
+		s.mu.Unlock()
+		s.markStaged(i.Digest, i)
+	}
+	return bytes, err
+}
+
+func (s *imageStager) downloadFiles(ctx context.Context, i api.Image) (bytes int64, err error) {
+	for _, f := range s.blobs.Missing(i) {
+		if err := s.downloadBlob(ctx, f); err != nil {
+			return bytes, fmt.Errorf("%s: %w", f.Role, err)
+		}
+		bytes += f.Size
+	}
 	return bytes, nil
 }
 

@@ -24,8 +24,8 @@ type installerOptions struct {
 	// Seen returns the MACs from which a machine sent boot requests during its current
 	// boot.
 	Seen func(serverUUID string) []string
-	// Staged returns the image with a digest if the booter can serve it, or nil.
-	Staged func(digest string) *api.Image
+	// IsInstallable reports whether the booter can serve the file of the cloud image with a digest.
+	IsInstallable func(digest string) bool
 	// Now is the clock for deadlines. It defaults to time.Now.
 	Now func() time.Time
 
@@ -183,7 +183,7 @@ func (i *installer) currentState(uuid string) installState {
 		session = s.install.Session
 	}
 	holder, _, key, here := i.o.Bus.Holder(session)
-	s.staging = s.install != nil && s.install.CloudImage.Digest != "" && i.o.Staged(s.install.CloudImage.Digest) == nil
+	s.staging = s.install != nil && s.install.CloudImage.Digest != "" && !i.o.IsInstallable(s.install.CloudImage.Digest)
 	s.alive = here && api.SameUUID(holder, uuid)
 	i.mu.Lock()
 	defer i.mu.Unlock()

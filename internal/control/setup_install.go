@@ -43,13 +43,24 @@ func (s session) planInstall(ctx context.Context, in registration.SetupInputs, q
 	if p, err = disklayout.RealizeInstall(r.ServerUUID, r.Serial, r.Disks, q, install.Disk.Size+api.InstallOverhead, in.Reserved...); err != nil {
 		return p, err
 	}
-	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings)
-	if len(install.SSHKeys) == 0 && q.UserData == "" {
-		p.Warnings = append(p.Warnings, "nobody will be able to log in: the setup has no SSH key and no user data; add a key with --ssh-key")
-	}
+	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, install, in, q))
 	p.Install, p.Image, p.PublicKey = install, &api.ImageRef{Name: image.Name, Digest: image.Digest}, in.Session.PublicKey
 	p.Digest = setup.PlanDigest(p)
 	return p, nil
+}
+
+// installWarnings returns the reasons why the installed system may be out of reach.
+func installWarnings(p api.SetupPlan, install *api.ImageInstall, in registration.SetupInputs, q api.SetupRequest) (all []string) {
+	switch hasKeys := len(install.SSHKeys) > 0; {
+	case !hasKeys && q.UserData == "":
+		all = append(all, "nobody will be able to log in: the setup has no SSH key and no user data; add a key with --ssh-key")
+	case hasKeys && dropsDefaultUser(q.UserData):
+		all = append(all, `the SSH keys will not work: they are for the image's default user, which the user data's "users" leaves out; add "- default" to that list`)
+	}
+	if in.Firmware == "bios" && slices.ContainsFunc(p.Unused, func(u api.UnusedDisk) bool { return !u.Removable }) {
+		all = append(all, "BIOS boots only its first hard disk; make sure that is "+p.Members()[0].Describe())
+	}
+	return all
 }
 
 // defaultHostname keeps a machine's name. Without one, cloud-init would call every machine
@@ -132,8 +143,36 @@ func checkUserData(data string) error {
 		if len(document.Content) > 0 && document.Content[0].Kind != yaml.MappingNode {
 			return api.Invalid("user_data", "a #cloud-config must be a YAML mapping; check it with cloud-init schema --config-file")
 		}
+		if _, found := cloudConfig(data)["vendor_data"]; found {
+			return api.Invalid("user_data", "must not set vendor_data, because muster installs its agent through the vendor data; remove that key")
+		}
 	}
 	return nil
+}
+
+// cloudConfig returns the keys of user data, or nil if it is not a valid #cloud-config.
+func cloudConfig(data string) map[string]yaml.Node {
+	var document yaml.Node
+	if !strings.HasPrefix(strings.ToLower(strings.TrimSpace(data)), "#cloud-config") || yaml.Unmarshal([]byte(data), &document) != nil ||
+		len(document.Content) == 0 || document.Content[0].Kind != yaml.MappingNode {
+		return nil
+	}
+	keys := map[string]yaml.Node{} // unlike this library, cloud-init accepts a repeated key
+	for pair := range slices.Chunk(document.Content[0].Content, 2) {
+		keys[pair[0].Value] = *pair[1]
+	}
+	return keys
+}
+
+// dropsDefaultUser reports whether user data replaces the image's users with a list that lacks its
+// default user.
+func dropsDefaultUser(data string) bool {
+	config := cloudConfig(data)
+	users := config["users"]
+	return users.Kind == yaml.SequenceNode && config["user"].Kind == 0 && !slices.ContainsFunc(users.Content, func(u *yaml.Node) bool {
+		var user struct{ Name string }
+		return u.Value == "default" || u.Decode(&user) == nil && user.Name == "default"
+	})
 }
 
 // checkPoolRequest rejects the options that only a cloud image can use.
@@ -167,6 +206,15 @@ func installNetwork(text string, in registration.SetupInputs) (*resource.Network
 		e, macs := n.Ethernets[id], in.Registration.MACs
 		if e.Match != nil && e.Match.MACAddress != "" && !e.Optional && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {
 			return nil, api.Invalid("network", "interface %s matches %s, but the machine's NICs are %s", id, e.Match.MACAddress, strings.Join(macs, ", "))
+		}
+	}
+	// Without netplan, as on Rocky, cloud-init finds a bond's members and a VLAN's link by name.
+	for _, l := range n.Links() {
+		for _, id := range l.Lower {
+			if e := n.Ethernets[id]; e.Match != nil && e.Match.MACAddress != "" && e.SetName == "" {
+				e.SetName = id
+				n.Ethernets[id] = e
+			}
 		}
 	}
 	return n, nil

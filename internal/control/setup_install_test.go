@@ -50,6 +50,7 @@ func TestCloudImageRefusals(t *testing.T) {
 		"only to a cloud image":           {UserData: "#cloud-config"},
 		"would ignore it":                 {Image: "noble", UserData: "password: hunter2"},
 		"not valid YAML":                  {Image: "noble", UserData: "#cloud-config\npassword: *hunter2"},
+		"must not set vendor_data":        {Image: "noble", UserData: "#cloud-config\nvendor_data: {enabled: false}"},
 		"the limit is 49152":              {Image: "noble", UserData: "#!" + strings.Repeat("x", api.MaxUserData)},
 		"not an OpenSSH public key":       {Image: "noble", SSHKeys: []string{"hunter2"}},
 		"wifis":                           {Image: "noble", Network: "wifis: {}"},
@@ -65,6 +66,28 @@ func TestCloudImageRefusals(t *testing.T) {
 	refused(err, "cannot boot from the network")
 	_, err = p.admin.SetBootRecord(t.Context(), m.mac, api.BootChange{AssignedImage: new("noble")})
 	refused(err, "cannot boot from the network")
+}
+
+// TestCloudImagePlanSuitsCloudInit checks the inputs that cloud-init accepts but misapplies.
+func TestCloudImagePlanSuitsCloudInit(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	p.addCloudImage(p.addBootImage(), "noble", "amd64", 1<<30, "uefi")
+	m := p.newBareMachine(1)
+	m.installArch = "amd64"
+	m.readyForApproval()
+	q := api.SetupRequest{Image: "noble", SSHKeys: []string{"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI" + strings.Repeat("A", 43)},
+		Network: `{ethernets: {left: {match: {macaddress: "` + m.mac + `"}}}, bonds: {bond0: {interfaces: [left], parameters: {mode: active-backup}, dhcp4: true}}}`}
+	for users, warns := range map[string]bool{"": false, "users: [{name: ada}]": true, "users: [default, {name: ada}]": false, "users: [{name: default}]": false} {
+		q.UserData = "#cloud-config\n" + users
+		plan := must(p, func(ctx context.Context) (api.SetupPlan, error) { return p.admin.PlanSetup(ctx, m.uuid, q) })
+		if strings.Contains(fmt.Sprint(plan.Warnings), "keys will not work") != warns {
+			t.Errorf("%q: warnings %q", users, plan.Warnings)
+		}
+		if !strings.Contains(plan.Install.NetworkConfig, `"set-name": "left"`) {
+			t.Errorf("the bond's member has no name: %s", plan.Install.NetworkConfig)
+		}
+	}
 }
 
 func TestCloudImageSetup(t *testing.T) {

@@ -8,7 +8,8 @@ umask 022
 program=/usr/local/bin/muster-host
 state=/var/lib/muster-host
 # Not in the state directory: a node that has left the fleet must not get its credential back.
-installed=/var/lib/cloud/muster-host-installed
+# Nor in /var/lib/cloud: "cloud-init clean" must not bring back the first agent and credential.
+installed=/var/lib/muster-host.installed
 
 if [ "$(cat $installed 2>/dev/null)" != "${INSTANCE_ID:-yes}" ]; then
 	device=/dev/disk/by-label/cidata
@@ -22,7 +23,7 @@ if [ "$(cat $installed 2>/dev/null)" != "${INSTANCE_ID:-yes}" ]; then
 	cat "$seed/muster-host" >$program.new
 	chmod 755 $program.new
 	mv $program.new $program
-	for file in netboot-entry credential; do
+	for file in netboot-entry booter-url credential; do
 		(umask 077 && cat "$seed/$file" >$state/$file.new)
 		mv $state/$file.new $state/$file
 	done

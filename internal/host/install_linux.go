@@ -2,6 +2,7 @@ package host
 
 import (
 	"bytes"
+	"context"
 	_ "embed"
 	"encoding/json"
 	"errors"
@@ -20,6 +21,7 @@ import (
 	"muster.internal/internal/host/diskimage"
 	"muster.internal/internal/host/efiboot"
 	"muster.internal/internal/host/linux"
+	"muster.internal/internal/sys/atomicfile"
 )
 
 const (
@@ -28,6 +30,11 @@ const (
 	// netbootFile, in the seed and the state directory, holds the device path of the UEFI entry
 	// that booted the machine for its setup. It is empty under BIOS.
 	netbootFile = "netboot-entry"
+	// booterFile, in the same places, holds agent.Args.ModeURL of that boot.
+	booterFile = "booter-url"
+	// rebootsFile, in the state directory, has a line for each of at most maxReboots reboots that
+	// were meant to reach the network. Firmware that boots the disk first would never get there.
+	rebootsFile, maxReboots = "netboot-attempts", 3
 	// downloadPatience is how long an installation waits for the booter.
 	downloadPatience = 2 * time.Minute
 )
@@ -136,13 +143,18 @@ func (m imageInstaller) openTarget(i agent.Installation, mode int) (*os.File, er
 	return nil, fmt.Errorf("cannot use %s (%s): %w", i.Target.Path, i.Target.Describe(), err)
 }
 
-// booterImage returns the image as served by the booter that booted this machine.
-func booterImage(i agent.Installation) (diskimage.Image, error) {
+// kernelArgs returns the arguments that the booter passed to this boot.
+func kernelArgs() (agent.Args, error) {
 	line, err := os.ReadFile("/proc/cmdline")
 	if err != nil {
-		return diskimage.Image{}, err
+		return agent.Args{}, err
 	}
-	args, err := agent.ParseArgs(string(line))
+	return agent.ParseArgs(string(line))
+}
+
+// booterImage returns the image as served by the booter that booted this machine.
+func booterImage(i agent.Installation) (diskimage.Image, error) {
+	args, err := kernelArgs()
 	if err != nil {
 		return diskimage.Image{}, err
 	}
@@ -166,7 +178,11 @@ func newSeed(i agent.Installation, netboot efiboot.DevicePath) (*diskimage.Seed,
 	if err != nil {
 		return nil, err
 	}
-	readers := map[string]io.Reader{"muster-host": program}
+	args, err := kernelArgs()
+	if err != nil {
+		return nil, err
+	}
+	readers := map[string]io.Reader{"muster-host": program, booterFile: strings.NewReader(args.ModeURL())}
 	for name, content := range files {
 		readers[name] = bytes.NewReader(content)
 	}
@@ -200,6 +216,44 @@ func seedFiles(i agent.Installation, netboot efiboot.DevicePath) (map[string][]b
 		files["units/"+name] = []byte(text)
 	}
 	return files, nil
+}
+
+// rebootWhenNetbootIsDue reboots a machine that runs a cloud image, once its node has left the fleet
+// and the booter would erase or enroll it. It returns at once on other machines.
+func (e *env) rebootWhenNetbootIsDue(ctx context.Context, state string) {
+	url, _ := os.ReadFile(filepath.Join(state, booterFile)) // other nodes have no such file
+	startedRejected := func() bool {
+		_, err := os.Stat(credentialFile(state)) // a retired machine has none, and may be in other use
+		return err == nil && !e.wasAccepted.Load()
+	}
+	for len(url) > 0 {
+		reason, err := newNetboot(string(url)).AwaitMode(ctx, e.hasLeft.Load, startedRejected)
+		if err != nil {
+			return
+		}
+		if err := countReboot(state, reason); err != nil {
+			e.logf("not rebooting, although %s: %v", reason, err)
+			return
+		}
+		e.logf("rebooting, because %s", reason)
+		if err := restoreBootOrder(); err != nil {
+			e.logf("%v", err)
+		}
+		if err = e.linuxMachine().Restart(); err == nil {
+			return
+		}
+		e.logf("cannot reboot; will retry: %v", err)
+	}
+}
+
+// countReboot records a reboot in rebootsFile, unless there have been too many.
+func countReboot(state, reason string) error {
+	file := filepath.Join(state, rebootsFile)
+	earlier, _ := os.ReadFile(file) // missing at first
+	if bytes.Count(earlier, []byte("\n")) >= maxReboots {
+		return fmt.Errorf("%d reboots have not reached the network; put it first in the firmware's boot order, and restart the machine", maxReboots)
+	}
+	return atomicfile.Replace(file, append(earlier, reason+"\n"...), 0o600)
 }
 
 // restoreBootOrder puts netboot first again on a node that runs a cloud image, so that rescue and

@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"net/http"
-	"os"
 	"path/filepath"
 
 	"muster.internal/api"
@@ -14,17 +13,16 @@ import (
 	"muster.internal/internal/host/linux"
 )
 
-func newNetboot(args agent.Args) erasejob.Netboot {
+func newNetboot(url string) erasejob.Netboot {
 	direct := &http.Client{Transport: &http.Transport{}} // the booter knows a machine by its address
-	return erasejob.Netboot{HTTP: direct, URL: args.ErasureURL(), Interval: erasejob.DefaultInterval}
+	return erasejob.Netboot{HTTP: direct, URL: url, Interval: erasejob.DefaultInterval}
 }
 
 // rebootWhenErasureIsDue reboots a netbooted machine whose node has left the fleet, once its
 // erasure is approved. It returns at once on other machines.
 func (e *env) rebootWhenErasureIsDue(ctx context.Context) {
-	line, _ := os.ReadFile("/proc/cmdline")
-	args, _ := agent.ParseArgs(string(line))
-	for args.ErasureURL() != "" && newNetboot(args).AwaitDue(ctx, e.hasLeft.Load) == nil {
+	args, _ := kernelArgs()
+	for args.ErasureURL() != "" && newNetboot(args.ErasureURL()).AwaitDue(ctx, e.hasLeft.Load) == nil {
 		e.logf("rebooting, because an operator has approved the erasure of this machine")
 		if err := e.linuxMachine().Restart(); err != nil {
 			e.logf("cannot reboot; will retry: %v", err)
@@ -34,7 +32,7 @@ func (e *env) rebootWhenErasureIsDue(ctx context.Context) {
 
 // runErasure runs a machine that was booted to erase its disks. It opens no pool.
 func runErasure(ctx context.Context, e *env, args agent.Args, f inventory.Facts) error {
-	powerOff, err := newNetboot(args).Erase(ctx, leavingMachine{e}, f.UUID, f.Serial)
+	powerOff, err := newNetboot(args.ErasureURL()).Erase(ctx, leavingMachine{e}, f.UUID, f.Serial)
 	if err != nil {
 		return ignoreIfCanceled(ctx, err)
 	}

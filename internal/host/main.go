@@ -91,6 +91,8 @@ type env struct {
 	repeats  logrepeat.Limiter // see logLimited
 	// hasLeft is set while the machine has no credential that the control plane accepts.
 	hasLeft atomic.Bool
+	// wasAccepted is set once the control plane has accepted a credential from this process.
+	wasAccepted atomic.Bool
 }
 
 // An exitStatus is an error that only sets the exit status. Any message has already

@@ -61,6 +61,7 @@ func runAgent(ctx context.Context, e *env) (err error) {
 		}
 	}
 	go e.rebootWhenErasureIsDue(ctx)
+	go e.rebootWhenNetbootIsDue(ctx, state)
 	for {
 		e.hasLeft.Store(true)
 		c, err := awaitCredential(ctx, e, credentialFile(state))
@@ -186,6 +187,7 @@ func (l *heartbeatClient) Beat() (int, error) {
 // noteAnswer records whether the control plane accepts the node's credential.
 func (e *env) noteAnswer(err error) {
 	if err == nil || erasejob.IsRejected(err) {
+		e.wasAccepted.CompareAndSwap(false, err == nil)
 		e.hasLeft.Store(err != nil)
 	}
 }

@@ -59,3 +59,6 @@ func readRollback(string) (*resource.AgentRollback, bool) { return nil, false }
 
 // rebootWhenErasureIsDue does nothing, because only a BMC or a person restarts such a machine.
 func (e *env) rebootWhenErasureIsDue(context.Context) {}
+
+// rebootWhenNetbootIsDue does nothing, because cloud images run Linux.
+func (e *env) rebootWhenNetbootIsDue(context.Context, string) {}

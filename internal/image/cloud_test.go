@@ -134,7 +134,7 @@ func TestImportCloudQcow2(t *testing.T) {
 		}
 		return content
 	}
-	for _, options := range []string{"", "-o compat=0.10", "-c", "-c -o cluster_size=4096", "-c -o compression_type=zstd"} {
+	for _, options := range []string{"", "-o compat=0.10", "-c", "-c -o cluster_size=4096", "-c -o compression_type=zstd", "-o extended_l2=on", "-c -o extended_l2=on"} {
 		content := convert(options)
 		if _, got, err := importBytes(t, content, CloudSource{}); err != nil || !bytes.Equal(got, disk) {
 			t.Errorf("%q: the disk differs (%v)", options, err)

@@ -75,28 +75,45 @@ type cloudLab struct {
 }
 
 // TestCloudImageInVM goes from importing a cloud image to logging in by SSH key. Under BIOS, a power
-// cut interrupts the first installation. Run it with scripts/slow CloudImageInVM.
+// cut interrupts the first installation, and a reinstallation follows. Run it with scripts/slow CloudImageInVM.
 func TestCloudImageInVM(t *testing.T) {
 	t.Run("bios", func(t *testing.T) {
 		l := newCloudLab(t, BIOS)
-		l.approve("first")
+		l.approve("first", "--disks", l.m.DiskSerial(0))
 		must[Line](t)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`wrote \d+ of \d+ MiB`)))
 		l.m.Cut()
 		if head := l.readDisk(0, 1<<20); len(bytes.Trim(head, "\x00")) > 0 {
 			t.Fatal("the interrupted installation left a partition table")
 		}
 		l.powerOn()
-		l.install()
+		first := l.install("cloud1", "--disks", l.m.DiskSerial(0))
+		l.resetWithoutBooter()
+		if l.install("cloud2") == first {
+			t.Error("the reinstalled machine is the same node")
+		}
 	})
 	t.Run("uefi", func(t *testing.T) {
 		l := newCloudLab(t, UEFI)
-		l.install()
+		l.install("cloud1", "--disks", l.m.DiskSerial(0))
 		l.checkBootOrder()
+	})
+	t.Run("secure-boot", func(t *testing.T) {
+		l := newCloudLab(t, SecureBoot)
+		id := l.install("cloud1", "--disks", l.m.DiskSerial(0))
+		l.expect("cat /sys/kernel/security/lockdown", `\[integrity\]`)
+		l.expect("efibootmgr | grep \"^Boot$(efibootmgr | sed -n 's/^BootCurrent: //p')\"", `PXEv4`) // the booter's GRUB started the disk
+		l.run("node", "expunge", id, "--erase", "--reason", "returned", "--yes", "--serial", l.m.Serial)
+		if err := l.Until(l.ctx, "the agent has rebooted the machine for its erasure", func() (bool, error) {
+			n, err := l.Operator.Node(l.ctx, id)
+			return err == nil && n.Erasure != nil && n.Erasure.BootedAt != nil, err
+		}); err != nil {
+			t.Fatalf("%v%s", err, l.m.Tail())
+		}
 	})
 }
 
 func newCloudLab(t *testing.T, f Firmware) *cloudLab {
-	ctx, s := newLabWith(t, 40*time.Minute, f, installerImage)
+	ctx, s := newLabWith(t, 60*time.Minute, f, installerImage)
 	for _, program := range []string{"mmdebstrap", "sfdisk", "mkfs.vfat", "mcopy", "ssh"} {
 		testbed.Program(t, program)
 	}
@@ -112,7 +129,7 @@ func newCloudLab(t *testing.T, f Firmware) *cloudLab {
 			t.Fatal(err)
 		}
 	}
-	l.m.CPU, l.m.Lifetime = quickCPU, 40*time.Minute
+	l.m.CPU, l.m.Lifetime = quickCPU, 60*time.Minute
 	for n := range l.m.Disks { // OVMF boots only from the devices that have a boot index
 		l.m.AttachDisks = append(l.m.AttachDisks, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=disk%[1]d.raw", n),
 			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s,bootindex=%d", n, l.m.DiskSerial(n), n+2))
@@ -137,22 +154,57 @@ func (l *cloudLab) powerOn() {
 	if err := l.m.PowerOn(); err != nil {
 		l.Fatal(err)
 	}
+	l.awaitSurvey(mark, started)
+}
+
+func (l *cloudLab) awaitSurvey(mark int, started time.Time) {
 	must[Line](l.T)(l.m.WaitFor(l.ctx, mark, regexp.MustCompile(`waiting for approval`)))
 	must[api.Registration](l.T)(l.WaitRegistration(l.ctx, l.m, "can be approved", func(r api.Registration) bool {
 		return r.State != api.SettingUp && r.SurveyedAt != nil && r.SurveyedAt.After(started)
 	}))
 }
 
-func (l *cloudLab) approve(hostname string) {
-	l.Log(must[string](l.T)(l.CLI(l.ctx, "registration", "approve-setup", l.m.Serial, "--image", "debian", "--disks", l.m.DiskSerial(0), "--hostname", hostname,
-		"--ssh-key", l.file("key.pub"), "--user-data", l.file("user-data"), "--yes", "--serial", l.m.Serial)))
+// resetWithoutBooter resets and restarts the machine while the booter is down, so that its old system
+// starts. Once the booter is back, the agent must restart the machine.
+func (l *cloudLab) resetWithoutBooter() {
+	l.expect("sync", ``)
+	if err := l.Booter.Stop(); err != nil {
+		l.Fatal(err)
+	}
+	l.run("registration", "factory-reset", l.m.Serial, "--yes", "--serial", l.m.Serial)
+	l.m.Cut()
+	mark, started := l.m.Mark(), time.Now()
+	if err := l.m.PowerOn(); err != nil {
+		l.Fatal(err)
+	}
+	l.awaitSSH()
+	l.Logf("the old system runs after %s", time.Since(started).Round(time.Second))
+	if err := l.Serve(l.ctx, l.Booter); err != nil {
+		l.Fatal(err)
+	}
+	l.awaitSurvey(mark, started)
 }
 
-// install approves the setup, and checks the node that results.
-func (l *cloudLab) install() {
-	const hostname = "cloud1"
+func (l *cloudLab) run(args ...string) {
+	l.Helper()
+	l.Logf("$ muster %s\n%s", strings.Join(args, " "), must[string](l.T)(l.CLI(l.ctx, args...)))
+}
+
+func (l *cloudLab) approve(hostname string, flags ...string) {
+	l.run(append([]string{"registration", "approve-setup", l.m.Serial, "--image", "debian", "--hostname", hostname,
+		"--ssh-key", l.file("key.pub"), "--user-data", l.file("user-data"), "--yes", "--serial", l.m.Serial}, flags...)...)
+}
+
+func (l *cloudLab) awaitSSH() {
+	if err := l.Until(l.ctx, "SSH accepts the key", func() (bool, error) { _, err := l.ssh("true"); return err == nil, err }); err != nil {
+		l.Fatalf("%v%s", err, l.m.Tail())
+	}
+}
+
+// install approves the setup, and checks and returns the node that results.
+func (l *cloudLab) install(hostname string, flags ...string) (nodeID string) {
 	started := time.Now()
-	l.approve(hostname)
+	l.approve(hostname, flags...)
 	r := must[api.Registration](l.T)(l.WaitRegistration(l.ctx, l.m, "has ended its setup", func(r api.Registration) bool { return r.State != api.SettingUp }))
 	if !isApproved(r) {
 		l.Fatalf("the setup failed: %s%s", r.LastSetupError, l.m.Tail())
@@ -171,9 +223,7 @@ func (l *cloudLab) install() {
 		l.Errorf("report: %+v", report)
 	}
 
-	if err := l.Until(l.ctx, "SSH accepts the key", func() (bool, error) { _, err := l.ssh("true"); return err == nil, err }); err != nil {
-		l.Fatalf("%v%s", err, l.m.Tail())
-	}
+	l.awaitSSH()
 	l.expect("sudo cloud-init status --wait", `status: done`)
 	l.expect("hostname; cat /etc/declared /etc/from-user-data", `^`+hostname+`\n`+hostname+cloudSecret+`$`)
 	l.expect("df -BM --output=size /", `\b2[89]\d\dM`)
@@ -188,7 +238,8 @@ func (l *cloudLab) install() {
 			l.Errorf("%s contains the user data", file)
 		}
 	}
-	l.Log(must[string](l.T)(l.CLI(l.ctx, "node", "ls")))
+	l.run("node", "ls")
+	return id
 }
 
 // checkBootOrder puts the disk first, as grub-install does. The agent must undo that.

@@ -12,6 +12,7 @@ import (
 // A System is a cloud image that was installed on a disk.
 type System struct {
 	Credential    setup.Credential  `json:"credential"`
+	ModeURL       string            `json:"mode_url,omitempty"` // see agent.Args.ModeURL
 	SSHKeys       []string          `json:"ssh_keys,omitempty"`
 	NetworkConfig string            `json:"network_config"`
 	UserData      string            `json:"user_data,omitempty"`
@@ -25,7 +26,8 @@ var seed = api.Content{Kind: "fat", Name: "CIDATA"}
 type ImageDriver struct {
 	*Driver
 	// Fetch downloads and verifies an image file.
-	Fetch func(api.ImageFile) error
+	Fetch   func(api.ImageFile) error
+	ModeURL string
 }
 
 var _ agent.ImageDriver = ImageDriver{}
@@ -40,19 +42,19 @@ func (h ImageDriver) WriteImage(i agent.Installation) error {
 		return err
 	}
 	h.m.diskByPath(i.Target.Path).Contents = []api.Content{{Kind: "partitions", Name: "gpt"}, {Kind: "ext4"}, seed}
-	h.m.System = &System{Credential: i.Credential, SSHKeys: i.SSHKeys, NetworkConfig: i.NetworkConfig, UserData: string(i.UserData)}
+	h.m.System = &System{Credential: i.Credential, ModeURL: h.ModeURL, SSHKeys: i.SSHKeys, NetworkConfig: i.NetworkConfig, UserData: string(i.UserData)}
 	return h.m.countEffect()
 }
 
-// BootDisk starts the installed system, and returns its agent's credential.
-func (m *Machine) BootDisk() (setup.Credential, error) {
+// BootDisk starts the installed system, and returns it.
+func (m *Machine) BootDisk() (System, error) {
 	bootable := func(d api.Disk) bool {
 		return slices.Contains(d.Contents, seed) && m.Faults.Disks[d.Serial] != DiskRemoved
 	}
 	if m.System == nil || !slices.ContainsFunc(m.Disks, bootable) {
-		return setup.Credential{}, errors.New("no bootable disk")
+		return System{}, errors.New("no bootable disk")
 	}
 	m.bootedDisk = true
 	m.AssignUUID(m.System.Credential.ServerUUID)
-	return m.System.Credential, nil
+	return *m.System, nil
 }

@@ -20,11 +20,13 @@ func (w *script) writeIPXEDisk() {
 }
 
 // writeGRUBDisk starts the loader on the EFI system partition with the given serial number. Exiting
-// is the last resort, because GRUB then reports success, and firmware may open its menu.
+// is the last resort, because GRUB then reports success, and firmware may open its menu. The
+// distribution's shim comes first: as the default loader, shim puts the disk first in the boot
+// order, and restarts a machine that has a TPM.
 func (w *script) writeGRUBDisk(volume string) {
 	if volume != "" {
 		w.writeLine("if search --no-floppy --fs-uuid --set=root " + grubQuote(volume) + "; then")
-		w.writeLine("for loader in /EFI/BOOT/BOOTX64.EFI /EFI/*/shimx64.efi /EFI/*/grubx64.efi; do")
+		w.writeLine("for loader in /EFI/*/shimx64.efi /EFI/BOOT/BOOTX64.EFI /EFI/*/grubx64.efi; do")
 		w.writeLine(`if chainloader "$loader"; then boot; fi`)
 		w.writeLine("done")
 		w.writeLine("fi")

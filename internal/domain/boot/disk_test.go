@@ -32,7 +32,7 @@ func TestInstalledMachineBootsItsDisk(t *testing.T) {
 		}
 	}
 	text, err := GRUBQuery{}.Render(decide(script), r, site(), now, Extra{})
-	if err != nil || !strings.Contains(string(text), "--fs-uuid --set=root '1A2B-3C4D'; then\nfor loader in /EFI/BOOT/BOOTX64.EFI") || len(text)%grubScriptUnit != 0 {
+	if err != nil || !strings.Contains(string(text), "--fs-uuid --set=root '1A2B-3C4D'; then\nfor loader in /EFI/*/shimx64.efi /EFI/BOOT/BOOTX64.EFI") || len(text)%grubScriptUnit != 0 {
 		t.Errorf("GRUB's script: %v\n%s", err, text)
 	}
 	rescue(r, now.Add(time.Hour))

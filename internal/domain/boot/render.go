@@ -96,6 +96,9 @@ const SSHKeysPath = "authorized_keys"
 // LocalBootPath is where a machine that has booted from its disks asks whether it may go on.
 const LocalBootPath = "local-boot"
 
+// ModePath is where an installed system asks in which Mode its next network boot would be.
+const ModePath = "mode"
+
 // ErasurePath is where a machine asks about its erasure, relative to its URL.
 const ErasurePath = "erasure"
 

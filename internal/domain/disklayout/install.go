@@ -26,7 +26,9 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 	if len(candidates) == 0 {
 		return api.SetupPlan{}, api.Invalid("disks", "the machine has no disk for the image%s", describeLeftOut(unused))
 	}
-	target, err := chooseTarget(candidates, size)
+	// With the system disk failing or reserved, the only candidate could be a data disk.
+	hasOthers := len(q.Disks) == 0 && slices.ContainsFunc(unused, func(u api.UnusedDisk) bool { return !u.Removable })
+	target, err := chooseTarget(candidates, size, hasOthers)
 	if err != nil {
 		return api.SetupPlan{}, err
 	}
@@ -70,20 +72,24 @@ func checkInstallRequest(q api.SetupRequest) error {
 
 // chooseTarget returns the disk of an earlier installation, or the only disk, or the smallest
 // that fits if all are empty. It never guesses which of several disks holds data worth keeping.
-func chooseTarget(candidates []api.Disk, size int64) (api.Disk, error) {
+// hasOthers means that the machine has disks besides the candidates, and none was selected.
+func chooseTarget(candidates []api.Disk, size int64, hasOthers bool) (api.Disk, error) {
 	if seeded := slices.DeleteFunc(slices.Clone(candidates), func(d api.Disk) bool { return !HoldsSeed(d) }); len(seeded) > 0 {
-		candidates = seeded
+		candidates, hasOthers = seeded, false
 	}
 	candidates = slices.SortedStableFunc(slices.Values(candidates), func(a, b api.Disk) int {
 		return cmp.Or(cmp.Compare(a.Size, b.Size), comparePaths(a.Path, b.Path))
 	})
-	smallest := slices.IndexFunc(candidates, func(d api.Disk) bool { return d.Size >= size })
-	if smallest < 0 {
-		d := candidates[len(candidates)-1]
+	smallest := slices.IndexFunc(candidates, func(d api.Disk) bool { return d.Size >= size && d.SectorSize == 0 })
+	switch d := candidates[len(candidates)-1]; {
+	case smallest >= 0:
+	case d.Size >= size:
+		return d, api.Invalid("disks", "disk %s has %d-byte sectors, but cloud images need 512-byte sectors; use another disk, or reformat this one", describe(d), d.SectorSize)
+	default:
 		return d, api.Invalid("disks", "disk %s is too small: it has %d MiB, and the image needs %d MiB with cloud-init's seed; use a larger disk or a smaller image",
 			describe(d), d.Size>>20, (size+1<<20-1)>>20)
 	}
-	if len(candidates) > 1 && slices.ContainsFunc(candidates, func(d api.Disk) bool { return len(d.Contents) > 0 }) {
+	if (len(candidates) > 1 || hasOthers) && slices.ContainsFunc(candidates, func(d api.Disk) bool { return len(d.Contents) > 0 }) {
 		var choices []string
 		for _, d := range candidates {
 			state := "empty"

@@ -15,6 +15,8 @@ func TestRealizeInstall(t *testing.T) {
 	data, seed := api.Content{Kind: "ext4"}, api.Content{Kind: "fat", Name: "CIDATA"}
 	tank, own := api.Content{Kind: ContentPool, Name: "tank", GUID: "7"}, api.Content{Kind: ContentPool, Name: api.PoolName, GUID: "8", Stamp: uuid}
 	only := func(names ...string) api.SetupRequest { return api.SetupRequest{Disks: names} }
+	failing, native4K := disk("sda", 50), disk("sda", 50)
+	failing.Failing, native4K.SectorSize = "SMART", 4096
 	for _, c := range []struct {
 		name    string
 		disks   []api.Disk
@@ -25,6 +27,11 @@ func TestRealizeInstall(t *testing.T) {
 		{"the only disk", []api.Disk{disk("sda", 100, data)}, only(), "/dev/sda"},
 		{"a reinstall keeps data disks", []api.Disk{disk("sda", 50, tank), disk("sdb", 100, data, seed), disk("sdc", 20)}, only(), "/dev/sdb"},
 		{"no guess among disks with data", []api.Disk{disk("sda", 100, data), disk("sdb", 100)}, only(), "select the one to overwrite"},
+		{"no guess when the system disk fails", []api.Disk{failing, disk("sdb", 100, data)}, only(), "select the one to overwrite"},
+		{"a data disk selected instead", []api.Disk{failing, disk("sdb", 100, data)}, only("/dev/sdb"), "/dev/sdb"},
+		{"4096-byte sectors", []api.Disk{native4K}, only(), "has 4096-byte sectors"},
+		{"a larger disk with 512-byte sectors", []api.Disk{native4K, disk("sdb", 100)}, only(), "/dev/sdb"},
+		{"no guess when only the data disk fits", []api.Disk{native4K, disk("sdb", 100, data)}, only(), "select the one to overwrite"},
 		{"selected", []api.Disk{disk("sda", 100, data), disk("sdb", 100)}, only("SERIAL-sda"), "/dev/sda"},
 		{"too small", []api.Disk{disk("sda", 4), disk("sdb", 100)}, only("/dev/sda"), "it has 4096 MiB, and the image needs 10240 MiB"},
 		{"a reinstall never moves to a larger disk", []api.Disk{disk("sda", 4, seed), disk("sdb", 100)}, only(), "too small"},

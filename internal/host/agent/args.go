@@ -116,6 +116,9 @@ func ParseArgs(cmdline string) (Args, error) {
 // ErasureURL returns where the machine asks the booter about its erasure, or "".
 func (a Args) ErasureURL() string { return a.booterURL("erasure") }
 
+// ModeURL returns where the machine asks the booter what its next network boot would start, or "".
+func (a Args) ModeURL() string { return a.booterURL("mode") }
+
 // LocalBootURL returns where the machine asks the booter whether it may boot from disk, or "".
 func (a Args) LocalBootURL() string { return a.booterURL("local-boot") }
 

@@ -27,7 +27,7 @@ const (
 // disks: after a power cut, the machine registers a new key and starts each unfinished disk again.
 type Netboot struct {
 	HTTP *http.Client
-	URL  string // the booter's; see agent.Args.ErasureURL
+	URL  string // the booter's; see agent.Args.ErasureURL, and ModeURL for AwaitMode
 	// Interval is the time between two requests to the booter, and between two reports.
 	Interval time.Duration
 }
@@ -70,6 +70,26 @@ func (n Netboot) AwaitDue(ctx context.Context, hasLeft func() bool) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// AwaitMode is AwaitDue for a machine that runs a cloud image, and returns the reason to reboot.
+// Such a machine starts its old system if the booter is down or has not yet learned of a factory
+// reset, so it also reboots to enroll if startedRejected. A reset alone never restarts a machine.
+func (n Netboot) AwaitMode(ctx context.Context, hasLeft, startedRejected func() bool) (reason string, _ error) {
+	for ctxtime.Sleep(ctx, 2*n.Interval) == nil {
+		if !hasLeft() {
+			continue
+		}
+		switch mode, _ := n.askBooter(ctx, ""); strings.TrimSpace(string(mode)) {
+		case "erase":
+			return "an operator has approved the erasure of this machine", nil
+		case "enroll":
+			if startedRejected() {
+				return "this machine was reset, but started its old system", nil
+			}
+		}
+	}
+	return "", ctx.Err()
 }
 
 // IsRejected reports whether err says that the control plane no longer accepts a credential.

@@ -88,6 +88,9 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 		Zoned:  read("queue/zoned") == "host-managed" || read("device/type") == scsiZoned,
 		Remote: isRemote(sys, dir),
 	}
+	if size, _ := strconv.Atoi(read("queue/logical_block_size")); size > 512 {
+		d.SectorSize = size
+	}
 	switch {
 	case strings.HasPrefix(name, "nvme"):
 		d.Transport, d.Vendor = "NVMe", ""

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds a Debian cloud image that is laid out like the vendors' images: GPT, GRUB for BIOS and
-# UEFI, and the root as partition 1 at the end of the disk. It contains nothing of muster.
+# Builds a Debian cloud image that is laid out like the vendors' images: GPT, GRUB for BIOS, signed
+# shim and GRUB for UEFI, and the root as partition 1 at the end of the disk. It contains nothing of muster.
 #
 #   cloud-image.sh DIRECTORY    writes DIRECTORY/disk.raw
 set -eu
@@ -13,7 +13,7 @@ if [ ! -d root ]; then
 	mmdebstrap --quiet --variant=minbase \
 		--dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
 		--include=systemd-sysv,udev,dbus,iproute2,cloud-init,cloud-guest-utils,netplan.io,e2fsprogs,fdisk,openssh-server,sudo,zstd \
-		--include=linux-image-cloud-amd64,grub-pc-bin,grub-efi-amd64-bin \
+		--include=linux-image-cloud-amd64,grub-pc-bin,grub-efi-amd64-signed,shim-signed,efibootmgr \
 		--customize-hook='chroot "$1" systemctl --quiet enable systemd-networkd' \
 		bookworm root.part
 	mv root.part root
@@ -36,11 +36,8 @@ cat >root/tmp/early.cfg <<END
 search --fs-uuid --set=root $uuid
 set prefix=(\$root)/boot/grub
 END
-modules='part_gpt ext2 search search_fs_uuid normal linux boot'
-# shellcheck disable=SC2086 # a list
-chroot root grub-mkimage -O i386-pc -c /tmp/early.cfg -p /boot/grub biosdisk $modules >core.img
-# shellcheck disable=SC2086
-chroot root grub-mkimage -O x86_64-efi -c /tmp/early.cfg -p /boot/grub $modules >grub.efi
+chroot root grub-mkimage -O i386-pc -c /tmp/early.cfg -p /boot/grub biosdisk part_gpt ext2 search search_fs_uuid normal linux boot >core.img
+{ cat root/tmp/early.cfg && echo "configfile \$prefix/grub.cfg"; } >esp.cfg
 
 rm -f disk.part
 truncate -s 800M disk.part
@@ -60,7 +57,14 @@ dd if=core.img of=disk.part bs=512 seek=2048 conv=notrunc status=none
 printf '\001\010\000\000' | put $((2048 * 512 + 500))
 
 mkfs.vfat -F 16 -s 4 -n UEFI --offset 8192 disk.part 16384 >/dev/null
-mmd -i disk.part@@4M ::EFI ::EFI/BOOT
-mcopy -i disk.part@@4M grub.efi ::EFI/BOOT/BOOTX64.EFI
+mmd -i disk.part@@4M ::EFI ::EFI/BOOT ::EFI/debian
+# As on Ubuntu and Rocky, the default loader runs shim's fallback, which puts the disk first in the boot order.
+esp() { mcopy -i disk.part@@4M "$1" "::EFI/$2"; }
+esp root/usr/lib/shim/shimx64.efi.signed BOOT/BOOTX64.EFI
+esp root/usr/lib/shim/fbx64.efi.signed BOOT/fbx64.efi
+esp root/usr/lib/shim/BOOTX64.CSV debian/BOOTX64.CSV
+esp root/usr/lib/shim/shimx64.efi.signed debian/shimx64.efi
+esp root/usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed debian/grubx64.efi
+esp esp.cfg debian/grub.cfg
 mkfs.ext4 -q -F -b 4096 -U $uuid -E offset=$((40960 * 512)),nodiscard -d root disk.part $((1595392 / 8))
 mv disk.part disk.raw

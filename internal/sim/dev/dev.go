@@ -72,7 +72,6 @@ type Dev struct {
 	cfg      Config
 	control  *control.Control
 	booter   *booter.Booter
-	feed     api.BooterService // the booter's client
 	machines []*machine
 	peers    quorumpeer.Switch
 	guests   hypervisor.Network
@@ -174,7 +173,7 @@ func (d *Dev) open(ctx context.Context) error {
 		}
 		name := m.hw.Name
 		m.hw.SecureBoot = d.cfg.SecureBoot && m.hw.Firmware == sim.UEFI
-		m.peers, m.guests, m.selfTest = &d.peers, &d.guests, d.awaitBooter
+		m.peers, m.guests = &d.peers, &d.guests
 		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
 		if m.probe == nil {
 			m.probe = m.probeWorkload
@@ -329,7 +328,6 @@ func (d *Dev) openBooter(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.feed = serve
 	announce, err := newKeyClient(api.ScopeURenroll)
 	if err != nil {
 		return err

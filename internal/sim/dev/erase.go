@@ -74,19 +74,21 @@ func (m *machine) netboot(args agent.Args) erasejob.Netboot {
 
 func (m *machine) noteAnswer(err error) {
 	if err == nil || erasejob.IsRejected(err) {
+		m.wasAccepted.CompareAndSwap(false, err == nil)
 		m.hasLeft.Store(err != nil)
 	}
 }
 
-// runUntilErasureIsDue calls run, and interrupts it with a reboot once the machine is to be erased.
-func (m *machine) runUntilErasureIsDue(ctx context.Context, args agent.Args, run func(context.Context) error) error {
+// runUntilRebootIsDue calls run, and interrupts it with a reboot once awaitDue returns nil.
+func (m *machine) runUntilRebootIsDue(ctx context.Context, awaitDue, run func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer stop(nil)
 	m.hasLeft.Store(false)
+	m.wasAccepted.Store(false)
 	watching.Go(func() {
-		if m.netboot(args).AwaitDue(ctx, m.hasLeft.Load) == nil {
+		if awaitDue(ctx) == nil {
 			stop(busclient.ErrReboot)
 		}
 	})

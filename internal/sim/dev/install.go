@@ -7,14 +7,12 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
-	"path"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/image"
-	"muster.internal/internal/sys/ctxtime"
 )
 
 const cloudImage = "simulated-cloud"
@@ -27,8 +25,7 @@ func addCloudImage(ctx context.Context, f api.Fleet) error {
 
 // fetchImage downloads and verifies a cloud image without keeping it, since it can be a real one.
 func (w *wire) fetchImage(ctx context.Context, args agent.Args, f api.ImageFile) error {
-	dir, _ := path.Split(args.Keys)
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, dir+"file/"+strings.TrimPrefix(f.Digest, "sha256:"), nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, args.FileURL(strings.TrimPrefix(f.Digest, "sha256:")), nil)
 	if err != nil {
 		return err
 	}
@@ -51,26 +48,19 @@ func (w *wire) fetchImage(ctx context.Context, args agent.Args, f api.ImageFile)
 func (m *machine) runInstalledSystem(ctx context.Context, address netip.Addr) error {
 	m.mu.Lock()
 	m.address, m.image = address.String(), ""
-	credential, err := m.hw.BootDisk()
+	system, err := m.hw.BootDisk()
 	m.mu.Unlock()
 	if err != nil {
 		return err
 	}
 	m.emitf(StageNode, "booted from its disk, authenticating")
-	return m.runAgent(ctx, credential, false)
-}
-
-// awaitBooter stands for the firmware's self-test, which on a server takes far longer than a changed
-// boot record needs to reach the booter. Without it, a machine that is restarted just after a
-// factory reset would be sent to its old system.
-func (d *Dev) awaitBooter(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	dir := d.booter.Directory()
-	f, err := d.feed.Feed(ctx, "dev", dir.Seq(), 0)
-	for err == nil && len(f.Records) > 0 && dir.Seq() < f.Seq {
-		if err = ctxtime.Sleep(ctx, 20*time.Millisecond); err == nil {
-			f, err = d.feed.Feed(ctx, "dev", dir.Seq(), 0)
+	awaitDue := func(ctx context.Context) error {
+		booter := erasejob.Netboot{HTTP: m.wire.http, URL: system.ModeURL, Interval: eraseStep}
+		reason, err := booter.AwaitMode(ctx, m.hasLeft.Load, func() bool { return !m.wasAccepted.Load() })
+		if err == nil {
+			m.emitf(StageNode, "rebooting, because %s", reason)
 		}
+		return err
 	}
+	return m.runUntilRebootIsDue(ctx, awaitDue, func(ctx context.Context) error { return m.runAgent(ctx, system.Credential, false) })
 }

@@ -1,20 +1,34 @@
 package dev
 
 import (
-	"errors"
+	"context"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim"
 )
 
-// TestCloudImageIsInstalled installs a BIOS and a UEFI machine, one of them after a power cut,
-// and reinstalls that one.
+// A laggingFeed withholds changes from the booter while its gate is locked.
+type laggingFeed struct {
+	api.BooterService
+	gate *sync.RWMutex
+}
+
+func (l laggingFeed) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
+	defer func() { l.gate.RLock(); defer l.gate.RUnlock() }()
+	return l.BooterService.Feed(ctx, booter, after, wait)
+}
+
+// TestCloudImageIsInstalled installs a BIOS and a UEFI machine, one of them after a power cut.
+// It reinstalls that one, and erases the other.
 func TestCloudImageIsInstalled(t *testing.T) {
 	t.Parallel()
-	in := start(t, t.TempDir(), 211, Config{Machines: 2, Linked: true})
+	var gate sync.RWMutex
+	in := start(t, t.TempDir(), 211, Config{Machines: 2, Linked: true, Intercept: func(f api.BooterService) api.BooterService { return laggingFeed{f, &gate} }})
 	m, f := in.d.machines[1], in.d.Fleet()
 	uuid := m.hw.UUID
 	with := func(do func(hw *sim.Machine)) {
@@ -46,12 +60,22 @@ func TestCloudImageIsInstalled(t *testing.T) {
 		t.Error("the user data was logged")
 	}
 
+	// The machine restarts before the booter has learned of its reset.
+	gate.Lock()
+	catchUp := sync.OnceFunc(gate.Unlock)
+	defer catchUp()
 	if _, err := f.TransitionRegistration(t.Context(), uuid, lifecycle.FactoryReset); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(m.power.PowerOff(), m.power.PowerOn("")); err != nil {
+	if err := m.power.PowerOff(); err != nil {
 		t.Fatal(err)
 	}
+	m.hasLeft.Store(false)
+	if err := m.power.PowerOn(""); err != nil {
+		t.Fatal(err)
+	}
+	in.waitFor("the old system to be rejected", m.hasLeft.Load)
+	catchUp()
 	in.approve(uuid, api.SetupRequest{Image: cloudImage})
 	in.waitFor("the new node", inService(uuid))
 	with(func(hw *sim.Machine) {
@@ -59,5 +83,26 @@ func TestCloudImageIsInstalled(t *testing.T) {
 		if r.NodeID == first.NodeID || r.DiskLayout.Members()[0].Path != "/dev/sdb" || hw.Disks[0].Contents[0].Kind != "xfs" || hw.System.UserData != "" {
 			t.Errorf("reinstalled with the plan %+v", r.DiskLayout)
 		}
+	})
+
+	// A graceful removal deletes the BMC, so only the agent can restart the machine.
+	leaving := in.registration(in.d.machines[0].hw.UUID)
+	if _, err := f.SendCommand(t.Context(), leaving.NodeID, api.CommandRetire); err != nil {
+		t.Fatal(err)
+	}
+	in.waitFor("the first node to leave", func() bool {
+		n, _ := f.Node(t.Context(), leaving.NodeID)
+		return n.State == api.NodeDecommissioned
+	})
+	plan, err := f.PlanMachineErasure(t.Context(), leaving.NodeID)
+	if err == nil {
+		_, err = f.EraseMachine(t.Context(), leaving.NodeID, api.EraseMachineRequest{Plan: plan.Digest, Confirm: leaving.Serial})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	in.waitFor("the machine to boot for its erasure", func() bool {
+		n, _ := f.Node(t.Context(), leaving.NodeID)
+		return n.Erasure != nil && n.Erasure.BootedAt != nil
 	})
 }

@@ -63,9 +63,8 @@ type machine struct {
 	log  *slog.Logger
 	emit func(Event)
 
-	romTimeouts []time.Duration       // see sim.Firmware
-	progress    *progress             // nil outside a Hall
-	selfTest    func(context.Context) // nil in a Hall
+	romTimeouts []time.Duration // see sim.Firmware
+	progress    *progress       // nil outside a Hall
 
 	power     powerSupply // unused in a Hall, like the BMC
 	bmc       *redfish.Server
@@ -82,18 +81,19 @@ type machine struct {
 
 	// The remaining fields are for nodes that apply declarations (Config.Linked), and
 	// survive a reboot.
-	linked     bool
-	probe      func(agent.Target) agent.Probe // see Config.Probe
-	node       *sim.Node
-	peers      *quorumpeer.Switch  // shared by all machines
-	guests     *hypervisor.Network // likewise
-	identity   credential.Identity
-	rekeyed    setup.Credential          // the new credential, after errRekeyed
-	address    string                    // valid for this boot only
-	image      string                    // valid for this boot only
-	fetchImage func(api.ImageFile) error // likewise
-	boots      int
-	hasLeft    atomic.Bool // the control plane rejects the node
+	linked      bool
+	probe       func(agent.Target) agent.Probe // see Config.Probe
+	node        *sim.Node
+	peers       *quorumpeer.Switch  // shared by all machines
+	guests      *hypervisor.Network // likewise
+	identity    credential.Identity
+	rekeyed     setup.Credential // the new credential, after errRekeyed
+	address     string           // valid for this boot only
+	image       string           // valid for this boot only
+	installer   sim.ImageDriver  // likewise, and without its Driver
+	boots       int
+	hasLeft     atomic.Bool // the control plane rejects the node
+	wasAccepted atomic.Bool // it has accepted the node in this boot
 }
 
 // openMachine loads the machine stored in file, or uses fresh if the file does not
@@ -184,9 +184,6 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if hw.System != nil && m.selfTest != nil {
-		m.selfTest(ctx)
-	}
 	m.emitf(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
 	f := sim.Firmware{Kind: hw.Firmware, SecureBoot: hw.SecureBoot, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader, ROMTimeouts: m.romTimeouts}
 	loaded, err := f.Run(ctx, m.wire)
@@ -219,7 +216,8 @@ func (m *machine) bootOnce(ctx context.Context) error {
 			m.progress.reach(BootedAsNode)
 		}
 		m.emitf(StageNode, "booted from its pool, authenticating")
-		err := m.runUntilErasureIsDue(ctx, args, func(ctx context.Context) error {
+		awaitErasure := func(ctx context.Context) error { return m.netboot(args).AwaitDue(ctx, m.hasLeft.Load) }
+		err := m.runUntilRebootIsDue(ctx, awaitErasure, func(ctx context.Context) error {
 			return m.runAgent(ctx, cred, args.Mode == string(agent.RoleEnroll))
 		})
 		if !errors.Is(err, agent.ErrRefused) {
@@ -240,7 +238,7 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		return ctx.Err()
 	}
 	m.emitf(StageEnroll, "announcing to the booter: %s", start.Reason)
-	m.fetchImage = func(f api.ImageFile) error { return m.wire.fetchImage(ctx, args, f) }
+	m.installer = sim.ImageDriver{ModeURL: args.ModeURL(), Fetch: func(f api.ImageFile) error { return m.wire.fetchImage(ctx, args, f) }}
 	return m.serveBootBus(ctx, args, func() (json.RawMessage, error) { return m.hw.Sysinfo(api.Build), nil }, m.executeScript)
 }
 
@@ -331,7 +329,9 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 	if err != nil {
 		return agent.Failed(err)
 	}
-	r := agent.Setup(o, sim.ImageDriver{Driver: m.hw.Driver(), Fetch: m.fetchImage}, func(p agent.Progress) {
+	driver := m.installer
+	driver.Driver = m.hw.Driver()
+	r := agent.Setup(o, driver, func(p agent.Progress) {
 		m.emit(Event{time.Now(), m.hw.Name, StageSetup, fmt.Sprintf("setup %d/%d: %s", p.Step, p.Of, p.Text)})
 		report(setup.Progress{Epoch: o.Epoch, Step: p.Name, Percent: setup.StepPercent(p.Step, p.Of), Text: p.Text})
 	})
