@@ -126,8 +126,12 @@ func (a *app) addImage(ctx context.Context, f api.Fleet, dir string) error {
 			return err
 		}
 	}
+	previous, _ := f.Image(ctx, i.Name) // only for the warning
 	if i, err = f.AddImage(ctx, i); err != nil {
 		return err
+	}
+	if previous.Digest != "" && previous.Digest != i.Digest {
+		a.warn(a.stderr, "the name %s no longer refers to image %s; machines that use that image keep it", i.Name, shortDigest(previous.Digest))
 	}
 	return a.printResult(i, func(w io.Writer) { fmt.Fprintf(w, "image %s added, %s\n", i.Name, i.Digest) })
 }
@@ -219,10 +223,11 @@ func (a *app) imageShow() *cobra.Command {
 				for _, v := range i.Variants {
 					fmt.Fprintln(w)
 					zfs := cmp.Or(v.ZFS, new(api.ZFSImplementation))
-					a.printFields(w, "architecture", sanitize(v.Arch), "zfs", sanitize(zfs.String()), "arguments", sanitize(strings.Join(v.Args, " ")))
+					fields := []string{"architecture", sanitize(v.Arch), "zfs", sanitize(zfs.String()), "arguments", sanitize(strings.Join(v.Args, " "))}
 					if d := v.Disk; d != nil {
-						a.printFields(w, "firmware", sanitize(strings.Join(d.Firmware, ", ")), "disk size", formatSize(d.Size), "disk digest", sanitize(d.Digest))
+						fields = append(fields, "firmware", sanitize(strings.Join(d.Firmware, ", ")), "disk size", formatSize(d.Size), "disk digest", sanitize(d.Digest))
 					}
+					a.printFields(w, fields...)
 					rows := make([][]string, len(v.Files))
 					for n, file := range v.Files {
 						rows[n] = []string{sanitize(file.Role), formatSize(file.Size), sanitize(file.Digest)}

@@ -47,7 +47,7 @@ The reset is refused, with instructions, if:
 			}
 			return a.printResult(r, func(w io.Writer) {
 				a.printRegistrationResult(w, r, "is awaiting setup again")
-				fmt.Fprintln(a.stderr, "power-cycle the machine to enroll it again; no data is lost until you approve its setup (with --rebuild); if it was removed gracefully, first run `muster boot reactivate MAC`")
+				fmt.Fprintln(a.stderr, "power-cycle the machine to enroll it again; no data is lost until you approve its setup (with --rebuild if it has a pool); if it was removed gracefully, first run `muster boot reactivate MAC`")
 			})
 		}),
 	}

@@ -57,6 +57,9 @@ func installWarnings(p api.SetupPlan, install *api.ImageInstall, in registration
 	case hasKeys && dropsDefaultUser(q.UserData):
 		all = append(all, `the SSH keys will not work: they are for the image's default user, which the user data's "users" leaves out; add "- default" to that list`)
 	}
+	if in.SecureBoot == api.SecureBootOn {
+		all = append(all, "Secure Boot is on: the image boots only if its shim and GRUB are signed and recent")
+	}
 	if in.Firmware == "bios" && slices.ContainsFunc(p.Unused, func(u api.UnusedDisk) bool { return !u.Removable }) {
 		all = append(all, "BIOS boots only its first hard disk; make sure that is "+p.Members()[0].Describe())
 	}
@@ -101,10 +104,11 @@ func describeInstall(image api.Image, in registration.SetupInputs, q api.SetupRe
 }
 
 func chooseVariant(image api.Image, in registration.SetupInputs) (v api.ImageVariant, err error) {
+	isStockAgent := in.Session.ID != "" && in.Session.PublicKey == ""
 	switch {
 	case image.Kind != api.CloudImage:
 		return v, api.Invalid("image", "%s boots from the network and is not a cloud image; set the machine up without --image, then run muster node reboot NODE --image %[1]s", image.Name)
-	case in.InstallArch == "" || in.Session.ID != "" && in.Session.PublicKey == "":
+	case in.InstallArch == "" || isStockAgent:
 		return v, api.Invalid("image", "the agent that the machine booted cannot install cloud images; build a new image, select it with muster policy set --enrollment-image, and restart the machine")
 	}
 	i := slices.IndexFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == in.InstallArch })
@@ -201,7 +205,12 @@ func installNetwork(text string, in registration.SetupInputs) (*resource.Network
 	if err != nil {
 		return nil, api.Invalid("network", "%v", err)
 	}
-	// Nothing could undo this mistake: the machine would never connect.
+	// Nothing could undo these mistakes: the machine would never connect.
+	if !slices.ContainsFunc(n.Links(), func(l resource.Link) bool {
+		return len(l.Addresses) > 0 || l.DHCP4 || l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA
+	}) {
+		return nil, api.Invalid("network", "no interface gets an address; set addresses, dhcp4, dhcp6 or accept-ra")
+	}
 	for _, id := range slices.Sorted(maps.Keys(n.Ethernets)) {
 		e, macs := n.Ethernets[id], in.Registration.MACs
 		if e.Match != nil && e.Match.MACAddress != "" && !e.Optional && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {

@@ -53,6 +53,7 @@ func TestCloudImageRefusals(t *testing.T) {
 		"must not set vendor_data":        {Image: "noble", UserData: "#cloud-config\nvendor_data: {enabled: false}"},
 		"the limit is 49152":              {Image: "noble", UserData: "#!" + strings.Repeat("x", api.MaxUserData)},
 		"not an OpenSSH public key":       {Image: "noble", SSHKeys: []string{"hunter2"}},
+		"no interface gets an address":    {Image: "noble", Network: `ethernets: {a: {match: {macaddress: "` + m.mac + `"}}}`},
 		"wifis":                           {Image: "noble", Network: "wifis: {}"},
 		"the machine's NICs are " + m.mac: {Image: "noble", Network: `ethernets: {a: {match: {macaddress: "52:54:00:00:00:99"}, dhcp4: true}}`},
 	} {

@@ -35,8 +35,8 @@ const (
 	// rebootsFile, in the state directory, has a line for each of at most maxReboots reboots that
 	// were meant to reach the network. Firmware that boots the disk first would never get there.
 	rebootsFile, maxReboots = "netboot-attempts", 3
-	// downloadPatience is how long an installation waits for the booter.
-	downloadPatience = 2 * time.Minute
+	// downloadTimeout is how long an installation waits for the booter.
+	downloadTimeout = 2 * time.Minute
 )
 
 // installHook is the seed's vendor data. It leaves the user data entirely to the operator.
@@ -161,9 +161,9 @@ func booterImage(i agent.Installation) (diskimage.Image, error) {
 	sum := strings.TrimPrefix(i.File.Digest, "sha256:")
 	url := args.FileURL(sum)
 	if url == "" {
-		return diskimage.Image{}, errors.New("the booter is too old to serve cloud images; upgrade it and reboot the machine")
+		return diskimage.Image{}, errors.New("the kernel arguments have no muster.keys, so the booter's URL is unknown; upgrade the booter and reboot the machine")
 	}
-	open := func() (io.ReadCloser, error) { return diskimage.Download(url, downloadPatience), nil }
+	open := func() (io.ReadCloser, error) { return diskimage.Download(url, downloadTimeout), nil }
 	return diskimage.Image{Open: open, SHA256: sum, RawSize: i.Disk.Size}, nil
 }
 

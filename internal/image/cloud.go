@@ -84,16 +84,16 @@ func (s CloudSource) importImage(ctx context.Context) (i api.Image, err error) {
 func chooseArch(chosen string, found []string) (string, error) {
 	supported := slices.DeleteFunc(slices.Clone(found), func(a string) bool { return !slices.Contains(Arches, a) })
 	switch names := strings.Join(found, " and "); {
-	case len(found) > 0 && len(supported) == 0:
+	case len(supported) == 0:
 		return "", fmt.Errorf("its boot loader is for %s; muster supports only %s", names, strings.Join(Arches, " and "))
-	case chosen != "" && len(found) > 0 && !slices.Contains(found, chosen):
+	case chosen != "" && !slices.Contains(found, chosen):
 		return "", fmt.Errorf("its boot loader is for %s, not %s; download the %[2]s image, or leave out --arch", names, chosen)
 	case chosen != "":
 		return chosen, nil
 	case len(supported) == 1:
 		return supported[0], nil
 	}
-	return "", errors.New("its boot loader does not show its architecture; specify --arch")
+	return "", errors.New("it has boot loaders for several architectures; specify --arch")
 }
 
 // compress stores a disk as a blob in the output directory, and sets raw.Digest.

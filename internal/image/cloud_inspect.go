@@ -25,7 +25,7 @@ var volumeSerial = regexp.MustCompile(`^[0-9A-F]{4}-[0-9A-F]{4}$`)
 type bootSupport struct {
 	firmware  []string // see api.DiskImage
 	efiVolume string
-	arches    []string // empty if unknown
+	arches    []string
 }
 
 // A partition is an entry of a GPT or an MBR. It ends before sector end.
@@ -63,7 +63,7 @@ func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
 		}
 	}
 	if len(b.firmware) == 0 {
-		return b, errors.New("it has no boot loader, neither in its first sector nor on an EFI system partition; use an image that boots by itself")
+		return b, errors.New(`it has no boot loader, neither in its first sector nor in \EFI\BOOT on an EFI system partition; use an image that boots by itself`)
 	}
 	if len(b.arches) == 0 && b.firmware[0] == "bios" {
 		b.arches = []string{"amd64"}
@@ -135,8 +135,9 @@ func readGPT(disk io.ReaderAt, header []byte) (all []partition, sectors uint64, 
 // efiArches maps the suffixes of UEFI loaders' file names to architectures.
 var efiArches = map[string]string{"X64": "amd64", "AA64": "arm64", "IA32": "386", "ARM": "arm", "RI~1": "riscv64", "LO~1": "loong64"}
 
-// efiLoaderEntry matches the start of the FAT directory entry of an EFI program.
-var efiLoaderEntry = regexp.MustCompile(`^(?:(?:BOOT|SHIM|GRUB)([A-Z0-9~]{3,4})|[A-Z0-9~_-]+) *EFI[\x00-\x07\x20-\x27]$`)
+// efiLoaderEntry matches the start of the FAT directory entry of a default loader, such as
+// BOOTX64.EFI. The boot entry that setup adds starts no other file.
+var efiLoaderEntry = regexp.MustCompile(`^BOOT([A-Z0-9~]{3,4}) *EFI[\x00-\x07\x20-\x27]$`)
 
 // inspectEFI looks for boot loaders on an EFI system partition. FAT's directory entries are
 // aligned to 32 bytes, so it finds them without following cluster chains.
@@ -158,13 +159,13 @@ func (b *bootSupport) inspectEFI(volume io.Reader) error {
 			continue
 		}
 		match := efiLoaderEntry.FindSubmatch(entry[:12])
-		if match == nil {
+		if match == nil || efiArches[string(match[1])] == "" {
 			continue
 		}
 		if !slices.Contains(b.firmware, "uefi") {
 			b.firmware, b.efiVolume = append(b.firmware, "uefi"), serial
 		}
-		if arch := efiArches[string(match[1])]; arch != "" && !slices.Contains(b.arches, arch) {
+		if arch := efiArches[string(match[1])]; !slices.Contains(b.arches, arch) {
 			b.arches = append(b.arches, arch)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/lima-vm/go-qcow2reader/image/qcow2"
+	qcow2log "github.com/lima-vm/go-qcow2reader/log"
 )
 
 const qcow2Magic = "QFI\xfb"
@@ -52,7 +53,8 @@ func qcow2ReadError(err error) error {
 	return fmt.Errorf("the qcow2 file is truncated or damaged (%v); download it again", err)
 }
 
-var registerDecompressors = sync.OnceFunc(func() {
+var configureQcow2 = sync.OnceFunc(func() {
+	qcow2log.SetWarnFunc(nil) // whatever prevents an import is also an error
 	qcow2.SetDecompressor(qcow2.CompressionTypeZlib, func(r io.Reader) (io.ReadCloser, error) {
 		return fullReader{flate.NewReader(r)}, nil
 	})
@@ -76,7 +78,7 @@ func openQcow2(file io.ReaderAt, size int64, head []byte) (*io.SectionReader, er
 	if err := checkQcow2Header(head, size); err != nil {
 		return nil, err
 	}
-	registerDecompressors()
+	configureQcow2()
 	q, err := qcow2.Open(file, nil)
 	if err == nil {
 		err = q.Readable()

@@ -67,7 +67,7 @@ func TestImportCloudDescribesDisk(t *testing.T) {
 	}{
 		{true, "BOOTX64", "amd64", "1A2B-3C4D", []string{"bios", "uefi"}},
 		{true, "", "amd64", "", []string{"bios"}},
-		{false, "SHIMAA64", "arm64", "1A2B-3C4D", []string{"uefi"}},
+		{false, "BOOTAA64", "arm64", "1A2B-3C4D", []string{"uefi"}},
 	} {
 		disk := testbed.CloudDisk(c.bios, c.loader)
 		i, raw, err := importBytes(t, disk, CloudSource{})
@@ -102,7 +102,7 @@ func TestImportCloudRefusals(t *testing.T) {
 		{bytes.Repeat([]byte("<html>"), 512), CloudSource{}, "no partition table"},
 		{testbed.CloudDisk(false, ""), CloudSource{}, "no boot loader"},
 		{testbed.CloudDisk(false, "BOOTRI~1"), CloudSource{}, "is for riscv64"},
-		{testbed.CloudDisk(false, "LOADER"), CloudSource{}, "specify --arch"},
+		{testbed.CloudDisk(false, "SHIMX64"), CloudSource{}, "no boot loader"},
 		{good, CloudSource{Arch: "arm64"}, "is for amd64, not arm64"},
 		{good, CloudSource{Checksum: DigestOf(nil)}, "its checksum is " + DigestOf(good)[7:]},
 		{good, CloudSource{Checksum: "d41d8cd98f00b204e9800998ecf8427e"}, "neither SHA-256"},

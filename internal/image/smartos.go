@@ -68,7 +68,7 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	for _, part := range platformParts {
 		f, ok := in.found[part.role]
 		if !ok && part.needed {
-			return none, fmt.Errorf("%s is not a SmartOS platform: it has no %s", p.From, part.path)
+			return none, fmt.Errorf("%s is not a SmartOS platform: it has no %s; for another system, import a raw or qcow2 image of a whole disk", p.From, part.path)
 		}
 		if ok {
 			v.Files = append(v.Files, f)

@@ -61,7 +61,8 @@ var installerImage = sync.OnceValues(func() (string, error) {
 
 const (
 	cloudSecret   = "a-secret-in-the-user-data"
-	cloudUserData = "#cloud-config\nlocale: false\nssh_genkeytypes: [ed25519]\nwrite_files:\n- {path: /etc/from-user-data, content: " + cloudSecret + "}\n"
+	cloudUserData = "#cloud-config\nlocale: false\nssh_genkeytypes: [ed25519]\nssh: {emit_keys_to_console: false}\ngrub_dpkg: {enabled: false}\n" +
+		"write_files:\n- {path: /etc/from-user-data, content: " + cloudSecret + "}\n"
 	cloudDiskSize = 3 << 30
 )
 
@@ -75,7 +76,8 @@ type cloudLab struct {
 }
 
 // TestCloudImageInVM goes from importing a cloud image to logging in by SSH key. Under BIOS, a power
-// cut interrupts the first installation, and a reinstallation follows. Run it with scripts/slow CloudImageInVM.
+// cut interrupts the first installation. Under Secure Boot, a reinstallation and an erasure follow.
+// Run it with scripts/slow CloudImageInVM.
 func TestCloudImageInVM(t *testing.T) {
 	t.Run("bios", func(t *testing.T) {
 		l := newCloudLab(t, BIOS)
@@ -86,22 +88,26 @@ func TestCloudImageInVM(t *testing.T) {
 			t.Fatal("the interrupted installation left a partition table")
 		}
 		l.powerOn()
-		first := l.install("cloud1", "--disks", l.m.DiskSerial(0))
-		l.resetWithoutBooter()
-		if l.install("cloud2") == first {
-			t.Error("the reinstalled machine is the same node")
-		}
+		l.install("cloud1", "--disks", l.m.DiskSerial(0))
 	})
 	t.Run("uefi", func(t *testing.T) {
 		l := newCloudLab(t, UEFI)
 		l.install("cloud1", "--disks", l.m.DiskSerial(0))
-		l.checkBootOrder()
+		must[Line](t)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`starting Boot\w+ "muster"`)))
+		// Shim's fallback put the disk first, and the agent has undone that.
+		l.expect(bootEntry("BootOrder"), `PXEv4`)
 	})
 	t.Run("secure-boot", func(t *testing.T) {
 		l := newCloudLab(t, SecureBoot)
-		id := l.install("cloud1", "--disks", l.m.DiskSerial(0))
+		first := l.install("cloud1", "--disks", l.m.DiskSerial(0))
 		l.expect("cat /sys/kernel/security/lockdown", `\[integrity\]`)
-		l.expect("efibootmgr | grep \"^Boot$(efibootmgr | sed -n 's/^BootCurrent: //p')\"", `PXEv4`) // the booter's GRUB started the disk
+		l.expect(bootEntry("BootCurrent"), `PXEv4`) // the booter's GRUB started the disk
+		l.checkBootOrder()
+		l.reset()
+		id := l.install("cloud2")
+		if id == first {
+			t.Error("the reinstalled machine is the same node")
+		}
 		l.run("node", "expunge", id, "--erase", "--reason", "returned", "--yes", "--serial", l.m.Serial)
 		if err := l.Until(l.ctx, "the agent has rebooted the machine for its erasure", func() (bool, error) {
 			n, err := l.Operator.Node(l.ctx, id)
@@ -129,7 +135,7 @@ func newCloudLab(t *testing.T, f Firmware) *cloudLab {
 			t.Fatal(err)
 		}
 	}
-	l.m.CPU, l.m.Lifetime = quickCPU, 60*time.Minute
+	l.m.CPU, l.m.MemoryMB, l.m.Lifetime = quickCPU, 1024, 60*time.Minute
 	for n := range l.m.Disks { // OVMF boots only from the devices that have a boot index
 		l.m.AttachDisks = append(l.m.AttachDisks, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=disk%[1]d.raw", n),
 			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s,bootindex=%d", n, l.m.DiskSerial(n), n+2))
@@ -164,24 +170,12 @@ func (l *cloudLab) awaitSurvey(mark int, started time.Time) {
 	}))
 }
 
-// resetWithoutBooter resets and restarts the machine while the booter is down, so that its old system
-// starts. Once the booter is back, the agent must restart the machine.
-func (l *cloudLab) resetWithoutBooter() {
-	l.expect("sync", ``)
-	if err := l.Booter.Stop(); err != nil {
-		l.Fatal(err)
-	}
-	l.run("registration", "factory-reset", l.m.Serial, "--yes", "--serial", l.m.Serial)
-	l.m.Cut()
+// reset resets the machine. Restarting the agent stands for a boot of the old system, after which the
+// agent must reboot into the enrollment image.
+func (l *cloudLab) reset() {
 	mark, started := l.m.Mark(), time.Now()
-	if err := l.m.PowerOn(); err != nil {
-		l.Fatal(err)
-	}
-	l.awaitSSH()
-	l.Logf("the old system runs after %s", time.Since(started).Round(time.Second))
-	if err := l.Serve(l.ctx, l.Booter); err != nil {
-		l.Fatal(err)
-	}
+	l.run("registration", "factory-reset", l.m.Serial, "--yes", "--serial", l.m.Serial)
+	l.expect("sudo systemctl restart muster-host", ``)
 	l.awaitSurvey(mark, started)
 }
 
@@ -193,12 +187,6 @@ func (l *cloudLab) run(args ...string) {
 func (l *cloudLab) approve(hostname string, flags ...string) {
 	l.run(append([]string{"registration", "approve-setup", l.m.Serial, "--image", "debian", "--hostname", hostname,
 		"--ssh-key", l.file("key.pub"), "--user-data", l.file("user-data"), "--yes", "--serial", l.m.Serial}, flags...)...)
-}
-
-func (l *cloudLab) awaitSSH() {
-	if err := l.Until(l.ctx, "SSH accepts the key", func() (bool, error) { _, err := l.ssh("true"); return err == nil, err }); err != nil {
-		l.Fatalf("%v%s", err, l.m.Tail())
-	}
 }
 
 // install approves the setup, and checks and returns the node that results.
@@ -223,7 +211,9 @@ func (l *cloudLab) install(hostname string, flags ...string) (nodeID string) {
 		l.Errorf("report: %+v", report)
 	}
 
-	l.awaitSSH()
+	if err := l.Until(l.ctx, "SSH accepts the key", func() (bool, error) { _, err := l.ssh("true"); return err == nil, err }); err != nil {
+		l.Fatalf("%v%s", err, l.m.Tail())
+	}
 	l.expect("sudo cloud-init status --wait", `status: done`)
 	l.expect("hostname; cat /etc/declared /etc/from-user-data", `^`+hostname+`\n`+hostname+cloudSecret+`$`)
 	l.expect("df -BM --output=size /", `\b2[89]\d\dM`)
@@ -242,20 +232,18 @@ func (l *cloudLab) install(hostname string, flags ...string) (nodeID string) {
 	return id
 }
 
+// bootEntry returns a command that prints the first UEFI boot entry that a variable refers to.
+func bootEntry(variable string) string {
+	return `efibootmgr | grep "^Boot$(efibootmgr | sed -n 's/^` + variable + `: //p' | cut -c-4)"`
+}
+
 // checkBootOrder puts the disk first, as grub-install does. The agent must undo that.
 func (l *cloudLab) checkBootOrder() {
-	const order = "/sys/firmware/efi/efivars/BootOrder-8be4df61-93ca-11d2-aa0d-00e098032b8c"
-	const firstEntry = "od -An -tx2 -j4 -N2 " + order
-	must[Line](l.T)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`starting Boot\w+ "muster"`)))
-	netboot := l.expect(firstEntry, ``)
-	current := strings.Replace(order, "BootOrder", "BootCurrent", 1)
-	if l.expect("{ head -c4 "+order+"; tail -c2 "+current+"; cat "+order+" | tail -c+5; } >order; sudo dd if=order of="+order+" conv=notrunc; "+firstEntry, ``) == netboot {
-		l.Fatal("the boot order did not change")
-	}
+	l.expect(`sudo efibootmgr -q -o $(efibootmgr | sed -n 's/^Boot\(....\). muster.*/\1/p'),$(efibootmgr | sed -n 's/^BootCurrent: //p') && `+bootEntry("BootOrder"), `muster`)
 	l.expect("sudo systemctl restart muster-host", ``)
 	if err := l.Until(l.ctx, "netboot is first again", func() (bool, error) {
-		now, err := l.ssh(firstEntry)
-		return now == netboot, err
+		first, err := l.ssh(bootEntry("BootOrder"))
+		return strings.Contains(first, "PXEv4"), err
 	}); err != nil {
 		l.Fatal(err)
 	}
@@ -265,7 +253,7 @@ func (l *cloudLab) ssh(command string) (string, error) {
 	host, port, _ := net.SplitHostPort(must[string](l.T)(l.Forward(firstAddress + ":22")))
 	var stderr strings.Builder
 	c := exec.CommandContext(l.ctx, "ssh", "-F", "none", "-i", l.file("key"), "-p", port, "-o", "IdentitiesOnly=yes", "-o", "BatchMode=yes", "-o", "LogLevel=error",
-		"-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "debian@"+host, command)
+		"-o", "KexAlgorithms=curve25519-sha256", "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "debian@"+host, command)
 	c.Stderr = &stderr
 	out, err := c.Output()
 	if err != nil {

@@ -20,7 +20,7 @@ type System struct {
 }
 
 // seed is what a survey finds on the disk of a System, which is gone once that is.
-var seed = api.Content{Kind: "fat", Name: "CIDATA"}
+var seed = api.Content{Kind: "iso9660", Name: "cidata"}
 
 // An ImageDriver is a Driver that also implements agent.ImageDriver.
 type ImageDriver struct {

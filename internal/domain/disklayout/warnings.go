@@ -51,6 +51,9 @@ func dataWarnings(p api.SetupPlan) (all []string) {
 		if slices.ContainsFunc(u.Contents, isOwn) {
 			all = append(all, describe(u.Disk)+" is not in the new pool, but the rebuild destroys the part of the old pool that it holds")
 		}
+		if HoldsSeed(u.Disk) {
+			all = append(all, describe(u.Disk)+" keeps an earlier cloud image and its user data; the firmware may start it while no booter answers, so select or erase that disk")
+		}
 	}
 	return all
 }

@@ -3,9 +3,9 @@ package agent
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -59,11 +59,9 @@ func (j *setupJob) checkImage() error {
 		return err
 	}
 	for _, d := range disks {
-		for _, c := range d.Contents {
-			// cloud-init and the boot loader search all disks by label and UUID.
-			if d.Path != i.Target.Path && (c.Kind == "iso9660" || c.Kind == "fat") && strings.EqualFold(c.Name, "cidata") {
-				return fmt.Errorf("%s (%s) has the cloud-init seed of another installation, which the new system could use instead of its own; install to that disk, or erase or remove it", d.Path, d.Describe())
-			}
+		// cloud-init and the boot loader search all disks by label and UUID.
+		if d.Path != i.Target.Path && disklayout.HoldsSeed(d) {
+			return fmt.Errorf("%s (%s) has the cloud-init seed of another installation, which the new system could use instead of its own; install to that disk, or erase or remove it", d.Path, d.Describe())
 		}
 	}
 	return driver.CheckImage(i)

@@ -14,20 +14,20 @@ import (
 
 // A download reads a file over HTTP, and resumes after a failure.
 type download struct {
-	ctx      context.Context
-	cancel   func()
-	url      string
-	patience time.Duration
-	offset   int64
-	body     io.ReadCloser
-	abort    func() // ends the current request
+	ctx     context.Context
+	cancel  func()
+	url     string
+	timeout time.Duration
+	offset  int64
+	body    io.ReadCloser
+	abort   func() // ends the current request
 }
 
-// Download returns the file at url. The booter may still be fetching the file, or may restart, so
-// reading fails only after no data has arrived for the duration patience.
-func Download(url string, patience time.Duration) io.ReadCloser {
+// Download returns the file at url. The booter may restart, so reading fails only after no data has
+// arrived for timeout.
+func Download(url string, timeout time.Duration) io.ReadCloser {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &download{ctx: ctx, cancel: cancel, url: url, patience: patience}
+	return &download{ctx: ctx, cancel: cancel, url: url, timeout: timeout}
 }
 
 // Close may be called during a Read, and interrupts it.
@@ -37,7 +37,7 @@ func (d *download) Close() error {
 }
 
 func (d *download) Read(p []byte) (int, error) {
-	deadline := time.Now().Add(d.patience)
+	deadline := time.Now().Add(d.timeout)
 	for {
 		n, err := d.readOnce(p)
 		d.offset += int64(n)
@@ -49,8 +49,8 @@ func (d *download) Read(p []byte) (int, error) {
 		if n > 0 {
 			return n, nil
 		}
-		if time.Now().After(deadline) || ctxtime.Sleep(d.ctx, d.patience/100) != nil {
-			return 0, fmt.Errorf("no data from the booter for %s: %w", d.patience, err)
+		if time.Now().After(deadline) || ctxtime.Sleep(d.ctx, d.timeout/100) != nil {
+			return 0, fmt.Errorf("no data from the booter for %s: %w", d.timeout, err)
 		}
 	}
 }
@@ -60,7 +60,7 @@ func (d *download) readOnce(p []byte) (n int, err error) {
 	if d.body == nil {
 		ctx, d.abort = context.WithCancel(ctx)
 	}
-	stalled := time.AfterFunc(d.patience/4, d.abort)
+	stalled := time.AfterFunc(d.timeout/4, d.abort)
 	defer func() {
 		if !stalled.Stop() && err != nil && err != io.EOF {
 			err = errors.New("the connection stalled")

@@ -5,12 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path"
 
 	"github.com/kdomanski/iso9660"
 )
 
 // SeedLabel is the file system label by which cloud-init finds a NoCloud seed.
 const SeedLabel = "cidata"
+
+// maxNameLength is the length beyond which the ISO 9660 writer would silently cut a file name.
+const maxNameLength = 28
 
 // A Seed is the file system that cloud-init reads. Its files wait in a private temporary directory
 // until Close.
@@ -26,6 +30,9 @@ func NewSeed(files map[string]io.Reader) (_ *Seed, err error) {
 		return nil, fmt.Errorf("creating the cloud-init seed: %w", err)
 	}
 	for name, content := range files {
+		if len(path.Base(name)) > maxNameLength {
+			err = errors.Join(err, fmt.Errorf("the file name %s is too long", name))
+		}
 		err = errors.Join(err, s.files.AddFile(content, name))
 	}
 	if err = errors.Join(err, s.files.WriteTo((*byteCounter)(&s.size), SeedLabel)); err != nil {

@@ -44,7 +44,7 @@ type stream struct {
 // start opens the image and reads its head.
 func (i Image) start() (*stream, error) {
 	if i.RawSize <= headSize {
-		return nil, fmt.Errorf("the image has only %d bytes", i.RawSize)
+		return nil, fmt.Errorf("the image has only %d bytes, but must be larger than 1 MiB; import an image of a whole disk", i.RawSize)
 	}
 	source, err := i.Open()
 	if err != nil {

@@ -21,6 +21,10 @@ fi
 
 rm -f root/etc/ssh/ssh_host_* root/etc/hostname
 : >root/etc/machine-id
+# These would only cost time under emulation.
+for unit in ldconfig systemd-sysusers systemd-journal-catalog-update e2scrub_reap getty@ serial-getty@ getty-static; do
+	ln -sf /dev/null root/etc/systemd/system/$unit.service
+done
 mkdir -p root/boot/grub root/boot/efi
 cat >root/etc/fstab <<END
 UUID=$uuid / ext4 defaults 0 1

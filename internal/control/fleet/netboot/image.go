@@ -169,7 +169,11 @@ func (s *Service) RemoveImage(ctx context.Context, now time.Time, by api.Caller,
 				return err
 			}
 			if len(users) > 0 {
-				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s; assign another image first", name, i.Digest, strings.Join(users, ", "))
+				next := "assign another image first"
+				if i.Kind == api.CloudImage {
+					next = "reinstall or remove those machines first"
+				}
+				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s; %s", name, i.Digest, strings.Join(users, ", "), next)
 			}
 			if _, err := t.Exec(dropImageQuery, i.Digest); err != nil {
 				return err

@@ -14,11 +14,13 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+const reasonCloudImage = "the node has no pool, and runs a cloud image from a single system disk; to move to another disk, reinstall it"
+
 // findPool returns the pool that a node's agent last reported, or the reason why it is
 // unknown.
 func findPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string, err error) {
 	if installed, err := hasCloudImage(from, nodeID); err != nil || installed {
-		return nil, "the node has no pool, and runs a cloud image from a single system disk; to move to another disk, reinstall it", err
+		return nil, reasonCloudImage, err
 	}
 	link, err := store.FindLink(from, nodeID)
 	if err != nil {
@@ -116,8 +118,12 @@ func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.
 func explainPoolRejection(err error, reason string) error {
 	p, ok := err.(*api.Problem)
 	if ok && p.Code == api.CodeConflict && reason != "" {
-		p.Detail += ": " + reason + ". Replace it with another disk (muster disk replace), or remove the whole node (muster node graceful-remove)"
-		p.Allowed = append(slices.DeleteFunc(p.Allowed, func(verb string) bool { return verb == "graceful-remove" || verb == "expunge" }), "replace")
+		p.Detail += ": " + reason
+		p.Allowed = slices.DeleteFunc(p.Allowed, func(verb string) bool { return verb == "graceful-remove" || verb == "expunge" })
+		if reason != reasonCloudImage {
+			p.Detail += ". Replace it with another disk (muster disk replace), or remove the whole node (muster node graceful-remove)"
+			p.Allowed = append(p.Allowed, "replace")
+		}
 	}
 	return err
 }
