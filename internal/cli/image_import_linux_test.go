@@ -55,7 +55,7 @@ func TestCloudImageHowTo(t *testing.T) {
 	_, address := f.dev.BMC(1)
 	f.succeed("bmc confirm SIM00001 --yes --username admin --address " + address + " --password-file " + f.dev.BMCPasswordFile())
 	follow(blocks[3])
-	f.eventually("registration approve-setup --dry-run SIM00001 --image rocky-9", "CIDATA")
+	f.eventually("registration approve-setup --dry-run SIM00001 --image rocky-9", "cidata")
 	want(follow(blocks[4]), "192.0.2.10/24, 0.0.0.0/0 via 192.0.2.1")
 	f.eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
 }
