@@ -97,6 +97,12 @@ func (a *Admission) saveRecord(r *BootRecord, e api.Event) error {
 // order. It returns the event that was applied, or "". If only the reason for not
 // serving the NIC changed, it returns the event for a plain sighting.
 func (a *Admission) applyPolicy(r *BootRecord, net *api.AdminNetwork) (api.Event, error) {
+	if installed, err := a.hasOwnSystem(r); err != nil || installed && r.Note == ownSystemNote {
+		return "", err
+	} else if installed {
+		r.Note = ownSystemNote
+		return lifecycle.Sight, nil
+	}
 	f := lifecycle.Facts{AutoEnroll: a.Policy.AutoEnroll, NetworkKnown: net != nil, AddressFree: true}
 	f.OnAllowlist, f.TagWanted = a.checkAllowlist(r)
 	var free netip.Addr
@@ -142,6 +148,23 @@ func (a *Admission) applyPolicy(r *BootRecord, net *api.AdminNetwork) (api.Event
 	}
 	r.Note = note
 	return lifecycle.Sight, nil
+}
+
+const ownSystemNote = "it is a node that runs " + lifecycle.NoteOwnSystem
+
+// hasOwnSystem reports whether r is a NIC of a node that enrolled from its own operating system.
+// If its firmware tries the network first, the enrollment image would keep that system from starting.
+func (a *Admission) hasOwnSystem(r *BootRecord) (bool, error) {
+	uuid, err := a.machineForNIC(r.MAC)
+	// The firmware's UUID must agree, so that a node cannot block a new machine by claiming its NIC.
+	if err != nil || uuid == "" || !api.SameUUID(uuid, r.SeenUUID) {
+		return false, err
+	}
+	m, err := a.Tx.LoadMachine(uuid)
+	if err != nil {
+		return false, err
+	}
+	return m.Registration.State == api.Approved && m.Registration.EnrollmentMethod != api.EnrollByNetboot, nil
 }
 
 func (a *Admission) applyTransition(r *BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {

@@ -174,6 +174,9 @@ func (c *diagnosis) adviseDiscovered() {
 	}
 	c.x.Summary = "The machine is discovered, but the boot policy does not admit it: " + strings.TrimSuffix(note, ".") + "."
 	switch {
+	case has(lifecycle.NoteOwnSystem):
+		c.x.Cause = "own_system"
+		c.advise("Nothing is wrong: its firmware goes on to the next boot entry. To reinstall it, reset it and restart it.", "muster registration factory-reset "+c.mac)
 	case has(lifecycle.NoteAutoEnrollOff):
 		c.x.Cause = "auto_enroll_off"
 		c.advise("Enroll this machine.", enroll)

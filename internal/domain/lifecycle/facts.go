@@ -120,6 +120,7 @@ const (
 	NoteAllowlist      = "allowlist"
 	NoteUnknownNetwork = "of the boot policy's networks"
 	NoteNoFreeAddress  = "no free address"
+	NoteOwnSystem      = "its own operating system"
 )
 
 // Facts supplied by the caller.
