@@ -238,13 +238,20 @@ func (w *walk) registerMachine(m *sim.Machine) {
 
 // redeemToken enrolls a simulated machine with the most recently issued token.
 func (w *walk) redeemToken(m *sim.Machine) {
-	w.ok(m.PowerOn())
-	t, err := enrolltoken.Decode(w.ids["WORD"])
+	node, err := enrollWithToken(w.t.Context(), w.anonymousClient(), m, m.Name, w.ids["WORD"])
 	w.ok(err)
-	r, err := w.anonymousClient().Enroll(w.t.Context(), api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
-		Nonce: hex.EncodeToString([]byte(m.UUID[:16])), ServerUUID: m.UUID, Hostname: m.Name, Sysinfo: m.Sysinfo(api.Build)})
-	w.ok(err)
-	w.writeMachineOutput("muster-host enrol --token -", "enrolled as node "+r.NodeID+"\n")
+	w.writeMachineOutput("muster-host enrol --token -", "enrolled as node "+node+"\n")
+}
+
+// enrollWithToken does what "muster-host enrol" does, and returns the node's ID.
+func enrollWithToken(ctx context.Context, c *client.Client, m *sim.Machine, hostname, token string) (string, error) {
+	t, err := enrolltoken.Decode(token)
+	if err = errors.Join(err, m.PowerOn()); err != nil {
+		return "", err
+	}
+	r, err := c.Enroll(ctx, api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
+		Nonce: hex.EncodeToString([]byte(m.UUID[:16])), ServerUUID: m.UUID, Hostname: hostname, Sysinfo: m.Sysinfo(api.Build)})
+	return r.NodeID, err
 }
 
 // advanceClock moves the clock forward and logs in again, because an operator token
