@@ -20,7 +20,9 @@ const secondMAC = "52:54:00:77:01:01"
 // A networkLab is one node with two NICs.
 type networkLab struct {
 	rescueLab
-	id string
+	id         string
+	changed    time.Time // when the module was last changed
+	generation int64     // of the last report that was awaited
 }
 
 // TestNetworkInVM rolls out the module of the how-to page on networks, and variations of it. It
@@ -52,13 +54,17 @@ func TestNetworkInVM(t *testing.T) {
 	l.checkInterfaces("active-backup")
 	l.checkFailover()
 
-	const address = `        addresses: ["{{ node.address }}/24"]` + "\n    vlans:\n"
-	l.expectRevert("a wrong VLAN", "lost the connection to the control plane and reverted",
-		strings.Replace(backup, address, "    vlans:\n      admin: {id: 99, link: bond0, addresses: [\"{{ node.address }}/24\"]}\n", 1))
+	const address, lost = `addresses: ["{{ node.address }}/24"]`, "lost the connection to the control plane and reverted"
+	wrongVLAN := func(module string) string {
+		return strings.Replace(module, "        "+address+"\n    vlans:\n", "    vlans:\n      admin: {id: 99, link: bond0, "+address+"}\n", 1)
+	}
+	l.addModule(wrongVLAN(backup))
+	l.expectRevert("a wrong VLAN", lost)
 	l.checkInterfaces("active-backup")
 	l.expect("! ip link show admin")
 
-	l.expectRevert("LACP without a partner", "bond0 has no LACP partner", lacp+"rollout: {deadline: 20m}\n")
+	l.addModule(lacp + "rollout: {deadline: 20m}\n") // a version that differs from the next
+	l.expectRevert("LACP without a partner", "bond0 has no LACP partner")
 	l.checkInterfaces("active-backup")
 
 	for n, tap := range taps {
@@ -68,62 +74,89 @@ func TestNetworkInVM(t *testing.T) {
 	l.checkInterfaces("802.3ad")
 	l.expect("cat /proc/net/bonding/bond0", `Partner Mac Address: `+switchMAC)
 
-	l.checkBootFromSecondNIC()
+	policy := must[api.BootPolicy](t)(s.Operator.BootPolicy(ctx))
+	policy.AutoEnroll, policy.AnswerOnlyPXE = false, false
+	must[api.BootPolicy](t)(s.Operator.SetBootPolicy(ctx, policy))
+	l.rollOut("DHCP", strings.Replace(lacp, address, "dhcp4: true\n        nameservers: {addresses: [192.0.2.53], search: [example.org]}", 1))
 	l.checkInterfaces("802.3ad")
+	l.Log(l.expect("ip -4 addr show bond0; grep -v '^#' /etc/resolv.conf", ` dynamic bond0\n`, `nameserver 192.0.2.53\nsearch example.org\n`))
 
+	l.bootFromSecondNIC(wrongVLAN(lacp))
+	l.expectRevert("a wrong VLAN with a power cut", lost)
+	l.checkInterfaces("802.3ad")
+	l.expect("! ip link show admin && cat /proc/cmdline", `muster.mac=`+secondMAC, `muster.mode=node`)
+
+	l.changed = time.Now()
 	l.muster("module", "rm", "network", "--yes")
 	booted := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, secondMAC)).Address
 	_, l.port, _ = net.SplitHostPort(must[string](t)(s.Forward(booted + ":22")))
 	l.awaitLogin("ada", true)
 	l.Log(l.expect("! ip link show bond0 && ! ip link show br0 && ip addr show enx525400770101", `mtu 1500`, `inet `+booted))
+	l.awaitReport("the removal was confirmed", func(r resource.Report) bool {
+		return r.Reverted == 0 && r.Outcome != resource.OutcomeFailed && r.Generation > l.generation
+	})
+	l.expect("! grep -s 192.0.2.53 /etc/resolv.conf")
 }
 
 func (l *networkLab) addModule(text string) {
 	file := filepath.Join(l.site.Dir, "network.yaml")
 	l.ok(os.WriteFile(file, []byte(text), 0o600))
+	l.changed = time.Now()
 	l.muster("module", "add", file)
 }
 
-// awaitReport waits for a report of an apply that started after the given time.
-func (l *networkLab) awaitReport(what string, after time.Time, matches func(resource.Report) bool) {
+// await waits for a step that takes a few minutes.
+func (l *networkLab) await(what string, done func() (bool, error)) {
 	l.Helper()
-	ctx, cancel := context.WithTimeout(l.ctx, 10*time.Minute)
+	ctx, cancel := context.WithTimeout(l.ctx, 15*time.Minute)
 	defer cancel()
-	l.ok(l.site.Until(ctx, what, func() (bool, error) {
-		r, err := l.site.Operator.NodeReport(ctx, l.id)
-		return err == nil && r.Report.Started.After(after) && matches(r.Report), fmt.Errorf("%v: %+v", err, r.Report)
-	}))
-	l.Logf("%s after %s\n%s", what, time.Since(after).Round(time.Second), must[string](l.T)(l.site.CLI(l.ctx, "node", "report", l.id)))
+	if err := l.site.Until(ctx, what, done); err != nil {
+		l.Fatalf("%v%s", err, l.m.Tail())
+	}
+	l.Logf("%s after %s", what, time.Since(l.changed).Round(time.Second))
+}
+
+func (l *networkLab) awaitReport(what string, matches func(resource.Report) bool) {
+	l.Helper()
+	l.await(what, func() (bool, error) {
+		r, err := l.site.Operator.NodeReport(l.ctx, l.id)
+		if err != nil || !matches(r.Report) {
+			return false, fmt.Errorf("%v: %+v", err, r.Report)
+		}
+		l.generation = r.Report.Generation
+		return true, nil
+	})
 }
 
 func (l *networkLab) rollOut(what, module string) {
 	l.Helper()
-	began := time.Now()
 	l.addModule(module)
 	out, err := l.site.CLI(l.ctx, "rollout", "status", "network", "--wait", "--timeout", "10m")
 	if err != nil {
-		report, _ := l.site.CLI(l.ctx, "node", "report", l.id)
-		l.Fatalf("%s: %v\n%s\n%s", what, err, out, report)
+		l.Errorf("%s: %v\n%s", what, err, out)
 	}
-	l.Logf("%s was rolled out after %s", what, time.Since(began).Round(time.Second))
+	l.Logf("the rollout of %s ended after %s", what, time.Since(l.changed).Round(time.Second))
 }
 
-func (l *networkLab) expectRevert(what, reason, module string) {
+// expectRevert waits until the last change is rolled back, and checks the reason that the operator sees.
+func (l *networkLab) expectRevert(what, reason string) {
 	l.Helper()
-	began := time.Now()
-	l.addModule(module)
-	l.ok(l.site.Until(l.ctx, what+" stops the rollout", func() (bool, error) {
-		out, err := l.site.CLI(l.ctx, "rollout", "ls", "network", "--output", "json")
-		return strings.Contains(out, reason), fmt.Errorf("%v: %s", err, out)
-	}))
-	l.awaitReport(what+" was reverted", began, func(r resource.Report) bool { return r.Reverted == 0 && r.Outcome != resource.OutcomeFailed })
+	l.await(what+" was rolled back", func() (bool, error) {
+		d, err := l.site.Operator.Rollout(l.ctx, "network")
+		return err == nil && d.StartedAt.After(l.changed) && d.State.Ended() && d.State != api.RolloutRolledBack, fmt.Errorf("%v: %+v", err, d)
+	})
+	out, _ := l.site.CLI(l.ctx, "rollout", "status", "network") // it exits with 1
+	if l.Log(out); !strings.Contains(out, reason) {
+		l.Errorf("%s: the reason is not %q", what, reason)
+	}
+	l.awaitReport("the node reported its previous network", func(r resource.Report) bool { return r.Reverted == 0 && r.Outcome != resource.OutcomeFailed })
 }
 
 func (l *networkLab) checkInterfaces(mode string) {
 	l.Helper()
 	l.awaitLogin("ada", true)
 	l.Log(l.expect("ip -br addr; cat /sys/class/net/bond0/bonding/{mode,slaves} /sys/class/net/{storage,br0}/mtu; ip -d link show guests; ip route; ip -6 route",
-		`bond0 +UP +`+firstAddress+`/24 (fe80|fd)`, `storage@bond0 +UP +10.20.0.11/24 fd00:20::11/64`, mode+` \d\nen\w+ en\w+\n9000\n1500\n`,
+		`bond0 +UP +`+firstAddress+`/24 (metric \d+ )?(fe80|fd)`, `storage@bond0 +UP +10.20.0.11/24 fd00:20::11/64`, mode+` \d\nen\w+ en\w+\n9000\n1500\n`,
 		`master br0`, `802.1Q id 30`, `10.21.0.0/16 via 10.20.0.1 dev storage`, `fd00:21::/48 via fd00:20::1 dev storage .*metric 50`))
 }
 
@@ -141,16 +174,16 @@ func (l *networkLab) checkFailover() {
 	}
 }
 
-// checkBootFromSecondNIC boots the node with its first cable pulled. The boot policy admits no new NIC.
-func (l *networkLab) checkBootFromSecondNIC() {
-	policy := must[api.BootPolicy](l.T)(l.site.Operator.BootPolicy(l.ctx))
-	policy.AutoEnroll = false
-	must[api.BootPolicy](l.T)(l.site.Operator.SetBootPolicy(l.ctx, policy))
-	l.ok(l.m.PowerDown(l.ctx))
-	off := time.Now()
+// bootFromSecondNIC cuts the power while a module that disconnects the node is unconfirmed, and
+// starts the node with its first cable pulled.
+func (l *networkLab) bootFromSecondNIC(module string) {
+	l.expect("systemd-run --quiet sh -c 'until test -e /sys/class/net/admin; do sleep 1; done; echo VLAN created >/dev/ttyS0'")
+	l.addModule(module)
+	l.await("the wrong VLAN exists", func() (bool, error) {
+		console, err := os.ReadFile(l.m.Console())
+		return strings.Contains(string(console), "VLAN created"), err
+	})
+	l.m.Cut()
 	l.ok(l.m.PowerOn())
 	l.setLink("n0", false)
-	l.site.linked(l.T, l.ctx, l.m, off)
-	l.awaitReport("the node booted from its second NIC", off, func(r resource.Report) bool { return r.Outcome == resource.OutcomeOK })
-	l.expect("cat /proc/cmdline", secondMAC, `muster.mode=node`)
 }

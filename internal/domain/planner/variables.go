@@ -123,7 +123,10 @@ func (p *plan) refreshInputs() {
 		}
 		restarting := 0
 		for _, r := range k.all {
-			if n, pl := p.at(r); pl.Declared() && (pl.Unverified != nil && pl.Unverified.Restarted || p.isWithdrawn(pl, api.WithdrawForRestart)) && n.isReachable() {
+			n, pl := p.at(r)
+			// The restart may be what disconnected the node, as with a wrong gateway.
+			mayBeCause := k.desired != nil && k.desired.IsConfirmed() && !n.isFrozen() && n.in.Disconnected
+			if pl.Declared() && (pl.Unverified != nil && pl.Unverified.Restarted || p.isWithdrawn(pl, api.WithdrawForRestart)) && (n.isReachable() || mayBeCause) {
 				restarting++
 			}
 		}

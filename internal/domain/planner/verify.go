@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 )
 
 // maxInterruptions is how often a placement may lose its health during verification
@@ -15,6 +16,25 @@ const maxInterruptions = 3
 // disconnectTimeout is how long a node may be silent after a change before the change
 // counts as failed. Restarting the network or the agent disconnects it briefly.
 const disconnectTimeout = 2 * time.Minute
+
+// revertAllowance is how long a node may take, besides its confirmation period, to apply a change
+// that disconnects it, to revert it and to reconnect.
+const revertAllowance = 5 * time.Minute
+
+// revertTimeout returns how long after a change of m a node should have reported that it reverted
+// the change, or zero if it never does.
+func (p *plan) revertTimeout(m *module.Module, n *node) time.Duration {
+	if !m.IsConfirmed() {
+		return 0
+	}
+	period := resource.NetworkConfirm
+	for _, pl := range n.now.Placements { // the longest period applies to the whole declaration
+		if other := p.defs[key{pl.Module, pl.Version}]; other != nil && pl.Declared() {
+			period = max(period, (&resource.Declaration{Confirm: other.Confirm}).ConfirmTimeout())
+		}
+	}
+	return period + revertAllowance
+}
 
 // minHealthy returns how long a placement of m must stay healthy to be verified.
 func (p *plan) minHealthy(m *module.Module) time.Duration {
@@ -144,9 +164,17 @@ func (n *node) isLocked(at int) bool {
 func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	pl := &n.now.Placements[at]
 	v, seen, deadline := pl.Unverified, n.currentState(at), m.Rollout.DeadlineTime()
+	revert := p.revertTimeout(m, n)
+	if seen == nil { // the node's own report of a revert gives a better reason than a timeout
+		deadline = max(deadline, revert)
+	}
 	switch {
 	case v.StartedAt.IsZero() || n.isFrozen():
 		return ""
+	case n.in.Disconnected && revert > 0:
+		if p.hasPassed(v.StartedAt.Add(revert)) && p.hasPassed(n.in.LastContact.Add(revert)) {
+			return fmt.Sprintf("its node disconnected after the change, and did not revert it and reconnect within %v; check its console", revert)
+		}
 	case n.in.Disconnected:
 		if limit := min(deadline, disconnectTimeout); p.hasPassed(v.StartedAt.Add(limit)) && p.hasPassed(n.in.LastContact.Add(limit)) {
 			return "its node disconnected after the change"
