@@ -32,24 +32,43 @@ type Network struct {
 
 // LinkSettings are the settings that every type of interface has.
 type LinkSettings struct {
-	Addresses   []string     `json:"addresses,omitempty"` // with prefix lengths
-	DHCP4       bool         `json:"dhcp4,omitempty"`
-	DHCP6       bool         `json:"dhcp6,omitempty"`
-	AcceptRA    *bool        `json:"accept-ra,omitempty"`
-	Gateway4    string       `json:"gateway4,omitempty"`
-	Gateway6    string       `json:"gateway6,omitempty"`
-	Routes      []Route      `json:"routes,omitempty"`
-	Nameservers *Nameservers `json:"nameservers,omitempty"`
-	MTU         int          `json:"mtu,omitempty"`
+	Addresses      []string     `json:"addresses,omitempty"` // with prefix lengths
+	DHCP4          Flag         `json:"dhcp4,omitempty"`
+	DHCP6          Flag         `json:"dhcp6,omitempty"`
+	DHCPIdentifier string       `json:"dhcp-identifier,omitempty"` // mac
+	AcceptRA       *Flag        `json:"accept-ra,omitempty"`
+	LinkLocal      []string     `json:"link-local,omitzero"` // ipv6 by default, or empty
+	Gateway4       string       `json:"gateway4,omitempty"`
+	Gateway6       string       `json:"gateway6,omitempty"`
+	Routes         []Route      `json:"routes,omitempty"`
+	Nameservers    *Nameservers `json:"nameservers,omitempty"`
+	MTU            int          `json:"mtu,omitempty"`
 	// Optional means that neither a boot nor an apply waits for the interface.
-	Optional bool `json:"optional,omitempty"`
+	Optional Flag `json:"optional,omitempty"`
+}
+
+// LacksIPv6 reports whether the interface has no IPv6 address, not even a link-local one.
+func (s *LinkSettings) LacksIPv6() bool { return s.LinkLocal != nil && len(s.LinkLocal) == 0 }
+
+// A Flag is a boolean that also accepts the YAML 1.1 words that are common in netplan files.
+type Flag bool
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (f *Flag) UnmarshalJSON(text []byte) error {
+	switch strings.ToLower(string(text)) {
+	case `"yes"`, `"on"`:
+		text = []byte("true")
+	case `"no"`, `"off"`:
+		text = []byte("false")
+	}
+	return json.Unmarshal(text, (*bool)(f))
 }
 
 // A Route is a static route. Without Via, its destination is on the link.
 type Route struct {
 	To     string `json:"to"` // a prefix, or "default"
 	Via    string `json:"via,omitempty"`
-	OnLink bool   `json:"on-link,omitempty"`
+	OnLink Flag   `json:"on-link,omitempty"`
 	Metric int    `json:"metric,omitempty"`
 	Table  int    `json:"table,omitempty"`
 }
@@ -98,6 +117,8 @@ type BondParameters struct {
 	LACPRate           string `json:"lacp-rate,omitempty"`
 	TransmitHashPolicy string `json:"transmit-hash-policy,omitempty"`
 	MinLinks           int    `json:"min-links,omitempty"`
+	GratuitousARP      int    `json:"gratuitous-arp,omitempty"`
+	GratuitiousARP     int    `json:"gratuitious-arp,omitempty"` // netplan's original spelling
 }
 
 // A VLAN is an 802.1Q interface on top of Link.
@@ -118,7 +139,7 @@ type Bridge struct {
 
 // BridgeParameters configure the spanning tree protocol.
 type BridgeParameters struct {
-	STP          *bool `json:"stp,omitempty"`           // off by default
+	STP          *Flag `json:"stp,omitempty"`           // off by default
 	ForwardDelay *int  `json:"forward-delay,omitempty"` // seconds
 }
 
@@ -230,10 +251,11 @@ func (n *Network) WithDefaults() *Network {
 	c.Version, c.Renderer = 2, ""
 	for id, b := range c.Bonds {
 		b.Parameters.MIIMonitorInterval = cmp.Or(b.Parameters.MIIMonitorInterval, 100)
+		b.Parameters.GratuitousARP, b.Parameters.GratuitiousARP = cmp.Or(b.Parameters.GratuitousARP, b.Parameters.GratuitiousARP), 0
 		c.Bonds[id] = b
 	}
 	for id, b := range c.Bridges {
-		b.Parameters.STP = cmp.Or(b.Parameters.STP, new(false))
+		b.Parameters.STP = cmp.Or(b.Parameters.STP, new(Flag(false)))
 		c.Bridges[id] = b
 	}
 	for id, v := range c.VLANs { // the kernel would follow its link's MTU only downward
@@ -267,7 +289,11 @@ func ParseNetwork(source string, text []byte) (*Network, error) {
 	}
 	n, in := new(Network), json.NewDecoder(strings.NewReader(string(body)))
 	in.DisallowUnknownFields()
-	if err := in.Decode(n); err != nil {
+	switch err := in.Decode(n); {
+	case err == nil || n.Version == 1: // Validate names the version, which explains its unknown fields
+	case strings.HasPrefix(err.Error(), "json: unknown field"):
+		return nil, fmt.Errorf("%s: %w; remove it, or see the supported part of netplan in docs/reference/declarations.md", source, simplifyJSONError(err))
+	default:
 		return nil, fmt.Errorf("%s: %w", source, simplifyJSONError(err))
 	}
 	if err := n.Validate(); err != nil {

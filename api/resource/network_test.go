@@ -22,9 +22,9 @@ network:
       routes: [{to: default, via: "2001:db8::1", metric: 50}]
   vlans:
     v20: {id: 20, link: bond0}
-    spare: {id: 21, link: bond0, optional: true, dhcp4: true}
+    spare: {id: 21, link: bond0, optional: yes, dhcp4: true, dhcp-identifier: mac}
   bridges:
-    br0: {interfaces: [v20], dhcp4: true}
+    br0: {interfaces: [v20], dhcp4: yes, dhcp6: no, link-local: []}
     br1: {}
 `
 
@@ -42,7 +42,7 @@ func TestNetworkState(t *testing.T) {
 		t.Errorf("got %v\nwant %v", got, want)
 	}
 	again, err := ParseNetwork("netplan", n.Netplan())
-	if err != nil || !maps.Equal(again.State(), want) || again.Bonds["bond0"].Parameters.MIIMonitorInterval != 100 {
+	if err != nil || !maps.Equal(again.State(), want) || again.Bonds["bond0"].Parameters.MIIMonitorInterval != 100 || again.Bridges["br0"].LinkLocal == nil {
 		t.Errorf("%v, after reading\n%s", err, n.Netplan())
 	}
 	with, same, without := &Declaration{Resources: []Resource{{Network: n}}}, &Declaration{Resources: []Resource{{Network: again}}}, &Declaration{}
@@ -56,13 +56,17 @@ func TestNetworkState(t *testing.T) {
 
 func TestInvalidNetworks(t *testing.T) {
 	for _, c := range [][3]string{
-		{"version: 2", "version: 1", "version: must be 2"},
-		{"version: 2", "wifis: {}", `unknown field "wifis"`},
+		{"version: 2", "version: 1\n  config: []", "version: must be 2"},
+		{"version: 2", "wifis: {}", `unknown field "wifis"; remove it`},
 		{"eno2: {}", "eno2: {dhcp4: true}", "ethernets.eno2.addresses: a member of bond0 cannot"},
 		{"eno2: {}", "eno2: {mtu: 1500}", "bonds.bond0.mtu: must be 1500"},
 		{"eno2: {}", `eno2: {match: {name: "e\n[Network]"}}`, "ethernets.eno2.match: "},
 		{"eno2: {}", `eno2: {match: {macaddress: "52:54:00:00:00:0a"}}`, "ethernet a already has the NIC"},
 		{"eno2: {}", "eno2: {set-name: x}", "needs match.macaddress"},
+		{"eno2: {}", "eno2: {nameservers: {search: [a]}}", "a member of bond0 cannot"},
+		{"dhcp6: no", "dhcp6: maybe", "must be true or false"},
+		{"dhcp6: no", "dhcp6: yes", "link-local: must be [ipv6] for"},
+		{"link-local: []", "link-local: [ipv4]", "must be [ipv6] or []"},
 		{"[a, eno2]", "[a, eno3]", `"eno3" is not declared`},
 		{"[a, eno2]", "[a, a]", "a is listed twice"},
 		{"802.3ad", "lacp", "must be 802.3ad (LACP) or active-backup"},

@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -23,7 +24,8 @@ func (n *Network) Validate() error {
 
 func (n *Network) validateFields(report reportFunc) {
 	if n.Version != 0 && n.Version != 2 {
-		report("version", "must be 2, not %d", n.Version)
+		report("version", "must be 2, not %d; convert the file to netplan's form", n.Version)
+		return
 	}
 	checkChoice(n.Renderer, "renderer", report, "networkd")
 	links := n.Links()
@@ -110,8 +112,15 @@ func (l Link) validateSettings(report reportFunc, claim func(field, what string)
 	if l.MTU != 0 {
 		checkRange(l.MTU, 576, 65535, "mtu", report)
 	}
-	if l.Master != "" && (len(l.Addresses)+len(l.AllRoutes()) > 0 || l.DHCP4 || l.DHCP6) {
-		report("addresses", "a member of %s cannot have addresses, routes or DHCP; move them to %s", l.Master, l.Master)
+	if l.Master != "" && (len(l.Addresses)+len(l.AllRoutes()) > 0 || l.Nameservers != nil || bool(l.DHCP4 || l.DHCP6)) {
+		report("addresses", "a member of %s cannot have addresses, routes, name servers or DHCP; move them to %s", l.Master, l.Master)
+	}
+	checkChoice(l.DHCPIdentifier, "dhcp-identifier", report, "mac")
+	isIPv6 := func(address string) bool { return strings.Contains(address, ":") }
+	if len(l.LinkLocal) > 0 && !slices.Equal(l.LinkLocal, []string{"ipv6"}) {
+		report("link-local", "must be [ipv6] or []")
+	} else if l.LacksIPv6() && (slices.ContainsFunc(l.Addresses, isIPv6) || bool(l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA)) {
+		report("link-local", "must be [ipv6] for IPv6 addresses, dhcp6 and accept-ra")
 	}
 	for _, a := range l.Addresses {
 		switch p, err := netip.ParsePrefix(a); {
@@ -199,7 +208,7 @@ func (b Bond) validateFields(report reportFunc) {
 	case p.Mode != BondLACP && p.Mode != BondActiveBackup:
 		report("parameters.mode", "must be %s (LACP) or %s, not %q", BondLACP, BondActiveBackup, p.Mode)
 	case p.Mode != BondLACP && (p.LACPRate != "" || p.MinLinks != 0):
-		report("parameters", "lacp-rate and min-links need the mode %s", BondLACP)
+		report("parameters", "lacp-rate and min-links need the mode %s; remove them", BondLACP)
 	case p.Primary != "" && (p.Mode != BondActiveBackup || !slices.Contains(b.Interfaces, p.Primary)):
 		report("parameters.primary", "must be one of the interfaces of an %s bond", BondActiveBackup)
 	}
@@ -208,6 +217,7 @@ func (b Bond) validateFields(report reportFunc) {
 	checkRange(p.MIIMonitorInterval, 0, 60_000, "parameters.mii-monitor-interval", report)
 	checkRange(p.UpDelay, 0, 600_000, "parameters.up-delay", report)
 	checkRange(p.DownDelay, 0, 600_000, "parameters.down-delay", report)
+	checkRange(cmp.Or(p.GratuitousARP, p.GratuitiousARP), 0, 255, "parameters.gratuitous-arp", report)
 	checkRange(p.MinLinks, 0, 64, "parameters.min-links", report)
 }
 

@@ -124,6 +124,8 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 			err = in.Decode(&d.ClockChecks)
 		default:
 			switch {
+			case !newer && field == string(KindNetwork):
+				return d, []error{errors.New(`unknown field "network"; to use a netplan file, make it an item of resources: "- network: ..."`)}
 			case !newer:
 				return d, []error{fmt.Errorf("unknown field %q; valid fields are generation, confirm, values, resources and checks", field)}
 			case field == "confirm_scope": // never valid in a file

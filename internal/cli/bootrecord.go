@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -160,13 +161,20 @@ func (a *app) bootSet() *cobra.Command {
 		Short: "Change a boot record's mode, image, kernel arguments or networking",
 		Long: `Change a boot record's mode, image, kernel arguments or networking. Settings that
 you omit are not changed. If the NIC is unknown, a record is created. Rescue mode
-expires after 4 hours by default and after 24 hours at most.`,
+expires after 4 hours by default and after 24 hours at most.
+
+If a machine boots from several NICs, the mode, image and kernel arguments change for all.`,
 		Example: `  muster boot set 52:54:00:77:00:01 --mode rescue --for 2h
   muster boot set 52:54:00:77:00:01 --image debian-12-3
   muster boot set 52:54:00:77:00:01 --kernel-arg console=ttyS0 --kernel-arg quiet
   muster boot set 52:54:00:77:00:01 --address 10.77.0.140/24 --gateway 10.77.0.1`,
 		Args: exactArgs("NIC"),
-		RunE: withResolved(a, findNIC, func(c *cobra.Command, f fleet, mac string) error {
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			forOneNIC := slices.ContainsFunc([]string{"address", "gateway", "resolver", "hostname", "uuid"}, c.Flags().Changed)
+			mac, err := resolveNIC(c.Context(), f, args[0], !forOneNIC)
+			if err != nil {
+				return err
+			}
 			was, err := f.BootRecord(c.Context(), mac)
 			if err != nil {
 				return err

@@ -37,8 +37,8 @@ three machines that await approval, and one unhealthy replica to diagnose.
 
 Simulated nodes apply their declarations, and placements become healthy immediately,
 so you can try modules, plans and removals. To make a module version fail, set the path
-of its health check to /missing. To try disk adoption, keep a disk out of the pool with
-approve-setup --exclude.
+of its health check to /missing. To watch a network revert itself, put {{ node.address }}
+on a VLAN. To try disk adoption, keep a disk out of the pool with approve-setup --exclude.
 
 To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
 by "failing" or "removed". Removing a member degrades its pool. Delete a line to undo it.

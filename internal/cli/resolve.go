@@ -115,6 +115,12 @@ func describeRegistrations(rs []api.Registration) string {
 // findNIC resolves ref to a MAC address. ref is a MAC address, which is not looked up,
 // a reserved IP address, or a machine with one admin NIC.
 func findNIC(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	return resolveNIC(ctx, f, ref, false)
+}
+
+// resolveNIC is findNIC. With anyBound, it returns one of the NICs from which a machine boots if
+// there are several.
+func resolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (string, error) {
 	if mac, err := api.ParseMAC(ref); err == nil {
 		return mac, nil
 	}
@@ -142,6 +148,9 @@ func findNIC(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	}
 	var macs []string
 	for _, r := range recs {
+		if anyBound && r.ServerUUID == m.ServerUUID && r.State != api.BootDecommissioned {
+			return r.MAC, nil
+		}
 		if r.ServerUUID == m.ServerUUID || slices.Contains(m.MACs, r.MAC) {
 			macs = append(macs, r.MAC)
 		}

@@ -186,7 +186,7 @@ func checkPoolRequest(q api.SetupRequest) error {
 	case len(q.SSHKeys) > 0:
 		return api.Invalid("ssh_keys", needsImage)
 	case q.Network != "":
-		return api.Invalid("network", needsImage)
+		return api.Invalid("network", needsImage+" and declare a network resource after the setup")
 	case q.UserData != "":
 		return api.Invalid("user_data", needsImage)
 	}
@@ -213,7 +213,7 @@ func installNetwork(text string, in registration.SetupInputs) (*resource.Network
 	}
 	for _, id := range slices.Sorted(maps.Keys(n.Ethernets)) {
 		e, macs := n.Ethernets[id], in.Registration.MACs
-		if e.Match != nil && e.Match.MACAddress != "" && !e.Optional && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {
+		if e.Match != nil && e.Match.MACAddress != "" && !bool(e.Optional) && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {
 			return nil, api.Invalid("network", "interface %s matches %s, but the machine's NICs are %s", id, e.Match.MACAddress, strings.Join(macs, ", "))
 		}
 	}

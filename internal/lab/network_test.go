@@ -157,7 +157,7 @@ func (l *networkLab) checkInterfaces(mode string) {
 	l.awaitLogin("ada", true)
 	l.Log(l.expect("ip -br addr; cat /sys/class/net/bond0/bonding/{mode,slaves} /sys/class/net/{storage,br0}/mtu; ip -d link show guests; ip route; ip -6 route",
 		`bond0 +UP +`+firstAddress+`/24 (metric \d+ )?(fe80|fd)`, `storage@bond0 +UP +10.20.0.11/24 fd00:20::11/64`, mode+` \d\nen\w+ en\w+\n9000\n1500\n`,
-		`master br0`, `802.1Q id 30`, `10.21.0.0/16 via 10.20.0.1 dev storage`, `fd00:21::/48 via fd00:20::1 dev storage .*metric 50`))
+		`br0 +UP *\n`, `master br0`, `802.1Q id 30`, `10.21.0.0/16 via 10.20.0.1 dev storage`, `fd00:21::/48 via fd00:20::1 dev storage .*metric 50`))
 }
 
 func (l *networkLab) setLink(netdev string, up bool) {

@@ -30,6 +30,15 @@ func TestNodeBootsFromItsOtherNIC(t *testing.T) {
 			*r.AssignedImage != *first.AssignedImage || !slices.Equal(r.KernelArgs, first.KernelArgs) {
 			t.Errorf("the second NIC has %+v, the first %+v", r, first)
 		}
+		for _, mode := range []api.BootMode{api.NormalMode, api.RescueMode} {
+			must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, second, api.BootChange{Mode: &mode, KernelArgs: &[]string{"quiet"}, Networking: &api.Networking{Hostname: "second"}}))
+			if r := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)); r.Mode != mode || !slices.Equal(r.KernelArgs, []string{"quiet"}) || r.Networking.Hostname == "second" {
+				t.Errorf("after the second NIC got the mode %s, the first has %+v", mode, r)
+			}
+			if r := must[api.BootRecord](t)(s.BootRecord(ctx, foreign)); r.Mode != api.NormalMode {
+				t.Errorf("another machine's NIC has the mode %s", r.Mode)
+			}
+		}
 		checkStore(t, s)
 	})
 }

@@ -19,7 +19,7 @@ func CloudInitSettings(in *api.ImageInstall) (all []CloudInitSetting) {
 	var config struct{ Network resource.Network } // as written by Network.Netplan
 	if n := &config.Network; json.Unmarshal([]byte(in.NetworkConfig), &config) == nil {
 		for _, l := range n.Links() {
-			all = append(all, CloudInitSetting{"interface", describeInterface(l, n.Ethernets[l.ID].Match)})
+			all = append(all, CloudInitSetting{"interface", describeInterface(n, l)})
 		}
 	}
 	for _, key := range in.SSHKeys {
@@ -32,13 +32,22 @@ func CloudInitSettings(in *api.ImageInstall) (all []CloudInitSetting) {
 	return all
 }
 
-func describeInterface(l resource.Link, match *resource.NICMatch) string {
-	parts := []string{l.ID}
-	if match != nil {
+func describeInterface(n *resource.Network, l resource.Link) string {
+	parts, kind := []string{l.ID}, l.Type
+	switch l.Type {
+	case resource.LinkBond:
+		kind = n.Bonds[l.ID].Parameters.Mode + " bond"
+	case resource.LinkVLAN:
+		kind = fmt.Sprint("VLAN ", n.VLANs[l.ID].ID)
+	}
+	if match := n.Ethernets[l.ID].Match; match != nil {
 		parts[0] += " (" + cmp.Or(match.MACAddress, match.Name, match.Driver) + ")"
 	}
 	if len(l.Lower) > 0 {
-		parts = append(parts, l.Type+" on "+strings.Join(l.Lower, " and "))
+		parts = append(parts, kind+" on "+strings.Join(l.Lower, " and "))
+	}
+	if l.MTU != 0 {
+		parts = append(parts, fmt.Sprint("MTU ", l.MTU))
 	}
 	parts = append(parts, l.Addresses...)
 	if l.DHCP4 || l.DHCP6 {

@@ -208,6 +208,8 @@ func (n *node) lagReason(generation int64) string {
 		return heldReason
 	case s == nil:
 		return "the agent has not reported yet"
+	case s.Reverted >= generation:
+		return s.revertReason()
 	case s.CurrentGeneration >= generation:
 		return fmt.Sprintf("the agent has received generation %d but has only applied %d", s.CurrentGeneration, s.Reconciled)
 	default:

@@ -29,6 +29,10 @@ func (p *plan) removeUnwanted() {
 		for _, r := range all {
 			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !pl.InMigration() { // a migration first settles where the guest is
 				m := p.defs[key{pl.Module, pl.Version}]
+				if reason := p.networkRemovalWait(p.moduleStates[name], n, pl); reason != "" {
+					p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
+					continue
+				}
 				hasData := started && m != nil && m.IsStateful() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
 				p.removePlacement(r, "its module is no longer desired")
 				pl = n.editPlacement(r.at)
@@ -183,7 +187,9 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 		switch {
 		case pl.Gone() && pl.Forget == nil: // otherwise its successor, of the same name and disk, could be forgotten
 		case pl.State == api.PlacementRemoved || pl.State == api.PlacementLost:
-			going = true
+			if going = true; selected {
+				p.abandonNetworkRemoval(n, r.at)
+			}
 		case !selected && pl.Declared() && n.in.Disconnected: // it may be serving, and the budget cannot tell
 			p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: its node is disconnected", pl.Name, n.title())
 			k.deferred = append(k.deferred, n.now.ID)

@@ -267,10 +267,8 @@ func (p *plan) detectFailures(k *moduleState) {
 			}
 			r.ProgressAt, p.rolloutsChanged = p.in.CreatedAt, true // so that it cannot stall before this attempt's deadline
 			p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
-		case p.wasReverted(n, pl) && n.seen().RevertFailure != "":
-			reason = "its node reverted the change" + reasonSuffix(n.seen().RevertFailure)
 		case p.wasReverted(n, pl):
-			reason = "its node lost the connection to the control plane and reverted the change"
+			reason = n.seen().revertReason()
 		default:
 			reason = p.verificationFailure(k.desired, n, at.at)
 		}
@@ -308,6 +306,14 @@ func (p *plan) wasReverted(n *node, pl *api.BlueprintPlacement) bool {
 	}
 	m := p.defs[key{pl.Module, pl.Version}]
 	return m != nil && m.IsConfirmed()
+}
+
+// revertReason explains why the agent reverted a declaration.
+func (s *Seen) revertReason() string {
+	if s.RevertFailure != "" {
+		return "its node reverted the change: " + s.RevertFailure
+	}
+	return "its node lost the connection to the control plane and reverted the change"
 }
 
 // restoreReverted takes a change that an agent reverted out of its node's declaration.

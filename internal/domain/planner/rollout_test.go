@@ -322,21 +322,6 @@ func TestRevertHaltsRollout(t *testing.T) {
 	f.expectRollout(api.RolloutHalted)
 }
 
-func TestRevertedNetworkHaltsRolloutWithItsReason(t *testing.T) {
-	f := appFleet(t, 3, "a", eachNode+`,"rollout":{"auto_rollback":false}`)
-	m := appModule(2, "b", eachNode+`,"rollout":{"auto_rollback":false}`)
-	f.want(strings.Replace(m, `"resources":[`, `"resources":[{"network":{"ethernets":{"eno1":{}}}},`, 1))
-	f.plan()
-	f.expectVersions("211")
-	seen := f.node("n1").Seen
-	seen.Reverted, seen.RevertFailure = f.targetNode("n1").Generation, "network:host failed: bond0 has no LACP partner"
-	f.plan()
-	f.expectRollout(api.RolloutHalted)
-	if reason := f.appRollout().Reason; !strings.HasSuffix(reason, "reverted the change: "+seen.RevertFailure) {
-		t.Errorf("reason: %s", reason)
-	}
-}
-
 func TestSecretRotationIsRolledOut(t *testing.T) {
 	f := newFleet(t)
 	f.budget, f.secrets = api.DefaultBudget, map[string]int64{"key": 1}

@@ -287,14 +287,7 @@ func (p *plan) unselectWait(k *moduleState, n *node, at int) string {
 	if k.isForced() {
 		return p.dataBlocker(k, n, at)
 	}
-	if k.removing < 0 {
-		k.removing = 0
-		for _, r := range k.all {
-			if other, pl := p.at(r); (pl.State == api.PlacementRemoved && !pl.Ready || p.isWithdrawn(pl, api.WithdrawForRemoval)) && other.isReachable() {
-				k.removing++
-			}
-		}
-	}
+	p.countRemovals(k)
 	switch {
 	case k.holdReason() != "" && k.rollout.From.Version != 0 && !n.isUnhealthy(at):
 		return k.holdReason()
@@ -302,6 +295,18 @@ func (p *plan) unselectWait(k *moduleState, n *node, at int) string {
 		return "waiting for other placements to be removed"
 	}
 	return p.departureBlocker(k, n, at)
+}
+
+// countRemovals sets k.removing, unless it is known.
+func (p *plan) countRemovals(k *moduleState) {
+	if k.removing < 0 {
+		k.removing = 0
+		for _, r := range k.all {
+			if other, pl := p.at(r); p.isRemovingNetwork(other, pl) || (pl.State == api.PlacementRemoved && !pl.Ready || p.isWithdrawn(pl, api.WithdrawForRemoval)) && other.isReachable() {
+				k.removing++
+			}
+		}
+	}
 }
 
 // updateBlocker returns why a placement cannot be changed to version m in place, or "".

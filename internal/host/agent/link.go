@@ -308,7 +308,11 @@ func (n *node) scheduleReconcile() {
 
 // apply applies the saved declaration and keeps the report until it is delivered.
 func (n *node) apply(trigger string, generation int64) {
-	r, err := n.link.Apply(n.declarationToApply(), trigger)
+	d := n.declarationToApply()
+	if trigger == resource.TriggerRevert {
+		d = withNetworkFirst(d)
+	}
+	r, err := n.link.Apply(d, trigger)
 	if errors.Is(err, ErrLost) {
 		n.markLedgerLost()
 		return
@@ -322,6 +326,9 @@ func (n *node) apply(trigger string, generation int64) {
 	n.report, n.clean = &r, err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
 	r.RevertReason = n.state.RevertReason
 	failed, found := firstNewFailure(r, n.failing, n.state.confirmScope())
+	if !found {
+		failed, found = n.state.unappliedNetwork(r)
+	}
 	n.scheduleRetry(r)
 	t := n.state.PendingConfirm
 	if t == nil || t.Applied {

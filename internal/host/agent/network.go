@@ -20,9 +20,36 @@ func confirmTimeout(d, before *resource.Declaration) time.Duration {
 // confirmScope returns the resources whose failure reverts the pending declaration. If it is
 // empty, any does.
 func (h PersistedState) confirmScope() []resource.Ref {
-	d, pending := h.Declaration, h.PendingConfirm
-	if pending == nil || !d.ChangesNetwork(pending.Before) || d.Confirm != "" && len(d.ConfirmScope) == 0 {
-		return d.ConfirmScope
+	if h.Declaration.Confirm == "" { // only the network needs confirmation
+		return []resource.Ref{resource.NetworkRef}
 	}
-	return append(slices.Clone(d.ConfirmScope), resource.NetworkRef)
+	return h.Declaration.ConfirmScope
+}
+
+// unappliedNetwork returns the reason if the pending declaration changes the network and the apply r
+// did not complete that change, even if the network was failing before. A confirmation would prove
+// nothing then, and a later apply could cut the node off for good.
+func (h PersistedState) unappliedNetwork(r resource.Report) (resource.Line, bool) {
+	if h.PendingConfirm == nil || !h.Declaration.ChangesNetwork(h.PendingConfirm.Before) {
+		return resource.Line{}, false
+	}
+	for _, l := range r.Lines {
+		if l.Ref == resource.NetworkRef && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged ||
+			l.Ref == resource.DeclarationRef && l.Outcome == resource.OutcomeFailed {
+			return resource.Line{Ref: resource.NetworkRef, Reason: l.Reason}, true
+		}
+	}
+	return resource.Line{}, false
+}
+
+// withNetworkFirst returns d in the order for a revert. Until the network is back, any resource that
+// downloads something would fail, and only after its timeout.
+func withNetworkFirst(d *resource.Declaration) *resource.Declaration {
+	i := slices.IndexFunc(d.Resources, func(r resource.Resource) bool { return r.Network != nil })
+	if i <= 0 {
+		return d
+	}
+	sorted := *d
+	sorted.Resources = slices.Concat(d.Resources[i:i+1], d.Resources[:i], d.Resources[i+1:])
+	return &sorted
 }

@@ -77,3 +77,44 @@ func TestFailedNetworkIsAlwaysUndone(t *testing.T) {
 		}
 	}
 }
+
+// Otherwise it would be confirmed now, and applied later without a way back.
+func TestNetworkThatWasNotAppliedIsReverted(t *testing.T) {
+	for name, c := range map[string]struct {
+		line   resource.Line
+		states []string
+	}{
+		"skipped":        {resource.Line{Ref: resource.NetworkRef, Outcome: resource.OutcomeUnknown}, []string{"2"}},
+		"failing before": {resource.Line{Ref: resource.NetworkRef, Outcome: resource.OutcomeFailed}, []string{"1", "2"}},
+		"aborted":        {resource.Line{Ref: resource.DeclarationRef, Outcome: resource.OutcomeFailed}, []string{"2"}},
+	} {
+		l := newFakeLink(serving(withNetwork(2, 9000)))
+		l.saved = stateWith(withNetwork(1, 1500))
+		l.saved.PendingConfirm = nil
+		if Run(failingLink{l, c.line, c.states}); l.state != "1" {
+			t.Errorf("%s: declaration %s is in effect", name, l.state)
+		}
+	}
+}
+
+// An orderedLink records the first resource of each revert.
+type orderedLink struct {
+	*fakeLink
+	first *resource.Ref
+}
+
+func (l orderedLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	if trigger == resource.TriggerRevert {
+		*l.first = d.Resources[0].Ref()
+	}
+	return resource.Report{Lines: []resource.Line{{Ref: resource.NetworkRef, Outcome: resource.OutcomeFailed}}}, nil
+}
+
+func TestRevertBeginsWithTheNetwork(t *testing.T) {
+	l := orderedLink{newFakeLink(serving(withNetwork(2, 9000))), new(resource.Ref)}
+	l.saved = stateWith(withNetwork(1, 1500))
+	l.saved.PendingConfirm = nil
+	if Run(l); *l.first != resource.NetworkRef {
+		t.Errorf("the revert began with %q", *l.first)
+	}
+}

@@ -256,21 +256,38 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 	return strings.Join(found, ", ")
 }
 
-// inheritedMAC returns the address for a bond or bridge that declares none: that of the first NIC
-// below it. DHCP servers know that one, and it does not depend on which NIC the machine booted from.
-func (k kernel) inheritedMAC(n *resource.Network, id string) string {
+// addressedMACs returns the MAC addresses of the interfaces that have a routable IPv4 address.
+func (k kernel) addressedMACs() (all []string) {
+	for _, d := range k {
+		for _, a := range d.Addresses {
+			if local, _ := netip.ParseAddr(a.Local); local.Is4() && local.IsGlobalUnicast() {
+				all = append(all, d.MAC)
+			}
+		}
+	}
+	return all
+}
+
+// inheritedMAC returns the address for an interface: the declared one, or that of a NIC below it.
+// It prefers a NIC in addressed, which the DHCP server knows, to the first.
+func (k kernel) inheritedMAC(n *resource.Network, id string, addressed []string) string {
 	links := n.Links()
 	l := links[slices.IndexFunc(links, func(l resource.Link) bool { return l.ID == id })]
 	if l.MACAddress != "" {
 		return strings.ToLower(l.MACAddress)
 	}
-	if all := k.devices(n, id); l.Type == resource.LinkEthernet && len(all) > 0 {
-		return slices.MinFunc(all, func(a, b *device) int { return strings.Compare(a.permanentMAC(), b.permanentMAC()) }).permanentMAC()
-	}
-	for _, lower := range l.Lower {
-		if mac := k.inheritedMAC(n, lower); mac != "" {
-			return mac
+	var all []string
+	for _, d := range k.devices(n, id) {
+		if l.Type == resource.LinkEthernet {
+			all = append(all, d.permanentMAC())
 		}
 	}
-	return ""
+	slices.Sort(all)
+	for _, lower := range l.Lower {
+		all = append(all, k.inheritedMAC(n, lower, addressed))
+	}
+	if i := slices.IndexFunc(all, func(mac string) bool { return slices.Contains(addressed, mac) }); i >= 0 {
+		return all[i]
+	}
+	return cmp.Or(all...)
 }

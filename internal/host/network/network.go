@@ -58,6 +58,9 @@ type record struct {
 	Network *resource.Network `json:"network"`        // with defaults
 	MACs    map[string]string `json:"macs,omitempty"` // of bonds, VLANs and bridges
 	NICs    map[string]string `json:"nics,omitempty"` // the name of each ethernet's first NIC
+	// Addressed holds the MAC addresses of the interfaces that had an IP address before the first
+	// change. Later changes keep it, so that a revert restores the same MAC addresses.
+	Addressed []string `json:"addressed,omitempty"`
 	// Active is set once the manager has been given the files.
 	Active bool `json:"active,omitempty"`
 }
@@ -125,7 +128,7 @@ func (h *Host) replaceFiles(m *manager, want map[string]string) error {
 }
 
 func (h *Host) isInEffect(r *record) bool {
-	return r.Active && maps.Equal(h.files(r.manager()), r.manager().render(r))
+	return r.Active && maps.Equal(h.files(r.manager()), r.manager().render(r)) && h.hasResolvers(r)
 }
 
 func (h *Host) do(command ...string) error {
@@ -203,12 +206,13 @@ func (h *Host) Put(n *resource.Network) error {
 		if err := k.checkNICs(n); err != nil {
 			return err
 		}
-	} else if r.Manager = old.Manager; reflect.DeepEqual(old.Network, r.Network) && h.isInEffect(old) && k.isOnlyCabling(n) {
+		r.Addressed = k.addressedMACs()
+	} else if r.Manager, r.Addressed = old.Manager, old.Addressed; reflect.DeepEqual(old.Network, r.Network) && h.isInEffect(old) && k.isOnlyCabling(n) {
 		return k.verify(n) // configuring it again would only interrupt the links that work
 	}
 	for _, l := range n.Links() {
 		if l.Type == resource.LinkBond || l.Type == resource.LinkBridge || l.MACAddress != "" {
-			r.MACs[l.ID] = k.inheritedMAC(n, l.ID)
+			r.MACs[l.ID] = k.inheritedMAC(n, l.ID, r.Addressed)
 		} else if all := k.devices(n, l.ID); l.Type == resource.LinkEthernet && len(all) > 0 {
 			r.NICs[l.ID] = all[0].Name
 		}
@@ -237,6 +241,9 @@ func (h *Host) switchTo(k kernel, old, r *record) error {
 	if err := m.activate(h, r); err != nil {
 		return err
 	}
+	if err := h.setResolvers(r); err != nil {
+		return err
+	}
 	r.Active = true
 	return h.save(r)
 }
@@ -257,6 +264,9 @@ func (h *Host) Remove() error {
 	}
 	h.clear(k, old, new(resource.Network))
 	if err := old.manager().activate(h, nil); err != nil {
+		return err
+	}
+	if err := h.setResolvers(&record{Network: new(resource.Network)}); err != nil {
 		return err
 	}
 	return errors.Join(os.Remove(h.Root+recordFile), atomicfile.SyncDir(filepath.Dir(h.Root+recordFile)))
@@ -325,11 +335,11 @@ func (h *Host) dropUndeclared(d *device, l resource.Link) {
 		local, _ := netip.ParseAddr(a.Local)
 		have := netip.PrefixFrom(local, a.Bits)
 		declared := slices.ContainsFunc(l.Addresses, func(text string) bool { return netip.MustParsePrefix(text) == have })
-		automatic := l.DHCP4
+		automatic := bool(l.DHCP4)
 		if local.Is6() {
-			automatic = l.Master == "" && (l.DHCP6 || l.AcceptRA == nil || *l.AcceptRA)
+			automatic = l.Master == "" && !l.LacksIPv6() && bool(l.DHCP6 || l.AcceptRA == nil || *l.AcceptRA)
 		}
-		if !declared && !local.IsLinkLocalUnicast() && !(a.Dynamic && automatic) {
+		if !declared && (!local.IsLinkLocalUnicast() || l.LacksIPv6()) && !(a.Dynamic && automatic) {
 			_, _ = h.Run("ip", "address", "delete", have.String(), "dev", d.Name)
 		}
 	}
@@ -372,7 +382,7 @@ func (h *Host) addNames(k kernel, n *resource.Network) {
 func (k kernel) checkNICs(n *resource.Network) error {
 	exists := func(id string) bool { return len(k.devices(n, id)) > 0 }
 	for _, l := range n.Links() {
-		if l.Type == resource.LinkEthernet && !l.Optional && !exists(l.ID) && !slices.ContainsFunc(n.Bonds[l.Master].Interfaces, exists) {
+		if l.Type == resource.LinkEthernet && !bool(l.Optional) && !exists(l.ID) && !slices.ContainsFunc(n.Bonds[l.Master].Interfaces, exists) {
 			return k.missingError(l.ID)
 		}
 	}

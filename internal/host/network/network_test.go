@@ -23,7 +23,7 @@ const bonded = `
 ethernets:
   uplinks: {match: {name: "en*"}}
 bonds:
-  bond0: {interfaces: [uplinks], parameters: {mode: 802.3ad, lacp-rate: fast}, mtu: 9000, addresses: [10.77.0.101/24]}
+  bond0: {interfaces: [uplinks], parameters: {mode: 802.3ad, lacp-rate: fast, gratuitious-arp: 3}, mtu: 9000, addresses: [10.77.0.101/24]}
 vlans:
   storage:
     id: 20
@@ -32,7 +32,7 @@ vlans:
     routes: [{to: 10.21.0.0/16, via: 10.20.0.1}, {to: "fd00:21::/48", via: "fd00:20::1", metric: 50}]
   guests: {id: 30, link: bond0, mtu: 1500}
 bridges:
-  br0: {interfaces: [guests]}
+  br0: {interfaces: [guests], link-local: []}
 `
 
 // A testHost answers queries with recorded output, and logs every other command.
@@ -166,5 +166,56 @@ func TestChangeDeletesOnlyWhatItMust(t *testing.T) {
 		if got, want := strings.Join(h.commands, "\n"), c[2]+"systemctl restart systemd-networkd.service"; got != want {
 			t.Errorf("%s:\n%s\nwant:\n%s", c[1], got, want)
 		}
+	}
+}
+
+func TestNameServers(t *testing.T) {
+	const boot = "# from the boot network\nnameserver 10.77.0.1\nsearch old.example\noptions ndots:2\n"
+	h := configured(t)
+	file := h.Root + resolvConf
+	os.WriteFile(file, []byte(boot), 0o644)
+	with := func(nameservers string) *resource.Network {
+		return parse(t, "id: 20", "id: 20\n    nameservers: "+nameservers)
+	}
+	for _, c := range [][2]string{
+		{"{addresses: [192.0.2.1, 192.0.2.2], search: [a.example]}", "nameserver 192.0.2.1,nameserver 192.0.2.2,search a.example,options ndots:2"},
+		{"{search: [a.example]}", "search a.example,nameserver 10.77.0.1,options ndots:2"},
+		{"{addresses: [192.0.2.3]}", "nameserver 192.0.2.3,search old.example,options ndots:2"},
+	} {
+		err := h.Put(with(c[0]))
+		text, _ := os.ReadFile(file)
+		active := slices.DeleteFunc(strings.Split(strings.TrimSpace(string(text)), "\n"), func(line string) bool { return line[0] == '#' })
+		if is, _ := h.Read(); err != nil || strings.Join(active, ",") != c[1] || !is.Satisfies(with(c[0]).State()) {
+			t.Errorf("%s: %v\n%s", c[0], err, text)
+		}
+	}
+	err := h.Remove()
+	if text, _ := os.ReadFile(file); err != nil || string(text) != boot {
+		t.Errorf("after removal: %v\n%s", err, text)
+	}
+	n := with("{addresses: [192.0.2.3]}")
+	h.Put(n)
+	os.WriteFile(file, []byte(boot), 0o644)
+	if is, _ := h.Read(); is.Satisfies(n.State()) {
+		t.Error("an overwritten resolv.conf was not noticed")
+	}
+	os.Remove(file)
+	os.Symlink("/run/resolvconf/resolv.conf", file)
+	if err := h.Put(with("{addresses: [192.0.2.4]}")); !strings.Contains(fmt.Sprint(err), "systemd-resolved is not running") {
+		t.Errorf("name servers that nothing uses: %v", err)
+	}
+}
+
+// The DHCP server knows only the NIC that the machine booted from.
+func TestBondKeepsTheMACThatHadTheAddress(t *testing.T) {
+	const first, second = "52:54:00:77:00:01", "52:54:00:77:01:01"
+	h := newTestHost(t, networkd.unit)
+	h.edit = strings.NewReplacer(first, second, second, first)
+	for _, n := range []*resource.Network{parse(t), parse(t, "mtu: 9000,", `mtu: 9000, macaddress: "02:00:00:00:00:09",`), parse(t)} {
+		h.Put(n)
+		h.edit = strings.NewReplacer() // later states must not matter
+	}
+	if text := h.files(&networkd)["bond0.network"]; !strings.Contains(text, "MACAddress="+second) {
+		t.Errorf("want %s in\n%s", second, text)
 	}
 }

@@ -66,13 +66,14 @@ func netdevFile(n *resource.Network, l resource.Link) string {
 		f.set("LACPTransmitRate", p.LACPRate)
 		f.set("TransmitHashPolicy", p.TransmitHashPolicy)
 		f.set("MinLinks", p.MinLinks)
+		f.set("GratuitousARP", p.GratuitousARP)
 	case resource.LinkVLAN:
 		f.section("VLAN")
 		f.set("Id", n.VLANs[l.ID].ID)
 	case resource.LinkBridge:
 		p := n.Bridges[l.ID].Parameters
 		f.section("Bridge")
-		f.set("STP", resource.YesNo(*p.STP))
+		f.set("STP", resource.YesNo(bool(*p.STP)))
 		fmt.Fprintf(f, "ForwardDelaySec=%d\n", *cmp.Or(p.ForwardDelay, new(defaultForwardDelay)))
 	}
 	return f.String()
@@ -98,7 +99,7 @@ func networkFile(r *record, l resource.Link) string {
 	f.section("Link")
 	f.set("MACAddress", r.MACs[l.ID])
 	f.set("MTUBytes", l.MTU)
-	if l.Optional || inBond || len(l.Addresses) == 0 && !l.DHCP4 && !l.DHCP6 {
+	if inBond || bool(l.Optional || len(l.Addresses) == 0 && !l.DHCP4 && !l.DHCP6) {
 		f.set("RequiredForOnline", "no")
 	}
 	f.section("Network")
@@ -114,13 +115,15 @@ func networkFile(r *record, l resource.Link) string {
 		}
 	}
 	f.set("ConfigureWithoutCarrier", l.Type != resource.LinkEthernet)
-	if l.Master != "" {
+	if l.Master != "" || l.LacksIPv6() {
 		f.set("LinkLocalAddressing", "no")
+	}
+	if l.Master != "" {
 		return f.String()
 	}
-	f.set("DHCP", map[[2]bool]string{{true, true}: "yes", {true, false}: "ipv4", {false, true}: "ipv6"}[[2]bool{l.DHCP4, l.DHCP6}])
+	f.set("DHCP", map[[2]resource.Flag]string{{true, true}: "yes", {true, false}: "ipv4", {false, true}: "ipv6"}[[2]resource.Flag{l.DHCP4, l.DHCP6}])
 	if l.AcceptRA != nil {
-		f.set("IPv6AcceptRA", resource.YesNo(*l.AcceptRA))
+		f.set("IPv6AcceptRA", resource.YesNo(bool(*l.AcceptRA)))
 	}
 	for _, a := range l.Addresses {
 		f.set("Address", a)
@@ -137,7 +140,7 @@ func networkFile(r *record, l resource.Link) string {
 		f.section("Route")
 		f.set("Destination", route.To)
 		f.set("Gateway", route.Via)
-		f.set("GatewayOnLink", route.OnLink)
+		f.set("GatewayOnLink", bool(route.OnLink))
 		f.set("Metric", route.Metric)
 		f.set("Table", route.Table)
 	}

@@ -107,6 +107,7 @@ func profile(r *record, l resource.Link) string {
 		f.set("lacp_rate", p.LACPRate)
 		f.set("xmit_hash_policy", p.TransmitHashPolicy)
 		f.set("min_links", p.MinLinks)
+		f.set("num_grat_arp", p.GratuitousARP)
 		f.set("primary", r.NICs[p.Primary])
 	case resource.LinkVLAN:
 		f.section("vlan")
@@ -142,21 +143,26 @@ func writeIP(f *iniFile, l resource.Link, ipv6 bool) {
 		return of
 	}
 	addresses, method := own(l.Addresses), "disabled"
+	dhcp4, dhcp6 := bool(l.DHCP4), bool(l.DHCP6)
 	switch {
-	case !ipv6 && l.DHCP4, ipv6 && (l.AcceptRA == nil && (l.DHCP6 || len(addresses) == 0) || l.AcceptRA != nil && *l.AcceptRA):
+	case ipv6 && l.LacksIPv6():
+	case !ipv6 && dhcp4, ipv6 && (l.AcceptRA == nil && (dhcp6 || len(addresses) == 0) || l.AcceptRA != nil && bool(*l.AcceptRA)):
 		method = "auto"
-	case ipv6 && l.DHCP6:
+	case ipv6 && dhcp6:
 		method = "dhcp"
 	case len(addresses) > 0:
 		method = "manual"
 	case ipv6:
 		method = "link-local"
 	}
-	if ipv6 && method == "auto" && l.AcceptRA == nil && !l.DHCP6 && !l.DHCP4 && len(l.Addresses) == 0 {
+	if ipv6 && method == "auto" && l.AcceptRA == nil && !dhcp6 && !dhcp4 && len(l.Addresses) == 0 {
 		method = "link-local" // otherwise it would take the interface down for lack of any address
 	}
 	f.section(map[bool]string{false: "ipv4", true: "ipv6"}[ipv6])
 	f.set("method", method)
+	if !ipv6 && dhcp4 {
+		f.set("dhcp-client-id", "mac") // as the boot firmware does
+	}
 	for i, a := range addresses {
 		f.set(fmt.Sprint("address", i+1), a)
 	}

@@ -166,6 +166,9 @@ func (l *linkedNode) Health() error {
 // Call implements sim.Transport. It skips refresh requests, because the node sent one
 // before it started the agent's main loop.
 func (n *nodeTransport) Call(what string, in, out any) (err error) {
+	if err := n.m.checkNetwork(); err != nil {
+		return err
+	}
 	switch v := in.(type) {
 	case api.RefreshRequest:
 	case api.Profile:

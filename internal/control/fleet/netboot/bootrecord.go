@@ -97,7 +97,8 @@ func (s *Service) TransitionBootRecord(ctx context.Context, now time.Time, by ap
 	return b, err
 }
 
-// SetBootRecord applies an operator's changes to a boot record atomically.
+// SetBootRecord applies an operator's changes to a boot record atomically. The mode, image and
+// kernel arguments apply to every NIC from which its machine can boot.
 func (s *Service) SetBootRecord(ctx context.Context, now time.Time, by api.Caller, mac string, c api.BootChange) (api.BootRecord, error) {
 	var b api.BootRecord
 	mac, err := store.ParseMAC(mac)
@@ -112,19 +113,36 @@ func (s *Service) SetBootRecord(ctx context.Context, now time.Time, by api.Calle
 		if err != nil {
 			return err
 		}
-		rc := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
-		old := rc.Record.BootRecord
-		if err := rc.Apply(c); err != nil {
+		if err := changeRecord(t, by, m, i, c); err != nil {
 			return err
 		}
-		if err := authorizeRecordChange(by, old, rc.Record.BootRecord, c); err != nil {
-			return err
+		b = m.BootRecords[i].Public()
+		bootsMachine := func(r *store.BootRecord) bool {
+			return r.ServerUUID != "" && r.ServerUUID == m.UUID && r.State != api.BootDecommissioned
 		}
-		err = rc.Save(lifecycle.SetRecord, db.Detail{"change": c, "assigned_pi": rc.Record.AssignedImage, "rescue_until": rc.Record.RescueUntil})
-		b = rc.Record.Public()
-		return err
+		for j, other := range m.BootRecords {
+			if j == i || !bootsMachine(m.BootRecords[i]) || !bootsMachine(other) {
+				continue
+			}
+			if err := changeRecord(t, by, m, j, api.BootChange{Mode: c.Mode, RescueFor: c.RescueFor, AssignedImage: c.AssignedImage, KernelArgs: c.KernelArgs}); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 	return b, err
+}
+
+func changeRecord(t *store.Tx, by api.Caller, m *store.Machine, i int, c api.BootChange) error {
+	rc := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+	old := rc.Record.BootRecord
+	if err := rc.Apply(c); err != nil {
+		return err
+	}
+	if err := authorizeRecordChange(by, old, rc.Record.BootRecord, c); err != nil {
+		return err
+	}
+	return rc.Save(lifecycle.SetRecord, db.Detail{"change": c, "assigned_pi": rc.Record.AssignedImage, "rescue_until": rc.Record.RescueUntil})
 }
 
 // authorizeRecordChange checks the parts of c that decide what a NIC boots, or as which machine.

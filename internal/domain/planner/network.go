@@ -1,0 +1,41 @@
+package planner
+
+import "muster.internal/api"
+
+// Removing a network can cut a node off just as changing it can. The node then reverts the removal.
+
+func (p *plan) hasNetwork(pl *api.BlueprintPlacement) bool {
+	m := p.defs[key{pl.Module, pl.Version}]
+	return m != nil && m.HasNetwork()
+}
+
+// isRemovingNetwork reports whether a node has yet to confirm the removal of a placement with a
+// network. If it is disconnected, the removal may be the cause.
+func (p *plan) isRemovingNetwork(n *node, pl *api.BlueprintPlacement) bool {
+	return pl.State == api.PlacementRemoved && !pl.Ready && !n.isFrozen() && p.hasNetwork(pl)
+}
+
+// networkRemovalWait returns why a placement of a module that is no longer desired must stay for
+// now, or "". Networks are removed one batch at a time.
+func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlacement) string {
+	if !pl.Declared() || n.isFrozen() || !p.hasNetwork(pl) {
+		return ""
+	}
+	switch p.countRemovals(k); {
+	case !n.isReachable():
+		return "its node is unreachable"
+	case k.removing >= p.defs[key{pl.Module, pl.Version}].Rollout.BatchSize(len(k.all)):
+		return "waiting for other nodes to connect without the module's network"
+	}
+	return ""
+}
+
+// abandonNetworkRemoval makes way for a new placement on a node that reverted the removal of the
+// old one. The node would revert every declaration until it is given a network again.
+func (p *plan) abandonNetworkRemoval(n *node, at int) {
+	pl, s := &n.now.Placements[at], n.seen()
+	if p.isRemovingNetwork(n, pl) && s != nil && s.Reverted >= pl.AsOf && !p.defs[key{pl.Module, pl.Version}].IsStateful() {
+		n.editPlacement(at).Ready = true
+		p.reportDone(n.subjectOf(pl), "%s on %s will be placed again: its node reverted the removal", pl.Name, n.title())
+	}
+}

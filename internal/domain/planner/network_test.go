@@ -1,0 +1,108 @@
+package planner_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+// networkModule returns a version of the app that has a network with the given gateway.
+func networkModule(version int, gateway, fields string) string {
+	network := `{"network":{"ethernets":{"eno1":{"gateway4":"` + gateway + `"}}}},`
+	return strings.Replace(appModule(version, "a", fields), `"resources":[`, `"resources":[`+network, 1)
+}
+
+func networkFleet(t *testing.T, gateway string) *fleet {
+	f := newFleet(t)
+	for _, id := range []string{"n1", "n2", "n3"} {
+		f.add(id, 0, "").Labels = map[string]string{"gateway": "192.0.2.1"}
+	}
+	f.want(networkModule(1, gateway, eachNode))
+	f.converge()
+	f.expectVersions("111")
+	return f
+}
+
+// cutOff disconnects a node as its latest declaration would.
+func (f *fleet) cutOff(id string) {
+	f.hosts[id].dead, f.node(id).Disconnected, f.node(id).LastContact = true, true, f.now
+}
+
+// reportRevert reconnects a node that has reverted its latest declaration, and plans.
+func (f *fleet) reportRevert(id, failure string) {
+	n := f.node(id)
+	n.Disconnected, n.Seen.Reverted, n.Seen.RevertFailure = false, f.targetNode(id).Generation, failure
+	f.plan()
+}
+
+func TestRolloutWaitsForTheReasonOfARevert(t *testing.T) {
+	const lost = "lost the connection to the control plane and reverted"
+	for _, c := range []struct {
+		fields        string
+		silence       time.Duration
+		failure, want string
+	}{
+		{"", 4 * time.Minute, "", lost},
+		{`,"confirm":"30m"`, 32 * time.Minute, "", lost},
+		{"", time.Minute, "network:host failed: bond0 has no LACP partner", "reverted the change: network:host failed: bond0 has no LACP partner"},
+		{"", 8 * time.Minute, "", "did not revert it and reconnect within 7m0s"},
+	} {
+		f := networkFleet(t, "192.0.2.1")
+		f.want(networkModule(2, "192.0.2.2", eachNode+`,"rollout":{"auto_rollback":false}`+c.fields))
+		f.plan()
+		f.cutOff("n1")
+		f.advance(c.silence)
+		f.expectVersions("211")
+		f.reportRevert("n1", c.failure)
+		if r := f.appRollout(); r.State != api.RolloutHalted || !strings.Contains(r.Reason, c.want) {
+			t.Errorf("after %v the rollout is %s: %s", c.silence, r.State, r.Reason)
+		}
+	}
+}
+
+func TestWrongLabelCutsOffOneNode(t *testing.T) {
+	f := networkFleet(t, "{{ node.labels.gateway }}")
+	for i := range f.nodes {
+		f.nodes[i].Labels = map[string]string{"gateway": "192.0.2.2"}
+	}
+	expectFirstOnly := func() {
+		t.Helper()
+		for _, id := range []string{"n1", "n2", "n3"} {
+			if got := f.on("app", id).Inputs["node.labels.gateway"]; (got == "192.0.2.2") != (id == "n1") {
+				t.Fatalf("%s has the gateway %s", id, got)
+			}
+		}
+	}
+	f.plan()
+	f.cutOff("n1")
+	f.advance(time.Minute)
+	expectFirstOnly()
+	f.reportRevert("n1", "")
+	expectFirstOnly()
+}
+
+func TestNetworkIsRemovedFromOneNodeAtATime(t *testing.T) {
+	f := networkFleet(t, "192.0.2.1")
+	f.unwant("app")
+	f.plan()
+	f.expectVersions("-11")
+	f.cutOff("n1")
+	f.advance(time.Minute)
+	f.reportRevert("n1", "")
+	f.expectVersions("-11")
+	f.wantReport("is still being removed from n1: its node lost the connection")
+
+	f.want(networkModule(1, "192.0.2.1", eachNode))
+	for range 3 { // n1 still has the old placement's resources
+		f.plan()
+		f.execute()
+	}
+	f.expectVersions("111")
+	f.hosts["n1"].dead, f.node("n1").Seen.Reverted = false, 0
+	f.converge()
+	f.unwant("app")
+	f.converge()
+	f.expectVersions("---")
+}

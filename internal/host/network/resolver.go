@@ -1,0 +1,88 @@
+package network
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+)
+
+// systemd-networkd passes name servers only to systemd-resolved, which muster's image lacks. Where
+// resolv.conf is a plain file, the agent therefore puts them at its top and comments out the others.
+// Other programs may add lines, as the dns module does.
+const (
+	resolvConf   = "/etc/resolv.conf"
+	resolversEnd = "# muster-host wrote the lines above from the node's network resource.\n"
+	disabled     = "# muster-network: "
+)
+
+// resolverLines returns the lines that resolv.conf needs.
+func resolverLines(r *record) (lines []string) {
+	var search []string
+	for _, l := range r.Network.Links() {
+		if ns := l.Nameservers; ns != nil && r.manager() == &networkd {
+			for _, a := range ns.Addresses {
+				if line := "nameserver " + a + "\n"; !slices.Contains(lines, line) {
+					lines = append(lines, line)
+				}
+			}
+			search = append(search, ns.Search...)
+		}
+	}
+	if len(search) > 0 {
+		lines = append(lines, "search "+strings.Join(search, " ")+"\n")
+	}
+	return lines
+}
+
+// readResolvConf returns the agent's part of resolv.conf and the rest. managed means that the file
+// is a link to another program's.
+func (h *Host) readResolvConf() (own, rest string, managed bool, err error) {
+	if _, err := os.Readlink(h.Root + resolvConf); err == nil {
+		return "", "", true, nil
+	}
+	text, err := os.ReadFile(h.Root + resolvConf)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	if own, rest, found := strings.Cut(string(text), resolversEnd); found {
+		return own, rest, false, nil
+	}
+	return "", string(text), false, err
+}
+
+func (h *Host) hasResolvers(r *record) bool {
+	own, _, managed, _ := h.readResolvConf() // an unreadable file differs
+	return managed || !slices.ContainsFunc(resolverLines(r), func(line string) bool { return !strings.Contains(own, line) })
+}
+
+// setResolvers makes the machine use the name servers of r, or its own again if r has none.
+func (h *Host) setResolvers(r *record) error {
+	text := strings.Join(resolverLines(r), "")
+	own, rest, managed, err := h.readResolvConf()
+	switch {
+	case text == "" && own == "":
+		return nil
+	case err != nil:
+		return err
+	case managed && h.do("systemctl", "is-active", "--quiet", "systemd-resolved.service") != nil:
+		return fmt.Errorf("cannot set the name servers: %s is a link, but systemd-resolved is not running; enable it, or make the link a plain file", resolvConf)
+	case managed:
+		return nil
+	}
+	setsServers := strings.HasPrefix(text, "nameserver ")
+	if text != "" {
+		text += resolversEnd
+	}
+	setsSearch := strings.Contains("\n"+text, "\nsearch ")
+	for line := range strings.Lines(rest) {
+		line = strings.TrimPrefix(line, disabled)
+		if setsServers && strings.HasPrefix(line, "nameserver") || setsSearch && (strings.HasPrefix(line, "search") || strings.HasPrefix(line, "domain")) {
+			line = disabled + line
+		}
+		text += line
+	}
+	return h.write(resolvConf, text, 0o644)
+}
