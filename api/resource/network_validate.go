@@ -164,7 +164,7 @@ func (r Route) validateFields(report reportFunc) {
 	switch {
 	case err != nil || to != to.Masked():
 		report("routes.to", "%q must be default or a network, such as 192.0.2.0/24", r.To)
-	case r.Via == "" && (to.Bits() == 0 || r.OnLink):
+	case r.Via == "" && (to.Bits() == 0 || bool(r.OnLink)):
 		report("routes.via", "the route to %s needs a gateway", r.To)
 	case r.Via != "" && (!isHostAddress(via) || via.Is4() != to.Addr().Is4()):
 		report("routes.via", "%q must be an address of the same IP version as %s", r.Via, r.To)

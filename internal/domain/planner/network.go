@@ -31,11 +31,13 @@ func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlac
 }
 
 // abandonNetworkRemoval makes way for a new placement on a node that reverted the removal of the
-// old one. The node would revert every declaration until it is given a network again.
-func (p *plan) abandonNetworkRemoval(n *node, at int) {
+// old one, and reports whether it did. The node would otherwise revert every later declaration.
+func (p *plan) abandonNetworkRemoval(n *node, at int) bool {
 	pl, s := &n.now.Placements[at], n.seen()
-	if p.isRemovingNetwork(n, pl) && s != nil && s.Reverted >= pl.AsOf && !p.defs[key{pl.Module, pl.Version}].IsStateful() {
-		n.editPlacement(at).Ready = true
-		p.reportDone(n.subjectOf(pl), "%s on %s will be placed again: its node reverted the removal", pl.Name, n.title())
+	if !p.isRemovingNetwork(n, pl) || s == nil || s.Reverted < pl.AsOf || pl.Forget != nil || p.defs[key{pl.Module, pl.Version}].IsStateful() {
+		return false
 	}
+	n.editPlacement(at).Ready = true
+	p.reportDone(n.subjectOf(pl), "%s stays on %s: its node reverted the removal", pl.Module, n.title())
+	return true
 }

@@ -95,10 +95,7 @@ func TestNetworkIsRemovedFromOneNodeAtATime(t *testing.T) {
 	f.wantReport("is still being removed from n1: its node lost the connection")
 
 	f.want(networkModule(1, "192.0.2.1", eachNode))
-	for range 3 { // n1 still has the old placement's resources
-		f.plan()
-		f.execute()
-	}
+	f.plan()
 	f.expectVersions("111")
 	f.hosts["n1"].dead, f.node("n1").Seen.Reverted = false, 0
 	f.converge()

@@ -187,9 +187,7 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 		switch {
 		case pl.Gone() && pl.Forget == nil: // otherwise its successor, of the same name and disk, could be forgotten
 		case pl.State == api.PlacementRemoved || pl.State == api.PlacementLost:
-			if going = true; selected {
-				p.abandonNetworkRemoval(n, r.at)
-			}
+			going = going || !selected || !p.abandonNetworkRemoval(n, r.at)
 		case !selected && pl.Declared() && n.in.Disconnected: // it may be serving, and the budget cannot tell
 			p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: its node is disconnected", pl.Name, n.title())
 			k.deferred = append(k.deferred, n.now.ID)

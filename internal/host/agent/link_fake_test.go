@@ -3,6 +3,7 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -26,7 +27,7 @@ func declarationName(d *resource.Declaration) string {
 	if d == nil || len(d.Resources) == 0 {
 		return "nothing"
 	}
-	return d.Resources[0].File.Content
+	return d.Resources[slices.IndexFunc(d.Resources, func(r resource.Resource) bool { return r.Network == nil })].File.Content
 }
 
 // A fakeLink simulates a node in virtual time. The function plane acts as its control

@@ -32,7 +32,7 @@ vlans:
     routes: [{to: 10.21.0.0/16, via: 10.20.0.1}, {to: "fd00:21::/48", via: "fd00:20::1", metric: 50}]
   guests: {id: 30, link: bond0, mtu: 1500}
 bridges:
-  br0: {interfaces: [guests], link-local: []}
+  br0: {interfaces: [guests]}
 `
 
 // A testHost answers queries with recorded output, and logs every other command.
@@ -81,7 +81,7 @@ func configured(t *testing.T) *testHost {
 
 func TestFiles(t *testing.T) {
 	for _, m := range managers {
-		h, n := newTestHost(t, m.unit), parse(t)
+		h, n := newTestHost(t, m.unit), parse(t, "[guests]", "[guests], link-local: []")
 		if err := h.Put(n); err != nil {
 			t.Fatal(err)
 		}
@@ -156,6 +156,7 @@ func TestChangeDeletesOnlyWhatItMust(t *testing.T) {
 		{"10.21.0.0/16", "10.22.0.0/16", "ip route delete 10.21.0.0/16 via 10.20.0.1 dev storage\n"},
 		{", addresses: [10.77.0.101/24]", "", "ip address delete 10.77.0.101/24 dev bond0\n"},
 		{"[guests]", "[guests], parameters: {stp: true}", ""},
+		{"[guests]", "[guests], link-local: []", "ip address delete fe80::5054:ff:fe77:1/64 dev br0\n"},
 		{"lacp-rate: fast", "lacp-rate: slow", "ip link delete dev bond0\n"},
 		{"id: 30", "id: 31", "ip link delete dev guests\n"},
 		{"storage:", "backup:", "ip link delete dev storage\n"},
