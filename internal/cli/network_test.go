@@ -19,6 +19,6 @@ func TestNetworksHowTo(t *testing.T) {
 	f.eventually("node declaration web2 --all --output json", `10\.20\.0\.13/24`)
 
 	wrong := strings.NewReplacer("{{ node.address }}", "192.0.2.1", "10.20.0.{{ node.labels.host }}", "{{ node.address }}").Replace(page.Blocks("yaml")[0])
-	f.expect(exitFailed, "", "module add "+f.writeFile("network.yaml", wrong+"confirm: 1s\n")+" --wait --timeout 2m", "lost the connection to the control plane and reverted")
+	f.expect(exitFailed, "", "module add "+f.writeFile("network.yaml", wrong+"confirm: 1s\n")+" --wait --timeout 2m", "reverted the change: the agent could not reach the control plane")
 	f.eventually("rollout ls network", `version 2 to 1 +completed`)
 }

@@ -3,6 +3,7 @@ package control
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/fleet/planning"
@@ -71,7 +72,12 @@ func (a *addressResolver) indexNode(i int) {
 
 func (a *addressResolver) resolve(i int) nodeAddress {
 	n := &a.nodes[i]
-	for _, r := range n.OtherReserved { // booting from another member of its bond must not renumber a node
+	// A node with several boot NICs has the address of the one that it booted from, unless a
+	// network resource keeps the former address on a bond. Only its agent knows which.
+	if r := reportedAddress(n); r != "" && (r == n.ReservedAddress || slices.Contains(n.OtherReserved, r)) {
+		return nodeAddress{addr: r}
+	}
+	for _, r := range n.OtherReserved {
 		if a.targetOwner[r] == n.ID {
 			return nodeAddress{addr: r}
 		}

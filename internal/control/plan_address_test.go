@@ -55,9 +55,12 @@ func TestResolveAddresses(t *testing.T) {
 	}
 }
 
-func TestSecondBootRecordKeepsNodeAddress(t *testing.T) {
-	nodes := []planning.FleetNode{{Node: api.Node{ID: "n1", State: api.NodeInService}, ReservedAddress: "10.0.0.2", OtherReserved: []string{"10.0.0.1"}}}
-	if got := resolveAddresses(nodes, &api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Address: "10.0.0.1"}}}); got[0].addr != "10.0.0.1" {
-		t.Errorf("the node was renumbered to %s", got[0].addr)
+func TestAddressOfNodeWithTwoBootRecords(t *testing.T) {
+	for reported, want := range map[string]string{"": "10.0.0.1", "10.0.0.1": "10.0.0.1", "10.0.0.2": "10.0.0.2", "10.20.0.1": "10.0.0.1"} {
+		nodes := []planning.FleetNode{{Node: api.Node{ID: "n1", State: api.NodeInService}, ReservedAddress: "10.0.0.2", OtherReserved: []string{"10.0.0.1"},
+			ReportedState: planning.ReportedState{Profile: &api.Profile{Facts: map[string]string{"address": reported}}}}}
+		if got := resolveAddresses(nodes, &api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Address: "10.0.0.1"}}}); got[0].addr != want {
+			t.Errorf("the agent reports %q: the node has %s, want %s", reported, got[0].addr, want)
+		}
 	}
 }

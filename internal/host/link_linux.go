@@ -290,7 +290,9 @@ func (l *link) LedgerLost() (lost bool, err error) {
 
 func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
 	defer func() { // reconnect to confirm the declaration: a firewall may block only new connections
-		touchedNetwork := func(l resource.Line) bool { return l.Ref == resource.NetworkRef && l.Outcome != resource.OutcomeOK }
+		touchedNetwork := func(line resource.Line) bool {
+			return line.Ref == resource.NetworkRef && line.Outcome != resource.OutcomeOK
+		}
 		if d.Confirm != "" || slices.ContainsFunc(r.Lines, touchedNetwork) {
 			l.disconnect()
 		}

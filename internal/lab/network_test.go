@@ -54,7 +54,7 @@ func TestNetworkInVM(t *testing.T) {
 	l.checkInterfaces("active-backup")
 	l.checkFailover()
 
-	const address, lost = `addresses: ["{{ node.address }}/24"]`, "lost the connection to the control plane and reverted"
+	const address, lost = `addresses: ["{{ node.address }}/24"]`, "reverted the change: the agent could not reach the control plane"
 	wrongVLAN := func(module string) string {
 		return strings.Replace(module, "        "+address+"\n    vlans:\n", "    vlans:\n      admin: {id: 99, link: bond0, "+address+"}\n", 1)
 	}

@@ -31,18 +31,18 @@ func (f *fleet) cutOff(id string) {
 }
 
 // reportRevert reconnects a node that has reverted its latest declaration, and plans.
-func (f *fleet) reportRevert(id, failure string) {
+func (f *fleet) reportRevert(id, reason string) {
 	n := f.node(id)
-	n.Disconnected, n.Seen.Reverted, n.Seen.RevertFailure = false, f.targetNode(id).Generation, failure
+	n.Disconnected, n.Seen.Reverted, n.Seen.RevertReason = false, f.targetNode(id).Generation, reason
 	f.plan()
 }
 
 func TestRolloutWaitsForTheReasonOfARevert(t *testing.T) {
-	const lost = "lost the connection to the control plane and reverted"
+	const lost = "reverted the change: it lost the connection"
 	for _, c := range []struct {
-		fields        string
-		silence       time.Duration
-		failure, want string
+		fields       string
+		silence      time.Duration
+		reason, want string
 	}{
 		{"", 4 * time.Minute, "", lost},
 		{`,"confirm":"30m"`, 32 * time.Minute, "", lost},
@@ -55,11 +55,24 @@ func TestRolloutWaitsForTheReasonOfARevert(t *testing.T) {
 		f.cutOff("n1")
 		f.advance(c.silence)
 		f.expectVersions("211")
-		f.reportRevert("n1", c.failure)
+		f.reportRevert("n1", c.reason)
 		if r := f.appRollout(); r.State != api.RolloutHalted || !strings.Contains(r.Reason, c.want) {
 			t.Errorf("after %v the rollout is %s: %s", c.silence, r.State, r.Reason)
 		}
 	}
+}
+
+func TestVersionThatDropsTheNetworkIsConfirmedToo(t *testing.T) {
+	f := networkFleet(t, "192.0.2.1")
+	f.want(appModule(2, "a", eachNode+`,"rollout":{"auto_rollback":false}`))
+	f.plan()
+	f.cutOff("n1")
+	f.advance(4 * time.Minute)
+	f.reportRevert("n1", "")
+	if reason := f.appRollout().Reason; !strings.Contains(reason, "reverted the change") {
+		t.Errorf("reason: %s", reason)
+	}
+	f.expectVersions("111")
 }
 
 func TestWrongLabelCutsOffOneNode(t *testing.T) {
@@ -92,7 +105,7 @@ func TestNetworkIsRemovedFromOneNodeAtATime(t *testing.T) {
 	f.advance(time.Minute)
 	f.reportRevert("n1", "")
 	f.expectVersions("-11")
-	f.wantReport("is still being removed from n1: its node lost the connection")
+	f.wantReport("is still being removed from n1: its node reverted the change")
 
 	f.want(networkModule(1, "192.0.2.1", eachNode))
 	f.plan()

@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -92,10 +91,7 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 			o.lines[h.Report.Lines[i].Ref] = &h.Report.Lines[i]
 		}
 		s.CurrentGeneration = max(s.CurrentGeneration, h.Report.Generation)
-		s.Reconciled, s.Reverted = o.reconciledGeneration(h.Report), h.Report.Reverted
-		if ref, _, failed := strings.Cut(h.Report.RevertReason, " failed: "); failed && slices.Contains(resource.Kinds, resource.Ref(ref).Kind()) {
-			s.RevertFailure = h.Report.RevertReason
-		}
+		s.Reconciled, s.Reverted, s.RevertReason = o.reconciledGeneration(h.Report), h.Report.Reverted, h.Report.RevertReason
 	}
 	for _, id := range h.Disks {
 		s.Disks = append(s.Disks, SeenDisk{ID: id, InUse: slices.Contains(mounted, id)})

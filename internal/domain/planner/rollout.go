@@ -304,16 +304,22 @@ func (p *plan) wasReverted(n *node, pl *api.BlueprintPlacement) bool {
 	if s := n.seen(); s == nil || s.Reverted < pl.Since || pl.Unverified == nil {
 		return false
 	}
-	m := p.defs[key{pl.Module, pl.Version}]
-	return m != nil && m.IsConfirmed()
+	return p.isConfirmed(pl)
+}
+
+// isConfirmed reports whether a node reverts the change to a placement's version if it fails or
+// disconnects the node. So it does with a version that drops the network.
+func (p *plan) isConfirmed(pl *api.BlueprintPlacement) bool {
+	if m := p.defs[key{pl.Module, pl.Version}]; m != nil && m.IsConfirmed() {
+		return true
+	}
+	r := p.moduleRollouts[pl.Module]
+	return r != nil && !r.State.Ended() && p.hasNetwork(&api.BlueprintPlacement{Module: pl.Module, Version: r.From.Version})
 }
 
 // revertReason explains why the agent reverted a declaration.
 func (s *Seen) revertReason() string {
-	if s.RevertFailure != "" {
-		return "its node reverted the change: " + s.RevertFailure
-	}
-	return "its node lost the connection to the control plane and reverted the change"
+	return "its node reverted the change: " + cmp.Or(s.RevertReason, "it lost the connection to the control plane")
 }
 
 // restoreReverted takes a change that an agent reverted out of its node's declaration.

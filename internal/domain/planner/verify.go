@@ -21,16 +21,16 @@ const disconnectTimeout = 2 * time.Minute
 // that disconnects it, to revert it and to reconnect.
 const revertAllowance = 5 * time.Minute
 
-// revertTimeout returns how long after a change of m a node should have reported that it reverted
+// revertTimeout returns how long after a change of pl its node should have reported that it reverted
 // the change, or zero if it never does.
-func (p *plan) revertTimeout(m *module.Module, n *node) time.Duration {
-	if !m.IsConfirmed() {
+func (p *plan) revertTimeout(n *node, pl *api.BlueprintPlacement) time.Duration {
+	if !p.isConfirmed(pl) {
 		return 0
 	}
 	period := resource.NetworkConfirm
-	for _, pl := range n.now.Placements { // the longest period applies to the whole declaration
-		if other := p.defs[key{pl.Module, pl.Version}]; other != nil && pl.Declared() {
-			period = max(period, (&resource.Declaration{Confirm: other.Confirm}).ConfirmTimeout())
+	for _, other := range n.now.Placements { // the longest period applies to the whole declaration
+		if m := p.defs[key{other.Module, other.Version}]; m != nil && other.Declared() {
+			period = max(period, (&resource.Declaration{Confirm: m.Confirm}).ConfirmTimeout())
 		}
 	}
 	return period + revertAllowance
@@ -164,7 +164,7 @@ func (n *node) isLocked(at int) bool {
 func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	pl := &n.now.Placements[at]
 	v, seen, deadline := pl.Unverified, n.currentState(at), m.Rollout.DeadlineTime()
-	revert := p.revertTimeout(m, n)
+	revert := p.revertTimeout(n, pl)
 	if seen == nil { // the node's own report of a revert gives a better reason than a timeout
 		deadline = max(deadline, revert)
 	}

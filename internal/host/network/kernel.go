@@ -166,7 +166,7 @@ func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 func (k kernel) describeNICs() string {
 	var all []string
 	for _, d := range k {
-		if d.isNIC() {
+		if d.isNIC() && d.Info.Kind == "" { // not those of containers and guests
 			all = append(all, fmt.Sprintf("%s (%s)", d.Name, strings.Join(append(slices.Clone(d.AltNames), d.permanentMAC()), ", ")))
 		}
 	}

@@ -156,7 +156,7 @@ func (h *Host) Read() (resource.State, error) {
 	var k kernel
 	if _, unsettled := os.Stat(h.Root + settledFile); unsettled != nil && h.isInEffect(r) {
 		k, err = h.settle(r.Network)
-		h.addNames(k, r.Network) // they last only until a reboot
+		_ = h.addAltNames(k, r.Network) // they last only until a reboot; Put has reported any conflict
 	} else {
 		k, err = h.readKernel()
 	}
@@ -236,12 +236,12 @@ func (h *Host) switchTo(k kernel, old, r *record) error {
 	if err := h.replaceFiles(m, m.render(r)); err != nil {
 		return err
 	}
-	h.clear(k, old, r.Network)
-	h.addNames(k, r.Network)
+	h.resetLeftovers(k, old, r.Network)
+	nameErr := h.addAltNames(k, r.Network)
 	if err := m.activate(h, r); err != nil {
 		return err
 	}
-	if err := h.setResolvers(r); err != nil {
+	if err := errors.Join(nameErr, h.setResolvers(r)); err != nil {
 		return err
 	}
 	r.Active = true
@@ -262,7 +262,7 @@ func (h *Host) Remove() error {
 	if err := h.replaceFiles(old.manager(), nil); err != nil {
 		return err
 	}
-	h.clear(k, old, new(resource.Network))
+	h.resetLeftovers(k, old, new(resource.Network))
 	if err := old.manager().activate(h, nil); err != nil {
 		return err
 	}
@@ -283,10 +283,10 @@ func (h *Host) findManager() (string, error) {
 	return "", fmt.Errorf("cannot configure the network: it needs %s to be running; enable one, or declare this system's own network files instead", strings.Join(units, " or "))
 }
 
-// clear undoes what a network manager leaves behind when its files change from old to n: it
+// resetLeftovers undoes what a network manager leaves behind when its files change from old to n: it
 // neither deletes nor reconfigures a bond or VLAN, nor resets a NIC that it no longer manages.
 // Failures are ignored, because the manager must run in any case and the result is verified.
-func (h *Host) clear(k kernel, old *record, n *resource.Network) {
+func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 	was := cmp.Or(old, &record{Network: new(resource.Network)}).Network
 	ip := func(args ...string) { _, _ = h.Run(append([]string{"ip"}, args...)...) }
 	declared := map[*device]resource.Link{}
@@ -365,16 +365,17 @@ func (k kernel) mustRecreate(d *device, l resource.Link, was, n *resource.Networ
 	return false
 }
 
-// addNames gives each NIC its set-name as an alternative name. Renaming would take its link down,
+// addAltNames gives each NIC its set-name as an alternative name. Renaming would take its link down,
 // and udev cannot rename the boot NIC at all.
-func (h *Host) addNames(k kernel, n *resource.Network) {
+func (h *Host) addAltNames(k kernel, n *resource.Network) (err error) {
 	for id, e := range n.Ethernets {
 		for _, d := range k.devices(n, id) {
 			if e.SetName != "" && e.SetName != d.Name && !slices.Contains(d.AltNames, e.SetName) {
-				_, _ = h.Run("ip", "link", "property", "add", "dev", d.Name, "altname", e.SetName)
+				err = errors.Join(err, h.do("ip", "link", "property", "add", "dev", d.Name, "altname", e.SetName))
 			}
 		}
 	}
+	return err
 }
 
 // checkNICs returns an error if a NIC that n needs does not exist. A bond needs only one member,

@@ -84,5 +84,8 @@ func (h *Host) setResolvers(r *record) error {
 		}
 		text += line
 	}
+	if text == "" { // there was none, and muster's image writes its own only then
+		return os.Remove(h.Root + resolvConf)
+	}
 	return h.write(resolvConf, text, 0o644)
 }
