@@ -314,7 +314,11 @@ func (p *plan) isConfirmed(pl *api.BlueprintPlacement) bool {
 		return true
 	}
 	r := p.moduleRollouts[pl.Module]
-	return r != nil && !r.State.Ended() && p.hasNetwork(&api.BlueprintPlacement{Module: pl.Module, Version: r.From.Version})
+	if r == nil || r.State.Ended() {
+		return false
+	}
+	from := p.defs[key{pl.Module, r.From.Version}]
+	return from != nil && from.HasNetwork()
 }
 
 // revertReason explains why the agent reverted a declaration.
