@@ -20,5 +20,5 @@ func TestNetworksHowTo(t *testing.T) {
 
 	wrong := strings.NewReplacer("{{ node.address }}", "192.0.2.1", "10.20.0.{{ node.labels.host }}", "{{ node.address }}").Replace(page.Blocks("yaml")[0])
 	f.expect(exitFailed, "", "module add "+f.writeFile("network.yaml", wrong+"confirm: 1s\n")+" --wait --timeout 2m", "reverted the change: the agent could not reach the control plane")
-	f.eventually("rollout ls network", `version 2 to 1 +completed`)
+	f.eventually("rollout ls network", `back to version 1 +completed`)
 }
