@@ -207,7 +207,7 @@ func installNetwork(text string, in registration.SetupInputs) (*resource.Network
 	}
 	// Nothing could undo these mistakes: the machine would never connect.
 	if !slices.ContainsFunc(n.Links(), func(l resource.Link) bool {
-		return len(l.Addresses) > 0 || l.DHCP4 || l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA
+		return len(l.Addresses) > 0 || bool(l.DHCP4 || l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA)
 	}) {
 		return nil, api.Invalid("network", "no interface gets an address; set addresses, dhcp4, dhcp6 or accept-ra")
 	}
