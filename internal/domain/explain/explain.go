@@ -161,7 +161,7 @@ func (c *diagnosis) siteFor(s *api.ExplainedStep) Site {
 	}
 	for i := range c.Booters {
 		if b := &c.Booters[i]; b.Booter == s.Booter {
-			site.Servers, site.Signed = Addresses(b), b.SignedLoaders && !(b.Proxy && c.usesHTTPBoot())
+			site.Servers, site.Signed, site.Proxy = Addresses(b), b.SignedLoaders, b.Proxy
 			// The booter reports an error for as long as it refuses the network.
 			site.Unreachable = s.Reason == boot.Unreachable.String() && len(b.Errors) > 0
 		}

@@ -3,7 +3,6 @@ package explain
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
@@ -14,10 +13,14 @@ const (
 	fetchLoadersCommand = "muster-booter loaders /var/lib/muster-loaders"
 )
 
-// lastLoader returns the latest step that downloaded a loader, or nil.
-func (c *diagnosis) lastLoader() *api.ExplainedStep {
+// silentLoader returns the latest step that downloaded a loader, or nil if that loader has
+// made a request of its own.
+func (c *diagnosis) silentLoader() *api.ExplainedStep {
 	for i := len(c.x.Steps) - 1; i >= 0; i-- {
-		if s := &c.x.Steps[i]; s.Serve && s.Via != boot.DHCP.String() && s.Stage == boot.Loader.String() {
+		switch s := &c.x.Steps[i]; {
+		case s.Stage == boot.Autoexec.String(), isLaterStage(s.Stage, boot.Loader.String()):
+			return nil
+		case s.Serve && s.Via != boot.DHCP.String() && s.Stage == boot.Loader.String():
 			return s
 		}
 	}
@@ -34,10 +37,6 @@ func (c *diagnosis) usesGRUB() bool {
 	return false
 }
 
-func (c *diagnosis) usesHTTPBoot() bool {
-	return c.x.Firmware != nil && strings.HasPrefix(c.x.Firmware.Class, "HTTPClient")
-}
-
 func (c *diagnosis) loaderName() string {
 	if c.usesGRUB() {
 		return "GRUB"
@@ -48,8 +47,8 @@ func (c *diagnosis) loaderName() string {
 // adviseSilentLoader gives the advice for a loader that was downloaded and did nothing.
 // general is the advice that has nothing to do with Secure Boot.
 func (c *diagnosis) adviseSilentLoader(general string) {
-	s := c.lastLoader()
-	if s == nil || c.last.Stage == boot.Autoexec.String() || c.x.Firmware != nil && c.x.Firmware.Arch == 0 { // the loader started, or this is a BIOS
+	s := c.silentLoader()
+	if s == nil || c.x.Firmware != nil && c.x.Firmware.Arch == 0 { // the loader started, or this is a BIOS
 		c.advise(general, "")
 		return
 	}
@@ -59,8 +58,8 @@ func (c *diagnosis) adviseSilentLoader(general string) {
 	case boot.IsGRUB(s.Request):
 		c.advise("GRUB never requested its configuration. If the console says Verification failed or SBAT, shim has revoked this GRUB. If it shows a grub> prompt, the DHCP reply did not name the booter as the next server.", "")
 	default:
+		c.adviseSignedChain(s) // first, because servers ship with Secure Boot on
 		c.advise(general, "")
-		c.adviseSignedChain(s)
 		return
 	}
 	c.advise(fetchLoadersAdvice, fetchLoadersCommand)
@@ -69,7 +68,7 @@ func (c *diagnosis) adviseSilentLoader(general string) {
 
 // adviseSignedChain tells how a machine that got iPXE in step s can get shim instead.
 func (c *diagnosis) adviseSignedChain(s *api.ExplainedStep) {
-	const rejects = "Secure Boot rejects iPXE silently. "
+	const rejects = "If Secure Boot is on, the firmware has rejected iPXE. "
 	i := slices.IndexFunc(c.Booters, func(b api.BooterStatus) bool { return b.Booter == s.Booter })
 	switch {
 	case i >= 0 && c.Booters[i].Proxy && s.Via == boot.HTTP.String():
@@ -88,6 +87,9 @@ func (c *diagnosis) adviseSignedChain(s *api.ExplainedStep) {
 func (c *diagnosis) checkRejectedKernel() bool {
 	kernels := 0
 	for _, s := range slices.Backward(c.x.Steps) {
+		if s.Reason == boot.Looping.String() { // the booter's reaction to these downloads
+			continue
+		}
 		if s.Via == boot.DHCP.String() || s.Request == "initrd" || s.Request == "kernel" && s.Outcome != "done" && s.Outcome != "aborted" {
 			break
 		}

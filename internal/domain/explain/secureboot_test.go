@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
 )
 
 func TestSignedChain(t *testing.T) {
@@ -13,6 +14,8 @@ func TestSignedChain(t *testing.T) {
 	config, script := step(570, "TFTP", "grub.cfg", "start", "done"), step(560, "HTTP", "script.grub", "script", "done")
 	kernel, initrd := step(550, "HTTP", "kernel", "file", "done"), step(540, "HTTP", "initrd", "file", "done")
 	size := step(550, "HTTP", "kernel", "file", "aborted")
+	paused := step(500, "DHCP", "DISCOVER", "loader", "")
+	paused.Serve, paused.Reason = false, boot.Looping.String()
 	for name, c := range map[string]struct {
 		steps         []api.BootStep
 		cause, advice string
@@ -24,6 +27,7 @@ func TestSignedChain(t *testing.T) {
 		"HTTP is blocked":          {[]api.BootStep{shim, grub, config}, "script_unasked", "TCP port 80"},
 		"the script stops":         {[]api.BootStep{shim, grub, config, script}, "script_silent", "The GRUB console"},
 		"the kernel is rejected":   {[]api.BootStep{shim, grub, config, script, size, kernel, script, size, kernel}, "kernel_rejected", "bad shim signature"},
+		"the booter then pauses":   {[]api.BootStep{shim, grub, config, script, kernel, script, kernel, paused}, "kernel_rejected", "bad shim signature"},
 		"the size is asked first":  {[]api.BootStep{shim, grub, config, script, size, kernel}, "no_announce", ""},
 		"a slow download":          {[]api.BootStep{config, script, kernel, step(540, "HTTP", "initrd", "file", "")}, "", "Follow its progress"},
 		"a retry succeeds":         {[]api.BootStep{config, script, kernel, script, kernel, initrd}, "no_announce", ""},
@@ -35,5 +39,10 @@ func TestSignedChain(t *testing.T) {
 		if advice := fmt.Sprint(x.Advice); x.Cause != c.cause || !strings.Contains(advice, c.advice) {
 			t.Errorf("%s: cause %s, want %s and advice with %q: %s", name, x.Cause, c.cause, c.advice, advice)
 		}
+	}
+	x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolling},
+		Traces: []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{shim, grub, config, script, script, paused}}}})
+	if advice := fmt.Sprint(x.Advice); x.Verdict != api.BootLoop || strings.Contains(advice, "revoked") {
+		t.Errorf("a loop in a GRUB that runs: %s, %s", x.Verdict, advice)
 	}
 }

@@ -19,8 +19,8 @@ type Site struct {
 	Servers  []netip.Addr                   // booter addresses; the first is the default
 	Image    func(digest string) *api.Image // returns an image that the booter has downloaded, or nil
 	NoLoader map[string]bool                // loader files that are missing
-	// Signed is set if the booter offers shim and GRUB to UEFI firmware.
-	Signed bool
+	// Signed is set if the booter has shim and GRUB, and Proxy if another server assigns addresses.
+	Signed, Proxy bool
 	// Unreachable is set if the machine has no route to the booter.
 	Unreachable bool
 }
@@ -46,7 +46,7 @@ func (s Site) Ask(q boot.Request) boot.Decision {
 		server = q.ServerID
 	}
 	return boot.Decide(q, boot.NewMachine(s.Record), boot.NewPolicy(&s.Policy), boot.Env{Now: s.Now, Server: server, Unreachable: s.Unreachable, Staged: s.staged,
-		HasLoader: s.hasLoader})
+		HasLoader: s.hasLoader, Proxy: s.Proxy})
 }
 
 // hasLoader assumes that a booter has every loader that it is not known to lack.

@@ -34,9 +34,9 @@ func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string
 	}
 	switch {
 	case s.Via == "DHCP" && s.Loader != "":
-		return s.Address + ", load " + s.Loader
+		return strings.TrimPrefix(s.Address+", load "+s.Loader, ", ") // a proxy offers no address
 	case s.Via == "DHCP":
-		return strings.TrimSuffix(s.Address+", "+map[string]string{"start": "load start.ipxe"}[s.Stage], ", ")
+		return strings.Trim(s.Address+", "+map[string]string{"start": "load start.ipxe"}[s.Stage], ", ")
 	case s.Outcome == "":
 		return "in progress"
 	case s.Outcome == "done" && s.Size > 0:
