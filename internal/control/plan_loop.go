@@ -253,7 +253,7 @@ func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, beg
 		p.c.log.Error("discarded a plan that violates an invariant", "rule", violations[0], "rules", len(violations))
 		report.Blueprint, report.Done = "", nil
 		p.setReport(report)
-		return nil
+		return p.revokeOverlayPeers(ctx, state)
 	}
 	_, err := p.c.store.SetTarget(ctx, p.c.now(), api.SystemCaller, &b, report)
 	if api.IsCode(err, api.CodeConflict) {

@@ -194,6 +194,7 @@ func (l *link) activateNextKey() error {
 	}
 	l.keyClient.Close()
 	l.keyClient, l.credential, l.next, l.confirmedCA = key, *l.next, nil, ""
+	l.describedAt = 0 // replace the WireGuard key now
 	l.e.logf("rotated the key pair, certificate and agent key; the old ones are revoked")
 	return credential.Drop(nextFile(l.dir))
 }

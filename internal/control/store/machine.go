@@ -240,6 +240,9 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 	}
 	if r.State == api.Approved && m.StoredState != api.Approved {
 		r.ApprovedAt, r.LastSetupError = &t.Now, ""
+		if err := t.dropOverlayKey(r.NodeID); err != nil {
+			return err
+		}
 	}
 	if r.State == api.Pending || r.State == api.AwaitingSetup {
 		r.ApprovedAt = nil

@@ -183,9 +183,9 @@ func (p *plan) acceptsOverlayKey(n *node, holders map[string]*node) bool {
 	was, reported := n.now.Overlay, n.in.OverlayKey
 	interval := addressDamping * time.Duration(p.in.Budget.MinHealthySeconds) * time.Second
 	switch due := was.KeyAt.Add(interval); {
+	case was.PublicKey == "" && reported == "":
+		p.reportNote(subject{node: n.now.ID}, "node %s is not an overlay peer until its agent reports a new key", n.title())
 	case reported == was.PublicKey || !overlaykey.IsPublicKey(reported):
-	case n.in.Disconnected: // the key may be from before the node was disabled
-		p.reportNote(subject{node: n.now.ID}, "the overlay key of %s is not accepted until its agent connects", n.title())
 	case holders[reported] != nil:
 		p.reportRefusal(subject{node: n.now.ID}, "the overlay key of %s is rejected: it belongs to %s; enroll the node again to replace it", n.title(), holders[reported].title())
 	case due.Sub(p.in.CreatedAt) <= interval && !p.hasPassed(due): // each change is a declaration for every peer

@@ -134,13 +134,13 @@ func TestOverlayKeys(t *testing.T) {
 	f.now = f.now.Add(time.Hour)
 	expectKey(5)
 
-	// The key of a stolen machine must not return when its replacement is approved.
-	f.node("n2").Registration, f.node("n2").Disconnected = api.Disabled, true
+	f.node("n2").Registration = api.Disabled
 	f.converge()
-	f.node("n2").Registration = api.Approved
+	f.node("n2").Registration, f.node("n2").OverlayKey = api.Approved, "" // an approval drops the stored key
 	f.converge()
 	f.expectOverlay("n1", "fd5e:1::1 fd5e:1::3")
-	f.node("n2").OverlayKey, f.node("n2").Disconnected = overlayKey(6), false
+	f.expectReported("until its agent reports a new key")
+	f.node("n2").OverlayKey = overlayKey(6)
 	expectKey(6)
 }
 
