@@ -111,6 +111,13 @@ func TestPlacedWireGuard(t *testing.T) {
 		t.Errorf("c returned as %v; want address %s and a new key", now, toC)
 	}
 
+	secondKey := c.detail().Overlay.PublicKey
+	f.mustSucceed(f.admin.SendCommand(t.Context(), c.node, api.CommandRekey))
+	f.waitUntil("c has replaced its key", func() bool {
+		key := c.detail().Overlay.PublicKey
+		return key != secondKey && strings.Contains(c.mustExec("wg", "show", "muster-wg", "public-key"), key) && connected()
+	})
+
 	f.mustSucceed(f.admin.SetPlanning(t.Context(), api.PlanningChange{Reason: "test"}))
 	shutOut("expunged", c.expunge)
 	a.mustExec("systemctl", "kill", "--signal=INT", "watch")
@@ -131,4 +138,14 @@ func TestPlacedWireGuard(t *testing.T) {
 	f.waitUntil("the rules are back", func() bool { return a.mustExec("nft", "list", "tables") != "" })
 	a.mustExec("ip", "link", "delete", "muster-wg")
 	f.waitUntil("the link is back", func() bool { return a.pings(toB) })
+
+	a.mustExec("ip", "route", "add", "10.213.9.0/24", "via", b.address)
+	if _, err := a.exec("systemctl", "restart", "muster-wireguard"); err == nil {
+		t.Error("the overlay started on a node that already uses its network")
+	}
+	f.waitUntil("the journal gives the reason", func() bool {
+		return strings.Contains(a.mustExec("journalctl", "-u", "muster-wireguard"), "already uses 10.213.0.0/16")
+	})
+	a.mustExec("ip", "route", "delete", "10.213.9.0/24")
+	f.waitUntil("the overlay starts once the network is free", func() bool { return a.pings(toB) })
 }

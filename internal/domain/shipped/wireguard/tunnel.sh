@@ -7,6 +7,10 @@ link=muster-wg
 table=muster_wireguard
 key=/var/lib/muster-host/wireguard.conf # written by the agent
 peers=/etc/muster-wireguard/peers.conf
+case $OVERLAY_NETWORK in
+*:*) family=ip6 version=-6 ;;
+*) family=ip version=-4 ;;
+esac
 
 has_link() { [ -e "/sys/class/net/$link" ]; }
 
@@ -17,13 +21,20 @@ create_link() {
 	"$(command -v wireguard-go || command -v wireguard)" "$link"
 }
 
+# The overlay's route and rules would cut the node off from a network that it already uses,
+# and perhaps from the control plane.
+check_unused() {
+	used=$(ip "$version" route show table all root "$OVERLAY_NETWORK" &&
+		ss -Htn state established "dst [$OVERLAY_NETWORK] and not src [$OVERLAY_NETWORK]")
+	[ -n "$used" ] || return 0
+	echo "cannot start the overlay: this node already uses $OVERLAY_NETWORK; remove the module, and add it with another network" >&2
+	echo "$used" >&2
+	exit 1
+}
+
 # Linux accepts a packet for any of its addresses on any link. Without these rules, a machine on
 # the same segment could reach the overlay address, or pose as a peer, without a key.
 add_rules() {
-	case $OVERLAY_NETWORK in
-	*:*) family=ip6 ;;
-	*) family=ip ;;
-	esac
 	nft -f - <<-EOF
 		table inet $table
 		delete table inet $table
@@ -46,6 +57,7 @@ load_peers() {
 
 case $1 in
 run)
+	check_unused
 	add_rules
 	create_link
 	load_peers
