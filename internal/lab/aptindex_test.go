@@ -14,9 +14,9 @@ import (
 // aptIndexes holds the unsigned Release and Packages files of Debian archives, by URL.
 type aptIndexes map[string]string
 
-// filterAptIndexes returns this system's Debian indexes, reduced to one package and its
+// filterAptIndexes returns this system's Debian indexes, reduced to some packages and their
 // dependencies. An image built on this system has the same sources.
-func filterAptIndexes(t *testing.T, ctx context.Context, name string) aptIndexes {
+func filterAptIndexes(t *testing.T, ctx context.Context, names ...string) aptIndexes {
 	t.Helper()
 	output := func(program string, args ...string) string {
 		t.Helper()
@@ -30,7 +30,7 @@ func filterAptIndexes(t *testing.T, ctx context.Context, name string) aptIndexes
 		return string(out)
 	}
 	keep := map[string]bool{} // by the first line of a package's stanza
-	for line := range strings.Lines(output("apt-cache", "depends", "--recurse", "--important", name)) {
+	for line := range strings.Lines(output("apt-cache", append([]string{"depends", "--recurse", "--important"}, names...)...)) {
 		if !strings.HasPrefix(line, " ") {
 			keep["Package: "+strings.TrimSpace(line)] = true
 		}

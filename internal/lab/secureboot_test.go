@@ -1,8 +1,11 @@
 package lab
 
 import (
+	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,6 +16,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/image"
 )
 
@@ -134,10 +138,14 @@ func TestSecureBootWithSiteDHCP(t *testing.T) {
 	l.awaitConsole(0, `nothing to boot yet`)
 	l.awaitConsole(0, `network up: 10\.77\.0\.2\d\d/24`)
 	l.awaitSurvey()
+	if now := must[api.BootExplanation](t)(l.Operator.ExplainBoot(l.ctx, l.m.MAC)).Now; now == nil || now.Reason == boot.OtherServer.String() {
+		t.Errorf("boot explain does not know that the booter is a proxy: %+v", now)
+	}
 }
 
 // TestSecureBootByHTTP takes a machine to an approved node by HTTP boot. The booter crashes
-// while GRUB downloads the image.
+// while GRUB downloads the image. GRUB does not get the firmware to connect again, so the
+// machine recovers by restarting.
 func TestSecureBootByHTTP(t *testing.T) {
 	l := newSecureBootLab(t, SecureBootHTTP, quickInitrdImage)
 	l.check(l.m.PowerOn())
@@ -149,6 +157,27 @@ func TestSecureBootByHTTP(t *testing.T) {
 	l.awaitConsole(mark, `that did not boot`)
 	l.check(l.Serve(l.ctx, l.Booter))
 	must[api.Registration](t)(l.WaitRegistration(l.ctx, l.m, "has authenticated with its agent key", refreshedAfter(before)))
+	l.cli("boot", "explain", l.m.MAC)
+}
+
+// TestSecureBootRejectsAlteredKernel changes one bit of Debian's kernel.
+func TestSecureBootRejectsAlteredKernel(t *testing.T) {
+	l := newSecureBootLab(t, SecureBoot, quickInitrdImage)
+	altered, blobs, err := image.ReadDir(must[string](t)(quickInitrdImage()))
+	l.check(err)
+	file := &altered.Variants[0].Files[0]
+	kernel := must[[]byte](t)(os.ReadFile(must[string](t)(blobs.Path(file.Digest))))
+	kernel[len(kernel)/2] ^= 1
+	altered.Name, altered.Digest, file.Digest = "altered", "", fmt.Sprintf("sha256:%x", sha256.Sum256(kernel))
+	l.check(l.Operator.PutBlob(l.ctx, file.Digest, file.Size, bytes.NewReader(kernel)))
+	l.Image = must[api.Image](t)(l.Operator.AddImage(l.ctx, altered))
+	l.cli("policy", "set", "--enrollment-image", altered.Name)
+	l.check(l.WaitStaged(l.ctx, l.Booter), l.m.PowerOn())
+	l.awaitConsole(0, `bad shim signature`)
+	l.check(l.Until(l.ctx, "boot explain blames the kernel", func() (bool, error) {
+		x, err := l.Operator.ExplainBoot(l.ctx, l.m.MAC)
+		return x.Cause == "kernel_rejected", err
+	}))
 	l.cli("boot", "explain", l.m.MAC)
 }
 
