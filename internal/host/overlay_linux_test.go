@@ -119,6 +119,10 @@ func TestPlacedWireGuard(t *testing.T) {
 	})
 
 	f.mustSucceed(f.admin.SetPlanning(t.Context(), api.PlanningChange{Reason: "test"}))
+	keyDigest := func() string { return a.mustExec("sha256sum", "/var/lib/muster-host/"+overlayKeyFile) }
+	accepted := keyDigest()
+	f.mustSucceed(f.admin.SendCommand(t.Context(), a.node, api.CommandRekey))
+	f.waitUntil("a has a key that its peers do not get yet", func() bool { return keyDigest() != accepted })
 	shutOut("expunged", c.expunge)
 	a.mustExec("systemctl", "kill", "--signal=INT", "watch")
 	var summary string

@@ -49,9 +49,18 @@ add_rules() {
 	EOF
 }
 
+# The link keeps its key for as long as the peers know the node by it, even if the agent has a new one.
+interface_section() {
+	if grep -qxF "# This node is $(wg show "$link" public-key)" "$peers"; then
+		printf '[Interface]\nPrivateKey = %s\n' "$(wg show "$link" private-key)"
+	else
+		cat "$key"
+	fi
+}
+
 # syncconf changes only what differs, so the other tunnels keep their sessions.
 load_peers() {
-	config=$(cat "$key" && echo "ListenPort = $OVERLAY_PORT" && cat "$peers")
+	config=$(interface_section && echo "ListenPort = $OVERLAY_PORT" && cat "$peers")
 	printf '%s\n' "$config" | wg syncconf "$link" /dev/stdin
 }
 
