@@ -212,14 +212,28 @@ func applyFailure(node string, outcome resource.Outcome) error {
 	return fmt.Errorf("node %s does not match its declaration: the outcome of the last apply is %q", node, outcome)
 }
 
-// moduleIsRemoved waits until a module has no placements left.
+// moduleIsRemoved waits until a module has no placements left, and the agents have confirmed that.
 func moduleIsRemoved(f api.Fleet, name string) waitCondition {
 	return func(ctx context.Context) (string, error) {
 		left, err := api.All(ctx, f.Placements, api.PlacementFilter{Module: name})
-		if err != nil || len(left) == 0 {
+		if err != nil {
 			return "", err
 		}
-		return fmt.Sprintf("%s of module %s to be removed", api.Count(len(left), "placement"), name), nil
+		if len(left) > 0 {
+			return fmt.Sprintf("%s of module %s to be removed", api.Count(len(left), "placement"), name), nil
+		}
+		target, err := f.Blueprint(ctx, "target")
+		if api.IsCode(err, api.CodeNotFound) { // nothing was ever planned
+			return "", nil
+		}
+		for _, n := range target.Blueprint.Nodes {
+			for _, p := range n.Placements {
+				if p.Module == name && p.State == api.PlacementRemoved && !p.Gone() {
+					return fmt.Sprintf("node %s to remove %s", sanitize(api.NodeTitle(n.ID, n.Hostname, "")), p.Name), nil
+				}
+			}
+		}
+		return "", err
 	}
 }
 
