@@ -118,7 +118,7 @@ func newRealNetwork(t *testing.T) *realFleet {
 	for _, c := range []string{"link set lo up", "link add muster0 type bridge", "addr add " + segment + "1/24 dev muster0", "link set muster0 up"} {
 		must(t, exec.Command("ip", strings.Fields(c)...))
 	}
-	f := &realFleet{whole: t, shared: t.TempDir(), debian: debianRoot(t), timeout: 2 * time.Minute, diskSize: defaultDiskSize, invariants: map[string]func() string{}}
+	f := &realFleet{whole: t, shared: t.TempDir(), timeout: 2 * time.Minute, diskSize: defaultDiskSize, invariants: map[string]func() string{}}
 	must(t, exec.Command("go", "build", "-o", f.shared+"/", "../../cmd/muster-host", "./testdata/replica"), "CGO_ENABLED=0")
 	f.realPlane = &realPlane{T: t}
 	return f
@@ -154,6 +154,9 @@ func (f *realFleet) addMachine(disks int) *realMachine {
 	n := len(f.machines) + 1
 	m := &realMachine{realFleet: f, name: fmt.Sprintf("n%d", n), address: fmt.Sprint(segment, 10+n), uuid: fmt.Sprintf("5ca1ab1e-0000-4000-8000-0000000000%02d", n)}
 	m.plane = f.planes[len(f.machines)%len(f.planes)]
+	if f.debian == "" { // not earlier: a test with another root has not cached this one, and now has no network
+		f.debian = debianRoot(f.whole)
+	}
 	m.dir, m.root = filepath.Join(f.shared, m.name), ownDebian(f.whole, f.debian)
 	unit := "[Service]\nExecStartPre=/bin/mount --bind " + "/shared/" + m.name + "/block /sys/block\nExecStart=/shared/muster-host run\n"
 	if err := errors.Join(os.MkdirAll(filepath.Join(m.dir, "block"), 0o755), os.WriteFile(filepath.Join(m.root, "etc/hostname"), []byte(m.name+"\n"), 0o644),
