@@ -74,6 +74,8 @@ type ImageVariant struct {
 	Args  []string    `json:"args,omitempty"` // kernel arguments for every boot
 	// ZFS is nil for SmartOS and for images from older versions of muster.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
+	// LocalBoot is set if the image can open a pool whose disks have EFI partitions.
+	LocalBoot bool `json:"local_boot,omitempty"`
 	// Disk is set only for a cloud image.
 	Disk *DiskImage `json:"disk,omitempty"`
 }

@@ -1,10 +1,18 @@
 package api
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // EFIPartitionSize is the size in bytes of the EFI partition on each disk of a pool that
 // boots locally. It holds two images while one replaces the other.
 const EFIPartitionSize = 512 << 20
+
+// SupportsLocalBoot reports whether the image can open a pool whose disks have EFI partitions.
+func (i Image) SupportsLocalBoot() bool {
+	return i.Kind == LinuxImage && !slices.ContainsFunc(i.Variants, func(v ImageVariant) bool { return !v.LocalBoot })
+}
 
 // LocalBoot describes what a node boots from its own disks when no booter answers.
 type LocalBoot struct {
@@ -34,11 +42,13 @@ func (d NodeDetail) BootSources() string {
 	return ""
 }
 
-// BootSources describes where the machine will boot from, or returns "" if the plan has no
-// EFI partitions.
+// BootSources describes where the machine will boot from, or returns "" for a cloud image.
 func (p *SetupPlan) BootSources() string {
-	if !p.LocalBoot {
+	if p.Install != nil {
 		return ""
+	}
+	if !p.LocalBoot {
+		return "network only (booting from disk needs UEFI, btrfs and a current image)"
 	}
 	return fmt.Sprintf("network, then an EFI partition of %d MiB on each disk", EFIPartitionSize>>20)
 }

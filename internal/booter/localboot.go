@@ -11,6 +11,8 @@ import (
 // record is not refused, because this booter may not have received its records yet.
 func serveLocalBoot(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	switch m := q.machine; {
+	case m != nil && m.IsInRescue(q.b.now()):
+		writeError(w, http.StatusConflict, "this machine is due to boot in rescue mode")
 	case m != nil && m.Erase:
 		writeError(w, http.StatusConflict, "this machine is due to be erased")
 	case m != nil && m.State != api.Enrolled:

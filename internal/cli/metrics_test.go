@@ -130,6 +130,8 @@ func TestMetricsFollowTheFleet(t *testing.T) {
 		`muster_registrations{state="disabled"} 0`,
 		`muster_nodes{state="in_service"} 2`,
 		`muster_node_links{state="connected"} 2`,
+		`muster_node_boot_sources{source="network"} 1`,
+		`muster_node_boot_sources{source="all_disks"} 1`,
 		`muster_agent_connections 2`,
 		`muster_placements{state="placed"} 2`,
 		`muster_module_healthy_placements{module="motd"} 2`,

@@ -28,6 +28,9 @@ If a node does not return within the deadline, or returns with another image or
 unhealthy, the rollout halts and the node is assigned its previous image again. Use
 "muster rollout" to follow, pause, resume or undo the rollout.
 
+A node with EFI partitions falls back to the image on its disks if the new one does not
+link. The command refuses a node that needs the network while no booter is serving.
+
 --now is the emergency override. It reboots all the nodes at once without draining
 them, and is recorded in the audit log. If this interrupts placements, it shows the
 impact and asks first. A disconnected agent reboots when it reconnects.`,

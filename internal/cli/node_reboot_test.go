@@ -52,7 +52,7 @@ func TestUpgradeImagesHowTo(t *testing.T) {
 			command = strings.NewReplacer("--wait", "--wait --timeout 2m", "10s", "2s", "$ID", f.latestRollout().ID).Replace(command)
 			switch {
 			case fails:
-				f.expect(exitFailed, "", command, `has halted: node web\d .* did not return within 2s.*its next boot uses simulated-2 again`)
+				f.expect(exitFailed, "", command, `has halted: node web\d .* (did not return within 2s|returned with image simulated-2).*its next boot uses simulated-2 again`)
 				if r := f.latestRollout(); r.Updated != 1 {
 					t.Errorf("the broken image reached %d nodes, want 1", r.Updated)
 				}

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/status"
 	"muster.internal/internal/sys/metrics"
 )
 
@@ -18,6 +19,7 @@ var (
 	nodesGauge         = metrics.Gauge("muster_nodes", "Nodes by state, without decommissioned ones.", "state")
 	nodePoliciesGauge  = metrics.Gauge("muster_node_policies", "Nodes by policy, without decommissioned ones.", "policy")
 	nodeLinksGauge     = metrics.Gauge("muster_node_links", "Nodes by whether their agent is connected to any replica.", "state")
+	bootSourcesGauge   = metrics.Gauge("muster_node_boot_sources", "Nodes that run one of muster's images, by what they can boot from: only the network, or also some or all of their pool's disks.", "source")
 	clockSkewGauge     = metrics.Gauge("muster_node_clock_skew_max_seconds", "The largest difference between the clock of a connected node and the control plane's, or 0 if it is under a minute.")
 	disksGauge         = metrics.Gauge("muster_disks", "Adopted disks by policy, without decommissioned ones. A disk that should be in service and is absent counts as missing.", "status")
 	diskHealthGauge    = metrics.Gauge("muster_disk_health", "Adopted disks by their SMART or NVMe verdict, without decommissioned and expunged ones.", "condition")
@@ -66,6 +68,7 @@ func (c *Control) collectFleet(s metrics.Scrape) {
 	addCounts(s, nodesGauge, states.NodeStates, api.NodeInitializing, api.NodeInService, api.NodeQuiesced)
 	addCounts(s, nodePoliciesGauge, states.NodePolicies, api.NodePolicies...)
 	addCounts(s, nodeLinksGauge, fleet.Nodes, "connected", "disconnected")
+	addCounts(s, bootSourcesGauge, states.BootSources, status.BootSources...)
 	s.Add(clockSkewGauge, snapshot.MaxClockSkew().Seconds())
 	addCounts(s, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
 	if health, err := c.store.CountDiskHealth(ctx); err == nil { // otherwise muster_database_up tells

@@ -79,7 +79,7 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 	if err := disklayout.BindZFS(&p.plan, p.ZFS); err != nil {
 		return p, err
 	}
-	if p.LocalBoot && image.Kind == api.LinuxImage && !image.InitrdOnly() {
+	if p.LocalBoot && image.SupportsLocalBoot() && !image.InitrdOnly() {
 		disklayout.AddLocalBoot(&p.plan)
 	}
 	if reason := image.PoolBlocker(p.plan); reason != "" { // the policy may have changed since the machine booted

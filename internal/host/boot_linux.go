@@ -57,6 +57,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 	if args.Mode == string(agent.RoleRescue) {
 		return runRescue(ctx, e, args, string(line))
 	}
+	poolOpened := e.beginTrial(args)
 	if args.Root != "" && !slices.Contains(strings.Fields(string(line)), "net.ifnames=0") {
 		if err := m.NameBootNIC(ctx, args.MAC); err != nil {
 			e.logf("systemd-networkd may not manage the boot NIC: %v", err)
@@ -110,9 +111,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 			e.logf("%v", err)
 		}
 		if args.Root != "" {
-			if err := e.tryImage(args); err != nil {
-				return err
-			}
+			poolOpened()
 			return enterRootWithRetry(ctx, e, b.Pool, args, password, cred)
 		}
 		// If the control plane rejects the credential of a machine that was booted to
@@ -121,7 +120,8 @@ func runNetbooted(ctx context.Context, e *env) error {
 		if !errors.Is(err, agent.ErrRefused) {
 			return ignoreIfCanceled(ctx, err)
 		}
-		e.logf("%v; leaving the machine unchanged and announcing it for a new approval", err)
+		e.logf("%v; leaving the pool unchanged and announcing the machine for a new approval", err)
+		e.disableLocalBoot()
 		if err := m.Release(b.Pool); err != nil {
 			return err
 		}

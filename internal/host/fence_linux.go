@@ -14,11 +14,6 @@ func (l *link) CheckCredential() error {
 	ctx, cancel := context.WithTimeout(l.ctx, checkCredentialTimeout)
 	defer cancel()
 	_, err := l.keyClient.Heartbeat(ctx, api.Heartbeat{})
-	if err == nil && l.image != "" { // the first apply in a new root may take longer than the deadline
-		if err := l.e.linuxMachine().CancelTrialDeadline(); err != nil {
-			l.Log(err.Error())
-		}
-	}
 	return err
 }
 

@@ -83,6 +83,9 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	if l.image != "" {
+		go l.contactDuringTrial(l.keyClient)
+	}
 	err = agent.Run(l)
 	return cmp.Or(l.fatalErr, err)
 }
@@ -365,6 +368,11 @@ func (l *link) Updated() bool {
 }
 
 func (l *link) MarkProven() error {
+	if l.image != "" {
+		if err := l.e.linuxMachine().EndTrial(); err != nil {
+			l.Log("cannot cancel the fallback from this image: " + err.Error())
+		}
+	}
 	if l.program == nil {
 		return nil
 	}

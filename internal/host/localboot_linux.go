@@ -17,8 +17,10 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/efiboot"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -29,13 +31,20 @@ const (
 	refusedBootDelay = time.Minute
 	// bootDiskRetry is the delay after a failure to update the EFI partitions.
 	bootDiskRetry = time.Minute
-	// initrdTrialDeadline is how long a new image may take to fetch and mount its root.
-	initrdTrialDeadline = 30 * time.Minute
+	// trialContactRetry is the delay after a new image has failed to reach the control plane.
+	trialContactRetry = 15 * time.Second
 )
 
 // refuseLocalBoot ends a boot from disk before any workload has started.
 func (e *env) refuseLocalBoot(ctx context.Context, reason string) error {
 	e.logf("refusing to boot from disk: %s; trying the network again in %s", reason, refusedBootDelay)
+	v, err := efiboot.Open()
+	if err == nil {
+		err = v.BootNextFromNetwork()
+	}
+	if err != nil {
+		e.logf("cannot ask the firmware to boot from the network: %v", err)
+	}
 	if ctxtime.Sleep(ctx, refusedBootDelay) != nil {
 		return nil
 	}
@@ -46,8 +55,12 @@ func (e *env) refuseLocalBoot(ctx context.Context, reason string) error {
 // or "". It asks in the initrd, because systemd starts enabled workloads before the agent.
 // Silence allows the boot.
 func (e *env) localBootBlocker(ctx context.Context, args agent.Args, c setup.Credential) string {
-	m := e.linuxMachine()
-	err := e.checkCredential(ctx, filepath.Dir(filepath.Join(m.Root, api.PoolName, setup.CredentialPath)), c)
+	dir := filepath.Dir(filepath.Join(e.linuxMachine().Root, api.PoolName, setup.CredentialPath))
+	if hasTombstone(dir) { // this disk was absent, or the power failed, when the others were cleared
+		e.disableLocalBoot()
+		return "this node was expunged"
+	}
+	err := e.checkCredential(ctx, dir, c)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Type == api.TypeExpunged {
 		e.disableLocalBoot()
 	}
@@ -57,12 +70,23 @@ func (e *env) localBootBlocker(ctx context.Context, args agent.Args, c setup.Cre
 	return booterRefusal(ctx, args.LocalBootURL())
 }
 
-func (e *env) checkCredential(ctx context.Context, state string, c setup.Credential) error {
-	if _, err := os.Stat(nextFile(state)); err == nil {
+// hasTombstone reports whether the agent whose state is in dir has learned of its expunge.
+func hasTombstone(dir string) bool {
+	d, err := state.Open(dir, lockWait)
+	if err != nil {
+		return false
+	}
+	defer d.Close()
+	var saved agent.PersistedState
+	return d.Load(stateRecord, &saved) == nil && saved.CutOff != ""
+}
+
+func (e *env) checkCredential(ctx context.Context, dir string, c setup.Credential) error {
+	if _, err := os.Stat(nextFile(dir)); err == nil {
 		// An interrupted key rotation may have revoked c, and only the agent can complete it.
 		return nil
 	}
-	addresses, err := e.learnAddresses(state, c)
+	addresses, err := e.learnAddresses(dir, c)
 	if err != nil {
 		return err
 	}
@@ -98,33 +122,57 @@ func booterRefusal(ctx context.Context, url string) string {
 	return fmt.Sprintf("the booter answers %q", strings.TrimSpace(string(reason)))
 }
 
-// tryImage watches over the first boot of a new image, and reboots from the disks at its
-// second. It returns an error only if that reboot fails.
-func (e *env) tryImage(args agent.Args) error {
+// beginTrial arranges for a fallback if this is the first boot of a new image. It needs neither a
+// NIC nor a disk, whose drivers the image may lack. Call the result once the pool is open.
+func (e *env) beginTrial(args agent.Args) (poolOpened func()) {
 	m, name := e.linuxMachine(), api.ParseImageRef(args.Image).Name
-	id, _ := bootID()
-	step, err := m.RecordBoot(args, id)
-	switch {
-	case err != nil:
-	case step == agent.TrialBegin:
-		e.logf("trying the new image %s", name)
-		time.AfterFunc(initrdTrialDeadline, func() { _ = linux.Reboot() }) // this process ends when the root is mounted
-		err = m.SetTrialDeadline()
-	case step == agent.TrialFallBack:
-		if err = m.BootNextFromDisk(); err == nil {
-			e.logf("image %s did not link at its first boot; falling back to the image on disk", name)
-			return linux.Reboot()
+	report := func(err error) {
+		if err != nil {
+			e.logf("cannot update the fallback from image %s: %v", name, err)
 		}
 	}
-	if err != nil {
-		e.logf("continuing with image %s, without a fallback: %v", name, err)
+	if args.Local { // the trial, if there was one, has ended in its fallback
+		return func() { report(m.EndTrial()) }
 	}
-	return nil
+	if args.Mode != string(agent.RoleNode) || args.Root == "" {
+		return func() {}
+	}
+	id, _ := bootID()
+	isTrial, err := m.BeginTrial(agent.Trial{Image: args.Image, BootID: id})
+	if report(err); !isTrial {
+		return func() {}
+	}
+	e.logf("trying the new image %s; until its agent links, any restart falls back to the disks", name)
+	// The deadlines count from the kernel's start, because this process restarts after a failure.
+	// It ends when the root is mounted.
+	deadline := time.AfterFunc(agent.TrialDeadline-momentOf("").Up, func() {
+		e.logf("image %s has not mounted its root in time; restarting", name)
+		report(linux.Reboot())
+	})
+	return func() {
+		deadline.Reset(agent.TrialRootDeadline - momentOf("").Up)
+		report(m.ContinueTrial())
+	}
 }
 
+// contactDuringTrial shows that a new image reaches the control plane. The agent links only after
+// its first apply, which takes long in a fresh root.
+func (l *link) contactDuringTrial(remote *client.Client) {
+	for m := l.e.linuxMachine(); m.AwaitsTrialContact(); {
+		ctx, cancel := context.WithTimeout(l.ctx, trialContactRetry)
+		_, err := remote.Heartbeat(ctx, api.Heartbeat{})
+		if cancel(); err == nil && m.RecordTrialContact() == nil || ctxtime.Sleep(l.ctx, trialContactRetry) != nil {
+			return
+		}
+	}
+}
+
+// disableLocalBoot makes a machine that has left the fleet depend on the booter again.
 func (e *env) disableLocalBoot() {
-	if err := e.linuxMachine().DisableLocalBoot(); err != nil {
+	if n, err := e.linuxMachine().DisableLocalBoot(); err != nil {
 		e.logf("cannot make the disks unbootable: %v", err)
+	} else if n > 0 {
+		e.logf("cleared %s", api.Count(n, "EFI partition"))
 	}
 }
 
@@ -169,14 +217,14 @@ func (l *link) runBootKeeper(ctx context.Context) {
 	line, _ := os.ReadFile("/proc/cmdline")
 	args, _ := agent.ParseArgs(string(line))
 	for saved := args.Local; ; {
-		err := m.EndTrial()
-		if !saved && err == nil {
+		var err error
+		if !saved {
 			err = m.SaveGoodBoot(ctx, string(line))
 			saved = err == nil
 		}
 		status, syncErr := m.SyncBootDisks(!args.Local)
 		var retry <-chan time.Time
-		if err != nil && errors.Is(syncErr, os.ErrNotExist) { // a consequence
+		if err != nil && errors.Is(syncErr, linux.ErrNoGoodBoot) { // a consequence
 			syncErr = nil
 		}
 		if err = errors.Join(err, syncErr); err != nil {
@@ -205,9 +253,11 @@ func (l *link) stopBootKeeper() {
 	}
 }
 
-// leaveBootDisks makes a machine that has left the fleet depend on the booter again.
+// leaveBootDisks clears the EFI partitions. If the node is accepted again, they are written anew.
 func (l *link) leaveBootDisks() {
 	if l.stopBootKeeper(); l.image != "" {
 		l.e.disableLocalBoot()
 	}
+	l.bootKeeper.status.Store(nil)
+	l.bootKeeper.pool, l.described, l.describedAt = digest{}, digest{}, 0
 }

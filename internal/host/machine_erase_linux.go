@@ -32,6 +32,7 @@ func (e *env) rebootWhenErasureIsDue(ctx context.Context) {
 
 // runErasure runs a machine that was booted to erase its disks. It opens no pool.
 func runErasure(ctx context.Context, e *env, args agent.Args, f inventory.Facts) error {
+	e.disableLocalBoot() // an interrupted erasure must not leave a disk that boots
 	powerOff, err := newNetboot(args.ErasureURL()).Erase(ctx, leavingMachine{e}, f.UUID, f.Serial)
 	if err != nil {
 		return ignoreIfCanceled(ctx, err)

@@ -306,7 +306,7 @@ func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) er
 // write stores the files of an image's variant for one architecture in blobs. tmp is a
 // temporary path for the initrd.
 func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any)) (api.ImageVariant, error) {
-	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...), ZFS: g.zfsImplementation()}
+	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...), ZFS: g.zfsImplementation(), LocalBoot: true}
 	t, err := buildInitrd(g.Options, g.root, g.version, g.host)
 	if err != nil {
 		return v, err

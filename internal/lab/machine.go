@@ -108,6 +108,9 @@ func (m *Machine) CaptureFile() string { return m.path("wire.pcap") }
 // Console returns the path of the serial console log.
 func (m *Machine) Console() string { return m.path("console.log") }
 
+// firstDiskBootIndex leaves room for further NICs behind the first, which has 1.
+const firstDiskBootIndex = 10
+
 func (m *Machine) qemuArgs() []string {
 	a := []string{"-name", m.Name, "-accel", "tcg", "-m", fmt.Sprint(m.MemoryMB),
 		"-nodefaults", "-serial", "stdio", "-chardev", "socket,id=monitor,fd=3", "-mon", "chardev=monitor,mode=control",
@@ -128,9 +131,12 @@ func (m *Machine) qemuArgs() []string {
 		return append(a, m.AttachDisks...)
 	}
 	for n := range m.Disks {
+		device := fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s", n, m.DiskSerial(n))
+		if m.Firmware != BIOS { // OVMF ignores a device that has no index
+			device += fmt.Sprint(",bootindex=", firstDiskBootIndex+n)
+		}
 		// cache=unsafe skips the host's fsync. The writes still survive Cut.
-		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=%s", n, filepath.Base(m.Disk(n))),
-			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s", n, m.DiskSerial(n)))
+		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=%s", n, filepath.Base(m.Disk(n))), "-device", device)
 	}
 	return append(a, m.QEMUArgs...)
 }

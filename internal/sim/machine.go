@@ -63,6 +63,7 @@ type Pool struct {
 	Offline    []string          `json:"offline,omitempty"`    // identities of the members that are offline
 	Erased     []string          `json:"erased,omitempty"`     // identities of the offline members that were erased
 	LocalBoot  bool              `json:"local_boot,omitempty"` // its disks have EFI partitions
+	BootArgs   []string          `json:"boot_args,omitempty"`  // the kernel arguments on those; nil while they are empty
 	Credential *setup.Credential `json:"credential,omitempty"`
 	Files      map[string][]byte `json:"files,omitempty"` // of the agent, by name
 

@@ -37,6 +37,21 @@ func (m *Machine) PoolStatus() *inventory.Pool {
 	return status
 }
 
+// BootArgs returns the kernel arguments on the EFI partitions, or nil if the disks cannot boot.
+func (m *Machine) BootArgs() []string {
+	if len(m.Pools) == 0 {
+		return nil
+	}
+	return m.Pools[0].BootArgs
+}
+
+// SetBootArgs writes the EFI partitions, if there are any. nil clears them.
+func (m *Machine) SetBootArgs(args []string) {
+	if len(m.Pools) > 0 && m.Pools[0].LocalBoot {
+		m.Pools[0].BootArgs = args
+	}
+}
+
 // LocalBoot returns the state of the EFI partitions of a node that has linked with image, or nil
 // if it has none. They are written instantly.
 func (m *Machine) LocalBoot(image string) *api.LocalBoot {

@@ -118,6 +118,10 @@ func (m *Machine) CheckPoolImportable(field string, image api.Image) error {
 	if m.Registration.DiskLayout == nil {
 		return nil
 	}
+	if m.Registration.DiskLayout.LocalBoot && !image.SupportsLocalBoot() {
+		return api.Invalid(field, "image %s could not open the pool of machine %s, whose disks have EFI partitions; use an image built by this version of muster image build",
+			image.Name, cmp.Or(m.Registration.Serial, m.UUID))
+	}
 	if reason := image.PoolBlocker(*m.Registration.DiskLayout); reason != "" {
 		return api.Invalid(field, "image %s could not import the ZFS pool of machine %s: %s; use an image built with muster image build --zfs openzfs",
 			image.Name, cmp.Or(m.Registration.Serial, m.UUID), reason)

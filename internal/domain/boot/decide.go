@@ -225,13 +225,18 @@ func (d *Decision) chooseShape(q *Request) {
 	}
 }
 
+// IsInRescue reports whether the machine's next boot is in rescue mode.
+func (m *Machine) IsInRescue(now time.Time) bool {
+	return m.Mode == api.RescueMode && m.RescueUntil != nil && now.Before(*m.RescueUntil)
+}
+
 // chooseMode sets the boot mode from the boot record's state. Rescue overrides every
 // state.
 func (d *Decision) chooseMode(m *Machine, now time.Time) Reason {
 	switch {
 	case m == nil:
 		return Unknown
-	case m.Mode == api.RescueMode && m.RescueUntil != nil && now.Before(*m.RescueUntil):
+	case m.IsInRescue(now):
 		d.Mode, d.Rule = Rescue, RuleRescue
 	case m.Erase:
 		d.Mode, d.Rule = Erase, RuleErase

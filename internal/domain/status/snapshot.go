@@ -61,6 +61,24 @@ type NodeFacts struct {
 	DeliveryFailure *api.DeliveryFailure
 	// QuorumObstacle is set if the node needs a trust quorum and is assigned to none.
 	QuorumObstacle string
+	// BootSource is one of BootSources, or "" if the node runs an installed system.
+	BootSource string
+}
+
+// BootSources lists what a node that runs one of muster's images can boot from.
+var BootSources = []string{"network", "some_disks", "all_disks"}
+
+// BootSourceOf returns NodeFacts.BootSource. Both arguments may be nil.
+func BootSourceOf(link *api.NodeLink, b *api.LocalBoot) string {
+	switch {
+	case link == nil || link.Image.Digest == "":
+		return ""
+	case !b.CanBoot():
+		return "network"
+	case b.Ready < b.Disks:
+		return "some_disks"
+	}
+	return "all_disks"
 }
 
 // fleetFacts is a Fleet with indexes.

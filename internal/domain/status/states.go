@@ -10,11 +10,12 @@ import (
 type StateCounts struct {
 	Registrations, BootRecords map[string]int
 	NodeStates, NodePolicies   map[string]int // without decommissioned nodes
+	BootSources                map[string]int // without expunged nodes
 }
 
 // CountStates counts the records of all servers.
 func (s *Snapshot) CountStates() StateCounts {
-	c := StateCounts{counts{}, counts{}, counts{}, counts{}}
+	c := StateCounts{counts{}, counts{}, counts{}, counts{}, counts{}}
 	for _, e := range s.entries() {
 		if e.Registration != "" {
 			c.Registrations[string(e.Registration)]++
@@ -25,6 +26,9 @@ func (s *Snapshot) CountStates() StateCounts {
 		if e.NodeID != "" && e.NodeState != api.NodeDecommissioned {
 			c.NodeStates[string(e.NodeState)]++
 			c.NodePolicies[string(e.NodePolicy)]++
+			if source := s.facts.Nodes[e.NodeID].BootSource; source != "" && e.NodePolicy != api.PolicyExpunged {
+				c.BootSources[source]++
+			}
 		}
 	}
 	return c

@@ -16,45 +16,23 @@ func LocalArgs(cmdline string) []string {
 	return append(args, "muster.local=1")
 }
 
-// TrialDeadline is how long a new image has to reach the control plane, once its init has started.
-const TrialDeadline = 10 * time.Minute
-
-// A Trial records the boots of an image with which the agent has not linked yet.
-type Trial struct {
-	Image string   `json:"image"`
-	Boots []string `json:"boots"` // the kernel's boot IDs
-}
-
-// A TrialStep is what a network boot does about its image.
-type TrialStep int
-
+// The deadlines of a new image. A machine that misses one restarts, and so falls back.
 const (
-	// TrialNone boots the image without a deadline.
-	TrialNone TrialStep = iota
-	// TrialBegin boots the image, and reboots if it misses TrialDeadline.
-	TrialBegin
-	// TrialFallBack boots the disks instead.
-	TrialFallBack
+	// TrialDeadline is how long its initrd has to open the pool, and how long its root has to
+	// reach the control plane.
+	TrialDeadline = 10 * time.Minute
+	// TrialRootDeadline is how long its initrd has to fetch and mount the root.
+	TrialRootDeadline = 30 * time.Minute
+	// TrialLinkDeadline is how long its root has to link, which follows the first apply.
+	TrialLinkDeadline = time.Hour
 )
 
-// Next returns the trial after a network boot of image, and what that boot must do. good is
-// the image on the EFI partitions, or "". If the fallback also ends in a network boot, the
-// image runs, so that a machine never reboots endlessly.
-func (t Trial) Next(good, image, bootID string) (Trial, TrialStep) {
-	if good == "" || good == image {
-		return Trial{}, TrialNone
-	}
-	if t.Image != image {
-		t = Trial{Image: image}
-	}
-	if !slices.Contains(t.Boots, bootID) && len(t.Boots) < 3 { // the agent may restart within a boot
-		t.Boots = append(slices.Clone(t.Boots), bootID)
-	}
-	switch len(t.Boots) {
-	case 1:
-		return t, TrialBegin
-	case 2:
-		return t, TrialFallBack
-	}
-	return t, TrialNone
+// A Trial is the first network boot of an image with which the agent has not linked.
+type Trial struct{ Image, BootID string }
+
+// IsDue reports whether boot t is a trial. good is the image on the EFI partitions, or "", and
+// last is the latest trial that ended in neither a link nor a fallback. An image whose fallback
+// failed runs without a trial, so that a machine never reboots endlessly.
+func (t Trial) IsDue(good string, last Trial) bool {
+	return good != "" && good != t.Image && (last.Image != t.Image || last == t) // the agent may restart within a boot
 }

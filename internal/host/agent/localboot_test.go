@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"slices"
 	"strings"
 	"testing"
 )
@@ -16,28 +15,21 @@ func TestLocalArgsHaveNoSecrets(t *testing.T) {
 	}
 }
 
-func TestTrialFallsBackOnce(t *testing.T) {
-	const none, begin, back = TrialNone, TrialBegin, TrialFallBack
+func TestImageHasOneTrial(t *testing.T) {
 	for _, c := range []struct {
-		good, boots string // each boot is an image and a boot ID
-		want        []TrialStep
+		good string
+		last Trial
+		want bool
 	}{
-		{"", "b1 b2", []TrialStep{none, none}},
-		{"a", "a1 a2", []TrialStep{none, none}},
-		{"a", "b1 b2 b3 b4", []TrialStep{begin, back, none, none}},
-		{"a", "b1 b1 b2", []TrialStep{begin, begin, back}},
-		{"a", "b1 c2 c3", []TrialStep{begin, begin, back}},
-		{"a", "b1 a2 b3", []TrialStep{begin, none, begin}},
+		{"", Trial{}, false},
+		{"new", Trial{}, false},
+		{"old", Trial{}, true},
+		{"old", Trial{"new", "this boot"}, true},
+		{"old", Trial{"new", "an earlier boot"}, false},
+		{"old", Trial{"another", "an earlier boot"}, true},
 	} {
-		var trial Trial
-		var got []TrialStep
-		for boot := range strings.FieldsSeq(c.boots) {
-			var step TrialStep
-			trial, step = trial.Next(c.good, boot[:1], boot[1:])
-			got = append(got, step)
-		}
-		if !slices.Equal(got, c.want) {
-			t.Errorf("good image %q, boots %s: %v, want %v", c.good, c.boots, got, c.want)
+		if got := (Trial{"new", "this boot"}).IsDue(c.good, c.last); got != c.want {
+			t.Errorf("good image %q, last trial %v: got %t", c.good, c.last, got)
 		}
 	}
 }

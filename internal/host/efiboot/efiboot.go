@@ -133,6 +133,15 @@ func (v Variables) write(name string, value []byte) error {
 	return os.WriteFile(v.file(name), append([]byte(attributes), value...), 0o644)
 }
 
+// Note returns the text that SetNote has stored under name, or "".
+func (v Variables) Note(name string) string {
+	b, _ := v.read("Muster" + name)
+	return string(b)
+}
+
+// SetNote stores a short text that can be read without a disk. An empty text deletes it.
+func (v Variables) SetNote(name, text string) error { return v.write("Muster"+name, []byte(text)) }
+
 func (v Variables) readNumbers(name string) (numbers []uint16, err error) {
 	b, err := v.read(name)
 	for ; len(b) >= 2; b = b[2:] {

@@ -94,11 +94,14 @@ func TestEntriesOfAMirror(t *testing.T) {
 
 	f.set("BootOrder", 0, 3, 4, 2, 1) // the firmware has moved the disks ahead
 	f.check(f.BootNextFromNetwork())
+	f.check(f.CancelBootNext())
 	f.expect("BootNext", 2)
 	f.check(f.SetEntries(nil, disk(3), disk(2)))
 	f.expect("BootOrder", 2, 5, 4, 0, 1)
 	f.check(f.BootNextFromDisk())
 	f.expect("BootNext", 4)
+	f.check(f.CancelBootNext())
+	f.expect("BootNext")
 
 	f.check(f.SetEntries(nil))
 	f.expect("BootOrder", 2, 0, 1)

@@ -127,6 +127,19 @@ func (v Variables) BootNextFromDisk() error {
 	return v.write("BootNext", encodeNumbers([]uint16{n}))
 }
 
+// CancelBootNext undoes BootNextFromDisk. It leaves the requests of others alone.
+func (v Variables) CancelBootNext() error {
+	next, err := v.readNumbers("BootNext")
+	if len(next) == 0 {
+		return err
+	}
+	b, err := v.read(entryName(next[0]))
+	if err != nil || !parseEntry(b).isOwn() {
+		return err
+	}
+	return v.write("BootNext", nil)
+}
+
 // BootNextFromNetwork makes the next boot start with the network, even if the firmware insists on
 // listing a disk first.
 func (v Variables) BootNextFromNetwork() error {

@@ -3,9 +3,9 @@ package linux
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path"
@@ -20,7 +20,6 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/efiboot"
-	"muster.internal/internal/sys/atomicfile"
 )
 
 const (
@@ -30,7 +29,12 @@ const (
 	localBootMark = "etc/muster-local-boot"
 	// goodArgsFile, in bootDir, has the kernel arguments of the last network boot that linked.
 	goodArgsFile = "cmdline"
+	// These are in bootDir too. The loaders have the same names in loadersDir.
+	grubConfigFile, grubFile, shimFile = "grub.cfg", "grub.efi", "shim.efi"
 )
+
+// ErrNoGoodBoot means that the pool has no image for the EFI partitions.
+var ErrNoGoodBoot = errors.New("the pool has no image for the EFI partitions; reboot the node from the network")
 
 // efiArch is the architecture in the names of UEFI programs.
 var efiArch = map[string]string{"amd64": "x64", "arm64": "aa64"}[runtime.GOARCH]
@@ -120,10 +124,19 @@ func (m *Machine) SaveGoodBoot(ctx context.Context, cmdline string) error {
 			return fmt.Errorf("copying image %s from the booter: %w", api.ParseImageRef(args.Image).Name, err)
 		}
 	}
+	for _, name := range []string{grubFile, shimFile} {
+		loader, err := os.ReadFile(filepath.Join(m.rootDir(args.RootSum), loadersDir, name))
+		if err == nil {
+			err = writeIfChanged(filepath.Join(dir, name), string(loader), 0o600)
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // an image without loaders uses its predecessor's
+			return err
+		}
+	}
 	if err := writeIfChanged(filepath.Join(dir, goodArgsFile), strings.Join(agent.LocalArgs(cmdline), " ")+"\n", 0o600); err != nil {
 		return err
 	}
-	return removeAllBut(dir, goodArgsFile, trialFile, args.KernelSum, args.InitrdSum)
+	return removeAllBut(dir, goodArgsFile, grubConfigFile, grubFile, shimFile, args.KernelSum, args.InitrdSum)
 }
 
 func removeAllBut(dir string, keep ...string) error {
@@ -136,16 +149,16 @@ func removeAllBut(dir string, keep ...string) error {
 	return err
 }
 
-// An efiFile is a file of an EFI partition.
-type efiFile struct {
-	name    string
-	content []byte
-}
+// An efiFile is a file of an EFI partition, with the path and SHA-256 of its source.
+type efiFile struct{ name, from, sum string }
 
 // efiFiles returns the contents of an EFI partition, in an order that keeps it bootable
 // while they are written.
 func (m *Machine) efiFiles() (image api.ImageRef, files []efiFile, err error) {
 	args, words, err := m.goodBoot()
+	if errors.Is(err, fs.ErrNotExist) {
+		err = ErrNoGoodBoot
+	}
 	if err != nil {
 		return image, nil, err
 	}
@@ -156,20 +169,22 @@ func (m *Machine) efiFiles() (image api.ImageRef, files []efiFile, err error) {
 		config += " " + grubQuote(w)
 	}
 	config += "\ninitrd /" + initrd + "\nboot\nexit 1\n" // on failure, the firmware tries the next disk
-	for _, f := range []struct{ name, from string }{
-		{kernel, filepath.Join(m.bootDir(), args.KernelSum)},
-		{initrd, filepath.Join(m.bootDir(), args.InitrdSum)},
-		{name: "EFI/debian/grub.cfg"},
-		{name: "EFI/BOOT/grub" + efiArch + ".efi", from: filepath.Join(m.rootDir(args.RootSum), loadersDir, "grub.efi")},
-		{name: shimPath, from: filepath.Join(m.rootDir(args.RootSum), loadersDir, "shim.efi")},
-	} {
-		content := []byte(config)
-		if f.from != "" {
-			if content, err = os.ReadFile(f.from); err != nil {
-				return image, nil, fmt.Errorf("image %s cannot boot from disk: %w; build it again", image.Name, err)
-			}
+	if err := writeIfChanged(filepath.Join(m.bootDir(), grubConfigFile), config, 0o600); err != nil {
+		return image, nil, err
+	}
+	files = []efiFile{
+		{name: kernel, from: args.KernelSum},
+		{name: initrd, from: args.InitrdSum},
+		{name: "EFI/debian/grub.cfg", from: grubConfigFile},
+		{name: "EFI/BOOT/grub" + efiArch + ".efi", from: grubFile},
+		{name: shimPath, from: shimFile},
+	}
+	for i := range files {
+		f := &files[i]
+		f.from = filepath.Join(m.bootDir(), f.from)
+		if f.sum, err = fileSum(f.from); err != nil {
+			return image, nil, fmt.Errorf("image %s cannot boot from disk: %w; build it again, and heed the warnings", image.Name, err)
 		}
-		files = append(files, efiFile{f.name, content})
 	}
 	return image, files, nil
 }
@@ -201,8 +216,9 @@ func (m *Machine) SyncBootDisks(netbooted bool) (status api.LocalBoot, err error
 		switch member := memberOn(p, d.Disk); {
 		case member == nil && isComplete: // otherwise it may be the missing disk, plugged in again
 			failed = m.clearEFI(d)
-		case member != nil && !member.Incoming && filesErr == nil:
-			if failed = m.fillEFI(d, files); failed == nil {
+		case member != nil && !member.Incoming && filesErr == nil && !slices.Contains(ready, d.bootLayout): // a disk may have two paths
+			// A cause that formatting has not cured on one disk must not empty the others.
+			if failed = m.fillEFI(d, files, err == nil); failed == nil {
 				ready = append(ready, d.bootLayout)
 			}
 		}
@@ -214,7 +230,7 @@ func (m *Machine) SyncBootDisks(netbooted bool) (status api.LocalBoot, err error
 		return status, errors.Join(err, filesErr)
 	}
 	status.Image, status.Ready = image, len(ready)
-	return status, errors.Join(err, setBootDisks(ready, netbooted))
+	return status, errors.Join(err, setBootDisks(image, ready, netbooted))
 }
 
 func loaderPaths(disks []bootLayout) (all []efiboot.DevicePath) {
@@ -225,7 +241,7 @@ func loaderPaths(disks []bootLayout) (all []efiboot.DevicePath) {
 	return all
 }
 
-func setBootDisks(disks []bootLayout, netbooted bool) error {
+func setBootDisks(image api.ImageRef, disks []bootLayout, netbooted bool) error {
 	v, err := efiboot.Open()
 	var netboot efiboot.DevicePath
 	if err == nil && netbooted {
@@ -234,22 +250,34 @@ func setBootDisks(disks []bootLayout, netbooted bool) error {
 	if err == nil {
 		err = v.SetEntries(netboot, loaderPaths(disks)...)
 	}
+	if err == nil {
+		err = v.SetNote(goodImageNote, image.String())
+	}
 	if err != nil {
 		return fmt.Errorf("updating the firmware's boot order: %w; make sure that it lists the network, then the pool's disks", err)
 	}
 	return nil
 }
 
-// DisableLocalBoot makes the machine's disks unbootable. It leaves the pool's data alone.
-func (m *Machine) DisableLocalBoot() error {
+// DisableLocalBoot makes the machine's disks unbootable, and returns how many were not.
+// It leaves the pool's data alone.
+func (m *Machine) DisableLocalBoot() (cleared int, _ error) {
 	disks, err := m.bootDisks()
 	if len(disks) == 0 {
-		return err
+		return 0, err
 	}
 	for _, d := range disks {
+		if formatted, _ := m.isFormatted(d); formatted {
+			cleared++
+		}
 		err = errors.Join(err, m.clearEFI(d))
 	}
-	return errors.Join(err, os.RemoveAll(m.bootDir()), setBootDisks(nil, false))
+	return cleared, errors.Join(err, os.RemoveAll(m.bootDir()), m.forgetBootDisks())
+}
+
+// forgetBootDisks removes what the firmware knows about the disks.
+func (m *Machine) forgetBootDisks() error {
+	return errors.Join(m.EndTrial(), setBootDisks(api.ImageRef{}, nil, false))
 }
 
 // withEFI calls do with a disk's EFI partition, once the disk is known to be the same one.
@@ -286,10 +314,13 @@ func (m *Machine) clearEFI(d bootDisk) error {
 	})
 }
 
-// fillEFI updates an EFI partition. If it is new or damaged, it is formatted.
-func (m *Machine) fillEFI(d bootDisk, files []efiFile) error {
+// fillEFI updates an EFI partition. It formats one that is new, or, if mayRepair is set, damaged.
+func (m *Machine) fillEFI(d bootDisk, files []efiFile, mayRepair bool) error {
 	formatted, err := m.isFormatted(d)
-	if err != nil || formatted && m.updateEFI(d, files) == nil {
+	if formatted {
+		err = m.updateEFI(d, files)
+	}
+	if formatted && !(mayRepair && isFATDamage(err)) || !formatted && err != nil {
 		return err
 	}
 	if err := m.withEFI(d, os.O_WRONLY|unix.O_EXCL, func(f *os.File) error { return formatEFI(f, d.sector) }); err != nil {
@@ -298,106 +329,70 @@ func (m *Machine) fillEFI(d bootDisk, files []efiFile) error {
 	return m.updateEFI(d, files)
 }
 
+// isFATDamage reports whether formatting may cure err. After other errors, such as a kernel that
+// refuses to load vfat, it would only destroy an image that boots.
+func isFATDamage(err error) bool {
+	return slices.ContainsFunc([]error{unix.EINVAL, unix.EIO, unix.EROFS, unix.ENOSPC, unix.ENOTDIR, unix.EISDIR}, func(e error) bool { return errors.Is(err, e) })
+}
+
 func (m *Machine) efiMountPoint() string { return filepath.Join(m.Run, "efi") }
 
 // unmountEFI ends a mount that a killed agent has left.
 func (m *Machine) unmountEFI() { _ = unix.Unmount(m.efiMountPoint(), 0) }
 
+// updateEFI writes the files that differ, and then reads them back from the disk.
 func (m *Machine) updateEFI(d bootDisk, files []efiFile) error {
 	dir := m.efiMountPoint()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	m.unmountEFI()
-	if err := unix.Mount(partitionPath(d.Path, efiPartition), dir, "vfat", unix.MS_NOATIME|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
-		return fmt.Errorf("mounting it: %w", err)
+	for range 2 {
+		if err := unix.Mount(partitionPath(d.Path, efiPartition), dir, "vfat", unix.MS_NOATIME|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+			return fmt.Errorf("mounting it as vfat: %w", err)
+		}
+		changed, err := writeEFIFiles(dir, files)
+		if err = errors.Join(err, unix.Unmount(dir, 0)); err != nil || !changed {
+			return err
+		}
 	}
-	return errors.Join(writeEFIFiles(dir, files), unix.Unmount(dir, 0))
+	return fmt.Errorf("its files differ from what was written: %w", unix.EIO)
 }
 
 // writeEFIFiles replaces the files that differ, and only then removes the previous image.
-func writeEFIFiles(dir string, files []efiFile) error {
+func writeEFIFiles(dir string, files []efiFile) (changed bool, _ error) {
 	var keep []string
 	for _, f := range files {
 		name := filepath.Join(dir, f.name)
 		keep = append(keep, path.Base(f.name))
-		if old, err := os.ReadFile(name); err == nil && bytes.Equal(old, f.content) {
+		if sum, err := fileSum(name); err == nil && sum == f.sum {
 			continue
 		}
-		// atomicfile sets a mode, which FAT may refuse.
-		if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
-			return err
+		if err := copyToFAT(name, f.from); err != nil {
+			return true, err
 		}
-		part, err := os.Create(name + ".new")
-		if err != nil {
-			return err
-		}
-		_, err = part.Write(f.content)
-		if err = errors.Join(err, part.Sync()); err == nil {
-			err = errors.Join(os.Rename(part.Name(), name), unix.Syncfs(int(part.Fd())))
-		}
-		if err := errors.Join(err, part.Close()); err != nil {
-			return err
-		}
+		changed = true
 	}
-	return removeAllBut(filepath.Join(dir, "muster"), keep...)
+	return changed, removeAllBut(filepath.Join(dir, "muster"), keep...)
 }
 
-// trialFile, in bootDir, holds an agent.Trial.
-const trialFile = "trial"
-
-// RecordBoot records a boot in the trial of a new image, and returns what the boot must do.
-func (m *Machine) RecordBoot(args agent.Args, bootID string) (agent.TrialStep, error) {
-	var t agent.Trial
-	file := filepath.Join(m.bootDir(), trialFile)
-	if b, err := os.ReadFile(file); err == nil {
-		_ = json.Unmarshal(b, &t) // a damaged record begins a new trial
-	}
-	good, _, _ := m.goodBoot() // without one, there is nothing to fall back to
-	t, step := t.Next(good.Image, args.Image, bootID)
-	if args.Local || t.Image == "" {
-		return agent.TrialNone, m.EndTrial()
-	}
-	b, err := json.Marshal(t)
-	if err == nil {
-		err = atomicfile.Replace(file, b, 0o600)
-	}
-	return step, err
-}
-
-// EndTrial forgets the boots of a new image.
-func (m *Machine) EndTrial() error {
-	return errors.Join(m.CancelTrialDeadline(), removeIfExists(filepath.Join(m.bootDir(), trialFile)))
-}
-
-func (m *Machine) trialDeadlineFile() string { return filepath.Join(m.Run, "trial-deadline") }
-
-// SetTrialDeadline makes the root's systemd reboot the machine after agent.TrialDeadline. It
-// does not rely on the agent, which may be what is broken.
-func (m *Machine) SetTrialDeadline() error {
-	units := filepath.Join(filepath.Dir(m.Run), "systemd/system")
-	const timer, head = "muster-trial.timer", "[Unit]\nDescription=Reboot if a new image does not reach the control plane\nDefaultDependencies=no\nIgnoreOnIsolate=yes\n"
-	var err error
-	for name, text := range map[string]string{
-		m.trialDeadlineFile():       "",
-		filepath.Join(units, timer): head + fmt.Sprintf("[Timer]\nOnActiveSec=%.0f\nAccuracySec=1\n", agent.TrialDeadline.Seconds()),
-		filepath.Join(units, "muster-trial.service"): head + "ConditionPathExists=" + m.trialDeadlineFile() + "\nSuccessAction=reboot\nFailureAction=reboot\n" +
-			"[Service]\nType=oneshot\nStandardOutput=journal+console\nExecStart=/bin/echo the new image has not reached the control plane in time\n",
-		filepath.Join(units, "sysinit.target.d/muster-trial.conf"): "[Unit]\nWants=" + timer + "\n",
-	} {
-		err = errors.Join(err, writeIfChanged(name, text, 0o644))
-	}
-	return err
-}
-
-// CancelTrialDeadline undoes SetTrialDeadline.
-func (m *Machine) CancelTrialDeadline() error { return removeIfExists(m.trialDeadlineFile()) }
-
-// BootNextFromDisk makes the firmware skip the network at the next boot.
-func (m *Machine) BootNextFromDisk() error {
-	v, err := efiboot.Open()
+// copyToFAT replaces a file. It cannot use atomicfile, which sets a mode that FAT may refuse.
+func copyToFAT(name, from string) error {
+	source, err := os.Open(from)
 	if err != nil {
 		return err
 	}
-	return v.BootNextFromDisk()
+	defer source.Close()
+	if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+		return err
+	}
+	part, err := os.Create(name + ".new")
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(part, source)
+	if err = errors.Join(err, part.Sync()); err == nil {
+		err = errors.Join(os.Rename(part.Name(), name), unix.Syncfs(int(part.Fd())))
+	}
+	return errors.Join(err, part.Close())
 }

@@ -26,7 +26,7 @@ const placeholder = "muster: a placeholder for iPXE, for simulated firmware only
 // debianIPXE is the directory of Debian's ipxe package.
 const debianIPXE = "/usr/lib/ipxe"
 
-// panicArg is the kernel argument that makes a simulated kernel panic.
+// panicArg is the kernel argument that makes a simulated kernel panic, just after its initrd has started.
 const panicArg = "simulate_panic"
 
 // addDevImages uploads the image for simulated machines and returns its reference. It
@@ -49,7 +49,7 @@ func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 }
 
 func addSimulatedImage(ctx context.Context, f api.Fleet, name string, args ...string) (*api.ImageRef, error) {
-	i := api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", ZFS: &sim.ZFS, Args: append([]string{"quiet"}, args...)}}}
+	i := api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", ZFS: &sim.ZFS, LocalBoot: true, Args: append([]string{"quiet"}, args...)}}}
 	return uploadImage(ctx, f, i, "kernel", "initrd", "rootfs")
 }
 

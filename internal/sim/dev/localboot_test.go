@@ -45,6 +45,17 @@ func TestRebootNeedsABooterOrABootDisk(t *testing.T) {
 		})
 		ids = append(ids, in.registration(uuid).NodeID)
 	}
+	old, err := f.Image(ctx, "simulated-2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	old.Name, old.Digest, old.AddedAt, old.Variants[0].LocalBoot = "old", "", nil, false
+	if _, err := f.AddImage(ctx, old); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := f.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids[1:], Image: "old"}); !api.IsCode(err, api.CodeInvalid) || !strings.Contains(err.Error(), "have EFI partitions") {
+		t.Errorf("rebooting into an image that cannot open the pool: %v", err)
+	}
 	booter.offline.Store(true)
 	in.waitFor("the booter to be offline", func() bool {
 		(*booter.last.Load())()
@@ -57,7 +68,7 @@ func TestRebootNeedsABooterOrABootDisk(t *testing.T) {
 			t.Errorf("got %v, want a conflict because %s", err, reason)
 		}
 	}
-	_, err := f.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids})
+	_, err = f.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids})
 	expectRefusal("it boots only from the network", err)
 	_, err = f.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: ids[:1]})
 	expectRefusal("it boots only from the network", err)

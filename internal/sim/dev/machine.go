@@ -63,6 +63,7 @@ type machine struct {
 	log  *slog.Logger
 	emit func(Event)
 
+	netbootDown string          // the path of netbootDownFile; empty in a Hall
 	romTimeouts []time.Duration // see sim.Firmware
 	progress    *progress       // nil outside a Hall
 
@@ -78,6 +79,8 @@ type machine struct {
 	hardwareSentAt time.Time
 	faultsChanged  bool // since the agent last looked
 	interruptPoll  func()
+	cmdline        string // the kernel's, in this boot
+	isOnTrial      bool   // the next boot is from disk
 
 	// The remaining fields are for nodes that apply declarations (Config.Linked), and
 	// survive a reboot.
@@ -186,15 +189,14 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	}
 	m.emitf(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
 	f := sim.Firmware{Kind: hw.Firmware, SecureBoot: hw.SecureBoot, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader, ROMTimeouts: m.romTimeouts}
-	loaded, err := f.Run(ctx, m.wire)
-	m.wire.http.CloseIdleConnections()
+	loaded, err := m.load(ctx, &f)
 	if err != nil {
 		return err
 	}
 	if loaded.Disk {
 		return m.runInstalledSystem(ctx, loaded.Address)
 	}
-	if slices.Contains(loaded.Args, panicArg) {
+	if m.beginTrial(loaded.Args); slices.Contains(loaded.Args, panicArg) {
 		return errors.New("kernel panic")
 	}
 	if loaded.Modules["boot_archive"] != nil {
@@ -210,6 +212,11 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	m.hw.AssignUUID(args.UUID)
 	start, cred := agent.Start(args.Mode, m.hw.EffectiveUUID(), m.hw.Driver())
 	m.mu.Unlock()
+	if args.Local {
+		if err := m.checkLocalBoot(ctx, start, cred); err != nil {
+			return err
+		}
+	}
 	switch start.Role {
 	case agent.RoleNode:
 		if args.Mode == string(agent.RoleNode) {
@@ -223,6 +230,7 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		if !errors.Is(err, agent.ErrRefused) {
 			return err
 		}
+		m.disableLocalBoot()
 		m.mu.Lock()
 		rerr := m.hw.Driver().Release(start.Pool)
 		m.mu.Unlock()
@@ -231,6 +239,7 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		}
 		start.Reason = err.Error()
 	case agent.RoleErase:
+		m.disableLocalBoot()
 		return m.runErasure(ctx, args)
 	case agent.RoleRescue:
 		m.emitf(StageRescue, "rescue mode: %s", start.Reason)

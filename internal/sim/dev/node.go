@@ -91,6 +91,9 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	l.transport.logs.SetDeclaration(d)
 	l.transport.erasures.SetDeclaration(d)
+	if trigger == agent.TriggerCutOff {
+		l.transport.m.disableLocalBoot()
+	}
 	end, err := l.transport.quorum.beginApply(d, trigger)
 	defer end()
 	if err != nil {
@@ -110,7 +113,11 @@ func (l *linkedNode) Describe() error {
 	m.mu.Lock()
 	m.node.Profile.Pool, m.faultsChanged = m.hw.PoolStatus(), false
 	m.node.Profile.LocalBoot = m.hw.LocalBoot(m.image)
+	err := m.keepBootDisks()
 	m.mu.Unlock()
+	if err != nil {
+		return err
+	}
 	key := overlaykey.Derive(sha256.Sum256([]byte(l.transport.cred.APIKey)), l.Node()) // no tunnel uses it
 	m.node.Profile.OverlayKey, m.node.Profile.OverlayProof = key.Public, key.Proof
 	if err := l.Session.Describe(); err != nil {
@@ -326,6 +333,7 @@ func (n *nodeTransport) Node() string { return n.m.identity.NodeID() }
 // DeleteIdentity implements sim.Transport.
 func (n *nodeTransport) DeleteIdentity() error {
 	n.m.identity, n.m.node = credential.Identity{}, nil
+	n.m.disableLocalBoot()
 	return n.quorum.Leave()
 }
 
