@@ -134,6 +134,19 @@ func TestBootDisksOfBtrfs(t *testing.T) {
 		t.Errorf("status: %+v", status)
 	}
 	expectFormatted("after the replacement", 1, 2, 3)
+
+	// A failure that is no damage, such as a kernel without vfat, leaves the file system alone.
+	bootSector := func() []byte {
+		f := openForWriting(t, partitionPath(disk(1).Path, efiPartition))
+		defer f.Close()
+		return (&region{r: f, size: 512}).read(0, 512) // it has a random serial number
+	}
+	before := bootSector()
+	layout, _ := bootLayoutOf(disk(1))
+	err := y.fillEFI(bootDisk{disk(1), layout}, []efiFile{{name: "kernel", from: filepath.Join(dir, "missing")}}, true)
+	if err == nil || !slices.Equal(bootSector(), before) {
+		t.Errorf("the update must fail without formatting the partition; got %v", err)
+	}
 	y.reopen()
 	pools, _ := y.Pools()
 	if err := y.Destroy(pools[0]); err != nil {

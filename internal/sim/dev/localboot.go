@@ -29,8 +29,9 @@ func (m *machine) load(ctx context.Context, f *sim.Firmware) (sim.Boot, error) {
 	_, err := os.Stat(m.netbootDown)
 	switch isDown := err == nil; {
 	case onDisk != nil && (isDown || fallBack):
-		m.emitf(StageFirmware, "booting from disk")
-		return sim.Boot{Args: onDisk}, nil
+		args, err := agent.ParseArgs(strings.Join(onDisk, " "))
+		m.emitf(StageFirmware, "muster: booting %s from disk", api.ParseImageRef(args.Image).Name)
+		return sim.Boot{Args: onDisk}, err
 	case isDown:
 		return sim.Boot{}, sim.ErrNoOffer
 	}

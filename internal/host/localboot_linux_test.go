@@ -1,0 +1,36 @@
+package host
+
+import (
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/state"
+	"muster.internal/internal/proto/setup"
+)
+
+// A disk that was absent when its node learned of the expunge must not boot later, even if
+// nobody answers.
+func TestSavedTombstoneBlocksLocalBoot(t *testing.T) {
+	m := linux.New(slog.New(slog.DiscardHandler))
+	m.Root, m.Sys = t.TempDir(), os.DirFS(t.TempDir())
+	e := &env{out: io.Discard, err: io.Discard, machine: linuxSystem{Machine: m}}
+	for cutOff, want := range map[string]string{"": "", "expunged by ada": "this node was expunged"} {
+		d, err := state.Open(filepath.Dir(filepath.Join(m.Root, api.PoolName, setup.CredentialPath)), lockWait)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := d.Save(stateRecord, agent.PersistedState{CutOff: cutOff}); err != nil {
+			t.Fatal(err)
+		}
+		d.Close()
+		if got := e.localBootBlocker(t.Context(), agent.Args{}, setup.Credential{}); got != want {
+			t.Errorf("after saving %q, the blocker is %q; want %q", cutOff, got, want)
+		}
+	}
+}
