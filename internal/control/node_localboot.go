@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/status"
 )
 
 // localBoot returns what a node last reported about its EFI partitions, or nil.
@@ -15,7 +16,11 @@ func (c *Control) localBoot(ctx context.Context, n api.Node) (*api.LocalBoot, er
 	if n.Link == nil || n.Link.Image.Digest == "" || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
 		return nil, nil
 	}
-	p, err := c.store.NodeProfile(ctx, n.ID)
+	return c.reportedLocalBoot(ctx, n.ID)
+}
+
+func (c *Control) reportedLocalBoot(ctx context.Context, nodeID string) (*api.LocalBoot, error) {
+	p, err := c.store.NodeProfile(ctx, nodeID)
 	if api.IsCode(err, api.CodeNotFound) {
 		return nil, nil
 	}
@@ -39,10 +44,7 @@ func (c *Control) checkCanBoot(ctx context.Context, n api.NodeDetail, image stri
 		}
 		reason = "it must fetch image " + image + " from the network"
 	}
-	booters, err := c.store.Booters(ctx)
-	if err != nil || slices.ContainsFunc(booters, func(b api.BooterStatus) bool {
-		return !b.Stopped && !b.Offline && c.now().Sub(*b.LastSeen) < store.BooterSilence
-	}) {
+	if found, err := c.hasServingBooter(ctx); found || err != nil {
 		return err
 	}
 	p := api.Problemf(api.CodeConflict, "cannot reboot node %s: %s, and no booter is serving; start one, and check it with muster booter ls", n.Title(), reason)
@@ -50,15 +52,22 @@ func (c *Control) checkCanBoot(ctx context.Context, n api.NodeDetail, image stri
 	return p
 }
 
+func (c *Control) hasServingBooter(ctx context.Context) (bool, error) {
+	booters, err := c.store.Booters(ctx)
+	return slices.ContainsFunc(booters, func(b api.BooterStatus) bool {
+		return status.OfBooter(&b, c.now(), store.BooterSilence) == status.BooterRunning
+	}), err
+}
+
 // lacksBooter reports whether the polling node could not boot now. The last booter may have stopped
 // while the node was draining.
-func (q *Poll) lacksBooter(ctx context.Context) (lacks bool, err error) {
-	n := api.NodeDetail{Node: api.Node{ID: q.by.NodeID, Link: &api.NodeLink{Image: api.ParseImageRef(q.request.Image)}}}
-	if n.LocalBoot, err = q.c.localBoot(ctx, n.Node); err == nil {
-		err = q.c.checkCanBoot(ctx, n, "")
+func (q *Poll) lacksBooter(ctx context.Context) (bool, error) {
+	if api.ParseImageRef(q.request.Image).Digest == "" { // it runs an installed system
+		return false, nil
 	}
-	if api.IsCode(err, api.CodeConflict) {
-		return true, nil
+	if found, err := q.c.hasServingBooter(ctx); found || err != nil {
+		return false, err
 	}
-	return false, err
+	b, err := q.c.reportedLocalBoot(ctx, q.by.NodeID)
+	return !b.CanBoot(), err
 }

@@ -80,7 +80,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 		return err
 	}
 	if args.Local && args.UUID != "" && !slices.Contains(f.MACs, args.MAC) { // the UUID came from the disk, so it proves nothing
-		return e.refuseLocalBoot(ctx, "the disk belongs to the machine with the NIC "+args.MAC)
+		return e.refuseLocalBoot(ctx, "the disk belongs to the machine with the NIC "+args.MAC+"; if that NIC was replaced, boot from the network once")
 	}
 	f.AdminMAC, f.AdminIP, f.Version = args.MAC, args.Address.Addr().String(), api.Build
 	if err := linux.WriteHostID(f.UUID); err != nil {

@@ -77,7 +77,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	l.logs = logstream.NewServer(ctx, linux.LogSources)
 	defer l.logs.Close()
 	defer l.erasures.Close()
-	defer l.stopBootKeeper()
+	defer l.stopEFIUpdater()
 	if next, err := credential.Load(nextFile(dir)); err == nil {
 		l.next = &next
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -166,7 +166,8 @@ type link struct {
 	hypervisor          *resource.Hypervisor
 	describedHypervisor string // vm.Fingerprint at describedAt
 
-	bootKeeper bootKeeper
+	efiUpdater         efiUpdater
+	describedLocalBoot *api.LocalBoot // its status at describedAt
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -308,7 +309,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	defer limitMemory(d)()
 	if trigger == agent.TriggerCutOff {
 		defer l.leaveQuorum()()
-		defer l.leaveBootDisks()
+		defer l.clearEFIPartitions()
 	}
 	available := l.e.linuxMachine().DiskAvailability(declaredDisks(d))
 	r, err = l.applyAndMoveState(l.e.linuxMachine(), func(s *store) (resource.Report, error) {
@@ -391,7 +392,7 @@ func (l *link) DeleteIdentity() error {
 		if err := l.quorum.Leave(); err != nil {
 			return err
 		}
-		l.leaveBootDisks()
+		l.clearEFIPartitions()
 		return deleteIdentity(l.dir, d)
 	})
 }

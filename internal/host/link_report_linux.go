@@ -51,7 +51,7 @@ func (l *link) describeIfDue() error {
 	up := l.Moment().Up
 	l.disks.pollIfDue(up)
 	disks := l.monitor.lastDiskPresence()
-	if l.describedAt != 0 && up-l.describedAt < describeInterval && disks == l.describedDisks {
+	if l.efiUpdater.status.Load() == l.describedLocalBoot && l.describedAt != 0 && up-l.describedAt < describeInterval && disks == l.describedDisks {
 		return l.sendHardware()
 	}
 	if l.describedAt == 0 { // only a periodic inventory spares the disks that may be asleep
@@ -68,6 +68,7 @@ func (l *link) describeIfDue() error {
 		l.e.logf("cannot load or save this node's WireGuard key: %v", err) // the profile omits the key
 	}
 	is.OverlayKey, is.OverlayProof = key.Public, key.Proof
+	localBoot := l.efiUpdater.status.Load()
 	is.LocalBoot = l.localBootStatus(is.Pool)
 	profile, err := json.Marshal(is)
 	if err != nil {
@@ -83,11 +84,11 @@ func (l *link) describeIfDue() error {
 		}
 		l.described = d
 	}
-	l.keepBootDisks(is)
+	l.updateEFIPartitions(is)
 	if err := l.describeHardware(); err != nil {
 		return err
 	}
-	l.describedAt, l.describedDisks = up, disks
+	l.describedAt, l.describedDisks, l.describedLocalBoot = up, disks, localBoot
 	return nil
 }
 

@@ -86,11 +86,7 @@ func (e *env) checkCredential(ctx context.Context, dir string, c setup.Credentia
 		// An interrupted key rotation may have revoked c, and only the agent can complete it.
 		return nil
 	}
-	addresses, err := e.learnAddresses(dir, c)
-	if err != nil {
-		return err
-	}
-	remote, err := client.NewWithAddresses(addresses, c.APIKey, client.Trust{CA: []byte(c.CA)})
+	remote, err := e.newKeyClient(dir, c)
 	if err != nil {
 		return err
 	}
@@ -176,8 +172,8 @@ func (e *env) disableLocalBoot() {
 	}
 }
 
-// A bootKeeper keeps the EFI partitions of a linked node up to date, in the background.
-type bootKeeper struct {
+// An efiUpdater keeps the EFI partitions of a linked node up to date, in the background.
+type efiUpdater struct {
 	status atomic.Pointer[api.LocalBoot]
 	pool   digest // at the last update
 	wake   chan struct{}
@@ -186,7 +182,7 @@ type bootKeeper struct {
 
 // localBootStatus returns nil for a node that has no EFI partitions.
 func (l *link) localBootStatus(p *inventory.Pool) *api.LocalBoot {
-	if status := l.bootKeeper.status.Load(); status != nil {
+	if status := l.efiUpdater.status.Load(); status != nil {
 		return status
 	}
 	if l.image == "" || !l.e.linuxMachine().HasBootDisks(p) {
@@ -195,10 +191,10 @@ func (l *link) localBootStatus(p *inventory.Pool) *api.LocalBoot {
 	return &api.LocalBoot{}
 }
 
-// keepBootDisks updates the EFI partitions if the pool has changed. It must be called only
+// updateEFIPartitions updates the EFI partitions if the pool has changed. It must be called only
 // once the control plane has accepted a request on the link, which makes the image good.
-func (l *link) keepBootDisks(profile inventory.Profile) {
-	k := &l.bootKeeper
+func (l *link) updateEFIPartitions(profile inventory.Profile) {
+	k := &l.efiUpdater
 	if profile.LocalBoot == nil || digestOf(profile.Pool) == k.pool {
 		return
 	}
@@ -209,11 +205,11 @@ func (l *link) keepBootDisks(profile inventory.Profile) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	var running sync.WaitGroup
 	k.wake, k.stop = make(chan struct{}, 1), func() { cancel(); running.Wait() }
-	running.Go(func() { l.runBootKeeper(ctx) })
+	running.Go(func() { l.runEFIUpdater(ctx) })
 }
 
-func (l *link) runBootKeeper(ctx context.Context) {
-	m, k := l.e.linuxMachine(), &l.bootKeeper
+func (l *link) runEFIUpdater(ctx context.Context) {
+	m, k := l.e.linuxMachine(), &l.efiUpdater
 	line, _ := os.ReadFile("/proc/cmdline")
 	args, _ := agent.ParseArgs(string(line))
 	for saved := args.Local; ; {
@@ -224,17 +220,17 @@ func (l *link) runBootKeeper(ctx context.Context) {
 		}
 		status, syncErr := m.SyncBootDisks(!args.Local)
 		var retry <-chan time.Time
-		if err != nil && errors.Is(syncErr, linux.ErrNoGoodBoot) { // a consequence
+		if err != nil && errors.Is(syncErr, linux.ErrNoGoodBoot) { // report only why there is nothing to copy
 			syncErr = nil
 		}
 		if err = errors.Join(err, syncErr); err != nil {
 			status.Problem, retry = setup.CutReason(strings.ReplaceAll(err.Error(), "\n", "; ")), time.After(bootDiskRetry)
 		}
-		if old := k.status.Swap(&status); old == nil || *old != status {
+		if old := k.status.Load(); old == nil || *old != status {
+			k.status.Store(&status)
 			if l.Log("boots from: " + api.NodeDetail{LocalBoot: &status}.BootSources()); err != nil {
 				l.Log(status.Problem)
 			}
-			l.disks.changed.Store(true) // to send the profile
 			notify(l.monitor.updates)
 		}
 		select {
@@ -246,18 +242,18 @@ func (l *link) runBootKeeper(ctx context.Context) {
 	}
 }
 
-func (l *link) stopBootKeeper() {
-	if k := &l.bootKeeper; k.stop != nil {
+func (l *link) stopEFIUpdater() {
+	if k := &l.efiUpdater; k.stop != nil {
 		k.stop()
 		k.stop = nil
 	}
 }
 
-// leaveBootDisks clears the EFI partitions. If the node is accepted again, they are written anew.
-func (l *link) leaveBootDisks() {
-	if l.stopBootKeeper(); l.image != "" {
+// clearEFIPartitions clears the EFI partitions. If the node is accepted again, they are written anew.
+func (l *link) clearEFIPartitions() {
+	if l.stopEFIUpdater(); l.image != "" {
 		l.e.disableLocalBoot()
 	}
-	l.bootKeeper.status.Store(nil)
-	l.bootKeeper.pool, l.described, l.describedAt = digest{}, digest{}, 0
+	l.efiUpdater.status.Store(nil)
+	l.efiUpdater.pool, l.described, l.describedAt = digest{}, digest{}, 0 // the control plane must accept a profile first
 }

@@ -121,16 +121,21 @@ func ignoreIfCanceled(ctx context.Context, err error) error {
 // runHeartbeat runs a node that applies no declarations. It only sends its inventory and
 // heartbeats, until ctx ends. state is empty if there is no state directory.
 func runHeartbeat(ctx context.Context, e *env, state string, c setup.Credential, once bool) error {
-	addresses, err := e.learnAddresses(state, c)
-	if err != nil {
-		return err
-	}
-	remote, err := client.NewWithAddresses(addresses, c.APIKey, client.Trust{CA: []byte(c.CA)})
+	remote, err := e.newKeyClient(state, c)
 	if err != nil {
 		return err
 	}
 	defer remote.Close()
 	return agent.RunHeartbeat(&heartbeatClient{ctx: ctx, e: e, remote: remote, epoch: c.Epoch}, once)
+}
+
+// newKeyClient returns a client that authenticates with the agent key.
+func (e *env) newKeyClient(state string, c setup.Credential) (*client.Client, error) {
+	addresses, err := e.learnAddresses(state, c)
+	if err != nil {
+		return nil, err
+	}
+	return client.NewWithAddresses(addresses, c.APIKey, client.Trust{CA: []byte(c.CA)})
 }
 
 // A heartbeatClient implements agent.Transport with the API client.

@@ -15,8 +15,8 @@ import (
 	"muster.internal/api"
 )
 
-// chattyModule is a workload that announces each of its starts on the console.
-const chattyModule = `{"resources": [
+// helloDeclaration has a workload that announces each of its starts on the console.
+const helloDeclaration = `{"resources": [
 	{"file": {"path": "/etc/systemd/system/hello.service", "content":
 		"[Service]\nStandardOutput=journal+console\nExecStart=/bin/sh -c 'echo the workload is running; exec sleep infinity'\n[Install]\nWantedBy=multi-user.target\n"}},
 	{"service": {"name": "hello.service"}, "after": ["file:/etc/systemd/system/hello.service"]}]}`
@@ -136,7 +136,7 @@ func (l *localBootLab) expectEFIFileSystems(t *testing.T, when string, want int)
 func TestLocalBootInVM(t *testing.T) {
 	ctx, l := newLocalBootLab(t, UEFI)
 	file := filepath.Join(l.Dir, "hello.json")
-	if err := os.WriteFile(file, []byte(chattyModule), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(helloDeclaration), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	l.cli(t, ctx, "node declare "+l.id+" "+file)

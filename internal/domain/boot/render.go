@@ -323,8 +323,9 @@ func linuxArgs(w *script, in input, lease siteLease) []string {
 	}
 	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode != Enroll && in.Mode != Erase {
 		args = append(args, "muster.root="+root, "muster.image="+in.Named.String())
-		for _, role := range []string{"kernel", "initrd"} { // for its EFI partitions; the EFI stub would take muster.initrd= for initrd=
-			if in.Mode == Node {
+		if in.Mode == Node {
+			// The node copies both files to its EFI partitions. The EFI stub would read muster.initrd= as initrd=.
+			for _, role := range []string{"kernel", "initrd"} {
 				args = append(args, "muster."+role+"_sum="+strings.TrimPrefix(w.fileURL(in.Variant, role), w.url+"/file/"))
 			}
 		}

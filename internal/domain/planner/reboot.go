@@ -182,7 +182,7 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 			b.setStep(entry, api.RebootPending, "it disconnected while draining")
 		case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
 			b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster booter ls", b.in.Booters[stale].Name)
-		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot.Assigned) != "": // likewise
+		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot.Assigned) != "": // it withholds the command here too
 			b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot.Assigned))
 		default:
 			b.wait(entry, "is draining before its reboot; see muster explain node %s", api.ShortID(entry.ID))

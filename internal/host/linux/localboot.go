@@ -2,6 +2,7 @@ package linux
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -197,7 +198,7 @@ func grubQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`
 func (m *Machine) SyncBootDisks(netbooted bool) (status api.LocalBoot, err error) {
 	p, err := m.Pool()
 	if err != nil || p == nil {
-		return status, errors.Join(errors.New("cannot inspect the pool"), err)
+		return status, fmt.Errorf("cannot update the EFI partitions: reading the pool: %w", cmp.Or(err, fs.ErrNotExist))
 	}
 	isComplete := true
 	for _, member := range p.Groups[0].Members {

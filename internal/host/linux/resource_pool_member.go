@@ -160,14 +160,14 @@ func (k poolMemberDriver) checkReplacement(p *inventory.Pool, want *resource.Poo
 
 // freeForPool checks that a disk may be added to the pool. The disk must be blank or
 // stale, meaning that it holds only leftovers of this same pool from an interrupted
-// attempt, or the partitions that the machine owner made for it.
-func freeForPool(p *inventory.Pool, owner string, f *os.File, size int64) (stale bool, err error) {
+// attempt, or EFI and pool partitions that this machine (serverUUID) has created.
+func freeForPool(p *inventory.Pool, serverUUID string, f *os.File, size int64) (stale bool, err error) {
 	found, err := Contents(f, size)
 	if err != nil {
 		return false, err
 	}
 	layout, ok := readBootLayout(f, size)
-	ownLayout := ok && api.SameUUID(layout.owner, owner)
+	ownLayout := ok && api.SameUUID(layout.owner, serverUUID)
 	stale = ownLayout
 	for _, c := range found {
 		switch {

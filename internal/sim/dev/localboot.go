@@ -49,9 +49,9 @@ func (m *machine) beginTrial(words []string) {
 	m.isOnTrial = args.Mode == string(agent.RoleNode) && args.Image != "" && agent.Trial{Image: args.Image}.IsDue(good.Image, agent.Trial{})
 }
 
-// keepBootDisks writes the running image, with which the agent has linked, to the EFI partitions.
+// updateEFIPartitions writes the running image, with which the agent has linked, to the EFI partitions.
 // The caller holds m.mu.
-func (m *machine) keepBootDisks() error {
+func (m *machine) updateEFIPartitions() error {
 	m.isOnTrial = false
 	args := agent.LocalArgs(m.cmdline)
 	if m.hw.LocalBoot(m.image) == nil || slices.Equal(args, m.hw.BootArgs()) {

@@ -113,7 +113,7 @@ func (l *linkedNode) Describe() error {
 	m.mu.Lock()
 	m.node.Profile.Pool, m.faultsChanged = m.hw.PoolStatus(), false
 	m.node.Profile.LocalBoot = m.hw.LocalBoot(m.image)
-	err := m.keepBootDisks()
+	err := m.updateEFIPartitions()
 	m.mu.Unlock()
 	if err != nil {
 		return err
