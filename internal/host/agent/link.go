@@ -309,7 +309,8 @@ func (n *node) scheduleReconcile() {
 // apply applies the saved declaration and keeps the report until it is delivered.
 func (n *node) apply(trigger string, generation int64) {
 	d := n.declarationToApply()
-	if trigger == resource.TriggerRevert {
+	// At the start, the root file system may be new. An explicit order still holds then.
+	if network := d.Find(resource.NetworkRef); trigger == resource.TriggerRevert || trigger == triggerStart && network != nil && len(network.After) == 0 {
 		d = withNetworkFirst(d)
 	}
 	r, err := n.link.Apply(d, trigger)

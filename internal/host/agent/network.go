@@ -42,7 +42,7 @@ func (h PersistedState) unappliedNetwork(r resource.Report) (resource.Line, bool
 	return resource.Line{}, false
 }
 
-// withNetworkFirst returns d in the order for a revert. Until the network is back, any resource that
+// withNetworkFirst returns d with its network at the front. Until the network is up, any resource that
 // downloads something would fail, and only after its timeout.
 func withNetworkFirst(d *resource.Declaration) *resource.Declaration {
 	i := slices.IndexFunc(d.Resources, func(r resource.Resource) bool { return r.Network != nil })
@@ -52,4 +52,19 @@ func withNetworkFirst(d *resource.Declaration) *resource.Declaration {
 	sorted := *d
 	sorted.Resources = slices.Concat(d.Resources[i:i+1], d.Resources[:i], d.Resources[i+1:])
 	return &sorted
+}
+
+// overlayPeers is the file in which the wireguard module lists the nodes that it admits.
+const overlayPeers resource.Ref = "file:/etc/muster-wireguard/peers.conf"
+
+// withOverlayPeers returns before, which may be nil, with the overlay's peers from newer. A revert
+// must not admit a disabled or expunged node again.
+func withOverlayPeers(before, newer *resource.Declaration) *resource.Declaration {
+	if before == nil || before.Find(overlayPeers) == nil || newer.Find(overlayPeers) == nil {
+		return before
+	}
+	d := *before
+	d.Resources = slices.Clone(d.Resources)
+	*d.Find(overlayPeers) = *newer.Find(overlayPeers)
+	return &d
 }

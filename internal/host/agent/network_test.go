@@ -97,24 +97,34 @@ func TestNetworkThatWasNotAppliedIsReverted(t *testing.T) {
 	}
 }
 
-// An orderedLink records the first resource of each revert.
+// An orderedLink records the first resource of each apply, by trigger.
 type orderedLink struct {
 	*fakeLink
-	first *resource.Ref
+	first map[string]resource.Ref
 }
 
 func (l orderedLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
-	if trigger == resource.TriggerRevert {
-		*l.first = d.Resources[0].Ref()
-	}
+	l.first[trigger] = d.Resources[0].Ref()
 	return resource.Report{Lines: []resource.Line{{Ref: resource.NetworkRef, Outcome: resource.OutcomeFailed}}}, nil
 }
 
-func TestRevertBeginsWithTheNetwork(t *testing.T) {
-	l := orderedLink{newFakeLink(serving(withNetwork(2, 9000))), new(resource.Ref)}
+func TestStartAndRevertBeginWithTheNetwork(t *testing.T) {
+	l := orderedLink{newFakeLink(serving(withNetwork(2, 9000))), map[string]resource.Ref{}}
 	l.saved = stateWith(withNetwork(1, 1500))
 	l.saved.PendingConfirm = nil
-	if Run(l); *l.first != resource.NetworkRef {
-		t.Errorf("the revert began with %q", *l.first)
+	if Run(l); l.first[triggerStart] != resource.NetworkRef || l.first[resource.TriggerRevert] != resource.NetworkRef {
+		t.Errorf("the applies began with %v", l.first)
+	}
+}
+
+func TestRevertDoesNotRestoreOverlayPeers(t *testing.T) {
+	withPeers := func(d *resource.Declaration, peers string) *resource.Declaration {
+		d.Resources = append(d.Resources, resource.Resource{File: &resource.File{Path: overlayPeers.Key(), Content: peers}})
+		return d
+	}
+	before := withPeers(withNetwork(1, 1500), "a, expunged")
+	h := PersistedState{Declaration: withPeers(withNetwork(2, 9000), "a"), PendingConfirm: &PendingConfirm{Before: before}}
+	if d := h.Reverted("").Declaration; d.Find(overlayPeers).File.Content != "a" || d.ChangesNetwork(before) || d.Generation != 1 {
+		t.Errorf("generation %d has the peers %q", d.Generation, d.Find(overlayPeers).File.Content)
 	}
 }

@@ -152,7 +152,7 @@ func (h PersistedState) Confirmed() PersistedState {
 // control plane in time to confirm it. The previous declaration is in effect again, and Newest is
 // kept so that the reverted one is not sent again.
 func (h PersistedState) Reverted(reason string) PersistedState {
-	h.Declaration, h.RevertReason = h.PendingConfirm.Before, reason
+	h.Declaration, h.RevertReason = withOverlayPeers(h.PendingConfirm.Before, h.Declaration), reason
 	if h.Declaration == nil {
 		h.Declaration = &resource.Declaration{Resources: []resource.Resource{}}
 	}

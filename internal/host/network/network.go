@@ -128,7 +128,7 @@ func (h *Host) replaceFiles(m *manager, want map[string]string) error {
 }
 
 func (h *Host) isInEffect(r *record) bool {
-	return r.Active && maps.Equal(h.files(r.manager()), r.manager().render(r)) && h.hasResolvers(r)
+	return r.Active && maps.Equal(h.files(r.manager()), r.manager().render(r))
 }
 
 func (h *Host) do(command ...string) error {
@@ -164,7 +164,7 @@ func (h *Host) Read() (resource.State, error) {
 		return nil, err
 	}
 	s := k.state(r.Network)
-	if s[resource.FieldContent] = "edited"; h.isInEffect(r) {
+	if s[resource.FieldContent] = "edited"; h.isInEffect(r) && h.hasResolvers(r) {
 		s[resource.FieldContent] = r.Network.State()[resource.FieldContent]
 	}
 	return s, nil
@@ -208,7 +208,10 @@ func (h *Host) Put(n *resource.Network) error {
 		}
 		r.Addressed = k.addressedMACs()
 	} else if r.Manager, r.Addressed = old.Manager, old.Addressed; reflect.DeepEqual(old.Network, r.Network) && h.isInEffect(old) && k.isOnlyCabling(n) {
-		return k.verify(n) // configuring it again would only interrupt the links that work
+		if !h.hasResolvers(old) {
+			err = h.setResolvers(old)
+		}
+		return errors.Join(err, k.verify(n)) // configuring it again would only interrupt the links that work
 	}
 	for _, l := range n.Links() {
 		if l.Type == resource.LinkBond || l.Type == resource.LinkBridge || l.MACAddress != "" {

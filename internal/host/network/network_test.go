@@ -200,6 +200,11 @@ func TestNameServers(t *testing.T) {
 	if is, _ := h.Read(); is.Satisfies(n.State()) {
 		t.Error("an overwritten resolv.conf was not noticed")
 	}
+	h.commands = nil
+	err = h.Put(n)
+	if is, _ := h.Read(); err != nil || !is.Satisfies(n.State()) || len(h.commands) > 0 {
+		t.Errorf("repairing resolv.conf: %v, after %q", err, h.commands)
+	}
 	os.Remove(file)
 	os.Symlink("/run/resolvconf/resolv.conf", file)
 	if err := h.Put(with("{addresses: [192.0.2.4]}")); !strings.Contains(fmt.Sprint(err), "systemd-resolved is not running") {
