@@ -409,6 +409,7 @@ func (l *link) Recover() error {
 		if err != nil {
 			return err
 		}
+		defer drivers.Close()
 		kept := func(original string) bool { // accept only backups in the agent's own directory
 			_, err := os.Lstat(original)
 			return err == nil && filepath.Dir(original) == s.dir.Originals()

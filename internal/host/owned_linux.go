@@ -79,6 +79,7 @@ func restoreCommand(_ context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
+	defer drivers.Close()
 	line := agent.Remove(o, drivers, false)
 	if line.Outcome == resource.OutcomeFailed {
 		return fmt.Errorf("%s: %s", ref, line.Reason)

@@ -216,6 +216,7 @@ func packageVersion(dir string) string {
 	if err != nil {
 		return ""
 	}
+	defer drivers.Close()
 	is, err := drivers.Read(resource.AgentPackage)
 	if err != nil {
 		return ""

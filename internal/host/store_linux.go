@@ -92,6 +92,7 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	if err != nil {
 		return resource.Report{}, err
 	}
+	defer drivers.Close()
 	if err := loadFile(filepath.Join(s.path, rolledBackFile), &w.RolledBack); err != nil {
 		e.logf("%v", err) // continue as if the file were missing
 	}

@@ -28,8 +28,8 @@ type driver struct {
 
 // newDrivers returns the driver for each kind of resource. Actions have none:
 // they go through Done and Run.
-func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serviceDriver, packages *packageDriver, accounts *accountDriver, guests *vmDriver) map[resource.Kind]driver {
-	containers := newContainerDriver()
+func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serviceDriver, containers *containerDriver,
+	packages *packageDriver, accounts *accountDriver, guests *vmDriver) map[resource.Kind]driver {
 	members := poolMemberDriver{m}
 	return map[resource.Kind]driver{
 		resource.KindFile: {
@@ -150,15 +150,16 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serv
 }
 
 // Resources implements agent.Resources for a real machine. Use a new one for
-// each apply, because it caches the installed packages and the accounts.
+// each apply, because it caches the installed packages and the accounts, and close it.
 type Resources struct {
-	drivers  map[resource.Kind]driver
-	paths    *pathDriver
-	disks    *diskDriver
-	services *serviceDriver
-	packages *packageDriver
-	accounts *accountDriver
-	guests   *vmDriver
+	drivers    map[resource.Kind]driver
+	paths      *pathDriver
+	disks      *diskDriver
+	services   *serviceDriver
+	containers *containerDriver
+	packages   *packageDriver
+	accounts   *accountDriver
+	guests     *vmDriver
 }
 
 var (
@@ -175,14 +176,21 @@ func NewResources(m *Machine, originals string) (*Resources, error) {
 		return nil, err
 	}
 	disks := &diskDriver{m: m, stateDir: filepath.Dir(originals)}
-	services := newServiceDriver()
+	services, containers := newServiceDriver(), newContainerDriver()
 	packages := newPackageDriver()
 	accounts := &accountDriver{users: &paths.users, groups: &paths.groups, originals: originals}
 	guests := &vmDriver{Host: m.Guests}
 	if m.Guests == nil {
 		guests.Host = NewGuestHost(disks.stateDir)
 	}
-	return &Resources{newDrivers(m, paths, disks, services, packages, accounts, guests), paths, disks, services, packages, accounts, guests}, nil
+	drivers := newDrivers(m, paths, disks, services, containers, packages, accounts, guests)
+	return &Resources{drivers, paths, disks, services, containers, packages, accounts, guests}, nil
+}
+
+// Close closes the connections to systemd and to the container runtime.
+func (m *Resources) Close() {
+	m.services.close()
+	m.containers.close()
 }
 
 // afterChange drops all cached state and returns err, the result of the change. Every

@@ -56,6 +56,13 @@ func (c *containerDriver) findRuntime() (*engine, error) {
 	return c.cached, nil
 }
 
+func (c *containerDriver) close() {
+	if c.cached != nil {
+		c.cached.api.Close()
+		c.cached = nil
+	}
+}
+
 // read returns the state of a container in the fields of a declaration.
 func (c *containerDriver) read(name string) (resource.State, error) {
 	e, err := c.findRuntime()
