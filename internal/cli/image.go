@@ -49,6 +49,10 @@ The image supports btrfs and ZFS pools. OpenZFS is compiled from Debian's source
 a temporary root, which takes about 10 CPU minutes once per kernel, and only for
 this machine's architecture. --zfs none skips that if you use only btrfs.
 
+The image and its nodes use the release, its updates and its security archive.
+With --mirror http://HOST/debian, the security archive is expected at
+http://HOST/debian-security; --security-mirror names another place.
+
 The same packages produce the same bytes; pin them with --mirror and a dated
 archive from snapshot.debian.org. Building a root file system for another
 architecture requires the package qemu-user-static.`,
@@ -94,6 +98,8 @@ architecture requires the package qemu-user-static.`,
 	f.BoolVar(&o.InitrdOnly, "initrd-only", false, "leave out the root file system; nodes of such an image cannot apply declarations")
 	f.StringSliceVar(&o.RootPackages, "root-package", nil, "extra package for the root file system (repeatable)")
 	f.StringVar(&o.Mirror, "mirror", "", "Debian mirror to download packages from (default: this host's apt sources)")
+	f.StringVar(&o.SecurityMirror, "security-mirror", "",
+		`mirror of the security archive, or "none" to build without any updates (default: debian-security beside --mirror)`)
 	choiceVar(c, &o.Compress, "compress", "zstd", "compression format", "zstd", "gzip")
 	f.StringArrayVar(&o.Args, "arg", nil, "extra kernel argument (repeatable)")
 	f.StringVar(&o.Cache, "cache", "", "download cache directory (default: the user's cache directory)")

@@ -270,7 +270,8 @@ func (a *apt) updateLists(ctx context.Context) error {
 		a.logf("cannot update the package lists (%v); using those of an earlier build", err)
 		return nil
 	}
-	return fmt.Errorf("cannot download the package lists of Debian %s: %w; check the network and the mirror", a.release, err)
+	return fmt.Errorf("cannot download the package lists of Debian %s: %w; check the network and the mirror. "+
+		"An image needs the release, its updates and its security archive; see --security-mirror", a.release, err)
 }
 
 // installSet returns the package files that installing names on an empty system would

@@ -47,10 +47,10 @@ type Options struct {
 	// apply declarations.
 	InitrdOnly   bool
 	RootPackages []string
-	Mirror       string   // Debian mirror; default: this system's apt sources
-	Compress     string   // "zstd" (default) or "gzip"
-	Args         []string // kernel arguments, appended to the defaults
-	Cache        string   // default: muster/image in the user's cache directory
+	Mirrors
+	Compress string   // "zstd" (default) or "gzip"
+	Args     []string // kernel arguments, appended to the defaults
+	Cache    string   // default: muster/image in the user's cache directory
 	// Progress receives one line per step. It may be nil.
 	Progress io.Writer
 
@@ -72,6 +72,9 @@ func Build(ctx context.Context, o Options) (string, error) {
 		return "", err
 	}
 	logf := func(format string, args ...any) { fmt.Fprintf(o.Progress, format+"\n", args...) }
+	if err := o.checkSources(ctx, logf); err != nil {
+		return "", err
+	}
 	if err := os.MkdirAll(o.Cache, 0o755); err != nil {
 		return "", err
 	}
@@ -217,6 +220,9 @@ func (o *Options) validateAndDefault() error {
 	}
 	if o.Mirror != "" && !mirrorURL.MatchString(o.Mirror) {
 		return fmt.Errorf("mirror %q is not an http or https URL", o.Mirror)
+	}
+	if s := o.SecurityMirror; s != "" && s != noSecurityMirror && !mirrorURL.MatchString(s) {
+		return fmt.Errorf("security mirror %q is neither an http or https URL nor %q", s, noSecurityMirror)
 	}
 	for _, arg := range o.Args {
 		if !api.ValidKernelArg(arg) {

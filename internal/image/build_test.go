@@ -173,21 +173,23 @@ func TestBuildReportsAptErrors(t *testing.T) {
 
 func TestBuildValidatesOptions(t *testing.T) {
 	for want, o := range map[string]Options{
-		"architecture":  {Arches: []string{"sparc"}},
-		"release":       {Release: "sid"},
-		"kernel module": {Modules: []string{"../x.ko"}},
-		"write ./A.bin": {Firmware: []string{"A.bin"}},
-		"no such file":  {Firmware: []string{"/no/such.bin"}},
-		"kernel":        {Kernel: "hurd"},
-		"at most once":  {Arches: []string{"arm64", "arm64"}},
-		"--zfs none":    {Arches: []string{"amd64", "arm64"}, ZFS: "openzfs"},
-		"zfs":           {ZFS: "maybe"},
-		"compression":   {Compress: "rar"},
-		"name":          {Name: "a b"},
-		"argument":      {Args: []string{"a b"}},
-		"initrd-only":   {InitrdOnly: true, RootPackages: []string{"vim"}},
-		"of a package":  {RootPackages: []string{"vim; rm"}},
-		"mirror":        {Mirror: "/srv/debian"},
+		"architecture":           {Arches: []string{"sparc"}},
+		"release":                {Release: "sid"},
+		"kernel module":          {Modules: []string{"../x.ko"}},
+		"write ./A.bin":          {Firmware: []string{"A.bin"}},
+		"no such file":           {Firmware: []string{"/no/such.bin"}},
+		"kernel":                 {Kernel: "hurd"},
+		"at most once":           {Arches: []string{"arm64", "arm64"}},
+		"--zfs none":             {Arches: []string{"amd64", "arm64"}, ZFS: "openzfs"},
+		"zfs":                    {ZFS: "maybe"},
+		"compression":            {Compress: "rar"},
+		"name":                   {Name: "a b"},
+		"argument":               {Args: []string{"a b"}},
+		"initrd-only":            {InitrdOnly: true, RootPackages: []string{"vim"}},
+		"of a package":           {RootPackages: []string{"vim; rm"}},
+		"mirror":                 {Mirrors: Mirrors{Mirror: "/srv/debian"}},
+		"security mirror":        {Mirrors: Mirrors{SecurityMirror: "no"}},
+		"--security-mirror none": {InitrdOnly: true, Mirrors: Mirrors{Mirror: "http://m.example/"}},
 	} {
 		o.Cache = t.TempDir()
 		if _, err := Build(t.Context(), o); err == nil || !strings.Contains(err.Error(), want) {

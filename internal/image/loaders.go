@@ -73,7 +73,7 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 	}
 	logf("ipxe %s: %s are in %s", d.version, strings.Join(names, ", "), o.Dir)
 	for _, chain := range boot.SignedChains {
-		l, err := FetchSignedLoaders(ctx, o.Cache, "", chain.Arch, logf)
+		l, err := FetchSignedLoaders(ctx, o.Cache, Mirrors{}, chain.Arch, logf)
 		if err == nil {
 			err = errors.Join(installLoader(l.NetGRUB, o.Dir, chain.GRUB), installLoader(l.Shim, o.Dir, chain.Shim))
 		}

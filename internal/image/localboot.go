@@ -9,7 +9,7 @@ const localBootMark = "etc/muster-local-boot"
 // fetchDiskLoaders returns the files that a node copies from its root to its EFI partitions.
 // A mirror without loadersRelease still gives an image that boots from the network.
 func (o Options) fetchDiskLoaders(ctx context.Context, logf func(string, ...any)) tree {
-	l, err := FetchSignedLoaders(ctx, o.Cache, o.Mirror, o.arch, logf)
+	l, err := FetchSignedLoaders(ctx, o.Cache, o.Mirrors, o.arch, logf)
 	if err != nil {
 		logf("warning: this image will boot only from the network: %v", err)
 		return nil

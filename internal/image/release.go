@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -34,17 +35,52 @@ func (o Options) components() []string {
 	return []string{"main", "non-free-firmware"}
 }
 
-// aptSources returns the sources.list lines for the image's release, on o.Mirror or
-// else on this system's Debian mirrors.
+// Mirrors says where packages come from. The zero value selects this system's apt sources.
+type Mirrors struct {
+	Mirror string // URL of the Debian archive, with the release and its updates
+	// SecurityMirror is the URL of the security archive, or noSecurityMirror. With Mirror, the
+	// default is that URL with debian-security in place of debian, as on Debian's own mirrors.
+	SecurityMirror string
+}
+
+// noSecurityMirror builds from the release alone, without security fixes and other updates.
+const noSecurityMirror = "none"
+
+var debianDir = regexp.MustCompile(`^(https?://[^/]+(?:/.*)?/debian)(/.*)?$`)
+
+// aptSources returns the sources.list lines for the image's release.
 func (o Options) aptSources(ctx context.Context) ([]string, error) {
 	if o.Mirror != "" {
-		return o.sourcesOn([]string{o.Release + " " + o.Mirror}), nil
+		archives := []string{"stable " + o.Mirror, "stable-updates " + o.Mirror}
+		if m := debianDir.FindStringSubmatch(o.Mirror); m != nil {
+			archives = append(archives, "stable-security "+m[1]+"-security"+m[2])
+		}
+		return o.sourcesOn(archives), nil
 	}
 	archives, err := systemArchives(ctx, "$(CODENAME) $(REPO_URI)", "Created-By: Packages", "Component: main", "Origin: Debian")
 	if err != nil {
 		return nil, err
 	}
 	return o.sourcesOn(archives), nil
+}
+
+// checkSources reports where packages will come from. It refuses to go without the security
+// archive unless that was chosen.
+func (o Options) checkSources(ctx context.Context, logf func(string, ...any)) error {
+	sources, err := o.aptSources(ctx)
+	if err != nil {
+		return err
+	}
+	for _, line := range sources {
+		logf("package source: %s", line)
+	}
+	if o.SecurityMirror == noSecurityMirror {
+		logf("warning: this image lacks Debian's security updates, and its nodes will not find them")
+	} else if !slices.ContainsFunc(sources, func(l string) bool { return strings.Contains(l, " "+o.Release+"-security ") }) {
+		return fmt.Errorf("cannot build the image: its package sources lack %s-security; name that archive with "+
+			"--security-mirror URL, or build without security updates with --security-mirror none", o.Release)
+	}
+	return nil
 }
 
 // publicArchives is used on a system whose apt knows no Debian mirror, such as a new
@@ -56,19 +92,25 @@ var publicArchives = []string{"stable http://deb.debian.org/debian/", "stable-up
 // sources.list lines for the image's release. It omits backports and proposed updates.
 func (o Options) sourcesOn(archives []string) []string {
 	var lines []string
+	add := func(uri, suite string) {
+		lines = append(lines, fmt.Sprintf("deb %s %s %s", uri, suite, strings.Join(o.components(), " ")))
+	}
+	if o.SecurityMirror != "" && o.SecurityMirror != noSecurityMirror {
+		add(o.SecurityMirror, o.Release+"-security")
+	}
 	hasRelease := false
 	for _, a := range archives {
 		codename, uri, _ := strings.Cut(a, " ")
 		suite := o.Release
-		switch _, pocket, _ := strings.Cut(codename, "-"); pocket {
-		case "":
+		switch _, pocket, _ := strings.Cut(codename, "-"); {
+		case pocket == "":
 			hasRelease = true
-		case "updates", "security":
+		case pocket == "updates" && o.SecurityMirror != noSecurityMirror, pocket == "security" && o.SecurityMirror == "":
 			suite += "-" + pocket
 		default:
 			continue
 		}
-		lines = append(lines, fmt.Sprintf("deb %s %s %s", firstMirror(uri), suite, strings.Join(o.components(), " ")))
+		add(firstMirror(uri), suite)
 	}
 	if !hasRelease {
 		return o.sourcesOn(publicArchives)

@@ -43,6 +43,27 @@ func TestSourcesFollowTheImageRelease(t *testing.T) {
 	}
 }
 
+func TestSourcesOfAMirror(t *testing.T) {
+	for from, want := range map[Mirrors][]string{
+		{"http://m/debian", ""}: {"http://m/debian trixie", "http://m/debian trixie-updates", "http://m/debian-security trixie-security"},
+		{"http://debian/archive/debian/20260101/", ""}: {"http://debian/archive/debian-security/20260101/ trixie-security",
+			"http://debian/archive/debian/20260101/ trixie", "http://debian/archive/debian/20260101/ trixie-updates"},
+		{"http://m/debian", "http://s/"}: {"http://m/debian trixie", "http://m/debian trixie-updates", "http://s/ trixie-security"},
+		{"http://m/debian", "none"}:      {"http://m/debian trixie"},
+	} {
+		for i := range want {
+			want[i] = "deb " + want[i] + " main non-free-firmware"
+		}
+		o := Options{Release: "trixie", Mirrors: from}
+		if got, err := o.aptSources(t.Context()); err != nil || !slices.Equal(got, want) {
+			t.Errorf("%v: got %q, %v; want %q", from, got, err, want)
+		}
+		if err := o.checkSources(t.Context(), t.Logf); err != nil {
+			t.Errorf("%v: %v", from, err)
+		}
+	}
+}
+
 func TestDefaultNameIsValid(t *testing.T) {
 	if got := defaultName("6.12.122+deb13-amd64"); got != "linux-6.12.122-deb13-amd64" || !api.ValidStamp(got) {
 		t.Errorf("got %s", got)

@@ -22,11 +22,11 @@ type SignedLoaders struct {
 var efiNames = map[string]struct{ uefi, grub string }{"amd64": {"x64", "x86_64"}, "arm64": {"aa64", "arm64"}}
 
 // FetchSignedLoaders downloads the current shim and GRUB of loadersRelease into the cache
-// directory, which has the same default as Options.Cache. mirror is as in Options.
+// directory, which has the same default as Options.Cache.
 //
 // No version is pinned, because firmware and shim updates revoke old loaders. The packages
 // are verified against apt's index. A filled cache works without a network.
-func FetchSignedLoaders(ctx context.Context, cache, mirror, arch string, logf func(string, ...any)) (SignedLoaders, error) {
+func FetchSignedLoaders(ctx context.Context, cache string, from Mirrors, arch string, logf func(string, ...any)) (SignedLoaders, error) {
 	name, ok := efiNames[arch]
 	if !ok {
 		return SignedLoaders{}, fmt.Errorf("cannot fetch the signed loaders: architecture %q is not one of %s", arch, strings.Join(Arches, ", "))
@@ -44,7 +44,7 @@ func FetchSignedLoaders(ctx context.Context, cache, mirror, arch string, logf fu
 		return SignedLoaders{}, err
 	}
 	defer unlock()
-	a := &apt{work: cache, release: loadersRelease, arch: arch, archives: Options{Release: loadersRelease, Mirror: mirror}.aptSources, logf: logf}
+	a := &apt{work: cache, release: loadersRelease, arch: arch, archives: Options{Release: loadersRelease, Mirrors: from}.aptSources, logf: logf}
 	if err := a.updateLists(ctx); err != nil {
 		return SignedLoaders{}, err
 	}
