@@ -44,8 +44,10 @@ type PlanLine struct {
 	Text      string `json:"text"`
 	// Guest is the name of the guest that a refusal leaves lost, or unable to leave its node.
 	Guest string `json:"guest,omitempty"`
-	// AwaitsFence is set on the wait for evidence that the placement, on an expunged node, has stopped.
-	AwaitsFence bool `json:"awaits_fence,omitempty"`
+	// Attention is set on a wait that needs a person, and is the kind of its item in the fleet
+	// status. Command is then what that person can run. Text ends with ": " and the command.
+	Attention AttentionKind `json:"attention,omitempty"`
+	Command   string        `json:"command,omitempty"`
 }
 
 // A PlanRun is the most recent planner run of the control plane replica that answered.

@@ -84,7 +84,7 @@ func TestFenceByOperator(t *testing.T) {
 	}
 	preview, err := p.admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Node: lost.node})
 	f.ok(err)
-	if !slices.ContainsFunc(preview.Final.Waits, func(l api.PlanLine) bool { return l.AwaitsFence }) {
+	if !slices.ContainsFunc(preview.Final.Waits, func(l api.PlanLine) bool { return l.Attention == api.AttentionFenceWaiting }) {
 		t.Errorf("the preview ends with %+v", preview.Final)
 	}
 	lost.expungeByAPI()

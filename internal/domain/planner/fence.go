@@ -30,8 +30,8 @@ func (p *plan) isUnfenced(n *node, pl *api.BlueprintPlacement) bool {
 func (p *plan) releaseIfFenced(n *node, at int) {
 	pl := &n.now.Placements[at]
 	if n.in.Unfenced && p.isUnfenced(n, pl) {
-		p.reportWait(n.subjectOf(pl), "%s", p.fenceReason(ref{n.index, at}))
-		p.report.Waits[len(p.report.Waits)-1].AwaitsFence = true
+		reason, command := p.fenceWait(ref{n.index, at})
+		p.reportNeed(n.subjectOf(pl), api.AttentionFenceWaiting, command, "%s", reason)
 		return
 	}
 	if n.now.State == api.NodeDecommissioned && !pl.Ready {
@@ -46,15 +46,24 @@ func (p *plan) releaseIfFenced(n *node, at int) {
 
 // fenceReason says what an unfenced placement waits for, and how an operator ends the wait.
 func (p *plan) fenceReason(r ref) string {
+	reason, command := p.fenceWait(r)
+	if command == "" {
+		return reason
+	}
+	return reason + ": muster " + command
+}
+
+// fenceWait returns the two parts of fenceReason. command is empty if the wait ends by itself.
+func (p *plan) fenceWait(r ref) (reason, command string) {
 	n, pl := p.at(r)
 	text := fmt.Sprintf("%s must not run twice and may still be running on %s", pl.Name, n.title())
 	switch {
 	case n.isGone():
-		return text + "; waiting for the machine to be seen off or its agent to confirm; if you know that it is off: muster " + api.FenceCommand(n.now.ID)
+		return text + "; waiting for the machine to be seen off or its agent to confirm; if you know that it is off", api.FenceCommand(n.now.ID)
 	case n.isReachable():
-		return text + "; waiting for its agent to confirm that it stopped"
+		return text + "; waiting for its agent to confirm that it stopped", ""
 	}
-	return text + "; waiting for its agent to reconnect; if the machine is off for good: muster node expunge " + api.ShortID(n.now.ID) + " --confirm-off --reason REASON"
+	return text + "; waiting for its agent to reconnect; if the machine is off for good", "node expunge " + api.ShortID(n.now.ID) + " --confirm-off --reason REASON"
 }
 
 // isExclusiveAndUnreachable reports whether pl must not run twice, and may be running on a node

@@ -21,6 +21,16 @@ func (p *plan) reportWait(l subject, format string, args ...any) {
 	p.report.Waits = append(p.report.Waits, l.planLine(format, args))
 }
 
+// reportNeed reports a wait that needs a person, which the fleet status lists as an item of the
+// given kind. command lacks the leading "muster". It is appended to the text after a colon, so
+// the text should end with what it is for, as in "...; to give up the data".
+func (p *plan) reportNeed(l subject, kind api.AttentionKind, command, format string, args ...any) {
+	line := l.planLine(format, args)
+	line.Attention, line.Command = kind, "muster "+command
+	line.Text += ": " + line.Command
+	p.report.Waits = append(p.report.Waits, line)
+}
+
 func (p *plan) reportRefusal(l subject, format string, args ...any) {
 	p.report.Refused = append(p.report.Refused, l.planLine(format, args))
 }

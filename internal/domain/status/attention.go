@@ -327,14 +327,31 @@ func (f *Fleet) checkBooters(l *itemList) {
 	}
 }
 
+// subjectOf returns the subject of a wait that needs a person. Its object is the node if the
+// command acts on that, and otherwise the most specific one.
+func (f *Fleet) subjectOf(line api.PlanLine) subject {
+	s := plannerSubject
+	switch {
+	case line.Placement != "":
+		s = newSubject("module "+line.Module, api.RefPlacement, line.Placement)
+	case line.Module != "":
+		s = moduleSubject(line.Module)
+	case line.Node != "":
+		s = newSubject("node "+f.nodeTitle(line.Node), api.RefNode, line.Node)
+	}
+	if line.Node != "" && strings.HasPrefix(line.Command, "muster node ") {
+		s.object = api.ObjectRef{Kind: api.RefNode, ID: line.Node}
+	}
+	return s
+}
+
 func (f *Fleet) checkPlan(l *itemList) {
 	if f.Stopped != "" {
 		l.add(api.AttentionPlanningStopped, plannerSubject, "stopped by "+f.Stopped, "blueprint enable")
 	}
 	for _, line := range f.Waits {
-		if line.AwaitsFence {
-			message, _, _ := strings.Cut(line.Text, "; if you know") // the item has its own command
-			l.add(api.AttentionFenceWaiting, newSubject("module "+line.Module, api.RefNode, line.Node), message, api.FenceCommand(line.Node))
+		if line.Attention != "" {
+			l.add(line.Attention, f.subjectOf(line), strings.TrimSuffix(line.Text, ": "+line.Command), strings.TrimPrefix(line.Command, "muster "))
 		}
 	}
 	for _, line := range f.Refused {

@@ -35,6 +35,9 @@ func (f *Fleet) checkLostGuests(l *itemList) {
 
 func (f *Fleet) nodeTitle(id string) string {
 	hostname := ""
+	if f.Target == nil {
+		return id
+	}
 	if i := slices.IndexFunc(f.Target.Nodes, func(n api.BlueprintNode) bool { return n.ID == id }); i >= 0 {
 		hostname = f.Target.Nodes[i].Hostname
 	}

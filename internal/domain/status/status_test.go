@@ -198,9 +198,10 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Webhooks = []api.Webhook{{Name: "chat", Failed: 2}} },
 			"webhook_failing|webhook chat||webhook chat: 2 events could not be delivered|muster webhook deliveries chat --state failed"},
 		{func(f *Fleet, _ *Records) {
-			f.Waits = []api.PlanLine{{Node: "n9", Module: "cron", Text: "cron-1 may run; if you know that it is off: fence it", AwaitsFence: true}}
+			f.Waits = []api.PlanLine{{Node: "n9", Module: "cron", Placement: "p1", Text: "cron-1 may run; if it is off: muster node fence n9",
+				Attention: api.AttentionFenceWaiting, Command: "muster node fence n9"}}
 		},
-			"fence_waiting|node n9||module cron: cron-1 may run|muster node fence n9 --confirm-off --reason REASON"},
+			"fence_waiting|node n9||module cron: cron-1 may run; if it is off|muster node fence n9"},
 		{func(f *Fleet, _ *Records) {
 			f.FailedErasures = []api.Erasure{{ID: "e1", ErasurePlan: api.ErasurePlan{Disk: api.Disk{Serial: "S1"}}, Problem: "bad sector"}}
 		},
