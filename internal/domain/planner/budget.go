@@ -8,10 +8,8 @@ import (
 	"muster.internal/api"
 )
 
-// This file is the disruption budget. Every step that stops or restarts a placement by
-// choice asks disruptionBlocker, and every step that takes a whole node out of service
-// asks drainBlocker. A drain, a reboot and an update of the agent also ask quorumBlocker.
-// Once the budget allows a stop, the step asks dnsBlocker.
+// This file is the disruption budget: how many placements of a module, and how many nodes, may be
+// out of service at once. requestStop asks it.
 
 // MaxEvidenceAge is how recently an agent must have confirmed a placement's health for
 // the planner to stop another placement on the strength of it.
@@ -104,7 +102,7 @@ func (p *plan) markDown(n *node, at int) {
 // disruptionBlocker returns why the given placements of a module, all on node n, may
 // not be stopped or restarted now, or "" if they may.
 func (p *plan) disruptionBlocker(k *moduleState, n *node, at ...int) string {
-	if k.desired == nil || n.isForced() {
+	if k.desired == nil {
 		return ""
 	}
 	reason, asked := p.stopCheckBlocker(k, n, at)
@@ -218,39 +216,6 @@ func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
 	return "it holds data and no other replica is up; set the module's moves to surge, or expunge to discard the data"
 }
 
-// removalBlocker returns why the given placements of a module, all on node n, may not
-// be removed now, or "".
-func (p *plan) removalBlocker(k *moduleState, n *node, at ...int) string {
-	if reason := p.handOverBlocker(k, n, at...); reason != "" {
-		return reason
-	}
-	if reason := p.disruptionBlocker(k, n, at...); reason != "" {
-		return reason
-	}
-	return p.dataBlocker(k, n, at...)
-}
-
-// firstBlocker groups the selected placements of a node by module, and returns the
-// first placement that check blocks, with the reason.
-func (p *plan) firstBlocker(n *node, selected []int, check func(*moduleState, *node, ...int) string) (*api.BlueprintPlacement, string) {
-	byModule := map[string][]int{}
-	for _, at := range selected {
-		name := n.now.Placements[at].Module
-		byModule[name] = append(byModule[name], at)
-	}
-	var blocked *api.BlueprintPlacement
-	first := ""
-	for _, at := range selected { // check all modules, so that all evidence is requested at once
-		pl := &n.now.Placements[at]
-		if group := byModule[pl.Module]; group[0] == at {
-			if reason := check(p.moduleState(pl.Module), n, group...); first == "" && reason != "" {
-				blocked, first = pl, reason
-			}
-		}
-	}
-	return blocked, first
-}
-
 // selectPlacements returns the indexes of the node's placements that match.
 func (n *node) selectPlacements(match func(*api.BlueprintPlacement) bool) (all []int) {
 	for at := range n.now.Placements {
@@ -307,11 +272,11 @@ func (p *plan) markUnavailable(n *node) {
 
 func (p *plan) maxUnavailable() int { return p.in.Budget.MaxUnavailable.Of(p.fleetSize) }
 
-// drainBlocker returns why the fleet's budget does not allow node n to become
+// fleetBudgetBlocker returns why the fleet's budget does not allow node n to become
 // unavailable now, or "".
-func (p *plan) drainBlocker(n *node) string {
+func (p *plan) fleetBudgetBlocker(n *node) string {
 	budget := p.in.Budget
-	if n.unavailable || n.isForced() || n.in.Disconnected || len(p.unavailable) == 0 {
+	if n.unavailable || n.in.Disconnected || len(p.unavailable) == 0 {
 		return ""
 	}
 	if limit := p.maxUnavailable(); budget.MaxUnavailable != "" && len(p.unavailable) >= limit {
@@ -328,31 +293,6 @@ func (p *plan) drainBlocker(n *node) string {
 		}
 	}
 	return ""
-}
-
-// stopBlocker returns why node n may not be drained now, after which it may be switched off, or "".
-func (p *plan) stopBlocker(n *node) string {
-	if reason := p.drainBlocker(n); reason != "" {
-		return reason
-	}
-	return p.quorumBlocker(n, nil)
-}
-
-// nodeBlocker returns why node i may not be rebooted now, or "". Replicas that move off
-// the node first are checked when they move.
-func (p *plan) nodeBlocker(i int) string {
-	n := &p.nodes[i]
-	if reason := p.stopBlocker(n); reason != "" {
-		return reason
-	}
-	if reason := p.migrationBlocker(n); reason != "" {
-		return reason
-	}
-	_, reason := p.firstBlocker(n, n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
-		m := p.moduleState(pl.Module).desired
-		return pl.Declared() && m != nil && pl.Guest == "" && !(m.Movable() && m.Minimum() == m.Place.Replicas)
-	}), p.disruptionBlocker)
-	return reason
 }
 
 // takeNode reserves the budget for rebooting node i. Its placements no longer count

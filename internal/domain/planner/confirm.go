@@ -180,29 +180,33 @@ func (p *plan) expungeDisk(n *node, d *Disk) {
 		switch {
 		case pl.Disk == d.ID:
 			p.markLost(n, at, "with its disk "+d.title())
-		case pl.Transient == d.ID && !p.switchTransient(n, at, "its transient disk "+d.title()+" is expunged"):
+		case pl.Transient != d.ID:
+		case p.otherTransient(n, pl) == "":
 			p.markLost(n, at, "with its transient disk "+d.title()+"; no other disk on the node has enough space")
+		default:
+			p.switchTransient(forRetry, n, at, p.otherTransient(n, pl), "its transient disk "+d.title()+" is expunged")
 		}
 	}
 }
 
-// switchTransient restarts a placement with another transient (scratch) disk of the
-// same node. It reports whether one was available.
-func (p *plan) switchTransient(n *node, at int, reason string) bool {
-	pl := &n.now.Placements[at]
-	m := p.defs[key{pl.Module, pl.Version}]
+// otherTransient returns another transient (scratch) disk of node n with space for pl, or "".
+func (p *plan) otherTransient(n *node, pl *api.BlueprintPlacement) string {
+	m := p.versionOf(pl)
 	if m == nil {
-		return false
+		return ""
 	}
-	other := p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk)
-	if other == "" {
-		return false
+	return p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk)
+}
+
+// switchTransient restarts a placement with another transient disk.
+func (p *plan) switchTransient(cause stopCause, n *node, at int, disk, reason string) (w stopWait) {
+	if !n.now.Placements[at].Held {
+		w = p.requestStop(stop{cause: cause, n: n, at: []int{at}})
 	}
-	pl = n.editPlacement(at)
-	pl.Transient, pl.TransientIdentity = other, n.diskIdentity(other)
-	if !pl.Held {
-		p.restartPlacement(n, at)
+	if w.reason == "" {
+		pl := n.editPlacement(at)
+		pl.Transient, pl.TransientIdentity = disk, n.diskIdentity(disk)
+		p.reportDone(n.subjectOf(pl), "%s on %s is restarted on disk %s: %s", pl.Name, n.title(), n.diskTitle(disk), reason)
 	}
-	p.reportDone(n.subjectOf(pl), "%s on %s is restarted on disk %s: %s", pl.Name, n.title(), n.diskTitle(other), reason)
-	return true
+	return w
 }

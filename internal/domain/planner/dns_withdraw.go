@@ -9,10 +9,10 @@ import (
 	"muster.internal/api"
 )
 
-// Every step that stops or restarts a placement by choice asks dnsBlocker last, once nothing else
-// is in its way. The first call withdraws the placement, which then uses the disruption budget as
-// if it had stopped. The step asks again in each plan until the TTL has passed. A withdrawal that
-// no step asks for any more ends by itself, so canceling a stop needs no code of its own.
+// requestStop takes placements out of DNS last, once nothing else is in the way. The first request
+// withdraws the placement, which then uses the disruption budget as if it had stopped. The step asks
+// again in each plan until the TTL has passed. A withdrawal that no step asks for any more ends by
+// itself, so canceling a stop needs no code of its own.
 
 const (
 	// confirmTimeout is how long a DNS server that fails or hangs can delay a withdrawal.
@@ -53,7 +53,7 @@ func (p *plan) isDrainingDNS(n *node) bool {
 }
 
 // dnsBlocker withdraws the given placements of node n from DNS. It returns why they may not be
-// stopped yet, or "". The caller must stop them if it gets "".
+// stopped yet, or "".
 func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, at ...int) (first string) {
 	if z := p.zone; z == nil || !z.desired || len(z.servers) == 0 || n.isForced() || p.in.assumeVerified || !n.isFrozen() && n.in.Held {
 		return ""
@@ -63,28 +63,10 @@ func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, at ...int) (first 
 			first = cmp.Or(first, p.withdraw(r, cause))
 		}
 	}
-	if first != "" && cause == api.WithdrawForDrain && n.in != nil && !n.in.Disconnected { // as in drainBlocker
+	if first != "" && cause == api.WithdrawForDrain && n.in != nil && !n.in.Disconnected { // as in fleetBudgetBlocker
 		p.markUnavailable(n)
 	}
 	return first
-}
-
-// departureBlocker is removalBlocker followed by dnsBlocker, for one placement.
-func (p *plan) departureBlocker(k *moduleState, n *node, at int) string {
-	if reason := p.removalBlocker(k, n, at); reason != "" {
-		return reason
-	}
-	pl := &n.now.Placements[at]
-	counted := p.isWithdrawn(pl, api.WithdrawForRemoval)
-	reason := p.dnsBlocker(n, api.WithdrawForRemoval, at)
-	if k.removing >= 0 && n.isReachable() { // a withdrawn placement has its place in the batch
-		if counted && reason == "" {
-			k.removing-- // removePlacement counts it again
-		} else if !counted && reason != "" {
-			k.removing++
-		}
-	}
-	return reason
 }
 
 func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
@@ -105,9 +87,15 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 			p.discount(e, k, n, r.at)
 			e.disrupted[r.node] = true
 		}
+		if cause == api.WithdrawForRemoval {
+			k.countRemoval(n)
+		}
 		r.Published, r.Withdrawal = false, &api.Withdrawal{Cause: cause, At: p.in.CreatedAt}
 	}
 	if w := *r.Withdrawal; !r.needed && (w.Cause != cause || !w.IdleAt.IsZero()) {
+		if w.Cause != cause && cause == api.WithdrawForRemoval {
+			k.countRemoval(n)
+		}
 		w.Cause, w.IdleAt = cause, time.Time{}
 		r.Withdrawal = &w
 	}
@@ -246,7 +234,7 @@ func (p *plan) withdrawUnwanted(names []string) map[string]string {
 	}
 	for _, name := range names {
 		for _, r := range p.moduleStates[name].all {
-			hold(name, p.dnsBlocker(&p.nodes[r.node], api.WithdrawForRemoval, r.at))
+			hold(name, p.stopPlacement(forWithdrawal, r, ""))
 		}
 	}
 	return waits

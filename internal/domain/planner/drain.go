@@ -49,30 +49,18 @@ func (p *plan) stopPlacements(n *node) bool {
 	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
 		return pl.Kind != api.PlacementBase && pl.Declared() && pl.State != api.PlacementMoving
 	})
-	if reason := p.stopBlocker(n); reason != "" && (len(stopping) > 0 || n.in.State != api.NodeQuiesced) {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s", n.title(), reason)
-		return false
+	if len(stopping) == 0 && n.in.State == api.NodeQuiesced {
+		return true
 	}
-	if pl, reason := p.firstBlocker(n, stopping, p.disruptionBlocker); pl != nil {
-		p.reportWait(n.subjectOf(pl), "%s on %s cannot be stopped yet: %s", pl.Name, n.title(), reason)
-		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), pl.Name)
-		return false
+	w := p.requestStop(stop{cause: forDrain, n: n, at: stopping})
+	if pl := w.placement; pl != nil {
+		p.reportWait(n.subjectOf(pl), "%s on %s cannot be stopped yet: %s", pl.Name, n.title(), w.reason)
+		w.reason = pl.Name + " is still running"
 	}
-	// Base modules keep running, but the node may be rebooted or switched off next.
-	leaving := n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return pl.Declared() && pl.State != api.PlacementMoving })
-	if reason := p.dnsBlocker(n, api.WithdrawForDrain, leaving...); reason != "" {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s", n.title(), reason)
-		return false
+	if w.reason != "" {
+		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s", n.title(), w.reason)
 	}
-	for _, at := range stopping {
-		p.markDown(n, at)
-		pl := n.editPlacement(at)
-		pl.State, pl.Held, pl.AsOf, pl.Unverified = api.PlacementReserved, true, n.bumpGeneration(), nil
-		p.moduleState(pl.Module).markChanged(n.index)
-		p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the quiesce; its capacity stays reserved", pl.Name, n.title())
-		p.markUnavailable(n)
-	}
-	return true
+	return w.reason == ""
 }
 
 // removeNode advances a graceful removal. Once the node's replicas have moved, it
@@ -104,20 +92,12 @@ func (p *plan) removeNode(i int) {
 		return
 	}
 	removing := n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return pl.Declared() || pl.Held })
-	if reason := p.drainBlocker(n); reason != "" && len(removing) > 0 {
-		stays("%s", reason)
-		return
-	}
-	if pl, reason := p.firstBlocker(n, removing, p.removalBlocker); pl != nil {
-		stays("%s is still needed: %s", pl.Name, reason)
-		return
-	}
-	if reason := p.dnsBlocker(n, api.WithdrawForDrain, removing...); reason != "" {
-		stays("%s", reason)
-		return
-	}
-	for _, at := range removing {
-		if p.removePlacement(ref{i, at}, "its node is being removed"); n.isReachable() && !n.now.Placements[at].Ready {
+	if len(removing) > 0 {
+		if w := p.requestStop(stop{cause: forNodeRemoval, n: n, at: removing, why: "its node is being removed"}); w.reason != "" {
+			stays("%s", w.describe())
+			return
+		}
+		if n.isReachable() && slices.ContainsFunc(removing, func(at int) bool { return !n.now.Placements[at].Ready }) {
 			p.markUnavailable(n)
 		}
 	}
@@ -258,25 +238,17 @@ func (p *plan) evacuateDisk(i int, in *Disk) string {
 		if pl.Disk == in.ID && p.isReplica(pl) {
 			return pl.Name + " is still on it"
 		}
-		blocker, cause := p.disruptionBlocker, api.WithdrawForRestart
+		var w stopWait
 		if pl.Disk == in.ID {
-			blocker, cause = p.removalBlocker, api.WithdrawForRemoval
-		}
-		if reason := blocker(p.moduleState(pl.Module), n, at); reason != "" {
-			return pl.Name + " is still needed: " + reason
-		}
-		if m := p.defs[key{pl.Module, pl.Version}]; pl.Disk == in.ID || m != nil && p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk) != "" {
-			if reason := p.dnsBlocker(n, cause, at); reason != "" {
-				return reason
-			}
-		}
-		if pl.Disk == in.ID {
-			p.removePlacement(ref{i, at}, "its disk is being removed")
-			continue
-		}
-		if !p.switchTransient(n, at, "its transient disk "+in.title()+" is being removed") {
+			w = p.requestStop(stop{cause: forDeparture, n: n, at: []int{at}, why: "its disk is being removed"})
+		} else if other := p.otherTransient(n, pl); other != "" {
+			w = p.switchTransient(forDiskChange, n, at, other, "its transient disk "+in.title()+" is being removed")
+		} else {
 			p.reportRefusal(n.subjectOf(pl), "cannot move %s off transient disk %s of %s: no other disk on the node has enough space", pl.Name, in.title(), n.title())
 			return pl.Name + " is still on it"
+		}
+		if w.reason != "" {
+			return w.describe()
 		}
 	}
 	return ""

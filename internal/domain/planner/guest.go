@@ -206,27 +206,22 @@ func (p *plan) removeSurplusGuests(k *moduleState) {
 	})
 	for _, g := range all[min(len(all), k.desired.Place.Replicas):] {
 		owner, wait := p.ownerOf(g), ""
+		reason := "scaling down to " + api.Count(k.desired.Place.Replicas, "replica")
 		switch {
 		case g.IsMigrating():
 			wait = "it is being migrated"
+		case owner.isRetained():
+			owner.n.editPlacement(owner.at).Retained = false
 		case owner.hasEnded():
 		case owner.n.keepsPlacements():
 			wait = "its node's declaration cannot be changed"
 		default:
-			if wait = p.disruptionBlocker(k, owner.n, owner.at); wait == "" {
-				wait = p.dnsBlocker(owner.n, api.WithdrawForRemoval, owner.at)
-			}
+			wait = p.stopPlacement(forGuestRemoval, owner.ref(), reason)
 		}
 		if wait != "" {
 			k.unremoved++
 			p.reportWait(p.subjectOfGuest(g), "%s is surplus but cannot be removed yet: %s", g.Name, wait)
 			continue
-		}
-		reason := "scaling down to " + api.Count(k.desired.Place.Replicas, "replica")
-		if !owner.hasEnded() {
-			p.removePlacement(owner.ref(), reason)
-		} else if owner.isRetained() {
-			owner.n.editPlacement(owner.at).Retained = false
 		}
 		if owner.n != nil && g.Lost == "" && k.desired.Guest().HasLocalDisks() {
 			reason += "; its local disks stay on " + owner.n.title() + ", and a later " + g.Name + " starts empty on any other node"
@@ -372,7 +367,7 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 	case stopped && g.Booted && k.desired.Guest().HasLocalDisks():
 		p.refuseGuest(g, about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; see why with muster explain placement %[1]s, or expunge to discard its data", g.Name, n.title(), reason)
 	case stopped:
-		p.removePlacement(owner.ref(), reason+", and it is not running")
+		p.stopPlacement(forDiscard, owner.ref(), reason+", and it is not running")
 		g.Placement, p.guestsChanged = "", true
 		p.restartGuest(k, g)
 	case !p.startMigration(k, g, owner, reason) && reason == nodeQuiesced && n.isForced():
@@ -474,7 +469,7 @@ func (p *plan) adoptStray(k *moduleState, g *api.Guest) bool {
 		owner.n.editPlacement(owner.at).Retained = false
 	} else if !owner.hasEnded() {
 		m = p.defs[key{k.name, owner.placement().Version}]
-		p.removePlacement(owner.ref(), "it has moved to "+n.title())
+		p.stopPlacement(forDiscard, owner.ref(), "it has moved to "+n.title())
 	}
 	g.Lost, g.Booted = "", true
 	s := p.assignGuest(k, g, n.index, m)

@@ -173,17 +173,11 @@ func (p *plan) removeDrained(n *node) (first string) {
 		for _, at := range n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
 			return pl.Module == k.name && (pl.Declared() || pl.Held) && p.needsDrain(pl)
 		}) {
-			reason := cmp.Or(p.handOverBlocker(k, n, at), p.drainBlocker(n))
-			if reason == "" {
-				reason = p.removalBlocker(k, n, at)
-			}
-			if reason == "" {
-				reason = p.dnsBlocker(n, api.WithdrawForRemoval, at)
-			}
+			reason := p.stopPlacement(forHandOver, ref{n.index, at}, "it is drained, and its node is being removed")
 			if pl := &n.now.Placements[at]; reason != "" {
 				p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 				first = cmp.Or(first, pl.Name+" is still on it")
-			} else if p.removePlacement(ref{n.index, at}, "it is drained, and its node is being removed"); p.isBeingEmptied(n) {
+			} else if p.isBeingEmptied(n) {
 				p.markUnavailable(n)
 			}
 		}

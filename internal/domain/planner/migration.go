@@ -131,7 +131,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		wait("waiting for other migrations to end")
 		return true
 	}
-	if reason := p.dnsBlocker(n, api.WithdrawForRestart, source.at); reason != "" { // its record has the node's address
+	if reason := p.stopPlacement(forMigration, source.ref(), ""); reason != "" {
 		wait("%s", reason)
 		return true
 	}
@@ -190,7 +190,7 @@ func (p *plan) followMigration(g *api.Guest) {
 	}
 	a.reportProgress()
 	if !a.source.hasEnded() && p.isLeavingDNS(a.source.placement()) {
-		p.dnsBlocker(a.source.n, api.WithdrawForRestart, a.source.at) // the withdrawal ends unless a step asks for it
+		p.stopPlacement(forMigration, a.source.ref(), "") // the withdrawal ends unless a step asks for it
 	}
 }
 
@@ -354,7 +354,7 @@ func (a *attempt) cleanUp() {
 		if !step.IsFinal() && other.n.isReachable() && !a.isOverdue() {
 			return
 		}
-		a.removePlacement(other.ref(), reason)
+		a.stopPlacement(forDiscard, other.ref(), reason)
 	}
 	if !a.source.hasEnded() {
 		a.source.n.editPlacement(a.source.at).State = api.PlacementPlaced

@@ -34,9 +34,10 @@ func (p *plan) removeUnwanted() {
 					continue
 				}
 				hasData := started && m != nil && m.IsStateful() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
-				p.removePlacement(r, "its module is no longer desired")
-				pl = n.editPlacement(r.at)
-				pl.Retained, pl.Stranded = hasData, hasData && p.wouldStrand(n, pl)
+				if p.stopPlacement(forModuleRemoval, r, "its module is no longer desired") == "" { // it has left DNS
+					pl = n.editPlacement(r.at)
+					pl.Retained, pl.Stranded = hasData, hasData && p.wouldStrand(n, pl)
+				}
 			}
 		}
 	}
@@ -71,16 +72,6 @@ func (p *plan) restoreRetained() {
 			pl.State, pl.Held, pl.Retained, pl.Stranded, pl.Replaces, pl.Port = api.PlacementReserved, true, false, false, "", port
 			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
 		}
-	}
-}
-
-// removePlacement ends a placement deliberately and reports the reason.
-func (p *plan) removePlacement(r ref, reason string) {
-	n, pl := p.at(r)
-	p.reportDone(n.subjectOf(pl), "%s on %s is removed: %s", pl.Name, n.title(), reason)
-	p.endPlacement(n, r.at, api.PlacementRemoved)
-	if k := p.moduleState(pl.Module); k.removing >= 0 && !n.now.Placements[r.at].Ready && n.isReachable() {
-		k.removing++
 	}
 }
 
@@ -193,15 +184,13 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 			k.deferred = append(k.deferred, n.now.ID)
 			return
 		case !selected:
-			if reason := p.unselectWait(k, n, r.at); reason != "" {
+			if reason := p.removeUnselected(k, r, "the labels no longer match"); reason != "" {
 				k.unremoved++
 				p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
-			} else {
-				p.removePlacement(r, "the labels no longer match")
 			}
 			return
-		case pl.Held && n.disk(pl.Disk).isReleased() && !p.needsDrain(pl) && p.dataBlocker(k, n, r.at) == "": // no point in restarting it just to remove it
-			p.removePlacement(r, "its disk is being removed")
+		case pl.Held && n.disk(pl.Disk).isReleased() && !p.needsDrain(pl) &&
+			p.stopPlacement(forDeparture, r, "its disk is being removed") == "": // no point in restarting it just to remove it
 			return
 		default:
 			if pl.Held {
@@ -391,14 +380,12 @@ func (p *plan) placePinned() {
 			if (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !slices.Contains(k.desired.Place.Pinned, n.now.ID) {
 				reason := p.repinWait(k, r)
 				if reason == "" {
-					reason = p.unselectWait(k, n, r.at)
+					reason = p.removeUnselected(k, r, "it is no longer pinned there")
 				}
 				if reason != "" {
 					k.unremoved++
 					p.reportWait(n.subjectOf(pl), "%s is no longer pinned to %s, but cannot be removed yet: %s", pl.Name, n.title(), reason)
-					continue
 				}
-				p.removePlacement(r, "it is no longer pinned there")
 			}
 		}
 	}

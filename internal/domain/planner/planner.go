@@ -10,7 +10,7 @@
 // planOnce lists the steps in order. The inventory may be stale, so each step compares
 // its generation with the blueprint's before trusting it.
 //
-// budget.go decides whether something may be stopped, and verify.go when it counts as
+// stop.go is the gate for stopping a placement, and verify.go decides when it counts as
 // serving again. rollout.go and reboot.go run the rollouts. fence.go holds back the
 // replacements of lost placements that must not run twice. dns.go keeps the DNS records.
 // guest.go and migration.go place and move virtual machines. overlay.go keeps the WireGuard peers.

@@ -312,7 +312,7 @@ func (b *reboot) startNodes() {
 			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case busy && !canaryPassed:
 		default:
-			if reason := b.rebootBlocker(entry, n); reason == "" {
+			if reason := b.reserveNode(entry, n); reason == "" {
 				b.startNode(entry, n)
 				busy = true
 			} else if !blocked { // one line is enough for a large fleet
@@ -340,21 +340,26 @@ func (b *reboot) deferReason(n *node) string {
 	return ""
 }
 
-// rebootBlocker returns why a reachable node may not begin its turn now, or "".
-func (b *reboot) rebootBlocker(entry *api.RolloutNode, n *node) string {
+// reserveNode takes the budget for the turn of a reachable node, or returns why not yet.
+func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
 	// Even a forced rollout waits for the booters: the node would not come back.
 	image := cmp.Or(entry.Image, n.in.Boot.Assigned)
 	if reason := b.booterBlocker(image); reason != "" && image.Digest != n.in.Boot.OnDisk.Digest {
 		b.retryAt(b.in.CreatedAt.Add(booterRecheck))
 		return reason
 	}
-	if b.r.Forced {
-		return ""
-	}
-	if reason := b.nodeBlocker(n.index); reason != "" {
-		return reason
-	}
-	if !n.in.Boot.AnswersProbes || n.isFresh() {
+	n.forcedReboot = b.r.Forced
+	// Guests, and replicas that move off the node first, are checked when they move.
+	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
+		m := b.moduleState(pl.Module).desired
+		return pl.Declared() && m != nil && pl.Guest == "" && !(m.Movable() && m.Minimum() == m.Place.Replicas)
+	})
+	return b.requestStop(stop{cause: forReboot, n: n, at: stopping, ready: func() string { return b.aliveWait(n) }}).reason
+}
+
+// aliveWait returns "" if a node has just answered, and otherwise asks it to.
+func (b *reboot) aliveWait(n *node) string {
+	if b.r.Forced || !n.in.Boot.AnswersProbes || n.isFresh() {
 		return ""
 	}
 	// A node that died a moment ago still counts as connected.
@@ -406,8 +411,7 @@ func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 			}
 		}
 	}
-	entry.BootID, entry.Reboots, n.forcedReboot = boot.ID, boot.Completed, b.r.Forced
-	b.takeNode(n.index)
+	entry.BootID, entry.Reboots = boot.ID, boot.Completed
 	b.setStep(entry, api.RebootDraining, "")
 }
 

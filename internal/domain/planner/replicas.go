@@ -41,7 +41,7 @@ func (p *plan) cancelAbandoned(k *moduleState) {
 			continue
 		}
 		if reason := p.updateBlocker(n, pl, k.desired); reason != "" {
-			p.removePlacement(r, fmt.Sprintf("it never came up, and cannot be updated to version %d: node is %s", k.desired.Version, reason))
+			p.stopPlacement(forDiscard, r, fmt.Sprintf("it never came up, and cannot be updated to version %d: node is %s", k.desired.Version, reason))
 		}
 	}
 }
@@ -350,14 +350,9 @@ func (s *service) finishMoves() {
 			p.reportWait(n.subjectOf(pl), "%s stays on %s until %s is up on %s: %s", pl.Name, n.title(), replacement.Name, at.title(), reason)
 			continue
 		}
-		if reason := s.neededReason(l.ref); reason != "" {
+		if reason := s.removeDraining(l, replacement.Name+" on "+at.title()+" replaces it"); reason != "" {
 			s.markMoving(l.ref)
 			p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
-			continue
-		}
-		p.removePlacement(l.ref, l.reason+", and "+replacement.Name+" on "+at.title()+" replaces it")
-		if _, pl := p.at(l.ref); !pl.Ready {
-			s.unconfirmed++
 		}
 	}
 }
@@ -379,9 +374,13 @@ func (s *service) replacementWait(l drainingReplica, r ref) string {
 	return ""
 }
 
-// neededReason returns why a replica cannot be removed yet, or "".
-func (s *service) neededReason(r ref) string {
-	return s.p.departureBlocker(s.k, &s.p.nodes[r.node], r.at)
+// removeDraining removes a draining replica, or returns why not yet. detail says why it is not needed.
+func (s *service) removeDraining(l drainingReplica, detail string) string {
+	reason := s.p.stopPlacement(forDeparture, l.ref, l.reason+", and "+detail)
+	if _, pl := s.p.at(l.ref); reason == "" && !pl.Ready {
+		s.unconfirmed++
+	}
+	return reason
 }
 
 // removeUnreplaced removes a draining replica that needs no replacement because enough
@@ -391,13 +390,8 @@ func (s *service) removeUnreplaced(l drainingReplica) {
 	if len(s.staying) < s.k.desired.Place.Replicas {
 		return // addMissing reported why it has no replacement
 	}
-	if reason := s.neededReason(l.ref); reason != "" {
+	if reason := s.removeDraining(l, "enough replicas remain"); reason != "" {
 		s.p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
-		return
-	}
-	s.p.removePlacement(l.ref, l.reason+", and enough replicas remain")
-	if _, pl := s.p.at(l.ref); !pl.Ready {
-		s.unconfirmed++
 	}
 }
 

@@ -261,7 +261,8 @@ func (p *plan) detectFailures(k *moduleState) {
 			n.editPlacement(at.at).Unverified = p.newVerification(n, true)
 		case v == nil:
 		case !v.StartedAt.IsZero() && v.StartedAt.Before(r.ResumedAt) && (!n.up[at.at] || v.Interruptions > 0):
-			pl = p.restartPlacement(n, at.at)
+			p.stopPlacement(forRetry, at, "")
+			pl = n.editPlacement(at.at)
 			if n.isReachable() && p.in.CreatedAt.Before(r.ResumedAt) { // another replica's clock is ahead
 				pl.Unverified = &api.Verification{StartedAt: r.ResumedAt, Restarted: v.Restarted}
 			}
@@ -335,13 +336,14 @@ func (p *plan) restoreReverted(k *moduleState) {
 		switch from := k.rollout.From; {
 		case !pl.Declared() || !k.isUpdated(pl) || !p.wasReverted(n, pl) || n.keepsPlacements():
 		case from.Version != 0 && !from.Equal(k.target):
-			pl = p.restartPlacement(n, r.at)
+			p.stopPlacement(forRetry, r, "")
+			pl = n.editPlacement(r.at)
 			pl.Version, pl.Secrets = from.Version, from.Secrets
 			p.reportDone(n.subjectOf(pl), "%s on %s returns to version %d: its node reverted the change", pl.Name, n.title(), pl.Version)
 		case p.needsDrain(pl) && (pl.State != api.PlacementReserved || pl.Unverified.Restarted):
 			p.reportNote(n.subjectOf(pl), "%s stays on %s although its node reverted the change: it holds data", pl.Name, n.title())
 		case k.desired.Place.Replicas == 0:
-			p.removePlacement(r, "its node reverted the change")
+			p.stopPlacement(forDiscard, r, "its node reverted the change")
 		}
 	}
 }

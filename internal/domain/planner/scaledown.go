@@ -21,26 +21,21 @@ func (s *service) removeSurplus() {
 			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: its node's declaration cannot be changed", pl.Name, n.title())
 			continue
 		}
-		if reason := s.surplusWait(r); reason != "" {
+		cause := forDeparture
+		if s.isArriving(r) {
+			cause = forDiscard
+		}
+		if reason := p.stopPlacement(cause, r, "scaling down to "+api.Count(s.k.desired.Place.Replicas, "replica")); reason != "" {
 			s.k.unremoved++
 			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			continue
 		}
-		p.removePlacement(r, "scaling down to "+api.Count(s.k.desired.Place.Replicas, "replica"))
 		s.staying = slices.DeleteFunc(s.staying, func(o ref) bool { return o == r })
 		if s.replacements[pl.Replaces] == r && s.dropReplacement(pl.Replaces) {
 			s.removeSurplus()
 			return
 		}
 	}
-}
-
-// surplusWait returns why a surplus replica cannot be removed yet, or "".
-func (s *service) surplusWait(r ref) string {
-	if s.isArriving(r) {
-		return ""
-	}
-	return s.neededReason(r)
 }
 
 // dropReplacement records that a replica lost its replacement. If it was draining only

@@ -38,7 +38,7 @@ func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 		}
 		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d) without a restart", pl.Name, n.title(), k.target.Version, pl.Version)
 		if pl.Unverified != nil && !n.up[r.at] {
-			p.restartPlacement(n, r.at) // it is not running, so it gets a new deadline
+			p.stopPlacement(forRetry, r, "") // it is not running, so it gets a new deadline
 		}
 		n.editPlacement(r.at).Version = k.target.Version
 		n.bumpGeneration()
@@ -176,7 +176,8 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 			k.countChange()
 		}
 	}
-	if reason := p.updateWait(k, n, r.at); reason != "" {
+	cause, reason := p.updateWait(k, n, r.at)
+	if reason != "" {
 		wait(reason)
 		return
 	}
@@ -184,17 +185,21 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 		p.reportRefusal(n.subjectOf(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.desired.Version, reason)
 		return
 	}
-	if reason := p.dnsBlocker(n, api.WithdrawForRestart, r.at); reason != "" {
-		wait(reason)
+	s := stop{cause: cause, n: n, at: []int{r.at}}
+	if cause == forUpdate && !k.isForced() && !p.confirmAlive(k, n) {
+		s.ready = func() string { return "waiting for its agent to respond" }
+	}
+	hadFailed := k.isStable(pl) && pl.Unverified != nil && !n.isServing(r.at) && p.verificationFailure(k.desired, n, r.at) != ""
+	if w := p.requestStop(s); w.reason != "" {
+		wait(w.reason)
 		return
 	}
-	if pl.Version == k.target.Version {
+	if pl = n.editPlacement(r.at); pl.Version == k.target.Version {
 		p.reportDone(n.subjectOf(pl), "%s on %s is restarted with a new secret", pl.Name, n.title())
 	} else {
 		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d)", pl.Name, n.title(), k.desired.Version, pl.Version)
 	}
-	hadFailed := k.isStable(pl) && pl.Unverified != nil && !n.isServing(r.at) && p.verificationFailure(k.desired, n, r.at) != ""
-	if pl = p.restartPlacement(n, r.at); hadFailed {
+	if hadFailed {
 		pl.Unverified = p.newVerification(n, false)
 	}
 	if p.setRevision(n, pl, k.target); n.isReachable() {
@@ -219,8 +224,8 @@ func (p *plan) mayNeedPeers(m *module.Module) bool {
 	return len(m.Place.Pinned) > 0 || m.Place.Replicas > 0 && m.IsStateful() || p.inputsOf(m).usesPeers
 }
 
-// updateWait returns why a placement must wait for its update, or "".
-func (p *plan) updateWait(k *moduleState, n *node, at int) string {
+// updateWait returns why it is not the turn of a placement to be updated, or else the cause of its restart.
+func (p *plan) updateWait(k *moduleState, n *node, at int) (stopCause, string) {
 	pl := &n.now.Placements[at]
 	// What an abandoned revision left broken is repaired without pacing once the canary has
 	// passed, or at once if no member is serving and a canary could not pass alone.
@@ -228,23 +233,20 @@ func (p *plan) updateWait(k *moduleState, n *node, at int) string {
 		(k.canaryPassed() || p.mayNeedPeers(k.desired) && k.progress.serving == 0 && n.isReachable())
 	switch reason := p.deferReason(n, pl); {
 	case repairs && !n.isFrozen() && n.in.Disconnected:
-		return "" // so that the node does not return to a failed version
+		return forRepair, "" // so that the node does not return to a failed version
 	case reason != "":
-		return reason
+		return forUpdate, reason
 	case n.in.Held: // it answers no probe, and may need several changes to be released
-		return k.holdReason()
-	case repairs || k.isForced():
-		return ""
+		return forRepair, k.holdReason()
+	case repairs:
+		return forRepair, ""
+	case k.isForced():
 	case k.room() <= 0:
-		return k.paceReason()
+		return forUpdate, k.paceReason()
 	case k.probes > 0 && !k.canaryPassed() && p.updateRank(k, ref{n.index, at}) == rankDown:
-		return "waiting for a healthy placement to become the canary"
+		return forUpdate, "waiting for a healthy placement to become the canary"
 	}
-	alive := p.confirmAlive(k, n)
-	if reason := p.disruptionBlocker(k, n, at); reason != "" || alive {
-		return reason
-	}
-	return "waiting for its agent to respond"
+	return forUpdate, ""
 }
 
 // newPlacementWait returns why node n must wait for its first placement of a module, or
@@ -281,20 +283,18 @@ func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 	return ""
 }
 
-// unselectWait returns why a placement that its module's rule no longer selects may not
-// be removed yet, or "". Such removals go one batch at a time.
-func (p *plan) unselectWait(k *moduleState, n *node, at int) string {
-	if k.isForced() {
-		return p.dataBlocker(k, n, at)
-	}
-	p.countRemovals(k)
-	switch {
-	case k.holdReason() != "" && k.rollout.From.Version != 0 && !n.isUnhealthy(at):
+// removeUnselected removes a placement that its module's rule no longer selects, or returns why
+// not yet. Such removals go one batch at a time.
+func (p *plan) removeUnselected(k *moduleState, r ref, why string) string {
+	n, pl := p.at(r)
+	switch p.countRemovals(k); {
+	case k.isForced():
+	case k.holdReason() != "" && k.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
 		return k.holdReason()
-	case n.isServing(at) && !p.isWithdrawn(&n.now.Placements[at], api.WithdrawForRemoval) && k.removing >= k.desired.Rollout.BatchSize(k.progress.total):
+	case n.isServing(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && k.removing >= k.desired.Rollout.BatchSize(k.progress.total):
 		return "waiting for other placements to be removed"
 	}
-	return p.departureBlocker(k, n, at)
+	return p.stopPlacement(forUnselect, r, why)
 }
 
 // countRemovals sets k.removing, unless it is known.

@@ -160,28 +160,26 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	}
 	changed = strings.TrimPrefix(changed, ", ")
 	counts := n.isServing(r.at) && (pl.Unverified == nil || !pl.Unverified.Restarted) && !p.isWithdrawn(pl, api.WithdrawForRestart)
-	reason := ""
+	cause, w := forUpdate, stopWait{}
 	switch {
 	case n.in.Held:
+		cause = forRepair
 	case !n.isReachable():
-		reason = "its node is unreachable"
-	case k.isForced():
-	case counts && *restarting >= k.desired.Rollout.BatchSize(k.progress.total):
-		reason = "waiting for restarted placements to be verified"
-	default:
-		reason = p.disruptionBlocker(k, n, r.at)
+		w.reason = "its node is unreachable"
+	case !k.isForced() && counts && *restarting >= k.desired.Rollout.BatchSize(k.progress.total):
+		w.reason = "waiting for restarted placements to be verified"
 	}
-	if reason == "" {
-		if counts {
-			*restarting++
-		}
-		reason = p.dnsBlocker(n, api.WithdrawForRestart, r.at)
+	if w.reason == "" {
+		w = p.requestStop(stop{cause: cause, n: n, at: []int{r.at}})
 	}
-	if reason != "" {
-		p.reportWait(n.subjectOf(pl), "%s on %s must restart for a change in %s: %s", pl.Name, n.title(), changed, reason)
+	if counts && (w.reason == "" || w.withdrawing) {
+		*restarting++
+	}
+	if w.reason != "" {
+		p.reportWait(n.subjectOf(pl), "%s on %s must restart for a change in %s: %s", pl.Name, n.title(), changed, w.reason)
 		return
 	}
-	p.restartPlacement(n, r.at).Inputs = inputs
+	n.editPlacement(r.at).Inputs = inputs
 	p.reportDone(n.subjectOf(pl), "%s on %s is restarted for a change in %s", pl.Name, n.title(), changed)
 }
 

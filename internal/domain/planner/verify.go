@@ -63,7 +63,7 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 }
 
 // restartPlacement returns a writable placement that the node's next declaration
-// starts or restarts. Callers ask the disruption budget first.
+// starts or restarts.
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl := &n.now.Placements[at]
 	restarted := n.up[at] || n.mayServe(pl, at) || pl.Held && pl.Since > 0 || pl.Unverified != nil && pl.Unverified.Restarted
