@@ -36,8 +36,8 @@ hand_over: {drain: [store, drain, "{{ node.labels.rack }}"]}`)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !m.IsStateful() || m.Health.ProbesPort() || !slices.Equal(m.RequiredLabels(), []string{"rack"}) || !slices.Equal(m.Redacted().HandOver.Drain, m.HandOver.Drain) {
-		t.Errorf("stateful: %t, probes a port: %t, labels: %v, redacted: %v", m.IsStateful(), m.Health.ProbesPort(), m.RequiredLabels(), m.Redacted().HandOver)
+	if !m.HoldsData() || m.Health.ProbesPort() || !slices.Equal(m.RequiredLabels(), []string{"rack"}) || !slices.Equal(m.Redacted().HandOver.Drain, m.HandOver.Drain) {
+		t.Errorf("stateful: %t, probes a port: %t, labels: %v, redacted: %v", m.HoldsData(), m.Health.ProbesPort(), m.RequiredLabels(), m.Redacted().HandOver)
 	}
 	if corrected, _ := parseWith(`hand_over: {drain: [store, out]}`); !m.SameWorkload(&corrected) {
 		t.Error("correcting the commands restarts the placements")

@@ -77,6 +77,8 @@ func (m *Module) checkGuest(report reportFunc) {
 		report("moves", "a module with a vm must have replicas and moves: live; declare a guest that never moves with muster node declare")
 	case m.HandOver != nil:
 		report("hand_over", "is not allowed with a vm, which muster migrates itself")
+	case slices.ContainsFunc(m.Resources, mountsData):
+		report("resources", "a migration would leave a container's writable mount behind; mark it disposable or read_only, or use another module")
 	case m.Confirm != "":
 		report("confirm", "is not allowed with a vm, because a node cannot revert a migration")
 	case v.ID != "" || v.ExistingDisks || v.Migration != nil:

@@ -202,18 +202,15 @@ func (m *Module) AsksAtBoot() bool {
 	return m.IsExclusive() && (m.Place.Replicas > 0 || len(m.Place.Pinned) > 0 && m.Moves == Restart)
 }
 
-// Surges reports whether a new version replaces replicas instead of restarting them.
-func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live && m.Guest() == nil }
-
-// IsStateful reports whether placements are stateful: they have a durable disk, a
-// caught_up check, a drain command or a guest.
-func (m *Module) IsStateful() bool {
-	return m.Requests.DurableMiB > 0 || m.Health != nil && m.Health.CaughtUp != "" || m.Drains() || m.Guest() != nil
+// Surges reports whether a new version replaces replicas instead of restarting them. It does not
+// if nothing would show that a replacement has the data.
+func (m *Module) Surges() bool {
+	return (m.Moves == Surge || m.Moves == Live && m.Guest() == nil) && (m.ChecksCopies() || !m.HoldsData())
 }
 
 // Movable reports whether placements are stateless replicas, which can leave a quiesced
 // node.
-func (m *Module) Movable() bool { return m.Place.Replicas > 0 && !m.IsStateful() }
+func (m *Module) Movable() bool { return m.Place.Replicas > 0 && !m.HoldsData() && m.Guest() == nil }
 
 // Minimum returns the number of placements that must stay available.
 func (m *Module) Minimum() int {

@@ -69,7 +69,7 @@ func (m *Module) RollsBack() bool {
 	if auto := m.Rollout.AutoRollback; auto != nil {
 		return *auto
 	}
-	return !m.IsStateful()
+	return !m.HoldsData()
 }
 
 func (m *Module) checkRollout(report reportFunc) {

@@ -40,6 +40,8 @@ type Mount struct {
 	Source   string `json:"source"` // absolute path, or the name of a volume
 	Target   string `json:"target"`
 	ReadOnly bool   `json:"read_only,omitempty"`
+	// Disposable tells the planner that a module can do without the contents, as with a cache or a socket.
+	Disposable bool `json:"disposable,omitempty"`
 }
 
 // IsVolume reports whether m mounts a named volume.
@@ -65,6 +67,9 @@ func (c *Container) State(running bool) State {
 		network = "" // the default network of both Docker and Podman
 	}
 	mounts := slices.SortedFunc(slices.Values(c.Mounts), func(a, b Mount) int { return strings.Compare(a.Target, b.Target) })
+	for i := range mounts {
+		mounts[i].Disposable = false // the runtime does not know it
+	}
 	return State{
 		FieldImage: imageName(c.Image), FieldCommand: formatList(c.Command), FieldEnvironment: environmentHash(c.Environment),
 		FieldMounts: formatList(mounts), FieldPorts: formatList(c.sortedPorts()), FieldNetwork: network,

@@ -16,6 +16,8 @@ type DataDisk struct {
 	// Encrypted puts the file system in a LUKS2 volume whose key comes from the node's trust
 	// quorum. It cannot be changed once the disk is formatted.
 	Encrypted bool `json:"encrypted,omitempty"`
+	// Disposable is as in Mount.
+	Disposable bool `json:"disposable,omitempty"`
 }
 
 func (k *DataDisk) validateFields(report reportFunc) {

@@ -141,8 +141,8 @@ func TestDifferences(t *testing.T) {
 
 // Equivalent containers have equal states.
 func TestContainerState(t *testing.T) {
-	a := Container{Name: "aa", Image: "nginx", Network: "bridge", Mounts: []Mount{{"/b", "/b", false}, {"/z", "/a", true}}, Ports: []Port{{80, 80, "", ""}, {53, 53, "udp", ""}, {53, 53, "tcp", ""}}}
-	b := Container{Name: "aa", Image: "docker.io/library/nginx:latest", Restart: "always", Mounts: []Mount{{"/z", "/a", true}, {"/b", "/b", false}}, Ports: []Port{{53, 53, "tcp", ""}, {53, 53, "udp", ""}, {80, 80, "tcp", ""}}}
+	a := Container{Name: "aa", Image: "nginx", Network: "bridge", Mounts: []Mount{{"/b", "/b", false, true}, {"/z", "/a", true, false}}, Ports: []Port{{80, 80, "", ""}, {53, 53, "udp", ""}, {53, 53, "tcp", ""}}}
+	b := Container{Name: "aa", Image: "docker.io/library/nginx:latest", Restart: "always", Mounts: []Mount{{"/z", "/a", true, false}, {"/b", "/b", false, false}}, Ports: []Port{{53, 53, "tcp", ""}, {53, 53, "udp", ""}, {80, 80, "tcp", ""}}}
 	if d := Differences(a.State(true), b.State(true)); len(d) > 0 {
 		t.Error(d)
 	}

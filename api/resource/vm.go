@@ -48,6 +48,8 @@ type VMDisk struct {
 	URL    string    `json:"url,omitempty"`
 	SHA256 string    `json:"sha256,omitempty"`
 	Ceph   *CephDisk `json:"ceph,omitempty"`
+	// Disposable is as in Mount.
+	Disposable bool `json:"disposable,omitempty"`
 }
 
 // A CephDisk locates an RBD image in the cluster that /etc/ceph/ceph.conf names.

@@ -16,7 +16,7 @@ const volumeModule = `
 module: volume
 place: {each_disk: true}
 resources:
-- disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: "/srv/{{ disk.id }}", filesystem: ext4}
+- disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: "/srv/{{ disk.id }}", filesystem: ext4, disposable: true}
 - file: {path: "/srv/{{ disk.id }}/owner", template: "{{ placement.name }}\n"}
   after: ["disk:/srv/{{ disk.id }}"]
 - file:

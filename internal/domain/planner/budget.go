@@ -199,7 +199,7 @@ func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
 	if slices.ContainsFunc(at, func(i int) bool { return p.needsDrain(&n.now.Placements[i]) }) {
 		return p.confirmAnswers(n) // the application knows better than a count of placements
 	}
-	if !k.desired.IsStateful() || !slices.ContainsFunc(at, func(i int) bool { return n.now.Placements[i].Since > 0 }) {
+	if !k.desired.HoldsData() || !slices.ContainsFunc(at, func(i int) bool { return n.now.Placements[i].Since > 0 }) {
 		return ""
 	}
 	if slices.Contains(k.desired.Place.Pinned, n.now.ID) {

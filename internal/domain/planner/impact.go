@@ -46,7 +46,7 @@ func Impacts(before, after *Input) []api.Impact {
 			slices.Sort(impact.Nodes)
 			impact.Nodes = slices.Compact(impact.Nodes)
 		}
-		impact.BecomesStateless = impact.Total > 0 && old != nil && next != nil && old.IsStateful() && !next.IsStateful()
+		impact.BecomesStateless = impact.Total > 0 && old != nil && next != nil && old.HoldsData() && !next.HoldsData()
 		impact.AbandonsData = impact.BecomesStateless || newlyEnded && mayHoldData(before.Parent, cmp.Or(old, next))
 		if newlyUnmatched || impact.AbandonsData || newlyEnded && 2*impact.Ended > impact.Total {
 			impacts = append(impacts, impact)
@@ -57,7 +57,7 @@ func Impacts(before, after *Input) []api.Impact {
 
 // mayHoldData reports whether m, or a version of it that is still placed, is stateful.
 func mayHoldData(b *api.Blueprint, m *module.Module) bool {
-	return m.IsStateful() || slices.ContainsFunc(b.Modules, func(o module.Module) bool { return o.Name == m.Name && o.IsStateful() })
+	return m.HoldsData() || slices.ContainsFunc(b.Modules, func(o module.Module) bool { return o.Name == m.Name && o.HoldsData() })
 }
 
 // fleetRules indexes the desired modules and the nodes that are in the fleet.

@@ -34,7 +34,7 @@ func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlac
 // old one, and reports whether it did. The node would otherwise revert every later declaration.
 func (p *plan) abandonNetworkRemoval(n *node, at int) bool {
 	pl, s := &n.now.Placements[at], n.seen()
-	if !p.isRemovingNetwork(n, pl) || s == nil || s.Reverted < pl.AsOf || pl.Forget != nil || p.defs[key{pl.Module, pl.Version}].IsStateful() {
+	if !p.isRemovingNetwork(n, pl) || s == nil || s.Reverted < pl.AsOf || pl.Forget != nil || p.defs[key{pl.Module, pl.Version}].HoldsData() {
 		return false
 	}
 	n.editPlacement(at).Ready = true

@@ -102,7 +102,7 @@ func overrideImpacts(in Input, effect overrideEffect) (all []api.Impact) {
 				o.Available++
 			}
 			if ended {
-				i.Ended, i.Nodes, i.AbandonsData = i.Ended+1, append(i.Nodes, n.title()), i.AbandonsData || m.IsStateful()
+				i.Ended, i.Nodes, i.AbandonsData = i.Ended+1, append(i.Nodes, n.title()), i.AbandonsData || m.HoldsData()
 			}
 		}
 		if o.Interrupted > 0 {

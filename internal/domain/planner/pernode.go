@@ -33,7 +33,7 @@ func (p *plan) removeUnwanted() {
 					p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
 					continue
 				}
-				hasData := started && m != nil && m.IsStateful() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
+				hasData := started && m != nil && m.HoldsData() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
 				if p.stopPlacement(forModuleRemoval, r, "its module is no longer desired") == "" { // it has left DNS
 					pl = n.editPlacement(r.at)
 					pl.Retained, pl.Stranded = hasData, hasData && p.wouldStrand(n, pl)

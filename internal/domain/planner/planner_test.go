@@ -15,7 +15,7 @@ const (
 	timeModule = `{"module":"time","version":1,"base":true,"place":{"each_node":true},"resources":[{"package":{"name":"chrony"}},{"service":{"name":"chrony"}}]}`
 	diskModule = `{"module":"volume","version":1,"place":{"each_disk":true},"resources":[{"file":{"path":"/etc/volumes/{{ disk.id }}","template":"{{ placement.name }}"}}]}`
 	webModule  = `{"module":"web","version":1,"place":{"replicas":3,"minimum":3},"moves":"surge","asks":{"memory_mib":1024},"resources":[{"container":{"name":"{{ placement.name }}","image":"web"}}]}`
-	dbModule   = `{"module":"db","version":1,"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","asks":{"durable_mib":1024},"after":["time"],
+	dbModule   = `{"module":"db","version":1,"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","health":{"port":5432,"caught_up":"/caught-up"},"asks":{"durable_mib":1024},"after":["time"],
 		"resources":[{"directory":{"path":"/srv/db"}},{"file":{"path":"/srv/db/peers","template":"{{ peers.addresses }}"}},{"service":{"name":"db"}}]}`
 	oneModule = `{"module":"one","version":1,"place":{"replicas":1},"moves":"restart","resources":[{"service":{"name":"one"}}]}`
 )

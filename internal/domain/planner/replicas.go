@@ -120,7 +120,7 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 }
 
 func (s *service) findStopped() {
-	if s.stopped = ""; s.k.available > 0 || !s.k.desired.IsStateful() {
+	if s.stopped = ""; s.k.available > 0 || !s.k.desired.HoldsData() {
 		return
 	}
 	for _, r := range s.k.all {

@@ -280,7 +280,7 @@ func TestCorrectedVersionRepairsWholeCluster(t *testing.T) {
 
 func TestCorrectedVersionCancelsReplacementItCannotUpdate(t *testing.T) {
 	fields := func(mib string) string {
-		return threeReplicas + `,"moves":"surge","asks":{"durable_mib":` + mib + `}`
+		return threeReplicas + `,"moves":"surge","health":{"port":5432,"caught_up":"/caught-up"},"asks":{"durable_mib":` + mib + `}`
 	}
 	f := newFleet(t)
 	for _, id := range []string{"n1", "n2", "n3", "n4"} {

@@ -221,7 +221,7 @@ func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision)
 // mayNeedPeers reports whether the placements of m may need each other to become
 // healthy, as the members of a cluster do.
 func (p *plan) mayNeedPeers(m *module.Module) bool {
-	return len(m.Place.Pinned) > 0 || m.Place.Replicas > 0 && m.IsStateful() || p.inputsOf(m).usesPeers
+	return len(m.Place.Pinned) > 0 || m.Place.Replicas > 0 && m.HoldsData() || p.inputsOf(m).usesPeers
 }
 
 // updateWait returns why it is not the turn of a placement to be updated, or else the cause of its restart.

@@ -75,7 +75,8 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 	e := catalog[name]
 	disk, diskID, restartOn := "", "", ""
 	if strings.Contains(e.fields, "disk") || strings.Contains(e.fields, "durable") {
-		disk = `{"disk":{"id":"{{ disk.id }}","identity":"{{ disk.identity }}","path":"/srv/{{ disk.id }}","filesystem":"ext4"}},`
+		disk = fmt.Sprintf(`{"disk":{"id":"{{ disk.id }}","identity":"{{ disk.identity }}","path":"/srv/{{ disk.id }}",`+
+			`"filesystem":"ext4","disposable":%t}},`, name == "volume")
 		diskID = "{{ disk.id }}"
 	}
 	if e.restarts {

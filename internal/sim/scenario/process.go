@@ -38,7 +38,7 @@ func (m *machine) startProcess(c *resource.Container) *process {
 	w.load.Starts++
 	p := &process{m: m, number: w.load.Starts, module: env["MODULE"], name: c.Name, image: c.Image, placement: env["PLACEMENT"], disk: env["DISK"]}
 	p.listensAt = w.now.Add(w.randomDuration(minStartupTime, maxStartupTime))
-	if p.caughtUpAt = p.listensAt; w.versions[p.image].module.IsStateful() {
+	if p.caughtUpAt = p.listensAt; w.versions[p.image].module.HoldsData() {
 		p.caughtUpAt = p.listensAt.Add(w.randomDuration(0, maxCatchUpTime))
 	}
 	m.processes[p.placement] = p

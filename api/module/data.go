@@ -1,0 +1,76 @@
+package module
+
+import (
+	"slices"
+	"strings"
+
+	"muster.internal/api/resource"
+)
+
+// HoldsData reports whether the placements of m keep data that would be missed. A writable mount, a
+// disk and a guest's disk are data unless they are marked disposable. So is a durable disk, and
+// whatever a caught_up check or a drain command looks after. m may be nil.
+func (m *Module) HoldsData() bool { return m != nil && (m.ChecksCopies() || m.anyStore(nil)) }
+
+// ChecksCopies reports whether m, which may be nil, has its own way to show that other placements
+// have a placement's data.
+func (m *Module) ChecksCopies() bool {
+	return m != nil && (m.Health != nil && m.Health.CaughtUp != "" || m.Drains())
+}
+
+// DroppedData names data of version old that m no longer has or marks as disposable, or returns "".
+func (m *Module) DroppedData(old *Module) (dropped string) {
+	if m == old || !old.HoldsData() {
+		return ""
+	}
+	old.anyStore(func(was store) bool {
+		if !m.anyStore(func(is store) bool { return is == was }) {
+			dropped = strings.TrimSpace(was.kind + " " + was.name)
+		}
+		return dropped != ""
+	})
+	if dropped == "" && !m.HoldsData() {
+		return "its data"
+	}
+	return dropped
+}
+
+// A store is a place where a module keeps data.
+type store struct{ kind, name string }
+
+// anyStore reports whether m has a store that matches. A nil match accepts any.
+func (m *Module) anyStore(match func(store) bool) bool {
+	is := func(kind, name string) bool { return match == nil || match(store{kind, name}) }
+	const ownDisk = "its durable disk"
+	durable := m.Requests.DurableMiB > 0
+	for i := range m.Resources {
+		switch r := &m.Resources[i]; {
+		case r.Container != nil:
+			if slices.ContainsFunc(r.Container.Mounts, func(v resource.Mount) bool { return isData(v) && is("mount", v.Source) }) {
+				return true
+			}
+		case r.VM != nil:
+			if slices.ContainsFunc(r.VM.Disks, func(d resource.VMDisk) bool { return !d.Disposable && is("guest disk", d.Name) }) {
+				return true
+			}
+		case r.Disk == nil || isTransient(r.Disk.ID):
+		case strings.Contains(r.Disk.ID, "disk.id"):
+			durable = !r.Disk.Disposable
+		case !r.Disk.Disposable && is("disk", r.Disk.ID):
+			return true
+		}
+	}
+	return durable && is(ownDisk, "")
+}
+
+func isData(v resource.Mount) bool { return !v.ReadOnly && !v.Disposable && !isTransient(v.Source) }
+
+// isTransient reports whether a template refers to the placement's transient disk.
+func isTransient(text string) bool {
+	return strings.Contains(text, "{{") && strings.Contains(text, "transient.id")
+}
+
+// mountsData reports whether r is a container with a mount that holds data.
+func mountsData(r resource.Resource) bool {
+	return r.Container != nil && slices.ContainsFunc(r.Container.Mounts, isData)
+}
