@@ -106,12 +106,13 @@ type BlueprintPlacement struct {
 	// Since is the first generation of the node's declaration that contains the
 	// placement in its current form.
 	Since int64 `json:"since,omitempty"`
-	// Held is set while the placement's capacity is reserved but it is left out of the
-	// node's declaration.
-	Held bool `json:"held,omitempty"`
-	// AsOf is the first generation of the node's declaration that omits the placement.
-	// Ready is set once the placement is confirmed gone from the node and can be
-	// cleaned up.
+	// Held is set while the placement's capacity is reserved but it must not run. It is left
+	// out of the node's declaration unless it is also Paused: then it stays there, with its
+	// workloads declared as stopped.
+	Held   bool `json:"held,omitempty"`
+	Paused bool `json:"paused,omitempty"`
+	// AsOf is the first generation of the node's declaration that stops or omits the placement.
+	// Ready is set once the agent has confirmed that. An ended placement can then be cleaned up.
 	AsOf  int64 `json:"as_of,omitempty"`
 	Ready bool  `json:"ready,omitempty"`
 	// Replaces is the ID of the placement that this one replaces.
@@ -151,7 +152,10 @@ type Verification struct {
 	Interruptions int       `json:"interruptions,omitempty"`
 }
 
-// Declared reports whether the placement is part of its node's declaration.
+// InDeclaration reports whether the placement is in its node's declaration, running or stopped.
+func (p *BlueprintPlacement) InDeclaration() bool { return p.Paused || p.Declared() }
+
+// Declared reports whether the placement is declared as running.
 func (p *BlueprintPlacement) Declared() bool {
 	return !p.Held && (p.State == PlacementReserved || p.State == PlacementPlaced || p.State == PlacementMoving)
 }

@@ -24,6 +24,8 @@ type StopCheck struct {
 	Request int64     `json:"request"`
 	// Together lists the IDs of the placements that would stop together, including this one.
 	Together []string `json:"together"`
+	// Leaving is set if they would leave the node for good, and not pause or restart.
+	Leaving bool `json:"leaving,omitempty"`
 }
 
 // A Forget records that the module's forget command has yet to succeed for a placement that

@@ -27,6 +27,9 @@ type Module struct {
 	Place    Rule     `json:"place"`
 	Needs    Needs    `json:"needs,omitempty"`
 	Requests Capacity `json:"asks,omitzero"`
+	// OnDrain says whether the workloads of an each_node module keep running on a drained
+	// node. By default they do.
+	OnDrain DrainAction `json:"on_drain,omitempty"`
 	// Moves is the strategy for moving a replica to another node or version. By default
 	// a replica moves as with Surge, and gets a new version in place.
 	Moves    Movement  `json:"moves,omitempty"`
@@ -98,6 +101,20 @@ func (c Capacity) Plus(o Capacity) Capacity {
 func (c Capacity) Minus(o Capacity) Capacity {
 	c.CPUMillis, c.MemoryMiB, c.DiskMiB = c.CPUMillis-o.CPUMillis, c.MemoryMiB-o.MemoryMiB, c.DiskMiB-o.DiskMiB
 	return c
+}
+
+// A DrainAction is what a drain does to the placement of an each_node module.
+type DrainAction string
+
+const (
+	DrainKeep DrainAction = "keep"
+	DrainStop DrainAction = "stop"
+)
+
+// RunsWhileDrained reports whether m, which may be nil, is host configuration that stays in
+// force on a drained node.
+func (m *Module) RunsWhileDrained() bool {
+	return m != nil && m.Place.EachNode && m.OnDrain != DrainStop
 }
 
 // A Movement is a strategy for moving a replica.

@@ -279,3 +279,23 @@ func TestFillUser(t *testing.T) {
 		t.Errorf("filled %+v from %+v", got, user)
 	}
 }
+
+func TestOnDrain(t *testing.T) {
+	for _, c := range []struct {
+		fields, problem string
+		keeps           bool
+	}{
+		{fields: "place: {each_node: true}", keeps: true},
+		{fields: "place: {each_node: true}\non_drain: keep", keeps: true},
+		{fields: "place: {each_node: true}\non_drain: stop"},
+		{fields: "place: {each_disk: true}"},
+		{fields: "place: {each_node: true}\non_drain: pause", problem: "must be keep or stop"},
+		{fields: "place: {replicas: 1}\non_drain: keep", problem: "requires each_node"},
+		{fields: "place: {each_node: true}\nbase: true\non_drain: stop", problem: "keeps running"},
+	} {
+		m, err := module.ParseDraft("test", []byte("module: m\nresources: [{service: {name: a}}]\n"+c.fields))
+		if (err == nil) != (c.problem == "") || err != nil && !strings.Contains(err.Error(), c.problem) || m.RunsWhileDrained() != c.keeps {
+			t.Errorf("%s: keeps running: %v, error: %v", c.fields, m.RunsWhileDrained(), err)
+		}
+	}
+}

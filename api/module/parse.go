@@ -110,6 +110,7 @@ func (m *Module) Validate() (errs []error) {
 		report("version", "must be at most %d", int64(maxVersion))
 	}
 	m.checkPlace(report)
+	m.checkOnDrain(report)
 	m.checkMoves(report)
 	m.checkGuest(report)
 	m.checkRollout(report)
@@ -201,6 +202,18 @@ func (m *Module) checkPlace(report reportFunc) {
 	}
 	if r.EachDisk && m.Requests.TransientMiB > 0 {
 		report("asks.transient_mib", "an each_disk module cannot request a second disk")
+	}
+}
+
+func (m *Module) checkOnDrain(report reportFunc) {
+	switch {
+	case m.OnDrain == "":
+	case m.OnDrain != DrainKeep && m.OnDrain != DrainStop:
+		report("on_drain", "must be keep or stop, not %q", m.OnDrain)
+	case !m.Place.EachNode:
+		report("on_drain", "requires each_node; a drain moves or stops every other placement")
+	case m.OnDrain == DrainStop && (m.Base || m.Overlay != nil):
+		report("on_drain", "a base or overlay module keeps running on a drained node; remove on_drain")
 	}
 }
 
@@ -509,10 +522,13 @@ func (m *Module) selfConflict() string {
 	return ""
 }
 
-// SameResource reports whether two resources are identical.
+// SameResource reports whether two resources are identical, apart from what the control plane
+// adds to them.
 func SameResource(a, b *resource.Resource) bool {
+	other := *b
+	other.Stopped, other.Exclusive = a.Stopped, a.Exclusive
 	x, errX := json.Marshal(a)
-	y, errY := json.Marshal(b)
+	y, errY := json.Marshal(&other)
 	return errX == nil && errY == nil && bytes.Equal(x, y)
 }
 

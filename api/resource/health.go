@@ -34,10 +34,9 @@ func (d *Declaration) WorkloadOf(placementID string) []Ref {
 	return nil
 }
 
-// KeepsRunning reports whether r is a container, a virtual machine, or a service that is not
-// declared as stopped.
+// KeepsRunning reports whether r is a workload that is declared as running.
 func (r *Resource) KeepsRunning() bool {
-	return r.Container != nil || r.VM != nil || r.Service != nil && orTrue(r.Service.Running)
+	return !r.Stopped && (r.Container != nil || r.VM != nil || r.Service != nil && orTrue(r.Service.Running))
 }
 
 // MaxChecks is the maximum number of health checks in a declaration.

@@ -49,6 +49,10 @@ type Owned struct {
 	// Halted means that the agent stopped the resource, because a disk it depends on is
 	// missing or the machine was expunged.
 	Halted bool `json:"halted,omitempty"`
+	// Stopped means that a workload was declared as stopped, and read back as stopped.
+	Stopped bool `json:"stopped,omitempty"`
+	// Exclusive is copied from the declaration, for use once the workload is no longer declared.
+	Exclusive bool `json:"exclusive,omitempty"`
 	// RevertCount counts how often the agent has reverted the same outside change. Drift is
 	// the hash of the state it found, and RevertedAt the time of the last revert.
 	RevertCount int        `json:"undone,omitempty"`
@@ -119,6 +123,9 @@ func (o Owned) OriginText() string {
 // are never uninstalled, because running software may need them. Resources that the
 // agent never changed are left alone.
 func (o Owned) Removal() Removal {
+	if o.Exclusive && o.Origin == OriginAdopted && o.Ref.Kind() == KindService {
+		return RemovalStop
+	}
 	if r := removals[o.Ref.Kind()][o.Origin]; r != "" {
 		return r
 	}

@@ -26,7 +26,7 @@ const (
 func Parse(source string, text []byte) (Declaration, error) {
 	d, errs := decode(text)
 	if len(errs) == 0 {
-		errs = append(d.validate(), d.checkNoMigration()...)
+		errs = append(d.validate(), d.checkNoInstructions()...)
 	}
 	for i, err := range errs {
 		errs[i] = fmt.Errorf("%s: %w", source, err)

@@ -145,6 +145,12 @@ type Resource struct {
 	// path implicitly depends on its declared parent directories.
 	After []Ref `json:"after,omitempty"`
 
+	// Stopped declares that a workload must not run, and must not start by itself. Exclusive
+	// marks a workload that another node may take over: once it is no longer declared, it is
+	// stopped even if it was adopted. Only the control plane sets them.
+	Stopped   bool `json:"stopped,omitempty"`
+	Exclusive bool `json:"exclusive,omitempty"`
+
 	// Unknown is set in place of a kind if this version cannot decode the resource.
 	Unknown *UnknownResource `json:"-"`
 }

@@ -31,4 +31,11 @@ func UnitName(name string) string {
 	return name + ".service"
 }
 
+// RunsProgram reports whether r refers to a workload other than a unit that stands for storage or
+// hardware, such as a mount. These are what stops with a placement.
+func (r Ref) RunsProgram() bool {
+	passive := []string{".mount", ".automount", ".swap", ".slice", ".device"}
+	return r.Kind().IsWorkload() && (r.Kind() != KindService || !slices.Contains(passive, path.Ext(r.Key())))
+}
+
 func orTrue(b *bool) bool { return b == nil || *b }

@@ -55,6 +55,8 @@ const (
 	Yes  = "yes"
 	No   = "no"
 	Gone = "gone"
+	// Blocked is the FieldEnabled of a stopped service that nothing can start.
+	Blocked = "blocked"
 	// TypeAbsent is the FieldType of a resource that must not exist.
 	TypeAbsent = "absent"
 )

@@ -134,11 +134,14 @@ func (m *Migration) String() string {
 	return fmt.Sprintf("%s attempt %s as %s", m.Action, m.Attempt, m.Role)
 }
 
-// checkNoMigration rejects instructions that only the control plane may give.
-func (d *Declaration) checkNoMigration() (errs []error) {
+// checkNoInstructions rejects instructions that only the control plane may give.
+func (d *Declaration) checkNoInstructions() (errs []error) {
 	for i := range d.Resources {
 		if v := d.Resources[i].VM; v != nil && v.Migration != nil {
 			errs = append(errs, fmt.Errorf("%s: vm.migration: only the control plane sets it; use a module with moves: live", d.describePosition(i)))
+		}
+		if r := &d.Resources[i]; r.Stopped || r.Exclusive {
+			errs = append(errs, fmt.Errorf("%s: only the control plane sets stopped and exclusive; for a service, use running: false", d.describePosition(i)))
 		}
 	}
 	return errs
