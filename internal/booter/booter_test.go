@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -289,6 +290,37 @@ func TestStaging(t *testing.T) {
 	waitStaged(t, b, ref)
 	if raw, err := os.ReadFile(blob); err != nil || string(raw) == "damaged" || p.blobGets != 1 {
 		t.Errorf("%q, %v, %d fetched", raw, err, p.blobGets)
+	}
+}
+
+func TestUnusedImagesAreDeleted(t *testing.T) {
+	p := newFakePlane()
+	oldest := p.addImage("oldest", "the oldest kernel", "a shared initrd")
+	p.do(func() { p.policy.Networks = adminNetwork() })
+	p.set(enrolledRecord(1, oldest))
+	cfg := loopbackConfig(t, p)
+	b, _ := run(t, cfg)
+	waitStaged(t, b, oldest)
+	var digests []string
+	for i := range keptImages + 4 {
+		ref := p.addImage(fmt.Sprint("node-", i), fmt.Sprint("kernel ", i), "a shared initrd")
+		p.set(enrolledRecord(2, ref))
+		waitStaged(t, b, ref)
+		digests = append(digests, ref.Digest)
+	}
+	want := append(digests[len(digests)-1-keptImages:], oldest.Digest)
+	slices.Sort(want)
+	waitFor(t, "only the referenced and the latest images are left", func() bool {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		manifests, _ := os.ReadDir(b.stage.dir)
+		blobs, _ := b.stage.blobs.List()
+		return slices.Equal(p.status.Staged, want) && len(manifests) == len(want) && len(blobs) == len(want)+1
+	})
+	for _, digest := range want {
+		if missing := b.stage.blobs.Missing(*b.stage.lookup(digest)); len(missing) > 0 {
+			t.Errorf("image %s has lost %v", digest, missing)
+		}
 	}
 }
 

@@ -32,6 +32,7 @@ type imageStager struct {
 	machine *Directory
 	log     *slog.Logger
 	changed func()
+	used    map[string]time.Time // when each staged image was last referenced; only run uses it
 
 	mu     sync.RWMutex
 	images map[string]*api.Image // by manifest digest
@@ -40,7 +41,7 @@ type imageStager struct {
 }
 
 func newImageStager(dir string, control api.BooterService, d *Directory, log *slog.Logger, changed func()) *imageStager {
-	return &imageStager{dir: dir, control: control, machine: d, log: log, changed: changed,
+	return &imageStager{dir: dir, control: control, machine: d, log: log, changed: changed, used: map[string]time.Time{},
 		images: map[string]*api.Image{}, disks: map[string]bool{}, errs: map[string]string{}}
 }
 
@@ -83,6 +84,9 @@ func (s *imageStager) run(ctx context.Context) error {
 	failed := 0
 	for {
 		changed := s.machine.Changed()
+		if err := s.deleteUnused(); err != nil { // first, because a download may need the space
+			s.log.Error("cannot delete an unused image", "error", err)
+		}
 		missing := s.missingImages()
 		ok := true
 		for _, ref := range missing {
@@ -129,9 +133,50 @@ func (s *imageStager) load() error {
 		if err := s.loadImage("sha256:" + name); err != nil {
 			s.log.Error("staged image is corrupt; it will be fetched again if needed", "digest", name, "error", err)
 			os.Remove(filepath.Join(s.dir, f.Name()))
+		} else if info, err := f.Info(); err == nil {
+			s.used["sha256:"+name] = info.ModTime()
 		}
 	}
 	return nil
+}
+
+// keptImages is the number of unreferenced images that stay, so that a rollback needs no download.
+const keptImages = 3
+
+// deleteUnused deletes the images that nothing references, except those that were used last.
+func (s *imageStager) deleteUnused() error {
+	if !s.machine.Live() { // the cache may lack references
+		return nil
+	}
+	wanted, now := s.machine.referencedImages(), time.Now()
+	for digest := range wanted {
+		s.used[digest] = now
+	}
+	maps.DeleteFunc(s.used, func(digest string, _ time.Time) bool { return s.lookup(digest) == nil })
+	staged, _ := s.status()
+	unused := slices.DeleteFunc(staged, func(digest string) bool { _, is := wanted[digest]; return is })
+	if len(unused) <= keptImages {
+		return nil
+	}
+	slices.SortFunc(unused, func(a, b string) int { return s.used[b].Compare(s.used[a]) })
+	defer s.changed()
+	for _, digest := range unused[keptImages:] {
+		if err := os.Remove(s.manifestPath(digest)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		s.mu.Lock()
+		delete(s.images, digest)
+		delete(s.disks, digest)
+		s.mu.Unlock()
+		s.log.Info("unused image deleted", "digest", digest)
+	}
+	needed := map[string]bool{}
+	for _, i := range s.images { // only this goroutine changes the map
+		for _, f := range image.Files(*i) {
+			needed[f.Digest] = true
+		}
+	}
+	return s.blobs.Sweep(func(digest string) bool { return needed[digest] })
 }
 
 func (s *imageStager) loadImage(digest string) error {
@@ -267,6 +312,7 @@ func (s *imageStager) downloadImage(ctx context.Context, digest string) (bytes i
 	if err := atomicfile.Replace(s.manifestPath(digest), raw, 0o600); err != nil {
 		return bytes, err
 	}
+	s.used[digest] = time.Now()
 	s.markStaged(digest, &i)
 	return bytes, nil
 }
