@@ -176,7 +176,7 @@ func NewResources(m *Machine, originals string) (*Resources, error) {
 		return nil, err
 	}
 	disks := &diskDriver{m: m, stateDir: filepath.Dir(originals)}
-	services, containers := newServiceDriver(), newContainerDriver()
+	services, containers := newServiceDriver(), newContainerDriver(disks.stateDir)
 	packages := newPackageDriver()
 	accounts := &accountDriver{users: &paths.users, groups: &paths.groups, originals: originals}
 	guests := &vmDriver{Host: m.Guests}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"time"
@@ -40,10 +41,13 @@ const (
 // containerDriver manages container resources.
 type containerDriver struct {
 	sockets []string
+	pulled  pulledImages
 	cached  *engine
 }
 
-func newContainerDriver() *containerDriver { return &containerDriver{sockets: engineSockets} }
+func newContainerDriver(stateDir string) *containerDriver {
+	return &containerDriver{sockets: engineSockets, pulled: pulledImages(filepath.Join(stateDir, "pulled-images"))}
+}
 
 func (c *containerDriver) findRuntime() (*engine, error) {
 	if c.cached == nil {
@@ -117,12 +121,14 @@ func (c *containerDriver) put(r *resource.Container, was resource.State) error {
 			return e.start(current)
 		}
 	}
+	defer c.pulled.deleteUnused(e)
 	if _, exists, err := e.inspectImage(r.Image); err != nil {
 		return fmt.Errorf("cannot inspect image %s: %w", r.Image, err)
 	} else if !exists {
 		if err := e.pull(r); err != nil {
 			return err
 		}
+		c.pulled.add(e, r.Image)
 	}
 	if current == nil {
 		if err := e.create(r, r.Name, nil); err != nil {
@@ -377,5 +383,6 @@ func (c *containerDriver) remove(name string) error {
 	if err := e.recoverReplace(name); err != nil {
 		return err
 	}
+	defer c.pulled.deleteUnused(e)
 	return e.removeManaged(name)
 }

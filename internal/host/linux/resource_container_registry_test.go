@@ -5,6 +5,7 @@ import (
 	"compress/gzip"
 	"crypto/sha256"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"path"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -51,19 +53,23 @@ func inNetworkOf(t *testing.T, pid int, f func() error) {
 // testRegistry is the address of the registry in the runtime's network namespace.
 const testRegistry = "127.0.0.1:5000"
 
-// serveRegistry serves one image under every name, to the user deploy.
+// serveRegistry serves a different image for each of the first numeric tags, to the user deploy.
 func serveRegistry(t *testing.T, pid int, password string) {
 	digest := func(b []byte) string { return fmt.Sprintf("sha256:%x", sha256.Sum256(b)) }
 	layer, packed := busyboxLayer(t), new(bytes.Buffer)
 	z := gzip.NewWriter(packed)
 	z.Write(layer)
 	z.Close()
-	config := fmt.Appendf(nil, `{"architecture":%q,"os":"linux","config":{},"rootfs":{"type":"layers","diff_ids":[%q]}}`, runtime.GOARCH, digest(layer))
 	const kind = "application/vnd.docker.distribution.manifest.v2+json"
-	manifest := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.docker.container.image.v1+json","size":%d,"digest":%q},`+
-		`"layers":[{"mediaType":"application/vnd.docker.image.rootfs.diff.tar.gzip","size":%d,"digest":%q}]}`, kind, len(config), digest(config), packed.Len(), digest(packed.Bytes()))
-	blobs := map[string][]byte{digest(config): config, digest(packed.Bytes()): packed.Bytes()}
+	blobs := map[string][]byte{digest(packed.Bytes()): packed.Bytes()} // and manifests
+	for tag := range keptImages + 4 {
+		config := fmt.Appendf(nil, `{"architecture":%q,"os":"linux","author":"%d","config":{},"rootfs":{"type":"layers","diff_ids":[%q]}}`, runtime.GOARCH, tag, digest(layer))
+		manifest := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.docker.container.image.v1+json","size":%d,"digest":%q},`+
+			`"layers":[{"mediaType":"application/vnd.docker.image.rootfs.diff.tar.gzip","size":%d,"digest":%q}]}`, kind, len(config), digest(config), packed.Len(), digest(packed.Bytes()))
+		blobs[digest(config)], blobs[digest(manifest)], blobs[fmt.Sprint(tag)] = config, manifest, manifest
+	}
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		content := blobs[path.Base(r.URL.Path)]
 		if user, given, _ := r.BasicAuth(); user != "deploy" || given != password {
 			w.Header().Set("WWW-Authenticate", `Basic realm="test"`)
 			w.Header().Set("Content-Type", "application/json")
@@ -71,10 +77,10 @@ func serveRegistry(t *testing.T, pid int, password string) {
 			fmt.Fprint(w, `{"errors":[{"code":"UNAUTHORIZED","message":"authentication required"}]}`)
 		} else if strings.Contains(r.URL.Path, "/manifests/") {
 			w.Header().Set("Content-Type", kind)
-			w.Header().Set("Docker-Content-Digest", digest(manifest))
-			w.Write(manifest)
+			w.Header().Set("Docker-Content-Digest", digest(content))
+			w.Write(content)
 		} else {
-			w.Write(blobs[path.Base(r.URL.Path)])
+			w.Write(content)
 		}
 	}))
 	s.Listener.Close()
@@ -106,6 +112,47 @@ func testPrivateRegistry(t *testing.T, c *containerDriver, pid int) {
 	if err := c.remove(r.Name); err != nil {
 		t.Error(err)
 	}
+}
+
+func testUnusedImages(t *testing.T, c *containerDriver, pid int) {
+	serveRegistry(t, pid, "secret")
+	login := &resource.RegistryLogin{Username: "deploy", PasswordFile: filepath.Join(t.TempDir(), "password")}
+	os.WriteFile(login.PasswordFile, []byte("secret"), 0o600)
+	os.Remove(string(c.pulled))
+	e, err := c.findRuntime()
+	if err != nil {
+		t.Fatal(err)
+	}
+	image := func(tag int) *resource.Container {
+		return &resource.Container{Name: "ui", Image: fmt.Sprint(testRegistry, "/team/old:", tag), Registry: login, Command: sleep, Network: "none"}
+	}
+	// Image 0 is pulled by someone else, and image 1 has a container that does not run.
+	const last = keptImages + 3
+	for tag := range last {
+		if err := e.pull(image(tag)); err != nil {
+			t.Fatal(err)
+		}
+		if tag > 0 {
+			c.pulled.add(e, image(tag).Image)
+		}
+	}
+	if err := e.create(image(1), "ui-stopped", nil); err != nil {
+		t.Fatal(err)
+	}
+	expectDeleted := func(deleted ...int) {
+		t.Helper()
+		for tag := range last + 1 {
+			if _, exists, err := e.inspectImage(image(tag).Image); err != nil || exists == slices.Contains(deleted, tag) {
+				t.Errorf("image %d exists: %v, %v; want only %v deleted", tag, exists, err, deleted)
+			}
+		}
+	}
+	putContainer(t, c, image(last))
+	expectDeleted(2)
+	if err := errors.Join(c.remove("ui"), c.remove("ui-stopped")); err != nil {
+		t.Fatal(err)
+	}
+	expectDeleted(2, 3, 4)
 }
 
 // testSettings checks the user, process namespace, volume and bind address by their

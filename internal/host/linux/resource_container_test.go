@@ -42,6 +42,7 @@ func TestContainersForReal(t *testing.T) {
 			t.Run("declared", func(t *testing.T) { testDeclared(t, c) })
 			t.Run("settings", func(t *testing.T) { testSettings(t, c, pid) })
 			t.Run("private registry", func(t *testing.T) { testPrivateRegistry(t, c, pid) })
+			t.Run("unused images", func(t *testing.T) { testUnusedImages(t, c, pid) })
 			t.Run("rolled back", func(t *testing.T) { testRolledBack(t, c) })
 			t.Run("unmanaged", func(t *testing.T) { testUnmanaged(t, c) })
 			t.Run("stopped", func(t *testing.T) { testStopped(t, c, name == "docker") })
@@ -68,7 +69,7 @@ func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) (_ *co
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	c := &containerDriver{sockets: []string{filepath.Join(dir, "s")}}
+	c := &containerDriver{sockets: []string{filepath.Join(dir, "s")}, pulled: pulledImages(filepath.Join(dir, "pulled"))}
 	t.Cleanup(func() {
 		if e, err := c.findRuntime(); err == nil {
 			all, _ := e.api.ContainerList(context.Background(), client.ContainerListOptions{All: true})

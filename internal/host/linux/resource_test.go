@@ -11,7 +11,7 @@ import (
 
 // Every kind has a driver with the operations that the removal table needs.
 func TestDriversCoverEveryKind(t *testing.T) {
-	drivers := newDrivers(&Machine{}, &pathDriver{}, &diskDriver{}, newServiceDriver(), newContainerDriver(), &packageDriver{}, &accountDriver{}, &vmDriver{})
+	drivers := newDrivers(&Machine{}, &pathDriver{}, &diskDriver{}, newServiceDriver(), &containerDriver{}, &packageDriver{}, &accountDriver{}, &vmDriver{})
 	for _, kind := range resource.Kinds {
 		if kind == resource.KindAction {
 			continue
