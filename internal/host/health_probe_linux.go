@@ -74,9 +74,7 @@ func (m *monitor) waitUntilDue(ctx context.Context) bool {
 	for {
 		var due <-chan time.Time
 		if after, ok := m.nextDelay(); ok {
-			t := time.NewTimer(after)
-			defer t.Stop()
-			due = t.C
+			due = time.After(after)
 		}
 		select {
 		case <-due:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"path/filepath"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
@@ -14,7 +15,8 @@ import (
 )
 
 func newNetboot(url string) erasejob.Netboot {
-	direct := &http.Client{Transport: &http.Transport{}} // the booter knows a machine by its address
+	// No proxy: the booter knows a machine by its address.
+	direct := &http.Client{Transport: &http.Transport{IdleConnTimeout: 90 * time.Second}}
 	return erasejob.Netboot{HTTP: direct, URL: url, Interval: erasejob.DefaultInterval}
 }
 

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"slices"
@@ -43,6 +44,7 @@ type NeighborWatcher struct {
 type switchPort struct {
 	neighbor         api.Neighbor
 	changed, expires time.Time
+	stop             context.CancelFunc // ends the listening
 }
 
 // observe records an announcement, and reports whether the neighbor has changed. While one
@@ -64,31 +66,38 @@ func (m *Machine) WatchNeighbors(ctx context.Context) *NeighborWatcher {
 }
 
 // Annotate returns a copy of nics with the neighbors that are known. It begins to listen on NICs
-// that it has not seen before, and never waits.
+// that it has not seen before, stops on those that are gone, and never waits.
 func (w *NeighborWatcher) Annotate(nics []api.NIC) []api.NIC {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	nics = slices.Clone(nics)
+	gone := maps.Clone(w.ports) // a NIC that returns, like a BMC's after its reset, has a new index
 	for i := range nics {
 		nics[i].Neighbor = nil
 		index, err := strconv.Atoi(readAttribute(w.m.Sys, path.Join("class/net", nics[i].Name, "ifindex")))
 		if err != nil {
 			continue
 		}
+		delete(gone, index)
 		if p := w.ports[index]; p == nil {
-			w.ports[index] = new(switchPort)
-			if err := w.listen(index, w.ports[index]); err != nil && !errors.Is(err, fs.ErrPermission) {
+			ctx, stop := context.WithCancel(w.ctx)
+			w.ports[index] = &switchPort{stop: stop}
+			if err := w.listen(ctx, index, w.ports[index]); err != nil && !errors.Is(err, fs.ErrPermission) {
 				w.m.Log.Warn("cannot listen for LLDP; the inventory will not name this NIC's switch", "nic", nics[i].Name, "error", err)
 			}
 		} else if time.Now().Before(p.expires) {
 			nics[i].Neighbor = new(p.neighbor)
 		}
 	}
+	for index, p := range gone {
+		p.stop()
+		delete(w.ports, index)
+	}
 	return nics
 }
 
 // listen binds a socket to the NIC itself, so that it also receives as a member of a bond or bridge.
-func (w *NeighborWatcher) listen(index int, p *switchPort) error {
+func (w *NeighborWatcher) listen(ctx context.Context, index int, p *switchPort) error {
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return err
@@ -102,9 +111,9 @@ func (w *NeighborWatcher) listen(index int, p *switchPort) error {
 		return err
 	}
 	socket := os.NewFile(uintptr(fd), "lldp")
-	context.AfterFunc(w.ctx, func() { socket.Close() })
+	context.AfterFunc(ctx, func() { socket.Close() })
 	go func() {
-		for frame := make([]byte, 1514); ctxtime.Sleep(w.ctx, framePause) == nil; {
+		for frame := make([]byte, 1514); ctxtime.Sleep(ctx, framePause) == nil; {
 			size, _ := socket.Read(frame) // it fails once each time that the link goes down
 			n, ttl, err := lldp.Parse(frame[:size])
 			if err != nil {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"os/exec"
 	"runtime"
 	"strings"
@@ -83,5 +84,18 @@ func TestNeighborOnAnIdleNIC(t *testing.T) {
 	}
 	if got := w.Annotate(nics)[0].Neighbor; got == nil || *got != (api.Neighbor{Chassis: "c", Name: "tor1", Port: "Et1"}) {
 		t.Errorf("got %+v", got)
+	}
+
+	w.Annotate(nil) // the NIC is gone
+	for timeout := time.After(time.Minute); ; {
+		sockets, err := os.ReadFile("/proc/thread-self/net/packet")
+		if err == nil && !strings.Contains(string(sockets), " 88cc ") {
+			break
+		}
+		select {
+		case <-timeout:
+			t.Fatalf("a socket still listens for LLDP: %v\n%s", err, sockets)
+		case <-time.After(10 * time.Millisecond):
+		}
 	}
 }

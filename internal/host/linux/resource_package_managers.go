@@ -72,10 +72,11 @@ func (p pattern) matches(output string) bool {
 
 const providerMark = "provider"
 
-// aptGet keeps locally modified configuration files, waits briefly for dpkg's lock, and
-// does not read a name as a regular expression.
+// aptGet keeps locally modified configuration files, waits briefly for dpkg's lock,
+// does not read a name as a regular expression, and deletes the downloads that it has installed.
 var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
-	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0", "-o", "APT::Cmd::Pattern-Only=true", "-o", "APT::Get::AutomaticRemove=false"}
+	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0", "-o", "APT::Cmd::Pattern-Only=true", "-o", "APT::Get::AutomaticRemove=false",
+	"-o", "APT::Keep-Downloaded-Packages=false"}
 
 var dnf = []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True"}
 

@@ -103,10 +103,11 @@ func (s *server) wake(g *guest) {
 	}
 }
 
+// work advances a guest's migration until nothing is left to do.
 func (s *server) work(g *guest) {
 	var retry <-chan time.Time
 	logged := ""
-	for {
+	for retry != nil || g.keepWorking() {
 		select {
 		case <-g.wake:
 		case <-retry:
@@ -124,6 +125,14 @@ func (s *server) work(g *guest) {
 			s.Log(fmt.Sprintf("vm:%s: %v; retrying", g.name, err))
 		}
 	}
+}
+
+// keepWorking reports whether the guest was woken. If not, the next call of wake starts a new goroutine.
+func (g *guest) keepWorking() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.working = len(g.wake) > 0
+	return g.working
 }
 
 // advance takes the guest's migration as far as this node can.

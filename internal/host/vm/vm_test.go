@@ -61,3 +61,14 @@ func TestCopyThatIsLeftBehindIsLogged(t *testing.T) {
 		}
 	}
 }
+
+func TestIdleGuestHasNoGoroutine(t *testing.T) {
+	advanced := 0
+	s := &server{Host: NewHost(t.TempDir(), nil), ctx: t.Context(), Agent: Agent{Changed: func() { advanced++ }, Log: func(text string) { t.Error(text) }}}
+	for want := 1; want <= 2; want++ {
+		s.wake(s.guest("muster-test-absent"))
+		if s.running.Wait(); advanced != want {
+			t.Fatalf("advanced %d times, want %d", advanced, want)
+		}
+	}
+}
