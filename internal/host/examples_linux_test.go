@@ -31,10 +31,15 @@ func TestExamplesForReal(t *testing.T) { testExamples(t, "bookworm", "") }
 
 func TestExamplesForRealOnDebian13(t *testing.T) { testExamples(t, "trixie", " docker-cli") }
 
+// examplesRoot returns a Debian root with a local repository of the packages that the examples install.
+func examplesRoot(t *testing.T, release, morePackages string) string {
+	return debianWithRepository(t, release, "debian-examples-"+release,
+		"ca-certificates openssh-server sudo nftables nginx prometheus-node-exporter redis-server docker.io"+morePackages)
+}
+
 func testExamples(t *testing.T, release, morePackages string) {
 	needReal(t)
-	root := debianWithRepository(t, release, "debian-examples-"+release,
-		"ca-certificates openssh-server sudo nftables nginx prometheus-node-exporter redis-server docker.io"+morePackages)
+	root := examplesRoot(t, release, morePackages)
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

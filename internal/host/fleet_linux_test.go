@@ -129,6 +129,13 @@ func newRealNetwork(t *testing.T) *realFleet {
 func newRealFleetWith(t *testing.T, planes int) *realFleet {
 	t.Helper()
 	f := newRealNetwork(t)
+	f.startPlanes(t, planes)
+	return f
+}
+
+// startPlanes gives the fleet new control planes, which last as long as t.
+func (f *realFleet) startPlanes(t *testing.T, planes int) {
+	t.Helper()
 	budget := api.DefaultBudget
 	budget.MinHealthySeconds = int(minHealthy.Seconds())
 	config := control.Config{Listen: fmt.Sprint(segment, "1:", firstPlanePort), Budget: &budget, BMCAllow: egress.Loopback}
@@ -145,7 +152,6 @@ func newRealFleetWith(t *testing.T, planes int) *realFleet {
 	for i := 1; i < planes; i++ {
 		f.planes = append(f.planes, f.startReplica(fmt.Sprint(segment, "1:", firstPlanePort+i)))
 	}
-	return f
 }
 
 // addMachine adds a running machine whose disks are not plugged in yet.
