@@ -22,10 +22,11 @@ import (
 
 // A Musterd is a musterd process and an admin client for it.
 type Musterd struct {
-	Dir   string
-	CA    []byte
-	Admin *client.Client
-	Token string // the token that Admin uses
+	Dir      string
+	CA       []byte
+	Admin    *client.Client
+	Token    string // the token that Admin uses
+	Password string // of the operator admin
 
 	program, address, store string
 	flags                   []string
@@ -142,7 +143,8 @@ func (m *Musterd) login(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t, err := anonymous.Login(ctx, api.Login{Name: "admin", Password: strings.TrimSpace(string(out))})
+	m.Password = strings.TrimSpace(string(out))
+	t, err := anonymous.Login(ctx, api.Login{Name: "admin", Password: m.Password})
 	if err != nil {
 		return err
 	}

@@ -19,6 +19,7 @@ type Milestone int
 // The milestones, in order.
 const (
 	Offered      Milestone = iota // its firmware received a DHCP offer
+	Announced                     // it has announced itself on the boot bus, which a node skips
 	BootedAsNode                  // it started its assigned image and opened its pool
 	Polling                       // its agent has reported in and asks for declarations
 	milestones

@@ -270,6 +270,7 @@ func (m *machine) serveBootBus(ctx context.Context, args agent.Args, sysinfo fun
 		Sysinfo: func(context.Context) (json.RawMessage, error) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
+			m.progress.reach(Announced)
 			return sysinfo()
 		},
 		Handle: func(ctx context.Context, msg busclient.Message) busclient.Reply {

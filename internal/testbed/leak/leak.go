@@ -1,0 +1,150 @@
+// Package leak checks that a running program uses no more descriptors, goroutines, memory or disk
+// after many operations than before them.
+package leak
+
+import (
+	"encoding/json"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// Usage holds amounts by name, such as "sockets". The name of a size ends in "bytes".
+type Usage map[string]int64
+
+// The slack covers pools that fill late, and files that are compacted now and then. To exceed it,
+// a test must repeat each operation well over countSlack times.
+const (
+	countSlack = 8
+	byteSlack  = 512 << 10
+)
+
+// settleTimeout is how long a program has to release what its last operations used.
+const settleTimeout = time.Minute
+
+// A Program is one of muster's programs, built so that its process can be measured.
+type Program struct {
+	Path string
+	// More adds what the process keeps outside itself, as with AddFiles. It may be nil.
+	More func(Usage)
+}
+
+// Build builds cmd/NAME into dir, with one more file that calls Serve.
+func Build(t testing.TB, dir, name string) *Program {
+	t.Helper()
+	source, err := exec.Command("go", "list", "-f", "{{.Dir}}", "muster.internal/cmd/"+name).Output()
+	must(t, err)
+	temp := t.TempDir()
+	extra, overlay := filepath.Join(temp, "serve.go"), filepath.Join(temp, "overlay.json")
+	must(t, os.WriteFile(extra, []byte(`package main; import "muster.internal/internal/testbed/leak"; func init() { go leak.Serve() }`), 0o600))
+	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, strings.TrimSpace(string(source))+"/leak.go", extra), 0o600))
+	p := &Program{Path: filepath.Join(dir, name)}
+	build := exec.Command("go", "build", "-overlay", overlay, "-ldflags=-s -w", "-o", p.Path, "muster.internal/cmd/"+name)
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("building %s: %v: %s", name, err, out)
+	}
+	return p
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// AddFiles adds the number and size of the files below path, except for the names in skip, which
+// are patterns.
+func (u Usage) AddFiles(path string, skip ...string) {
+	_ = filepath.WalkDir(path, func(_ string, d fs.DirEntry, err error) error {
+		if err != nil || slices.ContainsFunc(skip, func(pattern string) bool { is, _ := filepath.Match(pattern, d.Name()); return is }) {
+			return nil
+		}
+		u["files"]++
+		if info, err := d.Info(); err == nil && !d.IsDir() {
+			u["file bytes"] += info.Size()
+		}
+		return nil
+	})
+}
+
+func (p *Program) measure(t testing.TB) (s sample) {
+	t.Helper()
+	conn, err := net.Dial("unix", p.Path+socketSuffix)
+	must(t, err)
+	defer conn.Close()
+	must(t, json.NewDecoder(conn).Decode(&s))
+	if p.More != nil {
+		p.More(s.Usage)
+	}
+	return s
+}
+
+// baseline returns the lowest amounts of several samples, since work in progress would hide a leak.
+func (p *Program) baseline(t testing.TB) sample {
+	lowest := p.measure(t)
+	for range 4 {
+		time.Sleep(100 * time.Millisecond)
+		for name, n := range p.measure(t).Usage {
+			lowest.Usage[name] = min(n, lowest.Usage[name])
+		}
+	}
+	return lowest
+}
+
+// growth describes the amounts that exceed the earlier ones by more than the slack.
+func (u Usage) growth(earlier Usage) (all []string) {
+	for _, name := range slices.Sorted(maps.Keys(u)) {
+		slack := int64(countSlack)
+		if strings.HasSuffix(name, "bytes") {
+			slack = byteSlack
+		}
+		if u[name] > earlier[name]+slack {
+			all = append(all, fmt.Sprintf("%s from %d to %d", name, earlier[name], u[name]))
+		}
+	}
+	return all
+}
+
+// Check calls round warmUp times and then n times more, with consecutive numbers from 0. It fails
+// the test if a program's usage does not return to what it was after the warm-up.
+func Check(t testing.TB, warmUp, n int, round func(i int), programs ...*Program) {
+	t.Helper()
+	for i := range warmUp {
+		round(i)
+	}
+	before := map[*Program]sample{}
+	for _, p := range programs {
+		before[p] = p.baseline(t)
+		t.Logf("%s after the warm-up: %v", filepath.Base(p.Path), before[p].Usage)
+	}
+	const logEvery = 100
+	for i := 1; i <= n && !t.Failed(); i++ {
+		if round(warmUp + i - 1); i%logEvery == 0 && i < n {
+			for _, p := range programs {
+				t.Logf("%s after %d rounds: %v", filepath.Base(p.Path), i, p.measure(t).Usage)
+			}
+		}
+	}
+	for _, p := range programs {
+		now := p.measure(t)
+		for end := time.Now().Add(settleTimeout); len(now.Usage.growth(before[p].Usage)) > 0 && time.Now().Before(end); now = p.measure(t) {
+			time.Sleep(200 * time.Millisecond)
+		}
+		t.Logf("%s after %d rounds: %v", filepath.Base(p.Path), n, now.Usage)
+		if now.PID != before[p].PID {
+			t.Errorf("%s was restarted, so its usage proves nothing", filepath.Base(p.Path))
+		} else if grown := now.Usage.growth(before[p].Usage); len(grown) > 0 {
+			t.Errorf("%s leaks: %s\n%s", filepath.Base(p.Path), strings.Join(grown, ", "), now.Stacks)
+		}
+	}
+}

@@ -1,0 +1,71 @@
+package leak
+
+import (
+	"encoding/json"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"runtime/pprof"
+	"strings"
+)
+
+// socketSuffix is added to a program's path. The socket then also works across namespaces.
+const socketSuffix = ".sock"
+
+type sample struct {
+	PID    int
+	Usage  Usage
+	Stacks string
+}
+
+// Serve answers each connection with the usage of this process. It returns at once if another
+// process of the same program already does.
+func Serve() {
+	runtime.MemProfileRate = 0 // linking pprof turns the heap profile on
+	program, err := os.Executable()
+	if err != nil {
+		panic(err)
+	}
+	if conn, err := net.Dial("unix", program+socketSuffix); err == nil {
+		conn.Close()
+		return
+	}
+	os.Remove(program + socketSuffix)
+	l, err := net.Listen("unix", program+socketSuffix)
+	if err != nil {
+		panic(err)
+	}
+	for {
+		conn, err := l.Accept()
+		if err != nil {
+			panic(err)
+		}
+		json.NewEncoder(conn).Encode(takeSample()) // the reader reports a failure
+		conn.Close()
+	}
+}
+
+func takeSample() sample {
+	u := Usage{"goroutines": int64(runtime.NumGoroutine()), "children": 0}
+	descriptors, _ := filepath.Glob("/proc/self/fd/*") // before the collector closes forgotten ones
+	for _, fd := range descriptors {
+		u["descriptors"]++
+		if target, _ := os.Readlink(fd); strings.HasPrefix(target, "socket:") {
+			u["sockets"]++
+		}
+	}
+	threads, _ := filepath.Glob("/proc/self/task/*/children")
+	for _, file := range threads {
+		pids, _ := os.ReadFile(file)
+		u["children"] += int64(len(strings.Fields(string(pids))))
+	}
+	runtime.GC()
+	runtime.GC() // a sync.Pool survives one collection
+	var memory runtime.MemStats
+	runtime.ReadMemStats(&memory)
+	u["heap bytes"] = int64(memory.HeapAlloc)
+	var stacks strings.Builder
+	pprof.Lookup("goroutine").WriteTo(&stacks, 1) // cannot fail
+	return sample{os.Getpid(), u, stacks.String()}
+}
