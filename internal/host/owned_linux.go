@@ -80,6 +80,7 @@ func restoreCommand(_ context.Context, e *env) error {
 		return err
 	}
 	defer drivers.Close()
+	o.Exclusive = false // the operator asks for the original state
 	line := agent.Remove(o, drivers, false)
 	if line.Outcome == resource.OutcomeFailed {
 		return fmt.Errorf("%s: %s", ref, line.Reason)

@@ -267,6 +267,14 @@ func (g *FakeResources) Halt(ref resource.Ref) error {
 	return g.applyEffect(ref, t)
 }
 
+// Pause implements agent.Resources.
+func (g *FakeResources) Pause(ref resource.Ref) error {
+	if ref.Kind() != resource.KindService {
+		return g.Stop(ref)
+	}
+	return g.applyEffect(ref, Entry{State: resource.State{resource.FieldEnabled: resource.Blocked, resource.FieldRunning: "no"}})
+}
+
 // Restore implements agent.Resources.
 func (g *FakeResources) Restore(o resource.Owned) error {
 	if o.Ref.Kind() == resource.KindUser {

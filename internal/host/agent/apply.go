@@ -43,6 +43,9 @@ type Resources interface {
 	// an adopted resource to its original state.
 	Halt(ref resource.Ref) error
 	Restore(o resource.Owned) error
+	// Pause stops a workload, also an adopted one, and keeps anything from starting it until the
+	// next Update. A service then reads as resource.Blocked, even if it has no unit.
+	Pause(ref resource.Ref) error
 	// Sync makes all changes durable across a power loss.
 	Sync() error
 	Now() time.Time
@@ -104,11 +107,12 @@ type applier struct {
 	missing    map[resource.Ref]bool             // missing disks and the resources that depend on them
 	locked     map[resource.Ref]bool             // those of them that only wait for a key
 	changed    map[resource.Ref]bool
-	dependents map[resource.Ref][]dependent // by trigger; nil until something changes
-	workloads  int                          // number of services and containers whose turn has come
-	released   map[resource.Ref]bool        // undeclared resources that are no longer owned
-	intended   map[resource.Ref]bool        // resources that this apply first recorded in the ledger as about to be created or adopted
-	intact     map[resource.Ref]bool        // see noteIntact
+	dependents map[resource.Ref][]dependent   // by trigger; nil until something changes
+	workloads  int                            // number of services and containers whose turn has come
+	released   map[resource.Ref]bool          // undeclared resources that are no longer owned
+	intended   map[resource.Ref]bool          // resources that this apply first recorded in the ledger as about to be created or adopted
+	intact     map[resource.Ref]bool          // see noteIntact
+	stops      map[resource.Ref]resource.Line // results of stopDeclared
 	unsynced   int
 	report     resource.Report
 
@@ -122,6 +126,7 @@ type applier struct {
 // change that cannot be recorded must not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, locked: map[resource.Ref]bool{}, released: map[resource.Ref]bool{}, changed: map[resource.Ref]bool{}, intended: map[resource.Ref]bool{}}
+	a.stops = map[resource.Ref]resource.Line{}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
 	if reader, is := m.(DeclarationReader); is {
 		reader.Expect(w.Declaration, w.Names, a.mayChangePackage)
@@ -153,6 +158,9 @@ func (a *applier) applyAll() error {
 	if err := a.recordIntents(); err != nil {
 		return err
 	}
+	if err := a.stopDeclared(); err != nil {
+		return err
+	}
 	dirs := a.declaredDirectories()
 	a.report.Lines = slices.Grow(a.report.Lines, len(a.Declaration.Resources))
 	for i := range a.Declaration.Resources {
@@ -165,7 +173,9 @@ func (a *applier) applyAll() error {
 			a.workloads++
 		}
 		applyOne := a.applyResource
-		if a.isExclusive(r) {
+		if r.Stopped {
+			applyOne = a.applyStopped
+		} else if a.isExclusive(r) {
 			applyOne = a.applyExclusive
 		}
 		line, err := applyOne(r, dirs)
@@ -256,6 +266,9 @@ func (a *applier) recordIntents() error {
 		}
 		o, known := a.ledgerEntry(ref)
 		if known && (o.Origin != resource.OriginFound || !r.Adopt || a.resolution(r, o) == resource.ResolveKeep) {
+			if err := a.noteDeclared(r, o); err != nil {
+				return ledgerError(ref, err)
+			}
 			continue
 		}
 		o, owned, err := a.claimResource(r)
@@ -294,7 +307,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 			return o, false, fmt.Errorf("%s is the agent's state directory, which it needs to stay reachable; remove this resource from the declaration", dir)
 		}
 	}
-	o.Applied, o.RestartOn, o.ReloadOn = want, r.RestartOn(), r.ReloadOn()
+	o.Applied, o.RestartOn, o.ReloadOn, o.Exclusive = want, r.RestartOn(), r.ReloadOn(), r.Exclusive
 	if r.Kind() == resource.KindAction {
 		return o, false, nil // an action is recorded in the ledger when it runs
 	}
@@ -328,7 +341,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 	case current.Satisfies(want) && r.IsStorage(): // the declared disk ID proves that the agent owns this storage
 		o.Pending = false
 		return o, true, nil
-	case current.Satisfies(want):
+	case current.Satisfies(want), r.Exclusive && r.VM == nil: // it must be seen to stop when it leaves
 		o.Origin, o.Found, o.Pending = resource.OriginFound, current, false
 		return o, true, nil
 	}

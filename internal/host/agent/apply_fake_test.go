@@ -180,6 +180,18 @@ func (m *machine) Halt(ref resource.Ref) error {
 	return m.effect(ref, "halt", func() { m.resources[ref]["running"] = "no" })
 }
 
+func (m *machine) Pause(ref resource.Ref) error {
+	return m.effect(ref, "pause", func() {
+		switch {
+		case m.stays[ref]:
+		case ref.Kind() == resource.KindService:
+			m.resources[ref] = resource.State{"enabled": resource.Blocked, "running": "no"}
+		case m.resources[ref] != nil:
+			m.resources[ref]["running"] = "no"
+		}
+	})
+}
+
 func (m *machine) Restore(o resource.Owned) error {
 	return m.effect(o.Ref, "restore", func() {
 		if o.Found["running"] == "yes" && m.resources[o.Ref]["running"] != "yes" {

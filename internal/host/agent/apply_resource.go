@@ -86,7 +86,8 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 func (a *applier) needsNewClaim(r *resource.Resource, o resource.Owned, current, want resource.State) bool {
 	switch {
 	case o.Origin == resource.OriginFound:
-		return o.Resolved == "" && (current == nil || r.Absent || r.Adopt && a.resolution(r, o) != resource.ResolveKeep)
+		freed := r.Exclusive && isUnclaimed(r, current) && !o.Found.Satisfies(want)
+		return o.Resolved == "" && (current == nil || freed || r.Absent || r.Adopt && a.resolution(r, o) != resource.ResolveKeep)
 	case o.Origin == resource.OriginAdopted:
 		return false
 	case r.Absent && current == nil:
@@ -186,9 +187,10 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 	r, want = keepUnnamedAccess(r, o, current, want)
 	if o.Origin == resource.OriginFound && !current.Satisfies(want) {
 		line := a.unmanagedLine(r, current, want)
-		line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; set \"adopt\": true to manage it", r.Kind())
 		if o.Resolved == resource.ResolveKeep {
 			line.Reason = reasonKeptByOperator
+		} else if o.Found.Satisfies(o.Applied) {
+			line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; set \"adopt\": true to manage it", r.Kind())
 		}
 		return withUnmanagedCrash(line, current, want), nil
 	}

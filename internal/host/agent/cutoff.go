@@ -120,7 +120,7 @@ func (a *applier) stopAll() (err error) {
 			if o.Ref.Kind() != kind || !startedByAgent(o) || o.Local || o.Ref == agentService || !isActive(o.Applied) && kind != resource.KindVM {
 				continue
 			}
-			line := a.stopWorkload(o.Ref)
+			line := a.stopWorkload(o)
 			line.Ref, handled[o.Ref] = o.Ref, true
 			a.report.Lines = append(a.report.Lines, line)
 			if !o.Halted { // so that the stop is not mistaken for drift
@@ -156,17 +156,25 @@ func (a *applier) reportStillActive(handled map[resource.Ref]bool) {
 	}
 }
 
-// startedByAgent reports whether a workload runs only because the agent started it.
+// startedByAgent reports whether a workload runs only because the agent started it, or has been
+// taken over by an exclusive placement.
 func startedByAgent(o resource.Owned) bool {
+	if o.Exclusive && o.Origin == resource.OriginAdopted && !o.Conflict {
+		return true
+	}
 	return o.Origin == resource.OriginCreated || o.Origin == resource.OriginAdopted && o.Ref.Kind() == resource.KindService && !isActive(o.Found)
 }
 
-// stopWorkload stops ref regardless of its current state, because a workload that is
+// stopWorkload stops o regardless of its current state, because a workload that is
 // waiting to restart does not read as running.
-func (a *applier) stopWorkload(ref resource.Ref) resource.Line {
+func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 	const reason = "this machine was expunged from its fleet"
+	ref, stop := o.Ref, a.machine.Stop
+	if o.Origin == resource.OriginAdopted && ref.Kind() == resource.KindContainer { // Stop insists on the agent's label
+		stop = a.machine.Pause
+	}
 	was, _ := a.machine.Read(ref) // only for the report
-	if err := a.machine.Stop(ref); err != nil {
+	if err := stop(ref); err != nil {
 		return failedLine("%s, but stopping this resource failed and will be retried: %v", reason, err)
 	}
 	switch current, err := a.machine.Read(ref); {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 
@@ -41,7 +42,7 @@ func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
 // isRestoredLast reports whether o is a workload that will be started or enabled, which
 // needs its files restored and any mask removed. One that must stop goes first instead.
 func isRestoredLast(o resource.Owned) bool {
-	return !o.Conflict && (o.Found[resource.FieldRunning] == resource.Yes || isActive(o.Found) && o.Applied[resource.FieldRunning] != resource.Yes)
+	return !o.Conflict && !o.Exclusive && (o.Found[resource.FieldRunning] == resource.Yes || isActive(o.Found) && o.Applied[resource.FieldRunning] != resource.Yes)
 }
 
 // undeclared returns the entries that are no longer declared, in the order of removal.
@@ -65,11 +66,20 @@ func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 		}
 		return cmp.Or(
 			slices.Index(removalOrder, x.Ref.Kind())-slices.Index(removalOrder, y.Ref.Kind()),
+			triggerRank(y.Ref)-triggerRank(x.Ref),
 			y.Position-x.Position,                     // a workload may depend on earlier ones
 			strings.Compare(y.Ref.Key(), x.Ref.Key()), // deeper mount points first
 		)
 	})
 	return gone
+}
+
+// triggerRank is 1 for a unit that starts another, and so has to stop before it.
+func triggerRank(ref resource.Ref) int {
+	if ref.Kind() == resource.KindService && slices.Contains([]string{".socket", ".timer", ".path"}, path.Ext(ref.Key())) {
+		return 1
+	}
+	return 0
 }
 
 // findOwnedChild returns an owned resource that still exists inside o, a directory or
@@ -90,7 +100,11 @@ func (a *applier) findOwnedChild(o resource.Owned, all []resource.Owned) (resour
 // entry stays and the next apply retries.
 func (a *applier) release(ref resource.Ref) error {
 	o, _ := a.ledger.Get(ref)
-	line, err := a.removeAndReact(o)
+	remove := a.removeAndReact
+	if o.Exclusive {
+		remove = a.removeExclusive
+	}
+	line, err := remove(o)
 	line.Ref = ref
 	a.report.Lines = append(a.report.Lines, a.withRemarks(line))
 	switch {
@@ -225,6 +239,8 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	case err == nil && how == resource.RemovalStop:
 		if current, err = m.Read(o.Ref); err == nil && current[resource.FieldRunning] == resource.Yes {
 			err = errors.New("still running after being stopped; will retry")
+		} else if current[resource.FieldEnabled] == resource.Blocked {
+			line.Reason = "another unit would start it, so it keeps the drop-in muster-stopped.conf; delete that to use it again"
 		}
 	case err == nil && how == resource.RemovalRestore && o.Ref.Kind() == resource.KindService:
 		if current, err = m.Read(o.Ref); err == nil && !isAsFound(o, current) {

@@ -20,6 +20,7 @@ type driver struct {
 	reload  func(key string) error
 	stop    func(key string) error
 	halt    func(key string) error
+	pause   func(key string) error
 	restore func(o resource.Owned) error
 	// put creates r if current is nil, and updates it otherwise. text is the
 	// rendered content of a file.
@@ -100,6 +101,10 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serv
 				return services.stop(key)
 			},
 			halt: services.halt,
+			pause: func(key string) error {
+				paths.pending.addUnitLinks()
+				return services.pause(key)
+			},
 			restore: func(o resource.Owned) error {
 				paths.pending.addUnitLinks()
 				return services.restore(o.Ref.Key(), o.Found)
@@ -114,6 +119,7 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serv
 			restart: containers.restart,
 			stop:    containers.stop,
 			halt:    containers.halt,
+			pause:   containers.pause,
 		},
 		resource.KindVM: {
 			read: guests.Read,
@@ -124,6 +130,7 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serv
 			restart: guests.restart,
 			stop:    guests.Stop,
 			halt:    guests.Halt,
+			pause:   guests.pause,
 		},
 		resource.KindNetwork: newNetworkDriver(),
 		resource.KindDisk: {
@@ -300,6 +307,11 @@ func (m *Resources) Stop(ref resource.Ref) error {
 // Halt stops a service or container but leaves it enabled at boot.
 func (m *Resources) Halt(ref resource.Ref) error {
 	return m.afterChange(callDriver(m.drivers[ref.Kind()].halt, "halt", ref))
+}
+
+// Pause stops a workload and keeps it from starting.
+func (m *Resources) Pause(ref resource.Ref) error {
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].pause, "stop", ref))
 }
 
 // Restore returns an adopted resource to its original state.

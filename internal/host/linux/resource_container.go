@@ -115,9 +115,13 @@ func (c *containerDriver) put(r *resource.Container, was resource.State) error {
 		return fmt.Errorf("container %s has appeared, and the agent did not create it", r.Name)
 	}
 	if current != nil {
-		if now, err := c.read(r.Name); err != nil {
+		now, err := c.read(r.Name)
+		if err != nil {
 			return err
-		} else if d := resource.Differences(now, r.State(true)); len(d) == 0 || len(d) == 1 && d[0].Field == resource.FieldRunning {
+		}
+		d := resource.Differences(now, r.State(current.isRunning()))
+		paused := len(d) == 1 && d[0].Field == resource.FieldRestart && d[0].Is == "no" && !current.isRunning()
+		if len(d) == 0 || paused && e.setRestart(current, container.RestartPolicyMode(d[0].Want)) == nil {
 			return e.start(current)
 		}
 	}

@@ -24,7 +24,12 @@ func (c *containerDriver) halt(name string) error {
 
 // stop stops a managed container and any leftovers of an interrupted replacement, and
 // prevents them from starting at boot. Their data is kept.
-func (c *containerDriver) stop(name string) error {
+func (c *containerDriver) stop(name string) error { return c.stopAndDisable(name, false) }
+
+// pause is like stop, but accepts a container that was adopted.
+func (c *containerDriver) pause(name string) error { return c.stopAndDisable(name, true) }
+
+func (c *containerDriver) stopAndDisable(name string, adopted bool) error {
 	e, err := c.findRuntime()
 	if errors.Is(err, errNoRuntime) {
 		return nil
@@ -36,7 +41,7 @@ func (c *containerDriver) stop(name string) error {
 		switch i, failure := e.inspect(name + suffix); {
 		case i == nil || failure != nil:
 			err = errors.Join(err, failure)
-		case i.isManaged():
+		case i.isManaged(), adopted && suffix == "":
 			err = errors.Join(err, e.disable(i), e.stop(i))
 		case suffix == "":
 			err = errors.Join(err, fmt.Errorf("container %s lacks muster's label, so the agent did not create it; leaving it alone", name))
@@ -48,10 +53,14 @@ func (c *containerDriver) stop(name string) error {
 // disable clears a container's restart policy if the runtime supports that. Podman
 // before version 5 does not.
 func (e *engine) disable(i *containerInfo) error {
-	never := &container.RestartPolicy{Name: container.RestartPolicyDisabled}
-	_, err := callEngine(e.api.ContainerUpdate, i.ID, client.ContainerUpdateOptions{RestartPolicy: never})
+	err := e.setRestart(i, container.RestartPolicyDisabled)
 	if errdefs.IsNotFound(err) || errdefs.IsInvalidArgument(err) { // 404 or 405, depending on the version
 		return nil
 	}
+	return err
+}
+
+func (e *engine) setRestart(i *containerInfo, mode container.RestartPolicyMode) error {
+	_, err := callEngine(e.api.ContainerUpdate, i.ID, client.ContainerUpdateOptions{RestartPolicy: &container.RestartPolicy{Name: mode}})
 	return err
 }

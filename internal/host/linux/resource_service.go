@@ -100,20 +100,21 @@ func (s *serviceDriver) close() {
 
 // A unit holds the properties that systemd reports for a unit.
 type unit struct {
-	id                       string   // the unit's own name, even if it was read by an alias
-	names                    []string // including aliases
-	accepts                  bool     // a socket that starts one service for each connection
-	triggers                 []string // the units that it activates
-	load, loadError          string
-	active, sub              string
-	file                     string // unit file state: enabled, static, …
-	wanted, stale, canReload bool
-	invocation               []byte
-	serviceType, result      string
-	exitCode, exitStatus     int32
-	restarts                 uint32 // by systemd, since the last explicit start
-	uptime                   time.Duration
-	unmet                    string // the failed condition that made systemd skip the last start
+	id                    string   // the unit's own name, even if it was read by an alias
+	names                 []string // including aliases
+	accepts               bool     // a socket that starts one service for each connection
+	triggers              []string // the units that it activates
+	triggeredBy, wantedBy []string // the units that activate it, and those that depend on it
+	load, loadError       string
+	active, sub           string
+	file                  string // unit file state: enabled, static, …
+	stale, canReload      bool
+	invocation            []byte
+	serviceType, result   string
+	exitCode, exitStatus  int32
+	restarts              uint32 // by systemd, since the last explicit start
+	uptime                time.Duration
+	unmet                 string // the failed condition that made systemd skip the last start
 }
 
 // exitedCode is CLD_EXITED: the status is an exit status, not a signal.
@@ -136,6 +137,7 @@ func (s *serviceDriver) readUnit(name string) (*unit, error) {
 		*to, _ = all[key].(string)
 	}
 	u.triggers, _ = all["Triggers"].([]string)
+	u.triggeredBy, _ = all["TriggeredBy"].([]string)
 	u.names, _ = all["Names"].([]string)
 	u.accepts, _ = all["Accept"].(bool)
 	u.stale, _ = all["NeedDaemonReload"].(bool)
@@ -143,7 +145,7 @@ func (s *serviceDriver) readUnit(name string) (*unit, error) {
 	u.invocation, _ = all["InvocationID"].([]byte)
 	for _, by := range []string{"WantedBy", "RequiredBy"} {
 		units, _ := all[by].([]string)
-		u.wanted = u.wanted || len(units) > 0
+		u.wantedBy = append(u.wantedBy, units...)
 	}
 	u.restarts, _ = all["NRestarts"].(uint32)
 	var now unix.Timespec
@@ -184,15 +186,23 @@ func firstUnmetCondition(conditions any) string {
 
 // isEnabled reports whether the unit starts at boot. A unit generated from a SysV
 // script has no enablement state, and counts as enabled if another unit wants it.
-func (u *unit) isEnabled() bool { return u.file == "enabled" || u.file == "generated" && u.wanted }
+func (u *unit) isEnabled() bool {
+	return u.file == "enabled" || u.file == "generated" && len(u.wantedBy) > 0
+}
 
 func (u *unit) isRunning() bool {
 	return u.active == "active" || u.active == "reloading" || u.active == "refreshing"
 }
 
+// hasProcesses is like isRunning, but includes a unit that is starting or stopping.
+func (u *unit) hasProcesses() bool { return u.active != "inactive" && u.active != "failed" }
+
 // read returns whether a service is enabled and running, and why it failed, if it did.
 func (s *serviceDriver) read(name string) (resource.State, error) {
 	u, err := s.readUnit(name)
+	if err == nil && isBlocked(name) {
+		return resource.State{resource.FieldEnabled: resource.Blocked, resource.FieldRunning: resource.YesNo(u != nil && u.hasProcesses())}, nil
+	}
 	if u == nil || err != nil {
 		return nil, err
 	}
@@ -214,21 +224,34 @@ func (s *serviceDriver) put(r *resource.Service) error {
 	if u, _ := s.readUnit(r.Name); u != nil && u.id != r.Name && u.isEnabled() && !enabled {
 		return fmt.Errorf("%s is an alias, which disabling may delete; declare %s instead", r.Name, u.id)
 	}
+	if err := s.unblock(r.Name); err != nil {
+		return err
+	}
 	return s.setState(r.Name, enabled, r.Running == nil || *r.Running)
 }
 
 // restore returns an adopted service to its original state.
 func (s *serviceDriver) restore(name string, found resource.State) error {
+	if err := s.unblock(name); err != nil {
+		return err
+	}
 	return s.setState(name, found[resource.FieldEnabled] == resource.Yes, found[resource.FieldRunning] == resource.Yes)
 }
 
-// stop stops and disables a service. It keeps the unit file.
+// stop stops and disables a service. It keeps the unit file. A paused service stays blocked
+// only if another unit may start it.
 func (s *serviceDriver) stop(name string) error {
 	u, err := s.readUnit(name)
-	if u == nil || err != nil {
+	if u != nil {
+		err = s.setState(name, false, false)
+	}
+	if err != nil || !isBlocked(name) {
 		return err
 	}
-	return s.setState(name, false, false)
+	if u, err = s.readUnit(name); err != nil || u != nil && s.hasStarter(u) {
+		return err
+	}
+	return s.unblock(name)
 }
 
 // halt stops a service without disabling it.
@@ -262,7 +285,7 @@ func (s *serviceDriver) setState(name string, enabled, running bool) error {
 			return fmt.Errorf("systemd cannot start %s while %s is running; stop that first", name, holder.id)
 		}
 		return s.runJob(name, "start", s.bus.StartUnitContext)
-	case !running && u.active != "inactive" && u.active != "failed":
+	case !running && u.hasProcesses():
 		if err := s.runJob(name, "stop", s.bus.StopUnitContext); err != nil {
 			return err
 		}

@@ -40,3 +40,10 @@ func (d *vmDriver) restart(name string) error {
 	}
 	return d.Restart(r.VM)
 }
+
+func (d *vmDriver) pause(name string) error {
+	if state, err := d.Read(name); err == nil && state == nil {
+		return nil // Halt would create a record
+	}
+	return d.Halt(name)
+}

@@ -1,0 +1,130 @@
+package agent
+
+import (
+	"errors"
+	"slices"
+
+	"muster.internal/api/resource"
+)
+
+// This file stops workloads that are declared as stopped, and exclusive ones that are no longer
+// declared. The control plane takes a line that is ok or changed as proof that the workload does
+// not run, so every other result must be a failure.
+
+const reasonNotOurs = "still running or enabled, and the agent stops only what it has created or adopted; " +
+	"stop and disable it, or declare it in an each_node module if it must keep running"
+
+// stopDeclared stops the workloads that are declared as stopped, each before those that it may
+// depend on. It runs before the other changes, so that no new package starts one of them.
+func (a *applier) stopDeclared() error {
+	for i := range slices.Backward(a.Declaration.Resources) {
+		if r := &a.Declaration.Resources[i]; r.Stopped {
+			line, err := a.applyStopped(r, nil)
+			if err != nil {
+				return ledgerError(r.Ref(), err)
+			}
+			a.stops[r.Ref()] = line
+		}
+	}
+	return nil
+}
+
+// applyStopped is applyResource for a workload that is declared as stopped.
+func (a *applier) applyStopped(r *resource.Resource, _ map[string]resource.Ref) (resource.Line, error) {
+	earlier := a.stops[r.Ref()]
+	if earlier.Outcome == resource.OutcomeFailed {
+		return earlier, nil
+	}
+	o, known := a.ledgerEntry(r.Ref())
+	if !known {
+		o.Ref = r.Ref()
+	}
+	o.Conflict = o.Conflict && a.resolution(r, o) != resource.ResolveTake
+	line, err := a.ensureStopped(o)
+	if line.Outcome == resource.OutcomeOK && earlier.Outcome == resource.OutcomeChanged {
+		line = earlier
+	}
+	return line, err
+}
+
+// ensureStopped stops a workload if the agent may, and reads it back. o has no origin if the
+// workload is not in the ledger.
+func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
+	line := resource.Line{Outcome: resource.OutcomeOK}
+	current, err := a.machine.Read(o.Ref)
+	switch {
+	case err != nil && o.Stopped && o.Ref.Kind() != resource.KindService: // its runtime may have stopped with it
+		line.Reason = "it was read back as stopped, and cannot be read now: " + err.Error()
+		return line, nil
+	case err != nil:
+		return failedLine("cannot confirm that it has stopped: %v", err), nil
+	case !mayStop(o, current) && isActive(current):
+		return failedLine(reasonNotOurs), nil
+	case o.Origin == "", o.Stopped && isStopped(o.Ref, current):
+		return line, nil
+	case mayStop(o, current):
+		if isActive(current) {
+			line.Outcome, line.Action = resource.OutcomeChanged, "stopped"
+		}
+		if a.DryRun {
+			return line, nil
+		}
+		o.Halted, o.Stopped = true, false // so that its next start is not mistaken for reverting drift
+		if err := errors.Join(a.ledger.Write(o), a.sync()); err != nil {
+			return line, err
+		}
+		if err := a.pause(o.Ref); err != nil {
+			return failedLine("stopping it failed and will be retried: %v", err), nil
+		}
+	}
+	o.Stopped = true
+	return line, a.record(o)
+}
+
+func (a *applier) pause(ref resource.Ref) error {
+	if err := a.machine.Pause(ref); err != nil {
+		return err
+	}
+	current, err := a.machine.Read(ref)
+	if err == nil && !isStopped(ref, current) {
+		return errors.New("it is still running or enabled")
+	}
+	return err
+}
+
+// mayStop reports whether the workload in the given state is the agent's to stop.
+func mayStop(o resource.Owned, current resource.State) bool {
+	if o.Pending && current != nil && o.Ref.Kind() != resource.KindService && !wasCreatedAs(o.Ref, current, o.Applied) {
+		return false
+	}
+	return o.Ref != agentService && (o.Origin == resource.OriginCreated || o.Origin == resource.OriginAdopted && !o.Conflict)
+}
+
+// isStopped reports whether a workload is as Resources.Pause leaves it.
+func isStopped(ref resource.Ref, s resource.State) bool {
+	return !isActive(s) && (ref.Kind() != resource.KindService || s[resource.FieldEnabled] == resource.Blocked)
+}
+
+// removeExclusive is removeAndReact for an exclusive workload. Its replacement starts once the
+// ledger entry is gone, so the entry stays until the workload has stopped, whatever its origin.
+func (a *applier) removeExclusive(o resource.Owned) (resource.Line, error) {
+	stop, err := a.ensureStopped(o)
+	if err != nil || stop.Outcome == resource.OutcomeFailed {
+		return stop, err
+	}
+	line, err := a.removeAndReact(o)
+	if line.Outcome == resource.OutcomeOK && stop.Outcome == resource.OutcomeChanged {
+		line.Outcome, line.Action = stop.Outcome, stop.Action
+	}
+	return line, err
+}
+
+// noteDeclared updates the fields of a ledger entry that follow from the declaration of r.
+func (a *applier) noteDeclared(r *resource.Resource, o resource.Owned) error {
+	exclusive := r.Exclusive || a.Local && o.Exclusive
+	if o.Exclusive == exclusive && (r.Stopped || !o.Stopped) {
+		return nil
+	}
+	o.Exclusive, o.Stopped = exclusive, o.Stopped && r.Stopped
+	return a.record(o)
+}
