@@ -164,6 +164,8 @@ type NodeDetail struct {
 	Claims []Claim `json:"claims"`
 	// Health holds the agent's placement health check results.
 	Health []PlacementHealth `json:"health,omitempty"`
+	// Stopped lists the IDs of its placements that are declared as stopped and were read back as stopped.
+	Stopped []string `json:"stopped,omitempty"`
 	// HandOvers lists its placements that are being drained or forgotten.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 	// Load is the agent's latest load summary, or nil. It is kept while the node is

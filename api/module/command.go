@@ -84,9 +84,6 @@ func (m *Module) checkCommands(report reportFunc) {
 	if commands.Drain != nil && m.Base {
 		report("hand_over.drain", "a base module cannot hold data")
 	}
-	if commands.OKToStop != nil && m.Base {
-		report("health.ok_to_stop", "a base module keeps running on a drained node, so it cannot hold up a reboot; remove base")
-	}
 	if m.HandOver != nil && !m.HasMoveResources() && commands.Drain == nil && commands.Cancel == nil && commands.Forget == nil {
 		report("hand_over", "must have drain, forget, or leaving and arriving")
 	}

@@ -19,7 +19,6 @@ func TestCommandsAreValidated(t *testing.T) {
 		`hand_over: {drain: [store, "{{ disk.size }}"]}`:   `hand_over.drain: unknown variable "disk.size"`,
 		`hand_over: {forget: [store, "{{ secret_key }}"]}`: "visible in the process list",
 		`hand_over: {cancel: [store]}`:                     "requires hand_over.drain",
-		"base: true\nhealth: {ok_to_stop: [store]}":        "cannot hold up a reboot",
 		`hand_over: {}`:                                    "must have drain, forget, or leaving and arriving",
 		"base: true\nhand_over: {drain: [/usr/bin/store]}": "a base module cannot hold data",
 	} {

@@ -199,7 +199,8 @@ the disruption budget. If placements on the node use the role, the command shows
 impact on their modules and asks first, and the override is audited.
 
 To replace a role within the budget, drain the node, revoke the role, grant a new one,
-and uncordon the node. Placements of base modules keep running during a drain.`,
+and uncordon the node. An each_node module keeps running during a drain, unless it
+has on_drain: stop.`,
 		Example: `  muster node revoke 8CX2P53 app`,
 		Args:    exactArgs("NODE", "PROVIDER"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {

@@ -88,7 +88,11 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 			if p.State != api.PlacementLost {
 				state += a.heldSuffix(d.Held)
 			}
-			rows[i] = append([]string{p.ID, sanitize(p.Module), sanitize(string(p.Kind)), state}, a.healthCells(d.Health, p.ID)...)
+			health := a.healthCells(d.Health, p.ID)
+			if slices.Contains(d.Stopped, p.ID) {
+				health = []string{string(api.HealthStopped), "-"}
+			}
+			rows[i] = append([]string{p.ID, sanitize(p.Module), sanitize(string(p.Kind)), state}, health...)
 		}
 		fmt.Fprintln(w)
 		printTable(w, []string{"PLACEMENT", "MODULE", "KIND", "STATE", "HEALTH", "SINCE"}, rows)

@@ -58,9 +58,25 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
 		return d, err
 	}
+	if d.Stopped, err = s.stoppedPlacements(ctx, nodeID); err != nil {
+		return d, err
+	}
 	h, err := s.store.NodeHealth(ctx, nodeID)
 	d.Health = h.Placements
 	return d, err
+}
+
+// stoppedPlacements returns api.NodeDetail.Stopped.
+func (s session) stoppedPlacements(ctx context.Context, nodeID string) (ids []string, err error) {
+	_, target, err := s.store.Target(ctx)
+	for i := 0; err == nil && target != nil && i < len(target.Nodes); i++ {
+		for at := 0; target.Nodes[i].ID == nodeID && at < len(target.Nodes[i].Placements); at++ {
+			if p := &target.Nodes[i].Placements[at]; p.Paused && p.Ready {
+				ids = append(ids, p.ID)
+			}
+		}
+	}
+	return ids, err
 }
 
 func (s session) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {

@@ -85,14 +85,15 @@ func flowQuiesce(t *testing.T, f *realFleet) {
 	})()
 	m.transition(lifecycle.Quiesce)
 	f.waitUntil("it is quiesced", func() bool { return m.state() == api.NodeQuiesced })
-	if left := m.mustExec("sh", "-c", "ls /etc/motd.fleet /etc/cache /etc/systemd/system/db-* 2>/dev/null || true"); left != "" || m.servingReplica() != "" {
-		t.Errorf("still on the node: %s", left)
+	if m.hasFile("/etc/cache", "one") || m.servingReplica() != "" {
+		t.Error("the moved replica is still on the node, or the database still serves")
 	}
+	m.mustExec("sh", "-c", "ls /etc/motd.fleet /etc/systemd/system/db-*.service")
 	if text := m.mustExec("cat", "/etc/base"); text != "two" {
 		t.Errorf("the base file contains %q", text)
 	}
-	if now := f.placementsOn(m); !strings.Contains(now, "motd reserved") || !strings.Contains(now, "db reserved") {
-		t.Errorf("stopped placements must stay reserved, got %s", now)
+	if now := f.placementsOn(m); !strings.Contains(now, "motd placed") || !strings.Contains(now, "db reserved") {
+		t.Errorf("want motd to stay placed and db to be reserved, got %s", now)
 	}
 	f.waitUntil("its cache is elsewhere", func() bool { return f.countPlaced("cache", 1) == 4 })
 	if all := append(f.placements("motd"), f.placements("db")...); len(all) != len(f.machines)+3 {

@@ -63,18 +63,26 @@ func (r *Renderer) appendCommands(d *resource.Declaration, n *api.BlueprintNode,
 		}
 	}
 	if drain := p.Drain; drain != nil && drain.Canceled {
-		add(DrainTask(drain), commands.Cancel, nil)
+		add(DrainTask(drain), commands.Cancel, stopKind(true))
 	} else if drain != nil {
-		add(DrainTask(drain), commands.Drain, nil)
+		add(DrainTask(drain), commands.Drain, stopKind(true))
 	}
 	if c := p.StopCheck; c != nil {
-		add(StopTask(c), commands.OKToStop, stoppingEnvironment(n, c.Together))
+		add(StopTask(c), commands.OKToStop, append(stoppingEnvironment(n, c.Together), stopKind(c.Leaving)...))
 	}
 	for _, gone := range r.unforgotten[p.ID] {
-		add(ForgetTask(gone.BlueprintPlacement), commands.Forget, gone.environment())
+		add(ForgetTask(gone.BlueprintPlacement), commands.Forget, append(gone.environment(), stopKind(true)...))
 	}
 	d.Commands = append(d.Commands, out)
 	return err
+}
+
+// stopKind returns the variable that tells a command whether the placement will return.
+func stopKind(leaving bool) []string {
+	if leaving {
+		return []string{"MUSTER_STOP=leave"}
+	}
+	return []string{"MUSTER_STOP=pause"}
 }
 
 func stoppingEnvironment(n *api.BlueprintNode, ids []string) []string {

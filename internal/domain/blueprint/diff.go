@@ -100,8 +100,12 @@ func nodeFields(n *api.BlueprintNode) []field {
 func placementNames(p *api.BlueprintPlacement) (string, string) { return p.ID, p.Name }
 
 func placementFields(p *api.BlueprintPlacement) []field {
+	removed := p.AsOf
+	if p.Paused {
+		removed = 0
+	}
 	return []field{{"module", p.Module}, {"version", formatNumber(p.Version)}, {"state", string(p.State)}, {"disk", p.Disk}, {"transient disk", p.Transient}, {"port", formatNumber(int64(p.Port))},
-		{"first", formatFlag(p.First)}, {"since generation", formatNumber(p.Since)}, {"held", formatFlag(p.Held)}, {"removed in generation", formatNumber(p.AsOf)}, {"ready for clean-up", formatFlag(p.Ready)}, {"replaces", p.Replaces},
+		{"first", formatFlag(p.First)}, {"since generation", formatNumber(p.Since)}, {"held", formatFlag(p.Held)}, {"declared as stopped", formatFlag(p.Paused)}, {"removed in generation", formatNumber(removed)}, {"ready for clean-up", formatFlag(p.Ready)}, {"replaces", p.Replaces},
 		{"hand-over", describeHandOver(p)}}
 }
 

@@ -17,6 +17,8 @@ func (r *Renderer) dnsVariable(p *api.BlueprintPlacement, name string) (string, 
 		return "", false
 	case name == module.DNSDomainVariable:
 		return d.Domain, true
+	case p.Paused: // so that its node needs no new declaration for each change
+		return formatZone(d, nil), true
 	}
 	id := "zone " + d.Domain + " " + d.TTL
 	if _, cached := r.lists[id]; !cached {

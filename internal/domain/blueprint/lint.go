@@ -191,9 +191,11 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 		add("%s without a removal generation", p.State)
 	case p.Held && p.State != api.PlacementReserved && !ended:
 		add("%s but held", p.State)
+	case p.Paused && (!p.Held || ended || p.Since == 0 || p.AsOf == 0):
+		add("paused, but not held after having been declared")
 	case n.State == api.NodeDecommissioned && !ended: // an ended one may wait for the node to be fenced
 		add("%s on a decommissioned node", p.State)
-	case n.State == api.NodeQuiesced && p.Declared() && p.Kind != api.PlacementBase:
+	case n.State == api.NodeQuiesced && p.Declared() && !m.Place.EachNode:
 		add("declared on a quiesced node")
 	}
 }

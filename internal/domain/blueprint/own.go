@@ -96,7 +96,9 @@ func Merge(share, own resource.Declaration) resource.Declaration {
 	missing := func(ref resource.Ref) bool { _, found := at[ref]; return !found }
 	for i := range own.Resources {
 		r := &own.Resources[i]
-		if missing(r.Ref()) && taken.conflictWith(r) == "" && !slices.ContainsFunc(r.After, missing) && !slices.ContainsFunc(r.Triggers(), missing) {
+		if k, shared := at[r.Ref()]; shared {
+			shareWorkload(&d.Resources[k], r)
+		} else if taken.conflictWith(r) == "" && !slices.ContainsFunc(r.After, missing) && !slices.ContainsFunc(r.Triggers(), missing) {
 			at[r.Ref()] = len(d.Resources)
 			d.Resources = append(d.Resources, *r)
 		}

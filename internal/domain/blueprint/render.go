@@ -93,7 +93,7 @@ func sortModules(all []module.Module) (order []*module.Module) {
 }
 
 // Declaration returns a node's declaration: the resources of its placements in
-// dependency order, and their health checks. A resource that two placements declare
+// dependency order, and the health checks of those that are not paused. A resource that two placements declare
 // identically appears once. It returns an error if they declare it differently, or if
 // the node is unknown or decommissioned.
 func (r *Renderer) Declaration(nodeID string) (resource.Declaration, error) {
@@ -143,23 +143,24 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			continue
 		}
 		m := r.modules[key{p.Module, p.Version}]
-		if m.Health != nil && m.Health.Clock {
+		if m.Health != nil && m.Health.Clock && !p.Paused {
 			d.ClockChecks = append(d.ClockChecks, p.ID)
 		}
-		if h := m.Health; h.ProbesPort() {
+		if h := m.Health; h.ProbesPort() && !p.Paused {
 			d.Checks = append(d.Checks, resource.Check{ID: p.ID, Port: cmp.Or(h.Port, p.Port), Path: h.Path, CaughtUp: h.CaughtUp})
 		}
 		if own := (resource.Declaration{Confirm: m.Confirm}); own.ConfirmTimeout() > d.ConfirmTimeout() {
 			d.Confirm = m.Confirm
 		}
 		filled, err := module.Fill(currentResources(m, p), r.templateValues(n, p))
-		if err == nil {
+		if err == nil && !p.Paused {
 			err = r.appendCommands(&d, n, p, m)
 		}
 		if err != nil {
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 		}
 		r.fillGuest(p, filled)
+		markWorkloads(filled, p.Paused, r.IsExclusive(p))
 		if m.Confirm != "" {
 			d.ConfirmScope = appendRefs(d.ConfirmScope, filled)
 		}
@@ -177,11 +178,33 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 				pinSecrets(&d, &filled[i], p.Secrets)
 			} else if !module.SameResource(&d.Resources[k], &filled[i]) {
 				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s", n.ID, owner[k], p.Name, ref)
+			} else {
+				shareWorkload(&d.Resources[k], &filled[i])
 			}
 		}
 	}
 	d.Resources = directoriesFirst(d.Resources, there)
 	return d, nil
+}
+
+// IsExclusive reports whether p must have stopped before another node takes its place.
+func (r *Renderer) IsExclusive(p *api.BlueprintPlacement) bool {
+	m := r.modules[key{p.Module, p.Version}]
+	return m != nil && m.IsExclusive() && p.Kind == api.PlacementService
+}
+
+// markWorkloads sets the instructions for stopping the workloads among a placement's resources.
+func markWorkloads(all []resource.Resource, stopped, exclusive bool) {
+	for i := 0; (stopped || exclusive) && i < len(all); i++ {
+		if r := &all[i]; !r.Absent && r.Ref().RunsProgram() {
+			r.Stopped, r.Exclusive = stopped, exclusive
+		}
+	}
+}
+
+// shareWorkload updates r, which other also declares. It runs while either needs it.
+func shareWorkload(r, other *resource.Resource) {
+	r.Stopped, r.Exclusive = r.Stopped && other.Stopped, r.Exclusive && other.Exclusive
 }
 
 // pinSecrets records which versions of its secrets a file must be delivered with.
@@ -255,7 +278,7 @@ func directoriesFirst(all []resource.Resource, at map[resource.Ref]int) []resour
 	return out
 }
 
-// sortedPlacements returns the node's declared placements in declaration order.
+// sortedPlacements returns the node's running and paused placements in declaration order.
 func (r *Renderer) sortedPlacements(n *api.BlueprintNode) (all []*api.BlueprintPlacement) {
 	place := map[key]int{}
 	for i, m := range r.order {
@@ -263,7 +286,7 @@ func (r *Renderer) sortedPlacements(n *api.BlueprintNode) (all []*api.BlueprintP
 	}
 	for i := range n.Placements {
 		p := &n.Placements[i]
-		if _, known := place[key{p.Module, p.Version}]; p.Declared() && known {
+		if _, known := place[key{p.Module, p.Version}]; p.InDeclaration() && known {
 			all = append(all, p)
 		}
 	}

@@ -103,14 +103,12 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		} else {
 			p.Secrets = nil
 		}
-		if now != nil && now.Declared() {
-			if p.Held {
-				p.Since, p.AsOf = now.Since, next
-			} else {
-				p.State = now.State
-			}
+		if p.Paused = p.Held && now != nil && now.InDeclaration(); p.Paused {
+			p.Since, p.AsOf = now.Since, next
 		} else if p.Held {
 			p.Since = 0
+		} else if now != nil && now.Declared() {
+			p.State = now.State
 		}
 		r.reportDone(n, &p, "%s on %s is restored to version %d", p.Name, title, p.Version)
 		all = append(all, p)
@@ -131,8 +129,9 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		} else if live && m.Commands().Forget != nil {
 			p.Forget = &api.Forget{EndedAt: r.at, Hostname: n.Hostname, Address: n.Address}
 		}
-		if p.StopCheck = nil; p.Declared() {
+		if p.StopCheck = nil; p.InDeclaration() {
 			p.State, p.AsOf, p.Replaces = api.PlacementRemoved, next, ""
+			p.Held, p.Paused, p.Ready = false, false, false
 			r.reportDone(n, &p, "%s on %s is removed: it was added later", p.Name, title)
 		} else if p.Held {
 			p.State, p.Held, p.Ready = api.PlacementRemoved, false, p.Ready || p.AsOf == 0

@@ -127,6 +127,8 @@ func Target(p *api.BlueprintPlacement) string {
 	switch {
 	case p == nil:
 		return "it has ended and been cleaned up, and is no longer in the target blueprint"
+	case p.Paused:
+		return fmt.Sprintf("it has been declared as stopped since generation %d, and keeps its files, accounts and data", p.AsOf)
 	case p.Held:
 		return "its capacity is reserved, but it is not in its node's declaration yet"
 	case p.Declared():

@@ -141,7 +141,7 @@ func allEvents() []Info {
 
 		{Confirm, Control, Nodes, "node state", "", "put the node in service once its inventory has arrived"},
 		{NoProvision, Operator, Nodes, "node policy", "no-provision", "cordon the node: schedule nothing new on it"},
-		{Quiesce, Operator, Nodes, "node policy", "quiesce", "drain the node: move the workloads that can move and stop the rest"},
+		{Quiesce, Operator, Nodes, "node policy", "quiesce", "drain the node: move the workloads that can move and stop the rest, except host configuration"},
 		{Quiesced, Control, Nodes, "node state", "", "mark the node quiesced once all its workloads have stopped"},
 		{Resume, Operator, Nodes, "node policy", "resume", "return the node to service"},
 		{Resumed, Control, Nodes, "node state", "", "mark a resumed node as in service"},

@@ -118,7 +118,7 @@ func nodeStateRows() *lifecycle {
 			{State: NoNode, Doc: "there is no node"},
 			{State: initial, Doc: "created; waiting for its inventory"},
 			{State: serving, Doc: "ready to run workloads"},
-			{State: quiesced, Doc: "all workloads have stopped"},
+			{State: quiesced, Doc: "all workloads have stopped; host configuration stays in force"},
 			{State: decom, Doc: "permanently removed; the machine can rejoin only as a new node"},
 		}, rows)
 }

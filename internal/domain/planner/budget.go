@@ -40,7 +40,7 @@ func (n *node) isFresh() bool { return n.in.Seen != nil && n.in.Seen.Age <= MaxE
 // minimum. After an interruption that muster did not cause, such as a power cut, it must
 // stay healthy for the minimum time again: a running process may not be serving yet.
 func (p *plan) isReliable(k *moduleState, n *node, at int) bool {
-	if !n.isVerified(at) || n.rebooting || p.isKeptOutOfDNS(&n.now.Placements[at]) {
+	if !n.isVerified(at) || n.rebooting || n.isDrained() || p.isKeptOutOfDNS(&n.now.Placements[at]) {
 		return false
 	}
 	seen, period := n.in.Seen.findPlacement(n.now.Placements[at].ID, at), p.minHealthy(k.desired)
@@ -72,7 +72,7 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 		case !n.isReachable() || k.desired.Place.Replicas > 0:
 		case p.isLeavingDNS(pl):
 			e.disrupted[r.node] = true
-		case pl.Held && pl.AsOf > 0 && n.now.State != api.NodeQuiesced,
+		case pl.Held && pl.AsOf > 0 && (n.now.State != api.NodeQuiesced || !pl.Ready),
 			pl.Declared() && v != nil && v.Restarted && !p.hasPassed(v.StartedAt.Add(k.desired.Rollout.DeadlineTime())):
 			e.disrupted[r.node] = true
 		}
@@ -101,11 +101,11 @@ func (p *plan) markDown(n *node, at int) {
 
 // disruptionBlocker returns why the given placements of a module, all on node n, may
 // not be stopped or restarted now, or "" if they may.
-func (p *plan) disruptionBlocker(k *moduleState, n *node, at ...int) string {
+func (p *plan) disruptionBlocker(k *moduleState, n *node, leaving bool, at ...int) string {
 	if k.desired == nil {
 		return ""
 	}
-	reason, asked := p.stopCheckBlocker(k, n, at)
+	reason, asked := p.stopCheckBlocker(k, n, at, leaving)
 	if reason == "" && slices.ContainsFunc(at, n.isServing) {
 		reason = p.availabilityBlocker(k, n, at)
 	}

@@ -69,7 +69,7 @@ func TestFleetBudget(t *testing.T) {
 		"forced":             {api.DefaultBudget, true, "------"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := appFleet(t, 6, "a", eachNode)
+			f := appFleet(t, 6, "a", eachNode+stopsOnDrain)
 			f.budget = c.budget
 			for i := range f.nodes {
 				f.nodes[i].Policy, f.nodes[i].Forced = api.PolicyQuiesce, c.forced
@@ -81,7 +81,7 @@ func TestFleetBudget(t *testing.T) {
 }
 
 func TestDrainWaitsForUpdate(t *testing.T) {
-	for _, place := range []string{eachNode, threeReplicas + holdsData} {
+	for _, place := range []string{eachNode + stopsOnDrain, threeReplicas + holdsData} {
 		f := appFleet(t, 3, "a", place)
 		f.want(appModule(2, "b", place))
 		f.plan()

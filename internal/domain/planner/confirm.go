@@ -84,20 +84,26 @@ func (p *plan) markPlaced(n *node, at int) {
 	p.reportDone(n.subjectOf(pl), "%s on %s is up", pl.Name, n.title())
 }
 
-// confirmGone marks a removed placement ready for cleanup once the agent confirms that
-// it is gone.
+// confirmGone marks a placement as ready once the agent confirms that it is gone or, if it is
+// paused, stopped.
 func (p *plan) confirmGone(n *node, at int) {
 	pl, s := &n.now.Placements[at], n.seen()
-	switch {
-	case s == nil || s.Reconciled < pl.AsOf:
-		p.reportWait(n.subjectOf(pl), "%s is still being removed from %s: %s", pl.Name, n.title(), n.lagReason(pl.AsOf))
-	case s.findPlacement(pl.ID, at) != nil:
-		p.reportWait(n.subjectOf(pl), "%s is still being removed from %s: the agent still reports it%s", pl.Name, n.title(), reasonSuffix(s.findPlacement(pl.ID, at).Reason))
-	default:
-		pl = n.editPlacement(at)
-		pl.Ready = true
-		p.reportDone(n.subjectOf(pl), "%s is gone from %s", pl.Name, n.title())
+	pending, done := "is still being removed from", "is gone from"
+	if pl.Paused {
+		pending, done = "is still being stopped on", "has stopped on"
 	}
+	if s == nil || s.Reconciled < pl.AsOf {
+		p.reportWait(n.subjectOf(pl), "%s %s %s: %s", pl.Name, pending, n.title(), n.lagReason(pl.AsOf))
+		return
+	}
+	// Nothing replaces the placement of a removed module, so another may take over its workloads.
+	if left := s.findPlacement(pl.ID, at); left != nil && (!left.Shared || p.moduleState(pl.Module).desired != nil) {
+		p.reportWait(n.subjectOf(pl), "%s %s %s: the agent still reports it%s", pl.Name, pending, n.title(), reasonSuffix(left.Reason))
+		return
+	}
+	pl = n.editPlacement(at)
+	pl.Ready = true
+	p.reportDone(n.subjectOf(pl), "%s %s %s", pl.Name, done, n.title())
 }
 
 // handleExpunged ends all placements on an expunged or decommissioned node, and those
@@ -162,10 +168,12 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	case declared:
 		pl.AsOf = n.bumpGeneration()
 		p.moduleState(pl.Module).markChanged(n.index)
+	case pl.Paused: // it stays stopped on a node that cannot confirm its removal
+		pl.AsOf, pl.Ready = n.bumpGeneration(), pl.Ready && (n.isGone() || !n.isReachable())
 	case pl.AsOf == 0: // never part of the node's declaration, so the agent has no removal to confirm
 		pl.Ready = true
 	}
-	pl.Held = false
+	pl.Held, pl.Paused = false, false
 	p.endTasks(n, pl)
 }
 
@@ -205,7 +213,9 @@ func (p *plan) switchTransient(cause stopCause, n *node, at int, disk, reason st
 	}
 	if w.reason == "" {
 		pl := n.editPlacement(at)
-		pl.Transient, pl.TransientIdentity = disk, n.diskIdentity(disk)
+		if pl.Transient, pl.TransientIdentity = disk, n.diskIdentity(disk); pl.Paused {
+			n.bumpGeneration()
+		}
 		p.reportDone(n.subjectOf(pl), "%s on %s is restarted on disk %s: %s", pl.Name, n.title(), n.diskTitle(disk), reason)
 	}
 	return w

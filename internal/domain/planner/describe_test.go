@@ -66,7 +66,7 @@ func TestDescribeUnrecorded(t *testing.T) {
 }
 
 func TestDescribeBudget(t *testing.T) {
-	f := appFleet(t, 4, "a", `"place":{"each_node":true,"minimum":2}`)
+	f := appFleet(t, 4, "a", `"place":{"each_node":true,"minimum":2}`+stopsOnDrain)
 	f.budget = api.Budget{MaxUnavailable: "50%", Domain: "rack"}
 	f.node("n1").Policy, f.node("n3").Policy = api.PolicyQuiesce, api.PolicyQuiesce
 	f.converge()

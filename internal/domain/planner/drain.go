@@ -8,11 +8,18 @@ import (
 	"muster.internal/api"
 )
 
-// quiesce stops the placements that do not move off a quiescing node. They keep their
-// capacity and are not replaced elsewhere.
+// quiesce pauses the placements that neither move off a quiescing node nor are host configuration.
+// They keep their capacity and are not replaced elsewhere.
 func (p *plan) quiesce(i int) {
 	n := &p.nodes[i]
-	if n.keepsPlacements() || n.isGone() || n.in.Policy != api.PolicyQuiesce || n.now.State == api.NodeQuiesced {
+	if n.keepsPlacements() || n.isGone() || n.in.Policy != api.PolicyQuiesce {
+		return
+	}
+	still := p.stillRunning(n)
+	if n.now.State == api.NodeQuiesced {
+		if still != "" { // a new version may ask to be stopped
+			p.requestDrain(n, p.stopsForDrain)
+		}
 		return
 	}
 	if len(n.in.Claims) > 0 {
@@ -23,14 +30,12 @@ func (p *plan) quiesce(i int) {
 		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), name)
 		return
 	}
-	if !p.stopPlacements(n) {
+	// The placements that keep running go down with a reboot. Their modules must agree before
+	// anything stops, and again before the node counts as quiesced.
+	asks := still == "" || len(n.selectPlacements(p.stopsForDrain)) > 0
+	affected := func(pl *api.BlueprintPlacement) bool { return asks && pl.Declared() && pl.State != api.PlacementMoving }
+	if (still != "" || n.in.State != api.NodeQuiesced) && !p.requestDrain(n, affected) {
 		return
-	}
-	still := ""
-	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; pl.Kind != api.PlacementBase && (pl.Declared() || pl.AsOf > 0 && !pl.Ready) {
-			still = pl.Name
-		}
 	}
 	if still != "" {
 		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), still)
@@ -38,24 +43,46 @@ func (p *plan) quiesce(i int) {
 	}
 	n.now.State, n.changed = api.NodeQuiesced, true
 	p.markUnavailable(n)
-	p.reportDone(subject{node: n.now.ID}, "node %s is quiesced: only base modules are running", n.title())
+	p.reportDone(subject{node: n.now.ID}, "node %s is quiesced: only host configuration is running", n.title())
 }
 
-// stopPlacements removes a draining node's placements from its declaration but keeps
-// their capacity reserved. It stops all of them or none, so that two drains cannot each
-// hold a part of the budget that the other needs. It reports whether the budget allowed
-// the drain.
-func (p *plan) stopPlacements(n *node) bool {
-	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
-		return pl.Kind != api.PlacementBase && pl.Declared() && pl.State != api.PlacementMoving
-	})
-	if len(stopping) == 0 && n.in.State == api.NodeQuiesced {
-		return true
+// runsWhileDrained reports whether a placement keeps running on a drained node. It stops if either
+// its own version or the desired one asks for that.
+func (p *plan) runsWhileDrained(pl *api.BlueprintPlacement) bool {
+	desired := p.moduleState(pl.Module).desired
+	return p.versionOf(pl).RunsWhileDrained() && (desired == nil || desired.RunsWhileDrained())
+}
+
+func (p *plan) stopsForDrain(pl *api.BlueprintPlacement) bool {
+	return pl.Declared() && pl.State != api.PlacementMoving && !p.runsWhileDrained(pl)
+}
+
+// stillRunning returns the name of a placement that has to stop or leave before node n is quiesced, or "".
+func (p *plan) stillRunning(n *node) (name string) {
+	for at := range n.now.Placements {
+		if pl := &n.now.Placements[at]; (pl.Declared() || pl.AsOf > 0 && !pl.Ready) && (pl.Paused || !p.runsWhileDrained(pl)) {
+			name = pl.Name
+		}
 	}
-	w := p.requestStop(stop{cause: forDrain, n: n, at: stopping})
+	return name
+}
+
+// isDrained reports whether the budget has already given up a node's placements for its drain.
+func (n *node) isDrained() bool {
+	return n.drained || n.in != nil && n.in.Policy == api.PolicyQuiesce &&
+		(n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Paused }))
+}
+
+// requestDrain asks to stop the matching placements of a draining node, and reports whether the budget
+// allowed it. It stops all of them or none, so that two drains cannot each hold a part of the budget
+// that the other needs.
+func (p *plan) requestDrain(n *node, match func(*api.BlueprintPlacement) bool) bool {
+	w := p.requestStop(stop{cause: forDrain, n: n, at: n.selectPlacements(match)})
 	if pl := w.placement; pl != nil {
 		p.reportWait(n.subjectOf(pl), "%s on %s cannot be stopped yet: %s", pl.Name, n.title(), w.reason)
-		w.reason = pl.Name + " is still running"
+		if w.reason = pl.Name + " is still running"; p.runsWhileDrained(pl) {
+			w.reason = pl.Name + " would stop with it"
+		}
 	}
 	if w.reason != "" {
 		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s", n.title(), w.reason)

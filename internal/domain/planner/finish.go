@@ -20,6 +20,7 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 		n := &p.nodes[i]
 		if n.newGeneration > 0 {
 			n.now.Generation = n.newGeneration
+			p.updateKinds(n)
 		}
 		changed = changed || n.changed
 	}
@@ -47,6 +48,17 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	return b, p.report
 }
 
+// updateKinds follows the placements whose new version makes their module a base module, or no longer one.
+func (p *plan) updateKinds(n *node) {
+	for at := range n.now.Placements {
+		if pl := &n.now.Placements[at]; pl.Kind != api.PlacementService {
+			if m := p.versionOf(pl); m != nil && kindOf(m) != pl.Kind {
+				n.editPlacement(at).Kind = kindOf(m)
+			}
+		}
+	}
+}
+
 func (p *plan) blueprintNodes() []api.BlueprintNode {
 	all := make([]api.BlueprintNode, len(p.nodes))
 	for i := range p.nodes {
@@ -70,7 +82,7 @@ func (p *plan) bumpDependents() {
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
 			k := key{pl.Module, pl.Version}
-			if pl.Declared() && (lists[k] && !p.onlySelfChanged(i, pl) || own[k] && p.addressChanged(n)) {
+			if pl.InDeclaration() && (lists[k] && !p.onlySelfChanged(i, pl) || own[k] && p.addressChanged(n)) {
 				n.bumpGeneration()
 				break
 			}

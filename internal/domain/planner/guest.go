@@ -115,7 +115,7 @@ func (p *plan) changeGuest(g *api.Guest, change func()) {
 	p.guestsChanged = true
 	for _, r := range p.moduleState(g.Module).all {
 		n, pl := p.at(r)
-		if pl.Guest == g.ID && pl.Declared() && (before.Booted != g.Booted || blueprint.Instruction(&before, pl.ID).String() != blueprint.Instruction(g, pl.ID).String()) {
+		if pl.Guest == g.ID && pl.InDeclaration() && (before.Booted != g.Booted || blueprint.Instruction(&before, pl.ID).String() != blueprint.Instruction(g, pl.ID).String()) {
 			n.bumpGeneration()
 		}
 	}

@@ -290,7 +290,7 @@ func TestStopCheckNamesUnhealthyPlacementsToo(t *testing.T) {
 }
 
 func TestRebootsAskOneAtATime(t *testing.T) {
-	u := newUpgrade(t, 3, eachNode+`,"health":{"ok_to_stop":["ok"]}`)
+	u := newUpgrade(t, 3, eachNode+stopsOnDrain+`,"health":{"ok_to_stop":["ok"]}`)
 	u.budget.MaxUnavailable = "3"
 	u.refuseAll(resource.TaskOKToStop, "degraded")
 	u.expect(api.RolloutProgressing, "pending pending pending")
@@ -334,7 +334,7 @@ func TestLostPlacementIsForgotten(t *testing.T) {
 	}
 	f.now = f.now.Add(time.Minute)
 	f.converge()
-	if got := f.app.forgotten["store-a"]; !strings.HasSuffix(got, "MUSTER_GONE_NODE=a MUSTER_GONE_HOSTNAME=a MUSTER_GONE_ADDRESS=10.0.0.1 MUSTER_GONE_REASON=lost by store-c") || f.targetNode("a") != nil {
+	if got := f.app.forgotten["store-a"]; !strings.HasSuffix(got, "MUSTER_GONE_NODE=a MUSTER_GONE_HOSTNAME=a MUSTER_GONE_ADDRESS=10.0.0.1 MUSTER_GONE_REASON=lost MUSTER_STOP=leave by store-c") || f.targetNode("a") != nil {
 		t.Errorf("forgotten: %q\n%s", got, f.lastReport())
 	}
 }
@@ -412,7 +412,7 @@ func TestRefusingGroupsStarveNoOther(t *testing.T) {
 	for i := range 10 {
 		f.add(fmt.Sprint("n", i), 0, "")
 	}
-	f.want(storeModule(1, `{"each_node":true}`))
+	f.want(storeModule(1, `{"each_node":true}`+stopsOnDrain))
 	f.converge()
 	f.refuseAll(resource.TaskOKToStop, "degraded")
 	clear(f.hosts["n8"].refuses)
@@ -534,7 +534,7 @@ func TestRevertRemovesNoPlacementWithData(t *testing.T) {
 	f.add("b", 0, "")
 	f.converge()
 	f.hosts["b"].dead = true // so that the first rollout never ends
-	f.want(storeModule(1, `{"each_node":true},"confirm":"1m"`))
+	f.want(storeModule(1, `{"each_node":true},"confirm":"1m"`+stopsOnDrain))
 	f.converge()
 	f.node("a").Policy = api.PolicyQuiesce
 	f.converge()

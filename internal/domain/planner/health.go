@@ -110,6 +110,10 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 	o := s.findPlacement(pl.ID, at)
 	recent := pl.Unverified != nil && now.Sub(pl.Unverified.StartedAt) < startupGrace
 	switch {
+	case pl.Paused && !pl.Ready && s.Reconciled < pl.AsOf:
+		status.Health = api.HealthUnknown
+	case pl.Paused && o != nil && s.Reconciled >= n.now.Generation:
+		status.Reason = "it should be stopped: " + o.Reason
 	case pl.Held:
 		status.Health = api.HealthStopped
 	case pl.InMigration():

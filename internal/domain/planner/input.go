@@ -160,6 +160,7 @@ type SeenPlacement struct {
 	Failing  bool      // the latest probe failed, although the verdict is still healthy
 	Failed   bool      // one of its resources could not be applied
 	Locked   bool      // it is waiting for the key of an encrypted disk
+	Shared   bool      // it should have stopped, but others on its node keep its workloads running
 	Since    time.Time // start of the current healthy period, by the node's clock
 	// HealthyFor is a lower bound on the length of that period, from the node's reports.
 	HealthyFor time.Duration

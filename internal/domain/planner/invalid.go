@@ -223,8 +223,8 @@ func (p *plan) newPlacements(n *node) (all []*api.BlueprintPlacement) {
 	was := p.parentNode(n.now.ID)
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if pl.Declared() && (was == nil || !slices.ContainsFunc(was.Placements, func(o api.BlueprintPlacement) bool {
-			return o.ID == pl.ID && o.Declared() && o.Version == pl.Version
+		if pl.InDeclaration() && (was == nil || !slices.ContainsFunc(was.Placements, func(o api.BlueprintPlacement) bool {
+			return o.ID == pl.ID && o.InDeclaration() && o.Version == pl.Version
 		})) {
 			all = append(all, pl)
 		}

@@ -191,7 +191,7 @@ func TestNoRestartOnDepartingDisk(t *testing.T) {
 	was := f.targetNode("n1").Generation
 	n.Policy, n.Disks[0].Policy = api.PolicyInService, api.DiskPolicyGracefulRemove
 	f.converge()
-	if is := f.targetNode("n1").Generation; is != was || n.Disks[0].State != api.DiskDecommissioned {
+	if is := f.targetNode("n1").Generation; is != was+1 || n.Disks[0].State != api.DiskDecommissioned { // one for its removal
 		t.Errorf("generation %d → %d, disk state %s", was, is, n.Disks[0].State)
 	}
 }

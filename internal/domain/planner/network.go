@@ -18,7 +18,7 @@ func (p *plan) isRemovingNetwork(n *node, pl *api.BlueprintPlacement) bool {
 // networkRemovalWait returns why a placement of a module that is no longer desired must stay for
 // now, or "". Networks are removed one batch at a time.
 func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlacement) string {
-	if !pl.Declared() || n.isFrozen() || !p.hasNetwork(pl) {
+	if !pl.InDeclaration() || n.isFrozen() || !p.hasNetwork(pl) {
 		return ""
 	}
 	switch p.countRemovals(k); {

@@ -167,6 +167,10 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 	switch s := n.seen(); {
 	case n.in == nil:
 		return "its node is not in the database"
+	case pl.Paused && pl.Ready:
+		return "it was stopped for its node's drain"
+	case pl.Paused:
+		return "it is being stopped for its node's drain"
 	case pl.Held:
 		return "it has not been started yet"
 	case n.isFrozen():

@@ -38,6 +38,7 @@ type Owned struct {
 	Local    bool   `json:"local"`
 	Pending  bool   `json:"begun"`
 	Conflict bool   `json:"conflict"`
+	Stopped  bool   `json:"stopped"`
 	Applied  struct {
 		ID string `json:"id"` // resource.FieldID
 	} `json:"applied"`
@@ -173,11 +174,7 @@ func (o *observer) mayExist(ref resource.Ref) bool {
 }
 
 func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode, own []resource.Resource) (all []SeenPlacement) {
-	var declared []resource.Ref
-	for i := range own {
-		declared = append(declared, own[i].Ref())
-	}
-	var ended []*api.BlueprintPlacement
+	var stops []*api.BlueprintPlacement
 	for i := range n.Placements {
 		switch p := &n.Placements[i]; {
 		case p.Declared():
@@ -185,7 +182,6 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 			if err != nil {
 				continue // not declared to the node; Lint reports the error
 			}
-			declared = append(declared, now...)
 			if seen, found := o.observeDeclared(p, now, besides); found {
 				// Without a check, only newer agents report health: the state of the
 				// placement's services and containers.
@@ -197,28 +193,26 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 				}
 				all = append(all, seen)
 			}
-		case p.AsOf > 0 && !p.Ready:
-			ended = append(ended, p)
+		case p.Paused, p.AsOf > 0 && !p.Ready:
+			stops = append(stops, p)
 		}
 	}
-	if len(ended) == 0 {
+	if len(stops) == 0 {
 		return all
 	}
-	isDeclared := map[resource.Ref]bool{}
-	for _, ref := range declared {
-		isDeclared[ref] = true
-	}
-	for _, p := range ended {
-		now, besides, err := r.Refs(n, p)
-		if err != nil {
-			all = append(all, SeenPlacement{ID: p.ID, Reason: err.Error()}) // without its list of resources, the placement cannot be confirmed gone
-			continue
-		}
-		if left, found := o.findLeftover(now, besides, isDeclared); found {
-			all = append(all, SeenPlacement{ID: p.ID, Reason: left})
+	running := make(map[resource.Ref]string, len(own))
+	for i := range n.Placements {
+		if p := &n.Placements[i]; p.Declared() {
+			refs, _, _ := r.Refs(n, p)
+			for _, ref := range refs {
+				running[ref] = p.Module
+			}
 		}
 	}
-	return all
+	for i := range own {
+		running[own[i].Ref()] = ""
+	}
+	return append(all, o.observeStops(r, n, stops, running)...)
 }
 
 // observeDeclared returns the state of a declared placement and whether any of it
@@ -275,21 +269,4 @@ func (o *observer) applyHealth(seen *SeenPlacement, since int64, hasCommand bool
 	if !seen.CaughtUp {
 		seen.Reason = h.Reason
 	}
-}
-
-// findLeftover returns a remaining resource of a removed placement, if any. It ignores
-// resources that another placement or the node itself declares.
-func (o *observer) findLeftover(now, besides []resource.Ref, declared map[resource.Ref]bool) (what string, found bool) {
-	for _, refs := range [][]resource.Ref{now, besides} {
-		for _, ref := range refs {
-			if declared[ref] || !o.mayExist(ref) {
-				continue
-			}
-			if l := o.lines[ref]; l != nil && l.Reason != "" {
-				return fmt.Sprintf("%s: %s", ref, l.Reason), true
-			}
-			return string(ref), true
-		}
-	}
-	return "", false
 }

@@ -204,27 +204,31 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 	}
 }
 
-// startHeld adds a held placement (reserved but not running, such as one stopped while
-// its node was quiesced) to its node's declaration. It reports whether it did.
+// startHeld declares a held placement (reserved but not running, such as one that a drain has
+// paused) as running. It reports whether it did.
 func (p *plan) startHeld(k *moduleState, r ref) bool {
-	n, _ := p.at(r)
-	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce {
+	n, pl := p.at(r)
+	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl) {
 		return false
 	}
 	if n.in.Policy == api.PolicyGracefulRemove && (n.now.Placements[r.at].Since == 0 || n.now.State == api.NodeQuiesced || !p.runsToDrain(n)) {
 		return false
 	}
 	hasRun := n.now.Placements[r.at].Since > 0
-	pl := p.restartPlacement(n, r.at)
-	pl.Held, pl.AsOf, pl.Ready = false, 0, false
-	// While the desired revision is unproven, a placement that has run keeps its own.
-	proven := k.starts == k.desired && k.holdReason() == "" && (n.isReachable() || !k.isRollingOut())
-	if (!hasRun || proven || p.isSurplusCanary(k, pl)) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == "") {
+	pl = p.restartPlacement(n, r.at)
+	pl.Held, pl.Paused, pl.AsOf, pl.Ready = false, false, 0, false
+	if (!hasRun || k.isProvenFor(n) || p.isSurplusCanary(k, pl)) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == "") {
 		p.setRevision(n, pl, k.startRevision)
 	}
 	k.markChanged(r.node)
 	p.reportDone(n.subjectOf(pl), "%s is starting on %s", pl.Name, n.title())
 	return true
+}
+
+// isProvenFor reports whether a stopped placement on node n may get the desired revision. Until
+// then, one that has run keeps its own.
+func (k *moduleState) isProvenFor(n *node) bool {
+	return k.starts == k.desired && k.holdReason() == "" && (n.isReachable() || !k.isRollingOut())
 }
 
 // isSurplusCanary reports whether pl was drained while it was the canary, has been

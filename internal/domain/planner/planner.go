@@ -132,6 +132,7 @@ type key struct {
 // A node is the working state of one node during planning.
 type node struct {
 	index         int
+	drained       bool  // this plan has allowed its drain
 	in            *Node // nil if the node is not in the database
 	now           api.BlueprintNode
 	fallback      fallback
@@ -281,8 +282,6 @@ func (p *plan) validateModule(m *module.Module) string {
 // describePlacement describes where a module runs.
 func describePlacement(m *module.Module) string {
 	switch {
-	case m.Base:
-		return "on every node as a base module"
 	case m.Place.EachNode:
 		return "on every node"
 	case m.Place.EachDisk:

@@ -98,8 +98,10 @@ func (n *Node) simulateApply(b *api.Blueprint, share *api.BlueprintNode) {
 	seen.Tasks = nil // pollTask assumes that every command succeeds
 	used := map[string]bool{}
 	for i := range share.Placements {
-		if p := &share.Placements[i]; p.Declared() {
-			used[p.Disk], used[p.Transient] = true, true
+		if p := &share.Placements[i]; p.InDeclaration() {
+			if used[p.Disk], used[p.Transient] = true, true; p.Paused {
+				continue
+			}
 			next := SeenPlacement{ID: p.ID, Healthy: true, CaughtUp: true}
 			if g := b.Guest(p.Guest); g != nil {
 				next.Guest = previewGuest(g, p.ID)

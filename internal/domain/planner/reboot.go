@@ -213,8 +213,8 @@ func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 	}
 }
 
-// verifyNode finishes a node's turn once it has stayed healthy for the minimum time. Its
-// placements have their own verification, but base modules and its own resources do not.
+// verifyNode finishes a node's turn once it has stayed healthy for the minimum time. The
+// placements that were paused have their own verification, but its other resources do not.
 func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 	problem, unverified := n.rebootProblem(entry)
 	if healthy := problem == ""; healthy == entry.HealthyAt.IsZero() {

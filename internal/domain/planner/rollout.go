@@ -418,7 +418,7 @@ func (p *plan) deferReason(n *node, pl *api.BlueprintPlacement) string {
 		return "its node's declaration cannot be changed"
 	case n.isFrozen():
 		return "its node's registration is not approved"
-	case n.in.Policy == api.PolicyQuiesce && pl.Kind != api.PlacementBase,
+	case n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl),
 		n.in.Policy == api.PolicyGracefulRemove && (!p.needsDrain(pl) || p.isReplica(pl)): // the update may repair a stalled drain
 		return "its node is " + describePolicy(n.in.Policy)
 	case n.in.Disconnected:

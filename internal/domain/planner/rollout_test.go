@@ -23,6 +23,7 @@ func appModule(version int, config, fields string) string {
 const (
 	threeReplicas = `"place":{"replicas":3,"minimum":2}`
 	eachNode      = `"place":{"each_node":true}`
+	stopsOnDrain  = `,"on_drain":"stop"`
 	holdsData     = `,"health":{"port":80,"caught_up":"/sync"}`
 )
 

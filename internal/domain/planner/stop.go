@@ -17,7 +17,7 @@ type stopEffect int
 const (
 	noEffect stopEffect = iota // they only leave DNS
 	restart                    // they stop and start again on the same node
-	pause                      // they stop, and keep their capacity and data
+	pause                      // they stop but stay declared; host configuration keeps running
 	remove                     // they end for good
 	reserve                    // their node takes its share of the budget, for a reboot
 )
@@ -119,7 +119,9 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 		w.reason = p.nodeBlocker(s)
 	}
 	if w.reason == "" && checksBudget {
-		w = p.checkModules(s, p.disruptionBlocker)
+		w = p.checkModules(s, func(k *moduleState, n *node, at ...int) string {
+			return p.disruptionBlocker(k, n, c.effect == remove, at...)
+		})
 	}
 	if w.reason == "" && checksData {
 		w = p.checkModules(s, p.dataBlocker)
@@ -192,13 +194,22 @@ func (p *plan) carryOut(s stop) {
 			p.removePlacement(s.n, at, s.why)
 		}
 	}
+	s.n.drained = s.n.drained || s.cause.effect == pause && len(s.at) > 0
 }
 
-// pausePlacement stops a placement for its node's drain.
+// pausePlacement declares a placement as stopped for its node's drain. One that keeps running
+// no longer counts toward its module's availability, because the node may be switched off next.
 func (p *plan) pausePlacement(n *node, at int) {
+	if pl := &n.now.Placements[at]; p.runsWhileDrained(pl) {
+		k := p.moduleState(pl.Module)
+		if k.tasks.disrupted = true; k.evidence != nil {
+			p.discount(k.evidence, k, n, at)
+		}
+		return
+	}
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
-	pl.State, pl.Held, pl.AsOf, pl.Unverified = api.PlacementReserved, true, n.bumpGeneration(), nil
+	pl.State, pl.Held, pl.Paused, pl.AsOf, pl.Unverified = api.PlacementReserved, true, true, n.bumpGeneration(), nil
 	p.moduleState(pl.Module).markChanged(n.index)
 	p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the quiesce; its capacity stays reserved", pl.Name, n.title())
 	p.markUnavailable(n)

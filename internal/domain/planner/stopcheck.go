@@ -35,7 +35,7 @@ func (p *plan) needsStopCheck(n *node, at int) bool {
 
 // stopCheckBlocker asks whether the given placements of a module, all on node n, may stop together.
 // It returns why not, or "". asked is false if none of them needs to be asked.
-func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int) (reason string, asked bool) {
+func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int, leaving bool) (reason string, asked bool) {
 	var group []int
 	var ids []string
 	for _, at := range selected {
@@ -54,7 +54,7 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int) (reason
 	}
 	was := n.now.Placements[group[0]].StopCheck
 	stalled := was != nil && !k.tasks.disrupted && p.hasPassed(was.AskedAt.Add(api.StallTime))
-	if !k.tasks.wantStopCheck(n, group, ids, stalled) {
+	if !k.tasks.wantStopCheck(n, group, api.StopCheck{Together: ids, Leaving: leaving}, stalled) {
 		return "other placements of " + k.name + " are asked first whether they may stop", true
 	}
 	if reason := p.disruptionInProgress(k, n, ids); reason != "" {
@@ -63,7 +63,8 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int) (reason
 	for _, at := range group {
 		pl := &n.now.Placements[at]
 		c := pl.StopCheck
-		if c == nil || k.tasks.disrupted || c.Request < pl.Since || slices.ContainsFunc(ids, func(id string) bool { return !slices.Contains(c.Together, id) }) {
+		if c == nil || k.tasks.disrupted || c.Request < pl.Since || leaving && !c.Leaving ||
+			slices.ContainsFunc(ids, func(id string) bool { return !slices.Contains(c.Together, id) }) {
 			c = &api.StopCheck{}
 		}
 		if result := p.pollTask(n, pl, blueprint.StopTask(c)); !result.OK {
@@ -75,19 +76,19 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int) (reason
 
 // wantStopCheck notes that a group of placements must be asked, and reports whether there is room.
 // A placement is asked about the first group that wants it.
-func (t *moduleTasks) wantStopCheck(n *node, group []int, ids []string, stalled bool) bool {
+func (t *moduleTasks) wantStopCheck(n *node, group []int, question api.StopCheck, stalled bool) bool {
 	if t.stopping == nil {
-		t.stopping = map[ref][]string{}
+		t.stopping = map[ref]api.StopCheck{}
 	}
-	if t.stopping[ref{n.index, group[0]}] == nil && !stalled {
+	if t.stopping[ref{n.index, group[0]}].Together == nil && !stalled {
 		if t.stopGroups == maxStopGroups {
 			return false
 		}
 		t.stopGroups++
 	}
 	for _, at := range group {
-		if r := (ref{n.index, at}); t.stopping[r] == nil {
-			t.stopping[r] = ids
+		if r := (ref{n.index, at}); t.stopping[r].Together == nil {
+			t.stopping[r] = question
 		}
 	}
 	t.active = true
@@ -103,6 +104,8 @@ func (p *plan) disruptionInProgress(k *moduleState, asking *node, ids []string) 
 		case n.isGone() || pl.Ready || n == asking && slices.Contains(ids, pl.ID):
 		case n.rebooting && !asking.rebooting:
 			return "waiting for " + n.title() + " to finish its reboot"
+		case n != asking && pl.Declared() && n.isDrained() && n.isServing(r.at): // the application still counts on it
+			return pl.Name + " keeps running on " + n.title() + ", which is drained and may be switched off; resume that node, or set on_drain: stop"
 		case !pl.Declared() && pl.AsOf > 0 && (pl.State != api.PlacementLost || n.isReachable()):
 			return "waiting for " + pl.Name + " on " + n.title() + " to stop"
 		case pl.Declared() && v != nil && v.Restarted && n.isReachable() && !p.hasPassed(v.StartedAt.Add(k.desired.Rollout.DeadlineTime())):
@@ -115,22 +118,22 @@ func (p *plan) disruptionInProgress(k *moduleState, asking *node, ids []string) 
 // updateStopCheck starts, renews or withdraws the question whether a placement may stop.
 func (p *plan) updateStopCheck(k *moduleState, r ref) {
 	n, pl := p.at(r)
-	was, ids := pl.StopCheck, k.tasks.stopping[r]
+	was, ids, leaving := pl.StopCheck, k.tasks.stopping[r].Together, k.tasks.stopping[r].Leaving
 	valid := was != nil && !k.tasks.disrupted && was.Request >= pl.Since
 	if ids == nil && valid && !p.hasPassed(was.AskedAt.Add(stopCheckLinger)) {
-		ids = was.Together
+		ids, leaving = was.Together, was.Leaving
 	}
 	if ids != nil && (k.desired == nil || !pl.Declared() || pl.Since == n.newGeneration || p.disruptionInProgress(k, n, ids) != "") {
 		ids = nil
 	}
 	switch {
-	case ids == nil && was == nil, valid && slices.Equal(ids, was.Together):
+	case ids == nil && was == nil, valid && slices.Equal(ids, was.Together) && leaving == was.Leaving:
 	case ids == nil:
 		n.bumpGeneration()
 		n.editPlacement(r.at).StopCheck = nil
 		p.reportDone(n.subjectOf(pl), "%s on %s is no longer asked whether it may stop", pl.Name, n.title())
 	default:
-		n.editPlacement(r.at).StopCheck = &api.StopCheck{AskedAt: p.in.CreatedAt, Request: n.bumpGeneration(), Together: ids}
+		n.editPlacement(r.at).StopCheck = &api.StopCheck{AskedAt: p.in.CreatedAt, Request: n.bumpGeneration(), Together: ids, Leaving: leaving}
 		p.reportDone(n.subjectOf(pl), "%s on %s is asked whether it may stop", pl.Name, n.title())
 	}
 }

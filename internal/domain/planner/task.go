@@ -16,12 +16,12 @@ import (
 
 // moduleTasks is what one plan has found out about a module's tasks.
 type moduleTasks struct {
-	active     bool             // a placement has a task, or needs one
-	leaving    map[ref]bool     // placements that a step wants to remove
-	stopping   map[ref][]string // placements that a step wants to stop, with the IDs of their group
-	stopGroups int              // number of those groups that have not stalled
-	shrunk     bool             // a placement has ended in this plan
-	disrupted  bool             // one was stopped or restarted in this plan
+	active     bool                  // a placement has a task, or needs one
+	leaving    map[ref]bool          // placements that a step wants to remove
+	stopping   map[ref]api.StopCheck // placements that a step wants to stop, with the IDs of their group
+	stopGroups int                   // number of those groups that have not stalled
+	shrunk     bool                  // a placement has ended in this plan
+	disrupted  bool                  // one was stopped or restarted in this plan
 }
 
 // versionOf returns the module version that a placement runs, or nil.

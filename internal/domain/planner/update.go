@@ -30,7 +30,7 @@ func (p *plan) sameWorkload(old, m *module.Module) bool {
 func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 	for _, r := range k.all {
 		n, pl := p.at(r)
-		if pl.Version == k.target.Version || !pl.Declared() || n.keepsPlacements() || n.fallback.modules[k.name] {
+		if pl.Version == k.target.Version || !pl.InDeclaration() || n.keepsPlacements() || n.fallback.modules[k.name] {
 			continue
 		}
 		if old := p.defs[key{k.name, pl.Version}]; old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(revisionOf(pl), k.target) {
@@ -116,6 +116,8 @@ func (p *plan) updatePlacements() {
 		for _, r := range k.all {
 			if _, pl := p.at(r); !k.isUpdated(pl) && pl.Declared() && pl.State != api.PlacementMoving && !pl.InMigration() {
 				old = append(old, r)
+			} else if pl.Paused && !k.isUpdated(pl) {
+				p.updatePaused(k, r)
 			}
 		}
 		if len(old) == 0 {
@@ -135,6 +137,18 @@ func (p *plan) updatePlacements() {
 			p.classifyReplicas(k).surgeUpdate(replace)
 		}
 	}
+}
+
+// updatePaused gives the desired revision to a placement that has stopped, once others have proven
+// it. Its files and accounts are in force, so they must not wait for the node to be resumed.
+func (p *plan) updatePaused(k *moduleState, r ref) {
+	n, pl := p.at(r)
+	if !pl.Ready || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] || !k.isProvenFor(n) || p.updateBlocker(n, pl, k.desired) != "" {
+		return
+	}
+	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d, and stays stopped", pl.Name, n.title(), k.target.Version)
+	p.setRevision(n, n.editPlacement(r.at), k.target)
+	n.bumpGeneration()
 }
 
 // The order in which placements are updated.

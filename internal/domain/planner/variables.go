@@ -95,7 +95,7 @@ func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bo
 					value = n.now.Variables[name]
 					p.reportNote(n.subjectOf(pl), "%s on %s keeps the last value of label %s, which was deleted", pl.Name, n.title(), label)
 				}
-				redeclare = redeclare || value != n.now.Variables[name] && pl.Declared() && !slices.Contains(in.pinned, name)
+				redeclare = redeclare || value != n.now.Variables[name] && pl.InDeclaration() && !slices.Contains(in.pinned, name)
 				if value != "" {
 					if variables == nil {
 						variables = map[string]string{}
@@ -139,7 +139,7 @@ func (p *plan) refreshInputs() {
 func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	n, pl := p.at(r)
 	m := p.defs[key{pl.Module, pl.Version}]
-	if m == nil || !pl.Declared() {
+	if m == nil || !pl.InDeclaration() {
 		return
 	}
 	inputs := p.currentInputs(n, m)
@@ -149,7 +149,10 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	case pl.Since == n.newGeneration: // it starts in this plan anyway
 		n.editPlacement(r.at).Inputs = inputs
 		return
-	case n.keepsPlacements() || k.desired == nil || pl.InMigration():
+	case pl.Paused && n.newGeneration > 0 && !n.keepsPlacements(): // nothing restarts, and a new version may pin other variables
+		n.editPlacement(r.at).Inputs = inputs
+		return
+	case pl.Paused || n.keepsPlacements() || k.desired == nil || pl.InMigration():
 		return
 	}
 	changed := ""

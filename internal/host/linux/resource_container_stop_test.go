@@ -21,3 +21,18 @@ func testStopped(t *testing.T, c *containerDriver, disables bool) {
 		t.Errorf("state %v, %v", current, err)
 	}
 }
+
+// A paused container starts again as it was, with its restart policy.
+func testPaused(t *testing.T, c *containerDriver) {
+	r := &resource.Container{Name: "pa", Image: "bb:1", Network: "none"}
+	putContainer(t, c, r)
+	defer c.remove("pa")
+	before := idOf(t, c, "pa")
+	err := c.pause("pa")
+	if current, _ := c.read("pa"); err != nil || current[resource.FieldRunning] != resource.No {
+		t.Fatalf("state %v, %v", current, err)
+	}
+	if putContainer(t, c, r); idOf(t, c, "pa") != before {
+		t.Error("the container was replaced")
+	}
+}

@@ -117,6 +117,7 @@ func TestServicesInside(t *testing.T) {
 	t.Run("changed unit file", func(t *testing.T) { changedUnit(t, s) })
 	t.Run("refused", func(t *testing.T) { refusedUnits(t, s) })
 	t.Run("socket", func(t *testing.T) { testSocketUnit(t, s) })
+	t.Run("pause", func(t *testing.T) { testPausedUnit(t, s) })
 	t.Run("links", func(t *testing.T) { testLinkedUnit(t, s) })
 	t.Run("crash loop", func(t *testing.T) { testCrashLoop(t, s) })
 }
@@ -250,6 +251,38 @@ func testSocketUnit(t *testing.T, s *serviceDriver) {
 	if err := s.stop("s.socket"); err != nil || listens("127.0.0.1:7002") {
 		t.Errorf("the port is still open: %v", err)
 	}
+}
+
+func testPausedUnit(t *testing.T, s *serviceDriver) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(s.pause("p.service")) // before it has a unit
+	writeUnit(t, "p.service", "[Service]\nExecStart=/bin/sleep 1000"+installSection)
+	writeUnit(t, "p.socket", "[Socket]\nListenStream=127.0.0.1:7003"+installSection)
+	sh(t, "systemctl daemon-reload && systemctl enable --now p.socket && systemctl start p.service")
+	serviceIs(t, s, "p.service", resource.Blocked, "no")
+	declare(t, s, "p.service", true, true)
+
+	must(s.pause("p.service"))
+	c, err := net.Dial("tcp", "127.0.0.1:7003")
+	must(err)
+	defer c.Close()
+	sh(t, "timeout 60 sh -c 'until systemctl is-failed p.socket; do sleep 0.1; done' && ! systemctl is-enabled p.service")
+	serviceIs(t, s, "p.service", resource.Blocked, "no")
+	declare(t, s, "p.service", true, true)
+	serviceIs(t, s, "p.socket", "yes", "yes")
+
+	// It is released only once its socket cannot start it.
+	must(s.pause("p.service"))
+	must(s.stop("p.service"))
+	serviceIs(t, s, "p.service", resource.Blocked, "no")
+	must(s.stop("p.socket"))
+	must(s.stop("p.service"))
+	serviceIs(t, s, "p.service", "no", "no")
 }
 
 // Disabling a unit deletes its aliases and the link to its file.

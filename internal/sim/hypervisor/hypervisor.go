@@ -259,12 +259,12 @@ func (h *Host) transfer(name string, g *guest) {
 	}
 }
 
-// guestsOf returns the virtual machines of a declaration, by placement ID. One that belongs to
+// guestsOf returns the virtual machines that must run, by placement ID. One that belongs to
 // no placement is under its name.
 func guestsOf(d *resource.Declaration) map[string]*resource.VM {
 	all := map[string]*resource.VM{}
 	for i := range d.Resources {
-		if r := &d.Resources[i]; r.VM != nil {
+		if r := &d.Resources[i]; r.VM != nil && !r.Stopped {
 			id := r.VM.Name
 			if at := slices.IndexFunc(d.Workloads, func(w resource.Workload) bool { return slices.Contains(w.Resources, r.Ref()) }); at >= 0 {
 				id = d.Workloads[at].ID

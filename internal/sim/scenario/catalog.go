@@ -29,7 +29,7 @@ type catalogEntry struct {
 // every other node.
 var catalog = map[string]catalogEntry{
 	"time":   {fields: `"base":true,"place":{"each_node":true}`},
-	"agent":  {fields: `"place":{"each_node":true},"after":["time"]`},
+	"agent":  {fields: `"place":{"each_node":true},"on_drain":"stop","after":["time"]`},
 	"proxy":  {`"place":{"each_node":true,"minimum":2}`, secretValue, true},
 	"db":     {fields: `"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","ports":{"from":5432,"to":5495},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
 	"web":    {fields: `"place":{"replicas":2,"minimum":1}`, config: peerList},

@@ -174,7 +174,7 @@ func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
 func findModuleUser(b *api.Blueprint, name string, version int64) string {
 	for i := range b.Nodes {
 		for k := range b.Nodes[i].Placements {
-			if p := &b.Nodes[i].Placements[k]; p.Declared() && p.Module == name && p.Version == version {
+			if p := &b.Nodes[i].Placements[k]; p.InDeclaration() && p.Module == name && p.Version == version {
 				return "placement " + p.Name
 			}
 		}

@@ -190,7 +190,7 @@ func checkSecretNotPlaced(t *store.Tx, name string) error {
 	}
 	for i := range b.Nodes {
 		for k := range b.Nodes[i].Placements {
-			if p := &b.Nodes[i].Placements[k]; p.Declared() && p.Secrets[name] > 0 {
+			if p := &b.Nodes[i].Placements[k]; p.InDeclaration() && p.Secrets[name] > 0 {
 				return secretInUse("secret %s is used by placement %s; wait until it is updated or removed", name, p.Name)
 			}
 		}

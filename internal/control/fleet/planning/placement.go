@@ -34,9 +34,9 @@ JOIN nodes ON nodes.node_id = given.column2 AND nodes.state <> 'decommissioned' 
 	})
 	updatePlacementsQuery = db.DefineBatch("placements/update", func(n int) string {
 		return `
-UPDATE placements SET disk_id = given.column2, transient_id = given.column3, version = given.column4,
+UPDATE placements SET disk_id = given.column2, transient_id = given.column3, version = given.column4, kind = given.column9,
  changed_at = CASE WHEN placements.state = given.column5 THEN placements.changed_at ELSE given.column6 END, state = given.column5, seq = given.column7
-FROM (VALUES ` + db.ValuesList(n, 8, "text", "text", "text", "bigint", "text", "bigint", "bigint", "text") + `) AS given
+FROM (VALUES ` + db.ValuesList(n, 9, "text", "text", "text", "bigint", "text", "bigint", "bigint", "text", "text") + `) AS given
 WHERE placements.placement_id = given.column1 AND placements.state = given.column8`
 	})
 	nodeAcceptsPlacementsQuery = db.Define("placements/may-be", `
@@ -226,7 +226,7 @@ func (f *placementSync) bufferChange(w *placementWrites, c placementChange, row 
 		}
 		f.endMove(w, p)
 	}
-	w.updateRows = append(w.updateRows, p.ID, p.Disk, p.Transient, p.Version, string(p.State), db.Micros(f.Now), seq, string(row.State))
+	w.updateRows = append(w.updateRows, p.ID, p.Disk, p.Transient, p.Version, string(p.State), db.Micros(f.Now), seq, string(row.State), string(p.Kind))
 	return nil
 }
 
@@ -270,9 +270,9 @@ func (f *placementSync) flushWrites(w *placementWrites) error {
 	} else if n != int64(len(w.inserted)) {
 		return f.explainRejectedInsert(w.inserted)
 	}
-	if n, err := f.ExecBatch(updatePlacementsQuery, 8, w.updateRows); err != nil {
+	if n, err := f.ExecBatch(updatePlacementsQuery, 9, w.updateRows); err != nil {
 		return err
-	} else if n != int64(len(w.updateRows)/8) {
+	} else if n != int64(len(w.updateRows)/9) {
 		return f.LostRace()
 	}
 	if _, err := f.ExecBatch(addMovesQuery, 6, w.newMoveRows); err != nil {

@@ -1,0 +1,85 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
+)
+
+// observeStops returns the paused and the ended placements of a node that the agent has not read
+// back as stopped or as removed. running maps each resource of the other placements to its module,
+// and the node's own resources to "".
+func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, stops []*api.BlueprintPlacement, running map[resource.Ref]string) (all []SeenPlacement) {
+	paused := map[resource.Ref]bool{}
+	for _, p := range stops {
+		if p.Paused {
+			refs, _, _ := r.Refs(n, p) // the error is reported below
+			for _, ref := range refs {
+				paused[ref] = true
+			}
+		}
+	}
+	for _, p := range stops {
+		now, besides, err := r.Refs(n, p)
+		seen := SeenPlacement{ID: p.ID}
+		if err != nil { // without its list of resources, nothing can be confirmed
+			seen.Reason = err.Error()
+		} else if seen.Reason = o.findLeftover(slices.Concat(now, besides), running, paused); seen.Reason == "" && r.IsExclusive(p) {
+			seen.Reason = sharedWorkload(p, now, running)
+			seen.Shared = seen.Reason != ""
+		}
+		if seen.Reason != "" {
+			all = append(all, seen)
+		}
+	}
+	return all
+}
+
+// findLeftover describes one of refs that has not been stopped, if a paused placement declares it,
+// or else removed. It ignores those that must keep running, and returns "" if there is none.
+func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]string, paused map[resource.Ref]bool) string {
+	for _, ref := range refs {
+		left := o.mayExist(ref)
+		if paused[ref] {
+			left = ref.RunsProgram() && o.mayRun(ref)
+		}
+		if _, stays := running[ref]; stays || !left {
+			continue
+		}
+		if l := o.lines[ref]; l != nil && l.Reason != "" {
+			return fmt.Sprintf("%s: %s", ref, l.Reason)
+		}
+		return string(ref)
+	}
+	return ""
+}
+
+// mayRun reports whether a workload that is declared as stopped was not read back as stopped. A report
+// may omit the lines that are ok.
+func (o *observer) mayRun(ref resource.Ref) bool {
+	if l := o.lines[ref]; l != nil {
+		return l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged
+	}
+	own := o.owned[keyOf(ref)]
+	return own != nil && !own.Stopped
+}
+
+// sharedWorkload returns why nothing of placement p has stopped, if others on its node declare all
+// of its workloads, or "". Sharing only some, such as a container runtime, is harmless.
+func sharedWorkload(p *api.BlueprintPlacement, refs []resource.Ref, running map[resource.Ref]string) (reason string) {
+	for _, ref := range refs {
+		switch by, stays := running[ref]; {
+		case !ref.RunsProgram():
+		case !stays || by == p.Module:
+			return ""
+		case by == "":
+			reason = fmt.Sprintf("%s must not run twice, but the node's own declaration keeps it running; remove it there", ref)
+		default:
+			reason = fmt.Sprintf("%s must not run twice, but module %s keeps it running; remove it there", ref, by)
+		}
+	}
+	return reason
+}
