@@ -17,8 +17,9 @@ type RecoveryService interface {
 	Recovery(ctx context.Context) (Recovery, error)
 	// ResumeFromRecovery ends recovery mode. It does nothing if the mode is not active.
 	ResumeFromRecovery(ctx context.Context) error
-	// AcceptRollback releases held nodes, which then apply the database's declaration. It
-	// returns CodeConflict in recovery mode, and if one of the nodes is not held.
+	// AcceptRollback releases held nodes, which then apply the database's declaration and keep
+	// the guests that they claim. It returns CodeConflict in recovery mode, if one of the nodes
+	// is not held, and if a claimed guest may also be running elsewhere.
 	AcceptRollback(ctx context.Context, r AcceptRollbackRequest) error
 }
 
@@ -92,6 +93,9 @@ type HeldNode struct {
 	Add    []string `json:"add,omitempty"`
 	// Commands lists the pending commands, which may have been carried out or canceled since.
 	Commands []CommandKind `json:"commands,omitempty"`
+	// Claims lists the guests that the node says it has, and that the database has elsewhere.
+	// Accepting gives them to the node, with their secrets, instead of removing them.
+	Claims []string `json:"claims,omitempty"`
 }
 
 // An AcceptRollbackRequest names the held nodes to release.
@@ -116,6 +120,9 @@ func (n HeldNode) Effects() (lines []string) {
 		for _, name := range e.names {
 			lines = append(lines, e.verb+name)
 		}
+	}
+	for _, name := range n.Claims {
+		lines = append(lines, "keep the guest "+name+" and its resources instead; only this node's word says that it moved here")
 	}
 	if !n.Compared {
 		lines = append(lines, fmt.Sprintf("unknown changes: the agent has not described its generation %d, and the database has %d", n.AgentGeneration, n.Generation))

@@ -30,8 +30,8 @@ type Module struct {
 	// OnDrain says whether the workloads of an each_node module keep running on a drained
 	// node. By default they do.
 	OnDrain DrainAction `json:"on_drain,omitempty"`
-	// Moves is the strategy for moving a replica to another node or version. By default
-	// a replica moves as with Surge, and gets a new version in place.
+	// Moves is the strategy for moving a replica to another node or version. By default a
+	// singleton moves as with Restart and others as with Surge, and new versions come in place.
 	Moves    Movement  `json:"moves,omitempty"`
 	HandOver *HandOver `json:"hand_over,omitempty"`
 	Health   *Health   `json:"health,omitempty"`
@@ -201,28 +201,33 @@ type Hook struct {
 	Event   string `json:"event,omitempty"`   // name of an event to emit
 }
 
-// StartsFirst reports whether a placement that must leave its node stops only after its
-// replacement is up.
-func (m *Module) StartsFirst() bool { return m.Moves != Restart }
-
-// IsExclusive reports whether a lost placement is replaced only on evidence that it has
-// stopped. That holds for a module that moves by restart or live, and for a singleton: one
-// replica or one pinned node, with no explicit strategy.
+// IsExclusive reports whether a placement starts only on evidence that the one it replaces has
+// stopped, apart from a live hand-over. That holds for a module that moves by restart or live,
+// and for a singleton: one replica or one pinned node, with no explicit strategy.
 func (m *Module) IsExclusive() bool {
-	return m.Moves == Restart || m.Moves == Live || m.Moves == "" && m.Place.Replicas+len(m.Place.Pinned) == 1
+	return m.Moves == Restart || m.Moves == Live || m.Moves == "" && m.Copies() == 1
 }
 
+// Copies returns the number of replicas or pinned nodes. It is zero for other modules.
+func (m *Module) Copies() int { return m.Place.Replicas + len(m.Place.Pinned) }
+
+// StartsFirst reports whether a placement that must leave its node stops only after its
+// replacement is up.
+func (m *Module) StartsFirst() bool { return m.Moves == Live || !m.IsExclusive() }
+
 // AsksAtBoot reports whether a placement starts after a boot only once the control plane has
-// answered, because it is exclusive and may have been replaced. The planner never replaces a
-// pinned placement by itself, so that one asks only if its module says moves: restart.
+// answered, because it is exclusive and may have been replaced. A node may need a pinned module
+// with Confirm to reach the control plane, so that one asks only if it says moves: restart.
 func (m *Module) AsksAtBoot() bool {
-	return m.IsExclusive() && (m.Place.Replicas > 0 || len(m.Place.Pinned) > 0 && m.Moves == Restart)
+	connects := len(m.Place.Pinned) > 0 && m.Confirm != "" && m.Moves == ""
+	return m.IsExclusive() && m.Copies() > 0 && !connects
 }
 
 // Surges reports whether a new version replaces replicas instead of restarting them. It does not
 // if nothing would show that a replacement has the data.
 func (m *Module) Surges() bool {
-	return (m.Moves == Surge || m.Moves == Live && m.Guest() == nil) && (m.ChecksCopies() || !m.HoldsData())
+	overlaps := m.Moves == Surge || m.Moves == Live && m.Guest() == nil
+	return overlaps && m.Place.Replicas > 0 && (m.ChecksCopies() || !m.HoldsData())
 }
 
 // Movable reports whether placements are stateless replicas, which can leave a quiesced

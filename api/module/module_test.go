@@ -79,7 +79,7 @@ func TestErrors(t *testing.T) {
 		{`{"module":"a","version":1,"place":{"each_disk":true},"asks":{"transient_mib":1}` + rest, `m: module a: asks.transient_mib: an each_disk module cannot request a second disk`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"asks":{"cpu_millis":-1}` + rest, `m: module a: asks.cpu_millis: -1 must be from 0 to 2^40`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"fly"` + rest, `m: module a: moves: must be restart, surge or live, not "fly"`},
-		{`{"module":"a","version":1,"place":{"each_node":true},"moves":"surge"` + rest, `m: module a: moves: surge requires replicas; each_node, each_disk and pinned placements do not move`},
+		{`{"module":"a","version":1,"place":{"each_node":true},"moves":"surge"` + rest, `m: module a: moves: surge requires replicas or pinned; each_node and each_disk placements do not move`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"live"` + rest, `m: module a: hand_over: leaving and arriving are required for moves: live`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"colour":"red"}` + rest, `m: module a: needs: unknown profile field "colour"; valid fields are arch, container_runtime, firmware, graphical_session, kernel, os, os_version, package_manager, service_manager, virtualised, zfs`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"arch":[]}` + rest, `m: module a: needs: arch: must be a value, a list of values, or any`},

@@ -221,8 +221,10 @@ func (m *Module) checkMoves(report reportFunc) {
 	switch {
 	case m.Moves != "" && !slices.Contains(Movements, m.Moves):
 		report("moves", "must be restart, surge or live, not %q", m.Moves)
-	case (m.Moves == Surge || m.Moves == Live) && m.Place.Replicas == 0:
-		report("moves", "%s requires replicas; each_node, each_disk and pinned placements do not move", m.Moves)
+	case m.Moves == Surge && m.Copies() == 0:
+		report("moves", "surge requires replicas or pinned; each_node and each_disk placements do not move")
+	case m.Moves == Live && m.Place.Replicas == 0:
+		report("moves", "live requires replicas")
 	case m.Moves == Live && !m.HasMoveResources() && m.Guest() == nil:
 		report("hand_over", "leaving and arriving are required for moves: live")
 	case m.Moves != Live && m.HasMoveResources():

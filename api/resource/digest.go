@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // Digests returns a hash of each resource, by Ref, and of each value, by value:NAME, and a key
@@ -12,7 +13,11 @@ func (d Declaration) Digests() map[string]string {
 	all := make(map[string]string, len(d.Resources)+len(d.Values))
 	for i := range d.Resources {
 		text, _ := json.Marshal(d.Resources[i]) // a declaration was decoded from JSON
-		all[string(d.Resources[i].Ref())] = Hash(string(text))
+		digest := Hash(string(text))
+		if d.Resources[i].IsWorkload() && !d.Resources[i].KeepsRunning() {
+			digest = stoppedPrefix + digest
+		}
+		all[string(d.Resources[i].Ref())] = digest
 	}
 	for _, c := range d.Commands {
 		if slices.ContainsFunc(c.Tasks, func(t Task) bool { return t.Kind == TaskDrain }) {
@@ -23,6 +28,20 @@ func (d Declaration) Digests() map[string]string {
 		all["value:"+name] = Hash(value)
 	}
 	return all
+}
+
+// stoppedPrefix marks the digest of a workload that is not declared as running.
+const stoppedPrefix = "stopped "
+
+// RunningWorkloads returns the sorted workloads that a result of Digests declares as running.
+func RunningWorkloads(digests map[string]string) (refs []Ref) {
+	for key, digest := range digests {
+		if Ref(key).RunsProgram() && !strings.HasPrefix(digest, stoppedPrefix) {
+			refs = append(refs, Ref(key))
+		}
+	}
+	slices.Sort(refs)
+	return refs
 }
 
 // CompareDigests returns the sorted keys that going from one result of Digests to another

@@ -106,8 +106,9 @@ type Declaration struct {
 	// Commands has an entry for each placement whose module has commands. Only the planner sets
 	// it. Agents below capability 13 ignore it.
 	Commands []PlacementCommands `json:"commands,omitempty"`
-	// MayBeReplaced is set by the agent until then. It is neither sent nor saved.
-	MayBeReplaced bool `json:"-"`
+	// MayStart lists those of Exclusive that an apply may start. The agent fills it in; it is
+	// neither sent nor saved.
+	MayStart []string `json:"-"`
 	// SecretVersions selects, for each secret file, the versions of the secrets that its
 	// template uses; the default is the newest. Only the control plane sets and reads it.
 	SecretVersions map[Ref]map[string]int64 `json:"secret_versions,omitempty"`

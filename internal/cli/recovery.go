@@ -128,7 +128,8 @@ func (a *app) recoveryAccept() *cobra.Command {
 		Short: "Give held nodes the database's declarations",
 		Long: `Accept that held nodes lose the changes that the database lost. Each node then applies
 the database's declaration at once: it removes and changes what muster recovery show lists,
-without regard to the disruption budget.`,
+without regard to the disruption budget. It keeps the guests that it claims. What must not
+run twice starts only once no other node may be running it.`,
 		Example: `  muster recovery accept web1 web2
   muster recovery accept --all`,
 		PreRunE: func(_ *cobra.Command, refs []string) error {

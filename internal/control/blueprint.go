@@ -105,7 +105,7 @@ func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 	}
 	b, report := blueprint.Restore(&old.Blueprint, target, id, s.now(), n.Reason, minGenerations)
 	if len(report.Done) == 0 {
-		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: it does not differ from the target in any way that can be reverted; nodes that were added, removed or taken out of service since then are left unchanged", old.Number)
+		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: it does not differ from the target in any way that can be reverted; nodes that were added, removed or taken out of service since then are left unchanged, and so is what must not run twice if it has moved", old.Number)
 		p.State = current.ID
 		return none, p
 	}

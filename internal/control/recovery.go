@@ -1,14 +1,18 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
 )
 
 // recoveryRetrySeconds is how long a refused agent or booter waits before it asks again.
@@ -70,8 +74,45 @@ func (s session) Recovery(ctx context.Context) (r api.Recovery, err error) {
 	if r.HeldTotal, r.Unchecked, err = s.store.CountHolds(ctx); err != nil {
 		return r, err
 	}
-	r.Held, err = s.store.HeldNodes(ctx)
+	if r.Held, err = s.store.HeldNodes(ctx); err != nil || len(r.Held) == 0 {
+		return r, err
+	}
+	_, claims, err := s.readGuestClaims(ctx)
+	for _, c := range claims {
+		if i := slices.IndexFunc(r.Held, func(n api.HeldNode) bool { return n.NodeID == c.Node }); i >= 0 {
+			r.Held[i].Claims = append(r.Held[i].Claims, c.Guest)
+		}
+	}
 	return r, err
+}
+
+func (s session) readGuestClaims(ctx context.Context) (planner.Input, []planner.GuestClaim, error) {
+	in, _, err := s.readInput(ctx, false)
+	if err != nil || len(in.Lost) == 0 {
+		return in, nil, err
+	}
+	return in, planner.GuestClaims(in), nil
+}
+
+// acceptGuestClaims gives held nodes the guests that they claim. That must precede their release,
+// which would remove the guests.
+func (s session) acceptGuestClaims(ctx context.Context, nodeIDs []string) error {
+	in, claims, err := s.readGuestClaims(ctx)
+	claims = slices.DeleteFunc(claims, func(c planner.GuestClaim) bool { return !slices.Contains(nodeIDs, c.Node) })
+	if err != nil || len(claims) == 0 {
+		return err
+	}
+	in.Accepting, in.Reason = nodeIDs, "accepted the guests of held nodes"
+	b, report := planner.Plan(in)
+	violations := blueprint.LintChild(&b, in.Parent)
+	for _, c := range claims {
+		if !slices.ContainsFunc(b.Guests, func(g api.Guest) bool { return g.Name == c.Guest && g.Node == c.Node }) || len(violations) > 0 {
+			return api.Problemf(api.CodeConflict, "cannot accept node %s yet, because it could not keep its guest %s: %s",
+				api.ShortID(c.Node), c.Guest, cmp.Or(c.Doubt, strings.Join(violations, "; "), "see muster plan"))
+		}
+	}
+	_, err = s.store.SetTarget(ctx, s.now(), s.by, &b, report)
+	return err
 }
 
 func (s session) ResumeFromRecovery(ctx context.Context) error {
@@ -91,6 +132,9 @@ func (s session) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest
 	}
 	if v.Active {
 		return api.Problemf(api.CodeConflict, "cannot accept a rollback in recovery mode, because the planner has not yet updated the declarations; run muster recovery resume first, which releases no node that differs")
+	}
+	if err := s.acceptGuestClaims(ctx, r.Nodes); err != nil {
+		return err
 	}
 	return s.store.AcceptRollback(ctx, s.now(), s.by, r.Nodes)
 }

@@ -384,21 +384,26 @@ func TestLyingNodeHarmsNobody(t *testing.T) {
 		p.wantProblem(liar.c.LinkReport(p.Context(), resource.Report{Generation: api.MaxGeneration, Outcome: resource.OutcomeOK}), api.CodeConflict)
 		for generation := range int64(5) {
 			p.wantUnavailable(liar.pollBusy(p, 50+generation, ""), api.TypeHeld)
-			p.ok(liar.pollBusy(p, 1, ""))
+			p.wantUnavailable(liar.pollBusy(p, 1, ""), api.TypeHeld) // it cannot end its own hold
 		}
 		if events := must(p, func(ctx context.Context) (api.Page[api.AuditEntry], error) {
 			return p.admin.Audit(ctx, api.AuditFilter{Kind: "node.hold"})
 		}); len(events.Items) != 1 {
 			p.Errorf("%d events, want 1", len(events.Items))
 		}
-		if r := p.recovery(); r.Active || r.HeldTotal != 0 {
+		if r := p.recovery(); r.Active || r.HeldTotal != 1 {
 			p.Fatalf("%+v", r)
 		}
-		for h, want := range map[*testAgent]int64{liar: 2, other: 1} {
-			p.declare(h.node, "two")
-			if a := h.mustPoll(p, want-1); a.Generation != want || a.Declaration == nil {
-				p.Errorf("got %+v, want generation %d", a, want)
-			}
+		if state, err := p.openStore().NewFleetReader().ReadAll(p.Context(), p.clock()); err != nil || len(state.Lost) > 0 {
+			p.Errorf("the planner takes the node's word for a restore: %+v, %v", state.Lost, err)
+		}
+		p.declare(other.node, "two")
+		if a := other.mustPoll(p, 0); a.Declaration == nil {
+			p.Errorf("the other node got %+v", a)
+		}
+		p.ok(p.admin.AcceptRollback(p.Context(), api.AcceptRollbackRequest{Nodes: []string{liar.node}}))
+		if a := liar.mustPoll(p, 1); a.Generation != 55 || a.Declaration == nil {
+			p.Errorf("after accepting: %+v, want generation 55", a)
 		}
 	})
 }

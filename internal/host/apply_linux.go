@@ -132,6 +132,13 @@ func (e *env) applyAndPrint(dir string, w agent.Work) error {
 		return err
 	}
 	w.Names = e.templateValues(dir, w.Declaration)
+	if w.Local {
+		h, err := s.loadState()
+		if err != nil {
+			return errors.Join(err, s.close())
+		}
+		w.Saved = declarationToApply(h)
+	}
 	r, err := s.apply(e, w)
 	if e := s.close(); err == nil {
 		err = e
@@ -143,6 +150,12 @@ func (e *env) applyAndPrint(dir string, w agent.Work) error {
 		return err
 	}
 	return statusOf(r.Outcome)
+}
+
+// declarationToApply returns the control plane's declaration, or nil, as the agent would apply it now.
+func declarationToApply(h agent.PersistedState) *resource.Declaration {
+	boot, _ := bootID() // without it, exclusive placements wait
+	return h.ToApply(boot)
 }
 
 // statusOf returns the exit status for an outcome, or nil for success.

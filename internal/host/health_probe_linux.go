@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -47,6 +48,8 @@ type monitor struct {
 	presence string // result of the last diskPresence call
 	trigger  string
 	applies  int // counts calls of setDeclaration
+
+	supervised []string // see agent.Supervised
 }
 
 func newMonitor(boot string, diskPresence func([]resource.DataDisk) string) *monitor {
@@ -108,7 +111,7 @@ func (m *monitor) setDeclaration(d *resource.Declaration, r resource.Report) {
 	defer m.mu.Unlock()
 	m.tracker.Applied(d, r, momentOf(m.boot))
 	m.applies++
-	m.disks, m.presence = disks, presence
+	m.disks, m.presence, m.supervised = disks, presence, agent.Supervised(d)
 	notify(m.reconfigured)
 }
 
@@ -153,13 +156,31 @@ func (m *monitor) probeOnce(ctx context.Context) {
 	if ctx.Err() != nil || m.applies != applies {
 		return // the results predate the latest apply
 	}
+	healthy := m.countHealthySupervised()
 	if m.tracker.Record(results, time.Now()) {
+		if m.countHealthySupervised() < healthy { // if it keeps failing, the agent retries with backoff
+			m.trigger = agent.TriggerContainer
+		}
 		notify(m.updates)
 	}
 	if presence != m.presence {
 		m.presence, m.trigger = presence, agent.TriggerDisk
 		notify(m.updates)
 	}
+}
+
+// countHealthySupervised counts the healthy placements among m.supervised. m.mu must be held.
+func (m *monitor) countHealthySupervised() (n int) {
+	if len(m.supervised) == 0 {
+		return 0
+	}
+	all, _ := m.tracker.Health()
+	for _, h := range all {
+		if h.Healthy && slices.Contains(m.supervised, h.ID) {
+			n++
+		}
+	}
+	return n
 }
 
 // checkDisks triggers an apply if the declared disks or their keys have changed, without

@@ -149,7 +149,7 @@ func (e *env) resolutionWork(s *store, ref resource.Ref, file string) (agent.Wor
 	if err != nil {
 		return w, err
 	}
-	if w.Declaration = h.Declaration; w.Declaration == nil || w.Declaration.Find(ref) == nil {
+	if w.Declaration = declarationToApply(h); w.Declaration == nil || w.Declaration.Find(ref) == nil {
 		return w, fmt.Errorf("%s is not in the control plane's declaration; use --file to name the file that declares it", ref)
 	}
 	return w, nil

@@ -18,11 +18,13 @@ import (
 // not that is reachable. On a machine without a control plane it applies a packaged
 // declaration (a bundle) instead, which is how the first control plane is bootstrapped.
 func reconcileCommand(_ context.Context, e *env) error {
-	dir, name, dryRun := stateDir, "", false
+	dir, name, dryRun, secondCopy := stateDir, "", false, false
 	if err := e.parseFlags("reconcile", func(f *flag.FlagSet) {
 		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
 		f.StringVar(&name, "bundle", "", "bundle to bootstrap a control plane from, on a machine that has none: embedded, postgresql or a file (default: the bundle used last, else embedded)")
 		f.BoolVar(&dryRun, "dry-run", false, "show what would change without changing anything")
+		f.BoolVar(&secondCopy, "allow-second-copy", false, "also start what must not run twice and waits for the control plane; "+
+			"if it runs on another node, the two copies can destroy its data")
 	}); err != nil {
 		return err
 	}
@@ -54,7 +56,12 @@ func reconcileCommand(_ context.Context, e *env) error {
 	case name != "":
 		return errors.New("this machine has a declaration from a control plane, and bundles are only for machines without one; use `muster-host apply FILE` to apply a file as well")
 	}
-	return e.applyAndPrint(dir, agent.Work{Declaration: h.Declaration, Trigger: "local", Version: api.Build, DryRun: dryRun})
+	d := declarationToApply(h)
+	if secondCopy && len(d.MayStart) < len(d.Exclusive) {
+		fmt.Fprintln(e.err, "muster-host: warning: starting workloads that must not run twice, without knowing whether another node runs them")
+		d.MayStart = d.Exclusive
+	}
+	return e.applyAndPrint(dir, agent.Work{Declaration: d, Trigger: "local", Version: api.Build, DryRun: dryRun})
 }
 
 // briefingCommand implements "muster-host briefing". It shows the result of the last

@@ -61,6 +61,10 @@ for muster-host restore. "keep" leaves the resource as it is and stops managing 
 	"reconcile": {"reconcile", `Applies the last declaration from the control plane now, whether or not the control
 plane is reachable. The service does the same every ten minutes.
 
+Like the service, it starts nothing that must not run twice, such as a guest or a
+singleton, until the control plane has answered in this boot. --allow-second-copy
+starts those too. Use it only if you know that no other node runs them.
+
 On a machine without a control plane, it bootstraps one from a bundle in the
 package muster-bundle. It is safe to run again, even after an interruption.
 ` + appliedStatuses},

@@ -1,9 +1,15 @@
 package store
 
 import (
+	"encoding/json"
+	"errors"
+	"slices"
 	"time"
 
+	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/blueprint"
 )
 
 var acceptedGenerationQuery = db.Define("node-holds/accepted", `SELECT generation FROM node_holds WHERE node_id = $1 AND accepted`)
@@ -15,7 +21,7 @@ INSERT INTO node_holds (node_id, baseline, generation, restored, accepted)
 SELECT n.node_id, CASE WHEN EXISTS (SELECT 1 FROM node_commands c WHERE c.node_id = n.node_id) THEN -1
  ELSE COALESCE((SELECT max(generation) FROM declarations d WHERE d.node_id = n.node_id AND d.declared_at <= $1), 0) END, -1, TRUE, FALSE
 FROM nodes n WHERE n.state <> 'decommissioned'
-ON CONFLICT (node_id) DO UPDATE SET restored = TRUE, accepted = FALSE,
+ON CONFLICT (node_id) DO UPDATE SET restored = TRUE, accepted = FALSE, digests = NULL,
  baseline = CASE WHEN excluded.baseline < node_holds.baseline THEN excluded.baseline ELSE node_holds.baseline END`)
 
 // HoldAllNodes records each node's generation as of a time. A node whose agent turns out to
@@ -23,4 +29,91 @@ ON CONFLICT (node_id) DO UPDATE SET restored = TRUE, accepted = FALSE,
 func (t *Tx) HoldAllNodes(asOf time.Time) error {
 	_, err := t.Exec(holdAllNodesQuery, db.Micros(asOf))
 	return err
+}
+
+// DigestsOwner returns the owner for which the digests of a held node's declaration are sealed.
+func DigestsOwner(nodeID string) string { return "digests " + nodeID }
+
+// OpenDigests decrypts the digests of a held node's declaration. It reports false if the agent has
+// not sent them, or if their master key is lost.
+func (s *Store) OpenDigests(nodeID string, sealed []byte) (digests map[string]string, ok bool) {
+	text, err := s.Vault.Open(sealed, DigestsOwner(nodeID))
+	return digests, err == nil && json.Unmarshal(text, &digests) == nil
+}
+
+var restoredHoldsQuery = db.Define("node-holds/restored", `
+SELECT h.node_id, h.baseline, h.generation, h.accepted, h.digests, n.state = 'decommissioned' OR n.policy = 'expunged'
+FROM node_holds h JOIN nodes n ON n.node_id = h.node_id WHERE h.restored`)
+
+// FindLostStates returns, by node ID, what nodes may be running since the database went back in
+// time. A hold that a node has caused by its own report is not among them.
+func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState, error) {
+	type row struct {
+		node                 string
+		baseline, generation int64
+		accepted, gone       bool
+		digests              []byte
+	}
+	var rows []row
+	if err := from.Each(restoredHoldsQuery, nil, func(scan func(...any) error) error {
+		var r row
+		err := scan(&r.node, &r.baseline, &r.generation, &r.accepted, &r.digests, &r.gone)
+		rows = append(rows, r)
+		return err
+	}); err != nil || len(rows) == 0 {
+		return nil, err
+	}
+	all := map[string]blueprint.LostState{}
+	for _, r := range rows {
+		var n api.Node
+		var err error
+		if r.gone {
+			if n, err = FindNodeByID(from, r.node); err != nil {
+				return nil, err
+			} else if !n.Unfenced() {
+				continue
+			}
+		}
+		digests, described := s.OpenDigests(r.node, r.digests)
+		lost := blueprint.LostState{Accepted: r.accepted, Released: r.accepted && r.generation < 0}
+		forgot := r.generation == 0 || lost.Released && r.baseline == 0
+		if lost.Unknown = !described || forgot; described {
+			if lost.Workloads, err = s.findLostWorkloads(from, r.node, digests, forgot); err != nil {
+				return nil, err
+			}
+		}
+		all[r.node] = lost
+	}
+	return all, nil
+}
+
+// findLostWorkloads returns blueprint.LostState.Workloads. An agent that forgot its declaration may
+// still have its ledger.
+func (s *Store) findLostWorkloads(from db.Querier, nodeID string, digests map[string]string, forgot bool) ([]resource.Ref, error) {
+	refs := resource.RunningWorkloads(digests)
+	if forgot {
+		var document string
+		var owned []resource.Owned
+		if _, err := from.Get(MirrorQuery, []any{nodeID, OwnedMirror}, new(int64), new([]byte), &document); err != nil {
+			return nil, err
+		}
+		_ = json.Unmarshal([]byte(document), &owned) // there may be none
+		for _, o := range owned {
+			if o.Ref.RunsProgram() && !o.Local && !o.Stopped && o.Applied[resource.FieldRunning] != resource.No {
+				refs = append(refs, o.Ref)
+			}
+		}
+	}
+	if len(refs) == 0 {
+		return nil, nil
+	}
+	row, err := FindOwnDeclaration(from, nodeID)
+	if err != nil {
+		return nil, err
+	}
+	own, err := s.OpenOwnInEffect(row)
+	if err != nil && !errors.Is(err, ErrUndecryptable) {
+		return nil, err
+	}
+	return slices.DeleteFunc(refs, func(ref resource.Ref) bool { return own.Find(ref) != nil }), nil
 }

@@ -17,9 +17,35 @@ import (
 //
 // Restore preserves current facts: nodes that joined later or are out of service are
 // unchanged, and no placement is assumed gone without confirmation. It neither removes a
-// placement that needs a drain, nor brings back one that was drained or forgotten.
+// placement that needs a drain, nor brings back one that was drained or forgotten. It does not
+// move an exclusive placement, because that takes a stop and a start in separate blueprints.
 func Restore(old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64) (api.Blueprint, api.PlanReport) {
-	r := &restorer{floors: floors, bumped: map[string]bool{}, old: NewRenderer(old), target: NewRenderer(target), at: at}
+	b, report := restore(old, target, id, at, reason, floors, nil)
+	restored := map[string]limit{} // the older versions' limits count as well as the desired ones'
+	for i := range old.Modules {
+		if l, exclusive := limitOf(&old.Modules[i]); exclusive {
+			restored[old.Modules[i].Name] = l
+		}
+	}
+	var fixed []string
+	var notes []api.PlanLine
+	for _, s := range slices.Concat(ExclusiveStarts(target, &b), findStarts(target, &b, restored)) {
+		if name := s.Placement.Module; s.Beside != "" && !slices.Contains(fixed, name) {
+			fixed = append(fixed, name)
+			notes = append(notes, api.PlanLine{Module: name,
+				Text: fmt.Sprintf("%s keeps its current nodes and version: it must not run twice, and %s may be running", name, s.Beside)})
+		}
+	}
+	if len(fixed) > 0 {
+		b, report = restore(old, target, id, at, reason, floors, fixed)
+		report.Notes = append(notes, report.Notes...)
+	}
+	return b, report
+}
+
+// restore is Restore, leaving the placements of the modules in fixed as they are.
+func restore(old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64, fixed []string) (api.Blueprint, api.PlanReport) {
+	r := &restorer{fixed: fixed, floors: floors, bumped: map[string]bool{}, old: NewRenderer(old), target: NewRenderer(target), at: at}
 	r.report.Parent, r.report.Blueprint = target.ID, id
 	then := r.old.nodes
 	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts, Guests: target.Guests, DNS: cmp.Or(target.DNS, old.DNS),
@@ -33,7 +59,7 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 			r.reportNote(n, "node %s is %s; leaving it unchanged", title, n.State)
 		case was == nil:
 			r.reportNote(n, "node %s joined later; leaving it unchanged", title)
-		case !slices.EqualFunc(intendedPlacements(was), intendedPlacements(n), sameIntent):
+		case !slices.EqualFunc(r.intendedPlacements(was), r.intendedPlacements(n), sameIntent):
 			r.restoreNode(was, n)
 		}
 	}
@@ -44,6 +70,7 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 }
 
 type restorer struct {
+	fixed  []string // names of modules
 	floors map[string]int64
 	bumped map[string]bool // nodes that have a new generation
 	report api.PlanReport
@@ -61,14 +88,19 @@ func (r *restorer) reportDone(n *api.BlueprintNode, p *api.BlueprintPlacement, f
 }
 
 // intendedPlacements returns the placements that a node should have, whether they are
-// running or held stopped, sorted by ID. It omits guests, which are never restored.
-func intendedPlacements(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
+// running or held stopped, sorted by ID. It omits those that are not restored.
+func (r *restorer) intendedPlacements(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 	for _, p := range n.Placements {
-		if (p.Declared() || p.Held) && p.Guest == "" {
+		if (p.Declared() || p.Held) && !r.isFixed(&p) {
 			all = append(all, p)
 		}
 	}
 	return byID(all)
+}
+
+// isFixed reports whether p stays as the target has it. Guests always do.
+func (r *restorer) isFixed(p *api.BlueprintPlacement) bool {
+	return p.Guest != "" || slices.Contains(r.fixed, p.Module)
 }
 
 // sameIntent reports whether two placements are the same, ignoring their progress.
@@ -82,7 +114,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 	next := r.bumpGeneration(n)
 	var all []api.BlueprintPlacement
 	back := map[string]bool{}
-	for _, p := range intendedPlacements(was) {
+	for _, p := range r.intendedPlacements(was) {
 		now := counterpart(n, &p)
 		if r.wasHandedOver(&p, now) {
 			r.reportNote(n, "%s on %s is not restored: the application has given up its data", p.Name, title)
@@ -103,7 +135,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		} else {
 			p.Secrets = nil
 		}
-		if p.Paused = p.Held && now != nil && now.InDeclaration(); p.Paused {
+		if p.Paused = p.Held && now != nil && now.InDeclaration(); p.Paused || p.Held && now != nil && MayRun(now) {
 			p.Since, p.AsOf = now.Since, next
 		} else if p.Held {
 			p.Since = 0
@@ -117,7 +149,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		if back[p.ID] {
 			continue
 		}
-		if p.Guest != "" {
+		if r.isFixed(&p) {
 			all = append(all, p)
 			continue
 		}

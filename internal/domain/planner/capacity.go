@@ -285,7 +285,7 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 	}
 	pl.DiskIdentity, pl.TransientIdentity = n.diskIdentity(pl.Disk), n.diskIdentity(pl.Transient)
 	n.changed = true
-	if !pl.Held {
+	if pl.Held = pl.Held || p.startBlocker(k, n, &pl).reason != ""; !pl.Held {
 		pl.Since, pl.Unverified = n.bumpGeneration(), p.newVerification(n, false)
 		k.markChanged(i)
 	}

@@ -78,15 +78,15 @@ func (s site) lagsBehindMigration() bool {
 }
 
 func (p *plan) findSite(nodeID, placementID string) site {
-	i, found := slices.BinarySearchFunc(p.nodes, nodeID, func(n node, id string) int { return compareID(n.now.ID, id) })
-	if !found {
+	n := p.findNode(nodeID)
+	if n == nil {
 		return site{}
 	}
-	at := slices.IndexFunc(p.nodes[i].now.Placements, func(pl api.BlueprintPlacement) bool { return pl.ID == placementID })
+	at := slices.IndexFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.ID == placementID })
 	if at < 0 {
 		return site{}
 	}
-	return site{&p.nodes[i], at}
+	return site{n, at}
 }
 
 func (p *plan) ownerOf(g *api.Guest) site { return p.findSite(g.Node, g.Placement) }
@@ -160,7 +160,7 @@ func (p *plan) retireGuest(g *api.Guest, reason string) {
 // placeGuests is placeReplicas for a module with a virtual machine.
 func (p *plan) placeGuests(k *moduleState) {
 	for _, g := range k.guests {
-		if !g.Retired && !g.IsMigrating() && !p.adoptStray(k, g) {
+		if !g.Retired && !g.IsMigrating() && !p.acceptClaim(k, g) {
 			p.noteIfLost(k, g)
 		}
 	}
@@ -248,8 +248,9 @@ func (p *plan) addGuests(k *moduleState) {
 			continue
 		}
 		g := &api.Guest{Module: k.name, Name: fmt.Sprintf("%s-%d", k.name, number), Number: number}
-		if reason := p.strayReason(k, g); reason != "" {
-			p.reportWait(subject{module: k.name}, "%s is pending: %s", g.Name, reason)
+		g.ID = deriveID(p.in.Seed, 0, p.in.ID+"/guest/"+g.Name)
+		if w := p.guestStartBlocker(k, g); w.reason != "" {
+			p.reportStartWait(subject{module: k.name}, w, "%s is pending", g.Name)
 			return
 		}
 		for _, image := range cephImages(k.desired, number) {
@@ -263,7 +264,6 @@ func (p *plan) addGuests(k *moduleState) {
 			p.reportRefusal(subject{module: k.name}, "%s has %d/%d guests; %s", k.name, len(k.guests), want, c.explainShortage())
 			return
 		}
-		g.ID = deriveID(p.in.Seed, 0, p.in.ID+"/guest/"+g.Name)
 		p.guests, k.guests = append(p.guests, g), append(k.guests, g)
 		s := p.assignGuest(k, g, i, k.starts)
 		c.commitChoice()
@@ -299,15 +299,15 @@ func cephImages(m *module.Module, number int) (all []string) {
 
 // addSite creates a placement of g on node i. Agents remember its ID as that of an attempt, so it
 // comes from the blueprint's ID, which a restored database does not repeat.
-func (p *plan) addSite(k *moduleState, g *api.Guest, i int, m *module.Module) site {
-	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Guest: g.ID, Name: g.Name, Number: g.Number})
+func (p *plan) addSite(k *moduleState, g *api.Guest, i int, m *module.Module, replaces string) site {
+	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Guest: g.ID, Name: g.Name, Number: g.Number, Replaces: replaces})
 	pl.ID = deriveID(p.in.Seed, 0, p.in.ID+"/"+g.ID)
 	return site{&p.nodes[i], len(p.nodes[i].now.Placements) - 1}
 }
 
 // assignGuest gives g to a new placement on node i.
 func (p *plan) assignGuest(k *moduleState, g *api.Guest, i int, m *module.Module) site {
-	s := p.addSite(k, g, i, m)
+	s := p.addSite(k, g, i, m, "")
 	g.Node, g.Placement, g.FailedOn, p.guestsChanged = s.n.now.ID, s.placement().ID, nil, true
 	return s
 }
@@ -324,18 +324,21 @@ func (p *plan) guestChooser(k *moduleState, m *module.Module, reject func(*node)
 	return p.newChooser(k, m, staying, reject != nil, reject)
 }
 
+// guestStartBlocker is startBlocker for a node that has yet to be chosen. A guest that must wait
+// reserves none, because it may turn out to be running.
+func (p *plan) guestStartBlocker(k *moduleState, g *api.Guest) startWait {
+	pl := api.BlueprintPlacement{Placement: api.Placement{Module: k.name}, Guest: g.ID, Number: g.Number}
+	return p.startBlocker(k, &node{}, &pl)
+}
+
 // restartGuest boots a guest elsewhere whose placement has ended and whose disks have survived.
 func (p *plan) restartGuest(k *moduleState, g *api.Guest) {
 	about, owner := subject{module: k.name}, p.ownerOf(g)
 	if owner.isRetained() || p.invalid.modules[k.name] {
 		return // the plan report already gives the reason
 	}
-	if s := p.unstopped(g); s.n != nil {
-		p.reportWait(about, "%s cannot restart on another node yet: %s", g.Name, p.fenceReason(s.ref()))
-		return
-	}
-	if reason := p.strayReason(k, g); reason != "" {
-		p.reportWait(about, "%s cannot restart on another node yet: %s", g.Name, reason)
+	if w := p.guestStartBlocker(k, g); w.reason != "" {
+		p.reportStartWait(about, w, "%s cannot restart on another node yet", g.Name)
 		return
 	}
 	c := p.guestChooser(k, k.starts, func(*node) string { return "" })
@@ -413,66 +416,4 @@ func (n *node) hypervisorReason(m *module.Module, from *resource.Hypervisor) str
 		return "unsuitable (" + reason + ")"
 	}
 	return ""
-}
-
-// straysOf returns the nodes that have the virtual machine of g although no placement puts it
-// there. That takes a database that went back in time.
-func (p *plan) straysOf(k *moduleState, g *api.Guest) (all []*node) {
-	v, err := k.desired.GuestOf(g.Number)
-	for i := 0; err == nil && i < len(p.nodes); i++ {
-		if n := &p.nodes[i]; n.seen() != nil && (!n.isGone() || n.in.Unfenced) && slices.Contains(n.in.Seen.StrayGuests, v.Name) {
-			all = append(all, n)
-		}
-	}
-	return all
-}
-
-// uncheckedNode returns a node that may run anything, because it has not reported since the
-// database went back in time. It returns nil if there is none.
-func (p *plan) uncheckedNode() *node {
-	for i := range p.nodes {
-		if n := &p.nodes[i]; n.in != nil && n.in.Unchecked && (!n.isGone() || n.in.Unfenced) {
-			return n
-		}
-	}
-	return nil
-}
-
-// strayReason returns why g may be running without the blueprint knowing, or "".
-func (p *plan) strayReason(k *moduleState, g *api.Guest) string {
-	if n := p.uncheckedNode(); n != nil {
-		return "node " + n.title() + " has not reported since the database was restored, and may be running it; connect the node, or expunge and fence it"
-	}
-	if all := p.straysOf(k, g); len(all) > 0 {
-		return "node " + all[0].title() + " already has a guest of that name; see muster recovery show"
-	}
-	return ""
-}
-
-// adoptStray gives g to the held node that it moved to after the backup was made. The node gets
-// that declaration only once an admin accepts it. adoptStray reports whether it did.
-func (p *plan) adoptStray(k *moduleState, g *api.Guest) bool {
-	owner := p.ownerOf(g)
-	left := owner.isGone() || owner.n.in != nil && owner.n.in.Held && !owner.n.keepsPlacements() && (owner.seen() == nil || owner.seen().Guest == nil)
-	if !left {
-		return false
-	}
-	strays := p.straysOf(k, g)
-	if len(strays) != 1 || strays[0] == owner.n || !strays[0].in.Held || strays[0].isGone() || strays[0].keepsPlacements() || strays[0].fallback.modules[k.name] || p.uncheckedNode() != nil {
-		return false
-	}
-	n, m := strays[0], k.starts
-	if p.computeCapacity(); m.Requests.DurableMiB > 0 && p.findDisk(n, m, m.Requests.DurableMiB, "") == "" {
-		return false
-	}
-	if owner.isRetained() {
-		owner.n.editPlacement(owner.at).Retained = false
-	} else if !owner.hasEnded() {
-		m = p.defs[key{k.name, owner.placement().Version}]
-		p.stopPlacement(forDiscard, owner.ref(), "it has moved to "+n.title())
-	}
-	g.Lost, g.Booted = "", true
-	s := p.assignGuest(k, g, n.index, m)
-	p.reportDone(n.subjectOf(s.placement()), "%s stays on %s, where it moved after the database's backup", g.Name, n.title())
-	return true
 }

@@ -7,6 +7,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/membership"
 )
@@ -32,6 +33,10 @@ type Input struct {
 	// Cleaned holds the IDs of placements that are gone and cleaned up. They are
 	// dropped from the blueprint.
 	Cleaned map[string]bool
+	// Lost says, by node ID, what nodes may be running since the database went back in time.
+	Lost map[string]blueprint.LostState
+	// Accepting lists the held nodes that an admin is accepting now, with their GuestClaims.
+	Accepting []string
 
 	assumeVerified bool // a preview does not wait for the minimum healthy time
 }
@@ -129,9 +134,6 @@ type Seen struct {
 	Disks      []SeenDisk // attached disks
 	Placements []SeenPlacement
 	Tasks      map[string][]api.TaskResult // by placement ID
-	// StrayGuests names the virtual machines that the agent manages although neither a placement
-	// nor the node's own declaration has them.
-	StrayGuests []string
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
 	// reason.
 	Pooled map[string]string

@@ -65,6 +65,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	verifyPorts(t, parent, &b)
 	verifyMinimum(t, in, parent, &b)
 	verifyFencing(t, in, parent, &b)
+	verifyStarts(t, in, &b)
 	verifyDNS(t, in, parent, &b)
 }
 

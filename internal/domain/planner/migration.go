@@ -135,9 +135,9 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		wait("%s", reason)
 		return true
 	}
-	to := p.addSite(k, g, i, p.defs[key{k.name, pl.Version}])
+	to := p.addSite(k, g, i, p.defs[key{k.name, pl.Version}], pl.ID)
 	made := to.placement()
-	made.Replaces, made.Secrets, made.Unverified = pl.ID, pl.Secrets, nil
+	made.Secrets, made.Unverified = pl.Secrets, nil
 	n.editPlacement(source.at).State = api.PlacementMoving
 	p.changeGuest(g, func() {
 		g.Migration = &api.MigrationAttempt{State: api.MigrationPreparing, Reason: reason, Attempt: len(g.FailedOn) + 1, ProgressAt: p.in.CreatedAt,
@@ -381,7 +381,7 @@ func (a *attempt) reportProgress() {
 	case !a.isOverdue() || silent.n == nil:
 		a.reportWait(about, "%s", a.describe(&m))
 	case silent.hasEnded():
-		a.refuseGuest(a.g, about, "%s and has stalled: %s", a.describe(&m), a.fenceReason(silent.ref()))
+		a.refuseGuest(a.g, about, "%s and has stalled: %s", a.describe(&m), a.copyWait(silent.ref()).String())
 	default:
 		a.refuseGuest(a.g, about, "%s and has stalled: %s has not answered for %v, and the guest may be paused; repair that node, or expunge and fence it", a.describe(&m), silent.n.title(), lifecycle.MigrationTimeout(m.State))
 	}

@@ -106,25 +106,7 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 	if n := r.Node(nodeID); n != nil {
 		s.Placements = o.observePlacements(r, n, h.Own)
 	}
-	s.StrayGuests = strayGuests(r, nodeID, h)
 	return s
-}
-
-// strayGuests returns Seen.StrayGuests.
-func strayGuests(r *blueprint.Renderer, nodeID string, h Observed) (names []string) {
-	for i := range h.Owned {
-		ref := resource.Ref(h.Owned[i].Ref)
-		if ref.Kind() != resource.KindVM || h.Owned[i].Local || slices.ContainsFunc(h.Own, func(own resource.Resource) bool { return own.Ref() == ref }) {
-			continue
-		}
-		if n := r.Node(nodeID); n == nil || !slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
-			refs, _, _ := r.Refs(n, &p)
-			return !p.Gone() && slices.Contains(refs, ref)
-		}) {
-			names = append(names, ref.Key())
-		}
-	}
-	return names
 }
 
 // poolReason returns the agent's reason that a disk is still in the pool.

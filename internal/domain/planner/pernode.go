@@ -214,6 +214,11 @@ func (p *plan) startHeld(k *moduleState, r ref) bool {
 	if n.in.Policy == api.PolicyGracefulRemove && (n.now.Placements[r.at].Since == 0 || n.now.State == api.NodeQuiesced || !p.runsToDrain(n)) {
 		return false
 	}
+	if w := p.startBlocker(k, n, &n.now.Placements[r.at]); w.reason != "" {
+		pl := &n.now.Placements[r.at]
+		p.reportStartWait(n.subjectOf(pl), w, "%s is pending on %s", pl.Name, n.title())
+		return false
+	}
 	hasRun := n.now.Placements[r.at].Since > 0
 	pl = p.restartPlacement(n, r.at)
 	pl.Held, pl.Paused, pl.AsOf, pl.Ready = false, false, 0, false
@@ -256,11 +261,6 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		k.unplaced++
 		return
 	}
-	if other, waits := p.blockingPinned(k); waits {
-		k.unplaced++
-		p.reportWait(at, "%s is pending on %s: %s", k.name, n.title(), p.fenceReason(other))
-		return
-	}
 	p.computeCapacity()
 	reason := p.capacityShortfall(n, m)
 	if reason == "" && d != nil {
@@ -286,7 +286,12 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		return
 	}
 	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Disk: disk})
-	if k.progress.total++; m == k.desired && n.isReachable() {
+	if k.progress.total++; pl.Held {
+		p.reportDone(n.subjectOf(pl), "%s is reserved on %s: %s runs %s", pl.Name, n.title(), k.name, describePlacement(m))
+		p.startHeld(k, k.all[len(k.all)-1]) // reports what it waits for
+		return
+	}
+	if m == k.desired && n.isReachable() {
 		k.countChange()
 	}
 	where := n.title()
@@ -381,7 +386,7 @@ func (p *plan) placePinned() {
 		}
 		for _, r := range slices.Clone(k.all) {
 			n, pl := p.at(r)
-			if (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !slices.Contains(k.desired.Place.Pinned, n.now.ID) {
+			if (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !isPinnedTo(k.desired, n) {
 				reason := p.repinWait(k, r)
 				if reason == "" {
 					reason = p.removeUnselected(k, r, "it is no longer pinned there")
@@ -395,14 +400,19 @@ func (p *plan) placePinned() {
 	}
 }
 
-// repinWait returns which pinned node does not run the module yet, so that placement r
-// must stay although it is no longer pinned, or "".
+func isPinnedTo(m *module.Module, n *node) bool { return slices.Contains(m.Place.Pinned, n.now.ID) }
+
+// repinWait returns which pinned node does not run the module yet, so that placement r must stay
+// although it is no longer pinned, or "". A module that stops first needs only a reservation there.
 func (p *plan) repinWait(k *moduleState, old ref) string {
-	if !k.desired.StartsFirst() || !p.nodes[old.node].isServing(old.at) || k.isForced() {
+	if k.desired.StartsFirst() && !p.nodes[old.node].isServing(old.at) || k.isForced() {
 		return ""
 	}
 	for _, id := range k.desired.Place.Pinned {
-		if !slices.ContainsFunc(k.all, func(r ref) bool { return p.nodes[r.node].now.ID == id && p.nodes[r.node].isVerified(r.at) }) {
+		if !slices.ContainsFunc(k.all, func(r ref) bool {
+			n, pl := p.at(r)
+			return n.now.ID == id && (n.isVerified(r.at) || !k.desired.StartsFirst() && (pl.Declared() || pl.Held))
+		}) {
 			return "it is not up on pinned node " + id + " yet"
 		}
 	}

@@ -11,8 +11,8 @@
 // its generation with the blueprint's before trusting it.
 //
 // stop.go is the gate for stopping a placement, and verify.go decides when it counts as
-// serving again. rollout.go and reboot.go run the rollouts. fence.go holds back the
-// replacements of lost placements that must not run twice. dns.go keeps the DNS records.
+// serving again. rollout.go and reboot.go run the rollouts. start.go is the gate for
+// starting a placement that must not run twice. dns.go keeps the DNS records.
 // guest.go and migration.go place and move virtual machines. overlay.go keeps the WireGuard peers.
 package planner
 
@@ -36,6 +36,7 @@ func Plan(in Input) (api.Blueprint, api.PlanReport) { return new(Planner).Plan(i
 func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: map[key]*module.Module{},
 		inputs: map[*module.Module]*moduleInputs{}, workloads: map[[2]*module.Module]bool{}}
+	p.strays, p.wasExclusive, p.awaitedNodes = blueprint.FindStrays(in.Parent, in.Lost), map[string]bool{}, map[[2]string]bool{}
 	p.loadRollouts()
 	p.loadModules()
 	p.loadGuests()
@@ -62,6 +63,7 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 // declarations.
 func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
 	p := loadPlan(in, invalid)
+	p.holdBackAccepted()
 	p.followGuests()
 	p.removeUnwanted()
 	p.retireGuests()
@@ -113,6 +115,10 @@ type plan struct {
 
 	zone *zone // nil in a fleet without a DNS module
 
+	strays       *blueprint.Strays  // nil unless the database went back in time
+	wasExclusive map[string]bool    // modules with an exclusive version in the parent blueprint
+	awaitedNodes map[[2]string]bool // the module and node of each reported need for a fence
+
 	lastOverlayAddress string
 
 	// Caches.
@@ -155,7 +161,6 @@ type moduleState struct {
 	name      string
 	desired   *module.Module // desired version, or nil if the module is no longer desired
 	all       []ref
-	unfenced  []ref // lost placements that must not run twice and may still be running
 	guests    []*api.Guest
 	available int
 	moved     moved        // the node on which the module's set of placements changed
@@ -210,6 +215,9 @@ func (p *plan) loadModules() {
 	if b := p.in.Parent; b != nil {
 		for i := range b.Modules {
 			p.defs[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
+			if b.Modules[i].IsExclusive() {
+				p.wasExclusive[b.Modules[i].Name] = true
+			}
 		}
 	}
 	wanted := slices.Clone(p.in.Modules)
@@ -394,9 +402,6 @@ func (p *plan) indexPlacements(n *node) {
 		}
 		k.all = append(k.all, ref{n.index, at})
 		k.tasks.active = k.tasks.active || hasTask(&n.now.Placements[at])
-		if p.isUnfenced(n, &n.now.Placements[at]) {
-			k.unfenced = append(k.unfenced, ref{n.index, at})
-		}
 		if n.up[at] {
 			k.available++
 		}

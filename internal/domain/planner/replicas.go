@@ -54,7 +54,6 @@ type service struct {
 	draining     []drainingReplica
 	replacements map[string]ref // replacement of each draining replica, by the draining replica's ID
 	byID         map[string]ref // built on first use
-	unconfirmed  int            // removed replicas not yet confirmed gone
 	// stopped names the node whose stopped replica holds the module's data while no
 	// replica is up to copy from. A new replica would start empty and be mistaken for a
 	// valid replacement.
@@ -89,8 +88,6 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 				continue
 			}
 			s.staying = append(s.staying, r)
-		} else if !pl.Ready {
-			s.unconfirmed++
 		}
 	}
 	if len(s.draining)+len(perhaps) == 0 {
@@ -284,11 +281,10 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if !ok {
 		return nil
 	}
-	pl := api.BlueprintPlacement{Held: !s.mayRun("") || s.stopped != ""}
+	pl := api.BlueprintPlacement{Held: s.stopped != ""}
 	if old != nil {
 		pl.Replaces = old.ID
 	}
-	pl.Held = pl.Held || s.awaitsFence(&pl)
 	made := p.createPlacement(i, k, s.chooser.m, pl)
 	s.chooser.commitChoice()
 	r := k.all[len(k.all)-1]
@@ -306,27 +302,6 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 		s.replacements[old.ID] = r
 	}
 	return made
-}
-
-// mayRun reports whether the replica with the given ID (or a new one, if id is empty)
-// may start. A module that moves by restarting must never exceed its replica count,
-// including replicas that may still be running.
-func (s *service) mayRun(id string) bool {
-	if s.k.desired.StartsFirst() || len(s.k.all) < s.k.desired.Place.Replicas {
-		return true
-	}
-	there := s.unconfirmed
-	for _, r := range s.k.all {
-		_, pl := s.p.at(r)
-		returns := pl.Held && s.p.needsDrain(pl) // it keeps its place, because it must run even to leave
-		if returns && pl.ID == id {
-			return true
-		}
-		if stopping := pl.Held && pl.AsOf > 0 && !pl.Ready; pl.Declared() || returns || stopping && pl.ID != id {
-			there++
-		}
-	}
-	return there < s.k.desired.Place.Replicas
 }
 
 // finishMoves removes each draining replica whose replacement is up or, for modules
@@ -376,11 +351,7 @@ func (s *service) replacementWait(l drainingReplica, r ref) string {
 
 // removeDraining removes a draining replica, or returns why not yet. detail says why it is not needed.
 func (s *service) removeDraining(l drainingReplica, detail string) string {
-	reason := s.p.stopPlacement(forDeparture, l.ref, l.reason+", and "+detail)
-	if _, pl := s.p.at(l.ref); reason == "" && !pl.Ready {
-		s.unconfirmed++
-	}
-	return reason
+	return s.p.stopPlacement(forDeparture, l.ref, l.reason+", and "+detail)
 }
 
 // removeUnreplaced removes a draining replica that needs no replacement because enough
@@ -425,7 +396,7 @@ func (s *service) startHeld() {
 	s.startStaying(held, true)
 	for _, l := range s.draining {
 		_, pl := s.p.at(l.ref)
-		if (s.stopped != "" || s.p.needsDrain(pl)) && pl.Held && pl.Since > 0 && s.mayRun(pl.ID) && !s.awaitsFence(pl) && s.p.startHeld(s.k, l.ref) {
+		if (s.stopped != "" || s.p.needsDrain(pl)) && pl.Held && pl.Since > 0 && s.p.startHeld(s.k, l.ref) {
 			if _, has := s.replacements[pl.ID]; has {
 				s.markMoving(l.ref)
 			}
@@ -442,11 +413,6 @@ func (s *service) startStaying(held []ref, hasRun bool) {
 		case !pl.Held || (pl.Since > 0) != hasRun:
 		case pl.Since == 0 && s.stopped != "":
 			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
-		case s.awaitsFence(pl):
-			other, _ := s.blockingReplica(pl)
-			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: %s", pl.Name, n.title(), s.p.fenceReason(other))
-		case !s.mayRun(pl.ID):
-			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: the replica it replaces may still be running", pl.Name, n.title())
 		default:
 			s.p.startHeld(s.k, r)
 		}

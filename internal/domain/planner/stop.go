@@ -18,6 +18,7 @@ const (
 	noEffect stopEffect = iota // they only leave DNS
 	restart                    // they stop and start again on the same node
 	pause                      // they stop but stay declared; host configuration keeps running
+	withhold                   // they do not run on their node, and are declared as stopped so that they do not start
 	remove                     // they end for good
 	reserve                    // their node takes its share of the budget, for a reboot
 )
@@ -64,6 +65,8 @@ var (
 	forModuleRemoval = stopCause{effect: remove, dns: api.WithdrawForRemoval, skipBudget: true, skipData: true}
 	// It neither serves nor has data of its own: it never came up, or its guest is elsewhere.
 	forDiscard = stopCause{effect: remove, skipBudget: true, skipData: true}
+	// Its node is about to be released after a restore, and must not start it.
+	forStray = stopCause{effect: withhold, skipBudget: true}
 
 	// A live migration does not stop the guest, but its record has the node's address.
 	forMigration = stopCause{dns: api.WithdrawForRestart, skipBudget: true}
@@ -190,6 +193,10 @@ func (p *plan) carryOut(s stop) {
 			p.restartPlacement(s.n, at)
 		case pause:
 			p.pausePlacement(s.n, at)
+		case withhold:
+			p.holdPlacement(s.n, at)
+			pl := &s.n.now.Placements[at]
+			p.reportDone(s.n.subjectOf(pl), "%s on %s is held back: %s", pl.Name, s.n.title(), s.why)
 		case remove:
 			p.removePlacement(s.n, at, s.why)
 		}
@@ -207,12 +214,18 @@ func (p *plan) pausePlacement(n *node, at int) {
 		}
 		return
 	}
+	pl := p.holdPlacement(n, at)
+	p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the quiesce; its capacity stays reserved", pl.Name, n.title())
+	p.markUnavailable(n)
+}
+
+// holdPlacement makes a declared placement one that keeps its capacity but does not run.
+func (p *plan) holdPlacement(n *node, at int) *api.BlueprintPlacement {
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
 	pl.State, pl.Held, pl.Paused, pl.AsOf, pl.Unverified = api.PlacementReserved, true, true, n.bumpGeneration(), nil
 	p.moduleState(pl.Module).markChanged(n.index)
-	p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the quiesce; its capacity stays reserved", pl.Name, n.title())
-	p.markUnavailable(n)
+	return pl
 }
 
 // removePlacement ends a placement deliberately and reports the reason.

@@ -17,6 +17,7 @@ func TestStopsPassTheGate(t *testing.T) {
 		"carryOut":           {"requestStop"},
 		"removePlacement":    {"carryOut"},
 		"pausePlacement":     {"carryOut"},
+		"holdPlacement":      {"carryOut", "pausePlacement"},
 		"takeNode":           {"carryOut"},
 		"restartPlacement":   {"carryOut", "startHeld"},
 		"endPlacement":       {"removePlacement", "markLost", "expungeNode"},

@@ -86,6 +86,9 @@ type Work struct {
 	// Local marks an apply started by an operator on the machine. Undeclared resources
 	// are not removed, and new resources are recorded as local.
 	Local bool
+	// Saved is the control plane's declaration if Declaration is a local one, which must not
+	// start its exclusive workloads either. It may be nil.
+	Saved *resource.Declaration
 	// DryRun reports what would change without changing anything.
 	DryRun  bool
 	Resolve map[resource.Ref]resource.Resolution
@@ -172,13 +175,7 @@ func (a *applier) applyAll() error {
 		if r.IsWorkload() {
 			a.workloads++
 		}
-		applyOne := a.applyResource
-		if r.Stopped {
-			applyOne = a.applyStopped
-		} else if a.isExclusive(r) {
-			applyOne = a.applyExclusive
-		}
-		line, err := applyOne(r, dirs)
+		line, err := a.applyGuarded(r, dirs)
 		if err != nil {
 			return ledgerError(ref, err)
 		}

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"slices"
 
 	"muster.internal/api/resource"
@@ -8,8 +9,36 @@ import (
 
 // A machine that was off may have been fenced, and its exclusive placements replaced. They
 // therefore start only after the control plane has accepted the node's credential in this boot.
+// Apply starts none of them unless Declaration.MayStart lists it, whoever calls it.
 
-const reasonMayBeReplaced = "not started: it must not run twice, and since this machine booted, the control plane has not confirmed that it is still a node"
+const reasonMayBeReplaced = "not started: it must not run twice, and the control plane has not confirmed " +
+	"that it still belongs on this machine; to start it anyway: muster-host reconcile --allow-second-copy"
+
+// ToApply returns the saved declaration, or nil, with the exclusive placements that may start in
+// the given boot.
+func (h PersistedState) ToApply(boot string) *resource.Declaration {
+	if h.Declaration == nil || h.CutOff != "" || boot == "" || h.MemberBoot != boot {
+		return h.Declaration
+	}
+	d := *h.Declaration
+	d.MayStart = slices.DeleteFunc(slices.Clone(d.Exclusive), func(id string) bool {
+		return slices.Contains(h.Withdrawn, id)
+	})
+	return &d
+}
+
+// withdrawnBy returns the exclusive placements of the saved declaration that next does not run.
+func (h PersistedState) withdrawnBy(next *resource.Declaration) []string {
+	if h.Declaration == nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(h.Declaration.Exclusive), func(id string) bool {
+		return slices.ContainsFunc(next.WorkloadOf(id), func(ref resource.Ref) bool {
+			r := next.Find(ref)
+			return r != nil && r.KeepsRunning()
+		})
+	})
+}
 
 // mayBeReplaced reports whether the declaration has exclusive placements that must not start yet.
 func (n *node) mayBeReplaced() bool {
@@ -20,20 +49,15 @@ func (n *node) mayBeReplaced() bool {
 	return n.state.MemberBoot == "" || n.state.MemberBoot != n.link.Moment().Boot
 }
 
-// declarationToApply returns the saved declaration, marked if its exclusive placements must
-// wait. Otherwise it records that they may run for the rest of this boot.
+// declarationToApply returns the saved declaration. If its exclusive placements may run, it
+// records that for the rest of this boot.
 func (n *node) declarationToApply() *resource.Declaration {
-	h := n.state
-	if n.mayBeReplaced() {
-		d := *h.Declaration
-		d.MayBeReplaced = true
-		return &d
-	}
-	if len(h.Declaration.Exclusive) > 0 {
-		h.MemberBoot = n.link.Moment().Boot
+	h, boot := n.state, n.link.Moment().Boot
+	if n.credentialAccepted && len(h.Declaration.Exclusive) > 0 {
+		h.MemberBoot = boot
 		n.saveBestEffort(h)
 	}
-	return h.Declaration
+	return h.ToApply(boot)
 }
 
 // markCredentialAccepted records that the control plane has accepted the credential.
@@ -53,50 +77,89 @@ func (n *node) startExclusive() {
 	}
 }
 
-// isExclusive reports whether only exclusive placements keep r running.
-func (a *applier) isExclusive(r *resource.Resource) (exclusive bool) {
-	if len(a.Declaration.Exclusive) == 0 || !r.IsWorkload() {
-		return false
+// exclusivity reports whether only exclusive placements keep r running, and whether one of them
+// may start.
+func (a *applier) exclusivity(r *resource.Resource) (exclusive, mayStart bool) {
+	d := cmp.Or(a.Saved, a.Declaration)
+	if len(d.Exclusive) == 0 || !r.KeepsRunning() {
+		return false, false
 	}
 	ref := r.Ref()
-	for _, w := range a.Declaration.Workloads {
-		if slices.Contains(w.Resources, ref) {
-			if exclusive = slices.Contains(a.Declaration.Exclusive, w.ID); !exclusive {
-				return false
-			}
+	for _, w := range d.Workloads {
+		if !slices.Contains(w.Resources, ref) {
+			continue
 		}
+		if !slices.Contains(d.Exclusive, w.ID) {
+			return false, false
+		}
+		exclusive, mayStart = true, mayStart || slices.Contains(d.MayStart, w.ID)
 	}
-	return exclusive
+	return exclusive, mayStart
 }
 
-// applyExclusive is applyResource for a workload of an exclusive placement. The agent starts
-// such a service itself, because systemd would start it at boot, before the credential is checked.
-func (a *applier) applyExclusive(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
+// applyGuarded is applyResource, except for a workload that is declared as stopped, or is
+// exclusive and may not start.
+func (a *applier) applyGuarded(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
+	if r.Stopped {
+		return a.applyStopped(r, dirs)
+	}
+	exclusive, mayStart := a.exclusivity(r)
+	if !exclusive {
+		return a.applyResource(r, dirs)
+	}
 	o, known := a.ledger.Get(r.Ref())
-	started := known && startedByAgent(o)
-	if started && a.Trigger == triggerStart && !o.Halted {
+	managed := known && o.Origin != resource.OriginFound && (!o.Conflict || a.resolution(r, o) == resource.ResolveTake)
+	if managed && a.Trigger == triggerStart && !o.Halted {
 		current, err := a.machine.Read(o.Ref)
-		o.Halted = err == nil && current[resource.FieldRunning] != resource.Yes && current[resource.FieldFailure] == ""
+		o.Halted = err == nil && current[resource.FieldRunning] != resource.Yes &&
+			(current[resource.FieldFailure] == "" || r.Container != nil) // a power cut ends a container like a crash
 		if o.Halted {
 			if err := a.record(o); err != nil { // so that starting it is not mistaken for reverting drift
 				return resource.Line{}, err
 			}
 		}
 	}
-	if a.Declaration.MayBeReplaced {
-		if !started || r.Container == nil {
-			return unknownLine(reasonMayBeReplaced), nil
-		}
-		line, err := a.haltDependent(r, agentService) // its runtime may have started it
-		if line.Outcome == resource.OutcomeUnknown {
-			line.Reason = reasonMayBeReplaced
-		}
-		return line, err
+	if managed {
+		r = withoutAutostart(r)
 	}
-	if started && r.Service != nil {
-		disabled, service := *r, *r.Service
-		disabled.Service, service.Enabled = &service, new(bool)
-		r = &disabled
+	if mayStart {
+		return a.applyResource(r, dirs)
 	}
-	return a.applyResource(r, dirs)
+	if !managed || r.Container == nil || o.Applied[resource.FieldRestart] == neverRestart {
+		return unknownLine(reasonMayBeReplaced), nil
+	}
+	line, err := a.haltDependent(r, agentService) // its runtime may have started it
+	if line.Outcome == resource.OutcomeUnknown {
+		line.Reason = reasonMayBeReplaced
+	}
+	return line, err
+}
+
+// neverRestart is the restart policy of a container that only the agent starts.
+const neverRestart = "no"
+
+// withoutAutostart returns r such that neither systemd nor the container runtime starts it at boot,
+// before the credential is checked. A restart policy that the module has chosen stays.
+func withoutAutostart(r *resource.Resource) *resource.Resource {
+	manual := *r
+	switch {
+	case r.Service != nil:
+		manual.Service = new(*r.Service)
+		manual.Service.Enabled = new(false)
+	case r.Container != nil:
+		manual.Container = new(*r.Container)
+		manual.Container.Restart = cmp.Or(r.Container.Restart, neverRestart)
+	}
+	return &manual
+}
+
+// Supervised returns the placements with a container that the agent must restart, because its
+// runtime does not.
+func Supervised(d *resource.Declaration) []string {
+	return slices.DeleteFunc(slices.Clone(d.MayStart), func(id string) bool {
+		return !slices.ContainsFunc(d.WorkloadOf(id), func(ref resource.Ref) bool {
+			r := d.Find(ref)
+			return r != nil && r.Container != nil && r.Container.Restart == ""
+		})
+	})
 }

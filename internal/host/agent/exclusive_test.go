@@ -18,7 +18,9 @@ func TestExclusiveWorkloadsWaitAfterBoot(t *testing.T) {
 		return func(w *Work) {
 			d := w.Declaration
 			d.Workloads = []resource.Workload{{ID: "one", Resources: []resource.Ref{cron, job, shared}}, {ID: "many", Resources: []resource.Ref{shared}}}
-			d.Exclusive, d.MayBeReplaced, w.Trigger = []string{"one"}, mayBeReplaced, trigger
+			if d.Exclusive, w.Trigger = []string{"one"}, trigger; !mayBeReplaced {
+				d.MayStart = d.Exclusive
+			}
 		}
 	}
 	m := newFake()
@@ -28,8 +30,11 @@ func TestExclusiveWorkloadsWaitAfterBoot(t *testing.T) {
 	if !running(cron) || m.resources[cron][resource.FieldEnabled] == resource.Yes || m.resources[shared][resource.FieldEnabled] != resource.Yes {
 		t.Fatalf("systemd must start only the shared service: %v", m.resources)
 	}
+	if policy := m.resources[job][resource.FieldRestart]; policy != "no" {
+		t.Fatalf("the runtime would start the container at boot: its restart policy is %s", policy)
+	}
 	for boot := range 2 * (maxDriftReverts + 1) {
-		m.resources[cron][resource.FieldRunning] = resource.No
+		m.resources[cron][resource.FieldRunning], m.resources[job][resource.FieldRunning] = resource.No, resource.No
 		trigger := triggerStart
 		if partitioned := boot%2 == 0; partitioned {
 			apply(t, m, l, text, exclusive(trigger, true))
@@ -41,6 +46,62 @@ func TestExclusiveWorkloadsWaitAfterBoot(t *testing.T) {
 		if !running(cron) || !running(job) || strings.Contains(got, "drift") {
 			t.Fatalf("boot %d, with an answer: %v\n%s", boot, m.resources, got)
 		}
+	}
+}
+
+// exclusiveState returns the state of an agent that may run the exclusive service cron in boot b1.
+func exclusiveState(t *testing.T, service string) PersistedState {
+	t.Helper()
+	d, err := resource.Parse("test", []byte("resources: [{service: {name: cron}"+service+"}]"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	d.Generation, d.Exclusive = 1, []string{"one"}
+	d.Workloads = []resource.Workload{{ID: "one", Resources: []resource.Ref{"service:cron.service"}}}
+	return PersistedState{Newest: 1, Declaration: &d, MemberBoot: "b1"}
+}
+
+func TestEveryApplyHoldsBackExclusiveWorkloads(t *testing.T) {
+	h := exclusiveState(t, "")
+	expunged := h
+	expunged.CutOff = "expunged"
+	unconfirmed, err := h.Accept(resource.Declaration{Generation: 2, Confirm: "1m", Resources: []resource.Resource{}}, Moment{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	local := &resource.Declaration{Resources: h.Declaration.Resources}
+	for name, c := range map[string]struct {
+		work   Work
+		starts bool
+	}{
+		"the same boot":                  {Work{Declaration: h.ToApply("b1")}, true},
+		"another boot":                   {Work{Declaration: h.ToApply("b2")}, false},
+		"the declaration as it is saved": {Work{Declaration: h.Declaration}, false},
+		"an expunged machine":            {Work{Declaration: expunged.ToApply("b1")}, false},
+		"a revert of its removal":        {Work{Declaration: unconfirmed.Reverted("no answer").ToApply("b1")}, false},
+		"a local file in the same boot":  {Work{Declaration: local, Local: true, Saved: h.ToApply("b1")}, true},
+		"a local file in another boot":   {Work{Declaration: local, Local: true, Saved: h.ToApply("b2")}, false},
+	} {
+		m := newFake()
+		if _, err := Apply(c.work, m, newLedger(m.powerSupply)); err != nil {
+			t.Fatal(err)
+		}
+		if runs := m.resources["service:cron.service"][resource.FieldRunning] == resource.Yes; runs != c.starts {
+			t.Errorf("%s: running %v, want %v", name, runs, c.starts)
+		}
+	}
+}
+
+func TestAdoptedExclusiveServiceDoesNotStartAtBoot(t *testing.T) {
+	const cron = "service:cron.service"
+	m := newFake()
+	apply(t, m, newLedger(m.powerSupply), "resources: [{service: {name: cron}}]") // by someone else
+	w := Work{Declaration: exclusiveState(t, ", adopt: true").ToApply("b1")}
+	if _, err := Apply(w, m, newLedger(m.powerSupply)); err != nil {
+		t.Fatal(err)
+	}
+	if s := m.resources[cron]; s[resource.FieldRunning] != resource.Yes || s[resource.FieldEnabled] == resource.Yes {
+		t.Errorf("got %v, want it running and disabled", s)
 	}
 }
 
@@ -60,7 +121,7 @@ func (l *askingLink) CheckCredential() error {
 }
 
 func (l *askingLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
-	l.waited = append(l.waited, d.MayBeReplaced)
+	l.waited = append(l.waited, len(d.MayStart) == 0)
 	return l.fakeLink.Apply(d, trigger)
 }
 

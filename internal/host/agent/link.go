@@ -20,6 +20,8 @@ const (
 	TriggerDisk = "disk"
 	// TriggerGuest means that a virtual machine has stopped by itself.
 	TriggerGuest = "guest"
+	// TriggerContainer means that a placement whose container the agent restarts has become unhealthy.
+	TriggerContainer = "container"
 )
 
 const (

@@ -16,6 +16,9 @@ func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owne
 	if o.Conflict { // adopted but never changed
 		left = withoutFields(o.Found, resource.FieldInstance, resource.FieldFailure)
 	}
+	if left[resource.FieldRestart] == neverRestart && current[resource.FieldRunning] == resource.No { // it stops with its machine
+		left, o.Halted = withoutFields(left, resource.FieldRunning), true
+	}
 	switch {
 	case o.Ref.Kind() == resource.KindAction:
 		return o, fmt.Errorf("the effect of an action cannot be verified")

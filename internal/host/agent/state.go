@@ -39,6 +39,9 @@ type PersistedState struct {
 	// MemberBoot is the boot in which exclusive placements were last allowed to start, so that
 	// they do not depend on the control plane when only the agent restarts.
 	MemberBoot string `json:"member_boot,omitempty"`
+	// Withdrawn lists the exclusive placements that the newest declaration stopped or removed. A
+	// revert does not start them again, because the control plane may already have replaced them.
+	Withdrawn []string `json:"withdrawn,omitempty"`
 }
 
 // A PendingConfirm tracks a commit-confirmed declaration, which is reverted unless the
@@ -130,6 +133,7 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 		return refuse("%v", err)
 	}
 	next := PersistedState{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d, MemberBoot: h.MemberBoot}
+	next.Withdrawn = h.withdrawnBy(&d)
 	if h.Retiring { // rotating a secret creates a new generation, which must not bring back a retiring node's resources
 		return next.Retired(), nil
 	}

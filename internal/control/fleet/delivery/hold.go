@@ -2,14 +2,15 @@ package delivery
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
+	"slices"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // Audit actions of held nodes.
@@ -30,19 +31,22 @@ var (
 	putHoldQuery = db.Define("node-holds/put", `
 INSERT INTO node_holds (node_id, baseline, generation, restored, accepted, digests) VALUES ($1, $2, $3, $4, $5, $6)
 ON CONFLICT (node_id) DO UPDATE SET baseline = excluded.baseline, generation = excluded.generation, accepted = excluded.accepted, digests = excluded.digests`)
-	dropHoldQuery  = db.Define("node-holds/drop", `DELETE FROM node_holds WHERE node_id = $1`)
+	dropHoldQuery     = db.Define("node-holds/drop", `DELETE FROM node_holds WHERE node_id = $1`)
+	releasedHoldQuery = db.Define("node-holds/released", `
+SELECT 1 FROM node_holds WHERE node_id = $1 AND accepted AND generation < 0 AND baseline < $2`)
 	heldNodesQuery = db.Define("node-holds/list", `
 SELECT h.node_id, n.hostname FROM node_holds h JOIN nodes n ON n.node_id = h.node_id WHERE `+heldCondition+` ORDER BY n.hostname, h.node_id LIMIT $1`)
 	countHoldsQuery = db.Define("node-holds/count", `
-SELECT count(CASE WHEN `+heldCondition+` THEN 1 END), count(CASE WHEN h.restored AND h.generation < 0 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' THEN 1 END)
+SELECT count(CASE WHEN `+heldCondition+` THEN 1 END), count(CASE WHEN h.restored AND h.generation < 0 AND NOT h.accepted AND n.state <> 'decommissioned' AND n.policy <> 'expunged' THEN 1 END)
 FROM node_holds h JOIN nodes n ON n.node_id = h.node_id`)
 )
 
-// A hold is a row of node_holds, with the node's latest generation.
+// A hold is a row of node_holds, with the node's latest generation. After a restore, the row outlasts
+// the release, until the node has stopped what the database lost. Its generation is then -1, and
+// its stored baseline is the lost generation.
 type hold struct {
 	nodeID string
 	issued int64
-	found  bool
 
 	baseline, generation int64
 	restored, accepted   bool
@@ -54,7 +58,7 @@ func findHold(from db.Querier, nodeID string) (h hold, err error) {
 	if h.issued, err = store.FindLatestGeneration(from, nodeID); err != nil {
 		return h, err
 	}
-	h.found, err = from.Get(getHoldQuery, []any{nodeID}, &h.baseline, &h.generation, &h.restored, &h.accepted, &h.digests)
+	_, err = from.Get(getHoldQuery, []any{nodeID}, &h.baseline, &h.generation, &h.restored, &h.accepted, &h.digests)
 	if h.isIdle() {
 		h.baseline = h.issued
 	}
@@ -62,7 +66,7 @@ func findHold(from db.Querier, nodeID string) (h hold, err error) {
 }
 
 // isIdle reports whether nothing suggests that the node has a lost declaration.
-func (h hold) isIdle() bool { return !h.restored && h.generation < 0 }
+func (h hold) isIdle() bool { return h.generation < 0 && (!h.restored || h.accepted) }
 
 func (h hold) isHeld() bool { return h.generation >= 0 && !h.accepted }
 
@@ -79,8 +83,6 @@ func (h hold) save(t *store.Tx) error {
 	return err
 }
 
-func digestsOwner(nodeID string) string { return "digests " + nodeID }
-
 // A Hold is the result of CheckHold.
 type Hold struct {
 	Held     bool
@@ -91,7 +93,7 @@ type Hold struct {
 
 // CheckHold compares the generation that a node's agent reports with the database. An agent that
 // is ahead has a declaration that the database lost, or reports a false generation; either way its
-// node is held. With mayRelease, a node that was held by a recovery is released once its
+// node is held, and no later report ends that. With mayRelease, a node that was held by a recovery is released once its
 // declaration equals the database's.
 func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, reported int64, mayRelease bool) (Hold, error) {
 	var h hold
@@ -101,7 +103,7 @@ func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, r
 			return err
 		}
 		unchanged = h.isIdle() && reported <= h.issued
-		if h.isHeld() && reported == h.generation {
+		if h.isHeld() && (reported == h.generation || h.isKnown(reported)) {
 			same, err := s.hasNoDifferences(r, h)
 			unchanged = !same || !mayRelease
 			return err
@@ -123,20 +125,27 @@ func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, r
 			return Hold{}, err
 		}
 	}
-	if h.accepted { // the planner must number its next declaration above the agent's
+	if h.accepted && h.generation >= 0 { // the planner must number its next declaration above the agent's
 		h.baseline = h.generation
 	}
 	return Hold{Held: h.generation >= 0, Compared: h.digests != nil, Baseline: h.baseline, Issued: h.issued}, nil
 }
 
-func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease bool) (hold, error) {
+// isKnown reports whether an agent with the given generation has a declaration of this database.
+func (h hold) isKnown(reported int64) bool {
 	// An agent forgets its declaration when it enrolls again, but its node still runs it.
 	forgot := h.restored && reported == 0 && (h.baseline > 0 || h.generation >= 0)
-	if reported <= h.baseline && !forgot {
-		return release(t, h)
-	}
-	if reported != h.generation {
-		first := !h.found || h.restored && h.generation < 0 // at most one event per row, whatever the agent claims
+	return reported <= h.baseline && !forgot
+}
+
+func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease bool) (hold, error) {
+	switch known := h.isKnown(reported); {
+	case h.isIdle() && reported <= h.issued:
+		return h, nil
+	case known && (h.generation < 0 || h.accepted && !h.restored):
+		return h.drop(t)
+	case !known && reported != h.generation:
+		first := h.generation < 0 // one event per hold, whatever the agent claims
 		h.generation, h.accepted, h.digests = reported, false, nil
 		if first {
 			if _, err := t.Audit(ActionHold, store.NodeSubject(h.nodeID), db.Detail{"agent_generation": reported, "generation": h.issued}); err != nil {
@@ -154,22 +163,71 @@ func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease boo
 			return h, err
 		}
 	}
-	if h.accepted && h.isSuperseded() {
-		return release(t, h)
+	if !h.accepted || !h.isSuperseded() {
+		return h, nil
 	}
-	return h, nil
+	if !h.restored {
+		return h.drop(t)
+	}
+	if waits, err := s.mayStartSecondCopy(t, h.nodeID); waits || err != nil {
+		return h, err
+	}
+	h.baseline, h.generation = h.generation, -1
+	return h, h.save(t)
 }
 
-// release ends a hold. A row that an agent's report created outside a recovery stays until an
-// admin has accepted it, so that an agent cannot cause one event after another.
-func release(t *store.Tx, h hold) (_ hold, err error) {
+func (h hold) drop(t *store.Tx) (hold, error) {
 	h.generation, h.digests = -1, nil
-	if h.restored || h.accepted {
-		_, err = t.Exec(dropHoldQuery, h.nodeID)
-	} else if h.found {
-		err = h.save(t)
-	}
+	_, err := t.Exec(dropHoldQuery, h.nodeID)
 	return h, err
+}
+
+// mayStartSecondCopy reports whether the declaration of an accepted node could start an exclusive
+// placement that another node runs. The planner then holds that placement back, which ends the wait.
+func (s *Service) mayStartSecondCopy(t *store.Tx, nodeID string) (bool, error) {
+	_, b, err := s.FindTargetBlueprint(t)
+	if err != nil || b == nil {
+		return false, err
+	}
+	at := slices.IndexFunc(b.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID })
+	if at < 0 {
+		return false, nil
+	}
+	share := &b.Nodes[at]
+	exclusive := blueprint.ExclusivePlacements(b, share)
+	if len(exclusive) == 0 {
+		return false, nil
+	}
+	if d, err := s.FindDeclaration(t, nodeID); err != nil || d.Origin.Planned < share.Generation {
+		return true, err // what is published is not what the target says
+	}
+	lost, err := s.FindLostStates(t)
+	strays := blueprint.FindStrays(b, lost)
+	return slices.ContainsFunc(exclusive, func(p *api.BlueprintPlacement) bool {
+		return p.Declared() && strays.Blocker(share, p) != ""
+	}), err
+}
+
+// settleHold forgets what a released node ran, once its report shows that all of that has stopped.
+func (s *Service) settleHold(t *store.Tx, nodeID string, r resource.Report) error {
+	if found, err := t.Get(releasedHoldQuery, []any{nodeID, r.Generation}, new(int)); err != nil || !found || r.Reverted != 0 {
+		return err
+	}
+	d, err := s.FindDeclaration(t, nodeID)
+	if errors.Is(err, store.ErrUndecryptable) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	for _, l := range r.Lines {
+		declared := d.Declaration.Find(l.Ref)
+		mayRemain := l.Ref == resource.DeclarationRef || l.Ref.RunsProgram() && (declared == nil || !declared.KeepsRunning())
+		if mayRemain && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown) {
+			return nil
+		}
+	}
+	_, err = t.Exec(dropHoldQuery, nodeID)
+	return err
 }
 
 // accept accepts a hold and publishes the node's declaration above the agent's generation.
@@ -205,9 +263,9 @@ func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
 	for _, c := range commands {
 		n.Commands = append(n.Commands, c.Kind)
 	}
-	var has map[string]string
-	if text, err := s.Vault.Open(h.digests, digestsOwner(h.nodeID)); err != nil || json.Unmarshal(text, &has) != nil {
-		return n, nil // not sent yet, or sealed with a lost master key
+	has, described := s.OpenDigests(h.nodeID, h.digests)
+	if !described {
+		return n, nil
 	}
 	d, err := s.findDeliverable(from, h.nodeID)
 	if errors.Is(err, store.ErrUndecryptable) {
@@ -225,7 +283,7 @@ func (s *Service) SaveDigests(ctx context.Context, now time.Time, by api.Caller,
 		if err != nil || !h.isHeld() {
 			return err
 		}
-		if h.digests, err = t.SealJSON(digests, digestsOwner(by.NodeID)); err != nil {
+		if h.digests, err = t.SealJSON(digests, store.DigestsOwner(by.NodeID)); err != nil {
 			return err
 		}
 		return h.save(t)

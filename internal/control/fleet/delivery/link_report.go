@@ -74,6 +74,9 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 		if err := t.SettleOwnDeclaration(by.NodeID, r); err != nil {
 			return err
 		}
+		if err := s.settleHold(t, by.NodeID, r); err != nil {
+			return err
+		}
 		return completeCommand(t, r)
 	})
 }

@@ -144,6 +144,9 @@ func encodeBlueprint(b *api.Blueprint, report api.PlanReport) (e encodedBlueprin
 // or nil.
 func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint) (api.BlueprintEntry, error) {
 	e := api.BlueprintEntry{Number: prev.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: t.Caller.String(), Reason: b.Reason, Changes: b.changes, Target: true}
+	if err := checkStarts(t, parent, b.Blueprint); err != nil {
+		return e, err
+	}
 	if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, b.document, b.report); err != nil {
 		return e, err
 	}

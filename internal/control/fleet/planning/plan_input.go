@@ -16,6 +16,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -29,7 +30,7 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrat
 	fleetReportsQuery     = db.Define("fleet/reports", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest'`)
 	fleetMirrorsQuery     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
 	fleetGenerationsQuery = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
-	fleetHoldsQuery       = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE (generation >= 0 OR restored) AND NOT accepted`)
+	fleetHoldsQuery       = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE generation >= 0 OR restored AND NOT accepted`)
 	anyLeavingDiskQuery   = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery  = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 )
@@ -45,12 +46,13 @@ type FleetState struct {
 	Secrets         map[string]int64 // the newest version of each secret
 	Budget          api.Budget
 	QuorumPolicy    api.QuorumPolicy
-	Quorums         []*store.Quorum    // the open ones; their nodes have no connection status
-	Booters         []api.BooterStatus // read only while there is a reboot rollout
-	Seed            uint64             // constant for the lifetime of the fleet
-	NextBlueprintID string             // ID for a blueprint planned from this state
-	Nodes           []FleetNode        // nodes in the fleet or in the blueprint, sorted by ID
-	Version         int64              // unchanged for as long as the state is unchanged
+	Quorums         []*store.Quorum                // the open ones; their nodes have no connection status
+	Booters         []api.BooterStatus             // read only while there is a reboot rollout
+	Seed            uint64                         // constant for the lifetime of the fleet
+	NextBlueprintID string                         // ID for a blueprint planned from this state
+	Nodes           []FleetNode                    // nodes in the fleet or in the blueprint, sorted by ID
+	Lost            map[string]blueprint.LostState // see planner.Input
+	Version         int64                          // unchanged for as long as the state is unchanged
 }
 
 // FleetNode is a node together with its agent's latest reports.
@@ -196,6 +198,9 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		return err
 	}
 	if state.Secrets, err = findNewestSecrets(r); err != nil {
+		return err
+	}
+	if state.Lost, err = f.s.FindLostStates(r); err != nil {
 		return err
 	}
 	if hasReboots(state.Blueprint) {

@@ -1,0 +1,363 @@
+package planner_test
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+)
+
+// verifyStarts checks that the store would accept the exclusive placements that b starts.
+func verifyStarts(t tester, in planner.Input, b *api.Blueprint) {
+	t.Helper()
+	var versions []*module.Module
+	for i := range b.Modules {
+		versions = append(versions, &b.Modules[i])
+	}
+	strays := blueprint.FindStrays(in.Parent, in.Lost)
+	for _, s := range blueprint.ExclusiveStarts(in.Parent, b) {
+		if beside := s.Beside + strays.Blocker(s.Node, s.Placement, versions...); beside != "" {
+			t.Errorf("%s starts on %s, although this may run it: %s", s.Placement.Name, s.Node.ID, beside)
+		}
+	}
+}
+
+// singleton returns a module whose service has the module's name. fields has at least its place.
+func singleton(name string, version int, fields string) string {
+	return fmt.Sprintf(`{"module":%q,"version":%d,%s,"resources":[{"file":{"path":"/etc/%[1]s","content":"%[2]d"}},{"service":{"name":%[1]q}}]}`,
+		name, version, fields)
+}
+
+const oneReplica = `"place":{"replicas":1}`
+
+func pinnedTo(id string) string { return `"place":{"pinned":["` + id + `"]}` }
+
+func TestOnlySurgeOverlaps(t *testing.T) {
+	repin := func(moves string) func(*fleet) {
+		return func(f *fleet) { f.want(singleton("job", 2, pinnedTo("n2")+moves)) }
+	}
+	drain := func(f *fleet) { f.node("n1").Policy = api.PolicyQuiesce }
+	for name, c := range map[string]struct {
+		fields string
+		move   func(*fleet)
+		most   int
+	}{
+		"drain":               {oneReplica, drain, 1},
+		"forced drain":        {oneReplica, func(f *fleet) { drain(f); f.node("n1").Forced = true }, 1},
+		"drain with surge":    {oneReplica + `,"moves":"surge"`, drain, 2},
+		"new pin":             {pinnedTo("n1"), repin(""), 1},
+		"new pin and restart": {pinnedTo("n1") + `,"moves":"restart"`, repin(`,"moves":"restart"`), 1},
+		"new pin and surge":   {pinnedTo("n1") + `,"moves":"surge"`, repin(`,"moves":"surge"`), 2},
+	} {
+		f := newFleet(t)
+		f.add("n1", 0, "")
+		f.want(singleton("job", 1, c.fields))
+		f.converge()
+		f.add("n2", 0, "")
+		f.converge()
+		c.move(f)
+		most := 0
+		for range 6 {
+			f.plan()
+			for _, id := range []string{"n2", "n1"} { // the old node is the slower one
+				f.deploy(id)
+				most = max(most, len(f.hosts["n1"].runs)+len(f.hosts["n2"].runs))
+			}
+		}
+		if most != c.most || !slices.Equal(f.where("job"), []string{"n2"}) {
+			t.Errorf("%s: up to %d copies, finally on %v; want %d, on n2", name, most, f.where("job"), c.most)
+		}
+	}
+}
+
+func TestStartWaitsForWhatTheDatabaseLost(t *testing.T) {
+	has := func(refs ...resource.Ref) blueprint.LostState { return blueprint.LostState{Workloads: refs} }
+	for name, c := range map[string]struct {
+		n1, n2 blueprint.LostState
+		starts bool
+	}{
+		"n2 has not reported":          {n2: blueprint.LostState{Unknown: true}},
+		"n2 runs it":                   {n2: has("service:job.service")},
+		"n2 runs an unknown service":   {n2: has("service:renamed.service")},
+		"n2 has yet to stop it":        {n2: blueprint.LostState{Workloads: []resource.Ref{"service:job.service"}, Accepted: true, Released: true}},
+		"n2 runs nothing":              {starts: true},
+		"n2 runs another module":       {n2: has("container:web-7"), starts: true},
+		"n1 runs it, so it is no news": {n1: has("service:job.service"), n2: blueprint.LostState{Unknown: true}, starts: true},
+	} {
+		f := newFleet(t)
+		f.add("n1", 0, "")
+		f.add("n2", 0, "")
+		f.want(`{"module":"web","version":1,"place":{"replicas":2},"resources":[{"container":{"name":"{{ placement.name }}","image":"web"}}]}`)
+		f.converge()
+		f.node("n2").Held, f.lost = true, map[string]blueprint.LostState{"n1": c.n1, "n2": c.n2}
+		f.want(singleton("job", 1, pinnedTo("n1")))
+		f.plan()
+		if starts := len(f.where("job")) > 0; starts != c.starts || !starts && !strings.Contains(f.lastReport(), "n2 may be running it") {
+			t.Errorf("%s: starts: %v, want %v\n%s", name, starts, c.starts, f.lastReport())
+		}
+	}
+}
+
+func TestOlderBlueprintDoesNotMoveASingleton(t *testing.T) {
+	f := newFleet(t)
+	f.add("n1", 0, "")
+	f.add("n2", 0, "")
+	f.want(singleton("job", 1, pinnedTo("n1")))
+	f.converge()
+	old := f.target
+	f.want(singleton("job", 2, pinnedTo("n2")))
+	f.converge()
+	if starts := blueprint.ExclusiveStarts(f.target, withNode(f.target, old.Nodes[0], old.Modules)); len(starts) != 1 || starts[0].Beside != "job-n2 on n2" {
+		t.Errorf("a second copy is not noticed: %+v", starts)
+	}
+	b, report := blueprint.Restore(old, f.target, "restored", f.now, "test", nil)
+	if f.target = &b; !slices.Equal(f.where("job"), []string{"n2"}) || !strings.Contains(reportText(report), "job keeps its current nodes") {
+		t.Errorf("job is on %v\n%s", f.where("job"), reportText(report))
+	}
+}
+
+// withNode returns b with another first node, and the modules that it needs.
+func withNode(b *api.Blueprint, n api.BlueprintNode, modules []module.Module) *api.Blueprint {
+	out := *b
+	out.Nodes, out.Modules = append([]api.BlueprintNode{n}, b.Nodes[1:]...), slices.Concat(modules, b.Modules)
+	return &out
+}
+
+// TestRandomExclusiveHistories checks on the hosts that no singleton runs twice, whatever happens,
+// and that each one runs in the end.
+func TestRandomExclusiveHistories(t *testing.T) {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+		f.Value.Set("40")
+		defer f.Value.Set(f.DefValue)
+	}
+	rapid.Check(t, func(t *rapid.T) {
+		w := &exclusiveFleet{T: t, f: newFleet(t), running: map[string][]resource.Ref{}}
+		for i := range rapid.IntRange(3, 4).Draw(t, "nodes") {
+			w.f.add(fmt.Sprint("n", i+1), 0, "role=job")
+		}
+		for _, name := range exclusiveNames {
+			w.release(name)
+		}
+		w.settle()
+		w.backUp()
+		for range rapid.IntRange(5, 40).Draw(t, "steps") {
+			w.disturb(w.anyNode())
+			for range rapid.IntRange(0, 3).Draw(t, "rounds") {
+				w.f.plan()
+				w.sync(w.anyNode())
+				w.sync(w.anyNode())
+			}
+		}
+		w.heal()
+		for _, name := range exclusiveNames {
+			if hosts := w.hostsOf(name); len(hosts) != 1 {
+				t.Errorf("in the end, %s runs on %v\n%s", name, hosts, w.f.lastReport())
+			}
+		}
+	})
+}
+
+var exclusiveNames = []string{"default", "restart", "pinned"}
+
+// An exclusiveFleet has singletons, and a database that can go back in time. n1 is never expunged.
+type exclusiveFleet struct {
+	*rapid.T
+	f       *fleet
+	version int
+	running map[string][]resource.Ref // by node ID: the services that really run
+	backup  fleet
+}
+
+func (w *exclusiveFleet) anyNode() *planner.Node {
+	return &w.f.nodes[rapid.IntRange(0, len(w.f.nodes)-1).Draw(w.T, "node")]
+}
+
+func (w *exclusiveFleet) release(name string) {
+	w.version++
+	fields := `"place":{"replicas":1,"where":{"role":"job"}}`
+	switch name {
+	case "restart":
+		fields += `,"moves":"restart"`
+	case "pinned":
+		fields = pinnedTo(w.anyNode().ID)
+	}
+	w.f.want(singleton(name, w.version, fields))
+}
+
+func (w *exclusiveFleet) hostsOf(name string) (all []string) {
+	for id, refs := range w.running {
+		if slices.Contains(refs, resource.NewRef(resource.KindService, name+".service")) {
+			all = append(all, id)
+		}
+	}
+	return all
+}
+
+func (w *exclusiveFleet) backUp() {
+	if len(w.f.lost) == 0 {
+		w.backup = fleet{target: w.f.target, modules: slices.Clone(w.f.modules), nodes: slices.Clone(w.f.nodes), cleaned: maps.Clone(w.f.cleaned)}
+	}
+}
+
+// restore takes the database back to the backup. Expunges are repeated at once.
+func (w *exclusiveFleet) restore() {
+	f := w.f
+	f.target, f.modules, f.cleaned = w.backup.target, slices.Clone(w.backup.modules), maps.Clone(w.backup.cleaned)
+	f.lost = map[string]blueprint.LostState{}
+	for i := range f.nodes {
+		n, was := &f.nodes[i], w.backup.nodes[i]
+		if n.Policy == api.PolicyExpunged {
+			was.Policy, was.Unfenced = n.Policy, n.Unfenced
+		}
+		was.Disconnected, was.Unchecked = n.Disconnected, true
+		if *n = was; n.Policy != api.PolicyExpunged || n.Unfenced {
+			f.lost[n.ID] = blueprint.LostState{Unknown: true}
+		}
+	}
+}
+
+func (w *exclusiveFleet) disturb(n *planner.Node) {
+	f, name := w.f, rapid.SampledFrom(exclusiveNames).Draw(w.T, "module")
+	what := rapid.SampledFrom([]string{"drain", "drain", "force", "resume", "resume", "relabel", "version", "remove", "partition", "expunge",
+		"back up", "restore", "accept", "accept", "older blueprint", "lie", "settle"}).Draw(w.T, "what")
+	if n.Policy == api.PolicyExpunged {
+		what = "fence"
+	}
+	switch what {
+	case "drain", "force":
+		n.Policy, n.Forced = api.PolicyQuiesce, what == "force"
+	case "resume":
+		n.Policy, n.Forced = api.PolicyInService, false
+	case "relabel":
+		n.Labels = labelsOf(rapid.SampledFrom([]string{"", "role=job"}).Draw(w.T, "labels"))
+	case "version":
+		w.release(name)
+	case "remove":
+		f.unwant(name)
+	case "partition":
+		n.Disconnected = !n.Disconnected
+	case "expunge":
+		if n.ID != "n1" {
+			n.Policy, n.Unfenced, n.Disconnected = api.PolicyExpunged, true, true
+		}
+	case "fence":
+		n.Unfenced, w.running[n.ID] = false, nil
+		delete(f.lost, n.ID)
+	case "back up":
+		w.backUp()
+	case "restore":
+		w.restore()
+	case "accept":
+		w.accept(n)
+	case "older blueprint":
+		w.setOlderBlueprint()
+	case "lie":
+		n.Held = n.Held || !n.Unchecked
+	case "settle":
+		w.settle()
+	}
+}
+
+func (w *exclusiveFleet) setOlderBlueprint() {
+	f, floors := w.f, map[string]int64{}
+	for id, h := range f.hosts {
+		floors[id] = h.holds
+	}
+	f.made++
+	b, _ := blueprint.Restore(w.backup.target, f.target, fmt.Sprint("b", f.made), f.now, "test", floors)
+	if len(f.lost) == 0 && len(blueprint.Lint(&b)) == 0 {
+		verifyStarts(w, f.input(), &b)
+		f.target = &b
+		clear(f.cleaned) // a placement may have returned
+	}
+}
+
+func (w *exclusiveFleet) accept(n *planner.Node) {
+	if lost, restored := w.f.lost[n.ID]; !restored {
+		n.Held = false
+	} else if n.Held {
+		lost.Accepted, n.Floor, n.Seen = true, w.f.hosts[n.ID].holds+1, new(*n.Seen)
+		n.Seen.CurrentGeneration = n.Floor
+		w.f.lost[n.ID] = lost
+	}
+}
+
+// sync lets a node's agent talk to the control plane once, which holds and releases it as package
+// delivery does.
+func (w *exclusiveFleet) sync(n *planner.Node) {
+	f := w.f
+	share, lost := f.targetNode(n.ID), f.lost[n.ID]
+	switch {
+	case n.Disconnected || share == nil:
+	case n.Unchecked:
+		n.Unchecked, n.Held, f.lost[n.ID] = false, true, blueprint.LostState{Workloads: w.running[n.ID]}
+	case n.Held:
+		strays := blueprint.FindStrays(f.target, f.lost)
+		waits := slices.ContainsFunc(blueprint.ExclusivePlacements(f.target, share), func(p *api.BlueprintPlacement) bool {
+			return p.Declared() && strays.Blocker(share, p) != ""
+		})
+		if lost.Accepted && !waits {
+			lost.Released, n.Held = true, false
+			f.lost[n.ID] = lost
+		}
+	case share.Generation >= n.Floor || share.Generation == 0:
+		f.deploy(n.ID)
+		w.running[n.ID] = nil
+		for _, p := range share.Placements {
+			if p.Declared() {
+				w.running[n.ID] = append(w.running[n.ID], resource.NewRef(resource.KindService, p.Module+".service"))
+			}
+		}
+		delete(f.lost, n.ID)
+	}
+	for _, name := range exclusiveNames {
+		if hosts := w.hostsOf(name); len(hosts) > 1 {
+			w.Fatalf("%s runs on %v\n%s", name, hosts, f.lastReport())
+		}
+	}
+}
+
+func (w *exclusiveFleet) settle() {
+	for round, quiet := 0, 0; quiet < 4; round++ {
+		if quiet++; w.f.plan() {
+			quiet = 0
+		}
+		for i := range w.f.nodes {
+			w.sync(&w.f.nodes[i])
+		}
+		if round > 100 {
+			w.Fatalf("did not settle; last report: %s", w.f.lastReport())
+		}
+	}
+}
+
+// heal does all that an operator is asked to do.
+func (w *exclusiveFleet) heal() {
+	for range 2 { // a node is accepted once it has reported
+		for i := range w.f.nodes {
+			if n := &w.f.nodes[i]; n.Policy == api.PolicyExpunged {
+				n.Unfenced, w.running[n.ID] = false, nil
+				delete(w.f.lost, n.ID)
+			} else {
+				n.Policy, n.Disconnected, n.Labels = api.PolicyInService, false, labelsOf("role=job")
+				w.accept(n)
+			}
+		}
+		w.settle()
+	}
+	w.release("default")
+	w.release("restart")
+	w.f.want(singleton("pinned", w.version+1, pinnedTo("n1")))
+	w.settle()
+}
