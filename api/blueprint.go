@@ -127,12 +127,15 @@ type BlueprintPlacement struct {
 	// Unverified is set from a start or restart until the placement has stayed healthy
 	// for the minimum time. It is shared between blueprints and must not be modified.
 	Unverified *Verification `json:"unverified,omitempty"`
-	// Retained is set on a placement that held data when its module was removed. If the
-	// module is desired again, the placement returns with the same identity.
+	// Retained is set on a placement that held data when its module was removed. If the module is
+	// desired again, the placement returns with the same identity. Until then, or until an operator
+	// releases the data, its node and disk cannot be removed gracefully.
 	Retained bool `json:"retained,omitempty"`
-	// Stranded is set on a retained placement whose node or disk was already being removed
-	// gracefully. That removal waits until the module returns.
-	Stranded bool `json:"stranded,omitempty"`
+	// Abandoned means that an operator lets the placement leave without a copy of its data. It stays
+	// set on the ended placement until the data is released.
+	Abandoned bool `json:"abandoned,omitempty"`
+	// AbandonedFor is a version that an operator lets the placement get although it drops data.
+	AbandonedFor int64 `json:"abandoned_for_version,omitempty"`
 	// Drain, StopCheck and Forget are the module commands that the planner is waiting for. Like
 	// Unverified, they must not be modified.
 	Drain     *Drain     `json:"drain,omitempty"`
@@ -159,6 +162,14 @@ func (p *BlueprintPlacement) InDeclaration() bool { return p.Paused || p.Declare
 func (p *BlueprintPlacement) Declared() bool {
 	return !p.Held && (p.State == PlacementReserved || p.State == PlacementPlaced || p.State == PlacementMoving)
 }
+
+// HasEnded reports whether the placement is removed or lost. It may still be running.
+func (p *BlueprintPlacement) HasEnded() bool {
+	return p.State == PlacementRemoved || p.State == PlacementLost
+}
+
+// LeftData reports whether the placement has ended and left data that is not released yet.
+func (p *BlueprintPlacement) LeftData() bool { return (p.Retained || p.Abandoned) && p.HasEnded() }
 
 // Gone reports whether the placement is confirmed absent from its node.
 func (p *BlueprintPlacement) Gone() bool {

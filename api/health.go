@@ -20,6 +20,8 @@ type FleetHealth struct {
 	Placements map[string]PlacementStatus `json:"placements"` // by placement ID; excludes ended placements
 	// HandOvers lists the placements that are being drained or forgotten.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
+	// LeftBehind lists the data that ended placements have left, until it is released.
+	LeftBehind []PlacementData `json:"left_behind,omitempty"`
 }
 
 // A PlacementStatus is the health of a placement in the target blueprint.

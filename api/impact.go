@@ -26,9 +26,10 @@ type Impact struct {
 	// AbandonsData is set if the ended placements hold data. The data is not erased,
 	// but nothing uses it any more.
 	AbandonsData bool `json:"abandons_data,omitempty"`
-	// BecomesStateless is set, with AbandonsData, if the new version no longer declares
-	// the data that the placements hold. They can then be moved or replaced without it.
-	BecomesStateless bool `json:"becomes_stateless,omitempty"`
+	// Data names that data where it is known. It includes replicas whose replacements start empty.
+	Data []PlacementData `json:"data,omitempty"`
+	// Drops names data that the new version no longer has, or marks as disposable.
+	Drops string `json:"drops,omitempty"`
 	// Outage is set if the change does not wait for the disruption budget.
 	Outage *Outage `json:"outage,omitempty"`
 }
@@ -66,8 +67,11 @@ func (i Impact) String() string {
 		}
 		effects = append(effects, loss)
 	}
-	if i.BecomesStateless {
-		effects = append(effects, "no longer declare its data (asks.durable_mib or health.caught_up), so a move or an update can abandon it")
+	if i.Drops != "" {
+		effects = append(effects, "no longer keep "+i.Drops)
+	}
+	if len(i.Data) > 0 {
+		effects = append(effects, "abandon the data of "+ListData(i.Data))
 	} else if i.AbandonsData {
 		effects = append(effects, "abandon the data there")
 	}

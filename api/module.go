@@ -24,6 +24,9 @@ type ModuleService interface {
 	// RemoveModule clears the desired version, so the planner removes the module's placements. The
 	// versions stay stored.
 	RemoveModule(ctx context.Context, name string, confirm ...string) error
+	// ReleaseData gives up data of a module: placements that must leave do so without a copy, and what
+	// ended placements left behind is no longer listed or protected. Nothing is erased.
+	ReleaseData(ctx context.Context, name string, r ReleaseDataRequest) (ReleasedData, error)
 }
 
 // An AddModuleRequest adds a module version. If the module has no version number, it

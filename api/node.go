@@ -168,6 +168,8 @@ type NodeDetail struct {
 	Stopped []string `json:"stopped,omitempty"`
 	// HandOvers lists its placements that are being drained or forgotten.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
+	// LeftBehind lists the data that ended placements have left on it.
+	LeftBehind []PlacementData `json:"left_behind,omitempty"`
 	// Load is the agent's latest load summary, or nil. It is kept while the node is
 	// disconnected, so check its age.
 	Load *Load `json:"load,omitempty"`

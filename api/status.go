@@ -179,6 +179,8 @@ const (
 	AttentionAwaitingApproval   AttentionKind = "awaiting_approval"
 	AttentionRolloutPaused      AttentionKind = "rollout_paused"
 	AttentionDrainWaiting       AttentionKind = "drain_waiting"
+	AttentionDataWaiting        AttentionKind = "data_waiting"
+	AttentionDataLeftBehind     AttentionKind = "data_left_behind"
 	AttentionForgetPending      AttentionKind = "forget_pending"
 )
 
@@ -188,8 +190,9 @@ var AttentionKinds = []AttentionKind{
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionMasterKeyExposed, AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
+	AttentionDataWaiting,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
-	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending,
+	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 }
 
 // Severity returns the severity of the items of this kind.
@@ -198,7 +201,7 @@ func (k AttentionKind) Severity() Severity {
 	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk,
 		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost:
 		return SeverityCritical
-	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending:
+	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind:
 		return SeverityInfo
 	}
 	return SeverityWarning

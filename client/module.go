@@ -31,6 +31,10 @@ func (c *Client) RemoveModule(ctx context.Context, name string, confirm ...strin
 	return c.do(ctx, remove("/v1/modules", name).withConfirm(confirm))
 }
 
+func (c *Client) ReleaseData(ctx context.Context, name string, r api.ReleaseDataRequest) (api.ReleasedData, error) {
+	return fetch[api.ReleasedData](ctx, c, postOnce(r, "/v1/modules", name, "release-data"))
+}
+
 func (k call) withConfirm(modules []string) call {
 	return k.withQuery(map[string]string{"confirm": strings.Join(modules, ",")})
 }

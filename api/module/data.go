@@ -14,9 +14,10 @@ func (m *Module) HoldsData() bool { return m != nil && (m.ChecksCopies() || m.an
 
 // ChecksCopies reports whether m, which may be nil, has its own way to show that other placements
 // have a placement's data.
-func (m *Module) ChecksCopies() bool {
-	return m != nil && (m.Health != nil && m.Health.CaughtUp != "" || m.Drains())
-}
+func (m *Module) ChecksCopies() bool { return m.ChecksCatchUp() || m.Drains() }
+
+// ChecksCatchUp reports whether m, which may be nil, has a caught_up check.
+func (m *Module) ChecksCatchUp() bool { return m != nil && m.Health != nil && m.Health.CaughtUp != "" }
 
 // DroppedData names data of version old that m no longer has or marks as disposable, or returns "".
 func (m *Module) DroppedData(old *Module) (dropped string) {

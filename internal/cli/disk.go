@@ -129,6 +129,9 @@ func (a *app) diskTransitionCmd(verb, shortHelp, long, done string, before func(
 			if err != nil {
 				return err
 			}
+			if err := a.abandonForRemoval(c.Context(), f, api.ReleaseDataRequest{Disk: d.ID}); err != nil {
+				return err
+			}
 			return a.printResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s (%s) %s\n", d.ID, orDash(d.Disk.Serial), done)
 				a.printClaims(w, d.Claims)

@@ -153,6 +153,10 @@ func (m *fakeFleet) SetDesiredVersion(ctx context.Context, name string, version 
 	return api.ModuleVersion{}, api.Problemf(api.CodeNotFound, "module %s has no version %d", name, version)
 }
 
+func (m *fakeFleet) FleetHealth(context.Context) (api.FleetHealth, error) {
+	return api.FleetHealth{}, nil
+}
+
 func (m *fakeFleet) RemoveModule(ctx context.Context, name string, _ ...string) error {
 	if _, err := api.All(ctx, m.ModuleVersions, api.ModuleVersionFilter{Module: name}); err != nil {
 		return err

@@ -68,8 +68,8 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 --abandon-data MODULE
     A change to modules or labels asks first if it would leave a module matching no
     node, end most of its placements, or abandon data. --yes accepts the first two.
-    To end placements that hold data without replacing them, also name the module
-    with this flag.
+    To give up data of which no copy is known, also name the module with this flag.
+    A graceful removal takes it too, and otherwise waits for the data.
 
 --dry-run
     Print what would be done, and change nothing. It never prompts. The control

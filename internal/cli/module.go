@@ -316,7 +316,8 @@ func (a *app) moduleRm() *cobra.Command {
 Its versions stay stored, and "muster module set-desired" restores it.
 
 If the module holds data, you must type its name, or pass it with --abandon-data. The
-data is not erased. A module cannot be removed while another depends on it.`,
+data is not erased, and stays listed until "muster placement release". A module cannot
+be removed while another depends on it.`,
 		Example: `  muster module rm web --dry-run
   muster module rm db --yes --abandon-data db`,
 		Args: exactArgs("NAME"),

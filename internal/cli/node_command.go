@@ -34,6 +34,9 @@ func (a *app) sendNodeCommand(ctx context.Context, f fleet, n api.Node, kind api
 	if err != nil {
 		return err
 	}
+	if err := a.abandonForRemoval(ctx, f, api.ReleaseDataRequest{Node: n.ID}); err != nil {
+		return err
+	}
 	return a.printResultAndWait(ctx, o, commandIsDone(f, n, kind), func(w io.Writer) {
 		printQueuedCommand(w, n, result)
 	})

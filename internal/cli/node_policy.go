@@ -69,6 +69,9 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 			if err != nil {
 				return err
 			}
+			if err := a.abandonForRemoval(c.Context(), f, api.ReleaseDataRequest{Node: n.ID}); err != nil {
+				return err
+			}
 			cs, err := api.All(c.Context(), f.Claims, api.ClaimFilter{NodeID: n.ID})
 			if err != nil {
 				return err

@@ -98,6 +98,7 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 		printTable(w, []string{"PLACEMENT", "MODULE", "KIND", "STATE", "HEALTH", "SINCE"}, rows)
 	}
 	a.printHandOvers(w, d.HandOvers...)
+	printLeftBehind(w, d.LeftBehind)
 	for _, v := range d.Moves {
 		fmt.Fprintf(w, "move %s: %s from %s to %s, started %s\n", v.ID, v.Placement, v.From, v.To, a.relativeTime(&v.StartedAt))
 	}

@@ -24,7 +24,7 @@ func (a *app) placementCmd() *cobra.Command {
   removed, lost  ended
 
 PLACEMENT is an ID, an ID prefix or a name.`,
-		a.placementLs(), a.placementShow(), a.placementLogs(), a.placementMoves(), a.placementHooks())
+		a.placementLs(), a.placementShow(), a.placementLogs(), a.placementRelease(), a.placementMoves(), a.placementHooks())
 }
 
 func (a *app) placementLs() *cobra.Command {
@@ -60,12 +60,20 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 			if err != nil {
 				return err
 			}
+			health, err := f.FleetHealth(c.Context())
+			if err != nil {
+				return err
+			}
+			left := slices.DeleteFunc(health.LeftBehind, func(d api.PlacementData) bool {
+				return q.Node != "" && d.Node != q.Node || q.Module != "" && d.Module != q.Module
+			})
 			entries := make([]placementEntry, len(ps))
 			for i, p := range ps {
 				entries[i] = placementEntry{p, valueOrZero(p.Status)}
 				entries[i].Status = nil // its fields are at the top level
 			}
 			return a.printResult(entries, func(w io.Writer) {
+				defer printLeftBehind(a.stderr, left)
 				if len(ps) == 0 {
 					fmt.Fprintln(a.stderr, "no placements found; use --state any to include ended ones")
 					return

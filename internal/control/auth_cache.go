@@ -119,7 +119,7 @@ var keyPreservingActions = func() map[string]bool {
 		nodes.ActionDiskFailing: true, nodes.ActionDiskRecovered: true, delivery.ActionPoolDegraded: true, delivery.ActionPoolRecovered: true, store.ActionReplaceDisk: true, store.ActionReplaceCanceled: true, store.ActionReplaced: true, nodes.ActionSetFirmwareMinimum: true, nodes.ActionRemoveFirmwareMinimum: true,
 		registration.ActionAddExpected: true, registration.ActionChangeExpected: true, registration.ActionRemoveExpected: true, store.ActionExpectedMatched: true, "apply_failed": true, "reverted": true, "placement_healthy": true, "placement_unhealthy": true, delivery.ActionFlapping: true, delivery.ActionHold: true, delivery.ActionAcceptRollback: true,
 		delivery.ActionAgentRolledBack: true, store.ActionSetSecret: true, delivery.ActionRemoveSecret: true, store.ActionFirmwareWarning: true,
-		planning.ActionAddModule: true, planning.ActionSetDesiredModule: true, planning.ActionRemoveModule: true, planning.ActionSetTarget: true, planning.ActionPlanning: true,
+		planning.ActionAddModule: true, planning.ActionSetDesiredModule: true, planning.ActionRemoveModule: true, store.ActionAbandonData: true, planning.ActionSetTarget: true, planning.ActionPlanning: true,
 		fleet.ActionArchiveAudit: true, planning.ActionPruneBlueprints: true, planning.ActionDeclareFailed: true, planning.ActionHook: true, planning.ActionHookDone: true, planning.ActionHookFailed: true,
 		string(lifecycle.DecommissionDisk): true, "hardware_changed": true, "assign_uuid": true, "second_dhcp_server": true}
 	for _, action := range planning.RolloutActions {

@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -55,6 +56,11 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 		return d, err
 	}
 	d.Load = s.presence.newerLoad(nodeID, d.Load)
+	_, target, err := s.store.Target(ctx)
+	if err != nil {
+		return d, err
+	}
+	d.LeftBehind = blueprint.LeftOn(target, nodeID)
 	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
 		return d, err
 	}

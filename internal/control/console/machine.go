@@ -74,6 +74,7 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	p.add(machineNotices(r, m, node)...)
 	p.add(handOverNotices(node.HandOvers...)...)
+	p.add(leftBehindNotices(r, node.LeftBehind)...)
 	identity := card{Title: "Identity", Body: []component{identityProperties(m)}, Buttons: []button{machineButton(r, "machine-note", m.MachineView)}}
 	if !isLiveNode(m.MachineView) {
 		stage := newCard("Registration", registrationDiagram(m.MachineView))

@@ -2,6 +2,7 @@ package console
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -140,6 +141,11 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 	if err := addPlanningNotice(r, p); err != nil {
 		return err
 	}
+	health, err := r.api.FleetHealth(r.ctx)
+	if err != nil {
+		return err
+	}
+	p.add(leftBehindNotices(r, slices.DeleteFunc(health.LeftBehind, func(d api.PlacementData) bool { return d.Module != v.Name }))...)
 	// After a rollback the module is healthy, which must not hide that its newest version failed.
 	latest, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: v.Name, Paging: api.Paging{Limit: 2}})
 	if err != nil {

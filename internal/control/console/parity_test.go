@@ -57,7 +57,6 @@ var exceptions = map[string]exception{
 	"events":                   {console: "pages poll, and the audit log lists every event"},
 	"get-briefing":             {console: "it derives the briefing from the report"},
 	"get-health":               {console: "placement lists include health"},
-	"get-fleet-health":         {"lists include health", "lists include health"},
 	"label-node":               {inBulk, inBulk},
 	"label-disk":               {inBulk, inBulk},
 	"delete-boot-record":       {"it only refers to `decommission`", "it only refers to `decommission`"},

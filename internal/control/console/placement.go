@@ -141,6 +141,9 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 		if health := orZero(d.Status).Health; health != "" {
 			p.Status = []value{badge(health)}
 		}
+		if d.Target != nil && (!d.Target.HasEnded() || d.Target.LeftData()) {
+			p.Menu = []button{r.button("placement-release", "id", d.ID)}
+		}
 		return p, build(r, p, d)
 	}
 }

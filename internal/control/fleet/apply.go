@@ -66,7 +66,7 @@ func (f *Fleet) Apply(ctx context.Context, now time.Time, by api.Caller, r api.A
 		if r.DryRun {
 			return errRollBackApply
 		}
-		return review.Check(r.Confirm)
+		return t.Accept(review, r.Confirm)
 	})
 	if err != nil && err != errRollBackApply {
 		return api.ApplyResult{}, err

@@ -327,6 +327,7 @@ var methodCalls = []methodCall{
 	call0("SetDesiredVersion", "admin", func(e allServices, c context.Context) (api.ModuleVersion, error) {
 		return e.SetDesiredVersion(c, "m", 3, "m")
 	}),
+	call2("ReleaseData", "admin", allServices.ReleaseData),
 	call0("RemoveModule", "admin", func(e allServices, c context.Context) (any, error) { return nil, e.RemoveModule(c, "m", "m", "n") }),
 	call1("Apply", "key-full", allServices.Apply),
 	call0("Export", "viewer", allServices.Export),

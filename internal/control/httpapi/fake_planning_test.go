@@ -14,6 +14,9 @@ func (s session) ModuleVersions(_ ctx, f api.ModuleVersionFilter) (api.Page[api.
 func (s session) SetDesiredVersion(_ ctx, name string, version int64, confirm ...string) (api.ModuleVersion, error) {
 	return fakeResult[api.ModuleVersion](s.f, "SetDesiredVersion", name, version, confirm)
 }
+func (s session) ReleaseData(_ ctx, name string, r api.ReleaseDataRequest) (api.ReleasedData, error) {
+	return fakeResult[api.ReleasedData](s.f, "ReleaseData", name, r)
+}
 func (s session) RemoveModule(_ ctx, name string, confirm ...string) error {
 	return s.f.recordCall("RemoveModule", name, confirm)
 }

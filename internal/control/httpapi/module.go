@@ -45,6 +45,15 @@ func (a *API) registerModuleRoutes() {
 		func(ctx context.Context, s Session, in *removed) error {
 			return s.RemoveModule(ctx, in.Name, in.Confirm...)
 		})
+	type released struct {
+		Name string `path:"name" maxLength:"64"`
+		Body api.ReleaseDataRequest
+	}
+	handleJSON(a, op{method: post, path: "/v1/modules/{name}/release-data", id: "release-data", actions: anyOf(api.ActPlanChange), dryRun: true,
+		summary: "Give up data that a module has left behind, or that keeps a placement from leaving"},
+		func(ctx context.Context, s Session, in *released) (api.ReleasedData, error) {
+			return s.ReleaseData(ctx, in.Name, in.Body)
+		})
 }
 
 // patchModuleSchema lets each value of a module's needs be a scalar or a list, and its

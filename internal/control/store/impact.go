@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -18,11 +19,13 @@ var (
 type Review struct {
 	Obstacles []planner.Obstacle
 	Impacts   []api.Impact
+
+	abandoned []blueprint.Abandonment
 }
 
 // ReviewChange runs change and judges its effect on placements. Every operator's change
 // to the desired modules, or to labels that they may select, must go through it. The
-// caller must fail the transaction if the review is not acceptable; see Review.Check.
+// caller must fail the transaction if the review is not acceptable; see Accept.
 func (t *Tx) ReviewChange(change func() error) (Review, error) {
 	before, err := t.loadPlacementRules()
 	if err != nil {
@@ -46,7 +49,7 @@ func (t *Tx) ReviewChange(change func() error) (Review, error) {
 	}
 	impacts := planner.Impacts(before, after)
 	fatal, err := t.controlPlaneObstacles(&plane, before, after, impacts)
-	return Review{append(fatal, planner.Obstacles(before, after)...), impacts}, err
+	return Review{append(fatal, planner.Obstacles(before, after)...), impacts, planner.Abandonments(before, after)}, err
 }
 
 // GuardChange runs change, and returns an error if it cannot take effect or has an
@@ -56,7 +59,15 @@ func (t *Tx) GuardChange(confirm []string, change func() error) error {
 	if err != nil {
 		return err
 	}
-	return r.Check(confirm)
+	return t.Accept(r, confirm)
+}
+
+// Accept returns the error of r.Check, or else records the data that the reviewed change abandons.
+func (t *Tx) Accept(r Review, confirm []string) error {
+	if err := r.Check(confirm); err != nil {
+		return err
+	}
+	return t.AbandonData(r.abandoned)
 }
 
 // Check returns a problem for the first obstacle, or else for the impacts unless confirm
@@ -85,6 +96,16 @@ type Override struct {
 
 // Check returns a problem unless all the impacts are confirmed.
 func (o Override) Check() error { return Review{Impacts: o.Impacts}.Check(o.Confirm) }
+
+// Abandons returns the modules whose data the operator has agreed to give up.
+func (o Override) Abandons() (modules []string) {
+	for _, i := range o.Impacts {
+		if i.AbandonsData && slices.Contains(o.Confirm, i.Module) {
+			modules = append(modules, i.Module)
+		}
+	}
+	return modules
+}
 
 // Describe returns one sentence for each impact.
 func (o Override) Describe() []string {

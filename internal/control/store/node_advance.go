@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -18,6 +19,7 @@ type TargetShare struct {
 	Planned  bool               // a target blueprint exists or is about to be created
 	Planning bool               // planning is enabled
 	share    *api.BlueprintNode // nil if the node is not in the target blueprint
+	target   *api.Blueprint
 }
 
 // TargetShares returns a function that looks up the target blueprint's view of a node.
@@ -36,7 +38,7 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 		}
 	}
 	return func(nodeID string) TargetShare {
-		return TargetShare{Planned: planned, Planning: target.Planning, share: findBlueprintNode(b, nodeID)}
+		return TargetShare{Planned: planned, Planning: target.Planning, share: findBlueprintNode(b, nodeID), target: b}
 	}, nil
 }
 
@@ -74,7 +76,7 @@ func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
 	case lifecycle.Quiesced:
 		return state == api.NodeQuiesced || !s.Planning && !placed // an empty node also uses the disruption budget
 	case lifecycle.DecommissionNode:
-		return n.Policy == api.PolicyExpunged || state == api.NodeDecommissioned || !placed
+		return n.Policy == api.PolicyExpunged || (state == api.NodeDecommissioned || !placed) && len(blueprint.ProtectedData(s.target, n.ID, "")) == 0
 	}
 	return true
 }

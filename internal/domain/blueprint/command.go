@@ -107,14 +107,13 @@ func (r *Renderer) HasHealthCommand(p *api.BlueprintPlacement) bool {
 	return r.modules[key{p.Module, p.Version}].Commands().Health != nil
 }
 
-// MustAskBeforeRemoval reports whether a node has a placement with a drain or ok_to_stop command,
-// or one whose data is stranded.
+// MustAskBeforeRemoval reports whether a node has protected data, or a placement with a drain or
+// ok_to_stop command.
 func MustAskBeforeRemoval(b *api.Blueprint, nodeID string) bool {
-	i := slices.IndexFunc(b.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID })
-	return i >= 0 && slices.ContainsFunc(b.Nodes[i].Placements, func(p api.BlueprintPlacement) bool {
-		return p.Stranded || (p.Declared() || p.Held) && slices.ContainsFunc(b.Modules, func(m module.Module) bool {
-			return m.Name == p.Module && m.Version == p.Version && (m.Drains() || m.Commands().OKToStop != nil)
-		})
+	n := findNode(b, nodeID)
+	return n != nil && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
+		m := versionIn(b, &p)
+		return HasData(&p, m) || !p.HasEnded() && (m.Drains() || m.Commands().OKToStop != nil)
 	})
 }
 

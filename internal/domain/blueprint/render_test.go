@@ -45,7 +45,7 @@ func TestChecksAndDisks(t *testing.T) {
 	if len(d.Resources) != 4 {
 		t.Fatalf("%d resources", len(d.Resources))
 	}
-	if got, want := fmt.Sprint(*d.Resources[2].Disk), "{d2 wwn of d2 /srv/d2 xfs false}"; got != want {
+	if got, want := fmt.Sprint(*d.Resources[2].Disk), "{d2 wwn of d2 /srv/d2 xfs false false}"; got != want {
 		t.Errorf("disk = %s, want %s", got, want)
 	}
 	if got, want := fmt.Sprint(d.Resources[3].After), "[disk:/srv/d2]"; got != want {

@@ -120,6 +120,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			r.reportNote(n, "%s on %s is not restored: the application has given up its data", p.Name, title)
 			continue
 		}
+		p.Abandoned, p.AbandonedFor = false, 0
 		if p.Drain, p.StopCheck = nil, nil; now != nil {
 			p.ID, p.Name, p.Drain = now.ID, now.Name, now.Drain
 		}
@@ -161,6 +162,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		} else if live && m.Commands().Forget != nil {
 			p.Forget = &api.Forget{EndedAt: r.at, Hostname: n.Hostname, Address: n.Address}
 		}
+		p.Abandoned = p.Abandoned || !p.HasEnded() && HasData(&p, m) && !m.ChecksCopies() // so that it is listed
 		if p.StopCheck = nil; p.InDeclaration() {
 			p.State, p.AsOf, p.Replaces = api.PlacementRemoved, next, ""
 			p.Held, p.Paused, p.Ready = false, false, false

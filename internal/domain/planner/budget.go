@@ -187,35 +187,6 @@ func (e *evidence) describeStale(n *node) string {
 	return api.JoinList(names)
 }
 
-// dataBlocker returns why removing the given placements of a module, all on node n,
-// could abandon the only copy of its data, or "". No override skips this check.
-func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
-	if k.desired == nil {
-		return ""
-	}
-	if reason := p.handOverBlocker(k, n, at...); reason != "" {
-		return reason
-	}
-	if slices.ContainsFunc(at, func(i int) bool { return p.needsDrain(&n.now.Placements[i]) }) {
-		return p.confirmAnswers(n) // the application knows better than a count of placements
-	}
-	if !k.desired.HoldsData() || !slices.ContainsFunc(at, func(i int) bool { return n.now.Placements[i].Since > 0 }) {
-		return ""
-	}
-	if slices.Contains(k.desired.Place.Pinned, n.now.ID) {
-		return "it holds data and is pinned to this node; pin " + k.name + " elsewhere, remove the module, or expunge to discard the data"
-	}
-	switch others, reason := p.countOthers(k, n, at, 1); {
-	case others > 0:
-		return reason
-	case k.desired.Place.Replicas == 0:
-		return "it holds data and no other placement is up; remove the module, or expunge to discard the data"
-	case k.desired.StartsFirst():
-		return "it holds data and no other replica is up"
-	}
-	return "it holds data and no other replica is up; set the module's moves to surge, or expunge to discard the data"
-}
-
 // selectPlacements returns the indexes of the node's placements that match.
 func (n *node) selectPlacements(match func(*api.BlueprintPlacement) bool) (all []int) {
 	for at := range n.now.Placements {

@@ -117,6 +117,8 @@ func (c *chooser) rejectReason(n *node, count int) string {
 		if reason := c.reject(n); reason != "" {
 			return reason
 		}
+	} else if reason := n.staleDataReason(c.k.name); reason != "" { // a guest that moves brings its own data
+		return reason
 	}
 	if count > 0 && !c.allowColocation {
 		return "already hosting a replica"

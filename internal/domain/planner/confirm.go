@@ -4,15 +4,15 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // confirmProgress advances placements according to what the agents report: reserved
 // ones become placed and removed ones become gone. It never moves one backwards,
 // because the reports may be stale.
 func (p *plan) confirmProgress(n *node) {
-	p.loseRetained(n)
-	p.releaseStranded(n)
 	p.dropCleaned(n)
+	p.dropLeftData(n)
 	n.up = make([]bool, len(n.now.Placements))
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
@@ -39,12 +39,12 @@ func (p *plan) confirmProgress(n *node) {
 
 // isCleaned reports whether nothing remains to be done for an ended placement.
 func (p *plan) isCleaned(pl *api.BlueprintPlacement) bool {
-	return pl.Gone() && pl.Forget == nil && !pl.Stranded && p.in.Cleaned[pl.ID]
+	return pl.Gone() && pl.Forget == nil && !pl.LeftData() && p.in.Cleaned[pl.ID]
 }
 
 // dropCleaned removes placements that are gone and cleaned up.
 func (p *plan) dropCleaned(n *node) {
-	clean := func(pl api.BlueprintPlacement) bool { return p.isCleaned(&pl) && !n.retains(&pl) }
+	clean := func(pl api.BlueprintPlacement) bool { return p.isCleaned(&pl) }
 	if len(p.in.Cleaned) == 0 || !slices.ContainsFunc(n.now.Placements, clean) {
 		return
 	}
@@ -57,16 +57,6 @@ func (p *plan) dropCleaned(n *node) {
 		}
 	}
 	n.now.Placements, n.copied, n.changed = left, true, true
-}
-
-// retains reports whether the node still has the data of a removed placement that may
-// return.
-func (n *node) retains(pl *api.BlueprintPlacement) bool {
-	usable := func(id string) bool { return id == "" || n.diskInService(id) }
-	if pl.Stranded && pl.Retained && !n.isGone() {
-		return n.in == nil || pl.Transient == pl.Disk || usable(pl.Transient)
-	}
-	return pl.Retained && !n.isGone() && (n.in == nil || n.in.Policy != api.PolicyGracefulRemove && usable(pl.Disk) && usable(pl.Transient))
 }
 
 // markPlaced marks a reserved placement as placed.
@@ -128,7 +118,7 @@ func (p *plan) expungeNode(n *node) {
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; pl.Gone() {
 			continue
-		} else if (pl.Declared() || pl.Held) && left {
+		} else if (pl.Declared() || pl.Held) && left && !blueprint.HasData(pl, p.versionOf(pl)) {
 			p.reportDone(n.subjectOf(pl), "%s on %s is removed: its node has left the fleet", pl.Name, n.title())
 			p.endPlacement(n, at, api.PlacementRemoved)
 		} else if pl.Declared() || pl.Held {
@@ -163,7 +153,8 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
 	declared := pl.Declared()
-	pl.State, pl.Unverified = state, nil
+	pl.State, pl.Unverified, pl.AbandonedFor = state, nil, 0
+	pl.Abandoned = pl.Abandoned && state == api.PlacementRemoved && !n.isGone()
 	switch {
 	case declared:
 		pl.AsOf = n.bumpGeneration()

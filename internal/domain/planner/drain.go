@@ -104,7 +104,7 @@ func (p *plan) removeNode(i int) {
 		stays("%s still needs it", strings.Join(n.in.Claims, ", "))
 		return
 	}
-	if reason := p.strandedBlocker(n, ""); reason != "" {
+	if reason := p.retainedBlocker(n, ""); reason != "" {
 		stays("%s", reason)
 		return
 	}
@@ -254,7 +254,7 @@ func (p *plan) evacuateDisk(i int, in *Disk) string {
 	if in.Policy != api.DiskPolicyExpunged && len(in.Claims) > 0 {
 		return strings.Join(in.Claims, ", ") + " still needs it"
 	}
-	if reason := p.strandedBlocker(n, in.ID); reason != "" {
+	if reason := p.retainedBlocker(n, in.ID); reason != "" {
 		return reason
 	}
 	for at := range n.now.Placements {

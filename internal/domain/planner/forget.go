@@ -32,23 +32,6 @@ func (p *plan) endTasks(n *node, pl *api.BlueprintPlacement) {
 	}
 }
 
-// loseRetained has the placements of a removed module forgotten if their data is expunged, because
-// the module may return without them.
-func (p *plan) loseRetained(n *node) {
-	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
-		if !pl.Retained || n.in == nil || p.versionOf(pl).Commands().Forget == nil {
-			continue
-		}
-		if d := n.disk(pl.Disk); n.in.Policy == api.PolicyExpunged || d != nil && d.Policy == api.DiskPolicyExpunged {
-			pl = n.editPlacement(at)
-			pl.State, pl.Retained = api.PlacementLost, false
-			p.endTasks(n, pl)
-			p.reportDone(n.subjectOf(pl), "the data that %s left on %s is lost", pl.Name, n.title())
-		}
-	}
-}
-
 // findSurvivor returns the placement of module k that has the given ID.
 func (p *plan) findSurvivor(k *moduleState, id string) (n *node, pl *api.BlueprintPlacement) {
 	for i := 0; id != "" && i < len(k.all); i++ {
@@ -76,8 +59,8 @@ func (p *plan) confirmForgotten() {
 // dropForget ends a forget task that no placement can ever run, and reports whether it did.
 func (p *plan) dropForget(k *moduleState, gone ref) bool {
 	canRun := func(r ref) bool {
-		n, pl := p.at(r)
-		return (pl.Declared() || pl.Held || n.retains(pl)) && (p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil)
+		_, pl := p.at(r)
+		return (pl.Declared() || pl.Held || pl.Retained) && (p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil)
 	}
 	if slices.ContainsFunc(k.all, canRun) || p.awaitsNextPlacement(k, gone) {
 		return false

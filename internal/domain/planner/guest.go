@@ -211,12 +211,12 @@ func (p *plan) removeSurplusGuests(k *moduleState) {
 		case g.IsMigrating():
 			wait = "it is being migrated"
 		case owner.isRetained():
-			owner.n.editPlacement(owner.at).Retained = false
+			wait = p.needRelease(owner.n, owner.placement(), "its local disks are retained")
 		case owner.hasEnded():
 		case owner.n.keepsPlacements():
 			wait = "its node's declaration cannot be changed"
 		default:
-			wait = p.stopPlacement(forGuestRemoval, owner.ref(), reason)
+			wait = p.stopPlacement(forDeparture, owner.ref(), reason)
 		}
 		if wait != "" {
 			k.unremoved++
@@ -224,7 +224,7 @@ func (p *plan) removeSurplusGuests(k *moduleState) {
 			continue
 		}
 		if owner.n != nil && g.Lost == "" && k.desired.Guest().HasLocalDisks() {
-			reason += "; its local disks stay on " + owner.n.title() + ", and a later " + g.Name + " starts empty on any other node"
+			reason += "; its local disks stay on " + owner.n.title()
 		}
 		p.retireGuest(g, reason)
 	}

@@ -86,10 +86,8 @@ func (f *guestFleet) round() bool {
 	f.t.Helper()
 	f.now = f.now.Add(time.Second)
 	for i := 0; f.target != nil && len(f.modules) > 0 && i < len(f.target.Nodes); i++ {
-		n := f.node(f.target.Nodes[i].ID)
-		stays := n.Policy != api.PolicyGracefulRemove && n.Policy != api.PolicyExpunged
 		for _, p := range f.target.Nodes[i].Placements {
-			if p.Stranded || p.Retained && stays && (p.Disk == "" || f.disk(p.Disk).Policy == api.DiskPolicyInService) { // it may return and be removed in one plan, and is cleaned up after that
+			if p.Retained { // it may return and be removed in one plan, and is cleaned up after that
 				delete(f.cleaned, p.ID)
 			}
 		}
@@ -415,7 +413,7 @@ func TestRemovedModuleReleasesNoLocalDisksOfAGuest(t *testing.T) {
 	f.node("n1").Policy = api.PolicyGracefulRemove
 	f.unwant("vm")
 	f.settle()
-	f.wantReport("module vm was removed before the data of vm-1 had moved")
+	f.wantReport("it has data that vm-1 left behind")
 	f.want(guestModule(2, 1, localDisk))
 	f.settle()
 	f.wantRunning("n2")
@@ -428,12 +426,12 @@ func TestScaleDownSaysWhereLocalDisksStay(t *testing.T) {
 	f := startGuest(t, 2, localDisk)
 	f.want(guestModule(2, 2, localDisk))
 	f.settle()
-	f.want(guestModule(3, 1, localDisk))
+	f.confirm(func() { f.want(guestModule(3, 1, localDisk)) })
 	for i := 0; i < 10 && !strings.Contains(f.lastReport(), "is retired"); i++ {
 		f.deploy()
 		f.plan()
 	}
-	f.wantReport("its local disks stay on n2, and a later vm-2 starts empty on any other node")
+	f.wantReport("its local disks stay on n2")
 }
 
 func TestVersionKeepsGuestAndDisks(t *testing.T) {
@@ -530,7 +528,8 @@ func TestRandomGuestHistories(t *testing.T) {
 		asks := rapid.SampledFrom([]string{"", `"asks":{"durable_mib":1024},`}).Draw(t, "asks")
 		release := func() {
 			version++
-			f.want(guestModule(version, rapid.IntRange(1, 3).Draw(t, "replicas"), disk, `"moves"`, asks+`"moves"`, "4096", fmt.Sprint(4096+rapid.IntRange(0, 1).Draw(t, "memory"))))
+			text := guestModule(version, rapid.IntRange(1, 3).Draw(t, "replicas"), disk, `"moves"`, asks+`"moves"`, "4096", fmt.Sprint(4096+rapid.IntRange(0, 1).Draw(t, "memory")))
+			f.confirm(func() { f.want(text) })
 		}
 		release()
 		f.settle()

@@ -84,8 +84,13 @@ func (p *plan) departureInProgress(k *moduleState) string {
 // mustLeave reports whether a placement has a lasting reason to leave. Its drain goes on while
 // its removal waits for something else, such as a replacement that is briefly unhealthy.
 func (p *plan) mustLeave(n *node, pl *api.BlueprintPlacement, m *module.Module) bool {
+	return n.keepsPlacements() || pl.State == api.PlacementMoving || p.isUnwanted(n, pl, m)
+}
+
+// isUnwanted reports whether an operator has asked for a placement of m to leave its node or disk.
+func (p *plan) isUnwanted(n *node, pl *api.BlueprintPlacement, m *module.Module) bool {
 	d := n.disk(pl.Disk)
-	return n.keepsPlacements() || pl.State == api.PlacementMoving || n.in.Policy == api.PolicyGracefulRemove ||
+	return n.in.Policy == api.PolicyGracefulRemove ||
 		!module.Selects(m.Place.Where, n.in.Labels) ||
 		len(m.Place.Pinned) > 0 && !slices.Contains(m.Place.Pinned, n.now.ID) ||
 		d != nil && (d.Policy == api.DiskPolicyGracefulRemove || m.Place.EachDisk && !module.Selects(m.Place.WhereDisk, d.Labels)) ||

@@ -360,7 +360,7 @@ func TestRemovedModuleIsNeitherDrainedNorForgotten(t *testing.T) {
 func TestRemovedModuleReleasesNoUndrainedData(t *testing.T) {
 	for _, place := range []string{`{"each_disk":true}`, `{"each_node":true}`, `{"replicas":2}`} {
 		for _, what := range []string{"disk", "node"} {
-			for _, wayOut := range []string{"restore", "repeat", "expunge"} {
+			for _, wayOut := range []string{"restore", "release", "expunge"} {
 				if what == "disk" && place != `{"each_disk":true}` {
 					continue
 				}
@@ -383,7 +383,7 @@ func TestRemovedModuleReleasesNoUndrainedData(t *testing.T) {
 					if f.converge(); isReleased() || len(f.where("store")) > 0 {
 						t.Fatalf("released without a yes, or store still runs:\n%s", f.lastReport())
 					}
-					f.wantReport("module store was removed before the data of")
+					f.wantReport("left behind")
 					switch wayOut {
 					case "restore":
 						f.want(storeModule(1, place))
@@ -391,9 +391,9 @@ func TestRemovedModuleReleasesNoUndrainedData(t *testing.T) {
 						f.wantReport("7 objects left")
 						f.refuseAll(resource.TaskDrain, "")
 						f.converge()
-					case "repeat":
-						set(api.DiskPolicyInService, api.PolicyInService)
-						set(api.DiskPolicyGracefulRemove, api.PolicyGracefulRemove)
+					case "release":
+						f.release("store", api.ReleaseDataRequest{})
+						f.converge()
 					case "expunge":
 						set(api.DiskPolicyExpunged, api.PolicyExpunged)
 					}

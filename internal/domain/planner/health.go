@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // startupGrace is how long after its start an unhealthy placement is shown as starting.
@@ -41,6 +42,7 @@ func Health(in Input) api.FleetHealth {
 		}
 	}
 	addDNSStatus(h.Placements, b.DNS)
+	h.LeftBehind = blueprint.LeftBehind(b.Nodes...)
 	h.HandOvers = listHandOvers(&in, nodes, func(name string) bool { return desired[name] != nil })
 	for _, handOver := range h.HandOvers {
 		if status, found := h.Placements[handOver.Placement]; found {

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // The functions in this file judge a change before it is stored. They compare the input
@@ -23,6 +24,10 @@ func Impacts(before, after *Input) []api.Impact {
 	placements := livePlacements(before.Parent, now.nodes)
 	names := slices.Concat(slices.Collect(maps.Keys(was.modules)), slices.Collect(maps.Keys(now.modules)))
 	slices.Sort(names)
+	abandoned := map[string][]blueprint.Abandonment{}
+	for _, a := range Abandonments(before, after) {
+		abandoned[a.Module] = append(abandoned[a.Module], a)
+	}
 	var impacts []api.Impact
 	for _, name := range slices.Compact(names) {
 		old, next := was.modules[name], now.modules[name]
@@ -46,8 +51,12 @@ func Impacts(before, after *Input) []api.Impact {
 			slices.Sort(impact.Nodes)
 			impact.Nodes = slices.Compact(impact.Nodes)
 		}
-		impact.BecomesStateless = impact.Total > 0 && old != nil && next != nil && old.HoldsData() && !next.HoldsData()
-		impact.AbandonsData = impact.BecomesStateless || newlyEnded && mayHoldData(before.Parent, cmp.Or(old, next))
+		for _, a := range abandoned[name] {
+			if impact.Drops = cmp.Or(impact.Drops, a.Drops); !slices.Contains(impact.Data[max(0, len(impact.Data)-1):], a.PlacementData) {
+				impact.Data = append(impact.Data, a.PlacementData)
+			}
+		}
+		impact.AbandonsData = len(impact.Data) > 0 || newlyEnded && mayHoldData(before.Parent, cmp.Or(old, next))
 		if newlyUnmatched || impact.AbandonsData || newlyEnded && 2*impact.Ended > impact.Total {
 			impacts = append(impacts, impact)
 		}
@@ -116,14 +125,13 @@ func livePlacements(b *api.Blueprint, nodes map[string]*Node) map[string][]place
 // selects reports whether m, which is nil if it is not desired, keeps a placement.
 // Replicas are kept wherever they are, because they leave a node only when replaced.
 func (f fleetRules) selects(m *module.Module, at placementSite) bool {
+	return m != nil && f.nodes[at.node] != nil && (m.Place.Replicas > 0 || f.matches(m, at))
+}
+
+// matches reports whether the labels and pins of m select the node and disk of a placement.
+func (f fleetRules) matches(m *module.Module, at placementSite) bool {
 	n := f.nodes[at.node]
-	switch {
-	case m == nil || n == nil:
-		return false
-	case m.Place.Replicas > 0:
-		return true
-	}
-	return selectsNode(m, n) && !slices.ContainsFunc(n.Disks, func(d Disk) bool {
+	return n != nil && selectsNode(m, n) && !slices.ContainsFunc(n.Disks, func(d Disk) bool {
 		return m.Place.EachDisk && d.ID == at.disk && !module.Selects(m.Place.WhereDisk, d.Labels)
 	})
 }
@@ -162,12 +170,7 @@ type Obstacle struct {
 // Obstacles returns the changes from before to after that the planner would refuse.
 func Obstacles(before, after *Input) (all []Obstacle) {
 	was, now := newFleetRules(before), newFleetRules(after)
-	p := &plan{in: before, defs: map[key]*module.Module{}}
-	if b := before.Parent; b != nil {
-		for i := range b.Modules {
-			p.defs[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
-		}
-	}
+	p := &plan{in: before, defs: versionsOf(before.Parent)}
 	for i := range after.Modules {
 		m := &after.Modules[i]
 		old := was.modules[m.Name]

@@ -34,7 +34,7 @@ func TestImpacts(t *testing.T) {
 		web  = "place: {each_node: true, where: {role: web}}"
 		data = ", health: {port: 80, caught_up: /}"
 
-		stateless = "no longer declare its data (asks.durable_mib or health.caught_up), so a move or an update can abandon it"
+		stateless = "no longer keep its data and abandon the data of m-1 on a, m-2 on b, m-3 on c, m-4 on d"
 	)
 	update := func(fields string) func(*fleet) { return func(f *fleet) { f.want(impactModule(2, fields)) } }
 	unlabel := func(ids ...string) func(*fleet) {
@@ -72,7 +72,7 @@ func TestImpacts(t *testing.T) {
 		{"disk label", "place: {each_disk: true, where_disk: {class: fast}}, asks: {durable_mib: 1}", nil, func(f *fleet) {
 			f.node("a").Disks = slices.Clone(f.node("a").Disks)
 			f.disk("ad1").Labels = nil
-		}, "lose 1 of 3 placements (on a) and abandon the data there"},
+		}, "lose 1 of 3 placements (on a) and abandon the data of m-ad1 on a"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := impactFleet(t, c.module)

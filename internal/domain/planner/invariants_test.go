@@ -63,6 +63,9 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	verifyGenerations(t, in, parent, &b)
 	verifyNodes(t, in, parent, &b)
 	verifyPorts(t, parent, &b)
+	if lost := blueprint.DataGivenUp(parent, &b); len(lost) > 0 {
+		t.Errorf("the plan gives up the data of %s:\n%s", api.ListData(lost), reportText(report))
+	}
 	verifyMinimum(t, in, parent, &b)
 	verifyFencing(t, in, parent, &b)
 	verifyStarts(t, in, &b)
@@ -81,7 +84,8 @@ func followsUp(first, second api.PlanReport) bool {
 		case l.Text == "the state of the DNS records is updated": // a withdrawal is idle until the new answer
 			return !strings.Contains(after, "asked")
 		case strings.HasSuffix(l.Text, "dropped from the blueprint"): // it was cleaned up before it was lost
-			return !strings.Contains(after, "is forgotten by") && !strings.Contains(after, "needs no forgetting")
+			return !slices.ContainsFunc([]string{"is forgotten by", "needs no forgetting", "is no longer in the fleet", "finds the data"},
+				func(cause string) bool { return strings.Contains(after, cause) })
 		case strings.Contains(l.Text, " is scheduled on "): // a rollout that has ended no longer defers it
 			return !slices.ContainsFunc(first.Waits, func(w api.PlanLine) bool {
 				return w.Node == l.Node && w.Module == l.Module && strings.Contains(w.Text, " is pending on ") && strings.HasSuffix(w.Text, "its node is disconnected")

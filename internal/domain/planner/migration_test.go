@@ -64,7 +64,7 @@ func TestDisabledDestinationGetsNoGuest(t *testing.T) {
 func TestGuestsLeaveDNSFirst(t *testing.T) {
 	withPort := []string{`"moves"`, `"health":{"port":80},"moves"`}
 	for name, leave := range map[string]func(*guestFleet){
-		"scale-down": func(f *guestFleet) { f.want(guestModule(2, 1, localDisk, withPort...)) },
+		"scale-down": func(f *guestFleet) { f.confirm(func() { f.want(guestModule(2, 1, localDisk, withPort...)) }) },
 		"migration":  func(f *guestFleet) { f.node("n2").Policy = api.PolicyQuiesce },
 	} {
 		t.Run(name, func(t *testing.T) {

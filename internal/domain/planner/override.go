@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // This file computes the impact of the changes that take effect without a plan, and so
@@ -19,13 +20,21 @@ func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 			restored[pl.ID] = pl
 		}
 	}
-	return overrideImpacts(in, func(_ string, pl *api.BlueprintPlacement, _ *module.Module) (interrupted, ended bool) {
+	all := overrideImpacts(in, func(_ string, pl *api.BlueprintPlacement, _ *module.Module) (interrupted, ended bool) {
 		next := restored[pl.ID]
 		if next == nil || !next.Declared() && !next.Held {
 			return pl.Declared(), pl.Since > 0
 		}
 		return pl.Declared() && (!next.Declared() || next.Since != pl.Since), false
 	})
+	for _, d := range blueprint.DataGivenUp(in.Parent, b) {
+		i := slices.IndexFunc(all, func(i api.Impact) bool { return i.Module == d.Module })
+		if i < 0 {
+			i, all = len(all), append(all, api.Impact{Module: d.Module})
+		}
+		all[i].AbandonsData, all[i].Data = true, append(all[i].Data, d)
+	}
+	return all
 }
 
 // RevocationImpacts returns the impact of revoking a node's grant at a provider.

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"slices"
 
 	"muster.internal/api"
@@ -26,17 +27,22 @@ func (p *plan) removeUnwanted() {
 		// Replicas whose first member was lost before any joined have nothing to return to.
 		// Retaining them would keep the module from ever starting again.
 		started := slices.ContainsFunc(all, func(r ref) bool { _, pl := p.at(r); return p.mayHoldData(pl) })
+		wasLive := map[string]bool{}
+		for _, r := range all {
+			if _, pl := p.at(r); !pl.HasEnded() {
+				wasLive[pl.ID] = true
+			}
+		}
 		for _, r := range all {
 			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !pl.InMigration() { // a migration first settles where the guest is
-				m := p.defs[key{pl.Module, pl.Version}]
 				if reason := p.networkRemovalWait(p.moduleStates[name], n, pl); reason != "" {
 					p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
 					continue
 				}
-				hasData := started && m != nil && m.HoldsData() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
+				arriving := pl.State == api.PlacementReserved && !pl.Held && wasLive[pl.Replaces]
+				hasData := started && p.versionOf(pl).HoldsData() && pl.Since > 0 && !pl.Abandoned && !arriving
 				if p.stopPlacement(forModuleRemoval, r, "its module is no longer desired") == "" { // it has left DNS
-					pl = n.editPlacement(r.at)
-					pl.Retained, pl.Stranded = hasData, hasData && p.wouldStrand(n, pl)
+					n.editPlacement(r.at).Retained = hasData
 				}
 			}
 		}
@@ -58,7 +64,7 @@ func (p *plan) restoreRetained() {
 	for _, k := range p.order {
 		for i := 0; k.desired != nil && (p.moduleRollouts[k.name] == nil || k.guests != nil) && i < len(k.all); i++ {
 			n, pl := p.at(k.all[i])
-			if !n.retains(pl) {
+			if !pl.Retained {
 				continue
 			}
 			port := pl.Port
@@ -69,8 +75,11 @@ func (p *plan) restoreRetained() {
 				}
 			}
 			pl = n.editPlacement(k.all[i].at)
-			pl.State, pl.Held, pl.Retained, pl.Stranded, pl.Replaces, pl.Port = api.PlacementReserved, true, false, false, "", port
+			pl.State, pl.Held, pl.Retained, pl.Replaces, pl.Port = api.PlacementReserved, true, false, "", port
 			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
+			if pl.Transient != "" && n.in != nil && !n.diskInService(pl.Transient) && p.otherTransient(n, pl) != "" {
+				p.switchTransient(forRetry, n, k.all[i].at, p.otherTransient(n, pl), "its transient disk is no longer in service")
+			}
 		}
 	}
 }
@@ -261,6 +270,12 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		k.unplaced++
 		return
 	}
+	if other, pl := p.unpinnedData(k); pl != nil {
+		k.unplaced++
+		p.needRelease(other, pl, noEvidence)
+		p.reportWait(at, "%s is pending on %s: it would start without the data of %s on %s", k.name, n.title(), pl.Name, other.title())
+		return
+	}
 	p.computeCapacity()
 	reason := p.capacityShortfall(n, m)
 	if reason == "" && d != nil {
@@ -299,6 +314,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		where += ", disk " + n.diskTitle(disk)
 	}
 	p.reportDone(n.subjectOf(pl), "%s is scheduled on %s: %s runs %s%s", pl.Name, where, k.name, describePlacement(m), n.encryptionNote(pl))
+	p.reuseData(n, pl)
 }
 
 // activateNodes puts nodes in service once all their base modules are up, and after
@@ -422,7 +438,7 @@ func (p *plan) repinWait(k *moduleState, old ref) string {
 func (p *plan) placePinnedOnNode(k *moduleState, i int, there []ref) {
 	n := &p.nodes[i]
 	if !slices.ContainsFunc(there, func(r ref) bool { _, pl := p.at(r); return !pl.Gone() }) {
-		if reason := p.misfitReason(n, k.desired); reason != "" {
+		if reason := cmp.Or(p.misfitReason(n, k.desired), n.staleDataReason(k.name)); reason != "" {
 			k.refused = true
 			p.reportRefusal(subject{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), reason)
 			return

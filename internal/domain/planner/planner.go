@@ -34,7 +34,7 @@ func Plan(in Input) (api.Blueprint, api.PlanReport) { return new(Planner).Plan(i
 
 // loadPlan runs the steps that establish the fleet's current state.
 func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
-	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: map[key]*module.Module{},
+	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: versionsOf(in.Parent),
 		inputs: map[*module.Module]*moduleInputs{}, workloads: map[[2]*module.Module]bool{}}
 	p.strays, p.wasExclusive, p.awaitedNodes = blueprint.FindStrays(in.Parent, in.Lost), map[string]bool{}, map[[2]string]bool{}
 	p.loadRollouts()
@@ -64,6 +64,7 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
 	p := loadPlan(in, invalid)
 	p.holdBackAccepted()
+	p.withdrawAbandonments()
 	p.followGuests()
 	p.removeUnwanted()
 	p.retireGuests()
@@ -82,6 +83,7 @@ func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report 
 		p.removeDisks(i)
 	}
 	p.updatePlacements()
+	p.withdrawAbandonments()
 	p.updateVariables()
 	p.refreshInputs()
 	p.updateTasks()
@@ -120,6 +122,7 @@ type plan struct {
 	awaitedNodes map[[2]string]bool // the module and node of each reported need for a fence
 
 	lastOverlayAddress string
+	unreleased         map[string]bool // placements that are reported as waiting for an operator to give up their data
 
 	// Caches.
 	inputs     map[*module.Module]*moduleInputs
@@ -169,6 +172,8 @@ type moduleState struct {
 	evidence  *evidence    // nil until needed
 	readiness *readiness   // nil until a dependent module needs it
 	tasks     moduleTasks
+	// hasAbandoned means that an operator has given up data of one of the placements.
+	hasAbandoned bool
 
 	rollout       *api.Rollout   // the latest rollout, or nil
 	target        api.Revision   // the desired version with the newest secrets
@@ -210,14 +215,20 @@ func (p *plan) at(r ref) (*node, *api.BlueprintPlacement) {
 	return n, &n.now.Placements[r.at]
 }
 
+// versionsOf indexes the module versions of b, which may be nil.
+func versionsOf(b *api.Blueprint) map[key]*module.Module {
+	all := map[key]*module.Module{}
+	for i := 0; b != nil && i < len(b.Modules); i++ {
+		all[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
+	}
+	return all
+}
+
 // loadModules loads the desired modules and rejects invalid ones.
 func (p *plan) loadModules() {
-	if b := p.in.Parent; b != nil {
-		for i := range b.Modules {
-			p.defs[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
-			if b.Modules[i].IsExclusive() {
-				p.wasExclusive[b.Modules[i].Name] = true
-			}
+	for _, m := range p.defs {
+		if m.IsExclusive() {
+			p.wasExclusive[m.Name] = true
 		}
 	}
 	wanted := slices.Clone(p.in.Modules)
@@ -401,6 +412,7 @@ func (p *plan) indexPlacements(n *node) {
 			k.all = slices.Grow(k.all, 3*len(k.all))
 		}
 		k.all = append(k.all, ref{n.index, at})
+		k.hasAbandoned = k.hasAbandoned || n.now.Placements[at].Abandoned || n.now.Placements[at].AbandonedFor != 0
 		k.tasks.active = k.tasks.active || hasTask(&n.now.Placements[at])
 		if n.up[at] {
 			k.available++

@@ -104,6 +104,7 @@ var templates = map[string]string{
 	"quorum": `{"module":"quorum","version":VERSION,"place":{"replicas":COUNT},"resources":[{"file":{"path":"/etc/quorum","template":"VERSION {{ peers.addresses }}"}},{"service":{"name":"quorum","restart_on":["file:/etc/quorum"]}}]}`,
 	"api":    `{"module":"api","version":VERSION,"place":{"replicas":COUNT},"health":{"port":80},"resources":[{"file":{"path":"/etc/api","template":"VERSION {{ peers.addresses }}"}},{"service":{"name":"api","restart_on":["file:/etc/api"]}}]}`,
 	"dns":    dnsModule,
+	"wiki":   `{"module":"wiki","version":VERSION,"place":{"replicas":COUNT,"where":{"role":"front"}},"moves":"surge","resources":[{"container":{"name":"wiki","image":"wiki:VERSION","mounts":[{"source":"store","target":"/data"}]}}]}`,
 	"front":  `{"module":"front","version":VERSION,"place":{"replicas":COUNT,"where":{"role":"front"}},"after":["db"],"moves":"surge","resources":[{"file":{"path":"/srv/front","template":"{{ module.db.names }}"}}]}`,
 }
 
@@ -113,7 +114,7 @@ func newRandomFleet(t *rapid.T) *randomFleet {
 		w.addNode()
 	}
 	w.want("time")
-	for _, name := range rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"volume", "agent", "web", "db", "one", "front", "share"}), 0, 6, rapid.ID[string]).Draw(t, "modules") {
+	for _, name := range rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"volume", "agent", "web", "db", "one", "front", "share", "wiki"}), 0, 6, rapid.ID[string]).Draw(t, "modules") {
 		w.want(name)
 	}
 	return w
@@ -160,7 +161,10 @@ func (w *randomFleet) step() {
 	case "trouble":
 		w.injectFault()
 	case "operator":
-		w.operatorAction()
+		f.confirm(w.operatorAction)
+		if f.target != nil && rapid.IntRange(0, 3).Draw(w.T, "release") == 0 {
+			f.release("wiki", api.ReleaseDataRequest{Node: w.anyNode().ID})
+		}
 	}
 }
 

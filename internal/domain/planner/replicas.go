@@ -102,7 +102,7 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 	for _, r := range perhaps {
 		n, pl := p.at(r)
 		_, has := s.replacements[pl.ID]
-		if has && k.updatesBySurge(pl) {
+		if has && p.updatesBySurge(k, pl) {
 			s.draining = append(s.draining, drainingReplica{r, oldVersion})
 			continue
 		}
@@ -235,7 +235,10 @@ func (s *service) addMissing() {
 		if _, has := s.replacements[pl.ID]; has || missing == 0 {
 			continue
 		}
-		if s.waitsOutReboot(l) {
+		if p.lacksEvidence(k, pl) { // an empty replacement must not serve beside it
+			p.needRelease(n, pl, l.reason+", but "+noEvidence)
+			s.cancelMove(l.ref)
+		} else if s.waitsOutReboot(l) {
 			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s", pl.Name, n.title(), k.desired.Place.Spread)
 			s.cancelMove(l.ref)
 		} else if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason) == nil {
@@ -396,7 +399,7 @@ func (s *service) startHeld() {
 	s.startStaying(held, true)
 	for _, l := range s.draining {
 		_, pl := s.p.at(l.ref)
-		if (s.stopped != "" || s.p.needsDrain(pl)) && pl.Held && pl.Since > 0 && s.p.startHeld(s.k, l.ref) {
+		if (s.stopped != "" || s.p.needsDrain(pl) || s.p.lacksEvidence(s.k, pl)) && pl.Held && pl.Since > 0 && s.p.startHeld(s.k, l.ref) {
 			if _, has := s.replacements[pl.ID]; has {
 				s.markMoving(l.ref)
 			}

@@ -340,7 +340,7 @@ func (p *plan) restoreReverted(k *moduleState) {
 			pl = n.editPlacement(r.at)
 			pl.Version, pl.Secrets = from.Version, from.Secrets
 			p.reportDone(n.subjectOf(pl), "%s on %s returns to version %d: its node reverted the change", pl.Name, n.title(), pl.Version)
-		case p.needsDrain(pl) && (pl.State != api.PlacementReserved || pl.Unverified.Restarted):
+		case (p.needsDrain(pl) || p.isProtected(k, pl)) && (pl.State != api.PlacementReserved || pl.Unverified.Restarted):
 			p.reportNote(n.subjectOf(pl), "%s stays on %s although its node reverted the change: it holds data", pl.Name, n.title())
 		case k.desired.Place.Replicas == 0:
 			p.stopPlacement(forDiscard, r, "its node reverted the change")

@@ -56,7 +56,8 @@ func (s *service) dropReplacement(id string) (stays bool) {
 // holds no data of its own.
 func (s *service) isArriving(r ref) bool {
 	n, pl := s.p.at(r)
-	return pl.State == api.PlacementReserved && !n.up[r.at] && s.isActiveReplacement(pl) && !(s.p.needsDrain(pl) && s.p.mayHoldData(pl))
+	return pl.State == api.PlacementReserved && !n.up[r.at] && s.isActiveReplacement(pl) &&
+		!((s.p.needsDrain(pl) || s.p.lacksEvidence(s.k, pl)) && s.p.mayHoldData(pl))
 }
 
 // replacesUpdated reports whether pl replaces a replica that has the desired revision and
@@ -81,6 +82,8 @@ func (s *service) removalOrder() []ref {
 	for i, r := range s.staying {
 		n, pl := p.at(r)
 		switch {
+		case pl.Abandoned: // an operator has named it
+			all[i] = rank{ref: r, worth: -3}
 		case isDraining(pl): // choosing another would move the data twice
 			all[i] = rank{ref: r, worth: -2}
 		case p.isWithdrawn(pl, api.WithdrawForRemoval) && !n.isServing(r.at): // chosen by an earlier plan

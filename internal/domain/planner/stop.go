@@ -59,8 +59,6 @@ var (
 	// The placements with a drain command go first when their node is removed, and then all the rest.
 	forHandOver    = stopCause{effect: remove, dns: api.WithdrawForRemoval, wholeNode: true}
 	forNodeRemoval = stopCause{effect: remove, dns: api.WithdrawForDrain, wholeNode: true}
-	// An operator lowered the number of guests, and named the data that this abandons.
-	forGuestRemoval = stopCause{effect: remove, dns: api.WithdrawForRemoval, skipData: true}
 	// An operator removed its module. Its data is retained.
 	forModuleRemoval = stopCause{effect: remove, dns: api.WithdrawForRemoval, skipBudget: true, skipData: true}
 	// It neither serves nor has data of its own: it never came up, or its guest is elsewhere.

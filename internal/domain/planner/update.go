@@ -33,7 +33,8 @@ func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 		if pl.Version == k.target.Version || !pl.InDeclaration() || n.keepsPlacements() || n.fallback.modules[k.name] {
 			continue
 		}
-		if old := p.defs[key{k.name, pl.Version}]; old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(revisionOf(pl), k.target) {
+		if old := p.defs[key{k.name, pl.Version}]; old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(revisionOf(pl), k.target) ||
+			p.dropBlocker(pl, k.desired) != "" {
 			continue
 		}
 		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d) without a restart", pl.Name, n.title(), k.target.Version, pl.Version)
@@ -127,7 +128,7 @@ func (p *plan) updatePlacements() {
 		slices.SortStableFunc(old, func(a, b ref) int { return cmp.Compare(p.updateRank(k, a), p.updateRank(k, b)) })
 		var replace []ref
 		for _, r := range old {
-			if _, pl := p.at(r); k.updatesBySurge(pl) {
+			if _, pl := p.at(r); p.updatesBySurge(k, pl) {
 				replace = append(replace, r)
 			} else {
 				p.updateInPlace(k, r)
@@ -173,9 +174,10 @@ func (p *plan) updateRank(k *moduleState, r ref) int {
 
 // updatesBySurge reports whether an outdated placement is replaced rather than
 // restarted. A new secret needs a replacement only if the minimum allows no restart.
-func (k *moduleState) updatesBySurge(pl *api.BlueprintPlacement) bool {
+func (p *plan) updatesBySurge(k *moduleState, pl *api.BlueprintPlacement) bool {
 	m := k.desired
-	return m.Surges() && !k.isForced() && !k.isUpdated(pl) && (pl.Version != m.Version || m.Minimum() >= m.Place.Replicas)
+	return m.Surges() && !k.isForced() && !k.isUpdated(pl) && !p.lacksEvidence(k, pl) &&
+		(pl.Version != m.Version || m.Minimum() >= m.Place.Replicas)
 }
 
 // updateInPlace updates a placement to the desired revision on its current node.
@@ -341,6 +343,9 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	}
 	if pl.Guest != "" && m.Guest() != nil && m.GuestChange(old) != "" { // an undo returns to a version that was valid before
 		return "hosting a guest that would lose data, because that version " + m.GuestChange(old) + "; add a corrected version"
+	}
+	if reason := p.dropBlocker(pl, m); reason != "" {
+		return reason
 	}
 	p.computeCapacity()
 	had, need := old.Demand(), m.Demand()

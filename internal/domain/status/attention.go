@@ -231,6 +231,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		l.add(api.AttentionErasureFailed, disk, "is not erased: "+e.Problem, "erasure show "+e.ID)
 	}
 	f.checkHandOvers(&l)
+	f.checkLeftBehind(&l)
 	f.checkLostGuests(&l)
 	f.checkPlan(&l)
 	f.checkWebhooks(&l)
@@ -243,6 +244,16 @@ func (f *Fleet) isPlaced(module string) bool {
 	return f.Target != nil && slices.ContainsFunc(f.Target.Nodes, func(n api.BlueprintNode) bool {
 		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Module == module && p.Declared() })
 	})
+}
+
+func (f *Fleet) checkLeftBehind(l *itemList) {
+	byModule := map[string][]api.PlacementData{}
+	for _, d := range f.Health.LeftBehind {
+		byModule[d.Module] = append(byModule[d.Module], d)
+	}
+	for _, name := range slices.Sorted(maps.Keys(byModule)) {
+		l.add(api.AttentionDataLeftBehind, moduleSubject(name), "data was left behind by "+api.ListData(byModule[name]), "placement ls --module "+name)
+	}
 }
 
 func (f *Fleet) checkHandOvers(l *itemList) {

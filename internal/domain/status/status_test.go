@@ -195,6 +195,14 @@ func TestAttention(t *testing.T) {
 			f.Health.HandOvers = []api.HandOverStatus{{Placement: "p1", Name: "db-1", Module: "db", NodeName: "web01", Step: api.HandOverForgetting}}
 		},
 			"forget_pending|placement p1||module db: db-1 on web01: forgetting|muster explain placement p1"},
+		{func(f *Fleet, _ *Records) {
+			f.Health.LeftBehind = []api.PlacementData{{Module: "db", Name: "db-1", NodeName: "a"}, {Module: "db", Name: "db-2", NodeName: "b"}}
+		},
+			"data_left_behind|module db||module db: data was left behind by db-1 on a, db-2 on b|muster placement ls --module db"},
+		{func(f *Fleet, _ *Records) {
+			f.Waits = []api.PlanLine{{Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster placement release p1"}}
+		},
+			"data_waiting|placement p1||module db: db-1 has no copy|muster placement release p1"},
 		{func(f *Fleet, _ *Records) { f.Webhooks = []api.Webhook{{Name: "chat", Failed: 2}} },
 			"webhook_failing|webhook chat||webhook chat: 2 events could not be delivered|muster webhook deliveries chat --state failed"},
 		{func(f *Fleet, _ *Records) {

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // A version is a deployed version of a catalog module.
@@ -171,8 +172,8 @@ const (
 )
 
 // repairRollouts does what an operator must before the fleet can converge: it corrects
-// the defective versions that are still desired, resumes paused and halted rollouts, and
-// abandons reboots that the budget can never allow.
+// the defective versions that are still desired, resumes paused and halted rollouts,
+// abandons reboots that the budget can never allow, and releases data that was left behind.
 func (w *simulation) repairRollouts() {
 	for i := 0; i < maxRepairs && len(w.failures) == 0 && w.plane.c != nil; i++ {
 		_, target, err := w.plane.anchor.Target(w.ctx)
@@ -190,7 +191,12 @@ func (w *simulation) repairRollouts() {
 				steps = append(steps, "rollout "+rolloutName(r)+" resume")
 			}
 		}
-		if len(steps) == 0 {
+		released := false
+		for _, d := range blueprint.LeftBehind(target.Nodes...) { // it may block a removal
+			result, err := w.plane.as(operator).ReleaseData(w.ctx, d.Module, api.ReleaseDataRequest{})
+			released = released || err == nil && len(result.Released) > 0
+		}
+		if len(steps) == 0 && !released {
 			return
 		}
 		for _, step := range steps {

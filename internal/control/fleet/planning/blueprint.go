@@ -1,34 +1,26 @@
 package planning
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
-	"encoding/json"
 	"fmt"
-	"sync"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 )
 
 var (
 	blueprintList = db.DefineList(&db.List{Name: "blueprints/list", Key: []db.Key{db.IntKey("number")}, Descending: true,
 		Select: store.SelectBlueprints + ` FROM blueprints`})
 	recentReportsQuery = db.Define("blueprints/reports", `SELECT number, created_at, created_by, reason, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
-	addBlueprintQuery  = db.Define("blueprints/add", `
-INSERT INTO blueprints (number, blueprint_id, parent_id, created_at, created_by, reason, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
-	pruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
-	// Compare-and-swap: the parent blueprint must still be the target.
-	setTargetQuery   = db.Define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
-	setPlanningQuery = db.Define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
+	setPlanningQuery   = db.Define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
 )
 
 // Audit actions for blueprints.
 const (
-	ActionSetTarget       = "set_target"
+	ActionSetTarget       = store.ActionSetTarget
 	ActionPlanning        = "planning"
 	ActionPruneBlueprints = "prune_blueprints"
 )
@@ -67,9 +59,12 @@ func (s *Service) SetRevocationTarget(ctx context.Context, now time.Time, by api
 // setTarget stores a planned blueprint if override is nil, and otherwise an operator's.
 func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, override *store.Override, revokes bool) (e api.BlueprintEntry, err error) {
 	manual := override != nil
-	encoded, err := encodeBlueprint(b, report)
+	encoded, err := store.EncodeBlueprint(b, report)
 	if err != nil {
 		return e, err
+	}
+	if manual {
+		encoded.Abandons = override.Abandons()
 	}
 	parent := s.CachedTarget.Load()
 	if parent != nil && parent.ID != b.Parent {
@@ -123,44 +118,15 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 	return e, err
 }
 
-// An encodedBlueprint is a blueprint and its report, ready to be stored. Encoding is
-// slow for a large fleet, so the planner does it outside the transaction.
-type encodedBlueprint struct {
-	*api.Blueprint
-	changes          int64
-	document, report []byte
-}
-
-func encodeBlueprint(b *api.Blueprint, report api.PlanReport) (e encodedBlueprint, err error) {
-	e = encodedBlueprint{Blueprint: b, changes: int64(len(report.Done))}
-	if e.document, err = encodeCompressed(b); err != nil {
-		return e, err
-	}
-	e.report, err = encodeCompressed(report)
-	return e, err
-}
-
 // replaceTarget stores b as the successor of the target prev, whose blueprint is parent
 // or nil.
-func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint) (api.BlueprintEntry, error) {
-	e := api.BlueprintEntry{Number: prev.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: t.Caller.String(), Reason: b.Reason, Changes: b.changes, Target: true}
+func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b store.EncodedBlueprint) (api.BlueprintEntry, error) {
 	if err := checkStarts(t, parent, b.Blueprint); err != nil {
-		return e, err
+		return api.BlueprintEntry{}, err
 	}
-	if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, b.document, b.report); err != nil {
-		return e, err
-	}
-	seq, err := t.Audit(ActionSetTarget, "blueprint/"+e.ID, db.Detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})
+	e, seq, err := t.PutTarget(prev, parent, b)
 	if err != nil {
 		return e, err
-	}
-	if err := t.UpdateOne(setTargetQuery, e.Number, e.ID, seq, prev.Number, prev.ID); err != nil {
-		return e, err
-	}
-	if e.Number%100 == 0 {
-		if _, err := t.Exec(pruneBlueprintsQuery, e.Number-maxBlueprints); err != nil {
-			return e, err
-		}
 	}
 	if err := syncPlacements(t, parent, b.Blueprint, seq, prev); err != nil {
 		return e, err
@@ -235,10 +201,6 @@ func (s *Service) Blueprint(ctx context.Context, ref string) (d api.BlueprintDet
 	})
 	return d, err
 }
-
-// maxBlueprints is the number of the target's ancestors that automatic pruning
-// retains. Pruning runs once per 100 blueprints.
-const maxBlueprints = 1000
 
 // lastChangeSearchDepth is the number of recent blueprints searched for a subject's last change.
 const lastChangeSearchDepth = 200
@@ -342,7 +304,7 @@ func (s *Service) PruneBlueprints(ctx context.Context, now time.Time, by api.Cal
 		if err != nil {
 			return err
 		}
-		if deleted, err = t.Exec(pruneBlueprintsQuery, target.Number-ancestors); err != nil || deleted == 0 {
+		if deleted, err = t.Exec(store.PruneBlueprintsQuery, target.Number-ancestors); err != nil || deleted == 0 {
 			return err
 		}
 		_, err = t.Audit(ActionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": deleted, "ancestors": ancestors})
@@ -351,26 +313,7 @@ func (s *Service) PruneBlueprints(ctx context.Context, now time.Time, by api.Cal
 	return deleted, err
 }
 
-// encodeCompressed encodes v as gzipped JSON. A blueprint with 10,000 placements shrinks to a tenth
-// of its size.
-func encodeCompressed(v any) ([]byte, error) {
-	text, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	var out bytes.Buffer
-	w := gzipWriters.Get().(*gzip.Writer)
-	defer gzipWriters.Put(w)
-	w.Reset(&out)
-	if _, err := w.Write(text); err != nil {
-		return nil, err
-	}
-	err = w.Close()
-	return out.Bytes(), err
+// AbandonData records an operator's decisions to give up data.
+func (s *Service) AbandonData(ctx context.Context, now time.Time, by api.Caller, all []blueprint.Abandonment) error {
+	return s.Write(ctx, "giving up data", now, by, func(t *store.Tx) error { return t.AbandonData(all) })
 }
-
-// gzipWriters reuses compressors, each of which allocates about a megabyte.
-var gzipWriters = sync.Pool{New: func() any {
-	w, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // the level is valid
-	return w
-}}

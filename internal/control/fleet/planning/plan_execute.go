@@ -160,6 +160,11 @@ func (s *Service) DecommissionDisk(ctx context.Context, now time.Time, by api.Ca
 			return err
 		}
 		old := m.State()
+		if d.Policy == api.DiskPolicyGracefulRemove { // an erasure may follow
+			if err := t.CheckNoData("decommission disk "+d.Title(), d.NodeID, diskID); err != nil {
+				return err
+			}
+		}
 		next, err := lifecycle.Apply(old, lifecycle.DecommissionDisk, at, lifecycle.Facts{HostConfirmed: true})
 		if err != nil || next.Equal(old) {
 			return store.RefusalProblem(err, "disk "+diskID)

@@ -45,7 +45,7 @@ func (s *Service) changeRollouts(ctx context.Context, now time.Time, by api.Call
 		if err := edit(t, &b); err != nil || reflect.DeepEqual(before, b.Rollouts) {
 			return err
 		}
-		encoded, err := encodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
+		encoded, err := store.EncodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
 		if err != nil {
 			return err
 		}

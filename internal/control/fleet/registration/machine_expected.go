@@ -117,7 +117,7 @@ func (s *Service) ImportMachines(ctx context.Context, now time.Time, by api.Call
 			out.Lines = append(out.Lines, steps[k].Line)
 		}
 		if err == nil && out.Refused() == 0 {
-			err = review.Check(i.Confirm)
+			err = t.Accept(review, i.Confirm)
 		}
 		if err == nil && (i.DryRun || out.Refused() > 0) {
 			err = errRollBackImport

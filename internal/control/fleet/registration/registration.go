@@ -123,6 +123,11 @@ func (s *Service) DeleteRegistration(ctx context.Context, now time.Time, by api.
 		if err != nil || !changed {
 			return h.Annotate(err)
 		}
+		if m.Node.Policy != api.PolicyExpunged && m.Node.State != api.NodeDecommissioned {
+			if err := t.CheckNoData("reset node "+m.Node.Title(), m.Node.ID, ""); err != nil {
+				return err
+			}
+		}
 		if err := t.EndPlacements(m, api.PlacementRemoved); err != nil {
 			return err
 		}

@@ -1,0 +1,55 @@
+package api
+
+// PlacementData identifies the data of one placement.
+type PlacementData struct {
+	Placement string `json:"placement_id"`
+	Name      string `json:"name"`
+	Module    string `json:"module"`
+	Node      string `json:"node_id"`
+	NodeName  string `json:"node_name"`
+	Disk      string `json:"disk_id,omitempty"`
+	// Ended means that the placement has ended, and has left the data behind.
+	Ended bool `json:"ended,omitempty"`
+	// Retained is as in BlueprintPlacement.
+	Retained bool `json:"retained,omitempty"`
+}
+
+// Title names the placement and its node.
+func (d PlacementData) Title() string { return d.Name + " on " + d.NodeName }
+
+// Summary describes data that was left behind.
+func (d PlacementData) Summary() string {
+	if d.Retained {
+		return d.Name + " left data on " + d.NodeName + ", to which it returns if module " + d.Module + " is deployed again"
+	}
+	return d.Name + " left abandoned data on " + d.NodeName
+}
+
+// ReleaseCommand returns the command, without the leading "muster", that gives up a placement's data.
+func ReleaseCommand(placementID string) string { return "placement release " + placementID }
+
+// ListData names up to five of the placements.
+func ListData(all []PlacementData) string {
+	const maxNames = 5
+	var names []string
+	for _, d := range all[:min(len(all), maxNames)] {
+		names = append(names, d.Title())
+	}
+	if len(all) > maxNames {
+		names = append(names, Count(len(all)-maxNames, "other placement"))
+	}
+	return JoinList(names)
+}
+
+// A ReleaseDataRequest selects the data of a module to give up. At most one field is set. With
+// none, it selects all that the module has left behind.
+type ReleaseDataRequest struct {
+	Placement string `json:"placement_id,omitempty"`
+	Node      string `json:"node_id,omitempty"`
+	Disk      string `json:"disk_id,omitempty"`
+}
+
+// ReleasedData lists the data that was given up.
+type ReleasedData struct {
+	Released []PlacementData `json:"released"`
+}

@@ -1,0 +1,27 @@
+package fleet
+
+import (
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+)
+
+// A blueprint that ends the only copy of some data is refused, whoever produced it.
+func TestTargetKeepsData(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, nodes := t.Context(), twoNodes(t, s)
+		first := childBlueprint(nil, "b1", nodes, []string{"p1 placed"}, []string{"p2 placed"})
+		first.Modules[0].Requests.DurableMiB = 1
+		s.mustSetTarget(t, first)
+		next := childBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 placed"})
+		next.Modules = first.Modules
+		wantErrorText(t, errorOf(s.SetTarget(ctx, startTime, ada, next, api.PlanReport{})), "gives up the data of web-p1")
+
+		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "manual change"))
+		o := store.Override{Impacts: []api.Impact{{Module: "web", Ended: 1}}, Confirm: []string{"web"}}
+		wantErrorText(t, errorOf(s.SetTargetManually(ctx, startTime, ada, next, api.PlanReport{}, o)), "gives up the data of web-p1")
+		o.Impacts[0].AbandonsData = true
+		must[api.BlueprintEntry](t)(s.SetTargetManually(ctx, startTime, ada, next, api.PlanReport{}, o))
+	})
+}
