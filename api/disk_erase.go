@@ -88,6 +88,8 @@ type EraseDiskRequest struct {
 	// Removal is remove_disk or expunge_disk for a disk that is in service. The removal starts in
 	// the same transaction, and the erasure waits until it is complete.
 	Removal Event `json:"removal,omitempty"`
+	// AbandonData is as in ExpungeRequest, for the removal expunge_disk.
+	AbandonData []string `json:"abandon_data,omitempty"`
 }
 
 // A CancelErasureRequest cancels an erasure.

@@ -1,18 +1,78 @@
 package api
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+
+	"muster.internal/api/resource"
 )
 
-// An Impact is the harm that a change would do to one module. A change has an impact if
-// it leaves the module matching no node, ends most of its placements, abandons data, or
-// interrupts placements outside the disruption budget. Such a change is refused unless
-// the request confirms it by naming the module.
+// An ImpactPreview is what one disruptive change would do, for all of its targets together.
+type ImpactPreview struct {
+	// Modules has an entry for each module and trust quorum that is affected.
+	Modules []Impact `json:"modules,omitempty"`
+	// Nodes has an entry for each node that the change names.
+	Nodes []NodeImpact `json:"nodes,omitempty"`
+	// Blocked lists what the planner would still refuse or wait for in the end.
+	Blocked []string `json:"blocked,omitempty"`
+	// Unchecked lists what the preview could not take into account.
+	Unchecked []string `json:"unchecked,omitempty"`
+}
+
+// Include adds the impacts that must be confirmed. What the preview already knows about the
+// placements of their modules is kept.
+func (p *ImpactPreview) Include(impacts []Impact) {
+	for _, i := range impacts {
+		at := slices.IndexFunc(p.Modules, func(o Impact) bool { return o.Module == i.Module })
+		if at < 0 {
+			p.Modules = append(p.Modules, i)
+			continue
+		}
+		if known := p.Modules[at].Effect; known != nil {
+			i.Effect = known
+		}
+		p.Modules[at] = i
+	}
+}
+
+// A NodeImpact is what a change means for one node.
+type NodeImpact struct {
+	ID   string `json:"node_id"`
+	Name string `json:"name"`
+	// Alive is set if the change treats the node as lost, although its agent is connected.
+	Alive bool `json:"alive,omitempty"`
+	// Boot is set if the node may be rebooted or switched off.
+	Boot *BootOutlook `json:"boot,omitempty"`
+	// Removed, Changed and Added list the node's own resources that the change affects.
+	Removed []resource.Ref `json:"removed,omitempty"`
+	Changed []resource.Ref `json:"changed,omitempty"`
+	Added   []resource.Ref `json:"added,omitempty"`
+}
+
+// A BootOutlook says whether a node would come back from a reboot.
+type BootOutlook struct {
+	Boots  Certainty `json:"boots" enum:"yes,no,unknown"`
+	Reason string    `json:"reason"`
+}
+
+// A Certainty is an answer that may be unknown.
+type Certainty string
+
+const (
+	CertaintyYes     Certainty = "yes"
+	CertaintyNo      Certainty = "no"
+	CertaintyUnknown Certainty = "unknown"
+)
+
+// An Impact is what a change would do to one module. If it leaves the module matching no node,
+// ends most of its placements, abandons data, or interrupts placements outside the disruption
+// budget, the change is refused unless the request confirms it by naming the module.
 type Impact struct {
 	// Module is the module's name, or QuorumImpactPrefix and the name of a trust quorum that would
-	// have too few members to unlock. Total, Ended and Outage then count members. The impact
+	// have too few members to unlock. Total, Ended and Effect then count members. The impact
 	// of an expunge, which has Ended set, is only a warning.
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
@@ -30,40 +90,66 @@ type Impact struct {
 	Data []PlacementData `json:"data,omitempty"`
 	// Drops names data that the new version no longer has, or marks as disposable.
 	Drops string `json:"drops,omitempty"`
-	// Outage is set if the change does not wait for the disruption budget.
-	Outage *Outage `json:"outage,omitempty"`
+	// Effect is nil if only the placement rules were compared.
+	Effect *Effect `json:"effect,omitempty"`
 }
 
 // QuorumImpactPrefix marks the Impact on a trust quorum.
 const QuorumImpactPrefix = "quorum/"
 
-// An Outage is the immediate effect of overriding the disruption budget on one module.
-type Outage struct {
-	Interrupted int `json:"interrupted"` // placements that restart, stop or lose a credential
-	Available   int `json:"available"`   // healthy placements that are not interrupted
-	Minimum     int `json:"minimum"`
+// An Effect is what happens to the placements of one module, besides those that end. The lists
+// name the node of each placement.
+type Effect struct {
+	Stops     []string     `json:"stops,omitempty"` // they keep their place and their data
+	Restarts  []string     `json:"restarts,omitempty"`
+	Moves     []ImpactMove `json:"moves,omitempty"`
+	Starts    []string     `json:"starts,omitempty"`    // new ones, without the data of any that ended
+	Waits     []string     `json:"waits,omitempty"`     // they have to stop or leave, but cannot yet
+	Unmanaged []string     `json:"unmanaged,omitempty"` // they keep running, but get no updates
+
+	// Interrupted placements restart, stop or lose a credential outside the disruption budget.
+	Interrupted int `json:"interrupted,omitempty"`
+	// Available placements are healthy and remain in service.
+	Available int `json:"available"`
+	Minimum   int `json:"minimum"`
+
+	// LastCopy is set if placements with data end, and no other is known to have it.
+	// CopiesUnchecked is set instead if others remain, but the module cannot show that they have it.
+	LastCopy        bool `json:"last_copy,omitempty"`
+	CopiesUnchecked bool `json:"copies_unchecked,omitempty"`
+}
+
+// An ImpactMove names the two nodes of a move. To is empty if the planner chooses it later.
+type ImpactMove struct {
+	From string `json:"from"`
+	To   string `json:"to,omitempty"`
+}
+
+// IsHarmful reports whether the impact deserves a warning.
+func (i Impact) IsHarmful() bool {
+	e := i.Effect
+	return e == nil || i.MatchesNoNode || i.AbandonsData || 2*i.Ended > i.Total || e.Interrupted > 0 ||
+		e.LastCopy || e.CopiesUnchecked || strings.HasPrefix(i.Module, QuorumImpactPrefix)
 }
 
 // String describes the impact in one sentence.
 func (i Impact) String() string {
-	const maxNames = 5
-	if name, isQuorum := strings.CutPrefix(i.Module, QuorumImpactPrefix); isQuorum && i.Outage != nil {
+	if name, isQuorum := strings.CutPrefix(i.Module, QuorumImpactPrefix); isQuorum && i.Effect != nil {
 		return i.describeQuorum(name)
 	}
 	var effects []string
 	if i.MatchesNoNode {
 		effects = append(effects, "match no node")
 	}
-	if o := i.Outage; o != nil {
+	o := cmp.Or(i.Effect, &Effect{})
+	if o.Interrupted > 0 {
 		effects = append(effects, fmt.Sprintf("have %d of %s interrupted at once, outside the disruption budget (%d left available, minimum %d)",
 			o.Interrupted, Count(i.Total, "placement"), o.Available, o.Minimum))
 	}
 	if i.Ended > 0 {
 		loss := fmt.Sprintf("lose %d of %s", i.Ended, Count(i.Total, "placement"))
-		if n := len(i.Nodes); n > maxNames {
-			loss += fmt.Sprintf(" (on %s and %d more)", strings.Join(i.Nodes[:maxNames], ", "), n-maxNames)
-		} else if n > 0 {
-			loss += " (on " + strings.Join(i.Nodes, ", ") + ")"
+		if len(i.Nodes) > 0 {
+			loss += " (on " + JoinNames(i.Nodes) + ")"
 		}
 		effects = append(effects, loss)
 	}
@@ -75,11 +161,27 @@ func (i Impact) String() string {
 	} else if i.AbandonsData {
 		effects = append(effects, "abandon the data there")
 	}
-	return "module " + i.Module + " would " + strings.Join(effects, " and ")
+	sentence := "module " + i.Module + " would " + strings.Join(effects, " and ")
+	switch {
+	case o.LastCopy:
+		sentence += "; this gives up the LAST COPY of its data"
+	case o.CopiesUnchecked:
+		sentence += "; this may give up the last copy of its data, because nothing shows that other placements have it"
+	}
+	return sentence
+}
+
+// JoinNames lists the first few names, and counts the rest.
+func JoinNames(names []string) string {
+	const limit = 5
+	if len(names) > limit {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
+	}
+	return strings.Join(names, ", ")
 }
 
 func (i Impact) describeQuorum(name string) string {
-	o := i.Outage
+	o := i.Effect
 	if i.Ended == 0 {
 		return fmt.Sprintf("quorum %s would have %d of %s available, and needs %d to unlock disks", name, o.Available, Count(i.Total, "member"), o.Minimum)
 	}

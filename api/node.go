@@ -223,6 +223,9 @@ type ExpungeRequest struct {
 	ConfirmOff bool `json:"confirm_off,omitempty"`
 	// Erase also erases a node's machine. It is invalid for a disk; see EraseDiskRequest.Removal.
 	Erase *EraseMachineRequest `json:"erase,omitempty"`
+	// AbandonData names the modules whose last copy of data may be given up although its node and
+	// disk still work.
+	AbandonData []string `json:"abandon_data,omitempty"`
 }
 
 // Expunged records when, by whom and why a machine was expunged, and which booters have

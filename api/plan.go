@@ -59,16 +59,33 @@ type PlanRun struct {
 	Report PlanReport `json:"report"`
 }
 
-// A WhatIf is a hypothetical change for a plan preview: an operator event on a node or
-// disk, an added module, or a removed module. The zero value assumes no change.
+// A WhatIf is a hypothetical change for a plan preview: an event or a label change on nodes or
+// disks, or modules that are added and removed. The zero value assumes no change.
 type WhatIf struct {
-	Event        Event          `json:"event,omitempty"` // expunge, graceful_remove, quiesce, no_provision or resume; for a disk only the first two
-	Node         string         `json:"node_id,omitempty"`
-	Disk         string         `json:"disk_id,omitempty"`
-	AddModule    *module.Module `json:"add_module,omitempty"`
-	RemoveModule string         `json:"remove_module,omitempty"`
-	Force        bool           `json:"force,omitempty"`       // exempts the node's drain or removal from the disruption budget
-	ConfirmOff   bool           `json:"confirm_off,omitempty"` // the expunged node is also fenced
+	// Event is expunge, graceful_remove, quiesce, no_provision, resume, disable, factory_reset,
+	// delete or one of the WhatIf constants. For disks it is one of the first two.
+	Event         Event           `json:"event,omitempty"`
+	Nodes         []string        `json:"node_ids,omitempty"`
+	Disks         []string        `json:"disk_ids,omitempty"`
+	Labels        *LabelChange    `json:"labels,omitempty"` // instead of Event
+	AddModules    []module.Module `json:"add_modules,omitempty"`
+	RemoveModules []string        `json:"remove_modules,omitempty"`
+	Force         bool            `json:"force,omitempty"`       // the event overrides the disruption budget
+	ConfirmOff    bool            `json:"confirm_off,omitempty"` // the expunged nodes are also fenced
+	Image         string          `json:"image,omitempty"`       // as in RebootRequest
+	Provider      string          `json:"provider,omitempty"`    // for WhatIfRevoke
+}
+
+// Events of a WhatIf that belong to no lifecycle.
+const (
+	WhatIfReboot   Event = "reboot"
+	WhatIfCutPower Event = "cut_power"
+	WhatIfRevoke   Event = "revoke" // the nodes' grants at a provider
+)
+
+// IsZero reports whether w assumes no change.
+func (w WhatIf) IsZero() bool {
+	return w.Event == "" && w.Labels == nil && len(w.Nodes)+len(w.Disks)+len(w.AddModules)+len(w.RemoveModules) == 0
 }
 
 // A PlanPreview compares the blueprint that the planner would create next with the
@@ -82,9 +99,8 @@ type PlanPreview struct {
 	// the preview.
 	LaterSteps []PlannedStep `json:"later_steps,omitempty"`
 	Final      *PlanReport   `json:"final,omitempty"`
-	// Impacts lists the harm that adding or removing a module, forcing a drain, or expunging a member
-	// of a trust quorum would do.
-	Impacts []Impact `json:"impacts,omitempty"`
+	// Impact sums up what the hypothetical change would do.
+	Impact ImpactPreview `json:"impact,omitzero"`
 	// Stopped names the operator who stopped planning, and the reason. Nothing in the
 	// preview happens until planning resumes.
 	Stopped string `json:"stopped,omitempty"`

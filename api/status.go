@@ -165,6 +165,7 @@ const (
 	AttentionErasureFailed      AttentionKind = "erasure_failed"
 	AttentionConflict           AttentionKind = "conflict"
 	AttentionBooterError        AttentionKind = "booter_error"
+	AttentionCannotBoot         AttentionKind = "cannot_boot"
 	AttentionBootLoop           AttentionKind = "boot_loop"
 	AttentionNoEnrollmentImage  AttentionKind = "no_enrollment_image"
 	AttentionRolloutStalled     AttentionKind = "rollout_stalled"
@@ -189,7 +190,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionMasterKeyExposed, AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
-	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
+	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,

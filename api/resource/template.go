@@ -54,11 +54,12 @@ func checkTemplate(template string, values map[string]string) error {
 	})
 }
 
-// UsesGrant reports whether f's template refers to the node's credential at a provider.
+// UsesGrant reports whether f's template refers to the node's credential at a provider, or at
+// any if provider is empty.
 func (f *File) UsesGrant(provider string) (uses bool) {
 	_ = eachTag(f.Template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
 		p, part := splitGrantValue(name)
-		uses = uses || part != "" && p == provider
+		uses = uses || part != "" && (p == provider || provider == "")
 		return nil
 	})
 	return uses

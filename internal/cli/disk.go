@@ -36,7 +36,7 @@ swap in another disk instead, use "muster disk replace".`,
 			if err != nil {
 				return err
 			}
-			change := pendingChange{action: "remove disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: cost, whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Disk: d.ID}}
+			change := pendingChange{action: "remove disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: cost, whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Disks: []string{d.ID}}}
 			change.request = func(ctx context.Context) error { return errorOf(f.TransitionDisk(ctx, d.ID, lifecycle.RemoveDisk)) }
 			if cost != "" || a.shared.serial != "" {
 				change.hardware = a.diskIdentity(c.Context(), f, d)
@@ -162,7 +162,7 @@ Requires an admin login and confirmation of the disk's serial number.`,
 				warning += "; " + sanitize(cost)
 			}
 			change := pendingChange{action: "expunge disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: warning,
-				hardware: a.diskIdentity(c.Context(), f, d), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Disk: d.ID}}
+				hardware: a.diskIdentity(c.Context(), f, d), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Disks: []string{d.ID}}}
 			change.request = func(ctx context.Context) error {
 				return errorOf(f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: reason}))
 			}

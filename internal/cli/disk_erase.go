@@ -59,7 +59,7 @@ func (a *app) withEraseOption(c *cobra.Command, removal api.Event, reason *strin
 		}
 		change := pendingChange{action: verb + " and erase disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: cost}
 		if d.State == api.DiskInService {
-			change.whatIf = &api.WhatIf{Event: whatIf, Disk: d.ID}
+			change.whatIf = &api.WhatIf{Event: whatIf, Disks: []string{d.ID}}
 		}
 		return a.eraseDisk(c, f, d.NodeID, api.EraseDiskRequest{Disk: d.ID, Removal: removal, Reason: *reason}, change)
 	})

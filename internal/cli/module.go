@@ -88,7 +88,7 @@ every placement is verified, and fails if the rollout does or the module is unhe
 				return errorOf(f.AddModule(ctx, api.AddModuleRequest{Module: m, StoreOnly: storeOnly, Confirm: []string{m.Name}}))
 			}}
 			if !storeOnly {
-				change.whatIf = &api.WhatIf{AddModule: &m}
+				change.whatIf = &api.WhatIf{AddModules: []module.Module{m}}
 			}
 			if err := a.confirmChange(c, change); err != nil {
 				return err
@@ -349,5 +349,5 @@ func (a *app) confirmModuleRemoval(c *cobra.Command, f fleet, name string) ([]st
 	case len(impacts) > 0 && !a.shared.dryRun:
 		return a.confirmImpacts(c.Context(), impacts)
 	}
-	return nil, a.confirmChange(c, pendingChange{action: "remove module " + name + " from all nodes", whatIf: &api.WhatIf{RemoveModule: name}})
+	return nil, a.confirmChange(c, pendingChange{action: "remove module " + name + " from all nodes", whatIf: &api.WhatIf{RemoveModules: []string{name}}})
 }

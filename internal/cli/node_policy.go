@@ -39,7 +39,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 				return f.TransitionNode(ctx, n.ID, e)
 			}
 			action := strings.NewReplacer("graceful-", "gracefully ", "no-provision", "cordon").Replace(verb)
-			change := pendingChange{action: action + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: e, Node: n.ID, Force: removal.Force}}
+			change := pendingChange{action: action + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: e, Nodes: []string{n.ID}, Force: removal.Force}}
 			change.request = func(ctx context.Context) error { return errorOf(send(ctx)) }
 			if warning != "" && n.State != api.NodeDecommissioned {
 				// Only used for the warning, and many nodes have no declaration.

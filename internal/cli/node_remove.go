@@ -39,7 +39,7 @@ again keeps the original reason.`,
 				return err
 			}
 			change := pendingChange{action: "expunge node " + n.Title(), warning: "the node will be permanently removed and all of its placements lost",
-				hardware: machineIdentity(d.ServerUUID, d.Serial, d.Hostname), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Node: n.ID, ConfirmOff: x.ConfirmOff}}
+				hardware: machineIdentity(d.ServerUUID, d.Serial, d.Hostname), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{n.ID}, ConfirmOff: x.ConfirmOff}}
 			if erase {
 				if x.Erase, err = planMachineErasure(c.Context(), f, n, x.Reason, &change); err != nil {
 					return err
@@ -126,7 +126,7 @@ Requires confirmation of the machine's serial number.`,
 		Args: exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			change := pendingChange{action: "retire node " + n.Title(), warning: "the node's configuration will be undone and it will leave the fleet",
-				hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Node: n.ID}}
+				hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{n.ID}}}
 			change.request = func(ctx context.Context) error { return errorOf(f.SendCommand(ctx, n.ID, api.CommandRetire)) }
 			if err := a.confirmChange(c, change); err != nil {
 				return err

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -30,24 +31,24 @@ var whatIfOptions = []whatIfOption{
 	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove)},
 	{"add-module", "FILE", "add a module version", func(a *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
 		m, err := a.readModule(ref)
-		return api.WhatIf{AddModule: &m}, err
+		return api.WhatIf{AddModules: []module.Module{m}}, err
 	}},
 	{"remove-module", "NAME", "remove a module", func(_ *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
-		return api.WhatIf{RemoveModule: ref}, nil
+		return api.WhatIf{RemoveModules: []string{ref}}, nil
 	}},
 }
 
 func nodeWhatIf(e api.Event) func(*app, context.Context, fleet, string) (api.WhatIf, error) {
 	return func(_ *app, ctx context.Context, f fleet, ref string) (api.WhatIf, error) {
 		n, err := findNode(ctx, f, ref)
-		return api.WhatIf{Event: e, Node: n.ID}, err
+		return api.WhatIf{Event: e, Nodes: []string{n.ID}}, err
 	}
 }
 
 func diskWhatIf(e api.Event) func(*app, context.Context, fleet, string) (api.WhatIf, error) {
 	return func(_ *app, ctx context.Context, f fleet, ref string) (api.WhatIf, error) {
 		d, err := findDisk(ctx, f, ref)
-		return api.WhatIf{Event: e, Disk: d.ID}, err
+		return api.WhatIf{Event: e, Disks: []string{d.ID}}, err
 	}
 }
 

@@ -41,6 +41,9 @@ func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRe
 	if x.ConfirmOff {
 		return api.NodeDisk{}, api.Invalid("confirm_off", "applies only to nodes; a disk's placements are replaced when its agent confirms or its node is fenced")
 	}
+	if err := s.checkLoss(ctx, nil, []string{diskID}, x.AbandonData); err != nil {
+		return api.NodeDisk{}, err
+	}
 	return s.store.TransitionDisk(ctx, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
 }
 

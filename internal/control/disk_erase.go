@@ -16,6 +16,15 @@ func (s session) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRe
 	if err := s.checkNotRecovering(ctx); err != nil {
 		return api.Erasure{}, err
 	}
+	if r.Removal == lifecycle.ExpungeDisk {
+		plan, err := s.PlanErasure(ctx, nodeID, r.Disk)
+		if err == nil && plan.DiskID != "" {
+			err = s.checkLoss(ctx, nil, []string{plan.DiskID}, r.AbandonData)
+		}
+		if err != nil {
+			return api.Erasure{}, err
+		}
+	}
 	return s.store.EraseDisk(ctx, s.now(), s.by, nodeID, r)
 }
 

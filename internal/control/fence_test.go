@@ -82,7 +82,7 @@ func TestFenceByOperator(t *testing.T) {
 	if _, err := p.admin.FenceNode(t.Context(), lost.node, api.FenceRequest{ConfirmOff: true, Reason: "x"}); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("fencing a node that is not expunged: %v", err)
 	}
-	preview, err := p.admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Node: lost.node})
+	preview, err := p.admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{lost.node}})
 	f.ok(err)
 	if !slices.ContainsFunc(preview.Final.Waits, func(l api.PlanLine) bool { return l.Attention == api.AttentionFenceWaiting }) {
 		t.Errorf("the preview ends with %+v", preview.Final)

@@ -102,7 +102,7 @@ func (s session) RevokeGrant(ctx context.Context, nodeID, provider string, confi
 	if err != nil {
 		return api.Grant{}, err
 	}
-	return s.store.RevokeGrant(ctx, s.now(), s.by, nodeID, provider, store.Override{Impacts: planner.RevocationImpacts(in, nodeID, provider), Confirm: confirm})
+	return s.store.RevokeGrant(ctx, s.now(), s.by, nodeID, provider, store.Override{Impacts: planner.RevocationImpacts(in, []string{nodeID}, provider), Confirm: confirm})
 }
 
 // A grantQueue has one worker at a time. A provider that hangs therefore delays no other, and

@@ -267,8 +267,11 @@ func (q *Poll) mustHoldReboot(ctx context.Context, due []api.NodeCommand) (bool,
 	if !slices.ContainsFunc(due, func(o api.NodeCommand) bool { return o.Kind == api.CommandRebootDrained && o.DeliveredAt == nil }) {
 		return false, nil
 	}
-	if lacks, err := q.lacksBooter(ctx); lacks || err != nil {
-		return lacks, err
+	// Much may have changed while the node was draining.
+	if err := q.c.checkCanBoot(ctx, []string{q.by.NodeID}, "", false); api.IsCode(err, api.CodeConflict) {
+		return true, nil
+	} else if err != nil {
+		return false, err
 	}
 	since := q.c.now().Add(-store.BooterSilence)
 	if since.Before(q.c.servingSince()) { // running booters may not have reconnected yet

@@ -108,9 +108,6 @@ func (s session) checkRebootImages(ctx context.Context, nodeIDs []string, image 
 		if err != nil {
 			return err
 		}
-		if err := s.checkCanBoot(ctx, n, image); err != nil {
-			return err
-		}
 		if image == "" {
 			n.Link = nil // being connected proves nothing about the next boot
 		}
@@ -118,7 +115,7 @@ func (s session) checkRebootImages(ctx context.Context, nodeIDs []string, image 
 			return err
 		}
 	}
-	return nil
+	return s.checkCanBoot(ctx, nodeIDs, image, true)
 }
 
 func (s session) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (impact api.RebootImpact, err error) {
@@ -133,9 +130,9 @@ func (s session) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (imp
 		if err := checkNodeImage(n, "send a command to"); err != nil {
 			return impact, err
 		}
-		if err := s.checkCanBoot(ctx, n, ""); err != nil {
-			return impact, err
-		}
+	}
+	if err := s.checkCanBoot(ctx, r.NodeIDs, "", false); err != nil {
+		return impact, err
 	}
 	in, _, err := s.readInput(ctx, true) // a fleet without modules can have quorums
 	if err != nil {
@@ -163,6 +160,9 @@ func (s session) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNode
 
 func (s session) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	if err := s.checkMayErase(ctx, x.Erase); err != nil {
+		return api.NodeDetail{}, err
+	}
+	if err := s.checkLoss(ctx, []string{nodeID}, nil, x.AbandonData); err != nil {
 		return api.NodeDetail{}, err
 	}
 	d, err := s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)

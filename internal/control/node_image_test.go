@@ -54,7 +54,7 @@ func TestInitrdOnlyNodeErrorsNameTheImage(t *testing.T) {
 				p.Errorf("%s does not name the image and the next step: %s", name, text)
 			}
 		}
-		preview, err := p.admin.Plan(ctx, api.WhatIf{AddModule: &mod})
+		preview, err := p.admin.Plan(ctx, api.WhatIf{AddModules: []module.Module{mod}})
 		p.ok(err)
 		if text := fmt.Sprint(preview.Report.Refused); !strings.Contains(text, "image tiny") {
 			p.Errorf("the plan does not name the image: %+v", preview.Report)

@@ -289,7 +289,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 	probe, err := module.Parse("test", []byte(`{"module": "probe", "version": 1, "place": {"each_node": true}, "values": {"token": "0644"},
 		"resources": [{"file": {"path": "/probe", "content": "x", "mode": "{{ values.token }}"}}]}`))
 	p.ok(err)
-	if preview, err := p.admin.Plan(ctx, api.WhatIf{AddModule: &probe}); err != nil || !strings.Contains(toJSON(p, preview), marker) {
+	if preview, err := p.admin.Plan(ctx, api.WhatIf{AddModules: []module.Module{probe}}); err != nil || !strings.Contains(toJSON(p, preview), marker) {
 		t.Errorf("the probe does not reveal the value even to an admin: %v", err)
 	}
 	anyHash := regexp.MustCompile(`.{0,60}sha256:[0-9a-f]{64}`)
@@ -312,7 +312,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 			}
 		}
 		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{})
-		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{AddModule: &probe})
+		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{AddModules: []module.Module{probe}})
 		if name != "viewer" {
 			continue
 		}

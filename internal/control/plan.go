@@ -2,6 +2,8 @@ package control
 
 import (
 	"context"
+	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
@@ -13,12 +15,12 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	var d api.PlanPreview
 	// The module is rendered with the nodes' hidden values, which its errors would quote. It is
 	// also compared with the stored one, which would confirm a guess of a hidden part.
-	if w.AddModule != nil {
+	if len(w.AddModules) > 0 {
 		if err := s.by.Require(api.ActPlanChange, "preview a module, which can read the nodes' hidden values"); err != nil {
 			return d, err
 		}
 	}
-	in, undelivered, err := s.previewInput(ctx, w)
+	in, undelivered, err := s.readInput(ctx, !w.IsZero())
 	if err != nil {
 		return d, err
 	}
@@ -26,36 +28,38 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	if err != nil {
 		return d, err
 	}
-	d = planner.Preview(in)
-	d.Report.Refused = append(d.Report.Refused, planner.DescribeOwnConflicts(in)...)
-	if w.AddModule != nil || w.RemoveModule != "" || w.Force {
-		before, _, err := s.previewInput(ctx, api.WhatIf{})
-		if err != nil {
+	if d, err = planner.PreviewChange(in, w); err != nil {
+		return d, err
+	}
+	if w.Event == lifecycle.Quiesce || w.Event == api.WhatIfReboot || w.Event == api.WhatIfCutPower {
+		if err := s.addBootOutlooks(ctx, d.Impact.Nodes, w.Image); err != nil {
 			return d, err
 		}
-		d.Impacts = planner.Impacts(&before, &in)
-		if w.Force { // like a reboot, it may interrupt all of the node's placements at once
-			d.Impacts = append(d.Impacts, planner.RebootImpacts(before, []string{w.Node})...)
-		}
-	}
-	if w.Event == lifecycle.Expunge && w.Disk == "" {
-		d.Impacts = append(d.Impacts, planner.ExpungeImpacts(in, w.Node)...)
 	}
 	d.Last, d.DeliveryFailures = s.planning.lastRun(), undelivered
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason
+		if !w.IsZero() {
+			d.Impact.Blocked = append(d.Impact.Blocked, "planning is paused, so the planner changes nothing until you run muster blueprint enable")
+		}
 	}
 	return d, nil
 }
 
-// previewInput returns the planner input for the current fleet with the hypothetical
-// change w applied. It also returns the target blueprint's declarations that could not
-// be published.
-func (c *Control) previewInput(ctx context.Context, w api.WhatIf) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
-	if in, undelivered, err = c.readInput(ctx, w != (api.WhatIf{})); err == nil {
-		err = planner.Assume(&in, w)
+// checkLoss refuses to treat a working node or disk as lost if it has the last copy of a module's data,
+// unless abandon names that module.
+func (c *Control) checkLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string) error {
+	in, _, err := c.readInput(ctx, false)
+	if err != nil {
+		return err
 	}
-	return in, undelivered, err
+	impacts := slices.DeleteFunc(planner.LossImpacts(in, nodeIDs, diskIDs), func(i api.Impact) bool { return !i.AbandonsData })
+	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
+		return nil
+	}
+	p := api.Unconfirmed(impacts)
+	p.Detail = strings.Replace(p.Detail, `"confirm"`, `"abandon_data"`, 1)
+	return p
 }
 
 // readInput returns the planner input for the current fleet. If planning has never been

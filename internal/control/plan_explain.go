@@ -21,7 +21,7 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 	if err != nil {
 		return api.Explanation{}, err
 	}
-	in, _, err := s.previewInput(ctx, api.WhatIf{})
+	in, _, err := s.readInput(ctx, false)
 	if err != nil {
 		return api.Explanation{}, err
 	}

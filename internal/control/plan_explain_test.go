@@ -22,7 +22,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	one, err := module.Parse("test", []byte(oneModule))
 	f.ok(err)
 	f.waitFor("preview shows a placement before the first blueprint", func() bool {
-		d, err := p.admin.Plan(ctx, api.WhatIf{AddModule: &one})
+		d, err := p.admin.Plan(ctx, api.WhatIf{AddModules: []module.Module{one}})
 		f.ok(err)
 		return len(d.Diff.Nodes) == 1 && len(d.Diff.Nodes[0].Placements) == 1
 	})
@@ -43,7 +43,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	before, err := p.admin.Target(ctx)
 	f.ok(err)
 
-	d, err := p.admin.Plan(ctx, api.WhatIf{Node: a.node, Event: lifecycle.Expunge})
+	d, err := p.admin.Plan(ctx, api.WhatIf{Nodes: []string{a.node}, Event: lifecycle.Expunge})
 	f.ok(err)
 	if text := fmt.Sprint(d.Report.Done); !strings.Contains(text, "is lost with its node") || !strings.Contains(text, "is reserved on") {
 		t.Errorf("preview of an expunge = %s", text)
@@ -51,7 +51,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	if text := fmt.Sprint(d.Report.Waits); !strings.Contains(text, "muster node fence") {
 		t.Errorf("the preview does not say that the replacement waits for fencing: %s", text)
 	}
-	_, err = p.admin.Plan(ctx, api.WhatIf{Node: "nobody", Event: lifecycle.Expunge})
+	_, err = p.admin.Plan(ctx, api.WhatIf{Nodes: []string{"nobody"}, Event: lifecycle.Expunge})
 	p.wantProblem(err, api.CodeNotFound)
 	if now, err := p.admin.Target(ctx); err != nil || now.Number != before.Number || f.namesRunning("one") != "w1" {
 		t.Errorf("a preview changed the target: got %+v, want %+v", now, before)

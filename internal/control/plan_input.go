@@ -137,6 +137,7 @@ func plannedBoot(from *planning.FleetNode) planner.Boot {
 	}
 	if l := from.Link; l != nil {
 		b.ID, b.Running, b.AnswersProbes = l.BootID, l.Image, l.Capability >= api.ProbeCapability
+		b.Unserved = l.Image.Digest != "" && r.Assigned.Digest == ""
 	}
 	return b
 }

@@ -61,9 +61,14 @@ func (s session) RequestPower(ctx context.Context, r api.PowerRequest) (out api.
 	if err := s.checkNotRecovering(ctx); err != nil { // nothing would carry it out
 		return out, err
 	}
+	if r.Action == api.PowerActionCycle && !r.Force {
+		if err := s.checkMachinesCanBoot(ctx, r.Machines); err != nil {
+			return out, err
+		}
+	}
 	var in planner.Input
 	if r.Force {
-		if in, _, err = s.previewInput(ctx, api.WhatIf{}); err != nil {
+		if in, _, err = s.readInput(ctx, false); err != nil {
 			return out, err
 		}
 	}

@@ -22,10 +22,10 @@ func TestQuorumWarnsBeforeExpunge(t *testing.T) {
 	m := r.form(4)
 	for i, want := range []string{"", "2 members available, and needs 2 to unlock disks: it would have no margin", "1 member available, and needs 2 to unlock disks: a member that restarts would need the recovery key"} {
 		r.settle(4 - i)
-		plan, err := r.admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Node: m[i].node})
+		plan, err := r.admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{m[i].node}})
 		r.ok(err)
-		if r.wantText(fmt.Sprint(plan.Impacts), want); want == "" && len(plan.Impacts) > 0 {
-			t.Errorf("one of four has the impacts %v", plan.Impacts)
+		if r.wantText(fmt.Sprint(plan.Impact.Modules), want); want == "" && len(plan.Impact.Modules) > 0 {
+			t.Errorf("one of four has the impacts %v", plan.Impact.Modules)
 		}
 		r.expunge(m[i])
 		r.round()

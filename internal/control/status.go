@@ -145,7 +145,8 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	for i := range state.Nodes {
 		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
 			f.Health.Nodes[n.ID] = addReports(f.Health.Nodes[n.ID], n, now)
-			facts := status.NodeFacts{Capacity: nodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure, BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot)}
+			facts := status.NodeFacts{Capacity: nodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
+				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot}
 			if q := in.Nodes[i].Quorum; q == nil {
 				facts.QuorumObstacle = in.Nodes[i].QuorumWait
 			} else if !described[q.Name()] {

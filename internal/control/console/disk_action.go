@@ -196,7 +196,7 @@ func showDiskLoss(d *dialog, k api.NodeDisk, e api.Event) (affectsPool bool, err
 			affectsPool, d.Details = true, append(d.Details, notice{Tone: warning, Title: "This disk is a member of the pool", Text: sentence(impact)})
 		}
 	}
-	return affectsPool, showWhatIf(d, k.NodeID, api.WhatIf{Event: e, Disk: k.ID})
+	return affectsPool, showWhatIf(d, k.NodeID, api.WhatIf{Event: e, Disks: []string{k.ID}})
 }
 
 // confirmDisk makes the operator type the disk's serial number, or its ID if it has none.

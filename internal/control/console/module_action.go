@@ -62,7 +62,7 @@ var moduleActions = []*action{{
 		if !v.Desired {
 			d.Blocked = "The module is not deployed."
 		}
-		d.previewModuleChange(api.WhatIf{RemoveModule: v.Name})
+		d.previewModuleChange(api.WhatIf{RemoveModules: []string{v.Name}})
 		d.Command, d.Done = command("module", "rm", v.Name), "The placements of "+v.Name+" will be removed"
 		d.Run = func(ctx context.Context) error { return r.api.RemoveModule(ctx, v.Name, d.confirmedModules(ctx)...) }
 		return nil
@@ -100,7 +100,7 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, m))}
 	}
 	if !storeOnly {
-		d.previewModuleChange(api.WhatIf{AddModule: m})
+		d.previewModuleChange(api.WhatIf{AddModules: []module.Module{*m}})
 	}
 	return nil
 }
@@ -144,7 +144,7 @@ func buildSetDesired(r *request, d *dialog) error {
 	if v.Version != current.Version {
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, v.Document))}
 	}
-	d.Impacts = d.previewModuleChange(api.WhatIf{AddModule: v.Document}) // the operation has no dry run
+	d.Impacts = d.previewModuleChange(api.WhatIf{AddModules: []module.Module{*v.Document}}) // the operation has no dry run
 	d.Run = func(ctx context.Context) error {
 		v, err := r.api.SetDesiredVersion(ctx, v.Name, v.Version, d.confirmedModules(ctx)...)
 		d.finishModuleChange(v)

@@ -46,7 +46,7 @@ var nodeActions = []machineAction{
 			if len(s.items) > 1 {
 				return showBulkDrain(d, s.items, o.Force)
 			}
-			return showWhatIf(d, s.items[0].NodeID, api.WhatIf{Event: lifecycle.Quiesce, Node: s.items[0].NodeID, Force: o.Force})
+			return showWhatIf(d, s.items[0].NodeID, api.WhatIf{Event: lifecycle.Quiesce, Nodes: []string{s.items[0].NodeID}, Force: o.Force})
 		},
 	}, {
 		action:  action{ID: "node-reboot", Label: "Reboot", Permission: api.ActNodeChange, DryRun: true},
@@ -139,7 +139,7 @@ var nodeActions = []machineAction{
 			confirmMachine(d, m.MachineView)
 			d.Command = command("node", "graceful-remove", m.NodeID, toggle("erase", removal.Erase != nil), toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
 			d.Done, d.Run = "Started to remove "+m.Name, func(ctx context.Context) error { return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal)) }
-			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID, Force: removal.Force})
+			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{m.NodeID}, Force: removal.Force})
 		},
 	}, {
 		action:  action{ID: "node-retire", Label: "Undo configuration and remove", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
@@ -150,7 +150,7 @@ var nodeActions = []machineAction{
 			confirmMachine(d, m.MachineView)
 			d.Command, d.Done = command("node", "retire", m.NodeID), "Started to retire "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, api.CommandRetire)) }
-			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID})
+			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{m.NodeID}})
 		},
 	}, {
 		action:  action{ID: "node-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true},
@@ -168,7 +168,7 @@ var nodeActions = []machineAction{
 			x := api.ExpungeRequest{Reason: reason.text, Erase: erase, ConfirmOff: d.checkbox(confirmOffField, false), Confirm: confirmMachine(d, m.MachineView)}
 			d.Command, d.Done = command("node", "expunge", m.NodeID, toggle("erase", erase != nil), toggle("confirm-off", x.ConfirmOff), reason.option()), "Expunged "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x)) }
-			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.Expunge, Node: m.NodeID})
+			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{m.NodeID}})
 		},
 	},
 }

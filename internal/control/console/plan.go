@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -249,11 +250,11 @@ var whatIfKinds = []whatIfKind{
 	{"expunge-disk", "Expunge a disk and lose its data", lifecycle.Expunge, askForDisk},
 	{"add-module", "Add a module version", "", func(d *dialog) (string, func() (api.WhatIf, error)) {
 		m := d.moduleField("")
-		return "FILE", func() (api.WhatIf, error) { return api.WhatIf{AddModule: m}, nil }
+		return "FILE", func() (api.WhatIf, error) { return api.WhatIf{AddModules: []module.Module{*m}}, nil }
 	}},
 	{"remove-module", "Remove a module", "", func(d *dialog) (string, func() (api.WhatIf, error)) {
 		name := d.text(field{Name: "module", Label: "Module", Required: true})
-		return orPlaceholder(name, "NAME"), func() (api.WhatIf, error) { return api.WhatIf{RemoveModule: name}, nil }
+		return orPlaceholder(name, "NAME"), func() (api.WhatIf, error) { return api.WhatIf{RemoveModules: []string{name}}, nil }
 	}},
 }
 
@@ -261,7 +262,7 @@ func askForNode(d *dialog) (string, func() (api.WhatIf, error)) {
 	ref := d.text(field{Name: "node", Label: "Node", Required: true, Placeholder: "Name, serial number or ID"})
 	return orPlaceholder(ref, "NODE"), func() (api.WhatIf, error) {
 		id, err := findNodeID(d.request, ref)
-		return api.WhatIf{Node: id}, err
+		return api.WhatIf{Nodes: []string{id}}, err
 	}
 }
 
@@ -278,7 +279,7 @@ func askForDisk(d *dialog) (string, func() (api.WhatIf, error)) {
 		case len(disks) > 1:
 			return api.WhatIf{}, api.Invalid("disk", "this matches %d disks; enter an ID", len(disks))
 		}
-		return api.WhatIf{Disk: disks[0].ID}, nil
+		return api.WhatIf{Disks: []string{disks[0].ID}}, nil
 	}
 }
 

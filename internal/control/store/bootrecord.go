@@ -15,7 +15,7 @@ const BootRecordColumns = `mac, seq, state, mode, rescue_until, server_uuid, net
 
 var (
 	getRecordQuery        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
-	recordsOfMachineQuery = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
+	RecordsOfMachineQuery = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
 
 	addRecordQuery = db.Define("boot-records/add", `
 INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 25)+`)`)

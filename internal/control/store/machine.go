@@ -61,7 +61,7 @@ func FindMachine(from db.Querier, uuid string, macs ...string) (*Machine, error)
 		reg = &Registration{Registration: api.Registration{ServerUUID: uuid}}
 	}
 	m.Registration, m.StoredState = reg, reg.State
-	if m.BootRecords, err = FindBootRecords(from, recordsOfMachineQuery, uuid); err != nil {
+	if m.BootRecords, err = FindBootRecords(from, RecordsOfMachineQuery, uuid); err != nil {
 		return nil, err
 	}
 	for _, mac := range slices.Concat(reg.MACs, macs) {

@@ -190,7 +190,7 @@ func (q *Quorum) Impacts(nodeIDs []string) []api.Impact {
 	if q.Closed || c == nil || c.Threshold == 1 {
 		return nil
 	}
-	o := api.Outage{Minimum: c.Threshold}
+	o := api.Effect{Minimum: c.Threshold}
 	for id, state := range q.Group.Status(q.Reports()).Members {
 		switch {
 		case state != quorum.Locked && state != quorum.Unlocked:
@@ -203,22 +203,22 @@ func (q *Quorum) Impacts(nodeIDs []string) []api.Impact {
 	if o.Interrupted == 0 || o.Available >= o.Minimum {
 		return nil
 	}
-	return []api.Impact{{Module: api.QuorumImpactPrefix + q.Name(), Total: len(c.Members), Outage: &o}}
+	return []api.Impact{{Module: api.QuorumImpactPrefix + q.Name(), Total: len(c.Members), Effect: &o}}
 }
 
-// ExpungeImpacts returns the impact of expunging a node, or none if the quorum keeps a margin.
-func (q *Quorum) ExpungeImpacts(nodeID string) []api.Impact {
+// ExpungeImpacts returns the impact of expunging nodes, or none if the quorum keeps a margin.
+func (q *Quorum) ExpungeImpacts(nodeIDs []string) []api.Impact {
 	c := q.Group.Committed
 	if q.Closed || c == nil || c.Threshold == 1 {
 		return nil
 	}
-	o := api.Outage{Minimum: c.Threshold}
-	i := api.Impact{Module: api.QuorumImpactPrefix + q.Name(), Outage: &o}
+	o := api.Effect{Minimum: c.Threshold}
+	i := api.Impact{Module: api.QuorumImpactPrefix + q.Name(), Effect: &o}
 	for id, state := range q.Group.Status(q.Reports()).Members {
 		switch n := q.Node(id.Node()); {
 		case state == quorum.Revoked, n != nil && n.IsGone():
 			continue
-		case id.Node() == nodeID:
+		case slices.Contains(nodeIDs, id.Node()):
 			i.Ended++
 		case state == quorum.Locked, state == quorum.Unlocked:
 			o.Available++

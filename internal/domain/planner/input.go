@@ -38,7 +38,8 @@ type Input struct {
 	// Accepting lists the held nodes that an admin is accepting now, with their GuestClaims.
 	Accepting []string
 
-	assumeVerified bool // a preview does not wait for the minimum healthy time
+	assumeVerified  bool   // a preview does not wait for the minimum healthy time
+	assumeRebooting string // the node whose turn in a reboot rollout a preview assumes
 }
 
 // A Node is a node's stored record and its latest observed state.

@@ -20,12 +20,18 @@ func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 			restored[pl.ID] = pl
 		}
 	}
-	all := overrideImpacts(in, func(_ string, pl *api.BlueprintPlacement, _ *module.Module) (interrupted, ended bool) {
-		next := restored[pl.ID]
-		if next == nil || !next.Declared() && !next.Held {
-			return pl.Declared(), pl.Since > 0
+	all := sumEffects(in, func(_ *node, pl *api.BlueprintPlacement, m *module.Module) effect {
+		switch next := restored[pl.ID]; {
+		case next == nil || !next.Declared() && !next.Held:
+			if pl.Since > 0 {
+				return effect{fate: fateEnds, atOnce: true, abandons: m.HoldsData()}
+			}
+		case !next.Declared():
+			return effect{fate: fateStops, atOnce: true}
+		case next.Since != pl.Since:
+			return effect{fate: fateRestarts, atOnce: true}
 		}
-		return pl.Declared() && (!next.Declared() || next.Since != pl.Since), false
+		return effect{}
 	})
 	for _, d := range blueprint.DataGivenUp(in.Parent, b) {
 		i := slices.IndexFunc(all, func(i api.Impact) bool { return i.Module == d.Module })
@@ -37,22 +43,52 @@ func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 	return all
 }
 
-// RevocationImpacts returns the impact of revoking a node's grant at a provider.
-func RevocationImpacts(in Input, nodeID, provider string) []api.Impact {
-	return overrideImpacts(in, func(node string, pl *api.BlueprintPlacement, m *module.Module) (interrupted, ended bool) {
-		return node == nodeID && pl.Declared() && usesGrant(m, provider), false
+// RevocationImpacts returns the impact of revoking the nodes' grants at a provider, or at all of
+// them if provider is empty.
+func RevocationImpacts(in Input, nodeIDs []string, provider string) []api.Impact {
+	nodes := setOf(nodeIDs)
+	return sumEffects(in, func(n *node, _ *api.BlueprintPlacement, m *module.Module) effect {
+		return stopsAtOnce(nodes[n.now.ID] && usesGrant(m, provider))
 	})
 }
 
 // RebootImpacts returns the impact of rebooting the given nodes at once.
 func RebootImpacts(in Input, nodeIDs []string) []api.Impact {
-	rebooted := map[string]bool{}
-	for _, id := range nodeIDs {
-		rebooted[id] = true
-	}
-	return overrideImpacts(in, func(node string, pl *api.BlueprintPlacement, _ *module.Module) (interrupted, ended bool) {
-		return rebooted[node] && pl.Declared(), false
+	nodes := setOf(nodeIDs)
+	return sumEffects(in, func(n *node, _ *api.BlueprintPlacement, _ *module.Module) effect {
+		return stopsAtOnce(nodes[n.now.ID])
 	})
+}
+
+func stopsAtOnce(affected bool) effect {
+	if !affected {
+		return effect{}
+	}
+	return effect{fate: fateStops, atOnce: true}
+}
+
+// LossImpacts returns the impact of treating nodes and disks as lost. A module's last copy of its data
+// counts as abandoned if its node and disk still work: then there was another way.
+func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
+	nodes, disks := setOf(nodeIDs), setOf(diskIDs)
+	return sumEffects(in, func(n *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
+		switch {
+		case nodes[n.now.ID] || disks[pl.Disk]:
+			return effect{fate: fateEnds, avoidable: n.isAlive() && (pl.Disk == "" || n.diskWorks(pl.Disk))}
+		case disks[pl.Transient]:
+			return effect{fate: fateRestarts}
+		}
+		return effect{}
+	})
+}
+
+// isAlive reports whether the node's agent is connected.
+func (n *node) isAlive() bool { return !n.isFrozen() && !n.in.Disconnected }
+
+// diskWorks reports whether a disk is attached and not failing.
+func (n *node) diskWorks(id string) bool {
+	d, s := n.disk(id), n.seen()
+	return d != nil && !d.Failing && s != nil && slices.ContainsFunc(s.Disks, func(o SeenDisk) bool { return o.ID == id })
 }
 
 // ForcedRolloutImpacts returns the impact of forcing r, which then makes all its remaining
@@ -71,12 +107,15 @@ func ForcedRolloutImpacts(in Input, r api.Rollout) []api.Impact {
 	for _, pl := range DescribeRollout(in, r).Placements {
 		pending[pl.ID] = pl.Progress == api.ProgressPending
 	}
-	return overrideImpacts(in, func(_ string, pl *api.BlueprintPlacement, _ *module.Module) (interrupted, ended bool) {
-		return pending[pl.ID], false
+	return sumEffects(in, func(_ *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
+		if !pending[pl.ID] {
+			return effect{}
+		}
+		return effect{fate: fateRestarts, atOnce: true}
 	})
 }
 
-// usesGrant reports whether a file of m refers to the grant at a provider.
+// usesGrant reports whether a file of m refers to the grant at a provider, or at any if provider is empty.
 func usesGrant(m *module.Module, provider string) bool {
 	for _, r := range slices.Concat(m.ResourceLists()...) {
 		if r.File != nil && r.File.UsesGrant(provider) {
@@ -84,44 +123,4 @@ func usesGrant(m *module.Module, provider string) bool {
 		}
 	}
 	return false
-}
-
-// An overrideEffect reports what a change does to one placement of module m. A stopped
-// placement can end without being interrupted.
-type overrideEffect func(nodeID string, pl *api.BlueprintPlacement, m *module.Module) (interrupted, ended bool)
-
-// overrideImpacts returns an impact for each module whose placements are affected, sorted
-// by name.
-func overrideImpacts(in Input, effect overrideEffect) (all []api.Impact) {
-	p, health := loadPlan(&in, newInvalidDeclarations()), Health(in)
-	for _, name := range sortedKeys(p.moduleStates) {
-		k := p.moduleStates[name]
-		i, o := api.Impact{Module: name}, api.Outage{Minimum: health.Modules[name].Minimum}
-		for _, r := range k.all {
-			n, pl := p.at(r)
-			m := p.defs[key{pl.Module, pl.Version}]
-			if m == nil || !pl.Declared() && !pl.Held {
-				continue
-			}
-			i.Total++
-			interrupted, ended := effect(n.now.ID, pl, m)
-			if interrupted {
-				o.Interrupted++
-			} else if health.Placements[pl.ID].Health == api.Healthy {
-				o.Available++
-			}
-			if ended {
-				i.Ended, i.Nodes, i.AbandonsData = i.Ended+1, append(i.Nodes, n.title()), i.AbandonsData || m.HoldsData()
-			}
-		}
-		if o.Interrupted > 0 {
-			i.Outage = &o
-		}
-		if o.Interrupted+i.Ended > 0 {
-			slices.Sort(i.Nodes)
-			i.Nodes = slices.Compact(i.Nodes)
-			all = append(all, i)
-		}
-	}
-	return all
 }

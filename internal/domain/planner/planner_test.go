@@ -218,7 +218,7 @@ func TestFitsNoNode(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := planner.Assume(&in, api.WhatIf{AddModule: &m}); err != nil {
+			if err := planner.Assume(&in, api.WhatIf{AddModules: []module.Module{m}}); err != nil {
 				t.Fatal(err)
 			}
 			if d := planner.Preview(in); joinLines(d.Report.Refused) != c.want || joinLines(d.Final.Refused) != c.want {

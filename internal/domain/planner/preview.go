@@ -15,8 +15,12 @@ const maxPreviewSteps = 24
 // Preview returns the changes of the next plan and of the plans that would follow until
 // the fleet converges. It assumes that connected agents apply every declaration and
 // nothing else changes.
-func Preview(in Input) api.PlanPreview {
+func Preview(in Input) api.PlanPreview { return simulate(in, func(*api.Blueprint) {}) }
+
+// simulate is Preview, and calls visit with each blueprint.
+func simulate(in Input, visit func(*api.Blueprint)) api.PlanPreview {
 	b, report := Plan(in)
+	visit(&b)
 	d := api.PlanPreview{Diff: in.namedDiff(in.Parent, &b), Report: report}
 	quiet, id := 0, in.ID
 	if report.Blueprint == "" {
@@ -37,6 +41,7 @@ func Preview(in Input) api.PlanPreview {
 		quiet = 0
 		d.LaterSteps = append(d.LaterSteps, api.PlannedStep{Diff: in.namedDiff(was, &next), Report: report})
 		b = next
+		visit(&b)
 	}
 	return d
 }

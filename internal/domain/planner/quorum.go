@@ -62,25 +62,27 @@ func (p *plan) quorumWait(n *node, leaving bool) string {
 	return n.in.QuorumWait
 }
 
-// QuorumImpacts returns the impact of stopping nodes at once on their trust quorums.
-func QuorumImpacts(in Input, nodeIDs []string) (all []api.Impact) {
-	seen := map[*membership.Quorum]bool{nil: true}
+// quorumImpacts returns the impacts of a change to the given nodes on each of their trust quorums.
+func quorumImpacts(in *Input, selected map[string]bool, of func(*membership.Quorum, []string) []api.Impact) (all []api.Impact) {
+	var quorums []*membership.Quorum
+	members := map[*membership.Quorum][]string{}
 	for i := range in.Nodes {
-		if q := in.Nodes[i].Quorum; !seen[q] {
-			seen[q], all = true, append(all, q.Impacts(nodeIDs)...)
+		if n := &in.Nodes[i]; n.Quorum != nil && selected[n.ID] {
+			if members[n.Quorum] == nil {
+				quorums = append(quorums, n.Quorum)
+			}
+			members[n.Quorum] = append(members[n.Quorum], n.ID)
 		}
+	}
+	for _, q := range quorums {
+		all = append(all, of(q, members[q])...)
 	}
 	return all
 }
 
-// ExpungeImpacts returns the impact of expunging a node on its trust quorum.
-func ExpungeImpacts(in Input, nodeID string) []api.Impact {
-	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.ID == nodeID && n.Quorum != nil {
-			return n.Quorum.ExpungeImpacts(nodeID)
-		}
-	}
-	return nil
+// QuorumImpacts returns the impact of stopping nodes at once on their trust quorums.
+func QuorumImpacts(in Input, nodeIDs []string) []api.Impact {
+	return quorumImpacts(&in, setOf(nodeIDs), (*membership.Quorum).Impacts)
 }
 
 // encryptionNote returns a suffix that names the encrypted disks of a placement.

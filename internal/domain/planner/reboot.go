@@ -38,6 +38,7 @@ type Boot struct {
 	Running           api.ImageRef // zero if the agent does not report it
 	Assigned          api.ImageRef // zero if the machine boots an installed system
 	OnDisk            api.ImageRef // what it boots when no booter answers; zero if nothing
+	Unserved          bool         // it runs one of muster's images, but no boot record assigns it one
 	RecordSeq         int64        // change feed position of the last change to its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
@@ -57,6 +58,9 @@ func (p *plan) findNode(id string) *node {
 // markRebooting follows the nodes whose turn has begun, and marks those that still hold a
 // share of the budget.
 func (p *plan) markRebooting() {
+	if n := p.findNode(p.in.assumeRebooting); n != nil {
+		n.rebooting = true
+	}
 	for _, r := range p.rollouts {
 		if r.State == api.RolloutRolledBack {
 			p.startRebootRollback(r)
@@ -182,8 +186,8 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 			b.setStep(entry, api.RebootPending, "it disconnected while draining")
 		case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
 			b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster booter ls", b.in.Booters[stale].Name)
-		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot.Assigned) != "": // it withholds the command here too
-			b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot.Assigned))
+		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot, boot.Assigned) != "": // it withholds the command here too
+			b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot, boot.Assigned))
 		default:
 			b.wait(entry, "is draining before its reboot; see muster explain node %s", api.ShortID(entry.ID))
 		}
@@ -344,7 +348,7 @@ func (b *reboot) deferReason(n *node) string {
 func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
 	// Even a forced rollout waits for the booters: the node would not come back.
 	image := cmp.Or(entry.Image, n.in.Boot.Assigned)
-	if reason := b.booterBlocker(image); reason != "" && image.Digest != n.in.Boot.OnDisk.Digest {
+	if reason := b.booterBlocker(&n.in.Boot, image); reason != "" && (image.Digest == "" || image.Digest != n.in.Boot.OnDisk.Digest) {
 		b.retryAt(b.in.CreatedAt.Add(booterRecheck))
 		return reason
 	}
@@ -371,7 +375,10 @@ func (b *reboot) aliveWait(n *node) string {
 
 // booterBlocker returns why a node might not get image from the network now, or "". Any
 // running booter may be the one that serves the node, so all of them need the image.
-func (b *reboot) booterBlocker(image api.ImageRef) string {
+func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
+	if boot.Unserved && boot.OnDisk.Digest == "" {
+		return "it has no enrolled boot record with an image; see muster status"
+	}
 	if image.Digest == "" || len(b.in.Booters) == 0 {
 		return ""
 	}

@@ -199,11 +199,11 @@ func TestBlockedRebootStalls(t *testing.T) {
 	if want := "node n1 cannot reboot yet: app has 2 available and needs at least 2"; !strings.Contains(u.rollout().Reason, want) {
 		t.Errorf("reason = %q, want %q", u.rollout().Reason, want)
 	}
-	want := []api.Impact{{Module: "app", Total: 2, Outage: &api.Outage{Interrupted: 1, Available: 1, Minimum: 2}}}
+	want := []api.Impact{{Module: "app", Total: 2, Effect: &api.Effect{Stops: []string{"n2"}, Interrupted: 1, Available: 1, Minimum: 2}}}
 	if got := planner.RebootImpacts(u.input(), []string{"n2"}); !reflect.DeepEqual(got, want) {
 		t.Errorf("impacts of rebooting one node = %v, want %v", got, want)
 	}
-	want[0].Outage = &api.Outage{Interrupted: 2, Minimum: 2}
+	want[0].Effect = &api.Effect{Stops: []string{"n1", "n2"}, Interrupted: 2, Minimum: 2}
 	if got := planner.ForcedRolloutImpacts(u.input(), u.rollout()); !reflect.DeepEqual(got, want) {
 		t.Errorf("impacts of forcing the rollout = %v, want %v", got, want)
 	}

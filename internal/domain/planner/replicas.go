@@ -193,6 +193,11 @@ func (s *service) hasMoveResources(pl *api.BlueprintPlacement) bool {
 	return s.p.defs[key{pl.Module, pl.Version}].HasMoveResources()
 }
 
+// movesOnDrain reports whether a drain moves a placement instead of stopping it.
+func movesOnDrain(pl *api.BlueprintPlacement, m *module.Module) bool {
+	return m.Movable() || pl.Guest != ""
+}
+
 // drainReason returns why a replica must leave its node or disk, or "" if it can stay.
 func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
 	if n.keepsPlacements() {
@@ -201,7 +206,7 @@ func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module
 	switch {
 	case n.in.Policy == api.PolicyGracefulRemove:
 		return "its node is being removed"
-	case n.in.Policy == api.PolicyQuiesce && (m.Movable() || pl.Guest != ""):
+	case n.in.Policy == api.PolicyQuiesce && movesOnDrain(pl, m):
 		return nodeQuiesced
 	case !module.Selects(m.Place.Where, n.in.Labels):
 		return "its node no longer has the required labels"

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"maps"
 	"slices"
 
 	"muster.internal/api"
@@ -11,29 +12,66 @@ import (
 // Assume applies a hypothetical change to in, so that planning shows its effect. It
 // returns an *api.Problem if the change is invalid or its subject does not exist.
 func Assume(in *Input, w api.WhatIf) error {
-	for i := 0; w != (api.WhatIf{}) && i < len(in.Nodes); i++ {
+	if w.IsZero() {
+		return nil
+	}
+	in.Nodes = slices.Clone(in.Nodes)
+	for i := range in.Nodes {
 		if s := in.Nodes[i].Seen; s != nil { // the planner would ask for fresh health
 			fresh := *s
 			fresh.Age, in.Nodes[i].Seen = 0, &fresh
 		}
 	}
-	switch {
-	case w.AddModule != nil:
-		return in.assumeModule(*w.AddModule)
-	case w.RemoveModule != "":
-		if module.Find(in.Modules, w.RemoveModule) == nil {
-			return api.Problemf(api.CodeNotFound, "module %.64q has no desired version", w.RemoveModule)
+	for _, m := range w.AddModules {
+		if err := in.assumeModule(m); err != nil {
+			return err
 		}
-		in.Modules = slices.DeleteFunc(slices.Clone(in.Modules), func(m module.Module) bool { return m.Name == w.RemoveModule })
-		return nil
-	case w.Node != "":
-		return in.assumeNode(w)
-	case w.Disk != "":
-		return in.assumeDisk(w.Disk, w.Event)
-	case w.Event != "":
+	}
+	for _, name := range w.RemoveModules {
+		if module.Find(in.Modules, name) == nil {
+			return api.Problemf(api.CodeNotFound, "module %.64q has no desired version", name)
+		}
+		in.Modules = slices.DeleteFunc(slices.Clone(in.Modules), func(m module.Module) bool { return m.Name == name })
+	}
+	switch hasTargets := len(w.Nodes)+len(w.Disks) > 0; {
+	case w.Event != "" && w.Labels != nil:
+		return api.Invalid("labels", "cannot be combined with an event")
+	case !hasTargets && (w.Event != "" || w.Labels != nil):
 		return api.Invalid("event", "requires a node or a disk")
 	}
+	nodes, disks := setOf(w.Nodes), setOf(w.Disks)
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if nodes[n.ID] {
+			if err := in.assumeNode(n, w); err != nil {
+				return err
+			}
+			delete(nodes, n.ID)
+		}
+		for k := range n.Disks {
+			if id := n.Disks[k].ID; disks[id] {
+				if err := n.assumeDisk(k, w); err != nil {
+					return err
+				}
+				delete(disks, id)
+			}
+		}
+	}
+	switch {
+	case len(nodes) > 0:
+		return api.Problemf(api.CodeNotFound, "node %.64q not found", sortedKeys(nodes)[0])
+	case len(disks) > 0:
+		return api.Problemf(api.CodeNotFound, "disk %.64q not found", sortedKeys(disks)[0])
+	}
 	return nil
+}
+
+func setOf(all []string) map[string]bool {
+	set := make(map[string]bool, len(all))
+	for _, s := range all {
+		set[s] = true
+	}
+	return set
 }
 
 // assumeModule makes m the desired version. If m has no version, it takes the next one,
@@ -62,61 +100,75 @@ func (in *Input) assumeModule(m module.Module) error {
 		}
 	}
 	if errs := m.Validate(); len(errs) > 0 {
-		return api.Invalid("add_module", "%v", errs[0])
+		return api.Invalid("add_modules", "%v", errs[0])
 	}
 	in.Modules = append(slices.DeleteFunc(slices.Clone(in.Modules), func(o module.Module) bool { return o.Name == m.Name }), m)
 	return nil
 }
 
-var assumedPolicies = map[api.Event]api.NodePolicy{lifecycle.Expunge: api.PolicyExpunged, lifecycle.GracefulRemove: api.PolicyGracefulRemove,
-	lifecycle.Quiesce: api.PolicyQuiesce, lifecycle.NoProvision: api.PolicyNoProvision, lifecycle.Resume: api.PolicyInService}
-
-func (in *Input) assumeNode(w api.WhatIf) error {
-	id, e := w.Node, w.Event
-	policy, known := assumedPolicies[e]
-	if !known {
-		return api.Invalid("event", "cannot preview %.64q for a node; use expunge, graceful_remove, quiesce, no_provision or resume", e)
-	}
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		if n.ID != id {
-			continue
-		}
-		if n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged {
-			return api.Problemf(api.CodeConflict, "cannot change node %s: its state is %s and its policy is %s", api.NodeTitle(id, n.Hostname, n.Serial), n.State, n.Policy)
-		}
-		n.Forced = w.Force || n.Forced && n.Policy == policy
-		if n.Policy = policy; policy == api.PolicyExpunged {
-			n.Unfenced, n.Disks = !w.ConfirmOff, slices.Clone(n.Disks)
-			for k := range n.Disks {
-				n.Disks[k].Policy = api.DiskPolicyExpunged
-			}
-		}
-		return nil
-	}
-	return api.Problemf(api.CodeNotFound, "node %.64q not found", id)
+// assumedPolicies holds the policy that a node has after each event that can be previewed. It is
+// empty if the event leaves it unchanged. A deletion or factory reset ends placements as an expunge does.
+var assumedPolicies = map[api.Event]api.NodePolicy{
+	lifecycle.Expunge: api.PolicyExpunged, lifecycle.Delete: api.PolicyExpunged, lifecycle.FactoryReset: api.PolicyExpunged,
+	lifecycle.GracefulRemove: api.PolicyGracefulRemove, lifecycle.Quiesce: api.PolicyQuiesce,
+	lifecycle.NoProvision: api.PolicyNoProvision, lifecycle.Resume: api.PolicyInService,
+	lifecycle.Disable: "", api.WhatIfReboot: "", api.WhatIfCutPower: "", api.WhatIfRevoke: "",
 }
 
-func (in *Input) assumeDisk(id string, e api.Event) error {
-	policies := map[api.Event]api.DiskPolicy{lifecycle.Expunge: api.DiskPolicyExpunged, lifecycle.GracefulRemove: api.DiskPolicyGracefulRemove}
-	policy, known := policies[e]
-	if !known {
-		return api.Invalid("event", "cannot preview %.64q for a disk; use expunge or graceful_remove", e)
+func (in *Input) assumeNode(n *Node, w api.WhatIf) error {
+	if w.Labels != nil {
+		n.Labels = changedLabels(n.Labels, w.Labels)
+		return nil
 	}
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
+	policy, known := assumedPolicies[w.Event]
+	if w.Event == api.WhatIfReboot && !w.Force && n.ID == w.Nodes[0] { // the others wait their turn
+		policy, in.assumeRebooting = api.PolicyQuiesce, n.ID
+	}
+	switch {
+	case !known:
+		return api.Invalid("event", "cannot preview %.64q for a node; use one of %s", w.Event, api.JoinList(slices.Sorted(maps.Keys(assumedPolicies))))
+	case policy == "":
+		return nil
+	case n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged:
+		return api.Problemf(api.CodeConflict, "cannot change node %s: its state is %s and its policy is %s", api.NodeTitle(n.ID, n.Hostname, n.Serial), n.State, n.Policy)
+	}
+	n.Forced = w.Force || n.Forced && n.Policy == policy
+	if n.Policy = policy; policy == api.PolicyExpunged {
+		n.Unfenced, n.Disks = w.Event == lifecycle.Expunge && !w.ConfirmOff, slices.Clone(n.Disks)
 		for k := range n.Disks {
-			if n.Disks[k].ID == id {
-				if reason := n.poolNeeds(&n.Disks[k]); reason != "" {
-					return api.Problemf(api.CodeConflict, "cannot remove disk %s of node %s: %s; replace it instead (muster disk replace)", n.Disks[k].title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), reason)
-				}
-				n.Disks = slices.Clone(n.Disks)
-				n.Disks[k].Policy = policy
-				return nil
-			}
+			n.Disks[k].Policy = api.DiskPolicyExpunged
 		}
 	}
-	return api.Problemf(api.CodeNotFound, "disk %.64q not found", id)
+	return nil
+}
+
+func (n *Node) assumeDisk(k int, w api.WhatIf) error {
+	n.Disks = slices.Clone(n.Disks)
+	d := &n.Disks[k]
+	if w.Labels != nil {
+		d.Labels = changedLabels(d.Labels, w.Labels)
+		return nil
+	}
+	policies := map[api.Event]api.DiskPolicy{lifecycle.Expunge: api.DiskPolicyExpunged, lifecycle.GracefulRemove: api.DiskPolicyGracefulRemove}
+	policy, known := policies[w.Event]
+	if !known {
+		return api.Invalid("event", "cannot preview %.64q for a disk; use expunge or graceful_remove", w.Event)
+	}
+	if reason := n.poolNeeds(d); reason != "" {
+		return api.Problemf(api.CodeConflict, "cannot remove disk %s of node %s: %s; replace it instead (muster disk replace)", d.title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), reason)
+	}
+	d.Policy = policy
+	return nil
+}
+
+func changedLabels(old map[string]string, c *api.LabelChange) map[string]string {
+	labels := map[string]string{}
+	maps.Copy(labels, old)
+	maps.Copy(labels, c.Set)
+	for _, key := range c.Remove {
+		delete(labels, key)
+	}
+	return labels
 }
 
 // poolNeeds returns the reason that the node's storage pool cannot lose disk d, or ""

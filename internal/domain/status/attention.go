@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/boot"
 )
 
 // A subject is what attention items are about.
@@ -43,6 +44,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 	}
 	if inFleet(v) {
 		f.checkNode(&l, &s.node, v)
+		f.checkCanBoot(&l, s)
 	}
 	for i := range l {
 		l[i].Machine = v.ID
@@ -51,6 +53,15 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 		return slices.Index(api.AttentionKinds, a.Kind) - slices.Index(api.AttentionKinds, b.Kind)
 	})
 	return l
+}
+
+// checkCanBoot reports a node that its own boot records keep from booting. Booters have their own items.
+func (f *fleetFacts) checkCanBoot(l *itemList, s *server) {
+	n := &s.node
+	if o := f.site.Outlook(n, s.boots, f.Nodes[n.ID].LocalBoot, api.ImageRef{}); o.Obstacle == boot.RecordNotServed {
+		node := newSubject("node "+CommandArgument(n.Hostname, n.ID), api.RefNode, n.ID)
+		l.add(api.AttentionCannotBoot, node, "cannot boot again: "+o.Reason, "boot explain "+cmp.Or(s.boot.MAC, n.ServerUUID))
+	}
 }
 
 // inFleet reports whether the server has a node that is neither decommissioned nor expunged.

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/boot"
 )
 
 // Fleet holds everything that a Snapshot needs besides the servers' Records.
@@ -34,6 +35,7 @@ type Fleet struct {
 	Booters       []api.BooterStatus
 	BooterSilence time.Duration // how long a running booter can go without reporting
 	Policy        api.BootPolicy
+	Images        []api.Image
 	Installs      []api.InstallLog // the running ones
 	Rollouts      []api.Rollout    // those that have not ended, newest first
 	Webhooks      []api.Webhook
@@ -63,6 +65,7 @@ type NodeFacts struct {
 	QuorumObstacle string
 	// BootSource is one of BootSources, or "" if the node runs an installed system.
 	BootSource string
+	LocalBoot  *api.LocalBoot
 }
 
 // BootSources lists what a node that runs one of muster's images can boot from.
@@ -81,9 +84,16 @@ func BootSourceOf(link *api.NodeLink, b *api.LocalBoot) string {
 	return "all_disks"
 }
 
+// BootSite returns what decides whether the fleet's nodes can boot.
+func (f *Fleet) BootSite() *boot.Site {
+	running := slices.DeleteFunc(slices.Clone(f.Booters), func(b api.BooterStatus) bool { return f.booterStatus(&b) != BooterRunning })
+	return boot.NewSite(f.Policy, f.Images, running, f.AsOf)
+}
+
 // fleetFacts is a Fleet with indexes.
 type fleetFacts struct {
 	Fleet
+	site       *boot.Site
 	placements map[string][]api.BlueprintPlacement // by node ID
 	waits      map[string]string                   // the first wait of each node
 	loops      map[string]bool                     // MAC addresses that are in a boot loop
@@ -91,7 +101,7 @@ type fleetFacts struct {
 }
 
 func newFleetFacts(in Fleet) *fleetFacts {
-	f := &fleetFacts{Fleet: in, placements: map[string][]api.BlueprintPlacement{}, waits: map[string]string{}, loops: map[string]bool{}, items: in.checkFleet()}
+	f := &fleetFacts{Fleet: in, site: in.BootSite(), placements: map[string][]api.BlueprintPlacement{}, waits: map[string]string{}, loops: map[string]bool{}, items: in.checkFleet()}
 	if in.Target != nil {
 		for i := range in.Target.Nodes {
 			f.placements[in.Target.Nodes[i].ID] = in.Target.Nodes[i].Placements

@@ -160,7 +160,10 @@ func (m *machine) transitionDisk(s api.Fleet, d *drive, event string) error {
 		return fmt.Errorf("disk %s is not in service on %s", d.name, m.name)
 	}
 	if event == "expunge" {
-		_, err = s.ExpungeDisk(w.ctx, all[at].ID, api.ExpungeRequest{Confirm: all[at].ID, Reason: "scenario step"})
+		err = acceptImpacts(func(abandon []string) error {
+			_, err := s.ExpungeDisk(w.ctx, all[at].ID, api.ExpungeRequest{Confirm: all[at].ID, Reason: "scenario step", AbandonData: abandon})
+			return err
+		})
 		return err
 	}
 	e := map[string]api.Event{"remove": lifecycle.RemoveDisk, "keep": lifecycle.KeepDisk}[event]

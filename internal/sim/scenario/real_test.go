@@ -187,7 +187,10 @@ func (r *liveFleet) playMachineStep(e *liveMachine, verb string, rest []string) 
 		err = m.transitionDisk(admin, m.findDrive(rest[0]), rest[1])
 	case "node":
 		if rest[0] == "expunge" {
-			_, err = admin.ExpungeNode(ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step"})
+			err = acceptImpacts(func(abandon []string) error {
+				_, err := admin.ExpungeNode(ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step", AbandonData: abandon})
+				return err
+			})
 		} else {
 			_, err = admin.TransitionNode(ctx, m.nodeID, api.Event(rest[0]))
 		}

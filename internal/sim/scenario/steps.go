@@ -192,7 +192,10 @@ func (m *machine) setPolicy(event string) error {
 		_, err := s.TransitionNode(m.w.ctx, m.nodeID, api.Event(event))
 		return err
 	}
-	_, err := s.ExpungeNode(m.w.ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step"})
+	err := acceptImpacts(func(abandon []string) error {
+		_, err := s.ExpungeNode(m.w.ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step", AbandonData: abandon})
+		return err
+	})
 	if err == nil {
 		m.markGone()
 		id := m.nodeID

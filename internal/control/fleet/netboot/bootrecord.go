@@ -82,10 +82,14 @@ func (s *Service) TransitionBootRecord(ctx context.Context, now time.Time, by ap
 			}
 		}
 		c := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+		was := c.Record.BootRecord
 		if e == lifecycle.Enroll {
 			err = c.Enroll()
 		} else {
 			_, err = c.Transition(e, lifecycle.Facts{})
+		}
+		if err == nil && e == lifecycle.Reactivate {
+			err = rejoinNode(c, was)
 		}
 		if err != nil {
 			return err
@@ -95,6 +99,20 @@ func (s *Service) TransitionBootRecord(ctx context.Context, now time.Time, by ap
 		return err
 	})
 	return b, err
+}
+
+// rejoinNode gives a reactivated record its image again if its machine is still a node. As a discovered
+// NIC it would get nothing, or the enrollment image.
+func rejoinNode(c *store.BootRecordChange, was api.BootRecord) error {
+	m := c.Machine
+	if was.AssignedImage == nil || was.ServerUUID != m.UUID || !m.HasLiveNode() || m.Registration.State != api.Approved {
+		return nil
+	}
+	if _, err := c.Transition(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil || c.Record.State != api.Enrolled {
+		return err
+	}
+	c.Record.AssignedImage, c.Record.KernelArgs, c.Record.Note = was.AssignedImage, was.KernelArgs, ""
+	return nil
 }
 
 // SetBootRecord applies an operator's changes to a boot record atomically. The mode, image and

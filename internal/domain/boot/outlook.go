@@ -1,0 +1,118 @@
+package boot
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/dhcp"
+)
+
+// An Obstacle is what would keep a node from booting.
+type Obstacle int
+
+const (
+	NoObstacle      Obstacle = iota
+	RecordNotServed          // no booter would serve its boot records
+	BooterFault              // no booter is serving, or one failed to download the image
+	ImageNotStaged           // a booter has yet to download the image
+)
+
+// An Outlook says whether a node would come back from a reboot.
+type Outlook struct {
+	api.BootOutlook
+	Obstacle Obstacle
+}
+
+func newOutlook(boots api.Certainty, o Obstacle, reason string) Outlook {
+	return Outlook{api.BootOutlook{Boots: boots, Reason: reason}, o}
+}
+
+// A Site is what the boots of all nodes depend on.
+type Site struct {
+	policy  *Policy
+	booters []api.BooterStatus
+	env     Env // that of a booter with every stored image
+}
+
+// NewSite returns the site that the given booters are serving now.
+func NewSite(policy api.BootPolicy, images []api.Image, serving []api.BooterStatus, now time.Time) *Site {
+	stored := map[string]*api.Image{}
+	for i := range images {
+		stored[images[i].Digest] = &images[i]
+	}
+	return &Site{NewPolicy(&policy), serving, Env{
+		Now:       now,
+		Proxy:     len(serving) == 0 || slices.ContainsFunc(serving, func(b api.BooterStatus) bool { return b.Proxy }),
+		Staged:    func(digest string) *api.Image { return stored[digest] },
+		HasLoader: func(string) bool { return true },
+	}}
+}
+
+// Outlook returns whether node n would come back from a reboot into image, which is zero if it does
+// not change. records are its machine's boot records, and local describes its EFI partitions, or is nil.
+func (s *Site) Outlook(n *api.Node, records []api.BootRecord, local *api.LocalBoot, image api.ImageRef) Outlook {
+	switch {
+	case n.Link == nil:
+		return newOutlook(api.CertaintyUnknown, NoObstacle, "its agent has never reported what it boots")
+	case n.Link.Image.Digest == "":
+		return newOutlook(api.CertaintyUnknown, NoObstacle, "it runs an installed system, whose boot loader muster does not check")
+	}
+	o := s.fromNetwork(n, records, image)
+	switch {
+	case o.Obstacle == NoObstacle:
+	case !local.CanBoot():
+		o.Reason = "it boots only from the network, and " + o.Reason
+	case image.Name != "" && image.Name != local.Image.Name:
+		o.Reason = "it must fetch image " + image.Name + " from the network, and " + o.Reason
+	default:
+		return newOutlook(api.CertaintyYes, NoObstacle, "image "+local.Image.Name+" from its disks")
+	}
+	return o
+}
+
+// fromNetwork applies the booter's own rules to each of the node's NICs until one is served.
+func (s *Site) fromNetwork(n *api.Node, records []api.BootRecord, image api.ImageRef) Outlook {
+	reason := "no boot record belongs to it; see muster boot explain " + n.ServerUUID
+	for _, r := range records {
+		mac, err := dhcp.ParseMAC(r.MAC)
+		if err != nil || r.ServerUUID != n.ServerUUID {
+			continue
+		}
+		if image.Digest != "" {
+			r.AssignedImage = &image
+		}
+		switch d := Decide(Request{Via: HTTP, MAC: mac, Want: Script}, NewMachine(&r), s.policy, s.env); {
+		case d.Reason == NotStaged:
+			reason = "its image " + d.Named.Name + " is no longer stored; assign another with muster boot set " + r.MAC + " --image NAME"
+		case !d.Serve:
+			reason = "its NIC " + d.Why()
+		case d.Mode == Enroll:
+			reason = "its NIC " + r.MAC + " would get the enrollment image; see muster boot explain " + r.MAC
+		default:
+			return s.fromBooters(&d)
+		}
+	}
+	return newOutlook(api.CertaintyNo, RecordNotServed, reason)
+}
+
+// fromBooters checks that the booters can carry out a decision. Any of them may be the one that answers.
+func (s *Site) fromBooters(d *Decision) Outlook {
+	if len(s.booters) == 0 {
+		return newOutlook(api.CertaintyNo, BooterFault, "no booter is serving; start one, and check it with muster booter ls")
+	}
+	for _, b := range s.booters {
+		if slices.Contains(b.Staged, d.Named.Digest) {
+			continue
+		}
+		if i := slices.IndexFunc(b.Errors, func(e string) bool { return strings.Contains(e, d.Named.Digest) }); i >= 0 {
+			return newOutlook(api.CertaintyNo, BooterFault, "booter "+b.Booter+" cannot serve it: "+b.Errors[i]+"; see muster booter ls")
+		}
+		return newOutlook(api.CertaintyUnknown, ImageNotStaged, "booter "+b.Booter+" has not downloaded image "+d.Named.Name+" yet; see muster booter ls")
+	}
+	if d.Mode != Node {
+		return newOutlook(api.CertaintyUnknown, NoObstacle, "its next boot is in "+d.Mode.String()+" mode, which does not start its workloads")
+	}
+	return newOutlook(api.CertaintyYes, NoObstacle, "image "+d.Named.Name+" from the network")
+}

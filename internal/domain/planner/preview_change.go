@@ -1,0 +1,262 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/membership"
+)
+
+// PreviewChange returns the plans that would follow a hypothetical change, and its impact. It learns
+// what moves, stops or ends by running the planner. It returns an *api.Problem if the change is invalid.
+func PreviewChange(before Input, w api.WhatIf) (d api.PlanPreview, err error) {
+	c := &change{WhatIf: w, before: before, after: before, nodes: setOf(w.Nodes), disks: setOf(w.Disks), modules: setOf(w.RemoveModules)}
+	if err := Assume(&c.after, w); err != nil {
+		return d, err
+	}
+	for i := range w.AddModules {
+		c.modules[w.AddModules[i].Name] = true
+	}
+	switch {
+	case w.IsZero():
+		d = Preview(c.after)
+	case w.Event == api.WhatIfCutPower, w.Event == api.WhatIfReboot && w.Force:
+		d.Impact = c.describeNodes(append(c.stopAll(), QuorumImpacts(before, w.Nodes)...))
+	case w.Event == api.WhatIfRevoke:
+		d.Impact = c.describeNodes(RevocationImpacts(before, w.Nodes, w.Provider))
+	case w.Event == lifecycle.Disable:
+		d.Impact = c.describeNodes(append(c.freeze(), QuorumImpacts(before, w.Nodes)...))
+	default:
+		d = c.simulate()
+	}
+	d.Report.Refused = append(d.Report.Refused, DescribeOwnConflicts(c.after)...)
+	return d, nil
+}
+
+// A change is a hypothetical change while its impact is worked out.
+type change struct {
+	api.WhatIf
+	before, after         Input
+	nodes, disks, modules map[string]bool // what it names
+
+	health     api.FleetHealth   // read on first use
+	existing   map[string]placed // the placements that have not ended before the change, by ID
+	outcome    map[string]placed // the placements that have not ended once the plans converge
+	replacedBy map[string]string // placement IDs
+}
+
+type placed struct {
+	node string
+	*api.BlueprintPlacement
+}
+
+// stopAll returns the impact of stopping everything that still runs on the nodes.
+func (c *change) stopAll() []api.Impact {
+	return sumEffects(c.before, func(n *node, _ *api.BlueprintPlacement, _ *module.Module) effect {
+		e := stopsAtOnce(c.nodes[n.now.ID])
+		e.atOnce = e.atOnce && c.Force
+		return e
+	})
+}
+
+// freeze returns the impact of disabling the nodes. Their placements lose their grants. The others
+// keep running, but the planner can no longer count on them.
+func (c *change) freeze() []api.Impact {
+	return sumEffects(c.before, func(n *node, _ *api.BlueprintPlacement, m *module.Module) effect {
+		if c.nodes[n.now.ID] && !usesGrant(m, "") {
+			return effect{fate: fateUnmanaged}
+		}
+		return stopsAtOnce(c.nodes[n.now.ID])
+	})
+}
+
+// isLoss reports whether the change ends placements without the planner's consent.
+func (c *change) isLoss() bool { return assumedPolicies[c.Event] == api.PolicyExpunged }
+
+// concerns reports whether the change names a placement's node, disk or module. Whatever happens to
+// other placements meanwhile is not its doing.
+func (c *change) concerns(nodeID string, pl *api.BlueprintPlacement) bool {
+	return c.nodes[nodeID] || c.disks[pl.Disk] || c.disks[pl.Transient] || c.modules[pl.Module]
+}
+
+func (c *change) simulate() api.PlanPreview {
+	var final *api.Blueprint
+	c.replacedBy = map[string]string{}
+	d := simulate(c.after, func(b *api.Blueprint) {
+		final = b
+		for i := range b.Nodes {
+			for at := range b.Nodes[i].Placements {
+				if pl := &b.Nodes[i].Placements[at]; pl.Replaces != "" && !hasEnded(pl) {
+					c.replacedBy[pl.Replaces] = pl.ID
+				}
+			}
+		}
+	})
+	c.existing, c.outcome = livePlacementsByID(c.before.Parent), livePlacementsByID(final)
+	var impacts []api.Impact
+	if c.isLoss() {
+		impacts = LossImpacts(c.before, c.Nodes, c.Disks)
+	} else {
+		impacts = sumEffects(c.before, c.plannedEffects())
+	}
+	impacts = c.addStarts(impacts)
+	if c.isLoss() {
+		impacts = append(impacts, quorumImpacts(&c.before, c.nodes, (*membership.Quorum).ExpungeImpacts)...)
+	}
+	d.Impact = c.describeNodes(impacts)
+	if c.Event == "" {
+		d.Impact.Include(Impacts(&c.before, &c.after))
+	}
+	if d.Final == nil {
+		d.Impact.Unchecked = append(d.Impact.Unchecked, fmt.Sprintf("what follows the plan's first %d steps", maxPreviewSteps))
+	} else {
+		d.Impact.Blocked = c.blockers(d.Final, d.Impact.Modules)
+	}
+	if c.Event == api.WhatIfReboot && len(c.nodes) > 1 {
+		d.Impact.Unchecked = append(d.Impact.Unchecked, "where replicas move, and whether the budget allows each turn: the planner decides that as the nodes reboot")
+	}
+	return d
+}
+
+func livePlacementsByID(b *api.Blueprint) map[string]placed {
+	all := map[string]placed{}
+	for i := 0; b != nil && i < len(b.Nodes); i++ {
+		for at := range b.Nodes[i].Placements {
+			if pl := &b.Nodes[i].Placements[at]; !hasEnded(pl) {
+				all[pl.ID] = placed{b.Nodes[i].ID, pl}
+			}
+		}
+	}
+	return all
+}
+
+func (c *change) nodeNames() map[string]string {
+	names := make(map[string]string, len(c.before.Nodes))
+	for i := range c.before.Nodes {
+		names[c.before.Nodes[i].ID] = c.before.Nodes[i].shortName()
+	}
+	return names
+}
+
+// plannedEffects returns a function that compares a placement with the end of the simulation.
+func (c *change) plannedEffects() effectFunc {
+	names := c.nodeNames()
+	return func(n *node, pl *api.BlueprintPlacement, m *module.Module) (e effect) {
+		if !c.concerns(n.now.ID, pl) {
+			return e
+		}
+		final, remains := c.outcome[pl.ID]
+		next, replaced := c.outcome[c.replacedBy[pl.ID]]
+		switch {
+		case !remains && replaced:
+			e.fate, e.to = fateMoves, names[next.node]
+		case !remains:
+			e.fate = fateEnds
+		case c.Event == api.WhatIfReboot && n.now.ID != c.Nodes[0] && movesOnDrain(pl, m): // only the first turn is simulated
+			e.fate = fateMoves
+		case c.Event == api.WhatIfReboot:
+			e.fate, e.inTurn = fateStops, true
+		case final.Held:
+			e.fate = fateStops
+		case final.Since != pl.Since && pl.Since > 0 && !replaced:
+			e.fate = fateRestarts
+		case replaced, c.Event == lifecycle.GracefulRemove, c.Event == lifecycle.Quiesce && !m.RunsWhileDrained(), c.modules[pl.Module] && c.isOutdated(pl):
+			e.fate = fateWaits
+		}
+		if c.Event == api.WhatIfReboot && len(c.nodes) > 1 {
+			e.to = "" // it may be a node whose turn is still to come
+		}
+		e.atOnce = c.Force && e.fate != fateStays && e.fate != fateWaits
+		return e
+	}
+}
+
+// isOutdated reports whether a placement still has another version than the desired one in the end.
+func (c *change) isOutdated(pl *api.BlueprintPlacement) bool {
+	m := module.Find(c.after.Modules, pl.Module)
+	return m == nil || m.Version != c.outcome[pl.ID].Version
+}
+
+// addStarts adds the new placements that are not the other end of a move.
+func (c *change) addStarts(impacts []api.Impact) []api.Impact {
+	names, moved := c.nodeNames(), map[string]bool{}
+	for old, id := range c.replacedBy {
+		if _, remains := c.outcome[old]; remains || !c.isLoss() {
+			moved[id] = true
+		}
+	}
+	for _, id := range sortedKeys(c.outcome) {
+		pl := c.outcome[id]
+		if _, existed := c.existing[id]; existed || moved[id] {
+			continue
+		}
+		at := slices.IndexFunc(impacts, func(i api.Impact) bool { return i.Module == pl.Module })
+		if at < 0 && c.Event == "" && c.concerns(pl.node, pl.BlueprintPlacement) {
+			at, impacts = len(impacts), append(impacts, c.unaffected(pl.Module))
+		}
+		if at >= 0 {
+			e := impacts[at].Effect
+			i, _ := slices.BinarySearch(e.Starts, names[pl.node])
+			e.Starts = slices.Insert(e.Starts, i, names[pl.node])
+		}
+	}
+	return impacts
+}
+
+// unaffected returns the impact on a module whose placements all stay as they are.
+func (c *change) unaffected(name string) api.Impact {
+	if c.health.Modules == nil {
+		c.health = Health(c.before)
+	}
+	i := api.Impact{Module: name, Effect: &api.Effect{Available: c.health.Modules[name].Healthy}}
+	for _, pl := range c.existing {
+		if pl.Module == name {
+			i.Total++
+		}
+	}
+	if m := module.Find(c.after.Modules, name); m != nil {
+		i.Effect.Minimum = m.Minimum()
+	}
+	return i
+}
+
+// blockers returns the refusals and waits of the last plan that concern the change.
+func (c *change) blockers(final *api.PlanReport, impacts []api.Impact) (all []string) {
+	affected := map[string]bool{}
+	for _, i := range impacts {
+		affected[i.Module] = true
+	}
+	for _, l := range slices.Concat(final.Refused, final.Waits) {
+		if c.nodes[l.Node] || c.disks[l.Disk] || c.modules[l.Module] || affected[l.Module] {
+			all = append(all, l.Text)
+		}
+	}
+	return all
+}
+
+// describeNodes returns a preview with the given impacts and the nodes that the change names.
+func (c *change) describeNodes(impacts []api.Impact) api.ImpactPreview {
+	p := api.ImpactPreview{Modules: impacts}
+	var silent []string
+	for i := range c.before.Nodes {
+		n := &c.before.Nodes[i]
+		if !c.nodes[n.ID] || c.Event == "" {
+			continue
+		}
+		alive := (&node{in: n}).isAlive()
+		entry := api.NodeImpact{ID: n.ID, Name: n.shortName(), Alive: alive && c.Event == lifecycle.Expunge}
+		for k := 0; c.Event == lifecycle.GracefulRemove && k < len(n.Own); k++ {
+			entry.Removed = append(entry.Removed, n.Own[k].Ref())
+		}
+		if p.Nodes = append(p.Nodes, entry); len(n.Own) > 0 && c.Event != lifecycle.GracefulRemove {
+			silent = append(silent, entry.Name)
+		}
+	}
+	if len(silent) > 0 {
+		p.Unchecked = append(p.Unchecked, "the services and data that belong to no module, in the own declaration of "+api.JoinNames(silent))
+	}
+	return p
+}
