@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -56,7 +55,7 @@ the files is rolled out. To write the current state as files, use "muster export
 				return err
 			}
 			return a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-				return a.apply(c.Context(), f, set, prune)
+				return a.apply(c, f, set, prune)
 			})(c, args)
 		},
 	}
@@ -149,7 +148,8 @@ func (a *app) isDir(path string) bool {
 }
 
 // apply previews the changes, asks for confirmation if necessary, and makes them.
-func (a *app) apply(ctx context.Context, f fleet, set *manifest.Set, prune bool) error {
+func (a *app) apply(c *cobra.Command, f fleet, set *manifest.Set, prune bool) error {
+	ctx := c.Context()
 	request := api.ApplyRequest{Configuration: set.Configuration, Prune: prune, DryRun: true}
 	result, err := f.Apply(ctx, request)
 	if err != nil {
@@ -158,14 +158,21 @@ func (a *app) apply(ctx context.Context, f fleet, set *manifest.Set, prune bool)
 	if !a.structuredOutput() {
 		a.printObjectChanges(a.stdout, result.Changes)
 	}
+	change := previewApply(set, result)
 	if a.shared.dryRun {
-		return a.printResult(result, func(w io.Writer) {
-			a.printImpacts(w, result.Impacts)
+		impact := a.previewChange(ctx, change).impact
+		return a.printResult(struct {
+			api.ApplyResult
+			Impact api.ImpactPreview `json:"impact"`
+		}{result, impact}, func(w io.Writer) {
+			if len(result.Changes) > 0 {
+				a.printImpact(w, impact)
+			}
 			a.printNotes(result.Notes)
 			fmt.Fprintf(w, "dry run: %s; nothing was changed\n", summarizeChanges(result.Changes, "to add", "to change", "to remove"))
 		})
 	}
-	if request.Confirm, err = a.confirmApply(ctx, result); err != nil {
+	if request.Confirm, err = a.confirmApply(c, change, result); err != nil {
 		return err
 	}
 	if result.DryRun, request.DryRun = false, false; len(result.Changes) > 0 {
@@ -180,14 +187,34 @@ func (a *app) apply(ctx context.Context, f fleet, set *manifest.Set, prune bool)
 	})
 }
 
-// confirmApply asks about a preview's impacts and removals, and returns the modules
-// whose impact the user accepted.
-func (a *app) confirmApply(ctx context.Context, preview api.ApplyResult) ([]string, error) {
-	removes := slices.ContainsFunc(preview.Changes, func(c api.ObjectChange) bool { return c.Change == api.ObjectRemoved })
-	if !removes && len(preview.Impacts) == 0 {
-		return nil, nil
+// previewApply returns the change that a dry run has described.
+func previewApply(set *manifest.Set, dryRun api.ApplyResult) pendingChange {
+	change, w := pendingChange{gated: dryRun.Impacts}, new(api.WhatIf)
+	for _, o := range dryRun.Changes {
+		switch m := module.Find(set.Configuration.Modules, o.Name); {
+		case o.Kind == api.ObjectNode:
+			change.impact.Unchecked = []string{"which replicas the changed labels make move; preview that with muster node label --dry-run"}
+		case o.Kind != api.ObjectModule:
+		case m == nil:
+			w.RemoveModules = append(w.RemoveModules, o.Name)
+		default:
+			w.AddModules = append(w.AddModules, *m)
+		}
 	}
-	return a.confirmImpacts(ctx, preview.Impacts)
+	if !w.IsZero() {
+		change.whatIf = w
+	}
+	return change
+}
+
+// confirmApply shows the impact, and asks about it and about removals. It returns the modules
+// whose impact the user accepted.
+func (a *app) confirmApply(c *cobra.Command, change pendingChange, dryRun api.ApplyResult) ([]string, error) {
+	removes := slices.ContainsFunc(dryRun.Changes, func(o api.ObjectChange) bool { return o.Change == api.ObjectRemoved })
+	if !removes && len(change.gated) == 0 {
+		return nil, a.confirmChange(c, change)
+	}
+	return a.confirmKnownImpacts(c, change)
 }
 
 // applyIsRolledOut waits for every applied module, and for the removal of pruned ones.

@@ -238,9 +238,11 @@ since or are out of service are not changed, and deleted data is not restored.`,
 			req := api.SetTargetRequest{Blueprint: ref, Reason: reason}
 			change := pendingChange{action: "roll the fleet back to blueprint " + ref}
 			change.request = func(ctx context.Context) error { return errorOf(f.SetTarget(ctx, req)) }
-			if req.Confirm, err = a.confirmWithImpacts(c, change); err != nil {
+			agreed, err := a.confirm(c, change)
+			if err != nil {
 				return err
 			}
+			req.Confirm = agreed.modules
 			e, err := f.SetTarget(c.Context(), req)
 			if err != nil {
 				return err

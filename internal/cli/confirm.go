@@ -24,11 +24,23 @@ type pendingChange struct {
 	warning string
 	// hardware is set if the user confirms by typing a serial number instead of "y".
 	hardware *hardwareIdentity
-	// request sends the command's request and returns its error. It is called for
-	// --dry-run only, with a context in which the control plane discards the change.
+	// request sends the command's request, confirming no impact, and returns its error. It is called
+	// only with a context in which the control plane discards the change.
 	request func(ctx context.Context) error
-	// whatIf is the change as the planner sees it. If set, --dry-run prints the plan.
+	// whatIf is the change as the planner sees it, from which its impact is previewed.
 	whatIf *api.WhatIf
+	// impact is what is known about the impact without that.
+	impact api.ImpactPreview
+	// details prints more about the change in a dry run. It may be nil.
+	details func(io.Writer)
+
+	gated []api.Impact // the impacts that the control plane wants confirmed
+}
+
+// A confirmation is what the user has agreed to.
+type confirmation struct {
+	serial  string   // the serial number or ID as typed, for API calls that check it again
+	modules []string // the modules whose impact is accepted
 }
 
 // A hardwareIdentity is what a user types to confirm a change to a machine or disk.
@@ -60,32 +72,62 @@ func (a *app) dryRunAnswer(h *hardwareIdentity) string {
 	return firstNonEmpty(strings.TrimSpace(a.shared.serial), h.serial, h.id)
 }
 
-// confirmChange returns nil if the command may make the change. With --dry-run it
-// prints the change and returns errDryRun. Otherwise it prompts, unless the
-// command is not destructive or --yes was given.
+// confirmChange is confirm for a command whose request carries no confirmation.
 func (a *app) confirmChange(c *cobra.Command, change pendingChange) error {
-	_, err := a.confirmChangeBySerial(c, change)
-	return err
+	return errorOf(a.confirm(c, change))
 }
 
-// confirmChangeBySerial is like confirmChange, but also returns the serial number or
-// ID that the user supplied, for API calls that check it again.
-func (a *app) confirmChangeBySerial(c *cobra.Command, change pendingChange) (string, error) {
-	switch {
-	case a.shared.dryRun:
-		if a.shared.serial != "" && change.hardware != nil { // --serial implies --yes, so this does not prompt
-			if _, err := a.confirmSerial(c.Context(), *change.hardware, ""); err != nil {
-				return "", err
+// confirm returns no error if the command may make the change. A disruptive command first shows its
+// impact. With --dry-run, confirm prints the change and returns errDryRun. Otherwise it prompts,
+// unless there is nothing to ask about or --yes was given.
+func (a *app) confirm(c *cobra.Command, change pendingChange) (agreed confirmation, err error) {
+	ctx := c.Context()
+	if a.shared.serial != "" && change.hardware != nil { // --serial implies --yes, so this does not prompt
+		if _, err := a.confirmSerial(ctx, *change.hardware, ""); err != nil {
+			return agreed, err
+		}
+	}
+	if change.request != nil && (a.shared.dryRun || hasTrait(c, disruptive)) {
+		err := validateRequest(ctx, change.request)
+		if change.gated = api.ImpactsOf(err); err != nil && len(change.gated) == 0 {
+			return agreed, err
+		}
+	}
+	if s := a.shared.selection; s != nil && s.collecting {
+		s.changes = append(s.changes, change)
+		return agreed, errDryRun
+	}
+	if a.shared.dryRun {
+		return agreed, a.printDryRun(c, change)
+	}
+	err = a.showImpactAndAsk(c, change, func(preview *changePreview) (err error) {
+		if err := a.confirmSelection(ctx); err != nil {
+			return err
+		}
+		if len(change.gated) == 0 || change.hardware != nil {
+			if agreed.serial, err = a.promptForChange(c, change); err != nil {
+				return err
 			}
 		}
-		return "", a.printDryRun(c.Context(), change)
+		if len(change.gated) > 0 || change.overridesBudget(preview) && !hasTrait(c, prompting) {
+			agreed.modules, err = a.confirmImpacts(ctx, change.gated)
+		}
+		return err
+	})
+	return agreed, err
+}
+
+// promptForChange asks about the change itself, if the command is destructive. It returns the serial
+// number or ID that the user supplied.
+func (a *app) promptForChange(c *cobra.Command, change pendingChange) (string, error) {
+	switch {
 	case !hasTrait(c, destructive), a.shared.yes && (!acceptsSerial(c) || change.hardware == nil):
 		return "", nil
 	case a.shared.yes && a.shared.serial == "":
 		return "", usagef("--yes requires --serial to %s: %s", sanitize(change.action), sanitize(change.warning))
 	case change.hardware != nil:
 		return a.confirmSerial(c.Context(), *change.hardware, change.warning)
-	case a.shared.selectionConfirmed:
+	case a.shared.selection != nil:
 		return "", nil
 	}
 	question := strings.ToUpper(change.action[:1]) + change.action[1:] + "? [y/N] "
@@ -150,43 +192,34 @@ func validateRequest(ctx context.Context, request func(context.Context) error) e
 func errorOf[T any](_ T, err error) error { return err }
 
 // printDryRun prints what change would do and returns errDryRun.
-func (a *app) printDryRun(ctx context.Context, change pendingChange) error {
-	if change.request != nil {
-		if err := validateRequest(ctx, change.request); err != nil {
-			return err
-		}
-	}
+func (a *app) printDryRun(c *cobra.Command, change pendingChange) error {
 	result := struct {
-		DryRun  bool             `json:"dry_run"`
-		Action  string           `json:"action"`
-		Warning string           `json:"warning,omitempty"`
-		Plan    *api.PlanPreview `json:"plan,omitempty"`
+		DryRun  bool               `json:"dry_run"`
+		Action  string             `json:"action"`
+		Warning string             `json:"warning,omitempty"`
+		Impact  *api.ImpactPreview `json:"impact,omitempty"`
+		Plan    *api.PlanPreview   `json:"plan,omitempty"`
 	}{DryRun: true, Action: change.action, Warning: change.warning}
-	if change.whatIf != nil {
-		f, err := a.connect(ctx)
-		if err != nil {
-			return err
-		}
-		plan, err := f.Plan(ctx, *change.whatIf)
-		if err != nil {
-			return err
-		}
-		result.Plan = &plan
+	if hasTrait(c, disruptive) || change.whatIf != nil {
+		p := a.previewChange(c.Context(), change)
+		result.Impact, result.Plan = &p.impact, p.plan
 	}
 	err := a.printResult(result, func(w io.Writer) {
 		fmt.Fprintf(w, "would %s\n", sanitize(change.action))
 		if change.warning != "" {
 			a.warn(w, "%s", sanitize(change.warning))
 		}
+		if change.details != nil {
+			change.details(w)
+		}
 		if plan := result.Plan; plan != nil {
-			a.printImpacts(w, plan.Impacts)
-			a.printPlanReport(w, plan.Report)
+			a.printPlanReport(w, api.PlanReport{Done: plan.Report.Done, Notes: plan.Report.Notes})
 			for _, step := range plan.LaterSteps {
 				a.printPlanReport(w, api.PlanReport{Done: step.Report.Done})
 			}
-			if plan.Final != nil && len(plan.LaterSteps) > 0 {
-				a.printPlanReport(w, api.PlanReport{Refused: plan.Final.Refused, Waits: plan.Final.Waits})
-			}
+		}
+		if result.Impact != nil {
+			a.printImpact(w, *result.Impact)
 		}
 		fmt.Fprintln(w, "dry run: nothing was changed")
 	})

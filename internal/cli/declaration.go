@@ -43,6 +43,10 @@ there. Secrets are compared and shown as hashes. An identical declaration change
 nothing, unless the agent reverted it because it failed or was not confirmed, in which case it
 is retried.
 
+With --selector, the command lists what each node would lose before it asks. No disruption
+budget covers own resources, so it then changes one node at a time, waits for its result
+for up to 10 minutes, and stops at the first failure. --wait=false changes all at once.
+
 A resource that conflicts with a module on the node is rejected. So are actions and
 files with a source; deliver those in a bundle or with "muster-host apply".`,
 		Example: `  muster node declare 8CX2P53 web.yaml --dry-run
@@ -70,14 +74,32 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			}
 			was := valueOrZero(current.Own)
 			changes := explain.DeclarationChanges(was.Declaration.Redacted(resource.AsHash), d.Redacted(resource.AsHash))
-			if was.Reverted {
+			selected := a.shared.selection
+			if was.Reverted && (selected == nil || selected.collecting) {
 				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it failed or was not confirmed; its remaining changes will be retried", was.Generation)
 			}
-			if a.shared.dryRun {
-				if err := validateRequest(c.Context(), func(ctx context.Context) error { return errorOf(f.Declare(ctx, n.ID, d)) }); err != nil {
+			if selected != nil && selected.paced && (n.Link == nil || !n.Link.Linked) {
+				return &hintError{api.Problemf(api.CodeConflict, "node %s is not connected, so its result cannot be checked", n.Title()),
+					"leave it out, or add --wait to wait for it, or --wait=false to change all the nodes at once"}
+			}
+			change := pendingChange{action: "set the declaration of node " + n.Title(), impact: declarationImpact(n, changes)}
+			change.request = func(ctx context.Context) error { return errorOf(f.Declare(ctx, n.ID, d)) }
+			change.details = func(w io.Writer) {
+				if selected != nil {
+					fmt.Fprintf(w, "%s:\n", sanitize(n.Title()))
+				}
+				a.printDeclarationDiff(w, changes)
+			}
+			if a.shared.dryRun && selected == nil {
+				if err := validateRequest(c.Context(), change.request); err != nil {
 					return err
 				}
-				return a.printResult(map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": nonNil(changes)}, func(w io.Writer) { a.printDeclarationDiff(w, changes) })
+				return a.printResult(map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": nonNil(changes), "impact": change.impact}, change.details)
+			}
+			if selected != nil { // for one node, the difference says it all
+				if err := a.confirmChange(c, change); err != nil {
+					return err
+				}
 			}
 			now, err := f.Declare(c.Context(), n.ID, d)
 			if err != nil {
@@ -95,6 +117,26 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			})
 		}),
 	}
+}
+
+// declarationImpact returns the impact of changing a node's own resources.
+func declarationImpact(n api.Node, changes []explain.DeclarationChange) (p api.ImpactPreview) {
+	i := api.NodeImpact{ID: n.ID, Name: firstNonEmpty(n.Hostname, n.Serial, n.ID)}
+	for _, c := range changes {
+		switch {
+		case c.Ref == "":
+			i.Changed = append(i.Changed, resource.DeclarationRef)
+			p.Unchecked = []string{"which placements restart because of changed values"}
+		case c.Change == "added":
+			i.Added = append(i.Added, c.Ref)
+		case c.Change == "removed":
+			i.Removed = append(i.Removed, c.Ref)
+		default:
+			i.Changed = append(i.Changed, c.Ref)
+		}
+	}
+	p.Nodes = []api.NodeImpact{i}
+	return p
 }
 
 // readInput reads file, or standard input if file is "-", and returns the name to use

@@ -151,7 +151,9 @@ func (a *app) diskExpunge() *cobra.Command {
 		Long: `Permanently remove a failed or lost disk. Its data is treated as lost and claims on
 it are not waited for. This cannot be undone.
 
-Requires an admin login and confirmation of the disk's serial number.`,
+Requires an admin login and confirmation of the disk's serial number. If the disk still
+works and has the last copy of a module's data, you must also type that module's name,
+or pass it with --abandon-data.`,
 		Example: `  muster disk expunge S4EVNX0R --reason "reads fail"`,
 		Args:    exactArgs("DISK"),
 		RunE: withResolved(a, findDisk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
@@ -166,11 +168,11 @@ Requires an admin login and confirmation of the disk's serial number.`,
 			change.request = func(ctx context.Context) error {
 				return errorOf(f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: reason}))
 			}
-			typed, err := a.confirmChangeBySerial(c, change)
+			agreed, err := a.confirm(c, change)
 			if err != nil {
 				return err
 			}
-			d, err = f.ExpungeDisk(c.Context(), d.ID, api.ExpungeRequest{Confirm: typed, Reason: reason})
+			d, err = f.ExpungeDisk(c.Context(), d.ID, api.ExpungeRequest{Confirm: agreed.serial, Reason: reason, AbandonData: agreed.modules})
 			if err != nil {
 				return err
 			}

@@ -86,14 +86,16 @@ func (a *app) eraseDisk(c *cobra.Command, f fleet, nodeID string, r api.EraseDis
 	change.warning = strings.TrimSuffix("all data on "+describeErasedDisk(p)+" will be destroyed; "+change.warning, "; ")
 	change.hardware = &hardwareIdentity{kind: "disk", id: answer, serial: answer, serialName: name, serialOnly: true,
 		title: "disk " + sanitize(p.Disk.Path) + " in node " + a.nodeTitle(ctx, f, nodeID)}
-	if !a.shared.dryRun && !a.shared.yes { // do not make a person type for a request that will be refused
+	if !a.shared.dryRun && !a.shared.yes && !hasTrait(c, disruptive) { // do not make a person type for a request that will be refused
 		if err := validateRequest(ctx, change.request); err != nil {
 			return err
 		}
 	}
-	if r.Confirm, err = a.confirmChangeBySerial(c, change); err != nil {
+	agreed, err := a.confirm(c, change)
+	if err != nil {
 		return err
 	}
+	r.Confirm, r.AbandonData = agreed.serial, agreed.modules
 	e, err := f.EraseDisk(ctx, nodeID, r)
 	if err != nil {
 		return err

@@ -48,7 +48,10 @@ func (m *fakeFleet) Declaration(_ context.Context, id string) (api.NodeDeclarati
 }
 
 // OrderNode simulates an agent that completes every command immediately.
-func (m *fakeFleet) SendCommand(_ context.Context, id string, kind api.CommandKind) (api.NodeCommand, error) {
+func (m *fakeFleet) SendCommand(ctx context.Context, id string, kind api.CommandKind) (api.NodeCommand, error) {
+	if api.IsDryRun(ctx) {
+		return api.NodeCommand{}, api.ErrDryRun
+	}
 	if _, err := m.node(id); err != nil {
 		return api.NodeCommand{}, err
 	}

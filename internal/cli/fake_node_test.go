@@ -44,7 +44,10 @@ func (m *fakeFleet) Node(_ context.Context, id string) (api.NodeDetail, error) {
 	return d, nil
 }
 
-func (m *fakeFleet) TransitionNode(_ context.Context, id string, e api.Event) (api.Node, error) {
+func (m *fakeFleet) TransitionNode(ctx context.Context, id string, e api.Event) (api.Node, error) {
+	if api.IsDryRun(ctx) {
+		return api.Node{}, api.ErrDryRun
+	}
 	n, err := m.node(id)
 	if err != nil {
 		return api.Node{}, err
@@ -65,11 +68,17 @@ func (m *fakeFleet) TransitionNode(_ context.Context, id string, e api.Event) (a
 }
 
 func (m *fakeFleet) RemoveNode(ctx context.Context, id string, r api.RemoveNodeRequest) (api.Node, error) {
+	if api.IsDryRun(ctx) {
+		return api.Node{}, api.ErrDryRun
+	}
 	m.nodes[0].KeepBootRecords = r.KeepBootRecords
 	return m.TransitionNode(ctx, id, lifecycle.GracefulRemove)
 }
 
 func (m *fakeFleet) ExpungeNode(ctx context.Context, id string, x api.ExpungeRequest) (api.NodeDetail, error) {
+	if api.IsDryRun(ctx) {
+		return api.NodeDetail{}, api.ErrDryRun
+	}
 	n, err := m.node(id)
 	if err != nil {
 		return api.NodeDetail{}, err
@@ -192,7 +201,10 @@ func (m *fakeFleet) NoteMachine(ctx context.Context, id string, note api.Note) (
 	return n, err
 }
 
-func (m *fakeFleet) TransitionDisk(_ context.Context, id string, e api.Event) (api.NodeDisk, error) {
+func (m *fakeFleet) TransitionDisk(ctx context.Context, id string, e api.Event) (api.NodeDisk, error) {
+	if api.IsDryRun(ctx) {
+		return api.NodeDisk{}, api.ErrDryRun
+	}
 	d, err := m.disk(id)
 	if e == lifecycle.RemoveDisk {
 		d.Policy = api.DiskPolicyGracefulRemove
@@ -200,7 +212,10 @@ func (m *fakeFleet) TransitionDisk(_ context.Context, id string, e api.Event) (a
 	return d, err
 }
 
-func (m *fakeFleet) ExpungeDisk(_ context.Context, id string, x api.ExpungeRequest) (api.NodeDisk, error) {
+func (m *fakeFleet) ExpungeDisk(ctx context.Context, id string, x api.ExpungeRequest) (api.NodeDisk, error) {
+	if api.IsDryRun(ctx) {
+		return api.NodeDisk{}, api.ErrDryRun
+	}
 	if x.Confirm != id {
 		return api.NodeDisk{}, api.Invalid("confirm", "this is not the serial number of disk %s", id)
 	}
@@ -300,6 +315,9 @@ func (f httpBackend) WatchTrust(context.Context, httpapi.Credentials, string, fu
 }
 
 func (m *fakeFleet) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all []api.Node, err error) {
+	if api.IsDryRun(ctx) {
+		return nil, api.ErrDryRun
+	}
 	for _, id := range c.IDs {
 		n, err := m.LabelNode(ctx, id, c.LabelChange)
 		if err != nil {
@@ -311,6 +329,9 @@ func (m *fakeFleet) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all 
 }
 
 func (m *fakeFleet) LabelDisks(ctx context.Context, c api.BulkLabelChange) ([]api.NodeDisk, error) {
+	if api.IsDryRun(ctx) {
+		return nil, api.ErrDryRun
+	}
 	d, err := m.LabelDisk(ctx, c.IDs[0], c.LabelChange) // the fake has one disk
 	return []api.NodeDisk{d}, err
 }

@@ -142,6 +142,9 @@ func (m *fakeFleet) ModuleVersions(_ context.Context, f api.ModuleVersionFilter)
 }
 
 func (m *fakeFleet) SetDesiredVersion(ctx context.Context, name string, version int64, _ ...string) (api.ModuleVersion, error) {
+	if api.IsDryRun(ctx) {
+		return api.ModuleVersion{}, api.ErrDryRun
+	}
 	if _, err := api.All(ctx, m.ModuleVersions, api.ModuleVersionFilter{Module: name}); err != nil {
 		return api.ModuleVersion{}, err
 	}
@@ -297,11 +300,10 @@ func (m *fakeFleet) HookCalls(_ context.Context, f api.HookFilter) (api.Page[api
 }
 
 func (m *fakeFleet) Plan(_ context.Context, w api.WhatIf) (api.PlanPreview, error) {
-	in := m.plannerInput()
-	if err := planner.Assume(&in, w); err != nil {
-		return api.PlanPreview{}, err
+	d, err := planner.PreviewChange(m.plannerInput(), w)
+	if err != nil {
+		return d, err
 	}
-	d := planner.Preview(in)
 	d.Last = m.plan.last
 	if t := m.plan.target; !t.Planning {
 		d.Stopped = t.SetBy + ": " + t.Reason

@@ -272,7 +272,10 @@ func (m *fakeFleet) ApproveSetup(ctx context.Context, uuid string, a api.SetupAp
 	return api.SetupGrant{Registration: *r, OperationID: "op-1", Epoch: r.SetupEpoch, Deadline: noon.Add(api.SetupDeadline)}, nil
 }
 
-func (m *fakeFleet) TransitionRegistration(_ context.Context, uuid string, e api.Event) (api.Registration, error) {
+func (m *fakeFleet) TransitionRegistration(ctx context.Context, uuid string, e api.Event) (api.Registration, error) {
+	if api.IsDryRun(ctx) {
+		return api.Registration{}, api.ErrDryRun
+	}
 	r, err := m.findRegistration(uuid)
 	if err != nil {
 		return api.Registration{}, err
@@ -295,7 +298,10 @@ func (m *fakeFleet) TransitionRegistration(_ context.Context, uuid string, e api
 	return *r, nil
 }
 
-func (m *fakeFleet) DeleteRegistration(_ context.Context, uuid string) error {
+func (m *fakeFleet) DeleteRegistration(ctx context.Context, uuid string) error {
+	if api.IsDryRun(ctx) {
+		return api.ErrDryRun
+	}
 	if r := m.regs[uuid]; r != nil && (r.State == api.Approved || r.State == api.SettingUp) {
 		return conflictError(string(r.State), "disable", "machine %s is a live member of the fleet and cannot be deleted", uuid)
 	}

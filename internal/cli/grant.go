@@ -208,13 +208,14 @@ has on_drain: stop.`,
 			if err != nil {
 				return err
 			}
-			change := pendingChange{action: "revoke the grant of node " + n.Title() + " at provider " + args[1]}
+			change := pendingChange{action: "revoke the grant of node " + n.Title() + " at provider " + args[1],
+				whatIf: &api.WhatIf{Event: api.WhatIfRevoke, Nodes: []string{n.ID}, Provider: args[1]}}
 			change.request = func(ctx context.Context) error { return errorOf(f.RevokeGrant(ctx, n.ID, args[1])) }
-			confirm, err := a.confirmWithImpacts(c, change)
+			agreed, err := a.confirm(c, change)
 			if err != nil {
 				return err
 			}
-			g, err := f.RevokeGrant(c.Context(), n.ID, args[1], confirm...)
+			g, err := f.RevokeGrant(c.Context(), n.ID, args[1], agreed.modules...)
 			if err != nil {
 				return err
 			}
@@ -223,20 +224,6 @@ has on_drain: stop.`,
 				fmt.Fprintf(a.stderr, "check its status: muster node grants %s\n", n.ID)
 			})
 		}),
-	}
-}
-
-// warnAboutRevokedGrants prints the impact of revoking all grants of a machine's node.
-// It must not delay locking a machine out, so it ignores errors.
-func (a *app) warnAboutRevokedGrants(ctx context.Context, f fleet, nodeID string) {
-	grants, _ := f.NodeGrants(ctx, nodeID)
-	for _, g := range grants {
-		if g.MemberOf == "" || g.State != api.GrantLive { // built-in grants have no role
-			continue
-		}
-		for _, i := range api.ImpactsOf(errorOf(f.RevokeGrant(api.WithDryRun(ctx), nodeID, g.Provider))) {
-			a.warn(a.stderr, "the node's grant at %s is revoked too: %s", sanitize(g.Provider), sanitize(i.String()))
-		}
 	}
 }
 

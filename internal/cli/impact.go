@@ -12,49 +12,121 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/explain"
 )
 
-// withImpactConfirmed sends a change. If the control plane refuses it because of its
-// impact, withImpactConfirmed asks the user and sends it again.
-func withImpactConfirmed[T any](ctx context.Context, a *app, send func(confirm []string) (T, error)) (T, error) {
-	result, err := send(nil)
-	impacts := api.ImpactsOf(err)
-	if len(impacts) == 0 {
-		return result, err
-	}
-	confirm, err := a.confirmImpacts(ctx, impacts)
-	if err != nil {
-		return result, err
-	}
-	return send(confirm)
+// previewTimeout keeps a slow preview from holding up an urgent change.
+const previewTimeout = 15 * time.Second
+
+// A changePreview is the impact of a pendingChange.
+type changePreview struct {
+	impact api.ImpactPreview
+	plan   *api.PlanPreview // nil if the planner was not asked, or did not answer
 }
 
-// confirmWithImpacts is like confirmChange, for a change that the control plane may refuse
-// because of its impact. If the change has impacts, it asks about them instead, and
-// returns the modules whose impact the user accepted. change.request must confirm none.
-func (a *app) confirmWithImpacts(c *cobra.Command, change pendingChange) ([]string, error) {
-	err := validateRequest(c.Context(), change.request)
-	impacts := api.ImpactsOf(err)
-	switch {
-	case err != nil && len(impacts) == 0:
-		return nil, err
-	case len(impacts) > 0 && !a.shared.dryRun:
-		return a.confirmImpacts(c.Context(), impacts)
+// previewChange returns the impact of a change. If the planner cannot be asked, it says so in the
+// result: the control plane has its own checks.
+func (a *app) previewChange(ctx context.Context, change pendingChange) *changePreview {
+	p := new(changePreview)
+	if change.whatIf != nil {
+		if !a.shared.dryRun {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, previewTimeout)
+			defer cancel()
+		}
+		if plan, err := a.client.Plan(ctx, *change.whatIf); err != nil {
+			p.impact.Unchecked = []string{"the effect on placements: " + err.Error()}
+		} else {
+			p.impact, p.plan, plan.Impact = plan.Impact, &plan, api.ImpactPreview{}
+		}
 	}
-	var sentences []string
-	for _, i := range impacts {
-		sentences = append(sentences, i.String())
-	}
-	change.request, change.warning = nil, strings.Join(sentences, "; ")
-	return nil, a.confirmChange(c, change)
+	p.impact.Include(slices.DeleteFunc(slices.Clone(change.gated), func(g api.Impact) bool { // it may be of one target only
+		return slices.ContainsFunc(p.impact.Modules, func(i api.Impact) bool {
+			return i.Module == g.Module && i.IsHarmful() && (i.AbandonsData || !g.AbandonsData)
+		})
+	}))
+	p.impact.Nodes = append(p.impact.Nodes, change.impact.Nodes...)
+	p.impact.Unchecked = append(p.impact.Unchecked, change.impact.Unchecked...)
+	return p
 }
 
-// confirmImpacts prints impacts and returns their modules once the user has accepted
-// them all. Abandoning data needs the module's name, typed or in --abandon-data.
+// previewMachines makes w the change's preview, for the nodes of those machines that have one.
+func (change *pendingChange) previewMachines(ctx context.Context, f fleet, w api.WhatIf, uuids ...string) error {
+	filter := api.NodeFilter{Live: true}
+	if len(uuids) == 1 {
+		filter.Name = uuids[0]
+	}
+	nodes, err := api.All(ctx, f.Nodes, filter)
+	for _, n := range nodes {
+		if n.Policy != api.PolicyExpunged && slices.Contains(uuids, n.ServerUUID) {
+			w.Nodes, change.whatIf = append(w.Nodes, n.ID), &w
+		}
+	}
+	return err
+}
+
+// previewVersion makes the change's preview that of desiring a stored version of a module.
+func (change *pendingChange) previewVersion(ctx context.Context, f fleet, name string, version int64) {
+	for v, err := range api.Each(ctx, f.ModuleVersions, api.ModuleVersionFilter{Module: name}) {
+		if err != nil {
+			change.impact.Unchecked = []string{"the effect on placements: " + err.Error()}
+		} else if v.Version == version {
+			change.whatIf = &api.WhatIf{AddModules: []module.Module{*v.Document}}
+			return
+		}
+	}
+}
+
+// overridesBudget reports whether a forced change may interrupt placements. p is nil if the
+// change was confirmed with its selection.
+func (change pendingChange) overridesBudget(p *changePreview) bool {
+	return p != nil && change.whatIf != nil && change.whatIf.Force &&
+		(p.plan == nil || slices.ContainsFunc(p.impact.Modules, func(i api.Impact) bool { return i.Effect != nil && i.Effect.Interrupted > 0 }))
+}
+
+// isRoutine reports whether a change at most adds placements.
+func isRoutine(p api.ImpactPreview) bool {
+	return len(p.Nodes)+len(p.Unchecked) == 0 && !slices.ContainsFunc(p.Modules, func(i api.Impact) bool {
+		e := i.Effect
+		return i.IsHarmful() || i.Ended+len(e.Stops)+len(e.Restarts)+len(e.Moves)+len(e.Waits) > 0
+	})
+}
+
+// showImpactAndAsk prints the impact of a disruptive command's change to standard error, and calls
+// ask. A script that wants JSON or YAML gets the impact in that format, or else in the error.
+func (a *app) showImpactAndAsk(c *cobra.Command, change pendingChange, ask func(*changePreview) error) error {
+	s := a.shared.selection
+	if !hasTrait(c, disruptive) || s != nil && s.confirmed {
+		return ask(nil)
+	}
+	p := a.previewChange(c.Context(), change)
+	if isRoutine(p.impact) && !hasTrait(c, prompting) && s == nil {
+		return ask(p)
+	}
+	if !a.structuredOutput() || a.interactive && !a.shared.yes {
+		a.printImpact(a.stderr, p.impact)
+		return ask(p)
+	}
+	if err := ask(p); err != nil {
+		return &unconfirmedError{err, p.impact.Modules}
+	}
+	return a.writeStructured(a.stderr, map[string]api.ImpactPreview{"impact": p.impact})
+}
+
+// confirmKnownImpacts shows the impact of a change that has its own kind of dry run, and asks about
+// change.gated. It returns the modules whose impact is accepted, which in a dry run is all of them.
+func (a *app) confirmKnownImpacts(c *cobra.Command, change pendingChange) (modules []string, err error) {
+	err = a.showImpactAndAsk(c, change, func(*changePreview) (err error) {
+		modules, err = a.confirmImpacts(c.Context(), change.gated)
+		return err
+	})
+	return modules, err
+}
+
+// confirmImpacts returns the modules of impacts once the user has accepted them all. Abandoning data
+// needs the module's name, typed or in --abandon-data.
 func (a *app) confirmImpacts(ctx context.Context, impacts []api.Impact) (modules []string, err error) {
-	if !a.structuredOutput() || !a.shared.yes && a.interactive {
-		a.printImpacts(a.stderr, impacts)
-	}
 	var withData []string
 	flags := "--yes"
 	for _, i := range impacts {
@@ -76,7 +148,7 @@ func (a *app) confirmImpacts(ctx context.Context, impacts []api.Impact) (modules
 		err = a.promptToContinue(ctx)
 	}
 	if err != nil {
-		return nil, &hintError{&unconfirmedError{err, impacts}, "to proceed without a prompt, use " + flags}
+		return nil, &hintError{fmt.Errorf("nothing was changed: %w", err), "to proceed without a prompt, use " + flags}
 	}
 	return modules, nil
 }
@@ -87,7 +159,7 @@ type unconfirmedError struct {
 	impacts []api.Impact
 }
 
-func (e *unconfirmedError) Error() string { return "nothing was changed: " + e.cause.Error() }
+func (e *unconfirmedError) Error() string { return e.cause.Error() }
 func (e *unconfirmedError) Unwrap() error { return e.cause }
 
 func (a *app) promptForModuleNames(ctx context.Context, names []string) error {
@@ -114,22 +186,28 @@ func (a *app) promptToContinue(ctx context.Context) error {
 	return nil
 }
 
-func (a *app) printImpacts(w io.Writer, impacts []api.Impact) {
-	for _, i := range impacts {
-		a.warn(w, "%s", sanitize(i.String()))
+func (a *app) printImpact(w io.Writer, p api.ImpactPreview) {
+	words := explain.DescribeImpact(p)
+	fmt.Fprintln(w, "impact:")
+	if len(words.Rows) > 0 {
+		for i := range words.Header {
+			words.Header[i] = strings.ToUpper(words.Header[i])
+			for _, row := range words.Rows {
+				row[i] = orDash(row[i])
+			}
+		}
+		var table strings.Builder
+		printTable(&table, words.Header, words.Rows)
+		for line := range strings.Lines(table.String()) {
+			fmt.Fprint(w, "  ", line)
+		}
 	}
-}
-
-// warnOfImpacts prints the impacts of a change that is never refused because of them, so a preview
-// that fails or is slow does not stop it either.
-func (a *app) warnOfImpacts(ctx context.Context, f api.PlanService, w api.WhatIf) {
-	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
-	defer cancel()
-	plan, err := f.Plan(ctx, w)
-	if err != nil {
-		a.warn(a.stderr, "cannot preview the impact: %s", sanitize(err.Error()))
+	for _, note := range words.Notes {
+		fmt.Fprintf(w, "  %s\n", sanitize(note))
 	}
-	a.printImpacts(a.stderr, plan.Impacts)
+	for _, warning := range words.Warnings {
+		a.warn(w, "%s", sanitize(warning))
+	}
 }
 
 func (a *app) printNotes(notes []string) {

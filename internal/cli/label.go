@@ -76,6 +76,7 @@ type labeler[T any] struct {
 	targets  targetLister
 	findID   func(ctx context.Context, f fleet, ref string) (string, error)
 	label    func(f fleet, ctx context.Context, c api.BulkLabelChange) ([]T, error)
+	whatIf   func(api.BulkLabelChange) *api.WhatIf
 	describe func(T) string
 }
 
@@ -89,10 +90,14 @@ func (l labeler[T]) newCommand(a *app, c *cobra.Command) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		all, err := withImpactConfirmed(c.Context(), a, func(confirm []string) ([]T, error) {
-			change.Confirm = confirm
-			return l.label(f, c.Context(), change)
-		})
+		subject := api.Count(len(change.IDs), strings.ToLower(l.argument))
+		agreed, err := a.confirm(c, pendingChange{action: "change the labels of " + subject, whatIf: l.whatIf(change),
+			request: func(ctx context.Context) error { return errorOf(l.label(f, ctx, change)) }})
+		if err != nil {
+			return err
+		}
+		change.Confirm = agreed.modules
+		all, err := l.label(f, c.Context(), change)
 		for i := 0; i < len(all) && err == nil; i++ {
 			err = a.printResult(all[i], func(w io.Writer) { fmt.Fprintln(w, l.describe(all[i])) })
 		}
@@ -124,6 +129,7 @@ func (l labeler[T]) parseChange(a *app, c *cobra.Command, f fleet, args []string
 func (a *app) nodeLabel() *cobra.Command {
 	return labeler[api.Node]{
 		argument: "NODE", targets: nodeTargets, label: fleet.LabelNodes,
+		whatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Nodes: c.IDs, Labels: &c.LabelChange} },
 		findID: func(ctx context.Context, f fleet, ref string) (string, error) {
 			n, err := findNode(ctx, f, ref)
 			return n.ID, err
@@ -150,6 +156,7 @@ would match no node, lose most of its placements, or abandon data.`,
 func (a *app) diskLabel() *cobra.Command {
 	return labeler[api.NodeDisk]{
 		argument: "DISK", targets: diskTargets, label: fleet.LabelDisks,
+		whatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Disks: c.IDs, Labels: &c.LabelChange} },
 		findID: func(ctx context.Context, f fleet, ref string) (string, error) {
 			d, err := findDisk(ctx, f, ref)
 			return d.ID, err

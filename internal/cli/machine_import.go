@@ -64,9 +64,13 @@ are updated. Use --dry-run to preview the result of each row.`,
 			if len(table.Bad) > 0 {
 				return a.importParseError(name, table.Bad)
 			}
-			m, err := withImpactConfirmed(c.Context(), a, func(confirm []string) (api.ImportedMachines, error) {
-				return f.ImportMachines(c.Context(), api.MachineImport{Rows: table.Rows, DryRun: a.shared.dryRun, Confirm: confirm})
-			})
+			req := api.MachineImport{Rows: table.Rows, DryRun: a.shared.dryRun}
+			m, err := f.ImportMachines(c.Context(), req)
+			if change := (pendingChange{action: "import " + name, gated: api.ImpactsOf(err)}); len(change.gated) > 0 {
+				if req.Confirm, err = a.confirmKnownImpacts(c, change); err == nil {
+					m, err = f.ImportMachines(c.Context(), req)
+				}
+			}
 			if err != nil {
 				return err
 			}

@@ -84,22 +84,22 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			if err != nil {
 				return err
 			}
-			change := pendingChange{action: "add a version of module " + m.Name, request: func(ctx context.Context) error {
-				return errorOf(f.AddModule(ctx, api.AddModuleRequest{Module: m, StoreOnly: storeOnly, Confirm: []string{m.Name}}))
-			}}
-			if !storeOnly {
-				change.whatIf = &api.WhatIf{AddModules: []module.Module{m}}
-			}
-			if err := a.confirmChange(c, change); err != nil {
-				return err
-			}
 			had, err := api.All(c.Context(), f.Modules, api.ModuleFilter{})
 			if err != nil {
 				return err
 			}
-			v, err := withImpactConfirmed(c.Context(), a, func(confirm []string) (api.ModuleVersion, error) {
-				return f.AddModule(c.Context(), api.AddModuleRequest{Module: m, StoreOnly: storeOnly, Confirm: confirm})
-			})
+			req := api.AddModuleRequest{Module: m, StoreOnly: storeOnly}
+			change := pendingChange{action: "add a version of module " + m.Name, request: func(ctx context.Context) error { return errorOf(f.AddModule(ctx, req)) }}
+			isNew := !slices.ContainsFunc(had, func(h api.ModuleVersion) bool { return h.Name == m.Name })
+			if !storeOnly && (a.shared.dryRun || !isNew) { // a new module disrupts nothing
+				change.whatIf = &api.WhatIf{AddModules: []module.Module{m}}
+			}
+			agreed, err := a.confirm(c, change)
+			if err != nil {
+				return err
+			}
+			req.Confirm = agreed.modules
+			v, err := f.AddModule(c.Context(), req)
 			if err != nil {
 				return err
 			}
@@ -296,9 +296,14 @@ says whether the placements return to their data or start empty.`,
 			if err := (intFlag[int64]{&version, 1, maxSeq}).Set(args[1]); err != nil {
 				return usagef("VERSION: %v", err)
 			}
-			v, err := withImpactConfirmed(c.Context(), a, func(confirm []string) (api.ModuleVersion, error) {
-				return f.SetDesiredVersion(c.Context(), args[0], version, confirm...)
-			})
+			change := pendingChange{action: fmt.Sprintf("make version %d of module %s the desired one", version, args[0])}
+			change.request = func(ctx context.Context) error { return errorOf(f.SetDesiredVersion(ctx, args[0], version)) }
+			change.previewVersion(c.Context(), f, args[0], version)
+			agreed, err := a.confirm(c, change)
+			if err != nil {
+				return err
+			}
+			v, err := f.SetDesiredVersion(c.Context(), args[0], version, agreed.modules...)
 			if err != nil {
 				return err
 			}
@@ -322,11 +327,13 @@ be removed while another depends on it.`,
   muster module rm db --yes --abandon-data db`,
 		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			confirm, err := a.confirmModuleRemoval(c, f, args[0])
+			change := pendingChange{action: "remove module " + args[0] + " from all nodes", whatIf: &api.WhatIf{RemoveModules: args}}
+			change.request = func(ctx context.Context) error { return f.RemoveModule(ctx, args[0]) }
+			agreed, err := a.confirm(c, change)
 			if err != nil {
 				return err
 			}
-			if err := f.RemoveModule(c.Context(), args[0], confirm...); err != nil {
+			if err := f.RemoveModule(c.Context(), args[0], agreed.modules...); err != nil {
 				return err
 			}
 			a.warnIfPlanningStopped(c.Context(), f)
@@ -336,18 +343,4 @@ be removed while another depends on it.`,
 			})
 		}),
 	}
-}
-
-// confirmModuleRemoval asks once: about the removal's impact if it has one, and otherwise
-// about the removal itself. It returns the modules whose impact the user accepted.
-func (a *app) confirmModuleRemoval(c *cobra.Command, f fleet, name string) ([]string, error) {
-	err := validateRequest(c.Context(), func(ctx context.Context) error { return f.RemoveModule(ctx, name) })
-	impacts := api.ImpactsOf(err)
-	switch {
-	case err != nil && len(impacts) == 0:
-		return nil, err
-	case len(impacts) > 0 && !a.shared.dryRun:
-		return a.confirmImpacts(c.Context(), impacts)
-	}
-	return nil, a.confirmChange(c, pendingChange{action: "remove module " + name + " from all nodes", whatIf: &api.WhatIf{RemoveModules: []string{name}}})
 }

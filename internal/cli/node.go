@@ -22,9 +22,9 @@ hostname, MAC address or UUID.
 
 Commands that change a node accept --selector instead of NODE, for example --selector
 rack=r1,model="PowerEdge R640". It matches labels and the properties policy, state,
-registration, host, vendor, model and serial. The command lists the matching nodes and
-asks you to type their count. A failure on one node does not stop the others,
-except with --wait.`)
+registration, host, vendor, model and serial. The command lists the matching nodes,
+shows its impact on all of them together, and asks you to type their count. A failure on
+one node does not stop the others, except with --wait and in "muster node declare".`)
 	return addHelpSections(c,
 		newHelpSection("Inspection", a.nodeLs(), a.nodeShow(), a.nodeLogs(), a.nodeConsole(), a.nodeInventory()),
 		newHelpSection("Label and Capacity", a.nodeLabel(), a.nodeRename(), selectable(a.nodeNote()), selectable(a.nodeReservoir())),

@@ -59,7 +59,7 @@ planned disks. The command shows the plan and asks for the serial number, like
 			case code == "":
 				return usagef("machine %s is pending: specify --code with the claim code shown on its console", r.ServerUUID)
 			case a.shared.dryRun:
-				return a.printDryRun(c.Context(), pendingChange{action: "approve machine " + machineRef(r), warning: "a dry run does not check the claim code"})
+				return a.printDryRun(c, pendingChange{action: "approve machine " + machineRef(r), warning: "a dry run does not check the claim code"})
 			}
 			if r, err = f.ApproveMachine(c.Context(), r.ServerUUID, code); err != nil {
 				return err

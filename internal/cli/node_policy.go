@@ -53,11 +53,6 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 					return err
 				}
 			}
-			if removal.Force && !a.shared.dryRun {
-				if err := a.confirmForcedDrain(c, f, change); err != nil {
-					return err
-				}
-			}
 			if !erase && a.shared.yes && a.shared.serial == "" {
 				change.hardware = nil // only --erase needs --serial
 			}
@@ -116,23 +111,6 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 		c.Flags().BoolVar(&erase, "erase", false, eraseMachineUsage)
 	}
 	return c
-}
-
-// confirmForcedDrain shows the placements that a forced drain or removal may interrupt.
-// If there are any, it asks for confirmation, unless the command has its own prompt.
-func (a *app) confirmForcedDrain(c *cobra.Command, f fleet, change pendingChange) error {
-	if err := validateRequest(c.Context(), change.request); err != nil {
-		return err
-	}
-	plan, err := f.Plan(c.Context(), *change.whatIf)
-	if err != nil || len(plan.Impacts) == 0 {
-		return err
-	}
-	if hasTrait(c, prompting) && !a.shared.yes {
-		a.printImpacts(a.stderr, plan.Impacts)
-		return nil
-	}
-	return errorOf(a.confirmImpacts(c.Context(), plan.Impacts))
 }
 
 func (a *app) warnForced(w io.Writer, n api.Node) {

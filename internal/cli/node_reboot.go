@@ -29,11 +29,11 @@ unhealthy, the rollout halts and the node is assigned its previous image again. 
 "muster rollout" to follow, pause, resume or undo the rollout.
 
 A node with EFI partitions falls back to the image on its disks if the new one does not
-link. The command refuses a node that needs the network while no booter is serving.
+link. The command refuses a node that needs the network and that no booter would serve.
 
 --now is the emergency override. It reboots all the nodes at once without draining
-them, and is recorded in the audit log. If this interrupts placements, it shows the
-impact and asks first. A disconnected agent reboots when it reconnects.`,
+them, and is recorded in the audit log. If this interrupts placements, it asks
+first. A disconnected agent reboots when it reconnects.`,
 		Example: `  muster node reboot 8CX2P53 --wait
   muster node reboot --selector rack=r1 --image debian-12-3 --wait
   muster node reboot 8CX2P53 --now --reason "kernel is stuck"`,
@@ -75,7 +75,7 @@ impact and asks first. A disconnected agent reboots when it reconnects.`,
 	return c
 }
 
-// findRebootNodes returns the named nodes, or the confirmed matches of selector.
+// findRebootNodes returns the named nodes, or the matches of selector.
 func (a *app) findRebootNodes(c *cobra.Command, f fleet, names []string, selector string) (nodes []api.Node, err error) {
 	if selector != "" {
 		matches, err := a.selectTargets(c, "NODE", selector, nodeTargets)
@@ -106,7 +106,9 @@ func (a *app) startReboot(c *cobra.Command, f fleet, subject string, req api.Reb
 	if req.Image != "" {
 		action += " into image " + req.Image
 	}
-	if err := a.confirmChange(c, pendingChange{action: action, request: func(ctx context.Context) error { return errorOf(f.RebootNodes(ctx, req)) }}); err != nil {
+	change := pendingChange{action: action, whatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}
+	change.request = func(ctx context.Context) error { return errorOf(f.RebootNodes(ctx, req)) }
+	if err := a.confirmChange(c, change); err != nil {
 		return err
 	}
 	r, err := f.RebootNodes(c.Context(), req)
@@ -171,12 +173,13 @@ func (a *app) printRebootNodes(w io.Writer, all []api.RolloutNode) {
 }
 
 func (a *app) forceReboot(c *cobra.Command, f fleet, nodes []api.Node, subject string, req api.ForceRebootRequest) error {
-	change := pendingChange{action: "reboot " + subject + " at once", request: func(ctx context.Context) error { return errorOf(f.ForceReboot(ctx, req)) }}
-	confirm, err := a.confirmWithImpacts(c, change)
+	change := pendingChange{action: "reboot " + subject + " at once", whatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Force: true}}
+	change.request = func(ctx context.Context) error { return errorOf(f.ForceReboot(ctx, req)) }
+	agreed, err := a.confirm(c, change)
 	if err != nil {
 		return err
 	}
-	req.Confirm = confirm
+	req.Confirm = agreed.modules
 	impact, err := f.ForceReboot(c.Context(), req)
 	if err != nil {
 		return err

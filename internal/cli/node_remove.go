@@ -28,8 +28,9 @@ graceful-remove.
 A placement that must not run twice is replaced only once the node is fenced: see
 "muster node fence". --wait prints each step, and ends when the replacements are up.
 
-Requires an admin login, the machine's serial number and a reason. Expunging a node
-again keeps the original reason.`,
+Requires an admin login, the machine's serial number and a reason. If the node is still
+connected and has the last copy of a module's data, you must also type that module's
+name, or pass it with --abandon-data. Expunging a node again keeps the original reason.`,
 		Example: `  muster node expunge 8CX2P53 --reason "mainboard failure"
   muster node expunge 8CX2P53 --yes --serial 8CX2P53 --reason "stolen from rack 4"`,
 		Args: exactArgs("NODE"),
@@ -50,12 +51,11 @@ again keeps the original reason.`,
 			change.request = func(ctx context.Context) error {
 				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: x.Reason, ConfirmOff: x.ConfirmOff, Erase: x.Erase}))
 			}
-			if d.Quorum != nil && !a.shared.dryRun { // a dry run prints the whole plan
-				a.warnOfImpacts(c.Context(), f, *change.whatIf)
-			}
-			if x.Confirm, err = a.confirmChangeBySerial(c, change); err != nil {
+			agreed, err := a.confirm(c, change)
+			if err != nil {
 				return err
 			}
+			x.Confirm, x.AbandonData = agreed.serial, agreed.modules
 			if d, err = f.ExpungeNode(c.Context(), n.ID, x); err != nil {
 				return err
 			}

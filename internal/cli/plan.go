@@ -119,7 +119,9 @@ func (a *app) printPlanPreview(w io.Writer, d api.PlanPreview, assumed string, t
 		}()
 		fmt.Fprintf(w, "Plan for %s:\n", sanitize(assumed))
 	}
-	a.printImpacts(w, d.Impacts)
+	if assumed != "" {
+		a.printImpact(w, d.Impact)
+	}
 	a.printPlanReport(w, d.Report)
 	a.printBlueprintDiff(w, d.Diff)
 	for i, step := range d.LaterSteps {

@@ -25,8 +25,8 @@ const (
 )
 
 const cutPowerHelp = `A node must be drained first, which is where the disruption budget applies. --now is the
-emergency override; it is recorded in the audit log, and if it interrupts placements, it
-shows the impact and asks first.`
+emergency override; it is recorded in the audit log, and asks about the placements that
+it interrupts. Without it, a working node that could not boot again is not cycled.`
 
 func (a *app) powerCmd() *cobra.Command {
 	return groupCmd("power", "Power machines on and off through their BMCs",
@@ -244,7 +244,7 @@ func (a *app) powerAction(action api.PowerAction, c *cobra.Command) *cobra.Comma
 }
 
 // confirmPowerSelection leaves out the matches of a selector that muster cannot control, and
-// asks about the others.
+// lists the others.
 func (a *app) confirmPowerSelection(c *cobra.Command, matches []api.MachinePower) (selected []api.MachinePower, err error) {
 	var targets []target
 	for _, m := range matches {
@@ -260,8 +260,8 @@ func (a *app) confirmPowerSelection(c *cobra.Command, matches []api.MachinePower
 	if len(selected) == 0 {
 		return nil, &hintError{api.Problemf(api.CodeConflict, "muster can control none of the matching machines"), "muster bmc confirm --help"}
 	}
-	a.shared.selectionConfirmed = true
-	return selected, a.confirmTargets(c, targets)
+	a.listSelection(c, targets)
+	return selected, nil
 }
 
 // describePowerAction completes the sentence "Would ...".
@@ -293,9 +293,16 @@ func (a *app) requestPower(c *cobra.Command, f fleet, machines []api.MachinePowe
 		r.Machines = append(r.Machines, m.ID)
 	}
 	change := pendingChange{action: describePowerAction(r, machines), request: func(ctx context.Context) error { return errorOf(f.RequestPower(ctx, r)) }}
-	if r.Confirm, err = a.confirmWithImpacts(c, change); err != nil {
+	if r.Action.CutsPower() {
+		if err := change.previewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfCutPower, Force: r.Force}, r.Machines...); err != nil {
+			return err
+		}
+	}
+	agreed, err := a.confirm(c, change)
+	if err != nil {
 		return err
 	}
+	r.Confirm = agreed.modules
 	requested, err := f.RequestPower(c.Context(), r)
 	if err != nil {
 		return err

@@ -241,7 +241,7 @@ func (a *app) registrationTransitionCmd(verb, shortHelp, long, done string) *cob
 			if e == lifecycle.Disable {
 				change.action = "disable machine " + machineRef(r) + " and revoke its key"
 				if r.NodeID != "" {
-					a.warnAboutRevokedGrants(c.Context(), f, r.NodeID)
+					change.whatIf = &api.WhatIf{Event: e, Nodes: []string{r.NodeID}}
 				}
 			}
 			if err := a.confirmChange(c, change); err != nil {

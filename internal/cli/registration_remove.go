@@ -38,6 +38,9 @@ The reset is refused, with instructions, if:
 			change.request = func(ctx context.Context) error {
 				return errorOf(f.TransitionRegistration(ctx, r.ServerUUID, lifecycle.FactoryReset))
 			}
+			if err := change.previewMachines(c.Context(), f, api.WhatIf{Event: lifecycle.FactoryReset}, r.ServerUUID); err != nil {
+				return err
+			}
 			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
@@ -133,6 +136,9 @@ machine first ("muster node expunge"); that is not possible after deletion.`,
 			change.request = func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid) }
 			if n != nil {
 				change.warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
+				if n.Policy != api.PolicyExpunged {
+					change.whatIf = &api.WhatIf{Event: lifecycle.Delete, Nodes: []string{n.ID}}
+				}
 			}
 			if err := a.confirmChange(c, change); err != nil {
 				return err

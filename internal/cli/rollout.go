@@ -282,11 +282,15 @@ impact and asks first. To end the override, pause the rollout and resume it with
 				change := pendingChange{action: "resume the " + d.Title()}
 				if req.Force {
 					change.action = "force the " + d.Title()
+				} else {
+					change.impact.Unchecked = []string{"the rollout's remaining steps, which keep to the disruption budget"}
 				}
 				change.request = func(ctx context.Context) error { return errorOf(f.ResumeRollout(ctx, ref, req)) }
-				if req.Confirm, err = a.confirmWithImpacts(c, change); err != nil {
+				agreed, err := a.confirm(c, change)
+				if err != nil {
 					return err
 				}
+				req.Confirm = agreed.modules
 			}
 			r, err := f.ResumeRollout(c.Context(), ref, req)
 			if err != nil {
@@ -329,10 +333,22 @@ a plain reboot cancels the reboots that have not begun.`,
 			if d.Kind == api.RolloutModule {
 				action += fmt.Sprintf(" and return to version %d", d.From.Version)
 			}
-			dryRun := func(ctx context.Context) error { return errorOf(f.UndoRollout(ctx, ref, req)) }
-			if req.Confirm, err = a.confirmWithImpacts(c, pendingChange{action: action, request: dryRun}); err != nil {
+			change := pendingChange{action: action, request: func(ctx context.Context) error { return errorOf(f.UndoRollout(ctx, ref, req)) }}
+			if d.Kind == api.RolloutModule {
+				change.previewVersion(c.Context(), f, d.Module, d.From.Version)
+			} else if d.ChangedImages() {
+				change.whatIf = &api.WhatIf{Event: api.WhatIfReboot}
+				for _, n := range d.Nodes {
+					if n.ChangedImage() {
+						change.whatIf.Nodes, change.whatIf.Image = append(change.whatIf.Nodes, n.ID), n.Previous.Digest
+					}
+				}
+			}
+			agreed, err := a.confirm(c, change)
+			if err != nil {
 				return err
 			}
+			req.Confirm = agreed.modules
 			r, err := f.UndoRollout(c.Context(), ref, req)
 			if err != nil {
 				return err

@@ -3,11 +3,8 @@ package cli
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -72,7 +69,7 @@ func checkSelector(selector string) error {
 	return nil
 }
 
-// selectTargets returns the matches of selector once the user has confirmed them.
+// selectTargets returns the matches of selector, and lists them for the user to confirm.
 func (a *app) selectTargets(c *cobra.Command, what, selector string, find targetLister) ([]target, error) {
 	if err := checkSelector(selector); err != nil {
 		return nil, err
@@ -88,55 +85,8 @@ func (a *app) selectTargets(c *cobra.Command, what, selector string, find target
 	if len(ts) == 0 {
 		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), strings.Join(strings.Split(selector, ","), " and "))
 	}
-	return ts, a.confirmTargets(c, ts)
-}
-
-// forEachSelected asks for confirmation and then calls do for every match. A failure
-// does not stop the remaining calls.
-func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targetLister, do func(target) error) error {
-	ts, err := a.selectTargets(c, what, selector, find)
-	if err != nil {
-		return err
-	}
-	a.shared.selectionConfirmed = true
-	var failed [][]string
-	for i, t := range ts {
-		fmt.Fprintf(a.stderr, "%d of %d: %s\n", i+1, len(ts), sanitize(t.name))
-		if err := do(t); err != nil && !errors.Is(err, errDryRun) {
-			if c.Context().Err() != nil || a.shared.wait { // A rolling change stops at its first failure.
-				return fmt.Errorf("stopped at %s, number %d of %d: %w", t.name, i+1, len(ts), err)
-			}
-			failed = append(failed, []string{sanitize(t.id), orDash(t.name), sanitize(err.Error())})
-		}
-	}
-	if len(failed) == 0 {
-		return nil
-	}
-	printTable(a.stderr, []string{what, "NAME", "ERROR"}, failed)
-	return fmt.Errorf("%d of %d failed", len(failed), len(ts))
-}
-
-// confirmTargets lists the targets and, unless yes is set, asks the operator to type
-// their count.
-func (a *app) confirmTargets(c *cobra.Command, ts []target) error {
-	for _, t := range ts {
-		fmt.Fprintf(a.stderr, "%s  %s %s\n", c.CommandPath(), sanitize(t.id), sanitize(t.name))
-	}
-	if a.shared.yes || a.shared.dryRun {
-		return nil
-	}
-	fmt.Fprintf(a.stderr, "Type the number of targets (%d) to continue, or anything else to cancel: ", len(ts))
-	typed, err := readInterruptibly(c.Context(), func() (string, error) { return readLine(a.stdin) })
-	if err == errInterrupted {
-		fmt.Fprintln(a.stderr)
-	}
-	if err != nil {
-		return fmt.Errorf("nothing was changed: not confirmed (%w)", err)
-	}
-	if strings.TrimSpace(typed) != strconv.Itoa(len(ts)) {
-		return fmt.Errorf("nothing was changed: %q is not %d", sanitize(strings.TrimSpace(typed)), len(ts))
-	}
-	return nil
+	a.listSelection(c, ts)
+	return ts, nil
 }
 
 // nodeTargets lists the nodes that are not decommissioned. Selectors match their

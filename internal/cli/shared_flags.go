@@ -21,9 +21,7 @@ type sharedFlags struct {
 
 	abandonData []string // modules whose data the user agrees to abandon
 
-	// selectionConfirmed is set once the user has confirmed the matches of
-	// --selector, so that they are not asked again for each one.
-	selectionConfirmed bool
+	selection *selection // the matches of --selector, once they are known
 }
 
 // A commandTrait selects the shared flags of a command.
@@ -43,9 +41,16 @@ const (
 	asynchronous
 	// watchable commands accept --watch. Every "ls" command has this trait.
 	watchable
-	// impactChecked commands ask for confirmation if their change has an api.Impact. They
-	// accept --yes and --abandon-data, and call confirmImpacts.
+	// impactChecked commands ask for confirmation if the control plane wants an api.Impact
+	// confirmed. They accept --yes and --abandon-data.
 	impactChecked
+	// showsImpact commands print their impact, for the whole selection, before they ask.
+	showsImpact
+	// paced commands wait for each match of --selector by default, because no budget paces them.
+	paced
+
+	// disruptive commands can stop, move or remove workloads. They call confirm.
+	disruptive = previewable | showsImpact
 
 	// destructive commands call confirmChange before they change anything.
 	destructive  = previewable | prompting
@@ -54,9 +59,9 @@ const (
 
 // commandTraits lists the traits of each command, by its path below "muster".
 var commandTraits = map[string]commandTrait{
-	"apply":                      previewable | asynchronous | impactChecked,
+	"apply":                      asynchronous | impactChecked | disruptive,
 	"blueprint prune":            destructive,
-	"blueprint set":              destructive | impactChecked,
+	"blueprint set":              destructive | impactChecked | disruptive,
 	"bmc confirm":                destructive,
 	"bmc rm":                     destructive,
 	"boot decommission":          destructive,
@@ -65,9 +70,9 @@ var commandTraits = map[string]commandTrait{
 	"claim break":                destructive,
 	"context rm":                 destructive,
 	"disk erase":                 destroysData | asynchronous,
-	"disk expunge":               destroysData | asynchronous,
-	"disk graceful-remove":       destructive | serialConditional | asynchronous | impactChecked,
-	"disk label":                 impactChecked,
+	"disk expunge":               destroysData | asynchronous | disruptive | impactChecked,
+	"disk graceful-remove":       destructive | serialConditional | asynchronous | disruptive | impactChecked,
+	"disk label":                 impactChecked | disruptive,
 	"disk replace":               destructive | asynchronous,
 	"erasure cancel":             previewable,
 	"erasure show":               asynchronous,
@@ -76,43 +81,43 @@ var commandTraits = map[string]commandTrait{
 	"ca retire":                  destructive,
 	"key revoke":                 destructive,
 	"machine forget":             destructive,
-	"machine import":             previewable | impactChecked,
+	"machine import":             impactChecked | disruptive,
 	"machine ownership":          destructive,
 	"machine rm-expected":        destructive,
 	"machine shared rm":          destructive,
 	"master-key allow":           destructive,
 	"master-key rotate":          destructive,
 	"master-key show":            watchable,
-	"module add":                 previewable | asynchronous | impactChecked,
-	"module rm":                  destructive | asynchronous | impactChecked,
-	"module set-desired":         asynchronous | impactChecked,
+	"module add":                 asynchronous | impactChecked | disruptive,
+	"module rm":                  destructive | asynchronous | impactChecked | disruptive,
+	"module set-desired":         asynchronous | impactChecked | disruptive,
 	"node add":                   destroysData | asynchronous,
-	"node declare":               previewable | asynchronous,
+	"node declare":               asynchronous | disruptive | paced,
 	"node erase":                 destroysData | asynchronous,
-	"node expunge":               destroysData | asynchronous,
+	"node expunge":               destroysData | asynchronous | disruptive | impactChecked,
 	"node fence":                 previewable | asynchronous,
-	"node graceful-remove":       destructive | serialConditional | asynchronous | impactChecked,
+	"node graceful-remove":       destructive | serialConditional | asynchronous | disruptive | impactChecked,
 	"node grant":                 asynchronous,
 	"node grants":                watchable,
-	"node label":                 impactChecked,
+	"node label":                 impactChecked | disruptive,
 	"node no-provision":          previewable,
 	"node owned":                 watchable,
-	"node quiesce":               previewable | asynchronous,
-	"node reboot":                previewable | asynchronous,
+	"node quiesce":               asynchronous | disruptive,
+	"node reboot":                asynchronous | disruptive,
 	"node rekey":                 asynchronous,
 	"node resolve":               asynchronous,
 	"node resume":                previewable | asynchronous,
-	"node retire":                destroysData | asynchronous | impactChecked,
-	"node revoke":                destructive | asynchronous,
+	"node retire":                destroysData | asynchronous | disruptive | impactChecked,
+	"node revoke":                destructive | asynchronous | disruptive,
 	"operator rm":                destructive,
 	"package rm":                 destructive,
 	"placement hooks":            watchable,
 	"placement release":          impactChecked,
 	"placement moves":            watchable,
-	"power cycle":                destructive,
+	"power cycle":                destructive | disruptive,
 	"power identify":             previewable,
 	"power next-boot":            previewable,
-	"power off":                  destructive,
+	"power off":                  destructive | disruptive,
 	"power on":                   previewable,
 	"power status":               watchable,
 	"provider rm":                destructive,
@@ -125,14 +130,14 @@ var commandTraits = map[string]commandTrait{
 	"recovery resume":            destructive,
 	"registration approve-setup": destroysData | asynchronous,
 	"registration cancel-setup":  destructive,
-	"registration disable":       destructive,
-	"registration factory-reset": destroysData,
+	"registration disable":       destructive | disruptive,
+	"registration factory-reset": destroysData | disruptive,
 	"registration history":       watchable,
-	"registration rm":            destructive,
+	"registration rm":            destructive | disruptive,
 	"replicas":                   watchable,
-	"rollout resume":             destructive | asynchronous,
+	"rollout resume":             destructive | asynchronous | disruptive,
 	"rollout status":             asynchronous,
-	"rollout undo":               previewable | asynchronous | impactChecked,
+	"rollout undo":               asynchronous | impactChecked | disruptive,
 	"secret rm":                  destructive,
 	"status":                     watchable,
 	"token revoke":               destructive,
@@ -209,7 +214,9 @@ func (a *app) addSharedFlags(c *cobra.Command) {
 func (a *app) validateSharedFlags(c *cobra.Command) error {
 	s := a.shared
 	switch {
-	case s.timeout != 0 && !s.wait:
+	case s.dryRun && s.wait:
+		return usagef("--wait cannot be used with --dry-run, which changes nothing")
+	case s.timeout != 0 && !s.wait && !isPacedByDefault(c):
 		return usagef("--timeout requires --wait")
 	case len(s.abandonData) > 0 && !s.yes:
 		return usagef("--abandon-data requires --yes; without both, you are prompted for the module's name")

@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/erasure"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sys/metrics"
 )
 
@@ -16,16 +17,20 @@ func (s session) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRe
 	if err := s.checkNotRecovering(ctx); err != nil {
 		return api.Erasure{}, err
 	}
-	if r.Removal == lifecycle.ExpungeDisk {
-		plan, err := s.PlanErasure(ctx, nodeID, r.Disk)
-		if err == nil && plan.DiskID != "" {
-			err = s.checkLoss(ctx, nil, []string{plan.DiskID}, r.AbandonData)
-		}
-		if err != nil {
-			return api.Erasure{}, err
-		}
+	var e api.Erasure
+	erase := func(ctx context.Context) (err error) {
+		e, err = s.store.EraseDisk(ctx, s.now(), s.by, nodeID, r)
+		return err
 	}
-	return s.store.EraseDisk(ctx, s.now(), s.by, nodeID, r)
+	if r.Removal != lifecycle.ExpungeDisk {
+		err := erase(ctx)
+		return e, err
+	}
+	plan, err := s.PlanErasure(ctx, nodeID, r.Disk)
+	if err == nil {
+		err = s.guardLoss(ctx, nil, []string{plan.DiskID}, r.AbandonData, erase)
+	}
+	return e, err
 }
 
 func (s session) Erasures(ctx context.Context, f api.ErasureFilter) (api.Page[api.Erasure], error) {

@@ -162,10 +162,11 @@ func (s session) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRe
 	if err := s.checkMayErase(ctx, x.Erase); err != nil {
 		return api.NodeDetail{}, err
 	}
-	if err := s.checkLoss(ctx, []string{nodeID}, nil, x.AbandonData); err != nil {
-		return api.NodeDetail{}, err
-	}
-	d, err := s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)
+	var d api.NodeDetail
+	err := s.guardLoss(ctx, []string{nodeID}, nil, x.AbandonData, func(ctx context.Context) (err error) {
+		d, err = s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)
+		return err
+	})
 	if err == nil {
 		d.Erasure, err = s.machineErasure(ctx, d.Node)
 	}

@@ -13,10 +13,10 @@ import (
 // which is empty if it does not change.
 func (c *Control) bootOutlooks(ctx context.Context, nodeIDs []string, image string, visit func(api.Node, boot.Outlook) error) error {
 	f := status.Fleet{AsOf: c.now(), BooterSilence: store.BooterSilence}
-	if err := c.store.ReadBootSite(ctx, &f); err != nil {
+	if err := c.store.ReadBootForecast(ctx, &f); err != nil {
 		return err
 	}
-	site := f.BootSite()
+	forecast := f.BootForecast()
 	var ref api.ImageRef
 	if image != "" {
 		i, err := c.store.Image(ctx, image)
@@ -37,7 +37,7 @@ func (c *Control) bootOutlooks(ctx context.Context, nodeIDs []string, image stri
 		if err != nil {
 			return err
 		}
-		if err := visit(n, site.Outlook(&n, records, local, ref)); err != nil {
+		if err := visit(n, forecast.Outlook(&n, records, local, ref)); err != nil {
 			return err
 		}
 	}

@@ -3,12 +3,9 @@ package control
 import (
 	"context"
 	"encoding/json"
-	"slices"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/domain/status"
 )
 
 // localBoot returns what a node last reported about its EFI partitions, or nil.

@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 
@@ -46,16 +47,19 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	return d, nil
 }
 
-// checkLoss refuses to treat a working node or disk as lost if it has the last copy of a module's data,
-// unless abandon names that module.
-func (c *Control) checkLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string) error {
+// guardLoss sends a request that treats nodes or disks as lost. It refuses it if one that still works
+// has the last copy of a module's data, unless abandon names that module.
+func (c *Control) guardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string, request func(context.Context) error) error {
 	in, _, err := c.readInput(ctx, false)
 	if err != nil {
 		return err
 	}
 	impacts := slices.DeleteFunc(planner.LossImpacts(in, nodeIDs, diskIDs), func(i api.Impact) bool { return !i.AbandonsData })
 	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
-		return nil
+		return request(ctx)
+	}
+	if err := request(api.WithDryRun(ctx)); !errors.Is(err, api.ErrDryRun) { // no confirmation would help
+		return err
 	}
 	p := api.Unconfirmed(impacts)
 	p.Detail = strings.Replace(p.Detail, `"confirm"`, `"abandon_data"`, 1)

@@ -65,6 +65,7 @@ type dialog struct {
 	Error          string
 
 	request *request
+	impact  *api.ImpactPreview // set by previewImpact
 }
 
 // Names of the form fields that every dialog has.
@@ -140,6 +141,7 @@ func (d *dialog) check(a *action) {
 			d.Blocked = sentence(d.request.console.toProblem(err).Detail)
 		}
 	}
+	d.showImpact()
 	for _, i := range d.Impacts {
 		if i.AbandonsData {
 			d.namedConfirmation("abandon-"+i.Module, "module's name", i.Module)

@@ -180,7 +180,7 @@ var blueprintActions = []*action{{
 			return err
 		}
 		plan.Stopped, plan.Last = "", nil
-		d.Text, d.Preview = "The planner continues from the current target toward the desired module versions.", planSummary(plan)
+		d.Text, d.Preview = "The planner continues from the current target toward the desired module versions.", planSteps(plan)
 		d.Command, d.Done = command("blueprint", "enable"), "Resumed planning"
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.SetPlanning(ctx, api.PlanningChange{Planning: true}))

@@ -12,7 +12,7 @@ var diskActions = []*action{
 	{ID: "disk-adopt", Label: "Adopt", Permission: api.ActNodeChange, Build: buildDiskAdopt},
 	{ID: "disk-replace", Label: "Replace", Permission: api.ActNodeChange, Destructive: true, DryRun: true, Build: buildDiskReplace},
 	{
-		ID: "disk-label", Label: "Edit labels", Permission: api.ActNodeChange,
+		ID: "disk-label", Label: "Edit labels", Permission: api.ActNodeChange, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			s, err := selectedDisks(d)
 			if err != nil {
@@ -21,6 +21,7 @@ var diskActions = []*action{
 			d.Text = "Modules select disks by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
 			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", k.ID}, args...) })
+			d.previewImpact(api.WhatIf{Disks: s.ids, Labels: &change})
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
 				return errorOf(r.api.LabelDisks(ctx, api.BulkLabelChange{IDs: s.ids, LabelChange: change}))
@@ -87,7 +88,7 @@ var diskActions = []*action{
 			d.Command, d.Done = command("disk", "expunge", k.ID, reason.option()), "Expunged "+d.Subject
 			d.Run = func(ctx context.Context) error {
 				// The dialog checks the serial number, so a dry run can show a refusal before it is typed.
-				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{Reason: reason.value(ctx), Confirm: k.ID}))
+				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{Reason: reason.value(ctx), Confirm: k.ID, AbandonData: d.confirmedModules(ctx)}))
 			}
 			return errorOf(showDiskLoss(d, k, lifecycle.Expunge))
 		},
@@ -196,7 +197,8 @@ func showDiskLoss(d *dialog, k api.NodeDisk, e api.Event) (affectsPool bool, err
 			affectsPool, d.Details = true, append(d.Details, notice{Tone: warning, Title: "This disk is a member of the pool", Text: sentence(impact)})
 		}
 	}
-	return affectsPool, showWhatIf(d, k.NodeID, api.WhatIf{Event: e, Disks: []string{k.ID}})
+	d.previewImpact(api.WhatIf{Event: e, Disks: []string{k.ID}})
+	return affectsPool, nil
 }
 
 // confirmDisk makes the operator type the disk's serial number, or its ID if it has none.

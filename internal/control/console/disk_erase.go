@@ -91,7 +91,7 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 	d.confirmation(name, answer) // the dialog checks it, so a dry run can show a refusal before it is typed
 	d.Done, d.Location = "Approved the erasure of "+d.Subject, "/disks/erasures"
 	d.Run = func(ctx context.Context) error {
-		req.Plan, req.Confirm, req.Reason = p.Digest, answer, reason.value(ctx)
+		req.Plan, req.Confirm, req.Reason, req.AbandonData = p.Digest, answer, reason.value(ctx), d.confirmedModules(ctx)
 		return errorOf(r.api.EraseDisk(ctx, nodeID, req))
 	}
 	return nil

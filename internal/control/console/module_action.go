@@ -8,7 +8,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/shipped"
 )
 
@@ -49,7 +48,7 @@ var moduleActions = []*action{{
 		return buildModuleAdd(r, d, m, v.Name+".yaml")
 	},
 }, {
-	ID: "module-set-desired", Label: "Set desired version", Permission: api.ActPlanChange, Build: buildSetDesired,
+	ID: "module-set-desired", Label: "Set desired version", Permission: api.ActPlanChange, DryRun: true, Build: buildSetDesired,
 }, {
 	ID: "module-rm", Label: "Remove module", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
@@ -62,7 +61,7 @@ var moduleActions = []*action{{
 		if !v.Desired {
 			d.Blocked = "The module is not deployed."
 		}
-		d.previewModuleChange(api.WhatIf{RemoveModules: []string{v.Name}})
+		d.previewImpact(api.WhatIf{RemoveModules: []string{v.Name}})
 		d.Command, d.Done = command("module", "rm", v.Name), "The placements of "+v.Name+" will be removed"
 		d.Run = func(ctx context.Context) error { return r.api.RemoveModule(ctx, v.Name, d.confirmedModules(ctx)...) }
 		return nil
@@ -100,7 +99,7 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, m))}
 	}
 	if !storeOnly {
-		d.previewModuleChange(api.WhatIf{AddModules: []module.Module{*m}})
+		d.previewImpact(api.WhatIf{AddModules: []module.Module{*m}})
 	}
 	return nil
 }
@@ -144,10 +143,12 @@ func buildSetDesired(r *request, d *dialog) error {
 	if v.Version != current.Version {
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, v.Document))}
 	}
-	d.Impacts = d.previewModuleChange(api.WhatIf{AddModules: []module.Module{*v.Document}}) // the operation has no dry run
+	d.previewImpact(api.WhatIf{AddModules: []module.Module{*v.Document}})
 	d.Run = func(ctx context.Context) error {
 		v, err := r.api.SetDesiredVersion(ctx, v.Name, v.Version, d.confirmedModules(ctx)...)
-		d.finishModuleChange(v)
+		if err == nil {
+			d.finishModuleChange(v)
+		}
 		return err
 	}
 	return nil
@@ -166,21 +167,6 @@ func (d *dialog) moduleField(initial string) *module.Module {
 		return nil
 	}
 	return &m
-}
-
-// previewModuleChange shows what the planner would do, and returns the impacts. It leaves
-// a refusal to the request itself.
-func (d *dialog) previewModuleChange(w api.WhatIf) []api.Impact {
-	plan, err := d.request.api.Plan(d.request.ctx, w)
-	if err != nil {
-		return nil
-	}
-	if last := plan.Last; last != nil && w.AddModule != nil { // show the module's own blockers, even if they are not new
-		aboutOthers := func(l api.PlanLine) bool { return l.Module != w.AddModule.Name }
-		last.Report = api.PlanReport{Refused: explain.Lines(last.Report.Refused, aboutOthers), Waits: explain.Lines(last.Report.Waits, aboutOthers)}
-	}
-	d.Preview = append(d.Preview, planSummary(plan)...)
-	return plan.Impacts
 }
 
 // finishModuleChange reports that v was stored or became the desired version.

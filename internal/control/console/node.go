@@ -43,10 +43,8 @@ var nodeActions = []machineAction{
 			s.setRun("Started to drain", func(ctx context.Context, m api.MachineDetail) error {
 				return errorOf(r.api.DrainNode(ctx, m.NodeID, o))
 			})
-			if len(s.items) > 1 {
-				return showBulkDrain(d, s.items, o.Force)
-			}
-			return showWhatIf(d, s.items[0].NodeID, api.WhatIf{Event: lifecycle.Quiesce, Nodes: []string{s.items[0].NodeID}, Force: o.Force})
+			d.previewNodes(api.WhatIf{Event: lifecycle.Quiesce, Force: o.Force}, s.items...)
+			return nil
 		},
 	}, {
 		action:  action{ID: "node-reboot", Label: "Reboot", Permission: api.ActNodeChange, DryRun: true},
@@ -59,6 +57,7 @@ var nodeActions = []machineAction{
 			d.Text, d.Submit = "The node reboots at once, regardless of the disruption budget. The override is recorded in the audit log.", "Reboot now"
 			reason := d.auditReason(false)
 			d.Command, d.Done = command("node", "reboot", m.NodeID, "--now", reason.option()), "Asked "+m.Name+" to reboot"
+			d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Force: true}, m)
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{m.NodeID}, Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
 			}
@@ -71,6 +70,7 @@ var nodeActions = []machineAction{
 			d.Text = "Modules select nodes and spread replicas by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
 			s.setCommand(nodeCommand("label", args...))
+			d.previewNodes(api.WhatIf{Labels: &change}, s.items...)
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
 				return errorOf(r.api.LabelNodes(ctx, api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}))
@@ -139,7 +139,8 @@ var nodeActions = []machineAction{
 			confirmMachine(d, m.MachineView)
 			d.Command = command("node", "graceful-remove", m.NodeID, toggle("erase", removal.Erase != nil), toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
 			d.Done, d.Run = "Started to remove "+m.Name, func(ctx context.Context) error { return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal)) }
-			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{m.NodeID}, Force: removal.Force})
+			d.previewNodes(api.WhatIf{Event: lifecycle.GracefulRemove, Force: removal.Force}, m)
+			return nil
 		},
 	}, {
 		action:  action{ID: "node-retire", Label: "Undo configuration and remove", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
@@ -150,25 +151,28 @@ var nodeActions = []machineAction{
 			confirmMachine(d, m.MachineView)
 			d.Command, d.Done = command("node", "retire", m.NodeID), "Started to retire "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, api.CommandRetire)) }
-			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{m.NodeID}})
+			d.previewNodes(api.WhatIf{Event: lifecycle.GracefulRemove}, m)
+			return nil
 		},
 	}, {
-		action:  action{ID: "node-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true},
+		action:  action{ID: "node-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.Expunge),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text = "For a failed, lost or stolen machine. Its key is revoked at once, its disks are expunged and its placements are lost. A fleet-owned machine is powered off. This cannot be undone."
-			if m.Connected {
-				d.Details = append(d.Details, notice{Tone: danger, Title: "This node is connected", Text: "To keep its data and avoid an outage, remove it from the fleet instead."})
-			}
 			reason := d.auditReason(true)
 			erase, err := offerMachineErasure(d, m)
 			if err != nil {
 				return err
 			}
-			x := api.ExpungeRequest{Reason: reason.text, Erase: erase, ConfirmOff: d.checkbox(confirmOffField, false), Confirm: confirmMachine(d, m.MachineView)}
+			x := api.ExpungeRequest{Erase: erase, ConfirmOff: d.checkbox(confirmOffField, false), Confirm: cmp.Or(m.Serial, m.ServerUUID)}
+			confirmMachine(d, m.MachineView) // the dialog checks it, so a dry run can show a refusal before it is typed
 			d.Command, d.Done = command("node", "expunge", m.NodeID, toggle("erase", erase != nil), toggle("confirm-off", x.ConfirmOff), reason.option()), "Expunged "+m.Name
-			d.Run = func(ctx context.Context) error { return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x)) }
-			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{m.NodeID}})
+			d.Run = func(ctx context.Context) error {
+				x.Reason, x.AbandonData = reason.value(ctx), d.confirmedModules(ctx)
+				return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x))
+			}
+			d.previewNodes(api.WhatIf{Event: lifecycle.Expunge, ConfirmOff: x.ConfirmOff}, m)
+			return nil
 		},
 	},
 }
@@ -179,30 +183,6 @@ func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
 	return func(m api.MachineDetail) []string {
 		return append([]string{"node", verb, m.NodeID}, args...)
 	}
-}
-
-// showBulkDrain adds what runs on each node, and how the budget limits the drain. The planner
-// can preview only one node at a time.
-func showBulkDrain(d *dialog, machines []api.MachineDetail, force bool) error {
-	r := d.request
-	var affected properties
-	for _, m := range machines {
-		names, err := placementNames(r, m.NodeID, "")
-		if err != nil {
-			return err
-		}
-		affected = append(affected, property{m.Name, chips(names...)})
-	}
-	d.Details = append(d.Details, affected)
-	budget, err := r.api.Budget(r.ctx)
-	switch {
-	case force:
-		d.Preview = []component{notice{Tone: danger, Title: "All of these placements are interrupted at once"}}
-	case budget.MaxUnavailable != "":
-		d.Preview = []component{notice{Tone: warning, Title: "The budget allows " + string(budget.MaxUnavailable) + " of the nodes to be unavailable",
-			Text: "A drained node counts until you return it to service, and further nodes wait for that. Open Drain on one machine to preview its moves."}}
-	}
-	return err
 }
 
 func nodeTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
@@ -250,11 +230,8 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 		Image:           d.choose(field{Name: "image", Label: "Image", Options: options}),
 		DeadlineSeconds: d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take to return, and then to become healthy.", Advanced: true}),
 	}
-	var names []string
-	for _, m := range s.items {
-		names = append(names, m.NodeID)
-	}
-	d.Command = command(slices.Concat([]string{"node", "reboot"}, names, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
+	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image}, s.items...)
+	d.Command = command(slices.Concat([]string{"node", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {
 		rollout, err := r.api.RebootNodes(ctx, request)
 		d.Done, d.Location = "Started to reboot "+d.Subject, href("/rollouts", rollout.ID)

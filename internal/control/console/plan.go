@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -14,85 +13,6 @@ import (
 
 // maxPlanLines limits each kind of line in a plan, which can have one for every node.
 const maxPlanLines = 12
-
-// planSummary describes the outcome of a what-if for a dialog. It omits what the plan
-// waits for on the way, which changes from one moment to the next, the blockers that the
-// last real plan already had, and the impacts, which the dialog asks about.
-func planSummary(p api.PlanPreview) []component {
-	var summary []component
-	if p.Stopped != "" {
-		summary = append(summary, notice{Tone: warning, Title: "Planning is paused", Text: "No placement changes until it is resumed. It was paused by " + actorName(p.Stopped) + "."})
-	}
-	final, changes := p.Report, slices.Clone(p.Report.Done)
-	for _, s := range p.LaterSteps {
-		final, changes = s.Report, append(changes, s.Report.Done...)
-	}
-	if p.Final != nil {
-		final = *p.Final
-	}
-	if p.Last != nil {
-		final.Refused, final.Waits = explain.LinesExcept(final.Refused, p.Last.Report.Refused), explain.LinesExcept(final.Waits, p.Last.Report.Waits)
-	}
-	if len(final.Refused) > 0 {
-		summary = append(summary, notice{Tone: danger, Title: "The planner would refuse these steps", Items: planSentences(final.Refused)})
-	}
-	if len(final.Waits) > 0 {
-		summary = append(summary, notice{Tone: warning, Title: "These steps would have to wait", Items: planSentences(final.Waits)})
-	}
-	if len(changes) == 0 {
-		return append(summary, notice{Tone: neutral, Text: "The planner would change no placements now."})
-	}
-	items := planSentences(changes)
-	if p.Final == nil {
-		items = append(items, "More steps follow.")
-	}
-	return append(summary, notice{Tone: neutral, Title: "What the planner would do", Items: items})
-}
-
-// showWhatIf adds the placements on a node or on one of its disks, and the plan that would
-// follow the action. The plan is only a preview, because unrelated work also changes it.
-func showWhatIf(d *dialog, nodeID string, w api.WhatIf) error {
-	r := d.request
-	names, err := placementNames(r, nodeID, w.Disk)
-	if err != nil {
-		return err
-	}
-	if len(names) > 0 {
-		d.Details = append(d.Details, facts{{"Affected placements", chips(names...)}})
-	}
-	preview, err := r.api.Plan(r.ctx, w)
-	if api.IsCode(err, api.CodeConflict) {
-		return nil // the dry run or the request reports the reason
-	}
-	if preview.Last != nil && preview.Final != nil {
-		// Another node's refusal is not news, even if the action changes its wording.
-		preview.Final.Refused = slices.DeleteFunc(preview.Final.Refused, func(l api.PlanLine) bool {
-			return l.Node != "" && l.Node != nodeID && slices.ContainsFunc(preview.Last.Report.Refused, func(old api.PlanLine) bool {
-				return old.Node == l.Node && old.Placement == l.Placement
-			})
-		})
-	}
-	d.Preview = planSummary(preview)
-	if w.Event == lifecycle.Expunge { // it is never refused, so there is nothing to accept
-		for _, i := range preview.Impacts {
-			d.Preview = slices.Insert(d.Preview, 0, component(notice{Tone: danger, Text: sentence(i.String())}))
-		}
-	}
-	return err
-}
-
-// placementNames returns the sorted names of the placements on a node or, if diskID is set,
-// on one of its disks.
-func placementNames(r *request, nodeID, diskID string) (names []string, err error) {
-	placements, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Node: nodeID})
-	for _, p := range placements {
-		if diskID == "" || diskID == p.Disk || diskID == p.Transient {
-			names = append(names, cmp.Or(p.Name, p.Module))
-		}
-	}
-	slices.Sort(names)
-	return names, err
-}
 
 // planSentences returns the text of the first lines, and the number of the others.
 func planSentences(lines []api.PlanLine) (sentences []string) {
@@ -250,7 +170,7 @@ var whatIfKinds = []whatIfKind{
 	{"expunge-disk", "Expunge a disk and lose its data", lifecycle.Expunge, askForDisk},
 	{"add-module", "Add a module version", "", func(d *dialog) (string, func() (api.WhatIf, error)) {
 		m := d.moduleField("")
-		return "FILE", func() (api.WhatIf, error) { return api.WhatIf{AddModules: []module.Module{*m}}, nil }
+		return "FILE", func() (api.WhatIf, error) { return api.WhatIf{AddModules: []module.Module{orZero(m)}}, nil }
 	}},
 	{"remove-module", "Remove a module", "", func(d *dialog) (string, func() (api.WhatIf, error)) {
 		name := d.text(field{Name: "module", Label: "Module", Required: true})
@@ -304,14 +224,12 @@ var planActions = []*action{{
 			if err != nil {
 				return err
 			}
-			if w.AddModule != nil {
-				arg = w.AddModule.Name
+			if len(w.AddModules) > 0 {
+				arg = w.AddModules[0].Name
 			}
 			d.Title, d.Subject = kind.label+":", arg
 			d.Result = []component{paragraph("This is a preview. Nothing was changed.")}
-			for _, i := range plan.Impacts {
-				d.Result = append(d.Result, notice{Tone: danger, Text: sentence(i.String())})
-			}
+			d.Result = append(d.Result, impactComponents(plan.Impact, nil)...)
 			d.Result = append(d.Result, planSteps(plan)...)
 			return nil
 		}

@@ -49,6 +49,7 @@ var registrationActions = []machineAction{
 			if isLiveNode(m.MachineView) {
 				d.Details = append(d.Details, notice{Tone: danger, Title: "Its node and disks are permanently decommissioned", Text: "If the machine was stolen, expunge it first. That is not possible afterwards."})
 			}
+			d.previewNodes(api.WhatIf{Event: lifecycle.Delete}, m)
 			d.Command, d.Done, d.Location = command("registration", "rm", m.ServerUUID), "Deleted the registration of "+m.Name, "/machines"
 			d.Run = func(ctx context.Context) error { return r.api.DeleteRegistration(ctx, m.ServerUUID) }
 			return nil
@@ -86,6 +87,8 @@ func registrationTransition(id, label, verb string, e api.Event, done, effect st
 			}
 			if e == lifecycle.CancelSetup {
 				d.Title = "Cancel the setup of"
+			} else {
+				d.previewNodes(api.WhatIf{Event: e}, m)
 			}
 			d.Text, d.Command, d.Done = effect, command("registration", verb, m.ServerUUID), done+" "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, e)) }

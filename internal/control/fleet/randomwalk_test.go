@@ -130,7 +130,7 @@ var eventsByCall = map[string][]api.Event{
 	"authenticate":   {},
 	"enroll":         {lifecycle.Enroll},
 	"decommission":   {lifecycle.Decommission},
-	"reactivate":     {lifecycle.Reactivate},
+	"reactivate":     {lifecycle.Reactivate, lifecycle.JoinNIC},
 	"expire":         {lifecycle.Expire, lifecycle.ExpireCode, lifecycle.ExpireKey, lifecycle.ExpireProbe, lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode},
 }
 

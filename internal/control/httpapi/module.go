@@ -37,7 +37,7 @@ func (a *API) registerModuleRoutes() {
 		})
 	handleList(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each with its desired version or else its newest", actions: anyOf(api.ActPlanRead)}, Session.Modules)
 	handleList(a, op{method: get, path: "/v1/modules/{name}", id: "get-module", summary: "List all versions of a module, newest first", actions: anyOf(api.ActPlanRead)}, Session.ModuleVersions)
-	handleJSON(a, op{method: put, path: "/v1/modules/{name}/desired", id: "set-desired-version", summary: "Select a stored version of a module for deployment", actions: anyOf(api.ActPlanChange)},
+	handleJSON(a, op{method: put, path: "/v1/modules/{name}/desired", id: "set-desired-version", dryRun: true, summary: "Select a stored version of a module for deployment", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *wanted) (api.ModuleVersion, error) {
 			return s.SetDesiredVersion(ctx, in.Name, in.Body.Version, in.Confirm...)
 		})

@@ -29,20 +29,20 @@ func newOutlook(boots api.Certainty, o Obstacle, reason string) Outlook {
 	return Outlook{api.BootOutlook{Boots: boots, Reason: reason}, o}
 }
 
-// A Site is what the boots of all nodes depend on.
-type Site struct {
+// A Forecast holds what the next boots of all nodes depend on.
+type Forecast struct {
 	policy  *Policy
 	booters []api.BooterStatus
 	env     Env // that of a booter with every stored image
 }
 
-// NewSite returns the site that the given booters are serving now.
-func NewSite(policy api.BootPolicy, images []api.Image, serving []api.BooterStatus, now time.Time) *Site {
+// NewForecast returns the forecast for the booters that are serving now.
+func NewForecast(policy api.BootPolicy, images []api.Image, serving []api.BooterStatus, now time.Time) *Forecast {
 	stored := map[string]*api.Image{}
 	for i := range images {
 		stored[images[i].Digest] = &images[i]
 	}
-	return &Site{NewPolicy(&policy), serving, Env{
+	return &Forecast{NewPolicy(&policy), serving, Env{
 		Now:       now,
 		Proxy:     len(serving) == 0 || slices.ContainsFunc(serving, func(b api.BooterStatus) bool { return b.Proxy }),
 		Staged:    func(digest string) *api.Image { return stored[digest] },
@@ -52,14 +52,14 @@ func NewSite(policy api.BootPolicy, images []api.Image, serving []api.BooterStat
 
 // Outlook returns whether node n would come back from a reboot into image, which is zero if it does
 // not change. records are its machine's boot records, and local describes its EFI partitions, or is nil.
-func (s *Site) Outlook(n *api.Node, records []api.BootRecord, local *api.LocalBoot, image api.ImageRef) Outlook {
+func (f *Forecast) Outlook(n *api.Node, records []api.BootRecord, local *api.LocalBoot, image api.ImageRef) Outlook {
 	switch {
 	case n.Link == nil:
 		return newOutlook(api.CertaintyUnknown, NoObstacle, "its agent has never reported what it boots")
 	case n.Link.Image.Digest == "":
 		return newOutlook(api.CertaintyUnknown, NoObstacle, "it runs an installed system, whose boot loader muster does not check")
 	}
-	o := s.fromNetwork(n, records, image)
+	o := f.fromNetwork(n, records, image)
 	switch {
 	case o.Obstacle == NoObstacle:
 	case !local.CanBoot():
@@ -73,7 +73,7 @@ func (s *Site) Outlook(n *api.Node, records []api.BootRecord, local *api.LocalBo
 }
 
 // fromNetwork applies the booter's own rules to each of the node's NICs until one is served.
-func (s *Site) fromNetwork(n *api.Node, records []api.BootRecord, image api.ImageRef) Outlook {
+func (f *Forecast) fromNetwork(n *api.Node, records []api.BootRecord, image api.ImageRef) Outlook {
 	reason := "no boot record belongs to it; see muster boot explain " + n.ServerUUID
 	for _, r := range records {
 		mac, err := dhcp.ParseMAC(r.MAC)
@@ -83,7 +83,7 @@ func (s *Site) fromNetwork(n *api.Node, records []api.BootRecord, image api.Imag
 		if image.Digest != "" {
 			r.AssignedImage = &image
 		}
-		switch d := Decide(Request{Via: HTTP, MAC: mac, Want: Script}, NewMachine(&r), s.policy, s.env); {
+		switch d := Decide(Request{Via: HTTP, MAC: mac, Want: Script}, NewMachine(&r), f.policy, f.env); {
 		case d.Reason == NotStaged:
 			reason = "its image " + d.Named.Name + " is no longer stored; assign another with muster boot set " + r.MAC + " --image NAME"
 		case !d.Serve:
@@ -91,18 +91,18 @@ func (s *Site) fromNetwork(n *api.Node, records []api.BootRecord, image api.Imag
 		case d.Mode == Enroll:
 			reason = "its NIC " + r.MAC + " would get the enrollment image; see muster boot explain " + r.MAC
 		default:
-			return s.fromBooters(&d)
+			return f.fromBooters(&d)
 		}
 	}
 	return newOutlook(api.CertaintyNo, RecordNotServed, reason)
 }
 
 // fromBooters checks that the booters can carry out a decision. Any of them may be the one that answers.
-func (s *Site) fromBooters(d *Decision) Outlook {
-	if len(s.booters) == 0 {
+func (f *Forecast) fromBooters(d *Decision) Outlook {
+	if len(f.booters) == 0 {
 		return newOutlook(api.CertaintyNo, BooterFault, "no booter is serving; start one, and check it with muster booter ls")
 	}
-	for _, b := range s.booters {
+	for _, b := range f.booters {
 		if slices.Contains(b.Staged, d.Named.Digest) {
 			continue
 		}

@@ -103,6 +103,11 @@ func (c *change) simulate() api.PlanPreview {
 		impacts = sumEffects(c.before, c.plannedEffects())
 	}
 	impacts = c.addStarts(impacts)
+	for _, i := range impacts { // the change may set another minimum
+		if i.Effect.Minimum = 0; module.Find(c.after.Modules, i.Module) != nil {
+			i.Effect.Minimum = module.Find(c.after.Modules, i.Module).Minimum()
+		}
+	}
 	if c.isLoss() {
 		impacts = append(impacts, quorumImpacts(&c.before, c.nodes, (*membership.Quorum).ExpungeImpacts)...)
 	}
@@ -216,9 +221,6 @@ func (c *change) unaffected(name string) api.Impact {
 		if pl.Module == name {
 			i.Total++
 		}
-	}
-	if m := module.Find(c.after.Modules, name); m != nil {
-		i.Effect.Minimum = m.Minimum()
 	}
 	return i
 }

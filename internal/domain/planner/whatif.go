@@ -69,7 +69,9 @@ func Assume(in *Input, w api.WhatIf) error {
 func setOf(all []string) map[string]bool {
 	set := make(map[string]bool, len(all))
 	for _, s := range all {
-		set[s] = true
+		if s != "" { // what a placement without a disk has as its ID
+			set[s] = true
+		}
 	}
 	return set
 }

@@ -58,7 +58,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 // checkCanBoot reports a node that its own boot records keep from booting. Booters have their own items.
 func (f *fleetFacts) checkCanBoot(l *itemList, s *server) {
 	n := &s.node
-	if o := f.site.Outlook(n, s.boots, f.Nodes[n.ID].LocalBoot, api.ImageRef{}); o.Obstacle == boot.RecordNotServed {
+	if o := f.forecast.Outlook(n, s.boots, f.Nodes[n.ID].LocalBoot, api.ImageRef{}); o.Obstacle == boot.RecordNotServed {
 		node := newSubject("node "+CommandArgument(n.Hostname, n.ID), api.RefNode, n.ID)
 		l.add(api.AttentionCannotBoot, node, "cannot boot again: "+o.Reason, "boot explain "+cmp.Or(s.boot.MAC, n.ServerUUID))
 	}

@@ -84,16 +84,16 @@ func BootSourceOf(link *api.NodeLink, b *api.LocalBoot) string {
 	return "all_disks"
 }
 
-// BootSite returns what decides whether the fleet's nodes can boot.
-func (f *Fleet) BootSite() *boot.Site {
+// BootForecast returns what decides whether the fleet's nodes can boot.
+func (f *Fleet) BootForecast() *boot.Forecast {
 	running := slices.DeleteFunc(slices.Clone(f.Booters), func(b api.BooterStatus) bool { return f.booterStatus(&b) != BooterRunning })
-	return boot.NewSite(f.Policy, f.Images, running, f.AsOf)
+	return boot.NewForecast(f.Policy, f.Images, running, f.AsOf)
 }
 
 // fleetFacts is a Fleet with indexes.
 type fleetFacts struct {
 	Fleet
-	site       *boot.Site
+	forecast   *boot.Forecast
 	placements map[string][]api.BlueprintPlacement // by node ID
 	waits      map[string]string                   // the first wait of each node
 	loops      map[string]bool                     // MAC addresses that are in a boot loop
@@ -101,7 +101,7 @@ type fleetFacts struct {
 }
 
 func newFleetFacts(in Fleet) *fleetFacts {
-	f := &fleetFacts{Fleet: in, site: in.BootSite(), placements: map[string][]api.BlueprintPlacement{}, waits: map[string]string{}, loops: map[string]bool{}, items: in.checkFleet()}
+	f := &fleetFacts{Fleet: in, forecast: in.BootForecast(), placements: map[string][]api.BlueprintPlacement{}, waits: map[string]string{}, loops: map[string]bool{}, items: in.checkFleet()}
 	if in.Target != nil {
 		for i := range in.Target.Nodes {
 			f.placements[in.Target.Nodes[i].ID] = in.Target.Nodes[i].Placements

@@ -48,7 +48,7 @@ func (v *ViewReader) Read(ctx context.Context, f *status.Fleet) (all status.Reco
 		if f.Hardware, err = v.readHardware(r); err != nil {
 			return err
 		}
-		if err := readBootSite(r, f); err != nil {
+		if err := readBootForecast(r, f); err != nil {
 			return err
 		}
 		f.Installs = nil
@@ -61,12 +61,12 @@ func (v *ViewReader) Read(ctx context.Context, f *status.Fleet) (all status.Reco
 	return all, err
 }
 
-// ReadBootSite fills in the parts of f that its method BootSite needs.
-func (s *Service) ReadBootSite(ctx context.Context, f *status.Fleet) error {
-	return s.Snapshot(ctx, "reading the booters and images", func(r *db.ReadTx) error { return readBootSite(r, f) })
+// ReadBootForecast fills in the parts of f that its method BootForecast needs.
+func (s *Service) ReadBootForecast(ctx context.Context, f *status.Fleet) error {
+	return s.Snapshot(ctx, "reading the booters and images", func(r *db.ReadTx) error { return readBootForecast(r, f) })
 }
 
-func readBootSite(r *db.ReadTx, f *status.Fleet) (err error) {
+func readBootForecast(r *db.ReadTx, f *status.Fleet) (err error) {
 	if f.Booters, err = store.FindBooters(r); err != nil {
 		return err
 	}

@@ -1,0 +1,72 @@
+package console
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+)
+
+// previewImpact makes the dialog show the impact of w. It leaves a refusal to the request itself.
+func (d *dialog) previewImpact(w api.WhatIf) {
+	plan, err := d.request.api.Plan(d.request.ctx, w)
+	if d.impact = &plan.Impact; err != nil {
+		d.impact.Unchecked = []string{"the effect on placements: " + d.request.console.toProblem(err).Detail}
+	}
+	for _, i := range d.impact.Modules { // the rest may change by itself
+		if i.Ended > 0 {
+			d.Revision += fmt.Sprint(i.Module, i.Ended, i.Nodes, i.Effect != nil && i.Effect.LastCopy)
+		}
+	}
+}
+
+// previewNodes is previewImpact for an event on the nodes of machines. It does nothing if none has a node.
+func (d *dialog) previewNodes(w api.WhatIf, machines ...api.MachineDetail) {
+	for _, m := range machines {
+		if isLiveNode(m.MachineView) {
+			w.Nodes = append(w.Nodes, m.NodeID)
+		}
+	}
+	if len(w.Nodes) > 0 {
+		d.previewImpact(w)
+	}
+}
+
+// showImpact adds the preview, together with the impacts that the operator has to accept.
+func (d *dialog) showImpact() {
+	if d.impact == nil && len(d.Impacts) == 0 {
+		return
+	}
+	p := orZero(d.impact)
+	p.Include(d.Impacts)
+	d.Preview = append(d.Preview, impactComponents(p, d.Impacts)...)
+}
+
+// impactComponents lays out a preview, without the warnings that the dialog asks about.
+func impactComponents(p api.ImpactPreview, asked []api.Impact) (all []component) {
+	words := explain.DescribeImpact(p)
+	if len(words.Rows) > 0 {
+		t := newTable(empty{}, words.Header...)
+		for _, r := range words.Rows {
+			cells := make([]value, len(r))
+			for i := range r {
+				cells[i] = text(r[i])
+			}
+			t.add("", cells...)
+		}
+		all = append(all, t)
+	}
+	warnings := slices.DeleteFunc(words.Warnings, func(w string) bool {
+		return slices.ContainsFunc(p.Modules, func(i api.Impact) bool {
+			return i.String() == w && slices.ContainsFunc(asked, func(o api.Impact) bool { return o.Module == i.Module })
+		})
+	})
+	if len(warnings) > 0 {
+		all = append(all, notice{Tone: danger, Title: "Check this first", Items: warnings})
+	}
+	if len(words.Notes) > 0 {
+		all = append(all, notice{Tone: neutral, Items: words.Notes})
+	}
+	return []component{newCard("Impact", all...)}
+}

@@ -1,0 +1,158 @@
+package explain
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// An ImpactText is an impact preview in words, which the CLI and the console lay out.
+type ImpactText struct {
+	// Header and Rows are a table with a row for each module. It has only the columns that apply.
+	Header []string
+	Rows   [][]string
+	// Warnings and Notes are sentences without a final period.
+	Warnings, Notes []string
+}
+
+// maxBlockers limits the waits and refusals, of which a plan can have one for every node.
+const maxBlockers = 12
+
+// DescribeImpact puts a preview into words.
+func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
+	var counted []api.Impact
+	for _, i := range p.Modules {
+		if i.IsHarmful() {
+			t.Warnings = append(t.Warnings, i.String())
+		}
+		e := i.Effect
+		if e == nil || strings.HasPrefix(i.Module, api.QuorumImpactPrefix) {
+			continue
+		}
+		if counted = append(counted, i); e.Available < e.Minimum && e.Interrupted == 0 && i.Ended+len(e.Stops)+len(e.Unmanaged) > 0 {
+			t.Warnings = append(t.Warnings, fmt.Sprintf("module %s would have %d available, below its minimum of %d", i.Module, e.Available, e.Minimum))
+		}
+	}
+	if t.addTable(counted); len(p.Modules) == 0 {
+		t.Notes = append(t.Notes, "muster found no placement that would stop, move or end")
+	}
+	t.addNodes(p.Nodes)
+	for _, reason := range p.Blocked[:min(len(p.Blocked), maxBlockers)] {
+		t.Warnings = append(t.Warnings, "blocked: "+reason)
+	}
+	if more := len(p.Blocked) - maxBlockers; more > 0 {
+		t.Warnings = append(t.Warnings, "blocked: "+api.Count(more, "further step"))
+	}
+	for _, what := range p.Unchecked {
+		t.Notes = append(t.Notes, "unchecked: "+what)
+	}
+	return t
+}
+
+var impactColumns = []struct {
+	title string
+	cell  func(api.Impact) string
+}{
+	{"Module", func(i api.Impact) string { return i.Module }},
+	{"Stops on", func(i api.Impact) string { return joinRepeated(i.Effect.Stops) }},
+	{"Restarts on", func(i api.Impact) string { return joinRepeated(i.Effect.Restarts) }},
+	{"Moves", describeMoves},
+	{"Removed from", describeEnded},
+	{"Starts anew on", func(i api.Impact) string { return joinRepeated(i.Effect.Starts) }},
+	{"Waits on", func(i api.Impact) string { return joinRepeated(i.Effect.Waits) }},
+	{"Unmanaged on", func(i api.Impact) string { return joinRepeated(i.Effect.Unmanaged) }},
+	{"Copies left", func(i api.Impact) string { return fmt.Sprintf("%d of %d", i.Total-i.Ended, i.Total) }},
+	{"Available", func(i api.Impact) string { return strconv.Itoa(i.Effect.Available) }},
+	{"Minimum", func(i api.Impact) string { return strconv.Itoa(i.Effect.Minimum) }},
+}
+
+func (t *ImpactText) addTable(impacts []api.Impact) {
+	t.Rows = make([][]string, len(impacts))
+	for _, c := range impactColumns {
+		if slices.ContainsFunc(impacts, func(i api.Impact) bool { return c.cell(i) != "" }) {
+			t.Header = append(t.Header, c.title)
+			for k, i := range impacts {
+				t.Rows[k] = append(t.Rows[k], c.cell(i))
+			}
+		}
+	}
+}
+
+func describeMoves(i api.Impact) string {
+	var moves []string
+	for _, m := range i.Effect.Moves {
+		if m.To == "" {
+			moves = append(moves, "from "+m.From)
+		} else {
+			moves = append(moves, m.From+" to "+m.To)
+		}
+	}
+	return joinRepeated(moves)
+}
+
+func describeEnded(i api.Impact) string {
+	if i.Ended > 0 && len(i.Nodes) == 0 {
+		return api.Count(i.Ended, "node") + " that the planner chooses"
+	}
+	return api.JoinNames(i.Nodes)
+}
+
+// joinRepeated lists sorted names, each once with its count.
+func joinRepeated(names []string) string {
+	var distinct []string
+	for len(names) > 0 {
+		n := 1
+		for n < len(names) && names[n] == names[0] {
+			n++
+		}
+		if distinct = append(distinct, names[0]); n > 1 {
+			distinct[len(distinct)-1] += fmt.Sprintf(" (%d)", n)
+		}
+		names = names[n:]
+	}
+	return api.JoinNames(distinct)
+}
+
+// addNodes adds one sentence for all the nodes of which the same is true.
+func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
+	type fact struct {
+		text    string
+		warning bool
+	}
+	var facts []fact
+	names := map[fact][]string{}
+	for _, n := range nodes {
+		add := func(warning bool, text string) {
+			f := fact{text, warning}
+			if names[f] == nil {
+				facts = append(facts, f)
+			}
+			names[f] = append(names[f], n.Name)
+		}
+		if n.Alive {
+			add(true, "alive and connected; to keep its data and avoid an outage, use muster node graceful-remove instead")
+		}
+		if b := n.Boot; b != nil {
+			add(b.Boots == api.CertaintyNo, fmt.Sprintf("can boot again: %s (%s)", b.Boots, b.Reason))
+		}
+		for _, c := range []struct {
+			verb string
+			refs []resource.Ref
+		}{{"removes", n.Removed}, {"changes", n.Changed}, {"adds", n.Added}} {
+			if len(c.refs) > 0 {
+				add(c.verb == "removes", c.verb+" "+api.JoinList(c.refs))
+			}
+		}
+	}
+	for _, f := range facts {
+		if f.warning { // an operator has to know every one of them
+			t.Warnings = append(t.Warnings, strings.Join(names[f], ", ")+": "+f.text)
+		} else {
+			t.Notes = append(t.Notes, api.JoinNames(names[f])+": "+f.text)
+		}
+	}
+}
