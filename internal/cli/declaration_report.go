@@ -45,12 +45,6 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
   muster node report 8CX2P53 --briefing -o json
   muster node report 8CX2P53 --health`,
 		Args: exactArgs("NODE"),
-		PreRunE: func(*cobra.Command, []string) error {
-			if briefing && health {
-				return usagef("--briefing and --health are mutually exclusive")
-			}
-			return nil
-		},
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			if now {
 				if err := a.reportNow(c.Context(), f, n); err != nil {
@@ -89,6 +83,7 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 	c.Flags().BoolVar(&briefing, "briefing", false, "list every resource with its status, in a stable format")
 	c.Flags().BoolVar(&health, "health", false, "show the results of health checks instead")
 	c.SuggestFor = []string{"briefing", "health"}
+	flagExcludes(c, "briefing", "health")
 	return c
 }
 

@@ -45,6 +45,7 @@ boot-record.admit, node.confirm or registration.progress. --kind matches a prefi
 	f.StringVar(&q.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
 	f.StringVar(&q.Kind, "kind", "", "filter by event kind or kind prefix")
 	f.BoolVarP(&follow, "follow", "f", false, "stream new events until interrupted")
+	flagExcludes(c, "after", "last")
 	f.Lookup("after").DefValue = "" // The default is a sentinel that users cannot pass.
 	return c
 }

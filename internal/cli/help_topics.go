@@ -70,6 +70,7 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     node, end most of its placements, or abandon data. --yes accepts the first two.
     To give up data of which no copy is known, also name the module with this flag.
     A graceful removal takes it too, and otherwise waits for the data.
+    An expunge needs it for a last copy on a node or disk that still works.
 
 --dry-run
     Print what would be done, and change nothing. It never prompts. The control
@@ -77,12 +78,16 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     with the same error as the real command. Only the claim code of node add is
     not checked.
 
+    A command that can stop, move or remove workloads prints its impact, for all
+    matches of --selector together. Without --dry-run it prints that to standard
+    error before it asks, also with --yes. With -o json, it is the field "impact".
+
 --wait, --timeout DURATION
     Without --wait, a command returns once the control plane has accepted the
     change. With it, the command returns once the change has taken effect, and
     exits with 1 if it failed or --timeout passed. Interrupting the wait does not
     cancel the change. With --selector, each target is waited for in turn, and the
-    first failure stops the rest.
+    first failure stops the rest. node declare does that by default.
 
 --watch
     Print a list again whenever it changes, until interrupted. A new age or

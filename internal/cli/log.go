@@ -36,12 +36,6 @@ func (a *app) nodeLogs() *cobra.Command {
   muster node logs 8CX2P53 --unit muster-host --since 1h
   muster node logs 8CX2P53 --container cache --follow`,
 		Args: exactArgs("NODE"),
-		PreRunE: func(*cobra.Command, []string) error {
-			if o.query.Unit != "" && o.query.Container != "" {
-				return usagef("--unit and --container are mutually exclusive")
-			}
-			return nil
-		},
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			return a.streamLogs(c, f.NodeLogs, n.ID, o)
 		}),
@@ -49,6 +43,7 @@ func (a *app) nodeLogs() *cobra.Command {
 	c.Flags().StringVarP(&o.query.Unit, "unit", "u", "", "show only this systemd unit")
 	c.Flags().StringVar(&o.query.Container, "container", "", "show this container's log instead of the journal")
 	addLogFlags(c, &o)
+	flagExcludes(c, "unit", "container")
 	return c
 }
 

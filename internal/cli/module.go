@@ -279,6 +279,7 @@ that has further source files.`,
 	}
 	numberVar(c.Flags(), &version, "version", 0, 1, maxSeq, "version to show (default: the desired version, or the newest)")
 	c.Flags().BoolVar(&builtin, "shipped", false, "print the built-in module with this name")
+	flagExcludes(c, "shipped", "version")
 	return c
 }
 

@@ -43,8 +43,6 @@ first. A disconnected agent reboots when it reconnects.`,
 				return usagef("specify either nodes or --selector")
 			case now && (image != "" || deadline != 0):
 				return usagef("--now does not verify the nodes, so it cannot be used with --image or --deadline")
-			case !now && reason != "":
-				return usagef("--reason requires --now")
 			}
 			return nil
 		},
@@ -72,6 +70,7 @@ first. A disconnected agent reboots when it reconnects.`,
 	durationVar(f, &deadline, "deadline", time.Second, 24*time.Hour, "how long a node may take to return, and then to become healthy (default: 20m)")
 	f.BoolVar(&now, "now", false, "emergency override: reboot at once, ignoring the disruption budget")
 	f.StringVar(&reason, "reason", "", "with --now, a one-line reason for the audit log")
+	flagRequires(c, "reason", "now")
 	return c
 }
 

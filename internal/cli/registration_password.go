@@ -29,9 +29,6 @@ or "openssl passwd -6".`,
   muster registration root-password 8CX2P53 --clear`,
 		Args: exactArgs("MACHINE"),
 		PreRunE: func(c *cobra.Command, _ []string) (err error) {
-			if clear && fromStdin {
-				return usagef("--clear and --hash-from-stdin are mutually exclusive")
-			}
 			// Read the password before --selector asks for the number of targets,
 			// because that prompt echoes a wrong answer.
 			if !clear && c.Flags().Changed("selector") {
@@ -65,6 +62,7 @@ or "openssl passwd -6".`,
 	}
 	c.Flags().BoolVar(&fromStdin, "hash-from-stdin", false, "read a crypt(3) hash instead of prompting for the password")
 	c.Flags().BoolVar(&clear, "clear", false, "delete the stored root password")
+	flagExcludes(c, "clear", "hash-from-stdin")
 	return c
 }
 

@@ -36,9 +36,12 @@ func run(ctx context.Context, e env, args []string) int {
 	}
 	root.SetArgs(args)
 	started := false
-	root.PersistentPreRunE = func(c *cobra.Command, args []string) error {
+	root.PersistentPreRunE = func(c *cobra.Command, positional []string) error {
 		a.lastCommand, a.flagChanged = c.CommandPath(), c.Flags().Changed
-		if err := validateNonEmpty(c, args); err != nil {
+		if err := validateNonEmpty(c, positional); err != nil {
+			return err
+		}
+		if err := validateFlagsAreUsed(c, args); err != nil {
 			return err
 		}
 		if err := a.validateSharedFlags(c); err != nil {

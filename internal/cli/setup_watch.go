@@ -270,6 +270,7 @@ Exits with code 1 if the setup failed.`,
 	c.Flags().StringVar(&q.OperationID, "operation", "", "operation ID of the setup")
 	c.Flags().BoolVarP(&follow, "follow", "f", false, "print the log as it grows, until the setup ends")
 	c.SuggestFor = []string{"watch"}
+	flagExcludes(c, "operation", "epoch")
 	return c
 }
 

@@ -201,6 +201,7 @@ func (a *app) addSharedFlags(c *cobra.Command) {
 	if traits.has(asynchronous) {
 		f.BoolVar(&a.shared.wait, "wait", false, "wait until the change has taken effect; exit with 1 if it fails")
 		durationVar(f, &a.shared.timeout, "timeout", time.Second, 30*24*time.Hour, "with --wait, give up after this long (default: no limit)")
+		flagExcludes(c, "wait", "dry-run")
 	}
 	if traits.has(watchable) {
 		f.BoolVarP(&a.shared.watch, "watch", "w", false, "print the list again whenever it changes, until interrupted")
@@ -214,8 +215,6 @@ func (a *app) addSharedFlags(c *cobra.Command) {
 func (a *app) validateSharedFlags(c *cobra.Command) error {
 	s := a.shared
 	switch {
-	case s.dryRun && s.wait:
-		return usagef("--wait cannot be used with --dry-run, which changes nothing")
 	case s.timeout != 0 && !s.wait && !isPacedByDefault(c):
 		return usagef("--timeout requires --wait")
 	case len(s.abandonData) > 0 && !s.yes:

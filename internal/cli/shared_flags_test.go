@@ -105,6 +105,9 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"master-key rotate":          "",
 		"module add":                 f.moduleFile("issue", "each_node: true"),
 		"module rm":                  "motd",
+		"module set-desired":         "motd 1",
+		"node label":                 "web1 rack=r1",
+		"disk label":                 "SIM00001-1 class=fast",
 		"node declare":               "web1 " + f.writeFile("web1.yaml", "resources: []\n"),
 		"node expunge":               "web1 --reason test",
 		"node fence":                 "web1 --confirm-off --reason test",
@@ -150,8 +153,6 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"rollout resume":             "has ended",
 		"rollout undo":               "no earlier version",
 	}
-	// These ask for their impact before they prompt, so the refusal comes first.
-	checksImpactFirst := []string{"blueprint set", "node revoke", "rollout resume"}
 	operatorChanges := func() int {
 		entries, err := api.All(t.Context(), f.dev.Fleet().Audit, api.AuditFilter{})
 		if err != nil {
@@ -186,13 +187,16 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			if code == exitOK || dryCode != code || !strings.Contains(got, reason) || digits.ReplaceAllString(got, "") != digits.ReplaceAllString(want, "") {
 				t.Errorf("%s exits with %d:\n%sand its dry run with %d:\n%s", name, code, want, dryCode, got)
 			}
-		} else if code, _, stderr := f.runCommand("", name+" "+args+" --dry-run"); code != exitOK {
+		} else if code, stdout, stderr := f.runCommand("", name+" "+args+" --dry-run -o json"); code != exitOK {
 			t.Errorf("the dry run of %s exits with %d:\n%s", name, code, stderr)
+		} else if hasTrait(c, disruptive) && name != "machine import" && (!strings.Contains(stdout, `"impact": {`) || strings.Contains(stdout, "the effect on placements")) {
+			t.Errorf("the dry run of %s has no impact preview:\n%s", name, stdout)
 		}
-		if slices.Contains(checksImpactFirst, name) {
+		if _, refused := refusals[name]; refused && hasTrait(c, disruptive) { // the refusal comes first
 			if code, _, stderr := f.runCommand("", name+" "+args); code == exitOK || !strings.Contains(stderr, refusals[name]) || strings.Contains(stderr, "[y/N]") {
 				t.Errorf("%s exits with %d, want a refusal without a prompt:\n%s", name, code, stderr)
 			}
+			return
 		} else if hasTrait(c, destructive) {
 			f.expect(exitFailed, "", name+" "+args, "nothing was changed")
 			f.expect(exitFailed, "no\n", name+" "+args, "nothing was changed")

@@ -403,7 +403,15 @@ func (m *realMachine) transition(e api.Event) {
 
 func (m *realMachine) expunge() {
 	m.Helper()
-	m.mustSucceed(m.admin.ExpungeNode(m.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "test"}))
+	m.mustSucceed(m.admin.ExpungeNode(m.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "test", AbandonData: m.placedModules()}))
+}
+
+// placedModules returns the modules that have a placement on the machine's node.
+func (m *realMachine) placedModules() (names []string) {
+	for _, p := range m.detail().Placements {
+		names = append(names, p.Module)
+	}
+	return names
 }
 
 // placementsOn returns the module and state of each current placement on a machine.

@@ -163,7 +163,7 @@ func (f *realFleet) addInvariant(name string, holds func() string) (until func()
 // expungeDisk expunges a disk by ID.
 func (m *realMachine) expungeDisk(id string) {
 	m.Helper()
-	m.mustSucceed(m.admin.ExpungeDisk(m.Context(), id, api.ExpungeRequest{Confirm: id, Reason: "test"}))
+	m.mustSucceed(m.admin.ExpungeDisk(m.Context(), id, api.ExpungeRequest{Confirm: id, Reason: "test", AbandonData: m.placedModules()}))
 }
 
 // requireReleaseFirst adds the invariant that a disk is not decommissioned while it is

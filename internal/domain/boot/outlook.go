@@ -87,7 +87,7 @@ func (f *Forecast) fromNetwork(n *api.Node, records []api.BootRecord, image api.
 		case d.Reason == NotStaged:
 			reason = "its image " + d.Named.Name + " is no longer stored; assign another with muster boot set " + r.MAC + " --image NAME"
 		case !d.Serve:
-			reason = "its NIC " + d.Why()
+			reason = "its NIC " + r.MAC + " " + reasons[d.Reason].say(&d)
 		case d.Mode == Enroll:
 			reason = "its NIC " + r.MAC + " would get the enrollment image; see muster boot explain " + r.MAC
 		default:

@@ -117,6 +117,11 @@ func TestAttention(t *testing.T) {
 			"boot_loop|boot_record 52:54:00:00:00:01|m001-id|machine 52:54:00:00:00:01: stuck in a boot loop|muster boot explain 52:54:00:00:00:01"},
 		{func(f *Fleet, _ *Records) { f.Booters[0].Loops = []api.LoopingMachine{{MAC: macOf(9)}} },
 			"boot_loop|boot_record 52:54:00:00:00:09||machine 52:54:00:00:00:09: stuck in a boot loop|muster boot explain 52:54:00:00:00:09"},
+		{func(_ *Fleet, r *Records) {
+			r.Nodes[0].Link.Image.Digest, r.BootRecords[0].State = "sha256:1", api.BootDecommissioned
+		},
+			"cannot_boot|node n1|m001-id|node web01: cannot boot again: it boots only from the network, and its NIC 52:54:00:00:00:01 is decommissioned " +
+				"and can only boot the rescue image; run muster boot reactivate 52:54:00:00:00:01 to serve it again|muster boot explain 52:54:00:00:00:01"},
 		{func(f *Fleet, _ *Records) { f.Policy.EnrollmentImage = nil },
 			"no_enrollment_image|boot_policy ||boot policy: no enrollment image is set, so new machines cannot boot|muster policy set --enrollment-image IMAGE"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked = false },

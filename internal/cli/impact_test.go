@@ -1,0 +1,124 @@
+package cli
+
+import (
+	"encoding/json"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+// A command that asks first or has a dry run shows its impact, unless it is listed here.
+func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
+	stopsNoWorkload := []string{
+		"blueprint prune", "bmc confirm", "bmc rm", "boot decommission", "booter rm", "ca retire", "claim break", "context rm",
+		"disk replace", "erasure cancel", "firmware minimum rm", "image rm", "key revoke", "machine forget", "machine ownership",
+		"machine rm-expected", "machine shared rm", "master-key allow", "master-key rotate", "node fence", "node no-provision",
+		"node resume", "operator rm", "package rm", "power identify", "power next-boot", "power on", "provider rm", "quorum abort",
+		"quorum disable", "quorum enable", "quorum rotate", "recovery resume", "registration cancel-setup", "secret rm",
+		"token revoke", "webhook rm",
+		// These apply only to hardware without placements, and list the disks that they destroy.
+		"disk erase", "node add", "node erase", "registration approve-setup",
+		// This lists each held node's differences, which the planner does not know.
+		"recovery accept",
+	}
+	forEachCommand(func(path []string, c *cobra.Command) {
+		name := strings.Join(path, " ")
+		if changes := traitsOf(c)&(previewable|prompting|impactChecked) != 0; changes && hasTrait(c, disruptive) == slices.Contains(stopsNoWorkload, name) {
+			t.Errorf("%s must either have the trait disruptive, or be listed as stopping no workload", name)
+		}
+	})
+}
+
+func TestImpactPreview(t *testing.T) {
+	t.Parallel()
+	f := newTestFleet(t, 3) // the first machine has a BIOS, and so boots only from the network
+	const wait = " --wait --timeout 2m"
+	f.addNode("SIM00001", "web1")
+	f.succeed("module add " + f.moduleFile("front", "replicas: 1") + wait)
+	f.succeed("module add " + f.writeFile("orders.yaml", "module: orders\nplace: {replicas: 1}\nresources:\n"+
+		"- container: {name: db, image: db, mounts: [{source: store, target: /db}]}\n") + wait)
+	f.addNode("SIM00002", "web2")
+	f.addNode("SIM00003", "web3")
+	f.succeed("node label --selector host=web1 rack=r1 --yes")
+	f.succeed("node label web2 rack=r1")
+
+	t.Run("reboot", func(t *testing.T) {
+		f.succeed("node reboot web1 --dry-run", `front +- +web1 to web[23] +1 of 1 +1 +0\n`, `orders +web1 +- +1 of 1 +0 +0\n`, `web1: can boot again: yes`)
+		f.succeed("boot decommission web1 --yes")
+		for _, command := range []string{"node reboot web1", "node reboot web1 --now --yes"} {
+			f.expect(exitConflict, "", command, "cannot reboot node web1.*muster boot reactivate")
+		}
+		f.succeed("node drain web1 --dry-run", `warning: web1: can boot again: no`)
+		f.eventually("machine ls --needs-attention", "web1")
+		f.succeed("boot reactivate web1")
+		f.succeed("node reboot web1 --dry-run", `web1: can boot again: yes`)
+	})
+
+	t.Run("selection", func(t *testing.T) {
+		var result struct{ Impact api.ImpactPreview }
+		if err := json.Unmarshal([]byte(f.succeed("node expunge --selector rack=r1 --reason test --dry-run -o json")), &result); err != nil {
+			t.Fatal(err)
+		}
+		if p := result.Impact; len(p.Nodes) != 2 || !p.Nodes[0].Alive || len(p.Modules) != 2 ||
+			!slices.Equal(p.Modules[0].Effect.Starts, []string{"web3"}) || p.Modules[0].Effect.LastCopy || !p.Modules[1].Effect.LastCopy {
+			t.Errorf("impact = %+v", p)
+		}
+		f.expect(exitFailed, "", "node drain --selector rack=r1", `(?s)web1 to web3.*Type the number of targets`)
+	})
+
+	t.Run("declare", func(t *testing.T) {
+		f.succeed("node declare web2 " + f.writeFile("old.yaml", "resources:\n- file: {path: /etc/old, content: x}\n") + wait)
+		declare := "node declare --selector rack=r1 " + f.writeFile("new.yaml", "resources:\n- file: {path: /etc/new, content: x}\n")
+		f.expect(exitFailed, "", declare, `(?s)web2: removes file:/etc/old\n.*Type the number of targets`)
+		f.succeed(declare+" --yes", `(?s)1 of 2: .*\n2 of 2: `)
+		for _, node := range []string{"web1", "web2"} { // it has waited for both
+			f.succeed("node owned "+node, "/etc/new")
+		}
+	})
+
+	t.Run("last copy", func(t *testing.T) {
+		const expunge = "node expunge web1 --reason test"
+		f.expect(exitFailed, "", expunge, `(?s)module orders would lose 1 of 1 placement \(on web1\).*LAST COPY.*web1: alive and connected.*Type the serial number`)
+		f.expect(exitFailed, "SIM00001\nfront\n", expunge, "is not the name of module orders")
+		f.expect(exitFailed, "", expunge+" --yes --serial SIM00001", "--abandon-data orders")
+		web1, err := findNode(t.Context(), f.dev.Fleet(), "web1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = f.dev.Fleet().ExpungeNode(t.Context(), web1.ID, api.ExpungeRequest{Confirm: "SIM00001", Reason: "test", AbandonData: []string{"front"}})
+		if impacts := api.ImpactsOf(err); len(impacts) != 1 || impacts[0].Module != "orders" {
+			t.Errorf("the control plane answered %v, want a refusal for module orders", err)
+		}
+		f.succeed(expunge+" --yes --serial SIM00001 --abandon-data orders -o json", `"last_copy": true`)
+	})
+}
+
+func TestNoArgumentIsIgnored(t *testing.T) {
+	for line, want := range map[string]string{
+		"node drain web1 --dry-run --wait":                          "--wait and --dry-run are mutually exclusive",
+		"node drain --selector rack=r1 --selector role=web":         "--selector is given twice",
+		"node expunge web1 --reason a --reason=b":                   "--reason is given twice",
+		"node drain web1 --selector rack=r1":                        "unexpected argument",
+		"node reboot web1 --reason stuck":                           "--reason requires --now",
+		"events --after 3 --last 5":                                 "--after and --last are mutually exclusive",
+		"module show --shipped dns --version 2":                     "--shipped and --version are mutually exclusive",
+		"registration log --operation 0190f3a5 --epoch 2":           "--operation and --epoch are mutually exclusive",
+		"node declare --selector a=b x.yaml --dry-run --timeout 5s": "--timeout requires --wait",
+	} {
+		if code, output := runCommand(t, io.Discard, strings.Fields(line)...); code != exitUsage || !strings.Contains(output, want) {
+			t.Errorf("%s exits with %d, want %q: %s", line, code, want, output)
+		}
+	}
+	takesAnyNumber := regexp.MustCompile(`\.\.\.`)
+	forEachCommand(func(path []string, c *cobra.Command) {
+		if c.Runnable() && !takesAnyNumber.MatchString(c.Use) && c.ValidateArgs(strings.Fields("a=1 b=1 c=1 d=1 e=1")) == nil {
+			t.Errorf("%s accepts more arguments than it uses", c.CommandPath())
+		}
+	})
+}

@@ -1,0 +1,119 @@
+package planner_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/planner"
+)
+
+// previewFleet has db on n1 and n2, web and wiki on n1, and nothing but time on n3.
+func previewFleet(t *testing.T) *fleet {
+	f := newFleet(t)
+	f.add("n1", 1, "")
+	f.want(timeModule)
+	f.want(`{"module":"web","version":1,"place":{"replicas":1},"moves":"surge","resources":[{"service":{"name":"web"}}]}`)
+	f.want(`{"module":"wiki","version":1,"place":{"replicas":1},"resources":[{"container":{"name":"wiki","image":"w","mounts":[{"source":"store","target":"/w"}]}}]}`)
+	f.converge()
+	f.add("n2", 1, "")
+	f.want(`{"module":"db","version":1,"place":{"replicas":2},"moves":"surge","health":{"port":1,"caught_up":"/c"},"asks":{"durable_mib":1},"resources":[{"service":{"name":"db"}}]}`)
+	f.converge()
+	f.add("n3", 1, "")
+	f.converge()
+	return f
+}
+
+// describePreview returns a line for each module, with its cells that are not empty, and each sentence.
+func describePreview(t *testing.T, f *fleet, w api.WhatIf) []string {
+	t.Helper()
+	in := f.input()
+	before, _ := json.Marshal(in)
+	d, err := planner.PreviewChange(in, w)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if after, _ := json.Marshal(in); string(before) != string(after) {
+		t.Error("the preview modified its input")
+	}
+	words := explain.DescribeImpact(d.Impact)
+	var lines []string
+	for _, row := range words.Rows {
+		line := row[0] + ":"
+		for i := 1; i < len(row); i++ {
+			if row[i] != "" {
+				line += fmt.Sprintf(" %s %s;", strings.ToLower(words.Header[i]), row[i])
+			}
+		}
+		lines = append(lines, line)
+	}
+	return slices.Concat(lines, words.Warnings, words.Notes)
+}
+
+func TestPreviewChange(t *testing.T) {
+	web2, err := module.ParseDraft("test", []byte(`{"module":"web","place":{"replicas":1},"resources":[{"service":{"name":"web2"}}]}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		name       string
+		w          api.WhatIf
+		prepare    func(*fleet)
+		want, omit []string
+	}{
+		{name: "drain", w: api.WhatIf{Event: "quiesce", Nodes: []string{"n1"}},
+			want: []string{"db: stops on n1; copies left 2 of 2; available 1; minimum 1;", "web: moves n1 to n", "wiki: stops on n1; copies left 1 of 1; available 0;"},
+			omit: []string{"time:", "LAST COPY"}},
+		{name: "drain of a selection", w: api.WhatIf{Event: "quiesce", Nodes: []string{"n1", "n2"}},
+			want: []string{"web: moves n1 to n3;", "waits on n", "blocked: db-"}},
+		{name: "reboot", w: api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{"n1"}},
+			want: []string{"time: stops on n1; copies left 3 of 3; available 2;", "web: moves n1 to n", "wiki: stops on n1;"}},
+		{name: "rolling reboot", w: api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{"n3", "n2", "n1"}},
+			want: []string{"db: stops on n1, n2; copies left 2 of 2; available 1; minimum 1;", "web: moves from n1;", "unchecked: where replicas move"}},
+		{name: "power cut", w: api.WhatIf{Event: api.WhatIfCutPower, Nodes: []string{"n1", "n2"}, Force: true},
+			want: []string{"module db would have 2 of 2 placements interrupted at once"}},
+		{name: "expunge", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1"}},
+			want: []string{"db: removed from n1; starts anew on n3; copies left 1 of 2;", "n1: alive and connected",
+				"module wiki would lose 1 of 1 placement (on n1) and abandon the data there; this gives up the LAST COPY"},
+			omit: []string{"module db would lose"}},
+		{name: "expunge of a dead node", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1"}}, prepare: func(f *fleet) { f.node("n1").Disconnected = true },
+			want: []string{"module wiki would lose 1 of 1 placement (on n1); this gives up the LAST COPY"}, omit: []string{"alive"}},
+		{name: "expunge of a selection", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1", "n2"}},
+			want: []string{"web: removed from n1; starts anew on n3;", "module db would lose 2 of 2 placements (on n1, n2) and abandon the data there; this gives up the LAST COPY"}},
+		{name: "the other copy is unreachable", w: api.WhatIf{Event: "expunge", Disks: []string{"n1d1"}}, prepare: func(f *fleet) { f.node("n2").Disconnected = true },
+			want: []string{"module db would lose 1 of 2 placements (on n1) and abandon the data there; this gives up the LAST COPY"}, omit: []string{"wiki"}},
+		{name: "graceful removal", w: api.WhatIf{Event: "graceful_remove", Nodes: []string{"n2"}},
+			want: []string{"db: moves n2 to n3; copies left 2 of 2; available 2;", "time: removed from n2;"}, omit: []string{"LAST COPY"}},
+		{name: "disable", w: api.WhatIf{Event: "disable", Nodes: []string{"n2"}}, want: []string{"db: unmanaged on n2; copies left 2 of 2; available 1;"}},
+		{name: "module removal", w: api.WhatIf{RemoveModules: []string{"db"}}, want: []string{"db: removed from n1, n2; copies left 0 of 2; available 0; minimum 0;", "LAST COPY"}},
+		{name: "new version", w: api.WhatIf{AddModules: []module.Module{web2}}, want: []string{"web: restarts on n1;"}, omit: []string{"db:"}},
+		{name: "label", w: api.WhatIf{Nodes: []string{"n1"}, Labels: &api.LabelChange{Set: map[string]string{"a": "b"}}}, want: []string{"found no placement"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f := previewFleet(t)
+			if c.prepare != nil {
+				c.prepare(f)
+			}
+			got := strings.Join(describePreview(t, f, c.w), "\n")
+			for _, text := range slices.Concat(c.want, c.omit) {
+				if want := slices.Contains(c.want, text); strings.Contains(got, text) != want {
+					t.Errorf("contains %q = %t:\n%s", text, !want, got)
+				}
+			}
+		})
+	}
+}
+
+func TestRebootWaitsForABootRecord(t *testing.T) {
+	u := newUpgrade(t, 2, `"place":{"each_node":true}`)
+	u.node("n2").Boot.Unserved = true
+	u.boot("n1", newImage)
+	u.settle(time.Minute)
+	u.expectReport("cannot reboot yet: it has no enrolled boot record")
+}
