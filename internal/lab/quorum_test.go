@@ -74,7 +74,7 @@ func TestLabQuorum(t *testing.T) {
 	epoch := r.awaitEpoch(0, 2)
 	a.hidden("umask 077; echo " + r.privateKey() + " | muster-host quorum disk-key /dev/vdb >/run/old.key")
 	a.run("cryptsetup open --test-passphrase --key-file /run/old.key /dev/vdb")
-	r.muster("node", "expunge", c.Serial, "--yes", "--serial", c.Serial, "--reason", "stolen")
+	r.muster("node", "expunge", c.Serial, "--yes", "--serial", c.Serial, "--reason", "stolen", "--abandon-data", "vault")
 	epoch = r.awaitEpoch(epoch, 2)
 	a.run("! cryptsetup open --test-passphrase --key-file /run/old.key /dev/vdb")
 	r.expectKey(epoch, a, b)
@@ -299,7 +299,7 @@ func (r *rack) checkDiskLife(m *installedMachine) {
 	r.expectOpen(m)
 
 	r.muster("machine", "ownership", m.Serial, "fleet", "--yes")
-	r.retry("disk", "expunge", m.DiskSerial(1), "--yes", "--serial", m.DiskSerial(1), "--reason", "test", "--erase")
+	r.retry("disk", "expunge", m.DiskSerial(1), "--yes", "--serial", m.DiskSerial(1), "--reason", "test", "--erase", "--abandon-data", "counter")
 	m.await("rm -f /run/starts; ! ls -d /srv/disks/* && ! ls /dev/mapper/muster-*")
 	r.addDisks(m) // only a blank disk can be adopted
 	r.muster("erasure", "ls")

@@ -12,7 +12,7 @@ import (
 
 func TestDialogsShowTheImpact(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t, 187, dev.Config{Machines: 2, Auto: true})
+	f := startFleet(t, 223, dev.Config{Machines: 2, Auto: true})
 	v := f.signIn(f.URL(), "alice", api.Admin)
 	inService := api.MachineStatus(api.NodeInService)
 	one, two := f.waitForStatus("SIM00001", inService), f.waitForStatus("SIM00002", inService)
