@@ -128,7 +128,7 @@ type ImpactMove struct {
 // IsHarmful reports whether the impact deserves a warning.
 func (i Impact) IsHarmful() bool {
 	e := i.Effect
-	return e == nil || i.MatchesNoNode || i.AbandonsData || 2*i.Ended > i.Total || e.Interrupted > 0 ||
+	return e == nil || i.MatchesNoNode || i.AbandonsData || len(i.Data) > 0 || 2*i.Ended > i.Total || e.Interrupted > 0 ||
 		e.LastCopy || e.CopiesUnchecked || strings.HasPrefix(i.Module, QuorumImpactPrefix)
 }
 

@@ -19,6 +19,15 @@ type BulkLabelChange struct {
 	LabelChange
 }
 
+// ByID returns the change of each node or disk, as in a WhatIf.
+func (c BulkLabelChange) ByID() map[string]LabelChange {
+	all := make(map[string]LabelChange, len(c.IDs))
+	for _, id := range c.IDs {
+		all[id] = c.LabelChange
+	}
+	return all
+}
+
 // A Note is free text for operators. It has no effect on behavior.
 type Note struct {
 	Note string `json:"note"`

@@ -64,16 +64,18 @@ type PlanRun struct {
 type WhatIf struct {
 	// Event is expunge, graceful_remove, quiesce, no_provision, resume, disable, factory_reset,
 	// delete or one of the WhatIf constants. For disks it is one of the first two.
-	Event         Event           `json:"event,omitempty"`
-	Nodes         []string        `json:"node_ids,omitempty"`
-	Disks         []string        `json:"disk_ids,omitempty"`
-	Labels        *LabelChange    `json:"labels,omitempty"` // instead of Event
-	AddModules    []module.Module `json:"add_modules,omitempty"`
-	RemoveModules []string        `json:"remove_modules,omitempty"`
-	Force         bool            `json:"force,omitempty"`       // the event overrides the disruption budget
-	ConfirmOff    bool            `json:"confirm_off,omitempty"` // the expunged nodes are also fenced
-	Image         string          `json:"image,omitempty"`       // as in RebootRequest
-	Provider      string          `json:"provider,omitempty"`    // for WhatIfRevoke
+	Event         Event                  `json:"event,omitempty"`
+	Nodes         []string               `json:"node_ids,omitempty"`
+	Disks         []string               `json:"disk_ids,omitempty"`
+	Labels        map[string]LabelChange `json:"labels,omitempty"` // by the ID of each of them, instead of Event
+	AddModules    []module.Module        `json:"add_modules,omitempty"`
+	RemoveModules []string               `json:"remove_modules,omitempty"`
+	Force         bool                   `json:"force,omitempty"`       // the event overrides the disruption budget
+	ConfirmOff    bool                   `json:"confirm_off,omitempty"` // the expunged nodes are also fenced
+	Image         string                 `json:"image,omitempty"`       // as in RebootRequest
+	Provider      string                 `json:"provider,omitempty"`    // for WhatIfRevoke
+	// AbandonData names the modules whose data on the nodes or disks is given up.
+	AbandonData []string `json:"abandon_data,omitempty"`
 }
 
 // Events of a WhatIf that belong to no lifecycle.
@@ -85,7 +87,7 @@ const (
 
 // IsZero reports whether w assumes no change.
 func (w WhatIf) IsZero() bool {
-	return w.Event == "" && w.Labels == nil && len(w.Nodes)+len(w.Disks)+len(w.AddModules)+len(w.RemoveModules) == 0
+	return w.Event == "" && len(w.Labels)+len(w.Nodes)+len(w.Disks)+len(w.AddModules)+len(w.RemoveModules) == 0
 }
 
 // A PlanPreview compares the blueprint that the planner would create next with the

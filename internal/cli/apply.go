@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -158,14 +159,17 @@ func (a *app) apply(c *cobra.Command, f fleet, set *manifest.Set, prune bool) er
 	if !a.structuredOutput() {
 		a.printObjectChanges(a.stdout, result.Changes)
 	}
-	change := previewApply(set, result)
+	change, err := previewApply(ctx, f, set, result)
+	if err != nil {
+		return err
+	}
 	if a.shared.dryRun {
 		impact := a.previewChange(ctx, change).impact
 		return a.printResult(struct {
 			api.ApplyResult
 			Impact api.ImpactPreview `json:"impact"`
 		}{result, impact}, func(w io.Writer) {
-			if len(result.Changes) > 0 {
+			if !isRoutine(impact) {
 				a.printImpact(w, impact)
 			}
 			a.printNotes(result.Notes)
@@ -188,12 +192,13 @@ func (a *app) apply(c *cobra.Command, f fleet, set *manifest.Set, prune bool) er
 }
 
 // previewApply returns the change that a dry run has described.
-func previewApply(set *manifest.Set, dryRun api.ApplyResult) pendingChange {
+func previewApply(ctx context.Context, f fleet, set *manifest.Set, dryRun api.ApplyResult) (pendingChange, error) {
 	change, w := pendingChange{gated: dryRun.Impacts}, new(api.WhatIf)
+	labels := map[string]api.LabelChange{} // by node name
 	for _, o := range dryRun.Changes {
 		switch m := module.Find(set.Configuration.Modules, o.Name); {
 		case o.Kind == api.ObjectNode:
-			change.impact.Unchecked = []string{"which replicas the changed labels make move; preview that with muster node label --dry-run"}
+			labels[o.Name] = labelChangeOf(o)
 		case o.Kind != api.ObjectModule:
 		case m == nil:
 			w.RemoveModules = append(w.RemoveModules, o.Name)
@@ -201,10 +206,38 @@ func previewApply(set *manifest.Set, dryRun api.ApplyResult) pendingChange {
 			w.AddModules = append(w.AddModules, *m)
 		}
 	}
+	if len(labels) > 0 {
+		nodes, err := api.All(ctx, f.Nodes, api.NodeFilter{Live: true})
+		if err != nil {
+			return change, err
+		}
+		w.Labels = map[string]api.LabelChange{}
+		for _, n := range nodes {
+			for _, name := range []string{n.ID, n.Hostname, n.Serial} { // the dry run uses one that is unique
+				if c, changed := labels[name]; changed {
+					w.Labels[n.ID] = c
+				}
+			}
+		}
+		w.Nodes = sortedKeys(w.Labels)
+	}
 	if !w.IsZero() {
 		change.whatIf = w
 	}
-	return change
+	return change, nil
+}
+
+// labelChangeOf returns what applying does to the labels of a node.
+func labelChangeOf(o api.ObjectChange) api.LabelChange {
+	c := api.LabelChange{Set: map[string]string{}}
+	for _, field := range o.Fields {
+		if key := strings.TrimPrefix(field.Field, "labels."); field.To == "" {
+			c.Remove = append(c.Remove, key)
+		} else {
+			c.Set[key] = field.To
+		}
+	}
+	return c
 }
 
 // confirmApply shows the impact, and asks about it and about removals. It returns the modules

@@ -68,9 +68,7 @@ func (a *app) diskIdentity(ctx context.Context, f api.Fleet, d api.NodeDisk) *ha
 }
 
 // dryRunAnswer returns the confirmation to send in a dry run, which never prompts.
-func (a *app) dryRunAnswer(h *hardwareIdentity) string {
-	return firstNonEmpty(strings.TrimSpace(a.shared.serial), h.serial, h.id)
-}
+func (h *hardwareIdentity) dryRunAnswer() string { return firstNonEmpty(h.serial, h.id) }
 
 // confirmChange is confirm for a command whose request carries no confirmation.
 func (a *app) confirmChange(c *cobra.Command, change pendingChange) error {
@@ -82,7 +80,7 @@ func (a *app) confirmChange(c *cobra.Command, change pendingChange) error {
 // unless there is nothing to ask about or --yes was given.
 func (a *app) confirm(c *cobra.Command, change pendingChange) (agreed confirmation, err error) {
 	ctx := c.Context()
-	if a.shared.serial != "" && change.hardware != nil { // --serial implies --yes, so this does not prompt
+	if a.shared.dryRun && a.shared.serial != "" && change.hardware != nil { // --serial implies --yes, so this does not prompt
 		if _, err := a.confirmSerial(ctx, *change.hardware, ""); err != nil {
 			return agreed, err
 		}

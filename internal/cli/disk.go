@@ -166,7 +166,7 @@ or pass it with --abandon-data.`,
 			change := pendingChange{action: "expunge disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: warning,
 				hardware: a.diskIdentity(c.Context(), f, d), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Disks: []string{d.ID}}}
 			change.request = func(ctx context.Context) error {
-				return errorOf(f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: reason}))
+				return errorOf(f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: change.hardware.dryRunAnswer(), Reason: reason}))
 			}
 			agreed, err := a.confirm(c, change)
 			if err != nil {

@@ -100,8 +100,10 @@ func (a *app) eraseDisk(c *cobra.Command, f fleet, nodeID string, r api.EraseDis
 	if err != nil {
 		return err
 	}
-	if err := a.abandonForRemoval(ctx, f, api.ReleaseDataRequest{Disk: r.Disk}); err != nil {
-		return err
+	if r.Removal == lifecycle.RemoveDisk {
+		if err := a.abandonForRemoval(ctx, f, api.ReleaseDataRequest{Disk: r.Disk}); err != nil {
+			return err
+		}
 	}
 	return a.printResultAndWait(ctx, &e, erasureSucceeds(f, &e), func(w io.Writer) {
 		when := ""

@@ -35,6 +35,7 @@ func (a *app) previewChange(ctx context.Context, change pendingChange) *changePr
 			ctx, cancel = context.WithTimeout(ctx, previewTimeout)
 			defer cancel()
 		}
+		change.whatIf.AbandonData = a.shared.abandonData
 		if plan, err := a.client.Plan(ctx, *change.whatIf); err != nil {
 			p.impact.Unchecked = []string{"the effect on placements: " + err.Error()}
 		} else {

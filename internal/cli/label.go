@@ -129,7 +129,7 @@ func (l labeler[T]) parseChange(a *app, c *cobra.Command, f fleet, args []string
 func (a *app) nodeLabel() *cobra.Command {
 	return labeler[api.Node]{
 		argument: "NODE", targets: nodeTargets, label: fleet.LabelNodes,
-		whatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Nodes: c.IDs, Labels: &c.LabelChange} },
+		whatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Nodes: c.IDs, Labels: c.ByID()} },
 		findID: func(ctx context.Context, f fleet, ref string) (string, error) {
 			n, err := findNode(ctx, f, ref)
 			return n.ID, err
@@ -156,7 +156,7 @@ would match no node, lose most of its placements, or abandon data.`,
 func (a *app) diskLabel() *cobra.Command {
 	return labeler[api.NodeDisk]{
 		argument: "DISK", targets: diskTargets, label: fleet.LabelDisks,
-		whatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Disks: c.IDs, Labels: &c.LabelChange} },
+		whatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Disks: c.IDs, Labels: c.ByID()} },
 		findID: func(ctx context.Context, f fleet, ref string) (string, error) {
 			d, err := findDisk(ctx, f, ref)
 			return d.ID, err

@@ -49,7 +49,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 				change.warning += "; the erasure that was approved with its removal is canceled, unless you add --erase"
 			}
 			change.request = func(ctx context.Context) error {
-				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: x.Reason, ConfirmOff: x.ConfirmOff, Erase: x.Erase}))
+				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: change.hardware.dryRunAnswer(), Reason: x.Reason, ConfirmOff: x.ConfirmOff, Erase: x.Erase}))
 			}
 			agreed, err := a.confirm(c, change)
 			if err != nil {

@@ -46,7 +46,9 @@ You must type the module's name, or pass it with --abandon-data.`,
 			} else if len(result.Released) == 0 {
 				return api.Problemf(api.CodeNotFound, "module %s has left no data behind", module)
 			}
-			if _, err := a.confirmImpacts(ctx, []api.Impact{{Module: module, AbandonsData: true, Data: result.Released}}); err != nil {
+			change := pendingChange{action: "release the data of " + api.ListData(result.Released),
+				gated: []api.Impact{{Module: module, AbandonsData: true, Data: result.Released}}}
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			if result, err = f.ReleaseData(ctx, module, r); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -74,7 +75,7 @@ func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *set
 			a.printSetupPlan(a.stdout, r, p)
 		}
 		if err := validateRequest(ctx, func(ctx context.Context) error {
-			return errorOf(f.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: req, Plan: p.Digest, Confirm: a.dryRunAnswer(target)}))
+			return errorOf(f.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: req, Plan: p.Digest, Confirm: firstNonEmpty(strings.TrimSpace(a.shared.serial), target.dryRunAnswer())}))
 		}); err != nil {
 			return err
 		}

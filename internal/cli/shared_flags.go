@@ -112,7 +112,7 @@ var commandTraits = map[string]commandTrait{
 	"operator rm":                destructive,
 	"package rm":                 destructive,
 	"placement hooks":            watchable,
-	"placement release":          impactChecked,
+	"placement release":          impactChecked | disruptive,
 	"placement moves":            watchable,
 	"power cycle":                destructive | disruptive,
 	"power identify":             previewable,

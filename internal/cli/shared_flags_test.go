@@ -167,7 +167,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	forEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
 		if !hasTrait(c, previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" ||
-			path[0] == "erasure" || name == "disk erase" || name == "node erase" || name == "quorum rotate" { // their own tests cover those
+			path[0] == "erasure" || name == "disk erase" || name == "node erase" || name == "quorum rotate" || name == "placement release" { // their own tests cover those
 			return
 		}
 		args, ok := arguments[name]

@@ -21,7 +21,7 @@ var diskActions = []*action{
 			d.Text = "Modules select disks by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
 			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", k.ID}, args...) })
-			d.previewImpact(api.WhatIf{Disks: s.ids, Labels: &change})
+			d.previewImpact(api.WhatIf{Disks: s.ids, Labels: api.BulkLabelChange{IDs: s.ids, LabelChange: change}.ByID()})
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
 				return errorOf(r.api.LabelDisks(ctx, api.BulkLabelChange{IDs: s.ids, LabelChange: change}))

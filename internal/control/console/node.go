@@ -70,7 +70,7 @@ var nodeActions = []machineAction{
 			d.Text = "Modules select nodes and spread replicas by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
 			s.setCommand(nodeCommand("label", args...))
-			d.previewNodes(api.WhatIf{Labels: &change}, s.items...)
+			d.previewNodes(api.WhatIf{Labels: api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}.ByID()}, s.items...)
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
 				return errorOf(r.api.LabelNodes(ctx, api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}))

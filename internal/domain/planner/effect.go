@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // This file counts what a change does to each module. A kind of change only has to say what happens
@@ -43,7 +44,7 @@ func sumEffects(in Input, effectOf effectFunc) (all []api.Impact) {
 		s := effectSum{Impact: api.Impact{Module: name, Effect: &api.Effect{Minimum: health.Modules[name].Minimum}}}
 		for _, r := range p.moduleStates[name].all {
 			n, pl := p.at(r)
-			if m := p.defs[key{pl.Module, pl.Version}]; m != nil && (pl.Declared() || pl.Held && !hasEnded(pl)) {
+			if m := p.defs[key{pl.Module, pl.Version}]; m != nil && (pl.Declared() || pl.Held && !pl.HasEnded()) {
 				s.add(n, pl, m, effectOf(n, pl, m), health.Placements[pl.ID].Health == api.Healthy)
 			}
 		}
@@ -52,10 +53,6 @@ func sumEffects(in Input, effectOf effectFunc) (all []api.Impact) {
 		}
 	}
 	return all
-}
-
-func hasEnded(pl *api.BlueprintPlacement) bool {
-	return pl.State == api.PlacementRemoved || pl.State == api.PlacementLost
 }
 
 // shortName names a node in an impact.
@@ -111,14 +108,12 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 	s.addData(n, pl, m, e, healthy)
 }
 
-// addData notes a placement's data. A guest's local disks have no other copy, and its shared ones
-// do not end with it.
+// addData notes a placement's data. A guest's local disks have no other copy.
 func (s *effectSum) addData(n *node, pl *api.BlueprintPlacement, m *module.Module, e effect, healthy bool) {
-	guest := m.Guest()
 	switch {
-	case !m.HoldsData() || pl.Since == 0 || guest != nil && !guest.HasLocalDisks():
+	case !blueprint.HasData(pl, m):
 	case e.fate == fateEnds:
-		s.losesData, s.losesGuest, s.checksCopies = true, guest != nil, m.ChecksCopies()
+		s.losesData, s.losesGuest, s.checksCopies = true, pl.Guest != "", m.ChecksCopies()
 		s.avoidable = s.avoidable || e.avoidable
 	default:
 		s.hasCopy = s.hasCopy || healthy || pl.Held && n.isAlive()

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/membership"
 )
@@ -46,6 +47,7 @@ type change struct {
 	existing   map[string]placed // the placements that have not ended before the change, by ID
 	outcome    map[string]placed // the placements that have not ended once the plans converge
 	replacedBy map[string]string // placement IDs
+	abandoned  map[string]bool   // the placements that leave without their data
 }
 
 type placed struct {
@@ -82,14 +84,46 @@ func (c *change) concerns(nodeID string, pl *api.BlueprintPlacement) bool {
 	return c.nodes[nodeID] || c.disks[pl.Disk] || c.disks[pl.Transient] || c.modules[pl.Module]
 }
 
+// assumeAbandoned records the decisions about data that confirming the change would make.
+func (c *change) assumeAbandoned() {
+	all := Abandonments(&c.before, &c.after)
+	for _, d := range c.dataOnTargets() {
+		if slices.Contains(c.AbandonData, d.Module) && !c.isLoss() {
+			all = append(all, blueprint.Abandonment{PlacementData: d})
+		}
+	}
+	if b := c.after.Parent; len(all) > 0 {
+		next, _ := blueprint.Abandon(b, b.ID, b.CreatedAt, all)
+		c.after.Parent = &next
+	}
+	c.abandoned = map[string]bool{}
+	for id, pl := range livePlacementsByID(c.after.Parent) {
+		c.abandoned[id] = pl.Abandoned
+	}
+}
+
+// dataOnTargets returns the data on the nodes and disks that the change names.
+func (c *change) dataOnTargets() (all []api.PlacementData) {
+	for i := range c.before.Nodes {
+		n := &c.before.Nodes[i]
+		if c.nodes[n.ID] || slices.ContainsFunc(n.Disks, func(d Disk) bool { return c.disks[d.ID] }) {
+			all = append(all, slices.DeleteFunc(blueprint.ProtectedData(c.before.Parent, n.ID, ""), func(d api.PlacementData) bool {
+				return !c.nodes[d.Node] && !c.disks[d.Disk]
+			})...)
+		}
+	}
+	return all
+}
+
 func (c *change) simulate() api.PlanPreview {
+	c.assumeAbandoned()
 	var final *api.Blueprint
 	c.replacedBy = map[string]string{}
 	d := simulate(c.after, func(b *api.Blueprint) {
 		final = b
 		for i := range b.Nodes {
 			for at := range b.Nodes[i].Placements {
-				if pl := &b.Nodes[i].Placements[at]; pl.Replaces != "" && !hasEnded(pl) {
+				if pl := &b.Nodes[i].Placements[at]; pl.Replaces != "" && !pl.HasEnded() {
 					c.replacedBy[pl.Replaces] = pl.ID
 				}
 			}
@@ -110,6 +144,11 @@ func (c *change) simulate() api.PlanPreview {
 	}
 	if c.isLoss() {
 		impacts = append(impacts, quorumImpacts(&c.before, c.nodes, (*membership.Quorum).ExpungeImpacts)...)
+		for _, d := range c.dataOnTargets() {
+			if d.Ended { // a removed module has left it behind
+				impacts = append(impacts, api.Impact{Module: d.Module, Data: []api.PlacementData{d}})
+			}
+		}
 	}
 	d.Impact = c.describeNodes(impacts)
 	if c.Event == "" {
@@ -130,7 +169,7 @@ func livePlacementsByID(b *api.Blueprint) map[string]placed {
 	all := map[string]placed{}
 	for i := 0; b != nil && i < len(b.Nodes); i++ {
 		for at := range b.Nodes[i].Placements {
-			if pl := &b.Nodes[i].Placements[at]; !hasEnded(pl) {
+			if pl := &b.Nodes[i].Placements[at]; !pl.HasEnded() {
 				all[pl.ID] = placed{b.Nodes[i].ID, pl}
 			}
 		}
@@ -156,7 +195,7 @@ func (c *change) plannedEffects() effectFunc {
 		final, remains := c.outcome[pl.ID]
 		next, replaced := c.outcome[c.replacedBy[pl.ID]]
 		switch {
-		case !remains && replaced:
+		case !remains && replaced && !c.abandoned[pl.ID]:
 			e.fate, e.to = fateMoves, names[next.node]
 		case !remains:
 			e.fate = fateEnds
@@ -189,7 +228,7 @@ func (c *change) isOutdated(pl *api.BlueprintPlacement) bool {
 func (c *change) addStarts(impacts []api.Impact) []api.Impact {
 	names, moved := c.nodeNames(), map[string]bool{}
 	for old, id := range c.replacedBy {
-		if _, remains := c.outcome[old]; remains || !c.isLoss() {
+		if _, remains := c.outcome[old]; remains || !c.isLoss() && !c.abandoned[old] {
 			moved[id] = true
 		}
 	}

@@ -90,10 +90,16 @@ func TestPreviewChange(t *testing.T) {
 			want: []string{"module db would lose 1 of 2 placements (on n1) and abandon the data there; this gives up the LAST COPY"}, omit: []string{"wiki"}},
 		{name: "graceful removal", w: api.WhatIf{Event: "graceful_remove", Nodes: []string{"n2"}},
 			want: []string{"db: moves n2 to n3; copies left 2 of 2; available 2;", "time: removed from n2;"}, omit: []string{"LAST COPY"}},
+		{name: "graceful removal of an only copy", w: api.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}},
+			want: []string{"wiki: waits on n1; copies left 1 of 1;", "blocked: "}, omit: []string{"LAST COPY"}},
+		{name: "graceful removal that abandons it", w: api.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}, AbandonData: []string{"wiki"}},
+			want: []string{"wiki: removed from n1; starts anew on n", "LAST COPY"}, omit: []string{"blocked: "}},
+		{name: "expunge of data that was left behind", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1"}},
+			prepare: func(f *fleet) { f.unwant("wiki"); f.converge() }, want: []string{"module wiki would abandon the data of wiki-1 on n1"}},
 		{name: "disable", w: api.WhatIf{Event: "disable", Nodes: []string{"n2"}}, want: []string{"db: unmanaged on n2; copies left 2 of 2; available 1;"}},
 		{name: "module removal", w: api.WhatIf{RemoveModules: []string{"db"}}, want: []string{"db: removed from n1, n2; copies left 0 of 2; available 0; minimum 0;", "LAST COPY"}},
 		{name: "new version", w: api.WhatIf{AddModules: []module.Module{web2}}, want: []string{"web: restarts on n1;"}, omit: []string{"db:"}},
-		{name: "label", w: api.WhatIf{Nodes: []string{"n1"}, Labels: &api.LabelChange{Set: map[string]string{"a": "b"}}}, want: []string{"found no placement"}},
+		{name: "label", w: api.WhatIf{Nodes: []string{"n1"}, Labels: map[string]api.LabelChange{"n1": {Set: map[string]string{"a": "b"}}}}, want: []string{"found no placement"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := previewFleet(t)

@@ -119,7 +119,7 @@ var assumedPolicies = map[api.Event]api.NodePolicy{
 
 func (in *Input) assumeNode(n *Node, w api.WhatIf) error {
 	if w.Labels != nil {
-		n.Labels = changedLabels(n.Labels, w.Labels)
+		n.Labels = changedLabels(n.Labels, w.Labels[n.ID])
 		return nil
 	}
 	policy, known := assumedPolicies[w.Event]
@@ -148,7 +148,7 @@ func (n *Node) assumeDisk(k int, w api.WhatIf) error {
 	n.Disks = slices.Clone(n.Disks)
 	d := &n.Disks[k]
 	if w.Labels != nil {
-		d.Labels = changedLabels(d.Labels, w.Labels)
+		d.Labels = changedLabels(d.Labels, w.Labels[d.ID])
 		return nil
 	}
 	policies := map[api.Event]api.DiskPolicy{lifecycle.Expunge: api.DiskPolicyExpunged, lifecycle.GracefulRemove: api.DiskPolicyGracefulRemove}
@@ -163,7 +163,7 @@ func (n *Node) assumeDisk(k int, w api.WhatIf) error {
 	return nil
 }
 
-func changedLabels(old map[string]string, c *api.LabelChange) map[string]string {
+func changedLabels(old map[string]string, c api.LabelChange) map[string]string {
 	labels := map[string]string{}
 	maps.Copy(labels, old)
 	maps.Copy(labels, c.Set)
