@@ -240,7 +240,11 @@ func (u *localUser) retireKeys() error {
 		return wrapErrno("open", u.sshDir(), err)
 	}
 	defer unix.Close(dir)
-	if err := moveAside(dir, keysName); err != nil && !isNotExist(err) {
+	// This replaces the keys of an earlier removal. The user may have put a directory there.
+	if err = unix.Renameat(dir, keysName, dir, keysName+".muster-removed"); err != nil {
+		err = moveAside(dir, keysName)
+	}
+	if err != nil && !isNotExist(err) {
 		return wrapErrno("rename", path.Join(u.sshDir(), keysName), explainWrite(dir, keysName, err))
 	}
 	return unix.Fsync(dir)

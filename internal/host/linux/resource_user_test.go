@@ -255,3 +255,17 @@ func testMovedHome(h *testHost) {
 	h.expectLogins("mia", "old")
 	h.expectLogins("ned", "")
 }
+
+func TestRemovalsLeaveOneCopyOfKeys(t *testing.T) {
+	u := &localUser{name: "a", home: t.TempDir(), uid: os.Getuid(), gid: os.Getgid()}
+	for _, text := range []string{"first", "second"} {
+		sh(t, "cd "+u.home+"; mkdir -p .ssh; printf "+text+" >.ssh/authorized_keys")
+		if err := u.retireKeys(); err != nil {
+			t.Fatal(err)
+		}
+		left, _ := os.ReadDir(u.sshDir())
+		if kept, _ := os.ReadFile(u.sshDir() + "/authorized_keys.muster-removed"); len(left) != 1 || string(kept) != text {
+			t.Errorf("got %v, with the keys %q", left, kept)
+		}
+	}
+}
