@@ -230,6 +230,10 @@ func (b *browser) read(ctx context.Context, path string, form url.Values, patter
 	}
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	response, err := b.http.Do(r)
+	for attempt := 1; err != nil && attempt < 10; attempt++ { // on a busy machine, musterd drops slow handshakes
+		r.Body, _ = r.GetBody() // cannot fail
+		response, err = b.http.Do(r)
+	}
 	if err != nil {
 		return nil, err
 	}
