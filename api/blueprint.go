@@ -148,6 +148,8 @@ type Verification struct {
 	StartedAt time.Time `json:"started_at"`
 	// Restarted is set if the placement was available before.
 	Restarted bool `json:"restarted,omitempty"`
+	// AlreadyFailing is set if the node was failing before, so a failure may not be this change's fault.
+	AlreadyFailing bool `json:"already_failing,omitempty"`
 	// HealthyAt is when the current healthy period was first seen. HealthySince is its
 	// start by the node's clock, and serves only to detect interruptions.
 	HealthyAt     time.Time `json:"healthy_at,omitzero"`

@@ -53,9 +53,11 @@ type NodeStatus struct {
 	Outcome         resource.Outcome `json:"outcome,omitempty"`
 	Cause           resource.Ref     `json:"cause,omitempty"`
 	FailedResources int              `json:"failed_resources,omitempty"`
-	// RevertedGeneration is the declaration that the agent reverted, or 0.
-	RevertedGeneration int64  `json:"reverted_generation,omitempty"`
-	Pool               string `json:"pool,omitempty"` // health of the storage pool, if there is one
+	// Reverted says which changes the agent has reverted and why. It is empty if there are none.
+	Reverted string `json:"reverted,omitempty"`
+	// Withheld is the first user that lacks declared access because a later change revoked it.
+	Withheld resource.Ref `json:"withheld,omitempty"`
+	Pool     string       `json:"pool,omitempty"` // health of the storage pool, if there is one
 	// AgentOutdated is set if the agent is too old for its health reports to count.
 	AgentOutdated bool `json:"agent_outdated,omitempty"`
 	// AgentRollback is set while the agent runs in place of an update that failed.

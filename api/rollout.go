@@ -4,7 +4,10 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
+
+	"muster.internal/api/resource"
 )
 
 // RolloutService follows and controls rollouts. A ref is a rollout ID, or a module name
@@ -77,6 +80,9 @@ type Rollout struct {
 	Nodes           []RolloutNode `json:"nodes,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
+	// Undone is the newest version that the module has returned from, or nil. Each rollout of the
+	// module passes it on to the next. It must not be modified.
+	Undone *UndoneVersion `json:"undone,omitempty"`
 
 	StartedAt time.Time `json:"started_at"`
 	// ProgressAt is when the rollout last advanced or changed state.
@@ -95,6 +101,25 @@ type Rollout struct {
 	// Deferred lists the IDs of nodes that were skipped because they are disconnected
 	// or drained.
 	Deferred []string `json:"deferred,omitempty"`
+}
+
+// An UndoneVersion is a version of a module that an older one has replaced.
+type UndoneVersion struct {
+	Version int64 `json:"version"`
+	// Reason is why it was rolled back. It is empty if an operator selected the older version.
+	Reason string `json:"reason,omitempty"`
+	// RevokedKeys lists the SSH keys that it removed. Placements of older versions do not get them.
+	RevokedKeys []resource.Access `json:"revoked_keys,omitempty"`
+}
+
+// Revocations returns what u, which may be nil, takes from the access that a version gives.
+func (u *UndoneVersion) Revocations(version int64, given []resource.Access) (all []resource.Revocation) {
+	for _, a := range given {
+		if u != nil && version < u.Version && slices.Contains(u.RevokedKeys, a) {
+			all = append(all, resource.Revocation{Access: a, Version: u.Version})
+		}
+	}
+	return all
 }
 
 // Title names the rollout in messages.

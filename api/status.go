@@ -173,6 +173,8 @@ const (
 	AttentionPlanningStopped    AttentionKind = "planning_stopped"
 	AttentionPlanRefused        AttentionKind = "plan_refused"
 	AttentionAgentOutdated      AttentionKind = "agent_outdated"
+	AttentionModuleRolledBack   AttentionKind = "module_rolled_back"
+	AttentionAccessWithheld     AttentionKind = "access_withheld"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionClockStepped       AttentionKind = "clock_stepped"
 	AttentionClockSkew          AttentionKind = "clock_skew"
@@ -193,6 +195,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
+	AttentionModuleRolledBack, AttentionAccessWithheld,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 }
 

@@ -34,7 +34,10 @@ func (d *Declaration) checkSize(limit int) error {
 		check   = 16 << 10
 		escaped = 6 // worst-case JSON bytes per input byte
 	)
-	most := check*len(d.Checks) + around*(len(d.ConfirmScope)+len(d.ClockChecks)+len(d.Exclusive))
+	most := check*len(d.Checks) + around*(len(d.Revocations)+len(d.ClockChecks)+len(d.Exclusive))
+	for _, p := range d.Parts {
+		most += around * (1 + len(p.Resources) + len(p.AccessLists))
+	}
 	for _, w := range d.Workloads {
 		most += around * (1 + len(w.Resources))
 	}

@@ -36,6 +36,8 @@ type Owned struct {
 	// Original is the path of an adopted file's backup, relative to the agent's state
 	// directory.
 	Original string `json:"original,omitempty"`
+	// OriginalLost means that this backup was lost with the agent's state, so a removal cannot restore it.
+	OriginalLost bool `json:"original_lost,omitempty"`
 	// Conflict marks an adopted resource that differs from its declaration and awaits a
 	// resolution.
 	Conflict bool `json:"conflict,omitempty"`
@@ -113,6 +115,8 @@ func (o Owned) OriginText() string {
 		return string(o.Origin) + ", not finished"
 	case o.Conflict:
 		return string(o.Origin) + ", in conflict"
+	case o.OriginalLost:
+		return string(o.Origin) + ", original lost"
 	case o.Resolved == ResolveKeep:
 		return string(o.Origin) + ", kept"
 	}
@@ -123,6 +127,9 @@ func (o Owned) OriginText() string {
 // are never uninstalled, because running software may need them. Resources that the
 // agent never changed are left alone.
 func (o Owned) Removal() Removal {
+	if o.OriginalLost && o.Ref.Kind().IsPath() {
+		return RemovalForget
+	}
 	if o.Exclusive && o.Origin == OriginAdopted && o.Ref.Kind() == KindService {
 		return RemovalStop
 	}

@@ -128,8 +128,10 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 				return d, []error{errors.New(`unknown field "network"; to use a netplan file, make it an item of resources: "- network: ..."`)}
 			case !newer:
 				return d, []error{fmt.Errorf("unknown field %q; valid fields are generation, confirm, values, resources and checks", field)}
-			case field == "confirm_scope": // never valid in a file
-				err = in.Decode(&d.ConfirmScope)
+			case field == "parts": // never valid in a file
+				err = in.Decode(&d.Parts)
+			case field == "revocations": // likewise
+				err = in.Decode(&d.Revocations)
 			case field == "secret_versions": // likewise
 				err = in.Decode(&d.SecretVersions)
 			case field == "exclusive": // likewise

@@ -26,7 +26,10 @@ func HideStateHashes(reason string) string {
 
 // WithHiddenHashes returns a copy of r without the hashes of contents and environments.
 func (r Report) WithHiddenHashes() Report {
-	r.RevertReason, r.Lines = hideHashes(r.RevertReason), slices.Clone(r.Lines)
+	r.Reverts, r.Lines = slices.Clone(r.Reverts), slices.Clone(r.Lines)
+	for i := range r.Reverts {
+		r.Reverts[i].Reason = hideHashes(r.Reverts[i].Reason)
+	}
 	for i := range r.Lines {
 		l := &r.Lines[i]
 		l.Reason, l.Differences = hideHashes(l.Reason), slices.Clone(l.Differences)

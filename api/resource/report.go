@@ -55,6 +55,9 @@ type Line struct {
 	Drift bool `json:"drift,omitempty"`
 	// RecurringDrift means that the same drift came back after the agent reverted it.
 	RecurringDrift bool `json:"fought,omitempty"`
+	// Withheld marks a user that lacks access which its declaration names, because a later
+	// change revoked it.
+	Withheld bool `json:"withheld,omitempty"`
 	// Log holds the last log lines of a failed service or container. The control plane
 	// returns it only with a node's newest report, and only to callers that may read logs.
 	Log []string `json:"log,omitempty"`
@@ -69,8 +72,8 @@ func (l Line) Released() bool {
 // applied, or was applied only in part.
 const DeclarationRef Ref = "declaration"
 
-// TriggerRevert is the trigger of the report for a declaration that was reverted
-// because it failed or cut the machine off from the control plane.
+// TriggerRevert is the trigger of the report for the apply that reverts changes
+// because they failed or cut the machine off from the control plane.
 const TriggerRevert = "revert"
 
 // Values of Report.Trigger for the reports that answer a command from the control
@@ -89,10 +92,9 @@ type Report struct {
 	Version    string    `json:"version"` // version of the running agent, which may differ from the installed one
 	Outcome    Outcome   `json:"outcome"`
 	Lines      []Line    `json:"lines,omitempty"`
-	// Reverted is the generation of a declaration that the agent reverted, and
-	// RevertReason says why. They stay set while the agent uses the previous declaration.
-	Reverted     int64  `json:"taken_back,omitempty"`
-	RevertReason string `json:"revert_reason,omitempty"`
+	// Reverts lists the parts of Generation that are not in effect. They stay listed until the
+	// control plane changes them again.
+	Reverts []Revert `json:"reverts,omitempty"`
 	// AgentRollback is set for as long as the agent runs in place of an update that failed.
 	AgentRollback *AgentRollback `json:"agent_rollback,omitempty"`
 	// Restarting is set if another version of the agent is installed and has not started yet.
@@ -143,6 +145,21 @@ func (r Report) Merge(next Report) Report {
 // Fail marks a resource as failed, replacing its line.
 func (r *Report) Fail(ref Ref, reason string) {
 	*r.lineFor(ref), r.Outcome = Line{Ref: ref, Outcome: OutcomeFailed, Reason: reason}, OutcomeFailed
+}
+
+// Note adds a reason to the line of a resource, and returns that line.
+func (r *Report) Note(ref Ref, reason string) *Line {
+	l := r.lineFor(ref)
+	l.AddReason(reason)
+	return l
+}
+
+// AddReason adds to the reason of l.
+func (l *Line) AddReason(reason string) {
+	if l.Reason != "" {
+		reason = l.Reason + "; " + reason
+	}
+	l.Reason = reason
 }
 
 // lineFor returns the line for ref, adding an ok line if there is none.

@@ -83,11 +83,12 @@ type Declaration struct {
 	// Generation increases with each declaration of a node. It is zero in a local file.
 	Generation int64 `json:"generation,omitempty"`
 	// Confirm is a duration such as "2m". If the agent cannot reach the control plane
-	// within it after the apply, the agent reverts the declaration.
+	// within it after the apply, the agent reverts the changes.
 	Confirm string `json:"confirm,omitempty"`
-	// ConfirmScope lists the resources that Confirm protects: the agent also reverts the
-	// declaration if one of them fails. The default is every resource.
-	ConfirmScope []Ref `json:"confirm_scope,omitempty"`
+	// Parts says which placement each resource belongs to, and Revocations which access a version
+	// took away before it was rolled back. Only the control plane sets them.
+	Parts       []Part       `json:"parts,omitempty"`
+	Revocations []Revocation `json:"revocations,omitempty"`
 	// Values are template variables, in addition to the node's facts.
 	Values    map[string]string `json:"values,omitempty"`
 	Resources []Resource        `json:"resources"`

@@ -81,7 +81,7 @@ func (h *simulatedHost) Save(held agent.PersistedState) error { h.state = held; 
 func (h *simulatedHost) LedgerLost() (bool, error)            { return false, nil }
 func (h *simulatedHost) Reboot() error                        { return errors.New("reboot is not supported") }
 func (h *simulatedHost) DeleteIdentity() error                { return errors.New("retirement is not supported") }
-func (h *simulatedHost) Recover() error                       { return nil }
+func (h *simulatedHost) Recover() ([]resource.Line, error)    { return nil, nil }
 func (h *simulatedHost) MarkProven() error                    { return nil }
 func (h *simulatedHost) Updated() bool                        { return false }
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -161,8 +162,11 @@ use that command or set "resolve: take" in the module.`,
 
 func (a *app) printReport(w io.Writer, r resource.Report) {
 	var rows [][]string
+	for _, revert := range r.Reverts {
+		fmt.Fprintf(w, "the agent %s\n", sanitize(revert.String()))
+	}
 	for _, l := range r.Lines {
-		if l.Outcome == resource.OutcomeOK {
+		if l.Outcome == resource.OutcomeOK && l.Reason == "" {
 			continue
 		}
 		reason := sanitize(l.Reason)
@@ -297,9 +301,8 @@ func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation
 	case err != nil:
 		a.warn(a.stderr, "cannot check whether this is the newest generation: %s", sanitize(err.Error()))
 	case d.Own != nil && d.Own.Reverted:
-		a.warn(a.stderr, "%s", explain.Reverted(d.Own.Generation, sanitize(last.RevertReason)))
-	case d.Generation == last.Reverted:
-		a.warn(a.stderr, "%s", explain.Reverted(d.Generation, sanitize(last.RevertReason)))
+		reason := cmp.Or(last.RevertOf(resource.OwnPart), &resource.Revert{}).Reason
+		a.warn(a.stderr, "%s", explain.Reverted(d.Own.Generation, sanitize(reason)))
 	case d.Generation > generation:
 		a.warn(a.stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
 	}

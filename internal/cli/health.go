@@ -68,7 +68,7 @@ func (a *app) formatNodeHealth(n api.Node) string {
 		return "-"
 	case !n.Link.Linked, n.Held != "":
 		return a.colorize(yellow, "unknown")
-	case s.RevertedGeneration != 0:
+	case s.Reverted != "":
 		return a.colorize(red, text+", reverted")
 	case s.FailedResources > 0:
 		return a.colorize(red, text+", "+api.Count(s.FailedResources, "resource")+" failed")

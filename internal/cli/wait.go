@@ -191,10 +191,13 @@ func generationIsApplied(f api.Fleet, nodeID, name string, generation int64) wai
 		switch {
 		case err != nil && !api.IsCode(err, api.CodeNotFound):
 			return "", err
-		case err == nil && r.Report.Reverted >= generation:
-			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(r.Report.Reverted, sanitize(r.Report.RevertReason)))
 		case err != nil || r.Report.Generation < generation:
 			return fmt.Sprintf("node %s to apply generation %d", name, generation), nil
+		}
+		if own := r.Report.RevertOf(resource.OwnPart); own != nil && own.Retrying {
+			return fmt.Sprintf("node %s to try generation %d again", name, generation), nil
+		} else if own != nil && own.Generation >= generation {
+			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(own.Generation, sanitize(own.Reason)))
 		}
 		if err := applyFailure(name, r.Report.Outcome); err != nil {
 			return "", &hintError{err, "muster node report " + nodeID}

@@ -16,8 +16,8 @@ import (
 // agent, or that the agent would reject. It returns the declaration with its names
 // normalized.
 func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
-	pins, scope := d.SecretVersions, d.ConfirmScope
-	d.SecretVersions, d.ConfirmScope = nil, nil // only the control plane sets these, so Parse refuses them
+	pins, parts, revocations := d.SecretVersions, d.Parts, d.Revocations
+	d.SecretVersions, d.Parts, d.Revocations = nil, nil, nil // only the control plane sets these, so Parse refuses them
 	text, err := json.Marshal(d)
 	if err != nil {
 		return d, err
@@ -35,13 +35,13 @@ func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	if err := d.CheckNotRedacted(); err != nil {
 		return d, api.Invalid("resources", "%v", err)
 	}
-	d.SecretVersions, d.ConfirmScope = pins, scope
+	d.SecretVersions, d.Parts, d.Revocations = pins, parts, revocations
 	return d, nil
 }
 
 func (s session) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
-	if len(d.ConfirmScope) > 0 {
-		return api.NodeDeclaration{}, api.Invalid("confirm_scope", "only the control plane sets it; remove the field")
+	if len(d.Parts)+len(d.Revocations) > 0 {
+		return api.NodeDeclaration{}, api.Invalid("parts", "only the control plane sets parts and revocations; remove these fields")
 	}
 	if len(d.SecretVersions) > 0 {
 		return api.NodeDeclaration{}, api.Invalid("secret_versions", "only the planner selects versions of secrets; remove the field")

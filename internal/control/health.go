@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/domain/explain"
 )
 
 // unprobedAfter is how long after an apply a health result may lack a generation. A
@@ -31,8 +32,11 @@ func addReports(s api.NodeStatus, n *planning.FleetNode, now time.Time) api.Node
 	if r == nil {
 		return s
 	}
-	s.Outcome, s.RevertedGeneration, s.AgentRollback = r.Outcome, r.Reverted, r.AgentRollback
+	s.Outcome, s.Reverted, s.AgentRollback = r.Outcome, explain.Reverts(r.Reverts), r.AgentRollback
 	for _, l := range r.Lines {
+		if l.Withheld && s.Withheld == "" {
+			s.Withheld = l.Ref
+		}
 		if l.Outcome == resource.OutcomeFailed {
 			s.FailedResources++
 		}

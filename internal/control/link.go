@@ -315,7 +315,7 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 	if err := s.limitReports(); err != nil {
 		return err
 	}
-	if err := cmp.Or(checkGeneration("generation", r.Generation), checkGeneration("taken_back", r.Reverted)); err != nil {
+	if err := checkGeneration("generation", r.Generation); err != nil {
 		return err
 	}
 	if len(r.Lines) > 2*resource.MaxResources {
@@ -336,7 +336,9 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 	if r.Lines, err = detachExcerpts(ctx, s, delivery.ReportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
 	}
-	r.RevertReason = resource.HideStateHashes(r.RevertReason)
+	for i := range r.Reverts {
+		r.Reverts[i].Reason = resource.HideStateHashes(r.Reverts[i].Reason)
+	}
 	for i := range r.Lines { // detachExcerpts copied them
 		r.Lines[i].Reason = resource.HideStateHashes(r.Lines[i].Reason)
 	}

@@ -58,10 +58,10 @@ func TestRevertIsReportedAndRetriable(t *testing.T) {
 		p.declare(h.node, "b")
 		// The report of the revert itself was never delivered.
 		for _, o := range []resource.Outcome{resource.OutcomeOK, resource.OutcomeChanged} {
-			p.ok(h.c.LinkReport(p.Context(), resource.Report{Generation: 1, Reverted: 2, Trigger: "timer", Started: p.clock(), Finished: p.clock(), Version: "1", Outcome: o}))
+			p.ok(h.c.LinkReport(p.Context(), resource.Report{Generation: 2, Reverts: []resource.Revert{{Part: resource.OwnPart, Generation: 2}}, Trigger: "timer", Started: p.clock(), Finished: p.clock(), Version: "1", Outcome: o}))
 		}
 		x, err := p.admin.Explain(p.Context(), api.SubjectNode, h.node)
-		if err != nil || !strings.Contains(strings.Join(x.Status, "\n"), "generation 2 was reverted") {
+		if err != nil || !strings.Contains(strings.Join(x.Status, "\n"), "reverted the change to its own resources") {
 			p.Errorf("%q, %v", x.Status, err)
 		}
 		all, err := api.All(p.Context(), p.admin.Audit, api.AuditFilter{Subject: "node/" + h.node})

@@ -31,7 +31,7 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 		return api.Explanation{}, err
 	}
 	if d, err := s.store.Declaration(ctx, k.Node.ID); err == nil { // many nodes have none
-		k.RevertedGeneration, k.OwnResources = s.revertedGeneration(ctx, d), len(d.OwnResources())
+		k.Reverted, k.OwnResources = s.describeReverts(ctx, d), len(d.OwnResources())
 	}
 	if k.Power, err = s.knownPower(ctx, k.Node.ServerUUID); err != nil {
 		return api.Explanation{}, err
@@ -40,16 +40,13 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 	return explain.Fleet(k), err
 }
 
-// revertedGeneration returns the generation of a node's own or current declaration if its
-// agent reverted it, and 0 otherwise.
-func (s session) revertedGeneration(ctx context.Context, d api.NodeDeclaration) int64 {
-	if d.Own != nil && d.Own.Reverted {
-		return d.Own.Generation
+// describeReverts says which changes a node's agent has reverted, or returns "".
+func (s session) describeReverts(ctx context.Context, d api.NodeDeclaration) string {
+	reported, _ := s.store.NodeReport(ctx, d.NodeID) // many nodes have none
+	if len(reported.Report.Reverts) == 0 && d.Own != nil && d.Own.Reverted {
+		return explain.Reverted(d.Own.Generation, "")
 	}
-	if reported, err := s.store.NodeReport(ctx, d.NodeID); err == nil && reported.Report.Reverted == d.Generation {
-		return d.Generation
-	}
-	return 0
+	return explain.Reverts(reported.Report.Reverts)
 }
 
 // loadFleetInput loads the facts needed to explain a node, disk or placement.

@@ -221,7 +221,7 @@ func pendingPoolChanges(from *planning.FleetNode, d api.NodeDisk) (refs []resour
 // report and may predate the addition of a disk.
 func reportedDone(from *planning.FleetNode, ref resource.Ref) bool {
 	r := from.Report
-	return r != nil && r.Generation >= from.DeclaredGeneration && r.Trigger != resource.TriggerRevert && !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
+	return r != nil && r.Generation >= from.DeclaredGeneration && !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
 		return (l.Ref == ref || l.Ref == resource.DeclarationRef) && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown)
 	})
 }

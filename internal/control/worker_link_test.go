@@ -31,13 +31,13 @@ func (w *worker) Save(held agent.PersistedState) error {
 	w.held, w.cutOff = held, held.CutOff
 	return nil
 }
-func (w *worker) LedgerLost() (bool, error) { return false, nil }
-func (w *worker) DeleteIdentity() error     { return nil }
-func (w *worker) Node() string              { return w.identity.NodeID() }
-func (w *worker) Reboot() error             { return errors.New("test workers cannot reboot") }
-func (w *worker) Recover() error            { return nil }
-func (w *worker) MarkProven() error         { return nil }
-func (w *worker) Updated() bool             { return false }
+func (w *worker) LedgerLost() (bool, error)         { return false, nil }
+func (w *worker) DeleteIdentity() error             { return nil }
+func (w *worker) Node() string                      { return w.identity.NodeID() }
+func (w *worker) Reboot() error                     { return errors.New("test workers cannot reboot") }
+func (w *worker) Recover() ([]resource.Line, error) { return nil, nil }
+func (w *worker) MarkProven() error                 { return nil }
+func (w *worker) Updated() bool                     { return false }
 
 func (w *worker) CheckCredential() error { return nil }
 func (w *worker) PowerOff() error        { return errors.New("test workers cannot power off") }

@@ -104,7 +104,7 @@ func (m *realMachine) wantTables(want string) {
 func (m *realMachine) testLockOut() {
 	for _, trigger := range []string{"restart_on", "reload_on"} {
 		r := m.applyDeclaration("confirm: 3s" + nftablesDeclaration(trigger, "mistake { chain out { type filter hook output priority 0; policy drop; }; }"))
-		if r.Reverted != r.Generation || !strings.Contains(r.RevertReason, "could not reach the control plane") {
+		if len(r.Reverts) != 1 || !strings.Contains(r.Reverts[0].Reason, "could not reach the control plane") {
 			m.Errorf("%s: %+v", trigger, r)
 		}
 		m.wantTables("site")
@@ -114,7 +114,7 @@ func (m *realMachine) testLockOut() {
 func (m *realMachine) testFirewallTypo() {
 	for _, trigger := range []string{"restart_on", "reload_on"} {
 		r := m.applyDeclaration("confirm: 10m" + nftablesDeclaration(trigger, "mistake { polcy accept; }"))
-		if r.Outcome != resource.OutcomeFailed || r.Reverted != r.Generation || !strings.HasPrefix(r.RevertReason, "service:nftables.service failed") {
+		if r.Outcome != resource.OutcomeFailed || len(r.Reverts) != 1 || !strings.HasPrefix(r.Reverts[0].Reason, "service:nftables.service failed") {
 			m.Errorf("%s: %+v", trigger, r)
 		}
 		m.wantTables("site")

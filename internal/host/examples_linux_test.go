@@ -156,7 +156,7 @@ func (m exampleMachine) readText(file string) string {
 
 func (m exampleMachine) logReport(title string, r resource.Report) {
 	m.Helper()
-	text := fmt.Sprintf("%s: %s in %v (%s) %s", title, r.Outcome, r.Finished.Sub(r.Started).Round(time.Millisecond), r.Trigger, r.RevertReason)
+	text := fmt.Sprintf("%s: %s in %v (%s) %s", title, r.Outcome, r.Finished.Sub(r.Started).Round(time.Millisecond), r.Trigger, r.Reverts)
 	for _, l := range r.Lines {
 		text += strings.TrimRight(fmt.Sprintf("\n%-7s %-9s %s  %s", l.Outcome, l.Action, l.Ref, l.Reason), " ")
 	}
@@ -174,7 +174,7 @@ func (m exampleMachine) converge(text string) resource.Report {
 			m.Fatalf("first apply: %+v", l)
 		}
 	}
-	if first.Outcome != resource.OutcomeChanged || first.Reverted != 0 {
+	if first.Outcome != resource.OutcomeChanged || len(first.Reverts) != 0 {
 		m.Fatalf("first apply: %+v", first)
 	}
 	second := m.applyAgain()
@@ -193,7 +193,7 @@ func (m exampleMachine) reject(text string, ref resource.Ref) {
 	m.Helper()
 	r := m.applyDeclaration(text)
 	m.logReport("mistake", r)
-	if r.Reverted != r.Generation || !strings.HasPrefix(r.RevertReason, string(ref)+" failed") {
+	if len(r.Reverts) != 1 || !strings.HasPrefix(r.Reverts[0].Reason, string(ref)+" failed") {
 		m.Errorf("want a revert because of %s, got %+v", ref, r)
 	}
 }

@@ -214,7 +214,7 @@ func TestConfirmWithControlPlane(t *testing.T) {
 			k.waitFor(t, "that is reported", report(2, resource.TriggerRevert))
 			p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "three"))
 			k.waitFor(t, "the next declaration is applied", func() bool { return b.motd() == "three\n" })
-			if text := k.out.String(); !strings.Contains(text, "reverting declaration 2: the agent could not reach") {
+			if text := k.out.String(); !strings.Contains(text, "declaration 2: reverted the change to its own resources: the agent could not reach") {
 				t.Errorf("output: %s", text)
 			}
 		})

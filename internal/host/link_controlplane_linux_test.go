@@ -270,4 +270,8 @@ plane shows this briefing:
 
 '''text
 %s'''
+
+The backups of adopted files and SSH keys are lost with the state directory. The agent goes on
+managing those resources, and each report says that their original was lost. When such a file is no longer
+declared, it stays as it is. Such a user is left without keys.
 `

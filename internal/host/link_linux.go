@@ -399,12 +399,12 @@ func (l *link) DeleteIdentity() error {
 
 // Recover fetches the control plane's copy of the ledger of owned resources, and
 // restores the entries that are still accurate.
-func (l *link) Recover() error {
+func (l *link) Recover() (left []resource.Line, err error) {
 	mirror, err := l.certClient.LinkOwned(l.ctx)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
-		return err
+		return nil, err
 	}
-	return l.withStore(func(s *store) error {
+	err = l.withStore(func(s *store) error {
 		drivers, err := linux.NewResources(l.e.linuxMachine(), s.dir.Originals())
 		if err != nil {
 			return err
@@ -414,7 +414,8 @@ func (l *link) Recover() error {
 			_, err := os.Lstat(original)
 			return err == nil && filepath.Dir(original) == s.dir.Originals()
 		}
-		taken, left, err := agent.Recover(mirror, drivers, s.ledger, kept)
+		var taken int
+		taken, left, err = agent.Recover(mirror, drivers, s.ledger, kept)
 		if err != nil {
 			return err
 		}
@@ -427,6 +428,7 @@ func (l *link) Recover() error {
 		l.owned, l.ledgerWasIntact = digestOf(s.ledger.All()), false
 		return s.ledger.Recovered()
 	})
+	return left, err
 }
 
 // checkLedger returns agent.ErrLost if the ledger of owned resources was intact and is
@@ -520,7 +522,7 @@ func (l *link) handleRecovery(err error) {
 	}
 	h, err := l.Load()
 	if err == nil {
-		err = l.certClient.SetLinkDigests(l.ctx, api.DeclarationDigests{Digests: cmp.Or(h.Declaration, &resource.Declaration{}).Digests()})
+		err = l.certClient.SetLinkDigests(l.ctx, api.DeclarationDigests{Digests: cmp.Or(h.Sent(), &resource.Declaration{}).Digests()})
 	}
 	if err != nil {
 		l.Log("cannot describe this node's declaration to the control plane: " + err.Error())

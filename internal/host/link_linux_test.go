@@ -314,7 +314,7 @@ func TestLinkConfirm(t *testing.T) {
 			p.start(addr)
 			p.awaitReport(3, resource.TriggerRevert, resource.OutcomeChanged)
 			p.waitUntil("it is not sent again", func() bool { return p.polls[len(p.polls)-1].CurrentGeneration == 3 })
-			if _, text := r.stop(); !strings.Contains(text, "reverting declaration 3: the agent could not reach") {
+			if _, text := r.stop(); !strings.Contains(text, "declaration 3: reverted the change to its own resources: the agent could not reach") {
 				t.Errorf("output: %s", text)
 			}
 		})

@@ -66,6 +66,8 @@ func restoreCommand(_ context.Context, e *env) error {
 	switch {
 	case !known:
 		return fmt.Errorf("%s is not managed by the agent; run `muster-host owned` to list managed resources", ref)
+	case o.OriginalLost:
+		return fmt.Errorf("cannot restore %s: its original was lost with the agent's state; restore it from your own backup", ref)
 	case o.Origin != resource.OriginAdopted:
 		return fmt.Errorf("cannot restore %s: it was %s, not adopted, so there is no original", ref, o.Origin)
 	}

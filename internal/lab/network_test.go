@@ -93,7 +93,7 @@ func TestNetworkInVM(t *testing.T) {
 	l.awaitLogin("ada", true)
 	l.Log(l.expect("! ip link show bond0 && ! ip link show br0 && ip addr show enx525400770101", `mtu 1500`, `inet `+booted))
 	l.awaitReport("the removal was confirmed", func(r resource.Report) bool {
-		return r.Reverted == 0 && r.Outcome != resource.OutcomeFailed && r.Generation > l.generation
+		return len(r.Reverts) == 0 && r.Outcome != resource.OutcomeFailed && r.Generation > l.generation
 	})
 	l.expect("! grep -s 192.0.2.53 /etc/resolv.conf")
 }
@@ -149,7 +149,7 @@ func (l *networkLab) expectRevert(what, reason string) {
 	if l.Log(out); !strings.Contains(out, reason) {
 		l.Errorf("%s: the reason is not %q", what, reason)
 	}
-	l.awaitReport("the node reported its previous network", func(r resource.Report) bool { return r.Reverted == 0 && r.Outcome != resource.OutcomeFailed })
+	l.awaitReport("the node reported its previous network", func(r resource.Report) bool { return len(r.Reverts) == 0 && r.Outcome != resource.OutcomeFailed })
 }
 
 func (l *networkLab) checkInterfaces(mode string) {

@@ -237,13 +237,13 @@ func (l *Session) ConfirmStopped() (api.StopReceipt, error) { return l.transport
 func (l *Session) PowerOff() error { return l.transport.PowerOff() }
 
 // Recover implements agent.Link.
-func (l *Session) Recover() error {
+func (l *Session) Recover() ([]resource.Line, error) {
 	var mirror []resource.Owned
 	if err := l.transport.Call(CallMirror, nil, &mirror); err != nil && !api.IsCode(err, api.CodeNotFound) {
-		return err
+		return nil, err
 	}
-	_, _, err := agent.Recover(mirror, l.node.Resources, l.node.Resources, func(string) bool { return true })
-	return err
+	_, left, err := agent.Recover(mirror, l.node.Resources, l.node.Resources, func(string) bool { return true })
+	return left, err
 }
 
 // sendIfChanged makes a call unless the control plane has already accepted an identical

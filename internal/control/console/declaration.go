@@ -29,8 +29,8 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	last := report.Report
 	switch {
-	case last.Reverted != 0:
-		p.add(notice{Tone: danger, Text: sentence(explain.Reverted(last.Reverted, last.RevertReason))})
+	case len(last.Reverts) > 0:
+		p.add(notice{Tone: danger, Text: sentence("the agent " + explain.Reverts(last.Reverts))})
 	case last.Generation < declared.Generation:
 		p.add(notice{Tone: busy, Text: fmt.Sprintf("The agent has not applied generation %d yet.", declared.Generation)})
 	}

@@ -67,7 +67,9 @@ func (n *mixedNode) report(trigger string, generation, reverted int64) {
 	n.Helper()
 	n.reports += time.Second
 	r := testReport(n.reports, resource.OutcomeOK)
-	r.Trigger, r.Generation, r.Reverted = trigger, generation, reverted
+	if r.Trigger, r.Generation = trigger, generation; reverted != 0 {
+		r.Reverts = []resource.Revert{{Part: resource.OwnPart, Generation: reverted}}
+	}
 	if err := n.s.SaveReport(n.Context(), startTime.Add(n.reports), api.Caller{NodeID: n.id}, r); err != nil {
 		n.Fatal(err)
 	}
@@ -167,7 +169,7 @@ func TestRevertedOwnDeclarationIsNotSentAgain(t *testing.T) {
 		n.report("declaration", n.declare("good"), 0)
 		n.declare("bad")
 		n.report(resource.TriggerRevert, 3, 3)
-		n.report("reconnect", 2, 3)
+		n.report("reconnect", 3, 3)
 		n.plan(4, "v2")
 		n.publish()
 		n.wantDelivered("4 v2 good")

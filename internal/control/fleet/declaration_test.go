@@ -197,7 +197,7 @@ func TestReports(t *testing.T) {
 		_, err := s.NodeReport(ctx, node)
 		wantCode(t, err, api.CodeNotFound)
 		revert := testReport(5*time.Minute, resource.OutcomeChanged, resource.Line{Ref: "file:/etc/hosts", Outcome: resource.OutcomeChanged})
-		revert.Trigger = resource.TriggerRevert
+		revert.Trigger, revert.Reverts = resource.TriggerRevert, []resource.Revert{{Part: resource.OwnPart, Generation: revert.Generation}}
 		newer := testReport(2*time.Minute, resource.OutcomeOK)
 		newer.Generation++
 		older := testReport(time.Minute, resource.OutcomeOK, fought)

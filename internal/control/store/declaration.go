@@ -78,7 +78,11 @@ func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resourc
 		if err != nil {
 			return c, err
 		}
-		c.share, merged = &share, blueprint.Merge(share, d)
+		version := own.DeclaredAt.UnixMicro()
+		if own.Reverted {
+			version = 0
+		}
+		c.share, merged = &share, blueprint.Merge(share, d, version)
 		c.conflict = blueprint.FindConflict(d.Resources, "", share.Resources)
 	}
 	c.Declaration, c.Text, err = s.CompleteDeclaration(from, nodeID, merged)

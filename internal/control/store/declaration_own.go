@@ -169,18 +169,18 @@ func (t *Tx) PublishWaitingOwnDeclaration(nodeID string) error {
 // to an apply report. A reverted one is withdrawn, also from newer generations that were
 // published while the agent was cut off.
 func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
-	if r.Trigger != resource.TriggerRevert && !isRejection(r) { // otherwise r.Generation is not in effect
-		if _, err := t.Exec(settleOwnQuery, nodeID, r.Generation, ownApplied); err != nil {
-			return err
-		}
-	}
-	if r.Reverted == 0 {
+	revert := r.RevertOf(resource.OwnPart)
+	switch {
+	case revert == nil && !isRejection(r):
+		_, err := t.Exec(settleOwnQuery, nodeID, r.Generation, ownApplied)
+		return err
+	case revert == nil || revert.Retrying:
 		return nil
 	}
-	if n, err := t.Exec(settleOwnQuery, nodeID, r.Reverted, ownReverted); err != nil || n == 0 {
+	if n, err := t.Exec(settleOwnQuery, nodeID, revert.Generation, ownReverted); err != nil || n == 0 {
 		return err
 	}
-	if published, err := FindLatestGeneration(t, nodeID); err != nil || published <= r.Reverted {
+	if published, err := FindLatestGeneration(t, nodeID); err != nil || published <= r.Generation {
 		return err
 	}
 	if _, err := t.AmendDeclaration(nodeID); !errors.Is(err, ErrUndecryptable) {
@@ -250,8 +250,6 @@ func (t *Tx) backfillOwnDeclaration(id string) error {
 	}
 	state, before := ownPending, newest.Generation
 	switch r := latest.Report; {
-	case r.Reverted == newest.Generation:
-		state = ownReverted
 	case r.Generation >= newest.Generation:
 		state = ownApplied
 	}

@@ -63,8 +63,8 @@ func (r *Renderer) OwnConflict(nodeID string, own []resource.Resource, placement
 // an operator. Its own resources come last, except for directories that a module's
 // resources are in. Conflicts are refused earlier; if one arises all the same, the own
 // resource and its dependents are left out, so that the modules are still delivered. The
-// audit entry and plan previews then report it.
-func Merge(share, own resource.Declaration) resource.Declaration {
+// audit entry and plan previews then report it. version is the resource.Part.Version of own.
+func Merge(share, own resource.Declaration, version int64) resource.Declaration {
 	d := share
 	if len(own.Values) > 0 {
 		own = own.WithoutShadowing(share.Secrets())
@@ -73,9 +73,7 @@ func Merge(share, own resource.Declaration) resource.Declaration {
 	if own.ConfirmTimeout() > share.ConfirmTimeout() {
 		d.Confirm = own.Confirm
 	}
-	if own.Confirm != "" && len(share.Resources) > 0 {
-		d.ConfirmScope = appendRefs(slices.Clone(share.ConfirmScope), own.Resources)
-	}
+	d.Parts = append(slices.Clip(share.Parts), resource.Part{ID: resource.OwnPart, Version: version, Confirm: own.Confirm})
 	d.Checks = slices.Clone(share.Checks)
 	for _, c := range own.Checks {
 		if !slices.ContainsFunc(share.Checks, func(o resource.Check) bool { return o.ID == c.ID }) {

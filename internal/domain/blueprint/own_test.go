@@ -43,7 +43,7 @@ resources:
 		if found := blueprint.FindConflict(own.Resources, "web", share.Resources); found != nil {
 			conflict = found.Theirs
 		}
-		d := blueprint.Merge(share, own)
+		d := blueprint.Merge(share, own, 1)
 		got := d.Confirm
 		for _, r := range d.Resources {
 			got += fmt.Sprint(" ", r.Ref())
@@ -60,7 +60,7 @@ func TestOwnValueDoesNotShadowSecret(t *testing.T) {
 	}
 	own := declare("/own")
 	own.Values = map[string]string{"secret_key": "the node's"}
-	d := blueprint.Merge(declare("/module"), own).WithSecrets(map[resource.SecretVersion]resource.SecretContent{{Name: "key"}: {Version: 1, Text: "the fleet's"}})
+	d := blueprint.Merge(declare("/module"), own, 1).WithSecrets(map[resource.SecretVersion]resource.SecretContent{{Name: "key"}: {Version: 1, Text: "the fleet's"}})
 	if err := d.ValidateForDelivery(); err != nil {
 		t.Fatal(err)
 	}
@@ -71,27 +71,5 @@ func TestOwnValueDoesNotShadowSecret(t *testing.T) {
 	}
 	if own.Resources[0].File.Template != "{{ secret_key }}" || len(own.Values) != 1 {
 		t.Errorf("the own declaration was modified: %+v", own)
-	}
-}
-
-// A failure reverts a node's declaration only in a part that asked for confirmation.
-func TestConfirmScope(t *testing.T) {
-	part := func(confirm, path string) resource.Declaration {
-		return resource.Declaration{Confirm: confirm, Resources: []resource.Resource{{File: &resource.File{Path: path}}}}
-	}
-	protected := part("2m", "/module")
-	protected.ConfirmScope = []resource.Ref{"file:/module"}
-	for _, c := range []struct {
-		share, own resource.Declaration
-		want       string
-	}{
-		{part("", "/module"), part("1m", "/own"), "[file:/own]"},
-		{protected, part("", "/own"), "[file:/module]"},
-		{protected, part("1m", "/own"), "[file:/module file:/own]"},
-		{resource.Declaration{}, part("1m", "/own"), "[]"},
-	} {
-		if got := fmt.Sprint(blueprint.Merge(c.share, c.own).ConfirmScope); got != c.want {
-			t.Errorf("scope = %s, want %s", got, c.want)
-		}
 	}
 }

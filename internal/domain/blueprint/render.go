@@ -26,6 +26,7 @@ type Renderer struct {
 	members map[string][]api.GroupMember // by module name
 	nodes   map[string]*api.BlueprintNode
 	guests  map[string]*api.Guest
+	undone  map[string]*api.UndoneVersion // by module name
 
 	unforgotten map[string][]gonePlacement // by the survivor's ID
 }
@@ -45,6 +46,10 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 	r.guests = make(map[string]*api.Guest, len(b.Guests))
 	for i := range b.Guests {
 		r.guests[b.Guests[i].ID] = &b.Guests[i]
+	}
+	r.undone = map[string]*api.UndoneVersion{}
+	for i := range b.Rollouts {
+		r.undone[b.Rollouts[i].Module] = b.Rollouts[i].Undone
 	}
 	r.order, r.unforgotten = sortModules(b.Modules), indexUnforgotten(b.Nodes)
 	for i := range b.Nodes {
@@ -161,8 +166,9 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		}
 		r.fillGuest(p, filled)
 		markWorkloads(filled, p.Paused, r.IsExclusive(p))
-		if m.Confirm != "" {
-			d.ConfirmScope = appendRefs(d.ConfirmScope, filled)
+		d.Parts = append(d.Parts, r.part(p, m, filled))
+		for i := 0; r.undone[p.Module] != nil && i < len(filled); i++ {
+			d.Revocations = append(d.Revocations, r.undone[p.Module].Revocations(p.Version, filled[i].Access(p.Module))...)
 		}
 		if running := runningRefs(filled); len(running) > 0 {
 			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running})
@@ -184,7 +190,8 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		}
 	}
 	d.Resources = directoriesFirst(d.Resources, there)
-	return d, nil
+	limited, _ := d.WithoutRevoked(d.Revocations)
+	return *limited, nil
 }
 
 // IsExclusive reports whether p must have stopped before another node takes its place.
@@ -224,14 +231,6 @@ func runningRefs(all []resource.Resource) (refs []resource.Ref) {
 		if all[i].KeepsRunning() {
 			refs = append(refs, all[i].Ref())
 		}
-	}
-	return refs
-}
-
-// appendRefs appends the Ref of each resource.
-func appendRefs(refs []resource.Ref, all []resource.Resource) []resource.Ref {
-	for i := range all {
-		refs = append(refs, all[i].Ref())
 	}
 	return refs
 }

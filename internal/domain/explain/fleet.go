@@ -12,18 +12,18 @@ import (
 
 // A FleetInput is the input for explaining a node, disk or placement.
 type FleetInput struct {
-	Node               api.NodeDetail        // the node itself, or the node that has the disk or placement
-	Disk               *api.NodeDisk         // set when explaining a disk
-	OnDisk             []api.PlacementRecord // active placements on the disk's node
-	Placed             *api.PlacementDetail  // set when explaining a placement
-	DesiredVersion     int64                 // desired version of the placement's module, or 0
-	RevertedGeneration int64                 // the generation of the current or own declaration, if the agent has reverted it
-	OwnResources       int                   // the number of resources in the node's own declaration
-	Power              api.MachinePower      // of the node's machine
-	Target             api.BlueprintTarget
-	Preview            api.PlanReport       // report of a plan preview made now
-	Last               *api.PlanRun         // the last real planning run, or nil
-	LastChange         *api.ExplainedChange // the most recent change to the subject
+	Node           api.NodeDetail        // the node itself, or the node that has the disk or placement
+	Disk           *api.NodeDisk         // set when explaining a disk
+	OnDisk         []api.PlacementRecord // active placements on the disk's node
+	Placed         *api.PlacementDetail  // set when explaining a placement
+	DesiredVersion int64                 // desired version of the placement's module, or 0
+	Reverted       string                // what the agent has reverted, if anything
+	OwnResources   int                   // the number of resources in the node's own declaration
+	Power          api.MachinePower      // of the node's machine
+	Target         api.BlueprintTarget
+	Preview        api.PlanReport       // report of a plan preview made now
+	Last           *api.PlanRun         // the last real planning run, or nil
+	LastChange     *api.ExplainedChange // the most recent change to the subject
 }
 
 // Fleet explains a node, a disk or a placement.
@@ -226,8 +226,8 @@ func (k *FleetInput) describeAgent() (is []string) {
 	default:
 		is = append(is, fmt.Sprintf("the agent on node %s is connected and has generation %d", title, l.CurrentGeneration))
 	}
-	if g := k.RevertedGeneration; g > 0 {
-		is = append(is, "node "+title+": "+Reverted(g, ""))
+	if k.Reverted != "" {
+		is = append(is, "node "+title+": "+k.Reverted)
 	}
 	if n.DeliveryFailure != nil {
 		is = append(is, "node "+title+": "+DeliveryFailure(*n.DeliveryFailure))

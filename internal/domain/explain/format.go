@@ -3,10 +3,12 @@ package explain
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/boot"
 )
 
@@ -59,7 +61,16 @@ func formatAge(d time.Duration) string {
 	return api.Count(int(d.Hours()/24), "day")
 }
 
-// Reverted explains that the agent reverted an unconfirmed generation.
+// Reverts says which changes an agent has reverted and why, or returns "".
+func Reverts(all []resource.Revert) string {
+	texts := make([]string, len(all))
+	for i, r := range all {
+		texts[i] = r.String()
+	}
+	return strings.Join(slices.Compact(texts), "; ")
+}
+
+// Reverted explains that the agent reverted a node's own declaration.
 // reason is the agent's, and may be empty.
 func Reverted(generation int64, reason string) string {
 	reason = cmp.Or(reason, "it failed or was not confirmed in time")

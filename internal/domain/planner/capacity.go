@@ -287,6 +287,7 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 	n.changed = true
 	if pl.Held = pl.Held || p.startBlocker(k, n, &pl).reason != ""; !pl.Held {
 		pl.Since, pl.Unverified = n.bumpGeneration(), p.newVerification(n, false)
+		n.noteFailingNode(&pl)
 		k.markChanged(i)
 	}
 	if !n.copied {

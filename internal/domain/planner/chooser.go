@@ -41,10 +41,12 @@ type group struct {
 type candidate struct {
 	node, staying, count, total int
 	offline                     int // 1 if the node is disconnected
+	failing                     int // 1 if it is failing, and no replica has been verified yet
 }
 
 func (c candidate) compare(o candidate) int {
-	return cmp.Or(cmp.Compare(c.offline, o.offline), cmp.Compare(c.staying, o.staying), cmp.Compare(c.count, o.count), cmp.Compare(c.total, o.total), cmp.Compare(c.node, o.node))
+	return cmp.Or(cmp.Compare(c.offline, o.offline), cmp.Compare(c.staying, o.staying), cmp.Compare(c.count, o.count),
+		cmp.Compare(c.failing, o.failing), cmp.Compare(c.total, o.total), cmp.Compare(c.node, o.node))
 }
 
 func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool, reject func(*node) string) *chooser {
@@ -63,6 +65,9 @@ func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, conne
 			g.nodes = append(g.nodes, candidate{node: i, staying: stay[i], count: count[i], total: n.total})
 			if n.in.Disconnected {
 				g.nodes[len(g.nodes)-1].offline = 1
+			}
+			if !k.canaryPassed() && n.isFailing(k.name) {
+				g.nodes[len(g.nodes)-1].failing = 1
 			}
 		}
 	}

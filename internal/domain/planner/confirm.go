@@ -86,6 +86,10 @@ func (p *plan) confirmGone(n *node, at int) {
 		p.reportWait(n.subjectOf(pl), "%s %s %s: %s", pl.Name, pending, n.title(), n.lagReason(pl.AsOf))
 		return
 	}
+	if r := n.revertOf(pl); r != nil && !pl.Paused { // a stop is never reverted
+		p.reportWait(n.subjectOf(pl), "%s %s %s: %s", pl.Name, pending, n.title(), describeRevert(r))
+		return
+	}
 	// Nothing replaces the placement of a removed module, so another may take over its workloads.
 	if left := s.findPlacement(pl.ID, at); left != nil && (!left.Shared || p.moduleState(pl.Module).desired != nil) {
 		p.reportWait(n.subjectOf(pl), "%s %s %s: the agent still reports it%s", pl.Name, pending, n.title(), reasonSuffix(left.Reason))

@@ -540,8 +540,7 @@ func TestRevertRemovesNoPlacementWithData(t *testing.T) {
 	f.converge()
 	f.node("a").Policy = api.PolicyInService
 	f.plan()
-	seen := f.node("a").Seen
-	seen.Reconciled, seen.Reverted = 0, f.targetNode("a").Generation
+	f.revert("a", "store", "a typo")
 	f.plan()
 	f.wantReport("store-a stays on a although its node reverted the change")
 }

@@ -80,7 +80,7 @@ func (n *node) countHealth(h *api.FleetHealth, pl *api.BlueprintPlacement, m *mo
 	}
 	if pl.State != api.PlacementMoving { // its replacement is counted instead
 		ofModule.Desired++
-		if s := n.seen(); pl.Version == m.Version && pl.Declared() && s != nil && s.Reconciled >= pl.Since {
+		if s := n.seen(); pl.Version == m.Version && pl.Declared() && s != nil && s.Reconciled >= pl.Since && !n.lacksStart(pl) {
 			ofModule.Updated++
 		}
 	}
@@ -120,8 +120,8 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 		status.Health = api.HealthStopped
 	case pl.InMigration():
 		status.Health, status.Reason = api.HealthStarting, "its guest is being migrated"
-	case s.Reverted != 0 && s.Reconciled < pl.Since:
-	case s.Reconciled < pl.Since:
+	case n.wasReverted(pl) && n.lacksStart(pl):
+	case s.Reconciled < pl.Since || n.lacksStart(pl):
 		status.Health = api.HealthStarting
 	case o == nil:
 	case o.Failed:

@@ -122,10 +122,11 @@ type Disk struct {
 // Seen is a node's state as its agent last reported it. It may be stale, so every
 // decision based on it must check its declaration generation first.
 type Seen struct {
-	CurrentGeneration int64  // the declaration generation that the agent has received
-	Reconciled        int64  // the declaration generation that the agent has applied and verified
-	Reverted          int64  // the generation that the agent reverted, or 0
-	RevertReason      string // empty from older agents
+	CurrentGeneration int64 // the declaration generation that the agent has received
+	Reconciled        int64 // the declaration generation that the agent has applied and verified
+	// Reverts lists the parts of that declaration which are not in effect.
+	Reverts   []resource.Revert
+	OwnFailed bool // one of the node's own resources could not be applied
 	// Age is the time since the agent last confirmed the health of its placements.
 	Age time.Duration
 	// HealthAt is when the control plane received the latest change to that health.

@@ -31,10 +31,10 @@ func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlac
 }
 
 // abandonNetworkRemoval makes way for a new placement on a node that reverted the removal of the
-// old one, and reports whether it did. The node would otherwise revert every later declaration.
+// old one, and reports whether it did.
 func (p *plan) abandonNetworkRemoval(n *node, at int) bool {
-	pl, s := &n.now.Placements[at], n.seen()
-	if !p.isRemovingNetwork(n, pl) || s == nil || s.Reverted < pl.AsOf || pl.Forget != nil || p.defs[key{pl.Module, pl.Version}].HoldsData() {
+	pl := &n.now.Placements[at]
+	if !p.isRemovingNetwork(n, pl) || !n.wasReverted(pl) || pl.Forget != nil || p.defs[key{pl.Module, pl.Version}].HoldsData() {
 		return false
 	}
 	n.editPlacement(at).Ready = true

@@ -1,6 +1,7 @@
 package planner_test
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 	"time"
@@ -32,8 +33,8 @@ func (f *fleet) cutOff(id string) {
 
 // reportRevert reconnects a node that has reverted its latest declaration, and plans.
 func (f *fleet) reportRevert(id, reason string) {
-	n := f.node(id)
-	n.Disconnected, n.Seen.Reverted, n.Seen.RevertReason = false, f.targetNode(id).Generation, reason
+	f.node(id).Disconnected = false
+	f.revert(id, "app", cmp.Or(reason, "it lost the connection"))
 	f.plan()
 }
 
@@ -110,7 +111,7 @@ func TestNetworkIsRemovedFromOneNodeAtATime(t *testing.T) {
 	f.want(networkModule(1, "192.0.2.1", eachNode))
 	f.plan()
 	f.expectVersions("111")
-	f.hosts["n1"].dead, f.node("n1").Seen.Reverted = false, 0
+	f.hosts["n1"].dead, f.node("n1").Seen.Reverts = false, nil
 	f.converge()
 	f.unwant("app")
 	f.converge()

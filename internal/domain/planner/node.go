@@ -144,7 +144,7 @@ func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
 		return false
 	}
 	s := n.in.Seen
-	if s == nil || s.Reconciled < pl.Since {
+	if s == nil || s.Reconciled < pl.Since || n.lacksStart(pl) {
 		return false
 	}
 	o := s.findPlacement(pl.ID, at)
@@ -183,6 +183,8 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 		return "the agent has not reported yet"
 	case s.Reconciled < pl.Since:
 		return n.lagReason(pl.Since)
+	case n.lacksStart(pl):
+		return describeRevert(n.revertOf(pl))
 	case pl.Disk != "" && !n.diskAttached(pl.Disk):
 		return fmt.Sprintf("its disk %s is not attached", n.diskTitle(pl.Disk))
 	case pl.Transient != "" && !n.diskAttached(pl.Transient):
@@ -212,8 +214,6 @@ func (n *node) lagReason(generation int64) string {
 		return heldReason
 	case s == nil:
 		return "the agent has not reported yet"
-	case s.Reverted >= generation:
-		return s.revertReason()
 	case s.CurrentGeneration >= generation:
 		return fmt.Sprintf("the agent has received generation %d but has only applied %d", s.CurrentGeneration, s.Reconciled)
 	default:

@@ -92,7 +92,11 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 			o.lines[h.Report.Lines[i].Ref] = &h.Report.Lines[i]
 		}
 		s.CurrentGeneration = max(s.CurrentGeneration, h.Report.Generation)
-		s.Reconciled, s.Reverted, s.RevertReason = o.reconciledGeneration(h.Report), h.Report.Reverted, h.Report.RevertReason
+		s.Reconciled, s.Reverts = o.reconciledGeneration(h.Report), h.Report.Reverts
+		for i := range h.Own {
+			l := o.lines[h.Own[i].Ref()]
+			s.OwnFailed = s.OwnFailed || l != nil && l.Outcome == resource.OutcomeFailed
+		}
 	}
 	for _, id := range h.Disks {
 		s.Disks = append(s.Disks, SeenDisk{ID: id, InUse: slices.Contains(mounted, id)})
@@ -136,9 +140,9 @@ func (o *observer) noteClock(t time.Time) {
 }
 
 // reconciledGeneration returns the generation that a report shows as fully applied and
-// verified. It returns 0 for a rejected, interrupted or reverted declaration.
+// verified. It returns 0 for a rejected or interrupted declaration.
 func (o *observer) reconciledGeneration(r *resource.Report) int64 {
-	if l := o.lines[resource.DeclarationRef]; l != nil && l.Outcome == resource.OutcomeFailed || r.Trigger == resource.TriggerRevert {
+	if l := o.lines[resource.DeclarationRef]; l != nil && l.Outcome == resource.OutcomeFailed {
 		return 0
 	}
 	return r.Generation
@@ -212,6 +216,7 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 		switch {
 		case l != nil && l.Locked:
 			seen.Locked, reason = true, fmt.Sprintf("%s: %s", ref, l.Reason)
+		case l != nil && l.Withheld && l.Released(): // as it must be
 		case l != nil && l.Released():
 			reason = fmt.Sprintf("the agent no longer manages %s", ref)
 		case l != nil && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged:

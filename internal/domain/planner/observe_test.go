@@ -103,7 +103,7 @@ func TestObserve(t *testing.T) {
 		{name: "declaration rejected or incomplete", holds: 7, report: "7 declaration: ok package:nginx, failed declaration the disk is full", owned: all,
 			wantHolds: 7, reconciled: 0, want: "1 up; 2 up"},
 		{name: "reverted", holds: 7, report: "7 revert: ok package:nginx, ok file:/etc/web-1", owned: "package:nginx file:/etc/web-1",
-			wantHolds: 7, reconciled: 0, want: "1 up; 2 the agent does not report file:/etc/web-2"},
+			wantHolds: 7, reconciled: 7, want: "1 up; 2 the agent does not report file:/etc/web-2"},
 		{name: "replaced by another declaration", holds: 9, report: "9 declaration: removed file:/etc/web-1, forgotten package:nginx, ok file:/etc/motd", owned: "file:/etc/motd",
 			wantHolds: 9, reconciled: 9, want: "1 the agent no longer manages package:nginx; 2 the agent no longer manages package:nginx"},
 		{name: "pending and conflicting resources", holds: 7, report: "7 timer:", owned: "package:nginx begun:file:/etc/web-1 conflict:file:/etc/web-2", wantHolds: 7, reconciled: 7,

@@ -165,7 +165,7 @@ func TestSharedWorkloadKeepsRunning(t *testing.T) {
 		t.Errorf("only the container is exclusive: %+v", share.Resources)
 	}
 	own := resource.Declaration{Resources: []resource.Resource{{Container: &resource.Container{Name: "app", Image: "app"}}}}
-	if d := blueprint.Merge(share, own); len(d.Resources) != 2 || d.Resources[1].Stopped {
+	if d := blueprint.Merge(share, own, 1); len(d.Resources) != 2 || d.Resources[1].Stopped {
 		t.Errorf("the node's own container is stopped: %+v", d.Resources)
 	}
 }

@@ -96,12 +96,20 @@ func (p *plan) placeEverywhere(kind api.PlacementKind) {
 
 func (p *plan) placeOnAllNodes(k *moduleState) {
 	next, was := 0, k.all // sorted by node, except for the placements created below
+	var failing []func()
 	for i := range p.nodes {
 		from := next
 		for next < len(was) && was[next].node == i {
 			next++
 		}
-		p.placeOnNode(k, i, was[from:next])
+		if there := was[from:next]; k.canaryPassed() || !p.nodes[i].isFailing(k.name) {
+			p.placeOnNode(k, i, there)
+		} else {
+			failing = append(failing, func() { p.placeOnNode(k, i, there) })
+		}
+	}
+	for _, place := range failing { // last, so that another node becomes the canary
+		place()
 	}
 	p.reportNoFit(k)
 }

@@ -164,6 +164,9 @@ func (p *plan) startRollout(k *moduleState) {
 	if p.keepsHold(k) {
 		r.State, r.Reason = last.State, last.Reason
 	}
+	if r.Undone = p.undoneAfter(k); last != nil {
+		p.redeclareRevoked(k, last.Undone, r.Undone)
+	}
 	k.rollout, p.moduleRollouts[k.name], p.rolloutsChanged = r, r, true
 	switch {
 	case r.RollbackOf != "":
@@ -249,6 +252,7 @@ func (p *plan) detectFailures(k *moduleState) {
 	r, failure := k.rollout, ""
 	canSpread := r.State == api.RolloutProgressing || r.State == api.RolloutStalled && k.progress.outdated > 0
 	watchVerified := canSpread && !r.Forced && p.changesWorkload(k)
+	sound := k.progress.expected > 0 && (k.canaryPassed() || p.hasSoundNode(k))
 	for _, at := range k.all {
 		n, pl := p.at(at)
 		if !pl.Declared() || !k.isUpdated(pl) || n.keepsPlacements() || n.rebooting || pl.InMigration() { // a reboot or migration has its own verification
@@ -266,16 +270,17 @@ func (p *plan) detectFailures(k *moduleState) {
 			if n.isReachable() && p.in.CreatedAt.Before(r.ResumedAt) { // another replica's clock is ahead
 				pl.Unverified = &api.Verification{StartedAt: r.ResumedAt, Restarted: v.Restarted}
 			}
+			n.noteFailingNode(pl)
 			r.ProgressAt, p.rolloutsChanged = p.in.CreatedAt, true // so that it cannot stall before this attempt's deadline
 			p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
-		case p.wasReverted(n, pl):
-			reason = n.seen().revertReason()
 		default:
 			reason = p.verificationFailure(k.desired, n, at.at)
 		}
 		switch {
 		case reason == "":
-		case k.wasNotWorking(n, pl) && k.canaryPassed() && !p.wasReverted(n, pl):
+		case sound && p.failedAsExpected(k, n, at.at):
+			p.reportRefusal(n.subjectOf(pl), "%s on %s failed, but its node was failing before: %s", pl.Name, n.title(), reason)
+		case k.wasNotWorking(n, pl) && k.canaryPassed() && !n.wasReverted(pl):
 			p.reportRefusal(n.subjectOf(pl), "%s on %s failed, but was not working before the rollout either: %s", pl.Name, n.title(), reason)
 		case failure == "":
 			failure = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), reason)
@@ -299,55 +304,6 @@ func (k *moduleState) wasNotWorking(n *node, pl *api.BlueprintPlacement) bool {
 	return k.rollout != nil && k.rollout.From.Version != 0 && v != nil && !v.Restarted && v.HealthyAt.IsZero() && !replaces && n.isReachable()
 }
 
-// wasReverted reports whether the agent reverted the declaration that started an
-// unverified placement, because of its module's confirm timeout.
-func (p *plan) wasReverted(n *node, pl *api.BlueprintPlacement) bool {
-	if s := n.seen(); s == nil || s.Reverted < pl.Since || pl.Unverified == nil {
-		return false
-	}
-	return p.isConfirmed(pl)
-}
-
-// isConfirmed reports whether a node reverts the change to a placement's version if it fails or
-// disconnects the node. So it does with a version that drops the network.
-func (p *plan) isConfirmed(pl *api.BlueprintPlacement) bool {
-	if m := p.defs[key{pl.Module, pl.Version}]; m != nil && m.IsConfirmed() {
-		return true
-	}
-	r := p.moduleRollouts[pl.Module]
-	if r == nil || r.State.Ended() {
-		return false
-	}
-	from := p.defs[key{pl.Module, r.From.Version}]
-	return from != nil && from.HasNetwork()
-}
-
-// revertReason explains why the agent reverted a declaration.
-func (s *Seen) revertReason() string {
-	return "its node reverted the change: " + cmp.Or(s.RevertReason, "it lost the connection to the control plane")
-}
-
-// restoreReverted takes a change that an agent reverted out of its node's declaration.
-// Otherwise the node would receive it again with the next unrelated change.
-func (p *plan) restoreReverted(k *moduleState) {
-	for i := 0; k.isRollingOut() && k.holdReason() != "" && i < len(k.all); i++ {
-		r := k.all[i]
-		n, pl := p.at(r)
-		switch from := k.rollout.From; {
-		case !pl.Declared() || !k.isUpdated(pl) || !p.wasReverted(n, pl) || n.keepsPlacements():
-		case from.Version != 0 && !from.Equal(k.target):
-			p.stopPlacement(forRetry, r, "")
-			pl = n.editPlacement(r.at)
-			pl.Version, pl.Secrets = from.Version, from.Secrets
-			p.reportDone(n.subjectOf(pl), "%s on %s returns to version %d: its node reverted the change", pl.Name, n.title(), pl.Version)
-		case (p.needsDrain(pl) || p.isProtected(k, pl)) && (pl.State != api.PlacementReserved || pl.Unverified.Restarted):
-			p.reportNote(n.subjectOf(pl), "%s stays on %s although its node reverted the change: it holds data", pl.Name, n.title())
-		case k.desired.Place.Replicas == 0:
-			p.stopPlacement(forDiscard, r, "its node reverted the change")
-		}
-	}
-}
-
 // progress counts a module's placements by how far its desired revision has come.
 type progress struct {
 	total    int      // placements that run or should run
@@ -358,6 +314,8 @@ type progress struct {
 	verified int      // updated and verified
 	inFlight int      // updated and not verified
 	down     int      // in flight, and not working before either
+	expected int      // down, and failed on a node that was failing before
+	reverted int      // updated, but reverted by their node
 	lost     int      // in flight on a node that has disconnected since
 	stopping int      // updated, and being stopped for a drain
 	deferred []string // nodes whose placements cannot be updated now
@@ -389,9 +347,14 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 			c.updated++
 			// After the rollout, only a placement that muster took down holds up the rest.
 			if rollingOut || v.Restarted && n.isReachable() {
-				if c.inFlight++; k.wasNotWorking(n, pl) {
+				if c.inFlight++; p.failedAsExpected(k, n, r.at) {
+					c.down, c.expected = c.down+1, c.expected+1
+				} else if k.wasNotWorking(n, pl) {
 					c.down++
 				}
+			}
+			if n.lacksStart(pl) {
+				c.reverted++
 			}
 			if rollingOut && n.in.Disconnected {
 				c.lost++
@@ -458,6 +421,7 @@ func (p *plan) finishRollouts() {
 		r, c := k.rollout, p.measureProgress(k)
 		missing := max(k.desired.Place.Replicas-c.total, 0) + k.unplaced
 		deferred := slices.Compact(slices.Sorted(slices.Values(append(c.deferred, k.deferred...))))
+		c.updated -= c.reverted
 		advanced := c.updated > r.Updated || c.verified > r.Verified
 		if total := c.total + missing; total != r.Total || c.updated != r.Updated || c.verified != r.Verified || !slices.Equal(deferred, r.Deferred) {
 			r.Total, r.Updated, r.Verified, r.Deferred, p.rolloutsChanged = total, c.updated, c.verified, deferred, true

@@ -245,7 +245,7 @@ func TestRolloutThatRanNowhereIsNotCompleted(t *testing.T) {
 		f.converge()
 		f.want(appModule(1, "a", pinned))
 		f.plan()
-		f.node("n1").Seen.Reverted = f.targetNode("n1").Generation
+		f.revert("n1", "app", "a typo")
 		f.converge()
 		f.expectVersions("-")
 		f.expectRollout(api.RolloutHalted)

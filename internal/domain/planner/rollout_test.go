@@ -312,10 +312,10 @@ func TestRevertHaltsRollout(t *testing.T) {
 	f := appFleet(t, 3, "a", fields)
 	f.want(appModule(2, "b", fields))
 	f.plan()
-	if d, _ := blueprint.NewRenderer(f.target).Declaration("n1"); d.Confirm != "2m" || len(d.ConfirmScope) != len(d.Resources) {
-		t.Errorf("confirm = %q for %v, want 2m for the module's resources", d.Confirm, d.ConfirmScope)
+	if d, _ := blueprint.NewRenderer(f.target).Declaration("n1"); d.Confirm != "2m" || d.Parts[0].Confirm != "2m" {
+		t.Errorf("confirm = %q for %v, want 2m for the module's resources", d.Confirm, d.Parts)
 	}
-	f.node("n1").Seen.Reverted = f.targetNode("n1").Generation
+	f.revert("n1", "app", "a typo")
 	f.plan()
 	f.expectRollout(api.RolloutHalted)
 	f.converge()

@@ -57,7 +57,7 @@ func (k *moduleState) room() int {
 	case k.holdReason() != "" || c.lost > 0:
 		return 0
 	case !k.canaryPassed():
-		return k.desired.Rollout.CanarySize() - c.updated - c.stopping
+		return k.desired.Rollout.CanarySize() - (c.updated - c.expected) - c.stopping
 	}
 	return k.desired.Rollout.BatchSize(c.total) - (c.inFlight - c.down)
 }
@@ -157,7 +157,8 @@ const (
 	rankAbandoned = iota // unverified, or a failed replacement, with a revision that was abandoned
 	rankWithdrawn        // it has left DNS for its restart, and so has its place in the batch
 	rankServing
-	rankDown // down for another reason, and so a poor canary
+	rankDoubtful // serving, but on a node that is failing or has reverted a change to it
+	rankDown     // down for another reason, and so a poor canary
 )
 
 func (p *plan) updateRank(k *moduleState, r ref) int {
@@ -166,6 +167,8 @@ func (p *plan) updateRank(k *moduleState, r ref) int {
 		return rankAbandoned
 	case p.isWithdrawn(pl, api.WithdrawForRestart):
 		return rankWithdrawn
+	case n.isServing(r.at) && (n.isFailing(k.name) || n.wasReverted(pl)):
+		return rankDoubtful
 	case n.isServing(r.at):
 		return rankServing
 	}
@@ -206,6 +209,8 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 		s.ready = func() string { return "waiting for its agent to respond" }
 	}
 	hadFailed := k.isStable(pl) && pl.Unverified != nil && !n.isServing(r.at) && p.verificationFailure(k.desired, n, r.at) != ""
+	// The node's own labels or values are then the likelier cause of another revert.
+	hadReverted := n.wasReverted(pl) && (k.isStable(pl) || pl.Unverified == nil || pl.Unverified.AlreadyFailing)
 	if w := p.requestStop(s); w.reason != "" {
 		wait(w.reason)
 		return
@@ -217,6 +222,9 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 	}
 	if hadFailed {
 		pl.Unverified = p.newVerification(n, false)
+	}
+	if n.noteFailingNode(pl); hadReverted {
+		markAlreadyFailing(pl)
 	}
 	if p.setRevision(n, pl, k.target); n.isReachable() {
 		if k.countChange(); k.wasNotWorking(n, pl) {
@@ -259,7 +267,7 @@ func (p *plan) updateWait(k *moduleState, n *node, at int) (stopCause, string) {
 	case k.isForced():
 	case k.room() <= 0:
 		return forUpdate, k.paceReason()
-	case k.probes > 0 && !k.canaryPassed() && p.updateRank(k, ref{n.index, at}) == rankDown:
+	case k.awaitsSoundCanary() && p.updateRank(k, ref{n.index, at}) >= rankDoubtful:
 		return forUpdate, "waiting for a healthy placement to become the canary"
 	}
 	return forUpdate, ""
@@ -293,6 +301,8 @@ func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 		return k.paceReason()
 	case k.progress.failed > 0 && !k.canaryPassed():
 		return "the placement that failed before is the canary"
+	case k.awaitsSoundCanary() && n.isFailing(k.name):
+		return "waiting for a node whose other placements work to become the canary"
 	case !p.confirmAlive(k, n):
 		return "waiting for its agent to respond"
 	}

@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -16,25 +17,6 @@ const maxInterruptions = 3
 // disconnectTimeout is how long a node may be silent after a change before the change
 // counts as failed. Restarting the network or the agent disconnects it briefly.
 const disconnectTimeout = 2 * time.Minute
-
-// revertAllowance is how long a node may take, besides its confirmation period, to apply a change
-// that disconnects it, to revert it and to reconnect.
-const revertAllowance = 5 * time.Minute
-
-// revertTimeout returns how long after a change of pl its node should have reported that it reverted
-// the change, or zero if it never does.
-func (p *plan) revertTimeout(n *node, pl *api.BlueprintPlacement) time.Duration {
-	if !p.isConfirmed(pl) {
-		return 0
-	}
-	period := resource.NetworkConfirm
-	for _, other := range n.now.Placements { // the longest period applies to the whole declaration
-		if m := p.defs[key{other.Module, other.Version}]; m != nil && other.Declared() {
-			period = max(period, (&resource.Declaration{Confirm: m.Confirm}).ConfirmTimeout())
-		}
-	}
-	return period + revertAllowance
-}
 
 // minHealthy returns how long a placement of m must stay healthy to be verified.
 func (p *plan) minHealthy(m *module.Module) time.Duration {
@@ -137,7 +119,7 @@ func (p *plan) verifyPlacement(n *node, at int) {
 // nil if that is unknown.
 func (n *node) currentState(at int) *SeenPlacement {
 	pl, s := &n.now.Placements[at], n.seen()
-	if s == nil || !n.isReachable() || s.Reconciled < pl.Since {
+	if s == nil || !n.isReachable() || s.Reconciled < pl.Since || n.lacksStart(pl) {
 		return nil
 	}
 	if seen := s.findPlacement(pl.ID, at); seen != nil && !seen.Outdated {
@@ -164,11 +146,16 @@ func (n *node) isLocked(at int) bool {
 func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	pl := &n.now.Placements[at]
 	v, seen, deadline := pl.Unverified, n.currentState(at), m.Rollout.DeadlineTime()
-	revert := p.revertTimeout(n, pl)
+	revert := p.revertTimeout(n)
+	if s := n.seen(); s != nil && slices.ContainsFunc(s.Reverts, func(r resource.Revert) bool { return r.Generation >= pl.Since }) {
+		deadline += 2 * revert // the node was cut off once with all changes, and once with the faulty one
+	}
 	if seen == nil { // the node's own report of a revert gives a better reason than a timeout
 		deadline = max(deadline, revert)
 	}
 	switch {
+	case n.wasReverted(pl):
+		return describeRevert(n.revertOf(pl))
 	case v.StartedAt.IsZero() || n.isFrozen():
 		return ""
 	case n.in.Disconnected && revert > 0:
@@ -186,6 +173,8 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 		return "it became unhealthy" + reasonSuffix(seen.Reason)
 	case v.Interruptions >= maxInterruptions:
 		return fmt.Sprintf("it restarted or failed its check %d times", v.Interruptions)
+	case seen != nil && seen.Failing && p.hasPassed(v.StartedAt.Add(deadline+p.minHealthy(m))):
+		return fmt.Sprintf("its health check was still failing at times after %v", deadline)
 	case !n.up[at] && (seen != nil || v.HealthyAt.IsZero()) && p.hasPassed(v.StartedAt.Add(deadline)):
 		return fmt.Sprintf("it was not up within %v: %s", deadline, n.unavailableReason(pl, at))
 	}

@@ -134,14 +134,19 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name string) {
 	status := f.Health.Nodes[n.ID]
 	switch {
-	case status.RevertedGeneration != 0:
-		l.add(api.AttentionApplyFailed, node, fmt.Sprintf("reverted generation %d because it failed or was not confirmed", status.RevertedGeneration), "node report "+name)
+	case status.Reverted != "":
+		l.add(api.AttentionApplyFailed, node, status.Reverted, "node report "+name)
 	case status.Outcome != "" && status.Outcome != resource.OutcomeOK && status.Outcome != resource.OutcomeChanged:
 		message := "last apply: " + string(status.Outcome)
 		if status.Cause != "" {
 			message += " (" + string(status.Cause) + ")"
 		}
 		l.add(api.AttentionApplyFailed, node, message, "node report "+name)
+	}
+	if status.Withheld != "" {
+		message := fmt.Sprintf("its declaration gives %s access that a later change revoked, so the agent withholds it; "+
+			"declare a new version, with or without that access", status.Withheld)
+		l.add(api.AttentionAccessWithheld, node, message, "node report "+name)
 	}
 	if b := status.AgentRollback; b != nil {
 		l.add(api.AttentionAgentRolledBack, node, b.String(), "node show "+name)
@@ -222,6 +227,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), string(r.State)+": "+r.Reason, "rollout status "+cmp.Or(r.Module, r.ID))
 		}
 	}
+	f.checkRollbacks(&l)
 	controlPlane := newSubject("control plane", api.RefControlPlane, "")
 	if f.Recovering {
 		l.add(api.AttentionRecovery, controlPlane, "is in recovery mode because its database went back in time; it serves only operators and delivers nothing", "recovery show")
@@ -248,6 +254,22 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkWebhooks(&l)
 	f.checkRevocations(&l)
 	return l
+}
+
+// checkRollbacks lists the modules that run an older version than the one that was last added.
+func (f *Fleet) checkRollbacks(l *itemList) {
+	for i := 0; f.Target != nil && i < len(f.Target.Rollouts); i++ {
+		r := &f.Target.Rollouts[i]
+		u := r.Undone
+		if u == nil || u.Reason == "" || r.To.Version >= u.Version {
+			continue
+		}
+		message := fmt.Sprintf("version %d was rolled back: %s; add a new version", u.Version, u.Reason)
+		if n := len(u.RevokedKeys); n > 0 {
+			message += "; until then, version " + fmt.Sprint(r.To.Version) + " lacks " + api.Count(n, "revoked SSH key")
+		}
+		l.add(api.AttentionModuleRolledBack, moduleSubject(r.Module), message, "rollout ls "+r.Module)
+	}
 }
 
 // isPlaced reports whether a module has a placement that has not ended.

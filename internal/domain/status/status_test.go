@@ -147,8 +147,18 @@ func TestAttention(t *testing.T) {
 			f.Health.Nodes["n1"] = api.NodeStatus{Outcome: resource.OutcomeFailed, Cause: "package:chrony"}
 		},
 			"apply_failed|node n1|m001-id|node web01: last apply: failed (package:chrony)|muster node report web01"},
-		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{RevertedGeneration: 7} },
-			"apply_failed|node n1|m001-id|node web01: reverted generation 7 because it failed or was not confirmed|muster node report web01"},
+		{func(f *Fleet, _ *Records) {
+			f.Health.Nodes["n1"] = api.NodeStatus{Reverted: "reverted the change to module ssh"}
+		},
+			"apply_failed|node n1|m001-id|node web01: reverted the change to module ssh|muster node report web01"},
+		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Withheld: "user:ops"} },
+			"access_withheld|node n1|m001-id|node web01: its declaration gives user:ops access that a later change revoked, so the agent withholds it; declare a new version, with or without that access|muster node report web01"},
+		{func(f *Fleet, _ *Records) {
+			f.Target = &api.Blueprint{Rollouts: []api.Rollout{
+				{Module: "fw", To: api.Revision{Version: 3}, Undone: &api.UndoneVersion{Version: 2, Reason: "corrected since"}},
+				{Module: "ssh", To: api.Revision{Version: 1}, Undone: &api.UndoneVersion{Version: 2, Reason: "a typo"}},
+			}}
+		}, "module_rolled_back|module ssh||module ssh: version 2 was rolled back: a typo; add a new version|muster rollout ls ssh"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.ClockSkewSeconds = -90 * 60 },
 			"clock_skew|node n1|m001-id|node web01: its clock is 1 hour 30 minutes behind the control plane's; synchronize it with NTP|muster node show web01"},
 		{func(f *Fleet, _ *Records) { f.Recovering = true },

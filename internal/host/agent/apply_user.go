@@ -3,6 +3,7 @@ package agent
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"muster.internal/api/resource"
 )
@@ -53,10 +54,31 @@ func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, wan
 		line.Outcome, line.Action = resource.OutcomeChanged, "updated"
 	}
 	line.Differences = append(line.Differences, released...)
+	if effect := describeRestoredAccess(stored, released); effect != "" {
+		line.AddReason(effect)
+	}
 	if e := a.clearFormerHome(stored, before); e != nil {
 		line = failedLine("its home has changed, but the declared keys are still in %s; delete them there: %v", before[resource.FieldHome], e)
 	}
 	return line, err
+}
+
+// describeRestoredAccess names the access that an adopted user regains by the given changes to its
+// original state, or returns "".
+func describeRestoredAccess(o resource.Owned, changes []resource.Difference) string {
+	var effects []string
+	for _, d := range changes {
+		switch {
+		case o.Applied[d.Field] == "" || d.Want == resource.EmptyList:
+		case d.Field == resource.FieldSSHKeys && o.OriginalLost:
+			effects = append(effects, "its original SSH keys were lost with the agent's state, so it has none now")
+		case d.Field == resource.FieldSSHKeys:
+			effects = append(effects, "the SSH keys that it had before it was adopted work again")
+		case d.Field == resource.FieldGroups:
+			effects = append(effects, "it is back in the groups that it had before it was adopted: "+d.Want)
+		}
+	}
+	return strings.Join(effects, "; ")
 }
 
 // clearFormerHome revokes the keys in a home that the user has just left. They would work
@@ -113,11 +135,12 @@ func (a *applier) claimFields(o *resource.Owned, current, want resource.State) (
 		if o.Origin != resource.OriginAdopted {
 			continue
 		}
-		needsBackup := field == resource.FieldSSHKeys && (!claimed || o.Original == "")
+		needsBackup := field == resource.FieldSSHKeys && (!claimed || o.Original == "" && !o.OriginalLost)
 		if current != nil && (!claimed || needsBackup) {
 			o.Found[field] = current[field]
 		}
 		if needsBackup && !a.DryRun {
+			o.OriginalLost = false
 			if o.Original, err = a.machine.Backup(o.Ref); err != nil {
 				return err
 			}

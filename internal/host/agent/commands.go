@@ -35,7 +35,8 @@ func (n *node) reportRejection(generation int64, reason error) {
 	}
 	n.lastRejection = reason.Error()
 	n.link.Log(n.lastRejection)
-	r := n.failedReport(resource.Report{Generation: generation, Trigger: triggerDeclaration, Reverted: n.state.revertedGeneration()}, n.lastRejection)
+	r := n.failedReport(resource.Report{Generation: generation, Trigger: triggerDeclaration}, n.lastRejection)
+	n.state.annotate(&r)
 	n.report = &r
 }
 

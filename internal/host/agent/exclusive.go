@@ -21,23 +21,8 @@ func (h PersistedState) ToApply(boot string) *resource.Declaration {
 		return h.Declaration
 	}
 	d := *h.Declaration
-	d.MayStart = slices.DeleteFunc(slices.Clone(d.Exclusive), func(id string) bool {
-		return slices.Contains(h.Withdrawn, id)
-	})
+	d.MayStart = d.Exclusive
 	return &d
-}
-
-// withdrawnBy returns the exclusive placements of the saved declaration that next does not run.
-func (h PersistedState) withdrawnBy(next *resource.Declaration) []string {
-	if h.Declaration == nil {
-		return nil
-	}
-	return slices.DeleteFunc(slices.Clone(h.Declaration.Exclusive), func(id string) bool {
-		return slices.ContainsFunc(next.WorkloadOf(id), func(ref resource.Ref) bool {
-			r := next.Find(ref)
-			return r != nil && r.KeepsRunning()
-		})
-	})
 }
 
 // mayBeReplaced reports whether the declaration has exclusive placements that must not start yet.

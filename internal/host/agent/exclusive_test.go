@@ -65,10 +65,6 @@ func TestEveryApplyHoldsBackExclusiveWorkloads(t *testing.T) {
 	h := exclusiveState(t, "")
 	expunged := h
 	expunged.CutOff = "expunged"
-	unconfirmed, err := h.Accept(resource.Declaration{Generation: 2, Confirm: "1m", Resources: []resource.Resource{}}, Moment{})
-	if err != nil {
-		t.Fatal(err)
-	}
 	local := &resource.Declaration{Resources: h.Declaration.Resources}
 	for name, c := range map[string]struct {
 		work   Work
@@ -78,7 +74,6 @@ func TestEveryApplyHoldsBackExclusiveWorkloads(t *testing.T) {
 		"another boot":                   {Work{Declaration: h.ToApply("b2")}, false},
 		"the declaration as it is saved": {Work{Declaration: h.Declaration}, false},
 		"an expunged machine":            {Work{Declaration: expunged.ToApply("b1")}, false},
-		"a revert of its removal":        {Work{Declaration: unconfirmed.Reverted("no answer").ToApply("b1")}, false},
 		"a local file in the same boot":  {Work{Declaration: local, Local: true, Saved: h.ToApply("b1")}, true},
 		"a local file in another boot":   {Work{Declaration: local, Local: true, Saved: h.ToApply("b2")}, false},
 	} {

@@ -69,8 +69,8 @@ type Link interface {
 	// certificate, and rekey a new key pair as well.
 	Certify(anew, rekey bool) error
 	// Recover rebuilds the ledger of owned resources from the control plane's copy (the
-	// mirror), using only entries that are still accurate.
-	Recover() error
+	// mirror), using only entries that are still accurate. It returns a line for each of the others.
+	Recover() ([]resource.Line, error)
 	// Node returns the ID of this node. It is valid after Certify succeeds.
 	Node() string
 	// Expunged reports whether tombstone, a notice that the machine was expunged, was
@@ -142,6 +142,7 @@ type node struct {
 	reconcileAt        time.Duration // time of the next periodic reconcile, as time since boot
 	pollAt             time.Duration
 	report             *resource.Report // report awaiting delivery
+	unrecovered        []resource.Line  // ledger entries that were lost, until a report has said so
 	clean              bool             // the last apply had no failed or unknown resources
 	failing            []resource.Ref   // resources that failed in the last apply
 	retryDelay         time.Duration    // current delay before retrying failed workloads
@@ -201,7 +202,7 @@ func (n *node) runOnce() error {
 		if t.Applied && !n.tried {
 			n.pollAt = 0 // try the control plane once before reverting the declaration: the machine may just have been off for a long time
 		} else {
-			n.revert(fmt.Sprintf("the agent could not reach the control plane within %v of applying it", t.Within))
+			n.revert(n.state.revertsForCutOff())
 		}
 	}
 	if t := n.link.TakeTrigger(); t != "" && n.trigger == "" {
@@ -299,7 +300,7 @@ func (n *node) reconcile() {
 		}
 		return
 	}
-	n.apply(trigger, n.state.Declaration.Generation)
+	n.apply(trigger)
 }
 
 // scheduleReconcile schedules the next periodic reconcile.
@@ -309,11 +310,15 @@ func (n *node) scheduleReconcile() {
 }
 
 // apply applies the saved declaration and keeps the report until it is delivered.
-func (n *node) apply(trigger string, generation int64) {
+func (n *node) apply(trigger string) {
 	d := n.declarationToApply()
 	// At the start, the root file system may be new. An explicit order still holds then.
 	if network := d.Find(resource.NetworkRef); trigger == resource.TriggerRevert || trigger == triggerStart && network != nil && len(network.After) == 0 {
 		d = withNetworkFirst(d)
+	}
+	if t := n.state.PendingConfirm; t != nil && d.Confirm == "" { // makes the link open a new connection
+		d = new(*d)
+		d.Confirm = t.Within.String()
 	}
 	r, err := n.link.Apply(d, trigger)
 	if errors.Is(err, ErrLost) {
@@ -325,22 +330,18 @@ func (n *node) apply(trigger string, generation int64) {
 		r.Trigger = trigger
 		r = n.failedReport(r, err.Error())
 	}
-	r.Generation, r.Reverted, n.applied = generation, n.state.revertedGeneration(), true
-	n.report, n.clean = &r, err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
-	r.RevertReason = n.state.RevertReason
-	failed, found := firstNewFailure(r, n.failing, n.state.confirmScope())
-	if !found {
-		failed, found = n.state.unappliedNetwork(r)
-	}
+	n.clean = err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
+	r.Generation, n.applied = d.Generation, true
+	failing := n.failing
 	n.scheduleRetry(r)
+	n.keepReport(r)
 	t := n.state.PendingConfirm
 	if t == nil || t.Applied {
 		return
 	}
-	if found {
-		reason := fmt.Sprintf("%s failed: %.1000s", failed.Ref, failed.Reason)
-		n.revert(reason)
-		n.report.Fail(resource.DeclarationRef, fmt.Sprintf("generation %d was reverted: %s", generation, reason))
+	if reverts := n.state.revertsForFailures(r, failing); len(reverts) > 0 {
+		n.revert(reverts)
+		n.report.Outcome = resource.OutcomeFailed
 		return
 	}
 	h, applied := n.state, *t
@@ -349,22 +350,31 @@ func (n *node) apply(trigger string, generation int64) {
 	n.saveBestEffort(h) // if the save fails, the confirmation period on disk counts from before the apply
 }
 
+// keepReport makes r the report to deliver. It keeps the changes from a report that is still waiting,
+// which the control plane would otherwise never hear of.
+func (n *node) keepReport(r resource.Report) {
+	r.Lines = slices.Clone(r.Lines)
+	n.state.annotate(&r)
+	for _, l := range n.unrecovered {
+		line := r.Note(l.Ref, "the agent lost its record of this resource, and did not recover it: "+l.Reason)
+		if n.state.Declaration.Find(l.Ref) == nil && line.Action == "" {
+			line.Action = "forgotten"
+		}
+	}
+	if n.report != nil {
+		earlier := resource.Report{Started: r.Started, Lines: slices.DeleteFunc(n.report.Lines, func(l resource.Line) bool {
+			return l.Outcome != resource.OutcomeChanged || l.Withheld
+		})}
+		r = earlier.Merge(r)
+	}
+	n.report = &r
+}
+
 // markLedgerLost makes the agent recover its ledger of owned resources from the control
 // plane before doing anything else.
 func (n *node) markLedgerLost() {
 	n.link.Log(ErrLost.Error())
 	n.ledgerLost, n.clean, n.pollAt = true, false, n.link.Moment().Up+commandDelay
-}
-
-// firstNewFailure returns the first resource in scope that the apply r failed to apply
-// and that was not failing before. An empty scope includes every resource.
-func firstNewFailure(r resource.Report, failing, scope []resource.Ref) (resource.Line, bool) {
-	for _, l := range r.Lines {
-		if l.Outcome == resource.OutcomeFailed && !l.Crashed && !slices.Contains(failing, l.Ref) && (len(scope) == 0 || slices.Contains(scope, l.Ref)) {
-			return l, true
-		}
-	}
-	return resource.Line{}, false
 }
 
 // scheduleRetry records the failures of an apply. If a service or container failed, it
@@ -387,15 +397,6 @@ func (n *node) scheduleRetry(r resource.Report) {
 	}
 	n.retryDelay = min(max(2*n.retryDelay, workloadRetry), reconcileInterval)
 	n.reconcileAt = min(n.reconcileAt, n.link.Moment().Up+n.retryDelay)
-}
-
-// revert restores the declaration that preceded the unconfirmed one.
-func (n *node) revert(reason string) {
-	n.saveBestEffort(n.state.Reverted(reason)) // the machine must reconnect even if the save fails
-	n.link.Log(fmt.Sprintf("reverting declaration %d: %s", n.state.Newest, reason))
-	n.scheduleReconcile()
-	n.apply(resource.TriggerRevert, n.state.Newest)
-	n.pollAt, n.failures = 0, min(n.failures, 1) // connectivity should return shortly, so reset the backoff
 }
 
 // poll sends pending reports and handles the response. An error from poll ends Run.
@@ -427,6 +428,7 @@ func (n *node) poll() error {
 	for _, o := range a.Commands {
 		n.handleCommand(o)
 	}
+	n.retryRevert()
 	return nil
 }
 
@@ -437,7 +439,7 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 	n.recertify, n.rekey = false, false
 	n.dropForeignState()
 	if n.ledgerLost {
-		if err := n.link.Recover(); err != nil {
+		if n.unrecovered, err = n.link.Recover(); err != nil {
 			return a, err
 		}
 		n.ledgerLost, n.trigger = false, triggerStart
@@ -449,12 +451,13 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 	if err := n.ignoreRejection(n.link.Health()); err != nil {
 		return a, err
 	}
-	if n.report != nil {
+	reported := n.report != nil
+	if reported {
 		n.report.AgentRollback, _ = n.rollback()
 		if err := n.ignoreRejection(n.link.Report(*n.report)); err != nil {
 			return a, err
 		}
-		n.report = nil
+		n.report, n.unrecovered = nil, nil
 		n.markConnected()
 	}
 	if n.loadError == "" {
@@ -470,6 +473,9 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 	}
 	if n.wasUpdated() { // everything is reported, and the long poll could take a minute
 		return a, ErrUpdated
+	}
+	if n.state.nextRetry() >= 0 && reported { // do not wait for a long poll to return
+		return a, nil
 	}
 	probed, err := n.answerProbe()
 	if err != nil {

@@ -55,6 +55,7 @@ type fakeLink struct {
 	log     []string
 	calls   []time.Duration // times at which Next was called
 
+	unrecovered   []resource.Line                 // returned by Recover
 	credentialErr error                           // returned by CheckCredential
 	confirm       func() (api.StopReceipt, error) // answers ConfirmStopped
 }
@@ -149,13 +150,13 @@ func (l *fakeLink) Certify(renew, rekey bool) error {
 	}
 	return l.call(what)
 }
-func (l *fakeLink) Recover() error {
+func (l *fakeLink) Recover() ([]resource.Line, error) {
 	l.logEvent("recover")
 	err := l.call("recover")
 	if err == nil {
 		l.lost = false
 	}
-	return err
+	return l.unrecovered, err
 }
 func (l *fakeLink) Describe() error { return l.call("describe") }
 func (l *fakeLink) Mirror() error   { return l.call("mirror") }

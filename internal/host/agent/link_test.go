@@ -126,7 +126,7 @@ func TestRun(t *testing.T) {
 				}
 				return serving(newDeclaration(5, "2m"))(l, call, generation)
 			},
-			want: "0s apply 4 start; 0s report 4 start changed; 0s apply 5 declaration; 2m0s apply 4 revert; 2m0s report 5 revert changed; 2m20s apply 4 reconnect; 4m0s report 4 reconnect changed"},
+			want: "0s apply 4 start; 0s report 4 start changed; 0s apply 5 declaration; 2m0s apply 4 revert; 2m0s report 5 revert changed; 2m20s apply 4 reconnect; 4m0s report 5 reconnect changed"},
 		{name: "the first one is not confirmed", ends: 3 * time.Minute,
 			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if l.state == "5" {
@@ -339,7 +339,7 @@ func TestConfirm(t *testing.T) {
 		"gone":                         {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, want: "it no longer exists"},
 		"changed since":                {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, current: found, want: "content is sha256:0 and should be sha256:1"},
 		"adopted":                      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, current: applied, kept: true, then: resource.OriginAdopted},
-		"adopted, backup missing":      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, current: applied, then: resource.OriginFound},
+		"adopted, backup missing":      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, current: applied, then: resource.OriginAdopted},
 		"in conflict":                  {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1", Conflict: true}, current: found, kept: true, then: resource.OriginAdopted},
 		"mirror without applied state": {o: resource.Owned{Ref: file, Origin: resource.OriginCreated}, current: applied, want: "does not record"},
 		"an action":                    {o: resource.Owned{Ref: "action:x", Applied: resource.State{"command": "x"}}, current: applied, want: "action"},
@@ -348,7 +348,7 @@ func TestConfirm(t *testing.T) {
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
-		if err == nil && (got.Origin != c.then || got.Pending || got.Origin == resource.OriginFound && got.Original != "") {
+		if err == nil && (got.Origin != c.then || got.Pending || !c.kept && got.Original != "") {
 			t.Errorf("%s: restored as %+v", name, got)
 		}
 	}

@@ -17,20 +17,11 @@ func confirmTimeout(d, before *resource.Declaration) time.Duration {
 	return d.ConfirmTimeout()
 }
 
-// confirmScope returns the resources whose failure reverts the pending declaration. If it is
-// empty, any does.
-func (h PersistedState) confirmScope() []resource.Ref {
-	if h.Declaration.Confirm == "" { // only the network needs confirmation
-		return []resource.Ref{resource.NetworkRef}
-	}
-	return h.Declaration.ConfirmScope
-}
-
 // unappliedNetwork returns the reason if the pending declaration changes the network and the apply r
 // did not complete that change, even if the network was failing before. A confirmation would prove
 // nothing then, and a later apply could cut the node off for good.
 func (h PersistedState) unappliedNetwork(r resource.Report) (resource.Line, bool) {
-	if h.PendingConfirm == nil || !h.Declaration.ChangesNetwork(h.PendingConfirm.Before) {
+	if !h.Declaration.ChangesNetwork(h.PendingConfirm.Before) {
 		return resource.Line{}, false
 	}
 	for _, l := range r.Lines {
@@ -52,19 +43,4 @@ func withNetworkFirst(d *resource.Declaration) *resource.Declaration {
 	sorted := *d
 	sorted.Resources = slices.Concat(d.Resources[i:i+1], d.Resources[:i], d.Resources[i+1:])
 	return &sorted
-}
-
-// overlayPeers is the file in which the wireguard module lists the nodes that it admits.
-const overlayPeers resource.Ref = "file:/etc/muster-wireguard/peers.conf"
-
-// withOverlayPeers returns before, which may be nil, with the overlay's peers from newer. A revert
-// must not admit a disabled or expunged node again.
-func withOverlayPeers(before, newer *resource.Declaration) *resource.Declaration {
-	if before == nil || before.Find(overlayPeers) == nil || newer.Find(overlayPeers) == nil {
-		return before
-	}
-	d := *before
-	d.Resources = slices.Clone(d.Resources)
-	*d.Find(overlayPeers) = *newer.Find(overlayPeers)
-	return &d
 }

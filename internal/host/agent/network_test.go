@@ -41,8 +41,8 @@ func TestOnlyTheNetworksFailureRevertsIt(t *testing.T) {
 	for ref, want := range map[resource.Ref]string{resource.NetworkRef: "1", "file:/a": "2"} {
 		for _, scope := range [][]resource.Ref{nil, {"file:/b"}} {
 			next := withNetwork(2, 9000)
-			if next.ConfirmScope = scope; scope != nil { // another module's
-				next.Confirm = "5m"
+			if scope != nil { // another module's
+				next.Confirm, next.Parts = "5m", []resource.Part{{ID: "p", Confirm: "5m", Resources: scope}}
 			}
 			l := newFakeLink(serving(next))
 			l.saved = stateWith(withNetwork(1, 1500))
@@ -114,17 +114,5 @@ func TestStartAndRevertBeginWithTheNetwork(t *testing.T) {
 	l.saved.PendingConfirm = nil
 	if Run(l); l.first[triggerStart] != resource.NetworkRef || l.first[resource.TriggerRevert] != resource.NetworkRef {
 		t.Errorf("the applies began with %v", l.first)
-	}
-}
-
-func TestRevertDoesNotRestoreOverlayPeers(t *testing.T) {
-	withPeers := func(d *resource.Declaration, peers string) *resource.Declaration {
-		d.Resources = append(d.Resources, resource.Resource{File: &resource.File{Path: overlayPeers.Key(), Content: peers}})
-		return d
-	}
-	before := withPeers(withNetwork(1, 1500), "a, expunged")
-	h := PersistedState{Declaration: withPeers(withNetwork(2, 9000), "a"), PendingConfirm: &PendingConfirm{Before: before}}
-	if d := h.Reverted("").Declaration; d.Find(overlayPeers).File.Content != "a" || d.ChangesNetwork(before) || d.Generation != 1 {
-		t.Errorf("generation %d has the peers %q", d.Generation, d.Find(overlayPeers).File.Content)
 	}
 }

@@ -16,8 +16,12 @@ type Remarker interface {
 	Remarks(path string) []string
 }
 
-// withRemarks adds the machine's remarks to the line of a path that is not simply ok.
+// withRemarks adds the loss of an original to a line, and the machine's remarks to that of a path
+// that is not simply ok.
 func (a *applier) withRemarks(line resource.Line) resource.Line {
+	if o, _ := a.ledger.Get(line.Ref); o.OriginalLost && !line.Released() {
+		line.AddReason("its original was lost with the agent's state, and cannot be restored")
+	}
 	m, can := a.machine.(Remarker)
 	if !can || line.Outcome == resource.OutcomeOK || !line.Ref.Kind().IsPath() {
 		return line

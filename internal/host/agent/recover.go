@@ -10,7 +10,7 @@ import (
 // restore entry o from the control plane's copy (the mirror). It may only if the
 // current state matches what the entry records; otherwise the resource may belong to
 // someone else by now. kept reports whether the backup of an adopted file still exists.
-// Without the backup the file cannot be restored, so it is recorded as found.
+// Without the backup the agent goes on managing it, but cannot restore it.
 func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owned, error) {
 	left := o.Applied
 	if o.Conflict { // adopted but never changed
@@ -30,7 +30,9 @@ func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owne
 		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(current, left)))
 	}
 	if o.Original != "" && !kept {
-		o.Origin, o.Original = resource.OriginFound, ""
+		if o.Original, o.OriginalLost = "", !o.Conflict; o.Conflict { // it is unchanged, and can be adopted again
+			o.Origin = resource.OriginFound
+		}
 	}
 	o.Pending = false
 	return o, nil
@@ -54,7 +56,11 @@ func Recover(mirror []resource.Owned, m Resources, ledger Ledger, kept func(orig
 			o, reason = Confirm(o, current, o.Original != "" && kept(o.Original))
 		}
 		if reason != nil {
-			left = append(left, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reason.Error()})
+			line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reason.Error()}
+			if o.Original != "" && !o.Conflict && !kept(o.Original) {
+				line.AddReason("its original is lost too")
+			}
+			left = append(left, line)
 			continue
 		}
 		if err := ledger.Write(o); err != nil {

@@ -178,6 +178,14 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	}
 	if how == resource.RemovalForget {
 		line.Outcome, line.Action = resource.OutcomeOK, "forgotten"
+		switch kind := o.Ref.Kind(); {
+		case o.OriginalLost:
+			line.Outcome, line.Reason = resource.OutcomeKept, "its original was lost with the agent's state, so it stays as last declared"
+		case kind == resource.KindPackage && o.Origin == resource.OriginCreated && !o.Pending:
+			line.Reason = "it stays installed"
+		case kind.IsWorkload() && o.Applied[resource.FieldRunning] == resource.Yes && o.Ref != agentService:
+			line.Reason = "it is not stopped, because the agent did not create it"
+		}
 		return line
 	}
 	current, err := m.Read(o.Ref)
@@ -215,6 +223,11 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		return line
 	}
 	line.Action = removalActions[how]
+	if o.Ref.Kind() == resource.KindUser {
+		if line.Reason = "its processes are ended, and its files stay"; how == resource.RemovalRestore {
+			line.Reason = describeRestoredAccess(o, resource.Differences(current, o.Found))
+		}
+	}
 	if how == resource.RemovalStop && !isActive(current) && current[resource.FieldFailure] == "" {
 		line.Outcome, line.Action = resource.OutcomeOK, "forgotten" // Stop still runs, to cancel a start in progress
 	}

@@ -49,7 +49,7 @@ func unreachableFor(d time.Duration) *fakeLink {
 func TestReconnectBeforeDeadlineConfirms(t *testing.T) {
 	for unreachable := time.Second; unreachable < 118*time.Second; unreachable += time.Second {
 		l := unreachableFor(unreachable)
-		if runUntilCrash(l); l.state != "1" || l.lastReport.Reverted != 0 {
+		if runUntilCrash(l); l.state != "1" || len(l.lastReport.Reverts) != 0 {
 			t.Fatalf("unreachable for %v of two minutes: %q", unreachable, l.log)
 		}
 	}
@@ -57,7 +57,7 @@ func TestReconnectBeforeDeadlineConfirms(t *testing.T) {
 
 func TestReportsIncludeRevertedGeneration(t *testing.T) {
 	l := unreachableFor(time.Hour)
-	if runUntilCrash(l); l.lastReport.Trigger != triggerTimer || l.lastReport.Reverted != 1 {
+	if runUntilCrash(l); l.lastReport.Trigger != triggerTimer || len(l.lastReport.Reverts) != 1 {
 		t.Errorf("%+v", l.lastReport)
 	}
 }
@@ -125,31 +125,27 @@ func (l failingLink) Apply(d *resource.Declaration, trigger string) (resource.Re
 }
 
 func TestFailedApplyIsReverted(t *testing.T) {
-	failed := resource.Line{Ref: "service:fw.service", Outcome: resource.OutcomeFailed, Reason: "syntax error"}
-	crashed := resource.Line{Ref: "service:fw.service", Outcome: resource.OutcomeFailed, Action: "started", Crashed: true}
+	failed := resource.Line{Ref: "file:/a", Outcome: resource.OutcomeFailed, Reason: "syntax error"}
+	crashed := resource.Line{Ref: "file:/a", Outcome: resource.OutcomeFailed, Action: "started", Crashed: true}
 	for _, c := range []struct {
 		name, confirm string
-		scope         []resource.Ref
 		line          resource.Line
 		failsIn       []string
 		want          string
 	}{
-		{"new failure", "2m", nil, failed, []string{"2"}, "1"},
-		{"in scope", "2m", []resource.Ref{failed.Ref}, failed, []string{"2"}, "1"},
-		{"out of scope", "2m", []resource.Ref{"file:/a"}, failed, []string{"2"}, "2"},
-		{"failed before", "2m", nil, failed, []string{"1", "2"}, "2"},
-		{"earlier crash", "2m", nil, crashed, []string{"2"}, "2"},
-		{"no confirm", "", nil, failed, []string{"2"}, "2"},
+		{"new failure", "2m", failed, []string{"2"}, "1"},
+		{"failed before", "2m", failed, []string{"1", "2"}, "2"},
+		{"earlier crash", "2m", crashed, []string{"2"}, "2"},
+		{"no confirm", "", failed, []string{"2"}, "2"},
 	} {
 		next := newDeclaration(2, c.confirm)
-		next.ConfirmScope = c.scope
 		l := newFakeLink(serving(next))
 		l.saved = stateWith(newDeclaration(1, ""))
 		Run(failingLink{l, c.line, c.failsIn})
 		if l.state != c.want {
 			t.Errorf("%s: declaration %s is in effect, want %s", c.name, l.state, c.want)
 		}
-		if r := l.lastReport; c.want == "1" && (r.Reverted != 2 || r.RevertReason != "service:fw.service failed: syntax error") {
+		if r := l.lastReport; c.want == "1" && (len(r.Reverts) != 1 || r.Reverts[0].Reason != "file:/a failed: syntax error") {
 			t.Errorf("%s: %+v", c.name, r)
 		}
 	}

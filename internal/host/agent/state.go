@@ -22,14 +22,18 @@ type PersistedState struct {
 	// Capability is the capability level of the agent version that accepted the
 	// declaration. That version may have ignored fields that a later one understands.
 	Capability int `json:"capability,omitempty"`
-	// Declaration is the declaration in effect: the newest, or its predecessor if the
-	// newest was reverted.
+	// Declaration is the declaration in effect: the newest, except for Reverts and Withheld. If
+	// there are any, Delivered is the newest as it was sent.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
+	Delivered   *resource.Declaration `json:"delivered,omitempty"`
+	Reverts     []RevertedPart        `json:"reverts,omitempty"`
+	// Revocations is the access that declarations have taken away, oldest first. Withheld is what
+	// that removes from Declaration.
+	Revocations []resource.Revocation `json:"revocations,omitempty"`
+	Withheld    []resource.Access     `json:"withheld,omitempty"`
 	// PendingConfirm is set if the newest declaration requires confirmation. It is
 	// cleared when the agent reaches the control plane after applying it.
 	PendingConfirm *PendingConfirm `json:"trial,omitempty"`
-	// RevertReason says why the newest declaration was reverted.
-	RevertReason string `json:"revert_reason,omitempty"`
 	// Retiring means that the agent must release all its resources and then delete its
 	// identity.
 	Retiring bool `json:"retiring,omitempty"`
@@ -39,19 +43,17 @@ type PersistedState struct {
 	// MemberBoot is the boot in which exclusive placements were last allowed to start, so that
 	// they do not depend on the control plane when only the agent restarts.
 	MemberBoot string `json:"member_boot,omitempty"`
-	// Withdrawn lists the exclusive placements that the newest declaration stopped or removed. A
-	// revert does not start them again, because the control plane may already have replaced them.
-	Withdrawn []string `json:"withdrawn,omitempty"`
 }
 
-// A PendingConfirm tracks a commit-confirmed declaration, which is reverted unless the
-// agent reaches the control plane after applying it.
+// A PendingConfirm tracks changes that are reverted unless the agent reaches the control plane
+// after applying them.
 type PendingConfirm struct {
 	Before *resource.Declaration `json:"before,omitempty"` // nil if there was no previous declaration
 	Within time.Duration         `json:"within"`
 	// Since is when the apply began or, once Applied is set, when it ended.
 	Since   Moment `json:"since"`
 	Applied bool   `json:"applied,omitempty"`
+	Retry   bool   `json:"retry,omitempty"` // the change was reverted once before
 }
 
 // A Moment is a point in time that remains meaningful across a reboot, even if the wall
@@ -83,14 +85,6 @@ func (t *PendingConfirm) retryDelay(now Moment, usual, took time.Duration) time.
 		return max(left, 0)
 	}
 	return min(usual, max((left-took)/2, minHeartbeat))
-}
-
-// revertedGeneration returns the newest generation if it was reverted, and 0 otherwise.
-func (h PersistedState) revertedGeneration() int64 {
-	if h.Declaration != nil && h.Declaration.Generation < h.Newest {
-		return h.Newest
-	}
-	return 0
 }
 
 // currentGeneration returns the generation to send when polling for a newer one. A
@@ -133,12 +127,16 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 		return refuse("%v", err)
 	}
 	next := PersistedState{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d, MemberBoot: h.MemberBoot}
-	next.Withdrawn = h.withdrawnBy(&d)
 	if h.Retiring { // rotating a secret creates a new generation, which must not bring back a retiring node's resources
 		return next.Retired(), nil
 	}
-	if within := confirmTimeout(&d, h.Declaration); within > 0 {
+	next.Reverts, next.Revocations = h.standingReverts(&d), h.revocationsAfter(&d)
+	next = next.withDeclaration(&d, h.Declaration)
+	if within := confirmTimeout(next.Declaration, h.Declaration); within > 0 {
 		next.PendingConfirm = &PendingConfirm{Before: h.Declaration, Within: within, Since: now}
+		if len(next.unconfirmed()) == 0 {
+			next.PendingConfirm = nil
+		}
 	}
 	return next, nil
 }
@@ -152,22 +150,10 @@ func (h PersistedState) Confirmed() PersistedState {
 	return h
 }
 
-// Reverted returns the state after a declaration failed, or the agent did not reach the
-// control plane in time to confirm it. The previous declaration is in effect again, and Newest is
-// kept so that the reverted one is not sent again.
-func (h PersistedState) Reverted(reason string) PersistedState {
-	h.Declaration, h.RevertReason = withOverlayPeers(h.PendingConfirm.Before, h.Declaration), reason
-	if h.Declaration == nil {
-		h.Declaration = &resource.Declaration{Resources: []resource.Resource{}}
-	}
-	h.PendingConfirm = nil
-	return h
-}
-
 // Retired returns the state of a machine that must release all its resources.
 func (h PersistedState) Retired() PersistedState {
 	h.Declaration = &resource.Declaration{Generation: h.Newest, Resources: []resource.Resource{}}
-	h.PendingConfirm, h.RevertReason, h.Retiring = nil, "", true
+	h.PendingConfirm, h.Delivered, h.Reverts, h.Withheld, h.Retiring = nil, nil, nil, nil, true
 	return h
 }
 

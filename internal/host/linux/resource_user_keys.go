@@ -282,7 +282,7 @@ func restoreKeys(o resource.Owned, state resource.State) (err error) {
 		if original, err = os.ReadFile(o.Original); err != nil {
 			return fmt.Errorf("cannot read the backup of the original keys: %w", err)
 		}
-	} else if o.Origin == resource.OriginAdopted {
+	} else if o.Origin == resource.OriginAdopted && !o.OriginalLost {
 		return nil // the agent makes the backup before it changes the keys
 	}
 	return u.writeKeys(string(original))

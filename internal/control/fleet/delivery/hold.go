@@ -210,7 +210,7 @@ func (s *Service) mayStartSecondCopy(t *store.Tx, nodeID string) (bool, error) {
 
 // settleHold forgets what a released node ran, once its report shows that all of that has stopped.
 func (s *Service) settleHold(t *store.Tx, nodeID string, r resource.Report) error {
-	if found, err := t.Get(releasedHoldQuery, []any{nodeID, r.Generation}, new(int)); err != nil || !found || r.Reverted != 0 {
+	if found, err := t.Get(releasedHoldQuery, []any{nodeID, r.Generation}, new(int)); err != nil || !found || len(r.Reverts) > 0 {
 		return err
 	}
 	d, err := s.FindDeclaration(t, nodeID)

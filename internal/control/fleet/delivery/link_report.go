@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -100,12 +101,6 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 	}{
 		{"recurring_drift", selectRefs(func(l resource.Line) bool { return l.RecurringDrift })},
 		{"apply_failed", selectRefs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeFailed })},
-		{"reverted", func(r resource.Report) []resource.Ref {
-			if r.Trigger != resource.TriggerRevert {
-				return nil
-			}
-			return selectRefs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeChanged })(r)
-		}},
 	} {
 		before, now := e.lines(prev), e.lines(next)
 		if now == nil || before != nil && prev.Generation == next.Generation && slices.Equal(before, now) {
@@ -122,10 +117,17 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 			return err
 		}
 	}
-	if next.Reverted > prev.Reverted && next.Trigger != resource.TriggerRevert { // the revert's own report never arrived
-		return t.AuditNotice("reverted", store.NodeSubject(t.Caller.NodeID), db.Detail{"generation": next.Reverted})
+	var reverted []resource.Ref
+	for _, r := range next.Reverts {
+		if was := prev.RevertOf(r.Part); !r.Retrying && (was == nil || *was != r) {
+			reverted = append(reverted, resource.Ref(cmp.Or(r.Module, resource.OwnPart)))
+		}
 	}
-	return nil
+	if len(reverted) == 0 {
+		return nil
+	}
+	d := db.Detail{"generation": next.Generation, "modules": EventRefs(reverted)}
+	return t.AuditNotice("reverted", store.NodeSubject(t.Caller.NodeID), d)
 }
 
 // EventRefs returns resource names for an event, limited in number and length.

@@ -1,0 +1,71 @@
+package planner
+
+import (
+	"slices"
+
+	"muster.internal/api"
+)
+
+// A node that is already failing says little about a new version. It is the canary only if no other
+// node can be, and a failure there does not hold up the others.
+
+// isFailing reports whether something on the node other than the given module is known not to work.
+func (n *node) isFailing(module string) bool {
+	s := n.seen()
+	if s == nil {
+		return false
+	}
+	for i := range s.Placements {
+		seen := &s.Placements[i]
+		if seen.Healthy && !seen.Failing || seen.Locked {
+			continue
+		}
+		if slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
+			return pl.ID == seen.ID && pl.Module != module && pl.Declared() && (seen.Failed || pl.Unverified == nil)
+		}) {
+			return true
+		}
+	}
+	return s.OwnFailed
+}
+
+// markAlreadyFailing records on a writable placement that has just been started that its node was failing.
+func markAlreadyFailing(pl *api.BlueprintPlacement) {
+	pl.Unverified = new(*pl.Unverified)
+	pl.Unverified.AlreadyFailing = true
+}
+
+// noteFailingNode calls markAlreadyFailing if the node is failing. A placement that worked there until
+// now is evidence about its new revision all the same.
+func (n *node) noteFailingNode(pl *api.BlueprintPlacement) {
+	if pl.Unverified != nil && !pl.Unverified.Restarted && n.isFailing(pl.Module) {
+		markAlreadyFailing(pl)
+	}
+}
+
+// failedAsExpected reports whether a placement has failed on a node that was failing before.
+func (p *plan) failedAsExpected(k *moduleState, n *node, at int) bool {
+	v := n.now.Placements[at].Unverified
+	return v != nil && v.AlreadyFailing && n.isReachable() && p.verificationFailure(k.desired, n, at) != ""
+}
+
+// hasSoundNode reports whether a module's revision can be tried on a node that is not failing.
+func (p *plan) hasSoundNode(k *moduleState) bool {
+	for i := range p.nodes {
+		n, m := &p.nodes[i], k.desired
+		if !n.isReachable() || n.isFailing(k.name) {
+			continue
+		}
+		at := slices.IndexFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Module == k.name && pl.Declared() })
+		if at >= 0 && !p.failedAsExpected(k, n, at) || at < 0 && (m.Place.EachNode || m.Place.EachDisk) && p.misfitReason(n, m) == "" {
+			return true
+		}
+	}
+	return false
+}
+
+// awaitsSoundCanary reports whether failing nodes must leave the canary to the others. The others
+// are offered it first, and one that is being probed may yet take it.
+func (k *moduleState) awaitsSoundCanary() bool {
+	return !k.canaryPassed() && (k.probes > 0 || k.progress.expected > 0)
+}
