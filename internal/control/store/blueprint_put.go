@@ -46,10 +46,13 @@ func EncodeBlueprint(b *api.Blueprint, report api.PlanReport) (e EncodedBlueprin
 }
 
 // PutTarget stores b as the successor of the target prev, whose blueprint is parent or nil. It is the
-// only way to replace the target, and checks again that no data is given up, whoever produced b. seq is the
-// sequence number of its audit entry.
+// only way to replace the target, and checks again that no data is given up and nothing exclusive
+// starts twice, whoever produced b. seq is the sequence number of its audit entry.
 func (t *Tx) PutTarget(prev api.BlueprintTarget, parent *api.Blueprint, b EncodedBlueprint) (e api.BlueprintEntry, seq int64, err error) {
 	if err := checkKeepsData(parent, b); err != nil {
+		return e, 0, err
+	}
+	if err := checkStarts(t, parent, b.Blueprint); err != nil {
 		return e, 0, err
 	}
 	e = api.BlueprintEntry{Number: prev.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: t.Caller.String(), Reason: b.Reason, Changes: b.changes, Target: true}

@@ -311,6 +311,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Disk: disk})
 	if k.progress.total++; pl.Held {
 		p.reportDone(n.subjectOf(pl), "%s is reserved on %s: %s runs %s", pl.Name, n.title(), k.name, describePlacement(m))
+		p.reuseData(n, pl)
 		p.startHeld(k, k.all[len(k.all)-1]) // reports what it waits for
 		return
 	}

@@ -121,9 +121,6 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 // replaceTarget stores b as the successor of the target prev, whose blueprint is parent
 // or nil.
 func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b store.EncodedBlueprint) (api.BlueprintEntry, error) {
-	if err := checkStarts(t, parent, b.Blueprint); err != nil {
-		return api.BlueprintEntry{}, err
-	}
 	e, seq, err := t.PutTarget(prev, parent, b)
 	if err != nil {
 		return e, err
