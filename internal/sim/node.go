@@ -2,7 +2,9 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
+	"errors"
 	"maps"
 	"time"
 
@@ -21,6 +23,7 @@ const (
 	CallMirror   = "mirror"   // no request; returns the control plane's copy of the agent's ledger, as []resource.Owned
 	CallHealth   = "health"   // []api.PlacementHealth
 	CallReport   = "report"   // resource.Report
+	CallDigests  = "digests"  // api.DeclarationDigests
 	CallNext     = "next"     // api.LinkPoll; returns api.LinkResponse
 )
 
@@ -96,6 +99,7 @@ type Session struct {
 
 	transport Transport
 	sent      map[string][]byte // last request that the control plane accepted, by call
+	refused   bool              // the node is held, or the control plane is in recovery mode
 	answered  bool              // whether the last poll got a response
 }
 
@@ -288,5 +292,23 @@ func (l *Session) Next(generation int64, probed bool) (a api.LinkResponse, err e
 	err = l.transport.Call(CallNext, poll, &a)
 	l.answered = err == nil
 	l.Tasks.Polled(a, err)
+	if p := new(api.Problem); errors.As(err, &p) && (p.Type == api.TypeRecovery || p.Type == api.TypeHeld) {
+		l.handleRecovery(p)
+	} else if err == nil {
+		l.refused = false
+	}
 	return a, err
+}
+
+// handleRecovery does what the real agent does for a database that went back in time: it sends
+// everything again, and describes its declaration.
+func (l *Session) handleRecovery(p *api.Problem) {
+	if !l.refused {
+		l.refused = true
+		clear(l.sent)
+	}
+	if h, err := l.Load(); err == nil && p.State == api.HeldUncompared {
+		digests := cmp.Or(h.Declaration, &resource.Declaration{}).Digests()
+		_ = l.transport.Call(CallDigests, api.DeclarationDigests{Digests: digests}, nil) // the next poll asks again
+	}
 }

@@ -184,6 +184,8 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		}
 	case []resource.Owned:
 		err = n.certClient.SetLinkOwned(n.ctx, v)
+	case api.DeclarationDigests:
+		err = n.certClient.SetLinkDigests(n.ctx, v)
 	case []api.PlacementHealth:
 		n.journal.recordHealth(v)
 		err = n.certClient.SetLinkHealth(n.ctx, n.logs.AnnotateHealth(v))

@@ -36,6 +36,9 @@ var catalog = map[string]catalogEntry{
 	"cache":  {`"place":{"replicas":3,"minimum":2},"ports":{"from":6379,"to":6442},"health":{"path":"/up","caught_up":"/caught-up"}`, peerList, true},
 	"queue":  {`"place":{"replicas":3,"minimum":2},"moves":"restart"`, peerList + " " + secretValue, true},
 	"one":    {fields: `"place":{"replicas":1,"minimum":0},"moves":"restart"`, config: peerList},
+	"solo":   {fields: `"place":{"replicas":1,"where":{"rack":"r1"}}`},
+	"pinned": {fields: `"place":{"pinned":["none"]}`},
+	"access": {fields: `"place":{"each_node":true},"confirm":"2m"`},
 	"volume": {fields: `"place":{"each_disk":true}`},
 	"shard":  {fields: `"place":{"each_disk":true},"health":{"ok_to_stop":["ok"]},"hand_over":{"drain":["drain"],"cancel":["cancel"],"forget":["forget"]}`},
 	"vault":  {fields: `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
@@ -52,16 +55,18 @@ func checkModule(name string) error {
 }
 
 // A defect is what is wrong with a version of a module: "broken" never starts serving,
-// "crash=D" dies D after each start, and "" works.
+// "crash=D" dies D after each start, "cutoff" disconnects its node while it runs, and "" works.
 type defect string
+
+const cutsOff defect = "cutoff"
 
 // lifetime returns how long a defective version runs.
 func (d defect) lifetime() (time.Duration, error) {
 	if after, crashes := strings.CutPrefix(string(d), "crash="); crashes {
 		return time.ParseDuration(after)
 	}
-	if d != "broken" {
-		return 0, fmt.Errorf(`unknown defect %q; use "broken" or "crash=D"`, d)
+	if d != "broken" && d != cutsOff {
+		return 0, fmt.Errorf(`unknown defect %q; use "broken", "cutoff" or "crash=D"`, d)
 	}
 	return 0, nil
 }
@@ -73,11 +78,14 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 		return guestModule(name, version)
 	}
 	e := catalog[name]
-	disk, diskID, restartOn := "", "", ""
+	first, diskID, restartOn := "", "", ""
 	if strings.Contains(e.fields, "disk") || strings.Contains(e.fields, "durable") {
-		disk = fmt.Sprintf(`{"disk":{"id":"{{ disk.id }}","identity":"{{ disk.identity }}","path":"/srv/{{ disk.id }}",`+
-			`"filesystem":"ext4","disposable":%t}},`, name == "volume")
+		// Modules that share a disk must declare it alike. Their checks say which of them hold data.
+		first = `{"disk":{"id":"{{ disk.id }}","identity":"{{ disk.identity }}","path":"/srv/{{ disk.id }}","filesystem":"ext4","disposable":true}},`
 		diskID = "{{ disk.id }}"
+	}
+	if name == "access" {
+		first = fmt.Sprintf(`{"user":{"name":"ops","ssh_keys":[%q]}},`, sshKey(version))
 	}
 	if e.restarts {
 		restartOn = `,"restart_on":["file:/etc/{{ placement.name }}.conf"]`
@@ -85,6 +93,6 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 	m, err := module.Parse("catalog", fmt.Appendf(nil, `{"module":%q,"version":%d,%s,"resources":[%s
  {"file":{"path":"/etc/{{ placement.name }}.conf","template":%q,"secret":%t}},
  {"container":{"name":"{{ placement.name }}","image":"%[1]s:%[2]d","environment":{"MODULE":%[1]q,"PLACEMENT":"{{ placement.id }}","DISK":%[7]q,"DEFECT":%[8]q}%[9]s}}]}`,
-		name, version, e.fields, disk, e.config, e.usesSecret(), diskID, d, restartOn))
+		name, version, e.fields, first, e.config, e.usesSecret(), diskID, d, restartOn))
 	return &m, err
 }

@@ -71,6 +71,8 @@ const (
 // databaseCount numbers the in-memory databases, whose names are global to the process.
 var databaseCount atomic.Int64
 
+func newDatabaseName() string { return fmt.Sprintf("scenario-%d", databaseCount.Add(1)) }
+
 // create starts an empty control plane.
 func (p *controlPlane) create(w *simulation, seed uint64) error {
 	var key [32]byte
@@ -78,7 +80,7 @@ func (p *controlPlane) create(w *simulation, seed uint64) error {
 		key[i] = byte(seed >> (i % 8 * 8))
 	}
 	p.w = w
-	name := fmt.Sprintf("scenario-%d", databaseCount.Add(1))
+	name := newDatabaseName()
 	release, err := dbtest.CreateMemory(w.ctx, name)
 	if err != nil {
 		return err
@@ -88,6 +90,11 @@ func (p *controlPlane) create(w *simulation, seed uint64) error {
 	if err := p.open(); err != nil {
 		return err
 	}
+	return p.openAnchor()
+}
+
+func (p *controlPlane) openAnchor() error {
+	w := p.w
 	text, err := os.ReadFile(filepath.Join(w.dir, "master.key"))
 	if err != nil {
 		return err
@@ -308,6 +315,8 @@ func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out a
 		return decodeAndCall(a, func(q []api.PlacementHealth) (any, error) { return nil, s.SetLinkHealth(ctx, q) })
 	case sim.CallReport:
 		return decodeAndCall(a, func(q resource.Report) (any, error) { return nil, s.LinkReport(ctx, q) })
+	case sim.CallDigests:
+		return decodeAndCall(a, func(q api.DeclarationDigests) (any, error) { return nil, s.SetLinkDigests(ctx, q) })
 	case sim.CallMirror:
 		return s.LinkOwned(ctx)
 	case callKey:
@@ -331,6 +340,8 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 	p.w.must(json.Unmarshal(a.body, &pollRequest))
 	poll, err := p.c.BeginPoll(p.w.ctx, by, pollRequest)
 	if err != nil {
+		p.auditPending = true // the node may have become held
+		p.schedulePlan(planLate)
 		p.w.sendReply(m, turn, a, nil, err)
 		return
 	}
@@ -363,6 +374,7 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 // answerPoll sends the response to an agent's long poll.
 func (p *controlPlane) answerPoll(q *parkedPoll, a api.LinkResponse, err error) {
 	if err == nil && a.Declaration != nil {
+		p.w.checkDelivery(q.m, a.Declaration)
 		if q.m.gone && q.node == q.m.nodeID {
 			p.w.fail("%s was sent generation %d after it was expunged", q.m.name, a.Generation)
 		}

@@ -63,7 +63,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 	}
 	w.finalCounts["nodes "+string(n.State)]++
 	m := w.nodes[n.ID]
-	if m != nil && m.nodeID == n.ID && m.on && !m.partitioned && n.Policy == api.PolicyExpunged && len(m.runningContainers()) > 0 && m.ownsRunning() {
+	if m != nil && m.nodeID == n.ID && m.on && !m.isIsolated() && n.Policy == api.PolicyExpunged && len(m.runningContainers()) > 0 && m.ownsRunning() {
 		w.fail("%s was expunged but still runs %s", m.name, m.runningContainers())
 	}
 	if m == nil || m.nodeID != n.ID || n.State == api.NodeDecommissioned {
@@ -90,7 +90,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 }
 
 func (w *simulation) checkGeneration(m *machine, h agent.PersistedState, generation int64) {
-	if h.Newest != generation {
+	if h.Newest < generation || h.Newest > generation && !m.wasHeld {
 		w.fail("%s is at generation %d, but the target has %d", m.name, h.Newest, generation)
 	}
 }

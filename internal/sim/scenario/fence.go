@@ -33,26 +33,11 @@ func (m *machine) fenceIfAwaited(nodeID string) {
 		return
 	}
 	_, target, err := w.plane.anchor.Target(w.ctx)
-	if err == nil && target != nil && slices.ContainsFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID }) {
+	awaited := target != nil && slices.ContainsFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID })
+	if err == nil && (awaited || w.recovering) {
 		err = m.fence()
 	}
 	if err != nil {
 		w.scheduleAfter(time.Minute, func() { m.fenceIfAwaited(nodeID) })
 	}
-}
-
-// strayReplicas counts the replicas of a module that still run on expunged machines. One
-// that an operator asserted to be off and that returns is beyond muster's promise.
-func (w *simulation) strayReplicas(module string) (n int) {
-	for id, m := range w.nodes {
-		if m.nodeID != id || !m.gone || !m.on || m.assertedOff {
-			continue
-		}
-		for _, t := range m.node.Resources.Entries {
-			if of, _, runs := runningPlacement(t); runs && of == module {
-				n++
-			}
-		}
-	}
-	return n
 }

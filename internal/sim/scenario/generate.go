@@ -20,6 +20,7 @@ type generator struct {
 	active   []string // machines in service
 	removed  []string // machines that were removed
 	versions map[string]int
+	pins     int // versions of the module pinned
 	disks    []*generatedDisk
 	ends     time.Duration // when the last temporary fault ends
 }
@@ -49,6 +50,12 @@ func Generate(seed uint64) Scenario {
 			g.disks = append(g.disks, &generatedDisk{name: fmt.Sprintf("%s.%d", name, i), in: name})
 		}
 	}
+	if g.rng.IntN(2) == 0 {
+		g.pin()
+	}
+	if g.rng.IntN(3) == 0 {
+		g.addStep("deploy ceph-vm 1")
+	}
 	g.now += 10 * time.Minute // time for the agents to report their disks
 	for _, d := range g.disks {
 		if g.rng.IntN(2) == 0 {
@@ -58,13 +65,17 @@ func Generate(seed uint64) Scenario {
 	for range 10 + g.rng.IntN(16) {
 		// Half of the steps come while the previous one is still in progress.
 		g.now += g.upTo([]time.Duration{30 * time.Second, 3 * time.Minute, 5 * time.Hour, 5 * time.Hour}[g.rng.IntN(4)])
-		switch g.rng.IntN(3) {
-		case 0:
+		switch n := g.rng.IntN(20); {
+		case n < 5:
 			g.addFault()
-		case 1:
+		case n < 10:
 			g.addOperatorAction()
-		default:
+		case n < 15:
 			g.addDisruption()
+		case n < 19:
+			g.addHazard()
+		default:
+			g.addRestore()
 		}
 	}
 	g.now += g.upTo(time.Hour)

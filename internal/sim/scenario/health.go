@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim"
 )
@@ -24,6 +25,19 @@ func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resour
 	s.m.probing = false // an apply restarts the probe timer
 	s.m.startProbing()
 	return r, err
+}
+
+// CheckCredential takes no time, and is lost only in a partition.
+func (s monitoredSession) CheckCredential() error {
+	m, c := s.m, s.m.w.plane.c
+	if c == nil || m.isIsolated() {
+		return errTimeout
+	}
+	by, err := c.Authenticate(m.w.ctx, httpapi.Credentials{Bearer: m.key}, m.node.Address)
+	if err == nil {
+		err = c.Admit(m.w.ctx, by, nil)
+	}
+	return roundTripError(err)
 }
 
 func (s monitoredSession) Health() error {

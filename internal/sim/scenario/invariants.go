@@ -27,6 +27,7 @@ type invariants struct {
 	lastActivity time.Time                 // time of the last change that could justify a new plan
 	names        map[string]string         // by placement or rollout ID, for the transcript
 	disks        diskInvariants
+	safety       safetyInvariants
 }
 
 // convergenceTime is the time allowed for the fleet to converge.
@@ -34,7 +35,7 @@ const convergenceTime = 3 * time.Hour
 
 func newInvariants() invariants {
 	return invariants{desired: map[string]*module.Module{}, stable: map[string]bool{}, budget: api.DefaultBudget, runs: map[string]map[string]int{}, faults: map[string]fault{},
-		names: map[string]string{}, disks: newDiskInvariants(), lastActivity: startTime}
+		names: map[string]string{}, disks: newDiskInvariants(), safety: newSafetyInvariants(), lastActivity: startTime}
 }
 
 // noteActivity records a change, or the start or end of a fault.
@@ -57,11 +58,11 @@ func (b *invariants) onChange(m *machine, was, is sim.Entry) {
 	b.noteActivity(m.w)
 	disruptive := false
 	if of, name, ran := runningPlacement(was); ran {
-		b.addRunning(m.w, of, name, -1)
+		b.addRunning(of, name, -1)
 		disruptive = b.checkStop(m.processes[was.From.Container.Environment["PLACEMENT"]])
 	}
 	if of, name, runs := runningPlacement(is); runs {
-		b.addRunning(m.w, of, name, 1)
+		b.addRunning(of, name, 1)
 		p := m.startProcess(is.From.Container)
 		if was.Running() {
 			m.w.logf("%s restarts on %s as %s", name, m.name, p.image)
@@ -90,32 +91,18 @@ func (b *invariants) onPower(m *machine) {
 			if m.counted {
 				m.startProcess(t.From.Container)
 			}
-			b.addRunning(m.w, of, name, by)
+			b.addRunning(of, name, by)
 		}
 	}
 }
 
-// addRunning adjusts the count of a running placement and checks that the module does
-// not exceed its replica limit.
-func (b *invariants) addRunning(w *simulation, of, name string, by int) {
+// addRunning adjusts the count of a running placement.
+func (b *invariants) addRunning(of, name string, by int) {
 	if b.runs[of] == nil {
 		b.runs[of] = map[string]int{}
 	}
 	if b.runs[of][name] += by; b.runs[of][name] == 0 {
 		delete(b.runs[of], name)
-	}
-	m := b.desired[of]
-	if m == nil || by < 0 {
-		return
-	}
-	if m.StartsFirst() || m.Place.Replicas == 0 {
-		return
-	}
-	if n := b.runs[of][name]; n > 1 {
-		w.fail("%s runs on %d machines at once, want at most one", name, n)
-	}
-	if n := len(b.runs[of]) + w.strayReplicas(of); n > m.Place.Replicas {
-		w.fail("%d replicas of %s are running, want at most %d", n, of, m.Place.Replicas)
 	}
 }
 
@@ -162,6 +149,7 @@ func (b *invariants) checkTarget(w *simulation) {
 		return
 	}
 	b.trackRollouts(w, target)
+	w.checkData(target)
 	for i := range target.Nodes {
 		b.recordDecisions(w, target, &target.Nodes[i])
 		for _, p := range target.Nodes[i].Placements {

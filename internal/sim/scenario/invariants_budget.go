@@ -11,7 +11,8 @@ import (
 )
 
 // This file checks the disruption budget against the processes that actually serve. It
-// reads the target blueprint only to learn when muster chose to stop something.
+// reads the target blueprint only to learn when muster chose to stop something. The checks
+// pause while nodes are held, because accepting one is outside the budget.
 
 // detectionTime is how long muster may act in ignorance of a fault, on a fast network.
 const detectionTime = 5 * time.Second
@@ -74,7 +75,7 @@ func (m *machine) recordFault(p *process) {
 
 // isConnected reports whether the control plane has no reason to doubt the agent.
 func (m *machine) isConnected() bool {
-	return m.on && !m.partitioned && (m.poll != nil || m.w.now.Sub(m.polledAt) < detectionTime)
+	return m.on && !m.isIsolated() && (m.poll != nil || m.w.now.Sub(m.polledAt) < detectionTime)
 }
 
 // recordDecisions notes what a new target changes on a node.
@@ -184,7 +185,7 @@ func (b *invariants) checkMinimum(p *process, decidedAt time.Time) {
 			counted[id] = true
 		}
 	}
-	if least := w.versions[p.image].module.Minimum(); len(counted) < least {
+	if least := w.versions[p.image].module.Minimum(); len(counted) < least && !w.recovering {
 		w.fail("%s was stopped on %s, leaving %d of %s serving, want at least %d", p.name, p.m.name, serving, p.module, least)
 	}
 }
@@ -203,7 +204,7 @@ func (b *invariants) checkRestarts(p *process) {
 			restarting[other.m] = true
 		}
 	}
-	if limit := max(def.Rollout.BatchSize(len(all)), b.maxUnavailable(w)); len(restarting) > limit {
+	if limit := max(def.Rollout.BatchSize(len(all)), b.maxUnavailable(w)); len(restarting) > limit && !w.recovering {
 		w.fail("%s is restarting on %d nodes at once, want at most %d", p.module, len(restarting), limit)
 	}
 }
@@ -213,7 +214,7 @@ func (b *invariants) checkRestarts(p *process) {
 func (b *invariants) checkCanary(p *process) {
 	w := p.m.w
 	v := w.versions[p.image]
-	if !v.confined {
+	if v.confined = v.confined && !w.recovering; !v.confined {
 		return
 	}
 	var nodes []string
@@ -244,7 +245,7 @@ func (b *invariants) trackDrains(w *simulation, e api.AuditEntry) {
 			b.markDrained(m)
 		}
 	case lifecycle.GracefulRemove:
-		if m.removal == nil {
+		if m.leaving = true; m.removal == nil {
 			m.removal = new(removal)
 		}
 		if d := m.drain; d != nil && d.quiesced { // it stays out of service
@@ -276,7 +277,7 @@ func (b *invariants) checkUnavailable(w *simulation) {
 			nodes = append(nodes, m.name)
 		}
 	}
-	if limit := b.maxUnavailable(w); len(nodes) > limit {
+	if limit := b.maxUnavailable(w); len(nodes) > limit && !w.recovering {
 		w.fail("%s are out of service at once, want at most %s", strings.Join(nodes, ", "), api.Count(limit, "node"))
 	}
 }

@@ -27,6 +27,10 @@ type machine struct {
 	identity    credential.Identity
 	gone        bool // expunged or retired, so its replicas do not serve
 	assertedOff bool // an operator has fenced it
+	wasHeld     bool // its node has been held, so its generation may be above the target's
+	resumed     bool // the operator's latest step for its node was resume
+	leaving     bool // an operator has asked for its removal at some time
+	cutOff      bool // by a defective version
 	partitioned bool // cut off from the network
 	skew        time.Duration
 	slow        time.Duration // maximum extra delay per message
@@ -56,6 +60,7 @@ type machine struct {
 	stepping       bool // a step of its hypervisor is scheduled
 	healthChanged  bool // a verdict has changed since the agent last sent its health
 
+	sshKeys      int                 // the newest version of the module access whose keys it has had
 	generation   int64               // the node's generation in the target
 	decisions    map[string]decision // by placement ID
 	drain        *drain              // nil unless the node's policy is quiesce
@@ -106,7 +111,11 @@ func (m *machine) wipe() {
 		}
 	}
 	m.node.Resources.Mount = m.mountDisk
-	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) { m.w.invariants.onChange(m, was, is) }
+	m.sshKeys, m.leaving, m.cutOff = 0, false, false
+	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) {
+		m.w.invariants.onChange(m, was, is)
+		m.checkChange(was, is)
+	}
 	for _, d := range m.installedDrives() {
 		d.filesystemID = ""
 	}
@@ -121,6 +130,7 @@ func (m *machine) powerOn() {
 	m.rebooting = false
 	m.on, m.lostPower, m.exitErr, m.since = true, false, nil, m.w.now
 	m.w.invariants.onPower(m)
+	m.w.checkExclusive()
 	m.node.Probe, m.node.Hypervisor = m.probeHealth, m.hypervisor()
 	m.session = m.node.PowerOn(transport{m})
 	m.next, m.stop = iter.Pull(func(yield func(request) bool) {
@@ -164,6 +174,11 @@ func (m *machine) losePower() {
 	m.node.Resources.Faults = sim.ResourceFaults{}
 	m.node.Resources.PowerOff(func(resource.Ref) bool { return m.w.rng.IntN(2) == 0 })
 	m.w.invariants.onPower(m)
+	for ref, t := range m.node.Resources.Entries { // only the agent starts these again
+		if t.Running() && (ref.Kind() == resource.KindVM || t.State[resource.FieldRestart] == "no") {
+			m.w.must(m.node.Resources.Halt(ref))
+		}
+	}
 }
 
 // resumeAgent runs the agent until it next waits or exits.

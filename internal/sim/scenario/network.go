@@ -48,7 +48,7 @@ func (w *simulation) sendCall(m *machine, a request) {
 		copies = 2
 	}
 	for range copies {
-		if m.partitioned || w.withProbability(w.network.loss) {
+		if m.isIsolated() || w.withProbability(w.network.loss) {
 			w.scheduleTimeout(m, turn, a)
 			continue
 		}
@@ -68,7 +68,7 @@ func (w *simulation) scheduleTimeout(m *machine, turn int, a request) {
 
 // sendReply delivers a serialized response to an agent.
 func (w *simulation) sendReply(m *machine, turn int, a request, out any, err error) {
-	if m.partitioned || w.withProbability(w.network.loss) {
+	if m.isIsolated() || w.withProbability(w.network.loss) {
 		w.scheduleTimeout(m, turn, a)
 		return
 	}

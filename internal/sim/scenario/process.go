@@ -79,7 +79,7 @@ func (p *process) isServing() bool {
 	if p.disk != "" && m.w.invariants.disks.tracked[p.disk].disk.Policy == api.DiskPolicyExpunged {
 		return false
 	}
-	return m.on && !m.gone && !m.partitioned && p.problem() == "" && !m.w.now.Before(p.caughtUpAt)
+	return m.on && !m.gone && !m.isIsolated() && p.problem() == "" && !m.w.now.Before(p.caughtUpAt)
 }
 
 // sortedProcesses returns the machine's processes in a reproducible order.

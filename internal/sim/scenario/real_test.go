@@ -39,6 +39,9 @@ func TestReal(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	forEachScenario(t, func(t *testing.T, _, _ string, s Scenario) {
+		if slices.ContainsFunc(s.Steps, func(step Step) bool { return slices.Contains([]string{"backup", "lie", "pin"}, step.Words[0]) }) {
+			t.Skip("only the simulation has one of its steps")
+		}
 		want, err := Run(t.Context(), s)
 		if err != nil || len(want.Failures) > 0 {
 			t.Fatal(want.Failures, err)

@@ -29,6 +29,9 @@ func (w *simulation) deployModule(name string, number int, d defect) error {
 	if err != nil {
 		return err
 	}
+	if name == "pinned" {
+		m.Place.Pinned = []string{w.pinned}
+	}
 	if catalog[name].usesSecret() && w.secret == "" {
 		w.must(w.setSecret("initial"))
 	}
@@ -49,6 +52,7 @@ func (w *simulation) removeModule(name string) error {
 	if err == nil {
 		delete(w.invariants.desired, name)
 		delete(w.invariants.stable, name)
+		w.invariants.safety.removed[name] = true
 	}
 	return err
 }
@@ -103,6 +107,7 @@ func (w *simulation) controlRollout(ref, action string) (err error) {
 	case "pause":
 		_, err = s.PauseRollout(w.ctx, ref, api.RolloutRequest{})
 	case "undo":
+		w.invariants.safety.undone = w.invariants.safety.undone || ref == "access"
 		err = acceptImpacts(func(confirm []string) error {
 			_, err := s.UndoRollout(w.ctx, ref, api.RolloutRequest{Confirm: confirm})
 			return err
@@ -249,7 +254,8 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 }
 
 // moduleNames returns the sorted names of the modules that generated scenarios deploy. They leave
-// out shard, because the invariants do not expect a removal to wait for an application.
+// out shard, because the invariants do not expect a removal to wait for an application, and pinned,
+// which has its own step.
 func moduleNames() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool { return name == "shard" })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool { return name == "shard" || name == "pinned" })
 }

@@ -61,8 +61,14 @@ func (s Scenario) String() string {
 //
 //	adopt MACHINE [LABEL=VALUE]...         enroll a new machine with a token
 //	label MACHINE LABEL=VALUE...           set labels
-//	deploy MODULE VERSION [DEFECT]         add a version of a catalog module; DEFECT is broken or crash=D
+//	deploy MODULE VERSION [DEFECT]         add a version of a catalog module; DEFECT is broken, cutoff or crash=D
 //	deploy vm|ceph-vm VERSION              add a version of a virtual machine with local or Ceph disks
+//	pin MACHINE VERSION                    add a version of the module pinned, for that machine
+//	key create|revoke                      create an API key, or revoke all
+//	backup                                 copy the database
+//	restore                                go back to the copy; the operator then resumes, and accepts nodes in turn
+//	accept MACHINE                         accept a held node before its turn
+//	lie MACHINE                            claim every guest, and a generation that was never issued
 //	reboot MACHINE...                      start a rolling reboot
 //	rollout MODULE|reboot ACTION           pause, resume, force or undo
 //	secret VALUE                           rotate the secret that the catalog's modules use
@@ -133,6 +139,7 @@ var stepSyntax = map[string]struct {
 	"blank": {3, ""}, "disk": {4, ""},
 	"duplicate_nic": {2, ""}, "command": {3, ""}, "claim": {3, "time"}, "slow": {4, "time"}, "lose_state": {2, ""},
 	"kill": {2, "time"}, "kill_on_commit": {2, "time"}, "rollout": {3, ""}, "secret": {2, ""}, "budget": {2, ""}, "reboot": {2, ""},
+	"pin": {3, "number"}, "key": {2, ""}, "backup": {1, ""}, "restore": {1, ""}, "accept": {2, ""}, "lie": {2, ""},
 }
 
 func (s Step) checkSyntax() error {

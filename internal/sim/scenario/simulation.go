@@ -50,7 +50,10 @@ type simulation struct {
 	drives      map[string]*drive   // by name
 	versions    map[string]*version // by image
 	secret      string              // current value of secretName
+	pinned      string              // ID of the node to which the module pinned is deployed
 	invariants  invariants
+	backup      *backup // nil until the first
+	recovering  bool    // the database went back in time or a node lied, and the operator has not finished
 	load        Load
 	explain     bool
 	transcript  []string
@@ -113,6 +116,9 @@ func (w *simulation) close() {
 		m.powerOff()
 	}
 	w.plane.close()
+	if w.backup != nil {
+		w.backup.release()
+	}
 }
 
 // run processes events until the given time or the first failure.

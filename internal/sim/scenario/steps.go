@@ -17,7 +17,8 @@ import (
 )
 
 // operatorSteps are the steps that need the control plane.
-var operatorSteps = []string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout", "reboot"}
+var operatorSteps = []string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout", "reboot",
+	"pin", "key", "backup", "restore", "accept", "lie"}
 
 // playStep executes a step. An operator's step waits for the control plane and for the
 // operator's earlier steps, so that a resume cannot overtake its quiesce.
@@ -56,6 +57,12 @@ func (w *simulation) executeStep(s Step) {
 		w.logRejection(m.adopt(parseLabels(rest[1:])))
 	case "deploy":
 		w.logRejection(w.deployModule(rest[0], parseInt(rest[1]), defect(strings.Join(rest[2:], " "))))
+	case "key":
+		w.logRejection(w.playKey(rest[0]))
+	case "backup":
+		w.must(w.backUp())
+	case "restore":
+		w.must(w.restore())
 	case "undeploy":
 		w.logRejection(w.removeModule(rest[0]))
 	case "secret":
@@ -109,6 +116,13 @@ func (m *machine) playStep(verb string, rest []string) {
 		w.logRejection(err)
 	case "node":
 		w.logRejection(m.setPolicy(rest[0]))
+	case "pin":
+		w.pinned = m.nodeID
+		w.logRejection(w.deployModule("pinned", parseInt(rest[0]), ""))
+	case "accept":
+		w.logRejection(m.accept())
+	case "lie":
+		m.lie()
 	case "readd":
 		w.logRejection(m.readd(parseLabels(rest)))
 	case "duplicate_uuid":
@@ -181,7 +195,7 @@ func (m *machine) enroll(uuid, serial string, macs []string) (r api.EnrollReply,
 
 func (m *machine) setPolicy(event string) error {
 	s := m.w.plane.as(operator)
-	if event == "force_quiesce" {
+	if m.resumed = event == "resume"; event == "force_quiesce" {
 		_, err := s.DrainNode(m.w.ctx, m.nodeID, api.Override{Force: true, Reason: "scenario step"})
 		if m.w.plane.processAudit(); err == nil && m.drain != nil {
 			m.drain.forced = true

@@ -70,13 +70,17 @@ func templateFile(ctx context.Context) ([]byte, error) {
 // CreateMemory creates the empty, migrated database db.Memory+name. The database exists
 // until release has been called and every other connection to it is closed.
 func CreateMemory(ctx context.Context, name string) (release func() error, err error) {
-	uri := "file:/" + url.PathEscape(name) + "?vfs=memdb"
+	return createMemory(ctx, name, copyTemplate)
+}
+
+func createMemory(ctx context.Context, name string, fill func(ctx context.Context, uri string) error) (release func() error, err error) {
+	uri := memoryURI(name)
 	anchor, err := sql.Open("sqlite", uri)
 	if err != nil {
 		return nil, err
 	}
 	if err = anchor.PingContext(ctx); err == nil {
-		err = copyTemplate(ctx, uri)
+		err = fill(ctx, uri)
 	}
 	if err != nil {
 		return nil, errors.Join(err, anchor.Close())
@@ -91,10 +95,24 @@ func copyTemplate(ctx context.Context, uri string) error {
 	if err != nil {
 		return err
 	}
-	src, err := sql.Open("sqlite", t.DataSource())
+	return copyDatabase(ctx, t.DataSource(), uri)
+}
+
+func copyDatabase(ctx context.Context, source, uri string) error {
+	src, err := sql.Open("sqlite", source)
 	if err != nil {
 		return err
 	}
 	_, err = src.ExecContext(ctx, "VACUUM INTO ?", uri)
 	return errors.Join(err, src.Close())
 }
+
+// CopyMemory copies an open in-memory database to a new one, which lasts until release is called
+// and its other connections are closed.
+func CopyMemory(ctx context.Context, from, to string) (release func() error, err error) {
+	return createMemory(ctx, to, func(ctx context.Context, uri string) error {
+		return copyDatabase(ctx, memoryURI(from), uri)
+	})
+}
+
+func memoryURI(name string) string { return "file:/" + url.PathEscape(name) + "?vfs=memdb" }
