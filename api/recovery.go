@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -69,12 +70,41 @@ type Recovery struct {
 	LostSeq int64     `json:"lost_seq,omitempty"`
 	LostAt  time.Time `json:"lost_at,omitzero"`
 	// LostChanges lists the newest of the lost changes that replicas had recorded in their state
-	// directories, oldest first. It is empty after a restore to a new machine.
-	LostChanges []AuditEntry `json:"lost_changes" nullable:"false"`
-	Held        []HeldNode   `json:"held" nullable:"false"`
-	HeldTotal   int          `json:"held_total"`
+	// directories, oldest first, and any older revocation that was not repeated.
+	LostChanges []LostChange `json:"lost_changes" nullable:"false"`
+	// RevocationsUnknown is set if no replica had recorded all the lost changes, as after a restore
+	// to a new machine. Whatever was revoked by the others is valid again.
+	RevocationsUnknown bool       `json:"revocations_unknown,omitempty"`
+	Held               []HeldNode `json:"held" nullable:"false"`
+	HeldTotal          int        `json:"held_total"`
 	// Unchecked counts the nodes that have not polled since the database went back.
 	Unchecked int `json:"unchecked"`
+}
+
+// A LostChange is an audit entry that the database lost.
+type LostChange struct {
+	AuditEntry
+	Revocation RevocationState `json:"revocation,omitempty" enum:"repeated,not_repeated" doc:"Absent if the change took no access away"`
+	Note       string          `json:"note,omitempty" doc:"What was done, or what an admin must do"`
+}
+
+// A RevocationState says whether the access that a lost change took away was taken away again.
+type RevocationState string
+
+const (
+	RevocationRepeated    RevocationState = "repeated"
+	RevocationNotRepeated RevocationState = "not_repeated"
+)
+
+// Repeated says whether the change was repeated, and what that means.
+func (c LostChange) Repeated() string {
+	switch c.Revocation {
+	case RevocationRepeated:
+		return "yes: " + c.Note
+	case RevocationNotRepeated:
+		return "NO: " + c.Note
+	}
+	return "no"
 }
 
 // A HeldNode is a node that receives nothing until an admin accepts the rollback.
@@ -108,8 +138,26 @@ type DeclarationDigests struct {
 	Digests map[string]string `json:"digests" doc:"By resource (KIND:NAME) and template value (value:NAME)"`
 }
 
-// RecoveryWarning tells an admin what to check before ending recovery mode.
-const RecoveryWarning = "a key, operator or node that was revoked after the database's last entry is valid again, unless that is listed as a lost change; check them before you resume"
+// Warning tells an admin what to check before ending recovery mode. It is empty if every lost
+// revocation was repeated.
+func (r Recovery) Warning() string {
+	var warnings []string
+	if r.RevocationsUnknown {
+		warnings = append(warnings, "revocations are unknown, because no replica's journal covers all that the database lost: "+
+			"any key, password, role, node, grant, webhook, account or SSH key that was revoked after the database's last entry "+
+			"may be valid again; check them before you resume")
+	}
+	pending := 0
+	for _, c := range r.LostChanges {
+		if c.Revocation == RevocationNotRepeated {
+			pending++
+		}
+	}
+	if pending > 0 {
+		warnings = append(warnings, "muster could not repeat "+Count(pending, "lost revocation")+"; follow the steps in muster recovery show")
+	}
+	return strings.Join(warnings, "; ")
+}
 
 // Effects describes what accepting the node's rollback would do, one line each.
 func (n HeldNode) Effects() (lines []string) {

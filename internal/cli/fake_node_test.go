@@ -310,7 +310,7 @@ func (m *fakeFleet) ChangePassword(_ context.Context, c api.PasswordChange) erro
 	return m.checkAvailable()
 }
 
-func (f httpBackend) WatchTrust(context.Context, httpapi.Credentials, string, func(error)) func() {
+func (f httpBackend) WatchTrust(context.Context, httpapi.Credentials, string, func(api.Caller) error, func(error)) func() {
 	return func() {}
 }
 

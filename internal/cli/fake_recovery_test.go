@@ -13,9 +13,11 @@ func (m *fakeFleet) enterRecovery() {
 	restored := time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC)
 	lost := restored.Add(24 * time.Hour)
 	m.recovery = api.Recovery{Active: true, Cause: "the database was restored", RestoredSeq: 40, RestoredAt: restored, LostSeq: 57, LostAt: lost,
-		LostChanges: []api.AuditEntry{{Seq: 57, At: lost, Actor: "operator:ada", Action: "revoke_key", Subject: "key/abcdefghijkl"}},
-		Held:        []api.HeldNode{{NodeID: m.nodes[0].ID, Hostname: m.nodes[0].Hostname, Compared: true, Remove: []string{"service:db"}, Change: []string{"file:/etc/motd"}}},
-		HeldTotal:   1, Unchecked: 2}
+		RevocationsUnknown: true,
+		LostChanges: []api.LostChange{{Revocation: api.RevocationRepeated, Note: "the key is revoked",
+			AuditEntry: api.AuditEntry{Seq: 57, At: lost, Actor: "operator:ada", Action: "revoke_key", Subject: "key/abcdefghijkl"}}},
+		Held:      []api.HeldNode{{NodeID: m.nodes[0].ID, Hostname: m.nodes[0].Hostname, Compared: true, Remove: []string{"service:db"}, Change: []string{"file:/etc/motd"}}},
+		HeldTotal: 1, Unchecked: 2}
 }
 
 func (m *fakeFleet) Recovery(context.Context) (api.Recovery, error) { return m.recovery, nil }

@@ -29,7 +29,8 @@ func (a *app) recoveryShow() *cobra.Command {
 		Use:   "show",
 		Short: "Show what the database lost, and the held nodes",
 		Long: `Show whether musterd is in recovery mode and why, the lost changes that its state
-directory recorded, and what accepting the rollback would do on each held node.`,
+directory recorded and whether each was repeated, and what accepting the rollback would do
+on each held node.`,
 		Example: `  muster recovery show`,
 		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
@@ -62,10 +63,10 @@ func (a *app) printRecovery(w io.Writer, r api.Recovery) {
 	if r.Active && len(r.LostChanges) > 0 {
 		var rows [][]string
 		for _, e := range r.LostChanges {
-			rows = append(rows, []string{e.At.UTC().Format(time.DateTime), sanitize(e.Actor), sanitize(e.Action), sanitize(e.Subject)})
+			rows = append(rows, []string{e.At.UTC().Format(time.DateTime), sanitize(e.Actor), sanitize(e.Action), sanitize(e.Subject), sanitize(e.Repeated())})
 		}
-		fmt.Fprintln(w, "\nLost changes. The keys and passwords that they revoked have been revoked again:")
-		printTable(w, []string{"AT (UTC)", "ACTOR", "ACTION", "SUBJECT"}, rows)
+		fmt.Fprintln(w, "\nLost changes. muster repeats only those that took access away:")
+		printTable(w, []string{"AT (UTC)", "ACTOR", "ACTION", "SUBJECT", "REPEATED"}, rows)
 	}
 	if len(r.Held) > 0 {
 		fmt.Fprintln(w, "\nHeld nodes, and what accepting the rollback would do:")
@@ -77,7 +78,9 @@ func (a *app) printRecovery(w io.Writer, r api.Recovery) {
 	switch {
 	case r.Active:
 		fmt.Fprintln(w)
-		a.warn(w, "%s", api.RecoveryWarning)
+		if warning := r.Warning(); warning != "" {
+			a.warn(w, "%s", warning)
+		}
 		fmt.Fprintln(w, "next: repeat the changes that you want to keep, then run muster recovery resume")
 	case r.HeldTotal > 0:
 		fmt.Fprintln(w, "\nnext: declare again what a node should keep, or run muster recovery accept NODE")
@@ -106,7 +109,7 @@ so this removes nothing from them.`,
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			r, err := f.Recovery(c.Context())
 			if err == nil && r.Active {
-				if err = a.confirmChange(c, pendingChange{action: "end recovery mode", warning: api.RecoveryWarning, request: f.ResumeFromRecovery}); err == nil {
+				if err = a.confirmChange(c, pendingChange{action: "end recovery mode", warning: r.Warning(), request: f.ResumeFromRecovery}); err == nil {
 					err = f.ResumeFromRecovery(c.Context())
 				}
 				if err == nil {

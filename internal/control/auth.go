@@ -99,7 +99,7 @@ func (c *Control) identifyByCertificate(ctx context.Context, now time.Time, cert
 // WatchTrust implements httpapi.Service. It re-authenticates a long-running request
 // whenever any secret may have been revoked and whenever the cache entry expires. It keeps
 // no goroutine in between, because every agent's poll would add that stack to the heap.
-func (c *Control) WatchTrust(ctx context.Context, creds httpapi.Credentials, source string, revoke func(error)) (stop func()) {
+func (c *Control) WatchTrust(ctx context.Context, creds httpapi.Credentials, source string, permit func(api.Caller) error, revoke func(error)) (stop func()) {
 	leave, err := c.watcher.retain(ctx)
 	if err != nil {
 		revoke(err)
@@ -115,7 +115,7 @@ func (c *Control) WatchTrust(ctx context.Context, creds httpapi.Credentials, sou
 			return
 		}
 		untilFlush := c.keys.untilFlush()
-		valid, err := c.checkTrust(ctx, creds, source)
+		valid, err := c.checkTrust(ctx, creds, source, permit)
 		if ctx.Err() != nil {
 			return
 		}
@@ -137,9 +137,12 @@ func (c *Control) WatchTrust(ctx context.Context, creds httpapi.Credentials, sou
 }
 
 // checkTrust returns for how long the credentials of a running request need no further check.
-func (c *Control) checkTrust(ctx context.Context, creds httpapi.Credentials, source string) (time.Duration, error) {
+func (c *Control) checkTrust(ctx context.Context, creds httpapi.Credentials, source string, permit func(api.Caller) error) (time.Duration, error) {
 	now := c.now()
 	caller, until, err := c.identifyCaller(ctx, now, creds, source) // not rate limited: these credentials were valid before
+	if err == nil {
+		err = permit(caller)
+	}
 	if err == nil && caller.Operator == "" && caller.NodeID == "" { // a poll is checked when it is answered
 		err = c.checkNotRecovering(ctx)
 	}

@@ -9,12 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/fleet"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/fleet/nodes"
-	"muster.internal/internal/control/fleet/planning"
-	"muster.internal/internal/control/fleet/registration"
-	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/audit"
 )
 
 // Limits of the authentication cache.
@@ -107,42 +102,11 @@ func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, 
 	return until
 }
 
-// keyPreservingActions lists frequent audit actions that never revoke a secret. Any
-// other action, including an unknown one, flushes the cache.
-var keyPreservingActions = func() map[string]bool {
-	m := map[string]bool{"conflict": true, "session_lost": true, "reconnected": true, "add_image": true, "set_policy": true,
-		"login": true, "open_window": true, "close_window": true, "expire_window": true, "use_up_window": true,
-		"take_slot": true, "issue_token": true, "revoke_token": true, "deliver_root_password": true, "create_key": true, "create_operator": true,
-		"declare": true, "command": true, store.ActionCommandCanceled: true, "next_key": true, "retired": true, "sign_certificate": true, "disconnected": true, "recurring_drift": true, "add_provider": true, "remove_provider": true,
-		nodes.ActionClaim: true, store.ActionClaimDrain: true, store.ActionClaimCancelDrain: true, store.ActionClaimRelease: true, store.ActionClaimBreak: true, store.ActionClaimExpire: true, store.ActionClaimEnd: true,
-		delivery.ActionGrant: true, delivery.ActionGrantLive: true, delivery.ActionGrantRevoke: true, delivery.ActionGrantRevoked: true, delivery.ActionGrantFailed: true, store.ActionLabel: true, "rebooted": true, "keep_boot_records": true, nodes.ActionReservoir: true, nodes.ActionNote: true, nodes.ActionRename: true, nodes.ActionDiskMissing: true, nodes.ActionDiskReturned: true,
-		nodes.ActionDiskFailing: true, nodes.ActionDiskRecovered: true, delivery.ActionPoolDegraded: true, delivery.ActionPoolRecovered: true, store.ActionReplaceDisk: true, store.ActionReplaceCanceled: true, store.ActionReplaced: true, nodes.ActionSetFirmwareMinimum: true, nodes.ActionRemoveFirmwareMinimum: true,
-		registration.ActionAddExpected: true, registration.ActionChangeExpected: true, registration.ActionRemoveExpected: true, store.ActionExpectedMatched: true, "apply_failed": true, "reverted": true, "placement_healthy": true, "placement_unhealthy": true, delivery.ActionFlapping: true, delivery.ActionHold: true, delivery.ActionAcceptRollback: true,
-		delivery.ActionAgentRolledBack: true, store.ActionSetSecret: true, delivery.ActionRemoveSecret: true, store.ActionFirmwareWarning: true,
-		planning.ActionAddModule: true, planning.ActionSetDesiredModule: true, planning.ActionRemoveModule: true, store.ActionAbandonData: true, planning.ActionSetTarget: true, planning.ActionPlanning: true,
-		fleet.ActionArchiveAudit: true, planning.ActionPruneBlueprints: true, planning.ActionDeclareFailed: true, planning.ActionHook: true, planning.ActionHookDone: true, planning.ActionHookFailed: true,
-		string(lifecycle.DecommissionDisk): true, "hardware_changed": true, "assign_uuid": true, "second_dhcp_server": true}
-	for _, action := range planning.RolloutActions {
-		m[action] = true
-	}
-	for _, state := range api.MigrationStates {
-		m[planning.ActionMigration(state)] = true
-	}
-	for _, state := range api.PlacementStates {
-		m[store.ActionPlacement(state)] = true
-	}
-	for _, e := range []api.Event{
-		lifecycle.Sight, lifecycle.Admit, lifecycle.StartProbe, lifecycle.Dismiss, lifecycle.SetRecord, lifecycle.Enroll,
-		lifecycle.Announce, lifecycle.Survey, lifecycle.ApproveSetup, lifecycle.Take, lifecycle.SetupComplete,
-		lifecycle.Refresh, lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.Register, lifecycle.Approve, lifecycle.Deliver, lifecycle.AdoptDisk,
-		store.ActionApproveErasure, lifecycle.ReleaseErasure, lifecycle.StartErasure, lifecycle.CompleteErasure, lifecycle.FailErasure,
-		// Anonymous clients cause these, and each flush makes every waiting poll authenticate again.
-		lifecycle.Contest, lifecycle.ExpireConflict, lifecycle.ExpireCode, lifecycle.Lapse, lifecycle.ExpireRecord, lifecycle.ExpireProbe,
-	} {
-		m[string(e)] = true
-	}
-	return m
-}()
+// mayEndCredential reports whether the cache must be flushed after an audit action.
+func mayEndCredential(action string) bool {
+	e := audit.EffectOf(action)
+	return e == audit.RevokesCredential || e == audit.Undeclared
+}
 
 // untilFlush returns a context that is canceled when the cache is next flushed.
 func (a *authCache) untilFlush() context.Context {
@@ -201,7 +165,7 @@ func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 		}
 		for _, e := range es {
 			a.seq = e.Seq
-			if !keyPreservingActions[e.Action] && !api.IsRefusalSubject(e.Subject) {
+			if mayEndCredential(e.Action) {
 				a.flush()
 			}
 		}

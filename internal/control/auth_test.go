@@ -101,7 +101,7 @@ func TestRevocationIsImmediate(t *testing.T) {
 	}
 }
 
-// No lifecycle event that revokes a live key may be listed in keyPreservingActions.
+// No lifecycle event that revokes a live key may leave the cache as it is.
 func TestRevokingEventsFlushCache(t *testing.T) {
 	everything := lifecycle.Facts{}
 	v := reflect.ValueOf(&everything).Elem()
@@ -118,7 +118,7 @@ func TestRevokingEventsFlushCache(t *testing.T) {
 					continue
 				}
 				ends++
-				if keyPreservingActions[string(e.Event)] {
+				if !mayEndCredential(string(e.Event)) {
 					t.Errorf("%s revokes a key (registration %s, bundle %q) but does not flush the cache", e.Event, s, b)
 				}
 			}

@@ -11,12 +11,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -28,6 +30,7 @@ const (
 	checkpointFile = "checkpoint"      // signed, and at most a tick old
 	journalFile    = "changes.jsonl"   // the audit entries that isNotable selects
 	oldJournalFile = "changes.1.jsonl" // its predecessor
+	startFile      = "start"           // the number of the entry from which the journal has no gap
 
 	maxJournalBytes = 8 << 20 // about 20,000 entries
 )
@@ -48,14 +51,14 @@ type localHistory struct {
 	unsynced  bool
 }
 
-// isNotable reports whether an admin would want to know that e was lost: it may have revoked a
-// credential, or a person or their automation made it.
+// isNotable reports whether an admin would want to know that e was lost: it may have taken
+// access away, or a person or their automation made it.
 func isNotable(e api.AuditEntry) bool {
 	kind, _, _ := strings.Cut(e.Subject, "/")
 	switch {
 	case api.IsRefusalSubject(e.Subject):
 		return false
-	case !keyPreservingActions[e.Action]:
+	case audit.EffectOf(e.Action) != audit.KeepsAccess:
 		return true
 	case strings.HasPrefix(e.Actor, "key:"): // booters and agents have keys too
 		return kind != "boot-record" && kind != "registration" && kind != "booter"
@@ -88,7 +91,11 @@ func (c *Control) openLocalHistory(ctx context.Context) error {
 		if e.Changes, err = c.lostChanges(ctx, entries); err != nil {
 			return err
 		}
+		e.JournalStart, e.HasJournal = l.start(entries)
 		if err := c.enterRecovery(ctx, e); err != nil {
+			return err
+		}
+		if err := c.refreshAuthority(ctx); err != nil { // the old CA may have been retired again
 			return err
 		}
 	}
@@ -104,8 +111,28 @@ func (c *Control) openLocalHistory(ctx context.Context) error {
 		return err
 	}
 	l.journaled = max(saved.Seq, v.head.Seq-maxJournalCatchUp, archived.Last)
+	if !l.lost && (l.journaled > saved.Seq || saved.Seq == 0 && len(entries) == 0) {
+		if err := l.setStart(l.journaled + 1); err != nil {
+			return err
+		}
+	}
 	c.local = l
 	return c.saveLocalHistory(ctx)
+}
+
+// start returns the audit entry from which the journal has every notable one. ok is false if
+// that is unknown.
+func (l *localHistory) start(entries []api.AuditEntry) (seq int64, ok bool) {
+	text, _ := os.ReadFile(filepath.Join(l.dir, startFile))
+	seq, err := strconv.ParseInt(string(text), 10, 64)
+	if _, err := os.Stat(filepath.Join(l.dir, oldJournalFile)); err == nil && len(entries) > 0 { // older ones may have been dropped
+		seq = max(seq, entries[0].Seq)
+	}
+	return seq, err == nil && len(entries) > 0
+}
+
+func (l *localHistory) setStart(seq int64) error {
+	return atomicfile.Replace(filepath.Join(l.dir, startFile), strconv.AppendInt(nil, seq, 10), 0o600)
 }
 
 // maxJournalCatchUp is the number of audit entries that a replica reads back when it starts.
@@ -243,6 +270,9 @@ func (l *localHistory) discardLost(restoredSeq int64) error {
 	defer l.mu.Unlock()
 	if !l.lost {
 		return nil
+	}
+	if err := l.setStart(restoredSeq + 1); err != nil {
+		return err
 	}
 	for _, name := range []string{oldJournalFile, journalFile, checkpointFile} {
 		if err := os.Remove(filepath.Join(l.dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {

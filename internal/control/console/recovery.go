@@ -21,6 +21,7 @@ func recoveryPage(r *request) (*page, error) {
 		mode.Figure, mode.Tone, mode.Detail = "On", danger, "Only operators are served"
 		p.Buttons = []button{r.button("recovery-resume").primary()}
 		p.add(notice{Tone: danger, Title: "The database went back to " + state.RestoredAt.UTC().Format(time.DateTime) + " UTC", Text: sentence(state.Cause)})
+		p.add(revocationWarning(state)...)
 	}
 	held := newTable(empty{Title: "No node is held"}, "Node", "Effect of accepting the rollback")
 	for _, n := range pageOf(r, held, state.Held) {
@@ -33,18 +34,30 @@ func recoveryPage(r *request) (*page, error) {
 	if len(state.LostChanges) == 0 {
 		return p, nil
 	}
-	lost := newTable(empty{}, "Time (UTC)", "Action", "Subject", "Actor")
+	lost := newTable(empty{}, "Time (UTC)", "Action", "Subject", "Actor", "Repeated")
 	for _, e := range state.LostChanges {
-		lost.add(e.Hash, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(auditSummary(e)), mono(e.Subject), text(actorName(e.Actor)))
+		lost.add(e.Hash, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(auditSummary(e.AuditEntry)),
+			mono(e.Subject), text(actorName(e.Actor)), text(sentenceCase(e.Repeated())))
 	}
 	return p.add(newCard("Changes lost in the latest recovery", lost)), nil
+}
+
+func revocationWarning(state api.Recovery) []component {
+	if state.Warning() == "" {
+		return nil
+	}
+	return []component{notice{Tone: warning, Title: "Revoked access may be valid again", Text: sentence(state.Warning())}}
 }
 
 var recoveryActions = []*action{{
 	ID: "recovery-resume", Label: "End recovery mode", Permission: api.ActRecover, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
+		state, err := r.api.Recovery(r.ctx)
+		if err != nil {
+			return err
+		}
 		d.Text = "API keys, booters and the planner work again. Held nodes stay held."
-		d.Details = []component{notice{Tone: warning, Title: "Check the credentials first", Text: sentence(api.RecoveryWarning)}}
+		d.Details = revocationWarning(state)
 		d.Command, d.Done, d.Run = command("recovery", "resume"), "Ended recovery mode", r.api.ResumeFromRecovery
 		return nil
 	},

@@ -280,7 +280,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	execSQL(t, s, `INSERT INTO key_holders VALUES ('`+node+`', 'allowed', 1, 'operator:admin', '', '', '')`)
 	execSQL(t, s, `INSERT INTO machine_erasures VALUES ('`+node+`', 'u1', FALSE, '{"ended_at":"2026-01-01T00:00:00Z"}')`)
 	execSQL(t, s, `INSERT INTO erasures VALUES ('e1', '`+node+`', 'wwn 1', 'X1', 'canceled', 1, NULL, '{"erasure_id":"e1","state":"canceled"}')`)
-	execSQL(t, s, "INSERT INTO recovery VALUES (1, FALSE, 2, 'the database was restored', 1, 1, '', '')")
+	execSQL(t, s, "INSERT INTO recovery VALUES (1, FALSE, 2, 'the database was restored', 1, 1, '', '', FALSE)")
 	execSQL(t, s, `INSERT INTO lost_changes VALUES ('ab', 2, '{"seq":2}')`)
 	execSQL(t, s, "INSERT INTO node_holds VALUES ('"+node+"', 1, -1, TRUE, FALSE, NULL)")
 	first := must[[]api.AuditEntry](t)(s.AuditAfter(ctx, 0, "", 1))

@@ -68,7 +68,10 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 		planningService:     &planning.Service{Store: s},
 		quorumsService:      &quorums.Service{Store: s},
 		webhookService:      &webhook.Service{Store: s},
-		recoveryService:     &recovery.Service{Store: s},
+		recoveryService: &recovery.Service{Store: s, Owners: recovery.Owners{
+			RemoveWebhook: webhook.Remove, RestrictBootPolicy: netboot.RestrictBootPolicy, ClearRootPassword: netboot.DeleteRootPassword,
+			RemoveProviderRoles: delivery.RemoveProviderRoles, RevokeModuleLogins: planning.RevokeModuleLogins,
+		}},
 	}
 	if err := errors.Join(f.BackfillMachines(ctx), s.BackfillOwnDeclarations(ctx)); err != nil {
 		return nil, errors.Join(fmt.Errorf("cannot open the store: %w", err), s.Close())

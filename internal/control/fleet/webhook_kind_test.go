@@ -75,6 +75,8 @@ func TestSubjectTypesMatchAuditCalls(t *testing.T) {
 			return resolve(in, e.X)
 		case *ast.CallExpr:
 			return resolve(in, returned[calleeName(e)])
+		case *ast.SelectorExpr:
+			return e.Sel.Name == "Subject" // of another entry
 		case *ast.Ident:
 			var params []string
 			for _, field := range in.Type.Params.List {

@@ -38,9 +38,9 @@ type Service interface {
 	// authentication failure is a CodeUnauthenticated problem, except that a source
 	// with too many failures gets CodeTooMany.
 	Authenticate(ctx context.Context, p Credentials, source string) (api.Caller, error)
-	// WatchTrust calls revoke with the reason once the credentials are no longer valid,
-	// unless ctx has ended. stop ends the watch, and waits for a call in progress.
-	WatchTrust(ctx context.Context, p Credentials, source string, revoke func(error)) (stop func())
+	// WatchTrust calls revoke with the reason once the credentials are no longer valid, or permit
+	// refuses their caller, unless ctx has ended. stop ends the watch, and waits for a call in progress.
+	WatchTrust(ctx context.Context, p Credentials, source string, permit func(api.Caller) error, revoke func(error)) (stop func())
 	// As returns a session for a caller that has already been authorized.
 	As(c api.Caller) Session
 	// Ready returns nil if requests can be served, which requires the database.

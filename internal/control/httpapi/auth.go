@@ -40,13 +40,13 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 		c.Source = caller.Source
 		caller = c
 		ratelimit.Identify(ctx.Context(), caller)
-		ctx = huma.WithValue(ctx, savedCredentialsKey{}, savedCredentials{credentials, caller.Source})
+		ctx = huma.WithValue(ctx, savedCredentialsKey{}, &savedCredentials{credentials, caller.Source, caller.Role, actions})
 	}
 	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
 		q.caller = caller
 	}
 	if !mayAny(caller, actions) {
-		a.rejectRequest(ctx, api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", describeCaller(caller), actions[0]))
+		a.rejectRequest(ctx, forbidden(caller, actions))
 		return
 	}
 	if err := a.admit(ctx, caller, actions); err != nil {
@@ -69,6 +69,10 @@ func mayAny(c api.Caller, actions []api.Action) bool {
 		}
 	}
 	return false
+}
+
+func forbidden(c api.Caller, actions []api.Action) *api.Problem {
+	return api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", describeCaller(c), actions[0])
 }
 
 func describeCaller(c api.Caller) string {
@@ -117,20 +121,34 @@ func remoteHost(remote string) string {
 type savedCredentials struct {
 	credentials Credentials
 	source      string
+	role        api.Role     // that the request's session has
+	actions     []api.Action // any of which permits the request
+}
+
+// permit decides whether an open request may go on for its caller, as they are now.
+func (s *savedCredentials) permit(c api.Caller) error {
+	switch {
+	case !mayAny(c, s.actions):
+		return forbidden(c, s.actions)
+	case c.Role != s.role: // the session might still show what only the old role may see
+		p := api.Problemf(api.CodeUnavailable, "operator %s now has the role %s; repeat the request", c.Operator, c.Role)
+		p.RetryAfter = 1
+		return p
+	}
+	return nil
 }
 
 type savedCredentialsKey struct{}
 
-// whileTrusted returns a context that is canceled when the caller's credentials expire
-// or are revoked. Every long-running request must use it, so that a revoked secret gets
-// no further data.
+// whileTrusted returns a context that is canceled when the caller's credentials expire, are
+// revoked or lose the permission for the request. Event streams and long polls run in it.
 func (a *API) whileTrusted(ctx context.Context) (context.Context, context.CancelFunc) {
-	h, ok := ctx.Value(savedCredentialsKey{}).(savedCredentials)
+	h, ok := ctx.Value(savedCredentialsKey{}).(*savedCredentials)
 	if !ok { // anonymous
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := a.svc.WatchTrust(ctx, h.credentials, h.source, func(err error) { cancel(revokedError{err}) })
+	stop := a.svc.WatchTrust(ctx, h.credentials, h.source, h.permit, func(err error) { cancel(revokedError{err}) })
 	return ctx, func() { cancel(nil); stop() }
 }
 

@@ -170,7 +170,7 @@ func (s revokingSession) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) e
 	})
 }
 
-func (f *revokingService) WatchTrust(c ctx, _ httpapi.Credentials, _ string, revoke func(error)) func() {
+func (f *revokingService) WatchTrust(c ctx, _ httpapi.Credentials, _ string, _ func(api.Caller) error, revoke func(error)) func() {
 	go func() {
 		select {
 		case <-f.revoked:

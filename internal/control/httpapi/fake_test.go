@@ -342,7 +342,7 @@ type seekable struct{ *bytes.Reader }
 
 func (seekable) Close() error { return nil }
 
-func (f *fake) WatchTrust(ctx, httpapi.Credentials, string, func(error)) func() {
+func (f *fake) WatchTrust(ctx, httpapi.Credentials, string, func(api.Caller) error, func(error)) func() {
 	return func() {}
 }
 func (s session) Node(_ ctx, id string) (api.NodeDetail, error) {

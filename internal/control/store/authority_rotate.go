@@ -66,6 +66,17 @@ func (s *Store) RetireAuthorities(ctx context.Context, now time.Time, by api.Cal
 	})
 }
 
+// RetireAuthoritiesBefore retires the generations of the CA that precede one. It reports false,
+// and does nothing, if that one does not exist.
+func (t *Tx) RetireAuthoritiesBefore(generation int64) (bool, error) {
+	all, err := t.Store.readAuthorities(t)
+	if err != nil || int64(len(all)) < generation {
+		return false, err
+	}
+	_, err = t.Exec(retireAuthoritiesQuery, generation, db.Micros(t.Now))
+	return true, err
+}
+
 // AuthorityStatus returns the generations of the CA, and its status without them.
 func (s *Store) AuthorityStatus(ctx context.Context, now time.Time) (all []Authority, status api.CAStatus, err error) {
 	err = s.Snapshot(ctx, "reading the CA's status", func(r *db.ReadTx) (err error) {

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/blueprint"
 )
 
 var (
@@ -117,9 +118,12 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	if err != nil {
 		return err
 	}
-	_, err = t.Store.OpenOwn(prev)
+	old, err := t.Store.OpenOwnInEffect(prev)
 	if err == nil && !prev.Reverted && ConstantTimeEqual(prev.Digest, digest) {
 		return nil
+	}
+	if err := t.AuditRevokedAccounts(NodeSubject(id), blueprint.Accounts{Resources: old.Resources}, blueprint.Accounts{Resources: d.Resources}); err != nil {
+		return err
 	}
 	var fallback any
 	if prev.state == ownApplied {

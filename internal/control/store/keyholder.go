@@ -115,13 +115,21 @@ func (s *Store) ChooseKeyHolder(ctx context.Context, now time.Time, by api.Calle
 			return err
 		case allow:
 			return t.allowKeyHolder(n, h)
-		case h.State == api.HolderAllowed || h.State == api.HolderInstalled:
-			return t.setKeyHolderState(h, api.HolderLeaving, ActionDenyReplica, nil)
 		case h.State == "":
 			return api.Problemf(api.CodeNotFound, "node %s does not have the master key; see muster master-key show", n.Title())
 		}
-		return nil
+		_, err = t.DenyKeyHolder(nodeID)
+		return err
 	})
+}
+
+// DenyKeyHolder ends a node's permission to run a replica, and reports whether it had that.
+func (t *Tx) DenyKeyHolder(nodeID string) (bool, error) {
+	h, err := findKeyHolder(t, nodeID)
+	if err != nil || h.State != api.HolderAllowed && h.State != api.HolderInstalled {
+		return false, err
+	}
+	return true, t.setKeyHolderState(h, api.HolderLeaving, ActionDenyReplica, nil)
 }
 
 func (t *Tx) allowKeyHolder(n api.Node, h KeyHolder) error {

@@ -223,16 +223,31 @@ func (s *Service) SetProviderRoles(ctx context.Context, now time.Time, by api.Ca
 			return api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
 		}
 		p = *old
-		if p.Roles = sortedRoles(r.Roles); slices.Equal(p.Roles, old.Roles) {
-			return nil
-		}
-		if err := t.UpdateOne(setProviderRolesQuery, name, encodeRoles(p.Roles)); err != nil {
-			return err
-		}
-		_, err = t.Audit("set_provider_roles", "provider/"+name, db.Detail{"roles": p.Roles, "was": old.Roles})
+		p.Roles = sortedRoles(r.Roles)
+		_, err = setProviderRoles(t, *old, p.Roles)
 		return err
 	})
 	return p, err
+}
+
+// RemoveProviderRoles stops offering roles at a provider, and reports whether it offered any of them.
+func RemoveProviderRoles(t *store.Tx, name string, roles []string) (bool, error) {
+	p, err := findProvider(t, name)
+	if err != nil || p == nil {
+		return false, err
+	}
+	return setProviderRoles(t, *p, slices.DeleteFunc(slices.Clone(p.Roles), func(r string) bool { return slices.Contains(roles, r) }))
+}
+
+func setProviderRoles(t *store.Tx, p api.Provider, roles []string) (changed bool, err error) {
+	if slices.Equal(p.Roles, roles) {
+		return false, nil
+	}
+	if err := t.UpdateOne(setProviderRolesQuery, p.Name, encodeRoles(roles)); err != nil {
+		return false, err
+	}
+	_, err = t.Audit("set_provider_roles", "provider/"+p.Name, db.Detail{"roles": roles, "was": p.Roles})
+	return true, err
 }
 
 func sortedRoles(roles []string) []string {

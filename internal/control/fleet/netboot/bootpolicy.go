@@ -97,6 +97,30 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	if err := authorizePolicyChange(t.Caller, old, *p); err != nil {
 		return err
 	}
+	return writePolicy(t, old, p)
+}
+
+// RestrictBootPolicy takes away the SSH keys and the automatic enrollment that was has and next
+// lacks. It reports whether the boot policy had any of them.
+func RestrictBootPolicy(t *store.Tx, was, next api.BootPolicy) (bool, error) {
+	old, err := store.FindBootPolicy(t)
+	if err != nil {
+		return false, err
+	}
+	has := func(p api.BootPolicy, key string) bool {
+		want, _ := api.DescribeSSHKey(key)
+		return slices.ContainsFunc(p.SSHKeys, func(k string) bool { got, _ := api.DescribeSSHKey(k); return got == want })
+	}
+	p := old
+	p.SSHKeys = slices.DeleteFunc(slices.Clone(old.SSHKeys), func(key string) bool { return has(was, key) && !has(next, key) })
+	p.AutoEnroll = old.AutoEnroll && (next.AutoEnroll || !was.AutoEnroll)
+	if len(p.SSHKeys) == len(old.SSHKeys) && p.AutoEnroll == old.AutoEnroll {
+		return false, nil
+	}
+	return true, writePolicy(t, old, &p)
+}
+
+func writePolicy(t *store.Tx, old api.BootPolicy, p *api.BootPolicy) (err error) {
 	if p.Seq, err = t.Audit("set_policy", store.BootPolicySubject(), db.Detail{"policy": *p, "was": old}); err != nil {
 		return err
 	}

@@ -86,18 +86,24 @@ func (s *Service) rootPasswordHash(p api.RootPassword) (string, error) {
 // ClearRootPassword deletes a machine's root password. It succeeds if there is none.
 func (s *Service) ClearRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string) error {
 	return s.Write(ctx, "clearing a root password", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(serverUUID)
-		if err != nil {
-			return err
-		}
-		if current, err := store.FindRootPassword(t, m.UUID); err != nil || current == nil {
-			return err
-		}
-		if _, err := t.Exec(store.DeleteRootPasswordQuery, m.UUID); err != nil {
-			return err
-		}
-		return recordPasswordChange(t, m, "clear_root_password")
+		_, err := DeleteRootPassword(t, serverUUID)
+		return err
 	})
+}
+
+// DeleteRootPassword deletes a machine's root password within t, and reports whether it had one.
+func DeleteRootPassword(t *store.Tx, serverUUID string) (bool, error) {
+	m, err := t.LoadMachine(serverUUID)
+	if err != nil {
+		return false, err
+	}
+	if current, err := store.FindRootPassword(t, m.UUID); err != nil || current == nil {
+		return false, err
+	}
+	if _, err := t.Exec(store.DeleteRootPasswordQuery, m.UUID); err != nil {
+		return false, err
+	}
+	return true, recordPasswordChange(t, m, "clear_root_password")
 }
 
 // recordPasswordChange audits a root password change and republishes the machine's boot

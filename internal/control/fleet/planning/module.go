@@ -13,6 +13,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -251,7 +252,7 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 		return err
 	}
 	if from != 0 {
-		if err := t.UpdateOne(clearDesiredQuery, v.Name); err != nil {
+		if err := clearDesiredModule(t, v.Name, v.Document); err != nil {
 			return err
 		}
 	}
@@ -260,6 +261,39 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	}
 	_, err = t.Audit(ActionSetDesiredModule, "module/"+v.Name, db.Detail{"from": from, "to": v.Version})
 	return err
+}
+
+// clearDesiredModule ends the desired version of a module, and records the logins that its
+// successor revokes. next is nil if there is none.
+func clearDesiredModule(t *store.Tx, name string, next *module.Module) error {
+	prev, err := store.FindDesiredModule(t, name)
+	if err != nil {
+		return err
+	}
+	if err := t.AuditRevokedAccounts("module/"+name, store.ModuleAccounts(prev), store.ModuleAccounts(next)); err != nil {
+		return err
+	}
+	return t.UpdateOne(clearDesiredQuery, name)
+}
+
+// RevokeModuleLogins replaces a module's desired version with a new one that lacks some logins,
+// and returns its number. It returns 0 if the desired version has none of them.
+func RevokeModuleLogins(t *store.Tx, name string, revoked []blueprint.Login) (int64, error) {
+	desired, err := store.FindDesiredModule(t, name)
+	if err != nil {
+		return 0, err
+	}
+	kept, changed := store.ModuleAccounts(desired).Without(revoked)
+	if !changed {
+		return 0, nil
+	}
+	m := *desired
+	m.Version, m.Resources = 0, kept
+	v, _, err := storeModule(t, m)
+	if err != nil {
+		return 0, err
+	}
+	return v.Version, setDesiredModule(t, &v)
 }
 
 // SetDesiredVersion makes an existing version the desired version of its module.
@@ -309,7 +343,7 @@ func removeModule(t *store.Tx, name string) error {
 	if i < 0 {
 		return nil
 	}
-	if err := t.UpdateOne(clearDesiredQuery, name); err != nil {
+	if err := clearDesiredModule(t, name, nil); err != nil {
 		return err
 	}
 	_, err = t.Audit(ActionRemoveModule, "module/"+name, db.Detail{"from": all[i].Version})

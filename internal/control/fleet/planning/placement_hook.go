@@ -10,6 +10,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/audit"
 )
 
 var (
@@ -37,9 +38,6 @@ const (
 	ActionHookDone   = "hook_done"
 	ActionHookFailed = "hook_failed"
 )
-
-// eventActionPrefix keeps the events that modules name apart from muster's own audit actions.
-const eventActionPrefix = "event_"
 
 // Backoff and attempt budget for hook calls. Retries span about ten hours.
 const (
@@ -75,7 +73,7 @@ func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) err
 	}
 	for i, h := range m.OnExpunge {
 		if h.Event != "" {
-			if _, err := f.Audit(eventActionPrefix+h.Event, "placement/"+p.ID, detail); err != nil {
+			if _, err := f.Audit(audit.ModuleEventPrefix+h.Event, "placement/"+p.ID, detail); err != nil {
 				return err
 			}
 			continue

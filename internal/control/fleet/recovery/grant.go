@@ -1,9 +1,6 @@
 package recovery
 
 import (
-	"encoding/json"
-
-	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 )
@@ -32,37 +29,27 @@ type lostGrant struct {
 	MemberOf string `json:"member_of"`
 }
 
-// restoreLostGrant records an account that the lost change e created, so that it can be
-// revoked. The node keeps using it, but its secret cannot be delivered again.
-func restoreLostGrant(t *store.Tx, e api.AuditEntry, nodeID string) error {
-	var g lostGrant
-	if err := json.Unmarshal(e.Detail, &g); err != nil {
-		return err
-	}
-	if can, err := t.Get(canRestoreGrantQuery, []any{g.Role, g.Provider, nodeID}, new(int)); err != nil || !can {
-		return err
+// restoreGrant records an account that a lost change created, so that it can be revoked. The
+// node keeps using it, but its secret cannot be delivered again.
+func restoreGrant(c lostChange) (outcome, error) {
+	g, nodeID, now := detailOf[lostGrant](c), c.name, db.Micros(c.Now)
+	if can, err := c.Get(canRestoreGrantQuery, []any{g.Role, g.Provider, nodeID}, new(int)); err != nil || !can {
+		return outcome{}, err
 	}
 	// A node gets a new grant only after its previous one was revoked.
-	if _, err := t.Exec(supersedeGrantQuery, nodeID, g.Provider, []byte{}, db.Micros(t.Now)); err != nil {
-		return err
+	if _, err := c.Exec(supersedeGrantQuery, nodeID, g.Provider, []byte{}, now); err != nil {
+		return outcome{}, err
 	}
 	const problem = "the database lost its secret, so templates cannot use it; revoke it and grant again"
-	if _, err := t.Exec(restoreGrantQuery, g.Role, g.Provider, nodeID, g.MemberOf, []byte{}, db.Micros(t.Now), e.Actor, problem); err != nil {
-		return err
-	}
-	_, err := t.Audit("grant", store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Role, "member_of": g.MemberOf, "lost_action": "grant"})
-	return err
+	_, err := c.Exec(restoreGrantQuery, g.Role, g.Provider, nodeID, g.MemberOf, []byte{}, now, c.entry.Actor, problem)
+	return repeated(true, "the account is recorded without its secret; revoke it and grant again"), err
 }
 
-// repeatGrantRevocation revokes the grant that the lost change e had revoked.
-func repeatGrantRevocation(t *store.Tx, e api.AuditEntry, nodeID string) error {
-	var g lostGrant
-	if err := json.Unmarshal(e.Detail, &g); err != nil {
-		return err
+func revokeGrant(c lostChange) (outcome, error) {
+	g := detailOf[lostGrant](c)
+	n, err := c.Exec(revokeGrantQuery, g.Role, db.Micros(c.Now))
+	if err == nil && n > 0 {
+		_, err = c.Audit("revoke_grant", store.NodeSubject(c.name), db.Detail{"provider": g.Provider, "role": g.Role})
 	}
-	if changed, err := t.Exec(revokeGrantQuery, g.Role, db.Micros(t.Now)); err != nil || changed == 0 {
-		return err
-	}
-	_, err := t.Audit("revoke_grant", store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Role, "lost_action": "revoke_grant"})
-	return err
+	return repeated(n > 0, "the grant is revoked at its provider after you resume"), err
 }

@@ -39,28 +39,31 @@ func withdrawPower(t *store.Tx) error {
 	return nil
 }
 
-// replayBMCRemoval repeats the lost removal of the BMC of a registered or expected machine.
-func replayBMCRemoval(t *store.Tx, machine string) error {
-	b, err := store.FindBMC(t, machine)
+// removeBMC removes the BMC of a registered or expected machine.
+func removeBMC(c lostChange) (outcome, error) {
+	b, err := store.FindBMC(c.Tx, c.name)
 	if err == nil && b == nil {
-		b, err = store.FindExpectedBMC(t, machine)
+		b, err = store.FindExpectedBMC(c.Tx, c.name)
 	}
 	if err != nil {
-		return err
+		return outcome{}, err
 	}
-	return t.RemoveBMC(b, "it was removed by a change that the database lost")
+	return repeated(b != nil, "the BMC is removed"), c.RemoveBMC(b, "it was removed by a change that the database lost")
 }
 
-// replayMarkShared marks a machine as shared, as a lost change did.
-func replayMarkShared(t *store.Tx, uuid string) error {
-	if o, err := store.FindOwnership(t, uuid); err != nil || o == api.SharedMachine {
-		return err
+func markShared(c lostChange) (outcome, error) {
+	if detailOf[struct{ Ownership api.Ownership }](c).Ownership != api.SharedMachine {
+		return outcome{}, nil
 	}
-	if _, err := t.Exec(store.PutOwnershipQuery, uuid, string(api.SharedMachine)); err != nil {
-		return err
+	if o, err := store.FindOwnership(c.Tx, c.name); err != nil || o == api.SharedMachine {
+		return repeated(false, ""), err
 	}
-	if _, err := t.Audit(store.ActionSetOwnership, store.PowerSubject(uuid), db.Detail{"ownership": api.SharedMachine}); err != nil {
-		return err
+	if _, err := c.Exec(store.PutOwnershipQuery, c.name, string(api.SharedMachine)); err != nil {
+		return outcome{}, err
 	}
-	return replayBMCRemoval(t, uuid)
+	if _, err := c.Audit(store.ActionSetOwnership, store.PowerSubject(c.name), db.Detail{"ownership": api.SharedMachine}); err != nil {
+		return outcome{}, err
+	}
+	_, err := removeBMC(c)
+	return repeated(true, "the machine is shared, and has no BMC"), err
 }

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"time"
 
@@ -16,7 +17,10 @@ import (
 )
 
 // Service implements recovery mode over a store.
-type Service struct{ *store.Store }
+type Service struct {
+	*store.Store
+	Owners Owners
+}
 
 // Audit actions, with the subject "store".
 const (
@@ -25,15 +29,16 @@ const (
 )
 
 var (
-	getRecoveryQuery = db.Define("recovery/get", `SELECT active, since, cause, restored_seq, restored_at, lost, resumed FROM recovery WHERE id = 1`)
+	getRecoveryQuery = db.Define("recovery/get", `SELECT active, since, cause, restored_seq, restored_at, lost, resumed, journaled FROM recovery WHERE id = 1`)
 	putRecoveryQuery = db.Define("recovery/put", `
-INSERT INTO recovery (id, active, since, cause, restored_seq, restored_at, lost, resumed) VALUES (1, $1, $2, $3, $4, $5, $6, $7)
+INSERT INTO recovery (id, active, since, cause, restored_seq, restored_at, lost, resumed, journaled) VALUES (1, $1, $2, $3, $4, $5, $6, $7, $8)
 ON CONFLICT (id) DO UPDATE SET active = excluded.active, since = excluded.since, cause = excluded.cause, restored_seq = excluded.restored_seq,
- restored_at = excluded.restored_at, lost = excluded.lost, resumed = excluded.resumed`)
+ restored_at = excluded.restored_at, lost = excluded.lost, resumed = excluded.resumed, journaled = excluded.journaled`)
 	lastEntryQuery = db.Define("recovery/last-entry", `SELECT seq, at FROM audit WHERE seq = (SELECT seq FROM audit_head WHERE id = 1)`)
 
 	addLostChangeQuery    = db.Define("lost-changes/add", `INSERT INTO lost_changes (hash, seq, entry) VALUES ($1, $2, $3) ON CONFLICT (hash) DO NOTHING`)
-	listLostChangesQuery  = db.Define("lost-changes/list", `SELECT entry FROM lost_changes ORDER BY seq DESC LIMIT $1`)
+	hasLostChangeQuery    = db.Define("lost-changes/has", `SELECT 1 FROM lost_changes WHERE hash = $1`)
+	listLostChangesQuery  = db.Define("lost-changes/list", `SELECT entry FROM lost_changes WHERE seq > 0 ORDER BY seq DESC`)
 	clearLostChangesQuery = db.Define("lost-changes/clear", `DELETE FROM lost_changes WHERE seq > 0`)
 )
 
@@ -51,12 +56,13 @@ type State struct {
 	cause             string
 	lost              checkpoint.Checkpoint
 	resumed           string // signed, so that write access to the database cannot raise Epoch
+	journaled         bool   // a replica's journal had all the lost changes
 }
 
 func (s *Service) findState(from db.Querier) (st State, err error) {
 	var since, restoredAt int64
 	var lost string
-	found, err := from.Get(getRecoveryQuery, nil, &st.Active, &since, &st.cause, &st.RestoredSeq, &restoredAt, &lost, &st.resumed)
+	found, err := from.Get(getRecoveryQuery, nil, &st.Active, &since, &st.cause, &st.RestoredSeq, &restoredAt, &lost, &st.resumed, &st.journaled)
 	if err != nil || !found {
 		return st, err
 	}
@@ -68,7 +74,7 @@ func (s *Service) findState(from db.Querier) (st State, err error) {
 }
 
 func putState(t *store.Tx, st State) error {
-	_, err := t.Exec(putRecoveryQuery, st.Active, db.Micros(st.since), st.cause, st.RestoredSeq, db.Micros(st.restoredAt), st.lost.String(), st.resumed)
+	_, err := t.Exec(putRecoveryQuery, st.Active, db.Micros(st.since), st.cause, st.RestoredSeq, db.Micros(st.restoredAt), st.lost.String(), st.resumed, st.journaled)
 	return err
 }
 
@@ -89,6 +95,9 @@ type Evidence struct {
 	Checkpoint checkpoint.Checkpoint
 	// Changes lists audit entries that the database lacks, oldest first.
 	Changes []api.AuditEntry
+	// HasJournal is set if Changes has every notable entry from JournalStart up to Checkpoint.
+	HasJournal   bool
+	JournalStart int64
 	// OpenedAt is when the process that found the evidence opened the database. What it has
 	// declared since then cannot have reached a node that has lost changes. The default is now.
 	OpenedAt time.Time
@@ -105,30 +114,38 @@ func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Calle
 			return err
 		}
 		if !deliberate && e.Checkpoint.Epoch < st.Epoch { // as from a replica that was stopped throughout
-			return saveLostChanges(t, e.Changes)
+			return s.saveLostChanges(t, e.Changes)
 		}
 		switch entered = !st.Active; {
 		case entered:
 			st, err = enter(t, st, e)
 		case deliberate || e.Checkpoint.Epoch > max(st.Epoch, st.lost.Epoch): // it went back to a time in recovery mode
+			st.journaled = false
 			err = distrustState(t, st, e)
 		}
 		if err != nil {
 			return err
 		}
 		isNewest := e.Checkpoint.Epoch > st.lost.Epoch || e.Checkpoint.Epoch == st.lost.Epoch && e.Checkpoint.Seq > st.lost.Seq
+		if e.HasJournal && e.JournalStart <= st.RestoredSeq+1 && (isNewest || !isMuchLater(st.lost, e.Checkpoint)) {
+			st.journaled = true
+		} else if isNewest && isMuchLater(e.Checkpoint, st.lost) {
+			st.journaled = false
+		}
 		if isNewest {
 			st.lost = e.Checkpoint
 		}
-		if entered || isNewest {
-			if err := putState(t, st); err != nil {
-				return err
-			}
+		if err := putState(t, st); err != nil {
+			return err
 		}
-		return saveLostChanges(t, e.Changes)
+		return s.saveLostChanges(t, e.Changes)
 	})
 	return entered && err == nil, err
 }
+
+// isMuchLater reports whether a is later than b by more than a journal's checkpoint can lag
+// when musterd is killed. The journal's entries do not lag.
+func isMuchLater(a, b checkpoint.Checkpoint) bool { return a.At.Sub(b.At) > 2*time.Second }
 
 // enter returns the state of a new recovery.
 func enter(t *store.Tx, prev State, e Evidence) (State, error) {
@@ -171,17 +188,24 @@ func distrustState(t *store.Tx, st State, e Evidence) error {
 }
 
 // saveLostChanges stores changes for the review, and repeats the revocations among the new ones.
-func saveLostChanges(t *store.Tx, changes []api.AuditEntry) error {
+func (s *Service) saveLostChanges(t *store.Tx, changes []api.AuditEntry) error {
 	for _, e := range changes {
-		text, err := json.Marshal(e)
+		known, err := t.Get(hasLostChangeQuery, []any{e.Hash}, new(int))
 		if err != nil {
 			return err
 		}
-		added, err := t.Exec(addLostChangeQuery, e.Hash, e.Seq, string(text))
-		if err == nil && added > 0 {
-			err = repeatRevocation(t, e)
+		if known {
+			continue
 		}
+		lost, err := s.repeat(t, e)
 		if err != nil {
+			return fmt.Errorf("repeating the lost audit entry %d (%s of %s): %w", e.Seq, e.Action, e.Subject, err)
+		}
+		text, err := json.Marshal(lost)
+		if err != nil {
+			return err
+		}
+		if _, err := t.Exec(addLostChangeQuery, e.Hash, e.Seq, string(text)); err != nil {
 			return err
 		}
 	}
@@ -221,14 +245,18 @@ func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err err
 			return err
 		}
 		out = api.Recovery{Active: st.Active, Since: st.since, Cause: st.cause, RestoredSeq: st.RestoredSeq, RestoredAt: st.restoredAt,
-			LostSeq: st.lost.Seq, LostAt: st.lost.At, LostChanges: []api.AuditEntry{}}
-		return r.Each(listLostChangesQuery, []any{api.MaxRecoveryItems}, func(scan func(...any) error) error {
+			LostSeq: st.lost.Seq, LostAt: st.lost.At, LostChanges: []api.LostChange{}, RevocationsUnknown: !st.since.IsZero() && !st.journaled}
+		return r.Each(listLostChangesQuery, nil, func(scan func(...any) error) error {
 			var text string
+			var c api.LostChange
 			if err := scan(&text); err != nil {
 				return err
 			}
-			out.LostChanges = append(out.LostChanges, api.AuditEntry{})
-			return json.Unmarshal([]byte(text), &out.LostChanges[len(out.LostChanges)-1])
+			err := json.Unmarshal([]byte(text), &c)
+			if len(out.LostChanges) < api.MaxRecoveryItems || c.Revocation == api.RevocationNotRepeated {
+				out.LostChanges = append(out.LostChanges, c)
+			}
+			return err
 		})
 	})
 	slices.Reverse(out.LostChanges)

@@ -1,13 +1,13 @@
 package recovery
 
 import (
-	"cmp"
-	"encoding/json"
-	"strings"
+	"fmt"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -64,80 +64,148 @@ func transition(t *store.Tx, uuid string, e api.Event, reason string) error {
 	return t.EndWithReason(m, e, lifecycle.Facts{}, reason)
 }
 
-// repeatRevocation invalidates the credentials that the lost change e had invalidated. It
-// grants nothing, so a replacement that e issued stays unknown.
-func repeatRevocation(t *store.Tx, e api.AuditEntry) (err error) {
-	var d struct {
-		LostAction string        `json:"lost_action"`
-		RevokedKey string        `json:"revoked_key"`
-		Token      string        `json:"token"`
-		Password   bool          `json:"password"`
-		To         string        `json:"to"`
-		Ownership  api.Ownership `json:"ownership"`
-	}
-	_ = json.Unmarshal(e.Detail, &d) // other actions use these names with other types
-	kind, name, _ := strings.Cut(e.Subject, "/")
-	exec := func(q *db.Query, arg string) (n int64) {
-		if err == nil {
-			n, err = t.Exec(q, arg)
-		}
-		return n
-	}
-	var changed int64
-	action := cmp.Or(d.LostAction, e.Action) // a repeated revocation can be lost too
-	switch action {
-	case "revoke_key", "rotate_key":
-		changed = exec(dropKeyQuery, name)
-	case store.ActionRemoveBMC:
-		return replayBMCRemoval(t, name)
-	case store.ActionSetOwnership:
-		if d.Ownership == api.SharedMachine {
-			return replayMarkShared(t, name)
-		}
-	case "grant":
-		return restoreLostGrant(t, e, name)
-	case "revoke_grant":
-		return repeatGrantRevocation(t, e, name)
-	case "logout":
-		changed = exec(dropSessionQuery, d.Token)
-	case "remove_operator", "reset_password", "change_password", "change_operator":
-		if d.To == string(api.Viewer) {
-			changed = exec(demoteOperatorQuery, name)
-		}
-		if action != "change_operator" || d.Password {
-			changed += exec(lockOperatorQuery, name) + exec(dropSessionsQuery, name)
-		}
-	default:
-		if d.RevokedKey != "" {
-			return disableMachine(t, d.RevokedKey)
-		}
-	}
-	if err != nil || changed == 0 {
-		return err
-	}
-	detail := db.Detail{"lost_action": action, "token": d.Token, "password": d.Password, "to": d.To}
-	if kind == "key" {
-		_, err = t.Audit("revoke_again", "key/"+name, detail)
-	} else {
-		_, err = t.Audit("revoke_again", "operator/"+name, detail)
-	}
-	return err
+// withdrawn is the repeater of what withdrawSingleUse has already withdrawn.
+func withdrawn(lostChange) (outcome, error) {
+	return repeated(true, "unused enrollment tokens are revoked, and enrollment windows are closed"), nil
 }
 
-// disableMachine disables the machine that has an agent key. A lost expunge is not repeated,
-// because that cannot be undone.
-func disableMachine(t *store.Tx, keyID string) error {
-	var uuid string
-	if found, err := t.Get(machineOfKeyQuery, []any{keyID}, &uuid); err != nil || !found {
-		return err
+func revokeKey(c lostChange) (outcome, error) {
+	n, err := c.Exec(dropKeyQuery, c.name)
+	return repeated(n > 0, "the key is revoked"), err
+}
+
+func endSession(c lostChange) (outcome, error) {
+	n, err := c.Exec(dropSessionQuery, detailOf[struct{ Token string }](c).Token)
+	return repeated(n > 0, "the session has ended"), err
+}
+
+// restrictOperator locks a removed operator instead of deleting it, so that musterd
+// reset-password still has an account to work on if the database lost the only other admin.
+func restrictOperator(c lostChange) (o outcome, err error) {
+	d := detailOf[struct {
+		Password bool
+		To       api.Role
+	}](c)
+	if d.To == api.Viewer {
+		n, err := c.Exec(demoteOperatorQuery, c.name)
+		if o = repeated(n > 0, "the operator is a viewer"); err != nil {
+			return o, err
+		}
 	}
-	m, err := t.LoadMachine(uuid)
+	if c.entry.Action == "change_operator" && !d.Password {
+		return o, nil
+	}
+	locked, err := c.Exec(lockOperatorQuery, c.name)
 	if err != nil {
-		return err
+		return o, err
 	}
-	e := lifecycle.Disable
+	ended, err := c.Exec(dropSessionsQuery, c.name)
+	return repeated(locked+ended > 0, "the operator's password and sessions are invalid"), err
+}
+
+// disableMachine disables the machine whose agent key a change revoked, which also ends its
+// certificate, its grants and its place in the overlay. A lost expunge is not repeated, because
+// that cannot be undone.
+func disableMachine(c lostChange) (outcome, error) {
+	keyID := detailOf[struct {
+		RevokedKey string `json:"revoked_key"`
+	}](c).RevokedKey
+	if keyID == "" {
+		return outcome{}, nil
+	}
+	var uuid string
+	if found, err := c.Get(machineOfKeyQuery, []any{keyID}, &uuid); err != nil || !found {
+		return repeated(false, ""), err
+	}
+	m, err := c.LoadMachine(uuid)
+	if err != nil {
+		return outcome{}, err
+	}
+	e, note := lifecycle.Disable, "the machine is disabled, and its key is revoked"
 	if m.StoredState == api.SettingUp {
-		e = lifecycle.CancelSetup
+		e, note = lifecycle.CancelSetup, "the machine's setup is canceled, and its key is revoked"
 	}
-	return t.EndWithReason(m, e, lifecycle.Facts{}, "its key was revoked by a change that the database lost")
+	if c.entry.Action == string(lifecycle.Expunge) {
+		note += "; expunge it again"
+	}
+	return repeated(true, note), c.EndWithReason(m, e, lifecycle.Facts{}, "its key was revoked by a change that the database lost")
+}
+
+func restrictBootPolicy(c lostChange) (outcome, error) {
+	d := detailOf[struct{ Was, Policy api.BootPolicy }](c)
+	if len(missing(d.Was.SSHKeys, d.Policy.SSHKeys)) == 0 && (!d.Was.AutoEnroll || d.Policy.AutoEnroll) {
+		return outcome{}, nil
+	}
+	changed, err := c.RestrictBootPolicy(c.Tx, d.Was, d.Policy)
+	return repeated(changed, "only its removal of SSH keys or of auto_enroll"), err
+}
+
+// missing returns the elements of was that next lacks.
+func missing(was, next []string) []string {
+	return slices.DeleteFunc(slices.Clone(was), func(s string) bool { return slices.Contains(next, s) })
+}
+
+func clearRootPassword(c lostChange) (outcome, error) {
+	changed, err := c.ClearRootPassword(c.Tx, c.name)
+	return repeated(changed, "the earlier root password is deleted"), err
+}
+
+func revokeAccounts(c lostChange) (outcome, error) {
+	revoked := detailOf[struct{ Logins []blueprint.Login }](c).Logins
+	if len(revoked) == 0 {
+		return outcome{}, nil
+	}
+	what := revoked[0].String()
+	if len(revoked) > 1 {
+		what += fmt.Sprintf(" and %d more", len(revoked)-1)
+	}
+	if c.kind == "module" {
+		version, err := c.RevokeModuleLogins(c.Tx, c.name, revoked)
+		return repeated(version > 0, fmt.Sprintf("the new version %d lacks %s", version, what)), err
+	}
+	changed, err := c.RevokeOwnLogins(c.name, revoked)
+	return repeated(changed, "the node's declaration lacks "+what), err
+}
+
+// denyMasterKey leaves the revocation of the node's database login to the control plane's loop,
+// which waits until no replica runs there. This replica might.
+func denyMasterKey(c lostChange) (outcome, error) {
+	changed, err := c.DenyKeyHolder(c.name)
+	if !changed && c.entry.Action == store.ActionMasterKeyExposed {
+		return notRepeated("the node is denied, but has had the master key; run muster master-key rotate"), err
+	}
+	return repeated(changed, "the node is denied the master key"), err
+}
+
+func removeProviderRoles(c lostChange) (outcome, error) {
+	d := detailOf[struct{ Was, Roles []string }](c)
+	removed := missing(d.Was, d.Roles)
+	if len(removed) == 0 {
+		return outcome{}, nil
+	}
+	changed, err := c.RemoveProviderRoles(c.Tx, c.name, removed)
+	return repeated(changed, "only its removal of roles"), err
+}
+
+func removeWebhook(c lostChange) (outcome, error) {
+	changed, err := c.RemoveWebhook(c.Tx, c.name)
+	return repeated(changed, "the webhook is removed"), err
+}
+
+func retireCA(c lostChange) (outcome, error) {
+	generation := detailOf[struct {
+		Before int64 `json:"before_generation"`
+	}](c).Before
+	if found, err := c.RetireAuthoritiesBefore(generation); err != nil || !found {
+		return notRepeated("the database lost the new CA, and trusts the old one; run muster ca rotate, then muster ca retire"), err
+	}
+	return repeated(true, "the old CA is retired"), nil
+}
+
+func replaceSecret(c lostChange) (outcome, error) {
+	x, _, err := store.FindSecret(c.Tx, c.name)
+	if x.Version == 0 { // there is no earlier value to return to
+		return outcome{}, err
+	}
+	return notRepeated("the secret has its earlier value; run muster secret set %s", c.name), err
 }

@@ -135,6 +135,9 @@ func (s *Service) DeleteRegistration(ctx context.Context, now time.Time, by api.
 		if m.Node.ID != "" {
 			d["node_id"] = m.Node.ID
 		}
+		if m.Registration.BoundKeyID != "" {
+			d["revoked_key"] = m.Registration.BoundKeyID
+		}
 		seq, err := t.Audit(string(lifecycle.Delete), store.RegistrationSubject(m.UUID), d)
 		if err != nil {
 			return err

@@ -137,16 +137,25 @@ func (s *Service) AddWebhook(ctx context.Context, now time.Time, by api.Caller, 
 // RemoveWebhook deletes a webhook and its deliveries.
 func (s *Service) RemoveWebhook(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing a webhook", now, by, func(t *store.Tx) error {
-		w, err := loadRow(t, name)
-		if err != nil {
+		if _, err := loadRow(t, name); err != nil {
 			return err
 		}
-		for _, q := range []*db.Query{dropDeliveriesQuery, dropQuery} {
-			if _, err := t.Exec(q, name); err != nil {
-				return err
-			}
-		}
-		_, err = t.Audit("remove", subject(name), db.Detail{"receiver": w.Receiver, "pending": w.Pending})
+		_, err := Remove(t, name)
 		return err
 	})
+}
+
+// Remove deletes a webhook and its deliveries within t, and reports whether it existed.
+func Remove(t *store.Tx, name string) (bool, error) {
+	found, err := loadRows(t, getQuery, name)
+	if err != nil || len(found) == 0 {
+		return false, err
+	}
+	for _, q := range []*db.Query{dropDeliveriesQuery, dropQuery} {
+		if _, err := t.Exec(q, name); err != nil {
+			return false, err
+		}
+	}
+	_, err = t.Audit("remove", subject(name), db.Detail{"receiver": found[0].Receiver, "pending": found[0].Pending})
+	return true, err
 }

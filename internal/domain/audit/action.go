@@ -1,0 +1,116 @@
+package audit
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// An Effect says whether an audit action can take access away. A database that goes back in
+// time must repeat the actions that do.
+type Effect int
+
+const (
+	// Undeclared is the effect of an action that this version does not know. Treat it as the worst case.
+	Undeclared Effect = iota
+	// KeepsAccess takes no access away.
+	KeepsAccess
+	// RevokesAccess may take away access to a machine, a provider, a secret or the audit log's events.
+	RevokesAccess
+	// RevokesCredential may also end or restrict a credential of the API, so caches must drop those.
+	RevokesCredential
+)
+
+// ModuleEventPrefix begins the actions that modules define with their hooks.
+const ModuleEventPrefix = "event_"
+
+// declarations lists every audit action once, under its effect. Tests fail for an action that
+// the control plane records and that is missing here, and for a revocation that package recovery
+// cannot repeat.
+var declarations = map[Effect]string{
+	RevokesCredential: `
+		revoke_key rotate_key logout change_operator remove_operator change_password reset_password
+		disable delete factory_reset expunge decommission_node supersede take_over redeem rekeyed readmit
+		cancel_setup setup_failed void expire expire_key
+		retire_ca adopt_ca adopt_master_key enter_recovery revoke_again`,
+
+	RevokesAccess: `
+		revoke_token close_window set_policy set_root_password clear_root_password
+		remove_bmc set_ownership revoke_grant set_provider_roles set_secret revoke_accounts
+		deny_replica master_key_exposed rotate_master_key revoke_member remove`,
+
+	KeepsAccess: `
+		create_key create_operator login refused issue_ticket read_logs open_console close_console
+		backup archive_audit reencrypt rotate_ca resume_from_recovery hold accept_rollback
+		allow_replica deliver_master_key replica_revoked add test redeliver skip_archived
+
+		add_image remove_image add_package remove_package remove_booter second_dhcp_server deliver_root_password
+		sight admit probe dismiss expire_probe set enroll decommission reactivate rescue_on rescue_off
+		expire_rescue pin unpin join_nic expire_record assign_uuid
+
+		issue_token open_window expire_window use_up_window take_slot share unshare
+		expect change_expected remove_expected expected_matched
+		register approve deliver announce survey approve_setup take setup_complete refresh
+		expire_code expire_registration conflict reconnected session_lost evidence hardware_changed
+		detect_conflict accept separate move_nic forget expire_conflict
+
+		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted
+		label note rename reservoir fence override_budget acknowledge_foreign keep_boot_records
+		command command_void next_key sign_certificate disconnected agent_rolled_back
+		declare declare_failed apply_failed recurring_drift reverted remove_secret
+		add_provider remove_provider grant grant_live grant_revoked grant_failed
+		firmware_warning set_firmware_minimum remove_firmware_minimum
+		confirm_bmc request_power power_succeeded power_failed expunged_seen_on
+		claim drain_claim keep_claim release_claim break_claim expire_claim end_claim
+
+		adopt_disk remove_disk keep_disk expunge_disk decommission_disk replace_disk cancel_replace_disk
+		disk_replaced disk_missing disk_returned disk_failing disk_recovered pool_degraded pool_recovered
+		approve_erasure release_erasure start_erasure complete_erasure fail_erasure cancel_erasure
+		abandon_erasure withdraw_erasure expire_erasure machine_erasure_due machine_erasure_ended
+		register_erasure_key boot_to_erase refuse_erasure_boot
+
+		add_module set_desired_version remove_module set_budget set_target planning prune_blueprints
+		hook hook_done hook_failed placement_healthy placement_unhealthy placements_flapping
+		rollout_started rollout_forced
+
+		set_quorum_policy announce_member update_peers propose_epoch commit_epoch abort_epoch catch_up close`,
+}
+
+var effects = func() map[string]Effect {
+	all := map[string]Effect{}
+	declare := func(action string, e Effect) {
+		if all[action] != Undeclared {
+			panic("the audit action " + action + " is declared twice")
+		}
+		all[action] = e
+	}
+	for e, actions := range declarations {
+		for action := range strings.FieldsSeq(actions) {
+			declare(action, e)
+		}
+	}
+	for _, s := range api.PlacementStates {
+		declare(string(s)+"_placement", KeepsAccess)
+	}
+	for _, s := range api.MigrationStates {
+		declare("migration_"+string(s), KeepsAccess)
+	}
+	for _, s := range []api.RolloutState{api.RolloutProgressing, api.RolloutStalled, api.RolloutPaused,
+		api.RolloutHalted, api.RolloutCompleted, api.RolloutRolledBack, api.RolloutSuperseded} {
+		declare("rollout_"+string(s), KeepsAccess)
+	}
+	return all
+}()
+
+// EffectOf returns the declared effect of an action.
+func EffectOf(action string) Effect {
+	if strings.HasPrefix(action, ModuleEventPrefix) {
+		return KeepsAccess
+	}
+	return effects[action]
+}
+
+// Actions returns the declared actions, sorted. It omits those that modules define.
+func Actions() []string { return slices.Sorted(maps.Keys(effects)) }
