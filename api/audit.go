@@ -11,7 +11,8 @@ import (
 // AuditService reads the audit log.
 type AuditService interface {
 	// Audit returns one page of audit entries, oldest first unless f.NewestFirst is set. Without
-	// f.Archived, it omits archived entries and returns CodeGone for a cursor among them.
+	// f.Archived, it omits archived entries and returns CodeGone for a cursor among them. A subject,
+	// actor or kind that does not exist is a CodeInvalid problem.
 	Audit(ctx context.Context, f AuditFilter) (Page[AuditEntry], error)
 	// VerifyAudit verifies the hash chain of the audit log, including its archives.
 	VerifyAudit(ctx context.Context) (AuditVerdict, error)
@@ -63,9 +64,9 @@ type AuditVerdict struct {
 // An AuditFilter selects audit entries. The cursor is a sequence number; see AfterSeq.
 type AuditFilter struct {
 	Paging
-	Subject     string `query:"subject" maxLength:"256" doc:"Subject, such as registration/UUID"`
+	Subject     string `query:"subject" maxLength:"256" doc:"Subject or its name, such as node/ID, node/web1 or web1"`
 	Kind        string `query:"kind" maxLength:"256" doc:"Type of subject, such as node, optionally with an action, such as node.quiesce"`
-	Actor       string `query:"actor" maxLength:"256" doc:"Actor, such as operator:NAME or system"`
+	Actor       string `query:"actor" maxLength:"256" doc:"Actor or its name, such as operator:ada, ada or system"`
 	NewestFirst bool   `query:"newest_first" doc:"Start with the newest entry; after then selects older entries"`
 	Archived    bool   `query:"archived" doc:"Include archived entries"`
 	// Wait is how long the call waits for an entry if none match.

@@ -202,7 +202,7 @@ type DiskFilter struct {
 	NodeID   string     `query:"node" maxLength:"256" doc:"ID of a node"`
 	State    DiskState  `query:"state" enum:"in_service,decommissioned" doc:"State"`
 	Policy   DiskPolicy `query:"policy" enum:"in_service,graceful_remove,expunged" doc:"Policy"`
-	Selector string     `query:"selector" maxLength:"2048" doc:"Labels, as KEY=VALUE[,KEY=VALUE]..."`
+	Selector string     `query:"selector" maxLength:"2048" doc:"Label selector, such as class=fast or class notin (slow,old)"`
 	Search   string     `query:"search" maxLength:"256" doc:"Text in the ID, serial number, WWN, vendor, model or path, or the node's name, ignoring case"`
 }
 

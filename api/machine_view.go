@@ -138,8 +138,7 @@ type MachineViewFilter struct {
 	// address or the address. Case is ignored.
 	Search string
 	Status MachineStatus
-	// Selector has the form KEY=VALUE[,KEY=VALUE]... A key is a label or one of the properties
-	// policy, state, registration, host, vendor, model and serial.
+	// Selector matches labels and the properties in NodeSelectorKeys.
 	Selector       string
 	NeedsAttention bool
 	Sort           MachineSort // default SortByName

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"iter"
-	"strings"
 )
 
 // Page sizes of every list.
@@ -80,29 +79,3 @@ func All[T, F any, P pagedFilter[F]](ctx context.Context, list func(context.Cont
 
 // MinIDPrefix is the shortest ID prefix that the Name field of a filter matches.
 const MinIDPrefix = 4
-
-// MaxSelectorTerms is the maximum number of terms in a selector.
-const MaxSelectorTerms = 16
-
-// ParseSelector parses KEY=VALUE[,KEY=VALUE]..., all of which must match. An empty
-// selector has no terms.
-func ParseSelector(selector string) (map[string]string, error) {
-	terms := map[string]string{}
-	if selector == "" {
-		return terms, nil
-	}
-	for term := range strings.SplitSeq(selector, ",") {
-		key, value, _ := strings.Cut(term, "=")
-		if key == "" || value == "" {
-			return nil, Invalid("selector", "%.70q is not of the form KEY=VALUE", term)
-		}
-		if had, ok := terms[key]; ok && had != value {
-			return nil, Invalid("selector", "%.70q has conflicting values", key)
-		}
-		terms[key] = value
-	}
-	if len(terms) > MaxSelectorTerms {
-		return nil, Invalid("selector", "has %d terms; the maximum is %d", len(terms), MaxSelectorTerms)
-	}
-	return terms, nil
-}

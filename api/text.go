@@ -32,11 +32,7 @@ func OneOf[S ~string](field string, s S, of []S) error {
 
 // JoinList joins values with commas.
 func JoinList[S ~string](of []S) string {
-	all := make([]string, len(of))
-	for i, w := range of {
-		all[i] = string(w)
-	}
-	return strings.Join(all, ", ")
+	return strings.Join(Strings(of), ", ")
 }
 
 // Count formats a quantity, as in "1 node" or "2 nodes". The optional many is an

@@ -65,9 +65,9 @@ archived ones.`,
 	}
 	f := c.Flags()
 	numberVar(f, &after, "after", 0, 0, maxSeq, "start after this sequence number instead of showing the most recent entries")
-	f.StringVar(&filter.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
+	f.StringVar(&filter.Subject, "subject", "", "filter by subject: a name such as web1, or node/NAME, module/NAME, boot-record/MAC, …")
 	f.StringVar(&filter.Kind, "kind", "", "filter by type of subject, optionally with an action: node, node.quiesce, …")
-	f.StringVar(&filter.Actor, "actor", "", "filter by actor: operator:NAME, key:ID, node:ID, system, …")
+	f.StringVar(&filter.Actor, "actor", "", "filter by actor: an operator, a node, the ID of a key, or system")
 	numberVar(f, &filter.Limit, "limit", api.DefaultPageSize, 1, api.MaxPageSize, "maximum number of entries; use muster audit export for all of them")
 	f.BoolVarP(&follow, "follow", "f", false, "stream new entries until interrupted")
 	return c

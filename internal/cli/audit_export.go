@@ -52,7 +52,7 @@ filtered by --subject has no checkpoint.`,
 	}
 	f := c.Flags()
 	numberVar(f, &after, "after", 0, 0, maxSeq, "export only entries after this sequence number")
-	f.StringVar(&filter.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
+	f.StringVar(&filter.Subject, "subject", "", "filter by subject: a name such as web1, or node/NAME, module/NAME, boot-record/MAC, …")
 	f.StringVar(&out, "file", "", "write to this file, which must not exist")
 	return c
 }

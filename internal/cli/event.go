@@ -42,7 +42,7 @@ boot-record.admit, node.confirm or registration.progress. --kind matches a prefi
 	f := c.Flags()
 	numberVar(f, &q.After, "after", api.FromNow, 0, maxSeq, "start after this sequence number")
 	numberVar(f, &q.Last, "last", 20, 0, 1000, "without --after: number of recent changes to start from, at most 1000")
-	f.StringVar(&q.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
+	f.StringVar(&q.Subject, "subject", "", "filter by subject: a name such as web1, or node/NAME, module/NAME, boot-record/MAC, …")
 	f.StringVar(&q.Kind, "kind", "", "filter by event kind or kind prefix")
 	f.BoolVarP(&follow, "follow", "f", false, "stream new events until interrupted")
 	flagExcludes(c, "after", "last")

@@ -134,7 +134,7 @@ func (m *fakeFleet) Disks(_ context.Context, f api.DiskFilter) (api.Page[api.Nod
 func filterDisks(all []api.NodeDisk, f api.DiskFilter) api.Page[api.NodeDisk] {
 	want, _ := api.ParseSelector(f.Selector)
 	return pageOf(slices.DeleteFunc(slices.Clone(all), func(d api.NodeDisk) bool {
-		return !module.Selects(want, d.Labels) || f.State != "" && d.State != f.State
+		return !want.Matches(api.Attributes{Labels: d.Labels}) || f.State != "" && d.State != f.State
 	}), f.Paging)
 }
 

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/checkpoint"
@@ -321,7 +320,7 @@ func (m *fakeFleet) Nodes(_ context.Context, f api.NodeFilter) (api.Page[api.Nod
 		r := valueOrZero(m.regs[n.ServerUUID])
 		is := map[string]string{"policy": string(n.Policy), "state": string(n.State), "host": n.Hostname, "model": r.Product, "registration": string(r.State)}
 		maps.Copy(is, n.Labels)
-		return !module.Selects(want, is) || f.State != "" && n.State != f.State || f.Live && n.State == api.NodeDecommissioned
+		return !want.Matches(api.Attributes{Labels: is}) || f.State != "" && n.State != f.State || f.Live && n.State == api.NodeDecommissioned
 	}), f.Paging), m.checkAvailable()
 }
 

@@ -8,8 +8,31 @@ func helpTopics() []*cobra.Command {
 	return []*cobra.Command{
 		{Use: "removal", Short: "Which command to use to remove a machine or a disk", Long: removalHelp},
 		{Use: "scripting", Short: "What --yes, --dry-run, --wait, --watch and --output do", Long: scriptingHelp},
+		{Use: "selectors", Short: "What --selector accepts", Long: selectorsHelp},
 	}
 }
+
+const selectorsHelp = `A selector is a list of terms, separated by commas, that must all hold. The syntax
+is that of Kubernetes. Quote a selector that has spaces, parentheses or a leading !.
+
+TERM                MATCHES
+rack=r1, rack==r1   that value
+rack!=r1            any other value, or none
+rack in (r1,r2)     one of those values
+rack notin (r1,r2)  any other value, or none
+rack                any value
+!rack               no value
+
+A key is a label or one of these properties:
+
+node, machine, power  host, serial, vendor, model, state, policy, registration, and
+                        image, which is the image that the node runs
+registration          host, serial, vendor, model, state, method, expunged
+boot                  those of a registration, mode, network, and the assigned image
+disk                  node, vendor, model, policy, pool
+
+A label that nothing has is an error, and so is an unknown host, serial or state.
+"muster node ls --selector" shows what a selector matches.`
 
 const removalHelp = `Choose the command by what you want to do. Only "erase" and --erase erase a disk.
 

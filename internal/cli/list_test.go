@@ -49,7 +49,5 @@ func TestListsAreCompleteAndFilteredByTheServer(t *testing.T) {
 	if out := f.succeed("audit ls --kind registration.approve_setup --limit 1 -o json"); strings.Count(out, `"action": "approve_setup"`) != 1 {
 		t.Errorf("the newest approval:\n%s", out)
 	}
-	if out := f.succeed("audit ls --actor operator:nobody -o json"); strings.TrimSpace(out) != "[]" {
-		t.Errorf("entries of an unknown actor:\n%s", out)
-	}
+	f.expect(exitUsage, "", "audit ls --actor operator:nobody", "knows no actor", "admin")
 }

@@ -163,7 +163,7 @@ assigned to boot.
 	choiceVar(c, &state, "state", "", "list the identity records in this state", append(slices.Clone(api.MachineStates), stateExpected)...)
 	c.Flags().StringVar(&filter.Search, "search", "", "list the servers that have this text in their name, serial number, UUID, MAC address or address")
 	choiceVar(c, &filter.Status, "status", "", "list the servers with this status", api.MachineStatuses...)
-	c.Flags().StringVar(&filter.Selector, "selector", "", "list the servers with these labels or properties, KEY=VALUE[,KEY=VALUE]...")
+	c.Flags().StringVar(&filter.Selector, "selector", "", "filter "+selectorExample)
 	c.Flags().BoolVar(&filter.NeedsAttention, "needs-attention", false, "list the servers that muster status reports")
 	c.Flags().BoolVar(&unadopted, "unadopted", false, "list known machines that are not in the fleet, with vendor, part and serial number")
 	return c

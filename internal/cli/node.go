@@ -22,7 +22,7 @@ hostname, MAC address or UUID.
 
 Commands that change a node accept --selector instead of NODE, for example --selector
 rack=r1,model="PowerEdge R640". It matches labels and the properties policy, state,
-registration, host, vendor, model and serial. The command lists the matching nodes,
+registration, host, vendor, model, serial and image. The command lists the matches,
 shows its impact on all of them together, and asks you to type their count. A failure on
 one node does not stop the others, except with --wait and in "muster node declare".`)
 	return addHelpSections(c,
@@ -76,7 +76,7 @@ failed resources, reverted declaration or unhealthy pool.`,
 				if err := checkSelector(selector); err != nil {
 					return err
 				}
-				filters = append(filters, strings.Split(selector, ",")...)
+				filters = append(filters, selector)
 			}
 			filter := api.NodeFilter{Live: !all, Selector: strings.Join(filters, ","), Search: search, WithStatus: true}
 			ns, err := api.All(c.Context(), f.Nodes, filter)
@@ -118,7 +118,7 @@ failed resources, reverted declaration or unhealthy pool.`,
 			})
 		}),
 	}
-	c.Flags().StringVar(&selector, "selector", "", "filter by labels or properties, KEY=VALUE[,KEY=VALUE]...")
+	c.Flags().StringVar(&selector, "selector", "", "filter "+selectorExample)
 	c.Flags().StringVar(&search, "search", "", "filter by text in the ID, UUID, hostname or serial number")
 	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
 	c.Flags().StringArrayVar(&labels, "label", nil, "filter by label, as key=value (repeatable)")

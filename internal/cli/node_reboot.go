@@ -65,7 +65,7 @@ first. A disconnected agent reboots when it reconnects.`,
 		}),
 	}
 	f := c.Flags()
-	f.StringVar(&selector, "selector", "", "instead of NODE: select by labels or properties, KEY=VALUE[,KEY=VALUE]...")
+	f.StringVar(&selector, "selector", "", "instead of NODE: select "+selectorExample)
 	f.StringVar(&image, "image", "", "name of the image to boot (default: each node's assigned image)")
 	durationVar(f, &deadline, "deadline", time.Second, 24*time.Hour, "how long a node may take to return, and then to become healthy (default: 20m)")
 	f.BoolVar(&now, "now", false, "emergency override: reboot at once, ignoring the disruption budget")

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	powerSelectorUsage = "instead of MACHINE: select by labels or properties, KEY=VALUE[,KEY=VALUE]..."
+	powerSelectorUsage = "instead of MACHINE: select " + selectorExample
 	powerPollInterval  = 300 * time.Millisecond
 	// maxPowerLookups is how many machines are fetched one by one instead of listing all.
 	maxPowerLookups = 10
@@ -90,7 +90,7 @@ func findPowerTargets(ctx context.Context, f api.Fleet, names []string, selector
 		}
 	}
 	if len(ids) == 0 {
-		return nil, api.Problemf(api.CodeNotFound, "no machine matches %s", strings.ReplaceAll(selector, ",", " and "))
+		return nil, api.Problemf(api.CodeNotFound, "no machine matches %s", selector)
 	}
 	return fetchPower(ctx, f, ids)
 }

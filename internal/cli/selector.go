@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 )
 
 // A target is an object that a command can act on through --selector.
@@ -24,10 +23,31 @@ type targetLister func(ctx context.Context, f fleet, selector string) ([]target,
 
 // matchTargets returns the targets whose properties match selector, for the selectors that
 // the control plane cannot evaluate.
-func matchTargets(ts []target, selector string) []target {
-	want, _ := api.ParseSelector(selector) // selectTargets has checked it
-	return slices.DeleteFunc(ts, func(t target) bool { return !module.Selects(want, t.properties) })
+func matchTargets(ts []target, selector string, keys api.SelectorKeys, listErr error) ([]target, error) {
+	if listErr != nil {
+		return nil, listErr
+	}
+	all := make([]api.Attributes, len(ts))
+	for i, t := range ts {
+		all[i].Labels = t.properties
+	}
+	s, err := keys.Parse(selector, slices.Values(all))
+	return slices.DeleteFunc(ts, func(t target) bool { return !s.Matches(api.Attributes{Labels: t.properties}) }), err
 }
+
+// The properties of the targets that the CLI selects itself.
+var (
+	diskKeys = api.SelectorKeys{Noun: "disk", Texts: []string{"vendor", "model", "pool"}, Names: []string{"node"}, States: map[string][]string{
+		"policy": api.Strings([]api.DiskPolicy{api.DiskPolicyInService, api.DiskPolicyGracefulRemove, api.DiskPolicyExpunged})}}
+	unadoptedDiskKeys = api.SelectorKeys{Noun: "adoptable disk", Texts: []string{"vendor", "model"}, Names: []string{"node"}}
+	registrationKeys  = api.SelectorKeys{Noun: "machine", Texts: []string{"vendor", "model", "method"}, Names: []string{"host", "serial"},
+		States: map[string][]string{"state": api.Strings(api.RegistrationStates), "expunged": {"yes", "no"}}}
+	bootRecordKeys = api.SelectorKeys{Noun: "boot record", Texts: []string{"vendor", "model", "method", "mode", "image"},
+		Names: []string{"host", "serial", "network"}, States: map[string][]string{"state": api.Strings(api.BootStates), "expunged": {"yes", "no"}}}
+)
+
+// selectorExample ends the usage of every --selector flag.
+const selectorExample = "by labels or properties, such as rack=r1,host!=web3 (see muster help selectors)"
 
 // withSelector adds --selector to a command that acts on one object, so that it runs
 // once for each match. A command that asks for a serial number still asks for each
@@ -36,7 +56,7 @@ func matchTargets(ts []target, selector string) []target {
 func (a *app) withSelector(c *cobra.Command, what string, find targetLister, own ...string) *cobra.Command {
 	one, check := c.RunE, c.Args
 	var selector string
-	c.Flags().StringVar(&selector, "selector", "", "instead of "+what+": select by labels or properties, KEY=VALUE[,KEY=VALUE]...")
+	c.Flags().StringVar(&selector, "selector", "", "instead of "+what+": select "+selectorExample)
 	given := func(args []string) []string {
 		if selector == "" {
 			return args
@@ -63,10 +83,8 @@ func (a *app) withSelector(c *cobra.Command, what string, find targetLister, own
 }
 
 func checkSelector(selector string) error {
-	if _, err := api.ParseSelector(selector); err != nil {
-		return usagef("invalid --selector %s: expected KEY=VALUE[,KEY=VALUE]... with at most %d different keys", selector, api.MaxSelectorTerms)
-	}
-	return nil
+	_, err := api.ParseSelector(selector)
+	return err
 }
 
 // selectTargets returns the matches of selector, and lists them for the user to confirm.
@@ -83,14 +101,14 @@ func (a *app) selectTargets(c *cobra.Command, what, selector string, find target
 		return nil, err
 	}
 	if len(ts) == 0 {
-		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), strings.Join(strings.Split(selector, ","), " and "))
+		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), selector)
 	}
 	a.listSelection(c, ts)
 	return ts, nil
 }
 
 // nodeTargets lists the nodes that are not decommissioned. Selectors match their
-// labels, policy, state, registration, host, vendor, model and serial.
+// labels, policy, state, registration, host, vendor, model, serial and image.
 func nodeTargets(ctx context.Context, f fleet, selector string) ([]target, error) {
 	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Live: true, Selector: selector})
 	var ts []target
@@ -111,7 +129,7 @@ func diskTargets(ctx context.Context, f fleet, selector string) ([]target, error
 		maps.Copy(is, d.Labels)
 		ts = append(ts, target{d.ID, host + " " + d.Disk.Describe(), is})
 	}
-	return matchTargets(ts, selector), err
+	return matchTargets(ts, selector, diskKeys, err)
 }
 
 // registrationTargets lists registered machines. Selectors match their state,
@@ -132,7 +150,7 @@ func registrationTargets(ctx context.Context, f fleet, selector string) ([]targe
 		maps.Copy(is, labels[r.NodeID])
 		ts = append(ts, target{r.ServerUUID, machineRef(r), is})
 	}
-	return matchTargets(ts, selector), err
+	return matchTargets(ts, selector, registrationKeys, err)
 }
 
 // unadoptedDiskTargets lists the disks that can be adopted. Selectors match their node,
@@ -160,7 +178,7 @@ func unadoptedDiskTargets(ctx context.Context, f fleet, selector string) ([]targ
 		is["node"], is["vendor"], is["model"] = host, d.Disk.Vendor, d.Disk.Model
 		ts = append(ts, target{d.NodeID + " " + d.Name, host + " " + d.Disk.Describe(), is})
 	}
-	return matchTargets(ts, selector), err
+	return matchTargets(ts, selector, unadoptedDiskKeys, err)
 }
 
 // bootRecordTargets lists boot records. Selectors match their state, mode, network and
@@ -186,5 +204,5 @@ func bootRecordTargets(ctx context.Context, f fleet, selector string) ([]target,
 		}
 		ts = append(ts, target{r.MAC, cmp.Or(m.name, r.Address, r.MAC), is})
 	}
-	return matchTargets(ts, selector), err
+	return matchTargets(ts, selector, bootRecordKeys, err)
 }

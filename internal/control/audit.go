@@ -9,6 +9,9 @@ import (
 
 // Audit returns the matching audit entries, waiting up to f.Wait for at least one.
 func (s session) Audit(ctx context.Context, f api.AuditFilter) (page api.Page[api.AuditEntry], err error) {
+	if f, err = s.resolveAuditFilter(ctx, f); err != nil {
+		return page, err
+	}
 	list := s.store.Audit
 	if f.Archived {
 		list = s.auditWithArchives

@@ -39,7 +39,7 @@ func TestRevocationEndsOpenRequests(t *testing.T) {
 					return err
 				},
 				"an event stream": func(ctx context.Context, c *client.Client, open func()) error {
-					return c.Events(ctx, api.EventQuery{After: api.FromNow, Subject: "nobody/x"}, func(api.FeedEvent) error {
+					return c.Events(ctx, api.EventQuery{After: api.FromNow, Subject: "request/never"}, func(api.FeedEvent) error {
 						open()
 						return nil
 					})

@@ -196,7 +196,13 @@ func progressEvents(l api.InstallLog) []api.FeedEvent {
 
 // Events calls f for each event that matches q. It replays past events from the
 // database at the caller's pace, then streams new ones.
-func (s session) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
+func (s session) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) (err error) {
+	if err := checkKindPrefix(q.Kind); err != nil {
+		return err
+	}
+	if q.Subject, err = s.resolveSubject(ctx, q.Subject, true, false); err != nil {
+		return err
+	}
 	r := eventReader{session: s, q: q, f: f, changes: s.by.May(api.ActAuditRead), progress: s.by.May(api.ActRegistrationRead)}
 	head, err := s.store.Head(ctx)
 	if err != nil {

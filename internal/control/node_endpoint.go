@@ -6,11 +6,10 @@ import (
 	"slices"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 )
 
 func (s session) NodeEndpoints(ctx context.Context, selector string) ([]api.NodeEndpoint, error) {
-	want, err := api.ParseSelector(selector)
+	selected, err := s.store.SelectNodes(ctx, selector)
 	if err != nil {
 		return nil, err
 	}
@@ -25,7 +24,7 @@ func (s session) NodeEndpoints(ctx context.Context, selector string) ([]api.Node
 	var all []api.NodeEndpoint
 	for i := range state.Nodes {
 		n := state.Nodes[i].Node
-		if n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged || !module.Selects(want, n.Labels) {
+		if n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged || selected != nil && !selected[n.ID] {
 			continue
 		}
 		s.presence.fillLink(s.now(), &n)

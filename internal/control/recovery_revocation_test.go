@@ -1,7 +1,6 @@
 package control_test
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -116,24 +115,22 @@ func TestRestoreRevivesNoAccount(t *testing.T) {
 		h := p.newAgent(1)
 		declare := func(motd, keys, more string) api.LinkResponse {
 			const format = `"resources": [{"user": {"name": %q, "ssh_keys": [%s]}}, {"file": {"path": "/%[1]s", "content": %[3]q}}%s]}`
-			m, err := module.Parse("ssh", fmt.Appendf(nil, `{"module": "ssh", "version": 1, "place": {"each_node": true}, `+format, "ada", keys, motd, ""))
+			m, err := module.Parse("ssh", fmt.Appendf(nil, `{"module": "ssh", "version": 1, "base": true, "place": {"each_node": true}, `+format, "ada", keys, motd, ""))
 			p.ok(err)
 			m.Version = 0 // the next one
 			p.ok(errorOf(p.admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
 			var own resource.Declaration
 			p.ok(own.UnmarshalJSON(fmt.Appendf(nil, "{"+format, "eve", keys, motd, more)))
 			p.ok(errorOf(p.admin.Declare(ctx, h.node, own)))
-			p.pollUntil("the module is delivered", func() bool {
-				h.keepalive(p, api.Capability, nil)
-				p.ok(p.c.Plan(ctx))
-				d := must(p, func(ctx context.Context) (api.NodeDeclaration, error) { return p.admin.Declaration(ctx, h.node) })
-				p.ok(h.c.LinkReport(ctx, resource.Report{Generation: d.Generation, Outcome: resource.OutcomeOK}))
-				file := d.Declaration.Find("file:/ada")
-				return file != nil && file.File.Content == motd
-			})
+			h.keepalive(p, api.Capability, nil)
+			p.ok(p.c.Plan(ctx))
 			return h.mustPoll(p, 0)
 		}
-		declare("old", fmt.Sprintf("%q, %q", stolenSSHKey, keptSSHKey), `, {"user": {"name": "bob"}}`)
+		old := declare("old", fmt.Sprintf("%q, %q", stolenSSHKey, keptSSHKey), `, {"user": {"name": "bob"}}`)
+		if old.Declaration.Find("user:ada") == nil {
+			report, _ := p.c.LastPlan()
+			p.Fatalf("the module was not placed: %+v", report)
+		}
 		var restore func()
 		p.whileStopped(func() { restore = p.copyDatabase() }, h)
 		has := declare("new", fmt.Sprintf("%q", keptSSHKey), "")

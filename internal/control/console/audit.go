@@ -5,8 +5,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -81,12 +81,8 @@ func auditPage(r *request) (*page, error) {
 	p.add(r.filters(
 		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node.quiesce or request.refused"},
 		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as admin or system"},
-		field{Name: "subject", Label: "Subject", Placeholder: "Subject, such as module/web"}))
-	actor := r.query("actor")
-	if !strings.Contains(actor, ":") && !slices.Contains([]string{"", "system", "anonymous"}, actor) {
-		actor = "operator:" + actor
-	}
-	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: r.paging(), NewestFirst: true, Kind: r.query("kind"), Actor: actor, Subject: r.query("subject")})
+		field{Name: "subject", Label: "Subject", Placeholder: "Subject, such as web1 or module/web"}))
+	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: r.paging(), NewestFirst: true, Kind: r.query("kind"), Actor: r.query("actor"), Subject: r.query("subject")})
 	if err != nil {
 		return p, err
 	}
@@ -102,10 +98,19 @@ func auditPage(r *request) (*page, error) {
 	return p.add(newCard("", t.paginate(r, entries.Next))), nil
 }
 
+// historyOf returns a subject's audit entries, newest first. The API refuses a subject that has none.
+func historyOf(r *request, subject string, paging api.Paging) (api.Page[api.AuditEntry], error) {
+	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: paging, Subject: subject, NewestFirst: true})
+	if p, ok := errors.AsType[*api.Problem](err); ok && len(p.Errors) == 1 && p.Errors[0].Field == "subject" {
+		err = nil
+	}
+	return entries, err
+}
+
 // historyCard shows the newest audit entries of a subject that belongs to a node.
 func historyCard(r *request, subject, nodeID string) (card, error) {
 	const maxEntries = 8
-	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: api.Paging{Limit: maxEntries}, Subject: subject, NewestFirst: true})
+	entries, err := historyOf(r, subject, api.Paging{Limit: maxEntries})
 	var list steps
 	for _, e := range entries.Items {
 		list = append(list, step{Tone: auditTone(e), Title: text(stateLabel(e.Action)), Aside: at(e.At).withDetail(auditActor(e, nodeID))})

@@ -256,7 +256,7 @@ func machineTimelineTab(r *request, p *page, m api.MachineDetail) error {
 	var entries []api.AuditEntry
 	more := false
 	for _, subject := range slices.DeleteFunc(subjects, func(s string) bool { return s == "" }) {
-		found, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: r.paging(), Subject: subject, NewestFirst: true})
+		found, err := historyOf(r, subject, r.paging())
 		if err != nil {
 			return err
 		}

@@ -191,6 +191,32 @@ func (d *DB) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEn
 	return page, err
 }
 
+var (
+	hasAuditSubjectQuery = Define("audit/has-subject", `SELECT 1 FROM audit WHERE subject = $1 LIMIT 1`)
+	hasAuditActorQuery   = Define("audit/has-actor", `SELECT 1 FROM audit WHERE actor = $1 LIMIT 1`)
+)
+
+// HasAuditSubject reports whether an entry that is not archived has a subject.
+func (d *DB) HasAuditSubject(ctx context.Context, subject string) (bool, error) {
+	return d.hasAuditEntry(ctx, hasAuditSubjectQuery, subject)
+}
+
+// HasAuditActor reports whether an entry that is not archived has an actor.
+func (d *DB) HasAuditActor(ctx context.Context, actor string) (bool, error) {
+	return d.hasAuditEntry(ctx, hasAuditActorQuery, actor)
+}
+
+func (d *DB) hasAuditEntry(ctx context.Context, q *Query, value string) (found bool, err error) {
+	if value == "" {
+		return false, nil
+	}
+	err = d.Read(ctx, "searching the audit log", func(r *ReadTx) (err error) {
+		found, err = r.Get(q, []any{value}, new(int))
+		return err
+	})
+	return found, err
+}
+
 // DecodeAuditCursor returns the sequence number in a cursor of the audit log.
 func DecodeAuditCursor(cursor string) (int64, error) {
 	key, err := DecodeCursor(auditList.Name, auditList.Key, cursor)

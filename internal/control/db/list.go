@@ -5,7 +5,7 @@ import (
 	"context"
 	"encoding/base64"
 	"fmt"
-	"maps"
+	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -54,6 +54,7 @@ type PageQuery struct {
 	limit      int
 	conditions []string
 	args       []any
+	ifEmpty    []func(Querier) error
 	err        error
 }
 
@@ -168,41 +169,49 @@ func (q *PageQuery) Named(name string, names []string, ids ...string) {
 	q.Where(strings.Join(matches, " OR "), name)
 }
 
-// contains returns SQL that tests whether text contains part. Unlike LIKE, it is
-// case-sensitive on both engines.
-func contains(text, part string) string { return "replace(" + text + ", " + part + ", '') <> " + text }
+// A Reference describes the objects that a filter names.
+type Reference struct {
+	Field   string
+	Missing string // format of the problem, with the name and those that exist
+	Exists  *Query // takes a name
+	List    *Query // returns some names
+}
 
-// Selector requires every term of selector to match a label or, if the row has no label
-// with that key, a property. labels is a column that holds a JSON object, and properties
-// maps keys to SQL expressions.
-//
-// The engines share no JSON syntax, so this compares text. That is exact because no
-// character of a valid label needs escaping.
-func (q *PageQuery) Selector(selector, labels string, properties map[string]string) {
-	terms, err := api.ParseSelector(selector)
-	if q.err = cmp.Or(q.err, err); len(terms) == 0 {
-		return
+// EqualReference is like Equal for a value that names an object. It is an error if the page is
+// empty and the object does not exist.
+func (q *PageQuery) EqualReference(column, name string, to *Reference) {
+	if q.Equal(column, name); name != "" {
+		q.ifEmpty = append(q.ifEmpty, func(from Querier) error { return to.check(from, name) })
 	}
-	condition := contains(labels, "$1")
-	if len(properties) > 0 {
-		condition += " OR NOT " + contains(labels, "$2") + " AND $3 = CASE CAST($4 AS text)"
-		for _, key := range slices.Sorted(maps.Keys(properties)) {
-			condition += " WHEN '" + key + "' THEN " + properties[key]
-		}
-		condition += " END"
+}
+
+func (r *Reference) check(from Querier, name string) error {
+	if found, err := from.Get(r.Exists, []any{name}, new(int)); err != nil || found {
+		return err
 	}
-	for _, key := range slices.Sorted(maps.Keys(terms)) {
-		member := strconv.Quote(key) + ":"
-		args := []any{member + strconv.Quote(terms[key])}
-		if len(properties) > 0 {
-			args = append(args, member, terms[key], key)
-		}
-		q.Where(condition, args...)
+	var names []string
+	err := from.Each(r.List, nil, func(scan func(...any) error) error {
+		names = append(names, "")
+		return scan(&names[len(names)-1])
+	})
+	return cmp.Or(err, error(api.Invalid(r.Field, r.Missing, name, api.ListSome(names))))
+}
+
+// ReadSelectedPage is ReadPage for the rows whose ID is selected. A nil map selects all.
+func ReadSelectedPage[T any](from Querier, q *PageQuery, scanRow func(scan func(...any) error) (T, error),
+	selected map[string]bool, id func(T) string) (api.Page[T], error) {
+	if selected == nil {
+		return ReadPage(from, q, scanRow)
 	}
+	return readPage(from, q, math.MaxInt32, scanRow, func(item T) bool { return selected[id(item)] })
 }
 
 // ReadPage runs q. scanRow reads the columns of the list's Select.
 func ReadPage[T any](from Querier, q *PageQuery, scanRow func(scan func(...any) error) (T, error)) (api.Page[T], error) {
+	return readPage(from, q, q.limit+1, scanRow, nil) // one extra row tells whether another page follows
+}
+
+func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan func(...any) error) (T, error), keep func(T) bool) (api.Page[T], error) {
 	if q.err != nil {
 		return api.Page[T]{}, q.err
 	}
@@ -213,16 +222,24 @@ func ReadPage[T any](from Querier, q *PageQuery, scanRow func(scan func(...any) 
 		dest[i] = &key[i]
 	}
 	page := api.Page[T]{Items: []T{}}
-	// One extra row tells whether another page follows.
-	err := from.Each(statement.(*Query), append(slices.Clip(q.args), q.limit+1), func(scan func(...any) error) error {
-		if len(page.Items) == q.limit {
-			page.Next = EncodeCursor(l.Name, key...)
+	err := from.Each(statement.(*Query), append(slices.Clip(q.args), rows), func(scan func(...any) error) error {
+		if len(page.Items) == q.limit { // with keep, the next page may turn out to be empty
+			if page.Next == "" {
+				page.Next = EncodeCursor(l.Name, key...)
+			}
 			return nil
 		}
 		item, err := scanRow(func(columns ...any) error { return scan(append(slices.Clip(dest), columns...)...) })
-		page.Items = append(page.Items, item)
+		if keep == nil || keep(item) {
+			page.Items = append(page.Items, item)
+		}
 		return err
 	})
+	for _, check := range q.ifEmpty {
+		if err == nil && len(page.Items) == 0 {
+			err = check(from)
+		}
+	}
 	return page, err
 }
 

@@ -310,7 +310,9 @@ func TestListFilters(t *testing.T) {
 		nodes(api.NodeFilter{Selector: "rack=r1,policy=expunged"})
 		nodes(api.NodeFilter{Selector: "vendor=QEMU,model=Standard PC,serial=SER0004,registration=disabled,state=in_service"}, expunged)
 		nodes(api.NodeFilter{Selector: "host=other"}, expunged)
-		nodes(api.NodeFilter{Selector: "host=" + expunged}) // the label hides the property
+		nodes(api.NodeFilter{Selector: "rack!=r1"}, expunged)
+		nodes(api.NodeFilter{Selector: "!track,rack in (r1,r2)", Paging: api.Paging{Limit: 1}}, first)
+		nodes(api.NodeFilter{Selector: "track", Paging: api.Paging{Limit: 1}}, expunged)
 		nodes(api.NodeFilter{Name: "ser0004"}, expunged)
 		nodes(api.NodeFilter{Name: "node-ser000"})
 		nodes(api.NodeFilter{Name: strings.ToUpper(node.ID[:30])}, first)
@@ -319,7 +321,7 @@ func TestListFilters(t *testing.T) {
 		nodes(api.NodeFilter{Search: "E-SER000"}, first, expunged)
 		nodes(api.NodeFilter{Search: "%"})
 		nodes(api.NodeFilter{Search: "node_ser"})
-		for _, f := range []api.NodeFilter{{Selector: "rack"}, {Selector: "a=b,a=c"}, {State: "up"}, {Policy: "up"}, {Search: "\x00"}} {
+		for _, f := range []api.NodeFilter{{Selector: "rakc"}, {Selector: "host=" + expunged} /* the label hides it */, {Selector: "a=b,a=c"}, {State: "up"}, {Policy: "up"}, {Search: "\x00"}} {
 			_, err := s.Nodes(ctx, f)
 			wantCode(t, err, api.CodeInvalid)
 		}

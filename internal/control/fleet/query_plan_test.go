@@ -26,7 +26,7 @@ expected/list fleet/secrets fleet/own-declarations own-declarations/active own-d
 erasures/count serial/count serial/expire log-streams/count log-streams/expire expiry/windows expiry/windows-old traces/most
 fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count recovery/bmcs recovery/close-windows recovery/revoke-tokens
 quorums/open quorums/open-names quorums/restore quorum-members/restore quorum-members/draining
-webhooks/list webhook-deliveries/page
+webhooks/list webhook-deliveries/page nodes/attributes disks/attributes nodes/ids modules/names
 `)
 
 // TestQueriesUseIndexes checks each statement's query plan on both engines.

@@ -25,7 +25,7 @@ const (
 type eventsQuery struct {
 	After       int64  `query:"after" minimum:"-1" default:"-1" doc:"Return events with a higher ID; by default, only future events"`
 	Last        int    `query:"last" minimum:"0" maximum:"1000" doc:"Without after: replay this many past changes first"`
-	Subject     string `query:"subject" maxLength:"256" doc:"Filter by subject, such as registration/UUID"`
+	Subject     string `query:"subject" maxLength:"256" doc:"Filter by subject or its name, such as node/ID or web1"`
 	Kind        string `query:"kind" maxLength:"128" doc:"Event kind or a prefix of one, such as registration or registration.progress"`
 	LastEventID string `header:"Last-Event-ID" maxLength:"32" doc:"Overrides after; sent by browsers when they reconnect"`
 }

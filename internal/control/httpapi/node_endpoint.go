@@ -12,12 +12,12 @@ import (
 )
 
 type nodeEndpointsQuery struct {
-	Selector string `query:"selector" maxLength:"1024" doc:"Only nodes with all of these labels: KEY=VALUE[,KEY=VALUE]..."`
+	Selector string `query:"selector" maxLength:"1024" doc:"Only nodes that match this selector, such as env=prod,rack!=r1"`
 }
 
 type prometheusTargetsQuery struct {
 	Port     int    `query:"port" required:"true" minimum:"1" maximum:"65535" doc:"Port to scrape on each node, such as 9100 for the node exporter"`
-	Selector string `query:"selector" maxLength:"1024" doc:"Only nodes with all of these labels: KEY=VALUE[,KEY=VALUE]..."`
+	Selector string `query:"selector" maxLength:"1024" doc:"Only nodes that match this selector, such as env=prod,rack!=r1"`
 }
 
 // A prometheusTargetGroup is an entry in the response that Prometheus expects from

@@ -13,7 +13,7 @@ type statusQuery struct {
 type machineViewQuery struct {
 	Search         string `query:"search" maxLength:"256" doc:"Words that must each occur in the name, serial number, UUID, an ID, a MAC address or the address"`
 	Status         string `query:"status" maxLength:"64" doc:"Filter by status, such as in_service"`
-	Selector       string `query:"selector" maxLength:"1024" doc:"Filter by labels or properties: KEY=VALUE[,KEY=VALUE]..."`
+	Selector       string `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as rack=r1,host!=web3"`
 	NeedsAttention bool   `query:"needs_attention" doc:"Return only servers that have an attention item"`
 	Sort           string `query:"sort" enum:"name,status,rack,serial,cpus,memory,last_seen" doc:"Sort order; name by default"`
 	Descending     bool   `query:"descending" doc:"Reverse the order"`

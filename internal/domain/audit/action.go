@@ -73,7 +73,7 @@ var declarations = map[Effect]string{
 
 		add_module set_desired_version remove_module set_budget set_target planning prune_blueprints
 		hook hook_done hook_failed placement_healthy placement_unhealthy placements_flapping
-		rollout_started rollout_forced
+		rollout_started rollout_forced abandon_data
 
 		set_quorum_policy announce_member update_peers propose_epoch commit_epoch abort_epoch catch_up close`,
 }
@@ -114,3 +114,26 @@ func EffectOf(action string) Effect {
 
 // Actions returns the declared actions, sorted. It omits those that modules define.
 func Actions() []string { return slices.Sorted(maps.Keys(effects)) }
+
+// CheckKind returns a CodeInvalid problem for a field unless kind is one of the types of subject,
+// optionally with a dot and an action.
+func CheckKind(field, kind string, types []string) error {
+	subjectType, action, hasAction := strings.Cut(kind, ".")
+	if !slices.Contains(types, subjectType) {
+		return api.Invalid(field, "%.70q is not a subject type; use TYPE or TYPE.ACTION, where TYPE is one of %s", subjectType, api.JoinList(types))
+	}
+	if hasAction && EffectOf(action) == Undeclared {
+		similar := slices.DeleteFunc(Actions(), func(a string) bool { return !strings.HasPrefix(a, action[:min(len(action), 1)]) })
+		return api.Invalid(field, "%.70q is not an action; those that begin alike: %s", action, api.ListSome(similar))
+	}
+	return nil
+}
+
+// CheckKindPrefix is like CheckKind, but also accepts the beginning of an action.
+func CheckKindPrefix(field, kind string, types []string) error {
+	subjectType, prefix, _ := strings.Cut(kind, ".")
+	if slices.ContainsFunc(append(Actions(), ModuleEventPrefix), func(a string) bool { return strings.HasPrefix(a, prefix) }) {
+		kind = subjectType
+	}
+	return CheckKind(field, kind, types)
+}

@@ -66,11 +66,11 @@ func parseCursor(cursor string, by api.MachineSort) (p position, err error) {
 // A matcher applies every part of a filter but the status.
 type matcher struct {
 	words          []string
-	selector       map[string]string
+	selector       api.Selector
 	needsAttention bool
 }
 
-func newMatcher(f api.MachineViewFilter) (m matcher, err error) {
+func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 	m.needsAttention = f.NeedsAttention
 	for _, word := range strings.Fields(strings.ToLower(f.Search)) {
 		if mac, err := api.ParseMAC(word); err == nil && strings.ContainsAny(word, ":-.") {
@@ -78,7 +78,15 @@ func newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 		}
 		m.words = append(m.words, word)
 	}
-	m.selector, err = api.ParseSelector(f.Selector)
+	keys := api.NodeSelectorKeys
+	keys.Noun = "machine"
+	m.selector, err = keys.Parse(f.Selector, func(yield func(api.Attributes) bool) {
+		for _, e := range s.entries() {
+			if !yield(e.attributes()) {
+				return
+			}
+		}
+	})
 	return m, err
 }
 
@@ -95,19 +103,15 @@ func (m *matcher) matches(e *entry) bool {
 			return false
 		}
 	}
-	for key, value := range m.selector {
-		if e.property(key) != value {
-			return false
-		}
-	}
-	return true
+	return m.selector.Matches(e.attributes())
 }
 
-// property returns the value that a selector's key has for the server. Labels take precedence.
+func (e *entry) attributes() api.Attributes {
+	return api.Attributes{Labels: e.Labels, Property: e.property}
+}
+
+// property returns the value that a selector's key has for the server.
 func (e *entry) property(key string) string {
-	if value, isLabel := e.Labels[key]; isLabel {
-		return value
-	}
 	switch key {
 	case api.RackLabel:
 		return e.Rack
@@ -125,6 +129,8 @@ func (e *entry) property(key string) string {
 		return e.Product
 	case "serial":
 		return e.Serial
+	case "image":
+		return e.RunningImage
 	}
 	return ""
 }
@@ -135,7 +141,7 @@ func (s *Snapshot) List(f api.MachineViewFilter) (page api.MachineViewPage, err 
 	if f.Limit <= 0 {
 		f.Limit = api.DefaultPageSize
 	}
-	m, err := newMatcher(f)
+	m, err := s.newMatcher(f)
 	if err = cmp.Or(err, api.OneOf("sort", f.Sort, api.MachineSorts)); err == nil && f.Status != "" {
 		err = api.OneOf("status", f.Status, api.MachineStatuses)
 	}

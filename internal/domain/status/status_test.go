@@ -389,7 +389,7 @@ func TestList(t *testing.T) {
 	if want := map[string]int{"in_service": 3, "no_provision": 1}; page.Total != 3 || !cmp.Equal(page.Counts, want) {
 		t.Errorf("total %d, counts %v; want 3, %v", page.Total, page.Counts, want)
 	}
-	for _, f := range []api.MachineViewFilter{{Sort: "age"}, {Status: "fine"}, {Selector: "rack"}, {After: "web01"}, {After: page.Next, Sort: api.SortByRack}} {
+	for _, f := range []api.MachineViewFilter{{Sort: "age"}, {Status: "fine"}, {Selector: "rakc"}, {After: "web01"}, {After: page.Next, Sort: api.SortByRack}} {
 		if _, err := s.List(f); !api.IsCode(err, api.CodeInvalid) {
 			t.Errorf("%+v: got %v, want an invalid argument", f, err)
 		}

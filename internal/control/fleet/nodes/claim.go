@@ -44,7 +44,7 @@ func findClaim(from db.Querier, id string) (api.Claim, error) {
 func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.Claim], error) {
 	q := claimList.Page(f.Paging)
 	q.WhereIf(!f.Ended, "c.state <> 'released'")
-	q.Equal("c.node_id", f.NodeID)
+	q.EqualReference("c.node_id", f.NodeID, store.NodeReference)
 	q.Equal("c.holder", f.Holder)
 	q.Search(f.Search, "c.claim_id", "c.holder", "c.reason")
 	return db.QueryPage(ctx, s.DB, "listing claims", q, func(scan func(...any) error) (api.Claim, error) {

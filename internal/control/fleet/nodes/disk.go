@@ -106,21 +106,24 @@ WHERE c.state <> 'released' AND c.disk_id <> '' AND c.node_id IN %s ORDER BY c.n
 // Disks returns one page of the fleet's current and former disks.
 func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (page api.Page[api.NodeDisk], err error) {
 	q := diskList.Page(f.Paging)
-	q.Equal("node_id", f.NodeID)
+	q.EqualReference("node_id", f.NodeID, store.NodeReference)
 	db.EqualOneOf(q, "state", "state", f.State, []api.DiskState{api.DiskInService, api.DiskDecommissioned})
 	db.EqualOneOf(q, "policy", "policy", f.Policy, []api.DiskPolicy{api.DiskPolicyInService, api.DiskPolicyGracefulRemove, api.DiskPolicyExpunged})
-	q.Selector(f.Selector, "labels", nil)
 	// The identity has the serial number even if JSON escapes it in the document.
 	q.Search(f.Search, "disk_id", "identity", "document", store.NodeNameOf("disks.node_id"))
 	err = s.Snapshot(ctx, "listing disks", func(r *db.ReadTx) error {
-		if page, err = db.ReadPage(r, q, store.ScanNamedDisk); err != nil {
+		selected, err := store.SelectDisks(r, f.Selector)
+		if err != nil {
+			return err
+		}
+		if page, err = db.ReadSelectedPage(r, q, store.ScanNamedDisk, selected, func(d api.NodeDisk) string { return d.ID }); err != nil {
 			return err
 		}
 		if err := addDiskHealth(r, page.Items); err != nil {
 			return err
 		}
 		on := map[string][]api.Claim{}
-		err := r.EachBatch(diskClaimsQuery, db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID }), func(scan func(...any) error) error {
+		err = r.EachBatch(diskClaimsQuery, db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID }), func(scan func(...any) error) error {
 			c, err := store.ScanClaim(scan)
 			on[c.DiskID] = append(on[c.DiskID], c)
 			return err

@@ -282,7 +282,7 @@ func (s *Service) Erasure(ctx context.Context, id string) (e api.Erasure, err er
 // Erasures returns one page of erasures, newest first.
 func (s *Service) Erasures(ctx context.Context, f api.ErasureFilter) (api.Page[api.Erasure], error) {
 	q := erasureList.Page(f.Paging)
-	q.Equal("node_id", f.NodeID)
+	q.EqualReference("node_id", f.NodeID, store.NodeReference)
 	db.EqualOneOf(q, "state", "state", f.State, api.ErasureStates)
 	q.Search(strings.TrimSpace(f.Search), "erasure_id", "names")
 	return db.QueryPage(ctx, s.DB, "listing erasures", q, store.ScanErasure)

@@ -19,9 +19,14 @@ func registered(column string) string {
 	return "(SELECT r." + column + " FROM registrations r WHERE r.server_uuid = nodes.server_uuid)"
 }
 
-// nodeProperties are the keys that a selector matches besides labels.
-var nodeProperties = map[string]string{"policy": "policy", "state": "state", "host": "hostname",
-	"registration": registered("state"), "vendor": registered("manufacturer"), "model": registered("product"), "serial": registered("serial")}
+// SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
+func (s *Service) SelectNodes(ctx context.Context, selector string) (selected map[string]bool, err error) {
+	err = s.Read(ctx, "selecting nodes", func(r *db.ReadTx) (err error) {
+		selected, err = store.SelectNodes(r, selector)
+		return err
+	})
+	return selected, err
+}
 
 // Nodes returns one page of nodes, without their status.
 func (s *Service) Nodes(ctx context.Context, f api.NodeFilter) (page api.Page[api.Node], err error) {
@@ -29,11 +34,14 @@ func (s *Service) Nodes(ctx context.Context, f api.NodeFilter) (page api.Page[ap
 	db.EqualOneOf(q, "state", "state", f.State, api.NodeStates)
 	q.WhereIf(f.Live, "state <> 'decommissioned'")
 	db.EqualOneOf(q, "policy", "policy", f.Policy, api.NodePolicies)
-	q.Selector(f.Selector, "labels", nodeProperties)
 	q.Named(f.Name, []string{"hostname", registered("serial")}, "node_id", "server_uuid", store.SwappedUUID("server_uuid"))
 	q.Search(f.Search, "node_id", "server_uuid", "hostname", registered("serial"))
 	err = s.Snapshot(ctx, "listing nodes", func(r *db.ReadTx) error {
-		if page, err = db.ReadPage(r, q, store.ScanNode); err != nil {
+		selected, err := store.SelectNodes(r, f.Selector)
+		if err != nil {
+			return err
+		}
+		if page, err = db.ReadSelectedPage(r, q, store.ScanNode, selected, func(n api.Node) string { return n.ID }); err != nil {
 			return err
 		}
 		links, err := store.FindLinksOf(r, db.ColumnOf(page.Items, func(n api.Node) string { return n.ID }))

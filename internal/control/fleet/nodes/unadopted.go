@@ -66,7 +66,7 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 	}
 	q := inventoryList.Page(api.Paging{Limit: limit})
 	q.Where("state <> 'decommissioned'")
-	q.Equal("node_id", f.NodeID)
+	q.EqualReference("node_id", f.NodeID, store.NodeReference)
 	var firstNode, firstPath string
 	if f.After != "" {
 		key, err := db.DecodeCursor(unadoptedDiskCursor, unadoptedDiskKey, f.After)

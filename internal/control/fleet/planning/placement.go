@@ -346,8 +346,8 @@ func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (api.Pa
 		db.EqualOneOf(q, "state", "state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
 		q.WhereIf(!store.PlacementEnded(f.State), "state IN ('reserved', 'placed', 'moving')")
 	}
-	q.Equal("node_id", f.Node)
-	q.Equal("module", f.Module)
+	q.EqualReference("node_id", f.Node, store.NodeReference)
+	q.EqualReference("module", f.Module, store.ModuleReference)
 	q.Named(f.Name, []string{"name"}, "placement_id")
 	q.Search(f.Search, "placement_id", "name", "module")
 	return db.QueryPage(ctx, s.DB, "listing placements", q, func(scan func(...any) error) (api.PlacementRecord, error) {

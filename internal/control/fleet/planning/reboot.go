@@ -159,7 +159,8 @@ func checkRebootable(t *store.Tx, nodeID string, image api.Image) (n api.Node, e
 	if netbooted, err := t.Get(setupImagesOfMachineQuery, []any{m.UUID}, new(string), new(string)); err != nil {
 		return n, err
 	} else if !netbooted {
-		return n, api.Problemf(api.CodeConflict, "cannot change the image of node %s: it boots an installed system, not an image; leave it out", m.Node.Title())
+		return n, api.Problemf(api.CodeConflict, "cannot change the image of node %s: it boots an installed system, not an image; "+
+			"leave it out, for example by adding the term image to the selector", m.Node.Title())
 	}
 	document := ""
 	if _, err := t.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {

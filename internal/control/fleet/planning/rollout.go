@@ -263,7 +263,7 @@ func findRollout(from db.Querier, ref string) (api.Rollout, error) {
 // Rollouts returns one page of rollouts.
 func (s *Service) Rollouts(ctx context.Context, f api.RolloutFilter) (api.Page[api.Rollout], error) {
 	q := rolloutList.Page(f.Paging)
-	q.Equal("module", f.Module)
+	q.EqualReference("module", f.Module, store.ModuleReference)
 	q.WhereIf(f.Active, "active")
 	return db.QueryPage(ctx, s.DB, "listing rollouts", q, scanRollout)
 }

@@ -1,11 +1,6 @@
 package webhook
 
-import (
-	"slices"
-	"strings"
-
-	"muster.internal/api"
-)
+import "muster.internal/internal/domain/audit"
 
 // SubjectTypes lists the types of the audit log's subjects, sorted. An event's kind is its
 // subject type, a dot and its action.
@@ -16,12 +11,11 @@ var SubjectTypes = []string{
 	"webhook", "window",
 }
 
-// CheckKinds returns a CodeInvalid problem if a kind does not begin with a subject type. It
-// does not check actions, because modules define their own.
+// CheckKinds returns a CodeInvalid problem for a kind that no event has.
 func CheckKinds(kinds []string) error {
 	for _, kind := range kinds {
-		if subjectType, _, _ := strings.Cut(kind, "."); !slices.Contains(SubjectTypes, subjectType) {
-			return api.Invalid("kinds", "%q is not a subject type; use TYPE or TYPE.ACTION, where TYPE is one of %s", subjectType, strings.Join(SubjectTypes, ", "))
+		if err := audit.CheckKindPrefix("kinds", kind, SubjectTypes); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -1,0 +1,83 @@
+package store
+
+import (
+	"encoding/json"
+	"maps"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+var (
+	nodeAttributesQuery = db.Define("nodes/attributes", `
+SELECT n.node_id, n.labels, n.hostname, n.policy, n.state,
+ COALESCE(r.state, ''), COALESCE(r.manufacturer, ''), COALESCE(r.product, ''), COALESCE(r.serial, ''), COALESCE(l.image, '')
+FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOIN node_links l ON l.node_id = n.node_id ORDER BY n.node_id`)
+	diskAttributesQuery = db.Define("disks/attributes", `SELECT disk_id, labels FROM disks ORDER BY disk_id`)
+)
+
+// What the filters of lists refer to.
+var (
+	NodeReference = &db.Reference{Field: "node", Missing: "there is no node with the ID %.70q; IDs: %s",
+		Exists: db.Define("nodes/exists", `SELECT 1 FROM nodes WHERE node_id = $1`),
+		List:   db.Define("nodes/ids", `SELECT node_id FROM nodes ORDER BY node_id LIMIT 100`)}
+	ModuleReference = &db.Reference{Field: "module", Missing: "there is no module %.70q; modules: %s",
+		Exists: db.Define("modules/exists", `SELECT 1 FROM modules WHERE name = $1 LIMIT 1`),
+		List:   db.Define("modules/names", `SELECT DISTINCT name FROM modules ORDER BY name LIMIT 100`)}
+)
+
+// SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
+func SelectNodes(from db.Querier, selector string) (map[string]bool, error) {
+	return selectRows(from, nodeAttributesQuery, api.NodeSelectorKeys, selector,
+		"host", "policy", "state", "registration", "vendor", "model", "serial", "image")
+}
+
+// SelectDisks is like SelectNodes for the labels of disks.
+func SelectDisks(from db.Querier, selector string) (map[string]bool, error) {
+	return selectRows(from, diskAttributesQuery, api.SelectorKeys{Noun: "disk"}, selector)
+}
+
+// selectRows applies a selector to the rows of q, whose columns are an ID, labels and the properties.
+func selectRows(from db.Querier, q *db.Query, keys api.SelectorKeys, selector string, properties ...string) (map[string]bool, error) {
+	if selector == "" {
+		return nil, nil
+	}
+	column := map[string]int{}
+	for i, key := range properties {
+		column[key] = i
+	}
+	all := map[string]api.Attributes{}
+	if err := from.Each(q, nil, func(scan func(...any) error) error {
+		var id, labels string
+		values, dest := make([]string, len(properties)), []any{&id, &labels}
+		for i := range values {
+			dest = append(dest, &values[i])
+		}
+		if err := scan(dest...); err != nil {
+			return err
+		}
+		if i, has := column["image"]; has {
+			values[i] = api.ParseImageRef(values[i]).Name
+		}
+		a := api.Attributes{Property: func(key string) string {
+			if i, has := column[key]; has {
+				return values[i]
+			}
+			return ""
+		}}
+		var err error
+		if labels != "" {
+			err = json.Unmarshal([]byte(labels), &a.Labels)
+		}
+		all[id] = a
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	s, err := keys.Parse(selector, maps.Values(all))
+	selected := map[string]bool{}
+	for id, a := range all {
+		selected[id] = s.Matches(a)
+	}
+	return selected, err
+}
