@@ -136,8 +136,8 @@ func (s session) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest
 	if err := s.acceptGuestClaims(ctx, r.Nodes); err != nil {
 		return err
 	}
-	// The declarations must first lose the overlay peers and logins whose revocation was repeated. The
-	// pass gets none of the request's values, such as its idempotency key.
+	// The declarations must first lose the overlay peers and accounts whose revocation was repeated.
+	// The pass gets none of the request's values, such as its idempotency key.
 	pass, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()

@@ -138,12 +138,8 @@ func TestRestoreRevivesNoAccount(t *testing.T) {
 
 		p.whileStopped(restore, h)
 		p.wantUnavailable(h.pollBusy(p, has.Generation, has.Checkpoint), api.TypeHeld)
-		accept := func() error { return p.admin.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{h.node}}) }
-		p.ok(errorOf(p.admin.SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: "to review"})))
 		p.ok(p.admin.ResumeFromRecovery(ctx))
-		p.wantErrorText(accept(), "with the revoked SSH key")
-		p.ok(errorOf(p.admin.SetPlanning(ctx, api.PlanningChange{Planning: true})))
-		p.ok(accept())
+		p.ok(p.admin.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{h.node}}))
 		d := h.mustPoll(p, has.Generation).Declaration
 		for _, name := range []resource.Ref{"user:ada", "user:eve"} {
 			if keys := d.Find(name).User.SSHKeys; !slices.Equal(keys, []string{keptSSHKey}) {

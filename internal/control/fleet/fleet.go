@@ -70,7 +70,7 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 		webhookService:      &webhook.Service{Store: s},
 		recoveryService: &recovery.Service{Store: s, Owners: recovery.Owners{
 			RemoveWebhook: webhook.Remove, RestrictBootPolicy: netboot.RestrictBootPolicy, ClearRootPassword: netboot.DeleteRootPassword,
-			RemoveProviderRoles: delivery.RemoveProviderRoles, RevokeModuleLogins: planning.RevokeModuleLogins,
+			RemoveProviderRoles: delivery.RemoveProviderRoles, RevokeModuleAccess: planning.RevokeModuleAccess,
 		}},
 	}
 	if err := errors.Join(f.BackfillMachines(ctx), s.BackfillOwnDeclarations(ctx)); err != nil {

@@ -11,7 +11,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/domain/blueprint"
 )
 
 var (
@@ -122,7 +121,7 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	if err == nil && !prev.Reverted && ConstantTimeEqual(prev.Digest, digest) {
 		return nil
 	}
-	if err := t.AuditRevokedAccounts(NodeSubject(id), blueprint.Accounts{Resources: old.Resources}, blueprint.Accounts{Resources: d.Resources}); err != nil {
+	if err := t.AuditRevokedAccess(NodeSubject(id), old.Resources, d.Resources); err != nil {
 		return err
 	}
 	var fallback any

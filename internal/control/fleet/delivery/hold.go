@@ -314,9 +314,7 @@ func (s *Service) AcceptRollback(ctx context.Context, now time.Time, by api.Call
 			case h.generation < 0:
 				err = api.Problemf(api.CodeConflict, "cannot accept a rollback of node %s: it is not held; see muster recovery show", n.Title())
 			case !h.accepted:
-				if err = t.CheckNoRevokedLogins(n); err == nil {
-					_, err = accept(t, h)
-				}
+				_, err = accept(t, h)
 			}
 			if err != nil {
 				return err

@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
@@ -28,6 +29,7 @@ var (
 	moduleVersionList  = db.DefineList(&db.List{Name: "modules/versions", Key: []db.Key{db.TextKey("name"), db.IntKey("version")}, Descending: true,
 		Select: store.SelectModules})
 	moduleVersionQuery = db.Define("modules/version", store.SelectModules+`WHERE name = $1 AND version = $2`)
+	desiredModuleQuery = db.Define("modules/desired-named", store.SelectModules+`WHERE name = $1 AND desired`)
 	addModuleQuery     = db.Define("modules/add", `INSERT INTO modules (name, version, document, place, desired, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
 	clearDesiredQuery  = db.Define("modules/clear-desired", `UPDATE modules SET desired = false WHERE name = $1 AND desired`)
 	setDesiredQuery    = db.Define("modules/set-desired", `UPDATE modules SET desired = true WHERE name = $1 AND version = $2`)
@@ -252,7 +254,7 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 		return err
 	}
 	if from != 0 {
-		if err := clearDesiredModule(t, v.Name, v.Document); err != nil {
+		if err := clearDesiredModule(t, v.Name, v.Document.Resources); err != nil {
 			return err
 		}
 	}
@@ -263,31 +265,39 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	return err
 }
 
-// clearDesiredModule ends the desired version of a module, and records the logins that its
-// successor revokes. next is nil if there is none.
-func clearDesiredModule(t *store.Tx, name string, next *module.Module) error {
-	prev, err := store.FindDesiredModule(t, name)
+// findDesiredModule returns the desired version of a module. It is zero if there is none.
+func findDesiredModule(from db.Querier, name string) (module.Module, error) {
+	all, err := store.FindModules(from, desiredModuleQuery, name)
+	if err != nil || len(all) == 0 {
+		return module.Module{}, err
+	}
+	return *all[0].Document, nil
+}
+
+// clearDesiredModule ends the desired version of a module, and records the access that the
+// resources of its successor no longer give.
+func clearDesiredModule(t *store.Tx, name string, next []resource.Resource) error {
+	prev, err := findDesiredModule(t, name)
 	if err != nil {
 		return err
 	}
-	if err := t.AuditRevokedAccounts("module/"+name, store.ModuleAccounts(prev), store.ModuleAccounts(next)); err != nil {
+	if err := t.AuditRevokedAccess("module/"+name, prev.Resources, next); err != nil {
 		return err
 	}
 	return t.UpdateOne(clearDesiredQuery, name)
 }
 
-// RevokeModuleLogins replaces a module's desired version with a new one that lacks some logins,
-// and returns its number. It returns 0 if the desired version has none of them.
-func RevokeModuleLogins(t *store.Tx, name string, revoked []blueprint.Login) (int64, error) {
-	desired, err := store.FindDesiredModule(t, name)
+// RevokeModuleAccess replaces a module's desired version with a new one that lacks some access,
+// and returns its number. It returns 0 if the desired version gives none of it.
+func RevokeModuleAccess(t *store.Tx, name string, revoked []resource.Access) (int64, error) {
+	m, err := findDesiredModule(t, name)
 	if err != nil {
 		return 0, err
 	}
-	kept, changed := store.ModuleAccounts(desired).Without(revoked)
+	kept, changed := blueprint.WithoutAccess(m.Resources, revoked)
 	if !changed {
 		return 0, nil
 	}
-	m := *desired
 	m.Version, m.Resources = 0, kept
 	v, _, err := storeModule(t, m)
 	if err != nil {

@@ -7,10 +7,10 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/audit"
-	"muster.internal/internal/domain/blueprint"
 )
 
 // Owners holds the operations with which other services revoke what they store. Each reports
@@ -20,8 +20,8 @@ type Owners struct {
 	RestrictBootPolicy  func(t *store.Tx, was, next api.BootPolicy) (bool, error)
 	ClearRootPassword   func(t *store.Tx, serverUUID string) (bool, error)
 	RemoveProviderRoles func(t *store.Tx, name string, roles []string) (bool, error)
-	// RevokeModuleLogins returns the version that it added, or 0.
-	RevokeModuleLogins func(t *store.Tx, name string, revoked []blueprint.Login) (int64, error)
+	// RevokeModuleAccess returns the version that it added, or 0.
+	RevokeModuleAccess func(t *store.Tx, name string, revoked []resource.Access) (int64, error)
 }
 
 // A repeater takes away the access that a lost change took away. It grants nothing, so a

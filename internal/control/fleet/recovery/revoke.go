@@ -5,9 +5,9 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -151,19 +151,19 @@ func clearRootPassword(c lostChange) (outcome, error) {
 }
 
 func revokeAccounts(c lostChange) (outcome, error) {
-	revoked := detailOf[struct{ Logins []blueprint.Login }](c).Logins
+	revoked := detailOf[struct{ Access []resource.Access }](c).Access
 	if len(revoked) == 0 {
 		return outcome{}, nil
 	}
-	what := revoked[0].String()
+	what := revoked[0].String() + " of " + revoked[0].User
 	if len(revoked) > 1 {
 		what += fmt.Sprintf(" and %d more", len(revoked)-1)
 	}
 	if c.kind == "module" {
-		version, err := c.RevokeModuleLogins(c.Tx, c.name, revoked)
+		version, err := c.RevokeModuleAccess(c.Tx, c.name, revoked)
 		return repeated(version > 0, fmt.Sprintf("the new version %d lacks %s", version, what)), err
 	}
-	changed, err := c.RevokeOwnLogins(c.name, revoked)
+	changed, err := c.RevokeOwnAccess(c.name, revoked)
 	return repeated(changed, "the node's declaration lacks "+what), err
 }
 

@@ -1,0 +1,48 @@
+package blueprint
+
+import (
+	"slices"
+
+	"muster.internal/api/resource"
+)
+
+// RevokedAccess returns the accounts, SSH keys and groups that before gives and after does not.
+// It ignores service accounts.
+func RevokedAccess(before, after []resource.Resource) (revoked []resource.Access) {
+	kept := map[resource.Access]bool{}
+	for i := range after {
+		for _, a := range after[i].Access("") {
+			kept[a] = true
+		}
+	}
+	for i := range before {
+		for _, a := range before[i].Access("") {
+			if !kept[a] && !before[i].User.IsService() {
+				revoked = append(revoked, a)
+			}
+		}
+	}
+	return revoked
+}
+
+// WithoutAccess returns resources without the revoked access, as resource.Declaration.WithoutRevoked
+// does, and whether they gave any of it. It does not modify them.
+func WithoutAccess(resources []resource.Resource, revoked []resource.Access) ([]resource.Resource, bool) {
+	revocations := make([]resource.Revocation, len(revoked))
+	for i, a := range revoked {
+		revocations[i].Access = a
+	}
+	d, withheld := (&resource.Declaration{Resources: resources}).WithoutRevoked(revocations)
+	if len(withheld) == 0 {
+		return resources, false
+	}
+	for i := range d.Resources {
+		r := &d.Resources[i]
+		r.After = slices.DeleteFunc(slices.Clone(r.After), func(ref resource.Ref) bool {
+			return slices.ContainsFunc(withheld, func(a resource.Access) bool {
+				return a == resource.Access{User: a.User} && ref == (&resource.Resource{User: &resource.User{Name: a.User}}).Ref()
+			})
+		})
+	}
+	return d.Resources, true
+}
