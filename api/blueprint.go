@@ -127,6 +127,12 @@ type BlueprintPlacement struct {
 	// Unverified is set from a start or restart until the placement has stayed healthy
 	// for the minimum time. It is shared between blueprints and must not be modified.
 	Unverified *Verification `json:"unverified,omitempty"`
+	// Progress is set while the placement is in a transitional phase, and Flaps once it has been
+	// interrupted. Like Unverified, they must not be modified.
+	Progress *PhaseProgress `json:"progress,omitempty"`
+	Flaps    *Flaps         `json:"flaps,omitempty"`
+	// MoveRequested is set on a replica that an operator has asked to leave its node.
+	MoveRequested bool `json:"move_requested,omitempty"`
 	// Retained is set on a placement that held data when its module was removed. If the module is
 	// desired again, the placement returns with the same identity. Until then, or until an operator
 	// releases the data, its node and disk cannot be removed gracefully.
@@ -141,6 +147,23 @@ type BlueprintPlacement struct {
 	Drain     *Drain     `json:"drain,omitempty"`
 	StopCheck *StopCheck `json:"stop_check,omitempty"`
 	Forget    *Forget    `json:"forget,omitempty"`
+}
+
+// A PhaseProgress times a placement's stay in a transitional phase.
+type PhaseProgress struct {
+	Phase PlacementPhase `json:"phase"`
+	// Generation is that of the declaration which the placement waits for. With a newer one, the
+	// phase begins again.
+	Generation int64     `json:"generation,omitempty"`
+	BeganAt    time.Time `json:"began_at"`
+	// Overdue is set once the phase has outlasted its deadline, to the reason at that time.
+	Overdue string `json:"overdue,omitempty"`
+}
+
+// Flaps counts the recent interruptions of a placement that changed the blueprint.
+type Flaps struct {
+	Count int       `json:"count"`
+	At    time.Time `json:"at"` // of the latest
 }
 
 // A Verification tracks a placement that was started or restarted.

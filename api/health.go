@@ -9,6 +9,7 @@ const (
 	Healthy        HealthStatus = "healthy"  // available
 	HealthStarting HealthStatus = "starting" // started or changed recently, and not yet available
 	HealthStopped  HealthStatus = "stopped"  // kept stopped on purpose, as on a drained node
+	HealthFlapping HealthStatus = "flapping" // interrupted repeatedly, so each recovery counts only after a delay
 	Unhealthy      HealthStatus = "unhealthy"
 	HealthUnknown  HealthStatus = "unknown" // its node is disconnected, or its verdict is outdated
 )

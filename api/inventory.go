@@ -58,15 +58,30 @@ type Hardware struct {
 // An InventoryWarning names a value that a machine reported and that muster repaired, ignored
 // or could not use.
 type InventoryWarning struct {
-	// Source is a CollectionSource, or SourceHostname. The next report from the same source
+	// Source is a CollectionSource, SourceHostname or SourceSerial. The next report from the same source
 	// replaces its warnings.
 	Source  CollectionSource `json:"source,omitempty"`
 	Field   string           `json:"field"` // such as sysinfo.Serial Number or disks[2].size
 	Message string           `json:"message"`
+	// Pending is a reported hostname or serial number that has no effect until an admin accepts it.
+	Pending string `json:"pending,omitempty"`
 }
 
-// SourceHostname is the source of the warning that a machine's hostname belongs to another.
-const SourceHostname CollectionSource = "hostname"
+// The sources of the warnings that a machine did not get the hostname or serial number that it reported.
+const (
+	SourceHostname CollectionSource = "hostname"
+	SourceSerial   CollectionSource = "serial"
+)
+
+// Pending returns InventoryWarning.Pending of the machine's warning from a source, or "".
+func (r *Registration) Pending(from CollectionSource) string {
+	for _, w := range r.Warnings {
+		if w.Source == from {
+			return w.Pending
+		}
+	}
+	return ""
+}
 
 func (w InventoryWarning) String() string { return w.Field + ": " + w.Message }
 

@@ -43,6 +43,22 @@ const (
 	PlacementLost     PlacementState = "lost"
 )
 
+// PlacementPhase is where a placement is in its lifecycle. It is derived from the placement's
+// entry in the blueprint, and is finer than its PlacementState.
+type PlacementPhase string
+
+const (
+	PhasePending       PlacementPhase = "pending"
+	PhaseStarting      PlacementPhase = "starting"
+	PhaseRunning       PlacementPhase = "running"
+	PhaseMoving        PlacementPhase = "moving"
+	PhaseStopping      PlacementPhase = "stopping"
+	PhaseStopped       PlacementPhase = "stopped"
+	PhaseRemoving      PlacementPhase = "removing"
+	PhaseAwaitingFence PlacementPhase = "awaiting_fence"
+	PhaseGone          PlacementPhase = "gone"
+)
+
 // PlacementAny makes a PlacementFilter match every state.
 const PlacementAny PlacementState = "any"
 

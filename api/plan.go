@@ -48,6 +48,9 @@ type PlanLine struct {
 	// status. Command is then what that person can run. Text ends with ": " and the command.
 	Attention AttentionKind `json:"attention,omitempty"`
 	Command   string        `json:"command,omitempty"`
+	// Since is when this replica first saw a wait about the same objects. It is known only inside
+	// the control plane.
+	Since time.Time `json:"-"`
 }
 
 // A PlanRun is the most recent planner run of the control plane replica that answered.

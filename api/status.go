@@ -164,6 +164,11 @@ const (
 	AttentionSetupFailed        AttentionKind = "setup_failed"
 	AttentionErasureFailed      AttentionKind = "erasure_failed"
 	AttentionConflict           AttentionKind = "conflict"
+	AttentionNameReported       AttentionKind = "name_reported"
+	AttentionPlacementOverdue   AttentionKind = "placement_overdue"
+	AttentionPlacementFlapping  AttentionKind = "placement_flapping"
+	AttentionSpreadLost         AttentionKind = "spread_lost"
+	AttentionPlanWaiting        AttentionKind = "plan_waiting"
 	AttentionBooterError        AttentionKind = "booter_error"
 	AttentionCannotBoot         AttentionKind = "cannot_boot"
 	AttentionBootLoop           AttentionKind = "boot_loop"
@@ -192,7 +197,9 @@ var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionMasterKeyExposed, AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
-	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
+	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
+	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
+	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld,

@@ -139,6 +139,7 @@ func (f httpBackend) As(api.Caller) httpapi.Session {
 	return struct {
 		*fakeFleet
 		httpapi.OwnedJSONService
+		httpapi.Admitter
 		api.BooterService
 		api.AgentService
 		api.LinkService

@@ -47,12 +47,6 @@ func (s session) awaitApproval(ctx context.Context, pollToken string, wait time.
 
 // Refresh records the disks and agent version that an authenticated machine reports.
 func (s session) Refresh(ctx context.Context, r api.RefreshRequest) (api.Registration, error) {
-	if err := cleanDisks(&r.Disks, &r.Warnings); err != nil {
-		return api.Registration{}, err
-	}
-	if err := checkText("version", r.Version); err != nil {
-		return api.Registration{}, err
-	}
 	return s.store.Refresh(ctx, s.now(), s.by, r)
 }
 

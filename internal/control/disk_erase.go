@@ -68,13 +68,9 @@ func (s session) ErasureCertificate(ctx context.Context, id string) (api.Erasure
 }
 
 func (s session) LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error) {
-	if err := s.limitReports(); err != nil {
-		return api.ErasureReceipt{}, err
-	}
 	if err := s.checkNotRecovering(ctx); err != nil && r.Start != nil {
 		return api.ErasureReceipt{}, err
 	}
-	cleanStartReport(&r)
 	return s.store.SaveErasureReport(ctx, s.now(), s.by, r)
 }
 

@@ -1,13 +1,11 @@
 package control
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -19,7 +17,6 @@ import (
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/inventory"
 )
 
 // Timing and limits of agents' long polls.
@@ -144,16 +141,8 @@ type Poll struct {
 // simulation with its own clock calls BeginPoll, then calls Check whenever NodeToWake
 // returns the node or the last plan lists it in Probes.
 func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
-	for field, text := range map[string]string{"version": p.Version, "boot_id": p.BootID, "image": p.Image} {
-		if err := checkText(field, text); err != nil {
-			return nil, err
-		}
-	}
-	if err := checkGeneration("holds", p.CurrentGeneration); err != nil {
-		return nil, err
-	}
 	if p.Load != nil {
-		load := p.Load.Sanitized()
+		load := *p.Load
 		load.ObservedAt, p.Load = c.now().UTC(), &load
 	}
 	skew := api.ClockSkew(p.Time, c.now()) // before any wait for the database
@@ -307,64 +296,18 @@ func (q *Poll) completeReboot(ctx context.Context) (rebooted bool, err error) {
 // End ends the poll.
 func (q *Poll) End() { q.handle.end() }
 
-// limitReports counts a report from the node's agent, or returns an error if the node
-// exceeded its rate limit.
-func (s session) limitReports() error { return s.reportLimiter.Take(s.now(), s.by.NodeID) }
-
-func (s session) LinkReport(ctx context.Context, r resource.Report) error {
-	if err := s.limitReports(); err != nil {
-		return err
-	}
-	if err := checkGeneration("generation", r.Generation); err != nil {
-		return err
-	}
-	if len(r.Lines) > 2*resource.MaxResources {
-		return api.Invalid("lines", "a report may contain at most %d lines", 2*resource.MaxResources)
-	}
-	if err := checkText("version", r.Version); err != nil {
-		return err
-	}
-	if b := r.AgentRollback; b != nil {
-		if err := cmp.Or(checkText("agent_rollback.version", b.Version), checkText("agent_rollback.reason", b.Reason)); err != nil {
-			return err
-		}
-	}
-	err := s.checkReportGeneration(ctx, s.by.NodeID, r.Generation)
-	if err != nil {
-		return err
-	}
+func (s session) LinkReport(ctx context.Context, r resource.Report) (err error) {
 	if r.Lines, err = detachExcerpts(ctx, s, delivery.ReportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
-	}
-	for i := range r.Reverts {
-		r.Reverts[i].Reason = resource.HideStateHashes(r.Reverts[i].Reason)
-	}
-	for i := range r.Lines { // detachExcerpts copied them
-		r.Lines[i].Reason = resource.HideStateHashes(r.Lines[i].Reason)
 	}
 	return s.store.SaveReport(ctx, s.now(), s.by, r)
 }
 
 func (s session) LinkProfile(ctx context.Context, p api.Profile) error {
-	if err := s.limitReports(); err != nil {
-		return err
-	}
-	if err := checkProfile(p); err != nil {
-		return err
-	}
-	if err := checkOverlayKey(p, s.by.NodeID); err != nil {
-		return err
-	}
 	return s.store.SaveProfile(ctx, s.now(), s.by, p)
 }
 
 func (s session) LinkHardware(ctx context.Context, h api.Hardware) error {
-	if err := s.limitReports(); err != nil {
-		return err
-	}
-	if err := inventory.CleanHardware(&h); err != nil {
-		return api.Invalid("hardware", "%v", err)
-	}
 	return s.store.SaveHardware(ctx, s.now(), s.by, h)
 }
 
@@ -396,26 +339,6 @@ func (s session) LinkOwned(ctx context.Context) ([]resource.Owned, error) {
 }
 
 func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) error {
-	if err := s.limitReports(); err != nil {
-		return err
-	}
-	if len(all) > resource.MaxChecks {
-		return api.Invalid("health", "an agent may report the health of at most %d placements", resource.MaxChecks)
-	}
-	for _, p := range all {
-		texts := map[string]string{"id": p.ID, "reason": p.Reason}
-		if g := p.Guest; g != nil {
-			texts["guest"], texts["guest.error"] = fmt.Sprint(g.State, g.Attempt, g.Role, g.Peer, g.Step), g.Error
-		}
-		for field, text := range texts {
-			if err := checkText(field, text); err != nil {
-				return err
-			}
-		}
-		if err := checkTaskResults(p.Tasks); err != nil {
-			return err
-		}
-	}
 	all, err := detachExcerpts(ctx, s, delivery.HealthExcerpts, all, healthExcerpt)
 	if err != nil {
 		return err
@@ -427,18 +350,6 @@ func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 		s.flaps.recordChanges(now, node, changes, hasUpdate)
 	}
 	return err
-}
-
-func checkTaskResults(all []api.TaskResult) error {
-	if len(all) > resource.MaxChecks {
-		return api.Invalid("tasks", "an agent may report at most %d results for a placement", resource.MaxChecks)
-	}
-	for _, r := range all {
-		if err := cmp.Or(checkText("kind", string(r.Kind)), checkText("gone", r.Gone), checkText("output", r.Output)); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func (s session) LinkKey(ctx context.Context) (k api.LinkKey, err error) {

@@ -14,6 +14,7 @@ func TestFlappingHealthIsRateLimited(t *testing.T) {
 	t.Parallel()
 	p := newTestServer(t, "") // the limit does not depend on the database
 	h := p.newAgent(1)
+	p.declareChecks(h.node, "p1")
 	for i := range 70 {
 		p.advance(10 * time.Second)
 		p.ok(h.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: i%2 == 0, Since: p.clock()}}))

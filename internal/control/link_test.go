@@ -124,8 +124,8 @@ func TestLink(t *testing.T) {
 		if o, err := a.c.LinkOwned(p.Context()); err != nil || len(o) != 0 {
 			p.Errorf("a's owned resources = %+v, %v", o, err)
 		}
+		p.declareChecks(b.node, "p1")
 		p.ok(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: true, Since: p.clock()}}))
-		p.wantProblem(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Reason: "\x1b[2J"}}), api.CodeInvalid)
 		for node, want := range map[string]string{a.node: "", b.node: "the agent has never connected"} {
 			h := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, node) })
 			if h.UnavailableReason != want || len(h.Placements) != map[bool]int{true: 1}[node == b.node] {

@@ -173,14 +173,7 @@ func (c *Control) awaitLogBatch(ctx context.Context, id string, updates <-chan s
 }
 
 func (s session) LinkLogs(ctx context.Context, u api.LogUpload) (r api.LogReceipt, err error) {
-	if err := checkText("id", u.ID); err != nil {
-		return r, err
-	}
-	u.Dropped, u.Lines = max(u.Dropped, 0), slices.Clone(u.Lines)
-	for i, l := range u.Lines {
-		u.Lines[i] = l.Sanitized()
-	}
-	u.Error = api.SanitizeLogExcerpt([]string{u.Error})[0]
+	u.Dropped = max(u.Dropped, 0)
 	if r.Accepted, err = s.store.PutLogBatch(ctx, s.now(), s.by, u); r.Accepted {
 		s.watcher.wake(logSubject(u.ID))
 	}

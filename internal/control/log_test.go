@@ -240,7 +240,7 @@ func TestLogExcerptsNeedPermission(t *testing.T) {
 		h := newLogAgent(p)
 		p.withViewer()
 		p.addSecrets(plantedLine)
-		p.declare(h.node, "a")
+		p.declareChecks(h.node, "p1")
 		log := append(slices.Repeat([]string{"earlier"}, 50), plantedLine)
 		report := resource.Report{Generation: 1, Finished: p.clock(), Outcome: resource.OutcomeFailed, Lines: []resource.Line{{Ref: "service:web.service", Outcome: resource.OutcomeFailed, Log: log}}}
 		p.ok(h.c.LinkReport(p.Context(), report))

@@ -5,7 +5,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/explain"
-	"muster.internal/internal/domain/inventory"
 )
 
 func (s session) PlanMachineErasure(ctx context.Context, nodeID string) (api.MachineErasurePlan, error) {
@@ -63,42 +62,10 @@ func (s session) RegisterErasureKey(ctx context.Context, mac string, r api.Erasu
 }
 
 func (s session) ReportMachineErasure(ctx context.Context, r api.MachineErasureReport) (api.MachineErasureReceipt, error) {
-	if r.Erasure != nil {
-		cleanStartReport(r.Erasure)
-	}
-	if r.Machine != nil {
-		r.Machine.Disks = normalizeDisks(r.Machine.Disks...)
-	}
 	now := s.now()
 	receipt, err := s.store.SaveMachineErasureReport(ctx, now, s.by, r)
 	if api.IsCode(err, api.CodeUnauthenticated) {
 		err = s.secretLimiter.Reject(now, s.by.Source, err)
 	}
 	return receipt, err
-}
-
-// normalizeDisks normalizes disks in the same way as an inventory, so that the two can be
-// compared. It returns nil if they are invalid.
-func normalizeDisks(disks ...api.Disk) (cleaned []api.Disk) {
-	var h api.Hardware
-	for _, d := range disks {
-		h.Disks = append(h.Disks, api.HardwareDisk{Disk: d})
-	}
-	if inventory.CleanHardware(&h) != nil {
-		return nil
-	}
-	for _, d := range h.Disks {
-		cleaned = append(cleaned, d.Disk)
-	}
-	return cleaned
-}
-
-func cleanStartReport(r *api.ErasureReport) {
-	if r.Start == nil || r.Start.Path == "" {
-		return
-	}
-	if d := normalizeDisks(*r.Start); len(d) == 1 {
-		d[0].Paths = r.Start.Paths
-		r.Start = &d[0]
-	}
 }

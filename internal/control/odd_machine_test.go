@@ -218,6 +218,8 @@ func TestHostnamesAreUnique(t *testing.T) {
 		report("WEB1")
 		wantName(2, "web2", "hostname")
 		report("web3")
+		wantName(2, "web2", "hostname")
+		p.ok(rename(second.NodeID, "web3"))
 		wantName(2, "web3")
 
 		p.newBareMachine(0x20).startSetup() // it reports the name "bare"

@@ -15,7 +15,7 @@ import (
 // checkOverlayKey rejects a profile with a WireGuard key that the node does not prove to hold.
 func checkOverlayKey(p api.Profile, nodeID string) error {
 	var system inventory.Profile
-	if json.Unmarshal(p.Profile, &system) != nil || system.OverlayKey == "" { // checkProfile reports errors
+	if json.Unmarshal(p.Profile, &system) != nil || system.OverlayKey == "" {
 		return nil
 	}
 	if err := overlaykey.Verify(system.OverlayKey, system.OverlayProof, nodeID); err != nil {

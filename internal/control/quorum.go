@@ -42,9 +42,6 @@ func (s session) QuorumCertificate(ctx context.Context, name string) (api.Quorum
 }
 
 func (s session) LinkQuorum(ctx context.Context, r api.QuorumReport) (api.QuorumAssignment, error) {
-	if err := s.limitReports(); err != nil {
-		return api.QuorumAssignment{}, err
-	}
 	if err := s.checkNotRecovering(ctx); err != nil {
 		return api.QuorumAssignment{}, err
 	}

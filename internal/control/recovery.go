@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
@@ -148,12 +147,6 @@ func (s session) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest
 }
 
 func (s session) SetLinkDigests(ctx context.Context, d api.DeclarationDigests) error {
-	if err := s.limitReports(); err != nil {
-		return err
-	}
-	if len(d.Digests) > 2*resource.MaxResources {
-		return api.Invalid("digests", "a declaration has at most %d resources and values", 2*resource.MaxResources)
-	}
 	return s.store.SaveDigests(ctx, s.now(), s.by, d.Digests)
 }
 
@@ -229,18 +222,6 @@ func (c *Control) checkPollGeneration(ctx context.Context, by api.Caller, report
 		p.State = api.HeldUncompared
 	}
 	return max(0, min(reported, h.Baseline)), p, nil
-}
-
-// checkReportGeneration refuses the report of a declaration that the database does not know.
-func (c *Control) checkReportGeneration(ctx context.Context, nodeID string, generation int64) error {
-	if c.generations.covers(nodeID, generation) {
-		return nil
-	}
-	known, err := c.store.IsKnownGeneration(ctx, nodeID, generation)
-	if err == nil && !known {
-		return api.Problemf(api.CodeConflict, "the report is about declaration %d, which the control plane's database does not have; see muster recovery show", generation)
-	}
-	return err
 }
 
 // checkAuditCheckpoints fails a verdict if the audit log lacks a signed checkpoint, and no admin

@@ -189,7 +189,7 @@ func TestKeyMovedResolutions(t *testing.T) {
 		other.uuid = b.uuid
 		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: other.sysinfo()}))
 		m := machineOfUUID(t, s, b.uuid)
-		if m.Case != string(inventory.KeyMoved) || !slices.Equal(m.Actions, []string{inventory.VerbAccept}) {
+		if m.Case != string(inventory.KeyMoved) || !slices.Equal(m.Actions, []string{inventory.VerbAccept, inventory.VerbForget}) {
 			t.Fatalf("%+v", m)
 		}
 		for _, e := range []api.Event{lifecycle.Separate, lifecycle.MoveNIC, lifecycle.Forget} {

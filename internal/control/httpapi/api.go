@@ -57,6 +57,7 @@ type Session interface {
 	api.OperatorService
 	api.SSOService
 	OwnedJSONService
+	Admitter
 }
 
 // Credentials are the unverified credentials of a request: a token or API key, or the

@@ -597,3 +597,5 @@ func (s session) SetFirmwareMinimum(_ ctx, m api.FirmwareMinimum) (api.FirmwareM
 func (s session) RemoveFirmwareMinimum(_ ctx, vendor, part string) error {
 	return s.f.recordCall("RemoveFirmwareMinimum", vendor, part)
 }
+
+func (s session) Admit(ctx, any) error { return nil }

@@ -13,6 +13,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"muster.internal/api/resource"
+	messages "muster.internal/internal/domain/admission"
 )
 
 // An OwnedJSONService is SetLinkOwned and LinkOwned for a list that stays encoded. Decoded, a
@@ -141,6 +142,9 @@ func (o *ownedRequest) decodeList(d *entryDecoder, size int) error {
 		}
 		if path, found := findBadTime(reflect.ValueOf(entry)); found {
 			return markedError(fmt.Sprintf("owned[%d]%s", o.count, path), timeRule)
+		}
+		if messages.Bound(entry) != nil {
+			return markedError(fmt.Sprintf("owned[%d]", o.count), "has a list that is too long")
 		}
 		text, err := json.Marshal(entry)
 		if err != nil {

@@ -53,7 +53,7 @@ func handlePoll[I, O any](a *API, o op, f func(ctx context.Context, s Session, i
 	a.addRoute(o, false)
 	operation := o.humaOperation()
 	operation.Metadata[pollKey] = true
-	huma.Register(a.huma, operation, func(ctx context.Context, in *I) (*reply[O], error) {
+	register(a, operation, func(ctx context.Context, in *I) (*reply[O], error) {
 		ctx.Value(decodedPollKey{}).(*decodedPoll).respond = func(hc huma.Context) {
 			out := new(O)
 			a.respondToPoll(hc, out, func(ctx context.Context) (err error) {

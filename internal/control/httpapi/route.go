@@ -80,7 +80,7 @@ type reply[O any] struct{ Body O }
 // handleJSON registers an operation that responds with a JSON body.
 func handleJSON[I, O any](a *API, o op, f func(ctx context.Context, s Session, in *I) (O, error)) {
 	a.addRoute(o, false)
-	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*reply[O], error) {
+	register(a, o.humaOperation(), func(ctx context.Context, in *I) (*reply[O], error) {
 		if o.long {
 			var end context.CancelFunc
 			ctx, end = a.untilDrained(ctx)
@@ -115,7 +115,7 @@ func handleList[F, T any](a *API, o op, list func(Session, context.Context, F) (
 // handleNoContent registers an operation whose response has no body.
 func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error) {
 	a.addRoute(o, false)
-	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*struct{}, error) {
+	register(a, o.humaOperation(), func(ctx context.Context, in *I) (*struct{}, error) {
 		reclaimBody(ctx)
 		return nil, a.responseError(ctx, f(ctx, sessionOf(ctx), in))
 	})
@@ -125,7 +125,7 @@ func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session,
 func handleStream[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) (func(huma.Context), error)) {
 	o.streams = true
 	a.addRoute(o, true)
-	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*huma.StreamResponse, error) {
+	register(a, o.humaOperation(), func(ctx context.Context, in *I) (*huma.StreamResponse, error) {
 		write, err := f(ctx, sessionOf(ctx), in)
 		if err != nil {
 			return nil, a.toProblem(ctx, err)

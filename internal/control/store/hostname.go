@@ -14,6 +14,10 @@ import (
 var (
 	nodeByHostnameQuery = db.Define("hostnames/node", `
 SELECT node_id, server_uuid FROM nodes WHERE state <> 'decommissioned' AND lower(hostname) = $1 AND server_uuid <> $2 LIMIT 1`)
+	nodeBySerialQuery = db.Define("hostnames/serial", `
+SELECT n.node_id, n.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id JOIN nodes n ON n.server_uuid = m.server_uuid
+WHERE e.kind = 'serial' AND e.value = $1 AND n.state <> 'decommissioned' AND n.server_uuid <> $2 LIMIT 1`)
+	nodeIDOwnerQuery     = db.Define("hostnames/node-id", `SELECT node_id, server_uuid FROM nodes WHERE node_id = $1 AND server_uuid <> $2`)
 	setupByHostnameQuery = db.Define("hostnames/setup", `
 SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND lower(hostname) = $1 AND server_uuid <> $2 LIMIT 1`)
 	expectedByHostnameQuery = db.Define("expected/hostname", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE hostname = $1 AND hostname <> ''`)
@@ -37,16 +41,38 @@ func (o *HostnameOwner) Describe() string {
 	return fmt.Sprintf("belongs to machine %s, which is being set up", o.ServerUUID)
 }
 
+// isRowOf reports whether the owner is an unclaimed imported row that describes the machine.
+func (o *HostnameOwner) isRowOf(r *Registration) bool {
+	x := o.Expected
+	return x != nil && x.ServerUUID == "" && inventory.MatchExpected(x.ExpectedRow, inventory.Evidence{Serial: r.Serial, MACs: r.MACs}).Outcome != inventory.New
+}
+
 // FindHostnameOwner returns what holds a hostname apart from the machine uuid, or nil. Case is
 // ignored. The name that an unapproved machine reports does not count, because anyone on the
 // boot network can send one.
 func FindHostnameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
+	o, err := findNameOwner(from, hostname, uuid)
+	if err != nil || o != nil {
+		return o, err
+	}
+	o = new(HostnameOwner)
+	if found, err := from.Get(nodeBySerialQuery, []any{inventory.Hostname(hostname), uuid}, &o.NodeID, &o.ServerUUID); err != nil || found {
+		return o, err
+	}
+	return nil, nil
+}
+
+// findNameOwner is like FindHostnameOwner, but ignores serial numbers, which the blades of a
+// chassis may share.
+func findNameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
 	name, o := inventory.Hostname(hostname), new(HostnameOwner)
 	if name == "" {
 		return nil, nil
 	}
-	if found, err := from.Get(nodeByHostnameQuery, []any{name, uuid}, &o.NodeID, &o.ServerUUID); err != nil || found {
-		return o, err
+	for _, q := range []*db.Query{nodeByHostnameQuery, nodeIDOwnerQuery} {
+		if found, err := from.Get(q, []any{name, uuid}, &o.NodeID, &o.ServerUUID); err != nil || found {
+			return o, err
+		}
 	}
 	if found, err := from.Get(setupByHostnameQuery, []any{name, uuid}, &o.ServerUUID); err != nil || found {
 		return o, err
@@ -96,7 +122,17 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
 	if m.Node.State == api.NodeDecommissioned {
 		current = ""
 	}
-	if next.NodeState == "" || next.NodeState == api.NodeDecommissioned || strings.EqualFold(r.Hostname, current) {
+	if next.NodeState == "" || next.NodeState == api.NodeDecommissioned {
+		return nil
+	}
+	if !m.HasLiveNode() { // a serial number selects a node too; its first refresh shows this one to an admin
+		if owner, err := findNameOwner(t, r.Serial, m.UUID); err != nil {
+			return err
+		} else if owner != nil && !owner.isRowOf(r) {
+			r.Serial = ""
+		}
+	}
+	if strings.EqualFold(r.Hostname, current) {
 		return nil
 	}
 	wanted := r.Hostname
@@ -105,7 +141,7 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
 		return err
 	}
 	// A machine is matched to its row only after its registration has been saved.
-	if x := owner.Expected; x != nil && x.ServerUUID == "" && !r.admitted && inventory.MatchExpected(x.ExpectedRow, inventory.Evidence{Serial: r.Serial, MACs: r.MACs}).Outcome != inventory.New {
+	if !r.admitted && owner.isRowOf(r) {
 		return nil
 	}
 	for attempt := 0; current == ""; attempt++ {

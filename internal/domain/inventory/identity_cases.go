@@ -91,8 +91,8 @@ var Cases = []CaseRow{
 	},
 	{
 		Case:        KeyMoved,
-		Description: "a node's credential is in use on different hardware than it was issued to",
-		Verbs:       []string{VerbAccept},
+		Description: "a node's credential is in use on different hardware than it was issued to, or its serial number changed",
+		Verbs:       []string{VerbAccept, VerbForget},
 	},
 }
 

@@ -121,7 +121,7 @@ func TestEveryCaseHasItsRow(t *testing.T) {
 		}
 	}
 	for _, r := range inventory.Cases {
-		if r.Case != inventory.KeyMoved && !slices.Contains(r.Verbs, inventory.VerbForget) {
+		if !slices.Contains(r.Verbs, inventory.VerbForget) {
 			t.Errorf("case %s does not offer the forget action", r.Case)
 		}
 	}

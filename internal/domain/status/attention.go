@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/inventory"
 )
 
 // A subject is what attention items are about.
@@ -45,6 +46,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 	if inFleet(v) {
 		f.checkNode(&l, &s.node, v)
 		f.checkCanBoot(&l, s)
+		l.checkNames(s)
 	}
 	for i := range l {
 		l[i].Machine = v.ID
@@ -90,6 +92,23 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "explain machine "+ref)
 	default:
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval of its setup", "registration approve-setup "+ref)
+	}
+}
+
+// checkNames lists what a node has reported about its identity and an admin has yet to accept.
+func (l *itemList) checkNames(s *server) {
+	n, m := &s.node, &s.identity
+	name := CommandArgument(n.Hostname, n.ID)
+	node := newSubject("node "+name, api.RefNode, n.ID)
+	if pending := s.registration.Pending(api.SourceHostname); pending != "" {
+		l.add(api.AttentionNameReported, node, "reports the hostname "+pending+", which selects nothing yet; accept it, or rename the node to its current name",
+			"node rename "+n.ID+" "+CommandArgument(pending, "NAME"))
+	}
+	if pending := s.registration.Pending(api.SourceSerial); pending != "" && m.Case == string(inventory.KeyMoved) {
+		l.add(api.AttentionNameReported, node, fmt.Sprintf("reports the serial number %.64q, which selects nothing yet; accept it, or discard it with muster machine forget", pending),
+			"machine accept "+m.ID)
+	} else if m.Case != "" {
+		l.add(api.AttentionConflict, node, "identity anomaly: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
 	}
 }
 

@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"context"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
@@ -260,9 +261,8 @@ func (p *controlPlane) receiveCall(m *machine, turn int, a request) {
 	}
 	p.countCall()
 	if a.call == callStopped {
-		out, err := decodeAndCall(a, func(q api.StopConfirmation) (any, error) {
-			return p.as(api.Caller{Source: m.node.Address}).ConfirmStopped(p.w.ctx, q)
-		})
+		s := p.as(api.Caller{Source: m.node.Address})
+		out, err := decodeAndCall(p.w.ctx, s, a, func(q api.StopConfirmation) (any, error) { return s.ConfirmStopped(p.w.ctx, q) })
 		p.w.sendReply(m, turn, a, out, err)
 		return
 	}
@@ -298,25 +298,27 @@ func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out a
 	ctx := p.w.ctx
 	switch a.call {
 	case callCertificate:
-		return decodeAndCall(a, func(q api.CertificateRequest) (any, error) { return s.LinkCertificate(ctx, q) })
+		return decodeAndCall(ctx, s, a, func(q api.CertificateRequest) (any, error) { return s.LinkCertificate(ctx, q) })
 	case sim.CallRefresh:
-		return decodeAndCall(a, func(q api.RefreshRequest) (any, error) { return s.Refresh(ctx, q) })
+		return decodeAndCall(ctx, s, a, func(q api.RefreshRequest) (any, error) { return s.Refresh(ctx, q) })
 	case sim.CallProfile:
-		return decodeAndCall(a, func(q api.Profile) (any, error) { return nil, s.LinkProfile(ctx, q) })
+		return decodeAndCall(ctx, s, a, func(q api.Profile) (any, error) { return nil, s.LinkProfile(ctx, q) })
 	case sim.CallHardware:
-		return decodeAndCall(a, func(q api.Hardware) (any, error) {
+		return decodeAndCall(ctx, s, a, func(q api.Hardware) (any, error) {
 			err := s.LinkHardware(ctx, q)
 			p.w.invariants.disks.onHardwareReport(by, q, err)
 			return nil, err
 		})
 	case sim.CallOwned:
-		return decodeAndCall(a, func(q []resource.Owned) (any, error) { return nil, s.SetLinkOwned(ctx, q) })
+		var owned []resource.Owned
+		p.w.must(json.Unmarshal(a.body, &owned))
+		return nil, s.SetLinkOwned(ctx, owned)
 	case sim.CallHealth:
-		return decodeAndCall(a, func(q []api.PlacementHealth) (any, error) { return nil, s.SetLinkHealth(ctx, q) })
+		return decodeAndCall(ctx, s, a, func(q []api.PlacementHealth) (any, error) { return nil, s.SetLinkHealth(ctx, q) })
 	case sim.CallReport:
-		return decodeAndCall(a, func(q resource.Report) (any, error) { return nil, s.LinkReport(ctx, q) })
+		return decodeAndCall(ctx, s, a, func(q resource.Report) (any, error) { return nil, s.LinkReport(ctx, q) })
 	case sim.CallDigests:
-		return decodeAndCall(a, func(q api.DeclarationDigests) (any, error) { return nil, s.SetLinkDigests(ctx, q) })
+		return decodeAndCall(ctx, s, a, func(q api.DeclarationDigests) (any, error) { return nil, s.SetLinkDigests(ctx, q) })
 	case sim.CallMirror:
 		return s.LinkOwned(ctx)
 	case callKey:
@@ -325,9 +327,12 @@ func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out a
 	return nil, fmt.Errorf("unknown call %q", a.call)
 }
 
-func decodeAndCall[T any](a request, do func(T) (any, error)) (any, error) {
+func decodeAndCall[T any](ctx context.Context, s httpapi.Session, a request, do func(T) (any, error)) (any, error) {
 	var q T
 	if err := json.Unmarshal(a.body, &q); err != nil {
+		return nil, err
+	}
+	if err := s.Admit(ctx, &q); err != nil {
 		return nil, err
 	}
 	return do(q)

@@ -290,16 +290,6 @@ func (s *Service) SaveDigests(ctx context.Context, now time.Time, by api.Caller,
 	})
 }
 
-// IsKnownGeneration reports whether a generation that a node's agent has came from this database.
-func (s *Service) IsKnownGeneration(ctx context.Context, nodeID string, generation int64) (known bool, err error) {
-	err = s.Snapshot(ctx, "checking a node's generation", func(r *db.ReadTx) error {
-		h, err := findHold(r, nodeID)
-		known = generation <= h.baseline
-		return err
-	})
-	return known, err
-}
-
 // AcceptRollback lets held nodes have the database's declarations.
 func (s *Service) AcceptRollback(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	return s.Write(ctx, "accepting a rollback", now, by, func(t *store.Tx) error {

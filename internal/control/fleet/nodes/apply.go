@@ -66,7 +66,7 @@ func replaceLabels(t *store.Tx, n *api.Node, labels map[string]string) error {
 	return labelNode(t, n, c)
 }
 
-// An Index finds nodes by lowercase hostname, serial number or ID.
+// An Index finds nodes by lowercase hostname, serial number or ID. An ID finds only its node.
 type Index map[string][]*api.Node
 
 // NewIndex returns an index of pointers into all.
@@ -74,11 +74,14 @@ func NewIndex(all []api.Node) Index {
 	x := Index{}
 	for i := range all {
 		n := &all[i]
-		for _, name := range []string{n.Hostname, n.Serial, n.ID} {
+		for _, name := range []string{n.Hostname, n.Serial} {
 			if key := strings.ToLower(name); key != "" && !slices.Contains(x[key], n) {
 				x[key] = append(x[key], n)
 			}
 		}
+	}
+	for i := range all {
+		x[all[i].ID] = []*api.Node{&all[i]}
 	}
 	return x
 }
@@ -86,7 +89,7 @@ func NewIndex(all []api.Node) Index {
 // Name returns the most readable name that identifies only n.
 func (x Index) Name(n api.Node) string {
 	for _, name := range []string{n.Hostname, n.Serial} {
-		if len(x[strings.ToLower(name)]) == 1 {
+		if found := x[strings.ToLower(name)]; len(found) == 1 && found[0].ID == n.ID {
 			return name
 		}
 	}

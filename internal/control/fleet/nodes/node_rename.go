@@ -13,15 +13,16 @@ import (
 // ActionRename is the audit action of RenameNode.
 const ActionRename = "rename"
 
-// RenameNode sets a node's name. It is idempotent.
+// RenameNode sets a node's name, which also accepts or dismisses one that the node reported. It is idempotent.
 func (s *Service) RenameNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, q api.RenameRequest) (api.Node, error) {
-	if !api.ValidHostname(q.Hostname) {
-		return api.Node{}, api.Invalid("hostname", "%.64q is not an RFC 1123 label: use at most 63 letters, digits and dashes, without dots", q.Hostname)
-	}
 	return s.updateNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
 		m, err := t.LoadMachineByNode(n.ID)
 		if err != nil {
 			return err
+		}
+		isReported := q.Hostname != "" && (q.Hostname == n.Hostname || q.Hostname == m.Registration.Pending(api.SourceHostname))
+		if !isReported && !api.ValidHostname(q.Hostname) {
+			return api.Invalid("hostname", "%.64q is not an RFC 1123 label: use at most 63 letters, digits and dashes, without dots", q.Hostname)
 		}
 		// Confirming the current name also clears the warning about it.
 		if warned := m.Registration.SetWarnings(api.SourceHostname, nil); n.Hostname == q.Hostname && !warned {

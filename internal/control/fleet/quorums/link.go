@@ -23,14 +23,8 @@ INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, '', '
 	nodeIDsQuery = db.Define("quorum-members/ids", `SELECT node_id FROM quorum_members WHERE quorum = $1`)
 )
 
-// Limits of a report.
-const (
-	maxReportedDisks = 1024
-	maxReportedError = 1024
-)
-
 func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) {
-	r := membership.Report{Member: quorum.NewMemberID(nodeID, in.Key), Addresses: in.Addresses, Quorum: in.Quorum, Disks: in.Disks}
+	r := membership.Report{Member: quorum.NewMemberID(nodeID, in.Key), Addresses: in.Addresses, Quorum: in.Quorum, Disks: in.Disks, Error: in.Error}
 	switch {
 	case len(in.Key) != ed25519.PublicKeySize && (len(in.Key) > 0 || in.Error == ""):
 		return r, api.Invalid("key", "must be an Ed25519 public key")
@@ -38,8 +32,6 @@ func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) 
 		return r, api.Invalid("addresses", "a member may have at most %d", api.MaxQuorumAddresses)
 	case in.Quorum != "" && membership.LabelValueOf(in.Quorum) == "":
 		return r, api.Invalid("quorum", "is not the name of a quorum")
-	case len(in.Disks) > maxReportedDisks:
-		return r, api.Invalid("disks", "a member may have at most %d", maxReportedDisks)
 	case len(in.State) > 0 && json.Unmarshal(in.State, &r.State) != nil, len(r.State.Revoked) > quorum.MaxMembers:
 		return r, api.Invalid("state", "is not the report of a member")
 	}
@@ -48,18 +40,6 @@ func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) 
 			return r, api.Invalid("addresses", "%.80q is not IP:PORT", a)
 		}
 	}
-	for _, d := range in.Disks {
-		if len(d.ID) > 64 || !api.Printable(d.ID) {
-			return r, api.Invalid("disks", "%.64q is not the ID of a disk", d.ID)
-		}
-	}
-	text := []rune(in.Error)
-	for i, c := range text {
-		if api.IsControlOrFormat(c) {
-			text[i] = ' '
-		}
-	}
-	r.Error = string(text[:min(len(text), maxReportedError)])
 	return r, nil
 }
 

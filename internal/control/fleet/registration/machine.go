@@ -176,13 +176,19 @@ func explainRejectedResolution(err error, n *api.Machine) error {
 // resolveAnomaly resolves a registered machine's identity anomaly, such as its key on
 // different hardware or another machine's NICs.
 func resolveAnomaly(t *store.Tx, n *api.Machine, e api.Event, otherUUID string, macs []string, seq int64) error {
-	imported := n.Case == string(inventory.ImportDiffers)
+	imported, keyMoved := n.Case == string(inventory.ImportDiffers), n.Case == string(inventory.KeyMoved)
 	n.Case, n.Reason, n.Actions = "", "", nil
 	if _, err := t.Exec(store.SetAnomalyQuery, n.ServerUUID, "", "", seq); err != nil {
 		return err
 	}
 	if imported && e != lifecycle.Forget {
 		return resolveImportMismatch(t, n, e == lifecycle.Accept)
+	}
+	if keyMoved {
+		if e == lifecycle.Forget {
+			n.Reason = "the anomaly is cleared; it is recorded again if the machine reports that hardware again"
+		}
+		return t.ResolvePendingSerial(n.ServerUUID, e == lifecycle.Accept, seq)
 	}
 	switch e {
 	case lifecycle.Separate:

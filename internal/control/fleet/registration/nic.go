@@ -214,6 +214,7 @@ func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
 	if err != nil {
 		return err
 	}
+	m.Registration.WithholdSerial(&info.Facts)
 	known, now := sh.EvidenceOf(m.Registration.Registration), sh.Evidence(info.Facts)
 	known.Key, now.Key = m.Registration.BoundKeyID, m.Registration.BoundKeyID
 	anomaly, err := withholdForeignNICs(t, m, sh, info)
@@ -223,7 +224,10 @@ func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
 	if v := inventory.Judge(known, now); v.Outcome == inventory.SameKeyNewHardware {
 		anomaly = v
 	}
-	return t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts)
+	if err := t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts); err != nil {
+		return err
+	}
+	return t.RecordPendingSerial(m.Registration)
 }
 
 // findDuplicateNICOwner uses a registered machine's latest sysinfo to find the other

@@ -259,10 +259,14 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 			return err
 		}
 	}
+	hostname, serial := r.Hostname, r.Serial
 	if len(info.Redacted) > 0 {
 		r.ApplySysinfo(info)
 	} else {
 		q.Warnings = inventory.MergeWarnings(r.ReportHostname(q.Hostname), q.Warnings)
+	}
+	if err := t.WithholdNames(m, hostname, serial); err != nil {
+		return err
 	}
 	if len(q.Disks) > 0 {
 		r.Disks = q.Disks

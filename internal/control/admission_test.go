@@ -1,0 +1,119 @@
+package control_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// declareChecks gives a node health checks with the given IDs.
+func (p *testServer) declareChecks(node string, ids ...string) {
+	p.Helper()
+	d := motdDeclaration(p, "checked")
+	for _, id := range ids {
+		d.Checks = append(d.Checks, resource.Check{ID: id, Port: 80})
+	}
+	p.ok(errorOf(p.full.Declare(p.Context(), node, d)))
+}
+
+func TestEveryMessageOfNodesHasAnAdmissionRule(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	s := p.c.As(api.Caller{NodeID: p.newAgent(1).node})
+	bodiless := []string{"RegisterStatus", "LinkPackage", "LinkPackageFile", "SetLinkOwned"} // the last is bounded while it is decoded
+	for _, service := range []reflect.Type{reflect.TypeFor[api.LinkService](), reflect.TypeFor[api.AgentService](), reflect.TypeFor[api.ReplicaLinkService]()} {
+		for m := range service.Methods() {
+			if m.Type.NumIn() > 1 && !slices.Contains(bodiless, m.Name) {
+				p.ok(s.Admit(p.Context(), reflect.New(m.Type.In(1)).Interface()))
+			}
+		}
+	}
+	p.wantErrorText(s.Admit(p.Context(), new(api.Note)), "there is no rule")
+}
+
+func TestReportsAreBoundedAndComparedWithWhatWasIssued(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	ctx, h, other := p.Context(), p.newAgent(1), p.newAgent(2)
+	p.declareChecks(h.node, "own")
+	p.declareChecks(other.node, "another")
+	long := "forged\nline " + strings.Repeat("x", 1<<20)
+	p.ok(h.c.LinkReport(ctx, resource.Report{Generation: 1, Reverted: 9, RevertReason: long, Finished: p.clock(), Outcome: resource.Outcome(long),
+		Lines: []resource.Line{{Ref: resource.Ref(long), Outcome: resource.Outcome(long), Reason: long}}}))
+	r, err := p.admin.NodeReport(ctx, h.node)
+	if text := toJSON(p, r.Report); err != nil || len(text) > 8<<10 || strings.Contains(text, `\n`) || r.Report.Reverted != 0 {
+		t.Errorf("stored %d bytes: %.300s, %v", len(text), text, err)
+	}
+	p.ok(h.c.SetLinkHealth(ctx, []api.PlacementHealth{{ID: "another", Healthy: true}, {ID: "own", Reason: "a\x1b[2J\nb"}}))
+	if health, err := p.admin.NodeHealth(ctx, h.node); err != nil || len(health.Placements) != 1 || health.Placements[0].Reason != "a b" {
+		t.Errorf("health: %+v, %v", health, err)
+	}
+}
+
+func TestReportedNamesWaitForAnAdmin(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		ctx := p.Context()
+		db1, edge := p.enrollByToken(1, "db1", testSysinfo(1)), p.enrollByToken(2, "edge", testSysinfo(2))
+		withSerial := func(n int, serial string) json.RawMessage {
+			return json.RawMessage(strings.Replace(string(testSysinfo(n)), fmt.Sprintf(`"D-%d"`, n), fmt.Sprintf("%q", serial), 1))
+		}
+		report := func(hostname, serial string) {
+			p.Helper()
+			p.ok(errorOf(p.anonymous.WithToken(edge.APIKey).Refresh(ctx, api.RefreshRequest{Hostname: hostname, Sysinfo: withSerial(2, serial)})))
+		}
+		// want checks the names of edge, and returns the only item of the status about them.
+		want := func(hostname, serial, command string) (item api.AttentionItem) {
+			p.Helper()
+			if n, err := p.admin.Node(ctx, edge.NodeID); err != nil || n.Hostname != hostname || n.Serial != serial {
+				p.Fatalf("the node is %s with serial number %s, want %s and %s: %v", n.Hostname, n.Serial, hostname, serial, err)
+			}
+			status, err := p.admin.FleetStatus(ctx, api.StatusFilter{})
+			p.ok(err)
+			for _, a := range status.Attention {
+				if a.Kind == api.AttentionNameReported {
+					item = a
+				}
+			}
+			if !strings.HasPrefix(item.Command, command) || command == "" && item.Command != "" {
+				p.Fatalf("the status has %+v, want the command %q", item, command)
+			}
+			return item
+		}
+		report("edge.example.org", "D-2")
+		want("edge", "D-2", "")
+		report("db2.example.org", "D-2")
+		want("edge", "D-2", "muster node rename "+edge.NodeID+" db2.example.org")
+		p.ok(errorOf(p.admin.RenameNode(ctx, edge.NodeID, api.RenameRequest{Hostname: "db2.example.org"})))
+		want("db2.example.org", "D-2", "")
+
+		d := resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: "/etc/hostname", Content: "edge\n"}}}}
+		p.ok(errorOf(p.full.Declare(ctx, edge.NodeID, d)))
+		report("edge", "D-2")
+		want("edge", "D-2", "")
+
+		for _, taken := range []string{"DB1", db1.NodeID} {
+			report("edge", taken)
+			machine := want("edge", "D-2", "muster machine accept ").Machine
+			p.wantErrorText(errorOf(p.admin.TransitionMachine(ctx, machine, lifecycle.Accept)), "belongs to node "+db1.NodeID)
+			p.ok(errorOf(p.admin.TransitionMachine(ctx, machine, lifecycle.Forget)))
+			want("edge", "D-2", "")
+		}
+		report("edge", "NEW-BOARD")
+		report("edge", "swapped-before-the-admin-accepts")
+		p.ok(errorOf(p.admin.TransitionMachine(ctx, want("edge", "D-2", "muster machine accept ").Machine, lifecycle.Accept)))
+		want("edge", "NEW-BOARD", "")
+
+		// A new machine gets no name that selects a node either.
+		n, err := p.admin.Node(ctx, p.enrollByToken(3, "D-1", withSerial(3, "db1")).NodeID)
+		if err != nil || strings.EqualFold(n.Hostname, "D-1") || n.Serial != "" {
+			p.Errorf("the new node is %s with serial number %s: %v", n.Hostname, n.Serial, err)
+		}
+	})
+}

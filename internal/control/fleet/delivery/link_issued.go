@@ -1,0 +1,54 @@
+package delivery
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/admission"
+)
+
+// Issued returns what this database has given to a node.
+func (s *Service) Issued(ctx context.Context, nodeID string) (issued admission.Issued, err error) {
+	err = s.Snapshot(ctx, "reading what was issued to a node", func(r *db.ReadTx) error {
+		h, err := findHold(r, nodeID)
+		if err != nil {
+			return err
+		}
+		issued = admission.Issued{Generation: h.baseline, Placements: map[string]bool{}}
+		if err := s.addOwnChecks(r, nodeID, issued.Placements); err != nil {
+			return err
+		}
+		_, target, err := s.FindTargetBlueprint(r)
+		if err != nil || target == nil {
+			return err
+		}
+		byID := func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }
+		if i, found := slices.BinarySearchFunc(target.Nodes, nodeID, byID); found {
+			for k := range target.Nodes[i].Placements {
+				issued.Placements[target.Nodes[i].Placements[k].ID] = true
+			}
+		}
+		return nil
+	})
+	return issued, err
+}
+
+// addOwnChecks adds the IDs of the health checks in a node's own declaration.
+func (s *Service) addOwnChecks(from db.Querier, nodeID string, ids map[string]bool) error {
+	row, err := store.FindOwnDeclaration(from, nodeID)
+	if err != nil || !row.Found {
+		return err
+	}
+	own, err := s.OpenOwnInEffect(row)
+	for _, c := range own.Checks {
+		ids[c.ID] = true
+	}
+	for _, w := range own.Workloads {
+		ids[w.ID] = true
+	}
+	return err
+}

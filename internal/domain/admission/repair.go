@@ -1,0 +1,70 @@
+package admission
+
+import (
+	"encoding/json"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+)
+
+// repair applies the rules of a part of a message that needs more than the general ones. done is
+// true if those are not to follow.
+//
+// Hardware goes through package inventory, so that an odd value is repaired with a warning, and
+// in the same way as in the reports that a booter relays.
+func repair(part any) (done bool, _ *violation) {
+	switch p := part.(type) {
+	case *api.Load:
+		*p = p.Sanitized()
+		return true, nil
+	case *api.LogLine: // may have several lines
+		*p = p.Sanitized()
+		return true, nil
+	case *resource.Report: // before a hash can be cut in two
+		p.RevertReason = resource.HideStateHashes(p.RevertReason)
+	case *resource.Line:
+		p.Reason = resource.HideStateHashes(p.Reason)
+	case *api.Profile:
+		if len(p.Profile) > 0 && json.Unmarshal(p.Profile, new(inventory.Profile)) != nil {
+			return false, &violation{"profile", "is not a valid profile"}
+		}
+	case *api.Hardware:
+		if err := inventory.CleanHardware(p); err != nil {
+			return false, &violation{"hardware", err.Error()}
+		}
+	case *api.RefreshRequest:
+		disks, warnings, err := inventory.CleanDisks("disks", p.Disks)
+		if err != nil {
+			return false, &violation{"disks", err.Error()}
+		}
+		p.Disks, p.Warnings = disks, inventory.MergeWarnings(p.Warnings, warnings)
+	case *api.ErasingMachine:
+		p.Disks = normalizeDisks(p.Disks...)
+	case *api.ErasureReport:
+		if p.Start == nil || p.Start.Path == "" {
+			break
+		}
+		if d := normalizeDisks(*p.Start); len(d) == 1 {
+			d[0].Paths = p.Start.Paths
+			p.Start = &d[0]
+		}
+	}
+	return false, nil
+}
+
+// normalizeDisks normalizes disks in the same way as an inventory, so that the two can be
+// compared. It returns nil if they are invalid.
+func normalizeDisks(disks ...api.Disk) (cleaned []api.Disk) {
+	var h api.Hardware
+	for _, d := range disks {
+		h.Disks = append(h.Disks, api.HardwareDisk{Disk: d})
+	}
+	if inventory.CleanHardware(&h) != nil {
+		return nil
+	}
+	for _, d := range h.Disks {
+		cleaned = append(cleaned, d.Disk)
+	}
+	return cleaned
+}
