@@ -27,10 +27,6 @@ type DNSRecord struct {
 	Since      int64       `json:"since,omitempty"`
 	Restarting bool        `json:"restarting,omitempty"`
 	Withdrawal *Withdrawal `json:"withdrawal,omitempty"`
-	// Failures counts how often the placement has recently left because it was unhealthy or
-	// disconnected, most recently at FailedAt.
-	Failures int       `json:"failures,omitempty"`
-	FailedAt time.Time `json:"failed_at,omitzero"`
 }
 
 // A Withdrawal takes a healthy placement out of DNS before a planned stop. It is shared between

@@ -5,12 +5,15 @@ import (
 	"time"
 )
 
-// PlacementQueryService reports placements, their moves and their hook calls.
+// PlacementQueryService reports placements, their moves and their hook calls, and requests moves.
 type PlacementQueryService interface {
 	// Placements returns one page of placements, ordered by ID.
 	Placements(ctx context.Context, f PlacementFilter) (Page[PlacementRecord], error)
 	// Placement returns one placement with its entry in the target blueprint.
 	Placement(ctx context.Context, id string) (PlacementDetail, error)
+	// MovePlacement asks the planner to replace a replica with one on another node, within the
+	// disruption budget.
+	MovePlacement(ctx context.Context, id string, r MoveRequest) (PlacementDetail, error)
 	// FleetHealth returns the health of every placement, with totals for each module and
 	// node. It is as recent as the results of StatusService.
 	FleetHealth(ctx context.Context) (FleetHealth, error)
@@ -118,6 +121,11 @@ type PlacementFilter struct {
 	Name       string         `query:"name" maxLength:"256" doc:"Name, or prefix of the ID"`
 	Search     string         `query:"search" maxLength:"256" doc:"Text in the ID, name or module, ignoring case"`
 	WithStatus bool           `query:"with_status" doc:"Include each placement's health"`
+}
+
+// A MoveRequest asks for the move of a replica, or withdraws that request.
+type MoveRequest struct {
+	Cancel bool `json:"cancel,omitempty"`
 }
 
 // A Move relocates a placement from one node to another.

@@ -14,6 +14,10 @@ func (c *Client) Placement(ctx context.Context, id string) (api.PlacementDetail,
 	return fetch[api.PlacementDetail](ctx, c, get("/v1/placements", id))
 }
 
+func (c *Client) MovePlacement(ctx context.Context, id string, r api.MoveRequest) (api.PlacementDetail, error) {
+	return fetch[api.PlacementDetail](ctx, c, postOnce(r, "/v1/placements", id, "move"))
+}
+
 func (c *Client) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 	return fetch[api.FleetHealth](ctx, c, get("/v1/fleet/health"))
 }

@@ -44,7 +44,7 @@ func (a *app) formatPlacementHealth(s api.PlacementStatus) string {
 	}
 	reason := []rune(sanitize(s.Reason))
 	switch {
-	case len(reason) == 0, a.output != "wide" && s.Health != api.Unhealthy:
+	case len(reason) == 0, a.output != "wide" && s.Health != api.Unhealthy && s.Health != api.HealthFlapping:
 		return text
 	case a.output != "wide" && len(reason) > maxHealthReason:
 		reason = append(reason[:maxHealthReason-1], '…')

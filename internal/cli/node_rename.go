@@ -15,8 +15,8 @@ func (a *app) nodeRename() *cobra.Command {
 		Short: "Change a node's name",
 		Long: `Change the name by which muster knows a node. No other node, running setup or
 imported machine may have it. Modules that use the variable node.hostname get the new
-name. The machine's own hostname is not changed; if you change that later, the node
-takes it as its name.`,
+name. The machine's own hostname is not changed; if you change that later, "muster status"
+shows it, and this command accepts it. Giving the current name dismisses it.`,
 		Example: `  muster node rename debian-8cx2p53 web2`,
 		Args:    exactArgs("NODE", "NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) placementCmd() *cobra.Command {
-	return groupCmd("placement", "View placements, the instances of modules on nodes",
+	return groupCmd("placement", "View and move placements, the instances of modules on nodes",
 		`A placement is one instance of a module on a node. It has one of these states:
 
   reserved       assigned to a node, but not yet reported up by its agent
@@ -24,7 +24,7 @@ func (a *app) placementCmd() *cobra.Command {
   removed, lost  ended
 
 PLACEMENT is an ID, an ID prefix or a name.`,
-		a.placementLs(), a.placementShow(), a.placementLogs(), a.placementRelease(), a.placementMoves(), a.placementHooks())
+		a.placementLs(), a.placementShow(), a.placementLogs(), a.placementMove(), a.placementRelease(), a.placementMoves(), a.placementHooks())
 }
 
 func (a *app) placementLs() *cobra.Command {
@@ -36,6 +36,7 @@ func (a *app) placementLs() *cobra.Command {
 
   healthy    available
   starting   started or changed recently, and not yet available
+  flapping   interrupted repeatedly, so each recovery counts only after a delay
   unhealthy  its probe fails, or its resources could not be applied
   unknown    its node is disconnected, or it has not been probed since the last apply
 

@@ -25,6 +25,8 @@ var (
 	diskHealthGauge    = metrics.Gauge("muster_disk_health", "Adopted disks by their SMART or NVMe verdict, without decommissioned and expunged ones.", "condition")
 	placementsGauge    = metrics.Gauge("muster_placements", "Placements that have not ended, by state.", "state")
 	placementHealth    = metrics.Gauge("muster_placement_health", "Placements that have not ended, by health.", "health")
+	overdueGauge       = metrics.Gauge("muster_placements_overdue", "Placements that have outlasted the deadline of their phase. At most 200 have their own series.")
+	overdueSince       = metrics.Gauge("muster_placement_overdue_since_timestamp_seconds", "When an overdue placement entered its phase.", "module", "placement", "placement_id", "phase")
 	handOversGauge     = metrics.Gauge("muster_hand_overs", "Placements that are being drained or forgotten, by step. Stalled ones are among muster_attention_items.", "step")
 	rolloutsGauge      = metrics.Gauge("muster_rollouts", "Rollouts that have not ended, by state.", "state")
 	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane. An offline booter reports, but has no working interface or address.", "status")
@@ -48,7 +50,7 @@ var (
 	fleetReadable     = metrics.Gauge("muster_fleet_status_up", "1 if the fleet's status could be read. If it is 0, the gauges that describe the fleet are absent.")
 )
 
-// maxModuleSeries bounds the only label whose values operators choose.
+// maxModuleSeries bounds the only labels whose values operators choose.
 const maxModuleSeries = 200
 
 // collectFleet exports the cached status snapshot, so a scrape of a large fleet does not
@@ -75,7 +77,12 @@ func (c *Control) collectFleet(s metrics.Scrape) {
 		addCounts(s, diskHealthGauge, health, api.DiskHealthy, api.DiskFailing, api.DiskUnknown, api.DiskPending)
 	}
 	addCounts(s, placementsGauge, fleet.Placements, api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving)
-	addCounts(s, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthStarting, api.HealthStopped, api.Unhealthy, api.HealthUnknown)
+	addCounts(s, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthStarting, api.HealthStopped, api.HealthFlapping, api.Unhealthy, api.HealthUnknown)
+	overdue := snapshot.OverduePlacements()
+	s.Add(overdueGauge, float64(len(overdue)))
+	for _, p := range overdue[:min(len(overdue), maxModuleSeries)] {
+		s.Add(overdueSince, float64(p.Progress.BeganAt.Unix()), p.Module, p.Name, p.ID, string(p.Progress.Phase))
+	}
 	steps := map[string]int{}
 	for _, h := range snapshot.Health().HandOvers {
 		steps[string(h.Step)]++

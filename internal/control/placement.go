@@ -101,3 +101,10 @@ func (s session) Moves(ctx context.Context, f api.MoveFilter) (page api.Page[api
 func (s session) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.HookCall], error) {
 	return s.store.HookCalls(ctx, f)
 }
+
+func (s session) MovePlacement(ctx context.Context, id string, r api.MoveRequest) (api.PlacementDetail, error) {
+	if err := s.store.MovePlacement(ctx, s.now(), s.by, id, r); err != nil {
+		return api.PlacementDetail{}, err
+	}
+	return s.Placement(ctx, id)
+}

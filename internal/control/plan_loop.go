@@ -66,6 +66,7 @@ type planLoop struct {
 	report api.PlanReport
 	at     time.Time
 	seed   uint64
+	waits  waitTimes
 }
 
 func newPlanLoop(c *Control) *planLoop { return &planLoop{c: c, reader: c.store.NewFleetReader()} }
@@ -276,6 +277,7 @@ func (p *planLoop) setReport(r api.PlanReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.report, p.at = r, p.c.now()
+	p.waits = p.waits.stamp(&p.report, p.at)
 	p.reports.Add(1)
 }
 

@@ -16,7 +16,7 @@ import (
 )
 
 func auditTone(e api.AuditEntry) tone {
-	for _, word := range []string{"fail", "refused", "unhealthy", "expunge", "conflict", "halt", "disconnected", "degraded", "placement_lost", "missing", "reverted"} {
+	for _, word := range []string{"fail", "refused", "unhealthy", "overdue", "expunge", "conflict", "halt", "disconnected", "degraded", "placement_lost", "missing", "reverted"} {
 		if strings.Contains(e.Action, word) {
 			return danger
 		}

@@ -81,6 +81,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
 	case a.Kind == api.AttentionFenceWaiting:
 		i.Buttons = []button{r.button("node-fence", "id", a.Object.ID)}
+	case strings.HasPrefix(a.Command, "muster placement move "):
+		i.Buttons = []button{r.button("placement-move", "id", a.Object.ID)}
 	case a.Kind == api.AttentionDrainWaiting:
 		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionApplyFailed:

@@ -22,7 +22,7 @@ func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 	// The API orders by ID, which means nothing to a reader.
 	slices.SortFunc(placements.Items, func(a, b api.PlacementRecord) int {
 		urgency := func(p api.PlacementRecord) int {
-			return slices.Index([]api.HealthStatus{api.HealthStarting, api.HealthUnknown, api.Unhealthy}, orZero(p.Status).Health)
+			return slices.Index([]api.HealthStatus{api.HealthStarting, api.HealthUnknown, api.HealthFlapping, api.Unhealthy}, orZero(p.Status).Health)
 		}
 		return cmp.Or(urgency(b)-urgency(a), cmp.Compare(a.Module, b.Module), len(a.Name)-len(b.Name), cmp.Compare(a.Name, b.Name), b.CreatedAt.Compare(a.CreatedAt))
 	})
@@ -144,6 +144,11 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 		if d.Target != nil && (!d.Target.HasEnded() || d.Target.LeftData()) {
 			p.Menu = []button{r.button("placement-release", "id", d.ID)}
 		}
+		if target := orZero(d.Target); target.MoveRequested && target.Declared() {
+			p.Buttons = []button{r.button("placement-move-cancel", "id", d.ID)}
+		} else if (target.Number > 0 || target.Guest != "") && target.Declared() {
+			p.Buttons = []button{r.button("placement-move", "id", d.ID)}
+		}
 		return p, build(r, p, d)
 	}
 }
@@ -153,6 +158,9 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	if status.Reason != "" {
 		p.add(notice{Tone: toneOf(status.Health), Title: "This placement is not available", Text: status.Reason,
 			Buttons: []button{linkButton("View logs", href("/placements", d.ID, "logs")), linkButton("Node configuration", href("/machines", d.NodeID, "configuration")), linkButton("Explain", href("/placements", d.ID, "explanation"))}})
+	}
+	if progress := orZero(target.Progress); progress.Overdue != "" {
+		p.add(notice{Tone: warning, Title: "This placement is past its deadline", Text: sentence(progress.Overdue)})
 	}
 	if d.NodeHeld != "" {
 		p.add(notice{Tone: warning, Text: "The node is " + explain.Held(d.NodeHeld) + "."})

@@ -28,7 +28,7 @@ var stateTones = func() map[string]tone {
 		good:    "on succeeded in_service approved enrolled healthy running connected ok complete completed done booted active open live staged delivered erased converged",
 		busy:    "initializing setting_up installing progressing underway quiesce graceful_remove draining rebooting verifying starting enrolling reserved moving preparing copying canceling handing_over recovering cleaning_up",
 		warning: "warning pending awaiting_setup waiting paused stalled no_provision rescue degraded rolled_back reverted drifted expired partial",
-		danger:  "conflict survey_failed setup_failed failed unhealthy halted disconnected silent offline refused stuck loop elsewhere missing expunged error",
+		danger:  "conflict survey_failed setup_failed failed unhealthy flapping halted disconnected silent offline refused stuck loop elsewhere missing expunged error",
 	} {
 		for s := range strings.FieldsSeq(states) {
 			m[s] = t

@@ -192,10 +192,10 @@ func TestKeyMovedResolutions(t *testing.T) {
 		if m.Case != string(inventory.KeyMoved) || !slices.Equal(m.Actions, []string{inventory.VerbAccept, inventory.VerbForget}) {
 			t.Fatalf("%+v", m)
 		}
-		for _, e := range []api.Event{lifecycle.Separate, lifecycle.MoveNIC, lifecycle.Forget} {
+		for _, e := range []api.Event{lifecycle.Separate, lifecycle.MoveNIC} {
 			_, err := s.TransitionMachine(ctx, startTime, ada, m.ID, e)
 			wantCode(t, err, api.CodeConflict)
-			if p := err.(*api.Problem); !slices.Equal(p.Allowed, []string{"accept"}) {
+			if p := err.(*api.Problem); !slices.Equal(p.Allowed, []string{"accept", "forget"}) {
 				t.Errorf("%s: allowed resolutions are %v", e, p.Allowed)
 			}
 		}

@@ -380,6 +380,7 @@ var methodCalls = []methodCall{
 	call2("Explain", "viewer", allServices.Explain),
 	callList("Rollouts", "viewer", allServices.Rollouts),
 	call1("Rollout", "viewer", allServices.Rollout),
+	call2("MovePlacement", "key-full", allServices.MovePlacement),
 	call2("PauseRollout", "key-full", allServices.PauseRollout),
 	call2("ResumeRollout", "key-full", allServices.ResumeRollout),
 	call2("UndoRollout", "key-full", allServices.UndoRollout),

@@ -65,6 +65,10 @@ func (s session) Rollouts(_ ctx, f api.RolloutFilter) (api.Page[api.Rollout], er
 func (s session) Rollout(_ ctx, ref string) (api.RolloutDetail, error) {
 	return fakeResult[api.RolloutDetail](s.f, "Rollout", ref)
 }
+func (s session) MovePlacement(_ ctx, id string, r api.MoveRequest) (api.PlacementDetail, error) {
+	return fakeResult[api.PlacementDetail](s.f, "MovePlacement", id, r)
+}
+
 func (s session) PauseRollout(_ ctx, ref string, r api.RolloutRequest) (api.Rollout, error) {
 	return fakeResult[api.Rollout](s.f, "PauseRollout", ref, r)
 }

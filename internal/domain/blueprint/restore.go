@@ -130,6 +130,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			continue
 		}
 		p.State, p.AsOf, p.Ready, p.Replaces, p.Since = api.PlacementReserved, 0, false, "", next
+		p.Progress, p.Flaps, p.MoveRequested = nil, nil, false
 		p.Unverified = &api.Verification{}  // the planner starts the clock
 		if p.Secrets != nil && now != nil { // older secret values may have been deleted
 			p.Secrets = now.Secrets

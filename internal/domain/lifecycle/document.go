@@ -57,6 +57,9 @@ func Document() string {
 	d.writeLine("\nOperators raise `%s` with `POST /v1/erasures/<id>/cancel`, and `%s` by adding `force`. See [Erase a disk](../how-to/erase-a-disk.md).", CancelErasure, AbandonErasure)
 	d.writeLifecycle(migrationLifecycle)
 	d.writeLine("\nThe planner raises every event. Operators act on the nodes, with `%s` and `%s`. See [Live migration](../concepts/migration.md).", Resume, Expunge)
+	d.writeLifecycle(placementLifecycle)
+	d.writeLine("\nThe timeouts are for the default `rollout.deadline`, and follow the module's. Operators raise `%s` with `muster module rm`, and `%s` with `muster node fence`. "+
+		"See [Health](../concepts/health.md#deadlines).", RemoveModule, FenceNode)
 	return d.String()
 }
 
@@ -111,7 +114,7 @@ func (d *document) writeDeadlines() {
 	d.writeLine("Every transitional state has an exit. These states time out:")
 	d.writeLine("")
 	d.writeTableHeader("lifecycle", "state", "timeout", "event", "next state", "operator exit")
-	for _, l := range append(slices.Clone(table.lifecycles), erasureLifecycle, migrationLifecycle) {
+	for _, l := range append(slices.Clone(table.lifecycles), erasureLifecycle, migrationLifecycle, placementLifecycle) {
 		for _, p := range l.states {
 			if e := p.End; e != nil && e.After > 0 {
 				lasts := formatDuration(e.After)

@@ -16,11 +16,6 @@ const (
 	// reconnectGrace is how long agents get to reconnect after the control plane was cut off from
 	// all of them, before their absence counts.
 	reconnectGrace = time.Minute
-	// A placement that fails again within flapMemory stays out of DNS for minFlapDelay, and for
-	// twice as long after each further failure.
-	flapMemory   = 10 * time.Minute
-	minFlapDelay = 15 * time.Second
-	maxFlapDelay = 4 * time.Minute
 	// Every change of the answers is a new declaration for every server, so a large fleet collects
 	// changes for changeCostPerServer times their number.
 	changeCostPerServer = 10 * time.Millisecond
@@ -45,6 +40,7 @@ type record struct {
 	condition condition
 	needed    bool   // a step of this plan is waiting for its withdrawal
 	reason    string // why this plan unpublished it
+	failed    bool   // that was a failure of the placement or its connection
 }
 
 // A condition is what a placement's health means for its record.
@@ -149,7 +145,7 @@ func (p *plan) refreshRecord(at ref) *record {
 	}
 	r.ref, r.Name, r.Address, r.Port = at, pl.Name, address, m.ServicePort(pl.Port)
 	if v := pl.Unverified; r.Since != pl.Since && v != nil && v.Restarted { // a hand-over changes Since without a restart
-		r.Restarting, r.Withdrawal, r.Failures, r.FailedAt = true, nil, 0, time.Time{}
+		r.Restarting, r.Withdrawal = true, nil
 	}
 	r.Since = pl.Since
 	switch {
@@ -176,10 +172,15 @@ func (p *plan) refreshRecord(at ref) *record {
 // publish decides which of a module's records are published.
 func (p *plan) publish(all []*record) {
 	failed := false
+	// A flapping placement that is published for lack of a steady one would return with its next recovery.
+	noneSteady := !slices.ContainsFunc(all, func(r *record) bool {
+		_, pl := p.at(r.ref)
+		return (r.isLive() || r.condition == conditionHealthy) && !p.isDamped(pl)
+	})
 	for _, r := range all {
 		switch n, pl := p.at(r.ref); {
 		case r.condition == conditionDown:
-			if r.Withdrawal = nil; r.Published {
+			if r.Withdrawal = nil; r.Published && !(noneSteady && r.Port != 0 && n.now.State != api.NodeQuiesced && p.isDamped(pl)) {
 				failed = true
 				p.unpublish(r)
 			}
@@ -232,31 +233,21 @@ func (p *plan) reachesAnother(all []*record) bool {
 // unpublish takes a placement out of DNS that has failed or cannot be reached.
 func (p *plan) unpublish(r *record) {
 	n, pl := p.at(r.ref)
-	if p.in.CreatedAt.Sub(r.FailedAt) > flapMemory {
-		r.Failures = 0
-	}
-	r.Published, r.Failures, r.FailedAt = false, r.Failures+1, p.in.CreatedAt
+	r.Published = false
 	switch {
 	case r.Port == 0:
 		r.reason = "it has no port"
 	case n.now.State == api.NodeQuiesced:
 		r.reason = nodeQuiesced
 	default:
-		r.reason = n.unavailableReason(pl, r.at)
+		r.reason, r.failed = n.unavailableReason(pl, r.at), true
 	}
-}
-
-// flapDelay returns how long after its last failure a placement stays out of DNS.
-func (r *record) flapDelay() time.Duration {
-	if r.Failures < 2 {
-		return 0
-	}
-	return min(minFlapDelay<<min(r.Failures-2, 8), maxFlapDelay)
 }
 
 // isFlapping reports whether a placement is kept out of DNS because it has failed repeatedly.
 func (p *plan) isFlapping(r *record) bool {
-	return !r.Published && r.Failures > 1 && !p.in.assumeVerified && !p.hasPassed(r.FailedAt.Add(r.flapDelay()))
+	_, pl := p.at(r.ref)
+	return !r.Published && p.isDamped(pl)
 }
 
 // changeInterval returns the least time between two changes of the answers.
@@ -298,6 +289,11 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 		for _, r := range z.servers {
 			p.nodes[r.node].bumpGeneration()
 		}
+		for _, r := range z.records {
+			if r.failed && !r.Published {
+				p.countFlap(&p.nodes[r.node], r.at)
+			}
+		}
 	}
 	changed = z.now.Isolated != z.was.Isolated || !slices.Equal(z.was.Records, z.now.Records)
 	p.reportRecords(changed)
@@ -331,7 +327,7 @@ func (p *plan) reportRecords(changed bool) {
 		case is.Withdrawal != nil && was.Withdrawal != nil && !is.Withdrawal.ConfirmedAt.Equal(was.Withdrawal.ConfirmedAt):
 			p.reportDone(n.subjectOf(pl), "%s on %s has left DNS; clients may have it cached for %v", pl.Name, n.title(), z.ttl)
 		case r.condition == conditionHealthy && p.isFlapping(r):
-			p.reportWait(n.subjectOf(pl), "%s on %s stays out of DNS for %v after its last failure: it has failed %d times", pl.Name, n.title(), r.flapDelay(), r.Failures)
+			p.reportWait(n.subjectOf(pl), "%s on %s stays out of DNS for now: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
 		case is.Published && r.condition == conditionDisconnected:
 			p.reportNote(n.subjectOf(pl), "%s on %s stays in DNS until another placement of %s is confirmed healthy", pl.Name, n.title(), pl.Module)
 		}

@@ -37,8 +37,11 @@ func Health(in Input) api.FleetHealth {
 				continue
 			}
 			status := n.placementStatus(pl, at, in.CreatedAt)
-			h.Placements[pl.ID] = status
 			n.countHealth(&h, pl, desired[pl.Module], status.Health == api.Healthy)
+			if in.CreatedAt.Before(flappingUntil(pl)) && status.Health != api.HealthUnknown {
+				status.Health, status.Reason = api.HealthFlapping, describeFlaps(pl.Flaps)+reasonSuffix(status.Reason)
+			}
+			h.Placements[pl.ID] = status
 		}
 	}
 	addDNSStatus(h.Placements, b.DNS)

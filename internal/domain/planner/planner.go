@@ -13,6 +13,7 @@
 // stop.go is the gate for stopping a placement, and verify.go decides when it counts as
 // serving again. rollout.go and reboot.go run the rollouts. start.go is the gate for
 // starting a placement that must not run twice. dns.go keeps the DNS records.
+// phase.go gives every transitional phase of a placement a deadline, and flap.go damps interruptions.
 // guest.go and migration.go place and move virtual machines. overlay.go keeps the WireGuard peers.
 package planner
 
@@ -88,6 +89,8 @@ func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report 
 	p.refreshInputs()
 	p.updateTasks()
 	p.finishRollouts()
+	p.reportLostSpread()
+	p.trackPhases()
 	b, report = p.finish()
 	return b, report, p.findInvalid(&b)
 }

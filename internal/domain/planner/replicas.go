@@ -212,6 +212,8 @@ func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module
 		return "its node no longer has the required labels"
 	case m.Place.ControlPlane && !n.in.KeyHolder:
 		return "its node is no longer allowed the master key"
+	case pl.MoveRequested:
+		return "an operator asked to move it"
 	}
 	if d := n.disk(pl.Disk); d != nil && d.Policy == api.DiskPolicyGracefulRemove {
 		return "its disk is being removed"
@@ -265,7 +267,7 @@ func (s *service) addMissing() {
 }
 
 // waitsOutReboot reports whether a replica on a rebooting node is better stopped in place
-// than moved. Replicas are never rebalanced, so a move to a more crowded rack would last.
+// than moved. Only an operator rebalances replicas, so a move to a more crowded rack would last.
 func (s *service) waitsOutReboot(l *drainingReplica) bool {
 	n, m := &s.p.nodes[l.node], s.k.desired
 	return n.rebooting && l.reason == nodeQuiesced && m.Minimum() < m.Place.Replicas && s.nodeChooser().crowdsGroup(n)

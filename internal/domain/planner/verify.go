@@ -54,7 +54,7 @@ func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	}
 	p.markDown(n, at)
 	pl = n.editPlacement(at)
-	pl.Since, pl.Unverified = n.bumpGeneration(), p.newVerification(n, restarted)
+	pl.Since, pl.Unverified, pl.Flaps = n.bumpGeneration(), p.newVerification(n, restarted), nil
 	return pl
 }
 
@@ -64,6 +64,7 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	m := p.defs[key{pl.Module, pl.Version}]
 	if !n.isFrozen() && n.in.Held && !pl.Unverified.StartedAt.IsZero() { // or its deadline would roll the other nodes back
 		n.editPlacement(at).Unverified = p.newVerification(n, pl.Unverified.Restarted)
+		p.countFlap(n, at)
 		p.reportDone(n.subjectOf(pl), "%s on %s is not verified while its node is held", pl.Name, n.title())
 	}
 	if m == nil || !n.isReachable() {
@@ -72,11 +73,17 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	if n.isLocked(at) { // the deadline starts again when the disk opens
 		if !pl.Unverified.StartedAt.IsZero() {
 			n.editPlacement(at).Unverified = &api.Verification{Restarted: pl.Unverified.Restarted}
+			p.countFlap(n, at)
 			p.reportDone(n.subjectOf(pl), "%s on %s is not verified while its disk is locked", pl.Name, n.title())
 		}
 		return
 	}
 	v, now, period := *pl.Unverified, p.in.CreatedAt, p.minHealthy(m)
+	recovers := v.StartedAt.IsZero() || n.up[at] && (v.HealthyAt.IsZero() || !v.HealthySince.Equal(n.in.Seen.findPlacement(pl.ID, at).Since))
+	if recovers && (!n.up[at] || period > 0) && p.isDamped(pl) {
+		p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
+		return
+	}
 	if v.StartedAt.IsZero() && (!n.up[at] || period > 0) {
 		v.StartedAt = now
 		n.editPlacement(at).Unverified = new(v)
@@ -98,6 +105,9 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	case v.HealthyAt.IsZero() || !v.HealthySince.Equal(seen.Since):
 		if !v.HealthyAt.IsZero() {
 			v.Interruptions++
+			if pl.Flaps == nil || !pl.Flaps.At.After(v.HealthyAt) { // or it was counted when it left DNS
+				p.countFlap(n, at)
+			}
 		}
 		v.HealthyAt, v.HealthySince, due = now, seen.Since, now.Add(period)
 		n.editPlacement(at).Unverified = new(v)

@@ -45,6 +45,9 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 	}
 	if inFleet(v) {
 		f.checkNode(&l, &s.node, v)
+		if len(l) == 0 && s.node.State != api.NodeQuiesced { // or the wait has a known cause
+			f.addLongWaits(&l, f.long[s.node.ID])
+		}
 		f.checkCanBoot(&l, s)
 		l.checkNames(s)
 	}
@@ -413,7 +416,8 @@ func (f *Fleet) checkPlan(l *itemList) {
 		l.add(api.AttentionPlanningStopped, plannerSubject, "stopped by "+f.Stopped, "blueprint enable")
 	}
 	for _, line := range f.Waits {
-		if line.Attention != "" {
+		isNamed := line.Attention == api.AttentionPlacementOverdue && f.Health.Placements[line.Placement].Health == api.Unhealthy
+		if line.Attention != "" && !isNamed {
 			l.add(line.Attention, f.subjectOf(line), strings.TrimSuffix(line.Text, ": "+line.Command), strings.TrimPrefix(line.Command, "muster "))
 		}
 	}

@@ -43,11 +43,11 @@ type Fleet struct {
 	// FailedErasures holds the recent failures of disks that have no newer erasure.
 	FailedErasures []api.Erasure
 
-	// Stopped names the operator who stopped planning, and the reason. Refused and Waits are
+	// Stopped names the operator who stopped planning, and the reason. Refused, Waits and Notes are
 	// from the plan made at PlannedAt.
-	Stopped        string
-	PlannedAt      time.Time
-	Refused, Waits []api.PlanLine
+	Stopped               string
+	PlannedAt             time.Time
+	Refused, Waits, Notes []api.PlanLine
 }
 
 // A Revocation is a grant that is being revoked. Its node may have left the fleet.
@@ -96,6 +96,7 @@ type fleetFacts struct {
 	forecast   *boot.Forecast
 	placements map[string][]api.BlueprintPlacement // by node ID
 	waits      map[string]string                   // the first wait of each node
+	long       map[string][]api.PlanLine           // see longWaits
 	loops      map[string]bool                     // MAC addresses that are in a boot loop
 	items      []api.AttentionItem                 // those that belong to no server
 }
@@ -110,6 +111,8 @@ func newFleetFacts(in Fleet) *fleetFacts {
 	for _, l := range in.Waits {
 		f.waits[l.Node] = cmp.Or(f.waits[l.Node], l.Text)
 	}
+	f.long = f.longWaits()
+	f.addLongWaits((*itemList)(&f.items), f.long[""])
 	for i := range in.Booters {
 		if b := &in.Booters[i]; in.booterStatus(b) == BooterRunning {
 			for _, loop := range b.Loops {

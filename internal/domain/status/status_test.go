@@ -66,6 +66,13 @@ func TestAttention(t *testing.T) {
 	rollout := func(state api.RolloutState) []api.Rollout {
 		return []api.Rollout{{ID: "ro", Kind: api.RolloutModule, Module: "app", To: api.Revision{Version: 2}, State: state, Reason: "reason"}}
 	}
+	need := func(kind api.AttentionKind) []api.PlanLine {
+		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Text: "it waits: muster help", Attention: kind, Command: "muster help"}}
+	}
+	waited := func(d time.Duration) []api.PlanLine {
+		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Text: "no room", Since: now.Add(-d)}}
+	}
+	longWaitItem := "plan_waiting|placement p1|m001-id|module app: has been waiting since " + now.Add(-longWait).UTC().Format(time.DateTime) + " UTC: no room|muster explain node n1"
 	awaitSetup := func(r *Records) *api.Registration {
 		r.Nodes, r.Registrations[0].State = nil, api.AwaitingSetup
 		return &r.Registrations[0]
@@ -161,6 +168,16 @@ func TestAttention(t *testing.T) {
 		}, "module_rolled_back|module ssh||module ssh: version 2 was rolled back: a typo; add a new version|muster rollout ls ssh"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.ClockSkewSeconds = -90 * 60 },
 			"clock_skew|node n1|m001-id|node web01: its clock is 1 hour 30 minutes behind the control plane's; synchronize it with NTP|muster node show web01"},
+		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionPlacementOverdue) }, "placement_overdue|placement p1||module app: it waits|muster help"},
+		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionPlacementFlapping) }, "placement_flapping|placement p1||module app: it waits|muster help"},
+		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionSpreadLost) }, "spread_lost|placement p1||module app: it waits|muster help"},
+		{func(f *Fleet, _ *Records) { f.Waits = waited(longWait - time.Second) }, ""},
+		{func(f *Fleet, _ *Records) { f.Waits, f.Rollouts = waited(longWait), rollout(api.RolloutProgressing) }, ""},
+		{func(f *Fleet, _ *Records) { f.Notes = waited(longWait) }, ""},
+		{func(f *Fleet, _ *Records) { f.Waits = waited(longWait) }, longWaitItem},
+		{func(f *Fleet, _ *Records) {
+			f.Notes, f.Health.Placements["p1"] = waited(longWait), api.PlacementStatus{Health: api.HealthUnknown}
+		}, longWaitItem},
 		{func(f *Fleet, _ *Records) { f.Recovering = true },
 			"recovery_mode|control_plane ||control plane: is in recovery mode because its database went back in time; it serves only operators and delivers nothing|muster recovery show"},
 		{func(f *Fleet, _ *Records) { f.Quorums = []api.Quorum{{Name: "r1-ab", Size: 5, Threshold: 3}} },
@@ -229,6 +246,11 @@ func TestAttention(t *testing.T) {
 			f.FailedErasures = []api.Erasure{{ID: "e1", ErasurePlan: api.ErasurePlan{Disk: api.Disk{Serial: "S1"}}, Problem: "bad sector"}}
 		},
 			"erasure_failed|erasure e1||disk S1: is not erased: bad sector|muster erasure show e1"},
+		{func(_ *Fleet, r *Records) {
+			r.Registrations[0].Warnings = []api.InventoryWarning{{Source: api.SourceHostname, Pending: "db1"}}
+		}, "name_reported|node n1|m001-id|node web01: reports the hostname db1, which selects nothing yet; accept it, or rename the node to its current name|muster node rename n1 db1"},
+		{func(_ *Fleet, r *Records) { r.Machines[0].Case, r.Machines[0].Reason = "nic_twice", "a NIC of web02" },
+			"conflict|node n1|m001-id|node web01: identity anomaly: a NIC of web02|muster machine show m001-id"},
 		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster blueprint enable"},
 		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "app", Text: "no room"}} }, "plan_refused|module app||module app: no room|muster plan"},
 		{func(f *Fleet, _ *Records) {

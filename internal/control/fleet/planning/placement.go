@@ -64,6 +64,7 @@ type placementSync struct {
 	target     api.BlueprintTarget // the previous target
 	nodes      map[string]string   // node ID by placement ID, for finding a move's source
 	changes    []placementChange   // changes not yet written
+	overdue    []placementChange   // placements that have just become overdue
 }
 
 // placementChange is a placement that differs from the previous target blueprint.
@@ -106,7 +107,7 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 			return err
 		}
 	}
-	return nil
+	return f.auditOverdue()
 }
 
 // checkGenerationUnused rejects a plan if the generation number that it gives a node's
@@ -133,6 +134,9 @@ func (f *placementSync) diffNode(id string, prev, next []api.BlueprintPlacement)
 		old := placementInList(prev, p.ID, i)
 		if old == nil || old.State != p.State || old.Version != p.Version || old.Disk != p.Disk || old.Transient != p.Transient {
 			f.changes = append(f.changes, placementChange{id, old, p})
+		}
+		if isOverdue(p) && !isOverdue(old) {
+			f.overdue = append(f.overdue, placementChange{id, old, p})
 		}
 	}
 	for i := range prev {

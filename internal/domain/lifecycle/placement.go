@@ -1,0 +1,85 @@
+package lifecycle
+
+import (
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// Events of a placement. Operators raise RemoveModule and FenceNode, besides the events of its
+// node. The planner raises the others.
+const (
+	StartPlacement   api.Event = "start_placement"
+	VerifyPlacement  api.Event = "verify_placement"
+	ReplacePlacement api.Event = "replace_placement"
+	StopPlacement    api.Event = "stop_placement"
+	RemovePlacement  api.Event = "remove_placement"
+	ConfirmPlacement api.Event = "confirm_placement"
+	PlacementOverdue api.Event = "placement_overdue"
+	RemoveModule     api.Event = "remove_module"
+	FenceNode        api.Event = "fence_node"
+)
+
+// placementLifecycle is derived from the blueprint, so it has no field in State.
+var placementLifecycle = placementRows()
+
+func placementRows() *lifecycle {
+	const (
+		pending  = api.PhasePending
+		starting = api.PhaseStarting
+		running  = api.PhaseRunning
+		moving   = api.PhaseMoving
+		stopping = api.PhaseStopping
+		stopped  = api.PhaseStopped
+		removing = api.PhaseRemoving
+		unfenced = api.PhaseAwaitingFence
+		gone     = api.PhaseGone
+	)
+	type R = row[api.PlacementPhase]
+	type X = stateExit[api.PlacementPhase]
+	// Time proves nothing about a workload, so a deadline only calls for a person.
+	due := func(s api.PlacementPhase, deadlines time.Duration, out api.Event) *X {
+		return &X{After: deadlines * module.DefaultDeadline, Raises: PlacementOverdue, Leads: s, Out: out}
+	}
+	return define("placement", "one instance of a module on a node", perChange, nil,
+		[]stateDef[api.PlacementPhase]{
+			{State: pending, Doc: "its capacity is reserved, but it may not start yet", End: due(pending, 1, RemoveModule)},
+			{State: starting, Doc: "it has yet to come up, catch up and stay healthy for the minimum time", End: due(starting, 1, RemoveModule)},
+			{State: running, Doc: "it was verified; its health is reported separately"},
+			{State: moving, Doc: "it serves until its replacement has started", End: due(moving, 2, Resume)},
+			{State: stopping, Doc: "waiting for the agent to confirm that it stopped", End: due(stopping, 1, Expunge)},
+			{State: stopped, Doc: "kept stopped while its node is drained"},
+			{State: removing, Doc: "waiting for the agent to confirm that it is gone", End: due(removing, 1, Expunge)},
+			{State: unfenced, Doc: "it must not run twice, and may still run on its expunged node", End: due(unfenced, 1, FenceNode)},
+			{State: gone, Doc: "it no longer runs, and returns only with its module and its retained data"},
+		}, []R{
+			{On: StartPlacement, From: in(pending, stopping, stopped, running, moving, removing, gone), To: starting, Doc: "also a restart"},
+			{On: VerifyPlacement, From: in(starting), To: running},
+			{On: ReplacePlacement, From: in(starting, running), To: moving},
+			{On: StopPlacement, From: in(starting, running, moving), To: stopping},
+			{On: StopPlacement, From: in(pending), To: stopped},
+			{On: RemovePlacement, From: in(starting, running, moving, stopping, stopped), To: removing},
+			{On: RemovePlacement, From: in(pending), To: gone},
+			{On: ConfirmPlacement, From: in(stopping), To: stopped},
+			{On: ConfirmPlacement, From: in(removing, unfenced), To: gone},
+			{On: PlacementOverdue, From: in(pending, starting, moving, stopping, removing, unfenced), Already: true, Doc: "`muster status`, an event and a metric name it"},
+			{On: Resume, From: in(stopped), To: pending},
+			{On: Resume, From: in(moving), To: running, Doc: "or whatever else undoes the cause of the move"},
+			{On: RemoveModule, From: in(starting, running, moving, stopping, stopped), To: removing},
+			{On: RemoveModule, From: in(pending), To: gone},
+			{On: Expunge, From: in(pending, starting, running, moving, stopping, stopped, removing), To: unfenced, Doc: "`gone` at once if it may run twice"},
+			{On: FenceNode, From: in(unfenced), To: gone},
+		})
+}
+
+// PlacementDeadline returns how long a placement may stay in a phase if its module's rollout
+// has the given deadline, or 0 if the phase is stable.
+func PlacementDeadline(phase api.PlacementPhase, deadline time.Duration) time.Duration {
+	i := slices.IndexFunc(placementLifecycle.states, func(s anyStateDef) bool { return s.State == string(phase) })
+	if end := placementLifecycle.states[i].End; end != nil {
+		return end.After / module.DefaultDeadline * deadline
+	}
+	return 0
+}

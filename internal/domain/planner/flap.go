@@ -1,0 +1,64 @@
+package planner
+
+import (
+	"time"
+
+	"muster.internal/api"
+)
+
+// A node can report any number of interruptions, and each would be a blueprint. So every one that
+// changes the blueprint is counted: a new healthy period during verification, a locked disk, a
+// hold, and a departure from DNS. The recovery from the second counts only after minFlapDelay, and
+// each further one takes twice as long. Until then the blueprint does not follow the placement.
+const (
+	minFlapDelay = 15 * time.Second
+	maxFlapDelay = 16 * time.Minute
+	// flapMemory is how long after that delay a placement must stay up to start with a clean slate.
+	flapMemory = 10 * time.Minute
+	// flappingCount is the number of interruptions from which a placement is shown as flapping.
+	flappingCount = 3
+)
+
+// flapDelay returns how long after the last interruption a recovery is ignored. f may be nil.
+func flapDelay(f *api.Flaps) time.Duration {
+	if f == nil || f.Count < 2 {
+		return 0
+	}
+	return min(minFlapDelay<<min(f.Count-2, 8), maxFlapDelay)
+}
+
+// countFlap records an interruption of a placement.
+func (p *plan) countFlap(n *node, at int) {
+	pl, count := n.editPlacement(at), 1
+	if f := pl.Flaps; f != nil && p.in.CreatedAt.Sub(f.At) <= flapDelay(f)+flapMemory {
+		count += f.Count
+	}
+	pl.Flaps = &api.Flaps{Count: count, At: p.in.CreatedAt}
+}
+
+// isDamped reports whether a placement's recovery is ignored for now.
+func (p *plan) isDamped(pl *api.BlueprintPlacement) bool {
+	delay := flapDelay(pl.Flaps)
+	return delay > 0 && !p.in.assumeVerified && !p.hasPassed(pl.Flaps.At.Add(delay))
+}
+
+// flappingUntil returns until when a placement is shown as flapping. That outlasts the delay, after
+// which the next interruption can be counted.
+func flappingUntil(pl *api.BlueprintPlacement) time.Time {
+	if pl.Flaps == nil || pl.Flaps.Count < flappingCount || !pl.Declared() {
+		return time.Time{}
+	}
+	return pl.Flaps.At.Add(2 * flapDelay(pl.Flaps))
+}
+
+func describeFlaps(f *api.Flaps) string {
+	return "it was interrupted " + api.Times(f.Count) + ", so a recovery counts only after " + flapDelay(f).String()
+}
+
+// reportFlapping reports a placement that keeps being interrupted.
+func (p *plan) reportFlapping(n *node, pl *api.BlueprintPlacement) {
+	if !p.in.assumeVerified && !p.hasPassed(flappingUntil(pl)) {
+		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementFlapping, "placement logs "+pl.ID,
+			"%s on %s is flapping: %s; to find the cause", pl.Name, n.title(), describeFlaps(pl.Flaps))
+	}
+}

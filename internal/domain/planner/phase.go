@@ -1,0 +1,134 @@
+package planner
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// phaseOf returns a placement's phase in its lifecycle. It does not depend on what the node reports,
+// so a node cannot make it change back and forth.
+func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
+	switch {
+	case pl.Gone():
+		return api.PhaseGone
+	case pl.State == api.PlacementRemoved || pl.State == api.PlacementLost:
+		if n.isGone() {
+			return api.PhaseAwaitingFence
+		}
+		return api.PhaseRemoving
+	case pl.Held && pl.AsOf > 0 && !pl.Ready:
+		return api.PhaseStopping
+	case pl.Held && (n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced):
+		return api.PhaseStopped
+	case pl.Held:
+		return api.PhasePending
+	case pl.State == api.PlacementMoving:
+		return api.PhaseMoving
+	case pl.State == api.PlacementReserved || pl.Unverified != nil:
+		return api.PhaseStarting
+	}
+	return api.PhaseRunning
+}
+
+// trackPhases times the transitional phases of all placements, and reports those that are overdue
+// or flapping. It runs after the other steps, whose waits give the reasons.
+func (p *plan) trackPhases() {
+	var obstacles map[string]api.PlanLine // built on first use
+	for i := range p.nodes {
+		n := &p.nodes[i]
+		for at := 0; n.in != nil && at < len(n.now.Placements); at++ {
+			pl := &n.now.Placements[at]
+			if pl.Flaps != nil {
+				p.reportFlapping(n, pl)
+			}
+			phase := n.phaseOf(pl)
+			if phase == api.PhaseRunning && pl.Progress == nil {
+				continue
+			}
+			if deadline := p.timePhase(n, at, phase); deadline > 0 {
+				if obstacles == nil {
+					obstacles = p.obstaclesByPlacement()
+				}
+				p.reportOverdue(n, at, deadline, obstacles[pl.ID])
+			}
+		}
+	}
+}
+
+// timePhase records when a placement entered its phase. It returns the deadline if that has passed.
+func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time.Duration) {
+	pl, deadline := &n.now.Placements[at], module.DefaultDeadline
+	m := p.versionOf(pl)
+	if m != nil {
+		deadline = m.Rollout.DeadlineTime()
+	}
+	deadline = lifecycle.PlacementDeadline(phase, deadline)
+	was, generation := pl.Progress, max(pl.Since, pl.AsOf)
+	if deadline == 0 && was == nil {
+		return 0
+	}
+	if was == nil || was.Phase != phase || was.Generation != generation {
+		if pl = n.editPlacement(at); deadline == 0 {
+			pl.Progress = nil
+		} else {
+			pl.Progress = &api.PhaseProgress{Phase: phase, Generation: generation, BeganAt: p.in.CreatedAt}
+		}
+		if len(p.report.Done) == 0 {
+			p.reportDone(n.subjectOf(pl), "%s on %s is %s", pl.Name, n.title(), describePhase(phase))
+		}
+	}
+	// Migrations and hand-overs may take hours, and are reported when they stop making progress.
+	if deadline == 0 || pl.InMigration() || pl.Drain != nil || p.in.assumeVerified {
+		return 0
+	}
+	if m != nil && n.up[at] { // it or its replacement may have come up just in time
+		deadline += p.minHealthy(m) + p.maxDNSWait() + startupGrace
+	}
+	if pl.Progress.Overdue == "" && !p.hasPassed(pl.Progress.BeganAt.Add(deadline)) {
+		return 0
+	}
+	return deadline
+}
+
+func describePhase(phase api.PlacementPhase) string {
+	if phase == api.PhaseRemoving {
+		return "being removed"
+	}
+	return strings.Replace(string(phase), "_", " a ", 1)
+}
+
+// obstaclesByPlacement returns the line that best explains why each placement waits.
+func (p *plan) obstaclesByPlacement() map[string]api.PlanLine {
+	all := map[string]api.PlanLine{}
+	for _, l := range slices.Concat(p.report.Refused, p.report.Waits) {
+		if first, found := all[l.Placement]; !found || first.Attention == "" && l.Attention != "" {
+			all[l.Placement] = l
+		}
+	}
+	return all
+}
+
+// reportOverdue marks a placement as overdue, which causes an event, and asks for a person unless its
+// obstacle already does.
+func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle api.PlanLine) {
+	pl := &n.now.Placements[at]
+	phase, reason := describePhase(pl.Progress.Phase), obstacle.Text
+	if pl.Progress.Phase == api.PhaseStarting && !n.up[at] || reason == "" {
+		reason = n.unavailableReason(pl, at)
+	}
+	if pl.Progress.Overdue == "" {
+		overdue := *pl.Progress
+		overdue.Overdue = reason
+		n.editPlacement(at).Progress = &overdue
+		p.reportDone(n.subjectOf(pl), "%s on %s is overdue: it is still %s after %v", pl.Name, n.title(), phase, deadline)
+	}
+	if obstacle.Attention == "" {
+		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementOverdue, "explain placement "+pl.ID,
+			"%s on %s is past its deadline and still %s: %s; for details", pl.Name, n.title(), phase, reason)
+	}
+}

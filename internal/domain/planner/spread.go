@@ -1,0 +1,110 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// The planner never moves a replica only to improve its module's spread, because a move is a
+// disruption. It reports the loss, and an operator asks for the move.
+
+// A spreadRoom is what a module's replicas could be spread over.
+type spreadRoom struct {
+	values []string // of the spread label, sorted
+	nodes  int
+}
+
+// reportLostSpread reports each module whose replicas are more crowded than the fleet requires.
+func (p *plan) reportLostSpread() {
+	rooms := map[string]*spreadRoom{}
+	for _, k := range p.order {
+		if m := k.desired; m != nil && m.Place.Spread != "" && m.Place.Replicas > 1 {
+			if staying := p.settledReplicas(k); len(staying) == m.Place.Replicas {
+				p.checkSpread(k, staying, rooms)
+			}
+		}
+	}
+}
+
+// settledReplicas returns the replicas of a module, or nil while one of them is on its way elsewhere.
+func (p *plan) settledReplicas(k *moduleState) (all []ref) {
+	for _, r := range k.all {
+		switch n, pl := p.at(r); {
+		case pl.Gone():
+		case n.in == nil || !pl.Declared() && !pl.Held || pl.State == api.PlacementMoving || p.drainReason(n, pl, k.desired) != "":
+			return nil
+		default:
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
+func (p *plan) spreadRoom(m *module.Module, cache map[string]*spreadRoom) *spreadRoom {
+	key := fmt.Sprint(m.Place.Spread, m.Place.Where, m.Place.ControlPlane)
+	if cache[key] == nil {
+		room, values := new(spreadRoom), map[string]bool{}
+		for i := range p.nodes {
+			in := p.nodes[i].in
+			if in == nil || p.nodes[i].isGone() || in.Policy == api.PolicyGracefulRemove || m.Place.ControlPlane && !in.KeyHolder {
+				continue
+			}
+			if value := in.Labels[m.Place.Spread]; value != "" && module.Selects(m.Place.Where, in.Labels) {
+				values[value], room.nodes = true, room.nodes+1
+			}
+		}
+		room.values, cache[key] = slices.Sorted(maps.Keys(values)), room
+	}
+	return cache[key]
+}
+
+func (p *plan) checkSpread(k *moduleState, staying []ref, rooms map[string]*spreadRoom) {
+	label := k.desired.Place.Spread
+	valueOf := func(r ref) string { return p.nodes[r.node].in.Labels[label] }
+	inGroup, onNode := map[string]int{}, map[int]int{}
+	for _, r := range staying {
+		inGroup[valueOf(r)]++
+		onNode[r.node]++
+	}
+	if len(inGroup) == len(staying) {
+		return
+	}
+	// mostBy returns the last of the replicas that are most crowded by first, and then by second.
+	mostBy := func(first, second func(ref) int) ref {
+		return slices.MaxFunc(staying, func(a, b ref) int {
+			_, x := p.at(a)
+			_, y := p.at(b)
+			return cmp.Or(first(a)-first(b), second(a)-second(b), x.Number-y.Number)
+		})
+	}
+	byGroup, byNode := func(r ref) int { return inGroup[valueOf(r)] }, func(r ref) int { return onNode[r.node] }
+	room, crowded := p.spreadRoom(k.desired, rooms), mostBy(byGroup, byNode)
+	var text string
+	if i := slices.IndexFunc(room.values, func(v string) bool { return inGroup[v] < byGroup(crowded)-1 }); i >= 0 {
+		text = fmt.Sprintf("%d replicas have %s=%s, and %d have %[2]s=%[5]s", byGroup(crowded), label, valueOf(crowded), inGroup[room.values[i]], room.values[i])
+	} else if crowded = mostBy(byNode, byGroup); byNode(crowded) > 1 && room.nodes > len(onNode) {
+		text = fmt.Sprintf("%d replicas share %s", byNode(crowded), p.nodes[crowded.node].title())
+	} else {
+		return
+	}
+	n, pl := p.at(crowded)
+	others := slices.DeleteFunc(slices.Clone(staying), func(r ref) bool { return r == crowded })
+	if p.newChooser(k, k.desired, others, true, nil).improvesOn(n, byNode(crowded)-1) {
+		p.reportNeed(n.subjectOf(pl), api.AttentionSpreadLost, "placement move "+pl.Name,
+			"%s has lost its spread: %s; to move one within the disruption budget", k.name, text)
+		return
+	}
+	p.reportNeed(subject{module: k.name}, api.AttentionSpreadLost, "node ls",
+		"%s has lost its spread: %s, but no node in a better place can take one now; to find one to resume, repair or relieve", k.name, text)
+}
+
+// improvesOn reports whether the best node is less crowded than node n, which keeps the given
+// number of replicas.
+func (c *chooser) improvesOn(n *node, staying int) bool {
+	return len(c.groups) > 0 && cmp.Or(c.groups[0].staying-c.groupOf(n).staying, c.groups[0].nodes[0].staying-staying) < 0
+}

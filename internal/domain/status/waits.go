@@ -1,0 +1,61 @@
+package status
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+// longWait is how long the planner may wait for something before a person is told, unless the
+// wait has a deadline of its own.
+const longWait = 10 * time.Minute
+
+// longWaits returns the first long wait of each node, and under "" those that concern no node. It
+// leaves out what a rollout, a hand-over or the deadline of a placement's phase reports.
+func (f *fleetFacts) longWaits() map[string][]api.PlanLine {
+	rollouts := map[string]bool{} // by module; "" stands for a reboot
+	for _, r := range f.Rollouts {
+		rollouts[r.Module] = true
+	}
+	all := map[string][]api.PlanLine{}
+	for i, line := range slices.Concat(f.Waits, f.Notes) {
+		health := f.Health.Placements[line.Placement]
+		isTimed := func(p api.BlueprintPlacement) bool { return p.ID == line.Placement && p.Progress != nil }
+		switch {
+		case line.Since.IsZero() || f.AsOf.Sub(line.Since) < longWait || line.Attention != "" || rollouts[line.Module]:
+		case i >= len(f.Waits) && health.Health != api.HealthStarting && health.Health != api.HealthUnknown: // only that note is a wait
+		case health.HandOver != "" || slices.ContainsFunc(f.placements[line.Node], isTimed):
+		case line.Node == "" || all[line.Node] == nil:
+			all[line.Node] = append(all[line.Node], line)
+		}
+	}
+	return all
+}
+
+func (f *Fleet) addLongWaits(l *itemList, lines []api.PlanLine) {
+	for _, line := range lines {
+		command := "plan"
+		if line.Node != "" {
+			command = "explain node " + line.Node
+		}
+		l.add(api.AttentionPlanWaiting, f.subjectOf(line), "has been waiting since "+line.Since.UTC().Format(time.DateTime)+" UTC: "+line.Text, command)
+	}
+}
+
+// OverduePlacements returns the placements whose phase has outlasted its deadline, by name.
+func (s *Snapshot) OverduePlacements() (all []*api.BlueprintPlacement) {
+	for _, placements := range s.facts.placements {
+		for i := range placements {
+			if p := &placements[i]; p.Progress != nil && p.Progress.Overdue != "" {
+				all = append(all, p)
+			}
+		}
+	}
+	slices.SortFunc(all, func(a, b *api.BlueprintPlacement) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.ID, b.ID))
+	})
+	return all
+}
