@@ -44,7 +44,7 @@ type PlanLine struct {
 	Text      string `json:"text"`
 	// Guest is the name of the guest that a refusal leaves lost, or unable to leave its node.
 	Guest string `json:"guest,omitempty"`
-	// Attention is set on a wait that needs a person, and is the kind of its item in the fleet
+	// Attention is set on a wait or note that needs a person, and is the kind of its item in the fleet
 	// status. Command is then what that person can run. Text ends with ": " and the command.
 	Attention AttentionKind `json:"attention,omitempty"`
 	Command   string        `json:"command,omitempty"`

@@ -10,9 +10,9 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// needs returns the last plan's waits that need a person of the given kind, one per line.
+// needs returns the last plan's lines that need a person of the given kind, one per line.
 func (f *fleet) needs(kind api.AttentionKind) (text string) {
-	for _, l := range f.report.Waits {
+	for _, l := range slices.Concat(f.report.Waits, f.report.Notes) {
 		if l.Attention == kind {
 			text += l.Text + "\n"
 		}
@@ -116,7 +116,7 @@ func TestFlappingNodeCausesFewBlueprints(t *testing.T) {
 			f.expectNeed(api.AttentionPlacementFlapping, "on n2 is flapping", "muster placement logs")
 			f.node("n2").Held = false
 			for range 4 {
-				f.advance(5 * time.Minute)
+				f.advance(10 * time.Minute)
 			}
 			if f.expectNeed(api.AttentionPlacementFlapping); f.on("app", "n2").Unverified != nil {
 				t.Errorf("it is not verified after its recovery:\n%s", f.lastReport())
@@ -126,11 +126,11 @@ func TestFlappingNodeCausesFewBlueprints(t *testing.T) {
 }
 
 func TestLostSpreadIsReportedAndRepaired(t *testing.T) {
-	f := appFleet(t, 3, "x", `"place":{"replicas":2,"minimum":2,"spread":"rack"}`) // n1 and n2 share a rack
+	f := appFleet(t, 3, "x", `"place":{"replicas":2,"minimum":2,"spread":"rack"},"moves":"surge"`) // n1 and n2 share a rack
 	f.expectNeed(api.AttentionSpreadLost)
 	f.node("n3").Policy = api.PolicyQuiesce
 	f.converge()
-	f.expectNeed(api.AttentionSpreadLost, "2 replicas have rack=r0, and 0 have rack=r1", "no node in a better place")
+	f.expectNeed(api.AttentionSpreadLost, "2 replicas have rack=r0, and 0 have rack=r1", "no node can take one now")
 	f.node("n3").Policy = api.PolicyInService
 	f.converge()
 	crowded := f.on("app", "n2")

@@ -25,10 +25,19 @@ func (p *plan) reportWait(l subject, format string, args ...any) {
 // given kind. command lacks the leading "muster". It is appended to the text after a colon, so
 // the text should end with what it is for, as in "...; to give up the data".
 func (p *plan) reportNeed(l subject, kind api.AttentionKind, command, format string, args ...any) {
+	p.report.Waits = append(p.report.Waits, l.needLine(kind, command, format, args))
+}
+
+// reportAdvice is like reportNeed for a condition that holds up nothing.
+func (p *plan) reportAdvice(l subject, kind api.AttentionKind, command, format string, args ...any) {
+	p.report.Notes = append(p.report.Notes, l.needLine(kind, command, format, args))
+}
+
+func (l subject) needLine(kind api.AttentionKind, command, format string, args []any) api.PlanLine {
 	line := l.planLine(format, args)
 	line.Attention, line.Command = kind, "muster "+command
 	line.Text += ": " + line.Command
-	p.report.Waits = append(p.report.Waits, line)
+	return line
 }
 
 func (p *plan) reportRefusal(l subject, format string, args ...any) {

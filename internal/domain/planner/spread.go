@@ -84,9 +84,12 @@ func (p *plan) checkSpread(k *moduleState, staying []ref, rooms map[string]*spre
 	}
 	byGroup, byNode := func(r ref) int { return inGroup[valueOf(r)] }, func(r ref) int { return onNode[r.node] }
 	room, crowded := p.spreadRoom(k.desired, rooms), mostBy(byGroup, byNode)
-	var text string
-	if i := slices.IndexFunc(room.values, func(v string) bool { return inGroup[v] < byGroup(crowded)-1 }); i >= 0 {
-		text = fmt.Sprintf("%d replicas have %s=%s, and %d have %[2]s=%[5]s", byGroup(crowded), label, valueOf(crowded), inGroup[room.values[i]], room.values[i])
+	if len(room.values) == 0 {
+		return
+	}
+	text, hasUnused := "", slices.ContainsFunc(room.values, func(v string) bool { return inGroup[v] == 0 })
+	if least := slices.MinFunc(room.values, func(a, b string) int { return inGroup[a] - inGroup[b] }); inGroup[least] < byGroup(crowded)-1 {
+		text = fmt.Sprintf("%d replicas have %s=%s, and %d have %[2]s=%[5]s", byGroup(crowded), label, valueOf(crowded), inGroup[least], least)
 	} else if crowded = mostBy(byNode, byGroup); byNode(crowded) > 1 && room.nodes > len(onNode) {
 		text = fmt.Sprintf("%d replicas share %s", byNode(crowded), p.nodes[crowded.node].title())
 	} else {
@@ -95,12 +98,12 @@ func (p *plan) checkSpread(k *moduleState, staying []ref, rooms map[string]*spre
 	n, pl := p.at(crowded)
 	others := slices.DeleteFunc(slices.Clone(staying), func(r ref) bool { return r == crowded })
 	if p.newChooser(k, k.desired, others, true, nil).improvesOn(n, byNode(crowded)-1) {
-		p.reportNeed(n.subjectOf(pl), api.AttentionSpreadLost, "placement move "+pl.Name,
+		p.reportAdvice(n.subjectOf(pl), api.AttentionSpreadLost, "placement move "+pl.Name,
 			"%s has lost its spread: %s; to move one within the disruption budget", k.name, text)
-		return
+	} else if hasUnused { // otherwise the groups may just differ in size
+		p.reportAdvice(subject{module: k.name}, api.AttentionSpreadLost, "node ls",
+			"%s has lost its spread: %s, where no node can take one now; to find one to resume, repair or relieve", k.name, text)
 	}
-	p.reportNeed(subject{module: k.name}, api.AttentionSpreadLost, "node ls",
-		"%s has lost its spread: %s, but no node in a better place can take one now; to find one to resume, repair or relieve", k.name, text)
 }
 
 // improvesOn reports whether the best node is less crowded than node n, which keeps the given

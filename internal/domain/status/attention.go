@@ -415,7 +415,7 @@ func (f *Fleet) checkPlan(l *itemList) {
 	if f.Stopped != "" {
 		l.add(api.AttentionPlanningStopped, plannerSubject, "stopped by "+f.Stopped, "blueprint enable")
 	}
-	for _, line := range f.Waits {
+	for _, line := range slices.Concat(f.Waits, f.Notes) {
 		isNamed := line.Attention == api.AttentionPlacementOverdue && f.Health.Placements[line.Placement].Health == api.Unhealthy
 		if line.Attention != "" && !isNamed {
 			l.add(line.Attention, f.subjectOf(line), strings.TrimSuffix(line.Text, ": "+line.Command), strings.TrimPrefix(line.Command, "muster "))

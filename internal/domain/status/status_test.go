@@ -170,7 +170,7 @@ func TestAttention(t *testing.T) {
 			"clock_skew|node n1|m001-id|node web01: its clock is 1 hour 30 minutes behind the control plane's; synchronize it with NTP|muster node show web01"},
 		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionPlacementOverdue) }, "placement_overdue|placement p1||module app: it waits|muster help"},
 		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionPlacementFlapping) }, "placement_flapping|placement p1||module app: it waits|muster help"},
-		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionSpreadLost) }, "spread_lost|placement p1||module app: it waits|muster help"},
+		{func(f *Fleet, _ *Records) { f.Notes = need(api.AttentionSpreadLost) }, "spread_lost|placement p1||module app: it waits|muster help"},
 		{func(f *Fleet, _ *Records) { f.Waits = waited(longWait - time.Second) }, ""},
 		{func(f *Fleet, _ *Records) { f.Waits, f.Rollouts = waited(longWait), rollout(api.RolloutProgressing) }, ""},
 		{func(f *Fleet, _ *Records) { f.Notes = waited(longWait) }, ""},
