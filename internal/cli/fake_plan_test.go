@@ -289,6 +289,10 @@ func (m *fakeFleet) Placement(ctx context.Context, id string) (api.PlacementDeta
 	return api.PlacementDetail{}, api.Problemf(api.CodeNotFound, "there is no placement %q", id)
 }
 
+func (m *fakeFleet) MovePlacement(ctx context.Context, id string, _ api.MoveRequest) (api.PlacementDetail, error) {
+	return m.Placement(ctx, id)
+}
+
 func (m *fakeFleet) HookCalls(_ context.Context, f api.HookFilter) (api.Page[api.HookCall], error) {
 	var all []api.HookCall
 	for _, c := range m.plan.hooks {

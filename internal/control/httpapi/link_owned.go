@@ -143,8 +143,8 @@ func (o *ownedRequest) decodeList(d *entryDecoder, size int) error {
 		if path, found := findBadTime(reflect.ValueOf(entry)); found {
 			return markedError(fmt.Sprintf("owned[%d]%s", o.count, path), timeRule)
 		}
-		if messages.Bound(entry) != nil {
-			return markedError(fmt.Sprintf("owned[%d]", o.count), "has a list that is too long")
+		if err := messages.Bound(&entry.Ref); err != nil { // the rest only returns to the node, and must be exact
+			return err
 		}
 		text, err := json.Marshal(entry)
 		if err != nil {

@@ -39,10 +39,11 @@ func (s ownedSession) LinkOwnedJSON(context.Context) (json.RawMessage, error) {
 
 func TestOwnedListIsCheckedByEntry(t *testing.T) {
 	const entry = `{"ref":"file:/a","origin":"","since":"0001-01-01T00:00:00Z","generation":0}`
-	long := strings.Replace(entry, "/a", strings.Repeat("/a", 450_000), 1)
+	long := strings.Replace(entry, "}", `,"original":"`+strings.Repeat("/a", 450_000)+`"}`, 1)
 	for i, c := range []struct{ body, stored, field string }{
 		{body: `{}`, stored: `[]`},
 		{body: `{"owned":null}`, stored: `[]`},
+		{body: `{"owned":[{"ref":"file:/a\u001b[2J"}]}`, stored: "[" + entry + "]"},
 		{body: `{"new":[{}], "owned":[{"ref":"file:/a","new":1}, {"ref":"file:/a"}]} `, stored: "[" + entry + "," + entry + "]"},
 		{body: `{"owned":[` + strings.Repeat(long+",", 4) + entry + `]}`, stored: "[" + strings.Repeat(long+",", 4) + entry + "]"},
 		{body: `{"owned":[{"ref":"` + strings.Repeat("x", 2<<20) + `"}]}`, field: "owned"},

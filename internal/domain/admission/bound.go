@@ -31,7 +31,7 @@ type limit struct {
 	text, items int // 0 means the default
 	// name marks text that is compared with a declaration, which may have format characters.
 	name bool
-	// verbatim exempts a value that its own parser bounds, or that only returns to the node.
+	// verbatim exempts a value that its own parser bounds.
 	verbatim bool
 }
 
@@ -48,11 +48,6 @@ var exceptions = map[field]limit{
 	fieldOf[resource.Report]("Lines"):        {items: 2 * resource.MaxResources},
 	fieldOf[resource.Report]("RevertReason"): {text: maxReason},
 	fieldOf[resource.Line]("Reason"):         {text: maxReason},
-	fieldOf[resource.Owned]("Applied"):       {verbatim: true},
-	fieldOf[resource.Owned]("Found"):         {verbatim: true},
-	fieldOf[resource.Owned]("Original"):      {verbatim: true},
-	fieldOf[resource.Owned]("RestartOn"):     {items: resource.MaxResources},
-	fieldOf[resource.Owned]("ReloadOn"):      {items: resource.MaxResources},
 
 	fieldOf[api.DeclarationDigests]("Digests"): {text: maxRef, items: 2 * resource.MaxResources, name: true},
 	fieldOf[api.ErasureFailure]("Message"):     {text: maxReason},

@@ -1,0 +1,37 @@
+package fleet
+
+import (
+	"slices"
+	"testing"
+
+	"muster.internal/api"
+)
+
+func TestMoveRequestsAndOverduePlacementsAreAudited(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, nodes := t.Context(), twoNodes(t, s)
+		var parent *api.Blueprint
+		for _, id := range []string{"a", "b"} { // the second one must not repeat the event
+			b := childBlueprint(parent, id, nodes, []string{"p1 reserved"})
+			b.Modules[0].Place.Replicas = 1
+			b.Nodes[0].Placements[0].Progress = &api.PhaseProgress{Phase: api.PhaseStarting, Overdue: "it has not caught up"}
+			parent = s.mustSetTarget(t, b)
+		}
+		wantCode(t, s.MovePlacement(ctx, startTime, ada, "p2", api.MoveRequest{}), api.CodeNotFound)
+		for _, cancel := range []bool{false, false, true} {
+			if err := s.MovePlacement(ctx, startTime, ada, "p1", api.MoveRequest{Cancel: cancel}); err != nil {
+				t.Fatal(err)
+			}
+			if _, b, err := s.Target(ctx); err != nil || b.Nodes[0].Placements[0].MoveRequested == cancel || parent.Nodes[0].Placements[0].MoveRequested {
+				t.Fatalf("cancel %v: %+v, %v", cancel, b, err)
+			}
+		}
+		var got []string
+		for _, e := range must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "placement/p1"})) {
+			got = append(got, e.Action)
+		}
+		if want := []string{"reserved_placement", "overdue", "request_move", "request_move"}; !slices.Equal(got, want) {
+			t.Errorf("audit entries %q, want %q", got, want)
+		}
+	})
+}
