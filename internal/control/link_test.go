@@ -429,8 +429,8 @@ func TestRefreshWithCertificate(t *testing.T) {
 	forEachEngine(t, func(p *testServer) {
 		a := p.newAgent(1)
 		r, err := a.c.Refresh(p.Context(), api.RefreshRequest{Hostname: "renamed"})
-		if p.ok(err); r.NodeID != a.node || r.Hostname != "renamed" {
-			p.Errorf("refreshed node %s with hostname %q; want %s and renamed", r.NodeID, r.Hostname, a.node)
+		if p.ok(err); r.NodeID != a.node || r.Pending(api.SourceHostname) != "renamed" {
+			p.Errorf("refreshed node %s with the warnings %v; want %s and a new hostname", r.NodeID, r.Warnings, a.node)
 		}
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/enrolltoken"
 )
 
@@ -126,7 +127,10 @@ func TestBadInventoryValuesAreWarnings(t *testing.T) {
 
 		h := p.newAgent(0x40)
 		p.sendRaw("POST", "/v1/agent/refresh", h.key, tls.Certificate{}, fmt.Sprintf(`{"setup_epoch":1,"sysinfo":%s,%s}`, odd(h.uuid), disks))
-		p.wantWarnings(h.uuid, slices.Concat(fields, diskFields)...)
+		p.wantWarnings(h.uuid, slices.Concat([]string{"serial"}, fields, diskFields)...)
+		view, err := p.admin.MachineView(ctx, h.uuid)
+		p.ok(err)
+		p.ok(errorOf(p.admin.TransitionMachine(ctx, view.MachineID, lifecycle.Forget)))
 		_, err = p.anonymous.WithToken(h.key).Refresh(ctx, api.RefreshRequest{Epoch: 1, Sysinfo: fmt.Appendf(nil, `{"UUID":%q}`, h.uuid)})
 		p.ok(err)
 		p.sendRaw("PUT", "/v1/link/hardware", "", h.pair, "{\"vendor\":\"\xff\x01\","+`"memory_mib":1e400,"nics":[{"mac":"zz"}],"serial":"a","serial":"b",`+disks+`}`)

@@ -40,6 +40,8 @@ func TestNodeCannotTakeImportedLabels(t *testing.T) {
 		p.ok(errorOf(p.admin.TransitionRegistration(ctx, h.uuid, lifecycle.Disable)))
 		check("it was disabled", "")
 		p.ok(errorOf(p.admin.TransitionMachine(ctx, mustList(p, p.admin.Machines)[0].ID, lifecycle.Accept)))
+		check("an admin accepted only the serial number", "")
+		p.ok(errorOf(p.admin.TransitionMachine(ctx, mustList(p, p.admin.Machines)[0].ID, lifecycle.Accept)))
 		check("an admin accepted the match", "db")
 	})
 }

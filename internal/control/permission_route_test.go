@@ -256,12 +256,14 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 	reason := "still differs after being changed: content is " + resource.Hash("x") + " and should be " + resource.Hash(marker)
 	last, err := p.admin.NodeReport(ctx, w.node)
 	p.ok(err)
-	p.ok(agent.LinkReport(ctx, resource.Report{Generation: declared.Generation, Started: last.Report.Finished, Finished: last.Report.Finished.Add(1e9),
+	report := resource.Report{Generation: declared.Generation, Started: last.Report.Finished, Finished: last.Report.Finished.Add(1e9),
 		Outcome: resource.OutcomeFailed, Lines: []resource.Line{
 			{Ref: "file:/app/literal", Outcome: resource.OutcomeFailed, Reason: reason},
 			{Ref: "container:app", Outcome: resource.OutcomeFailed, Log: []string{marker}},
 			{Ref: "file:/own/literal", Outcome: resource.OutcomeKept, Differences: []resource.Difference{{Field: "content", Want: resource.Hash(marker)}}},
-		}}))
+		}}
+	p.ok(agent.Admit(ctx, &report))
+	p.ok(agent.LinkReport(ctx, report))
 	p.ok(p.c.Plan(ctx))
 
 	p.withViewer()

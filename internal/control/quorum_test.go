@@ -72,6 +72,7 @@ func (r *quorumRack) add(rack string) *rackMember {
 	n := len(r.members) + 1
 	m := &rackMember{testAgent: r.newAgent(n), name: fmt.Sprint("n", n)}
 	m.loseState()
+	r.ok(errorOf(r.admin.RenameNode(r.Context(), m.node, api.RenameRequest{Hostname: m.name})))
 	_, err := m.c.Refresh(r.Context(), api.RefreshRequest{Hostname: m.name, Sysinfo: inventory.Facts{UUID: m.uuid, Hostname: m.name, CPUs: 1, MemoryMiB: 1024}.Sysinfo()})
 	if r.ok(err); rack != "" {
 		r.label(m, rack)

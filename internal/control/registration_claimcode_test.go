@@ -80,8 +80,8 @@ func TestClaimCodeEnrollment(t *testing.T) {
 		host := p.anonymous.WithToken(s.APIKey)
 		_, err = host.Refresh(ctx, api.RefreshRequest{Hostname: "box-2"})
 		p.ok(err)
-		if r := p.registration(claimUUID); r.Hostname != "box-2" {
-			p.Errorf("hostname %q", r.Hostname)
+		if r := p.registration(claimUUID); r.Hostname != "box" || r.Pending(api.SourceHostname) != "box-2" {
+			p.Errorf("hostname %q, warnings %v", r.Hostname, r.Warnings)
 		}
 
 		// Another machine cannot take over a live registration.
