@@ -46,10 +46,10 @@ func (s session) Admit(ctx context.Context, message any) error {
 }
 
 func (s session) admitReport(ctx context.Context, r *resource.Report) error {
-	if err := cmp.Or(s.limitReports(), checkGeneration("generation", r.Generation), checkGeneration("taken_back", r.Reverted)); err != nil {
+	if err := cmp.Or(s.limitReports(), checkGeneration("generation", r.Generation)); err != nil {
 		return err
 	}
-	if s.generations.covers(s.by.NodeID, max(r.Generation, r.Reverted)) {
+	if len(r.Reverts) == 0 && s.generations.covers(s.by.NodeID, r.Generation) {
 		return nil
 	}
 	issued, err := s.store.Issued(ctx, s.by.NodeID)

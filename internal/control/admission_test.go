@@ -45,10 +45,10 @@ func TestReportsAreBoundedAndComparedWithWhatWasIssued(t *testing.T) {
 	p.declareChecks(h.node, "own")
 	p.declareChecks(other.node, "another")
 	long := "forged\nline " + strings.Repeat("x", 1<<20)
-	p.ok(h.c.LinkReport(ctx, resource.Report{Generation: 1, Reverted: 9, RevertReason: long, Finished: p.clock(), Outcome: resource.Outcome(long),
+	p.ok(h.c.LinkReport(ctx, resource.Report{Generation: 1, Reverts: []resource.Revert{{Generation: 9}}, Finished: p.clock(), Outcome: resource.Outcome(long),
 		Lines: []resource.Line{{Ref: resource.Ref(long), Outcome: resource.Outcome(long), Reason: long}}}))
 	r, err := p.admin.NodeReport(ctx, h.node)
-	if text := toJSON(p, r.Report); err != nil || len(text) > 8<<10 || strings.Contains(text, `\n`) || r.Report.Reverted != 0 {
+	if text := toJSON(p, r.Report); err != nil || len(text) > 8<<10 || strings.Contains(text, `\n`) || len(r.Report.Reverts) > 0 {
 		t.Errorf("stored %d bytes: %.300s, %v", len(text), text, err)
 	}
 	p.ok(h.c.SetLinkHealth(ctx, []api.PlacementHealth{{ID: "another", Healthy: true}, {ID: "own", Reason: "a\x1b[2J\nb"}}))

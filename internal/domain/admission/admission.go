@@ -34,14 +34,12 @@ func (i Issued) Health(all []api.PlacementHealth) []api.PlacementHealth {
 	return all
 }
 
-// Report returns a conflict if r is about a declaration that the node never got. The revert of
-// such a declaration is removed from r.
+// Report returns a conflict if r is about a declaration that the node never got. Reverts in
+// such a declaration are removed from r.
 func (i Issued) Report(r *resource.Report) error {
 	if !i.Covers(r.Generation) {
 		return api.Problemf(api.CodeConflict, "the report is about declaration %d, which the control plane's database does not have; see muster recovery show", r.Generation)
 	}
-	if !i.Covers(r.Reverted) {
-		r.Reverted, r.RevertReason = 0, ""
-	}
+	r.Reverts = slices.DeleteFunc(r.Reverts, func(v resource.Revert) bool { return !i.Covers(v.Generation) })
 	return nil
 }

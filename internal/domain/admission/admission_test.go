@@ -129,10 +129,8 @@ func TestOnlyWhatWasIssuedCounts(t *testing.T) {
 	if err := issued.Report(&resource.Report{Generation: 6}); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("a report on a later generation: %v", err)
 	}
-	for reverted, want := range map[int64]int64{5: 5, 6: 0} {
-		r := resource.Report{Generation: 4, Reverted: reverted}
-		if err := issued.Report(&r); err != nil || r.Reverted != want {
-			t.Errorf("a revert of generation %d became %d: %v", reverted, r.Reverted, err)
-		}
+	r := resource.Report{Generation: 5, Reverts: []resource.Revert{{Generation: 6}, {Generation: 5}}}
+	if err := issued.Report(&r); err != nil || !slices.Equal(r.Reverts, []resource.Revert{{Generation: 5}}) {
+		t.Errorf("reverts: %+v, %v", r.Reverts, err)
 	}
 }

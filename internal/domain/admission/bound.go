@@ -45,9 +45,9 @@ func fieldOf[T any](name string) field { return field{reflect.TypeFor[T](), name
 
 // exceptions holds the fields for which the default limits do not fit.
 var exceptions = map[field]limit{
-	fieldOf[resource.Report]("Lines"):        {items: 2 * resource.MaxResources},
-	fieldOf[resource.Report]("RevertReason"): {text: maxReason},
-	fieldOf[resource.Line]("Reason"):         {text: maxReason},
+	fieldOf[resource.Report]("Lines"):  {items: 2 * resource.MaxResources},
+	fieldOf[resource.Revert]("Reason"): {text: maxReason},
+	fieldOf[resource.Line]("Reason"):   {text: maxReason},
 
 	fieldOf[api.DeclarationDigests]("Digests"): {text: maxRef, items: 2 * resource.MaxResources, name: true},
 	fieldOf[api.ErasureFailure]("Message"):     {text: maxReason},

@@ -21,8 +21,8 @@ func repair(part any) (done bool, _ *violation) {
 	case *api.LogLine: // may have several lines
 		*p = p.Sanitized()
 		return true, nil
-	case *resource.Report: // before a hash can be cut in two
-		p.RevertReason = resource.HideStateHashes(p.RevertReason)
+	case *resource.Revert: // before a hash can be cut in two
+		p.Reason = resource.HideStateHashes(p.Reason)
 	case *resource.Line:
 		p.Reason = resource.HideStateHashes(p.Reason)
 	case *api.Profile:

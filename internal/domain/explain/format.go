@@ -67,7 +67,11 @@ func Reverts(all []resource.Revert) string {
 	for i, r := range all {
 		texts[i] = r.String()
 	}
-	return strings.Join(slices.Compact(texts), "; ")
+	const most = 10 // the node chooses how many there are
+	if texts = slices.Compact(texts); len(texts) > most {
+		texts = append(texts[:most], fmt.Sprintf("and %d more", len(texts)-most))
+	}
+	return strings.Join(texts, "; ")
 }
 
 // Reverted explains that the agent reverted a node's own declaration.
