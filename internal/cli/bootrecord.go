@@ -38,7 +38,7 @@ of its machine.`)
 				"enrolling", `  muster boot enroll 52:54:00:77:00:01`),
 			a.bootTransitionCmd("decommission", "Stop serving a NIC, except in rescue mode",
 				"decommissioned", `  muster boot decommission 52:54:00:77:00:01`),
-			a.bootTransitionCmd("reactivate", "Return a decommissioned record to the discovered state",
+			a.bootTransitionCmd("reactivate", "Return a decommissioned record to its node, or else to the discovered state",
 				"reactivated", `  muster boot reactivate 52:54:00:77:00:01`)))
 }
 

@@ -96,7 +96,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				}
 				return a.printResult(map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": nonNil(changes), "impact": change.impact}, change.details)
 			}
-			if selected != nil { // for one node, the difference says it all
+			if selected != nil || len(change.impact.Nodes[0].Removed) > 0 { // otherwise the difference says it all
 				if err := a.confirmChange(c, change); err != nil {
 					return err
 				}

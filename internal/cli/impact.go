@@ -37,7 +37,7 @@ func (a *app) previewChange(ctx context.Context, change pendingChange) *changePr
 		}
 		change.whatIf.AbandonData = a.shared.abandonData
 		if plan, err := a.client.Plan(ctx, *change.whatIf); err != nil {
-			p.impact.Unchecked = []string{"the effect on placements: " + err.Error()}
+			p.impact.Unchecked = previewFailure(err)
 		} else {
 			p.impact, p.plan, plan.Impact = plan.Impact, &plan, api.ImpactPreview{}
 		}
@@ -53,25 +53,29 @@ func (a *app) previewChange(ctx context.Context, change pendingChange) *changePr
 }
 
 // previewMachines makes w the change's preview, for the nodes of those machines that have one.
-func (change *pendingChange) previewMachines(ctx context.Context, f fleet, w api.WhatIf, uuids ...string) error {
+func (change *pendingChange) previewMachines(ctx context.Context, f fleet, w api.WhatIf, uuids ...string) {
 	filter := api.NodeFilter{Live: true}
 	if len(uuids) == 1 {
 		filter.Name = uuids[0]
 	}
 	nodes, err := api.All(ctx, f.Nodes, filter)
+	if err != nil {
+		change.impact.Unchecked = previewFailure(err)
+	}
 	for _, n := range nodes {
 		if n.Policy != api.PolicyExpunged && slices.Contains(uuids, n.ServerUUID) {
 			w.Nodes, change.whatIf = append(w.Nodes, n.ID), &w
 		}
 	}
-	return err
 }
+
+func previewFailure(err error) []string { return []string{"the effect on placements: " + err.Error()} }
 
 // previewVersion makes the change's preview that of desiring a stored version of a module.
 func (change *pendingChange) previewVersion(ctx context.Context, f fleet, name string, version int64) {
 	for v, err := range api.Each(ctx, f.ModuleVersions, api.ModuleVersionFilter{Module: name}) {
 		if err != nil {
-			change.impact.Unchecked = []string{"the effect on placements: " + err.Error()}
+			change.impact.Unchecked = previewFailure(err)
 		} else if v.Version == version {
 			change.whatIf = &api.WhatIf{AddModules: []module.Module{*v.Document}}
 			return

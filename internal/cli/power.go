@@ -294,9 +294,7 @@ func (a *app) requestPower(c *cobra.Command, f fleet, machines []api.MachinePowe
 	}
 	change := pendingChange{action: describePowerAction(r, machines), request: func(ctx context.Context) error { return errorOf(f.RequestPower(ctx, r)) }}
 	if r.Action.CutsPower() {
-		if err := change.previewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfCutPower, Force: r.Force}, r.Machines...); err != nil {
-			return err
-		}
+		change.previewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfCutPower, Force: r.Force}, r.Machines...)
 	}
 	agreed, err := a.confirm(c, change)
 	if err != nil {

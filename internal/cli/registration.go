@@ -240,9 +240,7 @@ func (a *app) registrationTransitionCmd(verb, shortHelp, long, done string) *cob
 			change.request = func(ctx context.Context) error { return errorOf(f.TransitionRegistration(ctx, r.ServerUUID, e)) }
 			if e == lifecycle.Disable {
 				change.action = "disable machine " + machineRef(r) + " and revoke its key"
-				if r.NodeID != "" {
-					change.whatIf = &api.WhatIf{Event: e, Nodes: []string{r.NodeID}}
-				}
+				change.previewMachines(c.Context(), f, api.WhatIf{Event: e}, r.ServerUUID)
 			}
 			if err := a.confirmChange(c, change); err != nil {
 				return err

@@ -38,9 +38,7 @@ The reset is refused, with instructions, if:
 			change.request = func(ctx context.Context) error {
 				return errorOf(f.TransitionRegistration(ctx, r.ServerUUID, lifecycle.FactoryReset))
 			}
-			if err := change.previewMachines(c.Context(), f, api.WhatIf{Event: lifecycle.FactoryReset}, r.ServerUUID); err != nil {
-				return err
-			}
+			change.previewMachines(c.Context(), f, api.WhatIf{Event: lifecycle.FactoryReset}, r.ServerUUID)
 			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}

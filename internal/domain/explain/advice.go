@@ -150,7 +150,7 @@ func (c *diagnosis) addStagingErrors() {
 
 // adviseDecommissioned adds the advice for a decommissioned boot record.
 func (c *diagnosis) adviseDecommissioned() {
-	c.advise("Reactivate the record. It returns to the discovered state and keeps its address.", "muster boot reactivate "+c.mac)
+	c.advise("Reactivate the record. It keeps its address, and that of a node also its image.", "muster boot reactivate "+c.mac)
 	c.advise("Or boot the rescue image to inspect the machine.", "muster boot set "+c.mac+" --mode rescue")
 	c.advise("See who decommissioned it, and when.", "muster audit ls --subject boot-record/"+c.mac)
 }
