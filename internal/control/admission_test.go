@@ -110,6 +110,14 @@ func TestReportedNamesWaitForAnAdmin(t *testing.T) {
 		p.ok(errorOf(p.admin.TransitionMachine(ctx, want("edge", "D-2", "muster machine accept ").Machine, lifecycle.Accept)))
 		want("edge", "NEW-BOARD", "")
 
+		// Repeating an enrollment renames nothing.
+		q := p.tokenRequest(4, "web4", testSysinfo(4))
+		p.ok(errorOf(p.anonymous.Enroll(ctx, q)))
+		q.Hostname = "db4"
+		if p.ok(errorOf(p.anonymous.Enroll(ctx, q))); p.registration(testUUID(4)).Hostname != "web4" {
+			p.Errorf("a retry renamed the node")
+		}
+
 		// A new machine gets no name that selects a node either.
 		n, err := p.admin.Node(ctx, p.enrollByToken(3, "D-1", withSerial(3, "db1")).NodeID)
 		if err != nil || strings.EqualFold(n.Hostname, "D-1") || n.Serial != "" {

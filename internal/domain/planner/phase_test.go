@@ -125,6 +125,20 @@ func TestFlappingNodeCausesFewBlueprints(t *testing.T) {
 	}
 }
 
+func TestReconnectsDuringAPausedRolloutCauseNoBlueprints(t *testing.T) {
+	f := appFleet(t, 3, "x", eachNode)
+	f.want(appModule(2, "y", eachNode))
+	f.plan()
+	f.pauseRollouts()
+	f.converge()
+	outdated := slices.IndexFunc(f.nodes, func(n planner.Node) bool { return f.on("app", n.ID).Version == 1 })
+	for i := range 4 {
+		if f.nodes[outdated].Disconnected = i%2 == 0; f.plan() {
+			t.Fatal(f.lastReport())
+		}
+	}
+}
+
 func TestLostSpreadIsReportedAndRepaired(t *testing.T) {
 	f := appFleet(t, 3, "x", `"place":{"replicas":2,"minimum":2,"spread":"rack"},"moves":"surge"`) // n1 and n2 share a rack
 	f.expectNeed(api.AttentionSpreadLost)

@@ -423,7 +423,9 @@ func (p *plan) finishRollouts() {
 		deferred := slices.Compact(slices.Sorted(slices.Values(append(c.deferred, k.deferred...))))
 		c.updated -= c.reverted
 		advanced := c.updated > r.Updated || c.verified > r.Verified
-		if total := c.total + missing; total != r.Total || c.updated != r.Updated || c.verified != r.Verified || !slices.Equal(deferred, r.Deferred) {
+		// A rollout can be held for days, in which a node may come and go any number of times.
+		deferredChanged := r.State != api.RolloutPaused && r.State != api.RolloutHalted && !slices.Equal(deferred, r.Deferred)
+		if total := c.total + missing; total != r.Total || c.updated != r.Updated || c.verified != r.Verified || deferredChanged {
 			r.Total, r.Updated, r.Verified, r.Deferred, p.rolloutsChanged = total, c.updated, c.verified, deferred, true
 			if len(p.report.Done) == 0 {
 				p.reportDone(subject{module: k.name}, "%s has updated %d of %d placements", describeRollout(r), r.Updated, r.Total)

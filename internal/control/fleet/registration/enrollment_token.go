@@ -319,7 +319,12 @@ type redemption struct {
 func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
 	e, q, info, outcome := x.token, x.request, x.info, x.outcome
 	r := m.Registration
-	r.ApplySysinfo(info)
+	hostname, serial := r.Hostname, r.Serial
+	if r.ApplySysinfo(info); x.retry { // the first attempt has admitted the machine
+		if err := t.WithholdNames(m, hostname, serial); err != nil {
+			return reply, err
+		}
+	}
 	d := db.Detail{"from": m.StoredState, "token": e.ID, "issued_by": e.CreatedBy, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs, "comes_as": outcome.Outcome}
 	if x.replaces != "" {
 		d["replaces"], d["node_id"] = x.replaces, m.Node.ID
