@@ -136,23 +136,30 @@ func (a *applier) stopAll() (err error) {
 // reportStillActive fails the apply, and so withholds the confirmation, while a placement has
 // an active workload that the agent may not stop. Its replacement would run beside it.
 func (a *applier) reportStillActive(handled map[resource.Ref]bool) {
+	var refs []resource.Ref
 	for _, w := range a.Declaration.Workloads {
-		for _, ref := range w.Resources {
-			if handled[ref] {
-				continue
-			}
-			var line resource.Line
-			switch current, err := a.machine.Read(ref); {
-			case err != nil:
-				line = unknownLine("cannot confirm that this expunged machine's work has stopped: %v", err)
-			case isActive(current):
-				line = failedLine("cannot confirm that this expunged machine's work has stopped: this resource is running or enabled, and the agent did not start it; stop and disable it, or power off the machine and fence its node")
-			default:
-				continue
-			}
-			line.Ref, handled[ref] = ref, true
-			a.report.Lines = append(a.report.Lines, line)
+		refs = append(refs, w.Resources...)
+	}
+	for _, o := range a.ledger.All() {
+		if o.Exclusive && !o.Stopped { // its placement may be paused or removed, and waiting for it
+			refs = append(refs, o.Ref)
 		}
+	}
+	for _, ref := range refs {
+		if handled[ref] {
+			continue
+		}
+		var line resource.Line
+		switch current, err := a.machine.Read(ref); {
+		case err != nil:
+			line = unknownLine("cannot confirm that this expunged machine's work has stopped: %v", err)
+		case isActive(current):
+			line = failedLine("cannot confirm that this expunged machine's work has stopped: this resource is running or enabled, and the agent did not start it; stop and disable it, or power off the machine and fence its node")
+		default:
+			continue
+		}
+		line.Ref, handled[ref] = ref, true
+		a.report.Lines = append(a.report.Lines, line)
 	}
 }
 

@@ -103,3 +103,15 @@ func TestStoppedServiceThatIsNotExclusiveIsHandedBack(t *testing.T) {
 	apply(t, m, l, text, asStopped)
 	expect(t, apply(t, m, l, `{"resources":[]}`), "changed", "changed service:job.service restored")
 }
+
+func TestCutOffCoversExclusiveWorkloads(t *testing.T) {
+	const text = `{"resources":[{"service":{"name":"adopted"},"adopt":true},{"service":{"name":"found"}}]}`
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	for _, ref := range []resource.Ref{"service:adopted.service", "service:found.service"} {
+		m.resources[ref] = resource.State{"enabled": "yes", "running": "yes"}
+	}
+	apply(t, m, l, text, asExclusive)
+	r, _ := Apply(cutOffWork, m, l) // its declaration lists no workloads, as during a drain
+	expect(t, r, "failed", "changed service:adopted.service stopped", "failed service:found.service")
+}
