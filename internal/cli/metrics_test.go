@@ -153,7 +153,7 @@ func TestMetricsFollowTheFleet(t *testing.T) {
 		`muster_nodes{state="quiesced"} 1`,
 		`muster_node_policies{policy="quiesce"} 1`,
 		`muster_budget_unavailable_nodes 1`,
-		`muster_module_healthy_placements{module="motd"} 1`,
+		`muster_module_healthy_placements{module="motd"} 2`, // host configuration keeps running
 		`muster_transitions_total{event="quiesce",object="node"} 1`,
 	)
 

@@ -174,7 +174,8 @@ func TestRebootWaitsForBootRecord(t *testing.T) {
 func TestEmergencyOverrides(t *testing.T) {
 	f := newRebootFleet(t)
 	const wait = " --wait --timeout 2m"
-	f.succeed("module add " + f.moduleFile("app", "each_node: true, minimum: 2") + wait)
+	const workload = "module: app\nplace: {each_node: true, minimum: 2}\non_drain: stop\nresources:\n- service: {name: app}\n"
+	f.succeed("module add " + f.writeFile("app.yaml", workload) + wait)
 	const oneDown = `app would have 1 of 2 placements interrupted at once, .*\(1 left available, minimum 2\)`
 	const bothDown = `app would have 2 of 2 placements interrupted at once, .*\(0 left available, minimum 2\)`
 	f.succeed("node reboot web1 --now --dry-run", oneDown)
@@ -219,7 +220,7 @@ func TestEmergencyOverrides(t *testing.T) {
 	}
 	f.expect(0, "y\n", "node drain web1 --force --reason fire"+wait, oneDown)
 	f.succeed("placement ls", `web1 .*stopped`)
-	f.succeed("node show web1", "ignores the disruption budget until its policy changes: fire")
+	f.succeed("node show web1", "ignores the disruption budget until its policy changes: fire", `app +per_node +reserved +stopped`)
 	f.succeed("node uncordon web1" + wait)
 	if out := f.succeed("node show web1 -o json"); strings.Contains(out, "force_reason") {
 		t.Errorf("the override outlived the drain:\n%s", out)
