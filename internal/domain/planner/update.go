@@ -147,9 +147,12 @@ func (p *plan) updatePaused(k *moduleState, r ref) {
 	if !pl.Ready || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] || !k.isProvenFor(n) || p.updateBlocker(n, pl, k.desired) != "" {
 		return
 	}
-	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d, and stays stopped", pl.Name, n.title(), k.target.Version)
-	p.setRevision(n, n.editPlacement(r.at), k.target)
-	n.bumpGeneration()
+	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d while it is stopped", pl.Name, n.title(), k.target.Version)
+	pl = n.editPlacement(r.at)
+	p.setRevision(n, pl, k.target)
+	if n.bumpGeneration(); p.runsWhileDrained(pl) {
+		p.startHeld(k, r)
+	}
 }
 
 // The order in which placements are updated.
