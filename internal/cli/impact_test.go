@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
 	"io"
 	"regexp"
@@ -11,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 )
 
 // A command that asks first or has a dry run shows its impact, unless it is listed here.
@@ -22,8 +24,10 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 		"node resume", "operator rm", "package rm", "power identify", "power next-boot", "power on", "provider rm", "quorum abort",
 		"quorum disable", "quorum enable", "quorum rotate", "recovery resume", "registration cancel-setup", "secret rm",
 		"token revoke", "webhook rm",
-		// These apply only to hardware without placements, and list the disks that they destroy.
-		"disk erase", "node add", "node erase", "registration approve-setup",
+		// These destroy only disks that no placement uses any more, and list them.
+		"disk erase", "node erase",
+		// A machine in setup has no node. The factory reset before a reinstallation shows the impact.
+		"node add", "registration approve-setup",
 		// This lists each held node's differences, which the planner does not know.
 		"recovery accept",
 	}
@@ -33,6 +37,15 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 			t.Errorf("%s must either have the trait disruptive, or be listed as stopping no workload", name)
 		}
 	})
+}
+
+// failingApplies reports that every node failed to apply its declaration.
+type failingApplies struct{ fleet }
+
+func (f failingApplies) NodeReport(ctx context.Context, id string) (api.NodeReport, error) {
+	r, err := f.fleet.NodeReport(ctx, id)
+	r.Report.Outcome = resource.OutcomeFailed
+	return r, err
 }
 
 func TestImpactPreview(t *testing.T) {
@@ -79,6 +92,15 @@ func TestImpactPreview(t *testing.T) {
 		f.succeed(declare+" --yes", `(?s)1 of 2: .*\n2 of 2: `)
 		for _, node := range []string{"web1", "web2"} { // it has waited for both
 			f.succeed("node owned "+node, "/etc/new")
+		}
+
+		dial := f.dial
+		defer func() { f.dial = dial }()
+		f.wrapClient(func(client fleet) fleet { return failingApplies{client} })
+		f.expect(exitFailed, "", "node declare --selector rack=r1 --yes "+f.writeFile("bad.yaml", "resources:\n- file: {path: /etc/bad, content: x}\n"),
+			"stopped at web1 .*number 1 of 2")
+		if out := f.succeed("node declaration web2"); strings.Contains(out, "/etc/bad") {
+			t.Errorf("the second node was changed after the first had failed:\n%s", out)
 		}
 	})
 
