@@ -41,8 +41,8 @@ func Keys(m *module.Module) (keys []resource.Access) {
 			return name, true
 		})
 		for k := range filled {
-			keys = append(keys, slices.DeleteFunc(filled[k].Access(m.Name), func(a resource.Access) bool { return a.Key == "" })...)
+			keys = append(keys, filled[k].Access(m.Name)...)
 		}
 	}
-	return keys
+	return slices.DeleteFunc(keys, func(a resource.Access) bool { return a.Key == "" })
 }

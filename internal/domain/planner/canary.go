@@ -56,8 +56,13 @@ func (p *plan) hasSoundNode(k *moduleState) bool {
 		if !n.isReachable() || n.isFailing(k.name) {
 			continue
 		}
-		at := slices.IndexFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Module == k.name && pl.Declared() })
-		if at >= 0 && !p.failedAsExpected(k, n, at) || at < 0 && (m.Place.EachNode || m.Place.EachDisk) && p.misfitReason(n, m) == "" {
+		at := slices.IndexFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
+			return pl.Module == k.name && pl.Declared()
+		})
+		if at >= 0 && !p.failedAsExpected(k, n, at) {
+			return true
+		}
+		if at < 0 && (m.Place.EachNode || m.Place.EachDisk) && p.misfitReason(n, m) == "" {
 			return true
 		}
 	}

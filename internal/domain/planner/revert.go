@@ -52,7 +52,7 @@ func (p *plan) revertTimeout(n *node) time.Duration {
 	var period time.Duration
 	for i := range n.now.Placements {
 		pl := &n.now.Placements[i]
-		if m := p.defs[key{pl.Module, pl.Version}]; m != nil && pl.InDeclaration() {
+		if m := p.defs[key{pl.Module, pl.Version}]; m != nil && m.Confirm != "" && pl.InDeclaration() {
 			period = max(period, (&resource.Declaration{Confirm: m.Confirm}).ConfirmTimeout())
 		}
 		if p.mayChangeNetwork(n, pl) {
@@ -90,9 +90,11 @@ func (p *plan) restoreReverted(k *moduleState) {
 			p.stopPlacement(forRetry, r, "")
 			pl = n.editPlacement(r.at)
 			pl.Version, pl.Secrets = from.Version, from.Secrets
-			p.reportDone(n.subjectOf(pl), "%s on %s returns to version %d: its node reverted the change", pl.Name, n.title(), pl.Version)
+			p.reportDone(n.subjectOf(pl), "%s on %s returns to version %d: its node reverted the change",
+				pl.Name, n.title(), pl.Version)
 		case pl.State != api.PlacementReserved || pl.Unverified.Restarted:
-			p.reportNote(n.subjectOf(pl), "%s stays on %s although its node reverted the change: it has worked there", pl.Name, n.title())
+			p.reportNote(n.subjectOf(pl), "%s stays on %s although its node reverted the change: it has worked there",
+				pl.Name, n.title())
 		case k.desired.Place.Replicas == 0:
 			p.stopPlacement(forDiscard, r, "its node reverted the change")
 		}
@@ -134,7 +136,8 @@ func (p *plan) redeclareRevoked(k *moduleState, was, is *api.UndoneVersion) {
 		}
 		if differs[pl.Version] && pl.InDeclaration() && !n.isGone() {
 			n.bumpGeneration()
-			p.reportDone(n.subjectOf(pl), "%s on %s follows the SSH keys that version %d removed", pl.Name, n.title(), is.Version)
+			p.reportDone(n.subjectOf(pl), "%s on %s is left without the SSH keys that version %d removed",
+				pl.Name, n.title(), is.Version)
 		}
 	}
 }

@@ -157,7 +157,8 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	pl := &n.now.Placements[at]
 	v, seen, deadline := pl.Unverified, n.currentState(at), m.Rollout.DeadlineTime()
 	revert := p.revertTimeout(n)
-	if s := n.seen(); s != nil && slices.ContainsFunc(s.Reverts, func(r resource.Revert) bool { return r.Generation >= pl.Since }) {
+	since := func(r resource.Revert) bool { return r.Generation >= pl.Since }
+	if s := n.seen(); s != nil && slices.ContainsFunc(s.Reverts, since) {
 		deadline += 2 * revert // the node was cut off once with all changes, and once with the faulty one
 	}
 	if seen == nil { // the node's own report of a revert gives a better reason than a timeout

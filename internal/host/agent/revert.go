@@ -104,31 +104,24 @@ func revertibleChanges(before, d *resource.Declaration) (all []change) {
 
 // reverting returns h after a revert of some unconfirmed changes. The others still await confirmation.
 func (h PersistedState) reverting(reverts []resource.Revert) PersistedState {
-	sent, pending := h.Sent(), *h.PendingConfirm
+	sent, before := h.Sent(), h.PendingConfirm.Before
 	h.Reverts = slices.Clone(h.Reverts)
 	for _, r := range reverts {
 		r.Generation = h.Newest
-		h.Reverts = append(h.Reverts, RevertedPart{r, changeDigest(sent, pending.Before, r.Part)})
+		h.Reverts = append(h.Reverts, RevertedPart{r, changeDigest(sent, before, r.Part)})
 	}
-	h = h.withDeclaration(sent, pending.Before)
-	// A part can still differ by the access that it revoked.
-	remain := slices.ContainsFunc(revertibleChanges(pending.Before, h.Declaration), func(c change) bool {
-		return !h.isReverted(c.part().ID)
-	})
-	if h.PendingConfirm = nil; remain {
-		h.PendingConfirm = &pending
+	h = h.withDeclaration(sent, before)
+	if len(h.unconfirmed()) == 0 {
+		h.PendingConfirm = nil
 	}
 	return h
 }
 
-func (h PersistedState) isReverted(id string) bool {
-	return slices.ContainsFunc(h.Reverts, func(r RevertedPart) bool { return r.Part == id })
-}
-
-// unconfirmed returns the changes that await confirmation.
+// unconfirmed returns the changes that await confirmation. A reverted part is not one of them, although
+// it may differ by the access that it revoked.
 func (h PersistedState) unconfirmed() []change {
 	return slices.DeleteFunc(revertibleChanges(h.PendingConfirm.Before, h.Declaration), func(c change) bool {
-		return h.isReverted(c.part().ID)
+		return slices.ContainsFunc(h.Reverts, func(r RevertedPart) bool { return r.Part == c.part().ID })
 	})
 }
 
