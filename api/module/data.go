@@ -2,6 +2,7 @@ package module
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 
 	"muster.internal/api/resource"
@@ -41,8 +42,7 @@ type store struct{ kind, name string }
 
 // anyStore reports whether m has a store that matches. A nil match accepts any.
 func (m *Module) anyStore(match func(store) bool) bool {
-	is := func(kind, name string) bool { return match == nil || match(store{kind, name}) }
-	const ownDisk = "its durable disk"
+	is := func(kind, name string) bool { return match == nil || match(store{kind, m.fillOwn(name)}) }
 	durable := m.Requests.DurableMiB > 0
 	for i := range m.Resources {
 		switch r := &m.Resources[i]; {
@@ -61,7 +61,23 @@ func (m *Module) anyStore(match func(store) bool) bool {
 			return true
 		}
 	}
-	return durable && is(ownDisk, "")
+	return durable && is("its durable disk", "")
+}
+
+// fillOwn fills in the variables of a template that a new version can change.
+func (m *Module) fillOwn(text string) string {
+	filled, err := fillText(text, func(name string) (string, bool) {
+		if key, isValue := strings.CutPrefix(name, ValuePrefix); isValue {
+			return m.Values[key], true
+		} else if name == "placement.version" {
+			return strconv.FormatInt(m.Version, 10), true
+		}
+		return "{{ " + name + " }}", true
+	}, false)
+	if err != nil { // Validate reports it
+		return text
+	}
+	return filled
 }
 
 func isData(v resource.Mount) bool { return !v.ReadOnly && !v.Disposable && !isTransient(v.Source) }

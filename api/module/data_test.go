@@ -43,6 +43,12 @@ func TestHoldsData(t *testing.T) {
 }
 
 func TestDroppedData(t *testing.T) {
+	inDirectory := func(dir string) *Module {
+		return dataModule(t, "values: {dir: "+dir+"}, "+withMounts(`{source: "/{{ values.dir }}/{{ placement.name }}", target: /d}`))
+	}
+	if got := inDirectory("new").DroppedData(inDirectory("old")); got != "mount /old/{{ placement.name }}" {
+		t.Errorf("another value drops %q", got)
+	}
 	old := dataModule(t, withMounts("{source: one, target: /1}, {source: two, target: /2}"))
 	for mounts, want := range map[string]string{
 		"{source: two, target: /1}, {source: one, target: /2}, {source: three, target: /3}": "",
