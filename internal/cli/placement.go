@@ -61,13 +61,10 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 			if err != nil {
 				return err
 			}
-			health, err := f.FleetHealth(c.Context())
+			left, err := findLeftBehind(c.Context(), f, q.Module, q.Node)
 			if err != nil {
 				return err
 			}
-			left := slices.DeleteFunc(health.LeftBehind, func(d api.PlacementData) bool {
-				return q.Node != "" && d.Node != q.Node || q.Module != "" && d.Module != q.Module
-			})
 			entries := make([]placementEntry, len(ps))
 			for i, p := range ps {
 				entries[i] = placementEntry{p, valueOrZero(p.Status)}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -13,7 +14,7 @@ import (
 func (a *app) placementRelease() *cobra.Command {
 	var name string
 	c := &cobra.Command{
-		Use:   "release {PLACEMENT | --module MODULE}",
+		Use:   "release [PLACEMENT]",
 		Short: "Give up the data of a placement",
 		Long: `Give up the data of a placement. Nothing is erased.
 
@@ -27,31 +28,39 @@ a removal of the node or disk no longer waits for them.
 You must type the module's name, or pass it with --abandon-data.`,
 		Example: `  muster placement release db-1
   muster placement release --module db --yes --abandon-data db`,
-		Args: cobra.MaximumNArgs(1),
+		Args: optionalArgs("PLACEMENT"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			ctx, module := c.Context(), name
-			var r api.ReleaseDataRequest
-			if (len(args) == 1) == (module != "") {
+			if (len(args) == 1) == (name != "") {
 				return usagef("name either a placement or a module")
-			} else if module == "" {
-				p, err := findPlacement(ctx, f, args[0])
-				if err != nil {
-					return err
-				}
-				module, r.Placement = p.Module, p.ID
 			}
-			result, err := f.ReleaseData(api.WithDryRun(ctx), module, r)
+			var r api.ReleaseDataRequest
+			var all []api.PlacementData
+			var err error
+			if name != "" {
+				all, err = findLeftBehind(c.Context(), f, name, "")
+			} else {
+				var p api.PlacementDetail
+				p, err = findPlacement(c.Context(), f, args[0])
+				r.Placement = p.ID
+				all = []api.PlacementData{{Placement: p.ID, Name: p.Name, Module: p.Module, Node: p.NodeID,
+					NodeName: api.NodeTitle(p.NodeID, p.Hostname, "")}}
+			}
 			if err != nil {
 				return err
-			} else if len(result.Released) == 0 {
-				return api.Problemf(api.CodeNotFound, "module %s has left no data behind", module)
+			} else if len(all) == 0 {
+				return api.Problemf(api.CodeNotFound, "module %s has left no data behind", name)
 			}
-			change := pendingChange{action: "release the data of " + api.ListData(result.Released),
-				gated: []api.Impact{{Module: module, AbandonsData: true, Data: result.Released}}}
+			module := all[0].Module
+			if err := validateRequest(c.Context(), func(ctx context.Context) error { return errorOf(f.ReleaseData(ctx, module, r)) }); err != nil {
+				return err
+			}
+			change := pendingChange{action: "release the data of " + api.ListData(all),
+				gated: []api.Impact{{Module: module, AbandonsData: true, Data: all}}}
 			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
-			if result, err = f.ReleaseData(ctx, module, r); err != nil {
+			result, err := f.ReleaseData(c.Context(), module, r)
+			if err != nil {
 				return err
 			}
 			return a.printResult(result, func(w io.Writer) { printReleased(w, result) })
@@ -78,6 +87,14 @@ func (a *app) abandonForRemoval(ctx context.Context, f fleet, r api.ReleaseDataR
 		}
 	}
 	return nil
+}
+
+// findLeftBehind returns the data that a module has left on a node. An empty argument matches any.
+func findLeftBehind(ctx context.Context, f fleet, module, node string) ([]api.PlacementData, error) {
+	health, err := f.FleetHealth(ctx)
+	return slices.DeleteFunc(slices.Clone(health.LeftBehind), func(d api.PlacementData) bool {
+		return node != "" && d.Node != node || module != "" && d.Module != module
+	}), err
 }
 
 // printLeftBehind lists data that ended placements have left on their nodes.

@@ -33,6 +33,7 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 
 	f.succeed("module rm wiki" + abandon + wait)
 	f.eventually("node show web3", "left data on web3")
+	f.eventually("status", "data was left behind by .*on web3")
 	f.expect(exitConflict, "", "registration factory-reset web3 --yes --serial SIM00003", "it has the data of")
 	f.expect(exitFailed, "", "placement release --module wiki --yes", "--yes is not enough")
 	f.expect(exitOK, "wiki\n", "placement release --module wiki", "gave up the data of")

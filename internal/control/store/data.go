@@ -67,7 +67,8 @@ func checkKeepsData(parent *api.Blueprint, b EncodedBlueprint) error {
 func (t *Tx) CheckNoData(operation, nodeID, disk string) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
 	if held := blueprint.ProtectedData(b, nodeID, disk); err == nil && len(held) > 0 {
-		return api.Problemf(api.CodeConflict, "cannot %s: it has the data of %s; remove it first with graceful-remove, and --abandon-data %s if the data cannot move",
+		return api.Problemf(api.CodeConflict, "cannot %s: it has the data of %s; remove it first with graceful-remove "+
+			"(with --abandon-data %s if the data cannot move), or expunge it if it is dead",
 			operation, api.ListData(held), held[0].Module)
 	}
 	return err

@@ -123,12 +123,7 @@ func (s *Service) DeleteRegistration(ctx context.Context, now time.Time, by api.
 		if err != nil || !changed {
 			return h.Annotate(err)
 		}
-		if m.Node.Policy != api.PolicyExpunged && m.Node.State != api.NodeDecommissioned {
-			if err := t.CheckNoData("reset node "+m.Node.Title(), m.Node.ID, ""); err != nil {
-				return err
-			}
-		}
-		if err := t.EndPlacements(m, api.PlacementRemoved); err != nil {
+		if err := endPlacements(t, m, "delete the registration of"); err != nil {
 			return err
 		}
 		d := db.Detail{"from": m.StoredState, "hostname": m.Registration.Hostname, "serial": m.Registration.Serial}
@@ -158,6 +153,16 @@ func endMachine(t *store.Tx, m *store.Machine, next lifecycle.State, seq int64, 
 	return t.CheckQuorumSurvives(verb, &n)
 }
 
+// endPlacements ends the placements of a machine's node without the planner, unless they have data.
+func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
+	if n := &m.Node; n.Policy != api.PolicyExpunged && n.State != api.NodeDecommissioned {
+		if err := t.CheckNoData(verb+" node "+n.Title(), n.ID, ""); err != nil {
+			return err
+		}
+	}
+	return t.EndPlacements(m, api.PlacementRemoved)
+}
+
 // factoryReset performs a factory reset, returning a machine to awaiting setup. It erases no
 // data itself.
 func factoryReset(t *store.Tx, m *store.Machine) error {
@@ -182,7 +187,7 @@ func factoryReset(t *store.Tx, m *store.Machine) error {
 	if err != nil || !changed {
 		return h.Annotate(err)
 	}
-	if err := t.EndPlacements(m, api.PlacementRemoved); err != nil {
+	if err := endPlacements(t, m, "reset"); err != nil {
 		return err
 	}
 	r := m.Registration
