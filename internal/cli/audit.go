@@ -32,10 +32,11 @@ func (a *app) auditLs() *cobra.Command {
 		Short: "List audit entries, oldest first",
 		Long: `List audit entries, oldest first. Without --after, shows the most recent entries,
 up to --limit. Use --follow to stream new entries, and "muster audit export" to read
-archived ones.`,
+archived ones. A subject, actor or kind that does not exist is an error.`,
 		Example: `  muster audit ls
   muster audit ls --subject registration/4c4c4544-0043-5810-8032-b8c04f503533
-  muster audit ls --kind node.quiesce --actor operator:ada
+  muster audit ls --subject web1
+  muster audit ls --kind node.quiesce --actor ada
   muster audit ls --kind request.refused
   muster audit ls --follow`,
 		Args: exactArgs(),
