@@ -37,7 +37,8 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 			t.Warnings = append(t.Warnings, fmt.Sprintf("module %s would have %d available, below its minimum of %d", i.Module, e.Available, e.Minimum))
 		}
 	}
-	if t.addTable(counted); len(p.Modules) == 0 {
+	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool { return len(n.Removed)+len(n.Changed) > 0 })
+	if t.addTable(counted); len(p.Modules) == 0 && !changesResources {
 		t.Notes = append(t.Notes, "muster found no placement that would stop, move or end")
 	}
 	t.addNodes(p.Nodes)

@@ -138,8 +138,9 @@ func (c *change) simulate() api.PlanPreview {
 	}
 	impacts = c.addStarts(impacts)
 	for _, i := range impacts { // the change may set another minimum
-		if i.Effect.Minimum = 0; module.Find(c.after.Modules, i.Module) != nil {
-			i.Effect.Minimum = module.Find(c.after.Modules, i.Module).Minimum()
+		i.Effect.Minimum = 0
+		if m := module.Find(c.after.Modules, i.Module); m != nil {
+			i.Effect.Minimum = m.Minimum()
 		}
 	}
 	if c.isLoss() {
@@ -161,6 +162,7 @@ func (c *change) simulate() api.PlanPreview {
 	}
 	if c.Event == api.WhatIfReboot && len(c.nodes) > 1 {
 		d.Impact.Unchecked = append(d.Impact.Unchecked, "where replicas move, and whether the budget allows each turn: the planner decides that as the nodes reboot")
+		return api.PlanPreview{Impact: d.Impact} // the steps of one turn would mislead
 	}
 	return d
 }
