@@ -44,9 +44,6 @@ list the recent ones too.`,
 				filter = api.RolloutFilter{Module: args[0]}
 			}
 			rollouts, err := api.All(c.Context(), f.Rollouts, filter)
-			if err == nil && len(rollouts) == 0 && filter.Module != "" {
-				_, err = f.ModuleVersions(c.Context(), api.ModuleVersionFilter{Module: filter.Module, Paging: api.Paging{Limit: 1}}) // report a mistyped name
-			}
 			if err != nil {
 				return err
 			}

@@ -46,8 +46,8 @@ func TestFiltersResolveNamesOrFail(t *testing.T) {
 			p.Errorf("the events of %s: %v", n.Hostname, err)
 		}
 
-		p.wantProblem(errorOf(p.admin.Placements(ctx, api.PlacementFilter{Module: "nothing"})), api.CodeInvalid)
-		p.wantProblem(errorOf(p.admin.Disks(ctx, api.DiskFilter{NodeID: "nobody"})), api.CodeInvalid)
+		p.wantProblem(errorOf(p.admin.Placements(ctx, api.PlacementFilter{Module: "nothing"})), api.CodeNotFound)
+		p.wantProblem(errorOf(p.admin.Disks(ctx, api.DiskFilter{NodeID: "nobody"})), api.CodeNotFound)
 		p.wantProblem(errorOf(p.admin.NodeEndpoints(ctx, "rakc!=r1")), api.CodeInvalid)
 		p.wantProblem(errorOf(p.admin.MachineViews(ctx, api.MachineViewFilter{Selector: "rakc!=r1"})), api.CodeInvalid)
 	})

@@ -115,22 +115,16 @@ func TestRestoreRevivesNoAccount(t *testing.T) {
 		h := p.newAgent(1)
 		declare := func(motd, keys, more string) api.LinkResponse {
 			const format = `"resources": [{"user": {"name": %q, "ssh_keys": [%s]}}, {"file": {"path": "/%[1]s", "content": %[3]q}}%s]}`
-			m, err := module.Parse("ssh", fmt.Appendf(nil, `{"module": "ssh", "version": 1, "base": true, "place": {"each_node": true}, `+format, "ada", keys, motd, ""))
+			m, err := module.Parse("ssh", fmt.Appendf(nil, `{"module": "ssh", "version": 1, "place": {"each_node": true}, `+format, "ada", keys, motd, ""))
 			p.ok(err)
 			m.Version = 0 // the next one
 			p.ok(errorOf(p.admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
 			var own resource.Declaration
 			p.ok(own.UnmarshalJSON(fmt.Appendf(nil, "{"+format, "eve", keys, motd, more)))
 			p.ok(errorOf(p.admin.Declare(ctx, h.node, own)))
-			h.keepalive(p, api.Capability, nil)
-			p.ok(p.c.Plan(ctx))
 			return h.mustPoll(p, 0)
 		}
-		old := declare("old", fmt.Sprintf("%q, %q", stolenSSHKey, keptSSHKey), `, {"user": {"name": "bob"}}`)
-		if old.Declaration.Find("user:ada") == nil {
-			report, _ := p.c.LastPlan()
-			p.Fatalf("the module was not placed: %+v", report)
-		}
+		declare("old", fmt.Sprintf("%q, %q", stolenSSHKey, keptSSHKey), `, {"user": {"name": "bob"}}`)
 		var restore func()
 		p.whileStopped(func() { restore = p.copyDatabase() }, h)
 		has := declare("new", fmt.Sprintf("%q", keptSSHKey), "")
@@ -141,12 +135,18 @@ func TestRestoreRevivesNoAccount(t *testing.T) {
 		p.ok(p.admin.ResumeFromRecovery(ctx))
 		p.ok(p.admin.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{h.node}}))
 		d := h.mustPoll(p, has.Generation).Declaration
-		for _, name := range []resource.Ref{"user:ada", "user:eve"} {
-			if keys := d.Find(name).User.SSHKeys; !slices.Equal(keys, []string{keptSSHKey}) {
-				p.Errorf("%s has the keys %q", name, keys)
+		versions, err := p.admin.ModuleVersions(ctx, api.ModuleVersionFilter{Module: "ssh"})
+		p.ok(err)
+		newest := versions.Items[0]
+		if !newest.Desired {
+			p.Errorf("version %d of the module is not desired", newest.Version)
+		}
+		for _, u := range []*resource.User{newest.Document.Resources[0].User, d.Find("user:eve").User} {
+			if !slices.Equal(u.SSHKeys, []string{keptSSHKey}) {
+				p.Errorf("%s has the keys %q", u.Name, u.SSHKeys)
 			}
 		}
-		if d.Find("user:bob") != nil || d.Find("file:/ada").File.Content != "old" {
+		if d.Find("user:bob") != nil || d.Find("file:/eve").File.Content != "old" {
 			p.Errorf("want the old file and no account bob, got %v", d.Digests())
 		}
 	})

@@ -171,14 +171,13 @@ func (q *PageQuery) Named(name string, names []string, ids ...string) {
 
 // A Reference describes the objects that a filter names.
 type Reference struct {
-	Field   string
 	Missing string // format of the problem, with the name and those that exist
 	Exists  *Query // takes a name
 	List    *Query // returns some names
 }
 
-// EqualReference is like Equal for a value that names an object. It is an error if the page is
-// empty and the object does not exist.
+// EqualReference is like Equal for a value that names an object. If the page is empty and the
+// object does not exist, that is a CodeNotFound problem.
 func (q *PageQuery) EqualReference(column, name string, to *Reference) {
 	if q.Equal(column, name); name != "" {
 		q.ifEmpty = append(q.ifEmpty, func(from Querier) error { return to.check(from, name) })
@@ -194,7 +193,7 @@ func (r *Reference) check(from Querier, name string) error {
 		names = append(names, "")
 		return scan(&names[len(names)-1])
 	})
-	return cmp.Or(err, error(api.Invalid(r.Field, r.Missing, name, api.ListSome(names))))
+	return cmp.Or(err, error(api.Problemf(api.CodeNotFound, r.Missing, name, api.ListSome(names))))
 }
 
 // ReadSelectedPage is ReadPage for the rows whose ID is selected. A nil map selects all.

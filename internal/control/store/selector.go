@@ -18,10 +18,10 @@ FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOI
 
 // What the filters of lists refer to.
 var (
-	NodeReference = &db.Reference{Field: "node", Missing: "there is no node with the ID %.70q; IDs: %s",
+	NodeReference = &db.Reference{Missing: "there is no node with the ID %.70q; IDs: %s",
 		Exists: db.Define("nodes/exists", `SELECT 1 FROM nodes WHERE node_id = $1`),
 		List:   db.Define("nodes/ids", `SELECT node_id FROM nodes ORDER BY node_id LIMIT 100`)}
-	ModuleReference = &db.Reference{Field: "module", Missing: "there is no module %.70q; modules: %s",
+	ModuleReference = &db.Reference{Missing: "there is no module %.70q; modules: %s",
 		Exists: db.Define("modules/exists", `SELECT 1 FROM modules WHERE name = $1 LIMIT 1`),
 		List:   db.Define("modules/names", `SELECT DISTINCT name FROM modules ORDER BY name LIMIT 100`)}
 )
