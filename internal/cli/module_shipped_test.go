@@ -68,7 +68,7 @@ func TestShippedModules(t *testing.T) {
 		if err := d.ValidateForDelivery(); err != nil {
 			t.Error(err)
 		}
-		d.Commands = nil // a file cannot have them
+		d.Commands, d.Parts = nil, nil // a file cannot have them
 		text, err := json.Marshal(d)
 		if err != nil {
 			t.Fatal(err)

@@ -53,7 +53,7 @@ func TestShippedModulesForReal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.Generation = 0 // as in a local file
+	d.Generation, d.Parts = 0, nil // as in a local file
 	text, err := json.Marshal(d)
 	if err != nil {
 		t.Fatal(err)
