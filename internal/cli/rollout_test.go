@@ -140,7 +140,7 @@ func TestIndirectDataLossNeedsConfirmation(t *testing.T) {
 	f.succeed("rollout status db", "version 1 to 2", "completed")
 	f.succeed("rollout undo db --yes --abandon-data db"+wait, "db returns to version 1")
 
-	f.expect(exitFailed, "", add("place: {replicas: 2}")+" --yes", "module db would no longer declare its data", "--abandon-data db")
+	f.expect(exitFailed, "", add("place: {replicas: 2}")+" --yes", "module db would no longer keep its data", "--abandon-data db")
 	f.succeed(add("place: {replicas: 2}") + " --yes --abandon-data db" + wait)
 }
 

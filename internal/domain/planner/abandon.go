@@ -87,7 +87,7 @@ func Releasable(in Input, name string, r api.ReleaseDataRequest) (all []blueprin
 	k := p.moduleState(name)
 	surplus := p.countSurplus(k)
 	for _, at := range k.all {
-		if _, pl := p.at(at); pl.Abandoned && !pl.HasEnded() {
+		if _, pl := p.at(at); pl.Abandoned && !pl.HasEnded() && pl.Guest == "" { // the planner chooses among guests
 			surplus--
 		}
 	}

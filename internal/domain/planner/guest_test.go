@@ -546,6 +546,12 @@ func TestRandomGuestHistories(t *testing.T) {
 			f.now = f.now.Add(time.Hour)
 			f.resumeHalted()
 			f.settle()
+			for _, l := range f.report.Waits { // as when a removed module returns with fewer replicas
+				if l.Attention == api.AttentionDataWaiting {
+					f.release("vm", api.ReleaseDataRequest{Placement: l.Placement})
+				}
+			}
+			f.settle()
 		}
 		for _, g := range f.target.Guests {
 			if running := f.network.Running(g.Name); g.IsMigrating() || g.Retired || g.Lost == "" && !slices.Equal(running, []string{g.Node}) || g.Lost != "" && disk == cephDisk {
