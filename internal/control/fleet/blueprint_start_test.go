@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/fleet/delivery"
 	"muster.internal/internal/control/fleet/recovery"
 )
 
@@ -32,5 +33,45 @@ func TestTargetStartsNothingThatUncheckedNodesMayRun(t *testing.T) {
 		b.Modules[0].Place.Replicas = 1
 		b.Modules[0].Resources = []resource.Resource{{Service: &resource.Service{Name: "web"}}}
 		wantErrorText(t, errorOf(s.SetTarget(ctx, startTime, ada, b, api.PlanReport{})), "since the database was restored")
+	})
+}
+
+// An accepted node gets no declaration that starts a singleton until the node that the singleton
+// moved to after the backup has reported that it stopped. No planner runs here to hold it back.
+func TestAcceptedNodeWaitsForTheOtherCopy(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, nodes := t.Context(), twoNodes(t, s)
+		b := childBlueprint(nil, "b1", nodes, []string{"p1 placed"})
+		b.Modules[0].Place.Replicas = 1
+		b.Modules[0].Resources = []resource.Resource{{Service: &resource.Service{Name: "web"}}}
+		s.mustSetTarget(t, b)
+		check := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, n := range nodes {
+			check(s.PublishDeclaration(ctx, startTime, api.SystemCaller, n, b.ID, motdDeclaration(t, 1, "one")))
+		}
+		must[bool](t)(s.EnterRecovery(ctx, startTime, ada, recovery.Evidence{Cause: "a test"}))
+		isHeld := func(i int) bool {
+			return must[delivery.Hold](t)(s.CheckHold(ctx, startTime, api.Caller{NodeID: nodes[i]}, 7, true)).Held
+		}
+		for i, has := range []resource.Declaration{{}, {Resources: b.Modules[0].Resources}} {
+			isHeld(i)
+			check(s.SaveDigests(ctx, startTime, api.Caller{NodeID: nodes[i]}, has.Digests()))
+		}
+		check(s.AcceptRollback(ctx, startTime, ada, nodes))
+		if isHeld(1) || !isHeld(0) {
+			t.Fatal("only the node that has the singleton must be released at first")
+		}
+		for _, outcome := range []resource.Outcome{resource.OutcomeFailed, resource.OutcomeChanged} {
+			r := resource.Report{Generation: 8, Outcome: outcome, Lines: []resource.Line{{Ref: "service:web.service", Outcome: outcome}}}
+			check(s.SaveReport(ctx, startTime, api.Caller{NodeID: nodes[1]}, r))
+			if held, want := isHeld(0), outcome == resource.OutcomeFailed; held != want {
+				t.Errorf("after its removal was reported as %s: held %v, want %v", outcome, held, want)
+			}
+		}
 	})
 }
