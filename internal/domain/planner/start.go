@@ -76,14 +76,15 @@ func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref,
 	return worst, copies >= limit && worstDoubt > noDoubt
 }
 
-// keepsPlace reports whether the stopped placement other, on node n, is to run again, so that pl
-// must not take its place for a first start.
+// keepsPlace reports whether the stopped placement other, on node n, still counts against the
+// first start of pl.
 func (p *plan) keepsPlace(k *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
 	switch {
 	case !other.Held || other.Since == 0 || pl.Since > 0:
 		return false
 	case other.ID == pl.Replaces, len(k.desired.Place.Pinned) > 0 && !isPinnedTo(k.desired, n):
-		return p.needsDrain(other) && !k.desired.StartsFirst() // it must run even to leave
+		// It must run even to leave, or it is about to be removed, which its agent has to confirm again.
+		return !k.desired.StartsFirst() && (p.needsDrain(other) || other.Paused && n.isReachable())
 	}
 	return true
 }
@@ -122,7 +123,7 @@ func (p *plan) copyWait(r ref) startWait {
 	w, id := startWait{node: n.now.ID}, api.ShortID(n.now.ID)
 	switch {
 	case !blueprint.MayRun(pl):
-		w.reason = fmt.Sprintf("%s must not run twice, and is to start again on %s", pl.Name, n.title())
+		w.reason = fmt.Sprintf("%s must not run twice, and keeps its place on %s although it is stopped", pl.Name, n.title())
 	case n.isGone():
 		w.reason = text + "; waiting for the machine to be seen off or its agent to confirm; if you know that it is off"
 		w.command = api.FenceCommand(n.now.ID)

@@ -81,6 +81,24 @@ func TestOnlySurgeOverlaps(t *testing.T) {
 	}
 }
 
+// The plan that learns of a stop also finds a node for the replacement. Removing the stopped copy takes
+// another confirmation, so the store would refuse a plan that did both and started the replacement.
+func TestPausedSingletonIsReplacedOnceRemoved(t *testing.T) {
+	f := newFleet(t)
+	f.add("n1", 0, "")
+	f.want(singleton("job", 1, oneReplica))
+	f.converge()
+	f.add("n2", 0, "")
+	f.converge()
+	f.node("n1").Policy, f.node("n2").Policy = api.PolicyQuiesce, api.PolicyNoProvision
+	f.plan()
+	f.deploy()
+	f.node("n2").Policy = api.PolicyInService
+	if f.converge(); !slices.Equal(f.where("job"), []string{"n2"}) {
+		t.Errorf("job is on %v\n%s", f.where("job"), f.lastReport())
+	}
+}
+
 func TestStartWaitsForWhatTheDatabaseLost(t *testing.T) {
 	has := func(refs ...resource.Ref) blueprint.LostState { return blueprint.LostState{Workloads: refs} }
 	for name, c := range map[string]struct {
