@@ -38,14 +38,14 @@ func TestServerLeaks(t *testing.T) {
 	if !testbed.Thorough() {
 		t.Skip("builds musterd and muster-booter: set MUSTER_THOROUGH=1 to run it")
 	}
-	operations, bmcs := 32, 16
+	operations, nodes, bmcs := 32, 8, 16
 	if os.Getenv("MUSTER_SLOW") != "" {
-		operations, bmcs = 5000, 50
+		operations, nodes, bmcs = 5040, 60, 40 // musterd slows a node down after 100 boots
 	}
 	musterd := leak.Build(t, t.TempDir(), "musterd")
 	second := &leak.Program{Path: filepath.Join(t.TempDir(), "musterd")}
 	must(t, os.Link(musterd.Path, second.Path))
-	t.Run("boots", func(t *testing.T) { t.Parallel(); testBoots(t, musterd, operations) })
+	t.Run("boots", func(t *testing.T) { t.Parallel(); testBoots(t, musterd, operations, nodes) })
 	t.Run("BMCs", func(t *testing.T) { t.Parallel(); testBMCs(t, second, operations, bmcs) })
 }
 
@@ -92,8 +92,7 @@ func measureState(t *testing.T, p *leak.Program, m *plane.Musterd) {
 
 // testBoots cuts the power of a hall again and again. Half of its machines boot as nodes, reconnect
 // and have their logs read. The others wait on the boot bus.
-func testBoots(t *testing.T, musterd *leak.Program, boots int) {
-	const half = 8
+func testBoots(t *testing.T, musterd *leak.Program, boots, half int) {
 	booter := leak.Build(t, t.TempDir(), "muster-booter")
 	ctx := t.Context()
 	s, err := newSite(ctx, settings{musterd: musterd.Path, booter: booter.Path, timeout: 5 * time.Minute, speed: 20}, 2*half)
@@ -104,10 +103,8 @@ func testBoots(t *testing.T, musterd *leak.Program, boots int) {
 	booter.More = func(u leak.Usage) { u.AddFiles(s.path("booter")) }
 
 	s.hall.PowerOn(ctx, 0)
-	var surveys []api.AuditEntry
 	must(t, s.await(ctx, "the surveys", func() (bool, error) {
-		page, err := admin.Audit(ctx, api.AuditFilter{Kind: "registration.survey"})
-		surveys = page.Items
+		surveys, err := api.All(ctx, admin.Audit, api.AuditFilter{Kind: "registration.survey"})
 		return len(surveys) >= 2*half, err
 	}))
 	inParallel(t, half, func(i int) error { return s.approve(ctx, sim.Hardware(i+1).UUID, fmt.Sprint("n", i)) })

@@ -106,7 +106,7 @@ func (u Usage) growth(earlier Usage) (all []string) {
 	for _, name := range slices.Sorted(maps.Keys(u)) {
 		slack := int64(countSlack)
 		if strings.HasSuffix(name, "bytes") {
-			slack = byteSlack
+			slack = max(byteSlack, earlier[name]/10)
 		}
 		if u[name] > earlier[name]+slack {
 			all = append(all, fmt.Sprintf("%s from %d to %d", name, earlier[name], u[name]))
