@@ -120,7 +120,10 @@ func testBoots(t *testing.T, musterd *leak.Program, boots, half int) {
 		}))
 		web := signIn(t, s.control)
 		defer web.signOut(t)
+		tabs := make(chan struct{}, 8) // musterd limits the open log streams
 		inParallel(t, half, func(i int) error {
+			tabs <- struct{}{}
+			defer func() { <-tabs }()
 			_, overview := web.read(ctx, "/", nil, "</html>")
 			_, machine := web.read(ctx, "/machines/"+nodes[i].ID, nil, "</html>")
 			_, logs := web.read(ctx, "/logs/stream?unit=muster-host&node="+nodes[i].ID, nil, `Started muster-host`)
