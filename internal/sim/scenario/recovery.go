@@ -166,8 +166,12 @@ func (w *simulation) endReview() {
 }
 
 // repeatLostChanges expunges the nodes that have left since the backup or whose credential it lacks,
-// and resumes those that were resumed.
+// and resumes those that were resumed. It also replaces the version of the module access that
+// recovery makes to repeat its revocations, which the catalog does not have.
 func (w *simulation) repeatLostChanges() {
+	if m, newest := w.invariants.desired["access"], w.newestVersion("access"); m != nil && m.Version < newest {
+		w.logRejection(w.deployModule("access", int(newest)+1, ""))
+	}
 	s := w.plane.as(operator)
 	nodes, err := api.All(w.ctx, s.Nodes, api.NodeFilter{})
 	w.must(err)
