@@ -21,6 +21,7 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	f.expect(exitConflict, "", "placement release wiki-1"+abandon, "cannot release")
 	f.expect(exitFailed, "", "node label web1 role- --yes", "abandon the data of wiki-1 on web1", "--abandon-data wiki")
 	f.succeed("node label web1 role-" + abandon)
+	f.eventually("placement ls", "placed .* web2 .* healthy") // one that has never run has no data
 	f.succeed("node label web3 role=wiki")
 	f.eventually("node show web1", "wiki-1 left abandoned data on web1")
 	f.eventually("status", "data was left behind by wiki-1")
@@ -31,6 +32,7 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	f.eventually("status", "muster placement release")
 	f.succeed("node graceful-remove web2"+abandon+wait, "gave up the data of wiki-. on web2")
 
+	f.eventually("placement ls", "placed .* web3 .* healthy")
 	f.succeed("module rm wiki" + abandon + wait)
 	f.eventually("node show web3", "left data on web3")
 	f.eventually("status", "data was left behind by .*on web3")
