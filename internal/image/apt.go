@@ -40,11 +40,6 @@ type deb struct{ name, version, file, sum string }
 // fetch downloads the packages and the libraries that they depend on. kernel is a
 // metapackage; fetch also returns the package that it currently resolves to.
 func (a *apt) fetch(ctx context.Context, kernel string, names []string) (debs []deb, kernelPackage string, err error) {
-	for _, tool := range []string{"apt-get", "apt-cache", "dpkg-deb"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			return nil, "", fmt.Errorf("%s not found: building an image requires Debian or a derivative", tool)
-		}
-	}
 	if err := a.updateLists(ctx); err != nil {
 		return nil, "", err
 	}

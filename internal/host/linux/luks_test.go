@@ -240,7 +240,7 @@ func TestGuardEncryptedDisks(t *testing.T) {
 		"directory:/etc/systemd/system/objects.service.d[]",
 		dropIn + "[][Unit]\nConditionPathIsMountPoint=/srv/d\n",
 		"service:objects.service[directory:/srv/d/objects disk:/srv/d " + dropIn + "]",
-		"container:cc[disk:/srv/d][{/run/unlocked/" + dataID + "a /.muster-disk-" + dataID + "a true}]",
+		"container:cc[disk:/srv/d][{/run/unlocked/" + dataID + "a /.muster-disk-" + dataID + "a true false}]",
 		"container:other[][]",
 		"service:other.service[]",
 	}; !slices.Equal(got, want) {
