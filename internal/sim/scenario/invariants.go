@@ -59,7 +59,10 @@ func (b *invariants) onChange(m *machine, was, is sim.Entry) {
 	disruptive := false
 	if of, name, ran := runningPlacement(was); ran {
 		b.addRunning(of, name, -1)
-		disruptive = b.checkStop(m.processes[was.From.Container.Environment["PLACEMENT"]])
+		// A restored database can give the placement's ID to another, whose process then has the entry.
+		if p := m.processes[was.From.Container.Environment["PLACEMENT"]]; p != nil && p.name == name {
+			disruptive = b.checkStop(p)
+		}
 	}
 	if of, name, runs := runningPlacement(is); runs {
 		b.addRunning(of, name, 1)

@@ -188,7 +188,7 @@ func (w *simulation) repairRollouts() {
 		var steps []string
 		for _, r := range target.Rollouts {
 			switch v := w.versions[imageOf(r.Module, r.To.Version)]; {
-			case v != nil && v.defect != "":
+			case v != nil && (v.defect != "" || w.wasReverted(r.Module)):
 				steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
 			case r.State == api.RolloutStalled && slices.ContainsFunc(r.Nodes, w.isIndispensable):
 				steps = append(steps, "rollout reboot undo")
@@ -209,6 +209,15 @@ func (w *simulation) repairRollouts() {
 		}
 		w.run(w.now.Add(repairTime))
 	}
+}
+
+// wasReverted reports whether a node has reverted a change to the module, as it does if a fault cuts
+// it off just then. Only a new version ends that.
+func (w *simulation) wasReverted(module string) bool {
+	report, _ := w.plane.c.LastPlan()
+	return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool {
+		return l.Module == module && strings.Contains(l.Text, "its node reverted the change")
+	})
 }
 
 // isIndispensable reports whether a node that has yet to reboot has so many of a module's
