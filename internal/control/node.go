@@ -60,11 +60,8 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	if err != nil {
 		return d, err
 	}
-	d.LeftBehind = blueprint.LeftOn(target, nodeID)
+	d.LeftBehind, d.Stopped = blueprint.LeftOn(target, nodeID), stoppedPlacements(blueprint.FindNode(target, nodeID))
 	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
-		return d, err
-	}
-	if d.Stopped, err = s.stoppedPlacements(ctx, nodeID); err != nil {
 		return d, err
 	}
 	h, err := s.store.NodeHealth(ctx, nodeID)
@@ -72,17 +69,14 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	return d, err
 }
 
-// stoppedPlacements returns api.NodeDetail.Stopped.
-func (s session) stoppedPlacements(ctx context.Context, nodeID string) (ids []string, err error) {
-	_, target, err := s.store.Target(ctx)
-	for i := 0; err == nil && target != nil && i < len(target.Nodes); i++ {
-		for at := 0; target.Nodes[i].ID == nodeID && at < len(target.Nodes[i].Placements); at++ {
-			if p := &target.Nodes[i].Placements[at]; p.Paused && p.Ready {
-				ids = append(ids, p.ID)
-			}
+// stoppedPlacements returns api.NodeDetail.Stopped for n, which may be nil.
+func stoppedPlacements(n *api.BlueprintNode) (ids []string) {
+	for i := 0; n != nil && i < len(n.Placements); i++ {
+		if p := &n.Placements[i]; p.Paused && p.Ready {
+			ids = append(ids, p.ID)
 		}
 	}
-	return ids, err
+	return ids
 }
 
 func (s session) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {

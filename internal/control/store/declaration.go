@@ -235,7 +235,7 @@ func (t *Tx) AmendDeclaration(nodeID string) (generation int64, err error) {
 		return 0, err
 	}
 	last, origin, planned := prev.Generation, prev.Origin, int64(0)
-	if n := findBlueprintNode(b, nodeID); n != nil && n.State != api.NodeDecommissioned {
+	if n := blueprint.FindNode(b, nodeID); n != nil && n.State != api.NodeDecommissioned {
 		planned = n.Generation
 	}
 	if planned > last {

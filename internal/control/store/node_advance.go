@@ -3,7 +3,6 @@ package store
 import (
 	"errors"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -38,20 +37,8 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 		}
 	}
 	return func(nodeID string) TargetShare {
-		return TargetShare{Planned: planned, Planning: target.Planning, share: findBlueprintNode(b, nodeID), target: b}
+		return TargetShare{Planned: planned, Planning: target.Planning, share: blueprint.FindNode(b, nodeID), target: b}
 	}, nil
-}
-
-// findBlueprintNode returns a node's part of b, or nil. b may be nil.
-func findBlueprintNode(b *api.Blueprint, nodeID string) *api.BlueprintNode {
-	if b == nil {
-		return nil
-	}
-	i, found := slices.BinarySearchFunc(b.Nodes, nodeID, func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) })
-	if !found {
-		return nil
-	}
-	return &b.Nodes[i]
 }
 
 // AllowsTransition reports whether the target blueprint allows a node's state

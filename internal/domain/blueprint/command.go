@@ -110,7 +110,7 @@ func (r *Renderer) HasHealthCommand(p *api.BlueprintPlacement) bool {
 // MustAskBeforeRemoval reports whether a node has protected data, or a placement with a drain or
 // ok_to_stop command.
 func MustAskBeforeRemoval(b *api.Blueprint, nodeID string) bool {
-	n := findNode(b, nodeID)
+	n := FindNode(b, nodeID)
 	return n != nil && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
 		m := versionIn(b, &p)
 		return HasData(&p, m) || !p.HasEnded() && (m.Drains() || m.Commands().OKToStop != nil)

@@ -29,7 +29,7 @@ func LeftBehind(nodes ...api.BlueprintNode) (all []api.PlacementData) {
 
 // LeftOn is LeftBehind for one node of b, which may be nil.
 func LeftOn(b *api.Blueprint, nodeID string) []api.PlacementData {
-	if n := findNode(b, nodeID); n != nil {
+	if n := FindNode(b, nodeID); n != nil {
 		return LeftBehind(*n)
 	}
 	return nil
@@ -46,7 +46,7 @@ func HasData(p *api.BlueprintPlacement, m *module.Module) bool {
 // ProtectedData returns the data that forbids wiping a node, or one of its disks if disk is not "".
 // b may be nil.
 func ProtectedData(b *api.Blueprint, nodeID, disk string) (all []api.PlacementData) {
-	n := findNode(b, nodeID)
+	n := FindNode(b, nodeID)
 	for at := 0; n != nil && at < len(n.Placements); at++ {
 		if p := &n.Placements[at]; (disk == "" || p.Disk == disk) && HasData(p, versionIn(b, p)) {
 			all = append(all, DataOf(n, p))
@@ -55,7 +55,8 @@ func ProtectedData(b *api.Blueprint, nodeID, disk string) (all []api.PlacementDa
 	return all
 }
 
-func findNode(b *api.Blueprint, id string) *api.BlueprintNode {
+// FindNode returns a node's part of b, or nil. b may be nil.
+func FindNode(b *api.Blueprint, id string) *api.BlueprintNode {
 	if b == nil {
 		return nil
 	}
@@ -89,7 +90,7 @@ func Abandon(target *api.Blueprint, id string, at time.Time, all []Abandonment) 
 	b, report := *target, api.PlanReport{Parent: target.ID, Blueprint: id}
 	b.ID, b.Parent, b.CreatedAt, b.Reason, b.Nodes = id, target.ID, at, "data is given up", slices.Clone(b.Nodes)
 	for _, a := range all {
-		n := findNode(&b, a.Node)
+		n := FindNode(&b, a.Node)
 		if n == nil {
 			continue
 		}
@@ -128,7 +129,7 @@ func DataGivenUp(old, next *api.Blueprint) (all []api.PlacementData) {
 		if len(was.Placements) == 0 {
 			continue
 		}
-		is := findNode(next, was.ID)
+		is := FindNode(next, was.ID)
 		if is == nil {
 			is = &api.BlueprintNode{State: api.NodeDecommissioned}
 		}

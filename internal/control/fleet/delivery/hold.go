@@ -186,14 +186,10 @@ func (h hold) drop(t *store.Tx) (hold, error) {
 // placement that another node runs. The planner then holds that placement back, which ends the wait.
 func (s *Service) mayStartSecondCopy(t *store.Tx, nodeID string) (bool, error) {
 	_, b, err := s.FindTargetBlueprint(t)
-	if err != nil || b == nil {
+	share := blueprint.FindNode(b, nodeID)
+	if err != nil || share == nil {
 		return false, err
 	}
-	at := slices.IndexFunc(b.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID })
-	if at < 0 {
-		return false, nil
-	}
-	share := &b.Nodes[at]
 	exclusive := blueprint.ExclusivePlacements(b, share)
 	if len(exclusive) == 0 {
 		return false, nil

@@ -2,13 +2,11 @@ package delivery
 
 import (
 	"context"
-	"slices"
-	"strings"
 
-	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/admission"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // Issued returns what this database has given to a node.
@@ -23,16 +21,12 @@ func (s *Service) Issued(ctx context.Context, nodeID string) (issued admission.I
 			return err
 		}
 		_, target, err := s.FindTargetBlueprint(r)
-		if err != nil || target == nil {
-			return err
-		}
-		byID := func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }
-		if i, found := slices.BinarySearchFunc(target.Nodes, nodeID, byID); found {
-			for k := range target.Nodes[i].Placements {
-				issued.Placements[target.Nodes[i].Placements[k].ID] = true
+		if n := blueprint.FindNode(target, nodeID); n != nil {
+			for i := range n.Placements {
+				issued.Placements[n.Placements[i].ID] = true
 			}
 		}
-		return nil
+		return err
 	})
 	return issued, err
 }

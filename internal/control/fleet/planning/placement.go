@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 )
 
 const (
@@ -81,12 +81,11 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 		prev = &api.Blueprint{}
 	}
 	f := &placementSync{Tx: t, prev: prev, next: next, seq: seq, target: target}
-	byID := func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }
 	for i := range next.Nodes {
 		n := &next.Nodes[i]
-		prevNode := &api.BlueprintNode{}
-		if k, found := slices.BinarySearchFunc(prev.Nodes, n.ID, byID); found {
-			prevNode = &prev.Nodes[k]
+		prevNode := blueprint.FindNode(prev, n.ID)
+		if prevNode == nil {
+			prevNode = &api.BlueprintNode{}
 		}
 		if n.Generation > prevNode.Generation {
 			if err := f.checkGenerationUnused(n); err != nil {
@@ -96,10 +95,8 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 		f.diffNode(n.ID, prevNode.Placements, n.Placements)
 	}
 	for i := range prev.Nodes {
-		if n := &prev.Nodes[i]; len(n.Placements) > 0 {
-			if _, found := slices.BinarySearchFunc(next.Nodes, n.ID, byID); !found {
-				f.diffNode(n.ID, n.Placements, nil)
-			}
+		if n := &prev.Nodes[i]; len(n.Placements) > 0 && blueprint.FindNode(next, n.ID) == nil {
+			f.diffNode(n.ID, n.Placements, nil)
 		}
 	}
 	for part := range slices.Chunk(f.changes, db.MaxBatchRows) {
