@@ -17,19 +17,18 @@ func (s session) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRe
 	if err := s.checkNotRecovering(ctx); err != nil {
 		return api.Erasure{}, err
 	}
-	var e api.Erasure
-	erase := func(ctx context.Context) (err error) {
-		e, err = s.store.EraseDisk(ctx, s.now(), s.by, nodeID, r)
-		return err
-	}
 	if r.Removal != lifecycle.ExpungeDisk {
-		err := erase(ctx)
-		return e, err
+		return s.store.EraseDisk(ctx, s.now(), s.by, nodeID, r)
 	}
 	plan, err := s.PlanErasure(ctx, nodeID, r.Disk)
-	if err == nil {
-		err = s.guardLoss(ctx, nil, []string{plan.DiskID}, r.AbandonData, erase)
+	if err != nil {
+		return api.Erasure{}, err
 	}
+	var e api.Erasure
+	err = s.guardLoss(ctx, nil, []string{plan.DiskID}, r.AbandonData, func(ctx context.Context) (err error) {
+		e, err = s.store.EraseDisk(ctx, s.now(), s.by, nodeID, r)
+		return err
+	})
 	return e, err
 }
 

@@ -13,11 +13,7 @@ func (c *Control) localBoot(ctx context.Context, n api.Node) (*api.LocalBoot, er
 	if n.Link == nil || n.Link.Image.Digest == "" || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
 		return nil, nil
 	}
-	return c.reportedLocalBoot(ctx, n.ID)
-}
-
-func (c *Control) reportedLocalBoot(ctx context.Context, nodeID string) (*api.LocalBoot, error) {
-	p, err := c.store.NodeProfile(ctx, nodeID)
+	p, err := c.store.NodeProfile(ctx, n.ID)
 	if api.IsCode(err, api.CodeNotFound) {
 		return nil, nil
 	}

@@ -6,7 +6,28 @@ import (
 	"muster.internal/api"
 )
 
-var moveActions = []*action{{
+var placementActions = []*action{{
+	ID: "placement-release", Label: "Give up its data", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		p, err := r.api.Placement(r.ctx, r.query("id"))
+		if err != nil {
+			return err
+		}
+		d.Title, d.Subject, d.Submit = "Give up the data of", p.Name, "Give up"
+		d.Text = "The placement leaves its node although no copy of its data is known, and a replacement starts empty. Nothing is erased."
+		if p.Target != nil && p.Target.HasEnded() {
+			d.Text = "The data is no longer listed or protected. Nothing is erased, so a new placement on that node may find it."
+		}
+		d.Details = []component{properties{{"Module", moduleLink(p.Module)}, {"Node", nodeLink(p.NodeID, p.Hostname)}}}
+		d.Revision = string(p.State)
+		d.namedConfirmation("abandon-"+p.Module, "module's name", p.Module)
+		d.Command, d.Done = command("placement", "release", p.ID), "Gave up the data of "+p.Name
+		d.Run = func(ctx context.Context) error {
+			return errorOf(r.api.ReleaseData(ctx, p.Module, api.ReleaseDataRequest{Placement: p.ID}))
+		}
+		return nil
+	},
+}, {
 	ID: "placement-move", Label: "Move", Permission: api.ActPlanChange,
 	Build: func(r *request, d *dialog) error { return buildPlacementMove(r, d, api.MoveRequest{}) },
 }, {
@@ -28,4 +49,16 @@ func buildPlacementMove(r *request, d *dialog, req api.MoveRequest) error {
 	}
 	d.Run = func(ctx context.Context) error { return errorOf(r.api.MovePlacement(ctx, p.ID, req)) }
 	return nil
+}
+
+// leftBehindNotices returns a notice for each of the first placements that have left data behind.
+func leftBehindNotices(r *request, all []api.PlacementData) (notices []component) {
+	const maxNotices = 10
+	for _, d := range all[:min(len(all), maxNotices)] {
+		notices = append(notices, notice{Tone: warning, Text: d.Summary() + ".", Buttons: []button{r.button("placement-release", "id", d.Placement)}})
+	}
+	if more := len(all) - maxNotices; more > 0 {
+		notices = append(notices, notice{Tone: warning, Text: "Data was also left by " + api.Count(more, "other placement") + "."})
+	}
+	return notices
 }

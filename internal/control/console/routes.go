@@ -95,7 +95,7 @@ func PagePatterns() []string { return slices.Sorted(maps.Keys(allPages())) }
 // allActions returns the actions of all resources.
 func allActions() []*action {
 	return slices.Concat(
-		moduleActions, placementActions, moveActions, claimActions, fenceActions, rolloutActions, budgetActions, planActions, blueprintActions,
+		moduleActions, placementActions, claimActions, fenceActions, rolloutActions, budgetActions, planActions, blueprintActions,
 		allMachineActions(),
 		diskActions, erasureActions, quorumActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,

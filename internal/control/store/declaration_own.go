@@ -252,8 +252,7 @@ func (t *Tx) backfillOwnDeclaration(id string) error {
 		return err
 	}
 	state, before := ownPending, newest.Generation
-	switch r := latest.Report; {
-	case r.Generation >= newest.Generation:
+	if latest.Report.Generation >= newest.Generation {
 		state = ownApplied
 	}
 	if r := latest.Report; r.Trigger != resource.TriggerRevert {

@@ -93,8 +93,8 @@ type Hold struct {
 
 // CheckHold compares the generation that a node's agent reports with the database. An agent that
 // is ahead has a declaration that the database lost, or reports a false generation; either way its
-// node is held, and no later report ends that. With mayRelease, a node that was held by a recovery is released once its
-// declaration equals the database's.
+// node is held, and no later report ends that. With mayRelease, a node that was held by a recovery is
+// released once its declaration equals the database's.
 func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, reported int64, mayRelease bool) (Hold, error) {
 	var h hold
 	unchanged := false

@@ -20,7 +20,6 @@ var (
 
 // Audit actions for blueprints.
 const (
-	ActionSetTarget       = store.ActionSetTarget
 	ActionPlanning        = "planning"
 	ActionPruneBlueprints = "prune_blueprints"
 )
@@ -99,7 +98,7 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 			if err := t.CheckBlueprintKeepsControlPlane(b); err != nil {
 				return err
 			}
-			err = t.RecordOverride(*override, "blueprint/"+b.ID, db.Detail{"operation": ActionSetTarget, "reason": b.Reason})
+			err = t.RecordOverride(*override, "blueprint/"+b.ID, db.Detail{"operation": store.ActionSetTarget, "reason": b.Reason})
 		} else { // a restored blueprint gets the newest value for a version that is gone
 			err = checkSecretVersionsExist(t, parent, b)
 		}

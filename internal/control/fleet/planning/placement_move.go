@@ -30,7 +30,7 @@ func (s *Service) MovePlacement(ctx context.Context, now time.Time, by api.Calle
 		}
 		b, node, p := withWritablePlacement(parent, id)
 		switch {
-		case p == nil || store.PlacementEnded(p.State):
+		case p == nil || p.HasEnded():
 			return api.Problemf(api.CodeNotFound, "no active placement has the ID %.64q; see muster placement ls", id)
 		case p.MoveRequested == !r.Cancel:
 			return nil
