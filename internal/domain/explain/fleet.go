@@ -83,9 +83,11 @@ func (k *FleetInput) describeLastPlan() string {
 	return fmt.Sprintf("last plan at %s: %s", k.Last.At.UTC().Format(time.RFC3339), result)
 }
 
-// LinesExcept returns the lines of all that are not in exclude.
+// LinesExcept returns the lines of all that are not in exclude. It ignores Since, which a preview lacks.
 func LinesExcept(all, exclude []api.PlanLine) []api.PlanLine {
-	return Lines(all, func(l api.PlanLine) bool { return !slices.Contains(exclude, l) })
+	return Lines(all, func(l api.PlanLine) bool {
+		return !slices.ContainsFunc(exclude, func(o api.PlanLine) bool { o.Since = l.Since; return o == l })
+	})
 }
 
 // Lines returns the report lines for which about is true.

@@ -166,3 +166,11 @@ func TestDecommissionedObjects(t *testing.T) {
 		}
 	}
 }
+
+func TestLinesExceptIgnoresWhenAWaitBegan(t *testing.T) {
+	began := time.Unix(1, 0)
+	last := []api.PlanLine{{Text: "still waiting", Since: began}, {Text: "no longer waiting", Since: began}}
+	if diff := cmp.Diff(last[1:], explain.LinesExcept(last, []api.PlanLine{{Text: "still waiting"}})); diff != "" {
+		t.Errorf("-want +got:\n%s", diff)
+	}
+}
