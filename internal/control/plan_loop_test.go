@@ -113,3 +113,18 @@ func TestPauseAfter(t *testing.T) {
 		}
 	}
 }
+
+func TestDryRunOfAcceptingARollbackDoesNotPlan(t *testing.T) {
+	f := newEvidenceFixture(t)
+	m, err := module.Parse("web", []byte(`{"module": "web", "version": 1, "place": {"replicas": 1}, "resources": [{"file": {"path": "/x", "content": "x"}}]}`))
+	f.ok(err)
+	_, err = f.a.As(root).AddModule(t.Context(), api.AddModuleRequest{Module: m})
+	f.ok(err)
+	err = f.a.As(root).AcceptRollback(api.WithDryRun(t.Context()), api.AcceptRollbackRequest{Nodes: []string{f.node.NodeID}})
+	if !api.IsCode(err, api.CodeConflict) {
+		t.Errorf("accepting a node that is not held: %v, want a conflict", err)
+	}
+	if _, at := f.a.LastPlan(); !at.IsZero() {
+		t.Error("the dry run ran a planning pass")
+	}
+}

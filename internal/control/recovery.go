@@ -137,11 +137,13 @@ func (s session) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest
 	}
 	// The declarations must first lose the overlay peers and accounts whose revocation was repeated.
 	// The pass gets none of the request's values, such as its idempotency key.
-	pass, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	defer context.AfterFunc(ctx, cancel)()
-	if err := s.Control.Plan(pass); err != nil {
-		return err
+	if !api.IsDryRun(ctx) {
+		pass, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		defer context.AfterFunc(ctx, cancel)()
+		if err := s.Control.Plan(pass); err != nil {
+			return err
+		}
 	}
 	return s.store.AcceptRollback(ctx, s.now(), s.by, r.Nodes)
 }
