@@ -14,19 +14,11 @@ func MayRun(p *api.BlueprintPlacement) bool { return p.Declared() || p.Since > 0
 // RunningExclusive returns the name of a placement on the node that must not run twice and
 // is not confirmed to have stopped, or "".
 func RunningExclusive(b *api.Blueprint, nodeID string) string {
-	exclusive := map[key]bool{}
-	for i := range b.Modules {
-		m := &b.Modules[i]
-		exclusive[key{m.Name, m.Version}] = m.IsExclusive()
-	}
-	for i := range b.Nodes {
-		if b.Nodes[i].ID != nodeID {
-			continue
-		}
-		for _, p := range b.Nodes[i].Placements {
-			if MayRun(&p) && exclusive[key{p.Module, p.Version}] {
-				return p.Name
-			}
+	n := FindNode(b, nodeID)
+	for at := 0; n != nil && at < len(n.Placements); at++ {
+		p := &n.Placements[at]
+		if m := versionIn(b, p); m != nil && m.IsExclusive() && MayRun(p) {
+			return p.Name
 		}
 	}
 	return ""

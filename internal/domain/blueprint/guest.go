@@ -29,7 +29,7 @@ func Instruction(g *api.Guest, placementID string) *resource.Migration {
 // checkGuest checks that a placement of a guest is either its owner or an end of its migration.
 func (l *linter) checkGuest(p *api.BlueprintPlacement, add func(string, ...any)) {
 	switch g := l.r.guests[p.Guest]; {
-	case !p.Declared() && !p.Held:
+	case p.HasEnded():
 	case g == nil:
 		add("its guest %s is not in the blueprint", p.Guest)
 	case p.InMigration() && !g.IsMigrating():

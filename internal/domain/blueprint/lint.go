@@ -98,9 +98,9 @@ func (l *linter) checkNode(n *api.BlueprintNode) {
 	for i := range n.Placements {
 		p := &n.Placements[i]
 		l.checkPlacement(n, p, func(format string, args ...any) { on(p.Name+": "+format, args...) })
-		if other, twice := ports[p.Port]; twice && p.Port != 0 && (p.Declared() || p.Held) {
+		if other, twice := ports[p.Port]; twice && p.Port != 0 && !p.HasEnded() {
 			on("%s and %s both have port %d", other, p.Name, p.Port)
-		} else if p.Declared() || p.Held {
+		} else if !p.HasEnded() {
 			ports[p.Port] = p.Name
 		}
 		m := l.r.modules[key{p.Module, p.Version}]
@@ -153,9 +153,9 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	} else if !p.Gone() {
 		l.names[p.Name] = p.ID
 	}
-	if other, taken := l.firsts[p.Module]; taken && p.First && (p.Declared() || p.Held) {
+	if other, taken := l.firsts[p.Module]; taken && p.First && !p.HasEnded() {
 		add("marked as the first replica, but so is %s", other)
-	} else if p.First && (p.Declared() || p.Held) {
+	} else if p.First && !p.HasEnded() {
 		l.firsts[p.Module] = p.Name
 	}
 	for name, digest := range p.Inputs {
@@ -177,7 +177,7 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	if r := m.Ports; r != nil && (p.Port < r.From || p.Port > r.To) {
 		add("port %d is outside its module's %s", p.Port, r)
 	}
-	ended := p.State == api.PlacementRemoved || p.State == api.PlacementLost
+	ended := p.HasEnded()
 	switch {
 	case !ended && !slices.Contains([]api.PlacementState{api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving}, p.State):
 		add("unknown state %q", p.State)
@@ -204,7 +204,7 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 func (l *linter) checkMoves() {
 	to := map[string]*api.BlueprintPlacement{}
 	for _, p := range l.ids {
-		if p.Replaces == "" || p.State == api.PlacementRemoved || p.State == api.PlacementLost {
+		if p.Replaces == "" || p.HasEnded() {
 			continue
 		}
 		if other := to[p.Replaces]; other != nil {

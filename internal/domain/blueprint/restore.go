@@ -91,7 +91,7 @@ func (r *restorer) reportDone(n *api.BlueprintNode, p *api.BlueprintPlacement, f
 // running or held stopped, sorted by ID. It omits those that are not restored.
 func (r *restorer) intendedPlacements(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 	for _, p := range n.Placements {
-		if (p.Declared() || p.Held) && !r.isFixed(&p) {
+		if !p.HasEnded() && !r.isFixed(&p) {
 			all = append(all, p)
 		}
 	}
@@ -125,7 +125,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			p.ID, p.Name, p.Drain = now.ID, now.Name, now.Drain
 		}
 		back[p.ID] = true
-		if now != nil && (now.Declared() || now.Held) && sameIntent(p, *now) {
+		if now != nil && !now.HasEnded() && sameIntent(p, *now) {
 			all = append(all, *now)
 			continue
 		}
@@ -156,7 +156,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			continue
 		}
 		m := r.target.modules[key{p.Module, p.Version}]
-		if live := p.Since > 0 && (p.Declared() || p.Held); live && m.Drains() {
+		if live := p.Since > 0 && !p.HasEnded(); live && m.Drains() {
 			r.reportNote(n, "%s on %s was added later, but stays: it holds data, and only the planner can drain it", p.Name, title)
 			all = append(all, p)
 			continue
@@ -185,7 +185,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 // wasHandedOver reports whether p, of the older blueprint, has since ended after a drain or with a
 // forget command. now is its counterpart, or nil.
 func (r *restorer) wasHandedOver(p, now *api.BlueprintPlacement) bool {
-	if now != nil && (now.Declared() || now.Held || now.Retained) {
+	if now != nil && (!now.HasEnded() || now.Retained) {
 		return false
 	}
 	hasCommand := func(m *module.Module) bool { return m.Drains() || m.Commands().Forget != nil }
@@ -223,7 +223,7 @@ func counterpart(n *api.BlueprintNode, p *api.BlueprintPlacement) (found *api.Bl
 		switch {
 		case now.ID == p.ID:
 			return now
-		case p.Kind != api.PlacementService && now.Module == p.Module && now.Disk == p.Disk && (now.Declared() || now.Held):
+		case p.Kind != api.PlacementService && now.Module == p.Module && now.Disk == p.Disk && !now.HasEnded():
 			found = now
 		}
 	}
@@ -244,7 +244,7 @@ func (r *restorer) cancelOrphanedMoves(b *api.Blueprint) {
 	replaced := map[string]bool{}
 	for i := range b.Nodes {
 		for _, p := range b.Nodes[i].Placements {
-			if p.Replaces != "" && (p.Declared() || p.Held) {
+			if p.Replaces != "" && !p.HasEnded() {
 				replaced[p.Replaces] = true
 			}
 		}

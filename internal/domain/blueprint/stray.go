@@ -78,7 +78,7 @@ func (s *Strays) Having(ref resource.Ref) []string {
 // A service or container that belongs to no known module may be a lost version of any. A node that
 // already runs p starts nothing, and nor does the destination of a live migration.
 func (s *Strays) Blocker(n *api.BlueprintNode, p *api.BlueprintPlacement, modules ...*module.Module) string {
-	if s == nil || len(s.nodes) == 0 || p.Guest != "" && p.Replaces != "" {
+	if s == nil || len(s.nodes) == 0 || p.IsIncoming() {
 		return ""
 	}
 	versions := slices.DeleteFunc(slices.Concat(s.r.order, modules), func(m *module.Module) bool {

@@ -227,7 +227,7 @@ func (p *plan) countUnavailable() {
 func (p *plan) isBeingEmptied(n *node) (emptying bool) {
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if pl.Declared() || pl.Held {
+		if !pl.HasEnded() {
 			return false
 		}
 		emptying = emptying || !pl.Ready && !p.isReplica(pl)

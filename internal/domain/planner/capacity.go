@@ -30,7 +30,7 @@ func (p *plan) computeCapacity() {
 				continue
 			}
 			if last == nil || last.Name != pl.Module || last.Version != pl.Version {
-				last = p.defs[key{pl.Module, pl.Version}]
+				last = p.versionOf(pl)
 			}
 			n.total++
 			if last != nil {
@@ -193,7 +193,7 @@ func (p *plan) diskUsage(n *node, d *Disk) (free int64, count int) {
 			continue
 		}
 		count++
-		if m := p.defs[key{pl.Module, pl.Version}]; m != nil && pl.Disk == d.ID {
+		if m := p.versionOf(pl); m != nil && pl.Disk == d.ID {
 			free -= m.Requests.DurableMiB
 		} else if m != nil {
 			free -= m.Requests.TransientMiB
@@ -265,7 +265,7 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 	pl.ID, pl.Module, pl.Kind, pl.State, pl.Version = n.nextID(p.in.Seed), k.name, blueprint.KindOf(m), api.PlacementReserved, m.Version
 	if m.Place.Replicas > 0 {
 		if pl.Guest == "" {
-			pl.Number, pl.First = k.nextNumber(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return o.Declared() || o.Held })
+			pl.Number, pl.First = k.nextNumber(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return !o.HasEnded() })
 			pl.Name = fmt.Sprintf("%s-%d", k.name, pl.Number)
 		}
 		if m.Requests.DurableMiB > 0 {

@@ -61,7 +61,7 @@ func (p *plan) dropCleaned(n *node) {
 
 // markPlaced marks a reserved placement as placed.
 func (p *plan) markPlaced(n *node, at int) {
-	m := p.defs[key{n.now.Placements[at].Module, n.now.Placements[at].Version}]
+	m := p.versionOf(&n.now.Placements[at])
 	arrived := m.HasMoveResources() && n.now.Placements[at].Replaces != ""
 	if arrived && n.keepsPlacements() {
 		return
@@ -120,12 +120,14 @@ func (p *plan) handleExpunged(n *node) {
 func (p *plan) expungeNode(n *node) {
 	left := n.in.Policy == api.PolicyGracefulRemove // the agent has already removed everything
 	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; pl.Gone() {
+		switch pl := &n.now.Placements[at]; {
+		case pl.Gone():
 			continue
-		} else if (pl.Declared() || pl.Held) && left && !blueprint.HasData(pl, p.versionOf(pl)) {
+		case pl.HasEnded():
+		case left && !blueprint.HasData(pl, p.versionOf(pl)):
 			p.reportDone(n.subjectOf(pl), "%s on %s is removed: its node has left the fleet", pl.Name, n.title())
 			p.endPlacement(n, at, api.PlacementRemoved)
-		} else if pl.Declared() || pl.Held {
+		default:
 			p.markLost(n, at, "with its node")
 		}
 		p.releaseIfFenced(n, at)
@@ -177,7 +179,7 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 func (p *plan) expungeDisk(n *node, d *Disk) {
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if !pl.Declared() && !pl.Held {
+		if pl.HasEnded() {
 			continue
 		}
 		switch {

@@ -58,7 +58,7 @@ func (p *plan) lacksEvidence(k *moduleState, pl *api.BlueprintPlacement) bool {
 
 // copyBlocker returns why no placement besides the given ones is known to have caught up with pl, or "".
 func (p *plan) copyBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement, leaving []int) string {
-	if slices.Contains(k.desired.Place.Pinned, n.now.ID) {
+	if isPinnedTo(k.desired, n) {
 		return p.needRelease(n, pl, "it holds data and is pinned to this node; pin "+k.name+" elsewhere")
 	}
 	isChecked := func(r ref) bool {
@@ -125,7 +125,7 @@ func (p *plan) retainedBlocker(n *node, disk string) (first string) {
 // unpinnedData returns a placement that is no longer pinned and must not be replaced by an empty one, or nil.
 func (p *plan) unpinnedData(k *moduleState) (*node, *api.BlueprintPlacement) {
 	for i := 0; len(k.desired.Place.Pinned) > 0 && i < len(k.all); i++ {
-		if n, pl := p.at(k.all[i]); !pl.HasEnded() && p.lacksEvidence(k, pl) && !slices.Contains(k.desired.Place.Pinned, n.now.ID) {
+		if n, pl := p.at(k.all[i]); !pl.HasEnded() && p.lacksEvidence(k, pl) && !isPinnedTo(k.desired, n) {
 			return n, pl
 		}
 	}

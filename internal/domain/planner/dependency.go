@@ -60,7 +60,7 @@ func liveVersions(b *api.Blueprint) map[string][]int64 {
 	live := map[string][]int64{}
 	for i := 0; b != nil && i < len(b.Nodes); i++ {
 		for at := range b.Nodes[i].Placements {
-			if pl := &b.Nodes[i].Placements[at]; (pl.Declared() || pl.Held) && !slices.Contains(live[pl.Module], pl.Version) {
+			if pl := &b.Nodes[i].Placements[at]; !pl.HasEnded() && !slices.Contains(live[pl.Module], pl.Version) {
 				live[pl.Module] = append(live[pl.Module], pl.Version)
 			}
 		}

@@ -77,7 +77,7 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 	k := p.moduleState(r.Module)
 	k.target = r.To
 	for _, at := range k.all {
-		if n, pl := p.at(at); pl.Declared() || pl.Held {
+		if n, pl := p.at(at); !pl.HasEnded() {
 			progress, reason := p.placementProgress(k, at)
 			d.Placements = append(d.Placements, api.RolloutPlacement{ID: pl.ID, Name: pl.Name, NodeID: n.now.ID, Node: n.title(), Version: pl.Version, Progress: progress, Reason: reason})
 		}
@@ -89,7 +89,7 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 // placementProgress returns how far revision k.target has come on one placement.
 func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementProgress, reason string) {
 	n, pl := p.at(r)
-	m, updated, up := p.defs[key{pl.Module, pl.Version}], k.isUpdated(pl), n.up[r.at]
+	m, updated, up := p.versionOf(pl), k.isUpdated(pl), n.up[r.at]
 	if !up {
 		reason = n.unavailableReason(pl, r.at)
 	}

@@ -131,7 +131,7 @@ func (p *plan) refreshRecords() {
 // that runs on every node has none: it would only name the nodes, and make the zone grow with them.
 func (p *plan) refreshRecord(at ref) *record {
 	n, pl := p.at(at)
-	m := p.defs[key{pl.Module, pl.Version}]
+	m := p.versionOf(pl)
 	address := n.now.Address
 	if address == "" && n.in != nil {
 		address = n.in.Loopback

@@ -118,7 +118,7 @@ func (p *plan) removeNode(i int) {
 		stays("%s", reason)
 		return
 	}
-	removing := n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return pl.Declared() || pl.Held })
+	removing := n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return !pl.HasEnded() })
 	if len(removing) > 0 {
 		if w := p.requestStop(stop{cause: forNodeRemoval, n: n, at: removing, why: "its node is being removed"}); w.reason != "" {
 			stays("%s", w.describe())
@@ -152,7 +152,7 @@ func (p *plan) removeNode(i int) {
 // isReplica reports whether pl is a replica, which must be replaced before it is
 // removed.
 func (p *plan) isReplica(pl *api.BlueprintPlacement) bool {
-	m := p.defs[key{pl.Module, pl.Version}]
+	m := p.versionOf(pl)
 	return m != nil && m.Place.Replicas > 0
 }
 
@@ -259,7 +259,7 @@ func (p *plan) evacuateDisk(i int, in *Disk) string {
 	}
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if !pl.Declared() && !pl.Held || pl.Disk != in.ID && pl.Transient != in.ID {
+		if pl.HasEnded() || pl.Disk != in.ID && pl.Transient != in.ID {
 			continue
 		}
 		if pl.Disk == in.ID && p.isReplica(pl) {

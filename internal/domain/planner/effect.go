@@ -44,7 +44,7 @@ func sumEffects(in Input, effectOf effectFunc) (all []api.Impact) {
 		s := effectSum{Impact: api.Impact{Module: name, Effect: &api.Effect{Minimum: health.Modules[name].Minimum}}}
 		for _, r := range p.moduleStates[name].all {
 			n, pl := p.at(r)
-			if m := p.defs[key{pl.Module, pl.Version}]; m != nil && (pl.Declared() || pl.Held && !pl.HasEnded()) {
+			if m := p.versionOf(pl); m != nil && !pl.HasEnded() {
 				s.add(n, pl, m, effectOf(n, pl, m), health.Placements[pl.ID].Health == api.Healthy)
 			}
 		}

@@ -5,7 +5,7 @@ import "muster.internal/api"
 // isExclusive reports whether pl must not run twice. Its own version counts as well as
 // the desired one, so a new version cannot end a wait.
 func (p *plan) isExclusive(pl *api.BlueprintPlacement) bool {
-	if m := p.defs[key{pl.Module, pl.Version}]; m != nil && m.IsExclusive() {
+	if m := p.versionOf(pl); m != nil && m.IsExclusive() {
 		return true
 	}
 	k := p.moduleStates[pl.Module]

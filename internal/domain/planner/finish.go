@@ -146,7 +146,7 @@ func (p *plan) affectedModules() (lists, own map[key]bool) {
 // onlySelfChanged reports whether pl is the only changed placement of its module, in
 // which case its list of peers is unchanged.
 func (p *plan) onlySelfChanged(i int, pl *api.BlueprintPlacement) bool {
-	m := p.defs[key{pl.Module, pl.Version}]
+	m := p.versionOf(pl)
 	if p.moduleStates[pl.Module].moved != moved(i) {
 		return false
 	}

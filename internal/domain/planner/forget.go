@@ -60,7 +60,7 @@ func (p *plan) confirmForgotten() {
 func (p *plan) dropForget(k *moduleState, gone ref) bool {
 	canRun := func(r ref) bool {
 		_, pl := p.at(r)
-		return (pl.Declared() || pl.Held || pl.Retained) && (p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil)
+		return (!pl.HasEnded() || pl.Retained) && (p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil)
 	}
 	if slices.ContainsFunc(k.all, canRun) || p.awaitsNextPlacement(k, gone) {
 		return false

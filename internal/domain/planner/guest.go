@@ -317,7 +317,7 @@ func (p *plan) assignGuest(k *moduleState, g *api.Guest, i int, m *module.Module
 func (p *plan) guestChooser(k *moduleState, m *module.Module, reject func(*node) string) *chooser {
 	var staying []ref
 	for _, r := range k.all {
-		if n, pl := p.at(r); (pl.Declared() || pl.Held) && pl.State != api.PlacementMoving && p.drainReason(n, pl, k.desired) == "" {
+		if n, pl := p.at(r); !pl.HasEnded() && pl.State != api.PlacementMoving && p.drainReason(n, pl, k.desired) == "" {
 			staying = append(staying, r)
 		}
 	}
@@ -380,7 +380,7 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 
 // hasLocalGuest reports whether pl has a guest with local disks, which leave only while it runs.
 func (p *plan) hasLocalGuest(pl *api.BlueprintPlacement) bool {
-	return pl.Guest != "" && pl.Since > 0 && p.defs[key{pl.Module, pl.Version}].Guest().HasLocalDisks()
+	return pl.Guest != "" && pl.Since > 0 && p.versionOf(pl).Guest().HasLocalDisks()
 }
 
 // leavingGuest returns the name of a guest that must move before the rest of a drained node

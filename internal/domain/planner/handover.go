@@ -71,7 +71,7 @@ func (p *plan) drainWait(k *moduleState, r ref) string {
 func (p *plan) departureInProgress(k *moduleState) string {
 	for _, r := range k.all {
 		switch n, pl := p.at(r); {
-		case pl.Declared() || pl.Held:
+		case !pl.HasEnded():
 		case !pl.Ready && !n.isGone() && (pl.State == api.PlacementRemoved || n.isReachable()):
 			return pl.Name + " on " + n.title() + " has to stop first"
 		case pl.Forget != nil:
@@ -92,7 +92,7 @@ func (p *plan) isUnwanted(n *node, pl *api.BlueprintPlacement, m *module.Module)
 	d := n.disk(pl.Disk)
 	return n.in.Policy == api.PolicyGracefulRemove ||
 		!module.Selects(m.Place.Where, n.in.Labels) ||
-		len(m.Place.Pinned) > 0 && !slices.Contains(m.Place.Pinned, n.now.ID) ||
+		len(m.Place.Pinned) > 0 && !isPinnedTo(m, n) ||
 		d != nil && (d.Policy == api.DiskPolicyGracefulRemove || m.Place.EachDisk && !module.Selects(m.Place.WhereDisk, d.Labels)) ||
 		m.Place.Replicas > 0 && p.drainReason(n, pl, m) != ""
 }
@@ -165,7 +165,7 @@ func (p *plan) cancelDrain(n *node, at int) {
 // placements then start again, including those that the drain may depend on.
 func (p *plan) runsToDrain(n *node) bool {
 	return n.in.Policy == api.PolicyGracefulRemove && !n.isFrozen() && slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-		return (pl.Declared() || pl.Held) && (p.needsDrain(&pl) || p.hasLocalGuest(&pl)) && p.moduleState(pl.Module).desired != nil
+		return !pl.HasEnded() && (p.needsDrain(&pl) || p.hasLocalGuest(&pl)) && p.moduleState(pl.Module).desired != nil
 	})
 }
 
@@ -176,7 +176,7 @@ func (p *plan) removeDrained(n *node) (first string) {
 	for i := len(p.order) - 1; i >= 0 && first == ""; i-- { // dependents first
 		k := p.order[i]
 		for _, at := range n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
-			return pl.Module == k.name && (pl.Declared() || pl.Held) && p.needsDrain(pl)
+			return pl.Module == k.name && !pl.HasEnded() && p.needsDrain(pl)
 		}) {
 			reason := p.stopPlacement(forHandOver, ref{n.index, at}, "it is drained, and its node is being removed")
 			if pl := &n.now.Placements[at]; reason != "" {
@@ -192,7 +192,7 @@ func (p *plan) removeDrained(n *node) (first string) {
 
 // handOverOf returns the progress of a placement's drain or of its cancellation, or nil.
 func (n *node) handOverOf(pl *api.BlueprintPlacement, in *Input) *api.HandOverStatus {
-	if pl.Drain == nil || !pl.Declared() && !pl.Held {
+	if pl.Drain == nil || pl.HasEnded() {
 		return nil
 	}
 	result, step := n.taskState(pl, blueprint.DrainTask(pl.Drain)), api.HandOverDraining

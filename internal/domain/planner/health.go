@@ -33,7 +33,7 @@ func Health(in Input) api.FleetHealth {
 		n := &node{in: nodes[b.Nodes[i].ID], now: b.Nodes[i]}
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
-			if pl.State == api.PlacementRemoved || pl.State == api.PlacementLost {
+			if pl.HasEnded() {
 				continue
 			}
 			status := n.placementStatus(pl, at, in.CreatedAt)

@@ -101,7 +101,7 @@ func livePlacements(b *api.Blueprint, nodes map[string]*Node) map[string][]place
 		for i := range b.Nodes {
 			n := &b.Nodes[i]
 			for at := range n.Placements {
-				if pl := &n.Placements[at]; nodes[n.ID] != nil && !pl.Retained && pl.State != api.PlacementRemoved && pl.State != api.PlacementLost {
+				if pl := &n.Placements[at]; nodes[n.ID] != nil && !pl.HasEnded() {
 					visit(n.ID, pl)
 				}
 			}

@@ -47,7 +47,7 @@ func (n *node) countMigrations() int {
 // excludes the nodes that are unsuitable only for now.
 func (p *plan) destinationChooser(k *moduleState, source site, avoid []string, busy bool) *chooser {
 	pl := source.placement()
-	m, id, from := p.defs[key{pl.Module, pl.Version}], pl.Guest, source.n.in.Seen.Profile.Hypervisor
+	m, id, from := p.versionOf(pl), pl.Guest, source.n.in.Seen.Profile.Hypervisor
 	if where := k.desired.Place.Where; !maps.Equal(where, m.Place.Where) { // the guest may be leaving for the new labels
 		m = new(*m)
 		m.Place.Where = where
@@ -135,7 +135,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		wait("%s", reason)
 		return true
 	}
-	to := p.addSite(k, g, i, p.defs[key{k.name, pl.Version}], pl.ID)
+	to := p.addSite(k, g, i, p.versionOf(pl), pl.ID)
 	made := to.placement()
 	made.Secrets, made.Unverified = pl.Secrets, nil
 	n.editPlacement(source.at).State = api.PlacementMoving
@@ -225,7 +225,7 @@ func (a *attempt) step() {
 	case a.source.isGone(): // its word may have reached the destination, so ask
 		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
 			m.Destination.Action, m.Error = resource.MigrationCancel, api.SourceLost
-			if pl := a.destination.placement(); a.defs[key{pl.Module, pl.Version}].Guest().HasLocalDisks() {
+			if pl := a.destination.placement(); a.versionOf(pl).Guest().HasLocalDisks() {
 				m.Destination.Action = resource.MigrationRecover // it then keeps a complete copy for a manual rescue, and does not boot it
 			}
 		})

@@ -5,7 +5,7 @@ import "muster.internal/api"
 // Removing a network can cut a node off just as changing it can. The node then reverts the removal.
 
 func (p *plan) hasNetwork(pl *api.BlueprintPlacement) bool {
-	m := p.defs[key{pl.Module, pl.Version}]
+	m := p.versionOf(pl)
 	return m != nil && m.HasNetwork()
 }
 
@@ -24,7 +24,7 @@ func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlac
 	switch p.countRemovals(k); {
 	case !n.isReachable():
 		return "its node is unreachable"
-	case k.removing >= p.defs[key{pl.Module, pl.Version}].Rollout.BatchSize(len(k.all)):
+	case k.removing >= p.versionOf(pl).Rollout.BatchSize(len(k.all)):
 		return "waiting for other nodes to connect without the module's network"
 	}
 	return ""
@@ -34,7 +34,7 @@ func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlac
 // old one, and reports whether it did.
 func (p *plan) abandonNetworkRemoval(n *node, at int) bool {
 	pl := &n.now.Placements[at]
-	if !p.isRemovingNetwork(n, pl) || !n.wasReverted(pl) || pl.Forget != nil || p.defs[key{pl.Module, pl.Version}].HoldsData() {
+	if !p.isRemovingNetwork(n, pl) || !n.wasReverted(pl) || pl.Forget != nil || p.versionOf(pl).HoldsData() {
 		return false
 	}
 	n.editPlacement(at).Ready = true

@@ -57,7 +57,7 @@ func (p *plan) desiredOverlay() (found *module.Module) {
 func (p *plan) placedOverlay(n *api.BlueprintNode) *module.Module {
 	for i := 0; n.Overlay != nil && i < len(n.Placements); i++ {
 		pl := &n.Placements[i]
-		if m := p.defs[key{pl.Module, pl.Version}]; m != nil && m.Overlay != nil && (pl.Declared() || pl.Held) {
+		if m := p.versionOf(pl); m != nil && m.Overlay != nil && !pl.HasEnded() {
 			return m
 		}
 	}
@@ -236,7 +236,7 @@ func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 
 func (p *plan) declaresOverlay(n *node) bool {
 	return n.now.Overlay != nil && slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-		m := p.defs[key{pl.Module, pl.Version}]
+		m := p.versionOf(&pl)
 		return m != nil && m.Overlay != nil && pl.Declared()
 	})
 }

@@ -22,7 +22,7 @@ func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 	}
 	all := sumEffects(in, func(_ *node, pl *api.BlueprintPlacement, m *module.Module) effect {
 		switch next := restored[pl.ID]; {
-		case next == nil || !next.Declared() && !next.Held:
+		case next == nil || next.HasEnded():
 			if pl.Since > 0 {
 				return effect{fate: fateEnds, atOnce: true, abandons: m.HoldsData()}
 			}

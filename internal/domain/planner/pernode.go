@@ -34,7 +34,7 @@ func (p *plan) removeUnwanted() {
 			}
 		}
 		for _, r := range all {
-			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !pl.InMigration() { // a migration first settles where the guest is
+			if n, pl := p.at(r); !pl.HasEnded() && n.fallback.level < fallbackPlacements && !pl.InMigration() { // a migration first settles where the guest is
 				if reason := p.networkRemovalWait(p.moduleStates[name], n, pl); reason != "" {
 					p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
 					continue
@@ -194,7 +194,7 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 		_, pl := p.at(r)
 		switch {
 		case pl.Gone() && pl.Forget == nil: // otherwise its successor, of the same name and disk, could be forgotten
-		case pl.State == api.PlacementRemoved || pl.State == api.PlacementLost:
+		case pl.HasEnded():
 			going = going || !selected || !p.abandonNetworkRemoval(n, r.at)
 		case !selected && pl.Declared() && n.in.Disconnected: // it may be serving, and the budget cannot tell
 			p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: its node is disconnected", pl.Name, n.title())
@@ -228,15 +228,14 @@ func (p *plan) startHeld(k *moduleState, r ref) bool {
 	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl) {
 		return false
 	}
-	if n.in.Policy == api.PolicyGracefulRemove && (n.now.Placements[r.at].Since == 0 || n.now.State == api.NodeQuiesced || !p.runsToDrain(n)) {
+	if n.in.Policy == api.PolicyGracefulRemove && (pl.Since == 0 || n.now.State == api.NodeQuiesced || !p.runsToDrain(n)) {
 		return false
 	}
-	if w := p.startBlocker(k, n, &n.now.Placements[r.at]); w.reason != "" {
-		pl := &n.now.Placements[r.at]
+	if w := p.startBlocker(k, n, pl); w.reason != "" {
 		p.reportStartWait(n.subjectOf(pl), w, "%s is pending on %s", pl.Name, n.title())
 		return false
 	}
-	hasRun := n.now.Placements[r.at].Since > 0
+	hasRun := pl.Since > 0
 	pl = p.restartPlacement(n, r.at)
 	pl.Held, pl.Paused, pl.AsOf, pl.Ready = false, false, 0, false
 	if (!hasRun || k.isProvenFor(n) || p.isSurplusCanary(k, pl)) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == "") {
@@ -411,7 +410,7 @@ func (p *plan) placePinned() {
 		}
 		for _, r := range slices.Clone(k.all) {
 			n, pl := p.at(r)
-			if (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !isPinnedTo(k.desired, n) {
+			if !pl.HasEnded() && n.fallback.level < fallbackPlacements && !isPinnedTo(k.desired, n) {
 				reason := p.repinWait(k, r)
 				if reason == "" {
 					reason = p.removeUnselected(k, r, "it is no longer pinned there")
@@ -436,7 +435,7 @@ func (p *plan) repinWait(k *moduleState, old ref) string {
 	for _, id := range k.desired.Place.Pinned {
 		if !slices.ContainsFunc(k.all, func(r ref) bool {
 			n, pl := p.at(r)
-			return n.now.ID == id && (n.isVerified(r.at) || !k.desired.StartsFirst() && (pl.Declared() || pl.Held))
+			return n.now.ID == id && (n.isVerified(r.at) || !k.desired.StartsFirst() && !pl.HasEnded())
 		}) {
 			return "it is not up on pinned node " + id + " yet"
 		}

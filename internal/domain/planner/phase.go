@@ -16,7 +16,7 @@ func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
 	switch {
 	case pl.Gone():
 		return api.PhaseGone
-	case pl.State == api.PlacementRemoved || pl.State == api.PlacementLost:
+	case pl.HasEnded():
 		if n.isGone() {
 			return api.PhaseAwaitingFence
 		}

@@ -234,7 +234,7 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 	case problem != "":
 		b.wait(entry, "is not healthy after its reboot yet: %s", problem)
 	case unverified != nil:
-		if m := b.defs[key{unverified.Module, unverified.Version}]; m != nil && unverified.Unverified.Interruptions >= maxInterruptions {
+		if m := b.versionOf(unverified); m != nil && unverified.Unverified.Interruptions >= maxInterruptions {
 			b.fail(entry, "%s keeps restarting or failing its check", unverified.Name)
 			return
 		}

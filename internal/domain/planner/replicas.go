@@ -79,7 +79,7 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 	var perhaps []ref
 	for _, r := range k.all {
 		n, pl := p.at(r)
-		if pl.Declared() || pl.Held {
+		if !pl.HasEnded() {
 			if reason := p.drainReason(n, pl, k.desired); reason != "" {
 				s.draining = append(s.draining, drainingReplica{r, reason})
 				continue
@@ -190,7 +190,7 @@ func (s *service) cancelMove(r ref) {
 }
 
 func (s *service) hasMoveResources(pl *api.BlueprintPlacement) bool {
-	return s.p.defs[key{pl.Module, pl.Version}].HasMoveResources()
+	return s.p.versionOf(pl).HasMoveResources()
 }
 
 // movesOnDrain reports whether a drain moves a placement instead of stopping it.
@@ -433,7 +433,7 @@ func (s *service) startStaying(held []ref, hasRun bool) {
 // Replacing pl too would leave that replica without a replacement.
 func (s *service) isActiveReplacement(pl *api.BlueprintPlacement) bool {
 	old := s.replacedBy(pl)
-	return old != nil && (old.Declared() || old.Held)
+	return old != nil && !old.HasEnded()
 }
 
 // replacedBy returns the replica that pl replaces, or nil.

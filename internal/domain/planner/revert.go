@@ -52,7 +52,7 @@ func (p *plan) revertTimeout(n *node) time.Duration {
 	var period time.Duration
 	for i := range n.now.Placements {
 		pl := &n.now.Placements[i]
-		if m := p.defs[key{pl.Module, pl.Version}]; m != nil && m.Confirm != "" && pl.InDeclaration() {
+		if m := p.versionOf(pl); m != nil && m.Confirm != "" && pl.InDeclaration() {
 			period = max(period, (&resource.Declaration{Confirm: m.Confirm}).ConfirmTimeout())
 		}
 		if p.mayChangeNetwork(n, pl) {
@@ -131,7 +131,7 @@ func (p *plan) redeclareRevoked(k *moduleState, was, is *api.UndoneVersion) {
 	for i := 0; was != is && i < len(k.all); i++ {
 		n, pl := p.at(k.all[i])
 		if _, known := differs[pl.Version]; !known {
-			keys := blueprint.Keys(p.defs[key{k.name, pl.Version}])
+			keys := blueprint.Keys(p.versionOf(pl))
 			differs[pl.Version] = !slices.Equal(was.Revocations(pl.Version, keys), is.Revocations(pl.Version, keys))
 		}
 		if differs[pl.Version] && pl.InDeclaration() && !n.isGone() {

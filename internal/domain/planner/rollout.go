@@ -143,7 +143,7 @@ func (p *plan) needsRollout(k *moduleState) bool {
 	// A blueprint from before rollouts existed needs one only for an unfinished update.
 	live := false
 	for _, r := range k.all {
-		if _, pl := p.at(r); pl.Declared() || pl.Held {
+		if _, pl := p.at(r); !pl.HasEnded() {
 			if live = true; pl.Version != k.target.Version {
 				return true
 			}
@@ -326,7 +326,7 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 	rollingOut := k.isRollingOut()
 	for _, r := range k.all {
 		n, pl := p.at(r)
-		if !pl.Declared() && !pl.Held {
+		if pl.HasEnded() {
 			continue
 		}
 		if pl.State != api.PlacementMoving {

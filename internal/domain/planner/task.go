@@ -50,7 +50,7 @@ func (p *plan) updateTasks() {
 		p.updateForgets(k)
 		unsettled := p.departureInProgress(k) != ""
 		for _, r := range k.all {
-			if n, pl := p.at(r); n.in != nil && (pl.Declared() || pl.Held) {
+			if n, pl := p.at(r); n.in != nil && !pl.HasEnded() {
 				p.updateDrain(k, r, unsettled)
 				p.updateStopCheck(k, r)
 			}

@@ -33,7 +33,7 @@ func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 		if pl.Version == k.target.Version || !pl.InDeclaration() || n.keepsPlacements() || n.fallback.modules[k.name] {
 			continue
 		}
-		if old := p.defs[key{k.name, pl.Version}]; old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(revisionOf(pl), k.target) ||
+		if old := p.versionOf(pl); old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(revisionOf(pl), k.target) ||
 			p.dropBlocker(pl, k.desired) != "" {
 			continue
 		}
@@ -239,7 +239,7 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 // setRevision gives a writable placement another revision, and accounts for the change
 // in its requests.
 func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision) {
-	if old := p.defs[key{pl.Module, pl.Version}]; old != nil && p.capacityComputed {
+	if old := p.versionOf(pl); old != nil && p.capacityComputed {
 		n.free = n.free.Plus(old.Demand()).Minus(p.defs[key{pl.Module, to.Version}].Demand())
 	}
 	pl.Version, pl.Secrets = to.Version, to.Secrets
@@ -347,7 +347,7 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if reason := p.unmetRequirement(n, m); reason != "" {
 		return reason
 	}
-	old := p.defs[key{pl.Module, pl.Version}]
+	old := p.versionOf(pl)
 	if old == nil {
 		return ""
 	}

@@ -76,7 +76,7 @@ func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bo
 	for _, keep := range []bool{true, false} { // find the kept labels first
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
-			m := p.defs[key{pl.Module, pl.Version}]
+			m := p.versionOf(pl)
 			if m == nil || pl.Gone() {
 				continue
 			}
@@ -138,7 +138,7 @@ func (p *plan) refreshInputs() {
 
 func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	n, pl := p.at(r)
-	m := p.defs[key{pl.Module, pl.Version}]
+	m := p.versionOf(pl)
 	if m == nil || !pl.InDeclaration() {
 		return
 	}

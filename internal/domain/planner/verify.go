@@ -61,7 +61,7 @@ func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 // verifyPlacement advances the verification of a declared placement.
 func (p *plan) verifyPlacement(n *node, at int) {
 	pl := &n.now.Placements[at]
-	m := p.defs[key{pl.Module, pl.Version}]
+	m := p.versionOf(pl)
 	if !n.isFrozen() && n.in.Held && !pl.Unverified.StartedAt.IsZero() { // or its deadline would roll the other nodes back
 		n.editPlacement(at).Unverified = p.newVerification(n, pl.Unverified.Restarted)
 		p.countFlap(n, at)
