@@ -22,6 +22,7 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	was, now := newFleetRules(before), newFleetRules(after)
 	p := &plan{defs: versionsOf(b)}
 	replicas := map[string][]site{} // of the modules that are scaled down
+	unselected := map[string]bool{}
 	for i := range b.Nodes {
 		for at := range b.Nodes[i].Placements {
 			pl := &b.Nodes[i].Placements[at]
@@ -38,7 +39,7 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 			}
 			place := placementSite{n.ID, pl.Disk}
 			if pl.Guest == "" && was.matches(old, place) && !now.matches(next, place) && blueprint.HasData(pl, p.versionOf(pl)) {
-				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl)})
+				all, unselected[pl.ID] = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl)}), true
 			}
 			if next.Place.Replicas < old.Place.Replicas {
 				replicas[pl.Module] = append(replicas[pl.Module], site{&node{in: now.nodes[n.ID], now: *n}, at})
@@ -47,9 +48,8 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	}
 	for _, name := range sortedKeys(replicas) {
 		for _, s := range now.surplus(name, replicas[name]) {
-			a := blueprint.Abandonment{PlacementData: blueprint.DataOf(&s.n.now, s.placement())}
-			if blueprint.HasData(s.placement(), p.versionOf(s.placement())) && !slices.Contains(all, a) {
-				all = append(all, a)
+			if pl := s.placement(); !unselected[pl.ID] && blueprint.HasData(pl, p.versionOf(pl)) {
+				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(&s.n.now, pl)})
 			}
 		}
 	}

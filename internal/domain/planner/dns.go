@@ -78,7 +78,7 @@ func (p *plan) loadZone() {
 	p.findServers()
 	z.now.Isolated = true
 	for i := range p.nodes {
-		if n := &p.nodes[i]; !n.isFrozen() && !n.isGone() && !n.in.Disconnected {
+		if n := &p.nodes[i]; n.isAlive() && !n.isGone() {
 			z.now.Isolated = false
 		}
 	}
@@ -155,7 +155,7 @@ func (p *plan) refreshRecord(at ref) *record {
 		r.condition = conditionDown
 	case n.up[at.at]:
 		r.condition, r.Restarting = conditionHealthy, false
-	case n.isFrozen() || n.in.Disconnected:
+	case !n.isAlive():
 		r.condition = conditionDisconnected
 	case n.in.Held:
 		r.condition = conditionUnchanged

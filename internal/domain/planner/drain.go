@@ -33,7 +33,7 @@ func (p *plan) quiesce(i int) {
 	// The placements that keep running go down with a reboot. Their modules must agree before
 	// anything stops, and again before the node counts as quiesced.
 	asks := still == "" || len(n.selectPlacements(p.stopsForDrain)) > 0
-	affected := func(pl *api.BlueprintPlacement) bool { return asks && pl.Declared() && pl.State != api.PlacementMoving }
+	affected := func(pl *api.BlueprintPlacement) bool { return asks && runsInPlace(pl) }
 	if (still != "" || n.in.State != api.NodeQuiesced) && !p.requestDrain(n, affected) {
 		return
 	}
@@ -53,8 +53,13 @@ func (p *plan) runsWhileDrained(pl *api.BlueprintPlacement) bool {
 	return p.versionOf(pl).RunsWhileDrained() && (desired == nil || desired.RunsWhileDrained())
 }
 
+// runsInPlace reports whether a placement is declared as running, and is not moving away.
+func runsInPlace(pl *api.BlueprintPlacement) bool {
+	return pl.Declared() && pl.State != api.PlacementMoving
+}
+
 func (p *plan) stopsForDrain(pl *api.BlueprintPlacement) bool {
-	return pl.Declared() && pl.State != api.PlacementMoving && !p.runsWhileDrained(pl)
+	return runsInPlace(pl) && !p.runsWhileDrained(pl)
 }
 
 // stillRunning returns the name of a placement that has to stop or leave before node n is quiesced, or "".

@@ -56,7 +56,7 @@ func Impacts(before, after *Input) []api.Impact {
 				impact.Data = append(impact.Data, a.PlacementData)
 			}
 		}
-		impact.AbandonsData = len(impact.Data) > 0 || newlyEnded && mayHoldData(before.Parent, cmp.Or(old, next))
+		impact.AbandonsData = len(impact.Data) > 0 || newlyEnded && anyVersionHoldsData(before.Parent, cmp.Or(old, next))
 		if newlyUnmatched || impact.AbandonsData || newlyEnded && 2*impact.Ended > impact.Total {
 			impacts = append(impacts, impact)
 		}
@@ -64,8 +64,8 @@ func Impacts(before, after *Input) []api.Impact {
 	return impacts
 }
 
-// mayHoldData reports whether m, or a version of it that is still placed, is stateful.
-func mayHoldData(b *api.Blueprint, m *module.Module) bool {
+// anyVersionHoldsData reports whether m, or a version of it that is still placed, holds data.
+func anyVersionHoldsData(b *api.Blueprint, m *module.Module) bool {
 	return m.HoldsData() || slices.ContainsFunc(b.Modules, func(o module.Module) bool { return o.Name == m.Name && o.HoldsData() })
 }
 

@@ -186,19 +186,7 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 	if len(stops) == 0 {
 		return all
 	}
-	running := make(map[resource.Ref]string, len(own))
-	for i := range n.Placements {
-		if p := &n.Placements[i]; p.Declared() {
-			refs, _, _ := r.Refs(n, p)
-			for _, ref := range refs {
-				running[ref] = p.Module
-			}
-		}
-	}
-	for i := range own {
-		running[own[i].Ref()] = ""
-	}
-	return append(all, o.observeStops(r, n, stops, running)...)
+	return append(all, o.observeStops(r, n, stops, own)...)
 }
 
 // observeDeclared returns the state of a declared placement and whether any of it

@@ -10,17 +10,24 @@ import (
 )
 
 // observeStops returns the paused and the ended placements of a node that the agent has not read
-// back as stopped or as removed. running maps each resource of the other placements to its module,
-// and the node's own resources to "".
-func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, stops []*api.BlueprintPlacement, running map[resource.Ref]string) (all []SeenPlacement) {
-	paused := map[resource.Ref]bool{}
-	for _, p := range stops {
-		if p.Paused {
-			refs, _, _ := r.Refs(n, p) // the error is reported below
+// back as stopped or as removed.
+func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, stops []*api.BlueprintPlacement, own []resource.Resource) (all []SeenPlacement) {
+	// running maps each resource that must keep running to its module, or to "" if it is the node's own.
+	running, paused := make(map[resource.Ref]string, len(own)), map[resource.Ref]bool{}
+	for i := range n.Placements {
+		if p := &n.Placements[i]; p.InDeclaration() {
+			refs, _, _ := r.Refs(n, p) // a paused placement's error is reported below
 			for _, ref := range refs {
-				paused[ref] = true
+				if p.Paused {
+					paused[ref] = true
+				} else {
+					running[ref] = p.Module
+				}
 			}
 		}
+	}
+	for i := range own {
+		running[own[i].Ref()] = ""
 	}
 	for _, p := range stops {
 		now, besides, err := r.Refs(n, p)

@@ -82,9 +82,6 @@ func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
 	})
 }
 
-// isAlive reports whether the node's agent is connected.
-func (n *node) isAlive() bool { return !n.isFrozen() && !n.in.Disconnected }
-
 // diskWorks reports whether a disk is attached and not failing.
 func (n *node) diskWorks(id string) bool {
 	d, s := n.disk(id), n.seen()

@@ -54,6 +54,9 @@ func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref,
 	sources := map[string]bool{}
 	for i := 0; m.StartsFirst() && i < len(k.all); i++ {
 		n, other := p.at(k.all[i])
+		if other.Guest != pl.Guest {
+			continue
+		}
 		if other.ID == pl.Replaces && other.Declared() {
 			return k.all[i], !n.isReachable() && p.isExclusive(other)
 		}

@@ -176,9 +176,7 @@ func (s stop) leavingDNS() []int {
 	if s.cause.effect != pause {
 		return s.at
 	}
-	return s.n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
-		return pl.Declared() && pl.State != api.PlacementMoving
-	})
+	return s.n.selectPlacements(runsInPlace)
 }
 
 func (p *plan) carryOut(s stop) {

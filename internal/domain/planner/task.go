@@ -18,7 +18,7 @@ import (
 type moduleTasks struct {
 	active     bool                  // a placement has a task, or needs one
 	leaving    map[ref]bool          // placements that a step wants to remove
-	stopping   map[ref]api.StopCheck // placements that a step wants to stop, with the IDs of their group
+	stopping   map[ref]api.StopCheck // placements that a step wants to stop, with the question to ask
 	stopGroups int                   // number of those groups that have not stalled
 	shrunk     bool                  // a placement has ended in this plan
 	disrupted  bool                  // one was stopped or restarted in this plan

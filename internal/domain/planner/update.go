@@ -115,7 +115,7 @@ func (p *plan) updatePlacements() {
 		}
 		var old []ref
 		for _, r := range k.all {
-			if _, pl := p.at(r); !k.isUpdated(pl) && pl.Declared() && pl.State != api.PlacementMoving && !pl.InMigration() {
+			if _, pl := p.at(r); !k.isUpdated(pl) && runsInPlace(pl) && !pl.InMigration() {
 				old = append(old, r)
 			} else if pl.Paused && !k.isUpdated(pl) {
 				p.updatePaused(k, r)

@@ -28,7 +28,10 @@ func (p *plan) minHealthy(m *module.Module) time.Duration {
 func (n *node) isVerified(at int) bool { return n.up[at] && n.now.Placements[at].Unverified == nil }
 
 // isReachable reports whether the node can receive a declaration now.
-func (n *node) isReachable() bool { return !n.isFrozen() && !n.in.Disconnected && !n.in.Held }
+func (n *node) isReachable() bool { return n.isAlive() && !n.in.Held }
+
+// isAlive reports whether the node is approved and its agent is connected.
+func (n *node) isAlive() bool { return !n.isFrozen() && !n.in.Disconnected }
 
 // newVerification returns the verification of a placement that starts now. Its clock
 // does not run until the node is reachable.
