@@ -86,7 +86,7 @@ func (a *applier) exclusivity(r *resource.Resource) (exclusive, mayStart bool) {
 // exclusive and may not start.
 func (a *applier) applyGuarded(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
 	if r.Stopped {
-		return a.applyStopped(r, dirs)
+		return a.applyStopped(r)
 	}
 	exclusive, mayStart := a.exclusivity(r)
 	if !exclusive {

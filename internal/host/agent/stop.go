@@ -19,7 +19,7 @@ const reasonNotOurs = "still running or enabled, and the agent stops only what i
 func (a *applier) stopDeclared() error {
 	for i := range slices.Backward(a.Declaration.Resources) {
 		if r := &a.Declaration.Resources[i]; r.Stopped {
-			line, err := a.applyStopped(r, nil)
+			line, err := a.applyStopped(r)
 			if err != nil {
 				return ledgerError(r.Ref(), err)
 			}
@@ -30,7 +30,7 @@ func (a *applier) stopDeclared() error {
 }
 
 // applyStopped is applyResource for a workload that is declared as stopped.
-func (a *applier) applyStopped(r *resource.Resource, _ map[string]resource.Ref) (resource.Line, error) {
+func (a *applier) applyStopped(r *resource.Resource) (resource.Line, error) {
 	earlier := a.stops[r.Ref()]
 	if earlier.Outcome == resource.OutcomeFailed {
 		return earlier, nil
