@@ -75,6 +75,13 @@ func (c change) has(match func(*resource.Resource) bool) bool {
 
 func isNetwork(r *resource.Resource) bool { return r.Network != nil }
 
+// stops reports whether the change pauses a placement. An update of one that is already paused does
+// not, and may cut the node off like any other.
+func (c change) stops() bool {
+	stopped := func(r *resource.Resource) bool { return r.Stopped }
+	return c.is.Has(stopped) && (!c.was.Has(stopped) || c.was.Has((*resource.Resource).KeepsRunning))
+}
+
 // isProtected reports whether the part is known to be able to cut a node off.
 func (c change) isProtected() bool { return c.part().Confirm != "" || c.has(isNetwork) }
 
@@ -93,7 +100,7 @@ func revertibleChanges(before, d *resource.Declaration) (all []change) {
 		c := change{was[id], is[id]}
 		switch {
 		case id != resource.OwnPart && c.has(func(r *resource.Resource) bool { return r.VM != nil }):
-		case c.is.Has(func(r *resource.Resource) bool { return r.Stopped }):
+		case c.stops():
 		case slices.Contains(before.Exclusive, id) && !slices.Contains(d.Exclusive, id):
 		case c.was.Digest(before.Values) != c.is.Digest(d.Values):
 			all = append(all, c)

@@ -165,3 +165,24 @@ func TestFailedServiceIsRetriedWithBackoff(t *testing.T) {
 		t.Errorf("applied at %v, want %v", times, want)
 	}
 }
+
+func TestUpdateOfPausedPlacementCanBeReverted(t *testing.T) {
+	declare := func(rules string, stopped bool) *resource.Declaration {
+		d := &resource.Declaration{Confirm: "2m", Resources: []resource.Resource{
+			{File: &resource.File{Path: "/etc/rules", Content: rules}},
+			{Service: &resource.Service{Name: "app.service"}, Stopped: stopped},
+		}}
+		d.Parts = []resource.Part{{ID: "p1", Module: "app", Confirm: "2m", Resources: []resource.Ref{d.Resources[0].Ref(), d.Resources[1].Ref()}}}
+		return d
+	}
+	if got := revertibleChanges(declare("old", false), declare("new", true)); len(got) != 0 {
+		t.Error("a stop can be reverted")
+	}
+	before, after := declare("old", true), declare("new", true)
+	if got := revertibleChanges(before, after); len(got) != 1 {
+		t.Fatalf("%d changes can be reverted, want 1", len(got))
+	}
+	if got := after.Reverting(before, []string{"p1"}).Resources; got[0].File.Content != "old" || !got[1].Stopped {
+		t.Errorf("after the revert: %+v", got)
+	}
+}
