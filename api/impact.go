@@ -68,8 +68,8 @@ const (
 )
 
 // An Impact is what a change would do to one module. If it leaves the module matching no node,
-// ends most of its placements, abandons data, or interrupts placements outside the disruption
-// budget, the change is refused unless the request confirms it by naming the module.
+// ends most of its placements, removes host configuration, abandons data, or interrupts placements
+// outside the disruption budget, the change is refused unless the request confirms it by naming the module.
 type Impact struct {
 	// Module is the module's name, or QuorumImpactPrefix and the name of a trust quorum that would
 	// have too few members to unlock. Total, Ended and Effect then count members. The impact
@@ -83,6 +83,9 @@ type Impact struct {
 	// Nodes names the nodes that would lose a placement. It is empty for a scale-down,
 	// where the planner chooses them later.
 	Nodes []string `json:"nodes,omitempty"`
+	// HostConfiguration is set if the ended placements are the configuration of nodes that stay in
+	// the fleet, such as their accounts or firewall.
+	HostConfiguration bool `json:"host_configuration,omitempty"`
 	// AbandonsData is set if the ended placements hold data. The data is not erased,
 	// but nothing uses it any more.
 	AbandonsData bool `json:"abandons_data,omitempty"`
@@ -128,8 +131,8 @@ type ImpactMove struct {
 // IsHarmful reports whether the impact deserves a warning.
 func (i Impact) IsHarmful() bool {
 	e := i.Effect
-	return e == nil || i.MatchesNoNode || i.AbandonsData || len(i.Data) > 0 || 2*i.Ended > i.Total || e.Interrupted > 0 ||
-		e.LastCopy || e.CopiesUnchecked || strings.HasPrefix(i.Module, QuorumImpactPrefix)
+	return e == nil || i.MatchesNoNode || i.AbandonsData || len(i.Data) > 0 || 2*i.Ended > i.Total || i.HostConfiguration ||
+		e.Interrupted > 0 || e.LastCopy || e.CopiesUnchecked || strings.HasPrefix(i.Module, QuorumImpactPrefix)
 }
 
 // String describes the impact in one sentence.

@@ -44,8 +44,9 @@ several documents. One key gives each its kind:
 omit, but only of the kinds that the files contain.
 
 The command asks first if it would remove an object, leave a module matching no node,
-end most of a module's placements, or abandon data. --wait waits until every module in
-the files is rolled out. To write the current state as files, use "muster export".`,
+end most of a module's placements, remove host configuration, or abandon data. --wait waits
+until every module in the files is rolled out. To write the current state as files, use
+"muster export".`,
 		Example: `  muster apply -f fleet/ --dry-run
   muster apply -f fleet/ --prune --yes --wait
   muster apply -f web.yaml -f db.yaml`,

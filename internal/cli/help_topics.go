@@ -90,7 +90,8 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 
 --abandon-data MODULE
     A change to modules or labels asks first if it would leave a module matching no
-    node, end most of its placements, or abandon data. --yes accepts the first two.
+    node, end most of its placements, take an each-node module's host configuration
+    off a node, or abandon data. --yes accepts the first three.
     To give up data of which no copy is known, also name the module with this flag.
     A graceful removal takes it too, and otherwise waits for the data.
     An expunge needs it for a last copy on a node or disk that still works.

@@ -146,7 +146,8 @@ changes are applied atomically.
 Use labels for facts that cannot be detected, such as rack, row, power feed or owner.
 Modules select nodes by label and spread replicas across a label's values. Existing
 placements move only when the planner next runs. The command asks first if a module
-would match no node, lose most of its placements, or abandon data.`,
+would match no node, lose most of its placements, abandon data, or take host configuration
+off a node.`,
 		Example: `  muster node label 8CX2P53 rack=r1 power=a
   muster node label 8CX2P53 rack=r2 power-
   muster node ls --label rack=r2`,

@@ -64,7 +64,8 @@ With --shipped, FILE is the name of a built-in module ("muster module ls --shipp
 To customize one, add an edited copy.
 
 The command asks first if the version would match no node, end most of the module's
-placements, or abandon data. To add several modules at once, use "muster apply".
+placements, remove host configuration, or abandon data. To add several modules at once,
+use "muster apply".
 
 --dry-run shows the placements that would change. --wait follows the rollout until
 every placement is verified, and fails if the rollout does or the module is unhealthy.`,

@@ -57,7 +57,8 @@ func Impacts(before, after *Input) []api.Impact {
 			}
 		}
 		impact.AbandonsData = len(impact.Data) > 0 || newlyEnded && anyVersionHoldsData(before.Parent, cmp.Or(old, next))
-		if newlyUnmatched || impact.AbandonsData || newlyEnded && 2*impact.Ended > impact.Total {
+		impact.HostConfiguration = newlyEnded && cmp.Or(old, next).RunsWhileDrained()
+		if newlyUnmatched || impact.AbandonsData || impact.HostConfiguration || newlyEnded && 2*impact.Ended > impact.Total {
 			impacts = append(impacts, impact)
 		}
 	}

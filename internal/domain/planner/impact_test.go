@@ -57,7 +57,8 @@ func TestImpacts(t *testing.T) {
 			f.want(strings.Replace(impactModule(2, web), "placement.name", "node.labels.rloe", 1))
 		}, "match no node"},
 		{"removal", web, nil, func(f *fleet) { f.unwant("m") }, "lose 3 of 3 placements (on a, b, c)"},
-		{"one label", web, nil, unlabel("a"), ""},
+		{"one label", web, nil, unlabel("a"), "lose 1 of 3 placements (on a)"},
+		{"one label of a workload", web + ", on_drain: stop", nil, unlabel("a"), ""},
 		{"one label with data", web + data, nil, unlabel("a"), "lose 1 of 3 placements (on a) and abandon the data there"},
 		{"labels add up", web, unlabel("a"), unlabel("b"), "lose 2 of 3 placements (on a, b)"},
 		{"earlier harm", web, unlabel("a", "b", "c"), unlabel("d"), ""},
