@@ -34,6 +34,7 @@ func (h PersistedState) withDeclaration(sent, before *resource.Declaration) Pers
 			ids = append(ids, r.Part)
 		}
 		d = sent.Reverting(before, ids)
+		keepStopped(d, sent)
 	}
 	h.Declaration, h.Withheld = d.WithoutRevoked(h.Revocations)
 	if h.Delivered = nil; h.Declaration != sent {
@@ -42,11 +43,33 @@ func (h PersistedState) withDeclaration(sent, before *resource.Declaration) Pers
 	return h
 }
 
+// keepStopped stops the workloads that a revert put back in d, if sent pauses their placement.
+func keepStopped(d, sent *resource.Declaration) {
+	asked := sent.Split()
+	for id, c := range d.Split() {
+		if !asked[id].Has(isDeclaredStopped) {
+			continue
+		}
+		for _, r := range c.All {
+			if now := sent.Find(r.Ref()); r.KeepsRunning() && (now == nil || !now.KeepsRunning()) {
+				r.Stopped = true
+			}
+		}
+	}
+}
+
+func isDeclaredStopped(r *resource.Resource) bool { return r.Stopped }
+
 // changeDigest identifies what sent asks of a part. For a removal, that is which of the part's
-// resources in effect others take over.
+// resources in effect others take over. A pause does not count, or a drain would bring a reverted
+// change back.
 func changeDigest(sent, inEffect *resource.Declaration, id string) string {
 	var what []any
 	if c := sent.Split()[id]; c != nil {
+		for i, r := range c.All {
+			c.All[i] = new(*r)
+			c.All[i].Stopped = false
+		}
 		what = []any{c.Part, c.Digest(sent.Values)}
 	} else if c := inEffect.Split()[id]; c != nil {
 		for _, ref := range c.Resources {
@@ -78,8 +101,7 @@ func isNetwork(r *resource.Resource) bool { return r.Network != nil }
 // stops reports whether the change pauses a placement. An update of one that is already paused does
 // not, and may cut the node off like any other.
 func (c change) stops() bool {
-	stopped := func(r *resource.Resource) bool { return r.Stopped }
-	return c.is.Has(stopped) && (!c.was.Has(stopped) || c.was.Has((*resource.Resource).KeepsRunning))
+	return c.is.Has(isDeclaredStopped) && (!c.was.Has(isDeclaredStopped) || c.was.Has((*resource.Resource).KeepsRunning))
 }
 
 // isProtected reports whether the part is known to be able to cut a node off.

@@ -166,19 +166,36 @@ func TestFailedServiceIsRetriedWithBackoff(t *testing.T) {
 	}
 }
 
-func TestUpdateOfPausedPlacementCanBeReverted(t *testing.T) {
-	declare := func(rules string, stopped bool) *resource.Declaration {
-		d := &resource.Declaration{Confirm: "2m", Resources: []resource.Resource{
-			{File: &resource.File{Path: "/etc/rules", Content: rules}},
-			{Service: &resource.Service{Name: "app.service"}, Stopped: stopped},
-		}}
-		d.Parts = []resource.Part{{ID: "p1", Module: "app", Confirm: "2m", Resources: []resource.Ref{d.Resources[0].Ref(), d.Resources[1].Ref()}}}
-		return d
+// declareRules returns a declaration with one placement, which has a file and a service.
+func declareRules(rules string, stopped bool) *resource.Declaration {
+	d := &resource.Declaration{Confirm: "2m", Resources: []resource.Resource{
+		{File: &resource.File{Path: "/etc/rules", Content: rules}},
+		{Service: &resource.Service{Name: "app.service"}, Stopped: stopped},
+	}}
+	d.Parts = []resource.Part{{ID: "p1", Module: "app", Confirm: "2m", Resources: []resource.Ref{d.Resources[0].Ref(), d.Resources[1].Ref()}}}
+	return d
+}
+
+func TestDrainKeepsRevert(t *testing.T) {
+	before := declareRules("old", false)
+	h := PersistedState{Declaration: declareRules("faulty", false), PendingConfirm: &PendingConfirm{Before: before}}
+	h = h.reverting([]resource.Revert{{Part: "p1"}})
+
+	paused := declareRules("faulty", true)
+	h.Reverts = h.standingReverts(paused)
+	if got := h.withDeclaration(paused, h.Declaration).Declaration.Resources; got[0].File.Content != "old" || !got[1].Stopped {
+		t.Errorf("after the drain the file is %q, and stopped is %v", got[0].File.Content, got[1].Stopped)
 	}
-	if got := revertibleChanges(declare("old", false), declare("new", true)); len(got) != 0 {
+	if before.Resources[1].Stopped || !paused.Resources[1].Stopped {
+		t.Error("an input was modified")
+	}
+}
+
+func TestUpdateOfPausedPlacementCanBeReverted(t *testing.T) {
+	if got := revertibleChanges(declareRules("old", false), declareRules("new", true)); len(got) != 0 {
 		t.Error("a stop can be reverted")
 	}
-	before, after := declare("old", true), declare("new", true)
+	before, after := declareRules("old", true), declareRules("new", true)
 	if got := revertibleChanges(before, after); len(got) != 1 {
 		t.Fatalf("%d changes can be reverted, want 1", len(got))
 	}
