@@ -37,7 +37,8 @@ var nodeActions = []machineAction{
 		action:  action{ID: "node-drain", Label: "Drain", Permission: api.ActNodeChange, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.Quiesce),
 		Many: func(r *request, d *dialog, s machineSelection) error {
-			d.Text = "Placements that can move are moved, and the rest are stopped, as fast as the disruption budget allows."
+			d.Text = "Placements move, or stop in place with their data, as fast as the disruption budget allows. " +
+				"An each_node module keeps running, unless it has on_drain: stop."
 			o := overrideFields(d)
 			s.setCommand(nodeCommand("drain", toggle("force", o.Force), option("reason", o.Reason)))
 			s.setRun("Started to drain", func(ctx context.Context, m api.MachineDetail) error {
