@@ -165,7 +165,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 		}
 		r.fillGuest(p, filled)
-		markWorkloads(filled, p.Paused, r.IsExclusive(p))
+		markWorkloads(filled, p.Paused, r.IsExclusive(p), m.Place.Replicas > 0)
 		d.Parts = append(d.Parts, r.part(p, m, filled))
 		for i := 0; r.undone[p.Module] != nil && i < len(filled); i++ {
 			d.Revocations = append(d.Revocations, r.undone[p.Module].Revocations(p.Version, filled[i].Access(p.Module))...)
@@ -201,10 +201,12 @@ func (r *Renderer) IsExclusive(p *api.BlueprintPlacement) bool {
 }
 
 // markWorkloads sets the instructions for stopping the workloads among a placement's resources.
-func markWorkloads(all []resource.Resource, stopped, exclusive bool) {
-	for i := 0; (stopped || exclusive) && i < len(all); i++ {
+// A service that a replica has adopted leaves with it, or it would be one copy more than was asked for.
+func markWorkloads(all []resource.Resource, stopped, exclusive, replica bool) {
+	for i := 0; (stopped || exclusive || replica) && i < len(all); i++ {
 		if r := &all[i]; !r.Absent && r.Ref().RunsProgram() {
-			r.Stopped, r.Exclusive = stopped, exclusive
+			adopted := r.Service != nil && r.Adopt && r.Resolve != resource.ResolveKeep
+			r.Stopped, r.Exclusive = stopped, exclusive || replica && adopted
 		}
 	}
 }

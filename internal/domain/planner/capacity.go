@@ -40,9 +40,9 @@ func (p *plan) computeCapacity() {
 	}
 }
 
-// ineligibleReason returns why the node cannot take a new placement of the given kind,
+// ineligibleReason returns why the node cannot take a new placement of module m,
 // or "" if it can. All eligibility rules are here.
-func (n *node) ineligibleReason(kind api.PlacementKind) string {
+func (n *node) ineligibleReason(m *module.Module) string {
 	switch {
 	case n.in == nil:
 		return "not in the database"
@@ -57,11 +57,14 @@ func (n *node) ineligibleReason(kind api.PlacementKind) string {
 	case n.keepsPlacements():
 		return "blocked by an invalid declaration"
 	}
+	kind := kindOf(m)
 	early := kind == api.PlacementBase || kind == api.PlacementPerDisk
-	if n.in.Policy != api.PolicyInService && !(early && n.in.Policy == api.PolicyNoProvision) {
+	// A drained node may stay so for weeks, and needs its accounts and its firewall meanwhile.
+	drained := early && m.RunsWhileDrained() && n.in.Policy == api.PolicyQuiesce && n.now.State == api.NodeQuiesced && !n.rebooting
+	if !drained && n.in.Policy != api.PolicyInService && !(early && n.in.Policy == api.PolicyNoProvision) {
 		return describePolicy(n.in.Policy)
 	}
-	if n.in.State != api.NodeInService && !(early && n.in.State == api.NodeInitializing) {
+	if !drained && n.in.State != api.NodeInService && !(early && n.in.State == api.NodeInitializing) {
 		return "still " + n.in.State.Describe()
 	}
 	if n.in.Seen == nil {

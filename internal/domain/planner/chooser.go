@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"muster.internal/api"
 	"muster.internal/api/module"
 )
 
@@ -109,7 +108,7 @@ func (c *chooser) groupOf(n *node) *group {
 // rejectReason returns why a node with count replicas cannot take another, or "" if it
 // can.
 func (c *chooser) rejectReason(n *node, count int) string {
-	if reason := n.ineligibleReason(api.PlacementService); reason != "" {
+	if reason := n.ineligibleReason(c.m); reason != "" {
 		return reason
 	}
 	if c.connectedOnly && n.in.Disconnected {

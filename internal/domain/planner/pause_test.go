@@ -169,3 +169,60 @@ func TestSharedWorkloadKeepsRunning(t *testing.T) {
 		t.Errorf("the node's own container is stopped: %+v", d.Resources)
 	}
 }
+
+func TestNewBaseModuleReachesDrainedNode(t *testing.T) {
+	for fields, want := range map[string]string{`,"base":true`: appRunning, "": ""} {
+		f := newFleet(t)
+		f.add("n1", 0, "")
+		f.converge()
+		f.setPolicy("n1", api.PolicyQuiesce)
+		f.want(appModule(1, "a", eachNode+fields))
+		f.converge()
+		if f.expectDeclared("n1", want); f.node("n1").State != api.NodeQuiesced {
+			t.Errorf("n1 is %s", f.node("n1").State)
+		}
+	}
+}
+
+func TestPausedSingletonLosesRemovedKey(t *testing.T) {
+	const text = `{"module":"app","version":%d,"place":{"pinned":["n1"]},
+		"resources":[{"user":{"name":"ops","ssh_keys":[%s]}},{"service":{"name":"app"}}]}`
+	const key = `"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4`
+	const alice, bob, carol = key + `a alice"`, key + `b bob"`, key + `c carol"`
+	f := newFleet(t)
+	f.add("n1", 0, "")
+	f.want(fmt.Sprintf(text, 1, alice+","+bob))
+	f.converge()
+	f.setPolicy("n1", api.PolicyQuiesce)
+	for i, step := range []struct {
+		keys string
+		want int64
+	}{{alice + "," + bob + "," + carol, 1}, {alice, 3}} {
+		f.want(fmt.Sprintf(text, i+2, step.keys))
+		f.converge()
+		if got := f.on("app", "n1").Version; got != step.want {
+			t.Errorf("it has version %d, want %d:\n%s", got, step.want, f.lastReport())
+		}
+		f.expectDeclared("n1", "user:ops service:app.service(stopped)")
+	}
+	f.setPolicy("n1", api.PolicyInService)
+	if f.expectDeclared("n1", "user:ops service:app.service"); f.on("app", "n1").Version != 3 {
+		t.Error(f.lastReport())
+	}
+}
+
+func TestAdoptedServiceLeavesWithItsReplica(t *testing.T) {
+	const text = `{"module":"app","version":1,"place":%s,
+		"resources":[{"service":{"name":"runtime"}},{"service":{"name":"app"},"adopt":true}]}`
+	for place, want := range map[string]bool{`{"replicas":2}`: true, `{"each_node":true}`: false} {
+		f := newFleet(t)
+		f.add("n1", 0, "")
+		f.add("n2", 0, "")
+		f.want(fmt.Sprintf(text, place))
+		f.converge()
+		d, _ := blueprint.NewRenderer(f.target).Declaration("n1")
+		if d.Resources[0].Exclusive || d.Resources[1].Exclusive != want {
+			t.Errorf("%s: %+v", place, d.Resources)
+		}
+	}
+}

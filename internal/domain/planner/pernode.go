@@ -131,7 +131,7 @@ func (p *plan) reportNoFit(k *moduleState) {
 // misfitReason returns why a per-node or per-disk module does not fit node n, or "" if
 // it does.
 func (p *plan) misfitReason(n *node, m *module.Module) string {
-	if reason := n.ineligibleReason(kindOf(m)); reason != "" {
+	if reason := n.ineligibleReason(m); reason != "" {
 		return reason
 	}
 	if reason := p.unmetRequirement(n, m); reason != "" || !m.Place.EachDisk {
@@ -174,9 +174,9 @@ func (p *plan) placeOnNode(k *moduleState, i int, there []ref) {
 		switch absent := disk.Policy == api.DiskPolicyInService && disk.State == api.DiskInService && !disk.Member && n.in.Seen != nil && !n.diskAttached(disk.ID); {
 		case len(here) > 0 || n.diskUsable(disk):
 			p.reconcileSlot(k, i, disk.ID, here)
-		case n.wouldUseIfHealthy(disk, m) && n.ineligibleReason(kindOf(m)) == "" && p.unmetRequirement(n, m) == "":
+		case n.wouldUseIfHealthy(disk, m) && n.ineligibleReason(m) == "" && p.unmetRequirement(n, m) == "":
 			p.reportWait(subject{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is not placed on disk %s of %s: the disk is failing", k.name, disk.title(), n.title())
-		case absent && n.ineligibleReason(kindOf(m)) == "":
+		case absent && n.ineligibleReason(m) == "":
 			p.reportWait(subject{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is pending on disk %s of %s: the disk is not attached", k.name, disk.title(), n.title())
 		}
 	}
@@ -263,7 +263,7 @@ func (p *plan) isSurplusCanary(k *moduleState, pl *api.BlueprintPlacement) bool 
 func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	n, m := &p.nodes[i], k.starts
 	d := n.disk(disk)
-	if p.invalid.modules[k.name] || n.ineligibleReason(kindOf(m)) != "" || p.unmetRequirement(n, m) != "" || d != nil && !n.diskUsable(d) {
+	if p.invalid.modules[k.name] || n.ineligibleReason(m) != "" || p.unmetRequirement(n, m) != "" || d != nil && !n.diskUsable(d) {
 		return
 	}
 	at := subject{node: n.now.ID, disk: disk, module: k.name}

@@ -8,6 +8,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // spareProbes is how many more nodes than there is room for are asked to confirm that
@@ -144,7 +146,10 @@ func (p *plan) updatePlacements() {
 // it. Its files and accounts are in force, so they must not wait for the node to be resumed.
 func (p *plan) updatePaused(k *moduleState, r ref) {
 	n, pl := p.at(r)
-	if !pl.Ready || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] || !k.isProvenFor(n) || p.updateBlocker(n, pl, k.desired) != "" {
+	if !pl.Ready || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] {
+		return
+	}
+	if !k.isProvenFor(n) && !p.revokesWithoutCanary(k, pl) || p.updateBlocker(n, pl, k.desired) != "" {
 		return
 	}
 	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d while it is stopped", pl.Name, n.title(), k.target.Version)
@@ -153,6 +158,18 @@ func (p *plan) updatePaused(k *moduleState, r ref) {
 	if n.bumpGeneration(); p.runsWhileDrained(pl) {
 		p.startHeld(k, r)
 	}
+}
+
+// revokesWithoutCanary reports whether the desired version takes an SSH key from the stopped placement
+// pl, and no running placement could prove it. The key would work for as long as the node is drained.
+func (p *plan) revokesWithoutCanary(k *moduleState, pl *api.BlueprintPlacement) bool {
+	if c := &k.progress; k.holdReason() != "" || c.outdated+c.updated > 0 {
+		return false
+	}
+	kept := blueprint.Keys(k.desired)
+	return slices.ContainsFunc(blueprint.Keys(p.versionOf(pl)), func(key resource.Access) bool {
+		return !slices.Contains(kept, key)
+	})
 }
 
 // The order in which placements are updated.
