@@ -26,6 +26,7 @@ const (
 	FieldRunning     = "running"
 	FieldInstance    = "instance" // identifies one run of a service or container
 	FieldFailure     = "failure"  // why a service or container stopped, if it failed by itself, or that it keeps restarting
+	FieldLeftover    = "leftover" // what remains active of a service or container that is not running, and how to end it
 	FieldImage       = "image"
 	FieldCommand     = "command"
 	FieldEnvironment = "environment"

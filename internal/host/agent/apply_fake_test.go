@@ -33,6 +33,7 @@ type machine struct {
 	starts     map[resource.Ref]int
 	reads      map[resource.Ref]string         // content of /srv/a when each service started
 	broken     map[resource.Ref]string         // every change fails with this message
+	leftover   map[resource.Ref]string         // what survives each workload's stop
 	stays      map[resource.Ref]bool           // resources that survive removal
 	unreadable map[resource.Ref]int            // number of reads that will fail
 	ships      map[resource.Ref]resource.State // what installing a package also creates
@@ -99,7 +100,11 @@ func (m *machine) Read(ref resource.Ref) (resource.State, error) {
 		m.unreadable[ref]--
 		return nil, errors.New("no response")
 	}
-	return maps.Clone(m.resources[ref]), nil
+	s := maps.Clone(m.resources[ref])
+	if m.leftover[ref] != "" && s["running"] == "no" {
+		s[resource.FieldLeftover] = m.leftover[ref]
+	}
+	return s, nil
 }
 
 func (m *machine) want(r *resource.Resource, text string) resource.State {

@@ -155,6 +155,8 @@ func (a *applier) reportStillActive(handled map[resource.Ref]bool) {
 			line = unknownLine("cannot confirm that this expunged machine's work has stopped: %v", err)
 		case isActive(current):
 			line = failedLine("cannot confirm that this expunged machine's work has stopped: this resource is running or enabled, and the agent did not start it; stop and disable it, or power off the machine and fence its node")
+		case current[resource.FieldLeftover] != "":
+			line = failedLine("cannot confirm that this expunged machine's work has stopped: %s", current[resource.FieldLeftover])
 		default:
 			continue
 		}
@@ -177,7 +179,8 @@ func startedByAgent(o resource.Owned) bool {
 func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 	const reason = "this machine was expunged from its fleet"
 	ref, stop := o.Ref, a.machine.Stop
-	if o.Origin == resource.OriginAdopted && ref.Kind() == resource.KindContainer { // Stop insists on the agent's label
+	// Stop insists on the agent's label on a container, and lets a socket or timer start a service again.
+	if o.Origin == resource.OriginAdopted && ref.Kind() == resource.KindContainer || o.Exclusive && ref.Kind() == resource.KindService {
 		stop = a.machine.Pause
 	}
 	was, _ := a.machine.Read(ref) // only for the report
@@ -189,6 +192,8 @@ func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 		return unknownLine("cannot read its state after stopping it: %v", err)
 	case isActive(current):
 		return failedLine("%s, but this resource is still running or enabled after being stopped; will retry", reason)
+	case current[resource.FieldLeftover] != "" && o.Exclusive:
+		return failedLine("%s, but %s", reason, current[resource.FieldLeftover])
 	case isActive(was):
 		return resource.Line{Outcome: resource.OutcomeChanged, Action: "stopped", Reason: reason}
 	}

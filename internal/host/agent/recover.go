@@ -14,7 +14,7 @@ import (
 func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owned, error) {
 	left := o.Applied
 	if o.Conflict { // adopted but never changed
-		left = withoutFields(o.Found, resource.FieldInstance, resource.FieldFailure)
+		left = withoutRunDetails(o.Found)
 	}
 	if left[resource.FieldRestart] == neverRestart && current[resource.FieldRunning] == resource.No { // it stops with its machine
 		left, o.Halted = withoutFields(left, resource.FieldRunning), true

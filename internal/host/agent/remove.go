@@ -29,6 +29,8 @@ func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
 		} else if in, found := a.findOwnedChild(o, all); found {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})
+		} else if unit, found := a.findUnstoppedUnit(o.Ref); found {
+			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once %s has stopped", unit)})
 		} else if isRestoredLast(o) || a.isPrimaryGroup(o.Ref) {
 			last = append(last, o.Ref)
 		} else if err := a.release(o.Ref); err != nil {
@@ -37,6 +39,17 @@ func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
 	}
 	slices.Reverse(last)
 	return last, nil
+}
+
+// findUnstoppedUnit returns the exclusive service that the file ref defines, if stopping it has failed.
+// Without the file, systemd no longer knows what a socket or timer has started.
+func (a *applier) findUnstoppedUnit(ref resource.Ref) (resource.Ref, bool) {
+	unit := resource.NewRef(resource.KindService, path.Base(ref.Key()))
+	if !ref.Kind().IsPath() || a.failures[unit] == "" {
+		return "", false
+	}
+	o, _ := a.ledger.Get(unit)
+	return unit, o.Exclusive
 }
 
 // isRestoredLast reports whether o is a workload that will be started or enabled, which
@@ -252,6 +265,8 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	case err == nil && how == resource.RemovalStop:
 		if current, err = m.Read(o.Ref); err == nil && current[resource.FieldRunning] == resource.Yes {
 			err = errors.New("still running after being stopped; will retry")
+		} else if left := current[resource.FieldLeftover]; left != "" {
+			line.Reason = left
 		} else if current[resource.FieldEnabled] == resource.Blocked {
 			line.Reason = "another unit would start it, so it keeps the drop-in muster-stopped.conf; delete that to use it again"
 		}
@@ -276,7 +291,12 @@ func isAsFound(o resource.Owned, current resource.State) bool {
 	if o.Ref.Kind().IsAccount() { // only the declared fields are the agent's
 		return !slices.ContainsFunc(resource.Differences(current, o.Found), func(d resource.Difference) bool { return o.Applied[d.Field] != "" })
 	}
-	return current != nil && current.Satisfies(withoutFields(o.Found, resource.FieldInstance, resource.FieldFailure))
+	return current != nil && current.Satisfies(withoutRunDetails(o.Found))
+}
+
+// withoutRunDetails returns s without the fields that describe one run of a workload.
+func withoutRunDetails(s resource.State) resource.State {
+	return withoutFields(s, resource.FieldInstance, resource.FieldFailure, resource.FieldLeftover)
 }
 
 var removalActions = map[resource.Removal]string{resource.RemovalUnmount: "unmounted", resource.RemovalRejoin: "taken back", resource.RemovalRemove: "removed", resource.RemovalStop: "stopped", resource.RemovalRestore: "restored"}

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -60,6 +61,8 @@ func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 		return failedLine("cannot confirm that it has stopped: %v", err), nil
 	case !mayStop(o, current) && isActive(current):
 		return failedLine(reasonNotOurs), nil
+	case !mayStop(o, current) && mayStillRun(current) != "":
+		return failedLine("the agent stops only what it has created or adopted, and %s", mayStillRun(current)), nil
 	case o.Origin == "", o.Stopped && isStopped(o.Ref, current):
 		return line, nil
 	case mayStop(o, current):
@@ -87,9 +90,18 @@ func (a *applier) pause(ref resource.Ref) error {
 	}
 	current, err := a.machine.Read(ref)
 	if err == nil && !isStopped(ref, current) {
-		return errors.New("it is still running or enabled")
+		return errors.New(cmp.Or(current[resource.FieldLeftover], "it is still running or enabled"))
 	}
 	return err
+}
+
+// mayStillRun returns why a workload that is neither running nor enabled cannot be left alone as
+// stopped, or "".
+func mayStillRun(s resource.State) string {
+	if s[resource.FieldLeftover] == "" && s[resource.FieldRestart] == "always" {
+		return `its restart policy "always" starts it at the next boot; change that, or remove the container`
+	}
+	return s[resource.FieldLeftover]
 }
 
 // mayStop reports whether the workload in the given state is the agent's to stop.
@@ -102,7 +114,8 @@ func mayStop(o resource.Owned, current resource.State) bool {
 
 // isStopped reports whether a workload is as Resources.Pause leaves it.
 func isStopped(ref resource.Ref, s resource.State) bool {
-	return !isActive(s) && (ref.Kind() != resource.KindService || s[resource.FieldEnabled] == resource.Blocked)
+	return !isActive(s) && s[resource.FieldLeftover] == "" &&
+		(ref.Kind() != resource.KindService || s[resource.FieldEnabled] == resource.Blocked)
 }
 
 // removeExclusive is removeAndReact for an exclusive workload. Its replacement starts once the
@@ -111,6 +124,11 @@ func (a *applier) removeExclusive(o resource.Owned) (resource.Line, error) {
 	stop, err := a.ensureStopped(o)
 	if err != nil || stop.Outcome == resource.OutcomeFailed {
 		return stop, err
+	}
+	if o.Removal() == resource.RemovalForget && !a.DryRun { // the agent will not stop it again after a boot
+		if current, _ := a.machine.Read(o.Ref); mayStillRun(current) != "" {
+			return failedLine("it must not run twice, but %s", mayStillRun(current)), nil
+		}
 	}
 	line, err := a.removeAndReact(o)
 	if line.Outcome == resource.OutcomeOK && stop.Outcome == resource.OutcomeChanged {

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -55,7 +56,7 @@ func TestStoppedWorkloadsKeepTheRest(t *testing.T) {
 func TestExistingWorkloadsStopOrFail(t *testing.T) {
 	const empty = `{"resources":[]}`
 	running, disabled := resource.State{"enabled": "yes", "running": "yes"}, resource.State{"enabled": "no", "running": "yes"}
-	const service, container = `"service":{"name":"job"}`, `"container":{"name":"job","image":"job"}`
+	const service, container = `"service":{"name":"job"}`, `"container":{"name":"job","image":"job","restart":"no"}`
 	for name, c := range map[string]struct {
 		resource string
 		found    resource.State
@@ -63,7 +64,7 @@ func TestExistingWorkloadsStopOrFail(t *testing.T) {
 	}{
 		"adopted service":   {service + `,"adopt":true`, running, true},
 		"taken service":     {service + `,"adopt":true,"resolve":"take"`, disabled, true},
-		"adopted container": {container + `,"adopt":true`, (&resource.Container{Image: "job"}).State(true), true},
+		"adopted container": {container + `,"adopt":true`, (&resource.Container{Image: "job", Restart: "no"}).State(true), true},
 		"in conflict":       {service + `,"adopt":true`, disabled, false},
 		"found":             {service, running, false},
 		"unmanaged":         {service, disabled, false},
@@ -114,4 +115,43 @@ func TestCutOffCoversExclusiveWorkloads(t *testing.T) {
 	apply(t, m, l, text, asExclusive)
 	r, _ := Apply(cutOffWork, m, l) // its declaration lists no workloads, as during a drain
 	expect(t, r, "failed", "changed service:adopted.service stopped", "failed service:found.service")
+}
+
+func TestLeftoverProcessesAreNotStopped(t *testing.T) {
+	const unit, job = "file:/etc/systemd/system/job.timer", "service:job.timer"
+	const text = `{"resources":[{"file":{"path":"/etc/systemd/system/job.timer","content":"1"}},{"service":{"name":"job.timer"}}]}`
+	for name, next := range map[string]func(*machine, *ledger) resource.Report{
+		"paused":   func(m *machine, l *ledger) resource.Report { return apply(t, m, l, text, asStopped) },
+		"removed":  func(m *machine, l *ledger) resource.Report { return apply(t, m, l, `{"resources":[]}`) },
+		"expunged": func(m *machine, l *ledger) resource.Report { r, _ := Apply(cutOffWork, m, l); return r },
+	} {
+		m := newFake()
+		l := newLedger(m.powerSupply)
+		apply(t, m, l, text, asExclusive)
+		m.leftover = map[resource.Ref]string{job: "process 7 is still running"}
+		for range 2 {
+			r := next(m, l)
+			explained := slices.ContainsFunc(r.Lines, func(l resource.Line) bool { return strings.Contains(l.Reason, "process 7") })
+			if o, known := l.Get(job); r.Outcome != resource.OutcomeFailed || !explained || !known || o.Stopped || m.resources[unit] == nil {
+				t.Errorf("%s: ledger entry %+v after:\n%s", name, o, summarize(r))
+			}
+		}
+		m.leftover = nil
+		if r := next(m, l); r.Outcome == resource.OutcomeFailed || name == "removed" && len(l.All()) > 0 {
+			t.Errorf("%s, after the process has ended:\n%s", name, summarize(r))
+		}
+	}
+}
+
+func TestContainerThatReturnsAtBootIsNotHandedBack(t *testing.T) {
+	for _, adopt := range []string{"true", "false"} {
+		m := newFake() // like Podman 4, it cannot change a restart policy
+		l := newLedger(m.powerSupply)
+		m.resources["container:job"] = (&resource.Container{Image: "job"}).State(true)
+		apply(t, m, l, `{"resources":[{"container":{"name":"job","image":"job"},"adopt":`+adopt+`}]}`, asExclusive)
+		m.resources["container:job"]["running"] = "no"
+		expect(t, apply(t, m, l, `{"resources":[]}`), "failed", "failed container:job")
+		m.resources["container:job"]["restart"] = "no"
+		expect(t, apply(t, m, l, `{"resources":[]}`), "ok", "ok container:job forgotten")
+	}
 }

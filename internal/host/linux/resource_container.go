@@ -89,6 +89,8 @@ func (c *containerDriver) read(name string) (resource.State, error) {
 	state := i.asDeclared(config).State(i.isRunning())
 	if i.isRunning() {
 		state[resource.FieldInstance] = i.instance()
+	} else if s := i.State; s.Running || s.Paused || s.Restarting {
+		state[resource.FieldLeftover] = fmt.Sprintf("container %s is still %s; stop it", name, s.Status)
 	}
 	if failure := i.failure(time.Now()); failure != "" {
 		state[resource.FieldFailure] = failure

@@ -111,6 +111,8 @@ type unit struct {
 	stale, canReload      bool
 	invocation            []byte
 	serviceType, result   string
+	slice, cgroup         string
+	killMode              string
 	exitCode, exitStatus  int32
 	restarts              uint32 // by systemd, since the last explicit start
 	uptime                time.Duration
@@ -133,7 +135,10 @@ func (s *serviceDriver) readUnit(name string) (*unit, error) {
 		return nil, fmt.Errorf("cannot get the state of %s from systemd: %w", name, err)
 	}
 	u := &unit{}
-	for key, to := range map[string]*string{"Id": &u.id, "LoadState": &u.load, "ActiveState": &u.active, "SubState": &u.sub, "UnitFileState": &u.file, "Result": &u.result, "Type": &u.serviceType} {
+	for key, to := range map[string]*string{
+		"Id": &u.id, "LoadState": &u.load, "ActiveState": &u.active, "SubState": &u.sub, "UnitFileState": &u.file,
+		"Result": &u.result, "Type": &u.serviceType, "Slice": &u.slice, "ControlGroup": &u.cgroup, "KillMode": &u.killMode,
+	} {
 		*to, _ = all[key].(string)
 	}
 	u.triggers, _ = all["Triggers"].([]string)
@@ -143,7 +148,7 @@ func (s *serviceDriver) readUnit(name string) (*unit, error) {
 	u.stale, _ = all["NeedDaemonReload"].(bool)
 	u.canReload, _ = all["CanReload"].(bool)
 	u.invocation, _ = all["InvocationID"].([]byte)
-	for _, by := range []string{"WantedBy", "RequiredBy"} {
+	for _, by := range []string{"WantedBy", "RequiredBy", "BoundBy", "UpheldBy"} {
 		units, _ := all[by].([]string)
 		u.wantedBy = append(u.wantedBy, units...)
 	}
@@ -161,7 +166,9 @@ func (s *serviceDriver) readUnit(name string) (*unit, error) {
 		u.loadError, _ = cause[1].(string)
 	}
 	if u.load == "not-found" && u.active == "inactive" {
-		return nil, nil
+		if pid, err := s.survivor(u); pid == "" {
+			return nil, err
+		}
 	}
 	return u, nil
 }
@@ -200,13 +207,22 @@ func (u *unit) hasProcesses() bool { return u.active != "inactive" && u.active !
 // read returns whether a service is enabled and running, and why it failed, if it did.
 func (s *serviceDriver) read(name string) (resource.State, error) {
 	u, err := s.readUnit(name)
-	if err == nil && isBlocked(name) {
-		return resource.State{resource.FieldEnabled: resource.Blocked, resource.FieldRunning: resource.YesNo(u != nil && u.hasProcesses())}, nil
-	}
-	if u == nil || err != nil {
+	blocked := isBlocked(name)
+	if u == nil && !blocked || err != nil {
 		return nil, err
 	}
-	state := resource.State{resource.FieldEnabled: resource.YesNo(u.isEnabled()), resource.FieldRunning: resource.YesNo(u.isRunning())}
+	state := resource.State{resource.FieldEnabled: resource.Blocked, resource.FieldRunning: resource.YesNo(u != nil && u.hasProcesses())}
+	if u != nil && !u.isRunning() {
+		if left, err := s.leftover(u); err != nil {
+			return nil, err
+		} else if left != "" {
+			state[resource.FieldLeftover] = left
+		}
+	}
+	if blocked {
+		return state, nil
+	}
+	state[resource.FieldEnabled], state[resource.FieldRunning] = resource.YesNo(u.isEnabled()), resource.YesNo(u.isRunning())
 	if u.isRunning() {
 		state[resource.FieldInstance] = hex.EncodeToString(u.invocation)
 		if u.restarts >= crashLoopRestarts && u.uptime < crashLoopUptime {
@@ -284,13 +300,14 @@ func (s *serviceDriver) setState(name string, enabled, running bool) error {
 		if holder := s.socketHolder(u); holder != nil {
 			return fmt.Errorf("systemd cannot start %s while %s is running; stop that first", name, holder.id)
 		}
-		return s.runJob(name, "start", s.bus.StartUnitContext)
+		return s.start(u)
 	case !running && u.hasProcesses():
 		if err := s.runJob(name, "stop", s.bus.StopUnitContext); err != nil {
 			return err
 		}
+		s.awaitExit(u)
 		// A service that runs only because of the socket would keep its port open.
-		if holder := s.socketHolder(u); holder != nil && !holder.isEnabled() && !s.isDeclared(holder) {
+		if holder := s.socketHolder(u); holder != nil && !holder.isEnabled() && s.declarationOf(holder) == nil {
 			return s.runJob(holder.id, "stop", s.bus.StopUnitContext)
 		}
 	}
@@ -306,10 +323,6 @@ func (s *serviceDriver) socketHolder(socket *unit) *unit {
 		return u
 	}
 	return nil
-}
-
-func (s *serviceDriver) isDeclared(u *unit) bool {
-	return slices.ContainsFunc(s.declared, func(r resource.Resource) bool { return r.Service != nil && slices.Contains(u.names, r.Service.Name) })
 }
 
 // readFreshUnit returns a unit as currently defined on disk.
@@ -394,6 +407,12 @@ func (s *serviceDriver) restart(name string) error {
 	}
 	if err != nil {
 		return err
+	}
+	if s.mayOutliveStop(u) {
+		if err := s.halt(name); err != nil {
+			return err
+		}
+		return s.setState(name, u.isEnabled(), true)
 	}
 	err = s.runJob(name, "restart", s.bus.RestartUnitContext)
 	if err == nil {

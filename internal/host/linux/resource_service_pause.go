@@ -45,9 +45,10 @@ func (s *serviceDriver) pause(name string) error {
 	if err := s.setState(name, u.id != name && u.isEnabled(), false); err != nil {
 		return err
 	}
-	for _, job := range u.triggers { // what a timer has started is a part of the workload
-		if j, _ := s.readUnit(job); j != nil && !j.isEnabled() && !s.isDeclared(j) {
-			err = errors.Join(err, s.halt(job))
+	jobs, err := s.activatedBy(u)
+	for _, job := range jobs {
+		if !job.isEnabled() { // otherwise it also runs in its own right
+			err = errors.Join(err, s.halt(job.id))
 		}
 	}
 	return err

@@ -118,6 +118,7 @@ func TestServicesInside(t *testing.T) {
 	t.Run("refused", func(t *testing.T) { refusedUnits(t, s) })
 	t.Run("socket", func(t *testing.T) { testSocketUnit(t, s) })
 	t.Run("pause", func(t *testing.T) { testPausedUnit(t, s) })
+	t.Run("leftovers", func(t *testing.T) { testLeftovers(t, s) })
 	t.Run("links", func(t *testing.T) { testLinkedUnit(t, s) })
 	t.Run("crash loop", func(t *testing.T) { testCrashLoop(t, s) })
 }
@@ -283,6 +284,59 @@ func testPausedUnit(t *testing.T, s *serviceDriver) {
 	must(s.stop("p.socket"))
 	must(s.stop("p.service"))
 	serviceIs(t, s, "p.service", "no", "no")
+}
+
+func testLeftovers(t *testing.T, s *serviceDriver) {
+	pauseLeaves := func(name, want string) {
+		t.Helper()
+		err := s.pause(name)
+		state, _ := s.read(name)
+		if left := state[resource.FieldLeftover]; err != nil || !strings.Contains(left, want) || want == "" && left != "" {
+			t.Errorf("%s: %v, %v, want the leftover %q", name, state, err, want)
+		}
+	}
+	writeUnit(t, "k.service", "[Service]\nKillMode=none\nExecStart=/bin/sleep 1000"+installSection)
+	s.declared = []resource.Resource{{Service: &resource.Service{Name: "k.service"}, Exclusive: true}}
+	defer func() { s.declared = nil }()
+	declare(t, s, "k.service", true, true)
+	if err := s.restart("k.service"); err == nil || !strings.Contains(err.Error(), "must not run twice") {
+		t.Errorf("a restart beside the previous run: %v", err)
+	}
+	pauseLeaves("k.service", "systemctl kill k.service")
+	sh(t, "rm /etc/systemd/system/k.service")
+	pauseLeaves("k.service", "systemctl kill k.service")
+	sh(t, "systemctl kill k.service && while systemd-cgls -a | grep -A1 '.k[.]service' | grep -q sleep; do sleep 0.1; done")
+	pauseLeaves("k.service", "")
+
+	// The job of a timer stops with it, unless it is enabled itself.
+	writeUnit(t, "j.service", "[Service]\nExecStart=/bin/sleep 1000"+installSection)
+	writeUnit(t, "j.timer", "[Timer]\nOnActiveSec=1h")
+	sh(t, "systemctl daemon-reload && systemctl enable --now j.service && systemctl start j.timer")
+	pauseLeaves("j.timer", "systemctl stop j.service")
+	sh(t, "systemctl disable j.service")
+	pauseLeaves("j.timer", "")
+
+	writeUnit(t, "c@.service", "[Service]\nExecStart=/bin/sh -c 'touch /run/accepted; exec sleep 1000'")
+	writeUnit(t, "c.socket", "[Socket]\nAccept=yes\nListenStream=127.0.0.1:7004"+installSection)
+	declare(t, s, "c.socket", true, true)
+	sh(t, "bash -c ': </dev/tcp/127.0.0.1/7004'; timeout 60 sh -c 'until [ -e /run/accepted ]; do sleep 0.1; done'")
+	pauseLeaves("c.socket", "")
+	sh(t, "! systemctl --state=active list-units 'c@*' | grep c@")
+}
+
+func TestFindProcess(t *testing.T) {
+	roots := []string{t.TempDir(), t.TempDir()}
+	for group, list := range map[string]string{"empty": "", "nested": "", "nested/a": "7\n8\n", "nested/b": ""} {
+		dir := filepath.Join(roots[1], group)
+		if err := errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(dir+"/cgroup.procs", []byte(list), 0o644)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for group, want := range map[string]string{"/empty": "", "/missing": "", "/nested": "7"} {
+		if got, err := findProcess(roots, group); got != want || err != nil {
+			t.Errorf("%s: %q, %v, want %q", group, got, err, want)
+		}
+	}
 }
 
 // Disabling a unit deletes its aliases and the link to its file.
