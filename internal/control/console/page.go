@@ -127,6 +127,9 @@ func (c *Console) toProblem(err error) *api.Problem {
 	if !errors.Is(err, context.Canceled) {
 		c.log.Error("console request failed", "error", err)
 	}
+	if errors.As(err, new(*client.Unreachable)) { // within one process, this means a timeout
+		return api.Problemf(api.CodeUnavailable, "musterd did not answer in time and may be overloaded; check the current state, then try again")
+	}
 	return api.Problemf(api.CodeInternal, "internal error; see the musterd log")
 }
 

@@ -41,13 +41,20 @@ func (t handlerTransport) RoundTrip(out *http.Request) (*http.Response, error) {
 			if recover() != nil {
 				pipe.CloseWithError(io.ErrUnexpectedEOF)
 			}
+			if ctx.Err() != nil { // a handler does not answer a caller that gave up
+				w.once.Do(func() { close(w.response) })
+			}
 			w.WriteHeader(http.StatusOK)
 			pipe.Close()
 			in.Body.Close()
 		}()
 		t.handler.ServeHTTP(w, in)
 	}()
-	resp := <-w.response
+	resp, answered := <-w.response
+	if !answered {
+		cancel()
+		return nil, ctx.Err()
+	}
 	resp.Request, resp.Body = out, cancelOnClose{body, cancel}
 	return resp, nil
 }

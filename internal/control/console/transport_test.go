@@ -1,0 +1,22 @@
+package console
+
+import (
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+)
+
+func TestTimeoutIsNotAnInternalError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		silent := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		c := &Console{api: silent, log: slog.New(slog.DiscardHandler)}
+		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/serial/stream", nil)
+		serveSerialStream(&request{Request: r, w: w, console: c, ctx: t.Context(), api: c.newClient(r, "token")})
+		if got := w.Body.String(); !strings.Contains(got, "did not answer in time") {
+			t.Errorf("got %s", got)
+		}
+	})
+}
