@@ -68,6 +68,15 @@ func inParallel(t *testing.T, n int, f func(i int) error) {
 	must(t, errors.Join(errs...))
 }
 
+// logProblems repeats musterd's last warnings and errors if the test has failed.
+func logProblems(t *testing.T, m *plane.Musterd) {
+	if t.Failed() {
+		log, _ := os.ReadFile(filepath.Join(m.Dir, "log"))
+		lines := regexp.MustCompile(`.*(WARN|ERROR).*\n`).FindAllString(string(log), -1)
+		t.Logf("musterd's log:\n%s", strings.Join(lines[max(0, len(lines)-50):], ""))
+	}
+}
+
 // growingTables may gain a row with each operation. docs/reference/retention.md gives their limits.
 var growingTables = []string{"audit", "idempotency_keys", "webhook_deliveries"}
 
@@ -98,6 +107,7 @@ func testBoots(t *testing.T, musterd *leak.Program, boots, half int) {
 	s, err := newSite(ctx, settings{musterd: musterd.Path, booter: booter.Path, timeout: 5 * time.Minute, speed: 20}, 2*half)
 	must(t, err)
 	defer s.close()
+	defer logProblems(t, s.control)
 	admin := s.control.Admin
 	measureState(t, musterd, s.control)
 	booter.More = func(u leak.Usage) { u.AddFiles(s.path("booter")) }
@@ -138,6 +148,7 @@ func testBMCs(t *testing.T, musterd *leak.Program, polls, bmcs int) {
 	m, err := plane.Start(ctx, musterd.Path, "--bmc-allow", "127.0.0.0/8", "--webhook-allow", "127.0.0.0/8")
 	must(t, err)
 	defer m.Close()
+	defer logProblems(t, m)
 	measureState(t, musterd, m)
 	receiver := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer receiver.Close()

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
@@ -29,6 +30,9 @@ const (
 
 // settleTimeout is how long a program has to release what its last operations used.
 const settleTimeout = time.Minute
+
+// stallTimeout is how long one round may take.
+const stallTimeout = 10 * time.Minute
 
 // A Program is one of muster's programs, built so that its process can be measured.
 type Program struct {
@@ -77,12 +81,32 @@ func (u Usage) AddFiles(path string, skip ...string) {
 	})
 }
 
-func (p *Program) measure(t testing.TB) (s sample) {
-	t.Helper()
+func (p *Program) readSample() (s sample, err error) {
 	conn, err := net.Dial("unix", p.Path+socketSuffix)
-	must(t, err)
+	if err != nil {
+		return s, err
+	}
 	defer conn.Close()
-	must(t, json.NewDecoder(conn).Decode(&s))
+	conn.SetDeadline(time.Now().Add(settleTimeout))
+	err = json.NewDecoder(conn).Decode(&s)
+	return s, err
+}
+
+// failStalled ends the test process with its own goroutines and those of the programs.
+func failStalled(round int, programs []*Program) {
+	text := fmt.Sprintf("round %d has not ended after %s", round, stallTimeout)
+	for _, p := range programs {
+		s, err := p.readSample()
+		text += fmt.Sprintf("\n\n%s (error: %v): %v\n%s", filepath.Base(p.Path), err, s.Usage, s.Stacks)
+	}
+	debug.SetTraceback("all")
+	panic(text)
+}
+
+func (p *Program) measure(t testing.TB) sample {
+	t.Helper()
+	s, err := p.readSample()
+	must(t, err)
 	if p.More != nil {
 		p.More(s.Usage)
 	}
@@ -116,22 +140,30 @@ func (u Usage) growth(earlier Usage) (all []string) {
 }
 
 // Check calls round warmUp times and then n times more, with consecutive numbers from 0. It fails
-// the test if a program's usage does not return to what it was after the warm-up.
+// the test if a program's usage does not return to what it was after the warm-up, or a round stalls.
 func Check(t testing.TB, warmUp, n int, round func(i int), programs ...*Program) {
 	t.Helper()
-	for i := range warmUp {
+	run := func(i int) {
+		defer time.AfterFunc(stallTimeout, func() { failStalled(i, programs) }).Stop()
 		round(i)
+	}
+	for i := range warmUp {
+		run(i)
 	}
 	before := map[*Program]sample{}
 	for _, p := range programs {
 		before[p] = p.baseline(t)
 		t.Logf("%s after the warm-up: %v", filepath.Base(p.Path), before[p].Usage)
 	}
-	const logEvery = 100
+	began := time.Now()
+	report := func(p *Program, rounds int, u Usage) {
+		t.Logf("%s after %d rounds in %s: %v", filepath.Base(p.Path), rounds, time.Since(began).Round(time.Second), u)
+	}
+	logEvery := max(10, n/50)
 	for i := 1; i <= n && !t.Failed(); i++ {
-		if round(warmUp + i - 1); i%logEvery == 0 && i < n {
+		if run(warmUp + i - 1); i%logEvery == 0 && i < n {
 			for _, p := range programs {
-				t.Logf("%s after %d rounds: %v", filepath.Base(p.Path), i, p.measure(t).Usage)
+				report(p, i, p.measure(t).Usage)
 			}
 		}
 	}
@@ -140,7 +172,7 @@ func Check(t testing.TB, warmUp, n int, round func(i int), programs ...*Program)
 		for end := time.Now().Add(settleTimeout); len(now.Usage.growth(before[p].Usage)) > 0 && time.Now().Before(end); now = p.measure(t) {
 			time.Sleep(200 * time.Millisecond)
 		}
-		t.Logf("%s after %d rounds: %v", filepath.Base(p.Path), n, now.Usage)
+		report(p, n, now.Usage)
 		if now.PID != before[p].PID {
 			t.Errorf("%s was restarted, so its usage proves nothing", filepath.Base(p.Path))
 		} else if grown := now.Usage.growth(before[p].Usage); len(grown) > 0 {
