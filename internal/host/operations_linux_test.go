@@ -385,9 +385,8 @@ func (f *operationFleet) version() {
 func (f *operationFleet) undo() {
 	f.version()
 	for _, r := range f.rows {
-		f.run("rollout undo " + r.module)
+		f.run("rollout undo " + r.module + " --wait")
 	}
-	f.awaitRollouts()
 }
 
 // revert has a mistyped label fail one module on n1, while all others get a new version.
