@@ -3,6 +3,8 @@ package blueprint
 import (
 	"slices"
 
+	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 )
 
@@ -45,4 +47,28 @@ func WithoutAccess(resources []resource.Resource, revoked []resource.Access) ([]
 		})
 	}
 	return d.Resources, true
+}
+
+// Undo returns a module's undone version once it has returned from version left to versions that give
+// the listed keys. earlier is its undone version until then, or nil.
+func Undo(earlier *api.UndoneVersion, left *module.Module, given []resource.Access) api.UndoneVersion {
+	u := api.UndoneVersion{Version: left.Version}
+	if earlier != nil && earlier.Version > left.Version {
+		u = *earlier
+	}
+	kept, revoked := Keys(left), u.RevokedKeys
+	u.RevokedKeys = nil
+	for _, key := range given {
+		if (!slices.Contains(kept, key) || slices.Contains(revoked, key)) && !slices.Contains(u.RevokedKeys, key) {
+			u.RevokedKeys = append(u.RevokedKeys, key)
+		}
+	}
+	return u
+}
+
+// RevokesDifferently reports whether placements of version m need a new declaration when their module's
+// undone version changes from was to is. Both may be nil.
+func RevokesDifferently(was, is *api.UndoneVersion, m *module.Module) bool {
+	keys := Keys(m)
+	return m != nil && !slices.Equal(was.Revocations(m.Version, keys), is.Revocations(m.Version, keys))
 }

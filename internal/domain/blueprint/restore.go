@@ -66,6 +66,7 @@ func restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 	r.cancelOrphanedMoves(&b)
 	r.outdateAnswers(&b)
 	b.Modules, b.Groups = UsedModules(&b, old.Modules, target.Modules), UsedGroups(b.Nodes, old.Groups, target.Groups)
+	r.keepKeysRevoked(&b)
 	return b, r.report
 }
 
@@ -163,7 +164,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		} else if live && m.Commands().Forget != nil {
 			p.Forget = &api.Forget{EndedAt: r.at, Hostname: n.Hostname, Address: n.Address}
 		}
-		p.Abandoned = p.Abandoned || !p.HasEnded() && HasData(&p, m) && !m.ChecksCopies() // so that it is listed
+		p.Abandoned = p.Abandoned || !p.HasEnded() && HasData(&p, m) // so that it is listed
 		if p.StopCheck = nil; p.InDeclaration() {
 			p.State, p.AsOf, p.Replaces = api.PlacementRemoved, next, ""
 			p.Held, p.Paused, p.Ready = false, false, false
@@ -191,6 +192,44 @@ func (r *restorer) wasHandedOver(p, now *api.BlueprintPlacement) bool {
 	hasCommand := func(m *module.Module) bool { return m.Drains() || m.Commands().Forget != nil }
 	return hasCommand(r.old.modules[key{p.Module, p.Version}]) || now != nil && now.Forget != nil ||
 		slices.ContainsFunc(r.target.b.Modules, func(m module.Module) bool { return m.Name == p.Module && hasCommand(&m) })
+}
+
+// keepKeysRevoked takes the SSH keys that the modules' current versions lack from their older versions
+// in b. An agent remembers only the revocations that it has applied.
+func (r *restorer) keepKeysRevoked(b *api.Blueprint) {
+	b.Rollouts = slices.Clone(b.Rollouts)
+	for i := range b.Rollouts {
+		rollout := &b.Rollouts[i]
+		var left *module.Module // the desired version, unless an earlier restore has replaced it everywhere
+		for _, m := range r.target.modules {
+			if m.Name == rollout.Module && m.Version <= rollout.To.Version && (left == nil || m.Version > left.Version) {
+				left = m
+			}
+		}
+		if left == nil {
+			continue
+		}
+		was, given := rollout.Undone, Keys(left)
+		for k := range b.Modules {
+			if m := &b.Modules[k]; m.Name == left.Name && m.Version < left.Version {
+				given = append(given, Keys(m)...)
+			}
+		}
+		u := Undo(was, left, given)
+		if len(u.RevokedKeys) == 0 {
+			continue
+		}
+		rollout.Undone = &u
+		for k := range b.Nodes {
+			n := &b.Nodes[k]
+			changes := func(p api.BlueprintPlacement) bool {
+				return p.Module == left.Name && p.InDeclaration() && RevokesDifferently(was, &u, versionIn(b, &p))
+			}
+			if n.State != api.NodeDecommissioned && slices.ContainsFunc(n.Placements, changes) {
+				r.bumpGeneration(n)
+			}
+		}
+	}
 }
 
 // outdateAnswers keeps the planner from relying on what applications said before the restore.

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -118,5 +119,53 @@ func TestRestore(t *testing.T) {
 				t.Errorf("Restore modified the target:\n%s", diff)
 			}
 		})
+	}
+}
+
+func TestRestoreKeepsKeysRevoked(t *testing.T) {
+	const (
+		prefix       = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4"
+		kept, former = prefix + "f", prefix + "e"
+	)
+	ssh := func(version int, keys string) module.Module {
+		return parse(t, fmt.Sprintf("{module: ssh, version: %d, place: {each_node: true}, resources: [{user: {name: ops, ssh_keys: [%s]}}]}",
+			version, keys))
+	}
+	old := &api.Blueprint{ID: "old", Modules: []module.Module{ssh(1, kept+", "+former)}}
+	for _, id := range []string{"n1", "n2"} {
+		p := api.Placement{ID: "p" + id, Module: "ssh", Kind: api.PlacementPerNode, State: api.PlacementPlaced}
+		old.Nodes = append(old.Nodes, api.BlueprintNode{ID: id, State: api.NodeInService, Generation: 1,
+			Placements: []api.BlueprintPlacement{{Placement: p, Name: "ssh-" + id, Version: 1, Since: 1}}})
+	}
+	// Version 2 has been issued to n1 only, which may not have received it.
+	target := clone(t, old)
+	target.Modules, target.Nodes[0].Placements[0].Version = append(target.Modules, ssh(2, kept)), 2
+	target.Rollouts = []api.Rollout{{Kind: api.RolloutModule, Module: "ssh", State: api.RolloutProgressing,
+		From: api.Revision{Version: 1}, To: api.Revision{Version: 2}}}
+
+	b, _ := blueprint.Restore(old, target, "again", time.Time{}, "a reason", nil)
+	for i := range b.Nodes {
+		n := &b.Nodes[i]
+		d, err := blueprint.NewRenderer(&b).Declaration(n.ID)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if keys := d.Resources[0].User.SSHKeys; !slices.Equal(keys, []string{kept}) || n.Generation != 2 {
+			t.Errorf("%s gets the keys %q in generation %d", n.ID, keys, n.Generation)
+		}
+	}
+	if target.Rollouts[0].Undone != nil {
+		t.Error("Restore modified the target")
+	}
+}
+
+// A caught_up check is no evidence here, because Restore does not wait for it.
+func TestRestoreListsTheDataThatItRemoves(t *testing.T) {
+	old, target := smallBlueprint(t), smallBlueprint(t)
+	target.Modules[0].Health = &module.Health{Port: 80, CaughtUp: "/caught-up"}
+	old.Nodes[1].Placements = old.Nodes[1].Placements[:2]
+	b, _ := blueprint.Restore(old, target, "again", time.Time{}, "a reason", nil)
+	if left := blueprint.LeftBehind(b.Nodes...); len(left) != 1 || left[0].Name != "db-2" {
+		t.Errorf("the data left behind is %+v, want that of db-2", left)
 	}
 }

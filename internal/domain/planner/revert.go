@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -111,16 +110,10 @@ func (p *plan) undoneAfter(k *moduleState) *api.UndoneVersion {
 	if left == nil || left.Version <= k.target.Version {
 		return last.Undone
 	}
-	u := api.UndoneVersion{Version: left.Version}
-	if earlier := last.Undone; earlier != nil && earlier.Version > left.Version {
-		u = *earlier
-	} else if last.State == api.RolloutRolledBack {
+	u := blueprint.Undo(last.Undone, left, blueprint.Keys(k.desired))
+	if u.Version == left.Version && last.State == api.RolloutRolledBack {
 		u.Reason = last.Reason
 	}
-	kept := blueprint.Keys(left)
-	u.RevokedKeys = slices.DeleteFunc(blueprint.Keys(k.desired), func(key resource.Access) bool {
-		return slices.Contains(kept, key) && !slices.Contains(u.RevokedKeys, key)
-	})
 	return &u
 }
 
@@ -131,8 +124,7 @@ func (p *plan) redeclareRevoked(k *moduleState, was, is *api.UndoneVersion) {
 	for i := 0; was != is && i < len(k.all); i++ {
 		n, pl := p.at(k.all[i])
 		if _, known := differs[pl.Version]; !known {
-			keys := blueprint.Keys(p.versionOf(pl))
-			differs[pl.Version] = !slices.Equal(was.Revocations(pl.Version, keys), is.Revocations(pl.Version, keys))
+			differs[pl.Version] = blueprint.RevokesDifferently(was, is, p.versionOf(pl))
 		}
 		if differs[pl.Version] && pl.InDeclaration() && !n.isGone() {
 			n.bumpGeneration()

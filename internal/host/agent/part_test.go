@@ -184,7 +184,8 @@ func TestRevokedAccessDoesNotReturn(t *testing.T) {
 		return declare(t, generation, placement{"ssh", version, resources})
 	}
 	placedAgain := ssh(3, 1, full)
-	placedAgain.Parts[1].ID = "another"
+	newer, older := ssh(3, 2, reduced), ssh(4, 1, full)
+	placedAgain.Parts[1].ID, newer.Parts[1].ID, older.Parts[1].ID = "another", "another", "another"
 	for name, c := range map[string]struct {
 		then []*resource.Declaration
 		want string
@@ -195,6 +196,7 @@ func TestRevokedAccessDoesNotReturn(t *testing.T) {
 		"new version":            {[]*resource.Declaration{ssh(2, 2, reduced), ssh(3, 1, full), ssh(4, 3, full)}, all},
 		"removal is undone":      {[]*resource.Declaration{declare(t, 2), ssh(3, 1, full)}, "web:0[tls]"},
 		"module is placed again": {[]*resource.Declaration{declare(t, 2), placedAgain}, all},
+		"revoked while away":     {[]*resource.Declaration{declare(t, 2), newer, older}, limited},
 	} {
 		l := deliver(t, append([]*resource.Declaration{ssh(1, 1, full)}, c.then...)...)
 		if l.state != c.want {

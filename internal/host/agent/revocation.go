@@ -18,8 +18,9 @@ const maxRevocations = 4096
 func (h PersistedState) revocationsAfter(d *resource.Declaration) []resource.Revocation {
 	was, is := h.Sent().Split(), d.Split()
 	own := is[resource.OwnPart].Version
-	given := map[resource.Access]*resource.Part{}
+	given, newest := map[resource.Access]*resource.Part{}, map[string]int64{}
 	for _, c := range is {
+		newest[c.Module] = max(newest[c.Module], c.Version)
 		for _, r := range c.All {
 			for _, a := range r.Access(c.Module) {
 				if other := given[a]; other == nil || other.Version < c.Version {
@@ -47,6 +48,10 @@ func (h PersistedState) revocationsAfter(d *resource.Declaration) []resource.Rev
 	all, position := slices.Clone(h.Revocations), map[resource.Access]int{}
 	for i, r := range all {
 		position[r.Access] = i
+		// The module has returned without the access, so no placement of an older version may give it.
+		if r.Placement != "" && given[r.Access] == nil && newest[r.Module] > r.Version {
+			all[i] = resource.Revocation{Access: r.Access, Version: newest[r.Module], OwnVersion: own}
+		}
 	}
 	for _, r := range added {
 		if i, known := position[r.Access]; !known {
