@@ -197,20 +197,37 @@ func (p *plan) confirmWithdrawals() {
 	}
 }
 
-// expireWithdrawals ends the withdrawals whose stop has been canceled or blocked.
+// expireWithdrawals ends the withdrawals whose stop has been canceled or blocked. That counts as an
+// interruption, so a stop that is allowed only at times outlasts the TTL after a few attempts.
 func (p *plan) expireWithdrawals() {
-	for _, r := range p.zone.records {
-		if r.Withdrawal == nil || r.needed {
+	z := p.zone
+	for i := range z.was.Records {
+		r := z.records[z.was.Records[i].Placement]
+		if r == nil || r.Withdrawal == nil || r.needed {
 			continue
 		}
 		if w := *r.Withdrawal; w.IdleAt.IsZero() {
 			w.IdleAt = p.in.CreatedAt
 			r.Withdrawal = &w
 		}
-		if p.in.assumeVerified || p.hasPassed(r.Withdrawal.IdleAt.Add(idleTimeout)) {
+		if p.in.assumeVerified || p.hasExpired(r) {
 			r.Withdrawal = nil
 		}
 	}
+}
+
+// hasExpired reports whether an idle withdrawal is over, and counts the interruption once.
+func (p *plan) hasExpired(r *record) bool {
+	due := r.Withdrawal.IdleAt.Add(idleTimeout)
+	if !p.hasPassed(due) {
+		return false
+	}
+	n, pl := p.at(r.ref)
+	if pl.Declared() && (pl.Flaps == nil || pl.Flaps.At.Before(due)) {
+		p.countFlap(n, r.at)
+		p.reportDone(n.subjectOf(pl), "the %s of %s on %s is canceled or held up", r.Withdrawal.Cause, pl.Name, n.title())
+	}
+	return !p.isDamped(&n.now.Placements[r.at])
 }
 
 // withdrawUnwanted withdraws the placements of the named modules, which are no longer desired. It

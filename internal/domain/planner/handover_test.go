@@ -528,6 +528,41 @@ func TestModuleThatReturnsWhileLeavingDNSKeepsItsDrain(t *testing.T) {
 	f.wantReport("it is draining: 7 objects left")
 }
 
+// The removal is held up by the TTL or by ok_to_stop each time that the drain says yes.
+func TestDrainThatTogglesCausesFewBlueprints(t *testing.T) {
+	for _, obstacle := range []string{"DNS", "ok_to_stop"} {
+		t.Run(obstacle, func(t *testing.T) {
+			f := newStoreFleet(t, `{"each_disk":true},"ports":{"from":20000,"to":20099}`)
+			if obstacle == "DNS" {
+				f.want(dnsModule)
+				f.convergeDNS()
+			} else {
+				f.refuseAll(resource.TaskOKToStop, "degraded")
+			}
+			leaving := f.targetNode("a").Placements[slices.IndexFunc(f.targetNode("a").Placements, func(p api.BlueprintPlacement) bool {
+				return p.Module == "store"
+			})]
+			f.disk(leaving.Disk).Policy = api.DiskPolicyGracefulRemove
+			before := f.made
+			for i := range 300 {
+				if f.refuseAll(resource.TaskDrain, "1 object left"); i%10 < 2 {
+					f.refuseAll(resource.TaskDrain, "")
+				}
+				f.advance(4 * time.Second)
+			}
+			if made := f.made - before; made > 25 {
+				t.Errorf("30 changes of mind made %d blueprints", made)
+			}
+			f.refuseAll(resource.TaskDrain, "")
+			f.refuseAll(resource.TaskOKToStop, "")
+			f.convergeDNS()
+			if p := findPlacement(f.target, leaving.ID); p != nil && !p.Gone() {
+				t.Errorf("it has not left:\n%s", f.lastReport())
+			}
+		})
+	}
+}
+
 func TestRevertRemovesNoPlacementWithData(t *testing.T) {
 	f := newFleet(t)
 	f.add("a", 0, "")

@@ -120,7 +120,8 @@ func (p *plan) updateStopCheck(k *moduleState, r ref) {
 	n, pl := p.at(r)
 	was, ids, leaving := pl.StopCheck, k.tasks.stopping[r].Together, k.tasks.stopping[r].Leaving
 	valid := was != nil && !k.tasks.disrupted && was.Request >= pl.Since
-	if ids == nil && valid && !p.hasPassed(was.AskedAt.Add(stopCheckLinger)) {
+	// A placement that drains is asked throughout, or each change of its drain's result would be a blueprint.
+	if ids == nil && valid && (isDraining(pl) || !p.hasPassed(was.AskedAt.Add(stopCheckLinger))) {
 		ids, leaving = was.Together, was.Leaving
 	}
 	if ids != nil && (k.desired == nil || !pl.Declared() || pl.Since == n.newGeneration || p.disruptionInProgress(k, n, ids) != "") {
