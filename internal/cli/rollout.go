@@ -253,7 +253,8 @@ func (a *app) rolloutResume() *cobra.Command {
 		Use:   "resume ROLLOUT",
 		Short: "Continue a paused, halted or stalled rollout",
 		Long: `Continue a paused, halted or stalled rollout, and restart its deadlines. It halts
-again if the failure persists.
+again if the failure persists. For a completed rollout, try again on the nodes that
+got its version later and reverted it.
 
 --force is for emergencies. The rollout then ignores the disruption budget, its batch
 size and failures, so it can take the whole module down. It needs --reason, shows its

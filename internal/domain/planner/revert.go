@@ -100,6 +100,21 @@ func (p *plan) restoreReverted(k *moduleState) {
 	}
 }
 
+// retryReverted deals with the placements that got their revision after its rollout had completed, and
+// whose node reverted it. An unrelated outage can cause that, but only a person can tell.
+func (p *plan) retryReverted(k *moduleState) {
+	for i := 0; k.rollout != nil && k.rollout.State == api.RolloutCompleted && i < len(k.all); i++ {
+		switch n, pl := p.at(k.all[i]); {
+		case pl.Unverified == nil || !pl.Declared() || !k.isUpdated(pl) || !n.wasReverted(pl) || n.keepsPlacements() || !n.isReachable():
+		case pl.Unverified.StartedAt.Before(k.rollout.ResumedAt):
+			p.retryPlacement(k.rollout, k.all[i])
+		default:
+			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, "rollout resume "+k.name,
+				"%s on %s lacks version %d: %s; to try again", pl.Name, n.title(), pl.Version, describeRevert(n.revertOf(pl)))
+		}
+	}
+}
+
 // undoneAfter returns api.Rollout.Undone for the rollout that follows a module's current one.
 func (p *plan) undoneAfter(k *moduleState) *api.UndoneVersion {
 	last := k.rollout

@@ -87,6 +87,18 @@ func TestRevertedLabelDoesNotBlockNewVersions(t *testing.T) {
 	}
 }
 
+func TestRevertAfterTheRolloutNamesItsRetry(t *testing.T) {
+	f := sshFleet(t)
+	f.add("n4", 0, "")
+	for f.advance(time.Second); f.on("ssh", "n4") == nil; {
+		f.advance(time.Second)
+	}
+	f.deploy()
+	f.revert("n4", "ssh", "no connection")
+	f.plan()
+	f.expectNeed(api.AttentionApplyFailed, "on n4 lacks version 1", "muster rollout resume ssh")
+}
+
 func TestRollbackReturnsNoKey(t *testing.T) {
 	f := sshFleet(t)
 	expectKeys := func(want int) {

@@ -118,6 +118,7 @@ func (p *plan) beginRollouts() {
 		}
 		p.chooseStartRevision(k)
 		p.restoreReverted(k)
+		p.retryReverted(k)
 		k.settled = !k.progress.mixed && !k.isRollingOut() && k.starts == k.desired
 	}
 }
@@ -265,14 +266,8 @@ func (p *plan) detectFailures(k *moduleState) {
 			n.editPlacement(at.at).Unverified = p.newVerification(n, true)
 		case v == nil:
 		case !v.StartedAt.IsZero() && v.StartedAt.Before(r.ResumedAt) && (!n.up[at.at] || v.Interruptions > 0):
-			p.stopPlacement(forRetry, at, "")
-			pl = n.editPlacement(at.at)
-			if n.isReachable() && p.in.CreatedAt.Before(r.ResumedAt) { // another replica's clock is ahead
-				pl.Unverified = &api.Verification{StartedAt: r.ResumedAt, Restarted: v.Restarted}
-			}
-			n.noteFailingNode(pl)
+			p.retryPlacement(r, at)
 			r.ProgressAt, p.rolloutsChanged = p.in.CreatedAt, true // so that it cannot stall before this attempt's deadline
-			p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
 		default:
 			reason = p.verificationFailure(k.desired, n, at.at)
 		}
@@ -293,6 +288,19 @@ func (p *plan) detectFailures(k *moduleState) {
 	default:
 		p.transition(r, lifecycle.HaltRollout, failure)
 	}
+}
+
+// retryPlacement gives an unverified placement another attempt, because its rollout r was resumed.
+func (p *plan) retryPlacement(r *api.Rollout, at ref) {
+	n, pl := p.at(at)
+	restarted := pl.Unverified.Restarted
+	p.stopPlacement(forRetry, at, "")
+	pl = n.editPlacement(at.at)
+	if n.isReachable() && p.in.CreatedAt.Before(r.ResumedAt) { // another replica's clock is ahead
+		pl.Unverified = &api.Verification{StartedAt: r.ResumedAt, Restarted: restarted}
+	}
+	n.noteFailingNode(pl)
+	p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
 }
 
 // wasNotWorking reports whether an unverified placement was down or absent before it got

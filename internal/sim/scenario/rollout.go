@@ -177,7 +177,7 @@ const (
 )
 
 // repairRollouts does what an operator must before the fleet can converge: it corrects
-// the defective versions that are still desired, resumes paused and halted rollouts,
+// the defective versions that are still desired, resumes paused, halted and reverted rollouts,
 // abandons reboots that the budget can never allow, and releases data that was left behind.
 func (w *simulation) repairRollouts() {
 	for i := 0; i < maxRepairs && len(w.failures) == 0 && w.plane.c != nil; i++ {
@@ -188,11 +188,11 @@ func (w *simulation) repairRollouts() {
 		var steps []string
 		for _, r := range target.Rollouts {
 			switch v := w.versions[imageOf(r.Module, r.To.Version)]; {
-			case v != nil && (v.defect != "" || w.wasReverted(r.Module)):
+			case v != nil && v.defect != "":
 				steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
 			case r.State == api.RolloutStalled && slices.ContainsFunc(r.Nodes, w.isIndispensable):
 				steps = append(steps, "rollout reboot undo")
-			case r.State == api.RolloutPaused || r.State == api.RolloutHalted:
+			case r.State == api.RolloutPaused || r.State == api.RolloutHalted || w.wasReverted(r.Module):
 				steps = append(steps, "rollout "+rolloutName(r)+" resume")
 			}
 		}
@@ -212,7 +212,7 @@ func (w *simulation) repairRollouts() {
 }
 
 // wasReverted reports whether a node has reverted a change to the module, as it does if a fault cuts
-// it off just then. Only a new version ends that.
+// it off just then.
 func (w *simulation) wasReverted(module string) bool {
 	report, _ := w.plane.c.LastPlan()
 	return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool {

@@ -105,6 +105,12 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		}
 		next, allowed := lifecycle.ApplyRollout(r.State, c.event)
 		switch {
+		case c.event == lifecycle.ResumeRollout && !c.force && i >= 0 && r.State == api.RolloutCompleted && hasUnverified(b, r.Module):
+			// The planner retries what was reverted. The rollout stays completed, so that one node cannot
+			// roll the others back.
+			b.Rollouts[i].ResumedAt, b.Reason = t.Now, "the "+r.Title()+" was "+summary
+			r = b.Rollouts[i]
+			return nil
 		case !allowed && r.State == api.RolloutHalted:
 			return c.refuse(r, "it has already halted; continue it with muster rollout resume, or roll it back with muster rollout undo")
 		case !allowed:
@@ -135,6 +141,12 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		return t.RecordOverride(c.override, "rollout/"+r.ID, db.Detail{"operation": c.event, "reason": c.reason})
 	})
 	return r, err
+}
+
+func hasUnverified(b *api.Blueprint, module string) bool {
+	return slices.ContainsFunc(b.Nodes, func(n api.BlueprintNode) bool {
+		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Module == module && p.Unverified != nil })
+	})
 }
 
 // checkUndo returns a conflict unless a module rollout has a version to return to.
