@@ -95,6 +95,7 @@ func TestHarmfulChangesNeedConfirmation(t *testing.T) {
 	f.expect(exitFailed, "y\n", "module rm db", "is not the name of module db")
 	f.expect(exitOK, "db\n", "module rm db"+wait)
 	f.succeed("module set-desired db 1"+wait, "module db returns to its data: db-1 on web[12], db-2 on web[12]")
+	f.succeed("rollout status db -o json", `"name": "db-1"`, `"progress": "verified"`) // so --wait has seen the placements
 	f.succeed("module rm db --yes --abandon-data db" + wait)
 	f.expect(exitOK, "y\n", "module rm web"+wait, "lose 2 of 2 placements")
 	f.succeed("blueprint disable --reason test")

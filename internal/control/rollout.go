@@ -80,13 +80,15 @@ func (s session) describeStarted(ctx context.Context, ref string) (d api.Rollout
 	if err != nil {
 		return d, err
 	}
-	if missing == nil {
-		return planner.DescribeRollout(in, r), nil
+	if missing != nil || r.Module == ref { // r may be from before the module was removed
+		if d, found := planner.DescribeUnrecorded(in, ref); found {
+			return d, nil
+		}
 	}
-	if d, found := planner.DescribeUnrecorded(in, ref); found {
-		return d, nil
+	if missing != nil {
+		return d, missing
 	}
-	return d, missing
+	return planner.DescribeRollout(in, r), nil
 }
 
 func (s session) PauseRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {

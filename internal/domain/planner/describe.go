@@ -27,8 +27,8 @@ func DescribeRollout(in Input, r api.Rollout) api.RolloutDetail {
 	return api.RolloutDetail{Rollout: r}
 }
 
-// DescribeUnrecorded describes a desired module that was deployed before rollouts
-// existed, as a completed rollout without an ID. It reports whether name is one.
+// DescribeUnrecorded describes a removed module that has returned to its placements, which takes
+// no rollout, as a completed rollout without an ID. It reports whether name is one.
 func DescribeUnrecorded(in Input, name string) (d api.RolloutDetail, found bool) {
 	p := loadPlan(&in, newInvalidDeclarations())
 	k := p.moduleStates[name]

@@ -141,7 +141,7 @@ func (p *plan) needsRollout(k *moduleState) bool {
 	if last := k.rollout; last != nil {
 		return !last.To.Equal(k.target) || last.State == api.RolloutRolledBack
 	}
-	// A blueprint from before rollouts existed needs one only for an unfinished update.
+	// A removed module that returns to its placements needs one only to update them.
 	live := false
 	for _, r := range k.all {
 		if _, pl := p.at(r); !pl.HasEnded() {
