@@ -1,6 +1,7 @@
 package control
 
 import (
+	"context"
 	"encoding/base64"
 	"fmt"
 	"testing"
@@ -114,17 +115,26 @@ func TestPauseAfter(t *testing.T) {
 	}
 }
 
-func TestDryRunOfAcceptingARollbackDoesNotPlan(t *testing.T) {
+func TestRefusedOrDryRunAcceptChangesNothing(t *testing.T) {
 	f := newEvidenceFixture(t)
 	m, err := module.Parse("web", []byte(`{"module": "web", "version": 1, "place": {"replicas": 1}, "resources": [{"file": {"path": "/x", "content": "x"}}]}`))
 	f.ok(err)
 	_, err = f.a.As(root).AddModule(t.Context(), api.AddModuleRequest{Module: m})
 	f.ok(err)
-	err = f.a.As(root).AcceptRollback(api.WithDryRun(t.Context()), api.AcceptRollbackRequest{Nodes: []string{f.node.NodeID}})
-	if !api.IsCode(err, api.CodeConflict) {
+	accept := func(ctx context.Context, nodes ...string) error {
+		err := f.a.As(root).AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: nodes})
+		if _, at := f.a.LastPlan(); !at.IsZero() {
+			t.Fatalf("accepting %v ran a planning pass", nodes)
+		}
+		return err
+	}
+	if err := accept(t.Context(), f.node.NodeID); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("accepting a node that is not held: %v, want a conflict", err)
 	}
-	if _, at := f.a.LastPlan(); !at.IsZero() {
-		t.Error("the dry run ran a planning pass")
+	_, err = f.a.store.CheckHold(t.Context(), f.now(), f.node, 7, true)
+	f.ok(err)
+	if err := accept(t.Context(), f.node.NodeID, "00000000-0000-4000-8000-000000000000"); !api.IsCode(err, api.CodeNotFound) {
+		t.Errorf("accepting a held node and an unknown one: %v, want not found", err)
 	}
+	f.ok(accept(api.WithDryRun(t.Context()), f.node.NodeID))
 }

@@ -132,6 +132,10 @@ func (s session) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest
 	if v.Active {
 		return api.Problemf(api.CodeConflict, "cannot accept a rollback in recovery mode, because the planner has not yet updated the declarations; run muster recovery resume first, which releases no node that differs")
 	}
+	// The next steps commit changes of their own, so a refusal has to come first.
+	if err := s.store.CheckHeld(ctx, r.Nodes); err != nil {
+		return err
+	}
 	if err := s.acceptGuestClaims(ctx, r.Nodes); err != nil {
 		return err
 	}

@@ -286,20 +286,37 @@ func (s *Service) SaveDigests(ctx context.Context, now time.Time, by api.Caller,
 	})
 }
 
+// findAcceptableHold returns a node's hold, or a conflict if it has none.
+func findAcceptableHold(from db.Querier, nodeID string) (hold, error) {
+	n, err := store.FindNodeByID(from, nodeID)
+	if err != nil {
+		return hold{}, err
+	}
+	h, err := findHold(from, nodeID)
+	if err == nil && h.generation < 0 {
+		err = api.Problemf(api.CodeConflict, "cannot accept a rollback of node %s: it is not held; see muster recovery show", n.Title())
+	}
+	return h, err
+}
+
+// CheckHeld returns the error with which AcceptRollback would refuse the nodes, if any.
+func (s *Service) CheckHeld(ctx context.Context, nodeIDs []string) error {
+	return s.Read(ctx, "checking held nodes", func(r *db.ReadTx) error {
+		for _, id := range nodeIDs {
+			if _, err := findAcceptableHold(r, id); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
 // AcceptRollback lets held nodes have the database's declarations.
 func (s *Service) AcceptRollback(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	return s.Write(ctx, "accepting a rollback", now, by, func(t *store.Tx) error {
 		for _, id := range nodeIDs {
-			n, err := store.FindNodeByID(t, id)
-			if err != nil {
-				return err
-			}
-			h, err := findHold(t, id)
-			switch {
-			case err != nil:
-			case h.generation < 0:
-				err = api.Problemf(api.CodeConflict, "cannot accept a rollback of node %s: it is not held; see muster recovery show", n.Title())
-			case !h.accepted:
+			h, err := findAcceptableHold(t, id)
+			if err == nil && !h.accepted {
 				_, err = accept(t, h)
 			}
 			if err != nil {
