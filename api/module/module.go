@@ -203,9 +203,10 @@ type Hook struct {
 
 // IsExclusive reports whether a placement starts only on evidence that the one it replaces has
 // stopped, apart from a live hand-over. That holds for a module that moves by restart or live,
-// and for a singleton: one replica or one pinned node, with no explicit strategy.
+// and for a singleton: one replica or one pinned node, with no explicit strategy. A module on
+// each node or disk is never replaced elsewhere. m may be nil.
 func (m *Module) IsExclusive() bool {
-	return m.Moves == Restart || m.Moves == Live || m.Moves == "" && m.Copies() == 1
+	return m != nil && m.Copies() > 0 && (m.Moves == Restart || m.Moves == Live || m.Moves == "" && m.Copies() == 1)
 }
 
 // Copies returns the number of replicas or pinned nodes. It is zero for other modules.
@@ -220,7 +221,7 @@ func (m *Module) StartsFirst() bool { return m.Moves == Live || !m.IsExclusive()
 // with Confirm to reach the control plane, so that one asks only if it says moves: restart.
 func (m *Module) AsksAtBoot() bool {
 	connects := len(m.Place.Pinned) > 0 && m.Confirm != "" && m.Moves == ""
-	return m.IsExclusive() && m.Copies() > 0 && !connects
+	return m.IsExclusive() && !connects
 }
 
 // Surges reports whether a new version replaces replicas instead of restarting them. It does not

@@ -68,8 +68,12 @@ func FindNode(b *api.Blueprint, id string) *api.BlueprintNode {
 }
 
 func versionIn(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
+	return findVersion(b, p.Module, p.Version)
+}
+
+func findVersion(b *api.Blueprint, name string, version int64) *module.Module {
 	for i := range b.Modules {
-		if m := &b.Modules[i]; m.Version == p.Version && m.Name == p.Module {
+		if m := &b.Modules[i]; m.Version == version && m.Name == name {
 			return m
 		}
 	}

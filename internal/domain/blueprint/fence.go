@@ -11,13 +11,29 @@ import (
 // as stopped.
 func MayRun(p *api.BlueprintPlacement) bool { return p.Declared() || p.Since > 0 && !p.Ready }
 
+// IsExclusive reports whether a placement must not run twice, given its own version of its module and
+// the desired one. Either may be nil. Both count, so that a new version cannot end a wait.
+func IsExclusive(own, desired *module.Module) bool { return own.IsExclusive() || desired.IsExclusive() }
+
+// IsExclusiveIn is IsExclusive for a placement of b.
+func IsExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
+	var desired *module.Module
+	for i := range b.Rollouts {
+		if r := &b.Rollouts[i]; r.Module == p.Module && r.State == api.RolloutRolledBack {
+			desired = findVersion(b, p.Module, r.From.Version)
+		} else if r.Module == p.Module {
+			desired = findVersion(b, p.Module, r.To.Version)
+		}
+	}
+	return IsExclusive(versionIn(b, p), desired)
+}
+
 // RunningExclusive returns the name of a placement on the node that must not run twice and
 // is not confirmed to have stopped, or "".
 func RunningExclusive(b *api.Blueprint, nodeID string) string {
 	n := FindNode(b, nodeID)
 	for at := 0; n != nil && at < len(n.Placements); at++ {
-		p := &n.Placements[at]
-		if m := versionIn(b, p); m != nil && m.IsExclusive() && MayRun(p) {
+		if p := &n.Placements[at]; MayRun(p) && IsExclusiveIn(b, p) {
 			return p.Name
 		}
 	}
@@ -34,7 +50,7 @@ func limitOf(m *module.Module) (l limit, exclusive bool) {
 	if l = (limit{m.Copies(), m.StartsFirst()}); m.Guest() != nil {
 		l.copies = 1
 	}
-	return l, m.IsExclusive() && l.copies > 0
+	return l, m.IsExclusive()
 }
 
 // exclusiveModules returns the limit of each module of b whose desired version is exclusive. In

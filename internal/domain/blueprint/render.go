@@ -165,7 +165,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 		}
 		r.fillGuest(p, filled)
-		markWorkloads(filled, p.Paused, r.IsExclusive(p), m.Place.Replicas > 0)
+		markWorkloads(filled, p.Paused, m)
 		d.Parts = append(d.Parts, r.part(p, m, filled))
 		for i := 0; r.undone[p.Module] != nil && i < len(filled); i++ {
 			d.Revocations = append(d.Revocations, r.undone[p.Module].Revocations(p.Version, filled[i].Access(p.Module))...)
@@ -194,19 +194,18 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 	return *limited, nil
 }
 
-// IsExclusive reports whether p must have stopped before another node takes its place.
-func (r *Renderer) IsExclusive(p *api.BlueprintPlacement) bool {
-	m := r.modules[key{p.Module, p.Version}]
-	return m != nil && m.IsExclusive() && p.Kind == api.PlacementService
-}
+// IsExclusive is IsExclusiveIn for the renderer's blueprint.
+func (r *Renderer) IsExclusive(p *api.BlueprintPlacement) bool { return IsExclusiveIn(r.b, p) }
 
 // markWorkloads sets the instructions for stopping the workloads among a placement's resources.
-// A service that a replica has adopted leaves with it, or it would be one copy more than was asked for.
-func markWorkloads(all []resource.Resource, stopped, exclusive, replica bool) {
-	for i := 0; (stopped || exclusive || replica) && i < len(all); i++ {
+// They follow from m, the placement's own version, like the rest of its declaration. A service that a replica
+// or a pinned placement has adopted leaves with it, or it would be one copy more than was asked for.
+func markWorkloads(all []resource.Resource, stopped bool, m *module.Module) {
+	counted := m.Copies() > 0
+	for i := 0; (stopped || counted) && i < len(all); i++ {
 		if r := &all[i]; !r.Absent && r.Ref().RunsProgram() {
 			adopted := r.Service != nil && r.Adopt && r.Resolve != resource.ResolveKeep
-			r.Stopped, r.Exclusive = stopped, exclusive || replica && adopted
+			r.Stopped, r.Exclusive = stopped, m.IsExclusive() || counted && adopted
 		}
 	}
 }

@@ -1,15 +1,18 @@
 package planner
 
-import "muster.internal/api"
+import (
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
+)
 
-// isExclusive reports whether pl must not run twice. Its own version counts as well as
-// the desired one, so a new version cannot end a wait.
+// isExclusive reports whether pl must not run twice.
 func (p *plan) isExclusive(pl *api.BlueprintPlacement) bool {
-	if m := p.versionOf(pl); m != nil && m.IsExclusive() {
-		return true
+	var desired *module.Module
+	if k := p.moduleStates[pl.Module]; k != nil {
+		desired = k.desired
 	}
-	k := p.moduleStates[pl.Module]
-	return k != nil && k.desired != nil && k.desired.IsExclusive()
+	return blueprint.IsExclusive(p.versionOf(pl), desired)
 }
 
 // isUnfenced reports whether pl must not run twice, was lost with its node or disk, and

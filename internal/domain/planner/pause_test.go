@@ -211,10 +211,10 @@ func TestPausedSingletonLosesRemovedKey(t *testing.T) {
 	}
 }
 
-func TestAdoptedServiceLeavesWithItsReplica(t *testing.T) {
+func TestAdoptedServiceLeavesWithItsPlacement(t *testing.T) {
 	const text = `{"module":"app","version":1,"place":%s,
 		"resources":[{"service":{"name":"runtime"}},{"service":{"name":"app"},"adopt":true}]}`
-	for place, want := range map[string]bool{`{"replicas":2}`: true, `{"each_node":true}`: false} {
+	for place, want := range map[string]bool{`{"replicas":2}`: true, `{"pinned":["n1","n2"]}`: true, `{"each_node":true}`: false} {
 		f := newFleet(t)
 		f.add("n1", 0, "")
 		f.add("n2", 0, "")

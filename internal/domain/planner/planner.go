@@ -178,6 +178,9 @@ type moduleState struct {
 	// hasAbandoned means that an operator has given up data of one of the placements.
 	hasAbandoned bool
 
+	byGuest        map[string][]ref // see placementsOfGuest
+	indexedByGuest int              // how much of all it covers
+
 	rollout       *api.Rollout   // the latest rollout, or nil
 	target        api.Revision   // the desired version with the newest secrets
 	starts        *module.Module // what new placements run: the desired or the stable version

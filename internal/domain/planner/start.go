@@ -48,24 +48,22 @@ func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref,
 	if pl.Guest != "" {
 		limit = 1
 	}
-	if len(k.all) < limit && pl.Replaces == "" {
+	all := p.placementsOfGuest(k, pl.Guest)
+	if len(all) < limit && pl.Replaces == "" {
 		return worst, false
 	}
 	sources := map[string]bool{}
-	for i := 0; m.StartsFirst() && i < len(k.all); i++ {
-		n, other := p.at(k.all[i])
-		if other.Guest != pl.Guest {
-			continue
-		}
+	for i := 0; m.StartsFirst() && i < len(all); i++ {
+		n, other := p.at(all[i])
 		if other.ID == pl.Replaces && other.Declared() {
-			return k.all[i], !n.isReachable() && p.isExclusive(other)
+			return all[i], !n.isReachable() && p.isExclusive(other)
 		}
 		sources[other.ID] = other.Declared() || other.ID == pl.ID
 	}
 	copies, worstDoubt := 0, noDoubt
-	for _, r := range k.all {
+	for _, r := range all {
 		n, other := p.at(r)
-		if other.ID == pl.ID || other.Guest != pl.Guest || other.Declared() && sources[other.Replaces] {
+		if other.ID == pl.ID || other.Declared() && sources[other.Replaces] {
 			continue
 		}
 		if !blueprint.MayRun(other) && !p.keepsPlace(k, n, other, pl) {
@@ -77,6 +75,19 @@ func (p *plan) otherCopy(k *moduleState, pl *api.BlueprintPlacement) (worst ref,
 		}
 	}
 	return worst, copies >= limit && worstDoubt > noDoubt
+}
+
+// placementsOfGuest returns the placements of k that belong to a guest or, given "", to none.
+func (p *plan) placementsOfGuest(k *moduleState, guest string) []ref {
+	if k.byGuest == nil {
+		k.byGuest = map[string][]ref{}
+	}
+	for ; k.indexedByGuest < len(k.all); k.indexedByGuest++ { // k.all only grows
+		r := k.all[k.indexedByGuest]
+		_, pl := p.at(r)
+		k.byGuest[pl.Guest] = append(k.byGuest[pl.Guest], r)
+	}
+	return k.byGuest[guest]
 }
 
 // keepsPlace reports whether the stopped placement other, on node n, still counts against the
@@ -187,7 +198,7 @@ func (p *plan) holdBackAccepted() {
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
 			m := p.moduleState(pl.Module).desired
-			if pl.Declared() && !pl.InMigration() && m != nil && m.IsExclusive() && m.Copies() > 0 && p.strays.Blocker(&n.now, pl, m) != "" {
+			if pl.Declared() && !pl.InMigration() && m.IsExclusive() && p.strays.Blocker(&n.now, pl, m) != "" {
 				p.stopPlacement(forStray, ref{i, at}, "another node may be running it")
 			}
 		}
