@@ -7,6 +7,7 @@ type HealthStatus string
 
 const (
 	Healthy        HealthStatus = "healthy"  // available
+	HealthPending  HealthStatus = "pending"  // reserved, and never started
 	HealthStarting HealthStatus = "starting" // started or changed recently, and not yet available
 	HealthStopped  HealthStatus = "stopped"  // kept stopped on purpose, as on a drained node
 	HealthFlapping HealthStatus = "flapping" // interrupted repeatedly, so each recovery counts only after a delay

@@ -77,7 +77,7 @@ func (c *Control) collectFleet(s metrics.Scrape) {
 		addCounts(s, diskHealthGauge, health, api.DiskHealthy, api.DiskFailing, api.DiskUnknown, api.DiskPending)
 	}
 	addCounts(s, placementsGauge, fleet.Placements, api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving)
-	addCounts(s, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthStarting, api.HealthStopped, api.HealthFlapping, api.Unhealthy, api.HealthUnknown)
+	addCounts(s, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthPending, api.HealthStarting, api.HealthStopped, api.HealthFlapping, api.Unhealthy, api.HealthUnknown)
 	overdue := snapshot.OverduePlacements()
 	s.Add(overdueGauge, float64(len(overdue)))
 	for _, p := range overdue[:min(len(overdue), maxModuleSeries)] {

@@ -22,7 +22,7 @@ func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 	// The API orders by ID, which means nothing to a reader.
 	slices.SortFunc(placements.Items, func(a, b api.PlacementRecord) int {
 		urgency := func(p api.PlacementRecord) int {
-			return slices.Index([]api.HealthStatus{api.HealthStarting, api.HealthUnknown, api.HealthFlapping, api.Unhealthy}, orZero(p.Status).Health)
+			return slices.Index([]api.HealthStatus{api.HealthPending, api.HealthStarting, api.HealthUnknown, api.HealthFlapping, api.Unhealthy}, orZero(p.Status).Health)
 		}
 		return cmp.Or(urgency(b)-urgency(a), cmp.Compare(a.Module, b.Module), len(a.Name)-len(b.Name), cmp.Compare(a.Name, b.Name), b.CreatedAt.Compare(a.CreatedAt))
 	})

@@ -31,6 +31,7 @@ func TestHealthOfPlacements(t *testing.T) {
 		{"outdated verdict", func(n *N, _ *P) { n.Seen.Placements[0].Outdated = true }, api.HealthUnknown, 1},
 		{"not applied", func(_ *N, p *P) { p.Since = 4 }, api.HealthStarting, 0},
 		{"drained", func(_ *N, p *P) { p.State, p.Held = api.PlacementReserved, true }, api.HealthStopped, 0},
+		{"never started", func(_ *N, p *P) { p.State, p.Held, p.Since = api.PlacementReserved, true, 0 }, api.HealthPending, 0},
 		{"reverted", func(n *N, p *P) { p.Unverified, n.Seen.Reverts = &api.Verification{}, []resource.Revert{{Part: p.ID}} }, api.Unhealthy, 0},
 		{"crashed", func(n *N, _ *P) { crash(n) }, api.Unhealthy, 1},
 		{"just started", func(n *N, p *P) { crash(n); p.Unverified = &api.Verification{StartedAt: now} }, api.HealthStarting, 1},

@@ -249,7 +249,7 @@ func verifyNodes(t tester, in planner.Input, parent, b *api.Blueprint) {
 			fresh, added = true, added.Plus(m.Requests)
 			early := p.Kind == api.PlacementBase || p.Kind == api.PlacementPerDisk
 			may := x.Registration == api.Approved && (x.Policy == api.PolicyInService && x.State == api.NodeInService ||
-				early && m.RunsWhileDrained() && x.Policy == api.PolicyQuiesce && n.State == api.NodeQuiesced ||
+				m.RunsWhileDrained() && x.Policy == api.PolicyQuiesce && n.State == api.NodeQuiesced ||
 				early && (x.Policy == api.PolicyInService || x.Policy == api.PolicyNoProvision) && (x.State == api.NodeInService || x.State == api.NodeInitializing))
 			if !may {
 				t.Errorf("%s is new on %s, which is %s, %s, %s", p.Name, n.ID, x.Registration, x.Policy, x.State)

@@ -170,10 +170,11 @@ func TestSharedWorkloadKeepsRunning(t *testing.T) {
 	}
 }
 
-func TestNewBaseModuleReachesDrainedNode(t *testing.T) {
-	for fields, want := range map[string]string{`,"base":true`: appRunning, "": ""} {
+func TestNewModuleReachesDrainedNodeOrWaits(t *testing.T) {
+	for fields, want := range map[string]string{`,"base":true`: appRunning, "": appRunning, stopsOnDrain: ""} {
 		f := newFleet(t)
 		f.add("n1", 0, "")
+		f.add("n2", 0, "")
 		f.converge()
 		f.setPolicy("n1", api.PolicyQuiesce)
 		f.want(appModule(1, "a", eachNode+fields))
@@ -181,6 +182,11 @@ func TestNewBaseModuleReachesDrainedNode(t *testing.T) {
 		if f.expectDeclared("n1", want); f.node("n1").State != api.NodeQuiesced {
 			t.Errorf("n1 is %s", f.node("n1").State)
 		}
+		if want == "" {
+			f.wantReport("app is pending on n1: its node is")
+		}
+		f.setPolicy("n1", api.PolicyInService)
+		f.expectDeclared("n1", appRunning)
 	}
 }
 

@@ -263,10 +263,17 @@ func (p *plan) isSurplusCanary(k *moduleState, pl *api.BlueprintPlacement) bool 
 func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	n, m := &p.nodes[i], k.starts
 	d := n.disk(disk)
-	if p.invalid.modules[k.name] || n.ineligibleReason(m) != "" || p.unmetRequirement(n, m) != "" || d != nil && !n.diskUsable(d) {
+	ineligible := n.ineligibleReason(m)
+	drained := ineligible == describePolicy(api.PolicyQuiesce) && n.in.Seen != nil
+	if p.invalid.modules[k.name] || ineligible != "" && !drained || p.unmetRequirement(n, m) != "" || d != nil && !n.diskUsable(d) {
 		return
 	}
 	at := subject{node: n.now.ID, disk: disk, module: k.name}
+	if drained {
+		k.deferred = append(k.deferred, n.now.ID)
+		p.reportWait(at, "%s is pending on %s: its node is %s", k.name, n.title(), ineligible)
+		return
+	}
 	if kindOf(m) == api.PlacementPerDisk {
 		if reason := p.notInitialized(n); reason != "" {
 			p.reportWait(at, "%s is pending on disk %s of %s: %s", k.name, n.diskTitle(disk), n.title(), reason)

@@ -192,7 +192,7 @@ type moduleState struct {
 	refused       bool     // a node that the module selects cannot take it
 	unremoved     int      // placements that are waiting to be removed
 	removing      int      // placements that are being removed, or -1 until counted
-	deferred      []string // disconnected nodes that get the module later
+	deferred      []string // disconnected or drained nodes that get the module later
 	probes        int      // nodes that were asked to confirm that they are alive
 }
 
