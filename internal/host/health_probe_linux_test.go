@@ -186,3 +186,35 @@ func TestWatchSeesDisks(t *testing.T) {
 		t.Errorf("disk presence is %q, want %q", got, there)
 	}
 }
+
+// An exclusive container has no restart policy, so the agent applies again when it fails.
+func TestFailedExclusiveContainerTriggersAnApply(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		restart, want string
+		mayStart      []string
+	}{{"", agent.TriggerContainer, []string{"p"}}, {"always", "", []string{"p"}}, {"", "", nil}} {
+		l := listen(t, fmt.Sprintf("127.0.0.1:%d", testbed.Port()))
+		d := &resource.Declaration{
+			Generation: 1, Exclusive: []string{"p"}, MayStart: c.mayStart,
+			Resources: []resource.Resource{{Container: &resource.Container{Name: "job", Image: "job", Restart: c.restart}}},
+			Workloads: []resource.Workload{{ID: "p", Resources: []resource.Ref{"container:job"}}},
+			Checks:    []resource.Check{{ID: "p", Port: portOf(t, l)}},
+		}
+		m := newMonitor("boot", nil)
+		m.setDeclaration(d, resource.Report{})
+		m.probeOnce(t.Context())
+		if got := m.takeTrigger(); got != "" {
+			t.Errorf("%+v: trigger %q while it is healthy", c, got)
+		}
+		l.Close()
+		for _, want := range []string{c.want, ""} { // further attempts are left to the backoff
+			d.Generation++ // so that a single probe changes the verdict
+			m.setDeclaration(d, resource.Report{})
+			m.probeOnce(t.Context())
+			if got := m.takeTrigger(); got != want {
+				t.Errorf("%+v: trigger %q, want %q", c, got, want)
+			}
+		}
+	}
+}

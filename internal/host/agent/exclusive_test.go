@@ -149,3 +149,22 @@ func TestExclusivePlacementsNeedAnAnswerInEachBoot(t *testing.T) {
 		}
 	}
 }
+
+func TestCrashedExclusiveContainerIsRestarted(t *testing.T) {
+	const text, job = `resources: [{container: {name: job, image: job}}]`, "container:job"
+	exclusive := func(w *Work) {
+		d := w.Declaration
+		d.Workloads = []resource.Workload{{ID: "one", Resources: []resource.Ref{job}}}
+		d.Exclusive, d.MayStart, w.Trigger = []string{"one"}, []string{"one"}, TriggerContainer
+	}
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	apply(t, m, l, text, exclusive)
+	for crash := range maxDriftReverts + 2 { // it is never given up as drift
+		m.resources[job][resource.FieldRunning], m.resources[job][resource.FieldFailure] = resource.No, "it ran out of memory"
+		r := apply(t, m, l, text, exclusive)
+		if s := m.resources[job]; s[resource.FieldRunning] != resource.Yes || s[resource.FieldRestart] != neverRestart || !r.Lines[0].Crashed {
+			t.Fatalf("crash %d: %v\n%s", crash, s, summarize(r))
+		}
+	}
+}
