@@ -1,143 +1,18 @@
 package planner_test
 
 import (
-	"flag"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	"pgregory.net/rapid"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
-
-// An application records what the commands of modules have seen and done.
-type application struct {
-	// reliedOn holds the placements that were running when a command last said yes, by kind and
-	// placement ID.
-	reliedOn  map[string][]string
-	out       map[string]bool   // names of the placements whose drain has begun and was not canceled
-	forgotten map[string]string // environment of the forget command, by the gone placement's name
-}
-
-// runTasks runs a host's module commands once. They succeed unless the host refuses them.
-func (f *fleet) runTasks(n *planner.Node, h *host) map[string][]api.TaskResult {
-	if f.app.out == nil {
-		f.app = application{map[string][]string{}, map[string]bool{}, map[string]string{}}
-	}
-	results := map[string][]api.TaskResult{}
-	for _, c := range h.commands {
-		for i := 0; i < len(c.Tasks) && !n.IgnoresTasks; i++ {
-			task := c.Tasks[i]
-			refusal := h.refuses[string(task.Kind)+" "+c.Name]
-			results[c.ID] = append(results[c.ID], api.TaskResult{TaskID: task.TaskID, OK: refusal == "", Output: refusal})
-			switch {
-			case task.Kind == resource.TaskDrain:
-				f.app.out[c.Name] = true
-			case refusal != "":
-			case task.Kind == resource.TaskCancel:
-				delete(f.app.out, c.Name)
-			case task.Kind == resource.TaskForget:
-				name := strings.TrimPrefix(task.Environment[1], "MUSTER_GONE_NAME=")
-				f.app.forgotten[name] = strings.Join(task.Environment, " ") + " by " + c.Name
-				delete(f.app.out, name)
-			}
-			if key := fmt.Sprint(task.TaskID, c.ID); refusal == "" && f.app.reliedOn[key] == nil { // the first answer is the most outdated
-				for _, other := range f.hosts {
-					for id := range other.runs {
-						f.app.reliedOn[key] = append(f.app.reliedOn[key], id)
-					}
-				}
-			}
-		}
-	}
-	return results
-}
-
-// verifyHandOvers checks that a plan removes a placement with a drain command, or stops one with
-// ok_to_stop, only on an answer that did not rely on another that was leaving.
-func (f *fleet) verifyHandOvers(in planner.Input, b *api.Blueprint) {
-	f.t.Helper()
-	for i := 0; in.Parent != nil && i < len(in.Parent.Nodes); i++ {
-		share := &in.Parent.Nodes[i]
-		k := slices.IndexFunc(in.Nodes, func(n planner.Node) bool { return n.ID == share.ID })
-		for _, was := range share.Placements {
-			m, is := findModule(in.Parent, was.Module, was.Version), findPlacement(b, was.ID)
-			if k < 0 || is == nil || !m.HasCommands() || was.Since == 0 || is.State == api.PlacementLost || is.Retained || !slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.Module == m.Name }) {
-				continue
-			}
-			n := &in.Nodes[k]
-			arriving := was.Replaces != "" && was.State == api.PlacementReserved && !was.Held
-			if m.Drains() && (was.Declared() || was.Held) && is.State == api.PlacementRemoved && !arriving && n.State != api.NodeDecommissioned {
-				if was.Drain == nil || was.Drain.Canceled {
-					f.t.Fatalf("%s was removed without a drain", was.Name)
-				}
-				f.verifyAnswer(n, b, &was, blueprint.DrainTask(was.Drain), func(other *api.BlueprintPlacement) bool { return other.State == api.PlacementRemoved })
-			}
-			if m.Commands().OKToStop != nil && isUp(n, &was) && !n.Forced && (!is.Declared() || is.Since != was.Since) && !onExpungedDisk(n, &was) {
-				if was.StopCheck == nil {
-					f.t.Fatalf("%s was stopped without asking", was.Name)
-				}
-				f.verifyAnswer(n, b, &was, blueprint.StopTask(was.StopCheck), func(other *api.BlueprintPlacement) bool {
-					return !other.Declared() && other.State != api.PlacementLost && !slices.Contains(was.StopCheck.Together, other.ID)
-				})
-			}
-		}
-	}
-}
-
-func (f *fleet) verifyAnswer(n *planner.Node, b *api.Blueprint, p *api.BlueprintPlacement, task resource.TaskID, isMissing func(*api.BlueprintPlacement) bool) {
-	f.t.Helper()
-	if n.Disconnected || n.Seen.Age > planner.MaxEvidenceAge || !slices.Contains(n.Seen.Tasks[p.ID], api.TaskResult{TaskID: task, OK: true}) {
-		f.t.Fatalf("%s was stopped without a current yes to %s", p.Name, task.Kind)
-	}
-	for _, share := range b.Nodes {
-		for _, other := range share.Placements {
-			if other.ID != p.ID && other.Module == p.Module && share.State != api.NodeDecommissioned && isMissing(&other) && slices.Contains(f.app.reliedOn[fmt.Sprint(task, p.ID)], other.ID) {
-				f.t.Fatalf("the yes of %s to %s may have relied on %s, which has stopped", p.Name, task.Kind, other.Name)
-			}
-		}
-	}
-}
-
-// storeModule returns a module that has every command, with the given placement rule.
-func storeModule(version any, place string) string {
-	return fmt.Sprintf(`{"module":"store","version":%v,"place":%s,"health":{"ok_to_stop":["ok"]},"hand_over":{"drain":["drain"],"cancel":["cancel"],"forget":["forget"]},
-"resources":[{"file":{"path":"/srv/{{ placement.name }}","content":"data"}}]}`, version, place)
-}
-
-func newStoreFleet(t *testing.T, place string) *fleet {
-	f := newFleet(t)
-	for _, id := range []string{"a", "b", "c"} {
-		f.add(id, 2, "role=store")
-	}
-	f.want(storeModule(1, place))
-	f.converge()
-	return f
-}
-
-func (f *fleet) wantReport(text string) {
-	f.t.Helper()
-	if !strings.Contains(f.lastReport(), text) {
-		f.t.Fatalf("the report lacks %q:\n%s", text, f.lastReport())
-	}
-}
-
-// refuseAll makes a command fail for every placement, or succeed if output is empty.
-func (f *fleet) refuseAll(kind resource.TaskKind, output string) {
-	for _, n := range f.target.Nodes {
-		for _, p := range n.Placements {
-			f.hosts[n.ID].refuses[string(kind)+" "+p.Name] = output
-		}
-	}
-}
 
 func TestEveryDepartureWaitsForTheDrain(t *testing.T) {
 	const perDisk, perNode, replicas, pinned = `{"each_disk":true}`, `{"each_node":true,"where":{"role":"store"}}`, `{"replicas":2,"where":{"role":"store"}}`, `{"pinned":["a","b"]}`
@@ -578,63 +453,4 @@ func TestRevertRemovesNoPlacementWithData(t *testing.T) {
 	f.revert("a", "store", "a typo")
 	f.plan()
 	f.wantReport("store-a stays on a although its node reverted the change")
-}
-
-// TestRandomHistoriesWithHandOvers relies on verifyHandOvers and verifyDNS, and expects every hand-over to end.
-func TestRandomHistoriesWithHandOvers(t *testing.T) {
-	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
-		f.Value.Set("10")
-		defer f.Value.Set(f.DefValue)
-	}
-	rapid.Check(t, func(rt *rapid.T) {
-		w := &randomFleet{T: rt, f: newFleet(rt), version: 1}
-		for range 4 {
-			w.addNode()
-		}
-		w.want("time")
-		w.want(rapid.SampledFrom([]string{"osd", "shard", "ring", "solo"}).Draw(rt, "module"))
-		if rapid.Bool().Draw(rt, "dns") {
-			w.f.budget = api.DefaultBudget
-			w.want("dns")
-		}
-		w.f.convergeDNS()
-		for range rapid.IntRange(20, 80).Draw(rt, "steps") {
-			w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 0, 5 * time.Second, time.Minute}).Draw(rt, "wait"))
-			w.step()
-			switch rapid.IntRange(0, 7).Draw(rt, "next") {
-			case 0:
-				kinds := []resource.TaskKind{resource.TaskDrain, resource.TaskCancel, resource.TaskForget, resource.TaskOKToStop}
-				w.f.refuseAll(rapid.SampledFrom(kinds).Draw(rt, "command"), rapid.SampledFrom([]string{"", "no"}).Draw(rt, "answer"))
-			case 1:
-				w.operatorAction()
-			case 2, 3:
-				w.f.plan()
-				w.f.deploy()
-			case 4, 5:
-				w.f.plan()
-				w.f.deploy(w.anyNode().ID)
-			}
-		}
-		w.clearFaults()
-		for i := range w.f.nodes {
-			if n := &w.f.nodes[i]; n.Policy == api.PolicyQuiesce {
-				n.Policy = api.PolicyInService
-			}
-		}
-		for w.f.convergeDNS(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses(); {
-			w.f.convergeDNS()
-		}
-		w.checkConverged()
-		for _, h := range planner.Health(w.f.input()).HandOvers {
-			if h.Step != api.HandOverDrained && len(w.f.where(h.Module)) > 0 {
-				rt.Errorf("%s is still %s\n%s", h.Name, h.Summary(), w.f.lastReport())
-			}
-		}
-	})
-}
-
-func init() {
-	for name, place := range map[string]string{"osd": `{"each_disk":true}`, "shard": `{"each_node":true,"where":{"role":"front"}}`, "ring": `{"replicas":COUNT},"moves":"surge"`, "solo": `{"replicas":COUNT},"moves":"restart"`} {
-		templates[name] = strings.NewReplacer(`"store"`, `"`+name+`"`, `"data"`, `"VERSION"`).Replace(storeModule("VERSION", place+`,"ports":{"from":20000,"to":20099}`))
-	}
 }

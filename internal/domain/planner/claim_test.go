@@ -1,0 +1,76 @@
+package planner_test
+
+import (
+	"slices"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+)
+
+// After a restore, the database says that the guest is on n1, although it has moved to n2.
+func TestGuestAfterDatabaseRestore(t *testing.T) {
+	for _, expunged := range []bool{false, true} {
+		f := startGuest(t, 3, cephDisk)
+		backup, seen := f.target, f.node("n2").Seen
+		f.node("n1").Policy = api.PolicyQuiesce
+		f.settle()
+		f.wantRunning("n2")
+		f.target, f.cleaned = backup, map[string]bool{}
+		n1, n2 := f.node("n1"), f.node("n2")
+		n1.Policy, n1.State, n1.Held = api.PolicyInService, api.NodeInService, true
+		n2.Seen, n2.Unchecked, n2.Disconnected = seen, true, true
+		f.lost = map[string]blueprint.LostState{"n1": {}, "n2": {Unknown: true}}
+		if expunged {
+			f.expunge("n1")
+			f.fence("n1")
+			delete(f.lost, "n1")
+		}
+		f.settle()
+		f.wantRunning("n2")
+		n2.Unchecked, n2.Disconnected, n2.Held = false, false, true
+		f.lost["n2"] = blueprint.LostState{Workloads: []resource.Ref{"vm:vm-1"}}
+		f.settle()
+		claims := planner.GuestClaims(f.input())
+		if !slices.Equal(claims, []planner.GuestClaim{{Node: "n2", Guest: "vm-1"}}) || f.target.Guests[0].Node != "n1" {
+			t.Fatalf("before an admin accepts: claims %+v, guest %+v", claims, f.target.Guests[0])
+		}
+		f.accepting = []string{"n2"}
+		f.round()
+		f.wantReport("vm-1 stays on n2")
+		n1.Held, n2.Held, f.lost, f.accepting = false, false, nil, nil
+		f.settle()
+		f.wantRunning("n2")
+	}
+}
+
+func TestGuestClaimsThatDoNotCount(t *testing.T) {
+	claim := blueprint.LostState{Workloads: []resource.Ref{"vm:vm-1"}}
+	for name, arrange := range map[string]func(f *guestFleet){
+		"the database never went back":  func(f *guestFleet) { f.lost = nil },
+		"the node has no hypervisor":    func(f *guestFleet) { f.node("n2").Seen.Profile.Hypervisor = nil },
+		"the module does not select it": func(f *guestFleet) { f.node("n2").Labels = nil },
+		"the guest runs where it was":   func(f *guestFleet) { f.lost["n1"] = claim },
+		"its owner has not reported":    func(f *guestFleet) { f.lost["n1"] = blueprint.LostState{Unknown: true} },
+		"another node claims it too":    func(f *guestFleet) { f.lost["n3"] = claim },
+		"another node is accepted":      func(f *guestFleet) { f.accepting = []string{"n3"} },
+	} {
+		f := newGuestFleet(t, 3)
+		for i := range f.nodes {
+			f.nodes[i].Labels = labelsOf("role=host")
+		}
+		f.want(guestModule(1, 1, cephDisk, `"replicas":1`, `"replicas":1,"where":{"role":"host"}`))
+		f.settle()
+		f.node("n1").Held, f.node("n2").Held = true, true
+		f.lost, f.accepting = map[string]blueprint.LostState{"n1": {}, "n2": claim}, []string{"n2"}
+		if b, _ := planner.Plan(f.input()); b.Guests[0].Node != "n2" {
+			t.Fatal("the claim does not count to begin with")
+		}
+		arrange(f)
+		if f.plan(); f.target.Guests[0].Node != "n1" {
+			t.Errorf("%s: the guest went to %s", name, f.target.Guests[0].Node)
+		}
+	}
+}

@@ -1,0 +1,74 @@
+package planner_test
+
+import (
+	"flag"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/planner"
+)
+
+// TestRandomHistoriesWithHandOvers relies on verifyHandOvers and verifyDNS, and expects every hand-over to end.
+func TestRandomHistoriesWithHandOvers(t *testing.T) {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+		f.Value.Set("10")
+		defer f.Value.Set(f.DefValue)
+	}
+	rapid.Check(t, func(rt *rapid.T) {
+		w := &randomFleet{T: rt, f: newFleet(rt), version: 1}
+		for range 4 {
+			w.addNode()
+		}
+		w.want("time")
+		w.want(rapid.SampledFrom([]string{"osd", "shard", "ring", "solo"}).Draw(rt, "module"))
+		if rapid.Bool().Draw(rt, "dns") {
+			w.f.budget = api.DefaultBudget
+			w.want("dns")
+		}
+		w.f.convergeDNS()
+		for range rapid.IntRange(20, 80).Draw(rt, "steps") {
+			w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 0, 5 * time.Second, time.Minute}).Draw(rt, "wait"))
+			w.step()
+			switch rapid.IntRange(0, 7).Draw(rt, "next") {
+			case 0:
+				kinds := []resource.TaskKind{resource.TaskDrain, resource.TaskCancel, resource.TaskForget, resource.TaskOKToStop}
+				w.f.refuseAll(rapid.SampledFrom(kinds).Draw(rt, "command"), rapid.SampledFrom([]string{"", "no"}).Draw(rt, "answer"))
+			case 1:
+				w.operatorAction()
+			case 2, 3:
+				w.f.plan()
+				w.f.deploy()
+			case 4, 5:
+				w.f.plan()
+				w.f.deploy(w.anyNode().ID)
+			}
+		}
+		w.clearFaults()
+		for i := range w.f.nodes {
+			if n := &w.f.nodes[i]; n.Policy == api.PolicyQuiesce {
+				n.Policy = api.PolicyInService
+			}
+		}
+		for w.f.convergeDNS(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses(); {
+			w.f.convergeDNS()
+		}
+		w.checkConverged()
+		for _, h := range planner.Health(w.f.input()).HandOvers {
+			if h.Step != api.HandOverDrained && len(w.f.where(h.Module)) > 0 {
+				rt.Errorf("%s is still %s\n%s", h.Name, h.Summary(), w.f.lastReport())
+			}
+		}
+	})
+}
+
+func init() {
+	for name, place := range map[string]string{"osd": `{"each_disk":true}`, "shard": `{"each_node":true,"where":{"role":"front"}}`, "ring": `{"replicas":COUNT},"moves":"surge"`, "solo": `{"replicas":COUNT},"moves":"restart"`} {
+		templates[name] = strings.NewReplacer(`"store"`, `"`+name+`"`, `"data"`, `"VERSION"`).Replace(storeModule("VERSION", place+`,"ports":{"from":20000,"to":20099}`))
+	}
+}
