@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -136,5 +137,7 @@ func TestRefusedOrDryRunAcceptChangesNothing(t *testing.T) {
 	if err := accept(t.Context(), f.node.NodeID, "00000000-0000-4000-8000-000000000000"); !api.IsCode(err, api.CodeNotFound) {
 		t.Errorf("accepting a held node and an unknown one: %v, want not found", err)
 	}
-	f.ok(accept(api.WithDryRun(t.Context()), f.node.NodeID))
+	if err := accept(api.WithDryRun(t.Context()), f.node.NodeID); !errors.Is(err, api.ErrDryRun) {
+		t.Errorf("a dry run of accepting a held node: %v", err)
+	}
 }

@@ -60,7 +60,8 @@ func (n *node) ineligibleReason(m *module.Module) string {
 	kind := kindOf(m)
 	early := kind == api.PlacementBase || kind == api.PlacementPerDisk
 	// A drained node may stay so for weeks, and needs its accounts and its firewall meanwhile.
-	drained := m.RunsWhileDrained() && n.in.Policy == api.PolicyQuiesce && n.now.State == api.NodeQuiesced && !n.rebooting
+	drained := m.RunsWhileDrained() && n.in.Policy == api.PolicyQuiesce && !n.rebooting &&
+		n.in.State == api.NodeQuiesced && n.now.State == api.NodeQuiesced
 	if !drained && n.in.Policy != api.PolicyInService && !(early && n.in.Policy == api.PolicyNoProvision) {
 		return describePolicy(n.in.Policy)
 	}
