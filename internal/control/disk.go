@@ -41,12 +41,11 @@ func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRe
 	if x.ConfirmOff {
 		return api.NodeDisk{}, api.Invalid("confirm_off", "applies only to nodes; a disk's placements are replaced when its agent confirms or its node is fenced")
 	}
-	var d api.NodeDisk
-	err := s.guardLoss(ctx, nil, []string{diskID}, x.AbandonData, func(ctx context.Context) (err error) {
-		d, err = s.store.TransitionDisk(ctx, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
-		return err
-	})
-	return d, err
+	guarded, err := s.guardLoss(ctx, nil, []string{diskID}, x.AbandonData)
+	if err != nil {
+		return api.NodeDisk{}, err
+	}
+	return s.store.TransitionDisk(guarded, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
 }
 
 func (s session) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {

@@ -24,12 +24,11 @@ func (s session) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRe
 	if err != nil {
 		return api.Erasure{}, err
 	}
-	var e api.Erasure
-	err = s.guardLoss(ctx, nil, []string{plan.DiskID}, r.AbandonData, func(ctx context.Context) (err error) {
-		e, err = s.store.EraseDisk(ctx, s.now(), s.by, nodeID, r)
-		return err
-	})
-	return e, err
+	guarded, err := s.guardLoss(ctx, nil, []string{plan.DiskID}, r.AbandonData)
+	if err != nil {
+		return api.Erasure{}, err
+	}
+	return s.store.EraseDisk(guarded, s.now(), s.by, nodeID, r)
 }
 
 func (s session) Erasures(ctx context.Context, f api.ErasureFilter) (api.Page[api.Erasure], error) {

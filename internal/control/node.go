@@ -156,11 +156,11 @@ func (s session) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRe
 	if err := s.checkMayErase(ctx, x.Erase); err != nil {
 		return api.NodeDetail{}, err
 	}
-	var d api.NodeDetail
-	err := s.guardLoss(ctx, []string{nodeID}, nil, x.AbandonData, func(ctx context.Context) (err error) {
-		d, err = s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)
-		return err
-	})
+	guarded, err := s.guardLoss(ctx, []string{nodeID}, nil, x.AbandonData)
+	if err != nil {
+		return api.NodeDetail{}, err
+	}
+	d, err := s.store.ExpungeNode(guarded, s.now(), s.by, nodeID, x)
 	if err == nil {
 		d.Erasure, err = s.machineErasure(ctx, d.Node)
 	}

@@ -1,6 +1,10 @@
 package control_test
 
 import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -63,6 +67,41 @@ func TestExpungedStarts(t *testing.T) {
 		if e.Subject == "node/"+w.node || strings.HasSuffix(e.Subject, w.uuid) {
 			t.Errorf("unexpected audit entry: %s %s", e.Action, e.Subject)
 		}
+	}
+}
+
+// Two expunges that have both read the fleet cannot each count on the other's copy of the data.
+func TestConcurrentExpungesKeepACopy(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, postgresURL(t))
+	f := p.newWorkers()
+	nodes := []*worker{f.add(nil), f.add(nil)}
+	f.addModules(`{module: wiki, version: 1, place: {each_node: true}, resources: [
+		{container: {name: wiki, image: wiki, mounts: [{source: store, target: /data}]}}]}`)
+	expunge := func(ctx context.Context, w *worker) error {
+		return errorOf(p.admin.ExpungeNode(ctx, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
+	}
+	f.waitFor("both have a copy", func() bool {
+		health, err := p.admin.FleetHealth(t.Context())
+		return err == nil && health.Modules["wiki"].Healthy == 2 && !slices.ContainsFunc(nodes, func(w *worker) bool {
+			return !errors.Is(expunge(api.WithDryRun(t.Context()), w), api.ErrDryRun)
+		})
+	})
+	var guarded []context.Context
+	for _, w := range nodes {
+		ctx, err := p.c.GuardLoss(t.Context(), []string{w.node}, nil, nil)
+		f.ok(err)
+		guarded = append(guarded, ctx)
+	}
+	results := make(chan error, len(nodes))
+	for i, w := range nodes {
+		go func() {
+			results <- errorOf(f.s.ExpungeNode(guarded[i], time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
+		}()
+	}
+	first, second := <-results, <-results
+	if impacts := api.ImpactsOf(cmp.Or(first, second)); first != nil && second != nil || len(impacts) != 1 || !impacts[0].Effect.LastCopy {
+		t.Errorf("got %v and %v, want one success and one refusal", first, second)
 	}
 }
 

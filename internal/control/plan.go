@@ -2,11 +2,9 @@ package control
 
 import (
 	"context"
-	"errors"
-	"slices"
-	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
 )
@@ -47,23 +45,11 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	return d, nil
 }
 
-// guardLoss sends a request that treats nodes or disks as lost. It refuses it if one that still works
-// has the last copy of a module's data, unless abandon names that module.
-func (c *Control) guardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string, request func(context.Context) error) error {
-	in, _, err := c.readInput(ctx, false)
-	if err != nil {
-		return err
-	}
-	impacts := slices.DeleteFunc(planner.LossImpacts(in, nodeIDs, diskIDs), func(i api.Impact) bool { return !i.AbandonsData })
-	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
-		return request(ctx)
-	}
-	if err := request(api.WithDryRun(ctx)); !errors.Is(err, api.ErrDryRun) { // no confirmation would help
-		return err
-	}
-	p := api.Unconfirmed(impacts)
-	p.Detail = strings.Replace(p.Detail, `"confirm"`, `"abandon_data"`, 1)
-	return p
+// guardLoss returns the context for a request that treats nodes or disks as lost. Its transaction
+// fails if one that still works has the last copy of a module's data, unless abandon names that module.
+func (c *Control) guardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string) (context.Context, error) {
+	seen, _, err := c.readInput(ctx, false)
+	return store.WithGuard(ctx, func(t *store.Tx) error { return t.CheckLoss(seen, nodeIDs, diskIDs, abandon) }), err
 }
 
 // readInput returns the planner input for the current fleet. If planning has never been

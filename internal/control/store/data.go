@@ -2,10 +2,12 @@ package store
 
 import (
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
 )
 
 // ActionAbandonData is the audit action for an operator's decision to give up data.
@@ -48,6 +50,36 @@ func (t *Tx) AbandonData(all []blueprint.Abandonment) error {
 	}
 	_, _, err = t.PutTarget(prev, &parent.Blueprint, encoded)
 	return err
+}
+
+var keptHardwareQuery = db.Define("impact/kept", `
+SELECT node_id FROM nodes WHERE state <> 'decommissioned' AND policy <> 'expunged' UNION ALL
+SELECT disk_id FROM disks WHERE state <> 'decommissioned' AND policy <> 'expunged'`)
+
+// CheckLoss refuses to treat nodes or disks as lost if one that still works has the last copy of a
+// module's data, unless abandon names that module. seen has the agents' evidence. The placements and
+// what is expunged are read again, so that concurrent requests cannot count on each other's copies.
+func (t *Tx) CheckLoss(seen planner.Input, nodeIDs, diskIDs, abandon []string) (err error) {
+	if _, seen.Parent, err = t.Store.FindTargetBlueprint(t); err != nil || seen.Parent == nil {
+		return err
+	}
+	kept := map[string]bool{}
+	if err := t.Each(keptHardwareQuery, nil, func(scan func(...any) error) error {
+		var id string
+		err := scan(&id)
+		kept[id] = true
+		return err
+	}); err != nil {
+		return err
+	}
+	planner.AssumeExpunged(&seen, func(id string) bool { return !kept[id] })
+	impacts := slices.DeleteFunc(planner.LossImpacts(seen, nodeIDs, diskIDs), func(i api.Impact) bool { return !i.AbandonsData })
+	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
+		return nil
+	}
+	p := api.Unconfirmed(impacts)
+	p.Detail = strings.Replace(p.Detail, `"confirm"`, `"abandon_data"`, 1)
+	return p
 }
 
 // checkKeepsData refuses a blueprint that gives up data which no operator has named.

@@ -122,7 +122,7 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 		if t = (&Tx{Tx: inner, Store: s}); by.IsMachine() {
 			t.LimitAudit()
 		}
-		err := t.writeOnce(ctx, f)
+		err := t.writeOnce(ctx, guarded(ctx, f))
 		if err := cmp.Or(t.checkUnreadableIsLost(), err); err != nil {
 			return err
 		}
@@ -135,4 +135,23 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 		t.spendAuditBudget()
 	}
 	return err
+}
+
+type guardContextKey struct{}
+
+// WithGuard returns a context in which a write fails if guard does. guard runs in the same transaction
+// and sees the state before the change. It is for checks that need evidence from outside the database.
+func WithGuard(ctx context.Context, guard func(*Tx) error) context.Context {
+	return context.WithValue(ctx, guardContextKey{}, guard)
+}
+
+func guarded(ctx context.Context, f func(*Tx) error) func(*Tx) error {
+	guard, _ := ctx.Value(guardContextKey{}).(func(*Tx) error)
+	if guard == nil {
+		return f
+	}
+	return func(t *Tx) error {
+		refusal := guard(t)
+		return cmp.Or(f(t), refusal) // if the change itself is refused, no confirmation would help
+	}
 }

@@ -66,6 +66,23 @@ func Assume(in *Input, w api.WhatIf) error {
 	return nil
 }
 
+// AssumeExpunged changes in as if the nodes and disks with the selected IDs were expunged.
+func AssumeExpunged(in *Input, selects func(id string) bool) {
+	in.Nodes = slices.Clone(in.Nodes)
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if selects(n.ID) {
+			n.Policy = api.PolicyExpunged
+		}
+		for k := range n.Disks {
+			if selects(n.Disks[k].ID) {
+				n.Disks = slices.Clone(n.Disks)
+				n.Disks[k].Policy = api.DiskPolicyExpunged
+			}
+		}
+	}
+}
+
 func setOf(all []string) map[string]bool {
 	set := make(map[string]bool, len(all))
 	for _, s := range all {
