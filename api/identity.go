@@ -218,7 +218,8 @@ func SwapUUID(uuid string) string {
 func SameUUID(a, b string) bool { return a == b || a == SwapUUID(b) }
 
 // ShortID returns a prefix of id that is normally unique within a fleet: the timestamp
-// of a version 7 UUID (RFC 9562). Other IDs are returned unchanged.
+// of a version 7 UUID (RFC 9562). Other IDs are returned unchanged. It is for display only: objects
+// that were created together share it, so a suggested command needs the whole ID.
 func ShortID(id string) string {
 	if _, err := ParseUUID(id); err != nil {
 		return id

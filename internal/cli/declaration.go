@@ -292,7 +292,7 @@ func (a *app) printOwnDeclaration(n api.Node, d api.NodeDeclaration) error {
 		}
 	}
 	if slices.ContainsFunc(d.Declaration.Resources, func(r resource.Resource) bool { return own.Find(r.Ref()) == nil }) {
-		fmt.Fprintf(a.stdout, "# the node has other resources too: muster node declaration %s --all\n", api.ShortID(n.ID))
+		fmt.Fprintf(a.stdout, "# the node has other resources too: muster node declaration %s --all\n", n.ID)
 	}
 	return yamlfmt.Write(a.stdout, own)
 }

@@ -95,7 +95,7 @@ disk keep" to cancel.`,
 			return a.printResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s is replacing disk %s (%s), which will be removed when the copy completes\n", d.ReplacedBy, d.ID, orDash(d.Disk.Serial))
 				a.printClaims(w, d.Claims)
-				a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
+				a.printProgressHint(api.SubjectDisk, d.ID)
 			})
 		}),
 	}
@@ -136,7 +136,7 @@ func (a *app) diskTransitionCmd(verb, shortHelp, long, done string, before func(
 				fmt.Fprintf(w, "disk %s (%s) %s\n", d.ID, orDash(d.Disk.Serial), done)
 				a.printClaims(w, d.Claims)
 				if e == lifecycle.RemoveDisk {
-					a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
+					a.printProgressHint(api.SubjectDisk, d.ID)
 				}
 			})
 		}),
@@ -179,7 +179,7 @@ or pass it with --abandon-data.`,
 			return a.printResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s (%s) expunged\n", d.ID, orDash(d.Disk.Serial))
 				a.printClaims(w, d.Claims)
-				a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
+				a.printProgressHint(api.SubjectDisk, d.ID)
 			})
 		}),
 	}
@@ -218,7 +218,7 @@ labels.`,
 				for _, warning := range d.Warnings {
 					a.warn(w, "%s", sanitize(warning))
 				}
-				a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
+				a.printProgressHint(api.SubjectDisk, d.ID)
 			})
 		}),
 	}

@@ -130,7 +130,7 @@ next report, but a drive that is erasing itself may continue.`,
 			return a.printResult(e, func(w io.Writer) {
 				fmt.Fprintf(w, "erasure %s: %s\n", e.ID, sanitize(e.Problem))
 				if e.WholeMachine {
-					fmt.Fprintf(w, "the erasures of its machine's other disks have ended too; see muster node show %s\n", api.ShortID(e.NodeID))
+					fmt.Fprintf(w, "the erasures of its machine's other disks have ended too; see muster node show %s\n", e.NodeID)
 				}
 			})
 		}),

@@ -91,7 +91,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 				}
 				if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
 					a.printClaims(w, cs)
-					a.printProgressHint(api.SubjectNode, api.ShortID(n.ID))
+					a.printProgressHint(api.SubjectNode, n.ID)
 				}
 			})
 		}),

@@ -71,8 +71,8 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 					a.printExpungeSteps(w, d.ExpungeSteps)
 					a.printErasureSteps(w, d.Erasure)
 				}
-				fmt.Fprintf(a.stderr, "see booter confirmations: muster node show %s\n", api.ShortID(d.ID))
-				a.printProgressHint(api.SubjectNode, api.ShortID(d.ID))
+				fmt.Fprintf(a.stderr, "see booter confirmations: muster node show %s\n", d.ID)
+				a.printProgressHint(api.SubjectNode, d.ID)
 			})
 		}),
 	}

@@ -155,7 +155,7 @@ func isResolvable(owned []resource.Owned, ref resource.Ref) bool {
 }
 
 func errNoConflict(title, nodeID string, ref resource.Ref, owned []resource.Owned) error {
-	p := api.Problemf(api.CodeConflict, "%s on node %s is not in conflict according to the agent's last report; list conflicts with \"muster node owned %s\"", ref, title, api.ShortID(nodeID))
+	p := api.Problemf(api.CodeConflict, "%s on node %s is not in conflict according to the agent's last report; list conflicts with \"muster node owned %s\"", ref, title, nodeID)
 	p.State = "no conflict"
 	for _, o := range owned {
 		if isResolvable(owned, o.Ref) {

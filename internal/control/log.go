@@ -68,7 +68,7 @@ func (s session) PlacementLogs(ctx context.Context, placementID string, q api.Lo
 	default:
 		return s.streamLogs(ctx, p.NodeID, p.ID, sources, q, f)
 	}
-	return api.Problemf(api.CodeConflict, "cannot read the logs of placement %s: %s; use muster node logs %s --unit UNIT", cmp.Or(p.Name, p.ID), reason, api.ShortID(p.NodeID))
+	return api.Problemf(api.CodeConflict, "cannot read the logs of placement %s: %s; use muster node logs %s --unit UNIT", cmp.Or(p.Name, p.ID), reason, p.NodeID)
 }
 
 func (s session) streamLogs(ctx context.Context, nodeID, placementID string, sources []resource.Ref, q api.LogQuery, f func(api.LogBatch) error) error {
@@ -128,7 +128,7 @@ func (c *Control) relayLogs(ctx context.Context, n api.Node, id string, limits l
 			return err
 		}
 		if u == nil {
-			return logProblem(api.CodeConflict, n, "its agent has not answered for "+timeout.String()+"; check its connection with muster node show "+api.ShortID(n.ID))
+			return logProblem(api.CodeConflict, n, "its agent has not answered for "+timeout.String()+"; check its connection with muster node show "+n.ID)
 		}
 		if err := f(u.LogBatch); err != nil {
 			return err

@@ -124,7 +124,7 @@ func TestTakeoverByFormerNode(t *testing.T) {
 		own := must[api.EnrollReply](t)(enroll(time.Second, b, api.IssueEnrollmentTokenRequest{})).NodeID
 		_, err := enroll(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
-		if !strings.Contains(err.Error(), "live node node-1-ser0002 ("+api.ShortID(own)+")") || strings.Contains(err.Error(), own) || !strings.Contains(err.Error(), "decommission node node-1") {
+		if !strings.Contains(err.Error(), "live node node-1-ser0002 ("+api.ShortID(own)+")") || !strings.Contains(err.Error(), "--as "+own) || !strings.Contains(err.Error(), "decommission node node-1") {
 			t.Errorf("takeover by a live node: %v", err)
 		}
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))

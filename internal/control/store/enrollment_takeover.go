@@ -28,7 +28,7 @@ func (m *Machine) ExplainTakeoverRefusal(e EnrollmentToken, old *Machine, err er
 		return err
 	}
 	p := api.Problemf(api.CodeConflict, "enrollment token %s is for node %s (machine %s), but this machine, %s, is already live node %s; decommission node %s first, or redeem a token for that node (muster token issue --as %s)",
-		e.ID, old.Node.Title(), old.UUID, m.UUID, m.Node.Title(), m.Node.Title(), api.ShortID(m.Node.ID))
+		e.ID, old.Node.Title(), old.UUID, m.UUID, m.Node.Title(), m.Node.Title(), m.Node.ID)
 	p.State = string(m.StoredState)
 	return p
 }

@@ -39,7 +39,7 @@ func (in *ErasureInput) step(name api.ExpungeStepName, done bool) api.ExpungeSte
 func (in *ErasureInput) leaveStep() api.ExpungeStep {
 	step := in.step(api.StepLeftFleet, in.Erasure.DueAt != nil)
 	if step.State == api.StepWaiting {
-		step.Detail, step.Command = "the node is being removed", "muster explain node "+api.ShortID(in.Node.ID)
+		step.Detail, step.Command = "the node is being removed", "muster explain node "+in.Node.ID
 	}
 	return step
 }

@@ -146,7 +146,7 @@ func UnassignedReason(p api.QuorumPolicy, n *api.Node, full func(labelValue stri
 	case isOutdated(n):
 		return describeOutdated(n)
 	case value == "":
-		return fmt.Sprintf("it has no label %s; run muster node label %s %[1]s=VALUE", p.Label, api.ShortID(n.ID))
+		return fmt.Sprintf("it has no label %s; run muster node label %s %[1]s=VALUE", p.Label, n.ID)
 	case full(value) && p.Label == "":
 		return fmt.Sprintf("the quorum has its limit of %d members; group the nodes with muster quorum enable --label", quorum.MaxMembers)
 	case full(value):

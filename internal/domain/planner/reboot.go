@@ -189,7 +189,7 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot, boot.Assigned) != "": // it withholds the command here too
 			b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot, boot.Assigned))
 		default:
-			b.wait(entry, "is draining before its reboot; see muster explain node %s", api.ShortID(entry.ID))
+			b.wait(entry, "is draining before its reboot; see muster explain node %s", entry.ID)
 		}
 	}
 	if entry.Step == api.RebootRebooting {

@@ -134,7 +134,7 @@ func (p *plan) doubtAbout(k *moduleState, n *node, other, pl *api.BlueprintPlace
 func (p *plan) copyWait(r ref) startWait {
 	n, pl := p.at(r)
 	text := fmt.Sprintf("%s must not run twice and may still be running on %s", pl.Name, n.title())
-	w, id := startWait{node: n.now.ID}, api.ShortID(n.now.ID)
+	w, id := startWait{node: n.now.ID}, n.now.ID
 	switch {
 	case !blueprint.MayRun(pl):
 		w.reason = fmt.Sprintf("%s must not run twice, and keeps its place on %s although it is stopped", pl.Name, n.title())
@@ -156,8 +156,7 @@ func (p *plan) copyWait(r ref) startWait {
 
 // strayWait says what a start waits for while a node may run a copy that the database has lost.
 func (p *plan) strayWait(nodeID string) startWait {
-	n, id := p.findNode(nodeID), api.ShortID(nodeID)
-	title := id
+	n, title := p.findNode(nodeID), nodeID
 	if n != nil {
 		title = n.title()
 	}
@@ -166,12 +165,12 @@ func (p *plan) strayWait(nodeID string) startWait {
 	case n == nil || n.in == nil || n.isGone():
 		w.reason, w.command = w.reason+"; if you know that it is off", api.FenceCommand(nodeID)
 	case n.in.Held && !lost.Accepted:
-		w.reason, w.command = w.reason+"; check muster recovery show, and then", "recovery accept "+id
+		w.reason, w.command = w.reason+"; check muster recovery show, and then", "recovery accept "+nodeID
 	case lost.Accepted && !n.in.Disconnected:
 		w.reason += "; waiting for its agent to confirm that it stopped"
 	default:
 		w.reason += "; waiting for its agent to report; if the machine is off for good"
-		w.command = "node expunge " + id + " --confirm-off --reason REASON"
+		w.command = "node expunge " + nodeID + " --confirm-off --reason REASON"
 	}
 	return w
 }

@@ -80,7 +80,7 @@ func (n *node) taskObstacle(pl *api.BlueprintPlacement) string {
 	case n.in.IgnoresTasks:
 		return "its agent is too old to run the module's commands; update muster-host"
 	case pl.Held && n.in.Policy == api.PolicyQuiesce:
-		return "it is stopped; start it with: muster node resume " + api.ShortID(n.now.ID)
+		return "it is stopped; start it with: muster node resume " + n.now.ID
 	case pl.Held:
 		return "it is stopped"
 	}

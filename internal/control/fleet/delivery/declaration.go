@@ -65,7 +65,7 @@ func checkBaseGeneration(t *store.Tx, n api.Node, own store.OwnDeclarationRow, b
 	if newest = max(newest, own.Generation); base == 0 || own.Generation <= base && base <= newest {
 		return nil
 	}
-	return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster node declaration %s), then declare again", n.Title(), newest, base, api.ShortID(n.ID))
+	return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster node declaration %s), then declare again", n.Title(), newest, base, n.ID)
 }
 
 // checkNoConflict rejects own resources that conflict with the node's placements in the

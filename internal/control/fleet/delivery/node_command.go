@@ -177,7 +177,7 @@ func checkNotRetiring(t *store.Tx, n api.Node) error {
 	if err != nil || o == nil {
 		return err
 	}
-	next := "cancel the retirement first (muster node resume " + api.ShortID(n.ID) + ")"
+	next := "cancel the retirement first (muster node resume " + n.ID + ")"
 	if o.DeliveredAt != nil {
 		next = "after the removal, enroll its machine as a new node with a token"
 	}

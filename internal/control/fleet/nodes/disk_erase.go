@@ -136,7 +136,7 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 		return reason, err
 	}
 	if x, err := store.FindOpenMachineErasure(t, m.UUID); err != nil || x != nil {
-		return "the erasure of its whole machine is approved; see muster node show " + api.ShortID(m.Node.ID), err
+		return "the erasure of its whole machine is approved; see muster node show " + m.Node.ID, err
 	}
 	link, err := store.FindLink(t, m.Node.ID)
 	switch {
@@ -158,7 +158,7 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 // and again whenever the agent starts or resumes. If removing is set, d may still be in service.
 func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removing bool) (string, error) {
 	if m.CheckNodeActive() != nil {
-		return "the node has left the fleet, so no agent can erase it; to erase all disks of its machine, run muster node erase " + api.ShortID(m.Node.ID), nil
+		return "the node has left the fleet, so no agent can erase it; to erase all disks of its machine, run muster node erase " + m.Node.ID, nil
 	}
 	if o, err := store.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
 		return sharedIsNeverErased, err

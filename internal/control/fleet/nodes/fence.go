@@ -23,7 +23,7 @@ func (s *Service) FenceNode(ctx context.Context, now time.Time, by api.Caller, n
 			return err
 		}
 		if n.Policy != api.PolicyExpunged {
-			p := api.Problemf(api.CodeConflict, "cannot fence node %s: it is not expunged; to do both, run muster node expunge %s --confirm-off", n.Title(), api.ShortID(n.ID))
+			p := api.Problemf(api.CodeConflict, "cannot fence node %s: it is not expunged; to do both, run muster node expunge %s --confirm-off", n.Title(), n.ID)
 			p.State = string(n.Policy)
 			return p
 		}

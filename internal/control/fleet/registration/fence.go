@@ -29,7 +29,7 @@ func checkOldMachineStopped(t *store.Tx, old *store.Machine, e store.EnrollmentT
 		return err
 	}
 	return api.Problemf(api.CodeConflict, "cannot take over node %s: %s must not run twice and may still be running on machine %s; drain the node, or switch that machine off and use a token from muster token issue --as %s --confirm-off",
-		old.Node.Title(), name, old.UUID, api.ShortID(old.Node.ID))
+		old.Node.Title(), name, old.UUID, old.Node.ID)
 }
 
 // confirmsOff reports whether the audit log has an operator's assertion, made when issuing
