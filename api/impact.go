@@ -46,10 +46,12 @@ type NodeImpact struct {
 	Alive bool `json:"alive,omitempty"`
 	// Boot is set if the node may be rebooted or switched off.
 	Boot *BootOutlook `json:"boot,omitempty"`
-	// Removed, Changed and Added list the node's own resources that the change affects.
+	// Removed, Changed and Added list the node's resources that the change affects.
 	Removed []resource.Ref `json:"removed,omitempty"`
 	Changed []resource.Ref `json:"changed,omitempty"`
 	Added   []resource.Ref `json:"added,omitempty"`
+	// Other lists other effects, as in "run the pending command reboot".
+	Other []string `json:"other,omitempty"`
 }
 
 // A BootOutlook says whether a node would come back from a reboot.

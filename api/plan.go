@@ -63,7 +63,7 @@ type PlanRun struct {
 }
 
 // A WhatIf is a hypothetical change for a plan preview: an event or a label change on nodes or
-// disks, or modules that are added and removed. The zero value assumes no change.
+// disks, a new name or secret, or modules that are added and removed. The zero value assumes no change.
 type WhatIf struct {
 	// Event is expunge, graceful_remove, quiesce, no_provision, resume, disable, factory_reset,
 	// delete or one of the WhatIf constants. For disks it is one of the first two.
@@ -73,10 +73,14 @@ type WhatIf struct {
 	Labels        map[string]LabelChange `json:"labels,omitempty"` // by the ID of each of them, instead of Event
 	AddModules    []module.Module        `json:"add_modules,omitempty"`
 	RemoveModules []string               `json:"remove_modules,omitempty"`
-	Force         bool                   `json:"force,omitempty"`       // the event overrides the disruption budget
-	ConfirmOff    bool                   `json:"confirm_off,omitempty"` // the expunged nodes are also fenced
-	Image         string                 `json:"image,omitempty"`       // as in RebootRequest
-	Provider      string                 `json:"provider,omitempty"`    // for WhatIfRevoke
+	Force         bool                   `json:"force,omitempty"`                // the event overrides the disruption budget
+	ConfirmOff    bool                   `json:"confirm_off,omitempty"`          // the expunged nodes are also fenced
+	Image         string                 `json:"image,omitempty"`                // as in RebootRequest
+	Provider      string                 `json:"provider,omitempty"`             // for WhatIfRevoke
+	MACs          []string               `json:"macs,omitempty"`                 // for WhatIfUnserve
+	Hostname      string                 `json:"hostname,omitempty"`             // the new name of the one node, instead of Event
+	Secret        string                 `json:"secret,omitempty"`               // the name of a secret that gets a new value
+	Release       string                 `json:"release_placement_id,omitempty"` // a placement whose data is given up
 	// AbandonData names the modules whose data on the nodes or disks is given up.
 	AbandonData []string `json:"abandon_data,omitempty"`
 }
@@ -85,12 +89,13 @@ type WhatIf struct {
 const (
 	WhatIfReboot   Event = "reboot"
 	WhatIfCutPower Event = "cut_power"
-	WhatIfRevoke   Event = "revoke" // the nodes' grants at a provider
+	WhatIfRevoke   Event = "revoke"  // the nodes' grants at a provider
+	WhatIfUnserve  Event = "unserve" // boot records of the nodes are decommissioned
 )
 
 // IsZero reports whether w assumes no change.
 func (w WhatIf) IsZero() bool {
-	return w.Event == "" && len(w.Labels)+len(w.Nodes)+len(w.Disks)+len(w.AddModules)+len(w.RemoveModules) == 0
+	return w.Event == "" && w.Hostname+w.Secret+w.Release == "" && len(w.Labels)+len(w.Nodes)+len(w.Disks)+len(w.AddModules)+len(w.RemoveModules) == 0
 }
 
 // A PlanPreview compares the blueprint that the planner would create next with the

@@ -1,10 +1,13 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
 	"time"
+
+	"muster.internal/api/resource"
 )
 
 // RecoveryService handles a database that went back in time, through a restore, a copied file
@@ -159,6 +162,23 @@ func (r Recovery) Warning() string {
 	return strings.Join(warnings, "; ")
 }
 
+// RollbackImpact returns the impact of accepting the rollback of held nodes. It comes from their
+// agents, because the planner does not know the declarations that the database lost.
+func RollbackImpact(held ...HeldNode) (p ImpactPreview) {
+	refs := func(names []string) (all []resource.Ref) {
+		for _, name := range names {
+			all = append(all, resource.Ref(name))
+		}
+		return all
+	}
+	for _, n := range held {
+		p.Nodes = append(p.Nodes, NodeImpact{ID: n.NodeID, Name: cmp.Or(n.Hostname, n.NodeID),
+			Removed: refs(n.Remove), Changed: refs(n.Change), Added: refs(n.Add), Other: n.otherEffects()})
+	}
+	p.Unchecked = []string{"the availability and the data of modules: the nodes change at once, outside the disruption budget"}
+	return p
+}
+
 // Effects describes what accepting the node's rollback would do, one line each.
 func (n HeldNode) Effects() (lines []string) {
 	for _, e := range []struct {
@@ -169,6 +189,13 @@ func (n HeldNode) Effects() (lines []string) {
 			lines = append(lines, e.verb+name)
 		}
 	}
+	if lines = append(lines, n.otherEffects()...); len(lines) == 0 {
+		return []string{"none"}
+	}
+	return lines
+}
+
+func (n HeldNode) otherEffects() (lines []string) {
 	for _, name := range n.Claims {
 		lines = append(lines, "keep the guest "+name+" and its resources instead; only this node's word says that it moved here")
 	}
@@ -177,9 +204,6 @@ func (n HeldNode) Effects() (lines []string) {
 	}
 	for _, c := range n.Commands {
 		lines = append(lines, "run the pending command "+string(c))
-	}
-	if len(lines) == 0 {
-		return []string{"none"}
 	}
 	return lines
 }

@@ -55,9 +55,10 @@ const MaxSecret = 64 << 10
 // Validate returns a CodeInvalid problem if the name or value is invalid. The message
 // quotes neither, in case the caller swapped them.
 func (v SecretValue) Validate(name string) error {
+	if err := ValidateSecretName(name); err != nil {
+		return err
+	}
 	switch {
-	case !resource.IsSecretName(name):
-		return Invalid("name", "a secret name must be at most 48 lowercase letters, digits and underscores, starting with a letter")
 	case v.Value == "" || len(v.Value) > MaxSecret:
 		return Invalid("value", "a secret must be 1 to %d bytes long", MaxSecret)
 	case !utf8.ValidString(v.Value) || strings.ContainsRune(v.Value, 0):
@@ -71,4 +72,12 @@ type SecretFilter struct {
 	Paging
 	Name   string `query:"name" maxLength:"256" doc:"Name of one secret, which is then returned with all its nodes"`
 	Search string `query:"search" maxLength:"256" doc:"Text in the name, ignoring case"`
+}
+
+// ValidateSecretName returns a CodeInvalid problem unless a secret can have the name.
+func ValidateSecretName(name string) error {
+	if !resource.IsSecretName(name) {
+		return Invalid("name", "a secret name must be at most 48 lowercase letters, digits and underscores, starting with a letter")
+	}
+	return nil
 }

@@ -270,6 +270,15 @@ func (a *app) bootTransitionCmd(verb, shortHelp, done, example string) *cobra.Co
 		RunE: withResolved(a, findNIC, func(c *cobra.Command, f fleet, mac string) error {
 			change := pendingChange{action: verb + " boot record " + mac}
 			change.request = func(ctx context.Context) error { return errorOf(f.TransitionBootRecord(ctx, mac, e)) }
+			if e == lifecycle.Decommission {
+				r, err := f.BootRecord(c.Context(), mac)
+				if err != nil {
+					return err
+				}
+				if r.ServerUUID != "" {
+					change.previewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfUnserve, MACs: []string{mac}}, r.ServerUUID)
+				}
+			}
 			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}

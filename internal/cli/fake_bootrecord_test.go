@@ -53,11 +53,14 @@ func (m *fakeFleet) SetBootRecord(_ context.Context, mac string, c api.BootChang
 	return *r, nil
 }
 
-func (m *fakeFleet) TransitionBootRecord(_ context.Context, mac string, e api.Event) (api.BootRecord, error) {
+func (m *fakeFleet) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
 	to := map[api.Event]api.BootState{"enroll": api.Enrolling, "decommission": api.BootDecommissioned, "reactivate": api.Discovered}
 	r := m.findBootRecord(mac)
 	if e == "reactivate" && r.State != api.BootDecommissioned {
 		return *r, conflictError(string(r.State), "decommission set_mode", "boot record %s is not decommissioned", mac)
+	}
+	if api.IsDryRun(ctx) {
+		return *r, api.ErrDryRun
 	}
 	r.State, r.Synthesized = to[e], false
 	m.recs[mac] = r

@@ -174,10 +174,13 @@ func (m *fakeFleet) SetReservoir(_ context.Context, id string, r module.Capacity
 	return *n, nil
 }
 
-func (m *fakeFleet) RenameNode(_ context.Context, id string, r api.RenameRequest) (api.Node, error) {
+func (m *fakeFleet) RenameNode(ctx context.Context, id string, r api.RenameRequest) (api.Node, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.Node{}, err
+	}
+	if api.IsDryRun(ctx) {
+		return *n, api.ErrDryRun
 	}
 	n.Hostname, m.regs[n.ServerUUID].Hostname = r.Hostname, r.Hostname
 	return *n, nil

@@ -18,7 +18,7 @@ import (
 // A command that asks first or has a dry run shows its impact, unless it is listed here.
 func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 	stopsNoWorkload := []string{
-		"blueprint prune", "bmc confirm", "bmc rm", "boot decommission", "booter rm", "ca retire", "claim break", "context rm",
+		"blueprint prune", "bmc confirm", "bmc rm", "booter rm", "ca retire", "claim break", "context rm",
 		"disk replace", "erasure cancel", "firmware minimum rm", "image rm", "key revoke", "machine forget", "machine ownership",
 		"machine rm-expected", "machine shared rm", "master-key allow", "master-key rotate", "node fence", "node no-provision",
 		"node resume", "operator rm", "package rm", "power identify", "power next-boot", "power on", "provider rm", "quorum abort",
@@ -28,8 +28,6 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 		"disk erase", "node erase",
 		// A machine in setup has no node. The factory reset before a reinstallation shows the impact.
 		"node add", "registration approve-setup",
-		// This lists each held node's differences, which the planner does not know.
-		"recovery accept",
 	}
 	forEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
@@ -61,8 +59,19 @@ func TestImpactPreview(t *testing.T) {
 	f.succeed("node label --selector host=web1 rack=r1 --yes")
 	f.succeed("node label web2 rack=r1")
 
+	t.Run("secret and name", func(t *testing.T) {
+		f.expect(exitOK, "one\n", "secret set token")
+		f.succeed("module add " + f.writeFile("reader.yaml", `{module: reader, place: {replicas: 1}, resources: [
+			{file: {path: /etc/reader, secret: true, template: "{{ secret_token }} {{ node.hostname }}"}},
+			{service: {name: reader, restart_on: ["file:/etc/reader"]}}]}`) + wait)
+		f.expect(exitOK, "two\n", "secret set token", `(?s)RESTARTS ON.*reader +web`, "set to version 2")
+		f.succeed("module rm reader --yes" + wait)
+		f.succeed("node rename web1 web9 --dry-run", "would rename node web1", "impact:")
+	})
+
 	t.Run("reboot", func(t *testing.T) {
 		f.succeed("node reboot web1 --dry-run", `front +- +web1 to web[23] +1 of 1 +1 +0\n`, `orders +web1 +- +1 of 1 +0 +0\n`, `web1: can boot again: yes`)
+		f.expect(exitFailed, "n\n", "boot decommission web1", `(?s)web1: can boot again: no.*y/N`)
 		f.succeed("boot decommission web1 --yes")
 		for _, command := range []string{"node reboot web1", "node reboot web1 --now --yes"} {
 			f.expect(exitConflict, "", command, "cannot reboot node web1.*muster boot reactivate")

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -15,7 +16,9 @@ func (a *app) nodeRename() *cobra.Command {
 		Short: "Change a node's name",
 		Long: `Change the name by which muster knows a node. No other node, running setup or
 imported machine may have it. Modules that use the variable node.hostname get the new
-name. The machine's own hostname is not changed; if you change that later, "muster status"
+name, which may restart their placements. Pins refer to a node's ID, and stay valid.
+
+The machine's own hostname is not changed; if you change that later, "muster status"
 shows it, and this command accepts it. Giving the current name dismisses it.`,
 		Example: `  muster node rename debian-8cx2p53 web2`,
 		Args:    exactArgs("NODE", "NAME"),
@@ -24,7 +27,13 @@ shows it, and this command accepts it. Giving the current name dismisses it.`,
 			if err != nil {
 				return err
 			}
-			n, err := f.RenameNode(c.Context(), old.ID, api.RenameRequest{Hostname: args[1]})
+			r := api.RenameRequest{Hostname: args[1]}
+			if err := a.confirmChange(c, pendingChange{action: "rename node " + old.Title() + " to " + r.Hostname,
+				whatIf:  &api.WhatIf{Nodes: []string{old.ID}, Hostname: r.Hostname},
+				request: func(ctx context.Context) error { return errorOf(f.RenameNode(ctx, old.ID, r)) }}); err != nil {
+				return err
+			}
+			n, err := f.RenameNode(c.Context(), old.ID, r)
 			if err != nil {
 				return err
 			}

@@ -152,8 +152,12 @@ run twice starts only once no other node may be running it.`,
 			}
 			accept := func(ctx context.Context) error { return f.AcceptRollback(ctx, r) }
 			if len(held) > 0 {
-				printHeldNodes(a.stderr, held)
-				if err := a.confirmAndRemove(c, "accept the rollback of "+api.Count(len(held), "node"), accept); err != nil {
+				change := pendingChange{action: "accept the rollback of " + api.Count(len(held), "node"),
+					request: accept, impact: api.RollbackImpact(held...)}
+				if err := a.confirmChange(c, change); err != nil {
+					return err
+				}
+				if err := accept(c.Context()); err != nil {
 					return err
 				}
 			}

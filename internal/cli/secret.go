@@ -29,6 +29,7 @@ func (a *app) secretSet() *cobra.Command {
 		Short: "Create or update a secret",
 		Long: `Create or update a secret. If the new value restarts a module's placements, a rollout
 updates them within the disruption budget. All other uses receive it at once.
+--dry-run shows what a new value would restart, and reads no value.
 
 The value is prompted for, or read from standard input or a file. It is never passed as
 an argument, which other users could see. It must be text of at most 64 KiB. A single
@@ -43,6 +44,13 @@ contain lowercase letters, digits and underscores.`,
 			return exactArgs("NAME")(c, args)
 		},
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := api.ValidateSecretName(args[0]); err != nil {
+				return err
+			}
+			// The impact comes before the prompt for the value.
+			if err := a.confirmChange(c, pendingChange{action: "set secret " + args[0], whatIf: &api.WhatIf{Secret: args[0]}}); err != nil {
+				return err
+			}
 			text, err := a.readSecretValue(c.Context(), args[0], file)
 			if err != nil {
 				return fmt.Errorf("cannot read value: %w", err)

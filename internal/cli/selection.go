@@ -166,6 +166,7 @@ func mergeChanges(all []pendingChange) (whole pendingChange) {
 		whole.impact.Unchecked = slices.Compact(append(whole.impact.Unchecked, c.impact.Unchecked...))
 		if w := whole.whatIf; c.whatIf != nil && w != nil {
 			w.Nodes, w.Disks = append(w.Nodes, c.whatIf.Nodes...), append(w.Disks, c.whatIf.Disks...)
+			w.MACs = append(w.MACs, c.whatIf.MACs...)
 		} else if c.whatIf != nil {
 			whole.whatIf = new(*c.whatIf)
 		}

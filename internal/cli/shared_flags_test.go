@@ -130,6 +130,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"quorum disable":             "",
 		"rollout resume":             "motd --force --reason test",
 		"rollout undo":               "motd",
+		"secret set":                 "smtp",
+		"node rename":                "web1 web9",
 		"secret rm":                  "smtp",
 		"token revoke":               idOf("token issue", "id"),
 		"webhook rm":                 idOf("webhook add alerts http://127.0.0.1:1 --kind firmware", "name"),

@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/store"
@@ -10,8 +11,9 @@ import (
 )
 
 // bootOutlooks calls visit with each node and whether it would come back from a reboot into image,
-// which is empty if it does not change.
-func (c *Control) bootOutlooks(ctx context.Context, nodeIDs []string, image string, visit func(api.Node, boot.Outlook) error) error {
+// which is empty if it does not change. It assumes that the boot records in unserved are decommissioned.
+func (c *Control) bootOutlooks(ctx context.Context, nodeIDs []string, image string, unserved []string,
+	visit func(api.Node, boot.Outlook) error) error {
 	f := status.Fleet{AsOf: c.now(), BooterSilence: store.BooterSilence}
 	if err := c.store.ReadBootForecast(ctx, &f); err != nil {
 		return err
@@ -32,6 +34,11 @@ func (c *Control) bootOutlooks(ctx context.Context, nodeIDs []string, image stri
 		if err != nil {
 			return err
 		}
+		for i := range records {
+			if slices.Contains(unserved, records[i].MAC) {
+				records[i].State = api.BootDecommissioned
+			}
+		}
 		c.presence.fillLink(c.now(), &n)
 		local, err := c.localBoot(ctx, n)
 		if err != nil {
@@ -45,12 +52,12 @@ func (c *Control) bootOutlooks(ctx context.Context, nodeIDs []string, image stri
 }
 
 // addBootOutlooks says of each node in a preview whether it can boot again.
-func (c *Control) addBootOutlooks(ctx context.Context, nodes []api.NodeImpact, image string) error {
+func (c *Control) addBootOutlooks(ctx context.Context, nodes []api.NodeImpact, w api.WhatIf) error {
 	ids, byID := make([]string, len(nodes)), map[string]*api.NodeImpact{}
 	for i := range nodes {
 		ids[i], byID[nodes[i].ID] = nodes[i].ID, &nodes[i]
 	}
-	return c.bootOutlooks(ctx, ids, image, func(n api.Node, o boot.Outlook) error {
+	return c.bootOutlooks(ctx, ids, w.Image, w.MACs, func(n api.Node, o boot.Outlook) error {
 		byID[n.ID].Boot = &o.BootOutlook
 		return nil
 	})
@@ -59,7 +66,7 @@ func (c *Control) addBootOutlooks(ctx context.Context, nodes []api.NodeImpact, i
 // checkCanBoot returns a conflict if one of the nodes would not come back from a reboot into image. A
 // rollout waits until the booters have downloaded an image.
 func (c *Control) checkCanBoot(ctx context.Context, nodeIDs []string, image string, inRollout bool) error {
-	return c.bootOutlooks(ctx, nodeIDs, image, func(n api.Node, o boot.Outlook) error {
+	return c.bootOutlooks(ctx, nodeIDs, image, nil, func(n api.Node, o boot.Outlook) error {
 		if o.Obstacle == boot.NoObstacle || o.Obstacle == boot.ImageNotStaged && inRollout ||
 			n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned { // the request has its own error for these
 			return nil

@@ -30,8 +30,8 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	if d, err = planner.PreviewChange(in, w); err != nil {
 		return d, err
 	}
-	if w.Event == lifecycle.Quiesce || w.Event == api.WhatIfReboot || w.Event == api.WhatIfCutPower {
-		if err := s.addBootOutlooks(ctx, d.Impact.Nodes, w.Image); err != nil {
+	if w.Event == lifecycle.Quiesce || w.Event == api.WhatIfReboot || w.Event == api.WhatIfCutPower || w.Event == api.WhatIfUnserve {
+		if err := s.addBootOutlooks(ctx, d.Impact.Nodes, w); err != nil {
 			return d, err
 		}
 	}

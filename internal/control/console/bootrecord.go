@@ -132,6 +132,9 @@ func bootTransition(label string, e api.Event, done, effect string) *action {
 		if b := s.items[0]; a.Destructive && len(s.items) == 1 {
 			d.Details = []component{facts{{"State", badge(b.State)}, {"Machine", text(bootRecordMachine(b).Text)}, {"Address", mono(b.Address)}}}
 		}
+		if e == lifecycle.Decommission {
+			d.previewUnserved(s.items)
+		}
 		s.setCommand(func(b api.BootRecord) []string { return []string{"boot", string(e), b.MAC} })
 		s.setRun(done, func(ctx context.Context, b api.BootRecord) error {
 			return errorOf(r.api.TransitionBootRecord(ctx, b.MAC, e))

@@ -33,6 +33,27 @@ func (d *dialog) previewNodes(w api.WhatIf, machines ...api.MachineDetail) {
 	}
 }
 
+// previewUnserved is previewImpact for decommissioning boot records. It does nothing if none has a node.
+func (d *dialog) previewUnserved(records []api.BootRecord) {
+	w := api.WhatIf{Event: api.WhatIfUnserve}
+	for _, b := range records {
+		if b.ServerUUID == "" {
+			continue
+		}
+		nodes, err := d.request.api.Nodes(d.request.ctx, api.NodeFilter{Name: b.ServerUUID, Live: true})
+		if err != nil {
+			d.impact = &api.ImpactPreview{Unchecked: []string{"whether the nodes can boot again: " + d.request.console.toProblem(err).Detail}}
+			return
+		}
+		for _, n := range nodes.Items {
+			w.Nodes, w.MACs = append(w.Nodes, n.ID), append(w.MACs, b.MAC)
+		}
+	}
+	if len(w.Nodes) > 0 {
+		d.previewImpact(w)
+	}
+}
+
 // showImpact adds the preview, together with the impacts that the operator has to accept.
 func (d *dialog) showImpact() {
 	if d.impact == nil && len(d.Impacts) == 0 {

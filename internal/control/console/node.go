@@ -84,6 +84,9 @@ var nodeActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			name := d.text(field{Name: "hostname", Label: "Name", Required: true, Value: orZero(m.Node).Hostname, Help: "The machine's own hostname is not changed."})
 			d.Text = "Modules that use the variable node.hostname get the new name."
+			if api.ValidHostname(name) {
+				d.previewNodes(api.WhatIf{Hostname: name}, m)
+			}
 			d.Submit, d.Done, d.Command = "Rename", "Renamed the node", command("node", "rename", m.NodeID, "--", name)
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.RenameNode(ctx, m.NodeID, api.RenameRequest{Hostname: name}))

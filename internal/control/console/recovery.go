@@ -74,11 +74,8 @@ var recoveryActions = []*action{{
 			return nil
 		}
 		n := state.Held[i]
-		effects := newTable(empty{}, "Effect")
-		for _, line := range n.Effects() {
-			effects.add(line, text(line))
-		}
-		d.Subject, d.Details = api.NodeTitle(n.NodeID, n.Hostname, ""), []component{effects}
+		d.Subject, d.impact = api.NodeTitle(n.NodeID, n.Hostname, ""), new(api.RollbackImpact(n))
+		d.Revision += strings.Join(n.Effects(), "\n")
 		d.Text = "The node applies the database's declaration at once, without regard to the disruption budget."
 		d.Command, d.Done = command("recovery", "accept", n.NodeID), "Accepted the rollback of "+d.Subject
 		d.Run = func(ctx context.Context) error {

@@ -55,6 +55,7 @@ func buildSecretSet(r *request, d *dialog) error {
 	if d.Submit = "Save"; name != "" {
 		d.Title, d.Subject = "Change the value of", name
 		d.Text = "If the new value restarts a module's placements, a rollout updates them within the disruption budget. All other uses receive it at once."
+		d.previewImpact(api.WhatIf{Secret: name})
 	} else if name = d.text(field{Name: "name", Label: "Name", Required: true, Help: "Lowercase letters, digits and underscores."}); resource.IsSecretName(name) {
 		existing, err := r.api.Secrets(r.ctx, api.SecretFilter{Name: name})
 		if err != nil {

@@ -70,7 +70,7 @@ func (a *API) registerNodeRoutes() {
 		func(ctx context.Context, s Session, in *idBody[module.Capacity]) (api.Node, error) {
 			return s.SetReservoir(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/hostname", id: "rename-node", summary: "Set a node's name", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/hostname", id: "rename-node", dryRun: true, summary: "Set a node's name", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.RenameRequest]) (api.Node, error) {
 			return s.RenameNode(ctx, in.ID, in.Body)
 		})

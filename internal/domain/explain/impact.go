@@ -37,7 +37,7 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 			t.Warnings = append(t.Warnings, fmt.Sprintf("module %s would have %d available, below its minimum of %d", i.Module, e.Available, e.Minimum))
 		}
 	}
-	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool { return len(n.Removed)+len(n.Changed) > 0 })
+	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool { return len(n.Removed)+len(n.Changed)+len(n.Other) > 0 })
 	if t.addTable(counted); len(p.Modules) == 0 && !changesResources {
 		t.Notes = append(t.Notes, "muster found no placement that would stop, move or end")
 	}
@@ -147,6 +147,9 @@ func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
 			if len(c.refs) > 0 {
 				add(c.verb == "removes", c.verb+" "+api.JoinList(c.refs))
 			}
+		}
+		for _, effect := range n.Other {
+			add(true, effect)
 		}
 	}
 	for _, f := range facts {

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/membership"
@@ -21,6 +22,11 @@ func PreviewChange(before Input, w api.WhatIf) (d api.PlanPreview, err error) {
 	for i := range w.AddModules {
 		c.modules[w.AddModules[i].Name] = true
 	}
+	for i := range before.Modules {
+		if m := &before.Modules[i]; c.restartsReaders(m) {
+			c.modules[m.Name] = true
+		}
+	}
 	switch {
 	case w.IsZero():
 		d = Preview(c.after)
@@ -28,6 +34,8 @@ func PreviewChange(before Input, w api.WhatIf) (d api.PlanPreview, err error) {
 		d.Impact = c.describeNodes(append(c.stopAll(), QuorumImpacts(before, w.Nodes)...))
 	case w.Event == api.WhatIfRevoke:
 		d.Impact = c.describeNodes(RevocationImpacts(before, w.Nodes, w.Provider))
+	case w.Event == api.WhatIfUnserve: // nothing happens until the next boot
+		d.Impact.Nodes = c.describeNodes(nil).Nodes
 	case w.Event == lifecycle.Disable:
 		d.Impact = c.describeNodes(append(c.freeze(), QuorumImpacts(before, w.Nodes)...))
 	default:
@@ -53,6 +61,42 @@ type change struct {
 type placed struct {
 	node string
 	*api.BlueprintPlacement
+}
+
+// restartsReaders reports whether the change may restart placements of m on any node: they read its
+// secret, or a list of members that has the renamed node.
+func (c *change) restartsReaders(m *module.Module) bool {
+	if c.Secret+c.Hostname == "" {
+		return false
+	}
+	variables, secrets := m.RestartInputs()
+	return slices.Contains(secrets, c.Secret) || c.Hostname != "" && slices.ContainsFunc(variables, func(name string) bool {
+		_, _, isList := module.SplitListName(name)
+		return isList
+	})
+}
+
+// ownReaders returns the nodes whose own resources get the new value of the secret, with those
+// resources and the ones that they restart. No budget paces that.
+func (c *change) ownReaders() (all []api.NodeImpact) {
+	for i := 0; c.Secret != "" && i < len(c.before.Nodes); i++ {
+		n := &c.before.Nodes[i]
+		var readers, restarted []resource.Ref
+		for k := range n.Own {
+			if d := (resource.Declaration{Resources: n.Own[k : k+1]}); slices.Contains(d.Secrets(), c.Secret) {
+				readers = append(readers, n.Own[k].Ref())
+			}
+		}
+		for k := range n.Own {
+			if slices.ContainsFunc(n.Own[k].Triggers(), func(r resource.Ref) bool { return slices.Contains(readers, r) }) {
+				restarted = append(restarted, n.Own[k].Ref())
+			}
+		}
+		if len(readers) > 0 && !(&node{in: n}).isGone() {
+			all = append(all, api.NodeImpact{ID: n.ID, Name: n.shortName(), Changed: append(readers, restarted...)})
+		}
+	}
+	return all
 }
 
 // stopAll returns the impact of stopping everything that still runs on the nodes.
@@ -91,6 +135,9 @@ func (c *change) assumeAbandoned() {
 		if slices.Contains(c.AbandonData, d.Module) && !c.isLoss() {
 			all = append(all, blueprint.Abandonment{PlacementData: d})
 		}
+	}
+	if pl, isLive := livePlacementsByID(c.before.Parent)[c.Release]; isLive {
+		all, c.modules[pl.Module] = append(all, Releasable(c.before, pl.Module, api.ReleaseDataRequest{Placement: pl.ID})...), true
 	}
 	if b := c.after.Parent; len(all) > 0 {
 		next, _ := blueprint.Abandon(b, b.ID, b.CreatedAt, all)
@@ -282,7 +329,7 @@ func (c *change) blockers(final *api.PlanReport, impacts []api.Impact) (all []st
 
 // describeNodes returns a preview with the given impacts and the nodes that the change names.
 func (c *change) describeNodes(impacts []api.Impact) api.ImpactPreview {
-	p := api.ImpactPreview{Modules: impacts}
+	p := api.ImpactPreview{Modules: impacts, Nodes: c.ownReaders()}
 	var silent []string
 	for i := range c.before.Nodes {
 		n := &c.before.Nodes[i]

@@ -61,6 +61,20 @@ func TestPreviewChange(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	addReaders := func(f *fleet) {
+		reading := func(name, text string) string {
+			return fmt.Sprintf(`{module: %s, version: 1, place: {each_node: true}, resources: [
+				{file: {path: /%[1]s, secret: true, template: "{{ secret_token }} %s"}},
+				{service: {name: %[1]s, restart_on: ["file:/%[1]s"]}}]}`, name, text)
+		}
+		own, err := module.Parse("test", []byte(reading("own", "")))
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.secrets, f.node("n2").Own = map[string]int64{"token": 1}, own.Resources
+		f.want(reading("reader", "{{ node.hostname }}"))
+		f.converge()
+	}
 	for _, c := range []struct {
 		name       string
 		w          api.WhatIf
@@ -102,6 +116,10 @@ func TestPreviewChange(t *testing.T) {
 		{name: "disable", w: api.WhatIf{Event: "disable", Nodes: []string{"n2"}}, want: []string{"db: unmanaged on n2; copies left 2 of 2; available 1;"}},
 		{name: "module removal", w: api.WhatIf{RemoveModules: []string{"db"}}, want: []string{"db: removed from n1, n2; copies left 0 of 2; available 0; minimum 0;", "LAST COPY"}},
 		{name: "new version", w: api.WhatIf{AddModules: []module.Module{web2}}, want: []string{"web: restarts on n1;"}, omit: []string{"db:"}},
+		{name: "secret", w: api.WhatIf{Secret: "token"}, prepare: addReaders,
+			want: []string{"reader: restarts on n1, n2, n3;", "n2: changes file:/own, service:own"}, omit: []string{"db:"}},
+		{name: "unused secret", w: api.WhatIf{Secret: "other"}, prepare: addReaders, want: []string{"found no placement"}},
+		{name: "rename", w: api.WhatIf{Nodes: []string{"n1"}, Hostname: "m1"}, prepare: addReaders, want: []string{"reader: restarts on n1;"}},
 		{name: "label", w: api.WhatIf{Nodes: []string{"n1"}, Labels: map[string]api.LabelChange{"n1": {Set: map[string]string{"a": "b"}}}}, want: []string{"found no placement"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

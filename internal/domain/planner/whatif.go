@@ -33,7 +33,13 @@ func Assume(in *Input, w api.WhatIf) error {
 		}
 		in.Modules = slices.DeleteFunc(slices.Clone(in.Modules), func(m module.Module) bool { return m.Name == name })
 	}
+	if w.Secret != "" {
+		in.Secrets = maps.Collect(maps.All(in.Secrets))
+		in.Secrets[w.Secret]++
+	}
 	switch hasTargets := len(w.Nodes)+len(w.Disks) > 0; {
+	case w.Hostname != "" && (len(w.Nodes) != 1 || w.Event != "" || w.Labels != nil):
+		return api.Invalid("hostname", "requires exactly one node, and cannot be combined with an event or labels")
 	case w.Event != "" && w.Labels != nil:
 		return api.Invalid("labels", "cannot be combined with an event")
 	case !hasTargets && (w.Event != "" || w.Labels != nil):
@@ -131,10 +137,14 @@ var assumedPolicies = map[api.Event]api.NodePolicy{
 	lifecycle.Expunge: api.PolicyExpunged, lifecycle.Delete: api.PolicyExpunged, lifecycle.FactoryReset: api.PolicyExpunged,
 	lifecycle.GracefulRemove: api.PolicyGracefulRemove, lifecycle.Quiesce: api.PolicyQuiesce,
 	lifecycle.NoProvision: api.PolicyNoProvision, lifecycle.Resume: api.PolicyInService,
-	lifecycle.Disable: "", api.WhatIfReboot: "", api.WhatIfCutPower: "", api.WhatIfRevoke: "",
+	lifecycle.Disable: "", api.WhatIfReboot: "", api.WhatIfCutPower: "", api.WhatIfRevoke: "", api.WhatIfUnserve: "",
 }
 
 func (in *Input) assumeNode(n *Node, w api.WhatIf) error {
+	if w.Hostname != "" {
+		n.Hostname = w.Hostname
+		return nil
+	}
 	if w.Labels != nil {
 		n.Labels = changedLabels(n.Labels, w.Labels[n.ID])
 		return nil
