@@ -142,6 +142,8 @@ type BlueprintPlacement struct {
 	Abandoned bool `json:"abandoned,omitempty"`
 	// AbandonedFor is a version that an operator lets the placement get although it drops data.
 	AbandonedFor int64 `json:"abandoned_for_version,omitempty"`
+	// AbandonedPath means that an operator lets the placement get Inputs that change the path of its data.
+	AbandonedPath bool `json:"abandoned_path,omitempty"`
 	// Drain, StopCheck and Forget are the module commands that the planner is waiting for. Like
 	// Unverified, they must not be modified.
 	Drain     *Drain     `json:"drain,omitempty"`

@@ -1,6 +1,8 @@
 package module
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,13 +22,15 @@ func (m *Module) ChecksCopies() bool { return m.ChecksCatchUp() || m.Drains() }
 // ChecksCatchUp reports whether m, which may be nil, has a caught_up check.
 func (m *Module) ChecksCatchUp() bool { return m != nil && m.Health != nil && m.Health.CaughtUp != "" }
 
-// DroppedData names data of version old that m no longer has or marks as disposable, or returns "".
-func (m *Module) DroppedData(old *Module) (dropped string) {
-	if m == old || !old.HoldsData() {
+// DroppedData names data of version old that m no longer has, marks as disposable or looks for in
+// another place, or returns "". inputs and oldInputs are the variables that a placement has pinned.
+func (m *Module) DroppedData(inputs map[string]string, old *Module, oldInputs map[string]string) (dropped string) {
+	if m == old && maps.Equal(inputs, oldInputs) || !old.HoldsData() {
 		return ""
 	}
 	old.anyStore(func(was store) bool {
-		if !m.anyStore(func(is store) bool { return is == was }) {
+		place := old.fillPlace(was.name, oldInputs)
+		if !m.anyStore(func(is store) bool { return is.kind == was.kind && m.fillPlace(is.name, inputs) == place }) {
 			dropped = strings.TrimSpace(was.kind + " " + was.name)
 		}
 		return dropped != ""
@@ -37,12 +41,12 @@ func (m *Module) DroppedData(old *Module) (dropped string) {
 	return dropped
 }
 
-// A store is a place where a module keeps data.
+// A store is a place where a module keeps data. Its name is a template.
 type store struct{ kind, name string }
 
 // anyStore reports whether m has a store that matches. A nil match accepts any.
 func (m *Module) anyStore(match func(store) bool) bool {
-	is := func(kind, name string) bool { return match == nil || match(store{kind, m.fillOwn(name)}) }
+	is := func(kind, name string) bool { return match == nil || match(store{kind, name}) }
 	durable := m.Requests.DurableMiB > 0
 	for i := range m.Resources {
 		switch r := &m.Resources[i]; {
@@ -64,17 +68,22 @@ func (m *Module) anyStore(match func(store) bool) bool {
 	return durable && is("its durable disk", "")
 }
 
-// fillOwn fills in the variables of a template that a new version can change.
-func (m *Module) fillOwn(text string) string {
+// fillPlace fills in the variables of a template that a new version or a node can change. Those that
+// are not in inputs are unknown, and equal only themselves.
+func (m *Module) fillPlace(text string, inputs map[string]string) string {
 	filled, err := fillText(text, func(name string) (string, bool) {
+		value, isKnown := inputs[name]
 		if key, isValue := strings.CutPrefix(name, ValuePrefix); isValue {
-			return m.Values[key], true
+			value = cmp.Or(value, m.Values[key])
 		} else if name == "placement.version" {
-			return strconv.FormatInt(m.Version, 10), true
+			value = strconv.FormatInt(m.Version, 10)
 		}
-		return "{{ " + name + " }}", true
+		if !isKnown {
+			return "{{ " + name + " }}" + value, true
+		}
+		return value, value != ""
 	}, false)
-	if err != nil { // Validate reports it
+	if err != nil { // it has no value
 		return text
 	}
 	return filled

@@ -46,8 +46,15 @@ func TestDroppedData(t *testing.T) {
 	inDirectory := func(dir string) *Module {
 		return dataModule(t, "values: {dir: "+dir+"}, "+withMounts(`{source: "/{{ values.dir }}/{{ placement.name }}", target: /d}`))
 	}
-	if got := inDirectory("new").DroppedData(inDirectory("old")); got != "mount /old/{{ placement.name }}" {
+	if got := inDirectory("new").DroppedData(nil, inDirectory("old"), nil); got != "mount /{{ values.dir }}/{{ placement.name }}" {
 		t.Errorf("another value drops %q", got)
+	}
+	own := map[string]string{"values.dir": "own"}
+	if got := inDirectory("new").DroppedData(own, inDirectory("old"), own); got != "" {
+		t.Errorf("a default that the node overrides drops %q", got)
+	}
+	if literal := dataModule(t, withMounts(`{source: "/old/{{ placement.name }}", target: /d}`)); literal.DroppedData(own, inDirectory("old"), own) == "" {
+		t.Error("a path that no longer follows the node's value drops nothing")
 	}
 	old := dataModule(t, withMounts("{source: one, target: /1}, {source: two, target: /2}"))
 	for mounts, want := range map[string]string{
@@ -56,7 +63,7 @@ func TestDroppedData(t *testing.T) {
 		"{source: one, target: /1}, {source: other, target: /2}":                 "mount two",
 		"{source: one, target: /1, disposable: true}, {source: two, target: /2}": "mount one",
 	} {
-		if got := dataModule(t, withMounts(mounts)).DroppedData(old); got != want {
+		if got := dataModule(t, withMounts(mounts)).DroppedData(nil, old, nil); got != want {
 			t.Errorf("%s drops %q, want %q", mounts, got, want)
 		}
 	}

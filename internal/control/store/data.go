@@ -41,6 +41,9 @@ func (t *Tx) AbandonData(all []blueprint.Abandonment) error {
 	for _, a := range all {
 		encoded.Abandons = append(encoded.Abandons, a.Module)
 		detail := db.Detail{"module": a.Module, "name": a.Name, "node_id": a.Node, "ended": a.Ended, "blueprint_id": id}
+		if a.Path {
+			detail["path_only"] = true
+		}
 		if a.Version != 0 {
 			detail["for_version"] = a.Version
 		}

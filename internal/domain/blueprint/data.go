@@ -1,6 +1,7 @@
 package blueprint
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -85,6 +86,7 @@ type Abandonment struct {
 	api.PlacementData
 	// Version, unless 0, limits the decision to what an update to that version drops.
 	Version int64
+	Path    bool   // it is limited to what the placement leaves at a path that its variables no longer give
 	Drops   string // names some of that
 }
 
@@ -107,6 +109,8 @@ func Abandon(target *api.Blueprint, id string, at time.Time, all []Abandonment) 
 		switch {
 		case a.Version != 0:
 			p.AbandonedFor, what = a.Version, "abandoned where the new version drops it"
+		case a.Path:
+			p.AbandonedPath, what = true, "abandoned at its old path"
 		case !a.Ended:
 			p.Abandoned = true
 		default:
@@ -168,15 +172,33 @@ func (c *dataCheck) keeps(n *api.BlueprintNode, p *api.BlueprintPlacement) bool 
 		return true
 	case now.HasEnded() && !now.Retained:
 		return c.hasMigrated(p) || p.AbandonedFor != 0 || !p.Retained && c.needsNoCopy(p, m)
-	case now.Abandoned, now.AbandonedFor != p.AbandonedFor && now.AbandonedFor != 0, now.Disk != p.Disk:
+	case now.Abandoned, now.AbandonedPath && !p.AbandonedPath, now.AbandonedFor != p.AbandonedFor && now.AbandonedFor != 0, now.Disk != p.Disk:
 		return false
 	case n.State == api.NodeDecommissioned,
 		slices.ContainsFunc(n.Disks, func(d api.BlueprintDisk) bool { return d.ID == p.Disk && d.Ready }):
 		return false
 	}
+	if now.Version == p.Version {
+		return p.AbandonedPath || !movesData(m, p.Inputs, now.Inputs)
+	}
+	inputs := now.Inputs
+	if p.AbandonedPath {
+		inputs = p.Inputs
+	}
 	// A node that reverts a version takes it back from a placement that was never verified.
-	return now.Version == p.Version || now.Version == p.AbandonedFor || p.Unverified != nil && now.Version < p.Version ||
-		versionIn(c.next, now).DroppedData(m) == ""
+	return now.Version == p.AbandonedFor || p.Unverified != nil && now.Version < p.Version ||
+		versionIn(c.next, now).DroppedData(inputs, m, p.Inputs) == ""
+}
+
+// movesData reports whether new inputs change where version m keeps its data. A variable that is
+// pinned for the first time does not.
+func movesData(m *module.Module, old, next map[string]string) bool {
+	if len(next) == 0 || maps.Equal(old, next) {
+		return false
+	}
+	was := maps.Clone(next)
+	maps.Copy(was, old)
+	return m.DroppedData(next, m, was) != ""
 }
 
 // hasMigrated reports whether the guest of p has its disks with another placement, or has none yet.

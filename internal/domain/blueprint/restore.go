@@ -121,7 +121,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			r.reportNote(n, "%s on %s is not restored: the application has given up its data", p.Name, title)
 			continue
 		}
-		p.Abandoned, p.AbandonedFor = false, 0
+		p.Abandoned, p.AbandonedFor, p.AbandonedPath = false, 0, false
 		if p.Drain, p.StopCheck = nil, nil; now != nil {
 			p.ID, p.Name, p.Drain = now.ID, now.Name, now.Drain
 		}

@@ -3,8 +3,10 @@ package planner
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -12,7 +14,7 @@ import (
 // The planner never makes one, and withdraws one that is no longer needed.
 
 // Abandonments returns the data that changing the input from before to after gives up, because its
-// placements must leave without a copy or get a version that drops it. Like Impacts, it omits what an
+// placements must leave without a copy, or get a version or labels that drop it. Like Impacts, it omits what an
 // earlier change has caused.
 func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	b := before.Parent
@@ -34,6 +36,9 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 			if drops := droppedData(pl, p.versionOf(pl), next); drops != "" && (old == nil || old.Version != next.Version) {
 				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl), Version: next.Version, Drops: drops})
 			}
+			if drops := movedByLabels(pl, p.versionOf(pl), was.nodes[n.ID], now.nodes[n.ID]); drops != "" {
+				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl), Path: true, Drops: drops})
+			}
 			if old == nil || pl.HasEnded() || !next.HoldsData() || next.ChecksCopies() && pl.Guest == "" {
 				continue
 			}
@@ -54,6 +59,22 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 		}
 	}
 	return all
+}
+
+// movedByLabels names the data of pl, a placement of version m, whose path changes with its node's labels.
+func movedByLabels(pl *api.BlueprintPlacement, m *module.Module, before, after *Node) string {
+	inputs := map[string]string{}
+	for name := range pl.Inputs {
+		label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
+		value := after.Labels[label]
+		// A placement keeps the last value of a label that it cannot do without.
+		if isLabel && before != nil && !pl.HasEnded() && value != before.Labels[label] &&
+			(value != "" || !slices.Contains(m.RequiredLabels(), label)) {
+			inputs[name] = value
+		}
+	}
+	_, data := movedData(pl, m, inputs)
+	return data
 }
 
 // surplus chooses the replicas that a scale-down ends: those that are abandoned, have never run or
@@ -81,7 +102,7 @@ func (f fleetRules) surplus(name string, all []site) []site {
 }
 
 // Releasable returns the data of a module that r selects and an operator can give up now: what was
-// left behind, and what keeps a placement from leaving or from its update.
+// left behind, and what keeps a placement from leaving, from its update or from a new path.
 func Releasable(in Input, name string, r api.ReleaseDataRequest) (all []blueprint.Abandonment) {
 	p := loadPlan(&in, newInvalidDeclarations())
 	k := p.moduleState(name)
@@ -104,6 +125,11 @@ func Releasable(in Input, name string, r api.ReleaseDataRequest) (all []blueprin
 		case r.Placement != "" && droppedData(pl, p.versionOf(pl), k.desired) != "":
 			a.Version = k.desired.Version
 			all = append(all, a)
+		case r.Placement != "" && pl.InDeclaration():
+			if variables, _ := movedData(pl, p.versionOf(pl), p.currentInputs(n, p.versionOf(pl))); len(variables) > 0 {
+				a.Path = true
+				all = append(all, a)
+			}
 		}
 	}
 	return all

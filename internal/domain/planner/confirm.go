@@ -159,7 +159,7 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
 	declared := pl.Declared()
-	pl.State, pl.Unverified, pl.AbandonedFor = state, nil, 0
+	pl.State, pl.Unverified, pl.AbandonedFor, pl.AbandonedPath = state, nil, 0, false
 	pl.Abandoned = pl.Abandoned && state == api.PlacementRemoved && !n.isGone()
 	switch {
 	case declared:

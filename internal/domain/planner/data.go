@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"muster.internal/api"
@@ -105,7 +106,40 @@ func droppedData(pl *api.BlueprintPlacement, old, m *module.Module) string {
 	if pl.Version == m.Version || pl.AbandonedFor == m.Version || !blueprint.HasData(pl, old) {
 		return ""
 	}
-	return m.DroppedData(old)
+	return m.DroppedData(pl.Inputs, old, pl.Inputs)
+}
+
+// movedData returns the variables that would change the path of the data of pl, a placement of version
+// m, if it got inputs. It also names that data.
+func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]string) (variables []string, data string) {
+	for name, old := range pl.Inputs {
+		if value, isUsed := inputs[name]; isUsed && value != old && blueprint.HasData(pl, m) {
+			changed := maps.Clone(pl.Inputs)
+			changed[name] = value
+			if dropped := m.DroppedData(changed, m, pl.Inputs); dropped != "" {
+				variables, data = append(variables, name), max(data, dropped)
+			}
+		}
+	}
+	slices.Sort(variables)
+	return variables, data
+}
+
+// keepDataPath takes from inputs the changes that would make placement r look for its data in another
+// place, unless an operator has accepted that.
+func (p *plan) keepDataPath(r ref, inputs map[string]string) {
+	n, pl := p.at(r)
+	switch variables, data := movedData(pl, p.versionOf(pl), inputs); {
+	case len(variables) > 0 && !pl.AbandonedPath:
+		for _, name := range variables {
+			inputs[name] = pl.Inputs[name]
+		}
+		p.needRelease(n, pl, fmt.Sprintf("it keeps its earlier %s, because the new value would move its data (%s); undo that change",
+			api.JoinList(variables), data))
+	case len(variables) == 0 && pl.AbandonedPath && !n.keepsPlacements():
+		n.editPlacement(r.at).AbandonedPath = false
+		p.reportDone(n.subjectOf(pl), "the data of %s on %s is protected again: its path no longer changes", pl.Name, n.title())
+	}
 }
 
 // retainedBlocker returns which data of a removed module blocks the removal of a disk, or "". An empty

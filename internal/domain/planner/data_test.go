@@ -149,6 +149,55 @@ func TestVersionThatDropsData(t *testing.T) {
 	}
 }
 
+// A placement keeps the path of its data when a variable in it changes, until an operator names the data.
+func TestVariableThatMovesData(t *testing.T) {
+	for variable, set := range map[string]func(*planner.Node, string){
+		"node.labels.dir": func(n *planner.Node, v string) { n.Labels = labelsOf("dir=" + v) },
+		"values.dir":      func(n *planner.Node, v string) { n.Values = map[string]string{"dir": v} },
+		"node.hostname":   func(n *planner.Node, v string) { n.Hostname = v },
+	} {
+		t.Run(variable, func(t *testing.T) {
+			f := newFleet(t)
+			set(f.add("a", 0, ""), "one")
+			mount := `{source: "/srv/{{ ` + variable + ` }}", target: /data}`
+			f.want(wikiModule(1, "place: {replicas: 1}, values: {dir: d}", mount))
+			expect := func(dir string, waits bool) {
+				t.Helper()
+				f.converge()
+				got := f.on("wiki", "a")
+				if got.Inputs[variable] != dir || got.AbandonedPath || strings.Contains(f.lastReport(), api.ReleaseCommand(got.ID)) != waits {
+					t.Fatalf("it has %+v, want %s:\n%s", got, dir, f.lastReport())
+				}
+			}
+			expect("one", false)
+			set(f.node("a"), "two")
+			expect("one", true)
+			f.want(wikiModule(2, "place: {replicas: 1}, values: {dir: d}", mount))
+			expect("one", true)
+			f.node("a").Policy = api.PolicyQuiesce
+			f.converge()
+			f.node("a").Policy = api.PolicyInService
+			expect("one", true)
+
+			next := *f.target
+			next.Nodes = slices.Clone(next.Nodes)
+			next.Nodes[0].Placements = slices.Clone(next.Nodes[0].Placements)
+			next.Nodes[0].Placements[0].Inputs = map[string]string{variable: "two"}
+			if len(blueprint.DataGivenUp(f.target, &next)) != 1 {
+				t.Error("the check of a new target missed the new path")
+			}
+
+			f.release("wiki", api.ReleaseDataRequest{Placement: f.on("wiki", "a").ID})
+			expect("two", false)
+			if asked := f.confirm(func() { set(f.node("a"), "three") }); variable == "node.labels.dir" {
+				expect("three", false)
+			} else if expect("two", true); len(asked) > 0 {
+				t.Errorf("gave up %v", asked)
+			}
+		})
+	}
+}
+
 // A decision ends with the change that it was made for.
 func TestAbandonmentLapses(t *testing.T) {
 	f := wikiFleet(t, "place: {replicas: 3, where: {role: wiki}}")

@@ -143,14 +143,15 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 		return
 	}
 	inputs := p.currentInputs(n, m)
+	p.keepDataPath(r, inputs)
 	switch {
 	case maps.Equal(inputs, pl.Inputs):
 		return
 	case pl.Since == n.newGeneration: // it starts in this plan anyway
-		n.editPlacement(r.at).Inputs = inputs
+		setInputs(n.editPlacement(r.at), inputs)
 		return
 	case pl.Paused && n.newGeneration > 0 && !n.keepsPlacements(): // nothing restarts, and a new version may pin other variables
-		n.editPlacement(r.at).Inputs = inputs
+		setInputs(n.editPlacement(r.at), inputs)
 		return
 	case pl.Paused || n.keepsPlacements() || k.desired == nil || pl.InMigration():
 		return
@@ -182,8 +183,13 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 		p.reportWait(n.subjectOf(pl), "%s on %s must restart for a change in %s: %s", pl.Name, n.title(), changed, w.reason)
 		return
 	}
-	n.editPlacement(r.at).Inputs = inputs
+	setInputs(n.editPlacement(r.at), inputs)
 	p.reportDone(n.subjectOf(pl), "%s on %s is restarted for a change in %s", pl.Name, n.title(), changed)
+}
+
+// setInputs gives a writable placement new inputs, which uses up a decision about the path of its data.
+func setInputs(pl *api.BlueprintPlacement, inputs map[string]string) {
+	pl.Inputs, pl.AbandonedPath = inputs, false
 }
 
 // currentInputs returns the current values of the variables that module m pins.
