@@ -32,6 +32,9 @@ func (p *ImpactPreview) Include(impacts []Impact) {
 			continue
 		}
 		if known := p.Modules[at].Effect; known != nil {
+			if i.Effect == nil && i.Total == 0 { // it names only data
+				i.Total, i.Ended, i.Nodes = p.Modules[at].Total, p.Modules[at].Ended, p.Modules[at].Nodes
+			}
 			i.Effect = known
 		}
 		p.Modules[at] = i
@@ -111,6 +114,7 @@ type Effect struct {
 	Starts    []string     `json:"starts,omitempty"`    // new ones, without the data of any that ended
 	Waits     []string     `json:"waits,omitempty"`     // they have to stop or leave, but cannot yet
 	Unmanaged []string     `json:"unmanaged,omitempty"` // they keep running, but get no updates
+	Kept      []string     `json:"kept,omitempty"`      // they keep running on a drained node, but are not available
 
 	// Interrupted placements restart, stop or lose a credential outside the disruption budget.
 	Interrupted int `json:"interrupted,omitempty"`

@@ -87,7 +87,10 @@ func (change *pendingChange) previewVersion(ctx context.Context, f fleet, name s
 // change was confirmed with its selection.
 func (change pendingChange) overridesBudget(p *changePreview) bool {
 	return p != nil && change.whatIf != nil && change.whatIf.Force &&
-		(p.plan == nil || slices.ContainsFunc(p.impact.Modules, func(i api.Impact) bool { return i.Effect != nil && i.Effect.Interrupted > 0 }))
+		(p.plan == nil || slices.ContainsFunc(p.impact.Modules, func(i api.Impact) bool {
+			e := i.Effect
+			return e != nil && (e.Interrupted > 0 || len(e.Kept) > 0 && e.Available < e.Minimum)
+		}))
 }
 
 // isRoutine reports whether a change at most adds placements.

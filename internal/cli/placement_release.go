@@ -19,11 +19,12 @@ func (a *app) placementRelease() *cobra.Command {
 		Long: `Give up the data of a placement. Nothing is erased.
 
 A placement that must leave its node stays there as long as no copy of its data is known.
-Releasing it lets it leave, and its replacement starts empty.
+Releasing it lets it leave, and its replacement starts empty. In the same way, it lets a
+placement get a version or a variable that changes where it keeps its data.
 
 The data that an ended placement left behind is listed until you release it. Delete or move
 the files first: afterwards, a new placement of the module may find them on that node, and
-a removal of the node or disk no longer waits for them.
+an erasure of the node or disk no longer waits for them.
 
 You must type the module's name, or pass it with --abandon-data.`,
 		Example: `  muster placement release db-1
@@ -43,7 +44,7 @@ You must type the module's name, or pass it with --abandon-data.`,
 				p, err = findPlacement(c.Context(), f, args[0])
 				r.Placement = p.ID
 				all = []api.PlacementData{{Placement: p.ID, Name: p.Name, Module: p.Module, Node: p.NodeID,
-					NodeName: api.NodeTitle(p.NodeID, p.Hostname, "")}}
+					NodeName: api.NodeTitle(p.NodeID, p.Hostname, ""), Ended: p.Target != nil && p.Target.HasEnded()}}
 			}
 			if err != nil {
 				return err
@@ -56,6 +57,9 @@ You must type the module's name, or pass it with --abandon-data.`,
 			}
 			change := pendingChange{action: "release the data of " + api.ListData(all),
 				gated: []api.Impact{{Module: module, AbandonsData: true, Data: all}}}
+			if !all[0].Ended {
+				change.whatIf = &api.WhatIf{Release: r.Placement}
+			}
 			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}

@@ -38,6 +38,6 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	f.eventually("status", "data was left behind by .*on web3")
 	f.expect(exitConflict, "", "registration factory-reset web3 --yes --serial SIM00003", "it has the data of")
 	f.expect(exitFailed, "", "placement release --module wiki --yes", "--yes is not enough")
-	f.expect(exitOK, "wiki\n", "placement release --module wiki", "gave up the data of")
+	f.expect(exitOK, "wiki\n", "placement release --module wiki", "impact:\n  muster found no placement that would stop", "gave up the data of")
 	f.succeed("node graceful-remove web3 --yes" + wait)
 }

@@ -33,12 +33,15 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 		if e == nil || strings.HasPrefix(i.Module, api.QuorumImpactPrefix) {
 			continue
 		}
-		if counted = append(counted, i); e.Available < e.Minimum && e.Interrupted == 0 && i.Ended+len(e.Stops)+len(e.Unmanaged) > 0 {
+		if counted = append(counted, i); e.Available < e.Minimum && e.Interrupted == 0 && i.Ended+len(e.Stops)+len(e.Unmanaged)+len(e.Kept) > 0 {
 			t.Warnings = append(t.Warnings, fmt.Sprintf("module %s would have %d available, below its minimum of %d", i.Module, e.Available, e.Minimum))
 		}
 	}
 	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool { return len(n.Removed)+len(n.Changed)+len(n.Other) > 0 })
-	if t.addTable(counted); len(p.Modules) == 0 && !changesResources {
+	changesPlacements := slices.ContainsFunc(p.Modules, func(i api.Impact) bool { // or only data that was left behind
+		return i.Effect != nil || len(i.Data) == 0 || !i.Data[0].Ended
+	})
+	if t.addTable(counted); !changesPlacements && !changesResources {
 		t.Notes = append(t.Notes, "muster found no placement that would stop, move or end")
 	}
 	t.addNodes(p.Nodes)
@@ -66,7 +69,8 @@ var impactColumns = []struct {
 	{"Starts anew on", func(i api.Impact) string { return joinRepeated(i.Effect.Starts) }},
 	{"Waits on", func(i api.Impact) string { return joinRepeated(i.Effect.Waits) }},
 	{"Unmanaged on", func(i api.Impact) string { return joinRepeated(i.Effect.Unmanaged) }},
-	{"Copies left", func(i api.Impact) string { return fmt.Sprintf("%d of %d", i.Total-i.Ended, i.Total) }},
+	{"Keeps running on", func(i api.Impact) string { return joinRepeated(i.Effect.Kept) }},
+	{"Copies left", describeCopies},
 	{"Available", func(i api.Impact) string { return strconv.Itoa(i.Effect.Available) }},
 	{"Minimum", func(i api.Impact) string { return strconv.Itoa(i.Effect.Minimum) }},
 }
@@ -93,6 +97,11 @@ func describeMoves(i api.Impact) string {
 		}
 	}
 	return joinRepeated(moves)
+}
+
+// describeCopies counts a placement that moves as remaining, even if its end has to be confirmed.
+func describeCopies(i api.Impact) string {
+	return fmt.Sprintf("%d of %d", max(i.Total-i.Ended, len(i.Effect.Moves)), i.Total)
 }
 
 func describeEnded(i api.Impact) string {

@@ -23,6 +23,7 @@ const (
 	fateEnds
 	fateWaits
 	fateUnmanaged // it keeps running, but gets no updates and does not count as available
+	fateKept      // it keeps running on a drained node, and does not count as available
 )
 
 // An effect is what a change does to one placement.
@@ -90,13 +91,15 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 		sum.Waits = append(sum.Waits, name)
 	case fateUnmanaged:
 		sum.Unmanaged = append(sum.Unmanaged, name)
+	case fateKept:
+		sum.Kept = append(sum.Kept, name)
 	case fateEnds:
 		s.Ended, s.Nodes, s.AbandonsData = s.Ended+1, append(s.Nodes, name), s.AbandonsData || e.abandons
 	}
 	switch {
 	case e.atOnce && pl.Declared():
 		sum.Interrupted++
-	case !healthy || e.fate == fateEnds || e.fate == fateUnmanaged:
+	case !healthy || e.fate == fateEnds || e.fate == fateUnmanaged || e.fate == fateKept:
 	case e.fate != fateStops:
 		sum.Available++
 	case e.inTurn:
@@ -130,7 +133,7 @@ func (s *effectSum) finish() api.Impact {
 	e.LastCopy = s.losesGuest || s.losesData && !s.hasCopy
 	e.CopiesUnchecked = s.losesData && !e.LastCopy && !s.checksCopies
 	s.AbandonsData = s.AbandonsData || e.LastCopy && s.avoidable
-	for _, names := range [][]string{s.Nodes, e.Stops, e.Restarts, e.Waits, e.Unmanaged} {
+	for _, names := range [][]string{s.Nodes, e.Stops, e.Restarts, e.Waits, e.Unmanaged, e.Kept} {
 		slices.Sort(names)
 	}
 	slices.SortFunc(e.Moves, func(a, b api.ImpactMove) int { return cmp.Compare(a.From, b.From) })

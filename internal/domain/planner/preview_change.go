@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -177,6 +178,7 @@ func (c *change) simulate() api.PlanPreview {
 		}
 	})
 	c.existing, c.outcome = livePlacementsByID(c.before.Parent), livePlacementsByID(final)
+	c.pairRepinned()
 	var impacts []api.Impact
 	if c.isLoss() {
 		impacts = LossImpacts(c.before, c.Nodes, c.Disks)
@@ -212,6 +214,22 @@ func (c *change) simulate() api.PlanPreview {
 		return api.PlanPreview{Impact: d.Impact} // the steps of one turn would mislead
 	}
 	return d
+}
+
+// pairRepinned counts a new placement of a pinned module without data as the replacement of one that ends.
+func (c *change) pairRepinned() {
+	for _, m := range c.AddModules {
+		if len(m.Place.Pinned) == 0 || m.HoldsData() {
+			continue
+		}
+		only := func(in, notIn map[string]placed) []string {
+			return slices.DeleteFunc(sortedKeys(in), func(id string) bool { return in[id].Module != m.Name || notIn[id].node != "" })
+		}
+		ended, started := only(c.existing, c.outcome), only(c.outcome, c.existing)
+		for i := range min(len(ended), len(started)) {
+			c.replacedBy[ended[i]] = cmp.Or(c.replacedBy[ended[i]], started[i])
+		}
+	}
 }
 
 func livePlacementsByID(b *api.Blueprint) map[string]placed {
@@ -258,6 +276,8 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate = fateRestarts
 		case replaced, c.Event == lifecycle.GracefulRemove, c.Event == lifecycle.Quiesce && !m.RunsWhileDrained(), c.modules[pl.Module] && c.isOutdated(pl):
 			e.fate = fateWaits
+		case c.Event == lifecycle.Quiesce && c.Force && m.Minimum() > 0: // the budget would have counted it
+			return effect{fate: fateKept}
 		}
 		if c.Event == api.WhatIfReboot && len(c.nodes) > 1 {
 			e.to = "" // it may be a node whose turn is still to come

@@ -61,6 +61,13 @@ func TestPreviewChange(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	pinned := func(node string) string {
+		return `{module: cron, version: ` + node[1:] + `, place: {pinned: [` + node + `]}, resources: [{service: {name: cron}}]}`
+	}
+	repinned, err := module.Parse("test", []byte(pinned("n2")))
+	if err != nil {
+		t.Fatal(err)
+	}
 	addReaders := func(f *fleet) {
 		reading := func(name, text string) string {
 			return fmt.Sprintf(`{module: %s, version: 1, place: {each_node: true}, resources: [
@@ -120,12 +127,24 @@ func TestPreviewChange(t *testing.T) {
 			want: []string{"reader: restarts on n1, n2, n3;", "n2: changes file:/own, service:own"}, omit: []string{"db:"}},
 		{name: "unused secret", w: api.WhatIf{Secret: "other"}, prepare: addReaders, want: []string{"found no placement"}},
 		{name: "rename", w: api.WhatIf{Nodes: []string{"n1"}, Hostname: "m1"}, prepare: addReaders, want: []string{"reader: restarts on n1;"}},
+		{name: "release", w: api.WhatIf{Release: "wiki"}, prepare: func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove; f.converge() },
+			want: []string{"wiki: removed from n1; starts anew on n", "LAST COPY"}},
+		{name: "new pin", w: api.WhatIf{AddModules: []module.Module{repinned}}, prepare: func(f *fleet) { f.want(pinned("n1")); f.converge() },
+			want: []string{"moves n1 to n2;", "copies left 1 of 1; available 1;"}},
+		{name: "forced drain of a module that keeps running", w: api.WhatIf{Event: "quiesce", Nodes: []string{"n3"}, Force: true},
+			prepare: func(f *fleet) {
+				f.want(`{module: dns, version: 1, place: {each_node: true, minimum: 3}, resources: [{service: {name: dns}}]}`)
+				f.converge()
+			}, want: []string{"dns: keeps running on n3;", "module dns would have 2 available, below its minimum of 3"}, omit: []string{"time:"}},
 		{name: "label", w: api.WhatIf{Nodes: []string{"n1"}, Labels: map[string]api.LabelChange{"n1": {Set: map[string]string{"a": "b"}}}}, want: []string{"found no placement"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := previewFleet(t)
 			if c.prepare != nil {
 				c.prepare(f)
+			}
+			if c.w.Release != "" {
+				c.w.Release = f.on(c.w.Release, "n1").ID
 			}
 			got := strings.Join(describePreview(t, f, c.w), "\n")
 			for _, text := range slices.Concat(c.want, c.omit) {
