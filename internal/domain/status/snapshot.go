@@ -111,6 +111,11 @@ func newFleetFacts(in Fleet) *fleetFacts {
 	for _, l := range in.Waits {
 		f.waits[l.Node] = cmp.Or(f.waits[l.Node], l.Text)
 	}
+	for _, l := range in.Waits {
+		if l.Attention == api.AttentionDataWaiting { // its own item says why the node waits, and what to do
+			delete(f.waits, l.Node)
+		}
+	}
 	f.long = f.longWaits()
 	f.addLongWaits((*itemList)(&f.items), f.long[""])
 	for i := range in.Booters {

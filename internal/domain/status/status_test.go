@@ -235,6 +235,11 @@ func TestAttention(t *testing.T) {
 			f.Waits = []api.PlanLine{{Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster placement release p1"}}
 		},
 			"data_waiting|placement p1||module db: db-1 has no copy|muster placement release p1"},
+		{func(f *Fleet, r *Records) {
+			r.Nodes[0].Policy = api.PolicyGracefulRemove
+			f.Waits = []api.PlanLine{{Node: "n1", Text: "db-1 is still needed"},
+				{Node: "n1", Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster placement release p1"}}
+		}, "data_waiting|placement p1||module db: db-1 has no copy|muster placement release p1"},
 		{func(f *Fleet, _ *Records) { f.Webhooks = []api.Webhook{{Name: "chat", Failed: 2}} },
 			"webhook_failing|webhook chat||webhook chat: 2 events could not be delivered|muster webhook deliveries chat --state failed"},
 		{func(f *Fleet, _ *Records) {
