@@ -76,6 +76,9 @@ func (a *app) claimLs() *cobra.Command {
 				f.NodeID = n.ID
 			}
 			cs, err := api.All(c.Context(), fl.Claims, f)
+			if err == nil && len(cs) == 0 && f.Holder != "" {
+				err = checkHolder(c.Context(), fl, f.Holder)
+			}
 			if err != nil {
 				return err
 			}
@@ -284,4 +287,14 @@ func (a *app) printNodeClaims(w io.Writer, d api.NodeDetail) {
 	for _, k := range d.Disks {
 		a.printClaims(w, k.Claims)
 	}
+}
+
+// checkHolder returns an error unless a holder has a claim, which may have ended. The API accepts any
+// holder, because a scheduler lists its claims before it has made one.
+func checkHolder(ctx context.Context, f fleet, holder string) error {
+	page, err := f.Claims(ctx, api.ClaimFilter{Holder: holder, Ended: true})
+	if err != nil || len(page.Items) > 0 {
+		return err
+	}
+	return &hintError{api.Problemf(api.CodeNotFound, "no claim has the holder %q", holder), "muster claim ls --ended"}
 }

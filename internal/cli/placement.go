@@ -63,7 +63,7 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 			}
 			left, err := findLeftBehind(c.Context(), f, q.Module, q.Node)
 			if err != nil {
-				return err
+				a.warn(a.stderr, "the health of the placements and the data left behind are unknown: %s", sanitize(err.Error()))
 			}
 			entries := make([]placementEntry, len(ps))
 			for i, p := range ps {

@@ -1,6 +1,12 @@
 package cli
 
-import "testing"
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"muster.internal/api"
+)
 
 func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	t.Parallel()
@@ -27,6 +33,10 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	f.eventually("status", "data was left behind by wiki-1")
 	f.succeed("placement ls", "wiki-1 left abandoned data on web1")
 	f.succeed("audit ls", "abandon_data")
+	dial := f.dial
+	f.wrapClient(func(client fleet) fleet { return noHealth{client} })
+	f.succeed("placement ls", "placed .* web2", "are unknown: it timed out")
+	f.dial = dial
 
 	f.succeed("node graceful-remove web2 --yes --force --reason test")
 	f.eventually("status", "muster placement release")
@@ -40,4 +50,11 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	f.expect(exitFailed, "", "placement release --module wiki --yes", "--yes is not enough")
 	f.expect(exitOK, "wiki\n", "placement release --module wiki", "impact:\n  muster found no placement that would stop", "gave up the data of")
 	f.succeed("node graceful-remove web3 --yes" + wait)
+}
+
+// noHealth fails to report the fleet's health.
+type noHealth struct{ fleet }
+
+func (noHealth) FleetHealth(context.Context) (api.FleetHealth, error) {
+	return api.FleetHealth{}, errors.New("it timed out")
 }

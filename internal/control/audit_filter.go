@@ -2,10 +2,12 @@ package control
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/fleet/nodes"
 	"muster.internal/internal/control/fleet/webhook"
 	"muster.internal/internal/domain/audit"
 )
@@ -58,6 +60,12 @@ func (c *Control) resolveSubject(ctx context.Context, ref string, waits, archive
 		}
 		for _, id := range ids {
 			found = append(found, t+"/"+id)
+		}
+	}
+	if len(found) == 0 && slices.Contains(types, "node") {
+		var err error
+		if found, err = c.nodesOnceNamed(ctx, name); err != nil {
+			return "", err
 		}
 	}
 	if slices.ContainsFunc(found, func(s string) bool { return strings.HasPrefix(s, "node/") }) { // a node stands for its machine
@@ -129,6 +137,20 @@ func (c *Control) nodesNamed(ctx context.Context, name string) ([]api.Node, erro
 		page, err = c.store.Nodes(ctx, api.NodeFilter{Name: name})
 	}
 	return page.Items, err
+}
+
+// nodesOnceNamed returns the subjects of the nodes that have been renamed from name.
+func (c *Control) nodesOnceNamed(ctx context.Context, name string) (subjects []string, err error) {
+	for e, err := range api.Each(ctx, c.store.Audit, api.AuditFilter{Kind: "node." + nodes.ActionRename}) {
+		if err != nil {
+			return nil, err
+		}
+		var d struct{ From string }
+		if json.Unmarshal(e.Detail, &d) == nil && name != "" && strings.EqualFold(d.From, name) && !slices.Contains(subjects, e.Subject) {
+			subjects = append(subjects, e.Subject)
+		}
+	}
+	return subjects, nil
 }
 
 func mapTo[T any](all []T, f func(T) string) (ids []string) {

@@ -46,6 +46,12 @@ func TestFiltersResolveNamesOrFail(t *testing.T) {
 			p.Errorf("the events of %s: %v", n.Hostname, err)
 		}
 
+		p.ok(errorOf(p.admin.RenameNode(ctx, h.node, api.RenameRequest{Hostname: "former"})))
+		p.ok(errorOf(p.admin.RenameNode(ctx, h.node, api.RenameRequest{Hostname: "current"})))
+		if page, err := p.admin.Audit(ctx, api.AuditFilter{Subject: "former", Kind: "node.rename"}); err != nil || len(page.Items) != 2 {
+			p.Errorf("by its former name: got %+v, %v", page.Items, err)
+		}
+
 		p.wantProblem(errorOf(p.admin.Placements(ctx, api.PlacementFilter{Module: "nothing"})), api.CodeNotFound)
 		p.wantProblem(errorOf(p.admin.Disks(ctx, api.DiskFilter{NodeID: "nobody"})), api.CodeNotFound)
 		p.wantProblem(errorOf(p.admin.NodeEndpoints(ctx, "rakc!=r1")), api.CodeInvalid)

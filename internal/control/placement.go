@@ -14,6 +14,10 @@ func (s session) Placements(ctx context.Context, f api.PlacementFilter) (api.Pag
 		return page, err
 	}
 	health, err := s.FleetHealth(ctx)
+	if err != nil && ctx.Err() == nil { // the placements are known without it
+		s.log.Warn("cannot add the health to a list of placements", "error", err)
+		return page, nil
+	}
 	for i, p := range page.Items {
 		if status, ok := health.Placements[p.ID]; ok {
 			page.Items[i].Status = &status

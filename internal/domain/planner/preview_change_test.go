@@ -76,7 +76,7 @@ func TestPreviewChange(t *testing.T) {
 		}
 		own, err := module.Parse("test", []byte(reading("own", "")))
 		if err != nil {
-			f.Fatal(err)
+			f.t.Fatalf("%v", err)
 		}
 		f.secrets, f.node("n2").Own = map[string]int64{"token": 1}, own.Resources
 		f.want(reading("reader", "{{ node.hostname }}"))

@@ -140,7 +140,8 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)
-	draining := n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced || n.Policy == api.PolicyGracefulRemove
+	draining := n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced ||
+		n.Policy == api.PolicyGracefulRemove && !f.awaitsRelease[n.ID]
 	if wait := f.waits[n.ID]; draining && wait != "" {
 		l.add(api.AttentionDrainWaiting, node, wait, explain)
 	}

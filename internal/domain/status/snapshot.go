@@ -93,12 +93,13 @@ func (f *Fleet) BootForecast() *boot.Forecast {
 // fleetFacts is a Fleet with indexes.
 type fleetFacts struct {
 	Fleet
-	forecast   *boot.Forecast
-	placements map[string][]api.BlueprintPlacement // by node ID
-	waits      map[string]string                   // the first wait of each node
-	long       map[string][]api.PlanLine           // see longWaits
-	loops      map[string]bool                     // MAC addresses that are in a boot loop
-	items      []api.AttentionItem                 // those that belong to no server
+	forecast      *boot.Forecast
+	placements    map[string][]api.BlueprintPlacement // by node ID
+	waits         map[string]string                   // the first wait of each node
+	awaitsRelease map[string]bool                     // by node; such a wait has an item of its own
+	long          map[string][]api.PlanLine           // see longWaits
+	loops         map[string]bool                     // MAC addresses that are in a boot loop
+	items         []api.AttentionItem                 // those that belong to no server
 }
 
 func newFleetFacts(in Fleet) *fleetFacts {
@@ -108,12 +109,12 @@ func newFleetFacts(in Fleet) *fleetFacts {
 			f.placements[in.Target.Nodes[i].ID] = in.Target.Nodes[i].Placements
 		}
 	}
+	f.awaitsRelease = map[string]bool{}
 	for _, l := range in.Waits {
-		f.waits[l.Node] = cmp.Or(f.waits[l.Node], l.Text)
-	}
-	for _, l := range in.Waits {
-		if l.Attention == api.AttentionDataWaiting { // its own item says why the node waits, and what to do
-			delete(f.waits, l.Node)
+		if l.Attention == api.AttentionDataWaiting {
+			f.awaitsRelease[l.Node] = true
+		} else {
+			f.waits[l.Node] = cmp.Or(f.waits[l.Node], l.Text)
 		}
 	}
 	f.long = f.longWaits()
