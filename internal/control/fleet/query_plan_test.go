@@ -24,7 +24,7 @@ views/registrations views/machines views/boot-records views/nodes views/expected
 fleet/nodes fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
 expected/list fleet/secrets fleet/own-declarations own-declarations/active own-declarations/unconverted secret-versions/unpinned rollouts/list impact/nodes impact/kept
 erasures/count serial/count serial/expire log-streams/count log-streams/expire expiry/windows expiry/windows-old traces/most
-fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/bmcs recovery/close-windows recovery/revoke-tokens
+fleet/erasures fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/bmcs recovery/close-windows recovery/revoke-tokens
 quorums/open quorums/open-names quorums/restore quorum-members/restore quorum-members/draining
 webhooks/list webhook-deliveries/page nodes/attributes disks/attributes nodes/ids modules/names
 `)

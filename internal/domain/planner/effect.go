@@ -118,7 +118,6 @@ func (s *effectSum) addData(n *node, pl *api.BlueprintPlacement, m *module.Modul
 	case e.fate == fateEnds:
 		s.losesData, s.losesGuest, s.checksCopies = true, pl.Guest != "", m.ChecksCopies()
 		s.avoidable = s.avoidable || e.avoidable
-	case n.isGone(), n.disk(pl.Disk) != nil && n.disk(pl.Disk).Policy == api.DiskPolicyExpunged: // the planner has yet to end it
 	default:
 		s.hasCopy = s.hasCopy || healthy || pl.Held && n.isAlive()
 	}

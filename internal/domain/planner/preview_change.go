@@ -194,6 +194,8 @@ func (c *change) simulate() api.PlanPreview {
 	}
 	if c.isLoss() {
 		impacts = append(impacts, quorumImpacts(&c.before, c.nodes, (*membership.Quorum).ExpungeImpacts)...)
+	}
+	if c.isLoss() || c.Event == lifecycle.GracefulRemove {
 		for _, d := range c.dataOnTargets() {
 			if d.Ended { // a removed module has left it behind
 				impacts = append(impacts, api.Impact{Module: d.Module, Data: []api.PlacementData{d}})

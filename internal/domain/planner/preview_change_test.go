@@ -111,7 +111,7 @@ func TestPreviewChange(t *testing.T) {
 			want: []string{"module db would lose 1 of 2 placements (on n1) and abandon the data there; this gives up the LAST COPY"}, omit: []string{"wiki"}},
 		{name: "the other copy was just expunged", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1"}},
 			prepare: func(f *fleet) { f.disk("n2d1").Policy = api.DiskPolicyExpunged },
-			want:    []string{"module db would lose 1 of 2 placements (on n1) and abandon the data there; this gives up the LAST COPY"}},
+			want:    []string{"module db would lose 1 of 1 placement (on n1) and abandon the data there; this gives up the LAST COPY"}},
 		{name: "graceful removal", w: api.WhatIf{Event: "graceful_remove", Nodes: []string{"n2"}},
 			want: []string{"db: moves n2 to n3; copies left 2 of 2; available 2;", "time: removed from n2;"}, omit: []string{"LAST COPY"}},
 		{name: "graceful removal of an only copy", w: api.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}},
