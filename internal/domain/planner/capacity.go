@@ -47,7 +47,7 @@ func (n *node) ineligibleReason(m *module.Module) string {
 	case n.in == nil:
 		return "not in the database"
 	case n.isFrozen():
-		return "not approved (" + string(n.in.Registration) + ")"
+		return "not approved (" + cmp.Or(string(n.in.Registration), "no registration") + ")"
 	case n.isGone() || n.now.State == api.NodeDecommissioned:
 		return "removed"
 	case n.in.Illumos:
