@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -47,7 +48,7 @@ func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, sto
 
 // findLeftover describes one of refs that has not been stopped, if a paused placement declares it,
 // or else removed. It ignores those that must keep running, and returns "" if there is none.
-func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]string, paused map[resource.Ref]bool) string {
+func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]string, paused map[resource.Ref]bool) (first string) {
 	for _, ref := range refs {
 		left := o.mayExist(ref)
 		if paused[ref] {
@@ -56,12 +57,16 @@ func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]st
 		if _, stays := running[ref]; stays || !left {
 			continue
 		}
-		if l := o.lines[ref]; l != nil && l.Reason != "" {
-			return fmt.Sprintf("%s: %s", ref, l.Reason)
+		text, l := string(ref), o.lines[ref]
+		if l != nil && l.Reason != "" {
+			text += ": " + l.Reason
 		}
-		return string(ref)
+		if l != nil && l.Outcome == resource.OutcomeFailed { // the others may only be waiting for it
+			return text
+		}
+		first = cmp.Or(first, text)
 	}
-	return ""
+	return first
 }
 
 // mayRun reports whether a workload that is declared as stopped was not read back as stopped. A report
