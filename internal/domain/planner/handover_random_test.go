@@ -3,6 +3,7 @@ package planner_test
 import (
 	"flag"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -55,7 +56,7 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 				n.Policy = api.PolicyInService
 			}
 		}
-		for w.f.convergeDNS(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses(); {
+		for w.f.convergeDNS(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses() || w.f.releaseBlockingData(); {
 			w.f.convergeDNS()
 		}
 		w.checkConverged()
@@ -64,6 +65,13 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 				rt.Errorf("%s is still %s\n%s", h.Name, h.Summary(), w.f.lastReport())
 			}
 		}
+	})
+}
+
+// releaseBlockingData does what the report asks for when a removed module's data blocks a removal.
+func (f *fleet) releaseBlockingData() bool {
+	return slices.ContainsFunc(f.report.Waits, func(l api.PlanLine) bool {
+		return strings.Contains(l.Text, "the data that it left blocks a removal") && f.release(l.Module, api.ReleaseDataRequest{Node: l.Node}) > 0
 	})
 }
 
