@@ -25,3 +25,19 @@ func TestTargetKeepsData(t *testing.T) {
 		must[api.BlueprintEntry](t)(s.SetTargetManually(ctx, startTime, ada, next, api.PlanReport{}, o))
 	})
 }
+
+// A blueprint that was planned before an expunge cannot count on the expunged copy.
+func TestTargetCountsOnNoExpungedCopy(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, nodes := t.Context(), twoNodes(t, s)
+		first := childBlueprint(nil, "b1", nodes, []string{"p1 placed"}, []string{"p2 placed"})
+		first.Modules[0].Requests.DurableMiB = 1
+		s.mustSetTarget(t, first)
+		next := childBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 placed"})
+		next.Modules = first.Modules
+
+		expunge := api.ExpungeRequest{Confirm: must[api.NodeDetail](t)(s.Node(ctx, nodes[1])).ServerUUID, Reason: "stolen"}
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, nodes[1], expunge))
+		wantErrorText(t, errorOf(s.SetTarget(ctx, startTime, ada, next, api.PlanReport{})), "which has been expunged")
+	})
+}

@@ -49,7 +49,7 @@ func EncodeBlueprint(b *api.Blueprint, report api.PlanReport) (e EncodedBlueprin
 // only way to replace the target, and checks again that no data is given up and nothing exclusive
 // starts twice, whoever produced b. seq is the sequence number of its audit entry.
 func (t *Tx) PutTarget(prev api.BlueprintTarget, parent *api.Blueprint, b EncodedBlueprint) (e api.BlueprintEntry, seq int64, err error) {
-	if err := checkKeepsData(parent, b); err != nil {
+	if err := checkKeepsData(t, parent, b); err != nil {
 		return e, 0, err
 	}
 	if err := checkStarts(t, parent, b.Blueprint); err != nil {

@@ -59,6 +59,18 @@ var keptHardwareQuery = db.Define("impact/kept", `
 SELECT node_id FROM nodes WHERE state <> 'decommissioned' AND policy <> 'expunged' UNION ALL
 SELECT disk_id FROM disks WHERE state <> 'decommissioned' AND policy <> 'expunged'`)
 
+// findLostHardware returns a function that reports whether a node or disk is expunged or gone.
+func findLostHardware(t *Tx) (isLost func(id string) bool, err error) {
+	kept := map[string]bool{}
+	err = t.Each(keptHardwareQuery, nil, func(scan func(...any) error) error {
+		var id string
+		err := scan(&id)
+		kept[id] = true
+		return err
+	})
+	return func(id string) bool { return !kept[id] }, err
+}
+
 // CheckLoss refuses to treat nodes or disks as lost if one that still works has the last copy of a
 // module's data, unless abandon names that module. seen has the agents' evidence. The placements and
 // what is expunged are read again, so that concurrent requests cannot count on each other's copies.
@@ -66,16 +78,11 @@ func (t *Tx) CheckLoss(seen planner.Input, nodeIDs, diskIDs, abandon []string) (
 	if _, seen.Parent, err = t.Store.FindTargetBlueprint(t); err != nil || seen.Parent == nil {
 		return err
 	}
-	kept := map[string]bool{}
-	if err := t.Each(keptHardwareQuery, nil, func(scan func(...any) error) error {
-		var id string
-		err := scan(&id)
-		kept[id] = true
-		return err
-	}); err != nil {
+	isLost, err := findLostHardware(t)
+	if err != nil {
 		return err
 	}
-	planner.AssumeExpunged(&seen, func(id string) bool { return !kept[id] })
+	planner.AssumeExpunged(&seen, isLost)
 	impacts := slices.DeleteFunc(planner.LossImpacts(seen, nodeIDs, diskIDs), func(i api.Impact) bool { return !i.AbandonsData })
 	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
 		return nil
@@ -85,8 +92,19 @@ func (t *Tx) CheckLoss(seen planner.Input, nodeIDs, diskIDs, abandon []string) (
 	return p
 }
 
-// checkKeepsData refuses a blueprint that gives up data which no operator has named.
-func checkKeepsData(parent *api.Blueprint, b EncodedBlueprint) error {
+// checkKeepsData refuses a blueprint that gives up data which no operator has named, or that
+// counts on a copy that was expunged while the blueprint was being planned.
+func checkKeepsData(t *Tx, parent *api.Blueprint, b EncodedBlueprint) error {
+	if copies := blueprint.CopiesCountedOn(parent, b.Blueprint); len(copies) > 0 {
+		isLost, err := findLostHardware(t)
+		if err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(copies, isLost); i >= 0 {
+			return api.Problemf(api.CodeConflict, "blueprint %s is stale: it counts on data on %s, which has been expunged; plan again",
+				b.ID, copies[i])
+		}
+	}
 	unnamed := slices.DeleteFunc(blueprint.DataGivenUp(parent, b.Blueprint), func(d api.PlacementData) bool {
 		return slices.Contains(b.Abandons, d.Module)
 	})

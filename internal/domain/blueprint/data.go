@@ -160,6 +160,34 @@ func DataGivenUp(old, next *api.Blueprint) (all []api.PlacementData) {
 	return all
 }
 
+// CopiesCountedOn returns the IDs of the nodes and disks that have the remaining copies of each module
+// of which next removes a placement with data. old may be nil.
+func CopiesCountedOn(old, next *api.Blueprint) (ids []string) {
+	losesCopy := map[string]bool{}
+	for i := 0; old != nil && i < len(next.Nodes); i++ {
+		for _, now := range next.Nodes[i].Placements {
+			if now.State != api.PlacementRemoved || now.Retained {
+				continue
+			}
+			if was := FindNode(old, next.Nodes[i].ID); was != nil && slices.ContainsFunc(was.Placements, func(p api.BlueprintPlacement) bool {
+				return p.ID == now.ID && !p.HasEnded() && HasData(&p, versionIn(old, &p))
+			}) {
+				losesCopy[now.Module] = true
+			}
+		}
+	}
+	for i := 0; len(losesCopy) > 0 && i < len(next.Nodes); i++ {
+		for _, p := range next.Nodes[i].Placements {
+			if losesCopy[p.Module] && !p.HasEnded() {
+				if ids = append(ids, next.Nodes[i].ID); p.Disk != "" {
+					ids = append(ids, p.Disk)
+				}
+			}
+		}
+	}
+	return ids
+}
+
 type dataCheck struct {
 	old, next *api.Blueprint
 	// The placements of next that have not ended, and the modules for which one of them checks
