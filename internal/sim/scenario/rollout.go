@@ -198,6 +198,7 @@ func (w *simulation) repairRollouts() {
 		}
 		released := false
 		for _, d := range blueprint.LeftBehind(target.Nodes...) { // it may block a removal
+			w.invariants.noteActivity(w)
 			result, err := w.plane.as(operator).ReleaseData(w.ctx, d.Module, api.ReleaseDataRequest{})
 			released = released || err == nil && len(result.Released) > 0
 		}
