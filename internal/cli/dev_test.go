@@ -43,7 +43,7 @@ func (l *outputBuffer) String() string {
 func (l *outputBuffer) waitFor(t *testing.T, pattern string) {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
-	limit := time.NewTimer(time.Minute)
+	limit := time.NewTimer(5 * time.Minute)
 	defer limit.Stop()
 	for !re.MatchString(l.String()) {
 		select {

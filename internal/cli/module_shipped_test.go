@@ -69,6 +69,9 @@ func TestShippedModules(t *testing.T) {
 			t.Error(err)
 		}
 		d.Commands, d.Parts = nil, nil // a file cannot have them
+		for i := range d.Resources {
+			d.Resources[i].Exclusive = false
+		}
 		text, err := json.Marshal(d)
 		if err != nil {
 			t.Fatal(err)

@@ -80,9 +80,11 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.succeed(add(good) + wait)
 	f.succeed(add(good)+wait, "no changes", "done")
 
-	f.expect(exitFailed, "", add(three+"health: {port: 80, path: /missing}\nrollout: {deadline: 1s, auto_rollback: false}")+wait, "version 2 (has|is) halted: .*status 404")
+	f.expect(exitFailed, "", add(three+"health: {port: 80, path: /missing}\nrollout: {deadline: 1s, auto_rollback: false}")+wait, "version 2 (has|is) halted")
+	// On a busy machine, the deadline passes before the first probe.
+	f.eventuallyExits(exitFailed, "rollout status db", `db-\d +web\d.* 2 +unhealthy .*status 404`)
 	f.eventually("rollout ls", `db +version 1 to 2 +halted +1/3`)
-	f.expect(exitFailed, "", "rollout status db", `db-\d +web\d.* 2 +unhealthy`, `db-\d +web\d.* 1 +pending`, "muster rollout undo db")
+	f.expect(exitFailed, "", "rollout status db", `db-\d +web\d.* 1 +pending`, "muster rollout undo db")
 	f.expect(exitFailed, "", "rollout status db -o json", `"state": "halted"`)
 	f.expect(exitConflict, "", "rollout pause db", "already halted")
 	if status := f.succeed("status", `rollout of db version 2: halted: .*\n +muster rollout status db\n`); strings.Count(status, "halted") != 1 {

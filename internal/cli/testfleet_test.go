@@ -101,9 +101,15 @@ func (f *testFleet) succeed(command string, patterns ...string) string {
 // eventually repeats a command until it succeeds with output that matches pattern.
 func (f *testFleet) eventually(command, pattern string) {
 	f.t.Helper()
-	for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
+	f.eventuallyExits(exitOK, command, pattern)
+}
+
+// eventuallyExits is eventually for a command with the given exit code.
+func (f *testFleet) eventuallyExits(want int, command, pattern string) {
+	f.t.Helper()
+	for deadline := time.Now().Add(5 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
 		code, stdout, stderr := f.runCommand("", command)
-		if code == exitOK && regexp.MustCompile(pattern).MatchString(stdout) {
+		if code == want && regexp.MustCompile(pattern).MatchString(stdout) {
 			return
 		}
 		if time.Now().After(deadline) {

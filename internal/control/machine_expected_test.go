@@ -3,9 +3,11 @@ package control_test
 import (
 	"context"
 	"strings"
+	"sync"
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/sim/redfish"
 )
 
 // Imported values are the defaults of a machine's setup plan. Its hostname is reserved,
@@ -56,5 +58,37 @@ func TestSetupUsesImportedDefaults(t *testing.T) {
 	}
 	if r := p.registration(m.uuid); r.Hostname != "web1" {
 		t.Errorf("registration: %+v", r)
+	}
+}
+
+// A bootingMachine calls boot when its BMC first reads its power state.
+type bootingMachine struct {
+	powerSwitch
+	boot func()
+}
+
+func (m *bootingMachine) PoweredOn() bool { m.boot(); return true }
+
+// An imported machine may boot while its BMC is being confirmed. The BMC must then prove its UUID too.
+func TestBMCIsConfirmedWhileMachineBoots(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	p.addBootImage()
+	for n, ownUUID := range []bool{true, false} {
+		m := p.newBareMachine(n + 1)
+		_, err := p.admin.ImportMachines(p.Context(), api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.serial}}})
+		p.ok(err)
+		config := redfish.Config{UUID: m.uuid, Serial: m.serial, Username: "root", Password: "secret",
+			Machine: &bootingMachine{boot: sync.OnceFunc(func() { m.readyForApproval() })}}
+		if !ownUUID {
+			config.UUID = "4c4c4544-0042-3510-8054-b4c04f4e3232"
+		}
+		address, fingerprint, stop := redfish.New(config).Listen()
+		defer stop()
+		_, err = p.admin.ConfirmBMC(p.Context(), m.serial, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address,
+			Username: "root", Password: "secret", Fingerprint: fingerprint})
+		if ownUUID != (err == nil) {
+			t.Errorf("with the machine's own UUID %v: %v", ownUUID, err)
+		}
 	}
 }

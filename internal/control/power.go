@@ -189,10 +189,20 @@ func (s session) ConfirmBMC(ctx context.Context, machine string, r api.ConfirmBM
 		}
 		return out, api.ErrDryRun
 	}
-	if err := s.verifyBMC(ctx, &v); err != nil {
-		return out, bmcProblem(err)
+	for {
+		if err := s.verifyBMC(ctx, &v); err != nil {
+			return out, bmcProblem(err)
+		}
+		if out, err = s.store.ConfirmBMC(ctx, s.now(), s.by, machine, v); !api.IsCode(err, api.CodeConflict) {
+			return out, err
+		}
+		// An imported machine that boots meanwhile gains a UUID, which the BMC must then prove too.
+		current, readErr := s.store.BMCIdentity(ctx, machine)
+		if readErr != nil || v.Identity.UUID != "" || current.UUID == "" {
+			return out, err
+		}
+		v.Identity = current
 	}
-	return s.store.ConfirmBMC(ctx, s.now(), s.by, machine, v)
 }
 
 // verifyBMC logs in to a BMC that is not stored yet, and completes v.

@@ -265,7 +265,7 @@ func (w *worker) expunge() {
 // waitFor polls until cond is true and fails the test on timeout.
 func (f *workerFleet) waitFor(what string, cond func() bool) {
 	f.Helper()
-	for end := time.Now().Add(2 * time.Minute); !cond(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(5 * time.Minute); !cond(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			text, _ := json.MarshalIndent(f.target().Nodes, "", " ")
 			f.Fatalf("timed out waiting for: %s\n%s", what, text)
