@@ -2,6 +2,7 @@ package control_test
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -78,6 +79,8 @@ func TestBMCIsConfirmedWhileMachineBoots(t *testing.T) {
 		m := p.newBareMachine(n + 1)
 		_, err := p.admin.ImportMachines(p.Context(), api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.serial}}})
 		p.ok(err)
+		rows := mustList(p, p.admin.ExpectedMachines)
+		id := rows[slices.IndexFunc(rows, func(x api.ExpectedMachine) bool { return x.Serial == m.serial })].ID
 		config := redfish.Config{UUID: m.uuid, Serial: m.serial, Username: "root", Password: "secret",
 			Machine: &bootingMachine{boot: sync.OnceFunc(func() { m.readyForApproval() })}}
 		if !ownUUID {
@@ -85,7 +88,7 @@ func TestBMCIsConfirmedWhileMachineBoots(t *testing.T) {
 		}
 		address, fingerprint, stop := redfish.New(config).Listen()
 		defer stop()
-		_, err = p.admin.ConfirmBMC(p.Context(), m.serial, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address,
+		_, err = p.admin.ConfirmBMC(p.Context(), id, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address,
 			Username: "root", Password: "secret", Fingerprint: fingerprint})
 		if ownUUID != (err == nil) {
 			t.Errorf("with the machine's own UUID %v: %v", ownUUID, err)

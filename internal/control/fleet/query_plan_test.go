@@ -22,9 +22,9 @@ operators/count operators/list operators/other-admins root-passwords/machines sh
 images/users images/assigned machines/unknown providers/all
 views/registrations views/machines views/boot-records views/nodes views/expected views/collections
 fleet/nodes fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
-expected/list fleet/secrets fleet/own-declarations own-declarations/active own-declarations/unconverted secret-versions/unpinned rollouts/list impact/nodes impact/kept
+expected/list fleet/secrets fleet/own-declarations own-declarations/active own-declarations/unconverted secret-versions/unpinned rollouts/list impact/nodes
 erasures/count serial/count serial/expire log-streams/count log-streams/expire expiry/windows expiry/windows-old traces/most
-fleet/erasures fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/bmcs recovery/close-windows recovery/revoke-tokens
+fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/bmcs recovery/close-windows recovery/revoke-tokens
 quorums/open quorums/open-names quorums/restore quorum-members/restore quorum-members/draining
 webhooks/list webhook-deliveries/page nodes/attributes disks/attributes nodes/ids modules/names
 `)
