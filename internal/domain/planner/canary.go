@@ -10,6 +10,7 @@ import (
 // node can be, and a failure there does not hold up the others.
 
 // isFailing reports whether something on the node other than the given module is known not to work.
+// A placement that is starting or migrating is not expected to be healthy yet.
 func (n *node) isFailing(module string) bool {
 	s := n.seen()
 	if s == nil {
@@ -21,7 +22,8 @@ func (n *node) isFailing(module string) bool {
 			continue
 		}
 		if slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-			return pl.ID == seen.ID && pl.Module != module && pl.Declared() && (seen.Failed || pl.Unverified == nil)
+			return pl.ID == seen.ID && pl.Module != module && pl.Declared() &&
+				(seen.Failed || pl.Unverified == nil && !pl.InMigration() && !wasMigrating(seen))
 		}) {
 			return true
 		}

@@ -187,3 +187,17 @@ func TestUndoKeepsDisks(t *testing.T) {
 		f.wantReport(want)
 	}
 }
+
+// A guest does not run on its destination before the hand-over. That is no fault of the node, and so
+// no excuse for a canary that fails there.
+func TestIncomingGuestDoesNotExcuseFailedCanary(t *testing.T) {
+	f := startGuest(t, 3, localDisk)
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.runUntilStep(resource.MigrationCopying)
+	f.node("n2").Seen.Placements[0].Healthy = false
+	f.want(appModule(1, "a", `"place":{"pinned":["n2"]}`))
+	f.plan()
+	if f.on("app", "n2").Unverified.AlreadyFailing {
+		t.Errorf("n2 counts as failing:\n%s", f.lastReport())
+	}
+}
