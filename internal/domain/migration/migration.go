@@ -124,6 +124,26 @@ func (r *Record) recover(localDisks bool) {
 	r.unbar()
 }
 
+// Report returns the attempt that a placement with the instruction m reports on, and how far it has
+// come. The other fields are left to the caller.
+//
+// A restored database may wait for an attempt that later ones have followed. Only the source can end
+// that wait, so it answers with what has become of the guest since: it is here, or it has left.
+func (r *Record) Report(m *resource.Migration, placement string) resource.GuestStatus {
+	step, failure := r.Step, r.Error
+	switch {
+	case m == nil || m.Role != resource.MigrationSource || !slices.Contains(r.Past, m.Attempt) || r.IsActive():
+		if m = &r.Migration; step == "" || r.Placement != placement {
+			return resource.GuestStatus{}
+		}
+	case r.Holds || r.Disks != "":
+		step, failure = resource.MigrationFailed, "a later attempt has replaced it"
+	default:
+		step, failure = resource.MigrationDone, ""
+	}
+	return resource.GuestStatus{Attempt: m.Attempt, Role: m.Role, Peer: m.Peer, Step: step, Error: failure}
+}
+
 // LeftBehind returns the copies of the disks that the record has stopped tracking since before,
 // without discarding them.
 func (r *Record) LeftBehind(before *Record) []string {

@@ -3,6 +3,7 @@ package planner_test
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -43,6 +44,50 @@ func TestGuestAfterDatabaseRestore(t *testing.T) {
 		n1.Held, n2.Held, f.lost, f.accepting = false, false, nil, nil
 		f.settle()
 		f.wantRunning("n2")
+	}
+}
+
+// The backup has an attempt from n1 to n2, which both nodes have since replaced with a later one.
+func TestRestoredMigrationEnds(t *testing.T) {
+	for name, c := range map[string]struct {
+		since func(*guestFleet)
+		node  string
+	}{
+		"the guest has returned": {func(f *guestFleet) {
+			f.settle()
+			f.node("n1").Policy, f.node("n2").Policy = api.PolicyInService, api.PolicyQuiesce
+		}, "n1"},
+		"a second attempt has succeeded": {func(f *guestFleet) {
+			f.network.Host("n2").SetCutOff(true)
+			f.runUntil("the attempt has failed", func() bool { return f.migration().State == api.MigrationFailed })
+			f.network.Host("n2").SetCutOff(false)
+			f.now = f.now.Add(time.Minute)
+		}, "n2"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := startGuest(t, 2, localDisk)
+			f.node("n1").Policy = api.PolicyQuiesce
+			f.runUntilStep(resource.MigrationCopying)
+			backup, seen1, seen2 := f.target, f.node("n1").Seen, f.node("n2").Seen
+			c.since(f)
+			f.settle()
+			f.wantRunning(c.node)
+
+			f.target, f.cleaned = backup, map[string]bool{}
+			for id, seen := range map[string]*planner.Seen{"n1": seen1, "n2": seen2} {
+				n := f.node(id)
+				n.Policy, n.State, n.Seen = api.PolicyInService, api.NodeInService, seen
+				f.hosts[id].holds = 0 // it takes the older declaration
+			}
+			for range 2 {
+				f.settle()
+				f.now = f.now.Add(time.Hour)
+			}
+			g := f.target.Guests[0]
+			if f.wantRunning(c.node); g.IsMigrating() || g.Node != c.node || f.network.Boots(g.ID) != 1 {
+				t.Errorf("guest %+v was booted %d times; migration = %+v", g, f.network.Boots(g.ID), g.Migration)
+			}
+		})
 	}
 }
 

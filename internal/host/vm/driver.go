@@ -389,11 +389,11 @@ func (h *Host) Status(name, placement string) *resource.GuestStatus {
 	g := h.guest(name)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	s := &resource.GuestStatus{State: g.seen.state}
-	if r.Step == "" || r.Placement != placement {
+	s := new(r.Report(r.Instruction, placement))
+	s.State, s.Error = g.seen.state, cleanText(s.Error)
+	if s.Attempt == "" || s.Attempt != r.Migration.Attempt {
 		return s
 	}
-	s.Attempt, s.Role, s.Peer, s.Step, s.Error = r.Migration.Attempt, r.Migration.Role, r.Migration.Peer, r.Step, cleanText(r.Error)
 	if s.State == resource.GuestStopped && r.Step == resource.MigrationDone && r.MustResume { // last inspected before it arrived
 		s.State = resource.GuestPaused
 	}

@@ -97,14 +97,16 @@ type guest struct {
 	copied    int                  // steps of the latest attempt
 }
 
-// Declare sets the node's guests to those of d. The others are shut down.
+// Declare sets the node's guests to those of d. The others are shut down. Like the agent, it knows a
+// guest by its name, so one that changes its placement keeps running.
 func (h *Host) Declare(d *resource.Declaration) {
 	all := guestsOf(d)
 	h.network.mu.Lock()
 	defer h.network.mu.Unlock()
 	h.off = false
-	for _, g := range h.guests {
-		if v := all[g.placement]; g.vm != nil && v == nil {
+	declared := slices.Collect(maps.Values(all))
+	for name, g := range h.guests {
+		if g.vm != nil && !slices.ContainsFunc(declared, func(v *resource.VM) bool { return v.Name == name }) {
 			g.record.Abandon("it is no longer declared")
 			g.vm, g.domain = nil, ""
 		}
@@ -153,8 +155,9 @@ func (h *Host) Status(placement string) *resource.GuestStatus {
 func (g *guest) status() resource.GuestStatus {
 	s, r := resource.GuestStatus{State: cmp.Or(g.domain, resource.GuestStopped)}, &g.record
 	if g.vm != nil && g.vm.Migration != nil {
-		s.Attempt, s.Step, s.Error = r.Migration.Attempt, r.Step, r.Error
-		if r.Started {
+		report := r.Report(g.vm.Migration, g.placement)
+		s.Attempt, s.Step, s.Error = report.Attempt, report.Step, report.Error
+		if r.Started && s.Attempt == r.Migration.Attempt {
 			s.CopiedMiB, s.TotalMiB = g.vm.MemoryMiB*int64(g.copied)/CopySteps, g.vm.MemoryMiB
 		}
 	}
