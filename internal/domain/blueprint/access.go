@@ -49,8 +49,8 @@ func WithoutAccess(resources []resource.Resource, revoked []resource.Access) ([]
 	return d.Resources, true
 }
 
-// Undo returns a module's undone version once it has returned from version left to versions that give
-// the listed keys. earlier is its undone version until then, or nil.
+// Undo returns api.Rollout.Undone for a module that goes back from version left to older versions, which
+// give the SSH keys in given. earlier is the previous value, or nil.
 func Undo(earlier *api.UndoneVersion, left *module.Module, given []resource.Access) api.UndoneVersion {
 	u := api.UndoneVersion{Version: left.Version}
 	if earlier != nil && earlier.Version > left.Version {

@@ -15,13 +15,15 @@ func MayRun(p *api.BlueprintPlacement) bool { return p.Declared() || p.Since > 0
 // the desired one. Either may be nil. Both count, so that a new version cannot end a wait.
 func IsExclusive(own, desired *module.Module) bool { return own.IsExclusive() || desired.IsExclusive() }
 
-// IsExclusiveIn is IsExclusive for a placement of b.
-func IsExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
+// isExclusiveIn is IsExclusive for a placement of b.
+func isExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
 	var desired *module.Module
 	for i := range b.Rollouts {
-		if r := &b.Rollouts[i]; r.Module == p.Module && r.State == api.RolloutRolledBack {
+		switch r := &b.Rollouts[i]; {
+		case r.Module != p.Module:
+		case r.State == api.RolloutRolledBack:
 			desired = findVersion(b, p.Module, r.From.Version)
-		} else if r.Module == p.Module {
+		default:
 			desired = findVersion(b, p.Module, r.To.Version)
 		}
 	}
@@ -33,7 +35,7 @@ func IsExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
 func RunningExclusive(b *api.Blueprint, nodeID string) string {
 	n := FindNode(b, nodeID)
 	for at := 0; n != nil && at < len(n.Placements); at++ {
-		if p := &n.Placements[at]; MayRun(p) && IsExclusiveIn(b, p) {
+		if p := &n.Placements[at]; MayRun(p) && isExclusiveIn(b, p) {
 			return p.Name
 		}
 	}

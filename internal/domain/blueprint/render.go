@@ -194,8 +194,8 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 	return *limited, nil
 }
 
-// IsExclusive is IsExclusiveIn for the renderer's blueprint.
-func (r *Renderer) IsExclusive(p *api.BlueprintPlacement) bool { return IsExclusiveIn(r.b, p) }
+// IsExclusive reports whether p must not run twice, by its own version or the desired one.
+func (r *Renderer) IsExclusive(p *api.BlueprintPlacement) bool { return isExclusiveIn(r.b, p) }
 
 // markWorkloads sets the instructions for stopping the workloads among a placement's resources.
 // They follow from m, the placement's own version, like the rest of its declaration. A service that a replica

@@ -194,8 +194,8 @@ func (r *restorer) wasHandedOver(p, now *api.BlueprintPlacement) bool {
 		slices.ContainsFunc(r.target.b.Modules, func(m module.Module) bool { return m.Name == p.Module && hasCommand(&m) })
 }
 
-// keepKeysRevoked takes the SSH keys that the modules' current versions lack from their older versions
-// in b. An agent remembers only the revocations that it has applied.
+// keepKeysRevoked revokes the SSH keys that a module's older versions in b give and its current version
+// does not. An agent remembers only the revocations that it has applied.
 func (r *restorer) keepKeysRevoked(b *api.Blueprint) {
 	b.Rollouts = slices.Clone(b.Rollouts)
 	for i := range b.Rollouts {

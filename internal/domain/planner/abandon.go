@@ -14,8 +14,8 @@ import (
 // The planner never makes one, and withdraws one that is no longer needed.
 
 // Abandonments returns the data that changing the input from before to after gives up, because its
-// placements must leave without a copy, or get a version or labels that drop it. Like Impacts, it omits what an
-// earlier change has caused.
+// placements must leave without a copy, or get a version or labels that drop it. Like Impacts, it omits
+// what an earlier change has caused.
 func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	b := before.Parent
 	if b == nil {

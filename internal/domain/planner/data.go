@@ -125,7 +125,7 @@ func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]s
 	return variables, data
 }
 
-// keepDataPath takes from inputs the changes that would make placement r look for its data in another
+// keepDataPath undoes the changes in inputs that would make placement r look for its data in another
 // place, unless an operator has accepted that.
 func (p *plan) keepDataPath(r ref, inputs map[string]string) {
 	n, pl := p.at(r)

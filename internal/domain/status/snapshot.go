@@ -95,8 +95,8 @@ type fleetFacts struct {
 	Fleet
 	forecast      *boot.Forecast
 	placements    map[string][]api.BlueprintPlacement // by node ID
-	waits         map[string]string                   // the first wait of each node
-	awaitsRelease map[string]bool                     // by node; such a wait has an item of its own
+	waits         map[string]string                   // the first wait of each node, other than for a release of data
+	awaitsRelease map[string]bool                     // by node ID; a wait for a release has an item of its own
 	long          map[string][]api.PlanLine           // see longWaits
 	loops         map[string]bool                     // MAC addresses that are in a boot loop
 	items         []api.AttentionItem                 // those that belong to no server
