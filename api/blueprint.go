@@ -135,7 +135,7 @@ type BlueprintPlacement struct {
 	MoveRequested bool `json:"move_requested,omitempty"`
 	// Retained is set on a placement that held data when its module was removed. If the module is
 	// desired again, the placement returns with the same identity. Until then, or until an operator
-	// releases the data, its node and disk cannot be removed and erased.
+	// releases the data, its node and disk cannot be removed gracefully.
 	Retained bool `json:"retained,omitempty"`
 	// Abandoned means that an operator lets the placement leave without a copy of its data. It stays
 	// set on the ended placement until the data is released.

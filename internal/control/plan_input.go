@@ -40,7 +40,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 			n.InitrdOnlyImage, n.LastContact = from.InitrdOnlyImage, lastContact(from, now)
 		}
 		n.Forced, n.Unfenced, n.Boot = from.ForceReason != "", from.Unfenced(), plannedBoot(from)
-		n.KeyHolder, n.OverlayKey, n.Erasing = from.KeyHolder, from.System.OverlayKey, from.Erasing
+		n.KeyHolder, n.OverlayKey = from.KeyHolder, from.System.OverlayKey
 		n.Disks, n.Illumos = plannedDisks(from), from.Illumos
 		n.IgnoresTasks = from.Link != nil && from.Link.Capability < api.TaskCapability
 		addClaims(n, from.Claims)

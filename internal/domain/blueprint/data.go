@@ -44,12 +44,6 @@ func HasData(p *api.BlueprintPlacement, m *module.Module) bool {
 	return p.Retained || !p.HasEnded() && p.Since > 0 && !p.Abandoned && m.HoldsData()
 }
 
-// HasLeft reports whether the removal of node n, or of the durable disk of its placement p, is complete.
-func HasLeft(n *api.BlueprintNode, p *api.BlueprintPlacement) bool {
-	return n.State == api.NodeDecommissioned ||
-		slices.ContainsFunc(n.Disks, func(d api.BlueprintDisk) bool { return d.ID == p.Disk && d.Ready })
-}
-
 // ProtectedData returns the data that forbids wiping a node, or one of its disks if disk is not "".
 // b may be nil.
 func ProtectedData(b *api.Blueprint, nodeID, disk string) (all []api.PlacementData) {
@@ -205,11 +199,12 @@ func (c *dataCheck) keeps(n *api.BlueprintNode, p *api.BlueprintPlacement) bool 
 	case now.State == api.PlacementLost: // an operator has expunged its node or disk
 		return true
 	case now.HasEnded() && !now.Retained:
-		return p.Retained && HasLeft(n, p) || c.hasMigrated(p) || p.AbandonedFor != 0 || !p.Retained && c.needsNoCopy(p, m)
+		return c.hasMigrated(p) || p.AbandonedFor != 0 || !p.Retained && c.needsNoCopy(p, m)
 	case now.Abandoned, now.AbandonedPath && !p.AbandonedPath, now.AbandonedFor != p.AbandonedFor && now.AbandonedFor != 0, now.Disk != p.Disk:
 		return false
-	case HasLeft(n, p):
-		return p.Retained // an operator abandoned it with its module
+	case n.State == api.NodeDecommissioned,
+		slices.ContainsFunc(n.Disks, func(d api.BlueprintDisk) bool { return d.ID == p.Disk && d.Ready }):
+		return false
 	}
 	if now.Version == p.Version {
 		return p.AbandonedPath || !movesData(m, p.Inputs, now.Inputs)

@@ -143,12 +143,11 @@ func (p *plan) keepDataPath(r ref, inputs map[string]string) {
 }
 
 // retainedBlocker returns which data of a removed module blocks the removal of a disk, or "". An empty
-// disk means the whole node. The operator abandoned that data with the module, but was told that it is
-// not erased, so only a removal with an erasure waits.
+// disk means the whole node. An approved erasure may follow the removal.
 func (p *plan) retainedBlocker(n *node, disk string) (first string) {
-	for at := 0; n.in.Erasing && at < len(n.now.Placements); at++ {
+	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; pl.Retained && (disk == "" || pl.Disk == disk) && blueprint.HasData(pl, p.versionOf(pl)) {
-			p.needRelease(n, pl, "the data that it left would be erased; deploy module "+pl.Module+" again")
+			p.needRelease(n, pl, "the data that it left blocks a removal; deploy module "+pl.Module+" again")
 			if first == "" {
 				first = "it has data that " + pl.Name + " left behind"
 			}

@@ -230,10 +230,9 @@ func TestLeftBehindData(t *testing.T) {
 	f.unwant("wiki")
 	f.converge()
 	f.node("a").Policy, f.node("b").Policy = api.PolicyGracefulRemove, api.PolicyGracefulRemove
-	f.node("a").Erasing, f.node("b").Erasing = true, true
 	f.converge()
 	if left := f.leftBehind(); len(left) != 1 || !left[0].Retained || f.node("a").State == api.NodeDecommissioned || f.node("b").State != api.NodeDecommissioned {
-		t.Fatalf("only the removed module's data must block an erasure; left %v:\n%s", left, f.lastReport())
+		t.Fatalf("only the removed module's data must block a removal; left %v:\n%s", left, f.lastReport())
 	}
 	f.release("wiki", api.ReleaseDataRequest{Node: "a"})
 	if f.converge(); len(f.leftBehind()) != 0 || f.node("a").State != api.NodeDecommissioned {

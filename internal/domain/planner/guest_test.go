@@ -201,7 +201,7 @@ func TestModuleChangesDuringMigration(t *testing.T) {
 func TestRemovedModuleReleasesNoLocalDisksOfAGuest(t *testing.T) {
 	f := startGuest(t, 2, localDisk)
 	id := f.target.Guests[0].ID
-	f.node("n1").Policy, f.node("n1").Erasing = api.PolicyGracefulRemove, true
+	f.node("n1").Policy = api.PolicyGracefulRemove
 	f.unwant("vm")
 	f.settle()
 	f.wantReport("it has data that vm-1 left behind")

@@ -235,7 +235,7 @@ func TestRemovedModuleIsNeitherDrainedNorForgotten(t *testing.T) {
 func TestRemovedModuleReleasesNoUndrainedData(t *testing.T) {
 	for _, place := range []string{`{"each_disk":true}`, `{"each_node":true}`, `{"replicas":2}`} {
 		for _, what := range []string{"disk", "node"} {
-			for _, wayOut := range []string{"restore", "release", "expunge", "keep the files"} {
+			for _, wayOut := range []string{"restore", "release", "expunge"} {
 				if what == "disk" && place != `{"each_disk":true}` {
 					continue
 				}
@@ -253,17 +253,9 @@ func TestRemovedModuleReleasesNoUndrainedData(t *testing.T) {
 						return f.disk("ad1").State == api.DiskDecommissioned || f.node("a").State == api.NodeDecommissioned
 					}
 					f.refuseAll(resource.TaskDrain, "7 objects left")
-					f.node("a").Erasing = wayOut != "keep the files"
 					set(api.DiskPolicyGracefulRemove, api.PolicyGracefulRemove)
 					f.unwant("store")
-					if f.converge(); wayOut == "keep the files" {
-						if !isReleased() {
-							t.Errorf("not released:\n%s", f.lastReport())
-						}
-						f.want(storeModule(1, place))
-						f.converge()
-						return
-					} else if isReleased() || len(f.where("store")) > 0 {
+					if f.converge(); isReleased() || len(f.where("store")) > 0 {
 						t.Fatalf("released without a yes, or store still runs:\n%s", f.lastReport())
 					}
 					f.wantReport("left behind")

@@ -73,8 +73,6 @@ type Node struct {
 	Held bool
 	// Unchecked means that the database went back in time, and the agent has not reported since.
 	Unchecked bool
-	// Erasing means that the node or one of its disks will be erased once it has been removed.
-	Erasing bool
 
 	// Loopback is the node's reserved address if that is a loopback address, as in "muster dev".
 	// Only DNS, migrations and the overlay use it, and only if the node has no Address.

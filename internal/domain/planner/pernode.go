@@ -6,7 +6,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/internal/domain/blueprint"
 )
 
 // removeUnwanted removes the placements of modules that are no longer desired.
@@ -65,7 +64,7 @@ func (p *plan) restoreRetained() {
 	for _, k := range p.order {
 		for i := 0; k.desired != nil && (p.moduleRollouts[k.name] == nil || k.guests != nil) && i < len(k.all); i++ {
 			n, pl := p.at(k.all[i])
-			if !pl.Retained || blueprint.HasLeft(&n.now, pl) {
+			if !pl.Retained {
 				continue
 			}
 			port := pl.Port

@@ -31,10 +31,8 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrat
 	fleetMirrorsQuery     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
 	fleetGenerationsQuery = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
 	fleetHoldsQuery       = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE generation >= 0 OR restored AND NOT accepted`)
-	fleetErasuresQuery    = db.Define("fleet/erasures", `
-SELECT node_id FROM erasures WHERE state = 'waiting' UNION ALL SELECT node_id FROM machine_erasures WHERE active`)
-	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
-	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
+	anyLeavingDiskQuery   = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
+	firstAuditEntryQuery  = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 )
 
 // FleetState is a consistent snapshot of the planner's inputs. The data it points to is
@@ -77,7 +75,6 @@ type FleetNode struct {
 	KeyHolder       bool // an admin has allowed it to run the control plane
 	Held            bool // its agent keeps a declaration that the database lost
 	Unchecked       bool // its agent has not reported since the database went back in time
-	Erasing         bool // an approved erasure waits for the removal of the node or of one of its disks
 	ReportedState
 
 	Reboot          RebootState
@@ -269,16 +266,6 @@ func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, er
 		if i, exists := at[h.NodeID]; exists {
 			all[i].KeyHolder = h.State == api.HolderAllowed
 		}
-	}
-	if err := r.Each(fleetErasuresQuery, nil, func(scan func(...any) error) error {
-		var id string
-		err := scan(&id)
-		if i, exists := at[id]; exists {
-			all[i].Erasing = true
-		}
-		return err
-	}); err != nil {
-		return nil, err
 	}
 	if err := loadReboots(r, all, at, b); err != nil {
 		return nil, err
