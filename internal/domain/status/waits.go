@@ -27,7 +27,8 @@ func (f *fleetFacts) longWaits() map[string][]api.PlanLine {
 		switch {
 		case line.Since.IsZero() || f.AsOf.Sub(line.Since) < longWait || line.Attention != "" || rollouts[line.Module]:
 		case i >= len(f.Waits) && health.Health != api.HealthStarting && health.Health != api.HealthUnknown: // only that note is a wait
-		case health.HandOver != "" || f.awaitsRelease[line.Node] || slices.ContainsFunc(f.placements[line.Node], isTimed):
+		case health.HandOver != "" || slices.ContainsFunc(f.placements[line.Node], isTimed):
+		case f.awaitsRelease[line.Node] && line.Placement == "": // the node waits for that release
 		case line.Node == "" || all[line.Node] == nil:
 			all[line.Node] = append(all[line.Node], line)
 		}
