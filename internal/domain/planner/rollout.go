@@ -410,7 +410,9 @@ func (k *moduleState) canaryPassed() bool {
 // not spread through new nodes or replacements.
 func (p *plan) chooseStartRevision(k *moduleState) {
 	k.starts, k.startRevision = k.desired, k.target
-	if k.rollout == nil || k.holdReason() == "" && (k.canaryPassed() || k.progress.total == 0) {
+	// A module without placements may have none because its stable revision does not fit.
+	neverRan := k.rollout != nil && k.progress.total == 0 && k.rollout.Updated == 0
+	if k.rollout == nil || k.holdReason() == "" && (k.canaryPassed() || neverRan) {
 		return
 	}
 	if old := p.defs[key{k.name, k.rollout.From.Version}]; old != nil && p.changesWorkload(k) {

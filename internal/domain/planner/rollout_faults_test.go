@@ -349,3 +349,21 @@ func TestCorrectionHasCanaryWhileMemberIsUp(t *testing.T) {
 	f.advance(time.Second)
 	f.expectVersions("232")
 }
+
+func TestUnverifiedVersionDoesNotReplaceLostPlacements(t *testing.T) {
+	const twoReplicas = `"place":{"replicas":2,"minimum":1}`
+	f := appFleet(t, 2, "a", twoReplicas)
+	f.add("n3", 0, "")
+	f.add("n4", 0, "")
+	f.converge()
+	f.want(appModule(2, "b", twoReplicas))
+	f.plan()
+	f.expectVersions("21--")
+	for _, id := range f.where("app") {
+		f.node(id).Policy = api.PolicyExpunged
+	}
+	f.plan()
+	f.expectVersions("--21") // one is the next canary
+	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+}
