@@ -290,7 +290,9 @@ func (l *Session) Report(r resource.Report) error { return l.transport.Call(Call
 func (l *Session) Next(generation int64, probed bool) (a api.LinkResponse, err error) {
 	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered, Probed: probed}
 	err = l.transport.Call(CallNext, poll, &a)
-	l.answered = err == nil
+	if l.answered = err == nil; err != nil {
+		delete(l.sent, CallHealth) // as the real agent does, since the next replica or a restored database may lack it
+	}
 	l.Tasks.Polled(a, err)
 	if p := new(api.Problem); errors.As(err, &p) && (p.Type == api.TypeRecovery || p.Type == api.TypeHeld) {
 		l.handleRecovery(p)

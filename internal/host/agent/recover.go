@@ -19,6 +19,10 @@ func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owne
 	if left[resource.FieldRestart] == neverRestart && current[resource.FieldRunning] == resource.No { // it stops with its machine
 		left, o.Halted = withoutFields(left, resource.FieldRunning), true
 	}
+	if o.Stopped && isStopped(o.Ref, current) && len(left) > 0 { // the entry records how it ran before its pause
+		left = withoutFields(left, resource.FieldEnabled)
+		left[resource.FieldRunning] = current[resource.FieldRunning]
+	}
 	switch {
 	case o.Ref.Kind() == resource.KindAction:
 		return o, fmt.Errorf("the effect of an action cannot be verified")
