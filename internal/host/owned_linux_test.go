@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -56,6 +57,17 @@ func TestRestoreOverridesEarlierTake(t *testing.T) {
 	ref := b.takeAndRestore(func() { p.declare(b, id, takenFile); holds(1, "ours") })
 	p.declare(b, id, takenFile+"- {file: {path: DIR/other, content: x, OWNED}}\n")
 	holds(2, "theirs")
+	// The control plane judges a resolution by its mirror of the ledger, which follows the report.
+	awaitMirror := func(overruled bool) {
+		t.Helper()
+		r.waitUntil(t, "the mirror shows the file as kept", func() bool {
+			mirror, err := p.admin.NodeOwned(t.Context(), id)
+			return err == nil && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool {
+				return o.Ref == ref && o.Resolved == resource.ResolveKeep && o.Overruled == overruled
+			})
+		})
+	}
+	awaitMirror(true)
 	resolve := func(word resource.Resolution) error {
 		_, err := p.admin.ResolveConflict(t.Context(), id, api.ConflictResolution{Ref: ref, Resolve: word})
 		return err
@@ -67,6 +79,7 @@ func TestRestoreOverridesEarlierTake(t *testing.T) {
 		t.Fatal(err)
 	}
 	holds(3, "theirs")
+	awaitMirror(false)
 	if err := resolve(resource.ResolveTake); err != nil {
 		t.Fatal(err)
 	}
