@@ -52,6 +52,9 @@ var rules = []rule{
 	// The CA, the rate limiters, the webhook sender and the BMC drivers are independent of the rest of the control plane.
 	{from: []string{control + "/pki", control + "/ratelimit", control + "/egress", control + "/bmc"}, deny: []string{control + "/..."}},
 	{from: []string{control + "/refusal"}, deny: []string{control + "/..."}, except: []string{control + "/ratelimit"}},
+	// Package linux assembles the machine, whose parts receive only what they need.
+	{from: []string{"internal/host/*"}, deny: []string{"internal/host/linux"}},
+	{from: []string{"internal/host/driver/*"}, deny: []string{"internal/host/storage", "internal/host/initrd"}},
 	// The console is an API client.
 	{from: []string{control + "/console"}, deny: []string{control + "/..."}},
 	// The HTTP layer sees only the interfaces in api.
@@ -61,7 +64,7 @@ var rules = []rule{
 // pure lists the packages that have no I/O, clock, randomness or goroutines.
 var pure = []string{
 	"api/...", "internal/domain/...", "internal/host/agent", "internal/sim",
-	"internal/proto/dhcp", "internal/proto/tftp", "internal/proto/amqp", "internal/proto/capture", "internal/proto/setup", "internal/proto/textfile", "internal/proto/ticket", "internal/proto/yamlfmt",
+	"internal/proto/dhcp", "internal/proto/gpt", "internal/proto/tftp", "internal/proto/amqp", "internal/proto/capture", "internal/proto/setup", "internal/proto/textfile", "internal/proto/ticket", "internal/proto/yamlfmt",
 }
 
 // pureImports lists the external packages that a pure package may import. A name that

@@ -21,6 +21,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/busclient"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/initrd"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/proto/setup"
 )
@@ -28,24 +30,24 @@ import (
 // runInit runs as PID 1. It prepares the machine and supervises the agent. Once the
 // agent has mounted the node's root file system, it executes that root's init.
 func runInit() error {
-	if err := linux.PrepareInitrd(); err != nil {
+	if err := initrd.PrepareInitrd(); err != nil {
 		return err
 	}
-	out := io.MultiWriter(linux.SecondaryConsoles(os.DirFS("/sys")), os.Stdout)
+	out := io.MultiWriter(initrd.SecondaryConsoles(os.DirFS("/sys")), os.Stdout)
 	logf := func(s string) { fmt.Fprintln(out, "muster-host: "+s) }
 	logf("userland")
-	if err := linux.Supervise([]string{"/proc/self/exe", "run", "--boot"}, int(exitRootReady), logf); err != nil {
+	if err := initrd.Supervise([]string{"/proc/self/exe", "run", "--boot"}, int(exitRootReady), logf); err != nil {
 		return err
 	}
-	return linux.SwitchRoot()
+	return initrd.SwitchRoot()
 }
 
 // runNetbooted determines the role of a netbooted machine and runs it.
 func runNetbooted(ctx context.Context, e *env) error {
 	m := e.linuxMachine()
-	others := linux.SecondaryConsoles(m.Sys)
+	others := initrd.SecondaryConsoles(m.Sys)
 	e.out, e.err = io.MultiWriter(others, e.out), io.MultiWriter(others, e.err)
-	drivers := m.StartDriverLoader(ctx, "/modules.list", e.logf)
+	drivers := initrd.StartDriverLoader(ctx, m.Sys, "/modules.list", e.logf)
 	line, err := os.ReadFile("/proc/cmdline")
 	if err != nil {
 		return err
@@ -59,7 +61,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 	}
 	poolOpened := e.beginTrial(args)
 	if args.Root != "" && !slices.Contains(strings.Fields(string(line)), "net.ifnames=0") {
-		if err := m.NameBootNIC(ctx, args.MAC); err != nil {
+		if err := initrd.NameBootNIC(ctx, m.Sys, args.MAC); err != nil {
 			e.logf("systemd-networkd may not manage the boot NIC: %v", err)
 		}
 	}
@@ -83,7 +85,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 		return e.refuseLocalBoot(ctx, "the disk belongs to the machine with the NIC "+args.MAC+"; if that NIC was replaced, boot from the network once")
 	}
 	f.AdminMAC, f.AdminIP, f.Version = args.MAC, args.Address.Addr().String(), api.Build
-	if err := linux.WriteHostID(f.UUID); err != nil {
+	if err := initrd.WriteHostID(f.UUID); err != nil {
 		return err
 	}
 	b, cred := agent.Start(args.Mode, f.UUID, m)
@@ -132,7 +134,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 // startNetwork configures the boot NIC, and then takes the time and the SSH keys from the
 // booter.
 func (e *env) startNetwork(ctx context.Context, args agent.Args) error {
-	nic, err := e.linuxMachine().NetworkUp(ctx, args.MAC, args.Address, args.Gateway)
+	nic, err := initrd.NetworkUp(ctx, e.linuxMachine().Sys, args.MAC, args.Address, args.Gateway)
 	if err != nil {
 		return err
 	}
@@ -158,10 +160,7 @@ func enterRootWithRetry(ctx context.Context, e *env, pool agent.Pool, args agent
 	m := e.linuxMachine()
 	logf := func(s string) { e.logf("%s", s) }
 	for ctx.Err() == nil {
-		dir, err := m.OpenRoot(ctx, pool, args.Root, args.RootSum, logf)
-		if err == nil {
-			err = m.EnterRoot(dir, args, password, logf)
-		}
+		err := m.MountRoot(ctx, pool, args, password, logf)
 		if err == nil {
 			e.logf("root file system %.12s is mounted; starting its init", args.RootSum)
 			return exitRootReady
@@ -190,10 +189,10 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	}
 	f.PublicKey, f.ZFS = setup.EncodePublicKey(public), machine.ZFS()
 	f.InstallArch = runtime.GOARCH
-	f.LocalBoot = machine.SupportsLocalBoot()
+	f.LocalBoot = machine.LocalBoot.SupportsLocalBoot()
 	if f.Disks, err = machine.Disks(); err != nil {
 		e.logf("cannot read the disks' contents, announcing only their sizes: %v", err)
-		if f.Disks, err = linux.ReadDisks(machine.Sys, machine.Proc, machine.Dev); err != nil {
+		if f.Disks, err = hardware.ReadDisks(machine.Sys, machine.Proc, machine.Dev); err != nil {
 			return err
 		}
 	}

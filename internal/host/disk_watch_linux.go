@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -23,7 +23,7 @@ type diskWatcher struct {
 	// changed and newVerdict are set by a change, and cleared by the main loop.
 	changed, newVerdict atomic.Bool
 
-	checker  *linux.DiskChecker
+	checker  *hardware.DiskChecker
 	requests chan struct{} // to check every disk now
 	polls    chan struct{} // to look for changes, and start the checks that are due
 	polledAt time.Duration
@@ -40,9 +40,9 @@ func (w *diskWatcher) pollIfDue(up time.Duration) {
 
 // start watches in the background until ctx is done, and calls wake after each change. The
 // entries of dirs are the devices.
-func (w *diskWatcher) start(ctx context.Context, m *linux.Machine, wake func(), dirs ...string) {
+func (w *diskWatcher) start(ctx context.Context, m *hardware.System, wake func(), dirs ...string) {
 	events := make(chan struct{}, 1)
-	linux.WatchDevices(ctx, events, dirs...)
+	hardware.WatchDevices(ctx, events, dirs...)
 	w.requests, w.polls = make(chan struct{}, 1), make(chan struct{}, 1)
 	w.checker = m.NewDiskChecker(func() {
 		if !w.newVerdict.Swap(true) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/hardware"
 )
 
 func TestHotPluggedDiskIsNoticed(t *testing.T) {
@@ -19,7 +19,7 @@ func TestHotPluggedDiskIsNoticed(t *testing.T) {
 	}
 	var w diskWatcher
 	woken := make(chan struct{}, 1)
-	w.start(t.Context(), &linux.Machine{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) }, block)
+	w.start(t.Context(), &hardware.System{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) }, block)
 	for _, move := range [][2]string{{outside, block + "/sdb"}, {block + "/sdb", outside}} {
 		if err := os.Rename(move[0], move[1]); err != nil {
 			t.Fatal(err)
@@ -39,7 +39,7 @@ func TestPollNoticesChangeWithoutAnEvent(t *testing.T) {
 	sys := t.TempDir()
 	var w diskWatcher
 	woken := make(chan struct{}, 1)
-	w.start(t.Context(), &linux.Machine{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) })
+	w.start(t.Context(), &hardware.System{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) })
 	if err := errors.Join(os.MkdirAll(sys+"/block/sdb/device", 0o755), os.WriteFile(sys+"/block/sdb/size", []byte("2048"), 0o644)); err != nil {
 		t.Fatal(err)
 	}

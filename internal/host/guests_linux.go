@@ -12,14 +12,14 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/driver"
 	"muster.internal/internal/host/vm"
 )
 
 // startGuests lets the node's virtual machines migrate. That happens beside the main loop, so a
 // hand-over needs neither an apply nor the control plane.
 func (l *link) startGuests() (stop func()) {
-	guests, changed := linux.NewGuestHost(l.dir), make(chan struct{}, 1)
+	guests, changed := driver.NewGuestHost(l.dir), make(chan struct{}, 1)
 	l.e.linuxMachine().Guests, l.monitor.guests = guests, guests
 	stopServing := guests.Serve(l.ctx, vm.Agent{
 		Identity: l.loadPeerIdentity, Log: l.Log,

@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/driver"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/vm"
 )
@@ -269,7 +270,7 @@ func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []age
 		})
 	}
 	all.Wait()
-	states, synchronized := linux.RunStates(ctx, running, guests), linux.ClockSynchronized()
+	states, synchronized := driver.RunStates(ctx, running, guests), linux.ClockSynchronized()
 	for i, c := range checks {
 		results[i] = c.JudgeClock(c.Judge(results[i], states), synchronized)
 	}

@@ -23,8 +23,9 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/driver"
 	"muster.internal/internal/host/erasejob"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/host/state"
@@ -63,18 +64,18 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
 	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
 	e.linuxMachine().IsErasing = l.erasures.IsErasing
-	l.monitor = newMonitor(l.boot, e.linuxMachine().DiskPresence)
+	l.monitor = newMonitor(l.boot, e.linuxMachine().DataDisks.DiskPresence)
 	defer l.startQuorum()()
-	e.linuxMachine().DiskKeys = diskKeys{l.quorum}
+	e.linuxMachine().DataDisks.Keys = diskKeys{l.quorum}
 	defer l.startGuests()()
 	l.monitor.runCommand = l.runModuleCommand
 	defer l.monitor.run(ctx)()
 	// sysfs sends no events, but a container's substitute for it does.
-	l.disks.start(ctx, e.linuxMachine(), func() { notify(l.monitor.updates) }, e.linuxMachine().Dev, "/sys/block")
+	l.disks.start(ctx, e.linuxMachine().System, func() { notify(l.monitor.updates) }, e.linuxMachine().Dev, "/sys/block")
 	l.neighbors = e.linuxMachine().WatchNeighbors(ctx)
 	defer l.monitor.tasks.start(ctx)()
 	defer func() { l.disconnect(); l.keyClient.Close() }()
-	l.logs = logstream.NewServer(ctx, linux.LogSources)
+	l.logs = logstream.NewServer(ctx, driver.LogSources)
 	defer l.logs.Close()
 	defer l.erasures.Close()
 	defer l.stopEFIUpdater()
@@ -142,9 +143,9 @@ type link struct {
 	mirrored        digest // digest of the ledger copy last sent to the control plane
 	described       digest
 	hardware        digest
-	contents        linux.ContentCache
+	contents        hardware.ContentCache
 	hardwareSentAt  time.Duration
-	neighbors       *linux.NeighborWatcher
+	neighbors       *hardware.NeighborWatcher
 	scanned         *api.Hardware // the last inventory
 	restart         func() error  // reboots the machine
 	powerOff        func() error
@@ -155,7 +156,7 @@ type link struct {
 	disks          diskWatcher
 	monitor        *monitor
 	logs           *logstream.Server
-	meter          linux.LoadMeter
+	meter          hardware.LoadMeter
 	sentHealth     digest // of lastHealth, or zero if the control plane may not have that
 	lastHealth     []api.PlacementHealth
 	resentFor      string // the checkpoint at the last recovery of the control plane
@@ -311,8 +312,8 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		defer l.leaveQuorum()()
 		defer l.clearEFIPartitions()
 	}
-	available := l.e.linuxMachine().DiskAvailability(declaredDisks(d))
-	r, err = l.applyAndMoveState(l.e.linuxMachine(), func(s *store) (resource.Report, error) {
+	available := l.e.linuxMachine().DataDisks.DiskAvailability(declaredDisks(d))
+	r, err = l.applyAndMoveState(l.e.linuxMachine().DataDisks, func(s *store) (resource.Report, error) {
 		lost := l.checkLedger(s)
 		if lost != nil && trigger != resource.TriggerRevert { // reverting may be the only way to reach the control plane and recover the ledger
 			return resource.Report{}, lost
@@ -326,7 +327,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	l.monitor.setDeclaration(d, r)
 	l.monitor.tasks.setDeclaration(d, trigger)
 	l.reportDiskKeys(d)
-	if available != l.e.linuxMachine().DiskAvailability(declaredDisks(d)) { // the monitor misses what changes during an apply
+	if available != l.e.linuxMachine().DataDisks.DiskAvailability(declaredDisks(d)) { // the monitor misses what changes during an apply
 		l.monitor.requestApply()
 	}
 	if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
@@ -370,7 +371,7 @@ func (l *link) Updated() bool {
 
 func (l *link) MarkProven() error {
 	if l.image != "" {
-		if err := l.e.linuxMachine().EndTrial(); err != nil {
+		if err := l.e.linuxMachine().LocalBoot.EndTrial(); err != nil {
 			l.Log("cannot cancel the fallback from this image: " + err.Error())
 		}
 	}
@@ -405,7 +406,7 @@ func (l *link) Recover() (left []resource.Line, err error) {
 		return nil, err
 	}
 	err = l.withStore(func(s *store) error {
-		drivers, err := linux.NewResources(l.e.linuxMachine(), s.dir.Originals())
+		drivers, err := l.e.linuxMachine().Resources(s.dir.Originals())
 		if err != nil {
 			return err
 		}

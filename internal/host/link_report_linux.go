@@ -8,7 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/host/vm"
 	"muster.internal/internal/sys/ctxtime"
@@ -55,7 +55,7 @@ func (l *link) describeIfDue() error {
 		return l.sendHardware()
 	}
 	if l.describedAt == 0 { // only a periodic inventory spares the disks that may be asleep
-		l.contents = linux.ContentCache{}
+		l.contents = hardware.ContentCache{}
 	}
 	is := l.e.machine.Profile()
 	is.Hypervisor = l.describeHypervisor()

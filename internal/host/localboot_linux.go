@@ -21,6 +21,7 @@ import (
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/state"
+	"muster.internal/internal/host/storage"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -128,13 +129,13 @@ func (e *env) beginTrial(args agent.Args) (poolOpened func()) {
 		}
 	}
 	if args.Local { // the trial, if there was one, has ended in its fallback
-		return func() { report(m.EndTrial()) }
+		return func() { report(m.LocalBoot.EndTrial()) }
 	}
 	if args.Mode != string(agent.RoleNode) || args.Root == "" {
 		return func() {}
 	}
 	id, _ := bootID()
-	isTrial, err := m.BeginTrial(agent.Trial{Image: args.Image, BootID: id})
+	isTrial, err := m.LocalBoot.BeginTrial(agent.Trial{Image: args.Image, BootID: id})
 	if report(err); !isTrial {
 		return func() {}
 	}
@@ -147,17 +148,17 @@ func (e *env) beginTrial(args agent.Args) (poolOpened func()) {
 	})
 	return func() {
 		deadline.Reset(agent.TrialRootDeadline - momentOf("").Up)
-		report(m.ContinueTrial())
+		report(m.LocalBoot.ContinueTrial())
 	}
 }
 
 // contactDuringTrial shows that a new image reaches the control plane. The agent links only after
 // its first apply, which takes long in a fresh root.
 func (l *link) contactDuringTrial(remote *client.Client) {
-	for m := l.e.linuxMachine(); m.AwaitsTrialContact(); {
+	for m := l.e.linuxMachine(); m.LocalBoot.AwaitsTrialContact(); {
 		ctx, cancel := context.WithTimeout(l.ctx, trialContactRetry)
 		_, err := remote.Heartbeat(ctx, api.Heartbeat{})
-		if cancel(); err == nil && m.RecordTrialContact() == nil || ctxtime.Sleep(l.ctx, trialContactRetry) != nil {
+		if cancel(); err == nil && m.LocalBoot.RecordTrialContact() == nil || ctxtime.Sleep(l.ctx, trialContactRetry) != nil {
 			return
 		}
 	}
@@ -165,7 +166,7 @@ func (l *link) contactDuringTrial(remote *client.Client) {
 
 // disableLocalBoot makes a machine that has left the fleet depend on the booter again.
 func (e *env) disableLocalBoot() {
-	if n, err := e.linuxMachine().DisableLocalBoot(); err != nil {
+	if n, err := e.linuxMachine().LocalBoot.DisableLocalBoot(); err != nil {
 		e.logf("cannot make the disks unbootable: %v", err)
 	} else if n > 0 {
 		e.logf("cleared %s", api.Count(n, "EFI partition"))
@@ -215,12 +216,12 @@ func (l *link) runEFIUpdater(ctx context.Context) {
 	for saved := args.Local; ; {
 		var err error
 		if !saved {
-			err = m.SaveGoodBoot(ctx, string(line))
+			err = m.LocalBoot.SaveGoodBoot(ctx, string(line))
 			saved = err == nil
 		}
-		status, syncErr := m.SyncBootDisks(!args.Local)
+		status, syncErr := m.LocalBoot.SyncBootDisks(!args.Local)
 		var retry <-chan time.Time
-		if err != nil && errors.Is(syncErr, linux.ErrNoGoodBoot) { // report only why there is nothing to copy
+		if err != nil && errors.Is(syncErr, storage.ErrNoGoodBoot) { // report only why there is nothing to copy
 			syncErr = nil
 		}
 		if err = errors.Join(err, syncErr); err != nil {

@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/erase"
 	"muster.internal/internal/host/erasejob"
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/linux"
 )
 
@@ -53,7 +54,7 @@ type leavingMachine struct{ e *env }
 // Disks does not read the disks, because one that is still erasing itself would block.
 func (m leavingMachine) Disks() ([]api.Disk, error) {
 	machine := m.e.linuxMachine()
-	return linux.ReadDisks(machine.Sys, machine.Proc, machine.Dev)
+	return hardware.ReadDisks(machine.Sys, machine.Proc, machine.Dev)
 }
 
 func (m leavingMachine) Pool() (*inventory.Pool, error) { return nil, nil }

@@ -2,6 +2,13 @@ package host
 
 import "muster.internal/api/resource"
 
+// A stateMover moves the agent's state off a disk. storage.DataDisks implements it.
+type stateMover interface {
+	MoveState(state, at string) error
+	RecoverState(state string) error
+	EraseOldState(state string) (at string, err error)
+}
+
 // applyAndMoveState runs an apply, and moves the agent's state off a disk that is being
 // removed. It returns one report for all the work, including why the state could not be
 // moved.

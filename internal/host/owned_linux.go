@@ -13,7 +13,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/linux"
 )
 
 // ownedCommand lists the resources that the agent manages.
@@ -77,7 +76,7 @@ func restoreCommand(_ context.Context, e *env) error {
 		r := h.Declaration.Find(ref)
 		o.Overruled = r != nil && r.Resolve == resource.ResolveTake
 	}
-	drivers, err := linux.NewResources(e.linuxMachine(), s.dir.Originals())
+	drivers, err := e.linuxMachine().Resources(s.dir.Originals())
 	if err != nil {
 		return err
 	}

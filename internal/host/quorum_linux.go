@@ -10,6 +10,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/host/storage"
 )
 
 // quorumRetrySeconds delays the next poll after a failed report. Otherwise the control plane would
@@ -41,16 +42,16 @@ func (l *link) startQuorum() (stop func()) {
 	}
 }
 
-// diskKeys implements linux.DiskKeys.
+// diskKeys implements storage.DiskKeys.
 type diskKeys struct{ peer *quorumpeer.Peer }
 
-func (k diskKeys) Newest() (linux.KeySource, error) {
+func (k diskKeys) Newest() (storage.KeySource, error) {
 	keys := k.peer.Keys()
 	epoch, err := keys.Epoch()
-	return linux.KeySource{Quorum: keys.Quorum, Epoch: epoch, Node: keys.Node}, err
+	return storage.KeySource{Quorum: keys.Quorum, Epoch: epoch, Node: keys.Node}, err
 }
 
-func (k diskKeys) Key(from linux.KeySource, disk string) ([]byte, error) {
+func (k diskKeys) Key(from storage.KeySource, disk string) ([]byte, error) {
 	return k.peer.Keys().DiskKey(from.Quorum, from.Epoch, from.Node, disk)
 }
 
@@ -69,12 +70,12 @@ func (l *link) poll(ctx context.Context, c *client.Client, node string, q api.Li
 
 // reportDiskKeys passes on the state of the encrypted disks of d, which was just applied.
 func (l *link) reportDiskKeys(d *resource.Declaration) {
-	m, declared := l.e.linuxMachine(), linux.EncryptedDisks(d)
-	sources := m.DiskKeySources(declared)
+	m, declared := l.e.linuxMachine(), storage.EncryptedDisks(d)
+	sources := m.DataDisks.DiskKeySources(declared)
 	var disks []api.QuorumDisk
 	for _, k := range declared {
 		if from, formatted := sources[k.ID]; formatted {
-			disks = append(disks, api.QuorumDisk{ID: k.ID, Epoch: from.Epoch, Open: m.IsVolumeOpen(k.ID)})
+			disks = append(disks, api.QuorumDisk{ID: k.ID, Epoch: from.Epoch, Open: m.DataDisks.IsVolumeOpen(k.ID)})
 		}
 	}
 	l.quorum.SetDisks(disks)
@@ -87,7 +88,7 @@ func (l *link) leaveQuorum() (closeDisks func()) {
 		l.Log("cannot delete this node's share of the trust quorum, will retry: " + err.Error())
 	}
 	return func() {
-		err := l.withStore(func(s *store) error { return l.e.linuxMachine().CloseEncryptedDisks(s.ledger.All()) })
+		err := l.withStore(func(s *store) error { return l.e.linuxMachine().DataDisks.CloseEncryptedDisks(s.ledger.All()) })
 		if err != nil {
 			l.Log("cannot close the encrypted disks, which stay readable until this machine is off: " + err.Error())
 		}

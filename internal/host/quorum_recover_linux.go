@@ -16,8 +16,8 @@ import (
 	"golang.org/x/term"
 
 	"muster.internal/internal/domain/quorum"
-	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/host/storage"
 )
 
 // maxRecoveryKey limits the size of an age identity file, in bytes.
@@ -106,7 +106,7 @@ func diskKeyCommand(e *env) error {
 	if _, ok := terminalOf(e.out); ok {
 		return fmt.Errorf("refusing to write a key to the terminal; append `| cryptsetup open --key-file - %s NAME`", args[0])
 	}
-	disk, sources, err := linux.ReadKeySources(args[0])
+	disk, sources, err := storage.ReadKeySources(args[0])
 	if err != nil {
 		return fmt.Errorf("cannot derive the key of %s: %w", args[0], err)
 	}
@@ -114,7 +114,7 @@ func diskKeyCommand(e *env) error {
 	if err != nil {
 		return fmt.Errorf("cannot read the quorum's certificate: %w; pass one with --certificate, as described by `muster-host quorum disk-key -h`", err)
 	}
-	i := slices.IndexFunc(sources, func(s linux.KeySource) bool { return s.Quorum == c.Quorum && quorum.Epoch(s.Epoch) <= c.Epoch })
+	i := slices.IndexFunc(sources, func(s storage.KeySource) bool { return s.Quorum == c.Quorum && quorum.Epoch(s.Epoch) <= c.Epoch })
 	if i < 0 {
 		return fmt.Errorf("%s needs a certificate of quorum %s, epoch %d or later, but this one is of quorum %s, epoch %d; pass another with --certificate",
 			args[0], sources[0].Quorum, sources[0].Epoch, c.Quorum, c.Epoch)

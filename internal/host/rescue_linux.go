@@ -14,7 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/initrd"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -37,7 +37,7 @@ func runRescue(ctx context.Context, e *env, args agent.Args, cmdline string) err
 	r.status.Store("starting the network")
 	identifyErr := r.identify()
 	m := e.linuxMachine()
-	consoles := linux.AllConsoles(m.Sys, cmdline)
+	consoles := initrd.AllConsoles(m.Sys, cmdline)
 	r.out = consoles
 	for _, c := range consoles {
 		if tty, err := c.Open(); err == nil { // set the speed before the first message
@@ -73,7 +73,7 @@ func (r *rescue) identify() error {
 	if !api.ValidHostname(hostname) {
 		hostname = "rescue"
 	}
-	return errors.Join(m.SetHostname(hostname), linux.WriteHostID(f.UUID))
+	return errors.Join(m.SetHostname(hostname), initrd.WriteHostID(f.UUID))
 }
 
 // start brings up the network, loads the tools and starts SSH.
@@ -85,13 +85,14 @@ func (r *rescue) start(ctx context.Context) error {
 		return errors.New("this image has no root file system; build one without --initrd-only")
 	}
 	r.report("loading the repair tools into memory")
-	if err := r.retry(ctx, func() error { return r.linuxMachine().LoadRescueTools(ctx, r.args) }); err != nil {
+	keys := r.linuxMachine().SSHKeysFile()
+	if err := r.retry(ctx, func() error { return initrd.LoadRescueTools(ctx, r.args, keys) }); err != nil {
 		return fmt.Errorf("the image's root file system does not fit in this machine's memory: %w", err)
 	}
-	if err := linux.StartRescueUdev(ctx); err != nil {
+	if err := initrd.StartRescueUdev(ctx); err != nil {
 		r.logf("rescue: lsblk may show disks as empty, so use blkid: %v", err)
 	}
-	key, err := linux.RescueHostKey()
+	key, err := initrd.RescueHostKey()
 	if err != nil {
 		return err
 	}
@@ -121,7 +122,7 @@ func (r *rescue) reportFailure(err error) {
 
 func (r *rescue) runSSHD(ctx context.Context) {
 	for ctx.Err() == nil {
-		r.logf("rescue: sshd exited; restarting it: %v", linux.RunRescueSSHD(ctx))
+		r.logf("rescue: sshd exited; restarting it: %v", initrd.RunRescueSSHD(ctx))
 		ctxtime.Sleep(ctx, rescueInterval)
 	}
 }
@@ -153,7 +154,7 @@ func (r *rescue) report(format string, args ...any) {
 }
 
 // serveConsole runs one shell after another on a console.
-func (r *rescue) serveConsole(ctx context.Context, c linux.Console) {
+func (r *rescue) serveConsole(ctx context.Context, c initrd.Console) {
 	for prompt := ""; ctx.Err() == nil; prompt = "muster-host: rescue: press Enter for a shell\n" {
 		if err := r.runShell(ctx, c, prompt); err != nil {
 			ctxtime.Sleep(ctx, time.Second)
@@ -163,7 +164,7 @@ func (r *rescue) serveConsole(ctx context.Context, c linux.Console) {
 
 // runShell waits for Enter and then runs a shell. It repeats the status first, because an
 // operator who connects late has missed the messages.
-func (r *rescue) runShell(ctx context.Context, c linux.Console, prompt string) error {
+func (r *rescue) runShell(ctx context.Context, c initrd.Console, prompt string) error {
 	tty, err := c.Open()
 	if err != nil {
 		return err
@@ -174,10 +175,10 @@ func (r *rescue) runShell(ctx context.Context, c linux.Console, prompt string) e
 		return err
 	}
 	fmt.Fprintf(tty, "muster-host: rescue: this is %s\nmuster-host: rescue: %s\n", r.identity, r.status.Load())
-	if r.args.Root != "" && !linux.RescueToolsLoaded() {
+	if r.args.Root != "" && !initrd.RescueToolsLoaded() {
 		fmt.Fprintln(tty, "muster-host: rescue: once the repair tools are ready, exit this shell to get one that has them")
 	}
-	shell := linux.RescueShell(ctx, c, tty)
+	shell := initrd.RescueShell(ctx, c, tty)
 	if err := shell.Start(); err != nil {
 		fmt.Fprintf(tty, "muster-host: rescue: cannot start a shell: %v\n", err)
 		return err

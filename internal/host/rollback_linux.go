@@ -212,7 +212,7 @@ func packageVersion(dir string) string {
 		digest, _ := digestFile(program)
 		return tarballVersion(dir, digest)
 	}
-	drivers, err := linux.NewResources(linux.New(slog.New(slog.DiscardHandler)), "")
+	drivers, err := linux.New(slog.New(slog.DiscardHandler)).Resources("")
 	if err != nil {
 		return ""
 	}

@@ -9,20 +9,20 @@ import (
 	"strings"
 	"time"
 
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/passwd"
 )
 
 // setRootPassword fetches this boot's one-time root password hash and sets it in the
-// initrd. It returns the hash for the root file system: linux.NoPassword if there is no
+// initrd. It returns the hash for the root file system: passwd.NoPassword if there is no
 // URL, or "" (keep the current one) on failure. Errors never include the URL, whose
 // nonce is secret until used.
 func (e *env) setRootPassword(ctx context.Context, url string) string {
 	if url == "" {
-		return linux.NoPassword
+		return passwd.NoPassword
 	}
 	hash, err := fetchOnce(ctx, url)
 	if err == nil {
-		err = linux.SetRootPassword("/etc", hash)
+		err = passwd.SetRootPassword("/etc", hash)
 	}
 	if err != nil {
 		e.logf("continuing without the root password: %v", err)

@@ -27,11 +27,10 @@ const stateDir = "/var/lib/muster-host"
 // shortRunsFile is where muster-host.service counts the runs that ended early.
 const shortRunsFile = "/run/muster-host.starts"
 
-// A stateMover moves the agent's state off a disk. linux.Machine implements it.
-type stateMover interface {
-	MoveState(state, at string) error
+// A stateRecoverer is a system on which the agent's state can move off a disk.
+type stateRecoverer interface {
+	// RecoverState cleans up after an interrupted move.
 	RecoverState(state string) error
-	EraseOldState(state string) (at string, err error)
 }
 
 // runAgent implements "muster-host run". It waits for a credential in the state
@@ -55,7 +54,7 @@ func runAgent(ctx context.Context, e *env) (err error) {
 	if boot {
 		return runNetbooted(ctx, e)
 	}
-	if m, moves := e.machine.(stateMover); moves { // must precede any read of the state
+	if m, moves := e.machine.(stateRecoverer); moves { // must precede any read of the state
 		if err := m.RecoverState(state); err != nil {
 			return err
 		}

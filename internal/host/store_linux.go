@@ -11,7 +11,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/initrd"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -88,7 +88,7 @@ func (s *store) loadState() (h agent.PersistedState, err error) {
 
 // apply applies w and saves the report.
 func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
-	drivers, err := linux.NewResources(e.linuxMachine(), s.dir.Originals())
+	drivers, err := e.linuxMachine().Resources(s.dir.Originals())
 	if err != nil {
 		return resource.Report{}, err
 	}
@@ -102,12 +102,12 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 			w.StateDirs = append(w.StateDirs, target)
 		}
 	}
-	w.Root = e.linuxMachine().RootID()
-	w.Declaration = e.linuxMachine().GuardEncryptedDisks(w.Declaration)
+	w.Root = initrd.RootID(e.linuxMachine().Root)
+	w.Declaration = e.linuxMachine().DataDisks.GuardEncryptedDisks(w.Declaration)
 	r, err := agent.Apply(w, newAgentUpdater(drivers, s.path), s.ledger)
 	s.stateDisk = drivers.StateOn()
 	if err == nil && !w.DryRun {
-		e.linuxMachine().RekeyDisks(w.Declaration, &r)
+		e.linuxMachine().DataDisks.RekeyDisks(w.Declaration, &r)
 		err = s.saveReport(e, r)
 	}
 	return r, err

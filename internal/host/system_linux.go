@@ -7,11 +7,13 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/tool"
 )
 
 // toolPath is the search path for tools on this system.
-const toolPath = linux.Path
+const toolPath = tool.Path
 
 // systemUsage lists the commands specific to this system.
 const systemUsage = `  apply FILE apply a local declaration in JSON or YAML (preview with --dry-run)
@@ -45,7 +47,7 @@ type linuxSystem struct{ *linux.Machine }
 // Devices and Disks are used to identify the machine, so they omit disk serial numbers
 // and WWNs that other machines may also see. Survey includes them.
 func (m linuxSystem) Devices() ([]api.Disk, error) {
-	disks, err := linux.ReadDisks(m.Sys, m.Proc, m.Dev)
+	disks, err := hardware.ReadDisks(m.Sys, m.Proc, m.Dev)
 	return m.ClearSharedIdentities(disks), err
 }
 
@@ -63,6 +65,10 @@ func (m linuxSystem) Survey() ([]api.Disk, error) {
 func (m linuxSystem) Identify(uuid string) { m.UUID = uuid }
 func (m linuxSystem) Prepare() error       { return restoreBootOrder() }
 
+var _ stateRecoverer = linuxSystem{}
+
+func (m linuxSystem) RecoverState(state string) error { return m.DataDisks.RecoverState(state) }
+
 // Foreign returns nil. On Linux, the agent's main loop reports unmanaged workloads
 // instead, because telling them from managed ones needs its ledger of owned resources.
 func (m linuxSystem) Foreign() []api.ForeignName { return nil }
@@ -70,7 +76,7 @@ func (m linuxSystem) Foreign() []api.ForeignName { return nil }
 func (m linuxSystem) Await(ctx context.Context, file string) error { return linux.Await(ctx, file) }
 
 func (m linuxSystem) Describe(f inventory.Facts) (json.RawMessage, error) {
-	f.RootMiB, f.Revisions = linux.RootMiB(), m.Revisions(f.Disks)
+	f.RootMiB, f.Revisions = hardware.RootMiB(), m.Revisions(f.Disks)
 	return inventory.Redact(f.Sysinfo())
 }
 

@@ -16,7 +16,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/driver"
 )
 
 const (
@@ -27,13 +27,13 @@ const (
 // An agentUpdater is the machine's resources, except that it gets the agent's own package from
 // the control plane.
 type agentUpdater struct {
-	*linux.Resources
+	*driver.Resources
 	dir      string // the state directory
 	program  string // the agent's path if it was installed from the tarball
 	declared string // version of the agent's package
 }
 
-func newAgentUpdater(drivers *linux.Resources, dir string) *agentUpdater {
+func newAgentUpdater(drivers *driver.Resources, dir string) *agentUpdater {
 	return &agentUpdater{Resources: drivers, dir: dir, program: tarballProgram(localUnitDir)}
 }
 

@@ -6,17 +6,16 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"regexp"
 	"slices"
+
+	"muster.internal/internal/proto/gpt"
 )
 
 const (
 	sectorSize  = 512
 	maxDiskSize = 16 << 40
-	// efiSystemType is the GPT type of an EFI system partition, in the order of its bytes on disk.
-	efiSystemType = "\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc9\x3b"
 )
 
 var volumeSerial = regexp.MustCompile(`^[0-9A-F]{4}-[0-9A-F]{4}$`)
@@ -78,11 +77,13 @@ func hasBootCode(mbr []byte) bool { return len(bytes.TrimRight(mbr[:440], "\x00"
 // readPartitionTable returns the partitions of a disk that starts with head, and the number
 // of sectors that a GPT was made for.
 func readPartitionTable(disk io.ReaderAt, head []byte) (all []partition, sectors uint64, err error) {
-	const signature = "EFI PART"
-	switch {
-	case bytes.HasPrefix(head[sectorSize:], []byte(signature)):
-		return readGPT(disk, head[sectorSize:2*sectorSize])
-	case bytes.HasPrefix(head[4096:], []byte(signature)):
+	switch table, err := gpt.Read(disk); {
+	case errors.Is(err, gpt.ErrNoTable):
+	case err != nil:
+		return nil, 0, err
+	case table.SectorSize == sectorSize:
+		return gptPartitions(table)
+	default:
 		return nil, 0, errors.New("it was made for 4096-byte sectors; use the image for 512-byte sectors")
 	}
 	for e := range slices.Chunk(head[446:510], 16) {
@@ -105,31 +106,19 @@ func readPartitionTable(disk io.ReaderAt, head []byte) (all []partition, sectors
 
 var errDamagedGPT = errors.New("its partition table is truncated or damaged; download it again")
 
-// readGPT reads the table that a GPT header refers to (UEFI 2.10, section 5.3).
-func readGPT(disk io.ReaderAt, header []byte) (all []partition, sectors uint64, err error) {
-	le32, le64 := binary.LittleEndian.Uint32, binary.LittleEndian.Uint64
+// gptPartitions returns the partitions of a GPT, and the number of sectors that it was made for.
+func gptPartitions(table *gpt.Table) (all []partition, sectors uint64, err error) {
 	const maxSector = maxDiskSize / sectorSize
-	backup, first, count, size := le64(header[32:]), le64(header[72:]), le32(header[80:]), le32(header[84:])
-	if backup >= maxSector || first >= maxSector || count > 1024 || size < 128 || size > 4096 {
+	if !table.EntriesIntact() || table.BackupSector() >= maxSector {
 		return nil, 0, errDamagedGPT
 	}
-	table := make([]byte, count*size)
-	if _, err := disk.ReadAt(table, int64(first)*sectorSize); err != nil && err != io.EOF {
-		return nil, 0, err
-	}
-	if crc32.ChecksumIEEE(table) != le32(header[88:]) {
-		return nil, 0, errDamagedGPT
-	}
-	for e := range slices.Chunk(table, int(size)) {
-		switch start, last := le64(e[32:]), le64(e[40:]); {
-		case [16]byte(e) == [16]byte{}:
-		case last < start || last >= maxSector:
+	for _, p := range table.Partitions() {
+		if p.Last < p.First || p.Last >= maxSector {
 			return nil, 0, errDamagedGPT
-		default:
-			all = append(all, partition{start, last + 1, string(e[:16]) == efiSystemType})
 		}
+		all = append(all, partition{p.First, p.Last + 1, p.Type == gpt.EFISystem})
 	}
-	return all, backup + 1, nil
+	return all, table.BackupSector() + 1, nil
 }
 
 // efiArches maps the suffixes of UEFI loaders' file names to architectures.

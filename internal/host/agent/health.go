@@ -46,6 +46,13 @@ type Target struct {
 	Command, Environment []string
 }
 
+// A service or container is in a crash loop if it was restarted CrashLoopRestarts times, and
+// its present run is younger than CrashLoopUptime.
+const (
+	CrashLoopRestarts = 3
+	CrashLoopUptime   = 30 * time.Second
+)
+
 // A RunState is the observed state of a service or container.
 type RunState struct {
 	Problem  string // why it is not running; empty if it is

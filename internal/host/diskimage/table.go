@@ -5,11 +5,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"math"
 	"slices"
 
 	"github.com/google/uuid"
+
+	"muster.internal/internal/proto/gpt"
 )
 
 // SectorSize is the logical sector size that cloud images are made for.
@@ -35,38 +36,20 @@ type Partition struct {
 	Signature      [16]byte // the partition's GUID, or the disk signature of an MBR
 }
 
-// Offsets in an MBR, a GPT header and a GPT entry (UEFI 2.10, chapter 5).
+// Offsets in an MBR (UEFI 2.10, chapter 5).
 const (
 	mbrSignature, mbrEntries, mbrEntrySize = 440, 446, 16
 	mbrType, mbrStart, mbrSectors          = 4, 8, 12
-
-	gptHeaderSize, gptHeaderCRC, gptSelf, gptOther, gptLastUsable = 12, 16, 24, 32, 48
-	gptEntries, gptEntryCount, gptEntrySize, gptEntriesCRC        = 72, 80, 84, 88
-
-	entryGUID, entryFirst, entryLast, entryName = 16, 32, 40, 56
 )
 
 const mbrProtective, mbrESP, mbrLinux, mbrLVM = 0xee, 0xef, 0x83, 0x8e
 
-var (
-	gptESP   = guid("c12a7328-f81f-11d2-ba4b-00a0c93ec93b")
-	gptLinux = guid("0fc63daf-8483-4772-8e79-3d69d8477de4")
-	// fixedSize lists the types of partition that gain nothing from growing.
-	fixedSize = [][16]byte{
-		gptESP,
-		guid("21686148-6449-6e6f-744e-656564454649"), // BIOS boot
-		guid("bc13c2ff-59e6-4262-a352-b275fd6f7172"), // extended boot loader
-		guid("0657fd6d-a4ab-43c4-84e5-0933c84b4f4f"), // swap
-	}
-)
-
-// guid converts a UUID to the byte order of UEFI.
-func guid(text string) [16]byte {
-	g := uuid.MustParse(text)
-	slices.Reverse(g[0:4])
-	slices.Reverse(g[4:6])
-	slices.Reverse(g[6:8])
-	return g
+// fixedSize lists the types of partition that gain nothing from growing.
+var fixedSize = []gpt.GUID{
+	gpt.EFISystem,
+	gpt.FromUUID(uuid.MustParse("21686148-6449-6e6f-744e-656564454649")), // BIOS boot
+	gpt.FromUUID(uuid.MustParse("bc13c2ff-59e6-4262-a352-b275fd6f7172")), // extended boot loader
+	gpt.FromUUID(uuid.MustParse("0657fd6d-a4ab-43c4-84e5-0933c84b4f4f")), // swap
 }
 
 var errNoFreeEntry = errors.New("the image's partition table has no free entry for the cloud-init seed; use an image with a GPT, or with at most three primary partitions")
@@ -80,11 +63,11 @@ func fit(head []byte, imageSize, diskSize, seedSize int64) (Layout, error) {
 	}
 	head = slices.Clone(head)
 	f := fitting{head: head, image: uint64(imageSize / SectorSize), disk: uint64(diskSize / SectorSize), seed: uint64(seedSize / SectorSize)}
-	var err error
+	table, err := gpt.Read(bytes.NewReader(head))
 	switch {
-	case string(head[SectorSize:][:8]) == "EFI PART":
-		err = f.fitGPT()
-	case string(head[4096:][:8]) == "EFI PART":
+	case err == nil && table.SectorSize == SectorSize:
+		err = f.fitGPT(table)
+	case err == nil:
 		err = errors.New("the image is made for 4096-byte sectors; use one for 512-byte sectors")
 	case le.Uint16(head[510:]) == 0xaa55:
 		err = f.fitMBR()
@@ -159,90 +142,42 @@ func (f *fitting) fitMBR() error {
 	return nil
 }
 
-// readGPT returns the header and the entries as parts of f.head, and the size of an entry.
-func (f *fitting) readGPT() (header, entries []byte, each int, err error) {
-	damaged := errors.New("the image's GPT is damaged; download and import it again")
-	header = f.head[SectorSize:][:SectorSize]
-	size := le.Uint32(header[gptHeaderSize:])
-	if size < 92 || size > SectorSize || headerCRC(header[:size]) != le.Uint32(header[gptHeaderCRC:]) {
-		return nil, nil, 0, damaged
-	}
-	at, count, entrySize := le.Uint64(header[gptEntries:]), uint64(le.Uint32(header[gptEntryCount:])), uint64(le.Uint32(header[gptEntrySize:]))
-	if at < 2 || at > headSize/SectorSize || entrySize < 128 || count*entrySize > headSize-at*SectorSize {
-		return nil, nil, 0, errors.New("the image's GPT entries are not within its first MiB; use another image")
-	}
-	entries = f.head[at*SectorSize:][:count*entrySize]
-	if crc32.ChecksumIEEE(entries) != le.Uint32(header[gptEntriesCRC:]) {
-		return nil, nil, 0, damaged
-	}
-	return header[:size], entries, int(entrySize), nil
-}
-
-func headerCRC(header []byte) uint32 {
-	h := slices.Clone(header)
-	le.PutUint32(h[gptHeaderCRC:], 0)
-	return crc32.ChecksumIEEE(h)
-}
-
-func (f *fitting) fitGPT() error {
-	header, entries, each, err := f.readGPT()
-	if err != nil {
-		return err
-	}
-	var last, free []byte
-	for n, e := range slices.Collect(slices.Chunk(entries, each)) {
-		kind, first, end := [16]byte(e), le.Uint64(e[entryFirst:]), le.Uint64(e[entryLast:])
-		switch {
-		case kind == [16]byte{}:
-			if free == nil {
-				free = e
-			}
-			continue
-		case end >= f.image || first > end:
-			return errTruncated(n + 1)
-		case kind == gptESP && f.ESP.Number == 0:
-			f.ESP = Partition{Number: n + 1, Start: first, Sectors: end - first + 1, GPT: true, Signature: [16]byte(e[entryGUID:])}
-		}
-		if last == nil || first > le.Uint64(last[entryFirst:]) {
-			last = e
-		}
-	}
+func (f *fitting) fitGPT(table *gpt.Table) error {
+	entriesFrom, entriesTo := table.EntriesExtent()
 	switch {
-	case last == nil:
+	case table.HeaderIntact() && (entriesFrom < 2*SectorSize || entriesTo > headSize):
+		return errors.New("the image's GPT entries are not within its first MiB; use another image")
+	case !table.HeaderIntact() || !table.EntriesIntact():
+		return errors.New("the image's GPT is damaged; download and import it again")
+	}
+	var last gpt.Partition
+	for _, p := range table.Partitions() {
+		switch {
+		case p.Last >= f.image || p.First > p.Last:
+			return errTruncated(p.Number)
+		case p.Type == gpt.EFISystem && f.ESP.Number == 0:
+			f.ESP = Partition{Number: p.Number, Start: p.First, Sectors: p.Last - p.First + 1, GPT: true, Signature: p.ID}
+		}
+		if last.Number == 0 || p.First > last.First {
+			last = p
+		}
+	}
+	if last.Number == 0 {
 		return errors.New("the image has no partitions; import an image of a whole disk")
-	case free == nil:
-		return errNoFreeEntry
 	}
 	seed := f.placeSeed(f.disk)
-	if !slices.Contains(fixedSize, [16]byte(last)) {
-		le.PutUint64(last[entryLast:], seed-1)
+	if !slices.Contains(fixedSize, last.Type) {
+		table.SetLast(last.Number, seed-1)
 	}
-	id := guid(uuid.NewString())
-	clear(free)
-	copy(free, gptLinux[:])
-	copy(free[entryGUID:], id[:])
-	le.PutUint64(free[entryFirst:], seed)
-	le.PutUint64(free[entryLast:], seed+f.seed-1)
-	for n, c := range SeedLabel {
-		le.PutUint16(free[entryName+2*n:], uint16(c))
+	id := gpt.FromUUID(uuid.New())
+	if !table.Add(gpt.Partition{Type: gpt.LinuxData, ID: id, First: seed, Last: seed + f.seed - 1, Name: SeedLabel}) {
+		return errNoFreeEntry
 	}
 
-	backupSize := roundUp(int64(len(entries)), SectorSize) + SectorSize
-	backupStart := f.disk - uint64(backupSize/SectorSize)
-	le.PutUint64(header[gptOther:], f.disk-1)
-	le.PutUint64(header[gptLastUsable:], backupStart-1)
-	le.PutUint32(header[gptEntriesCRC:], crc32.ChecksumIEEE(entries))
-	le.PutUint32(header[gptHeaderCRC:], headerCRC(header))
-
-	backup := make([]byte, backupSize)
-	copy(backup, entries)
-	other := backup[backupSize-SectorSize:][:len(header)]
-	copy(other, header)
-	le.PutUint64(other[gptSelf:], f.disk-1)
-	le.PutUint64(other[gptOther:], 1)
-	le.PutUint64(other[gptEntries:], backupStart)
-	le.PutUint32(other[gptHeaderCRC:], headerCRC(other))
-	f.table = append(f.table, extent{int64(backupStart * SectorSize), backup})
+	header, entries, backup := table.Encode(f.disk)
+	copy(f.head[SectorSize:], header)
+	copy(f.head[entriesFrom:], entries)
+	f.table = append(f.table, extent{int64(f.disk*SectorSize) - int64(len(backup)), backup})
 
 	// A hybrid MBR has further entries, which the protective one must not overlap.
 	if e := f.mbrEntry(0); e[mbrType] == mbrProtective && bytes.Equal(f.head[mbrEntries+mbrEntrySize:510], make([]byte, 3*mbrEntrySize)) {

@@ -170,7 +170,7 @@ func TestBadImageLeavesNoTable(t *testing.T) {
 func TestCheck(t *testing.T) {
 	gpt, mbr := rawImage(t, gptScript), rawImage(t, mbrScript)
 	damaged := slices.Clone(gpt)
-	damaged[2*SectorSize+entryFirst]++
+	damaged[2*SectorSize+32]++ // the start of the first partition
 	for _, c := range []struct {
 		raw  []byte
 		disk int64

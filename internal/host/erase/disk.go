@@ -13,7 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/ondisk"
 )
 
 // A disk is the approved disk, opened exclusively and without the page cache. The kernel gives
@@ -90,7 +91,7 @@ func (j *job) openDisk(ctx context.Context) (*disk, error) {
 	defer pinned.Close()
 	d.Contents = nil
 	if !j.commandMayRun() { // reading would block
-		d.Contents, _ = linux.Contents(pinned, d.Size) // a faulty or locked drive may be unreadable
+		d.Contents, _ = ondisk.Contents(pinned, d.Size) // a faulty or locked drive may be unreadable
 	}
 	if err := j.release(ctx, d); err != nil {
 		return nil, err
@@ -111,7 +112,7 @@ const checkIdentity = "compare the machine's inventory with the approved disk; d
 func (j *job) findDisk() (api.Disk, []api.Disk, error) {
 	d, siblings, err := j.machine.FindExactDisk(j.Request.Disk)
 	switch {
-	case errors.Is(err, linux.ErrDiskNotFound):
+	case errors.Is(err, hardware.ErrDiskNotFound):
 		err = fail(api.ErasureReasonNotFound, "attach the disk and erase it again", "%s is not attached to this machine", j.Request.Disk.Describe())
 	case err != nil:
 		err = fail(api.ErasureReasonIdentity, checkIdentity, "%v", err)

@@ -12,7 +12,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/erasure"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -29,7 +29,7 @@ func Run(ctx context.Context, stateDir string, req api.ErasureRequest, progress 
 
 // An eraser holds the parts of the machine that tests replace.
 type eraser struct {
-	machine *linux.Machine
+	machine *hardware.System
 	sys     string // path of sysfs, for writing
 	tool    toolRunner
 	chunk   int64 // bytes per read or write; at most bufferSize
@@ -41,7 +41,7 @@ type eraser struct {
 }
 
 func newEraser() *eraser {
-	return &eraser{machine: linux.New(slog.Default()), sys: "/sys", tool: runTool, chunk: bufferSize, poll: time.Second, interval: 2 * time.Second}
+	return &eraser{machine: hardware.Local(slog.Default()), sys: "/sys", tool: runTool, chunk: bufferSize, poll: time.Second, interval: 2 * time.Second}
 }
 
 // Limits, in polls or attempts.

@@ -14,7 +14,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/erasure"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/ondisk"
 )
 
 const (
@@ -39,7 +40,7 @@ func newTestMachine(t *testing.T, kind string, drive fakeDrive) *testMachine {
 	root := t.TempDir()
 	m := &testMachine{t: t, root: root, drive: &drive}
 	m.eraser = &eraser{sys: root + "/sys", tool: drive.run, chunk: chunkSize,
-		machine: &linux.Machine{Sys: os.DirFS(root + "/sys"), Proc: os.DirFS(root + "/proc"), Dev: root + "/dev"}}
+		machine: &hardware.System{Sys: os.DirFS(root + "/sys"), Proc: os.DirFS(root + "/proc"), Dev: root + "/dev"}}
 	name := map[string]string{"n": "nvme0n1", "a": "sda", "s": "sda", "v": "vda"}[kind[:1]]
 	drive.file = m.addDisk(name, "TARGET")
 	if drive.serial == "" {
@@ -75,7 +76,7 @@ func (m *testMachine) addDisk(name, serial string) string {
 
 // approve requests the erasure of the first disk.
 func (m *testMachine) approve() {
-	disks, err := linux.ReadDisks(m.machine.Sys, m.machine.Proc, m.machine.Dev)
+	disks, err := hardware.ReadDisks(m.machine.Sys, m.machine.Proc, m.machine.Dev)
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -119,7 +120,7 @@ func (m *testMachine) wantErased(r api.ErasureResult) {
 		m.t.Fatalf("%v: %+v", err, r)
 	}
 	b, _ := os.ReadFile(m.drive.file)
-	contents, _ := linux.Contents(bytes.NewReader(b), testSize)
+	contents, _ := ondisk.Contents(bytes.NewReader(b), testSize)
 	if bytes.Contains(b, oldData[:16]) || bytes.Contains(b, []byte(markerText)) || len(contents) > 0 {
 		m.t.Errorf("the disk is not empty: %v", contents)
 	}

@@ -1,6 +1,13 @@
 package linux
 
-import "golang.org/x/sys/unix"
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
 
 // unsynchronizedError is the maximum error, in microseconds, that the kernel reports for a
 // clock that no time daemon has adjusted.
@@ -13,4 +20,28 @@ func ClockSynchronized() bool {
 	var state unix.Timex
 	_, err := unix.Adjtimex(&state)
 	return err == nil && state.Maxerror < unsynchronizedError
+}
+
+// SetClock sets the system clock.
+func (m *Machine) SetClock(t time.Time) error {
+	tv := unix.NsecToTimeval(t.UnixNano())
+	if err := unix.Settimeofday(&tv); err != nil {
+		return fmt.Errorf("cannot set the clock: %w", err)
+	}
+	return nil
+}
+
+// SaveClock copies the system clock to the hardware clock, from which the next boot starts.
+func (m *Machine) SaveClock() error {
+	f, err := os.Open(filepath.Join(m.Dev, "rtc0"))
+	if err == nil {
+		defer f.Close()
+		t := time.Now().UTC()
+		err = unix.IoctlSetRTCTime(int(f.Fd()), &unix.RTCTime{Year: int32(t.Year() - 1900), Mon: int32(t.Month() - 1), Mday: int32(t.Day()),
+			Hour: int32(t.Hour()), Min: int32(t.Minute()), Sec: int32(t.Second())})
+	}
+	if err != nil {
+		return fmt.Errorf("cannot set the hardware clock: %w", err)
+	}
+	return nil
 }

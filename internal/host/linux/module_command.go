@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/tool"
 )
 
 // maxCommandOutput is how much of the end of a module command's output is kept.
@@ -19,8 +20,8 @@ const maxCommandOutput = 16 << 10
 func RunModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	out := &tailBuffer{limit: maxCommandOutput}
-	cmd := newCommand(ctx, command, environment)
+	out := &tool.Tail{Limit: maxCommandOutput}
+	cmd := tool.Command(ctx, command, environment)
 	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.WaitDelay = out, out, "/", time.Second
 	err := cmd.Run()
 	line := lastLine(out)
@@ -40,10 +41,10 @@ func RunModuleCommand(ctx context.Context, command, environment []string, timeou
 
 // lastLine returns the last line of the output that is not blank. A line whose beginning was lost
 // is not returned, because it may start with the end of a secret, which could not be masked.
-func lastLine(out *tailBuffer) string {
+func lastLine(out *tool.Tail) string {
 	text := strings.TrimSpace(out.String())
 	start := strings.LastIndexAny(text, "\r\n") + 1
-	if start == 0 && len(out.b) == out.limit {
+	if start == 0 && len(out.Bytes()) == out.Limit {
 		return "(the last line of the output is too long)"
 	}
 	return strings.TrimSpace(text[start:])

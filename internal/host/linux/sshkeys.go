@@ -5,15 +5,17 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"muster.internal/internal/sys/atomicfile"
 )
 
-// sshKeysFile returns the file with the boot policy's SSH keys, which the sshd
+// SSHKeysFile returns the file with the boot policy's SSH keys, which the sshd
 // configuration of an image names. It is in memory, so no key outlasts a boot.
-func (m *Machine) sshKeysFile() string { return filepath.Join(m.Run, "authorized_keys") }
+func (m *Machine) SSHKeysFile() string { return filepath.Join(m.Run, "authorized_keys") }
 
 // SSHKeys returns the installed keys of the boot policy, or nil if it cannot read them.
 func (m *Machine) SSHKeys() []byte {
-	keys, _ := os.ReadFile(m.sshKeysFile())
+	keys, _ := os.ReadFile(m.SSHKeysFile())
 	return keys
 }
 
@@ -22,10 +24,10 @@ func (m *Machine) SSHKeys() []byte {
 func (m *Machine) SetSSHKeys(keys []byte) error {
 	err := os.MkdirAll(m.Run, 0o700)
 	if err == nil {
-		err = writeIfChanged(m.sshKeysFile(), string(keys), 0o600)
+		err = atomicfile.Ensure(m.SSHKeysFile(), string(keys), 0o600)
 	}
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("cannot install the SSH keys: %w", errors.Join(err, removeIfExists(m.sshKeysFile())))
+	return fmt.Errorf("cannot install the SSH keys: %w", errors.Join(err, atomicfile.RemoveIfExists(m.SSHKeysFile())))
 }

@@ -9,6 +9,7 @@ package state
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
@@ -22,6 +23,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"muster.internal/api/resource"
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/flock"
 )
@@ -192,3 +194,9 @@ func (d *Dir) Drop(name string) error {
 
 // ErrDamaged means that no copy of a record is intact.
 var ErrDamaged = errors.New("both copies of the record are damaged")
+
+// OriginalName returns the name, within Dir.Originals, of the backup of an adopted resource.
+func OriginalName(ref resource.Ref) string {
+	sum := sha256.Sum256([]byte(ref))
+	return hex.EncodeToString(sum[:12])
+}

@@ -82,3 +82,22 @@ func SyncDir(dir string) error {
 // CopyMark is the name of a marker file in a directory that is being filled from
 // another. While it exists, the directory's other contents are invalid.
 const CopyMark = "moving"
+
+// Ensure replaces a file unless it already has this content. It creates missing directories.
+func Ensure(name, text string, mode os.FileMode) error {
+	if old, err := os.ReadFile(name); err == nil && string(old) == text {
+		return nil
+	}
+	if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+		return err
+	}
+	return Replace(name, []byte(text), mode)
+}
+
+// RemoveIfExists removes a file or an empty directory. It does not make the removal durable.
+func RemoveIfExists(file string) error {
+	if err := os.Remove(file); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}

@@ -14,7 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/host/erase"
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -27,7 +27,7 @@ func main() {
 	if text, err := os.ReadFile(file); err == nil {
 		check(json.Unmarshal(text, &req))
 	} else {
-		disks, err := linux.ReadDisks(os.DirFS("/sys"), os.DirFS("/proc"), "/dev")
+		disks, err := hardware.ReadDisks(os.DirFS("/sys"), os.DirFS("/proc"), "/dev")
 		check(err)
 		for _, d := range disks {
 			if d.Path == os.Args[2] {

@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/driver"
 	"muster.internal/internal/host/vm"
 	"muster.internal/internal/testbed/vmtest"
 )
@@ -30,7 +30,7 @@ func main() {
 	authorities.AppendCertsFromPEM(ca)
 	var breakpoint atomic.Value
 	var waiting atomic.Bool
-	host := linux.NewGuestHost("/var/lib")
+	host := driver.NewGuestHost("/var/lib")
 	defer host.Serve(context.Background(), vm.Agent{
 		Identity: func() (*tls.Certificate, *x509.CertPool, error) { return &certificate, authorities, nil },
 		Changed:  func() {},

@@ -1,0 +1,58 @@
+// Package accounts applies users, groups and the users' SSH keys.
+package accounts
+
+import (
+	"errors"
+	"fmt"
+	"os/exec"
+	"strings"
+	"time"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/passwd"
+	"muster.internal/internal/host/tool"
+)
+
+// A Driver manages user and group resources with the tools of shadow-utils.
+type Driver struct {
+	users, groups *passwd.Cache
+	originals     string
+	declared      []resource.Resource // from agent.DeclarationReader
+}
+
+// New returns a driver that keeps the backups of SSH keys in the directory originals.
+func New(originals string, users, groups *passwd.Cache) *Driver {
+	return &Driver{users: users, groups: groups, originals: originals}
+}
+
+// Expect sets the declaration that is about to be applied.
+func (d *Driver) Expect(declaration *resource.Declaration) { d.declared = declaration.Resources }
+
+// accountToolTimeout allows for usermod, which visits every file in a home directory
+// when the user's ID changes.
+const accountToolTimeout = 10 * time.Minute
+
+// Exit statuses of the tools.
+const (
+	exitIDInUse  = 4
+	exitUserBusy = 8
+)
+
+// run runs a tool that changes accounts.
+func (d *Driver) run(command ...string) error {
+	defer d.users.Forget()
+	defer d.groups.Forget()
+	out, err := tool.Run(command, accountToolTimeout, nil)
+	if errors.Is(err, exec.ErrNotFound) {
+		return fmt.Errorf("%s is not installed; declare the package passwd or shadow-utils earlier", command[0])
+	}
+	if err != nil {
+		return tool.WithOutput(fmt.Errorf("%s: %w", command[0], err), strings.TrimPrefix(out, command[0]+": "))
+	}
+	return nil
+}
+
+func exitedWith(err error, status int) bool {
+	var exit *exec.ExitError
+	return errors.As(err, &exit) && exit.ExitCode() == status
+}

@@ -1,0 +1,156 @@
+package accounts
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/internal/host/passwd"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// assignedIDsFile is the file in the agent's state directory that holds assignedIDs.
+const assignedIDsFile = "account-ids.json"
+
+// assignedIDs records the ID of every account that the agent has created, changed or
+// removed. Files outlive their account: a new image brings a fresh /etc/passwd, and a
+// removed user's home stays. So a name gets its ID back, and no other name gets it.
+type assignedIDs struct {
+	Users  map[string]int `json:"users"`
+	Groups map[string]int `json:"groups"`
+	// SharedGroups marks the groups that were not created as part of the user of the
+	// same name, and so must survive that user.
+	SharedGroups map[string]bool `json:"shared_groups"`
+}
+
+func (d *Driver) idsPath() string {
+	return filepath.Join(filepath.Dir(d.originals), assignedIDsFile)
+}
+
+func (d *Driver) loadIDs() (assignedIDs, error) {
+	ids := assignedIDs{map[string]int{}, map[string]int{}, map[string]bool{}}
+	text, err := os.ReadFile(d.idsPath())
+	if errors.Is(err, fs.ErrNotExist) {
+		return ids, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(text, &ids)
+	}
+	if err != nil {
+		return ids, fmt.Errorf("cannot read the IDs of earlier accounts; repair or delete %s: %w", d.idsPath(), err)
+	}
+	return ids, nil
+}
+
+func (d *Driver) saveIDs(ids assignedIDs) error {
+	text, err := json.Marshal(ids)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Replace(d.idsPath(), text, 0o600)
+}
+
+// An idSpace is the user IDs or the group IDs of a machine.
+type idSpace struct {
+	field    string // "uid" or "gid"
+	accounts *passwd.Cache
+	assigned map[string]int
+	declared map[int]bool
+	// homes holds the owners of the directories in /home.
+	homes map[int]bool
+}
+
+func (d *Driver) idSpaces(ids assignedIDs) (users, groups idSpace) {
+	users = idSpace{"uid", d.users, ids.Users, map[int]bool{}, map[int]bool{}}
+	groups = idSpace{"gid", d.groups, ids.Groups, map[int]bool{}, map[int]bool{}}
+	for i := range d.declared {
+		if r := &d.declared[i]; r.User != nil && r.User.UID != nil {
+			users.declared[int(*r.User.UID)] = true
+		} else if r.Group != nil && r.Group.GID != nil {
+			groups.declared[int(*r.Group.GID)] = true
+		}
+	}
+	homes, _ := filepath.Glob("/home/*")
+	for _, home := range homes {
+		if st := (unix.Stat_t{}); unix.Lstat(home, &st) == nil {
+			users.homes[int(st.Uid)], groups.homes[int(st.Gid)] = true, true
+		}
+	}
+	return users, groups
+}
+
+// isUnassigned reports whether no account has, had or will get id.
+func (s idSpace) isUnassigned(id int) bool {
+	for _, assigned := range s.assigned {
+		if assigned == id {
+			return false
+		}
+	}
+	return s.accounts.Holder(id) == "" && !s.declared[id]
+}
+
+// isFree reports whether a new account can have id without gaining another's files.
+func (s idSpace) isFree(id int) bool { return s.isUnassigned(id) && !s.homes[id] }
+
+// choose returns the ID for a new account: the declared one, else the one that the name
+// had before, else the preferred one unless it is negative, else a free one.
+func (s idSpace) choose(name string, declared *int64, preferred int, system bool) (int, error) {
+	id, known := s.assigned[name]
+	if declared != nil {
+		id = int(*declared)
+	}
+	switch holder := s.accounts.Holder(id); {
+	case declared != nil && holder != "":
+		return 0, fmt.Errorf("%s %d belongs to %s; declare another one", s.field, id, holder)
+	case known && holder != "":
+		return 0, fmt.Errorf("%s had %s %d, which now belongs to %s; declare another %[2]s and change the owner of its files", name, s.field, id, holder)
+	case declared != nil || known:
+		return id, nil
+	case preferred >= 0:
+		return preferred, nil
+	}
+	// Like useradd, count up from the highest login account and down for system accounts.
+	first, last := loginDefsRange(strings.ToUpper(s.field), system)
+	start, size := 0, last-first+1
+	for used := range s.accounts.Names {
+		if !system && int(used) >= first && int(used) <= last {
+			start = max(start, int(used)-first+1)
+		}
+	}
+	for i := range size {
+		if id = first + (start+i)%size; system {
+			id = last - i
+		}
+		if s.isFree(id) {
+			return id, nil
+		}
+	}
+	return 0, fmt.Errorf("no %s from %d to %d is free; declare one", s.field, first, last)
+}
+
+// loginDefsRange returns the range for new IDs from login.defs(5). kind is "UID" or "GID".
+func loginDefsRange(kind string, system bool) (first, last int) {
+	limits := map[string]int{kind + "_MIN": 1000, kind + "_MAX": 60000, "SYS_" + kind + "_MIN": passwd.FirstSystemID + 1}
+	text, _ := os.ReadFile("/etc/login.defs")
+	for line := range strings.Lines(string(text)) {
+		if f := strings.Fields(line); len(f) > 1 {
+			if n, err := strconv.Atoi(f[1]); err == nil {
+				limits[f[0]] = n
+			}
+		}
+	}
+	if !system {
+		return limits[kind+"_MIN"], limits[kind+"_MAX"]
+	}
+	if last = limits["SYS_"+kind+"_MAX"]; last == 0 {
+		last = limits[kind+"_MIN"] - 1
+	}
+	return limits["SYS_"+kind+"_MIN"], last
+}

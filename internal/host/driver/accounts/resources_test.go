@@ -1,0 +1,13 @@
+package accounts_test
+
+import (
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/driver"
+	"muster.internal/internal/host/driver/accounts"
+)
+
+func init() {
+	accounts.NewResources = func(originals string) (agent.Resources, error) {
+		return driver.NewResources(driver.Config{Originals: originals})
+	}
+}

@@ -1,0 +1,291 @@
+package accounts
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/safepath"
+	"muster.internal/internal/host/state"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// A user controls its home directory, so the code in this file trusts nothing in it. It
+// works through open directories, follows no link, opens only regular files, and never
+// changes a file in place.
+const (
+	sshDirName = ".ssh"
+	keysName   = "authorized_keys"
+)
+
+var (
+	errSSHDirNotDirectory = errors.New(sshDirName + " is not a directory")
+	errUnsafeKeysFile     = errors.New(keysName + " is a link, a special file, too large, or another user's")
+)
+
+func (u *localUser) sshDir() string { return path.Join("/", u.home, sshDirName) }
+
+// ensureHome creates the user's home directory if it is missing.
+func (u *localUser) ensureHome() error {
+	if u.home == noHome {
+		return fmt.Errorf("the home of %s is %s; declare another one for its keys", u.name, noHome)
+	}
+	if _, err := os.Lstat(u.home); err == nil {
+		return nil
+	}
+	parent, name, err := safepath.OpenParent(path.Clean(u.home))
+	if err != nil {
+		return fmt.Errorf("cannot create the home directory; declare its parent before this user: %w", err)
+	}
+	defer unix.Close(parent)
+	return safepath.WrapErrno("create", u.home, u.makeDir(parent, name))
+}
+
+// makeDir creates a directory that only the user can enter.
+func (u *localUser) makeDir(parent int, name string) error {
+	temp := uniqueName(name, "new")
+	if err := unix.Mkdirat(parent, temp, 0o700); err != nil {
+		return err
+	}
+	err := safepath.SetAccess(parent, temp, unix.O_RDONLY|unix.O_DIRECTORY, safepath.Permissions{Mode: 0o700, UID: u.uid, GID: u.gid})
+	if err == nil {
+		err = safepath.RenameInDir(parent, temp, name, unix.RENAME_NOREPLACE)
+	}
+	if err != nil {
+		_ = unix.Unlinkat(parent, temp, unix.AT_REMOVEDIR)
+	}
+	return err
+}
+
+// uniqueName returns a name that the user cannot have occupied in advance.
+func uniqueName(name, purpose string) string {
+	return name + ".muster-" + purpose + "-" + rand.Text()[:8]
+}
+
+// moveAside renames an entry that is in the way, so that nothing of the user's is lost.
+func moveAside(dir int, name string) error {
+	return unix.Renameat(dir, name, dir, uniqueName(name, "old"))
+}
+
+// openSSHDir opens ~/.ssh. If create is set, it first replaces anything else of that name.
+func (u *localUser) openSSHDir(create bool) (int, error) {
+	home, name, err := safepath.OpenParent(u.sshDir())
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(home)
+	const flags = unix.O_RDONLY | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
+	dir, err := unix.Openat(home, name, flags, 0)
+	if errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) {
+		if !create {
+			return -1, errSSHDirNotDirectory
+		}
+		if err := moveAside(home, name); err != nil {
+			return -1, err
+		}
+	} else if !create || !errors.Is(err, unix.ENOENT) {
+		return dir, err
+	}
+	if err := u.makeDir(home, name); err != nil {
+		return -1, err
+	}
+	return unix.Openat(home, name, flags, 0)
+}
+
+// canRead reports whether a file or directory belongs to the user, or to root and is
+// readable by all. sshd accepts no other, and a hard link to a secret file is neither.
+func (u *localUser) canRead(st *unix.Stat_t) bool {
+	return int(st.Uid) == u.uid || st.Uid == 0 && st.Mode&0o004 != 0
+}
+
+// readKeysIn returns the content and the attributes of authorized_keys in dir.
+func (u *localUser) readKeysIn(dir int) (text string, st unix.Stat_t, err error) {
+	isPlain := func() bool {
+		return st.Mode&unix.S_IFMT == unix.S_IFREG && st.Size <= resource.MaxSSHKeyBytes && u.canRead(&st)
+	}
+	if err := unix.Fstatat(dir, keysName, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+		return "", st, err
+	} else if !isPlain() {
+		return "", st, errUnsafeKeysFile
+	}
+	fd, err := unix.Openat(dir, keysName, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return "", st, err
+	}
+	f := os.NewFile(uintptr(fd), keysName)
+	defer f.Close()
+	if unix.Fstat(fd, &st) != nil || !isPlain() { // replaced in the meantime
+		return "", st, errUnsafeKeysFile
+	}
+	b, err := io.ReadAll(io.LimitReader(f, resource.MaxSSHKeyBytes))
+	return string(b), st, err
+}
+
+// readKeys returns the content of authorized_keys, which is empty if there is none.
+// ignored reports whether sshd would ignore it because of owners or modes.
+func (u *localUser) readKeys() (text string, ignored bool, err error) {
+	dir, err := u.openSSHDir(false)
+	var file, parent, home unix.Stat_t
+	if err == nil {
+		defer unix.Close(dir)
+		text, file, err = u.readKeysIn(dir)
+	}
+	if safepath.IsNotExist(err) {
+		return "", false, nil
+	}
+	if err == nil {
+		err = errors.Join(unix.Fstat(dir, &parent), unix.Fstatat(dir, "..", &home, 0))
+	}
+	return text, (file.Mode|parent.Mode)&0o022 != 0 || !u.canRead(&parent) || !u.isSafeHome(&home), err
+}
+
+// isSafeHome reports whether sshd reads keys from a home directory. Debian's sshd lets
+// the user's own group write to it.
+func (u *localUser) isSafeHome(st *unix.Stat_t) bool {
+	return (st.Uid == 0 || int(st.Uid) == u.uid) && st.Mode&0o002 == 0 && (st.Mode&0o020 == 0 || int(st.Gid) == u.gid)
+}
+
+// keysState returns the value of resource.FieldSSHKeys. A problem is a value and not an
+// error, so that it is repaired if keys are declared, and is harmless otherwise.
+func (u *localUser) keysState() string {
+	text, ignored, err := u.readKeys()
+	state := resource.FormatSSHKeys(text)
+	switch {
+	case err != nil:
+		return "unknown (" + err.Error() + ")"
+	case ignored && state != resource.EmptyList:
+		return state + " with an unsafe owner or mode"
+	}
+	return state
+}
+
+// writeKeys replaces authorized_keys atomically, or removes it if text is empty.
+func (u *localUser) writeKeys(text string) error {
+	if old, _, err := u.readKeys(); text == "" && old == "" && err == nil {
+		return nil
+	}
+	dir, err := u.openSSHDir(true)
+	if err != nil {
+		return safepath.WrapErrno("open", u.sshDir(), err)
+	}
+	defer unix.Close(dir)
+	var st, home unix.Stat_t
+	if err := errors.Join(unix.Fstat(dir, &st), unix.Fstatat(dir, "..", &home, 0)); err != nil {
+		return safepath.WrapErrno("stat", u.sshDir(), err)
+	}
+	if !u.canRead(&st) {
+		return fmt.Errorf("%s belongs to user %d, so sshd would ignore its keys; make %s its owner", u.sshDir(), st.Uid, u.name)
+	}
+	if st.Mode&0o022 != 0 {
+		if err := unix.Fchmod(dir, st.Mode&0o7755); err != nil {
+			return safepath.WrapErrno("change", u.sshDir(), err)
+		}
+	}
+	if err := u.replaceKeysIn(dir, text); err != nil {
+		return safepath.WrapErrno("write", path.Join(u.sshDir(), keysName), safepath.ExplainWrite(dir, keysName, err))
+	}
+	if text != "" && !u.isSafeHome(&home) {
+		return fmt.Errorf("others can write to %s, so sshd would ignore its keys; correct the directory's owner and mode", u.home)
+	}
+	return nil
+}
+
+func (u *localUser) replaceKeysIn(dir int, text string) error {
+	if _, _, err := u.readKeysIn(dir); errors.Is(err, errUnsafeKeysFile) {
+		if err := moveAside(dir, keysName); err != nil {
+			return err
+		}
+	}
+	if text == "" {
+		if err := unix.Unlinkat(dir, keysName, 0); err != nil && !safepath.IsNotExist(err) {
+			return err
+		}
+		return unix.Fsync(dir)
+	}
+	temp := uniqueName(keysName, "new")
+	fd, err := unix.Openat(dir, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o600)
+	if err != nil {
+		return err
+	}
+	f := os.NewFile(uintptr(fd), temp)
+	_, err = f.WriteString(text)
+	if err = errors.Join(err, f.Chown(u.uid, u.gid), f.Sync(), f.Close()); err == nil {
+		err = unix.Renameat(dir, temp, dir, keysName)
+	}
+	if err != nil {
+		_ = unix.Unlinkat(dir, temp, 0)
+		return err
+	}
+	return unix.Fsync(dir)
+}
+
+// retireKeys renames the keys of a user that is being removed. Otherwise they would open
+// a later account of the same name, or the account in an older root file system.
+func (u *localUser) retireKeys() error {
+	home, name, err := safepath.OpenParent(u.sshDir())
+	if err != nil {
+		return nil // the agent cannot have written keys there
+	}
+	defer unix.Close(home)
+	var st unix.Stat_t
+	if unix.Fstatat(home, name, &st, unix.AT_SYMLINK_NOFOLLOW) != nil || int(st.Uid) != u.uid {
+		return nil // no keys, or those of another user with the same home
+	}
+	dir, err := u.openSSHDir(true)
+	if err != nil {
+		return safepath.WrapErrno("open", u.sshDir(), err)
+	}
+	defer unix.Close(dir)
+	// This replaces the keys of an earlier removal. The user may have put a directory there.
+	if err = unix.Renameat(dir, keysName, dir, keysName+".muster-removed"); err != nil {
+		err = moveAside(dir, keysName)
+	}
+	if err != nil && !safepath.IsNotExist(err) {
+		return safepath.WrapErrno("rename", path.Join(u.sshDir(), keysName), safepath.ExplainWrite(dir, keysName, err))
+	}
+	return unix.Fsync(dir)
+}
+
+// BackupKeys copies an adopted user's authorized_keys. The copy is empty if the user has
+// none, or has something in its place that writeKeys will move aside.
+func (d *Driver) BackupKeys(ref resource.Ref) (string, error) {
+	u, err := d.findUser(ref.Key())
+	text := ""
+	if u != nil {
+		text, _, err = u.readKeys()
+	}
+	if err != nil && !errors.Is(err, errUnsafeKeysFile) && !errors.Is(err, errSSHDirNotDirectory) {
+		return "", err
+	}
+	if err := os.MkdirAll(d.originals, 0o700); err != nil {
+		return "", err
+	}
+	to := path.Join(d.originals, state.OriginalName(ref))
+	return to, atomicfile.Replace(to, []byte(text), 0o600)
+}
+
+// RestoreKeys puts the original keys into the home that the user has in the given state.
+func RestoreKeys(o resource.Owned, state resource.State) (err error) {
+	u := &localUser{name: o.Ref.Key(), home: state[resource.FieldHome]}
+	if _, err := fmt.Sscan(state[resource.FieldUID]+" "+state[resource.FieldGroupID], &u.uid, &u.gid); err != nil {
+		return fmt.Errorf("cannot read the IDs of %s: %w", u.name, err)
+	}
+	if _, err := os.Lstat(u.home); safepath.IsNotExist(err) {
+		return nil
+	}
+	var original []byte
+	if o.Original != "" {
+		if original, err = os.ReadFile(o.Original); err != nil {
+			return fmt.Errorf("cannot read the backup of the original keys: %w", err)
+		}
+	} else if o.Origin == resource.OriginAdopted && !o.OriginalLost {
+		return nil // the agent makes the backup before it changes the keys
+	}
+	return u.writeKeys(string(original))
+}

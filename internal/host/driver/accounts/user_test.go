@@ -1,0 +1,280 @@
+package accounts
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/hosttest"
+)
+
+// Whatever a user puts in its home, the keys are replaced, nothing blocks, and no file
+// outside the home is read or changed.
+func TestKeysInHostileHome(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root to give files to another user")
+	}
+	const keys = "ssh-ed25519 AAAA new\n"
+	for name, script := range map[string]string{
+		"nothing":          ":",
+		"link":             "mkdir .ssh; ln -s $outside/authorized_keys .ssh/",
+		"linked directory": "ln -s $outside .ssh",
+		"file":             "touch .ssh",
+		"FIFO directory":   "mkfifo .ssh",
+		"FIFO":             "mkdir .ssh; mkfifo .ssh/authorized_keys",
+		"huge file":        "mkdir .ssh; truncate -s 1T .ssh/authorized_keys",
+		"directory":        "mkdir -p .ssh/authorized_keys/x",
+		"hard link":        "mkdir .ssh; chown 4242 .ssh; ln $outside/authorized_keys .ssh/; exit",
+		"writable":         "mkdir -m 777 .ssh; printf '" + keys + "' >.ssh/authorized_keys",
+	} {
+		t.Run(name, func(t *testing.T) {
+			u, outside := &localUser{name: "a", home: t.TempDir(), uid: 4242, gid: 4242}, t.TempDir()
+			hosttest.Sh(t, fmt.Sprintf("outside=%s; cd %s; chmod 700 .; echo secret >$outside/authorized_keys; chmod 600 $outside/authorized_keys; %s; chown -hR 4242 .", outside, u.home, script))
+			if text, _, _ := u.readKeys(); strings.Contains(text, "secret") || u.keysState() == resource.FormatSSHKeys(keys) {
+				t.Errorf("read %q as %q", text, u.keysState())
+			}
+			if err := u.writeKeys(keys); err != nil || u.keysState() != resource.FormatSSHKeys(keys) {
+				t.Errorf("state %q, error %v", u.keysState(), err)
+			}
+			var st unix.Stat_t
+			text, _ := os.ReadFile(filepath.Join(outside, keysName))
+			if err := unix.Stat(filepath.Join(outside, keysName), &st); err != nil || string(text) != "secret\n" || st.Uid != 0 {
+				t.Errorf("the file outside has content %q and owner %d: %v", text, st.Uid, err)
+			}
+		})
+	}
+}
+
+// NewResources returns all drivers. An external test sets it, because package driver imports this one.
+var NewResources func(originals string) (agent.Resources, error)
+
+type testHost struct{ *hosttest.Host }
+
+func newTestHost(t *testing.T) *testHost { return &testHost{hosttest.NewHost(t, NewResources)} }
+
+func TestAccountsForReal(t *testing.T) {
+	hosttest.InContainer(t, "debian-sshd", "systemd-sysv,dbus,libpam-systemd,openssh-server", "TestAccountsInside")
+}
+
+func TestAccountsInside(t *testing.T) {
+	if os.Getenv("MUSTER_INSIDE") == "" {
+		t.Skip("runs inside the container that TestAccountsForReal starts")
+	}
+	// A recent sshd blocks an address after a few refused logins.
+	hosttest.Sh(t, "mkdir -p /run/sshd; if sshd -T | grep -q persourcepenalties; then echo 'PerSourcePenalties no' >/etc/ssh/sshd_config.d/test.conf; fi")
+	hosttest.Sh(t, "for k in one two old; do ssh-keygen -q -t ed25519 -N '' -f /root/$k; done; systemctl start ssh systemd-user-sessions")
+	for _, c := range []struct {
+		name string
+		run  func(*testHost)
+	}{
+		{"created", testCreatedUser}, {"adopted", testAdoptedUser}, {"new root", testAccountsInNewRoot},
+		{"groups", testGroups}, {"visible at once", testAccountsAreVisibleAtOnce}, {"refused", testRefusedAccounts},
+		{"moved home", testMovedHome},
+	} {
+		t.Run(c.name, func(t *testing.T) { c.run(newTestHost(t)) })
+	}
+}
+
+func publicKey(name string) string {
+	key, _ := os.ReadFile("/root/" + name + ".pub")
+	return strings.TrimSpace(string(key))
+}
+
+func sshCommand(user, key, command string) *exec.Cmd {
+	return exec.Command("ssh", "-i", "/root/"+key, "-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=no", user+"@127.0.0.1", command)
+}
+
+// expectLogins verifies that exactly the given keys log in as user.
+func (h *testHost) expectLogins(user, keys string) {
+	h.Helper()
+	for _, key := range []string{"one", "two", "old"} {
+		out, err := sshCommand(user, key, "true").CombinedOutput()
+		if want := strings.Contains(keys, key); (err == nil) != want || err != nil && !strings.Contains(string(out), "Permission denied") {
+			h.Fatalf("login of %s with key %s: %v, want success %t: %s", user, key, err, want, out)
+		}
+	}
+}
+
+func (h *testHost) expectOutput(script, want string) {
+	h.Helper()
+	if out, _ := exec.Command("sh", "-c", script).CombinedOutput(); strings.TrimSpace(string(out)) != want {
+		h.Fatalf("%s printed %q, want %q", script, out, want)
+	}
+}
+
+func testCreatedUser(h *testHost) {
+	alice := func(fields string) string { return `{user: {name: alice, shell: /bin/bash` + fields + `}}` }
+	full := alice(fmt.Sprintf(", groups: [sudo, adm], ssh_keys: [%s, %s]", publicKey("one"), publicKey("two")))
+	h.Apply(full, "changed created")
+	h.Apply(full, "ok")
+	h.expectLogins("alice", "one two")
+	h.expectOutput("id alice", "uid=1000(alice) gid=1000(alice) groups=1000(alice),4(adm),27(sudo)")
+
+	hosttest.Sh(h.T, "echo 'UsePAM no' >/etc/ssh/sshd_config.d/pam.conf; systemctl restart ssh")
+	h.Apply(alice(", groups: [adm], ssh_keys: ["+publicKey("two")+"]"), "changed updated")
+	h.expectLogins("alice", "two")
+	h.expectOutput("id -Gn alice", "alice adm")
+	hosttest.Sh(h.T, "rm /etc/ssh/sshd_config.d/pam.conf; systemctl restart ssh")
+	h.Apply(alice(""), "changed updated")
+	h.expectLogins("alice", "")
+	h.expectOutput("id -Gn alice", "alice")
+
+	h.Apply(full, "changed updated")
+	hosttest.Sh(h.T, "cat /root/old.pub >>/home/alice/.ssh/authorized_keys")
+	h.Apply(full, "changed updated: changed outside muster")
+
+	// Declaring the user again undoes a removal that failed halfway, but not an administrator's lock.
+	hosttest.Sh(h.T, "usermod --expiredate 1 alice")
+	h.Apply(full, "ok")
+	hosttest.Sh(h.T, "usermod --expiredate "+removalExpiry+" alice")
+	h.Apply(full, "changed updated: changed outside muster")
+	h.expectLogins("alice", "one two")
+
+	session := sshCommand("alice", "one", "echo data >notes; echo ready; exec sleep 600")
+	out, _ := session.StdoutPipe()
+	if err := session.Start(); err != nil {
+		h.Fatal(err)
+	}
+	if n, err := out.Read(make([]byte, 1)); n != 1 {
+		h.Fatal(err)
+	}
+	// One process outside any session, and one with the same uid in a container.
+	hosttest.Sh(h.T, `systemd-run -q --unit=stray --uid=alice -p Type=exec sleep 600
+		systemd-run -q --unit=guest unshare -pf setpriv --reuid 1000 sh -c 'touch /tmp/guest; exec sleep 600'
+		until [ -e /tmp/guest ]; do sleep 0.1; done`)
+	late := time.AfterFunc(2*time.Minute, func() { h.Error("the session survived"); session.Process.Kill() })
+	defer late.Stop()
+	h.Apply("", "changed removed")
+	session.Wait()
+	h.expectLogins("alice", "")
+	h.expectOutput(`grep -ls '^Uid:.1000' /proc/[0-9]*/status | sed s/status/cgroup/ | xargs cat | grep -o '[a-z]*\.s[a-z]*$' | sort -u; systemctl kill -s KILL guest`, "guest.service")
+	h.expectOutput("getent passwd alice; getent group alice; cat /home/alice/notes", "data")
+
+	// Another user does not get the home, and alice does not get her keys back.
+	h.Apply(`{user: {name: bob}}, `+alice(""), "changed created", "changed created")
+	h.expectOutput("id -u bob; id -u alice", "1001\n1000")
+	h.expectLogins("alice", "")
+	h.Apply("", "changed removed", "changed removed")
+}
+
+func testAdoptedUser(h *testHost) {
+	hosttest.Sh(h.T, `useradd -m -G adm -s /bin/sh -c Carol carol; cd /home/carol; mkdir .ssh; { echo '# mine'; cat /root/old.pub; } | tee /root/carol >.ssh/authorized_keys; chown -R carol .`)
+	const describe = "getent passwd carol | cut -d: -f5-; id -Gn carol"
+	carol := `{user: {name: carol, shell: /bin/bash, groups: [sudo], ssh_keys: [` + publicKey("one") + `]}`
+	const take = ", adopt: true, resolve: take}"
+	h.Apply(carol+"}", "kept")
+	h.Apply(carol+", adopt: true}", "kept adopted")
+	h.Apply(`{user: {name: carol, shell: /bin/bash}`+take, "changed updated")
+	h.expectOutput(describe, "Carol:/home/carol:/bin/bash\ncarol adm")
+	h.expectLogins("carol", "old")
+	h.Apply(carol+take, "changed updated")
+	h.expectOutput(describe, "Carol:/home/carol:/bin/bash\ncarol sudo")
+	h.expectLogins("carol", "one")
+	h.Apply("", "changed restored")
+	h.expectOutput(describe+"; cmp /root/carol /home/carol/.ssh/authorized_keys", "Carol:/home/carol:/bin/sh\ncarol adm")
+	h.expectLogins("carol", "old")
+
+	h.Apply(`{user: {name: root, ssh_keys: [`+publicKey("two")+`]}`+take, "changed updated")
+	h.expectLogins("root", "two")
+	h.Apply(`{user: {name: carol}, absent: true}`, "changed restored", "kept")
+	h.expectLogins("root", "")
+	h.Apply(`{user: {name: carol}, absent: true`+take, "changed deleted")
+	h.expectOutput("getent passwd carol; getent group carol; ls -d /home/carol", "/home/carol")
+}
+
+func testAccountsInNewRoot(h *testHost) {
+	hosttest.Sh(h.T, "mkdir /root/image; cp -p /etc/passwd /etc/group /etc/shadow /etc/gshadow /etc/sub?id /root/image")
+	const (
+		team, dave, erin = `{group: {name: team}}`, `{user: {name: dave}}`, `{user: {name: erin, groups: [team]}}`
+		daemon           = `{user: {name: Daemon-3, system: true}}`
+		created          = "changed created"
+	)
+	h.Apply(strings.Join([]string{dave, team, erin, daemon}, ","), created, created, created, created)
+	hosttest.Sh(h.T, "getent passwd dave erin Daemon-3 >/root/ids; getent group dave erin team Daemon-3 >>/root/ids; cp -p /root/image/* /etc")
+	h.Root = "new"
+	h.Apply(strings.Join([]string{`{user: {name: first}}`, daemon, team, erin, dave}, ","), created, created, created, created, created)
+	h.expectOutput("{ getent passwd dave erin Daemon-3; getent group dave erin team Daemon-3; } | diff /root/ids -; stat -c %U:%G /home/dave /home/erin", "dave:dave\nerin:erin")
+	h.expectOutput("getent passwd Daemon-3 | cut -d: -f3,7; ls -d /home/D*", "999:"+nologinShell()+"\nls: cannot access '/home/D*': No such file or directory")
+
+	// Keys that were dropped while the node changed its image are revoked too.
+	keys := ", ssh_keys: [" + publicKey("one") + "]}}"
+	h = newTestHost(h.T)
+	h.Apply(`{user: {name: kim`+keys+`, {user: {name: lee`+keys, created, created)
+	hosttest.Sh(h.T, "cp -p /root/image/* /etc")
+	h.Root = "newer"
+	h.Apply(`{user: {name: kim}}`, "already removed", created)
+	h.Apply(`{user: {name: kim}}, {user: {name: lee}}`, "ok", created)
+	h.expectLogins("kim", "")
+	h.expectLogins("lee", "")
+
+	// Without the agent's state, the home still tells the ID.
+	hosttest.Sh(h.T, "cp -p /root/image/* /etc")
+	newTestHost(h.T).Apply(`{user: {name: second}}, {user: {name: erin}}`, created, created)
+	h.expectOutput("stat -c %U:%G /home/erin", "erin:erin")
+}
+
+func testGroups(h *testHost) {
+	const created = "changed created"
+	h.Apply(`{group: {name: frank, gid: 3000}}, {user: {name: frank}}, {group: {name: a}}, {group: {name: b, gid: 3001}}, {user: {name: gina, group: b}}`, created, created, created, created, created)
+	h.Apply(`{group: {name: frank, gid: 3000}}, {group: {name: a}}, {user: {name: gina, group: a}}`, "changed removed", "ok", "ok", "changed updated", "changed removed")
+	h.expectOutput("getent group frank a b", "frank:x:3000:\na:x:3002:")
+	h.Apply(`{group: {name: games, gid: 3005}, adopt: true, resolve: take}, {group: {name: fax}, `+hosttest.TakeAbsent+`}`, "removed", "removed", "removed", "changed updated", "changed deleted")
+	h.Apply("", "changed restored")
+	h.expectOutput("getent group games fax", "games:x:60:")
+}
+
+func testAccountsAreVisibleAtOnce(h *testHost) {
+	const changed = "changed"
+	h.Apply(`{user: {name: 3proxy, system: true}}, {directory: {path: /srv/a, owner: 3proxy}},
+		{action: {name: add, command: [useradd, -r, by-action]}}, {directory: {path: /srv/b, owner: by-action}}, {user: {name: by-action}},
+		{file: {path: /etc/systemd/system/add.service, content: "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/usr/sbin/useradd -r by-service\n[Install]\nWantedBy=multi-user.target\n"}},
+		{service: {name: add}}, {directory: {path: /srv/c, owner: by-service}}`, changed, changed, changed, changed, "ok", changed, changed, changed)
+	h.expectOutput("stat -c %U /srv/a /srv/b /srv/c", "3proxy\nby-action\nby-service")
+	if o, _ := h.Ledger.Get("user:by-action"); o.Origin != resource.OriginFound {
+		h.Errorf("the agent takes a user that an action created for its own: %+v", o)
+	}
+}
+
+func testRefusedAccounts(h *testHost) {
+	hosttest.Sh(h.T, "cat /etc/passwd /etc/group >/root/before")
+	h.Apply(`{user: {name: h1, groups: [missing]}}, {user: {name: h2, shell: /bin/missing}}, {user: {name: h3, uid: 1}}, {user: {name: h4, home: /home/dave, uid: 5000}},
+		{group: {name: h5, gid: 4}}, {user: {name: root}, `+hosttest.TakeAbsent+`}, {group: {name: root}, `+hosttest.TakeAbsent+`}`,
+		`no group "missing"`, "no shell /bin/missing", "uid 1 belongs to daemon", "/home/dave already belongs to", "gid 4 belongs to adm", "refusing to remove", "primary group of user 'root'")
+	h.expectOutput("cat /etc/passwd /etc/group | diff /root/before -", "")
+}
+
+// Keys that stayed in a former home would work again when the user returns to it.
+func testMovedHome(h *testHost) {
+	hosttest.Sh(h.T, "useradd -m -p '*' mia; cd /home/mia; mkdir .ssh; cp /root/old.pub .ssh/authorized_keys; chown -R mia .")
+	both := func(home, key string) string {
+		return fmt.Sprintf(`{user: {name: mia, home: %s/mia, ssh_keys: [%[2]s]}, adopt: true, resolve: take}, {user: {name: ned, home: %[1]s/ned, ssh_keys: [%[2]s]}}`, home, publicKey(key))
+	}
+	h.Apply(both("/home", "one"), "changed updated", "changed created")
+	h.Apply(both("/srv", "two"), "changed updated", "changed updated")
+	h.Apply("", "changed removed", "changed restored")
+	h.Apply(`{user: {name: ned}}`, "changed created")
+	h.expectLogins("mia", "old")
+	h.expectLogins("ned", "")
+}
+
+func TestRemovalsLeaveOneCopyOfKeys(t *testing.T) {
+	u := &localUser{name: "a", home: t.TempDir(), uid: os.Getuid(), gid: os.Getgid()}
+	for _, text := range []string{"first", "second"} {
+		hosttest.Sh(t, "cd "+u.home+"; mkdir -p .ssh; printf "+text+" >.ssh/authorized_keys")
+		if err := u.retireKeys(); err != nil {
+			t.Fatal(err)
+		}
+		left, _ := os.ReadDir(u.sshDir())
+		if kept, _ := os.ReadFile(u.sshDir() + "/authorized_keys.muster-removed"); len(left) != 1 || string(kept) != text {
+			t.Errorf("got %v, with the keys %q", left, kept)
+		}
+	}
+}

@@ -1,0 +1,441 @@
+package container
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/moby/moby/api/types/container"
+	"github.com/moby/moby/client"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/hosttest"
+)
+
+// Containers are tested against real runtimes, whose responses are too quirky to fake.
+func TestContainersForReal(t *testing.T) {
+	if os.Getenv("MUSTER_LAB") == "" {
+		t.Skip("starts container runtimes: set MUSTER_LAB=1 to run it")
+	}
+	if os.Getuid() != 0 {
+		t.Skip("starts container runtimes, which needs root")
+	}
+	for name, start := range map[string]func(*testing.T, string) *exec.Cmd{"docker": dockerd, "podman": podman} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel() // each has its own namespaces, and mostly waits
+			c, pid := startRuntime(t, start)
+			importBusybox(t, c)
+			t.Run("declared", func(t *testing.T) { testDeclared(t, c) })
+			t.Run("settings", func(t *testing.T) { testSettings(t, c, pid) })
+			t.Run("private registry", func(t *testing.T) { testPrivateRegistry(t, c, pid) })
+			t.Run("unused images", func(t *testing.T) { testUnusedImages(t, c, pid) })
+			t.Run("rolled back", func(t *testing.T) { testRolledBack(t, c) })
+			t.Run("unmanaged", func(t *testing.T) { testUnmanaged(t, c) })
+			t.Run("stopped", func(t *testing.T) { testStopped(t, c, name == "docker") })
+			t.Run("paused", func(t *testing.T) { testPaused(t, c) })
+			t.Run("logs", func(t *testing.T) { testLogs(t, c) })
+			t.Run("interrupted", func(t *testing.T) { testInterrupted(t, c) })
+		})
+	}
+}
+
+// startRuntime starts a container runtime in its own network namespace.
+func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) (_ *Driver, pid int) {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "mc") // socket paths must be short
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := start(t, dir)
+	log, err := os.Create(filepath.Join(dir, "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	c := &Driver{sockets: []string{filepath.Join(dir, "s")}, pulled: pulledImages(filepath.Join(dir, "pulled"))}
+	t.Cleanup(func() {
+		if e, err := c.findRuntime(); err == nil {
+			all, _ := e.api.ContainerList(context.Background(), client.ContainerListOptions{All: true})
+			for _, i := range all.Items {
+				_ = e.remove(&containerInfo{container.InspectResponse{ID: i.ID}})
+			}
+		}
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		_ = cmd.Wait()
+		if t.Failed() {
+			b, _ := os.ReadFile(log.Name())
+			t.Logf("%s", b[max(0, len(b)-3000):])
+		}
+		_ = exec.Command("sh", "-c", `for m in $(awk -v d="$1/" 'index($5,d)==1{print $5}' /proc/self/mountinfo); do umount -l "$m"; done`, "sh", dir).Run()
+		os.RemoveAll(dir)
+	})
+	for until := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+		if _, err := listContainers(c.sockets[0]); err == nil {
+			return c, cmd.Process.Pid
+		}
+		if time.Now().After(until) {
+			t.Fatal("the runtime did not start")
+		}
+	}
+}
+
+func dockerd(t *testing.T, dir string) *exec.Cmd {
+	hosttest.RequirePrograms(t, "dockerd", "busybox")
+	return exec.Command("dockerd", "--data-root", dir+"/d", "--exec-root", dir+"/e", "--pidfile", dir+"/p", "-H", "unix://"+dir+"/s")
+}
+
+func podman(t *testing.T, dir string) *exec.Cmd {
+	hosttest.RequirePrograms(t, "podman", "runc", "busybox")
+	conf := filepath.Join(dir, "containers.conf")
+	os.WriteFile(conf, []byte("[containers]\ndefault_ulimits=[\"nofile=1024:1024\",\"nproc=1000:1000\"]\n[engine]\nruntime=\"runc\"\ncgroup_manager=\"cgroupfs\"\nevents_logger=\"file\"\n"), 0o600)
+	os.WriteFile(filepath.Join(dir, "storage.conf"), []byte("[storage]\ndriver=\"vfs\"\nrunroot=\""+dir+"/e\"\ngraphroot=\""+dir+"/d\"\n"), 0o600)
+	os.WriteFile(filepath.Join(dir, "registries.conf"), []byte("[[registry]]\nlocation=\""+testRegistry+"\"\ninsecure=true\n"), 0o600)
+	cmd := exec.Command("podman", "--tmpdir", dir+"/t", "--network-config-dir", dir+"/n", "system", "service", "--time=0", "unix://"+dir+"/s")
+	cmd.Env = append(os.Environ(), "CONTAINERS_CONF="+conf, "CONTAINERS_REGISTRIES_CONF="+filepath.Join(dir, "registries.conf"), "CONTAINERS_STORAGE_CONF="+filepath.Join(dir, "storage.conf"))
+	return cmd
+}
+
+// busyboxLayer returns a root file system with busybox, as a tar archive.
+func busyboxLayer(t *testing.T) []byte {
+	t.Helper()
+	program, err := exec.LookPath("busybox")
+	if err != nil {
+		t.Skip("needs busybox")
+	}
+	b, err := os.ReadFile(program)
+	if err != nil {
+		t.Fatal(err)
+	}
+	image := &bytes.Buffer{}
+	w := tar.NewWriter(image)
+	for _, dir := range []string{"bin/", "data/", "tmp/", "etc/"} {
+		w.WriteHeader(&tar.Header{Name: dir, Mode: 0o755, Typeflag: tar.TypeDir})
+	}
+	w.WriteHeader(&tar.Header{Name: "bin/busybox", Mode: 0o755, Size: int64(len(b))})
+	w.Write(b)
+	w.WriteHeader(&tar.Header{Name: "bin/sh", Linkname: "busybox", Typeflag: tar.TypeSymlink})
+	w.Close()
+	return image.Bytes()
+}
+
+// importBusybox creates the image bb:1, whose default command and environment differ
+// from the declared ones.
+func importBusybox(t *testing.T, c *Driver) {
+	t.Helper()
+	e, err := c.findRuntime()
+	if err != nil {
+		t.Fatal(err)
+	}
+	const name = "docker.io/library/bb:1"
+	changes := []string{`CMD ["/bin/sh","-c","trap exit TERM; /bin/busybox sleep 1000 & wait"]`, "ENV FROM=image"}
+	progress, err := e.api.ImageImport(t.Context(), client.ImageImportSource{Source: bytes.NewReader(busyboxLayer(t)), SourceName: "-"}, name, client.ImageImportOptions{Changes: changes})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer progress.Close()
+	response, _ := io.ReadAll(progress)
+	id := regexp.MustCompile(`[0-9a-f]{64}`).Find(response)
+	if _, err := e.api.ImageTag(t.Context(), client.ImageTagOptions{Source: string(id), Target: name}); err != nil { // Podman ignores the name on import
+		t.Fatalf("%v: %s", err, response)
+	}
+}
+
+// putContainer applies a container and checks that it reads back as declared.
+func putContainer(t *testing.T, c *Driver, r *resource.Container) {
+	t.Helper()
+	was, err := c.Read(r.Name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := c.Put(r, was); err != nil {
+		t.Fatal(err)
+	}
+	expectContainer(t, c, r)
+}
+
+func expectContainer(t *testing.T, c *Driver, r *resource.Container) {
+	t.Helper()
+	current, err := c.Read(r.Name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	delete(current, resource.FieldInstance)
+	if d := cmp.Diff(r.State(true), current); d != "" {
+		t.Error(d)
+	}
+}
+
+// containerNames returns the names of all containers.
+func containerNames(t *testing.T, c *Driver) []string {
+	t.Helper()
+	e, err := c.findRuntime()
+	if err != nil {
+		t.Fatal(err)
+	}
+	all, err := e.api.ContainerList(t.Context(), client.ContainerListOptions{All: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var list []string
+	for _, c := range all.Items {
+		for _, n := range c.Names {
+			list = append(list, strings.TrimPrefix(n, "/"))
+		}
+	}
+	slices.Sort(list)
+	return list
+}
+
+func expectOnlyContainers(t *testing.T, c *Driver, want ...string) {
+	t.Helper()
+	if d := cmp.Diff(want, containerNames(t, c)); d != "" {
+		t.Error(d)
+	}
+}
+
+// sleep exits on SIGTERM, so that no test waits for a container to be killed.
+var sleep = sleeping(1001)
+
+func sleeping(seconds int) []string {
+	return []string{"/bin/sh", "-c", fmt.Sprintf("trap exit TERM; /bin/busybox sleep %d & wait", seconds)}
+}
+
+func testDeclared(t *testing.T, c *Driver) {
+	dir := t.TempDir()
+	forms := []*resource.Container{
+		{Name: "aa", Image: "bb:1"},
+		{Name: "aa", Image: "bb:1", Command: sleep, Environment: map[string]string{"A": "1=2", "FROM": "image"}},
+		{Name: "aa", Image: "docker.io/library/bb:1", Command: sleeping(1000), Network: "host", Restart: "no"},
+		{Name: "aa", Image: "bb:1", Network: "none", Restart: "on-failure", Mounts: []resource.Mount{{Source: dir, Target: "/tmp"}, {Source: dir, Target: "/data", ReadOnly: true}}},
+		{Name: "aa", Image: "bb:1", Ports: []resource.Port{{Host: 8080, Container: 80}, {Host: 8080, Container: 80, Protocol: "udp"}, {Host: 8081, Container: 80}}, Restart: "unless-stopped"},
+	}
+	for i, r := range forms {
+		putContainer(t, c, r)
+		before := idOf(t, c, "aa")
+		putContainer(t, c, r)
+		if after := idOf(t, c, "aa"); after != before {
+			t.Errorf("%d: replaced although nothing changed", i)
+		}
+	}
+	expectOnlyContainers(t, c, "aa")
+	e, _ := c.findRuntime()
+	i, _ := e.inspect("aa")
+	if err := e.stop(i); err != nil {
+		t.Fatal(err)
+	}
+	if current, _ := c.Read("aa"); current[resource.FieldRunning] != resource.No || current[resource.FieldFailure] != "" {
+		t.Error(current)
+	}
+	putContainer(t, c, forms[len(forms)-1])
+	if idOf(t, c, "aa") != i.ID {
+		t.Error("replaced although it only needed starting")
+	}
+	if err := c.Restart("aa"); err != nil {
+		t.Error(err)
+	}
+	if current, err := c.Read(i.ID[:12]); current != nil || err != nil {
+		t.Errorf("an ID prefix matched as a name: %v, %v", current, err)
+	}
+	if err := c.Remove("aa"); err != nil {
+		t.Error(err)
+	}
+	if err := c.Remove("aa"); err != nil {
+		t.Error(err)
+	}
+	expectOnlyContainers(t, c)
+	err := c.Put(&resource.Container{Name: "bb", Image: "127.0.0.1:1/no/such:1"}, nil)
+	if err == nil || !strings.Contains(err.Error(), "cannot pull image 127.0.0.1:1/no/such:1: ") {
+		t.Error(err)
+	}
+	expectOnlyContainers(t, c)
+}
+
+func idOf(t *testing.T, c *Driver, name string) string {
+	t.Helper()
+	e, err := c.findRuntime()
+	if err != nil {
+		t.Fatal(err)
+	}
+	i, err := e.inspect(name)
+	if i == nil || err != nil {
+		t.Fatal(i, err)
+	}
+	return i.ID
+}
+
+func testRolledBack(t *testing.T, c *Driver) {
+	good := &resource.Container{Name: "aa", Image: "bb:1", Network: "none", Restart: "no"}
+	putContainer(t, c, good)
+	before := idOf(t, c, "aa")
+	for _, command := range [][]string{{"/bin/busybox", "false"}, {"/no/such/program"}} {
+		bad := *good
+		bad.Command = command
+		err := c.Put(&bad, good.State(true))
+		if err == nil || !strings.Contains(err.Error(), "the previous container was restored") {
+			t.Error(err)
+		}
+		expectContainer(t, c, good)
+		expectOnlyContainers(t, c, "aa")
+		if idOf(t, c, "aa") != before {
+			t.Error("the container ID changed")
+		}
+	}
+	crashing := &resource.Container{Name: "bb", Image: "bb:1", Network: "none", Command: []string{"/bin/busybox", "sh", "-c", "exit 3"}}
+	if err := c.Put(crashing, nil); err == nil || !strings.Contains(err.Error(), "exit status 3") {
+		t.Error(err)
+	}
+	crashing.Restart = "no"
+	_ = c.Remove("bb")
+	_ = c.Put(crashing, nil)
+	if current, err := c.Read("bb"); current[resource.FieldFailure] != "it exited with exit status 3" {
+		t.Errorf("a crashed container reads as %v, %v", current, err)
+	}
+	for _, name := range []string{"aa", "bb"} {
+		if err := c.Remove(name); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func testUnmanaged(t *testing.T, c *Driver) {
+	e, _ := c.findRuntime()
+	theirs := client.ContainerCreateOptions{Name: "aa", Config: &container.Config{Image: "bb:1", Env: []string{"A=1"}}, HostConfig: &container.HostConfig{NetworkMode: "none"}}
+	if _, err := e.api.ContainerCreate(t.Context(), theirs); err != nil {
+		t.Fatal(err)
+	}
+	i, err := e.inspect("aa")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := e.start(i); err != nil {
+		t.Fatal(err)
+	}
+	r := &resource.Container{Name: "aa", Image: "bb:1", Environment: map[string]string{"A": "1"}, Network: "none", Restart: "no"}
+	expectContainer(t, c, r)
+	if err := c.Remove("aa"); err == nil || !strings.Contains(err.Error(), "the agent did not create it") {
+		t.Error(err)
+	}
+	r.Environment["A"] = "2"
+	if err := c.Put(r, nil); err == nil || !strings.Contains(err.Error(), "has appeared") {
+		t.Error(err)
+	}
+	putContainer(t, c, r)
+	expectOnlyContainers(t, c, "aa", "aa.before-muster")
+	if i, err := e.inspect("aa.before-muster"); err != nil || i.State.Running {
+		t.Errorf("%+v, %v", i, err)
+	}
+	i, _ = e.inspect("aa.before-muster")
+	if err := e.remove(i); err != nil {
+		t.Error(err)
+	}
+	if err := c.Remove("aa"); err != nil {
+		t.Error(err)
+	}
+}
+
+// failAfter allows a set number of mutating requests, then fails every request.
+func failAfter(left int) client.Opt {
+	return client.WithHTTPRequestHook(func(r *http.Request) error {
+		if r.Method != "GET" && r.Method != "HEAD" {
+			left--
+		}
+		if left < 0 {
+			return errors.New("power lost")
+		}
+		return nil
+	})
+}
+
+// A replacement interrupted after any step is completed by the next one, and at least
+// one container always exists.
+func testInterrupted(t *testing.T, c *Driver) {
+	old := &resource.Container{Name: "aa", Image: "bb:1", Network: "none", Command: sleep}
+	now := &resource.Container{Name: "aa", Image: "bb:1", Network: "none"}
+	points := 0
+	for left := 0; ; left++ {
+		putContainer(t, c, old)
+		e, err := newEngine(c.sockets[0], failAfter(left))
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = (&Driver{cached: e}).Put(now, old.State(true))
+		if len(containerNames(t, c)) == 0 {
+			t.Fatalf("no container exists after %d steps", left)
+		}
+		current, e2 := c.Read("aa")
+		if e2 != nil {
+			t.Fatal(e2)
+		}
+		if e3 := c.Put(now, current); e3 != nil {
+			t.Fatalf("after %d steps: %v", left, e3)
+		}
+		expectContainer(t, c, now)
+		expectOnlyContainers(t, c, "aa")
+		if err == nil {
+			break
+		}
+		points++
+	}
+	t.Logf("interrupted at %d points", points)
+	if points < 5 {
+		t.Error("too few interruption points")
+	}
+	if err := c.Remove("aa"); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestNoContainerRuntime(t *testing.T) {
+	c := &Driver{sockets: []string{"/no/such/socket"}}
+	t.Setenv("PATH", t.TempDir())
+	if current, err := c.Read("aa"); current != nil || err != nil {
+		t.Errorf("without a runtime, read returned %v, %v", current, err)
+	}
+	if err := c.Put(&resource.Container{Name: "aa"}, nil); !errors.Is(err, errNoRuntime) {
+		t.Error(err)
+	}
+	os.WriteFile(filepath.Join(os.Getenv("PATH"), "podman"), []byte("#!/bin/sh\n"), 0o700)
+	if _, err := c.Read("aa"); err == nil || !strings.Contains(err.Error(), "podman is installed but not listening at /no/such/socket") {
+		t.Error(err)
+	}
+}
+
+func TestContainerFailure(t *testing.T) {
+	const recently, longAgo = "2026-01-01T11:59:50.5Z", "2026-01-01T11:00:00Z"
+	for _, c := range []struct {
+		state    container.State
+		restarts int
+		want     string
+	}{
+		{container.State{Running: true, StartedAt: recently}, 1, ""},
+		{container.State{Running: true, StartedAt: longAgo}, 5, ""},
+		{container.State{Running: true, StartedAt: recently}, 5, "it keeps exiting, and the runtime has restarted it 5 times"},
+		{container.State{Running: true, Restarting: true}, 1, "it exited with exit status 0"},
+		{container.State{ExitCode: 137}, 0, ""},
+		{container.State{ExitCode: 137, OOMKilled: true}, 0, "it ran out of memory"},
+		{container.State{ExitCode: 139}, 0, "it exited with exit status 139"},
+	} {
+		i := containerInfo{container.InspectResponse{State: &c.state, RestartCount: c.restarts}}
+		if got := i.failure(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)); got != c.want {
+			t.Errorf("%+v after %d restarts: got %q, want %q", c.state, c.restarts, got, c.want)
+		}
+	}
+}

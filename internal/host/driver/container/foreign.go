@@ -1,0 +1,40 @@
+package container
+
+import (
+	"os"
+	"slices"
+	"sort"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+)
+
+// Foreign returns the running containers that lack the agent's label and for
+// which ours returns false. The boolean is false if a runtime did not respond.
+func Foreign(ours func(name string) bool) (all []api.ForeignName, complete bool) {
+	return foreignContainers(engineSockets, ours)
+}
+
+func foreignContainers(sockets []string, ours func(string) bool) (all []api.ForeignName, complete bool) {
+	for _, socket := range sockets {
+		if st, err := os.Stat(socket); err != nil || st.Mode()&os.ModeSocket == 0 {
+			continue
+		}
+		running, err := listContainers(socket)
+		if err != nil {
+			return nil, false // retried at the next inventory
+		}
+		for _, c := range running {
+			if len(c.Names) == 0 {
+				continue
+			}
+			name := inventory.Printable([]byte(strings.TrimPrefix(c.Names[0], "/")))
+			if _, declared := c.Labels[declaredLabel]; !declared && !ours(name) {
+				all = append(all, api.ForeignName{Kind: "container", Name: name})
+			}
+		}
+	}
+	sort.Slice(all, func(i, k int) bool { return all[i].Name < all[k].Name })
+	return slices.Compact(all), true
+}

@@ -1,0 +1,51 @@
+package container
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// testLogs reads a container's log, and follows it across a replacement.
+func testLogs(t *testing.T, c *Driver) {
+	put := func(script string) {
+		putContainer(t, c, &resource.Container{Name: "lg", Image: "bb:1", Network: "none", Command: []string{"/bin/busybox", "sh", "-c", "trap exit TERM; " + script + "; /bin/busybox sleep 600 & wait"}})
+	}
+	put("echo one; echo two; /bin/busybox sleep 0.1; echo three >&2")
+	defer c.Remove("lg")
+	var log *containerLog
+	var got []string
+	for until := time.Now().Add(time.Minute); !slices.Equal(got, []string{"one", "two", "three"}); time.Sleep(50 * time.Millisecond) {
+		log, got = &containerLog{sockets: c.sockets, name: "lg"}, nil
+		if err := log.Tail(t.Context(), 5, func(l api.LogLine) { got = append(got, l.Sanitized().Message) }); err != nil || time.Now().After(until) {
+			t.Fatalf("tail = %q, %v", got, err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	followed := make(chan []string)
+	go func() {
+		var lines []string
+		log.Follow(ctx, func(l api.LogLine) {
+			if l = l.Sanitized(); l.Source == "lg" {
+				lines = append(lines, l.Message)
+			}
+			if l.Message == "five" {
+				cancel()
+			}
+		})
+		followed <- lines
+	}()
+	put("/bin/busybox sleep 1; echo four; /bin/busybox sleep 2; echo five")
+	if got := <-followed; !slices.Equal(got, []string{"four", "five"}) {
+		t.Errorf("followed %q", got)
+	}
+	if err := (&containerLog{sockets: c.sockets, name: "absent"}).Tail(t.Context(), 1, nil); err == nil || !strings.Contains(err.Error(), "does not exist") {
+		t.Errorf("missing container: %v", err)
+	}
+}

@@ -1,0 +1,202 @@
+package container
+
+import (
+	"bytes"
+	"compress/gzip"
+	"crypto/sha256"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/moby/moby/api/pkg/authconfig"
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+)
+
+// inNetworkOf runs f in the network namespace of a process.
+func inNetworkOf(t *testing.T, pid int, f func() error) {
+	t.Helper()
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
+		namespace, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
+		if err == nil {
+			defer namespace.Close()
+			err = unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET)
+		}
+		if err == nil {
+			err = exec.Command("ip", "link", "set", "lo", "up").Run()
+		}
+		if err == nil {
+			err = f()
+		}
+		done <- err
+	}()
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+}
+
+// testRegistry is the address of the registry in the runtime's network namespace.
+const testRegistry = "127.0.0.1:5000"
+
+// serveRegistry serves a different image for each of the first numeric tags, to the user deploy.
+func serveRegistry(t *testing.T, pid int, password string) {
+	digest := func(b []byte) string { return fmt.Sprintf("sha256:%x", sha256.Sum256(b)) }
+	layer, packed := busyboxLayer(t), new(bytes.Buffer)
+	z := gzip.NewWriter(packed)
+	z.Write(layer)
+	z.Close()
+	const kind = "application/vnd.docker.distribution.manifest.v2+json"
+	blobs := map[string][]byte{digest(packed.Bytes()): packed.Bytes()} // and manifests
+	for tag := range keptImages + 4 {
+		config := fmt.Appendf(nil, `{"architecture":%q,"os":"linux","author":"%d","config":{},"rootfs":{"type":"layers","diff_ids":[%q]}}`, runtime.GOARCH, tag, digest(layer))
+		manifest := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.docker.container.image.v1+json","size":%d,"digest":%q},`+
+			`"layers":[{"mediaType":"application/vnd.docker.image.rootfs.diff.tar.gzip","size":%d,"digest":%q}]}`, kind, len(config), digest(config), packed.Len(), digest(packed.Bytes()))
+		blobs[digest(config)], blobs[digest(manifest)], blobs[fmt.Sprint(tag)] = config, manifest, manifest
+	}
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		content := blobs[path.Base(r.URL.Path)]
+		if user, given, _ := r.BasicAuth(); user != "deploy" || given != password {
+			w.Header().Set("WWW-Authenticate", `Basic realm="test"`)
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusUnauthorized)
+			fmt.Fprint(w, `{"errors":[{"code":"UNAUTHORIZED","message":"authentication required"}]}`)
+		} else if strings.Contains(r.URL.Path, "/manifests/") {
+			w.Header().Set("Content-Type", kind)
+			w.Header().Set("Docker-Content-Digest", digest(content))
+			w.Write(content)
+		} else {
+			w.Write(content)
+		}
+	}))
+	s.Listener.Close()
+	inNetworkOf(t, pid, func() (err error) {
+		s.Listener, err = net.Listen("tcp", testRegistry)
+		return err
+	})
+	s.Start()
+	t.Cleanup(s.Close)
+}
+
+func testPrivateRegistry(t *testing.T, c *Driver, pid int) {
+	const password = `s3:"cret`
+	serveRegistry(t, pid, password)
+	r := &resource.Container{Name: "pr", Image: testRegistry + "/team/app:1", Command: sleep, Network: "none"}
+	if err := c.Put(r, nil); err == nil || !strings.Contains(err.Error(), `give the container a "registry" login`) {
+		t.Errorf("without a login: %v", err)
+	}
+	r.Registry = &resource.RegistryLogin{Username: "deploy", PasswordFile: filepath.Join(t.TempDir(), "password")}
+	if err := c.Put(r, nil); err == nil || !strings.Contains(err.Error(), "cannot read the registry password") {
+		t.Errorf("without the file: %v", err)
+	}
+	os.WriteFile(r.Registry.PasswordFile, []byte("mistaken\n"), 0o600)
+	if err := c.Put(r, nil); err == nil || strings.Contains(err.Error(), "mistaken") {
+		t.Errorf("with the wrong password: %v", err)
+	}
+	os.WriteFile(r.Registry.PasswordFile, []byte(password+"\n"), 0o600)
+	putContainer(t, c, r)
+	if err := c.Remove(r.Name); err != nil {
+		t.Error(err)
+	}
+}
+
+func testUnusedImages(t *testing.T, c *Driver, pid int) {
+	serveRegistry(t, pid, "secret")
+	login := &resource.RegistryLogin{Username: "deploy", PasswordFile: filepath.Join(t.TempDir(), "password")}
+	os.WriteFile(login.PasswordFile, []byte("secret"), 0o600)
+	os.Remove(string(c.pulled))
+	e, err := c.findRuntime()
+	if err != nil {
+		t.Fatal(err)
+	}
+	image := func(tag int) *resource.Container {
+		return &resource.Container{Name: "ui", Image: fmt.Sprint(testRegistry, "/team/old:", tag), Registry: login, Command: sleep, Network: "none"}
+	}
+	// Image 0 is pulled by someone else, and image 1 has a container that does not run.
+	const last = keptImages + 3
+	for tag := range last {
+		if err := e.pull(image(tag)); err != nil {
+			t.Fatal(err)
+		}
+		if tag > 0 {
+			c.pulled.add(e, image(tag).Image)
+		}
+	}
+	if err := e.create(image(1), "ui-stopped", nil); err != nil {
+		t.Fatal(err)
+	}
+	expectDeleted := func(deleted ...int) {
+		t.Helper()
+		for tag := range last + 1 {
+			if _, exists, err := e.inspectImage(image(tag).Image); err != nil || exists == slices.Contains(deleted, tag) {
+				t.Errorf("image %d exists: %v, %v; want only %v deleted", tag, exists, err, deleted)
+			}
+		}
+	}
+	putContainer(t, c, image(last))
+	expectDeleted(2)
+	if err := errors.Join(c.Remove("ui"), c.Remove("ui-stopped")); err != nil {
+		t.Fatal(err)
+	}
+	expectDeleted(2, 3, 4)
+}
+
+// testSettings checks the user, process namespace, volume and bind address by their
+// effect. Each container serves the file that the first one wrote to the volume.
+func testSettings(t *testing.T, c *Driver, pid int) {
+	inNetworkOf(t, pid, func() error { return nil })
+	volume := []resource.Mount{{Source: "kept.data", Target: "/data"}}
+	putContainer(t, c, &resource.Container{Name: "se", Image: "bb:1", Network: "none", Mounts: volume, Environment: map[string]string{"a.b-c": "1"},
+		Command: []string{"/bin/sh", "-c", "echo -n kept >/data/f; " + sleep[2]}})
+	if err := c.Remove("se"); err != nil {
+		t.Fatal(err)
+	}
+	const respond = `/bin/busybox sh -c 'echo $(/bin/busybox cat /data/f) $(/bin/busybox id -u):$(/bin/busybox id -g) $(/bin/busybox readlink /proc/self/ns/pid)'`
+	putContainer(t, c, &resource.Container{Name: "se", Image: "bb:1", User: "1234:99", PID: "host", Mounts: volume, Ports: []resource.Port{{Address: "127.0.0.2", Host: 8090, Container: 8000}},
+		Command: []string{"/bin/sh", "-c", "trap exit TERM; /bin/busybox nc -ll -p 8000 -e " + respond + " & wait"}})
+	defer c.Remove("se")
+	namespace, _ := os.Readlink("/proc/self/ns/pid")
+	inNetworkOf(t, pid, func() error {
+		if conn, err := net.Dial("tcp", "127.0.0.1:8090"); err == nil {
+			conn.Close()
+			return fmt.Errorf("the port is open on another address")
+		}
+		conn, err := net.DialTimeout("tcp", "127.0.0.2:8090", time.Minute)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		conn.SetDeadline(time.Now().Add(time.Minute))
+		got := new(bytes.Buffer)
+		if got.ReadFrom(conn); got.String() != "kept 1234:99 "+namespace+"\n" {
+			return fmt.Errorf("the container responds %q", got)
+		}
+		return nil
+	})
+}
+
+func TestSavedRegistryLogin(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "config.json")
+	pair := base64.StdEncoding.EncodeToString([]byte("ada:pass:word"))
+	os.WriteFile(file, fmt.Appendf(nil, `{"auths":{"r.example:5000":{"auth":%q},"https://index.docker.io/v1/":{"auth":%[1]q},"helper.example":{}}}`, pair), 0o600)
+	for image, want := range map[string]string{"r.example:5000/a": "pass:word", "team/app:1": "pass:word", "r.example/a": "", "helper.example/a": ""} {
+		auth, err := registryAuth(&resource.Container{Image: image}, []string{"/no/such/file", file})
+		if got, _ := authconfig.Decode(auth); err != nil || got.Password != want {
+			t.Errorf("%s: %+v, %v; want password %q", image, got, err, want)
+		}
+	}
+}

@@ -1,0 +1,309 @@
+package files
+
+import (
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/download"
+)
+
+// NewResources returns all drivers. An external test sets it, because package driver imports this one.
+var NewResources func(originals string) (agent.Resources, error)
+
+// A pathHost applies declarations to a temporary directory with the real agent and
+// drivers. It is also the agent's ledger.
+type pathHost struct {
+	t          *testing.T
+	dir, state string
+	ledger     map[resource.Ref]resource.Owned
+}
+
+func newPathHost(t *testing.T) *pathHost {
+	t.Helper()
+	if os.Getuid() != 0 {
+		t.Skip("root only: the default owner is root")
+	}
+	dir, err := filepath.EvalSymlinks(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &pathHost{t, dir, t.TempDir(), map[resource.Ref]resource.Owned{}}
+}
+
+func (h *pathHost) Get(ref resource.Ref) (resource.Owned, bool) { o, ok := h.ledger[ref]; return o, ok }
+func (h *pathHost) All() []resource.Owned                       { return slices.Collect(maps.Values(h.ledger)) }
+func (h *pathHost) Write(o resource.Owned) error                { h.ledger[o.Ref] = o; return nil }
+func (h *pathHost) Forget(ref resource.Ref) error               { delete(h.ledger, ref); return nil }
+func (h *pathHost) Sync() error                                 { return nil }
+
+func (h *pathHost) path(name string) string { return filepath.Join(h.dir, name) }
+
+func (h *pathHost) must(err error) {
+	h.t.Helper()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// apply applies a YAML list in which ~ is the directory and TAKE adopts. It checks the
+// outcome and that the report mentions each text, and returns the report.
+func (h *pathHost) apply(list string, want resource.Outcome, mentions ...string) string {
+	h.t.Helper()
+	d, err := resource.Parse("d", []byte(strings.NewReplacer("~", h.dir, "TAKE", "adopt: true, resolve: take").Replace("resources: ["+list+"]")))
+	h.must(err)
+	drivers, err := NewResources(filepath.Join(h.state, "originals"))
+	h.must(err)
+	report, err := agent.Apply(agent.Work{Declaration: &d}, drivers, h)
+	h.must(err)
+	text := ""
+	for _, l := range report.Lines {
+		text += strings.ReplaceAll(l.Text(), h.dir, "~")
+	}
+	if report.Outcome != want || slices.ContainsFunc(mentions, func(m string) bool { return !strings.Contains(text, m) }) {
+		h.t.Fatalf("%s: want %s with %q, got:\n%s", list, want, mentions, text)
+	}
+	return text
+}
+
+// converge checks that a declaration changes something once, and then nothing.
+func (h *pathHost) converge(list string, mentions ...string) {
+	h.t.Helper()
+	h.apply(list, resource.OutcomeChanged, mentions...)
+	h.apply(list, resource.OutcomeOK)
+}
+
+func (h *pathHost) write(name, content string, mode uint32, id int) {
+	h.t.Helper()
+	h.must(os.WriteFile(h.path(name), []byte(content), 0o600))
+	h.must(os.Chown(h.path(name), id, id))
+	h.must(unix.Chmod(h.path(name), mode))
+}
+
+// expect checks everything in the directory, as "NAME MODE UID:GID CONTENT".
+func (h *pathHost) expect(want ...string) {
+	h.t.Helper()
+	var got []string
+	h.must(fs.WalkDir(os.DirFS(h.dir), ".", func(name string, d fs.DirEntry, err error) error {
+		if err != nil || name == "." {
+			return err
+		}
+		var st unix.Stat_t
+		err = unix.Lstat(h.path(name), &st)
+		line := fmt.Sprintf("%s %o %d:%d", name, st.Mode&0o7777, st.Uid, st.Gid)
+		if target, e := os.Readlink(h.path(name)); e == nil {
+			line = name + " -> " + target
+		} else if d.Type().IsRegular() {
+			content, _ := os.ReadFile(h.path(name))
+			line += " " + string(content)
+		}
+		got = append(got, line)
+		return err
+	}))
+	if !slices.Equal(got, want) {
+		h.t.Fatalf("the directory has\n%q, want\n%q", got, want)
+	}
+}
+
+func TestBinaryFile(t *testing.T) {
+	h := newPathHost(t)
+	h.converge(`{file: {path: ~/a, content: !!binary /wD+}}`)
+	h.expect("a 644 0:0 \xff\x00\xfe")
+}
+
+func TestAdoptionKeepsUnnamedAccess(t *testing.T) {
+	for _, c := range []struct {
+		mode         uint32
+		fields, want string
+	}{
+		{0o640, "", "640 7:7"},
+		{0o6755, "", "6755 7:7"},
+		{0o640, `, mode: "0600"`, "600 7:7"},
+		{0o640, `, group: "9"`, "640 7:9"},
+		{0o4755, ", owner: root", "755 0:7"},
+		{0o644, ", secret: true", "600 7:7"},
+		{0o640, ", secret: true", "640 7:7"},
+	} {
+		h := newPathHost(t)
+		h.write("a", "old", c.mode, 7)
+		list := `{file: {path: ~/a, content: new` + c.fields + `}, TAKE}`
+		h.converge(list)
+		h.expect("a " + c.want + " new")
+		h.must(os.Remove(h.path("a")))
+		h.converge(strings.Replace(list, ", TAKE", "", 1)) // the ledger remembers the adoption
+		h.expect("a " + c.want + " new")
+		h.converge("", "restored")
+		h.expect(fmt.Sprintf("a %o 7:7 old", c.mode))
+	}
+	h := newPathHost(t)
+	h.must(os.Mkdir(h.path("d"), 0o700))
+	h.must(os.Chown(h.path("d"), 7, 7))
+	h.apply(`{directory: {path: ~/d}, adopt: true}`, resource.OutcomeOK)
+	h.converge(`{directory: {path: ~/d, group: "9"}, adopt: true}`)
+	h.expect("d 700 7:9")
+}
+
+// The ledger entry of an older agent stays as it is, so that no service restarts.
+func TestAdoptionByOlderAgent(t *testing.T) {
+	h := newPathHost(t)
+	h.write("a", "old", 0o644, 0)
+	h.converge(`{file: {path: ~/a, content: new, mode: "0644", owner: root, group: root}, TAKE}`)
+	before := h.All()[0].Applied
+	h.apply(`{file: {path: ~/a, content: new}, TAKE}`, resource.OutcomeOK)
+	if after := h.All()[0].Applied; !maps.Equal(before, after) {
+		t.Errorf("%v became %v", before, after)
+	}
+}
+
+func TestAdoptionKeepsACL(t *testing.T) {
+	const acl = "\x02\x00\x00\x00" + "\x01\x00\x06\x00\xff\xff\xff\xff" + "\x02\x00\x04\x00\x07\x00\x00\x00" + // user 7 may read
+		"\x04\x00\x00\x00\xff\xff\xff\xff" + "\x10\x00\x04\x00\xff\xff\xff\xff" + "\x20\x00\x00\x00\xff\xff\xff\xff"
+	h := newPathHost(t)
+	h.write("a", "old", 0o600, 0)
+	if err := unix.Setxattr(h.path("a"), aclAttribute, []byte(acl), 0); err != nil {
+		t.Skip("no ACLs here: ", err)
+	}
+	for _, lists := range [][]string{{`{file: {path: ~/a, content: new}, TAKE}`}, {`{file: {path: ~/a}, absent: true}`, ""}} {
+		for _, list := range lists {
+			h.converge(list)
+		}
+		b := make([]byte, 100)
+		if n, err := unix.Getxattr(h.path("a"), aclAttribute, b); err != nil || string(b[:n]) != acl {
+			t.Errorf("after %q, the ACL is %q, %v", lists, b[:max(n, 0)], err)
+		}
+	}
+}
+
+func TestReportNamesLinks(t *testing.T) {
+	h := newPathHost(t)
+	h.must(os.Mkdir(h.path("real"), 0o700))
+	h.must(os.Symlink("real", h.path("link")))
+	h.write("real/a", "old", 0o644, 0)
+	h.must(os.Link(h.path("real/a"), h.path("twin")))
+	h.apply(`{file: {path: ~/link/a, content: new}, adopt: true}`, resource.OutcomeKept, "its real path is ~/real/a")
+	h.converge(`{file: {path: ~/link/a, content: new}, TAKE}`, "one of 2 hard links", "its real path is ~/real/a")
+	h.expect("link -> real", "real 700 0:0", "real/a 644 0:0 new", "twin 644 0:0 old")
+	h.must(os.Symlink(h.state, h.path("state")))
+	h.apply(`{file: {path: ~/state/x}}`, resource.OutcomeFailed, "in the agent's state directory")
+}
+
+func TestSymlinks(t *testing.T) {
+	h := newPathHost(t)
+	h.write("file", "old", 0o640, 7)
+	h.must(os.Symlink("file", h.path("link")))
+	h.must(os.Symlink("odd\xff", h.path("odd")))
+	original := []string{"file 640 7:7 old", "link -> file", "odd -> odd\xff"}
+	h.apply(`{symlink: {path: ~/link, target: x}}, {file: {path: ~/odd}}`, resource.OutcomeKept)
+	h.expect(original...)
+	h.converge(`{symlink: {path: ~/new, target: x}}, {symlink: {path: ~/odd, target: x}, TAKE}, {file: {path: ~/link, content: new}, TAKE}`)
+	h.expect("file 640 7:7 old", "link 644 0:0 new", "new -> x", "odd -> x")
+	h.converge(`{symlink: {path: ~/new, target: z}}, {symlink: {path: ~/file, target: z}, TAKE}`)
+	h.expect("file -> z", "link -> file", "new -> z", "odd -> odd\xff")
+	h.converge("")
+	h.expect(original...)
+}
+
+func TestAbsentPaths(t *testing.T) {
+	h := newPathHost(t)
+	h.must(os.MkdirAll(h.path("d/e"), 0o700))
+	h.must(os.Chown(h.path("d"), 7, 7))
+	h.write("d/e/file", "old", 0o4750, 7)
+	h.must(os.Symlink("e/file", h.path("d/link")))
+	original := []string{"d 700 7:7", "d/e 700 0:0", "d/e/file 4750 7:7 old", "d/link -> e/file"}
+	const list = `{file: {path: ~/d/e/file}, X}, {symlink: {path: ~/d/link}, X}, {directory: {path: ~/d/e}, X}, {directory: {path: ~/d}, X}`
+	h.apply(strings.ReplaceAll(list, "X", "absent: true"), resource.OutcomeKept)
+	h.apply(`{directory: {path: ~/d}, absent: true, TAKE}`, resource.OutcomeFailed, "contains files")
+	h.expect(original...)
+	h.converge(strings.ReplaceAll(list, "X", "absent: true, TAKE"))
+	h.expect()
+	h.converge("")
+	h.expect(original...)
+}
+
+// Each of these applies would take hours if the agent read the file.
+func TestHostileFiles(t *testing.T) {
+	const huge = 1 << 43
+	h := newPathHost(t)
+	const list = `{file: {path: ~/a, content: x}}`
+	h.converge(list)
+	if err := os.Truncate(h.path("a"), huge); err != nil {
+		t.Skip("no huge files here: ", err)
+	}
+	h.converge(list, "changed outside muster")
+	h.must(os.Truncate(h.path("a"), huge))
+	h.converge("", "removed")
+
+	h.write("a", "x", 0o644, 0)
+	h.must(os.Truncate(h.path("a"), huge))
+	h.apply(`{file: {path: ~/a}, TAKE}`, resource.OutcomeFailed, "adopts files of at most 1024 MiB")
+	h.must(os.Truncate(h.path("a"), download.MaxFileBytes))
+	h.converge(`{file: {path: ~/a}, TAKE}`)
+	h.must(os.Truncate(h.path("a"), huge))
+	h.converge("", "restored")
+	var st unix.Stat_t
+	if h.must(unix.Stat(h.path("a"), &st)); st.Size != download.MaxFileBytes || st.Blocks > 1<<14 {
+		t.Errorf("the restored file has %d bytes in %d blocks", st.Size, st.Blocks)
+	}
+
+	h.must(os.Remove(h.path("a")))
+	h.converge(list)
+	h.must(os.Remove(h.path("a")))
+	h.must(unix.Mkfifo(h.path("a"), 0o600))
+	h.apply(list, resource.OutcomeFailed, "refusing to replace")
+	h.apply("", resource.OutcomeKept)
+}
+
+// A file that has grown since its size was read is hashed only up to that size.
+func TestHashStopsAtSize(t *testing.T) {
+	p, dir := newTestPathDriver(t)
+	file := filepath.Join(dir, "a")
+	if err := os.WriteFile(file, []byte("grown"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"", "gro"} {
+		if got, err := p.hashFile(unix.AT_FDCWD, file, int64(len(want))); got != resource.Hash(want) {
+			t.Errorf("%q: %s, %v", want, got, err)
+		}
+	}
+}
+
+func TestValidateFile(t *testing.T) {
+	h := newPathHost(t)
+	file := func(fields string) string {
+		return `{file: {path: ~/a, ` + fields + `, validate: [sh, -c, 'grep -q good "$0" || ! echo "$0": $(cat "$0")', "%s"]}}`
+	}
+	h.apply(file("content: typo"), resource.OutcomeFailed, "validation with sh failed", "~/a: typo")
+	h.expect()
+	h.converge(file("content: good"))
+	if text := h.apply(file("content: hunter2, secret: true"), resource.OutcomeFailed, "not shown"); strings.Contains(text, "hunter2") {
+		t.Error(text)
+	}
+	h.apply(`{file: {path: ~/a, validate: [no-such-validator, "%s"]}}`, resource.OutcomeFailed, "not found")
+	h.expect("a 644 0:0 good")
+}
+
+func TestMissingParent(t *testing.T) {
+	h := newPathHost(t)
+	for _, list := range []string{`{file: {path: ~/d/e/a}}`, `{directory: {path: ~/d/e}}`, `{symlink: {path: ~/d/a, target: x}}`} {
+		h.apply(list, resource.OutcomeFailed, `the directory ~/d does not exist; declare it before this resource, as in "- directory: {path: ~/d}"`)
+	}
+}
+
+// An owner's name may start with a digit, and may share its ID with another name.
+func TestUnusualOwnerNames(t *testing.T) {
+	p, dir := newTestPathDriver(t)
+	f := ownFile(filepath.Join(dir, "a"), "")
+	f.Owner = "2nd-name"
+	p.users.Rows[f.Owner] = []string{f.Owner, "x", fmt.Sprint(os.Getuid()), "0"}
+	p.declared = map[string]*resource.Resource{f.Path: {File: f}}
+	mustPutFile(t, p, f, "x")
+}

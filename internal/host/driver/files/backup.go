@@ -1,0 +1,169 @@
+package files
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/download"
+	"muster.internal/internal/host/safepath"
+	"muster.internal/internal/host/state"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// Backup copies a file, or the target of a link, before the agent adopts it. The type,
+// owner and mode are stored in the ledger of owned resources. That is all a directory
+// needs, and an archive moves the directory that it replaces aside.
+func (p *Driver) Backup(ref resource.Ref) (string, error) {
+	if ref.Kind() == resource.KindArchive {
+		return "", p.dropStaleManifest(ref.Key())
+	}
+	if !ref.Kind().IsLeaf() {
+		return "", nil
+	}
+	dir, name, err := safepath.OpenParent(ref.Key())
+	if err != nil {
+		return "", err
+	}
+	defer unix.Close(dir)
+	if err := os.MkdirAll(p.originals, 0o700); err != nil {
+		return "", err
+	}
+	to := path.Join(p.originals, state.OriginalName(ref))
+	temp := path.Join(p.originals, "."+path.Base(to))
+	_ = os.Remove(temp) // left by a crash
+	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return "", err
+	}
+	if err = cmp.Or(p.copyOriginal(f, dir, name), f.Sync(), f.Close()); err == nil {
+		err = os.Rename(temp, to)
+	}
+	if err != nil {
+		_ = os.Remove(temp)
+		return "", fmt.Errorf("cannot back up %s: %w", ref.Key(), err)
+	}
+	return to, atomicfile.SyncDir(p.originals)
+}
+
+func (p *Driver) copyOriginal(to *os.File, dir int, name string) error {
+	if target, err := safepath.ReadLink(dir, name); err == nil {
+		_, err = to.WriteString(target)
+		return err
+	}
+	from, st, err := openRegular(dir, name)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(from)
+	if st.Size > download.MaxFileBytes {
+		return fmt.Errorf("it has %d bytes, and the agent adopts files of at most %d MiB; move it away first", st.Size, download.MaxFileBytes>>20)
+	}
+	if err := p.copySparse(to, from, st.Size); err != nil {
+		return err
+	}
+	// The state directory may not accept them. Replacing the file keeps them in any case.
+	_ = copyAttributes(from, int(to.Fd()), []string{"security.evm"})
+	return nil
+}
+
+// copySparse copies the first size bytes of a file without reading or filling its holes.
+func (p *Driver) copySparse(to *os.File, from int, size int64) error {
+	for at := int64(0); at < size; {
+		start, err := unix.Seek(from, at, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) { // only a hole is left
+			break
+		}
+		end := size
+		if err != nil { // the file system cannot find holes
+			start = at
+		} else if hole, err := unix.Seek(from, start, unix.SEEK_HOLE); err == nil && hole > start {
+			end = min(hole, size)
+		}
+		if _, err := unix.Seek(from, start, io.SeekStart); err != nil {
+			return err
+		}
+		if _, err := io.CopyBuffer(io.NewOffsetWriter(to, start), io.LimitReader(fdReader(from), end-start), p.buffer); err != nil {
+			return err
+		}
+		at = end
+	}
+	return to.Truncate(size)
+}
+
+// originalPermissions returns the mode and owner that a path had when it was adopted.
+func originalPermissions(o resource.Owned) (a safepath.Permissions, err error) {
+	if a.Mode, err = resource.ParseMode(o.Found[resource.FieldMode]); err != nil {
+		return a, fmt.Errorf("the agent's ledger does not record the original mode: %w", err)
+	}
+	if a.UID, err = strconv.Atoi(o.Found[resource.FieldOwnerID]); err == nil {
+		a.GID, err = strconv.Atoi(o.Found[resource.FieldGroupID])
+	}
+	if err != nil {
+		return a, fmt.Errorf("the agent's ledger does not record the original owner: %w", err)
+	}
+	return a, nil
+}
+
+// Restore returns an adopted file, link or directory to its original state, and creates
+// it if it is gone.
+func (p *Driver) Restore(o resource.Owned) error {
+	full, kind := o.Ref.Key(), resource.Kind(o.Found[resource.FieldType])
+	a, err := originalPermissions(o)
+	if err != nil {
+		return err
+	}
+	dir, name, err := safepath.OpenParent(full)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	var current resource.State
+	var st unix.Stat_t
+	if unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW) == nil {
+		current = p.stateFromStat(&st)
+	}
+	if current != nil && !kind.CanAdopt(current[resource.FieldType]) {
+		return fmt.Errorf("refusing to replace the %s at %s with the original %s", current[resource.FieldType], full, kind)
+	}
+	if kind == resource.KindDirectory {
+		return p.PutDirectory(&resource.Directory{Path: full, Mode: resource.FormatMode(a.Mode), Owner: strconv.Itoa(a.UID), Group: strconv.Itoa(a.GID)}, current)
+	}
+	from, saved, err := openRegular(unix.AT_FDCWD, o.Original)
+	if err != nil {
+		return fmt.Errorf("cannot open the backup of the original, %s: %w", o.Original, err)
+	}
+	defer unix.Close(from)
+	if kind == resource.KindSymlink {
+		target, err := io.ReadAll(io.LimitReader(fdReader(from), unix.PathMax))
+		if err != nil {
+			return safepath.WrapErrno("read", o.Original, err)
+		}
+		return p.replaceAtomically(dir, name, full, current != nil, func(temp string) error {
+			if err := unix.Symlinkat(string(target), dir, temp); err != nil {
+				return err
+			}
+			return unix.Fchownat(dir, temp, a.UID, a.GID, unix.AT_SYMLINK_NOFOLLOW)
+		})
+	}
+	return p.writeAtomically(dir, name, full, newFile{
+		Permissions: a,
+		replace:     current != nil,
+		write:       func(to *os.File) error { return p.copySparse(to, from, saved.Size) },
+		label: func(fd int) error {
+			// The file in place is the better source of labels: a backup loses them in a state
+			// directory that has moved or cannot store them. It alone has those of the content.
+			if err := copyAttributes(from, fd, nil); err != nil {
+				return err
+			}
+			return inheritAttributes(dir, name, fd)
+		},
+	})
+}

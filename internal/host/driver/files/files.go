@@ -1,0 +1,486 @@
+// Package files applies files, directories, symbolic links and archives. It never follows an
+// untrusted symbolic link on the way to a declared path.
+package files
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/download"
+	"muster.internal/internal/host/passwd"
+	"muster.internal/internal/host/safepath"
+	"muster.internal/internal/host/tool"
+)
+
+const (
+	// alwaysHashBytes is the size up to which a file is hashed even if it cannot match its
+	// declaration. The hash identifies recurring drift.
+	alwaysHashBytes = 8 << 20
+	validateTimeout = time.Minute
+)
+
+// A Driver manages files, directories, symbolic links and archives.
+type Driver struct {
+	originals     string
+	users, groups *passwd.Cache
+	buffer        []byte
+	pending       pendingSyncs
+	// declared holds the paths of the declaration being applied, and names its template
+	// variables. Both are nil outside an apply.
+	declared map[string]*resource.Resource
+	names    map[string]string
+	// remarks holds, by path, the side effects of changes that the report has yet to mention.
+	remarks map[string][]string
+}
+
+// New returns a driver that keeps the backups of adopted files in the directory originals.
+func New(originals string, users, groups *passwd.Cache) *Driver {
+	return &Driver{
+		originals: originals, users: users, groups: groups,
+		buffer: make([]byte, 64<<10), pending: pendingSyncs{}, remarks: map[string][]string{},
+	}
+}
+
+// Expect sets the declaration that is about to be applied, and its template variables.
+func (p *Driver) Expect(d *resource.Declaration, names map[string]string) {
+	p.declared, p.names = map[string]*resource.Resource{}, names
+	for i := range d.Resources {
+		if r := &d.Resources[i]; r.Kind().IsPath() {
+			p.declared[r.Path()] = r
+		}
+	}
+}
+
+var fileTypes = map[uint32]string{unix.S_IFREG: "file", unix.S_IFDIR: "directory", unix.S_IFLNK: "symlink"}
+
+// Read returns the type, owner and mode of a path, the target of a link, and the hash of
+// a regular file. The hash is never cached. A file that is too large to match its
+// declaration is not read, and its size and time take the place of the hash.
+func (p *Driver) Read(file string) (resource.State, error) {
+	dir, name, err := safepath.OpenParent(file)
+	if safepath.IsNotExist(err) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(dir)
+	var st unix.Stat_t
+	if err := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW); safepath.IsNotExist(err) {
+		return nil, nil
+	} else if err != nil {
+		return nil, safepath.WrapErrno("stat", file, err)
+	}
+	s := p.stateFromStat(&st)
+	switch st.Mode & unix.S_IFMT {
+	case unix.S_IFLNK:
+		var target string
+		target, err = safepath.ReadLink(dir, name)
+		s[resource.FieldTarget] = printableName(target)
+	case unix.S_IFREG:
+		if p.shouldHash(file, st.Size) {
+			s[resource.FieldContent], err = p.hashFile(dir, name, st.Size)
+		} else {
+			s[resource.FieldContent] = fmt.Sprintf("%d bytes, modified %s", st.Size, time.Unix(st.Mtim.Unix()).UTC().Format(time.RFC3339Nano))
+		}
+	}
+	if err != nil {
+		return nil, safepath.WrapErrno("read", file, err)
+	}
+	p.useDeclaredNames(file, s, &st)
+	return s, nil
+}
+
+// shouldHash reports whether a file of this size is worth reading. Its owner can make it
+// terabytes long at no cost.
+func (p *Driver) shouldHash(file string, size int64) bool {
+	r := p.declared[file]
+	switch {
+	case size <= alwaysHashBytes:
+		return true
+	case p.declared == nil || r != nil && r.File != nil && r.File.URL != "":
+		return size <= download.MaxFileBytes
+	case r == nil || r.File == nil:
+		return false
+	}
+	text, err := r.File.Text(p.names)
+	return err == nil && size == int64(len(text))
+}
+
+// useDeclaredNames reports an owner or group that has several names by the declared one.
+func (p *Driver) useDeclaredNames(file string, s resource.State, st *unix.Stat_t) {
+	var owner, group string
+	switch r := p.declared[file]; {
+	case r == nil:
+	case r.File != nil:
+		owner, group = r.File.Owner, r.File.Group
+	case r.Directory != nil:
+		owner, group = r.Directory.Owner, r.Directory.Group
+	case r.Archive != nil:
+		owner, group = r.Archive.Owner, r.Archive.Group
+	}
+	if p.users.HasID(owner, st.Uid) {
+		s[resource.FieldOwner] = owner
+	}
+	if p.groups.HasID(group, st.Gid) {
+		s[resource.FieldGroup] = group
+	}
+}
+
+func (p *Driver) stateFromStat(st *unix.Stat_t) resource.State {
+	kind := fileTypes[st.Mode&unix.S_IFMT]
+	if kind == "" {
+		kind = "other"
+	}
+	return resource.State{
+		resource.FieldType: kind, resource.FieldMode: resource.FormatMode(st.Mode),
+		resource.FieldOwner: p.users.LookupName(st.Uid), resource.FieldOwnerID: strconv.Itoa(int(st.Uid)),
+		resource.FieldGroup: p.groups.LookupName(st.Gid), resource.FieldGroupID: strconv.Itoa(int(st.Gid)),
+	}
+}
+
+// openRegular opens a regular file for reading. It neither follows a link nor blocks on
+// a FIFO or device that has replaced the file.
+func openRegular(dir int, name string) (int, unix.Stat_t, error) {
+	var st unix.Stat_t
+	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC|unix.O_NOCTTY, 0)
+	if err != nil {
+		return -1, st, err
+	}
+	if err = unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+		unix.Close(fd)
+		return -1, st, cmp.Or(err, fmt.Errorf("%s is not a regular file: %w", name, fs.ErrInvalid))
+	}
+	return fd, st, nil
+}
+
+// hashFile hashes the first size bytes of a regular file, so it ends even if the file
+// keeps growing.
+func (p *Driver) hashFile(dir int, name string, size int64) (string, error) {
+	fd, _, err := openRegular(dir, name)
+	if err != nil {
+		return "", err
+	}
+	defer unix.Close(fd)
+	return p.hash(fdReader(fd), size)
+}
+
+func (p *Driver) hash(from io.Reader, size int64) (string, error) {
+	sum := sha256.New()
+	_, err := io.CopyBuffer(sum, io.LimitReader(from, size), p.buffer)
+	return resource.FormatHash([sha256.Size]byte(sum.Sum(p.buffer[:0]))), err
+}
+
+// An fdReader reads a file descriptor without the system calls that an os.File adds.
+type fdReader int
+
+func (fd fdReader) Read(b []byte) (int, error) {
+	for {
+		switch n, err := unix.Read(int(fd), b); {
+		case errors.Is(err, unix.EINTR):
+		case err != nil:
+			return 0, err
+		case n == 0:
+			return 0, io.EOF
+		default:
+			return n, nil
+		}
+	}
+}
+
+func (p *Driver) resolvePermissions(mode, usual, owner, group string) (a safepath.Permissions, err error) {
+	if mode == "" {
+		mode = usual
+	}
+	if a.Mode, err = resource.ParseMode(mode); err != nil {
+		return a, err
+	}
+	if a.UID, err = p.users.LookupID(owner); err != nil {
+		return a, err
+	}
+	if a.GID, err = p.groups.LookupID(group); err != nil {
+		return a, fmt.Errorf("group: %w", err)
+	}
+	return a, nil
+}
+
+// tempName returns the name under which a file is prepared next to its destination. The
+// name is deterministic, so that leftovers of a crash can be found and removed.
+func tempName(name string) string { return siblingName(name, "new") }
+
+func siblingName(name, purpose string) string {
+	if len(name) > 200 {
+		sum := sha256.Sum256([]byte(name))
+		name = hex.EncodeToString(sum[:8])
+	}
+	return "." + name + ".muster-" + purpose
+}
+
+// checkReplaceable returns an error unless a resource of this kind may take the place of
+// current. Only adoption replaces a path of another type.
+func checkReplaceable(kind resource.Kind, full string, adopt bool, current resource.State) error {
+	found := current[resource.FieldType]
+	if current == nil || found == string(kind) || adopt && kind.CanAdopt(found) {
+		return nil
+	}
+	article := "a"
+	if kind == resource.KindArchive {
+		article = "an"
+	}
+	return fmt.Errorf("refusing to replace the %s at %s with %s %s", found, full, article, kind)
+}
+
+// PutFile writes a file atomically. When it replaces a file, it keeps that file's
+// extended attributes. If adopt is set, it also replaces a symbolic link.
+func (p *Driver) PutFile(f *resource.File, text string, adopt bool, current resource.State) error {
+	a, err := p.resolvePermissions(f.Mode, f.DefaultMode(), f.Owner, f.Group)
+	if err != nil {
+		return err
+	}
+	if err := checkReplaceable(resource.KindFile, f.Path, adopt, current); err != nil {
+		return err
+	}
+	dir, name, err := p.openParentToWrite(f.Path)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	file := newFile{Permissions: a, replace: current != nil, write: func(to *os.File) error {
+		_, err := to.WriteString(text)
+		return err
+	}}
+	content := resource.Hash(text)
+	if f.URL != "" {
+		content = resource.ChecksumHash(f.SHA256)
+		file.write = func(to *os.File) error { return download.Verified(to, f.URL, content, download.DefaultLimits) }
+	}
+	if current[resource.FieldContent] == content {
+		p.pending.addMetadata(f.Path)
+		return safepath.WrapErrno("change", f.Path, safepath.SetAccess(dir, name, unix.O_RDONLY, a))
+	}
+	file.label = func(fd int) error { return inheritAttributes(dir, name, fd) }
+	if len(f.Validate) > 0 {
+		file.check = func(temp string) error { return runValidator(f, temp) }
+	}
+	return p.writeAtomically(dir, name, f.Path, file)
+}
+
+// runValidator runs a file's validate command on the temporary copy. The output for a
+// secret file is dropped, because validators quote the lines that they reject.
+func runValidator(f *resource.File, temp string) error {
+	command := make([]string, len(f.Validate))
+	for i, arg := range f.Validate {
+		command[i] = strings.ReplaceAll(arg, "%s", temp)
+	}
+	out, err := tool.Run(command, validateTimeout, nil)
+	if err == nil {
+		return nil
+	}
+	if f.Secret {
+		out = "(the output for a secret file is not shown)"
+	}
+	// Not wrapped: an errno from starting the command is not an error in writing the file.
+	return fmt.Errorf("validation with %s failed, so nothing was changed: %v", command[0], tool.WithOutput(err, strings.ReplaceAll(out, temp, f.Path)))
+}
+
+// A newFile describes a file for writeAtomically.
+type newFile struct {
+	safepath.Permissions
+	replace bool // otherwise a path that has appeared in the meantime stays
+	write   func(*os.File) error
+	label   func(fd int) error      // sets extended attributes
+	check   func(temp string) error // optional; can reject the finished temporary file
+}
+
+// writeAtomically writes a temporary file and renames it into place.
+func (p *Driver) writeAtomically(dir int, name, full string, file newFile) error {
+	return p.replaceAtomically(dir, name, full, file.replace, func(temp string) error {
+		fd, err := unix.Openat(dir, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
+		if err != nil {
+			return err
+		}
+		to := os.NewFile(uintptr(fd), temp)
+		// The mode comes last: chown clears the setuid bit, and until then the file is private.
+		err = file.write(to)
+		if err == nil {
+			err = unix.Fchown(fd, file.UID, file.GID)
+		}
+		if err == nil {
+			err = file.label(fd)
+		}
+		if err == nil {
+			err = unix.Fchmod(fd, file.Mode)
+		}
+		if err == nil {
+			err = unix.Fdatasync(fd)
+		}
+		if err = cmp.Or(err, to.Close()); err == nil && file.check != nil {
+			err = file.check(path.Join(path.Dir(full), temp))
+		}
+		return err
+	})
+}
+
+// replaceAtomically has prepare create a file or link under a temporary name, and renames
+// it into place. Unless replace is set, it leaves a path that has appeared in the meantime.
+func (p *Driver) replaceAtomically(dir int, name, full string, replace bool, prepare func(temp string) error) error {
+	temp := tempName(name)
+	if err := unix.Unlinkat(dir, temp, 0); err != nil && !errors.Is(err, unix.ENOENT) {
+		return safepath.WrapErrno("remove", path.Join(path.Dir(full), temp), err)
+	}
+	var old unix.Stat_t
+	err := prepare(temp)
+	if err == nil {
+		flags := uint(unix.RENAME_NOREPLACE)
+		if replace {
+			flags = 0
+			_ = unix.Fstatat(dir, name, &old, unix.AT_SYMLINK_NOFOLLOW) // only for the remark
+		}
+		p.pending.addName(full)
+		err = safepath.RenameInDir(dir, temp, name, flags)
+	}
+	if err != nil {
+		_ = unix.Unlinkat(dir, temp, 0)
+		return safepath.WrapErrno("write", full, safepath.ExplainWrite(dir, name, err))
+	}
+	if old.Nlink > 1 {
+		p.addRemark(full, "it was one of %d hard links to a file; the others keep the old content", old.Nlink)
+	}
+	return nil
+}
+
+// PutSymlink creates or replaces a symbolic link atomically. If adopt is set, it also
+// replaces a file.
+func (p *Driver) PutSymlink(l *resource.Symlink, adopt bool, current resource.State) error {
+	if err := checkReplaceable(resource.KindSymlink, l.Path, adopt, current); err != nil {
+		return err
+	}
+	dir, name, err := p.openParentToWrite(l.Path)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	return p.replaceAtomically(dir, name, l.Path, current != nil, func(temp string) error { return unix.Symlinkat(l.Target, dir, temp) })
+}
+
+func (p *Driver) addRemark(full, format string, args ...any) {
+	p.remarks[full] = append(p.remarks[full], fmt.Sprintf(format, args...))
+}
+
+// TakeRemarks returns what a report should add about a path: its real location if a
+// directory link leads elsewhere, and the side effects of changing it.
+func (p *Driver) TakeRemarks(full string) []string {
+	all := p.remarks[full]
+	delete(p.remarks, full)
+	if real := safepath.ResolveParents(full); real != full {
+		all = append(all, "its real path is "+printableName(real))
+	}
+	return all
+}
+
+// PutDirectory creates a directory atomically with its owner and mode, or updates those
+// of an existing one.
+func (p *Driver) PutDirectory(d *resource.Directory, current resource.State) error {
+	a, err := p.resolvePermissions(d.Mode, "0755", d.Owner, d.Group)
+	if err != nil {
+		return err
+	}
+	if err := checkReplaceable(resource.KindDirectory, d.Path, false, current); err != nil {
+		return err
+	}
+	dir, name, err := p.openParentToWrite(d.Path)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	if current != nil {
+		p.pending.addMetadata(d.Path)
+		return safepath.WrapErrno("change", d.Path, safepath.SetAccess(dir, name, unix.O_RDONLY|unix.O_DIRECTORY, a))
+	}
+	temp := tempName(name)
+	if err := unix.Unlinkat(dir, temp, unix.AT_REMOVEDIR); err != nil && !errors.Is(err, unix.ENOENT) {
+		return safepath.WrapErrno("remove", path.Join(path.Dir(d.Path), temp), err)
+	}
+	if err := unix.Mkdirat(dir, temp, 0o700); err != nil {
+		return safepath.WrapErrno("create", d.Path, safepath.ExplainWrite(dir, name, err))
+	}
+	if err = safepath.SetAccess(dir, temp, unix.O_RDONLY|unix.O_DIRECTORY, a); err == nil {
+		p.pending.addName(d.Path)
+		err = safepath.RenameInDir(dir, temp, name, unix.RENAME_NOREPLACE)
+	}
+	if err != nil {
+		_ = unix.Unlinkat(dir, temp, unix.AT_REMOVEDIR)
+	}
+	return safepath.WrapErrno("create", d.Path, err)
+}
+
+// Remove deletes a file, a link or an empty directory, and any temporary file that a
+// crash left next to it.
+func (p *Driver) Remove(ref resource.Ref) error {
+	full := ref.Key()
+	dir, name, err := safepath.OpenParent(full)
+	if safepath.IsNotExist(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	flags := 0
+	if ref.Kind() == resource.KindDirectory {
+		flags = unix.AT_REMOVEDIR
+	}
+	_ = unix.Unlinkat(dir, tempName(name), flags)
+	p.pending.addName(full)
+	err = unix.Unlinkat(dir, name, flags)
+	switch {
+	case safepath.IsNotExist(err):
+		return nil
+	case errors.Is(err, unix.ENOTEMPTY), errors.Is(err, unix.EEXIST):
+		return fmt.Errorf("%s: %w", full, agent.ErrNotEmpty)
+	case errors.Is(err, unix.EBUSY):
+		return fmt.Errorf("%s is a mount point, or in use: %w", full, err)
+	}
+	return safepath.WrapErrno("remove", full, safepath.ExplainWrite(dir, name, err))
+}
+
+// openParentToWrite is like openParent, but explains a missing directory, and refuses a
+// path that a link leads into the agent's state directory.
+func (p *Driver) openParentToWrite(full string) (dir int, name string, err error) {
+	if real := safepath.ResolveParents(full); real != full && strings.HasPrefix(real, path.Dir(safepath.ResolveParents(p.originals))+"/") {
+		return -1, "", fmt.Errorf("its real path, %s, is in the agent's state directory; remove this resource from the declaration", real)
+	}
+	dir, name, err = safepath.OpenParent(full)
+	if errors.Is(err, unix.ENOENT) {
+		missing := path.Dir(full)
+		for _, err := os.Lstat(path.Dir(missing)); safepath.IsNotExist(err); _, err = os.Lstat(path.Dir(missing)) {
+			missing = path.Dir(missing)
+		}
+		err = fmt.Errorf("the directory %s does not exist; declare it before this resource, as in \"- directory: {path: %s}\"", missing, missing)
+	}
+	return dir, name, err
+}
+
+// printableName quotes a name from the file system if JSON or a terminal would alter it.
+func printableName(name string) string {
+	if !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return r < utf8.RuneSelf && unicode.IsControl(r) }) {
+		return strconv.Quote(name)
+	}
+	return name
+}

@@ -1,0 +1,134 @@
+package packages
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/hosttest"
+)
+
+// NewResources returns all drivers, with p for packages. An external test sets it, because package
+// driver imports this one.
+var NewResources func(originals string, p *Driver) (agent.Resources, error)
+
+// A packageHost applies declarations with a given package manager.
+type packageHost struct {
+	*hosttest.Host
+	packages *Driver
+}
+
+func newPackageHost(t *testing.T, p *Driver) *packageHost {
+	t.Helper()
+	return &packageHost{hosttest.NewHost(t, func(originals string) (agent.Resources, error) {
+		return NewResources(originals, &Driver{name: p.name, root: p.root, environment: p.environment})
+	}), p}
+}
+
+// expectPackages compares the installed packages with want, a sorted list of NAME=VERSION.
+func (h *packageHost) expectPackages(want string) {
+	h.Helper()
+	all, err := managers[h.packages.name].list(h.packages.root)
+	var got []string
+	for name, version := range all {
+		if name != "dpkg" && !strings.Contains(name, ":") && !strings.HasSuffix(name, ".noarch") {
+			got = append(got, name+"="+version)
+		}
+	}
+	slices.Sort(got)
+	if err != nil || strings.Join(got, " ") != want {
+		h.Fatalf("installed: %q, %v; want %q", got, err, want)
+	}
+}
+
+func newAptHost(t *testing.T, controls ...string) *packageHost {
+	t.Helper()
+	t.Parallel()
+	p, root := newAptFixture(t)
+	offerPackages(t, root, controls...)
+	return newPackageHost(t, p)
+}
+
+func TestAptNamesAreLiteral(t *testing.T) {
+	h := newAptHost(t, "Package: libdemo1.2-dev\nVersion: 1", "Package: g++\nVersion: 4:12~rc1-3", "Package: tool\nVersion: 1\nProvides: one, two", "Package: other\nVersion: 1\nProvides: two")
+	const unknown = "no package of exactly that name"
+	h.Apply(`{package: {name: "g++:amd64", version: "4:12~rc1-3"}}, {package: {name: libdemo1.2}}, {package: {name: tool+}}, {package: {name: g++-}}, {package: {name: one}}, {package: {name: two}}`,
+		"changed created", unknown, unknown, unknown, "virtual package or a group; declare a real package instead: tool", "instead: other, tool")
+	h.expectPackages("g++=4:12~rc1-3")
+}
+
+func TestAptChangesPinnedPackagesTogether(t *testing.T) {
+	h := newAptHost(t, "Package: cli\nVersion: 1", "Package: cli\nVersion: 2", "Package: daemon\nVersion: 1\nDepends: cli (= 1)", "Package: daemon\nVersion: 2\nDepends: cli (= 2)")
+	pair := func(first, a, second, b string) string {
+		return fmt.Sprintf(`{package: {name: %s, version: "%s"}}, {package: {name: %s, version: "%s"}}`, first, a, second, b)
+	}
+	h.Apply(pair("daemon", "1", "cli", "1"), "changed created", "changed created: together")
+	h.Apply(pair("cli", "2", "daemon", "2"), "changed updated", "changed updated: together")
+	h.Apply(pair("cli", "1", "daemon", "1"), "changed updated", "changed updated: together")
+	h.Apply(pair("daemon", "2", "cli", "1"), "failed: cannot install daemon 2: it needs cli 2, but that package is declared or kept at 1", "ok")
+	h.Apply(pair("daemon", "1", "cli", "2"), "ok", "failed: cannot install cli 2: ")
+	h.expectPackages("cli=1 daemon=1")
+}
+
+func TestAptAbsentPackages(t *testing.T) {
+	const daemon = "\nVersion: 1\nProvides: time-daemon\nConflicts: time-daemon"
+	h := newAptHost(t, "Package: timesyncd"+daemon, "Package: chrony"+daemon, "Package: app\nVersion: 1\nDepends: timesyncd | time-daemon", "Package: addon\nVersion: 1\nDepends: chrony")
+	mustInstall(t, h.packages, "app", "")
+	h.Apply(`{package: {name: chrony}}, {package: {name: timesyncd}, absent: true}`, "conflicts with timesyncd, which is declared absent but may not be removed", "kept")
+	h.Apply(`{package: {name: chrony}}, {package: {name: timesyncd}, `+hosttest.TakeAbsent+`}`, "changed created", "changed deleted: together")
+	h.expectPackages("app=1 chrony=1")
+	h.Apply(`{package: {name: chrony}, absent: true}, {package: {name: timesyncd}, adopt: true}`, "changed deleted", "changed created: together")
+	h.Apply(`{package: {name: timesyncd}}, {package: {name: chrony, replaces: [timesyncd]}}, {package: {name: addon}}`, "ok", "would remove timesyncd, which is declared too", "would remove timesyncd")
+	h.expectPackages("app=1 timesyncd=1")
+}
+
+func TestAptRemovesNoUndeclaredDependent(t *testing.T) {
+	h := newAptHost(t, "Package: lib\nVersion: 1", "Package: app\nVersion: 1\nDepends: lib", "Package: likes\nVersion: 1\nRecommends: lib")
+	mustInstall(t, h.packages, "app", "")
+	const lib = `{package: {name: lib}, ` + hosttest.TakeAbsent + `}`
+	h.Apply(lib, "failed: cannot remove lib: it is needed by app; declare those absent too")
+	h.Apply(lib+`, {package: {name: app}, `+hosttest.TakeAbsent+`}, {package: {name: likes}}`, "changed deleted", "changed deleted: together", "changed created")
+	h.Apply(lib+`, {package: {name: app}}`, "ok forgotten", "ok", "failed: cannot install app: it needs lib, which is declared absent")
+	h.expectPackages("likes=1")
+}
+
+func TestAptSkipsRecommended(t *testing.T) {
+	h := newAptHost(t, "Package: kernel\nVersion: 1", "Package: tools\nVersion: 1\nRecommends: kernel", "Package: other\nVersion: 1\nRecommends: kernel")
+	const tools = `{package: {name: tools, skip_recommended: true}}`
+	h.Apply(tools, "changed created")
+	h.expectPackages("tools=1")
+	h.Apply(tools+`, {package: {name: other}}`, "ok", "changed created")
+	h.expectPackages("kernel=1 other=1 tools=1")
+}
+
+// A later package is installed early only if it is the declared choice among alternatives.
+func TestAptPrefersDeclaredProvider(t *testing.T) {
+	const mta = "\nVersion: 1\nProvides: mta\nConflicts: mta"
+	h := newAptHost(t, "Package: exim"+mta, "Package: postfix"+mta, "Package: mailer\nVersion: 1\nDepends: exim | mta", "Package: web\nVersion: 1")
+	// The second repository has the newer version and the only copy of extra.
+	root, vendor := h.packages.root, t.TempDir()
+	if err := os.Mkdir(filepath.Join(vendor, "repo"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	offerPackages(t, vendor, "Package: extra\nVersion: 1", "Package: web\nVersion: 2")
+	h.Apply(fmt.Sprintf(`{package: {name: mailer}}, {directory: {path: %[1]s}}, {file: {path: %[1]s/vendor.list, content: "deb [trusted=yes] file:%[2]s/repo ./"}},
+		{package: {name: web}}, {package: {name: postfix}}, {package: {name: extra}}`, root+"/etc/apt/sources.list.d", vendor),
+		"changed created", "changed", "changed", "changed created", "changed created: together", "changed created")
+	h.expectPackages("extra=1 mailer=1 postfix=1 web=2")
+}
+
+func TestSummarize(t *testing.T) {
+	for out, want := range map[string]string{
+		"Reading package lists...\nSetting up a (1) ...\ndpkg: error processing package a (--configure):\n script returned 9\nErrors were encountered while processing:\n a\nE: dpkg failed\n": "dpkg: error processing package a (--configure): script returned 9",
+		"Some packages could not be installed.\n\nThe following packages have unmet dependencies:\n a : Depends: b (= 1)\nE: Unable to correct problems\n":                                     "unmet dependencies: a : Depends: b (= 1)",
+		"E: " + strings.Repeat("x", 500): strings.Repeat("x", 200) + "…",
+	} {
+		if got := summarize(out); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

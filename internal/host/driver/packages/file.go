@@ -1,0 +1,41 @@
+package packages
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+)
+
+// AgentFormat returns the format of the agent's package for this machine's package manager,
+// or "" if none is built for it.
+func (p *Driver) AgentFormat() api.PackageFormat {
+	manager, err := p.findManager()
+	if err != nil {
+		return ""
+	}
+	return manager.format
+}
+
+// InstallAgentFile installs a local file with the package manager, provided that it holds the
+// package want. It uses no repository.
+func (p *Driver) InstallAgentFile(file string, want api.PackageRef) error {
+	manager, err := p.findManager()
+	if err != nil {
+		return err
+	}
+	out, err := p.run(manager, slices.Concat(manager.describeFile, []string{file}))
+	if err != nil {
+		return fmt.Errorf("the file is not a valid package: %w", explainFailure(err, out))
+	}
+	lines := strings.Split(strings.TrimSpace(out), "\n") // warnings come first
+	is := strings.Fields(lines[len(lines)-1])
+	if len(is) < 2 || is[0] != resource.AgentPackage.Key() || !agent.IsAgentVersion(is[1], want.Version) || len(is) > 2 && api.PackageArch(is[2]) != want.Arch {
+		return fmt.Errorf("the file holds %.100q, not %s; remove that version with muster package rm, and upload the files under their original names", strings.Join(is, " "), want)
+	}
+	out, err = p.run(manager, slices.Concat(manager.installFile, []string{file}))
+	return explainFailure(err, out)
+}

@@ -1,0 +1,72 @@
+package packages
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// sourcesStamp holds the digest of the package sources at the last complete refresh of
+// the index. Losing it at a reboot costs one more refresh.
+const sourcesStamp = "run/muster-host-package-sources"
+
+// sourcesDigest identifies the state of the files that say where packages come from. It
+// is empty if there are none.
+func (p *Driver) sourcesDigest(m *manager) string {
+	var list []byte
+	for _, source := range m.sources {
+		_ = filepath.WalkDir(filepath.Join(p.root, source), func(path string, _ fs.DirEntry, _ error) error {
+			info, err := os.Stat(path)
+			if err != nil || !info.Mode().IsRegular() {
+				return nil
+			}
+			// The content, because times can repeat. The limit is for a stray large file.
+			var content []byte
+			if info.Size() < 1<<20 {
+				content, _ = os.ReadFile(path)
+			}
+			list = fmt.Appendf(list, "%s %v %d %x\n", path, info.Mode(), info.Size(), sha256.Sum256(content))
+			return nil
+		})
+	}
+	if list == nil {
+		return ""
+	}
+	return fmt.Sprintf("%x", sha256.Sum256(list))
+}
+
+// refreshIfSourcesChanged refreshes the index if it was built from other sources or keys.
+func (p *Driver) refreshIfSourcesChanged(m *manager) {
+	stamp, _ := os.ReadFile(filepath.Join(p.root, sourcesStamp))
+	if digest := p.sourcesDigest(m); digest != string(stamp) && digest != p.triedSources {
+		p.refreshIndex(m)
+	}
+}
+
+// refreshIndex downloads the package index. A failure is only saved in refreshErr, since
+// the repository that failed may not be the one needed.
+func (p *Driver) refreshIndex(m *manager) {
+	p.refreshed, p.triedSources = true, p.sourcesDigest(m)
+	out, err := p.run(m, m.refresh)
+	if errors.Is(err, errLocked) {
+		p.refreshed, p.triedSources, p.refreshErr = false, "", err
+		return
+	}
+	for line := range strings.Lines(out) {
+		if m.fetchFailed.matches(line) && !strings.Contains(line, "signature") {
+			p.refreshErr = fmt.Errorf("refreshing the package index failed; check the node's gateway, resolver and mirror: %s", summarize(line))
+			return
+		}
+	}
+	if err != nil || m.fetchFailed.matches(out) {
+		p.refreshErr = fmt.Errorf("refreshing the package index failed; check the package sources and their signing keys: %s", summarize(cmp.Or(out, fmt.Sprint(err))))
+		return
+	}
+	p.refreshErr = nil
+	_ = os.WriteFile(filepath.Join(p.root, sourcesStamp), []byte(p.triedSources), 0o644) // without it, the next install refreshes again
+}

@@ -1,0 +1,324 @@
+package packages
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/tool"
+)
+
+// A manager describes how to drive one package manager. All commands must be
+// non-interactive.
+type manager struct {
+	// list returns the installed versions, keyed by name and by name:architecture.
+	list func(root string) (map[string]string, error)
+	// refresh updates the package lists, and sources are the paths that configure it.
+	refresh, sources []string
+	// install and remove are commands without their packages, and argument formats a
+	// package for install. An empty version means any. apt has no remove: see aptSolver.
+	install, remove []string
+	argument        func(name, version string) string
+	// providers, if set, returns a command that prints the packages which a name selects,
+	// each on a line that begins with providerMark.
+	providers func(name string) []string
+	// protect, if set, returns the argument of install that keeps a rule met.
+	protect func(packageRule) string
+	// kept matches the output of a remove that refuses with exit status 0.
+	kept pattern
+	// fetchFailed matches a line in which refresh reports a repository that it could
+	// not read, whatever its exit status.
+	fetchFailed pattern
+	// unknown matches the output for a package that is not in the lists.
+	unknown pattern
+	// locked matches the output when another process holds one of the files in locks.
+	locked pattern
+	locks  []string
+	// broken matches the output after an interrupted run, which repair completes.
+	broken pattern
+	repair []string
+	// format is that of the agent's package, if one is built for this manager. Followed by such
+	// a file, describeFile prints its name, version and architecture, and installFile installs it.
+	format                    api.PackageFormat
+	describeFile, installFile []string
+	// environment is set for all commands.
+	environment []string
+	// skipRecommended holds options for install. It is nil if the manager never adds optional packages.
+	skipRecommended []string
+}
+
+// installCommand returns the command that installs target, without the packages' names.
+func (m *manager) installCommand(target packageRule) []string {
+	if target.minimal {
+		return slices.Concat(m.install, m.skipRecommended)
+	}
+	return slices.Clone(m.install)
+}
+
+// A pattern is a regular expression for a command's output. It is compiled only after a
+// command fails, which is rare.
+type pattern string
+
+func (p pattern) matches(output string) bool {
+	return p != "" && regexp.MustCompile(string(p)).MatchString(output)
+}
+
+const providerMark = "provider"
+
+// aptGet keeps locally modified configuration files, waits briefly for dpkg's lock,
+// does not read a name as a regular expression, and deletes the downloads that it has installed.
+var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
+	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0", "-o", "APT::Cmd::Pattern-Only=true", "-o", "APT::Get::AutomaticRemove=false",
+	"-o", "APT::Keep-Downloaded-Packages=false"}
+
+var dnf = []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True"}
+
+// managers holds the supported package managers, keyed by their name in a profile.
+var managers = map[string]*manager{
+	"apt": {
+		list:         readDpkg,
+		format:       api.DebPackage,
+		describeFile: []string{"dpkg-deb", "--show", "--showformat=${Package} ${Version} ${Architecture}\n"},
+		installFile:  []string{"dpkg", "--force-confdef", "--force-confold", "--install"},
+		refresh:      slices.Concat(aptGet, []string{"update"}),
+		sources:      []string{"etc/apt", "usr/share/keyrings", "var/lib/dpkg/arch"},
+		install:      slices.Concat(aptGet, []string{"install"}),
+
+		skipRecommended: []string{"--no-install-recommends"},
+
+		argument:    equalsArgument,
+		fetchFailed: `(?m)^[WE]: Failed to fetch `,
+		unknown:     `is not installable|Unable to fetch some archives`,
+		locked:      `Could not get lock|Unable to (acquire|lock)|is another process using it|dpkg (frontend|database) lock`,
+		locks:       []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"},
+		broken:      `dpkg was interrupted`,
+		repair:      []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
+		environment: []string{"DEBIAN_FRONTEND=noninteractive", "DEBIAN_PRIORITY=critical", "APT_LISTCHANGES_FRONTEND=none",
+			"NEEDRESTART_SUSPEND=1"}, // needrestart would restart services, including the agent
+	},
+	"dnf": {
+		list:         readRPM,
+		format:       api.RPMPackage,
+		describeFile: []string{"rpm", "--query", "--queryformat=%{NAME} %{VERSION}-%{RELEASE} %{ARCH}\n", "--package"},
+		installFile:  []string{"rpm", "--upgrade", "--oldpackage"},
+		refresh:      slices.Concat(dnf, []string{"makecache", "--refresh"}),
+		sources:      []string{"etc/yum.repos.d", "etc/dnf", "etc/pki/rpm-gpg"},
+		install:      slices.Concat(dnf, []string{"install"}),
+
+		skipRecommended: []string{"--setopt=install_weak_deps=False"},
+
+		remove:   []string{"rpm", "--erase"}, // dnf would remove the dependents too
+		argument: dnfArgument,
+		providers: func(name string) []string {
+			name, _ = cutRPMArchitecture(name)
+			return slices.Concat(dnf, []string{"repoquery", "--queryformat", providerMark + " %{name} %{name}.%{arch}\n", "--whatprovides", name})
+		},
+		protect: func(r packageRule) string {
+			if r.absent {
+				return "--exclude=" + r.name
+			}
+			return dnfArgument(r.name, r.version)
+		},
+		fetchFailed: `Failed to download metadata|Curl error`,
+		unknown:     `Unable to find a match|No match for argument|nothing provides|Failed to download metadata|Error downloading packages`,
+		locked:      `(?i)obtain the .*lock|lock already held|another app is currently holding|can't create transaction lock`,
+		locks:       []string{"/var/lib/rpm/.rpm.lock", "/usr/lib/sysimage/rpm/.rpm.lock", "/var/cache/dnf/metadata_lock.pid", "/var/lib/dnf/rpmdb_lock.pid"},
+	},
+	"pacman": {
+		list:         readPacman,
+		format:       api.PacmanPackage,
+		describeFile: []string{"pacman", "--query", "--file"}, // omits the architecture, which --upgrade checks
+		installFile:  []string{"pacman", "--upgrade", "--noconfirm", "--noprogressbar"},
+		refresh:      []string{"pacman", "-Sy", "--noconfirm", "--noprogressbar"},
+		sources:      []string{"etc/pacman.conf", "etc/pacman.d/mirrorlist"},
+		install:      []string{"pacman", "-S", "--noconfirm", "--noprogressbar", "--needed"},
+		remove:       []string{"pacman", "-R", "--noconfirm", "--noprogressbar"},
+		argument:     equalsArgument,
+		providers: func(name string) []string {
+			return []string{"pacman", "-Sdd", "--noconfirm", "--print-format", providerMark + " %n", name}
+		},
+		fetchFailed: `failed to synchronize all databases \((unexpected|download|failed to retrieve)`,
+		unknown:     `target not found|database file for '.*' does not exist|failed retrieving file`,
+		locked:      `unable to lock database`,
+		locks:       []string{"/var/lib/pacman/db.lck"},
+	},
+	"apk": {
+		list:        readApk,
+		refresh:     []string{"apk", "--no-interactive", "--no-progress", "update"},
+		sources:     []string{"etc/apk/repositories", "etc/apk/repositories.d", "etc/apk/keys"},
+		install:     []string{"apk", "--no-interactive", "--no-progress", "add"},
+		remove:      []string{"apk", "--no-interactive", "--no-progress", "del"},
+		argument:    equalsArgument,
+		kept:        `not removed due to`,
+		fetchFailed: `temporary error|network error|DNS`,
+		unknown:     `no such package|unable to select packages`,
+		locked:      `Unable to lock database`,
+		locks:       []string{"/lib/apk/db/lock"},
+	},
+}
+
+func equalsArgument(name, version string) string { return joinVersion(name, "=", version) }
+
+// dnfArgument returns NAME-VERSION.ARCHITECTURE, without the parts that are not declared.
+func dnfArgument(name, version string) string {
+	name, arch := cutRPMArchitecture(name)
+	return joinVersion(name, "-", version) + arch
+}
+
+// cutRPMArchitecture splits a name such as "glibc.i686" before the dot.
+func cutRPMArchitecture(name string) (bare, arch string) {
+	arch = filepath.Ext(name)
+	if slices.Contains([]string{".noarch", ".x86_64", ".i686", ".aarch64", ".ppc64le", ".s390x", ".riscv64"}, arch) {
+		return strings.TrimSuffix(name, arch), arch
+	}
+	return name, ""
+}
+
+func joinVersion(name, by, version string) string {
+	if version == "" {
+		return name
+	}
+	return name + by + version
+}
+
+// readDpkg reads dpkg's status file. Packages that are held or marked for removal count
+// as installed; half-installed ones do not. An unqualified name refers to the native
+// architecture, which is that of dpkg itself.
+func readDpkg(root string) (map[string]string, error) {
+	f, err := os.Open(filepath.Join(root, "var/lib/dpkg/status"))
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return parseDpkg(f)
+}
+
+func parseDpkg(from io.Reader) (map[string]string, error) {
+	all := map[string]string{}
+	native := ""
+	var name, arch, version string
+	installed := false
+	flush := func() {
+		if installed && name != "" {
+			all[name+":"+arch] = version
+			if name == "dpkg" {
+				native = arch
+			}
+		}
+		name, arch, version, installed = "", "", "", false
+	}
+	in := bufio.NewReaderSize(from, 64<<10)
+	for whole := true; ; {
+		line, err := in.ReadSlice('\n')
+		if len(line) > 0 && whole {
+			if len(bytes.TrimSpace(line)) == 0 {
+				flush()
+			} else if field, value, ok := bytes.Cut(line, []byte(":")); ok {
+				switch value = bytes.TrimSpace(value); string(field) {
+				case "Package":
+					name = string(value)
+				case "Architecture":
+					arch = string(value)
+				case "Version":
+					version = string(value)
+				case "Status":
+					installed = bytes.HasSuffix(value, []byte(" ok installed"))
+				}
+			}
+		}
+		whole = err == nil // the remainder of an overlong line is not a new line
+		if err == io.EOF {
+			break
+		}
+		if err != nil && err != bufio.ErrBufferFull {
+			return nil, err
+		}
+	}
+	flush()
+	for qualified, version := range all {
+		if name, arch, _ := strings.Cut(qualified, ":"); arch == "all" || arch == native {
+			all[name] = version
+			if native != "" {
+				all[name+":"+native] = version // apt accepts this for "all" too
+			}
+		}
+	}
+	return all, nil
+}
+
+// readRPM runs rpm, since nothing else can read its database. Versions include the
+// epoch if there is one, as dnf expects.
+func readRPM(string) (map[string]string, error) {
+	out, err := outputOf("rpm", "-qa", "--qf", `%{NAME} %{ARCH} %|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE}\n`)
+	if err != nil {
+		return nil, err
+	}
+	all := map[string]string{}
+	for line := range strings.Lines(out) {
+		if f := strings.Fields(line); len(f) == 3 {
+			all[f[0]], all[f[0]+"."+f[1]] = f[2], f[2]
+		}
+	}
+	return all, nil
+}
+
+// readPacman parses the names of pacman's per-package directories:
+// NAME-VERSION-RELEASE.
+func readPacman(root string) (map[string]string, error) {
+	records, err := os.ReadDir(filepath.Join(root, "var/lib/pacman/local"))
+	if err != nil {
+		return nil, err
+	}
+	all := map[string]string{}
+	for _, r := range records {
+		version := strings.LastIndexByte(r.Name()[:max(0, strings.LastIndexByte(r.Name(), '-'))], '-')
+		if r.IsDir() && version > 0 {
+			all[r.Name()[:version]] = r.Name()[version+1:]
+		}
+	}
+	return all, nil
+}
+
+func readApk(root string) (map[string]string, error) {
+	f, err := os.Open(filepath.Join(root, "lib/apk/db/installed"))
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return parseApk(f)
+}
+
+// parseApk parses apk's database, in which each line is a letter, a colon and a value.
+func parseApk(from io.Reader) (map[string]string, error) {
+	all := map[string]string{}
+	name := ""
+	in := bufio.NewScanner(from)
+	in.Buffer(nil, 1<<20)
+	for in.Scan() {
+		switch field, value, _ := strings.Cut(in.Text(), ":"); field {
+		case "P":
+			name = value
+		case "V":
+			all[name] = value
+		}
+	}
+	return all, in.Err()
+}
+
+// outputOf runs a read-only command and returns all its output.
+func outputOf(command ...string) (string, error) {
+	out := &tool.Tail{Limit: 16 << 20}
+	err := tool.RunTo(out, command, time.Minute, nil)
+	if err != nil {
+		return "", tool.WithOutput(fmt.Errorf("%s: %w", command[0], err), out.String())
+	}
+	return out.String(), nil
+}

@@ -1,0 +1,171 @@
+package packages
+
+import (
+	"archive/tar"
+	"compress/gzip"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"muster.internal/internal/host/hosttest"
+)
+
+// The package managers of other distributions, as packaged by Debian, run in a mount
+// namespace that hides this machine's package state.
+func TestOtherManagersForReal(t *testing.T) {
+	if os.Getenv("MUSTER_LAB") == "" {
+		t.Skip("builds packages for dnf and pacman: set MUSTER_LAB=1 to run it")
+	}
+	if os.Getuid() != 0 {
+		t.Skip("needs root to mount over the package managers' state")
+	}
+	hosttest.RequirePrograms(t, "dnf", "rpmbuild", "createrepo_c", "pacman")
+	const mounts = `mount --make-rprivate / && for d in /var/lib/rpm /root/.rpmdb /var/lib/dnf /var/cache/dnf /etc/yum.repos.d /var/lib/pacman /var/cache/pacman /etc/pacman.d /opt /run; do
+mkdir -p $d && mount -t tmpfs tmpfs $d || exit 1; done; exec "$@"`
+	program, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	inside := exec.Command("sh", "-c", mounts, "sh", program, "-test.run", "^TestOtherManagersInside$", "-test.v")
+	inside.Env = append(os.Environ(), "MUSTER_INSIDE=1")
+	inside.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET}
+	out, err := inside.CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "--- PASS: TestOtherManagersInside") {
+		t.Errorf("%v", err)
+	}
+	t.Logf("%s", out)
+}
+
+func TestOtherManagersInside(t *testing.T) {
+	if os.Getenv("MUSTER_INSIDE") == "" {
+		t.Skip("runs inside the namespace that TestOtherManagersForReal makes")
+	}
+	for name, offer := range map[string]func(*testing.T, string){"dnf": offerRPM, "pacman": offerPacman} {
+		t.Run(name, func(t *testing.T) {
+			p := &Driver{name: name, root: "/", wait: time.Second}
+			offer(t, "1.0")
+			if current, err := p.Read("muster-test"); current != nil || err != nil {
+				t.Fatal(current, err)
+			}
+			mustInstall(t, p, "muster-test", "")
+			mustInstall(t, p, "muster-test", "1.0-1")
+			offer(t, "2.0")
+			p.refreshed = false
+			mustInstall(t, p, "muster-test", "2.0-1")
+			if name == "dnf" {
+				mustInstall(t, p, "muster-test", "1.0-1") // the repository still has this version
+			}
+			expectInstallError(t, p, "no-such", "", "no-such")
+			expectInstallError(t, p, "muster-test", "3.0-1", "3.0-1")
+		})
+	}
+	for name, offer := range map[string]func(*testing.T, ...testPackage){"dnf": offerRPMs, "pacman": offerPacmanPackages} {
+		t.Run(name+" declarations", func(t *testing.T) {
+			h := newPackageHost(t, &Driver{name: name, root: "/"})
+			h.Apply(`{package: {name: muster-test}, `+hosttest.TakeAbsent+`}`, "changed deleted")
+			for _, v := range []string{"1", "2"} {
+				offer(t, testPackage{name: "Cli", version: v, provides: "virtual"}, testPackage{name: "daemon", version: v, needs: "Cli=" + v + "-1"},
+					testPackage{name: "rival", version: "1", conflicts: "daemon"})
+				h.Apply(fmt.Sprintf(`{package: {name: virtual}}, {package: {name: Cli, version: %s-1}}, {package: {name: daemon, version: %[1]s-1}}, {package: {name: rival-1}}`, v),
+					"failed: cannot install virtual", "changed", "changed", "failed: cannot install rival-1")
+				h.expectPackages(fmt.Sprintf("Cli=%s-1 daemon=%[1]s-1", v))
+			}
+			h.Apply(`{package: {name: Cli}, absent: true}`, "forgotten", "forgotten", "forgotten", "daemon")
+			h.Apply(`{package: {name: rival}}, {package: {name: daemon}}, {package: {name: Cli}}`, "failed", "ok", "ok")
+			h.Apply(`{package: {name: rival}}, {package: {name: daemon}, `+hosttest.TakeAbsent+`}, {package: {name: Cli}}`, "changed created", "changed deleted: together", "ok")
+			h.expectPackages("Cli=2-1 rival=1-1")
+		})
+	}
+	t.Run("pacman locked", func(t *testing.T) {
+		if err := os.WriteFile("/var/lib/pacman/db.lck", nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		p := &Driver{name: "pacman", root: "/"}
+		expectInstallError(t, p, "muster-test", "", "locked by an unknown process", "/var/lib/pacman/db.lck")
+	})
+}
+
+// A testPackage is an empty package with at most one relation of each type.
+type testPackage struct{ name, version, needs, provides, conflicts string }
+
+// relations formats each relation that p has with the corresponding format.
+func (p testPackage) relations(needs, provides, conflicts string) (text string) {
+	for _, r := range [][2]string{{needs, p.needs}, {provides, p.provides}, {conflicts, p.conflicts}} {
+		if r[1] != "" {
+			text += fmt.Sprintf(r[0], r[1])
+		}
+	}
+	return text
+}
+
+func offerRPM(t *testing.T, version string) {
+	offerRPMs(t, testPackage{name: "muster-test", version: version})
+}
+
+func offerRPMs(t *testing.T, all ...testPackage) {
+	t.Helper()
+	os.MkdirAll("/opt/repo", 0o755)
+	os.WriteFile("/etc/yum.repos.d/test.repo", []byte("[test]\nname=test\nbaseurl=file:///opt/repo\ngpgcheck=0\nmetadata_expire=0\n"), 0o644)
+	for _, p := range all {
+		relations := strings.ReplaceAll(p.relations("Requires: %s\n", "Provides: %s\n", "Conflicts: %s\n"), "=", " = ")
+		os.WriteFile("/opt/spec", fmt.Appendf(nil, "Name: %s\nVersion: %s\nRelease: 1\nSummary: a test\nLicense: none\nBuildArch: noarch\n%s%%description\na test\n%%files\n", p.name, p.version, relations), 0o644)
+		hosttest.Sh(t, "rpmbuild -bb --define '_topdir /opt/build' --define '_rpmdir /opt/repo' /opt/spec")
+	}
+	hosttest.Sh(t, "createrepo_c -q /opt/repo")
+}
+
+// offered counts the lists offered to pacman.
+var offered int
+
+func offerPacman(t *testing.T, version string) {
+	offerPacmanPackages(t, testPackage{name: "muster-test", version: version})
+}
+
+func offerPacmanPackages(t *testing.T, all ...testPackage) {
+	t.Helper()
+	list := map[string]string{}
+	for _, p := range all {
+		info := fmt.Sprintf("pkgname = %s\npkgbase = %[1]s\npkgver = %s-1\npkgdesc = a test\nurl = none\nbuilddate = 1\npackager = nobody\nsize = 0\narch = any\nlicense = none\n", p.name, p.version)
+		file := fmt.Sprintf("%s-%s-1-any.pkg.tar.gz", p.name, p.version)
+		writeArchive(t, "/opt/arch/"+file, map[string]string{".PKGINFO": info + p.relations("depend = %s\n", "provides = %s\n", "conflict = %s\n")})
+		desc := fmt.Sprintf("%%FILENAME%%\n%s\n\n%%NAME%%\n%s\n\n%%BASE%%\n%[2]s\n\n%%VERSION%%\n%s-1\n\n%%ARCH%%\nany\n\n", file, p.name, p.version)
+		list[p.name+"-"+p.version+"-1/desc"] = desc + p.relations("%%DEPENDS%%\n%s\n\n", "%%PROVIDES%%\n%s\n\n", "%%CONFLICTS%%\n%s\n\n")
+	}
+	writeArchive(t, "/opt/arch/test.db", list)
+	// pacman refetches a list only if its time, in whole seconds, is later.
+	offered++
+	if err := os.Chtimes("/opt/arch/test.db", time.Time{}, time.Now().Add(time.Duration(offered)*time.Minute)); err != nil {
+		t.Fatal(err)
+	}
+	conf := "[options]\nArchitecture = auto\nSigLevel = Never\nCheckSpace\n[test]\nServer = file:///opt/arch\n"
+	os.WriteFile("/opt/pacman.conf", []byte(conf), 0o644)
+	hosttest.Sh(t, "touch /etc/pacman.conf && { mountpoint -q /etc/pacman.conf || mount --bind /opt/pacman.conf /etc/pacman.conf; }; mkdir -p /var/lib/pacman/local /var/lib/pacman/sync /var/cache/pacman/pkg")
+}
+
+// writeArchive writes a compressed tar archive of files, keyed by name.
+func writeArchive(t *testing.T, file string, files map[string]string) {
+	t.Helper()
+	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.Create(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	z := gzip.NewWriter(f)
+	w := tar.NewWriter(z)
+	for name, text := range files {
+		w.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(len(text)), ModTime: time.Now()})
+		w.Write([]byte(text))
+	}
+	for _, c := range []func() error{w.Close, z.Close, f.Close} {
+		if err := c(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

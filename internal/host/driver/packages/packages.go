@@ -1,0 +1,417 @@
+// Package packages installs and removes packages with apt, dnf, pacman or apk.
+package packages
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/proxy"
+	"muster.internal/internal/host/tool"
+)
+
+const (
+	// lockWait is how long to wait for another run of the package manager.
+	lockWait       = 2 * time.Minute
+	lockRetryDelay = 2 * time.Second
+	// installTimeout is the time limit for one package, including its download.
+	installTimeout = 30 * time.Minute
+)
+
+// Driver manages package resources. It caches the installed packages until the
+// next change. It refreshes the package index only before an install, and only if the
+// sources have changed or the package is not in the index.
+type Driver struct {
+	name        string // package manager name; empty until first use
+	root        string
+	environment []string
+	wait        time.Duration
+	installed   map[string]string
+
+	// declared and mayChange come from agent.DeclarationReader.
+	declared  []resource.Resource
+	mayChange func(*resource.Resource) bool
+
+	refreshed    bool   // nothing has changed on the machine since the last refresh
+	triedSources string // sourcesDigest at that refresh
+	refreshErr   error  // why it failed, if it did
+}
+
+// A packageRule is what the declaration requires of one package.
+type packageRule struct {
+	name, version string
+	replaces      []string
+	minimal       bool // without recommended packages
+	absent        bool
+	// blocked means that the rule is not met, and the agent may not carry it out.
+	blocked bool
+}
+
+// isMet reports whether the given versions, keyed by name, satisfy r.
+func (r packageRule) isMet(versions map[string]string) bool {
+	version, installed := versions[r.name]
+	if r.absent || !installed {
+		return r.absent && !installed
+	}
+	return r.version == "" || r.version == version
+}
+
+func findRule(rules []packageRule, name string) (packageRule, bool) {
+	if i := slices.IndexFunc(rules, func(r packageRule) bool { return r.name == name }); i >= 0 {
+		return rules[i], true
+	}
+	return packageRule{}, false
+}
+
+func hasRule(rules []packageRule, name string) bool {
+	_, found := findRule(rules, name)
+	return found
+}
+
+// New returns a driver for this machine's package manager.
+func New() *Driver { return &Driver{root: "/", wait: lockWait} }
+
+// Expect sets the declaration that is about to be applied. mayChange reports whether the agent
+// may change a resource of it.
+func (p *Driver) Expect(d *resource.Declaration, mayChange func(*resource.Resource) bool) {
+	p.declared, p.mayChange = d.Resources, mayChange
+}
+
+// NoteChange drops what a change of the machine, with the result err, may have made stale.
+func (p *Driver) NoteChange(err error) {
+	p.installed = nil
+	if err == nil { // the change may have added a key, a proxy or a route
+		p.refreshed = false
+	}
+}
+
+func (p *Driver) findManager() (*manager, error) {
+	if p.name == "" {
+		p.name = hardware.Local(slog.New(slog.DiscardHandler)).Profile().PackageManager
+	}
+	m := managers[p.name]
+	if m == nil {
+		return nil, errors.New("this machine has no supported package manager (apt, dnf, pacman or apk)")
+	}
+	return m, nil
+}
+
+// Read returns the installed version of a package, or nil if it is not installed.
+func (p *Driver) Read(name string) (resource.State, error) {
+	m, err := p.findManager()
+	if err != nil {
+		return nil, err
+	}
+	if p.installed == nil {
+		if p.installed, err = m.list(p.root); err != nil {
+			return nil, fmt.Errorf("cannot list the packages installed by %s: %w", p.name, err)
+		}
+	}
+	version, ok := p.installed[name]
+	if !ok {
+		return nil, nil
+	}
+	return resource.State{resource.FieldType: "installed", resource.FieldVersion: version}, nil
+}
+
+// Install installs, upgrades or downgrades a package.
+func (p *Driver) Install(want *resource.Package) error {
+	if err := p.change(packageRule{name: want.Name, version: want.Version, replaces: want.Replaces, minimal: want.SkipRecommended}); err != nil {
+		return fmt.Errorf("cannot install %s: %w", joinVersion(want.Name, " ", want.Version), err)
+	}
+	return nil
+}
+
+// Remove removes a package and keeps its configuration files.
+func (p *Driver) Remove(name string) error {
+	if name == "muster-host" {
+		return errors.New("the agent cannot remove its own package; retire the node first")
+	}
+	if err := p.change(packageRule{name: name, absent: true}); err != nil {
+		return fmt.Errorf("cannot remove %s: %w", name, err)
+	}
+	return nil
+}
+
+// change carries out one rule. It handles a stale index and an interrupted earlier run,
+// and verifies that no other declared package was undone.
+func (p *Driver) change(target packageRule) error {
+	m, err := p.findManager()
+	if err != nil {
+		return err
+	}
+	if !target.absent {
+		p.refreshIfSourcesChanged(m)
+	}
+	p.installed = nil
+	others, err := p.otherRules(target.name)
+	if err != nil {
+		return err
+	}
+	before := p.installed
+	out, err := p.attempt(m, target, others)
+	if err != nil && m.broken.matches(out) {
+		if out, err := p.run(m, m.repair); err != nil {
+			return fmt.Errorf("an earlier run was interrupted, and %s could not complete it: %w", strings.Join(m.repair, " "), explainFailure(err, out))
+		}
+		out, err = p.attempt(m, target, others)
+	}
+	isStale := func() bool { return errors.Is(err, errNotInIndex) || err != nil && m.unknown.matches(out) }
+	if isStale() && !p.refreshed {
+		p.refreshIndex(m)
+		out, err = p.attempt(m, target, others)
+	}
+	switch {
+	case isStale() && p.refreshErr != nil:
+		return p.refreshErr
+	case err != nil && m.remove != nil && len(target.replaces) > 0:
+		return fmt.Errorf(`%w ("replaces" works with apt only)`, explainFailure(err, out))
+	case err != nil:
+		return explainFailure(err, out)
+	}
+	switch current, err := p.Read(target.name); {
+	case err != nil:
+		return err
+	case current == nil && !target.absent:
+		return fmt.Errorf("%s succeeded, but installed no package of that name; if it is virtual, declare one that provides it", p.name)
+	case current != nil && target.absent:
+		return fmt.Errorf("%s kept it: %s", p.name, summarize(out))
+	}
+	for _, r := range others {
+		if r.isMet(before) && !r.isMet(p.installed) {
+			return fmt.Errorf("%s did so, but it also changed %s against its declaration; declare packages and versions that fit together", p.name, r.name)
+		}
+	}
+	return nil
+}
+
+// otherRules returns the rules for all declared packages but one.
+func (p *Driver) otherRules(except string) (rules []packageRule, err error) {
+	if _, err := p.Read(except); err != nil {
+		return nil, err
+	}
+	for i := range p.declared {
+		d := &p.declared[i]
+		if d.Package == nil || d.Package.Name == except {
+			continue
+		}
+		r := packageRule{name: d.Package.Name, version: d.Package.Version, replaces: d.Package.Replaces, minimal: d.Package.SkipRecommended, absent: d.Absent}
+		if !r.isMet(p.installed) && !p.mayChange(d) {
+			if version := p.installed[r.name]; version != "" && !r.absent {
+				r.version = version // it must stay as it is
+			} else {
+				r.blocked = true
+			}
+		}
+		rules = append(rules, r)
+	}
+	return rules, nil
+}
+
+// attempt tries once to carry out target, and returns the package manager's last output.
+func (p *Driver) attempt(m *manager, target packageRule, others []packageRule) (string, error) {
+	if _, err := p.Read(target.name); err != nil {
+		return "", err
+	}
+	defer func() { p.installed = nil }()
+	if m.remove == nil {
+		return p.changeWithApt(m, target, others)
+	}
+	return p.changeWithoutPlan(m, target, others)
+}
+
+// changeWithoutPlan drives the package managers that refuse a conflict instead of removing
+// packages. If the refusal names other declared packages, it carries those out too.
+func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []packageRule) (string, error) {
+	installed := p.installed
+	command := slices.Concat(m.remove, []string{target.name})
+	if !target.absent {
+		if out, err := p.checkOffered(m, target); err != nil {
+			return out, err
+		}
+		command = append(m.installCommand(target), m.argument(target.name, target.version))
+		for _, r := range others {
+			if m.protect != nil && r.isMet(installed) && (r.absent || r.version != "") {
+				command = append(command, m.protect(r))
+			}
+		}
+	}
+	waiting := slices.DeleteFunc(slices.Clone(others), func(r packageRule) bool {
+		return r.blocked || r.isMet(installed) || target.absent && !r.absent
+	})
+	for {
+		out, err := p.run(m, command)
+		i := slices.IndexFunc(waiting, func(r packageRule) bool { return mentions(out, r.name) })
+		if err == nil && !m.kept.matches(out) || i < 0 {
+			return out, err
+		}
+		r := waiting[i]
+		waiting = slices.Delete(waiting, i, i+1)
+		switch {
+		case target.absent:
+			command = append(command, r.name)
+		case r.absent:
+			if out, err := p.changeWithoutPlan(m, r, waiting); err != nil {
+				return out, fmt.Errorf("cannot remove %s, which conflicts with it: %w", r.name, explainFailure(err, out))
+			}
+		default:
+			if _, unavailable := p.checkOffered(m, r); unavailable == nil {
+				command = append(command, m.argument(r.name, r.version))
+			}
+		}
+	}
+}
+
+// checkOffered verifies that the index has a package of exactly r's name, since the
+// package manager would also take a provider, a group or a file.
+func (p *Driver) checkOffered(m *manager, r packageRule) (string, error) {
+	if m.providers == nil {
+		return "", nil
+	}
+	out, err := p.run(m, m.providers(r.name))
+	if err != nil {
+		return out, err
+	}
+	var providers []string
+	for line := range strings.Lines(out) {
+		if f := strings.Fields(line); len(f) > 1 && f[0] == providerMark {
+			if slices.Contains(f[1:], r.name) {
+				return "", nil
+			}
+			providers = append(providers, f[1])
+		}
+	}
+	return "", notOfferedError(packageRule{name: r.name}, providers)
+}
+
+var (
+	errNotInIndex = errors.New("the package index has no package of exactly that name")
+	errLocked     = errors.New("the package manager is locked")
+)
+
+// notOfferedError explains that no package has the name or version of r.
+func notOfferedError(r packageRule, providers []string) error {
+	providers = slices.Compact(slices.Sorted(slices.Values(providers)))
+	switch {
+	case len(providers) > 0:
+		return fmt.Errorf("it is a virtual package or a group; declare a real package instead: %s", listNames(providers))
+	case r.version != "":
+		return fmt.Errorf("%w and version; check both, and the package sources", errNotInIndex)
+	}
+	return fmt.Errorf("%w; check the name and the package sources", errNotInIndex)
+}
+
+// run runs one package manager command, retrying while another process holds the lock.
+func (p *Driver) run(m *manager, command []string) (string, error) {
+	via, err := proxy.Load()
+	if err != nil {
+		return "", err
+	}
+	until := time.Now().Add(p.wait)
+	for {
+		// Keep the whole output: a removal that was cut off a simulation would go unchecked.
+		buffer := &tool.Tail{Limit: 16 << 20}
+		err := tool.RunTo(buffer, command, installTimeout, slices.Concat(p.environment, m.environment, via.Environment()))
+		out := via.Redact(buffer.String())
+		if err == nil || !m.locked.matches(out) {
+			return out, err
+		}
+		if time.Now().After(until) {
+			return out, fmt.Errorf("%w by %s; gave up after %v", errLocked, lockHolder(p.root, m.locks), p.wait)
+		}
+		time.Sleep(lockRetryDelay)
+	}
+}
+
+// explainFailure replaces a bare exit status by the cause that the command printed. Other
+// errors already give their cause.
+func explainFailure(err error, out string) error {
+	if exit, bare := err.(*exec.ExitError); bare {
+		return errors.New(cmp.Or(summarize(out), exit.Error()))
+	}
+	return err
+}
+
+// summarize returns the first problem in a package manager's output, as one short line.
+func summarize(out string) string {
+	const (
+		problem = `(?m)^(The following packages have unmet|dpkg: (error|dependency)|E: |W: (GPG|Failed)|(?i:errors?)\b|:: .* in conflict)`
+		// Advice and totals follow the first problem.
+		afterProblem = `\n(E: |W: |N: |error: |dpkg: |Errors were|Processing triggers|Setting up|\(try to add)`
+		maxLength    = 200
+	)
+	if at := regexp.MustCompile(problem).FindStringIndex(out); at != nil {
+		out = out[at[0]:]
+	}
+	if at := regexp.MustCompile(afterProblem).FindStringIndex(out); at != nil {
+		out = out[:at[0]]
+	}
+	for _, prefix := range []string{"E: ", "W: ", "error: ", "Error:", ":: ", "The following packages have "} {
+		out = strings.TrimPrefix(out, prefix)
+	}
+	if out = strings.Join(strings.Fields(out), " "); len(out) > maxLength {
+		out = strings.ToValidUTF8(out[:maxLength], "") + "…"
+	}
+	return out
+}
+
+// mentions reports whether a package manager's output names a package, alone or as
+// NAME-VERSION.
+func mentions(out, name string) bool {
+	return strings.Contains(out, name) && pattern(`(^|[\s'(\[])`+regexp.QuoteMeta(name)+`($|[\s',)\]=]|: |-\d)`).matches(out)
+}
+
+// listNames joins names for an error, and shortens a long list.
+func listNames(names []string) string {
+	const most = 8
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
+}
+
+// lockHolder describes the process that holds one of the lock files, found from the
+// lock itself or from the process ID in the file.
+func lockHolder(root string, locks []string) string {
+	left := ""
+	for _, name := range locks {
+		name = filepath.Join(root, name)
+		f, err := os.Open(name)
+		if err != nil {
+			continue
+		}
+		lock := unix.Flock_t{Type: unix.F_WRLCK}
+		err = unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock)
+		b := make([]byte, 16)
+		n, _ := f.Read(b)
+		f.Close()
+		if pid, e := strconv.Atoi(strings.TrimSpace(string(b[:n]))); e == nil && (err != nil || lock.Type == unix.F_UNLCK) {
+			lock.Type, lock.Pid = unix.F_WRLCK, int32(pid)
+		}
+		if lock.Type == unix.F_UNLCK {
+			left = name
+			continue
+		}
+		if comm, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", lock.Pid)); err == nil {
+			return fmt.Sprintf("process %d (%s)", lock.Pid, strings.TrimSpace(string(comm)))
+		}
+		left = name
+	}
+	if left != "" {
+		return fmt.Sprintf("an unknown process (if no package manager is running, check for a stale %s)", left)
+	}
+	return "an unknown process"
+}

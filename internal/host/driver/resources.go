@@ -1,0 +1,402 @@
+// Package driver applies resources on Linux. It passes each operation to the driver of the
+// resource's kind, and keeps the drivers' caches consistent.
+package driver
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/driver/accounts"
+	"muster.internal/internal/host/driver/container"
+	"muster.internal/internal/host/driver/files"
+	"muster.internal/internal/host/driver/packages"
+	"muster.internal/internal/host/driver/systemd"
+	"muster.internal/internal/host/passwd"
+	"muster.internal/internal/host/storage"
+	"muster.internal/internal/host/tool"
+	"muster.internal/internal/host/vm"
+)
+
+// A driver holds the operations on one kind of resource. The key is that of the
+// resource's reference. An operation that the kind does not support is nil.
+type driver struct {
+	read    func(key string) (resource.State, error)
+	remove  func(key string) error
+	restart func(key string) error
+	reload  func(key string) error
+	stop    func(key string) error
+	halt    func(key string) error
+	pause   func(key string) error
+	restore func(o resource.Owned) error
+	// put creates r if current is nil, and updates it otherwise. text is the
+	// rendered content of a file.
+	put func(r *resource.Resource, text string, current resource.State) error
+}
+
+// newDrivers returns the driver for each kind of resource. Actions have none:
+// they go through Done and Run.
+func newDrivers(m *Resources) map[resource.Kind]driver {
+	paths, services, containers, guests := m.paths, m.services, m.containers, m.guests
+	return map[resource.Kind]driver{
+		resource.KindFile: {
+			read: paths.Read,
+			put: func(r *resource.Resource, text string, current resource.State) error {
+				return paths.PutFile(r.File, text, r.Adopt, current)
+			},
+			remove:  func(key string) error { return paths.Remove(resource.NewRef(resource.KindFile, key)) },
+			restore: paths.Restore,
+		},
+		resource.KindDirectory: {
+			read: paths.Read,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return paths.PutDirectory(r.Directory, current)
+			},
+			remove:  func(key string) error { return paths.Remove(resource.NewRef(resource.KindDirectory, key)) },
+			restore: paths.Restore,
+		},
+		resource.KindSymlink: {
+			read: paths.Read,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return paths.PutSymlink(r.Symlink, r.Adopt, current)
+			},
+			remove:  func(key string) error { return paths.Remove(resource.NewRef(resource.KindSymlink, key)) },
+			restore: paths.Restore,
+		},
+		resource.KindArchive: {
+			read: paths.ReadArchive,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return paths.PutArchive(r.Archive, r.Adopt, current)
+			},
+			remove:  paths.RemoveArchive,
+			restore: paths.RestoreArchive,
+		},
+		resource.KindPackage: {
+			read: m.packages.Read,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				return m.packages.Install(r.Package)
+			},
+			remove: m.packages.Remove,
+		},
+		resource.KindUser: {
+			read: m.accounts.ReadUser,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return m.accounts.PutUser(r.User, current)
+			},
+			remove:  m.accounts.RemoveUser,
+			restore: m.accounts.RestoreUser,
+		},
+		resource.KindGroup: {
+			read: m.accounts.ReadGroup,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return m.accounts.PutGroup(r.Group, current)
+			},
+			remove:  m.accounts.RemoveGroup,
+			restore: m.accounts.RestoreGroup,
+		},
+		resource.KindService: {
+			read: services.Read,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				paths.AddUnitLinks()
+				return services.Put(r.Service)
+			},
+			restart: services.Restart,
+			reload:  services.Reload,
+			stop: func(key string) error {
+				paths.AddUnitLinks()
+				return services.Stop(key)
+			},
+			halt: services.Halt,
+			pause: func(key string) error {
+				paths.AddUnitLinks()
+				return services.Pause(key)
+			},
+			restore: func(o resource.Owned) error {
+				paths.AddUnitLinks()
+				return services.Restore(o.Ref.Key(), o.Found)
+			},
+		},
+		resource.KindContainer: {
+			read: containers.Read,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return containers.Put(r.Container, current)
+			},
+			remove:  containers.Remove,
+			restart: containers.Restart,
+			stop:    containers.Stop,
+			halt:    containers.Halt,
+			pause:   containers.Pause,
+		},
+		resource.KindVM: {
+			read: guests.Read,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				return guests.put(r)
+			},
+			remove:  guests.Remove,
+			restart: guests.restart,
+			stop:    guests.Stop,
+			halt:    guests.Halt,
+			pause:   guests.pause,
+		},
+		resource.KindNetwork: newNetworkDriver(),
+		resource.KindDisk: {
+			read: m.disks.Read,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return m.disks.Put(r.Disk, current)
+			},
+			remove: m.disks.Remove,
+		},
+		resource.KindPoolMember: {
+			read: m.members.ReadMember,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				return m.members.AddDisk(r.PoolMember)
+			},
+		},
+		resource.KindFormerMember: {
+			read: m.members.Read,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				return m.members.DetachDisk(r.FormerMember)
+			},
+			remove: m.members.ReattachDisk,
+		},
+	}
+}
+
+// Resources implements agent.Resources for a real machine. Use a new one for
+// each apply, because it caches the installed packages and the accounts, and close it.
+type Resources struct {
+	drivers    map[resource.Kind]driver
+	paths      *files.Driver
+	disks      *storage.DiskDriver
+	members    storage.MemberDriver
+	services   *systemd.Driver
+	containers *container.Driver
+	packages   *packages.Driver
+	accounts   *accounts.Driver
+	guests     *vmDriver
+
+	users, groups *passwd.Cache // shared by paths and accounts
+}
+
+var (
+	_ agent.Resources         = (*Resources)(nil)
+	_ agent.DeclarationReader = (*Resources)(nil)
+	_ agent.KeyRestorer       = (*Resources)(nil)
+)
+
+// A Config holds what the drivers need.
+type Config struct {
+	// Originals is the directory for backups of adopted files, directly inside the agent's
+	// state directory.
+	Originals string
+	Pools     *storage.PoolManager
+	DataDisks *storage.DataDisks
+	// Guests is nil in a process that takes no part in migrations.
+	Guests *vm.Host
+	// Packages is nil for the machine's own package manager.
+	Packages *packages.Driver
+}
+
+// NewResources returns the resources of the local machine.
+func NewResources(c Config) (*Resources, error) {
+	users, groups, err := passwd.LoadLocal()
+	if err != nil {
+		return nil, err
+	}
+	stateDir := filepath.Dir(c.Originals)
+	if c.Guests == nil {
+		c.Guests = NewGuestHost(stateDir)
+	}
+	m := &Resources{
+		paths:      files.New(c.Originals, users, groups),
+		disks:      storage.NewDiskDriver(c.DataDisks, stateDir),
+		members:    storage.NewMemberDriver(c.Pools),
+		services:   systemd.New(),
+		containers: container.New(stateDir),
+		packages:   cmp.Or(c.Packages, packages.New()),
+		accounts:   accounts.New(c.Originals, users, groups),
+		guests:     &vmDriver{Host: c.Guests},
+		users:      users,
+		groups:     groups,
+	}
+	m.drivers = newDrivers(m)
+	return m, nil
+}
+
+// Close closes the connections to systemd and to the container runtime.
+func (m *Resources) Close() {
+	m.services.Close()
+	m.containers.Close()
+}
+
+// afterChange drops all cached state and returns err, the result of the change. Every
+// change that may run a program goes through it, because a program can do anything. An
+// apply that changes nothing still reads each database once.
+func (m *Resources) afterChange(err error) error {
+	m.users.Forget()
+	m.groups.Forget()
+	return m.afterPathChange(err)
+}
+
+// afterPathChange is afterChange for a file, directory or link that the agent wrote itself.
+// It never writes in place, so the accounts need not be parsed again after each file.
+func (m *Resources) afterPathChange(err error) error {
+	m.users.ForgetIfReplaced()
+	m.groups.ForgetIfReplaced()
+	m.packages.NoteChange(err)
+	return err
+}
+
+// StateOn returns the mount point of a disk that could not be removed because
+// it holds the agent's state, or "". MoveState can move the state off that disk.
+func (m *Resources) StateOn() string { return m.disks.StateOn() }
+
+// Expect implements agent.DeclarationReader.
+func (m *Resources) Expect(d *resource.Declaration, names map[string]string, mayChange func(*resource.Resource) bool) {
+	m.paths.Expect(d, names)
+	m.services.Expect(d)
+	m.packages.Expect(d, mayChange)
+	m.accounts.Expect(d)
+	m.guests.declaration = d
+}
+
+// RestoreKeys implements agent.KeyRestorer.
+func (m *Resources) RestoreKeys(o resource.Owned, former resource.State) error {
+	return accounts.RestoreKeys(o, former)
+}
+
+// Remarks implements agent.Remarker.
+func (m *Resources) Remarks(path string) []string { return m.paths.TakeRemarks(path) }
+
+// Now returns the current time.
+func (m *Resources) Now() time.Time { return time.Now().UTC() }
+
+// Read returns the current state of ref, or nil if it does not exist.
+func (m *Resources) Read(ref resource.Ref) (resource.State, error) {
+	read := m.drivers[ref.Kind()].read
+	if read == nil {
+		return nil, unsupportedError("read", ref)
+	}
+	return read(ref.Key())
+}
+
+// Create creates a missing resource.
+func (m *Resources) Create(r *resource.Resource, text string) error {
+	return m.Update(r, text, nil)
+}
+
+// Update changes a resource from its current state to the declared one.
+func (m *Resources) Update(r *resource.Resource, text string, current resource.State) error {
+	put := m.drivers[r.Kind()].put
+	if put == nil {
+		return unsupportedError("apply", r.Ref())
+	}
+	m.services.NoteChange(r.Ref())
+	if r.File != nil && len(r.File.Validate) == 0 || r.Directory != nil || r.Symlink != nil {
+		return m.afterPathChange(put(r, text, current))
+	}
+	return m.afterChange(put(r, text, current))
+}
+
+// Restart restarts a service or container.
+func (m *Resources) Restart(ref resource.Ref) error {
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].restart, "restart", ref))
+}
+
+// Reload makes a running service reread its configuration.
+func (m *Resources) Reload(ref resource.Ref) error {
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].reload, "reload", ref))
+}
+
+// Backup copies the original of a file, or a user's SSH keys, before it is adopted.
+func (m *Resources) Backup(ref resource.Ref) (string, error) {
+	if ref.Kind() == resource.KindUser {
+		return m.accounts.BackupKeys(ref)
+	}
+	return m.paths.Backup(ref)
+}
+
+// Remove removes a resource that the agent created.
+func (m *Resources) Remove(ref resource.Ref) error {
+	m.services.NoteChange(ref)
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].remove, "remove", ref))
+}
+
+// Stop stops a service or container and disables it at boot.
+func (m *Resources) Stop(ref resource.Ref) error {
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].stop, "stop", ref))
+}
+
+// Halt stops a service or container but leaves it enabled at boot.
+func (m *Resources) Halt(ref resource.Ref) error {
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].halt, "halt", ref))
+}
+
+// Pause stops a workload and keeps it from starting.
+func (m *Resources) Pause(ref resource.Ref) error {
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].pause, "stop", ref))
+}
+
+// Restore returns an adopted resource to its original state.
+func (m *Resources) Restore(o resource.Owned) error {
+	restore := m.drivers[o.Ref.Kind()].restore
+	if restore == nil {
+		return unsupportedError("restore", o.Ref)
+	}
+	m.services.NoteChange(o.Ref)
+	return m.afterChange(restore(o))
+}
+
+// callDriver calls op, the driver operation named verb, on ref.
+func callDriver(op func(key string) error, verb string, ref resource.Ref) error {
+	if op == nil {
+		return unsupportedError(verb, ref)
+	}
+	return op(ref.Key())
+}
+
+func unsupportedError(verb string, ref resource.Ref) error {
+	return fmt.Errorf("cannot %s %s: not supported for this kind of resource", verb, ref)
+}
+
+// Done runs an action's "unless" command and reports whether it exited with
+// status 0. A missing program means that the action is not done.
+func (m *Resources) Done(a *resource.Action) (bool, error) {
+	_, err := tool.Run(a.Unless, a.TimeoutDuration(), nil)
+	var exit *exec.ExitError
+	if errors.As(err, &exit) && exit.Exited() || errors.Is(err, exec.ErrNotFound) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// Run runs an action.
+func (m *Resources) Run(a *resource.Action) error {
+	m.services.NoteCommand()
+	out, err := tool.Run(a.Command, a.TimeoutDuration(), nil)
+	return m.afterChange(tool.WithOutput(err, out))
+}
+
+// Sync makes changes to names, owners and modes durable. File contents are synced when
+// written, and package managers and container runtimes sync their own changes. It also
+// makes systemd load changed unit files, before the ledger records them as applied.
+func (m *Resources) Sync() error {
+	m.services.LoadChangedUnits()
+	return m.paths.Sync()
+}
+
+// PackageFormat returns the format of the agent's package for this machine's package manager,
+// or "" if none is built for it.
+func (m *Resources) PackageFormat() api.PackageFormat { return m.packages.AgentFormat() }
+
+// InstallAgentFile installs a local file, provided that it holds the package want.
+func (m *Resources) InstallAgentFile(file string, want api.PackageRef) error {
+	m.services.NoteChange(resource.AgentPackage)
+	return m.afterChange(m.packages.InstallAgentFile(file, want))
+}

@@ -1,0 +1,83 @@
+package driver
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"muster.internal/api/resource"
+)
+
+// Every kind has a driver with the operations that the removal table needs.
+func TestDriversCoverEveryKind(t *testing.T) {
+	drivers := newDrivers(&Resources{guests: &vmDriver{}})
+	for _, kind := range resource.Kinds {
+		if kind == resource.KindAction {
+			continue
+		}
+		d := drivers[kind]
+		if d.read == nil || d.put == nil {
+			t.Errorf("%s has no read or put", kind)
+		}
+		supported := map[resource.Removal]bool{
+			resource.RemovalForget:  true,
+			resource.RemovalRemove:  d.remove != nil,
+			resource.RemovalUnmount: d.remove != nil,
+			resource.RemovalRejoin:  d.remove != nil,
+			resource.RemovalStop:    d.stop != nil,
+			resource.RemovalRestore: d.restore != nil,
+		}
+		for _, origin := range []resource.Origin{resource.OriginCreated, resource.OriginAdopted, resource.OriginFound} {
+			o := resource.Owned{Ref: resource.NewRef(kind, "x"), Origin: origin}
+			if !supported[o.Removal()] {
+				t.Errorf("%s (%s) does not support removal by %v", kind, origin, o.Removal())
+			}
+		}
+	}
+}
+
+// The cached accounts follow every kind of change, but survive an unrelated file.
+func TestChangedAccountsAreVisibleToLaterResources(t *testing.T) {
+	dir := t.TempDir()
+	m, err := NewResources(Config{Originals: filepath.Join(dir, "state", "originals")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	passwd, other, users := filepath.Join(dir, "passwd"), filepath.Join(dir, "other"), m.users
+	users.File = passwd
+	users.Forget()
+	put := func(r resource.Resource, text string) {
+		t.Helper()
+		current, err := m.Read(r.Ref())
+		if err == nil {
+			err = m.Update(&r, text, current)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	file := func(path string, validate ...string) resource.Resource {
+		return resource.Resource{Adopt: true, File: &resource.File{Path: path, Owner: fmt.Sprint(os.Getuid()), Group: fmt.Sprint(os.Getgid()), Validate: validate}}
+	}
+	for _, step := range []struct {
+		want   string
+		change func()
+	}{
+		{"created", func() { put(file(passwd), "created:x:7:7") }},
+		{"replaced", func() { put(file(passwd), "replaced:x:7:7") }},
+		{"validate", func() { put(file(other, "sh", "-c", "printf validate:x:7:7 >"+passwd, "%s"), "linked:x:7:7") }},
+		{"linked", func() {
+			put(resource.Resource{Adopt: true, Symlink: &resource.Symlink{Path: passwd, Target: other}}, "")
+		}},
+		{"target", func() { put(file(other), "target:x:7:7") }},
+	} {
+		users.Holder(7) // fills the cache
+		if step.change(); users.Holder(7) != step.want {
+			t.Errorf("account 7 is %q, want %q", users.Holder(7), step.want)
+		}
+	}
+	if put(file(filepath.Join(dir, "unrelated")), "text"); users.Rows == nil {
+		t.Error("an unrelated file dropped the cached accounts")
+	}
+}

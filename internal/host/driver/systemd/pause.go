@@ -1,0 +1,88 @@
+package systemd
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// A disabled unit can still be started by a socket, a timer or another unit, and one whose file is in
+// /etc cannot be masked. A paused unit is therefore blocked by a drop-in with a condition that fails.
+
+func blockFile(name string) string { return path.Join(UnitDir, name+".d", "muster-stopped.conf") }
+
+func isBlocked(name string) bool {
+	_, err := os.Stat(blockFile(name))
+	return err == nil
+}
+
+// Pause blocks, disables and stops a unit, which need not exist yet.
+func (s *Driver) Pause(name string) error {
+	if _, err := s.connect(); err != nil {
+		return err
+	}
+	file := blockFile(name)
+	text := "# muster-host has stopped this unit. It can start again once this file is gone.\n[Unit]\nConditionPathExists=!" + file + "\n"
+	err := os.MkdirAll(path.Dir(file), 0o755)
+	if err == nil {
+		err = atomicfile.Replace(file, []byte(text), 0o644)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot keep %s from starting: %w", name, err)
+	}
+	if err := s.loadUnits(); err != nil {
+		return err
+	}
+	u, err := s.readUnit(name)
+	if u == nil || err != nil {
+		return err
+	}
+	// Disabling a unit would delete the alias by which it is declared.
+	if err := s.setState(name, u.id != name && u.isEnabled(), false); err != nil {
+		return err
+	}
+	jobs, err := s.activatedBy(u)
+	for _, job := range jobs {
+		if !job.isEnabled() { // otherwise it also runs in its own right
+			err = errors.Join(err, s.Halt(job.id))
+		}
+	}
+	return err
+}
+
+// unblock lets a paused unit start again.
+func (s *Driver) unblock(name string) error {
+	if !isBlocked(name) {
+		return nil
+	}
+	dir := path.Dir(blockFile(name))
+	if err := errors.Join(os.Remove(blockFile(name)), atomicfile.SyncDir(dir)); err != nil {
+		return fmt.Errorf("cannot let %s start again: %w", name, err)
+	}
+	_ = os.Remove(dir) // fails if it has other drop-ins
+	if err := s.loadUnits(); err != nil {
+		return err
+	}
+	u, err := s.readUnit(name)
+	if u == nil || err != nil {
+		return err
+	}
+	for _, by := range u.triggeredBy { // systemd gives up on a socket whose service does not start
+		if t, _ := s.readUnit(by); t != nil && t.active == "failed" && t.isEnabled() {
+			err = errors.Join(err, s.runJob(by, "start", s.bus.StartUnitContext))
+		}
+	}
+	return err
+}
+
+// hasStarter reports whether another unit may start u, now or at the next boot.
+func (s *Driver) hasStarter(u *unit) bool {
+	return slices.ContainsFunc(slices.Concat(u.triggeredBy, u.wantedBy), func(name string) bool {
+		other, err := s.readUnit(name)
+		return err != nil || other != nil && (other.isRunning() || other.isEnabled())
+	})
+}

@@ -1,0 +1,546 @@
+// Package systemd applies services, and reads their state and the journal.
+package systemd
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/coreos/go-systemd/v22/dbus"
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/tool"
+)
+
+const (
+	// callTimeout is the time limit for one call to systemd.
+	callTimeout = 30 * time.Second
+	// reloadTimeout is the time limit for reloading systemd, the same as systemctl's. Its
+	// generators alone may take 90 seconds.
+	reloadTimeout = 3 * time.Minute
+	// jobTimeout is the time limit for starting or stopping a unit. Most units have a
+	// shorter timeout of their own, which systemd reports.
+	jobTimeout = 10 * time.Minute
+	// serviceSettle is how long a unit is watched after it starts, since many programs
+	// fail right after starting.
+	serviceSettle = 500 * time.Millisecond
+)
+
+// Driver manages services through systemd's private socket, which needs no
+// message bus.
+type Driver struct {
+	bus *dbus.Conn
+	// loaded means that systemd is known to have loaded the current unit files. Its own
+	// NeedDaemonReload property misses a new drop-in directory.
+	loaded bool
+	// unitsChanged means that this apply has changed a unit file since the last load.
+	unitsChanged bool
+	declared     []resource.Resource
+}
+
+// UnitDir holds the administrator's unit files, and the links that enable units.
+const UnitDir = "/etc/systemd/system"
+
+// New returns a driver that connects to systemd when it first needs to.
+func New() *Driver { return &Driver{} }
+
+// Expect sets the declaration that is about to be applied.
+func (s *Driver) Expect(d *resource.Declaration) { s.declared = d.Resources }
+
+// NoteCommand records that a command is about to run, which may write unit files.
+func (s *Driver) NoteCommand() { s.loaded = false }
+
+// unitSources lists the paths from which systemd loads or generates units
+// (systemd.unit(5)). They are prefixes, which also match system.conf.d and system-generators.
+var unitSources = []string{"/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system", "/etc/init.d/", "/etc/fstab"}
+
+// NoteChange records that ref is about to change.
+func (s *Driver) NoteChange(ref resource.Ref) {
+	if slices.ContainsFunc(unitSources, func(dir string) bool { return strings.HasPrefix(ref.Key(), dir) }) {
+		s.loaded, s.unitsChanged = false, true
+	}
+	if ref.Kind() == resource.KindPackage {
+		s.loaded = false
+	}
+}
+
+// LoadChangedUnits makes systemd load the unit files that this apply has changed, even if
+// it declares none of their units.
+func (s *Driver) LoadChangedUnits() {
+	if s.unitsChanged {
+		s.unitsChanged = false
+		_ = s.loadUnits() // the machine may not use systemd; otherwise the next start retries and reports the error
+	}
+}
+
+// connect returns a working connection to systemd. It reconnects if needed, as after an
+// upgrade of systemd.
+func (s *Driver) connect() (*dbus.Conn, error) {
+	if s.bus != nil && s.bus.Connected() {
+		return s.bus, nil
+	}
+	s.Close()
+	if _, err := os.Stat("/run/systemd/system"); err != nil {
+		return nil, errors.New("this machine was not started by systemd, the only supported service manager")
+	}
+	bus, err := dbus.NewSystemdConnectionContext(context.Background())
+	if err != nil {
+		return nil, fmt.Errorf("cannot connect to systemd at /run/systemd/private: %w", err)
+	}
+	s.bus = bus
+	return bus, nil
+}
+
+func (s *Driver) Close() {
+	if s.bus != nil {
+		s.bus.Close()
+		s.bus = nil
+	}
+}
+
+// A unit holds the properties that systemd reports for a unit.
+type unit struct {
+	id                    string   // the unit's own name, even if it was read by an alias
+	names                 []string // including aliases
+	accepts               bool     // a socket that starts one service for each connection
+	triggers              []string // the units that it activates
+	triggeredBy, wantedBy []string // the units that activate it, and those that depend on it
+	load, loadError       string
+	active, sub           string
+	file                  string // unit file state: enabled, static, …
+	stale, canReload      bool
+	invocation            []byte
+	serviceType, result   string
+	slice, cgroup         string
+	killMode              string
+	exitCode, exitStatus  int32
+	restarts              uint32 // by systemd, since the last explicit start
+	uptime                time.Duration
+	unmet                 string // the failed condition that made systemd skip the last start
+}
+
+// exitedCode is CLD_EXITED: the status is an exit status, not a signal.
+const exitedCode = 1
+
+// readUnit returns a unit's properties, or nil if it does not exist.
+func (s *Driver) readUnit(name string) (*unit, error) {
+	bus, err := s.connect()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	all, err := bus.GetAllPropertiesContext(ctx, name)
+	if err != nil {
+		return nil, fmt.Errorf("cannot get the state of %s from systemd: %w", name, err)
+	}
+	u := &unit{}
+	for key, to := range map[string]*string{
+		"Id": &u.id, "LoadState": &u.load, "ActiveState": &u.active, "SubState": &u.sub, "UnitFileState": &u.file,
+		"Result": &u.result, "Type": &u.serviceType, "Slice": &u.slice, "ControlGroup": &u.cgroup, "KillMode": &u.killMode,
+	} {
+		*to, _ = all[key].(string)
+	}
+	u.triggers, _ = all["Triggers"].([]string)
+	u.triggeredBy, _ = all["TriggeredBy"].([]string)
+	u.names, _ = all["Names"].([]string)
+	u.accepts, _ = all["Accept"].(bool)
+	u.stale, _ = all["NeedDaemonReload"].(bool)
+	u.canReload, _ = all["CanReload"].(bool)
+	u.invocation, _ = all["InvocationID"].([]byte)
+	for _, by := range []string{"WantedBy", "RequiredBy", "BoundBy", "UpheldBy"} {
+		units, _ := all[by].([]string)
+		u.wantedBy = append(u.wantedBy, units...)
+	}
+	u.restarts, _ = all["NRestarts"].(uint32)
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // cannot fail
+	started, _ := all["ActiveEnterTimestampMonotonic"].(uint64)
+	u.uptime = time.Duration(now.Nano()) - time.Duration(started)*time.Microsecond
+	u.exitCode, _ = all["ExecMainCode"].(int32)
+	u.exitStatus, _ = all["ExecMainStatus"].(int32)
+	if tried, _ := all["ConditionTimestamp"].(uint64); tried != 0 && all["ConditionResult"] == false {
+		u.unmet = firstUnmetCondition(all["Conditions"])
+	}
+	if cause, _ := all["LoadError"].([]any); len(cause) == 2 {
+		u.loadError, _ = cause[1].(string)
+	}
+	if u.load == "not-found" && u.active == "inactive" {
+		if pid, err := s.survivor(u); pid == "" {
+			return nil, err
+		}
+	}
+	return u, nil
+}
+
+// firstUnmetCondition returns the first failed condition, in unit file syntax. systemd
+// reports each condition as a name, two flags, a parameter and a result.
+func firstUnmetCondition(conditions any) string {
+	all, _ := conditions.([][]any)
+	for _, c := range all {
+		if len(c) != 5 {
+			continue
+		}
+		name, _ := c[0].(string)
+		not, _ := c[2].(bool)
+		of, _ := c[3].(string)
+		if went, _ := c[4].(int32); went < 0 {
+			return name + "=" + map[bool]string{true: "!"}[not] + of
+		}
+	}
+	return "a condition in its unit file"
+}
+
+// isEnabled reports whether the unit starts at boot. A unit generated from a SysV
+// script has no enablement state, and counts as enabled if another unit wants it.
+func (u *unit) isEnabled() bool {
+	return u.file == "enabled" || u.file == "generated" && len(u.wantedBy) > 0
+}
+
+func (u *unit) isRunning() bool {
+	return u.active == "active" || u.active == "reloading" || u.active == "refreshing"
+}
+
+// hasProcesses is like isRunning, but includes a unit that is starting or stopping.
+func (u *unit) hasProcesses() bool { return u.active != "inactive" && u.active != "failed" }
+
+// Read returns whether a service is enabled and running, and why it failed, if it did.
+func (s *Driver) Read(name string) (resource.State, error) {
+	u, err := s.readUnit(name)
+	blocked := isBlocked(name)
+	if u == nil && !blocked || err != nil {
+		return nil, err
+	}
+	state := resource.State{resource.FieldEnabled: resource.Blocked, resource.FieldRunning: resource.YesNo(u != nil && u.hasProcesses())}
+	if u != nil && !u.isRunning() {
+		if left, err := s.leftover(u); err != nil {
+			return nil, err
+		} else if left != "" {
+			state[resource.FieldLeftover] = left
+		}
+	}
+	if blocked {
+		return state, nil
+	}
+	state[resource.FieldEnabled], state[resource.FieldRunning] = resource.YesNo(u.isEnabled()), resource.YesNo(u.isRunning())
+	if u.isRunning() {
+		state[resource.FieldInstance] = hex.EncodeToString(u.invocation)
+		if u.restarts >= agent.CrashLoopRestarts && u.uptime < agent.CrashLoopUptime {
+			state[resource.FieldFailure] = fmt.Sprintf("its program keeps exiting, and systemd has restarted it %d times; see journalctl -u %s", u.restarts, name)
+		}
+	} else if u.active == "failed" || strings.HasPrefix(u.sub, "auto-restart") {
+		state[resource.FieldFailure] = u.failure()
+	}
+	return state, nil
+}
+
+// Put makes a service match its declaration.
+func (s *Driver) Put(r *resource.Service) error {
+	enabled := r.Enabled == nil || *r.Enabled
+	if u, _ := s.readUnit(r.Name); u != nil && u.id != r.Name && u.isEnabled() && !enabled {
+		return fmt.Errorf("%s is an alias, which disabling may delete; declare %s instead", r.Name, u.id)
+	}
+	if err := s.unblock(r.Name); err != nil {
+		return err
+	}
+	return s.setState(r.Name, enabled, r.Running == nil || *r.Running)
+}
+
+// Restore returns an adopted service to its original state.
+func (s *Driver) Restore(name string, found resource.State) error {
+	if err := s.unblock(name); err != nil {
+		return err
+	}
+	return s.setState(name, found[resource.FieldEnabled] == resource.Yes, found[resource.FieldRunning] == resource.Yes)
+}
+
+// Stop stops and disables a service. It keeps the unit file. A paused service stays blocked
+// only if another unit may start it.
+func (s *Driver) Stop(name string) error {
+	u, err := s.readUnit(name)
+	if u != nil {
+		err = s.setState(name, false, false)
+	}
+	if err != nil || !isBlocked(name) {
+		return err
+	}
+	if u, err = s.readUnit(name); err != nil || u != nil && s.hasStarter(u) {
+		return err
+	}
+	return s.unblock(name)
+}
+
+// Halt stops a service without disabling it.
+func (s *Driver) Halt(name string) error {
+	u, err := s.readUnit(name)
+	if u == nil || err != nil {
+		return err
+	}
+	return s.setState(name, u.isEnabled(), false)
+}
+
+func (s *Driver) setState(name string, enabled, running bool) error {
+	u, err := s.readFreshUnit(name)
+	if err != nil {
+		return err
+	}
+	name = u.id // disabling a unit deletes its aliases
+	if enabled || running {
+		if err := u.checkUsable(name); err != nil {
+			return err
+		}
+	}
+	if enabled != u.isEnabled() {
+		if err := s.setEnabled(name, enabled, u); err != nil {
+			return err
+		}
+	}
+	switch {
+	case running && !u.isRunning():
+		if holder := s.socketHolder(u); holder != nil {
+			return fmt.Errorf("systemd cannot start %s while %s is running; stop that first", name, holder.id)
+		}
+		return s.start(u)
+	case !running && u.hasProcesses():
+		if err := s.runJob(name, "stop", s.bus.StopUnitContext); err != nil {
+			return err
+		}
+		s.awaitExit(u)
+		// A service that runs only because of the socket would keep its port open.
+		if holder := s.socketHolder(u); holder != nil && !holder.isEnabled() && s.declarationOf(holder) == nil {
+			return s.runJob(holder.id, "stop", s.bus.StopUnitContext)
+		}
+	}
+	return nil
+}
+
+// socketHolder returns the running service that a socket unit activates, or nil.
+func (s *Driver) socketHolder(socket *unit) *unit {
+	if path.Ext(socket.id) != ".socket" || len(socket.triggers) != 1 || socket.accepts {
+		return nil
+	}
+	if u, _ := s.readUnit(socket.triggers[0]); u != nil && u.isRunning() {
+		return u
+	}
+	return nil
+}
+
+// readFreshUnit returns a unit as currently defined on disk.
+func (s *Driver) readFreshUnit(name string) (*unit, error) {
+	u, err := s.readUnit(name)
+	if err != nil || u != nil && !u.stale && s.loaded {
+		return u, err
+	}
+	if err := s.loadUnits(); err != nil {
+		return nil, err
+	}
+	if u, err = s.readUnit(name); err == nil && u == nil {
+		err = fmt.Errorf("this machine has no unit %s; declare its package or unit file before the service", name)
+	}
+	return u, err
+}
+
+// loadUnits makes systemd reread all unit files, as systemctl daemon-reload does.
+func (s *Driver) loadUnits() error {
+	bus, err := s.connect()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), reloadTimeout)
+	defer cancel()
+	if err := bus.ReloadContext(ctx); err != nil {
+		return fmt.Errorf("cannot reload systemd's unit files: %w", err)
+	}
+	s.loaded, s.unitsChanged = true, false
+	return nil
+}
+
+// checkUsable returns an error if the unit cannot be started at all.
+func (u *unit) checkUsable(name string) error {
+	switch u.load {
+	case "loaded":
+		return nil
+	case "masked":
+		return fmt.Errorf("%s is masked, and the agent does not override that; run systemctl unmask %s", name, name)
+	}
+	return fmt.Errorf("systemd cannot use the unit file of %s (%s): %s", name, u.load, u.loadError)
+}
+
+// setEnabled enables or disables a service at boot.
+func (s *Driver) setEnabled(name string, yes bool, u *unit) error {
+	if u.file == "generated" { // a SysV script, which only systemctl can enable
+		word := map[bool]string{true: "enable", false: "disable"}[yes]
+		out, err := tool.Run([]string{"systemctl", "--no-ask-password", word, name}, callTimeout, nil)
+		return tool.WithOutput(err, out)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	if !yes {
+		// systemd also deletes the link to a unit file outside its directories.
+		link := "/etc/systemd/system/" + name
+		target, _ := os.Readlink(link)
+		if _, err := s.bus.DisableUnitFilesContext(ctx, []string{name}, false); err != nil {
+			return fmt.Errorf("cannot disable %s: %w", name, err)
+		}
+		if target != "" {
+			if err := os.Symlink(target, link); err != nil && !errors.Is(err, os.ErrExist) {
+				return fmt.Errorf("cannot keep the link to the unit file of %s: %w", name, err)
+			}
+		}
+		return s.loadUnits()
+	}
+	may, _, err := s.bus.EnableUnitFilesContext(ctx, []string{name}, false, false)
+	if err != nil {
+		return fmt.Errorf("cannot enable %s: %w", name, err)
+	}
+	if !may && u.file != "indirect" {
+		return fmt.Errorf("cannot enable %s: its unit file has no [Install] section, so it starts only when another unit wants it; declare \"enabled\": false, or declare the unit that wants it", name)
+	}
+	return s.loadUnits()
+}
+
+// Restart restarts a service with its current unit file.
+func (s *Driver) Restart(name string) error {
+	u, err := s.readFreshUnit(name)
+	if err == nil {
+		err = u.checkUsable(name)
+	}
+	if err != nil {
+		return err
+	}
+	if s.mayOutliveStop(u) {
+		if err := s.Halt(name); err != nil {
+			return err
+		}
+		return s.setState(name, u.isEnabled(), true)
+	}
+	err = s.runJob(name, "restart", s.bus.RestartUnitContext)
+	if err == nil {
+		return nil
+	}
+	holder := s.socketHolder(u)
+	if holder == nil {
+		return err
+	}
+	// systemd does not open a socket while its service still has the old one.
+	if err := s.runJob(holder.id, "stop", s.bus.StopUnitContext); err != nil {
+		return err
+	}
+	return errors.Join(s.runJob(name, "start", s.bus.StartUnitContext), s.runJob(holder.id, "start", s.bus.StartUnitContext))
+}
+
+// Reload makes a running service reread its configuration.
+func (s *Driver) Reload(name string) error {
+	u, err := s.readFreshUnit(name)
+	if err != nil {
+		return err
+	}
+	if !u.canReload {
+		return fmt.Errorf("%s does not support reloading; use restart_on instead of reload_on", name)
+	}
+	return s.runJob(name, "reload", s.bus.ReloadUnitContext)
+}
+
+// runJob runs one systemd job on a unit and waits for the result.
+func (s *Driver) runJob(name, what string, call func(context.Context, string, string, chan<- string) (int, error)) error {
+	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
+	defer cancel()
+	if what == "start" || what == "restart" {
+		// Earlier failures count towards the unit's start limit, which would refuse even a
+		// corrected version. The call fails if the unit is not loaded, and then has no count.
+		_ = s.bus.ResetFailedUnitContext(ctx, name)
+	}
+	ended := make(chan string, 1)
+	if _, err := call(ctx, name, "replace", ended); err != nil {
+		return fmt.Errorf("systemd cannot %s %s: %w", what, name, err)
+	}
+	result := ""
+	select {
+	case result = <-ended:
+	case <-ctx.Done():
+		return fmt.Errorf("%s: the %s job did not finish within %v; see systemctl list-jobs", name, what, jobTimeout)
+	}
+	if what == "stop" && result == "done" {
+		return nil
+	}
+	u, err := s.awaitSettled(name, result)
+	switch {
+	case err != nil:
+		return err
+	case u == nil:
+		return fmt.Errorf("%s disappeared after its %s", name, what)
+	case result == "done" && u.isRunning():
+		return nil
+	}
+	return u.jobError(name, what, result)
+}
+
+// awaitSettled watches a unit after a job. It returns as soon as the unit stops
+// running, or after serviceSettle.
+func (s *Driver) awaitSettled(name, result string) (u *unit, err error) {
+	for until := time.Now().Add(serviceSettle); ; time.Sleep(serviceSettle / 10) {
+		u, err = s.readUnit(name)
+		if err != nil || u == nil || result != "done" || !u.isRunning() || time.Now().After(until) {
+			return u, err
+		}
+		if !slices.Contains([]string{"simple", "exec", "idle"}, u.serviceType) {
+			return u, nil // the service has signaled readiness itself
+		}
+	}
+}
+
+// resultReasons explains systemd's service results.
+var resultReasons = map[string]string{
+	"exit-code": "its program failed", "signal": "its program was killed by a signal", "core-dump": "its program crashed",
+	"timeout": "it timed out", "watchdog": "it stopped answering its watchdog", "oom-kill": "the machine ran out of memory",
+	"start-limit-hit": "it failed too often in a short time",
+	"resources":       "systemd could not set up its resources", "protocol": "it did not signal readiness", "condition": "a condition in its unit file is not met",
+}
+
+// failure explains why a unit stopped running.
+func (u *unit) failure() string {
+	reason := cmp.Or(resultReasons[u.result], "its program exited")
+	switch {
+	case u.exitCode == exitedCode && u.exitStatus != 0:
+		return fmt.Sprintf("%s (exit status %d)", reason, u.exitStatus)
+	case u.exitCode > exitedCode:
+		return fmt.Sprintf("%s (signal %d, %s)", reason, u.exitStatus, unix.SignalName(unix.Signal(u.exitStatus)))
+	}
+	return reason
+}
+
+// jobError explains why a unit is not in the expected state after a job.
+func (u *unit) jobError(name, what, result string) error {
+	b := &strings.Builder{}
+	fmt.Fprintf(b, "%s: the %s", name, what)
+	switch {
+	case result == "dependency":
+		b.WriteString(" failed because a unit that it needs did not start")
+	case result == "skipped":
+		b.WriteString(" was skipped: a condition in its unit file is not met")
+	case result == "done" && u.active == "inactive" && u.unmet != "":
+		fmt.Fprintf(b, " was skipped because %s is not met on this machine", u.unmet)
+	case result == "done" && u.active == "inactive" && u.serviceType == "oneshot":
+		b.WriteString(" succeeded, but the unit never stays running (Type=oneshot without RemainAfterExit); declare \"running\": false, or declare its timer")
+	case result == "done" && u.active == "inactive":
+		b.WriteString(" succeeded, but then its program exited")
+	case result == "canceled":
+		b.WriteString(" was canceled by another process")
+	default:
+		b.WriteString(" failed")
+		if !u.isRunning() {
+			b.WriteString(": " + u.failure())
+		}
+	}
+	fmt.Fprintf(b, "; the unit is now %s (%s). See journalctl -u %s", u.active, u.sub, name)
+	return errors.New(b.String())
+}

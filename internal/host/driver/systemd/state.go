@@ -1,0 +1,60 @@
+package systemd
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/tool"
+)
+
+// RunStates reads all units with one command.
+func RunStates(names []string, timeout time.Duration) ([]agent.RunState, error) {
+	out := &tool.Tail{Limit: 1024 * (len(names) + 1)}
+	command := []string{"systemctl", "show", "--property=LoadState,ActiveState,SubState,Type,Result,ExecMainCode,ExecMainStatus,InvocationID,NRestarts", "--"}
+	if err := tool.RunTo(out, append(command, names...), timeout, nil); err != nil {
+		return nil, tool.WithOutput(err, out.String())
+	}
+	return parseUnitStates(names, out.String())
+}
+
+// parseUnitStates parses the output of systemctl show, which has one paragraph per unit.
+func parseUnitStates(names []string, output string) ([]agent.RunState, error) {
+	paragraphs := strings.Split(strings.TrimSpace(output), "\n\n")
+	if len(paragraphs) != len(names) {
+		return nil, fmt.Errorf("systemctl described %d units instead of %d", len(paragraphs), len(names))
+	}
+	all := make([]agent.RunState, len(names))
+	for i, text := range paragraphs {
+		p := map[string]string{}
+		for line := range strings.SplitSeq(text, "\n") {
+			name, value, _ := strings.Cut(line, "=")
+			p[name] = value
+		}
+		all[i] = agent.RunState{Problem: unitProblem(names[i], p), Instance: p["InvocationID"] + "/" + p["NRestarts"]}
+	}
+	return all, nil
+}
+
+// unitProblem returns why a unit with the properties p is not running, or "" if it is.
+func unitProblem(name string, p map[string]string) string {
+	u := unit{active: p["ActiveState"]}
+	failed := cmp.Or(p["Result"], "success") != "success"
+	code, _ := strconv.Atoi(p["ExecMainCode"]) // absent for units other than services
+	switch {
+	case u.isRunning(), p["Type"] == "oneshot" && u.active == "inactive" && !failed:
+		return ""
+	case p["LoadState"] == "not-found":
+		return name + " does not exist"
+	case failed && p["Result"] == "exit-code" && code == exitedCode:
+		return fmt.Sprintf("%s failed (exit %s)", name, p["ExecMainStatus"])
+	case failed && p["Result"] == "signal":
+		return fmt.Sprintf("%s failed (signal %s)", name, p["ExecMainStatus"])
+	case failed:
+		return fmt.Sprintf("%s failed (%s)", name, p["Result"])
+	}
+	return fmt.Sprintf("%s is %s (%s)", name, u.active, p["SubState"])
+}

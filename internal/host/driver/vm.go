@@ -1,0 +1,50 @@
+package driver
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/download"
+	"muster.internal/internal/host/vm"
+)
+
+var diskImageLimits = download.Limits{Bytes: 64 << 30, Idle: download.DefaultLimits.Idle, Total: time.Hour}
+
+// NewGuestHost returns the virtual machines of an agent with the given state directory.
+func NewGuestHost(stateDir string) *vm.Host {
+	return vm.NewHost(stateDir, func(w io.Writer, url, hash string) error { return download.Verified(w, url, hash, diskImageLimits) })
+}
+
+// A vmDriver adds what the declaration says about a guest.
+type vmDriver struct {
+	*vm.Host
+	declaration *resource.Declaration
+}
+
+func (d *vmDriver) put(r *resource.Resource) error {
+	placement := ""
+	for _, w := range d.declaration.Workloads {
+		if slices.Contains(w.Resources, r.Ref()) {
+			placement = w.ID
+		}
+	}
+	return d.Put(r.VM, placement)
+}
+
+func (d *vmDriver) restart(name string) error {
+	r := d.declaration.Find(resource.NewRef(resource.KindVM, name))
+	if r == nil || r.VM == nil {
+		return fmt.Errorf("cannot restart the guest %s: it is not declared", name)
+	}
+	return d.Restart(r.VM)
+}
+
+func (d *vmDriver) pause(name string) error {
+	if state, err := d.Read(name); err == nil && state == nil {
+		return nil // Halt would create a record
+	}
+	return d.Halt(name)
+}

@@ -1,0 +1,70 @@
+package hardware
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/tool"
+)
+
+// WatchDevices signals changed whenever an entry appears in or leaves one of dirs, until ctx is
+// done. It skips directories that cannot be watched, so the caller must poll as well.
+func WatchDevices(ctx context.Context, changed chan<- struct{}, dirs ...string) {
+	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+	if err != nil {
+		return
+	}
+	for _, dir := range dirs {
+		unix.InotifyAddWatch(fd, dir, unix.IN_CREATE|unix.IN_DELETE|unix.IN_MOVE)
+	}
+	events := os.NewFile(uintptr(fd), "inotify")
+	context.AfterFunc(ctx, func() { events.Close() })
+	go func() {
+		for buffer := make([]byte, 4096); ; {
+			if _, err := events.Read(buffer); err != nil {
+				return
+			}
+			select {
+			case changed <- struct{}{}:
+			default:
+			}
+		}
+	}()
+}
+
+// StorageState returns the attached disks, and a text that changes when one of them is added,
+// removed, resized, updated or taken offline, or when the state of the ZFS pool changes. It
+// opens no disk.
+func (m *System) StorageState() (disks []api.Disk, state string) {
+	disks, _ = ReadDisks(m.Sys, m.Proc, m.Dev) // the inventory reports the error
+	var b strings.Builder
+	for _, d := range disks {
+		name := path.Base(d.Path)
+		fmt.Fprintln(&b, deviceKey(d), d.Size, diskFirmware(m.Sys, name), ReadAttribute(m.Sys, path.Join("block", name, "device/state")))
+	}
+	return disks, b.String() + m.zfsState()
+}
+
+// deviceKey identifies a disk for as long as it stays attached.
+func deviceKey(d api.Disk) string { return d.Path + " " + d.PreciseIdentity() }
+
+// zfsState returns a word such as ONLINE or DEGRADED, or "" if no pool is imported. ZFS gives
+// up on a disk that is still attached if it has too many errors.
+func (m *System) zfsState() string {
+	if state, err := fs.ReadFile(m.Proc, path.Join("spl/kstat/zfs", api.PoolName, "state")); err == nil {
+		return string(state)
+	}
+	if _, err := os.Stat(path.Join(m.Root, "var/run/zfs/zfs_socket")); err != nil { // of zfs-fuse
+		return ""
+	}
+	state, _ := tool.Run([]string{"zpool", "list", "-H", "-o", "health", api.PoolName}, 10*time.Second, nil)
+	return state
+}

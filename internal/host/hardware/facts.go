@@ -1,0 +1,75 @@
+package hardware
+
+import (
+	"io/fs"
+	"os"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+)
+
+// Facts reads the machine's firmware identity, memory and NICs. The caller adds the
+// disks, the public key and the agent version.
+func (m *System) Facts() (inventory.Facts, error) {
+	f := factsFrom(m.Sys, m.Proc, os.DirFS("/"))
+	if host, err := os.Hostname(); err == nil && host != "(none)" {
+		f.Hostname = host
+	}
+	all := physicalNICs(m.Sys)
+	f.MACs = m.permanentMACs(slices.DeleteFunc(slices.Clone(all), func(n string) bool { return !identifiesMachine(m.Sys, n) }))
+	named := f.MACs
+	if len(named) == 0 { // a poor address is better than none for deriving a name
+		named = m.permanentMACs(all)
+	}
+	if f.UUID == "" && len(named) > 0 {
+		// Derive a UUID from the first NIC's address, as some firmware does.
+		f.UUID = "00000000-0000-0000-0000-" + strings.ReplaceAll(named[0], ":", "")
+	}
+	if f.Hostname == "" && len(named) > 0 {
+		f.Hostname = strings.ReplaceAll(named[0], ":", "-")
+	}
+	if m.UUID == "" && inventory.SharedUUID(f.UUID) && len(named) > 0 {
+		// The firmware's UUID is a vendor default. The booter normally assigns a
+		// replacement, but a machine that was not netbooted must derive its own.
+		if own, ok := inventory.BuiltinShared().DeriveUUID(f.Serial, named[0]); ok {
+			f.UUID = own
+		}
+	}
+	if m.UUID == "" {
+		uuid, err := api.ParseUUID(f.UUID)
+		if err != nil {
+			return f, err
+		}
+		m.UUID = uuid
+	}
+	f.UUID = m.UUID
+	return f, nil
+}
+
+func factsFrom(sys, proc, root fs.FS) inventory.Facts {
+	dmi := func(name string) string { return ReadAttribute(sys, "class/dmi/id/"+name) }
+	f := inventory.Facts{
+		Manufacturer: dmi("sys_vendor"), Product: dmi("product_name"), Serial: inventory.RealSerial(dmi("product_serial")),
+		CPUs: int64(runtime.NumCPU()), Firmware: "bios",
+	}
+	if uuid, err := api.ParseUUID(dmi("product_uuid")); err == nil {
+		f.UUID = uuid
+	} else if id := ReadAttribute(root, "etc/machine-id"); len(id) == 32 {
+		f.UUID, _ = api.ParseUUID(id[:8] + "-" + id[8:12] + "-" + id[12:16] + "-" + id[16:20] + "-" + id[20:])
+	}
+	if _, err := fs.Stat(sys, "firmware/efi"); err == nil {
+		f.Firmware = "uefi"
+	}
+	b, _ := fs.ReadFile(proc, "meminfo")
+	for line := range strings.Lines(string(b)) {
+		if w := strings.Fields(line); len(w) > 1 && w[0] == "MemTotal:" {
+			kib, _ := strconv.ParseInt(w[1], 10, 64)
+			f.MemoryMiB = kib >> 10
+		}
+	}
+	return f
+}

@@ -1,0 +1,167 @@
+package hardware
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/lldp"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const (
+	// neighborHold is the least time between two changes of a NIC's neighbor, each of which is a
+	// report to the control plane.
+	neighborHold = 30 * time.Second
+	// framePause follows each frame. In a flood, the kernel drops the rest.
+	framePause = 100 * time.Millisecond
+)
+
+// A NeighborWatcher listens for the LLDP announcements of switches. It sends nothing.
+type NeighborWatcher struct {
+	// Changed receives a value when a NIC has a new neighbor.
+	Changed chan struct{}
+
+	ctx context.Context
+	m   *System
+
+	mu    sync.Mutex
+	ports map[int]*switchPort // by interface index
+}
+
+// A switchPort is what one NIC has received.
+type switchPort struct {
+	neighbor         api.Neighbor
+	changed, expires time.Time
+	stop             context.CancelFunc // ends the listening
+}
+
+// observe records an announcement, and reports whether the neighbor has changed. While one
+// neighbor keeps announcing itself, another on the same cable does not replace it.
+func (p *switchPort) observe(n api.Neighbor, ttl time.Duration, now time.Time) (changed bool) {
+	same := n.Chassis == p.neighbor.Chassis && n.Port == p.neighbor.Port
+	if changed = n != p.neighbor && now.Sub(p.changed) >= neighborHold && ttl > 0 && (same || now.After(p.expires)); changed {
+		p.neighbor, p.changed = n, now
+	}
+	if same || changed {
+		p.expires = now.Add(min(max(ttl, neighborHold), 20*neighborHold))
+	}
+	return changed
+}
+
+// WatchNeighbors returns a watcher that works until ctx is done.
+func (m *System) WatchNeighbors(ctx context.Context) *NeighborWatcher {
+	return &NeighborWatcher{Changed: make(chan struct{}, 1), ctx: ctx, m: m, ports: map[int]*switchPort{}}
+}
+
+// Annotate returns a copy of nics with the neighbors that are known. It begins to listen on NICs
+// that it has not seen before, stops on those that are gone, and never waits.
+func (w *NeighborWatcher) Annotate(nics []api.NIC) []api.NIC {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	nics = slices.Clone(nics)
+	gone := maps.Clone(w.ports) // a NIC that returns, like a BMC's after its reset, has a new index
+	for i := range nics {
+		nics[i].Neighbor = nil
+		index, err := strconv.Atoi(ReadAttribute(w.m.Sys, path.Join("class/net", nics[i].Name, "ifindex")))
+		if err != nil {
+			continue
+		}
+		delete(gone, index)
+		if p := w.ports[index]; p == nil {
+			ctx, stop := context.WithCancel(w.ctx)
+			w.ports[index] = &switchPort{stop: stop}
+			if err := w.listen(ctx, index, w.ports[index]); err != nil && !errors.Is(err, fs.ErrPermission) {
+				w.m.Log.Warn("cannot listen for LLDP; the inventory will not name this NIC's switch", "nic", nics[i].Name, "error", err)
+			}
+		} else if time.Now().Before(p.expires) {
+			nics[i].Neighbor = new(p.neighbor)
+		}
+	}
+	for index, p := range gone {
+		p.stop()
+		delete(w.ports, index)
+	}
+	return nics
+}
+
+// listen binds a socket to the NIC itself, so that it also receives as a member of a bond or bridge.
+func (w *NeighborWatcher) listen(ctx context.Context, index int, p *switchPort) error {
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	group := unix.PacketMreq{Ifindex: int32(index), Type: unix.PACKET_MR_MULTICAST, Alen: uint16(len(lldp.NearestBridge))}
+	copy(group.Address[:], lldp.NearestBridge[:])
+	protocol := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, lldp.EtherType))
+	if err := errors.Join(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10), unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: protocol, Ifindex: index}),
+		unix.SetsockoptPacketMreq(fd, unix.SOL_PACKET, unix.PACKET_ADD_MEMBERSHIP, &group)); err != nil {
+		unix.Close(fd)
+		return err
+	}
+	socket := os.NewFile(uintptr(fd), "lldp")
+	context.AfterFunc(ctx, func() { socket.Close() })
+	go func() {
+		for frame := make([]byte, 1514); ctxtime.Sleep(ctx, framePause) == nil; {
+			size, _ := socket.Read(frame) // it fails once each time that the link goes down
+			n, ttl, err := lldp.Parse(frame[:size])
+			if err != nil {
+				continue
+			}
+			w.mu.Lock()
+			changed := p.observe(n, ttl, time.Now())
+			w.mu.Unlock()
+			if changed {
+				select {
+				case w.Changed <- struct{}{}:
+				default:
+				}
+			}
+		}
+	}()
+	return nil
+}
+
+// RaiseIdleNICs brings up the NICs that are down, so that switches announce themselves on them.
+// They neither answer ARP nor accept IP packets, which would divert the boot NIC's traffic and
+// expose the machine to other networks. It is only for a machine that reboots before it serves.
+func (m *System) RaiseIdleNICs(nics []api.NIC) {
+	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return
+	}
+	defer unix.Close(s)
+	for _, n := range nics {
+		if err := raiseIdleNIC(s, n.Name); err != nil {
+			m.Log.Warn("cannot bring up a NIC; the inventory will not name its switch", "nic", n.Name, "error", err)
+		}
+	}
+}
+
+func raiseIdleNIC(s int, nic string) error {
+	r, err := unix.NewIfreq(nic)
+	if err != nil {
+		return err
+	}
+	if err := unix.IoctlIfreq(s, unix.SIOCGIFFLAGS, r); err != nil || r.Uint16()&unix.IFF_UP != 0 {
+		return err
+	}
+	for _, setting := range []string{"ipv4/conf/" + nic + "/rp_filter", "ipv6/conf/" + nic + "/disable_ipv6"} {
+		if err := os.WriteFile("/proc/sys/net/"+setting, []byte("1"), 0); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	r.SetUint16(r.Uint16() | unix.IFF_UP | unix.IFF_NOARP)
+	return unix.IoctlIfreq(s, unix.SIOCSIFFLAGS, r)
+}

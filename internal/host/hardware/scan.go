@@ -1,0 +1,71 @@
+package hardware
+
+import (
+	"errors"
+	"io/fs"
+	"path"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/host/ondisk"
+)
+
+// ScanDisks reads every disk and its contents without opening any pool.
+func (m *System) ScanDisks() ([]api.Disk, error) { return m.scanDisks(ContentCache{}) }
+
+func (m *System) scanDisks(cache ContentCache) ([]api.Disk, error) {
+	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
+	if err != nil {
+		return nil, err
+	}
+	for i := range disks {
+		if m.IsErasing != nil && m.IsErasing(disks[i]) {
+			disks[i].Contents = append(disks[i].Contents, api.Content{Kind: disklayout.ContentHidden, Name: "it is being erased"})
+			continue
+		}
+		found, err := cache.read(m.Sys, disks[i])
+		if err != nil { // one bad disk must not hide the others
+			m.Log.Warn("cannot read disk", "disk", disks[i].Path, "which", disks[i].Describe(), "reason", err)
+			found = []api.Content{{Kind: disklayout.ContentHidden, Name: errorWithoutPath(err)}}
+		}
+		disks[i].Contents = append(disks[i].Contents, found...)
+	}
+	return disks, nil
+}
+
+// errorWithoutPath returns the text of err without the device path, which may change at
+// the next boot.
+func errorWithoutPath(err error) string {
+	var p *fs.PathError
+	if errors.As(err, &p) {
+		err = p.Err
+	}
+	return err.Error()
+}
+
+// A ContentCache holds the contents of hard disks by deviceKey, so that an inventory need not
+// wake a disk that nothing has written to since the last one.
+type ContentCache map[string]cachedContents
+
+type cachedContents struct {
+	written  string // sectors written and discarded before the contents were read
+	contents []api.Content
+}
+
+func (c ContentCache) read(sys fs.FS, d api.Disk) ([]api.Content, error) {
+	dir := path.Join("block", path.Base(d.Path))
+	stat := strings.Fields(ReadAttribute(sys, path.Join(dir, "stat")))
+	if d.SSD || d.Remote || len(stat) < 14 || ReadAttribute(sys, path.Join(dir, "queue/iostats")) != "1" {
+		return ondisk.ReadContents(d.Path, d.Size)
+	}
+	written := stat[6] + " " + stat[13]
+	if last := c[deviceKey(d)]; last.written == written {
+		return last.contents, nil
+	}
+	contents, err := ondisk.ReadContents(d.Path, d.Size)
+	if err == nil {
+		c[deviceKey(d)] = cachedContents{written, contents}
+	}
+	return contents, err
+}

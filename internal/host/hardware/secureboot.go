@@ -1,0 +1,31 @@
+package hardware
+
+import (
+	"io/fs"
+
+	"muster.internal/api"
+)
+
+// efiGlobalVariable is the vendor of the variables that UEFI 2.10, §3.3 defines.
+const efiGlobalVariable = "8be4df61-93ca-11d2-aa0d-00e098032b8c"
+
+// secureBootState reads the firmware's SecureBoot variable. It returns "" if the variables
+// cannot be read.
+func secureBootState(sys fs.FS) api.SecureBootState {
+	if !Exists(sys, "firmware/efi") {
+		if Exists(sys, "firmware/dmi") {
+			return api.SecureBootOff
+		}
+		return "" // a container hides the firmware
+	}
+	// A variable's value follows four bytes of attributes.
+	if b, err := fs.ReadFile(sys, "firmware/efi/efivars/SecureBoot-"+efiGlobalVariable); err == nil && len(b) == 5 && b[4] == 1 {
+		return api.SecureBootOn
+	} else if err == nil {
+		return api.SecureBootOff
+	}
+	if others, _ := fs.ReadDir(sys, "firmware/efi/efivars"); len(others) > 0 {
+		return api.SecureBootOff // the firmware lacks the feature
+	}
+	return ""
+}

@@ -1,0 +1,85 @@
+package hosttest
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// cachedDebian returns a cached Debian root directory with additional packages.
+func cachedDebian(t *testing.T, name, packages string) string {
+	t.Helper()
+	cache := os.Getenv("MUSTER_LAB_CACHE")
+	if cache == "" {
+		dir, err := os.UserCacheDir()
+		if err != nil {
+			t.Fatal(err)
+		}
+		cache = filepath.Join(dir, "muster")
+	}
+	root := filepath.Join(cache, name)
+	if _, err := os.Stat(root); err == nil {
+		return root
+	}
+	RequirePrograms(t, "mmdebstrap")
+	if err := os.MkdirAll(cache, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	made := filepath.Join(cache, fmt.Sprint(name, ".", os.Getpid())) // another package's tests may be building it concurrently
+	defer os.RemoveAll(made)
+	out, err := exec.Command("mmdebstrap", "--variant=minbase", "--include="+packages, "bookworm", made).CombinedOutput()
+	if err != nil {
+		t.Fatalf("mmdebstrap: %v: %s", err, out)
+	}
+	if err := os.Rename(made, root); err != nil && !errors.Is(err, fs.ErrExist) {
+		t.Fatal(err)
+	}
+	return root
+}
+
+// InContainer boots a cached Debian with systemd in a container, and runs one test of
+// this binary inside. The test's package must be directly below internal/host/driver.
+func InContainer(t *testing.T, name, packages, test string) {
+	if os.Getenv("MUSTER_LAB") == "" {
+		t.Skip("starts a system in a container: set MUSTER_LAB=1 to run it")
+	}
+	if os.Getuid() != 0 {
+		t.Skip("starts a system in a container, which needs root")
+	}
+	RequirePrograms(t, "systemd-nspawn")
+	root, shared := cachedDebian(t, name, packages), t.TempDir()
+	unit := "[Service]\nType=oneshot\nEnvironment=MUSTER_INSIDE=1\nStandardOutput=file:/shared/log\nStandardError=inherit\n" +
+		"ExecStart=/shared/test -test.run ^" + test + "$ -test.v\n" +
+		"ExecStopPost=/bin/sh -c 'echo $EXIT_STATUS >/shared/status; systemctl --no-block poweroff'\n"
+	if err := os.WriteFile(filepath.Join(shared, "inside.service"), []byte(unit), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	program, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command("cp", program, filepath.Join(shared, "test")).CombinedOutput(); err != nil {
+		t.Fatalf("%s", out)
+	}
+	boot := exec.Command("../../../../scripts/nspawn", "-b", "-D", root, "--volatile=overlay", "--private-network", "--console=read-only",
+		fmt.Sprintf("--machine=muster-%d", os.Getpid()), "--bind="+shared+":/shared", "--bind-ro="+shared+"/inside.service:/etc/systemd/system/inside.service", "systemd.wants=inside.service")
+	response := &bytes.Buffer{}
+	boot.Stdout, boot.Stderr = response, response
+	boot.WaitDelay = 10 * time.Second
+	late := time.AfterFunc(5*time.Minute, func() { boot.Process.Kill() })
+	err = boot.Run()
+	late.Stop()
+	log, _ := os.ReadFile(filepath.Join(shared, "log"))
+	status, e := os.ReadFile(filepath.Join(shared, "status"))
+	t.Logf("%s", log)
+	if strings.TrimSpace(string(status)) != "0" || !strings.Contains(string(log), "--- PASS: "+test) {
+		t.Fatalf("%v, %v, status %q\n%s", err, e, status, response)
+	}
+}

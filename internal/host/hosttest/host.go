@@ -1,0 +1,65 @@
+// Package hosttest holds the test helpers that the packages below internal/host share.
+package hosttest
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/state"
+)
+
+// A Host applies declarations with the real drivers and a real ledger.
+type Host struct {
+	*testing.T
+	dir       *state.Dir
+	Ledger    *state.Ledger
+	resources func(originals string) (agent.Resources, error)
+	Root      string // agent.Work.Root
+}
+
+// NewHost returns a host with an empty ledger. It calls resources for each apply.
+func NewHost(t *testing.T, resources func(originals string) (agent.Resources, error)) *Host {
+	t.Helper()
+	dir, err := state.Open(t.TempDir(), 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ledger, err := dir.Ledger()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ledger.Close(); dir.Close() })
+	return &Host{T: t, dir: dir, Ledger: ledger, resources: resources}
+}
+
+// Apply applies resources in YAML's flow style. Each line of the report, formatted as
+// "OUTCOME ACTION: REASON", must contain the corresponding text of want.
+func (h *Host) Apply(resources string, want ...string) {
+	h.Helper()
+	d, err := resource.Parse("test", []byte("resources: ["+resources+"]"))
+	if err != nil {
+		h.Fatal(err)
+	}
+	drivers, err := h.resources(h.dir.Originals())
+	if err != nil {
+		h.Fatal(err)
+	}
+	report, err := agent.Apply(agent.Work{Declaration: &d, Root: h.Root}, drivers, h.Ledger)
+	var got []string
+	matches := err == nil && len(report.Lines) == len(want)
+	for i, l := range report.Lines {
+		line := fmt.Sprintf("%s: %s", strings.TrimSpace(string(l.Outcome)+" "+l.Action), l.Reason)
+		matches = matches && strings.Contains(line, want[i]) && len(line) < 350 && !l.Drift == !strings.Contains(want[i], "outside")
+		got = append(got, string(l.Ref)+" "+line)
+	}
+	if !matches {
+		h.Fatalf("%s: error %v, report\n%s\nwant\n%s", resources, err, strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+	h.Log(strings.Join(got, "\n"))
+}
+
+// TakeAbsent holds the fields with which a resource removes what the agent did not create.
+const TakeAbsent = "absent: true, adopt: true, resolve: take"

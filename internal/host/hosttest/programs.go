@@ -1,0 +1,51 @@
+package hosttest
+
+import (
+	"os"
+	"os/exec"
+	"testing"
+
+	"muster.internal/internal/testbed"
+)
+
+// RequirePrograms ends the test if one of the programs is not installed.
+func RequirePrograms(t *testing.T, programs ...string) {
+	t.Helper()
+	for _, p := range programs {
+		if _, err := exec.LookPath(p); err != nil {
+			testbed.Missing(t, "needs %s; run scripts/packages", p)
+		}
+	}
+}
+
+// MustRun runs a program, and ends the test if it fails.
+func MustRun(t testing.TB, name string, args ...string) {
+	t.Helper()
+	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
+		t.Fatalf("%s %q: %v\n%s", name, args, err, out)
+	}
+}
+
+// SparseFile creates an empty file of the given size, and returns its path.
+func SparseFile(t testing.TB, path string, size int64) string {
+	t.Helper()
+	f, err := os.Create(path)
+	if err == nil {
+		err = f.Truncate(size)
+	}
+	if err == nil {
+		err = f.Close()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// Sh runs a shell script, and ends the test if a command fails.
+func Sh(t *testing.T, script string) {
+	t.Helper()
+	if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+}

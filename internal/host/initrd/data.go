@@ -1,0 +1,211 @@
+package initrd
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/internal/sys/atomicfile"
+)
+
+const (
+	// dataName is the directory in zones/var that every root mounts at /var/lib.
+	dataName = "lib"
+	// lastRootName is the file in zones/var that names the root entered last.
+	lastRootName = "last-root"
+	// rootIDFile holds a value that changes whenever the node changes to another root.
+	rootIDFile = "etc/muster-root-id"
+)
+
+// imageState lists the directories of /var/lib that describe the software installed in
+// one root. They stay with that root.
+var imageState = []string{"apt", "dkms", "dpkg", "initramfs-tools", "pam", "sgml-base", "systemd", "ucf", "xml-core"}
+
+// RootID returns a value that changes whenever the node changes to another root file
+// system. It is empty on a machine that does not boot from an image. root is normally "/".
+func RootID(root string) string {
+	b, _ := os.ReadFile(filepath.Join(root, "/", rootIDFile))
+	return strings.TrimSpace(string(b))
+}
+
+// previousRoot mounts the root that the node entered last, and returns its directory. It
+// returns "" if there is none.
+func (r *Roots) previousRoot() (string, error) {
+	names, err := r.Pool.RootNames()
+	if err != nil {
+		return "", err
+	}
+	last, err := os.ReadFile(filepath.Join(r.VarDir, lastRootName))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", err
+	}
+	if name := strings.TrimSpace(string(last)); slices.Contains(names, name) {
+		return r.Pool.EnsureRoot(name)
+	}
+	// Older agents did not record the root. systemd writes its seed at every boot.
+	newest, newestAt := "", time.Time{}
+	for _, name := range names {
+		dir, err := r.Pool.EnsureRoot(name)
+		if err != nil {
+			return "", err
+		}
+		if seed, err := os.Stat(filepath.Join(dir, "var/lib/systemd/random-seed")); err == nil && seed.ModTime().After(newestAt) {
+			newest, newestAt = dir, seed.ModTime()
+		}
+	}
+	return newest, nil
+}
+
+// prepareData makes the shared /var/lib ready for the root in dir, and records that root
+// as the last one. previous is the result of previousRoot. It can be repeated after a
+// power loss.
+func (r *Roots) prepareData(dir, previous string, logf func(string)) error {
+	data, err := r.openData(previous, logf)
+	if err != nil {
+		return fmt.Errorf("opening the shared /var/lib: %w", err)
+	}
+	if err := seedData(filepath.Join(dir, "var/lib"), data); err != nil {
+		return fmt.Errorf("copying the image's /var/lib to the pool: %w", err)
+	}
+	id := filepath.Join(dir, rootIDFile)
+	if _, err := os.Stat(id); err != nil || previous != dir {
+		if err := atomicfile.Replace(id, []byte(rand.Text()+"\n"), 0o444); err != nil {
+			return err
+		}
+	}
+	return atomicfile.Ensure(filepath.Join(r.VarDir, lastRootName), filepath.Base(dir)+"\n", 0o644)
+}
+
+// openData returns the directory that is shared as /var/lib, creating it if needed.
+//
+// A node that ran an older agent has its data in its previous root. That directory is
+// shared in place, through a symbolic link: a copy could fill the pool, and a return to
+// the older image would find stale data.
+func (r *Roots) openData(previous string, logf func(string)) (string, error) {
+	data := filepath.Join(r.VarDir, dataName)
+	if _, err := os.Lstat(data); errors.Is(err, fs.ErrNotExist) {
+		if previous == "" {
+			return data, os.Mkdir(data, 0o755)
+		}
+		if err := os.Symlink(filepath.Join("..", filepath.Base(filepath.Dir(previous)), filepath.Base(previous), "var/lib"), data); err != nil {
+			return "", err
+		}
+		unix.Sync()
+	}
+	target, err := os.Readlink(data)
+	if errors.Is(err, unix.EINVAL) { // a directory
+		return data, nil
+	} else if err != nil {
+		return "", err
+	}
+	name := filepath.Base(filepath.Dir(filepath.Dir(target)))
+	names, err := r.Pool.RootNames()
+	if err != nil {
+		return "", err
+	}
+	if !slices.Contains(names, name) {
+		return "", fmt.Errorf("it is in root %s, which was deleted; restore that root, or delete the link %s to start without the data", name, data)
+	}
+	logf(fmt.Sprintf("/var/lib is kept in root %.12s; do not delete that root", name))
+	dir, err := r.Pool.EnsureRoot(name)
+	return filepath.Join(dir, "var/lib"), err
+}
+
+// seedData copies the entries of an image's /var/lib that the shared directory lacks.
+// Existing data always wins.
+func seedData(image, data string) error {
+	entries, err := os.ReadDir(image)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	partial := filepath.Join(data, ".muster-partial")
+	for _, e := range entries {
+		to := filepath.Join(data, e.Name())
+		if _, err := os.Lstat(to); err == nil || slices.Contains(imageState, e.Name()) {
+			continue
+		}
+		if err := os.RemoveAll(partial); err != nil {
+			return err
+		}
+		if err := copyOwnedTree(filepath.Join(image, e.Name()), partial); err != nil {
+			return err
+		}
+		unix.Sync()
+		if err := os.Rename(partial, to); err != nil && !errors.Is(err, fs.ErrNotExist) { // sockets and devices are not copied
+			return err
+		}
+	}
+	return nil
+}
+
+// copyOwnedTree copies directories, regular files and symbolic links, with their owners
+// and modes.
+func copyOwnedTree(from, to string) error {
+	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		info, err := e.Info()
+		if err != nil {
+			return err
+		}
+		dst, owner := to+strings.TrimPrefix(path, from), info.Sys().(*syscall.Stat_t)
+		switch e.Type() {
+		case fs.ModeDir:
+			err = os.Mkdir(dst, 0o700)
+		case 0:
+			err = copyContents(path, dst)
+		case fs.ModeSymlink:
+			target, err := os.Readlink(path)
+			if err != nil {
+				return err
+			}
+			return errors.Join(os.Symlink(target, dst), os.Lchown(dst, int(owner.Uid), int(owner.Gid)))
+		default:
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		return errors.Join(os.Chown(dst, int(owner.Uid), int(owner.Gid)), os.Chmod(dst, info.Mode()))
+	})
+}
+
+func copyContents(from, to string) error {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return errors.Join(err, out.Close())
+}
+
+// MountData mounts the shared /var/lib in the root that is mounted at root, and the
+// image's own state from dir on top of it.
+func (r *Roots) MountData(dir, root string) error {
+	lib := filepath.Join(root, "var/lib")
+	if err := bindMount(filepath.Join(r.VarDir, dataName), lib, 0o755); err != nil {
+		return err
+	}
+	for _, name := range imageState {
+		if err := bindMount(filepath.Join(dir, "var/lib", name), filepath.Join(lib, name), 0o755); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	return nil
+}

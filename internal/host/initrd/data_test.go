@@ -1,0 +1,126 @@
+package initrd
+
+import (
+	"archive/tar"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/internal/host/hosttest"
+)
+
+// openImage opens the root of an image that has these entries in addition to /etc and
+// /var/lib, and returns its directory.
+func openImage(t *testing.T, m *testRoots, entries ...tar.Header) string {
+	t.Helper()
+	url, sum := hosttest.ServeRoot(t, entries...)
+	dir, err := m.OpenRoot(t.Context(), url, sum, func(s string) { t.Log(s) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+func TestDataSurvivesImageChange(t *testing.T) {
+	m := newTestRoots(t, "unused")
+	image := func(version string) []tar.Header {
+		return []tar.Header{hosttest.DirEntry("var/lib/dpkg"), hosttest.FileEntry("var/lib/dpkg/status", version, 0o644),
+			hosttest.DirEntry("var/lib/db"), hosttest.FileEntry("var/lib/db/data", "empty", 0o600), hosttest.FileEntry("var/lib/"+version, "seed", 0o644)}
+	}
+	data := filepath.Join(m.VarDir, dataName)
+	first := openImage(t, m, image("one")...)
+	id := RootID(first)
+	hosttest.WantText(t, data, "db/data", "empty")
+	hosttest.PutText(t, data, "db/data", "rows")
+	if openImage(t, m, image("one")...); id == "" || RootID(first) != id {
+		t.Errorf("root ID after a plain reboot = %q, want %q", RootID(first), id)
+	}
+	second := openImage(t, m, image("two")...)
+	hosttest.WantText(t, data, "db/data", "rows")
+	hosttest.WantText(t, data, "two", "seed")
+	if openImage(t, m, image("one")...); RootID(first) == id || RootID(second) == id {
+		t.Error("the root ID did not change with the root")
+	}
+
+	runtime.LockOSThread() // never unlocked, so the mount namespace ends with the test
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		t.Skipf("checking the mounts needs a mount namespace: %v", err)
+	}
+	root := t.TempDir()
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Mount(second, root, "", unix.MS_BIND, ""); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Unmount(root, unix.MNT_DETACH)
+	if err := m.MountData(second, root); err != nil {
+		t.Fatal(err)
+	}
+	hosttest.WantText(t, root, "var/lib/db/data", "rows")
+	hosttest.WantText(t, root, "var/lib/dpkg/status", "two")
+}
+
+// An older agent kept the data in each root. The root that booted last has the current data.
+func TestDataInOldRootIsKept(t *testing.T) {
+	m := newTestRoots(t, "unused")
+	for name, age := range map[string]time.Duration{"a": 2 * time.Hour, "b": time.Hour, "c": 3 * time.Hour} {
+		hosttest.PutText(t, m.rootDir(name), "var/lib/db/data", "rows of "+name)
+		hosttest.PutText(t, m.rootDir(name), "var/lib/systemd/random-seed", "seed")
+		if err := os.Chtimes(filepath.Join(m.rootDir(name), "var/lib/systemd/random-seed"), time.Time{}, time.Now().Add(-age)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir := ""
+	for _, version := range []string{"one", "two"} {
+		dir = openImage(t, m, hosttest.FileEntry("etc/version", version, 0o644))
+		hosttest.WantText(t, m.VarDir, "lib/db/data", "rows of b")
+	}
+	if err := os.RemoveAll(m.rootDir("b")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := m.OpenRoot(t.Context(), "", filepath.Base(dir), func(string) {}); err == nil || !strings.Contains(err.Error(), "it is in root b, which was deleted") {
+		t.Errorf("without the data: %v", err)
+	}
+}
+
+func TestAccountsKeepTheirIDs(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("changing owners needs root")
+	}
+	m := newTestRoots(t, "unused")
+	old := []tar.Header{hosttest.FileEntry("etc/passwd", "root:x:0:0:::\nsshd:x:100:65534:::\nbus:x:101:101:::\n", 0o644), hosttest.FileEntry("etc/group", "root:x:0:\nbus:x:101:\n", 0o644)}
+	first := openImage(t, m, old...)
+	hosttest.PutText(t, first, "etc/passwd", old[0].Linkname+"postgres:x:102:102::/var/lib/postgresql:/bin/sh\nbob:x:1000:1000:::\n")
+	hosttest.PutText(t, first, "etc/group", old[1].Linkname+"postgres:x:102:bob,bus\n")
+
+	// The new image swaps two IDs, and gives the ID of postgres to another account.
+	owned := func(h tar.Header, uid, gid int) tar.Header { h.Uid, h.Gid = uid, gid; return h }
+	second := openImage(t, m,
+		hosttest.FileEntry("etc/passwd", "root:x:0:0:::\nbus:x:100:100:::\nsshd:x:101:65534:::\nntp:x:102:102:::\n", 0o644),
+		hosttest.FileEntry("etc/group", "root:x:0:\nbus:x:100:\nntp:x:102:\n", 0o644), hosttest.FileEntry("etc/shadow", "root:*:::::::\n", 0o640),
+		owned(hosttest.FileEntry("helper", "", 0o4750), 100, 100), hosttest.LinkEntry(tar.TypeLink, "helper2", "helper"), owned(hosttest.DirEntry("var/lib/ntp"), 102, 102))
+	hosttest.WantText(t, second, "etc/passwd", "root:x:0:0:::\nbus:x:101:101:::\nsshd:x:100:65534:::\nntp:x:103:103:::\npostgres:x:102:102::/var/lib/postgresql:/bin/sh\n")
+	hosttest.WantText(t, second, "etc/group", "root:x:0:\nbus:x:101:\nntp:x:103:\npostgres:x:102:bus\n")
+	hosttest.WantText(t, second, "etc/shadow", "root:*:::::::\npostgres:!:::::::\n")
+	for file, want := range map[string]string{filepath.Join(second, "helper"): "101:101 4750", filepath.Join(m.VarDir, "lib/ntp"): "103:103 755"} {
+		var st syscall.Stat_t
+		if err := syscall.Stat(file, &st); err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprintf("%d:%d %o", st.Uid, st.Gid, st.Mode&0o7777); got != want {
+			t.Errorf("%s is %s, want %s", file, got, want)
+		}
+	}
+	openImage(t, m, old...)
+	if text, _ := os.ReadFile(filepath.Join(first, "etc/passwd")); !strings.HasSuffix(string(text), "\nntp:x:103:103:::\n") {
+		t.Errorf("the first root did not inherit the new account:\n%s", text)
+	}
+}

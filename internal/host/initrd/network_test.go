@@ -1,0 +1,44 @@
+package initrd
+
+import (
+	"context"
+	"net/netip"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+
+	"muster.internal/internal/host/hosttest"
+)
+
+func TestNetworkUp(t *testing.T) {
+	hosttest.RequirePrograms(t, "ip")
+	if !hosttest.InNamespaces(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, func() { hosttest.MakeMountsPrivate(t); hosttest.Mount(t, "sysfs", "/sys", 0) }, func() {}) {
+		return
+	}
+	hosttest.MustRun(t, "ip", "link", "add", "lab0", "address", "52:54:00:00:00:01", "type", "veth", "peer", "name", "lab1")
+	hosttest.MustRun(t, "ip", "link", "set", "lab1", "up")
+	sys := os.DirFS("/sys")
+	addr, gw := netip.MustParsePrefix("10.77.0.101/24"), netip.MustParseAddr("10.77.0.1")
+	for range 2 { // a restarted agent finds the network already configured
+		nic, err := NetworkUp(t.Context(), sys, "52:54:00:00:00:01", addr, gw)
+		if err != nil || nic != "lab0" {
+			t.Fatalf("%q, %v", nic, err)
+		}
+	}
+	for _, c := range [][2]string{{"addr", "inet 10.77.0.101/24"}, {"route", "default via 10.77.0.1 dev lab0"}, {"link", "lo: <LOOPBACK,UP"}} {
+		out, err := exec.Command("ip", "-4", "-o", c[0]).CombinedOutput()
+		if c[0] == "link" {
+			out, err = exec.Command("ip", "-o", "link").CombinedOutput()
+		}
+		if err != nil || !strings.Contains(string(out), c[1]) {
+			t.Errorf("ip %s: %v, no %q in\n%s", c[0], err, c[1], out)
+		}
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := NetworkUp(ctx, sys, "52:54:00:00:00:99", addr, gw); err == nil || !strings.Contains(err.Error(), "lab0 (52:54:00:00:00:01)") {
+		t.Errorf("a NIC that is not there: %v", err)
+	}
+}

@@ -1,0 +1,343 @@
+package initrd
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/download"
+	"muster.internal/internal/host/passwd"
+	"muster.internal/internal/host/tool"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+const (
+	// rootMark is the file that holds the archive's hash. It exists only in a fully
+	// unpacked root file system.
+	rootMark = "etc/muster-root"
+	// rootPart is the file in zones/var that holds a root file system archive while it
+	// is downloaded.
+	rootPart = "root.part"
+	// sysroot is where the root file system is mounted until its init is started.
+	sysroot = "/sysroot"
+)
+
+// A RootPool is an open storage pool that holds root file systems.
+type RootPool interface {
+	// EnsureRoot creates the named root file system if needed, and returns its mount point.
+	EnsureRoot(name string) (dir string, err error)
+	// RootNames lists the root file systems, mounted or not.
+	RootNames() ([]string, error)
+}
+
+// Roots installs and mounts a node's root file systems.
+//
+// A node keeps one root file system on its storage pool for each image that it has
+// booted, named by the hash of the image's archive. They are never removed, because
+// they may hold undeclared data.
+type Roots struct {
+	Pool RootPool
+	// VarDir is the mount point of zones/var, which holds what the roots share.
+	VarDir string
+	// Run is the agent's directory in /run.
+	Run string
+}
+
+// OpenRoot returns the directory of the root file system with this hash, downloading
+// and unpacking it onto the pool if needed. A power loss at any point loses only the
+// work in progress.
+func (r *Roots) OpenRoot(ctx context.Context, url, sum string, logf func(string)) (string, error) {
+	previous, err := r.previousRoot()
+	if err != nil {
+		return "", fmt.Errorf("opening the previous root: %w", err)
+	}
+	dir, err := r.Pool.EnsureRoot(sum)
+	if err != nil {
+		return "", fmt.Errorf("creating its file system on the pool: %w", err)
+	}
+	if b, err := os.ReadFile(filepath.Join(dir, rootMark)); err != nil || strings.TrimSpace(string(b)) != sum {
+		if target, _ := os.Readlink(filepath.Join(r.VarDir, dataName)); strings.Contains(target, sum) {
+			return "", fmt.Errorf("it holds the shared /var/lib, so it cannot be unpacked again; write %s to %s", sum, filepath.Join(dir, rootMark))
+		}
+		if previous == dir { // about to be emptied
+			previous = ""
+		}
+		if err := r.installRoot(ctx, dir, previous, url, sum, logf); err != nil {
+			return "", err
+		}
+	}
+	if previous != "" && previous != dir {
+		if err := passwd.Inherit(dir, previous, logf); err != nil {
+			return "", fmt.Errorf("adding the previous root's system accounts: %w", err)
+		}
+	}
+	return dir, r.prepareData(dir, previous, logf)
+}
+
+// installRoot downloads a root file system, unpacks it in dir and marks it complete.
+func (r *Roots) installRoot(ctx context.Context, dir, previous, url, sum string, logf func(string)) error {
+	part := filepath.Join(r.VarDir, rootPart)
+	if got, err := download.FileSum(part); err != nil || got != sum {
+		logf("fetching the root file system " + sum[:12])
+		if err := download.FromBooter(ctx, url, sum, part); err != nil {
+			return err
+		}
+	}
+	logf("unpacking the root file system")
+	if err := clearDir(dir); err != nil { // remove leftovers of an interrupted attempt
+		return err
+	}
+	if err := unpack(part, dir); err != nil {
+		return fmt.Errorf("unpacking it on the pool: %w", err)
+	}
+	if previous != "" {
+		if err := passwd.Renumber(dir, previous); err != nil {
+			return fmt.Errorf("matching its account IDs to the previous root: %w", err)
+		}
+	}
+	unix.Sync()
+	if err := atomicfile.Replace(filepath.Join(dir, rootMark), []byte(sum+"\n"), 0o644); err != nil {
+		return err
+	}
+	return os.Remove(part)
+}
+
+func clearDir(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+	}
+	return err
+}
+
+// persistentDirs lists the directories of zones/var that are shared by the root file
+// systems of all images, and where each is mounted. See mountData for /var/lib.
+var persistentDirs = []struct {
+	name, at string
+	mode     os.FileMode
+}{
+	{"muster-host", "var/lib/muster-host", 0o700},
+	{"journal", "var/log/journal", 0o755},
+	{"ssh", "etc/ssh/keys", 0o700},
+	{"home", "home", 0o755},
+	{"srv", "srv", 0o755},
+}
+
+// EnterRoot mounts a root file system for SwitchRoot, together with the persistent
+// directories and this boot's configuration. password is the hash of the root password
+// from the booter; if empty, the existing one is kept.
+func (r *Roots) EnterRoot(dir string, args agent.Args, password string, logf func(string)) error {
+	if err := os.MkdirAll(sysroot, 0o755); err != nil {
+		return err
+	}
+	for unix.Unmount(sysroot, unix.MNT_DETACH) == nil { // left by a failed attempt
+	}
+	if err := unix.Mount(dir, sysroot, "", unix.MS_BIND, ""); err != nil {
+		return fmt.Errorf("mounting it: %w", err)
+	}
+	// A database that started without its data would do more harm than a node that stays down.
+	if err := r.MountData(dir, sysroot); err != nil {
+		return fmt.Errorf("mounting the shared /var/lib: %w", err)
+	}
+	for _, k := range persistentDirs {
+		from, to := filepath.Join(r.VarDir, k.name), filepath.Join(sysroot, k.at)
+		if err := bindMount(from, to, k.mode); err != nil {
+			logf(fmt.Sprintf("/%s will not persist across images: %v", k.at, err))
+		}
+	}
+	return r.configureRoot(sysroot, args, password)
+}
+
+func bindMount(from, to string, mode os.FileMode) error {
+	if err := os.Mkdir(from, mode); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	if err := os.MkdirAll(to, mode); err != nil {
+		return err
+	}
+	if st, err := os.Lstat(to); err != nil || !st.IsDir() {
+		return fmt.Errorf("not a directory: %v", err)
+	}
+	return unix.Mount(from, to, "", unix.MS_BIND, "")
+}
+
+// configureRoot writes the machine's identity and this boot's settings into a root file
+// system.
+func (r *Roots) configureRoot(root string, args agent.Args, password string) error {
+	id, err := r.machineID()
+	if err != nil {
+		return err
+	}
+	if err := atomicfile.Ensure(filepath.Join(root, "etc/machine-id"), id+"\n", 0o444); err != nil {
+		return err
+	}
+	if hostID, err := os.ReadFile("/etc/hostid"); err == nil {
+		if err := atomicfile.Ensure(filepath.Join(root, "etc/hostid"), string(hostID), 0o644); err != nil {
+			return err
+		}
+	}
+	if password != "" {
+		if err := passwd.SetRootPassword(filepath.Join(root, "etc"), password); err != nil {
+			return err
+		}
+	}
+	resolv := filepath.Join(root, "etc/resolv.conf")
+	if old, err := os.ReadFile(resolv); len(args.Resolvers) > 0 && (errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(string(old), generatedHeader)) {
+		if err := atomicfile.Ensure(resolv, resolvConf(args.Resolvers), 0o644); err != nil {
+			return err
+		}
+	}
+	return atomicfile.Ensure(filepath.Join(filepath.Dir(r.Run), "systemd/network", bootNetworkName), networkFile(args), 0o644)
+}
+
+// machineID returns the machine-id(5) for systemd. It is generated once and shared by
+// the root file systems of all images.
+func (r *Roots) machineID() (string, error) {
+	file := filepath.Join(r.VarDir, "machine-id")
+	old, err := os.ReadFile(file)
+	if id := strings.TrimSpace(string(old)); err == nil && len(id) == 32 && strings.Trim(id, "0123456789abcdef") == "" {
+		return id, nil
+	}
+	b := make([]byte, 16)
+	if _, err := rand.Read(b); err != nil {
+		return "", err
+	}
+	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80 // version 4 UUID
+	id := hex.EncodeToString(b)
+	return id, atomicfile.Replace(file, []byte(id+"\n"), 0o444)
+}
+
+// generatedHeader is the first line of the files written at every boot. Existing files
+// are recognized by it, so it must not change.
+const generatedHeader = "# Written by muster-host at every start, from what the boot server says.\n"
+
+func resolvConf(servers []netip.Addr) string {
+	text := generatedHeader
+	for _, s := range servers {
+		text += "nameserver " + s.String() + "\n"
+	}
+	return text
+}
+
+// bootNetworkName sorts after the operator's files, because systemd-networkd applies the
+// first matching file by name, whatever its directory.
+const bootNetworkName = "zz-boot.network"
+
+// networkFile returns a systemd.network(5) file that keeps the NIC's current
+// configuration. A leased address is renewed with the client identifier that the boot
+// firmware used.
+func networkFile(args agent.Args) string {
+	text := generatedHeader + "# Files in /etc/systemd/network take precedence.\n[Match]\nMACAddress=" + args.MAC + "\nType=ether\n\n[Network]\n"
+	if args.Leased {
+		return text + "DHCP=ipv4\nKeepConfiguration=dhcp\n\n[DHCPv4]\nClientIdentifier=mac\n"
+	}
+	text += "Address=" + args.Address.String() + "\nKeepConfiguration=static\n"
+	if args.Gateway.IsValid() {
+		text += "Gateway=" + args.Gateway.String() + "\n"
+	}
+	for _, s := range args.Resolvers {
+		text += "DNS=" + s.String() + "\n"
+	}
+	return text
+}
+
+// SwitchRoot switches to the root that EnterRoot mounted, and executes its init in
+// place of this process, PID 1. It returns only on failure, after which the machine
+// must be rebooted.
+func SwitchRoot() error {
+	moved, err := poolMounts("/proc/self/mountinfo")
+	if err != nil {
+		return err
+	}
+	for _, at := range append(moved, "/dev", "/proc", "/sys", "/run") {
+		to := sysroot + at
+		if err := os.MkdirAll(to, 0o755); err != nil {
+			return err
+		}
+		if err := unix.Mount(at, to, "", unix.MS_MOVE, ""); err != nil {
+			return fmt.Errorf("moving %s into the root: %w", at, err)
+		}
+	}
+	unix.Unmount("/tmp", unix.MNT_DETACH)
+	if err := freeInitrd(); err != nil {
+		return err
+	}
+	if err := os.Chdir(sysroot); err != nil {
+		return err
+	}
+	if err := unix.Mount(".", "/", "", unix.MS_MOVE, ""); err != nil {
+		return fmt.Errorf("moving the root to its place: %w", err)
+	}
+	if err := unix.Chroot("."); err != nil {
+		return err
+	}
+	if err := os.Chdir("/"); err != nil {
+		return err
+	}
+	return fmt.Errorf("starting the root's /sbin/init: %w", unix.Exec("/sbin/init", []string{"/sbin/init"}, []string{"PATH=" + tool.Path, "TERM=linux"}))
+}
+
+// poolMounts returns the mount points of the pool's file systems, omitting those nested
+// under another.
+func poolMounts(mountinfo string) ([]string, error) {
+	text, err := os.ReadFile(mountinfo)
+	if err != nil {
+		return nil, err
+	}
+	var all []string
+	for line := range strings.Lines(string(text)) {
+		f := strings.Fields(line)
+		if len(f) < 5 || f[4] != "/"+api.PoolName && !strings.HasPrefix(f[4], "/"+api.PoolName+"/") {
+			continue
+		}
+		if !slices.ContainsFunc(all, func(have string) bool { return strings.HasPrefix(f[4]+"/", have+"/") }) {
+			all = append(all, f[4])
+		}
+	}
+	return all, nil
+}
+
+// freeInitrd frees the initrd's memory by deleting its files. It does not cross into
+// other mounts.
+func freeInitrd() error {
+	var st unix.Statfs_t
+	if err := unix.Statfs("/", &st); err != nil {
+		return err
+	}
+	if st.Type != unix.RAMFS_MAGIC && st.Type != unix.TMPFS_MAGIC {
+		return errors.New("the root file system is not an initrd")
+	}
+	var here unix.Stat_t
+	if err := unix.Lstat("/", &here); err != nil {
+		return err
+	}
+	freeBelow("/", here.Dev)
+	return nil
+}
+
+func freeBelow(dir string, dev uint64) {
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		path := filepath.Join(dir, e.Name())
+		var st unix.Stat_t
+		if unix.Lstat(path, &st) != nil || st.Dev != dev {
+			continue
+		}
+		if e.IsDir() {
+			freeBelow(path, dev)
+		}
+		os.Remove(path) // fails for directories that contain a mount
+	}
+}

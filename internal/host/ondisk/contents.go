@@ -1,0 +1,268 @@
+// Package ondisk recognizes partition tables, file systems and pool members by their signatures,
+// and erases those signatures. It never trusts the contents of a disk.
+package ondisk
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/proto/gpt"
+)
+
+// ReadContents opens a disk read-only and identifies its contents.
+func ReadContents(path string, size int64) ([]api.Content, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return Contents(f, size)
+}
+
+// A region is a disk or a partition.
+type region struct {
+	r    io.ReaderAt
+	from int64
+	size int64
+	err  error // first read error other than EOF
+}
+
+// read returns n bytes at off, or fewer at the end of the region.
+func (g *region) read(off int64, n int) []byte {
+	if off < 0 || off >= g.size || g.err != nil {
+		return nil
+	}
+	b := make([]byte, min(int64(n), g.size-off))
+	got, err := g.r.ReadAt(b, g.from+off)
+	if err != nil && err != io.EOF {
+		g.err = err
+	}
+	return b[:got]
+}
+
+// Contents identifies the partition tables, file systems and pool members on a disk of
+// size bytes, including those inside partitions. It treats everything it reads as
+// untrusted. A disk that is neither blank nor recognized has contents of kind
+// "unknown".
+func Contents(r io.ReaderAt, size int64) ([]api.Content, error) {
+	g := &region{r: r, size: size}
+	table, parts := readPartitions(g)
+	all := table
+	for _, c := range probeRegion(g) {
+		if len(table) > 0 && c.Kind == "fat" { // a boot sector is not a file system
+			continue
+		}
+		all = append(all, c)
+	}
+	for _, p := range parts {
+		for _, c := range probeRegion(p) {
+			if !slices.Contains(all, c) {
+				all = append(all, c)
+			}
+		}
+		if g.err == nil {
+			g.err = p.err
+		}
+	}
+	if len(all) == 0 && !isBlank(g) {
+		all = append(all, api.Content{Kind: "unknown"})
+	}
+	return all, g.err
+}
+
+// isBlank reports whether the start and end of a region contain only zeros.
+func isBlank(g *region) bool {
+	const n = 256 << 10
+	for _, off := range []int64{0, max(0, g.size-n)} {
+		if len(bytes.TrimLeft(g.read(off, n), "\x00")) > 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// maxPartitions limits the work that an untrusted table causes.
+const maxPartitions = 128
+
+// readPartitions reads a GPT, even a damaged one, or an MBR.
+func readPartitions(g *region) ([]api.Content, []*region) {
+	if table, err := gpt.Read(io.NewSectionReader(g.r, g.from, g.size)); err == nil {
+		var parts []*region
+		for _, p := range table.Partitions() {
+			if p.Number <= maxPartitions {
+				parts = g.appendPartition(parts, p.First, p.Last-p.First+1, table.SectorSize)
+			}
+		}
+		return []api.Content{{Kind: "partitions", Name: "gpt"}}, parts
+	} else if !errors.Is(err, gpt.ErrNoTable) {
+		g.err = err
+	}
+	b := g.read(0, 512)
+	if len(b) < 512 || b[510] != 0x55 || b[511] != 0xaa {
+		return nil, nil
+	}
+	var parts []*region
+	entries := 0
+	for i := range 4 {
+		e := b[446+16*i : 462+16*i]
+		if e[4] != 0 && (e[0] == 0 || e[0] == 0x80) && le32(e[12:]) > 0 {
+			entries++
+			parts = g.appendPartition(parts, uint64(le32(e[8:])), uint64(le32(e[12:])), 512)
+		}
+	}
+	if entries == 0 {
+		return nil, nil
+	}
+	return []api.Content{{Kind: "partitions", Name: "mbr"}}, parts
+}
+
+// appendPartition appends a partition to parts if it lies within the region.
+func (g *region) appendPartition(parts []*region, start, sectors uint64, sector int64) []*region {
+	limit := uint64(g.size / sector)
+	if start == 0 || start >= limit || sectors == 0 || sectors > limit-start {
+		return parts
+	}
+	return append(parts, &region{r: g.r, from: g.from + int64(start)*sector, size: int64(sectors) * sector})
+}
+
+// A signature is a magic value at a fixed offset.
+type signature struct {
+	kind  string
+	off   int64
+	magic string
+	label int64 // offset of the label; 0 if there is none
+	n     int
+}
+
+var signatures = []signature{
+	{"xfs", 0, "XFSB", 108, 12},
+	{"squashfs", 0, "hsqs", 0, 0},
+	{"ntfs", 3, "NTFS    ", 0, 0},
+	{"fat", 82, "FAT32   ", 71, 11},
+	{"fat", 54, "FAT1", 43, 11},
+	{"f2fs", 1024, "\x10\x20\xf5\xf2", 0, 0},
+	{"md", 0, "\xfc\x4e\x2b\xa9", 32, 32},
+	{"md", 4096, "\xfc\x4e\x2b\xa9", 4096 + 32, 32},
+	{"swap", 4086, "SWAPSPACE2", 1052, 16},
+	{"iso9660", 32769, "CD001", 32808, 32},
+	{"bcache", 4096 + 24, "\xc6\x85\x73\xf6\x4e\x1a\x45\xca\x82\x65\xf5\x7f\x48\xba\x6d\x81", 0, 0},
+	{"lvm", 0, "LABELONE", 0, 0}, {"lvm", 512, "LABELONE", 0, 0}, {"lvm", 1024, "LABELONE", 0, 0}, {"lvm", 1536, "LABELONE", 0, 0},
+}
+
+// probeRegion identifies the contents of a region by their signatures.
+func probeRegion(g *region) []api.Content {
+	var all []api.Content
+	add := func(c api.Content) {
+		if c.Kind != "" && !slices.Contains(all, c) {
+			all = append(all, c)
+		}
+	}
+	for _, at := range labelPlaces(g.size) {
+		add(zfsContent(g.read(at, zfsLabelSize)))
+	}
+	for _, m := range signatures {
+		if string(g.read(m.off, len(m.magic))) == m.magic {
+			add(api.Content{Kind: m.kind, Name: inventory.Printable(g.read(m.label, m.n))})
+		}
+	}
+	add(LUKSContent(g.read(0, 72)))
+	add(extContent(g.read(1024, 264)))
+	add(btrfsContent(g.read(btrfsSuper, 4096)))
+	if end := (g.size &^ 0xffff) - 0x10000; g.size > 0x20000 && string(g.read(end, 4)) == "\xfc\x4e\x2b\xa9" {
+		add(api.Content{Kind: "md"}) // version 0.90
+	}
+	return all
+}
+
+// extContent parses an ext superblock.
+func extContent(b []byte) api.Content {
+	if len(b) < 264 || le16(b[0x38:]) != 0xef53 {
+		return api.Content{}
+	}
+	kind := "ext2"
+	if le32(b[0x5c:])&4 != 0 {
+		kind = "ext3"
+	}
+	if le32(b[0x60:])&0x2c0 != 0 {
+		kind = "ext4"
+	}
+	return api.Content{Kind: kind, Name: inventory.Printable(b[0x78:0x88])}
+}
+
+const btrfsSuper = 64 << 10
+
+// btrfsContent parses a btrfs superblock. A muster label holds the pool name and the
+// server UUID, so that mkfs writes both at once.
+func btrfsContent(b []byte) api.Content {
+	if len(b) < 4096 || string(b[0x40:0x48]) != "_BHRfS_M" {
+		return api.Content{}
+	}
+	id := b[0x20:0x30]
+	c := api.Content{
+		Kind: disklayout.ContentBtrfs, Name: inventory.Printable(b[0x12b:0x22b]),
+		GUID: UUIDText(id),
+	}
+	c.Name, c.Stamp = splitLabel(c.Name)
+	return c
+}
+
+// UUIDText formats the 16 bytes of a file system's UUID.
+func UUIDText(id []byte) string {
+	return fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])
+}
+
+func le16(b []byte) uint16 { return binary.LittleEndian.Uint16(b) }
+func le32(b []byte) uint32 { return binary.LittleEndian.Uint32(b) }
+
+// BtrfsPoolLabel returns the label of the btrfs pool of the machine with this UUID.
+func BtrfsPoolLabel(uuid string) string { return api.PoolName + ":" + uuid }
+
+// splitLabel splits a btrfs label written by muster into the pool name and the owning
+// machine's UUID. Other labels are returned unchanged.
+func splitLabel(label string) (name, stamp string) {
+	name, stamp, _ = strings.Cut(label, ":")
+	if uuid, err := api.ParseUUID(stamp); err == nil && name == api.PoolName {
+		return name, uuid
+	}
+	return label, ""
+}
+
+// ReadSuperblock returns the type and UUID of the file system on a whole disk. Both are
+// empty if it is not a type that can be declared.
+func ReadSuperblock(r io.ReaderAt) (kind, id string, err error) {
+	g := &region{r: r, size: btrfsSuper + 4096}
+	start, second := g.read(0, 2048), g.read(btrfsSuper, 4096)
+	if g.err != nil || len(second) < 4096 {
+		return "", "", g.err
+	}
+	if string(start[:4]) == "XFSB" {
+		return "xfs", UUIDText(start[32:48]), nil
+	}
+	if c := extContent(start[1024:1288]); c.Kind != "" {
+		return c.Kind, UUIDText(start[1024+0x68 : 1024+0x78]), nil
+	}
+	c := btrfsContent(second)
+	return c.Kind, c.GUID, nil
+}
+
+// BlankThroughout reports whether a disk is blank at several offsets, to detect a file
+// system that was wiped only at its ends.
+func BlankThroughout(r io.ReaderAt, size int64) bool {
+	b := make([]byte, 1<<20)
+	for _, at := range []int64{0, 64 << 20, 128 << 20, size / 2, 256 << 30, size - int64(len(b))} {
+		n, err := r.ReadAt(b[:max(0, min(int64(len(b)), size-at))], max(0, at))
+		if err != nil && err != io.EOF || len(bytes.TrimLeft(b[:n], "\x00")) > 0 {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,62 @@
+package safepath
+
+import (
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+)
+
+// Permissions holds the mode, owner and group of a declared path.
+type Permissions struct {
+	Mode     uint32
+	UID, GID int
+}
+
+// SetAccess changes the owner and mode of an existing path without following symbolic
+// links.
+func SetAccess(dir int, name string, flags int, a Permissions) error {
+	fd, err := unix.Openat(dir, name, flags|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return err
+	}
+	if int(st.Uid) != a.UID || int(st.Gid) != a.GID { // even a chown that changes nothing drops file capabilities
+		if err := unix.Fchown(fd, a.UID, a.GID); err != nil {
+			return ExplainWrite(dir, name, err)
+		}
+	}
+	return ExplainWrite(dir, name, unix.Fchmod(fd, a.Mode))
+}
+
+// RenameInDir renames a file within a directory. On file systems without
+// RENAME_NOREPLACE it checks for the target first.
+func RenameInDir(dir int, from, to string, flags uint) error {
+	err := unix.Renameat2(dir, from, dir, to, flags)
+	if flags != 0 && (errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS)) {
+		var st unix.Stat_t
+		if err := unix.Fstatat(dir, to, &st, unix.AT_SYMLINK_NOFOLLOW); err == nil {
+			return unix.EEXIST
+		}
+		err = unix.Renameat(dir, from, dir, to)
+	}
+	return err
+}
+
+// ExplainWrite adds the likely cause to an "operation not permitted" error.
+func ExplainWrite(dir int, name string, err error) error {
+	if !errors.Is(err, unix.EPERM) {
+		return err
+	}
+	for what, at := range map[string]string{"the file": name, "its directory": "."} {
+		var st unix.Statx_t
+		if unix.Statx(dir, at, unix.AT_SYMLINK_NOFOLLOW, 0, &st) == nil && st.Attributes&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0 {
+			return fmt.Errorf("%s is marked immutable or append-only (check with lsattr, clear with chattr -i -a): %w", what, err)
+		}
+	}
+	return err
+}

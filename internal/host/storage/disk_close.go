@@ -1,0 +1,27 @@
+package storage
+
+import (
+	"errors"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/hardware"
+)
+
+// IsVolumeOpen reports whether the encrypted disk with this ID is open.
+func (m *DataDisks) IsVolumeOpen(id string) bool {
+	_, open := m.findMapping(func(p hardware.Mapping) bool { return p.ID == id })
+	return open
+}
+
+// CloseEncryptedDisks unmounts and closes the encrypted disks among the agent's resources. A disk
+// that is in use is detached now, and closed when its last user is gone.
+func (m *DataDisks) CloseEncryptedDisks(all []resource.Owned) (err error) {
+	for _, o := range all {
+		if o.Ref.Kind() == resource.KindDisk && o.Applied[resource.FieldEncrypted] == resource.Yes {
+			err = errors.Join(err, (&DiskDriver{m: m}).unmount(o.Ref.Key(), unix.MNT_DETACH), m.closeWhenIdle(o.Applied[resource.FieldID]))
+		}
+	}
+	return err
+}

@@ -1,0 +1,244 @@
+package storage
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/host/safepath"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+func (m *DataDisks) findMapping(matches func(hardware.Mapping) bool) (hardware.Mapping, bool) {
+	dirs, _ := fs.Glob(m.Sys, "block/dm-*")
+	for _, dir := range dirs {
+		if p, is := hardware.ReadMapping(m.Sys, path.Base(dir)); is && matches(p) {
+			return p, true
+		}
+	}
+	return hardware.Mapping{}, false
+}
+
+// mappingOf returns the volume that a mount is on.
+func (m *DataDisks) mappingOf(on mountLine) (hardware.Mapping, bool) {
+	return m.findMapping(func(p hardware.Mapping) bool {
+		return p.Number == on.device || on.source == m.mappingPath(p.ID) || on.source == path.Join(m.Dev, p.Device)
+	})
+}
+
+func (m *DataDisks) mappingPath(id string) string {
+	return path.Join(m.Dev, "mapper", hardware.MappingPrefix+id)
+}
+
+// isMappedBy reports whether p is the volume on the disk d.
+func (m *DataDisks) isMappedBy(d api.Disk, p hardware.Mapping) bool {
+	_, err := fs.Stat(m.Sys, path.Join(m.sysDir(d), "holders", p.Device))
+	return err == nil
+}
+
+// closeWhenIdle closes a disk's volume now, or makes the kernel close it when its last user is
+// gone. Unlike cryptsetup, it does not need the disk.
+func (m *DataDisks) closeWhenIdle(id string) error {
+	if _, open := m.findMapping(func(p hardware.Mapping) bool { return p.ID == id }); !open {
+		return nil
+	}
+	control, err := os.OpenFile(path.Join(m.Dev, "mapper/control"), os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer control.Close()
+	request := unix.DmIoctl{Version: [3]uint32{unix.DM_VERSION_MAJOR}, Data_size: unix.SizeofDmIoctl, Flags: unix.DM_DEFERRED_REMOVE}
+	copy(request.Name[:len(request.Name)-1], hardware.MappingPrefix+id)
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, control.Fd(), unix.DM_DEV_REMOVE, uintptr(unsafe.Pointer(&request))); errno != 0 && errno != unix.ENXIO {
+		return safepath.WrapErrno("close", m.mappingPath(id), errno)
+	}
+	return nil
+}
+
+// mountedMark returns a directory that exists only while an encrypted disk is mounted. See
+// GuardEncryptedDisks.
+func (m *DataDisks) mountedMark(id string) string { return filepath.Join(m.Run, "unlocked", id) }
+
+func locked(reason error) error { return fmt.Errorf("%w: %w", agent.ErrLocked, reason) }
+
+// putEncrypted opens and mounts an encrypted disk, formatting it first if it is blank. Nothing
+// is mounted at its path.
+func (k *DiskDriver) putEncrypted(want *resource.DataDisk) error {
+	if err := k.checkStateNotHidden(want.Path); err != nil {
+		return err
+	}
+	if err := errors.Join(atomicfile.RemoveIfExists(k.m.mountedMark(want.ID)), os.MkdirAll(want.Path, 0o755)); err != nil {
+		return err
+	}
+	setImmutable(want.Path, true)
+	d, err := findDisk(k.m.System, want.Identity, want.ID)
+	if errors.Is(err, errUnplugged) {
+		return missingDisk(want)
+	} else if err != nil {
+		return err
+	}
+	if err := k.ensureOpen(want, d); errors.Is(err, agent.ErrLocked) {
+		return err
+	} else if err != nil {
+		return fmt.Errorf("disk %s (%s): %w", d.Path, d.Describe(), err)
+	}
+	if err := k.saveRecord(want, d); err != nil {
+		return err
+	}
+	if err := k.mount(want, d, k.m.mappingPath(want.ID)); err != nil {
+		return err
+	}
+	return os.MkdirAll(k.m.mountedMark(want.ID), 0o755)
+}
+
+// ensureOpen ensures that the disk's volume is open and has the declared file system.
+func (k *DiskDriver) ensureOpen(want *resource.DataDisk, d api.Disk) error {
+	again, err := k.wasFormatting(want, d)
+	if err != nil {
+		return err
+	}
+	p, open := k.m.findMapping(func(p hardware.Mapping) bool { return p.ID == want.ID })
+	if open && (again || !k.m.isMappedBy(d, p)) { // left by an interruption, or by the disk before it was unplugged
+		if err := k.m.closeWhenIdle(want.ID); err != nil {
+			return err
+		}
+		if _, open = k.m.findMapping(func(p hardware.Mapping) bool { return p.ID == want.ID }); open {
+			return fmt.Errorf("its previous mapping, %s, is still in use; stop what uses it", k.m.mappingPath(want.ID))
+		}
+	}
+	if !open {
+		if again, err = k.openVolume(want, again); err != nil {
+			return err
+		}
+	}
+	f, err := os.Open(k.m.mappingPath(want.ID))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if again {
+		return k.makeFilesystem(want, f)
+	}
+	kind, id, err := ondisk.ReadSuperblock(f)
+	if err == nil && (kind != want.Filesystem || id != want.ID) {
+		err = fmt.Errorf("refusing to write to it: its encrypted volume holds the file system %s %s, not %s %s", cmp.Or(kind, "unknown"), cmp.Or(id, "unknown"), want.Filesystem, want.ID)
+	}
+	return err
+}
+
+// openVolume opens a disk's volume, and reports whether it has just created it.
+func (k *DiskDriver) openVolume(want *resource.DataDisk, again bool) (created bool, err error) {
+	d, exclusive, err := openUnused(k.m.System, want.Identity, want.ID)
+	if err != nil {
+		return false, err
+	}
+	defer exclusive.Close()
+	found, err := ondisk.Contents(exclusive, d.Size)
+	if err != nil {
+		return false, err
+	}
+	if len(found) == 0 && !ondisk.BlankThroughout(exclusive, d.Size) {
+		found = []api.Content{{Kind: "unknown"}}
+	}
+	ours := len(found) > 0 && holdsVolume(exclusive, want.ID)
+	switch {
+	case ours:
+	case len(found) > 0 && !(again && len(found) == 1 && found[0].Kind == "unknown"):
+		return false, fmt.Errorf("refusing to write to a disk that is neither blank nor encrypted with ID %s: it contains %s", want.ID, disklayout.DescribeContent(found[0]))
+	default:
+		if err := k.checkDeclaredDisk(want, d); err != nil {
+			return false, err
+		}
+	}
+	from, err := k.m.newestKey()
+	if err != nil {
+		return false, err
+	}
+	v, err := k.m.openDiskVolume(want.ID, d)
+	if err != nil {
+		return false, err
+	}
+	defer v.file.Close()
+	exclusive.Close() // cryptsetup needs exclusive access
+	if created = again || !ours; created {
+		if err := atomicfile.Replace(k.formatMark(want), []byte(d.Identity()), 0o600); err != nil {
+			return false, err
+		}
+		if err := v.format(from); err != nil {
+			return false, err
+		}
+	}
+	return created, v.open(from.Node, hardware.MappingPrefix+want.ID)
+}
+
+// holdsVolume reports whether a disk has the volume for this ID. One copy of the header is enough.
+func holdsVolume(f *os.File, id string) bool {
+	start := make([]byte, 72)
+	_, _ = f.ReadAt(start, 0) // an unreadable disk has no label
+	if ondisk.LUKSContent(start).Name == ondisk.LUKSLabel(id) {
+		return true
+	}
+	_, err := readLUKSHeader(f, id)
+	return err == nil
+}
+
+// openDiskVolume returns the volume on a disk. The caller closes its file.
+func (m *DataDisks) openDiskVolume(id string, d api.Disk) (*volume, error) {
+	f, err := os.Open(d.Path)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.CheckOpenDisk(d, f); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return &volume{id: id, file: f, keys: m.Keys, run: runCryptsetup}, nil
+}
+
+// immutableFlag is FS_IMMUTABLE_FL.
+const immutableFlag = 0x10
+
+// setImmutable keeps even root from writing into an empty mount point, or allows it again. It
+// does nothing on a file system without that attribute.
+func setImmutable(dir string, on bool) {
+	f, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return
+	}
+	defer f.Close()
+	flags, err := unix.IoctlGetUint32(int(f.Fd()), unix.FS_IOC_GETFLAGS)
+	if names, _ := f.Readdirnames(1); err != nil || on == (flags&immutableFlag != 0) || on && len(names) > 0 {
+		return
+	}
+	if unix.IoctlSetPointerInt(int(f.Fd()), unix.FS_IOC_SETFLAGS, int(flags^immutableFlag)) == nil {
+		_ = f.Sync() // the flag is set again before the next mount
+	}
+}
+
+// checkNotEncrypted fails if the directory is on an encrypted disk.
+func (m *DataDisks) checkNotEncrypted(dir string) error {
+	for ; ; dir = path.Dir(dir) {
+		mounts, err := m.mountsAt(dir)
+		if len(mounts) > 0 {
+			if _, is := m.mappingOf(mounts[len(mounts)-1]); is {
+				return fmt.Errorf("%s is an encrypted disk, which cannot be opened without the agent's state", dir)
+			}
+		}
+		if err != nil || len(mounts) > 0 || dir == "/" {
+			return err
+		}
+	}
+}

@@ -1,0 +1,84 @@
+package storage
+
+import (
+	"path"
+	"slices"
+	"strings"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/driver/systemd"
+)
+
+// GuardEncryptedDisks returns d with additions that keep the workloads of an encrypted disk from
+// starting at boot, before the disk is open. A service gets a drop-in with a condition. A
+// container engine has no conditions, so a container gets a mount whose source exists only while
+// the disk is mounted.
+func (m *DataDisks) GuardEncryptedDisks(d *resource.Declaration) *resource.Declaration {
+	if len(EncryptedDisks(d)) == 0 {
+		return d
+	}
+	guarded := *d
+	guarded.Resources = nil
+	needs := map[resource.Ref][]*resource.DataDisk{}
+	var earlier []*resource.DataDisk
+	for _, r := range d.Resources {
+		disks := neededDisks(&r, earlier, needs)
+		if r.Disk != nil && r.Disk.Encrypted {
+			disks, earlier = append(disks, r.Disk), append(earlier, r.Disk)
+		}
+		if needs[r.Ref()] = disks; len(disks) > 0 && r.IsWorkload() && !r.Absent && r.Ref().Key() != "muster-host.service" {
+			r.After = slices.Clone(r.After)
+			for _, k := range disks {
+				r.After = append(r.After, resource.NewRef(resource.KindDisk, k.Path))
+			}
+			if r.Container != nil {
+				r.Container = m.guardContainer(*r.Container, disks)
+			} else if r.Service != nil {
+				guarded.Resources = append(guarded.Resources, guardService(&r, disks, d)...)
+			}
+		}
+		guarded.Resources = append(guarded.Resources, r)
+	}
+	return &guarded
+}
+
+// neededDisks returns those of the disks that r depends on, directly or not. needs has the
+// result for earlier resources.
+func neededDisks(r *resource.Resource, disks []*resource.DataDisk, needs map[resource.Ref][]*resource.DataDisk) []*resource.DataDisk {
+	paths := []string{r.Path()}
+	if r.VM != nil {
+		paths = append(paths, r.VM.Path())
+	}
+	if r.Container != nil {
+		for _, mount := range r.Container.Mounts {
+			paths = append(paths, mount.Source)
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(disks), func(k *resource.DataDisk) bool {
+		return !slices.ContainsFunc(paths, func(p string) bool { return strings.HasPrefix(p+"/", k.Path+"/") }) &&
+			!slices.ContainsFunc(slices.Concat(r.After, r.Triggers()), func(ref resource.Ref) bool { return slices.Contains(needs[ref], k) })
+	})
+}
+
+func (m *DataDisks) guardContainer(c resource.Container, disks []*resource.DataDisk) *resource.Container {
+	c.Mounts = slices.Clone(c.Mounts)
+	for _, k := range disks {
+		c.Mounts = append(c.Mounts, resource.Mount{Source: m.mountedMark(k.ID), Target: "/.muster-disk-" + k.ID, ReadOnly: true})
+	}
+	return &c
+}
+
+// guardService returns the resources of a service's drop-in, and makes r depend on them.
+func guardService(r *resource.Resource, disks []*resource.DataDisk, d *resource.Declaration) (all []resource.Resource) {
+	dir := path.Join(systemd.UnitDir, r.Ref().Key()+".d")
+	if d.Find(resource.NewRef(resource.KindDirectory, dir)) == nil {
+		all = append(all, resource.Resource{Directory: &resource.Directory{Path: dir}})
+	}
+	text := "# muster-host starts this unit once its encrypted disks are open.\n[Unit]\n"
+	for _, k := range disks {
+		text += "ConditionPathIsMountPoint=" + strings.ReplaceAll(k.Path, "%", "%%") + "\n"
+	}
+	file := resource.Resource{File: &resource.File{Path: path.Join(dir, "muster-disks.conf"), Content: text}}
+	r.After = append(r.After, file.Ref())
+	return append(all, file)
+}

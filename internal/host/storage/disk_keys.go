@@ -1,0 +1,149 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/ondisk"
+)
+
+// A KeySource names the inputs, besides the disk's ID, from which a disk's key is derived.
+type KeySource struct {
+	Quorum string `json:"quorum"`
+	Epoch  uint64 `json:"epoch"`
+	Node   string `json:"node"` // the ID of the node that owns the disk
+}
+
+// DiskKeys derives the keys of encrypted disks. Its methods must not block, and must be safe
+// for concurrent use. An error says what the keys are waiting for, in words that change only
+// when the situation does.
+type DiskKeys interface {
+	// Newest returns the source of the keys that this node's disks should have.
+	Newest() (KeySource, error)
+	// Key returns the key of the disk with this ID. The caller may overwrite it.
+	Key(from KeySource, disk string) ([]byte, error)
+}
+
+// EncryptedDisks returns the encrypted disks of d.
+func EncryptedDisks(d *resource.Declaration) (all []resource.DataDisk) {
+	for i := range d.Resources {
+		if k := d.Resources[i].Disk; k != nil && k.Encrypted {
+			all = append(all, *k)
+		}
+	}
+	return all
+}
+
+// DiskKeySources returns, by disk ID, the oldest key that still opens each of the encrypted
+// disks. It leaves out disks that are missing or not formatted yet.
+func (m *DataDisks) DiskKeySources(all []resource.DataDisk) map[string]KeySource {
+	sources := map[string]KeySource{}
+	for _, k := range all {
+		v := m.findVolume(k)
+		if v == nil {
+			continue
+		}
+		if h, err := readLUKSHeader(v.file, k.ID); err == nil && len(h.slots()) > 0 {
+			sources[k.ID] = h.Tokens[h.slots()[0]].KeySource
+		}
+		v.file.Close()
+	}
+	return sources
+}
+
+// ReadKeySources returns the ID of the encrypted disk at a path and the sources of its keys, newest
+// first. The disk may belong to another node.
+func ReadKeySources(device string) (disk string, sources []KeySource, err error) {
+	f, err := os.Open(device)
+	if err != nil {
+		return "", nil, err
+	}
+	defer f.Close()
+	err = errors.New("it is not a disk that muster encrypted")
+	for _, at := range []int64{0, luksHeaderSize} {
+		start := make([]byte, 72)
+		_, _ = f.ReadAt(start, at) // an unreadable copy has no label
+		id, labeled := strings.CutPrefix(inventory.Printable(start[24:]), ondisk.LUKSLabel(""))
+		if !labeled {
+			continue
+		}
+		var h *luksHeader
+		if h, err = readLUKSHeader(f, id); err != nil {
+			continue
+		}
+		for _, slot := range slices.Backward(h.slots()) {
+			sources = append(sources, h.Tokens[slot].KeySource)
+		}
+		if sources == nil {
+			return "", nil, errors.New("its LUKS header has no key that muster created")
+		}
+		return id, sources, nil
+	}
+	return "", nil, err
+}
+
+// findVolume returns the volume of an encrypted disk that is present and formatted, or nil.
+// The caller closes its file.
+func (m *DataDisks) findVolume(k resource.DataDisk) *volume {
+	if !k.Encrypted {
+		return nil
+	}
+	d, err := findDisk(m.System, k.Identity, k.ID)
+	if err != nil {
+		return nil
+	}
+	v, err := m.openDiskVolume(k.ID, d)
+	if err == nil && !holdsVolume(v.file, k.ID) {
+		v.file.Close()
+		return nil
+	}
+	return v
+}
+
+// RekeyDisks gives the encrypted disks of d the newest key, and notes the results in r. It is
+// not part of the apply, where a failure would stop the workloads of a disk that still works.
+func (m *DataDisks) RekeyDisks(d *resource.Declaration, r *resource.Report) {
+	to, err := m.newestKey()
+	if err != nil {
+		return
+	}
+	for _, k := range EncryptedDisks(d) {
+		v := m.findVolume(k)
+		if v == nil {
+			continue
+		}
+		changed, err := v.rekey(to)
+		v.file.Close()
+		note := fmt.Sprintf("rekeyed to epoch %d", to.Epoch)
+		if err != nil {
+			note = fmt.Sprintf("cannot rekey it to epoch %d, will retry: %v", to.Epoch, err)
+		} else if !changed {
+			continue
+		}
+		m.Log.Info("encrypted disk " + k.ID + ": " + note)
+		for i := range r.Lines {
+			if l := &r.Lines[i]; l.Ref == resource.NewRef(resource.KindDisk, k.Path) && l.Reason == "" {
+				l.Reason = note
+			}
+		}
+	}
+}
+
+func (m *DataDisks) newestKey() (KeySource, error) {
+	if m.Keys == nil {
+		return KeySource{}, locked(errors.New("only the running agent of a quorum member has its key"))
+	}
+	from, err := m.Keys.Newest()
+	if err != nil {
+		return from, locked(err)
+	}
+	return from, nil
+}
+
+// keyState returns a string that changes when the keys of encrypted disks do.
+func (m *DataDisks) keyState() string { return fmt.Sprint(m.newestKey()) }

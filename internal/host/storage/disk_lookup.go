@@ -1,0 +1,137 @@
+package storage
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+var errUnplugged = errors.New("the disk is not plugged in")
+
+func disksWithIdentity(disks []api.Disk, identity string) (all []api.Disk) {
+	for _, d := range disks {
+		if d.AnswersTo(identity) {
+			all = append(all, d)
+		}
+	}
+	return all
+}
+
+// findDisk returns the disk with this identity. If several devices have it, they must be
+// paths to one disk, or one of them must hold the file system with the UUID filesystemID.
+func findDisk(m *hardware.System, identity, filesystemID string) (api.Disk, error) {
+	all, err := hardware.ReadDisks(m.Sys, m.Proc, m.Dev)
+	if err != nil {
+		return api.Disk{}, err
+	}
+	if all = disksWithIdentity(all, identity); len(all) == 0 {
+		return api.Disk{}, errUnplugged
+	}
+	if len(all) > 1 && filesystemID != "" {
+		if holders := slices.DeleteFunc(slices.Clone(all), func(d api.Disk) bool { return !holdsFilesystem(d, filesystemID) }); len(holders) > 0 {
+			all = holders
+		}
+	}
+	if len(all) > 1 && !arePathsToOneDisk(all) {
+		return api.Disk{}, fmt.Errorf("%d disks have the identity %q, including %s and %s; refusing to touch any of them", len(all), identity, all[0].Path, all[1].Path)
+	}
+	d := all[0]
+	for _, other := range all[1:] { // the disk is in use if any path is
+		d.Contents = append(d.Contents, other.Contents...)
+	}
+	return d.WithIdentity(identity), nil
+}
+
+func holdsFilesystem(d api.Disk, id string) bool {
+	f, err := os.Open(d.Path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	_, found, _ := ondisk.ReadSuperblock(f)
+	return found == id || holdsVolume(f, id)
+}
+
+func arePathsToOneDisk(devices []api.Disk) bool {
+	devices = slices.Clone(devices)
+	for i, d := range devices {
+		var err error
+		if devices[i].Contents, err = ondisk.ReadContents(d.Path, d.Size); err != nil {
+			return false
+		}
+	}
+	disks := disklayout.Identify(devices)
+	return len(disks) == 1 && disks[0].Problem == ""
+}
+
+// recordPath returns the file that describes the disk on which the agent last found the
+// file system with this UUID.
+func (k *DiskDriver) recordPath(id string) string { return filepath.Join(k.stateDir, "disk-"+id) }
+
+// lastSeenOn returns the disk that last held a file system, with its declared identity.
+func (k *DiskDriver) lastSeenOn(id string) (d api.Disk, found bool) {
+	text, err := os.ReadFile(k.recordPath(id))
+	return d, err == nil && json.Unmarshal(text, &d) == nil
+}
+
+// saveRecord records which disk holds a declared file system, unless the disk has only one
+// identity.
+func (k *DiskDriver) saveRecord(want *resource.DataDisk, d api.Disk) error {
+	record := api.Disk{Serial: d.Serial, KnownAs: want.Identity}
+	if len(d.Identities()) < 2 {
+		return nil
+	}
+	if old, found := k.lastSeenOn(want.ID); found && old.Serial == record.Serial && old.KnownAs == record.KnownAs {
+		return nil
+	}
+	text, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Replace(k.recordPath(want.ID), text, 0o600)
+}
+
+func (k *DiskDriver) deleteRecord(id string) error {
+	return atomicfile.RemoveIfExists(k.recordPath(id))
+}
+
+// checkDeclaredDisk fails if d has the declared identity but may be a different disk.
+func (k *DiskDriver) checkDeclaredDisk(want *resource.DataDisk, d api.Disk) error {
+	if old, found := k.lastSeenOn(want.ID); found && old.KnownAs == want.Identity && !old.Matches(d) {
+		return fmt.Errorf("refusing to write to it: disk %s has the same WWN, but the serial number %s; put that disk back", want.ID, old.Serial)
+	}
+	return hardware.CheckRealIdentity(d)
+}
+
+// openUnused opens the disk that findDisk returns, read-only and exclusively. It fails if
+// the disk is in use.
+func openUnused(m *hardware.System, identity, filesystemID string) (api.Disk, *os.File, error) {
+	d, err := findDisk(m, identity, filesystemID)
+	if err != nil {
+		return d, nil, err
+	}
+	if len(d.Contents) > 0 {
+		return d, nil, fmt.Errorf("disk %s (%s) is in use: %s", d.Path, d.Describe(), d.Contents[0].Name)
+	}
+	f, err := os.OpenFile(d.Path, os.O_RDONLY|unix.O_EXCL|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return d, nil, fmt.Errorf("cannot open disk %s (%s) exclusively: %w", d.Path, d.Describe(), err)
+	}
+	if err := m.CheckOpenDisk(d, f); err != nil {
+		f.Close()
+		return d, nil, fmt.Errorf("disk %s: %w", d.Path, err)
+	}
+	return d, f, nil
+}

@@ -1,0 +1,60 @@
+package storage
+
+import (
+	"path/filepath"
+	"testing"
+	"testing/fstest"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+)
+
+// plugAs plugs in a device with the given identifiers.
+func (s *diskFixture) plugAs(device, wwn, serial string) {
+	s.plug(device, "0")
+	dir := "block/" + filepath.Base(device) + "/device/"
+	s.sys[dir+"wwid"] = &fstest.MapFile{Data: []byte(wwn)}
+	s.sys[dir+"vpd_pg80"] = &fstest.MapFile{Data: append([]byte{0, 0x80, 0, byte(len(serial))}, serial...)}
+}
+
+func TestSharedIdentifierFindsNoOtherDisk(t *testing.T) {
+	const shared, zero = "naa.5000c500a1b2c3d4", "naa.0000000000000000"
+	if !ownMounts(t) {
+		return
+	}
+	s := newDiskFixture(t)
+	a, b := s.newDisk("a"), s.newDisk("b")
+	blank := s.fingerprint(a)
+	d := s.declaredDisk("a", "a", "ext4")
+	mountAs := func(identity string) {
+		t.Helper()
+		d.Identity = identity
+		s.expect(identity, s.put(d), "mounted")
+		if now, err := s.Read(d.Path); err != nil || now[resource.FieldIdentity] != identity || now[resource.FieldID] != d.ID {
+			t.Errorf("%s reads back as %v, %v", identity, now, err)
+		}
+		if err := unix.Unmount(d.Path, 0); err != nil { // as at a reboot
+			t.Fatal(err)
+		}
+	}
+
+	s.plugAs(a, shared, "A")
+	s.plugAs(b, shared, "B")
+	d.Identity = "wwn " + shared
+	s.expect("both blank", s.put(d), "2 disks have the identity")
+	mountAs("wwn " + shared + " serial b")
+	mountAs("wwn " + shared) // the file system decides
+	s.pull(b)
+	s.expect("only the other disk", s.put(d), "has the same WWN, but the serial number B")
+
+	s.plugAs(a, zero, "A")
+	d.Identity = "wwn " + zero
+	s.expect("a stored placeholder", s.put(d), "known only by the placeholder")
+	s.plugAs(b, zero, "B")
+	mountAs("wwn " + zero)
+	mountAs("serial lab|disk|b")
+	if s.fingerprint(a) != blank {
+		t.Error("the other disk was written to")
+	}
+}

@@ -1,0 +1,372 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/download"
+	"muster.internal/internal/host/efiboot"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+const (
+	// loadersDir holds the signed shim and GRUB in an image's root file system.
+	loadersDir = "usr/lib/muster/efi"
+	// localBootMark is in the initrd of an image whose root has those loaders.
+	localBootMark = "etc/muster-local-boot"
+	// goodArgsFile, in bootDir, has the kernel arguments of the last network boot that linked.
+	goodArgsFile = "cmdline"
+	// These are in bootDir too. The loaders have the same names in loadersDir.
+	grubConfigFile, grubFile, shimFile = "grub.cfg", "grub.efi", "shim.efi"
+)
+
+// ErrNoGoodBoot means that the pool has no image for the EFI partitions.
+var ErrNoGoodBoot = errors.New("the pool has no image for the EFI partitions; reboot the node from the network")
+
+// efiArch is the architecture in the names of UEFI programs.
+var efiArch = map[string]string{"amd64": "x64", "arm64": "aa64"}[runtime.GOARCH]
+
+// shimPath is where firmware looks for a loader on a disk that has no boot entry.
+var shimPath = "EFI/BOOT/BOOT" + strings.ToUpper(efiArch) + ".EFI"
+
+// LocalBoot keeps a bootable image on the EFI partitions of the pool's disks, and falls back to it
+// if a new image fails.
+type LocalBoot struct {
+	*hardware.System
+	pools *PoolManager
+}
+
+// NewLocalBoot returns the local boot of the machine whose pool p manages.
+func NewLocalBoot(p *PoolManager) *LocalBoot { return &LocalBoot{p.System, p} }
+
+// bootDir is the pool's copy of the EFI partitions' contents, from which a new disk is filled.
+func (m *LocalBoot) bootDir() string { return filepath.Join(m.pools.VarDir(), "boot") }
+
+// SupportsLocalBoot reports whether a setup from this initrd can make the machine bootable.
+func (m *LocalBoot) SupportsLocalBoot() bool {
+	return hardware.Exists(m.Sys, "firmware/efi") && hardware.Exists(os.DirFS(m.Root), localBootMark)
+}
+
+// goodBoot returns the arguments that SaveGoodBoot saved last.
+func (m *LocalBoot) goodBoot() (agent.Args, []string, error) {
+	line, err := os.ReadFile(filepath.Join(m.bootDir(), goodArgsFile))
+	if err != nil {
+		return agent.Args{}, nil, err
+	}
+	args, err := agent.ParseArgs(string(line))
+	return args, strings.Fields(string(line)), err
+}
+
+// SaveGoodBoot makes the running network boot the one that the EFI partitions should have. It
+// fetches the kernel and initrd from the booter, unless the pool has them.
+func (m *LocalBoot) SaveGoodBoot(ctx context.Context, cmdline string) error {
+	args, err := agent.ParseArgs(cmdline)
+	if err != nil {
+		return err
+	}
+	if args.KernelSum == "" || args.InitrdSum == "" {
+		return errors.New("the booter did not name the kernel and initrd; update muster-booter and reboot the node")
+	}
+	dir := m.bootDir()
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	for _, sum := range []string{args.KernelSum, args.InitrdSum} {
+		if got, _ := download.FileSum(filepath.Join(dir, sum)); got == sum {
+			continue
+		}
+		if err := download.FromBooter(ctx, args.FileURL(sum), sum, filepath.Join(dir, sum)); err != nil {
+			return fmt.Errorf("copying image %s from the booter: %w", api.ParseImageRef(args.Image).Name, err)
+		}
+	}
+	for _, name := range []string{grubFile, shimFile} {
+		loader, err := os.ReadFile(filepath.Join(m.pools.rootDir(args.RootSum), loadersDir, name))
+		if err == nil {
+			err = atomicfile.Ensure(filepath.Join(dir, name), string(loader), 0o600)
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // an image without loaders uses its predecessor's
+			return err
+		}
+	}
+	if err := atomicfile.Ensure(filepath.Join(dir, goodArgsFile), strings.Join(agent.LocalArgs(cmdline), " ")+"\n", 0o600); err != nil {
+		return err
+	}
+	return removeAllBut(dir, goodArgsFile, grubConfigFile, grubFile, shimFile, args.KernelSum, args.InitrdSum)
+}
+
+func removeAllBut(dir string, keep ...string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if !slices.Contains(keep, e.Name()) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}
+
+// An efiFile is a file of an EFI partition, with the path and SHA-256 of its source.
+type efiFile struct{ name, from, sum string }
+
+// efiFiles returns the contents of an EFI partition, in an order that keeps it bootable
+// while they are written.
+func (m *LocalBoot) efiFiles() (image api.ImageRef, files []efiFile, err error) {
+	args, words, err := m.goodBoot()
+	if errors.Is(err, fs.ErrNotExist) {
+		err = ErrNoGoodBoot
+	}
+	if err != nil {
+		return image, nil, err
+	}
+	kernel, initrd := "muster/"+args.KernelSum, "muster/"+args.InitrdSum
+	image = api.ParseImageRef(args.Image)
+	config := "# Written by muster-host.\necho " + grubQuote("muster: booting "+image.Name+" from disk") + "\nlinux /" + kernel
+	for _, w := range words {
+		config += " " + grubQuote(w)
+	}
+	config += "\ninitrd /" + initrd + "\nboot\nexit 1\n" // on failure, the firmware tries the next disk
+	if err := atomicfile.Ensure(filepath.Join(m.bootDir(), grubConfigFile), config, 0o600); err != nil {
+		return image, nil, err
+	}
+	files = []efiFile{
+		{name: kernel, from: args.KernelSum},
+		{name: initrd, from: args.InitrdSum},
+		{name: "EFI/debian/grub.cfg", from: grubConfigFile},
+		{name: "EFI/BOOT/grub" + efiArch + ".efi", from: grubFile},
+		{name: shimPath, from: shimFile},
+	}
+	for i := range files {
+		f := &files[i]
+		f.from = filepath.Join(m.bootDir(), f.from)
+		if f.sum, err = download.FileSum(f.from); err != nil {
+			return image, nil, fmt.Errorf("image %s cannot boot from disk: %w; build it again, and heed the warnings", image.Name, err)
+		}
+	}
+	return image, files, nil
+}
+
+func grubQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+
+// SyncBootDisks writes the saved good boot to the EFI partition of each of the pool's disks,
+// one after another, and updates the firmware's boot order. It clears the EFI partitions of
+// disks that have left the pool.
+func (m *LocalBoot) SyncBootDisks(netbooted bool) (status api.LocalBoot, err error) {
+	p, err := m.pools.Pool()
+	if err != nil || p == nil {
+		return status, fmt.Errorf("cannot update the EFI partitions: reading the pool: %w", cmp.Or(err, fs.ErrNotExist))
+	}
+	isComplete := true
+	for _, member := range p.Groups[0].Members {
+		if isComplete = isComplete && member.State != inventory.MemberAbsent; !member.Incoming {
+			status.Disks++
+		}
+	}
+	disks, err := m.pools.bootDisks()
+	if err != nil {
+		return status, err
+	}
+	image, files, filesErr := m.efiFiles()
+	var ready []bootLayout
+	for _, d := range disks {
+		var failed error
+		switch member := memberOn(p, d.Disk); {
+		case member == nil && isComplete: // otherwise it may be the missing disk, plugged in again
+			failed = m.clearEFI(d)
+		case member != nil && !member.Incoming && filesErr == nil && !slices.Contains(ready, d.bootLayout): // a disk may have two paths
+			// A cause that formatting has not cured on one disk must not empty the others.
+			if failed = m.fillEFI(d, files, err == nil); failed == nil {
+				ready = append(ready, d.bootLayout)
+			}
+		}
+		if failed != nil {
+			err = errors.Join(err, fmt.Errorf("updating the EFI partition of %s (%s): %w", d.Path, d.Describe(), failed))
+		}
+	}
+	if len(ready) == 0 {
+		return status, errors.Join(err, filesErr)
+	}
+	status.Image, status.Ready = image, len(ready)
+	return status, errors.Join(err, setBootDisks(image, ready, netbooted))
+}
+
+func loaderPaths(disks []bootLayout) (all []efiboot.DevicePath) {
+	for _, d := range disks {
+		p := efiboot.Partition{Number: efiPartition, Start: uint64(efiStart / d.sector), Sectors: uint64(api.EFIPartitionSize / d.sector), GPT: true, Signature: d.efiGUID}
+		all = append(all, efiboot.LoaderPath(p, `\`+strings.ReplaceAll(shimPath, "/", `\`)))
+	}
+	return all
+}
+
+func setBootDisks(image api.ImageRef, disks []bootLayout, netbooted bool) error {
+	v, err := efiboot.Open()
+	var netboot efiboot.DevicePath
+	if err == nil && netbooted {
+		netboot, err = v.Netboot()
+	}
+	if err == nil {
+		err = v.SetEntries(netboot, loaderPaths(disks)...)
+	}
+	if err == nil {
+		err = v.SetNote(goodImageNote, image.String())
+	}
+	if err != nil {
+		return fmt.Errorf("updating the firmware's boot order: %w; make sure that it lists the network, then the pool's disks", err)
+	}
+	return nil
+}
+
+// DisableLocalBoot makes the machine's disks unbootable, and returns how many were not.
+// It leaves the pool's data alone.
+func (m *LocalBoot) DisableLocalBoot() (cleared int, _ error) {
+	disks, err := m.pools.bootDisks()
+	if len(disks) == 0 {
+		return 0, err
+	}
+	for _, d := range disks {
+		if formatted, _ := m.isFormatted(d); formatted {
+			cleared++
+		}
+		err = errors.Join(err, m.clearEFI(d))
+	}
+	return cleared, errors.Join(err, os.RemoveAll(m.bootDir()), m.forgetBootDisks())
+}
+
+// forgetBootDisks removes what the firmware knows about the disks.
+func (m *LocalBoot) forgetBootDisks() error {
+	return errors.Join(m.EndTrial(), setBootDisks(api.ImageRef{}, nil, false))
+}
+
+// withEFI calls do with a disk's EFI partition, once the disk is known to be the same one.
+func (m *LocalBoot) withEFI(d bootDisk, flags int, do func(*os.File) error) error {
+	f, err := os.OpenFile(partitionPath(d.Path, efiPartition), flags|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if now, _ := bootLayoutOf(d.Disk); now != d.bootLayout {
+		return errors.New("this path now leads to another disk")
+	}
+	return do(f)
+}
+
+func (m *LocalBoot) isFormatted(d bootDisk) (formatted bool, err error) {
+	err = m.withEFI(d, os.O_RDONLY, func(f *os.File) error {
+		mark := make([]byte, 2)
+		if _, err := f.ReadAt(mark, 510); err != io.EOF && err != nil {
+			return err
+		}
+		formatted = string(mark) == "\x55\xaa"
+		return nil
+	})
+	return formatted, err
+}
+
+// clearEFI destroys the file system of an EFI partition.
+func (m *LocalBoot) clearEFI(d bootDisk) error {
+	if formatted, err := m.isFormatted(d); !formatted {
+		return err
+	}
+	m.unmountEFI()
+	return m.withEFI(d, os.O_WRONLY|unix.O_EXCL, func(f *os.File) error {
+		_, err := f.WriteAt(make([]byte, 2<<20), 0) // the boot sectors, both tables and the root directory
+		return errors.Join(err, f.Sync())
+	})
+}
+
+// fillEFI updates an EFI partition. It formats one that is new, or, if mayRepair is set, damaged.
+func (m *LocalBoot) fillEFI(d bootDisk, files []efiFile, mayRepair bool) error {
+	formatted, err := m.isFormatted(d)
+	if formatted {
+		err = m.updateEFI(d, files)
+	}
+	if formatted && !(mayRepair && isFATDamage(err)) || !formatted && err != nil {
+		return err
+	}
+	if err := m.withEFI(d, os.O_WRONLY|unix.O_EXCL, func(f *os.File) error { return formatEFI(f, d.sector) }); err != nil {
+		return err
+	}
+	return m.updateEFI(d, files)
+}
+
+// isFATDamage reports whether formatting may cure err. After other errors, such as a kernel that
+// refuses to load vfat, it would only destroy an image that boots.
+func isFATDamage(err error) bool {
+	return slices.ContainsFunc([]error{unix.EINVAL, unix.EIO, unix.EROFS, unix.ENOSPC, unix.ENOTDIR, unix.EISDIR}, func(e error) bool { return errors.Is(err, e) })
+}
+
+func (m *LocalBoot) efiMountPoint() string { return filepath.Join(m.Run, "efi") }
+
+// unmountEFI ends a mount that a killed agent has left.
+func (m *LocalBoot) unmountEFI() { _ = unix.Unmount(m.efiMountPoint(), 0) }
+
+// updateEFI writes the files that differ, and then reads them back from the disk.
+func (m *LocalBoot) updateEFI(d bootDisk, files []efiFile) error {
+	dir := m.efiMountPoint()
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	m.unmountEFI()
+	for range 2 {
+		if err := unix.Mount(partitionPath(d.Path, efiPartition), dir, "vfat", unix.MS_NOATIME|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+			return fmt.Errorf("mounting it as vfat: %w", err)
+		}
+		changed, err := writeEFIFiles(dir, files)
+		if err = errors.Join(err, unix.Unmount(dir, 0)); err != nil || !changed {
+			return err
+		}
+	}
+	return fmt.Errorf("its files differ from what was written: %w", unix.EIO)
+}
+
+// writeEFIFiles replaces the files that differ, and only then removes the previous image.
+func writeEFIFiles(dir string, files []efiFile) (changed bool, _ error) {
+	var keep []string
+	for _, f := range files {
+		name := filepath.Join(dir, f.name)
+		keep = append(keep, path.Base(f.name))
+		if sum, err := download.FileSum(name); err == nil && sum == f.sum {
+			continue
+		}
+		if err := copyToFAT(name, f.from); err != nil {
+			return true, err
+		}
+		changed = true
+	}
+	return changed, removeAllBut(filepath.Join(dir, "muster"), keep...)
+}
+
+// copyToFAT replaces a file. It cannot use atomicfile, which sets a mode that FAT may refuse.
+func copyToFAT(name, from string) error {
+	source, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+		return err
+	}
+	part, err := os.Create(name + ".new")
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(part, source)
+	if err = errors.Join(err, part.Sync()); err == nil {
+		err = errors.Join(os.Rename(part.Name(), name), unix.Syncfs(int(part.Fd())))
+	}
+	return errors.Join(err, part.Close())
+}

@@ -1,0 +1,367 @@
+package storage
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/host/tool"
+)
+
+// A poolEditor removes and adds disks in this machine's open pool. Slow operations
+// continue in the background, and a later apply checks on them.
+type poolEditor interface {
+	// detach removes a member, and reattach returns a detached member to the pool.
+	detach(g *inventory.PoolGroup, m *inventory.PoolMember) error
+	reattach(m *inventory.PoolMember) error
+	// replace replaces member m with disk d. stale means that d holds an older part of
+	// this same pool.
+	replace(m *inventory.PoolMember, d api.Disk, stale bool) error
+	// rebalance restores redundancy for data that was written while a disk was missing.
+	rebalance() error
+}
+
+// Pool returns the current state of the machine's pool, or nil if none is open.
+func (m *PoolManager) Pool() (*inventory.Pool, error) {
+	_, p, err := m.openPool()
+	return p, err
+}
+
+// openPool returns the open pool and its editor. It starts no daemons.
+func (m *PoolManager) openPool() (poolEditor, *inventory.Pool, error) {
+	if b := (&btrfs{m}); b.isMounted() {
+		p, err := b.status()
+		return b, p, err
+	}
+	if _, err := exec.LookPath("zpool"); err != nil {
+		return nil, nil, nil
+	}
+	z := &zfs{m, !hardware.Exists(m.Sys, "module/zfs")}
+	guid, err := z.importedGUID()
+	if err != nil || guid == "" {
+		return nil, nil, nil // ZFS is not running, or no pool is imported
+	}
+	p, err := z.status(guid)
+	return z, p, err
+}
+
+// poolDisks maps the device and partition paths that a pool uses to disks.
+type poolDisks struct {
+	m    *PoolManager
+	all  []api.Disk
+	kind string // content kind of the pool's disks
+	guid string // GUID of the pool
+}
+
+func (m *PoolManager) poolDisks(kind, guid string) (*poolDisks, error) {
+	all, err := hardware.ReadDisks(m.Sys, m.Proc, m.Dev)
+	return &poolDisks{m, all, kind, guid}, err
+}
+
+// diskAt returns the disk that the pool knows as name, and whether that disk belongs to
+// this pool. Another disk may have been plugged in at the same path.
+func (k *poolDisks) diskAt(name string) (d api.Disk, found bool) {
+	if !strings.HasPrefix(name, "/") {
+		name = path.Join(k.m.Dev, name)
+	}
+	if to, err := filepath.EvalSymlinks(name); err == nil {
+		name = to
+	}
+	i := slices.IndexFunc(k.all, func(d api.Disk) bool { return name == d.Path || partitionOf(name, d.Path) })
+	if i < 0 {
+		return d, false
+	}
+	found, _ = k.belongsToPool(k.all[i])
+	return k.all[i], found
+}
+
+func (k *poolDisks) belongsToPool(d api.Disk) (bool, error) {
+	f, err := os.Open(d.Path)
+	if err != nil {
+		return false, err
+	}
+	defer f.Close()
+	// OpenZFS writes its labels past the page cache, which may still hold the blank disk.
+	unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+	all, err := ondisk.Contents(f, d.Size)
+	return slices.ContainsFunc(all, func(c api.Content) bool { return c.Kind == k.kind && c.GUID == k.guid }), err
+}
+
+// partitionOf reports whether name is a partition of disk, such as sda1 or nvme0n1p1.
+func partitionOf(name, disk string) bool {
+	rest, ok := strings.CutPrefix(name, disk)
+	if last := disk[len(disk)-1]; ok && last >= '0' && last <= '9' {
+		rest, ok = strings.CutPrefix(rest, "p")
+	}
+	n, err := strconv.Atoi(rest)
+	return ok && err == nil && n > 0
+}
+
+var zfsStates = map[string]inventory.MemberState{
+	"ONLINE": inventory.MemberOnline, "AVAIL": inventory.MemberOnline, "INUSE": inventory.MemberOnline,
+	"OFFLINE": inventory.MemberOffline, "DEGRADED": inventory.MemberFailing, "FAULTED": inventory.MemberFailing,
+	"UNAVAIL": inventory.MemberAbsent, "REMOVED": inventory.MemberAbsent,
+}
+
+// A statusTree holds the parser state for the indented tree that `zpool status` prints.
+type statusTree struct {
+	pool  inventory.Pool
+	class string
+	// replacing is the indentation of the disks in a replacement, where the last
+	// replaces the first, or 0 outside a replacement. second is set once the first has
+	// been read.
+	replacing int
+	second    bool
+}
+
+// These match the scan line of `zpool status`. A sequential resilver names its group.
+var (
+	resilverRunning = regexp.MustCompile(`^resilver (\(\S+\) )?in progress`)
+	resilverFailed  = regexp.MustCompile(`^resilver.* with ([1-9]\d* errors)`)
+)
+
+// parseStatus parses the output of `zpool status` for one pool.
+func parseStatus(text string) inventory.Pool {
+	t, config := statusTree{pool: inventory.Pool{Kind: api.ZFS}}, false
+	p := &t.pool
+	for line := range strings.Lines(text) {
+		line = strings.TrimRight(line, "\n")
+		word, rest, _ := strings.Cut(strings.TrimSpace(line), ": ")
+		switch {
+		case word == "config:":
+			config = true
+		case word == "errors":
+			if config = false; rest != "No known data errors" {
+				p.Damaged = rest
+			}
+		case (word == "scan" || word == "scrub") && resilverRunning.MatchString(rest):
+			p.Busy = "data is being copied to one of its disks"
+		case (word == "scan" || word == "scrub") && resilverFailed.MatchString(rest):
+			p.Damaged = "the last resilver ended with " + resilverFailed.FindStringSubmatch(rest)[1]
+		case config && strings.HasPrefix(line, "\t"):
+			t.addLine(line[1:])
+		}
+	}
+	return *p
+}
+
+// vdevClasses maps the section headings of a pool's status to group types. All other
+// sections hold data.
+var vdevClasses = map[string]string{"logs": "log", "cache": "cache", "spares": "spare"}
+
+// addLine parses one line of the tree.
+func (t *statusTree) addLine(line string) {
+	f := strings.Fields(line)
+	if len(f) == 0 {
+		return
+	}
+	p, depth := &t.pool, len(line)-len(strings.TrimLeft(line, " "))
+	kind, _, _ := strings.Cut(f[0], "-")
+	if depth < t.replacing {
+		t.replacing, t.second = 0, false
+	}
+	group := depth > 0 && !strings.Contains(f[0], "/") && (kind == "mirror" || strings.HasPrefix(kind, "raidz") || strings.HasPrefix(kind, "draid"))
+	switch {
+	case depth == 0:
+		t.class = vdevClasses[f[0]]
+		return
+	case group:
+		p.Groups = append(p.Groups, inventory.PoolGroup{Type: kind})
+		return
+	case kind == "replacing" || kind == "spare":
+		p.Busy = "one of its disks is being replaced"
+		if t.replacing > 0 { // a replacement within a spare's group: all share one slot
+			return
+		}
+		if t.replacing, t.second = depth+2, false; depth == 2 {
+			p.Groups = append(p.Groups, inventory.PoolGroup{Type: "disk"})
+		}
+		return
+	case len(f) < 2:
+		return
+	case depth == 2:
+		p.Groups = append(p.Groups, inventory.PoolGroup{Type: cmp.Or(t.class, "disk")})
+	case len(p.Groups) == 0:
+		return
+	}
+	if strings.Contains(line, "(resilvering)") || strings.Contains(line, "(awaiting resilver)") {
+		p.Busy = cmp.Or(p.Busy, "data is being copied to one of its disks")
+	}
+	state, known := zfsStates[f[1]]
+	if !known {
+		state = inventory.MemberFailing
+	}
+	addMember(&p.Groups[len(p.Groups)-1], inventory.PoolMember{Name: f[0], State: state, Incoming: t.second})
+	t.second = t.replacing > 0
+}
+
+// addMember adds a disk to a ZFS group and updates the group's fault tolerance.
+func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {
+	if g.Members = append(g.Members, m); m.Incoming {
+		return
+	}
+	switch parity := strings.TrimLeft(g.Type, "draiz"); { // draid2:4d:6c:0s
+	case g.Type == "mirror" && len(g.Members) > 1:
+		g.FaultTolerance++
+	case len(parity) < len(g.Type) && strings.Contains(g.Type, "raid"):
+		g.FaultTolerance, _ = strconv.Atoi(cmp.Or(parity, "1")[:1])
+	}
+}
+
+// identifyMembers sets the identity of each member. A member that matches no disk but
+// that the pool still counts on was pulled without the pool noticing, and is marked
+// absent.
+func (k *poolDisks) identifyMembers(p *inventory.Pool) {
+	for i := range p.Groups {
+		for n := range p.Groups[i].Members {
+			m := &p.Groups[i].Members[n]
+			if m.State == inventory.MemberAbsent {
+				continue
+			}
+			if d, found := k.diskAt(m.Name); found {
+				m.Identify(d)
+			} else if m.State != inventory.MemberOffline {
+				m.State = inventory.MemberAbsent
+			}
+		}
+	}
+}
+
+// status returns the state of the open pool, or nil if it belongs to another machine.
+func (z *zfs) status(guid string) (*inventory.Pool, error) {
+	if !z.m.ownsStamp(z.readStamp()) {
+		return nil, nil
+	}
+	p, err := z.readStatus()
+	if err != nil {
+		return nil, err
+	}
+	p.GUID = guid
+	disks, err := z.m.poolDisks(disklayout.ContentPool, guid)
+	if err != nil {
+		return nil, err
+	}
+	disks.identifyMembers(&p)
+	return &p, nil
+}
+
+// readStatus returns the pool's own view of its members, without their identities.
+func (z *zfs) readStatus() (inventory.Pool, error) {
+	args := []string{"status"}
+	if !z.fuse {
+		args = append(args, "-P")
+	}
+	text, err := z.m.run("zpool", append(args, api.PoolName)...)
+	return parseStatus(text), err
+}
+
+// ownsStamp reports whether stamp, the owner's UUID stored on a pool, is this machine's
+// UUID.
+func (m *PoolManager) ownsStamp(stamp string) bool {
+	if m.UUID == "" {
+		_, _ = m.Facts() // if this fails, the UUID stays empty and no pool counts as this machine's
+	}
+	return stamp != "" && m.UUID != "" && api.SameUUID(stamp, m.UUID)
+}
+
+// detach takes a disk out of service. Log, cache and spare disks are removed from the
+// pool. A data disk is taken offline and keeps its slot for a replacement. zpool checks
+// that this is safe.
+func (z *zfs) detach(g *inventory.PoolGroup, m *inventory.PoolMember) error {
+	how := "offline"
+	switch {
+	case m.Incoming:
+		return z.cancelReplacement(m)
+	case g.Auxiliary():
+		how = "remove"
+	}
+	_, err := z.m.run("zpool", how, api.PoolName, m.Name)
+	return err
+}
+
+// cancelReplacement detaches an incoming disk, so that the original stays. ZFS detaches
+// the original by itself when the resilver ends, which may be at any moment, and detaching
+// the new disk after that would shrink its mirror. A resilver cannot end while the new
+// disk is offline, so the status is read again in that state.
+func (z *zfs) cancelReplacement(m *inventory.PoolMember) error {
+	if m.State != inventory.MemberOffline {
+		if _, err := z.m.run("zpool", "offline", "-t", api.PoolName, m.Name); err != nil {
+			return err
+		}
+	}
+	p, err := z.readStatus()
+	if err != nil {
+		return errors.Join(err, z.reattach(m))
+	}
+	for _, g := range p.Groups {
+		if slices.ContainsFunc(g.Members, func(now inventory.PoolMember) bool { return now.Name == m.Name && now.Incoming }) {
+			_, err := z.m.run("zpool", "detach", api.PoolName, m.Name)
+			return err
+		}
+	}
+	return errors.Join(errors.New("cannot remove the disk from the pool: it has already replaced the old disk, which cannot be undone"), z.reattach(m))
+}
+
+func (z *zfs) reattach(m *inventory.PoolMember) error {
+	_, err := z.m.run("zpool", "online", api.PoolName, m.Name)
+	return err
+}
+
+func (z *zfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
+	args := []string{"replace"}
+	if stale {
+		args = append(args, "-f")
+	}
+	_, err := z.m.run("zpool", append(args, api.PoolName, m.Name, d.Path)...)
+	return err
+}
+
+// rebalance does nothing, because ZFS resilvers by itself.
+func (z *zfs) rebalance() error { return nil }
+
+// backgroundWait is how long to wait for a background operation before returning.
+const backgroundWait = 15 * time.Second
+
+var errCopyInProgress = errors.New("data is still being copied between disks; will check again")
+
+// startBackground starts a tool that may run for hours, and waits briefly for it to
+// finish.
+func (m *PoolManager) startBackground(name string, args ...string) error {
+	cmd := exec.Command(name, args...)
+	cmd.Env = []string{"PATH=" + tool.Path, "LC_ALL=C"}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	out := new(strings.Builder)
+	cmd.Stdout, cmd.Stderr = out, out
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	select {
+	case err := <-ended:
+		if err != nil {
+			text := strings.Join(strings.Fields(out.String()), " ")
+			return fmt.Errorf("%s %s: %s (%v)", name, args[0], text[:min(len(text), 400)], err)
+		}
+		return nil
+	case <-time.After(backgroundWait):
+		return errCopyInProgress
+	}
+}

@@ -1,0 +1,193 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/ondisk"
+)
+
+// MemberDriver removes disks from the machine's pool and adds their replacements.
+// It touches no other pool, and writes only to disks that are blank or belong to the
+// pool.
+type MemberDriver struct{ m *PoolManager }
+
+// NewMemberDriver returns a driver for the open pool of m.
+func NewMemberDriver(m *PoolManager) MemberDriver { return MemberDriver{m} }
+
+func (k MemberDriver) open() (poolEditor, *inventory.Pool, error) {
+	editor, p, err := k.m.openPool()
+	if err == nil && p == nil {
+		err = errors.New("this machine has no open pool with its stamp, or lacks the tools to inspect it")
+	}
+	return editor, p, err
+}
+
+// Read returns the state of a disk that is being removed from the pool, or nil while
+// the pool still uses it.
+func (k MemberDriver) Read(identity string) (resource.State, error) {
+	_, p, err := k.open()
+	if err != nil || p.Uses(identity) {
+		return nil, err
+	}
+	return resource.State{resource.FieldType: string(resource.KindFormerMember)}, nil
+}
+
+// DetachDisk removes a disk from the pool if the pool can currently do without it.
+func (k MemberDriver) DetachDisk(want *resource.FormerMember) error {
+	identity := want.Identity
+	editor, p, err := k.open()
+	if err != nil {
+		return err
+	}
+	g, m := p.Find(identity)
+	if m == nil || !p.Uses(identity) {
+		return nil
+	}
+	if old := want.UnlessReplaced; old != "" && p.HasReplaced(identity, old) {
+		return fmt.Errorf("cannot remove the disk from the pool: it has already replaced %s, which cannot be undone", old)
+	}
+	if cause := p.RemovalBlocker(identity, nil); cause != "" {
+		return fmt.Errorf("cannot remove the disk from the pool: %s", cause)
+	}
+	return editor.detach(g, m)
+}
+
+// ReattachDisk returns a disk to the pool if its slot was kept.
+func (k MemberDriver) ReattachDisk(identity string) error {
+	editor, p, err := k.open()
+	if err != nil {
+		return err
+	}
+	if _, m := p.Find(identity); m != nil && m.State == inventory.MemberOffline {
+		return editor.reattach(m)
+	}
+	return nil
+}
+
+// ReadMember returns the state of a pool member, or nil until the disk is a full
+// member.
+func (k MemberDriver) ReadMember(identity string) (resource.State, error) {
+	_, p, err := k.open()
+	if err != nil || !p.IsSynced(identity) {
+		return nil, err
+	}
+	return resource.State{resource.FieldType: string(resource.KindPoolMember)}, nil
+}
+
+// AddDisk replaces a pool member with another disk. It resumes a replacement that an
+// earlier attempt started.
+func (k MemberDriver) AddDisk(want *resource.PoolMember) error {
+	editor, p, err := k.open()
+	if err != nil {
+		return err
+	}
+	switch _, m := p.Find(want.Identity); {
+	case m == nil:
+		if err := k.startReplace(editor, p, want); err != nil {
+			return err
+		}
+	case m.State == inventory.MemberOffline:
+		if err := editor.reattach(m); err != nil {
+			return err
+		}
+	case m.State != inventory.MemberOnline:
+		return fmt.Errorf("the disk is in the pool but not usable (%s); inspect it or replace it with another disk", m.State)
+	}
+	return awaitFullMember(k.open, want.Identity, backgroundWait)
+}
+
+// awaitFullMember waits briefly for a disk to become a full member. It returns
+// errCopyInProgress if that takes longer.
+func awaitFullMember(open func() (poolEditor, *inventory.Pool, error), identity string, timeout time.Duration) error {
+	rebalanced := false
+	for end := time.Now().Add(timeout); ; time.Sleep(200 * time.Millisecond) {
+		editor, p, err := open()
+		if err != nil || p.IsSynced(identity) {
+			return err
+		}
+		switch g, m := p.Find(identity); {
+		case m != nil && m.State == inventory.MemberOnline && !m.Incoming && g.Uneven && p.Busy == "" && !rebalanced:
+			if err := editor.rebalance(); err != nil {
+				return err
+			}
+			rebalanced = true // any remainder is left for the next apply
+		case p.Damaged != "":
+			return fmt.Errorf("the disk cannot receive all data, because the pool has errors (%s); keep the old disk, restore or delete the files that \"zpool status -v\" lists, and run \"zpool scrub\"", p.Damaged)
+		case m == nil || !time.Now().Before(end):
+			return errCopyInProgress
+		}
+	}
+}
+
+// startReplace starts replacing a member with a disk that is not yet in the pool.
+func (k MemberDriver) startReplace(editor poolEditor, p *inventory.Pool, want *resource.PoolMember) error {
+	if cause := p.ReplacementBlocker(want.Replaces); cause != "" {
+		return fmt.Errorf("cannot replace %s: %s", want.Replaces, cause)
+	}
+	if p.Busy != "" {
+		return fmt.Errorf("the pool is busy (%s); will retry", p.Busy)
+	}
+	d, f, err := openUnused(k.m.System, want.Identity, "")
+	if err != nil {
+		return err
+	}
+	stale, err := freeForPool(p, k.m.UUID, f, d.Size)
+	f.Close() // the pool tools need exclusive access
+	if err == nil {
+		err = k.checkReplacement(p, want, d)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot add disk %s (%s) to the pool: %w", d.Path, d.Describe(), err)
+	}
+	_, m := p.FindSlot(want.Replaces)
+	return editor.replace(m, d, stale)
+}
+
+// checkReplacement fails if d may not be the declared disk, or would add no redundancy.
+func (k MemberDriver) checkReplacement(p *inventory.Pool, want *resource.PoolMember, d api.Disk) error {
+	attached, err := hardware.ReadDisks(k.m.Sys, k.m.Proc, k.m.Dev)
+	if err != nil {
+		return err
+	}
+	if cause := p.SharedDeviceBlocker(want.Replaces, d, attached); cause != "" {
+		return errors.New(cause)
+	}
+	return hardware.CheckRealIdentity(d)
+}
+
+// freeForPool checks that a disk may be added to the pool. The disk must be blank or
+// stale, meaning that it holds only leftovers of this same pool from an interrupted
+// attempt, or EFI and pool partitions that this machine (serverUUID) has created.
+func freeForPool(p *inventory.Pool, serverUUID string, f *os.File, size int64) (stale bool, err error) {
+	found, err := ondisk.Contents(f, size)
+	if err != nil {
+		return false, err
+	}
+	layout, ok := readBootLayout(f, size)
+	ownLayout := ok && api.SameUUID(layout.owner, serverUUID)
+	stale = ownLayout
+	for _, c := range found {
+		switch {
+		case ownLayout && c == api.Content{Kind: "fat", Name: efiLabel}:
+		case c.GUID == p.GUID && (c.Kind == disklayout.ContentPool || c.Kind == disklayout.ContentBtrfs):
+			stale = true
+		case c.Kind != "partitions":
+			return false, fmt.Errorf("it contains %s; wipe it first", disklayout.DescribeContent(c))
+		}
+	}
+	if !stale && (len(found) > 0 || !ondisk.BlankThroughout(f, size)) {
+		return false, errors.New("it is not blank; wipe it first")
+	}
+	if stale && p.Damaged != "" {
+		return false, fmt.Errorf("it holds an older part of the pool, which has since lost data (%s); the lost data may be on this disk, so bring it online with the pool's own tools, or wipe it first", p.Damaged)
+	}
+	return stale, nil
+}

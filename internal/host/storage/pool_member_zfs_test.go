@@ -1,0 +1,326 @@
+package storage
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/hosttest"
+)
+
+const mirrorStatus = `  pool: zones
+ state: DEGRADED
+status: One or more devices has been taken offline by the administrator.
+  scan: resilver in progress since Mon Nov 30 18:37:36 2026
+config:
+
+	NAME                      STATE     READ WRITE CKSUM
+	zones                     DEGRADED     0     0     0
+	  mirror-0                DEGRADED     0     0     0
+	    /dev/sda1             ONLINE       0     0     0
+	    replacing-1           DEGRADED     0     0     0
+	      1234567890          UNAVAIL      0     0     0  was /dev/sdb1
+	      /dev/sdc1           ONLINE       0     0     0  (resilvering)
+	  raidz2-1                ONLINE       0     0     0
+	    /dev/nvme0n1p1        ONLINE       0     0     0
+	    sdd                   OFFLINE      0     0     0
+	    /dev/sde              FAULTED      3     0     0  too many errors
+	  /dev/sdf                REMOVED      0     0     0
+	special
+	  mirror-2                ONLINE       0     0     0
+	    /dev/sdg              ONLINE       0     0     0
+	    /dev/sdh              WHATEVER     0     0     0
+	logs
+	  /dev/sdi                ONLINE       0     0     0
+	cache
+	  /dev/sdj                ONLINE       0     0     0
+	spares
+	  /dev/sdk                AVAIL
+
+errors: 2 data errors, use '-v' for a list
+`
+
+func TestParseStatus(t *testing.T) {
+	p := parseStatus(mirrorStatus)
+	b := new(strings.Builder)
+	for _, g := range p.Groups {
+		fmt.Fprintf(b, "%s/%d", g.Type, g.FaultTolerance)
+		for _, m := range g.Members {
+			fmt.Fprintf(b, " %s:%s%s", filepath.Base(m.Name), m.State, map[bool]string{true: "+"}[m.Incoming])
+		}
+		b.WriteString("\n")
+	}
+	want := `mirror/1 sda1:online 1234567890:absent sdc1:online+
+raidz2/2 nvme0n1p1:online sdd:offline sde:failing
+disk/0 sdf:absent
+mirror/1 sdg:online sdh:failing
+log/0 sdi:online
+cache/0 sdj:online
+spare/0 sdk:online
+`
+	if b.String() != want || p.Busy == "" || p.Damaged != "2 data errors, use '-v' for a list" {
+		t.Errorf("%s%+v", b, p)
+	}
+	if p := parseStatus(""); len(p.Groups) != 0 || p.Busy != "" {
+		t.Errorf("%+v", p)
+	}
+}
+
+// The disk being replaced may be alone in its group or among others.
+func TestParseReplacing(t *testing.T) {
+	p := parseStatus("config:\n\n\tzones  ONLINE\n\t  replacing-0  ONLINE\n\t    sda  ONLINE\n\t    sdb  ONLINE\n\t  raidz1-1  ONLINE\n\t    sdc  ONLINE\n\t    replacing-1  ONLINE\n\t      sdd  OFFLINE\n\t      sde  ONLINE\n\t    sdf  ONLINE\n")
+	want := "[{disk 0 0 false [{  sda online false} {  sdb online true}]} {raidz1 1 0 false [{  sdc online false} {  sdd offline false} {  sde online true} {  sdf online false}]}]"
+	if got := fmt.Sprint(p.Groups); got != want || p.Busy == "" {
+		t.Errorf("%s, %s", got, p.Busy)
+	}
+}
+
+// The new disk is synced only once a resilver has ended without errors.
+func TestSyncedAfterResilver(t *testing.T) {
+	for _, c := range []struct {
+		scan, note, errors string
+		want               bool
+	}{
+		{"resilvered 1.2G in 00:00:09 with 0 errors on Mon Nov 30 18:37:36 2026", "", "No known data errors", true},
+		{"resilver completed after 0h0m with 0 errors on Mon Nov 30 18:37:36 2026", "", "No known data errors", true},
+		{"resilver in progress since Mon Nov 30 18:37:36 2026", "", "No known data errors", false},
+		{"resilver (mirror-0) in progress since Mon Nov 30 18:37:36 2026", "", "No known data errors", false},
+		{"scrub in progress since Mon Nov 30 18:37:36 2026", "(awaiting resilver)", "No known data errors", false},
+		{"resilvered 1.2G in 00:00:09 with 10 errors on Mon Nov 30 18:37:36 2026", "", "No known data errors", false},
+		{"scrub repaired 0B in 00:00:09 with 2 errors on Mon Nov 30 18:37:36 2026", "", "2 data errors, use '-v' for a list", false},
+	} {
+		p := parseStatus("  scan: " + c.scan + "\nconfig:\n\n\tzones  ONLINE\n\t  mirror-0  ONLINE\n\t    sda  ONLINE\n\t    sdb  ONLINE 0 0 0  " + c.note + "\n\nerrors: " + c.errors + "\n")
+		p.Groups[0].Members[1].Identity = "new"
+		err := awaitFullMember(func() (poolEditor, *inventory.Pool, error) { return nil, &p, nil }, "new", 0)
+		if (err == nil) != c.want || p.Damaged != "" && !strings.Contains(err.Error(), "keep the old disk") {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+}
+
+// A spare and a replacement that cover the same disk add no redundancy.
+func TestParseReplacingWithinSpare(t *testing.T) {
+	p := parseStatus("config:\n\n\tzones  DEGRADED\n\t  mirror-0  DEGRADED\n\t    spare-0  DEGRADED\n\t      replacing-0  DEGRADED\n\t        sda  FAULTED\n\t        sdb  ONLINE\n\t      sdc  ONLINE\n\t    sdd  ONLINE\n")
+	want := "[{mirror 1 0 false [{  sda failing false} {  sdb online true} {  sdc online true} {  sdd online false}]}]"
+	if got := fmt.Sprint(p.Groups); got != want {
+		t.Error(got)
+	}
+}
+
+// withZFSPools runs test in new namespaces, and passes it a function that creates a
+// machine with a pool.
+func withZFSPools(t *testing.T, test func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture)) {
+	t.Helper()
+	hosttest.RequirePrograms(t, "zfs-fuse", "zpool", "zfs")
+	defer parallelExcept(t, &zfsFuse)()
+	dir := t.TempDir()
+	prepare := func() {
+		hosttest.MakeMountsPrivate(t)
+		hosttest.Mount(t, "proc", "/proc", 0)
+		hosttest.Mount(t, "tmpfs", "/run", 0)
+		hosttest.Mount(t, "tmpfs", dir, 0)
+		t.Cleanup(func() { unix.Unmount(dir, unix.MNT_DETACH) })
+	}
+	if !hosttest.InNamespaces(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWPID, prepare, func() { os.Remove("/zfs-kstat") }) {
+		return
+	}
+	newPool := func(t *testing.T, vdev string, names ...string) *poolFixture {
+		var spare []string
+		if i := slices.Index(names, "beside"); i >= 0 {
+			names, spare = names[:i], names[i+1:]
+		}
+		at, err := os.MkdirTemp(dir, "yard")
+		if err != nil {
+			t.Fatal(err)
+		}
+		os.Mkdir(filepath.Join(at, "dev"), 0o755)
+		all := slices.Concat(names, spare)
+		for _, n := range all {
+			hosttest.SparseFile(t, filepath.Join(at, "dev", n), poolDisk)
+		}
+		l, _ := newTestMachine(at, filepath.Join(at, "dev"), all...)
+		l.Sys = overSys{l.Sys.(fstest.MapFS)}
+		y := l.newPoolFixture(t, api.ZFS, vdev, names...)
+		t.Cleanup(func() { // the pool may still be in use on a busy machine
+			for n := 0; n < 60 && exec.Command("zpool", "list", api.PoolName).Run() == nil; n++ {
+				time.Sleep(time.Duration(min(n, 1)) * time.Second)
+				exec.Command("zpool", "destroy", "-f", api.PoolName).Run()
+			}
+		})
+		return y
+	}
+	test(newPool)
+}
+
+// Disks of a real ZFS pool are detached and reattached, and all data stays readable. A
+// disk that the pool needs is not detached.
+func TestMembersOfZFS(t *testing.T) {
+	withZFSPools(t, func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture) {
+		t.Run("mirror of two", func(t *testing.T) {
+			y := newPool(t, "mirror", "sda", "sdb")
+			y.expectHealth("healthy")
+			late := &resource.FormerMember{Identity: diskIdentity(0), UnlessReplaced: diskIdentity(7)}
+			if err := y.members.DetachDisk(late); err == nil || !strings.Contains(err.Error(), "has already replaced") {
+				t.Errorf("withdrawn when the other has left the pool: %v", err)
+			}
+			y.expectDetached(0, false)
+			y.detach(0, "")
+			y.expectDetached(0, true)
+			y.expectDetached(1, false)
+			y.detach(0, "") // already detached
+			y.detach(1, "at most 1 may be missing")
+			after := y.write("after")
+			y.reopen() // it stays detached
+			y.expectDetached(0, true)
+			y.expectHealth("degraded")
+			if err := y.members.ReattachDisk(diskIdentity(0)); err != nil {
+				t.Error(err)
+			}
+			y.expectHealth("healthy")
+			y.expectDetached(0, false)
+			y.detach(1, "") // the first disk now has the data written meanwhile
+			y.reopen()
+			if y.read("after") != after {
+				t.Error("data written while a disk was detached has changed")
+			}
+			l := y.testMachine
+			l.UUID = otherMachine
+			if _, err := y.members.Read(diskIdentity(0)); err == nil || !strings.Contains(err.Error(), "no open pool with its stamp") {
+				t.Errorf("another machine's pool: %v", err)
+			}
+			if err := y.members.DetachDisk(&resource.FormerMember{Identity: diskIdentity(0)}); err == nil {
+				t.Error("another machine detached the disk")
+			}
+			l.UUID = me
+		})
+		t.Run("unfinished", func(t *testing.T) {
+			y := newPool(t, "", "sda")
+			// zfs-fuse releases a dataset some time after it is unmounted.
+			for until := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
+				if _, err := y.run("zfs", "destroy", api.PoolName+"/var"); err == nil {
+					break
+				} else if time.Now().After(until) {
+					t.Fatal(err)
+				}
+			}
+			pools, err := y.Pools()
+			if err != nil || len(pools) != 1 || y.Import(pools[0]) == nil {
+				t.Fatalf("a pool without zones/var was opened: %+v, %v", pools, err)
+			}
+			if exec.Command("zpool", "list", api.PoolName).Run() == nil {
+				t.Error("the pool stays imported")
+			}
+		})
+		t.Run("canceled as the resilver ends", func(t *testing.T) {
+			y := newPool(t, "mirror", "sda", "sdb", "beside", "sdc")
+			y.replace(2, 0, "")
+			editor, p, err := y.members.open()
+			if err != nil {
+				t.Fatal(err)
+			}
+			g, m := p.Find(diskIdentity(2))
+			m.Incoming = true // as the status said a moment earlier
+			if err := editor.detach(g, m); err == nil || !strings.Contains(err.Error(), "already replaced") {
+				t.Errorf("canceling: %v", err)
+			}
+			y.expectHealth("healthy")
+			y.expectDetached(2, false)
+		})
+	})
+}
+
+// This repeats TestMembersOfZFS for every pool layout, and with a pulled disk.
+func TestMembersOfZFSForReal(t *testing.T) {
+	if os.Getenv("MUSTER_LAB") == "" {
+		t.Skip("makes many pools: set MUSTER_LAB=1 to run it")
+	}
+	withZFSPools(t, func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture) {
+		t.Run("pulled", func(t *testing.T) {
+			y := newPool(t, "mirror", "sda", "sdb")
+			dev := filepath.Join(y.Dev, "sda")
+			pools, _ := y.Pools()
+			if err := y.Release(pools[0]); err != nil {
+				t.Fatal(err)
+			}
+			back := y.unplug("sda")
+			if err := os.Rename(dev, dev+".gone"); err != nil {
+				t.Fatal(err)
+			}
+			y.start() // with one disk
+			y.expectHealth("degraded")
+			y.expectDetached(0, true)
+			y.detach(0, "")
+			y.detach(1, "at most 1 may be missing")
+			back()
+			os.Rename(dev+".gone", dev)
+			y.reopen()
+			y.expectDetached(0, false) // the pool picks the disk up when it is plugged in again
+			y.detach(0, "")            // and the next apply detaches it again
+			y.expectDetached(0, true)
+		})
+		t.Run("replaced", func(t *testing.T) {
+			y := newPool(t, "mirror", "sda", "sdb", "beside", "sdc")
+			y.replace(2, 7, "is not missing a disk")
+			y.detach(0, "") // its slot is kept
+			y.replace(2, 0, "")
+			y.replace(2, 0, "") // already a member
+			y.expectDetached(0, true)
+			y.expectHealth("healthy")
+			y.detach(1, "") // the new disk has all the data
+			y.reopen()
+			if err := y.members.ReattachDisk(diskIdentity(1)); err != nil {
+				t.Error(err)
+			}
+			y.expectHealth("healthy")
+		})
+		t.Run("replaced, pulled before", func(t *testing.T) {
+			y := newPool(t, "raidz", "sda", "sdb", "sdc", "beside", "sdd")
+			dev := filepath.Join(y.Dev, "sda")
+			pools, _ := y.Pools()
+			if err := y.Release(pools[0]); err != nil {
+				t.Fatal(err)
+			}
+			y.unplug("sda")
+			if err := os.Rename(dev, dev+".gone"); err != nil {
+				t.Fatal(err)
+			}
+			y.start()
+			y.replace(3, 0, "")
+			y.expectHealth("healthy")
+			y.reopen()
+			y.detach(1, "")
+			y.reopen()
+		})
+		t.Run("mirror of three", func(t *testing.T) {
+			y := newPool(t, "mirror", "sda", "sdb", "sdc")
+			y.detach(0, "")
+			y.detach(1, "")
+			y.detach(2, "at most 2 may be missing")
+			y.reopen()
+		})
+		t.Run("raidz", func(t *testing.T) {
+			y := newPool(t, "raidz", "sda", "sdb", "sdc")
+			y.detach(2, "")
+			y.detach(1, "at most 1 may be missing")
+			y.reopen()
+		})
+		t.Run("single", func(t *testing.T) {
+			y := newPool(t, "", "sda")
+			y.detach(0, "has no redundancy")
+			y.detach(5, "") // not one of the pool's disks
+			y.reopen()
+		})
+	})
+}

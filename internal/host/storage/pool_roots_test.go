@@ -1,0 +1,54 @@
+package storage
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/host/initrd"
+)
+
+// checkDataOnPool changes the image on a real pool, which is closed and opened again in
+// between, as by a reboot.
+func checkDataOnPool(t *testing.T, m *PoolManager, kind api.PoolKind, reboot func()) {
+	boot := func(version string, use func(root string)) (dir string) {
+		t.Helper()
+		reboot()
+		pool, err := m.Roots(kind)
+		if err != nil {
+			t.Fatal(err)
+		}
+		roots, root := initrd.Roots{Pool: pool, VarDir: m.VarDir()}, t.TempDir()
+		url, sum := hosttest.ServeRoot(t, hosttest.DirEntry("var/lib/dpkg"), hosttest.FileEntry("var/lib/dpkg/status", version, 0o644))
+		if dir, err = roots.OpenRoot(t.Context(), url, sum, func(s string) { t.Log(s) }); err != nil {
+			t.Fatal(err)
+		}
+		if err := unix.Mount(dir, root, "", unix.MS_BIND, ""); err != nil {
+			t.Fatal(err)
+		}
+		defer unix.Unmount(root, unix.MNT_DETACH)
+		if err := roots.MountData(dir, root); err != nil {
+			t.Fatal(err)
+		}
+		hosttest.WantText(t, root, "var/lib/dpkg/status", version)
+		use(root)
+		return dir
+	}
+	boot("one", func(root string) { hosttest.PutText(t, root, "var/lib/db/data", "rows") })
+	second := boot("two", func(root string) { hosttest.WantText(t, root, "var/lib/db/data", "rows") })
+
+	// An older agent left the data inside the root.
+	hosttest.PutText(t, second, "var/lib/db/data", "older rows")
+	hosttest.PutText(t, second, "var/lib/systemd/random-seed", "seed")
+	if err := errors.Join(os.RemoveAll(filepath.Join(m.VarDir(), "lib")), os.Remove(filepath.Join(m.VarDir(), "last-root"))); err != nil {
+		t.Fatal(err)
+	}
+	for _, version := range []string{"three", "one"} {
+		boot(version, func(root string) { hosttest.WantText(t, root, "var/lib/db/data", "older rows") })
+	}
+}

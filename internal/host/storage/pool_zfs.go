@@ -1,0 +1,380 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/ondisk"
+)
+
+// unfinishedMark is a ZFS property that is set when the pool is created, before the
+// machine's UUID is written on zones/var. It distinguishes an interrupted setup from a
+// pool that muster did not create.
+const unfinishedMark = "org.muster:server_uuid"
+
+// zfs manages pools with the zpool and zfs tools of OpenZFS or of zfs-fuse, which
+// supports fewer options.
+type zfs struct {
+	m    *PoolManager
+	fuse bool
+}
+
+func newZFS(m *PoolManager) (*zfs, error) {
+	if _, err := os.Stat("/sys/module/zfs"); err == nil {
+		return &zfs{m, false}, nil
+	}
+	z := &zfs{m, true}
+	return z, z.startFuse()
+}
+
+// ZFS returns the implementation of ZFS that this machine can run now. An image's
+// OpenZFS does not count if its kernel modules failed to load.
+func (m *PoolManager) ZFS() *api.ZFSImplementation {
+	if hardware.Exists(m.Sys, "module/zfs") {
+		version, _, _ := strings.Cut(hardware.ReadAttribute(m.Sys, "module/zfs/version"), "-") // without Debian's revision
+		return &api.ZFSImplementation{Name: api.OpenZFS, Version: version}
+	}
+	if _, err := exec.LookPath("zfs-fuse"); err == nil {
+		return &api.ZFSImplementation{Name: api.ZFSFuse}
+	}
+	return &api.ZFSImplementation{Name: api.NoZFS}
+}
+
+// startFuse starts the zfs-fuse daemon unless it is running. The daemon outlives this
+// program, because it holds the pools.
+func (z *zfs) startFuse() error {
+	if _, err := z.m.run("zpool", "list"); err == nil {
+		return nil
+	}
+	daemon, err := exec.LookPath("zfs-fuse")
+	if err != nil {
+		return errors.New("this machine is not running ZFS; boot it with an image built with muster image build --zfs openzfs, and with Secure Boot off")
+	}
+	for _, d := range []string{"/var/run/zfs", "/var/run/lock/zfs", "/var/lock/zfs"} {
+		if err := os.MkdirAll(d, 0o755); err != nil {
+			return fmt.Errorf("starting zfs-fuse: %w", err)
+		}
+	}
+	cmd := exec.Command(daemon, "--no-daemon")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if err := cmd.Start(); err != nil {
+		return fmt.Errorf("starting zfs-fuse: %w", err)
+	}
+	go cmd.Wait() // reap the daemon if it exits first
+	for range 100 {
+		if _, err = z.m.run("zpool", "list"); err == nil {
+			return nil
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	return fmt.Errorf("zfs-fuse is not responding: %w", err)
+}
+
+// linkDisks creates a directory of links to the pool's disks, so that zpool opens no
+// other devices.
+func (z *zfs) linkDisks() (string, error) {
+	dir := filepath.Join(z.m.Run, "disks")
+	if err := os.RemoveAll(dir); err != nil {
+		return "", err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", err
+	}
+	for _, d := range z.m.surveyed {
+		if !slices.ContainsFunc(d.Contents, func(c api.Content) bool { return strings.HasPrefix(c.Kind, disklayout.ContentPool) }) { // also spare and cache disks
+			continue
+		}
+		names, _ := filepath.Glob(d.Path + "*")
+		for _, n := range names {
+			if n != d.Path && !partitionOf(n, d.Path) { // sda* also matches sdaa
+				continue
+			}
+			if err := os.Symlink(n, filepath.Join(dir, filepath.Base(n))); err != nil && !errors.Is(err, os.ErrExist) {
+				return "", err
+			}
+		}
+	}
+	return dir, nil
+}
+
+func (z *zfs) importedGUID() (guid string, err error) {
+	out, err := z.m.run("zpool", "list", "-H", "-o", "name,guid")
+	for line := range strings.Lines(out) {
+		if f := strings.Fields(line); len(f) == 2 && f[0] == api.PoolName {
+			return f[1], nil
+		}
+	}
+	return "", err
+}
+
+// importPool imports a pool by GUID. With inspect set, the pool is left unmounted and
+// read-only where the implementation supports that.
+func (z *zfs) importPool(guid string, inspect bool) error {
+	dir, err := z.linkDisks()
+	if err != nil {
+		return err
+	}
+	args := []string{"import", "-d", dir, "-o", "cachefile=none"}
+	if inspect {
+		args = append(args, "-R", filepath.Join(z.m.Run, "look"))
+	}
+	if !z.fuse {
+		args = append(args, "-N")
+		if inspect {
+			args = append(args, "-o", "readonly=on")
+		}
+	}
+	_, err = z.m.run("zpool", append(args, guid)...)
+	return err
+}
+
+// readStamp returns the UUID of the machine that owns the imported pool. It comes from
+// the property set locally on zones/var or, for an unfinished setup, from
+// unfinishedMark.
+func (z *zfs) readStamp() string {
+	for _, at := range [][2]string{{api.StampProperty, api.PoolName + "/var"}, {unfinishedMark, api.PoolName}} {
+		out, err := z.m.run("zfs", "get", "-H", "-o", "value,source", at[0], at[1])
+		f := strings.Fields(out)
+		if err != nil || len(f) != 2 || f[1] != "local" {
+			continue
+		}
+		if uuid, err := api.ParseUUID(f[0]); err == nil {
+			return uuid
+		}
+	}
+	return ""
+}
+
+func (z *zfs) findPools(disks []api.Disk) ([]agent.Pool, error) {
+	now, err := z.importedGUID()
+	if err != nil {
+		return nil, err
+	}
+	var all []agent.Pool
+	for _, guid := range poolGUIDs(disks, disklayout.ContentPool) {
+		p := agent.Pool{Kind: api.ZFS, Name: api.PoolName, GUID: guid, Imported: guid == now}
+		if p.Imported {
+			p.Stamp = z.readStamp()
+		} else if err := z.importPool(guid, true); err != nil {
+			z.m.Log.Warn("cannot inspect pool; treating it as foreign", "pool", p.Name, "guid", guid, "reason", err)
+		} else {
+			p.Stamp = z.readStamp()
+			if _, err := z.m.run("zpool", "export", api.PoolName); err != nil {
+				return nil, err
+			}
+		}
+		all = append(all, p)
+	}
+	return all, nil
+}
+
+// poolGUIDs returns the distinct GUIDs of the pools that have muster's pool name.
+func poolGUIDs(disks []api.Disk, kind string) []string {
+	var all []string
+	for _, d := range disks {
+		for _, c := range d.Contents {
+			if c.Kind == kind && c.Name == api.PoolName && !slices.Contains(all, c.GUID) {
+				all = append(all, c.GUID)
+			}
+		}
+	}
+	return all
+}
+
+func (z *zfs) dryRun(p api.SetupPlan) error {
+	if supported := (api.ZFSImplementation{Name: api.ZFSFuse}).Compressions(); z.fuse && !slices.Contains(supported, p.Compression) {
+		return fmt.Errorf("this image's ZFS (zfs-fuse) does not support compression %s; use one of %s", p.Compression, strings.Join(supported, ", "))
+	}
+	// -n writes nothing. -f ignores the contents that Wipe will erase, which have
+	// already been checked against the approval.
+	_, err := z.m.run("zpool", append([]string{"create", "-n", "-f"}, z.createArgs(p)...)...)
+	return err
+}
+
+// createArgs returns the arguments of zpool create, without -n or -f.
+func (z *zfs) createArgs(p api.SetupPlan) []string {
+	args := []string{"-o", "cachefile=none", "-m", "none", "-O", "atime=off", "-O", "compression=" + p.Compression,
+		"-O", unfinishedMark + "=" + p.ServerUUID}
+	if !z.fuse {
+		// 4 KiB blocks let any disk replace any other. The features of OpenZFS 2.1 let
+		// the node move between images of every supported Debian release, in both directions.
+		args = append(args, "-o", "ashift=12", "-o", "compatibility=openzfs-2.1-linux")
+	}
+	args = append(args, api.PoolName)
+	add := func(word string, ds []api.Disk) {
+		if word != "" && len(ds) > 0 {
+			args = append(args, word)
+		}
+		for _, d := range ds {
+			args = append(args, d.Path)
+		}
+	}
+	for _, v := range p.VDevs {
+		add(v.Type, v.Disks)
+	}
+	add("spare", p.Spares)
+	add("log", p.Logs)
+	add("cache", p.Cache)
+	return args
+}
+
+func (z *zfs) create(p api.SetupPlan) error {
+	args := []string{"create"}
+	for _, d := range p.Members() {
+		left, err := ondisk.ReadContents(d.Path, d.Size)
+		if err != nil {
+			return err
+		}
+		if len(left) > 0 {
+			return fmt.Errorf("%s (%s) still contains %s", d.Path, d.Describe(), disklayout.DescribeContent(left[0]))
+		}
+	}
+	if hasUnequalDisks(p) { // zpool requires -f for disks of unequal size
+		args = append(args, "-f")
+	}
+	create := func() error {
+		_, err := z.m.run("zpool", append(args, z.createArgs(p)...)...)
+		return err
+	}
+	if z.fuse {
+		return create()
+	}
+	return z.m.withUdev(create)
+}
+
+func hasUnequalDisks(p api.SetupPlan) bool {
+	for _, v := range p.VDevs {
+		for _, d := range v.Disks {
+			if d.Size != v.Disks[0].Size {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (z *zfs) stamp(p api.SetupPlan) error {
+	if err := os.MkdirAll(z.m.VarDir(), 0o755); err != nil {
+		return err
+	}
+	if err := z.createDataset(api.PoolName+"/var", z.m.VarDir(), "-o", api.StampProperty+"="+p.ServerUUID); err != nil {
+		return err
+	}
+	_, err := z.m.run("zfs", "mount", api.PoolName+"/var")
+	return err
+}
+
+// createDataset creates an unmounted file system. On OpenZFS it enables POSIX ACLs, which
+// journald and container images use.
+func (z *zfs) createDataset(fs, dir string, options ...string) error {
+	args := append([]string{"create", "-o", "canmount=noauto", "-o", "mountpoint=" + dir}, options...)
+	if !z.fuse {
+		args = append(args, "-o", "acltype=posixacl", "-o", "xattr=sa")
+	}
+	_, err := z.m.run("zfs", append(args, fs)...)
+	return err
+}
+
+// importOwnPool imports the pool if needed and verifies again that it carries this
+// machine's UUID.
+func (z *zfs) importOwnPool(p agent.Pool, inspect bool) error {
+	now, err := z.importedGUID()
+	if err != nil {
+		return err
+	}
+	if now == "" {
+		if z.m.surveyed == nil {
+			if _, err := z.m.Disks(); err != nil {
+				return err
+			}
+		}
+		if err := z.importPool(p.GUID, inspect); err != nil {
+			return err
+		}
+		now = p.GUID
+	}
+	if s := z.readStamp(); now != p.GUID || !api.SameUUID(s, z.m.UUID) || s == "" {
+		z.m.run("zpool", "export", api.PoolName)
+		return fmt.Errorf("pool '%s' (guid %s) has the unexpected stamp %q", api.PoolName, now, s)
+	}
+	return nil
+}
+
+func (z *zfs) destroy(p agent.Pool) error {
+	if err := z.importOwnPool(p, false); err != nil {
+		return err
+	}
+	_, err := z.m.run("zpool", "destroy", api.PoolName)
+	return err
+}
+
+func (z *zfs) open(p agent.Pool) error {
+	if err := z.importOwnPool(p, false); err != nil {
+		return err
+	}
+	if err := z.mount(api.PoolName+"/var", z.m.VarDir()); err != nil {
+		// An interrupted setup may have left no zones/var. OpenZFS holds the disks of an
+		// imported pool, which would keep the next setup from using them.
+		return errors.Join(err, z.close(p.GUID))
+	}
+	return nil
+}
+
+func (z *zfs) close(string) error {
+	now, err := z.importedGUID()
+	if err != nil || now == "" {
+		return err
+	}
+	if out, _ := z.m.run("zfs", "get", "-H", "-o", "value", "mounted", api.PoolName+"/var"); strings.TrimSpace(out) == "yes" {
+		if _, err := z.m.run("zfs", "unmount", api.PoolName+"/var"); err != nil {
+			return err
+		}
+	}
+	_, err = z.m.run("zpool", "export", api.PoolName)
+	syscall.Sync()
+	return err
+}
+
+func (z *zfs) EnsureRoot(name string) (string, error) {
+	dir, fs := z.m.rootDir(name), api.PoolName+"/"+rootsName+"/"+name
+	if _, err := z.m.run("zfs", "list", "-H", "-o", "name", fs); err != nil {
+		if err := z.createDataset(fs, dir, "-p"); err != nil {
+			return "", err
+		}
+	}
+	return dir, z.mount(fs, dir)
+}
+
+func (z *zfs) RootNames() (names []string, err error) {
+	out, err := z.m.run("zfs", "list", "-H", "-o", "name", "-r", api.PoolName)
+	for fs := range strings.FieldsSeq(out) {
+		if name, ok := strings.CutPrefix(fs, api.PoolName+"/"+rootsName+"/"); ok && !strings.ContainsAny(name, "/@") {
+			names = append(names, name)
+		}
+	}
+	return names, err
+}
+
+// mount mounts a file system at its configured mount point.
+func (z *zfs) mount(fs, dir string) error {
+	out, err := z.m.run("zfs", "get", "-H", "-o", "value", "mounted", fs)
+	if err != nil || strings.TrimSpace(out) == "yes" {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	_, err = z.m.run("zfs", "mount", fs)
+	return err
+}

@@ -1,0 +1,273 @@
+package storage
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/safepath"
+	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/flock"
+)
+
+// Moving the agent's state directory off a disk is tracked by a marker in the
+// destination directory, which holds a moveSource. The marker's name shows which copy
+// of the state is authoritative, so renaming it commits the move.
+const (
+	copyMark  = atomicfile.CopyMark // the original on the disk is untouched and authoritative
+	movedMark = "moved"             // the copy is authoritative; the original still has to be erased
+)
+
+// A moveSource identifies the old location of the agent's state directory well enough
+// to find it after a reboot.
+type moveSource struct {
+	Disk   resource.DataDisk `json:"disk"`
+	Within string            `json:"within"` // path of the state directory within the disk's file system
+}
+
+// A stateMove moves the agent's state from a mounted disk to the file system beneath
+// the mount point, where the same path leads once the disk is unmounted. It holds a
+// descriptor for each file system, since the path reaches only one at a time.
+type stateMove struct {
+	moveSource
+	state string      // path of the state directory, as the agent uses it
+	below int         // the file system beneath the mount point
+	old   int         // the mounted disk
+	lock  *flock.Lock // lock on the destination
+}
+
+// openMove opens the source and destination for moving the agent's state directory off
+// the disk mounted at a path.
+func openMove(state, at string) (*stateMove, error) {
+	real, err := realPath(state)
+	if err != nil {
+		return nil, err
+	}
+	v := &stateMove{state: state}
+	v.Disk.Path = at
+	if v.Within, err = filepath.Rel(at, real); err != nil || !filepath.IsLocal(v.Within) {
+		return nil, byAnotherMount(state)
+	}
+	how := uint(unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC)
+	if v.old, err = unix.OpenTree(unix.AT_FDCWD, at, how); err != nil {
+		return nil, safepath.WrapErrno("open the mount", at, err)
+	}
+	if v.below, err = unix.OpenTree(unix.AT_FDCWD, filepath.Dir(at), how); err != nil {
+		unix.Close(v.old)
+		return nil, safepath.WrapErrno("open the file system below", at, err)
+	}
+	return v, nil
+}
+
+func realPath(path string) (string, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return "", err
+	}
+	return filepath.EvalSymlinks(path)
+}
+
+func byAnotherMount(state string) error {
+	return fmt.Errorf("the agent's state (%s) reaches that disk through another mount or a symbolic link on it; to release the disk, stop muster-host, move the directory, and start muster-host with --state NEW", state)
+}
+
+func (v *stateMove) close() {
+	if v.lock != nil {
+		v.lock.Close()
+	}
+	unix.Close(v.below)
+	unix.Close(v.old)
+}
+
+// destination returns the directory that the agent's state moves to.
+func (v *stateMove) destination() string {
+	return inMount(v.below, filepath.Join(filepath.Base(v.Disk.Path), v.Within))
+}
+
+func inMount(fd int, path string) string { return fmt.Sprintf("/proc/self/fd/%d/%s", fd, path) }
+
+// planMove checks that the agent's state can be moved off the disk mounted at a path,
+// and prepares the move.
+func (m *DataDisks) planMove(state, at string) (*stateMove, error) {
+	const again = "the agent's state (%s) is on this disk, and the next boot would mount the disk again and hide the moved state: "
+	if line, err := inFstab("/etc/fstab", at); err != nil {
+		return nil, err
+	} else if line != "" {
+		return nil, fmt.Errorf(again+"remove %q from /etc/fstab", state, line)
+	}
+	if file := mountUnit(unitDirs, at); file != "" {
+		return nil, fmt.Errorf(again+"remove or mask the unit %s, without stopping it", state, file)
+	}
+	mounts, err := m.mountsAt(at)
+	if err != nil {
+		return nil, err
+	}
+	current, _, err := m.mountedAt(at)
+	if err != nil {
+		return nil, err
+	}
+	if len(mounts) != 1 || mounts[0].root != "/" || current[resource.FieldIdentity] == "" { // the state could not be found again after a reboot
+		return nil, byAnotherMount(state)
+	}
+	v, err := openMove(state, at)
+	if err != nil {
+		return nil, err
+	}
+	v.Disk.ID, v.Disk.Identity, v.Disk.Filesystem = current[resource.FieldID], current[resource.FieldIdentity], current[resource.FieldFilesystem]
+	if err := cmp.Or(m.checkNotEncrypted(filepath.Dir(at)), checkPersistent(v.below, v.old)); err != nil {
+		v.close()
+		return nil, fmt.Errorf("the agent's state (%s) is on this disk, and cannot be moved to the file system below %s: %w", state, at, err)
+	}
+	return v, nil
+}
+
+// MoveState moves the agent's state from the disk mounted at a path to the file system
+// beneath it, unmounts the disk and erases the old copy. The state keeps its path. The
+// state must not be open, and nothing else may use the disk. If the move is
+// interrupted, RecoverState and EraseOldState clean up.
+func (m *DataDisks) MoveState(state, at string) error {
+	v, err := m.planMove(state, at)
+	if err != nil {
+		return err
+	}
+	defer v.close()
+	for _, step := range v.steps() {
+		if err := step(); err != nil {
+			return errors.Join(err, v.undo())
+		}
+	}
+	return nil
+}
+
+func (v *stateMove) steps() []func() error {
+	return []func() error{v.markDestination, v.makeReadOnly, v.copyState, v.unmount, v.commit, func() error { return v.erase(v.old, v.state) }}
+}
+
+// lockMove locks dir, so that an agent that starts while the state directory is being
+// moved does not treat the move as interrupted.
+func lockMove(dir string) (*flock.Lock, error) {
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	l, err := flock.Take(f)
+	if errors.Is(err, flock.ErrHeld) {
+		err = errors.New("another muster-host is moving the agent's state; try again")
+	}
+	return l, err
+}
+
+// markDestination reserves the directory that the agent's state moves to. It fails if
+// that contains anything but an earlier partial copy.
+func (v *stateMove) markDestination() (err error) {
+	if err := os.MkdirAll(filepath.Dir(v.destination()), 0o755); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(v.destination(), 0o700); err != nil {
+		return err
+	}
+	if v.lock, err = lockMove(v.destination()); err != nil {
+		return err
+	}
+	if exists, err := os.ReadDir(v.destination()); err != nil {
+		return err
+	} else if len(exists) > 0 && !hasMark(v.destination(), copyMark) {
+		return fmt.Errorf("the file system below %s already has files at %s; unmount the disk and move them away", v.Disk.Path, v.state)
+	}
+	if err := emptyDir(v.destination()); err != nil {
+		return err
+	}
+	text, err := json.Marshal(v.moveSource)
+	if err != nil {
+		return err
+	}
+	// The marker is a symbolic link because a link is created atomically with its
+	// content, and leaves no temporary file that could be mistaken for foreign data.
+	mark := filepath.Join(v.destination(), copyMark)
+	if err := os.RemoveAll(mark); err != nil {
+		return err
+	}
+	if err := os.Symlink(string(text), mark); err != nil {
+		return err
+	}
+	return syncFilesystem(v.destination())
+}
+
+// makeReadOnly makes the disk read-only, so that the state cannot change during the
+// copy.
+func (v *stateMove) makeReadOnly() error {
+	return stillUsed(v.Disk.Path, unix.MountSetattr(unix.AT_FDCWD, v.Disk.Path, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}))
+}
+
+func (v *stateMove) copyState() error {
+	if err := copyTree(filepath.Join(v.Disk.Path, v.Within), v.destination()); err != nil {
+		return err
+	}
+	return syncFilesystem(v.destination())
+}
+
+func (v *stateMove) unmount() error { return stillUsed(v.Disk.Path, unix.Unmount(v.Disk.Path, 0)) }
+
+// commit makes the copy of the agent's state authoritative, provided that the state
+// directory's path now leads to it.
+func (v *stateMove) commit() error {
+	if !hasMark(v.state, copyMark) {
+		return byAnotherMount(v.state)
+	}
+	return os.Rename(filepath.Join(v.destination(), copyMark), filepath.Join(v.destination(), movedMark))
+}
+
+// erase deletes the old copy of the agent's state after a move, so that the node's
+// credential does not leave with the disk.
+func (p moveSource) erase(mount int, state string) error {
+	if err := atomicfile.SyncDir(state); err != nil { // make the commit durable first
+		return err
+	}
+	if err := emptyDir(inMount(mount, p.Within)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return p.notErased(err)
+	}
+	return dropMark(state, movedMark)
+}
+
+func (p moveSource) notErased(cause error) error {
+	return fmt.Errorf("the agent's state was moved off disk %s, but the old copy could not be erased (%w); will retry while the disk is plugged in", p.Disk.Identity, cause)
+}
+
+// undo rolls back an uncommitted move of the agent's state. It keeps the move's marker
+// file, because nothing else would remount the disk after a reboot.
+func (v *stateMove) undo() error {
+	if v.lock == nil || !hasMark(v.destination(), copyMark) {
+		return nil
+	}
+	at := v.Disk.Path
+	if hasMark(filepath.Join(at, v.Within), copyMark) { // the disk is already unmounted
+		if err := attachMount(v.old, at); err != nil {
+			return err
+		}
+	}
+	if err := unix.MountSetattr(unix.AT_FDCWD, at, 0, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY}); err != nil {
+		return safepath.WrapErrno("make writable", at, err)
+	}
+	return emptyDir(v.destination())
+}
+
+func attachMount(mount int, at string) error {
+	return safepath.WrapErrno("mount", at, unix.MoveMount(mount, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH))
+}
+
+func stillUsed(at string, err error) error {
+	if errors.Is(err, unix.EBUSY) {
+		return fmt.Errorf("%s is still in use; will retry", at)
+	}
+	if err != nil {
+		return safepath.WrapErrno("unmount", at, err)
+	}
+	return nil
+}

@@ -1,0 +1,154 @@
+package storage
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/host/safepath"
+)
+
+// RecoverState cleans up after an interrupted move of the agent's state directory, so
+// that its path leads to the authoritative copy and is writable. If it fails, the agent
+// must not use the directory.
+func (m *DataDisks) RecoverState(state string) error {
+	if hasMark(state, copyMark) {
+		if err := m.remountSource(state); err != nil {
+			return fmt.Errorf("%s is an unfinished copy of the agent's state, and the disk with the original cannot be mounted (%w); plug the disk in or, if it is lost, empty that directory and enroll this machine again", state, err)
+		}
+	}
+	v := m.hiddenMove(state)
+	if v == nil {
+		return nil
+	}
+	defer v.close()
+	var err error
+	if v.lock, err = lockMove(v.destination()); err != nil {
+		return err
+	}
+	if hasMark(v.destination(), movedMark) {
+		return fmt.Errorf("the agent's state (%s) was moved to the file system below %s, but a mount there hides it; unmount it", state, v.Disk.Path)
+	}
+	return v.undo()
+}
+
+// hiddenMove returns a move of the agent's state whose marker file is hidden beneath
+// the mounted disk, or nil. A location that cannot be opened cannot have been a
+// destination.
+func (m *DataDisks) hiddenMove(state string) *stateMove {
+	at, err := realPath(state)
+	for ; err == nil && at != "/"; at = filepath.Dir(at) {
+		if mounts, _ := m.mountsAt(at); len(mounts) == 0 {
+			continue
+		}
+		v, err := openMove(state, at)
+		if err != nil {
+			return nil
+		}
+		for _, mark := range []string{copyMark, movedMark} {
+			if p, err := readMark(v.destination(), mark); err == nil && p.Disk.Path == at {
+				return v
+			}
+		}
+		v.close()
+		break
+	}
+	return nil
+}
+
+func readMark(dir, mark string) (p moveSource, err error) {
+	text, err := os.Readlink(filepath.Join(dir, mark))
+	if err == nil {
+		err = json.Unmarshal([]byte(text), &p)
+	}
+	return p, err
+}
+
+// remountSource mounts the disk that holds the original of the agent's state at its
+// former path, after a copy was interrupted.
+func (m *DataDisks) remountSource(state string) error {
+	lock, err := lockMove(state)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	p, err := readMark(state, copyMark)
+	if err != nil {
+		return err
+	}
+	mount, err := m.mountDetached(p.Disk)
+	if err != nil {
+		return fmt.Errorf("disk %s: %w", p.Disk.Identity, err)
+	}
+	defer unix.Close(mount)
+	return attachMount(mount, p.Disk.Path)
+}
+
+// EraseOldState erases the old copy of the agent's state that a move left on a disk,
+// and returns the disk's former mount point. If the disk is gone, it reports that once
+// and gives up, because the disk may hold someone else's data by the time it returns.
+func (m *DataDisks) EraseOldState(state string) (at string, err error) {
+	if !hasMark(state, movedMark) {
+		return "", nil
+	}
+	p, err := readMark(state, movedMark)
+	if err != nil {
+		return "", err
+	}
+	mount, err := m.mountDetached(p.Disk)
+	switch {
+	case errors.Is(err, errUnplugged), errors.Is(err, errOtherFilesystem):
+		err = fmt.Errorf("this node's credential may remain on disk %s (%w); replace the credential with muster node rekey", p.Disk.Identity, err)
+		return p.Disk.Path, errors.Join(err, dropMark(state, movedMark))
+	case err != nil:
+		return p.Disk.Path, p.notErased(err)
+	}
+	defer unix.Close(mount)
+	return p.Disk.Path, p.erase(mount, state)
+}
+
+var errOtherFilesystem = errors.New("the disk now has a different file system")
+
+// mountDetached mounts a disk without attaching it to any path. The mount lasts until
+// the returned descriptor is closed.
+func (m *DataDisks) mountDetached(want resource.DataDisk) (int, error) {
+	d, err := findDisk(m.System, want.Identity, want.ID)
+	if err != nil {
+		return -1, err
+	}
+	f, err := os.Open(d.Path) // keeps the device name from being reused
+	if err != nil {
+		return -1, err
+	}
+	defer f.Close()
+	if err := m.CheckOpenDisk(d, f); err != nil {
+		return -1, err
+	}
+	if _, id, err := ondisk.ReadSuperblock(f); err != nil || id != want.ID {
+		return -1, cmp.Or(err, errOtherFilesystem)
+	}
+	config, err := unix.Fsopen(want.Filesystem, unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, safepath.WrapErrno("mount", d.Path, err)
+	}
+	defer unix.Close(config)
+	err = unix.FsconfigSetString(config, "source", d.Path)
+	if err == nil && want.Filesystem == "btrfs" { // the top level, whatever the default subvolume is
+		err = unix.FsconfigSetString(config, "subvol", "/")
+	}
+	if err == nil {
+		err = unix.FsconfigCreate(config)
+	}
+	if err != nil {
+		return -1, safepath.WrapErrno("mount", d.Path, err)
+	}
+	mount, err := unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOATIME|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID)
+	return mount, safepath.WrapErrno("mount", d.Path, err)
+}

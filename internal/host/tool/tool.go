@@ -1,0 +1,111 @@
+// Package tool runs external programs with a fixed environment, a time limit and bounded output.
+package tool
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// Run runs a command in its own process group, with no terminal or input, and
+// returns the end of its output. The whole group is killed on timeout.
+func Run(command []string, timeout time.Duration, environment []string) (string, error) {
+	out := &Tail{Limit: 4096}
+	err := RunTo(out, command, timeout, environment)
+	return out.String(), err
+}
+
+// RunTo is like runBounded but writes the output to out.
+func RunTo(out *Tail, command []string, timeout time.Duration, environment []string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	cmd := Command(ctx, command, environment)
+	cmd.Stdout, cmd.Stderr = out, out
+	err := cmd.Run()
+	if errors.Is(err, exec.ErrWaitDelay) { // the command succeeded but left a child running, such as a daemon
+		err = nil
+	}
+	if ctx.Err() != nil {
+		err = fmt.Errorf("%s did not finish within %v and was killed", command[0], timeout)
+	}
+	return err
+}
+
+// Command returns a command whose whole process group is killed when ctx ends.
+func Command(ctx context.Context, command, environment []string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:" + Path, "LC_ALL=C.UTF-8", "HOME=/root"}, environment...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = 5 * time.Second // in case a child process keeps the output pipe open
+	return cmd
+}
+
+// WithOutput appends the end of a command's output to its error.
+func WithOutput(err error, out string) error {
+	if err == nil {
+		return nil
+	}
+	if out = strings.Join(strings.Fields(out), " "); out == "" {
+		return err
+	}
+	if len(out) > 600 {
+		out = "…" + out[len(out)-600:]
+	}
+	return fmt.Errorf("%w: %s", err, out)
+}
+
+// A Tail keeps the last bytes written to it.
+type Tail struct {
+	b     []byte
+	Limit int // how many bytes to keep
+}
+
+func (t *Tail) Write(b []byte) (int, error) {
+	t.b = append(t.b, b...)
+	if over := len(t.b) - t.Limit; over > 0 {
+		t.b = append(t.b[:0], t.b[over:]...)
+	}
+	return len(b), nil
+}
+
+// Bytes returns the bytes that were kept.
+func (t *Tail) Bytes() []byte { return t.b }
+
+// String returns the bytes that were kept, without those that are not UTF-8.
+func (t *Tail) String() string { return strings.ToValidUTF8(string(t.b), "") }
+
+// Path is the search path for tools, in an image and on an installed system.
+const Path = "/usr/sbin:/usr/bin:/sbin:/bin"
+
+// Output runs a tool for at most ten minutes and returns its output. On failure, the error
+// includes the start of the tool's messages.
+func Output(log *slog.Logger, name string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}
+	if name == "zpool" { // otherwise an import in the initrd waits for udev, three seconds for each disk
+		cmd.Env = append(cmd.Env, "ZFS_VDEV_DEVID_OPT_OUT=YES")
+	}
+	var out, bad strings.Builder
+	cmd.Stdout, cmd.Stderr = &out, &bad
+	err := cmd.Run()
+	log.Debug("ran a tool", "tool", name, "args", args, "error", err)
+	if err == nil {
+		return out.String(), nil
+	}
+	if errors.Is(err, exec.ErrNotFound) {
+		return "", fmt.Errorf("%s is not in this image", name)
+	}
+	text := strings.Join(strings.Fields(bad.String()+" "+out.String()), " ")
+	if len(text) > 400 {
+		text = text[:400]
+	}
+	return out.String(), fmt.Errorf("%s %s: %s (%v)", name, args[0], text, err)
+}
