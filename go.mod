@@ -33,6 +33,7 @@ require (
 	github.com/spf13/pflag v1.0.10 // typed flags
 	github.com/stmcginnis/gofish v0.20.0 // BMCs: Redfish
 	github.com/u-root/u-root v0.16.0 // SMBIOS tables
+	github.com/vishvananda/netlink v1.3.1 // links, addresses and routes
 	go.yaml.in/yaml/v3 v3.0.6 // YAML input and output
 	golang.org/x/crypto v0.59.0 // bcrypt, XChaCha20-Poly1305
 	golang.org/x/mod v0.43.0
@@ -123,6 +124,7 @@ require (
 	github.com/sethvargo/go-retry v0.5.0 // indirect
 	github.com/tinylib/msgp v1.6.4 // indirect
 	github.com/u-root/uio v0.0.0-20240224005618-d2acac8f3701 // indirect
+	github.com/vishvananda/netns v0.0.5 // indirect
 	github.com/x448/float16 v0.8.4 // indirect
 	github.com/zeebo/xxh3 v1.1.0 // indirect
 	go.opentelemetry.io/auto/sdk v1.2.1 // indirect

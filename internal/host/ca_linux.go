@@ -10,14 +10,14 @@ import (
 )
 
 // trust returns the TLS settings of the link's clients, which pass a rotated CA to saveNewCA.
-func (l *link) trust() client.Trust {
-	return client.Trust{CA: []byte(l.credential.CA), OnChange: func(ca []byte) { l.newCA.Store(&ca) }}
+func (c *credentials) trust() client.Trust {
+	return client.Trust{CA: []byte(c.credential.CA), OnChange: func(ca []byte) { c.newCA.Store(&ca) }}
 }
 
 // certificateTrust is like trust, and adds the node's certificate.
-func (l *link) certificateTrust() client.Trust {
-	t := l.trust()
-	t.Pair = l.identity.TLS()
+func (c *credentials) certificateTrust() client.Trust {
+	t := c.trust()
+	t.Pair = c.identity.TLS()
 	return t
 }
 
@@ -49,7 +49,7 @@ func (l *link) saveNewCA() error {
 
 // mustConfirmCA reports whether a rotation is in progress and this process has not yet
 // requested a certificate under it. The request tells the control plane that the CA is saved.
-func (l *link) mustConfirmCA() bool {
-	confirmation := api.CAConfirmation([]byte(l.credential.CA))
-	return confirmation != "" && confirmation != l.confirmedCA
+func (c *credentials) mustConfirmCA() bool {
+	confirmation := api.CAConfirmation([]byte(c.credential.CA))
+	return confirmation != "" && confirmation != c.confirmedCA
 }

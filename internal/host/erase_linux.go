@@ -51,7 +51,7 @@ func (m erasingMachine) SendInventory(ctx context.Context) {
 func (l *link) Describe() error {
 	for len(l.inventoryRequests) > 0 {
 		defer close(<-l.inventoryRequests)
-		l.describedAt = 0
+		l.reporting.describedAt = 0
 	}
 	return l.describeIfDue()
 }

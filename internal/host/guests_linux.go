@@ -107,9 +107,9 @@ func (l *link) describeHypervisor() *resource.Hypervisor {
 	h, err := vm.Hypervisor()
 	if err != nil {
 		l.Log("cannot describe this machine's hypervisor: " + err.Error())
-		return l.hypervisor
+		return l.reporting.hypervisor
 	}
-	l.hypervisor = h
+	l.reporting.hypervisor = h
 	return h
 }
 

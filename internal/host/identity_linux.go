@@ -3,6 +3,7 @@ package host
 import (
 	"errors"
 	"io/fs"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -10,7 +11,27 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/state"
+	"muster.internal/internal/proto/setup"
 )
+
+// credentials holds what a node authenticates with, and the clients that use it.
+type credentials struct {
+	credential     setup.Credential
+	next           *setup.Credential // new credential from a key rotation, not yet activated
+	identity       credential.Identity
+	renewalOverdue bool // certificate renewal is overdue
+
+	addresses  *client.Addresses // see newClient
+	keyClient  *client.Client    // authenticates with the agent key
+	certClient *client.Client    // authenticates with the certificate; nil until there is one
+
+	newCA        atomic.Pointer[[]byte] // learned by a client, and not yet saved
+	cannotSaveCA bool
+	confirmedCA  string // see mustConfirmCA
+}
+
+// Node returns the ID in the node's certificate.
+func (c *credentials) Node() string { return c.identity.NodeID() }
 
 // ownIdentity loads this machine's key pair, creating it if needed.
 func ownIdentity(dir string) (credential.Identity, error) {
@@ -194,7 +215,7 @@ func (l *link) activateNextKey() error {
 	}
 	l.keyClient.Close()
 	l.keyClient, l.credential, l.next, l.confirmedCA = key, *l.next, nil, ""
-	l.describedAt = 0 // replace the WireGuard key now
+	l.reporting.describedAt = 0 // replace the WireGuard key now
 	l.e.logf("rotated the key pair, certificate and agent key; the old ones are revoked")
 	return credential.Drop(nextFile(l.dir))
 }
@@ -219,9 +240,9 @@ func (l *link) connect() (err error) {
 	return err
 }
 
-func (l *link) disconnect() {
-	if l.certClient != nil {
-		l.certClient.Close()
-		l.certClient = nil
+func (c *credentials) disconnect() {
+	if c.certClient != nil {
+		c.certClient.Close()
+		c.certClient = nil
 	}
 }

@@ -23,7 +23,10 @@ import (
 func (b *testHost) newLink() (*link, *strings.Builder) {
 	b.t.Helper()
 	output := new(strings.Builder)
-	l := &link{ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output}, dir: b.state, checkpoint: credential.LoadCheckpoint(b.state), monitor: newMonitor("", nil), logs: logstream.NewServer(b.t.Context(), nil)}
+	l := &link{
+		ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output}, dir: b.state, checkpoint: credential.LoadCheckpoint(b.state),
+		subsystems: subsystems{monitor: newMonitor("", nil), logs: logstream.NewServer(b.t.Context(), nil)},
+	}
 	l.erasures = erasejob.NewRunner(l.ctx, erasingMachine{l}, erasejob.DefaultInterval)
 	var errs [3]error
 	l.credential, errs[0] = credential.Load(credentialFile(b.state))

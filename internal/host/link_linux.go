@@ -3,8 +3,6 @@ package host
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"io/fs"
 	"math/rand/v2"
@@ -13,21 +11,14 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/driver"
-	"muster.internal/internal/host/erasejob"
-	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/logstream"
-	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
@@ -39,7 +30,11 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	checkpoint := credential.LoadCheckpoint(dir)
 	ctx, stop := context.WithCancel(api.WithCheckpoint(ctx, checkpoint.Get))
 	defer stop()
-	l := &link{ctx: ctx, checkpoint: checkpoint, stop: stop, e: e, dir: dir, credential: c, restart: e.linuxMachine().Restart, powerOff: e.linuxMachine().PowerOff}
+	l := &link{
+		ctx: ctx, checkpoint: checkpoint, stop: stop, e: e, dir: dir,
+		restart: e.linuxMachine().Restart, powerOff: e.linuxMachine().PowerOff,
+		credentials: credentials{credential: c},
+	}
 	if err := l.acquireRunLock(); err != nil {
 		return err
 	}
@@ -61,24 +56,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	if l.identity, err = ownIdentity(dir); err != nil {
 		return err
 	}
-	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
-	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
-	e.linuxMachine().IsErasing = l.erasures.IsErasing
-	l.monitor = newMonitor(l.boot, e.linuxMachine().DataDisks.DiskPresence)
-	defer l.startQuorum()()
-	e.linuxMachine().DataDisks.Keys = diskKeys{l.quorum}
-	defer l.startGuests()()
-	l.monitor.runCommand = l.runModuleCommand
-	defer l.monitor.run(ctx)()
-	// sysfs sends no events, but a container's substitute for it does.
-	l.disks.start(ctx, e.linuxMachine().System, func() { notify(l.monitor.updates) }, e.linuxMachine().Dev, "/sys/block")
-	l.neighbors = e.linuxMachine().WatchNeighbors(ctx)
-	defer l.monitor.tasks.start(ctx)()
-	defer func() { l.disconnect(); l.keyClient.Close() }()
-	l.logs = logstream.NewServer(ctx, driver.LogSources)
-	defer l.logs.Close()
-	defer l.erasures.Close()
-	defer l.stopEFIUpdater()
+	defer l.startSubsystems()()
 	if next, err := credential.Load(nextFile(dir)); err == nil {
 		l.next = &next
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -114,79 +92,29 @@ func bootID() (string, error) {
 // A link connects the agent's main loop to the real machine and control plane. It
 // implements agent.Link with the state directory, the Linux drivers and the API client.
 type link struct {
+	credentials
+	subsystems
+	reporting reporting
+
 	ctx            context.Context
+	stop           func() // cancels ctx
 	e              *env
 	dir            string
-	releaseRunLock func() error // releases the run lock
-	fatalErr       error        // why this process may no longer use the state directory
-	stop           func()       // cancels ctx
-	credential     setup.Credential
-	next           *setup.Credential // new credential from a key rotation, not yet activated
-	identity       credential.Identity
-	checkpoint     *credential.Checkpoint
-	addresses      *client.Addresses // see newClient
-	keyClient      *client.Client    // authenticates with the agent key
-	certClient     *client.Client    // authenticates with the certificate; nil until there is one
-	boot           string
-	image          string // see api.LinkPoll.Image
+	releaseRunLock func() error
+	fatalErr       error // why this process may no longer use the state directory
+
+	boot  string
+	image string // see api.LinkPoll.Image
 	// program is the executable as it was at startup. It is nil unless a supervisor
 	// restarts the agent.
-	program fs.FileInfo
+	program  fs.FileInfo
+	restart  func() error // reboots the machine
+	powerOff func() error
 
-	newCA        atomic.Pointer[[]byte] // learned by a client, and not yet saved
-	cannotSaveCA bool
-	confirmedCA  string // see mustConfirmCA
-
-	owned           digest // digest of the ledger of owned resources when it was last read
-	ledgerWritten   time.Time
-	ledgerWasIntact bool   // the ledger of owned resources was intact after the last apply
-	mirrored        digest // digest of the ledger copy last sent to the control plane
-	described       digest
-	hardware        digest
-	contents        hardware.ContentCache
-	hardwareSentAt  time.Duration
-	neighbors       *hardware.NeighborWatcher
-	scanned         *api.Hardware // the last inventory
-	restart         func() error  // reboots the machine
-	powerOff        func() error
-	describedAt     time.Duration
-	// describedDisks records which declared disks were present at describedAt, when the
-	// inventory was last sent. A change is reported immediately.
-	describedDisks string
-	disks          diskWatcher
-	monitor        *monitor
-	logs           *logstream.Server
-	meter          hardware.LoadMeter
-	sentHealth     digest // of lastHealth, or zero if the control plane may not have that
-	lastHealth     []api.PlacementHealth
-	resentFor      string // the checkpoint at the last recovery of the control plane
-	answered       bool   // the last poll succeeded
-	refusedAs      string // the type of the recovery refusal that was logged last
-	renewalOverdue bool   // certificate renewal is overdue
-
-	hypervisor          *resource.Hypervisor
-	describedHypervisor string // vm.Fingerprint at describedAt
-
-	efiUpdater         efiUpdater
-	describedLocalBoot *api.LocalBoot // its status at describedAt
-
-	quorum    *quorumpeer.Peer
-	quorumDir quorumpeer.Dir
-
-	erasures          *erasejob.Runner
-	inventoryRequests chan chan struct{} // from erasures; each is closed once the inventory was sent
-}
-
-// A digest identifies data that was sent, so that it is not sent again. Zero means
-// nothing was sent.
-type digest [sha256.Size]byte
-
-func digestOf(v any) digest {
-	text, err := json.Marshal(v)
-	if err != nil {
-		panic(err) // plain values always marshal
-	}
-	return sha256.Sum256(text)
+	ledgerWasIntact bool // the ledger of owned resources was intact after the last apply
+	checkpoint      *credential.Checkpoint
+	answered        bool   // the last poll succeeded
+	refusedAs       string // the type of the recovery refusal that was logged last
 }
 
 func (l *link) Moment() agent.Moment { return momentOf(l.boot) }
@@ -199,7 +127,6 @@ func momentOf(boot string) agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: boot, Up: time.Duration(t.Nano())}
 }
 
-func (l *link) Node() string                  { return l.identity.NodeID() }
 func (l *link) Rand() float64                 { return rand.Float64() }
 func (l *link) TakeTrigger() (trigger string) { return l.monitor.takeTrigger() }
 
@@ -331,7 +258,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		l.monitor.requestApply()
 	}
 	if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
-		l.describedAt = 0 // send the inventory again: the pool may have changed
+		l.reporting.describedAt = 0 // send the inventory again: the pool may have changed
 	}
 	if news := r.Summary(); news != "" && err == nil {
 		l.Log(news)
@@ -426,7 +353,7 @@ func (l *link) Recover() (left []resource.Line, err error) {
 		for _, x := range left {
 			l.e.logf("%s is no longer managed: %s", x.Ref, x.Reason)
 		}
-		l.owned, l.ledgerWasIntact = digestOf(s.ledger.All()), false
+		l.reporting.owned, l.ledgerWasIntact = digestOf(s.ledger.All()), false
 		return s.ledger.Recovered()
 	})
 	return left, err
@@ -483,7 +410,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
 	if l.monitor.tasks.polled(a, err); err != nil {
-		l.sentHealth = digest{} // the next control plane replica to respond may not have the health report
+		l.reporting.sentHealth = digest{} // the next control plane replica to respond may not have the health report
 		l.handleRecovery(err)
 	}
 	return a, err
@@ -515,9 +442,7 @@ func (l *link) handleRecovery(err error) {
 		l.refusedAs = p.Type
 		l.Log("receiving no declarations or commands: " + p.Error())
 	}
-	if lost := l.checkpoint.Get(); l.resentFor != lost { // the database has older copies of these
-		l.resentFor, l.mirrored, l.described, l.hardware, l.describedAt = lost, digest{}, digest{}, digest{}, 0
-	}
+	l.reporting.resendAfterRecovery(l.checkpoint.Get())
 	if p.State != api.HeldUncompared {
 		return
 	}

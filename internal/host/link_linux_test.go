@@ -83,15 +83,19 @@ func TestRequestedReportRenewsInventory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}, logs: logstream.NewServer(t.Context(), nil)}
+	l := &link{
+		ctx:         t.Context(),
+		credentials: credentials{identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}},
+		subsystems:  subsystems{logs: logstream.NewServer(t.Context(), nil)},
+	}
 	if err := l.connect(); err != nil {
 		t.Fatal(err)
 	}
 	defer l.disconnect()
 	for trigger, due := range map[string]bool{resource.TriggerRequested: true, resource.TriggerRevert: false} {
-		l.describedAt = time.Minute
-		if err := l.Report(resource.Report{Trigger: trigger}); err != nil || (l.describedAt == 0) != due {
-			t.Errorf("%s: described at %v, error %v", trigger, l.describedAt, err)
+		l.reporting.describedAt = time.Minute
+		if err := l.Report(resource.Report{Trigger: trigger}); err != nil || (l.reporting.describedAt == 0) != due {
+			t.Errorf("%s: described at %v, error %v", trigger, l.reporting.describedAt, err)
 		}
 	}
 }
@@ -210,7 +214,10 @@ func TestReenrollWhileRunning(t *testing.T) {
 func TestTombstoneVerification(t *testing.T) {
 	t.Parallel()
 	p, other := newLinkPlane(t), newLinkPlane(t)
-	l := &link{e: new(env), dir: t.TempDir(), credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, next: &setup.Credential{APIKey: "mus_next_secret"}}
+	l := &link{
+		e: new(env), dir: t.TempDir(),
+		credentials: credentials{credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, next: &setup.Credential{APIKey: "mus_next_secret"}},
+	}
 	signed := func(by *linkPlane, keyID string) string {
 		s, err := credential.SignTombstone(by.key, keyID)
 		if err != nil {
@@ -373,7 +380,10 @@ func TestLinkBusy(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}}
+	l := &link{
+		ctx:         t.Context(),
+		credentials: credentials{identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}},
+	}
 	l.logs = logstream.NewServer(t.Context(), nil)
 	l.dir, l.monitor = b.state, newMonitor("", nil)
 	defer l.startQuorum()()
@@ -411,7 +421,11 @@ func TestHealthDuringApply(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}, logs: logstream.NewServer(t.Context(), nil), monitor: newMonitor("", nil)}
+	l := &link{
+		ctx:         t.Context(),
+		credentials: credentials{identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}},
+		subsystems:  subsystems{logs: logstream.NewServer(t.Context(), nil), monitor: newMonitor("", nil)},
+	}
 	if err := l.connect(); err != nil {
 		t.Fatal(err)
 	}
@@ -428,7 +442,7 @@ func TestHealthDuringApply(t *testing.T) {
 	if err := l.Health(); err != nil {
 		t.Fatal(err)
 	}
-	l.lastHealth[0].Guest = &resource.GuestStatus{State: resource.GuestRunning}
+	l.reporting.lastHealth[0].Guest = &resource.GuestStatus{State: resource.GuestRunning}
 
 	done := l.sendVerdicts(time.Millisecond)
 	for range 3 {

@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"slices"
 	"time"
@@ -14,14 +15,60 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
+// reporting records what the node has sent to the control plane, so that it sends only changes.
+type reporting struct {
+	owned         digest // of the ledger of owned resources when it was last read
+	ledgerWritten time.Time
+	mirrored      digest // of the ledger copy last sent to the control plane
+
+	described   digest        // of the profile
+	describedAt time.Duration // when the inventory was last sent; 0 makes it due
+	// These are as they were at describedAt. A change is reported immediately.
+	describedDisks      string // which declared disks were present
+	describedHypervisor string // vm.Fingerprint
+	describedLocalBoot  *api.LocalBoot
+	hypervisor          *resource.Hypervisor
+
+	scanned        *api.Hardware // the last inventory
+	contents       hardware.ContentCache
+	hardware       digest
+	hardwareSentAt time.Duration
+
+	lastHealth []api.PlacementHealth
+	sentHealth digest // of lastHealth, or zero if the control plane may not have that
+
+	resentFor string // the checkpoint at the last recovery of the control plane
+}
+
+// resendAfterRecovery makes the ledger and the inventory due, once for each checkpoint that the
+// control plane has lost. Its database has older copies of them.
+func (r *reporting) resendAfterRecovery(lost string) {
+	if r.resentFor != lost {
+		r.resentFor, r.mirrored, r.described, r.hardware, r.describedAt = lost, digest{}, digest{}, digest{}, 0
+	}
+}
+
+// A digest identifies data that was sent, so that it is not sent again. Zero means
+// nothing was sent.
+type digest [sha256.Size]byte
+
+func digestOf(v any) digest {
+	text, err := json.Marshal(v)
+	if err != nil {
+		panic(err) // plain values always marshal
+	}
+	return sha256.Sum256(text)
+}
+
 func (l *link) Mirror() error {
-	if at := state.LedgerWritten(l.dir); !at.Equal(l.ledgerWritten) { // the ledger changed, possibly through a local muster-host command
+	// The ledger changed, possibly through a local muster-host command.
+	if at := state.LedgerWritten(l.dir); !at.Equal(l.reporting.ledgerWritten) {
 		if d, err := state.Open(l.dir, 0); err == nil { // do not wait for that command to finish
 			d.Close()
-			l.owned, l.ledgerWritten = digest{}, at
+			l.reporting.owned, l.reporting.ledgerWritten = digest{}, at
 		}
 	}
-	if l.owned == l.mirrored && l.owned != (digest{}) {
+	if l.reporting.owned == l.reporting.mirrored && l.reporting.owned != (digest{}) {
 		return nil
 	}
 	all := []resource.Owned{}
@@ -31,31 +78,32 @@ func (l *link) Mirror() error {
 	}); err != nil {
 		return err
 	}
-	if l.owned = digestOf(all); l.owned == l.mirrored {
+	if l.reporting.owned = digestOf(all); l.reporting.owned == l.reporting.mirrored {
 		return nil
 	}
 	if err := l.certClient.SetLinkOwned(l.ctx, all); err != nil {
 		return err
 	}
-	l.mirrored = l.owned
+	l.reporting.mirrored = l.reporting.owned
 	return nil
 }
 
 func (l *link) describeIfDue() error {
-	if now := vm.Fingerprint(); now != l.describedHypervisor {
-		l.describedHypervisor, l.describedAt = now, 0
+	if now := vm.Fingerprint(); now != l.reporting.describedHypervisor {
+		l.reporting.describedHypervisor, l.reporting.describedAt = now, 0
 	}
 	if l.disks.changed.Swap(false) {
-		l.describedAt = 0
+		l.reporting.describedAt = 0
 	}
 	up := l.Moment().Up
 	l.disks.pollIfDue(up)
 	disks := l.monitor.lastDiskPresence()
-	if l.efiUpdater.status.Load() == l.describedLocalBoot && l.describedAt != 0 && up-l.describedAt < describeInterval && disks == l.describedDisks {
+	if l.efiUpdater.status.Load() == l.reporting.describedLocalBoot && disks == l.reporting.describedDisks &&
+		l.reporting.describedAt != 0 && up-l.reporting.describedAt < describeInterval {
 		return l.sendHardware()
 	}
-	if l.describedAt == 0 { // only a periodic inventory spares the disks that may be asleep
-		l.contents = hardware.ContentCache{}
+	if l.reporting.describedAt == 0 { // only a periodic inventory spares the disks that may be asleep
+		l.reporting.contents = hardware.ContentCache{}
 	}
 	is := l.e.machine.Profile()
 	is.Hypervisor = l.describeHypervisor()
@@ -75,20 +123,20 @@ func (l *link) describeIfDue() error {
 		return err
 	}
 	p := api.Profile{Profile: profile, Facts: l.e.nodeFacts(l.dir)}
-	if d := digestOf(p); d != l.described {
+	if d := digestOf(p); d != l.reporting.described {
 		if err := l.refresh(); err != nil {
 			return err
 		}
 		if err := l.certClient.LinkProfile(l.ctx, p); err != nil {
 			return err
 		}
-		l.described = d
+		l.reporting.described = d
 	}
 	l.updateEFIPartitions(is)
 	if err := l.describeHardware(); err != nil {
 		return err
 	}
-	l.describedAt, l.describedDisks, l.describedLocalBoot = up, disks, localBoot
+	l.reporting.describedAt, l.reporting.describedDisks, l.reporting.describedLocalBoot = up, disks, localBoot
 	return nil
 }
 
@@ -122,12 +170,12 @@ func (l *link) Health() error {
 	l.monitor.addGuests(all)
 	all = l.monitor.tasks.annotate(all)
 	d := digestOf(all)
-	if !complete || d == l.sentHealth {
+	if !complete || d == l.reporting.sentHealth {
 		return nil
 	}
 	err := l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all))
 	if err == nil || api.IsCode(err, api.CodeNotFound) { // an older control plane lacks this endpoint
-		l.sentHealth, l.lastHealth, err = d, all, nil
+		l.reporting.sentHealth, l.reporting.lastHealth, err = d, all, nil
 	} else {
 		l.monitor.tasks.polled(api.LinkResponse{}, err) // no poll follows
 	}
@@ -142,7 +190,7 @@ const (
 // sendVerdicts reports changes of health until done is called, while the main loop is in an apply.
 // Installing packages takes minutes, for which a failed placement would otherwise stay in DNS.
 func (l *link) sendVerdicts(every time.Duration) (done func()) {
-	if l.certClient == nil || len(l.lastHealth) == 0 {
+	if l.certClient == nil || len(l.reporting.lastHealth) == 0 {
 		return func() {}
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
@@ -150,16 +198,16 @@ func (l *link) sendVerdicts(every time.Duration) (done func()) {
 	go func() {
 		defer close(ended)
 		for ctxtime.Sleep(ctx, every) == nil {
-			all := l.monitor.withCurrentVerdicts(l.lastHealth)
+			all := l.monitor.withCurrentVerdicts(l.reporting.lastHealth)
 			d := digestOf(all)
-			if d == l.sentHealth {
+			if d == l.reporting.sentHealth {
 				continue
 			}
 			// done waits for the request. A canceled one could arrive after the apply's own results.
 			request, release := context.WithTimeout(l.ctx, busyHealthTimeout)
-			l.sentHealth = digest{}
+			l.reporting.sentHealth = digest{}
 			if line.SetLinkHealth(request, l.logs.AnnotateHealth(all)) == nil {
-				l.sentHealth, l.lastHealth = d, all
+				l.reporting.sentHealth, l.reporting.lastHealth = d, all
 			}
 			release()
 		}
@@ -197,13 +245,14 @@ func (l *link) describeHardware() error {
 	}); err != nil {
 		return err
 	}
-	h, err := l.e.linuxMachine().Hardware(func(name string) bool { return ours[resource.NewRef(resource.KindContainer, name)] }, l.contents)
+	isOurs := func(name string) bool { return ours[resource.NewRef(resource.KindContainer, name)] }
+	h, err := l.e.linuxMachine().Hardware(isOurs, l.reporting.contents)
 	if err != nil {
 		l.Log("cannot read the hardware inventory: " + err.Error())
 		return nil
 	}
 	h.Foreign = l.withoutOwnGuests(h.Foreign, ours)
-	l.scanned = &h
+	l.reporting.scanned = &h
 	return l.sendHardware()
 }
 
@@ -211,16 +260,16 @@ func (l *link) describeHardware() error {
 // changed or the verdicts are due to be confirmed. It reads no disk.
 func (l *link) sendHardware() error {
 	if l.disks.newVerdict.Swap(false) {
-		l.hardware = digest{}
+		l.reporting.hardware = digest{}
 	}
-	if l.scanned == nil {
+	if l.reporting.scanned == nil {
 		return nil
 	}
-	h, up := *l.scanned, l.Moment().Up
+	h, up := *l.reporting.scanned, l.Moment().Up
 	h.NICs = l.neighbors.Annotate(h.NICs)
 	verdicts, verdictDigest, perishable := l.disks.verdicts(h.Disks)
 	d := digestOf([]any{h, verdictDigest})
-	if d == l.hardware && (!perishable || up-l.hardwareSentAt < api.DiskVerdictInterval) {
+	if d == l.reporting.hardware && (!perishable || up-l.reporting.hardwareSentAt < api.DiskVerdictInterval) {
 		return nil
 	}
 	h.DiskVerdicts = verdicts
@@ -228,13 +277,13 @@ func (l *link) sendHardware() error {
 	if err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeNotAllowed) {
 		return err
 	}
-	l.hardware, l.hardwareSentAt = d, up
+	l.reporting.hardware, l.reporting.hardwareSentAt = d, up
 	return nil
 }
 
 func (l *link) Report(r resource.Report) error {
 	if r.Trigger == resource.TriggerRequested {
-		l.describedAt = 0 // a request covers the inventory too, even if there was nothing to apply
+		l.reporting.describedAt = 0 // a request covers the inventory too, even if there was nothing to apply
 		notify(l.disks.requests)
 	}
 	return l.certClient.LinkReport(l.ctx, l.logs.AnnotateReport(r))

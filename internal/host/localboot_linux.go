@@ -256,5 +256,6 @@ func (l *link) clearEFIPartitions() {
 		l.e.disableLocalBoot()
 	}
 	l.efiUpdater.status.Store(nil)
-	l.efiUpdater.pool, l.described, l.describedAt = digest{}, digest{}, 0 // the control plane must accept a profile first
+	// The control plane must accept a profile first.
+	l.efiUpdater.pool, l.reporting.described, l.reporting.describedAt = digest{}, digest{}, 0
 }

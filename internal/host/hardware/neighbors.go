@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"maps"
+	"net"
 	"os"
 	"path"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
@@ -137,24 +139,16 @@ func (w *NeighborWatcher) listen(ctx context.Context, index int, p *switchPort) 
 // They neither answer ARP nor accept IP packets, which would divert the boot NIC's traffic and
 // expose the machine to other networks. It is only for a machine that reboots before it serves.
 func (m *System) RaiseIdleNICs(nics []api.NIC) {
-	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return
-	}
-	defer unix.Close(s)
 	for _, n := range nics {
-		if err := raiseIdleNIC(s, n.Name); err != nil {
+		if err := raiseIdleNIC(n.Name); err != nil {
 			m.Log.Warn("cannot bring up a NIC; the inventory will not name its switch", "nic", n.Name, "error", err)
 		}
 	}
 }
 
-func raiseIdleNIC(s int, nic string) error {
-	r, err := unix.NewIfreq(nic)
-	if err != nil {
-		return err
-	}
-	if err := unix.IoctlIfreq(s, unix.SIOCGIFFLAGS, r); err != nil || r.Uint16()&unix.IFF_UP != 0 {
+func raiseIdleNIC(nic string) error {
+	link, err := netlink.LinkByName(nic)
+	if err != nil || link.Attrs().Flags&net.FlagUp != 0 {
 		return err
 	}
 	for _, setting := range []string{"ipv4/conf/" + nic + "/rp_filter", "ipv6/conf/" + nic + "/disable_ipv6"} {
@@ -162,6 +156,8 @@ func raiseIdleNIC(s int, nic string) error {
 			return err
 		}
 	}
-	r.SetUint16(r.Uint16() | unix.IFF_UP | unix.IFF_NOARP)
-	return unix.IoctlIfreq(s, unix.SIOCSIFFLAGS, r)
+	if err := netlink.LinkSetARPOff(link); err != nil {
+		return err
+	}
+	return netlink.LinkSetUp(link)
 }

@@ -19,6 +19,7 @@ func TestNetworkUp(t *testing.T) {
 	}
 	hosttest.MustRun(t, "ip", "link", "add", "lab0", "address", "52:54:00:00:00:01", "type", "veth", "peer", "name", "lab1")
 	hosttest.MustRun(t, "ip", "link", "set", "lab1", "up")
+	hosttest.MustRun(t, "ip", "link", "add", "lab2", "address", "52:54:00:00:00:02", "type", "veth", "peer", "name", "lab3")
 	sys := os.DirFS("/sys")
 	addr, gw := netip.MustParsePrefix("10.77.0.101/24"), netip.MustParseAddr("10.77.0.1")
 	for range 2 { // a restarted agent finds the network already configured
@@ -27,7 +28,7 @@ func TestNetworkUp(t *testing.T) {
 			t.Fatalf("%q, %v", nic, err)
 		}
 	}
-	for _, c := range [][2]string{{"addr", "inet 10.77.0.101/24"}, {"route", "default via 10.77.0.1 dev lab0"}, {"link", "lo: <LOOPBACK,UP"}} {
+	for _, c := range [][2]string{{"addr", "inet 10.77.0.101/24 brd 10.77.0.255"}, {"route", "default via 10.77.0.1 dev lab0"}, {"link", "lo: <LOOPBACK,UP"}} {
 		out, err := exec.Command("ip", "-4", "-o", c[0]).CombinedOutput()
 		if c[0] == "link" {
 			out, err = exec.Command("ip", "-o", "link").CombinedOutput()
@@ -36,6 +37,12 @@ func TestNetworkUp(t *testing.T) {
 			t.Errorf("ip %s: %v, no %q in\n%s", c[0], err, c[1], out)
 		}
 	}
+	for range 2 {
+		if err := NameBootNIC(t.Context(), sys, "52:54:00:00:00:02"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	hosttest.MustRun(t, "ip", "link", "show", "dev", "enx525400000002")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := NetworkUp(ctx, sys, "52:54:00:00:00:99", addr, gw); err == nil || !strings.Contains(err.Error(), "lab0 (52:54:00:00:00:01)") {

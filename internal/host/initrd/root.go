@@ -123,7 +123,7 @@ func clearDir(dir string) error {
 }
 
 // persistentDirs lists the directories of zones/var that are shared by the root file
-// systems of all images, and where each is mounted. See mountData for /var/lib.
+// systems of all images, and where each is mounted. See MountData for /var/lib.
 var persistentDirs = []struct {
 	name, at string
 	mode     os.FileMode

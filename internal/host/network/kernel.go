@@ -2,7 +2,6 @@ package network
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"path"
@@ -13,36 +12,32 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A device is an interface as "ip -json -details address" prints it.
+// A device is a network interface in the kernel.
 type device struct {
-	Name         string   `json:"ifname"`
-	AltNames     []string `json:"altnames"`
-	Type         string   `json:"link_type"`
-	Flags        []string `json:"flags"`
-	MTU          int      `json:"mtu"`
-	Master       string   `json:"master"`
-	Parent       string   `json:"link"`
-	MAC          string   `json:"address"`
-	PermanentMAC string   `json:"permaddr"` // only if it differs from MAC
-	Info         struct {
-		Kind string `json:"info_kind"`
-		Data struct {
-			Mode any `json:"mode"` // its type depends on Kind
-			ID   any `json:"id"`
-			LACP struct {
-				Partner string `json:"partner_mac"`
-			} `json:"ad_info"`
-		} `json:"info_data"`
-	} `json:"linkinfo"`
-	Addresses []struct {
-		Local     string `json:"local"`
-		Bits      int    `json:"prefixlen"`
-		Dynamic   bool   `json:"dynamic"`
-		Duplicate bool   `json:"dadfailed"`
-	} `json:"addr_info"`
+	name         string
+	altNames     []string
+	kind         string // of a virtual interface, such as bond or veth
+	isEthernet   bool
+	up, carrier  bool
+	mtu          int
+	master       string
+	mac          string
+	permanentMAC string // the current one if it has no other
+	driver       string
 
-	driver string
-	routes []route
+	bondMode   string
+	hasPartner bool // a bond has an LACP partner
+	vlanID     int
+	parent     string // of a VLAN
+
+	addresses []address
+	routes    []route
+}
+
+type address struct {
+	netip.Prefix
+	dynamic   bool // it expires
+	duplicate bool // another machine has it
 }
 
 // A route is one next hop of a route in the kernel.
@@ -57,69 +52,14 @@ func (r route) is(declared resource.Route) bool {
 		cmp.Or(r.Table, mainTable) == cmp.Or(declared.Table, mainTable)
 }
 
-// A kernelRoute is a route as "ip -json -Numeric route" prints it.
-type kernelRoute struct {
-	nextHop
-	To       string    `json:"dst"`
-	Metric   int       `json:"metric"`
-	Table    string    `json:"table"`
-	Protocol string    `json:"protocol"` // absent for "boot", and 4 for "static"
-	NextHops []nextHop `json:"nexthops"`
-}
-
-type nextHop struct {
-	Via    string `json:"gateway"`
-	Device string `json:"dev"`
-}
-
 // mainTable is the routing table that ip(8) and netplan do not name.
 const mainTable = 254
 
 // A kernel is the state of all interfaces at one time.
 type kernel []*device
 
-func (h *Host) readKernel() (k kernel, err error) {
-	if err := h.query(&k, "-details", "address", "show"); err != nil {
-		return nil, err
-	}
-	for _, d := range k {
-		d.driver = h.driverOf(d.Name)
-	}
-	for family, everywhere := range map[string]string{"-4": "0.0.0.0/0", "-6": "::/0"} {
-		var routes []kernelRoute
-		if err := h.query(&routes, family, "-Numeric", "route", "show", "table", "all"); err != nil {
-			return nil, err
-		}
-		for _, r := range routes {
-			if a, err := netip.ParseAddr(r.To); err == nil {
-				r.To = netip.PrefixFrom(a, a.BitLen()).String()
-			} else if r.To == "default" {
-				r.To = everywhere
-			}
-			table, _ := strconv.Atoi(r.Table) // absent for the main table
-			for _, hop := range append(r.NextHops, r.nextHop) {
-				if d := k.named(hop.Device); d != nil {
-					d.routes = append(d.routes, route{resource.Route{To: r.To, Via: hop.Via, Metric: r.Metric, Table: table}, r.Protocol == "" || r.Protocol == "4"})
-				}
-			}
-		}
-	}
-	return k, nil
-}
-
-func (h *Host) query(into any, args ...string) error {
-	out, err := h.Run(append([]string{"ip", "-json"}, args...)...)
-	if err == nil && strings.TrimSpace(out) != "" {
-		err = json.Unmarshal([]byte(out), into)
-	}
-	if err != nil {
-		return fmt.Errorf("cannot read the network's state with ip (from iproute2): %w", err)
-	}
-	return nil
-}
-
 func (k kernel) named(name string) *device {
-	if i := slices.IndexFunc(k, func(d *device) bool { return d.Name == name }); i >= 0 {
+	if i := slices.IndexFunc(k, func(d *device) bool { return d.name == name }); i >= 0 {
 		return k[i]
 	}
 	return nil
@@ -127,12 +67,10 @@ func (k kernel) named(name string) *device {
 
 // isVirtual reports whether d is of a type that a network resource can create.
 func (d *device) isVirtual() bool {
-	return d.Info.Kind == resource.LinkBond || d.Info.Kind == resource.LinkVLAN || d.Info.Kind == resource.LinkBridge
+	return d.kind == resource.LinkBond || d.kind == resource.LinkVLAN || d.kind == resource.LinkBridge
 }
 
-func (d *device) isNIC() bool { return d.Type == "ether" && !d.isVirtual() }
-
-func (d *device) permanentMAC() string { return cmp.Or(d.PermanentMAC, d.MAC) }
+func (d *device) isNIC() bool { return d.isEthernet && !d.isVirtual() }
 
 // matchOf returns what selects the NICs of an ethernet.
 func matchOf(n *resource.Network, id string) resource.NICMatch {
@@ -155,7 +93,7 @@ func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 		return pattern == "" || slices.ContainsFunc(names, func(name string) bool { is, _ := path.Match(pattern, name); return is })
 	}
 	for _, d := range k {
-		if d.isNIC() && matches(m.Name, append(d.AltNames, d.Name)...) && matches(m.Driver, d.driver) && matches(strings.ToLower(m.MACAddress), d.permanentMAC()) {
+		if d.isNIC() && matches(m.Name, append(d.altNames, d.name)...) && matches(m.Driver, d.driver) && matches(strings.ToLower(m.MACAddress), d.permanentMAC) {
 			all = append(all, d)
 		}
 	}
@@ -166,8 +104,8 @@ func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 func (k kernel) describeNICs() string {
 	var all []string
 	for _, d := range k {
-		if d.isNIC() && d.Info.Kind == "" { // not those of containers and guests
-			all = append(all, fmt.Sprintf("%s (%s)", d.Name, strings.Join(append(slices.Clone(d.AltNames), d.permanentMAC()), ", ")))
+		if d.isNIC() && d.kind == "" { // not those of containers and guests
+			all = append(all, fmt.Sprintf("%s (%s)", d.name, strings.Join(append(slices.Clone(d.altNames), d.permanentMAC), ", ")))
 		}
 	}
 	return cmp.Or(strings.Join(all, ", "), "none")
@@ -209,29 +147,29 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 	var found []string
 	switch property {
 	case resource.LinkState:
-		if !slices.Contains(d.Flags, "UP") {
+		if !d.up {
 			return "down"
-		} else if !slices.Contains(d.Flags, "LOWER_UP") {
+		} else if !d.carrier {
 			return noCarrier
 		}
 		return resource.LinkUp
 	case resource.LinkMTU:
-		return strconv.Itoa(d.MTU)
+		return strconv.Itoa(d.mtu)
 	case resource.LinkMaster:
-		return d.Master
+		return d.master
 	case resource.LinkMode:
-		return fmt.Sprint(d.Info.Data.Mode)
+		return d.bondMode
 	case resource.LinkPartner: // a bond without a partner has a carrier too
-		return resource.YesNo(strings.Trim(d.Info.Data.LACP.Partner, "0:") != "")
+		return resource.YesNo(d.hasPartner)
 	case resource.LinkTag:
-		parent := d.Parent
+		parent := d.parent
 		if slices.Contains(k.devices(n, l.Lower[0]), k.named(parent)) {
 			parent = l.Lower[0]
 		}
-		return fmt.Sprintf("%v on %s", d.Info.Data.ID, parent)
+		return fmt.Sprintf("%d on %s", d.vlanID, parent)
 	case resource.LinkLease:
-		for _, a := range d.Addresses {
-			if a.Dynamic && !strings.Contains(a.Local, ":") {
+		for _, a := range d.addresses {
+			if a.dynamic && a.Addr().Is4() {
 				return resource.Yes
 			}
 		}
@@ -239,8 +177,8 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 	case resource.LinkAddresses:
 		for _, text := range l.Addresses {
 			p, _ := netip.ParsePrefix(text) // validated
-			for _, a := range d.Addresses {
-				if local, _ := netip.ParseAddr(a.Local); netip.PrefixFrom(local, a.Bits) == p && !a.Duplicate {
+			for _, a := range d.addresses {
+				if a.Prefix == p && !a.duplicate {
 					found = append(found, p.String())
 					break
 				}
@@ -259,9 +197,9 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 // addressedMACs returns the MAC addresses of the interfaces that have a routable IPv4 address.
 func (k kernel) addressedMACs() (all []string) {
 	for _, d := range k {
-		for _, a := range d.Addresses {
-			if local, _ := netip.ParseAddr(a.Local); local.Is4() && local.IsGlobalUnicast() {
-				all = append(all, d.MAC)
+		for _, a := range d.addresses {
+			if a.Addr().Is4() && a.Addr().IsGlobalUnicast() {
+				all = append(all, d.mac)
 			}
 		}
 	}
@@ -279,7 +217,7 @@ func (k kernel) inheritedMAC(n *resource.Network, id string, addressed []string)
 	var all []string
 	for _, d := range k.devices(n, id) {
 		if l.Type == resource.LinkEthernet {
-			all = append(all, d.permanentMAC())
+			all = append(all, d.permanentMAC)
 		}
 	}
 	slices.Sort(all)

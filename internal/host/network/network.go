@@ -30,6 +30,8 @@ type Host struct {
 	Run func(command ...string) (string, error)
 	// Settle is how long links, LACP and DHCP may take after a change or a boot.
 	Settle time.Duration
+
+	fakeKernel func() kernel // in tests
 }
 
 // A manager is a service that configures interfaces from files.
@@ -217,7 +219,7 @@ func (h *Host) Put(n *resource.Network) error {
 		if l.Type == resource.LinkBond || l.Type == resource.LinkBridge || l.MACAddress != "" {
 			r.MACs[l.ID] = k.inheritedMAC(n, l.ID, r.Addressed)
 		} else if all := k.devices(n, l.ID); l.Type == resource.LinkEthernet && len(all) > 0 {
-			r.NICs[l.ID] = all[0].Name
+			r.NICs[l.ID] = all[0].name
 		}
 	}
 	if err := h.switchTo(k, old, r); err != nil {
@@ -296,7 +298,7 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 	for _, l := range n.Links() {
 		for _, d := range k.devices(n, l.ID) {
 			if declared[d] = l; l.Type != resource.LinkEthernet && k.mustRecreate(d, l, was, n) {
-				ip("link", "delete", "dev", d.Name)
+				ip("link", "delete", "dev", d.name)
 			} else {
 				h.dropUndeclared(d, l)
 			}
@@ -306,19 +308,19 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 		for _, d := range k.devices(was, l.ID) {
 			now, stays := declared[d]
 			if !stays && d.isVirtual() {
-				ip("link", "delete", "dev", d.Name)
+				ip("link", "delete", "dev", d.name)
 				continue
 			}
 			if l.Master != now.Master {
-				ip("link", "set", "dev", d.Name, "nomaster")
+				ip("link", "set", "dev", d.name, "nomaster")
 			}
 			if l.MTU != 0 && now.MTU == 0 {
-				ip("link", "set", "dev", d.Name, "mtu", strconv.Itoa(ethernetMTU))
+				ip("link", "set", "dev", d.name, "mtu", strconv.Itoa(ethernetMTU))
 			}
 			if !stays {
-				ip("route", "flush", "dev", d.Name, "table", "all", "proto", "static")
-				ip("-6", "route", "flush", "dev", d.Name, "table", "all", "proto", "static")
-				ip("address", "flush", "dev", d.Name, "scope", "global")
+				ip("route", "flush", "dev", d.name, "table", "all", "proto", "static")
+				ip("-6", "route", "flush", "dev", d.name, "table", "all", "proto", "static")
+				ip("address", "flush", "dev", d.name, "scope", "global")
 			}
 		}
 	}
@@ -331,19 +333,18 @@ const ethernetMTU = 1500
 func (h *Host) dropUndeclared(d *device, l resource.Link) {
 	for _, r := range d.routes {
 		if r.static && !slices.ContainsFunc(l.AllRoutes(), r.is) {
-			_, _ = h.Run(slices.Concat([]string{"ip", "route", "delete"}, strings.Fields(r.String()), []string{"dev", d.Name})...)
+			_, _ = h.Run(slices.Concat([]string{"ip", "route", "delete"}, strings.Fields(r.String()), []string{"dev", d.name})...)
 		}
 	}
-	for _, a := range d.Addresses {
-		local, _ := netip.ParseAddr(a.Local)
-		have := netip.PrefixFrom(local, a.Bits)
+	for _, a := range d.addresses {
+		have, local := a.Prefix, a.Addr()
 		declared := slices.ContainsFunc(l.Addresses, func(text string) bool { return netip.MustParsePrefix(text) == have })
 		automatic := bool(l.DHCP4)
 		if local.Is6() {
 			automatic = l.Master == "" && !l.LacksIPv6() && bool(l.DHCP6 || l.AcceptRA == nil || *l.AcceptRA)
 		}
-		if !declared && (!local.IsLinkLocalUnicast() || l.LacksIPv6()) && !(a.Dynamic && automatic) {
-			_, _ = h.Run("ip", "address", "delete", have.String(), "dev", d.Name)
+		if !declared && (!local.IsLinkLocalUnicast() || l.LacksIPv6()) && !(a.dynamic && automatic) {
+			_, _ = h.Run("ip", "address", "delete", have.String(), "dev", d.name)
 		}
 	}
 }
@@ -357,7 +358,7 @@ func (k kernel) mustRecreate(d *device, l resource.Link, was, n *resource.Networ
 		return value != "" && value != k.property(n, l, d, property)
 	}
 	switch {
-	case d.Info.Kind != l.Type:
+	case d.kind != l.Type:
 		return true
 	case l.Type == resource.LinkBond:
 		return was.Bonds[l.ID].Parameters != n.Bonds[l.ID].Parameters || differs(resource.LinkMode)
@@ -373,8 +374,8 @@ func (k kernel) mustRecreate(d *device, l resource.Link, was, n *resource.Networ
 func (h *Host) addAltNames(k kernel, n *resource.Network) (err error) {
 	for id, e := range n.Ethernets {
 		for _, d := range k.devices(n, id) {
-			if e.SetName != "" && e.SetName != d.Name && !slices.Contains(d.AltNames, e.SetName) {
-				err = errors.Join(err, h.do("ip", "link", "property", "add", "dev", d.Name, "altname", e.SetName))
+			if e.SetName != "" && e.SetName != d.name && !slices.Contains(d.altNames, e.SetName) {
+				err = errors.Join(err, h.do("ip", "link", "property", "add", "dev", d.name, "altname", e.SetName))
 			}
 		}
 	}

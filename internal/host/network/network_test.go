@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -17,8 +18,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// bonded is the network that the files testdata/*.json show. They are the output of ip(8) in
-// a virtual machine. TestNetworkInVM checks the effect of the commands that these tests only record.
+// bonded is the network that bondedKernel shows. TestNetworkInVM checks the effect of the commands
+// that these tests only record.
 const bonded = `
 ethernets:
   uplinks: {match: {name: "en*"}}
@@ -35,20 +36,57 @@ bridges:
   br0: {interfaces: [guests]}
 `
 
-// A testHost answers queries with recorded output, and logs every other command.
+// bondedKernel returns the state that a virtual machine had with the network bonded. edit changes
+// its MAC addresses.
+func bondedKernel(edit *strings.Replacer) kernel {
+	addresses := func(texts ...string) (all []address) {
+		for _, text := range append(texts, "fe80::5054:ff:fe77:1/64") {
+			all = append(all, address{Prefix: netip.MustParsePrefix(text)})
+		}
+		return all
+	}
+	k := kernel{
+		{name: "enx525400770001", altNames: []string{"enp0s3", "ens3"}, mtu: 9000, master: "bond0"},
+		{name: "ens4", altNames: []string{"enp0s4"}, mtu: 9000, master: "bond0"},
+		{
+			name: "bond0", kind: "bond", mtu: 9000, bondMode: "802.3ad",
+			hasPartner: edit.Replace("02:00:00:00:5e:01") != "00:00:00:00:00:00",
+			addresses:  addresses("10.77.0.101/24"), routes: []route{{resource.Route{To: "10.77.0.0/24"}, false}},
+		},
+		{name: "br0", kind: "bridge", mtu: 1500, addresses: addresses()},
+		{name: "guests", kind: "vlan", mtu: 1500, master: "br0", vlanID: 30, parent: "bond0"},
+		{
+			name: "storage", kind: "vlan", mtu: 9000, vlanID: 20, parent: "bond0",
+			addresses: addresses("10.20.0.11/24", "fd00:20::11/64"),
+			routes: []route{
+				{resource.Route{To: "10.20.0.0/24"}, false},
+				{resource.Route{To: "10.21.0.0/16", Via: "10.20.0.1"}, true},
+				{resource.Route{To: "fd00:20::/64", Metric: 256}, false},
+				{resource.Route{To: "fd00:21::/48", Via: "fd00:20::1", Metric: 50}, true},
+			},
+		},
+	}
+	for _, d := range k {
+		d.isEthernet, d.up, d.carrier = true, true, true
+		d.mac = edit.Replace("52:54:00:77:00:01")
+		d.permanentMAC = d.mac
+	}
+	k.named("ens4").permanentMAC = edit.Replace("52:54:00:77:01:01")
+	return k
+}
+
+// A testHost has the state bondedKernel, and logs every command that would change it.
 type testHost struct {
 	Host
-	edit     *strings.Replacer // changes the recorded output
+	edit     *strings.Replacer // see bondedKernel
 	commands []string
 }
 
 func newTestHost(t *testing.T, running string) *testHost {
 	h := &testHost{Host: Host{Root: t.TempDir()}, edit: strings.NewReplacer()}
+	h.fakeKernel = func() kernel { return bondedKernel(h.edit) }
 	h.Run = func(command ...string) (string, error) {
 		switch {
-		case command[1] == "-json":
-			text, err := os.ReadFile("testdata/" + map[string]string{"-details": "address", "-4": "route4", "-6": "route6"}[command[2]] + ".json")
-			return h.edit.Replace(string(text)), err
 		case command[1] != "is-active":
 			h.commands = append(h.commands, strings.Join(command, " "))
 		case command[3] != running:

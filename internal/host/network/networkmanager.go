@@ -37,7 +37,7 @@ func activateProfiles(h *Host, r *record) error {
 		}
 		for _, d := range k.devices(r.Network, l.ID) {
 			if l.Type == resource.LinkEthernet {
-				_ = h.do(append(up, "ifname", d.Name)...)
+				_ = h.do(append(up, "ifname", d.name)...)
 			}
 		}
 		for _, o := range links {

@@ -13,11 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Cache caches /etc/passwd or /etc/group. Network directories such as LDAP are not
+// A Cache holds /etc/passwd or /etc/group. Network directories such as LDAP are not
 // consulted: a root process must not hang on them, and declared accounts are local.
 type Cache struct {
 	File  string
-	Rows  map[string][]string // by name; nil until first use and after forget
+	Rows  map[string][]string // by name; nil until first use and after Forget
 	Names map[uint32]string
 	Err   error       // of the last load
 	read  fileVersion // of the file when it was cached
@@ -117,12 +117,12 @@ func (a *Cache) LookupName(n uint32) string {
 
 // HasID reports whether the account of this name has the given ID.
 func (a *Cache) HasID(name string, id uint32) bool {
-	row, _ := a.Row(name) // lookupID reports the error
+	row, _ := a.Row(name) // LookupID reports the error
 	return row != nil && row[IDColumn] == strconv.FormatUint(uint64(id), 10)
 }
 
 // Holder returns the name of the account with this ID, or "".
 func (a *Cache) Holder(id int) string {
-	_ = a.Load() // row and lookupID report the error
+	_ = a.Load() // Row and LookupID report the error
 	return a.Names[uint32(id)]
 }

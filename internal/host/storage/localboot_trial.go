@@ -20,7 +20,7 @@ const (
 	trialNote     = "Trial" // the image and boot ID of an agent.Trial
 )
 
-// A trialTimer restarts the machine if its file in Machine.Run still exists after a deadline.
+// A trialTimer restarts the machine if its file in System.Run still exists after a deadline.
 type trialTimer struct {
 	name, failure string
 	deadline      time.Duration

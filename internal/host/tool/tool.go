@@ -20,7 +20,7 @@ func Run(command []string, timeout time.Duration, environment []string) (string,
 	return out.String(), err
 }
 
-// RunTo is like runBounded but writes the output to out.
+// RunTo is like Run but writes the output to out.
 func RunTo(out *Tail, command []string, timeout time.Duration, environment []string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()

@@ -8,6 +8,7 @@ import (
 	"muster.internal/internal/host/passwd"
 )
 
+// ReadGroup returns the state of a group, or nil if it does not exist.
 func (d *Driver) ReadGroup(name string) (resource.State, error) {
 	row, err := d.groups.Row(name)
 	if row == nil {

@@ -39,6 +39,7 @@ func (d *Driver) findUser(name string) (*localUser, error) {
 	return &localUser{name, row[homeColumn], row[shellColumn], uid, gid}, err
 }
 
+// ReadUser returns the state of a user, or nil if it does not exist.
 func (d *Driver) ReadUser(name string) (resource.State, error) {
 	u, err := d.findUser(name)
 	if u == nil {

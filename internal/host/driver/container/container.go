@@ -46,6 +46,8 @@ type Driver struct {
 	cached  *engine
 }
 
+// New returns a driver for an agent with the given state directory. It connects to the runtime
+// when it first needs to.
 func New(stateDir string) *Driver {
 	return &Driver{sockets: engineSockets, pulled: pulledImages(filepath.Join(stateDir, "pulled-images"))}
 }
@@ -61,6 +63,7 @@ func (c *Driver) findRuntime() (*engine, error) {
 	return c.cached, nil
 }
 
+// Close closes the connection to the runtime, if there is one.
 func (c *Driver) Close() {
 	if c.cached != nil {
 		c.cached.api.Close()

@@ -460,7 +460,7 @@ func (p *Driver) Remove(ref resource.Ref) error {
 	return safepath.WrapErrno("remove", full, safepath.ExplainWrite(dir, name, err))
 }
 
-// openParentToWrite is like openParent, but explains a missing directory, and refuses a
+// openParentToWrite is like safepath.OpenParent, but explains a missing directory, and refuses a
 // path that a link leads into the agent's state directory.
 func (p *Driver) openParentToWrite(full string) (dir int, name string, err error) {
 	if real := safepath.ResolveParents(full); real != full && strings.HasPrefix(real, path.Dir(safepath.ResolveParents(p.originals))+"/") {

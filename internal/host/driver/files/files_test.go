@@ -125,7 +125,7 @@ func TestPutFileKeepsSELinuxLabel(t *testing.T) {
 	}
 }
 
-// putFile replaces neither a path of another type nor a file that appeared in the
+// PutFile replaces neither a path of another type nor a file that appeared in the
 // meantime.
 func TestPutFileReplacesNothingElse(t *testing.T) {
 	p, dir := newTestPathDriver(t)

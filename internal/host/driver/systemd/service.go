@@ -100,6 +100,7 @@ func (s *Driver) connect() (*dbus.Conn, error) {
 	return bus, nil
 }
 
+// Close closes the connection to systemd, if there is one.
 func (s *Driver) Close() {
 	if s.bus != nil {
 		s.bus.Close()

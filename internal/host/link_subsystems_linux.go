@@ -1,0 +1,56 @@
+package host
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/host/driver"
+	"muster.internal/internal/host/erasejob"
+	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/host/quorumpeer"
+)
+
+// subsystems holds the parts of a node that work beside the agent's main loop.
+type subsystems struct {
+	monitor    *monitor
+	disks      diskWatcher
+	neighbors  *hardware.NeighborWatcher
+	meter      hardware.LoadMeter
+	logs       *logstream.Server
+	efiUpdater efiUpdater
+
+	quorum    *quorumpeer.Peer
+	quorumDir quorumpeer.Dir
+
+	erasures          *erasejob.Runner
+	inventoryRequests chan chan struct{} // from erasures; each is closed once the inventory was sent
+}
+
+// startSubsystems starts the subsystems. stop ends them and closes the link's clients.
+func (l *link) startSubsystems() (stop func()) {
+	ctx, m := l.ctx, l.e.linuxMachine()
+	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
+	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
+	m.IsErasing = l.erasures.IsErasing
+	l.monitor = newMonitor(l.boot, m.DataDisks.DiskPresence)
+	stopQuorum := l.startQuorum()
+	m.DataDisks.Keys = diskKeys{l.quorum}
+	stopGuests := l.startGuests()
+	l.monitor.runCommand = l.runModuleCommand
+	stopMonitor := l.monitor.run(ctx)
+	// sysfs sends no events, but a container's substitute for it does.
+	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
+	l.neighbors = m.WatchNeighbors(ctx)
+	stopTasks := l.monitor.tasks.start(ctx)
+	l.logs = logstream.NewServer(ctx, driver.LogSources)
+	return func() {
+		l.stopEFIUpdater()
+		l.erasures.Close()
+		l.logs.Close()
+		l.disconnect()
+		l.keyClient.Close()
+		stopTasks()
+		stopMonitor()
+		stopGuests()
+		stopQuorum()
+	}
+}

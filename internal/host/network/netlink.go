@@ -1,0 +1,127 @@
+package network
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+)
+
+// readAttempts limits how often the kernel is asked again because its state changed during an answer.
+const readAttempts = 10
+
+func (h *Host) readKernel() (k kernel, err error) {
+	if h.fakeKernel != nil {
+		return h.fakeKernel(), nil
+	}
+	for range readAttempts {
+		if k, err = h.dumpKernel(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+			break
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the network's state from the kernel: %w", err)
+	}
+	return k, nil
+}
+
+func (h *Host) dumpKernel() (k kernel, err error) {
+	links, err := netlink.LinkList()
+	if err != nil {
+		return nil, err
+	}
+	names, byIndex := map[int]string{}, map[int]*device{}
+	for _, l := range links {
+		names[l.Attrs().Index] = l.Attrs().Name
+	}
+	for _, l := range links {
+		d := h.deviceOf(l, names)
+		k, byIndex[l.Attrs().Index] = append(k, d), d
+	}
+	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
+		if err := errors.Join(addAddresses(byIndex, family), addRoutes(byIndex, family)); err != nil {
+			return nil, err
+		}
+	}
+	return k, nil
+}
+
+// deviceOf converts a link. names has the names of all links, by index.
+func (h *Host) deviceOf(l netlink.Link, names map[int]string) *device {
+	a := l.Attrs()
+	d := &device{
+		name: a.Name, altNames: a.AltNames, isEthernet: a.EncapType == "ether", driver: h.driverOf(a.Name),
+		up: a.RawFlags&unix.IFF_UP != 0, carrier: a.RawFlags&unix.IFF_LOWER_UP != 0,
+		mtu: a.MTU, master: names[a.MasterIndex],
+		mac: a.HardwareAddr.String(), permanentMAC: cmp.Or(a.PermHWAddr.String(), a.HardwareAddr.String()),
+	}
+	if _, isPhysical := l.(*netlink.Device); !isPhysical {
+		d.kind = l.Type()
+	}
+	switch l := l.(type) {
+	case *netlink.Bond:
+		// The library does not decode a bond's LACP state. The file is empty in other modes.
+		partner, _ := os.ReadFile(h.Root + "/sys/class/net/" + a.Name + "/bonding/ad_partner_mac")
+		d.bondMode, d.hasPartner = l.Mode.String(), strings.Trim(string(partner), "0:\n") != ""
+	case *netlink.Vlan:
+		d.vlanID = l.VlanId
+		if a.NetNsID < 0 { // otherwise the index is that of another namespace
+			d.parent = names[a.ParentIndex]
+		}
+	}
+	return d
+}
+
+func addAddresses(byIndex map[int]*device, family int) error {
+	all, err := netlink.AddrList(nil, family)
+	for _, a := range all {
+		if d := byIndex[a.LinkIndex]; d != nil && a.IPNet != nil {
+			d.addresses = append(d.addresses, address{
+				Prefix:    prefixOf(family, a.IP, cmp.Or(a.Peer, a.IPNet).Mask), // with a peer, its length counts
+				dynamic:   a.Flags&unix.IFA_F_PERMANENT == 0,
+				duplicate: a.Flags&unix.IFA_F_DADFAILED != 0,
+			})
+		}
+	}
+	return err
+}
+
+// addRoutes adds each next hop of the routes in all tables to its device.
+func addRoutes(byIndex map[int]*device, family int) error {
+	allTables := &netlink.Route{Table: unix.RT_TABLE_UNSPEC}
+	return netlink.RouteListFilteredIter(family, allTables, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
+		found := route{
+			Route:  resource.Route{To: prefixOf(family, r.Dst.IP, r.Dst.Mask).String(), Metric: r.Priority},
+			static: r.Protocol == unix.RTPROT_BOOT || r.Protocol == unix.RTPROT_STATIC,
+		}
+		if r.Table != mainTable {
+			found.Table = r.Table
+		}
+		for _, hop := range append(r.MultiPath, &netlink.NexthopInfo{LinkIndex: r.LinkIndex, Gw: r.Gw}) {
+			if found.Via = ""; hop.Gw != nil {
+				found.Via = hop.Gw.String()
+			}
+			if d := byIndex[hop.LinkIndex]; d != nil {
+				d.routes = append(d.routes, found)
+			}
+		}
+		return true
+	})
+}
+
+func prefixOf(family int, ip net.IP, mask net.IPMask) netip.Prefix {
+	addr, _ := netip.AddrFromSlice(ip)
+	if family == netlink.FAMILY_V4 {
+		addr = addr.Unmap()
+	}
+	bits, _ := mask.Size()
+	return netip.PrefixFrom(addr, bits)
+}

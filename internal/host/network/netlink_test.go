@@ -1,0 +1,102 @@
+package network
+
+import (
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/vishvananda/netlink"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/hosttest"
+)
+
+// What ip(8) configures is read back from a real kernel.
+func TestReadKernel(t *testing.T) {
+	hosttest.RequirePrograms(t, "ip")
+	if !hosttest.InNamespaces(t, syscall.CLONE_NEWNET, func() {}, func() {}) {
+		return
+	}
+	hosttest.Sh(t, `
+		ip link add name br0 type bridge
+		ip link add name port type veth peer name far
+		ip link add name nic address 02:00:00:00:00:01 mtu 1400 type veth peer name switch
+		ip link property add dev nic altname uplink
+		ip link set dev port master br0 up
+		ip link set dev nic up
+		ip link set dev switch up
+		ip address add 10.1.0.2/24 dev nic
+		ip address add 10.2.0.2/24 dev nic valid_lft 9000 preferred_lft 9000
+		ip address add 10.3.0.2 peer 10.4.0.0/16 dev nic
+		ip address add fd00::2/64 dev nic nodad
+		ip route add default via 10.1.0.1
+		ip route add 10.5.0.0/16 via 10.1.0.1 table 1000 metric 7 proto static
+		ip route add 10.6.0.1 nexthop via 10.1.0.8 nexthop via 10.1.0.9
+		ip route add 10.7.0.0/16 dev nic proto dhcp
+		ip -6 route add default via fd00::1 metric 50`)
+	k, err := (&Host{Root: t.TempDir()}).readKernel()
+	if err != nil {
+		t.Fatal(err)
+	}
+	nic, port, bridge := k.named("nic"), k.named("port"), k.named("br0")
+	if !nic.isNIC() || nic.kind != "veth" || !nic.up || !nic.carrier || nic.mtu != 1400 || nic.master != "" ||
+		nic.permanentMAC != "02:00:00:00:00:01" || !slices.Equal(nic.altNames, []string{"uplink"}) {
+		t.Errorf("nic: %+v", nic)
+	}
+	if !port.up || port.carrier || port.master != "br0" || bridge.up || !bridge.isVirtual() {
+		t.Errorf("port: %+v\nbridge: %+v", port, bridge)
+	}
+	if lo := k.named("lo"); lo.isNIC() || lo.kind != "" {
+		t.Errorf("lo: %+v", lo)
+	}
+	for text, dynamic := range map[string]bool{"10.1.0.2/24": false, "10.2.0.2/24": true, "10.3.0.2/16": false, "fd00::2/64": false} {
+		if !slices.Contains(nic.addresses, address{Prefix: netip.MustParsePrefix(text), dynamic: dynamic}) {
+			t.Errorf("no address %s with dynamic = %t in %+v", text, dynamic, nic.addresses)
+		}
+	}
+	for _, want := range []route{
+		{resource.Route{To: "0.0.0.0/0", Via: "10.1.0.1"}, true},
+		{resource.Route{To: "10.1.0.0/24"}, false},
+		{resource.Route{To: "10.5.0.0/16", Via: "10.1.0.1", Table: 1000, Metric: 7}, true},
+		{resource.Route{To: "10.6.0.1/32", Via: "10.1.0.8"}, true},
+		{resource.Route{To: "10.6.0.1/32", Via: "10.1.0.9"}, true},
+		{resource.Route{To: "10.7.0.0/16"}, false},
+		{resource.Route{To: "::/0", Via: "fd00::1", Metric: 50}, true},
+	} {
+		if !slices.Contains(nic.routes, want) {
+			t.Errorf("no route %v with static = %t in %v", want, want.static, nic.routes)
+		}
+	}
+}
+
+// Not every kernel has bonds and VLANs. TestNetworkInVM reads real ones.
+func TestBondsAndVLANs(t *testing.T) {
+	h, names := &Host{Root: t.TempDir()}, map[int]string{4: "bond0"}
+	file := h.Root + "/sys/class/net/bond0/bonding/ad_partner_mac"
+	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	bond := &netlink.Bond{LinkAttrs: netlink.LinkAttrs{Name: "bond0"}, Mode: netlink.BOND_MODE_802_3AD}
+	for partner, want := range map[string]bool{"02:00:00:00:5e:01\n": true, "00:00:00:00:00:00\n": false, "": false} {
+		if err := os.WriteFile(file, []byte(partner), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		if d := h.deviceOf(bond, names); d.kind != resource.LinkBond || d.bondMode != "802.3ad" || d.hasPartner != want {
+			t.Errorf("with the partner %q: %+v", partner, d)
+		}
+	}
+	vlan := &netlink.Vlan{LinkAttrs: netlink.LinkAttrs{ParentIndex: 4, NetNsID: -1}, VlanId: 20}
+	if d := h.deviceOf(vlan, names); d.kind != resource.LinkVLAN || d.vlanID != 20 || d.parent != "bond0" {
+		t.Errorf("VLAN: %+v", d)
+	}
+	member := &netlink.Device{LinkAttrs: netlink.LinkAttrs{
+		HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 1}, PermHWAddr: net.HardwareAddr{2, 0, 0, 0, 0, 2},
+	}}
+	if d := h.deviceOf(member, names); d.mac != "02:00:00:00:00:01" || d.permanentMAC != "02:00:00:00:00:02" {
+		t.Errorf("member: %+v", d)
+	}
+}
