@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/testbed"
 )
 

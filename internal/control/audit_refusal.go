@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/refusal"
 	"muster.internal/internal/control/store"

@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/delivery"
 )
 
 // checkDeclaration rejects a declaration that the control plane may not send to an

@@ -19,7 +19,7 @@ import (
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet"
-	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/store"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/redfish"
 )

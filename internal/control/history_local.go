@@ -17,7 +17,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/sys/atomicfile"

@@ -13,7 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/delivery"
 )
 
 // Nodes are saved in batches. A disconnected node in the second batch is dropped when

@@ -8,7 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/sys/ctxtime"
 )
 

@@ -14,8 +14,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/egress"
-	"muster.internal/internal/control/fleet/delivery"
 )
 
 const plantedLine = "a planted log line"

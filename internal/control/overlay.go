@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/proto/overlaykey"

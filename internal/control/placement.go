@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/delivery"
 )
 
 func (s session) Placements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {

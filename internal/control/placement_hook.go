@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync"
 
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 )
 
 // hookIDHeader carries the call ID, which lets receivers detect duplicates.

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 )
 
 // A nodeAddress is the address at which a node is reachable, or empty if unknown. If

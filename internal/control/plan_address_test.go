@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 )
 
 // A reported address never overrides the control plane's evidence that another node has

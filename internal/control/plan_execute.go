@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 )
 
 // maxConcurrentDeliveries is the number of declarations published in parallel. They

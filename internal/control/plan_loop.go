@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/sys/ctxtime"

@@ -5,7 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/inventory"
 )
 

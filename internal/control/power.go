@@ -12,7 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/egress"
-	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/sys/ctxtime"

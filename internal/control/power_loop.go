@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/bmc"
-	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/sys/metrics"
 )

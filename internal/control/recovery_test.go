@@ -21,7 +21,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/client"
 	"muster.internal/internal/control"
-	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/checkpoint"

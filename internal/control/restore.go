@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/control/backup"
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/atomicfile"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/sim/ipmisim"
 )
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/proto/setup"
 )

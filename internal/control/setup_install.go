@@ -13,8 +13,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/netboot"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/proto/setup"

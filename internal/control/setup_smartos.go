@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/setup"
 )

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/sso"
 )

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"muster.internal/internal/control/fleet/planning"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/sys/ctxtime"
 )

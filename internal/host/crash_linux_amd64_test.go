@@ -18,7 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/testbed"
 )

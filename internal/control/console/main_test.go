@@ -22,8 +22,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/cli"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db/dbtest"
-	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
 )

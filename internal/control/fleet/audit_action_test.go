@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/planning"
-	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/lifecycle"

@@ -5,8 +5,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/recovery"
 )
 
 // A blueprint that starts a second copy of a singleton is refused, whoever produced it.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/netboot"
+	"muster.internal/internal/control/netboot"
 )
 
 // TestTraces checks that each booter's latest trace per NIC is stored without advancing

@@ -6,7 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 )
 
 func TestSetBudget(t *testing.T) {

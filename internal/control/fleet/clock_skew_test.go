@@ -7,8 +7,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/planning"
 )
 
 // TestRetriesAreDueAfterClockCorrection checks that retries scheduled while the clock was a year

@@ -10,8 +10,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/planning"
 )
 
 // fileDeclaration returns a declaration of one file.

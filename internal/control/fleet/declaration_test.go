@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )

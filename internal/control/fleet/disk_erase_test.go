@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/domain/lifecycle"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )

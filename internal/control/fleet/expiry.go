@@ -6,9 +6,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet/netboot"
-	"muster.internal/internal/control/fleet/nodes"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )

@@ -18,8 +18,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )

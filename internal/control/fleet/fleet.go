@@ -12,15 +12,15 @@ import (
 	"errors"
 	"fmt"
 
-	"muster.internal/internal/control/fleet/auth"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/fleet/netboot"
-	"muster.internal/internal/control/fleet/nodes"
-	"muster.internal/internal/control/fleet/planning"
-	"muster.internal/internal/control/fleet/quorums"
-	"muster.internal/internal/control/fleet/recovery"
-	"muster.internal/internal/control/fleet/registration"
-	"muster.internal/internal/control/fleet/webhook"
+	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/events"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/quorums"
+	"muster.internal/internal/control/recovery"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 )
 
@@ -33,7 +33,7 @@ type (
 	deliveryService     = delivery.Service
 	planningService     = planning.Service
 	quorumsService      = quorums.Service
-	webhookService      = webhook.Service
+	webhookService      = events.Service
 	recoveryService     = recovery.Service
 )
 
@@ -67,9 +67,9 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 		deliveryService:     &delivery.Service{Store: s},
 		planningService:     &planning.Service{Store: s},
 		quorumsService:      &quorums.Service{Store: s},
-		webhookService:      &webhook.Service{Store: s},
+		webhookService:      &events.Service{Store: s},
 		recoveryService: &recovery.Service{Store: s, Owners: recovery.Owners{
-			RemoveWebhook: webhook.Remove, RestrictBootPolicy: netboot.RestrictBootPolicy, ClearRootPassword: netboot.DeleteRootPassword,
+			RemoveWebhook: events.Remove, RestrictBootPolicy: netboot.RestrictBootPolicy, ClearRootPassword: netboot.DeleteRootPassword,
 			RemoveProviderRoles: delivery.RemoveProviderRoles, RevokeModuleAccess: planning.RevokeModuleAccess,
 		}},
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/setup"
 )

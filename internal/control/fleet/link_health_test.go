@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/store"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/domain/lifecycle"
 )
 

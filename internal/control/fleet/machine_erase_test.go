@@ -8,8 +8,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet/nodes"
-	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )

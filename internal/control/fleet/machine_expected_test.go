@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/planning"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/lifecycle"
 )
 

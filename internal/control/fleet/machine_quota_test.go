@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/proto/checkpoint"
 )

@@ -8,7 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 )
 
 // motdModule returns a module that puts a file on each node.

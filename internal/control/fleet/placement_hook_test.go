@@ -7,7 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 )
 
 // TestSlowHookReceiverDoesNotStarveOthers checks that an unresponsive receiver with many due calls

@@ -11,8 +11,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/planning"
 )
 
 // checkFleetCache checks that an incremental reader returns the same state as a new one. It

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/pgtest"

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/nodes"
 )
 
 // mayScan lists the statements that may scan a whole table or index, because they

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )

@@ -11,8 +11,8 @@ import (
 	"pgregory.net/rapid"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/nodes"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/testbed"

@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/lifecycle"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 )
 

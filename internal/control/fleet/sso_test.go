@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/control/auth"
 )
 
 func TestSSOOperators(t *testing.T) {

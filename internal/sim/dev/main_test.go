@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/testbed"
 )
 

@@ -6,7 +6,7 @@ import (
 	"runtime/debug"
 	"testing"
 
-	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/testbed"
 )
 

@@ -10,9 +10,9 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/db/dbtest"
-	"muster.internal/internal/control/fleet/planning"
-	"muster.internal/internal/control/fleet/recovery"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/recovery"
 )
 
 const (

@@ -15,8 +15,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/client"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db/dbtest"
-	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
 )

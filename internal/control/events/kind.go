@@ -1,4 +1,4 @@
-package webhook
+package events
 
 import "muster.internal/internal/domain/audit"
 
