@@ -5,7 +5,7 @@ export CGO_ENABLED ?= 0
 # Builds and tests use the same flags, so that they share the build cache.
 export GOFLAGS += -trimpath
 # Every target also tests on PostgreSQL and with the larger bounds; see CONTRIBUTING.md.
-export MUSTER_THOROUGH := 1
+export MUSTER_SUITE := thorough
 # Property tests get a fixed seed, so that a rare case cannot fail an unrelated change. scripts/soak draws new ones.
 export RAPID_SEED ?= 1
 VERSION ?= $(shell scripts/version)

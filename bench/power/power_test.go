@@ -4,16 +4,15 @@ package main
 
 import (
 	"io"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"muster.internal/internal/testbed"
 )
 
 func TestSmallHall(t *testing.T) {
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("builds musterd: set MUSTER_SLOW=1 to run it")
-	}
+	testbed.Part(t, "servers")
 	musterd := filepath.Join(t.TempDir(), "musterd")
 	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", musterd, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -33,13 +33,13 @@ import (
 )
 
 // TestServerLeaks measures a real musterd and a real booter while they repeat what they do all day.
-// With MUSTER_SLOW=1, they do each thing 5,000 times.
+// In the soak, they do each thing 5,000 times.
 func TestServerLeaks(t *testing.T) {
 	if !testbed.Thorough() {
-		t.Skip("builds musterd and muster-booter: set MUSTER_THOROUGH=1 to run it")
+		t.Skip("builds musterd and muster-booter: set MUSTER_SUITE=thorough to run it")
 	}
 	operations, nodes, bmcs := 32, 8, 16
-	if os.Getenv("MUSTER_SLOW") != "" {
+	if testbed.Soak("soak-servers") {
 		operations, nodes, bmcs = 5040, 60, 40 // musterd slows a node down after 100 boots
 	}
 	musterd := leak.Build(t, t.TempDir(), "musterd")

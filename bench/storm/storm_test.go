@@ -4,7 +4,6 @@ package main
 
 import (
 	"io"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -12,14 +11,13 @@ import (
 	"time"
 
 	"muster.internal/internal/sim"
+	"muster.internal/internal/testbed"
 )
 
 // The firmware's delays are shortened, so on a busy host it may give up and start again. The
 // test therefore does not count failures.
 func TestSmallHall(t *testing.T) {
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("builds musterd and muster-booter: set MUSTER_SLOW=1 to run it")
-	}
+	testbed.Part(t, "servers")
 	bin := t.TempDir()
 	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", bin, "muster.internal/cmd/musterd", "muster.internal/cmd/muster-booter").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -43,7 +43,7 @@ const maxGrowthMiB = 100
 // attempts, and the flood continues until they end.
 type flood struct {
 	name              string
-	quick             bool // also runs without MUSTER_SLOW
+	quick             bool // also runs in "make test"
 	workers, attempts int
 	// prepare returns the function that makes attempt number i.
 	prepare func(s *floodSite) func(i int)
@@ -160,8 +160,8 @@ func TestFloods(t *testing.T) {
 	t.Parallel()
 	for _, f := range floods {
 		t.Run(f.name, func(t *testing.T) {
-			if os.Getenv("MUSTER_SLOW") == "" && !(f.quick && testbed.Thorough()) {
-				t.Skip("set MUSTER_SLOW=1 to run every flood")
+			if !testbed.Soak("soak-api") && !(f.quick && testbed.Thorough()) {
+				testbed.RunsElsewhere(t, "make test-full PART=soak-api")
 			}
 			s := newFloodSite(t)
 			agentLog, node := s.startAgent()

@@ -35,7 +35,7 @@ func (d *daemon) guess(t *testing.T, clients int) *atomic.Int64 {
 func TestLoginBesideGuesser(t *testing.T) {
 	t.Parallel()
 	if !testbed.Thorough() {
-		t.Skip("waits for up to twelve seconds; set MUSTER_THOROUGH=1")
+		t.Skip("waits for up to twelve seconds; set MUSTER_SUITE=thorough")
 	}
 	d := newDaemon(t, newKeyPair(t, tomorrow(), "127.0.0.1"))
 	d.start(t)

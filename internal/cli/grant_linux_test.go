@@ -15,7 +15,7 @@ import (
 
 // TestGrantHowTo runs the page's commands against real providers and a simulated node.
 func TestGrantHowTo(t *testing.T) {
-	providertest.SkipUnlessSlow(t)
+	testbed.Part(t, "services")
 	text, err := os.ReadFile("../../docs/how-to/give-nodes-their-own-credentials.md")
 	if err != nil {
 		t.Fatal(err)

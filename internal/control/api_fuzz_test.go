@@ -26,11 +26,12 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 var (
 	fuzzFrom   = flag.Int("fuzz-api-from", 1, "first seed of TestFuzzAPI")
-	fuzzRounds = flag.Int("fuzz-api-rounds", 0, "number of long rounds of TestFuzzAPI; 0 means one short round, or 20 long ones with MUSTER_SLOW")
+	fuzzRounds = flag.Int("fuzz-api-rounds", 0, "number of long rounds of TestFuzzAPI; 0 means one short round, or 20 long ones in the soak")
 )
 
 var fuzzDocument = sync.OnceValues(func() (*apiDocument, error) {
@@ -42,7 +43,7 @@ var fuzzDocument = sync.OnceValues(func() (*apiDocument, error) {
 // describes, no anonymous request may pass that needs credentials, and nothing may log an error.
 func TestFuzzAPI(t *testing.T) {
 	rounds, perOperation := *fuzzRounds, 40
-	if rounds == 0 && os.Getenv("MUSTER_SLOW") != "" {
+	if rounds == 0 && testbed.Soak("soak-api") {
 		rounds = 20
 	} else if rounds == 0 {
 		rounds, perOperation = 1, 2

@@ -2,7 +2,6 @@ package control_test
 
 import (
 	"encoding/base64"
-	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -14,6 +13,7 @@ import (
 	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
 )
 
 // expungeByAPI dates the expunge by the server's clock.
@@ -220,9 +220,7 @@ func TestFenceByPower(t *testing.T) {
 }
 
 func TestFenceInterruptsLongShutdown(t *testing.T) {
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("outlasts a BMC's lease: set MUSTER_SLOW=1 to run it")
-	}
+	testbed.Part(t, "servers")
 	t.Parallel()
 	p := newTestServer(t, "")
 	f, lost := newSingleton(p)

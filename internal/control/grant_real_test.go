@@ -23,6 +23,7 @@ import (
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/provider"
+	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/pgtest"
 	"muster.internal/internal/testbed/providertest"
 )
@@ -45,7 +46,6 @@ func execSQL(t *testing.T, db *sql.DB, statement string) {
 }
 
 func startPostgreSQLPair(t *testing.T) (primary, standby *pgtest.Server, providerURL string) {
-	providertest.SkipUnlessSlow(t)
 	primary, err := pgtest.StartWith("--fsync=off")
 	if err != nil {
 		t.Fatal(err)
@@ -197,6 +197,7 @@ func wantAccess(p *testServer, who string, want bool, uses map[string]func() err
 }
 
 func TestRevocationAtRealProviders(t *testing.T) {
+	testbed.Part(t, "services")
 	r := startRealProviders(t)
 	p, ctx := newTestServer(t, ""), t.Context()
 	p.addBootImage()
@@ -358,6 +359,7 @@ func checkRoleLimits(p *testServer, r *realProviders, g *grantee) {
 
 // A standby that has not replayed a revocation still accepts the node.
 func TestRevocationWaitsForLaggingStandby(t *testing.T) {
+	testbed.Part(t, "services")
 	primary, standby, providerURL := startPostgreSQLPair(t)
 	p, err := provider.New(api.ProviderPostgreSQL, providerURL, nil)
 	if err != nil {

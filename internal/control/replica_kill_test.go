@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // A replicaSet runs control planes in separate processes on one database.
@@ -98,7 +99,7 @@ func (r *replicaSet) admin() *client.Client {
 func TestControlPlanesAreKilled(t *testing.T) {
 	t.Parallel()
 	changes := 8
-	if os.Getenv("MUSTER_SOAK") != "" {
+	if testbed.Soak("soak-store") {
 		changes = 200
 	}
 	r := newReplicaSet(t, 3)

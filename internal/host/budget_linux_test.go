@@ -3,19 +3,19 @@ package host
 import (
 	"fmt"
 	"net"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // Real agents run a service with three replicas and a minimum of two under systemd. An
 // outside client polls it through every kind of change, and must never find fewer than
-// two replicas. Unless MUSTER_SLOW is set, only the quick cases run.
+// two replicas. The short form runs only the quick cases.
 func TestBudgetForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "budget")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return
@@ -50,10 +50,7 @@ func TestBudgetForReal(t *testing.T) {
 // The budget also holds with two control planes on one PostgreSQL database. Each has some
 // of the agents, and operators use both.
 func TestBudgetForRealWithTwoControlPlanes(t *testing.T) {
-	needReal(t)
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("set MUSTER_SLOW=1 to run it")
-	}
+	testbed.Part(t, "budget-replicas")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return
@@ -86,8 +83,8 @@ const quick, slow = true, false
 func (f *webFleet) runCases(cases []budgetCase) {
 	for _, c := range cases {
 		passed := f.whole.Run(c.name, func(t *testing.T) {
-			if !c.quick && os.Getenv("MUSTER_SLOW") == "" {
-				t.Skip("set MUSTER_SLOW=1 to run it")
+			if !c.quick && !testbed.Full() {
+				testbed.RunsElsewhere(t, "make test-full")
 			}
 			f.forSubtest(t)
 			defer f.requireMinimum("7000", 2)()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // A cephFleet is operated with the commands of docs/how-to/run-ceph.md.
@@ -25,8 +26,9 @@ type cephFleet struct {
 
 // The shipped Ceph modules run under a writer, while nodes are rebooted, removed, labeled and
 // expunged, a removal stalls and is canceled, the OSDs are upgraded, and a disk is added and
-// removed. It takes about 15 minutes: MUSTER_SLOW=1 scripts/slow CephForReal.
+// removed. It takes about 15 minutes.
 func TestCephForReal(t *testing.T) {
+	testbed.Part(t, "ceph")
 	f := newCephFleet(t)
 	if f == nil {
 		return
@@ -56,6 +58,7 @@ func TestCephForReal(t *testing.T) {
 
 // TestCephDiskRelease measures what docs/reference/benchmarks.md reports. It asserts no time.
 func TestCephDiskRelease(t *testing.T) {
+	testbed.Part(t, "ceph")
 	f := newCephFleet(t)
 	if f == nil {
 		return
@@ -68,10 +71,6 @@ func TestCephDiskRelease(t *testing.T) {
 // newCephFleet starts Ceph on three nodes, and a writer. The first node has a second disk that is
 // not plugged in. It returns nil if the test has run in a child process.
 func newCephFleet(t *testing.T) *cephFleet {
-	needReal(t)
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("takes several minutes: set MUSTER_SLOW=1 to run it")
-	}
 	root := cephDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return nil

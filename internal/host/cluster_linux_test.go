@@ -24,6 +24,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
 )
 
 const (
@@ -39,10 +40,7 @@ const (
 // version after another. Meanwhile replicas and the database leader are killed, paused and
 // partitioned. MUSTER_FAULTS sets the number of faults, and MUSTER_SEED their order.
 func TestClusterForReal(t *testing.T) {
-	needReal(t)
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("run it with make cluster")
-	}
+	testbed.Part(t, "cluster")
 	blobtest.Weed(t)
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // containersDebian returns a Debian root with Podman configured to run nested in a
@@ -26,7 +27,7 @@ func containersDebian(t *testing.T) string {
 // It is then upgraded, and finally removed without leftovers. Run it by name:
 // scripts/slow PlacedContainer.
 func TestPlacedContainer(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "modules")
 	root := containersDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return

@@ -23,6 +23,7 @@ import (
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
 )
 
 // A selfHostedSite follows docs/how-to/run-muster-on-the-fleet.md.
@@ -38,7 +39,7 @@ type selfHostedSite struct {
 // The first node hands over to the module. Then every node of the control plane is replaced, one by
 // expunge, while a client uses the API. It takes many minutes: scripts/slow TestControlPlaneOnFleet.
 func TestControlPlaneOnFleet(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "control-plane")
 	// The packages are installed but not set up, because seven machines would take too long.
 	root := cachedDebian(t, "debian-control-plane", "systemd-sysv,dbus,postgresql-15,python3-etcd,patroni,etcd-server,etcd-client,nftables,age,jq",
 		`--setup-hook=mkdir -p "$1/etc/postgresql-common/createcluster.d" && echo "create_main_cluster = false" >"$1/etc/postgresql-common/createcluster.d/test.conf"`,

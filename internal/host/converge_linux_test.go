@@ -7,12 +7,13 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // A real agent applies declarations under real systemd. Each case checks the effect, not
 // only the report.
 func TestConvergenceForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "agent")
 	root := cachedDebian(t, "debian-nftables", "systemd-sysv,dbus,nftables")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {

@@ -400,7 +400,7 @@ func (w *crashFixture) checkRestored(what string, by []step) {
 // unmanaged files are untouched, and the next run ends as if nothing had happened.
 func TestApplyInterrupted(t *testing.T) {
 	w := newCrashFixture(t)
-	if os.Getenv("MUSTER_SOAK") == "" { // sample a few points of the step that covers every kind of change
+	if !testbed.Soak("soak-apply") { // sample a few points of the step that covers every kind of change
 		w.stride = map[fault]int{kill: 19, tear: 23, enospc: 37, eio: 97, erofs: 53}
 		w.runStep(linkSteps[0])
 		w.testStep(linkSteps[1])

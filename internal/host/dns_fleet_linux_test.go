@@ -114,7 +114,7 @@ func serveUpstream(t *testing.T, address string) {
 // Five machines run the shipped dns module: n2 with systemd-resolved, the others without. It takes
 // minutes; run it by name: scripts/slow PlacedDNS.
 func TestPlacedDNS(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "modules")
 	root := debianWithRepository(t, "bookworm", "debian-dns", "knot knot-dnsutils systemd-resolved iproute2 curl")
 	if !inNamespace(t) {
 		return

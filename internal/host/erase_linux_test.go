@@ -18,6 +18,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control"
+	"muster.internal/internal/testbed"
 )
 
 // erasedDiskSize is large enough to kill the agent during the overwrite.
@@ -100,7 +101,7 @@ func (s erasureSite) plugDisk(block, serial string, size int64) (device string) 
 // The agent is killed during an erasure and resumes it. The certificate is verified after the
 // control plane has stopped. The agent sees only two loop devices.
 func TestErasureForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "safety")
 	if !inNamespace(t) {
 		return
 	}

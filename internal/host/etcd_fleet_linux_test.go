@@ -16,12 +16,13 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // The shipped etcd module goes through every routine change while a client writes. No
 // acknowledged write is lost. It takes minutes; run it by name: scripts/slow PlacedEtcd.
 func TestPlacedEtcd(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "databases")
 	root := modulesDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return

@@ -21,15 +21,22 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // Each file in examples/ is delivered by a real control plane to a new machine that lacks its
 // packages. It must converge in one apply, change nothing in the second, have its effect, and
 // be removed as examples/README.md says. It takes minutes; run it by name:
 // scripts/slow TestExamplesForReal.
-func TestExamplesForReal(t *testing.T) { testExamples(t, "bookworm", "") }
+func TestExamplesForReal(t *testing.T) {
+	testbed.Part(t, "examples-debian12")
+	testExamples(t, "bookworm", "")
+}
 
-func TestExamplesForRealOnDebian13(t *testing.T) { testExamples(t, "trixie", " docker-cli") }
+func TestExamplesForRealOnDebian13(t *testing.T) {
+	testbed.Part(t, "examples-debian13")
+	testExamples(t, "trixie", " docker-cli")
+}
 
 // examplesRoot returns a Debian root with a local repository of the packages that the examples install.
 func examplesRoot(t *testing.T, release, morePackages string) string {
@@ -38,7 +45,6 @@ func examplesRoot(t *testing.T, release, morePackages string) string {
 }
 
 func testExamples(t *testing.T, release, morePackages string) {
-	needReal(t)
 	root := examplesRoot(t, release, morePackages)
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {

@@ -16,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
 )
 
 const singletonModule = `
@@ -104,7 +105,7 @@ func (m *realMachine) waitForOff() {
 // This test expunges the partitioned node of a singleton three times, while a probe counts
 // the copies that respond. It takes about two minutes.
 func TestFencingForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "safety")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

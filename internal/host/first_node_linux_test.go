@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 // tutorialCommands returns the tutorial's commands that start the control plane and
@@ -56,6 +58,7 @@ func ownDebian(t *testing.T, from string) string {
 // node. testdata/first.sh has the steps and checks. There is no network; the PostgreSQL
 // packages are in apt's cache.
 func TestFirstNodeForReal(t *testing.T) {
+	testbed.Part(t, "first-node")
 	dist := buildBundlePackages(t)
 	for _, bundle := range bundles {
 		t.Run(bundle, func(t *testing.T) {
@@ -71,6 +74,7 @@ func TestFirstNodeForReal(t *testing.T) {
 // This repeats TestFirstNodeForReal in a virtual machine with its own kernel and disk.
 // With -update, it writes the transcript to docs/reference/first-node-transcript.md.
 func TestFirstNodeInVM(t *testing.T) {
+	testbed.Part(t, "vm-first-node")
 	dist := buildBundlePackages(t)
 	for _, bundle := range bundles {
 		t.Run(bundle, func(t *testing.T) {
@@ -124,7 +128,6 @@ var bundles = []string{"embedded", "postgresql"}
 // buildBundlePackages builds the packages that an empty machine needs.
 func buildBundlePackages(t *testing.T) string {
 	t.Helper()
-	needReal(t)
 	dist, bin := t.TempDir(), t.TempDir()
 	must(t, exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w -X muster.internal/api.Build=0.0.1", "-o", bin, "../../cmd/muster-host", "../../cmd/musterd", "../../cmd/muster", "../../cmd/muster-booter"), "CGO_ENABLED=0")
 	must(t, exec.Command("../../scripts/package", "0.0.1", "muster-host", "muster-bundle"), "BIN="+bin, "DIST="+dist, "PACKAGERS=deb")

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 const (
@@ -46,7 +47,7 @@ const (
 
 // This test covers every node operation on container machines. It takes about a minute.
 func TestFlowsForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "agent")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

@@ -9,13 +9,14 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/vmtest"
 )
 
 // A guest on Ceph is migrated, and restarts with its data once its expunged node is fenced.
 // Run it by name: scripts/slow PlacedGuestOnCeph.
 func TestPlacedGuestOnCeph(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "guests-ceph")
 	root, err := vmtest.RootWithCeph() // while the network is still available
 	if err != nil {
 		t.Fatal(err)

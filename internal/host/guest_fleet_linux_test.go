@@ -16,6 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/vmtest"
 )
 
@@ -220,7 +221,7 @@ const foreignDomain = `<domain type='qemu'><name>foreign</name><memory unit='MiB
 // A guest with a local disk keeps one TCP connection through a drain, a partition at the hand-over
 // and a graceful removal. Then its node is expunged. Run it by name: scripts/slow 'PlacedGuest$'.
 func TestPlacedGuest(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "guests")
 	root, err := vmtest.Root() // while the network is still available
 	if err != nil {
 		t.Fatal(err)

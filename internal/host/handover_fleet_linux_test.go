@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // shardModule logs each command to /shared/log. A command fails with the text of the file
@@ -42,10 +43,7 @@ resources:
 // A disk's drain stalls, is canceled and then finishes. A node's drain waits for ok_to_stop, and
 // an expunged node is forgotten by the second survivor after the first has failed.
 func TestHandOverForReal(t *testing.T) {
-	needReal(t)
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("run it with make test-full")
-	}
+	testbed.Part(t, "safety")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

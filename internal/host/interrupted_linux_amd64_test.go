@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/testbed"
 )
 
 // runAndKill runs a command in a subprocess, and kills it at the n-th system call that
@@ -46,7 +47,7 @@ func (b *testHost) runAndKill(n int, last func(point) bool, env []string, args .
 // A machine killed at any point during enrollment ends up enrolled as one node: with
 // the same token if that is unused, and otherwise with a token for that node.
 func TestEnrollInterruptedForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "agent")
 	t.Parallel()
 	for n, over := 1, false; !over; n += 5 {
 		p, b := newRealPlane(t, nil), newTestHost(t)
@@ -78,7 +79,7 @@ func TestEnrollInterruptedForReal(t *testing.T) {
 // An agent killed at any point during retirement resumes it on restart, and the node is
 // decommissioned.
 func TestRetireInterruptedForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "agent")
 	t.Parallel()
 	for n, over := 5, false; !over; n += 28 {
 		p, b := newRealPlane(t, nil), newTestHost(t)
@@ -103,7 +104,7 @@ func TestRetireInterruptedForReal(t *testing.T) {
 
 // A rollback killed at any point is completed the next time, and records its reason.
 func TestRollbackInterruptedForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "agent")
 	t.Parallel()
 	points := 0
 	for n, over := 1, false; !over; n += 3 {

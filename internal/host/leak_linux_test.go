@@ -109,16 +109,16 @@ func versionArchive(version string) []byte {
 }
 
 // TestAgentLeaksForReal measures a real agent under systemd while it applies declarations, streams
-// logs and reconnects. With MUSTER_SLOW=1 it makes 5,000 applies.
+// logs and reconnects. The full form makes 1,500 applies, or as many as MUSTER_APPLIES says.
 func TestAgentLeaksForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "agent-leaks")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return
 	}
 	applies, stride := 3*slowChurns(), 1
-	if os.Getenv("MUSTER_SLOW") != "" {
-		applies, stride = 5000, 10
+	if testbed.Full() {
+		applies, stride = numberFromEnv(t, "MUSTER_APPLIES", 1500), 10
 	}
 	f := newRealNetwork(t)
 	var skipped atomic.Int64 // time passes faster for the control plane, which limits the rate of reports

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // loggingModule has a service that logs its secret, then runs /shared/NAME.sh.
@@ -86,7 +87,7 @@ func (p *cliProcess) expectExit(fails bool, patterns ...string) {
 // TestLogsForReal reads journald with the real agent and command line, which reach
 // different control planes.
 func TestLogsForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "agent")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return
@@ -153,7 +154,7 @@ func TestLogsForReal(t *testing.T) {
 	f.waitUntil("the agent has reconnected", func() bool {
 		return f.admin.NodeLogs(t.Context(), m.node, api.LogQuery{}, func(api.LogBatch) error { return nil }) == nil
 	})
-	if os.Getenv("MUSTER_SLOW") == "" {
+	if !testbed.Full() {
 		return
 	}
 	follower = f.startCLI("node logs n1 --unit muster-host --follow")

@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // buildOlderAgent builds a muster-host that supports neither directories nor secret
@@ -61,7 +62,7 @@ func buildOlderAgent(t *testing.T) (program string) {
 // nothing that an unknown resource might replace. A newer version then completes the
 // work without a new declaration.
 func TestOlderAgentForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "packaging")
 	program := buildOlderAgent(t)
 	p, b := newRealPlane(t, nil), newTestHost(t)
 	id := p.enrollNode(b)

@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/testbed"
 )
 
 // operationTable says what each routine operation on node n1 does to each kind of module. A cell has
@@ -44,7 +45,7 @@ docker         v1,-    v1,-      v1,-    -,-      v2,-     v1,-    v2,-    v1,- 
 `
 
 // exampleServices are the rows from examples/, with the service of each. They install packages, and
-// run only with MUSTER_SLOW.
+// are left out of the short form.
 var exampleServices = map[string]string{
 	"ssh": "ssh", "firewall": "nftables", "nginx": "nginx", "node-exporter": "node_exporter", "docker": "docker",
 }
@@ -64,8 +65,18 @@ const (
 // each operation on the machines. Besides the table, it checks throughout that an exclusive service
 // never runs twice, and that a revoked SSH key never returns.
 func TestOperationsForReal(t *testing.T) {
-	needReal(t)
-	root, withExamples := debianRoot(t), os.Getenv("MUSTER_SLOW") != ""
+	testbed.Part(t, "operations-1")
+	testOperations(t, func(column int) bool { return column < 5 })
+}
+
+// The rest of the table has a part of its own, to keep each one short.
+func TestRemainingOperationsForReal(t *testing.T) {
+	testbed.Part(t, "operations-2")
+	testOperations(t, func(column int) bool { return column >= 5 })
+}
+
+func testOperations(t *testing.T, selected func(column int) bool) {
+	root, withExamples := debianRoot(t), testbed.Full()
 	if withExamples {
 		root = examplesRoot(t, "bookworm", "")
 	}
@@ -87,6 +98,9 @@ func TestOperationsForReal(t *testing.T) {
 	}
 	lines := strings.Split(strings.TrimSpace(operationTable), "\n")
 	for column, name := range strings.Fields(lines[0])[2:] {
+		if !selected(column) {
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			f := newOperationFleet(t, *network, up)
 			for _, line := range lines[1:] {

@@ -40,7 +40,7 @@ func (m *realMachine) pings(address string, options ...string) bool {
 // Three machines run the shipped wireguard module. It takes minutes; run it by name:
 // scripts/slow PlacedWireGuard.
 func TestPlacedWireGuard(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "modules")
 	root := debianWithRepository(t, "bookworm", "debian-wireguard", "wireguard-tools wireguard-go iproute2 nftables iputils-ping")
 	if !inNamespace(t) {
 		return

@@ -10,24 +10,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-)
 
-// needReal skips a test that builds and installs packages unless MUSTER_LAB is set and
-// the user is root.
-func needReal(t *testing.T) {
-	t.Helper()
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("builds and installs packages: set MUSTER_LAB=1 to run it")
-	}
-	if os.Getuid() != 0 {
-		t.Skip("installs packages, which needs root")
-	}
-}
+	"muster.internal/internal/testbed"
+)
 
 // buildTwoVersions builds the packages of two agent versions in one directory.
 func buildTwoVersions(t *testing.T) string {
 	t.Helper()
-	needReal(t)
 	dist := t.TempDir()
 	for _, version := range []string{"0.0.1", "0.0.2"} {
 		buildPackages(t, dist, version, "../../cmd/muster-host", "muster.internal/api.Build="+version)
@@ -56,13 +45,14 @@ func must(t *testing.T, c *exec.Cmd, env ...string) string {
 // This test installs the deb in a Debian booted with systemd. testdata/installed.sh has
 // the steps and checks.
 func TestInstalledForReal(t *testing.T) {
+	testbed.Part(t, "packaging")
 	inDebian(t, buildTwoVersions(t), "testdata/installed.sh")
 }
 
 // This test installs good and bad agent versions through declarations. It takes
 // minutes; run it by name: scripts/slow UpdatedByPackage.
 func TestUpdatedByPackage(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "packaging")
 	shared := t.TempDir()
 	for _, version := range []string{"0.0.1", "0.0.2", "0.0.5"} {
 		buildPackages(t, shared, version, "../../cmd/muster-host", "muster.internal/api.Build="+version)
@@ -142,6 +132,7 @@ func cachedRelease(t *testing.T, release, name, packages string, more ...string)
 // The rpm, the Arch package and the tarball are each unpacked with their own tools into
 // an empty root, and run without a network.
 func TestUnpackedForReal(t *testing.T) {
+	testbed.Part(t, "packaging")
 	dist := buildTwoVersions(t)
 	for name, unpack := range map[string]func(root string) []string{
 		"rpm": func(root string) []string {
@@ -183,6 +174,7 @@ func TestUnpackedForReal(t *testing.T) {
 
 // Building the same version from the same commit gives identical bytes.
 func TestReproducibleForReal(t *testing.T) {
+	testbed.Part(t, "packaging")
 	one, two := buildTwoVersions(t), buildTwoVersions(t)
 	files, err := filepath.Glob(one + "/muster-host*")
 	if err != nil || len(files) != 8 {

@@ -15,13 +15,14 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 const replicaCA = "/var/lib/musterd/tls/ca.pem"
 
 // This test follows docs/how-to/run-in-production.md and use-a-proxy.md on seven Debian hosts.
 func TestProductionGuideForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "first-node")
 	siteDebian(t) // while the network is still available
 	must(t, exec.Command("go", "tool", "-modfile=../../packaging/nfpm.mod", "nfpm", "--version"))
 	if !inNamespace(t) {

@@ -115,7 +115,7 @@ func (m *realMachine) requireNeverUnlocked() {
 
 // This test runs agents in containers, which have no encrypted disks. It takes about a minute.
 func TestQuorumForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "safety")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

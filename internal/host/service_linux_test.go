@@ -9,6 +9,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"muster.internal/internal/testbed"
 )
 
 func TestAgentUnitsUseTheProgramsPath(t *testing.T) {
@@ -80,7 +82,7 @@ func TestArchivesAndChecksums(t *testing.T) {
 // This test runs the how-to's commands for the tarball in a Debian booted with systemd.
 // testdata/tarball.sh has the other steps and the checks.
 func TestTarballForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "packaging")
 	shared := t.TempDir()
 	must(t, exec.Command("go", "build", "-trimpath", "-o", shared+"/bin/", "../../cmd/musterd", "../../cmd/muster", "../../cmd/muster-host"), "CGO_ENABLED=0")
 	must(t, exec.Command("../../scripts/package", "0.0.1", "muster-host"), "BIN="+shared+"/bin", "DIST="+shared, "PACKAGERS= ")

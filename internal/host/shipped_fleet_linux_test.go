@@ -17,6 +17,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/shipped"
+	"muster.internal/internal/testbed"
 )
 
 // addShippedModule adds a module that ships with muster, after replacing pairs of
@@ -184,7 +185,7 @@ func (f *realFleet) query(m *realMachine, q string) string {
 // primary's node is disconnected and expunged. A client that writes throughout loses no
 // acknowledged row. It takes minutes; run it by name: scripts/slow PlacedDatabase.
 func TestPlacedDatabase(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "databases")
 	root := modulesDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return

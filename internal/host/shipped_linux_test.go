@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/testbed"
 )
 
 // shippedScript applies a declaration twice, checks that the second apply changes
@@ -26,12 +27,7 @@ echo ALL PASSED
 // Modules that ship with muster are rendered for a node and applied by the agent in a
 // Debian with systemd.
 func TestShippedModulesForReal(t *testing.T) {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("starts a system in a container: set MUSTER_LAB=1 to run it")
-	}
-	if os.Getuid() != 0 {
-		t.Skip("starts a system in a container, which needs root")
-	}
+	testbed.Part(t, "agent")
 	b := api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Generation: 1, Address: "192.0.2.1"}}}
 	place := func(node int, name, of string) {
 		b.Nodes[node].Placements = append(b.Nodes[node].Placements, api.BlueprintPlacement{Placement: api.Placement{ID: name, Module: of, State: api.PlacementPlaced}, Name: name, Version: 1})

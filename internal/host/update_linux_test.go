@@ -20,12 +20,13 @@ import (
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/testbed"
 )
 
 // This test upgrades an agent from its control plane, in a Debian without a network.
 // testdata/fleet-upgrade.sh has the steps and checks.
 func TestUpgradedFromFleetForReal(t *testing.T) {
-	needReal(t)
+	testbed.Part(t, "packaging")
 	shared := t.TempDir()
 	for _, version := range []string{"0.0.1", "0.0.2"} {
 		buildPackages(t, filepath.Join(shared, version), version, "../../cmd/muster-host", "muster.internal/api.Build="+version)

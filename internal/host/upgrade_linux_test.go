@@ -26,6 +26,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/image"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/pgtest"
 )
 
@@ -41,6 +42,7 @@ const (
 // Three replicas on PostgreSQL, a booter and four agents are upgraded one at a time, as in
 // docs/how-to/upgrade-muster.md, during writes, rollouts and DHCP requests.
 func TestUpgradeReplicasForReal(t *testing.T) {
+	testbed.Part(t, "upgrade")
 	if u := newUpgradeRun(t, 3); u != nil {
 		u.upgradeUnderLoad(maxReplicaDelay)
 	}
@@ -48,6 +50,7 @@ func TestUpgradeReplicasForReal(t *testing.T) {
 
 // The same with one musterd on SQLite, which afterwards goes back to the older version.
 func TestUpgradeSingleServerForReal(t *testing.T) {
+	testbed.Part(t, "upgrade")
 	if u := newUpgradeRun(t, 1); u != nil {
 		u.upgradeUnderLoad(maxRestartGap)
 		u.goBack()
@@ -67,10 +70,6 @@ type upgradeRun struct {
 
 // newUpgradeRun returns nil in the process that reruns the test in a namespace.
 func newUpgradeRun(t *testing.T, replicas int) *upgradeRun {
-	needReal(t)
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("run it with make upgrade")
-	}
 	older := olderPrograms(t) // while the network is still available
 	t.Setenv(upgradeFrom, older)
 	debianRoot(t)

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"muster.internal/internal/testbed"
 )
 
 func TestCPIOIsReadableByGNUCpio(t *testing.T) {
@@ -217,9 +219,7 @@ func staticHost(t *testing.T) string {
 // TestBuildForReal builds an image from real packages twice and checks that the digests
 // match.
 func TestBuildForReal(t *testing.T) {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("downloads 35 MB of packages: set MUSTER_LAB=1 to run it")
-	}
+	testbed.Part(t, "images")
 	host, cache := staticHost(t), os.Getenv("MUSTER_IMAGE_CACHE")
 	if cache == "" {
 		cache = t.TempDir()
@@ -248,9 +248,7 @@ func TestBuildForReal(t *testing.T) {
 
 // TestGenericInitrdForReal checks each release's initrd for what common servers need.
 func TestGenericInitrdForReal(t *testing.T) {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("downloads 260 MB of packages: set MUSTER_LAB=1 to run it")
-	}
+	testbed.Part(t, "images")
 	host := staticHost(t)
 	for _, release := range Releases {
 		o := Options{Release: release, Kernel: "generic", Host: host, InitrdOnly: true, Cache: os.Getenv("MUSTER_LAB_CACHE"),

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/zstd"
+
+	"muster.internal/internal/testbed"
 )
 
 // fakeBootstrapOutput returns a tar archive like mmdebstrap's output at the given time.
@@ -116,12 +118,7 @@ func TestRootIsReproducible(t *testing.T) {
 // TestRootForReal boots the default root file system with systemd. The agent must wait
 // for its credential, and SSH must use a host key generated on the machine.
 func TestRootForReal(t *testing.T) {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("builds a root file system of Debian's packages: set MUSTER_LAB=1 to run it")
-	}
-	if os.Getuid() != 0 {
-		t.Skip("starts a system in a container, which needs root")
-	}
+	testbed.Part(t, "images")
 	out, shared, root := t.TempDir(), t.TempDir(), t.TempDir()
 	if _, err := Build(t.Context(), Options{Name: "test", Cache: os.Getenv("MUSTER_LAB_CACHE"), Out: out, Progress: t.Output()}); err != nil {
 		t.Fatal(err)

@@ -116,9 +116,7 @@ func readUntil(t *testing.T, console io.Reader, text string) string {
 
 // TestLabBMC powers a virtual machine through each protocol, and watches its firmware boot.
 func TestLabBMC(t *testing.T) {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("boots virtual machines: set MUSTER_LAB=1 to run it")
-	}
+	testbed.Part(t, "vm-firmware")
 	id := bmc.Identity{UUID: "3b9e41d7-12c4-4a6f-8e55-0cc47a000001", Serial: "S123456"}
 	for _, protocol := range []api.BMCProtocol{api.BMCRedfish, api.BMCIPMI} {
 		t.Run(string(protocol), func(t *testing.T) {

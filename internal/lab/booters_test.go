@@ -16,6 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/proto/capture"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
 )
 
 // countLines returns the number of p's lines after mark that match re.
@@ -98,6 +99,7 @@ const secondIP = "10.77.0.2"
 // is tested before setup, with an approval for the lost connection, and again once the
 // machine is a node.
 func TestLabTwoBooters(t *testing.T) {
+	testbed.Part(t, "vm-booters")
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
 	both := []*Program{s.Booter, s.startSecondBooter(t, ctx, secondIP)}
@@ -191,6 +193,7 @@ func (s *Site) startSiteDHCP(t *testing.T, ctx context.Context, address string) 
 // in proxy mode, that server assigns the addresses, and machines boot, are set up and
 // reconnect.
 func TestLabSiteDHCP(t *testing.T) {
+	testbed.Part(t, "vm-booters")
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
 	if missing := Missing(UEFI); len(missing) > 0 {

@@ -75,47 +75,50 @@ type cloudLab struct {
 	data []byte
 }
 
-// TestCloudImageInVM goes from importing a cloud image to logging in by SSH key. Under BIOS, a power
-// cut interrupts the first installation. Under Secure Boot, a reinstallation and an erasure follow.
-// Run it with scripts/slow CloudImageInVM.
-func TestCloudImageInVM(t *testing.T) {
-	t.Run("bios", func(t *testing.T) {
-		l := newCloudLab(t, BIOS)
-		l.approve("first", "--disks", l.m.DiskSerial(0))
-		must[Line](t)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`wrote \d+ of \d+ MiB`)))
-		l.m.Cut()
-		if head := l.readDisk(0, 1<<20); len(bytes.Trim(head, "\x00")) > 0 {
-			t.Fatal("the interrupted installation left a partition table")
-		}
-		l.powerOn()
-		l.install("cloud1", "--disks", l.m.DiskSerial(0))
-	})
-	t.Run("uefi", func(t *testing.T) {
-		l := newCloudLab(t, UEFI)
-		l.install("cloud1", "--disks", l.m.DiskSerial(0))
-		must[Line](t)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`starting Boot\w+ "muster"`)))
-		// Shim's fallback put the disk first, and the agent has undone that.
-		l.expect(bootEntry("BootOrder"), `PXEv4`)
-	})
-	t.Run("secure-boot", func(t *testing.T) {
-		l := newCloudLab(t, SecureBoot)
-		first := l.install("cloud1", "--disks", l.m.DiskSerial(0))
-		l.expect("cat /sys/kernel/security/lockdown", `\[integrity\]`)
-		l.expect(bootEntry("BootCurrent"), `PXEv4`) // the booter's GRUB started the disk
-		l.checkBootOrder()
-		l.reset()
-		id := l.install("cloud2")
-		if id == first {
-			t.Error("the reinstalled machine is the same node")
-		}
-		l.run("node", "expunge", id, "--erase", "--reason", "returned", "--yes", "--serial", l.m.Serial)
-		if err := l.Until(l.ctx, "the agent has rebooted the machine for its erasure", func() (bool, error) {
-			n, err := l.Operator.Node(l.ctx, id)
-			return err == nil && n.Erasure != nil && n.Erasure.BootedAt != nil, err
-		}); err != nil {
-			t.Fatalf("%v%s", err, l.m.Tail())
-		}
-	})
+// TestCloudImageInVMWithBIOS goes from importing a cloud image to logging in by SSH key. A power
+// cut interrupts the first installation.
+func TestCloudImageInVMWithBIOS(t *testing.T) {
+	testbed.Part(t, "vm-cloud-bios")
+	l := newCloudLab(t, BIOS)
+	l.approve("first", "--disks", l.m.DiskSerial(0))
+	must[Line](t)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`wrote \d+ of \d+ MiB`)))
+	l.m.Cut()
+	if head := l.readDisk(0, 1<<20); len(bytes.Trim(head, "\x00")) > 0 {
+		t.Fatal("the interrupted installation left a partition table")
+	}
+	l.powerOn()
+	l.install("cloud1", "--disks", l.m.DiskSerial(0))
+}
+
+func TestCloudImageInVMWithUEFI(t *testing.T) {
+	testbed.Part(t, "vm-cloud-uefi")
+	l := newCloudLab(t, UEFI)
+	l.install("cloud1", "--disks", l.m.DiskSerial(0))
+	must[Line](t)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`starting Boot\w+ "muster"`)))
+	// Shim's fallback put the disk first, and the agent has undone that.
+	l.expect(bootEntry("BootOrder"), `PXEv4`)
+}
+
+// Under Secure Boot, a reinstallation and an erasure follow the installation.
+func TestCloudImageInVMWithSecureBoot(t *testing.T) {
+	testbed.Part(t, "vm-cloud-secure-boot")
+	l := newCloudLab(t, SecureBoot)
+	first := l.install("cloud1", "--disks", l.m.DiskSerial(0))
+	l.expect("cat /sys/kernel/security/lockdown", `\[integrity\]`)
+	l.expect(bootEntry("BootCurrent"), `PXEv4`) // the booter's GRUB started the disk
+	l.checkBootOrder()
+	l.reset()
+	id := l.install("cloud2")
+	if id == first {
+		t.Error("the reinstalled machine is the same node")
+	}
+	l.run("node", "expunge", id, "--erase", "--reason", "returned", "--yes", "--serial", l.m.Serial)
+	if err := l.Until(l.ctx, "the agent has rebooted the machine for its erasure", func() (bool, error) {
+		n, err := l.Operator.Node(l.ctx, id)
+		return err == nil && n.Erasure != nil && n.Erasure.BootedAt != nil, err
+	}); err != nil {
+		t.Fatalf("%v%s", err, l.m.Tail())
+	}
 }
 
 func newCloudLab(t *testing.T, f Firmware) *cloudLab {

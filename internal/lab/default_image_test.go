@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // TestLabDefaultImage takes a machine to a connected node on the image that
 // `muster image build` creates without flags: the generic kernel and OpenZFS. The other
 // tests boot smaller images. The first run compiles OpenZFS.
 func TestLabDefaultImage(t *testing.T) {
+	testbed.Part(t, "vm-default-image")
 	ctx, s := newLabWith(t, 90*time.Minute, BIOS, func() (string, error) {
 		dir := filepath.Join(t.TempDir(), "image")
 		c := exec.CommandContext(t.Context(), filepath.Join(must[string](t)(builtPrograms()), "muster"), "image", "build", dir)

@@ -12,11 +12,13 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // TestLabDiskFaults follows a critical warning from an NVMe drive to the status, and then
 // pulls and replaces a disk of a running mirror.
 func TestLabDiskFaults(t *testing.T) {
+	testbed.Part(t, "vm-disk-faults")
 	for _, pool := range []api.PoolKind{api.Btrfs, api.ZFS} {
 		t.Run(string(pool), func(t *testing.T) {
 			build := rootImage

@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // An oddDisk is a disk whose identifiers could be taken for another's.
@@ -48,6 +49,7 @@ var oddDisks = []oddDisk{
 // TestLabAmbiguousDisks follows the guide to choosing disks on a machine with oddDisks, and
 // checks that setup and the next boot change only the approved ones.
 func TestLabAmbiguousDisks(t *testing.T) {
+	testbed.Part(t, "vm-setup-faults")
 	ctx, s := newLabWith(t, 30*time.Minute, BIOS, func() (string, error) {
 		programs, _ := builtPrograms()
 		return image.Build(context.Background(), image.Options{Name: "lab", InitrdOnly: true, Kernel: "cloud", ZFS: "none", Out: filepath.Join(builtDir, "btrfs-image"),

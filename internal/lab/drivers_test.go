@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // genericImage returns a function that builds an image for physical machines.
@@ -25,6 +26,7 @@ func genericImage(t *testing.T, o image.Options) func() (string, error) {
 // TestDriversInVM boots each release's generic initrd on a machine with disks behind
 // several kinds of controller and bus, and with one NIC whose driver is blacklisted.
 func TestDriversInVM(t *testing.T) {
+	testbed.Part(t, "vm-firmware")
 	t.Parallel()
 	for _, release := range image.Releases {
 		t.Run(release, func(t *testing.T) {
@@ -68,6 +70,7 @@ func TestDriversInVM(t *testing.T) {
 // TestNewestReleaseInVM takes a machine through setup to a node that runs the newest
 // release, with the generic kernel.
 func TestNewestReleaseInVM(t *testing.T) {
+	testbed.Part(t, "vm-newest-release")
 	t.Parallel()
 	o := image.Options{Release: image.Releases[len(image.Releases)-1], Args: quickKernelArgs}
 	ctx, s := newLabWith(t, 30*time.Minute, BIOS, genericImage(t, o))

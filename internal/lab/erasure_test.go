@@ -16,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // guestTools are copied from this machine into the guest.
@@ -52,6 +53,7 @@ type erasureGuest struct {
 
 // TestLabErasure erases QEMU's disks with the real kernel and tools.
 func TestLabErasure(t *testing.T) {
+	testbed.Part(t, "vm-erasure")
 	g := newErasureGuest(t)
 	before := map[string]string{}
 	for _, name := range []string{"second-namespace", "read-only", "bystander"} {
@@ -139,9 +141,6 @@ func (g *erasureGuest) checkHolders() {
 }
 
 func newErasureGuest(t *testing.T) *erasureGuest {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("boots a virtual machine: set MUSTER_LAB=1 to run it")
-	}
 	if missing := Missing(BIOS); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}

@@ -17,6 +17,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/busclient"
+	"muster.internal/internal/testbed"
 )
 
 // failedWith matches a registration that is awaiting setup again, with an error that
@@ -87,6 +88,7 @@ func waitForNode(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 // even on a disk outside the plan. The disk is plugged in after the survey, so only the
 // machine can detect it.
 func TestLabForeignPool(t *testing.T) {
+	testbed.Part(t, "vm-setup-faults")
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
 	m := s.addMachine(t, ctx, 1, BIOS)
@@ -152,6 +154,7 @@ func interruptSetup(t *testing.T, ctx context.Context, s *Site, at *regexp.Regex
 // Power is lost during setup. The machine reconnects in a new session, the first
 // approval is canceled, and a second one succeeds over whatever the first left on disk.
 func TestLabPowerCut(t *testing.T) {
+	testbed.Part(t, "vm-setup-faults")
 	t.Parallel()
 	for _, at := range []struct {
 		name string
@@ -253,6 +256,7 @@ func waitForAudit(t *testing.T, ctx context.Context, s *Site, m *Machine, words 
 // An attacker takes over the machine's address and queue name after approval. It
 // receives no secrets, the setup is canceled, and the audit log records why.
 func TestLabImpostor(t *testing.T) {
+	testbed.Part(t, "vm-setup-faults")
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
 	m := s.addMachine(t, ctx, 1, BIOS)
@@ -302,6 +306,7 @@ func TestLabImpostor(t *testing.T) {
 // An attacker uses the machine's queue name from a different address. It is rejected
 // and counted in the booter's status, and the setup in progress continues.
 func TestLabWrongAddressIsRejected(t *testing.T) {
+	testbed.Part(t, "vm-setup-faults")
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
 	m := s.addMachine(t, ctx, 1, BIOS)
@@ -336,6 +341,7 @@ func TestLabWrongAddressIsRejected(t *testing.T) {
 // The servers are killed at several points during setup. The setup either succeeds, or
 // fails cleanly and is approved again. Exactly one node results.
 func TestLabKills(t *testing.T) {
+	testbed.Part(t, "vm-setup-faults")
 	t.Parallel()
 	points := []*regexp.Regexp{
 		nil, // immediately after approval

@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // builtPrograms returns the directory of the static programs, built once from this
@@ -95,9 +96,6 @@ func newLabFor(t *testing.T, limit time.Duration, f Firmware) (context.Context, 
 // newLabWith is newLabFor with the given image.
 func newLabWith(t *testing.T, limit time.Duration, f Firmware, image func() (string, error)) (context.Context, *Site) {
 	t.Helper()
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("boots virtual machines for minutes: set MUSTER_LAB=1 to run it")
-	}
 	if missing := Missing(f); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}
@@ -173,6 +171,7 @@ func refreshedAfter(at time.Time) func(api.Registration) bool {
 // TestLabProvision takes a machine with each kind of firmware from empty disks to an
 // approved, authenticated node. It logs the time of each boot stage.
 func TestLabProvision(t *testing.T) {
+	testbed.Part(t, "vm-firmware")
 	var heads []string
 	all := make([]*Stages, len(Firmwares))
 	t.Run("firmware", func(t *testing.T) {
@@ -349,10 +348,8 @@ func checkNothingLeaks(t *testing.T, s *Site) {
 // TestLabCommand runs `muster lab` as `make lab` does. It must start, print progress,
 // and clean up on Ctrl-C.
 func TestLabCommand(t *testing.T) {
+	testbed.Part(t, "vm-firmware")
 	t.Parallel()
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("boots virtual machines for minutes: set MUSTER_LAB=1 to run it")
-	}
 	if missing := Missing(BIOS); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}

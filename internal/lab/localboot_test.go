@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // helloDeclaration has a workload that announces each of its starts on the console.
@@ -72,6 +73,7 @@ func (l *localBootLab) cli(t *testing.T, ctx context.Context, command string) {
 // TestSignedDiskBootInVM boots a node from disk under Secure Boot, and then rescues, resets,
 // rebuilds and erases it. Run it with scripts/slow SignedDiskBootInVM.
 func TestSignedDiskBootInVM(t *testing.T) {
+	testbed.Part(t, "vm-signed-disk")
 	ctx, l := newLocalBootLab(t, SecureBoot)
 	m := l.m
 	l.awaitBootDisks(t, ctx, 2)
@@ -134,6 +136,7 @@ func (l *localBootLab) expectEFIFileSystems(t *testing.T, when string, want int)
 // TestLocalBootInVM follows one node through the life of its EFI partitions. Run it with
 // scripts/slow LocalBootInVM.
 func TestLocalBootInVM(t *testing.T) {
+	testbed.Part(t, "vm-local-boot")
 	ctx, l := newLocalBootLab(t, UEFI)
 	file := filepath.Join(l.Dir, "hello.json")
 	if err := os.WriteFile(file, []byte(helloDeclaration), 0o600); err != nil {

@@ -13,11 +13,13 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // TestLabMachineErasure sets up a machine, expunges it with --erase, and cuts its power while it
 // overwrites its pool. It must end powered off, with blank disks and a certificate for each.
 func TestLabMachineErasure(t *testing.T) {
+	testbed.Part(t, "vm-erasure")
 	ctx, s := newLabWith(t, 20*time.Minute, BIOS, func() (string, error) {
 		return image.Build(t.Context(), image.Options{Name: "lab", InitrdOnly: true, Out: t.TempDir(), Cache: labCache(),
 			Host: filepath.Join(must[string](t)(builtPrograms()), "muster-host"), Progress: t.Output()})
@@ -103,6 +105,7 @@ func TestLabMachineErasure(t *testing.T) {
 // TestLabRemovalWithErasure removes a node that runs Debian from its pool. It has no BMC, so its
 // agent must reboot it through systemd.
 func TestLabRemovalWithErasure(t *testing.T) {
+	testbed.Part(t, "vm-erasure")
 	ctx, s := newLabWith(t, 20*time.Minute, BIOS, rootImage)
 	m := s.addMachine(t, ctx, 1, BIOS)
 	m.PoolKind, m.CPU = api.Btrfs, quickCPU

@@ -7,10 +7,12 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // TestLabSwitchPort gives a machine a second NIC, which it does not boot from, and plays its switch.
 func TestLabSwitchPort(t *testing.T) {
+	testbed.Part(t, "vm-booters")
 	const (
 		cable = "127.0.0.1:5599" // QEMU delivers each datagram as a frame
 		frame = "\x01\x80\xc2\x00\x00\x0e\x02\x00\x00\x00\x00\x01\x88\xcc" +

@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 const secondMAC = "52:54:00:77:01:01"
@@ -28,6 +29,7 @@ type networkLab struct {
 // TestNetworkInVM rolls out the module of the how-to page on networks, and variations of it. It
 // takes minutes; run it with scripts/slow NetworkInVM.
 func TestNetworkInVM(t *testing.T) {
+	testbed.Part(t, "vm-network")
 	ctx, s := newLabWith(t, time.Hour, BIOS, rootImage)
 	m := s.addMachine(t, ctx, 1, BIOS)
 	taps := []string{m.tap, must[string](t)(s.Tap(ctx))}

@@ -16,18 +16,22 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // TestOpenZFSInVM takes a machine through setup on OpenZFS, a canceled disk replacement,
 // and one that a power cut interrupts. It then boots from the new disk alone.
 //
-// The first run compiles OpenZFS. Run it with scripts/slow OpenZFSInVM; MUSTER_SLOW=1 adds
-// the newer Debian releases.
+// The first run compiles OpenZFS.
 func TestOpenZFSInVM(t *testing.T) {
-	for n, release := range image.Releases {
-		if n == 0 || os.Getenv("MUSTER_SLOW") != "" {
-			t.Run(release, func(t *testing.T) { testOpenZFS(t, release) })
-		}
+	testbed.Part(t, "vm-openzfs")
+	testOpenZFS(t, image.Releases[0])
+}
+
+func TestOpenZFSOfNewerReleasesInVM(t *testing.T) {
+	testbed.Part(t, "vm-openzfs-newer")
+	for _, release := range image.Releases[1:] {
+		t.Run(release, func(t *testing.T) { testOpenZFS(t, release) })
 	}
 }
 
@@ -192,6 +196,7 @@ func (n *zfsNode) startReplacement(old, by int) {
 // TestOpenZFSRebuildInVM cuts the power during a setup on the newest release's OpenZFS. A
 // second setup must recognize the unfinished pool as the machine's own, and replace it.
 func TestOpenZFSRebuildInVM(t *testing.T) {
+	testbed.Part(t, "vm-newest-release")
 	ctx, s := newLabWith(t, 30*time.Minute, BIOS, openZFSImage(t, image.Options{Release: image.Releases[len(image.Releases)-1], InitrdOnly: true}))
 	m, _, _ := interruptSetup(t, ctx, s, regexp.MustCompile(`muster-host: setup .*stamping the pool`))
 	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror", Compression: "zstd", Rebuild: true})

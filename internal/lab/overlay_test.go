@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // An overlayNode is a network-booted node that accepts the SSH key "ada".
@@ -43,6 +44,7 @@ func (n *overlayNode) show(command string, patterns ...string) {
 // kernel's driver, first as it is and then with an IPv6 network. Run it with scripts/slow
 // WireGuardInVM.
 func TestWireGuardInVM(t *testing.T) {
+	testbed.Part(t, "vm-wireguard")
 	ctx, s := newLabWith(t, 45*time.Minute, BIOS, rootImage)
 	startRouter(t, ctx, s.Segment, filterAptIndexes(t, ctx, "wireguard-tools", "wireguard-go"))
 	cli := func(args ...string) {

@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
 )
 
 // vaultModule does not ask for encryption; the policy does. Its service records each start.
@@ -43,6 +44,7 @@ type rack struct {
 // TestLabQuorum takes machines with encrypted disks through power cuts and changes of their
 // trust quorum. Run it with scripts/slow LabQuorum.
 func TestLabQuorum(t *testing.T) {
+	testbed.Part(t, "vm-quorum")
 	ctx, s := newLabWith(t, 40*time.Minute, BIOS, rootImage)
 	r := &rack{installer: newInstaller(t, ctx, s)}
 	a, b, c, d := r.newMachine(1), r.newMachine(2), r.newMachine(3), r.newMachine(4)
@@ -140,6 +142,7 @@ resources:
 // TestLabEncryptedNetboot checks that a netbooted node, which keeps its share on its pool, opens
 // its disk after a power cut with the control plane down.
 func TestLabEncryptedNetboot(t *testing.T) {
+	testbed.Part(t, "vm-encrypted-netboot")
 	ctx, s := newLabWith(t, 20*time.Minute, BIOS, rootImage)
 	r := &rack{installer: &installer{s, t, ctx, t.TempDir()}}
 	r.enable("--allow-standalone")

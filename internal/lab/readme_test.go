@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 const readmeSection = "The first real machine"
@@ -46,8 +47,8 @@ const allowUnsigned = `  - file: {path: /etc/apt/apt.conf.d/90unsigned, content:
 //   - The operator powers on the machine, types its serial number, and waits wherever
 //     the README says that something takes time.
 //
-// Under emulation that takes about 13 minutes of CPU time. Unless MUSTER_SLOW is set,
-// the test runs the same commands with three more stand-ins:
+// Under emulation that takes about 13 minutes of CPU time. The short form
+// runs the same commands with three more stand-ins:
 //
 //   - The image has the cloud kernel in place of the generic one, whose thousands of
 //     modules take minutes to unpack.
@@ -60,9 +61,7 @@ const allowUnsigned = `  - file: {path: /etc/apt/apt.conf.d/90unsigned, content:
 func TestLabREADME(t *testing.T) {
 	t.Parallel()
 	commands, declaration := parseREADME(t)
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("boots a virtual machine for minutes: set MUSTER_LAB=1 to run it")
-	}
+	testbed.Part(t, "vm-readme")
 	if missing := Missing(BIOS); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}
@@ -146,7 +145,7 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 	t.Helper()
 	dir := t.TempDir()
 	r := &readmeRun{t: t, out: t.Output(), start: time.Now(), bin: filepath.Join(dir, "bin"), varLib: filepath.Join(dir, "var-lib")}
-	r.quick = os.Getenv("MUSTER_SLOW") == ""
+	r.quick = !testbed.Full()
 	if name := os.Getenv("MUSTER_LAB_TRANSCRIPT"); name != "" {
 		f := must[*os.File](t)(os.Create(name))
 		t.Cleanup(func() { f.Close() })

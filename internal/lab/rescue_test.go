@@ -40,6 +40,7 @@ type rescueLab struct {
 // page on images, with the real ssh client. It takes minutes; run it with scripts/slow
 // SSHAndRescueInVM.
 func TestSSHAndRescueInVM(t *testing.T) {
+	testbed.Part(t, "vm-root")
 	ctx, s := newLabWith(t, 45*time.Minute, BIOS, rootImage)
 	m := s.addMachine(t, ctx, 1, BIOS)
 	m.PoolKind, m.Compression, m.CPU, m.MemoryMB, m.Lifetime = api.Btrfs, "off", quickCPU, 1536, time.Hour

@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // rootImage returns an image with a root file system, built once. Its Debian base is
@@ -46,6 +47,7 @@ var (
 // The agent runs as a unit, connects and applies a declaration, and the result survives
 // a reboot. The test takes minutes; run it with scripts/slow NodeRootInVM.
 func TestNodeRootInVM(t *testing.T) {
+	testbed.Part(t, "vm-root")
 	t.Parallel()
 	ctx, s := newLabWith(t, 10*time.Minute, BIOS, rootImage)
 	m := s.addMachine(t, ctx, 1, BIOS)

@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // Run these tests with scripts/slow TestSecureBoot.
@@ -127,6 +128,7 @@ func (l *secureBootLab) runNode() {
 // server assigns. An allowlist makes the booter refuse GRUB's first request, which reports
 // the serial number.
 func TestSecureBootWithSiteDHCP(t *testing.T) {
+	testbed.Part(t, "vm-secure-boot")
 	l := newSecureBootLab(t, SecureBoot, quickInitrdImage)
 	l.startSiteDHCP(t, l.ctx, "10.77.0.66")
 	l.m.Serial = `LAB 1&$x';"#`
@@ -147,6 +149,7 @@ func TestSecureBootWithSiteDHCP(t *testing.T) {
 // while GRUB downloads the image. GRUB does not get the firmware to connect again, so the
 // machine recovers by restarting.
 func TestSecureBootByHTTP(t *testing.T) {
+	testbed.Part(t, "vm-secure-boot")
 	l := newSecureBootLab(t, SecureBootHTTP, quickInitrdImage)
 	l.check(l.m.PowerOn())
 	l.awaitSurvey()
@@ -162,6 +165,7 @@ func TestSecureBootByHTTP(t *testing.T) {
 
 // TestSecureBootRejectsAlteredKernel changes one bit of Debian's kernel.
 func TestSecureBootRejectsAlteredKernel(t *testing.T) {
+	testbed.Part(t, "vm-secure-boot")
 	l := newSecureBootLab(t, SecureBoot, quickInitrdImage)
 	altered, blobs, err := image.ReadDir(must[string](t)(quickInitrdImage()))
 	l.check(err)
@@ -184,6 +188,7 @@ func TestSecureBootRejectsAlteredKernel(t *testing.T) {
 // TestSecureBootInVM follows docs/how-to/use-secure-boot.md, from a booter that has only
 // iPXE to a connected node.
 func TestSecureBootInVM(t *testing.T) {
+	testbed.Part(t, "vm-secure-boot")
 	var commands []string
 	for _, block := range fencedBlock.FindAllStringSubmatch(string(must[[]byte](t)(os.ReadFile("../../docs/how-to/use-secure-boot.md"))), -1) {
 		if block[2] == "sh" {
@@ -242,6 +247,7 @@ func TestSecureBootInVM(t *testing.T) {
 // TestOpenZFSWithSecureBoot runs a btrfs node on an image whose OpenZFS modules cannot load.
 // The first run compiles OpenZFS.
 func TestOpenZFSWithSecureBoot(t *testing.T) {
+	testbed.Part(t, "vm-secure-boot-openzfs")
 	l := newSecureBootLab(t, SecureBoot, openZFSImage(t, image.Options{}))
 	l.check(l.m.PowerOn())
 	l.awaitSurvey()

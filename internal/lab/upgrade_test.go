@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // dataModule records in /var/lib each root that it has run in, and prints their number on
@@ -51,6 +52,7 @@ var (
 // TestImageUpgradeInVM upgrades two virtual machines to a good image, then to one that
 // does not boot. It takes many minutes; run it with scripts/slow ImageUpgradeInVM.
 func TestImageUpgradeInVM(t *testing.T) {
+	testbed.Part(t, "vm-image-upgrade")
 	ctx, s := newLabWith(t, time.Hour, BIOS, rootImage)
 	good := addSecondImage(t, ctx, s)
 	machines, ids := make([]*Machine, 2), make([]string, 2)

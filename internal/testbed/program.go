@@ -55,7 +55,7 @@ func NodeModules(t testing.TB, source string) string {
 		return modules
 	}
 	if !Thorough() {
-		t.Skipf("set MUSTER_THOROUGH=1 to download %s from the npm registry", name)
+		t.Skipf("set MUSTER_SUITE=thorough to download %s from the npm registry", name)
 	}
 	check(os.MkdirAll(filepath.Dir(modules), 0o755))
 	npm.Dir, err = os.MkdirTemp(filepath.Dir(modules), "install")

@@ -35,14 +35,6 @@ func UseMemoryTempDir() {
 	}
 }
 
-// Thorough reports whether to run the costly variants that a plain "go test" leaves out:
-// PostgreSQL, and the larger bounds of searches. The Makefile and the test scripts set
-// MUSTER_THOROUGH, so CI always runs them. The slow and soak suites and benchmarks
-// imply it.
-func Thorough() bool {
-	return os.Getenv("MUSTER_THOROUGH") != "" || os.Getenv("MUSTER_SLOW") != "" || os.Getenv("MUSTER_SOAK") != "" || benchmarking()
-}
-
 func benchmarking() bool { return flag.Lookup("test.bench").Value.String() != "" }
 
 const sharedMemory = "/dev/shm"

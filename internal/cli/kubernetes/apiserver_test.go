@@ -19,6 +19,7 @@ import (
 
 // TestRealCluster runs the drain scenario against the kube-apiserver and etcd on PATH.
 func TestRealCluster(t *testing.T) {
+	testbed.Part(t, "services")
 	program, err := exec.LookPath("kube-apiserver")
 	if err != nil {
 		t.Skip("there is no kube-apiserver (conda-forge: kubernetes-server)")

@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 func open(t *testing.T, dir, location string) *blob.Storage {
@@ -42,6 +43,7 @@ func TestBucket(t *testing.T) {
 }
 
 func TestSeaweedFS(t *testing.T) {
+	testbed.Part(t, "services")
 	location, stop := blobtest.SeaweedFS(t)
 	t.Run("wrong credentials", func(t *testing.T) {
 		t.Setenv("AWS_SECRET_ACCESS_KEY", "mistyped")

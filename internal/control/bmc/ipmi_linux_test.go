@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"net"
-	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,6 +20,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/sim/ipmisim"
 	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
 )
 
 func startIPMISim(t *testing.T) (*ipmisim.BMC, *redfish.Switch, Endpoint) {
@@ -102,9 +102,7 @@ func TestIPMIConsole(t *testing.T) {
 }
 
 func TestIPMIIdleConsole(t *testing.T) {
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("outlasts ipmi_sim's session timeout: set MUSTER_SLOW=1 to run it")
-	}
+	testbed.Part(t, "servers")
 	_, _, e := startIPMISim(t)
 	console, err := connect(t, e).Console(t.Context())
 	check(t, err)
@@ -114,9 +112,7 @@ func TestIPMIIdleConsole(t *testing.T) {
 }
 
 func TestIPMIConsoleWithSlowReader(t *testing.T) {
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("depends on ipmi_sim's timers: set MUSTER_SLOW=1 to run it")
-	}
+	testbed.Part(t, "servers")
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)

@@ -7,12 +7,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"muster.internal/internal/testbed/providertest"
+	"muster.internal/internal/testbed"
 )
 
 // It is not parallel, because it ends any session that starts slowly at the shared server.
 func TestLoginRevocationEndsHiddenSession(t *testing.T) {
-	providertest.SkipUnlessSlow(t)
+	testbed.Part(t, "services")
 	pg, name := newPostgresDatabase(t)
 	ctx, database := t.Context(), name+"_logins"
 	var urls []*url.URL

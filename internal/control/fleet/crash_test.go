@@ -197,7 +197,8 @@ func TestCrashAtAnyStatementIsAtomic(t *testing.T) {
 				}
 				continue
 			}
-			n := crashAtEachPoint(t, s, db, st, 1+i%crashStride(s), crashStride(s))
+			stride := crashStride(s, testbed.Soak("soak-crashes"))
+			n := crashAtEachPoint(t, s, db, st, 1+i%stride, stride)
 			points += n
 			checkStore(t, s)
 			if n == 0 {
@@ -210,9 +211,9 @@ func TestCrashAtAnyStatementIsAtomic(t *testing.T) {
 
 // crashStride returns the distance between crash points: 1 in the soak test, more otherwise.
 // Each event starts at a different offset.
-func crashStride(s *Fleet) int {
+func crashStride(s *Fleet, soak bool) int {
 	switch {
-	case os.Getenv("MUSTER_SOAK") != "":
+	case soak:
 		return 1
 	case s.Shared():
 		return 24 // about one per event: the statements are the same, and reconnecting is slow

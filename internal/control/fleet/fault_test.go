@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/testbed"
 )
 
 // On a full disk the caller gets a clear error and nothing is partly written. Writes
@@ -174,7 +175,7 @@ func TestDatabaseOutageAndRecovery(t *testing.T) {
 func TestKilledProcess(t *testing.T) {
 	path := os.Getenv("MUSTER_STORE_VICTIM")
 	if path == "" {
-		t.Skip("runs only as a child process of the SIGKILL test")
+		testbed.RunsElsewhere(t, "as a child process of the SIGKILL test")
 	}
 	s, err := Open(context.Background(), store.Options{URL: path, MasterKey: masterKey})
 	if err != nil {
@@ -193,7 +194,7 @@ func TestKilledProcess(t *testing.T) {
 func TestAcknowledgedWritesSurviveSIGKILL(t *testing.T) {
 	t.Parallel()
 	kills := 2
-	if os.Getenv("MUSTER_SOAK") != "" {
+	if testbed.Soak("soak-store") {
 		kills = 40
 	}
 	path := filepath.Join(t.TempDir(), "muster.db")

@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/testbed"
 )
 
 var (
@@ -28,7 +29,7 @@ var (
 
 // slow reports whether the slow suite is running. Otherwise, tests with many cases that
 // behave the same on both engines run only a sample on PostgreSQL.
-var slow = os.Getenv("MUSTER_SLOW") != ""
+var slow = testbed.Full()
 
 // sampleSize returns full in the slow suite and fast otherwise.
 func sampleSize(fast, full int) int {
@@ -47,7 +48,7 @@ func forEachEngine(t *testing.T, f func(t *testing.T, s *Fleet)) {
 		url  func(testing.TB) string
 	}
 	all := []engine{{"sqlite", sqliteURL}, {"postgres", postgresURL}}
-	if os.Getenv("MUSTER_SOAK") != "" {
+	if testbed.Full() {
 		all = append(all, engine{"memory", memoryURL})
 	}
 	for _, e := range all {
@@ -133,7 +134,7 @@ func sqliteFile(t testing.TB, s *Fleet) (file string) {
 		t.Fatal(err)
 	}
 	if file == "" {
-		t.Skip("a database in memory has no file")
+		testbed.RunsElsewhere(t, "on the engines that have a file")
 	}
 	return file
 }

@@ -17,6 +17,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/testbed"
 )
 
 // A rowSource makes any number of rows by copying one that fillAllTables wrote. The values
@@ -436,9 +437,7 @@ func readWork(t *testing.T, s *Fleet) (total int) {
 // TestFirstPageCostIsConstant compares the database's work for one page at two sizes. A scan
 // would make it ten times as much.
 func TestFirstPageCostIsConstant(t *testing.T) {
-	if !slow {
-		t.Skip("set MUSTER_SLOW=1 to compare lists of 1,000 and 10,000 rows")
-	}
+	testbed.Part(t, "servers")
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		fillAllTables(t, s)
 		raw := newRawExecer(t, s)

@@ -2,7 +2,6 @@ package fleet
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -28,7 +27,7 @@ func TestRandomWalks(t *testing.T) {
 		if s.Shared() || !testbed.Thorough() {
 			most = 10 // on PostgreSQL the rules are the same, and each walk is slower
 		}
-		if os.Getenv("MUSTER_SOAK") != "" {
+		if testbed.Soak("soak-store") {
 			w.steps, most = 60, 100
 		}
 		n, failed := 0, false

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/pgtest"
-	"muster.internal/internal/testbed/providertest"
 )
 
 func TestUnescapedPasswordIsNotPrinted(t *testing.T) {
@@ -22,7 +22,6 @@ func TestUnescapedPasswordIsNotPrinted(t *testing.T) {
 
 // startPostgreSQL starts a server that offers the role rw, and runs more statements there.
 func startPostgreSQL(t *testing.T, statements string) (*pgtest.Server, Provider) {
-	providertest.SkipUnlessSlow(t)
 	server, err := pgtest.StartWith("--fsync=off")
 	if err != nil {
 		t.Fatal(err)
@@ -43,6 +42,7 @@ func alwaysWanted(context.Context) error { return nil }
 // A session that sleeps after its login is not in pg_stat_activity, and keeps the role that it
 // asked for even if its own is dropped.
 func TestRevocationEndsHiddenSession(t *testing.T) {
+	testbed.Part(t, "services")
 	server, p := startPostgreSQL(t, "CREATE TABLE things (n int); GRANT SELECT ON things TO rw")
 	ctx, role := t.Context(), Role{Name: "node", MemberOf: "rw", Secret: "secret"}
 	if _, err := p.Create(ctx, role, alwaysWanted); err != nil {
@@ -71,6 +71,7 @@ func TestRevocationEndsHiddenSession(t *testing.T) {
 }
 
 func TestRoleThatOutlastsRevocationIsRefused(t *testing.T) {
+	testbed.Part(t, "services")
 	_, p := startPostgreSQL(t, `CREATE ROLE app LOGIN; CREATE ROLE creator CREATEROLE; CREATE ROLE indirect NOINHERIT IN ROLE creator;
 		GRANT app, creator, indirect TO granter WITH ADMIN OPTION`)
 	if err := p.Check(t.Context(), []string{"rw"}); err != nil {

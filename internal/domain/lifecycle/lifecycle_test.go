@@ -106,7 +106,7 @@ func TestInvariantsCatchMutants(t *testing.T) {
 		})
 	}
 	every, n := 32, 0 // only the slow suite tries every mutant
-	if os.Getenv("MUSTER_SLOW") != "" {
+	if testbed.Full() {
 		every = 1
 	} else if testbed.Thorough() {
 		every = 8

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/testbed"
 )
 
 const (
@@ -353,7 +353,7 @@ func TestLargeFleetCollectsDNSChanges(t *testing.T) {
 
 // TestRandomHistoriesWithDNS checks verifyDNS in random histories, and that no withdrawal outlasts them.
 func TestRandomHistoriesWithDNS(t *testing.T) {
-	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && !testbed.Soak("soak-planner") {
 		f.Value.Set("5")
 		defer f.Value.Set(f.DefValue)
 	}

@@ -3,7 +3,6 @@ package planner_test
 import (
 	"flag"
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -14,12 +13,13 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/sim/hypervisor"
+	"muster.internal/internal/testbed"
 )
 
 // TestRandomGuestHistories checks that no guest runs twice or boots empty, whatever happens, and
 // that each one runs in the end unless it is reported as lost.
 func TestRandomGuestHistories(t *testing.T) {
-	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && !testbed.Soak("soak-planner") {
 		f.Value.Set("15")
 		defer f.Value.Set(f.DefValue)
 	}

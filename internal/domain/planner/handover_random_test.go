@@ -2,7 +2,6 @@ package planner_test
 
 import (
 	"flag"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -13,11 +12,12 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/testbed"
 )
 
 // TestRandomHistoriesWithHandOvers relies on verifyHandOvers and verifyDNS, and expects every hand-over to end.
 func TestRandomHistoriesWithHandOvers(t *testing.T) {
-	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && !testbed.Soak("soak-planner") {
 		f.Value.Set("10")
 		defer f.Value.Set(f.DefValue)
 	}

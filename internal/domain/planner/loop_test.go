@@ -4,11 +4,11 @@ import (
 	"container/heap"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strings"
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // TestLoop simulates a periodic planner, slow agents, and a network that delays,
@@ -16,7 +16,7 @@ import (
 // runs after each event. Once the network recovers, the fleet must converge.
 func TestLoop(t *testing.T) {
 	seeds := 3
-	if os.Getenv("MUSTER_SOAK") != "" {
+	if testbed.Soak("soak-planner") {
 		seeds = 100
 	}
 	for seed := range uint64(seeds) {

@@ -3,7 +3,6 @@ package planner_test
 import (
 	"flag"
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // The source reports the hand-over first, so the destination's last report still says that it has no guest.
@@ -118,7 +118,7 @@ func TestGuestsShareNoCephImage(t *testing.T) {
 // TestPlannedOperationsKeepGuestsRunning lets the planner and each node act in any order. Unless a
 // machine fails or a drain is forced, no guest may stop.
 func TestPlannedOperationsKeepGuestsRunning(t *testing.T) {
-	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && !testbed.Soak("soak-planner") {
 		f.Value.Set("5")
 		defer f.Value.Set(f.DefValue)
 	}

@@ -3,7 +3,6 @@ package planner_test
 import (
 	"flag"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -14,12 +13,13 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/testbed"
 )
 
 // TestRandomHistories runs fleets through random event sequences and verifies every
 // plan. Once all faults are cleared, the fleet must converge.
 func TestRandomHistories(t *testing.T) {
-	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && !testbed.Soak("soak-planner") {
 		f.Value.Set("40") // the soak test runs more
 		defer f.Value.Set(f.DefValue)
 	}
@@ -29,7 +29,7 @@ func TestRandomHistories(t *testing.T) {
 // TestRandomHistoriesWithBudget adds time, the default budget and a module that restarts
 // when its peers change.
 func TestRandomHistoriesWithBudget(t *testing.T) {
-	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && !testbed.Soak("soak-planner") {
 		f.Value.Set("15")
 		defer f.Value.Set(f.DefValue)
 	}

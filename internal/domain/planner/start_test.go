@@ -4,7 +4,6 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/testbed"
 )
 
 // verifyStarts checks that the store would accept the exclusive placements that b starts.
@@ -155,7 +155,7 @@ func withNode(b *api.Blueprint, n api.BlueprintNode, modules []module.Module) *a
 // TestRandomExclusiveHistories checks on the hosts that no singleton runs twice, whatever happens,
 // and that each one runs in the end.
 func TestRandomExclusiveHistories(t *testing.T) {
-	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && !testbed.Soak("soak-planner") {
 		f.Value.Set("40")
 		defer f.Value.Set(f.DefValue)
 	}

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"muster.internal/internal/testbed"
 )
 
 var plantedBugs = []struct{ name, file, correct, wrong string }{
@@ -52,7 +54,7 @@ func TestPlantedBugs(t *testing.T) {
 			if n := strings.Count(source, bug.correct); n != 1 {
 				t.Fatalf("%s contains %q %d times, not once", bug.file, bug.correct, n)
 			}
-			if os.Getenv("MUSTER_SOAK") == "" {
+			if !testbed.Soak("soak-quorum-bugs") {
 				return
 			}
 			mutant, overlay := filepath.Join(t.TempDir(), bug.file), filepath.Join(t.TempDir(), "overlay.json")

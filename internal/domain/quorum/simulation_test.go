@@ -3,10 +3,11 @@ package quorum
 import (
 	"flag"
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 var (
@@ -17,15 +18,17 @@ var (
 const universe = 20
 
 func TestSimulation(t *testing.T) {
-	t.Run("SmallField", func(t *testing.T) { runSeeds(t, cheapSuite, 100, 100_000) })
-	t.Run("Circl", func(t *testing.T) { runSeeds(t, realSuite, 2, 500) })
+	cheapSeeds, realSeeds := 100, 2
+	if testbed.Soak("soak-quorum") {
+		cheapSeeds, realSeeds = 100_000, 500
+	}
+	t.Run("SmallField", func(t *testing.T) { runSeeds(t, cheapSuite, cheapSeeds) })
+	t.Run("Circl", func(t *testing.T) { runSeeds(t, realSuite, realSeeds) })
 }
 
-func runSeeds(t *testing.T, s suite, seeds, soakSeeds int) {
+func runSeeds(t *testing.T, s suite, seeds int) {
 	if *seedCount > 0 {
 		seeds = *seedCount
-	} else if os.Getenv("MUSTER_SOAK") != "" {
-		seeds = soakSeeds
 	}
 	var c counts
 	for seed := *firstSeed; seed < *firstSeed+uint64(seeds); seed++ {

@@ -47,12 +47,6 @@ func cachedDebian(t *testing.T, name, packages string) string {
 // InContainer boots a cached Debian with systemd in a container, and runs one test of
 // this binary inside. The test's package must be directly below internal/host/driver.
 func InContainer(t *testing.T, name, packages, test string) {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("starts a system in a container: set MUSTER_LAB=1 to run it")
-	}
-	if os.Getuid() != 0 {
-		t.Skip("starts a system in a container, which needs root")
-	}
 	RequirePrograms(t, "systemd-nspawn")
 	root, shared := cachedDebian(t, name, packages), t.TempDir()
 	unit := "[Service]\nType=oneshot\nEnvironment=MUSTER_INSIDE=1\nStandardOutput=file:/shared/log\nStandardError=inherit\n" +

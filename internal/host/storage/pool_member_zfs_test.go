@@ -18,6 +18,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
 )
 
 const mirrorStatus = `  pool: zones
@@ -243,9 +244,7 @@ func TestMembersOfZFS(t *testing.T) {
 
 // This repeats TestMembersOfZFS for every pool layout, and with a pulled disk.
 func TestMembersOfZFSForReal(t *testing.T) {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("makes many pools: set MUSTER_LAB=1 to run it")
-	}
+	testbed.Part(t, "drivers")
 	withZFSPools(t, func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture) {
 		t.Run("pulled", func(t *testing.T) {
 			y := newPool(t, "mirror", "sda", "sdb")

@@ -38,9 +38,6 @@ type end struct {
 
 // newSite returns nil after it has run the test again in new namespaces.
 func newSite(t *testing.T, getRoot func() (string, error)) *site {
-	if os.Getenv("MUSTER_LAB") == "" || os.Getenv("MUSTER_SLOW") == "" || os.Getuid() != 0 {
-		t.Skip("needs root and several minutes; run it with MUSTER_SLOW=1 scripts/slow " + t.Name())
-	}
 	testbed.Program(t, "syslinux")
 	root, err := getRoot()
 	if err != nil {
@@ -249,6 +246,7 @@ func (s *site) requireFailure(want string, v *resource.VM, meanwhile func()) {
 }
 
 func TestMigrationForReal(t *testing.T) {
+	testbed.Part(t, "guests")
 	s := newSite(t, vmtest.Root)
 	if s == nil {
 		return
@@ -346,12 +344,22 @@ func (s *site) testThirdParty() {
 
 // Each process at each end is killed, and the network is cut, at each step of a migration.
 func TestMigrationFaultsForReal(t *testing.T) {
+	testbed.Part(t, "migration-faults-1")
+	testMigrationFaults(t, "prepared", "copying", "arrived")
+}
+
+func TestMigrationFaultsAfterHandOverForReal(t *testing.T) {
+	testbed.Part(t, "migration-faults-2")
+	testMigrationFaults(t, "given_up", "released", "done")
+}
+
+func testMigrationFaults(t *testing.T, steps ...string) {
 	s := newSite(t, vmtest.Root)
 	if s == nil {
 		return
 	}
 	s.boot()
-	for _, step := range []string{"prepared", "copying", "arrived", "given_up", "released", "done"} {
+	for _, step := range steps {
 		for _, fault := range []string{"source agent", "destination agent", "source libvirtd", "destination libvirtd", "source QEMU", "destination QEMU", "network"} {
 			if step != "prepared" || !strings.HasSuffix(fault, "QEMU") || fault == "source QEMU" { // the destination has none yet
 				s.subtest(step+" "+fault, func() { s.testFault(resource.MigrationStep(step), fault) })

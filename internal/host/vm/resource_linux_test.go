@@ -9,11 +9,13 @@ import (
 	"testing"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/vmtest"
 )
 
 // muster-host apply creates, changes and restarts a guest, and leaves other domains alone.
 func TestResourceForReal(t *testing.T) {
+	testbed.Part(t, "guests")
 	s := newSite(t, vmtest.Root)
 	if s == nil {
 		return
@@ -123,6 +125,7 @@ ceph auth get-or-create-key client.rbd mon 'profile rbd' osd 'profile rbd pool=r
 // A guest boots from Ceph and migrates, with a local disk beside it and without. When its host is
 // lost, it boots on the other.
 func TestCephDiskForReal(t *testing.T) {
+	testbed.Part(t, "guests-ceph")
 	s := newSite(t, vmtest.RootWithCeph)
 	if s == nil {
 		return

@@ -51,9 +51,7 @@ func TestSmartOSEnvRejectsHostileDisks(t *testing.T) {
 // TestSmartOSScriptsForReal runs the scripts under bash with the zpool and zfs of zfs-fuse,
 // and the stand-ins of testdata/smartos for the commands that only illumos has.
 func TestSmartOSScriptsForReal(t *testing.T) {
-	if os.Getenv("MUSTER_LAB") == "" || os.Getuid() != 0 {
-		t.Skip("needs root and zfs-fuse: run scripts/slow TestSmartOSScriptsForReal")
-	}
+	testbed.Part(t, "drivers")
 	if os.Getenv("MUSTER_SMARTOS") == "" {
 		self, err := os.Open("/proc/self/exe") // the namespace may hide its path
 		if err != nil {

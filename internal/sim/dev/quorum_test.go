@@ -23,7 +23,7 @@ resources:
 // An encrypted disk stays locked while its node is alone, and opens when a peer returns.
 func TestEncryptedDiskFollowsTheQuorum(t *testing.T) {
 	if !testbed.Thorough() {
-		t.Skip("takes 10 seconds: set MUSTER_THOROUGH=1 to run it")
+		t.Skip("takes 10 seconds: set MUSTER_SUITE=thorough to run it")
 	}
 	t.Parallel()
 	in := start(t, t.TempDir(), 171, Config{Machines: 3, Linked: true})

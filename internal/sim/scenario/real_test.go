@@ -7,7 +7,6 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -23,24 +22,21 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/testbed"
 )
-
-var real = flag.Bool("real", false, "also play the saved scenarios against a real musterd")
 
 // TestReal plays the saved scenarios against a real musterd over TLS, and compares the
 // final state with the simulation's. Only the order of steps is preserved: each step
 // waits for the previous one to converge.
 func TestReal(t *testing.T) {
-	if !*real {
-		t.Skip("run with -real")
-	}
+	testbed.Part(t, "scenarios")
 	program := filepath.Join(t.TempDir(), "musterd")
 	if out, err := exec.Command("go", "build", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	forEachScenario(t, func(t *testing.T, _, _ string, s Scenario) {
 		if slices.ContainsFunc(s.Steps, func(step Step) bool { return slices.Contains([]string{"backup", "lie", "pin"}, step.Words[0]) }) {
-			t.Skip("only the simulation has one of its steps")
+			testbed.RunsElsewhere(t, "in the simulation, which alone has one of its steps")
 		}
 		want, err := Run(t.Context(), s)
 		if err != nil || len(want.Failures) > 0 {
@@ -142,7 +138,7 @@ func (r *liveFleet) play(verb string, rest []string) error {
 	switch verb {
 	case "deploy":
 		if len(rest) > 2 {
-			r.Skip("defective versions are supported only in the simulation")
+			testbed.RunsElsewhere(r, "in the simulation, which alone has defective versions")
 		}
 		if catalog[rest[0]].usesSecret() {
 			r.must(r.play("secret", []string{cmp.Or(r.simulated.secret, "initial")}))
@@ -156,7 +152,7 @@ func (r *liveFleet) play(verb string, rest []string) error {
 		_, err := r.m.Admin.SetSecret(r.Context(), secretName, api.SecretValue{Value: rest[0]})
 		return err
 	case "budget", "rollout", "reboot", "unhealthy":
-		r.Skipf("step %s is supported only in the simulation", verb)
+		testbed.RunsElsewhere(r, "in the simulation, which alone has the step "+verb)
 	case "undeploy":
 		return r.m.Admin.RemoveModule(r.Context(), rest[0], rest[0])
 	case "adopt":

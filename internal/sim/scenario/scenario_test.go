@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 var (
@@ -91,6 +93,10 @@ func TestSeeds(t *testing.T) {
 		list = nil
 		for n := range uint64(*seeds) {
 			list = append(list, *from+n)
+		}
+	} else if testbed.Soak("soak-simulator") {
+		for seed := uint64(2); seed <= 100; seed++ {
+			list = append(list, seed)
 		}
 	}
 	for _, seed := range list {

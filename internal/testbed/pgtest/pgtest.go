@@ -43,7 +43,7 @@ type Server struct {
 // until Stop is called or this process exits.
 func Start() (*Server, error) {
 	if !testbed.Thorough() {
-		return nil, fmt.Errorf("%w: set MUSTER_THOROUGH=1 to run them", ErrNoPostgres)
+		return nil, fmt.Errorf("%w: set MUSTER_SUITE=thorough to run them", ErrNoPostgres)
 	}
 	return StartWith("--fsync=off", "--synchronous_commit=off", "--full_page_writes=off", "--wal_level=minimal", "--max_wal_senders=0",
 		"--max_connections=200", "--shared_buffers=32MB", "--autovacuum=off")

@@ -1,5 +1,4 @@
-// Package providertest starts real RabbitMQ and SeaweedFS servers on loopback. Its functions
-// skip the test unless MUSTER_SLOW is set.
+// Package providertest starts real RabbitMQ and SeaweedFS servers on loopback.
 package providertest
 
 import (
@@ -36,13 +35,6 @@ type Server struct {
 	argv  []string
 	ready func() bool
 	cmd   *exec.Cmd
-}
-
-// SkipUnlessSlow skips the test unless MUSTER_SLOW is set.
-func SkipUnlessSlow(t testing.TB) {
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("starts real providers: set MUSTER_SLOW=1 to run it")
-	}
 }
 
 func check(t testing.TB, err error) {
@@ -108,7 +100,6 @@ func responds(url string) bool {
 // SeaweedFS starts the program weed with a writable IAM API. Env has ENDPOINT, ACCESS_KEY and
 // SECRET_KEY.
 func SeaweedFS(t testing.TB, weed string) *Server {
-	SkipUnlessSlow(t)
 	port := strconv.Itoa(testbed.Port())
 	s := &Server{t: t, dir: t.TempDir(), API: "127.0.0.1:" + port}
 	s.argv = []string{weed, "server", "-s3", "-s3.iam.readOnly=false", "-dir=" + s.dir, "-ip=127.0.0.1", "-s3.port=" + port, "-s3.port.iceberg=0",
@@ -125,7 +116,6 @@ func SeaweedFS(t testing.TB, weed string) *Server {
 
 // RabbitMQ starts Debian's RabbitMQ with its management plugin. Env puts rabbitmqctl in PATH.
 func RabbitMQ(t testing.TB) *Server {
-	SkipUnlessSlow(t)
 	root := unpackedRabbitMQ(t)
 	programs, _ := filepath.Glob(root + "/usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin")
 	if len(programs) != 1 {

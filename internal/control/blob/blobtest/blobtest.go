@@ -63,11 +63,8 @@ func Weed(t testing.TB) string {
 	return path
 }
 
-// SeaweedFS starts a real server. It skips the test unless MUSTER_SLOW is set.
+// SeaweedFS starts a real server.
 func SeaweedFS(t testing.TB) (location string, stop func()) {
-	if os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("starts SeaweedFS: set MUSTER_SLOW=1 to run it")
-	}
 	weed := Weed(t)
 	dir, s3Port := t.TempDir(), strconv.Itoa(testbed.Port())
 	location = useServer(t, "http://127.0.0.1:"+s3Port)

@@ -34,7 +34,7 @@ const waitTimeout = 2 * time.Minute
 func chromium(t *testing.T) string {
 	t.Helper()
 	if !testbed.Thorough() {
-		t.Skip("set MUSTER_THOROUGH=1 to test in a browser")
+		t.Skip("set MUSTER_SUITE=thorough to test in a browser")
 	}
 	return testbed.Program(t, "chromium")
 }

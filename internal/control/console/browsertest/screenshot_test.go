@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 var screenshotDir = flag.String("screenshots", "", "write the documentation's screenshots to this directory")
@@ -30,7 +31,7 @@ resources:
 
 func TestScreenshots(t *testing.T) {
 	if *screenshotDir == "" {
-		t.Skip(`run "make screenshots"`)
+		testbed.RunsElsewhere(t, "make screenshots")
 	}
 	f := startFleet(t, 173, dev.Config{Demo: true})
 	b := f.openBrowser(t)

@@ -14,6 +14,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
 )
 
 // Whatever a user puts in its home, the keys are replaced, nothing blocks, and no file
@@ -61,12 +62,13 @@ type testHost struct{ *hosttest.Host }
 func newTestHost(t *testing.T) *testHost { return &testHost{hosttest.NewHost(t, NewResources)} }
 
 func TestAccountsForReal(t *testing.T) {
+	testbed.Part(t, "drivers")
 	hosttest.InContainer(t, "debian-sshd", "systemd-sysv,dbus,libpam-systemd,openssh-server", "TestAccountsInside")
 }
 
 func TestAccountsInside(t *testing.T) {
 	if os.Getenv("MUSTER_INSIDE") == "" {
-		t.Skip("runs inside the container that TestAccountsForReal starts")
+		testbed.RunsElsewhere(t, "inside the container that TestAccountsForReal starts")
 	}
 	// A recent sshd blocks an address after a few refused logins.
 	hosttest.Sh(t, "mkdir -p /run/sshd; if sshd -T | grep -q persourcepenalties; then echo 'PerSourcePenalties no' >/etc/ssh/sshd_config.d/test.conf; fi")

@@ -24,16 +24,12 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
 )
 
 // Containers are tested against real runtimes, whose responses are too quirky to fake.
 func TestContainersForReal(t *testing.T) {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("starts container runtimes: set MUSTER_LAB=1 to run it")
-	}
-	if os.Getuid() != 0 {
-		t.Skip("starts container runtimes, which needs root")
-	}
+	testbed.Part(t, "drivers")
 	for name, start := range map[string]func(*testing.T, string) *exec.Cmd{"docker": dockerd, "podman": podman} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel() // each has its own namespaces, and mostly waits

@@ -13,17 +13,13 @@ import (
 	"time"
 
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
 )
 
 // The package managers of other distributions, as packaged by Debian, run in a mount
 // namespace that hides this machine's package state.
 func TestOtherManagersForReal(t *testing.T) {
-	if os.Getenv("MUSTER_LAB") == "" {
-		t.Skip("builds packages for dnf and pacman: set MUSTER_LAB=1 to run it")
-	}
-	if os.Getuid() != 0 {
-		t.Skip("needs root to mount over the package managers' state")
-	}
+	testbed.Part(t, "drivers")
 	hosttest.RequirePrograms(t, "dnf", "rpmbuild", "createrepo_c", "pacman")
 	const mounts = `mount --make-rprivate / && for d in /var/lib/rpm /root/.rpmdb /var/lib/dnf /var/cache/dnf /etc/yum.repos.d /var/lib/pacman /var/cache/pacman /etc/pacman.d /opt /run; do
 mkdir -p $d && mount -t tmpfs tmpfs $d || exit 1; done; exec "$@"`
@@ -43,7 +39,7 @@ mkdir -p $d && mount -t tmpfs tmpfs $d || exit 1; done; exec "$@"`
 
 func TestOtherManagersInside(t *testing.T) {
 	if os.Getenv("MUSTER_INSIDE") == "" {
-		t.Skip("runs inside the namespace that TestOtherManagersForReal makes")
+		testbed.RunsElsewhere(t, "inside the namespace that TestOtherManagersForReal makes")
 	}
 	for name, offer := range map[string]func(*testing.T, string){"dnf": offerRPM, "pacman": offerPacman} {
 		t.Run(name, func(t *testing.T) {

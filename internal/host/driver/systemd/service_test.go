@@ -12,6 +12,7 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
 )
 
 func TestNotSystemd(t *testing.T) {
@@ -24,6 +25,7 @@ func TestNotSystemd(t *testing.T) {
 }
 
 func TestServicesForReal(t *testing.T) {
+	testbed.Part(t, "drivers")
 	hosttest.InContainer(t, "debian-systemd", "systemd-sysv,dbus", "TestServicesInside")
 }
 
@@ -34,7 +36,7 @@ const (
 
 func TestServicesInside(t *testing.T) {
 	if os.Getenv("MUSTER_INSIDE") == "" {
-		t.Skip("runs inside the container that TestServicesForReal starts")
+		testbed.RunsElsewhere(t, "inside the container that TestServicesForReal starts")
 	}
 	s := New()
 	defer s.Close()

@@ -1,0 +1,44 @@
+package testbed
+
+import (
+	"os"
+	"testing"
+)
+
+// SuiteVariable is the one switch that selects how much the tests do. Its value is one of:
+//
+//	(empty)    a plain "go test": SQLite only, and small bounds
+//	thorough   "make test": also PostgreSQL, the browser and larger bounds
+//	short      also the system tests, each in its short form; CI selects a few with -run
+//	PART       one part of "make test-full", with the largest bounds
+const SuiteVariable = "MUSTER_SUITE"
+
+func suite() string { return os.Getenv(SuiteVariable) }
+
+// Thorough reports whether to run the costly variants that a plain "go test" leaves out.
+// Benchmarks imply it.
+func Thorough() bool { return suite() != "" || benchmarking() }
+
+// Full reports whether a part of "make test-full" is running, so that a test may use bounds that
+// are too large for CI. A test that then takes minutes calls Soak instead.
+func Full() bool { return suite() != "" && suite() != "thorough" && suite() != "short" }
+
+// Part declares that t is a system test, and skips it unless the named part is running. A new name
+// makes a new part. scripts/suite finds the call in the source, so it must be in the test function
+// itself, and the name must be a literal.
+func Part(t *testing.T, name string) {
+	t.Helper()
+	if suite() != name && suite() != "short" {
+		RunsElsewhere(t, "make test-full PART="+name)
+	}
+}
+
+// Soak declares that a test has a long form in the named part, and reports whether to run that
+// form. The call follows the rules of Part.
+func Soak(name string) bool { return suite() == name }
+
+// RunsElsewhere skips a test that something else runs. Any other skip fails a part.
+func RunsElsewhere(t testing.TB, where string) {
+	t.Helper()
+	t.Skip("runs elsewhere: " + where)
+}
