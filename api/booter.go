@@ -98,7 +98,7 @@ type BooterStatus struct {
 	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
-	// Version is that of muster-booter. Older booters omit it.
+	// Version is that of muster-booter.
 	Version string `json:"version,omitempty" maxLength:"256"`
 	// OtherAddresses are the addresses at which it serves further networks.
 	OtherAddresses []string `json:"other_addresses,omitempty" maxItems:"4096"`
@@ -123,7 +123,7 @@ type BooterStatus struct {
 	OtherServers []OtherDHCPServer `json:"other_servers,omitempty"`
 	Loops        []LoopingMachine  `json:"loops,omitempty"`
 	LastSeen     *time.Time        `json:"last_seen,omitempty"`
-	// Time is the reading of the booter's clock; older booters omit it. Operators see only
+	// Time is the reading of the booter's clock. Operators see only
 	// ClockSkewSeconds, which is like that of a NodeLink.
 	Time             time.Time `json:"time,omitzero"`
 	ClockSkewSeconds int64     `json:"clock_skew_seconds,omitempty"`

@@ -98,7 +98,7 @@ func CADigest(certificates []byte) string {
 }
 
 // CAConfirmation returns the value with which a client confirms that it has saved these
-// certificates. It is empty outside a rotation, because older control planes reject the field.
+// certificates. It is empty outside a rotation, when there is nothing to confirm.
 func CAConfirmation(certificates []byte) string {
 	if digest, count := digestCAs(certificates); count > 1 {
 		return digest

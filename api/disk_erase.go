@@ -51,9 +51,6 @@ func (s ErasureState) Ended() bool {
 	return s != ErasureWaiting && s != ErasurePending && s != ErasureRunning
 }
 
-// ErasureCapability is the lowest agent Capability that erases disks.
-const ErasureCapability = 11
-
 // MaxOpenErasures is the number of erasures that a node can have before any has ended. Their
 // IDs must fit in a LinkPoll.
 const MaxOpenErasures = 64

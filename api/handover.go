@@ -58,9 +58,6 @@ type TaskResult struct {
 // StallTime is how long a hand-over may show no progress before it counts as stalled.
 const StallTime = 2 * time.Minute
 
-// TaskCapability is the lowest agent Capability that runs the commands of modules.
-const TaskCapability = 13
-
 // HandOverStep is what a hand-over is waiting for.
 type HandOverStep string
 

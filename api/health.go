@@ -60,8 +60,6 @@ type NodeStatus struct {
 	// Withheld is the first user that lacks declared access because a later change revoked it.
 	Withheld resource.Ref `json:"withheld,omitempty"`
 	Pool     string       `json:"pool,omitempty"` // health of the storage pool, if there is one
-	// AgentOutdated is set if the agent is too old for its health reports to count.
-	AgentOutdated bool `json:"agent_outdated,omitempty"`
 	// AgentRollback is set while the agent runs in place of an update that failed.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
 }

@@ -72,7 +72,7 @@ type ImageVariant struct {
 	Arch  string      `json:"arch"`
 	Files []ImageFile `json:"files"`
 	Args  []string    `json:"args,omitempty"` // kernel arguments for every boot
-	// ZFS is nil for SmartOS and for images from older versions of muster.
+	// ZFS is nil if the image's manifest names none, as for SmartOS.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
 	// LocalBoot is set if the image can open a pool whose disks have EFI partitions.
 	LocalBoot bool `json:"local_boot,omitempty"`

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"time"
 
@@ -114,8 +113,17 @@ type LinkPoll struct {
 	Quorum string `json:"quorum,omitempty"`
 	// Load is nil if the agent could not measure it.
 	Load *Load `json:"load,omitempty"`
-	// Time is the reading of the machine's clock. Older agents omit it.
+	// Time is the reading of the machine's clock.
 	Time time.Time `json:"time,omitzero"`
+}
+
+// CheckCapability returns a problem with CodeConflict if the agent is below MinCapability.
+func (p LinkPoll) CheckCapability() error {
+	if p.Capability >= MinCapability {
+		return nil
+	}
+	return Problemf(CodeConflict, "muster-host %.64s has capability %d, but musterd %s needs at least %d; "+
+		"install a newer muster-host on the node", p.Version, p.Capability, Build, MinCapability)
 }
 
 // A LinkResponse carries pending updates, if there are any.
@@ -123,10 +131,10 @@ type LinkResponse struct {
 	Generation int64 `json:"generation"` // newest generation; 0 if there is no declaration
 	// Declaration is set if it is newer than the agent's.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
-	// Commands keeps the wire name "verbs" for compatibility with deployed agents.
+	// Commands lists the commands that are pending for the node.
 	Commands []CommandKind `json:"verbs,omitempty"`
 	// Probe asks the agent to probe its placements now, report any change, and poll again
-	// with LinkPoll.Probed. Agents below ProbeCapability ignore it.
+	// with LinkPoll.Probed.
 	Probe bool `json:"probe,omitempty"`
 	// Logs lists the log requests that the agent has not answered yet.
 	Logs []LogRequest `json:"logs,omitempty"`
@@ -159,10 +167,10 @@ type NodeLink struct {
 	Capability        int       `json:"capability,omitempty"`
 	BootID            string    `json:"boot_id,omitempty"` // the kernel's boot ID
 	// Image is the image that the node is running. It is zero if muster did not boot the
-	// machine, or if the agent is too old to report it.
+	// machine.
 	Image ImageRef `json:"image,omitzero"`
 	// ClockSkewSeconds is how far the node's clock was ahead of the control plane's at its last
-	// poll. It is 0 if that is less than MinClockSkew, or if the agent is too old to report it.
+	// poll. It is 0 if that is less than MinClockSkew.
 	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
 
 	// The remaining fields are known only inside the control plane. PolledAt is when the
@@ -172,65 +180,4 @@ type NodeLink struct {
 	PolledAt time.Time `json:"-"`
 	Broken   bool      `json:"-"`
 	ProbedAt time.Time `json:"-"`
-}
-
-// ProbeCapability is the lowest agent Capability that answers LinkResponse.Probe.
-const ProbeCapability = 8
-
-// healthCheckCapability is the lowest agent Capability that supports placement health
-// checks.
-const healthCheckCapability = 3
-
-// poolCapability is the lowest agent Capability that reports the status of the storage
-// pool.
-const poolCapability = 4
-
-// PoolStatusBlocker returns the reason why the agent cannot report its pool's status,
-// or "" if it can. l may be nil.
-func (l *NodeLink) PoolStatusBlocker() string {
-	switch {
-	case l == nil:
-		return "the pool status is unknown: the agent has never connected"
-	case l.Capability < poolCapability:
-		return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to report the pool status; update it, for example by declaring its package", l.Version, l.Capability)
-	}
-	return ""
-}
-
-// replaceCapability is the lowest agent Capability that can replace a disk of the
-// storage pool.
-const replaceCapability = 5
-
-// DiskReplaceBlocker returns the reason why the agent cannot replace a pool member, or
-// "" if it can. l may be nil.
-func (l *NodeLink) DiskReplaceBlocker() string {
-	if l == nil || l.Capability >= replaceCapability {
-		return l.PoolStatusBlocker()
-	}
-	return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to replace a pool member; update it, for example by declaring its package", l.Version, l.Capability)
-}
-
-// cancelReplaceCapability is the lowest agent Capability that keeps the new disk in the
-// pool when a disk replacement is canceled too late.
-const cancelReplaceCapability = 6
-
-// CancelReplaceBlocker returns the reason why the agent cannot safely cancel a disk
-// replacement, or "" if it can. l may be nil.
-func (l *NodeLink) CancelReplaceBlocker() string {
-	if l == nil || l.Capability >= cancelReplaceCapability {
-		return l.PoolStatusBlocker()
-	}
-	return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to check whether the replacement has finished; update it, for example by declaring its package", l.Version, l.Capability)
-}
-
-// HealthCheckBlocker returns the reason why the agent cannot check placements, or "" if
-// it can. l may be nil.
-func (l *NodeLink) HealthCheckBlocker() string {
-	switch {
-	case l == nil:
-		return "the agent has never connected"
-	case l.Capability < healthCheckCapability:
-		return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to check placements; update it, for example by declaring its package", l.Version, l.Capability)
-	}
-	return ""
 }

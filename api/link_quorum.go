@@ -2,9 +2,6 @@ package api
 
 import "encoding/json"
 
-// QuorumCapability is the lowest agent Capability that can be a member of a trust quorum.
-const QuorumCapability = 12
-
 // Limits of a QuorumReport.
 const (
 	MaxQuorumAddresses  = 8

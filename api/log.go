@@ -143,9 +143,6 @@ type LogReceipt struct {
 	Accepted bool `json:"accepted"`
 }
 
-// LogCapability is the lowest agent Capability that serves logs and reports its load.
-const LogCapability = 9
-
 // LogBlocker returns the reason why the agent cannot serve logs now, or "" if it can. l
 // may be nil.
 func (l *NodeLink) LogBlocker() string {
@@ -154,8 +151,6 @@ func (l *NodeLink) LogBlocker() string {
 		return "its agent has never connected"
 	case !l.Linked:
 		return fmt.Sprintf("its agent has been disconnected since %s; check the machine's power and network, or run journalctl on its console", l.LastLinked.UTC().Format(time.RFC3339))
-	case l.Capability < LogCapability:
-		return fmt.Sprintf("its agent, muster-host %s (capability %d), is too old to serve logs; update it, for example by declaring its package", l.Version, l.Capability)
 	}
 	return ""
 }

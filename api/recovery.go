@@ -117,7 +117,7 @@ type HeldNode struct {
 	// AgentGeneration is the generation that the agent has, and Generation the database's.
 	AgentGeneration int64 `json:"agent_generation"`
 	Generation      int64 `json:"generation"`
-	// Compared is false if the differences are unknown, as for an older agent.
+	// Compared is false if the differences are unknown, because the agent has not sent its digests yet.
 	Compared bool `json:"compared"`
 	// Remove, Change and Add list the resources (KIND:NAME) and template values (value:NAME)
 	// that accepting would affect.

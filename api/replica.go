@@ -60,7 +60,7 @@ const (
 	KeepaliveInterval = 4 * time.Second
 	// SlowKeepalives is the value of KeepaliveHeader that asks for SlowKeepaliveInterval instead.
 	// One interim response per long poll lets an agent with a single address notice a dropped
-	// connection. Responses to nodes have the same header, because older servers ignore it.
+	// connection.
 	SlowKeepalives        = "slow"
 	SlowKeepaliveInterval = 30 * time.Second
 )

@@ -106,7 +106,7 @@ type SetupPlan struct {
 	// plan to this boot, so that a machine reporting the same identity cannot use it.
 	PublicKey string   `json:"public_key,omitempty"`
 	Warnings  []string `json:"warnings,omitempty"`
-	// ZFS is the implementation that builds a ZFS pool. Older agents do not report it.
+	// ZFS is the implementation that builds a ZFS pool, if the machine reported one.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
 	// Install is set if the plan writes a cloud image instead of building a pool.
 	Install *ImageInstall `json:"install,omitempty"`

@@ -177,7 +177,6 @@ const (
 	AttentionHandOverStalled    AttentionKind = "hand_over_stalled"
 	AttentionPlanningStopped    AttentionKind = "planning_stopped"
 	AttentionPlanRefused        AttentionKind = "plan_refused"
-	AttentionAgentOutdated      AttentionKind = "agent_outdated"
 	AttentionModuleRolledBack   AttentionKind = "module_rolled_back"
 	AttentionAccessWithheld     AttentionKind = "access_withheld"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
@@ -201,7 +200,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
 	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting,
-	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
+	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 }

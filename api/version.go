@@ -27,23 +27,9 @@ type Version struct {
 // Build is the version of these programs, set by the linker.
 var Build = "unknown"
 
-// Capability is a program's feature level, which only ever increases. Peers compare it
-// instead of version strings.
-//
-//	1  netboot, boot bus, setup, claim codes, refresh, heartbeat; LinkService with
-//	   six resource kinds, reports and commands
-//	2  an unknown resource fails alone, and the rest of the declaration applies
-//	3  disks; placement health checks
-//	4  pool status; removal of pool members
-//	5  replacement of pool members
-//	6  a canceled replacement keeps the new disk if it has already taken over
-//	7  packages that replace conflicting packages
-//	8  probes on request; health of services and containers
-//	9  logs; load summaries
-//	10 users, groups, symlinks, downloads and archives; absent resources; validation;
-//	   reload_on; further container settings
-//	11 erasure of disks
-//	12 the trust quorum; encrypted data disks
-//	13 module commands; virtual machines; disk health; the variables of RabbitMQ and S3 grants
-//	14 the network resource; overlay keys; packages without their recommendations; booting from disk
+// Capability is a program's feature level. Peers compare it instead of version strings. Raise it
+// when the control plane has to know whether an agent has a new feature.
 const Capability = 14
+
+// MinCapability is the lowest Capability of an agent that the control plane serves.
+const MinCapability = 14

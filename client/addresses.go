@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"unicode"
 
 	"muster.internal/api"
@@ -32,8 +31,6 @@ type Addresses struct {
 
 	configured []string
 	save       func([]string)
-	// slowKeepalives is set if the last response offered api.SlowKeepalives.
-	slowKeepalives atomic.Bool
 
 	mu         sync.Mutex
 	list       []string // the first is in use

@@ -20,12 +20,10 @@ type failoverTimeouts struct {
 	connect     time.Duration // until the TLS handshake is complete
 	silence     time.Duration // between keepalives
 	slowSilence time.Duration // between api.SlowKeepalives
-	// poll applies if the server may send no keepalives. Every version ends an agent's poll within 55 s.
-	poll time.Duration
 }
 
 var defaultFailoverTimeouts = failoverTimeouts{
-	connect: 5 * time.Second, silence: 5 * api.KeepaliveInterval / 2, slowSilence: 3 * api.SlowKeepaliveInterval / 2, poll: 57 * time.Second,
+	connect: 5 * time.Second, silence: 5 * api.KeepaliveInterval / 2, slowSilence: 3 * api.SlowKeepaliveInterval / 2,
 }
 
 var errSilent = errors.New("it stopped responding")
@@ -48,10 +46,7 @@ func (c *Client) send(ctx context.Context, k call, body func() io.Reader, size i
 			silence = c.timeouts.silence
 		case k.wait > 0 && c.hasCertificate: // other clients have HTTP/2 pings
 			req.Header.Set(api.KeepaliveHeader, api.SlowKeepalives)
-			silence = c.timeouts.poll
-			if c.addresses.slowKeepalives.Load() {
-				silence = c.timeouts.slowSilence
-			}
+			silence = c.timeouts.slowSilence
 		}
 		resp, err := c.roundTrip(req, address, count > 1, silence)
 		if err == nil {
@@ -116,7 +111,6 @@ func (c *Client) roundTrip(req *http.Request, address string, canFailOver bool, 
 	}
 	if context.Cause(ctx) == errSilent {
 		err = errSilent
-		c.addresses.slowKeepalives.Store(false) // an older replica behind the same address sends none
 	}
 	if err == errSilent || ctx.Err() == context.DeadlineExceeded {
 		c.http.CloseIdleConnections() // they are probably just as dead
@@ -151,9 +145,6 @@ func (c *Client) checkResponse(resp *http.Response, address string, k call) (err
 		return err
 	}
 	c.addresses.reportFailover(address)
-	if err == nil && c.hasCertificate {
-		c.addresses.slowKeepalives.Store(resp.Header.Get(api.KeepaliveHeader) == api.SlowKeepalives)
-	}
 	if c.learnsAddresses {
 		c.addresses.markWorking(address, resp.Header.Get(api.AddressesHeader))
 	}

@@ -144,11 +144,10 @@ func TestLongPollNoticesDropAtOnlyAddress(t *testing.T) {
 		if r.Method == http.MethodPost {
 			<-t.Context().Done()
 		}
-		w.Header().Set(api.KeepaliveHeader, api.SlowKeepalives)
 		respondOK(w, r)
 	})
 	c := clientOf(t, server, addressesOf(t, server.URL))
-	c.hasCertificate, c.timeouts.slowSilence, c.timeouts.poll = true, time.Second/2, time.Second
+	c.hasCertificate, c.timeouts.slowSilence = true, time.Second/2
 	sent := &recordingTransport{RoundTripper: c.http.Transport} // a poll may end before the server has read it
 	c.http.Transport = sent
 	if _, err := c.Version(t.Context()); err != nil {
@@ -156,11 +155,6 @@ func TestLongPollNoticesDropAtOnlyAddress(t *testing.T) {
 	}
 	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || sent.last.Header.Get(api.KeepaliveHeader) != api.SlowKeepalives {
 		t.Fatalf("%v; want the poll to ask for keepalives and to end without them", err)
-	}
-	// The silent server may have been an older one, so the next poll gets its full time.
-	start := time.Now()
-	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || sent.last.Header.Get(api.KeepaliveHeader) != api.SlowKeepalives || time.Since(start) < c.timeouts.poll {
-		t.Errorf("%v after %v; want a second drop to be noticed once the poll is overdue", err, time.Since(start))
 	}
 }
 

@@ -150,8 +150,7 @@ type HandOver struct {
 }
 
 // Health is a check that the agent runs for each placement. Without one, a placement is
-// healthy once its resources match the declaration. With an agent too old to run
-// checks, it never becomes healthy.
+// healthy once its resources match the declaration.
 type Health struct {
 	// Port is the TCP port on the node that must accept connections. The default is the
 	// placement's port from Ports.

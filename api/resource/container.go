@@ -144,21 +144,6 @@ func isCleanAbsolute(p string) bool {
 	return path.IsAbs(p) && path.Clean(p) == p && !strings.ContainsRune(p, 0)
 }
 
-// requiredCapability returns the lowest agent capability that supports c's settings.
-func (c *Container) requiredCapability() int {
-	newPort := func(p Port) bool { return p.Address != "" || p.Protocol == "sctp" }
-	newMount := func(m Mount) bool { return m.IsVolume() || strings.Contains(m.Source+m.Target, ":") }
-	if c.User != "" || c.PID != "" || c.Registry != nil || slices.ContainsFunc(c.Ports, newPort) || slices.ContainsFunc(c.Mounts, newMount) {
-		return 10
-	}
-	for name := range c.Environment {
-		if !variableName.matches(name) {
-			return 10
-		}
-	}
-	return kindCapability[KindContainer]
-}
-
 // imageName normalizes an image name: it drops the Docker Hub prefix, which runtimes
 // add in different ways, and adds the default tag.
 func imageName(name string) string {

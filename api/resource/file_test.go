@@ -1,7 +1,6 @@
 package resource
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
@@ -68,24 +67,13 @@ func TestInvalidPathResources(t *testing.T) {
 	}
 }
 
-func TestPathCapabilities(t *testing.T) {
-	d := parseResources(t, `{file: {path: /old}}, {file: {path: /a, content_base64: AA==}}, {file: {path: /b, url: "http://h/", sha256: SUM}},
-		{file: {path: /c, validate: [cat, "%s"]}}, {symlink: {path: /d, target: x}}, {archive: {path: /e, url: "http://h/", sha256: SUM}}`)
-	if got := fmt.Sprint(d.Unsupported(9), d.Unsupported(10)); got != "[file:/a file:/b file:/c symlink:/d archive:/e] []" {
-		t.Error(got)
-	}
-}
-
 func TestCodenameFact(t *testing.T) {
 	const file = `resources: [{file: {path: /a, template: "{{ os_codename }}"}}]`
-	for text, want := range map[string]string{file: "[file:/a] []", "values: {os_codename: sid}\n" + file: "[] []"} {
-		d, err := Parse("d", []byte(text))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := fmt.Sprint(d.Unsupported(9), d.Unsupported(10)); got != want {
-			t.Errorf("%s: unsupported with capability 9 and 10: %s, want %s", text, got, want)
-		}
+	if _, err := Parse("d", []byte(file)); err != nil {
+		t.Error(err)
+	}
+	if _, err := Parse("d", []byte("values: {os_codename: sid}\n"+file)); err == nil {
+		t.Error("a value has the name of a fact")
 	}
 }
 

@@ -17,8 +17,7 @@ type Check struct {
 }
 
 // A Workload lists the services and containers that one placement keeps running. If the
-// placement has no Check, their state is its health. It is separate from Check because
-// older agents reject a check with unknown fields or without a port.
+// placement has no Check, their state is its health.
 type Workload struct {
 	ID        string `json:"id"` // placement ID
 	Resources []Ref  `json:"resources"`

@@ -28,7 +28,6 @@ var (
 	unitName      = namePattern{letters + digits + `:_.\@-`, "", 1, 255}
 	containerName = namePattern{letters + digits, "_.-", 2, 128} // Docker's own rule
 	actionName    = namePattern{lowercase + digits, "._-", 1, 64}
-	usualAccount  = namePattern{lowercase + "_", digits + ".-", 1, 32}
 	accountNumber = namePattern{digits, "", 1, 10}
 	variableName  = namePattern{letters + "_", digits, 1, MaxBytes}
 	valueName     = namePattern{lowercase, digits + "_.", 1, 64}
@@ -54,22 +53,6 @@ func isAccountName(word string) bool {
 		!strings.ContainsFunc(word, func(r rune) bool { return strings.ContainsRune(":,/", r) || unicode.IsSpace(r) || unicode.IsControl(r) })
 }
 
-// hasUnusualName reports whether r has a name that agents below capability 10 reject.
-func (r *Resource) hasUnusualName() bool {
-	unusual := func(account string) bool {
-		return account != "" && !usualAccount.matches(strings.TrimSuffix(account, "$")) && !accountNumber.matches(account)
-	}
-	switch {
-	case r.File != nil:
-		return unusual(r.File.Owner) || unusual(r.File.Group)
-	case r.Directory != nil:
-		return unusual(r.Directory.Owner) || unusual(r.Directory.Group)
-	case r.Package != nil:
-		return slices.ContainsFunc(append([]string{r.Package.Name}, r.Package.Replaces...), func(name string) bool { return strings.HasPrefix(name, "_") })
-	}
-	return false
-}
-
 // isUUID reports whether word is a lowercase UUID.
 func isUUID(word string) bool {
 	parts := strings.Split(word, "-")
@@ -86,16 +69,17 @@ func isHash(text string) bool {
 // The parts of a credential (grant) that templates can use. None ends in another, so a
 // variable's name splits in only one way.
 var (
-	grantParts = []string{"user", "password", "host", "port", "database"}
-	// newerGrantParts need agent capability 13.
-	newerGrantParts  = []string{"hosts", "vhost", "url", "access_key", "secret_key", "endpoint", "region", "bucket"}
+	grantParts = []string{
+		"user", "password", "host", "port", "database", "hosts", "vhost", "url",
+		"access_key", "secret_key", "endpoint", "region", "bucket",
+	}
 	secretGrantParts = []string{"password", "url", "secret_key"}
 )
 
 // splitGrantValue splits grant_PROVIDER_PART. It returns empty strings for other names.
 func splitGrantValue(name string) (provider, part string) {
 	if rest, is := strings.CutPrefix(name, "grant_"); is {
-		for _, part := range slices.Concat(grantParts, newerGrantParts) {
+		for _, part := range grantParts {
 			if provider, is := strings.CutSuffix(rest, "_"+part); is && providerName.matches(provider) {
 				return provider, part
 			}

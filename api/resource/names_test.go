@@ -20,7 +20,6 @@ func TestNamePatterns(t *testing.T) {
 		{`^[A-Za-z0-9:_.\\@-]+$`, 255, unitName.matches, "aZ0 : _ . \\ @ - +"},
 		{`^[a-zA-Z0-9][a-zA-Z0-9_.-]+$`, 128, containerName.matches, "a Z 0 _ . - +"},
 		{`^[a-z0-9][a-z0-9._-]*$`, 64, actionName.matches, "a 0 . _ - A"},
-		{`^[a-z_][a-z0-9_.-]*$`, 32, usualAccount.matches, "a 0 00000 _ . - $ A"},
 		{`^[A-Za-z_][A-Za-z0-9_]*$`, MaxBytes, variableName.matches, "a Z 0 _ -"},
 		{`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`, 36, isUUID, "0 a - -01ef -01EF 0123abcd 0123456789ab 00112233-4455-4677-8899-aabbccddeeff"},
 		{`^[a-z][a-z0-9_.]*$`, 64, valueName.matches, "a 0 _ . A"},

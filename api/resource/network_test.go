@@ -46,9 +46,6 @@ func TestNetworkState(t *testing.T) {
 		t.Errorf("%v, after reading\n%s", err, n.Netplan())
 	}
 	with, same, without := &Declaration{Resources: []Resource{{Network: n}}}, &Declaration{Resources: []Resource{{Network: again}}}, &Declaration{}
-	if len(with.Unsupported(13)) != 1 || len(with.Unsupported(14)) != 0 {
-		t.Error("a network must need capability 14")
-	}
 	if !with.ChangesNetwork(nil) || !without.ChangesNetwork(with) || same.ChangesNetwork(with) || without.ChangesNetwork(nil) {
 		t.Error("adding and removing a network must be changes, and spelling out its defaults must not")
 	}

@@ -41,10 +41,6 @@ const (
 // Kinds lists every resource kind.
 var Kinds = []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindPackage, KindService, KindContainer, KindVM, KindAction, KindDisk, KindUser, KindGroup, KindNetwork, KindPoolMember, KindFormerMember}
 
-// kindCapability gives the lowest agent capability (api.Capability) that supports each kind. A
-// new kind needs a new capability.
-var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5, KindSymlink: 10, KindArchive: 10, KindUser: 10, KindGroup: 10, KindVM: 13, KindNetwork: 14}
-
 // IsWorkload reports whether k is a service, a container or a virtual machine.
 func (k Kind) IsWorkload() bool { return k == KindService || k == KindContainer || k == KindVM }
 
@@ -92,20 +88,18 @@ type Declaration struct {
 	// Values are template variables, in addition to the node's facts.
 	Values    map[string]string `json:"values,omitempty"`
 	Resources []Resource        `json:"resources"`
-	// Checks are the health checks of the node's placements. Agents below capability 3
-	// ignore them and report no health.
+	// Checks are the health checks of the node's placements.
 	Checks []Check `json:"checks,omitempty"`
-	// Workloads lists the services and containers of each placement that runs any. Agents
-	// below capability 8 ignore them.
+	// Workloads lists the services and containers of each placement that runs any.
 	Workloads []Workload `json:"workloads,omitempty"`
 	// ClockChecks lists the placements that are healthy only while the node's clock is
-	// synchronized. It is separate from Checks so that older agents ignore it.
+	// synchronized.
 	ClockChecks []string `json:"clock_checks,omitempty"`
 	// Exclusive lists the placements whose workloads start after a boot only once the control
-	// plane has accepted the node's credential. Agents below capability 12 ignore it.
+	// plane has accepted the node's credential.
 	Exclusive []string `json:"exclusive,omitempty"`
 	// Commands has an entry for each placement whose module has commands. Only the planner sets
-	// it. Agents below capability 13 ignore it.
+	// it.
 	Commands []PlacementCommands `json:"commands,omitempty"`
 	// MayStart lists those of Exclusive that an apply may start. The agent fills it in; it is
 	// neither sent nor saved.
@@ -303,47 +297,6 @@ func (d *Declaration) LocalOnly() []Ref {
 	var all []Ref
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.Kind() == KindAction || r.File != nil && r.File.Source != "" {
-			all = append(all, r.Ref())
-		}
-	}
-	return all
-}
-
-// requiredCapability returns the lowest agent capability that supports every field that r uses.
-func (r *Resource) requiredCapability() int {
-	if r.Package != nil && r.Package.SkipRecommended {
-		return 14
-	}
-	if r.usesNewerGrantPart() {
-		return 13
-	}
-	if r.Disk != nil && r.Disk.Encrypted {
-		return 12
-	}
-	if r.Absent || len(r.ReloadOn()) > 0 || r.hasUnusualName() {
-		return 10
-	}
-	if r.Package != nil && len(r.Package.Replaces) > 0 {
-		return 7
-	}
-	if f := r.File; f != nil && (f.ContentBase64 != "" || f.URL != "" || len(f.Validate) > 0) {
-		return 10
-	}
-	if r.FormerMember != nil && r.FormerMember.UnlessReplaced != "" {
-		return 6
-	}
-	if r.Container != nil {
-		return r.Container.requiredCapability()
-	}
-	return kindCapability[r.Kind()]
-}
-
-// Unsupported returns the resources that an agent with the given capability does not
-// support.
-func (d *Declaration) Unsupported(capability int) []Ref {
-	var all []Ref
-	for i := range d.Resources {
-		if r := &d.Resources[i]; r.requiredCapability() > capability || capability < 10 && d.usesCodenameFact(r) {
 			all = append(all, r.Ref())
 		}
 	}

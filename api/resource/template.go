@@ -9,11 +9,7 @@ import (
 
 // factNames lists the node facts that templates can use, in addition to a declaration's
 // values.
-var factNames = []string{"address", "arch", "firmware", "hostname", "kernel", "node_id", "os", codenameFact, "os_version", "server_uuid"}
-
-// codenameFact needs agent capability 10. Older declarations may have a value of this name,
-// which remains valid and takes precedence.
-const codenameFact = "os_codename"
+var factNames = []string{"address", "arch", "firmware", "hostname", "kernel", "node_id", "os", "os_codename", "os_version", "server_uuid"}
 
 // Text returns the file's content, rendering its template with names. Templates only
 // substitute variables. They have no conditions or loops; larger differences between
@@ -68,31 +64,6 @@ func (f *File) UsesGrant(provider string) (uses bool) {
 func usesGrant(template string) (uses bool) {
 	_ = eachTag(template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
 		uses = uses || isGrantValue(name)
-		return nil
-	})
-	return uses
-}
-
-// usesNewerGrantPart reports whether r's template uses one of newerGrantParts.
-func (r *Resource) usesNewerGrantPart() (uses bool) {
-	if r.File == nil || !strings.Contains(r.File.Template, "grant_") {
-		return false
-	}
-	_ = eachTag(r.File.Template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
-		_, part := splitGrantValue(name)
-		uses = uses || slices.Contains(newerGrantParts, part)
-		return nil
-	})
-	return uses
-}
-
-// usesCodenameFact reports whether r's template needs the agent to provide codenameFact.
-func (d *Declaration) usesCodenameFact(r *Resource) (uses bool) {
-	if _, isValue := d.Values[codenameFact]; isValue || r.File == nil {
-		return false
-	}
-	_ = eachTag(r.File.Template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
-		uses = uses || name == codenameFact
 		return nil
 	})
 	return uses

@@ -81,31 +81,3 @@ func TestUnknownResourceValidation(t *testing.T) {
 		t.Errorf("redacted form is %s", shown)
 	}
 }
-
-// Every kind has a minimum capability.
-func TestUnsupported(t *testing.T) {
-	d, err := Parse("d", []byte(fullDeclaration))
-	if err != nil {
-		t.Fatal(err)
-	}
-	seen := map[Kind]bool{KindSymlink: true, KindArchive: true, KindUser: true, KindGroup: true, KindVM: true, KindNetwork: true} // these have their own tests
-	for _, ref := range d.Unsupported(0) {
-		seen[ref.Kind()] = true
-	}
-	if len(seen) != len(Kinds) || len(kindCapability) != len(Kinds) {
-		t.Errorf("Beyond(0) covers %v of %v", seen, Kinds)
-	}
-	if got := fmt.Sprint(d.Unsupported(1), d.Unsupported(3), d.Unsupported(4), d.Unsupported(5)); got != "[disk:/srv/disk pool_member:wwn naa.5002 former_member:wwn naa.5001] [pool_member:wwn naa.5002 former_member:wwn naa.5001] [pool_member:wwn naa.5002] []" {
-		t.Errorf("Beyond for capabilities 1, 3, 4 and 5 = %s", got)
-	}
-}
-
-func TestReplacesNeedsCapability7(t *testing.T) {
-	d, err := Parse("d", []byte(`{"resources":[{"package":{"name":"a"}},{"package":{"name":"b","replaces":["c"]}}]}`))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := fmt.Sprint(d.Unsupported(6), d.Unsupported(7)); got != "[package:b] []" {
-		t.Errorf("resources unknown at capabilities 6 and 7 = %s", got)
-	}
-}

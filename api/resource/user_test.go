@@ -69,9 +69,6 @@ func TestAccountsAndUnusualNamesNeedCapability10(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := d.Unsupported(9); len(got) != 5 || got[4] != "package:_odd" || len(d.Unsupported(10)) != 0 {
-		t.Errorf("unsupported: %v", got)
-	}
 	if want, _ := d.Resources[2].DesiredState(nil); want[FieldOwner] != "3proxy" {
 		t.Errorf("a name that begins with a digit is compared as an ID: %v", want)
 	}

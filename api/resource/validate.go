@@ -42,7 +42,7 @@ func (d *Declaration) validate() (errs []error) {
 		checkDuration(d.Confirm, maxConfirm, "confirm", report)
 	}
 	for name := range d.Values {
-		if !valueName.matches(name) || slices.Contains(factNames, name) && name != codenameFact {
+		if !valueName.matches(name) || slices.Contains(factNames, name) {
 			report("values", "invalid name %q: use lowercase letters, digits, dots and underscores, and not the name of a fact", name)
 		}
 	}

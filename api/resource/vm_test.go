@@ -47,9 +47,6 @@ func TestVMIdentityIsStable(t *testing.T) {
 	if got := d.Resources[0].VM.UUID() + " " + d.Resources[0].VM.MACAddress(); got != "4816eeb0-b99b-8457-bd8a-bdc4d9d881ff 52:6f:02:3b:e4:da" {
 		t.Errorf("got %s", got)
 	}
-	if got := fmt.Sprint(d.Unsupported(12), d.Unsupported(13)); got != "[vm:web] []" {
-		t.Errorf("unsupported: %s", got)
-	}
 }
 
 func TestVMRestartFields(t *testing.T) {

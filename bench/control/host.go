@@ -170,16 +170,8 @@ func (h *simulatedHost) Describe() error {
 	if h.described {
 		return nil
 	}
-	refresh := func(c *client.Client) error {
-		_, err := c.Refresh(h.power, api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build})
-		return err
-	}
-	if _, err := timeCall(h.f, func() (struct{}, error) {
-		err := refresh(h.certClient)
-		if api.IsCode(err, api.CodeForbidden) { // an older musterd, given with -against
-			err = h.withAgentKey(refresh)
-		}
-		return struct{}{}, err
+	if _, err := timeCall(h.f, func() (api.Registration, error) {
+		return h.certClient.Refresh(h.power, api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build})
 	}); err != nil {
 		return err
 	}

@@ -68,9 +68,6 @@ func (m *Musterd) StartReplica(ctx context.Context) (*Musterd, error) {
 	if err == nil {
 		err = os.WriteFile(filepath.Join(r.Dir, "master.key"), key, 0o600)
 	}
-	if err == nil { // older versions keep the CA in the state directory
-		err = exec.CommandContext(ctx, "cp", "-a", filepath.Join(m.Dir, "tls"), r.Dir).Run()
-	}
 	if err == nil {
 		err = r.Serve(ctx)
 	}

@@ -159,7 +159,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 		return nil
 	})
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
-	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout), newRotateMasterKeyCommand(&cfg, stdout))
+	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newRotateMasterKeyCommand(&cfg, stdout))
 	cmd.AddCommand(newBackupCommand(&cfg, stdout, stderr), newRestoreCommand(&cfg, stdout, stderr), newPrepareDatabaseCommand(&cfg, stdout), newReadyCommand(&cfg))
 	return cmd
 }

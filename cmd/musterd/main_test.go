@@ -70,7 +70,7 @@ func TestForgottenStoreCreatesNoDatabase(t *testing.T) {
 		wantAbsent(t, filepath.Join(dir, "muster.db"))
 	}
 	mistyped := filepath.Join(t.TempDir(), "state")
-	for _, command := range []string{"reset-password admin", "adopt-master-key", "adopt-ca"} {
+	for _, command := range []string{"reset-password admin", "adopt-master-key"} {
 		wantRun(t, exitFailure, "there is no muster database", append(strings.Fields(command), "--dir", mistyped)...)
 		wantAbsent(t, mistyped)
 	}

@@ -42,21 +42,6 @@ func newAdoptMasterKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Comm
 		})}
 }
 
-func newAdoptCACommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
-	return &cobra.Command{Use: "adopt-ca", Short: "store a CA in an upgraded database for which musterd found none",
-		Long: "Older versions kept the CA in DIR/tls, and musterd imports it if it was created together with the database.\n" +
-			"This command imports it without that check. If there is none, it creates a new CA, and every machine must be\n" +
-			"enrolled again. It never replaces a CA that the database has. The action is audited.",
-		Args: cobra.NoArgs,
-		RunE: runE(func(ctx context.Context, _ []string) error {
-			fingerprint, err := control.AdoptCA(ctx, *cfg)
-			if err == nil {
-				_, err = fmt.Fprintf(stdout, "The database's CA is now sha256:%s\n", fingerprint)
-			}
-			return err
-		})}
-}
-
 func newRotateMasterKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	return &cobra.Command{Use: "rotate-master-key", Short: "encrypt the database with a new master key",
 		Long: "First add the new key as the last line of the master key file, on every replica: openssl rand -hex 32 >>master.key\n" +

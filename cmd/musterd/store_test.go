@@ -69,7 +69,7 @@ func TestOnlyAPreparedServerMigrates(t *testing.T) {
 			t.Fatalf("musterd %s migrated the database to version %d", command, got)
 		}
 	}
-	for _, command := range []string{"key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key", "adopt-ca"} {
+	for _, command := range []string{"key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key"} {
 		refuses(command, fmt.Sprintf("schema version %d, and this musterd needs version %d", older, older+1))
 	}
 	otherKey := filepath.Join(t.TempDir(), "key")

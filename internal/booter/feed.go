@@ -77,7 +77,7 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 			b.log.Info("control plane is reachable again", "attempts", int(failed))
 			failed = 0
 		}
-		position, _ := checkpoint.Parse(f.Checkpoint) // an older control plane sends none
+		position, _ := checkpoint.Parse(f.Checkpoint) // an invalid one counts as epoch 0
 		if after > 0 && (f.Seq < after || position.Epoch != epoch) {
 			b.log.Warn("the control plane's database went back in time; reloading all records", "from", after, "to", f.Seq)
 			after = 0

@@ -52,8 +52,8 @@ func (a *app) caRetire() *cobra.Command {
 programs, such as curl and Prometheus, must trust the new CA.
 
 This is refused while nodes, booters or enrollment tokens need the old CA. With
---force, the tokens stop working, current agents and booters recover when they
-reconnect, and older ones are cut off.`,
+--force, the tokens stop working, and agents and booters recover when they
+reconnect.`,
 		Example: `  muster ca retire`,
 		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {

@@ -38,7 +38,7 @@ func TestContextsKeepCredentialsApart(t *testing.T) {
 		return strings.Contains(f.succeed("secret ls"+flags), "only_in_lab")
 	}
 
-	// A login without a name writes the session.json that earlier versions wrote.
+	// A login without a name writes session.json.
 	f.vars = map[string]string{}
 	f.expect(exitOK, f.adminPassword(), "login"+at(prod))
 	if _, err := os.Stat(filepath.Join(f.dir, "config", "session.json")); err != nil {

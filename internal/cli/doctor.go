@@ -139,8 +139,6 @@ func (a *app) addServerChecks(e *examination, d api.Diagnosis, err error) {
 	case exitForbidden:
 		e.stopped = api.CodeUnauthenticated
 		e.add("credentials", api.CheckFailed, describeFailure(err), cmp.Or(a.hintFor(err), "log in as an operator, or use a key with the scope read_only"))
-	case exitNotFound:
-		e.add("diagnosis", api.CheckWarning, "this musterd is too old to check itself", "upgrade musterd")
 	default:
 		e.stopped = api.CodeUnavailable
 		next := "check the database, and read the log on the control plane's host: journalctl -u musterd"

@@ -78,7 +78,7 @@ func (a *app) describeBoot(r api.BootRecord) string {
 }
 
 // describeLastPower returns the last reading of a machine's BMC. It returns "" if there is no BMC,
-// or the control plane does not tell, as an older one cannot.
+// or the request fails.
 func (a *app) describeLastPower(ctx context.Context, f api.Fleet, id string) string {
 	if id == "" {
 		return ""

@@ -215,9 +215,8 @@ func TestExcerptsOutliveTheArchive(t *testing.T) {
 	read := func() string {
 		state, stateErr := c.store.NewFleetReader().Read(ctx, clock.now())
 		backup, backupErr := c.store.LastBackup(ctx)
-		start, startErr := c.store.FirstStart(ctx, "admin")
-		mustSucceed(t, stateErr, backupErr, startErr)
-		return fmt.Sprint("planner seed ", state.Seed, ", last backup ", backup, ", first start ", start)
+		mustSucceed(t, stateErr, backupErr)
+		return fmt.Sprint("planner seed ", state.Seed, ", last backup ", backup)
 	}
 	before := read()
 	clock.advance(pastRetention)

@@ -79,7 +79,7 @@ func TestRefusalsAreAudited(t *testing.T) {
 				return errorOf(p.admin.ExpungeNode(ctx, live.node, api.ExpungeRequest{Confirm: "SN-0002", Reason: "stolen"}))
 			}},
 			{"a node that reads keys", "list-keys", "node:" + live.node, "", "requires key_read", func() error { return errorOf(live.c.Keys(ctx, api.KeyFilter{})) }},
-			{"an expunged node", "link-next", "node:" + gone.node, "", "was expunged", func() error { return errorOf(gone.c.LinkNext(ctx, api.LinkPoll{})) }},
+			{"an expunged node", "link-next", "node:" + gone.node, "", "was expunged", func() error { return errorOf(gone.c.LinkNext(ctx, api.LinkPoll{Capability: api.Capability})) }},
 			{"its agent key", "refresh", "key:" + credential.KeyID(gone.key), "", "was expunged", func() error {
 				return errorOf(p.anonymous.WithToken(gone.key).Refresh(ctx, api.RefreshRequest{}))
 			}},

@@ -2,9 +2,7 @@ package control_test
 
 import (
 	"bytes"
-	"crypto/x509"
 	"database/sql"
-	"encoding/pem"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -54,17 +52,12 @@ func (p *testServer) wantRefusal(cfg control.Config, text string) {
 	}
 }
 
-// writeOldCA replaces dir's CA with files such as older versions wrote.
-func (p *testServer) writeOldCA(dir string, created time.Time) pki.CA {
+// writeOtherCA replaces dir's CA certificate with that of another installation.
+func (p *testServer) writeOtherCA(dir string) {
 	p.Helper()
-	ca, err := pki.NewCA(1, created)
+	ca, err := pki.NewCA(1, p.clock())
 	p.ok(err)
-	key, err := x509.MarshalPKCS8PrivateKey(ca.Key)
-	p.ok(err)
-	p.ok(os.MkdirAll(filepath.Join(dir, "tls"), 0o700))
 	p.ok(os.WriteFile(filepath.Join(dir, "tls", "ca.pem"), ca.PEM(), 0o644))
-	p.ok(os.WriteFile(filepath.Join(dir, "tls", "ca.key"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), 0o600))
-	return ca
 }
 
 // stopped closes the control plane and returns the configuration that opens it again.
@@ -109,9 +102,7 @@ func TestReplicaNeedsOnlyTheMasterKey(t *testing.T) {
 			p.Errorf("the exported CA differs: %v", err)
 		}
 
-		p.writeOldCA(cfg.Dir, p.clock())
-		p.wantRefusal(cfg, "but this database's CA is sha256:"+want)
-		p.ok(os.Remove(filepath.Join(cfg.Dir, "tls", "ca.key")))
+		p.writeOtherCA(cfg.Dir)
 		p.wantRefusal(cfg, "but this database's CA is sha256:"+want)
 	})
 }
@@ -124,44 +115,6 @@ func TestDirectoryOfAnInstallationRefusesEmptyDatabase(t *testing.T) {
 	p.ok(err)
 	p.ok(os.WriteFile(cfg.Store, empty, 0o600))
 	p.wantRefusal(cfg, "the database is empty")
-	p.writeOldCA(cfg.Dir, p.clock()) // importing it would take it from its own database
-	p.wantRefusal(cfg, "the database is empty")
-}
-
-func TestOldCAIsImportedOnlyIfPlausible(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		cfg := p.stopped()
-		p.execSQL(cfg.Store, "DELETE FROM authorities")
-		p.wantRefusal(cfg, "has no CA") // ca.pem without its key
-		p.ok(os.RemoveAll(filepath.Join(p.dir, "tls")))
-		p.wantRefusal(cfg, "has no CA")
-		for _, offset := range []time.Duration{2 * time.Second, -2 * time.Hour} {
-			p.writeOldCA(p.dir, p.clock().Add(offset))
-			p.wantRefusal(cfg, "probably not the CA")
-		}
-
-		imported := func(ca pki.CA) {
-			p.Helper()
-			for range 2 {
-				if got, err := p.openAndClose(cfg); err != nil || got != ca.Fingerprint() {
-					p.Errorf("CA %s, want %s: %v", got, ca.Fingerprint(), err)
-				}
-				if _, err := os.Stat(filepath.Join(p.dir, "tls", "ca.key")); err == nil {
-					p.Error("ca.key was not removed")
-				}
-			}
-		}
-		imported(p.writeOldCA(p.dir, p.clock()))
-
-		replaced := p.writeOldCA(p.dir, p.clock().Add(time.Hour))
-		if _, err := control.AdoptCA(p.Context(), cfg); err == nil {
-			p.Error("adopt-ca replaced the database's CA")
-		}
-		p.execSQL(cfg.Store, "DELETE FROM authorities")
-		_, err := control.AdoptCA(p.Context(), cfg)
-		p.ok(err)
-		imported(replaced)
-	})
 }
 
 func TestReplicasThatStartTogetherAgreeOnOneCA(t *testing.T) {

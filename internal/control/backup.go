@@ -25,8 +25,8 @@ import (
 )
 
 // backedUpFiles are the files of the state directory, besides the master key, that an archive
-// holds if they exist. Only a directory from before the CA moved into the database has its key.
-var backedUpFiles = []string{"tls/ca.pem", "tls/ca.key", firstLoginFile}
+// holds if they exist.
+var backedUpFiles = []string{"tls/ca.pem", firstLoginFile}
 
 // A BackupSummary describes an archive that was written or restored.
 type BackupSummary struct {
@@ -151,7 +151,7 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	if _, err := e.Get(db.HeadSeqQuery, nil, &b.Seq); err != nil {
 		return err
 	}
-	if b.Seq == 0 { // such as the file that an older musterd without --store left beside a PostgreSQL replica
+	if b.Seq == 0 { // no server has ever used it
 		return db.ErrNoDatabase
 	}
 	used, err := usedBlobs(e)

@@ -93,7 +93,7 @@ func TestCARotation(t *testing.T) {
 		must(p, p.newClient("", open().Trust).Version)
 		p.ok(p.booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Staged: []string{}, CA: open().Confirmation()}))
 
-		// An older agent renews its certificate without saving the new CA.
+		// An agent renews its certificate without saving the new CA.
 		renew := func(confirmation string) api.Certificate {
 			return must(p, func(ctx context.Context) (api.Certificate, error) {
 				return oldClient.LinkCertificate(ctx, api.CertificateRequest{CSR: agent.csr(p), CA: confirmation})

@@ -3,7 +3,6 @@ package control
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -63,9 +62,6 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 	if err := checkNodeImage(node, "declare"); err != nil {
 		return api.NodeDeclaration{}, err
 	}
-	if err := checkAgentSupports(node.Node, d); err != nil {
-		return api.NodeDeclaration{}, err
-	}
 	n, err := s.store.Declare(ctx, s.now(), s.by, nodeID, d)
 	return s.redactDeclaration(n), err
 }
@@ -86,22 +82,6 @@ func (s session) redactDeclaration(n api.NodeDeclaration) api.NodeDeclaration {
 		n.Own = &own
 	}
 	return n
-}
-
-// checkAgentSupports rejects a declaration that uses features the node's agent lacks.
-// It accepts anything for a node that has never connected, whose agent version is
-// unknown.
-func checkAgentSupports(n api.Node, d resource.Declaration) error {
-	if n.Link == nil {
-		return nil
-	}
-	beyond := d.Unsupported(n.Link.Capability)
-	if len(beyond) == 0 {
-		return nil
-	}
-	p := api.Problemf(api.CodeConflict, "the agent of node %s, muster-host %s (capability %d), is too old for this declaration: it does not support %s; update muster-host on the node first, for example by declaring its package", n.Title(), n.Link.Version, n.Link.Capability, beyond[0])
-	p.State = fmt.Sprintf("capability %d", n.Link.Capability)
-	return p
 }
 
 func (s session) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
@@ -211,6 +191,8 @@ func (s session) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth,
 		return h, err
 	}
 	node, err := s.Node(ctx, nodeID)
-	h.UnavailableReason = node.Link.HealthCheckBlocker()
+	if err == nil && node.Link == nil {
+		h.UnavailableReason = "the agent has never connected"
+	}
 	return h, err
 }

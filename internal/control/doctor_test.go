@@ -113,7 +113,7 @@ func TestDoctorFindsProblemsOfNetworkBoot(t *testing.T) {
 			{func(b *api.BooterStatus) { b.OtherServers = []api.OtherDHCPServer{{Address: "10.77.0.9", Differs: 1}} }, "booters", `^warning: another DHCP server`},
 			{func(b *api.BooterStatus) { b.Stopped = true }, "booters", `^failed: booter b1 is stopped`},
 			{func(b *api.BooterStatus) { b.Time = b.Time.Add(-time.Hour) }, "booter-clocks", `^warning: booter b1: its clock is 1 hour behind`},
-			{func(b *api.BooterStatus) { b.Time = time.Time{} }, "booter-clocks", `^ok`}, // an older booter
+			{func(b *api.BooterStatus) { b.Time = time.Time{} }, "booter-clocks", `^ok`}, // no reading
 			{func(*api.BooterStatus) {}, "booters", `^ok: 1 running`},
 		} {
 			report(c.change)

@@ -280,7 +280,7 @@ func (p *testServer) addBootImage() api.Image {
 
 // A bareMachine is a machine with empty disks, as a booter sees it.
 type bareMachine struct {
-	zfs           *api.ZFSImplementation // nil, as from an older agent
+	zfs           *api.ZFSImplementation // nil if the machine reports none
 	installArch   string
 	p             *testServer
 	uuid, mac     string

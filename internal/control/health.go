@@ -2,18 +2,12 @@ package control
 
 import (
 	"context"
-	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/explain"
 )
-
-// unprobedAfter is how long after an apply a health result may lack a generation. A
-// current agent adds it within seconds; an older one never does.
-const unprobedAfter = time.Minute
 
 func (s session) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 	snapshot, err := s.status.get(ctx)
@@ -24,7 +18,7 @@ func (s session) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 }
 
 // addReports returns s with a summary of the node's last apply and storage pool.
-func addReports(s api.NodeStatus, n *planning.FleetNode, now time.Time) api.NodeStatus {
+func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 	if pool := n.System.Pool; pool != nil {
 		s.Pool = pool.Health()
 	}
@@ -44,7 +38,5 @@ func addReports(s api.NodeStatus, n *planning.FleetNode, now time.Time) api.Node
 			s.Cause = l.Ref
 		}
 	}
-	s.AgentOutdated = n.Link != nil && n.Link.Capability < api.ProbeCapability && now.Sub(r.Finished) > unprobedAfter &&
-		slices.ContainsFunc(n.Health, func(h api.PlacementHealth) bool { return h.Healthy && h.Generation == 0 })
 	return s
 }

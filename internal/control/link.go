@@ -141,6 +141,9 @@ type Poll struct {
 // simulation with its own clock calls BeginPoll, then calls Check whenever NodeToWake
 // returns the node or the last plan lists it in Probes.
 func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
+	if err := p.CheckCapability(); err != nil { // the node does not count as connected, so nothing relies on it
+		return nil, err
+	}
 	if p.Load != nil {
 		load := *p.Load
 		load.ObservedAt, p.Load = c.now().UTC(), &load
@@ -192,10 +195,8 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		}
 	}
 	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: nextPollSeconds()}
-	if q.request.Capability >= api.ErasureCapability {
-		a.Erasures = slices.DeleteFunc(n.Erasures, func(e api.ErasureRequest) bool { return strings.Contains(q.request.Erasing, e.ID) })
-	}
-	a.Quorum = q.request.Capability >= api.QuorumCapability && n.QuorumVersion != q.request.Quorum
+	a.Erasures = slices.DeleteFunc(n.Erasures, func(e api.ErasureRequest) bool { return strings.Contains(q.request.Erasing, e.ID) })
+	a.Quorum = n.QuorumVersion != q.request.Quorum
 	if n.LogsRequested {
 		if a.Logs, err = q.logRequests(ctx); err != nil {
 			return a, false, err

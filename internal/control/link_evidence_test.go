@@ -95,22 +95,6 @@ func TestProbeGivesEvidence(t *testing.T) {
 	f.expect("after the clock was set back", true, noEvidence)
 }
 
-func TestPollOfOlderAgentIsEvidence(t *testing.T) {
-	f := newEvidenceFixture(t)
-	old := api.LinkPoll{Capability: api.ProbeCapability - 1}
-	q := f.poll(f.a, old)
-	if !f.wantProbe() || !f.asksForProbe(q) {
-		t.Fatal("the poll was not ended")
-	}
-	q.End()
-	f.poll(f.a, old).End()
-	f.expect("after the next poll", true, 0)
-	old.Busy = true
-	f.poll(f.a, old).End()
-	f.ok(f.a.SaveLinks(t.Context()))
-	f.expect("after a keepalive", true, time.Second)
-}
-
 func TestBrokenPollDisconnects(t *testing.T) {
 	f := newEvidenceFixture(t)
 	f.poll(f.a, api.LinkPoll{Capability: api.Capability, Probed: true}).End()

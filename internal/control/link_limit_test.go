@@ -27,7 +27,7 @@ func TestLinkPollRateLimit(t *testing.T) {
 	var all sync.WaitGroup
 	for range 20 {
 		all.Go(func() {
-			if _, err := h.c.LinkNext(ctx, api.LinkPoll{}); ctx.Err() == nil {
+			if _, err := h.c.LinkNext(ctx, api.LinkPoll{Capability: api.Capability}); ctx.Err() == nil {
 				refused <- err
 			}
 		})
@@ -45,7 +45,7 @@ func TestLinkPollRateLimit(t *testing.T) {
 	all.Wait()
 	other, n := p.newAgent(2), 0
 	for ; n < 100; n++ {
-		if _, err := other.c.LinkNext(t.Context(), api.LinkPoll{Busy: true}); err != nil {
+		if _, err := other.c.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability, Busy: true}); err != nil {
 			p.wantProblem(err, api.CodeTooMany)
 			break
 		}
@@ -54,7 +54,7 @@ func TestLinkPollRateLimit(t *testing.T) {
 		t.Errorf("%d requests were allowed in a burst, want 60", n)
 	}
 	p.advance(time.Second)
-	if _, err := other.c.LinkNext(t.Context(), api.LinkPoll{Busy: true}); err != nil {
+	if _, err := other.c.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability, Busy: true}); err != nil {
 		t.Error(err)
 	}
 }
@@ -91,7 +91,7 @@ func TestLinkReportRateLimit(t *testing.T) {
 			t.Errorf("another node was throttled: %v", err)
 		}
 	}
-	if _, err := h.c.LinkNext(t.Context(), api.LinkPoll{Busy: true}); err != nil {
+	if _, err := h.c.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability, Busy: true}); err != nil {
 		t.Error(err)
 	}
 	p.advance(time.Second)

@@ -111,23 +111,18 @@ func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported 
 	}
 	n.last, n.request = now(), stored
 	n.latest, n.polledAt, n.broken = n.latest+1, n.last, false
-	return &pollHandle{p: p, n: n, now: now, number: n.latest, answersProbe: n.recordEvidence(reported)}, nil
+	n.recordEvidence(reported)
+	return &pollHandle{p: p, n: n, now: now, number: n.latest, answersProbe: reported.Probed}, nil
 }
 
-// recordEvidence updates probedAt for a poll that has just begun, and reports whether
-// the poll answers a request for a probe.
-func (n *nodePresence) recordEvidence(p api.LinkPoll) (answers bool) {
-	// An older agent cannot probe on request, but it sends changes before each poll.
-	if p.Probed || p.Capability < api.ProbeCapability && !p.Busy {
-		answers = p.Probed || n.probeState != probeNone
+// recordEvidence updates probedAt for a poll that has just begun.
+func (n *nodePresence) recordEvidence(p api.LinkPoll) {
+	if p.Probed {
 		n.probedAt, n.probeState = n.polledAt, probeNone
-		if p.Probed { // a plan that was begun before the answer must not ask again
-			n.probeAskedAt = n.polledAt
-		}
+		n.probeAskedAt = n.polledAt // a plan that was begun before the answer must not ask again
 	} else if p.Missed {
 		n.probedAt = time.Time{}
 	}
-	return answers
 }
 
 // end records the end of the poll.
@@ -280,13 +275,10 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 
 // allowedSilence returns how long after its last poll a node counts as connected.
 func allowedSilence(l *api.NodeLink) time.Duration {
-	switch {
-	case !l.Broken:
-		return linkGrace
-	case l.Capability < api.ProbeCapability:
-		return brokenLinkGrace + api.LinkBusyInterval // older agents send their first keepalive late
+	if l.Broken {
+		return brokenLinkGrace
 	}
-	return brokenLinkGrace
+	return linkGrace
 }
 
 // linkBatchSize is the number of nodes saved per transaction.

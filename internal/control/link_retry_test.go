@@ -46,7 +46,7 @@ func TestCanceledPollReturnsRetryDelay(t *testing.T) {
 	s := p.c.As(api.Caller{NodeID: h.node})
 	ended, cancel := context.WithCancel(p.Context())
 	cancel()
-	if a, err := s.LinkNext(ended, api.LinkPoll{}); err != nil || a.NextSeconds < 1 || a.NextSeconds > 3 {
+	if a, err := s.LinkNext(ended, api.LinkPoll{Capability: api.Capability}); err != nil || a.NextSeconds < 1 || a.NextSeconds > 3 {
 		p.Errorf("%+v, %v", a, err)
 	}
 }

@@ -18,7 +18,7 @@ func TestLinkDeliversSSHKeys(t *testing.T) {
 		f.ok(err)
 	}
 	check := func(digest string) (*[]string, bool) {
-		q := f.poll(f.a, api.LinkPoll{SSHKeysDigest: digest})
+		q := f.poll(f.a, api.LinkPoll{Capability: api.Capability, SSHKeysDigest: digest})
 		defer q.End()
 		a, hasUpdate, err := q.Check(t.Context())
 		f.ok(err)

@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -399,27 +400,23 @@ func (p *testServer) checkExpiredCertificate(h *testAgent) {
 	p.ok(err)
 }
 
-// A declaration is rejected if the node's agent is too old for it, and accepted after
-// an update.
-func TestDeclareRejectsOldAgent(t *testing.T) {
+// An agent below the minimum capability gets nothing, and does not count as connected.
+func TestPollRefusesAgentBelowMinimumCapability(t *testing.T) {
 	forEachEngine(t, func(p *testServer) {
 		h := p.newAgent(1)
-		p.declare(h.node, "before the first connection")
-		_, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: "0.9", BootID: "b"})
-		p.ok(err)
-		_, err = p.full.Declare(p.Context(), h.node, motdDeclaration(p, "two"))
-		p.wantProblem(err, api.CodeConflict)
-		if !strings.Contains(err.Error(), "muster-host 0.9 (capability 0)") || !strings.Contains(err.Error(), "file:/etc/motd") {
-			p.Error(err)
+		p.declare(h.node, "one")
+		for _, busy := range []bool{false, true} {
+			_, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: "0.9", Capability: api.MinCapability - 1, BootID: "b", Busy: busy})
+			want := fmt.Sprintf("needs at least %d; install a newer muster-host", api.MinCapability)
+			if got := p.wantProblem(err, api.CodeConflict); !strings.Contains(got.Error(), want) {
+				p.Errorf("got %q, want %q", got, want)
+			}
 		}
-		seen := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, h.node) })
-		if !strings.Contains(seen.UnavailableReason, "muster-host 0.9 (capability 0), is too old to check placements") {
-			p.Errorf("%+v", seen)
+		if n := must(p, func(ctx context.Context) (api.NodeDetail, error) { return p.admin.Node(ctx, h.node) }); n.Link != nil {
+			p.Errorf("the refused agent has the link %+v", n.Link)
 		}
-		_, err = h.pollLink(p, 0)
-		p.ok(err)
-		if n := p.declare(h.node, "two"); n.Generation != 2 {
-			p.Errorf("%+v", n)
+		if a, err := h.pollLink(p, 0); err != nil || a.Declaration == nil {
+			p.Errorf("after the update: %+v, %v", a, err)
 		}
 	})
 }

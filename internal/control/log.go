@@ -183,9 +183,6 @@ func (s session) LinkLogs(ctx context.Context, u api.LogUpload) (r api.LogReceip
 // logRequests returns the log requests for the poll's agent. They are repeated in every
 // response until the agent answers, in case a response is lost.
 func (q *Poll) logRequests(ctx context.Context) ([]api.LogRequest, error) {
-	if q.request.Capability < api.LogCapability {
-		return nil, nil
-	}
 	return q.c.store.PendingLogRequests(ctx, q.c.now(), q.by.NodeID)
 }
 

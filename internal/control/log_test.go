@@ -21,9 +21,9 @@ import (
 const plantedLine = "a planted log line"
 
 // keepalive polls without waiting.
-func (h *testAgent) keepalive(p *testServer, capability int, load *api.Load) api.LinkResponse {
+func (h *testAgent) keepalive(p *testServer, load *api.Load) api.LinkResponse {
 	p.Helper()
-	a, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: capability, BootID: "b", Busy: true, Load: load})
+	a, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Load: load})
 	p.ok(err)
 	return a
 }
@@ -31,7 +31,7 @@ func (h *testAgent) keepalive(p *testServer, capability int, load *api.Load) api
 func newLogAgent(p *testServer) *testAgent {
 	p.addBootImage()
 	h := p.newAgent(1)
-	h.keepalive(p, api.Capability, nil)
+	h.keepalive(p, nil)
 	return h
 }
 
@@ -63,7 +63,7 @@ func (h *testAgent) openLog(p *testServer, from api.LogService) *logReader {
 		p.Fatalf("the poll returned %+v, %v", a, err)
 	}
 	r.request = a.Logs[0]
-	if again := h.keepalive(p, api.Capability, nil); len(again.Logs) != 1 {
+	if again := h.keepalive(p, nil); len(again.Logs) != 1 {
 		p.Errorf("an unanswered request was not repeated to a busy agent: %+v", again)
 	}
 	h.mustUpload(p, api.LogUpload{ID: r.request.ID, Seq: 1})
@@ -228,9 +228,7 @@ func TestLogsRefused(t *testing.T) {
 	expect(p.newKeyClient(api.ScopeReadOnly), api.LogQuery{}, api.CodeForbidden, "log_read")
 	expect(p.full, api.LogQuery{Unit: "--file=/etc/shadow"}, api.CodeInvalid, "not the name of a systemd unit")
 	expect(p.full, api.LogQuery{}, api.CodeConflict, "has never connected")
-	h.keepalive(p, api.LogCapability-1, nil)
-	expect(p.full, api.LogQuery{}, api.CodeConflict, "too old to serve logs")
-	h.keepalive(p, api.Capability, nil)
+	h.keepalive(p, nil)
 	p.advance(3 * time.Minute)
 	expect(p.full, api.LogQuery{}, api.CodeConflict, "has been disconnected since")
 }
@@ -273,7 +271,7 @@ func TestLoadIsSavedWithConnectionState(t *testing.T) {
 		p.addBootImage()
 		h := p.newAgent(1)
 		report := func(average float64) {
-			h.keepalive(p, api.Capability, &api.Load{ObservedAt: time.Unix(1, 0), Load1: average, CPUPercent: 900, Filesystems: slices.Repeat([]api.FilesystemUsage{{Mount: "/\x1b"}}, 20)})
+			h.keepalive(p, &api.Load{ObservedAt: time.Unix(1, 0), Load1: average, CPUPercent: 900, Filesystems: slices.Repeat([]api.FilesystemUsage{{Mount: "/\x1b"}}, 20)})
 			p.ok(p.c.SaveLinks(p.Context()))
 		}
 		expect := func(average float64, age time.Duration) {

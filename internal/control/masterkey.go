@@ -35,11 +35,10 @@ func (c Config) masterKeyFile() string {
 }
 
 // expectsMasterKey reports whether the state directory belongs to a database that has recorded
-// its master key. The oldest databases have not, and their directories hold the CA's key.
+// its master key.
 func (c Config) expectsMasterKey() bool {
-	_, certificateErr := os.Stat(filepath.Join(c.tlsDir(), pki.CertificateFile))
-	_, keyErr := os.Stat(filepath.Join(c.tlsDir(), pki.KeyFile))
-	return certificateErr == nil && keyErr != nil
+	_, err := os.Stat(filepath.Join(c.tlsDir(), pki.CertificateFile))
+	return err == nil
 }
 
 // openFleet opens the database with the master key. It creates a key only in the state

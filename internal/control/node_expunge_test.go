@@ -49,8 +49,11 @@ func TestExpungedStarts(t *testing.T) {
 			_, err := byKey.LinkCertificate(t.Context(), api.CertificateRequest{CSR: csr})
 			return err
 		},
-		"a new key":           func() error { _, err := line.LinkKey(t.Context()); return err },
-		"a poll":              func() error { _, err := line.LinkNext(t.Context(), api.LinkPoll{}); return err },
+		"a new key": func() error { _, err := line.LinkKey(t.Context()); return err },
+		"a poll": func() error {
+			_, err := line.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability})
+			return err
+		},
 		"the owned resources": func() error { _, err := line.LinkOwned(t.Context()); return err },
 	} {
 		p := f.wantGone(what, call())

@@ -144,7 +144,7 @@ func TestCertificateIsNoBearerToken(t *testing.T) {
 	p := newTestServer(t, "")
 	p.addBootImage()
 	h := p.newAgent(1)
-	h.keepalive(p, api.Capability, nil) // caches the certificate
+	h.keepalive(p, nil) // caches the certificate
 	_, err := p.c.Authenticate(p.Context(), httpapi.Credentials{Bearer: "certificate " + string(h.pair.Certificate[0])}, "192.0.2.9")
 	p.wantProblem(err, api.CodeUnauthenticated)
 }

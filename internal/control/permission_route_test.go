@@ -82,7 +82,7 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 	p.ok(errorOf(p.admin.RenameNode(ctx, victim.node, api.RenameRequest{Hostname: "victim"})))
 	p.ok(errorOf(p.admin.SetRootPassword(ctx, victim.uuid, api.RootPassword{Password: "root's password"})))
 	p.addSecrets(planted, "$6$")
-	victim.keepalive(p, api.Capability, nil)
+	victim.keepalive(p, nil)
 	stream := victim.openLog(p, p.admin)
 	p.declare(victim.node, "x")
 

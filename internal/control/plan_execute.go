@@ -128,9 +128,6 @@ func (p *planLoop) deliver(ctx context.Context, blueprintID string, t pendingDel
 		generation := d.Generation
 		if d, err = checkRendered(d); err == nil {
 			d.Generation = generation
-			err = checkAgentSupports(t.node.Node, d)
-		}
-		if err == nil {
 			if err = p.c.store.PublishDeclaration(ctx, p.c.now(), api.SystemCaller, t.node.ID, blueprintID, d); err == nil || api.IsCode(err, api.CodeConflict) {
 				return nil // after a conflict, the next pass reads the new state
 			}

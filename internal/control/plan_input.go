@@ -42,7 +42,6 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		n.Forced, n.Unfenced, n.Boot = from.ForceReason != "", from.Unfenced(), plannedBoot(from)
 		n.KeyHolder, n.OverlayKey = from.KeyHolder, from.System.OverlayKey
 		n.Disks, n.Illumos = plannedDisks(from), from.Illumos
-		n.IgnoresTasks = from.Link != nil && from.Link.Capability < api.TaskCapability
 		addClaims(n, from.Claims)
 		if from.HasInventory {
 			n.Seen = planner.Observe(r, from.ID, observedState(from, now))
@@ -136,7 +135,7 @@ func plannedBoot(from *planning.FleetNode) planner.Boot {
 		b.OnDisk = local.Image
 	}
 	if l := from.Link; l != nil {
-		b.ID, b.Running, b.AnswersProbes = l.BootID, l.Image, l.Capability >= api.ProbeCapability
+		b.ID, b.Running = l.BootID, l.Image
 		b.Unserved = l.Image.Digest != "" && r.Assigned.Digest == ""
 	}
 	return b

@@ -186,7 +186,6 @@ func (c *Control) NextPlan() (wait time.Duration, due bool) {
 type linkState struct {
 	disconnected bool
 	generation   int64
-	capability   int
 }
 
 // refreshLinks fills in the agents' current connection states and reports whether they
@@ -199,7 +198,7 @@ func (p *planLoop) refreshLinks(state *planning.FleetState) (same bool) {
 		p.c.presence.fillLink(now, n)
 		p.links[i] = linkState{disconnected: true}
 		if n.Link != nil {
-			p.links[i] = linkState{!n.Link.Linked, n.Link.CurrentGeneration, n.Link.Capability}
+			p.links[i] = linkState{!n.Link.Linked, n.Link.CurrentGeneration}
 		}
 	}
 	return slices.Equal(previous, p.links)

@@ -57,7 +57,7 @@ func TestDoctorCountsWhatIsLeftToUpgrade(t *testing.T) {
 			p.ok(err)
 			p.ok(p.c.SaveLinks(p.Context()))
 		}
-		poll(agents[0], "0.9", api.Capability-1)
+		poll(agents[0], "0.9", api.MinCapability)
 		poll(agents[1], "0.9", api.Capability)
 		p.ok(p.booter.ReportBooter(p.Context(), api.BooterStatus{Booter: "b1", Staged: []string{}}))
 		p.wantCheck("upgrade", `^ok: not on .*: 1 booter \(version not reported\), 2 agents \(0.9\)$`)

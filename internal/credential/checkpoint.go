@@ -44,7 +44,7 @@ func (c *Checkpoint) Get() string {
 }
 
 // Set replaces the checkpoint, and saves it if the last save is at least maxAge ago. It ignores
-// anything else, such as the empty string of an older control plane.
+// anything that is not a checkpoint, such as the empty string.
 func (c *Checkpoint) Set(signed string, maxAge time.Duration) error {
 	if !isCheckpoint(signed) {
 		return nil

@@ -15,14 +15,13 @@ import (
 // minPassphrase is the length below which an archive could be opened by guessing.
 const minPassphrase = 12
 
-// readPassphrase returns the passphrase in a file. Earlier versions encrypted with verbatim,
-// which includes a byte order mark and spaces.
-func readPassphrase(file string) (passphrase, verbatim string, err error) {
-	text, err := os.ReadFile(file)
-	if passphrase, err = textfile.Value(text, err); err != nil {
-		return "", "", fmt.Errorf("cannot read the passphrase: %w", err)
+// readPassphrase returns the passphrase in a file.
+func readPassphrase(file string) (string, error) {
+	passphrase, err := textfile.Value(os.ReadFile(file))
+	if err != nil {
+		return "", fmt.Errorf("cannot read the passphrase: %w", err)
 	}
-	return passphrase, strings.TrimRight(string(text), "\r\n"), nil
+	return passphrase, nil
 }
 
 // Recipients returns those who can decrypt a new archive: whoever knows the passphrase in
@@ -35,7 +34,7 @@ func Recipients(publicKeys []string, passphraseFile string) ([]age.Recipient, er
 		}
 		return all, nil
 	}
-	passphrase, _, err := readPassphrase(passphraseFile)
+	passphrase, err := readPassphrase(passphraseFile)
 	if err != nil {
 		return nil, err
 	}
@@ -50,16 +49,12 @@ func Recipients(publicKeys []string, passphraseFile string) ([]age.Recipient, er
 // keys in identityFile.
 func Identities(identityFile, passphraseFile string) ([]age.Identity, error) {
 	if passphraseFile != "" {
-		passphrase, verbatim, err := readPassphrase(passphraseFile)
+		passphrase, err := readPassphrase(passphraseFile)
 		if err != nil {
 			return nil, err
 		}
 		i, err := age.NewScryptIdentity(passphrase)
-		if err != nil || verbatim == passphrase {
-			return []age.Identity{i}, err
-		}
-		earlier, err := age.NewScryptIdentity(verbatim)
-		return []age.Identity{i, earlier}, err
+		return []age.Identity{i}, err
 	}
 	if strings.HasPrefix(identityFile, "AGE-SECRET-KEY-") {
 		return nil, errors.New("the identity must be the name of a file, not the key itself")

@@ -47,7 +47,7 @@ var caActions = []*action{{
 	Build: func(r *request, d *dialog) error {
 		d.Text = "Its node certificates are refused from now on, and programs that trust only the old CA can no longer connect. This cannot be undone."
 		force := d.checkbox(field{Name: "force", Label: "Retire it even if nodes, booters or tokens still need it",
-			Help: "A current agent or booter recovers when it reconnects. An older one is cut off."}, false)
+			Help: "Agents and booters recover when they reconnect."}, false)
 		d.Command, d.Done = command("ca", "retire", toggle("force", force)), "Retired the old CA"
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.RetireCA(ctx, api.RetireCARequest{Force: force}))

@@ -76,9 +76,6 @@ func WithExport(ctx context.Context, url string, f func(*Export) error) error {
 
 // AuditArchives returns the archives that the audit log refers to.
 func (e *Export) AuditArchives() ([]Archive, error) {
-	if !slices.Contains(e.tables, "audit_archives") { // an older schema
-		return nil, nil
-	}
 	return findArchives(e, archivesAfterQuery, 0, math.MaxInt32)
 }
 

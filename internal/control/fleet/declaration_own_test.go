@@ -3,7 +3,6 @@ package fleet
 import (
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -193,31 +192,5 @@ func TestRevertedOwnDeclarationIsNotSentAgain(t *testing.T) {
 		n.plan(10, "v3")
 		n.publish()
 		n.wantDelivered("10 v3 better")
-	})
-}
-
-// The declaration of a node that an earlier version marked as manual survives its first
-// module.
-func TestManualDeclarationBecomesOwn(t *testing.T) {
-	unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
-		url := at(t)
-		text := string(must[[]byte](t)(os.ReadFile(fixturePath(28))))
-		rows := loadFixture(t, shared, url, 28, text+"UPDATE nodes SET manual = true WHERE node_id IN (SELECT node_id FROM declarations);\n")
-		n := &mixedNode{T: t, s: openFleet(t, url), id: strings.Trim(rows["declarations"][0].values["node_id"], "'")}
-		before := must[api.NodeDeclaration](t)(n.s.Declaration(t.Context(), n.id))
-		if own := before.OwnResources(); len(own) != 1 || own[0].Ref() != "file:/etc/key" || before.Own.DeclaredBy != "operator:ada" {
-			t.Fatalf("own declaration: %+v", before.Own)
-		}
-		_, target, err := n.s.Target(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
-		n.target = target
-		n.plan(before.Generation+1, "v1")
-		n.publish()
-		d := must[delivery.PendingUpdates](t)(n.s.PendingUpdates(t.Context(), n.id, 0)).Declaration
-		if len(d.Resources) != 2 || d.Resources[1].Ref() != "file:/etc/key" || d.Values["secret_key"] != "a secret" {
-			t.Errorf("the agent receives %+v", d)
-		}
 	})
 }

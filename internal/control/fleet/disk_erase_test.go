@@ -96,9 +96,6 @@ func TestErasureApproval(t *testing.T) {
 		g.reportDisks(0, g.old, g.blank, diskInSlot("sdz", "X3"))
 		refused(g.request("X3"), "still in service on node")
 
-		execSQL(t, s, "UPDATE node_links SET capability = 10")
-		refused(r, "too old")
-		execSQL(t, s, "UPDATE node_links SET capability = 11")
 		execSQL(t, s, "UPDATE registrations SET enrollment_method = 'token'")
 		refused(r, "shared")
 		execSQL(t, s, "UPDATE registrations SET enrollment_method = 'netboot'")

@@ -143,7 +143,7 @@ func TestPoolEvents(t *testing.T) {
 			{pool(inventory.MemberOnline, "balance"), nil},
 		} {
 			head := must[int64](t)(s.Head(t.Context()))
-			reportProfile(t, s, node, api.Capability, inventory.Profile{Pool: c.pool})
+			reportProfile(t, s, node, inventory.Profile{Pool: c.pool})
 			if got := nodeAuditActions(t, s, node, head); !slices.Equal(got, c.want) {
 				t.Errorf("report %d: events %q, want %q", i, got, c.want)
 			}

@@ -159,7 +159,7 @@ func TestReplacementOnAnotherMembersDevice(t *testing.T) {
 			m.Identify(d)
 			group.Members = append(group.Members, m)
 		}
-		reportProfile(t, s, g.nodes[0], api.Capability, inventory.Profile{Pool: &inventory.Pool{Kind: api.Btrfs, Groups: []inventory.PoolGroup{group}}})
+		reportProfile(t, s, g.nodes[0], inventory.Profile{Pool: &inventory.Pool{Kind: api.Btrfs, Groups: []inventory.PoolGroup{group}}})
 		_, err := s.ReplaceDisk(ctx, g.now, ada, members[0].ID, api.ReplaceDiskRequest{By: second.WWN})
 		wantErrorText(t, err, "on the same physical device as /dev/nvme0n1")
 	})

@@ -22,10 +22,10 @@ func reportPool(t testing.TB, s *Fleet, node string, bears int, disks ...api.Nod
 	for _, d := range disks {
 		p.Groups[0].Members = append(p.Groups[0].Members, inventory.PoolMember{Identity: d.Disk.Identity(), Name: d.Disk.Path, State: inventory.MemberOnline})
 	}
-	reportProfile(t, s, node, api.Capability, inventory.Profile{Pool: &p})
+	reportProfile(t, s, node, inventory.Profile{Pool: &p})
 }
 
-func reportProfile(t testing.TB, s *Fleet, node string, capability int, current inventory.Profile) {
+func reportProfile(t testing.TB, s *Fleet, node string, current inventory.Profile) {
 	t.Helper()
 	text, err := json.Marshal(current)
 	if err != nil {
@@ -34,7 +34,7 @@ func reportProfile(t testing.TB, s *Fleet, node string, capability int, current 
 	if err := s.SaveProfile(t.Context(), startTime, api.Caller{NodeID: node}, api.Profile{Profile: text}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.SaveLinks(t.Context(), startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{Version: "1", Capability: capability, BootID: "b"}}}); err != nil {
+	if err := s.SaveLinks(t.Context(), startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"}}}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -82,9 +82,7 @@ func TestPoolMemberRemovalRequiresRedundancy(t *testing.T) {
 			}
 		}
 		refused(0, "the agent has never connected")
-		reportProfile(t, s, node, 3, inventory.Profile{})
-		refused(0, "too old to report the pool status")
-		reportProfile(t, s, node, 4, inventory.Profile{})
+		reportProfile(t, s, node, inventory.Profile{})
 		refused(0, "has not reported an open pool")
 		reportPool(t, s, node, 0, disks[0])
 		refused(0, "no redundancy")

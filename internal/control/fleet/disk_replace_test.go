@@ -57,9 +57,7 @@ func TestReplaceDisk(t *testing.T) {
 		full.Contents = []api.Content{{Kind: "ext4"}}
 		g.reportDisks(0, small, full, a, b, c)
 
-		reportProfile(t, s, node, 4, inventory.Profile{})
-		refused(disks[0].ID, "A1", "too old to replace a pool member")
-		reportProfile(t, s, node, 5, inventory.Profile{})
+		reportProfile(t, s, node, inventory.Profile{})
 		refused(disks[0].ID, "A1", "has not reported an open pool")
 		reportPool(t, s, node, 1, disks...)
 		refused(disks[0].ID, "none", "no disk with the serial number")
@@ -179,10 +177,8 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 		// The old disk is kept too late.
 		p := replace(disks[0], "p1")
 		replace(disks[0], p.ID[:18]) // the ID prefix shown in its title
-		reportProfile(t, s, node, api.Capability, inventory.Profile{})
+		reportProfile(t, s, node, inventory.Profile{})
 		keep(disks[0], "has not reported an open pool")
-		reportProfile(t, s, node, 5, inventory.Profile{Pool: new(inventory.Pool)})
-		keep(disks[0], "too old")
 		reportPool(t, s, node, 1, disks...)
 		keep(disks[0], "")
 		guarded(p, disks[0])

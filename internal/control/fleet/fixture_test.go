@@ -196,7 +196,7 @@ func fillAllTables(t testing.TB, s *Fleet) {
 	setUpSite(t, s)
 	must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery"))
 	must[api.Token](t)(s.Login(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"}))
-	must[bool](t)(s.AddFirstAuthority(ctx, startTime, api.SystemCaller, store.Authority{Generation: 1, Certificate: []byte("a certificate"), Key: []byte("a key")}))
+	mustSucceed(t, s.AddFirstAuthority(ctx, startTime, store.Authority{Generation: 1, Certificate: []byte("a certificate"), Key: []byte("a key")}))
 	key := must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeBooter}))
 	if err := s.AuthorizeBooter(ctx, startTime, api.Caller{KeyID: key.ID, Scope: key.Scope}, "b1"); err != nil {
 		t.Fatal(err)

@@ -9,8 +9,6 @@ package fleet
 
 import (
 	"context"
-	"errors"
-	"fmt"
 
 	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/delivery"
@@ -72,9 +70,6 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 			RemoveWebhook: events.Remove, RestrictBootPolicy: netboot.RestrictBootPolicy, ClearRootPassword: netboot.DeleteRootPassword,
 			RemoveProviderRoles: delivery.RemoveProviderRoles, RevokeModuleAccess: planning.RevokeModuleAccess,
 		}},
-	}
-	if err := errors.Join(f.BackfillMachines(ctx), s.BackfillOwnDeclarations(ctx)); err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot open the store: %w", err), s.Close())
 	}
 	return f, nil
 }

@@ -18,14 +18,10 @@ func (a *API) registerReplicaRoutes() {
 		})
 }
 
-// advertiseAddresses tells an authenticated caller where else it can reach the control plane,
-// and a node that it can have slow keepalives.
+// advertiseAddresses tells an authenticated caller where else it can reach the control plane.
 func (a *API) advertiseAddresses(h http.Header, c api.Caller) {
 	if a.addresses != nil && (c.Operator != "" || c.KeyID != "" || c.NodeID != "") {
 		h.Set(api.AddressesHeader, a.addresses())
-	}
-	if c.NodeID != "" {
-		h.Set(api.KeepaliveHeader, api.SlowKeepalives)
 	}
 }
 

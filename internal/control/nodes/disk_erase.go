@@ -144,8 +144,6 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 		return "", err
 	case link == nil:
 		return "the node's agent has never connected", nil
-	case link.Capability < api.ErasureCapability:
-		return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to erase disks; update it, for example by declaring its package", link.Version, link.Capability), nil
 	}
 	if open, err := store.FindOpenErasures(t, m.Node.ID); err != nil || len(open) >= api.MaxOpenErasures {
 		return fmt.Sprintf("the node already has %d erasures; wait until one has ended", len(open)), err

@@ -26,8 +26,8 @@ func findPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string
 	if err != nil {
 		return nil, "", err
 	}
-	if reason := link.PoolStatusBlocker(); reason != "" {
-		return nil, reason, nil
+	if link == nil {
+		return nil, "the pool status is unknown: the agent has never connected", nil
 	}
 	document := ""
 	if _, err := from.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {

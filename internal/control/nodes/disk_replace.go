@@ -74,13 +74,6 @@ func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if m.Node.State == api.NodeDecommissioned || m.Node.Policy == api.PolicyExpunged || m.Node.Policy == api.PolicyGracefulRemove {
 		return refused("its node " + m.Node.Title() + " " + status)
 	}
-	link, err := store.FindLink(t, d.NodeID)
-	if err != nil {
-		return err
-	}
-	if reason := link.DiskReplaceBlocker(); reason != "" {
-		return refused("its pool cannot be checked or changed: " + reason)
-	}
 	pool, unknown, err := findPool(t, d.NodeID)
 	if err != nil {
 		return err
@@ -256,15 +249,11 @@ func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if err != nil {
 		return err
 	}
-	link, err := store.FindLink(t, d.NodeID)
-	if err != nil {
-		return err
-	}
 	if by.Replaces != d.ID || pool != nil && pool.HasReplaced(by.Disk.Identity(), d.Disk.Identity()) {
 		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; to use a different disk, replace %[1]s", by.Title(), d.Title())
 	}
-	if reason := cmp.Or(unknown, link.CancelReplaceBlocker()); reason != "" {
-		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Title(), d.Title(), reason)
+	if unknown != "" {
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Title(), d.Title(), unknown)
 	}
 	return t.WithdrawReplacement(m, d)
 }

@@ -193,7 +193,7 @@ func offerErasure(t *store.Tx, e *api.Erasure, attached []api.Disk) error {
 	}
 	if i := slices.IndexFunc(attached, e.Disk.Matches); i < 0 {
 		return t.TransitionErasure(e, lifecycle.FailErasure, "the disk is not attached to the machine")
-	} else if attached[i].Remote { // older agents do not report this in their inventory
+	} else if attached[i].Remote { // the node's inventory may not have shown it
 		return t.TransitionErasure(e, lifecycle.FailErasure, remoteIsNotErased)
 	}
 	return nil

@@ -5,7 +5,6 @@ import (
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/sha256"
-	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/hex"
@@ -21,11 +20,8 @@ import (
 	"muster.internal/api"
 )
 
-// Files in an Authority's directory.
-const (
-	CertificateFile = "ca.pem" // a copy of the trusted CA certificates
-	KeyFile         = "ca.key" // written by versions that kept the CA in the directory
-)
+// CertificateFile, in an Authority's directory, is a copy of the trusted CA certificates.
+const CertificateFile = "ca.pem"
 
 // A CA is one generation of an installation's self-signed certificate authority.
 type CA struct {
@@ -91,39 +87,19 @@ func (ca CA) Fingerprint() string {
 	return hex.EncodeToString(sum[:])
 }
 
-// CreatedAt returns when NewCA created the CA, to the second, or EarliestTime if the clock
-// read less.
-func (ca CA) CreatedAt() time.Time { return ca.Certificate.NotAfter.Add(-caTTL) }
-
-// ReadDirectory returns the CAs that dir's ca.pem lists. If there is a ca.key, the first has it.
+// ReadDirectory returns the CAs that dir's CertificateFile lists, without their keys.
 func ReadDirectory(dir string) (all []CA, err error) {
-	certFile, keyFile := filepath.Join(dir, CertificateFile), filepath.Join(dir, KeyFile)
-	certificates, certErr := os.ReadFile(certFile)
-	key, keyErr := os.ReadFile(keyFile)
-	for _, err := range []error{certErr, keyErr} {
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, err
-		}
-	}
-	if certErr != nil && keyErr == nil {
-		return nil, fmt.Errorf("%s exists but %s is missing; restore ca.pem, or remove ca.key if the database has the CA", keyFile, certFile)
+	file := filepath.Join(dir, CertificateFile)
+	certificates, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
 	}
 	for block, rest := pem.Decode(certificates); block != nil; block, rest = pem.Decode(rest) {
 		cert, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			return nil, fmt.Errorf("%s is damaged: %w; restore it, or remove it if the database has the CA", certFile, err)
+			return nil, fmt.Errorf("%s is damaged: %w; restore it, or remove it if the database has the CA", file, err)
 		}
 		all = append(all, CA{Generation: 1, Certificate: cert})
-	}
-	if keyErr != nil {
-		return all, nil
-	}
-	pair, err := tls.X509KeyPair(certificates, key)
-	if err != nil {
-		return nil, fmt.Errorf("%s and %s are not a CA and its key: %w; restore them from your backup", certFile, keyFile, err)
-	}
-	if all[0].Key, _ = pair.PrivateKey.(*ecdsa.PrivateKey); all[0].Key == nil {
-		return nil, fmt.Errorf("%s is not an ECDSA key; restore it from your backup", keyFile)
 	}
 	return all, nil
 }

@@ -53,7 +53,6 @@ var repeaters = map[string]repeater{
 	store.ActionSetSecret: replaceSecret,
 	"rotate_master_key":   byHand("the old master key is in use; run muster master-key rotate"),
 	"adopt_master_key":    byHand("the old master key is in use; run muster master-key rotate"),
-	"adopt_ca":            byHand("the old CA is trusted; run muster ca rotate"),
 	"revoke_member":       byHand("members report it when they connect; check muster quorum show, and repeat the expunge"),
 
 	"grant": restoreGrant, // gives access, which could otherwise never be revoked

@@ -18,8 +18,6 @@ var (
 	dropSharedIdentityQuery = db.Define("shared/drop", `DELETE FROM shared_identities WHERE kind = $1 AND value = $2`)
 )
 
-var timeZero time.Time
-
 const sharedIdentityCursor = "shared/list"
 
 // SharedIdentities returns one page of the built-in and operator-defined UUIDs, serial

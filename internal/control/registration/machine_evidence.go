@@ -1,7 +1,6 @@
 package registration
 
 import (
-	"context"
 	"slices"
 
 	"muster.internal/api"
@@ -187,49 +186,11 @@ func deleteConflict(t *store.Tx, n *api.Machine) error {
 	return t.PutRegistration(reg, reg.State)
 }
 
-// BackfillMachines backfills machine rows for registrations that predate the machines
-// table.
-func (s *Service) BackfillMachines(ctx context.Context) error {
-	var uuids []string
-	if err := s.Read(ctx, "finding registrations without a machine row", func(r *db.ReadTx) error {
-		uuids = uuids[:0]
-		return r.Each(registrationsWithoutMachineQuery, nil, func(scan func(...any) error) error {
-			uuids = append(uuids, "")
-			return scan(&uuids[len(uuids)-1])
-		})
-	}); err != nil {
-		return err
-	}
-	for chunk := range slices.Chunk(uuids, 500) {
-		if err := s.Write(ctx, "backfilling machine rows", timeZero, api.SystemCaller, func(t *store.Tx) error {
-			for _, u := range chunk {
-				r, err := store.FindRegistration(t, u)
-				if err != nil {
-					return err
-				}
-				if r == nil {
-					continue
-				}
-				t.Now, r.StoredEvidence = r.RegisteredAt, ""
-				if err := t.SaveEvidence(r); err != nil {
-					return err
-				}
-			}
-			return nil
-		}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 var (
-	conflictByUUIDQuery              = db.Define("machines/conflict", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE uuid_key = $1 AND boot_mac = $2 AND state = 'conflict'`)
-	conflictsByNICQuery              = db.Define("machines/by-nic", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE boot_mac = $1 AND state = 'conflict' ORDER BY last_seen`)
-	ExpiredConflictsQuery            = db.Define("expiry/conflicts", `SELECT machine_id FROM machines WHERE state = 'conflict' AND last_seen <= $1 ORDER BY last_seen, machine_id`)
-	markSeparatedQuery               = db.Define("machines/distinct-set", `INSERT INTO distinct_machines (server_uuid, uuid_key) VALUES ($1, $2) ON CONFLICT DO NOTHING`)
-	registrationsWithoutMachineQuery = db.Define("machines/unknown", `
-SELECT server_uuid FROM registrations r WHERE NOT EXISTS (SELECT 1 FROM machines m WHERE m.server_uuid = r.server_uuid AND m.server_uuid <> '') ORDER BY server_uuid`)
+	conflictByUUIDQuery   = db.Define("machines/conflict", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE uuid_key = $1 AND boot_mac = $2 AND state = 'conflict'`)
+	conflictsByNICQuery   = db.Define("machines/by-nic", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE boot_mac = $1 AND state = 'conflict' ORDER BY last_seen`)
+	ExpiredConflictsQuery = db.Define("expiry/conflicts", `SELECT machine_id FROM machines WHERE state = 'conflict' AND last_seen <= $1 ORDER BY last_seen, machine_id`)
+	markSeparatedQuery    = db.Define("machines/distinct-set", `INSERT INTO distinct_machines (server_uuid, uuid_key) VALUES ($1, $2) ON CONFLICT DO NOTHING`)
 )
 
 func hardwareSeq(t *store.Tx, id string) (found bool, seq int64, err error) {

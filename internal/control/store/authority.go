@@ -12,8 +12,6 @@ import (
 var (
 	listAuthoritiesQuery = db.Define("authorities/list", `SELECT generation, certificate, sealed_key, created_at, retired_at FROM authorities WHERE generation > 0 ORDER BY generation`)
 	addAuthorityQuery    = db.Define("authorities/add", `INSERT INTO authorities (generation, certificate, sealed_key, created_at) VALUES ($1, $2, $3, $4)`)
-	anyOperatorQuery     = db.Define("authorities/any-operator", `SELECT created_at FROM operators WHERE name >= '' ORDER BY name LIMIT 1`)
-	firstEntryQuery      = db.Define("authorities/first-entry", `SELECT at FROM (`+db.SelectWithExcerpts(`subject = $1`)+`) given ORDER BY seq LIMIT 1`)
 )
 
 // An Authority is one generation of the installation's CA.
@@ -53,37 +51,15 @@ func (s *Store) readAuthorities(q db.Querier) (all []Authority, err error) {
 	return all, err
 }
 
-// FirstStart returns when musterd first started on this database and created firstOperator,
-// or nil if it never has.
-func (s *Store) FirstStart(ctx context.Context, firstOperator string) (at *time.Time, err error) {
-	err = s.Snapshot(ctx, "reading the time of the first start", func(r *db.ReadTx) error {
-		var micros *int64
-		if found, err := r.Get(anyOperatorQuery, nil, &micros); err != nil || !found {
+// AddFirstAuthority stores the CA, unless the database has one. Of several replicas that start
+// together, the first wins. It is not audited.
+func (s *Store) AddFirstAuthority(ctx context.Context, now time.Time, a Authority) error {
+	return s.Write(ctx, "storing the CA", now, api.SystemCaller, func(t *Tx) error {
+		if all, err := s.readAuthorities(t); err != nil || len(all) > 0 {
 			return err
 		}
-		_, err := r.Get(firstEntryQuery, []any{"operator/" + firstOperator}, &micros)
-		at = db.FromNullableMicros(micros)
-		return err
+		return t.addAuthority(a)
 	})
-	return at, err
-}
-
-// AddFirstAuthority stores the CA of a database that has none, and reports whether it did.
-// Of several replicas that start together, one succeeds. A first start is the system's and
-// is not audited.
-func (s *Store) AddFirstAuthority(ctx context.Context, now time.Time, by api.Caller, a Authority) (added bool, err error) {
-	err = s.Write(ctx, "storing the CA", now, by, func(t *Tx) error {
-		all, err := s.readAuthorities(t)
-		if added = len(all) == 0; err != nil || !added {
-			return err
-		}
-		if err := t.addAuthority(a); err != nil || by.String() == api.SystemCaller.String() {
-			return err
-		}
-		_, err = t.Audit("adopt_ca", "store", nil)
-		return err
-	})
-	return added, err
 }
 
 func (t *Tx) addAuthority(a Authority) error {

@@ -53,7 +53,7 @@ func CheckExportedMasterKeys(c db.Chunk, masters [][]byte) error {
 		return nil
 	}
 	for i, column := range c.Columns {
-		inUse := column == "fingerprint" || column == "previous_fingerprint" || column == "mark" // its name in old schemas
+		inUse := column == "fingerprint" || column == "previous_fingerprint"
 		if fingerprint := c.Rows[0][i]; inUse && fingerprint != "" && !slices.ContainsFunc(masters, func(m []byte) bool { return fingerprint == MasterKeyFingerprint(m) }) {
 			return ErrWrongMasterKey
 		}

@@ -1,12 +1,10 @@
 package store
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -25,12 +23,6 @@ ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, state = ex
  declared_by = excluded.declared_by, digest = excluded.digest, sealed = excluded.sealed, fallback = excluded.fallback`)
 	setOwnGenerationQuery = db.Define("own-declarations/set-generation", `UPDATE own_declarations SET generation = $2 WHERE node_id = $1`)
 	settleOwnQuery        = db.Define("own-declarations/settle", `UPDATE own_declarations SET state = $3 WHERE node_id = $1 AND state = 'pending' AND generation <= $2`)
-
-	unconvertedNodesQuery = db.Define("own-declarations/unconverted", `
-SELECT node_id FROM nodes n WHERE manual AND NOT EXISTS (SELECT 1 FROM own_declarations o WHERE o.node_id = n.node_id) ORDER BY node_id`)
-	declarationBeforeQuery = db.Define("declarations/before", `
-SELECT generation, sealed FROM declarations WHERE node_id = $1 AND generation < $2 ORDER BY generation DESC LIMIT 1`)
-	setShareQuery = db.Define("declarations/set-share", `UPDATE declarations SET share = $3 WHERE node_id = $1 AND generation = $2`)
 )
 
 // States of a node's own declaration.
@@ -197,93 +189,4 @@ func isRejection(r resource.Report) bool {
 	return slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
 		return l.Ref == resource.DeclarationRef && l.Outcome == resource.OutcomeFailed
 	})
-}
-
-// BackfillOwnDeclarations makes the newest declaration of each node that an earlier
-// version marked as manual its own declaration. SQL cannot, because it is encrypted.
-func (s *Store) BackfillOwnDeclarations(ctx context.Context) error {
-	var ids []string
-	if err := s.Read(ctx, "finding nodes without an own declaration", func(r *db.ReadTx) error {
-		ids = ids[:0]
-		return r.Each(unconvertedNodesQuery, nil, func(scan func(...any) error) error {
-			ids = append(ids, "")
-			return scan(&ids[len(ids)-1])
-		})
-	}); err != nil {
-		return err
-	}
-	for some := range slices.Chunk(ids, 100) {
-		if err := s.Write(ctx, "backfilling own declarations", time.Time{}, api.SystemCaller, func(t *Tx) error {
-			for _, id := range some {
-				if err := t.backfillOwnDeclaration(id); err != nil {
-					return err
-				}
-			}
-			return nil
-		}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (t *Tx) backfillOwnDeclaration(id string) error {
-	if own, err := FindOwnDeclaration(t, id); err != nil || own.Found { // another replica was first
-		return err
-	}
-	newest, err := t.Store.FindDeclaration(t, id)
-	lost := errors.Is(err, ErrUndecryptable)
-	if err != nil && !lost || newest.Generation == 0 {
-		return err
-	}
-	d, digest, err := normalizeOwn(newest.Declaration)
-	if err != nil {
-		return err
-	}
-	sealed, err := t.SealJSON(d, ownDeclarationOwner(id))
-	if err != nil {
-		return err
-	}
-	if lost {
-		sealed = []byte{0} // stays undecryptable
-	}
-	latest, err := FindReport(t, id, NewestReportSlot)
-	if err != nil {
-		return err
-	}
-	state, before := ownPending, newest.Generation
-	if latest.Report.Generation >= newest.Generation {
-		state = ownApplied
-	}
-	if r := latest.Report; r.Trigger != resource.TriggerRevert {
-		before = min(before, r.Generation+1)
-	}
-	fallback, err := t.resealAsOwn(id, before)
-	if err != nil {
-		return err
-	}
-	if _, err := t.Exec(putOwnDeclarationQuery, id, newest.Generation, state, db.Micros(newest.DeclaredAt), newest.DeclaredBy, digest, sealed, fallback); err != nil {
-		return err
-	}
-	share, err := t.SealJSON(resource.Declaration{Resources: []resource.Resource{}}, shareOwner(id, newest.Generation))
-	if err != nil {
-		return err
-	}
-	return t.UpdateOne(setShareQuery, id, newest.Generation, share)
-}
-
-// resealAsOwn returns a node's last declaration below a generation, sealed as its own
-// declaration, or nil if there is none that can be decrypted.
-func (t *Tx) resealAsOwn(id string, before int64) (any, error) {
-	var generation int64
-	var sealed []byte
-	if found, err := t.Get(declarationBeforeQuery, []any{id, before}, &generation, &sealed); err != nil || !found {
-		return nil, err
-	}
-	var d resource.Declaration
-	if text, err := t.Store.Vault.Open(sealed, declarationOwner(id, generation)); err != nil || json.Unmarshal(text, &d) != nil {
-		return nil, nil
-	}
-	d.Resources = withoutPoolMembership(d.Resources)
-	return t.SealJSON(d, ownDeclarationOwner(id))
 }

@@ -88,8 +88,8 @@ func (s *Store) findUse(r db.Querier, now time.Time, k *IdempotencyKey, keys []L
 		if !found {
 			continue
 		}
-		if inner, err := s.Vault.Open(response, fmt.Sprintf(responseOwnerFormat, h.lookup)); err == nil { // older versions wrote no outer layer
-			response = inner
+		if response, err = s.Vault.Open(response, fmt.Sprintf(responseOwnerFormat, h.lookup)); err != nil {
+			response = nil // none has been saved yet
 		}
 		return &IdempotencyKeyUse{ConstantTimeEqual(fingerprint, h.fingerprint), execution == k.execution, response, h.responseKey}, nil
 	}

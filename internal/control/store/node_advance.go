@@ -1,11 +1,9 @@
 package store
 
 import (
-	"errors"
 	"slices"
 
 	"muster.internal/api"
-	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
@@ -134,13 +132,8 @@ func (t *Tx) awaitAgentRetirement(m *Machine, f lifecycle.Facts) (bool, error) {
 	if _, removable, _ := m.TransitionNode(lifecycle.DecommissionNode, f); !removable {
 		return false, nil
 	}
-	if own, err := FindOwnDeclaration(t, id); err != nil {
+	if own, err := FindOwnDeclaration(t, id); err != nil || !own.Found {
 		return false, err
-	} else if !own.Found { // an earlier version may have left an operator's resources in its declaration
-		notPoolResource := func(r resource.Resource) bool { return !r.IsPoolMembership() }
-		if d, err := t.Store.FindDeclaration(t, id); !errors.Is(err, ErrUndecryptable) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, notPoolResource)) {
-			return false, err
-		}
 	}
 	if linked, err := t.Get(EverLinkedQuery, []any{id}, new(int)); err != nil || !linked {
 		return false, err

@@ -34,7 +34,7 @@ var declarations = map[Effect]string{
 		revoke_key rotate_key logout change_operator remove_operator change_password reset_password
 		disable delete factory_reset expunge decommission_node supersede take_over redeem rekeyed readmit
 		cancel_setup setup_failed void expire expire_key
-		retire_ca adopt_ca adopt_master_key enter_recovery revoke_again`,
+		retire_ca adopt_master_key enter_recovery revoke_again`,
 
 	RevokesAccess: `
 		revoke_token close_window set_policy set_root_password clear_root_password

@@ -10,8 +10,8 @@ import (
 const buildOpenZFS = "boot the machine with an image built with muster image build --zfs openzfs"
 
 // BindZFS records in a ZFS plan the implementation that the machine reported, or returns
-// an invalid problem if that cannot build the pool. z is nil for an older agent, which
-// rejects unknown fields in a plan and checks the options itself before it writes.
+// an invalid problem if that cannot build the pool. z is nil if the machine reported none,
+// as under SmartOS.
 func BindZFS(p *api.SetupPlan, z *api.ZFSImplementation) error {
 	switch {
 	case p.Pool != api.ZFS || z == nil:

@@ -17,7 +17,7 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	if len(history) > 0 {
 		from = history[len(history)-1].State
 	}
-	event := eventOf(e)
+	event := api.Event(e.Action)
 	candidates := nextStates(from, event)
 	if len(candidates) == 0 {
 		return history, nil
@@ -32,8 +32,6 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	to := candidates[0]
 	if slices.Contains(candidates, detail.To) {
 		to = detail.To
-	} else if slices.Contains(candidates, api.Pending) {
-		to = api.Pending // the entry predates auto-approve windows
 	}
 	if to == from {
 		return history, nil
@@ -47,7 +45,7 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 // MayExtend reports whether an audit entry of a registration can be part of its history.
 func MayExtend(e api.AuditEntry) bool {
 	return slices.ContainsFunc(append([]api.RegistrationState{none}, api.RegistrationStates...), func(from api.RegistrationState) bool {
-		return len(nextStates(from, eventOf(e))) > 0
+		return len(nextStates(from, api.Event(e.Action))) > 0
 	})
 }
 
@@ -62,13 +60,4 @@ func nextStates(from api.RegistrationState, e api.Event) (to []api.RegistrationS
 		}
 	}
 	return to
-}
-
-// eventOf returns the event that an audit entry records. Entries are immutable, so old
-// ones still carry the former name of a renamed event.
-func eventOf(e api.AuditEntry) api.Event {
-	if e.Action == "lapse" {
-		return Lapse
-	}
-	return api.Event(e.Action)
 }

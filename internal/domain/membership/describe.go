@@ -55,8 +55,6 @@ func (q *Quorum) describeMember(p api.QuorumPolicy, id quorum.MemberID, state ap
 		m.State = api.MemberRemoved
 	case n == nil:
 		m.Detail = fmt.Sprintf("a restore lost this node; save its data, then run muster quorum rotate %s --revoke %s", q.Name(), id.Node())
-	case isOutdated(&n.Node):
-		m.Detail = describeOutdated(&n.Node)
 	case n.Report != nil && slices.Contains(q.Group.Removed, n.Report.Member):
 		m.Detail = "it has returned to a member key that was replaced; restore its newer state, or remove the node"
 	case n.Report != nil && n.Report.Member != id && !q.mayRejoin(n) && !slices.Contains(q.proposed(), n.Report.Member):
@@ -78,8 +76,6 @@ func (q *Quorum) describeNonMember(p api.QuorumPolicy, n *Node) api.QuorumMember
 	switch {
 	case n.Standing == Left:
 		m.State, m.Detail = api.MemberRemoved, "its encrypted disks do not open again; finish the node's removal"
-	case isOutdated(&n.Node):
-		m.Detail = describeOutdated(&n.Node)
 	case !n.isConnected():
 		m.Detail = "it is disconnected"
 	case n.Report.Error != "":

@@ -130,21 +130,12 @@ func (n *Node) IsCovered(p api.QuorumPolicy) bool {
 }
 
 func (n *Node) isConnected() bool {
-	return n.Report != nil && n.Link != nil && n.Link.Linked && n.Held == "" && !isOutdated(&n.Node)
-}
-
-// isOutdated reports whether a node's agent runs no member. After a downgrade, the last report remains.
-func isOutdated(n *api.Node) bool { return n.Link != nil && n.Link.Capability < api.QuorumCapability }
-
-func describeOutdated(n *api.Node) string {
-	return fmt.Sprintf("its agent, muster-host %s, is too old for a quorum; update it", n.Link.Version)
+	return n.Report != nil && n.Link != nil && n.Link.Linked && n.Held == ""
 }
 
 // UnassignedReason returns why a covered node is assigned to no quorum.
 func UnassignedReason(p api.QuorumPolicy, n *api.Node, full func(labelValue string) bool) string {
 	switch value := LabelValue(p, n.Labels); {
-	case isOutdated(n):
-		return describeOutdated(n)
 	case value == "":
 		return fmt.Sprintf("it has no label %s; run muster node label %s %[1]s=VALUE", p.Label, n.ID)
 	case full(value) && p.Label == "":

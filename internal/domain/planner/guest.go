@@ -399,7 +399,7 @@ func (n *node) leavingGuest() string {
 func (n *node) hypervisorReason(m *module.Module, from *resource.Hypervisor) string {
 	h, v := n.in.Seen.Profile.Hypervisor, m.Guest()
 	if h == nil {
-		return "missing libvirt, or running an agent that is too old for guests"
+		return "missing libvirt"
 	}
 	filled, err := module.Fill([]resource.Resource{{VM: &resource.VM{Bridge: v.Bridge}}}, func(name string) (string, bool) {
 		value := n.in.Labels[strings.TrimPrefix(name, module.LabelPrefix)]

@@ -28,7 +28,7 @@ func (f *fleet) runTasks(n *planner.Node, h *host) map[string][]api.TaskResult {
 	}
 	results := map[string][]api.TaskResult{}
 	for _, c := range h.commands {
-		for i := 0; i < len(c.Tasks) && !n.IgnoresTasks; i++ {
+		for i := 0; i < len(c.Tasks); i++ {
 			task := c.Tasks[i]
 			refusal := h.refuses[string(task.Kind)+" "+c.Name]
 			results[c.ID] = append(results[c.ID], api.TaskResult{TaskID: task.TaskID, OK: refusal == "", Output: refusal})

@@ -96,8 +96,6 @@ type Node struct {
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.
 	InitrdOnlyImage string
-	// IgnoresTasks means that the agent is too old to run the commands of modules.
-	IgnoresTasks bool
 	// Illumos means that the node runs SmartOS. It takes no placements, and needs no base modules.
 	Illumos bool
 }
@@ -149,10 +147,6 @@ type SeenDisk struct {
 
 // A SeenPlacement is a placement that exists on the node, at least in part. CaughtUp is
 // also true if it has nothing to catch up with.
-//
-// An agent too old to run health checks leaves checked placements neither healthy nor
-// caught up. They count as unavailable, so no move or update relies on them until the
-// agent is upgraded.
 type SeenPlacement struct {
 	ID       string
 	Healthy  bool

@@ -169,8 +169,8 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 				continue // not declared to the node; Lint reports the error
 			}
 			if seen, found := o.observeDeclared(p, now, besides); found {
-				// Without a check, only newer agents report health: the state of the
-				// placement's services and containers.
+				// Without a check, the health is the state of the placement's services and
+				// containers, if it has any.
 				if r.HasHealthCheck(p) || o.health[p.ID] != nil {
 					o.applyHealth(&seen, p.Since, r.HasHealthCommand(p))
 				}
@@ -235,7 +235,7 @@ func (o *observer) applyHealth(seen *SeenPlacement, since int64, hasCommand bool
 	}
 	h := o.health[seen.ID]
 	if h == nil || hasCommand && !h.RanCommand && h.Generation >= since {
-		seen.Healthy, seen.CaughtUp, seen.Reason = false, false, "its agent has not reported its health; check that muster-host is up to date"
+		seen.Healthy, seen.CaughtUp, seen.Reason = false, false, "its agent has not reported its health"
 		return
 	}
 	seen.Healthy, seen.CaughtUp = h.Healthy, h.Healthy && h.CaughtUp

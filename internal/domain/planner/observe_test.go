@@ -177,7 +177,7 @@ func TestObserveHealth(t *testing.T) {
 		health     []api.PlacementHealth
 		want       planner.SeenPlacement
 	}{
-		{"no health report", "ok", nil, planner.SeenPlacement{ID: "1", Reason: "its agent has not reported its health; check that muster-host is up to date"}},
+		{"no health report", "ok", nil, planner.SeenPlacement{ID: "1", Reason: "its agent has not reported its health"}},
 		{"it is up", "ok", []api.PlacementHealth{{ID: "2"}, {ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true}},
 		{"probed before the apply", "ok", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true, Outdated: true}},
 		{"it is behind", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, Reason: "503"}}, planner.SeenPlacement{ID: "1", Healthy: true, Reason: "503"}},

@@ -79,13 +79,6 @@ func TestFirstDrainNeedsLivingMembers(t *testing.T) {
 	f.expectStates("quiesced in_service in_service", "")
 }
 
-func TestDowngradedMemberDoesNotCount(t *testing.T) {
-	f := emptyQuorum(t, 3)
-	f.node("n3").Quorum.Node("n3").Link.Capability = api.QuorumCapability - 1
-	f.node("n1").Policy = api.PolicyQuiesce
-	f.expectStates("in_service in_service in_service", "would have 1/3 members")
-}
-
 func TestRebootsLeaveTheThreshold(t *testing.T) {
 	u := newUpgrade(t, 3, eachNode)
 	u.formQuorum()

@@ -43,7 +43,6 @@ type Boot struct {
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	ApplyFailed       bool         // the agent's last apply failed
-	AnswersProbes     bool         // false for older agents, whose Seen.Age means nothing
 }
 
 // findNode returns the node with this ID, or nil if it is not in the database.
@@ -208,10 +207,10 @@ func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 		b.fail(entry, "it did not return within %v; check its console and power-cycle it", b.r.Deadline())
 	case !returned:
 		b.wait(entry, "has not returned from its reboot yet")
-	case want.Digest == "" || boot.Running.Digest == want.Digest, boot.Running.Digest == "" && b.r.RollbackOf != "": // the previous image may have an older agent
+	case want.Digest == "" || boot.Running.Digest == want.Digest:
 		b.setStep(entry, api.RebootVerifying, "")
 	case boot.Running.Digest == "":
-		b.fail(entry, "it returned without reporting its image, so %s is not confirmed; update muster-booter and the image's muster-host", want.Name)
+		b.fail(entry, "it returned without reporting its image, so %s is not confirmed; see muster boot explain", want.Name)
 	default:
 		b.fail(entry, "it returned with image %s (%.19s) instead of %s (%.19s); see muster boot explain", boot.Running.Name, boot.Running.Digest, want.Name, want.Digest)
 	}
@@ -241,7 +240,7 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 		b.wait(entry, "is waiting for %s to be verified", unverified.Name)
 	case !b.hasPassed(due):
 		b.wait(entry, "must stay healthy for %v after its reboot", due.Sub(entry.HealthyAt))
-	case n.in.Boot.AnswersProbes && b.in.Budget.MinHealthySeconds > 0 && b.in.CreatedAt.Add(-n.in.Seen.Age).Before(due):
+	case b.in.Budget.MinHealthySeconds > 0 && b.in.CreatedAt.Add(-n.in.Seen.Age).Before(due):
 		b.requestProbe(n)
 		b.wait(entry, "has to confirm its health")
 	default:
@@ -363,7 +362,7 @@ func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
 
 // aliveWait returns "" if a node has just answered, and otherwise asks it to.
 func (b *reboot) aliveWait(n *node) string {
-	if b.r.Forced || !n.in.Boot.AnswersProbes || n.isFresh() {
+	if b.r.Forced || n.isFresh() {
 		return ""
 	}
 	// A node that died a moment ago still counts as connected.

@@ -26,7 +26,7 @@ func newUpgrade(t *testing.T, nodes int, fields string) upgrade {
 	r := api.Rollout{ID: "upgrade", Kind: api.RolloutReboot, State: api.RolloutProgressing, Image: newImage, StartedAt: f.now, ProgressAt: f.now, Total: nodes}
 	for i := range f.nodes {
 		n := &f.nodes[i]
-		n.Boot = planner.Boot{ID: "boot", Running: oldImage, Assigned: oldImage, AnswersProbes: true}
+		n.Boot = planner.Boot{ID: "boot", Running: oldImage, Assigned: oldImage}
 		r.Nodes = append(r.Nodes, api.RolloutNode{ID: n.ID, Title: n.ID, Step: api.RebootPending, Image: newImage})
 	}
 	f.target.Rollouts = append(slices.Clone(f.target.Rollouts), r)
@@ -54,7 +54,7 @@ func (u upgrade) settle(d time.Duration) {
 // boot returns a node from its reboot.
 func (u upgrade) boot(id string, image api.ImageRef) {
 	n := u.node(id)
-	n.Policy, n.Boot = api.PolicyInService, planner.Boot{ID: n.Boot.ID + "+", Running: image, Completed: n.Boot.Completed + 1, AnswersProbes: true}
+	n.Policy, n.Boot = api.PolicyInService, planner.Boot{ID: n.Boot.ID + "+", Running: image, Completed: n.Boot.Completed + 1}
 }
 
 func (u upgrade) expect(state api.RolloutState, steps string) {

@@ -77,8 +77,6 @@ func (n *node) taskObstacle(pl *api.BlueprintPlacement) string {
 		return "its node is disconnected"
 	case n.in.Held:
 		return heldReason
-	case n.in.IgnoresTasks:
-		return "its agent is too old to run the module's commands; update muster-host"
 	case pl.Held && n.in.Policy == api.PolicyQuiesce:
 		return "it is stopped; start it with: muster node resume " + n.now.ID
 	case pl.Held:

@@ -180,9 +180,6 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	if n.State == api.NodeQuiesced {
 		return
 	}
-	if status.AgentOutdated {
-		l.add(api.AttentionAgentOutdated, node, "its health reports name no generation, so its placements do not count as available; update muster-host", "node show "+name)
-	}
 	placements := f.placements[n.ID]
 	for i := range placements {
 		p := &placements[i]

@@ -202,8 +202,6 @@ func TestAttention(t *testing.T) {
 			"agent_rolled_back|node n1|m001-id|node web01: muster-host 2.0 was rolled back on 1970-01-01 00:00:00 UTC: it crashed; install or declare another version|muster node show web01"},
 		{func(f *Fleet, _ *Records) { f.ClockStep = 2 * time.Hour },
 			"clock_stepped|control_plane ||control plane: its system clock was set and is now 2 hours ahead of the time that musterd keeps; correct the system clock, or restart musterd if it is right|muster status"},
-		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{AgentOutdated: true} },
-			"agent_outdated|node n1|m001-id|node web01: its health reports name no generation, so its placements do not count as available; update muster-host|muster node show web01"},
 		{func(f *Fleet, _ *Records) {
 			f.Nodes["n1"] = NodeFacts{DeliveryFailure: &api.DeliveryFailure{Error: "no secret"}}
 		},
