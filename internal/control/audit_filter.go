@@ -7,13 +7,13 @@ import (
 	"strings"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/events"
 	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/webhooks"
 	"muster.internal/internal/domain/audit"
 )
 
 // subjectTypes lists the types of all subjects. Webhooks do not receive refused requests.
-var subjectTypes = append(slices.Clone(events.SubjectTypes), strings.TrimSuffix(api.RefusalSubjectPrefix, "/"))
+var subjectTypes = append(slices.Clone(webhooks.SubjectTypes), strings.TrimSuffix(api.RefusalSubjectPrefix, "/"))
 
 // resolveAuditFilter replaces the names in a filter with the subject and actor that the log uses
 // for them. Whatever it does not know is a CodeInvalid problem.

@@ -10,7 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/redfish"
 	"muster.internal/internal/testbed"
@@ -238,14 +238,14 @@ func TestFenceInterruptsLongShutdown(t *testing.T) {
 
 	// Without renewals, the shutdown would be requested again, and would now succeed.
 	bmc.SetFaults(redfish.Faults{})
-	time.Sleep(nodes.BMCLeaseTerm + 5*time.Second)
+	time.Sleep(power.BMCLeaseTerm + 5*time.Second)
 	if resets := bmc.State().Resets; len(resets) > 0 {
 		t.Fatalf("the lease was lost: %v", resets)
 	}
 	lost.expungeByAPI()
 	began := time.Now()
 	f.waitForReplacement(lost, api.FencePowerOff)
-	if took := time.Since(began); took > nodes.BMCLeaseTerm {
+	if took := time.Since(began); took > power.BMCLeaseTerm {
 		t.Errorf("fencing waited %v for the shutdown", took)
 	}
 }

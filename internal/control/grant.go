@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/grants"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/planner"
@@ -121,7 +121,7 @@ func (c *Control) runGrants(ctx context.Context) {
 	dispatch := c.unlessRecovering(func(ctx context.Context) error {
 		maps.DeleteFunc(running, func(_ grantQueue, done *atomic.Bool) bool { return done.Load() })
 		due, err := c.store.GrantsDue(ctx, c.now())
-		batches := map[grantQueue][]delivery.GrantWork{}
+		batches := map[grantQueue][]grants.GrantWork{}
 		for _, w := range due {
 			if q := (grantQueue{w.Provider, w.State}); running[q] == nil {
 				batches[q] = append(batches[q], w)
@@ -143,7 +143,7 @@ func (c *Control) runGrants(ctx context.Context) {
 	}, "cannot load pending credentials (grants); will retry")
 }
 
-func (c *Control) processGrants(ctx context.Context, batch []delivery.GrantWork) {
+func (c *Control) processGrants(ctx context.Context, batch []grants.GrantWork) {
 	start := time.Now()
 	for _, w := range batch {
 		failure := c.processGrant(ctx, &w)
@@ -160,14 +160,14 @@ func (c *Control) processGrants(ctx context.Context, batch []delivery.GrantWork)
 }
 
 // processGrant makes one attempt, and updates w's attempt number and secret.
-func (c *Control) processGrant(ctx context.Context, w *delivery.GrantWork) error {
+func (c *Control) processGrant(ctx context.Context, w *grants.GrantWork) error {
 	if w.State != api.GrantPending && w.Creations == 0 {
 		return nil // muster never created the account
 	}
 	if w.Err != nil {
 		return w.Err
 	}
-	ctx, cancel := context.WithTimeout(ctx, delivery.GrantTimeout)
+	ctx, cancel := context.WithTimeout(ctx, grants.GrantTimeout)
 	defer cancel()
 	p, err := c.openProvider(w.Kind, w.URL)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/egress"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/sys/ctxtime"
@@ -179,7 +179,7 @@ func (s session) ConfirmBMC(ctx context.Context, machine string, r api.ConfirmBM
 	if err := normalizeBMC(&r); err != nil {
 		return out, err
 	}
-	v := nodes.VerifiedBMC{ConfirmBMCRequest: r}
+	v := power.VerifiedBMC{ConfirmBMCRequest: r}
 	if v.Identity, err = s.store.BMCIdentity(ctx, machine); err != nil {
 		return out, err
 	}
@@ -206,7 +206,7 @@ func (s session) ConfirmBMC(ctx context.Context, machine string, r api.ConfirmBM
 }
 
 // verifyBMC logs in to a BMC that is not stored yet, and completes v.
-func (c *Control) verifyBMC(ctx context.Context, v *nodes.VerifiedBMC) error {
+func (c *Control) verifyBMC(ctx context.Context, v *power.VerifiedBMC) error {
 	ctx, cancel := context.WithTimeout(ctx, confirmBMCTimeout)
 	defer cancel()
 	controller, err := c.dialBMC(ctx, v.ConfirmBMCRequest, bmc.Identity(v.Identity), nil)

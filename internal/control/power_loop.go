@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/bmc"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/sys/metrics"
 )
@@ -34,12 +34,12 @@ func (c *Control) runPower(ctx context.Context) {
 // A heldLease is a lease that is renewed while it is in use. Each renewal replaces it.
 type heldLease struct {
 	mu      sync.Mutex
-	current nodes.BMCLease
+	current power.BMCLease
 }
 
 // renewBMCLease renews h until ctx ends. If it cannot, it calls onLost before the lease expires.
 func (c *Control) renewBMCLease(ctx context.Context, h *heldLease, onLost func()) {
-	const interval, safeTerm = nodes.BMCLeaseTerm / 4, nodes.BMCLeaseTerm * 3 / 4
+	const interval, safeTerm = power.BMCLeaseTerm / 4, power.BMCLeaseTerm * 3 / 4
 	expiry := time.AfterFunc(safeTerm, onLost)
 	defer expiry.Stop()
 	for ctxtime.Sleep(ctx, interval) == nil {
@@ -59,7 +59,7 @@ func (c *Control) renewBMCLease(ctx context.Context, h *heldLease, onLost func()
 }
 
 // useBMCLease makes the calls of l, renewing it meanwhile, and saves their result.
-func (c *Control) useBMCLease(ctx context.Context, l nodes.BMCLease) {
+func (c *Control) useBMCLease(ctx context.Context, l power.BMCLease) {
 	h := &heldLease{current: l}
 	callCtx, stop := context.WithCancel(ctx)
 	var renewal sync.WaitGroup
@@ -86,16 +86,16 @@ func (c *Control) useBMCLease(ctx context.Context, l nodes.BMCLease) {
 }
 
 // callBMC carries out the lease's operation, if it has one, and then reads the power state.
-func (c *Control) callBMC(ctx context.Context, l nodes.BMCLease, h *heldLease) (nodes.PowerObservation, error) {
-	timeout := nodes.PowerPollTimeout
+func (c *Control) callBMC(ctx context.Context, l power.BMCLease, h *heldLease) (power.PowerObservation, error) {
+	timeout := power.PowerPollTimeout
 	if l.Run != nil {
-		timeout = nodes.PowerActionTimeout
+		timeout = power.PowerActionTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	controller, err := c.connectBMC(ctx, l.BMC, l.LegacyBoot)
 	if err != nil {
-		return nodes.PowerObservation{State: api.PowerUnknown, At: c.now()}, err
+		return power.PowerObservation{State: api.PowerUnknown, At: c.now()}, err
 	}
 	defer controller.Close()
 	if l.Run == nil {
@@ -107,13 +107,13 @@ func (c *Control) callBMC(ctx context.Context, l nodes.BMCLease, h *heldLease) (
 }
 
 // observePower takes the time first, so that the evidence is never older than it claims.
-func (c *Control) observePower(ctx context.Context, controller bmc.Controller) (seen nodes.PowerObservation, err error) {
+func (c *Control) observePower(ctx context.Context, controller bmc.Controller) (seen power.PowerObservation, err error) {
 	seen.At = c.now()
 	seen.State, err = controller.Power(ctx)
 	return seen, err
 }
 
-func (c *Control) runPowerAction(ctx context.Context, controller bmc.Controller, l nodes.BMCLease, h *heldLease) error {
+func (c *Control) runPowerAction(ctx context.Context, controller bmc.Controller, l power.BMCLease, h *heldLease) error {
 	switch action := l.Run.Action; action {
 	case api.PowerActionOn:
 		return controller.SetPower(ctx, api.PowerOn)
@@ -134,13 +134,13 @@ func (c *Control) runPowerAction(ctx context.Context, controller bmc.Controller,
 // cyclePower powers the machine off and on. In between it checks that the cycle is still
 // allowed, because the machine may have been expunged meanwhile. It does not use the protocols'
 // own cycle commands: several vendors lack them, and their off phase can pass between two readings.
-func (c *Control) cyclePower(ctx context.Context, controller bmc.Controller, l nodes.BMCLease, h *heldLease) error {
+func (c *Control) cyclePower(ctx context.Context, controller bmc.Controller, l power.BMCLease, h *heldLease) error {
 	if l.Run.OffAt.IsZero() {
 		if err := controller.SetPower(ctx, api.PowerOff); err != nil {
 			return err
 		}
 		h.mu.Lock()
-		proceed, err := c.store.SaveCycleOff(ctx, c.now(), h.current, nodes.PowerObservation{State: api.PowerOff, At: c.now()})
+		proceed, err := c.store.SaveCycleOff(ctx, c.now(), h.current, power.PowerObservation{State: api.PowerOff, At: c.now()})
 		h.mu.Unlock()
 		if err != nil {
 			return fmt.Errorf("the machine was left off, because its state could not be saved: %w; run muster power on %s", err, l.MachineID())

@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/bmc"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -80,7 +80,7 @@ func (s session) OpenSerialConsole(ctx context.Context, machine string, r api.Se
 	return context.Cause(relay)
 }
 
-func serialProblem(serial nodes.SerialSession, err error) error {
+func serialProblem(serial power.SerialSession, err error) error {
 	return api.Problemf(api.CodeConflict, "cannot use the console of machine %s: %s", serial.BMC.Name(), describeBMCError(err))
 }
 
@@ -126,7 +126,7 @@ func sendSerialOutput(ctx context.Context, id string, output <-chan []byte, f fu
 }
 
 // relaySerialInput types a session's input until the session must end.
-func (c *Control) relaySerialInput(ctx context.Context, serial nodes.SerialSession, opened time.Time, console io.Writer) error {
+func (c *Control) relaySerialInput(ctx context.Context, serial power.SerialSession, opened time.Time, console io.Writer) error {
 	updates, leave, err := c.watcher.subscribe(ctx, serialSubject(serial.ID))
 	if err != nil {
 		return err

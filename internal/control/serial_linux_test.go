@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/sim/ipmisim"
 )
 
@@ -102,7 +102,7 @@ func TestSerialConsole(t *testing.T) {
 		for _, e := range page.Items {
 			counts[e.Action]++
 		}
-		if counts[nodes.ActionOpenConsole] != 4 || counts[nodes.ActionCloseConsole] != 4 {
+		if counts[power.ActionOpenConsole] != 4 || counts[power.ActionCloseConsole] != 4 {
 			p.Errorf("audit entries: %v", counts)
 		}
 	})

@@ -5,7 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/egress"
-	"muster.internal/internal/control/events"
+	"muster.internal/internal/control/webhooks"
 )
 
 func (s session) Webhooks(ctx context.Context) ([]api.Webhook, error) { return s.store.Webhooks(ctx) }
@@ -20,7 +20,7 @@ func (s session) AddWebhook(ctx context.Context, r api.AddWebhookRequest) (api.C
 	if err := r.Validate(); err != nil {
 		return api.CreatedWebhook{}, err
 	}
-	if err := events.CheckKinds(r.Kinds); err != nil {
+	if err := webhooks.CheckKinds(r.Kinds); err != nil {
 		return api.CreatedWebhook{}, err
 	}
 	u, err := egress.ParseURL(r.URL)

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/events"
+	"muster.internal/internal/control/webhooks"
 )
 
 // runWebhooks delivers events until ctx is done. Each webhook with work gets a goroutine
@@ -64,14 +64,14 @@ func (c *Control) deliverEvents(ctx context.Context, name string) error {
 			c.log.Warn("cannot deliver an event to a webhook", "webhook", name, "delivery", a.Delivery.Number, "attempt", a.Delivery.Attempts+1, "error", failure)
 		}
 		c.metrics.webhookAttempts.WithLabelValues(result).Inc()
-		if err := c.store.RecordWebhookResult(ctx, c.now(), a, events.Result{Status: status, Duration: time.Since(start), Err: failure}); err != nil {
+		if err := c.store.RecordWebhookResult(ctx, c.now(), a, webhooks.Result{Status: status, Duration: time.Since(start), Err: failure}); err != nil {
 			return err
 		}
 	}
 }
 
 // sendEvent makes one attempt and returns the HTTP status, if there was a response.
-func (c *Control) sendEvent(ctx context.Context, a *events.Attempt) (int, error) {
+func (c *Control) sendEvent(ctx context.Context, a *webhooks.Attempt) (int, error) {
 	if a.Delivery.Payload == nil {
 		return 0, fmt.Errorf("event %d has been archived; read it with muster audit export", a.Delivery.EventID)
 	}

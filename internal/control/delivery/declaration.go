@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/grants"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 )
@@ -190,7 +191,7 @@ func findDueErasures(from db.Querier, nodeID string) (due []api.ErasureRequest, 
 func (s *Service) findDeliverable(from db.Querier, nodeID string) (resource.Declaration, error) {
 	d, err := s.FindDeclaration(from, nodeID)
 	if err == nil {
-		err = s.addGrants(from, nodeID, &d.Declaration)
+		err = (&grants.Service{Store: s.Store}).AddGrants(from, nodeID, &d.Declaration)
 	}
 	if err == nil {
 		err = s.addSecrets(from, &d.Declaration)

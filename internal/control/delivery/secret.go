@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/grants"
 	"muster.internal/internal/control/store"
 )
 
@@ -116,7 +117,7 @@ func (s *Service) deliverSecret(t *store.Tx, nodeID string, x api.Secret) error 
 		if v, err := s.openSecret(t, use); err != nil {
 			return err
 		} else if v.Version == x.Version {
-			return redeclareNode(t, nodeID)
+			return grants.RedeclareNode(t, nodeID)
 		}
 	}
 	return nil

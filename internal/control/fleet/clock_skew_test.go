@@ -7,7 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/grants"
 	"muster.internal/internal/control/planning"
 )
 
@@ -40,10 +40,10 @@ func TestRetriesAreDueAfterClockCorrection(t *testing.T) {
 
 		must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider))
 		must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, nodes[0], api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
-		if err := s.RecordGrantResult(ctx, ahead, must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, ahead))[0], errors.New("no answer")); err != nil {
+		if err := s.RecordGrantResult(ctx, ahead, must[[]grants.GrantWork](t)(s.GrantsDue(ctx, ahead))[0], errors.New("no answer")); err != nil {
 			t.Fatal(err)
 		}
-		if due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, startTime)); len(due) != 1 {
+		if due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, startTime)); len(due) != 1 {
 			t.Error("the grant is not due")
 		}
 

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/erasure"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/control/registration"
@@ -43,7 +44,7 @@ func (s *Fleet) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		{overdueSetupsQuery, now, &done.Setups, registration.ExpireSetup},
 		{overdueCodesQuery, now, &done.Codes, registration.ExpireClaimCode},
 		{overdueKeysQuery, now.Add(-lifecycle.ClaimDeadline), &done.Keys, registration.ExpireUndeliveredKey},
-		{nodes.OverdueErasuresQuery, now, &done.Erasures, nodes.ExpireErasure},
+		{erasure.OverdueErasuresQuery, now, &done.Erasures, erasure.ExpireErasure},
 		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
 		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},
 		{overdueProbesQuery, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},

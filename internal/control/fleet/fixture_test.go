@@ -19,7 +19,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/delivery"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -236,7 +236,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 	exerciseLink(t, s, node)
 	confirmTestBMC(t, s, machineNo(1).uuid)
-	if err := s.PutSerialInput(ctx, startTime, ada, must[nodes.SerialSession](t)(s.OpenSerialSession(ctx, startTime, ada, machineNo(1).uuid, api.SerialConsoleRequest{})).ID, api.SerialInput{Data: []byte("root\r")}); err != nil {
+	if err := s.PutSerialInput(ctx, startTime, ada, must[power.SerialSession](t)(s.OpenSerialSession(ctx, startTime, ada, machineNo(1).uuid, api.SerialConsoleRequest{})).ID, api.SerialInput{Data: []byte("root\r")}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SaveHardware(ctx, startTime, api.Caller{NodeID: node}, hardwareWith(machineNo(1), poolDisks(machineNo(1))...)); err != nil {

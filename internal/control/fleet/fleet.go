@@ -12,14 +12,19 @@ import (
 
 	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/delivery"
-	"muster.internal/internal/control/events"
+	"muster.internal/internal/control/erasure"
+	"muster.internal/internal/control/grants"
+	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/images"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
 )
 
 // The aliases give the embedded services distinct field names.
@@ -31,8 +36,13 @@ type (
 	deliveryService     = delivery.Service
 	planningService     = planning.Service
 	quorumsService      = quorums.Service
-	webhookService      = events.Service
+	webhookService      = webhooks.Service
 	recoveryService     = recovery.Service
+	erasureService      = erasure.Service
+	powerService        = power.Service
+	hardwareService     = hardware.Service
+	grantsService       = grants.Service
+	imagesService       = images.Service
 )
 
 // A Fleet provides the operations of every service. It is safe for concurrent use.
@@ -47,6 +57,11 @@ type Fleet struct {
 	*quorumsService
 	*webhookService
 	*recoveryService
+	*erasureService
+	*powerService
+	*hardwareService
+	*grantsService
+	*imagesService
 }
 
 // Open opens the store, creating and migrating it as needed, and returns the
@@ -65,10 +80,15 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 		deliveryService:     &delivery.Service{Store: s},
 		planningService:     &planning.Service{Store: s},
 		quorumsService:      &quorums.Service{Store: s},
-		webhookService:      &events.Service{Store: s},
+		webhookService:      &webhooks.Service{Store: s},
+		erasureService:      &erasure.Service{Store: s},
+		powerService:        &power.Service{Store: s},
+		hardwareService:     &hardware.Service{Store: s},
+		grantsService:       &grants.Service{Store: s},
+		imagesService:       &images.Service{Store: s},
 		recoveryService: &recovery.Service{Store: s, Owners: recovery.Owners{
-			RemoveWebhook: events.Remove, RestrictBootPolicy: netboot.RestrictBootPolicy, ClearRootPassword: netboot.DeleteRootPassword,
-			RemoveProviderRoles: delivery.RemoveProviderRoles, RevokeModuleAccess: planning.RevokeModuleAccess,
+			RemoveWebhook: webhooks.Remove, RestrictBootPolicy: netboot.RestrictBootPolicy, ClearRootPassword: netboot.DeleteRootPassword,
+			RemoveProviderRoles: grants.RemoveProviderRoles, RevokeModuleAccess: planning.RevokeModuleAccess,
 		}},
 	}
 	return f, nil

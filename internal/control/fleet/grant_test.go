@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/grants"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -53,12 +53,12 @@ func TestGrants(t *testing.T) {
 		now := startTime
 		for i, pause := range []time.Duration{0, 2 * time.Second, 4 * time.Second, 8 * time.Second} {
 			if pause > 0 {
-				if due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now.Add(pause-time.Microsecond))); len(due) != 0 {
+				if due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now.Add(pause-time.Microsecond))); len(due) != 0 {
 					t.Fatalf("attempt %d is due too early", i)
 				}
 			}
 			now = now.Add(pause)
-			due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
+			due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now))
 			if len(due) != 1 || due[0].URL != appProvider.URL || len(due[0].Secret) != 39 || due[0].Attempts != i {
 				t.Fatalf("attempt %d: %+v", i, due)
 			}
@@ -71,13 +71,13 @@ func TestGrants(t *testing.T) {
 			t.Errorf("%+v", all)
 		}
 		now = now.Add(time.Hour)
-		due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
+		due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now))
 		for range 2 { // another replica reports the same result
 			if err := s.RecordGrantResult(ctx, now, due[0], nil); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now)); len(due) != 0 {
+		if due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now)); len(due) != 0 {
 			t.Errorf("still due: %+v", due)
 		}
 
@@ -88,7 +88,7 @@ func TestGrants(t *testing.T) {
 		if err := s.RevokeIneligibleGrants(ctx, now); err != nil {
 			t.Fatal(err)
 		}
-		due = must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
+		due = must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now))
 		if len(due) != 1 || due[0].State != api.GrantRevoking || due[0].Name != g.Name {
 			t.Fatalf("%+v", due)
 		}
@@ -122,7 +122,7 @@ func TestPendingGrantNeedsOfferedRole(t *testing.T) {
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider))
 		must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
-		work := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, startTime))[0]
+		work := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, startTime))[0]
 		if err := s.CheckGrantPending(ctx, work); err != nil {
 			t.Fatal(err)
 		}
@@ -144,10 +144,10 @@ func TestSlowCreationOfGrant(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		due := func(after time.Duration, want int) (w delivery.GrantWork) {
+		due := func(after time.Duration, want int) (w grants.GrantWork) {
 			t.Helper()
 			now = now.Add(after)
-			all := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
+			all := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now))
 			if len(all) != want {
 				t.Fatalf("due: %+v, want %d", all, want)
 			}
@@ -161,7 +161,7 @@ func TestSlowCreationOfGrant(t *testing.T) {
 		slow, simultaneous := due(0, 1), due(0, 1)
 		ok(s.BeginGrantCreation(ctx, now, &slow))
 		wantCode(t, s.BeginGrantCreation(ctx, now, &simultaneous), api.CodeConflict)
-		due(delivery.GrantTimeout-time.Second, 0)
+		due(grants.GrantTimeout-time.Second, 0)
 		later := due(time.Second, 1)
 		ok(s.BeginGrantCreation(ctx, now, &later))
 		wantCode(t, s.CheckGrantPending(ctx, slow), api.CodeConflict)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -276,7 +276,7 @@ func TestDiskMissingAndReinserted(t *testing.T) {
 		if d := g.diskBySerial(0, "X1"); d.MissingSince != nil || d.ID != first.ID || d.Policy != first.Policy || d.State != first.State {
 			t.Errorf("put back: %+v", d)
 		}
-		if got := g.events(first.ID); !slices.Equal(got, []string{"adopt_disk", nodes.ActionDiskMissing, nodes.ActionDiskReturned}) {
+		if got := g.events(first.ID); !slices.Equal(got, []string{"adopt_disk", hardware.ActionDiskMissing, hardware.ActionDiskReturned}) {
 			t.Errorf("events: %q", got)
 		}
 		g.reportDisks(0, diskInSlot("sdz", "X1"))

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -64,7 +64,7 @@ func TestExpungedMachineIsNotPoweredOnForStaleBooter(t *testing.T) {
 
 	// The node's old software must not get a key by ignoring a shutdown.
 	mustSucceed(t, g.requestPower(api.PowerActionShutdown))
-	mustSucceed(t, s.ReleaseBMC(t.Context(), g.now, leaseBMCs(t, s, g.now, 1)[0], nodes.PowerObservation{State: api.PowerOn, At: g.now}, "it is still on"))
+	mustSucceed(t, s.ReleaseBMC(t.Context(), g.now, leaseBMCs(t, s, g.now, 1)[0], power.PowerObservation{State: api.PowerOn, At: g.now}, "it is still on"))
 	wantErrorText(t, g.registerKey(g.mac, "old software"), "until its BMC has restarted it")
 
 	s.RecordBooterPosition(g.now, "b1", must[int64](t)(s.ChangeHead(t.Context())))

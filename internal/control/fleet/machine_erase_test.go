@@ -8,7 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -105,7 +105,7 @@ func (g *machineErasureFixture) wantPower(want api.PowerAction, after api.PowerS
 	if l.Run == nil && want != "" || l.Run != nil && l.Run.Action != want {
 		g.t.Fatalf("the BMC's operation is %+v, want %q", l.Run, want)
 	}
-	mustSucceed(g.t, g.s.ReleaseBMC(ctx, g.now, l, nodes.PowerObservation{State: after, At: g.now}, ""))
+	mustSucceed(g.t, g.s.ReleaseBMC(ctx, g.now, l, power.PowerObservation{State: after, At: g.now}, ""))
 }
 
 func TestMachineErasureApproval(t *testing.T) {
@@ -217,7 +217,7 @@ func TestMachineErasureAndFencingShareThePower(t *testing.T) {
 	g.wantAll(api.ErasureErased, "", false)
 	g.wantPower(api.PowerActionOff, api.PowerOff)
 	g.wantPower("", api.PowerOff)
-	if strings.Contains(dumpDB(t, rawDB(t, s)), nodes.ActionExpungedSeenOn) {
+	if strings.Contains(dumpDB(t, rawDB(t, s)), power.ActionExpungedSeenOn) {
 		t.Error("the erasure was recorded as a return of the machine")
 	}
 }

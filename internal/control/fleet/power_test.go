@@ -7,7 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -17,10 +17,10 @@ const testBMCPassword = "planted-bmc-password"
 
 func confirmTestBMC(t testing.TB, s *Fleet, machine string) {
 	t.Helper()
-	must[api.MachinePower](t)(s.ConfirmBMC(t.Context(), startTime, ada, machine, nodes.VerifiedBMC{
+	must[api.MachinePower](t)(s.ConfirmBMC(t.Context(), startTime, ada, machine, power.VerifiedBMC{
 		ConfirmBMCRequest: api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: "192.0.2.9", Username: "root", Password: testBMCPassword},
-		Identity:          must[nodes.BMCIdentity](t)(s.BMCIdentity(t.Context(), machine)),
-		PowerObservation:  nodes.PowerObservation{State: api.PowerOn, At: startTime}}))
+		Identity:          must[power.BMCIdentity](t)(s.BMCIdentity(t.Context(), machine)),
+		PowerObservation:  power.PowerObservation{State: api.PowerOn, At: startTime}}))
 }
 
 // poweredNode sets up machine n with a BMC, and returns its UUID and node ID.
@@ -46,9 +46,9 @@ func requestPower(t testing.TB, s *Fleet, r api.PowerRequest) error {
 	return errorOf(s.RequestPower(t.Context(), startTime, ada, r, nil, func([]string) []api.Impact { return nil }))
 }
 
-func leaseBMCs(t testing.TB, s *Fleet, now time.Time, want int) []nodes.BMCLease {
+func leaseBMCs(t testing.TB, s *Fleet, now time.Time, want int) []power.BMCLease {
 	t.Helper()
-	leases := must[[]nodes.BMCLease](t)(s.LeaseBMCs(t.Context(), now, func(*api.Node) {}))
+	leases := must[[]power.BMCLease](t)(s.LeaseBMCs(t.Context(), now, func(*api.Node) {}))
 	if len(leases) != want {
 		t.Fatalf("%v after the start: %d leases, want %d", now.Sub(startTime), len(leases), want)
 	}
@@ -130,8 +130,8 @@ func TestPowerPollsAreExclusiveAndBackOff(t *testing.T) {
 			now = now.Add(minutes * time.Minute)
 			leaseBMCs(t, s, now.Add(-time.Second), 0)
 			l := leaseBMCs(t, s, now, 1)[0]
-			leaseBMCs(t, s, now.Add(nodes.BMCLeaseTerm-time.Second), 0)
-			mustSucceed(t, s.ReleaseBMC(ctx, now, l, nodes.PowerObservation{State: api.PowerUnknown, At: now}, "no answer"))
+			leaseBMCs(t, s, now.Add(power.BMCLeaseTerm-time.Second), 0)
+			mustSucceed(t, s.ReleaseBMC(ctx, now, l, power.PowerObservation{State: api.PowerUnknown, At: now}, "no answer"))
 		}
 		if got := len(must[[]api.AuditEntry](t)(s.AuditAfter(ctx, 0, "", 1000))); got != entries {
 			t.Errorf("polls wrote %d audit entries", got-entries)
@@ -141,7 +141,7 @@ func TestPowerPollsAreExclusiveAndBackOff(t *testing.T) {
 		lost := leaseBMCs(t, s, now.Add(time.Hour), 1)[0]
 		now = now.Add(2 * time.Hour)
 		leaseBMCs(t, s, now, 1)
-		mustSucceed(t, s.ReleaseBMC(ctx, now, lost, nodes.PowerObservation{State: api.PowerOff, At: now}, ""))
+		mustSucceed(t, s.ReleaseBMC(ctx, now, lost, power.PowerObservation{State: api.PowerOff, At: now}, ""))
 		if storedBMC(t, s, uuid).OffSince(startTime, now) {
 			t.Error("an expired lease produced evidence")
 		}
@@ -153,7 +153,7 @@ func TestPowerOffInterruptsCycle(t *testing.T) {
 	setUpSite(t, s)
 	uuid, _ := poweredNode(t, s, 1)
 	mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionCycle, Force: true}))
-	cycle, off := leaseBMCs(t, s, startTime, 1)[0], nodes.PowerObservation{State: api.PowerOff, At: startTime}
+	cycle, off := leaseBMCs(t, s, startTime, 1)[0], power.PowerObservation{State: api.PowerOff, At: startTime}
 	if !must[bool](t)(s.SaveCycleOff(ctx, startTime, cycle, off)) || storedBMC(t, s, uuid).OffSince(startTime, startTime) {
 		t.Fatal("a cycle must go on, and its pause must not count as off")
 	}
@@ -168,7 +168,7 @@ func TestPowerOffInterruptsCycle(t *testing.T) {
 	if storedBMC(t, s, uuid).OffSince(startTime, startTime) {
 		t.Error("the machine counts as off while the cycle's replica may still switch it on")
 	}
-	mustSucceed(t, s.ReleaseBMC(ctx, startTime, cycle, nodes.PowerObservation{State: api.PowerOn, At: startTime}, ""))
+	mustSucceed(t, s.ReleaseBMC(ctx, startTime, cycle, power.PowerObservation{State: api.PowerOn, At: startTime}, ""))
 	mustSucceed(t, s.ReleaseBMC(ctx, startTime, leaseBMCs(t, s, startTime, 1)[0], off, ""))
 	b := storedBMC(t, s, uuid)
 	if !b.OffSince(startTime, startTime) || b.OffSince(startTime.Add(time.Second), startTime.Add(time.Second)) || b.OffSince(startTime, startTime.Add(time.Hour)) {
@@ -182,7 +182,7 @@ func TestLateCycleIsNotLeftOff(t *testing.T) {
 	uuid, _ := poweredNode(t, s, 1)
 	mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionCycle, Force: true}))
 	deadline := startTime.Add(10 * time.Minute)
-	cycle, off := leaseBMCs(t, s, deadline, 1)[0], nodes.PowerObservation{State: api.PowerOff, At: deadline.Add(time.Second)}
+	cycle, off := leaseBMCs(t, s, deadline, 1)[0], power.PowerObservation{State: api.PowerOff, At: deadline.Add(time.Second)}
 	if !must[bool](t)(s.SaveCycleOff(ctx, off.At, cycle, off)) {
 		t.Fatal("a cycle that started in time leaves its machine off")
 	}
@@ -395,7 +395,7 @@ func TestRequestedPollsSpareTheBMC(t *testing.T) {
 	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
 	setUpSite(t, s)
 	uuid, _ := poweredNode(t, s, 1)
-	request := func(now time.Time, want int) []nodes.BMCLease {
+	request := func(now time.Time, want int) []power.BMCLease {
 		t.Helper()
 		if got := must[bool](t)(s.RequestPowerPoll(ctx, now, uuid)); got != (want == 1) {
 			t.Errorf("requested is %v", got)
@@ -404,7 +404,7 @@ func TestRequestedPollsSpareTheBMC(t *testing.T) {
 	}
 	request(startTime.Add(time.Second), 0)
 	now := startTime.Add(10 * time.Second)
-	mustSucceed(t, s.ReleaseBMC(ctx, now, request(now, 1)[0], nodes.PowerObservation{State: api.PowerUnknown, At: now}, "wrong password"))
+	mustSucceed(t, s.ReleaseBMC(ctx, now, request(now, 1)[0], power.PowerObservation{State: api.PowerUnknown, At: now}, "wrong password"))
 	request(now.Add(30*time.Second), 0)
 }
 
@@ -414,8 +414,8 @@ func TestImpostorDoesNotInheritBMC(t *testing.T) {
 	for n, reported := range map[int]string{1: api.SwapUUID(machineNo(1).uuid), 2: machineNo(9).uuid} {
 		m := machineNo(n)
 		mustImport(t, s, api.ExpectedRow{Serial: m.serial, Hostname: strings.ToLower(m.serial)})
-		must[api.MachinePower](t)(s.ConfirmBMC(ctx, startTime, ada, expectedByHostname(t, s, strings.ToLower(m.serial)).ID, nodes.VerifiedBMC{
-			ConfirmBMCRequest: api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: "192.0.2.9"}, Identity: nodes.BMCIdentity{Serial: m.serial}, ReportedUUID: reported}))
+		must[api.MachinePower](t)(s.ConfirmBMC(ctx, startTime, ada, expectedByHostname(t, s, strings.ToLower(m.serial)).ID, power.VerifiedBMC{
+			ConfirmBMCRequest: api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: "192.0.2.9"}, Identity: power.BMCIdentity{Serial: m.serial}, ReportedUUID: reported}))
 		setUpNode(t, s, m, startTime)
 		if got := storedBMC(t, s, m.uuid) != nil; got != (n == 1) {
 			t.Errorf("machine %s has the BMC that reported %s: %v", m.uuid, reported, got)

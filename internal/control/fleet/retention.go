@@ -10,10 +10,10 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/events"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -75,7 +75,7 @@ var retentionRules = []retentionRule{
 	{"api_keys", "Until revoked, or " + days(historyRetention) + " after they expire."},
 	{"tokens", "Until they expire."},
 	{"idempotency_keys", fmt.Sprintf("For 24 hours, and at most %d per caller.", store.MaxIdempotencyKeys)},
-	{"webhook_deliveries", fmt.Sprintf("For %s after the last attempt. At most %d delivered and about %d pending ones per webhook.", days(events.Retention), events.MaxDelivered, api.WebhookQueueLimit)},
+	{"webhook_deliveries", fmt.Sprintf("For %s after the last attempt. At most %d delivered and about %d pending ones per webhook.", days(webhooks.Retention), webhooks.MaxDelivered, api.WebhookQueueLimit)},
 	{"booters expected_machines expected_evidence firmware_minimums images operators packages providers secrets shared_identities webhooks", "Configuration; kept until an operator removes it."},
 	{"booter_keys", "Until the key is revoked or the booter is removed. At most 256 rows for each key."},
 }

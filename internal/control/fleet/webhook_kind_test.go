@@ -16,9 +16,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/events"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
 )
 
 // inspectSources visits the syntax of the files that match the patterns, except tests.
@@ -104,8 +104,8 @@ func TestSubjectTypesMatchAuditCalls(t *testing.T) {
 			})
 		}
 	}
-	if diff := cmp.Diff(events.SubjectTypes, slices.Sorted(maps.Keys(found))); diff != "" {
-		t.Errorf("update events.SubjectTypes (-listed +audited):\n%s", diff)
+	if diff := cmp.Diff(webhooks.SubjectTypes, slices.Sorted(maps.Keys(found))); diff != "" {
+		t.Errorf("update webhooks.SubjectTypes (-listed +audited):\n%s", diff)
 	}
 }
 
@@ -113,7 +113,7 @@ func TestSubjectTypesMatchAuditCalls(t *testing.T) {
 func TestWebhookHowToListsKinds(t *testing.T) {
 	t.Parallel()
 	page := string(must[[]byte](t)(os.ReadFile("../../../docs/how-to/send-events-to-a-webhook.md")))
-	for _, subjectType := range events.SubjectTypes {
+	for _, subjectType := range webhooks.SubjectTypes {
 		if !strings.Contains(page, "`"+subjectType+"`") {
 			t.Errorf("the page lacks the subject type %s", subjectType)
 		}
@@ -129,7 +129,7 @@ func TestWebhookHowToListsKinds(t *testing.T) {
 		t.Fatalf("found only %d kinds", len(kinds))
 	}
 	for _, k := range kinds {
-		if !slices.Contains(events.SubjectTypes, k[1]) || !slices.Contains(actions, k[2]) {
+		if !slices.Contains(webhooks.SubjectTypes, k[1]) || !slices.Contains(actions, k[2]) {
 			t.Errorf("the page lists %s.%s, which does not exist", k[1], k[2])
 		}
 	}

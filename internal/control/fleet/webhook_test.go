@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/events"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
 )
 
 // A webhookTest drives the schedule of one webhook, with a clock of its own.
@@ -19,7 +19,7 @@ type webhookTest struct {
 	now time.Time
 }
 
-var rejected = events.Result{Status: 500, Duration: 7 * time.Millisecond, Err: errors.New("example.net returned 500")}
+var rejected = webhooks.Result{Status: 500, Duration: 7 * time.Millisecond, Err: errors.New("example.net returned 500")}
 
 func newWebhookTest(t *testing.T, s *Fleet, kinds ...string) *webhookTest {
 	must[api.CreatedWebhook](t)(s.AddWebhook(t.Context(), startTime, ada, api.AddWebhookRequest{Name: "w", URL: "https://example.net/", Kinds: kinds}))
@@ -44,12 +44,12 @@ func (w *webhookTest) emit(subject string, n int) {
 	w.ok(w.s.QueueWebhookEvents(w.Context(), w.now, "w"))
 }
 
-func (w *webhookTest) lease() *events.Attempt {
-	return must[*events.Attempt](w)(w.s.LeaseWebhook(w.Context(), w.now, "w"))
+func (w *webhookTest) lease() *webhooks.Attempt {
+	return must[*webhooks.Attempt](w)(w.s.LeaseWebhook(w.Context(), w.now, "w"))
 }
 
 // attempt advances the clock and records r for the due delivery. It returns its number, or 0.
-func (w *webhookTest) attempt(after time.Duration, r events.Result) int64 {
+func (w *webhookTest) attempt(after time.Duration, r webhooks.Result) int64 {
 	w.now = w.now.Add(after)
 	a := w.lease()
 	if a == nil {
@@ -100,7 +100,7 @@ func TestWebhookRetriesThenFails(t *testing.T) {
 		}
 
 		must[api.WebhookDelivery](t)(s.RedeliverWebhook(t.Context(), w.now, ada, "w", 1))
-		w.attempt(0, events.Result{Status: 200})
+		w.attempt(0, webhooks.Result{Status: 200})
 		if d, h := w.delivery(1), w.state(); d.State != api.DeliveryDelivered || d.MessageID != first.MessageID || d.Error != "" || h.Failures != 0 || h.Failed != 0 {
 			t.Errorf("after redelivery: %+v, %+v", d, h)
 		}
@@ -112,7 +112,7 @@ func TestRejectedEventDoesNotBlockLaterOnes(t *testing.T) {
 		w := newWebhookTest(t, s, "node")
 		w.emit("disk", 2) // not subscribed
 		w.emit("node", 3)
-		var accepted events.Result
+		var accepted webhooks.Result
 		got := []int64{w.attempt(0, rejected), w.attempt(0, accepted), w.attempt(time.Second, accepted), w.attempt(0, accepted), w.attempt(0, accepted), w.attempt(4*time.Second, rejected)}
 		if want := []int64{1, 0, 2, 3, 0, 1}; !slices.Equal(got, want) {
 			t.Errorf("attempted %v, want %v", got, want)
@@ -121,16 +121,16 @@ func TestRejectedEventDoesNotBlockLaterOnes(t *testing.T) {
 			t.Errorf("listed %v, of which %v are pending", all, pending)
 		}
 
-		w.ok(s.PurgeWebhookDeliveries(t.Context(), startTime.Add(events.Retention)))
+		w.ok(s.PurgeWebhookDeliveries(t.Context(), startTime.Add(webhooks.Retention)))
 		if n := len(w.numbers("")); n != 3 {
 			t.Errorf("%d deliveries remain within their retention, want 3", n)
 		}
-		execSQL(t, s, fmt.Sprint("UPDATE webhooks SET last_number = ", events.MaxDelivered+2))
+		execSQL(t, s, fmt.Sprint("UPDATE webhooks SET last_number = ", webhooks.MaxDelivered+2))
 		w.ok(s.PurgeWebhookDeliveries(t.Context(), w.now))
 		if got := w.numbers(""); !slices.Equal(got, []int64{3, 1}) {
 			t.Errorf("%v remain beyond the count limit, want 3 and the pending 1", got)
 		}
-		w.ok(s.PurgeWebhookDeliveries(t.Context(), w.now.Add(events.Retention+time.Second)))
+		w.ok(s.PurgeWebhookDeliveries(t.Context(), w.now.Add(webhooks.Retention+time.Second)))
 		if got := w.numbers(""); !slices.Equal(got, []int64{1}) {
 			t.Errorf("%v remain after their retention, want the pending 1", got)
 		}
@@ -143,7 +143,7 @@ func TestWebhookLeaseIsRenewed(t *testing.T) {
 		w.emit("node", 1)
 		slow := w.lease()
 		for range 5 {
-			w.now = w.now.Add(events.Lease / 2)
+			w.now = w.now.Add(webhooks.Lease / 2)
 			if w.lease() != nil || !must[bool](t)(s.RenewWebhookLease(t.Context(), w.now, slow)) {
 				t.Fatal("a lease was lost although it was renewed")
 			}
@@ -161,10 +161,10 @@ func TestWebhookLease(t *testing.T) {
 		w.emit("node", 2)
 		stalled := w.lease()
 		must[api.WebhookDelivery](t)(s.RedeliverWebhook(t.Context(), w.now, ada, "w", 2))
-		if n := w.attempt(events.Lease-time.Second, events.Result{}); n != 0 {
+		if n := w.attempt(webhooks.Lease-time.Second, webhooks.Result{}); n != 0 {
 			t.Fatalf("delivery %d was leased while another was being sent", n)
 		}
-		if n := w.attempt(time.Second, events.Result{}); n != 1 {
+		if n := w.attempt(time.Second, webhooks.Result{}); n != 1 {
 			t.Fatalf("delivery %d was leased after the lease expired, want 1", n)
 		}
 		w.ok(s.RecordWebhookResult(t.Context(), w.now, stalled, rejected))
@@ -173,8 +173,8 @@ func TestWebhookLease(t *testing.T) {
 		}
 
 		// A lease taken by a clock that was a day ahead does not stop deliveries for a day.
-		must[*events.Attempt](t)(s.LeaseWebhook(t.Context(), w.now.Add(24*time.Hour), "w"))
-		if n := w.attempt(0, events.Result{}); n != 2 {
+		must[*webhooks.Attempt](t)(s.LeaseWebhook(t.Context(), w.now.Add(24*time.Hour), "w"))
+		if n := w.attempt(0, webhooks.Result{}); n != 2 {
 			t.Errorf("delivery %d was leased, want 2", n)
 		}
 	})
@@ -191,7 +191,7 @@ func TestFullWebhookQueueSkipsNoEvent(t *testing.T) {
 		if n := w.attempt(0, rejected); n != test.Number || w.delivery(n).State != api.DeliveryFailed || w.state().Failed != 0 {
 			t.Errorf("delivery %d went before the test, or the test was not attempted exactly once", n)
 		}
-		w.attempt(time.Second, events.Result{})
+		w.attempt(time.Second, webhooks.Result{})
 		w.emit("node", 0)
 		if got := w.state().Pending; got != api.WebhookQueueLimit+29 {
 			t.Errorf("%d deliveries are pending after one was sent, want %d", got, api.WebhookQueueLimit+29)

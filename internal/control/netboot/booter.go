@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/images"
 	"muster.internal/internal/control/store"
 )
 
@@ -18,7 +19,6 @@ var (
 SELECT server_uuid, setup_epoch, setup_session, bundle, setup_deadline, operation_id, coalesce(i.name, ''), coalesce(i.digest, '')
 FROM registrations r LEFT JOIN images i ON i.digest = r.pi_digest AND i.kind = 'cloud'
 WHERE state = 'setting_up' ORDER BY server_uuid`)
-	activeRebootsQuery = db.Define("feed/reboots", `SELECT document FROM rollouts WHERE active AND module = '' ORDER BY seq`)
 
 	setBooterQuery = db.Define("booters/set", `
 INSERT INTO booters (name, document, last_seen) VALUES ($1, $2, $3)
@@ -57,7 +57,7 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 		if from == 0 || p.Seq > from {
 			f.Policy = &p
 		}
-		if f.Prefetch, err = findRolloutImages(r); err != nil {
+		if f.Prefetch, err = images.FindRolloutImages(r); err != nil {
 			return err
 		}
 		return r.Each(runningInstallsQuery, nil, func(scan func(...any) error) error {
@@ -76,29 +76,6 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 		})
 	})
 	return f, err
-}
-
-// findRolloutImages returns the images of the unfinished reboot rollouts.
-func findRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
-	err = from.Each(activeRebootsQuery, nil, func(scan func(...any) error) error {
-		var document string
-		if err := scan(&document); err != nil {
-			return err
-		}
-		type withImage struct{ Image api.ImageRef }
-		var r struct { // the part of an api.Rollout that names images
-			withImage
-			Nodes []withImage // in a rollback, each node has its own
-		}
-		err := json.Unmarshal([]byte(document), &r)
-		for _, n := range append(r.Nodes, r.withImage) {
-			if n.Image.Digest != "" && !slices.Contains(all, n.Image) {
-				all = append(all, n.Image)
-			}
-		}
-		return err
-	})
-	return all, err
 }
 
 // ReportBooter stores a booter's latest status. The status itself is not audited and
@@ -213,4 +190,10 @@ func (s *Service) Booters(ctx context.Context) (all []api.BooterStatus, err erro
 		return err
 	})
 	return all, err
+}
+
+// RecordBooterPosition records a booter's change feed position in memory. A periodic
+// flush writes it to the database.
+func (s *Service) RecordBooterPosition(now time.Time, booter string, seq int64) {
+	s.Seen.RecordBooter(booter, seq, now)
 }

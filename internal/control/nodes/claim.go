@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/store"
 )
 
@@ -64,18 +65,6 @@ func (s *Service) Claim(ctx context.Context, id string) (c api.Claim, err error)
 	})
 	s.grace.setGraceUntil(&c)
 	return c, err
-}
-
-// blockingClaims returns the workload claims that block the removal of a node or of one
-// of its disks. After the removal it returns the claims that the removal ended.
-func blockingClaims(all []api.Claim, diskID string, removed bool) []api.Claim {
-	found := []api.Claim{}
-	for _, c := range all {
-		if c.DiskID == diskID && (c.Live() || removed && c.Ended == api.ClaimGone) {
-			found = append(found, c)
-		}
-	}
-	return found
 }
 
 // leaseDuration validates a requested lease in seconds. Zero selects the given default.
@@ -170,7 +159,7 @@ func checkClaimable(t *store.Tx, m *store.Machine, diskID string) error {
 	}
 	label := "node " + m.Node.Title()
 	if diskID != "" {
-		label = "disk " + diskTitle(t, diskID)
+		label = "disk " + hardware.DiskTitle(t, diskID)
 	}
 	if state, reason := w.For(diskID); state != api.ClaimHeld {
 		p := api.Problemf(api.CodeConflict, "cannot claim %s: %s", label, reason)

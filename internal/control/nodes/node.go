@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -112,17 +113,17 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 		}); err != nil {
 			return err
 		}
-		if err := addDiskHealth(r, d.Disks); err != nil {
+		if err := hardware.AddDiskHealth(r, d.Disks); err != nil {
 			return err
 		}
 		claims, err := store.FindClaims(r, store.NodeClaimsQuery, nodeID)
 		if err != nil {
 			return err
 		}
-		d.Claims = blockingClaims(claims, "", n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned)
+		d.Claims = store.BlockingClaims(claims, "", n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned)
 		for i := range d.Disks {
 			k := &d.Disks[i]
-			k.Claims = blockingClaims(claims, k.ID, k.Policy == api.DiskPolicyExpunged || k.State == api.DiskDecommissioned)
+			k.Claims = store.BlockingClaims(claims, k.ID, k.Policy == api.DiskPolicyExpunged || k.State == api.DiskDecommissioned)
 		}
 		m, err := store.FindMachine(r, n.ServerUUID)
 		if err != nil {

@@ -3,12 +3,11 @@ package nodes
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"strings"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/erasure"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -56,12 +55,12 @@ func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller,
 		if m.ConfirmedOff = x.ConfirmOff; changed {
 			err = expungeMachine(t, m, next, x.Reason)
 		} else {
-			err = checkRepeatedExpunge(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
+			err = store.CheckRepeatedExpunge(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
 		}
 		if err == nil && x.Erase != nil {
 			erase := *x.Erase
 			erase.Reason = cmp.Or(erase.Reason, x.Reason)
-			err = approveMachineErasure(t, m, &erase)
+			err = erasure.ApproveMachineErasure(t, m, &erase)
 		}
 		if err != nil || !x.ConfirmOff {
 			return err
@@ -72,34 +71,6 @@ func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller,
 		return api.NodeDetail{}, err
 	}
 	return s.Node(ctx, nodeID)
-}
-
-// checkRepeatedExpunge handles a repeated expunge. It succeeds if the reason is the same,
-// since the first response may have been lost. A different reason would not be stored,
-// so the caller is told who expunged first. If a factory reset or deletion ended the
-// subject instead, it returns a conflict: the caller must not assume that the machine
-// is locked out.
-func checkRepeatedExpunge(t *store.Tx, e api.Event, subject, reason string) error {
-	var at int64
-	var by, text string
-	found, err := t.Get(db.LastAuditEntryQuery, []any{subject, string(e)}, &at, &by, &text)
-	if err != nil {
-		return err
-	}
-	label := strings.Replace(subject, "/", " ", 1)
-	if !found {
-		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", label)
-		p.State = string(api.PolicyExpunged)
-		return p
-	}
-	var d struct{ Reason string }
-	if err := json.Unmarshal([]byte(text), &d); err != nil || d.Reason == reason {
-		return err
-	}
-	p := api.Problemf(api.CodeConflict, "%s was already expunged at %s by %s, for this reason: %s; nothing was changed",
-		label, db.FromMicros(at).Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
-	p.State = string(api.PolicyExpunged)
-	return p
 }
 
 func expungeMachine(t *store.Tx, m *store.Machine, next lifecycle.State, reason string) error {
@@ -119,10 +90,4 @@ func expungeMachine(t *store.Tx, m *store.Machine, next lifecycle.State, reason 
 	}
 	m.ExpungeReason = reason
 	return t.SaveMachine(m, next, seq)
-}
-
-// RecordBooterPosition records a booter's change feed position in memory. A periodic
-// flush writes it to the database.
-func (s *Service) RecordBooterPosition(now time.Time, booter string, seq int64) {
-	s.Seen.RecordBooter(booter, seq, now)
 }

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/erasure"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -35,7 +36,7 @@ func (s *Service) RemoveNode(ctx context.Context, now time.Time, by api.Caller, 
 			return err
 		}
 		n = m.Node
-		return approveMachineErasure(t, m, r.Erase)
+		return erasure.ApproveMachineErasure(t, m, r.Erase)
 	})
 	return n, err
 }

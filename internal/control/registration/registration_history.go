@@ -10,14 +10,6 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var (
-	moveList = db.DefineList(&db.List{Name: "moves/list", Key: []db.Key{db.TextKey("v.move_id")},
-		Select: `SELECT v.move_id, v.placement_id, v.from_node, v.to_node, v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at, v.migration,
- COALESCE(p.module, ''), COALESCE(p.name, ''), ` + store.NodeNameOf("v.from_node") + `, ` + store.NodeNameOf("v.to_node") + `
-FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id`})
-	machineAuditQuery = db.Define("audit/machine", db.SelectWithExcerpts(`subject IN ($1, $2)`)+` ORDER BY seq`)
-)
-
 // Moves returns one page of placement moves. The machine filter matches either byte order
 // of the UUID.
 func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (api.Page[api.MoveRecord], error) {
@@ -37,6 +29,14 @@ func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (api.Page[api.Mov
 		return v, err
 	})
 }
+
+var (
+	moveList = db.DefineList(&db.List{Name: "moves/list", Key: []db.Key{db.TextKey("v.move_id")},
+		Select: `SELECT v.move_id, v.placement_id, v.from_node, v.to_node, v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at, v.migration,
+ COALESCE(p.module, ''), COALESCE(p.name, ''), ` + store.NodeNameOf("v.from_node") + `, ` + store.NodeNameOf("v.to_node") + `
+FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id`})
+	machineAuditQuery = db.Define("audit/machine", db.SelectWithExcerpts(`subject IN ($1, $2)`)+` ORDER BY seq`)
+)
 
 // RegistrationHistory reconstructs a registration's history from the audit log, which
 // outlives the registration. It matches both byte orders of the UUID, because a deleted

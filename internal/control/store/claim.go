@@ -169,3 +169,15 @@ func (t *Tx) syncClaims(nodeID string) error {
 	}
 	return nil
 }
+
+// BlockingClaims returns the workload claims that block the removal of a node or of one
+// of its disks. After the removal it returns the claims that the removal ended.
+func BlockingClaims(all []api.Claim, diskID string, removed bool) []api.Claim {
+	found := []api.Claim{}
+	for _, c := range all {
+		if c.DiskID == diskID && (c.Live() || removed && c.Ended == api.ClaimGone) {
+			found = append(found, c)
+		}
+	}
+	return found
+}

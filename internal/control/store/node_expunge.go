@@ -1,7 +1,10 @@
 package store
 
 import (
+	"cmp"
+	"encoding/json"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -149,4 +152,32 @@ func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterCon
 		return nil
 	})
 	return cs, err
+}
+
+// CheckRepeatedExpunge handles a repeated expunge. It succeeds if the reason is the same,
+// since the first response may have been lost. A different reason would not be stored,
+// so the caller is told who expunged first. If a factory reset or deletion ended the
+// subject instead, it returns a conflict: the caller must not assume that the machine
+// is locked out.
+func CheckRepeatedExpunge(t *Tx, e api.Event, subject, reason string) error {
+	var at int64
+	var by, text string
+	found, err := t.Get(db.LastAuditEntryQuery, []any{subject, string(e)}, &at, &by, &text)
+	if err != nil {
+		return err
+	}
+	label := strings.Replace(subject, "/", " ", 1)
+	if !found {
+		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", label)
+		p.State = string(api.PolicyExpunged)
+		return p
+	}
+	var d struct{ Reason string }
+	if err := json.Unmarshal([]byte(text), &d); err != nil || d.Reason == reason {
+		return err
+	}
+	p := api.Problemf(api.CodeConflict, "%s was already expunged at %s by %s, for this reason: %s; nothing was changed",
+		label, db.FromMicros(at).Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
+	p.State = string(api.PolicyExpunged)
+	return p
 }

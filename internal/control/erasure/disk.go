@@ -1,0 +1,281 @@
+package erasure
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	erasureList = db.DefineList(&db.List{Name: "erasures/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("erasure_id")}, Descending: true,
+		Select: `SELECT document FROM erasures`})
+	countErasuresQuery   = db.Define("erasures/count", `SELECT state, COUNT(*) FROM erasures GROUP BY state`)
+	OverdueErasuresQuery = db.Define("expiry/erasures", `SELECT erasure_id FROM erasures WHERE deadline <= $1 ORDER BY deadline`)
+)
+
+// PlanErasure returns the attached disk of a node that name selects.
+func (s *Service) PlanErasure(ctx context.Context, nodeID, name string) (p api.ErasurePlan, err error) {
+	err = s.Snapshot(ctx, "planning an erasure", func(r *db.ReadTx) error {
+		n, err := store.FindNodeByID(r, nodeID)
+		if err != nil {
+			return err
+		}
+		p, _, err = planErasure(r, n, name)
+		return err
+	})
+	return p, err
+}
+
+func planErasure(from db.Querier, n api.Node, name string) (p api.ErasurePlan, d disklayout.Attached, err error) {
+	attached, err := hardware.FindReportedDisks(from, n)
+	if err != nil {
+		return p, d, err
+	}
+	if i := slices.IndexFunc(attached, func(a disklayout.Attached) bool { return name != "" && a.Record.ID == name }); i >= 0 {
+		d = attached[i]
+	} else if d, err = hardware.FindAttachedDisk(n, attached, name); err != nil {
+		return p, d, err
+	}
+	p, err = planDiskErasure(from, n, d)
+	return p, d, err
+}
+
+func planDiskErasure(from db.Querier, n api.Node, d disklayout.Attached) (api.ErasurePlan, error) {
+	p := api.ErasurePlan{NodeID: n.ID, NodeName: cmp.Or(n.Hostname, n.Serial), Disk: d.Disk, DiskID: d.Record.ID}
+	if _, err := from.Get(hardware.ErasureEpochQuery, []any{d.PreciseIdentity(), n.ID}, &p.Epoch); err != nil {
+		return p, err
+	}
+	var err error
+	p.Digest, err = erasurePlanDigest(p.NodeID, p.DiskID, p.Epoch, d.PreciseIdentity(), d.Size, d.Contents)
+	return p, err
+}
+
+// erasurePlanDigest hashes the values to which an approval is bound.
+func erasurePlanDigest(values ...any) (string, error) {
+	text, err := json.Marshal(values)
+	sum := sha256.Sum256(text)
+	return hex.EncodeToString(sum[:]), err
+}
+
+// EraseDisk records a person's approval to erase a disk, and starts its removal if r asks for it.
+func (s *Service) EraseDisk(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseDiskRequest) (e api.Erasure, err error) {
+	if err := cmp.Or(by.Require(api.ActErase, "erase a disk"), validateErasure(r)); err != nil {
+		return e, err
+	}
+	err = s.Write(ctx, "approving an erasure", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		plan, d, err := planErasure(t, m.Node, r.Disk)
+		if err != nil {
+			return err
+		}
+		if reason, err := approvalBlocker(t, m, d, r); err != nil {
+			return err
+		} else if reason != "" {
+			return api.Problemf(api.CodeConflict, "cannot erase disk %s of node %s: %s", d.Describe(), m.Node.Title(), reason)
+		}
+		if r.Plan != plan.Digest {
+			return api.Problemf(api.CodeConflict, "cannot erase disk %s of node %s: this is not the disk that was reviewed, or it has changed since; review it again", d.Describe(), m.Node.Title())
+		}
+		if want, name := plan.Confirmation(); r.Confirm != want {
+			return api.Invalid("confirm", "this is not the %s of the disk", name)
+		}
+		e = api.Erasure{State: api.ErasurePending, ErasurePlan: plan, ServerUUID: m.UUID, MachineSerial: m.Registration.Serial,
+			Method: r.Method, Reason: r.Reason, ApprovedBy: by.String(), ApprovedAt: t.Now.UTC()}
+		if d.InService() {
+			e.State, e.Removal = api.ErasureWaiting, r.Removal
+			var confirm *api.ExpungeRequest
+			if r.Removal == lifecycle.ExpungeDisk {
+				confirm = &api.ExpungeRequest{Confirm: e.DiskID, Reason: r.Reason}
+			}
+			if _, err := hardware.ApplyDiskEvent(t, e.DiskID, r.Removal, confirm); err != nil {
+				return err
+			}
+		}
+		if e.ID, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
+			return err
+		}
+		return t.AddErasure(&e)
+	})
+	return e, err
+}
+
+func validateErasure(r api.EraseDiskRequest) (err error) {
+	if r.Method != "" {
+		err = api.OneOf("method", r.Method, api.ErasureMethods)
+	}
+	if r.Removal != "" {
+		err = cmp.Or(err, api.OneOf("removal", r.Removal, []api.Event{lifecycle.RemoveDisk, lifecycle.ExpungeDisk}))
+	}
+	if r.Reason != "" {
+		err = cmp.Or(err, store.ValidateReason(r.Reason))
+	}
+	return err
+}
+
+// approvalBlocker returns the reason why the erasure of d cannot be approved, or "".
+func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api.EraseDiskRequest) (string, error) {
+	removing := r.Removal != "" && d.InService()
+	if reason, err := erasureBlocker(t, m, d, removing); err != nil || reason != "" {
+		return reason, err
+	}
+	if x, err := store.FindOpenMachineErasure(t, m.UUID); err != nil || x != nil {
+		return "the erasure of its whole machine is approved; see muster node show " + m.Node.ID, err
+	}
+	link, err := store.FindLink(t, m.Node.ID)
+	switch {
+	case err != nil:
+		return "", err
+	case link == nil:
+		return "the node's agent has never connected", nil
+	}
+	if open, err := store.FindOpenErasures(t, m.Node.ID); err != nil || len(open) >= api.MaxOpenErasures {
+		return fmt.Sprintf("the node already has %d erasures; wait until one has ended", len(open)), err
+	}
+	erasing, err := hardware.DescribeErasures(t, d.Disk)
+	return erasing[d.PreciseIdentity()], err
+}
+
+// erasureBlocker returns the reason why d must not be erased, or "". It runs at the approval,
+// and again whenever the agent starts or resumes. If removing is set, d may still be in service.
+func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removing bool) (string, error) {
+	if m.CheckNodeActive() != nil {
+		return "the node has left the fleet, so no agent can erase it; to erase all disks of its machine, run muster node erase " + m.Node.ID, nil
+	}
+	if o, err := store.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
+		return sharedIsNeverErased, err
+	}
+	if o, err := store.FindCommand(t, m.Node.ID, api.CommandRetire); err != nil || o != nil && o.DeliveredAt != nil {
+		return "the node's agent is retiring", err
+	}
+	if reason, err := diskBlocker(t, m, d); err != nil || reason != "" {
+		return reason, err
+	}
+	switch {
+	case removing:
+		return "", nil
+	case d.InService() && d.Record.Policy == api.DiskPolicyInService:
+		return "it is in service; to remove it and then erase it, use muster disk graceful-remove --erase", nil
+	case d.InService():
+		return "the agent has not confirmed that it stopped using the disk; wait until it is decommissioned, or repeat its removal with --erase", nil
+	}
+	pool, _, err := hardware.FindPool(t, m.Node.ID)
+	if pool != nil && slices.ContainsFunc(d.Identities(), pool.Uses) {
+		return "the node's pool uses it; the pool is erased only with the whole machine, by muster node graceful-remove --erase", nil
+	}
+	return "", err
+}
+
+const sharedIsNeverErased = "the machine is shared, and muster never erases a shared machine; if the fleet owns it, mark it with muster machine ownership"
+
+// diskBlocker returns the reason why erasing d in m could destroy another disk or another node's data, or "".
+func diskBlocker(from store.BatchQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
+	if d.Problem != "" || d.PreciseIdentity() == "" {
+		return cmp.Or(d.Problem, "it cannot be identified reliably: it has no WWN or serial number"), nil
+	}
+	fleet, err := store.FindDisksInService(from, d.Disk)
+	if k, found := fleet.Elsewhere(d.Disk, m.Node.ID); found || err != nil {
+		return store.DescribeMisplaced(k), err
+	}
+	return "", nil
+}
+
+// CancelErasure ends an erasure that has not started, or with r.Force a running one.
+func (s *Service) CancelErasure(ctx context.Context, now time.Time, by api.Caller, id string, r api.CancelErasureRequest) (e api.Erasure, err error) {
+	err = s.Write(ctx, "canceling an erasure", now, by, func(t *store.Tx) error {
+		if e, err = store.FindErasure(t, id); err != nil {
+			return err
+		}
+		switch {
+		case e.WholeMachine && !e.State.Ended():
+			if err = cancelMachineErasure(t, e, r.Force); err == nil {
+				e, err = store.FindErasure(t, id)
+			}
+			return err
+		case e.State != api.ErasureRunning:
+			return t.TransitionErasure(&e, lifecycle.CancelErasure, "canceled by "+by.String())
+		case r.Force:
+			return t.TransitionErasure(&e, lifecycle.AbandonErasure, "abandoned by "+by.String())
+		}
+		return alreadyStarted(e)
+	})
+	return e, err
+}
+
+func alreadyStarted(e api.Erasure) error {
+	p := api.Problemf(api.CodeConflict, "cannot cancel erasure %s: it has started, so the data cannot be saved; to abandon it and leave the disk partly erased, use --force", e.ID)
+	p.State = string(e.State)
+	return p
+}
+
+// ExpireErasure ends an erasure if its deadline has passed.
+func ExpireErasure(t *store.Tx, id string) (expired bool, err error) {
+	e, err := store.FindErasure(t, id)
+	if err != nil {
+		return false, err
+	}
+	return expireIfOverdue(t, &e)
+}
+
+func expireIfOverdue(t *store.Tx, e *api.Erasure) (expired bool, err error) {
+	if e.Deadline == nil || e.Deadline.After(t.Now) {
+		return false, nil
+	}
+	problem := map[api.ErasureState]string{
+		api.ErasureWaiting: "the disk's removal was not complete in time",
+		api.ErasurePending: "the agent did not start in time",
+		api.ErasureRunning: "the agent stopped reporting",
+	}[e.State]
+	if e.WholeMachine && e.State == api.ErasureWaiting {
+		problem = "the machine did not leave the fleet and boot to erase its disks in time"
+	}
+	return true, t.TransitionErasure(e, lifecycle.ExpireErasure, problem)
+}
+
+// Erasure returns one erasure.
+func (s *Service) Erasure(ctx context.Context, id string) (e api.Erasure, err error) {
+	err = s.Read(ctx, "reading an erasure", func(r *db.ReadTx) error {
+		e, err = store.FindErasure(r, id)
+		return err
+	})
+	return e, err
+}
+
+// Erasures returns one page of erasures, newest first.
+func (s *Service) Erasures(ctx context.Context, f api.ErasureFilter) (api.Page[api.Erasure], error) {
+	q := erasureList.Page(f.Paging)
+	q.EqualReference("node_id", f.NodeID, store.NodeReference)
+	db.EqualOneOf(q, "state", "state", f.State, api.ErasureStates)
+	q.Search(strings.TrimSpace(f.Search), "erasure_id", "names")
+	return db.QueryPage(ctx, s.DB, "listing erasures", q, store.ScanErasure)
+}
+
+// CountErasures returns the number of erasures in each state.
+func (s *Service) CountErasures(ctx context.Context) (counts map[string]int, err error) {
+	err = s.Read(ctx, "counting erasures", func(r *db.ReadTx) error {
+		counts = map[string]int{}
+		return r.Each(countErasuresQuery, nil, func(scan func(...any) error) error {
+			var state string
+			var n int
+			err := scan(&state, &n)
+			counts[state] = n
+			return err
+		})
+	})
+	return counts, err
+}

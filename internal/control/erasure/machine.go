@@ -1,0 +1,313 @@
+package erasure
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
+)
+
+var (
+	newestErasureQuery  = db.Define("erasures/erased", `SELECT document FROM erasures WHERE identity = $1 AND node_id = $2 ORDER BY created_at DESC LIMIT 1`)
+	failedErasuresQuery = db.Define("erasures/failed", `
+SELECT document FROM erasures e WHERE state IN ('failed', 'expired')
+ AND NOT EXISTS (SELECT 1 FROM erasures later WHERE later.identity = e.identity AND later.created_at > e.created_at)`)
+)
+
+// A diskQuerier is a read or a write transaction.
+type diskQuerier interface {
+	db.Querier
+	store.BatchQuerier
+}
+
+// failureShownFor is how long a failed erasure needs attention, unless its disk is erased again.
+// The disk may have been destroyed instead, which muster cannot see.
+const failureShownFor = 7 * 24 * time.Hour
+
+// PlanMachineErasure returns the disks that the erasure of a node's machine would cover, or a
+// conflict if the machine cannot be erased.
+func (s *Service) PlanMachineErasure(ctx context.Context, nodeID string) (p api.MachineErasurePlan, err error) {
+	err = s.Snapshot(ctx, "planning the erasure of a machine", func(r *db.ReadTx) error {
+		n, err := store.FindNodeByID(r, nodeID)
+		if err != nil {
+			return err
+		}
+		m, err := store.FindMachine(r, n.ServerUUID)
+		if err != nil {
+			return err
+		}
+		if m.Node.ID != nodeID {
+			return api.Problemf(api.CodeConflict, "cannot erase the machine of node %s: it is now node %s", n.Title(), m.Node.ID)
+		}
+		p, err = planMachineErasure(r, m)
+		return err
+	})
+	return p, err
+}
+
+// machineErasureBlocker returns the reason why m cannot boot to erase its disks, or "".
+func machineErasureBlocker(from db.Querier, m *store.Machine) (string, error) {
+	if m.HasLeft() && m.StoredState != api.Disabled {
+		return "it was deleted, reset or registered again after its node left; if its registration is pending, disable that first, and otherwise set it up again and remove it with --erase", nil
+	}
+	if o, err := store.FindOwnership(from, m.UUID); err != nil || o != api.FleetOwned {
+		return sharedIsNeverErased, err
+	}
+	if !m.BootsFromNetwork() {
+		return "muster does not boot it from the network, so its agent runs from its system disk and cannot erase that; " +
+			"erase its data disks with muster disk graceful-remove --erase, and its system disk in another node", nil
+	}
+	policy, err := store.FindBootPolicy(from)
+	if err != nil {
+		return "", err
+	}
+	if image, found, err := store.FindImageByReference(from, store.ImageRefOrZero(policy.EnrollmentImage).Digest); err != nil || !found || image.Kind != api.LinuxImage {
+		return "erasing needs a Linux enrollment image, and none is set; set one with muster policy set --enrollment-image", err
+	}
+	return "", nil
+}
+
+func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasurePlan, err error) {
+	refuse := func(reason string) error {
+		return api.Problemf(api.CodeConflict, "cannot erase the machine of node %s: %s", m.Node.Title(), reason)
+	}
+	if reason, err := machineErasureBlocker(from, m); err != nil || reason != "" {
+		return p, cmp.Or(err, refuse(reason))
+	}
+	attached, missing, err := findLastDisks(from, m)
+	if err != nil {
+		return p, err
+	}
+	covered := []any{m.Node.ID, m.UUID}
+	for _, d := range attached {
+		reason, err := skipReason(from, m, d)
+		if err != nil {
+			return p, err
+		} else if reason != "" {
+			p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d.Disk, Reason: reason})
+			continue
+		}
+		one, err := planDiskErasure(from, m.Node, d)
+		if err != nil {
+			return p, err
+		}
+		p.Disks, covered = append(p.Disks, one), append(covered, d.PreciseIdentity(), d.Size, one.Epoch)
+	}
+	for _, d := range missing {
+		p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d, Reason: "it was missing when the machine last reported its disks"})
+	}
+	switch {
+	case len(p.Disks) == 0 && len(p.Skipped) > 0:
+		return p, refuse("no disk is left to erase; " + p.Skipped[0].Disk.Describe() + ": " + p.Skipped[0].Reason)
+	case len(p.Disks) == 0:
+		return p, refuse("it has reported no disks")
+	case len(p.Disks) > api.MaxOpenErasures:
+		return p, refuse(fmt.Sprintf("it has more than %d disks; detach some, or erase them one by one in a node", api.MaxOpenErasures))
+	}
+	p.Digest, err = erasurePlanDigest(covered...)
+	return p, err
+}
+
+// findLastDisks returns the disks that a machine last reported, and those that were in use and
+// are not among them.
+func findLastDisks(from db.Querier, m *store.Machine) (attached []disklayout.Attached, missing []api.Disk, err error) {
+	last, err := store.FindLatestCollection(from, m.UUID)
+	if err != nil {
+		return nil, nil, err
+	}
+	h, err := last.Hardware()
+	if err != nil {
+		return nil, nil, err
+	}
+	if last.Source != api.SourceHost { // the node has just booted, or runs from its initrd
+		h.Disks = nil
+		for _, d := range m.Registration.Disks {
+			h.Disks = append(h.Disks, api.HardwareDisk{Disk: disklayout.AtRest(d)})
+		}
+	}
+	records, err := store.FindNodeDisks(from, m.Node.ID)
+	attached = disklayout.Recognize(h.Disks, records)
+	for _, r := range records {
+		wasInUse := r.State == api.DiskInService || m.HasLeft() && r.Policy == api.DiskPolicyExpunged
+		if wasInUse && !slices.ContainsFunc(attached, func(a disklayout.Attached) bool { return r.Disk.Matches(a.Disk) }) {
+			missing = append(missing, r.Disk)
+		}
+	}
+	return attached, missing, err
+}
+
+const remoteIsNotErased = "it is on a storage network, and other machines may use it; erase it on the storage system"
+
+// skipReason returns why the erasure of m leaves d out, or "".
+func skipReason(from diskQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
+	if d.Remote {
+		return remoteIsNotErased, nil
+	}
+	if reason, err := machineDiskBlocker(from, m, d); err != nil || reason != "" {
+		return reason, err
+	}
+	var newest api.Erasure
+	err := from.Each(newestErasureQuery, []any{d.PreciseIdentity(), m.Node.ID}, func(scan func(...any) error) (err error) {
+		newest, err = store.ScanErasure(scan)
+		return err
+	})
+	if newest.WholeMachine && newest.State == api.ErasureErased { // nothing has run on the machine since
+		return "it is already erased; see muster erasure show " + newest.ID, err
+	}
+	return "", err
+}
+
+// machineDiskBlocker is diskBlocker for a disk that nobody chose by itself. It also protects a disk
+// that another node has not adopted but may use, such as one in a SAS enclosure with two hosts.
+func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
+	if reason, err := diskBlocker(from, m, d); err != nil || reason != "" || d.RealWWN() == "" { // the serial numbers of virtual disks repeat
+		return reason, err
+	}
+	var holders []string
+	for _, identity := range d.Identities() {
+		if err := from.Each(store.EvidenceHoldersQuery, []any{"disk", identity}, func(scan func(...any) error) error {
+			holders = append(holders, "")
+			return scan(&holders[len(holders)-1])
+		}); err != nil {
+			return "", err
+		}
+	}
+	for _, uuid := range holders {
+		other, err := store.FindMachine(from, uuid)
+		if err != nil {
+			return "", err
+		}
+		if uuid == m.UUID || !other.HasLiveNode() || other.HasLeft() {
+			continue
+		}
+		attached, _, err := findLastDisks(from, other)
+		if err != nil || slices.ContainsFunc(attached, func(a disklayout.Attached) bool { return a.PreciseIdentity() == d.PreciseIdentity() }) {
+			return "it is also attached to node " + other.Node.Title(), err
+		}
+	}
+	return "", nil
+}
+
+// EraseMachine approves the erasure of a machine whose node has left or is being removed.
+func (s *Service) EraseMachine(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseMachineRequest) error {
+	return s.Write(ctx, "approving the erasure of a machine", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		return ApproveMachineErasure(t, m, &r)
+	})
+}
+
+// ApproveMachineErasure records the approval to erase all disks of m. It does nothing if r is nil,
+// or if r repeats the open approval.
+func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineRequest) error {
+	if r == nil {
+		return nil
+	}
+	if err := cmp.Or(t.Caller.Require(api.ActErase, "erase a machine"), validateErasure(api.EraseDiskRequest{Reason: r.Reason}), m.CheckConfirmation(r.Confirm)); err != nil {
+		return err
+	}
+	refuse := func(format string, args ...any) error {
+		return api.Problemf(api.CodeConflict, "cannot erase the machine of node %s: %s", m.Node.Title(), fmt.Sprintf(format, args...))
+	}
+	switch x, err := store.FindOpenMachineErasure(t, m.UUID); {
+	case err != nil || x != nil && x.Plan == r.Plan:
+		return err
+	case x != nil:
+		return refuse("its erasure is already approved; see muster node show %s", m.Node.ID)
+	case !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove:
+		return refuse("the node is in the fleet; use muster node graceful-remove --erase, or muster node expunge --erase")
+	}
+	plan, err := planMachineErasure(t, m)
+	if err != nil {
+		return err
+	}
+	if r.Plan != plan.Digest {
+		return refuse("these are not the disks that were reviewed; review them again")
+	}
+	if open, err := store.FindOpenErasures(t, m.Node.ID); err != nil {
+		return err
+	} else if len(open) > 0 {
+		return refuse("its agent is erasing disk %s; wait for that, or run muster erasure cancel %s", open[0].Disk.Describe(), open[0].ID)
+	}
+	x := &store.MachineErasure{MachineErasure: api.MachineErasure{NodeID: m.Node.ID, ServerUUID: m.UUID, Plan: plan.Digest, Skipped: plan.Skipped}}
+	for _, p := range plan.Disks {
+		if erasing, err := hardware.DescribeErasures(t, p.Disk); err != nil || len(erasing) > 0 {
+			return cmp.Or(err, refuse("disk %s: %s", p.Disk.Describe(), erasing[p.Disk.PreciseIdentity()]))
+		}
+		e := api.Erasure{State: api.ErasureWaiting, ErasurePlan: p, WholeMachine: true, ServerUUID: m.UUID, MachineSerial: m.Registration.Serial,
+			Reason: r.Reason, ApprovedBy: t.Caller.String(), ApprovedAt: t.Now.UTC()}
+		if e.ID, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
+			return err
+		}
+		if err := t.AddErasure(&e); err != nil {
+			return err
+		}
+		x.ErasureIDs = append(x.ErasureIDs, e.ID)
+	}
+	if err := t.PutMachineErasure(x); err != nil {
+		return err
+	}
+	return t.SyncMachineErasure(m, m.State())
+}
+
+// cancelMachineErasure ends the erasure of all disks of e's machine, so that one command stops
+// the erasure of a wrong machine.
+func cancelMachineErasure(t *store.Tx, e api.Erasure, force bool) error {
+	open, err := store.FindOpenErasures(t, e.NodeID)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(open, func(e api.Erasure) bool { return e.State == api.ErasureRunning }); i >= 0 && !force {
+		return alreadyStarted(open[i])
+	}
+	return t.WithdrawNodeErasures(e.NodeID, "canceled by "+t.Caller.String())
+}
+
+// MachineErasure returns the newest erasure of a node's machine without its steps, or nil. It also
+// returns the booters that do not know yet that it is due.
+func (s *Service) MachineErasure(ctx context.Context, nodeID string) (out *api.MachineErasure, behind []string, err error) {
+	err = s.Snapshot(ctx, "reading the erasure of a machine", func(r *db.ReadTx) error {
+		x, err := store.FindMachineErasure(r, nodeID)
+		if out, behind = nil, nil; err != nil || x == nil {
+			return err
+		}
+		out = &x.MachineErasure
+		for _, id := range x.ErasureIDs {
+			e, err := store.FindErasure(r, id)
+			if err != nil {
+				return err
+			}
+			out.Erasures = append(out.Erasures, e)
+		}
+		behind, err = power.FindBootersBehind(s.Store, r, x)
+		return err
+	})
+	return out, behind, err
+}
+
+// FailedErasures returns the recent erasures that failed or expired, unless their disk has a
+// newer one.
+func (s *Service) FailedErasures(ctx context.Context, now time.Time) (failed []api.Erasure, err error) {
+	err = s.Read(ctx, "listing failed erasures", func(r *db.ReadTx) error {
+		failed = nil
+		return r.Each(failedErasuresQuery, nil, func(scan func(...any) error) error {
+			e, err := store.ScanErasure(scan)
+			if err == nil && e.EndedAt != nil && now.Sub(*e.EndedAt) < failureShownFor {
+				failed = append(failed, e)
+			}
+			return err
+		})
+	})
+	slices.SortFunc(failed, func(a, b api.Erasure) int { return cmp.Compare(a.ID, b.ID) })
+	return failed, err
+}

@@ -1,0 +1,553 @@
+package grants
+
+import (
+	"context"
+	"encoding/base32"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	addProviderQuery       = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by, roles) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	replaceProviderQuery   = db.Define("providers/replace", `UPDATE providers SET address = $2, sealed = $3, roles = $4 WHERE name = $1`)
+	setProviderRolesQuery  = db.Define("providers/set-roles", `UPDATE providers SET roles = $2 WHERE name = $1`)
+	allProvidersQuery      = db.Define("providers/all", `SELECT name, kind, address, sealed, added_at, added_by, roles FROM providers ORDER BY name`)
+	providerByNameQuery    = db.Define("providers/by-name", `SELECT name, kind, address, sealed, added_at, added_by, roles FROM providers WHERE name = $1`)
+	dropProviderQuery      = db.Define("providers/drop", `DELETE FROM providers WHERE name = $1`)
+	countActiveGrantsQuery = db.Define("grants/count-active", `SELECT count(*) FROM grants WHERE provider = $1 AND state <> 'revoked'`)
+	dropRevokedQuery       = db.Define("grants/drop-revoked", `DELETE FROM grants WHERE provider = $1 AND state = 'revoked'`)
+
+	addGrantQuery = db.Define("grants/add", `
+INSERT INTO grants (name, provider, node_id, member_of, state, sealed, created_at, created_by, changed_at, attempts, retry_at, error)
+VALUES ($1, $2, $3, $4, 'wanted', $5, $6, $7, $6, 0, $6, '')`)
+	updateGrantQuery = db.Define("grants/set", `
+UPDATE grants SET state = $2, changed_at = $3, attempts = $4, retry_at = $5, error = $6, sealed = $7, creations = $8, recheck_until = $9 WHERE name = $1`)
+	nodeGrantsQuery  = db.Define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.created_at, g.name`)
+	grantByNameQuery = db.Define("grants/by-name", grantColumns+` WHERE g.name = $1`)
+	// Credentials (grants) of nodes that have left the fleet or whose
+	// registration is not approved.
+	grantsToRevokeQuery = db.Define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
+ SELECT 1 FROM nodes n JOIN registrations r ON r.node_id = n.node_id
+ WHERE n.node_id = g.node_id AND n.state <> 'decommissioned' AND n.policy <> 'expunged' AND r.state = 'approved')`)
+	grantsDueQuery       = db.Define("grants/due", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND (g.retry_at <= $1 OR g.retry_at > $2) ORDER BY g.retry_at, g.name`)
+	grantsToRecheckQuery = db.Define("grants/to-recheck", grantColumns+` WHERE g.state = 'revoked' AND g.recheck_until IS NOT NULL AND (g.retry_at <= $1 OR g.retry_at > $2)`)
+	revokingGrantsQuery  = db.Define("grants/revoking", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND g.state <> 'wanted' ORDER BY g.retry_at`)
+	liveGrantsQuery      = db.Define("grants/live-at", grantColumns+` WHERE g.provider = $1 AND g.state = 'live'`)
+	keyOfNodeQuery       = db.Define("grants/key", `SELECT key_id FROM registrations WHERE node_id = $1 AND state = 'approved'`)
+)
+
+const grantColumns = `
+SELECT g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.created_at, g.created_by, g.changed_at, g.attempts, g.error, g.retry_at, g.sealed, p.sealed,
+ g.creations, g.recheck_until
+FROM grants g JOIN providers p ON p.name = g.provider`
+
+// Audit actions for nodes' credentials (grants).
+const (
+	ActionGrant        = "grant"
+	ActionGrantLive    = "grant_live"
+	ActionGrantRevoke  = "revoke_grant"
+	ActionGrantRevoked = "grant_revoked"
+	ActionGrantFailed  = "grant_failed"
+)
+
+// grantRow is a row of the grants table, with the credentials needed to call its
+// provider.
+type grantRow struct {
+	api.Grant
+	secret, provider []byte // encrypted
+	creations        int
+	recheckUntil     *int64
+}
+
+func providerOwner(name string) string { return "provider " + name }
+func grantOwner(name string) string    { return "grant " + name }
+
+// providerFor returns the provider as it would be after n.
+func providerFor(from db.Querier, n api.AddProviderRequest) (p api.Provider, err error) {
+	if err := n.Validate(); err != nil {
+		return p, err
+	}
+	at, err := provider.Parse(n.Kind, n.URL)
+	if err != nil {
+		return p, api.Invalid("url", "the URL %v", err)
+	}
+	old, err := findProvider(from, n.Name)
+	switch {
+	case err != nil:
+		return p, err
+	case old == nil && n.Replace:
+		return p, api.Problemf(api.CodeNotFound, "there is no provider %q", n.Name)
+	case old == nil:
+		p = api.Provider{Name: n.Name, Kind: n.Kind}
+	case !n.Replace:
+		return p, api.Problemf(api.CodeConflict, "provider %s already exists, at %s; choose another name, or change its URL with --replace", n.Name, old.Address)
+	case old.Kind != n.Kind:
+		return p, api.Invalid("kind", "provider %s is of kind %s, which cannot change", n.Name, old.Kind)
+	default:
+		p = *old
+	}
+	if p.Address = at.Address(); len(n.Roles) > 0 {
+		p.Roles = sortedRoles(n.Roles)
+	}
+	return p, nil
+}
+
+// PreviewProvider returns the error that AddProvider would return, or else the roles that the
+// provider would offer and the accounts of its live grants.
+func (s *Service) PreviewProvider(ctx context.Context, n api.AddProviderRequest) (roles, accounts []string, err error) {
+	err = s.Snapshot(ctx, "reading a provider", func(r *db.ReadTx) error {
+		p, err := providerFor(r, n)
+		if err != nil {
+			return err
+		}
+		live, err := findGrants(r, liveGrantsQuery, n.Name)
+		roles, accounts = p.Roles, nil
+		for _, g := range live {
+			accounts = append(accounts, g.Name)
+		}
+		return err
+	})
+	return roles, accounts, err
+}
+
+// AddProvider stores a provider and, encrypted, the credential for creating accounts there.
+func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
+	err = s.Write(ctx, "adding a provider", now, by, func(t *store.Tx) (err error) {
+		if p, err = providerFor(t, n); err != nil {
+			return err
+		}
+		sealed, err := t.Seal([]byte(n.URL), providerOwner(n.Name))
+		if err != nil {
+			return err
+		}
+		detail := db.Detail{"kind": p.Kind, "address": p.Address, "roles": p.Roles}
+		if n.Replace {
+			detail["replace"], err = true, s.replaceProvider(t, p, n.URL, sealed)
+		} else {
+			p.AddedAt, p.AddedBy = t.Now, by.String()
+			_, err = t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, sealed, db.Micros(t.Now), p.AddedBy, encodeRoles(p.Roles))
+		}
+		if err != nil {
+			return err
+		}
+		_, err = t.Audit("add_provider", "provider/"+p.Name, detail)
+		return err
+	})
+	return p, err
+}
+
+// replaceProvider stores a provider's new URL, and sends it to the nodes whose values it changes.
+func (s *Service) replaceProvider(t *store.Tx, p api.Provider, url string, sealed []byte) error {
+	live, err := findGrants(t, liveGrantsQuery, p.Name)
+	if err != nil {
+		return err
+	}
+	if err := t.UpdateOne(replaceProviderQuery, p.Name, p.Address, sealed, encodeRoles(p.Roles)); err != nil || len(live) == 0 {
+		return err
+	}
+	at, err := provider.Parse(p.Kind, url)
+	if err != nil {
+		return err
+	}
+	if old, err := s.locationOf(&live[0]); err == nil && maps.Equal(old.Values(provider.Role{}), at.Values(provider.Role{})) {
+		return nil
+	}
+	for _, g := range live {
+		if err := RedeclareNode(t, g.NodeID); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ProviderWithURL returns a provider and its URL, which has its credential.
+func (s *Service) ProviderWithURL(ctx context.Context, name string) (p api.Provider, url string, err error) {
+	var sealed []byte
+	err = s.Read(ctx, "reading a provider", func(r *db.ReadTx) error {
+		return r.Each(providerByNameQuery, []any{name}, func(scan func(...any) error) (err error) {
+			p, sealed, err = scanProvider(scan)
+			return err
+		})
+	})
+	if err == nil && sealed == nil {
+		err = api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
+	}
+	if err == nil {
+		url, err = s.unseal(sealed, providerOwner(name))
+	}
+	return p, url, err
+}
+
+func (s *Service) unseal(sealed []byte, owner string) (string, error) {
+	text, err := s.Vault.Open(sealed, owner)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w (was the master key changed?)", owner, err)
+	}
+	return string(text), nil
+}
+
+func (s *Service) locationOf(g *grantRow) (provider.Location, error) {
+	url, err := s.unseal(g.provider, providerOwner(g.Provider))
+	if err != nil {
+		return nil, err
+	}
+	at, err := provider.Parse(g.Kind, url)
+	if err != nil {
+		return nil, fmt.Errorf("provider %s: its URL %w", g.Provider, err)
+	}
+	return at, nil
+}
+
+// SetProviderRoles replaces the roles that nodes may be granted at a provider.
+func (s *Service) SetProviderRoles(ctx context.Context, now time.Time, by api.Caller, name string, r api.ProviderRoles) (p api.Provider, err error) {
+	if err := r.Validate(); err != nil {
+		return p, err
+	}
+	err = s.Write(ctx, "setting a provider's roles", now, by, func(t *store.Tx) error {
+		old, err := findProvider(t, name)
+		if err != nil {
+			return err
+		}
+		if old == nil {
+			return api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
+		}
+		p = *old
+		p.Roles = sortedRoles(r.Roles)
+		_, err = setProviderRoles(t, *old, p.Roles)
+		return err
+	})
+	return p, err
+}
+
+// RemoveProviderRoles stops offering roles at a provider, and reports whether it offered any of them.
+func RemoveProviderRoles(t *store.Tx, name string, roles []string) (bool, error) {
+	p, err := findProvider(t, name)
+	if err != nil || p == nil {
+		return false, err
+	}
+	return setProviderRoles(t, *p, slices.DeleteFunc(slices.Clone(p.Roles), func(r string) bool { return slices.Contains(roles, r) }))
+}
+
+func setProviderRoles(t *store.Tx, p api.Provider, roles []string) (changed bool, err error) {
+	if slices.Equal(p.Roles, roles) {
+		return false, nil
+	}
+	if err := t.UpdateOne(setProviderRolesQuery, p.Name, encodeRoles(roles)); err != nil {
+		return false, err
+	}
+	_, err = t.Audit("set_provider_roles", "provider/"+p.Name, db.Detail{"roles": roles, "was": p.Roles})
+	return true, err
+}
+
+func sortedRoles(roles []string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(roles)))
+}
+
+func encodeRoles(roles []string) string {
+	text, _ := json.Marshal(append([]string{}, roles...)) // strings only
+	return string(text)
+}
+
+// checkRoleOffered returns a problem unless nodes may be granted role at p.
+func checkRoleOffered(p api.Provider, role string) error {
+	if slices.Contains(p.Roles, role) {
+		return nil
+	}
+	return api.Problemf(api.CodeForbidden, "cannot grant role %q: provider %s does not offer it; see muster provider ls, or ask an admin to run muster provider set-roles", role, p.Name)
+}
+
+func scanProvider(scan func(...any) error) (p api.Provider, sealed []byte, err error) {
+	var at int64
+	var roles string
+	if err = scan(&p.Name, &p.Kind, &p.Address, &sealed, &at, &p.AddedBy, &roles); err == nil {
+		err = json.Unmarshal([]byte(roles), &p.Roles)
+	}
+	p.AddedAt = db.FromMicros(at)
+	return p, sealed, err
+}
+
+func findProvider(from db.Querier, name string) (found *api.Provider, err error) {
+	err = from.Each(providerByNameQuery, []any{name}, func(scan func(...any) error) error {
+		p, _, err := scanProvider(scan)
+		found = &p
+		return err
+	})
+	return found, err
+}
+
+// Providers returns the services at which nodes can be granted access,
+// without their credentials.
+func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error) {
+	err = s.Read(ctx, "listing providers", func(r *db.ReadTx) error {
+		all = []api.Provider{}
+		return r.Each(allProvidersQuery, nil, func(scan func(...any) error) error {
+			p, _, err := scanProvider(scan)
+			all = append(all, p)
+			return err
+		})
+	})
+	return all, err
+}
+
+// RemoveProvider deletes a provider and the records of its revoked
+// credentials.
+func (s *Service) RemoveProvider(ctx context.Context, now time.Time, by api.Caller, name string) error {
+	return s.Write(ctx, "removing a provider", now, by, func(t *store.Tx) error {
+		found, err := findProvider(t, name)
+		if err != nil {
+			return err
+		}
+		if found == nil {
+			return api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
+		}
+		active := 0
+		if _, err := t.Get(countActiveGrantsQuery, []any{name}, &active); err != nil {
+			return err
+		}
+		if active > 0 {
+			return api.Problemf(api.CodeConflict, "%s at provider %s; revoke first, and wait for the revocation to finish", api.Count(active, "grant is active", "grants are active"), name)
+		}
+		if _, err := t.Exec(dropRevokedQuery, name); err != nil {
+			return err
+		}
+		if _, err := t.Exec(dropProviderQuery, name); err != nil {
+			return err
+		}
+		_, err = t.Audit("remove_provider", "provider/"+name, nil)
+		return err
+	})
+}
+
+// GrantNode requests a dedicated account for a node at a provider.
+func (s *Service) GrantNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, n api.CreateGrantRequest) (g api.Grant, err error) {
+	if n.MemberOf == "" || len(n.MemberOf) > 63 || strings.ContainsRune(n.MemberOf, 0) {
+		return g, api.Invalid("member_of", "name the provider role whose privileges the node receives, in at most 63 bytes")
+	}
+	err = s.Write(ctx, "granting", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		if err := m.CheckNodeActive(); err != nil {
+			return err
+		}
+		if m.Registration.State != api.Approved {
+			p := api.Problemf(api.CodeConflict, "cannot grant access to node %s: its registration is %s", m.Node.Title(), m.Registration.State)
+			p.State = string(m.Registration.State)
+			return p
+		}
+		at, err := findProvider(t, n.Provider)
+		if err != nil {
+			return err
+		}
+		if at == nil {
+			return api.Problemf(api.CodeNotFound, "there is no provider %.40q", n.Provider)
+		}
+		active, err := findActiveGrant(t, nodeID, n.Provider)
+		if err != nil {
+			return err
+		}
+		if active != nil {
+			if g = active.Grant; g.MemberOf == n.MemberOf && g.State != api.GrantRevoking {
+				return nil // the same grant already exists
+			}
+			p := api.Problemf(api.CodeConflict, "node %s already has a grant of %s at %s, which is %s; revoke it first, and wait for the revocation to finish", m.Node.Title(), g.MemberOf, n.Provider, g.State)
+			p.State = string(g.State)
+			return p
+		}
+		if err := checkRoleOffered(*at, n.MemberOf); err != nil {
+			return err
+		}
+		g, err = createGrant(t, m.Node.ID, *at, n.MemberOf)
+		return err
+	})
+	return g, err
+}
+
+func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (g api.Grant, err error) {
+	random, err := t.Store.RandomBytes(32)
+	if err != nil {
+		return g, err
+	}
+	encoding := base32.StdEncoding.WithPadding(base32.NoPadding)
+	g = api.Grant{NodeID: nodeID, Provider: at.Name, Kind: at.Kind, Name: "muster_" + strings.ToLower(encoding.EncodeToString(random[:8])), MemberOf: memberOf,
+		State: api.GrantPending, CreatedAt: t.Now, CreatedBy: t.Caller.String(), ChangedAt: t.Now, RetryAt: &t.Now}
+	password := encoding.EncodeToString(random[8:])
+	sealed, err := t.Seal([]byte(password), grantOwner(g.Name))
+	if err != nil {
+		return g, err
+	}
+	if _, err := t.Exec(addGrantQuery, g.Name, g.Provider, nodeID, memberOf, sealed, db.Micros(t.Now), g.CreatedBy); err != nil {
+		return g, err
+	}
+	_, err = t.Audit(ActionGrant, store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Name, "member_of": memberOf})
+	return g, err
+}
+
+func findGrants(from db.Querier, q *db.Query, args ...any) (all []grantRow, err error) {
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		var g grantRow
+		var created, changed, retryAt int64
+		err := scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &created, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &retryAt, &g.secret, &g.provider, &g.creations, &g.recheckUntil)
+		g.CreatedAt, g.ChangedAt = db.FromMicros(created), db.FromMicros(changed)
+		if g.State == api.GrantPending || g.State == api.GrantRevoking {
+			g.RetryAt = db.FromNullableMicros(&retryAt)
+		}
+		all = append(all, g)
+		return err
+	})
+	return all, err
+}
+
+// findActiveGrant returns the node's unrevoked credential at a provider, or
+// nil.
+func findActiveGrant(from db.Querier, nodeID, providerName string) (*grantRow, error) {
+	all, err := findGrants(from, nodeGrantsQuery, nodeID)
+	for i := range all {
+		if all[i].Provider == providerName && all[i].State != api.GrantRevoked {
+			return &all[i], err
+		}
+	}
+	return nil, err
+}
+
+// NodeGrants returns a node's credentials (grants), starting with the built-in ones for
+// its agent key and its connection to the control plane.
+func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Grant, err error) {
+	err = s.Snapshot(ctx, "listing grants", func(r *db.ReadTx) error {
+		n, err := store.FindNodeByID(r, nodeID)
+		if err != nil {
+			return err
+		}
+		key := ""
+		if _, err := r.Get(keyOfNodeQuery, []any{nodeID}, &key); err != nil {
+			return err
+		}
+		implicit := api.Grant{NodeID: nodeID, Name: key, State: api.GrantLive, CreatedAt: n.CreatedAt, ChangedAt: n.CreatedAt}
+		if key == "" || n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged {
+			implicit.State = api.GrantRevoked
+		}
+		all = nil
+		for _, kind := range []api.ProviderKind{api.ProviderAPIKey, api.ProviderLink} {
+			implicit.Kind, implicit.Provider = kind, string(kind)
+			all = append(all, implicit)
+		}
+		stored, err := findGrants(r, nodeGrantsQuery, nodeID)
+		for _, g := range stored {
+			all = append(all, g.Grant)
+		}
+		return err
+	})
+	return all, err
+}
+
+// RevokeGrant starts revoking a node's credential. It is idempotent. o
+// applies only to a live credential, because no placement works with any other.
+func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, nodeID, providerName string, o store.Override) (g api.Grant, err error) {
+	err = s.Write(ctx, "revoking a grant", now, by, func(t *store.Tx) error {
+		if _, err := store.FindNodeByID(t, nodeID); err != nil {
+			return err
+		}
+		active, err := findActiveGrant(t, nodeID, providerName)
+		if err != nil {
+			return err
+		}
+		if active == nil {
+			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), providerName)
+		}
+		if active.State == api.GrantLive {
+			if err := t.RecordOverride(o, store.NodeSubject(nodeID), db.Detail{"operation": ActionGrantRevoke, "provider": providerName}); err != nil {
+				return err
+			}
+		}
+		g, err = startRevocation(t, active)
+		return err
+	})
+	return g, err
+}
+
+func startRevocation(t *store.Tx, g *grantRow) (api.Grant, error) {
+	if g.State == api.GrantRevoking {
+		return g.Grant, nil
+	}
+	g.State, g.ChangedAt, g.Attempts, g.Error, g.RetryAt = api.GrantRevoking, t.Now, 0, "", &t.Now
+	if err := setGrant(t, g); err != nil {
+		return g.Grant, err
+	}
+	_, err := t.Audit(ActionGrantRevoke, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name})
+	return g.Grant, err
+}
+
+func setGrant(t *store.Tx, g *grantRow) error {
+	retryAt := t.Now
+	if g.RetryAt != nil {
+		retryAt = *g.RetryAt
+	}
+	secret := append([]byte{}, g.secret...) // SQLite reads an empty value as nil, which is NULL
+	_, err := t.Exec(updateGrantQuery, g.Name, string(g.State), db.Micros(g.ChangedAt), g.Attempts, db.Micros(retryAt), g.Error, secret, g.creations, g.recheckUntil)
+	return err
+}
+
+// RedeclareNode republishes a node's declaration under a new generation, because values
+// that its templates use have changed.
+func RedeclareNode(t *store.Tx, nodeID string) error {
+	m, err := t.LoadMachineByNode(nodeID)
+	if api.IsCode(err, api.CodeConflict) || err == nil && m.CheckNodeActive() != nil {
+		return nil // the node no longer receives declarations
+	}
+	if err != nil {
+		return err
+	}
+	d, err := t.Store.FindDeclaration(t, nodeID)
+	if errors.Is(err, store.ErrUndecryptable) {
+		return nil // the change arrives with the next declaration
+	}
+	if err != nil || d.Generation == 0 {
+		return err
+	}
+	if _, err := t.AmendDeclaration(nodeID); !errors.Is(err, store.ErrUndecryptable) {
+		return err
+	}
+	return nil
+}
+
+// AddGrants adds a node's live credentials to the template values of its
+// declaration.
+func (s *Service) AddGrants(from db.Querier, nodeID string, d *resource.Declaration) error {
+	all, err := findGrants(from, nodeGrantsQuery, nodeID)
+	if err != nil {
+		return err
+	}
+	for _, g := range all {
+		if g.State != api.GrantLive || len(g.secret) == 0 { // a recovery cannot restore the secret
+			continue
+		}
+		secret, err := s.unseal(g.secret, grantOwner(g.Name))
+		if err != nil {
+			return err
+		}
+		at, err := s.locationOf(&g)
+		if err != nil {
+			return err
+		}
+		d.Values = maps.Clone(d.Values)
+		if d.Values == nil {
+			d.Values = map[string]string{}
+		}
+		for part, value := range at.Values(provider.Role{Name: g.Name, Secret: secret}) {
+			d.Values[api.GrantValue(g.Provider, part)] = value
+		}
+	}
+	return nil
+}

@@ -1,0 +1,201 @@
+package grants
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/status"
+)
+
+const (
+	// GrantTimeout limits one attempt to create or revoke an account. Other replicas leave a
+	// creation alone for as long.
+	GrantTimeout = 25 * time.Second
+
+	grantRetryDelay    = time.Second
+	maxGrantRetryDelay = time.Minute
+	// recheckPeriod is how long a request that got no response is assumed to be under way. It
+	// could create an account after its revocation, so the revocation is repeated meanwhile.
+	recheckPeriod = time.Hour
+)
+
+// GrantWork is a due creation or revocation of an account, with the credentials to carry it
+// out. A revoked grant is due when its revocation is to be repeated.
+type GrantWork struct {
+	api.Grant
+	URL, Secret string
+	// Creations counts the attempts to create the account that have begun. Only the latest
+	// may make the grant live.
+	Creations int
+	// Err says why the credentials cannot be read.
+	Err error
+}
+
+// GrantsDue returns the creations and revocations that are due.
+func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, err error) {
+	err = s.Snapshot(ctx, "finding due grants", func(r *db.ReadTx) error {
+		due = nil
+		for _, q := range []*db.Query{grantsDueQuery, grantsToRecheckQuery} {
+			all, err := findGrants(r, q, db.Micros(now), db.Micros(store.RetryHorizon(now, maxGrantRetryDelay)))
+			if err != nil {
+				return err
+			}
+			for _, g := range all {
+				w := GrantWork{Grant: g.Grant, Creations: g.creations}
+				w.Secret, err = s.unseal(g.secret, grantOwner(g.Name))
+				if w.URL, w.Err = s.unseal(g.provider, providerOwner(g.Provider)); g.State == api.GrantPending { // revocation works without the secret
+					w.Err = cmp.Or(w.Err, err)
+				}
+				due = append(due, w)
+			}
+		}
+		return nil
+	})
+	return due, err
+}
+
+// Revocations returns the grants that are being revoked.
+func (s *Service) Revocations(ctx context.Context) (all []status.Revocation, err error) {
+	err = s.Snapshot(ctx, "listing revocations", func(r *db.ReadTx) error {
+		grants, err := findGrants(r, revokingGrantsQuery)
+		all = nil
+		for _, g := range grants {
+			all = append(all, status.Revocation{Grant: g.Grant, NodeTitle: store.NodeTitle(r, g.NodeID)})
+		}
+		return err
+	})
+	return all, err
+}
+
+// findPendingGrant returns w's grant. It returns a problem if the grant is no longer pending,
+// another attempt has begun, or the provider no longer offers the role.
+func findPendingGrant(from db.Querier, w GrantWork) (*grantRow, error) {
+	all, err := findGrants(from, grantByNameQuery, w.Name)
+	if err != nil {
+		return nil, err
+	}
+	if len(all) == 0 || all[0].State != api.GrantPending || all[0].creations != w.Creations {
+		return nil, api.Problemf(api.CodeConflict, "account %s no longer needs to be created", w.Name)
+	}
+	p, err := findProvider(from, w.Provider)
+	if err != nil || p == nil {
+		return nil, cmp.Or[error](err, api.Problemf(api.CodeConflict, "provider %s was removed", w.Provider))
+	}
+	return &all[0], checkRoleOffered(*p, w.MemberOf)
+}
+
+// BeginGrantCreation records that an attempt to create w's account begins, and increments
+// w.Creations. From then on an account of that name is muster's.
+func (s *Service) BeginGrantCreation(ctx context.Context, now time.Time, w *GrantWork) error {
+	err := s.Write(ctx, "beginning to create a credential", now, api.SystemCaller, func(t *store.Tx) error {
+		g, err := findPendingGrant(t, *w)
+		if err != nil {
+			return err
+		}
+		g.creations, g.RetryAt, g.recheckUntil = g.creations+1, new(t.Now.Add(GrantTimeout)), new(db.Micros(t.Now.Add(recheckPeriod)))
+		return setGrant(t, g)
+	})
+	if err == nil {
+		w.Creations++
+	}
+	return err
+}
+
+// CheckGrantPending returns an error if the attempt w must not continue.
+func (s *Service) CheckGrantPending(ctx context.Context, w GrantWork) error {
+	return s.Snapshot(ctx, "reading a grant", func(r *db.ReadTx) error {
+		_, err := findPendingGrant(r, w)
+		return err
+	})
+}
+
+// RevokeIneligibleGrants starts revoking the grants of nodes that have lost access.
+func (s *Service) RevokeIneligibleGrants(ctx context.Context, now time.Time) error {
+	found := false
+	if err := s.Read(ctx, "finding credentials to revoke", func(r *db.ReadTx) error {
+		grants, err := findGrants(r, grantsToRevokeQuery)
+		found = len(grants) > 0
+		return err
+	}); err != nil || !found {
+		return err
+	}
+	return s.Write(ctx, "revoking grants", now, api.SystemCaller, func(t *store.Tx) error {
+		grants, err := findGrants(t, grantsToRevokeQuery)
+		for i := range grants {
+			if err == nil {
+				_, err = startRevocation(t, &grants[i])
+			}
+		}
+		return err
+	})
+}
+
+// RecordGrantResult records the result of creating or revoking an account. When the
+// credential becomes live or revoked, the agent receives the change in a new generation of
+// its declaration.
+func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantWork, failure error) error {
+	return s.Write(ctx, "recording the result of creating or revoking a credential", now, api.SystemCaller, func(t *store.Tx) error {
+		all, err := findGrants(t, grantByNameQuery, w.Name)
+		if err != nil || len(all) == 0 {
+			return err
+		}
+		g := &all[0]
+		switch {
+		case g.State == api.GrantRevoked:
+			return scheduleRecheck(t, g, w, failure)
+		case g.State != w.State || g.creations != w.Creations:
+			return nil // the grant changed in the meantime
+		case failure != nil:
+			return recordGrantFailure(t, g, failure)
+		}
+		action := ActionGrantRevoked
+		if g.State == api.GrantRevoking {
+			g.State, g.secret = api.GrantRevoked, []byte{}
+		} else {
+			action, g.State = ActionGrantLive, api.GrantLive
+			if g.secret, err = t.Seal([]byte(w.Secret), grantOwner(g.Name)); err != nil {
+				return err
+			}
+			if g.creations == 1 { // every request got its response
+				g.recheckUntil = nil
+			}
+		}
+		g.ChangedAt, g.Attempts, g.Error, g.RetryAt = t.Now, 0, "", nil
+		if err := setGrant(t, g); err != nil {
+			return err
+		}
+		if _, err := t.Audit(action, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name}); err != nil {
+			return err
+		}
+		return RedeclareNode(t, g.NodeID)
+	})
+}
+
+func recordGrantFailure(t *store.Tx, g *grantRow, failure error) error {
+	g.Attempts, g.Error = g.Attempts+1, failure.Error()
+	g.RetryAt = new(t.Now.Add(min(grantRetryDelay<<min(g.Attempts, 10), maxGrantRetryDelay)))
+	if err := setGrant(t, g); err != nil || g.Attempts > 1 {
+		return err
+	}
+	_, err := t.Audit(ActionGrantFailed, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name, "state": g.State, "error": g.Error})
+	return err
+}
+
+// scheduleRecheck decides when the revocation of a revoked grant is repeated, after w ended.
+func scheduleRecheck(t *store.Tx, g *grantRow, w GrantWork, failure error) error {
+	switch {
+	case w.State == api.GrantPending && w.Creations > 0: // this creation may have come last
+		g.RetryAt, g.recheckUntil = &t.Now, new(db.Micros(t.Now.Add(recheckPeriod)))
+	case w.State != api.GrantRevoked || g.recheckUntil == nil:
+		return nil
+	case failure == nil && db.Micros(t.Now) > *g.recheckUntil:
+		g.recheckUntil = nil
+	default:
+		g.RetryAt = new(t.Now.Add(min(max(t.Now.Sub(g.ChangedAt), grantRetryDelay), maxGrantRetryDelay)))
+	}
+	return setGrant(t, g)
+}

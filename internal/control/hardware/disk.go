@@ -1,0 +1,140 @@
+package hardware
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var diskList = db.DefineList(&db.List{Name: "disks/list", Key: []db.Key{db.TextKey("node_id"), db.IntKey("created_at"), db.TextKey("disk_id")},
+	Select: `SELECT ` + store.NodeNameOf("disks.node_id") + `, ` + store.DiskColumns + ` FROM disks`})
+
+// DiskTitle returns a disk's display name for error messages, or its ID if the disk
+// cannot be read.
+func DiskTitle(from db.Querier, diskID string) string {
+	if d, err := store.FindDiskByID(from, diskID); err == nil {
+		return d.Title()
+	}
+	return diskID
+}
+
+var diskEvents = []api.Event{lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle.ExpungeDisk}
+
+// TransitionDisk applies an operator event to a disk. An expunge requires confirm, which
+// must hold the disk's serial number or ID.
+func (s *Service) TransitionDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {
+	var d api.NodeDisk
+	if !slices.Contains(diskEvents, e) || (e == lifecycle.ExpungeDisk) != (confirm != nil) {
+		return d, api.Problemf(api.CodeNotFound, "a disk has no event %s without parameters", e)
+	}
+	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) (err error) {
+		d, err = ApplyDiskEvent(t, diskID, e, confirm)
+		return err
+	})
+	return d, err
+}
+
+func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.ExpungeRequest) (d api.NodeDisk, err error) {
+	d, m, at, err := t.LoadDisk(diskID)
+	if err != nil {
+		return d, err
+	}
+	detail := db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "from": d.Policy}
+	if confirm != nil {
+		if confirm.Confirm != diskID && (d.Disk.Serial == "" || confirm.Confirm != d.Disk.Serial) {
+			return d, api.Invalid("confirm", "this is not the serial number of disk %s", api.ShortID(diskID))
+		}
+		if err := store.ValidateReason(confirm.Reason); err != nil {
+			return d, err
+		}
+		detail["reason"] = confirm.Reason
+	}
+	if store.IsWithdrawnReplacement(d) && e != lifecycle.RemoveDisk {
+		p := api.Problemf(api.CodeConflict, "cannot keep or expunge disk %s: %s", d.Title(), describePendingReplacement(t, d))
+		p.State = string(d.State)
+		return d, p
+	}
+	reason := ""
+	if removesFromPool(e) {
+		if reason, err = reasonPoolNeedsDisk(t, d); err != nil {
+			return d, err
+		}
+	}
+	if e == lifecycle.KeepDisk && d.ReplacedBy != "" && d.State == api.DiskInService {
+		if err := cancelReplacement(t, m, d); err != nil {
+			return d, err
+		}
+		d.ReplacedBy = ""
+	}
+	old := m.State()
+	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: reason == ""})
+	switch {
+	case err != nil:
+		return d, explainPoolRejection(store.RefusalProblem(err, "disk "+d.Title()), reason)
+	case next.Equal(old) && confirm != nil:
+		return d, store.CheckRepeatedExpunge(t, e, "disk/"+diskID, confirm.Reason)
+	case next.Equal(old):
+		return d, nil
+	}
+	detail["to"] = next.Disks[at].Policy
+	seq, err := t.Audit(string(e), "disk/"+diskID, detail)
+	if err != nil {
+		return d, err
+	}
+	d.Policy, d.State = next.Disks[at].Policy, next.Disks[at].State
+	if err := t.PutDisks(m, next, seq); err != nil {
+		return d, err
+	}
+	if d.Member {
+		if err := t.RedeclarePool(m); err != nil {
+			return d, err
+		}
+	}
+	claims, err := store.FindClaims(t, store.NodeClaimsQuery, d.NodeID)
+	d.Claims = store.BlockingClaims(claims, diskID, confirm != nil)
+	return d, err
+}
+
+var diskClaimsQuery = db.DefineLookup("claims/of-disks", store.SelectClaims+`
+WHERE c.state <> 'released' AND c.disk_id <> '' AND c.node_id IN %s ORDER BY c.node_id, c.disk_id, c.holder`)
+
+// Disks returns one page of the fleet's current and former disks.
+func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (page api.Page[api.NodeDisk], err error) {
+	q := diskList.Page(f.Paging)
+	q.EqualReference("node_id", f.NodeID, store.NodeReference)
+	db.EqualOneOf(q, "state", "state", f.State, []api.DiskState{api.DiskInService, api.DiskDecommissioned})
+	db.EqualOneOf(q, "policy", "policy", f.Policy, []api.DiskPolicy{api.DiskPolicyInService, api.DiskPolicyGracefulRemove, api.DiskPolicyExpunged})
+	// The identity has the serial number even if JSON escapes it in the document.
+	q.Search(f.Search, "disk_id", "identity", "document", store.NodeNameOf("disks.node_id"))
+	err = s.Snapshot(ctx, "listing disks", func(r *db.ReadTx) error {
+		selected, err := store.SelectDisks(r, f.Selector)
+		if err != nil {
+			return err
+		}
+		if page, err = db.ReadSelectedPage(r, q, store.ScanNamedDisk, selected, func(d api.NodeDisk) string { return d.ID }); err != nil {
+			return err
+		}
+		if err := AddDiskHealth(r, page.Items); err != nil {
+			return err
+		}
+		on := map[string][]api.Claim{}
+		err = r.EachBatch(diskClaimsQuery, db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID }), func(scan func(...any) error) error {
+			c, err := store.ScanClaim(scan)
+			on[c.DiskID] = append(on[c.DiskID], c)
+			return err
+		})
+		for i, d := range page.Items {
+			page.Items[i].Claims = on[d.ID]
+			if d.MissingSince != nil && err == nil {
+				page.Items[i].FoundIn, err = findMissingDisk(r, d)
+			}
+		}
+		return err
+	})
+	return page, err
+}

@@ -1,0 +1,190 @@
+package hardware
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// AdoptDisk adds a disk reported by a node's agent to the fleet. A previously
+// decommissioned disk gets a new ID.
+func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, nodeID string, a api.AdoptDiskRequest) (out api.AdoptedDisk, err error) {
+	err = s.Write(ctx, "adopting a disk", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		attached, err := FindReportedDisks(t, m.Node)
+		if err != nil {
+			return err
+		}
+		d, err := FindAttachedDisk(m.Node, attached, a.Disk)
+		if err != nil {
+			return err
+		}
+		if reason, err := adoptionBlocker(t, m, d); err != nil {
+			return err
+		} else if reason != "" && !d.InService() { // the data on an in-service disk is muster's own
+			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Describe(), m.Node.Title(), reason)
+		}
+		id, err := adoptDisk(t, m, d)
+		if err != nil {
+			return err
+		}
+		if out.NodeDisk, err = store.FindDiskByID(t, id); err != nil {
+			return err
+		}
+		_, out.Warnings, err = inspectDisk(t, nodeID, d)
+		return err
+	})
+	return out, err
+}
+
+// inspectDisk returns the health of an attached disk, and the warnings about adopting it.
+func inspectDisk(from db.Querier, nodeID string, d disklayout.Attached) (api.DiskHealth, []string, error) {
+	rows, err := store.FindDiskHealth(from, nodeID)
+	if err != nil {
+		return api.DiskHealth{}, nil, err
+	}
+	health := rows.Of(nodeID, d.Disk).DiskHealth
+	minimums, err := store.FindFirmwareMinimums(from)
+	return health, inventory.AdoptionWarnings(d.Hardware(), health, minimums), err
+}
+
+// FindReportedDisks returns the disks that a node's agent last reported.
+func FindReportedDisks(from db.Querier, n api.Node) ([]disklayout.Attached, error) {
+	last, err := store.FindLatestCollection(from, n.ServerUUID)
+	if err != nil {
+		return nil, err
+	}
+	if last.Source != api.SourceHost {
+		return nil, api.Problemf(api.CodeConflict, "node %s has not reported its disks yet; wait for its agent to connect", n.Title())
+	}
+	h, err := last.Hardware()
+	if err != nil {
+		return nil, err
+	}
+	return recognizeDisks(from, n.ID, h)
+}
+
+func recognizeDisks(from db.Querier, nodeID string, h api.Hardware) ([]disklayout.Attached, error) {
+	records, err := store.FindNodeDisks(from, nodeID)
+	return disklayout.Recognize(h.Disks, records), err
+}
+
+// FindAttachedDisk finds an attached disk by serial number, WWN, identity or path.
+func FindAttachedDisk(n api.Node, attached []disklayout.Attached, name string) (d disklayout.Attached, err error) {
+	var names []string
+	for _, a := range attached {
+		if a.HasName(name) {
+			d, names = a, append(names, a.Name)
+		}
+	}
+	switch len(names) {
+	case 1:
+		return d, nil
+	case 0:
+		return d, api.Problemf(api.CodeNotFound, "node %s has no disk with the serial number, WWN or path %.80q; see muster disk ls --unadopted", n.Title(), name)
+	}
+	return d, api.Problemf(api.CodeConflict, "%.80q matches %d disks of node %s; name one of them as %s", name, len(names), n.Title(), strings.Join(names, " or "))
+}
+
+// adoptionBlocker returns the reason why a node cannot take a disk into use, or "". It checks
+// for another owner first, because the other reasons advise erasing the disk.
+func adoptionBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached) (string, error) {
+	fleet, err := store.FindDisksInService(t, d.Disk)
+	if k, found := fleet.Elsewhere(d.Disk, m.Node.ID); found {
+		return store.DescribeMisplaced(k), err
+	}
+	if err != nil {
+		return "", err
+	}
+	erasing, err := DescribeErasures(t, d.Disk)
+	return cmp.Or(erasing[d.PreciseIdentity()], inventory.AdoptionBlocker(d.Identified)), err
+}
+
+// adoptDisk applies the adopt event to a disk that has no adoptionBlocker. It fails if the
+// transition table forbids the event.
+func adoptDisk(t *store.Tx, m *store.Machine, d disklayout.Attached) (id string, err error) {
+	fleet, err := store.FindDisksInService(t, d.Disk)
+	if err != nil {
+		return "", err
+	}
+	identity := d.Identity()
+	if !d.InService() && len(fleet[identity]) > 0 { // another node has a different disk with this WWN
+		identity = d.PreciseIdentity()
+	}
+	at := slices.IndexFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == identity })
+	if at < 0 {
+		at = len(m.Disks)
+		m.Disks = append(m.Disks, &store.Disk{Identity: identity})
+	}
+	old := m.State()
+	next, err := lifecycle.Apply(old, lifecycle.AdoptDisk, at, lifecycle.Facts{})
+	if err != nil {
+		return "", store.RefusalProblem(err, "disk "+d.Describe()+" of node "+m.Node.ID)
+	}
+	if next.Equal(old) {
+		return m.Disks[at].ID, nil
+	}
+	prev := m.Disks[at].ID
+	m.Disks[at].ToAdopt = &d.Disk
+	detail := db.Detail{"node_id": m.Node.ID, "server_uuid": m.UUID, "serial": d.Serial, "disk": d.Describe()}
+	if prev != "" {
+		detail["before"] = prev
+	}
+	if id, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
+		return "", err
+	}
+	seq, err := t.Audit(string(lifecycle.AdoptDisk), "disk/"+id, detail)
+	if err != nil {
+		return "", err
+	}
+	m.Disks[at].NextID = id
+	return id, t.PutDisks(m, next, seq)
+}
+
+// adoptByPolicy adopts new disks if the boot policy enables automatic adoption. It
+// skips disks that this node held before: they were removed for a reason, so only an
+// operator may adopt them again. The same goes for failing disks and outdated firmware.
+func adoptByPolicy(t *store.Tx, m *store.Machine, attached []disklayout.Attached) error {
+	p, err := store.FindBootPolicy(t)
+	if err != nil || p.AdoptDisks != api.AdoptAuto {
+		return err
+	}
+	for _, d := range attached {
+		if d.Record.ID != "" || d.Removable || d.Remote {
+			continue
+		}
+		if health, warnings, err := inspectDisk(t, m.Node.ID, d); err != nil {
+			return err
+		} else if len(warnings) > 0 || health.Condition == api.DiskPending {
+			continue
+		}
+		if erased, err := wasEverApprovedForErasure(t, m.Node.ID, d.Disk); err != nil {
+			return err
+		} else if erased { // it may be about to leave, or only look blank after a failure
+			continue
+		}
+		if reason, err := adoptionBlocker(t, m, d); err != nil {
+			return err
+		} else if reason != "" {
+			continue
+		}
+		if _, err := adoptDisk(t, m, d); err != nil && !api.IsCode(err, api.CodeConflict) {
+			return err
+		}
+	}
+	return nil
+}
+
+func collapseSpaces(s string) string { return strings.Join(strings.Fields(s), " ") }

@@ -1,0 +1,31 @@
+package hardware
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var disksInErasureQuery = db.DefineLookup("erasures/of-disks", `SELECT identity, erasure_id FROM erasures WHERE identity IN %s AND deadline IS NOT NULL`)
+
+var ErasureEpochQuery = db.Define("erasures/epoch", `SELECT COUNT(*) + 1 FROM erasures WHERE identity = $1 AND node_id = $2`)
+
+// DescribeErasures returns, by precise identity, why the disks that are being erased anywhere in
+// the fleet cannot be used.
+func DescribeErasures(from store.BatchQuerier, disks ...api.Disk) (map[string]string, error) {
+	reasons := map[string]string{}
+	err := from.EachBatch(disksInErasureQuery, db.ColumnOf(disks, api.Disk.PreciseIdentity), func(scan func(...any) error) error {
+		var identity, id string
+		err := scan(&identity, &id)
+		reasons[identity] = "it is being erased; see muster erasure show " + id
+		return err
+	})
+	return reasons, err
+}
+
+// wasEverApprovedForErasure reports whether a disk has an erasure on this node, in any state.
+func wasEverApprovedForErasure(t *store.Tx, nodeID string, d api.Disk) (bool, error) {
+	var epoch int64
+	_, err := t.Get(ErasureEpochQuery, []any{d.PreciseIdentity(), nodeID}, &epoch)
+	return epoch > 1, err
+}

@@ -1,0 +1,129 @@
+package hardware
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const reasonCloudImage = "the node has no pool, and runs a cloud image from a single system disk; to move to another disk, reinstall it"
+
+// FindPool returns the pool that a node's agent last reported, or the reason why it is
+// unknown.
+func FindPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string, err error) {
+	if installed, err := hasCloudImage(from, nodeID); err != nil || installed {
+		return nil, reasonCloudImage, err
+	}
+	link, err := store.FindLink(from, nodeID)
+	if err != nil {
+		return nil, "", err
+	}
+	if link == nil {
+		return nil, "the pool status is unknown: the agent has never connected", nil
+	}
+	document := ""
+	if _, err := from.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {
+		return nil, "", err
+	}
+	var profile api.Profile
+	if json.Unmarshal([]byte(document), &profile) == nil {
+		p = store.PoolFromProfile(profile)
+	}
+	if p == nil {
+		return nil, "its agent has not reported an open pool with this machine's stamp, or cannot inspect pools", nil
+	}
+	return p, "", nil
+}
+
+func hasCloudImage(from db.Querier, nodeID string) (bool, error) {
+	n, err := store.FindNodeByID(from, nodeID)
+	if err != nil {
+		return false, err
+	}
+	r, err := store.FindRegistration(from, n.ServerUUID)
+	return r != nil && r.Install() != nil, err
+}
+
+// reasonPoolNeedsDisk returns the reason why a disk cannot leave its node's pool. It returns ""
+// if it can, or if it is not a member.
+func reasonPoolNeedsDisk(from db.Querier, d api.NodeDisk) (reason string, err error) {
+	if !d.Member || d.ReplacedBy != "" {
+		return "", nil
+	}
+	if reason := describePendingReplacement(from, d); reason != "" {
+		return reason, nil
+	}
+	p, unknown, err := FindPool(from, d.NodeID)
+	if err != nil || unknown != "" {
+		return unknown, err
+	}
+	members, err := store.FindPoolMembers(from, d.NodeID)
+	var leaving []string
+	for _, other := range members {
+		if other.ID != d.ID && other.ReplacedBy == "" && other.Policy != api.DiskPolicyInService && other.State == api.DiskInService {
+			leaving = append(leaving, other.Disk.Identity())
+		}
+	}
+	return p.RemovalBlocker(d.Disk.Identity(), leaving), err
+}
+
+// removesFromPool reports whether an event removes a disk from its pool.
+func removesFromPool(e api.Event) bool {
+	return e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk
+}
+
+// SyncPoolMembership updates the disks that the given nodes' declarations add to or
+// remove from their storage pools, including disks whose workload claims have ended.
+func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
+	for _, id := range nodeIDs {
+		upToDate := false
+		if err := s.Snapshot(ctx, "checking declared pool membership", func(r *db.ReadTx) error {
+			prev, err := s.FindDeclaration(r, id)
+			if err != nil {
+				return err
+			}
+			_, text, err := s.CompleteDeclaration(r, id, prev.Declaration)
+			sum := sha256.Sum256(text)
+			upToDate = store.ConstantTimeEqual(prev.Digest, sum[:])
+			return err
+		}); err != nil {
+			return err
+		}
+		if upToDate {
+			continue
+		}
+		if err := s.Write(ctx, "publishing pool membership", now, by, func(t *store.Tx) error {
+			m, err := t.LoadMachineByNode(id)
+			if err != nil {
+				return err
+			}
+			return t.RedeclarePool(m)
+		}); err != nil && !api.IsCode(err, api.CodeConflict) {
+			return err
+		}
+	}
+	return nil
+}
+
+// explainPoolRejection extends a conflict error with the reason why the storage pool
+// needs a disk, and the alternatives.
+func explainPoolRejection(err error, reason string) error {
+	p, ok := err.(*api.Problem)
+	if ok && p.Code == api.CodeConflict && reason != "" {
+		p.Detail += ": " + reason
+		p.Allowed = slices.DeleteFunc(p.Allowed, func(verb string) bool { return verb == "graceful-remove" || verb == "expunge" })
+		if reason != reasonCloudImage {
+			p.Detail += ". Replace it with another disk (muster disk replace), or remove the whole node (muster node graceful-remove)"
+			p.Allowed = append(p.Allowed, "replace")
+		}
+	}
+	return err
+}

@@ -1,0 +1,259 @@
+package hardware
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var placementsOnDiskQuery = db.Define("placements/on-disk", `
+SELECT name, module, placement_id FROM placements
+WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving') AND (disk_id = $2 OR transient_id = $2) ORDER BY placement_id`)
+
+// ReplaceDisk starts replacing a pool member with another disk of the same node,
+// adopting that disk if necessary. It is idempotent.
+func (s *Service) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, r api.ReplaceDiskRequest) (d api.NodeDisk, err error) {
+	err = s.Write(ctx, "replacing a disk", now, by, func(t *store.Tx) error {
+		old, m, at, err := t.LoadDisk(diskID)
+		if err != nil {
+			return err
+		}
+		d = old
+		attached, unreported := FindReportedDisks(t, m.Node)
+		other, unknown := findNamedDisk(m, attached, r.By)
+		unknown = cmp.Or(unreported, unknown)
+		if d.ReplacedBy != "" {
+			prev, err := store.FindDiskByID(t, d.ReplacedBy)
+			if err != nil || unknown == nil && other.Record.ID == prev.ID || unknown != nil && diskHasName(prev, r.By) {
+				return err
+			}
+		}
+		if err := cmp.Or(checkReplaceable(t, m, d), unknown); err != nil {
+			return err
+		}
+		if err := checkReplacementDisk(t, m, d, other, attached); err != nil {
+			return err
+		}
+		return startReplacement(t, m, at, &d, other)
+	})
+	return d, err
+}
+
+// diskHasName reports whether name identifies an adopted disk, whether or not the disk is
+// attached.
+func diskHasName(d api.NodeDisk, name string) bool {
+	return name != "" && slices.ContainsFunc([]string{d.ID, d.Disk.Serial, d.Disk.WWN, d.Disk.Identity()}, func(id string) bool { return strings.EqualFold(id, name) })
+}
+
+// checkReplaceable returns an error if the disk cannot be replaced.
+func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
+	refused := func(reason string) error {
+		p := api.Problemf(api.CodeConflict, "disk %s cannot be replaced: %s", d.Title(), reason)
+		p.State = string(d.State)
+		return p
+	}
+	if !d.Member {
+		return refused("it is not in its node's pool; to move its placements, use muster disk graceful-remove")
+	}
+	if reason := describePendingReplacement(t, d); reason != "" {
+		return refused(reason)
+	}
+	status := m.Node.Policy.Describe()
+	if m.Node.State == api.NodeDecommissioned {
+		status = "is decommissioned"
+	}
+	if m.Node.State == api.NodeDecommissioned || m.Node.Policy == api.PolicyExpunged || m.Node.Policy == api.PolicyGracefulRemove {
+		return refused("its node " + m.Node.Title() + " " + status)
+	}
+	pool, unknown, err := FindPool(t, d.NodeID)
+	if err != nil {
+		return err
+	}
+	if unknown != "" {
+		return refused("its pool cannot be checked or changed: " + unknown)
+	}
+	if reason := pool.ReplacementBlocker(d.Disk.Identity()); reason != "" {
+		return refused(reason)
+	}
+	return nil
+}
+
+// findNamedDisk finds the attached disk that an operator named. It also accepts a disk ID
+// prefix at least as long as the short ID.
+func findNamedDisk(m *store.Machine, attached []disklayout.Attached, name string) (d disklayout.Attached, err error) {
+	var found []string
+	for _, k := range m.Disks {
+		if k.ID != "" && len(name) >= len(api.ShortID(k.ID)) && strings.HasPrefix(k.ID, strings.ToLower(name)) {
+			found = append(found, k.Identity)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return FindAttachedDisk(m.Node, attached, name)
+	case 1:
+		return FindAttachedDisk(m.Node, attached, found[0])
+	}
+	return d, api.Problemf(api.CodeConflict, "the IDs of %d disks of node %s begin with %s; use a longer prefix or the serial number", len(found), m.Node.Title(), name)
+}
+
+// checkReplacementDisk returns an error if d cannot replace old.
+func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d disklayout.Attached, attached []disklayout.Attached) error {
+	refused := func(reason string) error {
+		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Describe(), m.Node.Title(), old.Title(), reason)
+	}
+	if d.Identity() == old.Disk.Identity() {
+		return refused("it is the same disk")
+	}
+	for _, check := range []func() (string, error){
+		func() (string, error) { return describeDiskUse(t, d.Record) },
+		func() (string, error) { return adoptionBlocker(t, m, d) },
+		func() (string, error) { return poolMembershipBlocker(t, old, d, attached) },
+		func() (string, error) {
+			health, _, err := inspectDisk(t, m.Node.ID, d)
+			if health.Failing() {
+				return "it is failing (" + health.Reason + "); use another disk", err
+			}
+			return "", err
+		},
+	} {
+		if reason, err := check(); err != nil {
+			return err
+		} else if reason != "" {
+			return refused(reason)
+		}
+	}
+	if d.Size < old.Disk.Size {
+		return refused(fmt.Sprintf("it is too small: it has %d bytes and needs %d", d.Size, old.Disk.Size))
+	}
+	return nil
+}
+
+// poolMembershipBlocker returns a reason if the agent would confuse d with a current or
+// former member of the pool, or if d would fail together with a member of old's group.
+func poolMembershipBlocker(t *store.Tx, old api.NodeDisk, d disklayout.Attached, attached []disklayout.Attached) (string, error) {
+	members, err := store.FindPoolMembers(t, old.NodeID)
+	if err != nil {
+		return "", err
+	}
+	for _, k := range members {
+		if identity := k.Disk.Identity(); identity != d.Identity() && d.AnswersTo(identity) {
+			return fmt.Sprintf("the pool knows disk %s as %q, which this disk reports too; use a disk with another WWN", k.Title(), identity), nil
+		}
+	}
+	pool, _, err := FindPool(t, old.NodeID)
+	if pool == nil {
+		return "", err
+	}
+	disks := make([]api.Disk, len(attached))
+	for i, a := range attached {
+		disks[i] = a.Disk
+	}
+	return pool.SharedDeviceBlocker(old.Disk.Identity(), d.Disk, disks), nil
+}
+
+// describeDiskUse returns a description of how an adopted disk is in use, or "" if it is free.
+func describeDiskUse(t *store.Tx, d api.NodeDisk) (reason string, err error) {
+	switch {
+	case d.State != api.DiskInService:
+		return "", nil
+	case d.Member && d.Replaces != "" && !store.IsWithdrawnReplacement(d):
+		return "it is already in the pool, or joining it, as the replacement for disk " + d.Replaces, nil
+	case d.Member && !store.IsWithdrawnReplacement(d):
+		return "it is already in the pool, or joining it", nil
+	case d.Policy != api.DiskPolicyInService:
+		return "it is being removed; wait until it is decommissioned", nil
+	}
+	claims, err := store.FindClaims(t, store.NodeClaimsQuery, d.NodeID)
+	if err != nil {
+		return "", err
+	}
+	for _, c := range store.BlockingClaims(claims, d.ID, false) {
+		return "it is claimed by " + c.Holder + " (muster claim ls)", nil
+	}
+	err = t.Each(placementsOnDiskQuery, []any{d.NodeID, d.ID}, func(scan func(...any) error) error {
+		var name, module, id string
+		err := scan(&name, &module, &id)
+		reason = "module " + module + " is placed on it (" + id + "); drain it first (muster disk graceful-remove)"
+		return err
+	})
+	return reason, err
+}
+
+// startReplacement starts a validated disk replacement, canceling any earlier one for the same
+// disk.
+func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, other disklayout.Attached) error {
+	if err := cancelReplacement(t, m, *d); err != nil {
+		return err
+	}
+	id := ""
+	if i := slices.IndexFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == other.Identity() && k.State == api.DiskInService }); i >= 0 {
+		id = m.Disks[i].ID
+	}
+	if id == "" {
+		var err error
+		if id, err = adoptDisk(t, m, other); err != nil {
+			return err
+		}
+	}
+	seq, err := t.Audit(store.ActionReplaceDisk, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "by": id, "by_serial": other.Serial})
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(store.SetPoolMemberQuery, id, d.ID, seq); err != nil {
+		return err
+	}
+	if _, err := t.Exec(store.SetDiskReplacedQuery, d.ID, id, seq); err != nil {
+		return err
+	}
+	if d.ReplacedBy = id; d.State == api.DiskInService && d.Policy == api.DiskPolicyInService {
+		if err := t.TransitionPoolMember(m, at, lifecycle.RemoveDisk); err != nil {
+			return err
+		}
+		d.Policy = m.Disks[at].Policy
+	}
+	return t.RedeclarePool(m)
+}
+
+// describePendingReplacement describes the unfinished replacement in which d is the new
+// disk, and the operator's options. It returns "" if there is none.
+func describePendingReplacement(from db.Querier, d api.NodeDisk) string {
+	switch {
+	case d.Replaces == "":
+		return ""
+	case store.IsWithdrawnReplacement(d):
+		return "it was to replace disk " + DiskTitle(from, d.Replaces) + ", and the agent has not confirmed the cancellation yet; wait for it (muster explain disk)"
+	}
+	return "it is replacing disk " + DiskTitle(from, d.Replaces) + ", which you can keep (muster disk keep) or replace with a different disk (muster disk replace)"
+}
+
+// cancelReplacement cancels the replacement of d, unless it is known to be complete. The pool
+// report may be minutes old, so the agent makes the final decision.
+func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
+	if m.LiveDiskIndex(d.ReplacedBy) < 0 {
+		return nil
+	}
+	by, err := store.FindDiskByID(t, d.ReplacedBy)
+	if err != nil {
+		return err
+	}
+	pool, unknown, err := FindPool(t, d.NodeID)
+	if err != nil {
+		return err
+	}
+	if by.Replaces != d.ID || pool != nil && pool.HasReplaced(by.Disk.Identity(), d.Disk.Identity()) {
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; to use a different disk, replace %[1]s", by.Title(), d.Title())
+	}
+	if unknown != "" {
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Title(), d.Title(), unknown)
+	}
+	return t.WithdrawReplacement(m, d)
+}

@@ -1,0 +1,180 @@
+package hardware
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+)
+
+// inventoryTarget identifies the machine whose inventory is requested.
+type inventoryTarget struct{ uuid, title string }
+
+// findInventoryTarget resolves a node ID, or the UUID of a machine that need not be a node.
+func findInventoryTarget(from db.Querier, id string) (inventoryTarget, error) {
+	n, err := store.FindNodeByID(from, id)
+	if uuid, parseErr := api.ParseUUID(id); parseErr == nil && api.IsCode(err, api.CodeNotFound) {
+		r, err := store.FindRegistrationEitherOrder(from, uuid)
+		if err != nil {
+			return inventoryTarget{}, err
+		}
+		if r != nil {
+			return inventoryTarget{r.ServerUUID, "machine " + r.ServerUUID}, nil
+		}
+	}
+	return inventoryTarget{n.ServerUUID, "the machine of node " + n.Title()}, err
+}
+
+// NodeInventory returns one hardware snapshot (collection) of a node's machine. Number
+// 0 selects the newest.
+func (s *Service) NodeInventory(ctx context.Context, nodeID string, number int64) (c api.Collection, err error) {
+	err = s.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
+		n, err := findInventoryTarget(r, nodeID)
+		if err != nil {
+			return err
+		}
+		if number == 0 {
+			last, err := store.FindLatestCollection(r, n.uuid)
+			if err != nil {
+				return err
+			}
+			number = last.Number
+		}
+		if c, err = findCollection(r, n, number); err != nil {
+			return err
+		}
+		minimums, err := store.FindFirmwareMinimums(r)
+		c.Warnings = append(inventory.MissingDrivers(c.Hardware.WithoutDriver), inventory.BelowMinimum(*c.Hardware, minimums)...)
+		return err
+	})
+	return c, err
+}
+
+func findCollection(from db.Querier, n inventoryTarget, number int64) (c api.Collection, err error) {
+	found := false
+	err = from.Each(collectionByNumberQuery, []any{n.uuid, number}, func(scan func(...any) error) error {
+		found = true
+		c, err = scanCollection(scan)
+		return err
+	})
+	switch {
+	case err != nil || found:
+	case number == 0:
+		err = api.Problemf(api.CodeNotFound, "%s has no inventory yet; its agent reports one when it connects", n.title)
+	default:
+		err = api.Problemf(api.CodeNotFound, "%s has no collection %d: the newest %d are kept", n.title, number, store.MaxCollections)
+	}
+	return c, err
+}
+
+func scanCollection(scan func(...any) error) (c api.Collection, err error) {
+	var at int64
+	var document string
+	if err := scan(&c.ServerUUID, &c.Number, &c.NodeID, &c.Source, &at, &document); err != nil {
+		return c, err
+	}
+	c.CollectedAt, c.Hardware = db.FromMicros(at), new(api.Hardware)
+	if err := json.Unmarshal([]byte(document), c.Hardware); err != nil {
+		return c, fmt.Errorf("inventory %d of %s: %w", c.Number, c.ServerUUID, err)
+	}
+	return c, nil
+}
+
+// NodeInventories returns the retained hardware snapshots, newest first and without
+// their contents.
+func (s *Service) NodeInventories(ctx context.Context, nodeID string) (cs []api.Collection, err error) {
+	err = s.Snapshot(ctx, "listing inventories", func(r *db.ReadTx) error {
+		n, err := findInventoryTarget(r, nodeID)
+		if err != nil {
+			return err
+		}
+		cs = []api.Collection{}
+		return r.Each(machineCollectionsQuery, []any{n.uuid}, func(scan func(...any) error) error {
+			c, err := scanCollection(scan)
+			c.Hardware = nil
+			cs = append(cs, c)
+			return err
+		})
+	})
+	return cs, err
+}
+
+// DiffInventory compares two hardware snapshots of a node's machine. By default it
+// compares the newest with the previous one from the same source.
+func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int64) (d api.HardwareDiff, err error) {
+	if to == 0 || from == 0 {
+		all, err := s.NodeInventories(ctx, nodeID)
+		if err != nil {
+			return d, err
+		}
+		if from, to, err = defaultDiffRange(nodeID, all, from, to); err != nil {
+			return d, err
+		}
+	}
+	err = s.Snapshot(ctx, "comparing inventories", func(r *db.ReadTx) error {
+		n, err := findInventoryTarget(r, nodeID)
+		if err != nil {
+			return err
+		}
+		if d.From, err = findCollection(r, n, from); err != nil {
+			return err
+		}
+		if d.To, err = findCollection(r, n, to); err != nil {
+			return err
+		}
+		d.Changes = inventory.DiffCollections(d.From, d.To)
+		d.From.Hardware, d.To.Hardware = nil, nil
+		for i, c := range d.Changes {
+			if c.Identity != "" && (c.Change == "added" || c.Change == "removed") {
+				if d.Changes[i].OtherLocation, err = findOtherLocation(r, c.Identity, n.uuid); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+	return d, err
+}
+
+func defaultDiffRange(nodeID string, all []api.Collection, from, to int64) (int64, int64, error) {
+	if len(all) == 0 || from == 0 && len(all) < 2 {
+		return 0, 0, api.Problemf(api.CodeNotFound, "%s has %s; a comparison needs two", nodeID, api.Count(len(all), "collection"))
+	}
+	last := all[0]
+	if to == 0 {
+		to = last.Number
+	}
+	for _, c := range all {
+		if from == 0 && c.Number < to && c.Source == last.Source {
+			from = c.Number
+		}
+	}
+	if from == 0 {
+		from = all[1].Number
+	}
+	return from, to, nil
+}
+
+// findOtherLocation returns the other machine that has a disk now or had it most recently, or
+// nil.
+func findOtherLocation(from db.Querier, identity, except string) (at *api.DiskLocation, err error) {
+	if err = from.Each(otherDiskLocationsQuery, []any{identity, except}, func(scan func(...any) error) error {
+		if at != nil {
+			return nil
+		}
+		at = new(api.DiskLocation)
+		var until *int64
+		err := scan(&at.ServerUUID, &at.Slot, &until)
+		at.Until = db.FromNullableMicros(until)
+		return err
+	}); err != nil || at == nil {
+		return nil, err
+	}
+	n, err := store.FindNode(from, at.ServerUUID)
+	at.NodeID, at.Hostname = n.ID, n.Hostname
+	return at, err
+}

@@ -1,0 +1,129 @@
+package hardware
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const collectionColumns = `server_uuid, number, node_id, source, collected_at, document`
+
+var (
+	collectionByNumberQuery = db.Define("collections/get", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 AND number = $2`)
+	machineCollectionsQuery = db.Define("collections/of", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
+	otherDiskLocationsQuery = db.Define("disk-locations/disk", `SELECT server_uuid, slot, until FROM disk_locations WHERE identity = $1 AND server_uuid <> $2 ORDER BY until IS NOT NULL, since DESC, server_uuid`)
+
+	setDiskMissingQuery = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)
+)
+
+// Audit actions for adopted disks that disappear and reappear.
+const (
+	ActionDiskMissing  = "disk_missing"
+	ActionDiskReturned = "disk_returned"
+)
+
+// SaveHardware stores the hardware inventory reported by the caller's agent and the health of
+// its disks, if they have changed.
+func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller, report api.Hardware) error {
+	h := report
+	h.DiskVerdicts = nil
+	_, digest, err := store.EncodeHardware(h)
+	if err != nil {
+		return err
+	}
+	same := false
+	var health []healthChange
+	if err := s.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
+		n, err := store.FindNodeByID(r, by.NodeID)
+		if err != nil {
+			return err
+		}
+		last, err := store.FindLatestCollection(r, n.ServerUUID)
+		if same = last.Repeats(by.NodeID, api.SourceHost, digest); err != nil || !same {
+			return err
+		}
+		if health, err = findHealthChanges(r, by.NodeID, report, now); err != nil {
+			return err
+		}
+		reg, err := store.FindRegistration(r, n.ServerUUID)
+		same = reg == nil || !reg.SetWarnings(api.SourceHost, h.Warnings)
+		return err
+	}); err != nil || same && len(health) == 0 {
+		return err
+	}
+	if same && !slices.ContainsFunc(health, func(c healthChange) bool { return !c.onlyYounger() }) {
+		return s.Write(ctx, "saving the health of disks", now, by, func(t *store.Tx) error {
+			t.LastSeenOnly = true
+			return saveDiskHealth(t, by.NodeID, report)
+		})
+	}
+	return s.Write(ctx, "saving an inventory", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(by.NodeID)
+		if err != nil {
+			return err
+		}
+		if m.Registration.SetWarnings(api.SourceHost, h.Warnings) && m.StoredState != lifecycle.NoRegistration {
+			if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
+				return err
+			}
+		}
+		if err := t.SaveCollection(m, api.SourceHost, h); err != nil {
+			return err
+		}
+		if err := t.SaveDiskLocations(m, h); err != nil {
+			return err
+		}
+		attached, err := recognizeDisks(t, m.Node.ID, h)
+		if err != nil {
+			return err
+		}
+		if err := updateMissingDisks(t, m, attached); err != nil {
+			return err
+		}
+		if err := t.SaveForeignWorkloads(m, h); err != nil {
+			return err
+		}
+		if err := saveDiskHealth(t, m.Node.ID, report); err != nil {
+			return err
+		}
+		return adoptByPolicy(t, m, attached)
+	})
+}
+
+// updateMissingDisks records which of the node's disks have gone missing or reappeared. It
+// changes neither policy nor state, because a pulled disk may be put back.
+func updateMissingDisks(t *store.Tx, m *store.Machine, attached []disklayout.Attached) error {
+	slots := map[string]string{}
+	for _, d := range attached {
+		slots[d.Record.ID] = cmp.Or(d.Slot, d.Path)
+	}
+	for _, d := range m.Disks {
+		if d.ID == "" || d.State != api.DiskInService {
+			continue
+		}
+		slot, exists := slots[d.ID]
+		if exists == (d.MissingSince == nil) {
+			continue
+		}
+		action, since := ActionDiskMissing, any(db.Micros(t.Now))
+		detail := db.Detail{"node_id": m.Node.ID, "disk": d.Identity}
+		if exists {
+			action, since = ActionDiskReturned, nil
+			detail["slot"], detail["missing_since"] = slot, d.MissingSince
+		}
+		if _, err := t.Audit(action, "disk/"+d.ID, detail); err != nil {
+			return err
+		}
+		if err := t.UpdateOne(setDiskMissingQuery, d.ID, since); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,206 @@
+package hardware
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/inventory"
+)
+
+var (
+	// inventoryList has the newest hardware inventory of each node, or NULL if the node's
+	// agent did not report that one.
+	inventoryList = db.DefineList(&db.List{Name: "collections/now", Key: []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
+		Select: `SELECT created_at, node_id, hostname, (
+SELECT CASE WHEN c.source = 'host' AND c.node_id = nodes.node_id THEN c.document END FROM collections c
+WHERE c.server_uuid = nodes.server_uuid ORDER BY c.number DESC LIMIT 1) FROM nodes`})
+	disksOfNodesQuery = db.DefineLookup("disks/of-nodes", `SELECT `+store.DiskColumns+` FROM disks WHERE node_id IN %s ORDER BY node_id, created_at, disk_id`)
+
+	unadoptedRegistrationList = db.DefineList(&db.List{Name: "registrations/unadopted", Key: []db.Key{db.TextKey("server_uuid")},
+		Select: `SELECT server_uuid, server_uuid, manufacturer, product, serial, hostname, state, last_seen FROM registrations`})
+	unadoptedConflictList = db.DefineList(&db.List{Name: "machines/unadopted", Key: []db.Key{db.TextKey("machine_id")},
+		Select: `SELECT machine_id, uuid, '', product, serial, '', state, last_seen FROM machines`})
+)
+
+// A cursor of the unadopted disks is the position of the next page's first disk: the key of
+// its node, and its path.
+const unadoptedDiskCursor = "disks/unadopted"
+
+var unadoptedDiskKey = []db.Key{db.IntKey("created_at"), db.TextKey("node_id"), db.TextKey("path")}
+
+// nodeInventory is a row of inventoryList.
+type nodeInventory struct {
+	createdAt    int64
+	id, hostname string
+	disks        []api.HardwareDisk
+}
+
+func scanNodeInventory(scan func(...any) error) (n nodeInventory, err error) {
+	var document *string
+	if err := scan(&n.createdAt, &n.id, &n.hostname, &document); err != nil || document == nil {
+		return n, err
+	}
+	var h struct{ Disks []api.HardwareDisk }
+	if err := json.Unmarshal([]byte(*document), &h); err != nil {
+		return n, fmt.Errorf("inventory of node %s: %w", n.id, err)
+	}
+	n.disks = h.Disks
+	return n, nil
+}
+
+// UnadoptedDisks returns one page of the disks that are attached to nodes but are not part
+// of the fleet. They exist only inside inventories, so to bound its cost a page reads at most
+// f.Limit nodes.
+func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter) (page api.Page[api.UnadoptedDisk], err error) {
+	limit, err := db.PageSize(f.Paging)
+	if err != nil {
+		return page, err
+	}
+	q := inventoryList.Page(api.Paging{Limit: limit})
+	q.Where("state <> 'decommissioned'")
+	q.EqualReference("node_id", f.NodeID, store.NodeReference)
+	var firstNode, firstPath string
+	if f.After != "" {
+		key, err := db.DecodeCursor(unadoptedDiskCursor, unadoptedDiskKey, f.After)
+		if err != nil {
+			return page, err
+		}
+		firstNode, firstPath = key[1].(string), key[2].(string)
+		q.Where("(created_at, node_id) >= ($1, $2)", key[0], firstNode)
+	}
+	err = s.Snapshot(ctx, "listing unadopted disks", func(r *db.ReadTx) error {
+		nodes, err := db.ReadPage(r, q, scanNodeInventory)
+		if err != nil {
+			return err
+		}
+		disks, err := findUnadoptedDisks(r, nodes.Items)
+		disks = slices.DeleteFunc(disks, func(u api.UnadoptedDisk) bool { return u.NodeID == firstNode && u.Disk.Path < firstPath })
+		page = cutUnadoptedDisks(disks, nodes, limit)
+		return err
+	})
+	return page, err
+}
+
+// cutUnadoptedDisks returns the first page of the disks that were found on nodes.
+func cutUnadoptedDisks(disks []api.UnadoptedDisk, nodes api.Page[nodeInventory], limit int) api.Page[api.UnadoptedDisk] {
+	for i := limit; i < len(disks); i++ {
+		next, last := disks[i], disks[i-1]
+		if next.NodeID == last.NodeID && next.Disk.Path == last.Disk.Path {
+			continue // a faulty agent reported a path twice, and a cursor cannot point between the two
+		}
+		n := nodes.Items[slices.IndexFunc(nodes.Items, func(n nodeInventory) bool { return n.id == next.NodeID })]
+		return api.Page[api.UnadoptedDisk]{Items: disks[:i], Next: db.EncodeCursor(unadoptedDiskCursor, n.createdAt, n.id, next.Disk.Path)}
+	}
+	page := api.Page[api.UnadoptedDisk]{Items: disks}
+	if nodes.Next != "" {
+		n := nodes.Items[len(nodes.Items)-1]
+		page.Next = db.EncodeCursor(unadoptedDiskCursor, n.createdAt, n.id+"0", "") // sorts just after the node
+	}
+	return page
+}
+
+// findUnadoptedDisks returns the disks in the inventories that are not in service on their
+// node. It notes those that were adopted there before or are in service elsewhere.
+func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDisk, error) {
+	records, ids := map[string][]api.NodeDisk{}, db.ColumnOf(nodes, func(n nodeInventory) string { return n.id })
+	if err := r.EachBatch(disksOfNodesQuery, ids, func(scan func(...any) error) error {
+		d, err := store.ScanNodeDisk(scan)
+		records[d.NodeID] = append(records[d.NodeID], d)
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	health, err := store.FindDiskHealthOf(r, ids)
+	if err != nil {
+		return nil, err
+	}
+	minimums, err := store.FindFirmwareMinimums(r)
+	if err != nil {
+		return nil, err
+	}
+	all := []api.UnadoptedDisk{}
+	var disks []api.Disk
+	for _, n := range nodes {
+		attached := disklayout.Recognize(n.disks, records[n.id])
+		slices.SortStableFunc(attached, func(a, b disklayout.Attached) int { return strings.Compare(a.Path, b.Path) }) // the order of the cursor
+		for _, d := range slices.DeleteFunc(attached, disklayout.Attached.InService) {
+			u := api.UnadoptedDisk{NodeID: n.id, Hostname: n.hostname, Disk: d.Hardware(), Name: d.Name, Refused: inventory.AdoptionBlocker(d.Identified)}
+			u.Health = health.Of(n.id, d.Disk).DiskHealth
+			u.Warnings = inventory.AdoptionWarnings(u.Disk, u.Health, minimums)
+			if d.Record.State == api.DiskDecommissioned {
+				u.PreviousDiskID = d.Record.ID
+			}
+			all, disks = append(all, u), append(disks, d.Disk)
+		}
+	}
+	erasing, err := DescribeErasures(r, disks...)
+	if err != nil {
+		return nil, err
+	}
+	fleet, err := store.FindDisksInService(r, disks...)
+	for i, u := range all {
+		all[i].Refused = cmp.Or(erasing[u.Disk.PreciseIdentity()], u.Refused)
+		if k, found := fleet.Elsewhere(u.Disk.Disk, u.NodeID); found {
+			all[i].Refused = store.DescribeMisplaced(k)
+		}
+	}
+	return all, err
+}
+
+// nextEnrollmentStep maps a registration state to the next step that brings the machine into the
+// fleet.
+var nextEnrollmentStep = map[api.RegistrationState]string{
+	api.Pending:       "muster registration approve CODE, with the code the machine displays",
+	api.AwaitingSetup: "muster registration approve-setup",
+	api.SettingUp:     "wait for its setup to finish",
+}
+
+// UnadoptedMachines returns one page of the machines that are known but are not part of the
+// fleet: first the registered ones, then those in conflict. The cursor tells which of the two
+// lists continues. Neither engine can page their union without sorting all of it.
+func (s *Service) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineFilter) (page api.Page[api.UnadoptedMachine], err error) {
+	limit, err := db.PageSize(f.Paging)
+	if err != nil {
+		return page, err
+	}
+	conflicts := f.Paging
+	if _, err := db.DecodeCursor(unadoptedConflictList.Name, unadoptedConflictList.Key, f.After); err != nil {
+		q := unadoptedRegistrationList.Page(f.Paging)
+		q.Where("state NOT IN ('approved', 'disabled')")
+		q.Search(f.Search, "server_uuid", "hostname", "serial", "product")
+		if page, err = db.QueryPage(ctx, s.DB, "listing unadopted machines", q, s.scanUnadoptedMachine); err != nil || page.Next != "" {
+			return page, err
+		}
+		conflicts = api.Paging{After: db.EncodeCursor(unadoptedConflictList.Name, ""), Limit: limit - len(page.Items)}
+		if conflicts.Limit == 0 {
+			page.Next = conflicts.After
+			return page, nil
+		}
+	}
+	q := unadoptedConflictList.Page(conflicts)
+	q.Where("state = 'conflict'")
+	q.Search(f.Search, "uuid", "serial", "product")
+	rest, err := db.QueryPage(ctx, s.DB, "listing unadopted machines", q, s.scanUnadoptedMachine)
+	return api.Page[api.UnadoptedMachine]{Items: append(page.Items, rest.Items...), Next: rest.Next}, err
+}
+
+func (s *Service) scanUnadoptedMachine(scan func(...any) error) (m api.UnadoptedMachine, err error) {
+	var id string
+	var seen int64
+	err = scan(&id, &m.ServerUUID, &m.Vendor, &m.Part, &m.Serial, &m.Hostname, &m.State, &seen)
+	m.LastSeen, m.Next = db.FromMicros(seen), nextEnrollmentStep[api.RegistrationState(m.State)]
+	if m.State == string(api.MachineConflict) {
+		m.Next = "muster machine show " + id
+	} else if at, ok := s.LastHeartbeat(id); ok && at.After(m.LastSeen) {
+		m.LastSeen = at
+	}
+	return m, err
+}

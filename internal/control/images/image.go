@@ -1,0 +1,240 @@
+package images
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	imageList = db.DefineList(&db.List{Name: "images/list", Key: []db.Key{db.TextKey("name")},
+		Select: `SELECT manifest, digest, added_at FROM (SELECT * FROM images WHERE current) images`})
+	imagesByNameQuery = db.Define("images/named", `SELECT manifest, digest, added_at FROM images WHERE name = $1 ORDER BY digest`)
+
+	retireImageQuery = db.Define("images/retire", `UPDATE images SET current = false WHERE name = $1 AND current`)
+	addImageQuery    = db.Define("images/add", `
+INSERT INTO images (digest, name, current, kind, manifest, added_at) VALUES ($1, $2, true, $3, $4, $5)
+ON CONFLICT (digest) DO UPDATE SET current = true`)
+	dropImageQuery = db.Define("images/drop", `DELETE FROM images WHERE digest = $1`)
+
+	assignedImagesQuery = db.Define("images/assigned", `SELECT DISTINCT pi_digest FROM boot_records WHERE pi_digest <> '' AND state <> 'decommissioned'`)
+
+	imageUsersQuery = db.Define("images/users", `
+SELECT 'boot record ' || mac FROM boot_records WHERE pi_digest = $1 AND state <> 'decommissioned'
+UNION ALL SELECT 'machine ' || server_uuid FROM registrations WHERE pi_digest = $1
+ORDER BY 1 LIMIT 4`)
+)
+
+// Images returns one page of images: the newest of each name.
+func (s *Service) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.Image], error) {
+	q := imageList.Page(f.Paging)
+	q.Search(f.Search, "name")
+	return db.QueryPage(ctx, s.DB, "listing images", q, store.ScanImage)
+}
+
+// Manifests returns every image, including those superseded by a newer one of the same name.
+func (s *Service) Manifests(ctx context.Context) (all []api.Image, err error) {
+	err = s.Read(ctx, "listing manifests", func(r *db.ReadTx) error {
+		all = nil
+		return r.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
+			i, err := store.ScanImage(scan)
+			all = append(all, i)
+			return err
+		})
+	})
+	return all, err
+}
+
+// BootImages returns the digests of the images that booters must be able to serve: those of the
+// boot policy, of boot records and of unfinished rollouts.
+func (s *Service) BootImages(ctx context.Context) (digests map[string]bool, err error) {
+	err = s.Snapshot(ctx, "listing the images in use", func(r *db.ReadTx) error {
+		p, err := store.FindBootPolicy(r)
+		if err != nil {
+			return err
+		}
+		refs, err := FindRolloutImages(r)
+		if err != nil {
+			return err
+		}
+		digests = map[string]bool{}
+		for _, ref := range append(refs, store.ImageRefOrZero(p.EnrollmentImage), store.ImageRefOrZero(p.RescueImage)) {
+			digests[ref.Digest] = true
+		}
+		delete(digests, "")
+		return r.Each(assignedImagesQuery, nil, func(scan func(...any) error) error {
+			var digest string
+			err := scan(&digest)
+			digests[digest] = true
+			return err
+		})
+	})
+	return digests, err
+}
+
+// Image finds an image by name or by the digest of its manifest.
+func (s *Service) Image(ctx context.Context, ref string) (api.Image, error) {
+	var i api.Image
+	err := s.Read(ctx, "reading an image", func(r *db.ReadTx) (err error) {
+		var found bool
+		i, found, err = store.FindImageByReference(r, ref)
+		if err == nil && !found {
+			err = api.Problemf(api.CodeNotFound, "there is no image %s", ref)
+		}
+		return err
+	})
+	return i, err
+}
+
+// AddImage stores a manifest whose digest and blobs the caller has verified. Reusing a
+// name makes it refer to the new image; references that were already resolved keep the
+// old one.
+func (s *Service) AddImage(ctx context.Context, now time.Time, by api.Caller, i api.Image) (api.Image, error) {
+	if !api.ValidStamp(i.Name) {
+		return api.Image{}, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
+	}
+	if !strings.HasPrefix(i.Digest, "sha256:") || len(i.Digest) != len("sha256:")+64 {
+		return api.Image{}, api.Invalid("digest", "a manifest digest must be sha256: followed by 64 hexadecimal digits")
+	}
+	var added api.Image
+	err := s.Write(ctx, "adding an image", now, by, func(t *store.Tx) error {
+		at := t.Now
+		added = i
+		added.AddedAt = &at
+		if old, found, err := store.FindImage(t, store.ImageByDigestQuery, i.Digest); err != nil {
+			return err
+		} else if found {
+			if old.Name != i.Name {
+				return api.Problemf(api.CodeConflict, "this image already exists as %s", old.Name)
+			}
+			added = old
+			if newest, _, err := store.FindImage(t, store.CurrentImageQuery, i.Name); err != nil || newest.Digest == i.Digest {
+				return err
+			}
+		}
+		if err := authorizeImageName(t, i.Name); err != nil {
+			return err
+		}
+		manifest, err := json.Marshal(added)
+		if err != nil {
+			return err
+		}
+		if _, err := t.Exec(retireImageQuery, i.Name); err != nil {
+			return err
+		}
+		if _, err := t.Exec(addImageQuery, i.Digest, i.Name, string(i.Kind), string(manifest), db.Micros(*added.AddedAt)); err != nil {
+			return err
+		}
+		_, err = t.Audit("add_image", "image/"+i.Name, db.Detail{"digest": i.Digest, "kind": i.Kind})
+		return err
+	})
+	return added, err
+}
+
+// authorizeImageName reserves the reuse of a name for admins. An admin who selects an image by
+// name must get the one that was under that name before.
+func authorizeImageName(t *store.Tx, name string) error {
+	_, taken, err := store.FindImage(t, store.CurrentImageQuery, name)
+	if err != nil || !taken {
+		return err
+	}
+	return t.Caller.Require(api.ActBootContent, "replace image "+name+" instead of adding one under a new name")
+}
+
+// RemoveImage deletes every image with the given name. It fails if any of them is in
+// use.
+func (s *Service) RemoveImage(ctx context.Context, now time.Time, by api.Caller, name string) error {
+	return s.Write(ctx, "removing an image", now, by, func(t *store.Tx) error {
+		var deleted []api.Image
+		if err := t.Each(imagesByNameQuery, []any{name}, func(scan func(...any) error) error {
+			i, err := store.ScanImage(scan)
+			deleted = append(deleted, i)
+			return err
+		}); err != nil {
+			return err
+		}
+		if len(deleted) == 0 {
+			return nil
+		}
+		var digests []string
+		for _, i := range deleted {
+			users, err := findImageUsers(t, i.Digest)
+			if err != nil {
+				return err
+			}
+			if len(users) > 0 {
+				next := "assign another image first"
+				if i.Kind == api.CloudImage {
+					next = "reinstall or remove those machines first"
+				}
+				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s; %s", name, i.Digest, strings.Join(users, ", "), next)
+			}
+			if _, err := t.Exec(dropImageQuery, i.Digest); err != nil {
+				return err
+			}
+			digests = append(digests, i.Digest)
+		}
+		_, err := t.Audit("remove_image", "image/"+name, db.Detail{"digests": digests})
+		return err
+	})
+}
+
+// findImageUsers returns a few of the policies, boot records and machines that use the image.
+func findImageUsers(t *store.Tx, digest string) ([]string, error) {
+	p, err := store.FindBootPolicy(t)
+	if err != nil {
+		return nil, err
+	}
+	var users []string
+	if store.ImageRefOrZero(p.EnrollmentImage).Digest == digest || store.ImageRefOrZero(p.RescueImage).Digest == digest {
+		users = append(users, "the boot policy")
+	}
+	_, target, err := t.Store.FindTargetBlueprint(t)
+	if err != nil {
+		return nil, err
+	}
+	for i := 0; target != nil && i < len(target.Rollouts); i++ {
+		r := target.Rollouts[i]
+		if !r.State.Ended() && slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest == digest || n.Previous.Digest == digest }) {
+			users = append(users, "the "+r.Title())
+		}
+	}
+	err = t.Each(imageUsersQuery, []any{digest}, func(scan func(...any) error) error {
+		var user string
+		err := scan(&user)
+		users = append(users, user)
+		return err
+	})
+	return users, err
+}
+
+var activeRebootsQuery = db.Define("feed/reboots", `SELECT document FROM rollouts WHERE active AND module = '' ORDER BY seq`)
+
+// FindRolloutImages returns the images of the unfinished reboot rollouts.
+func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
+	err = from.Each(activeRebootsQuery, nil, func(scan func(...any) error) error {
+		var document string
+		if err := scan(&document); err != nil {
+			return err
+		}
+		type withImage struct{ Image api.ImageRef }
+		var r struct { // the part of an api.Rollout that names images
+			withImage
+			Nodes []withImage // in a rollback, each node has its own
+		}
+		err := json.Unmarshal([]byte(document), &r)
+		for _, n := range append(r.Nodes, r.withImage) {
+			if n.Image.Digest != "" && !slices.Contains(all, n.Image) {
+				all = append(all, n.Image)
+			}
+		}
+		return err
+	})
+	return all, err
+}

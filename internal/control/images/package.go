@@ -1,0 +1,194 @@
+package images
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+const selectPackages = `SELECT name, version, arch, format, digest, size, added_at, added_by FROM packages`
+
+var (
+	packageList            = db.DefineList(&db.List{Name: "packages/list", Key: []db.Key{db.TextKey("name")}, Select: selectPackages})
+	packagesOfVersionQuery = db.Define("packages/version", selectPackages+` WHERE version = $1 ORDER BY arch, format`)
+	dropPackagesQuery      = db.Define("packages/drop", `DELETE FROM packages WHERE version = $1`)
+	addPackageQuery        = db.Define("packages/add", `
+INSERT INTO packages (name, version, arch, format, digest, size, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
+)
+
+func scanPackage(scan func(...any) error) (p api.AgentPackage, err error) {
+	var format string
+	var added int64
+	err = scan(&p.Name, &p.Version, &p.Arch, &format, &p.Digest, &p.Size, &added, &p.AddedBy)
+	p.Format, p.AddedAt = api.PackageFormat(format), db.FromMicros(added)
+	return p, err
+}
+
+func findPackages(from db.Querier, version string) (all []api.AgentPackage, err error) {
+	err = from.Each(packagesOfVersionQuery, []any{version}, func(scan func(...any) error) error {
+		p, err := scanPackage(scan)
+		all = append(all, p)
+		return err
+	})
+	return all, err
+}
+
+// Packages returns one page of the agent's packages.
+func (s *Service) Packages(ctx context.Context, f api.PackageFilter) (api.Page[api.AgentPackage], error) {
+	q := packageList.Page(f.Paging)
+	q.Search(f.Search, "name")
+	return db.QueryPage(ctx, s.DB, "listing packages", q, scanPackage)
+}
+
+// Package returns one package. If there is none, the error names those of the same version.
+func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.AgentPackage, error) {
+	var all []api.AgentPackage
+	if err := s.Read(ctx, "reading a package", func(r *db.ReadTx) (err error) {
+		all, err = findPackages(r, ref.Version)
+		return err
+	}); err != nil {
+		return api.AgentPackage{}, err
+	}
+	var others []string
+	for _, p := range all {
+		if p.PackageRef == ref {
+			return p, nil
+		}
+		others = append(others, p.Arch+" "+string(p.Format))
+	}
+	only := ""
+	if len(others) > 0 {
+		only = ", only " + strings.Join(others, ", ")
+	}
+	return api.AgentPackage{}, api.Problemf(api.CodeNotFound, "the control plane has no package %s%s; upload it with muster package add", ref, only)
+}
+
+// PackageBlobs returns the digests of all packages, each with a file name.
+func (s *Service) PackageBlobs(ctx context.Context) (used map[string]string, err error) {
+	err = s.Read(ctx, "listing the blobs of packages", func(r *db.ReadTx) (err error) {
+		used, err = store.PackageBlobs(r)
+		return err
+	})
+	return used, err
+}
+
+// AddPackage stores a package whose name and blob the caller has verified.
+func (s *Service) AddPackage(ctx context.Context, now time.Time, by api.Caller, ref api.PackageRef, f api.PackageFile) (p api.AgentPackage, err error) {
+	err = s.Write(ctx, "adding a package", now, by, func(t *store.Tx) error {
+		all, err := findPackages(t, ref.Version)
+		if err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(all, func(p api.AgentPackage) bool { return p.PackageRef == ref }); i >= 0 {
+			if all[i].Digest != f.Digest {
+				return api.PackageConflict(f.Name, ref)
+			}
+			p = all[i]
+			return nil
+		}
+		p = api.AgentPackage{PackageRef: ref, PackageFile: f, AddedAt: t.Now, AddedBy: by.String()}
+		if _, err := t.Exec(addPackageQuery, p.Name, p.Version, p.Arch, string(p.Format), p.Digest, p.Size, db.Micros(p.AddedAt), p.AddedBy); err != nil {
+			return err
+		}
+		_, err = t.Audit("add_package", "package/"+p.Version, db.Detail{"name": p.Name, "digest": p.Digest})
+		return err
+	})
+	return p, err
+}
+
+// RemovePackages deletes every package of a version. It fails if the version is in use.
+func (s *Service) RemovePackages(ctx context.Context, now time.Time, by api.Caller, version string) error {
+	return s.Write(ctx, "removing packages", now, by, func(t *store.Tx) error {
+		all, err := findPackages(t, version)
+		if err != nil {
+			return err
+		}
+		if len(all) == 0 {
+			return api.Problemf(api.CodeNotFound, "there is no package of version %s; list them with muster package ls", version)
+		}
+		if err := s.checkPackageUnused(t, version); err != nil {
+			return err
+		}
+		var digests []string
+		for _, p := range all {
+			digests = append(digests, p.Digest)
+		}
+		if _, err := t.Exec(dropPackagesQuery, version); err != nil {
+			return err
+		}
+		_, err = t.Audit("remove_package", "package/"+version, db.Detail{"digests": digests})
+		return err
+	})
+}
+
+// checkPackageUnused returns a conflict if a node may still be told to install a version.
+func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
+	inUse := func(user, next string) error {
+		return api.Problemf(api.CodeConflict, "cannot remove the packages of muster-host %s: they are used by %s; %s", version, user, next)
+	}
+	desired, err := store.FindModules(t, store.DesiredModulesQuery)
+	if err != nil {
+		return err
+	}
+	for _, m := range desired {
+		if declaresAgent(version, m.Document.ResourceLists()...) || m.Document.Place.ControlPlane && m.Document.Values["musterd_version"] == version {
+			return inUse("module "+m.Name, "first roll out another version, or remove the module")
+		}
+	}
+	_, b, err := s.FindTargetBlueprint(t)
+	if err != nil {
+		return err
+	}
+	for i := 0; b != nil && i < len(b.Modules); i++ {
+		if m := &b.Modules[i]; declaresAgent(version, m.ResourceLists()...) {
+			if user := findModuleUser(b, m.Name, m.Version); user != "" {
+				return inUse(user, "wait until module "+m.Name+" is rolled out or removed")
+			}
+		}
+	}
+	own, err := store.FindActiveOwnDeclarations(t)
+	if err != nil {
+		return err
+	}
+	for nodeID, row := range own {
+		d, err := s.OpenOwnInEffect(row)
+		if err != nil && !errors.Is(err, store.ErrUndecryptable) { // such a declaration is never delivered
+			return err
+		}
+		if declaresAgent(version, d.Resources) {
+			return inUse("the declaration of node "+store.NodeTitle(t, nodeID), "first declare another version")
+		}
+	}
+	return nil
+}
+
+// findModuleUser names a placement that has a version of a module, or a rollout that could
+// return to it. It returns "" if there is neither.
+func findModuleUser(b *api.Blueprint, name string, version int64) string {
+	for i := range b.Nodes {
+		for k := range b.Nodes[i].Placements {
+			if p := &b.Nodes[i].Placements[k]; p.InDeclaration() && p.Module == name && p.Version == version {
+				return "placement " + p.Name
+			}
+		}
+	}
+	for _, r := range b.Rollouts {
+		if !r.State.Ended() && r.Module == name && r.From.Version == version {
+			return "the " + r.Title() + " if it is undone"
+		}
+	}
+	return ""
+}
+
+func declaresAgent(version string, lists ...[]resource.Resource) bool {
+	return slices.ContainsFunc(slices.Concat(lists...), func(r resource.Resource) bool {
+		return r.Ref() == resource.AgentPackage && r.Package.Version == version
+	})
+}

@@ -1,0 +1,141 @@
+package power
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// ActionConfirmBMC is an audit action of power control; package store has the others.
+const ActionConfirmBMC = "confirm_bmc"
+
+// A BMCIdentity is what a BMC must report to prove that it belongs to a machine.
+type BMCIdentity struct{ UUID, Serial string }
+
+func (p powerTarget) bmcIdentity() (id BMCIdentity, err error) {
+	if err := p.checkFleetOwned("confirm a BMC for"); err != nil {
+		return id, err
+	}
+	if m := p.registered; m != nil {
+		if slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool { return r.AssignedUUID == m.UUID }) {
+			return BMCIdentity{Serial: m.Registration.Serial}, nil // its BMC knows only the firmware's UUID
+		}
+		return BMCIdentity{m.UUID, m.Registration.Serial}, nil
+	}
+	if p.expected.Serial == "" {
+		return id, api.Problemf(api.CodeConflict, "cannot confirm a BMC for machine %s: without a serial number, muster cannot check that the BMC is its own; import the serial number, or wait until the machine has booted", p.name)
+	}
+	return BMCIdentity{Serial: p.expected.Serial}, nil
+}
+
+// BMCIdentity returns the identity that a machine's BMC must prove, or a conflict if the
+// machine cannot have one.
+func (s *Service) BMCIdentity(ctx context.Context, machine string) (id BMCIdentity, err error) {
+	err = s.Snapshot(ctx, "reading a machine's identity", func(r *db.ReadTx) error {
+		p, err := findPowerTarget(r, machine)
+		if err == nil {
+			id, err = p.bmcIdentity()
+		}
+		return err
+	})
+	return id, err
+}
+
+// A VerifiedBMC is a BMC that has accepted the credentials and proved an identity.
+type VerifiedBMC struct {
+	api.ConfirmBMCRequest
+	Identity    BMCIdentity
+	CipherSuite int
+	// ReportedUUID is the UUID of the BMC's machine, unless it reported none or a placeholder.
+	ReportedUUID string
+	ClockSkew    time.Duration
+	PowerObservation
+}
+
+// bmcOwner returns the name to which the vault binds a BMC's sealed credentials.
+func bmcOwner(id string) string { return "bmc " + id }
+
+// ConfirmBMC stores a machine's BMC in place of any other. A pending operation is dropped,
+// because it was meant for the old one.
+func (s *Service) ConfirmBMC(ctx context.Context, now time.Time, by api.Caller, machine string, v VerifiedBMC) (out api.MachinePower, err error) {
+	id, err := s.NewUUID(now.UnixMilli())
+	if err != nil {
+		return out, err
+	}
+	err = s.Write(ctx, "confirming a BMC", now, by, func(t *store.Tx) error {
+		p, err := findPowerTarget(t, machine)
+		if err != nil {
+			return err
+		}
+		if identity, err := p.bmcIdentity(); err != nil {
+			return err
+		} else if identity != v.Identity {
+			return api.Problemf(api.CodeConflict, "cannot confirm the BMC of machine %s: the machine's identity changed meanwhile; try again", p.name)
+		}
+		b := &store.BMC{ID: id, State: v.State, ObservedAt: v.At, DueAt: t.Now.Add(powerPollInterval), LeasedUntil: t.Now, BMC: api.BMC{
+			Protocol: v.Protocol, Address: v.Address, Username: v.Username, Fingerprint: v.Fingerprint, CipherSuite: v.CipherSuite, AllowCipherSuite3: v.AllowCipherSuite3,
+			UUID: v.Identity.UUID, Serial: v.Identity.Serial, ConfirmedAt: t.Now, ConfirmedBy: by.String()}}
+		if v.ClockSkew.Abs() >= api.MinBMCClockSkew {
+			b.ClockSkewSeconds = int64(v.ClockSkew / time.Second)
+		}
+		if p.registered == nil {
+			// Anyone can read a serial number from the chassis, so the machine that later claims this
+			// BMC must also have the UUID that the BMC reported.
+			b.ExpectedID, b.UUID = p.id, v.ReportedUUID
+		} else {
+			b.ServerUUID = p.id
+			// Otherwise the machine could escape fencing by registering in another way.
+			if _, err := t.Exec(store.PutOwnershipQuery, p.id, string(api.FleetOwned)); err != nil {
+				return err
+			}
+		}
+		if old := p.bmc; old != nil {
+			if old.Operation.IsPending() && old.LeasedUntil.After(t.Now) && old.Operation.Action.PowersOn() {
+				return api.Problemf(api.CodeConflict, "cannot replace the BMC of machine %s while it powers the machine on; try again when muster power status shows the result", p.name)
+			}
+			if err := t.UpdateOne(store.DeleteBMCQuery, old.ID); err != nil {
+				return err
+			}
+			b.ExpectedID = old.ExpectedID
+		}
+		if b.Sealed, err = t.SealJSON(v.ConfirmBMCRequest, bmcOwner(id)); err != nil {
+			return err
+		}
+		if _, err := t.Audit(ActionConfirmBMC, store.PowerSubject(b.MachineID()), db.Detail{"bmc": b.BMC}); err != nil {
+			return err
+		}
+		if err := t.PutBMC(b); err != nil {
+			return err
+		}
+		out, err = findMachinePower(t, now, p.id)
+		return err
+	})
+	return out, err
+}
+
+// RemoveBMC ends the power control of a machine.
+func (s *Service) RemoveBMC(ctx context.Context, now time.Time, by api.Caller, machine string) error {
+	return s.Write(ctx, "removing a BMC", now, by, func(t *store.Tx) error {
+		p, err := findPowerTarget(t, machine)
+		if err != nil {
+			return err
+		}
+		return t.RemoveBMC(p.bmc, "an operator removed it")
+	})
+}
+
+// BMCCredentials decrypts a BMC's password, together with the only address and certificate
+// that it may be sent to.
+func (s *Service) BMCCredentials(b *store.BMC) (r api.ConfirmBMCRequest, err error) {
+	plain, err := s.Vault.Open(b.Sealed, bmcOwner(b.ID))
+	if err != nil || json.Unmarshal(plain, &r) != nil {
+		return r, fmt.Errorf("cannot decrypt the BMC's password with this master key; run muster bmc confirm %s again", b.MachineID())
+	}
+	return r, nil
+}

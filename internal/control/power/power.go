@@ -1,0 +1,253 @@
+package power
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	bmcList            = db.DefineList(&db.List{Name: "bmcs/page", Key: []db.Key{db.TextKey("bmc_id")}, Select: store.SelectBMCs})
+	expectedPowerQuery = db.Define("bmcs/expected", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
+)
+
+// A powerTarget is a registered or expected machine, as power control sees it.
+type powerTarget struct {
+	id, name   string
+	ownership  api.Ownership
+	registered *store.Machine       // nil if it has not appeared
+	expected   *api.ExpectedMachine // nil if it was not imported
+	bmc        *store.BMC           // nil if none is confirmed
+	erasing    bool                 // it boots only to erase its disks
+}
+
+// findPowerTarget looks up a server UUID or the ID of an expected machine. It refuses an ID
+// that names two machines, which can happen because a machine chooses its own UUID.
+func findPowerTarget(from db.Querier, id string) (p powerTarget, err error) {
+	xs, err := store.FindExpected(from, expectedPowerQuery, id)
+	if err != nil {
+		return p, err
+	}
+	if len(xs) == 0 || xs[0].ServerUUID == id {
+		return findRegisteredTarget(from, id)
+	}
+	x := &xs[0]
+	name := inventory.ExpectedName(x.ExpectedRow)
+	if m, err := store.FindMachine(from, id); err != nil {
+		return p, err
+	} else if m.StoredState != lifecycle.NoRegistration || m.Tombstone != nil {
+		return p, api.Problemf(api.CodeConflict, "cannot tell which machine %s is: it is the ID of imported machine %s, and another machine reported it as its UUID; delete that registration, or remove the row and import it again", id, name)
+	}
+	if x.ServerUUID != "" {
+		return findRegisteredTarget(from, x.ServerUUID)
+	}
+	p = powerTarget{id: id, name: name, ownership: api.FleetOwned, expected: x}
+	p.bmc, err = store.FindExpectedBMC(from, id)
+	return p, err
+}
+
+// findRegisteredTarget looks up a server UUID.
+func findRegisteredTarget(from db.Querier, id string) (p powerTarget, err error) {
+	m, err := store.FindMachine(from, id)
+	if err != nil {
+		return p, err
+	}
+	if m.StoredState == lifecycle.NoRegistration && m.Tombstone == nil {
+		return p, api.Problemf(api.CodeNotFound, "no registered or expected machine has the ID %.64q; list machines with muster machine ls", id)
+	}
+	p = powerTarget{id: m.UUID, name: cmp.Or(m.Registration.Hostname, m.Registration.Serial, m.UUID), registered: m}
+	if xs, err := store.FindExpected(from, store.MatchedExpectedQuery, m.UUID); err != nil {
+		return p, err
+	} else if len(xs) > 0 {
+		p.expected = &xs[0]
+	}
+	if p.erasing, err = store.IsErasureDue(from, m.UUID); err != nil {
+		return p, err
+	}
+	if p.bmc, err = store.FindBMC(from, m.UUID); err != nil {
+		return p, err
+	} else if p.bmc != nil {
+		p.name, p.ownership = p.bmc.Name(), p.bmc.Ownership
+		return p, nil
+	}
+	p.ownership, err = store.FindOwnership(from, m.UUID)
+	return p, err
+}
+
+func publicPower(b *store.BMC, now time.Time) api.MachinePower {
+	return api.MachinePower{ID: b.MachineID(), Name: b.Name(), Ownership: b.Ownership, BMC: &b.BMC,
+		State: b.StateAt(now), ObservedAt: b.ObservedAt, Error: b.Error, Operation: b.Operation}
+}
+
+func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePower, error) {
+	p, err := findPowerTarget(from, id)
+	out := api.MachinePower{ID: p.id, Name: p.name, Ownership: p.ownership, State: api.PowerUnknown}
+	switch {
+	case err != nil:
+	case p.bmc != nil:
+		out = publicPower(p.bmc, now)
+	case p.expected != nil && p.expected.BMC != "":
+		out.SuggestedAddress, out.SuggestedBy = p.expected.BMC, api.SuggestedByImport
+	case p.registered != nil:
+		if out.SuggestedAddress, err = findReportedBMC(from, p.id); out.SuggestedAddress != "" {
+			out.SuggestedBy = api.SuggestedByInventory
+		}
+	}
+	return out, err
+}
+
+// findReportedBMC returns the BMC address in a machine's newest inventory, if it is well-formed.
+func findReportedBMC(from db.Querier, uuid string) (string, error) {
+	c, err := store.FindLatestCollection(from, uuid)
+	if err != nil {
+		return "", err
+	}
+	h, err := c.Hardware()
+	if _, _, malformed := api.SplitBMCAddress(h.BMCAddress); err != nil || malformed != nil {
+		return "", err
+	}
+	return h.BMCAddress, nil
+}
+
+// PowerStates returns one page of the machines that have a BMC.
+func (s *Service) PowerStates(ctx context.Context, now time.Time, f api.PowerFilter) (api.Page[api.MachinePower], error) {
+	return db.QueryPage(ctx, s.DB, "listing power states", bmcList.Page(f.Paging), func(scan func(...any) error) (api.MachinePower, error) {
+		b, err := store.ScanBMC(scan)
+		if err != nil {
+			return api.MachinePower{}, err
+		}
+		return publicPower(b, now), nil
+	})
+}
+
+// MachinePower returns the ownership, BMC and power state of one machine.
+func (s *Service) MachinePower(ctx context.Context, now time.Time, id string) (out api.MachinePower, err error) {
+	err = s.Snapshot(ctx, "reading a power state", func(r *db.ReadTx) error {
+		out, err = findMachinePower(r, now, id)
+		return err
+	})
+	return out, err
+}
+
+// SetOwnership marks a registered machine as fleet-owned or shared.
+func (s *Service) SetOwnership(ctx context.Context, now time.Time, by api.Caller, id string, o api.Ownership) (out api.MachinePower, err error) {
+	if err := api.OneOf("ownership", o, api.Ownerships); err != nil {
+		return out, err
+	}
+	err = s.Write(ctx, "setting a machine's ownership", now, by, func(t *store.Tx) error {
+		p, err := findPowerTarget(t, id)
+		if err != nil {
+			return err
+		}
+		if p.registered == nil {
+			return api.Problemf(api.CodeConflict, "cannot set the ownership of machine %s: it has not registered yet; until then it counts as fleet-owned", p.name)
+		}
+		if o == api.SharedMachine {
+			const reason = "the machine was marked as shared"
+			if err := t.RemoveBMC(p.bmc, reason); err != nil {
+				return err
+			}
+			if err := t.WithdrawNodeErasures(p.registered.Node.ID, reason); err != nil {
+				return err
+			}
+		}
+		if _, err := t.Exec(store.PutOwnershipQuery, p.id, string(o)); err != nil {
+			return err
+		}
+		if o != p.ownership {
+			if _, err := t.Audit(store.ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": o}); err != nil {
+				return err
+			}
+		}
+		out, err = findMachinePower(t, now, p.id)
+		return err
+	})
+	return out, err
+}
+
+func (p powerTarget) checkFleetOwned(operation string) error {
+	if p.ownership == api.FleetOwned {
+		return nil
+	}
+	return api.Problemf(api.CodeConflict, "cannot %s machine %s: it is shared, and muster never powers a shared machine; if it belongs to the fleet, run muster machine ownership %s fleet", operation, p.name, p.id)
+}
+
+func (p powerTarget) checkControllable(from db.Querier) error {
+	if err := p.checkFleetOwned("control"); err != nil {
+		return err
+	} else if p.bmc != nil {
+		return p.checkNoOtherMachine(from, p.bmc)
+	}
+	return api.Problemf(api.CodeConflict, "cannot control machine %s: it has no confirmed BMC; run muster bmc confirm %s", p.name, p.id)
+}
+
+// isWorking reports whether cutting the power would interrupt a node or a setup. A drained node
+// has already passed the disruption budget.
+func (p powerTarget) isWorking() bool {
+	m := p.registered
+	if m == nil {
+		return false
+	}
+	drained := m.Node.Policy == api.PolicyQuiesce && m.Node.State == api.NodeQuiesced
+	return isInUse(m) && (m.StoredState == api.SettingUp || !drained)
+}
+
+// isInUse reports whether m is being set up, or has a node that is not expunged.
+func isInUse(m *store.Machine) bool {
+	return m.StoredState == api.SettingUp || m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged
+}
+
+// checkAction returns a conflict if the machine's state forbids an action. It runs when the
+// action is requested, and again when it starts.
+func (p powerTarget) checkAction(action api.PowerAction, force bool) error {
+	switch m := p.registered; {
+	case action.PowersOn() && m != nil && m.Tombstone != nil && !p.erasing:
+		return api.Problemf(api.CodeConflict, "cannot power on machine %s: it was expunged and may still hold old workloads; run muster registration readmit %s first", p.name, p.id)
+	case !action.CutsPower() || force || !p.isWorking():
+		return nil
+	case m.StoredState == api.SettingUp:
+		return api.Problemf(api.CodeConflict, "cannot cut the power of machine %s: it is being set up; wait for that, or force it with --now", p.name)
+	}
+	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster node drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
+}
+
+// checkNoOtherMachine returns a conflict if b is identified only by a serial number that another
+// machine also has, and that machine must not be powered by mistake. This happens when a node
+// conflicts with its imported row, or has returned under a new UUID.
+func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
+	if b.UUID != "" && b.ServerUUID != "" {
+		return nil
+	}
+	var others []string
+	if err := from.Each(store.EvidenceHoldersQuery, []any{"serial", strings.ToLower(b.Serial)}, func(scan func(...any) error) error {
+		others = append(others, "")
+		return scan(&others[len(others)-1])
+	}); err != nil {
+		return err
+	}
+	for _, uuid := range others {
+		if uuid == b.ServerUUID {
+			continue
+		}
+		m, err := store.FindMachine(from, uuid)
+		if err != nil {
+			return err
+		}
+		ownership, err := store.FindOwnership(from, uuid)
+		if err != nil {
+			return err
+		}
+		offLimits := m.Tombstone != nil || m.StoredState != lifecycle.NoRegistration && ownership != api.FleetOwned
+		if isInUse(m) || b.ServerUUID == "" && offLimits {
+			return api.Problemf(api.CodeConflict, "cannot control machine %s: its BMC is known only by serial number %s, which machine %s also has; if the BMC is that machine's, run muster bmc confirm %s and control it by that ID", p.name, b.Serial, uuid, uuid)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,130 @@
+package power
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+const maxPowerStagger = 10 * time.Minute
+
+func validatePowerRequest(r api.PowerRequest) error {
+	if err := api.OneOf("action", r.Action, api.PowerActions); err != nil {
+		return err
+	}
+	switch {
+	case len(r.Machines) == 0 || len(r.Machines) > api.MaxPowerMachines:
+		return api.Invalid("machines", "name 1 to %d machines", api.MaxPowerMachines)
+	case r.StaggerSeconds < 0 || r.StaggerSeconds > int(maxPowerStagger/time.Second):
+		return api.Invalid("stagger_seconds", "must be between 1 second and %v", maxPowerStagger)
+	case r.StaggerSeconds != 0 && !r.Action.PowersOn():
+		return api.Invalid("stagger_seconds", "applies only to on and cycle")
+	case r.Force && !r.Action.CutsPower():
+		return api.Invalid("force", "applies only to off, shutdown and cycle")
+	case r.Device != "" && r.Action != api.PowerActionNextBoot:
+		return api.Invalid("device", "applies only to next_boot")
+	}
+	if r.Action == api.PowerActionNextBoot {
+		if err := api.OneOf("device", r.Device, api.BootDevices); err != nil {
+			return err
+		}
+	}
+	if r.Reason != "" {
+		return store.ValidateReason(r.Reason)
+	}
+	return nil
+}
+
+// mayReplace reports whether an action takes the place of a pending one. Powering on is the way
+// to call off a staggered cycle.
+func mayReplace(action, pending api.PowerAction) bool {
+	return action == api.PowerActionOff || action == api.PowerActionOn && pending == api.PowerActionCycle
+}
+
+// RequestPower queues an action for all the machines or for none. impactsOf returns the effect
+// of stopping nodes at once; it is needed only with r.Force.
+func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest, fill store.LinkFiller, impactsOf func(nodeIDs []string) []api.Impact) (out api.RequestedPower, err error) {
+	if err := validatePowerRequest(r); err != nil {
+		return out, err
+	}
+	if out.OperationID, err = s.NewUUID(now.UnixMilli()); err != nil {
+		return out, err
+	}
+	err = s.Write(ctx, "requesting a power action", now, by, func(t *store.Tx) error {
+		stopped, interrupted, err := queuePowerRequest(t, r, out.OperationID)
+		if err != nil {
+			return err
+		}
+		// A member of the quorum may have failed since the node was drained.
+		if out.Impacts, err = store.FindQuorumImpacts(t, stopped, fill); err != nil {
+			return err
+		}
+		overridden := interrupted
+		if len(out.Impacts) > 0 {
+			if !r.Force {
+				return quorumRefusal(out.Impacts[0])
+			}
+			overridden = stopped
+		}
+		if len(interrupted) > 0 {
+			out.Impacts = append(impactsOf(slices.Clone(interrupted)), out.Impacts...)
+		}
+		override := store.Override{Impacts: out.Impacts, Confirm: r.Confirm}
+		for _, id := range overridden {
+			if _, err := t.Audit(store.ActionOverride, store.NodeSubject(id), db.Detail{"operation": "power_" + r.Action, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
+				return err
+			}
+		}
+		return override.Check()
+	})
+	return out, err
+}
+
+func quorumRefusal(i api.Impact) error {
+	return api.Problemf(api.CodeConflict, "cannot cut the power: %s; start or resume its other members first, or override the disruption budget with --now", i)
+}
+
+// queuePowerRequest queues the action of r on each of its machines. It returns the IDs of the
+// nodes that lose power, and of those among them that are still working.
+func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (stopped, interrupted []string, _ error) {
+	o := api.PowerOperation{ID: operationID, Action: r.Action, Device: r.Device, Force: r.Force, StartAt: t.Now}
+	stagger := cmp.Or(time.Duration(r.StaggerSeconds)*time.Second, api.DefaultPowerStagger)
+	for _, id := range r.Machines {
+		p, err := findPowerTarget(t, id)
+		if err != nil {
+			return nil, nil, err
+		}
+		if err := cmp.Or(p.checkControllable(t), p.checkAction(r.Action, r.Force)); err != nil {
+			return nil, nil, err
+		}
+		if earlier := p.bmc.Operation; earlier.IsPending() {
+			if earlier.ID == o.ID {
+				continue // the request names the machine twice
+			}
+			if !mayReplace(r.Action, earlier.Action) {
+				return nil, nil, api.Problemf(api.CodeConflict, "cannot control machine %s now: the action %s that %s requested has not finished; see muster power status %s", p.name, earlier.Action, earlier.RequestedBy, p.id)
+			}
+		}
+		if err := applyPowerToErasure(t, p, r.Action); err != nil {
+			return nil, nil, err
+		}
+		if err := t.QueuePower(p.bmc, o, r.Reason); err != nil {
+			return nil, nil, err
+		}
+		if r.Action.PowersOn() {
+			o.StartAt = o.StartAt.Add(stagger)
+		}
+		if m := p.registered; r.Action.CutsPower() && m != nil && m.HasLiveNode() {
+			stopped = append(stopped, m.Node.ID)
+			if r.Force && p.isWorking() {
+				interrupted = append(interrupted, m.Node.ID)
+			}
+		}
+	}
+	return stopped, interrupted, nil
+}

@@ -1,0 +1,160 @@
+package webhooks
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// Retention of deliveries. Pending ones are always kept.
+const (
+	Retention    = 7 * 24 * time.Hour // from the last attempt
+	MaxDelivered = 10_000             // successful deliveries per webhook
+)
+
+const selectDeliveries = `
+SELECT number, message_id, seq, kind, subject, state, created_at, attempts, retry_at, attempted_at, status, duration_ms, error
+FROM webhook_deliveries`
+
+var (
+	deliveryList     = db.DefineList(&db.List{Name: "webhook-deliveries/page", Key: []db.Key{db.IntKey("number")}, Descending: true, Select: selectDeliveries})
+	getDeliveryQuery = db.Define("webhook-deliveries/get", selectDeliveries+` WHERE webhook = $1 AND number = $2`)
+	addDeliveryQuery = db.Define("webhook-deliveries/add", `
+INSERT INTO webhook_deliveries (webhook, number, message_id, seq, kind, subject, state, created_at, attempts, retry_at, status, duration_ms, error)
+VALUES ($1, $2, $3, $4, $5, $6, 'pending', $7, 0, $7, 0, 0, '')`)
+	requeueQuery = db.Define("webhook-deliveries/requeue", `
+UPDATE webhook_deliveries SET state = 'pending', attempts = 0, retry_at = $3, attempted_at = NULL, status = 0, duration_ms = 0, error = ''
+WHERE webhook = $1 AND number = $2`)
+	purgeQuery = db.Define("webhook-deliveries/purge", `
+DELETE FROM webhook_deliveries WHERE webhook = $1 AND (state <> 'pending' AND attempted_at < $2 OR state = 'delivered' AND number <= $3)`)
+
+	advanceQuery    = db.Define("webhooks/advance", `UPDATE webhooks SET feed_seq = $2, last_number = $3 WHERE name = $1`)
+	endBackoffQuery = db.Define("webhooks/end-backoff", `UPDATE webhooks SET retry_at = 0 WHERE name = $1`)
+	auditEntryQuery = db.Define("audit/get", `SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit WHERE seq = $1`)
+)
+
+func scanDelivery(scan func(...any) error) (d api.WebhookDelivery, err error) {
+	var created int64
+	var retry, attempted *int64
+	err = scan(&d.Number, &d.MessageID, &d.EventID, &d.Kind, &d.Subject, &d.State, &created, &d.Attempts, &retry, &attempted, &d.Status, &d.Duration, &d.Error)
+	d.CreatedAt, d.RetryAt, d.AttemptedAt = db.FromMicros(created), db.FromNullableMicros(retry), db.FromNullableMicros(attempted)
+	return d, err
+}
+
+// loadDelivery returns a delivery, or a CodeNotFound problem. It has a payload unless its event
+// has been archived.
+func loadDelivery(r db.Querier, name string, number int64) (d api.WebhookDelivery, err error) {
+	if err := r.Each(getDeliveryQuery, []any{name, number}, func(scan func(...any) error) error {
+		d, err = scanDelivery(scan)
+		return err
+	}); err != nil {
+		return d, err
+	}
+	if d.Number == 0 {
+		if _, err := loadRow(r, name); err != nil {
+			return d, err
+		}
+		return d, api.Problemf(api.CodeNotFound, "webhook %s has no delivery %d; see muster webhook deliveries %[1]s", name, number)
+	}
+	err = r.Each(auditEntryQuery, []any{d.EventID}, func(scan func(...any) error) error {
+		entry, err := db.ScanAuditEntry(scan)
+		e := entry.Event()
+		d.Payload = &api.WebhookPayload{Type: e.Kind, Timestamp: e.At, Data: e}
+		return err
+	})
+	return d, err
+}
+
+// queueEvents adds a delivery for each event, and moves w to position seq of the audit log.
+func queueEvents(t *store.Tx, w row, seq int64, events ...api.FeedEvent) error {
+	for _, e := range events {
+		// A random ID stays unique if a restored database reuses numbers.
+		id, err := t.Store.RandomHex(16)
+		if err != nil {
+			return err
+		}
+		w.lastNumber++
+		if _, err := t.Exec(addDeliveryQuery, w.Name, w.lastNumber, "msg_"+id, e.ID, e.Kind, e.Subject, db.Micros(t.Now)); err != nil {
+			return err
+		}
+	}
+	return t.UpdateOne(advanceQuery, w.Name, seq, w.lastNumber)
+}
+
+// WebhookDeliveries returns one page of a webhook's deliveries, newest first.
+func (s *Service) WebhookDeliveries(ctx context.Context, f api.WebhookDeliveryFilter) (api.Page[api.WebhookDelivery], error) {
+	if _, err := s.Webhook(ctx, f.Webhook); err != nil {
+		return api.Page[api.WebhookDelivery]{}, err
+	}
+	q := deliveryList.Page(f.Paging)
+	q.Equal("webhook", f.Webhook)
+	db.EqualOneOf(q, "state", "state", f.State, api.DeliveryStates)
+	return db.QueryPage(ctx, s.DB, "listing webhook deliveries", q, scanDelivery)
+}
+
+// WebhookDelivery returns one delivery with its payload.
+func (s *Service) WebhookDelivery(ctx context.Context, name string, number int64) (d api.WebhookDelivery, err error) {
+	err = s.Snapshot(ctx, "reading a webhook delivery", func(r *db.ReadTx) error {
+		d, err = loadDelivery(r, name, number)
+		return err
+	})
+	return d, err
+}
+
+// TestWebhook queues a test event for one webhook. The event is the test's own audit entry.
+func (s *Service) TestWebhook(ctx context.Context, now time.Time, by api.Caller, name string) (d api.WebhookDelivery, err error) {
+	err = s.Write(ctx, "testing a webhook", now, by, func(t *store.Tx) error {
+		w, err := loadRow(t, name)
+		if err != nil {
+			return err
+		}
+		seq, err := t.Audit("test", subject(name), db.Detail{})
+		if err != nil {
+			return err
+		}
+		if err := queueEvents(t, w, w.feedSeq, api.FeedEvent{ID: seq, Kind: api.WebhookTestKind, Subject: subject(name)}); err != nil {
+			return err
+		}
+		if _, err := t.Exec(endBackoffQuery, name); err != nil {
+			return err
+		}
+		d, err = loadDelivery(t, name, w.lastNumber+1)
+		return err
+	})
+	return d, err
+}
+
+// RedeliverWebhook makes a delivery due now, with a new budget of attempts.
+func (s *Service) RedeliverWebhook(ctx context.Context, now time.Time, by api.Caller, name string, number int64) (d api.WebhookDelivery, err error) {
+	err = s.Write(ctx, "redelivering an event", now, by, func(t *store.Tx) error {
+		if _, err := t.Exec(requeueQuery, name, number, db.Micros(t.Now)); err != nil {
+			return err
+		}
+		if d, err = loadDelivery(t, name, number); err != nil {
+			return err
+		}
+		if _, err := t.Exec(endBackoffQuery, name); err != nil {
+			return err
+		}
+		_, err = t.Audit("redeliver", subject(name), db.Detail{"delivery": number, "event_id": d.EventID})
+		return err
+	})
+	return d, err
+}
+
+// PurgeWebhookDeliveries deletes the deliveries that are past their retention.
+func (s *Service) PurgeWebhookDeliveries(ctx context.Context, now time.Time) error {
+	return s.Write(ctx, "purging webhook deliveries", now, api.SystemCaller, func(t *store.Tx) error {
+		t.LastSeenOnly = true
+		all, err := loadRows(t, listQuery)
+		for _, w := range all {
+			if _, err := t.Exec(purgeQuery, w.Name, db.Micros(t.Now.Add(-Retention)), w.lastNumber-MaxDelivered); err != nil {
+				return err
+			}
+		}
+		return err
+	})
+}

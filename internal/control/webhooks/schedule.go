@@ -1,0 +1,214 @@
+package webhooks
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// A failed attempt delays both its delivery and, for less time, the whole webhook. An event
+// that the receiver rejects thus does not hold up the others, and a dead receiver gets one
+// request a minute however many events wait.
+const (
+	MaxAttempts = 32 // per delivery; they span at least 22 hours
+
+	firstDeliveryDelay, MaxDeliveryDelay = 5 * time.Second, time.Hour
+	firstWebhookDelay, MaxWebhookDelay   = time.Second, time.Minute
+
+	// Lease is how long a replica may go without RenewWebhookLease before another takes over.
+	Lease = store.WorkLease
+
+	queueBatch = 100 // audit entries per transaction
+)
+
+var (
+	// First attempts go first, in the order of their events. A test skips the queue.
+	nextDueQuery = db.Define("webhook-deliveries/next-due", `
+SELECT number FROM webhook_deliveries WHERE webhook = $1 AND state = 'pending' AND (attempts = 0 OR retry_at <= $2 OR retry_at > $3)
+ORDER BY kind <> '`+api.WebhookTestKind+`', attempts, number LIMIT 1`)
+	leaseQuery     = db.Define("webhooks/lease", `UPDATE webhooks SET lease_until = $2 WHERE name = $1`)
+	renewQuery     = db.Define("webhooks/renew", `UPDATE webhooks SET lease_until = $2 WHERE name = $1 AND lease_until = $3`)
+	setHealthQuery = db.Define("webhooks/set-health", `
+UPDATE webhooks SET lease_until = 0, retry_at = $2, failures = $3, error = $4, delivered_at = $5 WHERE name = $1`)
+	setResultQuery = db.Define("webhook-deliveries/set-result", `
+UPDATE webhook_deliveries SET state = $3, attempts = $4, retry_at = $5, attempted_at = $6, status = $7, duration_ms = $8, error = $9
+WHERE webhook = $1 AND number = $2`)
+)
+
+// backoff returns the delay after a number of failures, which doubles from first to longest.
+func backoff(failures int, first, longest time.Duration) time.Duration {
+	return min(first<<min(failures-1, 20), longest)
+}
+
+// isAhead reports whether a stored time is in the future. A time that is further ahead than
+// longest allows came from a wrong clock, and is ignored.
+func isAhead(at int64, now time.Time, longest time.Duration) bool {
+	return at > db.Micros(now) && at <= db.Micros(store.RetryHorizon(now, longest))
+}
+
+// nextDue returns the number of the delivery that w should attempt now, or 0.
+func nextDue(r db.Querier, w row, now time.Time) (number int64, err error) {
+	if w.Pending == 0 || isAhead(w.leaseUntil, now, Lease) || isAhead(w.retryAt, now, MaxWebhookDelay) {
+		return 0, nil
+	}
+	_, err = r.Get(nextDueQuery, []any{w.Name, db.Micros(now), db.Micros(store.RetryHorizon(now, MaxDeliveryDelay))}, &number)
+	return number, err
+}
+
+// WebhooksDue returns the names of the webhooks that have events to queue or to send.
+func (s *Service) WebhooksDue(ctx context.Context, now time.Time) (names []string, err error) {
+	err = s.Snapshot(ctx, "finding due webhooks", func(r *db.ReadTx) error {
+		names = nil
+		all, err := loadRows(r, listQuery)
+		if err != nil || len(all) == 0 {
+			return err
+		}
+		var head int64
+		if _, err := r.Get(db.ChangeHeadQuery, nil, &head); err != nil {
+			return err
+		}
+		for _, w := range all {
+			number, err := nextDue(r, w, now)
+			if err != nil {
+				return err
+			}
+			if number != 0 || w.feedSeq < head && w.Pending < api.WebhookQueueLimit {
+				names = append(names, w.Name)
+			}
+		}
+		return nil
+	})
+	return names, err
+}
+
+// QueueWebhookEvents creates deliveries for a webhook's new events, until it reaches the end
+// of the audit log or its queue is full. Replicas may call it concurrently.
+func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name string) error {
+	for {
+		var seen row
+		if err := s.Read(ctx, "reading a webhook's position", func(r *db.ReadTx) (err error) {
+			seen, err = loadRow(r, name)
+			return err
+		}); err != nil || seen.Pending >= api.WebhookQueueLimit {
+			return err
+		}
+		// On PostgreSQL, reading the log inside the transaction would conflict with every change.
+		entries, err := s.AuditAfter(ctx, seen.feedSeq, "", queueBatch)
+		if err != nil || len(entries) == 0 {
+			return err
+		}
+		err = s.Write(ctx, "queuing events for a webhook", now, api.SystemCaller, func(t *store.Tx) error {
+			t.LastSeenOnly = true
+			w, err := loadRow(t, name)
+			if err != nil || w.feedSeq != seen.feedSeq { // another replica queued them
+				return err
+			}
+			if first := entries[0].Seq; first > w.feedSeq+1 { // waiting for a dead receiver would stop archiving
+				if _, err := t.Audit("skip_archived", subject(name), db.Detail{"first": w.feedSeq + 1, "last": first - 1}); err != nil {
+					return err
+				}
+			}
+			var events []api.FeedEvent
+			for _, entry := range entries {
+				// A receiver that calls the API, or is the API, could turn each refusal into another.
+				if e := entry.Event(); w.Matches(e.Kind) && !api.IsRefusalSubject(e.Subject) {
+					events = append(events, e)
+				}
+			}
+			return queueEvents(t, w, entries[len(entries)-1].Seq, events...)
+		})
+		if err != nil || len(entries) < queueBatch {
+			return err
+		}
+	}
+}
+
+// An Attempt is a delivery that the holder of its webhook's lease must send.
+type Attempt struct {
+	Webhook  string
+	Delivery api.WebhookDelivery
+
+	sealed     []byte
+	leaseUntil int64
+}
+
+// LeaseWebhook leases a webhook for its next due delivery. It returns nil if none is due or
+// another replica holds the lease. If the caller dies, the lease expires.
+func (s *Service) LeaseWebhook(ctx context.Context, now time.Time, name string) (a *Attempt, err error) {
+	err = s.Write(ctx, "leasing a webhook", now, api.SystemCaller, func(t *store.Tx) error {
+		a, t.LastSeenOnly = nil, true
+		w, err := loadRow(t, name)
+		if err != nil {
+			return err
+		}
+		number, err := nextDue(t, w, t.Now)
+		if err != nil || number == 0 {
+			return err
+		}
+		a = &Attempt{Webhook: name, sealed: w.sealed, leaseUntil: db.Micros(t.Now.Add(Lease))}
+		if a.Delivery, err = loadDelivery(t, name, number); err != nil {
+			return err
+		}
+		return t.UpdateOne(leaseQuery, name, a.leaseUntil)
+	})
+	return a, err
+}
+
+// RenewWebhookLease extends the lease of an attempt, and reports false if it was lost.
+func (s *Service) RenewWebhookLease(ctx context.Context, now time.Time, a *Attempt) (bool, error) {
+	return s.RenewLease(ctx, now, renewQuery, a.Webhook, &a.leaseUntil)
+}
+
+// WebhookEndpoint decrypts the URL and the signing key for an attempt.
+func (s *Service) WebhookEndpoint(a *Attempt) (e Endpoint, err error) {
+	text, err := s.Vault.Open(a.sealed, subject(a.Webhook))
+	if err != nil {
+		return e, errors.New("cannot decrypt the URL and secret, which were stored under another master key; remove the webhook and add it again")
+	}
+	return e, json.Unmarshal(text, &e)
+}
+
+// A Result is the outcome of an attempt.
+type Result struct {
+	Status   int // HTTP status; 0 if there was no response
+	Duration time.Duration
+	Err      error // nil if the receiver accepted the event; must not contain secrets
+}
+
+// RecordWebhookResult saves the result of an attempt, schedules the next one and releases the
+// lease. It does nothing if another replica has taken over the lease.
+func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Attempt, r Result) error {
+	return s.Write(ctx, "recording a webhook delivery", now, api.SystemCaller, func(t *store.Tx) error {
+		t.LastSeenOnly = true
+		w, err := loadRow(t, a.Webhook)
+		if err != nil || w.leaseUntil != a.leaseUntil {
+			return err
+		}
+		// Read the delivery again: an operator may have redelivered it meanwhile.
+		d, err := loadDelivery(t, a.Webhook, a.Delivery.Number)
+		if err != nil {
+			return err
+		}
+		d.Attempts++
+		if r.Err == nil {
+			d.State, d.RetryAt = api.DeliveryDelivered, nil
+			w.retryAt, w.Failures, w.Error, w.DeliveredAt = 0, 0, "", &t.Now
+		} else {
+			w.Failures, w.Error = w.Failures+1, api.OneLine(r.Err.Error())
+			w.retryAt = db.Micros(t.Now.Add(backoff(w.Failures, firstWebhookDelay, MaxWebhookDelay)))
+			d.RetryAt = new(t.Now.Add(backoff(d.Attempts, firstDeliveryDelay, MaxDeliveryDelay)))
+			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || d.Payload == nil {
+				d.State, d.RetryAt = api.DeliveryFailed, nil
+			}
+		}
+		if err := t.UpdateOne(setResultQuery, w.Name, d.Number, string(d.State), d.Attempts, db.NullableMicros(d.RetryAt), db.Micros(t.Now), r.Status, r.Duration.Milliseconds(), w.Error); err != nil {
+			return err
+		}
+		return t.UpdateOne(setHealthQuery, w.Name, w.retryAt, w.Failures, w.Error, db.NullableMicros(w.DeliveredAt))
+	})
+}

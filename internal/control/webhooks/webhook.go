@@ -1,0 +1,161 @@
+package webhooks
+
+import (
+	"context"
+	"encoding/base64"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+const selectWebhooks = `
+SELECT name, receiver, kinds, created_at, created_by, failures, error, delivered_at,
+ (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'pending'),
+ (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'failed' AND d.kind <> '` + api.WebhookTestKind + `'),
+ sealed, feed_seq, last_number, lease_until, retry_at
+FROM webhooks `
+
+var (
+	listQuery = db.Define("webhooks/list", selectWebhooks+`ORDER BY name`)
+	getQuery  = db.Define("webhooks/get", selectWebhooks+`WHERE name = $1`)
+	addQuery  = db.Define("webhooks/add", `
+INSERT INTO webhooks (name, receiver, kinds, sealed, created_at, created_by, feed_seq, last_number, lease_until, retry_at, failures, error)
+VALUES ($1, $2, $3, $4, $5, $6, $7, 0, 0, 0, 0, '')`)
+	dropQuery           = db.Define("webhooks/drop", `DELETE FROM webhooks WHERE name = $1`)
+	dropDeliveriesQuery = db.Define("webhook-deliveries/drop", `DELETE FROM webhook_deliveries WHERE webhook = $1`)
+)
+
+// A row is a stored webhook.
+type row struct {
+	api.Webhook
+	sealed              []byte
+	feedSeq, lastNumber int64
+	leaseUntil, retryAt int64
+}
+
+// An Endpoint holds the secret parts of a webhook.
+type Endpoint struct {
+	URL string `json:"url"`
+	Key []byte `json:"key"` // signs the requests
+}
+
+func subject(name string) string { return "webhook/" + name }
+
+func loadRows(r db.Querier, q *db.Query, args ...any) (all []row, err error) {
+	err = r.Each(q, args, func(scan func(...any) error) error {
+		var w row
+		var kinds string
+		var created int64
+		var delivered *int64
+		err := scan(&w.Name, &w.Receiver, &kinds, &created, &w.CreatedBy, &w.Failures, &w.Error, &delivered, &w.Pending, &w.Failed,
+			&w.sealed, &w.feedSeq, &w.lastNumber, &w.leaseUntil, &w.retryAt)
+		w.Kinds, w.CreatedAt, w.DeliveredAt = strings.Fields(kinds), db.FromMicros(created), db.FromNullableMicros(delivered)
+		all = append(all, w)
+		return err
+	})
+	return all, err
+}
+
+// loadRow returns a webhook, or a CodeNotFound problem.
+func loadRow(r db.Querier, name string) (row, error) {
+	found, err := loadRows(r, getQuery, name)
+	if err != nil {
+		return row{}, err
+	}
+	if len(found) == 0 {
+		return row{}, api.Problemf(api.CodeNotFound, "there is no webhook %.48q; see muster webhook ls", name)
+	}
+	return found[0], nil
+}
+
+// Webhooks returns all webhooks, sorted by name.
+func (s *Service) Webhooks(ctx context.Context) (all []api.Webhook, err error) {
+	err = s.Read(ctx, "listing webhooks", func(r *db.ReadTx) error {
+		rows, err := loadRows(r, listQuery)
+		all = make([]api.Webhook, len(rows))
+		for i, w := range rows {
+			all[i] = w.Webhook
+		}
+		return err
+	})
+	return all, err
+}
+
+// Webhook returns one webhook.
+func (s *Service) Webhook(ctx context.Context, name string) (api.Webhook, error) {
+	var w row
+	err := s.Read(ctx, "reading a webhook", func(r *db.ReadTx) (err error) {
+		w, err = loadRow(r, name)
+		return err
+	})
+	return w.Webhook, err
+}
+
+// AddWebhook stores a webhook with a new signing key. The caller must have validated r and
+// its URL.
+func (s *Service) AddWebhook(ctx context.Context, now time.Time, by api.Caller, r api.AddWebhookRequest) (api.CreatedWebhook, error) {
+	key, err := s.RandomBytes(32)
+	if err != nil {
+		return api.CreatedWebhook{}, err
+	}
+	w := api.Webhook{Name: r.Name, Receiver: module.WebhookOrigin(r.URL), Kinds: r.Kinds, CreatedBy: by.String()}
+	err = s.Write(ctx, "adding a webhook", now, by, func(t *store.Tx) error {
+		existing, err := loadRows(t, listQuery)
+		if err != nil {
+			return err
+		}
+		for _, other := range existing {
+			if other.Name == w.Name {
+				return api.Problemf(api.CodeConflict, "webhook %s already exists, for %s; remove it first, or choose another name", w.Name, other.Receiver)
+			}
+		}
+		if len(existing) >= api.MaxWebhooks {
+			return api.Problemf(api.CodeConflict, "cannot add webhook %s: the limit of %d webhooks is reached; remove one first", w.Name, api.MaxWebhooks)
+		}
+		sealed, err := t.SealJSON(Endpoint{r.URL, key}, subject(r.Name))
+		if err != nil {
+			return err
+		}
+		w.CreatedAt = t.Now
+		seq, err := t.Audit("add", subject(w.Name), db.Detail{"receiver": w.Receiver, "kinds": w.Kinds})
+		if err != nil {
+			return err
+		}
+		_, err = t.Exec(addQuery, w.Name, w.Receiver, strings.Join(w.Kinds, " "), sealed, db.Micros(t.Now), w.CreatedBy, seq)
+		return err
+	})
+	if err != nil {
+		return api.CreatedWebhook{}, err
+	}
+	return api.CreatedWebhook{Webhook: w, Secret: "whsec_" + base64.StdEncoding.EncodeToString(key)}, nil
+}
+
+// RemoveWebhook deletes a webhook and its deliveries.
+func (s *Service) RemoveWebhook(ctx context.Context, now time.Time, by api.Caller, name string) error {
+	return s.Write(ctx, "removing a webhook", now, by, func(t *store.Tx) error {
+		if _, err := loadRow(t, name); err != nil {
+			return err
+		}
+		_, err := Remove(t, name)
+		return err
+	})
+}
+
+// Remove deletes a webhook and its deliveries within t, and reports whether it existed.
+func Remove(t *store.Tx, name string) (bool, error) {
+	found, err := loadRows(t, getQuery, name)
+	if err != nil || len(found) == 0 {
+		return false, err
+	}
+	for _, q := range []*db.Query{dropDeliveriesQuery, dropQuery} {
+		if _, err := t.Exec(q, name); err != nil {
+			return false, err
+		}
+	}
+	_, err = t.Audit("remove", subject(name), db.Detail{"receiver": found[0].Receiver, "pending": found[0].Pending})
+	return true, err
+}
