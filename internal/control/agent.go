@@ -15,7 +15,7 @@ func (s session) Register(ctx context.Context, r api.RegisterRequest) (api.Regis
 		return api.RegisterReply{}, err
 	}
 	s.registerLimiter.RecordFailure(now, s.by.Source) // count every request: it is an unauthenticated write
-	return s.store.Register(ctx, now, s.by, r)
+	return s.store.SaveRegistration(ctx, now, s.by, r)
 }
 
 // RegisterStatus returns a registration's status, waiting up to wait for approval.
@@ -39,7 +39,7 @@ func (s session) awaitApproval(ctx context.Context, pollToken string, wait time.
 		return status, err
 	}
 	err = s.watcher.waitUntil(ctx, subject, wait, func() (bool, error) {
-		status, err = s.store.RegisterStatus(ctx, s.now(), s.by, pollToken)
+		status, err = s.store.PollRegistration(ctx, s.now(), s.by, pollToken)
 		return status.State != api.Pending, err
 	})
 	return status, err
@@ -53,7 +53,7 @@ func (s session) Refresh(ctx context.Context, r api.RefreshRequest) (api.Registr
 // Heartbeat records that a machine is alive. It needs no SQL: the key is cached, and
 // last-seen times are written in batches.
 func (s session) Heartbeat(_ context.Context, _ api.Heartbeat) (api.HeartbeatReply, error) {
-	s.store.Heartbeat(s.now(), s.by.ServerUUID)
+	s.store.RecordHeartbeat(s.now(), s.by.ServerUUID)
 	return api.HeartbeatReply{NextSeconds: s.nextHeartbeatSeconds()}, nil
 }
 
@@ -68,7 +68,7 @@ func (c *Control) nextHeartbeatSeconds() int {
 // accepted even from a throttled source, because its 256-bit secret cannot be guessed.
 func (s session) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
 	now := s.now()
-	reply, err := s.store.Enroll(ctx, now, s.by, r)
+	reply, err := s.store.RedeemToken(ctx, now, s.by, r)
 	if api.IsCode(err, api.CodeUnauthenticated) {
 		err = s.enrollLimiter.Reject(now, s.by.Source, err)
 	}

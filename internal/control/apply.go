@@ -10,14 +10,14 @@ func (s session) Apply(ctx context.Context, r api.ApplyRequest) (api.ApplyResult
 	if err := s.requireAll("apply a configuration", api.ActMachineChange); err != nil { // the boot policy is checked if it differs
 		return api.ApplyResult{}, err
 	}
-	return s.store.Apply(ctx, s.now(), s.by, r)
+	return s.store.ApplyConfiguration(ctx, s.now(), s.by, r)
 }
 
 func (s session) Export(ctx context.Context) (api.Configuration, error) {
 	if err := s.requireAll("export the configuration", api.ActPolicyRead, api.ActNodeRead, api.ActMachineRead); err != nil {
 		return api.Configuration{}, err
 	}
-	c, err := s.store.Export(ctx)
+	c, err := s.store.ExportConfiguration(ctx)
 	if err != nil || s.by.May(api.ActPlanChange) {
 		return c, err
 	}

@@ -230,7 +230,7 @@ func TestWebhookFallsBehindTheArchive(t *testing.T) {
 	t.Parallel()
 	c, clock := openControl(t)
 	ctx := t.Context()
-	_, err := c.store.AddWebhook(ctx, clock.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/", Kinds: []string{"key"}})
+	_, err := c.store.SaveWebhook(ctx, clock.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/", Kinds: []string{"key"}})
 	newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	mustSucceed(t, err, c.store.QueueWebhookEvents(ctx, clock.now(), "w"))
 	addEntries(t, c, clock.now(), 150)

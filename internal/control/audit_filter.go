@@ -118,10 +118,10 @@ func (c *Control) subjectIDs(ctx context.Context, subjectType, name string, requ
 		nodes, err := c.nodesNamed(ctx, name) // they outlive their machines
 		return mapTo(nodes, func(n api.Node) string { return n.ServerUUID }), err
 	case "placement":
-		placements, err := c.store.Placements(ctx, api.PlacementFilter{Name: name, State: api.PlacementAny})
+		placements, err := c.store.ListPlacements(ctx, api.PlacementFilter{Name: name, State: api.PlacementAny})
 		return mapTo(placements.Items, func(p api.PlacementRecord) string { return p.ID }), err
 	case "disk":
-		disks, err := api.All(ctx, c.store.Disks, api.DiskFilter{Search: name})
+		disks, err := api.All(ctx, c.store.ListDisks, api.DiskFilter{Search: name})
 		disks = slices.DeleteFunc(disks, func(d api.NodeDisk) bool {
 			return !strings.EqualFold(d.Disk.Serial, name) && (len(name) < api.MinIDPrefix || !strings.HasPrefix(d.ID, name))
 		})
@@ -132,9 +132,9 @@ func (c *Control) subjectIDs(ctx context.Context, subjectType, name string, requ
 
 // nodesNamed returns the nodes with a name or, if there are none, the decommissioned ones.
 func (c *Control) nodesNamed(ctx context.Context, name string) ([]api.Node, error) {
-	page, err := c.store.Nodes(ctx, api.NodeFilter{Name: name, Live: true})
+	page, err := c.store.ListNodes(ctx, api.NodeFilter{Name: name, Live: true})
 	if err == nil && len(page.Items) == 0 {
-		page, err = c.store.Nodes(ctx, api.NodeFilter{Name: name})
+		page, err = c.store.ListNodes(ctx, api.NodeFilter{Name: name})
 	}
 	return page.Items, err
 }

@@ -30,7 +30,7 @@ func TestRefusalsAreNotChanges(t *testing.T) {
 	ctx := t.Context()
 	key := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	_, authErr := c.Authenticate(ctx, httpapi.Credentials{Bearer: key.Secret}, "192.0.2.1")
-	_, hookErr := c.store.AddWebhook(ctx, c.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://192.0.2.1/", Kinds: []string{"node"}})
+	_, hookErr := c.store.SaveWebhook(ctx, c.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://192.0.2.1/", Kinds: []string{"node"}})
 	if err := errors.Join(authErr, hookErr, c.store.QueueWebhookEvents(ctx, c.now(), "w")); err != nil {
 		t.Fatal(err)
 	}

@@ -65,7 +65,7 @@ func (c *Control) identifyCaller(ctx context.Context, now time.Time, creds httpa
 		}
 	}
 	mark := c.keys.mark()
-	caller, ends, err := c.store.AuthenticateUntil(ctx, now, bearer, source)
+	caller, ends, err := c.store.VerifySecretUntil(ctx, now, bearer, source)
 	if err == nil && !caller.Expired { // not cached: a pending key's permissions change on first use
 		until = c.keys.put(now, mark, known, caller, ends)
 	}

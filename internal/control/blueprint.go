@@ -19,7 +19,7 @@ func (s session) Blueprints(ctx context.Context, f api.BlueprintFilter) (api.Pag
 }
 
 func (s session) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {
-	d, err := s.store.Blueprint(ctx, ref)
+	d, err := s.store.LoadBlueprint(ctx, ref)
 	if err == nil && !s.by.May(api.ActPlanChange) {
 		all := slices.Clone(d.Blueprint.Modules) // the original is shared with other readers
 		for i := range all {
@@ -50,7 +50,7 @@ func hideValues(variables map[string]string) map[string]string {
 }
 
 func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.BlueprintDiff, error) {
-	newer, err := s.store.Blueprint(ctx, to)
+	newer, err := s.store.LoadBlueprint(ctx, to)
 	if err != nil {
 		return api.BlueprintDiff{}, err
 	}
@@ -59,11 +59,11 @@ func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.Bluepr
 		from = newer.Parent
 	}
 	if from != "" {
-		if older, err = s.store.Blueprint(ctx, from); err != nil {
+		if older, err = s.store.LoadBlueprint(ctx, from); err != nil {
 			return api.BlueprintDiff{}, err
 		}
 	}
-	nodes, err := api.All(ctx, s.store.Nodes, api.NodeFilter{})
+	nodes, err := api.All(ctx, s.store.ListNodes, api.NodeFilter{})
 	serials := map[string]string{}
 	for _, n := range nodes {
 		serials[n.ID] = n.Serial
@@ -74,7 +74,7 @@ func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.Bluepr
 }
 
 func (s session) Target(ctx context.Context) (api.BlueprintTarget, error) {
-	current, _, err := s.store.Target(ctx)
+	current, _, err := s.store.LoadTarget(ctx)
 	return current, err
 }
 
@@ -84,11 +84,11 @@ func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 	if strings.TrimSpace(n.Reason) == "" {
 		return none, api.Invalid("reason", "a reason is required to restore an older blueprint; it is recorded in the blueprint history")
 	}
-	old, err := s.store.Blueprint(ctx, n.Blueprint)
+	old, err := s.store.LoadBlueprint(ctx, n.Blueprint)
 	if err != nil {
 		return none, err
 	}
-	current, target, err := s.store.Target(ctx)
+	current, target, err := s.store.LoadTarget(ctx)
 	if err != nil {
 		return none, err
 	}

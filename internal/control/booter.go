@@ -97,7 +97,7 @@ func (s session) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 		return err
 	}
 	b.ClockSkewSeconds, b.Time = int64(api.ClockSkew(b.Time, s.now())/time.Second), time.Time{}
-	return s.store.ReportBooter(ctx, s.now(), s.by, b)
+	return s.store.SaveBooterStatus(ctx, s.now(), s.by, b)
 }
 
 // RemoveBooter removes a booter. It fails shortly after startup, when running booters
@@ -106,7 +106,7 @@ func (s session) RemoveBooter(ctx context.Context, name string) error {
 	if up := s.now().Sub(s.servingSince()); up < store.BooterSilence {
 		return api.Problemf(api.CodeConflict, "cannot remove a booter yet: the control plane has been up for only %s and needs %s to learn which booters are still running; retry then", up.Round(time.Second), store.BooterSilence)
 	}
-	return s.store.RemoveBooter(ctx, s.now(), s.by, name)
+	return s.store.DeleteBooter(ctx, s.now(), s.by, name)
 }
 
 func (s session) Booters(ctx context.Context) ([]api.BooterStatus, error) {
@@ -132,7 +132,7 @@ func (s session) Announce(ctx context.Context, a api.Announcement) (api.Announce
 	if err := s.store.AuthorizeBooter(ctx, s.now(), s.by, a.Booter); err != nil {
 		return api.Announced{}, err
 	}
-	return s.store.Announce(ctx, s.now(), s.by, a)
+	return s.store.SaveAnnouncement(ctx, s.now(), s.by, a)
 }
 
 func (s session) Survey(ctx context.Context, serverUUID string, v api.Survey) error {
@@ -149,7 +149,7 @@ func (s session) Survey(ctx context.Context, serverUUID string, v api.Survey) er
 	if err := s.store.AuthorizeMachineBooter(ctx, s.now(), s.by, uuid, ""); err != nil {
 		return err
 	}
-	return s.store.Survey(ctx, s.now(), s.by, uuid, v)
+	return s.store.RecordSurvey(ctx, s.now(), s.by, uuid, v)
 }
 
 func (s session) SessionChanged(ctx context.Context, serverUUID string, c api.SessionChange) error {
@@ -184,5 +184,5 @@ func (s session) SessionChanged(ctx context.Context, serverUUID string, c api.Se
 			return err
 		}
 	}
-	return s.store.SessionChanged(ctx, s.now(), s.by, uuid, c)
+	return s.store.SaveSessionChange(ctx, s.now(), s.by, uuid, c)
 }

@@ -47,7 +47,7 @@ func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanati
 		return api.BootExplanation{}, err
 	}
 	if e.Machine != nil && e.Machine.State == api.Approved && e.Machine.NodeID != "" {
-		d, err := s.store.Node(ctx, e.Machine.NodeID)
+		d, err := s.store.LoadNode(ctx, e.Machine.NodeID)
 		if err != nil {
 			return api.BootExplanation{}, err
 		}

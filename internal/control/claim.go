@@ -14,7 +14,7 @@ func (s session) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.Cl
 // w.Unless.
 func (s session) Claim(ctx context.Context, id string, w api.ClaimWait) (c api.Claim, err error) {
 	err = s.watcher.waitUntil(ctx, "claim/"+id, w.Wait, func() (bool, error) {
-		c, err = s.store.Claim(ctx, id)
+		c, err = s.store.LoadClaim(ctx, id)
 		return c.State != w.Unless, err
 	})
 	return c, err

@@ -230,7 +230,7 @@ func TestDatabaseKeepsItsMinimum(t *testing.T) {
 	})
 	run("two dead nodes", 2, func(p *testServer, f databaseFleet) {
 		expunge := func(off bool) error {
-			return errorOf(f.ExpungeNode(p.Context(), p.clock(), ada, f.nodes[2].node, api.ExpungeRequest{Confirm: f.nodes[2].uuid, Reason: "test", ConfirmOff: off}))
+			return errorOf(f.SaveExpunge(p.Context(), p.clock(), ada, f.nodes[2].node, api.ExpungeRequest{Confirm: f.nodes[2].uuid, Reason: "test", ConfirmOff: off}))
 		}
 		p.wantErrorText(expunge(false), "expunge it with --confirm-off")
 		p.ok(expunge(true))

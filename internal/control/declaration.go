@@ -47,7 +47,7 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 	}
 	if d.CheckNotRedacted() != nil {
 		// If this fails, the hashes remain and are reported below.
-		if current, err := s.store.Declaration(ctx, nodeID); err == nil && current.Own != nil {
+		if current, err := s.store.LoadDeclaration(ctx, nodeID); err == nil && current.Own != nil {
 			d = d.Unredacted(&current.Own.Declaration)
 		}
 	}
@@ -62,7 +62,7 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 	if err := checkNodeImage(node, "declare"); err != nil {
 		return api.NodeDeclaration{}, err
 	}
-	n, err := s.store.Declare(ctx, s.now(), s.by, nodeID, d)
+	n, err := s.store.SaveOwnDeclaration(ctx, s.now(), s.by, nodeID, d)
 	return s.redactDeclaration(n), err
 }
 
@@ -85,7 +85,7 @@ func (s session) redactDeclaration(n api.NodeDeclaration) api.NodeDeclaration {
 }
 
 func (s session) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
-	n, err := s.store.Declaration(ctx, nodeID)
+	n, err := s.store.LoadDeclaration(ctx, nodeID)
 	return s.redactDeclaration(n), err
 }
 
@@ -95,11 +95,11 @@ func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.Confl
 	if r.Resolve != resource.ResolveTake && r.Resolve != resource.ResolveKeep {
 		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is neither take nor keep", r.Resolve)
 	}
-	current, err := s.store.Declaration(ctx, nodeID)
+	current, err := s.store.LoadDeclaration(ctx, nodeID)
 	if err != nil {
 		return api.NodeDeclaration{}, err
 	}
-	mirror, err := s.store.NodeOwned(ctx, nodeID)
+	mirror, err := s.store.LoadOwned(ctx, nodeID)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return api.NodeDeclaration{}, err
 	}
@@ -151,7 +151,7 @@ func (s session) NodeBriefing(ctx context.Context, nodeID string) (resource.Brie
 }
 
 func (s session) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
-	r, err := s.store.NodeReport(ctx, nodeID)
+	r, err := s.store.LoadReport(ctx, nodeID)
 	if api.IsCode(err, api.CodeNotFound) {
 		if n, err := s.Node(ctx, nodeID); err == nil && n.ImageProblem() != "" {
 			return r, api.Problemf(api.CodeNotFound, "node %s has no report: %s", n.Title(), n.ImageProblem())
@@ -169,7 +169,7 @@ func (s session) NodeReport(ctx context.Context, nodeID string) (api.NodeReport,
 }
 
 func (s session) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
-	o, err := s.store.NodeOwned(ctx, nodeID)
+	o, err := s.store.LoadOwned(ctx, nodeID)
 	if !s.seesHashes() {
 		for i := range o.Owned {
 			o.Owned[i] = o.Owned[i].WithHiddenHashes()
@@ -183,7 +183,7 @@ func (s session) NodeProfile(ctx context.Context, nodeID string) (api.NodeProfil
 }
 
 func (s session) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
-	h, err := s.store.NodeHealth(ctx, nodeID)
+	h, err := s.store.LoadHealth(ctx, nodeID)
 	if err != nil {
 		return h, err
 	}

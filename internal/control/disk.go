@@ -9,7 +9,7 @@ import (
 )
 
 func (s session) Disks(ctx context.Context, f api.DiskFilter) (api.Page[api.NodeDisk], error) {
-	page, err := s.store.Disks(ctx, f)
+	page, err := s.store.ListDisks(ctx, f)
 	if err != nil {
 		return page, err
 	}
@@ -31,7 +31,7 @@ func (s session) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRe
 }
 
 func (s session) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
-	return s.store.TransitionDisk(ctx, s.now(), s.by, diskID, e, nil)
+	return s.store.ChangeDisk(ctx, s.now(), s.by, diskID, e, nil)
 }
 
 func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
@@ -45,7 +45,7 @@ func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRe
 	if err != nil {
 		return api.NodeDisk{}, err
 	}
-	return s.store.TransitionDisk(guarded, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
+	return s.store.ChangeDisk(guarded, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
 }
 
 func (s session) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {

@@ -18,7 +18,7 @@ func (s session) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRe
 		return api.Erasure{}, err
 	}
 	if r.Removal != lifecycle.ExpungeDisk {
-		return s.store.EraseDisk(ctx, s.now(), s.by, nodeID, r)
+		return s.store.ApproveDiskErasure(ctx, s.now(), s.by, nodeID, r)
 	}
 	plan, err := s.PlanErasure(ctx, nodeID, r.Disk)
 	if err != nil {
@@ -28,7 +28,7 @@ func (s session) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRe
 	if err != nil {
 		return api.Erasure{}, err
 	}
-	return s.store.EraseDisk(guarded, s.now(), s.by, nodeID, r)
+	return s.store.ApproveDiskErasure(guarded, s.now(), s.by, nodeID, r)
 }
 
 func (s session) Erasures(ctx context.Context, f api.ErasureFilter) (api.Page[api.Erasure], error) {

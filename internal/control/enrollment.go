@@ -34,7 +34,7 @@ func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollment
 	if err := s.refreshAuthority(ctx); err != nil {
 		return api.IssuedEnrollmentToken{}, err
 	}
-	issued, secret, err := s.store.IssueEnrollmentToken(ctx, s.now(), s.by, n)
+	issued, secret, err := s.store.CreateEnrollmentToken(ctx, s.now(), s.by, n)
 	if err != nil {
 		return issued, err
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 func (s session) FenceNode(ctx context.Context, nodeID string, r api.FenceRequest) (api.NodeDetail, error) {
-	if err := s.store.FenceNode(ctx, s.now(), s.by, nodeID, r); err != nil {
+	if err := s.store.SaveFence(ctx, s.now(), s.by, nodeID, r); err != nil {
 		return api.NodeDetail{}, err
 	}
 	return s.Node(ctx, nodeID)
@@ -25,7 +25,7 @@ func (s session) ConfirmStopped(ctx context.Context, c api.StopConfirmation) (ap
 	if err != nil || by.NodeID == "" { // an earlier key is acknowledged, but proves nothing
 		return api.StopReceipt{}, err
 	}
-	return s.store.ConfirmStopped(ctx, now, by)
+	return s.store.SaveStopConfirmation(ctx, now, by)
 }
 
 func (c *Control) enforceFences(ctx context.Context) error {
@@ -38,7 +38,7 @@ func (s session) expungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.Exp
 		return nil, nil
 	}
 	in := explain.ExpungeInput{Node: d, Placements: map[string][]api.PlacementRecord{}}
-	_, target, err := s.store.Target(ctx)
+	_, target, err := s.store.LoadTarget(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func (s session) expungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.Exp
 		if _, read := in.Placements[p.Module]; read || p.Kind != api.PlacementService {
 			continue
 		}
-		if in.Placements[p.Module], err = api.All(ctx, s.store.Placements, api.PlacementFilter{Module: p.Module, State: api.PlacementAny}); err != nil {
+		if in.Placements[p.Module], err = api.All(ctx, s.store.ListPlacements, api.PlacementFilter{Module: p.Module, State: api.PlacementAny}); err != nil {
 			return nil, err
 		}
 	}

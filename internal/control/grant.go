@@ -61,7 +61,7 @@ func (s session) AddProvider(ctx context.Context, n api.AddProviderRequest) (api
 	if err := s.checkProvider(ctx, n.Kind, n.URL, roles, accounts); err != nil {
 		return api.Provider{}, api.Invalid("url", "cannot use provider %s: %v", n.Name, err)
 	}
-	return s.store.AddProvider(ctx, s.now(), s.by, n)
+	return s.store.SaveProvider(ctx, s.now(), s.by, n)
 }
 
 func (s session) Providers(ctx context.Context) ([]api.Provider, error) {
@@ -82,7 +82,7 @@ func (s session) SetProviderRoles(ctx context.Context, name string, r api.Provid
 			return api.Provider{}, api.Invalid("roles", "cannot use provider %s: %v", name, err)
 		}
 	}
-	return s.store.SetProviderRoles(ctx, s.now(), s.by, name, r)
+	return s.store.SaveProviderRoles(ctx, s.now(), s.by, name, r)
 }
 
 func (s session) RemoveProvider(ctx context.Context, name string) error {
@@ -102,7 +102,7 @@ func (s session) RevokeGrant(ctx context.Context, nodeID, provider string, confi
 	if err != nil {
 		return api.Grant{}, err
 	}
-	return s.store.RevokeGrant(ctx, s.now(), s.by, nodeID, provider, store.Override{Impacts: planner.RevocationImpacts(in, []string{nodeID}, provider), Confirm: confirm})
+	return s.store.BeginRevocation(ctx, s.now(), s.by, nodeID, provider, store.Override{Impacts: planner.RevocationImpacts(in, []string{nodeID}, provider), Confirm: confirm})
 }
 
 // A grantQueue has one worker at a time. A provider that hangs therefore delays no other, and

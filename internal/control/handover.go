@@ -11,7 +11,7 @@ import (
 // handOvers returns the progress of the placements that are being drained or forgotten. It reads
 // the fleet's status only if the target blueprint has any.
 func (s session) handOvers(ctx context.Context, match func(api.HandOverStatus) bool) (found []api.HandOverStatus, err error) {
-	_, target, err := s.store.Target(ctx)
+	_, target, err := s.store.LoadTarget(ctx)
 	if err != nil || target == nil || !slices.ContainsFunc(target.Nodes, hasHandOver) {
 		return nil, err
 	}
@@ -27,7 +27,7 @@ func (s session) handOvers(ctx context.Context, match func(api.HandOverStatus) b
 // mustHoldRetire reports whether the node has a placement whose application must be asked before
 // it stops. A retiring agent would remove it unasked.
 func (q *Poll) mustHoldRetire(ctx context.Context) (bool, error) {
-	_, target, err := q.c.store.Target(ctx)
+	_, target, err := q.c.store.LoadTarget(ctx)
 	return err == nil && target != nil && blueprint.MustAskBeforeRemoval(target, q.by.NodeID), err
 }
 

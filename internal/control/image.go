@@ -105,13 +105,13 @@ func (s session) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
 		return api.Image{}, p
 	}
 	i.Digest = image.Digest(i)
-	return s.store.AddImage(ctx, s.now(), s.by, i)
+	return s.store.SaveImage(ctx, s.now(), s.by, i)
 }
 
 // RemoveImage deletes all images with the given name, then the blobs that are no longer
 // referenced. If blob collection fails, the next removal retries it.
 func (s session) RemoveImage(ctx context.Context, name string) error {
-	if err := s.store.RemoveImage(ctx, s.now(), s.by, name); err != nil {
+	if err := s.store.DeleteImage(ctx, s.now(), s.by, name); err != nil {
 		return err
 	}
 	s.collectAfterRemoval(ctx)

@@ -335,7 +335,7 @@ func (s session) LinkOwnedJSON(ctx context.Context) (json.RawMessage, error) {
 }
 
 func (s session) LinkOwned(ctx context.Context) ([]resource.Owned, error) {
-	o, err := s.store.NodeOwned(ctx, s.by.NodeID)
+	o, err := s.store.LoadOwned(ctx, s.by.NodeID)
 	return o.Owned, err
 }
 

@@ -55,7 +55,7 @@ func (f *evidenceFixture) asksForProbe(q *Poll) bool {
 func (f *evidenceFixture) expect(when string, linked bool, age time.Duration) {
 	f.Helper()
 	for i, c := range []*Control{f.a, f.b} {
-		n, err := c.store.Node(f.Context(), f.node.NodeID)
+		n, err := c.store.LoadNode(f.Context(), f.node.NodeID)
 		f.ok(err)
 		c.presence.fillLink(f.now(), &n.Node)
 		if got := evidenceAge(n.Link, f.now()); n.Link.Linked != linked || got != age {

@@ -291,7 +291,7 @@ func (c *Control) SaveLinks(ctx context.Context) error {
 	seen := c.presence.unsavedNodes(now)
 	for len(seen) > 0 {
 		n := min(len(seen), linkBatchSize)
-		if err := c.store.SaveLinks(ctx, now, seen[:n]); err != nil {
+		if err := c.store.WriteLinks(ctx, now, seen[:n]); err != nil {
 			return err
 		}
 		c.presence.markSaved(now, seen[:n])

@@ -50,11 +50,11 @@ func (s session) PlacementLogs(ctx context.Context, placementID string, q api.Lo
 	if err := q.Validate(); err != nil {
 		return err
 	}
-	p, err := s.store.Placement(ctx, placementID)
+	p, err := s.store.LoadPlacement(ctx, placementID)
 	if err != nil {
 		return err
 	}
-	d, err := s.store.Declaration(ctx, p.NodeID)
+	d, err := s.store.LoadDeclaration(ctx, p.NodeID)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return err
 	}

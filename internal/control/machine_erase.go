@@ -15,7 +15,7 @@ func (s session) EraseMachine(ctx context.Context, nodeID string, r api.EraseMac
 	if err := s.checkMayErase(ctx, &r); err != nil {
 		return api.NodeDetail{}, err
 	}
-	if err := s.store.EraseMachine(ctx, s.now(), s.by, nodeID, r); err != nil {
+	if err := s.store.SaveMachineApproval(ctx, s.now(), s.by, nodeID, r); err != nil {
 		return api.NodeDetail{}, err
 	}
 	return s.Node(ctx, nodeID)
@@ -54,7 +54,7 @@ func (s session) RegisterErasureKey(ctx context.Context, mac string, r api.Erasu
 	if err != nil {
 		return api.ErasureContact{}, err
 	}
-	nodeID, err := s.store.RegisterErasureKey(ctx, s.now(), s.by, mac, r)
+	nodeID, err := s.store.SaveErasureKey(ctx, s.now(), s.by, mac, r)
 	if err != nil {
 		return api.ErasureContact{}, err
 	}

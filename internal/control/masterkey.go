@@ -158,7 +158,7 @@ func syncFile(path string) error {
 // every second.
 func (c *Control) RefreshKeys(ctx context.Context) error {
 	host, _ := os.Hostname()
-	if err := c.store.RefreshKeys(ctx, c.now(), fmt.Sprintf("on %s (%s)", host, c.cfg.Listen)); err != nil {
+	if err := c.store.RefreshKeyring(ctx, c.now(), fmt.Sprintf("on %s (%s)", host, c.cfg.Listen)); err != nil {
 		return err
 	}
 	return c.refreshAuthority(ctx)

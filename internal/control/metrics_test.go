@@ -94,7 +94,7 @@ func TestMetricsCountWebhookAttempts(t *testing.T) {
 	t.Parallel()
 	c, _ := openControl(t)
 	// The store does not check the target, so the attempt is refused when it dials.
-	_, addErr := c.store.AddWebhook(t.Context(), c.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/"})
+	_, addErr := c.store.SaveWebhook(t.Context(), c.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/"})
 	_, testErr := c.As(root).TestWebhook(t.Context(), "w")
 	if err := errors.Join(addErr, testErr, c.deliverEvents(t.Context(), "w")); err != nil {
 		t.Fatal(err)

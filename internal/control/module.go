@@ -15,7 +15,7 @@ func (s session) Modules(ctx context.Context, f api.ModuleFilter) (api.Page[api.
 }
 
 func (s session) ModuleVersions(ctx context.Context, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
-	page, err := s.store.ModuleVersions(ctx, f)
+	page, err := s.store.ListModuleVersions(ctx, f)
 	if err == nil && !s.by.May(api.ActPlanChange) {
 		for i, v := range page.Items {
 			m := v.Document.Redacted()

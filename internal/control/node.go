@@ -10,7 +10,7 @@ import (
 )
 
 func (s session) Nodes(ctx context.Context, f api.NodeFilter) (api.Page[api.Node], error) {
-	page, err := s.store.Nodes(ctx, f)
+	page, err := s.store.ListNodes(ctx, f)
 	for i := range page.Items {
 		s.presence.fillLink(s.now(), &page.Items[i])
 	}
@@ -27,7 +27,7 @@ func (s session) Nodes(ctx context.Context, f api.NodeFilter) (api.Page[api.Node
 }
 
 func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
-	d, err := s.store.Node(ctx, nodeID)
+	d, err := s.store.LoadNode(ctx, nodeID)
 	if err != nil {
 		return d, err
 	}
@@ -56,7 +56,7 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 		return d, err
 	}
 	d.Load = s.presence.newerLoad(nodeID, d.Load)
-	_, target, err := s.store.Target(ctx)
+	_, target, err := s.store.LoadTarget(ctx)
 	if err != nil {
 		return d, err
 	}
@@ -64,7 +64,7 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
 		return d, err
 	}
-	h, err := s.store.NodeHealth(ctx, nodeID)
+	h, err := s.store.LoadHealth(ctx, nodeID)
 	d.Health = h.Placements
 	return d, err
 }
@@ -91,7 +91,7 @@ func (s session) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Roll
 	if err := s.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
 		return api.Rollout{}, err
 	}
-	return s.store.RebootNodes(ctx, s.now(), s.by, r)
+	return s.store.StartReboots(ctx, s.now(), s.by, r)
 }
 
 // checkRebootImages returns a conflict if one of the nodes has no agent because of its
@@ -133,7 +133,7 @@ func (s session) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (imp
 		return impact, err
 	}
 	impact.Impacts = append(planner.RebootImpacts(in, r.NodeIDs), planner.QuorumImpacts(in, r.NodeIDs)...)
-	return impact, s.store.ForceReboot(ctx, s.now(), s.by, r, impact)
+	return impact, s.store.QueueForcedReboots(ctx, s.now(), s.by, r, impact)
 }
 
 func findCommand(n api.NodeDetail, kind api.CommandKind) *api.NodeCommand {
@@ -160,7 +160,7 @@ func (s session) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRe
 	if err != nil {
 		return api.NodeDetail{}, err
 	}
-	d, err := s.store.ExpungeNode(guarded, s.now(), s.by, nodeID, x)
+	d, err := s.store.SaveExpunge(guarded, s.now(), s.by, nodeID, x)
 	if err == nil {
 		d.Erasure, err = s.machineErasure(ctx, d.Node)
 	}
@@ -206,7 +206,7 @@ func (s session) SendCommand(ctx context.Context, nodeID string, kind api.Comman
 		return api.NodeCommand{}, err
 	}
 	if kind != api.CommandReboot && kind != api.CommandRebootDrained {
-		return s.store.SendCommand(ctx, s.now(), s.by, nodeID, kind)
+		return s.store.EnqueueCommand(ctx, s.now(), s.by, nodeID, kind)
 	}
 	if o := findCommand(node, kind); o != nil {
 		return *o, nil
@@ -236,7 +236,7 @@ func checkNodeImage(n api.NodeDetail, operation string) error {
 
 // nodeTitle returns a node's display name for error messages.
 func (s session) nodeTitle(ctx context.Context, nodeID string) string {
-	if n, err := s.store.Node(ctx, nodeID); err == nil {
+	if n, err := s.store.LoadNode(ctx, nodeID); err == nil {
 		return n.Title()
 	}
 	return nodeID

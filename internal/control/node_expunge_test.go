@@ -27,7 +27,7 @@ func TestExpungedStarts(t *testing.T) {
 	w.powerOff()
 	w.expunge()
 	f.waitFor("decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
-	declared, err := f.s.Declaration(t.Context(), w.node)
+	declared, err := f.s.LoadDeclaration(t.Context(), w.node)
 	f.ok(err)
 	received := w.updates.Load()
 	head, err := f.s.Head(t.Context())
@@ -61,7 +61,7 @@ func TestExpungedStarts(t *testing.T) {
 			t.Errorf("%s: %+v", what, p)
 		}
 	}
-	if now, err := f.s.Declaration(t.Context(), w.node); err != nil || now.Generation != declared.Generation || w.updates.Load() != received {
+	if now, err := f.s.LoadDeclaration(t.Context(), w.node); err != nil || now.Generation != declared.Generation || w.updates.Load() != received {
 		t.Errorf("generation %d was delivered after %d, %v", now.Generation, declared.Generation, err)
 	}
 	entries, err := api.All(t.Context(), f.s.Audit, api.AuditFilter{Paging: api.AfterSeq(head)})
@@ -99,7 +99,7 @@ func TestConcurrentExpungesKeepACopy(t *testing.T) {
 	results := make(chan error, len(nodes))
 	for i, w := range nodes {
 		go func() {
-			results <- errorOf(f.s.ExpungeNode(guarded[i], time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
+			results <- errorOf(f.s.SaveExpunge(guarded[i], time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
 		}()
 	}
 	first, second := <-results, <-results
@@ -132,7 +132,7 @@ func TestDiskBeforeAnyBlueprint(t *testing.T) {
 	_, err = f.admin().ExpungeDisk(t.Context(), d.ID, api.ExpungeRequest{Confirm: d.ID, Reason: "reads fail"})
 	f.ok(err)
 	f.waitFor("decommissioned", func() bool {
-		n, err := f.s.Node(t.Context(), w.node)
+		n, err := f.s.LoadNode(t.Context(), w.node)
 		f.ok(err)
 		return len(n.Disks) == 1 && n.Disks[0].State == api.DiskDecommissioned
 	})

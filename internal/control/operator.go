@@ -23,7 +23,7 @@ func (s session) CreateOperator(ctx context.Context, n api.CreateOperatorRequest
 }
 
 func (s session) ChangeOperator(ctx context.Context, name string, c api.OperatorChange) (api.Operator, error) {
-	o, err := s.store.ChangeOperator(ctx, s.now(), s.by, name, c)
+	o, err := s.store.UpdateOperator(ctx, s.now(), s.by, name, c)
 	if err == nil && c.Password != "" {
 		s.removeFirstLogin(name)
 	}
@@ -31,7 +31,7 @@ func (s session) ChangeOperator(ctx context.Context, name string, c api.Operator
 }
 
 func (s session) RemoveOperator(ctx context.Context, name string) error {
-	err := s.store.RemoveOperator(ctx, s.now(), s.by, name)
+	err := s.store.DeleteOperator(ctx, s.now(), s.by, name)
 	if err == nil {
 		s.removeFirstLogin(name)
 	}
@@ -49,7 +49,7 @@ func (s session) ChangePassword(ctx context.Context, c api.PasswordChange) error
 		return err
 	}
 	defer s.knownHashing.Release(who)
-	err := s.store.ChangePassword(ctx, now, s.by, c)
+	err := s.store.ReplacePassword(ctx, now, s.by, c)
 	if err == nil {
 		s.removeFirstLogin(s.by.Operator)
 	}

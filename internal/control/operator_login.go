@@ -26,7 +26,7 @@ func (s session) Login(ctx context.Context, l api.Login) (api.Token, error) {
 		return api.Token{}, err // still counts as a failure: it occupied the queue
 	}
 	defer turn.hashing.Release(turn.key)
-	t, err := s.store.Login(ctx, s.now(), s.by.Source, l)
+	t, err := s.store.LoginWithPassword(ctx, s.now(), s.by.Source, l)
 	switch wrong := api.IsCode(err, api.CodeUnauthenticated); {
 	case wrong && turn.wait > 0:
 		p := api.Problemf(api.CodeTooMany, "name or password is wrong, and there were too many failed attempts; wait before retrying")

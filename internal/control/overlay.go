@@ -26,7 +26,7 @@ func checkOverlayKey(p api.Profile, nodeID string) error {
 
 // overlayMember returns the node's place in the overlay according to the target blueprint, or nil.
 func (s session) overlayMember(ctx context.Context, nodeID string) (*api.OverlayMember, error) {
-	_, target, err := s.store.Target(ctx)
+	_, target, err := s.store.LoadTarget(ctx)
 	if err != nil || target == nil || target.LastOverlayAddress == "" {
 		return nil, err
 	}

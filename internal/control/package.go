@@ -38,7 +38,7 @@ func (s session) AddPackage(ctx context.Context, f api.PackageFile) (api.AgentPa
 	if stored.Size != f.Size {
 		return api.AgentPackage{}, api.Invalid("size", "blob %s has %d bytes, not %d", f.Digest, stored.Size, f.Size)
 	}
-	return s.store.AddPackage(ctx, s.now(), s.by, ref, f)
+	return s.store.SavePackage(ctx, s.now(), s.by, ref, f)
 }
 
 func (c *Control) missingPackageAdvice() string {
@@ -53,7 +53,7 @@ func (s session) RemovePackages(ctx context.Context, version string) error {
 	if err := checkText("version", version); err != nil {
 		return err
 	}
-	if err := s.store.RemovePackages(ctx, s.now(), s.by, version); err != nil {
+	if err := s.store.DeletePackages(ctx, s.now(), s.by, version); err != nil {
 		return err
 	}
 	s.collectAfterRemoval(ctx)

@@ -264,7 +264,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 		}}
 	p.ok(agent.Admit(ctx, &report))
 	p.ok(agent.LinkReport(ctx, report))
-	p.ok(p.c.Plan(ctx))
+	p.ok(p.c.RunPlanner(ctx))
 
 	p.withViewer()
 	login, err := p.anonymous.Login(ctx, api.Login{Name: "vic", Password: "a viewer's password"})

@@ -9,7 +9,7 @@ import (
 )
 
 func (s session) Placements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
-	page, err := s.store.Placements(ctx, f)
+	page, err := s.store.ListPlacements(ctx, f)
 	if err != nil || !f.WithStatus {
 		return page, err
 	}
@@ -29,7 +29,7 @@ func (s session) Placements(ctx context.Context, f api.PlacementFilter) (api.Pag
 }
 
 func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
-	p, err := s.store.Placement(ctx, id)
+	p, err := s.store.LoadPlacement(ctx, id)
 	if err != nil {
 		return api.PlacementDetail{}, err
 	}
@@ -42,7 +42,7 @@ func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail,
 	} else if len(found) > 0 {
 		d.HandOver = &found[0]
 	}
-	h, err := s.store.NodeHealth(ctx, p.NodeID)
+	h, err := s.store.LoadHealth(ctx, p.NodeID)
 	if err != nil {
 		return d, err
 	}
@@ -52,7 +52,7 @@ func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail,
 			return d, err
 		}
 	}
-	_, target, err := s.store.Target(ctx)
+	_, target, err := s.store.LoadTarget(ctx)
 	if err != nil || target == nil {
 		return d, err
 	}
@@ -85,12 +85,12 @@ func (s session) Moves(ctx context.Context, f api.MoveFilter) (page api.Page[api
 			return page, err
 		}
 	}
-	if page, err = s.store.Moves(ctx, f); err != nil {
+	if page, err = s.store.ListMoves(ctx, f); err != nil {
 		return page, err
 	}
 	for _, v := range page.Items { // the stored progress is that of the last change of state
 		if m := v.Migration; m != nil && !m.State.Ended() {
-			h, err := s.store.NodeHealth(ctx, v.From)
+			h, err := s.store.LoadHealth(ctx, v.From)
 			if err != nil && !api.IsCode(err, api.CodeNotFound) {
 				return page, err
 			}
@@ -107,7 +107,7 @@ func (s session) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.
 }
 
 func (s session) MovePlacement(ctx context.Context, id string, r api.MoveRequest) (api.PlacementDetail, error) {
-	if err := s.store.MovePlacement(ctx, s.now(), s.by, id, r); err != nil {
+	if err := s.store.RequestMove(ctx, s.now(), s.by, id, r); err != nil {
 		return api.PlacementDetail{}, err
 	}
 	return s.Placement(ctx, id)

@@ -23,7 +23,7 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	if err != nil {
 		return d, err
 	}
-	target, _, err := s.store.Target(ctx)
+	target, _, err := s.store.LoadTarget(ctx)
 	if err != nil {
 		return d, err
 	}

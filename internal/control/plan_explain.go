@@ -27,10 +27,10 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 	}
 	_, k.Preview = planner.Plan(in)
 	k.Last = s.planning.lastRun()
-	if k.Target, _, err = s.store.Target(ctx); err != nil {
+	if k.Target, _, err = s.store.LoadTarget(ctx); err != nil {
 		return api.Explanation{}, err
 	}
-	if d, err := s.store.Declaration(ctx, k.Node.ID); err == nil { // many nodes have none
+	if d, err := s.store.LoadDeclaration(ctx, k.Node.ID); err == nil { // many nodes have none
 		k.Reverted, k.OwnResources = s.describeReverts(ctx, d), len(d.OwnResources())
 	}
 	if k.Power, err = s.knownPower(ctx, k.Node.ServerUUID); err != nil {
@@ -42,7 +42,7 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 
 // describeReverts says which changes a node's agent has reverted, or returns "".
 func (s session) describeReverts(ctx context.Context, d api.NodeDeclaration) string {
-	reported, _ := s.store.NodeReport(ctx, d.NodeID) // many nodes have none
+	reported, _ := s.store.LoadReport(ctx, d.NodeID) // many nodes have none
 	if len(reported.Report.Reverts) == 0 && d.Own != nil && d.Own.Reverted {
 		return explain.Reverted(d.Own.Generation, "")
 	}
@@ -55,7 +55,7 @@ func (s session) loadFleetInput(ctx context.Context, kind api.Subject, id string
 	switch kind {
 	case api.SubjectNode:
 	case api.SubjectDisk:
-		all, err := api.All(ctx, s.store.Disks, api.DiskFilter{Search: id})
+		all, err := api.All(ctx, s.store.ListDisks, api.DiskFilter{Search: id})
 		if err != nil {
 			return k, err
 		}
@@ -67,7 +67,7 @@ func (s session) loadFleetInput(ctx context.Context, kind api.Subject, id string
 		if k.Disk == nil {
 			return k, api.Problemf(api.CodeNotFound, "disk %.64q not found", id)
 		}
-		if k.OnDisk, err = api.All(ctx, s.store.Placements, api.PlacementFilter{Node: node}); err != nil {
+		if k.OnDisk, err = api.All(ctx, s.store.ListPlacements, api.PlacementFilter{Node: node}); err != nil {
 			return k, err
 		}
 	case api.SubjectPlacement:

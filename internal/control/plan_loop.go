@@ -82,11 +82,11 @@ func (p *planLoop) cachedRenderer(b *api.Blueprint) *blueprint.Renderer {
 	return p.renderer
 }
 
-// Plan runs one planning pass: it reads the fleet, sets a new target blueprint if the
+// RunPlanner runs one planning pass: it reads the fleet, sets a new target blueprint if the
 // plan changes anything, and executes the target. Losing the race to another replica is
 // not an error; the next pass starts from that replica's target. A pass is skipped if
 // the last one had nothing to do and nothing has changed since.
-func (c *Control) Plan(ctx context.Context) error {
+func (c *Control) RunPlanner(ctx context.Context) error {
 	p := c.planning
 	p.pass.Lock()
 	defer p.pass.Unlock()
@@ -255,7 +255,7 @@ func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, beg
 		p.setReport(report)
 		return p.revokeOverlayPeers(ctx, state)
 	}
-	_, err := p.c.store.SetTarget(ctx, p.c.now(), api.SystemCaller, &b, report)
+	_, err := p.c.store.AdvanceTarget(ctx, p.c.now(), api.SystemCaller, &b, report)
 	if api.IsCode(err, api.CodeConflict) {
 		p.c.log.Debug("discarded a plan", "reason", err)
 		state.Blueprint = nil // the current target is now unknown
@@ -319,7 +319,7 @@ func (c *Control) runPlanLoop(ctx context.Context) {
 		changed := c.store.Changed()
 		head, err := c.store.ChangeHead(ctx)
 		if err == nil {
-			err = c.unlessRecovering(c.Plan)(ctx)
+			err = c.unlessRecovering(c.RunPlanner)(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
 			c.metrics.planFailures.WithLabelValues(planFailedError).Inc()

@@ -37,7 +37,7 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 	replanned := func() (again bool) {
 		t.Helper()
 		c.planning.report.Parent = "not replanned"
-		if err := c.Plan(t.Context()); err != nil {
+		if err := c.RunPlanner(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		return c.planning.report.Parent != "not replanned"

@@ -72,7 +72,7 @@ func (s session) RequestPower(ctx context.Context, r api.PowerRequest) (out api.
 			return out, err
 		}
 	}
-	return s.store.RequestPower(ctx, s.now(), s.by, r, s.markConnected, func(nodeIDs []string) []api.Impact { return planner.RebootImpacts(in, nodeIDs) })
+	return s.store.QueueRequest(ctx, s.now(), s.by, r, s.markConnected, func(nodeIDs []string) []api.Impact { return planner.RebootImpacts(in, nodeIDs) })
 }
 
 // resolveBMC returns address with its host replaced by an IP address that musterd may call.
@@ -193,7 +193,7 @@ func (s session) ConfirmBMC(ctx context.Context, machine string, r api.ConfirmBM
 		if err := s.verifyBMC(ctx, &v); err != nil {
 			return out, bmcProblem(err)
 		}
-		if out, err = s.store.ConfirmBMC(ctx, s.now(), s.by, machine, v); !api.IsCode(err, api.CodeConflict) {
+		if out, err = s.store.SaveVerifiedBMC(ctx, s.now(), s.by, machine, v); !api.IsCode(err, api.CodeConflict) {
 			return out, err
 		}
 		// An imported machine that boots meanwhile gains a UUID, which the BMC must then prove too.

@@ -75,7 +75,7 @@ func (c *Control) AdvanceQuorums(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// The quorums come first, because a new policy may change which nodes they admit.
-	failed := c.store.AdvanceQuorums(ctx, c.now(), c.markConnected)
+	failed := c.store.AdvanceEpochs(ctx, c.now(), c.markConnected)
 	head, err := c.store.ChangeHead(ctx)
 	if now := c.now(); err == nil && (head != l.head || now.Sub(l.at).Abs() >= assignInterval) {
 		if err = c.store.AssignQuorums(ctx, now); err == nil {

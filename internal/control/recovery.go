@@ -110,12 +110,12 @@ func (s session) acceptGuestClaims(ctx context.Context, nodeIDs []string) error 
 				api.ShortID(c.Node), c.Guest, cmp.Or(c.Doubt, strings.Join(violations, "; "), "see muster plan"))
 		}
 	}
-	_, err = s.store.SetTarget(ctx, s.now(), s.by, &b, report)
+	_, err = s.store.AdvanceTarget(ctx, s.now(), s.by, &b, report)
 	return err
 }
 
 func (s session) ResumeFromRecovery(ctx context.Context) error {
-	if err := s.store.ResumeFromRecovery(ctx, s.now(), s.by); err != nil {
+	if err := s.store.SaveResumption(ctx, s.now(), s.by); err != nil {
 		return err
 	}
 	if err := s.saveLocalHistory(ctx); err != nil { // also updates this replica's view
@@ -145,11 +145,11 @@ func (s session) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest
 		pass, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		defer context.AfterFunc(ctx, cancel)()
-		if err := s.Control.Plan(pass); err != nil {
+		if err := s.Control.RunPlanner(pass); err != nil {
 			return err
 		}
 	}
-	return s.store.AcceptRollback(ctx, s.now(), s.by, r.Nodes)
+	return s.store.AcceptHolds(ctx, s.now(), s.by, r.Nodes)
 }
 
 func (s session) SetLinkDigests(ctx context.Context, d api.DeclarationDigests) error {

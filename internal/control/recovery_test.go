@@ -354,7 +354,7 @@ func TestPlannerWaitsForResumeAndSeesHolds(t *testing.T) {
 		p.ok(errorOf(p.admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
 		p.ok(errorOf(p.admin.Rollout(ctx, "app"))) // plans, if it may
 		s := p.openStore()
-		if _, b, err := s.Target(ctx); err != nil || b != nil {
+		if _, b, err := s.LoadTarget(ctx); err != nil || b != nil {
 			p.Fatalf("a blueprint was planned in recovery mode: %+v, %v", b, err)
 		}
 		if state, err := s.NewFleetReader().Read(ctx, p.clock()); err != nil || !state.Nodes[0].Held {

@@ -55,7 +55,7 @@ func (s session) approveClaimCode(ctx context.Context, serverUUID, code string) 
 	if err != nil {
 		return api.Registration{}, err
 	}
-	r, err := s.store.ApproveMachine(ctx, now, s.by, serverUUID, code)
+	r, err := s.store.ApproveByClaimCode(ctx, now, s.by, serverUUID, code)
 	if !api.IsCode(err, api.CodeNotFound) {
 		refund()
 	}

@@ -175,7 +175,7 @@ func (c *Control) loadReplicas(ctx context.Context) (live, expired []api.Replica
 		return nil, nil, nil
 	}
 	now := c.now().Add(-c.replicas.clockOffset())
-	all, err := c.store.Replicas(ctx, now)
+	all, err := c.store.ListReplicas(ctx, now)
 	for _, r := range all {
 		switch {
 		case r.ID == c.replicas.id:

@@ -225,7 +225,7 @@ func (f *workerFleet) converged() bool {
 // ownExactlyDeclared reports whether each machine owns exactly its declared resources.
 func (f *workerFleet) ownExactlyDeclared(b *api.Blueprint) bool {
 	for _, w := range f.all {
-		d, err := f.s.Declaration(context.WithoutCancel(f.Context()), w.node)
+		d, err := f.s.LoadDeclaration(context.WithoutCancel(f.Context()), w.node)
 		if err != nil {
 			return false
 		}

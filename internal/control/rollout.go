@@ -36,10 +36,10 @@ func (c *Control) startNextRollout(ctx context.Context, ref string) (in planner.
 		case planErr != nil || attempt == maxStartAttempts:
 			return in, &next, planErr
 		}
-		if target, _, err := c.store.Target(ctx); err != nil || !target.Planning {
+		if target, _, err := c.store.LoadTarget(ctx); err != nil || !target.Planning {
 			return in, &next, err
 		}
-		planErr = c.unlessRecovering(c.Plan)(planCtx)
+		planErr = c.unlessRecovering(c.RunPlanner)(planCtx)
 	}
 }
 
@@ -64,7 +64,7 @@ func (s session) Rollout(ctx context.Context, ref string) (d api.RolloutDetail, 
 	} else if d, err = s.describeStarted(ctx, ref); err != nil {
 		return d, err
 	}
-	target, _, err := s.store.Target(ctx)
+	target, _, err := s.store.LoadTarget(ctx)
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason
 	}
@@ -72,7 +72,7 @@ func (s session) Rollout(ctx context.Context, ref string) (d api.RolloutDetail, 
 }
 
 func (s session) describeStarted(ctx context.Context, ref string) (d api.RolloutDetail, err error) {
-	r, missing := s.store.Rollout(ctx, ref)
+	r, missing := s.store.LoadRollout(ctx, ref)
 	if missing != nil && !api.IsCode(missing, api.CodeNotFound) {
 		return d, missing
 	}
@@ -95,7 +95,7 @@ func (s session) PauseRollout(ctx context.Context, ref string, r api.RolloutRequ
 	if err := s.requireStarted(ctx, "pause", ref); err != nil {
 		return api.Rollout{}, err
 	}
-	return s.store.PauseRollout(ctx, s.now(), s.by, ref, r)
+	return s.store.SavePause(ctx, s.now(), s.by, ref, r)
 }
 
 func (s session) ResumeRollout(ctx context.Context, ref string, r api.ResumeRolloutRequest) (api.Rollout, error) {
@@ -103,9 +103,9 @@ func (s session) ResumeRollout(ctx context.Context, ref string, r api.ResumeRoll
 		return api.Rollout{}, err
 	}
 	if !r.Force {
-		return s.store.ResumeRollout(ctx, s.now(), s.by, ref, r)
+		return s.store.SaveResume(ctx, s.now(), s.by, ref, r)
 	}
-	rollout, err := s.store.Rollout(ctx, ref)
+	rollout, err := s.store.LoadRollout(ctx, ref)
 	if err != nil {
 		return api.Rollout{}, err
 	}
@@ -113,12 +113,12 @@ func (s session) ResumeRollout(ctx context.Context, ref string, r api.ResumeRoll
 	if err != nil {
 		return api.Rollout{}, err
 	}
-	return s.store.ResumeRollout(ctx, s.now(), s.by, rollout.ID, r, planner.ForcedRolloutImpacts(in, rollout)...)
+	return s.store.SaveResume(ctx, s.now(), s.by, rollout.ID, r, planner.ForcedRolloutImpacts(in, rollout)...)
 }
 
 func (s session) UndoRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {
 	if err := s.requireStarted(ctx, "undo", ref); err != nil {
 		return api.Rollout{}, err
 	}
-	return s.store.UndoRollout(ctx, s.now(), s.by, ref, r)
+	return s.store.SaveUndo(ctx, s.now(), s.by, ref, r)
 }

@@ -142,7 +142,7 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 	if err := checkSendable(p.plan, now); err != nil {
 		return api.SetupGrant{}, err
 	}
-	return s.store.ApproveSetup(ctx, now, s.by, uuid, registration.Approval{
+	return s.store.SaveApproval(ctx, now, s.by, uuid, registration.Approval{
 		Plan:           p.plan,
 		ReviewedDigest: a.Plan,
 		Session:        p.Session,
@@ -189,7 +189,7 @@ func (s session) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRe
 		return api.TakenBundle{}, err
 	}
 	now := s.now()
-	return s.store.TakeBundle(ctx, now, s.by, uuid, r, func(reg api.Registration, publicKey string, secrets registration.Secrets) (api.TakenBundle, error) {
+	return s.store.IssueBundle(ctx, now, s.by, uuid, r, func(reg api.Registration, publicKey string, secrets registration.Secrets) (api.TakenBundle, error) {
 		order := setup.Order{ServerUUID: uuid, Epoch: reg.SetupEpoch, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, OtherURLs: others}
 		return packBundle(order, setup.Bundle{
 			ServerUUID: uuid, Epoch: reg.SetupEpoch, Plan: reg.DiskLayout.Digest, ProofKey: secrets.ProofKey,
@@ -214,5 +214,5 @@ func (s session) SetupFailed(ctx context.Context, serverUUID string, o api.Setup
 	if err := s.store.AuthorizeMachineBooter(ctx, s.now(), s.by, uuid, ""); err != nil {
 		return err
 	}
-	return s.store.SetupFailed(ctx, s.now(), s.by, uuid, o)
+	return s.store.SaveSetupFailure(ctx, s.now(), s.by, uuid, o)
 }

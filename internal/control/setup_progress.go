@@ -27,7 +27,7 @@ func (s session) SetupProgress(ctx context.Context, serverUUID string, p api.Set
 	if err := s.store.AuthorizeMachineBooter(ctx, s.now(), s.by, uuid, ""); err != nil {
 		return err
 	}
-	return s.store.SetupProgress(ctx, now, s.by, uuid, p)
+	return s.store.SaveSetupProgress(ctx, now, s.by, uuid, p)
 }
 
 // InstallLog returns an install's log, waiting up to q.Wait for new lines.
@@ -43,7 +43,7 @@ func (s session) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 	defer cancel()
 	for {
 		changed := s.store.Changed()
-		l, err := s.store.InstallLog(ctx, q)
+		l, err := s.store.LoadInstallLog(ctx, q)
 		if err != nil || q.Wait <= 0 || l.Last > q.After || l.Outcome != api.InstallRunning {
 			return l, err
 		}

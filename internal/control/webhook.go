@@ -30,7 +30,7 @@ func (s session) AddWebhook(ctx context.Context, r api.AddWebhookRequest) (api.C
 	if err != nil {
 		return api.CreatedWebhook{}, api.Invalid("url", "%v", err)
 	}
-	return s.store.AddWebhook(ctx, s.now(), s.by, r)
+	return s.store.SaveWebhook(ctx, s.now(), s.by, r)
 }
 
 func (s session) RemoveWebhook(ctx context.Context, name string) error {

@@ -218,7 +218,7 @@ func (f *workerFleet) namesRunning(module string) string {
 // target returns the current target blueprint.
 func (f *workerFleet) target() *api.Blueprint {
 	f.Helper()
-	_, b, err := f.s.Target(f.Context())
+	_, b, err := f.s.LoadTarget(f.Context())
 	f.ok(err)
 	if b == nil {
 		return &api.Blueprint{}
@@ -245,7 +245,7 @@ func (w *worker) targetNode() api.BlueprintNode {
 
 func (w *worker) state() (api.NodePolicy, api.NodeState) {
 	w.f.Helper()
-	d, err := w.f.s.Node(w.f.Context(), w.node)
+	d, err := w.f.s.LoadNode(w.f.Context(), w.node)
 	w.f.ok(err)
 	return d.Policy, d.State
 }
@@ -258,7 +258,7 @@ func (w *worker) transition(e api.Event) {
 
 func (w *worker) expunge() {
 	w.f.Helper()
-	_, err := w.f.s.ExpungeNode(w.f.Context(), time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "destroyed by fire"})
+	_, err := w.f.s.SaveExpunge(w.f.Context(), time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "destroyed by fire"})
 	w.f.ok(err)
 }
 

@@ -124,17 +124,17 @@ func findKeyHash(r db.Querier, id string) (k api.APIKey, hash []byte, found bool
 	return k, hash, found, err
 }
 
-// Authenticate returns the caller identified by an API key or operator token. All
+// VerifySecret returns the caller identified by an API key or operator token. All
 // failures return the same error, except for a key that was revoked when its machine
 // was expunged.
-func (s *Service) Authenticate(ctx context.Context, now time.Time, secret, source string) (api.Caller, error) {
-	c, _, err := s.AuthenticateUntil(ctx, now, secret, source)
+func (s *Service) VerifySecret(ctx context.Context, now time.Time, secret, source string) (api.Caller, error) {
+	c, _, err := s.VerifySecretUntil(ctx, now, secret, source)
 	return c, err
 }
 
-// AuthenticateUntil is like Authenticate, and also returns when the secret expires, or
+// VerifySecretUntil is like Authenticate, and also returns when the secret expires, or
 // nil if it never does.
-func (s *Service) AuthenticateUntil(ctx context.Context, now time.Time, secret, source string) (c api.Caller, until *time.Time, err error) {
+func (s *Service) VerifySecretUntil(ctx context.Context, now time.Time, secret, source string) (c api.Caller, until *time.Time, err error) {
 	if id, ok := store.ParseSecretID(store.KeyPrefix, secret); ok {
 		return s.authenticateKey(ctx, now, id, store.HashSecret(secret), source)
 	}

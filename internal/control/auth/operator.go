@@ -165,9 +165,9 @@ type WrongPasswordError struct {
 
 func (e *WrongPasswordError) Unwrap() error { return e.error }
 
-// Login exchanges a password for a token. An unknown name and a wrong password return
+// LoginWithPassword exchanges a password for a token. An unknown name and a wrong password return
 // the same error and take the same time.
-func (s *Service) Login(ctx context.Context, now time.Time, source string, l api.Login) (api.Token, error) {
+func (s *Service) LoginWithPassword(ctx context.Context, now time.Time, source string, l api.Login) (api.Token, error) {
 	var o api.Operator
 	hash := dummyPasswordHash()
 	err := s.Read(ctx, "logging in", func(r *db.ReadTx) error {
@@ -311,9 +311,9 @@ func checkNotLastAdmin(t *store.Tx, o api.Operator, action string) error {
 	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin with a password; create another admin first", o.Name, action)
 }
 
-// ChangeOperator changes an operator's role or password. A password change revokes
+// UpdateOperator changes an operator's role or password. A password change revokes
 // their tokens; a role change applies to existing tokens.
-func (s *Service) ChangeOperator(ctx context.Context, now time.Time, by api.Caller, name string, c api.OperatorChange) (api.Operator, error) {
+func (s *Service) UpdateOperator(ctx context.Context, now time.Time, by api.Caller, name string, c api.OperatorChange) (api.Operator, error) {
 	var o api.Operator
 	if err := checkNotSSO(name); err != nil {
 		return o, err
@@ -371,8 +371,8 @@ func (s *Service) ChangeOperator(ctx context.Context, now time.Time, by api.Call
 	return o, err
 }
 
-// RemoveOperator deletes an operator and revokes their tokens immediately.
-func (s *Service) RemoveOperator(ctx context.Context, now time.Time, by api.Caller, name string) error {
+// DeleteOperator deletes an operator and revokes their tokens immediately.
+func (s *Service) DeleteOperator(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing an operator", now, by, func(t *store.Tx) error {
 		o, _, err := requireOperator(t, name)
 		if err != nil {
@@ -396,9 +396,9 @@ func deleteOperator(t *store.Tx, name string, detail db.Detail) error {
 	return err
 }
 
-// ChangePassword changes the caller's own password, given the old one, and revokes all
+// ReplacePassword changes the caller's own password, given the old one, and revokes all
 // their tokens.
-func (s *Service) ChangePassword(ctx context.Context, now time.Time, by api.Caller, c api.PasswordChange) error {
+func (s *Service) ReplacePassword(ctx context.Context, now time.Time, by api.Caller, c api.PasswordChange) error {
 	if err := checkNotSSO(by.Operator); err != nil {
 		return err
 	}

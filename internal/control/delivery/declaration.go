@@ -14,10 +14,10 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// Declare replaces a node's own declaration. An unchanged one does not create a
+// SaveOwnDeclaration replaces a node's own declaration. An unchanged one does not create a
 // generation, unless the agent has reverted it. If d has a generation, the own
 // declaration must not have changed since then.
-func (s *Service) Declare(ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration) (out api.NodeDeclaration, err error) {
+func (s *Service) SaveOwnDeclaration(ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration) (out api.NodeDeclaration, err error) {
 	err = s.Write(ctx, "declaring a node", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
@@ -105,8 +105,8 @@ func (s *Service) findNodeDeclaration(from db.Querier, nodeID string) (api.NodeD
 	return d.NodeDeclaration, cmp.Or(lost, err)
 }
 
-// Declaration returns a node's latest declaration, including sensitive values.
-func (s *Service) Declaration(ctx context.Context, nodeID string) (d api.NodeDeclaration, err error) {
+// LoadDeclaration returns a node's latest declaration, including sensitive values.
+func (s *Service) LoadDeclaration(ctx context.Context, nodeID string) (d api.NodeDeclaration, err error) {
 	err = s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
 		if err != nil {

@@ -311,8 +311,8 @@ func (s *Service) CheckHeld(ctx context.Context, nodeIDs []string) error {
 	})
 }
 
-// AcceptRollback lets held nodes have the database's declarations.
-func (s *Service) AcceptRollback(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
+// AcceptHolds lets held nodes have the database's declarations.
+func (s *Service) AcceptHolds(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	return s.Write(ctx, "accepting a rollback", now, by, func(t *store.Tx) error {
 		for _, id := range nodeIDs {
 			h, err := findAcceptableHold(t, id)

@@ -39,8 +39,8 @@ type NodeSeen struct {
 	Broken             bool
 }
 
-// SaveLinks stores when nodes were last connected.
-func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
+// WriteLinks stores when nodes were last connected.
+func (s *Service) WriteLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
 	return s.saveLinks(ctx, now, seen, true)
 }
 
@@ -112,7 +112,7 @@ func (s *Service) SaveNewLink(ctx context.Context, seen NodeSeen) error {
 	if err != nil || stored != nil {
 		return err
 	}
-	return s.SaveLinks(ctx, seen.At, []NodeSeen{seen})
+	return s.WriteLinks(ctx, seen.At, []NodeSeen{seen})
 }
 
 // CountNodes returns the number of nodes whose agents may connect.

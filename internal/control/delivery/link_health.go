@@ -95,8 +95,8 @@ func emitHealthEvent(t *store.Tx, action string, all []api.PlacementHealth) erro
 	return err
 }
 
-// NodeHealth returns the placement health that a node's agent last reported.
-func (s *Service) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
+// LoadHealth returns the placement health that a node's agent last reported.
+func (s *Service) LoadHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
 	at, _, _, err := s.readMirror(ctx, nodeID, store.HealthMirror, &out.Placements)
 	out.ReportedAt = at

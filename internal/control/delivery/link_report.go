@@ -159,9 +159,9 @@ func selectRefs(match func(resource.Line) bool) func(resource.Report) []resource
 	}
 }
 
-// NodeReport returns a node's latest apply report, and the latest one whose outcome was
+// LoadReport returns a node's latest apply report, and the latest one whose outcome was
 // not ok.
-func (s *Service) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
+func (s *Service) LoadReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
 	out := api.NodeReport{NodeID: nodeID}
 	err := s.Snapshot(ctx, "reading a report", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
@@ -256,9 +256,9 @@ func (s *Service) OwnedJSON(ctx context.Context, nodeID string) (json.RawMessage
 	return list, err
 }
 
-// NodeOwned returns the resources that a node's agent manages. If the agent has never
+// LoadOwned returns the resources that a node's agent manages. If the agent has never
 // reported them, the list is empty and the time is zero.
-func (s *Service) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
+func (s *Service) LoadOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
 	out := api.NodeOwned{NodeID: nodeID, Owned: []resource.Owned{}}
 	at, _, _, err := s.readMirror(ctx, nodeID, store.OwnedMirror, &out.Owned)
 	out.MirroredAt = at

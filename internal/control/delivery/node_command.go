@@ -35,10 +35,10 @@ SELECT b.seq FROM nodes n JOIN boot_records b ON b.server_uuid = n.server_uuid W
 	setPendingKeyQuery = db.Define("node-commands/key", `UPDATE node_commands SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND kind = 'rekey'`)
 )
 
-// SendCommand queues a command for a node's agent, to be delivered when it next polls.
+// EnqueueCommand queues a command for a node's agent, to be delivered when it next polls.
 // Repeating a pending command has no effect. Retire also starts the node's graceful
 // removal.
-func (s *Service) SendCommand(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind) (o api.NodeCommand, err error) {
+func (s *Service) EnqueueCommand(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind) (o api.NodeCommand, err error) {
 	if err := api.OneOf("kind", kind, api.CommandKinds); err != nil {
 		return o, err
 	}
@@ -74,9 +74,9 @@ func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (o api.No
 	return o, t.QueueCommand(m.Node.ID, kind, m.Node.Policy)
 }
 
-// ForceReboot queues an immediate reboot for all the nodes or for none, and audits the
+// QueueForcedReboots queues an immediate reboot for all the nodes or for none, and audits the
 // override with its impact, which r must confirm.
-func (s *Service) ForceReboot(ctx context.Context, now time.Time, by api.Caller, r api.ForceRebootRequest, impact api.RebootImpact) error {
+func (s *Service) QueueForcedReboots(ctx context.Context, now time.Time, by api.Caller, r api.ForceRebootRequest, impact api.RebootImpact) error {
 	if r.Reason != "" {
 		if err := store.ValidateReason(r.Reason); err != nil {
 			return err

@@ -70,8 +70,8 @@ func erasurePlanDigest(values ...any) (string, error) {
 	return hex.EncodeToString(sum[:]), err
 }
 
-// EraseDisk records a person's approval to erase a disk, and starts its removal if r asks for it.
-func (s *Service) EraseDisk(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseDiskRequest) (e api.Erasure, err error) {
+// ApproveDiskErasure records a person's approval to erase a disk, and starts its removal if r asks for it.
+func (s *Service) ApproveDiskErasure(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseDiskRequest) (e api.Erasure, err error) {
 	if err := cmp.Or(by.Require(api.ActErase, "erase a disk"), validateErasure(r)); err != nil {
 		return e, err
 	}

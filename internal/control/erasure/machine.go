@@ -196,8 +196,8 @@ func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attache
 	return "", nil
 }
 
-// EraseMachine approves the erasure of a machine whose node has left or is being removed.
-func (s *Service) EraseMachine(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseMachineRequest) error {
+// SaveMachineApproval approves the erasure of a machine whose node has left or is being removed.
+func (s *Service) SaveMachineApproval(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseMachineRequest) error {
 	return s.Write(ctx, "approving the erasure of a machine", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {

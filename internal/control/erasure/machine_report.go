@@ -22,9 +22,9 @@ const (
 	ActionBootToErase        = "boot_to_erase"
 )
 
-// RegisterErasureKey stores the key of the machine that a booter serves at a NIC, in place of that
+// SaveErasureKey stores the key of the machine that a booter serves at a NIC, in place of that
 // of its earlier boot. It returns the machine's node, or a not-found error if no erasure is due.
-func (s *Service) RegisterErasureKey(ctx context.Context, now time.Time, by api.Caller, mac string, r api.ErasureKeyRequest) (nodeID string, err error) {
+func (s *Service) SaveErasureKey(ctx context.Context, now time.Time, by api.Caller, mac string, r api.ErasureKeyRequest) (nodeID string, err error) {
 	if mac, err = store.ParseMAC(mac); err != nil {
 		return "", err
 	}

@@ -127,7 +127,7 @@ func TestNoAddressOfABooterIsAssigned(t *testing.T) {
 		p := testPolicy()
 		p.Networks = []api.AdminNetwork{{Name: "wide", Prefix: "10.64.0.0/16", Start: "10.64.1.0", End: "10.64.255.0"}}
 		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
-		if err := s.ReportBooter(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Address: "10.64.1.0", OtherAddresses: []string{"10.64.1.1"}}); err != nil {
+		if err := s.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Address: "10.64.1.0", OtherAddresses: []string{"10.64.1.1"}}); err != nil {
 			t.Fatal(err)
 		}
 		got := must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: "52:54:01:00:00:01"}}))

@@ -28,9 +28,9 @@ var errRollBackApply = api.Problemf(api.CodeConflict, "dry run: nothing was chan
 // maxApplyErrors is the maximum number of errors listed for a rejected apply.
 const maxApplyErrors = 100
 
-// Apply makes the fleet match a configuration in one transaction. A dry run performs
+// ApplyConfiguration makes the fleet match a configuration in one transaction. A dry run performs
 // the changes and rolls them back, so it finds the same errors.
-func (f *Fleet) Apply(ctx context.Context, now time.Time, by api.Caller, r api.ApplyRequest) (result api.ApplyResult, err error) {
+func (f *Fleet) ApplyConfiguration(ctx context.Context, now time.Time, by api.Caller, r api.ApplyRequest) (result api.ApplyResult, err error) {
 	if len(r.Modules)+len(r.Nodes)+len(r.ExpectedMachines) == 0 && r.BootPolicy == nil {
 		return result, api.Problemf(api.CodeInvalid, "cannot apply the configuration: it is empty")
 	}
@@ -114,8 +114,8 @@ func applyError(r api.ApplyRequest, review store.Review, invalid store.FieldErro
 	return p
 }
 
-// Export returns the current configuration, in a form that applies without changes.
-func (f *Fleet) Export(ctx context.Context) (c api.Configuration, err error) {
+// ExportConfiguration returns the current configuration, in a form that applies without changes.
+func (f *Fleet) ExportConfiguration(ctx context.Context) (c api.Configuration, err error) {
 	err = f.Snapshot(ctx, "exporting the configuration", func(r *db.ReadTx) error {
 		all, err := findObjects(r)
 		c = api.Configuration{}

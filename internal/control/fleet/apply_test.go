@@ -32,7 +32,7 @@ func TestApplyIsAtomicAndIdempotent(t *testing.T) {
 		// apply returns the number of changes and whether anything was audited.
 		apply := func(r api.ApplyRequest) (int, bool, error) {
 			before := len(must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{})))
-			result, err := s.Apply(ctx, startTime, ada, r)
+			result, err := s.ApplyConfiguration(ctx, startTime, ada, r)
 			return len(result.Changes), len(must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{}))) > before, err
 		}
 		expect := func(what string, r api.ApplyRequest, want int) {
@@ -66,7 +66,7 @@ func TestApplyIsAtomicAndIdempotent(t *testing.T) {
 		_, _, err = apply(api.ApplyRequest{Configuration: api.Configuration{Modules: reversed.Modules[:1]}, Prune: true})
 		wantCode(t, err, api.CodeInvalid) // b depends on a
 		must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "b", 1))
-		expect("export", api.ApplyRequest{Configuration: must[api.Configuration](t)(s.Export(ctx)), Prune: true}, 0)
+		expect("export", api.ApplyRequest{Configuration: must[api.Configuration](t)(s.ExportConfiguration(ctx)), Prune: true}, 0)
 		checkStore(t, s)
 	})
 }
@@ -84,19 +84,19 @@ func TestLabelChangesNeedConfirmation(t *testing.T) {
 		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, m, true))
 
 		onlySecond := api.Configuration{Nodes: []api.NodeLabels{{Node: n[1], Labels: map[string]string{"a": "b"}}}}
-		must[api.ApplyResult](t)(s.Apply(ctx, startTime, ada, api.ApplyRequest{Configuration: onlySecond, Prune: true})) // keeps imported labels
+		must[api.ApplyResult](t)(s.ApplyConfiguration(ctx, startTime, ada, api.ApplyRequest{Configuration: onlySecond, Prune: true})) // keeps imported labels
 		unlabel := api.LabelChange{Remove: []string{"role"}, Confirm: []string{"other"}}
 		for route, err := range map[string]error{
 			"label":  errorOf(s.LabelNode(ctx, startTime, ada, n[0], unlabel)),
 			"bulk":   errorOf(s.LabelNodes(ctx, startTime, ada, api.BulkLabelChange{IDs: n, LabelChange: unlabel})),
 			"import": errorOf(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: row("wbe")})),
-			"apply":  errorOf(s.Apply(ctx, startTime, ada, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeLabels{{Node: n[0]}}}})),
+			"apply":  errorOf(s.ApplyConfiguration(ctx, startTime, ada, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeLabels{{Node: n[0]}}}})),
 		} {
 			if diff := cmp.Diff([]api.Impact{{Module: "web", MatchesNoNode: true}}, api.ImpactsOf(err)); diff != "" {
 				t.Errorf("%s: %v\n%s", route, err, diff)
 			}
 		}
-		if got := must[api.NodeDetail](t)(s.Node(ctx, n[0])).Labels; !maps.Equal(got, m.Place.Where) {
+		if got := must[api.NodeDetail](t)(s.LoadNode(ctx, n[0])).Labels; !maps.Equal(got, m.Place.Where) {
 			t.Errorf("the labels became %v", got)
 		}
 		unlabel.Confirm = []string{"web"}

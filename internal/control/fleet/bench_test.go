@@ -18,7 +18,7 @@ func BenchmarkRegister(b *testing.B) {
 			b.ReportAllocs()
 			b.RunParallel(func(p *testing.PB) {
 				for p.Next() {
-					if _, err := s.Register(b.Context(), startTime, anonymous, machineNo(int(n.Add(1))&0xffff).registerRequest()); err != nil {
+					if _, err := s.SaveRegistration(b.Context(), startTime, anonymous, machineNo(int(n.Add(1))&0xffff).registerRequest()); err != nil {
 						b.Fatal(err)
 					}
 				}
@@ -36,7 +36,7 @@ func BenchmarkAuthenticate(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := s.Authenticate(b.Context(), startTime, k.Secret, ""); err != nil {
+		if _, err := s.VerifySecret(b.Context(), startTime, k.Secret, ""); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -16,7 +16,7 @@ func TestTargetKeepsData(t *testing.T) {
 		s.mustSetTarget(t, first)
 		next := childBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 placed"})
 		next.Modules = first.Modules
-		wantErrorText(t, errorOf(s.SetTarget(ctx, startTime, ada, next, api.PlanReport{})), "gives up the data of web-p1")
+		wantErrorText(t, errorOf(s.AdvanceTarget(ctx, startTime, ada, next, api.PlanReport{})), "gives up the data of web-p1")
 
 		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "manual change"))
 		o := store.Override{Impacts: []api.Impact{{Module: "web", Ended: 1}}, Confirm: []string{"web"}}
@@ -36,8 +36,8 @@ func TestTargetCountsOnNoExpungedCopy(t *testing.T) {
 		next := childBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 placed"})
 		next.Modules = first.Modules
 
-		expunge := api.ExpungeRequest{Confirm: must[api.NodeDetail](t)(s.Node(ctx, nodes[1])).ServerUUID, Reason: "stolen"}
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, nodes[1], expunge))
-		wantErrorText(t, errorOf(s.SetTarget(ctx, startTime, ada, next, api.PlanReport{})), "which has been expunged")
+		expunge := api.ExpungeRequest{Confirm: must[api.NodeDetail](t)(s.LoadNode(ctx, nodes[1])).ServerUUID, Reason: "stolen"}
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, nodes[1], expunge))
+		wantErrorText(t, errorOf(s.AdvanceTarget(ctx, startTime, ada, next, api.PlanReport{})), "which has been expunged")
 	})
 }

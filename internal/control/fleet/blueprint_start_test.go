@@ -18,7 +18,7 @@ func TestTargetStartsNoSecondCopy(t *testing.T) {
 		s.mustSetTarget(t, first)
 		moved := childBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 reserved"})
 		moved.Modules = first.Modules
-		wantErrorText(t, errorOf(s.SetTarget(ctx, startTime, ada, moved, api.PlanReport{})), "starts web-p2, which must not run twice")
+		wantErrorText(t, errorOf(s.AdvanceTarget(ctx, startTime, ada, moved, api.PlanReport{})), "starts web-p2, which must not run twice")
 
 		moved.Nodes[0].Placements[0].Ready = true
 		s.mustSetTarget(t, moved)
@@ -32,7 +32,7 @@ func TestTargetStartsNothingThatUncheckedNodesMayRun(t *testing.T) {
 		b := childBlueprint(nil, "b1", nodes, []string{"p1 reserved"})
 		b.Modules[0].Place.Replicas = 1
 		b.Modules[0].Resources = []resource.Resource{{Service: &resource.Service{Name: "web"}}}
-		wantErrorText(t, errorOf(s.SetTarget(ctx, startTime, ada, b, api.PlanReport{})), "since the database was restored")
+		wantErrorText(t, errorOf(s.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{})), "since the database was restored")
 	})
 }
 
@@ -62,7 +62,7 @@ func TestAcceptedNodeWaitsForTheOtherCopy(t *testing.T) {
 			isHeld(i)
 			check(s.SaveDigests(ctx, startTime, api.Caller{NodeID: nodes[i]}, has.Digests()))
 		}
-		check(s.AcceptRollback(ctx, startTime, ada, nodes))
+		check(s.AcceptHolds(ctx, startTime, ada, nodes))
 		if isHeld(1) || !isHeld(0) {
 			t.Fatal("only the node that has the singleton must be released at first")
 		}

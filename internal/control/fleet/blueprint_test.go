@@ -51,14 +51,14 @@ func childBlueprint(parent *api.Blueprint, id string, nodes []string, on ...[]st
 
 func (s *Fleet) mustSetTarget(t testing.TB, b *api.Blueprint) *api.Blueprint {
 	t.Helper()
-	must[api.BlueprintEntry](t)(s.SetTarget(t.Context(), startTime, ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}))
+	must[api.BlueprintEntry](t)(s.AdvanceTarget(t.Context(), startTime, ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}))
 	return b
 }
 
 func placementStates(t testing.TB, s *Fleet) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	for _, p := range must[[]api.PlacementRecord](t)(api.All(t.Context(), s.Placements, api.PlacementFilter{State: api.PlacementAny})) {
+	for _, p := range must[[]api.PlacementRecord](t)(api.All(t.Context(), s.ListPlacements, api.PlacementFilter{State: api.PlacementAny})) {
 		all[p.ID] = string(p.State)
 	}
 	return all
@@ -70,16 +70,16 @@ func TestSetTarget(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
-		if current, b, err := s.Target(ctx); err != nil || b != nil || current.Number != 0 || !current.Planning {
+		if current, b, err := s.LoadTarget(ctx); err != nil || b != nil || current.Number != 0 || !current.Planning {
 			t.Fatalf("%+v %v %v", current, b, err)
 		}
-		_, err := s.Blueprint(ctx, "target")
+		_, err := s.LoadBlueprint(ctx, "target")
 		wantCode(t, err, api.CodeNotFound)
 
 		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 reserved"}))
 		b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 placed"}))
 		c := s.mustSetTarget(t, childBlueprint(b, "c", nodes, []string{"p1 moving"}, []string{"p2 reserved p1"}))
-		h := must[api.NodeDetail](t)(s.Node(ctx, nodes[1]))
+		h := must[api.NodeDetail](t)(s.LoadNode(ctx, nodes[1]))
 		if want := []api.Move{{ID: "p2", Placement: "p1", From: nodes[0], To: nodes[1], StartedAt: startTime}}; !cmp.Equal(h.Moves, want) {
 			t.Errorf("moves %+v, want %+v", h.Moves, want)
 		}
@@ -87,7 +87,7 @@ func TestSetTarget(t *testing.T) {
 		if got := placementStates(t, s); !cmp.Equal(got, map[string]string{"p1": "removed", "p2": "placed"}) {
 			t.Error(got)
 		}
-		if h := must[api.NodeDetail](t)(s.Node(ctx, nodes[1])); len(h.Moves) != 0 {
+		if h := must[api.NodeDetail](t)(s.LoadNode(ctx, nodes[1])); len(h.Moves) != 0 {
 			t.Errorf("a finished move is still listed: %+v", h.Moves)
 		}
 		// A placement that is dropped from the blueprint before it has ended, like p3,
@@ -110,17 +110,17 @@ func TestSetTarget(t *testing.T) {
 
 		// Read it back with an empty cache, then list.
 		s.CachedTarget.Store(nil)
-		current, back, err := s.Target(ctx)
+		current, back, err := s.LoadTarget(ctx)
 		if err != nil || current.Number != 6 || current.ID != "f" || back.Nodes[1].Placements[0].Name != "web-p2" {
 			t.Fatalf("%+v %+v %v", current, back, err)
 		}
 		for _, ref := range []string{"a", "1"} {
-			got := must[api.BlueprintDetail](t)(s.Blueprint(ctx, ref))
+			got := must[api.BlueprintDetail](t)(s.LoadBlueprint(ctx, ref))
 			if diff := cmp.Diff(*a, got.Blueprint); diff != "" || got.Number != 1 || got.Target || got.Report.Done[0].Text != "done" || got.CreatedBy != "operator ada" && got.CreatedBy != ada.String() {
 				t.Errorf("%+v\n%s", got, diff)
 			}
 		}
-		_, err = s.Blueprint(ctx, "77")
+		_, err = s.LoadBlueprint(ctx, "77")
 		wantCode(t, err, api.CodeNotFound)
 		var numbers []int64
 		for _, e := range must[[]api.BlueprintEntry](t)(api.All(ctx, s.Blueprints, api.BlueprintFilter{Paging: api.Paging{Limit: 4}})) {
@@ -141,7 +141,7 @@ func TestSetTarget(t *testing.T) {
 				t.Errorf("%d pruned, want %d", n, gone)
 			}
 		}
-		if n := must[int64](t)(s.PruneBlueprints(ctx, startTime, ada, 0)); n != 2 || must[api.BlueprintDetail](t)(s.Blueprint(ctx, "target")).ID != "f" {
+		if n := must[int64](t)(s.PruneBlueprints(ctx, startTime, ada, 0)); n != 2 || must[api.BlueprintDetail](t)(s.LoadBlueprint(ctx, "target")).ID != "f" {
 			t.Errorf("%d pruned", n)
 		}
 		checkStore(t, s)
@@ -164,7 +164,7 @@ func TestTargetRace(t *testing.T) {
 			var won atomic.Pointer[api.Blueprint]
 			errs := runConcurrently(2, func(i int) error {
 				b := childBlueprint(target, fmt.Sprintf("%d-%d", round, i), nodes, []string{fmt.Sprintf("p-%d-%d reserved", round, i)})
-				_, err := []*Fleet{s, other}[i].SetTarget(ctx, startTime, ada, b, api.PlanReport{})
+				_, err := []*Fleet{s, other}[i].AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{})
 				if err == nil && !won.CompareAndSwap(nil, b) {
 					err = errors.New("both blueprints became the target")
 				}
@@ -179,7 +179,7 @@ func TestTargetRace(t *testing.T) {
 			if !errors.As(errs[lost], &p) || p.Code != api.CodeConflict || p.State != target.ID {
 				t.Fatalf("round %d: the loser got %+v", round, errs[lost])
 			}
-			if _, b, err := other.Target(ctx); err != nil || b.ID != target.ID {
+			if _, b, err := other.LoadTarget(ctx); err != nil || b.ID != target.ID {
 				t.Fatalf("round %d: %v %v", round, b, err)
 			}
 		}
@@ -198,7 +198,7 @@ func TestSetTargetRejectsStalePlans(t *testing.T) {
 		nodes := twoNodes(t, s)
 		refused := func(b *api.Blueprint, state, reason string) {
 			t.Helper()
-			_, err := s.SetTarget(ctx, startTime, ada, b, api.PlanReport{})
+			_, err := s.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{})
 			var p *api.Problem
 			if !errors.As(err, &p) || p.Code != api.CodeConflict || p.State != state || !strings.Contains(p.Detail, reason) {
 				t.Errorf("%v, want state %q and %q", err, state, reason)
@@ -219,7 +219,7 @@ func TestSetTargetRejectsStalePlans(t *testing.T) {
 		}
 
 		// Expunging a node ends its placements immediately.
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, nodes[0], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[0]), Reason: "its board is broken"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, nodes[0], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[0]), Reason: "its board is broken"}))
 		refused(childBlueprint(a, "x", nodes, []string{"p1 moving"}, []string{"p2 placed"}), "a", "placement web-p1 on node "+nodes[0]+" became lost during planning")
 		refused(childBlueprint(a, "x", nodes, []string{"p1 placed", "p3 reserved"}, []string{"p2 placed"}), "a", "node "+nodes[0]+" cannot receive")
 		b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 lost"}, []string{"p2 placed"}))
@@ -239,7 +239,7 @@ func TestSetTargetRejectsStalePlans(t *testing.T) {
 
 func serialOf(t testing.TB, s *Fleet, node string) string {
 	t.Helper()
-	return must[api.NodeDetail](t)(s.Node(t.Context(), node)).Serial
+	return must[api.NodeDetail](t)(s.LoadNode(t.Context(), node)).Serial
 }
 
 // TestMoveEndsWithPlacement checks that a move ends with its new placement, including when the
@@ -254,7 +254,7 @@ func TestMoveEndsWithPlacement(t *testing.T) {
 			if c.to != "" {
 				s.mustSetTarget(t, childBlueprint(b, "c", nodes, []string{"p1 placed"}, []string{"p2 " + c.to}))
 			} else {
-				must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), startTime, ada, nodes[1], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[1]), Reason: "its board is broken"}))
+				must[api.NodeDetail](t)(s.SaveExpunge(t.Context(), startTime, ada, nodes[1], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[1]), Reason: "its board is broken"}))
 			}
 			var outcome string
 			if err := s.ReadPool().QueryRow("SELECT outcome FROM moves WHERE move_id = 'p2' AND ended_at > 0").Scan(&outcome); err != nil || outcome != c.outcome {
@@ -330,7 +330,7 @@ func TestPlacementChangesAreBatched(t *testing.T) {
 // allPlacements returns all placements, including ended ones.
 func allPlacements(t testing.TB, s *Fleet) (all []api.PlacementRecord) {
 	t.Helper()
-	return must[[]api.PlacementRecord](t)(api.All(t.Context(), s.Placements, api.PlacementFilter{State: api.PlacementAny}))
+	return must[[]api.PlacementRecord](t)(api.All(t.Context(), s.ListPlacements, api.PlacementFilter{State: api.PlacementAny}))
 }
 
 // TestOldBlueprintsArePruned checks that the oldest blueprints are pruned automatically.
@@ -359,7 +359,7 @@ func TestLastChange(t *testing.T) {
 		var parent *api.Blueprint
 		for i, l := range []api.PlanLine{{Node: nodes[0], Placement: "p1", Text: "one"}, {Node: nodes[0], Disk: "d1", Text: "two"}, {Node: nodes[1], Text: "three"}} {
 			b := childBlueprint(parent, fmt.Sprint("b", i), nodes)
-			must[api.BlueprintEntry](t)(s.SetTarget(ctx, startTime, ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "unrelated line"}, l}}))
+			must[api.BlueprintEntry](t)(s.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "unrelated line"}, l}}))
 			parent = b
 		}
 		for _, c := range []struct {

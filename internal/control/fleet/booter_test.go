@@ -19,7 +19,7 @@ func TestRemoveBooter(t *testing.T) {
 		now := startTime
 		reports := func(name string, stopped bool) {
 			t.Helper()
-			if err := s.ReportBooter(ctx, now, booterCaller, api.BooterStatus{Booter: name, Stopped: stopped}); err != nil {
+			if err := s.SaveBooterStatus(ctx, now, booterCaller, api.BooterStatus{Booter: name, Stopped: stopped}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -33,7 +33,7 @@ func TestRemoveBooter(t *testing.T) {
 		}
 		refused := func(when, name string, words ...string) {
 			t.Helper()
-			err := s.RemoveBooter(ctx, now, ada, name)
+			err := s.DeleteBooter(ctx, now, ada, name)
 			wantCode(t, err, api.CodeConflict)
 			for _, w := range words {
 				if !strings.Contains(err.Error(), w) {
@@ -43,7 +43,7 @@ func TestRemoveBooter(t *testing.T) {
 		}
 		reports("b1", false)
 		reports("b2", false)
-		wantCode(t, s.RemoveBooter(ctx, now, ada, "b3"), api.CodeNotFound)
+		wantCode(t, s.DeleteBooter(ctx, now, ada, "b3"), api.CodeNotFound)
 
 		// On b1, one machine awaits setup, one is approved and one is being set up. A
 		// fourth is on b2.
@@ -53,12 +53,12 @@ func TestRemoveBooter(t *testing.T) {
 		}
 		a := other.announcement("s2")
 		a.Booter = "b2"
-		must[api.Announced](t)(s.Announce(ctx, now, booterCaller, a))
+		must[api.Announced](t)(s.SaveAnnouncement(ctx, now, booterCaller, a))
 		for _, b := range []testMachine{approved, taken} {
-			must[api.SetupGrant](t)(s.ApproveSetup(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
+			must[api.SetupGrant](t)(s.SaveApproval(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
 		}
 		var k capturedSecrets
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, now, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
+		must[api.TakenBundle](t)(s.IssueBundle(ctx, now, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
 
 		// A booter that reports, or only follows the feed, cannot be removed.
 		now = startTime.Add(44 * time.Second)
@@ -89,13 +89,13 @@ func TestRemoveBooter(t *testing.T) {
 			t.Errorf("confirmed: %s", got)
 		}
 		s.RecordBooterPosition(now.Add(-store.BooterSilence), "b1", head) // its confirmations are removed with it
-		if err := s.RemoveBooter(ctx, now, ada, "b1"); err != nil {
+		if err := s.DeleteBooter(ctx, now, ada, "b1"); err != nil {
 			t.Fatal(err)
 		}
 		if got := strings.Join(confirmed(), ", "); got != "b2 has" {
 			t.Errorf("confirmed after the removal: %s", got)
 		}
-		wantCode(t, s.RemoveBooter(ctx, now, ada, "b1"), api.CodeNotFound)
+		wantCode(t, s.DeleteBooter(ctx, now, ada, "b1"), api.CodeNotFound)
 		es := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "booter/b1"}))
 		if len(es) != 1 || es[0].Action != "remove_booter" || es[0].Actor != "operator:ada" || !strings.Contains(string(es[0].Detail), `"sessions_lost":3`) {
 			t.Errorf("audit: %+v", es)
@@ -125,7 +125,7 @@ func TestRemoveBooter(t *testing.T) {
 		}
 		refused("after its return", "b1", "last reported 0s ago")
 		reports("b1", true)
-		if err := s.RemoveBooter(ctx, now, ada, "b1"); err != nil {
+		if err := s.DeleteBooter(ctx, now, ada, "b1"); err != nil {
 			t.Errorf("after it reported its shutdown: %v", err)
 		}
 		if got := names(); got != "b2" {
@@ -144,11 +144,11 @@ func TestSilentBooterSessionsEnd(t *testing.T) {
 		waits, taken, late := machineNo(1), machineNo(2), machineNo(3)
 		announceAndSurvey(t, s, waits, startTime)
 		announceAndSurvey(t, s, taken, startTime)
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, taken.uuid, newApproval(t, s, taken, startTime)))
+		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, taken.uuid, newApproval(t, s, taken, startTime)))
 		var k capturedSecrets
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
+		must[api.TakenBundle](t)(s.IssueBundle(ctx, startTime, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
 		reportedAt := startTime.Add(30 * time.Second)
-		if err := s.ReportBooter(ctx, reportedAt, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+		if err := s.SaveBooterStatus(ctx, reportedAt, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 			t.Fatal(err)
 		}
 		announceAndSurvey(t, s, late, reportedAt.Add(40*time.Second)) // this machine announced itself later

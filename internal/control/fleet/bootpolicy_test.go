@@ -146,7 +146,7 @@ func TestBootRecordOperatorActions(t *testing.T) {
 				t.Errorf("%s: %v does not name %s", name, err, c.field)
 			}
 		}
-		err := s.RemoveImage(ctx, startTime, ada, "enroll")
+		err := s.DeleteImage(ctx, startTime, ada, "enroll")
 		wantCode(t, err, api.CodeConflict)
 
 		r = must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, mac, lifecycle.Decommission))
@@ -209,7 +209,7 @@ func TestInvalidPolicyNamesField(t *testing.T) {
 		}
 		// A policy that is read and written back keeps its image, even if the name now
 		// refers to a newer one.
-		must[api.Image](t)(s.AddImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Digest: digestNo(2)}))
+		must[api.Image](t)(s.SaveImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Digest: digestNo(2)}))
 		old := must[api.BootPolicy](t)(s.BootPolicy(t.Context()))
 		same := must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, old))
 		if *same.EnrollmentImage != *old.EnrollmentImage || same.EnrollmentImage.Digest != digestNo(1) {
@@ -238,7 +238,7 @@ func TestBooterFeedIsIncremental(t *testing.T) {
 		if none.Seq != all.Seq || len(none.Records) != 0 || none.Policy != nil {
 			t.Fatalf("%+v", none)
 		}
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		f := must[api.BooterFeed](t)(s.BooterFeed(ctx, all.Seq))
 		if f.Seq != all.Seq+1 || len(f.Installs) != 1 || f.Installs[0].Session != "s1" || f.Installs[0].Taken || !f.Installs[0].Deadline.Equal(startTime.Add(api.SetupDeadline)) {
 			t.Fatalf("%+v", f)
@@ -250,7 +250,7 @@ func TestBooterFeedIsIncremental(t *testing.T) {
 		if f := must[api.BooterFeed](t)(s.BooterFeed(ctx, f.Seq)); len(f.Records) != 1 || f.Records[0].State != api.BootDecommissioned {
 			t.Fatalf("%+v", f)
 		}
-		if err := s.ReportBooter(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Seq: 3, Staged: []string{digestNo(1)}}); err != nil {
+		if err := s.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Seq: 3, Staged: []string{digestNo(1)}}); err != nil {
 			t.Fatal(err)
 		}
 		if bs := must[[]api.BooterStatus](t)(s.Booters(ctx)); len(bs) != 1 || bs[0].Seq != 3 || !bs[0].LastSeen.Equal(startTime) {
@@ -266,7 +266,7 @@ func TestHeartbeatsWriteNothing(t *testing.T) {
 	announceAndSurvey(t, s, b, startTime)
 	completeSetup(t, s, b, startTime)
 	before, later := dumpDB(t, rawDB(t, s)), startTime.Add(time.Hour)
-	s.Heartbeat(later, b.uuid)
+	s.RecordHeartbeat(later, b.uuid)
 	if dumpDB(t, rawDB(t, s)) != before {
 		t.Error("a heartbeat wrote to the database")
 	}
@@ -277,7 +277,7 @@ func TestHeartbeatsWriteNothing(t *testing.T) {
 	if err := s.FlushLastSeen(t.Context(), later); err != nil {
 		t.Fatal(err)
 	}
-	if ns := must[[]api.Node](t)(api.All(t.Context(), s.Nodes, api.NodeFilter{})); !ns[0].LastSeen.Equal(later) {
+	if ns := must[[]api.Node](t)(api.All(t.Context(), s.ListNodes, api.NodeFilter{})); !ns[0].LastSeen.Equal(later) {
 		t.Errorf("%+v", ns[0])
 	}
 	if now := must[int64](t)(s.Head(t.Context())); now != head {
@@ -307,7 +307,7 @@ func TestOtherDHCPServersAreAudited(t *testing.T) {
 			{"gone", api.BooterStatus{Booter: "b1"}, 2},
 			{"back", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{foreign}}, 3},
 		} {
-			if err := s.ReportBooter(t.Context(), startTime, booterCaller, step.b); err != nil {
+			if err := s.SaveBooterStatus(t.Context(), startTime, booterCaller, step.b); err != nil {
 				t.Fatal(err)
 			}
 			if n := countAuditEntries(t, s, "booter/b1", "second_dhcp_server"); n != step.events {

@@ -12,7 +12,7 @@ func TestNodeBootsFromItsOtherNIC(t *testing.T) {
 		const second, foreign = "52:54:00:aa:00:02", "52:54:00:aa:00:03"
 		ctx, b := t.Context(), machineNo(1)
 		setUpSite(t, s)
-		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, setUpNode(t, s, b, startTime).APIKey, ""))
+		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, setUpNode(t, s, b, startTime).APIKey, ""))
 		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: b.sysinfoWithNIC(second)}))
 		mustSight(t, s, api.Sighting{MAC: b.mac, UUID: b.uuid})
 		first := must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, b.mac, api.BootChange{KernelArgs: &[]string{"iommu=pt"}, Mode: new(api.RescueMode)}))

@@ -55,7 +55,7 @@ func TestClaims(t *testing.T) {
 
 		state := func(want api.ClaimState, reason string) {
 			t.Helper()
-			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != want || !strings.Contains(c.StateReason, reason) {
+			if c := must[api.Claim](t)(s.LoadClaim(ctx, c.ID)); c.State != want || !strings.Contains(c.StateReason, reason) {
 				t.Errorf("%+v, want %s: %s", c, want, reason)
 			}
 		}
@@ -66,7 +66,7 @@ func TestClaims(t *testing.T) {
 		check := func(want api.NodeState) {
 			t.Helper()
 			s.mustExpire(t, startTime)
-			if n := must[api.NodeDetail](t)(s.Node(ctx, node)); n.State != want {
+			if n := must[api.NodeDetail](t)(s.LoadNode(ctx, node)); n.State != want {
 				t.Errorf("the node is %s, want %s", n.State, want)
 			}
 		}
@@ -108,7 +108,7 @@ func TestClaims(t *testing.T) {
 		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(store.EndedRetention))); done.PurgedClaims == 0 || done.PurgedTokens != 0 {
 			t.Errorf("purging claims was counted as %+v", done)
 		}
-		_, err = s.Claim(ctx, c.ID)
+		_, err = s.LoadClaim(ctx, c.ID)
 		wantCode(t, err, api.CodeNotFound) // purged after the retention period
 	})
 }
@@ -119,30 +119,30 @@ func TestDiskClaims(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		node, onNode := newClaimedNode(t, s)
-		disk := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks[0].ID
+		disk := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Disks[0].ID
 		c := must[api.Claim](t)(s.AddClaim(ctx, startTime, scheduler, api.CreateClaimRequest{DiskID: disk, Holder: "ceph"}))
 		if c.NodeID != node || c.DiskID != disk {
 			t.Errorf("%+v", c)
 		}
-		if all := must[[]api.NodeDisk](t)(api.All(ctx, s.Disks, api.DiskFilter{})); len(all) == 0 || all[0].ID != disk || len(all[0].Claims) != 1 || all[0].Claims[0].ID != c.ID {
+		if all := must[[]api.NodeDisk](t)(api.All(ctx, s.ListDisks, api.DiskFilter{})); len(all) == 0 || all[0].ID != disk || len(all[0].Claims) != 1 || all[0].Claims[0].ID != c.ID {
 			t.Errorf("%+v", all)
 		}
-		reportPool(t, s, node, 1, must[api.NodeDetail](t)(s.Node(ctx, node)).Disks...)
-		d := must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disk, lifecycle.RemoveDisk, nil))
+		reportPool(t, s, node, 1, must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Disks...)
+		d := must[api.NodeDisk](t)(s.ChangeDisk(ctx, startTime, ada, disk, lifecycle.RemoveDisk, nil))
 		if len(d.Claims) != 1 || d.Claims[0].State != api.ClaimDraining {
 			t.Errorf("%+v", d)
 		}
 		_, err := s.AddClaim(ctx, startTime, scheduler, api.CreateClaimRequest{DiskID: disk, Holder: "another"})
 		wantCode(t, err, api.CodeConflict)
-		must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disk, lifecycle.KeepDisk, nil))
+		must[api.NodeDisk](t)(s.ChangeDisk(ctx, startTime, ada, disk, lifecycle.KeepDisk, nil))
 		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.GracefulRemove))
 		must[api.Claim](t)(s.ReleaseClaim(ctx, startTime, scheduler, onNode.ID))
 		s.mustExpire(t, startTime)
-		n := must[api.NodeDetail](t)(s.Node(ctx, node))
+		n := must[api.NodeDetail](t)(s.LoadNode(ctx, node))
 		if n.State != api.NodeInService || len(n.Claims) != 0 || len(n.Disks[0].Claims) != 1 || n.Disks[0].Claims[0].State != api.ClaimDraining {
 			t.Errorf("%+v", n)
 		}
-		d = must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disk, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disk, Reason: "burnt"}))
+		d = must[api.NodeDisk](t)(s.ChangeDisk(ctx, startTime, ada, disk, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disk, Reason: "burnt"}))
 		if len(d.Claims) != 1 || d.Claims[0].Ended != api.ClaimGone || !strings.Contains(d.Claims[0].StateReason, "does not wait for claims") {
 			t.Errorf("%+v", d)
 		}
@@ -153,7 +153,7 @@ func TestDiskClaims(t *testing.T) {
 func TestExpungeIgnoresClaims(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		node, c := newClaimedNode(t, s)
-		d := must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "burnt"}))
+		d := must[api.NodeDetail](t)(s.SaveExpunge(t.Context(), startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "burnt"}))
 		if len(d.Claims) != 1 || d.Claims[0].ID != c.ID || d.Claims[0].Ended != api.ClaimGone {
 			t.Errorf("%+v", d.Claims)
 		}
@@ -177,7 +177,7 @@ func TestClaimsExpire(t *testing.T) {
 			if expire(at) != 0 {
 				t.Fatalf("the claim expired after %s", at)
 			}
-			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.GraceUntil != nil {
+			if c := must[api.Claim](t)(s.LoadClaim(ctx, c.ID)); c.GraceUntil != nil {
 				t.Fatalf("the claim has a grace period without an outage: %+v", c)
 			}
 		}
@@ -187,7 +187,7 @@ func TestClaimsExpire(t *testing.T) {
 				t.Fatalf("the claim expired %s after a restart, within its ten-minute lease", at-time.Hour)
 			}
 			all := must[[]api.Claim](t)(api.All(ctx, s.Claims, api.ClaimFilter{}))
-			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); !c.Deadline(startTime.Add(at)).Equal(startTime.Add(70*time.Minute)) || !all[0].Deadline(startTime.Add(at)).Equal(startTime.Add(70*time.Minute)) || !c.Deadline(startTime).Equal(startTime.Add(10*time.Minute)) {
+			if c := must[api.Claim](t)(s.LoadClaim(ctx, c.ID)); !c.Deadline(startTime.Add(at)).Equal(startTime.Add(70*time.Minute)) || !all[0].Deadline(startTime.Add(at)).Equal(startTime.Add(70*time.Minute)) || !c.Deadline(startTime).Equal(startTime.Add(10*time.Minute)) {
 				t.Fatalf("the grace period until %s is not reported: %+v", startTime.Add(70*time.Minute), c)
 			}
 			if err := errorOf(s.ReleaseClaim(ctx, startTime.Add(at), ada, c.ID)); !strings.Contains(err.Error(), "expires at "+startTime.Add(70*time.Minute).Format(time.RFC3339)) {
@@ -197,7 +197,7 @@ func TestClaimsExpire(t *testing.T) {
 		if expire(70*time.Minute) != 1 {
 			t.Fatal("the claim did not expire")
 		}
-		if c = must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != api.ClaimReleased || c.Ended != api.ClaimExpired || c.GraceUntil != nil {
+		if c = must[api.Claim](t)(s.LoadClaim(ctx, c.ID)); c.State != api.ClaimReleased || c.Ended != api.ClaimExpired || c.GraceUntil != nil {
 			t.Errorf("%+v", c)
 		}
 		es := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "claim/" + c.ID}))

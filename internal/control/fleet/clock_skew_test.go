@@ -38,7 +38,7 @@ func TestRetriesAreDueAfterClockCorrection(t *testing.T) {
 			}
 		}
 
-		must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider))
+		must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider))
 		must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, nodes[0], api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
 		if err := s.RecordGrantResult(ctx, ahead, must[[]grants.GrantWork](t)(s.GrantsDue(ctx, ahead))[0], errors.New("no answer")); err != nil {
 			t.Fatal(err)

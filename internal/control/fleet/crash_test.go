@@ -52,24 +52,24 @@ func crashSteps() []crashStep {
 	}
 	announce := func(b testMachine, session string) crashStep {
 		return crashStep{"announce", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.Announce(ctx, at(), booterCaller, b.announcement(session))
+			_, err := s.SaveAnnouncement(ctx, at(), booterCaller, b.announcement(session))
 			return err
 		}}
 	}
 	survey := func(b testMachine, session string) crashStep {
 		return crashStep{"survey", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.Survey(ctx, at(), booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()})
+			return s.RecordSurvey(ctx, at(), booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()})
 		}}
 	}
 	approveSetup := func(b testMachine) crashStep {
 		return crashStep{"approve_setup", func(ctx context.Context, t testing.TB, s *Fleet) error {
-			_, err := s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime))
+			_, err := s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime))
 			return err
 		}}
 	}
 	take := func(b testMachine, epoch int64, session string) crashStep {
 		return crashStep{"take", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: session}, k.seal)
+			_, err := s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: session}, k.seal)
 			return err
 		}}
 	}
@@ -92,7 +92,7 @@ func crashSteps() []crashStep {
 		}}
 	}
 	register := crashStep{"register", func(ctx context.Context, _ testing.TB, s *Fleet) (err error) {
-		r, err := s.Register(ctx, startTime, anonymous, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()})
+		r, err := s.SaveRegistration(ctx, startTime, anonymous, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()})
 		if err == nil {
 			reply = r
 		}
@@ -103,7 +103,7 @@ func crashSteps() []crashStep {
 		return err
 	}}
 	deliver := crashStep{"deliver", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-		_, err := s.RegisterStatus(ctx, startTime, anonymous, reply.PollToken)
+		_, err := s.PollRegistration(ctx, startTime, anonymous, reply.PollToken)
 		return err
 	}}
 	rescue, normal, image := api.RescueMode, api.NormalMode, "enroll"
@@ -116,12 +116,12 @@ func crashSteps() []crashStep {
 	return []crashStep{
 		sight(b), announce(b, "s1"), survey(b, "s1"), approveSetup(b), take(b, 1, "s1"),
 		{"setup_failed", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.SetupFailed(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "foreign pool"})
+			return s.SaveSetupFailure(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "foreign pool"})
 		}},
 		approveSetup(b), announce(b, "s2"), // a new session voids the approval
 		survey(b, "s2"), approveSetup(b),
 		{"session_changed", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.SessionChanged(ctx, startTime, booterCaller, b.uuid, api.SessionChange{MAC: b.mac, Source: "10.77.0.66", Reason: "refused"})
+			return s.SaveSessionChange(ctx, startTime, booterCaller, b.uuid, api.SessionChange{MAC: b.mac, Source: "10.77.0.66", Reason: "refused"})
 		}},
 		approveSetup(b), operator(b, lifecycle.CancelSetup),
 		approveSetup(b), take(b, 5, "s2"), clock("expire", api.SetupDeadline+time.Minute),
@@ -139,7 +139,7 @@ func crashSteps() []crashStep {
 			a := b.announcement("s9")
 			a.Sysinfo, a.MAC = machineNo(9).sysinfo(), machineNo(9).mac
 			a.Sysinfo = []byte(replaceUUID(string(a.Sysinfo), machineNo(9).uuid, b.uuid))
-			_, err := s.Announce(ctx, startTime, booterCaller, a)
+			_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, a)
 			if api.IsCode(err, api.CodeConflict) {
 				return nil
 			}
@@ -160,11 +160,11 @@ func crashSteps() []crashStep {
 			return err
 		}},
 		{"add_image", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.AddImage(ctx, startTime, ada, api.Image{Name: "other", Digest: digestNo(2)})
+			_, err := s.SaveImage(ctx, startTime, ada, api.Image{Name: "other", Digest: digestNo(2)})
 			return err
 		}},
 		{"remove_image", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.RemoveImage(ctx, startTime, ada, "other")
+			return s.DeleteImage(ctx, startTime, ada, "other")
 		}},
 		{"create_key", func(ctx context.Context, _ testing.TB, s *Fleet) error {
 			_, err := s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull})
@@ -175,7 +175,7 @@ func crashSteps() []crashStep {
 			return err
 		}},
 		{"login", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.Login(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"})
+			_, err := s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"})
 			return err
 		}},
 	}

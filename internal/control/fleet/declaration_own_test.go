@@ -59,7 +59,7 @@ func (n *mixedNode) publish() {
 // declare declares /etc/own and returns the generation that carries it.
 func (n *mixedNode) declare(content string) int64 {
 	n.Helper()
-	return must[api.NodeDeclaration](n)(n.s.Declare(n.Context(), startTime, ada, n.id, fileDeclaration("/etc/own", content))).Generation
+	return must[api.NodeDeclaration](n)(n.s.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, fileDeclaration("/etc/own", content))).Generation
 }
 
 func (n *mixedNode) report(trigger string, generation, reverted int64) {
@@ -102,7 +102,7 @@ func TestOwnResourcesAndModulesAreMerged(t *testing.T) {
 		n.declare("a")
 		n.wantDelivered("3 v2 a")
 
-		_, err := n.s.Declare(n.Context(), startTime, ada, n.id, fileDeclaration("/etc/web", "mine"))
+		_, err := n.s.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, fileDeclaration("/etc/web", "mine"))
 		wantCode(n.T, err, api.CodeConflict)
 		if !strings.Contains(fmt.Sprint(err), "module web") || !strings.Contains(fmt.Sprint(err), "file:/etc/web") {
 			n.Errorf("the error does not name the module and the resource: %v", err)
@@ -110,12 +110,12 @@ func TestOwnResourcesAndModulesAreMerged(t *testing.T) {
 
 		// A module's change does not outdate an edit of the own declaration.
 		d := resource.Declaration{Generation: 2, Values: map[string]string{"port": "81"}}
-		must[api.NodeDeclaration](n)(n.s.Declare(n.Context(), startTime, ada, n.id, d))
+		must[api.NodeDeclaration](n)(n.s.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, d))
 		n.wantDelivered("4 v2")
 		if v := n.plannerView(); v.Own.Values["port"] != "81" || v.DeclaredGeneration != 4 || v.PlannedGeneration != 3 {
 			n.Errorf("the planner sees %v, generation %d planned as %d", v.Own, v.DeclaredGeneration, v.PlannedGeneration)
 		}
-		_, err = n.s.Declare(n.Context(), startTime, ada, n.id, d)
+		_, err = n.s.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, d)
 		wantCode(n.T, err, api.CodeConflict)
 	})
 }
@@ -126,7 +126,7 @@ func TestDeclareDuringPlanning(t *testing.T) {
 		stale := n.next(2, "v2")
 		for _, content := range []string{"a", "b"} {
 			n.declare(content)
-			_, err := n.s.SetTarget(n.Context(), startTime, ada, stale, api.PlanReport{})
+			_, err := n.s.AdvanceTarget(n.Context(), startTime, ada, stale, api.PlanReport{})
 			wantCode(n.T, err, api.CodeConflict)
 		}
 		n.plan(4, "v2")
@@ -172,7 +172,7 @@ func TestRevertedOwnDeclarationIsNotSentAgain(t *testing.T) {
 		n.plan(4, "v2")
 		n.publish()
 		n.wantDelivered("4 v2 good")
-		if own := must[api.NodeDeclaration](n)(n.s.Declaration(n.Context(), n.id)).Own; !own.Reverted || own.Generation != 3 {
+		if own := must[api.NodeDeclaration](n)(n.s.LoadDeclaration(n.Context(), n.id)).Own; !own.Reverted || own.Generation != 3 {
 			n.Errorf("shown as %+v", own)
 		}
 

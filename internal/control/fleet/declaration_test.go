@@ -29,7 +29,7 @@ func testDeclaration(t testing.TB, motd string) resource.Declaration {
 // nodeCaller returns the caller for a node that authenticates with its certificate.
 func nodeCaller(t testing.TB, s *Fleet, key, node string) api.Caller {
 	t.Helper()
-	c := must[api.Caller](t)(s.Authenticate(t.Context(), startTime, key, ""))
+	c := must[api.Caller](t)(s.VerifySecret(t.Context(), startTime, key, ""))
 	return must[api.Caller](t)(s.AuthenticateNode(t.Context(), startTime, node, c.KeyID, "192.0.2.7"))
 }
 
@@ -41,13 +41,13 @@ func testReport(at time.Duration, o resource.Outcome, lines ...resource.Line) re
 func exerciseLink(t testing.TB, s *Fleet, node string) {
 	t.Helper()
 	ctx, by := t.Context(), api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
-	must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, testDeclaration(t, "hello")))
+	must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "hello")))
 	for _, err := range []error{
 		s.SaveReport(ctx, startTime, by, testReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
 		s.SaveOwnedJSON(ctx, startTime, by, encodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: startTime, Generation: 1})),
 		s.SaveProfile(ctx, startTime, by, api.Profile{Facts: map[string]string{"os": "debian"}}),
 		errorOnly(s.SaveHealth(ctx, startTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: startTime}}, true)),
-		s.SaveLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
+		s.WriteLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
 	} {
 		if err != nil {
 			t.Fatal(err)
@@ -70,19 +70,19 @@ func TestDeclare(t *testing.T) {
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
-		_, err := s.Declaration(ctx, node)
+		_, err := s.LoadDeclaration(ctx, node)
 		wantCode(t, err, api.CodeNotFound)
 		if n, err := s.PendingUpdates(ctx, node, 0); n.Generation != 0 || n.Declaration != nil || err != nil {
 			t.Fatalf("before any declaration: %+v %v", n, err)
 		}
 		for i := range 2 { // the second declaration is identical
-			n := must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, testDeclaration(t, "one")))
+			n := must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "one")))
 			if n.Generation != 1 || n.DeclaredBy != "operator:ada" {
 				t.Fatalf("attempt %d: %+v", i+1, n)
 			}
 		}
 		for i := range 20 {
-			must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, testDeclaration(t, strings.Repeat("x", i+2))))
+			must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, strings.Repeat("x", i+2))))
 		}
 		n, err := s.PendingUpdates(ctx, node, 3)
 		g, d := n.Generation, n.Declaration
@@ -94,27 +94,27 @@ func TestDeclare(t *testing.T) {
 		}
 		stale := testDeclaration(t, "stale")
 		stale.Generation = 20
-		_, err = s.Declare(ctx, startTime, ada, node, stale)
+		_, err = s.SaveOwnDeclaration(ctx, startTime, ada, node, stale)
 		wantCode(t, err, api.CodeConflict)
 		var kept int
 		if err := s.ReadPool().QueryRow("SELECT count(*) FROM declarations").Scan(&kept); err != nil || kept != store.MaxDeclarations {
 			t.Fatalf("%d declarations are kept (%v), want %d", kept, err, store.MaxDeclarations)
 		}
 		// An agent's word does not move the generation.
-		if err := s.SaveLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: api.MaxGeneration}}}); err != nil {
+		if err := s.WriteLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: api.MaxGeneration}}}); err != nil {
 			t.Fatal(err)
 		}
-		last := must[api.NodeDeclaration](t)(s.Declaration(ctx, node)).Generation
-		if n := must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, testDeclaration(t, "again"))); n.Generation != last+1 {
+		last := must[api.NodeDeclaration](t)(s.LoadDeclaration(ctx, node)).Generation
+		if n := must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "again"))); n.Generation != last+1 {
 			t.Fatalf("generation %d follows %d", n.Generation, last)
 		}
 		if text := dumpDB(t, rawDB(t, s)); strings.Contains(text, fileSecret) {
 			t.Error("the secret is in the database, in the clear")
 		}
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "gone"}))
-		_, err = s.Declare(ctx, startTime, ada, node, testDeclaration(t, "too late"))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "gone"}))
+		_, err = s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "too late"))
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.Declare(ctx, startTime, ada, "nobody", testDeclaration(t, "x"))
+		_, err = s.SaveOwnDeclaration(ctx, startTime, ada, "nobody", testDeclaration(t, "x"))
 		wantCode(t, err, api.CodeNotFound)
 		checkStore(t, s)
 	})
@@ -129,7 +129,7 @@ func TestFutureLinkTimeIsReset(t *testing.T) {
 		setUpNode(t, s, machineNo(1), startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		ahead := startTime.Add(24 * time.Hour)
-		if err := s.SaveLinks(ctx, ahead, []delivery.NodeSeen{{NodeID: node, At: ahead}}); err != nil {
+		if err := s.WriteLinks(ctx, ahead, []delivery.NodeSeen{{NodeID: node, At: ahead}}); err != nil {
 			t.Fatal(err)
 		}
 		for _, c := range []struct {
@@ -170,14 +170,14 @@ func TestCertificateIsRevokedWithKey(t *testing.T) {
 		wantCode(t, err, api.CodeUnauthenticated)
 
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, lifecycle.Disable))
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, nodeB, api.ExpungeRequest{Confirm: machineNo(2).uuid, Reason: "stolen"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, nodeB, api.ExpungeRequest{Confirm: machineNo(2).uuid, Reason: "stolen"}))
 		for _, x := range []struct {
 			node, key, secret string
 			code              api.Code
 		}{{nodeA, byA.KeyID, a.APIKey, api.CodeUnauthenticated}, {nodeB, byB.KeyID, b.APIKey, api.CodeGone}} {
 			_, err := s.AuthenticateNode(ctx, startTime, x.node, x.key, "")
 			wantCode(t, err, x.code)
-			_, keyErr := s.Authenticate(ctx, startTime, x.secret, "")
+			_, keyErr := s.VerifySecret(ctx, startTime, x.secret, "")
 			if err.Error() != keyErr.Error() {
 				t.Errorf("certificate error %v, key error %v", err, keyErr)
 			}
@@ -194,7 +194,7 @@ func TestReports(t *testing.T) {
 		setUpNode(t, s, machineNo(1), startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
-		_, err := s.NodeReport(ctx, node)
+		_, err := s.LoadReport(ctx, node)
 		wantCode(t, err, api.CodeNotFound)
 		revert := testReport(5*time.Minute, resource.OutcomeChanged, resource.Line{Ref: "file:/etc/hosts", Outcome: resource.OutcomeChanged})
 		revert.Trigger, revert.Reverts = resource.TriggerRevert, []resource.Revert{{Part: resource.OwnPart, Generation: revert.Generation}}
@@ -236,7 +236,7 @@ func TestReports(t *testing.T) {
 			} else if err != nil {
 				t.Fatal(err)
 			}
-			r := must[api.NodeReport](t)(s.NodeReport(ctx, node))
+			r := must[api.NodeReport](t)(s.LoadReport(ctx, node))
 			if got := r.Report.Finished.Sub(startTime); got != step.newest {
 				t.Errorf("%s: the latest report is from %v, want %v", step.name, got, step.newest)
 			}
@@ -256,7 +256,7 @@ func TestReports(t *testing.T) {
 		if err := s.SaveReport(ctx, startTime.Add(store.LateReportWindow), by, testReport(-time.Hour-time.Minute, resource.OutcomeOK)); err != nil {
 			t.Fatal(err)
 		}
-		if r := must[api.NodeReport](t)(s.NodeReport(ctx, node)); r.Report.Outcome != resource.OutcomeOK {
+		if r := must[api.NodeReport](t)(s.LoadReport(ctx, node)); r.Report.Outcome != resource.OutcomeOK {
 			t.Errorf("a report after the clock was set back was not stored: %+v", r.Report)
 		}
 		for _, e := range must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: store.NodeSubject(node)})) {
@@ -275,7 +275,7 @@ func TestMirrors(t *testing.T) {
 		setUpNode(t, s, machineNo(1), startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
-		if o := must[api.NodeOwned](t)(s.NodeOwned(ctx, node)); len(o.Owned) != 0 {
+		if o := must[api.NodeOwned](t)(s.LoadOwned(ctx, node)); len(o.Owned) != 0 {
 			t.Fatalf("before any report: %+v", o)
 		}
 		_, err := s.NodeProfile(ctx, node)
@@ -292,7 +292,7 @@ func TestMirrors(t *testing.T) {
 			if err := s.SaveProfile(ctx, at, by, api.Profile{Facts: map[string]string{"os": strings.Repeat("x", len(owned))}}); err != nil {
 				t.Fatal(err)
 			}
-			o, p := must[api.NodeOwned](t)(s.NodeOwned(ctx, node)), must[api.NodeProfile](t)(s.NodeProfile(ctx, node))
+			o, p := must[api.NodeOwned](t)(s.LoadOwned(ctx, node)), must[api.NodeProfile](t)(s.NodeProfile(ctx, node))
 			want := startTime.Add(time.Duration(min(i, 1)) * time.Minute)
 			if len(o.Owned) != len(owned) || !o.MirroredAt.Equal(want) || !p.ProfiledAt.Equal(want) || len(p.Facts["os"]) != len(owned) {
 				t.Errorf("report %d: %+v %+v", i+1, o, p)
@@ -313,7 +313,7 @@ func TestHugeReportKeepsItsOutcomesInOutline(t *testing.T) {
 		if err := s.SaveReport(ctx, startTime, api.Caller{NodeID: node}, report); err != nil {
 			t.Fatal(err)
 		}
-		if full := must[api.NodeReport](t)(s.NodeReport(ctx, node)); !reflect.DeepEqual(full.Report.Lines, report.Lines) {
+		if full := must[api.NodeReport](t)(s.LoadReport(ctx, node)); !reflect.DeepEqual(full.Report.Lines, report.Lines) {
 			t.Error("the stored report differs")
 		}
 		report.Lines[0].Reason = ""
@@ -337,16 +337,16 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		seen := func(at time.Time) {
 			t.Helper()
-			if err := s.SaveLinks(ctx, at, []delivery.NodeSeen{{NodeID: node, At: at, Poll: api.LinkPoll{CurrentGeneration: 3, Version: "1.2", Capability: 4}}}); err != nil {
+			if err := s.WriteLinks(ctx, at, []delivery.NodeSeen{{NodeID: node, At: at, Poll: api.LinkPoll{CurrentGeneration: 3, Version: "1.2", Capability: 4}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if n := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{})); n[0].Link != nil {
+		if n := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{})); n[0].Link != nil {
 			t.Fatalf("before connecting: %+v", n[0].Link)
 		}
 		seen(startTime.Add(24 * time.Hour)) // from a clock that was ahead; must not override the next time
 		seen(startTime)
-		for _, n := range []api.Node{must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{}))[0], must[api.NodeDetail](t)(s.Node(ctx, node)).Node} {
+		for _, n := range []api.Node{must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{}))[0], must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Node} {
 			if l := n.Link; l == nil || !l.LastLinked.Equal(startTime) || l.CurrentGeneration != 3 || l.Version != "1.2" || l.Capability != 4 {
 				t.Fatalf("link: %+v", l)
 			}
@@ -369,7 +369,7 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 		if got := strings.Join(nodeAuditActions(t, s, node, 0), " "); !strings.HasSuffix(got, "disconnected reconnected disconnected") {
 			t.Errorf("audit actions: %s", got)
 		}
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "gone"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "gone"}))
 		if n := must[int](t)(s.EmitOutages(ctx, startTime.Add(173*24*time.Hour), 5*time.Minute)); n != 0 {
 			t.Errorf("an expunged node was reported as disconnected")
 		}

@@ -20,7 +20,7 @@ type erasureFixture struct {
 func newErasureFixture(t *testing.T, s *Fleet) *erasureFixture {
 	g := &erasureFixture{newDiskFixture(t, s), diskInSlot("sdx", "X1", api.Content{Kind: "ext4"}), diskInSlot("sdy", "X2")}
 	g.reportDisks(0, g.old, g.blank)
-	reportPool(t, s, g.nodes[0], 1, must[api.NodeDetail](t)(s.Node(t.Context(), g.nodes[0])).Disks...)
+	reportPool(t, s, g.nodes[0], 1, must[api.NodeDetail](t)(s.LoadNode(t.Context(), g.nodes[0])).Disks...)
 	return g
 }
 
@@ -32,7 +32,7 @@ func (g *erasureFixture) request(serial string) api.EraseDiskRequest {
 
 func (g *erasureFixture) erase(r api.EraseDiskRequest) (api.Erasure, error) {
 	g.now = g.now.Add(time.Second)
-	return g.s.EraseDisk(g.t.Context(), g.now, ada, g.nodes[0], r)
+	return g.s.ApproveDiskErasure(g.t.Context(), g.now, ada, g.nodes[0], r)
 }
 
 func (g *erasureFixture) approve(serial string) api.Erasure {
@@ -79,7 +79,7 @@ func TestErasureApproval(t *testing.T) {
 			wantErrorText(t, err, text)
 		}
 		r := g.request("X1")
-		_, err := s.EraseDisk(ctx, g.now, api.Caller{KeyID: "k", Scope: api.ScopeFull}, g.nodes[0], r)
+		_, err := s.ApproveDiskErasure(ctx, g.now, api.Caller{KeyID: "k", Scope: api.ScopeFull}, g.nodes[0], r)
 		wantCode(t, err, api.CodeForbidden)
 		refused(api.EraseDiskRequest{Disk: "X1", Plan: r.Plan, Confirm: "X2"}, "not the serial number")
 		refused(api.EraseDiskRequest{Disk: "X2", Plan: r.Plan, Confirm: "X2"}, "not the disk that was reviewed")
@@ -146,7 +146,7 @@ func TestErasureExcludesUse(t *testing.T) {
 			t.Error("an erasure may start before the disk is decommissioned")
 		}
 		g.want(waiting, api.ErasureWaiting, "")
-		must[api.NodeDisk](t)(s.TransitionDisk(ctx, g.now, ada, disk.ID, lifecycle.KeepDisk, nil))
+		must[api.NodeDisk](t)(s.ChangeDisk(ctx, g.now, ada, disk.ID, lifecycle.KeepDisk, nil))
 		g.want(waiting, api.ErasureCanceled, "removal was canceled")
 
 		g.reportDisks(0, g.old, g.blank)
@@ -155,7 +155,7 @@ func TestErasureExcludesUse(t *testing.T) {
 		must[api.Node](t)(s.TransitionNode(ctx, g.now, ada, g.nodes[0], lifecycle.GracefulRemove))
 		must[Expired](t)(s.Expire(ctx, g.now))
 		g.want(running, api.ErasureRunning, "")
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, g.now, ada, g.nodes[0], api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "stolen"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, g.now, ada, g.nodes[0], api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "stolen"}))
 		g.want(running, api.ErasureFailed, "partly erased")
 		g.want(e, api.ErasureErased, "")
 	})
@@ -212,7 +212,7 @@ func TestErasureEndsWithoutCertificate(t *testing.T) {
 		running, pending := g.approve("X1"), g.approve("X2")
 		g.start(running)
 		must[bool](t)(s.EnterRecovery(ctx, g.now, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
-		if err := s.ResumeFromRecovery(ctx, g.now, ada); err != nil {
+		if err := s.SaveResumption(ctx, g.now, ada); err != nil {
 			t.Fatal(err)
 		}
 		if g.start(running) || g.start(pending) {
@@ -257,7 +257,7 @@ func TestErasureDoesNotFollowTakeover(t *testing.T) {
 	g, other := newErasureFixture(t, s), machineNo(7)
 	e := g.approve("X1")
 	token, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: g.nodes[0]})
-	must[api.EnrollReply](t)(s.Enroll(t.Context(), startTime, anonymous, other.enrollRequest(token, secret, 1)))
+	must[api.EnrollReply](t)(s.RedeemToken(t.Context(), startTime, anonymous, other.enrollRequest(token, secret, 1)))
 	must[api.MachinePower](t)(s.SetOwnership(t.Context(), startTime, ada, other.uuid, api.FleetOwned))
 	if g.start(e) {
 		t.Error("an approval for one machine erases a disk in another")

@@ -33,7 +33,7 @@ func TestDiskVerdicts(t *testing.T) {
 		g.reportDisks(0, disk)
 		id := must[api.AdoptedDisk](t)(g.adopt(0, "X1")).ID
 		listed := func() api.NodeDisk {
-			return must[[]api.NodeDisk](t)(api.All(ctx, s.Disks, api.DiskFilter{Search: id}))[0]
+			return must[[]api.NodeDisk](t)(api.All(ctx, s.ListDisks, api.DiskFilter{Search: id}))[0]
 		}
 		inventories := len(must[[]api.Collection](t)(s.NodeInventories(ctx, g.nodes[0])))
 		for i, c := range []struct {
@@ -162,7 +162,7 @@ func TestOutageOfNodesWithoutALink(t *testing.T) {
 		}{{9, true, "/"}, {10, false, "disconnected/"}, {18, false, "/"}, {19, false, "/disconnected"}, {600, false, "/"}, {601, true, "/reconnected"}, {611, false, "/disconnected"}} {
 			now, head := startTime.Add(c.minute*time.Minute), must[int64](t)(s.Head(ctx))
 			if c.heartbeat {
-				s.Heartbeat(now, machineNo(2).uuid)
+				s.RecordHeartbeat(now, machineNo(2).uuid)
 			}
 			if err := s.FlushLastSeen(ctx, now); err != nil {
 				t.Fatal(err)

@@ -54,7 +54,7 @@ func TestDiskInWrongNode(t *testing.T) {
 			t.Errorf("found in %+v", at)
 		}
 
-		members := must[api.NodeDetail](t)(s.Node(ctx, g.nodes[1])).Disks
+		members := must[api.NodeDetail](t)(s.LoadNode(ctx, g.nodes[1])).Disks
 		reportPool(t, s, g.nodes[1], 1, members...)
 		_, err := s.ReplaceDisk(ctx, g.now, ada, members[0].ID, api.ReplaceDiskRequest{By: "X1"})
 		wantErrorText(t, err, "it is the missing disk X1")
@@ -66,7 +66,7 @@ func TestDiskInWrongNode(t *testing.T) {
 
 		fresh := machineNo(3)
 		announceAndSurvey(t, s, fresh, g.now)
-		if err := s.Survey(ctx, g.now, booterCaller, fresh.uuid, api.Survey{Session: "s1", Disks: append(fresh.disks(), moved.Disk)}); err != nil {
+		if err := s.RecordSurvey(ctx, g.now, booterCaller, fresh.uuid, api.Survey{Session: "s1", Disks: append(fresh.disks(), moved.Disk)}); err != nil {
 			t.Fatal(err)
 		}
 		inputs, err := s.SetupInputs(ctx, fresh.uuid)
@@ -140,7 +140,7 @@ func TestStoredPlaceholderIdentityKeepsWorking(t *testing.T) {
 
 		// The agent would take the new disk for the old one, and remove it from the pool.
 		execSQL(t, s, `UPDATE disks SET member = true WHERE disk_id = '`+id+`'`)
-		reportPool(t, s, g.nodes[0], 1, must[api.NodeDetail](t)(s.Node(t.Context(), g.nodes[0])).Disks...)
+		reportPool(t, s, g.nodes[0], 1, must[api.NodeDetail](t)(s.LoadNode(t.Context(), g.nodes[0])).Disks...)
 		_, err := s.ReplaceDisk(t.Context(), g.now, ada, id, api.ReplaceDiskRequest{By: "B"})
 		wantErrorText(t, err, "which this disk reports too")
 	})
@@ -149,7 +149,7 @@ func TestStoredPlaceholderIdentityKeepsWorking(t *testing.T) {
 func TestReplacementOnAnotherMembersDevice(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newDiskFixture(t, s)
-		members := must[api.NodeDetail](t)(s.Node(ctx, g.nodes[0])).Disks
+		members := must[api.NodeDetail](t)(s.LoadNode(ctx, g.nodes[0])).Disks
 		first, second := diskWithWWN("nvme0n1", "eui.00253800000000a1", "N"), diskWithWWN("nvme0n2", "eui.00253800000000a2", "N")
 		second.Size = members[0].Disk.Size
 		g.reportDisks(0, first, second)

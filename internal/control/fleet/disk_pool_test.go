@@ -34,7 +34,7 @@ func reportProfile(t testing.TB, s *Fleet, node string, current inventory.Profil
 	if err := s.SaveProfile(t.Context(), startTime, api.Caller{NodeID: node}, api.Profile{Profile: text}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.SaveLinks(t.Context(), startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"}}}); err != nil {
+	if err := s.WriteLinks(t.Context(), startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"}}}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -50,7 +50,7 @@ func TestPoolMemberRemovalRequiresRedundancy(t *testing.T) {
 		setUpNode(t, s, b, startTime)
 		_, m := loadMachine(t, s, b.uuid)
 		node := m.Node.ID
-		disks := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks
+		disks := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Disks
 		refused := func(i int, reason string) {
 			t.Helper()
 			for _, e := range []api.Event{lifecycle.RemoveDisk, lifecycle.ExpungeDisk} {
@@ -58,7 +58,7 @@ func TestPoolMemberRemovalRequiresRedundancy(t *testing.T) {
 				if e == lifecycle.ExpungeDisk {
 					x = &api.ExpungeRequest{Confirm: disks[i].ID, Reason: "gone"}
 				}
-				_, err := s.TransitionDisk(ctx, startTime, ada, disks[i].ID, e, x)
+				_, err := s.ChangeDisk(ctx, startTime, ada, disks[i].ID, e, x)
 				wantCode(t, err, api.CodeConflict)
 				if p := err.(*api.Problem); !strings.Contains(p.Detail, reason) || fmt.Sprint(p.Allowed) != "[replace]" {
 					t.Errorf("%s: %v", e, err)
@@ -88,19 +88,19 @@ func TestPoolMemberRemovalRequiresRedundancy(t *testing.T) {
 		refused(0, "no redundancy")
 		wantDeclared("[]")
 		reportPool(t, s, node, 1, disks...)
-		must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.RemoveDisk, nil))
+		must[api.NodeDisk](t)(s.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.RemoveDisk, nil))
 		wantDeclared("[$0]")
 		refused(1, "1 other disk being removed")
-		must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.KeepDisk, nil))
+		must[api.NodeDisk](t)(s.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.KeepDisk, nil))
 		wantDeclared("[]")
 
 		// Pool resources in a node's own declaration are ignored.
 		file := resource.Resource{File: &resource.File{Path: "/etc/motd"}}
 		other := resource.Resource{FormerMember: &resource.FormerMember{Identity: "wwn 1"}}
-		must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, resource.Declaration{Resources: []resource.Resource{other, file}}))
+		must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, resource.Declaration{Resources: []resource.Resource{other, file}}))
 		wantDeclared("[file:/etc/motd]")
 		c := must[api.Claim](t)(s.AddClaim(ctx, startTime, scheduler, api.CreateClaimRequest{DiskID: disks[0].ID, Holder: "ceph"}))
-		must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.RemoveDisk, nil))
+		must[api.NodeDisk](t)(s.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.RemoveDisk, nil))
 		sync := func() {
 			t.Helper()
 			if err := s.SyncPoolMembership(ctx, startTime, api.SystemCaller, []string{node}); err != nil {
@@ -117,12 +117,12 @@ func TestPoolMemberRemovalRequiresRedundancy(t *testing.T) {
 		if now := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, node, 0)).Generation; now != before {
 			t.Errorf("generation changed from %d to %d without a change", before, now)
 		}
-		d := must[api.NodeDeclaration](t)(s.Declaration(ctx, node)).Declaration
+		d := must[api.NodeDeclaration](t)(s.LoadDeclaration(ctx, node)).Declaration
 		d.Generation, d.Resources = 0, slices.DeleteFunc(d.Resources, func(r resource.Resource) bool { return r.FormerMember == nil })
-		must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, d))
+		must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, d))
 		wantDeclared("[$0]")
 		execSQL(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+disks[0].ID+"'")
-		must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, resource.Declaration{Resources: []resource.Resource{}}))
+		must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, resource.Declaration{Resources: []resource.Resource{}}))
 		wantDeclared("[$0]") // a decommissioned disk stays out
 		checkStore(t, s)
 	})
@@ -133,10 +133,10 @@ func TestPoolMemberRemovalRequiresRedundancy(t *testing.T) {
 func TestPoolChangeDuringPendingPlan(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
-		disks := must[api.NodeDetail](t)(s.Node(ctx, nodes[0])).Disks
+		disks := must[api.NodeDetail](t)(s.LoadNode(ctx, nodes[0])).Disks
 		reportPool(t, s, nodes[0], 1, disks...)
 		b := s.mustSetTarget(t, childBlueprint(nil, "b1", nodes))
-		if _, err := s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.RemoveDisk, nil); err != nil {
+		if _, err := s.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.RemoveDisk, nil); err != nil {
 			t.Fatal(err)
 		}
 		planned := resource.Declaration{Generation: b.Nodes[0].Generation, Resources: []resource.Resource{{Package: &resource.Package{Name: "chrony"}}}}

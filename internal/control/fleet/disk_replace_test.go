@@ -21,7 +21,7 @@ func TestReplaceDisk(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newDiskFixture(t, s)
 		node := g.nodes[0]
-		disks := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks
+		disks := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Disks
 		refused := func(diskID, by, reason string) {
 			t.Helper()
 			if _, err := s.ReplaceDisk(ctx, g.now, ada, diskID, api.ReplaceDiskRequest{By: by}); err == nil || !strings.Contains(err.Error(), reason) {
@@ -89,7 +89,7 @@ func TestReplaceDisk(t *testing.T) {
 		}
 		refused(disks[0].ID, api.ShortID(old.ReplacedBy), "use a longer prefix") // two disks were adopted at the same instant
 		refused(old.ReplacedBy, "B1", "it is replacing disk")
-		_, err := s.TransitionDisk(ctx, g.now, ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
+		_, err := s.ChangeDisk(ctx, g.now, ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
 		wantCode(t, err, api.CodeConflict)
 
 		// Choose a different, already adopted disk. The first choice must leave before
@@ -100,7 +100,7 @@ func TestReplaceDisk(t *testing.T) {
 			t.Errorf("%+v %+v", d, then)
 		}
 		refused(disks[1].ID, data.ID, "as the replacement for disk "+disks[0].ID)
-		kept := must[api.NodeDisk](t)(s.TransitionDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil))
+		kept := must[api.NodeDisk](t)(s.ChangeDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil))
 		// Disks adopted at the same instant are ordered by their random IDs.
 		if wantDeclared("former_member:"+x("A1")+", former_member:"+x("C1"), "former_member:"+x("C1")+", former_member:"+x("A1")); kept.ReplacedBy != "" || kept.Policy != api.DiskPolicyInService {
 			t.Errorf("%+v", kept)
@@ -110,12 +110,12 @@ func TestReplaceDisk(t *testing.T) {
 		last := replace(disks[0].ID, "B1")
 		by := must[api.NodeDisk](t)(findDisk(ctx, s, last.ReplacedBy))
 		reportPool(t, s, node, 1, disks[1], by)
-		_, err = s.TransitionDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil)
+		_, err = s.ChangeDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil)
 		if wantCode(t, err, api.CodeConflict); !strings.Contains(err.Error(), "has already replaced") {
 			t.Error(err)
 		}
 		execSQL(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+disks[0].ID+"'")
-		must[api.NodeDisk](t)(s.TransitionDisk(ctx, g.now, ada, by.ID, lifecycle.RemoveDisk, nil))
+		must[api.NodeDisk](t)(s.ChangeDisk(ctx, g.now, ada, by.ID, lifecycle.RemoveDisk, nil))
 		checkStore(t, s)
 	})
 }
@@ -126,7 +126,7 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newDiskFixture(t, s)
 		node := g.nodes[0]
-		disks := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks
+		disks := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Disks
 		var spare []api.HardwareDisk
 		for _, name := range []string{"p", "q", "r", "s"} {
 			d := diskInSlot("sd"+name, name+"1")
@@ -142,7 +142,7 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 		}
 		keep := func(d api.NodeDisk, reason string) {
 			t.Helper()
-			if _, err := s.TransitionDisk(ctx, g.now, ada, d.ID, lifecycle.KeepDisk, nil); (err == nil) != (reason == "") || !strings.Contains(fmt.Sprint(err), reason) {
+			if _, err := s.ChangeDisk(ctx, g.now, ada, d.ID, lifecycle.KeepDisk, nil); (err == nil) != (reason == "") || !strings.Contains(fmt.Sprint(err), reason) {
 				t.Fatalf("keeping %s: got %v, want %q", d.Title(), err, reason)
 			}
 		}
@@ -208,7 +208,7 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 }
 
 func findDisk(ctx context.Context, s *Fleet, id string) (d api.NodeDisk, err error) {
-	ds, err := api.All(ctx, s.Disks, api.DiskFilter{})
+	ds, err := api.All(ctx, s.ListDisks, api.DiskFilter{})
 	for _, k := range ds {
 		if k.ID == id {
 			d = k

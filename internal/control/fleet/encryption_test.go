@@ -22,25 +22,25 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 		setUpSite(t, s)
 		password := "correct horse battery"
 		must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", password))
-		tok := must[api.Token](t)(s.Login(ctx, startTime, "", api.Login{Name: "ada", Password: password}))
+		tok := must[api.Token](t)(s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: password}))
 		key := must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		c := machineNo(2)
-		reply := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, c.registerRequest()))
+		reply := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, c.registerRequest()))
 		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
-		st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, startTime, anonymous, reply.PollToken))
-		open2 := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, machineNo(3).registerRequest()))
+		st := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, reply.PollToken))
+		open2 := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(3).registerRequest()))
 
 		b := machineNo(1)
 		announceAndSurvey(t, s, b, startTime)
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		var failed capturedSecrets
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, failed.seal))
-		if err := s.SetupFailed(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "rabbitmq=guest:planted-bus-password:10.0.0.1:5672 refused"}); err != nil {
+		must[api.TakenBundle](t)(s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, failed.seal))
+		if err := s.SaveSetupFailure(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "rabbitmq=guest:planted-bus-password:10.0.0.1:5672 refused"}); err != nil {
 			t.Fatal(err)
 		}
-		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		g := must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		var k capturedSecrets
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+		must[api.TakenBundle](t)(s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 		proof := k.proof(b, g.Epoch)
 		log := "muster.bus=guest:planted-bus-password:10.0.0.1:5672\nMUSTER-SETUP-COMPLETE epoch=2 proof=" + proof + "\nok\n"
 		if err := s.SetupComplete(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: proof, Log: log}); err != nil {

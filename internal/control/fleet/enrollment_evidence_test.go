@@ -18,10 +18,10 @@ func tryEnroll(t testing.TB, s *Fleet, method string, b testMachine) error {
 	t.Helper()
 	if method == "token" {
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		_, err := s.Enroll(t.Context(), startTime, anonymous, b.enrollRequest(tok, secret, 1))
+		_, err := s.RedeemToken(t.Context(), startTime, anonymous, b.enrollRequest(tok, secret, 1))
 		return err
 	}
-	_, err := s.Register(t.Context(), startTime, anonymous, b.registerRequest())
+	_, err := s.SaveRegistration(t.Context(), startTime, anonymous, b.registerRequest())
 	return err
 }
 
@@ -124,14 +124,14 @@ func TestExpungedMachineCannotEnroll(t *testing.T) {
 		// This machine was disabled, and is registering again as its old node.
 		setUpNode(t, s, again, startTime)
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, again.uuid, lifecycle.Disable))
-		shown := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, again.registerRequest()))
+		shown := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, again.registerRequest()))
 		openWindow(t, s, api.AutoApproveWindow, nil)
 		openWindow(t, s, api.EnrollmentWindow, nil)
 		named, namedSecret := map[string]api.IssuedEnrollmentToken{}, map[string][]byte{}
 		for _, b := range []testMachine{in, again} {
 			_, m := loadMachine(t, s, b.uuid)
 			named[b.uuid], namedSecret[b.uuid] = issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: m.Node.ID})
-			must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
+			must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
 		}
 		_, err := s.ApproveCode(ctx, startTime, ada, shown.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
@@ -140,13 +140,16 @@ func TestExpungedMachineCannotEnroll(t *testing.T) {
 				prev, _ := loadMachine(t, s, b.uuid)
 				for _, c := range []testMachine{b, {uuid: api.SwapUUID(b.uuid), mac: b.mac, serial: b.serial}} {
 					for name, f := range map[string]func() error{
-						"claim, window": func() error { _, err := s.Register(ctx, startTime, anonymous, c.registerRequest()); return err },
+						"claim, window": func() error { _, err := s.SaveRegistration(ctx, startTime, anonymous, c.registerRequest()); return err },
 						"token":         func() error { return tryEnroll(t, s, "token", c) },
 						"its own token": func() error {
-							_, err := s.Enroll(ctx, startTime, anonymous, c.enrollRequest(named[b.uuid], namedSecret[b.uuid], 1))
+							_, err := s.RedeemToken(ctx, startTime, anonymous, c.enrollRequest(named[b.uuid], namedSecret[b.uuid], 1))
 							return err
 						},
-						"announce": func() error { _, err := s.Announce(ctx, startTime, booterCaller, c.announcement("s9")); return err },
+						"announce": func() error {
+							_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, c.announcement("s9"))
+							return err
+						},
 					} {
 						if err := f(); !api.IsCode(err, api.CodeConflict) {
 							t.Errorf("%s, by %s: %v", when, name, err)
@@ -166,7 +169,7 @@ func TestExpungedMachineCannotEnroll(t *testing.T) {
 		}
 		for _, b := range []testMachine{in, again} {
 			must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Readmit))
-			if r := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest())); r.State != api.Approved { // approved by the window, like a new machine
+			if r := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest())); r.State != api.Approved { // approved by the window, like a new machine
 				t.Errorf("readmitted: %+v", r)
 			}
 		}
@@ -185,8 +188,8 @@ func TestListPredictsEnrollmentOutcome(t *testing.T) {
 		}
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, back.uuid, lifecycle.Disable))
 		_, m := loadMachine(t, s, expunged.uuid)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: expunged.uuid, Reason: "gone"}))
-		must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, machineNo(4).registerRequest()))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: expunged.uuid, Reason: "gone"}))
+		must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(4).registerRequest()))
 		announceAndSurvey(t, s, machineNo(5), startTime)
 		want := map[string]string{back.uuid: "same_node", expunged.uuid: "refused_expunged", machineNo(3).uuid: "", machineNo(4).uuid: "new_node", machineNo(5).uuid: "new_node"}
 		for _, r := range must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{})) {
@@ -206,7 +209,7 @@ func TestEndedTokensAndWindowsArePurged(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		used, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		must[api.EnrollReply](t)(s.Enroll(ctx, startTime.Add(time.Minute), anonymous, machineNo(1).enrollRequest(used, secret, 1)))
+		must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime.Add(time.Minute), anonymous, machineNo(1).enrollRequest(used, secret, 1)))
 		issueToken(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 3600})
 		back, _ := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
 		must[struct{}](t)(struct{}{}, s.RevokeEnrollmentToken(ctx, startTime, ada, back.ID))

@@ -106,14 +106,14 @@ func registerRace(t *testing.T, stores ...*Fleet) {
 	ctx, s := context.Background(), stores[0]
 	openWindow(t, s, api.AutoApproveWindow, slots(10))
 	n := raceMachines(t, stores, 100, func(s *Fleet, b testMachine) (bool, error) {
-		r, err := s.Register(ctx, startTime, anonymous, b.registerRequest())
+		r, err := s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest())
 		if err != nil {
 			return false, err
 		}
 		if (r.State == api.Approved) == (r.ClaimCode != "") || r.PollToken == "" {
 			return false, fmt.Errorf("answered %+v", r)
 		}
-		st, err := s.RegisterStatus(ctx, startTime, anonymous, r.PollToken)
+		st, err := s.PollRegistration(ctx, startTime, anonymous, r.PollToken)
 		if err == nil && (st.State != r.State || (st.APIKey != "") != (r.State == api.Approved)) {
 			err = fmt.Errorf("registered as %s, then %+v", r.State, st)
 		}
@@ -139,11 +139,11 @@ func announceRace(t *testing.T, stores ...*Fleet) {
 	ctx, s := context.Background(), stores[0]
 	p := testPolicy()
 	p.AutoEnroll = false
-	must[api.Image](t)(s.AddImage(ctx, startTime, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
+	must[api.Image](t)(s.SaveImage(ctx, startTime, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
 	must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
 	openWindow(t, s, api.EnrollmentWindow, slots(10))
 	n := raceMachines(t, stores, 100, func(s *Fleet, b testMachine) (bool, error) {
-		a, err := s.Announce(ctx, startTime, booterCaller, b.announcement("s1"))
+		a, err := s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s1"))
 		switch {
 		case api.IsCode(err, api.CodeForbidden):
 			if !strings.Contains(err.Error(), "muster window open enrollment") {
@@ -167,7 +167,7 @@ func announceRace(t *testing.T, stores ...*Fleet) {
 		}
 		// An admitted machine stays admitted after the window closes.
 		b := testMachine{r.ServerUUID, r.MACs[0], r.Serial}
-		if a := must[api.Announced](t)(s.Announce(ctx, startTime.Add(48*time.Hour), booterCaller, b.announcement("s2"))); a.State != api.AwaitingSetup {
+		if a := must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime.Add(48*time.Hour), booterCaller, b.announcement("s2"))); a.State != api.AwaitingSetup {
 			t.Errorf("%+v", a)
 		}
 	}
@@ -197,7 +197,7 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 		waiting, prev, gone := machineNo(1), machineNo(2), machineNo(3)
 		register := func(b testMachine) api.RegisterReply {
 			t.Helper()
-			return must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest()))
+			return must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
 		}
 		old := register(waiting)
 		for _, b := range []testMachine{prev, gone} {
@@ -220,14 +220,14 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 		}
 		_, err := s.ApproveCode(ctx, startTime, ada, old.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.RegisterStatus(ctx, startTime, anonymous, old.PollToken)
+		_, err = s.PollRegistration(ctx, startTime, anonymous, old.PollToken)
 		wantCode(t, err, api.CodeNotFound)
-		first := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, startTime, anonymous, r.PollToken))
-		again := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, startTime, anonymous, r.PollToken))
+		first := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, r.PollToken))
+		again := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, r.PollToken))
 		if first.APIKey == "" || again.APIKey != "" || !again.Delivered {
 			t.Errorf("delivered %+v, then %+v", first, again)
 		}
-		_, err = s.Register(ctx, startTime, anonymous, waiting.registerRequest())
+		_, err = s.SaveRegistration(ctx, startTime, anonymous, waiting.registerRequest())
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "--as") || !strings.Contains(err.Error(), "disable") {
 			t.Errorf("the error names no remedy: %v", err)
@@ -258,7 +258,7 @@ func TestWindowClosesOnTime(t *testing.T) {
 			at   time.Duration
 			want api.RegistrationState
 		}{{7199 * time.Second, api.Approved}, {7200 * time.Second, api.Pending}} {
-			if r := must[api.RegisterReply](t)(s.Register(ctx, startTime.Add(c.at), anonymous, machineNo(i).registerRequest())); r.State != c.want {
+			if r := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime.Add(c.at), anonymous, machineNo(i).registerRequest())); r.State != c.want {
 				t.Errorf("at %s: %s", c.at, r.State)
 			}
 		}

@@ -29,7 +29,7 @@ func TestEveryEnrollmentMethodWarnsOfFirmware(t *testing.T) {
 		register := func(b testMachine, version string) api.RegisterReply {
 			q := b.registerRequest()
 			q.Sysinfo = sysinfo(b, version)
-			return must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, q))
+			return must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, q))
 		}
 		const below = "is 1.9; 1.10 is the minimum"
 
@@ -38,14 +38,14 @@ func TestEveryEnrollmentMethodWarnsOfFirmware(t *testing.T) {
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
 		q := machineNo(2).enrollRequest(tok, secret, 1)
 		q.Sysinfo = sysinfo(machineNo(2), "1.9")
-		must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, q))
+		must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, q))
 
 		b := machineNo(3)
 		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7, At: startTime}}))
 		a := b.announcement("s1")
 		a.Sysinfo = sysinfo(b, "1.9")
-		must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, a))
-		if err := s.Survey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: disks(b)}); err != nil {
+		must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, a))
+		if err := s.RecordSurvey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: disks(b)}); err != nil {
 			t.Fatal(err)
 		}
 		if g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid)); strings.Count(fmt.Sprint(g.Warnings), below) != 2 {

@@ -195,7 +195,7 @@ func fillAllTables(t testing.TB, s *Fleet) {
 	ctx := t.Context()
 	setUpSite(t, s)
 	must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery"))
-	must[api.Token](t)(s.Login(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"}))
+	must[api.Token](t)(s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"}))
 	mustSucceed(t, s.AddFirstAuthority(ctx, startTime, store.Authority{Generation: 1, Certificate: []byte("a certificate"), Key: []byte("a key")}))
 	key := must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeBooter}))
 	if err := s.AuthorizeBooter(ctx, startTime, api.Caller{KeyID: key.ID, Scope: key.Scope}, "b1"); err != nil {
@@ -204,9 +204,9 @@ func fillAllTables(t testing.TB, s *Fleet) {
 	announceAndSurvey(t, s, machineNo(1), startTime)
 	completeSetup(t, s, machineNo(1), startTime)
 	announceAndSurvey(t, s, machineNo(2), startTime)
-	must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, machineNo(2).uuid, newApproval(t, s, machineNo(2), startTime)))
-	must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, machineNo(3).registerRequest()))
-	if err := s.ReportBooter(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+	must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, machineNo(2).uuid, newApproval(t, s, machineNo(2), startTime)))
+	must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(3).registerRequest()))
+	if err := s.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 		t.Fatal(err)
 	}
 	fillLaterTables(t, s)
@@ -218,7 +218,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	ctx := t.Context()
 	must[api.Window](t)(s.OpenWindow(ctx, startTime, ada, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
 	issueToken(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
-	must[api.AgentPackage](t)(s.AddPackage(ctx, startTime, ada, api.PackageRef{Version: "1.0.0", Arch: "amd64", Format: api.DebPackage},
+	must[api.AgentPackage](t)(s.SavePackage(ctx, startTime, ada, api.PackageRef{Version: "1.0.0", Arch: "amd64", Format: api.DebPackage},
 		api.PackageFile{Name: "muster-host_1.0.0_amd64.deb", Digest: "sha256:" + strings.Repeat("1", 64), Size: 1}))
 	if err := s.KeepBlobs(ctx, startTime, startTime.Add(time.Hour), "sha256:"+strings.Repeat("0", 64)); err != nil {
 		t.Fatal(err)
@@ -232,7 +232,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 		{Serial: machineNo(4).serial, Hostname: "box4"}, {Serial: "ABC123", MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "web9", Rack: "r9"}}}))
 	setUpNode(t, s, machineNo(4), startTime)
 	gone := must[api.Registration](t)(s.Registration(ctx, machineNo(4).uuid))
-	must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
+	must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
 	node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 	exerciseLink(t, s, node)
 	confirmTestBMC(t, s, machineNo(1).uuid)
@@ -245,12 +245,12 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
 	must[api.Node](t)(s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
 	must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "a secret"}))
-	must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, declarationWithSecret("key")))
+	must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
 	insertPlacement(t, s, node, "p1", "service", "placed")
-	must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider))
+	must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider))
 	must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
 	must[api.Claim](t)(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"}))
-	must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRekey))
+	must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandRekey))
 	must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("hello"), true))
 	b := childBlueprint(nil, "b1", []string{node}, []string{"p2 placed"})
 	b.Nodes[0].Generation = 3 // after the declarations above
@@ -266,11 +266,11 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	}
 	must[api.Budget](t)(s.SetBudget(ctx, startTime, ada, api.BudgetChange{Domain: &domain}))
 	must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))
-	must[api.CreatedWebhook](t)(s.AddWebhook(ctx, startTime, ada, api.AddWebhookRequest{Name: "alerts", URL: "https://example.net/events", Kinds: []string{"node"}}))
+	must[api.CreatedWebhook](t)(s.SaveWebhook(ctx, startTime, ada, api.AddWebhookRequest{Name: "alerts", URL: "https://example.net/events", Kinds: []string{"node"}}))
 	must[api.WebhookDelivery](t)(s.TestWebhook(s.NewIdempotencyKey(ada, "k1", nil, "e1").Bind(ctx), startTime, ada, "alerts"))
 	execSQL(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
 	execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
-	must[string](t)(s.OpenLogStream(ctx, startTime, ada, must[api.NodeDetail](t)(s.Node(ctx, node)).Node, "", api.LogRequest{Tail: 10}))
+	must[string](t)(s.OpenLogStream(ctx, startTime, ada, must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Node, "", api.LogRequest{Tail: 10}))
 	if err := s.SaveLogExcerpts(ctx, startTime, node, delivery.HealthExcerpts, delivery.LogExcerpts{"p1": {"db: out of memory"}}); err != nil {
 		t.Fatal(err)
 	}
@@ -334,7 +334,7 @@ func setUpNode(t testing.TB, s *Fleet, b testMachine, now time.Time) capturedSec
 	t.Helper()
 	announceAndSurvey(t, s, b, now)
 	k := completeSetup(t, s, b, now)
-	c := must[api.Caller](t)(s.Authenticate(t.Context(), now, k.APIKey, ""))
+	c := must[api.Caller](t)(s.VerifySecret(t.Context(), now, k.APIKey, ""))
 	must[api.Registration](t)(s.Refresh(t.Context(), now, c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
 	if _, m := loadMachine(t, s, b.uuid); m.Node.State != api.NodeInService {
 		t.Fatalf("node: %+v", m.Node)

@@ -25,15 +25,15 @@ func TestGrants(t *testing.T) {
 			{Name: "App", Kind: api.ProviderPostgreSQL, URL: appProvider.URL}, {Name: "app", Kind: "mysql", URL: appProvider.URL},
 			{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://db1/app"}, {Name: "app", Kind: api.ProviderPostgreSQL, URL: "http://a:b@c/d"},
 		} {
-			_, err := s.AddProvider(ctx, startTime, ada, bad)
+			_, err := s.SaveProvider(ctx, startTime, ada, bad)
 			wantCode(t, err, api.CodeInvalid)
 		}
 		_, err := s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
 		wantCode(t, err, api.CodeNotFound)
-		if p := must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider)); p.Address != "db1:6432/app" {
+		if p := must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider)); p.Address != "db1:6432/app" {
 			t.Errorf("%+v", p)
 		}
-		_, err = s.AddProvider(ctx, startTime, ada, appProvider)
+		_, err = s.SaveProvider(ctx, startTime, ada, appProvider)
 		wantCode(t, err, api.CodeConflict)
 
 		for _, role := range []string{"pg_execute_server_program", "muster", "RW"} {
@@ -103,7 +103,7 @@ func TestGrants(t *testing.T) {
 		}
 		_, err = s.GrantNode(ctx, now, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
 		wantCode(t, err, api.CodeConflict) // a disabled node gets no grant
-		_, err = s.RevokeGrant(ctx, now, ada, node, "app", store.Override{})
+		_, err = s.BeginRevocation(ctx, now, ada, node, "app", store.Override{})
 		wantCode(t, err, api.CodeNotFound)
 		if err := s.RemoveProvider(ctx, now, ada, "app"); err != nil {
 			t.Error(err)
@@ -120,15 +120,15 @@ func TestPendingGrantNeedsOfferedRole(t *testing.T) {
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
-		must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider))
+		must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider))
 		must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
 		work := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, startTime))[0]
 		if err := s.CheckGrantPending(ctx, work); err != nil {
 			t.Fatal(err)
 		}
-		_, err := s.SetProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{""}})
+		_, err := s.SaveProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{""}})
 		wantCode(t, err, api.CodeInvalid)
-		must[api.Provider](t)(s.SetProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{"ro"}}))
+		must[api.Provider](t)(s.SaveProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{"ro"}}))
 		wantCode(t, s.CheckGrantPending(ctx, work), api.CodeForbidden)
 	})
 }
@@ -156,7 +156,7 @@ func TestSlowCreationOfGrant(t *testing.T) {
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), now)
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
-		must[api.Provider](t)(s.AddProvider(ctx, now, ada, appProvider))
+		must[api.Provider](t)(s.SaveProvider(ctx, now, ada, appProvider))
 		must[api.Grant](t)(s.GrantNode(ctx, now, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
 		slow, simultaneous := due(0, 1), due(0, 1)
 		ok(s.BeginGrantCreation(ctx, now, &slow))
@@ -170,10 +170,10 @@ func TestSlowCreationOfGrant(t *testing.T) {
 		ok(s.RecordGrantResult(ctx, now, later, nil))
 
 		moved := api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:new@db1,db2/app", Replace: true}
-		if p := must[api.Provider](t)(s.AddProvider(ctx, now, ada, moved)); p.Address != "db1:5432,db2:5432/app" || len(p.Roles) != 1 {
+		if p := must[api.Provider](t)(s.SaveProvider(ctx, now, ada, moved)); p.Address != "db1:5432,db2:5432/app" || len(p.Roles) != 1 {
 			t.Errorf("%+v", p)
 		}
-		must[api.Grant](t)(s.RevokeGrant(ctx, now, ada, node, "app", store.Override{}))
+		must[api.Grant](t)(s.BeginRevocation(ctx, now, ada, node, "app", store.Override{}))
 		revocation := due(0, 1)
 		if revocation.Secret != "later" || revocation.URL != moved.URL {
 			t.Errorf("%+v", revocation)

@@ -17,17 +17,17 @@ func TestBothByteOrdersAreOneMachine(t *testing.T) {
 		setUpSite(t, s)
 		b, asks := machineNo(1), machineNo(2)
 		k := setUpNode(t, s, b, startTime)
-		must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, asks.registerRequest()))
+		must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, asks.registerRequest()))
 		swapped := func(b testMachine) testMachine { b.uuid = api.SwapUUID(b.uuid); return b }
 		// Register and announce.
-		if r := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, swapped(asks).registerRequest())); r.ServerUUID != asks.uuid || r.State != api.Pending {
+		if r := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, swapped(asks).registerRequest())); r.ServerUUID != asks.uuid || r.State != api.Pending {
 			t.Errorf("registered again as %+v", r)
 		}
-		if a := must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, swapped(b).announcement("s2"))); a.State != api.Approved {
+		if a := must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, swapped(b).announcement("s2"))); a.State != api.Approved {
 			t.Errorf("announced as %+v", a)
 		}
 		// Refresh.
-		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
+		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.APIKey, ""))
 		if r := must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: swapped(b).sysinfo()})); r.ServerUUID != b.uuid {
 			t.Errorf("refreshed as %s", r.ServerUUID)
 		}
@@ -40,7 +40,7 @@ func TestBothByteOrdersAreOneMachine(t *testing.T) {
 		if own.ServerUUID != b.uuid || string(own.Key) != string(must[registration.TicketKey](t)(s.TicketKey(ctx, startTime, ada, b.uuid, api.TicketConsole)).Key) {
 			t.Errorf("ticket key of %s", own.ServerUUID)
 		}
-		if l := must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: swapped(b).uuid})); l.ServerUUID != b.uuid {
+		if l := must[api.InstallLog](t)(s.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: swapped(b).uuid})); l.ServerUUID != b.uuid {
 			t.Errorf("the install log of %s", l.ServerUUID)
 		}
 		// Operator actions.

@@ -20,7 +20,7 @@ func TestDuplicateUUIDIsSeparated(t *testing.T) {
 		announceAndSurvey(t, s, a, startTime)
 		prev := must[api.Registration](t)(s.Registration(ctx, a.uuid))
 		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
-		_, err := s.Announce(ctx, startTime, booterCaller, b.announcement("s2"))
+		_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2"))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "separate") {
 			t.Errorf("the error names no resolution: %v", err)
@@ -39,7 +39,7 @@ func TestDuplicateUUIDIsSeparated(t *testing.T) {
 			t.Fatalf("assigned UUID %q", own)
 		}
 		b.uuid = own
-		must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, b.announcement("s3")))
+		must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s3")))
 		checkStore(t, s)
 	})
 }
@@ -69,10 +69,10 @@ func TestDefaultUUIDsAreReplaced(t *testing.T) {
 				t.Errorf("the assigned UUID changed from %s to %s", r.AssignedUUID, again.AssignedUUID)
 			}
 			b.uuid = shared
-			_, err := s.Announce(ctx, startTime, booterCaller, b.announcement("s1"))
+			_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s1"))
 			wantCode(t, err, api.CodeConflict)
 			b.uuid = r.AssignedUUID
-			must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, b.announcement("s2")))
+			must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2")))
 		}
 		checkStore(t, s)
 	})

@@ -19,11 +19,11 @@ func TestForeignWorkloadsFromRefresh(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), machineNo(1)
 		setUpSite(t, s)
-		by := must[api.Caller](t)(s.Authenticate(ctx, startTime, setUpNode(t, s, b, startTime).APIKey, ""))
+		by := must[api.Caller](t)(s.VerifySecret(ctx, startTime, setUpNode(t, s, b, startTime).APIKey, ""))
 		refresh := func(own string, want int) (node string) {
 			t.Helper()
 			node = must[api.Registration](t)(s.Refresh(ctx, startTime, by, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfoWith(own)})).NodeID
-			if got := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(got) != want {
+			if got := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Foreign; len(got) != want {
 				t.Errorf("after %q: %+v", own, got)
 			}
 			return node

@@ -17,7 +17,7 @@ func TestNeighborsAffectNeitherThePlanNorTheHistory(t *testing.T) {
 		for port := range 10 {
 			a := b.announcement("s1")
 			a.Sysinfo = b.sysinfoWith(fmt.Sprintf(`"revisions":{"nics":[{"mac":%q,"neighbor":{"chassis":"c","name":"tor\u001b1","port":"%d"}}]}`, b.mac, port))
-			if must[api.Announced](t)(s.Announce(ctx, later, booterCaller, a)).Survey {
+			if must[api.Announced](t)(s.SaveAnnouncement(ctx, later, booterCaller, a)).Survey {
 				t.Fatal("a neighbor caused another survey")
 			}
 		}
@@ -25,6 +25,6 @@ func TestNeighborsAffectNeitherThePlanNorTheHistory(t *testing.T) {
 		if n := c.Hardware.NICs[0].Neighbor; c.Number != 3 || n == nil || n.Port != "9" || n.Name == "tor\x1b1" {
 			t.Errorf("snapshot %d has neighbor %+v; want snapshot 3, port 9 and no control character", c.Number, n)
 		}
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, later, ada, b.uuid, reviewed))
+		must[api.SetupGrant](t)(s.SaveApproval(ctx, later, ada, b.uuid, reviewed))
 	})
 }

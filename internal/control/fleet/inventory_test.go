@@ -67,7 +67,7 @@ func (g *diskFixture) adopt(i int, disk string) (api.AdoptedDisk, error) {
 // diskBySerial returns the node's newest disk with a serial number.
 func (g *diskFixture) diskBySerial(i int, serial string) (d api.NodeDisk) {
 	g.t.Helper()
-	for _, k := range must[api.NodeDetail](g.t)(g.s.Node(g.t.Context(), g.nodes[i])).Disks {
+	for _, k := range must[api.NodeDetail](g.t)(g.s.LoadNode(g.t.Context(), g.nodes[i])).Disks {
 		if k.Disk.Serial == serial {
 			d = k
 		}
@@ -101,7 +101,7 @@ func (g *diskFixture) events(id string) (actions []string) {
 // decommission expunges a disk and simulates the agent's confirmation.
 func (g *diskFixture) decommission(id string) {
 	g.t.Helper()
-	must[api.NodeDisk](g.t)(g.s.TransitionDisk(g.t.Context(), g.now, ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
+	must[api.NodeDisk](g.t)(g.s.ChangeDisk(g.t.Context(), g.now, ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
 	execSQL(g.t, g.s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+id+"'")
 }
 
@@ -175,21 +175,21 @@ func TestCollections(t *testing.T) {
 		wantCode(t, err, api.CodeNotFound)
 
 		// Foreign workloads reflect the last complete scan.
-		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 1 || f[0].Name != "db" || !f[0].FirstSeen.Equal(startTime) {
+		if f := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Foreign; len(f) != 1 || f[0].Name != "db" || !f[0].FirstSeen.Equal(startTime) {
 			t.Errorf("foreign: %+v", f)
 		}
 		h := hardwareWith(b, poolDisks(b)...)
 		if err := s.SaveHardware(ctx, startTime, by, h); err != nil { // no scan was made
 			t.Fatal(err)
 		}
-		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 1 {
+		if f := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Foreign; len(f) != 1 {
 			t.Errorf("foreign: %+v", f)
 		}
 		h.ForeignScanned = true
 		if err := s.SaveHardware(ctx, startTime, by, h); err != nil {
 			t.Fatal(err)
 		}
-		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 0 {
+		if f := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Foreign; len(f) != 0 {
 			t.Errorf("foreign: %+v", f)
 		}
 
@@ -216,7 +216,7 @@ func TestCollectionsOfUnapprovedMachines(t *testing.T) {
 		for i := range store.MaxUnadoptedCollections + 3 {
 			a := machineNo(1).announcement("s1")
 			a.Sysinfo = []byte(strings.Replace(string(a.Sysinfo), `"2048"`, `"`+strings.Repeat("9", i+1)+`"`, 1))
-			must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, a))
+			must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, a))
 		}
 		count := func(table string) (n int) {
 			if err := rawDB(t, s).QueryRow("SELECT count(*) FROM " + table).Scan(&n); err != nil {
@@ -295,7 +295,7 @@ func TestReadoptDisk(t *testing.T) {
 		g := newDiskFixture(t, s)
 		g.reportDisks(0, diskInSlot("sdx", "X1"))
 		first := must[api.AdoptedDisk](t)(g.adopt(0, "X1"))
-		must[api.NodeDisk](t)(s.TransitionDisk(t.Context(), g.now, ada, first.ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: "X1", Reason: "reads fail"}))
+		must[api.NodeDisk](t)(s.ChangeDisk(t.Context(), g.now, ada, first.ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: "X1", Reason: "reads fail"}))
 		if _, err := g.adopt(0, "X1"); !api.IsCode(err, api.CodeConflict) {
 			t.Errorf("before the agent released it: %v", err)
 		}
@@ -316,7 +316,7 @@ func TestReadoptDisk(t *testing.T) {
 		if second.ID == first.ID || second.State != api.DiskInService {
 			t.Errorf("adopted again: %+v", second)
 		}
-		if d := must[api.NodeDetail](t)(s.Node(t.Context(), g.nodes[0])); len(d.Disks) != 4 {
+		if d := must[api.NodeDetail](t)(s.LoadNode(t.Context(), g.nodes[0])); len(d.Disks) != 4 {
 			t.Errorf("the decommissioned disk must stay listed: %+v", d.Disks)
 		}
 		g.reportDisks(0, diskInSlot("sdx", "X1"), api.HardwareDisk{Disk: api.Disk{Path: "/dev/sdn", Size: 1}})

@@ -14,7 +14,7 @@ func TestRotateKey(t *testing.T) {
 		ctx := t.Context()
 		k := must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeBooter, ExpiresIn: 7200}))
 		good := func(secret string, at time.Duration) bool {
-			_, until, err := s.AuthenticateUntil(ctx, startTime.Add(at), secret, "")
+			_, until, err := s.VerifySecretUntil(ctx, startTime.Add(at), secret, "")
 			if err == nil && (until == nil || until.After(startTime.Add(2*time.Hour))) {
 				t.Errorf("valid until %v, which is after the key expires", until)
 			}
@@ -53,7 +53,7 @@ func TestKeys(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		k := must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeBooter, Comment: "rack 1", ExpiresIn: 60}))
-		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, k.Secret, "192.0.2.1"))
+		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.Secret, "192.0.2.1"))
 		if want := (api.Caller{KeyID: k.ID, Scope: api.ScopeBooter, Source: "192.0.2.1"}); c != want {
 			t.Fatalf("authenticated as %+v, want %+v", c, want)
 		}
@@ -61,11 +61,11 @@ func TestKeys(t *testing.T) {
 			"another secret": k.Secret[:len(k.Secret)-12] + "AAAAAAAAAAAA", "no prefix": k.Secret[4:], "nothing": "", "cut": k.Secret[:20],
 			"unknown id": "mus_aaaaaaaaaaaa" + k.Secret[16:],
 		} {
-			if _, err := s.Authenticate(ctx, startTime, secret, ""); !api.IsCode(err, api.CodeUnauthenticated) {
+			if _, err := s.VerifySecret(ctx, startTime, secret, ""); !api.IsCode(err, api.CodeUnauthenticated) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		_, err := s.Authenticate(ctx, startTime.Add(time.Minute), k.Secret, "")
+		_, err := s.VerifySecret(ctx, startTime.Add(time.Minute), k.Secret, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 
 		if err := s.FlushLastSeen(ctx, startTime); err != nil {
@@ -80,7 +80,7 @@ func TestKeys(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, err = s.Authenticate(ctx, startTime, k.Secret, "")
+		_, err = s.VerifySecret(ctx, startTime, k.Secret, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeAgent})
 		wantCode(t, err, api.CodeInvalid)
@@ -111,7 +111,7 @@ func TestKeyLifetimes(t *testing.T) {
 			_, err := s.RotateKey(ctx, startTime, ada, k.ID, api.KeyRotation{Overlap: n})
 			wantCode(t, err, api.CodeInvalid)
 		}
-		if _, _, err := s.AuthenticateUntil(ctx, startTime, k.Secret, ""); err != nil {
+		if _, _, err := s.VerifySecretUntil(ctx, startTime, k.Secret, ""); err != nil {
 			t.Errorf("a rejected rotation revoked the key: %v", err)
 		}
 	})

@@ -60,7 +60,7 @@ func digestNo(n int) string { return fmt.Sprintf("sha256:%064x", n) }
 // setUpSite adds an enrollment image and a boot policy that admits machines.
 func setUpSite(t testing.TB, s *Fleet) {
 	t.Helper()
-	must[api.Image](t)(s.AddImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
+	must[api.Image](t)(s.SaveImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
 	must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, testPolicy()))
 }
 
@@ -72,11 +72,11 @@ func announceAndSurvey(t testing.TB, s *Fleet, b testMachine, now time.Time) {
 	if len(rs) != 1 || rs[0].State != api.Enrolling || rs[0].Address == "" {
 		t.Fatalf("sighted: %+v", rs)
 	}
-	a := must[api.Announced](t)(s.Announce(ctx, now, booterCaller, b.announcement("s1")))
+	a := must[api.Announced](t)(s.SaveAnnouncement(ctx, now, booterCaller, b.announcement("s1")))
 	if a.State != api.AwaitingSetup || !a.Survey {
 		t.Fatalf("announced: %+v", a)
 	}
-	if err := s.Survey(ctx, now, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: b.disks()}); err != nil {
+	if err := s.RecordSurvey(ctx, now, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: b.disks()}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -115,9 +115,9 @@ func (k *capturedSecrets) proof(b testMachine, epoch int64) string {
 func completeSetup(t testing.TB, s *Fleet, b testMachine, now time.Time) capturedSecrets {
 	t.Helper()
 	ctx := t.Context()
-	g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
+	g := must[api.SetupGrant](t)(s.SaveApproval(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
 	var k capturedSecrets
-	must[api.TakenBundle](t)(s.TakeBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+	must[api.TakenBundle](t)(s.IssueBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 	if err := s.SetupComplete(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
 		t.Fatal(err)
 	}
@@ -148,7 +148,7 @@ func TestMachineLifecycle(t *testing.T) {
 		if rec.State != api.Enrolled || rec.ServerUUID != b.uuid || rec.AssignedImage == nil || rec.AssignedImage.Digest != digestNo(1) || rec.Address != "10.77.0.100" {
 			t.Fatalf("boot record: %+v", rec)
 		}
-		ns := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{}))
+		ns := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{}))
 		if len(ns) != 1 || ns[0].ID != r.NodeID || ns[0].State != api.NodeInitializing || ns[0].Policy != api.PolicyInService {
 			t.Fatalf("nodes: %+v", ns)
 		}
@@ -157,18 +157,18 @@ func TestMachineLifecycle(t *testing.T) {
 				t.Fatalf("%s key has %d bytes", purpose, len(key))
 			}
 		}
-		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
+		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.APIKey, ""))
 		if c.ServerUUID != b.uuid || c.Scope != api.ScopeAgent || c.KeyID != r.BoundKeyID {
 			t.Fatalf("the agent key authenticates as %+v", c)
 		}
 		// After the second boot the agent reports, and the node enters service.
 		must[api.Registration](t)(s.Refresh(ctx, startTime.Add(2*time.Minute), c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
-		if ns := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{})); ns[0].State != api.NodeInService {
+		if ns := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{})); ns[0].State != api.NodeInService {
 			t.Fatalf("nodes: %+v", ns)
 		}
 		// Disabling revokes the key, and deleting decommissions the node.
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime.Add(time.Hour), ada, b.uuid, lifecycle.Disable))
-		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
+		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		for range 2 {
 			if err := s.DeleteRegistration(ctx, startTime.Add(time.Hour), ada, b.uuid); err != nil {
@@ -180,7 +180,7 @@ func TestMachineLifecycle(t *testing.T) {
 		if rec := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)); rec.State != api.BootDecommissioned || rec.Address == "" {
 			t.Fatalf("boot record: %+v", rec)
 		}
-		if ns := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{})); ns[0].State != api.NodeDecommissioned {
+		if ns := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{})); ns[0].State != api.NodeDecommissioned {
 			t.Fatalf("nodes: %+v", ns)
 		}
 		checkStore(t, s)
@@ -216,9 +216,9 @@ func TestHostnameSurvivesAnnouncement(t *testing.T) {
 		announceAndSurvey(t, s, b, startTime)
 		a := newApproval(t, s, b, startTime)
 		a.Plan.Hostname = "web2"
-		must[api.SetupGrant](t)(s.ApproveSetup(t.Context(), startTime, ada, b.uuid, a))
+		must[api.SetupGrant](t)(s.SaveApproval(t.Context(), startTime, ada, b.uuid, a))
 		must[api.Registration](t)(s.TransitionRegistration(t.Context(), startTime, ada, b.uuid, lifecycle.CancelSetup))
-		must[api.Announced](t)(s.Announce(t.Context(), startTime, booterCaller, b.announcement("s2")))
+		must[api.Announced](t)(s.SaveAnnouncement(t.Context(), startTime, booterCaller, b.announcement("s2")))
 		if r := must[api.Registration](t)(s.Registration(t.Context(), b.uuid)); r.Hostname != "web2" || r.State != api.AwaitingSetup {
 			t.Errorf("state %s, hostname %q", r.State, r.Hostname)
 		}

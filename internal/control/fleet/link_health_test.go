@@ -21,7 +21,7 @@ func TestHealth(t *testing.T) {
 		setUpNode(t, s, machineNo(2), startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
-		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() || len(must[[]api.NodeHealth](t)(s.Health(ctx))) != 0 {
+		if h := must[api.NodeHealth](t)(s.LoadHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() || len(must[[]api.NodeHealth](t)(s.Health(ctx))) != 0 {
 			t.Fatalf("before any report: %+v", h)
 		}
 		p := func(id string, healthy bool) api.PlacementHealth {
@@ -59,7 +59,7 @@ func TestHealth(t *testing.T) {
 			if got := fmt.Sprint(events); got != c.want {
 				t.Errorf("report %d: got %s, want %s", i+1, got, c.want)
 			}
-			h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node))
+			h := must[api.NodeHealth](t)(s.LoadHealth(ctx, node))
 			all := must[[]api.NodeHealth](t)(s.Health(ctx))
 			want := startTime.Add(time.Duration(i) * time.Minute)
 			if i == 1 {
@@ -94,7 +94,7 @@ func TestFlapping(t *testing.T) {
 		report(false, false, 2)
 		report(false, false, 0)
 		report(true, false, 1)
-		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); !h.Placements[0].Healthy || h.Placements[1].Healthy {
+		if h := must[api.NodeHealth](t)(s.LoadHealth(ctx, node)); !h.Placements[0].Healthy || h.Placements[1].Healthy {
 			t.Errorf("stored health: %+v", h)
 		}
 		if err := s.EmitFlapping(ctx, startTime.Add(time.Hour), node, 5, startTime); err != nil {

@@ -116,8 +116,8 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 	}
 	const threeDisks = `'{"disks":[{"path":"c","serial":"' || id || 'c"},{"path":"a","serial":"' || id || 'a"},{"path":"b","serial":"' || id || 'b"}]}'`
 	return []pagedList{
-		{name: "nodes", fetch: fetcher(t, s.Nodes, func(p paging) api.NodeFilter { return api.NodeFilter{Paging: p, Live: true} }), sources: nodes},
-		{name: "disks", fetch: fetcher(t, s.Disks, func(p paging) api.DiskFilter { return api.DiskFilter{Paging: p} }),
+		{name: "nodes", fetch: fetcher(t, s.ListNodes, func(p paging) api.NodeFilter { return api.NodeFilter{Paging: p, Live: true} }), sources: nodes},
+		{name: "disks", fetch: fetcher(t, s.ListDisks, func(p paging) api.DiskFilter { return api.DiskFilter{Paging: p} }),
 			sources: one("disks", "policy = 'in_service'", "disk_id", set{"identity": "id", "created_at": "at"})},
 		{name: "unadopted disks", fetch: fetcher(t, s.UnadoptedDisks, func(p paging) api.UnadoptedDiskFilter { return api.UnadoptedDiskFilter{Paging: p} }),
 			sources: append(nodes, rowSource{"collections", "source = 'host'", "server_uuid", set{"node_id": "id", "document": threeDisks}}), items: []string{"a", "b", "c"}},
@@ -152,13 +152,13 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 			sources: one("erasures", "true", "erasure_id", set{"created_at": "at", "document": `'{"erasure_id":"' || id || '"}'`})},
 		{name: "modules", fetch: fetcher(t, s.Modules, func(p paging) api.ModuleFilter { return api.ModuleFilter{Paging: p} }),
 			sources: one("modules", "name = 'motd'", "name", set{"desired": "false"})},
-		{name: "module versions", fetch: fetcher(t, s.ModuleVersions, func(p paging) api.ModuleVersionFilter { return api.ModuleVersionFilter{Paging: p, Module: "motd"} }),
+		{name: "module versions", fetch: fetcher(t, s.ListModuleVersions, func(p paging) api.ModuleVersionFilter { return api.ModuleVersionFilter{Paging: p, Module: "motd"} }),
 			sources: one("modules", "name = 'motd'", "added_by", set{"version": "i", "desired": "false"})},
 		{name: "blueprints", fetch: fetcher(t, s.Blueprints, func(p paging) api.BlueprintFilter { return api.BlueprintFilter{Paging: p} }),
 			sources: one("blueprints", "true", "blueprint_id", set{"number": "i"})},
-		{name: "placements", fetch: fetcher(t, s.Placements, func(p paging) api.PlacementFilter { return api.PlacementFilter{Paging: p} }),
+		{name: "placements", fetch: fetcher(t, s.ListPlacements, func(p paging) api.PlacementFilter { return api.PlacementFilter{Paging: p} }),
 			sources: one("placements", "state = 'placed'", "placement_id", nil)},
-		{name: "moves", fetch: fetcher(t, s.Moves, func(p paging) api.MoveFilter { return api.MoveFilter{Paging: p} }), sources: one("moves", "true", "move_id", nil)},
+		{name: "moves", fetch: fetcher(t, s.ListMoves, func(p paging) api.MoveFilter { return api.MoveFilter{Paging: p} }), sources: one("moves", "true", "move_id", nil)},
 		{name: "webhook calls", fetch: fetcher(t, s.HookCalls, func(p paging) api.HookFilter { return api.HookFilter{Paging: p} }), sources: one("hook_calls", "true", "call_id", nil)},
 		{name: "rollouts", fetch: fetcher(t, s.Rollouts, func(p paging) api.RolloutFilter { return api.RolloutFilter{Paging: p} }),
 			sources: one("rollouts", "true", "rollout_id", set{"seq": "i", "summary": `'{"rollout_id":"' || id || '"}'`})},
@@ -299,9 +299,9 @@ func TestListFilters(t *testing.T) {
 		ctx, raw := t.Context(), newRawExecer(t, s)
 		const first, expunged = "node-ser0001", "node-ser0004"
 		raw(`UPDATE nodes SET labels = '{"host":"other","track":"r1"}' WHERE hostname = '` + expunged + `'`)
-		node := must[api.Page[api.Node]](t)(s.Nodes(ctx, api.NodeFilter{Name: first})).Items[0]
+		node := must[api.Page[api.Node]](t)(s.ListNodes(ctx, api.NodeFilter{Name: first})).Items[0]
 
-		nodes := wantListed(t, s.Nodes, func(n api.Node) string { return n.Hostname })
+		nodes := wantListed(t, s.ListNodes, func(n api.Node) string { return n.Hostname })
 		nodes(api.NodeFilter{}, first, expunged)
 		nodes(api.NodeFilter{State: api.NodeInitializing}, first)
 		nodes(api.NodeFilter{Policy: api.PolicyExpunged}, expunged)
@@ -323,12 +323,12 @@ func TestListFilters(t *testing.T) {
 		nodes(api.NodeFilter{Search: "%"})
 		nodes(api.NodeFilter{Search: "node_ser"})
 		for _, f := range []api.NodeFilter{{Selector: "rakc"}, {Selector: "host=" + expunged} /* the label hides it */, {Selector: "a=b,a=c"}, {State: "up"}, {Policy: "up"}, {Search: "\x00"}} {
-			_, err := s.Nodes(ctx, f)
+			_, err := s.ListNodes(ctx, f)
 			wantCode(t, err, api.CodeInvalid)
 		}
 
 		raw(`UPDATE disks SET labels = '{"class":"fast"}' WHERE identity LIKE '%ser0004-b'`)
-		disks := wantListed(t, s.Disks, func(d api.NodeDisk) string { return d.NodeName + " " + d.Disk.Path })
+		disks := wantListed(t, s.ListDisks, func(d api.NodeDisk) string { return d.NodeName + " " + d.Disk.Path })
 		disks(api.DiskFilter{NodeID: node.ID}, first+" /dev/vdb", first+" /dev/vdc")
 		disks(api.DiskFilter{Policy: api.DiskPolicyExpunged, Search: "vdc"}, expunged+" /dev/vdc")
 		disks(api.DiskFilter{Selector: "class=fast", Search: expunged}, expunged+" /dev/vdb")
@@ -367,7 +367,7 @@ func TestListFilters(t *testing.T) {
 		claims(api.ClaimFilter{NodeID: node.ID, Holder: "kubernetes/prod", Search: "prod"}, first)
 		claims(api.ClaimFilter{Holder: "kubernetes"})
 
-		placements := wantListed(t, s.Placements, func(p api.PlacementRecord) string { return p.ID + " " + p.NodeName })
+		placements := wantListed(t, s.ListPlacements, func(p api.PlacementRecord) string { return p.ID + " " + p.NodeName })
 		placements(api.PlacementFilter{Name: "web-p2"}, "p2 "+first)
 		placements(api.PlacementFilter{Node: node.ID, Module: "web", State: api.PlacementPlaced, Search: "p1"}, "p1 "+first)
 		placements(api.PlacementFilter{State: api.PlacementLost})

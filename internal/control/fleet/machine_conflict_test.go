@@ -87,7 +87,7 @@ func TestConflictResolutions(t *testing.T) {
 					nic := must[api.BootRecord](t)(s.BootRecord(ctx, known.mac))
 					p := c.make(known, other)
 					before := must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: p.mac, At: startTime}}))[0]
-					_, err := s.Announce(ctx, startTime, booterCaller, p.announcement("new"))
+					_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, p.announcement("new"))
 					wantCode(t, err, api.CodeConflict)
 					now := must[api.Registration](t)(s.Registration(ctx, known.uuid))
 					if now.State != prev.State || now.Serial != prev.Serial || !slices.Equal(now.MACs, prev.MACs) || now.NodeID != prev.NodeID || now.BoundKeyID != prev.BoundKeyID || len(now.Conflicts) != 1 {
@@ -130,7 +130,7 @@ func TestConflictResolutions(t *testing.T) {
 					if after.AssignedUUID != "" {
 						again.uuid = after.AssignedUUID
 					}
-					got, err := s.Announce(ctx, startTime, booterCaller, again.announcement("again"))
+					got, err := s.SaveAnnouncement(ctx, startTime, booterCaller, again.announcement("again"))
 					switch verb {
 					case inventory.VerbForget:
 						wantCode(t, err, api.CodeConflict)

@@ -48,7 +48,7 @@ func TestApprovedMachineReportsDuplicateNIC(t *testing.T) {
 				a, b := machineNo(1), machineNo(2)
 				setUpNode(t, s, a, startTime)
 				k := setUpNode(t, s, b, startTime)
-				c := must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
+				c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.APIKey, ""))
 				prev := must[api.Registration](t)(s.Registration(ctx, a.uuid))
 				nic := must[api.BootRecord](t)(s.BootRecord(ctx, a.mac))
 				refresh := func(sysinfo json.RawMessage) api.Registration {
@@ -121,25 +121,25 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 		in, waits, asks := machineNo(1), machineNo(2), machineNo(3)
 		setUpNode(t, s, in, startTime)
 		announceAndSurvey(t, s, waits, startTime)
-		must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, asks.registerRequest()))
+		must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, asks.registerRequest()))
 		for method, f := range map[string]func() error{
 			"boot bus": func() error {
 				a := waits.announcement("s2")
 				a.Sysinfo = waits.sysinfoWithNIC(in.mac)
-				_, err := s.Announce(ctx, startTime, booterCaller, a)
+				_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, a)
 				return err
 			},
 			"claim code": func() error {
 				q := asks.registerRequest()
 				q.Sysinfo = asks.sysinfoWithNIC(in.mac)
-				_, err := s.Register(ctx, startTime, anonymous, q)
+				_, err := s.SaveRegistration(ctx, startTime, anonymous, q)
 				return err
 			},
 			"token": func() error {
 				tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
 				q := asks.enrollRequest(tok, secret, 1)
 				q.Sysinfo = asks.sysinfoWithNIC(in.mac)
-				_, err := s.Enroll(ctx, startTime, anonymous, q)
+				_, err := s.RedeemToken(ctx, startTime, anonymous, q)
 				return err
 			},
 		} {
@@ -149,7 +149,7 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 			}
 		}
 		a := in.announcement("s3") // the owner itself, with its own NIC
-		if got, err := s.Announce(ctx, startTime, booterCaller, a); err != nil || got.State != api.Approved {
+		if got, err := s.SaveAnnouncement(ctx, startTime, booterCaller, a); err != nil || got.State != api.Approved {
 			t.Errorf("the NIC's owner: %+v, %v", got, err)
 		}
 		n := 0
@@ -167,7 +167,7 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 		}
 		again := waits.announcement("s4")
 		again.Sysinfo = waits.sysinfoWithNIC(in.mac)
-		if got, err := s.Announce(ctx, startTime, booterCaller, again); err != nil || got.State != api.AwaitingSetup {
+		if got, err := s.SaveAnnouncement(ctx, startTime, booterCaller, again); err != nil || got.State != api.AwaitingSetup {
 			t.Errorf("after move-nic: %+v, %v", got, err)
 		}
 		if r := must[api.Registration](t)(s.Registration(ctx, waits.uuid)); !slices.Contains(r.MACs, in.mac) {
@@ -185,7 +185,7 @@ func TestKeyMovedResolutions(t *testing.T) {
 		setUpSite(t, s)
 		b, other := machineNo(1), machineNo(2)
 		k := setUpNode(t, s, b, startTime)
-		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
+		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.APIKey, ""))
 		other.uuid = b.uuid
 		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: other.sysinfo()}))
 		m := machineOfUUID(t, s, b.uuid)
@@ -228,14 +228,14 @@ func TestDefaultUUIDResolutions(t *testing.T) {
 				setUpNode(t, s, in, startTime)
 				prev := must[api.Registration](t)(s.Registration(ctx, in.uuid))
 				must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedUUID, Value: in.uuid}))
-				if got, err := s.Announce(ctx, startTime, booterCaller, in.announcement("s2")); err != nil || got.State != api.Approved {
+				if got, err := s.SaveAnnouncement(ctx, startTime, booterCaller, in.announcement("s2")); err != nil || got.State != api.Approved {
 					t.Errorf("the registered machine: %+v, %v", got, err)
 				}
 				if r := must[api.BootRecord](t)(s.BootRecord(ctx, in.mac)); r.AssignedUUID != "" {
 					t.Errorf("it was assigned UUID %s", r.AssignedUUID)
 				}
 				must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: twin.mac}}))
-				_, err := s.Announce(ctx, startTime, booterCaller, twin.announcement("s3"))
+				_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s3"))
 				wantCode(t, err, api.CodeConflict)
 				w := conflictWith(t, s, in.uuid)
 				if w.Case != string(inventory.DefaultUUID) {
@@ -251,7 +251,7 @@ func TestDefaultUUIDResolutions(t *testing.T) {
 						t.Fatalf("assigned UUID %q: %v", own, err)
 					}
 					twin.uuid = own
-					must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, twin.announcement("s4")))
+					must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s4")))
 				default:
 					if err != nil || own != "" {
 						t.Errorf("assigned UUID %q: %v", own, err)

@@ -9,7 +9,7 @@ import (
 )
 
 func (g *machineErasureFixture) requestPower(action api.PowerAction) error {
-	return errorOf(g.s.RequestPower(g.t.Context(), g.now, ada, api.PowerRequest{Machines: []string{g.uuid}, Action: action}, nil, nil))
+	return errorOf(g.s.QueueRequest(g.t.Context(), g.now, ada, api.PowerRequest{Machines: []string{g.uuid}, Action: action}, nil, nil))
 }
 
 func TestErasingMachineStaysOffForOperator(t *testing.T) {
@@ -56,7 +56,7 @@ func TestExpungedMachineIsNotPoweredOnForStaleBooter(t *testing.T) {
 	s := openFleet(t, sqliteURL(t))
 	g := newMachineErasureFixture(t, s)
 	confirmTestBMC(t, s, g.uuid)
-	mustSucceed(t, s.ReportBooter(t.Context(), g.now, booterCaller, api.BooterStatus{Booter: "b1"}))
+	mustSucceed(t, s.SaveBooterStatus(t.Context(), g.now, booterCaller, api.BooterStatus{Booter: "b1"}))
 	mustSucceed(t, g.expunge(g.approval()))
 	g.wantPower(api.PowerActionOff, api.PowerOff)
 	g.wantPower("", api.PowerOff)
@@ -94,7 +94,7 @@ func TestExpungeWithdrawsErasureOfGracefulRemoval(t *testing.T) {
 		r := g.request("X2")
 		r.Removal = lifecycle.RemoveDisk
 		e := must[api.Erasure](t)(g.erase(r))
-		mustSucceed(t, errorOf(g.s.TransitionDisk(t.Context(), g.now, ada, e.DiskID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: e.DiskID, Reason: "failing"})))
+		mustSucceed(t, errorOf(g.s.ChangeDisk(t.Context(), g.now, ada, e.DiskID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: e.DiskID, Reason: "failing"})))
 		g.want(e, api.ErasureCanceled, "expunged before its data had moved")
 	})
 }

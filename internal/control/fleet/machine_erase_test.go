@@ -37,11 +37,11 @@ func (g *machineErasureFixture) approval() *api.EraseMachineRequest {
 }
 
 func (g *machineErasureFixture) expunge(r *api.EraseMachineRequest) error {
-	return errorOf(g.s.ExpungeNode(g.t.Context(), g.now, ada, g.node, api.ExpungeRequest{Confirm: g.serial, Reason: "leaving", Erase: r}))
+	return errorOf(g.s.SaveExpunge(g.t.Context(), g.now, ada, g.node, api.ExpungeRequest{Confirm: g.serial, Reason: "leaving", Erase: r}))
 }
 
 func (g *machineErasureFixture) registerKey(mac, key string) error {
-	return errorOf(g.s.RegisterErasureKey(g.t.Context(), g.now, booterCaller, mac, api.ErasureKeyRequest{Booter: "b1", KeyHash: hex.EncodeToString(store.HashSecret(key))}))
+	return errorOf(g.s.SaveErasureKey(g.t.Context(), g.now, booterCaller, mac, api.ErasureKeyRequest{Booter: "b1", KeyHash: hex.EncodeToString(store.HashSecret(key))}))
 }
 
 func (g *machineErasureFixture) ask(key string, self api.ErasingMachine) (api.MachineErasureReceipt, error) {
@@ -112,7 +112,7 @@ func TestMachineErasureApproval(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newMachineErasureFixture(t, s)
 		r := g.approval()
-		wantErrorText(t, s.EraseMachine(ctx, g.now, ada, g.node, *r), "the node is in the fleet")
+		wantErrorText(t, s.SaveMachineApproval(ctx, g.now, ada, g.node, *r), "the node is in the fleet")
 		wantCode(t, errorOf(s.RemoveNode(ctx, g.now, api.Caller{KeyID: "k", Scope: api.ScopeFull}, g.node, api.RemoveNodeRequest{Erase: r})), api.CodeForbidden)
 		wantErrorText(t, g.expunge(&api.EraseMachineRequest{Plan: r.Plan, Confirm: "X1"}), "not the serial number")
 		execSQL(t, s, "UPDATE registrations SET enrollment_method = 'token'")
@@ -142,7 +142,7 @@ func TestMachineErasureNeedsTheMachine(t *testing.T) {
 		mustSucceed(t, g.expunge(r))
 		mustSucceed(t, g.expunge(r)) // the first response was lost
 		g.wantAll(api.ErasureWaiting, "", true)
-		if must[api.StopReceipt](t)(s.ConfirmStopped(t.Context(), g.now, api.Caller{NodeID: g.node})).PowerOff {
+		if must[api.StopReceipt](t)(s.SaveStopConfirmation(t.Context(), g.now, api.Caller{NodeID: g.node})).PowerOff {
 			t.Error("the agent powers off a machine that is to be erased")
 		}
 		execSQL(t, s, "UPDATE nodes SET fence = 'pending' WHERE fence <> ''")
@@ -188,7 +188,7 @@ func TestMachineErasureNeedsTheMachine(t *testing.T) {
 		}
 
 		g.now = g.now.Add(time.Second)
-		mustSucceed(t, s.EraseMachine(t.Context(), g.now, ada, g.node, *g.approval()))
+		mustSucceed(t, s.SaveMachineApproval(t.Context(), g.now, ada, g.node, *g.approval()))
 		if x := g.state(); len(x.Erasures) != 1 || x.Erasures[0].Disk.Serial != gone.Disk.Serial || len(must[[]api.Erasure](t)(s.FailedErasures(t.Context(), g.now))) > 0 {
 			t.Errorf("a second approval must cover only the failed disk, and clear its failure: %+v", x.Erasures)
 		}
@@ -199,7 +199,7 @@ func TestMachineErasureAndFencingShareThePower(t *testing.T) {
 	s := openFleet(t, sqliteURL(t))
 	g := newMachineErasureFixture(t, s)
 	confirmTestBMC(t, s, g.uuid)
-	mustSucceed(t, s.ReportBooter(t.Context(), g.now, booterCaller, api.BooterStatus{Booter: "b1"}))
+	mustSucceed(t, s.SaveBooterStatus(t.Context(), g.now, booterCaller, api.BooterStatus{Booter: "b1"}))
 	mustSucceed(t, g.expunge(g.approval()))
 	wantErrorText(t, g.registerKey(g.mac, "old software"), "until its BMC has restarted it")
 	g.wantPower(api.PowerActionOff, api.PowerOff)

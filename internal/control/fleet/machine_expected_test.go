@@ -63,8 +63,8 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		completeSetup(t, s, boots, startTime)
 
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, token.enrollRequest(tok, secret, 1)))
-		reply := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, claims.registerRequest()))
+		must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, token.enrollRequest(tok, secret, 1)))
+		reply := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, claims.registerRequest()))
 		if reply.State != api.Pending {
 			t.Errorf("the import approved the machine: %+v", reply)
 		}
@@ -86,7 +86,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 			t.Errorf("still matched after deletion: %+v", x)
 		}
 		old := currentNode(t, s, claims.uuid).ID
-		reply = must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, claims.registerRequest()))
+		reply = must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, claims.registerRequest()))
 		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
 		if n := currentNode(t, s, claims.uuid); n.ID == old || n.Labels["rack"] != "r3" {
 			t.Errorf("after enrolling again: %+v, was %s", n, old)
@@ -190,7 +190,7 @@ func TestImportOfKnownMachines(t *testing.T) {
 
 		a := newApproval(t, s, other, startTime)
 		a.Plan.Hostname = "WEB2"
-		if _, err := s.ApproveSetup(ctx, startTime, ada, other.uuid, a); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "reserved") {
+		if _, err := s.SaveApproval(ctx, startTime, ada, other.uuid, a); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "reserved") {
 			t.Errorf("another machine takes a reserved hostname: %v", err)
 		}
 		if err := s.CheckHostnameAvailable(ctx, "web2", waits.uuid); err != nil {
@@ -226,7 +226,7 @@ func TestImportPartialMatch(t *testing.T) {
 				}
 				must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, ms[0].ID, e))
 				moved := b.announcement("s2") // it boots again
-				must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, moved))
+				must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, moved))
 				m := must[api.Machine](t)(s.Machine(ctx, ms[0].ID))
 				x1, x2 := expectedByHostname(t, s, "web1"), expectedByHostname(t, s, "web2")
 				switch e {
@@ -254,7 +254,7 @@ func TestCapacityOfNodeWithoutSetup(t *testing.T) {
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
 		q := b.enrollRequest(tok, secret, 1)
 		q.Sysinfo = []byte(strings.Replace(string(b.sysinfo()), `{"UUID"`, `{"Muster":{"root_mib":20480},"UUID"`, 1))
-		must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, q))
+		must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, q))
 		state := must[planning.FleetState](t)(s.NewFleetReader().ReadAll(ctx, startTime))
 		if len(state.Nodes) != 1 || state.Nodes[0].Capacity == nil || state.Nodes[0].Capacity.PoolMiB != 20480 {
 			t.Errorf("%+v", state.Nodes)
@@ -271,7 +271,7 @@ func TestSetupInputsWarnOfFirmware(t *testing.T) {
 		announceAndSurvey(t, s, b, startTime)
 		disks := b.disks()
 		disks[0].Model = "Disk 9"
-		if err := s.Survey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: disks}); err != nil {
+		if err := s.RecordSurvey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: disks}); err != nil {
 			t.Fatal(err)
 		}
 		must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))

@@ -56,7 +56,7 @@ func TestConflictsPerNICAreBounded(t *testing.T) {
 		announceAndSurvey(t, s, real, startTime)
 		for i := range 40 {
 			liar := testMachine{uuid: fmt.Sprintf("5c4c4544-0000-4000-8000-%012x", i), mac: real.mac, serial: fmt.Sprintf("LIE%04d", i)}
-			_, err := s.Announce(ctx, startTime, booterCaller, liar.announcement("s2"))
+			_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, liar.announcement("s2"))
 			wantCode(t, err, api.CodeConflict)
 		}
 		ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{}))
@@ -86,7 +86,7 @@ func TestWaitingMachinesPerSharedNICAreBounded(t *testing.T) {
 		announce := func(n int) error {
 			m := machineNo(n)
 			m.mac = dongle
-			_, err := s.Announce(ctx, startTime, booterCaller, m.announcement("s1"))
+			_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, m.announcement("s1"))
 			return err
 		}
 		announceAndSurvey(t, s, machineNo(0), startTime)
@@ -96,7 +96,7 @@ func TestWaitingMachinesPerSharedNICAreBounded(t *testing.T) {
 			}
 		}
 		wantCode(t, announce(100), api.CodeTooMany)
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, machineNo(0).uuid, newApproval(t, s, machineNo(0), startTime)))
+		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, machineNo(0).uuid, newApproval(t, s, machineNo(0), startTime)))
 		if err := announce(100); err != nil {
 			t.Errorf("after an approval: %v", err)
 		}

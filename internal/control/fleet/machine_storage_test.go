@@ -29,7 +29,7 @@ func TestUnapprovedStorageIsBounded(t *testing.T) {
 		register := func(n int, source string, padding int) error {
 			q := machineNo(n).registerRequest()
 			q.Sysinfo = machineNo(n).paddedSysinfo(padding)
-			_, err := s.Register(t.Context(), startTime, api.Caller{Source: source}, q)
+			_, err := s.SaveRegistration(t.Context(), startTime, api.Caller{Source: source}, q)
 			return err
 		}
 		for n := range 4 {
@@ -55,7 +55,7 @@ func TestUnapprovedStorageIsBounded(t *testing.T) {
 		// A machine that conflicts with a registered one is stored too.
 		twin := machineNo(7)
 		twin.uuid = machineNo(5).uuid
-		s.Register(t.Context(), startTime, api.Caller{Source: "192.0.2.2"}, twin.registerRequest())
+		s.SaveRegistration(t.Context(), startTime, api.Caller{Source: "192.0.2.2"}, twin.registerRequest())
 		if n, stored := queryInt(t, s, `SELECT count(*) FROM unapproved_storage`), queryInt(t, s, `SELECT count(*) FROM machines`); n != stored {
 			t.Errorf("%d of %d machines are counted", n, stored)
 		}
@@ -82,7 +82,7 @@ func TestBooterStorageIsBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 		by.Scope = api.ScopeURenroll
-		_, err := s.Announce(t.Context(), startTime, by, a)
+		_, err := s.SaveAnnouncement(t.Context(), startTime, by, a)
 		wantCode(t, err, api.CodeTooMany)
 		announceAndSurvey(t, s, machineNo(2), startTime)
 	})
@@ -92,12 +92,12 @@ func TestTokensAndWindowsIgnoreWaitingMachines(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		execSQL(t, s, fmt.Sprint(`UPDATE audit_head SET waiting = `, store.MaxUnapprovedMachines))
-		_, err := s.Register(ctx, startTime, anonymous, machineNo(1).registerRequest())
+		_, err := s.SaveRegistration(ctx, startTime, anonymous, machineNo(1).registerRequest())
 		wantCode(t, err, api.CodeTooMany)
 		token, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, machineNo(2).enrollRequest(token, secret, 1)))
+		must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, machineNo(2).enrollRequest(token, secret, 1)))
 		must[api.Window](t)(s.OpenWindow(ctx, startTime, ada, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 600}))
-		if r := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, machineNo(3).registerRequest())); r.State != api.Approved {
+		if r := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(3).registerRequest())); r.State != api.Approved {
 			t.Errorf("under a window: %+v", r)
 		}
 		execSQL(t, s, `UPDATE audit_head SET waiting = 0`)

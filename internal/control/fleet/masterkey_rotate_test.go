@@ -172,8 +172,8 @@ func TestRotationKeepsDerivedValues(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, node := t.Context(), twoNodes(t, s)[0]
 		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "one"}))
-		declared := must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, declarationWithSecret("key")))
-		code := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, machineNo(30).registerRequest())).ClaimCode
+		declared := must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
+		code := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(30).registerRequest())).ClaimCode
 		key := s.NewIdempotencyKey(ada, "k", nil, "first")
 		must[api.CreatedKey](t)(s.CreateKey(key.Bind(ctx), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		if err := s.SaveIdempotentResponse(ctx, startTime, key, "a response"); err != nil {
@@ -186,7 +186,7 @@ func TestRotationKeepsDerivedValues(t *testing.T) {
 		s, _ = mustOpenWithKeys(t, s, nextMasterKey)
 
 		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "one"}))
-		if again := must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, declarationWithSecret("key"))); again.Generation != declared.Generation {
+		if again := must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key"))); again.Generation != declared.Generation {
 			t.Errorf("the same declaration became generation %d, from %d", again.Generation, declared.Generation)
 		}
 		must[checkpoint.Checkpoint](t)(s.Signer.Verify(signed))
@@ -250,13 +250,13 @@ func TestRotationStopsIfReplicaLacksKey(t *testing.T) {
 		ctx := t.Context()
 		command, _ := mustOpenWithKeys(t, s, masterKey, nextMasterKey)
 		must[bool](t)(command.ProposeMasterKey(ctx, startTime, ada))
-		if err := s.RefreshKeys(ctx, startTime, "cp2"); err == nil {
+		if err := s.RefreshKeyring(ctx, startTime, "cp2"); err == nil {
 			t.Error("the replica reports no problem")
 		}
 		if err := command.SwitchMasterKey(ctx, startTime, ada); err == nil || !strings.Contains(err.Error(), "cp2") {
 			t.Errorf("switch: %v", err)
 		}
-		if err := s.RefreshKeys(ctx, startTime, "cp2"); err != nil {
+		if err := s.RefreshKeyring(ctx, startTime, "cp2"); err != nil {
 			t.Error(err)
 		}
 		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "one"}))
@@ -269,7 +269,7 @@ func TestPausedReplicaIsFencedByRotation(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, node := t.Context(), twoNodes(t, s)[0]
 		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "one"}))
-		must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, declarationWithSecret("key")))
+		must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
 		paused, file := mustOpenWithKeys(t, s, masterKey)
 		must[store.Reencrypted](t)(switchMasterKey(t, s).Reencrypt(ctx, atStart, ada))
 

@@ -80,14 +80,14 @@ func TestModules(t *testing.T) {
 			}
 		}
 		wantCode(t, s.RemoveModule(ctx, startTime, ada, "nothing"), api.CodeNotFound)
-		all := must[[]api.ModuleVersion](t)(api.All(ctx, s.ModuleVersions, api.ModuleVersionFilter{Module: "motd"}))
+		all := must[[]api.ModuleVersion](t)(api.All(ctx, s.ListModuleVersions, api.ModuleVersionFilter{Module: "motd"}))
 		if len(all) != 3 || all[0].Version != 7 || all[0].Desired || all[2].Document.Resources[0].File.Content != "one" {
 			t.Errorf("%+v", all)
 		}
 		if wanted := must[[]module.Module](t)(s.DesiredModules(ctx)); len(wanted) != 0 {
 			t.Errorf("%+v", wanted)
 		}
-		_, err = api.All(ctx, s.ModuleVersions, api.ModuleVersionFilter{Module: "nothing"})
+		_, err = api.All(ctx, s.ListModuleVersions, api.ModuleVersionFilter{Module: "nothing"})
 		wantCode(t, err, api.CodeNotFound)
 		if n := countAuditEntries(t, s, "module/motd", planning.ActionRemoveModule); n != 1 {
 			t.Errorf("%d audit entries for one removal", n)
@@ -154,7 +154,7 @@ func TestModuleDependencyCycle(t *testing.T) {
 				t.Errorf("%v", err)
 			}
 		}
-		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.ModuleVersions, api.ModuleVersionFilter{Module: "c"})); len(all) != 1 || all[0].Desired {
+		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.ListModuleVersions, api.ModuleVersionFilter{Module: "c"})); len(all) != 1 || all[0].Desired {
 			t.Errorf("the rejected version was stored: %+v", all)
 		}
 		if err := add("b", true); err != nil {

@@ -33,7 +33,7 @@ func TestAdvanceNodesInBatches(t *testing.T) {
 		_, err := s.AdvanceNodes(t.Context(), startTime)
 		s.InjectFault(nil)
 		settled := 0
-		for _, node := range must[[]api.Node](t)(api.All(t.Context(), s.Nodes, api.NodeFilter{})) {
+		for _, node := range must[[]api.Node](t)(api.All(t.Context(), s.ListNodes, api.NodeFilter{})) {
 			if node.State == current {
 				settled++
 			}

@@ -30,13 +30,13 @@ func TestNodeCommands(t *testing.T) {
 		setUpNode(t, s, machineNo(1), startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node, Scope: api.ScopeAgent}
-		_, err := s.SendCommand(ctx, startTime, ada, node, api.CommandReportNow)
+		_, err := s.EnqueueCommand(ctx, startTime, ada, node, api.CommandReportNow)
 		wantCode(t, err, api.CodeConflict) // the agent has never connected
 		exerciseLink(t, s, node)
-		_, err = s.SendCommand(ctx, startTime, ada, node, "run")
+		_, err = s.EnqueueCommand(ctx, startTime, ada, node, "run")
 		wantCode(t, err, api.CodeInvalid)
 		for range 2 { // repeating it queues no second command
-			if o := must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandReportNow)); !o.RequestedAt.Equal(startTime) || o.RequestedBy != "operator:ada" {
+			if o := must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandReportNow)); !o.RequestedAt.Equal(startTime) || o.RequestedBy != "operator:ada" {
 				t.Fatalf("%+v", o)
 			}
 		}
@@ -46,7 +46,7 @@ func TestNodeCommands(t *testing.T) {
 		if err := s.MarkCommandsDelivered(ctx, startTime.Add(time.Second), by, "b1", api.CommandKinds); err != nil {
 			t.Fatal(err)
 		}
-		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 1 || d.Commands[0].DeliveredAt == nil || !d.Commands[0].DeliveredAt.Equal(startTime.Add(time.Second)) {
+		if d := must[api.NodeDetail](t)(s.LoadNode(ctx, node)); len(d.Commands) != 1 || d.Commands[0].DeliveredAt == nil || !d.Commands[0].DeliveredAt.Equal(startTime.Add(time.Second)) {
 			t.Fatalf("%+v", d.Commands)
 		}
 		// A periodic report does not complete the command. The requested report is
@@ -64,7 +64,7 @@ func TestNodeCommands(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if k := must[api.NodeReport](t)(s.NodeReport(ctx, node)); pendingCommands(t, s, node) != "" || k.Report.Trigger != resource.TriggerRequested || !k.ReportedAt.Equal(startTime.Add(2*time.Minute)) {
+		if k := must[api.NodeReport](t)(s.LoadReport(ctx, node)); pendingCommands(t, s, node) != "" || k.Report.Trigger != resource.TriggerRequested || !k.ReportedAt.Equal(startTime.Add(2*time.Minute)) {
 			t.Errorf("pending commands %q, stored report %+v", pendingCommands(t, s, node), k)
 		}
 		checkStore(t, s)
@@ -83,15 +83,15 @@ func TestRetire(t *testing.T) {
 		by := nodeCaller(t, s, k.APIKey, node)
 		retire := func() {
 			t.Helper()
-			must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRetire))
+			must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandRetire))
 			must[Expired](t)(s.Expire(ctx, startTime.Add(time.Hour)))
-			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.Policy != api.PolicyGracefulRemove || d.State == api.NodeDecommissioned || len(d.Commands) != 1 {
+			if d := must[api.NodeDetail](t)(s.LoadNode(ctx, node)); d.Policy != api.PolicyGracefulRemove || d.State == api.NodeDecommissioned || len(d.Commands) != 1 {
 				t.Fatalf("%+v", d)
 			}
 		}
 		undeclarable := func(remedy string) {
 			t.Helper()
-			_, err := s.Declare(ctx, startTime, ada, node, resource.Declaration{Resources: []resource.Resource{}})
+			_, err := s.SaveOwnDeclaration(ctx, startTime, ada, node, resource.Declaration{Resources: []resource.Resource{}})
 			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), remedy) {
 				t.Errorf("declaring it: %v", err)
 			}
@@ -124,13 +124,13 @@ func TestRetire(t *testing.T) {
 			if err := s.SaveReport(ctx, startTime.Add(time.Minute), by, r); err != nil {
 				t.Fatal(err)
 			}
-			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); (d.State == api.NodeDecommissioned) != (k.state != "") {
+			if d := must[api.NodeDetail](t)(s.LoadNode(ctx, node)); (d.State == api.NodeDecommissioned) != (k.state != "") {
 				t.Errorf("after %s %s the state is %s", k.trigger, k.outcome, d.State)
 			}
 		}
-		_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
+		_, err = s.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.SendCommand(ctx, startTime, ada, node, api.CommandRekey)
+		_, err = s.EnqueueCommand(ctx, startTime, ada, node, api.CommandRekey)
 		wantCode(t, err, api.CodeConflict)
 		if got := strings.Join(nodeAuditActions(t, s, node, 0), " "); !strings.HasSuffix(got, "retired decommission_node") {
 			t.Errorf("audit actions: %s", got)
@@ -151,12 +151,12 @@ func TestRekey(t *testing.T) {
 		by := nodeCaller(t, s, k.APIKey, node)
 		_, err := s.IssuePendingKey(ctx, startTime, by)
 		wantCode(t, err, api.CodeConflict) // no rekey was requested
-		must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRekey))
+		must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandRekey))
 		lost := must[string](t)(s.IssuePendingKey(ctx, startTime, by)) // this response is lost
 		second := must[string](t)(s.IssuePendingKey(ctx, startTime, by))
-		_, err = s.Authenticate(ctx, startTime, lost, "")
+		_, err = s.VerifySecret(ctx, startTime, lost, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, second, ""))
+		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, second, ""))
 		for _, a := range api.Actions() {
 			if c.May(a) != (a == api.ActLinkCertificate) && !(api.Caller{}).May(a) {
 				t.Errorf("the pending key may %s: %v", a, c.May(a))
@@ -168,7 +168,7 @@ func TestRekey(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
+		_, err = s.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.AuthenticateNode(ctx, startTime, node, by.KeyID, "")
 		wantCode(t, err, api.CodeUnauthenticated)
@@ -177,14 +177,14 @@ func TestRekey(t *testing.T) {
 		}
 		checkStore(t, s)
 
-		must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRekey))
+		must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandRekey))
 		third := must[string](t)(s.IssuePendingKey(ctx, startTime, nodeCaller(t, s, second, node)))
 		if text := dumpDB(t, rawDB(t, s)); strings.Contains(text, third[len(third)-20:]) {
 			t.Error("the key is in the database, in the clear")
 		}
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, lifecycle.Disable))
 		for _, dead := range []string{second, third} {
-			_, err = s.Authenticate(ctx, startTime, dead, "")
+			_, err = s.VerifySecret(ctx, startTime, dead, "")
 			wantCode(t, err, api.CodeUnauthenticated)
 		}
 		checkStore(t, s)
@@ -216,9 +216,9 @@ func TestReboot(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		policy := func() api.NodePolicy { return must[api.NodeDetail](t)(s.Node(ctx, node)).Policy }
+		policy := func() api.NodePolicy { return must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Policy }
 
-		must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandReboot))
+		must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandReboot))
 		back("b1", false) // not delivered yet
 		deliver("b1")
 		back("b1", false) // delivered, but not rebooted yet
@@ -236,7 +236,7 @@ func TestReboot(t *testing.T) {
 				must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, map[api.NodePolicy]api.Event{api.PolicyNoProvision: lifecycle.NoProvision, api.PolicyQuiesce: lifecycle.Quiesce}[before]))
 			}
 			insertPlacement(t, s, node, "p-"+string(before), "service", "placed")
-			must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
+			must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
 			deliver("b2")
 			if got := pendingCommands(t, s, node); got != "" || policy() != api.PolicyQuiesce {
 				t.Errorf("%s: pending commands %q while a placement runs, policy %s", before, got, policy())
@@ -260,9 +260,9 @@ func TestReboot(t *testing.T) {
 		}
 
 		// Resuming the node before delivery cancels the reboot.
-		must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
+		must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
 		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.Resume))
-		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 0 || d.Policy != api.PolicyInService {
+		if d := must[api.NodeDetail](t)(s.LoadNode(ctx, node)); len(d.Commands) != 0 || d.Policy != api.PolicyInService {
 			t.Errorf("%+v", d)
 		}
 		checkStore(t, s)
@@ -285,7 +285,7 @@ func TestRemovalCancelsDrainedReboot(t *testing.T) {
 			node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 			exerciseLink(t, s, node)
 			by := api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
-			must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
+			must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
 			if c.delivered {
 				s.mustExpire(t, startTime.Add(time.Minute))
 				if err := s.MarkCommandsDelivered(ctx, startTime, by, "b1", api.CommandKinds); err != nil {
@@ -293,7 +293,7 @@ func TestRemovalCancelsDrainedReboot(t *testing.T) {
 				}
 			}
 			if c.expunge {
-				must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).serial, Reason: "burned out"}))
+				must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).serial, Reason: "burned out"}))
 			} else {
 				must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.GracefulRemove))
 				if err := s.RecordReboot(ctx, startTime, by, "b2"); err != nil {
@@ -310,7 +310,7 @@ func TestRemovalCancelsDrainedReboot(t *testing.T) {
 			if !c.expunge {
 				reportRetired(t, s, node)
 			}
-			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.State != api.NodeDecommissioned || len(d.Commands) != 0 {
+			if d := must[api.NodeDetail](t)(s.LoadNode(ctx, node)); d.State != api.NodeDecommissioned || len(d.Commands) != 0 {
 				t.Errorf("%s, %+v", d.State, d.Commands)
 			}
 			checkStore(t, s)

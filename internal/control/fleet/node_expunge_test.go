@@ -24,15 +24,15 @@ func TestExpunge(t *testing.T) {
 		insertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
 		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Password: "a root password"}))
 		for _, name := range []string{"b1", "b2", "b3"} {
-			if err := s.ReportBooter(ctx, startTime, booterCaller, api.BooterStatus{Booter: name}); err != nil {
+			if err := s.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: name}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		_, err := s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: "another", Reason: "gone"})
+		_, err := s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: "another", Reason: "gone"})
 		wantCode(t, err, api.CodeInvalid)
-		_, err = s.ExpungeNode(ctx, startTime, ada, "no-such-node", api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
+		_, err = s.SaveExpunge(ctx, startTime, ada, "no-such-node", api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
 		wantCode(t, err, api.CodeNotFound)
-		d := must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "stolen"}))
+		d := must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "stolen"}))
 		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.Expunge)
 		if d.Policy != api.PolicyExpunged || d.Expunged == nil || d.Expunged.Reason != "stolen" || d.Placements[0].State != api.PlacementLost {
 			t.Errorf("expunged: %+v", d)
@@ -48,7 +48,7 @@ func TestExpunge(t *testing.T) {
 		if err := s.FlushLastSeen(ctx, startTime); err != nil {
 			t.Fatal(err)
 		}
-		d = must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID))
+		d = must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID))
 		var confirmed []bool
 		for _, c := range d.Expunged.Booters {
 			confirmed = append(confirmed, c.Confirmed)
@@ -59,17 +59,20 @@ func TestExpunge(t *testing.T) {
 
 		refused := func(when string, registered bool) {
 			t.Helper()
-			_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
+			_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
 			wantCode(t, err, api.CodeGone)
 			if p := err.(*api.Problem); p.Type != api.TypeExpunged || p.Status != 410 {
 				t.Errorf("%s: %+v", when, p)
 			}
 			wrong := k.APIKey[:len(k.APIKey)-12] + "AAAAAAAAAAAA"
-			_, err = s.Authenticate(ctx, startTime, wrong, "")
+			_, err = s.VerifySecret(ctx, startTime, wrong, "")
 			wantCode(t, err, api.CodeUnauthenticated)
 			for name, f := range map[string]func() error{
-				"register": func() error { _, err := s.Register(ctx, startTime, anonymous, b.registerRequest()); return err },
-				"announce": func() error { _, err := s.Announce(ctx, startTime, booterCaller, b.announcement("s9")); return err },
+				"register": func() error { _, err := s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()); return err },
+				"announce": func() error {
+					_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s9"))
+					return err
+				},
 			} {
 				if err := f(); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "an operator must readmit it first") {
 					t.Errorf("%s, %s: %v", when, name, err)
@@ -100,8 +103,8 @@ func TestExpunge(t *testing.T) {
 		}
 		refused("deleted", false)
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Readmit))
-		must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest()))
-		_, err = s.Authenticate(ctx, startTime, k.APIKey, "") // the old key stays revoked
+		must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
+		_, err = s.VerifySecret(ctx, startTime, k.APIKey, "") // the old key stays revoked
 		wantCode(t, err, api.CodeGone)
 		checkStore(t, s)
 	})
@@ -122,12 +125,12 @@ func TestRepeatedExpunge(t *testing.T) {
 			t.Error(err)
 		}
 		expunge := func(reason string) error {
-			_, err := s.ExpungeNode(ctx, startTime.Add(time.Hour), ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: reason})
+			_, err := s.SaveExpunge(ctx, startTime.Add(time.Hour), ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: reason})
 			return err
 		}
 		wantCode(t, expunge(""), api.CodeInvalid)
 		wantCode(t, expunge(" \t"), api.CodeInvalid)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
 		head := must[int64](t)(s.Head(ctx))
 		if err := expunge("stolen"); err != nil {
 			t.Errorf("again: %v", err)
@@ -139,7 +142,7 @@ func TestRepeatedExpunge(t *testing.T) {
 				t.Errorf("%q is not in: %v", part, err)
 			}
 		}
-		if d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)); d.Expunged.Reason != "stolen" || !d.Expunged.At.Equal(startTime) {
+		if d := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID)); d.Expunged.Reason != "stolen" || !d.Expunged.At.Equal(startTime) {
 			t.Errorf("its tombstone: %+v", d.Expunged)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
@@ -158,14 +161,14 @@ func TestExpungeAfterFactoryReset(t *testing.T) {
 		b := machineNo(1)
 		setUpNode(t, s, b, startTime)
 		_, m := loadMachine(t, s, b.uuid)
-		disks := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)).Disks
+		disks := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID)).Disks
 		if len(disks) == 0 {
 			t.Fatal("the machine has no disk")
 		}
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset))
 		head := must[int64](t)(s.Head(ctx))
-		_, node := s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"})
-		_, disk := s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "stolen"})
+		_, node := s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"})
+		_, disk := s.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "stolen"})
 		for name, err := range map[string]error{"node " + m.Node.ID: node, "disk " + disks[0].ID: disk} {
 			wantCode(t, err, api.CodeConflict)
 			if !strings.Contains(err.Error(), name+" was removed") || !strings.Contains(err.Error(), "its machine is not locked out") {
@@ -191,10 +194,10 @@ func TestDisabledThenExpunged(t *testing.T) {
 		before, _ := loadMachine(t, s, b.uuid)
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
 		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.Disable)
-		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
+		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
-		_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
+		_, err = s.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeGone)
 		checkStore(t, s)
 	})
@@ -207,12 +210,12 @@ func TestExpungeRacesWithDiskAdoption(t *testing.T) {
 		g := newDiskFixture(t, s)
 		for i, node := range g.nodes {
 			g.reportDisks(i, diskInSlot("sdx", fmt.Sprint("X", i)))
-			confirm := must[api.NodeDetail](t)(s.Node(t.Context(), node)).ServerUUID
+			confirm := must[api.NodeDetail](t)(s.LoadNode(t.Context(), node)).ServerUUID
 			var all sync.WaitGroup
 			failed, now := make([]error, 3), g.now.Add(time.Second)
 			for who := range 2 {
 				all.Go(func() {
-					_, failed[who] = s.ExpungeNode(t.Context(), now, api.Caller{Operator: fmt.Sprint("client ", who), Role: api.Admin}, node, api.ExpungeRequest{Confirm: confirm, Reason: "on fire"})
+					_, failed[who] = s.SaveExpunge(t.Context(), now, api.Caller{Operator: fmt.Sprint("client ", who), Role: api.Admin}, node, api.ExpungeRequest{Confirm: confirm, Reason: "on fire"})
 				})
 			}
 			all.Go(func() {
@@ -227,7 +230,7 @@ func TestExpungeRacesWithDiskAdoption(t *testing.T) {
 			if failed[0] != nil && failed[1] != nil {
 				t.Errorf("both expunges failed: %v, %v", failed[0], failed[1])
 			}
-			d := must[api.NodeDetail](t)(s.Node(t.Context(), node))
+			d := must[api.NodeDetail](t)(s.LoadNode(t.Context(), node))
 			adopted := false
 			for _, k := range d.Disks {
 				adopted = adopted || k.Disk.Serial == fmt.Sprint("X", i)
@@ -253,12 +256,12 @@ func TestExpungeBlocksUnboundNIC(t *testing.T) {
 		ctx, b := t.Context(), machineNo(1)
 		setUpSite(t, s)
 		must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Enroll))
-		token, secret, err := s.IssueEnrollmentToken(ctx, startTime, ada, api.IssueEnrollmentTokenRequest{})
+		token, secret, err := s.CreateEnrollmentToken(ctx, startTime, ada, api.IssueEnrollmentTokenRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		node := must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, b.enrollRequest(token, secret, 0))).NodeID
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
+		node := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(token, secret, 0))).NodeID
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
 		must[Expired](t)(s.Expire(ctx, startTime))
 		if _, err := s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Reactivate); err == nil || !strings.Contains(err.Error(), "readmit") {
 			t.Fatalf("reactivating it: %v", err)

@@ -33,7 +33,7 @@ func TestLabels(t *testing.T) {
 				t.Errorf("%s: %d entries in the audit, want 1", name, n)
 			}
 		}
-		disks := must[[]api.NodeDisk](t)(api.All(ctx, s.Disks, api.DiskFilter{}))
+		disks := must[[]api.NodeDisk](t)(api.All(ctx, s.ListDisks, api.DiskFilter{}))
 		if len(disks) == 0 || !disks[0].Member || disks[0].NodeID != node {
 			t.Fatalf("disks: %+v", disks)
 		}
@@ -60,19 +60,19 @@ func TestLabels(t *testing.T) {
 			_, err := s.NoteMachine(ctx, startTime, ada, machines[0].ID, api.Note{Note: "lent"})
 			return err
 		})
-		n := must[api.NodeDetail](t)(s.Node(ctx, node))
+		n := must[api.NodeDetail](t)(s.LoadNode(ctx, node))
 		if !maps.Equal(n.Labels, map[string]string{"rack": "r1"}) || n.Reservoir != held || n.Note != "fan 3\nwas changed" || n.Disks[0].Labels["class"] != "fast" {
 			t.Errorf("%+v", n)
 		}
 		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, "no_provision"))
-		if all := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{})); all[0].Labels["rack"] != "r1" || all[0].Reservoir != held {
+		if all := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{})); all[0].Labels["rack"] != "r1" || all[0].Reservoir != held {
 			t.Errorf("%+v", all)
 		}
 		if m := must[api.Machine](t)(s.Machine(ctx, machines[0].ID)); m.Note != "lent" {
 			t.Errorf("%+v", m)
 		}
 		must[api.Node](t)(s.SetReservoir(ctx, startTime, ada, node, module.Capacity{}))
-		if n := must[api.NodeDetail](t)(s.Node(ctx, node)); n.Reservoir != (module.Capacity{}) {
+		if n := must[api.NodeDetail](t)(s.LoadNode(ctx, node)); n.Reservoir != (module.Capacity{}) {
 			t.Errorf("the reservoir was not cleared: %+v", n.Reservoir)
 		}
 		checkStore(t, s)
@@ -104,7 +104,7 @@ func TestLabels(t *testing.T) {
 		wantCode(t, err, api.CodeConflict)
 		setUpNode(t, s, machineNo(1), startTime)
 		again := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
-		if n := must[api.NodeDetail](t)(s.Node(ctx, again)); again == node || len(n.Labels) != 0 || n.Note != "" || len(n.Disks[0].Labels) != 0 {
+		if n := must[api.NodeDetail](t)(s.LoadNode(ctx, again)); again == node || len(n.Labels) != 0 || n.Note != "" || len(n.Disks[0].Labels) != 0 {
 			t.Errorf("%+v", n)
 		}
 	})

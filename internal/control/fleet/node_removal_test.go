@@ -20,10 +20,10 @@ func TestNodeIsHeldWhileUnapproved(t *testing.T) {
 	check := func(want api.RegistrationState) {
 		t.Helper()
 		for where, got := range map[string]api.RegistrationState{
-			"nodes":      must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{}))[0].Held,
-			"node":       must[api.NodeDetail](t)(s.Node(ctx, node)).Held,
-			"placements": must[[]api.PlacementRecord](t)(api.All(ctx, s.Placements, api.PlacementFilter{State: api.PlacementAny}))[0].NodeHeld,
-			"placement":  must[api.PlacementRecord](t)(s.Placement(ctx, "p1")).NodeHeld,
+			"nodes":      must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{}))[0].Held,
+			"node":       must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Held,
+			"placements": must[[]api.PlacementRecord](t)(api.All(ctx, s.ListPlacements, api.PlacementFilter{State: api.PlacementAny}))[0].NodeHeld,
+			"placement":  must[api.PlacementRecord](t)(s.LoadPlacement(ctx, "p1")).NodeHeld,
 		} {
 			if got != want {
 				t.Errorf("%s: held %q, want %q", where, got, want)
@@ -33,9 +33,9 @@ func TestNodeIsHeldWhileUnapproved(t *testing.T) {
 	check("")
 	must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
 	check(api.Disabled)
-	must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest()))
+	must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
 	check(api.Pending)
-	must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "burnt"}))
+	must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "burnt"}))
 	check("")
 }
 
@@ -59,7 +59,7 @@ func TestRemovalRetiresNodeWithOwnResources(t *testing.T) {
 		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
 		exerciseLink(t, s, node)
 		if emptied { // the agent may still have the earlier resources
-			must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, resource.Declaration{}))
+			must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, resource.Declaration{}))
 		}
 		for _, e := range []api.Event{lifecycle.GracefulRemove, lifecycle.Resume, lifecycle.GracefulRemove} {
 			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, e))
@@ -68,10 +68,10 @@ func TestRemovalRetiresNodeWithOwnResources(t *testing.T) {
 			if got := pendingCommands(t, s, node); (got == "retire") != (e == lifecycle.GracefulRemove) {
 				t.Fatalf("emptied %v: after %s the pending commands are %q", emptied, e, got)
 			}
-			must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
+			must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.APIKey, ""))
 		}
 		reportRetired(t, s, node)
-		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
+		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 	}
 	checkStore(t, s)
@@ -91,7 +91,7 @@ func TestKeepBootRecords(t *testing.T) {
 			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, then))
 			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.GracefulRemove))
 		case lifecycle.Expunge:
-			must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
+			must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
 		default:
 			want = api.Enrolled
 		}

@@ -14,7 +14,7 @@ func TestChangeAndRemoveOperator(t *testing.T) {
 		const old, fresh = "correct horse battery", "another horse battery"
 		must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", old))
 		login := func(name, password string) (string, error) {
-			tok, err := s.Login(ctx, startTime, "", api.Login{Name: name, Password: password})
+			tok, err := s.LoginWithPassword(ctx, startTime, "", api.Login{Name: name, Password: password})
 			return tok.Token, err
 		}
 		last := func(err error) {
@@ -24,46 +24,46 @@ func TestChangeAndRemoveOperator(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		last(s.RemoveOperator(ctx, startTime, ada, "ada"))
-		_, err := s.ChangeOperator(ctx, startTime, ada, "ada", api.OperatorChange{Role: api.Viewer})
+		last(s.DeleteOperator(ctx, startTime, ada, "ada"))
+		_, err := s.UpdateOperator(ctx, startTime, ada, "ada", api.OperatorChange{Role: api.Viewer})
 		last(err)
 
 		must[api.Operator](t)(s.CreateOperator(ctx, startTime, ada, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: old}))
 		tok := must[string](t)(login("vic", old))
-		if o := must[api.Operator](t)(s.ChangeOperator(ctx, startTime, ada, "vic", api.OperatorChange{Role: api.Admin})); o.Role != api.Admin {
+		if o := must[api.Operator](t)(s.UpdateOperator(ctx, startTime, ada, "vic", api.OperatorChange{Role: api.Admin})); o.Role != api.Admin {
 			t.Errorf("changed: %+v", o)
 		}
-		if c := must[api.Caller](t)(s.Authenticate(ctx, startTime, tok, "")); c.Role != api.Admin {
+		if c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, tok, "")); c.Role != api.Admin {
 			t.Errorf("an existing token still has the old role: %+v", c)
 		}
-		must[api.Operator](t)(s.ChangeOperator(ctx, startTime, ada, "ada", api.OperatorChange{Role: api.Viewer})) // allowed now that there is another admin
-		must[api.Operator](t)(s.ChangeOperator(ctx, startTime, ada, "vic", api.OperatorChange{Password: fresh}))
-		_, err = s.Authenticate(ctx, startTime, tok, "")
+		must[api.Operator](t)(s.UpdateOperator(ctx, startTime, ada, "ada", api.OperatorChange{Role: api.Viewer})) // allowed now that there is another admin
+		must[api.Operator](t)(s.UpdateOperator(ctx, startTime, ada, "vic", api.OperatorChange{Password: fresh}))
+		_, err = s.VerifySecret(ctx, startTime, tok, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		_, err = login("vic", old)
 		wantCode(t, err, api.CodeUnauthenticated)
 
 		vic := api.Caller{Operator: "vic", Role: api.Admin}
 		tok = must[string](t)(login("vic", fresh))
-		wantCode(t, s.ChangePassword(ctx, startTime, vic, api.PasswordChange{Old: old, New: old}), api.CodeForbidden)
-		wantCode(t, s.ChangePassword(ctx, startTime, vic, api.PasswordChange{Old: fresh, New: "short"}), api.CodeInvalid)
-		must[api.Caller](t)(s.Authenticate(ctx, startTime, tok, ""))
-		if err := s.ChangePassword(ctx, startTime, vic, api.PasswordChange{Old: fresh, New: old}); err != nil {
+		wantCode(t, s.ReplacePassword(ctx, startTime, vic, api.PasswordChange{Old: old, New: old}), api.CodeForbidden)
+		wantCode(t, s.ReplacePassword(ctx, startTime, vic, api.PasswordChange{Old: fresh, New: "short"}), api.CodeInvalid)
+		must[api.Caller](t)(s.VerifySecret(ctx, startTime, tok, ""))
+		if err := s.ReplacePassword(ctx, startTime, vic, api.PasswordChange{Old: fresh, New: old}); err != nil {
 			t.Fatal(err)
 		}
-		_, err = s.Authenticate(ctx, startTime, tok, "")
+		_, err = s.VerifySecret(ctx, startTime, tok, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		last(s.RemoveOperator(ctx, startTime, ada, "vic"))
+		last(s.DeleteOperator(ctx, startTime, ada, "vic"))
 		tok = must[string](t)(login("ada", old))
-		if err := s.RemoveOperator(ctx, startTime, vic, "ada"); err != nil {
+		if err := s.DeleteOperator(ctx, startTime, vic, "ada"); err != nil {
 			t.Fatal(err)
 		}
-		wantCode(t, s.RemoveOperator(ctx, startTime, vic, "ada"), api.CodeNotFound)
-		_, err = s.Authenticate(ctx, startTime, tok, "")
+		wantCode(t, s.DeleteOperator(ctx, startTime, vic, "ada"), api.CodeNotFound)
+		_, err = s.VerifySecret(ctx, startTime, tok, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.ChangeOperator(ctx, startTime, vic, "ada", api.OperatorChange{Role: api.Admin})
+		_, err = s.UpdateOperator(ctx, startTime, vic, "ada", api.OperatorChange{Role: api.Admin})
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.ChangeOperator(ctx, startTime, vic, "vic", api.OperatorChange{})
+		_, err = s.UpdateOperator(ctx, startTime, vic, "vic", api.OperatorChange{})
 		wantCode(t, err, api.CodeInvalid)
 		checkStore(t, s)
 	})
@@ -78,17 +78,17 @@ func TestOperators(t *testing.T) {
 				t.Fatalf("first operator, call %d: created %v", i+1, created)
 			}
 		}
-		_, err := s.Login(ctx, startTime, "", api.Login{Name: "ada", Password: "wrong horse battery"})
+		_, err := s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: "wrong horse battery"})
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.Login(ctx, startTime, "", api.Login{Name: "eve", Password: "correct horse battery"})
+		_, err = s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "eve", Password: "correct horse battery"})
 		wantCode(t, err, api.CodeUnauthenticated)
-		tok := must[api.Token](t)(s.Login(ctx, startTime, "192.0.2.9", api.Login{Name: "ada", Password: "correct horse battery"}))
+		tok := must[api.Token](t)(s.LoginWithPassword(ctx, startTime, "192.0.2.9", api.Login{Name: "ada", Password: "correct horse battery"}))
 		want := ada
 		want.TokenID, _ = store.ParseSecretID(store.TokenPrefix, tok.Token)
-		if c := must[api.Caller](t)(s.Authenticate(ctx, startTime, tok.Token, "192.0.2.9")); c != want {
+		if c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, tok.Token, "192.0.2.9")); c != want {
 			t.Fatalf("the token authenticates as %#v", c)
 		}
-		_, err = s.Authenticate(ctx, tok.ExpiresAt, tok.Token, "")
+		_, err = s.VerifySecret(ctx, tok.ExpiresAt, tok.Token, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 
 		must[api.Operator](t)(s.CreateOperator(ctx, startTime, ada, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: "only looking here"}))
@@ -105,15 +105,15 @@ func TestResetPassword(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		must[api.Operator](t)(s.CreateOperator(ctx, startTime, ada, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: "the first password"}))
-		old := must[api.Token](t)(s.Login(ctx, startTime, "192.0.2.1", api.Login{Name: "vic", Password: "the first password"}))
+		old := must[api.Token](t)(s.LoginWithPassword(ctx, startTime, "192.0.2.1", api.Login{Name: "vic", Password: "the first password"}))
 		if err := s.ResetPassword(ctx, startTime, ada, "vic", "the second password"); err != nil {
 			t.Fatal(err)
 		}
-		_, err := s.Authenticate(ctx, startTime, old.Token, "")
+		_, err := s.VerifySecret(ctx, startTime, old.Token, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.Login(ctx, startTime, "", api.Login{Name: "vic", Password: "the first password"})
+		_, err = s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "vic", Password: "the first password"})
 		wantCode(t, err, api.CodeUnauthenticated)
-		tok := must[api.Token](t)(s.Login(ctx, startTime, "", api.Login{Name: "vic", Password: "the second password"}))
+		tok := must[api.Token](t)(s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "vic", Password: "the second password"}))
 		if tok.Role != api.Viewer {
 			t.Errorf("role %s", tok.Role)
 		}

@@ -43,7 +43,7 @@ func TestPublishDeclaration(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if d := must[api.NodeDeclaration](t)(s.Declaration(ctx, n)); d.Generation != 4 || d.DeclaredBy != "system" {
+		if d := must[api.NodeDeclaration](t)(s.LoadDeclaration(ctx, n)); d.Generation != 4 || d.DeclaredBy != "system" {
 			t.Fatalf("%+v", d)
 		}
 		if published := countAuditEntries(t, s, "node/"+n, store.ActionDeclare) - before; published != 1 {
@@ -58,7 +58,7 @@ func TestPublishDeclaration(t *testing.T) {
 		}
 		// The generation that the agent reports counts once an admin has accepted its loss.
 		must[delivery.Hold](t)(s.CheckHold(ctx, startTime, api.Caller{NodeID: n}, 7, true))
-		if err := s.AcceptRollback(ctx, startTime, ada, []string{n}); err != nil {
+		if err := s.AcceptHolds(ctx, startTime, ada, []string{n}); err != nil {
 			t.Fatal(err)
 		}
 		wantCode(t, publish("b2", motdDeclaration(t, 8, "eight")), api.CodeConflict)
@@ -66,16 +66,16 @@ func TestPublishDeclaration(t *testing.T) {
 			t.Fatal(err)
 		}
 		gone := must[api.Node](t)(getNode(s, t, n))
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, n, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "on fire"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, n, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "on fire"}))
 		wantCode(t, publish("b2", motdDeclaration(t, 10, "ten")), api.CodeConflict)
-		if d := must[api.NodeDeclaration](t)(s.Declaration(ctx, n)); d.Generation != 9 {
+		if d := must[api.NodeDeclaration](t)(s.LoadDeclaration(ctx, n)); d.Generation != 9 {
 			t.Errorf("an expunged node received generation %d", d.Generation)
 		}
 	})
 }
 
 func getNode(s *Fleet, t testing.TB, id string) (api.Node, error) {
-	d, err := s.Node(t.Context(), id)
+	d, err := s.LoadNode(t.Context(), id)
 	return d.Node, err
 }
 

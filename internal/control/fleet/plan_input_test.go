@@ -49,7 +49,7 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 		s.mustSetTarget(t, childBlueprint(nil, "b1", n, []string{"p1 placed"}, nil))
 		poll := api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}
 		saveLink := func(now time.Time) error {
-			return s.SaveLinks(ctx, now, []delivery.NodeSeen{{NodeID: n[0], At: now, Poll: poll}})
+			return s.WriteLinks(ctx, now, []delivery.NodeSeen{{NodeID: n[0], At: now, Poll: poll}})
 		}
 		if err := saveLink(startTime); err != nil {
 			t.Fatal(err)
@@ -57,7 +57,7 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 		f := s.NewFleetReader()
 		prev := checkFleetCache(t, s, f, startTime)
 		for range 2 {
-			s.Heartbeat(startTime.Add(time.Second), machineNo(1).uuid)
+			s.RecordHeartbeat(startTime.Add(time.Second), machineNo(1).uuid)
 			if err := errors.Join(saveLink(startTime.Add(time.Second)), s.FlushLastSeen(ctx, startTime)); err != nil {
 				t.Fatal(err)
 			}
@@ -173,7 +173,7 @@ func TestEarlyRefreshCountsAsInventory(t *testing.T) {
 		b, created := machineNo(0), startTime.Add(time.Minute)
 		announceAndSurvey(t, s, b, startTime)
 		k := completeSetup(t, s, b, created)
-		c := must[api.Caller](t)(s.Authenticate(t.Context(), created, k.APIKey, ""))
+		c := must[api.Caller](t)(s.VerifySecret(t.Context(), created, k.APIKey, ""))
 		must[api.Registration](t)(s.Refresh(t.Context(), created.Add(-time.Millisecond), c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
 		state := must[planning.FleetState](t)(s.NewFleetReader().ReadAll(t.Context(), created))
 		if n := state.Nodes[0]; n.State != api.NodeInService || !n.HasInventory {

@@ -17,7 +17,7 @@ const testBMCPassword = "planted-bmc-password"
 
 func confirmTestBMC(t testing.TB, s *Fleet, machine string) {
 	t.Helper()
-	must[api.MachinePower](t)(s.ConfirmBMC(t.Context(), startTime, ada, machine, power.VerifiedBMC{
+	must[api.MachinePower](t)(s.SaveVerifiedBMC(t.Context(), startTime, ada, machine, power.VerifiedBMC{
 		ConfirmBMCRequest: api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: "192.0.2.9", Username: "root", Password: testBMCPassword},
 		Identity:          must[power.BMCIdentity](t)(s.BMCIdentity(t.Context(), machine)),
 		PowerObservation:  power.PowerObservation{State: api.PowerOn, At: startTime}}))
@@ -43,7 +43,7 @@ func storedBMC(t testing.TB, s *Fleet, uuid string) (b *store.BMC) {
 }
 
 func requestPower(t testing.TB, s *Fleet, r api.PowerRequest) error {
-	return errorOf(s.RequestPower(t.Context(), startTime, ada, r, nil, func([]string) []api.Impact { return nil }))
+	return errorOf(s.QueueRequest(t.Context(), startTime, ada, r, nil, func([]string) []api.Impact { return nil }))
 }
 
 func leaseBMCs(t testing.TB, s *Fleet, now time.Time, want int) []power.BMCLease {
@@ -75,7 +75,7 @@ func TestPowerControlEndsWithMembership(t *testing.T) {
 		shared, _ := poweredNode(t, s, 3)
 		must[api.MachinePower](t)(s.SetOwnership(ctx, startTime, ada, shared, api.SharedMachine))
 		expunged, node := poweredNode(t, s, 4)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: expunged, Reason: "burnt"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: expunged, Reason: "burnt"}))
 		must[int](t)(s.AdvanceNodes(ctx, startTime))
 
 		for uuid, want := range map[string]bool{removed: false, deleted: false, shared: false, expunged: true} {
@@ -104,7 +104,7 @@ func TestExpectedMachineKeepsItsBMC(t *testing.T) {
 	wantCode(t, errorOf(s.BMCIdentity(ctx, expectedByHostname(t, s, "d").ID)), api.CodeConflict)
 	mustSucceed(t, s.RemoveExpected(ctx, startTime, ada, expectedByHostname(t, s, "c").ID))
 	announceAndSurvey(t, s, netbooted, startTime)
-	must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, claimed.registerRequest()))
+	must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, claimed.registerRequest()))
 
 	if all := must[api.Page[api.MachinePower]](t)(s.PowerStates(ctx, startTime, api.PowerFilter{})).Items; len(all) != 2 {
 		t.Errorf("BMCs: %+v", all)
@@ -250,11 +250,11 @@ func TestPowerOffNeedsDrainOrForce(t *testing.T) {
 
 	off.Force = true
 	impacts := func([]string) []api.Impact { return []api.Impact{{Module: "db"}} }
-	if err := errorOf(s.RequestPower(ctx, startTime, ada, off, nil, impacts)); api.ImpactsOf(err) == nil {
+	if err := errorOf(s.QueueRequest(ctx, startTime, ada, off, nil, impacts)); api.ImpactsOf(err) == nil {
 		t.Errorf("unconfirmed impact: %v", err)
 	}
 	off.Confirm = []string{"db"}
-	mustSucceed(t, errorOf(s.RequestPower(ctx, startTime, ada, off, nil, impacts)))
+	mustSucceed(t, errorOf(s.QueueRequest(ctx, startTime, ada, off, nil, impacts)))
 	if late := leaseBMCs(t, s, startTime.Add(time.Hour), 1)[0]; late.Run != nil {
 		t.Error("an action started an hour after its request")
 	}
@@ -305,10 +305,10 @@ func TestRestoreRepeatsNoPowerAction(t *testing.T) {
 		cycled, _ := poweredNode(t, s, 1)
 		mustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{cycled}, Action: api.PowerActionCycle, Force: true}))
 		readmittedLater, node := poweredNode(t, s, 2)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: readmittedLater, Reason: "burnt"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: readmittedLater, Reason: "burnt"}))
 
 		must[bool](t)(s.EnterRecovery(ctx, startTime, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
-		mustSucceed(t, s.ResumeFromRecovery(ctx, startTime, ada))
+		mustSucceed(t, s.SaveResumption(ctx, startTime, ada))
 		mustSucceed(t, s.EnforceFences(ctx, startTime))
 		if l := leaseBMCs(t, s, startTime, 1)[0]; l.Run != nil || l.ServerUUID != cycled || l.State != api.PowerUnknown {
 			t.Errorf("want only a poll of a machine in an unknown state, got %+v with %+v", l.BMC, l.Run)
@@ -345,7 +345,7 @@ func TestReadmissionCancelsFencingPowerOff(t *testing.T) {
 	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
 	setUpSite(t, s)
 	uuid, node := poweredNode(t, s, 1)
-	must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: uuid, Reason: "burnt"}))
+	must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: uuid, Reason: "burnt"}))
 	mustSucceed(t, s.EnforceFences(ctx, startTime))
 	at, _ := loadMachine(t, s, uuid)
 	s.mustExpire(t, startTime)
@@ -414,7 +414,7 @@ func TestImpostorDoesNotInheritBMC(t *testing.T) {
 	for n, reported := range map[int]string{1: api.SwapUUID(machineNo(1).uuid), 2: machineNo(9).uuid} {
 		m := machineNo(n)
 		mustImport(t, s, api.ExpectedRow{Serial: m.serial, Hostname: strings.ToLower(m.serial)})
-		must[api.MachinePower](t)(s.ConfirmBMC(ctx, startTime, ada, expectedByHostname(t, s, strings.ToLower(m.serial)).ID, power.VerifiedBMC{
+		must[api.MachinePower](t)(s.SaveVerifiedBMC(ctx, startTime, ada, expectedByHostname(t, s, strings.ToLower(m.serial)).ID, power.VerifiedBMC{
 			ConfirmBMCRequest: api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: "192.0.2.9"}, Identity: power.BMCIdentity{Serial: m.serial}, ReportedUUID: reported}))
 		setUpNode(t, s, m, startTime)
 		if got := storedBMC(t, s, m.uuid) != nil; got != (n == 1) {

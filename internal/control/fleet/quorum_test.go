@@ -43,7 +43,7 @@ func TestQuorumsWithTwoReplicas(t *testing.T) {
 						if err := replica.AssignQuorums(ctx, startTime); err != nil {
 							t.Error(err)
 						}
-						if err := replica.AdvanceQuorums(ctx, startTime, alwaysConnected); err != nil {
+						if err := replica.AdvanceEpochs(ctx, startTime, alwaysConnected); err != nil {
 							t.Error(err)
 						}
 					})

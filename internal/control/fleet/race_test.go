@@ -61,11 +61,11 @@ func TestConcurrentTransitions(t *testing.T) {
 			repeats bool
 		}{
 			{lifecycle.ApproveSetup, store.RegistrationSubject(b.uuid), func(int) error {
-				_, err := s.ApproveSetup(ctx, startTime, ada, b.uuid, appr)
+				_, err := s.SaveApproval(ctx, startTime, ada, b.uuid, appr)
 				return err
 			}, false},
 			{lifecycle.Take, store.RegistrationSubject(b.uuid), func(int) error {
-				_, err := s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
+				_, err := s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
 				return err
 			}, false},
 			{lifecycle.SetupComplete, store.RegistrationSubject(b.uuid), func(int) error {
@@ -81,7 +81,7 @@ func TestConcurrentTransitions(t *testing.T) {
 				return err
 			}, false},
 			{lifecycle.Deliver, store.RegistrationSubject(c.uuid), func(int) error {
-				st, err := s.RegisterStatus(ctx, startTime, anonymous, reply.PollToken)
+				st, err := s.PollRegistration(ctx, startTime, anonymous, reply.PollToken)
 				if st.APIKey != "" {
 					keys <- st.APIKey
 				} else if err == nil && !st.Delivered {
@@ -103,7 +103,7 @@ func TestConcurrentTransitions(t *testing.T) {
 			}, true},
 		} {
 			if tr.event == lifecycle.Approve {
-				reply = must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()}))
+				reply = must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()}))
 			}
 			won := 0
 			for _, err := range runConcurrently(callers, tr.do) {
@@ -143,7 +143,7 @@ func TestExpungeRacesWithGracefulRemove(t *testing.T) {
 				_, err := s.TransitionNode(ctx, startTime, ada, m.Node.ID, lifecycle.GracefulRemove)
 				return err
 			}
-			_, err := s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
+			_, err := s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
 			return err
 		})
 		for i, err := range errs {
@@ -151,7 +151,7 @@ func TestExpungeRacesWithGracefulRemove(t *testing.T) {
 				t.Errorf("caller %d: %v", i, err)
 			}
 		}
-		d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID))
+		d := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID))
 		if d.Policy != api.PolicyExpunged {
 			t.Errorf("its policy is %s", d.Policy)
 		}
@@ -164,7 +164,7 @@ func TestExpungeRacesWithGracefulRemove(t *testing.T) {
 		if n := countAuditEntries(t, s, "placement/p1", "lost_placement"); n != 1 {
 			t.Errorf("its placement was lost %d times", n)
 		}
-		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
+		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeGone)
 		checkStore(t, s)
 	})
@@ -259,7 +259,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 		appr[i] = newApproval(t, stores[0], machineNo(i), startTime)
 	}
 	errs := runConcurrently(24, func(i int) error {
-		_, err := stores[i%2].ApproveSetup(context.Background(), startTime, ada, machineNo(i/4).uuid, appr[i/4])
+		_, err := stores[i%2].SaveApproval(context.Background(), startTime, ada, machineNo(i/4).uuid, appr[i/4])
 		return err
 	})
 	won := 0

@@ -197,7 +197,7 @@ var externalFacts = func() []lifecycle.Facts {
 }()
 
 func (w *randomWalk) nodeOf(uuid string) string {
-	ns, err := api.All(w.outer.Context(), w.s.Nodes, api.NodeFilter{})
+	ns, err := api.All(w.outer.Context(), w.s.ListNodes, api.NodeFilter{})
 	if err != nil {
 		w.outer.Fatal(err)
 	}
@@ -231,23 +231,23 @@ func (w *randomWalk) randomEvent(r *rapid.T, b testMachine) (string, error) {
 			session = fmt.Sprintf("%s-%d", b.mac, now.UnixNano())
 			w.sessions[b.mac] = session
 		}
-		_, err := s.Announce(ctx, now, booterCaller, b.announcement(session))
+		_, err := s.SaveAnnouncement(ctx, now, booterCaller, b.announcement(session))
 		return "announce", err
 	case 4, 5:
-		return "survey", s.Survey(ctx, now, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()})
+		return "survey", s.RecordSurvey(ctx, now, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()})
 	case 6, 7:
 		a := buildApproval(ctx, s, b, now)
-		_, err := s.ApproveSetup(ctx, now, ada, b.uuid, a)
+		_, err := s.SaveApproval(ctx, now, ada, b.uuid, a)
 		return "approve_setup", err
 	case 8:
-		_, err := s.TakeBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: session}, k.seal)
+		_, err := s.IssueBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: session}, k.seal)
 		return "take", err
 	case 9:
 		return "setup_complete", s.SetupComplete(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: epoch, Proof: k.proof(b, epoch), MACs: []string{b.mac}})
 	case 10:
-		return "setup_failed", s.SetupFailed(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: epoch, Reason: "no luck"})
+		return "setup_failed", s.SaveSetupFailure(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: epoch, Reason: "no luck"})
 	case 11:
-		c, err := s.Authenticate(ctx, now, k.APIKey, "")
+		c, err := s.VerifySecret(ctx, now, k.APIKey, "")
 		if err != nil {
 			return "authenticate", err
 		}
@@ -260,7 +260,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b testMachine) (string, error) {
 	case 13:
 		return "delete", s.DeleteRegistration(ctx, now, ada, b.uuid)
 	case 14:
-		reply, err := s.Register(ctx, now, anonymous, b.registerRequest())
+		reply, err := s.SaveRegistration(ctx, now, anonymous, b.registerRequest())
 		if err == nil {
 			w.replies[b.uuid] = reply
 		}
@@ -270,7 +270,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b testMachine) (string, error) {
 		if err != nil {
 			return "approve", err
 		}
-		st, err := s.RegisterStatus(ctx, now, anonymous, w.replies[b.uuid].PollToken)
+		st, err := s.PollRegistration(ctx, now, anonymous, w.replies[b.uuid].PollToken)
 		if st.APIKey != "" {
 			k.APIKey = st.APIKey
 		}
@@ -287,11 +287,11 @@ func (w *randomWalk) randomEvent(r *rapid.T, b testMachine) (string, error) {
 		if reg, err := s.Registration(ctx, b.uuid); err == nil && rapid.Bool().Draw(r, "named") {
 			n.AsNode = reg.NodeID
 		}
-		tok, secret, err := s.IssueEnrollmentToken(ctx, now, ada, n)
+		tok, secret, err := s.CreateEnrollmentToken(ctx, now, ada, n)
 		if err != nil {
 			return "window", err
 		}
-		reply, err := s.Enroll(ctx, now, anonymous, b.enrollRequest(tok, secret, 0))
+		reply, err := s.RedeemToken(ctx, now, anonymous, b.enrollRequest(tok, secret, 0))
 		if err == nil {
 			k.APIKey = reply.APIKey
 		}
@@ -308,7 +308,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b testMachine) (string, error) {
 			_, err := s.TransitionRegistration(ctx, now, ada, b.uuid, lifecycle.Readmit)
 			return "readmit", err
 		}
-		_, err := s.ExpungeNode(ctx, now, ada, w.nodeOf(b.uuid), api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"})
+		_, err := s.SaveExpunge(ctx, now, ada, w.nodeOf(b.uuid), api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"})
 		return "expunge", err
 	case 21:
 		e := rapid.SampledFrom(nodes.OperatorEvents).Draw(r, "policy")

@@ -15,11 +15,11 @@ import (
 func TestHistoryOutlivesTheRegistration(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
-		n := must[api.NodeDetail](t)(s.Node(ctx, nodes[0]))
+		n := must[api.NodeDetail](t)(s.LoadNode(ctx, nodes[0]))
 		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 placed", "p3 placed"}))
 		b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 moving", "p3 moving"}, []string{"p2 reserved p1", "p4 reserved p3"}))
 		s.mustSetTarget(t, childBlueprint(b, "c", nodes, []string{"p1 removed", "p3 placed"}, []string{"p2 placed", "p4 removed"}))
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime.Add(time.Hour), ada, n.ID, api.ExpungeRequest{Confirm: n.Serial, Reason: "burnt"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime.Add(time.Hour), ada, n.ID, api.ExpungeRequest{Confirm: n.Serial, Reason: "burnt"}))
 		if err := s.DeleteRegistration(ctx, startTime.Add(3*time.Hour), ada, n.ServerUUID); err != nil {
 			t.Fatal(err)
 		}
@@ -37,7 +37,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 			{api.MoveFilter{ServerUUID: machineNo(9).uuid}, ""},
 		} {
 			got := ""
-			for _, v := range must[api.Page[api.MoveRecord]](t)(s.Moves(ctx, c.f)).Items {
+			for _, v := range must[api.Page[api.MoveRecord]](t)(s.ListMoves(ctx, c.f)).Items {
 				got += fmt.Sprintf("%s %s;", v.Name, v.Outcome)
 			}
 			if got != c.want {

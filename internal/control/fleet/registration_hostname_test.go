@@ -38,7 +38,7 @@ func TestSetupRefusesHostnameOfAnotherMachine(t *testing.T) {
 		approve := func(b testMachine, hostname string) error {
 			a := newApproval(t, s, b, startTime)
 			a.Plan.Hostname = hostname
-			_, err := s.ApproveSetup(ctx, startTime, ada, b.uuid, a)
+			_, err := s.SaveApproval(ctx, startTime, ada, b.uuid, a)
 			return err
 		}
 		wantRefused := func(b testMachine, hostname, owner string) {

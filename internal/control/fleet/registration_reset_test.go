@@ -42,7 +42,7 @@ func TestFactoryReset(t *testing.T) {
 		if g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid)); g.Registration.DisconnectReason == "" {
 			t.Error("no disconnect reason, although the machine must announce itself before approval")
 		}
-		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
+		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.TicketKey(ctx, startTime, ada, b.uuid, api.TicketConsole)
 		wantCode(t, err, api.CodeConflict)
@@ -59,7 +59,7 @@ func TestFactoryReset(t *testing.T) {
 		if _, after := loadMachine(t, s, other.uuid); after.Node.State != otherBefore.Node.State || after.Node.Policy != otherBefore.Node.Policy || after.Registration.Seq != otherBefore.Registration.Seq {
 			t.Error("another machine was modified")
 		}
-		d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID))
+		d := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID))
 		if d.State != api.NodeDecommissioned || len(d.Disks) != 2 || d.Disks[0].State != api.DiskDecommissioned || d.Disks[1].State != api.DiskDecommissioned || len(d.Placements) != 0 {
 			t.Errorf("its node: %+v", d)
 		}
@@ -72,15 +72,15 @@ func TestFactoryReset(t *testing.T) {
 		// The machine returns as a new node.
 		later := startTime.Add(time.Hour)
 		a := b.announcement("s2")
-		must[api.Announced](t)(s.Announce(ctx, later, booterCaller, a))
-		if err := s.Survey(ctx, later, booterCaller, b.uuid, api.Survey{Session: "s2", Disks: b.disks()}); err != nil {
+		must[api.Announced](t)(s.SaveAnnouncement(ctx, later, booterCaller, a))
+		if err := s.RecordSurvey(ctx, later, booterCaller, b.uuid, api.Survey{Session: "s2", Disks: b.disks()}); err != nil {
 			t.Fatal(err)
 		}
-		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, later, ada, b.uuid, newApproval(t, s, b, later)))
+		g := must[api.SetupGrant](t)(s.SaveApproval(ctx, later, ada, b.uuid, newApproval(t, s, b, later)))
 		if g.Epoch != 2 {
 			t.Errorf("epoch %d: an epoch must not be reused", g.Epoch)
 		}
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, later, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s2"}, k.seal))
+		must[api.TakenBundle](t)(s.IssueBundle(ctx, later, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s2"}, k.seal))
 		if err := s.SetupComplete(ctx, later, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
 			t.Fatal(err)
 		}
@@ -196,7 +196,7 @@ func TestDeleteRegistration(t *testing.T) {
 		}
 		_, err = s.Registration(ctx, b.uuid)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
+		_, err = s.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		text := dumpDB(t, rawDB(t, s))
 		for _, table := range []string{"sysinfos", "ticket_keys", "root_passwords", "foreign_workloads", "revoked_keys"} {
@@ -220,7 +220,7 @@ func TestDeleteRegistration(t *testing.T) {
 		if err != nil || want.NodeState != api.NodeDecommissioned {
 			t.Fatal(want, err)
 		}
-		if d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)); d.State != want.NodeState || d.Policy != want.NodePolicy {
+		if d := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID)); d.State != want.NodeState || d.Policy != want.NodePolicy {
 			t.Errorf("its node: %+v", d)
 		}
 		checkStore(t, s)

@@ -68,7 +68,7 @@ func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
 		setUpNode(t, s, machineNo(1), startTime)
 		uuid := machineNo(1).uuid
 		node := must[api.Registration](t)(s.Registration(ctx, uuid)).NodeID
-		must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider))
+		must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider))
 		must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery"))
 		now := startTime.Add(2 * historyRetention)
 		values := strings.NewReplacer("OLD", fmt.Sprint(now.Add(-historyRetention).UnixMicro()), "RECENT", fmt.Sprint(now.Add(time.Second-historyRetention).UnixMicro()),

@@ -31,7 +31,7 @@ func addMotdVersions(t testing.TB, s *Fleet, n int) {
 // blueprintWithRollouts returns a child of the target that has only the given rollouts.
 func blueprintWithRollouts(t testing.TB, s *Fleet, all ...api.Rollout) *api.Blueprint {
 	t.Helper()
-	target, parent, err := s.Target(t.Context())
+	target, parent, err := s.LoadTarget(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,7 +88,7 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 		planRollouts(t, s, r2, reboot)
 		r2.Updated = 1
 		planRollouts(t, s, r2, reboot)
-		if diff := cmp.Diff(r2, must[api.Rollout](t)(s.Rollout(t.Context(), "motd"))); diff != "" {
+		if diff := cmp.Diff(r2, must[api.Rollout](t)(s.LoadRollout(t.Context(), "motd"))); diff != "" {
 			t.Errorf("latest rollout (-want +got):\n%s", diff)
 		}
 		r2.State, r2.Reason = api.RolloutHalted, "it crashed"
@@ -102,7 +102,7 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 		wantRolloutAudit(t, s, "r1", "rollout_started", "rollout_completed")
 		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_halted: it crashed", "rollout_superseded: it crashed")
 		for _, ref := range []string{"web", ""} {
-			_, err := s.Rollout(t.Context(), ref)
+			_, err := s.LoadRollout(t.Context(), ref)
 			wantCode(t, err, api.CodeNotFound)
 		}
 
@@ -115,10 +115,10 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 		}
 		planRollouts(t, s, motdRollout("0123456789-a", 1, 3, api.RolloutCompleted))
 		planRollouts(t, s, motdRollout("0123456780-b", 1, 3, api.RolloutCompleted))
-		if r := must[api.Rollout](t)(s.Rollout(t.Context(), "0123456789")); r.ID != "0123456789-a" {
+		if r := must[api.Rollout](t)(s.LoadRollout(t.Context(), "0123456789")); r.ID != "0123456789-a" {
 			t.Errorf("by prefix: %+v", r)
 		}
-		_, err := s.Rollout(t.Context(), "012345678")
+		_, err := s.LoadRollout(t.Context(), "012345678")
 		wantCode(t, err, api.CodeInvalid)
 		checkStore(t, s)
 	})
@@ -132,28 +132,28 @@ func TestPauseAndResumeRollout(t *testing.T) {
 		planRollouts(t, s, r)
 		stale := blueprintWithRollouts(t, s, r)
 		for range 2 {
-			if got := must[api.Rollout](t)(s.PauseRollout(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "lunch"})); got.State != api.RolloutPaused {
+			if got := must[api.Rollout](t)(s.SavePause(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "lunch"})); got.State != api.RolloutPaused {
 				t.Fatalf("%+v", got)
 			}
 		}
-		if target, b, err := s.Target(ctx); err != nil || target.Number != 2 || b.Rollouts[0].State != api.RolloutPaused || len(b.Modules) != 1 {
+		if target, b, err := s.LoadTarget(ctx); err != nil || target.Number != 2 || b.Rollouts[0].State != api.RolloutPaused || len(b.Modules) != 1 {
 			t.Fatalf("after two pauses: %+v %+v %v", target, b, err)
 		}
-		_, err := s.SetTarget(ctx, startTime, api.SystemCaller, stale, api.PlanReport{})
+		_, err := s.AdvanceTarget(ctx, startTime, api.SystemCaller, stale, api.PlanReport{})
 		wantCode(t, err, api.CodeConflict) // a plan from before the pause must not undo it
 
 		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "an incident"))
 		r.ProgressAt, r.ResumedAt = later, later
-		if diff := cmp.Diff(r, must[api.Rollout](t)(s.ResumeRollout(ctx, later, ada, "r2", api.ResumeRolloutRequest{}))); diff != "" {
+		if diff := cmp.Diff(r, must[api.Rollout](t)(s.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{}))); diff != "" {
 			t.Errorf("resumed (-want +got):\n%s", diff)
 		}
-		_, err = s.ResumeRollout(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true})
+		_, err = s.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true})
 		wantCode(t, err, api.CodeInvalid)
-		if got := must[api.Rollout](t)(s.ResumeRollout(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true, Reason: "outage"})); !got.Forced {
+		if got := must[api.Rollout](t)(s.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true, Reason: "outage"})); !got.Forced {
 			t.Errorf("not forced: %+v", got)
 		}
-		must[api.Rollout](t)(s.PauseRollout(ctx, later, ada, "r2", api.RolloutRequest{}))
-		if got := must[api.Rollout](t)(s.ResumeRollout(ctx, later, ada, "r2", api.ResumeRolloutRequest{})); got.Forced {
+		must[api.Rollout](t)(s.SavePause(ctx, later, ada, "r2", api.RolloutRequest{}))
+		if got := must[api.Rollout](t)(s.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{})); got.Forced {
 			t.Errorf("an ordinary resume kept the override: %+v", got)
 		}
 		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_paused: paused by operator:ada: lunch", "rollout_progressing",
@@ -169,7 +169,7 @@ func TestUndoRollout(t *testing.T) {
 		refused := func(ref, want string) {
 			t.Helper()
 			head := must[int64](t)(s.Head(ctx))
-			if _, err := s.UndoRollout(ctx, startTime, ada, ref, api.RolloutRequest{}); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), want) {
+			if _, err := s.SaveUndo(ctx, startTime, ada, ref, api.RolloutRequest{}); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), want) {
 				t.Errorf("undo %s: %v, want a conflict that mentions %q", ref, err, want)
 			}
 			if must[int64](t)(s.Head(ctx)) != head {
@@ -190,11 +190,11 @@ func TestUndoRollout(t *testing.T) {
 		refused("motd", "no longer desired")
 
 		planRollouts(t, s, motdRollout("r2", 1, 2, api.RolloutCompleted))
-		must[api.Rollout](t)(s.UndoRollout(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "too slow"}))
+		must[api.Rollout](t)(s.SaveUndo(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "too slow"}))
 		wantDesiredMotd(t, s, 1)
 		// A repeated request must not revert a later choice.
 		must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "motd", 2))
-		must[api.Rollout](t)(s.UndoRollout(ctx, startTime, ada, "r2", api.RolloutRequest{}))
+		must[api.Rollout](t)(s.SaveUndo(ctx, startTime, ada, "r2", api.RolloutRequest{}))
 		wantDesiredMotd(t, s, 2)
 		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_completed", "rollout_rolled_back: undone by operator:ada: too slow")
 		checkStore(t, s)
@@ -224,11 +224,11 @@ func TestAutomaticRollback(t *testing.T) {
 		r.State, r.Reason = api.RolloutRolledBack, "it crashed"
 		planRollouts(t, s, r)
 		wantDesiredMotd(t, s, 5)
-		got := must[api.Rollout](t)(s.Rollout(ctx, "motd"))
+		got := must[api.Rollout](t)(s.LoadRollout(ctx, "motd"))
 		if got.State != api.RolloutHalted || !strings.HasPrefix(got.Reason, "it crashed; cannot return module motd to version 4") || !strings.Contains(got.Reason, "dependency cycle") {
 			t.Errorf("an impossible rollback: %+v", got)
 		}
-		_, err := s.UndoRollout(ctx, startTime, ada, "motd", api.RolloutRequest{})
+		_, err := s.SaveUndo(ctx, startTime, ada, "motd", api.RolloutRequest{})
 		wantCode(t, err, api.CodeConflict)
 		checkStore(t, s)
 	})
@@ -262,10 +262,10 @@ func TestConcurrentRolloutChanges(t *testing.T) {
 			})
 		})
 		run(func(s *Fleet, id string) error {
-			_, err := s.PauseRollout(ctx, startTime, ada, id, api.RolloutRequest{})
+			_, err := s.SavePause(ctx, startTime, ada, id, api.RolloutRequest{})
 			return err
 		})
-		target, b, err := s.Target(ctx)
+		target, b, err := s.LoadTarget(ctx)
 		if err != nil || target.Number != 2*n || len(b.Rollouts) != n || slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.State != api.RolloutPaused }) {
 			t.Fatalf("%+v %+v %v", target, b, err)
 		}
@@ -273,7 +273,7 @@ func TestConcurrentRolloutChanges(t *testing.T) {
 		addMotdVersions(t, s, 2)
 		planRollouts(t, s, motdRollout("r2", 1, 2, api.RolloutHalted))
 		run(func(s *Fleet, _ string) error {
-			_, err := s.UndoRollout(ctx, startTime, ada, "r2", api.RolloutRequest{})
+			_, err := s.SaveUndo(ctx, startTime, ada, "r2", api.RolloutRequest{})
 			return err
 		})
 		wantDesiredMotd(t, s, 1)
@@ -288,7 +288,7 @@ func TestRollbackOfARebootIsListedBrieflyAndPrefetched(t *testing.T) {
 		r := api.Rollout{ID: "back", Kind: api.RolloutReboot, State: api.RolloutProgressing, Total: 2, Deferred: []string{"n2"},
 			Nodes: []api.RolloutNode{{ID: "n1", Step: api.RebootPending, Image: previous}, {ID: "n2", Step: api.RebootPending, Image: previous}}}
 		planRollouts(t, s, r)
-		if diff := cmp.Diff(r, must[api.Rollout](t)(s.Rollout(t.Context(), r.ID))); diff != "" {
+		if diff := cmp.Diff(r, must[api.Rollout](t)(s.LoadRollout(t.Context(), r.ID))); diff != "" {
 			t.Errorf("rollout (-want +got):\n%s", diff)
 		}
 		r.Nodes, r.Deferred = nil, nil
@@ -321,17 +321,17 @@ func TestKeyCannotSteerImageRollouts(t *testing.T) {
 			}); err != nil {
 				t.Fatal(err)
 			}
-			must[api.Rollout](t)(s.PauseRollout(ctx, startTime, key, r.ID, api.RolloutRequest{}))
-			_, resumed := s.ResumeRollout(ctx, startTime, key, r.ID, api.ResumeRolloutRequest{})
-			_, undone := s.UndoRollout(ctx, startTime, key, r.ID, api.RolloutRequest{})
+			must[api.Rollout](t)(s.SavePause(ctx, startTime, key, r.ID, api.RolloutRequest{}))
+			_, resumed := s.SaveResume(ctx, startTime, key, r.ID, api.ResumeRolloutRequest{})
+			_, undone := s.SaveUndo(ctx, startTime, key, r.ID, api.RolloutRequest{})
 			for _, err := range []error{resumed, undone} {
 				if c.reserved && !api.IsCode(err, api.CodeForbidden) || !c.reserved && err != nil {
 					t.Errorf("%s: %v", r.ID, err)
 				}
 			}
 			if c.reserved {
-				must[api.Rollout](t)(s.ResumeRollout(ctx, startTime, ada, r.ID, api.ResumeRolloutRequest{}))
-				must[api.Rollout](t)(s.UndoRollout(ctx, startTime, ada, r.ID, api.RolloutRequest{}))
+				must[api.Rollout](t)(s.SaveResume(ctx, startTime, ada, r.ID, api.ResumeRolloutRequest{}))
+				must[api.Rollout](t)(s.SaveUndo(ctx, startTime, ada, r.ID, api.RolloutRequest{}))
 			}
 		}
 	})

@@ -44,11 +44,11 @@ func TestSecrets(t *testing.T) {
 		m.Resources = declarationWithSecret("other").Resources
 		_, err := s.AddModule(ctx, startTime, ada, m, true)
 		wantCode(t, err, api.CodeInvalid)
-		_, err = s.Declare(ctx, startTime, ada, node, declarationWithSecret("key"))
+		_, err = s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key"))
 		wantCode(t, err, api.CodeInvalid)
 
 		set("key", "planted1")
-		must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, declarationWithSecret("key")))
+		must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
 		set("key", "planted1")
 		set("other", "planted3")
 		wantDelivered("1 map[secret_key:planted1]")
@@ -59,7 +59,7 @@ func TestSecrets(t *testing.T) {
 		if len(all) != 2 || all[0].Version != 2 || len(all[0].Nodes) != 1 || len(all[1].Modules) != 1 {
 			t.Errorf("%+v", all)
 		}
-		shown := fmt.Sprint(all, must[api.NodeDeclaration](t)(s.Declaration(ctx, node)))
+		shown := fmt.Sprint(all, must[api.NodeDeclaration](t)(s.LoadDeclaration(ctx, node)))
 		db := rawDB(t, s)
 		for _, table := range tables {
 			shown += fmt.Sprint(rowsOf(t, db, table))
@@ -70,12 +70,12 @@ func TestSecrets(t *testing.T) {
 
 		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "key"), api.CodeConflict)
 		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "other"), api.CodeConflict)
-		must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, declarationWithSecret("other")))
+		must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("other")))
 		if err := s.RemoveSecret(ctx, startTime, ada, "key"); err != nil {
 			t.Error(err)
 		}
 		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "key"), api.CodeNotFound)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "stolen"}))
+		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "stolen"}))
 		if all := must[[]api.Secret](t)(api.All(ctx, s.Secrets, api.SecretFilter{})); len(all[0].Nodes) > 0 {
 			t.Errorf("an expunged node is still listed as a user: %+v", all)
 		}
@@ -104,7 +104,7 @@ func TestSecretUpdateDuringPendingPlan(t *testing.T) {
 		b2 := childBlueprint(b1, "b2", nodes)
 		b2.Nodes[0].Generation = 2
 		set("one")
-		_, err := s.SetTarget(ctx, startTime, ada, b2, api.PlanReport{})
+		_, err := s.AdvanceTarget(ctx, startTime, ada, b2, api.PlanReport{})
 		wantCode(t, err, api.CodeConflict)
 
 		b2.Nodes[0].Generation = 3
@@ -131,14 +131,14 @@ func TestSecretsAfterMasterKeyLoss(t *testing.T) {
 		ctx, node := t.Context(), twoNodes(t, s)[0]
 		for i, value := range []string{"one", "two"} {
 			must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: value}))
-			must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, declarationWithSecret("key")))
+			must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
 			if n := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, node, int64(i))); n.Declaration == nil || n.Declaration.Values["secret_key"] != value {
 				t.Fatalf("delivered %+v", n.Declaration)
 			}
 			key := []byte(strings.Repeat(value[:1], 32))
 			s.Vault = must[*store.Vault](t)(store.NewVault(key))
 			execSQL(t, s, "UPDATE master_key SET fingerprint = '"+store.MasterKeyFingerprint(key)+"'")
-			_, err := s.Declaration(ctx, node)
+			_, err := s.LoadDeclaration(ctx, node)
 			wantCode(t, err, api.CodeConflict)
 		}
 	})
@@ -195,7 +195,7 @@ func TestSecretVersions(t *testing.T) {
 
 		set("one")
 		set("two")
-		_, err := s.SetTarget(ctx, startTime, ada, pinning(nil, "stale", 1, 1), api.PlanReport{})
+		_, err := s.AdvanceTarget(ctx, startTime, ada, pinning(nil, "stale", 1, 1), api.PlanReport{})
 		wantCode(t, err, api.CodeConflict)
 		b1 := s.mustSetTarget(t, pinning(nil, "b1", 1, 2))
 		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "key"), api.CodeConflict)

@@ -19,7 +19,7 @@ func TestSetupWarnsOfDecommissionedNIC(t *testing.T) {
 		if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
 			t.Fatal(err)
 		}
-		must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, b.announcement("s1")))
+		must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s1")))
 		if g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid)); len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "muster boot reactivate "+b.mac) {
 			t.Errorf("%q", g.Warnings)
 		}
@@ -33,7 +33,7 @@ func TestCommandAfterFactoryResetSuggestsPowerCycle(t *testing.T) {
 		setUpNode(t, s, b, startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
 		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset))
-		_, err := s.SendCommand(ctx, startTime, ada, node, api.CommandReboot)
+		_, err := s.EnqueueCommand(ctx, startTime, ada, node, api.CommandReboot)
 		if wantCode(t, err, api.CodeConflict); !strings.Contains(err.Error(), "power switch") {
 			t.Error(err)
 		}

@@ -37,19 +37,19 @@ func TestSSOOperators(t *testing.T) {
 
 		// No password works, including that of the dummy hash, and none can be set.
 		for _, guess := range []string{"", "nobody", password} {
-			_, err = s.Login(ctx, startTime, "", api.Login{Name: "sso:ada", Password: guess})
+			_, err = s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "sso:ada", Password: guess})
 			wantCode(t, err, api.CodeUnauthenticated)
 		}
-		_, err = s.ChangeOperator(ctx, startTime, local, "sso:ada", api.OperatorChange{Password: password})
+		_, err = s.UpdateOperator(ctx, startTime, local, "sso:ada", api.OperatorChange{Password: password})
 		wantCode(t, err, api.CodeConflict)
 		wantCode(t, s.ResetPassword(ctx, startTime, local, "sso:ada", password), api.CodeConflict)
-		wantCode(t, s.ChangePassword(ctx, startTime, api.Caller{Operator: "sso:ada"}, api.PasswordChange{New: password}), api.CodeConflict)
+		wantCode(t, s.ReplacePassword(ctx, startTime, api.Caller{Operator: "sso:ada"}, api.PasswordChange{New: password}), api.CodeConflict)
 		_, err = s.CreateOperator(ctx, startTime, local, api.CreateOperatorRequest{Name: "sso:eve", Role: api.Admin, Password: password})
 		wantCode(t, err, api.CodeInvalid)
 
 		// The provider's admins do not replace the last admin with a password.
-		wantCode(t, s.RemoveOperator(ctx, startTime, local, "ada"), api.CodeConflict)
-		if err := s.RemoveOperator(ctx, startTime, local, "sso:ada"); err != nil {
+		wantCode(t, s.DeleteOperator(ctx, startTime, local, "ada"), api.CodeConflict)
+		if err := s.DeleteOperator(ctx, startTime, local, "sso:ada"); err != nil {
 			t.Error(err)
 		}
 	})

@@ -102,7 +102,7 @@ func TestInvalidMACIsRejected(t *testing.T) {
 				"mac, announcement": func() error {
 					a := b.announcement("s2")
 					a.MAC = mac
-					_, err := s.Announce(ctx, startTime, booterCaller, a)
+					_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, a)
 					return err
 				},
 			}
@@ -126,7 +126,7 @@ func TestInvalidMACIsRejected(t *testing.T) {
 		for _, mac := range []string{"00:00:00:00:00:00", "01:00:5e:00:00:fb"} {
 			a := b.announcement("s3")
 			a.Sysinfo = b.sysinfoWithNIC(mac)
-			must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, a))
+			must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, a))
 			if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); len(r.MACs) != 1 {
 				t.Errorf("%v", r.MACs)
 			}

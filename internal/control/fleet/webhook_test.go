@@ -22,7 +22,7 @@ type webhookTest struct {
 var rejected = webhooks.Result{Status: 500, Duration: 7 * time.Millisecond, Err: errors.New("example.net returned 500")}
 
 func newWebhookTest(t *testing.T, s *Fleet, kinds ...string) *webhookTest {
-	must[api.CreatedWebhook](t)(s.AddWebhook(t.Context(), startTime, ada, api.AddWebhookRequest{Name: "w", URL: "https://example.net/", Kinds: kinds}))
+	must[api.CreatedWebhook](t)(s.SaveWebhook(t.Context(), startTime, ada, api.AddWebhookRequest{Name: "w", URL: "https://example.net/", Kinds: kinds}))
 	return &webhookTest{t, s, startTime}
 }
 

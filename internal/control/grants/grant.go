@@ -121,8 +121,8 @@ func (s *Service) PreviewProvider(ctx context.Context, n api.AddProviderRequest)
 	return roles, accounts, err
 }
 
-// AddProvider stores a provider and, encrypted, the credential for creating accounts there.
-func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
+// SaveProvider stores a provider and, encrypted, the credential for creating accounts there.
+func (s *Service) SaveProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
 	err = s.Write(ctx, "adding a provider", now, by, func(t *store.Tx) (err error) {
 		if p, err = providerFor(t, n); err != nil {
 			return err
@@ -209,8 +209,8 @@ func (s *Service) locationOf(g *grantRow) (provider.Location, error) {
 	return at, nil
 }
 
-// SetProviderRoles replaces the roles that nodes may be granted at a provider.
-func (s *Service) SetProviderRoles(ctx context.Context, now time.Time, by api.Caller, name string, r api.ProviderRoles) (p api.Provider, err error) {
+// SaveProviderRoles replaces the roles that nodes may be granted at a provider.
+func (s *Service) SaveProviderRoles(ctx context.Context, now time.Time, by api.Caller, name string, r api.ProviderRoles) (p api.Provider, err error) {
 	if err := r.Validate(); err != nil {
 		return p, err
 	}
@@ -452,9 +452,9 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 	return all, err
 }
 
-// RevokeGrant starts revoking a node's credential. It is idempotent. o
+// BeginRevocation starts revoking a node's credential. It is idempotent. o
 // applies only to a live credential, because no placement works with any other.
-func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, nodeID, providerName string, o store.Override) (g api.Grant, err error) {
+func (s *Service) BeginRevocation(ctx context.Context, now time.Time, by api.Caller, nodeID, providerName string, o store.Override) (g api.Grant, err error) {
 	err = s.Write(ctx, "revoking a grant", now, by, func(t *store.Tx) error {
 		if _, err := store.FindNodeByID(t, nodeID); err != nil {
 			return err

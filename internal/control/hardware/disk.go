@@ -25,9 +25,9 @@ func DiskTitle(from db.Querier, diskID string) string {
 
 var diskEvents = []api.Event{lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle.ExpungeDisk}
 
-// TransitionDisk applies an operator event to a disk. An expunge requires confirm, which
+// ChangeDisk applies an operator event to a disk. An expunge requires confirm, which
 // must hold the disk's serial number or ID.
-func (s *Service) TransitionDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {
+func (s *Service) ChangeDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {
 	var d api.NodeDisk
 	if !slices.Contains(diskEvents, e) || (e == lifecycle.ExpungeDisk) != (confirm != nil) {
 		return d, api.Problemf(api.CodeNotFound, "a disk has no event %s without parameters", e)
@@ -103,8 +103,8 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 var diskClaimsQuery = db.DefineLookup("claims/of-disks", store.SelectClaims+`
 WHERE c.state <> 'released' AND c.disk_id <> '' AND c.node_id IN %s ORDER BY c.node_id, c.disk_id, c.holder`)
 
-// Disks returns one page of the fleet's current and former disks.
-func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (page api.Page[api.NodeDisk], err error) {
+// ListDisks returns one page of the fleet's current and former disks.
+func (s *Service) ListDisks(ctx context.Context, f api.DiskFilter) (page api.Page[api.NodeDisk], err error) {
 	q := diskList.Page(f.Paging)
 	q.EqualReference("node_id", f.NodeID, store.NodeReference)
 	db.EqualOneOf(q, "state", "state", f.State, []api.DiskState{api.DiskInService, api.DiskDecommissioned})

@@ -92,10 +92,10 @@ func (s *Service) Image(ctx context.Context, ref string) (api.Image, error) {
 	return i, err
 }
 
-// AddImage stores a manifest whose digest and blobs the caller has verified. Reusing a
+// SaveImage stores a manifest whose digest and blobs the caller has verified. Reusing a
 // name makes it refer to the new image; references that were already resolved keep the
 // old one.
-func (s *Service) AddImage(ctx context.Context, now time.Time, by api.Caller, i api.Image) (api.Image, error) {
+func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i api.Image) (api.Image, error) {
 	if !api.ValidStamp(i.Name) {
 		return api.Image{}, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
@@ -147,9 +147,9 @@ func authorizeImageName(t *store.Tx, name string) error {
 	return t.Caller.Require(api.ActBootContent, "replace image "+name+" instead of adding one under a new name")
 }
 
-// RemoveImage deletes every image with the given name. It fails if any of them is in
+// DeleteImage deletes every image with the given name. It fails if any of them is in
 // use.
-func (s *Service) RemoveImage(ctx context.Context, now time.Time, by api.Caller, name string) error {
+func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing an image", now, by, func(t *store.Tx) error {
 		var deleted []api.Image
 		if err := t.Each(imagesByNameQuery, []any{name}, func(scan func(...any) error) error {

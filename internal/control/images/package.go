@@ -79,8 +79,8 @@ func (s *Service) PackageBlobs(ctx context.Context) (used map[string]string, err
 	return used, err
 }
 
-// AddPackage stores a package whose name and blob the caller has verified.
-func (s *Service) AddPackage(ctx context.Context, now time.Time, by api.Caller, ref api.PackageRef, f api.PackageFile) (p api.AgentPackage, err error) {
+// SavePackage stores a package whose name and blob the caller has verified.
+func (s *Service) SavePackage(ctx context.Context, now time.Time, by api.Caller, ref api.PackageRef, f api.PackageFile) (p api.AgentPackage, err error) {
 	err = s.Write(ctx, "adding a package", now, by, func(t *store.Tx) error {
 		all, err := findPackages(t, ref.Version)
 		if err != nil {
@@ -103,8 +103,8 @@ func (s *Service) AddPackage(ctx context.Context, now time.Time, by api.Caller, 
 	return p, err
 }
 
-// RemovePackages deletes every package of a version. It fails if the version is in use.
-func (s *Service) RemovePackages(ctx context.Context, now time.Time, by api.Caller, version string) error {
+// DeletePackages deletes every package of a version. It fails if the version is in use.
+func (s *Service) DeletePackages(ctx context.Context, now time.Time, by api.Caller, version string) error {
 	return s.Write(ctx, "removing packages", now, by, func(t *store.Tx) error {
 		all, err := findPackages(t, version)
 		if err != nil {

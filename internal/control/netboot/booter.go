@@ -78,10 +78,10 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 	return f, err
 }
 
-// ReportBooter stores a booter's latest status. The status itself is not audited and
+// SaveBooterStatus stores a booter's latest status. The status itself is not audited and
 // does not advance the change feed. A newly detected DHCP server and the end of a
 // machine's boot bus session are audited.
-func (s *Service) ReportBooter(ctx context.Context, now time.Time, by api.Caller, b api.BooterStatus) error {
+func (s *Service) SaveBooterStatus(ctx context.Context, now time.Time, by api.Caller, b api.BooterStatus) error {
 	if !api.ValidStamp(b.Booter) {
 		return api.Invalid("booter", "a booter name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
@@ -132,10 +132,10 @@ func auditOtherDHCPServers(t *store.Tx, b api.BooterStatus) error {
 	return nil
 }
 
-// RemoveBooter deletes a booter that has been permanently shut down. Its boot bus
+// DeleteBooter deletes a booter that has been permanently shut down. Its boot bus
 // sessions end, and changes no longer wait for its confirmation. If it reports again,
 // it is added again.
-func (s *Service) RemoveBooter(ctx context.Context, now time.Time, by api.Caller, name string) error {
+func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	err := s.Write(ctx, "removing a booter", now, by, func(t *store.Tx) error {
 		var document string
 		var b api.BooterStatus

@@ -57,8 +57,8 @@ func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.C
 	})
 }
 
-// Claim returns a workload claim by ID. Ended claims are retained for a limited time.
-func (s *Service) Claim(ctx context.Context, id string) (c api.Claim, err error) {
+// LoadClaim returns a workload claim by ID. Ended claims are retained for a limited time.
+func (s *Service) LoadClaim(ctx context.Context, id string) (c api.Claim, err error) {
 	err = s.Read(ctx, "reading a claim", func(r *db.ReadTx) error {
 		c, err = findClaim(r, id)
 		return err

@@ -8,9 +8,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// FenceNode records an operator's assertion that an expunged node is off. It also works
+// SaveFence records an operator's assertion that an expunged node is off. It also works
 // after the machine was deleted, or has become another node.
-func (s *Service) FenceNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.FenceRequest) error {
+func (s *Service) SaveFence(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.FenceRequest) error {
 	if !r.ConfirmOff {
 		return api.Invalid("confirm_off", "must be true: manual fencing asserts that the machine is off")
 	}
@@ -31,8 +31,8 @@ func (s *Service) FenceNode(ctx context.Context, now time.Time, by api.Caller, n
 	})
 }
 
-// ConfirmStopped records the confirmation of an expunged node's agent. by is that node.
-func (s *Service) ConfirmStopped(ctx context.Context, now time.Time, by api.Caller) (receipt api.StopReceipt, err error) {
+// SaveStopConfirmation records the confirmation of an expunged node's agent. by is that node.
+func (s *Service) SaveStopConfirmation(ctx context.Context, now time.Time, by api.Caller) (receipt api.StopReceipt, err error) {
 	err = s.Write(ctx, "recording an agent's stop", now, by, func(t *store.Tx) error {
 		n, err := store.FindNodeByID(t, by.NodeID)
 		if err != nil {

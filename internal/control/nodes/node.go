@@ -29,8 +29,8 @@ func (s *Service) SelectNodes(ctx context.Context, selector string) (selected ma
 	return selected, err
 }
 
-// Nodes returns one page of nodes, without their status.
-func (s *Service) Nodes(ctx context.Context, f api.NodeFilter) (page api.Page[api.Node], err error) {
+// ListNodes returns one page of nodes, without their status.
+func (s *Service) ListNodes(ctx context.Context, f api.NodeFilter) (page api.Page[api.Node], err error) {
 	q := nodeList.Page(f.Paging)
 	db.EqualOneOf(q, "state", "state", f.State, api.NodeStates)
 	q.WhereIf(f.Live, "state <> 'decommissioned'")
@@ -91,8 +91,8 @@ func (s *Service) TransitionNode(ctx context.Context, now time.Time, by api.Call
 	return n, err
 }
 
-// Node returns a node with its disks, placements, moves, workload claims and commands.
-func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
+// LoadNode returns a node with its disks, placements, moves, workload claims and commands.
+func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, error) {
 	var d api.NodeDetail
 	err := s.Snapshot(ctx, "reading a node", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
@@ -191,5 +191,5 @@ func (s *Service) AcknowledgeForeign(ctx context.Context, now time.Time, by api.
 	if err != nil {
 		return api.NodeDetail{}, err
 	}
-	return s.Node(ctx, nodeID)
+	return s.LoadNode(ctx, nodeID)
 }

@@ -33,10 +33,10 @@ func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, er
 	return found, err
 }
 
-// ExpungeNode permanently removes a node. In one transaction it updates the policy,
+// SaveExpunge permanently removes a node. In one transaction it updates the policy,
 // registration, keys, boot records, disks and placements, and adds a tombstone that
 // locks the machine out until an operator readmits it.
-func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
+func (s *Service) SaveExpunge(ctx context.Context, now time.Time, by api.Caller, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	if err := store.ValidateReason(x.Reason); err != nil {
 		return api.NodeDetail{}, err
 	}
@@ -70,7 +70,7 @@ func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller,
 	if err != nil {
 		return api.NodeDetail{}, err
 	}
-	return s.Node(ctx, nodeID)
+	return s.LoadNode(ctx, nodeID)
 }
 
 func expungeMachine(t *store.Tx, m *store.Machine, next lifecycle.State, reason string) error {

@@ -27,14 +27,14 @@ const (
 // NewBlueprintID returns an ID for a new blueprint.
 func (s *Service) NewBlueprintID(now time.Time) (string, error) { return s.NewUUID(now.UnixMilli()) }
 
-// SetTarget makes b, a child of the current target, the new target, and updates
+// AdvanceTarget makes b, a child of the current target, the new target, and updates
 // placements, moves and rollouts to match in the same transaction. If a rollback in b
 // is impossible, it changes that rollout in b to halted. It returns a conflict, with
 // the current target's ID as its state, if the parent is no longer the target, if
 // planning is stopped, or if a node that gains a placement has since been expunged or
 // decommissioned. The caller should then plan again. b must not be modified
 // afterwards.
-func (s *Service) SetTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
+func (s *Service) AdvanceTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
 	for {
 		e, err = s.setTarget(ctx, now, by, b, report, nil, false)
 		if !haltRefusedRollback(b, err) {
@@ -70,7 +70,7 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 		parent = nil
 	}
 	if parent == nil && b.Parent != "" {
-		d, err := s.Blueprint(ctx, b.Parent)
+		d, err := s.LoadBlueprint(ctx, b.Parent)
 		if api.IsCode(err, api.CodeNotFound) {
 			return e, s.staleParentErrorFromDB(ctx, b)
 		} else if err != nil {
@@ -179,9 +179,9 @@ func (s *Service) staleParentErrorFromDB(ctx context.Context, b *api.Blueprint) 
 	return staleParentError(b, target)
 }
 
-// Target returns the reference to the target blueprint and the blueprint itself, which
+// LoadTarget returns the reference to the target blueprint and the blueprint itself, which
 // is nil if there is none yet. The blueprint is shared and must not be modified.
-func (s *Service) Target(ctx context.Context) (target api.BlueprintTarget, b *api.Blueprint, err error) {
+func (s *Service) LoadTarget(ctx context.Context) (target api.BlueprintTarget, b *api.Blueprint, err error) {
 	err = s.Snapshot(ctx, "reading the target", func(r *db.ReadTx) (err error) {
 		target, b, err = s.FindTargetBlueprint(r)
 		return err
@@ -189,8 +189,8 @@ func (s *Service) Target(ctx context.Context) (target api.BlueprintTarget, b *ap
 	return target, b, err
 }
 
-// Blueprint returns a blueprint by ID, by number, or by the reference "target".
-func (s *Service) Blueprint(ctx context.Context, ref string) (d api.BlueprintDetail, err error) {
+// LoadBlueprint returns a blueprint by ID, by number, or by the reference "target".
+func (s *Service) LoadBlueprint(ctx context.Context, ref string) (d api.BlueprintDetail, err error) {
 	err = s.Snapshot(ctx, "reading a blueprint", func(r *db.ReadTx) (err error) {
 		d, err = s.FindBlueprint(r, ref)
 		return err

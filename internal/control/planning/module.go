@@ -369,8 +369,8 @@ func (s *Service) Modules(ctx context.Context, f api.ModuleFilter) (api.Page[api
 	return db.QueryPage(ctx, s.DB, "listing modules", q, store.ScanModule)
 }
 
-// ModuleVersions returns one page of a module's versions.
-func (s *Service) ModuleVersions(ctx context.Context, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
+// ListModuleVersions returns one page of a module's versions.
+func (s *Service) ListModuleVersions(ctx context.Context, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
 	q := moduleVersionList.Page(f.Paging)
 	q.Where("name = $1", f.Module)
 	page, err := db.QueryPage(ctx, s.DB, "reading a module", q, store.ScanModule)

@@ -339,9 +339,9 @@ func scanPlacement(scan func(...any) error) (p api.PlacementRecord, err error) {
 	return p, err
 }
 
-// Placements returns one page of placements, without their status. Ended ones are omitted
+// ListPlacements returns one page of placements, without their status. Ended ones are omitted
 // unless the filter selects them.
-func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
+func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
 	q := placementList.Page(f.Paging)
 	if f.State != api.PlacementAny {
 		db.EqualOneOf(q, "state", "state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
@@ -362,8 +362,8 @@ func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (api.Pa
 	})
 }
 
-// Placement returns a placement by ID.
-func (s *Service) Placement(ctx context.Context, id string) (p api.PlacementRecord, err error) {
+// LoadPlacement returns a placement by ID.
+func (s *Service) LoadPlacement(ctx context.Context, id string) (p api.PlacementRecord, err error) {
 	err = s.Snapshot(ctx, "reading a placement", func(r *db.ReadTx) error {
 		found, err := findPlacement(r, id)
 		if err == nil && found == nil {

@@ -16,9 +16,9 @@ const (
 	ActionOverdue     = "overdue"
 )
 
-// MovePlacement records in a new target blueprint that a replica is to leave its node, or no longer
+// RequestMove records in a new target blueprint that a replica is to leave its node, or no longer
 // is. The planner does the rest. It is idempotent.
-func (s *Service) MovePlacement(ctx context.Context, now time.Time, by api.Caller, id string, r api.MoveRequest) error {
+func (s *Service) RequestMove(ctx context.Context, now time.Time, by api.Caller, id string, r api.MoveRequest) error {
 	blueprintID, err := s.NewBlueprintID(now)
 	if err != nil {
 		return err

@@ -71,10 +71,10 @@ func loadReboots(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Bluepr
 // maxRebootDeadline bounds api.RebootRequest.DeadlineSeconds.
 const maxRebootDeadline = 24 * time.Hour
 
-// RebootNodes starts a reboot rollout. It returns a conflict if another rollout has yet
+// StartReboots starts a reboot rollout. It returns a conflict if another rollout has yet
 // to finish with one of the nodes, unless req names an image and that rollout is stuck or
 // a rollback; then it supersedes that rollout.
-func (s *Service) RebootNodes(ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest) (r api.Rollout, err error) {
+func (s *Service) StartReboots(ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest) (r api.Rollout, err error) {
 	if len(req.NodeIDs) == 0 {
 		return r, api.Invalid("node_ids", "name at least one node")
 	}
@@ -212,7 +212,7 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 
 // PendingReboot returns the drained reboot for which a node is waiting its turn, or nil.
 func (s *Service) PendingReboot(ctx context.Context, nodeID string) (*api.NodeCommand, error) {
-	_, b, err := s.Target(ctx)
+	_, b, err := s.LoadTarget(ctx)
 	if err != nil || b == nil {
 		return nil, err
 	}

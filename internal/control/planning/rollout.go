@@ -268,8 +268,8 @@ func (s *Service) Rollouts(ctx context.Context, f api.RolloutFilter) (api.Page[a
 	return db.QueryPage(ctx, s.DB, "listing rollouts", q, scanRollout)
 }
 
-// Rollout returns a rollout by ID, or a module's latest rollout by the module's name.
-func (s *Service) Rollout(ctx context.Context, ref string) (found api.Rollout, err error) {
+// LoadRollout returns a rollout by ID, or a module's latest rollout by the module's name.
+func (s *Service) LoadRollout(ctx context.Context, ref string) (found api.Rollout, err error) {
 	err = s.Read(ctx, "reading a rollout", func(r *db.ReadTx) (err error) {
 		found, err = findRollout(r, ref)
 		return err

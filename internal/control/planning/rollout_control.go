@@ -56,14 +56,14 @@ func (s *Service) changeRollouts(ctx context.Context, now time.Time, by api.Call
 	})
 }
 
-// PauseRollout stops a rollout from starting further changes.
-func (s *Service) PauseRollout(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
+// SavePause stops a rollout from starting further changes.
+func (s *Service) SavePause(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
 	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{event: lifecycle.PauseRollout, verb: "pause", past: "paused", reason: req.Reason})
 }
 
-// ResumeRollout continues a rollout and restarts its deadlines. An earlier override ends
+// SaveResume continues a rollout and restarts its deadlines. An earlier override ends
 // unless req repeats it. impacts are those of the override, which req must confirm.
-func (s *Service) ResumeRollout(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest, impacts ...api.Impact) (api.Rollout, error) {
+func (s *Service) SaveResume(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest, impacts ...api.Impact) (api.Rollout, error) {
 	c := rolloutTransition{event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason, force: req.Force}
 	if req.Force {
 		c.past, c.override = "forced", store.Override{Impacts: impacts, Confirm: req.Confirm}
@@ -71,9 +71,9 @@ func (s *Service) ResumeRollout(ctx context.Context, now time.Time, by api.Calle
 	return s.transitionRollout(ctx, now, by, ref, c)
 }
 
-// UndoRollout abandons a rollout. For a module, it makes the previous version the
+// SaveUndo abandons a rollout. For a module, it makes the previous version the
 // desired one.
-func (s *Service) UndoRollout(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
+func (s *Service) SaveUndo(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
 	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{event: lifecycle.UndoRollout, verb: "undo", past: "undone", reason: req.Reason, confirm: req.Confirm})
 }
 

@@ -61,9 +61,9 @@ type VerifiedBMC struct {
 // bmcOwner returns the name to which the vault binds a BMC's sealed credentials.
 func bmcOwner(id string) string { return "bmc " + id }
 
-// ConfirmBMC stores a machine's BMC in place of any other. A pending operation is dropped,
+// SaveVerifiedBMC stores a machine's BMC in place of any other. A pending operation is dropped,
 // because it was meant for the old one.
-func (s *Service) ConfirmBMC(ctx context.Context, now time.Time, by api.Caller, machine string, v VerifiedBMC) (out api.MachinePower, err error) {
+func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Caller, machine string, v VerifiedBMC) (out api.MachinePower, err error) {
 	id, err := s.NewUUID(now.UnixMilli())
 	if err != nil {
 		return out, err

@@ -46,9 +46,9 @@ func mayReplace(action, pending api.PowerAction) bool {
 	return action == api.PowerActionOff || action == api.PowerActionOn && pending == api.PowerActionCycle
 }
 
-// RequestPower queues an action for all the machines or for none. impactsOf returns the effect
+// QueueRequest queues an action for all the machines or for none. impactsOf returns the effect
 // of stopping nodes at once; it is needed only with r.Force.
-func (s *Service) RequestPower(ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest, fill store.LinkFiller, impactsOf func(nodeIDs []string) []api.Impact) (out api.RequestedPower, err error) {
+func (s *Service) QueueRequest(ctx context.Context, now time.Time, by api.Caller, r api.PowerRequest, fill store.LinkFiller, impactsOf func(nodeIDs []string) []api.Impact) (out api.RequestedPower, err error) {
 	if err := validatePowerRequest(r); err != nil {
 		return out, err
 	}

@@ -22,9 +22,9 @@ var (
 	markDueQuery   = db.Define("quorums/mark-due", `UPDATE quorums SET rev = rev + 1, due = TRUE WHERE name = $1 AND rev = $2`)
 )
 
-// AdvanceQuorums reviews the quorums that may need a change. A settled quorum is not read, and one
+// AdvanceEpochs reviews the quorums that may need a change. A settled quorum is not read, and one
 // that keeps waiting costs no transaction.
-func (s *Service) AdvanceQuorums(ctx context.Context, now time.Time, fill store.LinkFiller) error {
+func (s *Service) AdvanceEpochs(ctx context.Context, now time.Time, fill store.LinkFiller) error {
 	var due []string
 	err := s.Read(ctx, "finding quorums to review", func(r *db.ReadTx) (err error) {
 		due, err = findStrings(r, dueQuery)

@@ -212,9 +212,9 @@ func (s *Service) saveLostChanges(t *store.Tx, changes []api.AuditEntry) error {
 	return nil
 }
 
-// ResumeFromRecovery ends recovery mode and starts a new epoch, in which the checkpoints of the
+// SaveResumption ends recovery mode and starts a new epoch, in which the checkpoints of the
 // lost changes no longer count as evidence.
-func (s *Service) ResumeFromRecovery(ctx context.Context, now time.Time, by api.Caller) error {
+func (s *Service) SaveResumption(ctx context.Context, now time.Time, by api.Caller) error {
 	return s.Write(ctx, "resuming from recovery mode", now, by, func(t *store.Tx) error {
 		st, err := s.findState(t)
 		if err != nil || !st.Active {

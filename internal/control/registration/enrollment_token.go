@@ -77,9 +77,9 @@ func (s *Service) EnrollmentTokens(ctx context.Context, now time.Time, f api.Enr
 	})
 }
 
-// IssueEnrollmentToken creates an enrollment token and returns its secret, which is not
+// CreateEnrollmentToken creates an enrollment token and returns its secret, which is not
 // stored. If the token names a node, that node must be live.
-func (s *Service) IssueEnrollmentToken(ctx context.Context, now time.Time, by api.Caller, n api.IssueEnrollmentTokenRequest) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
+func (s *Service) CreateEnrollmentToken(ctx context.Context, now time.Time, by api.Caller, n api.IssueEnrollmentTokenRequest) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
 	ttl := time.Duration(n.ExpiresIn) * time.Second
 	switch {
 	case n.ExpiresIn == 0:
@@ -177,9 +177,9 @@ func (s *Service) RevokeEnrollmentToken(ctx context.Context, now time.Time, by a
 	})
 }
 
-// Enroll enrolls a machine with a token and returns its agent key. It creates no boot
+// RedeemToken enrolls a machine with a token and returns its agent key. It creates no boot
 // record.
-func (s *Service) Enroll(ctx context.Context, now time.Time, by api.Caller, q api.EnrollRequest) (reply api.EnrollReply, err error) {
+func (s *Service) RedeemToken(ctx context.Context, now time.Time, by api.Caller, q api.EnrollRequest) (reply api.EnrollReply, err error) {
 	secret, err := checkEnrollRequest(q)
 	if err != nil {
 		return reply, err

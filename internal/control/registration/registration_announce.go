@@ -24,10 +24,10 @@ const (
 	conflictAuditInterval = time.Hour
 )
 
-// Announce processes a machine's announcement from the boot bus. If its hardware
+// SaveAnnouncement processes a machine's announcement from the boot bus. If its hardware
 // identifiers conflict with a registered machine's, the announcement is rejected and
 // the conflict is recorded on the existing registration.
-func (s *Service) Announce(ctx context.Context, now time.Time, by api.Caller, a api.Announcement) (api.Announced, error) {
+func (s *Service) SaveAnnouncement(ctx context.Context, now time.Time, by api.Caller, a api.Announcement) (api.Announced, error) {
 	var reply api.Announced
 	uuid, info, err := parseSysinfo(a.ServerUUID, "", a.Sysinfo)
 	if err != nil {
@@ -305,8 +305,8 @@ func addConflictEntry(t *store.Tx, m *store.Machine, c api.Conflict) error {
 	return t.PutRegistration(r, m.StoredState)
 }
 
-// Survey stores the result of a read-only inspection of a machine's disks, or why it failed.
-func (s *Service) Survey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, v api.Survey) error {
+// RecordSurvey stores the result of a read-only inspection of a machine's disks, or why it failed.
+func (s *Service) RecordSurvey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, v api.Survey) error {
 	if err := store.ValidateLines("error", v.Error); err != nil {
 		return err
 	}
@@ -363,9 +363,9 @@ func saveSurveyError(t *store.Tx, m *store.Machine, next lifecycle.State, reason
 	return t.SaveMachine(m, next, seq)
 }
 
-// SessionChanged records that a machine's boot bus session ended, or that another
+// SaveSessionChange records that a machine's boot bus session ended, or that another
 // connection took or tried to take the machine's queue name.
-func (s *Service) SessionChanged(ctx context.Context, now time.Time, by api.Caller, serverUUID string, c api.SessionChange) error {
+func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.Caller, serverUUID string, c api.SessionChange) error {
 	if err := store.ValidateLines("session", c.Session, "lost", c.Lost, "mac", c.MAC, "source", c.Source, "public_key", c.PublicKey, "reason", c.Reason); err != nil {
 		return err
 	}

@@ -35,10 +35,10 @@ func parseSysinfo(serverUUID, hostname string, sysinfo []byte) (string, store.Sy
 	return uuid, store.Sysinfo{Facts: f, Redacted: redacted}, nil
 }
 
-// Register starts enrollment by claim code. It is anonymous and creates no boot record.
+// SaveRegistration starts enrollment by claim code. It is anonymous and creates no boot record.
 // While an auto-approve window is open, it approves the machine instead of issuing a
 // code.
-func (s *Service) Register(ctx context.Context, now time.Time, by api.Caller, q api.RegisterRequest) (api.RegisterReply, error) {
+func (s *Service) SaveRegistration(ctx context.Context, now time.Time, by api.Caller, q api.RegisterRequest) (api.RegisterReply, error) {
 	var reply api.RegisterReply
 	uuid, info, err := parseSysinfo(q.ServerUUID, q.Hostname, q.Sysinfo)
 	if err != nil {
@@ -231,12 +231,12 @@ func findByClaimCode(t *store.Tx, q *db.Query, code string) (uuid string, found 
 // ApproveCode approves the machine that displays the claim code. Wrong and expired
 // codes return the same error; a used code returns a conflict.
 func (s *Service) ApproveCode(ctx context.Context, now time.Time, by api.Caller, code string) (api.Registration, error) {
-	return s.ApproveMachine(ctx, now, by, "", code)
+	return s.ApproveByClaimCode(ctx, now, by, "", code)
 }
 
-// ApproveMachine approves a claim code only if it belongs to the given machine; an
+// ApproveByClaimCode approves a claim code only if it belongs to the given machine; an
 // empty UUID matches any. Another machine's code is treated as unknown.
-func (s *Service) ApproveMachine(ctx context.Context, now time.Time, by api.Caller, wantUUID, code string) (api.Registration, error) {
+func (s *Service) ApproveByClaimCode(ctx context.Context, now time.Time, by api.Caller, wantUUID, code string) (api.Registration, error) {
 	var approved api.Registration
 	plain, err := api.ParseClaimCode(code)
 	if err != nil {
@@ -312,9 +312,9 @@ func approveRegistration(t *store.Tx, m *store.Machine) error {
 	return t.SaveMachine(m, next, seq)
 }
 
-// RegisterStatus answers a machine that is polling for approval. After approval, the
+// PollRegistration answers a machine that is polling for approval. After approval, the
 // first poll creates the agent key and returns it; the key is delivered only once.
-func (s *Service) RegisterStatus(ctx context.Context, now time.Time, by api.Caller, pollToken string) (api.RegisterStatus, error) {
+func (s *Service) PollRegistration(ctx context.Context, now time.Time, by api.Caller, pollToken string) (api.RegisterStatus, error) {
 	hash := store.HashSecret(pollToken)
 	var status api.RegisterStatus
 	due := false

@@ -10,9 +10,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Moves returns one page of placement moves. The machine filter matches either byte order
+// ListMoves returns one page of placement moves. The machine filter matches either byte order
 // of the UUID.
-func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (api.Page[api.MoveRecord], error) {
+func (s *Service) ListMoves(ctx context.Context, f api.MoveFilter) (api.Page[api.MoveRecord], error) {
 	q := moveList.Page(f.Paging)
 	q.WhereIf(f.Node != "", "v.move_id IN (SELECT move_id FROM moves WHERE from_node = $1 UNION SELECT move_id FROM moves WHERE to_node = $1)", f.Node)
 	q.WhereIf(f.ServerUUID != "", "v.move_id IN (SELECT move_id FROM moves WHERE from_machine IN ($1, $2) UNION SELECT move_id FROM moves WHERE to_machine IN ($1, $2))",

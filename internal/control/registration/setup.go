@@ -27,9 +27,9 @@ type Secrets struct {
 // publicKey. It must not retain the secrets, and may be called more than once.
 type Sealer func(r api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error)
 
-// TakeBundle returns the encrypted credential bundle of an approved setup. A bundle can
+// IssueBundle returns the encrypted credential bundle of an approved setup. A bundle can
 // be fetched only once.
-func (s *Service) TakeBundle(ctx context.Context, now time.Time, by api.Caller, serverUUID string, q api.TakeRequest, seal Sealer) (api.TakenBundle, error) {
+func (s *Service) IssueBundle(ctx context.Context, now time.Time, by api.Caller, serverUUID string, q api.TakeRequest, seal Sealer) (api.TakenBundle, error) {
 	var taken api.TakenBundle
 	err := s.Write(ctx, "fetching a setup bundle", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(serverUUID)
@@ -197,9 +197,9 @@ func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e a
 	return t.SaveMachine(m, next, seq)
 }
 
-// SetupFailed ends a failed setup. The registration returns to awaiting_setup and its
+// SaveSetupFailure ends a failed setup. The registration returns to awaiting_setup and its
 // keys are revoked.
-func (s *Service) SetupFailed(ctx context.Context, now time.Time, by api.Caller, serverUUID string, o api.SetupOutcome) error {
+func (s *Service) SaveSetupFailure(ctx context.Context, now time.Time, by api.Caller, serverUUID string, o api.SetupOutcome) error {
 	reason := setup.CutReason(inventory.RedactLine(o.Reason))
 	if reason == "" {
 		reason = "the setup failed and gave no reason"

@@ -138,10 +138,10 @@ type Approval struct {
 	UserData       string // see api.SetupRequest
 }
 
-// ApproveSetup approves a setup. It is the only transition into setting_up. It
+// SaveApproval approves a setup. It is the only transition into setting_up. It
 // generates only IDs; secrets are generated when the booter fetches the credential
 // bundle.
-func (s *Service) ApproveSetup(ctx context.Context, now time.Time, by api.Caller, serverUUID string, a Approval) (api.SetupGrant, error) {
+func (s *Service) SaveApproval(ctx context.Context, now time.Time, by api.Caller, serverUUID string, a Approval) (api.SetupGrant, error) {
 	var grant api.SetupGrant
 	err := s.Write(ctx, "approving a setup", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(serverUUID)

@@ -20,9 +20,9 @@ SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND 
 	linesAfterQuery  = db.Define("install-lines/after", `SELECT n, at, step, percent, line FROM install_lines WHERE operation_id = $1 AND n > $2 ORDER BY n`)
 )
 
-// SetupProgress appends progress lines to a running setup's log. They are not audited
+// SaveSetupProgress appends progress lines to a running setup's log. They are not audited
 // and do not advance the change feed.
-func (s *Service) SetupProgress(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.SetupProgress) error {
+func (s *Service) SaveSetupProgress(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.SetupProgress) error {
 	return s.Write(ctx, "saving setup progress", now, by, func(t *store.Tx) error {
 		r, err := store.FindRegistrationEitherOrder(t, serverUUID)
 		if err != nil {
@@ -38,8 +38,8 @@ func (s *Service) SetupProgress(ctx context.Context, now time.Time, by api.Calle
 	})
 }
 
-// InstallLog returns an install log with its lines after q.After.
-func (s *Service) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
+// LoadInstallLog returns an install log with its lines after q.After.
+func (s *Service) LoadInstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
 	var l api.InstallLog
 	err := s.Snapshot(ctx, "reading an install log", func(r *db.ReadTx) error {
 		query, args := newestLogQuery, []any{q.ServerUUID}

@@ -188,9 +188,9 @@ func (s *Store) loadKeyring(ctx context.Context) (masterKeyRow, error) {
 	return row, err
 }
 
-// RefreshKeys follows a rotation of the master key. If a key is proposed that this process
+// RefreshKeyring follows a rotation of the master key. If a key is proposed that this process
 // lacks, it records the name replica, which stops the rotation.
-func (s *Store) RefreshKeys(ctx context.Context, now time.Time, replica string) error {
+func (s *Store) RefreshKeyring(ctx context.Context, now time.Time, replica string) error {
 	row, err := s.loadKeyring(ctx)
 	if err != nil || row.next == "" || s.Vault.find(row.next) != nil {
 		return err

@@ -96,9 +96,9 @@ func (s *LastSeenBuffer) takeTimes() (keys, machines map[string]time.Time) {
 	return keys, machines
 }
 
-// Heartbeat records in memory that a machine is alive. A periodic flush writes it to
+// RecordHeartbeat records in memory that a machine is alive. A periodic flush writes it to
 // the database.
-func (s *Store) Heartbeat(now time.Time, serverUUID string) {
+func (s *Store) RecordHeartbeat(now time.Time, serverUUID string) {
 	s.Seen.recordTime(&s.Seen.machines, serverUUID, now)
 }
 
@@ -144,7 +144,7 @@ func (s *Store) FlushLastSeen(ctx context.Context, now time.Time) error {
 			s.Seen.RecordKeyUse(id, at)
 		}
 		for id, at := range machines {
-			s.Heartbeat(at, id)
+			s.RecordHeartbeat(at, id)
 		}
 		for name, p := range booters {
 			s.Seen.RecordBooter(name, p.Seq, p.At)

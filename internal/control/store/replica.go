@@ -47,9 +47,9 @@ func (s *Store) writeBookkeeping(ctx context.Context, name string, q *db.Query, 
 	})
 }
 
-// Replicas returns every stored replica with its status at now, which is by the database
+// ListReplicas returns every stored replica with its status at now, which is by the database
 // server's clock.
-func (s *Store) Replicas(ctx context.Context, now time.Time) (all []api.Replica, err error) {
+func (s *Store) ListReplicas(ctx context.Context, now time.Time) (all []api.Replica, err error) {
 	err = s.Read(ctx, "listing replicas", func(tx *db.ReadTx) (err error) {
 		all, err = findReplicas(tx, now)
 		return err

@@ -95,9 +95,9 @@ func (s *Service) Webhook(ctx context.Context, name string) (api.Webhook, error)
 	return w.Webhook, err
 }
 
-// AddWebhook stores a webhook with a new signing key. The caller must have validated r and
+// SaveWebhook stores a webhook with a new signing key. The caller must have validated r and
 // its URL.
-func (s *Service) AddWebhook(ctx context.Context, now time.Time, by api.Caller, r api.AddWebhookRequest) (api.CreatedWebhook, error) {
+func (s *Service) SaveWebhook(ctx context.Context, now time.Time, by api.Caller, r api.AddWebhookRequest) (api.CreatedWebhook, error) {
 	key, err := s.RandomBytes(32)
 	if err != nil {
 		return api.CreatedWebhook{}, err

@@ -209,7 +209,7 @@ func (p *controlPlane) runPlanner() {
 	}
 	p.w.load.Plans++
 	p.auditPending = true
-	p.w.must(p.c.Plan(p.w.ctx))
+	p.w.must(p.c.RunPlanner(p.w.ctx))
 	report, _ := p.c.LastPlan()
 	if p.w.explain {
 		p.logPlan(report)

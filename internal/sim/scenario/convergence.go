@@ -31,7 +31,7 @@ func (w *simulation) checkConverged() {
 	}
 	nodes, err := api.All(w.ctx, w.plane.as(operator).Nodes, api.NodeFilter{})
 	w.must(err)
-	_, target, err := w.plane.anchor.Target(w.ctx)
+	_, target, err := w.plane.anchor.LoadTarget(w.ctx)
 	w.must(err)
 	slices.SortFunc(nodes, func(a, b api.Node) int { return strings.Compare(a.Hostname, b.Hostname) })
 	w.finalCounts = map[string]int{}

@@ -181,7 +181,7 @@ const (
 // abandons reboots that the budget can never allow, and releases data that was left behind.
 func (w *simulation) repairRollouts() {
 	for i := 0; i < maxRepairs && len(w.failures) == 0 && w.plane.c != nil; i++ {
-		_, target, err := w.plane.anchor.Target(w.ctx)
+		_, target, err := w.plane.anchor.LoadTarget(w.ctx)
 		if w.must(err); target == nil {
 			return
 		}
