@@ -3,6 +3,7 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,7 +28,6 @@ Nodes that are decommissioned or expunged, or whose registration is not approved
 are left out. Every value is marked as unsafe, so Ansible never runs it as a template.`,
 		Example: `  printf '#!/bin/sh\nexec muster ansible-inventory "$@"\n' > inventory && chmod +x inventory
   ansible -i inventory label_rack_a1 -m ping`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if list && host != "" {
 				return usagef("--list and --host cannot be used together")
@@ -104,7 +104,7 @@ func newAnsibleInventory(nodes []api.NodeEndpoint) (*ansibleInventory, error) {
 		vars := ansibleVars{Address: unsafeText(n.Address), NodeID: unsafeText(n.ID), Hostname: unsafeText(n.Hostname), Serial: unsafeText(n.Serial),
 			State: unsafeText(n.State), Policy: unsafeText(n.Policy), Connected: n.Connected, Labels: map[string]unsafeText{}, Modules: []unsafeText{}}
 		sources := []string{ansibleAllNodes, "state " + string(n.State), "policy " + string(n.Policy)}
-		for _, key := range sortedKeys(n.Labels) {
+		for _, key := range slices.Sorted(maps.Keys(n.Labels)) {
 			vars.Labels[key] = unsafeText(n.Labels[key])
 			sources = append(sources, "label "+key+"="+n.Labels[key])
 		}

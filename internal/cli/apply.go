@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/cli/manifest"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) applyCmd() *cobra.Command {
@@ -50,7 +52,8 @@ until every module in the files is rolled out. To write the current state as fil
 		Example: `  muster apply -f fleet/ --dry-run
   muster apply -f fleet/ --prune --yes --wait
   muster apply -f web.yaml -f db.yaml`,
-		Args: exactArgs(),
+		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
+		Args:        exactArgs(),
 		RunE: func(c *cobra.Command, args []string) error {
 			set, err := a.readManifests(paths)
 			if err != nil {
@@ -220,7 +223,7 @@ func previewApply(ctx context.Context, f fleet, set *manifest.Set, dryRun api.Ap
 				}
 			}
 		}
-		w.Nodes = sortedKeys(w.Labels)
+		w.Nodes = slices.Sorted(maps.Keys(w.Labels))
 	}
 	if !w.IsZero() {
 		change.whatIf = w

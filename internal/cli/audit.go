@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,11 +17,12 @@ import (
 )
 
 func (a *app) auditCmd() *cobra.Command {
-	return groupCmd("audit", "View, verify and export the audit log",
+	c := groupCmd("audit", "View, verify and export the audit log",
 		`Every change writes an audit entry in the same transaction, and refused requests
 are recorded too. Each entry contains the hash of the previous one, and musterd
 signs checkpoints of that chain, so modified or removed entries can be detected.`,
 		a.auditLs(), a.auditVerify(), a.auditExport(), a.auditCheckpoint())
+	return a.complete(c, completeSubjects, "--subject")
 }
 
 func (a *app) auditLs() *cobra.Command {
@@ -39,7 +41,6 @@ archived ones. A subject, actor or kind that does not exist is an error.`,
   muster audit ls --kind node.quiesce --actor ada
   muster audit ls --kind request.refused
   muster audit ls --follow`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if filter.NewestFirst = !c.Flags().Changed("after"); !filter.NewestFirst {
 				filter.After = api.AfterSeq(after).After
@@ -138,4 +139,24 @@ func (a *app) printAuditEntry(ctx context.Context, f api.Fleet, e api.AuditEntry
 	_, err := fmt.Fprintf(a.stdout, "%d  %s  %s  %s  %s  %s\n", e.Seq, e.At.UTC().Format(time.DateTime),
 		a.formatActor(ctx, f, e.Actor), a.colorize(bold, sanitize(e.Action)), a.formatSubject(ctx, f, e.Subject), formatAuditDetail(e))
 	return err
+}
+
+// completeSubjects completes the subjects of audit entries and events.
+func completeSubjects(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	var all []string
+	for _, x := range []struct {
+		kind string
+		list completer
+	}{{"node/", completeNodes}, {"registration/", completeMachines}, {"boot-record/", completeNICs}, {"disk/", completeDisks}, {"placement/", completePlacements}, {"module/", completeModules}} {
+		words, err := x.list(ctx, f, now)
+		if err != nil {
+			return nil, err
+		}
+		for _, w := range words {
+			if name, _, _ := strings.Cut(w, "\t"); x.kind == "module/" || x.kind == "boot-record/" || len(name) == 36 {
+				all = append(all, x.kind+w)
+			}
+		}
+	}
+	return all, nil
 }

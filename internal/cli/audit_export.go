@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/proto/checkpoint"
 )
@@ -27,7 +28,7 @@ Consecutive exports made with --after can be concatenated into one file. An expo
 filtered by --subject has no checkpoint.`,
 		Example: `  muster audit export > audit.jsonl
   muster audit export --after 1200 --file new.jsonl`,
-		Args: exactArgs(),
+		Annotations: trait.Set(trait.ReadOnly),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) (err error) {
 			w := a.stdout
 			if out != "" && out != "-" {

@@ -29,7 +29,6 @@ Keep checkpoints and the public key where the administrators of muster cannot ch
 them. With those, "muster audit verify" detects a truncated or rewritten log.`,
 		Example: `  muster audit checkpoint > checkpoint-2026-11.txt
   muster audit checkpoint --public-key > audit.pub`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			signed, err := f.AuditCheckpoint(c.Context())
 			if err != nil {
@@ -73,7 +72,6 @@ and cannot be verified.`,
   muster audit verify --checkpoint checkpoint-2026-11.txt
   muster audit verify --file audit.jsonl --public-key audit.pub --checkpoint checkpoint-2026-11.txt
   cat audit.jsonl new.jsonl | muster audit verify --file - --public-key audit.pub`,
-		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
 			case file == "" && (known.Head != "" || known.After != 0):

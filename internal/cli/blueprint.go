@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -24,6 +26,7 @@ replace it. If several control planes plan at once, one wins and the others plan
 again from its result.
 
 BLUEPRINT is a number, an ID, an ID prefix or the word "target".`)
+	a.complete(c, completeBlueprints, "BLUEPRINT", "FROM", "TO")
 	return addHelpSections(c,
 		newHelpSection("Inspection", a.blueprintLs(), a.blueprintShow(), a.blueprintDiff(), a.blueprintTarget()),
 		newHelpSection("Planning", a.blueprintEnable(), a.blueprintDisable(), a.blueprintSet(), a.blueprintPrune()))
@@ -37,7 +40,6 @@ func (a *app) blueprintLs() *cobra.Command {
 		Short: "List current and past target blueprints, newest first",
 		Example: `  muster blueprint ls
   muster blueprint ls --before 41   # blueprints older than number 41`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			filter := api.BlueprintFilter{Paging: api.Paging{Limit: limit}}
 			if before != 0 {
@@ -79,9 +81,8 @@ func (a *app) blueprintShow() *cobra.Command {
 		Short: "Show a blueprint's nodes, placements and changes (default: the target)",
 		Example: `  muster blueprint show
   muster blueprint show 41 -o json`,
-		Args: optionalArgs("BLUEPRINT"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			ref, err := findBlueprint(c.Context(), f, firstNonEmpty(append(args, "target")...))
+			ref, err := findBlueprint(c.Context(), f, cmp.Or(append(args, "target")...))
 			if err != nil {
 				return err
 			}
@@ -146,7 +147,6 @@ its parent. With no arguments, compares the target with its parent.`,
 		Example: `  muster blueprint diff
   muster blueprint diff 41
   muster blueprint diff 38 target`,
-		Args: optionalArgs("FROM", "TO"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			from, to := "", "target"
 			switch len(args) {
@@ -185,7 +185,6 @@ func (a *app) blueprintTarget() *cobra.Command {
 		Use:     "target",
 		Short:   "Show the target blueprint and whether planning is enabled",
 		Example: `  muster blueprint target`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			t, err := f.Target(c.Context())
 			if err != nil {
@@ -229,7 +228,7 @@ since or are out of service are not changed, and deleted data is not restored.`,
 		Example: `  muster blueprint disable --reason "web version 4 returns HTTP 500"
   muster blueprint diff target 38
   muster blueprint set 38 --reason "web version 4 returns HTTP 500"`,
-		Args: exactArgs("BLUEPRINT"),
+		Annotations: trait.Set(trait.Destructive | trait.ImpactChecked | trait.Disruptive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			ref, err := findBlueprint(c.Context(), f, args[0])
 			if err != nil {
@@ -263,7 +262,6 @@ func (a *app) blueprintEnable() *cobra.Command {
 		Short:   "Resume planning",
 		Long:    `Resume planning from the current target toward the desired module versions.`,
 		Example: `  muster blueprint enable`,
-		Args:    exactArgs(),
 		RunE:    a.runSetPlanning(&api.PlanningChange{Planning: true}),
 	}
 }
@@ -277,7 +275,6 @@ func (a *app) blueprintDisable() *cobra.Command {
 target, and only "muster blueprint set" can replace it. Placements on a node that
 fails are not replaced while planning is paused.`,
 		Example: `  muster blueprint disable --reason "replacing the switch in rack 7"`,
-		Args:    exactArgs(),
 		RunE:    a.runSetPlanning(change),
 	}
 	requireReason(c, &change.Reason)
@@ -303,7 +300,7 @@ func (a *app) blueprintPrune() *cobra.Command {
 1,000 of the target's ancestors.`,
 		Example: `  muster blueprint prune              # keep the target and 100 ancestors
   muster blueprint prune --keep 10`,
-		Args: exactArgs(),
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			change := pendingChange{action: "delete all blueprints except the target and " + api.Count(p.Keep, "ancestor")}
 			change.request = func(ctx context.Context) error { return errorOf(f.PruneBlueprints(ctx, p)) }
@@ -321,4 +318,13 @@ func (a *app) blueprintPrune() *cobra.Command {
 	}
 	numberVar(c.Flags(), &p.Keep, "keep", 100, 0, maxSeq, "number of the target's ancestors to keep")
 	return c
+}
+
+func completeBlueprints(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	recent, err := f.Blueprints(ctx, api.BlueprintFilter{Paging: api.Paging{Limit: 50}})
+	words := []string{"target\tthe blueprint being applied"}
+	for _, b := range recent.Items {
+		words = append(words, strconv.FormatInt(b.Number, 10)+"\t"+sanitize(b.Reason))
+	}
+	return words, err
 }

@@ -9,10 +9,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) booterCmd() *cobra.Command {
-	return groupCmd("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", a.booterLs(), a.booterRm())
+	return a.complete(groupCmd("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", a.booterLs(), a.booterRm()), completeBooters, "BOOTER")
 }
 
 // printBooterFindings prints the other DHCP servers and the boot loops that a booter
@@ -47,7 +48,6 @@ func (a *app) booterLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List booters",
 		Example: `  muster booter ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			bs, err := f.Booters(c.Context())
 			if err != nil {
@@ -99,7 +99,7 @@ keys are not revoked; use "muster key revoke" if it was lost or stolen.
 Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
 		Example: `  muster booter ls
   muster booter rm rack1`,
-		Args: exactArgs("BOOTER"),
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveBooter(ctx, args[0]) }
 			if err := a.confirmAndRemove(c, "remove booter "+args[0], remove); err != nil {
@@ -110,4 +110,9 @@ Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
 			})
 		}),
 	}
+}
+
+func completeBooters(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := f.Booters(ctx)
+	return candidates(all, func(b api.BooterStatus) (string, string) { return b.Booter, b.Address }), err
 }

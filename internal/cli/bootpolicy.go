@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -34,7 +35,6 @@ func (a *app) policyShow() *cobra.Command {
 		Short: "Show the boot policy",
 		Example: `  muster policy show
   muster policy show --output json > policy.json`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			p, err := f.BootPolicy(c.Context())
 			if err != nil {
@@ -165,7 +165,6 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
   muster policy set --node-config datacenter_name=east-1 --node-config ntp_hosts=10.77.0.1
   muster policy set --quirk name=plain-offer,mac=00:25:90,client=pxe,drop-option=60,drop-option=43
   muster policy set --file policy.yaml`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			p, err := o.buildPolicy(a, c, f)
 			if err != nil {
@@ -194,7 +193,9 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 	choiceVar(c, &o.adoptDisks, "adopt-disks", "", "how new disks are adopted (auto adopts empty disks that are new to a node)", api.DiskAdoptions...)
 	f.StringVar(&o.file, "file", "", "JSON or YAML file with the whole policy, or - for standard input")
 	allowEmpty(c, "enrollment-image", "rescue-image")
-	return c
+	a.complete(c, completeNetworks, "--rm-network")
+	a.complete(c, completeQuirks, "--rm-quirk")
+	return a.complete(c, completeSSHKeys, "--rm-ssh-key")
 }
 
 // buildPolicy returns the policy from --file, or the current policy with the flags
@@ -465,4 +466,14 @@ func (a *app) readSSHKeys(path string) ([]string, error) {
 		return nil, usagef("--ssh-key: %s contains no key", path)
 	}
 	return keys, nil
+}
+
+func completeNetworks(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	p, err := f.BootPolicy(ctx)
+	return candidates(p.Networks, func(n api.AdminNetwork) (string, string) { return n.Name, n.Prefix }), err
+}
+
+func completeSSHKeys(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	p, err := f.BootPolicy(ctx)
+	return candidates(p.SSHKeys, api.DescribeSSHKey), err
 }

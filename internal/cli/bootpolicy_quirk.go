@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"reflect"
 	"slices"
 
@@ -56,4 +57,9 @@ func (o *quirkFlags) preview(p *api.BootPolicy) error {
 		return err
 	}
 	return boot.CheckQuirks(p.Quirks)
+}
+
+func completeQuirks(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	p, err := f.BootPolicy(ctx)
+	return candidates(p.Quirks, func(q api.FirmwareQuirk) (string, string) { return q.Name, q.Description }), err
 }

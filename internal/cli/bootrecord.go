@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -30,16 +32,17 @@ record instead; you can reactivate it later.
 Commands that change a record accept --selector instead of NIC. It matches a
 record's state, mode, network or image, or the host, vendor, model, serial or labels
 of its machine.`)
+	a.completeWith(c, files(), "--pcap")
 	return addHelpSections(c,
 		newHelpSection("Inspection", a.bootLs(), a.bootShow(), a.bootNetworks(), a.bootLimits()),
 		newHelpSection("Troubleshooting", a.bootExplain(), a.bootReplay()),
 		newHelpSection("Change", a.withSelector(a.bootSet(), "NIC", bootRecordTargets, "address", "hostname", "uuid"),
 			a.bootTransitionCmd("enroll", "Reserve an address and serve the enrollment image",
-				"enrolling", `  muster boot enroll 52:54:00:77:00:01`),
+				"enrolling", `  muster boot enroll 52:54:00:77:00:01`, 0),
 			a.bootTransitionCmd("decommission", "Stop serving a NIC, except in rescue mode",
-				"decommissioned", `  muster boot decommission 52:54:00:77:00:01`),
+				"decommissioned", `  muster boot decommission 52:54:00:77:00:01`, trait.Destructive|trait.Disruptive|trait.Removal),
 			a.bootTransitionCmd("reactivate", "Return a decommissioned record to its node, or else to the discovered state",
-				"reactivated", `  muster boot reactivate 52:54:00:77:00:01`)))
+				"reactivated", `  muster boot reactivate 52:54:00:77:00:01`, 0)))
 }
 
 func (a *app) bootLs() *cobra.Command {
@@ -49,7 +52,6 @@ func (a *app) bootLs() *cobra.Command {
 		Short: "List boot records",
 		Example: `  muster boot ls
   muster boot ls --state discovered`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			rs, err := api.All(c.Context(), f.BootRecords, api.BootFilter{State: state})
 			if err != nil {
@@ -62,13 +64,13 @@ func (a *app) bootLs() *cobra.Command {
 				}
 				uuids := make([]string, len(rs))
 				for i, r := range rs {
-					uuids[i] = firstNonEmpty(r.ServerUUID, r.SeenUUID)
+					uuids[i] = cmp.Or(r.ServerUUID, r.SeenUUID)
 				}
 				short := uuidShortener(uuids)
 				rows := make([][]string, len(rs))
 				for i, r := range rs {
 					rows[i] = []string{r.MAC, a.formatBootState(r.State), a.formatBootMode(r), orDash(r.Address),
-						orDash(short(firstNonEmpty(r.ServerUUID, r.SeenUUID))), orDash(r.ServiceTag), imageName(r.AssignedImage), a.relativeTime(r.LastSeen), sanitize(r.Note),
+						orDash(short(cmp.Or(r.ServerUUID, r.SeenUUID))), orDash(r.ServiceTag), imageName(r.AssignedImage), a.relativeTime(r.LastSeen), sanitize(r.Note),
 						orDash(r.Network), orDash(strings.Join(r.KernelArgs, " "))}
 				}
 				a.printWideTable(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE", "NETWORK", "KERNEL ARGS"}, 2, rows)
@@ -100,7 +102,6 @@ func (a *app) bootShow() *cobra.Command {
 		Example: `  muster boot show 52:54:00:77:00:01
   muster boot show 10.77.0.101
   muster boot show web1`,
-		Args: exactArgs("NIC"),
 		RunE: withResolved(a, findNIC, func(c *cobra.Command, f fleet, mac string) error {
 			r, err := f.BootRecord(c.Context(), mac)
 			if err != nil {
@@ -121,11 +122,11 @@ func (a *app) printBootRecord(w io.Writer, r api.BootRecord) {
 		"state", a.formatBootState(r.State),
 		"mode", a.formatBootMode(r),
 		"network", sanitize(r.Network),
-		"address", firstNonEmpty(sanitize(net.Address), sanitize(r.Address)),
+		"address", cmp.Or(sanitize(net.Address), sanitize(r.Address)),
 		"gateway", sanitize(net.Gateway),
 		"resolvers", sanitize(strings.Join(net.Resolvers, ", ")),
 		"hostname", sanitize(net.Hostname),
-		"machine", firstNonEmpty(r.ServerUUID, sanitize(r.SeenUUID)),
+		"machine", cmp.Or(r.ServerUUID, sanitize(r.SeenUUID)),
 		"assigned uuid", r.AssignedUUID,
 		"serial", sanitize(r.ServiceTag),
 		"image", strings.TrimPrefix(imageName(r.AssignedImage), "-"),
@@ -168,7 +169,6 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
   muster boot set 52:54:00:77:00:01 --image debian-12-3
   muster boot set 52:54:00:77:00:01 --kernel-arg console=ttyS0 --kernel-arg quiet
   muster boot set 52:54:00:77:00:01 --address 10.77.0.140/24 --gateway 10.77.0.1`,
-		Args: exactArgs("NIC"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			forOneNIC := slices.ContainsFunc([]string{"address", "gateway", "resolver", "hostname", "uuid"}, c.Flags().Changed)
 			mac, err := resolveNIC(c.Context(), f, args[0], !forOneNIC)
@@ -205,7 +205,7 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 	f.StringVar(&o.hostname, "hostname", "", `hostname, as a single DNS label; "" clears it`)
 	f.StringVar(&o.uuid, "uuid", "", `UUID that the machine must report as its own; "" clears it`)
 	allowEmpty(c, "image", "gateway", "resolver", "hostname", "uuid")
-	return c
+	return a.complete(c, completeAnyNIC, "NIC")
 }
 
 func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootChange, error) {
@@ -260,13 +260,13 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 	return b, nil
 }
 
-func (a *app) bootTransitionCmd(verb, shortHelp, done, example string) *cobra.Command {
+func (a *app) bootTransitionCmd(verb, shortHelp, done, example string, traits trait.Traits) *cobra.Command {
 	e := eventForVerb(lifecycle.BootRecords, verb)
 	c := &cobra.Command{
-		Use:     verb + " NIC",
-		Short:   shortHelp,
-		Example: example,
-		Args:    exactArgs("NIC"),
+		Use:         verb + " NIC",
+		Short:       shortHelp,
+		Example:     example,
+		Annotations: trait.Set(traits),
 		RunE: withResolved(a, findNIC, func(c *cobra.Command, f fleet, mac string) error {
 			change := pendingChange{action: verb + " boot record " + mac}
 			change.request = func(ctx context.Context) error { return errorOf(f.TransitionBootRecord(ctx, mac, e)) }
@@ -296,4 +296,9 @@ func (a *app) bootTransitionCmd(verb, shortHelp, done, example string) *cobra.Co
 		}),
 	}
 	return a.withSelector(c, "NIC", bootRecordTargets)
+}
+
+// completeAnyNIC completes boot records in any state.
+func completeAnyNIC(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	return completeNICs(ctx, f, completionRequest{})
 }

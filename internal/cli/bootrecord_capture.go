@@ -60,7 +60,7 @@ func (a *app) readCapture(ctx context.Context, o explainFlags) (explain.Wire, er
 	}
 	file, err := capture.Read(in)
 	if err != nil {
-		return explain.Wire{}, &hintError{err: err, hint: "create a capture with tcpdump -w FILE, or save one from Wireshark as pcap or pcapng"}
+		return explain.Wire{}, withHint(err, "create a capture with tcpdump -w FILE, or save one from Wireshark as pcap or pcapng")
 	}
 	if o.offline {
 		none := explain.Site{Now: a.now(), Policy: api.DefaultBootPolicy(), Servers: captureServers(file)}

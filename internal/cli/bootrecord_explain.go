@@ -98,7 +98,7 @@ of "policy set". No packets are sent and nothing is changed.`,
 	}
 	o.addFlags(c)
 	o.quirks.addFlags(c)
-	return c
+	return a.complete(c, completeQuirks, "--rm-quirk")
 }
 
 func (o *explainFlags) addFlags(c *cobra.Command) {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -108,7 +109,7 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 		}
 	}
 	if m := x.Machine; m != nil {
-		line := firstNonEmpty(m.Hostname, m.Serial, m.ServerUUID) + ", " + string(m.State) + ", last seen " + a.relativeTime(&m.LastSeen)
+		line := cmp.Or(m.Hostname, m.Serial, m.ServerUUID) + ", " + string(m.State) + ", last seen " + a.relativeTime(&m.LastSeen)
 		add("machine", line)
 	}
 	for _, b := range x.Booters {

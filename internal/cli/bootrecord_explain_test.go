@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -225,7 +226,7 @@ func TestExplainDocs(t *testing.T) {
 		}
 	}
 	if len(verdicts) < 14 {
-		t.Errorf("only %d kinds of failure: %v", len(verdicts), sortedKeys(verdicts))
+		t.Errorf("only %d kinds of failure: %v", len(verdicts), slices.Sorted(maps.Keys(verdicts)))
 	}
 	compareGolden(t, path, b.String())
 }

@@ -5,19 +5,21 @@ import (
 	"io"
 
 	"github.com/spf13/cobra"
+
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) bootNetworks() *cobra.Command {
 	return &cobra.Command{
-		Use:     "networks",
-		Short:   "Show address usage for each admin network",
-		Example: `  muster boot networks`,
+		Use:         "networks",
+		Short:       "Show address usage for each admin network",
+		Example:     `  muster boot networks`,
+		Annotations: trait.Set(trait.Watchable),
 		Long: `Show the total, used and free addresses of each admin network.
 
 Unannounced addresses were reserved by the boot policy for NICs whose machines have not
 identified themselves. They expire after 30 minutes of inactivity. They cannot fill a
 network: one eighth of it, up to 64 addresses, is kept for "muster boot enroll".`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ns, err := f.NetworkUsage(c.Context())
 			if err != nil {
@@ -49,7 +51,6 @@ func (a *app) bootLimits() *cobra.Command {
 		Use:     "limits",
 		Short:   "Show the quotas on unapproved records and their usage",
 		Example: `  muster boot limits`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ls, err := f.DiscoveryQuotas(c.Context())
 			if err != nil {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -27,7 +28,6 @@ func (a *app) budgetShow() *cobra.Command {
 		Long: `Show the disruption budget, the nodes that count against it, and each module's
 available placements next to its minimum.`,
 		Example: `  muster budget show`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			s, err := f.Budget(c.Context())
 			if err != nil {
@@ -41,8 +41,8 @@ available placements next to its minimum.`,
 // budgetFields returns the settings of b as arguments for printFields.
 func budgetFields(b api.Budget) []string {
 	return []string{
-		"max unavailable", firstNonEmpty(sanitize(string(b.MaxUnavailable)), "no limit"),
-		"domain", firstNonEmpty(sanitize(b.Domain), "none"),
+		"max unavailable", cmp.Or(sanitize(string(b.MaxUnavailable)), "no limit"),
+		"domain", cmp.Or(sanitize(b.Domain), "none"),
 		"min healthy", (time.Duration(b.MinHealthySeconds) * time.Second).String(),
 	}
 }
@@ -90,7 +90,6 @@ nodes must have the same value of that label, so muster works on one rack at a t
   muster budget set --max-unavailable 25% --domain rack
   muster budget set --domain ""   # any nodes together
   muster budget set --min-healthy 1m`,
-		Args: exactArgs(),
 		PreRunE: func(c *cobra.Command, _ []string) error {
 			if maxUnavailable != "" {
 				change.MaxUnavailable = new(module.Amount(maxUnavailable))

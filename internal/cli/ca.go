@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) caCmd() *cobra.Command {
@@ -22,7 +23,6 @@ func (a *app) caShow() *cobra.Command {
 		Use:     "show",
 		Short:   "Show the CA, and what still needs an old one",
 		Example: `  muster ca show`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			return a.printCAStatus(f.CAStatus(c.Context()))
 		}),
@@ -36,7 +36,6 @@ func (a *app) caRotate() *cobra.Command {
 		Long: `Add a new CA. Connected agents and booters learn it within about a minute, and nodes
 get new certificates. The old CA stays valid until "muster ca retire".`,
 		Example: `  muster ca rotate`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			return a.printCAStatus(f.RotateCA(c.Context()))
 		}),
@@ -54,8 +53,8 @@ programs, such as curl and Prometheus, must trust the new CA.
 This is refused while nodes, booters or enrollment tokens need the old CA. With
 --force, the tokens stop working, and agents and booters recover when they
 reconnect.`,
-		Example: `  muster ca retire`,
-		Args:    exactArgs(),
+		Example:     `  muster ca retire`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			request := func(ctx context.Context) error { return errorOf(f.RetireCA(ctx, r)) }
 			if err := validateRequest(c.Context(), request); err != nil {

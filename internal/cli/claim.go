@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) claimCmd() *cobra.Command {
@@ -24,6 +26,9 @@ A claim has a lease of 10 minutes by default and 24 hours at most. The operator 
 API key that created it must renew or release it. A claim that is not
 renewed expires, but never within one lease of a control plane restart. An operator
 can break a claim held by someone else.`)
+	a.complete(c, completeClaims, "CLAIM")
+	a.complete(c, completeHolders, "--holder")
+	a.complete(c, completeNodesAndDisks, "NODE|DISK")
 	return addHelpSections(c,
 		newHelpSection("Operator", a.claimLs(), a.claimShow(), a.claimBreak()),
 		newHelpSection("Scheduler", a.claimAdd(), a.claimRenew(), a.claimRelease(), a.claimKubernetes()))
@@ -66,7 +71,6 @@ func (a *app) claimLs() *cobra.Command {
 		Short: "List claims",
 		Example: `  muster claim ls
   muster claim ls --node 8CX2P53 --ended`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, fl fleet, _ []string) error {
 			if on != "" {
 				n, err := findNode(c.Context(), fl, on)
@@ -108,7 +112,7 @@ func (a *app) claimShow() *cobra.Command {
 		Short: "Show a workload claim, or wait for its state to change",
 		Example: `  muster claim show 019add0c-7b00-7000-8000-0000000000c1
   muster claim show 019add0c-7b00-7000-8000-0000000000c1 --until-changed -o json`,
-		Args: exactArgs("CLAIM"),
+		Annotations: trait.Set(trait.ReadOnly),
 		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
 			k, err := f.Claim(c.Context(), id, api.ClaimWait{})
 			for now := k.State; wait && err == nil && k.Live() && k.State == now && c.Context().Err() == nil; {
@@ -145,7 +149,6 @@ Exits with code 6 if the node or disk is being removed, or if another caller has
 claimed it under the same holder name.`,
 		Example: `  muster claim add 8CX2P53 --holder nomad/dc1 --reason "7 allocations" --for 5m
   muster claim add 019add0c-7b00-7000-8000-0000000000d1 --holder ceph`,
-		Args: exactArgs("NODE|DISK"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if n.Holder == "" {
 				return usagef("--holder is required: the name of the scheduler, such as kubernetes/prod")
@@ -172,7 +175,7 @@ func findNodeOrDisk(ctx context.Context, f fleet, ref string) (nodeID, diskID st
 	}
 	d, e := findDisk(ctx, f, ref)
 	if api.IsCode(e, api.CodeNotFound) {
-		return "", "", &hintError{api.Problemf(api.CodeNotFound, "no node, disk or machine matches %q", ref), "muster node ls, muster disk ls"}
+		return "", "", withHint(api.Problemf(api.CodeNotFound, "no node, disk or machine matches %q", ref), "muster node ls, muster disk ls")
 	}
 	return "", d.ID, e
 }
@@ -214,7 +217,6 @@ func (a *app) claimRenew() *cobra.Command {
 		Use:     "renew CLAIM",
 		Short:   "Renew the lease on your workload claim",
 		Example: `  muster claim renew 019add0c-7b00-7000-8000-0000000000c1 --for 1h`,
-		Args:    exactArgs("CLAIM"),
 		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
 			r.Lease = int(lease)
 			return a.claimPrinter(c.Context(), f)(f.RenewClaim(c.Context(), id, r))
@@ -230,7 +232,6 @@ func (a *app) claimRelease() *cobra.Command {
 		Use:     "release CLAIM",
 		Short:   "Release your claim",
 		Example: `  muster claim release 019add0c-7b00-7000-8000-0000000000c1`,
-		Args:    exactArgs("CLAIM"),
 		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
 			return a.claimPrinter(c.Context(), f)(f.ReleaseClaim(c.Context(), id))
 		}),
@@ -246,8 +247,8 @@ func (a *app) claimBreak() *cobra.Command {
 continue, and the holder may lose its workloads on that node or disk.
 
 Requires an admin login and a reason, which the holder can see.`,
-		Example: `  muster claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
-		Args:    exactArgs("CLAIM"),
+		Example:     `  muster claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
 			change := pendingChange{action: "break claim " + id, warning: "the claim's holder may lose its workloads"}
 			change.request = func(ctx context.Context) error { return errorOf(f.BreakClaim(ctx, id, b)) }
@@ -296,5 +297,26 @@ func checkHolder(ctx context.Context, f fleet, holder string) error {
 	if err != nil || len(page.Items) > 0 {
 		return err
 	}
-	return &hintError{api.Problemf(api.CodeNotFound, "no claim has the holder %q", holder), "muster claim ls --ended"}
+	return withHint(api.Problemf(api.CodeNotFound, "no claim has the holder %q", holder), "muster claim ls --ended")
+}
+
+func completeClaims(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: now.readOnly})
+	return candidates(all, func(c api.Claim) (string, string) {
+		return c.ID, c.Holder + " on " + api.ShortID(cmp.Or(c.DiskID, c.NodeID))
+	}), err
+}
+
+func completeHolders(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: true})
+	return candidates(all, func(c api.Claim) (string, string) { return c.Holder, "" }), err
+}
+
+func completeNodesAndDisks(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	nodes, err := completeNodes(ctx, f, now)
+	if err != nil {
+		return nil, err
+	}
+	disks, err := completeDisks(ctx, f, now)
+	return append(nodes, disks...), err
 }

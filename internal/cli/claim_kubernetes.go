@@ -41,7 +41,6 @@ The kubeconfig user must be allowed to list, watch and patch nodes, list pods, a
 create pods/eviction. Set MUSTER_KEY to an API key with scope claims.`,
 		Example: `  muster claim kubernetes --kubeconfig /etc/muster/prod.kubeconfig --holder kubernetes/prod
   muster claim kubernetes --kubeconfig ~/.kube/config --kube-context lab --holder kubernetes/lab --for 2m`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if o.file == "" || o.holder == "" {
 				return usagef("--kubeconfig and --holder are required")
@@ -54,5 +53,6 @@ create pods/eviction. Set MUSTER_KEY to an API key with scope claims.`,
 	c.Flags().StringVar(&o.holder, "holder", "", "name of this cluster in workload claims, such as kubernetes/prod (required)")
 	c.Flags().StringVar(&o.label, "node-label", "muster.internal/node", "Kubernetes node label that identifies the machine")
 	durationVar(c.Flags(), &o.lease, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration of each workload claim, at most 24h")
+	a.completeWith(c, files(), "--kubeconfig")
 	return linuxOnly(c)
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -18,26 +20,94 @@ var completionTimeout = 2 * time.Second
 
 // A completer returns the candidates for an argument or flag. Each is a word,
 // optionally followed by a tab and a description.
-type completer func(ctx context.Context, f fleet, call completionRequest) ([]string, error)
+type completer func(ctx context.Context, f fleet, now completionRequest) ([]string, error)
 
-// A completionRequest holds the command and arguments typed before the word being
-// completed.
+// A completionRequest describes the command line before the word being completed.
 type completionRequest struct {
-	command *cobra.Command
-	args    []string
+	verb     string // the name of the command, which may be a lifecycle verb
+	args     []string
+	readOnly bool // the command only displays data, and so also accepts objects that have ended
 }
 
-// flagValue returns the value typed so far for the named flag.
-func (c completionRequest) flagValue(name string) string {
-	if f := c.command.Flag(name); f != nil {
-		return f.Value.String()
+// allowedStates returns the states in which the request's verb is allowed. It returns nil if any
+// state will do.
+func (r completionRequest) allowedStates(on lifecycle.Subject) map[string]bool {
+	states := map[string]bool{}
+	for _, t := range lifecycle.Transitions(lifecycle.Operator) {
+		if t.Subject == on && t.Verb == r.verb && r.verb != "" {
+			states[t.From] = true
+		}
 	}
-	return ""
+	if len(states) == 0 {
+		return nil
+	}
+	return states
 }
 
-// registerCompletions registers completion for every argument and flag under c, keyed
-// by its placeholder in the usage line. A placeholder with a special meaning in one
-// command is listed in the table under the name of that command or its group.
+type completionKey struct {
+	command *cobra.Command
+	word    string
+}
+
+// complete makes list complete the given words in c and the commands below it, and returns c. A word
+// is a placeholder of the usage line, such as NAME, or a flag, such as --holder.
+func (a *app) complete(c *cobra.Command, list completer, words ...string) *cobra.Command {
+	return a.completeWith(c, a.fromFleet(list), words...)
+}
+
+// completeWith is like Complete, for candidates that do not come from the control plane.
+func (a *app) completeWith(c *cobra.Command, f cobra.CompletionFunc, words ...string) *cobra.Command {
+	if a.completions == nil {
+		a.completions = map[completionKey]cobra.CompletionFunc{}
+	}
+	for _, word := range words {
+		a.completions[completionKey{c, word}] = f
+	}
+	return c
+}
+
+// documentExtensions are the extensions of the files that hold modules and declarations.
+var documentExtensions = []string{"yaml", "yml", "json"}
+
+// files lets the shell complete the files with the given extensions, or else all files.
+func files(extensions ...string) cobra.CompletionFunc {
+	if len(extensions) == 0 {
+		return cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault)
+	}
+	return cobra.FixedCompletions(extensions, cobra.ShellCompDirectiveFilterFileExt)
+}
+
+// fromFleet returns a function that offers those candidates of list that start with what has been
+// typed. Errors yield no candidates, because a completion cannot display them.
+func (a *app) fromFleet(list completer) cobra.CompletionFunc {
+	return func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		ctx, cancel := context.WithTimeout(cmp.Or(c.Context(), context.Background()), completionTimeout)
+		defer cancel()
+		var words []string
+		f, err := a.connect(ctx)
+		if err == nil {
+			words, err = list(ctx, f, completionRequest{c.Name(), args, trait.Of(c)&(trait.ReadOnly|trait.Watchable) != 0})
+		}
+		return slices.DeleteFunc(words, func(w string) bool {
+			return err != nil || !strings.HasPrefix(strings.ToLower(w), strings.ToLower(prefix)) || strings.HasPrefix(w, "\t")
+		}), cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+// candidates returns one candidate for each distinct word that describe returns. The description may
+// be empty.
+func candidates[T any](all []T, describe func(T) (word, description string)) (words []string) {
+	seen := map[string]bool{}
+	for _, object := range all {
+		if word, description := describe(object); !seen[word] {
+			seen[word] = true
+			words = append(words, strings.TrimRight(sanitize(word)+"\t"+sanitize(description), "\t "))
+		}
+	}
+	return words
+}
+
+// registerCompletions gives Cobra the completion of every argument and flag under c.
 func (a *app) registerCompletions(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		a.registerCompletions(sub)
@@ -48,148 +118,42 @@ func (a *app) registerCompletions(c *cobra.Command) {
 			if given := c.Flag("selector"); given != nil && given.Changed { // --selector replaces the first argument.
 				at++
 			}
-			if repeats := c.Name() == "label"; repeats {
-				at = min(at, 1)
+			if strings.HasSuffix(c.Use, "]...") { // the last two placeholders alternate
+				at = min(at, len(accepted)-2)
 			}
 			if at >= len(accepted) {
 				return nil, cobra.ShellCompDirectiveNoFileComp
 			}
-			return a.completeWord(accepted[at], completionRequest{c, args}, prefix)
+			return a.completionOf(c, accepted[at])(c, args, prefix)
 		}
 	}
 	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
-		if f.Value.Type() != "bool" {
-			must(c.RegisterFlagCompletionFunc(f.Name, a.flagCompletion(f)))
+		if v, ok := f.Value.(interface{ choices() []string }); ok {
+			must(c.RegisterFlagCompletionFunc(f.Name, cobra.FixedCompletions(v.choices(), cobra.ShellCompDirectiveNoFileComp)))
+		} else if f.Value.Type() != "bool" {
+			must(c.RegisterFlagCompletionFunc(f.Name, a.completionOf(c, "--"+f.Name)))
 		}
 	})
 }
 
-// flagCompletion returns the function that completes the value of f.
-func (a *app) flagCompletion(f *pflag.Flag) cobra.CompletionFunc {
-	if v, ok := f.Value.(interface{ choices() []string }); ok {
-		return cobra.FixedCompletions(v.choices(), cobra.ShellCompDirectiveNoFileComp)
+// completionOf returns the completion of a word that c or its nearest parent declares. A placeholder
+// such as take|keep lists its own candidates.
+func (a *app) completionOf(c *cobra.Command, word string) cobra.CompletionFunc {
+	for ; c != nil; c = c.Parent() {
+		if f := a.completions[completionKey{c, word}]; f != nil {
+			return f
+		}
 	}
-	if f.Name == "context" {
-		return a.completeContextNames
+	if strings.Contains(word, "|") {
+		return cobra.FixedCompletions(strings.Split(word, "|"), cobra.ShellCompDirectiveNoFileComp)
 	}
-	return func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
-		return a.completeWord("--"+f.Name, completionRequest{c, args}, prefix)
-	}
+	return cobra.NoFileCompletions
 }
 
 // argPlaceholders returns the argument placeholders in a command's usage line.
 func argPlaceholders(c *cobra.Command) []string {
 	use, _, _ := strings.Cut(c.Use, " --")
-	words := strings.Fields(strings.NewReplacer("[", "", "]", "", "...", "", " | ", "|").Replace(use))
-	return words[1:]
-}
-
-// completeWord returns the candidates for a placeholder that start with prefix. Errors
-// yield no candidates, because a completion cannot display them.
-func (a *app) completeWord(word string, now completionRequest, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
-	none := cobra.ShellCompDirectiveNoFileComp
-	if now.command.Name() == "plan" && word == "NODE|DISK|FILE|NAME" {
-		word = now.whatIfPlaceholder()
-	}
-	if now.command.Name() == "add" && now.flagValue("shipped") == "true" {
-		word = "SHIPPED"
-	}
-	if exts, is := fileCompletions[word]; is {
-		if len(exts) == 0 {
-			return nil, cobra.ShellCompDirectiveDefault
-		}
-		if exts[0] == "/" {
-			return nil, cobra.ShellCompDirectiveFilterDirs
-		}
-		return exts, cobra.ShellCompDirectiveFilterFileExt
-	}
-	list := completers[now.command.Name()+" "+word]
-	if list == nil && now.command.HasParent() {
-		list = completers[now.command.Parent().Name()+" "+word]
-	}
-	if list == nil {
-		list = completers[word]
-	}
-	if list == nil {
-		return nil, none
-	}
-	parent := now.command.Context()
-	if parent == nil {
-		parent = context.Background()
-	}
-	ctx, cancel := context.WithTimeout(parent, completionTimeout)
-	defer cancel()
-	f, err := a.connect(ctx)
-	if err != nil {
-		return nil, none
-	}
-	words, err := list(ctx, f, now)
-	if err != nil {
-		return nil, none
-	}
-	var out []cobra.Completion
-	for _, w := range words {
-		if strings.HasPrefix(strings.ToLower(w), strings.ToLower(prefix)) && !strings.HasPrefix(w, "\t") {
-			out = append(out, w)
-		}
-	}
-	return out, none
-}
-
-// whatIfPlaceholder returns the placeholder of the argument that the given --what-if
-// takes.
-func (c completionRequest) whatIfPlaceholder() string {
-	verb := c.flagValue("what-if")
-	if i := slices.IndexFunc(whatIfOptions, func(x whatIfOption) bool { return x.verb == verb }); i >= 0 {
-		return whatIfOptions[i].placeholder
-	}
-	return ""
-}
-
-// fileCompletions lists the placeholders that the shell completes: files with the given
-// extensions, all files (nil) or directories ("/").
-var fileCompletions = map[string][]string{
-	"FILE": {"yaml", "yml", "json"}, "import FILE": {"csv"}, "DIR": {"/"}, "SOURCE": nil,
-	"--file": nil, "--pcap": nil, "--disks": {"json"}, "--key-file": nil, "--ca": {"pem"}, "--kubeconfig": nil, "--host": nil,
-	"--user-data": nil, "approve-setup --network": {"yaml", "yml"},
-	"--dir": {"/"}, "--cache": {"/"},
-}
-
-// verbEvents maps the verbs that have no lifecycle event of their own to the verb whose
-// transitions apply.
-var verbEvents = map[string]string{"remove": "graceful-remove", "expunge-disk": "expunge", "remove-disk": "graceful-remove"}
-
-// allowedStates returns the states in which the command, or its --what-if, is allowed.
-// It returns nil if any state will do.
-func (c completionRequest) allowedStates(on lifecycle.Subject) map[string]bool {
-	verb := c.command.Name()
-	if verb == "plan" {
-		verb = c.flagValue("what-if")
-	}
-	if as, is := verbEvents[verb]; is {
-		verb = as
-	}
-	states := map[string]bool{}
-	for _, t := range lifecycle.Transitions(lifecycle.Operator) {
-		if t.Subject == on && t.Verb == verb {
-			states[t.From] = true
-		}
-	}
-	if len(states) == 0 {
-		return nil
-	}
-	return states
-}
-
-// isReadOnly reports whether the command only displays data, and so also accepts
-// objects that have ended.
-func (c completionRequest) isReadOnly() bool {
-	for p := c.command; p != nil; p = p.Parent() {
-		if slices.Contains([]string{"show", "explain", "inventory", "report", "declaration", "owned", "grants", "log", "logs", "ls", "moves", "export", "events"}, p.Name()) {
-			return true
-		}
-	}
-	return false
+	return strings.Fields(strings.NewReplacer("[", "", "]", "", "...", "").Replace(use))[1:]
 }
 
 // isShellWord reports whether s is a single printable word.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 // errDryRun ends a command after --dry-run has printed its result. It is not
@@ -68,7 +70,7 @@ func (a *app) diskIdentity(ctx context.Context, f api.Fleet, d api.NodeDisk) *ha
 }
 
 // dryRunAnswer returns the confirmation to send in a dry run, which never prompts.
-func (h *hardwareIdentity) dryRunAnswer() string { return firstNonEmpty(h.serial, h.id) }
+func (h *hardwareIdentity) dryRunAnswer() string { return cmp.Or(h.serial, h.id) }
 
 // confirmChange is confirm for a command whose request carries no confirmation.
 func (a *app) confirmChange(c *cobra.Command, change pendingChange) error {
@@ -85,7 +87,7 @@ func (a *app) confirm(c *cobra.Command, change pendingChange) (agreed confirmati
 			return agreed, err
 		}
 	}
-	if change.request != nil && (a.shared.dryRun || hasTrait(c, disruptive)) {
+	if change.request != nil && (a.shared.dryRun || trait.Has(c, trait.Disruptive)) {
 		err := validateRequest(ctx, change.request)
 		if change.gated = api.ImpactsOf(err); err != nil && len(change.gated) == 0 {
 			return agreed, err
@@ -107,7 +109,7 @@ func (a *app) confirm(c *cobra.Command, change pendingChange) (agreed confirmati
 				return err
 			}
 		}
-		if len(change.gated) > 0 || change.overridesBudget(preview) && !hasTrait(c, prompting) {
+		if len(change.gated) > 0 || change.overridesBudget(preview) && !trait.Has(c, trait.Prompting) {
 			agreed.modules, err = a.confirmImpacts(ctx, change.gated)
 		}
 		return err
@@ -119,7 +121,7 @@ func (a *app) confirm(c *cobra.Command, change pendingChange) (agreed confirmati
 // number or ID that the user supplied.
 func (a *app) promptForChange(c *cobra.Command, change pendingChange) (string, error) {
 	switch {
-	case !hasTrait(c, destructive), a.shared.yes && (!acceptsSerial(c) || change.hardware == nil):
+	case !trait.Has(c, trait.Destructive), a.shared.yes && (!acceptsSerial(c) || change.hardware == nil):
 		return "", nil
 	case a.shared.yes && a.shared.serial == "":
 		return "", usagef("--yes requires --serial to %s: %s", sanitize(change.action), sanitize(change.warning))
@@ -131,7 +133,7 @@ func (a *app) promptForChange(c *cobra.Command, change pendingChange) (string, e
 	question := strings.ToUpper(change.action[:1]) + change.action[1:] + "? [y/N] "
 	answer, err := a.promptForAnswer(c.Context(), change.warning, sanitize(question))
 	if err != nil {
-		return "", &hintError{fmt.Errorf("nothing was changed: not confirmed (%w)", err), "use --yes to skip the prompt"}
+		return "", withHint(fmt.Errorf("nothing was changed: not confirmed (%w)", err), "use --yes to skip the prompt")
 	}
 	if !isYes(answer) {
 		return "", errors.New("nothing was changed: not confirmed")
@@ -146,7 +148,7 @@ func isYes(answer string) bool {
 // confirmSerial returns the serial number or ID of h, as given by --serial or at a
 // prompt. It returns an error if the user supplied anything else.
 func (a *app) confirmSerial(ctx context.Context, h hardwareIdentity, warning string) (string, error) {
-	want, label := h.serial, firstNonEmpty(h.serialName, "serial number")
+	want, label := h.serial, cmp.Or(h.serialName, "serial number")
 	if want == "" {
 		want, label = h.id, map[string]string{"machine": "UUID", "disk": "ID"}[h.kind]
 	}
@@ -198,7 +200,7 @@ func (a *app) printDryRun(c *cobra.Command, change pendingChange) error {
 		Impact  *api.ImpactPreview `json:"impact,omitempty"`
 		Plan    *api.PlanPreview   `json:"plan,omitempty"`
 	}{DryRun: true, Action: change.action, Warning: change.warning}
-	if hasTrait(c, disruptive) || change.whatIf != nil {
+	if trait.Has(c, trait.Disruptive) || change.whatIf != nil {
 		p := a.previewChange(c.Context(), change)
 		result.Impact, result.Plan = &p.impact, p.plan
 	}

@@ -108,7 +108,7 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 		return connection{}, err
 	}
 	c := connection{
-		url:      strings.TrimRight(strings.TrimSpace(firstNonEmpty(a.urlFlag, getenv("MUSTER_URL"), saved.URL)), "/"),
+		url:      strings.TrimRight(strings.TrimSpace(cmp.Or(a.urlFlag, getenv("MUSTER_URL"), saved.URL)), "/"),
 		token:    getenv("MUSTER_KEY"),
 		context:  name,
 		savedURL: saved.URL,
@@ -138,7 +138,7 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 	if !login && c.token != "" {
 		c.token, _ = textfile.Value([]byte(c.token), nil) // MUSTER_KEY often comes from a file too
 		if err := api.CheckKeyFormat(c.token); err != nil {
-			return c, usagef("%s: %v", firstNonEmpty(a.keyFile, "MUSTER_KEY"), err)
+			return c, usagef("%s: %v", cmp.Or(a.keyFile, "MUSTER_KEY"), err)
 		}
 	}
 	if !login && c.token == "" && saved.URL == c.url {
@@ -147,13 +147,13 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 			if c.first != nil {
 				return c, nil
 			}
-			return c, &hintError{
-				err:  api.Problemf(api.CodeUnauthenticated, "the session of %s at %s has expired", saved.Operator, saved.URL),
-				hint: "log in again: muster login " + loginArguments(saved.Operator) + contextArgument(name, explicit),
-			}
+			return c, withHint(
+				api.Problemf(api.CodeUnauthenticated, "the session of %s at %s has expired", saved.Operator, saved.URL),
+				"log in again: muster login "+loginArguments(saved.Operator)+contextArgument(name, explicit),
+			)
 		}
 	}
-	switch path := firstNonEmpty(a.caFlag, getenv("MUSTER_CA")); {
+	switch path := cmp.Or(a.caFlag, getenv("MUSTER_CA")); {
 	case path != "":
 		if c.ca, err = textfile.From(os.ReadFile(a.abs(path))); err != nil {
 			return c, usagef("cannot read the CA certificate: %v", err)
@@ -210,10 +210,10 @@ func (a *app) connectTo(ctx context.Context, c connection) (_ fleet, err error) 
 		}
 	}
 	if c.token == "" {
-		return nil, &hintError{
-			err:  api.Problemf(api.CodeUnauthenticated, "no credentials for %s", c.url),
-			hint: "set MUSTER_KEY, or log in: muster login",
-		}
+		return nil, withHint(
+			api.Problemf(api.CodeUnauthenticated, "no credentials for %s", c.url),
+			"set MUSTER_KEY, or log in: muster login",
+		)
 	}
 	f, err := a.dial(c)
 	if err == nil {
@@ -231,7 +231,7 @@ func (a *app) loginLocal(ctx context.Context, c connection) (string, error) {
 	}
 	t, err := f.Login(ctx, api.Login{Name: c.first.Operator, Password: c.first.Password})
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		return "", &hintError{err: err, hint: fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster login --name NAME", c.first.File)}
+		return "", withHint(err, fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster login --name NAME", c.first.File))
 	}
 	if err != nil {
 		return "", err
@@ -264,15 +264,6 @@ func withResolved[T any](a *app, find func(context.Context, api.Fleet, string) (
 		}
 		return do(c, f, found)
 	})
-}
-
-func firstNonEmpty(ss ...string) string {
-	for _, s := range ss {
-		if s != "" {
-			return s
-		}
-	}
-	return ""
 }
 
 // dial creates a control plane client. It sends no request.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -39,7 +41,7 @@ func validateContextName(name string) error {
 }
 
 func contextNotFound(name string) error {
-	return &hintError{api.Problemf(api.CodeNotFound, "context %q not found", name), "list contexts with muster context ls, or create it with muster login --context " + name + " --url URL"}
+	return withHint(api.Problemf(api.CodeNotFound, "context %q not found", name), "list contexts with muster context ls, or create it with muster login --context "+name+" --url URL")
 }
 
 func (a *app) contextFile(name string) string {
@@ -76,7 +78,7 @@ func (a *app) setCurrentContext(name string) error {
 // selectedContext returns the context of this invocation, and whether --context or
 // MUSTER_CONTEXT named it.
 func (a *app) selectedContext() (name string, explicit bool, err error) {
-	if name = firstNonEmpty(a.contextFlag, a.getenv("MUSTER_CONTEXT")); name != "" {
+	if name = cmp.Or(a.contextFlag, a.getenv("MUSTER_CONTEXT")); name != "" {
 		return name, true, validateContextName(name)
 	}
 	name, err = a.currentContext()
@@ -143,7 +145,6 @@ func (a *app) contextLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List saved contexts",
 		Example: "  muster context ls",
-		Args:    exactArgs(),
 		RunE: func(*cobra.Command, []string) error {
 			all, err := a.contextNames()
 			if err != nil {
@@ -189,11 +190,9 @@ func (a *app) completeContextNames(*cobra.Command, []string, string) ([]cobra.Co
 
 func (a *app) contextUse() *cobra.Command {
 	return &cobra.Command{
-		Use:               "use CONTEXT",
-		Short:             "Set the context that commands use by default",
-		Example:           "  muster context use prod",
-		Args:              exactArgs("CONTEXT"),
-		ValidArgsFunction: a.completeContextNames,
+		Use:     "use CONTEXT",
+		Short:   "Set the context that commands use by default",
+		Example: "  muster context use prod",
 		RunE: func(_ *cobra.Command, args []string) error {
 			if err := a.requireContext(args[0]); err != nil {
 				return err
@@ -217,9 +216,8 @@ func (a *app) contextRm() *cobra.Command {
 		Short: "Delete a saved context",
 		Long: `Delete a saved context. Its token stays valid until it expires. If it was the current
 context, commands fail until you choose another with "muster context use".`,
-		Example:           "  muster context rm staging",
-		Args:              exactArgs("CONTEXT"),
-		ValidArgsFunction: a.completeContextNames,
+		Example:     "  muster context rm staging",
+		Annotations: trait.Set(trait.Destructive),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := a.requireContext(args[0]); err != nil {
 				return err

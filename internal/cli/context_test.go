@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"os"
 	"path/filepath"
 	"strings"
@@ -24,7 +25,7 @@ func TestContextsKeepCredentialsApart(t *testing.T) {
 	sentTo := map[string]string{prod["MUSTER_KEY"]: prod["MUSTER_URL"]}
 	f.dial = func(c connection) (fleet, error) {
 		if c.token != "" {
-			if sentTo[c.token] = firstNonEmpty(sentTo[c.token], c.url); sentTo[c.token] != c.url {
+			if sentTo[c.token] = cmp.Or(sentTo[c.token], c.url); sentTo[c.token] != c.url {
 				t.Errorf("a credential for %s was sent to %s", sentTo[c.token], c.url)
 			}
 		}

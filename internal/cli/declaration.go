@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/proto/yamlfmt"
@@ -51,7 +53,7 @@ A resource that conflicts with a module on the node is rejected. So are actions 
 files with a source; deliver those in a bundle or with "muster-host apply".`,
 		Example: `  muster node declare 8CX2P53 web.yaml --dry-run
   muster node declare 8CX2P53 web.yaml --wait`,
-		Args: exactArgs("NODE", "FILE"),
+		Annotations: trait.Set(trait.Async | trait.Disruptive | trait.Paced),
 		// Read the file once, however many nodes are selected.
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
 			file := args[len(args)-1]
@@ -79,8 +81,8 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it failed or was not confirmed; its remaining changes will be retried", was.Generation)
 			}
 			if selected != nil && selected.paced && (n.Link == nil || !n.Link.Linked) {
-				return &hintError{api.Problemf(api.CodeConflict, "node %s is not connected, so its result cannot be checked", n.Title()),
-					"leave it out, or add --wait to wait for it, or --wait=false to change all the nodes at once"}
+				return withHint(api.Problemf(api.CodeConflict, "node %s is not connected, so its result cannot be checked", n.Title()),
+					"leave it out, or add --wait to wait for it, or --wait=false to change all the nodes at once")
 			}
 			change := pendingChange{action: "set the declaration of node " + n.Title(), impact: declarationImpact(n, changes)}
 			change.request = func(ctx context.Context) error { return errorOf(f.Declare(ctx, n.ID, d)) }
@@ -121,7 +123,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 
 // declarationImpact returns the impact of changing a node's own resources.
 func declarationImpact(n api.Node, changes []explain.DeclarationChange) (p api.ImpactPreview) {
-	i := api.NodeImpact{ID: n.ID, Name: firstNonEmpty(n.Hostname, n.Serial, n.ID)}
+	i := api.NodeImpact{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID)}
 	for _, c := range changes {
 		switch {
 		case c.Ref == "":
@@ -221,7 +223,7 @@ func (a *app) printDeclarationDiff(w io.Writer, changes []explain.DeclarationCha
 		case "removed":
 			fmt.Fprintln(w, a.colorize(red, "- "+sanitize(string(c.Ref))))
 		default:
-			fmt.Fprintf(w, "  %s\n", firstNonEmpty(sanitize(string(c.Ref)), "(declaration)"))
+			fmt.Fprintf(w, "  %s\n", cmp.Or(sanitize(string(c.Ref)), "(declaration)"))
 		}
 		for _, f := range c.Fields {
 			a.printDiffField(w, red, "-", f.Field, f.Is)
@@ -259,7 +261,7 @@ declare the same node again, a hash keeps its secret unchanged.
 With --all, show everything that the agent receives, including the modules' resources.`,
 		Example: `  muster node declaration 8CX2P53 > web.yaml
   muster node declaration 8CX2P53 --all`,
-		Args: exactArgs("NODE"),
+		Annotations: trait.Set(trait.ReadOnly),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			d, err := f.Declaration(c.Context(), n.ID)
 			if err != nil {

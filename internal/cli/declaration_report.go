@@ -6,12 +6,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 )
@@ -45,7 +47,7 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
   muster node report 8CX2P53 --now
   muster node report 8CX2P53 --briefing -o json
   muster node report 8CX2P53 --health`,
-		Args: exactArgs("NODE"),
+		Annotations: trait.Set(trait.ReadOnly),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			if now {
 				if err := a.reportNow(c.Context(), f, n); err != nil {
@@ -121,7 +123,7 @@ func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 }
 
 func (a *app) nodeResolve() *cobra.Command {
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:   "resolve NODE RESOURCE take|keep",
 		Short: "Resolve a conflict on an adopted resource",
 		Long: `Resolve a conflict on an adopted resource that differs from its declaration. Until
@@ -136,7 +138,7 @@ also run "muster-host adopt resolve" on the machine. On a node that has placemen
 use that command or set "resolve: take" in the module.`,
 		Example: `  muster node owned 8CX2P53
   muster node resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
-		Args: exactArgs("NODE", "RESOURCE", "take|keep"),
+		Annotations: trait.Set(trait.Async),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			ref := resource.ParseRef(args[1])
 			word, err := choiceArg("resolution", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep})
@@ -158,6 +160,7 @@ use that command or set "resolve: take" in the module.`,
 			})
 		}),
 	}
+	return a.complete(c, completeOwnedResources, "RESOURCE")
 }
 
 func (a *app) printReport(w io.Writer, r resource.Report) {
@@ -194,8 +197,8 @@ func (a *app) nodeOwned() *cobra.Command {
 		Short: "List the resources that a node's agent manages",
 		Long: `List the resources that a node's agent manages, as last reported: those it created,
 adopted or found already matching. The agent changes nothing else on the machine.`,
-		Example: `  muster node owned 8CX2P53`,
-		Args:    exactArgs("NODE"),
+		Example:     `  muster node owned 8CX2P53`,
+		Annotations: trait.Set(trait.Watchable),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			o, err := f.NodeOwned(c.Context(), n.ID)
 			if err != nil {
@@ -261,7 +264,7 @@ func (a *app) showProfile(ctx context.Context, f fleet, n api.Node) error {
 	return a.printResult(p, func(w io.Writer) {
 		a.printFields(w, "node", p.NodeID, "reported", a.relativeTime(&p.ProfiledAt))
 		pairs := []string{"pool", poolHealth(p.Profile)}
-		for _, name := range sortedKeys(p.Facts) {
+		for _, name := range slices.Sorted(maps.Keys(p.Facts)) {
 			pairs = append(pairs, sanitize(name), sanitize(p.Facts[name]))
 		}
 		a.printFields(w, pairs...)
@@ -307,4 +310,22 @@ func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation
 		a.warn(a.stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
 	}
 	a.warnHeld(n)
+}
+
+// completeOwnedResources completes the resources that the agent manages on the node
+// given as the first argument.
+func completeOwnedResources(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	if len(now.args) == 0 { // With --selector there is no single node.
+		return nil, nil
+	}
+	n, err := findNode(ctx, f, now.args[0])
+	if err != nil {
+		return nil, err
+	}
+	o, err := f.NodeOwned(ctx, n.ID)
+	var words []string
+	for _, x := range o.Owned {
+		words = append(words, sanitize(string(x.Ref))+"\t"+sanitize(x.OriginText()))
+	}
+	return words, err
 }

@@ -49,7 +49,6 @@ State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 		Example: `  muster dev
   muster dev --demo
   muster dev --machines 30 --dir ./big --auto`,
-		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			if cfg.Demo && c.Flags().Changed("machines") {
 				return usagef("--demo has its own machines; omit --machines")

@@ -35,11 +35,11 @@ func (a *app) runDev(c *cobra.Command, o devOptions, verbose bool) error {
 	d, err := dev.Open(c.Context(), cfg)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return &hintError{err: err, hint: "the address is in use: stop the other control plane, or choose another address with --api"}
+		return withHint(err, "the address is in use: stop the other control plane, or choose another address with --api")
 	case errors.Is(err, dev.ErrOtherFleet):
-		return &hintError{err: err, hint: "use --demo only if the directory was created with it; to start over, delete the directory or choose another with --dir"}
+		return withHint(err, "use --demo only if the directory was created with it; to start over, delete the directory or choose another with --dir")
 	case err != nil:
-		return &hintError{err: err, hint: "see the log: " + logFile.Name()}
+		return withHint(err, "see the log: "+logFile.Name())
 	}
 	signInURL, err := d.OpenConsole(c.Context())
 	if err != nil {

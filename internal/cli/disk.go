@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -18,6 +20,7 @@ func (a *app) diskCmd() *cobra.Command {
 	c := groupCmd("disk", "Manage disks",
 		`The disks in a node's pool are adopted with the node. Adopt other disks with
 "muster disk adopt". DISK is an ID, an ID prefix or a serial number.`)
+	a.complete(c, completeDiskLabels, "KEY=VALUE", "--label", "--selector")
 	return addHelpSections(c,
 		newHelpSection("Basic", a.diskLs(), a.withSelector(a.diskAdopt(), "NODE DISK", unadoptedDiskTargets), a.diskLabel()),
 		newHelpSection("Removal", selectable(a.diskRemove()), a.diskReplace(),
@@ -36,13 +39,14 @@ swap in another disk instead, use "muster disk replace".`,
 			if err != nil {
 				return err
 			}
-			change := pendingChange{action: "remove disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: cost, whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Disks: []string{d.ID}}}
+			change := pendingChange{action: "remove disk " + cmp.Or(d.Disk.Serial, d.ID), warning: cost, whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Disks: []string{d.ID}}}
 			change.request = func(ctx context.Context) error { return errorOf(f.TransitionDisk(ctx, d.ID, lifecycle.RemoveDisk)) }
 			if cost != "" || a.shared.serial != "" {
 				change.hardware = a.diskIdentity(c.Context(), f, d)
 			}
 			return a.confirmChange(c, change)
 		})
+	c.Annotations = trait.Set(trait.Destructive | trait.SerialConditional | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal)
 	return a.withEraseOption(c, lifecycle.RemoveDisk, new(string))
 }
 
@@ -81,9 +85,9 @@ agent reports completion. Use "muster explain disk" to follow progress and "must
 disk keep" to cancel.`,
 		Example: `  muster disk replace S4EVNX0R --by S4EVNX0T
   muster disk replace S4EVNX0R --by /dev/sdc`,
-		Args: exactArgs("DISK"),
+		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Removal),
 		RunE: withResolved(a, findDisk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
-			change := pendingChange{action: "replace disk " + firstNonEmpty(d.Disk.Serial, d.ID) + " with " + r.By}
+			change := pendingChange{action: "replace disk " + cmp.Or(d.Disk.Serial, d.ID) + " with " + r.By}
 			change.request = func(ctx context.Context) error { return errorOf(f.ReplaceDisk(ctx, d.ID, r)) }
 			if err := a.confirmChange(c, change); err != nil {
 				return err
@@ -118,7 +122,6 @@ func (a *app) diskTransitionCmd(verb, shortHelp, long, done string, before func(
 		Short:   shortHelp,
 		Long:    long,
 		Example: "  muster disk " + verb + " S4EVNX0R",
-		Args:    exactArgs("DISK"),
 		RunE: withResolved(a, findDisk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
 			if before != nil {
 				if err := before(c, f, d); err != nil {
@@ -154,8 +157,8 @@ it are not waited for. This cannot be undone.
 Requires an admin login and confirmation of the disk's serial number. If the disk still
 works and has the last copy of a module's data, you must also type that module's name,
 or pass it with --abandon-data.`,
-		Example: `  muster disk expunge S4EVNX0R --reason "reads fail"`,
-		Args:    exactArgs("DISK"),
+		Example:     `  muster disk expunge S4EVNX0R --reason "reads fail"`,
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
 		RunE: withResolved(a, findDisk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
 			warning := "all data on the disk will be treated as permanently lost"
 			if cost, err := poolRemovalCost(c.Context(), f, d); err != nil {
@@ -163,7 +166,7 @@ or pass it with --abandon-data.`,
 			} else if cost != "" {
 				warning += "; " + sanitize(cost)
 			}
-			change := pendingChange{action: "expunge disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: warning,
+			change := pendingChange{action: "expunge disk " + cmp.Or(d.Disk.Serial, d.ID), warning: warning,
 				hardware: a.diskIdentity(c.Context(), f, d), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Disks: []string{d.ID}}}
 			change.request = func(ctx context.Context) error {
 				return errorOf(f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: change.hardware.dryRunAnswer(), Reason: reason}))
@@ -188,7 +191,7 @@ or pass it with --abandon-data.`,
 }
 
 func (a *app) diskAdopt() *cobra.Command {
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:   "adopt NODE DISK",
 		Short: "Add a node's unused disk to the fleet",
 		Long: `Add a disk from a node's inventory to the fleet, so that placements can use it. DISK
@@ -203,7 +206,6 @@ set --adopt-disks auto".
 --selector matches adoptable disks by node, vendor and model, and by their nodes'
 labels.`,
 		Example: `  muster disk adopt 8CX2P53 S4EVNX0R`,
-		Args:    exactArgs("NODE", "DISK"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
@@ -222,4 +224,6 @@ labels.`,
 			})
 		}),
 	}
+	a.complete(c, completeNodeLabels, "--selector")
+	return a.complete(c, completeUnadoptedDisks(true), "DISK")
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -29,7 +31,7 @@ and expires if the agent does not start within an hour. Until it starts, "muster
 cancel" cancels it. A verified erasure has a certificate; see "muster erasure".`,
 		Example: `  muster disk erase web1 S4EVNX0R --dry-run
   muster disk erase web1 S4EVNX0R --reason "return to vendor" --wait`,
-		Args: exactArgs("NODE", "DISK"),
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Removal),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
@@ -41,7 +43,7 @@ cancel" cancels it. A verified erasure has a certificate; see "muster erasure".`
 	}
 	choiceVar(c, &r.Method, "method", "", "use only this method (default: the strongest that is safe for the disk)", api.ErasureMethods...)
 	c.Flags().StringVar(&r.Reason, "reason", "", "one-line reason, recorded in the audit log and the certificate")
-	return c
+	return a.complete(c, completeUnadoptedDisks(false), "DISK")
 }
 
 // withEraseOption adds --erase to a command that removes a disk with the given event.
@@ -57,7 +59,7 @@ func (a *app) withEraseOption(c *cobra.Command, removal api.Event, reason *strin
 		if err != nil {
 			return err
 		}
-		change := pendingChange{action: verb + " and erase disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: cost}
+		change := pendingChange{action: verb + " and erase disk " + cmp.Or(d.Disk.Serial, d.ID), warning: cost}
 		if d.State == api.DiskInService {
 			change.whatIf = &api.WhatIf{Event: whatIf, Disks: []string{d.ID}}
 		}
@@ -86,7 +88,7 @@ func (a *app) eraseDisk(c *cobra.Command, f fleet, nodeID string, r api.EraseDis
 	change.warning = strings.TrimSuffix("all data on "+describeErasedDisk(p)+" will be destroyed; "+change.warning, "; ")
 	change.hardware = &hardwareIdentity{kind: "disk", id: answer, serial: answer, serialName: name, serialOnly: true,
 		title: "disk " + sanitize(p.Disk.Path) + " in node " + a.nodeTitle(ctx, f, nodeID)}
-	if !a.shared.dryRun && !a.shared.yes && !hasTrait(c, disruptive) { // do not make a person type for a request that will be refused
+	if !a.shared.dryRun && !a.shared.yes && !trait.Has(c, trait.Disruptive) { // do not make a person type for a request that will be refused
 		if err := validateRequest(ctx, change.request); err != nil {
 			return err
 		}
@@ -124,7 +126,7 @@ func describeErasedDisk(p api.ErasurePlan) string {
 }
 
 func erasedDiskName(d api.Disk) string {
-	return sanitize(firstNonEmpty(strings.TrimSpace(d.Serial), d.WWN))
+	return sanitize(cmp.Or(strings.TrimSpace(d.Serial), d.WWN))
 }
 
 // erasureSucceeds waits until *e is verified, and keeps *e up to date.
@@ -140,7 +142,7 @@ func erasureSucceeds(f api.Fleet, e *api.Erasure) waitCondition {
 		case e.State == api.ErasureErased:
 			return "", nil
 		case e.State.Ended():
-			return "", &hintError{fmt.Errorf("disk %s is not erased: %s", name, sanitize(e.Problem)), "muster erasure show " + e.ID}
+			return "", withHint(fmt.Errorf("disk %s is not erased: %s", name, sanitize(e.Problem)), "muster erasure show "+e.ID)
 		case e.State == api.ErasureWaiting && !e.WholeMachine:
 			return withBlocker(ctx, f, api.SubjectDisk, e.DiskID, "disk "+name+" to become decommissioned")
 		}
@@ -168,7 +170,7 @@ func findErasure(ctx context.Context, f api.Fleet, ref string) (api.Erasure, err
 	case 1:
 		return found[0], nil
 	case 0:
-		return api.Erasure{}, &hintError{api.Problemf(api.CodeNotFound, "no erasure has the ID or the disk %q", ref), "muster erasure ls"}
+		return api.Erasure{}, withHint(api.Problemf(api.CodeNotFound, "no erasure has the ID or the disk %q", ref), "muster erasure ls")
 	}
 	return api.Erasure{}, usagef("%q matches %d erasures; use a full ID from muster erasure ls", ref, len(found))
 }

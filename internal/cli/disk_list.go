@@ -38,7 +38,7 @@ func findDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error
 	case 1:
 		return found[0], nil
 	case 0:
-		return api.NodeDisk{}, &hintError{api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %q", ref), "muster disk ls"}
+		return api.NodeDisk{}, withHint(api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %q", ref), "muster disk ls")
 	}
 	ids := make([]string, len(found))
 	for i, d := range found {
@@ -57,7 +57,6 @@ func (a *app) diskLs() *cobra.Command {
 		Example: `  muster disk ls
   muster disk ls --label class=fast
   muster disk ls --unadopted`,
-		Args: exactArgs(),
 		PreRunE: func(*cobra.Command, []string) error {
 			if unadopted && (all || len(labels) > 0 || search != "") {
 				return usagef("--unadopted cannot be used with --all, --label or --search")
@@ -195,4 +194,26 @@ func (a *app) printUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
 			a.warn(w, "%s", sanitize(warning))
 		}
 	}
+}
+
+// completeUnadoptedDisks completes the unadopted disks of the node given as the first argument: all
+// of them, or only those that can be adopted.
+func completeUnadoptedDisks(onlyAdoptable bool) completer {
+	return func(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+		if len(now.args) == 0 { // With --selector there is no single node.
+			return nil, nil
+		}
+		n, err := findNode(ctx, f, now.args[0])
+		if err != nil {
+			return nil, err
+		}
+		all, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: n.ID})
+		all = slices.DeleteFunc(all, func(d api.UnadoptedDisk) bool { return onlyAdoptable && d.Refused != "" || !isShellWord(d.Name) })
+		return candidates(all, func(d api.UnadoptedDisk) (string, string) { return d.Name, d.Disk.Describe() }), err
+	}
+}
+
+func completeDiskLabels(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Disks, api.DiskFilter{})
+	return labelCandidates(all, func(d api.NodeDisk) map[string]string { return d.Labels }), err
 }

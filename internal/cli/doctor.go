@@ -30,7 +30,6 @@ The exit code is 0 if no check failed, even with warnings. It is 1 if one failed
 control plane is unreachable or unavailable, and 5 if the credentials do not work.`,
 		Example: `  muster doctor
   muster doctor -o json | jq -e 'all(.checks[]; .status == "ok")'`,
-		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			e, err := a.examine(c.Context())
 			if err != nil {
@@ -60,10 +59,10 @@ func (e *examination) add(name string, status api.CheckStatus, message, next str
 func (e *examination) verdict() error {
 	const hint = "follow the next step of each failed check"
 	if e.stopped != "" {
-		return &hintError{api.Problemf(e.stopped, "the control plane's own checks could not run"), hint}
+		return withHint(api.Problemf(e.stopped, "the control plane's own checks could not run"), hint)
 	}
 	if n := e.Count(api.CheckFailed); n > 0 {
-		return &hintError{errors.New(api.Count(n, "check") + " failed"), hint}
+		return withHint(errors.New(api.Count(n, "check")+" failed"), hint)
 	}
 	return nil
 }

@@ -4,16 +4,18 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) tokenCmd() *cobra.Command {
-	return groupCmd("token", "Manage enrollment tokens",
+	c := groupCmd("token", "Manage enrollment tokens",
 		`An enrollment token approves one machine that already runs an operating system, without
 a claim code. The token is a single string that contains the control plane's address,
 its certificate fingerprint and a secret. It can be used once and expires after an hour
@@ -21,6 +23,8 @@ by default. On the machine, run:
 
   muster-host enrol --token -`,
 		a.tokenIssue(), a.tokenLs(), a.tokenRevoke())
+	a.complete(c, completeNodes, "--as")
+	return a.complete(c, completeTokens, "ID")
 }
 
 func (a *app) tokenIssue() *cobra.Command {
@@ -44,7 +48,6 @@ its BMC's report, or --confirm-off.`,
 		Example: `  muster token issue --comment 'rack 7' --expires 2d
   muster token issue --as 8CX2P53
   umask 077; muster token issue > token; scp token new-machine:`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			n.ExpiresIn = int(expires)
 			if n.AsNode != "" {
@@ -78,7 +81,6 @@ func (a *app) tokenLs() *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List enrollment tokens",
 		Example: "  muster token ls",
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ts, err := api.All(c.Context(), f.EnrollmentTokens, api.EnrollmentTokenFilter{})
 			if err != nil {
@@ -114,8 +116,8 @@ func findEnrollmentToken(ctx context.Context, f api.Fleet, ref string) (string, 
 func (a *app) tokenRevoke() *cobra.Command {
 	return &cobra.Command{
 		Use: "revoke ID", Short: "Revoke an unused enrollment token",
-		Example: "  muster token revoke q2qywnguwzb4",
-		Args:    exactArgs("ID"),
+		Example:     "  muster token revoke q2qywnguwzb4",
+		Annotations: trait.Set(trait.Destructive),
 		RunE: withResolved(a, findEnrollmentToken, func(c *cobra.Command, f fleet, id string) error {
 			remove := func(ctx context.Context) error { return f.RevokeEnrollmentToken(ctx, id) }
 			if err := a.confirmAndRemove(c, "revoke enrollment token "+id, remove); err != nil {
@@ -126,4 +128,10 @@ func (a *app) tokenRevoke() *cobra.Command {
 			})
 		}),
 	}
+}
+
+func completeTokens(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{})
+	all = slices.DeleteFunc(all, func(t api.EnrollmentToken) bool { return t.State != api.TokenUnused })
+	return candidates(all, func(t api.EnrollmentToken) (string, string) { return t.ID, t.Comment }), err
 }

@@ -21,8 +21,9 @@ for a limited number of machines.
                 approval; this window approves and erases nothing.`
 
 func (a *app) windowCmd() *cobra.Command {
-	return groupCmd("window", "Manage temporary auto-approve and enrollment windows", windowLong,
+	c := groupCmd("window", "Manage temporary auto-approve and enrollment windows", windowLong,
 		a.windowOpen(), a.windowShow(), a.windowClose())
+	return a.completeWith(c, cobra.FixedCompletions(api.Strings(api.WindowKinds), cobra.ShellCompDirectiveNoFileComp), "KIND")
 }
 
 func parseWindowKind(s string) (api.WindowKind, error) {
@@ -38,7 +39,6 @@ func (a *app) windowOpen() *cobra.Command {
 		Long:  windowLong + "\n\nRequires an admin login. Replaces any open window of the same kind.",
 		Example: `  muster window open auto-approve --for 2h --count 10
   muster window open enrollment --for 30m`,
-		Args: exactArgs("KIND"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			k, err := parseWindowKind(args[0])
 			if err != nil {
@@ -100,12 +100,6 @@ func (a *app) windowShow() *cobra.Command {
 		Use:     "show [KIND]",
 		Short:   "Show whether the auto-approve and enrollment windows are open",
 		Example: "  muster window show\n  muster window show auto-approve --output json",
-		Args: func(c *cobra.Command, args []string) error {
-			if len(args) > 1 {
-				return usagef("%s: unexpected argument %q", c.CommandPath(), args[1])
-			}
-			return nil
-		},
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			kinds := api.WindowKinds
 			if len(args) == 1 {
@@ -140,7 +134,6 @@ func (a *app) windowClose() *cobra.Command {
 	return &cobra.Command{
 		Use: "close KIND", Short: "Close the auto-approve or enrollment window, if it is open",
 		Example: "  muster window close auto-approve",
-		Args:    exactArgs("KIND"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			k, err := parseWindowKind(args[0])
 			if err != nil {

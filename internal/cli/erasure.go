@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -11,16 +12,18 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/proto/textfile"
 )
 
 func (a *app) erasureCmd() *cobra.Command {
-	return groupCmd("erasure", "Follow disk erasures, and save and verify their certificates",
+	c := groupCmd("erasure", "Follow disk erasures, and save and verify their certificates",
 		`"muster disk erase", "muster node erase" and the --erase option of removals create one
 erasure for each disk. They are kept after the disk and the node have left. ERASURE is
 an ID, an ID prefix, or the serial number or WWN of a disk, which selects its newest erasure.`,
 		a.erasureLs(), a.erasureShow(), a.erasureCancel(), a.erasureCertificate(), a.erasureVerify())
+	return a.complete(c, completeErasures, "ERASURE")
 }
 
 func (a *app) erasureLs() *cobra.Command {
@@ -30,7 +33,6 @@ func (a *app) erasureLs() *cobra.Command {
 		Short: "List erasures, newest first",
 		Example: `  muster erasure ls
   muster erasure ls --state failed`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			all, err := api.All(c.Context(), f.Erasures, filter)
 			if err != nil {
@@ -60,7 +62,7 @@ func (a *app) erasureShow() *cobra.Command {
 		Short: "Show an erasure's progress or result",
 		Example: `  muster erasure show S4EVNX0R
   muster erasure show S4EVNX0R --wait`,
-		Args: exactArgs("ERASURE"),
+		Annotations: trait.Set(trait.Async),
 		RunE: withResolved(a, findErasure, func(c *cobra.Command, f fleet, e api.Erasure) error {
 			if a.shared.wait {
 				if err := a.waitUntil(c.Context(), erasureSucceeds(f, &e)); err != nil {
@@ -90,7 +92,7 @@ func erasureResultFields(r api.ErasureResult) []string {
 	fields := []string{
 		"method", sanitize(strings.TrimSuffix(string(r.Method)+", "+r.Technique, ", ")),
 		"category", sanitize(string(r.Category)) + " (NIST SP 800-88)",
-		"read back", sanitize(formatSize(r.Verification.BytesRead) + " of " + firstNonEmpty(r.Verification.Found, "data")),
+		"read back", sanitize(formatSize(r.Verification.BytesRead) + " of " + cmp.Or(r.Verification.Found, "data")),
 	}
 	if r.Resumed > 0 {
 		fields = append(fields, "resumed", api.Times(r.Resumed))
@@ -112,8 +114,8 @@ whole machine is being erased, the erasures of all its disks end.
 
 With --force, a running erasure is abandoned and counts as failed. The agent stops at its
 next report, but a drive that is erasing itself may continue.`,
-		Example: `  muster erasure cancel S4EVNX0R`,
-		Args:    exactArgs("ERASURE"),
+		Example:     `  muster erasure cancel S4EVNX0R`,
+		Annotations: trait.Set(trait.Previewable),
 		RunE: withResolved(a, findErasure, func(c *cobra.Command, f fleet, e api.Erasure) error {
 			change := pendingChange{action: "cancel the erasure of disk " + erasedDiskName(e.Disk)}
 			if e.WholeMachine {
@@ -146,7 +148,6 @@ func (a *app) erasureCertificate() *cobra.Command {
 		Long: `Print the certificate of a verified erasure, as JSON that the fleet's current CA has
 signed. An erasure that failed or was not verified has none.`,
 		Example: `  muster erasure certificate S4EVNX0R > S4EVNX0R.json`,
-		Args:    exactArgs("ERASURE"),
 		RunE: withResolved(a, findErasure, func(c *cobra.Command, f fleet, e api.Erasure) error {
 			signed, err := f.ErasureCertificate(c.Context(), e.ID)
 			if err != nil {
@@ -166,7 +167,6 @@ func (a *app) erasureVerify() *cobra.Command {
 and print what it states. This contacts no control plane and needs no login. The CA's
 certificate comes from --ca or MUSTER_CA, or else from the current context.`,
 		Example: `  muster erasure verify S4EVNX0R.json --ca ca.pem`,
-		Args:    exactArgs("FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			signed, err := textfile.From(os.ReadFile(a.abs(args[0])))
 			if err != nil {
@@ -195,7 +195,7 @@ certificate comes from --ca or MUSTER_CA, or else from the current context.`,
 
 // readOfflineCA returns the CA's certificate without requiring a URL or a valid session.
 func (a *app) readOfflineCA() ([]byte, error) {
-	if path := firstNonEmpty(a.caFlag, a.getenv("MUSTER_CA")); path != "" {
+	if path := cmp.Or(a.caFlag, a.getenv("MUSTER_CA")); path != "" {
 		ca, err := textfile.From(os.ReadFile(a.abs(path)))
 		if err != nil {
 			return nil, usagef("cannot read the CA certificate: %v", err)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -35,6 +36,9 @@ type hintError struct {
 	err  error
 	hint string
 }
+
+// withHint returns err with a suggested next step, which is printed after it.
+func withHint(err error, hint string) error { return &hintError{err, hint} }
 
 func (e *hintError) Error() string { return e.err.Error() }
 func (e *hintError) Unwrap() error { return e.err }
@@ -92,7 +96,7 @@ func (a *app) printError(err error) {
 	var p *api.Problem
 	switch {
 	case errors.As(err, &p):
-		printLine("error", firstNonEmpty(p.Detail, p.Title))
+		printLine("error", cmp.Or(p.Detail, p.Title))
 		for _, f := range p.Errors {
 			printLine("error", a.fieldLabel(f.Field)+": "+f.Message)
 		}

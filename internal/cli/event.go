@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -34,7 +35,7 @@ boot-record.admit, node.confirm or registration.progress. --kind matches a prefi
   muster events --follow
   muster events --follow --kind registration --output json | jq -r .kind
   muster events --after 1200 --subject boot-record/52:54:00:77:00:01`,
-		Args: exactArgs(),
+		Annotations: trait.Set(trait.ReadOnly),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			return a.streamEvents(c.Context(), f, q, follow)
 		}),
@@ -47,7 +48,7 @@ boot-record.admit, node.confirm or registration.progress. --kind matches a prefi
 	f.BoolVarP(&follow, "follow", "f", false, "stream new events until interrupted")
 	flagExcludes(c, "after", "last")
 	f.Lookup("after").DefValue = "" // The default is a sentinel that users cannot pass.
-	return c
+	return a.complete(c, completeSubjects, "--subject")
 }
 
 var errCaughtUp = errors.New("caught up with the event stream")

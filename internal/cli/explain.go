@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) explainCmd() *cobra.Command {
@@ -39,16 +40,16 @@ func findAnyMachine(ctx context.Context, f api.Fleet, ref string) (string, error
 	if uuid, err := findHistoricalUUID(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
 		return uuid, err
 	}
-	return "", &hintError{api.Problemf(api.CodeNotFound, "no registered, conflicting or expected machine matches %q", ref), "muster machine ls; " + deletedMachineHint}
+	return "", withHint(api.Problemf(api.CodeNotFound, "no registered, conflicting or expected machine matches %q", ref), "muster machine ls; "+deletedMachineHint)
 }
 
 func explainSubjectCmd[T any](a *app, kind api.Subject, arg, example string,
 	find func(context.Context, api.Fleet, string) (T, error), id func(T) string) *cobra.Command {
 	return &cobra.Command{
-		Use:     string(kind) + " " + arg,
-		Short:   "Explain a " + string(kind) + "'s state and next steps",
-		Example: "  muster explain " + string(kind) + " " + example,
-		Args:    exactArgs(arg),
+		Use:         string(kind) + " " + arg,
+		Short:       "Explain a " + string(kind) + "'s state and next steps",
+		Example:     "  muster explain " + string(kind) + " " + example,
+		Annotations: trait.Set(trait.ReadOnly),
 		RunE: withResolved(a, find, func(c *cobra.Command, f fleet, found T) error {
 			x, err := f.Explain(c.Context(), kind, id(found))
 			if err != nil {

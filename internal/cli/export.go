@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -26,7 +28,6 @@ With --dir, write them to files in a directory that has no such files yet. Secre
 images and disk labels are not exported.`,
 		Example: `  muster export --dir fleet/
   muster export | muster apply -f - --dry-run`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			config, err := f.Export(c.Context())
 			if err != nil {
@@ -37,7 +38,7 @@ images and disk labels are not exported.`,
 				return a.writeExport(dir, files)
 			}
 			var documents []any
-			for _, name := range sortedKeys(files) {
+			for _, name := range slices.Sorted(maps.Keys(files)) {
 				documents = append(documents, files[name]...)
 			}
 			return writeDocuments(a.stdout, documents, a.output == "json")
@@ -95,7 +96,7 @@ func (a *app) writeExport(dir string, files map[string][]any) error {
 		}
 	}
 	var written []string
-	for _, name := range sortedKeys(files) {
+	for _, name := range slices.Sorted(maps.Keys(files)) {
 		var text bytes.Buffer
 		path := filepath.Join(dir, name)
 		err := writeDocuments(&text, files[name], false)

@@ -2,6 +2,8 @@ package cli
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -9,7 +11,7 @@ import (
 
 func (m *fakeFleet) BootRecords(_ context.Context, f api.BootFilter) (api.Page[api.BootRecord], error) {
 	var out []api.BootRecord
-	for _, mac := range sortedKeys(m.recs) {
+	for _, mac := range slices.Sorted(maps.Keys(m.recs)) {
 		if r := m.recs[mac]; f.State == "" || r.State == f.State {
 			out = append(out, *r)
 		}

@@ -250,7 +250,7 @@ func (m *fakeFleet) PruneBlueprints(_ context.Context, p api.BlueprintPrune) (ap
 func (m *fakeFleet) Placements(_ context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
 	var all []api.PlacementRecord
 	if f.State != "" && f.State != api.PlacementAny && !slices.Contains(api.PlacementStates, f.State) {
-		return api.Page[api.PlacementRecord]{}, api.Invalid("state", "%q is none of %s and any", f.State, strings.Join(toStrings(api.PlacementStates), ", "))
+		return api.Page[api.PlacementRecord]{}, api.Invalid("state", "%q is none of %s and any", f.State, strings.Join(api.Strings(api.PlacementStates), ", "))
 	}
 	b, err := m.Blueprint(context.Background(), "target")
 	if err != nil {

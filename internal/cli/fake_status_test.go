@@ -2,6 +2,8 @@ package cli
 
 import (
 	"context"
+	"maps"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/status"
@@ -10,10 +12,10 @@ import (
 // snapshot joins the fake's records by the control plane's rules.
 func (m *fakeFleet) snapshot() (*status.Snapshot, status.Records) {
 	r := status.Records{Machines: m.machines(), Nodes: m.nodes, Expected: m.expected}
-	for _, uuid := range sortedKeys(m.regs) {
+	for _, uuid := range slices.Sorted(maps.Keys(m.regs)) {
 		r.Registrations = append(r.Registrations, *m.regs[uuid])
 	}
-	for _, mac := range sortedKeys(m.recs) {
+	for _, mac := range slices.Sorted(maps.Keys(m.recs)) {
 		r.BootRecords = append(r.BootRecords, *m.recs[mac])
 	}
 	return status.New(status.Fleet{}, r), r

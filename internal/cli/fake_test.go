@@ -173,10 +173,10 @@ func (m *fakeFleet) CreateOperator(_ context.Context, n api.CreateOperatorReques
 
 func (m *fakeFleet) Registrations(_ context.Context, f api.RegistrationFilter) (api.Page[api.Registration], error) {
 	if f.State != "" && !slices.Contains(api.RegistrationStates, f.State) {
-		return api.Page[api.Registration]{}, api.Invalid("state", "%q is not one of %s", f.State, strings.Join(toStrings(api.RegistrationStates), ", "))
+		return api.Page[api.Registration]{}, api.Invalid("state", "%q is not one of %s", f.State, strings.Join(api.Strings(api.RegistrationStates), ", "))
 	}
 	var out []api.Registration
-	for _, uuid := range sortedKeys(m.regs) {
+	for _, uuid := range slices.Sorted(maps.Keys(m.regs)) {
 		r := m.regs[uuid]
 		if f.State == "" || r.State == f.State {
 			out = append(out, *r)

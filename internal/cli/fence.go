@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 const confirmOffUsage = "assert that the machine is off and will stay off; recorded in the audit log"
@@ -26,8 +27,8 @@ it has stopped: the machine's BMC reports it off, its agent confirms, or you ass
 with this command. If the machine is in fact running, the placement runs twice.
 
 Requires an admin login and a reason. A node that is already fenced is left unchanged.`,
-		Example: `  muster node fence 8CX2P53 --confirm-off --reason "pulled both power cords"`,
-		Args:    exactArgs("NODE"),
+		Example:     `  muster node fence 8CX2P53 --confirm-off --reason "pulled both power cords"`,
+		Annotations: trait.Set(trait.Previewable | trait.Async),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			if !r.ConfirmOff {
 				return usagef("--confirm-off is required; first make sure that the machine of node %s is off", n.Title())

@@ -1,14 +1,17 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) firmwareCmd() *cobra.Command {
@@ -28,7 +31,6 @@ func (a *app) firmwareSet() *cobra.Command {
 		Use:     "set VENDOR PART VERSION",
 		Short:   "Set a minimum firmware version",
 		Example: `  muster firmware minimum set "Dell Inc." "PowerEdge R640" 2.10.0`,
-		Args:    exactArgs("VENDOR", "PART", "VERSION"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			m, err := f.SetFirmwareMinimum(c.Context(), api.FirmwareMinimum{Vendor: parseVendor(args[0]), Part: args[1], Version: args[2]})
 			if err != nil {
@@ -53,7 +55,6 @@ func (a *app) firmwareLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List minimum firmware versions",
 		Example: `  muster firmware minimum ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ms, err := f.FirmwareMinimums(c.Context())
 			if err != nil {
@@ -71,11 +72,11 @@ func (a *app) firmwareLs() *cobra.Command {
 }
 
 func (a *app) firmwareRm() *cobra.Command {
-	return &cobra.Command{
-		Use:     "rm VENDOR PART",
-		Short:   "Remove a minimum firmware version",
-		Example: `  muster firmware minimum rm "Dell Inc." "PowerEdge R640"`,
-		Args:    exactArgs("VENDOR", "PART"),
+	c := &cobra.Command{
+		Use:         "rm VENDOR PART",
+		Short:       "Remove a minimum firmware version",
+		Example:     `  muster firmware minimum rm "Dell Inc." "PowerEdge R640"`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveFirmwareMinimum(ctx, parseVendor(args[0]), args[1]) }
 			if err := a.confirmAndRemove(c, "remove the minimum firmware for "+args[0]+" "+args[1], remove); err != nil {
@@ -86,4 +87,17 @@ func (a *app) firmwareRm() *cobra.Command {
 			})
 		}),
 	}
+	a.complete(c, completeFirmwareVendors, "VENDOR")
+	return a.complete(c, completeFirmwareParts, "PART")
+}
+
+func completeFirmwareVendors(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := f.FirmwareMinimums(ctx)
+	return candidates(all, func(m api.FirmwareMinimum) (string, string) { return cmp.Or(m.Vendor, "-"), "" }), err
+}
+
+func completeFirmwareParts(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	all, err := f.FirmwareMinimums(ctx)
+	all = slices.DeleteFunc(all, func(m api.FirmwareMinimum) bool { return m.Vendor != parseVendor(now.args[0]) })
+	return candidates(all, func(m api.FirmwareMinimum) (string, string) { return m.Part, "" }), err
 }

@@ -79,7 +79,7 @@ func (o choiceFlag[S]) Set(s string) (err error) {
 
 func (o choiceFlag[S]) String() string    { return string(*o.to) }
 func (o choiceFlag[S]) Type() string      { return "string" }
-func (o choiceFlag[S]) choices() []string { return toStrings(o.allowed) }
+func (o choiceFlag[S]) choices() []string { return api.Strings(o.allowed) }
 
 // parseChoice returns s if it is one of the allowed values.
 func parseChoice[S ~string](s string, of []S) (S, error) {
@@ -103,20 +103,11 @@ func choiceArg[S ~string](name, s string, of []S) (S, error) {
 
 // joinOr formats values as "a, b or c".
 func joinOr[S ~string](of []S) string {
-	all := toStrings(of)
+	all := api.Strings(of)
 	if n := len(all); n > 1 {
 		return strings.Join(all[:n-1], ", ") + " or " + all[n-1]
 	}
 	return strings.Join(all, "")
-}
-
-// toStrings converts a slice of a string type to []string.
-func toStrings[S ~string](of []S) []string {
-	out := make([]string, len(of))
-	for i, s := range of {
-		out[i] = string(s)
-	}
-	return out
 }
 
 // maxSeq is the largest audit sequence number or setup attempt number (epoch): the

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -9,14 +10,16 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) providerCmd() *cobra.Command {
-	return groupCmd("provider", "Manage the services that issue per-node credentials",
+	c := groupCmd("provider", "Manage the services that issue per-node credentials",
 		`A provider is a PostgreSQL server, a RabbitMQ broker or an S3-compatible store at which
 each node gets its own account, so that a lost node's access can be revoked even if the
 node is unreachable. Use "muster node grant" to create one.`,
 		a.providerAdd(), a.providerLs(), a.providerSetRoles(), a.providerRm())
+	return a.complete(c, completeProviders, "NAME")
 }
 
 func (a *app) providerAdd() *cobra.Command {
@@ -45,7 +48,6 @@ link-local and cloud metadata addresses are refused unless musterd runs with
 		Example: `  muster provider add app --role app_readwrite
   muster provider add jobs --kind rabbitmq --role worker < url-file
   muster provider add app --replace`,
-		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			n.Name = args[0]
 			if err := completeProviderRequest(c, f, &n); err != nil {
@@ -101,14 +103,13 @@ func (a *app) providerSetRoles() *cobra.Command {
 		Long: `Replace the list of roles that nodes may be granted at a provider. Without roles, the
 list becomes empty. Live grants of other roles stay; end them with "muster node revoke".`,
 		Example: `  muster provider set-roles app app_readwrite app_readonly`,
-		Args:    func(c *cobra.Command, args []string) error { return exactArgs("NAME")(c, args[:min(len(args), 1)]) },
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			p, err := f.SetProviderRoles(c.Context(), args[0], api.ProviderRoles{Roles: args[1:]})
 			if err != nil {
 				return err
 			}
 			return a.printResult(p, func(w io.Writer) {
-				fmt.Fprintf(w, "provider %s offers %s\n", sanitize(p.Name), firstNonEmpty(sanitize(strings.Join(p.Roles, ", ")), "no role"))
+				fmt.Fprintf(w, "provider %s offers %s\n", sanitize(p.Name), cmp.Or(sanitize(strings.Join(p.Roles, ", ")), "no role"))
 			})
 		}),
 	}
@@ -119,7 +120,6 @@ func (a *app) providerLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List providers",
 		Example: `  muster provider ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ps, err := f.Providers(c.Context())
 			if err != nil {
@@ -138,10 +138,10 @@ func (a *app) providerLs() *cobra.Command {
 
 func (a *app) providerRm() *cobra.Command {
 	return &cobra.Command{
-		Use:     "rm NAME",
-		Short:   "Remove a credential provider at which no node has an account",
-		Example: `  muster provider rm app`,
-		Args:    exactArgs("NAME"),
+		Use:         "rm NAME",
+		Short:       "Remove a credential provider at which no node has an account",
+		Example:     `  muster provider rm app`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveProvider(ctx, args[0]) }
 			if err := a.confirmAndRemove(c, "remove provider "+args[0], remove); err != nil {
@@ -171,8 +171,8 @@ The variables are grant_PROVIDER_ followed by:
 The grant is revoked automatically when the node is disabled, retired, removed or
 expunged: the account is deleted and its connections stop working. Revocation is retried
 until it succeeds; "muster status" shows it while it is overdue.`,
-		Example: `  muster node grant 8CX2P53 app app_readwrite`,
-		Args:    exactArgs("NODE", "PROVIDER", "ROLE"),
+		Example:     `  muster node grant 8CX2P53 app app_readwrite`,
+		Annotations: trait.Set(trait.Async),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
@@ -201,8 +201,8 @@ impact on their modules and asks first, and the override is audited.
 To replace a role within the budget, drain the node, revoke the role, grant a new one,
 and uncordon the node. An each_node module keeps running during a drain, unless it
 has on_drain: stop.`,
-		Example: `  muster node revoke 8CX2P53 app`,
-		Args:    exactArgs("NODE", "PROVIDER"),
+		Example:     `  muster node revoke 8CX2P53 app`,
+		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Disruptive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
@@ -235,8 +235,8 @@ func (a *app) nodeGrants() *cobra.Command {
 control plane (link), which are revoked together with its registration, and its
 accounts (grants) at providers. A grant that is "revoking" may still work,
 because the provider has not responded yet.`,
-		Example: `  muster node grants 8CX2P53`,
-		Args:    exactArgs("NODE"),
+		Example:     `  muster node grants 8CX2P53`,
+		Annotations: trait.Set(trait.Watchable),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			gs, err := f.NodeGrants(c.Context(), n.ID)
 			if err != nil {

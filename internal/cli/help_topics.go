@@ -121,22 +121,6 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     "wide" adds columns to the lists that have more to show. "json" and "yaml"
     print the same fields, and print errors to standard error in that format.`
 
-// removalCommands are the commands in the table of removalHelp.
-var removalCommands = []string{
-	"node quiesce", "node graceful-remove", "node retire", "node expunge", "node erase",
-	"registration disable", "registration factory-reset", "registration rm",
-	"boot decommission", "machine forget", "machine rm-expected",
-	"disk graceful-remove", "disk replace", "disk expunge", "disk erase",
-}
-
-// linkRemovalHelp adds a reference to the removal topic to each of removalCommands.
-func linkRemovalHelp(root *cobra.Command) {
-	for _, path := range removalCommands {
-		c := commandAt(root, path)
-		c.Long = firstNonEmpty(c.Long, c.Short+".") + "\n\nSee \"muster help removal\" to choose between the removal commands."
-	}
-}
-
 // A helpSection is a heading in a command's help and the subcommands under it.
 type helpSection struct {
 	title    string
@@ -160,9 +144,12 @@ func addHelpSections(parent *cobra.Command, sections ...helpSection) *cobra.Comm
 }
 
 // addSubcommands adds commands to parent, and suggests them to users who type the
-// verbs of other tools.
+// verbs of other tools. A command without Args takes the arguments of its usage line.
 func addSubcommands(parent *cobra.Command, commands ...*cobra.Command) {
 	for _, c := range commands {
+		if c.Args == nil {
+			c.Args = usageArgs
+		}
 		switch c.Name() {
 		case "ls":
 			c.SuggestFor = []string{"list"}

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/image"
 )
 
@@ -103,6 +104,7 @@ architecture requires the package qemu-user-static.`,
 	choiceVar(c, &o.Compress, "compress", "zstd", "compression format", "zstd", "gzip")
 	f.StringArrayVar(&o.Args, "arg", nil, "extra kernel argument (repeatable)")
 	f.StringVar(&o.Cache, "cache", "", "download cache directory (default: the user's cache directory)")
+	a.completeWith(c, files(), "--host")
 	return linuxOnly(c)
 }
 
@@ -114,7 +116,6 @@ func (a *app) imageAdd() *cobra.Command {
 the control plane. Files that were already uploaded are skipped. Both sides verify
 every digest.`,
 		Example: `  muster image add ./debian-12-3`,
-		Args:    exactArgs("DIR"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			return a.addImage(c.Context(), f, a.abs(args[0]))
 		}),
@@ -171,7 +172,6 @@ func (a *app) imageLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List images",
 		Example: `  muster image ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			is, err := api.All(c.Context(), f.Images, api.ImageFilter{})
 			if err != nil {
@@ -218,7 +218,6 @@ func (a *app) imageShow() *cobra.Command {
 		Use:     "show IMAGE",
 		Short:   "Show an image by name or digest",
 		Example: `  muster image show debian-12-3`,
-		Args:    exactArgs("IMAGE"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			i, err := f.Image(c.Context(), args[0])
 			if err != nil {
@@ -251,8 +250,8 @@ func (a *app) imageRm() *cobra.Command {
 		Short: "Remove an unused image",
 		Long: `Remove an image that is no longer referenced. Files that no other image uses are
 deleted too. Files uploaded in the last 24 hours are kept until a later removal.`,
-		Example: `  muster image rm debian-12-2`,
-		Args:    exactArgs("IMAGE"),
+		Example:     `  muster image rm debian-12-2`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveImage(ctx, args[0]) }
 			if err := a.confirmAndRemove(c, "remove image "+args[0], remove); err != nil {

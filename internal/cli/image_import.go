@@ -39,12 +39,6 @@ node stays initializing until you install muster-host for illumos on it.`,
   muster image import https://images.example.net/rocky-9.qcow2 --checksum "$SHA256"
   muster image import platform-20260115T001122Z.tgz ./smartos
   muster image import /mnt/platform --name smartos-lab --arg console=ttyb`,
-		Args: func(c *cobra.Command, args []string) error {
-			if len(args) == 2 {
-				return nil
-			}
-			return exactArgs("SOURCE")(c, args)
-		},
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) == 1 {
 				return a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
@@ -65,7 +59,7 @@ node stays initializing until you install muster-host for illumos on it.`,
 	f.StringVar(&o.checksum, "checksum", "", "SHA-256 or SHA-512 hash of the cloud image's file, in hex")
 	choiceVar(c, &o.arch, "arch", "", "architecture that the cloud image must have (default: that of its boot loader)", image.Arches...)
 	f.StringArrayVar(&o.args, "arg", nil, "SmartOS boot property as NAME=VALUE (repeatable)")
-	return c
+	return a.completeWith(c, files(), "SOURCE")
 }
 
 func (a *app) importAndAdd(ctx context.Context, f api.Fleet, source string, o importFlags) error {

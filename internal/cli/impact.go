@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -105,11 +106,11 @@ func isRoutine(p api.ImpactPreview) bool {
 // ask. A script that wants JSON or YAML gets the impact in that format, or else in the error.
 func (a *app) showImpactAndAsk(c *cobra.Command, change pendingChange, ask func(*changePreview) error) error {
 	s := a.shared.selection
-	if !hasTrait(c, disruptive) || s != nil && s.confirmed {
+	if !trait.Has(c, trait.Disruptive) || s != nil && s.confirmed {
 		return ask(nil)
 	}
 	p := a.previewChange(c.Context(), change)
-	if isRoutine(p.impact) && !hasTrait(c, prompting) && s == nil {
+	if isRoutine(p.impact) && !trait.Has(c, trait.Prompting) && s == nil {
 		return ask(p)
 	}
 	if !a.structuredOutput() || a.interactive && !a.shared.yes {
@@ -156,7 +157,7 @@ func (a *app) confirmImpacts(ctx context.Context, impacts []api.Impact) (modules
 		err = a.promptToContinue(ctx)
 	}
 	if err != nil {
-		return nil, &hintError{fmt.Errorf("nothing was changed: %w", err), "to proceed without a prompt, use " + flags}
+		return nil, withHint(fmt.Errorf("nothing was changed: %w", err), "to proceed without a prompt, use "+flags)
 	}
 	return modules, nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/cli/trait"
 )
 
 // A command that asks first or has a dry run shows its impact, unless it is listed here.
@@ -31,7 +32,7 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 	}
 	forEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
-		if changes := traitsOf(c)&(previewable|prompting|impactChecked) != 0; changes && hasTrait(c, disruptive) == slices.Contains(stopsNoWorkload, name) {
+		if changes := trait.Of(c)&(trait.Previewable|trait.Prompting|trait.ImpactChecked) != 0; changes && trait.Has(c, trait.Disruptive) == slices.Contains(stopsNoWorkload, name) {
 			t.Errorf("%s must either have the trait disruptive, or be listed as stopping no workload", name)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) nodeInventory() *cobra.Command {
@@ -38,6 +39,7 @@ and the facts that file templates can use.`,
   muster node inventory 8CX2P53 --diff
   muster node inventory 8CX2P53 --diff 3 7
   muster node inventory 8CX2P53 --profile`,
+		Annotations: trait.Set(trait.ReadOnly),
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) != 3 {
 				return exactArgs("NODE")(c, args)
@@ -92,7 +94,7 @@ and the facts that file templates can use.`,
 	c.Flags().BoolVar(&diff, "diff", false, "show the differences between two hardware snapshots (collections)")
 	c.Flags().BoolVar(&profile, "profile", false, "show the pool status and template facts instead")
 	c.SuggestFor = []string{"profile"}
-	return c
+	return a.complete(c, completeCollections, "FROM", "TO")
 }
 
 // findNodeOrMachine resolves ref to a node ID or, for a machine without a node, to its
@@ -228,4 +230,19 @@ func (a *app) formatDiskLocation(c api.HardwareChange) string {
 		return "; it was in " + name + " until " + a.relativeTime(e.Until)
 	}
 	return "; it came from " + name + ", where it was until " + a.relativeTime(e.Until)
+}
+
+// completeCollections completes the numbers of the hardware snapshots (inventory
+// collections) of the node given as the first argument.
+func completeCollections(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	id, err := findNodeOrMachine(ctx, f, now.args[0])
+	if err != nil {
+		return nil, err
+	}
+	cs, err := f.NodeInventories(ctx, id)
+	var words []string
+	for _, c := range cs {
+		words = append(words, strconv.FormatInt(c.Number, 10)+"\tby "+string(c.Source))
+	}
+	return words, err
 }

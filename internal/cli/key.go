@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) keyCmd() *cobra.Command {
@@ -42,7 +44,6 @@ func (a *app) keyCreate() *cobra.Command {
 key's details go to standard error.`,
 		Example: `  muster key create --scope read_only --comment dashboard --expires 90d
   umask 077; muster key create --scope booter > booter.key`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if n.Scope == "" {
 				return usagef("--scope is required: %s", joinOr(api.GrantableScopes()))
@@ -76,7 +77,7 @@ func (a *app) printSecret(v any, secret, about, lost, redo string) error {
 		_, unwritten = fmt.Fprintln(w, secret)
 	})
 	if err = errors.Join(err, unwritten); err != nil {
-		return &hintError{fmt.Errorf("%s: %w", lost, err), redo}
+		return withHint(fmt.Errorf("%s: %w", lost, err), redo)
 	}
 	return nil
 }
@@ -86,7 +87,6 @@ func (a *app) keyLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List API keys",
 		Example: `  muster key ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ks, err := api.All(c.Context(), f.Keys, api.KeyFilter{})
 			if err != nil {
@@ -116,11 +116,11 @@ func findKey(ctx context.Context, f api.Fleet, ref string) (string, error) {
 }
 
 func (a *app) keyRevoke() *cobra.Command {
-	return &cobra.Command{
-		Use:     "revoke ID",
-		Short:   "Revoke an API key immediately",
-		Example: `  muster key revoke q2qywnguwzb4`,
-		Args:    exactArgs("ID"),
+	c := &cobra.Command{
+		Use:         "revoke ID",
+		Short:       "Revoke an API key immediately",
+		Example:     `  muster key revoke q2qywnguwzb4`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: withResolved(a, findKey, func(c *cobra.Command, f fleet, id string) error {
 			remove := func(ctx context.Context) error { return f.RevokeKey(ctx, id) }
 			if err := a.confirmAndRemove(c, "revoke key "+id, remove); err != nil {
@@ -131,6 +131,7 @@ func (a *app) keyRevoke() *cobra.Command {
 			})
 		}),
 	}
+	return a.complete(c, completeKeys(""), "ID")
 }
 
 func (a *app) keyRotate() *cobra.Command {
@@ -145,7 +146,6 @@ The new secret is printed once, by itself, on standard output.
 Agent keys cannot be rotated with this command, because only the machine may hold
 its key.`,
 		Example: `  umask 077; muster key rotate q2qywnguwzb4 --overlap 1h > booter.key`,
-		Args:    exactArgs("ID"),
 		RunE: withResolved(a, findKey, func(c *cobra.Command, f fleet, id string) error {
 			k, err := f.RotateKey(c.Context(), id, api.KeyRotation{Overlap: int(overlap)})
 			if err != nil {
@@ -160,7 +160,7 @@ its key.`,
 		}),
 	}
 	durationVar(c.Flags(), &overlap, "overlap", time.Second, api.MaxKeyOverlap, "how long the old secret stays valid, such as 10m or 1h (default: no overlap)")
-	return c
+	return a.complete(c, completeKeys(api.ScopeAgent), "ID")
 }
 
 // expiryWarning is how long before its expiry a key is highlighted.
@@ -179,4 +179,13 @@ func (a *app) formatKeyExpiry(k api.APIKey) string {
 		return a.colorize(yellow, a.relativeTime(k.ExpiresAt)+" (soon)")
 	}
 	return a.relativeTime(k.ExpiresAt)
+}
+
+// completeKeys completes the IDs of the keys that do not have the scope except.
+func completeKeys(except api.Scope) completer {
+	return func(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+		all, err := api.All(ctx, f.Keys, api.KeyFilter{})
+		all = slices.DeleteFunc(all, func(k api.APIKey) bool { return k.Scope == except })
+		return candidates(all, func(k api.APIKey) (string, string) { return k.ID, string(k.Scope) + " " + k.Comment }), err
+	}
 }

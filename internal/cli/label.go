@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 // parseLabelChanges parses arguments of the form key=value (set a label) and key-
@@ -36,7 +39,7 @@ func parseLabelChanges(words []string) (c api.LabelChange, err error) {
 // formatLabels returns the labels as key=value pairs, sorted by key.
 func formatLabels(labels map[string]string) string {
 	words := make([]string, 0, len(labels))
-	for _, key := range sortedKeys(labels) {
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		words = append(words, key+"="+labels[key])
 	}
 	return strings.Join(words, " ")
@@ -151,6 +154,7 @@ off a node.`,
 		Example: `  muster node label 8CX2P53 rack=r1 power=a
   muster node label 8CX2P53 rack=r2 power-
   muster node ls --label rack=r2`,
+		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
 	})
 }
 
@@ -172,5 +176,6 @@ func (a *app) diskLabel() *cobra.Command {
 changes are applied atomically. Per-disk modules select disks by label.`,
 		Example: `  muster disk label S4EVNX0R class=fast
   muster disk label S4EVNX0R class-`,
+		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
 	})
 }

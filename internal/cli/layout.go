@@ -2,10 +2,13 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -43,7 +46,6 @@ or {"error"} with exit code 1.`,
   muster registration show 8CX2P53 -o json | jq '{disks: [.disks[] | {type: .transport,
     name: .path, vid: .vendor, pid: .model, size, solid_state}]}' | muster layout plan --disks -
   muster layout plan --disks inventory.json --layout raidz2 --spares 1 --output json`,
-		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			if o.disks == "" {
 				return usagef("--disks FILE is required (- for standard input)")
@@ -74,7 +76,7 @@ or {"error"} with exit code 1.`,
 	numberVar(f, &o.width, "width", 0, 1, 1024, "number of disks per group (default: automatic)")
 	f.BoolVar(&o.noCache, "no-cache", false, "do not use any disk as a read cache")
 	f.StringSliceVar(&o.exclude, "exclude", nil, "disks to exclude, by name")
-	return c
+	return a.completeWith(c, files("json"), "--disks")
 }
 
 func (o *layoutFlags) buildRequest(c *cobra.Command, b []byte) (disklayout.Request, error) {
@@ -122,7 +124,7 @@ func (a *app) printLayout(w io.Writer, r disklayout.Result) {
 		}
 	}
 	for i, v := range r.VDevs {
-		role := firstNonEmpty(v.Type, "data")
+		role := cmp.Or(v.Type, "data")
 		if len(r.VDevs) > 1 {
 			role = fmt.Sprintf("%s %d", role, i+1)
 		}
@@ -132,7 +134,7 @@ func (a *app) printLayout(w io.Writer, r disklayout.Result) {
 	add("log", r.Logs)
 	add("cache", r.Cache)
 	printTable(w, []string{"ROLE", "DISK", "VENDOR", "MODEL", "SIZE", "KIND"}, rows)
-	for _, name := range sortedKeys(r.Unused) {
+	for _, name := range slices.Sorted(maps.Keys(r.Unused)) {
 		fmt.Fprintf(w, "%s is unused: %s\n", sanitize(name), sanitize(r.Unused[name]))
 	}
 }

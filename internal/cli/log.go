@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -35,7 +36,7 @@ func (a *app) nodeLogs() *cobra.Command {
 		Example: `  muster node logs 8CX2P53
   muster node logs 8CX2P53 --unit muster-host --since 1h
   muster node logs 8CX2P53 --container cache --follow`,
-		Args: exactArgs("NODE"),
+		Annotations: trait.Set(trait.ReadOnly),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			return a.streamLogs(c, f.NodeLogs, n.ID, o)
 		}),
@@ -55,7 +56,6 @@ func (a *app) placementLogs() *cobra.Command {
 		Long:  "Show the logs of the services and containers that a placement keeps running, merged\nby time.\n\n" + logHelp,
 		Example: `  muster placement logs db-2
   muster placement logs db-2 --tail 0 --follow`,
-		Args: exactArgs("PLACEMENT"),
 		RunE: withResolved(a, findPlacement, func(c *cobra.Command, f fleet, p api.PlacementDetail) error {
 			return a.streamLogs(c, f.PlacementLogs, p.ID, o)
 		}),

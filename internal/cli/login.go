@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -41,7 +42,6 @@ it automatically.`,
   muster login --sso --url https://muster.example.com
   muster login --context staging --url https://10.88.0.2:8443 --ca staging.pem
   export MUSTER_KEY=$(muster login --name admin --print < password-file)`,
-		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			if sso && c.Flags().Changed("name") {
 				return usagef("--name cannot be combined with --sso: the identity provider determines the name")
@@ -51,10 +51,10 @@ it automatically.`,
 				return err
 			}
 			if !print && conn.redirectsContext() {
-				return &hintError{
+				return withHint(
 					usagef("context %s belongs to %s, not %s", conn.context, conn.savedURL, conn.url),
-					"save this login under another name with --context NAME, or first run muster context rm " + conn.context,
-				}
+					"save this login under another name with --context NAME, or first run muster context rm "+conn.context,
+				)
 			}
 			conn.token = ""
 			if fingerprint != "" {
@@ -116,7 +116,7 @@ func (a *app) loginWithPassword(ctx context.Context, f api.OperatorService, name
 	}
 	t, err := f.Login(ctx, login)
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		err = &hintError{err: err, hint: fmt.Sprintf("to reset a lost password, run on the control plane host: musterd reset-password %s", name)}
+		err = withHint(err, fmt.Sprintf("to reset a lost password, run on the control plane host: musterd reset-password %s", name))
 	}
 	return t, err
 }
@@ -130,7 +130,6 @@ control plane, use the tokens saved for that address instead. If the control pla
 be reached, the token is still deleted, but stays valid until it expires. To end all of
 your sessions, run "muster operator password".`,
 		Example: `  muster logout`,
-		Args:    exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			names, url, err := a.contextsToLogOut()
 			if err != nil {
@@ -181,7 +180,7 @@ func (a *app) contextsToLogOut() (names []string, url string, err error) {
 		return nil, "", err
 	}
 	if url = a.urlFlag; a.contextFlag == "" {
-		url = firstNonEmpty(url, a.getenv("MUSTER_URL"))
+		url = cmp.Or(url, a.getenv("MUSTER_URL"))
 	}
 	if url = strings.TrimRight(url, "/"); url == "" {
 		return []string{selected}, "", nil

@@ -37,7 +37,7 @@ func (a *app) loginWithSSO(ctx context.Context, f api.SSOService) (api.Token, er
 		case exitCode(err) == exitUnreachable && failures < maxSSOPollRetries:
 			failures++
 		case api.IsCode(err, api.CodeUnauthenticated):
-			return api.Token{}, &hintError{err: err, hint: "muster login --sso"}
+			return api.Token{}, withHint(err, "muster login --sso")
 		default:
 			return api.Token{}, err
 		}

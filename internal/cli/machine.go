@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,24 +11,26 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
 
 func (a *app) machineCmd() *cobra.Command {
-	return addHelpSections(groupCmd("machine", "List and inspect servers, and resolve identity conflicts", machineLong()),
+	c := addHelpSections(groupCmd("machine", "List and inspect servers, and resolve identity conflicts", machineLong()),
 		newHelpSection("Basic", a.machineLs(), a.machineShow(), a.machineNote(), a.machineOwnership()),
 		newHelpSection("Import", a.machineImport(), a.machineRmExpected()),
 		newHelpSection("Identity Conflict",
 			a.machineTransitionCmd("accept", "Resolve an identity conflict: this is the known machine, with changed hardware",
-				"  muster machine accept 52:54:00:77:00:66"),
+				"  muster machine accept 52:54:00:77:00:66", 0),
 			a.machineTransitionCmd("separate", "Resolve an identity conflict: this is a different machine, which gets its own UUID",
-				"  muster machine separate 52:54:00:77:00:66"),
+				"  muster machine separate 52:54:00:77:00:66", 0),
 			a.machineTransitionCmd("move-nic", "Resolve an identity conflict: the NIC has moved to this machine",
-				"  muster machine move-nic 52:54:00:77:00:66"),
+				"  muster machine move-nic 52:54:00:77:00:66", 0),
 			a.machineTransitionCmd("forget", "Delete a conflicting machine's entry until it registers again",
-				"  muster machine forget 52:54:00:77:00:66"),
+				"  muster machine forget 52:54:00:77:00:66", trait.Destructive|trait.Removal),
 			a.sharedCmd()))
+	return a.complete(c, completeHardware, "MACHINE")
 }
 
 // machineLong builds the help text from the table of identity conflict cases that the
@@ -87,10 +90,10 @@ func findPreferredMachine(ctx context.Context, f api.Fleet, ref string, preferre
 	case 1:
 		return f.Machine(ctx, found[0].ID)
 	case 0:
-		return api.Machine{}, &hintError{
-			err:  api.Problemf(api.CodeNotFound, "no machine has the ID, UUID, serial number or MAC address %q", ref),
-			hint: listMachinesHint,
-		}
+		return api.Machine{}, withHint(
+			api.Problemf(api.CodeNotFound, "no machine has the ID, UUID, serial number or MAC address %q", ref),
+			listMachinesHint,
+		)
 	}
 	var ids []string
 	for _, m := range found {
@@ -121,7 +124,6 @@ assigned to boot.
   muster machine ls --state conflict
   muster machine ls --state expected
   muster machine ls --unadopted`,
-		Args: exactArgs(),
 		PreRunE: func(*cobra.Command, []string) error {
 			if unadopted && state != "" {
 				return usagef("--unadopted and --state are mutually exclusive")
@@ -179,7 +181,7 @@ func (a *app) printMachines(w io.Writer, ms []api.Machine) {
 	}
 	var rows [][]string
 	for _, m := range ms {
-		rows = append(rows, []string{m.ID, a.formatMachineState(m.State), m.UUID, orDash(m.Serial), orDash(firstNonEmpty(m.BootMAC, strings.Join(m.MACs, " "))),
+		rows = append(rows, []string{m.ID, a.formatMachineState(m.State), m.UUID, orDash(m.Serial), orDash(cmp.Or(m.BootMAC, strings.Join(m.MACs, " "))),
 			orDash(m.Case), orDash(strings.Join(m.Actions, ", ")), a.relativeTime(&m.LastSeen)})
 	}
 	printTable(w, []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "ACTIONS", "SEEN"}, rows)
@@ -203,22 +205,21 @@ imported data.`,
 		Example: `  muster machine show web1
   muster machine show 52:54:00:77:00:66
   muster machine show 019add0c`,
-		Args: exactArgs("MACHINE"),
 		RunE: withResolved(a, findMachineView, func(c *cobra.Command, f fleet, v api.MachineDetail) error {
 			return a.printResult(v, func(w io.Writer) { a.printMachineView(w, v, a.describeLastPower(c.Context(), f, v.PowerID())) })
 		}),
 	}
 }
 
-func (a *app) machineTransitionCmd(verb, shortHelp, example string) *cobra.Command {
+func (a *app) machineTransitionCmd(verb, shortHelp, example string, traits trait.Traits) *cobra.Command {
 	e := eventForVerb(lifecycle.Machines, verb)
 	return &cobra.Command{
-		Use:     verb + " MACHINE",
-		Short:   shortHelp,
-		Example: example,
-		Args:    exactArgs("MACHINE"),
+		Use:         verb + " MACHINE",
+		Short:       shortHelp,
+		Example:     example,
+		Annotations: trait.Set(traits),
 		RunE: withResolved(a, findConflictingMachine, func(c *cobra.Command, f fleet, m api.Machine) error {
-			change := pendingChange{action: verb + " machine " + firstNonEmpty(m.Serial, m.ID)}
+			change := pendingChange{action: verb + " machine " + cmp.Or(m.Serial, m.ID)}
 			change.request = func(ctx context.Context) error { return errorOf(f.TransitionMachine(ctx, m.ID, e)) }
 			if err := a.confirmChange(c, change); err != nil {
 				return err
@@ -227,7 +228,7 @@ func (a *app) machineTransitionCmd(verb, shortHelp, example string) *cobra.Comma
 			if err != nil {
 				return err
 			}
-			return a.printResult(m, func(w io.Writer) { fmt.Fprintf(w, "%s: %s\n", m.ID, sanitize(firstNonEmpty(m.Reason, "done"))) })
+			return a.printResult(m, func(w io.Writer) { fmt.Fprintf(w, "%s: %s\n", m.ID, sanitize(cmp.Or(m.Reason, "done"))) })
 		}),
 	}
 }
@@ -242,4 +243,19 @@ func (a *app) printUnadoptedMachines(w io.Writer, ms []api.UnadoptedMachine) {
 		rows[i] = []string{orDash(m.Vendor), orDash(m.Part), orDash(m.Serial), m.ServerUUID, sanitize(m.State), a.relativeTime(&m.LastSeen), sanitize(m.Next)}
 	}
 	printTable(w, []string{"VENDOR", "PART", "SERIAL", "UUID", "STATE", "SEEN", "NEXT"}, rows)
+}
+
+// completeHardware completes the machines whose identity conflict the command can
+// resolve.
+func completeHardware(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	ms, err := api.All(ctx, f.Machines, api.MachineFilter{})
+	var words []string
+	for _, m := range ms {
+		if now.allowedStates(lifecycle.Machines) != nil && !slices.Contains(m.Actions, now.verb) {
+			continue
+		}
+		words = append(words, m.ID+"\t"+sanitize(strings.TrimSpace(m.Serial+" "+string(m.State)+" "+m.Case)))
+		words = append(words, aliasCandidates(api.ShortID(m.ID), m.Serial, m.BootMAC)...)
+	}
+	return words, err
 }

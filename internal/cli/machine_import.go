@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -47,7 +49,7 @@ are updated. Use --dry-run to preview the result of each row.`,
   muster machine import machines.csv
   muster machine import assets.csv --map "Asset S/N=serial" --map Site=label:site
   muster machine ls --state expected`,
-		Args: exactArgs("FILE"),
+		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			columns, err := inventory.ParseColumnMap(mapping)
 			if err != nil {
@@ -84,7 +86,7 @@ are updated. Use --dry-run to preview the result of each row.`,
 		}),
 	}
 	c.Flags().StringArrayVar(&mapping, "map", nil, "assign a CSV column to a field, as `COLUMN=FIELD` (repeatable)")
-	return c
+	return a.completeWith(c, files("csv", "json"), "FILE")
 }
 
 // importParseError returns an error that lists every row that could not be parsed.
@@ -132,14 +134,14 @@ func (a *app) printImport(w io.Writer, m api.ImportedMachines) {
 }
 
 func (a *app) machineRmExpected() *cobra.Command {
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:   "rm-expected NAME",
 		Short: "Remove an imported machine from the expected list",
 		Long: `Remove an imported machine from the expected list and release its hostname. NAME is
 its hostname, serial number, MAC address or ID. If the machine has already
 registered, its registration, node and labels are not changed.`,
-		Example: `  muster machine rm-expected web1`,
-		Args:    exactArgs("NAME"),
+		Example:     `  muster machine rm-expected web1`,
+		Annotations: trait.Set(trait.Destructive | trait.Removal),
 		RunE: withResolved(a, findExpected, func(c *cobra.Command, f fleet, x api.ExpectedMachine) error {
 			remove := func(ctx context.Context) error { return f.RemoveExpected(ctx, x.ID) }
 			if err := a.confirmAndRemove(c, "remove expected machine "+inventory.ExpectedName(x.ExpectedRow), remove); err != nil {
@@ -150,6 +152,7 @@ registered, its registration, node and labels are not changed.`,
 			})
 		}),
 	}
+	return a.complete(c, completeExpected, "NAME")
 }
 
 // findExpected returns the imported machine with the given ID, hostname, serial number
@@ -166,10 +169,10 @@ func findExpected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMac
 			return x, nil
 		}
 	}
-	return api.ExpectedMachine{}, &hintError{
-		err:  api.Problemf(api.CodeNotFound, "no imported machine has the hostname, serial number, MAC address or ID %q", ref),
-		hint: "list them: muster machine ls --state expected",
-	}
+	return api.ExpectedMachine{}, withHint(
+		api.Problemf(api.CodeNotFound, "no imported machine has the hostname, serial number, MAC address or ID %q", ref),
+		"list them: muster machine ls --state expected",
+	)
 }
 
 func (a *app) printExpected(w io.Writer, xs []api.ExpectedMachine, titles map[string]string) {
@@ -190,7 +193,7 @@ func (a *app) machineTitles(ctx context.Context, f fleet) map[string]string {
 	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
 	titles := map[string]string{}
 	for _, r := range rs {
-		if name := firstNonEmpty(r.Hostname, r.Serial); err == nil && name != "" {
+		if name := cmp.Or(r.Hostname, r.Serial); err == nil && name != "" {
 			titles[r.ServerUUID] = name
 		}
 	}
@@ -202,7 +205,7 @@ func (a *app) machineTitles(ctx context.Context, f fleet) map[string]string {
 func (a *app) describeExpectedMatch(x api.ExpectedMachine, titles map[string]string) string {
 	var parts []string
 	if x.ServerUUID != "" {
-		what := fmt.Sprintf("machine %s, %s", sanitize(firstNonEmpty(titles[x.ServerUUID], x.Serial, x.ServerUUID)), x.State)
+		what := fmt.Sprintf("machine %s, %s", sanitize(cmp.Or(titles[x.ServerUUID], x.Serial, x.ServerUUID)), x.State)
 		if x.NodeID != "" {
 			what += ", node " + api.ShortID(x.NodeID)
 		}
@@ -212,4 +215,11 @@ func (a *app) describeExpectedMatch(x api.ExpectedMachine, titles map[string]str
 		parts = append(parts, sanitize(x.Note))
 	}
 	return strings.Join(parts, "; ")
+}
+
+func completeExpected(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
+	return candidates(all, func(x api.ExpectedMachine) (string, string) {
+		return inventory.ExpectedName(x.ExpectedRow), inventory.ExpectedEvidence(x.ExpectedRow)
+	}), err
 }

@@ -1,13 +1,16 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) sharedCmd() *cobra.Command {
@@ -24,7 +27,6 @@ func (a *app) sharedLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List shared UUIDs, serial numbers and MAC addresses",
 		Example: `  muster machine shared ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ss, err := api.All(c.Context(), f.SharedIdentities, api.SharedIdentityFilter{})
 			if err != nil {
@@ -33,7 +35,7 @@ func (a *app) sharedLs() *cobra.Command {
 			return a.printResult(nonNil(ss), func(w io.Writer) {
 				rows := make([][]string, len(ss))
 				for i, s := range ss {
-					rows[i] = []string{string(s.Kind), sanitize(s.Value), orDash(s.Vendor), orDash(s.Comment), firstNonEmpty(sanitize(s.AddedBy), "muster")}
+					rows[i] = []string{string(s.Kind), sanitize(s.Value), orDash(s.Vendor), orDash(s.Comment), cmp.Or(sanitize(s.AddedBy), "muster")}
 				}
 				printTable(w, []string{"KIND", "VALUE", "VENDOR", "COMMENT", "BY"}, rows)
 			})
@@ -75,11 +77,12 @@ func sharedArgs(to *api.SharedKind) cobra.PositionalArgs {
 
 func (a *app) sharedRm() *cobra.Command {
 	var kind api.SharedKind
-	return &cobra.Command{
-		Use:     "rm uuid|serial|mac VALUE",
-		Short:   "Remove a shared identifier that an operator added",
-		Example: `  muster machine shared rm mac 00:e0:4c:36:12:ab`,
-		Args:    sharedArgs(&kind),
+	c := &cobra.Command{
+		Use:         "rm uuid|serial|mac VALUE",
+		Short:       "Remove a shared identifier that an operator added",
+		Example:     `  muster machine shared rm mac 00:e0:4c:36:12:ab`,
+		Annotations: trait.Set(trait.Destructive),
+		Args:        sharedArgs(&kind),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveSharedIdentity(ctx, kind, args[1]) }
 			if err := a.confirmAndRemove(c, "stop treating "+args[0]+" "+args[1]+" as shared", remove); err != nil {
@@ -90,4 +93,11 @@ func (a *app) sharedRm() *cobra.Command {
 			})
 		}),
 	}
+	return a.complete(c, completeSharedValues, "VALUE")
+}
+
+func completeSharedValues(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.SharedIdentities, api.SharedIdentityFilter{})
+	all = slices.DeleteFunc(all, func(s api.SharedIdentity) bool { return string(s.Kind) != now.args[0] || s.AddedBy == "" })
+	return candidates(all, func(s api.SharedIdentity) (string, string) { return s.Value, s.Comment }), err
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -36,9 +37,9 @@ func findMachineView(ctx context.Context, f api.Fleet, ref string) (api.MachineD
 	d, err := f.MachineView(ctx, ref)
 	switch {
 	case api.IsCode(err, api.CodeNotFound):
-		err = &hintError{err, listMachinesHint}
+		err = withHint(err, listMachinesHint)
 	case api.IsCode(err, api.CodeInvalid):
-		err = &hintError{usagef("%v", err), "muster machine ls -o wide"}
+		err = withHint(usagef("%v", err), "muster machine ls -o wide")
 	}
 	return d, err
 }
@@ -74,7 +75,7 @@ func (a *app) describeBoot(r api.BootRecord) string {
 	if r.Mode == api.RescueMode {
 		return a.formatBootMode(r)
 	}
-	return firstNonEmpty(a.formatBootState(r.State), "-")
+	return cmp.Or(a.formatBootState(r.State), "-")
 }
 
 // describeLastPower returns the last reading of a machine's BMC. It returns "" if there is no BMC,
@@ -128,7 +129,7 @@ func (a *app) printMachineView(w io.Writer, v api.MachineDetail, power string) {
 		"registration", registration,
 		"survey error", sanitize(r.SurveyError),
 		"setup error", sanitize(r.LastSetupError),
-		"boot", firstNonEmpty(strings.Join(boots, ", "), "none"),
+		"boot", cmp.Or(strings.Join(boots, ", "), "none"),
 		"image", sanitize(v.Image),
 		"node", nodeState,
 		"agent", connection,

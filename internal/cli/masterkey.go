@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) masterKeyCmd() *cobra.Command {
@@ -29,8 +30,8 @@ func (a *app) masterKeyShow() *cobra.Command {
   leaving    an admin denied the node, and its replica has not gone yet
   revoking   the node has left, and its database login is being revoked
   released   the node has left; it is listed until the key is rotated`,
-		Example: `  muster master-key show`,
-		Args:    exactArgs(),
+		Example:     `  muster master-key show`,
+		Annotations: trait.Set(trait.Watchable),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			return a.printMasterKey(f.MasterKey(c.Context()))
 		}),
@@ -43,8 +44,8 @@ func (a *app) masterKeyAllow() *cobra.Command {
 		Short: "Let a node receive the master key and run a replica",
 		Long: `Let a node fetch the master key and a database login. Whoever is root there then controls
 the whole fleet. Only an admin can do this; no API key, label or module can.`,
-		Example: `  muster master-key allow cp1`,
-		Args:    exactArgs("NODE"),
+		Example:     `  muster master-key allow cp1`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			if err := validateRequest(c.Context(), func(ctx context.Context) error { return errorOf(f.AllowKeyHolder(ctx, n.ID)) }); err != nil {
 				return err
@@ -65,7 +66,6 @@ func (a *app) masterKeyDeny() *cobra.Command {
 replaced it. Its login is then revoked, and "muster status" asks for a rotation, because
 the node still has the key. To end its access at once, expunge or disable the node.`,
 		Example: `  muster master-key deny cp1`,
-		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			return a.printMasterKey(f.DenyKeyHolder(c.Context(), n.ID))
 		}),
@@ -82,8 +82,8 @@ it. The API stays up. If it is interrupted, run it again.
 The new key exists only on the replicas, so take a backup afterwards. A stopped replica of
 the module fetches it when it starts. One that was installed by hand needs a copy of the
 file master.key.`,
-		Example: `  muster master-key rotate`,
-		Args:    exactArgs(),
+		Example:     `  muster master-key rotate`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if err := a.confirmChange(c, pendingChange{action: "rotate the master key", warning: "Your copies of master.key become useless; take a backup afterwards."}); err != nil {
 				return err

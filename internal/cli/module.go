@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -17,11 +18,12 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/shipped"
 )
 
 func (a *app) moduleCmd() *cobra.Command {
-	return groupCmd("module", "Manage modules, the workloads and configuration placed on nodes",
+	c := groupCmd("module", "Manage modules, the workloads and configuration placed on nodes",
 		`A module is a named list of resources (such as files, users, packages, services,
 containers) with a placement rule: on every node, on every disk, as replicas spread
 across nodes or a label, or on specific nodes. The planner keeps each module placed
@@ -32,6 +34,8 @@ planner updates placements to that version while keeping the module's minimum
 available. All versions are stored, so you can return to any of them. See
 docs/reference/modules.md for examples.`,
 		a.moduleAdd(), a.moduleLs(), a.moduleShow(), a.moduleSetDesired(), a.moduleRm())
+	a.complete(c, completeVersions, "VERSION", "--version")
+	return a.complete(c, completeModules, "NAME")
 }
 
 func (a *app) moduleAdd() *cobra.Command {
@@ -72,7 +76,8 @@ every placement is verified, and fails if the rollout does or the module is unhe
 		Example: `  muster module add web.yaml
   muster module add --store-only web.yaml   # store it without deploying
   muster module add --shipped chrony`,
-		Args: exactArgs("FILE"),
+		Annotations:       trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
+		ValidArgsFunction: completeModuleSource,
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if storeOnly && a.shared.wait {
 				return usagef("--wait cannot be used with --store-only, which starts no rollout")
@@ -141,12 +146,12 @@ func (a *app) readModule(file string) (module.Module, error) {
 		dir := file
 		file = filepath.Join(dir, module.DirectoryFile)
 		if _, err := os.Stat(a.abs(file)); errors.Is(err, fs.ErrNotExist) {
-			return module.Module{}, &hintError{usagef("%s is a directory without a %s", dir, module.DirectoryFile), "to add every module in it: muster apply -f " + dir}
+			return module.Module{}, withHint(usagef("%s is a directory without a %s", dir, module.DirectoryFile), "to add every module in it: muster apply -f "+dir)
 		}
 	}
 	name, text, err := a.readInput(file, module.MaxBytes)
 	if slices.Contains(shipped.Names(), file) && errors.As(err, new(*usageError)) {
-		return module.Module{}, &hintError{err, "to add the built-in module with this name: muster module add --shipped " + file}
+		return module.Module{}, withHint(err, "to add the built-in module with this name: muster module add --shipped "+file)
 	}
 	if err != nil {
 		return module.Module{}, err
@@ -189,7 +194,6 @@ that have the desired version, and HEALTHY the number that are available, at any
 version. ROLLOUT is the state of the module's latest rollout.`,
 		Example: `  muster module ls
   muster module ls --shipped   # built-in modules`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if builtin {
 				return a.showShipped()
@@ -246,7 +250,6 @@ that has further source files.`,
 		Example: `  muster module show web
   muster module show web --version 3 -o json > web-3.json
   muster module show --shipped vm > mail.yaml`,
-		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			vs, err := api.All(c.Context(), f.ModuleVersions, api.ModuleVersionFilter{Module: args[0]})
 			if err != nil {
@@ -291,8 +294,8 @@ func (a *app) moduleSetDesired() *cobra.Command {
 		Long: `Make a stored version of a module the desired version. Use this to roll back a bad
 version or to restore a module after "muster module rm". When it restores a module, it
 says whether the placements return to their data or start empty.`,
-		Example: `  muster module set-desired web 3`,
-		Args:    exactArgs("NAME", "VERSION"),
+		Example:     `  muster module set-desired web 3`,
+		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			version := int64(0)
 			if err := (intFlag[int64]{&version, 1, maxSeq}).Set(args[1]); err != nil {
@@ -316,7 +319,7 @@ says whether the placements return to their data or start empty.`,
 }
 
 func (a *app) moduleRm() *cobra.Command {
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:   "rm NAME",
 		Short: "Remove a module's placements",
 		Long: `Remove all of a module's placements and the resources that agents created for them.
@@ -327,7 +330,7 @@ data is not erased, and stays listed until "muster placement release". A module 
 be removed while another depends on it.`,
 		Example: `  muster module rm web --dry-run
   muster module rm db --yes --abandon-data db`,
-		Args: exactArgs("NAME"),
+		Annotations: trait.Set(trait.Destructive | trait.Async | trait.ImpactChecked | trait.Disruptive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			change := pendingChange{action: "remove module " + args[0] + " from all nodes", whatIf: &api.WhatIf{RemoveModules: args}}
 			change.request = func(ctx context.Context) error { return f.RemoveModule(ctx, args[0]) }
@@ -345,4 +348,22 @@ be removed while another depends on it.`,
 			})
 		}),
 	}
+	return a.complete(c, completeDesiredModules, "NAME")
+}
+
+// completeVersions completes the versions of the module given as the first argument.
+func completeVersions(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	if len(now.args) == 0 {
+		return nil, nil
+	}
+	vs, err := api.All(ctx, f.ModuleVersions, api.ModuleVersionFilter{Module: now.args[0]})
+	var words []string
+	for _, v := range vs {
+		is := "added by " + sanitize(v.AddedBy)
+		if v.Desired {
+			is = "desired"
+		}
+		words = append(words, strconv.FormatInt(v.Version, 10)+"\t"+is)
+	}
+	return words, err
 }

@@ -5,6 +5,8 @@ import (
 	"io"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/shipped"
 )
@@ -34,4 +36,18 @@ func (a *app) showShipped() error {
 			fmt.Fprintf(w, "%s\n  %s\n", m.Name, m.What)
 		}
 	})
+}
+
+// completeModuleSource completes the file of a module or, with --shipped, the name of a built-in one.
+func completeModuleSource(c *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+	switch builtin, _ := c.Flags().GetBool("shipped"); {
+	case len(args) > 0:
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	case !builtin:
+		return documentExtensions, cobra.ShellCompDirectiveFilterFileExt
+	}
+	return candidates(shipped.All(), func(m shipped.Module) (string, string) {
+		what, _, _ := strings.Cut(m.What, ".")
+		return m.Name, what
+	}), cobra.ShellCompDirectiveNoFileComp
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) nodeCmd() *cobra.Command {
@@ -30,9 +31,9 @@ one node does not stop the others, except with --wait and in "muster node declar
 		newHelpSection("Label and Capacity", a.nodeLabel(), a.nodeRename(), selectable(a.nodeNote()), selectable(a.nodeReservoir())),
 		newHelpSection("Configuration", selectable(a.nodeDeclare()), a.nodeDeclaration(), selectable(a.nodeReport()), a.nodeOwned(), selectable(a.nodeResolve())),
 		newHelpSection("Maintenance",
-			selectable(withKubectlAlias("cordon", a.nodeTransitionCmd("no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", ""))),
-			selectable(withKubectlAlias("drain", a.nodeTransitionCmd("quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move, and stop the others in\nplace with their files, accounts and data. An each_node module keeps running, unless it\nhas on_drain: stop. Undo with resume.", "is draining", ""))),
-			selectable(withKubectlAlias("uncordon", a.nodeTransitionCmd("resume", "Return a node to service", "Return a node to service. Cancels no-provision, quiesce or an unfinished graceful\nremoval.", "resumed", ""))),
+			selectable(withKubectlAlias("cordon", a.nodeTransitionCmd("no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", "", trait.Previewable))),
+			selectable(withKubectlAlias("drain", a.nodeTransitionCmd("quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move, and stop the others in\nplace with their files, accounts and data. An each_node module keeps running, unless it\nhas on_drain: stop. Undo with resume.", "is draining", "", trait.Async|trait.Disruptive|trait.Removal))),
+			selectable(withKubectlAlias("uncordon", a.nodeTransitionCmd("resume", "Return a node to service", "Return a node to service. Cancels no-provision, quiesce or an unfinished graceful\nremoval.", "resumed", "", trait.Previewable|trait.Async))),
 			a.nodeReboot()),
 		newHelpSection("Credential", selectable(a.nodeGrant()), a.nodeGrants(), selectable(a.nodeRevoke()), selectable(a.nodeRekey()), a.nodeTicket()),
 		newHelpSection("Join and Removal", a.nodeAdd(),
@@ -49,7 +50,7 @@ command.
 With --keep-boot-records, the machine still boots its image at its address, without a
 root password. It is not a fleet member, and its disks are not touched until a factory
 reset and a new approval.`,
-				"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements")),
+				"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements", trait.Destructive|trait.SerialConditional|trait.Async|trait.Disruptive|trait.ImpactChecked|trait.Removal)),
 			selectable(a.nodeRetire()), selectable(a.nodeExpunge()), a.nodeFence(), a.nodeErase(), selectable(a.nodeAcknowledge())))
 }
 
@@ -66,7 +67,6 @@ failed resources, reverted declaration or unhealthy pool.`,
   muster node ls --all
   muster node ls --label rack=r1
   muster node ls --selector rack=r1,policy=quiesce`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if _, err := parseLabelFilter(labels); err != nil {
 				return err
@@ -151,7 +151,6 @@ its bearer. The machine verifies it locally with "muster-host ticket". The maxim
 lifetime is 1 minute for console tickets, 10 minutes for move tickets and 6 hours for
 metadata tickets.`,
 		Example: `  muster node ticket 8CX2P53 --kind metadata --seconds 600`,
-		Args:    exactArgs("MACHINE"),
 		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, m api.Registration) error {
 			t, err := f.IssueTicket(c.Context(), m.ServerUUID, r)
 			if err != nil {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) nodeAdd() *cobra.Command {
@@ -30,7 +32,7 @@ planned disks. The command shows the plan and asks for the serial number, like
 "muster registration approve-setup", and accepts the same flags.`,
 		Example: `  muster node add "PowerEdge R640" 8DZ6J93 --hostname web2
   muster node add ThinkPad PF2K9X1 --code K7P-2QX`,
-		Args: exactArgs("PART", "SERIAL"),
+		Annotations: trait.Set(trait.DestroysData | trait.Async),
 		PreRunE: func(c *cobra.Command, _ []string) (err error) {
 			if code == "" {
 				return nil
@@ -69,13 +71,13 @@ planned disks. The command shows the plan and asks for the serial number, like
 	}
 	o.addFlags(a, c)
 	c.Flags().StringVar(&code, "code", "", "claim code shown on the console of a pending machine")
-	return c
+	return a.complete(c, completeParts, "PART", "SERIAL")
 }
 
 func notApprovableError(id, state string) error {
 	p := api.Problemf(api.CodeConflict, "cannot add machine %s: its state is %s", id, state)
 	p.State = state
-	return &hintError{p, "muster explain machine " + id}
+	return withHint(p, "muster explain machine "+id)
 }
 
 // findByPart returns the registration with the given part and serial number. Several
@@ -83,7 +85,7 @@ func notApprovableError(id, state string) error {
 // may mean another.
 func findByPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Registration, err error) {
 	is := func(p, s string) bool {
-		return strings.EqualFold(firstNonEmpty(p, "-"), part) && strings.EqualFold(firstNonEmpty(s, "-"), serial)
+		return strings.EqualFold(cmp.Or(p, "-"), part) && strings.EqualFold(cmp.Or(s, "-"), serial)
 	}
 	ms, err := api.All(ctx, f.Machines, api.MachineFilter{State: api.MachineConflict})
 	if err != nil {
@@ -104,25 +106,20 @@ func findByPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Re
 	}
 	switch rs = slices.DeleteFunc(rs, func(r api.Registration) bool { return !is(r.Product, r.Serial) }); len(rs) {
 	case 0:
-		return r, &hintError{api.Problemf(api.CodeNotFound, "no machine found with part %q and serial number %q", part, serial), "muster machine ls --unadopted"}
+		return r, withHint(api.Problemf(api.CodeNotFound, "no machine found with part %q and serial number %q", part, serial), "muster machine ls --unadopted")
 	case 1:
 		return f.Registration(ctx, rs[0].ServerUUID)
 	}
-	return r, &hintError{usagef("%q %q matches %d machines: %s", part, serial, len(rs), describeRegistrations(rs)), "muster registration approve CODE, or muster registration approve-setup UUID"}
+	return r, withHint(usagef("%q %q matches %d machines: %s", part, serial, len(rs), describeRegistrations(rs)), "muster registration approve CODE, or muster registration approve-setup UUID")
 }
 
 // completeParts completes the parts of unadopted machines or, once a part is given,
 // their serial numbers.
 func completeParts(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	ms, err := api.All(ctx, f.UnadoptedMachines, api.UnadoptedMachineFilter{})
-	var words []string
-	for _, m := range ms {
-		if len(now.args) == 0 {
-			words = append(words, orDash(m.Part))
-		} else if strings.EqualFold(orDash(m.Part), now.args[0]) {
-			words = append(words, orDash(m.Serial))
-		}
+	all, err := api.All(ctx, f.UnadoptedMachines, api.UnadoptedMachineFilter{})
+	if len(now.args) == 0 {
+		return candidates(all, func(m api.UnadoptedMachine) (string, string) { return orDash(m.Part), "" }), err
 	}
-	slices.Sort(words)
-	return slices.Compact(words), err
+	all = slices.DeleteFunc(all, func(m api.UnadoptedMachine) bool { return !strings.EqualFold(orDash(m.Part), now.args[0]) })
+	return candidates(all, func(m api.UnadoptedMachine) (string, string) { return orDash(m.Serial), "" }), err
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) nodeRekey() *cobra.Command {
@@ -19,8 +20,8 @@ func (a *app) nodeRekey() *cobra.Command {
 		Long: `Have a node's agent generate a new key pair and obtain a new certificate and agent key.
 The old credentials stay valid until the new ones are first used. A disconnected agent
 does this when it reconnects; "muster node show" lists the pending command.`,
-		Example: `  muster node rekey 8CX2P53`,
-		Args:    exactArgs("NODE"),
+		Example:     `  muster node rekey 8CX2P53`,
+		Annotations: trait.Set(trait.Async),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			return a.sendNodeCommand(c.Context(), f, n, api.CommandRekey, "will rotate its key pair")
 		}),

@@ -21,10 +21,10 @@ func findDecommissionedNode(ns []api.Node, ref string) (api.Node, error) {
 	}
 	found := matchRegistrations(rs, ref)
 	if len(found) == 0 {
-		return api.Node{}, &hintError{api.Problemf(api.CodeNotFound, "no node or machine matches %q", ref), "muster node ls --all"}
+		return api.Node{}, withHint(api.Problemf(api.CodeNotFound, "no node or machine matches %q", ref), "muster node ls --all")
 	}
 	if slices.ContainsFunc(found, func(r api.Registration) bool { return r.ServerUUID != found[0].ServerUUID }) {
-		return api.Node{}, &hintError{usagef("%q matches decommissioned nodes of several machines: %s", ref, describeRegistrations(found)), "muster node ls --all"}
+		return api.Node{}, withHint(usagef("%q matches decommissioned nodes of several machines: %s", ref, describeRegistrations(found)), "muster node ls --all")
 	}
 	return ns[slices.IndexFunc(ns, func(n api.Node) bool { return n.ID == found[0].NodeID })], nil
 }

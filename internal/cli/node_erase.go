@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 const eraseMachineUsage = `then erase all of the machine's disks and power it off, as "muster node erase" does`
@@ -31,7 +33,7 @@ the disks that are listed, and expires if the machine does not boot within a wee
 "muster node show" lists the steps, and "muster erasure cancel" cancels all of its disks.`,
 		Example: `  muster node erase 8CX2P53 --dry-run
   muster node erase 8CX2P53 --reason "end of lease" --wait`,
-		Args: exactArgs("NODE"),
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Removal),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			ctx := c.Context()
 			change := pendingChange{action: "erase the machine of node " + n.Title()}
@@ -80,7 +82,7 @@ func planMachineErasure(ctx context.Context, f api.Fleet, n api.Node, reason str
 	change.warning = strings.TrimSuffix(warning+"; "+change.warning, "; ")
 	change.hardware = machineIdentity(n.ServerUUID, n.Serial, n.Hostname)
 	change.hardware.serialOnly = true
-	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: firstNonEmpty(n.Serial, n.ServerUUID), Reason: reason}, nil
+	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(n.Serial, n.ServerUUID), Reason: reason}, nil
 }
 
 // printErasureSteps prints nothing if x is nil.
@@ -109,13 +111,13 @@ func (a *app) machineIsErased(f api.Fleet, d *api.NodeDetail) waitCondition {
 				a.printExpungeSteps(a.stdout, steps[printed:printed+1])
 			}
 		}
-		list := "muster erasure ls --search " + sanitize(firstNonEmpty(d.Hostname, d.Serial, d.ID))
+		list := "muster erasure ls --search " + sanitize(cmp.Or(d.Hostname, d.Serial, d.ID))
 		if i := slices.IndexFunc(d.Erasure.Erasures, func(e api.Erasure) bool { return e.State != api.ErasureErased }); i >= 0 {
 			e := d.Erasure.Erasures[i]
-			return "", &hintError{fmt.Errorf("disk %s is not erased: %s", erasedDiskName(e.Disk), sanitize(e.Problem)), list}
+			return "", withHint(fmt.Errorf("disk %s is not erased: %s", erasedDiskName(e.Disk), sanitize(e.Problem)), list)
 		}
 		if disk := d.Erasure.UnapprovedDisk(); disk != nil {
-			return "", &hintError{fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it", erasedDiskName(*disk), api.SkippedUnapproved), list}
+			return "", withHint(fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it", erasedDiskName(*disk), api.SkippedUnapproved), list)
 		}
 		fmt.Fprintf(a.stderr, "list the certificates: %s\n", list)
 		return "", nil

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,22 +11,23 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
 
 // nodeTransitionCmd returns a command that changes a node's policy. If warning is not
 // empty, the command asks for the machine's serial number.
-func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *cobra.Command {
+func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string, traits trait.Traits) *cobra.Command {
 	e := eventForVerb(lifecycle.Nodes, verb)
 	var removal api.RemoveNodeRequest
 	var erase bool
 	c := &cobra.Command{
-		Use:     verb + " NODE",
-		Short:   shortHelp,
-		Long:    long,
-		Example: "  muster node " + verb + " 8CX2P53",
-		Args:    exactArgs("NODE"),
+		Use:         verb + " NODE",
+		Short:       shortHelp,
+		Long:        long,
+		Example:     "  muster node " + verb + " 8CX2P53",
+		Annotations: trait.Set(traits),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			send := func(ctx context.Context) (api.Node, error) {
 				switch keep := c.Flags().Changed("keep-boot-records"); {
@@ -136,7 +138,6 @@ resources are set to 0. Existing placements stay even if they exceed the remaini
 capacity, but no new ones are added.`,
 		Example: `  muster node reservoir 8CX2P53 --cpu-millis 2000 --memory-mib 8192
   muster node reservoir 8CX2P53 --clear`,
-		Args: exactArgs("NODE"),
 		PreRunE: func(*cobra.Command, []string) error {
 			if none == (r != module.Capacity{}) {
 				return usagef("specify either the capacity to reserve (--cpu-millis, --memory-mib, --disk-mib) or --clear")
@@ -149,7 +150,7 @@ capacity, but no new ones are added.`,
 				return err
 			}
 			return a.printResult(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) reserved capacity: %s\n", n.ID, nodeName(n), firstNonEmpty(formatCapacity(n.Reservoir), "none"))
+				fmt.Fprintf(w, "%s (%s) reserved capacity: %s\n", n.ID, nodeName(n), cmp.Or(formatCapacity(n.Reservoir), "none"))
 			})
 		}),
 	}

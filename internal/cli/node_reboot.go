@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) nodeReboot() *cobra.Command {
@@ -37,6 +38,7 @@ first. A disconnected agent reboots when it reconnects.`,
 		Example: `  muster node reboot 8CX2P53 --wait
   muster node reboot --selector rack=r1 --image debian-12-3 --wait
   muster node reboot 8CX2P53 --now --reason "kernel is stuck"`,
+		Annotations: trait.Set(trait.Async | trait.Disruptive),
 		Args: func(_ *cobra.Command, args []string) error {
 			switch {
 			case (selector == "") == (len(args) == 0):
@@ -129,7 +131,7 @@ func (a *app) checkCompletedReboot(r api.Rollout) error {
 		}
 	}
 	if r.Verified == 0 {
-		return &hintError{fmt.Errorf("the %s verified no node", r.Title()), "muster rollout status " + r.ID}
+		return withHint(fmt.Errorf("the %s verified no node", r.Title()), "muster rollout status "+r.ID)
 	}
 	return nil
 }

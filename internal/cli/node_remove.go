@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -33,7 +34,7 @@ connected and has the last copy of a module's data, you must also type that modu
 name, or pass it with --abandon-data. Expunging a node again keeps the original reason.`,
 		Example: `  muster node expunge 8CX2P53 --reason "mainboard failure"
   muster node expunge 8CX2P53 --yes --serial 8CX2P53 --reason "stolen from rack 4"`,
-		Args: exactArgs("NODE"),
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			d, err := f.Node(c.Context(), n.ID)
 			if err != nil {
@@ -90,7 +91,6 @@ func (a *app) nodeAcknowledge() *cobra.Command {
 managed by muster may be lost. A factory reset is refused until you do. Workloads that
 appear later need a new acknowledgment.`,
 		Example: `  muster node acknowledge-foreign 8CX2P53`,
-		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			d, err := f.AcknowledgeForeign(c.Context(), n.ID)
 			if err != nil {
@@ -123,7 +123,7 @@ receives it. If the agent will never reconnect, use "muster node expunge".
 Requires confirmation of the machine's serial number.`,
 		Example: `  muster node retire 8CX2P53
   muster node retire 8CX2P53 --yes --serial 8CX2P53`,
-		Args: exactArgs("NODE"),
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			change := pendingChange{action: "retire node " + n.Title(), warning: "the node's configuration will be undone and it will leave the fleet",
 				hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{n.ID}}}

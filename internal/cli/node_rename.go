@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) nodeRename() *cobra.Command {
@@ -20,8 +21,8 @@ name, which may restart their placements. Pins refer to a node's ID, and stay va
 
 The machine's own hostname is not changed; if you change that later, "muster status"
 shows it, and this command accepts it. Giving the current name dismisses it.`,
-		Example: `  muster node rename debian-8cx2p53 web2`,
-		Args:    exactArgs("NODE", "NAME"),
+		Example:     `  muster node rename debian-8cx2p53 web2`,
+		Annotations: trait.Set(trait.Disruptive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			old, err := findNode(c.Context(), f, args[0])
 			if err != nil {

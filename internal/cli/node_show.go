@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -11,15 +12,16 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/explain"
 )
 
 func (a *app) nodeShow() *cobra.Command {
 	return &cobra.Command{
-		Use:     "show NODE",
-		Short:   "Show a node's details, load, disks and placements",
-		Example: `  muster node show 8CX2P53`,
-		Args:    exactArgs("NODE"),
+		Use:         "show NODE",
+		Short:       "Show a node's details, load, disks and placements",
+		Example:     `  muster node show 8CX2P53`,
+		Annotations: trait.Set(trait.ReadOnly),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			d, err := f.Node(c.Context(), n.ID)
 			if err != nil {
@@ -129,7 +131,7 @@ func (a *app) healthCells(all []api.PlacementHealth, id string) []string {
 		switch {
 		case h.ID != id:
 		case !h.Healthy:
-			return []string{a.colorize(red, "down: "+firstNonEmpty(sanitize(h.Reason), "not responding")), a.relativeTime(&h.Since)}
+			return []string{a.colorize(red, "down: "+cmp.Or(sanitize(h.Reason), "not responding")), a.relativeTime(&h.Since)}
 		case !h.CaughtUp:
 			return []string{a.colorize(yellow, "up, not caught up"), a.relativeTime(&h.Since)}
 		default:

@@ -8,13 +8,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) operatorCmd() *cobra.Command {
-	return groupCmd("operator", "Manage operator accounts",
+	c := groupCmd("operator", "Manage operator accounts",
 		`An operator is a user account with the role admin or viewer. Managing operators
 requires an admin login. An operator whose name starts with "sso:" was created by single
 sign-on; it has no password, and gets its role from the identity provider at each login.`, a.operatorCreate(), a.operatorLs(), a.operatorSet(), a.operatorPassword(), a.operatorRm())
+	return a.complete(c, completeOperators, "NAME")
 }
 
 func (a *app) operatorCreate() *cobra.Command {
@@ -24,7 +26,6 @@ func (a *app) operatorCreate() *cobra.Command {
 		Short: "Create an operator, prompting for the initial password",
 		Example: `  muster operator create maria --role admin
   muster operator create night-shift --role viewer < password-file`,
-		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			password, err := a.promptSecret(c.Context(), "Initial password for "+args[0]+": ")
 			if err != nil {
@@ -46,7 +47,6 @@ func (a *app) operatorLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List operators",
 		Example: `  muster operator ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			os, err := f.Operators(c.Context())
 			if err != nil {
@@ -73,7 +73,6 @@ func (a *app) operatorSet() *cobra.Command {
 and ends all of the operator's sessions. The last admin cannot be demoted.`,
 		Example: `  muster operator set maria --role viewer
   muster operator set maria --password`,
-		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if role == "" && !password {
 				return usagef("nothing to change: specify --role or --password")
@@ -109,7 +108,6 @@ func (a *app) operatorPassword() *cobra.Command {
 		Long: `Change your own password. Prompts for the current password, then the new one.
 All of your sessions end, including this one.`,
 		Example: `  muster operator password`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			var p api.PasswordChange
 			var err error
@@ -135,8 +133,8 @@ func (a *app) operatorRm() *cobra.Command {
 		Short: "Remove an operator",
 		Long: `Remove an operator and end their sessions immediately. The last admin cannot be
 removed. Exits with code 4 if the operator does not exist.`,
-		Example: `  muster operator rm maria`,
-		Args:    exactArgs("NAME"),
+		Example:     `  muster operator rm maria`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveOperator(ctx, args[0]) }
 			if err := a.confirmAndRemove(c, "remove operator "+args[0], remove); err != nil {
@@ -147,4 +145,9 @@ removed. Exits with code 4 if the operator does not exist.`,
 			})
 		}),
 	}
+}
+
+func completeOperators(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := f.Operators(ctx)
+	return candidates(all, func(o api.Operator) (string, string) { return o.Name, string(o.Role) }), err
 }

@@ -4,8 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
@@ -245,10 +243,6 @@ func orDash(s string) string {
 		return "-"
 	}
 	return sanitize(s)
-}
-
-func sortedKeys[V any](m map[string]V) []string {
-	return slices.Sorted(maps.Keys(m))
 }
 
 // printProgressHint prints the command that shows the progress of an asynchronous

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/proto/textfile"
 )
 
@@ -38,9 +39,6 @@ This takes an admin, because nodes run the packages as root. No node changes unt
 module or a declaration names the version.`,
 		Example: `  muster package add dist
   muster package add dist/muster-host_1.2.0_amd64.deb`,
-		Args: func(c *cobra.Command, args []string) error {
-			return exactArgs("PATH")(c, args[:min(len(args), 1)])
-		},
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			files, err := a.findPackageFiles(args)
 			if err != nil {
@@ -190,7 +188,6 @@ func (a *app) packageLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List the agent's packages",
 		Example: `  muster package ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			all, err := api.All(c.Context(), f.Packages, api.PackageFilter{})
 			if err != nil {
@@ -212,14 +209,14 @@ func (a *app) packageLs() *cobra.Command {
 }
 
 func (a *app) packageRm() *cobra.Command {
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:   "rm VERSION",
 		Short: "Remove the packages of one version",
 		Long: `Remove every package of one version of the agent. Nodes that have installed it keep it.
 A version cannot be removed while a module, a placement or a node's own declaration
 names it, or an unfinished rollout could return to it.`,
-		Example: `  muster package rm 1.1.0`,
-		Args:    exactArgs("VERSION"),
+		Example:     `  muster package rm 1.1.0`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemovePackages(ctx, args[0]) }
 			if err := a.confirmAndRemove(c, "remove the packages of muster-host "+args[0], remove); err != nil {
@@ -230,4 +227,10 @@ names it, or an unfinished rollout could return to it.`,
 			})
 		}),
 	}
+	return a.complete(c, completePackageVersions, "VERSION")
+}
+
+func completePackageVersions(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Packages, api.PackageFilter{})
+	return candidates(all, func(p api.AgentPackage) (string, string) { return p.Version, "" }), err
 }

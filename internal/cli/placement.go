@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -47,7 +49,6 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 		Example: `  muster placement ls
   muster placement ls --module web
   muster placement ls --node 8CX2P53 --state any`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if q.Node != "" {
 				n, err := findNode(c.Context(), f, q.Node)
@@ -122,10 +123,10 @@ func findPlacement(ctx context.Context, f api.Fleet, ref string) (api.PlacementD
 		case 1:
 			return f.Placement(ctx, found[0].ID)
 		default:
-			return d, &hintError{usagef("%q matches %d placements: %s", ref, len(found), describePlacements(found)), "select one by its ID prefix"}
+			return d, withHint(usagef("%q matches %d placements: %s", ref, len(found), describePlacements(found)), "select one by its ID prefix")
 		}
 	}
-	return d, &hintError{api.Problemf(api.CodeNotFound, "no placement has the name or ID prefix %q", ref), "muster placement ls; to include ended placements: muster placement ls --state any"}
+	return d, withHint(api.Problemf(api.CodeNotFound, "no placement has the name or ID prefix %q", ref), "muster placement ls; to include ended placements: muster placement ls --state any")
 }
 
 // matchPlacements returns the placements named ref or, if there are none, those whose
@@ -156,7 +157,6 @@ func (a *app) placementShow() *cobra.Command {
 		Short: "Show a placement's details and desired state",
 		Example: `  muster placement show db-2
   muster placement show 4c1f09d2`,
-		Args: exactArgs("PLACEMENT"),
 		RunE: withResolved(a, findPlacement, func(c *cobra.Command, f fleet, d api.PlacementDetail) error {
 			return a.printResult(d, func(w io.Writer) {
 				a.printPlacement(w, d)
@@ -179,7 +179,7 @@ hours it is abandoned, and you must notify the receiver manually. Only the URL's
 is shown, because the rest may contain a token.`,
 		Example: `  muster placement hooks
   muster placement hooks --state given_up -o json`,
-		Args: exactArgs(),
+		Annotations: trait.Set(trait.Watchable),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			cs, err := api.All(c.Context(), f.HookCalls, q)
 			if err != nil {
@@ -239,7 +239,7 @@ func (a *app) printPlacement(w io.Writer, d api.PlacementDetail) {
 		fmt.Fprintf(w, "replaces placement %s\n", sanitize(t.Replaces))
 	}
 	if d.Health != nil {
-		printLogExcerpt(w, firstNonEmpty(d.Name, d.ID), d.Health.Log)
+		printLogExcerpt(w, cmp.Or(d.Name, d.ID), d.Health.Log)
 	}
 }
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) placementMoves() *cobra.Command {
@@ -25,7 +27,7 @@ Moves are kept after their nodes are removed. Identify a deleted machine by its 
 UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --all".`,
 		Example: `  muster placement moves --node 8CX2P53
   muster placement moves --machine 4c4c4544-0043-5810-8032-b8c04f503533`,
-		Args: exactArgs(),
+		Annotations: trait.Set(trait.Watchable),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) (err error) {
 			ctx := c.Context()
 			if q.Node != "" {
@@ -64,7 +66,7 @@ func (a *app) printMoves(w io.Writer, vs []api.MoveRecord, title func(string) st
 		header = append(header, "DETAILS")
 	}
 	for i, v := range vs {
-		rows[i] = []string{v.ID, sanitize(firstNonEmpty(v.Name, v.Placement)), title(v.From), title(v.To), a.relativeTime(&v.StartedAt), a.formatElapsed(v.StartedAt, v.EndedAt), sanitize(firstNonEmpty(string(v.Outcome), "in progress"))}
+		rows[i] = []string{v.ID, sanitize(cmp.Or(v.Name, v.Placement)), title(v.From), title(v.To), a.relativeTime(&v.StartedAt), a.formatElapsed(v.StartedAt, v.EndedAt), sanitize(cmp.Or(string(v.Outcome), "in progress"))}
 		if m := v.Migration; m != nil {
 			rows[i][6] = sanitize(string(m.State))
 			rows[i] = append(rows[i], sanitize(m.Details()))

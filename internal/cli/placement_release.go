@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) placementRelease() *cobra.Command {
@@ -29,7 +30,7 @@ an erasure of the node or disk no longer waits for them.
 You must type the module's name, or pass it with --abandon-data.`,
 		Example: `  muster placement release db-1
   muster placement release --module db --yes --abandon-data db`,
-		Args: optionalArgs("PLACEMENT"),
+		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if (len(args) == 1) == (name != "") {
 				return usagef("name either a placement or a module")

@@ -20,7 +20,6 @@ off a node that is being removed. A replica with data stays until the data has b
 The command returns at once; "muster explain placement" shows what the move waits for.`,
 		Example: `  muster placement move web-3
   muster placement move web-3 --cancel`,
-		Args: exactArgs("PLACEMENT"),
 		RunE: withResolved(a, findPlacement, func(c *cobra.Command, f fleet, d api.PlacementDetail) error {
 			d, err := f.MovePlacement(c.Context(), d.ID, req)
 			if err != nil {

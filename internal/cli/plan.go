@@ -19,23 +19,38 @@ import (
 type whatIfOption struct {
 	verb, placeholder, description string
 	find                           func(a *app, ctx context.Context, f fleet, ref string) (api.WhatIf, error)
+	complete                       completer // nil for a file
 }
 
 var whatIfOptions = []whatIfOption{
-	{"expunge", "NODE", "expunge a node and lose its placements", nodeWhatIf(lifecycle.Expunge)},
-	{"remove", "NODE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove)},
-	{"quiesce", "NODE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce)},
-	{"no-provision", "NODE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision)},
-	{"resume", "NODE", "return a node to service", nodeWhatIf(lifecycle.Resume)},
-	{"expunge-disk", "DISK", "expunge a disk and lose its data", diskWhatIf(lifecycle.Expunge)},
-	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove)},
+	{"expunge", "NODE", "expunge a node and lose its placements", nodeWhatIf(lifecycle.Expunge), nodesFor("expunge")},
+	{"remove", "NODE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove), nodesFor("graceful-remove")},
+	{"quiesce", "NODE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce), nodesFor("quiesce")},
+	{"no-provision", "NODE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision), nodesFor("no-provision")},
+	{"resume", "NODE", "return a node to service", nodeWhatIf(lifecycle.Resume), nodesFor("resume")},
+	{"expunge-disk", "DISK", "expunge a disk and lose its data", diskWhatIf(lifecycle.Expunge), disksFor("expunge")},
+	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove), disksFor("graceful-remove")},
 	{"add-module", "FILE", "add a module version", func(a *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
 		m, err := a.readModule(ref)
 		return api.WhatIf{AddModules: []module.Module{m}}, err
-	}},
+	}, nil},
 	{"remove-module", "NAME", "remove a module", func(_ *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
 		return api.WhatIf{RemoveModules: []string{ref}}, nil
-	}},
+	}, completeDesiredModules},
+}
+
+// nodesFor completes the nodes whose policy allows a lifecycle verb.
+func nodesFor(verb string) completer {
+	return func(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+		return completeNodes(ctx, f, completionRequest{verb: verb})
+	}
+}
+
+// disksFor completes the disks whose policy allows a lifecycle verb.
+func disksFor(verb string) completer {
+	return func(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+		return completeDisks(ctx, f, completionRequest{verb: verb})
+	}
 }
 
 func nodeWhatIf(e api.Event) func(*app, context.Context, fleet, string) (api.WhatIf, error) {
@@ -103,7 +118,21 @@ Use --what-if to preview a hypothetical change:
 		}),
 	}
 	choiceVar(c, &verb, "what-if", "", "preview a hypothetical change", verbs...)
+	c.ValidArgsFunction = func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		i := slices.Index(verbs, verb)
+		if i < 0 || len(args) > 0 {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return whatIfOptions[i].completion(a)(c, args, prefix)
+	}
 	return c
+}
+
+func (x whatIfOption) completion(a *app) cobra.CompletionFunc {
+	if x.complete == nil {
+		return files(documentExtensions...)
+	}
+	return a.fromFleet(x.complete)
 }
 
 func (a *app) printPlanPreview(w io.Writer, d api.PlanPreview, assumed string, title func(string) string) {

@@ -18,10 +18,10 @@ func linuxOnlyOn(goos string, c *cobra.Command) *cobra.Command {
 	c.Short += " (needs Linux)"
 	c.Long += "\n\nThis command needs Linux."
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		return &hintError{
-			err:  fmt.Errorf("%s needs Linux, and this program was built for %s", c.CommandPath(), goos),
-			hint: "run it on a Linux server or in a Linux virtual machine",
-		}
+		return withHint(
+			fmt.Errorf("%s needs Linux, and this program was built for %s", c.CommandPath(), goos),
+			"run it on a Linux server or in a Linux virtual machine",
+		)
 	}
 	return c
 }

@@ -2,12 +2,7 @@
 
 package cli
 
-import (
-	"os"
-	"syscall"
-)
-
-const errConnectionRefused = syscall.ECONNREFUSED
+import "os"
 
 // enableEscapeSequences reports whether the terminal interprets ANSI escape sequences.
 func enableEscapeSequences(*os.File) bool { return true }

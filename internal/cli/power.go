@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -35,18 +36,38 @@ Each action waits until its effect has been read back from the BMC, and exits wi
 it failed on any machine. Interrupting the command does not cancel the action.
 "muster power on" takes the place of a cycle that has not finished.`,
 		a.powerStatus(),
-		a.powerAction(api.PowerActionOn, &cobra.Command{Use: "on [MACHINE...]", Short: "Power machines on, one after another",
-			Example: "  muster power on web1\n  muster power on --selector rack=r1 --stagger 5s"}),
-		a.powerAction(api.PowerActionOff, &cobra.Command{Use: "off [MACHINE...]", Short: "Cut the power of machines",
-			Long:    "Cut the power of machines, in place of any action that has not finished. The operating\nsystem is not shut down, unless you add --graceful.\n\n" + cutPowerHelp,
-			Example: "  muster node drain web1 --wait\n  muster power off web1 --graceful"}),
-		a.powerAction(api.PowerActionCycle, &cobra.Command{Use: "cycle [MACHINE...]", Short: "Power machines off and on again",
-			Long:    "Cut the power of machines, see that they are off, and power them on. The operating\nsystem is not shut down.\n\n" + cutPowerHelp,
-			Example: `  muster power cycle web1 --now --reason "kernel is stuck"`}),
-		a.powerAction(api.PowerActionNextBoot, &cobra.Command{Use: "next-boot [MACHINE...]", Short: "Select the device for the next boot only",
-			Example: "  muster power next-boot web1 --device network"}),
-		a.powerAction(api.PowerActionIdentifyOn, &cobra.Command{Use: "identify [MACHINE...]", Short: "Switch the identify light of machines",
-			Example: "  muster power identify web1\n  muster power identify web1 --off"}))
+		a.powerAction(api.PowerActionOn, &cobra.Command{
+			Use:         "on [MACHINE...]",
+			Short:       "Power machines on, one after another",
+			Example:     "  muster power on web1\n  muster power on --selector rack=r1 --stagger 5s",
+			Annotations: trait.Set(trait.Previewable),
+		}),
+		a.powerAction(api.PowerActionOff, &cobra.Command{
+			Use:         "off [MACHINE...]",
+			Short:       "Cut the power of machines",
+			Long:        "Cut the power of machines, in place of any action that has not finished. The operating\nsystem is not shut down, unless you add --graceful.\n\n" + cutPowerHelp,
+			Example:     "  muster node drain web1 --wait\n  muster power off web1 --graceful",
+			Annotations: trait.Set(trait.Destructive | trait.Disruptive),
+		}),
+		a.powerAction(api.PowerActionCycle, &cobra.Command{
+			Use:         "cycle [MACHINE...]",
+			Short:       "Power machines off and on again",
+			Long:        "Cut the power of machines, see that they are off, and power them on. The operating\nsystem is not shut down.\n\n" + cutPowerHelp,
+			Example:     `  muster power cycle web1 --now --reason "kernel is stuck"`,
+			Annotations: trait.Set(trait.Destructive | trait.Disruptive),
+		}),
+		a.powerAction(api.PowerActionNextBoot, &cobra.Command{
+			Use:         "next-boot [MACHINE...]",
+			Short:       "Select the device for the next boot only",
+			Example:     "  muster power next-boot web1 --device network",
+			Annotations: trait.Set(trait.Previewable),
+		}),
+		a.powerAction(api.PowerActionIdentifyOn, &cobra.Command{
+			Use:         "identify [MACHINE...]",
+			Short:       "Switch the identify light of machines",
+			Example:     "  muster power identify web1\n  muster power identify web1 --off",
+			Annotations: trait.Set(trait.Previewable),
+		}))
 }
 
 func findMachinePower(ctx context.Context, f api.Fleet, ref string) (api.MachinePower, error) {
@@ -57,7 +78,7 @@ func findMachinePower(ctx context.Context, f api.Fleet, ref string) (api.Machine
 		return api.MachinePower{}, err
 	}
 	if v.PowerID() == "" {
-		return api.MachinePower{}, &hintError{api.Problemf(api.CodeConflict, "machine %s is neither registered nor imported, so muster cannot identify its BMC", v.Name), "muster machine show " + v.ID}
+		return api.MachinePower{}, withHint(api.Problemf(api.CodeConflict, "machine %s is neither registered nor imported, so muster cannot identify its BMC", v.Name), "muster machine show "+v.ID)
 	}
 	return f.MachinePower(ctx, v.PowerID())
 }
@@ -138,7 +159,8 @@ func (a *app) powerStatus() *cobra.Command {
 more, and for one that is busy, failing or slow, OBSERVED gives the age of the last reading.
 muster also reads each BMC once a minute. The state is unknown if the last read failed or
 is more than 3 minutes old; unknown never means off.`,
-		Example: "  muster power status\n  muster power status --selector rack=r1",
+		Example:     "  muster power status\n  muster power status --selector rack=r1",
+		Annotations: trait.Set(trait.Watchable),
 		Args: func(c *cobra.Command, args []string) error {
 			if selector == "" {
 				return nil
@@ -258,7 +280,7 @@ func (a *app) confirmPowerSelection(c *cobra.Command, matches []api.MachinePower
 		}
 	}
 	if len(selected) == 0 {
-		return nil, &hintError{api.Problemf(api.CodeConflict, "muster can control none of the matching machines"), "muster bmc confirm --help"}
+		return nil, withHint(api.Problemf(api.CodeConflict, "muster can control none of the matching machines"), "muster bmc confirm --help")
 	}
 	a.listSelection(c, targets)
 	return selected, nil
@@ -306,7 +328,7 @@ func (a *app) requestPower(c *cobra.Command, f fleet, machines []api.MachinePowe
 		return err
 	}
 	if machines, err = a.waitForPower(c.Context(), f, r.Machines, requested.OperationID); err != nil {
-		return &hintError{fmt.Errorf("the action was requested, but its result is not known: %w", err), "muster power status"}
+		return withHint(fmt.Errorf("the action was requested, but its result is not known: %w", err), "muster power status")
 	}
 	failed := 0
 	for _, m := range machines {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 // maxConcurrentBMCCalls keeps a few dead BMCs from stalling the confirmation of a rack.
@@ -66,6 +67,7 @@ and --allow-cipher-suite-3 unless you give them. A stored password is never reus
 link-local and cloud metadata addresses are refused unless musterd runs with --bmc-allow.`,
 		Example: `  muster bmc confirm web1 --address 10.0.9.11 --username root
   muster bmc confirm --selector rack=r1 --username root --password-file bmc.txt`,
+		Annotations: trait.Set(trait.Destructive),
 		Args: func(c *cobra.Command, args []string) error {
 			switch {
 			case r.Username == "":
@@ -249,10 +251,10 @@ func (a *app) printConfirmedBMCs(all []bmcCandidate) error {
 
 func (a *app) bmcRm() *cobra.Command {
 	return &cobra.Command{
-		Use:     "rm MACHINE",
-		Short:   "End the power control of a machine, and delete its BMC's password",
-		Example: `  muster bmc rm web1`,
-		Args:    exactArgs("MACHINE"),
+		Use:         "rm MACHINE",
+		Short:       "End the power control of a machine, and delete its BMC's password",
+		Example:     `  muster bmc rm web1`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: withResolved(a, findMachinePower, func(c *cobra.Command, f fleet, m api.MachinePower) error {
 			if m.BMC == nil {
 				return api.Problemf(api.CodeNotFound, "machine %s has no confirmed BMC", m.Name)
@@ -273,8 +275,8 @@ func (a *app) machineOwnership() *cobra.Command {
 fleet-owned; one that enrolled with its own operating system is shared until it is marked.
 Marking a machine as shared removes its BMC and ends its erasures, even a running one.
 "muster power status MACHINE" shows the ownership.`,
-		Example: `  muster machine ownership web1 fleet`,
-		Args:    exactArgs("MACHINE", "fleet|shared"),
+		Example:     `  muster machine ownership web1 fleet`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			ownership, err := choiceArg("ownership", args[1], api.Ownerships)
 			if err != nil {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -9,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) quorumCmd() *cobra.Command {
@@ -56,7 +58,8 @@ stays locked. With --wait, the command returns once every node has joined and is
 and every disk has the newest key.`,
 		Example: `  muster quorum status
   muster quorum status r1 --wait`,
-		Args: optionalQuorum,
+		Annotations: trait.Set(trait.Async),
+		Args:        optionalQuorum,
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			var s api.QuorumStatus
 			read := func(ctx context.Context) (pending string, err error) {
@@ -79,7 +82,7 @@ and every disk has the newest key.`,
 func quorumBacklog(s api.QuorumStatus) string {
 	for _, q := range s.Quorums {
 		if q.Changing {
-			return fmt.Sprintf("quorum %s: %s", q.Name, firstNonEmpty(q.Next, "it is changing"))
+			return fmt.Sprintf("quorum %s: %s", q.Name, cmp.Or(q.Next, "it is changing"))
 		}
 		for _, m := range q.Members {
 			if m.State != api.MemberUnlocked && !q.Closed {
@@ -185,7 +188,7 @@ status shows that this has finished.
 A member stays in its quorum until it leaves the fleet, even if its label changes.`,
 		Example: `  muster quorum enable --recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p --label rack
   muster quorum enable --allow-standalone`,
-		Args: exactArgs(),
+		Annotations: trait.Set(trait.Previewable),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			change := api.QuorumPolicyChange{Enabled: new(true)}
 			if api.IsPrivateRecoveryKey(key) {
@@ -229,8 +232,8 @@ func (a *app) quorumDisable() *cobra.Command {
 		Long: `Switch the policy off. New nodes no longer join a quorum, and disks that are adopted from
 now on are not encrypted. Encrypted disks stay encrypted, and their quorums keep working.
 Requires an admin login.`,
-		Example: `  muster quorum disable`,
-		Args:    exactArgs(),
+		Example:     `  muster quorum disable`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			return a.setQuorumPolicy(c, f, api.QuorumPolicyChange{Enabled: new(false)},
 				pendingChange{action: "disable the trust quorum", warning: "Disks that are adopted from now on are not encrypted, and lost members are not replaced."})
@@ -252,7 +255,8 @@ leaves only the recovery key. --force also lets a removal leave two members, bot
 are then needed to unlock.`,
 		Example: `  muster quorum rotate --wait
   muster quorum rotate r1 --force`,
-		Args: optionalQuorum,
+		Annotations: trait.Set(trait.Destructive | trait.Async),
+		Args:        optionalQuorum,
 		RunE: a.withQuorum(func(c *cobra.Command, f fleet, q api.Quorum) (err error) {
 			change := pendingChange{action: "start a new epoch of quorum " + q.Name}
 			if r.Force {
@@ -305,8 +309,9 @@ func (a *app) quorumAbort() *cobra.Command {
 still need to change, muster tries again after ten minutes, or at once after an expunge or
 muster quorum rotate. An epoch is also aborted by itself after two minutes. Requires an admin
 login.`,
-		Example: `  muster quorum abort r1`,
-		Args:    optionalQuorum,
+		Example:     `  muster quorum abort r1`,
+		Annotations: trait.Set(trait.Previewable),
+		Args:        optionalQuorum,
 		RunE: a.withQuorum(func(c *cobra.Command, f fleet, q api.Quorum) (err error) {
 			if q.Pending == nil {
 				return api.Problemf(api.CodeConflict, "cannot abort: quorum %s is not preparing an epoch, and a committed one cannot be undone", q.Name)

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) recoveryCmd() *cobra.Command {
@@ -32,7 +33,6 @@ func (a *app) recoveryShow() *cobra.Command {
 directory recorded and whether each was repeated, and what accepting the rollback would do
 on each held node.`,
 		Example: `  muster recovery show`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			r, err := f.Recovery(c.Context())
 			if err != nil {
@@ -104,8 +104,8 @@ func (a *app) recoveryResume() *cobra.Command {
 		Short: "End recovery mode",
 		Long: `End recovery mode. API keys, booters and the planner work again. Held nodes stay held,
 so this removes nothing from them.`,
-		Example: `  muster recovery resume`,
-		Args:    exactArgs(),
+		Example:     `  muster recovery resume`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			r, err := f.Recovery(c.Context())
 			if err == nil && r.Active {
@@ -135,6 +135,7 @@ without regard to the disruption budget. It keeps the guests that it claims. Wha
 run twice starts only once no other node may be running it.`,
 		Example: `  muster recovery accept web1 web2
   muster recovery accept --all`,
+		Annotations: trait.Set(trait.Destructive | trait.Disruptive),
 		PreRunE: func(_ *cobra.Command, refs []string) error {
 			if all == (len(refs) > 0) {
 				return usagef("name the nodes, or use --all")

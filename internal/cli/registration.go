@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -35,14 +37,14 @@ state, method, expunged (yes or no), host, vendor, model, serial, or the node's 
 needs a new approval. A setup script that has already reached the machine is not
 stopped and may still write to the approved disks, so reboot the machine before you
 approve it again.`,
-				"is awaiting setup again")),
+				"is awaiting setup again", trait.Destructive)),
 			selectable(a.registrationRootPassword())),
 		newHelpSection("Removal",
 			selectable(a.registrationTransitionCmd("disable", "Disable a machine and revoke its key",
 				`Disable a machine and revoke its key immediately. Its workloads keep running, but
 lose their database grants. To return, the machine must register again with a new claim
 code or setup.`,
-				"disabled")),
+				"disabled", trait.Destructive|trait.Disruptive|trait.Removal)),
 			selectable(a.registrationFactoryReset()), a.withSelector(a.registrationReadmit(), "UUID", registrationTargets), selectable(a.registrationRm())))
 	c.Aliases = []string{"reg"}
 	return c
@@ -56,7 +58,6 @@ func (a *app) registrationLs() *cobra.Command {
 		Example: `  muster registration ls
   muster registration ls --state awaiting_setup
   muster registration ls --output json | jq -r '.[].server_uuid'`,
-		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			rs, err := api.All(c.Context(), f.Registrations, api.RegistrationFilter{State: state})
 			if err != nil {
@@ -120,7 +121,6 @@ func (a *app) registrationShow() *cobra.Command {
 		Short: "Show a registration's state, setup, disks and conflicts",
 		Example: `  muster registration show 8CX2P53
   muster registration show 4c4c4544 --output json`,
-		Args: exactArgs("MACHINE"),
 		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
 			return a.printResult(r, func(w io.Writer) { a.printRegistration(w, r) })
 		}),
@@ -195,7 +195,6 @@ func (a *app) registrationApprove() *cobra.Command {
 machine's console and in /var/lib/muster-host/claim-code. The machine then fetches its
 own key, which is never shown to operators.`,
 		Example: `  muster registration approve K7P-2QX`,
-		Args:    exactArgs("CODE"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			code, err := api.ParseClaimCode(args[0])
 			if err != nil {
@@ -224,17 +223,17 @@ func enrollmentSuffix(r api.Registration) string {
 
 // printRegistrationResult prints the one-line result of a change to a registration.
 func (a *app) printRegistrationResult(w io.Writer, r api.Registration, what string) {
-	fmt.Fprintf(w, "%s (%s) %s\n", r.ServerUUID, strings.TrimSpace(sanitize(firstNonEmpty(r.Hostname, r.Product)+" "+r.Serial)), what)
+	fmt.Fprintf(w, "%s (%s) %s\n", r.ServerUUID, strings.TrimSpace(sanitize(cmp.Or(r.Hostname, r.Product)+" "+r.Serial)), what)
 }
 
-func (a *app) registrationTransitionCmd(verb, shortHelp, long, done string) *cobra.Command {
+func (a *app) registrationTransitionCmd(verb, shortHelp, long, done string, traits trait.Traits) *cobra.Command {
 	e := eventForVerb(lifecycle.Registrations, verb)
 	return &cobra.Command{
-		Use:     verb + " MACHINE",
-		Short:   shortHelp,
-		Long:    long,
-		Example: "  muster registration " + verb + " 8CX2P53",
-		Args:    exactArgs("MACHINE"),
+		Use:         verb + " MACHINE",
+		Short:       shortHelp,
+		Long:        long,
+		Example:     "  muster registration " + verb + " 8CX2P53",
+		Annotations: trait.Set(traits),
 		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
 			change := pendingChange{action: "cancel the setup of machine " + machineRef(r)}
 			change.request = func(ctx context.Context) error { return errorOf(f.TransitionRegistration(ctx, r.ServerUUID, e)) }
@@ -279,7 +278,7 @@ Identify a deleted machine by its full UUID or, if it was a node, by the hostnam
 UUID prefix in "muster node ls --all".`,
 		Example: `  muster registration history 8CX2P53
   muster registration history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
-		Args: exactArgs("MACHINE"),
+		Annotations: trait.Set(trait.Watchable),
 		RunE: withResolved(a, findHistoricalUUID, func(c *cobra.Command, f fleet, uuid string) error {
 			ps, err := f.RegistrationHistory(c.Context(), uuid)
 			if err != nil {
@@ -288,7 +287,7 @@ UUID prefix in "muster node ls --all".`,
 			return a.printResult(nonNil(ps), func(w io.Writer) {
 				rows := make([][]string, len(ps))
 				for i, p := range ps {
-					rows[i] = []string{sanitize(firstNonEmpty(string(p.State), "deleted")), p.Since.UTC().Format(time.DateTime), a.formatElapsed(p.Since, p.Until), sanitize(string(p.Event)), a.formatActor(c.Context(), f, p.By), orDash(p.Reason)}
+					rows[i] = []string{sanitize(cmp.Or(string(p.State), "deleted")), p.Since.UTC().Format(time.DateTime), a.formatElapsed(p.Since, p.Until), sanitize(string(p.Event)), a.formatActor(c.Context(), f, p.By), orDash(p.Reason)}
 				}
 				printTable(w, []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"}, rows)
 			})

@@ -27,7 +27,6 @@ or "openssl passwd -6".`,
 		Example: `  muster registration root-password 8CX2P53
   mkpasswd -m sha-512 | muster registration root-password 8CX2P53 --hash-from-stdin
   muster registration root-password 8CX2P53 --clear`,
-		Args: exactArgs("MACHINE"),
 		PreRunE: func(c *cobra.Command, _ []string) (err error) {
 			// Read the password before --selector asks for the number of targets,
 			// because that prompt echoes a wrong answer.

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -32,7 +33,7 @@ The reset is refused, with instructions, if:
   - the boot policy has no enrollment image`,
 		Example: `  muster registration factory-reset 8CX2P53
   muster registration factory-reset 8CX2P53 --yes --serial 8CX2P53`,
-		Args: exactArgs("MACHINE"),
+		Annotations: trait.Set(trait.DestroysData | trait.Disruptive | trait.Removal),
 		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
 			change := pendingChange{action: "factory-reset machine " + machineRef(r), warning: "the machine's keys will be revoked and it will leave the fleet", hardware: machineIdentity(r.ServerUUID, r.Serial, r.Hostname)}
 			change.request = func(ctx context.Context) error {
@@ -55,7 +56,7 @@ The reset is refused, with instructions, if:
 }
 
 func (a *app) registrationReadmit() *cobra.Command {
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:   "readmit UUID",
 		Short: "Allow an expunged machine to register again",
 		Long: `Remove the tombstone of an expunged machine whose node is decommissioned, so that it
@@ -64,7 +65,6 @@ decommissioned until you run "muster boot reactivate".
 
 Exits with code 6 if the machine is not expunged.`,
 		Example: `  muster registration readmit 4c4c4544-0043-5810-8032-b8c04f503533`,
-		Args:    exactArgs("UUID"),
 		RunE: withResolved(a, findUUID, func(c *cobra.Command, f fleet, uuid string) error {
 			r, err := f.TransitionRegistration(c.Context(), uuid, lifecycle.Readmit)
 			if err != nil {
@@ -75,6 +75,7 @@ Exits with code 6 if the machine is not expunged.`,
 			})
 		}),
 	}
+	return a.complete(c, completeExpunged, "UUID")
 }
 
 // printTombstone prints who expunged a machine and why, and which booters have
@@ -123,8 +124,8 @@ unknown UUID succeeds. The machine cannot boot from the network again until you 
 If the machine has a node, the node and its disks are permanently decommissioned. No
 data is erased, and the machine can register again as a new node. Expunge a stolen
 machine first ("muster node expunge"); that is not possible after deletion.`,
-		Example: `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
-		Args:    exactArgs("MACHINE"),
+		Example:     `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
+		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.Removal),
 		RunE: withResolved(a, findUUID, func(c *cobra.Command, f fleet, uuid string) error {
 			n, err := findLiveNode(c.Context(), f, uuid)
 			if err != nil {
@@ -153,4 +154,9 @@ machine first ("muster node expunge"); that is not possible after deletion.`,
 			})
 		}),
 	}
+}
+
+func completeExpunged(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
+	return machineCandidates(all, func(r api.Registration) bool { return r.Tombstone != nil }), err
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) replicasCmd() *cobra.Command {
@@ -16,8 +17,8 @@ func (a *app) replicasCmd() *cobra.Command {
 		Long: `List the musterd processes that share the database. A replica is silent if it has not
 reported for 20 seconds, and stopped if it shut down cleanly. Either kind leaves the list
 after a day. CLOCK is the offset from the database server's clock.`,
-		Example: `  muster replicas`,
-		Args:    exactArgs(),
+		Example:     `  muster replicas`,
+		Annotations: trait.Set(trait.Watchable),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			all, err := f.Replicas(c.Context())
 			if err != nil {

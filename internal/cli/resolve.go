@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -27,10 +28,10 @@ func findRegistration(ctx context.Context, f api.Fleet, ref string) (api.Registr
 		// List results omit some fields, so fetch the full registration.
 		return f.Registration(ctx, found[0].ServerUUID)
 	case 0:
-		return api.Registration{}, &hintError{
-			err:  api.Problemf(api.CodeNotFound, "no registration has the UUID, serial number, hostname or MAC address %q", ref),
-			hint: "list machines with muster registration ls, or NICs that tried to boot with muster boot ls",
-		}
+		return api.Registration{}, withHint(
+			api.Problemf(api.CodeNotFound, "no registration has the UUID, serial number, hostname or MAC address %q", ref),
+			"list machines with muster registration ls, or NICs that tried to boot with muster boot ls",
+		)
 	}
 	return api.Registration{}, usagef("%q matches %d machines: %s", ref, len(found), describeRegistrations(found))
 }
@@ -78,7 +79,7 @@ func findUUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	}
 	r, err := findRegistration(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
-		err = &hintError{err, "list machines with muster registration ls; " + deletedMachineHint}
+		err = withHint(err, "list machines with muster registration ls; "+deletedMachineHint)
 	}
 	return r.ServerUUID, err
 }
@@ -135,10 +136,10 @@ func resolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (st
 	}
 	m, err := findRegistration(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
-		return "", &hintError{
-			err:  api.Problemf(api.CodeNotFound, "%q is not a MAC address, a reserved IP address or a known machine", ref),
-			hint: "muster boot ls",
-		}
+		return "", withHint(
+			api.Problemf(api.CodeNotFound, "%q is not a MAC address, a reserved IP address or a known machine", ref),
+			"muster boot ls",
+		)
 	}
 	if err != nil {
 		return "", err
@@ -189,13 +190,13 @@ func findByIDPrefix[T any](noun, list, ref string, all func() ([]T, error), id f
 	case 1:
 		return found[0], nil
 	case 0:
-		return "", &hintError{api.Problemf(api.CodeNotFound, "no %s has the ID or ID prefix %.64q", noun, ref), list}
+		return "", withHint(api.Problemf(api.CodeNotFound, "no %s has the ID or ID prefix %.64q", noun, ref), list)
 	}
-	return "", &hintError{usagef("%d %s IDs start with %s: use a longer prefix", len(found), noun, low), list}
+	return "", withHint(usagef("%d %s IDs start with %s: use a longer prefix", len(found), noun, low), list)
 }
 
 // nodeName returns a node's hostname or serial number.
-func nodeName(n api.Node) string { return orDash(firstNonEmpty(n.Hostname, n.Serial)) }
+func nodeName(n api.Node) string { return orDash(cmp.Or(n.Hostname, n.Serial)) }
 
 // nodeTitler returns nodeTitle bound to ctx and f.
 func (a *app) nodeTitler(ctx context.Context, f api.Fleet) func(id string) string {
@@ -269,7 +270,7 @@ func findNode(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) > 1:
-		return api.Node{}, &hintError{usagef("%q matches %d nodes, such as %s and %s: use a longer prefix or a full ID", ref, len(found), found[0].ID, found[1].ID), "muster node ls"}
+		return api.Node{}, withHint(usagef("%q matches %d nodes, such as %s and %s: use a longer prefix or a full ID", ref, len(found), found[0].ID, found[1].ID), "muster node ls")
 	}
 	m, err := findRegistration(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -17,7 +18,7 @@ import (
 const maxRolloutRows = 20
 
 func (a *app) rolloutCmd() *cobra.Command {
-	return groupCmd("rollout", "Follow, pause and undo changes as they spread through the fleet",
+	c := groupCmd("rollout", "Follow, pause and undo changes as they spread through the fleet",
 		`A rollout takes one change through the fleet: first to a canary, then in batches, each
 verified before the next. A new module version starts one, and so does a changed secret
 that restarts a module, or "muster node reboot". A failed version is rolled back, unless
@@ -26,6 +27,7 @@ always replaces an unfinished rollout.
 
 ROLLOUT is a rollout's ID or a prefix of it, or a module's name for its latest rollout.`,
 		a.rolloutLs(), a.rolloutStatus(), a.rolloutPause(), a.rolloutResume(), a.rolloutUndo())
+	return a.complete(c, completeRollouts, "ROLLOUT")
 }
 
 func (a *app) rolloutLs() *cobra.Command {
@@ -37,7 +39,6 @@ func (a *app) rolloutLs() *cobra.Command {
 list the recent ones too.`,
 		Example: `  muster rollout ls
   muster rollout ls web   # the history of one module`,
-		Args: optionalArgs("MODULE"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			filter := api.RolloutFilter{Active: !all}
 			if len(args) > 0 {
@@ -102,7 +103,7 @@ the exit code is 1 until the module is changed again. To check only the restorin
 use its ID.`,
 		Example: `  muster rollout status web
   muster rollout status web --wait --timeout 30m`,
-		Args: exactArgs("ROLLOUT"),
+		Annotations: trait.Set(trait.Async),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			ctx, ref := c.Context(), args[0]
 			var failure error
@@ -227,7 +228,6 @@ func (a *app) rolloutPause() *cobra.Command {
 are still verified. A new version of the module replaces the paused rollout, and is not
 paused.`,
 		Example: `  muster rollout pause web --reason "checking the error rate"`,
-		Args:    exactArgs("ROLLOUT"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			r, err := f.PauseRollout(c.Context(), args[0], req)
 			if err != nil {
@@ -262,7 +262,7 @@ impact and asks first. To end the override, pause the rollout and resume it with
 --force.`,
 		Example: `  muster rollout resume web --wait
   muster rollout resume web --force --reason "every replica is already down"`,
-		Args: exactArgs("ROLLOUT"),
+		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Disruptive),
 		PreRunE: func(*cobra.Command, []string) error {
 			if req.Force && req.Reason == "" {
 				return usagef("--force requires --reason; it is recorded in the audit log")
@@ -276,7 +276,7 @@ impact and asks first. To end the override, pause the rollout and resume it with
 				if err != nil {
 					return err
 				}
-				ref = firstNonEmpty(d.ID, ref) // the answer must not apply to a later rollout
+				ref = cmp.Or(d.ID, ref) // the answer must not apply to a later rollout
 				change := pendingChange{action: "resume the " + d.Title()}
 				if req.Force {
 					change.action = "force the " + d.Title()
@@ -320,13 +320,13 @@ Undoing an image upgrade reboots the upgraded nodes into their previous images. 
 a plain reboot cancels the reboots that have not begun.`,
 		Example: `  muster rollout undo web --dry-run
   muster rollout undo web --wait`,
-		Args: exactArgs("ROLLOUT"),
+		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			d, err := f.Rollout(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			ref := firstNonEmpty(d.ID, args[0]) // one that has not started has no ID
+			ref := cmp.Or(d.ID, args[0]) // one that has not started has no ID
 			action := "undo the " + d.Title()
 			if d.Kind == api.RolloutModule {
 				action += fmt.Sprintf(" and return to version %d", d.From.Version)
@@ -374,4 +374,12 @@ func (a *app) printRolloutHint(ref string) {
 	if !a.shared.wait {
 		fmt.Fprintf(a.stderr, "follow progress: muster rollout status %s\n", sanitize(ref))
 	}
+}
+
+// completeRollouts completes the modules and IDs of the latest rollouts.
+func completeRollouts(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
+	return candidates(all, func(r api.Rollout) (string, string) {
+		return rolloutRef(r), explain.RolloutChange(r) + ", " + string(r.State)
+	}), err
 }

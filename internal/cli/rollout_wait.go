@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,7 +27,7 @@ func (a *app) waitForModules(f api.Fleet, versions map[string]int64) waitConditi
 			return "", err
 		}
 		first := ""
-		for _, name := range sortedKeys(left) {
+		for _, name := range slices.Sorted(maps.Keys(left)) {
 			if !slices.ContainsFunc(modules, func(v api.ModuleVersion) bool { return v.Name == name && v.Version == left[name] && v.Desired }) {
 				if err := checkReplacedVersion(ctx, f, name, left[name], started[name]); err != nil {
 					return "", err
@@ -41,7 +42,7 @@ func (a *app) waitForModules(f api.Fleet, versions map[string]int64) waitConditi
 			if pending == "" {
 				delete(left, name)
 			}
-			first = firstNonEmpty(first, pending)
+			first = cmp.Or(first, pending)
 		}
 		return first, nil
 	}
@@ -75,7 +76,7 @@ func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version
 	case all[i].State == api.RolloutCompleted && started:
 		return nil
 	}
-	return &hintError{fmt.Errorf("version %d of module %s was superseded: it is no longer desired", version, name), "muster module show " + name}
+	return withHint(fmt.Errorf("version %d of module %s was superseded: it is no longer desired", version, name), "muster module show "+name)
 }
 
 // checkModule returns what the desired version of a module is waiting for. It adds the
@@ -99,7 +100,7 @@ func (a *app) checkModule(ctx context.Context, f api.Fleet, name string, version
 		return "", planningStoppedError(plan.Stopped)
 	}
 	if i := slices.IndexFunc(plan.Report.Refused, func(l api.PlanLine) bool { return l.Module == name }); i >= 0 {
-		return "", &hintError{errors.New(plan.Report.Refused[i].Text), "muster plan"}
+		return "", withHint(errors.New(plan.Report.Refused[i].Text), "muster plan")
 	}
 	return fmt.Sprintf("the rollout of %s version %d to start", name, version), nil
 }
@@ -113,7 +114,7 @@ func (a *app) checkRollout(d api.RolloutDetail) (pending string, err error) {
 	case d.Stopped != "" && (!d.State.Ended() || len(d.Next) > 0):
 		return "", planningStoppedError(d.Stopped)
 	case len(d.Refused) > 0:
-		return "", &hintError{errors.New(d.Refused[0].Text), "muster plan"}
+		return "", withHint(errors.New(d.Refused[0].Text), "muster plan")
 	case d.State == api.RolloutPaused:
 		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
 	case !d.State.Ended():
@@ -138,7 +139,7 @@ func (a *app) checkCompletedRollout(d api.RolloutDetail) (pending string, err er
 		case api.ProgressUnhealthy:
 			return "", unhealthyPlacementError(d, p)
 		default:
-			pending = firstNonEmpty(pending, strings.TrimSuffix(fmt.Sprintf("%s on %s, which is %s: %s", p.Name, p.Node, p.Progress, p.Reason), ": "))
+			pending = cmp.Or(pending, strings.TrimSuffix(fmt.Sprintf("%s on %s, which is %s: %s", p.Name, p.Node, p.Progress, p.Reason), ": "))
 		}
 	}
 	if pending != "" {
@@ -154,11 +155,11 @@ func (a *app) checkCompletedRollout(d api.RolloutDetail) (pending string, err er
 }
 
 func unhealthyPlacementError(d api.RolloutDetail, p api.RolloutPlacement) error {
-	return &hintError{fmt.Errorf("module %s is not healthy: %s on %s: %s", d.Module, p.Name, p.Node, p.Reason), "muster rollout status " + d.Module}
+	return withHint(fmt.Errorf("module %s is not healthy: %s on %s: %s", d.Module, p.Name, p.Node, p.Reason), "muster rollout status "+d.Module)
 }
 
 func planningStoppedError(by string) error {
-	return &hintError{fmt.Errorf("nothing is rolled out because planning was paused by %s", by), "muster blueprint enable"}
+	return withHint(fmt.Errorf("nothing is rolled out because planning was paused by %s", by), "muster blueprint enable")
 }
 
 // rolloutFailure returns an error if r has failed or was abandoned.
@@ -179,17 +180,17 @@ func rolloutFailure(r api.Rollout) error {
 	hint := "muster rollout status " + ref + " shows what it is waiting for"
 	switch {
 	case r.State.Ended():
-		hint = "muster rollout ls " + firstNonEmpty(r.Module, "--all")
+		hint = "muster rollout ls " + cmp.Or(r.Module, "--all")
 	case r.State == api.RolloutHalted && r.Kind == api.RolloutModule:
 		hint = "add a corrected version, retry with muster rollout resume " + ref + ", or roll back with muster rollout undo " + ref
 	case r.State == api.RolloutHalted:
 		hint = "fix the cause, then run muster rollout resume " + ref
 	}
-	return &hintError{fmt.Errorf("the %s %s", r.Title(), text), hint}
+	return withHint(fmt.Errorf("the %s %s", r.Title(), text), hint)
 }
 
 // rolloutRef returns the shortest argument that selects r while it is active.
-func rolloutRef(r api.Rollout) string { return firstNonEmpty(r.Module, r.ID) }
+func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
 
 func formatRolloutProgress(r api.Rollout) string {
 	return fmt.Sprintf("%d/%d updated, %d verified", r.Updated, r.Total, r.Verified)

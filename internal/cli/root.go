@@ -22,16 +22,43 @@ type app struct {
 	flagChanged func(name string) bool // reports whether a flag was given; nil until flags are parsed
 	titles      map[string]string      // cache of node display names, by ID
 	client      fleet                  // cached by connect
-	helpErr     error                  // set when help was requested for an unknown command
+	completions map[completionKey]cobra.CompletionFunc
+	helpErr     error // set when help was requested for an unknown command
 }
 
 // run executes the command line args in e and returns the exit code.
 func run(ctx context.Context, e env, args []string) int {
 	a := &app{env: e}
-	out := &errWriter{w: e.stdout}
+	return a.execute(ctx, a.rootCmd(), args)
+}
+
+// configure completes the tree below root: it adds the global flags, and the flags that each
+// command's traits call for.
+func (a *app) configure(root *cobra.Command) {
+	root.SetIn(a.stdin)
+	root.SetErr(a.stderr)
+	root.SetFlagErrorFunc(flagError)
+	requireSubcommand(root)
+	pf := root.PersistentFlags()
+	pf.StringVar(&a.urlFlag, "url", "", "control plane URL, https://HOST:PORT (MUSTER_URL)")
+	pf.StringVar(&a.keyFile, "key-file", "", "file containing an API key or operator token, or - for standard input (MUSTER_KEY holds the key itself)")
+	pf.StringVar(&a.caFlag, "ca", "", "PEM file of the control plane's certificate authority (MUSTER_CA)")
+	pf.StringVar(&a.contextFlag, "context", "", "saved context to use instead of the current one (MUSTER_CONTEXT)")
+	a.output = "table"
+	pf.VarP(choiceFlag[string]{&a.output, outputFormats}, "output", "o", "output format: "+joinOr(outputFormats))
+
+	a.addSharedFlags(root)
+	a.rejectUnknownHelp(root)
+	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
+}
+
+// execute runs the command line args in the tree below root, prints any error, and returns the exit code.
+func (a *app) execute(ctx context.Context, root *cobra.Command, args []string) int {
+	out := &errWriter{w: a.stdout}
 	a.stdout = out
-	root := a.rootCmd()
+	root.SetOut(out)
 	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
+		a.completeCommonWords(root)
 		a.registerCompletions(root) // visits every flag, and Cobra never frees what is registered
 	}
 	root.SetArgs(args)
@@ -138,19 +165,6 @@ func (a *app) rootCmd() *cobra.Command {
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
-	root.SetIn(a.stdin)
-	root.SetOut(a.stdout)
-	root.SetErr(a.stderr)
-	root.SetFlagErrorFunc(flagError)
-	requireSubcommand(root)
-	pf := root.PersistentFlags()
-	pf.StringVar(&a.urlFlag, "url", "", "control plane URL, https://HOST:PORT (MUSTER_URL)")
-	pf.StringVar(&a.keyFile, "key-file", "", "file containing an API key or operator token, or - for standard input (MUSTER_KEY holds the key itself)")
-	pf.StringVar(&a.caFlag, "ca", "", "PEM file of the control plane's certificate authority (MUSTER_CA)")
-	pf.StringVar(&a.contextFlag, "context", "", "saved context to use instead of the current one (MUSTER_CONTEXT)")
-	a.output = "table"
-	pf.VarP(choiceFlag[string]{&a.output, outputFormats}, "output", "o", "output format: "+joinOr(outputFormats))
-
 	addHelpSections(root,
 		newHelpSection("Overview", a.statusCmd(), a.doctorCmd(), a.replicasCmd(), a.machineCmd(), a.explainCmd()),
 		newHelpSection("Machine", a.registrationCmd(), a.nodeCmd(), a.powerCmd(), a.bmcCmd(), a.diskCmd(), a.erasureCmd(), a.quorumCmd(), a.firmwareCmd(), a.packageCmd(), a.claimCmd()),
@@ -163,10 +177,7 @@ func (a *app) rootCmd() *cobra.Command {
 	root.SetHelpCommandGroupID("Other")
 	root.SetCompletionCommandGroupID("Other")
 	root.AddCommand(helpTopics()...)
-	linkRemovalHelp(root)
-	a.addSharedFlags(root)
-	a.rejectUnknownHelp(root)
-	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
+	a.configure(root)
 	return root
 }
 
@@ -262,12 +273,20 @@ func must(err error) {
 	}
 }
 
-// optionalArgs validates that there are no more arguments than names in want.
-func optionalArgs(want ...string) cobra.PositionalArgs {
-	return func(c *cobra.Command, args []string) error {
-		if len(args) > len(want) {
-			return usagef("%s: unexpected argument %q", c.CommandPath(), args[len(want)])
-		}
-		return nil
+// usageArgs validates the number of arguments against c's usage line, in which brackets mark an
+// optional argument and three dots one that may be repeated.
+func usageArgs(c *cobra.Command, args []string) error {
+	use, _, _ := strings.Cut(c.Use, " --")
+	required, optional, _ := strings.Cut(use, " [")
+	want := strings.Fields(strings.TrimSuffix(required, "..."))[1:]
+	most := len(want) + len(strings.Fields(optional))
+	if strings.Contains(use, "...") {
+		most = len(args)
 	}
+	if len(args) < len(want) {
+		return exactArgs(want...)(c, args)
+	} else if len(args) > most {
+		return usagef("%s: unexpected argument %q", c.CommandPath(), args[most])
+	}
+	return nil
 }

@@ -225,7 +225,7 @@ func TestEveryErrorHasItsExitCode(t *testing.T) {
 		{errors.New("x"), exitFailed},
 		{&fs.PathError{Op: "open", Path: "x", Err: fs.ErrNotExist}, exitFailed},
 		{usagef("x"), exitUsage},
-		{&hintError{err: usagef("x")}, exitUsage},
+		{withHint(usagef("x"), ""), exitUsage},
 		{&client.Unreachable{Err: errors.New("refused")}, exitUnreachable},
 		{api.Problemf(api.CodeUnavailable, "x"), exitUnreachable},
 		{fmt.Errorf("wrapped: %w", api.Problemf(api.CodeNotFound, "x")), exitNotFound},

@@ -11,15 +11,17 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/proto/textfile"
 )
 
 func (a *app) secretCmd() *cobra.Command {
-	return groupCmd("secret", "Manage secrets for declarations and modules",
+	c := groupCmd("secret", "Manage secrets for declarations and modules",
 		`Secrets are stored encrypted and are never shown. In a file marked "secret": true, a
 template refers to one as {{ secret_NAME }}. The value is substituted when the
 declaration is delivered to the node.`,
 		a.secretSet(), a.secretLs(), a.secretRm())
+	return a.complete(c, completeSecrets, "NAME")
 }
 
 func (a *app) secretSet() *cobra.Command {
@@ -37,6 +39,7 @@ line has its line ending removed; multi-line values are stored unchanged. NAME m
 contain lowercase letters, digits and underscores.`,
 		Example: `  muster secret set smtp_password
   muster secret set tls_key --file key.pem`,
+		Annotations: trait.Set(trait.Disruptive),
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 1 {
 				args = []string{args[0], "…"} // The extra argument may be the secret, so keep it out of the error.
@@ -111,7 +114,6 @@ func (a *app) secretLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List secrets and where they are used",
 		Example: `  muster secret ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			all, err := allSecrets(c.Context(), f)
 			if err != nil {
@@ -148,10 +150,10 @@ func allSecrets(ctx context.Context, f api.SecretService) ([]api.Secret, error) 
 
 func (a *app) secretRm() *cobra.Command {
 	return &cobra.Command{
-		Use:     "rm NAME",
-		Short:   "Remove an unused secret",
-		Example: `  muster secret rm smtp_password`,
-		Args:    exactArgs("NAME"),
+		Use:         "rm NAME",
+		Short:       "Remove an unused secret",
+		Example:     `  muster secret rm smtp_password`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveSecret(ctx, args[0]) }
 			if err := a.confirmAndRemove(c, "remove secret "+args[0], remove); err != nil {
@@ -164,9 +166,7 @@ func (a *app) secretRm() *cobra.Command {
 
 func completeSecrets(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	all, err := allSecrets(ctx, f)
-	var words []string
-	for _, s := range all {
-		words = append(words, sanitize(s.Name)+"\tfor "+api.Count(len(s.Nodes), "node"))
-	}
-	return words, err
+	return candidates(all, func(s api.Secret) (string, string) {
+		return s.Name, "for " + api.Count(len(s.Nodes), "node")
+	}), err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -58,7 +59,7 @@ func (a *app) confirmSelection(ctx context.Context) error {
 
 func isPacedByDefault(c *cobra.Command) bool {
 	f := c.Flags()
-	return hasTrait(c, paced) && f.Changed("selector") && !f.Changed("wait") && !f.Changed("dry-run")
+	return trait.Has(c, trait.Paced) && f.Changed("selector") && !f.Changed("wait") && !f.Changed("dry-run")
 }
 
 // forEachSelected asks for confirmation and then calls do for every match. A failure stops the
@@ -74,7 +75,7 @@ func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targ
 		}
 	}
 	run := targetRun{app: a, what: what, total: len(ts)}
-	if hasTrait(c, disruptive) {
+	if trait.Has(c, trait.Disruptive) {
 		ts, err = run.confirmTogether(c, ts, do)
 	} else {
 		err = a.confirmSelection(c.Context())

@@ -55,6 +55,9 @@ const selectorExample = "by labels or properties, such as rack=r1,host!=web3 (se
 // own lists the flags whose value cannot be shared by several objects.
 func (a *app) withSelector(c *cobra.Command, what string, find targetLister, own ...string) *cobra.Command {
 	one, check := c.RunE, c.Args
+	if check == nil {
+		check = usageArgs
+	}
 	var selector string
 	c.Flags().StringVar(&selector, "selector", "", "instead of "+what+": select "+selectorExample)
 	given := func(args []string) []string {

@@ -43,7 +43,6 @@ The machine's output reaches your terminal unfiltered, as with ssh. If standard 
 not a terminal, the session ends after the input, once the machine is silent for 2 seconds.`,
 		Example: `  muster node console 8CX2P53
   muster node console 8CX2P53 --take-over`,
-		Args: exactArgs("MACHINE"),
 		RunE: withResolved(a, findMachinePower, func(c *cobra.Command, f fleet, m api.MachinePower) error {
 			return a.attachConsole(c.Context(), f, m, r)
 		}),

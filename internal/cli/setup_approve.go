@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) registrationApproveSetup() *cobra.Command {
@@ -46,7 +48,7 @@ confirmed in turn, and --yes is not allowed.`,
 
   # In a script: wait for the result and exit 1 on failure
   muster registration approve-setup 8CX2P53 --hostname web1 --yes --serial 8CX2P53 --wait`,
-		Args: exactArgs("MACHINE"),
+		Annotations: trait.Set(trait.DestroysData | trait.Async),
 		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
 			return a.approveSetup(c, f, r, &o)
 		}),
@@ -68,14 +70,14 @@ func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *set
 	if err != nil {
 		return err
 	}
-	target := machineIdentity(p.ServerUUID, p.Serial, firstNonEmpty(p.Hostname, r.Hostname))
+	target := machineIdentity(p.ServerUUID, p.Serial, cmp.Or(p.Hostname, r.Hostname))
 	target.serialOnly = true
 	if a.shared.dryRun {
 		if !a.structuredOutput() { // The plan is useful even if it cannot be approved yet.
 			a.printSetupPlan(a.stdout, r, p)
 		}
 		if err := validateRequest(ctx, func(ctx context.Context) error {
-			return errorOf(f.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: req, Plan: p.Digest, Confirm: firstNonEmpty(strings.TrimSpace(a.shared.serial), target.dryRunAnswer())}))
+			return errorOf(f.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: req, Plan: p.Digest, Confirm: cmp.Or(strings.TrimSpace(a.shared.serial), target.dryRunAnswer())}))
 		}); err != nil {
 			return err
 		}
@@ -148,11 +150,11 @@ func (a *app) awaitSetup(ctx context.Context, f api.Fleet, g api.SetupGrant) err
 		case r.State == api.Approved && r.SetupEpoch <= g.Epoch:
 			return "", nil
 		case r.State != api.SettingUp || r.SetupEpoch != g.Epoch:
-			reason := firstNonEmpty(r.LastSetupError, "its state is now "+string(r.State))
-			return "", &hintError{
-				err:  fmt.Errorf("setup of %s failed: %s", r.ServerUUID, sanitize(reason)),
-				hint: "muster registration log " + shortUUID(r.ServerUUID),
-			}
+			reason := cmp.Or(r.LastSetupError, "its state is now "+string(r.State))
+			return "", withHint(
+				fmt.Errorf("setup of %s failed: %s", r.ServerUUID, sanitize(reason)),
+				"muster registration log "+shortUUID(r.ServerUUID),
+			)
 		}
 		return running, nil
 	})

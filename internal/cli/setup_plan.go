@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -10,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -39,6 +42,8 @@ func (s *setupFlags) addFlags(a *app, c *cobra.Command) {
 	f.StringArrayVar(&s.sshKeys, "ssh-key", nil, "with --image: file of SSH public keys for the image's default user (repeatable)")
 	f.StringVar(&s.userData, "user-data", "", "with --image: file of cloud-init user data")
 	f.StringVar(&s.network, "network", "", "with --image: netplan version 2 file (default: the boot NIC keeps its address)")
+	a.complete(c, completeSurveyedDisks, "--disks", "--exclude")
+	a.completeWith(c, files(), "--user-data", "--network")
 }
 
 // readFiles moves the content of the files that the flags name into the request.
@@ -88,7 +93,7 @@ func (s *setupFlags) buildRequest(c *cobra.Command) api.SetupRequest {
 func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 	fields := []string{
 		"machine", p.ServerUUID,
-		"serial", firstNonEmpty(sanitize(p.Serial), "none (confirm with the UUID)"),
+		"serial", cmp.Or(sanitize(p.Serial), "none (confirm with the UUID)"),
 		"hardware", sanitize(strings.TrimSpace(r.Manufacturer + " " + r.Product)),
 		"mac", sanitize(strings.Join(r.MACs, ", ")),
 		"hostname", sanitize(p.Hostname),
@@ -101,7 +106,7 @@ func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 		rows = append(rows, append([]string{role}, a.diskCells(d, p.ServerUUID)...))
 	}
 	for i, v := range p.VDevs {
-		role := firstNonEmpty(v.Type, "data")
+		role := cmp.Or(v.Type, "data")
 		if p.Install != nil {
 			role = "system"
 		}
@@ -177,4 +182,22 @@ func (a *app) printDisks(w io.Writer, ds []api.Disk, uuid string) {
 		rows[i] = slices.Insert(cells, len(cells)-1, strings.TrimSpace(sanitize(d.Transport)+" "+kind))
 	}
 	printTable(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "KIND", "CONTENTS"}, rows)
+}
+
+// completeSurveyedDisks completes the disks of the machine whose disk setup is being
+// planned.
+func completeSurveyedDisks(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	if len(now.args) == 0 {
+		return nil, nil
+	}
+	r, err := findRegistration(ctx, f, now.args[0])
+	if err != nil {
+		return nil, err
+	}
+	var words []string
+	disks := disklayout.Identify(r.Disks)
+	for i, name := range disklayout.UniqueNames(disks) {
+		words = append(words, aliasCandidates(sanitize(disks[i].Describe()), disks[i].Path, name)...)
+	}
+	return words, nil
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -209,10 +210,10 @@ func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.Inst
 		}
 		return nil
 	}
-	return &hintError{
-		err:  fmt.Errorf("setup of %s failed: %s", l.ServerUUID, sanitize(firstNonEmpty(l.Reason, "no reason was given"))),
-		hint: "muster registration log " + l.ServerUUID,
-	}
+	return withHint(
+		fmt.Errorf("setup of %s failed: %s", l.ServerUUID, sanitize(cmp.Or(l.Reason, "no reason was given"))),
+		"muster registration log "+l.ServerUUID,
+	)
 }
 
 func (a *app) registrationLog() *cobra.Command {
@@ -261,7 +262,7 @@ Exits with code 1 if the setup failed.`,
 			}
 			err = a.printResult(l, func(w io.Writer) { a.printInstallLog(w, l) })
 			if err == nil && l.Outcome == api.InstallFailed {
-				return fmt.Errorf("setup of %s failed: %s", l.ServerUUID, firstNonEmpty(l.Reason, "no reason given"))
+				return fmt.Errorf("setup of %s failed: %s", l.ServerUUID, cmp.Or(l.Reason, "no reason given"))
 			}
 			return err
 		}),

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"regexp"
@@ -12,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 // TestSharedFlagsAcrossTree checks each command's flags against its name and traits,
@@ -20,42 +22,37 @@ func TestSharedFlagsAcrossTree(t *testing.T) {
 	destructiveVerb := regexp.MustCompile(`^(rm|rm-.*|.*-remove|revoke|expunge|retire|forget|prune|break|decommission|factory-reset|approve-setup|cancel-setup)$`)
 	usages := map[string]string{}
 	forEachCommand(func(path []string, c *cobra.Command) {
-		if destructiveVerb.MatchString(c.Name()) && !hasTrait(c, destructive) {
-			t.Errorf("%s is not marked destructive in commandTraits", c.CommandPath())
+		if destructiveVerb.MatchString(c.Name()) && !trait.Has(c, trait.Destructive) {
+			t.Errorf("%s is not marked destructive", c.CommandPath())
 		}
 		for flag, want := range map[string]bool{
 			"yes":     acceptsYes(c),
 			"serial":  acceptsSerial(c),
-			"dry-run": hasTrait(c, previewable),
-			"wait":    hasTrait(c, asynchronous),
-			"watch":   hasTrait(c, watchable),
+			"dry-run": trait.Has(c, trait.Previewable),
+			"wait":    trait.Has(c, trait.Async),
+			"watch":   trait.Has(c, trait.Watchable),
 		} {
 			f := c.LocalFlags().Lookup(flag)
 			if (f != nil) != want {
 				t.Errorf("%s: has --%s = %v, want %v", c.CommandPath(), flag, f != nil, want)
 			}
 			if f != nil {
-				if usages[flag] = firstNonEmpty(usages[flag], f.Usage); usages[flag] != f.Usage {
+				if usages[flag] = cmp.Or(usages[flag], f.Usage); usages[flag] != f.Usage {
 					t.Errorf("%s: --%s is described differently than elsewhere", c.CommandPath(), flag)
 				}
 			}
 		}
-		if strings.HasPrefix(c.Short, "List ") && !c.HasSubCommands() && !hasTrait(c, watchable) {
+		if strings.HasPrefix(c.Short, "List ") && !c.HasSubCommands() && !trait.Has(c, trait.Watchable) {
 			t.Errorf("%s is a list without --watch", c.CommandPath())
 		}
 		if acceptsSerial(c) && !strings.Contains(strings.Join(strings.Fields(scriptingHelp), " "), strings.Join(path, " ")) {
 			t.Errorf("the scripting topic does not say that %s needs --serial", c.CommandPath())
 		}
-	})
-	root := (&app{}).rootCmd()
-	for path := range commandTraits {
-		commandAt(root, path)
-	}
-	for _, path := range removalCommands {
-		if !strings.Contains(removalHelp, "  "+path+" ") || !strings.Contains(commandAt(root, path).Long, "muster help removal") {
-			t.Errorf("%s and the removal topic do not refer to each other", path)
+		inTopic := len(path) == 2 && strings.Contains(removalHelp, "  "+strings.Join(path, " ")+" ")
+		if trait.Has(c, trait.Removal) && !(inTopic && strings.Contains(c.Long, "muster help removal")) {
+			t.Errorf("%s and the removal topic do not refer to each other", c.CommandPath())
 		}
-	}
+	})
 }
 
 // TestDestructiveCommandsChangeNothingUnconfirmed runs every command that has
@@ -77,7 +74,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			t.Fatal(err)
 		}
 		id, _ := object[field].(string)
-		return firstNonEmpty(id, "no-"+field)
+		return cmp.Or(id, "no-"+field)
 	}
 	f.succeed("ca rotate")
 	f.succeed("package add " + f.writeFile("muster-host_1.0.0_amd64.deb", debMagic))
@@ -168,7 +165,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	digits := regexp.MustCompile(`\d+`) // durations differ between two runs
 	forEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
-		if !hasTrait(c, previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" ||
+		if !trait.Has(c, trait.Previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" ||
 			path[0] == "erasure" || name == "disk erase" || name == "node erase" || name == "quorum rotate" || name == "placement release" { // their own tests cover those
 			return
 		}
@@ -191,15 +188,15 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			}
 		} else if code, stdout, stderr := f.runCommand("", name+" "+args+" --dry-run -o json"); code != exitOK {
 			t.Errorf("the dry run of %s exits with %d:\n%s", name, code, stderr)
-		} else if hasTrait(c, disruptive) && name != "machine import" && (!strings.Contains(stdout, `"impact": {`) || strings.Contains(stdout, "the effect on placements")) {
+		} else if trait.Has(c, trait.Disruptive) && name != "machine import" && (!strings.Contains(stdout, `"impact": {`) || strings.Contains(stdout, "the effect on placements")) {
 			t.Errorf("the dry run of %s has no impact preview:\n%s", name, stdout)
 		}
-		if _, refused := refusals[name]; refused && hasTrait(c, disruptive) { // the refusal comes first
+		if _, refused := refusals[name]; refused && trait.Has(c, trait.Disruptive) { // the refusal comes first
 			if code, _, stderr := f.runCommand("", name+" "+args); code == exitOK || !strings.Contains(stderr, refusals[name]) || strings.Contains(stderr, "[y/N]") {
 				t.Errorf("%s exits with %d, want a refusal without a prompt:\n%s", name, code, stderr)
 			}
 			return
-		} else if hasTrait(c, destructive) {
+		} else if trait.Has(c, trait.Destructive) {
 			f.expect(exitFailed, "", name+" "+args, "nothing was changed")
 			f.expect(exitFailed, "no\n", name+" "+args, "nothing was changed")
 		}

@@ -1,13 +1,17 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 )
 
 func (a *app) statusCmd() *cobra.Command {
@@ -25,7 +29,7 @@ The exit code is 0 whenever the status could be read. A read-only key is enough.
 		Example: `  muster status
   muster status --watch
   muster status -o json | jq -e '.attention == []'`,
-		Args: exactArgs(),
+		Annotations: trait.Set(trait.Watchable),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			s, err := f.FleetStatus(c.Context(), api.StatusFilter{All: a.output == "wide" || a.structuredOutput()})
 			if err != nil {
@@ -61,7 +65,7 @@ func (a *app) printInProgress(w io.Writer, s api.FleetStatus) {
 	fmt.Fprintf(w, "\nIn progress (%d):\n", total)
 	printed := len(s.Installs)
 	for _, i := range s.Installs {
-		fmt.Fprintf(w, "  setup of %s: %d%% %s\n", sanitize(i.Name), i.Percent, sanitize(firstNonEmpty(i.StepText, i.Step)))
+		fmt.Fprintf(w, "  setup of %s: %d%% %s\n", sanitize(i.Name), i.Percent, sanitize(cmp.Or(i.StepText, i.Step)))
 	}
 	for _, r := range s.Rollouts {
 		if r.State == api.RolloutProgressing {
@@ -88,7 +92,7 @@ func sumCounts(counts map[string]int) (total int) {
 // formatStateCounts returns text such as "3 (1 pending, 2 in_service)".
 func formatStateCounts(counts map[string]int) string {
 	var parts []string
-	for _, state := range sortedKeys(counts) {
+	for _, state := range slices.Sorted(maps.Keys(counts)) {
 		parts = append(parts, fmt.Sprintf("%d %s", counts[state], sanitize(state)))
 	}
 	total := sumCounts(counts)

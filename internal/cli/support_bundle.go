@@ -9,8 +9,10 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -34,7 +36,6 @@ A part that cannot be read is left out with a warning, so the command also works
 control plane is down. It never overwrites a file.`,
 		Example: `  muster support-bundle
   muster support-bundle /tmp/case-1234.tar.gz`,
-		Args: optionalArgs("FILE"),
 		RunE: func(c *cobra.Command, args []string) error {
 			now := a.now().UTC()
 			path := "muster-support-" + now.Format("20060102T150405Z") + ".tar.gz"
@@ -50,7 +51,7 @@ control plane is down. It never overwrites a file.`,
 			} else if err != nil {
 				return fmt.Errorf("cannot write the support bundle: %w", err)
 			}
-			for _, name := range sortedKeys(b.Missing) {
+			for _, name := range slices.Sorted(maps.Keys(b.Missing)) {
 				a.warn(a.stderr, "left out %s: %s", name, sanitize(b.Missing[name]))
 			}
 			return a.printResult(map[string]any{"file": path, "files": b.Files, "missing": b.Missing}, func(w io.Writer) {

@@ -16,7 +16,6 @@ func (a *app) versionCmd() *cobra.Command {
 		Short: "Show the client and server versions",
 		Example: `  muster version
   muster version --client`,
-		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			v := struct {
 				Client string       `json:"client"`

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -80,10 +81,10 @@ func (a *app) waitUntil(ctx context.Context, done waitCondition) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return &hintError{
-		fmt.Errorf("timed out after %s waiting for %s", &a.shared.timeout, firstNonEmpty(last, "the control plane")),
+	return withHint(
+		fmt.Errorf("timed out after %s waiting for %s", &a.shared.timeout, cmp.Or(last, "the control plane")),
 		"the change was not canceled; check it with muster status",
-	}
+	)
 }
 
 // withBlocker appends to pending the planner's reason why a node or disk is not making
@@ -148,7 +149,7 @@ func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) waitCondition {
 		if i := slices.IndexFunc(n.Disks, func(k api.NodeDisk) bool { return k.ID == d.ID }); i >= 0 {
 			*d = n.Disks[i]
 		}
-		name := firstNonEmpty(d.Disk.Serial, d.ID)
+		name := cmp.Or(d.Disk.Serial, d.ID)
 		switch {
 		case d.State == api.DiskDecommissioned:
 			return "", nil
@@ -200,7 +201,7 @@ func generationIsApplied(f api.Fleet, nodeID, name string, generation int64) wai
 			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(own.Generation, sanitize(own.Reason)))
 		}
 		if err := applyFailure(name, r.Report.Outcome); err != nil {
-			return "", &hintError{err, "muster node report " + nodeID}
+			return "", withHint(err, "muster node report "+nodeID)
 		}
 		return "", nil
 	}

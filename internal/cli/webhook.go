@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -11,17 +12,19 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/sys/ctxtime"
 )
 
 func (a *app) webhookCmd() *cobra.Command {
-	return groupCmd("webhook", "Send events to other systems",
+	c := groupCmd("webhook", "Send events to other systems",
 		`A webhook posts each event that "muster events" shows, except installation progress,
 to a URL. Requests are signed as Standard Webhooks specifies. Delivery is at least
 once: a failed request is retried for about a day.
 
 For the hooks that a module calls when it loses a placement, see "muster placement hooks".`,
 		a.webhookAdd(), a.webhookLs(), a.webhookShow(), a.webhookTest(), a.webhookDeliveries(), a.webhookRedeliver(), a.webhookRm())
+	return a.complete(c, completeWebhooks, "NAME")
 }
 
 func (a *app) webhookAdd() *cobra.Command {
@@ -43,6 +46,7 @@ metadata addresses are refused unless musterd runs with --webhook-allow.`,
 			}
 			return exactArgs("NAME", "URL")(c, args)
 		},
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) (err error) {
 			if r.Name, r.URL = args[0], args[1]; r.URL == "-" {
 				if r.URL, err = a.readSecretValue(c.Context(), "the URL", ""); err != nil {
@@ -66,7 +70,6 @@ func (a *app) webhookLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List webhooks",
 		Example: `  muster webhook ls`,
-		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			all, err := f.Webhooks(c.Context())
 			if err != nil {
@@ -88,7 +91,7 @@ func (a *app) webhookLs() *cobra.Command {
 }
 
 func formatWebhookKinds(w api.Webhook) string {
-	return firstNonEmpty(sanitize(strings.Join(w.Kinds, ",")), "all")
+	return cmp.Or(sanitize(strings.Join(w.Kinds, ",")), "all")
 }
 
 func (a *app) formatWebhookState(w api.Webhook) string {
@@ -115,12 +118,6 @@ func (a *app) webhookShow() *cobra.Command {
 		Short: "Show a webhook, or one of its deliveries with the payload",
 		Example: `  muster webhook show alerts
   muster webhook show alerts 17`,
-		Args: func(c *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return exactArgs("NAME")(c, args)
-			}
-			return optionalArgs("NAME", "DELIVERY")(c, args)
-		},
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if len(args) == 2 {
 				return a.showDelivery(c.Context(), f, args[0], args[1])
@@ -216,7 +213,7 @@ A delivery is kept for 7 days after its last attempt. Successful ones are kept o
 among the webhook's latest 10,000.`,
 		Example: `  muster webhook deliveries alerts
   muster webhook deliveries alerts --state failed`,
-		Args: exactArgs("NAME"),
+		Annotations: trait.Set(trait.Watchable),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			filter.Webhook = args[0]
 			page, err := f.WebhookDeliveries(c.Context(), filter)
@@ -255,7 +252,6 @@ func (a *app) webhookTest() *cobra.Command {
 		Long: `Send a webhook.test event to one webhook and wait for the result. The event is not
 retried. The command exits with 1 unless the receiver accepts it.`,
 		Example: `  muster webhook test alerts`,
-		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			d, err := f.TestWebhook(c.Context(), args[0])
 			if err != nil {
@@ -273,7 +269,6 @@ func (a *app) webhookRedeliver() *cobra.Command {
 		Long: `Send a delivery again, with the same webhook-id, and wait for the result. If the
 attempt fails, the command exits with 1 and the delivery is retried like a new one.`,
 		Example: `  muster webhook redeliver alerts 17`,
-		Args:    exactArgs("NAME", "DELIVERY"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			number, err := parseDeliveryNumber(args[1])
 			if err != nil {
@@ -301,7 +296,7 @@ func (a *app) reportAttempt(ctx context.Context, f fleet, name string, d api.Web
 	hint := fmt.Sprintf("muster webhook show %s %d", name, d.Number)
 	for deadline := time.Now().Add(attemptTimeout); d.Attempts == 0; {
 		if time.Now().After(deadline) {
-			return &hintError{fmt.Errorf("delivery %d to webhook %s is still queued behind other events", d.Number, name), hint}
+			return withHint(fmt.Errorf("delivery %d to webhook %s is still queued behind other events", d.Number, name), hint)
 		}
 		if err := ctxtime.Sleep(ctx, attemptPollInterval); err != nil {
 			return err
@@ -316,17 +311,17 @@ func (a *app) reportAttempt(ctx context.Context, f fleet, name string, d api.Web
 		}
 	})
 	if err == nil && d.State != api.DeliveryDelivered {
-		return &hintError{fmt.Errorf("delivery %d to webhook %s failed: %s", d.Number, name, sanitize(d.Error)), hint}
+		return withHint(fmt.Errorf("delivery %d to webhook %s failed: %s", d.Number, name, sanitize(d.Error)), hint)
 	}
 	return err
 }
 
 func (a *app) webhookRm() *cobra.Command {
 	return &cobra.Command{
-		Use:     "rm NAME",
-		Short:   "Remove a webhook and discard its pending deliveries",
-		Example: `  muster webhook rm alerts`,
-		Args:    exactArgs("NAME"),
+		Use:         "rm NAME",
+		Short:       "Remove a webhook and discard its pending deliveries",
+		Example:     `  muster webhook rm alerts`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: withResolved(a, func(ctx context.Context, f api.Fleet, name string) (api.Webhook, error) { return f.Webhook(ctx, name) }, func(c *cobra.Command, f fleet, h api.Webhook) error {
 			change := pendingChange{action: "remove webhook " + h.Name, request: func(ctx context.Context) error { return f.RemoveWebhook(ctx, h.Name) }}
 			if h.Pending > 0 {
@@ -343,14 +338,7 @@ func (a *app) webhookRm() *cobra.Command {
 	}
 }
 
-func completeWebhooks(ctx context.Context, f fleet, call completionRequest) ([]string, error) {
-	if call.command.Name() == "add" {
-		return nil, nil
-	}
+func completeWebhooks(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	all, err := f.Webhooks(ctx)
-	var words []string
-	for _, w := range all {
-		words = append(words, sanitize(w.Name)+"\t"+sanitize(w.Receiver))
-	}
-	return words, err
+	return candidates(all, func(w api.Webhook) (string, string) { return w.Name, w.Receiver }), err
 }
