@@ -12,7 +12,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"
 )
 
@@ -50,7 +49,6 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 	}); err != nil || store.ConstantTimeEqual(stored, digest) && !answersCommand {
 		return err
 	}
-	ratelimit.Reclaim(len(document)) // the database makes copies of its own
 	return s.Write(ctx, "saving a report", now, by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // its entries are notices, or answer an operator
 		prev, err := store.FindReportOutline(t, by.NodeID)
@@ -205,7 +203,6 @@ func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.C
 	}); err != nil || store.ConstantTimeEqual(digest, sum[:]) {
 		return err
 	}
-	ratelimit.Reclaim(len(document)) // the database makes copies of its own
 	return s.Write(ctx, "saving an agent's reported state", now, by, func(t *store.Tx) error {
 		if onChange != nil {
 			prev := "null"

@@ -9,7 +9,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/planner"
@@ -113,7 +112,6 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 	if _, err := r.Get(store.MirrorQuery, []any{node, kind}, &reportedAt, new([]byte), &document); err != nil {
 		return err
 	}
-	defer ratelimit.Reclaim(len(document))
 	reported.noteReceived(db.FromMicros(reportedAt))
 	switch kind {
 	case store.OwnedMirror:

@@ -16,6 +16,8 @@ const (
 // Reclaim returns the garbage left by handling a document of size bytes to the system, if the
 // document is huge. Otherwise the collector takes the copies that it last saw in use as the
 // normal size of the heap, and lets the heap grow to twice that.
+//
+// It belongs to the admission of requests. Call it elsewhere only if TestFloods fails otherwise.
 func Reclaim(size int) {
 	if size <= hugeDocument {
 		return

@@ -10,7 +10,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -30,7 +29,6 @@ func parseSysinfo(serverUUID, hostname string, sysinfo []byte) (string, store.Sy
 	if !api.SameUUID(f.UUID, uuid) {
 		return "", store.Sysinfo{}, api.Invalid("sysinfo.UUID", "the sysinfo has UUID %s, but the machine connected as %s", f.UUID, uuid)
 	}
-	ratelimit.Reclaim(len(redacted)) // the database makes copies of its own
 	f.Hostname = cmp.Or(hostname, f.Hostname)
 	return uuid, store.Sysinfo{Facts: f, Redacted: redacted}, nil
 }

@@ -69,6 +69,7 @@ func FindReportOutline(from db.Querier, nodeID string) (StoredReport, error) {
 		if len(document) <= maxDetailedReport {
 			return json.Unmarshal(document, r)
 		}
+		// The planner reads outlines outside any request, so admission cannot free this garbage.
 		defer ratelimit.Reclaim(len(document))
 		outline := struct {
 			*resource.Report
