@@ -19,6 +19,8 @@ const MaxEvidenceAge = 5 * time.Second
 type evidence struct {
 	reliable  int          // up, verified and staying
 	confirmed int          // reliable, with fresh health
+	answering int          // doubtful, but staying, and with a fresh probe that passed
+	silent    []*node      // nodes that must confirm such a probe, and have not been asked
 	disrupted map[int]bool // nodes on which muster has taken a placement down for now
 	probed    bool         // fresh health has been requested
 	stale     []*node      // once probed: the nodes with reliable placements but no fresh health
@@ -31,7 +33,17 @@ func (p *plan) discount(e *evidence, k *moduleState, n *node, at int) {
 			e.confirmed--
 		}
 	}
+	if p.keepsAnswering(n, at) && n.isFresh() {
+		e.answering--
+	}
 }
+
+// isLeaving reports whether the budget has already given up a placement that still runs.
+func (p *plan) isLeaving(n *node, at int) bool {
+	return n.rebooting || n.isDrained() || p.isKeptOutOfDNS(&n.now.Placements[at])
+}
+
+func (p *plan) keepsAnswering(n *node, at int) bool { return n.answers(at) && !p.isLeaving(n, at) }
 
 // isFresh reports whether the agent has just confirmed the health of its placements.
 func (n *node) isFresh() bool { return n.in.Seen != nil && n.in.Seen.Age <= MaxEvidenceAge }
@@ -40,16 +52,19 @@ func (n *node) isFresh() bool { return n.in.Seen != nil && n.in.Seen.Age <= MaxE
 // minimum. After an interruption that muster did not cause, such as a power cut, it must
 // stay healthy for the minimum time again: a running process may not be serving yet.
 func (p *plan) isReliable(k *moduleState, n *node, at int) bool {
-	if !n.isVerified(at) || n.rebooting || n.isDrained() || p.isKeptOutOfDNS(&n.now.Placements[at]) {
+	if !n.isVerified(at) || p.isLeaving(n, at) {
 		return false
 	}
 	seen, period := n.in.Seen.findPlacement(n.now.Placements[at].ID, at), p.minHealthy(k.desired)
 	return !seen.Failing && (seen.Since.IsZero() || seen.HealthyFor >= period || p.in.assumeVerified || p.hasPassed(n.in.Seen.HealthAt.Add(period)))
 }
 
-// isServing reports whether stopping a placement could reduce its module's
-// availability.
+// isServing reports whether a placement is available, or was when it was last seen.
 func (n *node) isServing(at int) bool { return n.up[at] || n.mayServe(&n.now.Placements[at], at) }
+
+// needsBudget reports whether stopping a placement could take it from its clients. A doubtful
+// placement does not count as available, but it is not free to stop either.
+func (n *node) needsBudget(at int) bool { return n.isServing(at) || n.isDoubtful(at) }
 
 // isForced reports whether an operator exempted the node from the budget.
 func (n *node) isForced() bool { return n.in != nil && n.in.Forced || n.forcedReboot }
@@ -62,7 +77,14 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 	e := &evidence{disrupted: map[int]bool{}}
 	for _, r := range k.all {
 		n, pl := p.at(r)
-		switch v := pl.Unverified; {
+		if p.keepsAnswering(n, r.at) {
+			if n.isFresh() {
+				e.answering++
+			} else {
+				e.silent = append(e.silent, n)
+			}
+		}
+		switch {
 		case p.isReliable(k, n, r.at):
 			if e.reliable++; n.isFresh() {
 				e.confirmed++
@@ -73,7 +95,7 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 		case p.isLeavingDNS(pl):
 			e.disrupted[r.node] = true
 		case pl.Held && pl.AsOf > 0 && (n.now.State != api.NodeQuiesced || !pl.Ready),
-			pl.Declared() && v != nil && v.Restarted && !p.hasPassed(v.StartedAt.Add(k.desired.Rollout.DeadlineTime())):
+			pl.Declared() && p.isRestarting(k, n, r.at):
 			e.disrupted[r.node] = true
 		}
 	}
@@ -90,7 +112,7 @@ func (p *plan) markDown(n *node, at int) {
 			k.available--
 		}
 		if e := k.evidence; e != nil {
-			if n.isServing(at) {
+			if n.needsBudget(at) {
 				e.disrupted[n.index] = true
 			}
 			p.discount(e, k, n, at)
@@ -101,13 +123,13 @@ func (p *plan) markDown(n *node, at int) {
 
 // disruptionBlocker returns why the given placements of a module, all on node n, may
 // not be stopped or restarted now, or "" if they may.
-func (p *plan) disruptionBlocker(k *moduleState, n *node, leaving bool, at ...int) string {
+func (p *plan) disruptionBlocker(k *moduleState, n *node, c stopCause, at ...int) string {
 	if k.desired == nil {
 		return ""
 	}
-	reason, asked := p.stopCheckBlocker(k, n, at, leaving)
-	if reason == "" && slices.ContainsFunc(at, n.isServing) {
-		reason = p.availabilityBlocker(k, n, at)
+	reason, asked := p.stopCheckBlocker(k, n, at, c.effect == remove)
+	if reason == "" && slices.ContainsFunc(at, n.needsBudget) {
+		reason = p.availabilityBlocker(k, n, at, !c.wholeNode && !slices.ContainsFunc(at, n.isServing))
 	}
 	if reason == "" && asked {
 		return p.confirmAnswers(n)
@@ -116,16 +138,20 @@ func (p *plan) disruptionBlocker(k *moduleState, n *node, leaving bool, at ...in
 }
 
 // availabilityBlocker returns why too few placements of a module would remain available without
-// the given ones, or "".
-func (p *plan) availabilityBlocker(k *moduleState, n *node, at []int) string {
+// the given ones, or "". repair means that they are doubtful, and are restarted or replaced.
+func (p *plan) availabilityBlocker(k *moduleState, n *node, at []int, repair bool) string {
 	if reason := p.agentRestartBlocker(k, n); reason != "" {
 		return reason
 	}
 	if least := k.desired.Minimum(); least > 0 {
-		switch have, reason := p.countOthers(k, n, at, least); {
+		need := least
+		if repair {
+			need -= p.countAnswering(k, n, at)
+		}
+		switch have, reason := p.countOthers(k, n, at, need); {
 		case reason != "":
 			return reason
-		case have < least:
+		case have < need:
 			return fmt.Sprintf("%s has %d available and needs at least %d", k.name, k.available, least)
 		}
 	}
@@ -138,6 +164,22 @@ func (p *plan) availabilityBlocker(k *moduleState, n *node, at []int) string {
 		return fmt.Sprintf("%s is already restarting on %s", k.name, api.Count(len(e.disrupted), "node"))
 	}
 	return ""
+}
+
+// countAnswering returns how many doubtful placements of a module besides the given ones have just
+// passed a probe, and requests the missing probes. They count only for each other's repair, which
+// could otherwise never begin once an apply has failed on several nodes.
+func (p *plan) countAnswering(k *moduleState, n *node, at []int) int {
+	e := p.evidenceOf(k)
+	for _, other := range e.silent {
+		p.requestProbe(other)
+	}
+	e.silent = nil
+	others := *e
+	for _, i := range at {
+		p.discount(&others, k, n, i)
+	}
+	return others.answering
 }
 
 // countOthers returns how many placements of a module are up besides the given ones.

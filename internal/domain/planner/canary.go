@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 )
 
 // A node that is already failing says little about a new version. It is the canary only if no other
@@ -11,7 +12,7 @@ import (
 
 // isFailing reports whether something on the node other than the given module is known not to work.
 // A placement that is starting or migrating is not expected to be healthy yet.
-func (n *node) isFailing(module string) bool {
+func (n *node) isFailing(name string) bool {
 	s := n.seen()
 	if s == nil {
 		return false
@@ -22,7 +23,7 @@ func (n *node) isFailing(module string) bool {
 			continue
 		}
 		if slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-			return pl.ID == seen.ID && pl.Module != module && pl.Declared() &&
+			return pl.ID == seen.ID && pl.Module != name && pl.Declared() &&
 				(seen.Failed || pl.Unverified == nil && !pl.InMigration() && !wasMigrating(seen))
 		}) {
 			return true
@@ -45,6 +46,27 @@ func (n *node) noteFailingNode(pl *api.BlueprintPlacement) {
 	}
 }
 
+// clearAlreadyFailing undoes markAlreadyFailing once the node has recovered, so that a later failure counts.
+// A placement that has failed meanwhile, or was restarted after a failure of its own, must be up first.
+func (p *plan) clearAlreadyFailing(m *module.Module, n *node, at int) {
+	pl := &n.now.Placements[at]
+	v := *pl.Unverified
+	if !v.AlreadyFailing || n.currentState(at) == nil || n.isFailing(m.Name) {
+		return
+	}
+	if !n.up[at] && (v.Restarted || p.verificationFailure(m, n, at) != "") {
+		return
+	}
+	for i := range n.now.Placements { // one that failed may only have been restarted
+		if other := &n.now.Placements[i]; other.Module != m.Name && other.Declared() && !n.isAvailable(other, i) {
+			return
+		}
+	}
+	v.AlreadyFailing = false
+	n.editPlacement(at).Unverified = new(v)
+	p.reportDone(n.subjectOf(pl), "a failure of %s on %s counts again: its node has recovered", pl.Name, n.title())
+}
+
 // failedAsExpected reports whether a placement has failed on a node that was failing before.
 func (p *plan) failedAsExpected(k *moduleState, n *node, at int) bool {
 	v := n.now.Placements[at].Unverified
@@ -61,7 +83,7 @@ func (p *plan) hasSoundNode(k *moduleState) bool {
 		at := slices.IndexFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
 			return pl.Module == k.name && pl.Declared()
 		})
-		if at >= 0 && !p.failedAsExpected(k, n, at) {
+		if at >= 0 && !n.isDoubtful(at) && !p.failedAsExpected(k, n, at) {
 			return true
 		}
 		if at < 0 && (m.Place.EachNode || m.Place.EachDisk) && p.misfitReason(n, m) == "" {

@@ -203,7 +203,9 @@ func (f *fleet) collectInventory(id string) {
 		}
 	}
 	for p := range h.runs {
-		s.Placements = append(s.Placements, planner.SeenPlacement{ID: p, Healthy: h.unhealthy[p] == "", CaughtUp: !h.behind[p], Reason: h.unhealthy[p], Locked: h.unhealthy[p] == "locked"})
+		why := h.unhealthy[p]
+		s.Placements = append(s.Placements, planner.SeenPlacement{ID: p, Healthy: why == "", CaughtUp: !h.behind[p], Reason: why, Locked: why == "locked",
+			Failed: why == applyFailed || why == applyFailedUnprobed, Doubtful: why == applyFailed || why == applyFailedUnprobed, Answers: why == applyFailed})
 	}
 	slices.SortFunc(s.Placements, func(a, b planner.SeenPlacement) int { return strings.Compare(a.ID, b.ID) })
 	s.Tasks = f.runTasks(n, h)

@@ -158,6 +158,11 @@ type SeenPlacement struct {
 	Healthy  bool
 	CaughtUp bool
 	Reason   string // why the placement is unhealthy or has not caught up with its replicas
+	// Doubtful means that it is not Healthy, but no probe has found it down: a process
+	// usually keeps serving when one of its files cannot be changed.
+	Doubtful bool
+	// Answers means that it is Doubtful, and has passed its latest probe or has nothing to probe.
+	Answers bool
 	// Outdated means that Healthy and CaughtUp come from a probe made before the
 	// placement's current revision was applied.
 	Outdated bool

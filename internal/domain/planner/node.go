@@ -148,7 +148,30 @@ func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
 		return false
 	}
 	o := s.findPlacement(pl.ID, at)
-	return o != nil && (o.Guest == nil || o.Guest.State != resource.GuestStopped) && o.Healthy && o.CaughtUp && (!o.Outdated || pl.Since == 0) && (pl.Disk == "" || n.diskAttached(pl.Disk)) && (pl.Transient == "" || n.diskAttached(pl.Transient))
+	return o != nil && o.Healthy && o.CaughtUp && (!o.Outdated || pl.Since == 0) && n.canRun(pl, o)
+}
+
+// canRun reports whether a placement has its disks, and its guest, if any, has not stopped.
+func (n *node) canRun(pl *api.BlueprintPlacement, o *SeenPlacement) bool {
+	return (o.Guest == nil || o.Guest.State != resource.GuestStopped) &&
+		(pl.Disk == "" || n.diskAttached(pl.Disk)) && (pl.Transient == "" || n.diskAttached(pl.Transient))
+}
+
+// isDoubtful reports whether a placement that has been up is not healthy, but not known to be down either.
+func (n *node) isDoubtful(at int) bool {
+	pl, s := &n.now.Placements[at], n.seen()
+	wasUp := pl.State != api.PlacementReserved || pl.Unverified != nil && pl.Unverified.Restarted
+	if !wasUp || !pl.Declared() || pl.IsIncoming() || s == nil || !n.isReachable() {
+		return false
+	}
+	o := s.findPlacement(pl.ID, at)
+	return o != nil && o.Doubtful && n.canRun(pl, o)
+}
+
+// answers reports whether a placement is doubtful, but has passed a probe since its last start.
+func (n *node) answers(at int) bool {
+	seen := n.currentState(at)
+	return seen != nil && seen.Answers && n.isDoubtful(at)
 }
 
 // mayServe reports whether a placement was healthy when last seen and is unavailable

@@ -174,6 +174,9 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 				if r.HasHealthCheck(p) || o.health[p.ID] != nil {
 					o.applyHealth(&seen, p.Since, r.HasHealthCommand(p))
 				}
+				if !seen.Healthy && !seen.Locked {
+					o.applyDoubt(&seen, r, p)
+				}
 				if h := o.health[p.ID]; h != nil && h.Guest != nil {
 					seen.Guest, seen.GuestOutdated = h.Guest, h.Generation < p.Since
 				}
@@ -226,6 +229,17 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 	seen.Healthy = found && seen.Reason == ""
 	seen.CaughtUp = seen.Healthy
 	return seen, found
+}
+
+// applyDoubt adds what its probe says about a placement that is not healthy.
+func (o *observer) applyDoubt(seen *SeenPlacement, r *blueprint.Renderer, p *api.BlueprintPlacement) {
+	passed := !r.HasHealthCheck(p)
+	h := o.health[p.ID]
+	if h != nil {
+		passed = !h.Failing && h.Generation >= p.Since && (h.RanCommand || !r.HasHealthCommand(p))
+	}
+	seen.Doubtful = h == nil || h.Healthy && h.CaughtUp
+	seen.Answers = seen.Doubtful && passed && !o.restarting
 }
 
 // applyHealth adds a placement's health check result.

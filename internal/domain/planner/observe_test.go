@@ -177,12 +177,14 @@ func TestObserveHealth(t *testing.T) {
 		health     []api.PlacementHealth
 		want       planner.SeenPlacement
 	}{
-		{"no health report", "ok", nil, planner.SeenPlacement{ID: "1", Reason: "its agent has not reported its health; check that muster-host is up to date"}},
+		{"no health report", "ok", nil, planner.SeenPlacement{ID: "1", Doubtful: true, Reason: "its agent has not reported its health; check that muster-host is up to date"}},
 		{"it is up", "ok", []api.PlacementHealth{{ID: "2"}, {ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true}},
 		{"probed before the apply", "ok", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true, Outdated: true}},
 		{"it is behind", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, Reason: "503"}}, planner.SeenPlacement{ID: "1", Healthy: true, Reason: "503"}},
 		{"it is down", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, CaughtUp: true, Reason: "refused"}}, planner.SeenPlacement{ID: "1", Reason: "refused"}},
-		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true}},
+		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true, Doubtful: true, Answers: true}},
+		{"failed, and not probed since", "failed", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true, Doubtful: true}},
+		{"failed and down", "failed", []api.PlacementHealth{{ID: "1", Generation: 1}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true}},
 	} {
 		s := planner.Observe(r, "n", planner.Observed{Report: parseReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
 		if len(s.Placements) != 1 || s.Placements[0] != c.want {
@@ -255,7 +257,7 @@ func TestObserveAgentUpgrade(t *testing.T) {
 	}
 	r := blueprint.NewRenderer(&api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 1, Placements: []api.BlueprintPlacement{webPlacement(1, api.PlacementReserved, 1, 0, false)}}}})
 	for restarting, want := range map[bool]planner.SeenPlacement{
-		true:  {ID: "1", Reason: "the new version of the agent has not connected yet"},
+		true:  {ID: "1", Doubtful: true, Reason: "the new version of the agent has not connected yet"},
 		false: {ID: "1", Healthy: true, CaughtUp: true},
 	} {
 		report := parseReport(t, "1 timer: changed package:muster-host")

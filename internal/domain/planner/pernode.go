@@ -436,7 +436,7 @@ func isPinnedTo(m *module.Module, n *node) bool { return slices.Contains(m.Place
 // repinWait returns which pinned node does not run the module yet, so that placement r must stay
 // although it is no longer pinned, or "". A module that stops first needs only a reservation there.
 func (p *plan) repinWait(k *moduleState, old ref) string {
-	if k.desired.StartsFirst() && !p.nodes[old.node].isServing(old.at) || k.isForced() {
+	if k.desired.StartsFirst() && !p.nodes[old.node].needsBudget(old.at) || k.isForced() {
 		return ""
 	}
 	for _, id := range k.desired.Place.Pinned {

@@ -315,14 +315,14 @@ func (k *moduleState) wasNotWorking(n *node, pl *api.BlueprintPlacement) bool {
 // progress counts a module's placements by how far its desired revision has come.
 type progress struct {
 	total    int      // placements that run or should run
-	serving  int      // of any revision
+	serving  int      // of any revision, also the doubtful ones
 	outdated int      // have another revision, and can be reached
 	failed   int      // outdated, and not serving since their last change
 	updated  int      // have the desired revision, on a node that was reachable
 	verified int      // updated and verified
 	inFlight int      // updated and not verified
 	down     int      // in flight, and not working before either
-	expected int      // down, and failed on a node that was failing before
+	expected int      // in flight, and failed on a node that was failing before
 	reverted int      // updated, but reverted by their node
 	lost     int      // in flight on a node that has disconnected since
 	stopping int      // updated, and being stopped for a drain
@@ -343,7 +343,7 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		if pl.IsIncoming() {
 			continue // its source stands for the guest
 		}
-		if n.isServing(r.at) {
+		if n.needsBudget(r.at) {
 			c.serving++
 		}
 		updated := k.isUpdated(pl)
@@ -356,7 +356,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 			// After the rollout, only a placement that muster took down holds up the rest.
 			if rollingOut || v.Restarted && n.isReachable() {
 				if c.inFlight++; p.failedAsExpected(k, n, r.at) {
-					c.down, c.expected = c.down+1, c.expected+1
+					if c.expected++; n.wasReverted(pl) || !p.isRestarting(k, n, r.at) {
+						c.down++
+					}
 				} else if k.wasNotWorking(n, pl) {
 					c.down++
 				}

@@ -121,7 +121,7 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	}
 	if w.reason == "" && checksBudget {
 		w = p.checkModules(s, func(k *moduleState, n *node, at ...int) string {
-			return p.disruptionBlocker(k, n, c.effect == remove, at...)
+			return p.disruptionBlocker(k, n, c, at...)
 		})
 	}
 	if w.reason == "" && checksData {

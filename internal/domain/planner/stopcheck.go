@@ -27,7 +27,7 @@ const (
 // known to be down, or has never been up, is not asked: its repair could never begin.
 func (p *plan) needsStopCheck(n *node, at int) bool {
 	pl := &n.now.Placements[at]
-	if !pl.Declared() || p.versionOf(pl).Commands().OKToStop == nil || n.isUnhealthy(at) {
+	if !pl.Declared() || p.versionOf(pl).Commands().OKToStop == nil || n.isUnhealthy(at) && !n.isDoubtful(at) {
 		return false
 	}
 	return pl.State != api.PlacementReserved || n.currentState(at) != nil || pl.Unverified == nil || pl.Unverified.Restarted
@@ -100,15 +100,15 @@ func (t *moduleTasks) wantStopCheck(n *node, group []int, question api.StopCheck
 func (p *plan) disruptionInProgress(k *moduleState, asking *node, ids []string) string {
 	for _, r := range k.all {
 		n, pl := p.at(r)
-		switch v := pl.Unverified; {
+		switch {
 		case n.isGone() || pl.Ready || n == asking && slices.Contains(ids, pl.ID):
 		case n.rebooting && !asking.rebooting:
 			return "waiting for " + n.title() + " to finish its reboot"
-		case n != asking && pl.Declared() && n.isDrained() && n.isServing(r.at): // the application still counts on it
+		case n != asking && pl.Declared() && n.isDrained() && n.needsBudget(r.at): // the application still counts on it
 			return pl.Name + " keeps running on " + n.title() + ", which is drained and may be switched off; resume that node, or set on_drain: stop"
 		case !pl.Declared() && pl.AsOf > 0 && (pl.State != api.PlacementLost || n.isReachable()):
 			return "waiting for " + pl.Name + " on " + n.title() + " to stop"
-		case pl.Declared() && v != nil && v.Restarted && n.isReachable() && !p.hasPassed(v.StartedAt.Add(k.desired.Rollout.DeadlineTime())):
+		case pl.Declared() && n.isReachable() && p.isRestarting(k, n, r.at):
 			return "waiting for " + pl.Name + " on " + n.title() + " to be verified after its restart"
 		}
 	}

@@ -177,7 +177,7 @@ const (
 	rankAbandoned = iota // unverified, or a failed replacement, with a revision that was abandoned
 	rankWithdrawn        // it has left DNS for its restart, and so has its place in the batch
 	rankServing
-	rankDoubtful // serving, but on a node that is failing or has reverted a change to it
+	rankDoubtful // may serve, but is not as declared, or its node is failing
 	rankDown     // down for another reason, and so a poor canary
 )
 
@@ -187,7 +187,7 @@ func (p *plan) updateRank(k *moduleState, r ref) int {
 		return rankAbandoned
 	case p.isWithdrawn(pl, api.WithdrawForRestart):
 		return rankWithdrawn
-	case n.isServing(r.at) && (n.isFailing(k.name) || n.wasReverted(pl)):
+	case n.isDoubtful(r.at), n.isServing(r.at) && (n.isFailing(k.name) || n.wasReverted(pl)):
 		return rankDoubtful
 	case n.isServing(r.at):
 		return rankServing
@@ -228,9 +228,10 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 	if cause == forUpdate && !k.isForced() && !p.confirmAlive(k, n) {
 		s.ready = func() string { return "waiting for its agent to respond" }
 	}
-	hadFailed := k.isStable(pl) && pl.Unverified != nil && !n.isServing(r.at) && p.verificationFailure(k.desired, n, r.at) != ""
-	// The node's own labels or values are then the likelier cause of another revert.
-	hadReverted := n.wasReverted(pl) && (k.isStable(pl) || pl.Unverified == nil || pl.Unverified.AlreadyFailing)
+	hadFailed := k.isStable(pl) && pl.Unverified != nil && !n.needsBudget(r.at) && p.verificationFailure(k.desired, n, r.at) != ""
+	// The node's own labels or values are then the likelier cause of another revert or failed apply.
+	blamesNode := (n.wasReverted(pl) || n.isDoubtful(r.at)) &&
+		(k.isStable(pl) || pl.Unverified == nil || pl.Unverified.AlreadyFailing)
 	if w := p.requestStop(s); w.reason != "" {
 		wait(w.reason)
 		return
@@ -243,7 +244,7 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 	if hadFailed {
 		pl.Unverified = p.newVerification(n, false)
 	}
-	if n.noteFailingNode(pl); hadReverted {
+	if n.noteFailingNode(pl); blamesNode {
 		markAlreadyFailing(pl)
 	}
 	if p.setRevision(n, pl, k.target); n.isReachable() {
@@ -273,7 +274,7 @@ func (p *plan) updateWait(k *moduleState, n *node, at int) (stopCause, string) {
 	pl := &n.now.Placements[at]
 	// What an abandoned revision left broken is repaired without pacing once the canary has
 	// passed, or at once if no member is serving and a canary could not pass alone.
-	repairs := pl.Unverified != nil && !k.isStable(pl) && !n.isServing(at) && k.holdReason() == "" &&
+	repairs := pl.Unverified != nil && !k.isStable(pl) && !n.needsBudget(at) && k.holdReason() == "" &&
 		(k.canaryPassed() || p.mayNeedPeers(k.desired) && k.progress.serving == 0 && n.isReachable())
 	switch reason := p.deferReason(n, pl); {
 	case repairs && !n.isFrozen() && n.in.Disconnected:
@@ -337,7 +338,7 @@ func (p *plan) removeUnselected(k *moduleState, r ref, why string) string {
 	case k.isForced():
 	case k.holdReason() != "" && k.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
 		return k.holdReason()
-	case n.isServing(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && k.removing >= k.desired.Rollout.BatchSize(k.progress.total):
+	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && k.removing >= k.desired.Rollout.BatchSize(k.progress.total):
 		return "waiting for other placements to be removed"
 	}
 	return p.stopPlacement(forUnselect, r, why)

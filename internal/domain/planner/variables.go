@@ -163,7 +163,7 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 		}
 	}
 	changed = strings.TrimPrefix(changed, ", ")
-	counts := n.isServing(r.at) && (pl.Unverified == nil || !pl.Unverified.Restarted) && !p.isWithdrawn(pl, api.WithdrawForRestart)
+	counts := n.needsBudget(r.at) && (pl.Unverified == nil || !pl.Unverified.Restarted) && !p.isWithdrawn(pl, api.WithdrawForRestart)
 	cause, w := forUpdate, stopWait{}
 	switch {
 	case n.in.Held:

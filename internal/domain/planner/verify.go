@@ -51,7 +51,7 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 // starts or restarts.
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl := &n.now.Placements[at]
-	restarted := n.up[at] || n.mayServe(pl, at) || pl.Held && pl.Since > 0 || pl.Unverified != nil && pl.Unverified.Restarted
+	restarted := n.needsBudget(at) || pl.Held && pl.Since > 0 || pl.Unverified != nil && pl.Unverified.Restarted
 	if p.isWithdrawn(pl, api.WithdrawForRestart) { // also if it was not serving
 		p.recordOf(pl).Withdrawal = nil
 	}
@@ -81,6 +81,8 @@ func (p *plan) verifyPlacement(n *node, at int) {
 		}
 		return
 	}
+	p.clearAlreadyFailing(m, n, at)
+	pl = &n.now.Placements[at]
 	v, now, period := *pl.Unverified, p.in.CreatedAt, p.minHealthy(m)
 	recovers := v.StartedAt.IsZero() || n.up[at] && (v.HealthyAt.IsZero() || !v.HealthySince.Equal(n.in.Seen.findPlacement(pl.ID, at).Since))
 	if recovers && (!n.up[at] || period > 0) && p.isDamped(pl) {
@@ -141,7 +143,14 @@ func (n *node) currentState(at int) *SeenPlacement {
 	return nil
 }
 
-// isUnhealthy reports whether a placement's current revision is known to be unhealthy.
+// isRestarting reports whether muster has restarted a placement, and it may yet return by its deadline.
+func (p *plan) isRestarting(k *moduleState, n *node, at int) bool {
+	v := n.now.Placements[at].Unverified
+	return v != nil && v.Restarted && !n.answers(at) && !p.hasPassed(v.StartedAt.Add(k.desired.Rollout.DeadlineTime()))
+}
+
+// isUnhealthy reports whether a placement's current revision is known to be unhealthy. It may still
+// serve: see needsBudget.
 func (n *node) isUnhealthy(at int) bool {
 	seen := n.currentState(at)
 	return seen != nil && !seen.Healthy

@@ -1,0 +1,115 @@
+package planner_test
+
+import (
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+// Reasons in host.unhealthy that make a placement doubtful.
+const (
+	applyFailed         = "a file could not be written"
+	applyFailedUnprobed = "a file could not be written, and it has not been probed since"
+)
+
+// failApply gives the app on each node one of those reasons, or repairs it if reason is "".
+func (f *fleet) failApply(reason string, ids ...string) {
+	for _, id := range ids {
+		f.hosts[id].unhealthy[f.on("app", id).ID] = reason
+	}
+	f.deploy()
+}
+
+func TestDrainOfDoubtfulPlacementNeedsBudget(t *testing.T) {
+	for _, c := range []struct{ name, n1, n2, want string }{
+		{"the others are up", applyFailed, "", "-11"},
+		{"another is down", applyFailed, "it crashed", "111"},
+		{"another is doubtful", applyFailed, applyFailed, "111"},
+		{"only another is doubtful", "", applyFailed, "111"},
+		{"it is down", "it crashed", applyFailed, "-11"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f := appFleet(t, 3, "a", threeReplicas+holdsData)
+			f.failApply(c.n1, "n1")
+			f.failApply(c.n2, "n2")
+			f.node("n1").Policy = api.PolicyQuiesce
+			f.converge()
+			f.expectVersions(c.want)
+		})
+	}
+}
+
+func TestDoubtfulPlacementsAreRepairedWithinMinimum(t *testing.T) {
+	const fields = threeReplicas + holdsData + `,"rollout":{"batch":"100%"}`
+	f := appFleet(t, 3, "a", fields)
+	f.failApply(applyFailedUnprobed, "n1", "n2", "n3")
+	f.want(appModule(2, "b", fields))
+	f.plan()
+	f.expectVersions("111")
+	f.failApply(applyFailed, "n1", "n2", "n3")
+	for _, step := range []struct{ versions, node string }{{"211", "n1"}, {"221", "n2"}, {"222", "n3"}} {
+		f.plan()
+		f.expectVersions(step.versions)
+		f.failApply("", step.node)
+		f.plan()
+		f.now = f.now.Add(15 * time.Second)
+		f.deploy()
+	}
+	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+}
+
+func TestFailedApplyIsRolledBackWithinMinimum(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas)
+	f.want(appModule(2, "b", threeReplicas))
+	f.plan()
+	f.failApply(applyFailed, "n1")
+	f.plan()
+	f.expectRollout(api.RolloutRolledBack)
+	f.node("n2").Disconnected = true
+	f.advance(time.Second)
+	f.expectVersions("211")
+	f.node("n2").Disconnected = false
+	f.advance(time.Second)
+	f.expectVersions("111")
+}
+
+// A node whose apply keeps failing uses the batch while it restarts, but does not fail the rollout.
+func TestDoubtfulPlacementUsesBatch(t *testing.T) {
+	const fields = eachNode + `,"rollout":{"batch":"1"}`
+	f := appFleet(t, 3, "a", fields)
+	f.budget.MaxUnavailable = ""
+	f.failApply(applyFailed, "n1", "n2")
+	f.passCanary(appModule(2, "b", fields))
+	f.expectVersions("212")
+	f.failApply(applyFailedUnprobed, "n1")
+	f.plan()
+	f.expectVersions("212")
+	f.failApply(applyFailed, "n1")
+	f.plan()
+	f.expectVersions("222")
+	f.advance(time.Second)
+	f.expectRollout(api.RolloutProgressing)
+}
+
+func TestFailureCountsOnceNodeHasRecovered(t *testing.T) {
+	for recovers, want := range map[bool]api.RolloutState{true: api.RolloutHalted, false: api.RolloutProgressing} {
+		f := newFleet(t)
+		f.budget = api.DefaultBudget
+		f.add("n1", 0, "")
+		f.add("n2", 0, "")
+		f.want(`{"module":"other","version":1,` + eachNode + `,"resources":[{"service":{"name":"other"}}]}`)
+		f.converge()
+		f.hosts["n2"].unhealthy[f.on("other", "n2").ID] = "it crashed"
+		f.deploy()
+		f.passCanary(appModule(1, "a", eachNode))
+		if recovers {
+			clear(f.hosts["n2"].unhealthy)
+		}
+		f.advance(time.Second)
+		f.breakApp("n2")
+		f.advance(time.Second)
+		f.expectRollout(want)
+	}
+}
