@@ -32,7 +32,8 @@ func (p *plan) reportLostSpread() {
 }
 
 // settledReplicas returns the replicas of a module, or nil while one of them is on its way elsewhere.
-func (p *plan) settledReplicas(k *moduleState) (all []ref) {
+func (p *plan) settledReplicas(k *moduleState) []ref {
+	all := make([]ref, 0, len(k.all))
 	for _, r := range k.all {
 		switch n, pl := p.at(r); {
 		case pl.Gone():
@@ -66,13 +67,18 @@ func (p *plan) spreadRoom(m *module.Module, cache map[string]*spreadRoom) *sprea
 func (p *plan) checkSpread(k *moduleState, staying []ref, rooms map[string]*spreadRoom) {
 	label := k.desired.Place.Spread
 	valueOf := func(r ref) string { return p.nodes[r.node].in.Labels[label] }
-	inGroup, onNode := map[string]int{}, map[int]int{}
+	inGroup := map[string]int{}
 	for _, r := range staying {
 		inGroup[valueOf(r)]++
-		onNode[r.node]++
 	}
 	if len(inGroup) == len(staying) {
 		return
+	}
+	onNode, usedNodes := make([]int, len(p.nodes)), 0
+	for _, r := range staying {
+		if onNode[r.node]++; onNode[r.node] == 1 {
+			usedNodes++
+		}
 	}
 	// mostBy returns the last of the replicas that are most crowded by first, and then by second.
 	mostBy := func(first, second func(ref) int) ref {
@@ -83,14 +89,18 @@ func (p *plan) checkSpread(k *moduleState, staying []ref, rooms map[string]*spre
 		})
 	}
 	byGroup, byNode := func(r ref) int { return inGroup[valueOf(r)] }, func(r ref) int { return onNode[r.node] }
-	room, crowded := p.spreadRoom(k.desired, rooms), mostBy(byGroup, byNode)
+	room := p.spreadRoom(k.desired, rooms)
 	if len(room.values) == 0 {
 		return
 	}
+	var crowded ref // costly to find, so the counts alone decide whether the spread is lost
 	text, hasUnused := "", slices.ContainsFunc(room.values, func(v string) bool { return inGroup[v] == 0 })
-	if least := slices.MinFunc(room.values, func(a, b string) int { return inGroup[a] - inGroup[b] }); inGroup[least] < byGroup(crowded)-1 {
-		text = fmt.Sprintf("%d replicas have %s=%s, and %d have %[2]s=%[5]s", byGroup(crowded), label, valueOf(crowded), inGroup[least], least)
-	} else if crowded = mostBy(byNode, byGroup); byNode(crowded) > 1 && room.nodes > len(onNode) {
+	least := slices.MinFunc(room.values, func(a, b string) int { return inGroup[a] - inGroup[b] })
+	if most := slices.Max(slices.Collect(maps.Values(inGroup))); inGroup[least] < most-1 {
+		crowded = mostBy(byGroup, byNode)
+		text = fmt.Sprintf("%d replicas have %s=%s, and %d have %[2]s=%[5]s", most, label, valueOf(crowded), inGroup[least], least)
+	} else if usedNodes < min(len(staying), room.nodes) {
+		crowded = mostBy(byNode, byGroup)
 		text = fmt.Sprintf("%d replicas share %s", byNode(crowded), p.nodes[crowded.node].title())
 	} else {
 		return
