@@ -92,9 +92,7 @@ func (a *applier) needsNewClaim(r *resource.Resource, o resource.Owned, current,
 		return false
 	case r.Absent && current == nil:
 		return true
-	case !o.Pending || current == nil:
-		return false
-	case r.Service != nil, r.Package != nil: // a declared package may start or install these
+	case !isUnproven(o) || current == nil:
 		return false
 	}
 	return a.intended[o.Ref] || !wasCreatedAs(o.Ref, current, o.Applied) && !wasCreatedAs(o.Ref, current, want)
@@ -201,25 +199,6 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 		return a.applyUnchanged(r, o, current, want)
 	}
 	return a.applyChange(r, o, current, want)
-}
-
-// wasCreatedAs reports whether an attempt to create a resource with the intended state
-// can have left the current one. A container may have exited right after its start,
-// a user exists before its keys do, and a disk is mounted before it counts as unlocked.
-func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
-	if ref.Kind() == resource.KindContainer {
-		intended = withoutFields(intended, resource.FieldRunning)
-	}
-	if k := ref.Kind(); k == resource.KindVM || k == resource.KindNetwork { // the domain's mark, or the agent's own files, prove it
-		intended = resource.State{resource.FieldType: string(k)}
-	}
-	if ref.Kind() == resource.KindUser {
-		intended = withoutFields(intended, resource.FieldSSHKeys)
-	}
-	if ref.Kind() == resource.KindDisk {
-		intended = withoutFields(intended, resource.FieldUnlocked)
-	}
-	return current.Satisfies(intended)
 }
 
 // withoutFields returns a copy of s without the given fields.
@@ -365,6 +344,9 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	if err != nil || a.DryRun {
 		return line, err
 	}
+	if err := a.renewIntent(o, current, want); err != nil {
+		return line, err
+	}
 	if r.Package != nil || current != nil && (r.Archive != nil || r.Kind().IsAccount()) {
 		a.noteIntact(o.Ref)
 	}
@@ -383,7 +365,8 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	case err != nil:
 		return unknownLine("cannot read its state after changing it: %v", err), nil
 	case !now.Satisfies(want):
-		return failedLine("still differs after being changed: %s", formatDifferences(resource.Differences(now, want))), nil
+		bad := failedLine("still differs after being changed: %s", formatDifferences(resource.Differences(now, want)))
+		return bad, a.noteCreatedAs(o.Ref, now)
 	case r.Absent && (o.Origin == resource.OriginCreated || r.Path() == ""): // nothing to restore, and whatever appears next is not the agent's
 		return line, a.ledger.Forget(o.Ref)
 	}

@@ -328,7 +328,7 @@ func TestConfirm(t *testing.T) {
 	applied := resource.State{"type": "file", "content": "sha256:1"}
 	found := resource.State{"type": "file", "content": "sha256:0"}
 	service := resource.Owned{Ref: "service:a", Origin: resource.OriginCreated, Stopped: true, Applied: resource.State{"running": "yes", "enabled": "yes"}}
-	container := resource.Owned{Ref: "container:a", Origin: resource.OriginCreated, Stopped: true, Applied: resource.State{"running": "yes", "image": "a"}}
+	container := resource.Owned{Ref: "container:a", Origin: resource.OriginCreated, Stopped: true, Applied: resource.State{"running": "yes", "image": "a", "restart": "always"}}
 	for name, c := range map[string]struct {
 		o       resource.Owned
 		current resource.State
@@ -344,7 +344,7 @@ func TestConfirm(t *testing.T) {
 		"adopted, backup missing":      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, current: applied, then: resource.OriginAdopted},
 		"in conflict":                  {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1", Conflict: true}, current: found, kept: true, then: resource.OriginAdopted},
 		"a paused service":             {o: service, current: resource.State{"running": "no", "enabled": resource.Blocked}, then: resource.OriginCreated},
-		"a paused container":           {o: container, current: resource.State{"running": "no", "image": "a"}, then: resource.OriginCreated},
+		"a paused container":           {o: container, current: resource.State{"running": "no", "image": "a", "restart": "no"}, then: resource.OriginCreated},
 		"paused, then replaced":        {o: container, current: resource.State{"running": "no", "image": "b"}, want: "image is b"},
 		"mirror without applied state": {o: resource.Owned{Ref: file, Origin: resource.OriginCreated}, current: applied, want: "does not record"},
 		"an action":                    {o: resource.Owned{Ref: "action:x", Applied: resource.State{"command": "x"}}, current: applied, want: "action"},

@@ -19,9 +19,8 @@ func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owne
 	if left[resource.FieldRestart] == neverRestart && current[resource.FieldRunning] == resource.No { // it stops with its machine
 		left, o.Halted = withoutFields(left, resource.FieldRunning), true
 	}
-	if o.Stopped && isStopped(o.Ref, current) && len(left) > 0 { // the entry records how it ran before its pause
-		left = withoutFields(left, resource.FieldEnabled)
-		left[resource.FieldRunning] = current[resource.FieldRunning]
+	if o.Halted || o.Stopped { // the entry records how it ran before
+		left = allowingStop(left, current)
 	}
 	switch {
 	case o.Ref.Kind() == resource.KindAction:
@@ -30,6 +29,8 @@ func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owne
 		return o, fmt.Errorf("it no longer exists")
 	case len(left) == 0:
 		return o, fmt.Errorf("the control plane's copy of the ledger does not record its applied state")
+	case isUnproven(o) && !current.Satisfies(left) && !isForeign(o, current): // the next apply finishes it
+		return o, nil
 	case !current.Satisfies(left):
 		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(current, left)))
 	}

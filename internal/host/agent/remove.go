@@ -218,7 +218,7 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 			}
 		}
 		return line
-	case o.Pending && how != resource.RemovalRestore && !wasCreatedAs(o.Ref, current, o.Applied) && o.Ref.Kind() != resource.KindService:
+	case isForeign(o, current):
 		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "it is not the resource that the agent was about to create"
 		return line
 	case how == resource.RemovalUnmount && current[resource.FieldID] != o.Applied[resource.FieldID] && current[resource.FieldID] != resource.Gone:

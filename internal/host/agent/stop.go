@@ -106,7 +106,7 @@ func mayStillRun(s resource.State) string {
 
 // mayStop reports whether the workload in the given state is the agent's to stop.
 func mayStop(o resource.Owned, current resource.State) bool {
-	if o.Pending && current != nil && o.Ref.Kind() != resource.KindService && !wasCreatedAs(o.Ref, current, o.Applied) {
+	if isForeign(o, current) {
 		return false
 	}
 	return o.Ref != agentService && (o.Origin == resource.OriginCreated || o.Origin == resource.OriginAdopted && !o.Conflict)
