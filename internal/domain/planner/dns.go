@@ -30,7 +30,8 @@ type zone struct {
 	byModule map[string][]*record
 	servers  []ref // declared placements of the modules that serve the zone
 	ttl      time.Duration
-	desired  bool // one of those modules is desired
+	maxWait  time.Duration // how long those servers can delay a stop
+	desired  bool          // one of those modules is desired
 }
 
 // A record is the working state of one placement's record.
@@ -89,23 +90,32 @@ func (p *plan) loadZone() {
 	p.confirmWithdrawals()
 }
 
+// findServers runs again once the plan has added and removed placements, so that the deadlines
+// which allow for DNS are those that the next plan would find.
 func (p *plan) findServers() {
 	z, names := p.zone, map[string]bool{}
+	if z == nil {
+		return
+	}
 	for k, m := range p.defs {
 		if m.DNS != nil && p.moduleStates[k.name] != nil {
 			names[k.name] = true
 		}
 	}
-	z.servers = nil
+	var ttl time.Duration
+	z.servers, z.maxWait = nil, 0
 	for _, name := range sortedKeys(names) {
 		k := p.moduleStates[name]
 		z.desired = z.desired || k.desired != nil && k.desired.DNS != nil
 		for _, r := range k.all {
 			_, pl := p.at(r)
 			if m := p.defs[key{name, pl.Version}]; m != nil && m.DNS != nil && pl.Declared() {
-				z.servers, z.ttl = append(z.servers, r), max(z.ttl, m.DNS.TTLTime())
+				z.servers, ttl = append(z.servers, r), max(ttl, m.DNS.TTLTime())
 			}
 		}
+	}
+	if z.ttl = max(z.ttl, ttl); len(z.servers) > 0 {
+		z.maxWait = confirmTimeout + 3*z.changeInterval() + ttl
 	}
 }
 
@@ -265,7 +275,7 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 	if z == nil {
 		return nil, false
 	}
-	if p.findServers(); len(z.servers) == 0 {
+	if len(z.servers) == 0 {
 		return nil, false // removing the last server changes the blueprint anyway
 	}
 	p.expireWithdrawals()

@@ -127,7 +127,7 @@ func (p *plan) maxDNSWait() time.Duration {
 	if p.zone == nil {
 		return 0
 	}
-	return confirmTimeout + 3*p.zone.changeInterval() + p.zone.ttl
+	return p.zone.maxWait
 }
 
 // confirmDeadline returns when a withdrawal stops waiting for the servers.

@@ -88,6 +88,7 @@ func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report 
 	p.updateVariables()
 	p.refreshInputs()
 	p.updateTasks()
+	p.findServers()
 	p.finishRollouts()
 	p.reportLostSpread()
 	p.trackPhases()

@@ -63,7 +63,7 @@ func TestRegressionSeeds(t *testing.T) {
 		flag.Set("rapid.seed", seed)
 		rapid.Check(t, runRandomHistory)
 	}
-	for _, seed := range []string{"11566532070996208626", "12058738180166760056", "2837741299904213601", "2362759018674757058"} {
+	for _, seed := range []string{"11566532070996208626", "12058738180166760056", "2837741299904213601", "2362759018674757058", "148376"} {
 		flag.Set("rapid.seed", seed)
 		rapid.Check(t, runRandomDNSHistory)
 	}
