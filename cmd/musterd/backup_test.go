@@ -104,8 +104,10 @@ func TestRestoreRefusesBeforeWriting(t *testing.T) {
 		{changed, identity, "damaged"},
 		{good[:len(good)-1], identity, "damaged"},
 		{nil, identity, "damaged"},
-		{forge(backup.Manifest{Migrations: []int64{1, 9999}}, "master.key"), identity, "schema version 9999"},
-		{forge(backup.Manifest{Migrations: []int64{1}}, "../escaped"), identity, "unknown file"},
+		{forge(backup.Manifest{Migrations: []int64{100, 9999}}, "master.key"), identity, "schema version 9999"},
+		{forge(backup.Manifest{Migrations: []int64{1}}, "master.key"), identity, "schema version 1, from a build before the first release"},
+		{forge(backup.Manifest{Migrations: []int64{1, 2, 57}}, "tls/ca.key"), identity, "keep using the musterd that wrote it"},
+		{forge(backup.Manifest{Migrations: []int64{100}}, "../escaped"), identity, "unknown file"},
 	} {
 		file := filepath.Join(work, "bad")
 		check(t, os.WriteFile(file, c.content, 0o600))
@@ -154,43 +156,28 @@ func TestBackupReportsWhatItCannotSave(t *testing.T) {
 	}))
 }
 
-// The backup leaves an old database as it is, and the restore migrates it.
+// The backup leaves an older database as it is, and the restore migrates it.
 func TestRestoreMigratesOlderSchema(t *testing.T) {
-	t.Parallel()
-	source, work := t.TempDir(), t.TempDir()
-	withSource := func(f func(*goose.Provider, *sql.DB)) {
-		check(t, db.WithMigrator(t.Context(), filepath.Join(source, "muster.db"), f))
-	}
-	withSource(func(p *goose.Provider, raw *sql.DB) {
-		_, err := p.UpTo(t.Context(), 1)
+	source, older := newOlderStateDir(t)
+	check(t, db.WithMigrator(t.Context(), filepath.Join(source, "muster.db"), func(_ *goose.Provider, raw *sql.DB) {
+		_, err := raw.Exec("CREATE TABLE notes (note text); INSERT INTO notes VALUES ('by a DBA')")
 		check(t, err)
-		fixture, err := os.ReadFile("../../internal/control/fleet/testdata/schema-00001.sql")
-		check(t, err)
-		_, err = raw.Exec(string(fixture) + "CREATE TABLE notes (note text); INSERT INTO notes VALUES ('by a DBA')")
-		check(t, err)
-	})
+	}))
+	work := t.TempDir()
 	passphrase, archive, target := filepath.Join(work, "passphrase"), filepath.Join(work, "archive"), filepath.Join(work, "target")
-	for file, content := range map[string]string{passphrase: "correct horse battery\n", filepath.Join(source, "master.key"): strings.Repeat("07", 32), filepath.Join(source, "tls", "ca.key"): "the CA's key"} {
-		check(t, os.MkdirAll(filepath.Dir(file), 0o700))
-		check(t, os.WriteFile(file, []byte(content), 0o600))
-	}
+	check(t, os.WriteFile(passphrase, []byte("correct horse battery\n"), 0o600))
 	wantRun(t, 0, "an older musterd", "backup", "--dir", source, "--passphrase-file", passphrase, archive)
-	withSource(func(p *goose.Provider, _ *sql.DB) {
-		if v, err := p.GetDBVersion(t.Context()); v != 1 || err != nil {
-			t.Errorf("the backup migrated the database to version %d: %v", v, err)
-		}
-	})
+	if got := schemaVersion(t, filepath.Join(source, "muster.db")); got != older {
+		t.Errorf("the backup migrated the database to version %d", got)
+	}
 	wantRun(t, 0, `the table "notes" is not muster's`, "restore", "--dir", target, "--passphrase-file", passphrase, archive)
 	check(t, db.WithMigrator(t.Context(), filepath.Join(target, "muster.db"), func(p *goose.Provider, raw *sql.DB) {
-		var registrations int
-		check(t, raw.QueryRow("SELECT count(*) FROM registrations, recovery WHERE active").Scan(&registrations))
-		if pending, err := p.HasPending(t.Context()); registrations != 3 || pending || err != nil {
-			t.Errorf("%d registrations in recovery mode, migrations pending: %v, %v", registrations, pending, err)
+		var operators int
+		check(t, raw.QueryRow("SELECT count(*) FROM operators, recovery WHERE migrated AND active").Scan(&operators))
+		if pending, err := p.HasPending(t.Context()); operators != 1 || pending || err != nil {
+			t.Errorf("%d migrated operators in recovery mode, migrations pending: %v, %v", operators, pending, err)
 		}
 	}))
-	if key, err := os.ReadFile(filepath.Join(target, "tls", "ca.key")); string(key) != "the CA's key" {
-		t.Errorf("the CA's key is %q: %v", key, err)
-	}
 }
 
 func TestKilledRestoreDoesNotStart(t *testing.T) {

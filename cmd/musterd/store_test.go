@@ -13,7 +13,7 @@ import (
 
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/db/dbtest"
 )
 
 func TestEveryCommandRefusesNewerSchema(t *testing.T) {
@@ -33,18 +33,36 @@ func TestEveryCommandRefusesNewerSchema(t *testing.T) {
 	}
 }
 
-// newOlderStateDir returns the directory of a stopped control plane whose last migration is missing.
-func newOlderStateDir(t *testing.T) (dir string, version int64) {
-	dir = t.TempDir()
-	check(t, db.WithMigrator(t.Context(), filepath.Join(dir, "muster.db"), func(p *goose.Provider, raw *sql.DB) {
-		all := p.ListSources()
-		version = all[len(all)-2].Version
-		_, err := p.UpTo(t.Context(), version)
-		check(t, err)
-		_, err = raw.Exec("INSERT INTO master_key (id, fingerprint) VALUES (1, ?)", store.MasterKeyFingerprint(bytes.Repeat([]byte{7}, 32)))
+func TestEveryCommandRefusesSchemaFromBeforeFirstRelease(t *testing.T) {
+	t.Parallel()
+	dir := newStateDir(t)
+	file := filepath.Join(dir, "muster.db")
+	check(t, db.WithMigrator(t.Context(), file, func(_ *goose.Provider, raw *sql.DB) {
+		_, err := raw.Exec("UPDATE goose_db_version SET version_id = 1 WHERE version_id > 0")
 		check(t, err)
 	}))
-	check(t, os.WriteFile(filepath.Join(dir, "master.key"), []byte(strings.Repeat("07", 32)), 0o600))
+	before, err := os.ReadFile(file)
+	check(t, err)
+	recipient, _ := newBackupKey(t)
+	for _, command := range []string{
+		"key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key",
+		"backup --recipient " + recipient + " " + filepath.Join(t.TempDir(), "archive"), "--listen 127.0.0.1:0",
+	} {
+		wantRun(t, exitFailure, "keep using the musterd that wrote it", append(strings.Fields(command), "--dir", dir)...)
+		if after, err := os.ReadFile(file); !bytes.Equal(before, after) {
+			t.Fatalf("musterd %s changed the database: %v", command, err)
+		}
+	}
+}
+
+// newOlderStateDir returns the directory of a stopped control plane, and then gives this process
+// a migration that the directory lacks. The test must not be parallel.
+func newOlderStateDir(t *testing.T) (dir string, version int64) {
+	dir = newStateDir(t)
+	version = schemaVersion(t, filepath.Join(dir, "muster.db"))
+	remove, err := dbtest.AddMigration(version+1, "ALTER TABLE operators ADD COLUMN migrated boolean NOT NULL DEFAULT true;")
+	check(t, err)
+	t.Cleanup(remove)
 	return dir, version
 }
 
@@ -58,7 +76,6 @@ func schemaVersion(t *testing.T, file string) (version int64) {
 }
 
 func TestOnlyAPreparedServerMigrates(t *testing.T) {
-	t.Parallel()
 	dir, older := newOlderStateDir(t)
 	file := filepath.Join(dir, "muster.db")
 	saved := fmt.Sprint(file, ".schema-", older)

@@ -178,7 +178,7 @@ func usedBlobs(e *db.Export) (map[string]string, error) {
 	for digest, name := range used {
 		used[digest] = "files of image " + name
 	}
-	if err != nil || !slices.Contains(e.Migrations, store.PackagesMigration) { // a backup before an upgrade
+	if err != nil {
 		return used, err
 	}
 	packages, err := store.PackageBlobs(e)

@@ -76,8 +76,8 @@ func TestDoctorFindsDamageInTheDatabase(t *testing.T) {
 		// As the last migration, it would make the control plane refuse the request.
 		p.execBehindItsBack(`INSERT INTO goose_db_version (id, version_id, is_applied) VALUES (-1, 9999, true)`)
 		p.wantCheck("schema", `^failed: a newer musterd .*9999`)
-		p.execBehindItsBack(`DELETE FROM goose_db_version WHERE version_id = 7`)
-		p.wantCheck("schema", `^failed: .*\[7\]`)
+		p.execBehindItsBack(`DELETE FROM goose_db_version WHERE version_id = 100`)
+		p.wantCheck("schema", `^failed: .*\[100\]`)
 
 		p.execBehindItsBack(`DELETE FROM audit WHERE seq = (SELECT max(seq) FROM audit)`)
 		p.wantCheck("audit-log", `^failed: the newest entry`)

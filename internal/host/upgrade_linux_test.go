@@ -31,7 +31,8 @@ import (
 )
 
 const (
-	// upgradeFrom names the older git revision, or a directory that has its four programs.
+	// upgradeFrom names the older git revision, or a directory that has its four programs. The
+	// default is this source tree.
 	upgradeFrom = "MUSTER_UPGRADE_FROM"
 	// maxDHCPGap is below the shortest time for which firmware repeats a request.
 	maxDHCPGap = 10 * time.Second
@@ -79,7 +80,7 @@ func newUpgradeRun(t *testing.T, replicas int) *upgradeRun {
 	c := newEmptyCluster(t, "upgrade-muster.md")
 	u := &upgradeRun{clusterRun: &clusterRun{cluster: c, acknowledged: map[string]bool{}}, older: older}
 	u.newVersion = strings.TrimSpace(must(t, exec.Command("../../scripts/version")))
-	buildPrograms(t, "../..", u.newVersion, c.bin)
+	buildPrograms(t, "../..", u.newVersion, c.bin, "-overlay", migrationOverlay(t))
 	must(t, exec.Command("cp", "-t", c.shared, filepath.Join(older, "muster-host")))
 	u.install(older)
 	u.startServers(replicas)
@@ -90,8 +91,25 @@ func newUpgradeRun(t *testing.T, replicas int) *upgradeRun {
 	return u
 }
 
-// olderPrograms returns a directory with the older programs. By default they are from just
-// before the newest migration.
+// migrationOverlay returns a file for go build -overlay that adds a migration, so that every
+// upgrade has one.
+func migrationOverlay(t *testing.T) string {
+	dir := t.TempDir()
+	migration, overlay := filepath.Join(dir, "migration.sql"), filepath.Join(dir, "overlay.json")
+	added, err := filepath.Abs("../control/db/migrations/09999_upgrade_test.sql")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(
+		os.WriteFile(migration, []byte("-- +goose Up\nALTER TABLE nodes ADD COLUMN upgrade_test text NOT NULL DEFAULT '';\n"), 0o600),
+		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, added, migration), 0o600),
+	); err != nil {
+		t.Fatal(err)
+	}
+	return overlay
+}
+
+// olderPrograms returns a directory with the older programs.
 func olderPrograms(t *testing.T) string {
 	from := os.Getenv(upgradeFrom)
 	if info, err := os.Stat(from); err == nil && info.IsDir() && filepath.IsAbs(from) {
@@ -101,7 +119,9 @@ func olderPrograms(t *testing.T) string {
 		return strings.TrimSpace(must(t, exec.Command("git", append([]string{"-C", "../.."}, args...)...)))
 	}
 	if from == "" {
-		from = git("log", "-1", "--format=%H", "--diff-filter=A", "--", "internal/control/db/migrations") + "^"
+		bin := t.TempDir()
+		buildPrograms(t, "../..", "0.0.0", bin)
+		return bin
 	}
 	source, bin := t.TempDir(), t.TempDir()
 	git("archive", "-o", filepath.Join(source, "source.tar"), from)
@@ -110,8 +130,9 @@ func olderPrograms(t *testing.T) string {
 	return bin
 }
 
-func buildPrograms(t *testing.T, source, version, bin string) {
-	must(t, exec.Command("go", "build", "-C", source, "-buildvcs=false", "-ldflags", "-s -w -X muster.internal/api.Build="+version, "-o", bin+"/", "./cmd/..."), "CGO_ENABLED=0")
+func buildPrograms(t *testing.T, source, version, bin string, flags ...string) {
+	args := []string{"build", "-C", source, "-buildvcs=false", "-ldflags", "-s -w -X muster.internal/api.Build=" + version, "-o", bin + "/"}
+	must(t, exec.Command("go", slices.Concat(args, flags, []string{"./cmd/..."})...), "CGO_ENABLED=0")
 }
 
 // install makes dir the source of the programs that start from now on, except the agent.
@@ -255,11 +276,11 @@ func (u *upgradeRun) upgradeUnderLoad(maxWriteGap time.Duration) {
 
 // upgradeReplica restarts one replica. waiting lists those that still run the older version.
 func (u *upgradeRun) upgradeReplica(m *member, waiting []*member) {
-	first, refused := u.newSchema == 0, false
+	first := u.newSchema == 0
 	if first {
 		out, err := exec.Command("musterd", "key", "create", "--scope", "metrics", "--dir", m.dir, "--store", u.store).CombinedOutput()
-		if refused = err != nil; refused {
-			u.note("the newer musterd key create: %s", out)
+		if u.note("the newer musterd key create: %s", out); err == nil {
+			u.Error("musterd key create must fail while the schema is older")
 		}
 	}
 	m.stop()
@@ -268,8 +289,8 @@ func (u *upgradeRun) upgradeReplica(m *member, waiting []*member) {
 	since := time.Now()
 	u.note("%s is upgraded", m.name)
 	if first {
-		if u.newSchema = u.schema(m); refused != (u.newSchema != u.oldSchema) {
-			u.Error("musterd key create must fail if, and only if, the schema is older")
+		if u.newSchema = u.schema(m); u.newSchema == u.oldSchema {
+			u.Fatalf("the database still has schema %d", u.oldSchema)
 		}
 		u.checkOlderReplicas(waiting)
 	}
@@ -278,11 +299,6 @@ func (u *upgradeRun) upgradeReplica(m *member, waiting []*member) {
 }
 
 func (u *upgradeRun) checkOlderReplicas(older []*member) {
-	if u.newSchema == u.oldSchema {
-		u.note("NO MIGRATION took place: both versions have schema %d", u.oldSchema)
-		u.awaitWrites(older, time.Now())
-		return
-	}
 	u.note("a MIGRATION took place, from schema %d to %d", u.oldSchema, u.newSchema)
 	for _, m := range older {
 		u.waitUntil(m.name+" is not ready", func() bool { return m.readyStatus() == http.StatusServiceUnavailable })
@@ -326,31 +342,27 @@ func (u *upgradeRun) upgradeAgent(m *realMachine) {
 
 // goBack returns a single server to the older version, with the commands of the how-to page.
 func (u *upgradeRun) goBack() {
-	m, migrated := u.replicas[0], u.newSchema != u.oldSchema
+	m := u.replicas[0]
 	m.stop()
 	u.install(u.older)
-	if migrated {
-		ctx, cancel := context.WithTimeout(u.Context(), time.Minute)
-		defer cancel()
-		out, _ := exec.CommandContext(ctx, "musterd", "--dir", m.dir, "--listen", "127.0.0.1:0").CombinedOutput()
-		_, refusal, _ := strings.Cut(string(out), "musterd: ")
-		if u.note("the older musterd: %s", refusal); !strings.Contains(refusal, fmt.Sprint("schema version ", u.newSchema)) {
-			u.Fatalf("it did not refuse the database: %s", out)
-		}
-		script := strings.NewReplacer("/var/lib/musterd", m.dir, "schema-44", fmt.Sprint("schema-", u.oldSchema)).Replace(u.example("cp -p muster.db.schema-44"))
-		must(u.T, exec.Command("sh", "-ec", script))
+	ctx, cancel := context.WithTimeout(u.Context(), time.Minute)
+	defer cancel()
+	out, _ := exec.CommandContext(ctx, "musterd", "--dir", m.dir, "--listen", "127.0.0.1:0").CombinedOutput()
+	_, refusal, _ := strings.Cut(string(out), "musterd: ")
+	if u.note("the older musterd: %s", refusal); !strings.Contains(refusal, fmt.Sprint("schema version ", u.newSchema)) {
+		u.Fatalf("it did not refuse the database: %s", out)
 	}
+	script := strings.NewReplacer("/var/lib/musterd", m.dir, "schema-100", fmt.Sprint("schema-", u.oldSchema)).Replace(u.example("cp -p muster.db.schema-100"))
+	must(u.T, exec.Command("sh", "-ec", script))
 	m.start()
 	u.waitUntil(m.name+" is ready", m.isReady)
 	state, err := m.direct.Recovery(u.Context())
-	if u.mustSucceed(nil, err); state.Active != migrated || u.schema(m) != u.oldSchema {
+	if u.mustSucceed(nil, err); !state.Active || u.schema(m) != u.oldSchema {
 		u.Fatalf("schema %d, and the recovery state is %+v", u.schema(m), state)
 	}
-	if migrated {
-		u.note("the older musterd runs on the saved copy, in recovery mode: %s", state.Cause)
-		if out, err := u.cli("recovery", "resume", "--yes"); err != nil {
-			u.Fatalf("muster recovery resume: %v: %s", err, out)
-		}
+	u.note("the older musterd runs on the saved copy, in recovery mode: %s", state.Cause)
+	if out, err := u.cli("recovery", "resume", "--yes"); err != nil {
+		u.Fatalf("muster recovery resume: %v: %s", err, out)
 	}
 	since := time.Now()
 	u.waitUntil("every newer agent is connected to the older musterd", func() bool {

@@ -9,10 +9,12 @@ import (
 	"github.com/pressly/goose/v3"
 )
 
-// Migrations are forward-only: a released file is never edited.
-//
 //go:embed migrations/*.sql
-var Migrations embed.FS
+var embedded embed.FS
+
+// Migrations has the files migrations/NNNNN_name.sql. They are forward-only: a released file is
+// never edited. Numbers below that of the first file belong to schemas that cannot be upgraded.
+var Migrations fs.FS = embedded
 
 // migrate brings the schema up to date. On PostgreSQL, a session lock stops replicas
 // that start together from migrating twice.
@@ -33,8 +35,7 @@ func newMigrator(db *sql.DB, e engine) (*goose.Provider, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A database from a build between two releases may have run a later migration
-	// before an earlier one existed. Apply the missing one.
+	// Branches may be merged in another order than that of their migrations.
 	opts := []goose.ProviderOption{goose.WithAllowOutofOrder(true)}
 	if e.isShared() {
 		opts = append(opts, goose.WithSessionLocker(migrationLock{}))

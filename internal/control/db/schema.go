@@ -5,15 +5,16 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"sync"
 
 	"github.com/pressly/goose/v3"
 
 	"muster.internal/api"
 )
 
-// knownMigrations returns this program's migrations in ascending order.
-var knownMigrations = sync.OnceValue(func() (known []int64) {
+// knownMigrations lists the versions of Migrations in ascending order.
+var knownMigrations = listMigrations()
+
+func listMigrations() (known []int64) {
 	files, _ := fs.Glob(Migrations, "migrations/*.sql") // the pattern is valid
 	for _, f := range files {
 		v, err := goose.NumericComponent(f)
@@ -23,7 +24,7 @@ var knownMigrations = sync.OnceValue(func() (known []int64) {
 		known = append(known, v)
 	}
 	return known
-})
+}
 
 func appliedMigrations(ctx context.Context, from sqlQuerier) ([]int64, error) {
 	return queryColumn[int64](ctx, from, "SELECT DISTINCT version_id FROM goose_db_version WHERE version_id > 0 ORDER BY 1")
@@ -35,9 +36,14 @@ func without(all, some []int64) []int64 {
 }
 
 // CheckMigrations reports whether applied is the schema of this version. It returns an error
-// if a migration is unknown.
+// if the schema is newer, or too old to be migrated.
 func CheckMigrations(applied []int64) (current bool, err error) {
-	known := knownMigrations()
+	known := knownMigrations
+	if len(applied) > 0 && slices.Max(applied) < known[0] {
+		return false, fmt.Errorf("the database has schema version %d, from a build before the first release; "+
+			"this musterd cannot upgrade it, and has not changed it: keep using the musterd that wrote it, "+
+			"or start a new installation with an empty state directory and database", slices.Max(applied))
+	}
 	if unknown := without(applied, known); len(unknown) > 0 {
 		return false, fmt.Errorf("the database has schema version %d, but this musterd knows only versions up to %d; "+
 			"use a newer musterd, or restore a backup from before the upgrade", slices.Max(unknown), slices.Max(known))
@@ -56,7 +62,7 @@ func (e *OlderSchemaError) Error() string {
 		"run this command with the older musterd, or first start the new one as a server, which migrates the database", e.Version, e.Known)
 }
 
-// checkOpenable refuses a database that a newer musterd has migrated, one between Import and
+// checkOpenable refuses a database that CheckMigrations refuses, one between Import and
 // FinishImport unless mode is openImporting, and an older one if mode is openCurrent.
 func (d *DB) checkOpenable(ctx context.Context, mode openMode) error {
 	tables, err := d.listTables(ctx, d.readPool)
@@ -72,7 +78,7 @@ func (d *DB) checkOpenable(ctx context.Context, mode openMode) error {
 	}
 	current, err := CheckMigrations(applied)
 	if err == nil && !current && mode == openCurrent {
-		return &OlderSchemaError{Version: slices.Max(applied), Known: slices.Max(knownMigrations())}
+		return &OlderSchemaError{Version: slices.Max(applied), Known: slices.Max(knownMigrations)}
 	}
 	return err
 }
@@ -83,12 +89,12 @@ var lastMigrationQuery = Define("schema/last", `SELECT version_id FROM goose_db_
 // checkSchema fails if a newer musterd has migrated the open database. The failure is permanent.
 func (d *DB) checkSchema(from Querier) error {
 	var last int64
-	if _, err := from.Get(lastMigrationQuery, nil, &last); err != nil || slices.Contains(knownMigrations(), last) {
+	if _, err := from.Get(lastMigrationQuery, nil, &last); err != nil || slices.Contains(knownMigrations, last) {
 		return err
 	}
 	if d.newerSchema.Swap(last) == 0 {
 		d.log.Error("a newer musterd has migrated the database; this one refuses all requests until it is upgraded and restarted",
-			"database_schema", last, "known_schema", slices.Max(knownMigrations()))
+			"database_schema", last, "known_schema", slices.Max(knownMigrations))
 	}
 	return d.Outdated()
 }
@@ -101,7 +107,7 @@ func (d *DB) Outdated() error {
 		return nil
 	}
 	p := api.Problemf(api.CodeUnavailable, "the database now has schema version %d, but this musterd knows only versions up to %d; "+
-		"nothing was changed: upgrade and restart this musterd", version, slices.Max(knownMigrations()))
+		"nothing was changed: upgrade and restart this musterd", version, slices.Max(knownMigrations))
 	p.RetryAfter = 2
 	return p
 }
@@ -116,6 +122,6 @@ type SchemaState struct {
 // Schema returns the state of the database's schema.
 func (d *DB) Schema(ctx context.Context) (SchemaState, error) {
 	applied, err := appliedMigrations(ctx, d.readPool)
-	known := knownMigrations()
+	known := knownMigrations
 	return SchemaState{Version: slices.Max(known), Missing: without(known, applied), Unknown: without(applied, known)}, err
 }

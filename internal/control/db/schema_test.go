@@ -2,11 +2,14 @@ package db
 
 import (
 	"database/sql"
+	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"muster.internal/api"
@@ -16,17 +19,17 @@ const laterMigration = "INSERT INTO goose_db_version (version_id, is_applied) VA
 
 func wantBothVersions(t *testing.T, operation string, err error) {
 	t.Helper()
-	if want := fmt.Sprint("schema version 9999, but this musterd knows only versions up to ", slices.Max(knownMigrations())); err == nil || !strings.Contains(err.Error(), want) {
+	if want := fmt.Sprint("schema version 9999, but this musterd knows only versions up to ", slices.Max(knownMigrations)); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("%s: got %v, want %q", operation, err, want)
 	}
 }
 
 func TestNewerSchemaIsRefused(t *testing.T) {
 	t.Parallel()
-	run := func(t *testing.T, url string, raw *sql.DB) {
+	forEachEmptyDatabase(t, func(t *testing.T, url string, raw *sql.DB) {
 		writing, idle := openDB(t, url), openDB(t, url)
 		check(t, auditOnce(t, writing))
-		_, err := raw.Exec("DELETE FROM goose_db_version WHERE version_id = 31; " + laterMigration)
+		_, err := raw.Exec("DELETE FROM goose_db_version WHERE version_id = 100; " + laterMigration)
 		check(t, err)
 
 		err = auditOnce(t, writing)
@@ -39,7 +42,11 @@ func TestNewerSchemaIsRefused(t *testing.T) {
 		wantBothVersions(t, "ping", idle.Ping(t.Context()))
 		_, err = Open(t.Context(), url, nil) // must not try the missing migration
 		wantBothVersions(t, "open", err)
-	}
+	})
+}
+
+// forEachEmptyDatabase calls run with a new database of each engine.
+func forEachEmptyDatabase(t *testing.T, run func(t *testing.T, url string, raw *sql.DB)) {
 	t.Run("sqlite", func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "muster.db")
 		run(t, file, openRaw(t, "sqlite", file))
@@ -47,6 +54,58 @@ func TestNewerSchemaIsRefused(t *testing.T) {
 	t.Run("postgres", func(t *testing.T) {
 		pg, name := newPostgresDatabase(t)
 		run(t, pg.URL(name), openRaw(t, "pgx", pg.URL(name)))
+	})
+}
+
+func TestSchemaFromBeforeFirstReleaseIsRefused(t *testing.T) {
+	t.Parallel()
+	forEachEmptyDatabase(t, func(t *testing.T, url string, raw *sql.DB) {
+		_, err := raw.Exec("CREATE TABLE goose_db_version (id integer PRIMARY KEY, version_id bigint, is_applied boolean)")
+		check(t, err)
+		for _, version := range []int{1, 2, 57} {
+			_, err := raw.Exec(fmt.Sprintf("INSERT INTO goose_db_version VALUES (%d, %[1]d, true)", version))
+			check(t, err)
+			want := fmt.Sprintf("schema version %d, from a build before the first release", version)
+			for _, mode := range []openMode{openMigrating, openCurrent, openImporting} {
+				if _, err := open(t.Context(), url, nil, mode); err == nil || !strings.Contains(err.Error(), want) {
+					t.Errorf("mode %d: got %v, want %q", mode, err, want)
+				}
+			}
+		}
+		check(t, WithExport(t.Context(), url, func(e *Export) error {
+			if len(e.tables) != 1 || !slices.Equal(e.Migrations, []int64{1, 2, 57}) {
+				t.Errorf("the database now has the tables %v and the migrations %v", e.tables, e.Migrations)
+			}
+			return nil
+		}))
+	})
+}
+
+// It replaces the migrations of the whole process, so it is not parallel.
+func TestMigrationsAreAppliedInAnyOrder(t *testing.T) {
+	forEachEmptyDatabase(t, func(t *testing.T, url string, raw *sql.DB) {
+		files := fstest.MapFS{}
+		add := func(version int, statement string) {
+			files[fmt.Sprintf("migrations/%05d_test.sql", version)] = &fstest.MapFile{Data: []byte("-- +goose Up\n" + statement)}
+			t.Cleanup(UseMigrations(maps.Clone(files)))
+		}
+		reopen := func() {
+			d, err := Open(t.Context(), url, nil)
+			check(t, err)
+			check(t, d.Close())
+		}
+		add(100, "CREATE TABLE notes (note text); INSERT INTO notes VALUES ('kept');")
+		reopen()
+		for _, version := range []int{102, 101} {
+			add(version, fmt.Sprintf("ALTER TABLE notes ADD COLUMN c%d bigint NOT NULL DEFAULT %[1]d;", version))
+			if _, err := OpenCurrent(t.Context(), url, nil); !errors.As(err, new(*OlderSchemaError)) {
+				t.Errorf("without migration %d: got %v, want an OlderSchemaError", version, err)
+			}
+			reopen()
+		}
+		if n := count(t, raw, "notes WHERE note = 'kept' AND c101 = 101 AND c102 = 102"); n != 1 {
+			t.Errorf("%d migrated rows, want 1", n)
+		}
 	})
 }
 

@@ -3,6 +3,7 @@ package db
 import (
 	"context"
 	"database/sql"
+	"io/fs"
 	"slices"
 
 	"github.com/pressly/goose/v3"
@@ -39,8 +40,17 @@ func (d *DB) IsUniqueViolation(err error) bool { return d.engine.classifyError(e
 // Queries returns every statement defined by the linked packages. It is for tests.
 func Queries() []*Query { return slices.Clone(queries) }
 
+// UseMigrations replaces Migrations until restore is called. It is for tests, and no database
+// may be in use meanwhile.
+func UseMigrations(files fs.FS) (restore func()) {
+	previous := Migrations
+	Migrations = files
+	knownMigrations = listMigrations()
+	return func() { UseMigrations(previous) }
+}
+
 // WithMigrator opens the database at url without migrating it, calls f, and
-// closes it. Tests use it to build the schema of an earlier version.
+// closes it. It is for tests.
 func WithMigrator(ctx context.Context, url string, f func(*goose.Provider, *sql.DB)) error {
 	d, err := openPools(ctx, url, nil)
 	if err != nil {

@@ -24,8 +24,6 @@ func IsAuditExcerpt(e api.AuditEntry) bool {
 		return lifecycle.MayExtend(e)
 	case subjectType == "node", subjectType == "disk": // for a repeated expunge
 		return e.Action == string(lifecycle.Expunge) || e.Action == string(lifecycle.ExpungeDisk)
-	case subjectType == "operator": // for FirstStart
-		return e.Action == "create_operator"
 	}
 	return e.Subject == "store" && e.Action == "backup" // for LastBackup
 }

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -74,17 +75,13 @@ func fixtureRows(t testing.TB, db *sql.DB, text string) map[string][]row {
 	return rows
 }
 
-// newestSchemaVersion returns the current schema version.
-func newestSchemaVersion(t testing.TB) (version int64) {
+// schemaVersions returns the version of each migration.
+func schemaVersions(t testing.TB) (versions []int64) {
 	t.Helper()
-	files, err := fs.Glob(db.Migrations, "migrations/*.sql")
-	if err != nil {
-		t.Fatal(err)
+	for _, file := range must[[]string](t)(fs.Glob(db.Migrations, "migrations/*.sql")) {
+		versions = append(versions, must[int64](t)(goose.NumericComponent(file)))
 	}
-	if _, err := fmt.Sscanf(files[len(files)-1], "migrations/%d_", &version); err != nil {
-		t.Fatal(err)
-	}
-	return version
+	return versions
 }
 
 func fixturePath(version int64) string { return fmt.Sprintf("testdata/schema-%05d.sql", version) }
@@ -93,7 +90,7 @@ func fixturePath(version int64) string { return fmt.Sprintf("testdata/schema-%05
 // ./internal/control/fleet -run WriteFixture -update), so that later versions can be
 // tested against it. It never overwrites a fixture.
 func TestWriteFixture(t *testing.T) {
-	file := fixturePath(newestSchemaVersion(t))
+	file := fixturePath(slices.Max(schemaVersions(t)))
 	if _, err := os.Stat(file); err == nil || !*update {
 		t.Skip("the fixture exists; to regenerate it for an unreleased schema, delete it first")
 	}

@@ -167,19 +167,14 @@ func TestModuleDependencyCycle(t *testing.T) {
 	})
 }
 
-// Listing modules reads no documents, except for versions that were stored without a
-// place summary.
+// Listing modules reads no documents.
 func TestModulesAreListedFromColumns(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
-		ctx, db := t.Context(), rawDB(t, s)
+		ctx := t.Context()
 		for _, text := range []string{"one", "two", "three"} {
 			must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule(text), false))
 		}
-		for _, q := range []string{`UPDATE modules SET place = '' WHERE name = 'motd' AND version = 3`, `UPDATE modules SET document = 'spoiled' WHERE name = 'motd' AND version < 3`} {
-			if _, err := db.ExecContext(ctx, q); err != nil {
-				t.Fatal(err)
-			}
-		}
+		execSQL(t, s, `UPDATE modules SET document = 'spoiled' WHERE name = 'motd' AND version < 3`)
 		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Place != "each node" || all[0].Document != nil {
 			t.Errorf("%+v", all)
 		}

@@ -18,9 +18,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// Module documents can be large, so listings omit them, except for versions that were
-// stored without a place summary.
-const selectModuleSummaries = `SELECT name, version, CASE WHEN place = '' THEN document ELSE '' END, false, place, desired, added_at, added_by FROM modules `
+// Module documents can be large, so listings omit them.
+const selectModuleSummaries = `SELECT name, version, '', place, desired, added_at, added_by FROM modules `
 
 var (
 	moduleList = db.DefineList(&db.List{Name: "modules/list", Key: []db.Key{db.TextKey("name")},

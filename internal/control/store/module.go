@@ -10,7 +10,7 @@ import (
 )
 
 // SelectModules selects module versions with their documents.
-const SelectModules = `SELECT name, version, document, true, place, desired, added_at, added_by FROM modules `
+const SelectModules = `SELECT name, version, document, place, desired, added_at, added_by FROM modules `
 
 var DesiredModulesQuery = db.Define("modules/desired", SelectModules+`WHERE desired ORDER BY name`)
 
@@ -25,22 +25,18 @@ func FindModules(from db.Querier, q *db.Query, args ...any) (all []api.ModuleVer
 	return all, err
 }
 
-// ScanModule reads a row of SelectModules.
+// ScanModule reads a row of SelectModules. If its document is empty, Document stays nil.
 func ScanModule(scan func(...any) error) (v api.ModuleVersion, err error) {
 	var document string
-	var withDocument bool
 	var at int64
-	if err := scan(&v.Name, &v.Version, &document, &withDocument, &v.Place, &v.Desired, &at, &v.AddedBy); err != nil {
+	if err := scan(&v.Name, &v.Version, &document, &v.Place, &v.Desired, &at, &v.AddedBy); err != nil {
 		return v, err
 	}
 	v.AddedAt = db.FromMicros(at)
 	if document != "" {
-		m := &module.Module{}
-		if err := json.Unmarshal([]byte(document), m); err != nil {
+		v.Document = &module.Module{}
+		if err := json.Unmarshal([]byte(document), v.Document); err != nil {
 			return v, fmt.Errorf("module %s version %d: %w", v.Name, v.Version, err)
-		}
-		if v.Place = m.Place.String(); withDocument {
-			v.Document = m
 		}
 	}
 	return v, nil

@@ -2,9 +2,6 @@ package store
 
 import "muster.internal/internal/control/db"
 
-// PackagesMigration is the migration that created the table of packages.
-const PackagesMigration = 45
-
 var packageBlobsQuery = db.Define("packages/blobs", `SELECT digest, name FROM packages`)
 
 // PackageBlobs returns the digests of the agent's packages, each with a file name.

@@ -1,16 +1,18 @@
 // Package dbtest creates migrated SQLite databases for tests and simulations. Copying a
-// migrated database is much faster than running the migrations, because SQLite parses
-// the whole schema again for every renamed table or column.
+// migrated database is faster than running the migrations.
 package dbtest
 
 import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
+	"io/fs"
 	"net/url"
 	"os"
 	"path/filepath"
 	"sync"
+	"testing/fstest"
 
 	"muster.internal/internal/control/db"
 )
@@ -19,6 +21,27 @@ import (
 var template = sync.OnceValues(func() (*db.DB, error) {
 	return db.Open(context.Background(), db.Memory+"dbtest-template", nil)
 })
+
+// AddMigration makes this process act as a newer musterd, with one more migration, until remove
+// is called. The databases that this package creates do not have it. Parallel tests must not use it.
+func AddMigration(version int64, statement string) (remove func(), err error) {
+	if _, err := template(); err != nil {
+		return nil, err
+	}
+	files := fstest.MapFS{fmt.Sprintf("migrations/%05d_test.sql", version): {Data: []byte("-- +goose Up\n" + statement)}}
+	names, err := fs.Glob(db.Migrations, "migrations/*.sql")
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range names {
+		text, err := fs.ReadFile(db.Migrations, name)
+		if err != nil {
+			return nil, err
+		}
+		files[name] = &fstest.MapFile{Data: text}
+	}
+	return db.UseMigrations(files), nil
+}
 
 // CreateFile writes an empty, migrated database to path, which must not exist. It creates
 // the parent directories.
