@@ -15,8 +15,8 @@ func TestAgentFollowsMovedControlPlane(t *testing.T) {
 	p, b := newRealPlane(t, nil), newTestHost(t)
 	id, moved := p.enrollNode(b), testbed.Address()
 	p.Close()
-	p.config.Advertise = "https://" + moved
-	p.start()
+	p.Config.Advertise = "https://" + moved
+	p.Resume()
 	r := b.start(nil)
 	r.waitUntil(t, "the new address is saved", func() bool {
 		text, _ := os.ReadFile(addressFile(b.state))
@@ -25,10 +25,10 @@ func TestAgentFollowsMovedControlPlane(t *testing.T) {
 	r.stop()
 
 	p.Close()
-	p.config.Listen = moved
-	p.start()
+	p.Config.Listen = moved
+	p.Resume()
 	var err error
-	if p.admin, err = client.New(p.URL(), p.token, client.Trust{CA: p.CA()}); err != nil {
+	if p.Admin, err = client.New(p.URL(), p.Token, client.Trust{CA: p.CA()}); err != nil {
 		t.Fatal(err)
 	}
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))

@@ -15,19 +15,6 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func (p *realPlane) sendCommand(id string, kind api.CommandKind) {
-	p.Helper()
-	if _, err := p.admin.SendCommand(p.Context(), id, kind); err != nil {
-		p.Fatal(err)
-	}
-}
-
-// commandsDone reports whether the node has no pending commands.
-func (p *realPlane) commandsDone(id string) bool {
-	d, err := p.admin.Node(p.Context(), id)
-	return err == nil && len(d.Commands) == 0
-}
-
 func (b *testHost) credential() (string, credential.Identity) {
 	b.t.Helper()
 	c, err := credential.Load(credentialFile(b.state))
@@ -50,12 +37,12 @@ func TestReportNowWithControlPlane(t *testing.T) {
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(nil)
 	first := p.awaitReport(r, id, 1, "")
-	p.sendCommand(id, api.CommandReportNow)
+	p.SendNodeCommand(id, api.CommandReportNow)
 	second := p.awaitReport(r, id, 1, resource.TriggerRequested)
-	p.sendCommand(id, api.CommandReportNow)
+	p.SendNodeCommand(id, api.CommandReportNow)
 	r.waitUntil(t, "it has reported again", func() bool {
-		n, err := p.admin.NodeReport(t.Context(), id)
-		return err == nil && n.ReportedAt.After(second.ReportedAt) && p.commandsDone(id)
+		n, err := p.Admin.NodeReport(t.Context(), id)
+		return err == nil && n.ReportedAt.After(second.ReportedAt) && p.CommandsDone(id)
 	})
 	if !second.ReportedAt.After(first.ReportedAt) {
 		t.Errorf("reported at %v, then at %v", first.ReportedAt, second.ReportedAt)
@@ -69,11 +56,11 @@ func TestRekeyWithControlPlane(t *testing.T) {
 	p, b := newRealPlane(t, nil), newTestHost(t)
 	id := p.enrollNode(b)
 	r := b.start(nil)
-	linked := func() bool { d, err := p.admin.Node(t.Context(), id); return err == nil && d.Link != nil }
+	linked := func() bool { d, err := p.Admin.Node(t.Context(), id); return err == nil && d.Link != nil }
 	r.waitUntil(t, "it is linked", linked)
 	key, was := b.credential()
-	p.sendCommand(id, api.CommandRekey)
-	r.waitUntil(t, "it has another key pair", func() bool { return p.commandsDone(id) })
+	p.SendNodeCommand(id, api.CommandRekey)
+	r.waitUntil(t, "it has another key pair", func() bool { return p.CommandsDone(id) })
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	p.awaitReport(r, id, 1, "")
 	_, text := r.stop()
@@ -104,7 +91,7 @@ func TestRekeyInterrupted(t *testing.T) {
 	p, b := newRealPlane(t, nil), newTestHost(t)
 	id := p.enrollNode(b)
 	r := b.start(nil)
-	r.waitUntil(t, "it is linked", func() bool { d, err := p.admin.Node(t.Context(), id); return err == nil && d.Link != nil })
+	r.waitUntil(t, "it is linked", func() bool { d, err := p.Admin.Node(t.Context(), id); return err == nil && d.Link != nil })
 	r.stop()
 	for name, cut := range map[string]func(next, line *client.Client, key string){
 		"the next key was made and its answer lost": func(_, _ *client.Client, _ string) {},
@@ -125,7 +112,7 @@ func TestRekeyInterrupted(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			before, was := b.credential()
-			p.sendCommand(id, api.CommandRekey)
+			p.SendNodeCommand(id, api.CommandRekey)
 			line, err := client.New(p.URL(), "", client.Trust{CA: p.CA(), Pair: was.TLS()})
 			if err != nil {
 				t.Fatal(err)
@@ -137,7 +124,7 @@ func TestRekeyInterrupted(t *testing.T) {
 			}
 			cut(line.WithToken(k.APIKey), line, k.APIKey)
 			r := b.start(nil)
-			r.waitUntil(t, "it has another key pair", func() bool { return p.commandsDone(id) })
+			r.waitUntil(t, "it has another key pair", func() bool { return p.CommandsDone(id) })
 			p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", name))
 			r.waitUntil(t, "a declaration is applied", func() bool { return b.motd() == name+"\n" })
 			r.stop()
@@ -197,13 +184,13 @@ func TestRetireWithControlPlane(t *testing.T) {
 	r := b.start(nil)
 	p.awaitReport(r, id, 1, "")
 	r.stop()
-	p.sendCommand(id, api.CommandRetire) // the agent is stopped, though its last poll may still receive the command
-	if d, err := p.admin.Node(t.Context(), id); err != nil || len(d.Commands) != 1 || d.Policy != api.PolicyGracefulRemove {
+	p.SendNodeCommand(id, api.CommandRetire) // the agent is stopped, though its last poll may still receive the command
+	if d, err := p.Admin.Node(t.Context(), id); err != nil || len(d.Commands) != 1 || d.Policy != api.PolicyGracefulRemove {
 		t.Fatalf("%+v, %v", d, err)
 	}
 	r = b.start(nil)
 	r.waitUntil(t, "it is hosted again", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
-	n, err := p.admin.NodeReport(t.Context(), id)
+	n, err := p.Admin.NodeReport(t.Context(), id)
 	if err != nil || n.Report.Trigger != resource.TriggerRetire || len(n.Report.Lines) != 2 || n.Report.Outcome != resource.OutcomeKept {
 		t.Errorf("%+v, %v", n.Report, err)
 	}
@@ -217,7 +204,7 @@ func TestRetireWithControlPlane(t *testing.T) {
 	if code, out := b.run("", "owned"); code != 0 || !strings.Contains(out, "own") {
 		t.Errorf("%d %s", code, out)
 	}
-	if _, err := p.admin.TransitionNode(t.Context(), id, lifecycle.Resume); !api.IsCode(err, api.CodeConflict) {
+	if _, err := p.Admin.TransitionNode(t.Context(), id, lifecycle.Resume); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("the retirement could be canceled: %v", err)
 	}
 }
@@ -237,8 +224,8 @@ func TestRetireBlockedByImmutableFile(t *testing.T) {
 	}
 	immutable("+")
 	t.Cleanup(func() { exec.Command("chattr", "-i", filepath.Join(b.dir, "motd")).Run() })
-	p.sendCommand(id, api.CommandRetire)
-	if n := p.awaitReport(r, id, 1, resource.TriggerRetire); n.Report.Outcome != resource.OutcomeFailed || p.commandsDone(id) {
+	p.SendNodeCommand(id, api.CommandRetire)
+	if n := p.awaitReport(r, id, 1, resource.TriggerRetire); n.Report.Outcome != resource.OutcomeFailed || p.CommandsDone(id) {
 		t.Errorf("%+v", n.Report)
 	}
 	r.stop() // restarted below, as after a reboot

@@ -61,23 +61,23 @@ func TestEnrollErrors(t *testing.T) {
 	p := newRealPlane(t, func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) })
 	other := newRealPlane(t, nil)
 	b := newTestHost(t)
-	used := p.issueToken("")
+	used := p.IssueToken("")
 	if code, out := b.enroll(used); code != 0 {
 		t.Fatal(out)
 	}
-	revoked := p.issueToken("")
+	revoked := p.IssueToken("")
 	tok, err := enrolltoken.Decode(revoked)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := p.admin.RevokeEnrollmentToken(t.Context(), tok.ID); err != nil {
+	if err := p.Admin.RevokeEnrollmentToken(t.Context(), tok.ID); err != nil {
 		t.Fatal(err)
 	}
-	short, err := p.admin.IssueEnrollmentToken(t.Context(), api.IssueEnrollmentTokenRequest{ExpiresIn: 60})
+	short, err := p.Admin.IssueEnrollmentToken(t.Context(), api.IssueEnrollmentTokenRequest{ExpiresIn: 60})
 	if err != nil {
 		t.Fatal(err)
 	}
-	good := p.issueToken("")
+	good := p.IssueToken("")
 	for name, k := range map[string]struct {
 		token    string
 		enrolled bool // the machine is already enrolled
@@ -94,7 +94,7 @@ func TestEnrollErrors(t *testing.T) {
 		"revoked":               {revoked, false, 0, exitTokenRevoked, "was revoked"},
 		"expired":               {short.Token, false, 10 * time.Minute, exitTokenExpired, "expired at"},
 		"enrolled here":         {good, true, 0, exitEnrolled, "for the token's control plane"},
-		"enrolled elsewhere":    {other.issueToken(""), true, 0, exitEnrolled, "for a different control plane, " + p.URL()},
+		"enrolled elsewhere":    {other.IssueToken(""), true, 0, exitEnrolled, "for a different control plane, " + p.URL()},
 		"a live node not named": {good, false, 0, exitRefused, "for the node (--as " + p.activeNode()},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -117,7 +117,7 @@ func TestEnrollErrors(t *testing.T) {
 			}
 		})
 	}
-	if nodes, err := api.All(t.Context(), other.admin.Nodes, api.NodeFilter{}); err != nil || len(nodes) != 0 {
+	if nodes, err := api.All(t.Context(), other.Admin.Nodes, api.NodeFilter{}); err != nil || len(nodes) != 0 {
 		t.Errorf("the other control plane has %v, %v", nodes, err)
 	}
 }
@@ -131,7 +131,7 @@ func TestEnrollWithWrongClock(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			theirs := func() time.Time { return time.Now().Add(ahead) }
 			p, b := newRealPlane(t, theirs), newTestHost(t)
-			code, out := b.enroll(p.issueToken(""))
+			code, out := b.enroll(p.IssueToken(""))
 			if code != exitClock || len(readFiles(t, b.state)) > 0 {
 				t.Errorf("status %d, left %v", code, readFiles(t, b.state))
 			}
@@ -161,27 +161,27 @@ func TestReenroll(t *testing.T) {
 		}
 		return p.activeNode()
 	}
-	if id := again("named by the token", p.issueToken(first)); id != first {
+	if id := again("named by the token", p.IssueToken(first)); id != first {
 		t.Errorf("with a token for the node, it enrolled as %s, want %s", id, first)
 	}
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "two"))
 	p.awaitReport(r, first, 2, "")
-	if _, err := p.admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
+	if _, err := p.Admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
-	if id := again("disabled", p.issueToken("")); id != first {
+	if id := again("disabled", p.IssueToken("")); id != first {
 		t.Errorf("after being disabled, it enrolled as %s, want %s", id, first)
 	}
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "three"))
 	p.awaitReport(r, first, 3, "")
-	if _, err := p.admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
+	if _, err := p.Admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.admin.DeleteRegistration(t.Context(), machine); err != nil { // the agent is not notified
+	if err := p.Admin.DeleteRegistration(t.Context(), machine); err != nil { // the agent is not notified
 		t.Fatal(err)
 	}
 	r.waitUntil(t, "it is decommissioned", func() bool { return p.activeNode() == "" })
-	second := again("decommissioned", p.issueToken(""))
+	second := again("decommissioned", p.IssueToken(""))
 	if second == first || second == "" {
 		t.Fatalf("after being decommissioned, it enrolled as %s", second)
 	}
@@ -199,7 +199,7 @@ func TestReenroll(t *testing.T) {
 	// removed.
 	p.declare(b, second, strings.ReplaceAll(oneFile, "GENERATION", "four"))
 	p.awaitReport(r, second, 2, "")
-	if _, err := p.admin.TransitionNode(t.Context(), second, lifecycle.GracefulRemove); err != nil {
+	if _, err := p.Admin.TransitionNode(t.Context(), second, lifecycle.GracefulRemove); err != nil {
 		t.Fatal(err)
 	}
 	r.waitUntil(t, "the node is removed", func() bool { return p.activeNode() == "" })
@@ -258,12 +258,12 @@ func TestDayOfClockSkewIsTolerated(t *testing.T) {
 			t.Parallel()
 			theirs := func() time.Time { return time.Now().Add(ahead) }
 			p, b := newRealPlane(t, theirs), newTestHost(t)
-			if code, out := b.enroll(p.issueToken("")); code != 0 || !strings.Contains(out, "warning: this machine's clock is ") {
+			if code, out := b.enroll(p.IssueToken("")); code != 0 || !strings.Contains(out, "warning: this machine's clock is ") {
 				t.Fatalf("status %d: %s", code, out)
 			}
 			id := p.activeNode()
 			b.start(nil).waitUntil(t, "the skew is reported", func() bool {
-				n, err := p.admin.Node(t.Context(), id)
+				n, err := p.Admin.Node(t.Context(), id)
 				return err == nil && strings.Contains(n.Link.ClockProblem(), want)
 			})
 

@@ -52,7 +52,7 @@ func (p *realPlane) linkAwaitingRekey(b *testHost) (*link, *strings.Builder) {
 	if err := l.Mirror(); err != nil {
 		p.Fatal(err)
 	}
-	p.sendCommand(id, api.CommandRekey)
+	p.SendNodeCommand(id, api.CommandRekey)
 	return l, output
 }
 
@@ -62,7 +62,7 @@ func TestReenrollStopsOldLink(t *testing.T) {
 	t.Parallel()
 	b := newTestHost(t)
 	l, _ := newRealPlane(t, nil).linkAwaitingRekey(b)
-	if code, out := b.enroll(newRealPlane(t, nil).issueToken(""), "--again"); code != 0 {
+	if code, out := b.enroll(newRealPlane(t, nil).IssueToken(""), "--again"); code != 0 {
 		t.Fatal(out)
 	}
 	was := readFiles(t, b.state)
@@ -98,7 +98,7 @@ func TestRekeyStoreFailureKeepsLink(t *testing.T) {
 
 func TestOneEnrollmentAtATime(t *testing.T) {
 	t.Parallel()
-	token, b := newRealPlane(t, nil).issueToken(""), newTestHost(t)
+	token, b := newRealPlane(t, nil).IssueToken(""), newTestHost(t)
 	end, err := state.LockEnrollment(b.state)
 	if err != nil {
 		t.Fatal(err)

@@ -52,7 +52,7 @@ func TestEnrollInterruptedForReal(t *testing.T) {
 	for n, over := 1, false; !over; n += 5 {
 		p, b := newRealPlane(t, nil), newTestHost(t)
 		token := filepath.Join(t.TempDir(), "token")
-		word := p.issueToken("")
+		word := p.IssueToken("")
 		if err := os.WriteFile(token, []byte(word), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -62,7 +62,7 @@ func TestEnrollInterruptedForReal(t *testing.T) {
 		switch code, out := b.enroll(word); code {
 		case 0, exitEnrolled:
 		case exitTokenUsed:
-			if code, out := b.enroll(p.issueToken(p.activeNode())); code != 0 {
+			if code, out := b.enroll(p.IssueToken(p.activeNode())); code != 0 {
 				t.Errorf("killed at %v, then with another token: %d %s", at, code, out)
 			}
 		default:
@@ -87,9 +87,9 @@ func TestRetireInterruptedForReal(t *testing.T) {
 		p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 		r := b.start(nil)
 		p.awaitReport(r, id, 1, "")
-		r.waitUntil(t, "the ledger is mirrored", func() bool { o, err := p.admin.NodeOwned(t.Context(), id); return err == nil && len(o.Owned) == 1 })
+		r.waitUntil(t, "the ledger is mirrored", func() bool { o, err := p.Admin.NodeOwned(t.Context(), id); return err == nil && len(o.Owned) == 1 })
 		r.stop()
-		p.sendCommand(id, "retire")
+		p.SendNodeCommand(id, "retire")
 		var at point
 		at, over, _ = b.runAndKill(n, func(p point) bool { return p.call.name == "unlinkat" && p.path == credentialFile(b.state) }, nil, "run")
 		r = b.start(nil)

@@ -143,10 +143,10 @@ func (g *firewall) set(shut bool) {
 // routeThroughFirewall makes the agent reach its control plane through a firewall.
 func (b *testHost) routeThroughFirewall(p *realPlane) *firewall {
 	b.t.Helper()
-	g := newFirewall(b.t, p.config.Listen)
+	g := newFirewall(b.t, p.Config.Listen)
 	p.Close()
-	p.config.Advertise = "https://" + g.Addr().String() // or the agent would learn a way around it
-	p.start()
+	p.Config.Advertise = "https://" + g.Addr().String() // or the agent would learn a way around it
+	p.Resume()
 	c, err := credential.Load(credentialFile(b.state))
 	if err == nil {
 		c.URL = p.URL()
@@ -178,13 +178,13 @@ func TestConfirmWithControlPlane(t *testing.T) {
 			k := b.startProcess(nil, "run")
 			report := func(generation int64, trigger string) func() bool {
 				return func() bool {
-					n, err := p.admin.NodeReport(t.Context(), id)
+					n, err := p.Admin.NodeReport(t.Context(), id)
 					return err == nil && n.Report.Generation == generation && (trigger == "" || n.Report.Trigger == trigger)
 				}
 			}
 			k.waitFor(t, "the first is reported", report(1, ""))
 			k.waitFor(t, "it polls for the next generation", func() bool {
-				d, err := p.admin.Node(t.Context(), id)
+				d, err := p.Admin.Node(t.Context(), id)
 				return err == nil && d.Link != nil && d.Link.CurrentGeneration == 1
 			})
 			g.set(true)
@@ -223,7 +223,7 @@ func TestConfirmWithControlPlane(t *testing.T) {
 
 // isConnected reports whether the node's agent is connected.
 func (p *realPlane) isConnected(id string) bool {
-	d, err := p.admin.Node(p.Context(), id)
+	d, err := p.Admin.Node(p.Context(), id)
 	return err == nil && d.Link != nil && d.Link.Linked
 }
 
@@ -261,14 +261,14 @@ func TestReadOnlyStateIsReported(t *testing.T) {
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	k := b.startProcess(nil, "run")
 	k.waitFor(t, "it is applied", func() bool {
-		n, err := p.admin.NodeReport(t.Context(), id)
+		n, err := p.Admin.NodeReport(t.Context(), id)
 		return err == nil && n.Report.Generation == 1
 	})
 	k.kill()
 	readOnly := []string{"unshare", "--mount", "--fork", "--kill-child=SIGKILL", "sh", "-c", `mount --bind "$0" "$0" && mount -o remount,bind,ro "$0" && exec "$@"`, b.state}
 	k = b.startProcess(readOnly, "run")
 	k.waitFor(t, "it is reported", func() bool {
-		n, err := p.admin.NodeReport(t.Context(), id)
+		n, err := p.Admin.NodeReport(t.Context(), id)
 		return err == nil && n.Report.Outcome == resource.OutcomeFailed && strings.Contains(n.Report.Briefing().Text(), "read-only file system")
 	})
 	if k.ProcessState != nil || !p.isConnected(id) {
@@ -283,7 +283,7 @@ func TestReadOnlyStateIsReported(t *testing.T) {
 	k.kill()
 	k = b.startProcess(nil, "run")
 	k.waitFor(t, "all is well again", func() bool {
-		n, err := p.admin.NodeReport(t.Context(), id)
+		n, err := p.Admin.NodeReport(t.Context(), id)
 		return err == nil && n.Report.Outcome == resource.OutcomeOK
 	})
 }

@@ -2,11 +2,9 @@ package host
 
 import (
 	"bytes"
+	"flag"
 	"fmt"
-	"io"
-	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -15,92 +13,19 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/client"
 	"muster.internal/internal/control"
-	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/planetest"
 )
 
-// A realPlane is a real control plane with a logged-in administrator.
-type realPlane struct {
-	*control.Control
-	*testing.T
-	admin  *client.Client
-	token  string // admin's
-	config control.Config
-}
+var update = flag.Bool("update", false, "record docs/how-to/recover-agent-state.md")
+
+// A realPlane is a real control plane, with helpers for its only node.
+type realPlane struct{ *planetest.Plane }
 
 func newRealPlane(t *testing.T, now func() time.Time) *realPlane {
 	t.Helper()
-	return newRealPlaneWith(t, control.Config{Listen: testbed.Address(), Now: now, Budget: &api.Budget{}})
-}
-
-// newRealPlaneWith starts a control plane in a new directory.
-func newRealPlaneWith(t *testing.T, config control.Config) *realPlane {
-	t.Helper()
-	dir := t.TempDir()
-	if config.Store == "" {
-		if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
-			t.Fatal(err)
-		}
-	}
-	config.Dir, config.Log = dir, slog.New(slog.NewTextHandler(io.Discard, nil))
-	p := &realPlane{T: t, config: config}
-	p.start()
-	t.Cleanup(func() { p.Close() })
-	anyone, err := client.New(p.URL(), "", client.Trust{Fingerprint: p.Fingerprint(), AnyTime: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	first, err := control.ReadFirstLogin(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	tok, err := anyone.Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password})
-	if err != nil {
-		t.Fatal(err)
-	}
-	p.admin, p.token = anyone.WithToken(tok.Token), tok.Token
-	return p
-}
-
-// startReplica starts another control plane on the same PostgreSQL database.
-func (p *realPlane) startReplica(listen string) *realPlane {
-	p.Helper()
-	q := &realPlane{T: p.T, config: p.config, token: p.token}
-	q.config.Dir, q.config.Listen = p.TempDir(), listen
-	must(p.T, exec.Command("cp", "-a", filepath.Join(p.config.Dir, "master.key"), q.config.Dir))
-	q.start()
-	p.Cleanup(func() { q.Close() })
-	var err error
-	if q.admin, err = client.New(q.URL(), q.token, client.Trust{Fingerprint: p.Fingerprint()}); err != nil {
-		p.Fatal(err)
-	}
-	return q
-}
-
-// start starts the control plane, for the first time or after Close.
-func (p *realPlane) start() {
-	p.Helper()
-	c, err := control.Open(p.Context(), p.config)
-	if err != nil {
-		p.Fatal(err)
-	}
-	if err := c.Start(); err != nil {
-		c.Close()
-		p.Fatal(err)
-	}
-	p.Control = c
-}
-
-// issueToken issues an enrollment token, for a specific node if as is set.
-func (p *realPlane) issueToken(as string) string {
-	p.Helper()
-	issued, err := p.admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: as})
-	if err != nil {
-		p.Fatal(err)
-	}
-	return issued.Token
+	return &realPlane{planetest.Start(t, control.Config{Listen: testbed.Address(), Now: now, Budget: &api.Budget{}})}
 }
 
 // enroll runs the enrol command with a token on standard input.
@@ -113,7 +38,7 @@ func (b *testHost) enroll(token string, more ...string) (int, string) {
 // enrollNode enrolls the machine and returns its node ID.
 func (p *realPlane) enrollNode(b *testHost) string {
 	p.Helper()
-	if code, out := b.enroll(p.issueToken("")); code != 0 {
+	if code, out := b.enroll(p.IssueToken("")); code != 0 {
 		p.Fatal(out)
 	}
 	return p.activeNode()
@@ -122,7 +47,7 @@ func (p *realPlane) enrollNode(b *testHost) string {
 // activeNode returns the only node that is not decommissioned, or "".
 func (p *realPlane) activeNode() (id string) {
 	p.Helper()
-	nodes, err := api.All(p.Context(), p.admin.Nodes, api.NodeFilter{})
+	nodes, err := api.All(p.Context(), p.Admin.Nodes, api.NodeFilter{})
 	if err != nil {
 		p.Fatal(err)
 	}
@@ -145,7 +70,7 @@ func (p *realPlane) declare(b *testHost, id, text string) {
 	if err != nil {
 		p.Fatal(err)
 	}
-	if _, err := p.admin.Declare(p.Context(), id, d); err != nil {
+	if _, err := p.Admin.Declare(p.Context(), id, d); err != nil {
 		p.Fatal(err)
 	}
 }
@@ -165,7 +90,7 @@ func (r *process) waitUntil(t *testing.T, what string, cond func() bool) {
 func (p *realPlane) awaitReport(r *process, id string, generation int64, trigger string) (got api.NodeReport) {
 	p.Helper()
 	r.waitUntil(p.T, fmt.Sprintf("generation %d is reported, by %s", generation, trigger), func() bool {
-		n, err := p.admin.NodeReport(p.Context(), id)
+		n, err := p.Admin.NodeReport(p.Context(), id)
 		got = n
 		return err == nil && n.Report.Generation == generation && (trigger == "" || n.Report.Trigger == trigger)
 	})
@@ -183,7 +108,7 @@ func TestLinkWithControlPlane(t *testing.T) {
 		t.Errorf("%+v", n.Report)
 	}
 	r.waitUntil(t, "the ledger is mirrored", func() bool {
-		n, err := p.admin.NodeOwned(t.Context(), id)
+		n, err := p.Admin.NodeOwned(t.Context(), id)
 		return err == nil && len(n.Owned) == 1 && !n.Owned[0].Pending
 	})
 	p.declare(b, id, "resources: []")
@@ -202,7 +127,7 @@ func TestLostStoreWithControlPlane(t *testing.T) {
 	r := b.start(nil)
 	p.awaitReport(r, id, 1, "")
 	r.waitUntil(t, "the ledger is mirrored", func() bool {
-		n, err := p.admin.NodeOwned(t.Context(), id)
+		n, err := p.Admin.NodeOwned(t.Context(), id)
 		return err == nil && len(n.Owned) == 2 && !n.Owned[0].Pending && !n.Owned[1].Pending
 	})
 	r.stop()
@@ -214,7 +139,7 @@ func TestLostStoreWithControlPlane(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.declare(b, id, "resources: []")
-	code, out := b.enroll(p.issueToken(id))
+	code, out := b.enroll(p.IssueToken(id))
 	if code != 0 || p.activeNode() != id {
 		t.Fatalf("status %d: %s", code, out)
 	}

@@ -202,7 +202,7 @@ func TestReenrollWhileRunning(t *testing.T) {
 			r := b.start(old)
 			old.awaitReport(1, "declaration", resource.OutcomeChanged)
 			befall(old)
-			if code, out := b.enroll(next.issueToken(""), "--again"); code != 0 {
+			if code, out := b.enroll(next.IssueToken(""), "--again"); code != 0 {
 				t.Fatal(out)
 			}
 			next.declare(b, next.activeNode(), strings.ReplaceAll(oneFile, "GENERATION", "new"))

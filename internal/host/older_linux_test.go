@@ -110,7 +110,7 @@ unknown  file:DIR/d/in: skipped: dependency directory:DIR/d failed
 	}
 	now := b.start(nil)
 	now.waitUntil(t, "the newer version has applied it", func() bool {
-		n, err := p.admin.NodeReport(t.Context(), id)
+		n, err := p.Admin.NodeReport(t.Context(), id)
 		return err == nil && n.Report.Generation == 2 && n.Report.Version == api.Build && n.Report.Outcome == resource.OutcomeChanged
 	})
 	if is, err := os.ReadFile(key); err != nil || string(is) != "new" {

@@ -61,7 +61,7 @@ func TestRestoreOverridesEarlierTake(t *testing.T) {
 	awaitMirror := func(overruled bool) {
 		t.Helper()
 		r.waitUntil(t, "the mirror shows the file as kept", func() bool {
-			mirror, err := p.admin.NodeOwned(t.Context(), id)
+			mirror, err := p.Admin.NodeOwned(t.Context(), id)
 			return err == nil && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool {
 				return o.Ref == ref && o.Resolved == resource.ResolveKeep && o.Overruled == overruled
 			})
@@ -69,7 +69,7 @@ func TestRestoreOverridesEarlierTake(t *testing.T) {
 	}
 	awaitMirror(true)
 	resolve := func(word resource.Resolution) error {
-		_, err := p.admin.ResolveConflict(t.Context(), id, api.ConflictResolution{Ref: ref, Resolve: word})
+		_, err := p.Admin.ResolveConflict(t.Context(), id, api.ConflictResolution{Ref: ref, Resolve: word})
 		return err
 	}
 	if err := resolve(resource.ResolveTake); err == nil || !strings.Contains(err.Error(), "with keep") {
@@ -99,13 +99,13 @@ func TestLedgerLostWhileRunning(t *testing.T) {
 			r := b.start(nil)
 			p.awaitGeneration(r, id, 1)
 			r.waitUntil(t, "the ledger is mirrored", func() bool { // this follows the report
-				mirror, err := p.admin.NodeOwned(t.Context(), id)
+				mirror, err := p.Admin.NodeOwned(t.Context(), id)
 				return err == nil && len(mirror.Owned) > 0
 			})
 			os.Remove(filepath.Join(b.state, "owned.a"))
 			os.Remove(filepath.Join(b.state, "owned.b"))
 			if idle { // a command that ends the poll without an apply
-				p.sendCommand(id, api.CommandRekey)
+				p.SendNodeCommand(id, api.CommandRekey)
 				// The agent skips its check while a local command holds the lock, so run none yet.
 				r.waitUntil(t, "a ledger is written", func() bool {
 					found, _ := filepath.Glob(filepath.Join(b.state, "owned.[ab]"))
@@ -143,7 +143,7 @@ func TestMirrorDoesNotWaitForLocalCommand(t *testing.T) {
 func (p *realPlane) awaitGeneration(r *process, id string, generation int64) {
 	p.Helper()
 	r.waitUntil(p.T, "it polls for the next generation", func() bool {
-		d, err := p.admin.Node(p.Context(), id)
+		d, err := p.Admin.Node(p.Context(), id)
 		return err == nil && d.Link != nil && d.Link.CurrentGeneration == generation
 	})
 }

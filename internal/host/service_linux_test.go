@@ -6,11 +6,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 
-	"muster.internal/internal/testbed"
+	"muster.internal/internal/host/hosttest"
 )
 
 func TestAgentUnitsUseTheProgramsPath(t *testing.T) {
@@ -41,7 +40,7 @@ func TestInstallServiceRefusals(t *testing.T) {
 	} {
 		root := t.TempDir()
 		file := filepath.Join(root, c.file)
-		must(t, exec.Command("install", "-D", "-m", "0777", os.DevNull, file))
+		hosttest.MustRun(t, "install", "-D", "-m", "0777", os.DevNull, file)
 		if err := checkServiceInstall(root, c.program); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v, want %q", err, c.want)
 		}
@@ -53,14 +52,14 @@ func TestInstallServiceRefusals(t *testing.T) {
 func TestArchivesAndChecksums(t *testing.T) {
 	bin, dist := t.TempDir(), t.TempDir()
 	for _, file := range []string{bin + "/muster-host", bin + "/darwin-arm64/muster", bin + "/windows-amd64/muster.exe", dist + "/muster-host-illumos"} {
-		must(t, exec.Command("install", "-D", os.DevNull, file))
+		hosttest.MustRun(t, "install", "-D", os.DevNull, file)
 	}
-	must(t, exec.Command("../../scripts/package", "1", "muster-host", "darwin-arm64", "windows-amd64"), "BIN="+bin, "DIST="+dist, "ARCH=amd64", "PACKAGERS= ")
+	hosttest.Run(t, exec.Command("../../scripts/package", "1", "muster-host", "darwin-arm64", "windows-amd64"), "BIN="+bin, "DIST="+dist, "ARCH=amd64", "PACKAGERS= ")
 	for file, want := range map[string]string{
 		"muster-host-1-linux-amd64.tar.gz": "muster-host\nmuster-host.LICENSE\n",
 		"muster-cli-1-darwin-arm64.tar.gz": "muster-cli-1/\nmuster-cli-1/LICENSE\nmuster-cli-1/muster\n",
 	} {
-		if got := must(t, exec.Command("tar", "-tzf", filepath.Join(dist, file))); got != want {
+		if got := hosttest.Run(t, exec.Command("tar", "-tzf", filepath.Join(dist, file))); got != want {
 			t.Errorf("%s holds %q, want %q", file, got, want)
 		}
 	}
@@ -74,30 +73,7 @@ func TestArchivesAndChecksums(t *testing.T) {
 	}
 	check := exec.Command("sha256sum", "--check", "--strict", "SHA256SUMS")
 	check.Dir = dist
-	if out := must(t, check, "LC_ALL=C"); strings.Count(out, ": OK\n") != 4 {
+	if out := hosttest.Run(t, check, "LC_ALL=C"); strings.Count(out, ": OK\n") != 4 {
 		t.Errorf("want 4 files:\n%s", out)
 	}
-}
-
-// This test runs the how-to's commands for the tarball in a Debian booted with systemd.
-// testdata/tarball.sh has the other steps and the checks.
-func TestTarballForReal(t *testing.T) {
-	testbed.Part(t, "packaging")
-	shared := t.TempDir()
-	must(t, exec.Command("go", "build", "-trimpath", "-o", shared+"/bin/", "../../cmd/musterd", "../../cmd/muster", "../../cmd/muster-host"), "CGO_ENABLED=0")
-	must(t, exec.Command("../../scripts/package", "0.0.1", "muster-host"), "BIN="+shared+"/bin", "DIST="+shared, "PACKAGERS= ")
-	page, err := os.ReadFile("../../docs/how-to/install-agent.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, section, _ := strings.Cut(string(page), "## Install from the tarball")
-	for i, name := range []string{"install.sh", "remove.sh"} {
-		commands, _, _ := strings.Cut(strings.Split(section, "```sh\n")[i+1], "```")
-		commands = strings.Replace(commands, "URL", "file:///shared/muster-host-0.0.1-linux-"+runtime.GOARCH+".tar.gz", 1)
-		if err := os.WriteFile(filepath.Join(shared, name), []byte(commands), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(t, exec.Command("cp", "testdata/tarball.sh", shared+"/inside.sh"))
-	bootDebian(t, cachedDebian(t, "debian-curl", "systemd-sysv,dbus,curl"), shared, "ALL PASSED", "--volatile=overlay")
 }

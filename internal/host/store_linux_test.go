@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/hosttest"
 )
 
 // The login message shows the result of the last apply. The test uses the real paths,
@@ -16,7 +17,7 @@ func TestBriefingAtLogin(t *testing.T) {
 		if err := exec.Command("unshare", "-m", "true").Run(); err != nil {
 			t.Skipf("needs a mount namespace, and so root: %v", err)
 		}
-		must(t, exec.Command("unshare", "-m", "sh", "-ec", `exec 3<"$0"; mount -nt tmpfs none /run; mount -nt tmpfs none /var/lib; exec /proc/self/fd/3 -test.run '^TestBriefingAtLogin$'`, os.Args[0]), "MUSTER_AT_LOGIN=1", "TMPDIR=/run")
+		hosttest.Run(t, exec.Command("unshare", "-m", "sh", "-ec", `exec 3<"$0"; mount -nt tmpfs none /run; mount -nt tmpfs none /var/lib; exec /proc/self/fd/3 -test.run '^TestBriefingAtLogin$'`, os.Args[0]), "MUSTER_AT_LOGIN=1", "TMPDIR=/run")
 		return
 	}
 	const file = "/run/motd.d/muster-host" // where pam_motd looks

@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -20,32 +19,7 @@ import (
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/testbed"
 )
-
-// This test upgrades an agent from its control plane, in a Debian without a network.
-// testdata/fleet-upgrade.sh has the steps and checks.
-func TestUpgradedFromFleetForReal(t *testing.T) {
-	testbed.Part(t, "packaging")
-	shared := t.TempDir()
-	for _, version := range []string{"0.0.1", "0.0.2"} {
-		buildPackages(t, filepath.Join(shared, version), version, "../../cmd/muster-host", "muster.internal/api.Build="+version)
-	}
-	for version, how := range map[string]string{"0.0.3": "dies", "0.0.4": "hangs"} {
-		buildPackages(t, filepath.Join(shared, version), version, "./testdata/broken", "main.how="+how)
-	}
-	must(t, exec.Command("go", "build", "-o", shared+"/bin/", "../../cmd/musterd", "../../cmd/muster"), "CGO_ENABLED=0")
-	page, err := os.ReadFile("../../docs/how-to/upgrade-agents.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, module, _ := strings.Cut(string(page), "```yaml\n")
-	module, _, _ = strings.Cut(module, "```")
-	if err := os.WriteFile(filepath.Join(shared, "agent.yaml"), []byte(module), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	inDebian(t, shared, "testdata/fleet-upgrade.sh")
-}
 
 // An offeredPackage is a control plane that answers every request with one package.
 type offeredPackage struct {

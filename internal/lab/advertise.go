@@ -10,7 +10,7 @@ import (
 // section 4.2) with no default route and no prefixes. iPXE configures both IPv4 and
 // IPv6, and would otherwise wait 14 seconds for IPv6.
 func (s *Segment) serveRouterAdvertisements() error {
-	return s.runInside(func() error {
+	return s.RunInside(func() error {
 		c, err := net.ListenPacket("ip6:ipv6-icmp", "::")
 		if err != nil {
 			return err

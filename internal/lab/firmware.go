@@ -62,8 +62,8 @@ func (f Firmware) board() board {
 	}
 }
 
-// needsFetchedLoaders reports whether Debian 12's ipxe package cannot boot the firmware.
-func (f Firmware) needsFetchedLoaders() bool {
+// NeedsFetchedLoaders reports whether Debian 12's ipxe package cannot boot the firmware.
+func (f Firmware) NeedsFetchedLoaders() bool {
 	return f.board().arch == "arm64" || f == SecureBoot || f == SecureBootHTTP
 }
 
@@ -119,8 +119,8 @@ func FirmwareChoices() []string {
 	return append(ws, "both", "all")
 }
 
-// architectures returns the distinct architectures of fs, amd64 first.
-func architectures(fs []Firmware) []string {
+// Architectures returns the distinct architectures of fs, amd64 first.
+func Architectures(fs []Firmware) []string {
 	var as []string
 	for _, f := range fs {
 		if a := f.board().arch; !slices.Contains(as, a) {

@@ -39,8 +39,8 @@ func Run(ctx context.Context, c Config) error {
 	v := &viewer{out: c.Out, start: time.Now()}
 	setup, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	s, err := NewSite(setup, SiteConfig{Dir: c.Dir, Programs: c.Programs, Arches: architectures(kinds),
-		FetchLoaders: slices.ContainsFunc(kinds, Firmware.needsFetchedLoaders), Progress: v, Watch: v.printConsoleLine})
+	s, err := NewSite(setup, SiteConfig{Dir: c.Dir, Programs: c.Programs, Arches: Architectures(kinds),
+		FetchLoaders: slices.ContainsFunc(kinds, Firmware.NeedsFetchedLoaders), Progress: v, Watch: v.printConsoleLine})
 	if err != nil {
 		return err
 	}

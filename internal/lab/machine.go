@@ -42,7 +42,7 @@ type Machine struct {
 	Dir string
 
 	seg *Segment
-	tap string
+	Tap string // the NIC's device on the segment
 
 	*Transcript // the serial console, with times since power-on
 
@@ -62,7 +62,7 @@ func (s *Segment) NewMachine(ctx context.Context, dir string, spec MachineSpec) 
 	if spec.Lifetime == 0 {
 		spec.Lifetime = 30 * time.Minute
 	}
-	m := &Machine{MachineSpec: spec, Dir: filepath.Join(dir, spec.Name), seg: s, Transcript: newTranscript(spec.Name)}
+	m := &Machine{MachineSpec: spec, Dir: filepath.Join(dir, spec.Name), seg: s, Transcript: NewTranscript(spec.Name)}
 	if err := os.MkdirAll(m.Dir, 0o755); err != nil {
 		return nil, err
 	}
@@ -76,11 +76,11 @@ func (s *Segment) NewMachine(ctx context.Context, dir string, spec MachineSpec) 
 			return nil, err
 		}
 	}
-	err := spec.Firmware.writeNVRAM(m.path("nvram"))
+	err := spec.Firmware.writeNVRAM(m.Path("nvram"))
 	if err != nil {
 		return nil, err
 	}
-	m.tap, err = s.Tap(ctx)
+	m.Tap, err = s.Tap(ctx)
 	return m, err
 }
 
@@ -96,17 +96,18 @@ func (m *Machine) Pool() api.PoolKind {
 	return api.ZFS
 }
 
-func (m *Machine) path(name string) string { return filepath.Join(m.Dir, name) }
+// Path returns the path of a file in the machine's directory.
+func (m *Machine) Path(name string) string { return filepath.Join(m.Dir, name) }
 
 // Disk returns the path of the raw image of disk n, counting from 0.
-func (m *Machine) Disk(n int) string { return m.path(fmt.Sprintf("disk%d.raw", n)) }
+func (m *Machine) Disk(n int) string { return m.Path(fmt.Sprintf("disk%d.raw", n)) }
 
 // CaptureFile returns the path of the packet capture of the machine's NIC since
 // power-on.
-func (m *Machine) CaptureFile() string { return m.path("wire.pcap") }
+func (m *Machine) CaptureFile() string { return m.Path("wire.pcap") }
 
 // Console returns the path of the serial console log.
-func (m *Machine) Console() string { return m.path("console.log") }
+func (m *Machine) Console() string { return m.Path("console.log") }
 
 // firstDiskBootIndex leaves room for further NICs behind the first, which has 1.
 const firstDiskBootIndex = 10
@@ -116,7 +117,7 @@ func (m *Machine) qemuArgs() []string {
 		"-nodefaults", "-serial", "stdio", "-chardev", "socket,id=monitor,fd=3", "-mon", "chardev=monitor,mode=control",
 		"-uuid", m.UUID,
 		"-smbios", "type=1,manufacturer=QEMU,product=muster-lab,serial=" + m.Serial + ",uuid=" + m.UUID,
-		"-netdev", "tap,id=n0,ifname=" + m.tap + ",script=no,downscript=no,vnet_hdr=off",
+		"-netdev", "tap,id=n0,ifname=" + m.Tap + ",script=no,downscript=no,vnet_hdr=off",
 		"-object", "filter-dump,id=wire,netdev=n0,file=" + filepath.Base(m.CaptureFile()),
 		"-device", "virtio-rng-pci"}
 	nic := "virtio-net-pci,netdev=n0,bootindex=1,mac=" + m.MAC
@@ -173,7 +174,7 @@ func (m *Machine) PowerOn() error {
 	}
 	var stderr strings.Builder
 	c.Stderr = &stderr
-	m.begin(time.Now(), log)
+	m.Begin(time.Now(), log)
 	if err := m.seg.Start(c); err != nil {
 		log.Close()
 		return fmt.Errorf("cannot power on %s: %w", m.Name, err)
@@ -192,7 +193,7 @@ func (m *Machine) PowerOn() error {
 		m.monitor.conn.Close()
 		m.cmd, m.monitor = nil, nil
 		m.mu.Unlock()
-		m.markEnded("is off")
+		m.MarkEnded("is off")
 		log.Close()
 		close(exited)
 	}()
@@ -223,14 +224,14 @@ func (m *Machine) Type(text string) error {
 }
 
 // Reset presses the reset button.
-func (m *Machine) Reset() error { return m.monitorCommand("system_reset") }
+func (m *Machine) Reset() error { return m.QMP("system_reset", nil) }
 
 // PowerDown presses the power button and waits until the machine is off.
 func (m *Machine) PowerDown(ctx context.Context) error {
 	m.mu.Lock()
 	exited := m.exited
 	m.mu.Unlock()
-	if err := m.monitorCommand("system_powerdown"); err != nil {
+	if err := m.QMP("system_powerdown", nil); err != nil {
 		return err
 	}
 	select {
@@ -243,18 +244,10 @@ func (m *Machine) PowerDown(ctx context.Context) error {
 
 // Freeze pauses the machine's CPUs until Thaw. To the network, the machine appears
 // unreachable.
-func (m *Machine) Freeze() error { return m.monitorCommand("stop") }
+func (m *Machine) Freeze() error { return m.QMP("stop", nil) }
 
 // Thaw resumes a frozen machine.
-func (m *Machine) Thaw() error { return m.monitorCommand("cont") }
-
-func (m *Machine) monitorCommand(c string) error {
-	q, err := m.activeMonitor()
-	if err != nil {
-		return err
-	}
-	return q.do(c, nil)
-}
+func (m *Machine) Thaw() error { return m.QMP("cont", nil) }
 
 // PlugDisk hot-plugs a disk and waits until the guest driver has attached it. The disk
 // remains until power-off.
@@ -280,6 +273,15 @@ func (m *Machine) PlugDisk(ctx context.Context, file, serial string) error {
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
+}
+
+// QMP sends one command to the monitor of a running machine.
+func (m *Machine) QMP(command string, args map[string]any) error {
+	monitor, err := m.activeMonitor()
+	if err != nil {
+		return err
+	}
+	return monitor.do(command, args)
 }
 
 func (m *Machine) activeMonitor() (*qmp, error) {

@@ -13,30 +13,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A namespace runs functions on an OS thread that has joined a network namespace.
-type namespace struct {
+// A Namespace runs functions on an OS thread that has joined a network namespace.
+type Namespace struct {
 	Name   string
 	work   chan func()
 	closed chan struct{}
 }
 
-func newNamespace(name string) *namespace {
-	return &namespace{Name: name, work: make(chan func()), closed: make(chan struct{})}
+func newNamespace(name string) *Namespace {
+	return &Namespace{Name: name, work: make(chan func()), closed: make(chan struct{})}
 }
 
 // enter starts the thread. The namespace must exist.
-func (s *namespace) enter() error {
+func (s *Namespace) enter() error {
 	ready := make(chan error)
 	go s.runThread(ready)
 	return <-ready
 }
 
 // leave stops the thread, which kills the processes that it started.
-func (s *namespace) leave() { close(s.closed) }
+func (s *Namespace) leave() { close(s.closed) }
 
 // runThread is the thread inside the namespace. It must live as long as the segment,
 // because the kernel kills a child process when the thread that started it exits.
-func (s *namespace) runThread(ready chan<- error) {
+func (s *Namespace) runThread(ready chan<- error) {
 	runtime.LockOSThread() // never unlocked, so the runtime does not reuse the thread
 	ns, err := os.Open("/run/netns/" + s.Name)
 	if err == nil {
@@ -57,9 +57,9 @@ func (s *namespace) runThread(ready chan<- error) {
 	}
 }
 
-// runInside runs f on the namespace's thread, so its sockets and child processes belong
+// RunInside runs f on the namespace's thread, so its sockets and child processes belong
 // to the namespace.
-func (s *namespace) runInside(f func() error) error {
+func (s *Namespace) RunInside(f func() error) error {
 	done := make(chan error, 1)
 	select {
 	case s.work <- func() { done <- f() }:
@@ -71,9 +71,9 @@ func (s *namespace) runInside(f func() error) error {
 
 // Start starts a process in the namespace. It is killed when the segment is closed or
 // this process dies.
-func (s *namespace) Start(c *exec.Cmd) error {
+func (s *Namespace) Start(c *exec.Cmd) error {
 	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	return s.runInside(c.Start)
+	return s.RunInside(c.Start)
 }
 
 // dialTimeout limits how long an unanswered connection can block the namespace's
@@ -81,9 +81,9 @@ func (s *namespace) Start(c *exec.Cmd) error {
 const dialTimeout = 5 * time.Second
 
 // Dial connects from inside the namespace.
-func (s *namespace) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (s *Namespace) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	var c net.Conn
-	err := s.runInside(func() (err error) {
+	err := s.RunInside(func() (err error) {
 		c, err = (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, network, address)
 		return err
 	})

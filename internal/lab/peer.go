@@ -9,7 +9,7 @@ import (
 // A Peer is another host on the lab's network segment: a separate network namespace
 // connected to the bridge by a veth pair.
 type Peer struct {
-	*namespace
+	*Namespace
 	Interface string
 }
 
@@ -21,7 +21,7 @@ func (s *Segment) NewPeer(ctx context.Context, address string) (*Peer, error) {
 	s.mu.Unlock()
 	st := &Peer{newNamespace(fmt.Sprintf("%s-%d", s.Name, n)), "eth0"}
 	near, far := fmt.Sprintf("veth%d", n), st.Interface
-	if err := ip(ctx, "netns", "add", st.Name); err != nil {
+	if err := IP(ctx, "netns", "add", st.Name); err != nil {
 		return nil, err
 	}
 	for _, args := range []string{
@@ -31,7 +31,7 @@ func (s *Segment) NewPeer(ctx context.Context, address string) (*Peer, error) {
 		"-n " + st.Name + " addr add " + address + "/24 dev " + far,
 		"-n " + st.Name + " link set " + far + " up",
 	} {
-		if err := ip(ctx, strings.Fields(args)...); err != nil {
+		if err := IP(ctx, strings.Fields(args)...); err != nil {
 			return nil, err
 		}
 	}

@@ -16,8 +16,8 @@ import (
 type Program struct {
 	*Transcript // its output, with times since the segment's first program started
 
-	ns      *namespace
-	name    string
+	ns      *Namespace
+	Name    string
 	log     string
 	start   time.Time
 	command func() *exec.Cmd
@@ -27,8 +27,9 @@ type Program struct {
 	exited chan struct{}
 }
 
-func (s *namespace) newProgram(name, logDir string, start time.Time, command func() *exec.Cmd) *Program {
-	return &Program{Transcript: newTranscript(name), ns: s, name: name, log: filepath.Join(logDir, name+".log"), start: start, command: command}
+// NewProgram returns an unstarted program that logs to logDir, with times since start.
+func (s *Namespace) NewProgram(name, logDir string, start time.Time, command func() *exec.Cmd) *Program {
+	return &Program{Transcript: NewTranscript(name), ns: s, Name: name, log: filepath.Join(logDir, name+".log"), start: start, command: command}
 }
 
 // Start starts the program. It returns an error if the program is already running.
@@ -36,7 +37,7 @@ func (p *Program) Start() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.cmd != nil {
-		return fmt.Errorf("%s is already running", p.name)
+		return fmt.Errorf("%s is already running", p.Name)
 	}
 	log, err := os.OpenFile(p.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -44,10 +45,10 @@ func (p *Program) Start() error {
 	}
 	c := p.command()
 	c.Stdout, c.Stderr = p.Transcript, p.Transcript
-	p.begin(p.start, log)
+	p.Begin(p.start, log)
 	if err := p.ns.Start(c); err != nil {
 		log.Close()
-		return fmt.Errorf("cannot start %s: %w", p.name, err)
+		return fmt.Errorf("cannot start %s: %w", p.Name, err)
 	}
 	exited := make(chan struct{})
 	p.cmd, p.exited = c, exited
@@ -60,7 +61,7 @@ func (p *Program) Start() error {
 		if err != nil {
 			reason += " (" + err.Error() + ")"
 		}
-		p.markEnded(reason)
+		p.MarkEnded(reason)
 		log.Close()
 		close(exited)
 	}()
@@ -78,7 +79,7 @@ func (p *Program) stop(sig syscall.Signal) error {
 	c, exited := p.cmd, p.exited
 	p.mu.Unlock()
 	if c == nil {
-		return fmt.Errorf("%s is not running%s", p.name, p.Tail())
+		return fmt.Errorf("%s is not running%s", p.Name, p.Tail())
 	}
 	if err := c.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err

@@ -22,7 +22,7 @@ import (
 type Segment struct {
 	Bridge string
 
-	*namespace
+	*Namespace
 	lock *flock.Lock
 	once sync.Once
 	mu   sync.Mutex
@@ -50,7 +50,7 @@ func NewSegment(ctx context.Context) (*Segment, error) {
 	if err := sweepSegments(ctx); err != nil {
 		return nil, err
 	}
-	s := &Segment{Bridge: "br0", namespace: newNamespace("")}
+	s := &Segment{Bridge: "br0", Namespace: newNamespace("")}
 	for n := os.Getpid(); ; n++ {
 		s.Name = segmentPrefix + strconv.Itoa(n)
 		f, err := lockSegment(s.Name)
@@ -70,7 +70,7 @@ func NewSegment(ctx context.Context) (*Segment, error) {
 }
 
 func (s *Segment) build(ctx context.Context) error {
-	if err := ip(ctx, "netns", "add", s.Name); err != nil {
+	if err := IP(ctx, "netns", "add", s.Name); err != nil {
 		return err
 	}
 	for _, args := range []string{
@@ -80,7 +80,7 @@ func (s *Segment) build(ctx context.Context) error {
 		"addr add fe80::1/64 dev br0 nodad",
 		"link set br0 up",
 	} {
-		if err := ip(ctx, append([]string{"-n", s.Name}, strings.Fields(args)...)...); err != nil {
+		if err := IP(ctx, append([]string{"-n", s.Name}, strings.Fields(args)...)...); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (s *Segment) Tap(ctx context.Context) (string, error) {
 	s.taps++
 	s.mu.Unlock()
 	for _, args := range []string{"tuntap add dev " + name + " mode tap", "link set " + name + " master br0 up"} {
-		if err := ip(ctx, append([]string{"-n", s.Name}, strings.Fields(args)...)...); err != nil {
+		if err := IP(ctx, append([]string{"-n", s.Name}, strings.Fields(args)...)...); err != nil {
 			return "", err
 		}
 	}
@@ -231,10 +231,11 @@ func removeNamespace(ctx context.Context, name string) error {
 			syscall.Kill(pid, syscall.SIGKILL)
 		}
 	}
-	return ip(ctx, "netns", "del", name)
+	return IP(ctx, "netns", "del", name)
 }
 
-func ip(ctx context.Context, args ...string) error {
+// IP runs the ip command. The error contains its output.
+func IP(ctx context.Context, args ...string) error {
 	if out, err := exec.CommandContext(ctx, "ip", args...).CombinedOutput(); err != nil {
 		return fmt.Errorf("ip %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(string(out)))
 	}

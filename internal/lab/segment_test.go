@@ -45,7 +45,7 @@ func TestSegment(t *testing.T) {
 		t.Error("the bridge is visible outside the namespace:", err)
 	}
 	var l net.Listener
-	if err := s.runInside(func() (err error) { l, err = net.Listen("tcp", ServerIP+":0"); return err }); err != nil {
+	if err := s.RunInside(func() (err error) { l, err = net.Listen("tcp", ServerIP+":0"); return err }); err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
@@ -117,8 +117,8 @@ func TestStaleSegmentsAreRemoved(t *testing.T) {
 }
 
 func TestConsoleLines(t *testing.T) {
-	m := newTranscript("m")
-	m.begin(time.Now(), nil)
+	m := NewTranscript("m")
+	m.Begin(time.Now(), nil)
 	m.Write([]byte("\x1b[2J\x1b[01;01HSeaBIOS (ver"))
 	m.Write([]byte("sion 1)\r\n\r\n  \r\nnet0: "))
 	if got := m.Lines(0); len(got) != 1 || got[0].Text != "SeaBIOS (version 1)" {
@@ -131,7 +131,7 @@ func TestConsoleLines(t *testing.T) {
 	if err != nil || l.Text != "net0: up" {
 		t.Error(l, err)
 	}
-	m.markEnded("is off")
+	m.MarkEnded("is off")
 	if _, err := m.WaitFor(t.Context(), mark, regexp.MustCompile(`never`)); err == nil || !strings.Contains(err.Error(), "m is off") {
 		t.Error(err)
 	}

@@ -36,9 +36,9 @@ type Site struct {
 	Image    api.Image
 	Control  *Program
 	Booter   *Program
+	Loaders  string // directory of the boot loaders
 
-	loaders string
-	watch   func(who string, l Line)
+	watch func(who string, l Line)
 }
 
 // A SiteConfig configures a Site.
@@ -90,8 +90,8 @@ func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 			return nil, err
 		}
 	}
-	if s.loaders = c.Loaders; s.loaders == "" {
-		s.loaders = "/usr/lib/ipxe"
+	if s.Loaders = c.Loaders; s.Loaders == "" {
+		s.Loaders = "/usr/lib/ipxe"
 	}
 	if s.Segment, err = NewSegment(ctx); err != nil {
 		return nil, err
@@ -121,7 +121,7 @@ func (s *Site) programPath(name string) string { return filepath.Join(s.Programs
 
 func (s *Site) startControl(ctx context.Context) error {
 	dir := filepath.Join(s.Dir, "control")
-	s.Control = s.newProgram("musterd", s.Dir, time.Now(), func() *exec.Cmd {
+	s.Control = s.NewProgram("musterd", s.Dir, time.Now(), func() *exec.Cmd {
 		return exec.Command(s.programPath("musterd"), "--dir", dir, "--listen", ServerIP+":"+controlPort)
 	})
 	s.Control.Watch(s.watch)
@@ -131,11 +131,11 @@ func (s *Site) startControl(ctx context.Context) error {
 	if _, err := s.Control.WaitFor(ctx, 0, regexp.MustCompile(`msg=serving`)); err != nil {
 		return err
 	}
-	return s.login(ctx, dir)
+	return s.Login(ctx, dir)
 }
 
-// login connects s.Operator to the running control plane whose state is in dir.
-func (s *Site) login(ctx context.Context, dir string) error {
+// Login connects s.Operator to the running control plane whose state is in dir.
+func (s *Site) Login(ctx context.Context, dir string) error {
 	outside, err := s.Forward(ServerIP + ":" + controlPort)
 	if err != nil {
 		return err
@@ -224,21 +224,21 @@ func (s *Site) startBooter(ctx context.Context) error {
 	if _, err := rand.Read(password); err != nil {
 		return err
 	}
-	if err := os.WriteFile(s.busFile(), []byte(hex.EncodeToString(password)+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(s.BusPasswordFile(), []byte(hex.EncodeToString(password)+"\n"), 0o600); err != nil {
 		return err
 	}
-	s.Booter = s.newBooter(s.namespace, "muster-booter", s.Bridge)
+	s.Booter = s.NewBooter(s.Namespace, "muster-booter", s.Bridge)
 	return s.Serve(ctx, s.Booter)
 }
 
-// newBooter returns an unstarted booter in ns, with the given extra flags. All booters
+// NewBooter returns an unstarted booter in ns, with the given extra flags. All booters
 // share the keys and the bus password, but each has its own directory.
-func (s *Site) newBooter(ns *namespace, name, iface string, extraFlags ...string) *Program {
+func (s *Site) NewBooter(ns *Namespace, name, iface string, extraFlags ...string) *Program {
 	dir := filepath.Join(s.Dir, name+".dir") // the booter creates it, owned by its unprivileged user
-	b := ns.newProgram(name, s.Dir, s.Control.start, func() *exec.Cmd {
+	b := ns.NewProgram(name, s.Dir, s.Control.start, func() *exec.Cmd {
 		return exec.Command(s.programPath("muster-booter"), append([]string{"--name", name, "--dir", dir, "--control", "https://" + ServerIP + ":" + controlPort,
 			"--ca", s.CA, "--key-file", s.keyFile(api.ScopeBooter), "--enroll-key-file", s.keyFile(api.ScopeURenroll),
-			"--interface", iface, "--bus-password-file", s.busFile(), "--ipxe", s.loaders, "--user", "nobody"}, extraFlags...)...)
+			"--interface", iface, "--bus-password-file", s.BusPasswordFile(), "--ipxe", s.Loaders, "--user", "nobody"}, extraFlags...)...)
 	})
 	b.Watch(s.watch)
 	return b
@@ -255,14 +255,16 @@ func (s *Site) Serve(ctx context.Context, booter *Program) error {
 }
 
 func (s *Site) keyFile(scope api.Scope) string { return filepath.Join(s.Dir, string(scope)+".key") }
-func (s *Site) busFile() string                { return filepath.Join(s.Dir, "bus.password") }
+
+// BusPasswordFile returns the path of the file that holds the password of the booters' bus.
+func (s *Site) BusPasswordFile() string { return filepath.Join(s.Dir, "bus.password") }
 
 // WaitStaged waits until a booter has downloaded the image and can serve it.
 func (s *Site) WaitStaged(ctx context.Context, booter *Program) error {
-	return s.Until(ctx, booter.name+" has staged the image", func() (bool, error) {
+	return s.Until(ctx, booter.Name+" has staged the image", func() (bool, error) {
 		bs, err := s.Operator.Booters(ctx)
 		return slices.ContainsFunc(bs, func(b api.BooterStatus) bool {
-			return b.Booter == booter.name && slices.Contains(b.Staged, s.Image.Digest)
+			return b.Booter == booter.Name && slices.Contains(b.Staged, s.Image.Digest)
 		}), err
 	})
 }

@@ -31,18 +31,20 @@ type Line struct {
 	Text string
 }
 
-func newTranscript(source string) *Transcript {
+// NewTranscript returns an empty transcript. Its errors name the source.
+func NewTranscript(source string) *Transcript {
 	return &Transcript{source: source, changed: make(chan struct{}), ended: "was never started"}
 }
 
-// begin starts the clock and copies subsequent output to w.
-func (t *Transcript) begin(at time.Time, w io.Writer) {
+// Begin starts the clock and copies subsequent output to w.
+func (t *Transcript) Begin(at time.Time, w io.Writer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.start, t.copy, t.ended, t.partial = at, w, "", ""
 }
 
-func (t *Transcript) markEnded(reason string) {
+// MarkEnded fails the waits that the output so far does not satisfy.
+func (t *Transcript) MarkEnded(reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.ended, t.copy = reason, nil

@@ -8,13 +8,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 )
 
-// cachedDebian returns a cached Debian root directory with additional packages.
-func cachedDebian(t *testing.T, name, packages string) string {
+// Debian returns a root directory of a Debian release with additional packages, cached under the
+// given name. The options are passed to mmdebstrap.
+func Debian(t *testing.T, release, name, packages string, options ...string) string {
 	t.Helper()
 	cache := os.Getenv("MUSTER_LAB_CACHE")
 	if cache == "" {
@@ -34,10 +36,7 @@ func cachedDebian(t *testing.T, name, packages string) string {
 	}
 	made := filepath.Join(cache, fmt.Sprint(name, ".", os.Getpid())) // another package's tests may be building it concurrently
 	defer os.RemoveAll(made)
-	out, err := exec.Command("mmdebstrap", "--variant=minbase", "--include="+packages, "bookworm", made).CombinedOutput()
-	if err != nil {
-		t.Fatalf("mmdebstrap: %v: %s", err, out)
-	}
+	MustRun(t, "mmdebstrap", slices.Concat([]string{"--variant=minbase", "--include=" + packages}, options, []string{release, made})...)
 	if err := os.Rename(made, root); err != nil && !errors.Is(err, fs.ErrExist) {
 		t.Fatal(err)
 	}
@@ -48,7 +47,7 @@ func cachedDebian(t *testing.T, name, packages string) string {
 // this binary inside. The test's package must be directly below internal/host/driver.
 func InContainer(t *testing.T, name, packages, test string) {
 	RequirePrograms(t, "systemd-nspawn")
-	root, shared := cachedDebian(t, name, packages), t.TempDir()
+	root, shared := Debian(t, "bookworm", name, packages), t.TempDir()
 	unit := "[Service]\nType=oneshot\nEnvironment=MUSTER_INSIDE=1\nStandardOutput=file:/shared/log\nStandardError=inherit\n" +
 		"ExecStart=/shared/test -test.run ^" + test + "$ -test.v\n" +
 		"ExecStopPost=/bin/sh -c 'echo $EXIT_STATUS >/shared/status; systemctl --no-block poweroff'\n"

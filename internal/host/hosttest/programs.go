@@ -21,9 +21,19 @@ func RequirePrograms(t *testing.T, programs ...string) {
 // MustRun runs a program, and ends the test if it fails.
 func MustRun(t testing.TB, name string, args ...string) {
 	t.Helper()
-	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
-		t.Fatalf("%s %q: %v\n%s", name, args, err, out)
+	Run(t, exec.Command(name, args...))
+}
+
+// Run runs a command with additional environment variables and returns its output. It ends the
+// test if the command fails.
+func Run(t testing.TB, c *exec.Cmd, env ...string) string {
+	t.Helper()
+	c.Env = append(os.Environ(), env...)
+	out, err := c.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%q: %v\n%s", c.Args, err, out)
 	}
+	return string(out)
 }
 
 // SparseFile creates an empty file of the given size, and returns its path.

@@ -1,0 +1,391 @@
+package fleet
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
+)
+
+// A cephFleet is operated with the commands of docs/how-to/run-ceph.md.
+type cephFleet struct {
+	*realFleet
+	guide  *howTo
+	env    []string
+	client *realMachine // runs the writer and the ceph commands, and is never disturbed
+}
+
+// The shipped Ceph modules run under a writer, while nodes are rebooted, removed, labeled and
+// expunged, a removal stalls and is canceled, the OSDs are upgraded, and a disk is added and
+// removed. It takes about 15 minutes.
+func TestCephForReal(t *testing.T) {
+	testbed.Part(t, "ceph")
+	f := newCephFleet(t)
+	if f == nil {
+		return
+	}
+	n1, n2, n3 := f.machines[0], f.machines[1], f.machines[2]
+	n4 := f.addNode(2)
+	f.addDisk(n4, 0)
+	f.waitForCleanCeph(4)
+	f.reboot(n1, n4)
+	f.removeNode(n1)
+	n5 := f.addNode(1)
+	f.addDisk(n5, 0)
+	f.waitForCleanCeph(4)
+	f.labelRacks(map[*realMachine]string{n2: "a", n3: "b", n4: "c", n5: "b"})
+	f.expungeNode(n3)
+	f.requireCopies("after the expunge", n2, n4, n5)
+	f.checkKeys()
+	f.refuseSecondCluster()
+	f.stallAndCancel(n5)
+	f.addCapacity(n4)
+	f.upgradeOSDs(4)
+	f.removeDisk(n4, n2, n5)
+	f.verifyWrites()
+	f.changeClientKey()
+	f.guide.requireAllUsed()
+}
+
+// TestCephDiskRelease measures what docs/reference/benchmarks.md reports. It asserts no time.
+func TestCephDiskRelease(t *testing.T) {
+	testbed.Part(t, "ceph")
+	f := newCephFleet(t)
+	if f == nil {
+		return
+	}
+	f.addCapacity(f.machines[0])
+	f.removeDisk(f.machines[0], f.machines[1:]...)
+	f.verifyWrites()
+}
+
+// newCephFleet starts Ceph on three nodes, and a writer. The first node has a second disk that is
+// not plugged in. It returns nil if the test has run in a child process.
+func newCephFleet(t *testing.T) *cephFleet {
+	root := cephDebian(t) // while the network is still available
+	if !inNamespace(t) {
+		return nil
+	}
+	f := &cephFleet{realFleet: newRealFleet(t), guide: readHowTo(t, "run-ceph.md")}
+	f.debian, f.timeout = root, 10*time.Minute
+	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
+	hosttest.Run(t, exec.Command("cp", "testdata/ceph/client.py", f.shared))
+	f.mustSucceed(nil, os.WriteFile(f.shared+"/ca.pem", f.CA(), 0o644))
+	f.mustSucceed(nil, os.WriteFile(f.shared+"/small.yaml", []byte(f.guide.block("ceph_options:")), 0o644))
+	f.env = []string{"PATH=" + f.shared + ":" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "MUSTER_URL=" + f.URL(), "MUSTER_KEY=" + f.Token, "MUSTER_CA=ca.pem"}
+
+	f.addNode(2)
+	f.client = f.addNode(1)
+	f.addNode(1)
+	for _, m := range f.machines {
+		f.addDisk(m, 0)
+	}
+	f.follow("--shipped ceph-mon")
+	f.waitForCleanCeph(3)
+	f.waitUntil("the client has its key", func() bool { return f.countPlaced("ceph-client", 1) == 3 })
+	f.onClient(f.guide.block("ceph status"))
+	f.onClient(f.guide.block("rbd --id rbd"))
+	f.onClient("systemd-run -q -u writer -p StandardOutput=append:/shared/acknowledged python3 /shared/client.py write")
+	return f
+}
+
+// shell runs a script as the operator.
+func (f *cephFleet) shell(script string) string {
+	f.Helper()
+	c := exec.Command("sh", "-ec", script)
+	c.Dir = f.shared
+	return hosttest.Run(f.T, c, f.env...)
+}
+
+// follow runs the guide's block that contains text. The replacements are pairs of old and new text.
+func (f *cephFleet) follow(text string, replacements ...string) {
+	f.Helper()
+	script := strings.NewReplacer(replacements...).Replace(f.guide.block(text))
+	f.Logf("%s\n%s%s", time.Now().Format(time.TimeOnly), script, f.shell(script))
+}
+
+func (f *cephFleet) onClient(script string) string {
+	f.Helper()
+	return f.client.runCephScript(script)
+}
+
+// runCephScript collects a script's output in a file. Ceph's programs would make a pipe
+// non-blocking, after which long output is cut off.
+func (m *realMachine) runCephScript(script string) string {
+	m.Helper()
+	return m.mustExec("sh", "-c", `sh -ec "$0" >/run/output 2>&1; status=$?; cat /run/output; exit $status`, script)
+}
+
+// waitForPlan waits until the planner gives a reason that contains text.
+func (f *cephFleet) waitForPlan(text string) {
+	f.Helper()
+	f.waitUntil("the plan says: "+text, func() bool {
+		report, _ := f.LastPlan()
+		return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool { return strings.Contains(l.Text, text) })
+	})
+}
+
+func (f *cephFleet) addNode(disks int) *realMachine {
+	m := f.addCephMachine(disks)
+	f.follow("small.yaml", "store1", m.name)
+	return m
+}
+
+func (f *cephFleet) addDisk(m *realMachine, n int) {
+	m.plugAndWait(n)
+	f.follow("disk adopt", "store1", m.name, "S4EVNX0R", m.disks[n].device)
+}
+
+// osdOn returns the number of the OSD on a disk.
+func (f *cephFleet) osdOn(m *realMachine, n int) string {
+	return m.mustExec("cat", "/srv/ceph/"+m.adoptedDisk(n).ID+"/osd/whoami")
+}
+
+// crushMap returns the buckets and weights.
+func (f *cephFleet) crushMap() string { return f.onClient("ceph osd crush tree") }
+
+// stallAndCancel starts to remove a disk that three copies cannot do without.
+func (f *cephFleet) stallAndCancel(m *realMachine) {
+	before, disk := f.crushMap(), m.adoptedDisk(0).ID
+	f.follow("disk graceful-remove", "S4EVNX0R", disk+" --yes")
+	f.waitForPlan("needs 3 racks, and only 2 can take data")
+	f.follow("muster status", "muster status", "muster status || :")
+	if f.crushMap() == before {
+		f.Fatalf("the drain has changed no weight:\n%s", before)
+	}
+	f.follow("disk keep", "S4EVNX0R", disk)
+	f.waitForCeph("the OSD has its weight again", func() bool { return f.crushMap() == before })
+	f.waitForCleanCeph(3)
+}
+
+// addCapacity adds the second disk of m.
+func (f *cephFleet) addCapacity(m *realMachine) {
+	before := f.waitForCleanCeph(3).PGMap.Bytes
+	f.addDisk(m, 1)
+	f.waitForCeph("the disk adds capacity", func() bool { return f.waitForCleanCeph(4).PGMap.Bytes > before+cephDiskSize*8/10 })
+}
+
+func (f *cephFleet) upgradeOSDs(count int) {
+	epoch := f.onClient("ceph osd dump -f json | jq .epoch")
+	version := f.addShippedModule("ceph-osd", "Description=Ceph OSD", "Description=Upgraded Ceph OSD")
+	f.waitUntil("the OSDs are upgraded", func() bool { return f.countPlaced("ceph-osd", version) == count })
+	f.waitForCeph("the upgrade is complete", func() bool {
+		return f.onClient(fmt.Sprintf("ceph osd dump -f json | jq 'all(.osds[]; .up_from > %s)'", epoch)) == "true"
+	})
+	f.waitForCleanCeph(count)
+	if most := f.onClient("python3 /shared/client.py most-down " + epoch); most != "1" {
+		f.Errorf("%s OSDs were down at once during the upgrade, want 1", most)
+	}
+}
+
+// removeDisk removes the second disk of m, and measures how soon it is released.
+func (f *cephFleet) removeDisk(m *realMachine, others ...*realMachine) {
+	osd, disk := f.osdOn(m, 1), m.adoptedDisk(1).ID
+	f.waitForData(osd)
+	f.onClient("systemd-run -q -p StandardOutput=file:/shared/safe python3 /shared/client.py safe " + osd)
+	f.follow("disk graceful-remove", "S4EVNX0R", disk+" --yes")
+	f.waitUntil("the disk is released", func() bool {
+		d := m.adoptedDisk(1)
+		return d.ID == "" || d.State == api.DiskDecommissioned
+	})
+	released := time.Now()
+	f.requireCopies("when the disk is released", append(others, m)...)
+	safe, err := strconv.ParseFloat(f.onClient("cat /shared/safe"), 64)
+	if err != nil {
+		f.Fatalf("the disk was released before Ceph was safe: %v", err)
+	}
+	f.Logf("benchmark: the disk was released %.1f s after Ceph was safe", float64(released.UnixMilli())/1000-safe)
+	f.waitForCleanCeph(3)
+}
+
+// waitForData waits until an OSD has objects of the writer, without which its removal would prove nothing.
+func (f *cephFleet) waitForData(osd string) {
+	f.waitForCeph("osd."+osd+" has objects", func() bool {
+		return f.onClient("ceph pg ls-by-osd "+osd+" -f json | jq '[.pg_stats[]?.stat_sum.num_objects] | add > 20'") == "true"
+	})
+}
+
+// reboot reboots m while the OSD of another machine has objects to recover.
+func (f *cephFleet) reboot(m, other *realMachine) {
+	osd := f.osdOn(other, 0)
+	f.onClient("ceph osd set norecover; ceph osd set-group noup osd." + osd + "; ceph osd down " + osd)
+	written := len(f.acknowledged())
+	f.waitUntil("the OSD has missed some writes", func() bool { return len(f.acknowledged()) > written+20 })
+	f.onClient("ceph osd unset-group noup osd." + osd)
+	leader := m.leader
+	f.follow("node reboot", "store1", m.name+" --yes")
+	f.waitForPlan("the flag norecover is set")
+	if m.leader != leader {
+		f.Fatal("the node was rebooted during a recovery")
+	}
+	// Any reboot now takes long enough for a rebalance.
+	f.onClient("ceph config set mon mon_osd_down_out_interval 1; ceph osd unset norecover")
+	f.waitUntil(m.name+" has rebooted", func() bool { return m.leader != leader && m.state() == api.NodeInService })
+	f.waitForCleanCeph(4)
+	f.waitForCeph("the OSD can be marked out again", func() bool { return !strings.Contains(f.onClient("ceph osd dump"), "noout") })
+	if log := f.onClient("ceph config rm mon mon_osd_down_out_interval; sed -n '/Marking osd.* out/p' /var/log/ceph/ceph.log"); log != "" {
+		f.Errorf("the reboot has started a rebalance:\n%s", log)
+	}
+}
+
+// removeNode removes a node that has a monitor and an OSD.
+func (f *cephFleet) removeNode(m *realMachine) {
+	f.waitForData(f.osdOn(m, 0))
+	mount := "/srv/ceph/" + m.adoptedDisk(0).ID
+	f.follow("node graceful-remove", "store1", m.name+" --yes")
+	f.waitUntil("the disk of "+m.name+" is unmounted", func() bool {
+		mounts, _ := os.ReadFile("/proc/" + m.leader + "/mounts")
+		return !strings.Contains(string(mounts), mount)
+	})
+	f.requireCopies("when the node's disk is released", f.machines[1:]...)
+	f.waitUntil(m.name+" is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
+	f.requireForgotten(m)
+	if _, err := os.Stat(m.root + "/etc/ceph/ceph.client.Admin.keyring"); err == nil {
+		f.Errorf("%s still has the admin's key", m.name)
+	}
+	m.powerOff()
+}
+
+// requireForgotten waits until three other machines hold all data, and Ceph knows nothing of m.
+func (f *cephFleet) requireForgotten(m *realMachine) {
+	f.waitForCleanCeph(3)
+	f.waitForCeph("Ceph has forgotten "+m.name, func() bool {
+		maps := f.onClient("ceph osd crush tree; ceph mon dump")
+		return !strings.Contains(maps, "host "+m.name) && !strings.Contains(maps, m.address) && f.onClient(`ceph auth ls 2>/dev/null | grep -c '^mgr\.' || :`) == "2"
+	})
+}
+
+func (f *cephFleet) labelRacks(racks map[*realMachine]string) {
+	for m, rack := range racks {
+		f.follow("node label", "store1", m.name, "rack=a", "rack="+rack)
+	}
+	rule := func() string { return f.onClient("ceph osd pool get rbd crush_rule") }
+	f.waitForCeph("the pool is spread over racks", func() bool { return strings.HasSuffix(rule(), "replicated_rack") })
+	before := f.crushMap()
+	for label, refusal := range map[string]string{"rack=b": "needs 3 racks", "rack-": "has no rack label"} {
+		f.shell("muster node label " + f.client.name + " " + label)
+		f.waitForCeph("the OSD refuses "+label, func() bool {
+			return strings.Contains(f.onClient("journalctl -q -o cat -u 'muster-ceph-osd-*'"), refusal)
+		})
+		if now := f.crushMap(); now != before || !strings.HasSuffix(rule(), "replicated_rack") {
+			f.Fatalf("after the label %s, the pool has %s, and the map is:\n%s", label, rule(), now)
+		}
+	}
+	f.shell("muster node label " + f.client.name + " rack=" + racks[f.client])
+	f.waitForCleanCeph(4)
+}
+
+// expungeNode expunges a node with a monitor and an OSD, which are cut off but still running.
+func (f *cephFleet) expungeNode(m *realMachine) {
+	f.waitForData(f.osdOn(m, 0))
+	m.setCable(false)
+	began := time.Now()
+	f.follow("node expunge", "store1", m.name+" --yes --serial "+m.uuid)
+	f.requireForgotten(m)
+	f.Logf("Ceph was clean %v after the expunge", time.Since(began).Round(time.Second))
+}
+
+// acknowledged returns the name and time of each object that the writer has written so far.
+func (f *cephFleet) acknowledged() (all [][]string) {
+	text, _ := os.ReadFile(filepath.Join(f.shared, "acknowledged"))
+	for line := range strings.Lines(string(text)) {
+		if strings.HasSuffix(line, "\n") {
+			all = append(all, strings.Fields(line))
+		}
+	}
+	return all
+}
+
+// requireCopies checks that each acknowledged object is on the mounted disks of three of the machines.
+// It reads images that it takes while all OSDs are frozen, so that no recovery can hide a missing copy.
+func (f *cephFleet) requireCopies(when string, machines ...*realMachine) {
+	f.Helper()
+	objects := f.acknowledged()
+	onAll := func(script string) {
+		for _, m := range machines {
+			m.mustExec("sh", "-ec", script)
+		}
+	}
+	const signal = `for comm in $(grep -lsx ceph-osd /proc/[0-9]*/comm); do kill -%s $(echo $comm | tr -dc 0-9); done`
+	onAll(fmt.Sprintf(signal, "STOP"))
+	onAll("mkdir /var/tmp/images; cd /srv/ceph; cp -r --sparse=always --parents */osd /var/tmp/images")
+	onAll(fmt.Sprintf(signal, "CONT"))
+	copies := map[string]int{}
+	for _, m := range machines {
+		list := m.runCephScript("for osd in /var/tmp/images/*/osd; do ceph-objectstore-tool --no-mon-config --data-path $osd --op list; done; rm -r /var/tmp/images")
+		names := regexp.MustCompile(`object-\d+`).FindAllString(list, -1)
+		slices.Sort(names)
+		for _, name := range slices.Compact(names) {
+			copies[name]++
+		}
+	}
+	short := slices.DeleteFunc(slices.Clone(objects), func(o []string) bool { return copies[o[0]] >= 3 })
+	f.Logf("%s: %d of %d acknowledged objects are on the disks of three nodes", when, len(objects)-len(short), len(objects))
+	if len(short) > 0 || len(objects) == 0 {
+		f.FailNow()
+	}
+}
+
+// verifyWrites stops the writer and reads its objects back.
+func (f *cephFleet) verifyWrites() {
+	written := len(f.acknowledged())
+	f.waitUntil("the writer still writes", func() bool { return len(f.acknowledged()) > written })
+	f.onClient("systemctl stop writer; python3 /shared/client.py verify /shared/acknowledged")
+	var last, gap float64
+	for i, o := range f.acknowledged() {
+		at, err := strconv.ParseFloat(o[1], 64)
+		if f.mustSucceed(nil, err); i > 0 {
+			gap = max(gap, at-last)
+		}
+		last = at
+	}
+	f.Logf("all %d acknowledged objects have their content; the longest write took %.1f s", len(f.acknowledged()), gap)
+}
+
+// checkKeys checks that the client's key is limited, and that no key is in a log or a process list.
+func (f *cephFleet) checkKeys() {
+	if out, err := f.client.exec("ceph", "--id", "rbd", "osd", "pool", "create", "other"); err == nil || !strings.Contains(out, "access denied") {
+		f.Errorf("client.rbd creates a pool: %v: %s", err, out)
+	}
+	public := f.onClient("journalctl -q; cat /var/log/ceph/*.log; cat /proc/[0-9]*/cmdline 2>/dev/null || :")
+	for _, key := range strings.Fields(f.onClient("ceph auth ls -f json 2>/dev/null | jq -r .auth_dump[].key")) {
+		if strings.Contains(public, key) {
+			f.Errorf("the key %s is in a log or a process list", key)
+		}
+	}
+}
+
+func (f *cephFleet) changeClientKey() {
+	old := f.onClient("cat /etc/ceph/rbd.key")
+	f.shell("echo another | muster secret set ceph_rbd_key")
+	f.waitForCeph("the client uses its new key", func() bool {
+		key, err := f.client.exec("sh", "-ec", "timeout 30 rbd --id rbd ls | grep -qx scratch; cat /etc/ceph/rbd.key")
+		return err == nil && key != old
+	})
+	f.waitForCleanCeph(3)
+}
+
+// refuseSecondCluster starts an empty monitor with the settings that it would get if all others were lost.
+func (f *cephFleet) refuseSecondCluster() {
+	f.onClient(`cp -r /etc/ceph/muster-mon /etc/ceph/lone
+		printf '%s\n' placement_name=lone placement_id=1 first=yes address=127.0.0.1 peers= monitors=127.0.0.1 >/etc/ceph/lone/settings
+		systemd-run -q -u lone sh /etc/ceph/lone/mon.sh run`)
+	var log string
+	f.waitForCeph("the lone monitor has decided", func() bool {
+		log = f.onClient("journalctl -q -o cat -u lone")
+		return strings.Contains(log, "new cluster")
+	})
+	if !strings.Contains(log, "waiting for a quorum to join") {
+		f.Errorf("a second cluster was created:\n%s", log)
+	}
+}

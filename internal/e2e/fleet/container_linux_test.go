@@ -1,0 +1,84 @@
+package fleet
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
+)
+
+// containersDebian returns a Debian root with Podman configured to run nested in a
+// container. It includes a busybox image for the hello module, so nothing is pulled
+// from a registry.
+func containersDebian(t *testing.T) string {
+	return cachedDebian(t, "debian-containers", "systemd-sysv,dbus,podman,runc,containernetworking-plugins,iptables,busybox-static",
+		`--customize-hook=mkdir "$1/bb" && mkdir "$1/bb/bin" "$1/bb/www" && cp "$1/bin/busybox" "$1/bb/bin/" && ln -s busybox "$1/bb/bin/httpd" && tar -C "$1/bb" -cf "$1/root/busybox.tar" . && rm -r "$1/bb"`,
+		`--customize-hook=printf '[containers]\nkeyring=false\ndefault_ulimits=["nofile=1024:1024","nproc=1000:1000"]\n[engine]\nruntime="runc"\ncgroup_manager="cgroupfs"\nevents_logger="file"\n' >"$1/etc/containers/containers.conf"`,
+		`--customize-hook=printf '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\ngraphroot="/var/lib/containers/storage"\n' >"$1/etc/containers/storage.conf"`)
+}
+
+// The hello module runs in a Podman container with data from its machine's disk.
+// During a graceful removal it starts on another machine first, so requests never fail.
+// It is then upgraded, and finally removed without leftovers. Run it by name:
+// scripts/slow PlacedContainer.
+func TestPlacedContainer(t *testing.T) {
+	testbed.Part(t, "modules")
+	root := containersDebian(t) // while the network is still available
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	f.debian, f.timeout, f.syncs = root, 4*time.Minute, true
+	for range 2 {
+		m := f.addMachine(0)
+		m.mustExec("sh", "-c", "for d in /sys/fs/cgroup/*; do mount -o remount,rw,bind $d; done") // nspawn otherwise lets only systemd create cgroups
+		m.mustExec("podman", "import", "--change", "ENV PATH=/bin", "/root/busybox.tar", "docker.io/library/busybox:1")
+		m.mustExec("systemctl", "start", "podman.socket")
+	}
+	first, second := f.machines[0], f.machines[1]
+	first.enroll(nil)
+	f.addShippedModule("hello")
+	addresses := func(m *realMachine) (all []string) {
+		for port := range 2 { // the old one and the new one
+			all = append(all, fmt.Sprintf("%s:%d", m.address, 20100+port))
+		}
+		return all
+	}
+	at := func(m *realMachine) string {
+		output := ""
+		for _, a := range addresses(m) {
+			output += strings.TrimSpace(httpGet(a))
+		}
+		return output
+	}
+	up := func(m *realMachine, version int64) bool {
+		return f.countPlaced("hello", version) == 1 && strings.HasPrefix(at(m), "hello-") && strings.Contains(at(m), " on "+m.name)
+	}
+	f.waitUntil("the container is up on "+first.name, func() bool { return up(first, 1) })
+	second.enroll(nil)
+	f.waitUntil(second.name+" serves", func() bool { return second.state() == api.NodeInService })
+	probe := startProbe(append(addresses(first), addresses(second)...), 1)
+	first.transition(lifecycle.GracefulRemove)
+	f.waitUntil(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
+	f.waitUntil("the container is up on "+second.name, func() bool { return up(second, 1) })
+	nothingLeft := func(m *realMachine) bool {
+		ps, err := m.exec("podman", "ps", "-aq")
+		files, _ := filepath.Glob(filepath.Join(m.root, "srv/hello-*"))
+		return err == nil && ps == "" && len(files) == 0 && at(m) == ""
+	}
+	f.waitUntil("nothing is left on "+first.name, func() bool { return nothingLeft(first) })
+	f.addShippedModule("hello", " on {{ node.hostname }}", " anew on {{ node.hostname }}")
+	f.waitUntil("the container is up in its new version", func() bool {
+		return up(second, 2) && strings.Count(at(second), "hello-") == 1 && strings.Contains(at(second), " anew on ")
+	})
+	if fewest, _ := probe.finish(t); fewest < 1 {
+		t.Error("at some point no container responded")
+	}
+	f.mustSucceed(nil, f.Admin.RemoveModule(t.Context(), "hello", "hello"))
+	f.waitUntil("nothing is left on "+second.name, func() bool { return nothingLeft(second) })
+}

@@ -1,0 +1,178 @@
+package fleet
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
+)
+
+// A real agent applies declarations under real systemd. Each case checks the effect, not
+// only the report.
+func TestConvergenceForReal(t *testing.T) {
+	testbed.Part(t, "agent")
+	root := cachedDebian(t, "debian-nftables", "systemd-sysv,dbus,nftables")
+	debianRoot(t) // while the network is still available
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	f.debian = root
+	m := f.addMachine(0)
+	m.mustExec("sh", "-c", `printf 'flush ruleset\ntable inet site {}\n' >/etc/nftables.conf && systemctl enable --now nftables`)
+	m.enroll(nil)
+	m.awaitState(api.NodeInService)
+	for _, c := range []struct {
+		name string
+		run  func()
+	}{
+		{"lock-out", m.testLockOut},
+		{"firewall typo", m.testFirewallTypo},
+		{"unmanaged service", m.testUnmanagedService},
+		{"new drop-in", m.testNewDropIn},
+		{"crash", m.testCrash},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f.forSubtest(t)
+			c.run()
+			if r := m.applyDeclaration("resources: []"); r.Outcome == resource.OutcomeFailed {
+				t.Errorf("cleaning up: %+v", r)
+			}
+		})
+	}
+}
+
+// applyDeclaration declares text and returns the agent's report on it.
+func (m *realMachine) applyDeclaration(text string) resource.Report {
+	m.Helper()
+	d, err := resource.Parse("test", []byte(text))
+	if err != nil {
+		m.Fatal(err)
+	}
+	declared, err := m.Admin.Declare(m.Context(), m.node, d)
+	m.mustSucceed(nil, err)
+	return m.awaitReport(func(r resource.Report) bool { return r.Generation >= declared.Generation })
+}
+
+// applyAgain makes the agent apply its declaration again, and returns the report.
+func (m *realMachine) applyAgain() resource.Report {
+	m.Helper()
+	last := m.awaitReport(func(resource.Report) bool { return true })
+	m.mustSucceed(m.Admin.SendCommand(m.Context(), m.node, api.CommandReportNow))
+	return m.awaitReport(func(r resource.Report) bool { return r.Started.After(last.Started) })
+}
+
+func (m *realMachine) awaitReport(wanted func(resource.Report) bool) (r resource.Report) {
+	m.Helper()
+	m.waitUntil(m.name+" has reported", func() bool {
+		reported, err := m.Admin.NodeReport(m.Context(), m.node)
+		r = reported.Report
+		return err == nil && wanted(r)
+	})
+	return r
+}
+
+// wantLine checks the beginning of a resource's outcome, action and reason.
+func (m *realMachine) wantLine(r resource.Report, ref resource.Ref, want string) {
+	m.Helper()
+	for _, l := range r.Lines {
+		if got := strings.Join(strings.Fields(fmt.Sprint(l.Outcome, " ", l.Action, " ", l.Reason)), " "); l.Ref == ref && strings.HasPrefix(got, want) {
+			return
+		}
+	}
+	m.Errorf("no line %q for %s in %+v", want, ref, r)
+}
+
+// nftablesDeclaration returns a declaration that replaces the rules. trigger is restart_on or reload_on.
+func nftablesDeclaration(trigger, rules string) string {
+	return `
+resources:
+- {file: {path: /etc/nftables.conf, content: "flush ruleset\ntable inet ` + rules + `\n"}, adopt: true, resolve: take}
+- {service: {name: nftables, ` + trigger + `: [file:/etc/nftables.conf]}, adopt: true}`
+}
+
+func (m *realMachine) wantTables(want string) {
+	m.Helper()
+	if got := m.mustExec("nft", "list", "tables"); got != "table inet "+want {
+		m.Errorf("the kernel has %q, want table %s", got, want)
+	}
+}
+
+// The previous declaration names neither the file nor the service.
+func (m *realMachine) testLockOut() {
+	for _, trigger := range []string{"restart_on", "reload_on"} {
+		r := m.applyDeclaration("confirm: 3s" + nftablesDeclaration(trigger, "mistake { chain out { type filter hook output priority 0; policy drop; }; }"))
+		if len(r.Reverts) != 1 || !strings.Contains(r.Reverts[0].Reason, "could not reach the control plane") {
+			m.Errorf("%s: %+v", trigger, r)
+		}
+		m.wantTables("site")
+	}
+}
+
+func (m *realMachine) testFirewallTypo() {
+	for _, trigger := range []string{"restart_on", "reload_on"} {
+		r := m.applyDeclaration("confirm: 10m" + nftablesDeclaration(trigger, "mistake { polcy accept; }"))
+		if r.Outcome != resource.OutcomeFailed || len(r.Reverts) != 1 || !strings.HasPrefix(r.Reverts[0].Reason, "service:nftables.service failed") {
+			m.Errorf("%s: %+v", trigger, r)
+		}
+		m.wantTables("site")
+	}
+	m.wantLine(m.applyDeclaration("confirm: 10m"+nftablesDeclaration("reload_on", "ours {}")), "service:nftables.service", "changed reloaded")
+	m.wantTables("ours")
+	m.wantLine(m.applyDeclaration("resources: []"), "service:nftables.service", "changed restored reloaded")
+	m.wantTables("site")
+}
+
+func (m *realMachine) testUnmanagedService() {
+	text := strings.TrimSuffix(nftablesDeclaration("restart_on", "ours {}"), ", adopt: true}") + "}"
+	m.wantLine(m.applyDeclaration(text), "service:nftables.service", "kept restart pending")
+	m.wantTables("site")
+	m.mustExec("systemctl", "restart", "nftables")
+	m.wantLine(m.applyAgain(), "service:nftables.service", "ok")
+	m.wantTables("ours")
+	m.wantLine(m.applyDeclaration("resources: []"), "service:nftables.service", "kept forgotten its configuration has changed")
+	m.mustExec("systemctl", "restart", "nftables")
+}
+
+const appUnit = `
+resources:
+- file: {path: /etc/systemd/system/app-1.2.service, content: "[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n"}
+`
+
+func (m *realMachine) testNewDropIn() {
+	limit := func() string {
+		return m.mustExec("sh", "-c", "grep 'open files' /proc/$(systemctl show -p MainPID --value app-1.2.service)/limits")
+	}
+	const plain, dropIn = appUnit + "- service: {name: app-1.2}", "/etc/systemd/system/app-1.2.service.d/limits.conf"
+	m.wantLine(m.applyDeclaration(plain), "service:app-1.2.service", "changed started")
+	r := m.applyDeclaration(appUnit + `- directory: {path: /etc/systemd/system/app-1.2.service.d}
+- file: {path: ` + dropIn + `, content: "[Service]\nLimitNOFILE=1234\n"}
+- service: {name: app-1.2, restart_on: [file:` + dropIn + `]}`)
+	m.wantLine(r, "service:app-1.2.service", "changed restarted")
+	if got := limit(); !strings.Contains(got, " 1234 ") {
+		m.Errorf("with the drop-in: %s", got)
+	}
+	m.wantLine(m.applyDeclaration(plain), "service:app-1.2.service", "changed restarted")
+	if got := limit(); strings.Contains(got, " 1234 ") {
+		m.Errorf("without the drop-in: %s", got)
+	}
+}
+
+// Seven crashes also exceed systemd's default limit of five starts.
+func (m *realMachine) testCrash() {
+	m.applyDeclaration(appUnit + "- service: {name: app-1.2}")
+	for range 7 {
+		m.mustExec("systemctl", "kill", "--signal=SEGV", "app-1.2.service")
+		m.waitUntil("the service has failed", func() bool { _, err := m.exec("systemctl", "is-failed", "app-1.2.service"); return err == nil })
+		r := m.applyAgain()
+		m.wantLine(r, "service:app-1.2.service", "failed started crashed: its program")
+		if !strings.Contains(fmt.Sprint(r.Lines), "signal 11, SIGSEGV") {
+			m.Errorf("the report does not name the signal: %+v", r)
+		}
+		m.mustExec("systemctl", "is-active", "app-1.2.service")
+	}
+	m.wantLine(m.applyAgain(), "service:app-1.2.service", "ok")
+}

@@ -1,0 +1,338 @@
+package fleet
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
+)
+
+// The shipped etcd module goes through every routine change while a client writes. No
+// acknowledged write is lost. It takes minutes; run it by name: scripts/slow PlacedEtcd.
+func TestPlacedEtcd(t *testing.T) {
+	testbed.Part(t, "databases")
+	root := modulesDebian(t) // while the network is still available
+	if !inNamespace(t) {
+		return
+	}
+	f := &etcdFleet{realFleet: newRealFleet(t), replicas: 3}
+	f.debian, f.timeout = root, 4*time.Minute // each machine installs packages
+	for range 4 {
+		f.addMachine(0).enroll(nil)
+	}
+	f.version = f.addEtcd()
+	f.awaitCluster()
+	for _, c := range []struct {
+		name    string
+		minimum int
+		run     func()
+	}{
+		{"firewall", 2, f.testFirewall},
+		{"module removal", 0, f.testModuleRemoval},
+		{"scale down and up", 1, f.testScale}, // soon after all members have announced a stop
+		{"version", 2, f.testVersion},
+		{"node removal", 2, f.testNodeRemoval},
+		{"removal of a drained node", 2, f.testDrainedNodeRemoval},
+		{"drain", 2, f.testDrain},
+		{"reboot", 2, func() { f.startReboot()() }},
+		{"expunge", 2, f.testExpunge},
+	} {
+		passed := t.Run(c.name, func(t *testing.T) {
+			f.forSubtest(t)
+			defer f.requireMinimum("2379/version", c.minimum)()
+			stop := f.startWriter()
+			defer stop()
+			f.awaitWrite()
+			c.run()
+			f.awaitCluster()
+			f.awaitWrite()
+			stop()
+			f.checkWrites()
+		})
+		if !passed {
+			return
+		}
+	}
+}
+
+// An etcdFleet is four machines that run the etcd module, and the keys written to it.
+type etcdFleet struct {
+	*realFleet
+	version  int64
+	replicas int
+	attempts int
+	acked    []string     // owned by the writer while it runs
+	writes   atomic.Int64 // length of acked
+}
+
+// addEtcd adds a version of the module that admits the test, next to a mistyped address.
+func (f *etcdFleet) addEtcd(change ...string) int64 {
+	return f.addShippedModule("etcd", append(change, `etcd_clients: ""`, `etcd_clients: "10.99.0.300 `+segment+`1"`)...)
+}
+
+// canConnect reports whether a user of one machine can connect to a port of another.
+func canConnect(from *realMachine, user string, to *realMachine, port string) bool {
+	_, err := from.exec("setpriv", "--reuid="+user, "bash", "-c", ": </dev/tcp/"+to.address+"/"+port)
+	return err == nil
+}
+
+// awaitCluster waits until the current version has all its placements verified, and they
+// are the cluster's only members. It returns their machines.
+func (f *etcdFleet) awaitCluster() (members []*realMachine) {
+	f.Helper()
+	f.waitUntil("the cluster consists of the verified placements", func() bool {
+		placements := f.verifiedPlacements("etcd")
+		if len(placements) != f.replicas || f.rollout("etcd").State != api.RolloutCompleted {
+			return false
+		}
+		members = slices.SortedFunc(maps.Keys(placements), func(a, b *realMachine) int { return strings.Compare(a.name, b.name) })
+		names := listEtcdMembers(members[0])
+		if len(names) != len(placements) {
+			return false
+		}
+		for _, p := range placements {
+			if p.Version != f.version || !slices.Contains(names, p.Name+"-"+p.ID) {
+				return false
+			}
+		}
+		return true
+	})
+	return members
+}
+
+// listEtcdMembers returns the names of the members that m knows, or nil if it does not respond.
+func listEtcdMembers(m *realMachine) (names []string) {
+	var list struct{ Members []struct{ Name string } }
+	if callEtcd(m, "cluster/member/list", struct{}{}, &list) != nil {
+		return nil
+	}
+	for _, member := range list.Members {
+		names = append(names, member.Name)
+	}
+	return names
+}
+
+// callEtcd calls etcd's JSON API on one machine.
+func callEtcd(m *realMachine, method string, request, response any) error {
+	body, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	client := http.Client{Timeout: pollTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	r, err := client.Post("http://"+m.address+":2379/v3/"+method, "application/json", bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	defer r.Body.Close()
+	if r.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s on %s: %s", method, m.name, r.Status)
+	}
+	return json.NewDecoder(r.Body).Decode(response)
+}
+
+// startWriter writes new keys through each machine in turn, until stop is first called.
+func (f *etcdFleet) startWriter() (stop func()) {
+	var stopped atomic.Bool
+	var writer sync.WaitGroup
+	var gap time.Duration
+	before := len(f.acked)
+	writer.Go(func() {
+		for last := time.Now(); !stopped.Load(); time.Sleep(pollInterval) {
+			f.attempts++
+			key := fmt.Sprint("written/", f.attempts)
+			if callEtcd(f.machines[f.attempts%len(f.machines)], "kv/put", map[string][]byte{"key": []byte(key)}, &struct{}{}) == nil {
+				f.acked, gap, last = append(f.acked, key), max(gap, time.Since(last)), time.Now()
+				f.writes.Add(1)
+			}
+		}
+	})
+	return sync.OnceFunc(func() {
+		stopped.Store(true)
+		writer.Wait()
+		f.Logf("%d writes acknowledged; longest time without one: %v", len(f.acked)-before, gap.Round(100*time.Millisecond))
+	})
+}
+
+func (f *etcdFleet) awaitWrite() {
+	f.Helper()
+	before := f.writes.Load()
+	f.waitUntil("more writes are acknowledged", func() bool { return f.writes.Load() >= before+10 })
+}
+
+// checkWrites checks that each member has every key that was ever acknowledged.
+func (f *etcdFleet) checkWrites() {
+	f.Helper()
+	for _, m := range f.awaitCluster() {
+		var stored struct{ KVs []struct{ Key []byte } }
+		f.waitUntil(m.name+" lists its keys", func() bool {
+			return callEtcd(m, "kv/range", map[string][]byte{"key": []byte("written/"), "range_end": []byte("written0")}, &stored) == nil
+		})
+		found := map[string]bool{}
+		for _, kv := range stored.KVs {
+			found[string(kv.Key)] = true
+		}
+		if lost := slices.DeleteFunc(slices.Clone(f.acked), func(key string) bool { return found[key] }); len(lost) > 0 {
+			f.Errorf("%s lacks %d of %d acknowledged keys, such as %s", m.name, len(lost), len(f.acked), lost[0])
+		}
+	}
+}
+
+func (f *etcdFleet) awaitStopped(m *realMachine) {
+	f.Helper()
+	f.waitUntil("etcd has stopped on "+m.name, func() bool {
+		state, _ := m.exec("systemctl", "is-active", "etcd")
+		return state == "inactive" || state == "failed"
+	})
+}
+
+// A node without a placement is not admitted. Rules that are flushed return, and a member that
+// cannot apply them is unhealthy and does not start.
+func (f *etcdFleet) testFirewall() {
+	members := f.awaitCluster()
+	m, spare := members[0], f.machines[slices.IndexFunc(f.machines, func(m *realMachine) bool { return !slices.Contains(members, m) })]
+	for _, port := range []string{"2379", "2380"} {
+		if member, other := canConnect(members[1], "root", m, port), canConnect(spare, "root", m, port); !member || other {
+			f.Fatalf("port %s admits a member: %v, and another node: %v", port, member, other)
+		}
+	}
+	m.mustExec("nft", "flush", "ruleset")
+	f.waitUntil("the rules are restored", func() bool { return !canConnect(spare, "root", m, "2379") })
+
+	m.mustExec("mount", "--bind", "/bin/false", "/usr/sbin/nft")
+	f.waitUntil("the failure is reported", func() bool {
+		detail, err := json.Marshal(m.detail())
+		return err == nil && bytes.Contains(detail, []byte("cannot apply the firewall for etcd"))
+	})
+	if _, err := m.exec("systemctl", "restart", "etcd"); err == nil {
+		f.Error("etcd started without its firewall")
+	}
+	m.mustExec("umount", "/usr/sbin/nft")
+}
+
+// An expunged member that keeps running, without its own firewall, is shut out and replaced.
+func (f *etcdFleet) testExpunge() {
+	members := f.awaitCluster()
+	lost, other := members[0], members[1]
+	lost.mustExec("sh", "-c", "systemctl stop muster-host etcd-firewall && nft flush ruleset")
+	watched := "/shared/" + lost.name + "/watched"
+	lost.mustExec("sh", "-c", "setsid -f etcdctl --endpoints="+other.address+":2379 watch /key >"+watched+" 2>&1 </dev/null")
+	sees := func(value string) bool {
+		err := callEtcd(other, "kv/put", map[string][]byte{"key": []byte("/key"), "value": []byte(value)}, &struct{}{})
+		return err == nil && strings.Contains(lost.mustExec("cat", watched), value)
+	}
+	f.waitUntil("its watch works", func() bool { return sees("before") })
+	began := time.Now()
+	lost.expunge()
+	for _, m := range members[1:] {
+		f.waitUntil(m.name+" shuts it out", func() bool {
+			return !canConnect(lost, "root", m, "2379") && !canConnect(lost, "root", m, "2380") && !canConnect(m, "etcd", lost, "2380")
+		})
+	}
+	f.Logf("shut out after %v", time.Since(began).Round(100*time.Millisecond))
+	f.awaitWrite()
+	if out, err := lost.exec("etcdctl", "put", "/key", "stolen"); err == nil {
+		f.Errorf("the expunged member can still write: %s", out)
+	}
+	f.waitUntil("the key changes", func() bool {
+		return callEtcd(other, "kv/put", map[string][]byte{"key": []byte("/key"), "value": []byte("after")}, &struct{}{}) == nil
+	})
+	f.awaitCluster()
+	if sees("after") {
+		f.Error("the expunged node's open watch still works")
+	}
+}
+
+func (f *etcdFleet) testDrain() {
+	for _, m := range f.awaitCluster() { // one of them is the leader
+		m.drain()
+		f.awaitStopped(m)
+		f.awaitWrite()
+		m.transition(lifecycle.Resume)
+	}
+}
+
+func (f *etcdFleet) testVersion() {
+	const flag = "--heartbeat-interval=400"
+	f.version = f.addEtcd("--heartbeat-interval=500", flag)
+	f.awaitRollout("etcd", f.version, api.RolloutCompleted)
+	for _, m := range f.awaitCluster() {
+		pid := m.mustExec("systemctl", "show", "--value", "-p", "MainPID", "etcd")
+		if command, _ := os.ReadFile("/proc/" + m.leader + "/root/proc/" + pid + "/cmdline"); !bytes.Contains(command, []byte(flag)) {
+			f.Errorf("%s runs %q, want %s", m.name, command, flag)
+		}
+	}
+}
+
+// One member cannot form a quorum of three, so the others must leave before they stop.
+func (f *etcdFleet) testScale() {
+	f.replicas, f.version = 1, f.addEtcd("replicas: 3, minimum: 2", "replicas: 1, minimum: 1")
+	f.awaitCluster()
+	f.awaitWrite()
+	f.replicas, f.version = 3, f.addEtcd()
+}
+
+// The member must leave by itself. Until the leader evicted it, one more failure would cost
+// the quorum.
+func (f *etcdFleet) testNodeRemoval() {
+	members := f.awaitCluster()
+	f.replaceNode(members[0])
+	if names := listEtcdMembers(members[1]); len(names) != f.replicas {
+		f.Errorf("after the removal, the members are %v, want %d", names, f.replicas)
+	}
+}
+
+func (f *etcdFleet) testDrainedNodeRemoval() {
+	m := f.awaitCluster()[0]
+	m.drain()
+	f.replaceNode(m)
+}
+
+// replaceNode removes a member's node, and enrolls its machine again as the spare.
+func (f *etcdFleet) replaceNode(m *realMachine) {
+	m.transition(lifecycle.GracefulRemove)
+	m.awaitState(api.NodeDecommissioned)
+	f.awaitStopped(m)
+	m.enroll(nil)
+	m.awaitState(api.NodeInService)
+}
+
+// A module that was removed by mistake returns with the same placements and their data.
+func (f *etcdFleet) testModuleRemoval() {
+	before := f.verifiedPlacements("etcd")
+	memberIDs := func() (ids []string) {
+		for _, m := range f.awaitCluster() {
+			var status struct {
+				Header struct {
+					ID string `json:"member_id"`
+				}
+			}
+			f.mustSucceed(nil, callEtcd(m, "maintenance/status", struct{}{}, &status))
+			ids = append(ids, status.Header.ID)
+		}
+		return ids
+	}
+	ids := memberIDs()
+	f.removeModule("etcd")
+	for m := range before {
+		f.awaitStopped(m)
+	}
+	f.mustSucceed(f.Admin.SetDesiredVersion(f.Context(), "etcd", f.version))
+	if after := memberIDs(); !slices.Equal(ids, after) {
+		f.Errorf("the member IDs were %v and are %v; want no member to have left", ids, after)
+	}
+	if after := f.verifiedPlacements("etcd"); !maps.EqualFunc(before, after, func(a, b api.BlueprintPlacement) bool { return a.ID == b.ID }) {
+		f.Errorf("the placements were %v and are %v", slices.Collect(maps.Values(before)), slices.Collect(maps.Values(after)))
+	}
+}

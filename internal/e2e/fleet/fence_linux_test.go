@@ -1,0 +1,211 @@
+package fleet
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
+)
+
+const singletonModule = `
+module: cron
+place: {replicas: 1}
+health: {port: 7000, path: /up}
+resources:
+- file:
+    path: "/etc/systemd/system/{{ placement.name }}.service"
+    template: |
+      [Service]
+      ExecStart=/shared/replica -catch-up 0 :7000 {{ placement.name }}
+      [Install]
+      WantedBy=multi-user.target
+- service: {name: "{{ placement.name }}"}
+  after: ["file:/etc/systemd/system/{{ placement.name }}.service"]`
+
+// A containerPower lets a simulated BMC see and kill a container.
+type containerPower struct{ leader atomic.Pointer[os.Process] }
+
+func (c *containerPower) attach(m *realMachine) {
+	pid, err := strconv.Atoi(m.leader)
+	m.mustSucceed(nil, err)
+	leader, err := os.FindProcess(pid)
+	m.mustSucceed(nil, err)
+	c.leader.Store(leader)
+}
+
+// PoweredOn holds until the container's systemd, which outlives its other processes, is gone.
+func (c *containerPower) PoweredOn() bool { return c.leader.Load().Signal(syscall.Signal(0)) == nil }
+func (c *containerPower) PowerOn(string) error {
+	return fmt.Errorf("muster must not power on an expunged machine")
+}
+func (c *containerPower) PowerOff() error { return c.leader.Load().Kill() }
+
+// A fenceFleet is a fleet with one singleton, operated with the CLI.
+type fenceFleet struct {
+	*realFleet
+	env []string
+}
+
+// muster runs the CLI, logs its output, and checks that the output contains each of want.
+func (f *fenceFleet) muster(line string, want ...string) {
+	f.Helper()
+	c := exec.Command(filepath.Join(f.shared, "muster"), strings.Fields(line)...)
+	c.Env = f.env
+	out, _ := c.CombinedOutput()
+	f.Logf("$ muster %s\n%s", line, out)
+	for _, text := range want {
+		if !strings.Contains(string(out), text) {
+			f.Fatalf("the output lacks %q", text)
+		}
+	}
+}
+
+// addBMC makes m fleet-owned, with a confirmed BMC that works until stop is called.
+func (f *fenceFleet) addBMC(m *realMachine) (power *containerPower, stop func()) {
+	power = new(containerPower)
+	power.attach(m)
+	address, fingerprint, stop := redfish.New(redfish.Config{UUID: m.uuid, Username: "root", Password: "secret", Machine: power}).Listen()
+	f.mustSucceed(f.Admin.SetOwnership(f.Context(), m.uuid, api.OwnershipRequest{Ownership: api.FleetOwned}))
+	f.mustSucceed(f.Admin.ConfirmBMC(f.Context(), m.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint}))
+	return power, stop
+}
+
+// setPartition cuts a machine off from the control plane, but not from its clients.
+func (m *realMachine) setPartition(on bool) {
+	m.Helper()
+	m.Logf("%s is partitioned: %v", m.name, on)
+	hosttest.Run(m.T, exec.Command("ip", "rule", map[bool]string{true: "add", false: "del"}[on], "to", m.address, "ipproto", "tcp", "sport", fmt.Sprint(firstPlanePort), "blackhole"))
+}
+
+// withholdsExclusive reports whether the agent has declined to start a singleton in this boot.
+func (m *realMachine) withholdsExclusive() bool {
+	log, _ := m.exec("journalctl", "-b", "-q", "-o", "cat", "-u", "muster-host")
+	return strings.Contains(log, "not started: it must not run twice")
+}
+
+// waitForOff waits until the machine has lost power or shut down.
+func (m *realMachine) waitForOff() {
+	m.Helper()
+	m.waitUntil(m.name+" is off", func() bool { return len(m.exitCode) > 0 })
+	m.system = nil
+}
+
+// This test expunges the partitioned node of a singleton three times, while a probe counts
+// the copies that respond. It takes about two minutes.
+func TestFencingForReal(t *testing.T) {
+	testbed.Part(t, "safety")
+	debianRoot(t) // while the network is still available
+	if !inNamespace(t) {
+		return
+	}
+	f := &fenceFleet{realFleet: newRealFleet(t)}
+	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
+	ca := filepath.Join(f.shared, "ca.pem")
+	f.mustSucceed(nil, os.WriteFile(ca, f.CA(), 0o644))
+	f.env = []string{"HOME=" + t.TempDir(), "MUSTER_URL=" + f.URL(), "MUSTER_KEY=" + f.Token, "MUSTER_CA=" + ca}
+	n1, n2, n3, n4 := f.addMachine(0), f.addMachine(0), f.addMachine(0), f.addMachine(0)
+	var addresses []string
+	for _, m := range f.machines {
+		addresses = append(addresses, net.JoinHostPort(m.address, "7000"))
+	}
+	f.machines = nil // they may now lose power without failing the test
+	join := func(m *realMachine) {
+		m.enroll(nil)
+		f.waitUntil(m.name+" is in service", func() bool { return m.state() == api.NodeInService })
+	}
+	serves := func(m *realMachine) {
+		f.waitUntil(m.name+" serves", func() bool { return f.placementsOn(m) == "cron placed" && m.servingReplica() != "" })
+	}
+	expunge := func(m *realMachine) string {
+		return fmt.Sprintf("node expunge %s --yes --serial %s --reason unreachable --wait", m.name, m.uuid)
+	}
+	join(n1)
+	f.addModule(singletonModule)
+	serves(n1)
+	probe := startProbe(addresses, 0)
+
+	t.Log("1. A working BMC")
+	join(n2)
+	power1, stop1 := f.addBMC(n1)
+	defer stop1()
+	n1.setPartition(true)
+	f.muster("plan --what-if expunge n1", "must not run twice")
+	f.muster(expunge(n1)+" --timeout 2m", "done     power off", "its BMC reported it off", "done     placements replaced")
+	n1.waitForOff()
+	serves(n2)
+
+	t.Log("2. A dead BMC")
+	join(n3)
+	_, stop2 := f.addBMC(n2)
+	stop2()
+	n2.setPartition(true)
+	f.muster(expunge(n2)+" --timeout 15s", "timed out")
+	f.waitUntil("the power-off has failed", func() bool { return strings.Contains(n2.detail().ExpungeSteps[2].Detail, "will retry") })
+	f.muster("node show n2", "waiting  power off: will retry")
+	f.muster("status", "--confirm-off")
+	f.muster("explain node n2", "--confirm-off")
+	if n2.servingReplica() == "" {
+		t.Fatal("the partitioned singleton has stopped by itself")
+	}
+	n2.powerOff()
+	f.muster("node fence n2 --confirm-off --reason unplugged --wait --timeout 2m", "asserted", "done     placements replaced")
+	serves(n3)
+
+	t.Log("3. A shared machine whose partition ends")
+	join(n4)
+	n3.setPartition(true)
+	f.muster(expunge(n3)+" --timeout 5s", "muster never powers it", "timed out")
+	n3.setPartition(false)
+	serves(n4)
+	f.muster("node show n3", "its agent confirmed")
+
+	t.Log("4. A fenced machine returns, and can reach the control plane")
+	n2.setPartition(false)
+	n2.powerOn()
+	n2.waitForOff() // by itself, because its BMC is dead
+	if len(n3.exitCode) > 0 {
+		t.Error("the shared machine has powered itself off")
+	}
+
+	t.Log("5. A fenced machine returns while partitioned")
+	n1.powerOn()
+	f.waitUntil("its agent withholds the old copy", n1.withholdsExclusive)
+	power1.attach(n1) // only now, so that the power-off cannot hide a start
+	began := time.Now()
+	n1.waitForOff()
+	t.Logf("muster powered it off after %.0f s", time.Since(began).Seconds())
+	if !slices.ContainsFunc(f.audited(0), func(e api.AuditEntry) bool { return e.Action == "expunged_seen_on" }) {
+		t.Error("its return was not recorded")
+	}
+
+	t.Log("6. A node that was not fenced boots while partitioned")
+	n4.setPartition(true)
+	n4.powerOff()
+	n4.powerOn()
+	f.waitUntil("its agent withholds the singleton", n4.withholdsExclusive)
+	if n4.servingReplica() != "" {
+		t.Error("the singleton started without an answer")
+	}
+	n4.setPartition(false)
+	serves(n4)
+
+	probe.finish(t)
+	for _, p := range probe.polls {
+		if len(p.who) > 1 {
+			t.Fatalf("at %v the singleton ran twice: %v", p.at, p.who)
+		}
+	}
+}

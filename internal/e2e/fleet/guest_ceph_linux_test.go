@@ -1,0 +1,59 @@
+package fleet
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/vmtest"
+)
+
+// A guest on Ceph is migrated, and restarts with its data once its expunged node is fenced.
+// Run it by name: scripts/slow PlacedGuestOnCeph.
+func TestPlacedGuestOnCeph(t *testing.T) {
+	testbed.Part(t, "guests-ceph")
+	root, err := vmtest.RootWithCeph() // while the network is still available
+	if err != nil {
+		t.Fatal(err)
+	}
+	if debianRoot(t); !inNamespace(t) {
+		return
+	}
+	f := newGuestFleet(t, root)
+	f.timeout = 10 * time.Minute
+	f.startCeph()
+	first := f.addHypervisor()
+	f.startGuest("moves: live", "moves: live\nafter: [ceph-client]", "place: {replicas: 1}", `place: {replicas: 1, where: {hypervisor: "true"}}`,
+		"- name: root", "- name: root\n      ceph: {pool: rbd, image: \"{{ placement.name }}\", user: rbd, key_file: /etc/ceph/rbd.key}")
+	second := f.addHypervisor()
+
+	finish := f.keepCounting("a drain")
+	first.drain()
+	f.waitForGuestOn(second)
+	finish()
+	if disks := slices.Concat(first.localDisks(), second.localDisks()); disks != nil {
+		t.Errorf("the guest has local disks: %v", disks)
+	}
+	first.transition(lifecycle.Resume)
+	first.awaitState(api.NodeInService)
+
+	written, _ := strconv.Atoi(f.ask("count"))
+	second.setPartition(true) // the guest and Ceph are still reachable
+	second.expunge()
+	f.waitForPlan("vm-1 cannot restart on another node yet")
+	f.observeFor(10 * time.Second)
+	if running := f.runningOn(); !slices.Equal(running, []*realMachine{second}) {
+		t.Fatalf("before the fence, the guest runs on %d machines", len(running))
+	}
+	f.fence(second)
+	f.waitForGuestOn(first)
+	f.connect()
+	if got := f.ask("count"); got != strconv.Itoa(written+1) || !strings.HasPrefix(f.ask("verify"), "ok") {
+		t.Errorf("after the restart, the guest counted %s, want %d", got, written+1)
+	}
+}

@@ -1,0 +1,285 @@
+package fleet
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/vmtest"
+)
+
+const guestAddress = segment + "200"
+
+// A guestFleet is a realFleet of hypervisors, with one guest from the shipped vm module.
+type guestFleet struct {
+	*realFleet
+	checksum string // of the guest's image
+	client   *vmtest.Client
+}
+
+// newGuestFleet returns a fleet without machines, whose root comes from package vmtest.
+func newGuestFleet(t *testing.T, root string) *guestFleet {
+	f := &guestFleet{realFleet: newRealFleet(t)}
+	f.debian, f.timeout, f.syncs = ownDebian(t, root), 6*time.Minute, true
+	f.mustSucceed(nil, vmtest.Configure(f.debian))
+	// A bridge otherwise takes the address of one of its ports, and changes it when that machine goes.
+	hosttest.Run(t, exec.Command("ip", "link", "set", "muster0", "address", "02:00:00:00:00:01"))
+	var err error
+	if _, f.checksum, err = vmtest.Image(root, f.shared); err != nil {
+		t.Fatal(err)
+	}
+	l, err := net.Listen("tcp", segment+"1:80")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	go http.Serve(l, http.FileServer(http.Dir(f.shared)))
+	f.addShippedModule("libvirt")
+	return f
+}
+
+// makeHypervisor gives an enrolled machine the bridge, and the label of the libvirt module.
+func (f *guestFleet) makeHypervisor(m *realMachine) {
+	f.Helper()
+	m.mustExec("sh", "-c", vmtest.BridgeScript(m.address+"/24"))
+	m.mustExec("systemctl", "restart", "muster-host") // it would notice the bridge only with its next profile
+	f.mustSucceed(f.Admin.LabelNode(f.Context(), m.node, api.LabelChange{Set: map[string]string{"hypervisor": "true"}}))
+	f.waitUntil(m.name+" runs libvirt", func() bool {
+		return m.state() == api.NodeInService && strings.Contains(f.placementsOn(m), "libvirt placed")
+	})
+}
+
+func (f *guestFleet) addHypervisor() *realMachine {
+	f.Helper()
+	m := f.addMachine(0)
+	m.enroll(nil)
+	f.makeHypervisor(m)
+	return m
+}
+
+// startGuest adds the vm module with the test's image, and connects to the guest. change holds
+// further pairs of old and new text.
+func (f *guestFleet) startGuest(change ...string) {
+	f.Helper()
+	f.addShippedModule("vm", append(change, "memory_mib: 1024", fmt.Sprint("memory_mib: ", vmtest.MemoryMiB), "size_mib: 8192", fmt.Sprint("size_mib: ", vmtest.DiskMiB),
+		"https://images.example.net/debian-13-genericcloud-amd64.qcow2", "http://"+segment+"1/guest.qcow2", strings.Repeat("0", 64), f.checksum,
+		"content: |\n      #cloud-config\n      ssh_authorized_keys: []", "content: "+strconv.Quote(vmtest.UserData(guestAddress+"/24")))...)
+	f.connect()
+}
+
+func (f *guestFleet) connect() {
+	f.Helper()
+	f.waitUntil("the guest accepts a connection", func() bool {
+		f.client, _ = vmtest.Dial(guestAddress, 0)
+		return f.client != nil
+	})
+}
+
+func (f *guestFleet) ask(request string) string {
+	f.Helper()
+	answer, err := f.client.Ask(request)
+	if err != nil {
+		f.logDiagnostics()
+		f.Fatalf("the guest did not answer %q: %v", request, err)
+	}
+	return answer
+}
+
+// keepCounting has the guest write to its disk over its one connection. The returned function
+// checks that the connection and the writes have survived.
+func (f *guestFleet) keepCounting(what string) (finish func()) {
+	boot, stop := f.ask("boot"), f.client.Count()
+	return func() {
+		f.Helper()
+		last, pause, err := stop()
+		if err != nil {
+			f.logDiagnostics()
+			f.Fatalf("during %s: %v", what, err)
+		}
+		if got := f.ask("verify"); !strings.HasPrefix(got, "ok") || f.ask("boot") != boot {
+			f.Fatalf("after %s, the guest has rebooted or its disk is damaged: %s", what, got)
+		}
+		f.Logf("%s: the guest has counted to %d, and paused for at most %v", what, last, pause.Round(time.Millisecond))
+	}
+}
+
+// runs reports whether libvirt on the machine says that a domain is running.
+func (m *realMachine) runs(domain string) bool {
+	if m.system == nil {
+		return false
+	}
+	state, _ := m.exec("virsh", "domstate", domain)
+	return state == "running"
+}
+
+// runningOn returns the machines that run the guest, and fails the test if there are two.
+func (f *guestFleet) runningOn() (all []*realMachine) {
+	f.Helper()
+	for _, m := range f.machines {
+		if m.runs("vm-1") {
+			all = append(all, m)
+		}
+	}
+	// The answers are from different times, so a hand-over between them is no violation.
+	if len(all) > 1 && all[0].runs("vm-1") && all[1].runs("vm-1") {
+		f.Fatalf("the guest runs on %s and %s", all[0].name, all[1].name)
+	}
+	return all
+}
+
+// waitFor is waitUntil that also checks that the guest does not run twice.
+func (f *guestFleet) waitFor(what string, cond func(running []*realMachine) bool) {
+	f.Helper()
+	f.waitUntil(what, func() bool {
+		time.Sleep(300 * time.Millisecond) // virsh competes with the guest for the CPU
+		return cond(f.runningOn())
+	})
+}
+
+func (f *guestFleet) waitForGuestOn(m *realMachine) {
+	f.Helper()
+	f.waitFor("the guest runs on "+m.name, func(running []*realMachine) bool {
+		return slices.Equal(running, []*realMachine{m}) && f.lastMigration().State.Ended() && strings.Contains(f.placementsOn(m), "vm placed")
+	})
+}
+
+// lastMigration returns the latest attempt, or a completed one if there was none.
+func (f *guestFleet) lastMigration() *api.MigrationAttempt {
+	f.Helper()
+	moves, err := api.All(f.Context(), f.Admin.Moves, api.MoveFilter{})
+	f.mustSucceed(nil, err)
+	moves = slices.DeleteFunc(moves, func(v api.MoveRecord) bool { return v.Migration == nil })
+	if len(moves) == 0 {
+		return &api.MigrationAttempt{State: api.MigrationCompleted}
+	}
+	return slices.MaxFunc(moves, func(a, b api.MoveRecord) int { return a.StartedAt.Compare(b.StartedAt) }).Migration
+}
+
+// localDisks returns the files of the guest on the machine that are large enough to be disks.
+func (m *realMachine) localDisks() (all []string) {
+	filepath.Walk(filepath.Join(m.root, resource.DefaultVMDirectory, "vm-1"), func(path string, info os.FileInfo, err error) error {
+		if err == nil && info.Size() > 4<<20 {
+			all = append(all, path)
+		}
+		return nil
+	})
+	return all
+}
+
+// setSwitchPort drops a machine's frames without taking its link down, which it would notice at once.
+func (m *realMachine) setSwitchPort(forwarding bool) {
+	m.Helper()
+	hosttest.Run(m.T, exec.Command("ip", strings.Fields("link set vb-"+m.name+map[bool]string{true: " master muster0", false: " nomaster"}[forwarding])...))
+}
+
+func (f *guestFleet) fence(m *realMachine) {
+	f.Helper()
+	m.powerOff()
+	f.mustSucceed(f.Admin.FenceNode(f.Context(), m.node, api.FenceRequest{ConfirmOff: true, Reason: "test"}))
+}
+
+func (f *guestFleet) waitForPlan(text string) {
+	f.Helper()
+	f.waitFor("the plan says "+text, func([]*realMachine) bool {
+		report, _ := f.LastPlan()
+		return slices.ContainsFunc(slices.Concat(report.Waits, report.Refused), func(l api.PlanLine) bool { return strings.Contains(l.Text, text) })
+	})
+}
+
+// cutAtHandOver drains the source, and cuts it off while both ends have a complete, paused copy.
+// Left to itself, libvirt would then run both.
+func (f *guestFleet) cutAtHandOver(source, destination *realMachine) {
+	f.Helper()
+	isPaused := func(m *realMachine) bool { state, _ := m.exec("virsh", "domstate", "vm-1"); return state == "paused" }
+	source.mustExec("virsh", "migrate-setspeed", "vm-1", "1")
+	source.transition(lifecycle.Quiesce)
+	f.waitFor("the migration shows progress", func([]*realMachine) bool {
+		m := f.lastMigration()
+		return m.State == api.MigrationCopying && m.TotalMiB > 0
+	})
+	destination.mustExec("systemctl", "kill", "--kill-whom=main", "--signal=STOP", "libvirtd") // QEMU goes on receiving, but the agent does not learn that it has finished
+	source.mustExec("virsh", "migrate-setspeed", "vm-1", "10000")
+	f.waitUntil("the source has paused the guest", func() bool { return isPaused(source) })
+	source.setSwitchPort(false)
+	destination.mustExec("systemctl", "kill", "--kill-whom=main", "--signal=CONT", "libvirtd")
+}
+
+const foreignDomain = `<domain type='qemu'><name>foreign</name><memory unit='MiB'>16</memory><os><type>hvm</type></os></domain>`
+
+// A guest with a local disk keeps one TCP connection through a drain, a partition at the hand-over
+// and a graceful removal. Then its node is expunged. Run it by name: scripts/slow 'PlacedGuest$'.
+func TestPlacedGuest(t *testing.T) {
+	testbed.Part(t, "guests")
+	root, err := vmtest.Root() // while the network is still available
+	if err != nil {
+		t.Fatal(err)
+	}
+	if debianRoot(t); !inNamespace(t) {
+		return
+	}
+	f := newGuestFleet(t, root)
+	first := f.addHypervisor()
+	first.mustExec("sh", "-c", `echo "$1" >/root/foreign.xml && virsh define /root/foreign.xml && virsh start --paused foreign`, "sh", foreignDomain)
+	foreign := first.mustExec("virsh", "dumpxml", "foreign")
+	f.startGuest()
+	second := f.addHypervisor()
+	uuid := first.mustExec("virsh", "domuuid", "vm-1")
+
+	finish := f.keepCounting("a drain")
+	first.drain()
+	f.waitForGuestOn(second)
+	finish()
+	if m := f.lastMigration(); m.State != api.MigrationCompleted || m.CopiedMiB == 0 || second.mustExec("virsh", "domuuid", "vm-1") != uuid {
+		t.Errorf("after the drain: %+v", m)
+	}
+	f.waitUntil("the source has deleted its disks", func() bool { return first.localDisks() == nil })
+	first.transition(lifecycle.Resume)
+	first.awaitState(api.NodeInService)
+
+	finish = f.keepCounting("a partition at the hand-over")
+	f.cutAtHandOver(second, first)
+	f.waitFor("the source has resumed the guest", func(running []*realMachine) bool { return slices.Equal(running, []*realMachine{second}) })
+	began := time.Now()
+	f.waitFor("the destination has had time to resume it too", func([]*realMachine) bool { return time.Since(began) > 20*time.Second })
+	second.mustExec("virsh", "migrate-setspeed", "vm-1", "10000") // libvirt has restored the limit from before the attempt
+	second.setSwitchPort(true)
+	f.waitFor("the migration is repeated", func([]*realMachine) bool { return f.lastMigration().Attempt > 1 })
+	f.waitForGuestOn(first)
+	finish()
+	second.transition(lifecycle.Resume)
+	second.awaitState(api.NodeInService)
+
+	if got := first.mustExec("virsh", "dumpxml", "foreign"); got != foreign || first.mustExec("virsh", "domstate", "foreign") != "paused" {
+		t.Errorf("the foreign domain has changed: %s", got)
+	}
+	first.mustExec("sh", "-c", "virsh destroy foreign && virsh undefine foreign") // it would block the removal
+	first.mustExec("systemctl", "restart", "muster-host")
+	finish = f.keepCounting("a graceful removal")
+	first.transition(lifecycle.GracefulRemove)
+	f.waitForGuestOn(second)
+	first.awaitState(api.NodeDecommissioned)
+	finish()
+
+	third := f.addHypervisor()
+	second.setSwitchPort(false)
+	second.expunge()
+	f.fence(second)
+	f.waitForPlan("vm-1 was lost with node " + second.name)
+	f.observeFor(10 * time.Second)
+	if on := f.placementsOn(third); len(f.runningOn()) > 0 || strings.Contains(on, "vm ") {
+		t.Errorf("a lost guest was replaced: %s", on)
+	}
+}

@@ -1,0 +1,171 @@
+package fleet
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
+)
+
+// loggingModule has a service that logs its secret, then runs /shared/NAME.sh.
+const loggingModule = `module: NAME
+place: {replicas: 1}
+resources:
+- file: {path: /etc/NAME.token, secret: true, template: "{{ secret_token }}"}
+- file:
+    path: /etc/systemd/system/NAME.service
+    content: |
+      [Service]
+      ExecStart=/bin/sh -c 'echo "token is $$(cat /etc/NAME.token)"; . /shared/NAME.sh'
+      SyslogIdentifier=NAME
+      [Install]
+      WantedBy=multi-user.target
+- service: {name: NAME}
+`
+
+// A cliFleet is a realFleet that is operated with the real command line.
+type cliFleet struct {
+	*realFleet
+	env []string
+}
+
+// A cliProcess is a running muster command.
+type cliProcess struct {
+	*cliFleet
+	cmd    *exec.Cmd
+	output string // path
+	exited chan struct{}
+}
+
+func (f *cliFleet) startCLI(command string) *cliProcess {
+	f.Helper()
+	out, err := os.CreateTemp(f.TempDir(), "")
+	f.mustSucceed(nil, err)
+	defer out.Close()
+	p := &cliProcess{f, exec.CommandContext(f.Context(), f.shared+"/muster", strings.Fields(command)...), out.Name(), make(chan struct{})}
+	p.cmd.Env, p.cmd.Stdout, p.cmd.Stderr = f.env, out, out
+	f.mustSucceed(nil, p.cmd.Start())
+	go func() {
+		p.cmd.Wait()
+		close(p.exited)
+	}()
+	return p
+}
+
+func (p *cliProcess) text() string {
+	text, _ := os.ReadFile(p.output)
+	return string(text)
+}
+
+func (p *cliProcess) await(text string) {
+	p.Helper()
+	p.waitUntil(fmt.Sprintf("%v prints %q", p.cmd.Args[1:], text), func() bool { return strings.Contains(p.text(), text) })
+}
+
+// expectExit waits for the command, and checks whether it failed and what it printed.
+func (p *cliProcess) expectExit(fails bool, patterns ...string) {
+	p.Helper()
+	<-p.exited
+	text := p.text()
+	p.Logf("$ muster %s\n%.600s", strings.Join(p.cmd.Args[1:], " "), text)
+	if p.cmd.ProcessState.Success() == fails || strings.Contains(text, "planted") || strings.Contains(text, "\x1b") {
+		p.Errorf("%v: %v, or the output has a secret or an escape", p.cmd.Args[1:], p.cmd.ProcessState)
+	}
+	for _, pattern := range patterns {
+		if !regexp.MustCompile(pattern).MatchString(text) {
+			p.Errorf("%v: no match for %q", p.cmd.Args[1:], pattern)
+		}
+	}
+}
+
+// TestLogsForReal reads journald with the real agent and command line, which reach
+// different control planes.
+func TestLogsForReal(t *testing.T) {
+	testbed.Part(t, "agent")
+	debianRoot(t) // while the network is still available
+	if !inNamespace(t) {
+		return
+	}
+	f := &cliFleet{realFleet: newRealFleetWith(t, 2)}
+	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
+	write := func(name, text string) string {
+		path := filepath.Join(f.shared, name)
+		f.mustSucceed(nil, os.WriteFile(path, []byte(text), 0o644))
+		return path
+	}
+	f.env = []string{"HOME=" + t.TempDir(), "MUSTER_URL=" + f.planes[1].URL(), "MUSTER_KEY=" + f.Token, "MUSTER_CA=" + write("ca.pem", string(f.CA()))}
+	m := f.addMachine(0)
+	m.enroll(nil)
+	f.mustSucceed(f.Admin.SetSecret(t.Context(), "token", api.SecretValue{Value: "planted-value"}))
+	addService := func(name, script string) {
+		write(name+".sh", script)
+		f.addModule(strings.ReplaceAll(loggingModule, "NAME", name))
+	}
+	say := func(text string) { m.mustExec("sh", "-c", `printf "$1\n" >> /shared/input`, "sh", text) }
+	write("input", "\x1b[31mred\x1b[0m\n"+strings.Repeat("x", 5000)+"\n")
+	addService("web", `while :; do read -r line && echo "$line" || sleep 0.1; [ "$line" != crash ] || break; done < /shared/input; echo 'fatal: disk full'; exit 7`)
+	f.waitUntil("web is placed", func() bool { return f.placementsOn(m) == "web placed" })
+
+	f.startCLI("placement logs web-1").expectExit(false, `systemd: Started web.service`, `web: token is \[secret\]\n`, `web: red\n`, `web: x{1000}x{1000}x{1000}x{1000}x{96} \[truncated\]\n`)
+	f.startCLI("node logs n1 --unit muster-host --since 1h -o json").expectExit(false, `(?m)^\{"time":"[^"]+","source":"muster-host","priority":"info","message":"linked as node`)
+	f.startCLI("node logs n1 --tail 2").expectExit(false, `^(.*\n){2}$`)
+	f.startCLI("node logs n1 --unit=--flush").expectExit(false, "no log lines found")
+	f.startCLI("node logs n1 --container absent").expectExit(true, "no container runtime")
+	f.startCLI("node show n1").expectExit(false, `load +\d+\.\d\d, .*measured`, `cpu +\d+% of \d+ CPU`, `memory +\d+% of \d`, `filesystems .*/ \d+% of`)
+
+	// A follower sees each line once, and the agent keeps applying and reporting.
+	follower := f.startCLI("placement logs web-1 --tail 1 --follow")
+	follower.await("[truncated]")
+	say("first")
+	follower.await("web: first")
+	addService("broken", "echo 'cannot open /data: permission denied' >&2; exit 3\n")
+	f.waitUntil("the failure is reported", func() bool {
+		r, err := f.Admin.NodeReport(t.Context(), m.node)
+		return err == nil && r.Report.Outcome == "failed"
+	})
+	f.startCLI("node report n1").expectExit(true, `exit status 3`, `last log lines of service:broken.service:\n(.*\n)*  broken: token is \[secret\]\n  broken: cannot open /data: permission denied`)
+	say("crash")
+	follower.await("status=7")
+	follower.await("disk full")
+	f.waitUntil("the crash is reported", func() bool {
+		return strings.Contains(fmt.Sprint(m.detail().Health), "web.service failed (exit 7)")
+	})
+	f.startCLI("placement show web-1").expectExit(false, `exit 7`, `last log lines of web-1:\n(.*\n)*  web: fatal: disk full`)
+	follower.cmd.Process.Signal(os.Interrupt)
+	follower.expectExit(false, `^.*\[truncated\]\n.*web: first\n(.*systemd: .*\n)*.*web: crash\n`)
+	f.waitUntil("journalctl has exited", func() bool {
+		children := m.mustExec("sh", "-c", "cat /proc/[0-9]*/comm 2>/dev/null; true")
+		return !strings.Contains(children, "journalctl")
+	})
+
+	// The ticket key of a machine that enrolled with a token changes with its agent key.
+	f.startCLI("node rekey n1 --wait").expectExit(false)
+	follower = f.startCLI("node logs n1 --unit muster-host --follow")
+	follower.await("rotated the key pair")
+	m.mustExec("systemctl", "restart", "muster-host")
+	follower.expectExit(true, "its agent is stopping")
+
+	f.waitUntil("the agent has reconnected", func() bool {
+		return f.Admin.NodeLogs(t.Context(), m.node, api.LogQuery{}, func(api.LogBatch) error { return nil }) == nil
+	})
+	if !testbed.Full() {
+		return
+	}
+	follower = f.startCLI("node logs n1 --unit muster-host --follow")
+	follower.await("rotated the key pair")
+	m.powerOff()
+	follower.expectExit(true, "its agent has not answered for 15s")
+	f.waitUntil("the node is disconnected", func() bool {
+		n, err := f.planes[1].Admin.Node(t.Context(), m.node)
+		return err == nil && !n.Link.Linked
+	})
+	f.startCLI("node logs n1").expectExit(true, "has been disconnected since")
+	f.startCLI("placement show web-1").expectExit(false, "last log lines")
+}

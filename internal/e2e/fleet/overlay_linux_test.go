@@ -1,0 +1,136 @@
+package fleet
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
+)
+
+func (m *realMachine) pings(address string, options ...string) bool {
+	_, err := m.exec(append([]string{"ping", "-c", "1", "-W", "1", address}, options...)...)
+	return err == nil
+}
+
+// Three machines run the shipped wireguard module. It takes minutes; run it by name:
+// scripts/slow PlacedWireGuard.
+func TestPlacedWireGuard(t *testing.T) {
+	testbed.Part(t, "modules")
+	root := debianWithRepository(t, "bookworm", "debian-wireguard", "wireguard-tools wireguard-go iproute2 nftables iputils-ping")
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	f.debian, f.timeout = root, 8*time.Minute // each machine installs packages
+	for range 3 {
+		m := f.addMachine(0)
+		m.mustExec("sh", "-c", "apt-get update && apt-get install -y iputils-ping")
+		m.enroll(nil)
+	}
+	a, b, c := f.machines[0], f.machines[1], f.machines[2]
+	f.addShippedModule("wireguard")
+	f.waitUntil("every node runs the module", func() bool { return f.countPlaced("wireguard", 1) == 3 })
+	toA, toB, toC := a.detail().Overlay.Address, b.detail().Overlay.Address, c.detail().Overlay.Address
+	connected := func() bool { return a.pings(toB) && a.pings(toC) && c.pings(toB) }
+	f.waitUntil("the nodes reach each other", connected)
+	guide, err := os.ReadFile("../../../docs/how-to/connect-nodes-with-wireguard.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Log(a.mustExec("sh", "-exc", testbed.Page{Text: string(guide)}.Blocks("sh")[0]))
+
+	c.mustExec("ip", "address", "add", toB+"/32", "dev", "lo")
+	received := func() string { return a.mustExec("sh", "-c", "nstat -asz IcmpInEchos | tail -n 1") }
+	before := received()
+	if c.pings(toA, "-I", toB); received() != before {
+		t.Error("a accepted a packet that c sent from b's address")
+	}
+	c.mustExec("ip", "address", "delete", toB+"/32", "dev", "lo")
+
+	b.powerOff()
+	b.powerOn()
+	f.waitUntil("b is back after a power cut", func() bool { return b.pings(toA) && b.pings(toC) })
+
+	a.mustExec("systemd-run", "--unit=watch", "--property=StandardOutput=file:/root/ping", "ping", "-q", "-i", "0.1", toB)
+	shutOut := func(how string, change func()) {
+		t.Helper()
+		key := c.detail().Overlay.PublicKey
+		c.mustExec("systemctl", "stop", "muster-host") // a stolen machine does not cooperate
+		began := time.Now()
+		change()
+		f.waitUntil("no peer has the key of the "+how+" node", func() bool {
+			return !strings.Contains(a.mustExec("wg", "show", "muster-wg", "peers")+b.mustExec("wg", "show", "muster-wg", "peers"), key)
+		})
+		t.Logf("the %s node left every peer after %v", how, time.Since(began).Round(10*time.Millisecond))
+		c.mustExec("systemctl", "is-active", "muster-wireguard")
+		if c.pings(toA) || c.pings(toB) || a.pings(toC) || b.pings(toC) {
+			t.Errorf("the %s node still has the overlay", how)
+		}
+	}
+	firstKey := c.detail().Overlay.PublicKey
+	shutOut("disabled", func() { f.mustSucceed(f.Admin.TransitionRegistration(t.Context(), c.uuid, lifecycle.Disable)) })
+
+	c.mustExec("ip", "route", "add", toA, "via", a.address)
+	if !c.pings(a.address) || c.pings(toA, "-I", c.address) {
+		t.Error("want c to reach a's ordinary address, but not its overlay address, outside the tunnel")
+	}
+	c.mustExec("ip", "route", "delete", toA)
+
+	if err := os.WriteFile(filepath.Join(c.dir, "token"), []byte(f.IssueToken(c.node)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.mustExec("/shared/muster-host", "enrol", "--again", "--token", "@/shared/"+c.name+"/token", "--uuid", c.uuid)
+	c.mustExec("systemctl", "start", "muster-host")
+	f.waitUntil("c is back at its address", connected)
+	if now := c.detail().Overlay; now.Address != toC || now.PublicKey == firstKey {
+		t.Errorf("c returned as %v; want address %s and a new key", now, toC)
+	}
+
+	secondKey := c.detail().Overlay.PublicKey
+	f.mustSucceed(f.Admin.SendCommand(t.Context(), c.node, api.CommandRekey))
+	f.waitUntil("c has replaced its key", func() bool {
+		key := c.detail().Overlay.PublicKey
+		return key != secondKey && strings.Contains(c.mustExec("wg", "show", "muster-wg", "public-key"), key) && connected()
+	})
+
+	f.mustSucceed(f.Admin.SetPlanning(t.Context(), api.PlanningChange{Reason: "test"}))
+	keyDigest := func() string { return a.mustExec("sha256sum", "/var/lib/muster-host/"+"wireguard.conf") }
+	accepted := keyDigest()
+	f.mustSucceed(f.Admin.SendCommand(t.Context(), a.node, api.CommandRekey))
+	f.waitUntil("a has a key that its peers do not get yet", func() bool { return keyDigest() != accepted })
+	shutOut("expunged", c.expunge)
+	a.mustExec("systemctl", "kill", "--signal=INT", "watch")
+	var summary string
+	f.waitUntil("ping has ended", func() bool {
+		summary = a.mustExec("cat", "/root/ping")
+		return strings.Contains(summary, "packet loss")
+	})
+	t.Log(summary)
+	var sent, answered int
+	_, counts, _ := strings.Cut(summary, "---\n")
+	if fmt.Sscanf(counts, "%d packets transmitted, %d received", &sent, &answered); sent == 0 || sent-answered > 1 { // one may be in flight
+		t.Error("the tunnel between a and b was interrupted")
+	}
+
+	f.mustSucceed(f.Admin.SetPlanning(t.Context(), api.PlanningChange{Planning: true}))
+	a.mustExec("nft", "flush", "ruleset")
+	f.waitUntil("the rules are back", func() bool { return a.mustExec("nft", "list", "tables") != "" })
+	a.mustExec("ip", "link", "delete", "muster-wg")
+	f.waitUntil("the link is back", func() bool { return a.pings(toB) })
+
+	a.mustExec("ip", "route", "add", "10.213.9.0/24", "via", b.address)
+	if _, err := a.exec("systemctl", "restart", "muster-wireguard"); err == nil {
+		t.Error("the overlay started on a node that already uses its network")
+	}
+	f.waitUntil("the journal gives the reason", func() bool {
+		return strings.Contains(a.mustExec("journalctl", "-u", "muster-wireguard"), "already uses 10.213.0.0/16")
+	})
+	a.mustExec("ip", "route", "delete", "10.213.9.0/24")
+	f.waitUntil("the overlay starts once the network is free", func() bool { return a.pings(toB) })
+}

@@ -1,0 +1,332 @@
+package fleet
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/blob/blobtest"
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
+)
+
+const replicaCA = "/var/lib/musterd/tls/ca.pem"
+
+// This test follows docs/how-to/run-in-production.md and use-a-proxy.md on seven Debian hosts.
+func TestProductionGuideForReal(t *testing.T) {
+	testbed.Part(t, "first-node")
+	siteDebian(t) // while the network is still available
+	hosttest.Run(t, exec.Command("go", "tool", "-modfile=../../../packaging/nfpm.mod", "nfpm", "--version"))
+	if !inNamespace(t) {
+		return
+	}
+	s := newProductionSite(t)
+	step := func(name string, run func()) bool {
+		defer func() { s.T, s.guide.t = t, t }()
+		return t.Run(name, func(t *testing.T) { s.T, s.guide.t = t, t; run() })
+	}
+	if !step("firewalls", s.loadFirewalls) || !step("PostgreSQL", s.startDatabase) || !step("replicas", s.startReplicas) || !step("load balancer", s.startBalancer) {
+		return
+	}
+	step("booter", s.startBooter)
+	step("agent", s.enrollAgent)
+	step("network boot", s.checkBootPorts)
+	step("second booter", s.startSecondBooter)
+	step("listening ports", s.checkPortTable)
+	step("closed ports", s.checkClosedPorts)
+	step("monitoring", s.checkMonitoring)
+	step("backup", s.checkBackup)
+	step("client addresses", s.checkClientAddresses)
+	step("failover", s.checkFailover)
+	step("proxy", s.checkProxy)
+	step("removal", s.checkRemoval)
+	s.guide.block("muster image build") // it needs a Debian mirror; TestLabREADME builds an image
+	s.guide.requireAllUsed()
+}
+
+func (s *productionSite) loadFirewalls() {
+	for h, rules := range map[siteHost]string{s.balancer: `comment "API"`, s.cp1: "load balancer and", s.cp2: "load balancer and", s.db: "PostgreSQL and", s.booter: "iifname"} {
+		h.follow("policy drop")
+		h.follow(rules)
+		h.follow("nft -f")
+	}
+}
+
+func (s *productionSite) startDatabase() {
+	s.db.follow("openssl req")
+	s.db.await("pg_isready")
+	s.db.sh("exec <<<$'change-me\\nchange-me'\n" + s.guide.block("createuser"))
+	s.db.follow("[pgbouncer]")
+	s.db.follow("restart pgbouncer")
+	for _, port := range []string{"5432", "6432"} {
+		psql := "psql -c 'SELECT 1' 'postgres://muster:change-me@192.0.2.111:" + port + "/muster?sslmode="
+		s.cp1.await(psql + "require'")
+		if out, err := s.cp1.try(psql + "disable'"); err == nil {
+			s.Errorf("port %s accepts a connection without TLS: %s", port, out)
+		}
+	}
+}
+
+func (s *productionSite) installMuster(h siteHost) {
+	h.sh("cp /shared/dist/{SHA256SUMS,muster_*.deb} .")
+	h.follow("sha256sum --check")
+}
+
+// startReplicas connects the first replica to PostgreSQL directly, and the second through PgBouncer.
+func (s *productionSite) startReplicas() {
+	bucket := []string{"https://s3.example.net", s.bucket, "=KEY_ID", "=" + blobtest.AccessKey, "=SECRET_KEY", "=" + blobtest.SecretKey}
+	for _, h := range []siteHost{s.cp1, s.cp2} {
+		s.installMuster(h)
+		s.db.copyTo("/etc/postgresql/db.crt", h, "/etc/muster/db.crt")
+	}
+	s.cp1.follow("MUSTERD_FLAGS", bucket...)
+	s.cp1.follow("--now musterd")
+	s.cp2.follow("MUSTERD_FLAGS", append(bucket, "192.0.2.101", "192.0.2.102", ":5432", ":6432")...)
+	s.cp1.copyTo("/var/lib/musterd/master.key", s.cp2, "/root/master.key")
+	s.cp2.follow("rm master.key")
+	s.cp2.follow("--now musterd")
+}
+
+func (s *productionSite) startBalancer() {
+	s.cp1.copyTo(replicaCA, s.balancer, "/etc/haproxy/muster-ca.pem")
+	s.balancer.follow("send-proxy-v2")
+	s.balancer.follow("restart haproxy")
+	// The operator's computer must outlive either replica.
+	s.installMuster(s.tools)
+	s.tools.write("/root/operator.key", s.cp1.sh("muster key create --scope full 2>/dev/null"))
+	for _, h := range []siteHost{s.tools, s.agent} {
+		s.cp1.copyTo(replicaCA, h, "/root/ca.pem")
+	}
+}
+
+// operator is the CLI on the host tools.
+const operator = "muster --url https://192.0.2.100:8443 --ca ca.pem --key-file operator.key "
+
+func (s *productionSite) startBooter() {
+	s.installMuster(s.booter)
+	s.cp1.copyTo(replicaCA, s.booter, "/etc/muster/ca.pem")
+	s.createBooterKeys("")
+	s.booter.follow("--metrics-listen")
+	s.booter.follow("--now muster-booter\n")
+	s.writeImage()
+	s.cp1.follow("muster image add")
+}
+
+func (s *productionSite) createBooterKeys(suffix string) {
+	s.cp1.follow("--scope ur_enroll")
+	for _, name := range []string{"booter", "enroll"} {
+		s.cp1.copyTo("/root/"+name+".key", s.booter, "/etc/muster/"+name+suffix+".key")
+	}
+}
+
+// writeImage stands in for muster image build.
+func (s *productionSite) writeImage() {
+	blobs, err := image.OpenBlobs(filepath.Join(s.cp1.root, "root/debian-12/blobs"))
+	s.mustSucceed(nil, err)
+	variant := api.ImageVariant{Arch: "amd64"}
+	for _, role := range []string{"kernel", "initrd"} {
+		f := api.ImageFile{Role: role, Digest: fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(role))), Size: int64(len(role))}
+		s.mustSucceed(nil, blobs.Put(f.Digest, f.Size, strings.NewReader(role)))
+		variant.Files = append(variant.Files, f)
+	}
+	manifest, err := json.Marshal(api.Image{Name: "debian-12", Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}})
+	s.mustSucceed(nil, err)
+	s.cp1.write("/root/debian-12/manifest.json", string(manifest))
+}
+
+// checkBootPorts uses each of the booter's protocols through its firewall.
+func (s *productionSite) checkBootPorts() {
+	const pxeClient = "PXEClient:Arch:00000:UNDI:002001"
+	h := s.agent
+	h.write("/root/lease", "#!/bin/sh\n[ $1 != bound ] || { ip addr add $ip/24 dev eno2; echo $ip $boot_file >/root/leased; }\n")
+	h.await("chmod +x lease; busybox udhcpc -fqn -t 2 -T 1 -i eno2 -s /root/lease -V " + pxeClient + " -x 0x5d:0000")
+	address, loader, _ := strings.Cut(h.sh("cat leased"), " ")
+	h.sh("tftp -m binary 10.77.0.1 -c get " + loader + " loader; cmp loader /usr/lib/ipxe/undionly.kpxe")
+	mac, err := net.ParseMAC(strings.Fields(h.sh("ip -br link show eno2"))[2])
+	s.mustSucceed(nil, err)
+	h.sh("curl -fsS http://10.77.0.1/boot/" + strings.ReplaceAll(mac.String(), ":", "-") + "/start.ipxe | grep '^#!ipxe'")
+	h.sh(`exec 3<>/dev/tcp/10.77.0.1/5672; printf 'AMQP\0\0\11\1' >&3; timeout 60 grep -aqm1 PLAIN < <(dd bs=4096 count=1 <&3)`)
+
+	request := make([]byte, 236)
+	copy(request, []byte{1, 1, 6, 0, 1, 2, 3, 4})
+	copy(request[12:], net.ParseIP(address).To4())
+	copy(request[28:], mac)
+	request = append(request, 99, 130, 83, 99, 53, 1, 3, 93, 2, 0, 0, 60, byte(len(pxeClient)))
+	h.write("/root/request", string(request)+pxeClient+"\xff")
+	h.await("exec 3<>/dev/udp/10.77.0.1/4011; cat request >&3; timeout 2 dd bs=1500 count=1 <&3 | grep -aq undionly")
+}
+
+func (s *productionSite) startSecondBooter() {
+	s.createBooterKeys("-eno3")
+	s.booter.follow("muster-booter-eno3.env")
+	s.booter.follow("muster-booter@eno3")
+	s.cp1.await("muster booter ls -o wide | grep " + s.booter.name + "-eno3 | grep 10.78.0.1")
+	s.booter.sh("systemctl is-active muster-booter; test -s /var/lib/muster-booter-eno3/bus-password")
+}
+
+func (s *productionSite) enrollAgent() {
+	s.agent.sh("apt-get install /shared/dist/muster-host_*.deb")
+	s.enroll("muster-host enrol")
+	s.requireDelivery("enrolled")
+}
+
+func (s *productionSite) enroll(command string, tokenFlags ...string) {
+	s.agent.write("/root/token", s.cp1.sh("muster token issue "+strings.Join(tokenFlags, " ")+" 2>/dev/null"))
+	s.agent.sh(command + " --token @token --uuid " + s.agent.uuid)
+}
+
+// requireDelivery declares a new file, after any other resources, and waits until the node has it.
+func (s *productionSite) requireDelivery(name string, resources ...string) {
+	s.Helper()
+	s.tools.write("/root/node.yaml", fmt.Sprintf("resources: [%s]", strings.Join(append(resources, "file: {path: /etc/"+name+", content: x}"), ", ")))
+	s.tools.await(operator + "node declare " + s.agent.name + " node.yaml --yes")
+	s.agent.await("test -e /etc/" + name)
+}
+
+// checkPortTable compares the page's table with the sockets of the running programs.
+func (s *productionSite) checkPortTable() {
+	var listed, open []string
+	for _, row := range regexp.MustCompile("(?m)^\\| `(muster[\\w-]*)` \\| (\\d+/\\w+) .*\\| (.+) \\|$").FindAllStringSubmatch(s.guide.Text, -1) {
+		if row[3] == "always" || row[3] == "with `--metrics-listen`" {
+			listed = append(listed, row[1]+" "+row[2])
+		}
+	}
+	socket := regexp.MustCompile(`(?m)^(\w+) +\w+ +\d+ +\d+ +\S+:(\d+) .*users:\(\("(muster[\w-]*)"`)
+	for _, h := range []siteHost{s.cp1, s.booter, s.agent} {
+		for _, m := range socket.FindAllStringSubmatch(h.sh("ss -Hlntup"), -1) {
+			open = append(open, m[3]+" "+m[2]+"/"+m[1])
+		}
+	}
+	slices.Sort(listed)
+	slices.Sort(open)
+	if open = slices.Compact(open); len(open) == 0 || !slices.Equal(listed, open) {
+		s.Errorf("the page lists the ports %q, but the programs listen on %q", listed, open)
+	}
+}
+
+func (s *productionSite) checkClosedPorts() {
+	for _, h := range []siteHost{s.balancer, s.cp1, s.db, s.booter, s.tools} {
+		h.sh("systemd-run busybox httpd -f -p 9999")
+		h.await(": </dev/tcp/127.0.0.1/9999")
+	}
+	s.agent.await(": </dev/tcp/192.0.2.130/9999") // this host has no firewall
+	for _, address := range []string{"192.0.2.100:9999", "192.0.2.101:9999", "192.0.2.111:9999", "10.77.0.1:9999",
+		"192.0.2.101:8443", "192.0.2.111:5432", "192.0.2.111:6432", "192.0.2.120:9480"} {
+		if s.agent.reaches(address) {
+			s.Errorf("a node can connect to %s", address)
+		}
+	}
+}
+
+func (s *productionSite) checkMonitoring() {
+	s.tools.write("/etc/prometheus/muster.key", s.cp1.sh("muster key create --scope metrics 2>/dev/null"))
+	s.cp1.copyTo(replicaCA, s.tools, "/etc/prometheus/muster-ca.pem")
+	s.tools.follow("/metrics")
+	s.Log(s.cp1.follow("muster doctor"))
+}
+
+func (s *productionSite) checkBackup() {
+	s.cp1.sh(readHowTo(s.T, "back-up-and-restore.md").block("age-keygen"))
+	s.cp1.follow("Type=oneshot")
+	s.cp1.follow("OnCalendar")
+	s.cp1.follow("start muster-backup")
+	s.cp1.copyTo(s.cp1.sh("ls /var/lib/muster-backups/*.age"), s.tools, "/root/muster.age")
+	s.cp1.copyTo("/root/backup.key", s.tools, "/root/backup.key")
+	s.Log(s.tools.follow("musterd restore"))
+	s.tools.follow("musterd restore", "rm -r", "grep -rq "+s.agent.uuid+" restore-test; rm -r")
+	if out, err := s.tools.try("truncate -s -1 muster.age\n" + s.guide.block("musterd restore")); err == nil {
+		s.Errorf("a damaged archive passed the check: %s", out)
+	}
+}
+
+// checkClientAddresses has one client behind the load balancer exhaust its allowance at both replicas.
+func (s *productionSite) checkClientAddresses() {
+	guess := "curl -s -o /dev/null -w '%{http_code} ' --cacert ca.pem -H 'Authorization: Bearer mus_aaaaaaaaaaaa_" + strings.Repeat("a", 43) + "' https://192.0.2.100:8443/v1/nodes"
+	s.agent.await("for i in 1 2 3 4 5 6; do " + guess + "; done | grep -v 401 | grep 429")
+	if got := s.tools.sh("for i in 1 2 3 4; do " + guess + "; done"); got != "401 401 401 401" {
+		s.Errorf("another client got %s, want 401 each time", got)
+	}
+	s.requireDelivery("at-a-limited-address")
+	log := s.cp1.sh("journalctl -u musterd") + s.cp2.sh("journalctl -u musterd")
+	if !strings.Contains(log, "source=192.0.2.50") || regexp.MustCompile(`status=4.*source=192.0.2.100`).MatchString(log) {
+		s.Errorf("the replicas do not log the client's address:\n%s", log)
+	}
+}
+
+// checkFailover ends each replica in turn, so the agent's is among them.
+func (s *productionSite) checkFailover() {
+	s.cp1.sh("systemctl stop musterd")
+	s.requireDelivery("without-cp1")
+	s.cp1.sh("systemctl start musterd")
+	s.cp2.sh("systemctl kill --signal STOP musterd") // only the readiness check notices this
+	s.requireDelivery("without-cp2")
+	s.cp2.sh("systemctl kill --signal CONT musterd")
+}
+
+const tinyproxyConfig = `User tinyproxy
+Group tinyproxy
+Port 3128
+Timeout 600
+PidFile "/run/tinyproxy/tinyproxy.pid"
+BasicAuth node PASSWORD
+ConnectPort 8443
+`
+
+// checkProxy follows use-a-proxy.md. Only the proxy can resolve the mirror's name, and only the
+// node can resolve the name that no_proxy covers.
+func (s *productionSite) checkProxy() {
+	const file = "/var/lib/muster-host/proxy.env"
+	page := readHowTo(s.T, "use-a-proxy.md")
+	setting := page.block("http_proxy=")
+	page.requireAllUsed()
+	s.tools.write("/etc/tinyproxy/tinyproxy.conf", tinyproxyConfig)
+	s.tools.write("/root/probe/DEBIAN/control", "Package: probe\nVersion: 1\nArchitecture: all\nMaintainer: muster\nDescription: test\n")
+	s.tools.write("/srv/file", "hello")
+	s.tools.sh(`echo 192.0.2.130 mirror.example.net >>/etc/hosts; dpkg-deb -b probe /srv/probe.deb
+		systemd-run busybox httpd -f -p 80 -h /srv; systemctl restart tinyproxy`)
+	indexPackages(s.T, filepath.Join(s.tools.root, "srv"))
+	s.agent.sh(`echo 192.0.2.130 proxy.example.com files.corp.example.com >>/etc/hosts
+		echo 'deb [trusted=yes] http://mirror.example.net/ ./' >/etc/apt/sources.list; rm -f /etc/apt/apt.conf.d/*proxy*`)
+	cutOff := "nft 'table ip cut { chain out { type filter hook output priority 0; ip daddr 192.0.2.100 meta l4proto tcp reject with tcp reset; }; chain in { type filter hook input priority 0; ip saddr 192.0.2.100 drop; }; }'"
+	s.agent.sh(cutOff)
+	agentPID := "systemctl show -P MainPID muster-host"
+	before := s.agent.sh(agentPID)
+
+	s.agent.write(file, setting)
+	download := func(path, host string) string {
+		return fmt.Sprintf("file: {path: %s, url: 'http://%s/file', sha256: %x}", path, host, sha256.Sum256([]byte("hello")))
+	}
+	s.requireDelivery("through-the-proxy", "package: {name: probe}", download("/etc/proxied", "mirror.example.net"), download("/etc/direct", "files.corp.example.com"))
+	s.agent.await("dpkg -s probe; grep hello /etc/proxied; grep hello /etc/direct")
+
+	s.agent.sh("rm " + file + "; nft delete table ip cut")
+	s.tools.sh("systemctl stop tinyproxy")
+	s.requireDelivery("direct-again")
+	if s.agent.sh(agentPID) != before {
+		s.Error("the agent restarted")
+	}
+
+	s.tools.sh("systemctl start tinyproxy")
+	s.agent.sh(cutOff)
+	s.enroll("env "+strings.ReplaceAll(setting, "\n", " ")+"muster-host enrol --again", "--as", s.agent.name)
+	if got, want := s.agent.sh("stat -c %a "+file+"; cat "+file), "600\n"+strings.TrimSpace(setting); got != want {
+		s.Errorf("enrollment saved %q, want %q", got, want)
+	}
+	s.requireDelivery("enrolled-through-the-proxy")
+}
+
+// checkRemoval requires that purging the package leaves no booter running or enabled.
+func (s *productionSite) checkRemoval() {
+	if left := s.booter.sh("dpkg --purge muster &>/dev/null; ss -Hlnup; find /etc/systemd -name 'muster-booter*'"); strings.Contains(left, "muster") {
+		s.Errorf("after the purge: %s", left)
+	}
+}

@@ -1,0 +1,71 @@
+package fleet
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
+)
+
+// shippedScript applies a declaration twice, checks that the second apply changes
+// nothing, and checks that the services work.
+const shippedScript = `set -eux
+/shared/muster-host apply /shared/node.json
+/shared/muster-host apply /shared/node.json | grep 'outcome: ok'
+systemctl is-active chrony
+chronyc -n sources | grep -q . # it answers
+echo ALL PASSED
+`
+
+// Modules that ship with muster are rendered for a node and applied by the agent in a
+// Debian with systemd.
+func TestShippedModulesForReal(t *testing.T) {
+	testbed.Part(t, "agent")
+	b := api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Generation: 1, Address: "192.0.2.1"}}}
+	place := func(node int, name, of string) {
+		b.Nodes[node].Placements = append(b.Nodes[node].Placements, api.BlueprintPlacement{Placement: api.Placement{ID: name, Module: of, State: api.PlacementPlaced}, Name: name, Version: 1})
+	}
+	for _, name := range []string{"chrony"} {
+		text, err := os.ReadFile("../../domain/shipped/" + name + ".yaml")
+		if err != nil {
+			t.Fatal(err)
+		}
+		m, err := module.ParseDraft(name, text)
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.Version = 1
+		b.Modules = append(b.Modules, m)
+		place(0, name+"-1", name)
+	}
+	d, err := blueprint.NewRenderer(&b).Declaration("n1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	d.Generation, d.Parts = 0, nil // as in a local file
+	text, err := json.Marshal(d)
+	if err != nil {
+		t.Fatal(err)
+	}
+	shared, root := t.TempDir(), ownDebian(t, debianRoot(t))
+	build := exec.Command("go", "build", "-o", filepath.Join(shared, "muster-host"), "../../../cmd/muster-host")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	hosttest.Run(t, build)
+	prefetchPackage(t, root, "chrony")
+	unit := filepath.Join(root, "etc/systemd/system/chrony.service.d")
+	if err := errors.Join(os.WriteFile(filepath.Join(shared, "node.json"), text, 0o600), os.WriteFile(filepath.Join(shared, "inside.sh"), []byte(shippedScript), 0o644),
+		// chrony must not adjust the clock from inside a container.
+		os.WriteFile(filepath.Join(root, "etc/default/chrony"), []byte("DAEMON_OPTS=\"-x\"\n"), 0o644), os.MkdirAll(unit, 0o755),
+		os.WriteFile(filepath.Join(unit, "container.conf"), []byte("[Unit]\nConditionCapability=\n"), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	bootDebian(t, root, shared, "ALL PASSED", "--suppress-sync=yes")
+}

@@ -1,0 +1,173 @@
+package netboot
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
+	"muster.internal/internal/sim/ipmisim"
+	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
+)
+
+// A firmwareGuest is a virtual machine with an empty disk and no boot server. It is on while
+// QEMU runs. Its serial port outlives QEMU, as a server's outlives a power cut.
+type firmwareGuest struct {
+	qemu string
+	port net.Listener
+
+	mu     sync.Mutex
+	cmd    *exec.Cmd
+	keys   io.Writer
+	screen net.Conn
+}
+
+func newFirmwareGuest(t *testing.T) *firmwareGuest {
+	g := &firmwareGuest{qemu: testbed.Program(t, "qemu-system-x86_64"), port: must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0")), keys: io.Discard}
+	t.Cleanup(func() {
+		g.port.Close()
+		g.PowerOff()
+	})
+	return g
+}
+
+// acceptSerial waits until something is connected to the serial port.
+func (g *firmwareGuest) acceptSerial(t *testing.T) {
+	conn := must[net.Conn](t)(g.port.Accept())
+	t.Cleanup(func() { conn.Close() })
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.screen = conn
+	go func() {
+		for buf := make([]byte, 64); ; {
+			n, err := conn.Read(buf)
+			if err != nil {
+				return
+			}
+			g.mu.Lock()
+			g.keys.Write(buf[:n])
+			g.mu.Unlock()
+		}
+	}()
+}
+
+func (g *firmwareGuest) pid() int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.cmd == nil {
+		return 0
+	}
+	return g.cmd.Process.Pid
+}
+
+func (g *firmwareGuest) PoweredOn() bool { return g.pid() != 0 }
+
+func (g *firmwareGuest) PowerOn(bootTarget string) (err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	order := "c"
+	if bootTarget == "Pxe" {
+		order = "n"
+	}
+	cmd := exec.Command(g.qemu, "-nodefaults", "-nographic", "-m", "128", "-serial", "stdio", "-boot", "order="+order,
+		"-drive", "driver=null-co,read-zeroes=on,if=virtio", "-nic", "user,restrict=on,model=virtio-net-pci")
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = g.screen, os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if g.keys, err = cmd.StdinPipe(); err != nil {
+		return err
+	}
+	if err = cmd.Start(); err == nil {
+		g.cmd = cmd
+	}
+	return err
+}
+
+func (g *firmwareGuest) PowerOff() error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.cmd != nil {
+		g.cmd.Process.Kill()
+		g.cmd.Wait()
+		g.cmd = nil
+	}
+	return nil
+}
+
+// readUntil returns the output of a serial console up to and including text.
+func readUntil(t *testing.T, console io.Reader, text string) string {
+	t.Helper()
+	var seen strings.Builder
+	for !strings.HasSuffix(seen.String(), text) {
+		if _, err := io.CopyN(&seen, console, 1); err != nil {
+			t.Fatalf("waiting for %q: %v, after %q", text, err, seen.String())
+		}
+	}
+	return seen.String()
+}
+
+// TestLabBMC powers a virtual machine through each protocol, and watches its firmware boot.
+func TestLabBMC(t *testing.T) {
+	testbed.Part(t, "vm-firmware")
+	id := bmc.Identity{UUID: "3b9e41d7-12c4-4a6f-8e55-0cc47a000001", Serial: "S123456"}
+	for _, protocol := range []api.BMCProtocol{api.BMCRedfish, api.BMCIPMI} {
+		t.Run(string(protocol), func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+			defer cancel()
+			guest := newFirmwareGuest(t)
+			e := bmc.Endpoint{Protocol: protocol, Username: "admin", Password: "lab-password", AllowCipherSuite3: true, LegacyBoot: true}
+			connect := func() bmc.Controller {
+				c := must[bmc.Controller](t)(bmc.Connect(ctx, e, id))
+				t.Cleanup(func() { c.Close() })
+				return c
+			}
+			var console io.ReadWriteCloser
+			if protocol == api.BMCIPMI {
+				e.Address = ipmisim.Start(t, ipmisim.Config{UUID: id.UUID, Serial: id.Serial, Username: e.Username, Password: e.Password, Machine: guest, SerialPort: guest.port.Addr().String()}).Address
+				console = must[io.ReadWriteCloser](t)(connect().Console(ctx))
+			} else {
+				var stop func()
+				e.Address, e.Fingerprint, stop = redfish.New(redfish.Config{UUID: id.UUID, Serial: id.Serial, Username: e.Username, Password: e.Password, Machine: guest, Traits: redfish.Vendors["dgx"]}).Listen()
+				t.Cleanup(stop)
+				console = must[net.Conn](t)(net.Dial("tcp", guest.port.Addr().String()))
+			}
+			context.AfterFunc(ctx, func() { console.Close() })
+			guest.acceptSerial(t)
+			c := connect()
+			step := func(name string, err error, bootsFrom string) {
+				t.Helper()
+				state, _ := c.Power(ctx)
+				if on := bootsFrom != ""; err != nil || guest.PoweredOn() != on || (state == api.PowerOn) != on || (state == api.PowerOff) == on {
+					t.Fatalf("%s: %v; the BMC reports %s, and QEMU's process is %d", name, err, state, guest.pid())
+				}
+				if bootsFrom != "" {
+					readUntil(t, console, "SeaBIOS (version")
+					readUntil(t, console, "Booting from ")
+					if got := readUntil(t, console, "..."); got != bootsFrom+"..." {
+						t.Fatalf("%s: the firmware boots from %q, want %s", name, got, bootsFrom)
+					}
+				}
+				t.Logf("%s: power %s, QEMU's process %d, boots from %q", name, state, guest.pid(), bootsFrom)
+			}
+			cycle := func() error { return errors.Join(c.SetPower(ctx, api.PowerOff), c.SetPower(ctx, api.PowerOn)) }
+			step("on", c.SetPower(ctx, api.PowerOn), "Hard Disk")
+			if err := c.SetNextBoot(ctx, api.BootDeviceNetwork); err != nil {
+				t.Fatal(err)
+			}
+			step("cycle after next boot", cycle(), "ROM")
+			readUntil(t, console, "Ctrl-B")
+			io.WriteString(console, "\x02")
+			readUntil(t, console, "iPXE>")
+			step("cycle", cycle(), "Hard Disk")
+			step("off", c.SetPower(ctx, api.PowerOff), "")
+		})
+	}
+}

@@ -1,0 +1,251 @@
+package netboot
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/lab"
+	"muster.internal/internal/proto/capture"
+	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
+)
+
+// countLines returns the number of p's lines after mark that match re.
+func countLines(p *lab.Program, mark int, re *regexp.Regexp) (n int) {
+	for _, l := range p.Lines(mark) {
+		if re.MatchString(l.Text) {
+			n++
+		}
+	}
+	return n
+}
+
+// bootLogPattern matches the booter's log entry for serving m its boot script.
+func bootLogPattern(m *lab.Machine) *regexp.Regexp {
+	return regexp.MustCompile(`msg=boots mac=` + m.MAC)
+}
+
+var sendsSetup = regexp.MustCompile(`msg=install .*step=sent`)
+
+// startSecondBooter runs another booter on the site's segment, on a separate host.
+func startSecondBooter(t *testing.T, ctx context.Context, s *lab.Site, address string) *lab.Program {
+	t.Helper()
+	st := must[*lab.Peer](t)(s.NewPeer(ctx, address))
+	b := s.NewBooter(st.Namespace, "muster-booter-2", st.Interface)
+	if err := s.Serve(ctx, b); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.WaitStaged(ctx, b); err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+// offersTo returns the DHCP offers that m has received since power-on, by transaction
+// and server. The server's own address is masked.
+func offersTo(t *testing.T, m *lab.Machine) map[uint32]map[netip.Addr]string {
+	t.Helper()
+	raw := must[[]byte](t)(os.ReadFile(m.CaptureFile()))
+	file := must[capture.File](t)(capture.Read(bytes.NewReader(raw)))
+	all := map[uint32]map[netip.Addr]string{}
+	for _, f := range file.Frames {
+		var p dhcp.Packet
+		if f.Proto != capture.UDP || f.Src.Port() != dhcp.ServerPort || p.Parse(f.Payload) != nil || p.Type() != dhcp.Offer {
+			continue
+		}
+		server := p.Addr(dhcp.OptServerID)
+		if all[p.XID] == nil {
+			all[p.XID] = map[netip.Addr]string{}
+		}
+		raw, four := fmt.Sprintf("from %s, flags %x, file %s", p.SIAddr, p.Flags, p.File), server.As4()
+		for _, o := range p.Options {
+			raw += fmt.Sprintf("\n  %d %q", o.Code, bytes.ReplaceAll(o.Value, four[:], []byte(server.String())))
+		}
+		all[p.XID][server] = p.YIAddr.String() + " " + strings.ReplaceAll(raw, server.String(), "SERVER")
+	}
+	return all
+}
+
+// checkSameOffers checks that both booters made the same offer for each request.
+func checkSameOffers(t *testing.T, m *lab.Machine) {
+	t.Helper()
+	n := 0
+	for xid, offers := range offersTo(t, m) {
+		one, two := offers[netip.MustParseAddr(lab.ServerIP)], offers[netip.MustParseAddr(secondIP)]
+		if one == "" || two == "" {
+			t.Logf("transaction %x: only one booter made an offer: %v", xid, offers)
+			continue
+		}
+		if n++; one != two {
+			t.Errorf("transaction %x: offers differ:\n%s\nand\n%s", xid, one, two)
+		}
+	}
+	if n == 0 {
+		t.Error("no request was answered by both booters")
+	}
+}
+
+const secondIP = "10.77.0.2"
+
+// Two booters on one segment make identical offers, and only one performs the setup.
+// When the booter that a machine used dies, the machine boots through the other. This
+// is tested before setup, with an approval for the lost connection, and again once the
+// machine is a node.
+func TestLabTwoBooters(t *testing.T) {
+	testbed.Part(t, "vm-booters")
+	t.Parallel()
+	ctx, s := newLab(t, 15*time.Minute)
+	both := []*lab.Program{s.Booter, startSecondBooter(t, ctx, s, secondIP)}
+	m := addMachine(t, ctx, s, 1, lab.BIOS)
+	bootAndSurvey(t, ctx, s, m)
+	checkSameOffers(t, m)
+
+	killed := time.Now()
+	alive, dead := killLastBooter(t, m, both)
+	void := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
+	if err := m.Reset(); err != nil {
+		t.Fatal(err)
+	}
+	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "is surveyed through the other booter", surveyedAfter(killed)))
+	if countLines(alive, 0, bootLogPattern(m)) == 0 || r.LastSetupError == "" {
+		t.Errorf("the machine did not boot through %s, or the approval for the lost connection was not canceled: %q", alive.Name, r.LastSetupError)
+	}
+	t.Log("reason:", r.LastSetupError)
+	checkNoKeys(t, ctx, s, m)
+
+	if err := s.Serve(ctx, dead); err != nil {
+		t.Fatal(err)
+	}
+	if g := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"}); g.Epoch <= void.Epoch {
+		t.Errorf("epoch %d, want more than %d", g.Epoch, void.Epoch)
+	}
+	waitForNode(t, ctx, s, m)
+	if n := []int{countLines(both[0], 0, sendsSetup), countLines(both[1], 0, sendsSetup)}; n[0]+n[1] != 1 || countLines(alive, 0, sendsSetup) != 1 {
+		t.Errorf("the booters sent the setup %v times", n)
+	}
+
+	killed = time.Now()
+	alive, _ = killLastBooter(t, m, both)
+	mark := alive.Mark()
+	if err := m.Reset(); err != nil {
+		t.Fatal(err)
+	}
+	must[api.Registration](t)(s.WaitRegistration(ctx, m, "has reconnected through the other booter", refreshedAfter(killed)))
+	if countLines(alive, mark, bootLogPattern(m)) == 0 {
+		t.Errorf("the machine did not boot through %s%s", alive.Name, alive.Tail())
+	}
+	checkNode(t, ctx, s, m)
+}
+
+// killLastBooter kills the booter from which the machine last booted.
+func killLastBooter(t *testing.T, m *lab.Machine, both []*lab.Program) (alive, dead *lab.Program) {
+	t.Helper()
+	last := [2]time.Duration{-1, -1}
+	for n, p := range both {
+		for _, l := range p.Lines(0) {
+			if bootLogPattern(m).MatchString(l.Text) {
+				last[n] = l.At
+			}
+		}
+	}
+	if last[0] == last[1] {
+		t.Fatal(m.Name, "did not boot from either booter")
+	}
+	alive, dead = both[0], both[1]
+	if last[0] > last[1] {
+		alive, dead = dead, alive
+	}
+	if err := dead.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	t.Log(m.Name, "booted from", dead.Name+", which is now killed")
+	return alive, dead
+}
+
+// startSiteDHCP runs an authoritative third-party DHCP server. It offers its own
+// addresses without boot files, and rejects requests for other servers' addresses.
+func startSiteDHCP(t *testing.T, ctx context.Context, s *lab.Site, address string) *lab.Program {
+	t.Helper()
+	if _, err := exec.LookPath("dnsmasq"); err != nil {
+		t.Skip("needs dnsmasq (Debian package dnsmasq-base)")
+	}
+	st := must[*lab.Peer](t)(s.NewPeer(ctx, address))
+	p := st.NewProgram("dnsmasq", s.Dir, time.Now(), func() *exec.Cmd {
+		return exec.Command("dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--leasefile-ro", "--log-facility=-", "--log-dhcp",
+			"--port=0", "--interface="+st.Interface, "--bind-interfaces", "--no-ping", "--dhcp-authoritative", "--dhcp-option=option:router",
+			"--dhcp-range=10.77.0.201,10.77.0.220,1h")
+	})
+	if err := p.Start(); err != nil {
+		t.Fatal(err)
+	}
+	must[lab.Line](t)(p.WaitFor(ctx, 0, regexp.MustCompile(`DHCP, IP range`)))
+	return p
+}
+
+// An unknown DHCP server is reported to the operator with its address. With the booter
+// in proxy mode, that server assigns the addresses, and machines boot, are set up and
+// reconnect.
+func TestLabSiteDHCP(t *testing.T) {
+	testbed.Part(t, "vm-booters")
+	t.Parallel()
+	ctx, s := newLab(t, 15*time.Minute)
+	if missing := lab.Missing(lab.UEFI); len(missing) > 0 {
+		t.Skip("needs ", strings.Join(missing, ", "))
+	}
+	const site = "10.77.0.66"
+	startSiteDHCP(t, ctx, s, site)
+	bios, uefi := addMachine(t, ctx, s, 1, lab.BIOS), addMachine(t, ctx, s, 2, lab.UEFI)
+	if err := bios.PowerOn(); err != nil {
+		t.Fatal(err)
+	}
+	warns := regexp.MustCompile(`warning: muster-booter: a second DHCP server, ` + regexp.QuoteMeta(site) + `,.* \(it (refused|offered \S+ to) ` + bios.MAC)
+	var shown string
+	if err := s.Until(ctx, "muster booter ls warns of the other server", func() (_ bool, err error) {
+		shown, err = s.CLI(ctx, "booter", "ls")
+		return warns.MatchString(shown), err
+	}); err != nil {
+		t.Fatalf("%v\n%s", err, shown)
+	}
+	t.Log(shown)
+	events := must[string](t)(s.CLI(ctx, "events", "--last", "1000", "--kind", "booter.second_dhcp_server"))
+	if !strings.Contains(events, site) {
+		t.Errorf("muster events does not mention the other server: %q", events)
+	}
+	bios.Cut()
+
+	if err := s.Booter.Stop(); err != nil { // follow the warning's advice
+		t.Fatal(err)
+	}
+	s.Booter = s.NewBooter(s.Namespace, "muster-booter", s.Bridge, "--proxy")
+	if err := s.Serve(ctx, s.Booter); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range []*lab.Machine{bios, uefi} {
+		if err := m.PowerOn(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, m := range []*lab.Machine{bios, uefi} {
+		must[api.Registration](t)(s.Surveyed(ctx, m))
+		given := slices.ContainsFunc(m.Lines(0), func(l lab.Line) bool {
+			return strings.Contains(l.Text, "muster-host: network up") && strings.Contains(l.Text, "10.77.0.2")
+		})
+		if !given {
+			t.Errorf("%s did not get its address from the site's DHCP server%s", m.Name, m.Tail())
+		}
+		approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
+	}
+	for _, m := range []*lab.Machine{bios, uefi} {
+		waitForNode(t, ctx, s, m)
+	}
+}

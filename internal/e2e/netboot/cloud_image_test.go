@@ -1,0 +1,278 @@
+package netboot
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/image"
+	"muster.internal/internal/lab"
+	"muster.internal/internal/testbed"
+)
+
+// cloudImage returns a raw Debian cloud image. It is cached until its script changes.
+var cloudImage = sync.OnceValues(func() (string, error) {
+	const script = "testdata/cloud-image.sh"
+	text, err := os.ReadFile(script)
+	if err != nil {
+		return "", err
+	}
+	cache := labCache()
+	if cache == "" {
+		if cache, err = os.UserCacheDir(); err != nil {
+			return "", err
+		}
+		cache = filepath.Join(cache, "muster")
+	}
+	dir := filepath.Join(cache, fmt.Sprintf("cloud-image-%.6x", sha256.Sum256(text)))
+	disk := filepath.Join(dir, "disk.raw")
+	if _, err := os.Stat(disk); err == nil {
+		return disk, nil
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return "", err
+	}
+	if out, err := exec.Command("sh", script, dir).CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%s: %w: %s", script, err, out)
+	}
+	return disk, nil
+})
+
+// installerImage returns a small enrollment image for amd64.
+var installerImage = sync.OnceValues(func() (string, error) {
+	programs, err := builtPrograms()
+	if err != nil {
+		return "", err
+	}
+	return image.Build(context.Background(), image.Options{Name: "installer", Kernel: "cloud", ZFS: "none", InitrdOnly: true, Out: filepath.Join(builtDir, "image-installer"),
+		Cache: labCache(), Host: filepath.Join(programs, "muster-host"), Args: quickKernelArgs, Progress: os.Stderr})
+})
+
+const (
+	cloudSecret   = "a-secret-in-the-user-data"
+	cloudUserData = "#cloud-config\nlocale: false\nssh_genkeytypes: [ed25519]\nssh: {emit_keys_to_console: false}\ngrub_dpkg: {enabled: false}\n" +
+		"write_files:\n- {path: /etc/from-user-data, content: " + cloudSecret + "}\n"
+	cloudDiskSize = 3 << 30
+)
+
+// A cloudLab is a site with an imported cloud image, and a machine whose second disk holds data.
+type cloudLab struct {
+	*testing.T
+	*lab.Site
+	ctx  context.Context
+	m    *lab.Machine
+	data []byte
+}
+
+// TestCloudImageInVMWithBIOS goes from importing a cloud image to logging in by SSH key. A power
+// cut interrupts the first installation.
+func TestCloudImageInVMWithBIOS(t *testing.T) {
+	testbed.Part(t, "vm-cloud-bios")
+	l := newCloudLab(t, lab.BIOS)
+	l.approve("first", "--disks", l.m.DiskSerial(0))
+	must[lab.Line](t)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`wrote \d+ of \d+ MiB`)))
+	l.m.Cut()
+	if head := l.readDisk(0, 1<<20); len(bytes.Trim(head, "\x00")) > 0 {
+		t.Fatal("the interrupted installation left a partition table")
+	}
+	l.powerOn()
+	l.install("cloud1", "--disks", l.m.DiskSerial(0))
+}
+
+func TestCloudImageInVMWithUEFI(t *testing.T) {
+	testbed.Part(t, "vm-cloud-uefi")
+	l := newCloudLab(t, lab.UEFI)
+	l.install("cloud1", "--disks", l.m.DiskSerial(0))
+	must[lab.Line](t)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`starting Boot\w+ "muster"`)))
+	// Shim's fallback put the disk first, and the agent has undone that.
+	l.expect(bootEntry("BootOrder"), `PXEv4`)
+}
+
+// Under Secure Boot, a reinstallation and an erasure follow the installation.
+func TestCloudImageInVMWithSecureBoot(t *testing.T) {
+	testbed.Part(t, "vm-cloud-secure-boot")
+	l := newCloudLab(t, lab.SecureBoot)
+	first := l.install("cloud1", "--disks", l.m.DiskSerial(0))
+	l.expect("cat /sys/kernel/security/lockdown", `\[integrity\]`)
+	l.expect(bootEntry("BootCurrent"), `PXEv4`) // the booter's GRUB started the disk
+	l.checkBootOrder()
+	l.reset()
+	id := l.install("cloud2")
+	if id == first {
+		t.Error("the reinstalled machine is the same node")
+	}
+	l.run("node", "expunge", id, "--erase", "--reason", "returned", "--yes", "--serial", l.m.Serial)
+	if err := l.Until(l.ctx, "the agent has rebooted the machine for its erasure", func() (bool, error) {
+		n, err := l.Operator.Node(l.ctx, id)
+		return err == nil && n.Erasure != nil && n.Erasure.BootedAt != nil, err
+	}); err != nil {
+		t.Fatalf("%v%s", err, l.m.Tail())
+	}
+}
+
+func newCloudLab(t *testing.T, f lab.Firmware) *cloudLab {
+	ctx, s := newLabWith(t, 60*time.Minute, f, installerImage)
+	for _, program := range []string{"mmdebstrap", "sfdisk", "mkfs.vfat", "mcopy", "ssh"} {
+		testbed.Program(t, program)
+	}
+	l := &cloudLab{T: t, Site: s, ctx: ctx, m: addMachine(t, ctx, s, 1, f), data: bytes.Repeat([]byte("data"), 1<<18)}
+	t.Log(must[string](t)(s.CLI(ctx, "image", "import", must[string](t)(cloudImage()), "--name", "debian")))
+	must[[]byte](t)(exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", l.file("key")).Output())
+	for _, err := range []error{
+		os.WriteFile(l.file("user-data"), []byte(cloudUserData), 0o600),
+		os.Truncate(l.m.Disk(0), cloudDiskSize),
+		os.WriteFile(l.m.Disk(1), l.data, 0o644), os.Truncate(l.m.Disk(1), 2<<30),
+	} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	l.m.CPU, l.m.MemoryMB, l.m.Lifetime = quickCPU, 1024, 60*time.Minute
+	for n := range l.m.Disks { // OVMF boots only from the devices that have a boot index
+		l.m.AttachDisks = append(l.m.AttachDisks, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=disk%[1]d.raw", n),
+			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s,bootindex=%d", n, l.m.DiskSerial(n), n+2))
+	}
+	l.powerOn()
+	return l
+}
+
+func (l *cloudLab) file(name string) string { return filepath.Join(l.Dir, name) }
+
+func (l *cloudLab) readDisk(n, size int) []byte {
+	f := must[*os.File](l.T)(os.Open(l.m.Disk(n)))
+	defer f.Close()
+	b := make([]byte, size)
+	must[int](l.T)(f.ReadAt(b, 0))
+	return b
+}
+
+// powerOn boots the machine, and waits until it can be approved.
+func (l *cloudLab) powerOn() {
+	mark, started := l.m.Mark(), time.Now()
+	if err := l.m.PowerOn(); err != nil {
+		l.Fatal(err)
+	}
+	l.awaitSurvey(mark, started)
+}
+
+func (l *cloudLab) awaitSurvey(mark int, started time.Time) {
+	must[lab.Line](l.T)(l.m.WaitFor(l.ctx, mark, regexp.MustCompile(`waiting for approval`)))
+	must[api.Registration](l.T)(l.WaitRegistration(l.ctx, l.m, "can be approved", func(r api.Registration) bool {
+		return r.State != api.SettingUp && r.SurveyedAt != nil && r.SurveyedAt.After(started)
+	}))
+}
+
+// reset resets the machine. Restarting the agent stands for a boot of the old system, after which the
+// agent must reboot into the enrollment image.
+func (l *cloudLab) reset() {
+	mark, started := l.m.Mark(), time.Now()
+	l.run("registration", "factory-reset", l.m.Serial, "--yes", "--serial", l.m.Serial)
+	l.expect("sudo systemctl restart muster-host", ``)
+	l.awaitSurvey(mark, started)
+}
+
+func (l *cloudLab) run(args ...string) {
+	l.Helper()
+	l.Logf("$ muster %s\n%s", strings.Join(args, " "), must[string](l.T)(l.CLI(l.ctx, args...)))
+}
+
+func (l *cloudLab) approve(hostname string, flags ...string) {
+	l.run(append([]string{"registration", "approve-setup", l.m.Serial, "--image", "debian", "--hostname", hostname,
+		"--ssh-key", l.file("key.pub"), "--user-data", l.file("user-data"), "--yes", "--serial", l.m.Serial}, flags...)...)
+}
+
+// install approves the setup, and checks and returns the node that results.
+func (l *cloudLab) install(hostname string, flags ...string) (nodeID string) {
+	started := time.Now()
+	l.approve(hostname, flags...)
+	r := must[api.Registration](l.T)(l.WaitRegistration(l.ctx, l.m, "has ended its setup", func(r api.Registration) bool { return r.State != api.SettingUp }))
+	if !isApproved(r) {
+		l.Fatalf("the setup failed: %s%s", r.LastSetupError, l.m.Tail())
+	}
+	l.Logf("installed after %s", time.Since(started).Round(time.Second))
+	id := awaitLinked(l.T, l.ctx, l.Site, l.m, time.Now())
+	l.Logf("connected after %s", time.Since(started).Round(time.Second))
+	if id != r.NodeID {
+		l.Errorf("node %s connected, but the approval created %s", id, r.NodeID)
+	}
+	if err := os.WriteFile(l.file("declaration.yaml"), []byte("resources:\n- file: {path: /etc/declared, content: "+hostname+"}\n"), 0o600); err != nil {
+		l.Fatal(err)
+	}
+	must[string](l.T)(l.CLI(l.ctx, "node", "declare", id, l.file("declaration.yaml")))
+	if report := awaitApplied(l.T, l.ctx, l.Site, l.m, id, started); report.Outcome != resource.OutcomeChanged {
+		l.Errorf("report: %+v", report)
+	}
+
+	if err := l.Until(l.ctx, "SSH accepts the key", func() (bool, error) { _, err := l.ssh("true"); return err == nil, err }); err != nil {
+		l.Fatalf("%v%s", err, l.m.Tail())
+	}
+	l.expect("sudo cloud-init status --wait", `status: done`)
+	l.expect("hostname; cat /etc/declared /etc/from-user-data", `^`+hostname+`\n`+hostname+cloudSecret+`$`)
+	l.expect("df -BM --output=size /", `\b2[89]\d\dM`)
+	l.expect("sudo sh -c 'sfdisk --verify /dev/vda 2>&1'", `^/dev/vda:\nNo errors detected`)
+	l.expect("systemctl is-enabled muster-host; sudo stat -c %a /var/lib/muster-host/credential", `^enabled\n600\n`)
+	l.expect("sudo grep -rlF mus_ /var/log/cloud-init* /var/lib/cloud /run/cloud-init || echo none", `^none`)
+	if !bytes.Equal(l.readDisk(1, len(l.data)), l.data) {
+		l.Error("the data disk changed")
+	}
+	for _, file := range append(logFiles(l.T, l.Site), l.m.CaptureFile()) {
+		if bytes.Contains(must[[]byte](l.T)(os.ReadFile(file)), []byte(cloudSecret)) {
+			l.Errorf("%s contains the user data", file)
+		}
+	}
+	l.run("node", "ls")
+	return id
+}
+
+// bootEntry returns a command that prints the first UEFI boot entry that a variable refers to.
+func bootEntry(variable string) string {
+	return `efibootmgr | grep "^Boot$(efibootmgr | sed -n 's/^` + variable + `: //p' | cut -c-4)"`
+}
+
+// checkBootOrder puts the disk first, as grub-install does. The agent must undo that.
+func (l *cloudLab) checkBootOrder() {
+	l.expect(`sudo efibootmgr -q -o $(efibootmgr | sed -n 's/^Boot\(....\). muster.*/\1/p'),$(efibootmgr | sed -n 's/^BootCurrent: //p') && `+bootEntry("BootOrder"), `muster`)
+	l.expect("sudo systemctl restart muster-host", ``)
+	if err := l.Until(l.ctx, "netboot is first again", func() (bool, error) {
+		first, err := l.ssh(bootEntry("BootOrder"))
+		return strings.Contains(first, "PXEv4"), err
+	}); err != nil {
+		l.Fatal(err)
+	}
+}
+
+func (l *cloudLab) ssh(command string) (string, error) {
+	host, port, _ := net.SplitHostPort(must[string](l.T)(l.Forward(firstAddress + ":22")))
+	var stderr strings.Builder
+	c := exec.CommandContext(l.ctx, "ssh", "-F", "none", "-i", l.file("key"), "-p", port, "-o", "IdentitiesOnly=yes", "-o", "BatchMode=yes", "-o", "LogLevel=error",
+		"-o", "KexAlgorithms=curve25519-sha256", "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "debian@"+host, command)
+	c.Stderr = &stderr
+	out, err := c.Output()
+	if err != nil {
+		err = fmt.Errorf("%w: %s", err, stderr.String())
+	}
+	return string(out), err
+}
+
+// expect runs a command that must succeed with output that matches pattern.
+func (l *cloudLab) expect(command, pattern string) string {
+	l.Helper()
+	out, err := l.ssh(command)
+	l.Logf("$ %s\n%s", command, out)
+	if err != nil || !regexp.MustCompile(pattern).MatchString(out) {
+		l.Errorf("%s: %v; want a match for %q", command, err, pattern)
+	}
+	return out
+}

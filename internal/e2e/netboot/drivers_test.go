@@ -1,0 +1,82 @@
+package netboot
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/image"
+	"muster.internal/internal/lab"
+	"muster.internal/internal/testbed"
+)
+
+// genericImage returns a function that builds an image for physical machines.
+func genericImage(t *testing.T, o image.Options) func() (string, error) {
+	return func() (string, error) {
+		o.Name, o.Kernel, o.Out, o.Cache, o.Progress = "generic", "generic", t.TempDir(), labCache(), t.Output()
+		o.Host = filepath.Join(must[string](t)(builtPrograms()), "muster-host")
+		return image.Build(context.Background(), o)
+	}
+}
+
+// TestDriversInVM boots each release's generic initrd on a machine with disks behind
+// several kinds of controller and bus, and with one NIC whose driver is blacklisted.
+func TestDriversInVM(t *testing.T) {
+	testbed.Part(t, "vm-firmware")
+	t.Parallel()
+	for _, release := range image.Releases {
+		t.Run(release, func(t *testing.T) {
+			args := append(slices.Clone(quickKernelArgs), "modprobe.blacklist=e1000")
+			ctx, s := newLabWith(t, 15*time.Minute, lab.BIOS, genericImage(t, image.Options{Release: release, InitrdOnly: true, Args: args}))
+			m := addMachine(t, ctx, s, 1, lab.BIOS)
+			m.CPU, m.MemoryMB, m.Disks = quickCPU, 1024, nil
+			for _, device := range []string{"qemu-xhci", "sdhci-pci", "megasas-gen2,id=raid", "mptsas1068,id=sas", "e1000,romfile=", "usb-kbd"} {
+				m.QEMUArgs = append(m.QEMUArgs, "-device", device)
+			}
+			disks := []string{"usb-storage", "nvme,serial=N1", "scsi-hd,bus=raid.0", "scsi-hd,bus=sas.0,wwn=0x5000c50015ea71ad", "ide-hd", "sd-card"}
+			size := func(n int) int64 { return 1 << (30 + n) } // tells the disks apart
+			for n, device := range disks {
+				m.QEMUArgs = append(m.QEMUArgs, "-blockdev", fmt.Sprintf("null-co,node-name=n%d,read-zeroes=on,size=%d", n, size(n)),
+					"-device", fmt.Sprintf("%s,drive=n%d", device, n))
+			}
+			if err := m.PowerOn(); err != nil {
+				t.Fatal(err)
+			}
+			r := must[api.Registration](t)(s.Surveyed(ctx, m))
+			for n, device := range disks {
+				if !slices.ContainsFunc(r.Disks, func(d api.Disk) bool { return d.Size == size(n) }) {
+					t.Errorf("the survey lacks the disk %s: %+v", device, r.Disks)
+				}
+			}
+			const warning = "network controller 8086:100e at "
+			if shown := must[string](t)(s.CLI(ctx, "node", "inventory", m.Serial)); !strings.Contains(shown, warning) || strings.Count(shown, "has no driver") != 1 {
+				t.Errorf("the inventory should warn about the NIC alone:\n%s", shown)
+			}
+			console := ""
+			for _, line := range m.Lines(0) {
+				console += "\n" + line.Text
+			}
+			if !strings.Contains(console, warning) || strings.Contains(console, "cannot load") {
+				t.Errorf("the console should warn about the NIC alone:%s", console)
+			}
+		})
+	}
+}
+
+// TestNewestReleaseInVM takes a machine through setup to a node that runs the newest
+// release, with the generic kernel.
+func TestNewestReleaseInVM(t *testing.T) {
+	testbed.Part(t, "vm-newest-release")
+	t.Parallel()
+	o := image.Options{Release: image.Releases[len(image.Releases)-1], Args: quickKernelArgs}
+	ctx, s := newLabWith(t, 30*time.Minute, lab.BIOS, genericImage(t, o))
+	m := addMachine(t, ctx, s, 1, lab.BIOS)
+	m.PoolKind, m.Compression, m.CPU, m.MemoryMB = api.Btrfs, "off", quickCPU, 1024
+	provisionMachine(t, ctx, s, m, &lab.Stages{})
+	awaitLinked(t, ctx, s, m, time.Time{})
+}

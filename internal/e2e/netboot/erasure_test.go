@@ -1,0 +1,270 @@
+package netboot
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/image"
+	"muster.internal/internal/lab"
+	"muster.internal/internal/testbed"
+)
+
+// guestTools are copied from this machine into the guest.
+var guestTools = strings.Fields("nvme hdparm sg_opcodes sg_requests sg_sanitize mdadm lvm dmsetup sfdisk swapon swapoff")
+
+// erasureDisks lists the guest's disks. In the options, FILE stands for the disk's image.
+var erasureDisks = []struct {
+	name          string
+	megabytes     int64
+	drive, device string
+}{
+	{"state", 128, "file=FILE", "virtio-blk-pci,serial=STATE"},
+	{"first-namespace", 16, "file=FILE", "nvme-ns,bus=shared,nsid=1,eui64=0x0025380000000a01"},
+	{"second-namespace", 16, "file=FILE", "nvme-ns,bus=shared,nsid=2,eui64=0x0025380000000a02"},
+	{"only-namespace", 16, "file=FILE", "nvme-ns,bus=single,nsid=1,eui64=0x0025380000000b01,logical_block_size=4096,physical_block_size=4096"},
+	{"ata", 16, "file=FILE", "ide-hd,bus=ide.0,serial=ATA-DISK"},
+	{"unwritable", 16, "file=blkdebug:write.conf:FILE,werror=report", "virtio-blk-pci,serial=UNWRITABLE"},
+	{"unreadable", 16, "file=blkdebug:read.conf:FILE,rerror=report", "virtio-blk-pci,serial=UNREADABLE"},
+	{"forgetful", 16, "file.driver=null-co,file.size=16M,file.read-zeroes=on", "virtio-blk-pci,serial=FORGETFUL"},
+	{"read-only", 16, "file=FILE,readonly=on", "virtio-blk-pci,serial=READ-ONLY"},
+	{"stacked", 64, "file=FILE", "virtio-blk-pci,serial=STACKED"},
+	{"partner", 64, "file=FILE", "virtio-blk-pci,serial=PARTNER"},
+	{"slow", 160, "file=FILE,throttling.bps-write=16000000", "virtio-blk-pci,serial=SLOW"},
+	{"bystander", 160, "file=FILE", "virtio-blk-pci,serial=BYSTANDER"},
+}
+
+// An erasureGuest is a machine that runs a shell on its console.
+type erasureGuest struct {
+	*lab.Machine
+	t    *testing.T
+	ctx  context.Context
+	boot []string // QEMU options
+}
+
+// TestLabErasure erases QEMU's disks with the real kernel and tools.
+func TestLabErasure(t *testing.T) {
+	testbed.Part(t, "vm-erasure")
+	g := newErasureGuest(t)
+	before := map[string]string{}
+	for _, name := range []string{"second-namespace", "read-only", "bystander"} {
+		before[name] = hashFile(t, g.file(name))
+	}
+	g.powerOn(false)
+	g.run("mkfs.btrfs -q $(disk STATE) >/dev/null && mount $(disk STATE) /mnt")
+
+	// Linux ignores the EUIs of QEMU's namespaces, which leaves two disks with one identity.
+	g.fails("$(namespace SHARED 1)", api.ErasureReasonIdentity, "2 devices have the identity")
+	g.run("cd /sys/bus/pci/drivers/nvme; for d in 0000:*; do echo $d >unbind; done; echo 1b36 0010 ffffffff ffffffff 0 0 0 >new_id; cd /")
+	g.run(`until [ $(ls /dev/nvme?n? | wc -l) = 3 ]; do sleep 1; done`)
+	g.erases("$(namespace SHARED 1)", api.ErasureNVMeFormat, api.ErasureClear, "the same drive may hold more data in /dev/nvme")
+	g.fails("$(namespace SINGLE 1) nvme_sanitize", api.ErasureReasonUnsupported, "does not support it")
+	g.erases("$(namespace SINGLE 1)", api.ErasureNVMeFormat, api.ErasurePurge, "nvme_sanitize was not used")
+	g.run("grep 4096 /sys/block/$(basename $(namespace SINGLE 1))/queue/logical_block_size")
+
+	// These drives answer the tools' questions, but have no command that erases.
+	g.erases("/dev/sda", api.ErasureOverwrite, api.ErasureClear, "ata_secure_erase was not used: the drive does not support it")
+	g.run("modprobe scsi_debug && until [ -e /dev/sdb ]; do sleep 1; done")
+	g.erases("/dev/sdb", api.ErasureOverwrite, api.ErasureClear, "scsi_sanitize was not used: the drive does not support it")
+
+	g.fails("$(disk UNWRITABLE)", api.ErasureReasonDevice, "cannot write 4194304 bytes at offset 8388608")
+	g.fails("$(disk UNREADABLE)", api.ErasureReasonDevice, "cannot read 4194304 bytes at offset 8388608")
+	g.fails("$(disk FORGETFUL)", api.ErasureReasonVerification, "did not store it")
+	g.fails("$(disk READ-ONLY)", api.ErasureReasonReadOnly, "is read-only")
+	g.fails("$(disk STATE)", api.ErasureReasonInUse, "is mounted on /mnt")
+	g.checkHolders()
+
+	mark := g.Mark()
+	g.Type("muster-host interrupted $(disk SLOW)\n")
+	must[lab.Line](t)(g.WaitFor(g.ctx, mark, regexp.MustCompile(`"phase":"erasing".*"done":`)))
+	g.Cut()
+	t.Log("power cut")
+	if isZero(t, g.file("slow")) {
+		t.Fatal("the erasure finished before the power cut")
+	}
+	g.powerOn(true)
+	g.run("mount $(disk STATE) /mnt && grep $(disk BYSTANDER) /mnt/request-interrupted")
+	out := g.run("muster-host interrupted -")
+	if r := g.result(out); r.Failure != nil || r.Resumed != 1 || r.Verification.BytesRead != 160<<20 {
+		t.Errorf("resumed: %+v", r)
+	}
+	if first := regexp.MustCompile(`"method":"overwrite".*"total".*`).FindString(out); !strings.Contains(first, `"done":`) {
+		t.Errorf("the overwrite started again: %s", first)
+	}
+	g.Cut()
+
+	for _, name := range []string{"first-namespace", "only-namespace", "ata", "stacked", "slow"} {
+		if !isZero(t, g.file(name)) {
+			t.Errorf("disk %s is not erased", name)
+		}
+	}
+	for name, sum := range before {
+		if hashFile(t, g.file(name)) != sum {
+			t.Errorf("disk %s changed", name)
+		}
+	}
+}
+
+// checkHolders builds arrays and volumes on the disk STACKED, and erases it once they are idle.
+func (g *erasureGuest) checkHolders() {
+	const lvm = "lvm %s --config 'activation{udev_sync=0 udev_rules=0} devices{obtain_device_list_from_udev=0}' -qq"
+	refused := func(holder string) { g.t.Helper(); g.fails("$a", api.ErasureReasonInUse, holder) }
+	g.run("a=$(disk STACKED); b=$(disk PARTNER); export DM_DISABLE_UDEV=1 MDADM_NO_UDEV=1; modprobe -a raid1 dm-crypt")
+	g.run("echo , | sfdisk -q $a && mdadm -q --create /dev/md0 --run --assume-clean -e1.2 -l1 -n2 ${a}1 $b")
+	refused("/dev/md0, which also uses /dev/vd")
+	g.run("mdadm -q --stop /dev/md0 && mdadm --zero-superblock ${a}1 $b")
+
+	g.run(fmt.Sprintf(lvm+" && "+lvm, "vgcreate wide ${a}1 $b", "lvcreate -Zn -L8m -n elsewhere wide $b"))
+	refused("volume group of /dev/mapper/wide-elsewhere")
+	g.run(fmt.Sprintf(lvm+" && "+lvm, "vgremove -f wide", "pvremove ${a}1 $b"))
+
+	g.run("mdadm -q --create /dev/md0 --run -e1.2 -l1 -n2 ${a}1 missing")
+	g.run(fmt.Sprintf(lvm+" && "+lvm, "vgcreate old /dev/md0", "lvcreate -Zn -L8m -n data old"))
+	g.run("dmsetup create secret --table '0 16384 crypt cipher_null-ecb - 0 /dev/mapper/old-data 0'")
+	g.run("mkswap /dev/mapper/secret && swapon /dev/mapper/secret")
+	refused("/dev/mapper/secret is a swap area")
+	g.run("swapoff /dev/mapper/secret && exec 7</dev/mapper/secret")
+	refused("has /dev/mapper/secret open")
+	g.run("exec 7<&-")
+	g.erases("$a", api.ErasureOverwrite, api.ErasureClear,
+		"took down /dev/mapper/secret, which was idle; took down /dev/mapper/old-data, which was idle; took down /dev/md0")
+	g.run("[ ! -e ${a}1 ]")
+}
+
+func newErasureGuest(t *testing.T) *erasureGuest {
+	if missing := lab.Missing(lab.BIOS); len(missing) > 0 {
+		t.Skip("needs ", strings.Join(missing, ", "))
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
+	t.Cleanup(cancel)
+	segment := must[*lab.Segment](t)(lab.NewSegment(ctx))
+	t.Cleanup(func() { segment.Close() })
+	spec := lab.MachineSpec{Name: "erasure", Firmware: lab.BIOS, UUID: "00112233-4455-6677-8899-aabbccddee01", Serial: "ERASURE", MAC: "52:54:00:00:00:01"}
+	g := &erasureGuest{Machine: must[*lab.Machine](t)(segment.NewMachine(ctx, t.TempDir(), spec)), t: t, ctx: ctx}
+	t.Cleanup(g.Cut)
+	g.Watch(func(_ string, l lab.Line) { t.Logf("%6.1fs %s", l.At.Seconds(), l.Text) })
+	g.buildImage()
+	for _, d := range erasureDisks {
+		g.write(d.name+".raw", bytes.Repeat([]byte("customer's data\n"), int(d.megabytes<<16)))
+	}
+	for _, verb := range []string{"read", "write"} { // a bad sector that is no marker's
+		g.write(verb+".conf", fmt.Appendf(nil, "[inject-error]\nevent = \"%s_aio\"\niotype = \"%[1]s\"\nerrno = \"5\"\nsector = \"20100\"\n", verb))
+	}
+	return g
+}
+
+func (g *erasureGuest) file(disk string) string { return g.Path(disk + ".raw") }
+
+func (g *erasureGuest) write(name string, content []byte) {
+	if err := os.WriteFile(g.Path(name), content, 0o644); err != nil {
+		g.t.Fatal(err)
+	}
+}
+
+// buildImage builds an initrd with guestTools, and with testdata/erase in place of the agent.
+func (g *erasureGuest) buildImage() {
+	t := g.t
+	const script = `set -e; CGO_ENABLED=0 go build -o "$0/erase" ./testdata/erase; mkdir -p "$0/tools/sbin"; cd "$0/tools"
+		for tool; do
+			path=$(command -v $tool) || { echo "$tool is missing; run scripts/packages --full" >&2; exit 1; }
+			cp $path sbin; ldd $path | grep -o '/lib[^ ]*' | xargs cp --parents -t .
+		done
+		find . | cpio --quiet -o -H newc`
+	c := exec.CommandContext(g.ctx, "sh", append([]string{"-c", script, g.Dir}, guestTools...)...)
+	c.Stderr = t.Output()
+	initrd := must[[]byte](t)(c.Output())
+	dir := must[string](t)(image.Build(g.ctx, image.Options{Name: "erasure", InitrdOnly: true, Out: g.Path("image"), Cache: labCache(), Host: g.Path("erase")}))
+	built, blobs, err := image.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range built.Variants[0].Files {
+		content := must[[]byte](t)(os.ReadFile(must[string](t)(blobs.Path(f.Digest))))
+		if f.Role == "initrd" {
+			content = append(initrd, content...)
+		}
+		g.write(f.Role, content)
+	}
+	g.boot = []string{"-kernel", "kernel", "-initrd", "initrd", "-append", "console=ttyS0 loglevel=1 rdinit=/bin/sh",
+		"-device", "nvme,id=shared,serial=SHARED", "-device", "nvme,id=single,serial=SINGLE"}
+}
+
+// powerOn boots to a shell. If swapped is set, the last two disks trade names.
+func (g *erasureGuest) powerOn(swapped bool) {
+	disks := slices.Clone(erasureDisks)
+	if swapped {
+		slices.Reverse(disks[len(disks)-2:])
+	}
+	g.AttachDisks = slices.Clone(g.boot)
+	for _, d := range disks {
+		drive := strings.ReplaceAll(d.drive, "FILE", filepath.Base(g.file(d.name)))
+		g.AttachDisks = append(g.AttachDisks, "-drive", "if=none,format=raw,cache=unsafe,id="+d.name+","+drive, "-device", d.device+",drive="+d.name)
+	}
+	mark := g.Mark()
+	if err := g.PowerOn(); err != nil {
+		g.t.Fatal(err)
+	}
+	must[lab.Line](g.t)(g.WaitFor(g.ctx, mark, regexp.MustCompile("job control turned off")))
+	g.run("export PATH=/bin:/sbin PS1=; mount -t devtmpfs dev /dev; mount -t proc proc /proc; mount -t sysfs sys /sys; stty cols 500")
+	g.run("modprobe -a virtio_pci virtio_blk ata_piix sd_mod btrfs && until [ -e /dev/sda ]; do sleep 1; done")
+	g.run(`disk() { echo /dev/$(grep -lx $1 /sys/block/*/serial | cut -d/ -f4); }`)
+	g.run(`namespace() { echo /dev/$(grep -l $1 /sys/block/nvme?n$2/device/serial | cut -d/ -f4); }`)
+}
+
+// run runs a command that must succeed, and returns its output.
+func (g *erasureGuest) run(command string) (out string) {
+	g.t.Helper()
+	mark := g.Mark()
+	g.Type(command + "; echo status=$?\n")
+	if l := must[lab.Line](g.t)(g.WaitFor(g.ctx, mark, regexp.MustCompile(`status=\d+$`))); !strings.HasSuffix(l.Text, "status=0") {
+		g.t.Fatalf("%s: %s", command, l.Text)
+	}
+	for _, l := range g.Lines(mark) {
+		out += l.Text + "\n"
+	}
+	return out
+}
+
+func (g *erasureGuest) result(out string) (r api.ErasureResult) {
+	g.t.Helper()
+	_, text, _ := strings.Cut(out, "result ")
+	if err := json.NewDecoder(strings.NewReader(text)).Decode(&r); err != nil {
+		g.t.Fatal(err)
+	}
+	return r
+}
+
+func (g *erasureGuest) erase(args string) api.ErasureResult {
+	g.t.Helper()
+	return g.result(g.run(fmt.Sprintf("muster-host e%d %s", g.Mark(), args)))
+}
+
+func (g *erasureGuest) erases(args string, method api.ErasureMethod, category api.ErasureCategory, note string) {
+	g.t.Helper()
+	r := g.erase(args)
+	if r.Failure != nil || r.Method != method || r.Category != category || r.Verification.BytesRead != r.Disk.Size || !strings.Contains(strings.Join(r.Notes, "; "), note) {
+		g.t.Errorf("%s: want %s, %s and the note %q", args, method, category, note)
+	}
+}
+
+func (g *erasureGuest) fails(args string, reason api.ErasureFailureReason, message string) {
+	g.t.Helper()
+	if r := g.erase(args); r.Failure == nil || r.Failure.Reason != reason || !strings.Contains(r.Failure.Message, message) || r.Category != "" {
+		g.t.Errorf("%s: want the failure %s, %q", args, reason, message)
+	}
+}
+
+func isZero(t *testing.T, file string) bool {
+	b := must[[]byte](t)(os.ReadFile(file))
+	return bytes.Count(b, []byte{0}) == len(b)
+}

@@ -1,0 +1,137 @@
+package netboot
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/image"
+	"muster.internal/internal/lab"
+	"muster.internal/internal/testbed"
+)
+
+// TestLabMachineErasure sets up a machine, expunges it with --erase, and cuts its power while it
+// overwrites its pool. It must end powered off, with blank disks and a certificate for each.
+func TestLabMachineErasure(t *testing.T) {
+	testbed.Part(t, "vm-erasure")
+	ctx, s := newLabWith(t, 20*time.Minute, lab.BIOS, func() (string, error) {
+		return image.Build(t.Context(), image.Options{Name: "lab", InitrdOnly: true, Out: t.TempDir(), Cache: labCache(),
+			Host: filepath.Join(must[string](t)(builtPrograms()), "muster-host"), Progress: t.Output()})
+	})
+	m := addMachine(t, ctx, s, 1, lab.BIOS)
+	m.PoolKind, m.Compression = api.Btrfs, "off"
+	for n := range m.Disks { // slow enough to be interrupted
+		m.AttachDisks = append(m.AttachDisks, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=disk%[1]d.raw,throttling.bps-write=%d", n, 32<<20),
+			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s", n, m.DiskSerial(n)))
+	}
+	m.AttachDisks = append(m.AttachDisks, "-drive", "if=none,id=d2,format=raw,cache=unsafe,file=disk2.raw", "-device", "nvme,drive=d2,serial="+m.DiskSerial(2))
+	if err := os.WriteFile(m.Disk(2), bytes.Repeat([]byte("old data"), 8<<20), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	cli := func(command string) string {
+		t.Helper()
+		out := must[string](t)(s.CLI(ctx, strings.Fields(command)...))
+		t.Logf("$ muster %s\n%s", command, out)
+		return out
+	}
+	powerOn := func() {
+		if err := m.PowerOn(); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	powerOn()
+	must[api.Registration](t)(s.Surveyed(ctx, m))
+	approved := time.Now()
+	cli(fmt.Sprintf("registration approve-setup %s --hostname web1 --pool btrfs --layout mirror --disks %s,%s --yes --serial %[1]s", m.Serial, m.DiskSerial(0), m.DiskSerial(1)))
+	nodeID := must[api.Registration](t)(s.WaitRegistration(ctx, m, "has booted as a node", refreshedAfter(approved))).NodeID
+	for n := range 3 {
+		if blocks := dataBlocks(t, m, n); blocks == 0 {
+			t.Fatalf("disk %d is blank before the erasure", n)
+		} else {
+			t.Logf("disk%d.raw has data in %d blocks of 1 MiB", n, blocks)
+		}
+	}
+
+	cli("node expunge web1 --erase --reason returned --dry-run")
+	cli("node expunge web1 --erase --reason returned --yes --serial " + m.Serial)
+	if err := s.Until(ctx, "an overwrite is under way", func() (bool, error) {
+		d, err := s.Operator.Node(ctx, nodeID)
+		if err == nil && !d.Erasure.IsOpen() {
+			t.Fatalf("the erasure ended before the power cut: %+v%s", d.Erasure.Steps, m.Tail())
+		}
+		return err == nil && !d.Unfenced() && slices.ContainsFunc(d.Erasure.Erasures, func(e api.Erasure) bool {
+			return e.Progress != nil && e.Progress.Method == api.ErasureOverwrite && e.Progress.Done > 0
+		}), err
+	}); err != nil {
+		t.Fatal(err, m.Tail())
+	}
+	m.Cut()
+	t.Log("cut the power")
+	cli("node show web1")
+
+	powerOn()
+	mark := m.Mark()
+	must[lab.Line](t)(m.WaitFor(ctx, mark, regexp.MustCompile(`the erasure has ended; powering off`)))
+	if err := s.Until(ctx, "the machine is off", func() (bool, error) { return !m.On(), nil }); err != nil {
+		t.Fatal(err)
+	}
+	cli("node show web1")
+	cli("erasure ls")
+	for n := range 3 {
+		if blocks := dataBlocks(t, m, n); blocks > 0 {
+			t.Errorf("disk%d.raw still has data in %d blocks", n, blocks)
+		} else {
+			t.Logf("disk%d.raw holds only zeros", n)
+		}
+		file := filepath.Join(t.TempDir(), "certificate.json")
+		if err := os.WriteFile(file, []byte(must[string](t)(s.CLI(ctx, "erasure", "certificate", m.DiskSerial(n)))), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		want := []string{"resumed", "resumed", string(api.ErasureNVMeFormat)}[n]
+		if out := cli("erasure verify " + file); !strings.Contains(out, "is valid") || !strings.Contains(out, want) {
+			t.Errorf("the certificate of disk %d must be valid and say %q", n, want)
+		}
+	}
+	checkNothingLeaks(t, s)
+}
+
+// TestLabRemovalWithErasure removes a node that runs Debian from its pool. It has no BMC, so its
+// agent must reboot it through systemd.
+func TestLabRemovalWithErasure(t *testing.T) {
+	testbed.Part(t, "vm-erasure")
+	ctx, s := newLabWith(t, 20*time.Minute, lab.BIOS, rootImage)
+	m := addMachine(t, ctx, s, 1, lab.BIOS)
+	m.PoolKind, m.CPU = api.Btrfs, quickCPU
+	provisionMachine(t, ctx, s, m, new(lab.Stages))
+	id := awaitLinked(t, ctx, s, m, time.Time{})
+	t.Log(must[string](t)(s.CLI(ctx, "node", "graceful-remove", id, "--erase", "--yes", "--serial", m.Serial, "--wait", "--timeout", "15m")))
+	if err := s.Until(ctx, "the machine is off", func() (bool, error) { return !m.On(), nil }); err != nil {
+		t.Fatal(err, m.Tail())
+	}
+	for n := range m.Disks {
+		if blocks := dataBlocks(t, m, n); blocks > 0 {
+			t.Errorf("disk%d.raw still has data in %d blocks", n, blocks)
+		}
+	}
+}
+
+// dataBlocks returns the number of 1 MiB blocks of disk n that are not all zeros.
+func dataBlocks(t *testing.T, m *lab.Machine, n int) (count int) {
+	f := must[*os.File](t)(os.Open(m.Disk(n)))
+	defer f.Close()
+	for block, zeros := make([]byte, 1<<20), make([]byte, 1<<20); ; {
+		if size, _ := f.Read(block); size == 0 {
+			return count
+		} else if !bytes.Equal(block[:size], zeros[:size]) {
+			count++
+		}
+	}
+}

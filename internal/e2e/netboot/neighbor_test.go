@@ -1,0 +1,48 @@
+package netboot
+
+import (
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/lab"
+	"muster.internal/internal/testbed"
+)
+
+// TestLabSwitchPort gives a machine a second NIC, which it does not boot from, and plays its switch.
+func TestLabSwitchPort(t *testing.T) {
+	testbed.Part(t, "vm-booters")
+	const (
+		cable = "127.0.0.1:5599" // QEMU delivers each datagram as a frame
+		frame = "\x01\x80\xc2\x00\x00\x0e\x02\x00\x00\x00\x00\x01\x88\xcc" +
+			"\x02\x07\x04\x02\x00\x00\x00\x00\x01\x04\x0b\x05Ethernet12\x06\x02\x00\x78\x0a\x08r1-tor-b\x00\x00"
+	)
+	ctx, s := newLab(t, 20*time.Minute)
+	m := addMachine(t, ctx, s, 1, lab.BIOS)
+	m.QEMUArgs = []string{"-netdev", "socket,id=n1,udp=127.0.0.1:9,localaddr=" + cable, "-device", "virtio-net-pci,netdev=n1,romfile=,mac=52:54:00:78:00:01"}
+	if err := m.PowerOn(); err != nil {
+		t.Fatal(err)
+	}
+	must[api.Registration](t)(s.Surveyed(ctx, m)) // without any announcement
+	plan := func() string {
+		return must[string](t)(s.CLI(ctx, "registration", "approve-setup", m.Serial, "--dry-run", "--layout", "mirror", "--pool", string(m.Pool())))
+	}
+	reviewed, wire := plan(), must[net.Conn](t)(s.Dial(ctx, "udp", cable))
+	defer wire.Close()
+	var shown string
+	for began := time.Now(); !strings.Contains(shown, "r1-tor-b  Ethernet12"); time.Sleep(time.Second) {
+		must[int](t)(wire.Write([]byte(frame)))
+		shown = must[string](t)(s.CLI(ctx, "node", "inventory", m.Serial))
+		if time.Since(began) > 3*time.Minute {
+			t.Fatalf("the inventory does not name the switch:\n%s", shown)
+		}
+	}
+	t.Log(shown)
+	if now := plan(); now != reviewed {
+		t.Errorf("the plan changed from\n%s\nto\n%s", reviewed, now)
+	}
+	approveByAPI(t, ctx, s, m)
+	must[api.Registration](t)(s.WaitRegistration(ctx, m, "is approved", isApproved))
+}

@@ -1,0 +1,173 @@
+package netboot
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/image"
+	"muster.internal/internal/lab"
+	"muster.internal/internal/testbed"
+)
+
+// rootImage returns an image with a root file system, built once. Its Debian base is
+// cached across runs.
+var rootImage = sync.OnceValues(func() (string, error) {
+	programs, err := builtPrograms()
+	if err != nil {
+		return "", err
+	}
+	return image.Build(context.Background(), image.Options{Name: "lab-root", Out: filepath.Join(builtDir, "image-root"), Cache: labCache(),
+		Host: filepath.Join(programs, "muster-host"), Args: quickKernelArgs, Progress: os.Stderr})
+})
+
+const (
+	serving = `{"resources": [
+		{"file": {"path": "/etc/systemd/system/hello.service", "content": "[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n"}},
+		{"package": {"name": "openssh-server"}},
+		{"service": {"name": "hello.service"}},
+		{"service": {"name": "systemd-networkd.service"}}]}`
+	rootHash = "$6$planted$EzyXGkLX6/74vqw4BouvWjdCO8zJ6yfrM8cmLgOCCuBIWS2Ih9CNF0Qsg4phMyGj4rSSIBT3/NuLqPJnN6VU/0"
+)
+
+var (
+	initTakesOver = regexp.MustCompile(`muster-host: root file system [0-9a-f]{12} is mounted`)
+	fetchesRoot   = regexp.MustCompile(`muster-host: fetching the root file system`)
+	loginPrompt   = regexp.MustCompile(`^Debian GNU/Linux \S+ (\S+) ttyS0`)
+)
+
+// TestNodeRootInVM sets up a machine that then boots Debian with systemd from its pool.
+// The agent runs as a unit, connects and applies a declaration, and the result survives
+// a reboot. The test takes minutes; run it with scripts/slow NodeRootInVM.
+func TestNodeRootInVM(t *testing.T) {
+	testbed.Part(t, "vm-root")
+	t.Parallel()
+	ctx, s := newLabWith(t, 10*time.Minute, lab.BIOS, rootImage)
+	m := addMachine(t, ctx, s, 1, lab.BIOS)
+	m.PoolKind, m.CPU = api.Btrfs, quickCPU
+	var st lab.Stages
+	provisionMachine(t, ctx, s, m, &st)
+	must[lab.Line](t)(m.WaitFor(ctx, 0, initTakesOver))
+	id := awaitLinked(t, ctx, s, m, time.Time{})
+	st.Add("agent connected under systemd", m.Since())
+	if listed := must[string](t)(s.CLI(ctx, "node", "ls")); !regexp.MustCompile(`\bconnected\b`).MatchString(listed) {
+		t.Errorf("node ls:\n%s", listed)
+	}
+	must[api.RootPasswordSet](t)(s.Operator.SetRootPassword(ctx, m.UUID, api.RootPassword{Hash: rootHash}))
+
+	file := filepath.Join(s.Dir, "serving.json")
+	if err := os.WriteFile(file, []byte(serving), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	must[string](t)(s.CLI(ctx, "node", "declare", id, file))
+	first := awaitApplied(t, ctx, s, m, id, time.Time{})
+	st.Add("declaration applied", m.Since())
+	if first.Outcome != resource.OutcomeChanged {
+		t.Errorf("first report: %+v", first)
+	}
+
+	if err := m.PowerDown(ctx); err != nil {
+		t.Fatal(err)
+	}
+	st.Add("shut down by the power button", m.Since())
+	off := time.Now()
+	mark := m.Mark()
+	if err := m.PowerOn(); err != nil {
+		t.Fatal(err)
+	}
+	awaitLinked(t, ctx, s, m, off)
+	if again := awaitApplied(t, ctx, s, m, id, off); again.Outcome != resource.OutcomeOK || again.Generation != first.Generation {
+		t.Errorf("report after reboot: %+v", again)
+	}
+	again := &lab.Stages{}
+	again.AddConsole("", m.Lines(mark))
+	again.Add("agent connected, no drift", m.Since())
+	prompt := must[lab.Line](t)(m.WaitFor(ctx, mark, loginPrompt))
+	if name, want := loginPrompt.FindStringSubmatch(prompt.Text)[1], must[api.NodeDetail](t)(s.Operator.Node(ctx, id)).Hostname; name != want {
+		t.Errorf("hostname on the console = %q, want %q", name, want)
+	}
+	for _, l := range m.Lines(mark) {
+		if fetchesRoot.MatchString(l.Text) {
+			t.Error("the root file system was fetched again after reboot")
+		}
+	}
+	m.Cut()
+	checkRoot(t, m)
+	t.Logf("\n%s", lab.StageTable([]string{"first", "again"}, []*lab.Stages{&st, again}))
+}
+
+// awaitLinked waits until the machine's agent has connected after the given time, and
+// returns the node ID.
+func awaitLinked(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine, after time.Time) (id string) {
+	t.Helper()
+	err := s.Until(ctx, m.Name+" is connected", func() (bool, error) {
+		r, err := s.Operator.Registration(ctx, m.UUID)
+		if err != nil || r.NodeID == "" {
+			return false, err
+		}
+		id = r.NodeID
+		n, err := s.Operator.Node(ctx, id)
+		return err == nil && n.Link != nil && n.Link.Linked && n.Link.LastLinked.After(after), err
+	})
+	if err != nil {
+		t.Fatalf("%v%s", err, m.Tail())
+	}
+	return id
+}
+
+// awaitApplied waits for the report of an apply that started after the given time.
+func awaitApplied(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine, id string, after time.Time) resource.Report {
+	t.Helper()
+	var r api.NodeReport
+	err := s.Until(ctx, m.Name+" reports", func() (bool, error) {
+		var err error
+		r, err = s.Operator.NodeReport(ctx, id)
+		return err == nil && r.Report.Generation > 0 && r.Report.Started.After(after), err
+	})
+	if err != nil {
+		t.Fatalf("%v%s", err, m.Tail())
+	}
+	return r.Report
+}
+
+// checkRoot inspects a powered-off machine's pool. Persistent state must be outside the
+// root file system, and settings delivered at boot must be inside it.
+func checkRoot(t *testing.T, m *lab.Machine) {
+	t.Helper()
+	dir := t.TempDir()
+	const script = `set -eu
+		cd "$1"
+		loops=
+		trap 'umount "$2" 2>/dev/null || true; for l in $loops; do losetup -d $l; done' EXIT
+		for d in disk*.raw; do cp --sparse=always "$d" "$2.$d"; loops="$loops $(losetup --find --show "$2.$d")"; done
+		with=noatime; for l in $loops; do with=$with,device=$l; first=$l; done
+		mkdir "$2"
+		mount -t btrfs -o $with $first "$2"
+		cd "$2"/roots/*
+		grep ^root: etc/shadow
+		cmp etc/machine-id ../../var/machine-id && echo one machine-id
+		ls ../../var/ssh ../../var/journal/$(cat etc/machine-id)
+		ls ../../var
+		ls etc/ssh
+		cd /`
+	out, err := exec.CommandContext(t.Context(), "unshare", "--mount", "--propagation", "private", "sh", "-c", script, "sh", m.Dir, filepath.Join(dir, "pool")).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	for _, want := range []string{"root:" + rootHash + ":", "one machine-id", "ssh_host_ed25519_key.pub", "system.journal", "muster-host"} {
+		if !strings.Contains(string(out), want) {
+			t.Errorf("the pool does not contain %s:\n%s", want, out)
+		}
+	}
+	if strings.Contains(string(out), "ssh_host_rsa_key") {
+		t.Errorf("the root file system contains an SSH host key from the image:\n%s", out)
+	}
+}

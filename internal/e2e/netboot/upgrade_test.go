@@ -1,0 +1,188 @@
+package netboot
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/image"
+	"muster.internal/internal/lab"
+	"muster.internal/internal/testbed"
+)
+
+// dataModule records in /var/lib each root that it has run in, and prints their number on
+// the console. The data belongs to a system account, and is created only once.
+const dataModule = `module: keeper
+place: {each_node: true}
+resources:
+- file:
+    path: /etc/keeper.sh
+    content: |
+      set -eu
+      id keeper || useradd --system keeper
+      [ -d /var/lib/keeper ] || install -d -m 700 -o keeper /var/lib/keeper
+      runuser -u keeper -- tee -a /var/lib/keeper/roots </etc/muster-root
+      echo "keeper has run in $(uniq /var/lib/keeper/roots | wc -l) roots"
+      exec sleep infinity
+- file:
+    path: /etc/systemd/system/keeper.service
+    content: |
+      [Service]
+      StandardOutput=journal+console
+      ExecStart=/bin/sh /etc/keeper.sh
+      [Install]
+      WantedBy=multi-user.target
+- service: {name: keeper}
+  after: ["file:/etc/keeper.sh", "file:/etc/systemd/system/keeper.service"]
+`
+
+var (
+	kernelRestarts = regexp.MustCompile(`reboot: Restarting system`)
+	kernelPanics   = regexp.MustCompile(`Kernel panic .* Unable to mount root`)
+	keptData       = regexp.MustCompile(`keeper has run in 2 roots`)
+)
+
+// TestImageUpgradeInVM upgrades two virtual machines to a good image, then to one that
+// does not boot. It takes many minutes; run it with scripts/slow ImageUpgradeInVM.
+func TestImageUpgradeInVM(t *testing.T) {
+	testbed.Part(t, "vm-image-upgrade")
+	ctx, s := newLabWith(t, time.Hour, lab.BIOS, rootImage)
+	good := addSecondImage(t, ctx, s)
+	machines, ids := make([]*lab.Machine, 2), make([]string, 2)
+	var setups sync.WaitGroup
+	for i := range machines {
+		m := addMachine(t, ctx, s, i+1, lab.BIOS)
+		m.PoolKind, m.Compression, m.CPU, m.MemoryMB, m.Lifetime = api.Btrfs, "off", quickCPU, 1024, time.Hour
+		for n := range m.Disks { // room for two uncompressed roots
+			if err := os.Truncate(m.Disk(n), 4<<30); err != nil {
+				t.Fatal(err)
+			}
+		}
+		machines[i] = m
+		setups.Go(func() {
+			t.Run("set up "+m.Name, func(t *testing.T) {
+				provisionMachine(t, ctx, s, m, new(lab.Stages))
+				ids[i] = awaitLinked(t, ctx, s, m, time.Time{})
+			})
+		})
+	}
+	if setups.Wait(); t.Failed() {
+		return
+	}
+	file := filepath.Join(s.Dir, "keeper.yaml")
+	if err := os.WriteFile(file, []byte(dataModule), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	must[string](t)(s.CLI(ctx, "module", "add", file, "--wait"))
+	link := func(i int) *api.NodeLink { return must[api.NodeDetail](t)(s.Operator.Node(ctx, ids[i])).Link }
+
+	marks := []int{machines[0].Mark(), machines[1].Mark()}
+	t.Log(must[string](t)(s.CLI(ctx, "node", "reboot", ids[0], ids[1], "--image", good.Name, "--wait")))
+	var down, up [2]time.Time
+	for i, m := range machines {
+		if got := link(i).Image.Name; got != good.Name {
+			t.Errorf("%s runs image %q, want %s", m.Name, got, good.Name)
+		}
+		down[i], up[i] = printedAt(t, m, marks[i], kernelRestarts), printedAt(t, m, marks[i], keptData)
+		printedAt(t, m, marks[i], regexp.MustCompile("boots "+good.Name+","))
+		t.Logf("%s restarted at %s and had its data back at %s", m.Name, down[i].Format(time.TimeOnly), up[i].Format(time.TimeOnly))
+		report := must[api.NodeReport](t)(s.Operator.NodeReport(ctx, ids[i]))
+		if report.Notable == nil || slices.ContainsFunc(slices.Concat(report.Report.Lines, report.Notable.Lines), func(l resource.Line) bool { return l.Drift }) {
+			t.Errorf("%s must configure its new root without drift: %+v", m.Name, report)
+		}
+	}
+	if down[0].Before(up[1]) && down[1].Before(up[0]) {
+		t.Error("both machines were down at once")
+	}
+
+	broken := good
+	broken.Name, broken.Digest, broken.AddedAt = "lab-broken", "", nil
+	broken.Variants = []api.ImageVariant{{Arch: "amd64", Files: slices.Clone(good.Variants[0].Files), Args: good.Variants[0].Args}}
+	garbage := bytes.Repeat([]byte("not an initrd\n"), 100)
+	initrd := &broken.Variants[0].Files[slices.IndexFunc(broken.Variants[0].Files, func(f api.ImageFile) bool { return f.Role == "initrd" })]
+	initrd.Digest, initrd.Size = image.DigestOf(garbage), int64(len(garbage))
+	if err := s.Operator.PutBlob(ctx, initrd.Digest, initrd.Size, bytes.NewReader(garbage)); err != nil {
+		t.Fatal(err)
+	}
+	must[api.Image](t)(s.Operator.AddImage(ctx, broken))
+	boots := []string{link(0).BootID, link(1).BootID}
+	marks = []int{machines[0].Mark(), machines[1].Mark()}
+	out, err := s.CLI(ctx, "node", "reboot", ids[0], ids[1], "--image", broken.Name, "--deadline", "3m", "--wait")
+	if err == nil {
+		t.Fatalf("the upgrade to an unbootable image succeeded:\n%s", out)
+	}
+	t.Log(out, err)
+	r := must[[]api.Rollout](t)(api.All(ctx, s.Operator.Rollouts, api.RolloutFilter{Active: true}))[0]
+	r = must[api.RolloutDetail](t)(s.Operator.Rollout(ctx, r.ID)).Rollout
+	canary := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed })
+	if r.State != api.RolloutHalted || canary < 0 {
+		t.Fatalf("the rollout did not halt at its canary: %+v", r)
+	}
+	for _, m := range machines {
+		if got := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, m.MAC)).AssignedImage.Name; got != good.Name {
+			t.Errorf("%s is assigned image %s, want %s", m.Name, got, good.Name)
+		}
+	}
+	// The kernel restarts after a panic, so the canary recovers without a power cycle.
+	must[lab.Line](t)(machines[canary].WaitFor(ctx, marks[canary], kernelPanics))
+	if err := s.Until(ctx, "the canary is back in service with its previous image", func() (bool, error) {
+		n, err := s.Operator.Node(ctx, ids[canary])
+		return err == nil && n.State == api.NodeInService && n.Link.BootID != boots[canary] && n.Link.Image.Name == good.Name, err
+	}); err != nil {
+		t.Fatalf("%v%s", err, machines[canary].Tail())
+	}
+	must[lab.Line](t)(machines[canary].WaitFor(ctx, marks[canary], keptData))
+	other := 1 - canary
+	r = must[api.RolloutDetail](t)(s.Operator.Rollout(ctx, r.ID)).Rollout
+	if r.State != api.RolloutHalted || r.Nodes[other].Step != api.RebootPending || link(other).BootID != boots[other] ||
+		slices.ContainsFunc(machines[other].Lines(marks[other]), func(l lab.Line) bool { return kernelRestarts.MatchString(l.Text) }) {
+		t.Errorf("%s was touched: %+v", machines[other].Name, r)
+	}
+}
+
+// printedAt returns when a machine first printed a matching line after the mark. It fails
+// the test if there is none yet.
+func printedAt(t *testing.T, m *lab.Machine, mark int, re *regexp.Regexp) time.Time {
+	t.Helper()
+	for _, l := range m.Lines(mark) {
+		if re.MatchString(l.Text) {
+			return time.Now().Add(l.At - m.Since())
+		}
+	}
+	t.Fatalf("%s has not printed %q%s", m.Name, re, m.Tail())
+	return time.Time{}
+}
+
+// addSecondImage adds a copy of rootImage whose root has another hash, so that nodes
+// unpack it afresh. It appends an empty skippable frame (RFC 8878, section 3.1.2).
+func addSecondImage(t *testing.T, ctx context.Context, s *lab.Site) api.Image {
+	t.Helper()
+	i, blobs, err := image.ReadDir(must[string](t)(rootImage()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	root := &i.Variants[0].Files[slices.IndexFunc(i.Variants[0].Files, func(f api.ImageFile) bool { return f.Role == "rootfs" })]
+	r, err := blobs.Open(root.Digest)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	var content bytes.Buffer
+	if _, err := content.ReadFrom(r); err != nil {
+		t.Fatal(err)
+	}
+	content.Write([]byte{0x50, 0x2a, 0x4d, 0x18, 0, 0, 0, 0})
+	i.Name, i.Digest, root.Digest, root.Size = "lab-root-2", "", image.DigestOf(content.Bytes()), int64(content.Len())
+	if err := s.Operator.PutBlob(ctx, root.Digest, root.Size, &content); err != nil {
+		t.Fatal(err)
+	}
+	return must[api.Image](t)(s.Operator.AddImage(ctx, i))
+}
