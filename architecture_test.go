@@ -24,6 +24,7 @@ const module = "muster.internal"
 // paths relative to the module; "p/..." matches p and everything below it.
 type rule struct {
 	from   []string
+	exempt []string // not bound although from matches
 	deny   []string
 	except []string // allowed although deny matches
 }
@@ -40,7 +41,11 @@ var rules = []rule{
 	{from: []string{control + "/..."}, deny: []string{"internal/booter/...", "internal/host/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},
 	{from: []string{"internal/booter/..."}, deny: []string{control + "/...", "internal/host/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},
 	{from: []string{"internal/host/..."}, deny: []string{control + "/...", "internal/booter/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},
-	{from: []string{"internal/cli/..."}, deny: []string{control + "/...", "internal/booter/...", "internal/host/..."}, except: []string{control}},
+	{from: []string{"internal/cli/..."}, deny: []string{"internal/booter/...", "internal/host/..."}},
+	{from: []string{"internal/cli/..."}, exempt: []string{"internal/cli/clitest"}, deny: []string{control + "/..."}, except: []string{control}},
+	// What commands share knows no command.
+	{from: []string{"internal/cli/cmdutil", "internal/cli/find", "internal/cli/trait"}, deny: []string{"internal/cli/..."},
+		except: []string{"internal/cli/cmdutil", "internal/cli/trait"}},
 	{from: []string{"internal/domain/..."}, deny: []string{"..."}, except: []string{"internal/domain/...", "internal/proto/...", "api/..."}},
 	{from: []string{"internal/proto/..."}, deny: []string{"..."}, except: []string{"internal/proto/...", "api/..."}},
 	{from: []string{"internal/sys/..."}, deny: []string{"..."}, except: []string{"internal/sys/..."}},
@@ -212,7 +217,7 @@ func findViolations(pkgs []pkg) (violations []string) {
 		for _, i := range p.imports {
 			to := relativePath(i)
 			if to != "" && slices.ContainsFunc(rules, func(r rule) bool {
-				return matches(p.path, r.from...) && matches(to, r.deny...) && !matches(to, r.except...)
+				return matches(p.path, r.from...) && !matches(p.path, r.exempt...) && matches(to, r.deny...) && !matches(to, r.except...)
 			}) {
 				report("%s must not import %s", p.path, to)
 			}

@@ -1,15 +1,16 @@
-package cli
+package cli_test
 
 import (
 	"bytes"
 	"context"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/cmdutil"
 )
 
 // flakyFleet fails every second long poll, and records a change while it is
@@ -40,8 +41,8 @@ func TestAuditFollowSurvivesRestarts(t *testing.T) {
 	defer stop()
 	m.idle = stop
 	var out, errs bytes.Buffer
-	code := run(ctx, env{stdout: &out, stderr: &errs, now: time.Now, dial: func(connection) (fleet, error) { return &flakyFleet{fakeFleet: m}, nil },
-		getenv: func(k string) string {
+	code := cli.Run(ctx, cmdutil.Env{Stdout: &out, Stderr: &errs, Now: time.Now, Dial: func(cmdutil.Connection) (cmdutil.Fleet, error) { return &flakyFleet{fakeFleet: m}, nil },
+		Getenv: func(k string) string {
 			return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
 		}}, []string{"audit", "ls", "--follow", "--limit", "3"})
 	if code != 0 {
@@ -56,26 +57,5 @@ func TestAuditFollowSurvivesRestarts(t *testing.T) {
 	}
 	if !strings.Contains(errs.String(), "connection lost; resuming after entry 5") {
 		t.Errorf("missing reconnect message:\n%s", errs.String())
-	}
-}
-
-// checkAuditExport follows a running control plane's audit log during a change, then
-// exports the log and verifies the export offline.
-func checkAuditExport(t *testing.T, dir string, muster func(want int, stdin string, args ...string) string, follow func(ctx context.Context, out *outputBuffer)) {
-	t.Helper()
-	ctx, stop := context.WithCancel(t.Context())
-	out, ended := &outputBuffer{written: make(chan struct{}, 1)}, make(chan struct{})
-	go func() { follow(ctx, out); close(ended) }()
-	out.waitFor(t, `approve_setup`)
-	muster(0, "", "node", "quiesce", "web1")
-	out.waitFor(t, `operator:admin +quiesce +node/`)
-	stop()
-	<-ended
-	file := filepath.Join(dir, "audit.jsonl")
-	output := muster(0, "", "audit", "export", "--file", file)
-	_, head, _ := strings.Cut(output, "head ")
-	head, _, _ = strings.Cut(head, ",")
-	if s := muster(0, "", "audit", "verify", "--file", file, "--head", head); !strings.Contains(s, "audit chain verified: entries 1 to") {
-		t.Errorf("verifying the export: %s", s)
 	}
 }

@@ -1,9 +1,8 @@
-package cli
+package cli_test
 
 import (
 	"context"
 	"slices"
-	"testing"
 	"time"
 
 	"muster.internal/api"
@@ -76,26 +75,4 @@ func (m *fakeFleet) endClaim(id string, how api.ClaimEnd, reason string) (api.Cl
 	}
 	c.State, c.Ended, c.StateReason = api.ClaimReleased, how, reason
 	return *c, nil
-}
-
-// The end of a claim is also correct when the claim is overdue.
-func TestClaimEnd(t *testing.T) {
-	given := noon.Add(9 * time.Minute)
-	for _, c := range []struct {
-		expires time.Duration
-		given   *time.Time
-		state   api.ClaimState
-		want    string
-	}{
-		{5 * time.Minute, nil, api.ClaimHeld, "in 5m"},
-		{5 * time.Minute, &given, api.ClaimDraining, "in 5m"},
-		{-16 * time.Second, &given, api.ClaimHeld, "overdue, extended by 9m"},
-		{-16 * time.Second, nil, api.ClaimHeld, "now"},
-		{-16 * time.Second, nil, api.ClaimReleased, "expired"},
-	} {
-		a := app{env: env{now: func() time.Time { return noon }}}
-		if got := a.formatClaimEnd(api.Claim{State: c.state, Ended: api.ClaimExpired, ExpiresAt: noon.Add(c.expires), GraceUntil: c.given}); got != c.want {
-			t.Errorf("%+v: %q", c, got)
-		}
-	}
 }

@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"bytes"
@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/cmdutil"
 )
 
 // Ctrl-C must end a prompt that is blocked reading the terminal, without approving
@@ -21,11 +22,11 @@ func TestInterruptCancelsPrompt(t *testing.T) {
 	m := newFakeFleet()
 	stderr := &triggerWriter{on: "anything else to cancel", fire: interrupt}
 	var stdout bytes.Buffer
-	code := run(ctx, env{stdin: in, stdout: &stdout, stderr: stderr, getenv: func(k string) string {
+	code := cli.Run(ctx, cmdutil.Env{Stdin: in, Stdout: &stdout, Stderr: stderr, Getenv: func(k string) string {
 		return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
-	}, now: func() time.Time { return noon }, dial: m.dial, abs: func(p string) string { return p }},
+	}, Now: func() time.Time { return noon }, Dial: m.dial, Abs: func(p string) string { return p }},
 		[]string{"registration", "approve-setup", "8DZ6J93"})
-	if code != exitFailed || !strings.Contains(stderr.String(), "nothing was changed") || !strings.Contains(stderr.String(), "interrupted") {
+	if code != cmdutil.ExitFailed || !strings.Contains(stderr.String(), "nothing was changed") || !strings.Contains(stderr.String(), "interrupted") {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
 	if r, err := m.Registration(t.Context(), "4c4c4544-0044-5a10-8036-c7c04f4a5933"); err != nil || r.State != api.AwaitingSetup {
@@ -37,21 +38,9 @@ func TestInterruptCancelsPrompt(t *testing.T) {
 func TestUnansweredPromptEndsLine(t *testing.T) {
 	for _, args := range []string{"registration approve-setup 8DZ6J93", "node graceful-remove 8CX2P53"} {
 		code, output := runCommand(t, io.Discard, strings.Fields(args)...)
-		if code != exitFailed || !strings.Contains(output, "to cancel: \nmuster: error: nothing was changed") {
+		if code != cmdutil.ExitFailed || !strings.Contains(output, "to cancel: \nmuster: error: nothing was changed") {
 			t.Errorf("%s: exit code %d: %s", args, code, output)
 		}
-	}
-}
-
-func TestInterruptRestoresEcho(t *testing.T) {
-	in, stdinWriter := io.Pipe()
-	defer stdinWriter.Close()
-	ctx, interrupt := context.WithCancel(t.Context())
-	interrupt()
-	shown := false
-	a := &app{env: env{stderr: io.Discard, restoreEcho: func() { shown = true }, readSecret: func(string) (string, error) { return readLine(in) }}}
-	if _, err := a.promptSecret(ctx, "password: "); err != errInterrupted || !shown {
-		t.Errorf("%v, echo restored: %v", err, shown)
 	}
 }
 
@@ -67,18 +56,4 @@ func (b *triggerWriter) Write(p []byte) (int, error) {
 		b.fire()
 	}
 	return b.Buffer.Write(p)
-}
-
-func TestDescribeContentsNamesPoolOwner(t *testing.T) {
-	const me, other = "4c4c4544-0044-5a10-8036-c7c04f4a5933", "4c4c4544-0043-5810-8032-b8c04f503533"
-	pool := func(stamp string) []api.Content {
-		return []api.Content{{Kind: "zpool", Name: "zones", Stamp: stamp, GUID: "17"}}
-	}
-	for stamp, want := range map[string]string{
-		me: "zpool zones of this machine", other: "zpool zones of machine " + other, "": "zpool zones (17, no stamp)",
-	} {
-		if got := explain.DiskContents(pool(stamp), me); got != want {
-			t.Errorf("%q, want %q", got, want)
-		}
-	}
 }

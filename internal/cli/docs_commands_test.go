@@ -1,15 +1,12 @@
-package cli
+package cli_test
 
 import (
-	"errors"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/spf13/pflag"
-
+	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/testbed"
 )
 
@@ -42,29 +39,6 @@ func documentedCommands(page testbed.Page) [][]string {
 	return commands
 }
 
-// checkCommandLine returns an error if args name a command or flag that does not exist.
-// It does not count arguments or validate values, which the pages often abbreviate.
-func checkCommandLine(args []string) error {
-	root := (&app{env: env{getenv: func(string) string { return "" }}}).rootCmd()
-	root.InitDefaultCompletionCmd()
-	if len(args) > 0 && args[0] == "help" {
-		args = args[1:]
-	}
-	c, rest, err := root.Find(args)
-	if err != nil {
-		return err
-	}
-	c.InitDefaultHelpFlag()
-	err = c.Flags().ParseAll(rest, func(*pflag.Flag, string) error { return nil })
-	if err != nil && !errors.As(err, new(*pflag.ValueRequiredError)) {
-		return err
-	}
-	if c.HasSubCommands() && c.Flags().NArg() > 0 {
-		return fmt.Errorf("%s has no subcommand %q", c.CommandPath(), c.Flags().Arg(0))
-	}
-	return nil
-}
-
 func TestDocumentedCommandsExist(t *testing.T) {
 	// The changelog lists old names, and the generated pages have their own tests.
 	skipped := []string{"CHANGELOG.md", "docs/reference/cli.md", "docs/reference/command-walkthrough.md"}
@@ -75,7 +49,7 @@ func TestDocumentedCommandsExist(t *testing.T) {
 		}
 		for _, args := range documentedCommands(page) {
 			count++
-			if err := checkCommandLine(args); err != nil {
+			if err := clitest.CheckCommandLine(args); err != nil {
 				t.Errorf("%s: muster %s: %v", page.Path, strings.Join(args, " "), err)
 			}
 		}
@@ -84,7 +58,7 @@ func TestDocumentedCommandsExist(t *testing.T) {
 		t.Errorf("found only %d commands", count)
 	}
 	for _, wrong := range []string{"nodes ls", "node lst", "node ls --everything", "help nothing"} {
-		if checkCommandLine(strings.Fields(wrong)) == nil {
+		if clitest.CheckCommandLine(strings.Fields(wrong)) == nil {
 			t.Errorf("muster %s was accepted", wrong)
 		}
 	}

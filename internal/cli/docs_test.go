@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"bytes"
@@ -10,6 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -69,8 +72,7 @@ func undent(s string) string {
 
 func TestDocsAreNotStale(t *testing.T) {
 	const path = "../../docs/reference/cli.md"
-	a := &app{env: env{getenv: func(string) string { return "" }}}
-	got := cliDocs(a.rootCmd())
+	got := cliDocs(clitest.Root())
 	if *update {
 		if err := os.MkdirAll("../../docs", 0o755); err != nil {
 			t.Fatal(err)
@@ -91,7 +93,6 @@ func TestDocsAreNotStale(t *testing.T) {
 // Every command needs a summary. Every leaf command also needs an example and a script
 // test.
 func TestEveryCommandHasExampleAndScript(t *testing.T) {
-	a := &app{env: env{getenv: func(string) string { return "" }}}
 	scripts, err := os.ReadDir("testdata/script")
 	if err != nil {
 		t.Fatal(err)
@@ -134,20 +135,19 @@ func TestEveryCommandHasExampleAndScript(t *testing.T) {
 			}
 		}
 	}
-	walk(a.rootCmd())
+	walk(clitest.Root())
 }
 
 // Every operator verb in the transition tables has a command of the same name, except
 // that "delete" is "rm".
 func TestEveryVerbIsACommand(t *testing.T) {
-	a := &app{env: env{getenv: func(string) string { return "" }}}
 	for group, on := range map[string]lifecycle.Subject{"registration": lifecycle.Registrations, "boot": lifecycle.BootRecords, "machine": lifecycle.Machines} {
 		for _, i := range lifecycle.Help(on) {
 			verb := i.Verb
 			if verb == "delete" {
 				verb = "rm"
 			}
-			c, _, err := a.rootCmd().Find([]string{group, verb})
+			c, _, err := clitest.Root().Find([]string{group, verb})
 			if err != nil || c.Name() != verb {
 				t.Errorf("operator verb %s has no command muster %s %s", i.Verb, group, verb)
 			}
@@ -157,12 +157,11 @@ func TestEveryVerbIsACommand(t *testing.T) {
 
 // Every command prints its help on stdout and exits with code 0.
 func TestHelpExitsZero(t *testing.T) {
-	a := &app{env: env{getenv: func(string) string { return "" }}}
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
 		var out, errs bytes.Buffer
 		args := append(strings.Fields(c.CommandPath())[1:], "--help")
-		code := run(context.Background(), env{stdout: &out, stderr: &errs, getenv: func(string) string { return "" }}, args)
+		code := cli.Run(context.Background(), cmdutil.Env{Stdout: &out, Stderr: &errs, Getenv: func(string) string { return "" }}, args)
 		if code != 0 || errs.Len() > 0 || !c.IsAdditionalHelpTopicCommand() && !strings.Contains(out.String(), "Usage:") {
 			t.Errorf("%v: exit %d, %s", args, code, errs.String())
 		}
@@ -170,5 +169,5 @@ func TestHelpExitsZero(t *testing.T) {
 			walk(s)
 		}
 	}
-	walk(a.rootCmd())
+	walk(clitest.Root())
 }

@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"bytes"
@@ -8,22 +8,22 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
-	"unicode"
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/cmdutil"
 )
 
 // runCommand runs one command against the default fake fleet.
 func runCommand(t *testing.T, stdout io.Writer, args ...string) (code int, stderr string) {
 	t.Helper()
 	var e bytes.Buffer
-	code = run(t.Context(), env{stdin: strings.NewReader(""), stdout: stdout, stderr: &e, now: func() time.Time { return noon }, dial: newFakeFleet().dial,
-		abs: func(p string) string { return p }, getenv: func(k string) string {
+	code = cli.Run(t.Context(), cmdutil.Env{Stdin: strings.NewReader(""), Stdout: stdout, Stderr: &e, Now: func() time.Time { return noon }, Dial: newFakeFleet().dial,
+		Abs: func(p string) string { return p }, Getenv: func(k string) string {
 			return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
 		}}, args)
 	return code, e.String()
@@ -37,13 +37,13 @@ func (fullDiskWriter) Write([]byte) (int, error) { return 0, errors.New("no spac
 // key to a full disk notices.
 func TestOutputWriteFailure(t *testing.T) {
 	for _, args := range []string{"registration ls", "registration ls -o json", "key ls -o json", "audit ls", "version", "policy show", "node ls", "booter ls"} {
-		if code, output := runCommand(t, fullDiskWriter{}, strings.Fields(args)...); code != exitFailed || !strings.Contains(output, "no space left") {
+		if code, output := runCommand(t, fullDiskWriter{}, strings.Fields(args)...); code != cmdutil.ExitFailed || !strings.Contains(output, "no space left") {
 			t.Errorf("%s: exit %d, %q", args, code, output)
 		}
 	}
 	for _, format := range []string{"table", "json"} {
 		code, output := runCommand(t, fullDiskWriter{}, "key", "create", "--scope", "booter", "-o", format)
-		if code != exitFailed || !strings.Contains(output, "muster key revoke ") {
+		if code != cmdutil.ExitFailed || !strings.Contains(output, "muster key revoke ") {
 			t.Errorf("key create with lost output (%s): exit %d, %q", format, code, output)
 		}
 	}
@@ -60,23 +60,6 @@ func TestPolicyRejectsMultipleDocuments(t *testing.T) {
 	}
 }
 
-// A node is found by a unique ID prefix, but not by an ambiguous one.
-func TestFindNodeByIDPrefix(t *testing.T) {
-	f := newFakeFleet()
-	for ref, want := range map[string]string{f.nodes[0].ID[:len(f.nodes[0].ID)-1]: "", f.nodes[0].ID[:3]: "no node or machine matches"} {
-		n, err := findNode(t.Context(), f, ref)
-		if want == "" && (err != nil || n.ID != f.nodes[0].ID) || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
-			t.Errorf("%s: %v, %v", ref, n.ID, err)
-		}
-	}
-	twin := f.nodes[0]
-	twin.ID = twin.ID[:8] + "-0000-7000-8000-000000000000"
-	f.nodes = append(f.nodes, twin)
-	if _, err := findNode(t.Context(), f, twin.ID[:8]); err == nil || !strings.Contains(err.Error(), "matches 2 nodes") {
-		t.Errorf("ambiguous prefix: %v", err)
-	}
-}
-
 // An unknown command yields a one-line error with suggestions, at every level.
 func TestUnknownCommandSuggestions(t *testing.T) {
 	for args, want := range map[string]string{
@@ -87,37 +70,8 @@ func TestUnknownCommandSuggestions(t *testing.T) {
 		"nothing-like-it here": `unknown command "nothing-like-it" for "muster"`,
 	} {
 		code, output := runCommand(t, io.Discard, strings.Fields(args)...)
-		if first, _, _ := strings.Cut(output, "\n"); code != exitUsage || first != "muster: error: "+want {
+		if first, _, _ := strings.Cut(output, "\n"); code != cmdutil.ExitUsage || first != "muster: error: "+want {
 			t.Errorf("%s: exit %d, %s", args, code, output)
-		}
-	}
-}
-
-// Remaining time is rounded, so an hour that has just begun shows as 1h.
-func TestFormatRemaining(t *testing.T) {
-	for d, want := range map[time.Duration]string{
-		time.Hour - time.Millisecond:        "1h",
-		30*time.Minute - 2*time.Second:      "30m",
-		24*time.Hour - time.Second:          "24h",
-		90*24*time.Hour - time.Second:       "90d",
-		2*time.Hour - 20*time.Minute:        "1h",
-		time.Minute - 300*time.Millisecond:  "1m",
-		59 * time.Second:                    "59s",
-		10*time.Second - 2*time.Millisecond: "10s",
-	} {
-		if got := formatRemaining(d); got != want {
-			t.Errorf("%s: %s, want %s", d, got, want)
-		}
-	}
-}
-
-func TestOnlyServerErrorsHaveHTTPStatus(t *testing.T) {
-	for want, err := range map[any]error{nil: applyFailure("web1", "failed"), 404.0: api.Problemf(api.CodeNotFound, "no such node")} {
-		var out strings.Builder
-		(&app{env: env{stderr: &out}, output: "json"}).printError(err)
-		var got map[string]any
-		if bad := json.Unmarshal([]byte(out.String()), &got); bad != nil || got["status"] != want {
-			t.Errorf("got %s, want status %v", &out, want)
 		}
 	}
 }
@@ -129,13 +83,13 @@ func TestErrorsAsJSON(t *testing.T) {
 		exit int
 		code string
 	}{
-		{"registration show nosuch", exitNotFound, "not_found"},
-		{"registration approve-setup", exitUsage, "invalid"},
-		{"registration approve-setup x --yes", exitUsage, "invalid"},
-		{"key create", exitUsage, "invalid"},
-		{"node ls --nosuch", exitUsage, "invalid"},
-		{"plan --what-if explode 8CX2P53", exitUsage, "invalid"},
-		{"boot show zz", exitNotFound, "not_found"},
+		{"registration show nosuch", cmdutil.ExitNotFound, "not_found"},
+		{"registration approve-setup", cmdutil.ExitUsage, "invalid"},
+		{"registration approve-setup x --yes", cmdutil.ExitUsage, "invalid"},
+		{"key create", cmdutil.ExitUsage, "invalid"},
+		{"node ls --nosuch", cmdutil.ExitUsage, "invalid"},
+		{"plan --what-if explode 8CX2P53", cmdutil.ExitUsage, "invalid"},
+		{"boot show zz", cmdutil.ExitNotFound, "not_found"},
 	} {
 		exit, output := runCommand(t, io.Discard, append(strings.Fields(c.args), "--output", "json")...)
 		var got struct{ Code, Detail, Hint string }
@@ -149,23 +103,11 @@ func TestErrorsAsJSON(t *testing.T) {
 		api.Problemf(api.CodeConflict, "the machine is not waiting"): "conflict",
 	} {
 		var b bytes.Buffer
-		a := &app{env: env{stderr: &b}, output: "json"}
-		a.printError(err)
+		a := &cmdutil.App{Env: cmdutil.Env{Stderr: &b}, Output: "json"}
+		a.PrintError(err)
 		var got struct{ Code string }
 		if bad := json.Unmarshal(b.Bytes(), &got); bad != nil || got.Code != code {
 			t.Errorf("%v: %v %s", err, bad, b.String())
 		}
-	}
-}
-
-// Errors may quote untrusted text from a machine.
-func TestErrorsAreSanitized(t *testing.T) {
-	var b bytes.Buffer
-	a := &app{env: env{stderr: &b}}
-	p := api.Problemf(api.CodeConflict, "setup failed: \x1b]0;owned\a\x1b[2J\u009b1m \u202eno sa ti sdaer ti\u2028\u2066\u200b")
-	p.Errors, p.Allowed = []api.FieldError{{Field: "\x1b[1m", Message: "\r"}}, []string{"\x1b[0m"}
-	a.printError(p)
-	if got := strings.ReplaceAll(b.String(), "\n", ""); slices.ContainsFunc([]rune(got), func(r rune) bool { return r != ' ' && !unicode.IsGraphic(r) }) {
-		t.Errorf("%q", got)
 	}
 }

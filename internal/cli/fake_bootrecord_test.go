@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"context"
@@ -42,7 +42,7 @@ func (m *fakeFleet) SetBootRecord(_ context.Context, mac string, c api.BootChang
 		r.RescueUntil = &until
 	}
 	if c.AssignedImage != nil {
-		r.AssignedImage = imageRef(*c.AssignedImage)
+		r.AssignedImage = &api.ImageRef{Name: *c.AssignedImage}
 	}
 	if c.KernelArgs != nil {
 		r.KernelArgs = *c.KernelArgs

@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/checkpoint"
@@ -34,7 +35,7 @@ const (
 // the control plane. Create one with newFakeFleet.
 type fakeFleet struct {
 	//lint:ignore U1000 It supplies any method that is added to the interface later.
-	fleet // nil; embedded so that a new API method needs no stub
+	cmdutil.Fleet // nil; embedded so that a new API method needs no stub
 
 	regs         map[string]*api.Registration
 	codes        map[string]string // claim code to UUID
@@ -317,7 +318,7 @@ func (m *fakeFleet) DeleteRegistration(ctx context.Context, uuid string) error {
 func (m *fakeFleet) Nodes(_ context.Context, f api.NodeFilter) (api.Page[api.Node], error) {
 	want, _ := api.ParseSelector(f.Selector)
 	return pageOf(slices.DeleteFunc(slices.Clone(m.nodes), func(n api.Node) bool {
-		r := valueOrZero(m.regs[n.ServerUUID])
+		r := cmdutil.OrZero(m.regs[n.ServerUUID])
 		is := map[string]string{"policy": string(n.Policy), "state": string(n.State), "host": n.Hostname, "model": r.Product, "registration": string(r.State)}
 		maps.Copy(is, n.Labels)
 		return !want.Matches(api.Attributes{Labels: is}) || f.State != "" && n.State != f.State || f.Live && n.State == api.NodeDecommissioned
@@ -477,4 +478,18 @@ func pageOf[T any](all []T, p api.Paging) api.Page[T] {
 // MachinePower reports that no machine has a BMC. Tests of power use simulated machines.
 func (f *fakeFleet) MachinePower(_ context.Context, id string) (api.MachinePower, error) {
 	return api.MachinePower{ID: id, State: api.PowerUnknown}, nil
+}
+
+func (m *fakeFleet) SetSecret(_ context.Context, name string, v api.SecretValue) (api.Secret, error) {
+	m.secrets = []api.Secret{{Name: name, Version: 1, SetAt: noon, SetBy: "operator:admin", Nodes: []string{"n1"}, Modules: []string{"mail"}}}
+	return m.secrets[0], v.Validate(name)
+}
+
+func (m *fakeFleet) Secrets(context.Context, api.SecretFilter) (api.Page[api.Secret], error) {
+	return api.Page[api.Secret]{Items: m.secrets}, nil
+}
+
+func (m *fakeFleet) RemoveSecret(_ context.Context, name string) error {
+	m.secrets = nil
+	return nil
 }

@@ -1,21 +1,23 @@
-package cli
+package cli_test
 
 import (
 	"errors"
 	"io"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
 )
 
 // forEachFlag calls do for every flag of every command, each in a fresh command tree.
 func forEachFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.Flag)) {
 	t.Helper()
 	fresh := func() *cobra.Command {
-		return (&app{env: env{getenv: func(string) string { return "" }}}).rootCmd()
+		return clitest.Root()
 	}
 	var walk func(path []string, c *cobra.Command)
 	walk = func(path []string, c *cobra.Command) {
@@ -40,9 +42,9 @@ func forEachFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.
 // setFlag parses and validates one flag value, as the CLI would.
 func setFlag(c *cobra.Command, flag, value string) error {
 	if err := c.ParseFlags([]string{"--" + flag + "=" + value}); err != nil {
-		return flagError(c, err)
+		return cmdutil.FlagError(c, err)
 	}
-	return validateNonEmpty(c, nil)
+	return cmdutil.ValidateNonEmpty(c, nil)
 }
 
 // An empty value is rejected, unless the flag's help documents that it clears a
@@ -57,7 +59,7 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 				}
 				continue
 			}
-			if !errors.As(err, new(*usageError)) || !strings.HasPrefix(err.Error(), "--"+f.Name) {
+			if !errors.As(err, new(*cmdutil.UsageError)) || !strings.HasPrefix(err.Error(), "--"+f.Name) {
 				t.Errorf("%q: %v", value, err)
 			}
 		}
@@ -68,13 +70,13 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 		if args == "node expunge" {
 			words = append(words, "--reason", "x")
 		}
-		if code, output := runCommand(t, io.Discard, words...); code != exitUsage || !strings.Contains(output, "is empty") {
+		if code, output := runCommand(t, io.Discard, words...); code != cmdutil.ExitUsage || !strings.Contains(output, "is empty") {
 			t.Errorf("%s with an empty argument: exit %d, %s", args, code, output)
 		}
 	}
 	// With an unset variable among several, setup would erase the disk that it was to name.
 	for _, flags := range []string{"--exclude=A --exclude=", "--exclude= --exclude=A", "--disks=A --disks="} {
-		if code, output := runCommand(t, io.Discard, strings.Fields("registration approve-setup S1 "+flags)...); code != exitUsage || !strings.Contains(output, "is empty") {
+		if code, output := runCommand(t, io.Discard, strings.Fields("registration approve-setup S1 "+flags)...); code != cmdutil.ExitUsage || !strings.Contains(output, "is empty") {
 			t.Errorf("%s: exit %d, %s", flags, code, output)
 		}
 	}
@@ -84,11 +86,11 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 // being echoed.
 func TestOverlongValuesAreRejected(t *testing.T) {
 	for _, args := range [][]string{
-		{"token", "revoke", strings.Repeat("x", maxArgLen+1)},
-		{"registration", "approve-setup", "--dry-run", "SIM00001", "--hostname", strings.Repeat("x", maxArgLen+1)},
-		{"registration", "approve-setup", "--dry-run", "SIM00001", "--exclude", "sda," + strings.Repeat("x", maxArgLen+1)},
+		{"token", "revoke", strings.Repeat("x", cmdutil.MaxArgLen+1)},
+		{"registration", "approve-setup", "--dry-run", "SIM00001", "--hostname", strings.Repeat("x", cmdutil.MaxArgLen+1)},
+		{"registration", "approve-setup", "--dry-run", "SIM00001", "--exclude", "sda," + strings.Repeat("x", cmdutil.MaxArgLen+1)},
 	} {
-		if code, output := runCommand(t, io.Discard, args...); code != exitUsage || !strings.Contains(output, "is longer than 4096 bytes") || strings.Contains(output, "xxx") {
+		if code, output := runCommand(t, io.Discard, args...); code != cmdutil.ExitUsage || !strings.Contains(output, "is longer than 4096 bytes") || strings.Contains(output, "xxx") {
 			t.Errorf("%.30q: exit %d, %.200s", args, code, output)
 		}
 	}
@@ -115,7 +117,7 @@ func TestNumbersAreBounded(t *testing.T) {
 				continue
 			}
 			err := setFlag(c, f.Name, value)
-			if !errors.As(err, new(*usageError)) || !strings.HasPrefix(err.Error(), "--"+f.Name+": ") || !strings.Contains(err.Error(), want) {
+			if !errors.As(err, new(*cmdutil.UsageError)) || !strings.HasPrefix(err.Error(), "--"+f.Name+": ") || !strings.Contains(err.Error(), want) {
 				t.Errorf("%q: %v", value, err)
 			}
 		}
@@ -124,15 +126,15 @@ func TestNumbersAreBounded(t *testing.T) {
 		args string
 		exit int
 	}{
-		{"window open auto-approve --for 2h --count 0", exitUsage},
-		{"window open auto-approve --for 2h --count 1000001", exitUsage},
-		{"window open auto-approve --for 2h --count 1000000", exitOK},
-		{"audit ls --limit 0", exitUsage},
-		{"audit ls --limit -1", exitUsage},
-		{"audit ls --limit 1", exitOK},
-		{"events --last 1001", exitUsage},
-		{"events --after -1", exitUsage},
-		{"key create --scope full --expires 0s", exitUsage},
+		{"window open auto-approve --for 2h --count 0", cmdutil.ExitUsage},
+		{"window open auto-approve --for 2h --count 1000001", cmdutil.ExitUsage},
+		{"window open auto-approve --for 2h --count 1000000", cmdutil.ExitOK},
+		{"audit ls --limit 0", cmdutil.ExitUsage},
+		{"audit ls --limit -1", cmdutil.ExitUsage},
+		{"audit ls --limit 1", cmdutil.ExitOK},
+		{"events --last 1001", cmdutil.ExitUsage},
+		{"events --after -1", cmdutil.ExitUsage},
+		{"key create --scope full --expires 0s", cmdutil.ExitUsage},
 	} {
 		if code, output := runCommand(t, io.Discard, strings.Fields(c.args)...); code != c.exit {
 			t.Errorf("%s: exit %d, %s", c.args, code, output)
@@ -147,21 +149,4 @@ func TestHelpHasNoEmptyDefault(t *testing.T) {
 			t.Error(text)
 		}
 	})
-}
-
-// A misparsed duration must never become a longer one: 0 seconds means no expiry to the
-// API, and an overflow can produce any value.
-func TestParseDays(t *testing.T) {
-	for in, want := range map[string]time.Duration{
-		"1s": time.Second, "12h": 12 * time.Hour, "90d": 90 * 24 * time.Hour, "106751d": 106751 * 24 * time.Hour,
-		// invalid
-		"": 0, "0": 0, "0d": 0, "-1h": 0, "-1d": 0, "d": 0, "1.5d": 0, "30": 0, "\u00fc": 0,
-		"1ns": 0, "999ms": 0,
-		"106752d": 0, "1000000d": 0, "99999999999d": 0, "-9223372036854775808d": 0, "99999999999999999999d": 0,
-	} {
-		got, err := parseDays(in)
-		if got != want || (err == nil) != (want != 0) {
-			t.Errorf("parseDays(%q) = %v, %v; want %v", in, got, err, want)
-		}
-	}
 }

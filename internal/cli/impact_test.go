@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"context"
@@ -13,6 +13,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 )
 
@@ -30,7 +33,7 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 		// A machine in setup has no node. The factory reset before a reinstallation shows the impact.
 		"node add", "registration approve-setup",
 	}
-	forEachCommand(func(path []string, c *cobra.Command) {
+	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
 		if changes := trait.Of(c)&(trait.Previewable|trait.Prompting|trait.ImpactChecked) != 0; changes && trait.Has(c, trait.Disruptive) == slices.Contains(stopsNoWorkload, name) {
 			t.Errorf("%s must either have the trait disruptive, or be listed as stopping no workload", name)
@@ -39,95 +42,95 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 }
 
 // failingApplies reports that every node failed to apply its declaration.
-type failingApplies struct{ fleet }
+type failingApplies struct{ cmdutil.Fleet }
 
 func (f failingApplies) NodeReport(ctx context.Context, id string) (api.NodeReport, error) {
-	r, err := f.fleet.NodeReport(ctx, id)
+	r, err := f.Fleet.NodeReport(ctx, id)
 	r.Report.Outcome = resource.OutcomeFailed
 	return r, err
 }
 
 func TestImpactPreview(t *testing.T) {
 	t.Parallel()
-	f := newTestFleet(t, 3) // the first machine has a BIOS, and so boots only from the network
+	f := clitest.Start(t, 3) // the first machine has a BIOS, and so boots only from the network
 	const wait = " --wait --timeout 2m"
-	f.addNode("SIM00001", "web1")
-	f.succeed("module add " + f.moduleFile("front", "replicas: 1") + wait)
-	f.succeed("module add " + f.writeFile("orders.yaml", "module: orders\nplace: {replicas: 1}\nresources:\n"+
+	f.AddNode("SIM00001", "web1")
+	f.Succeed("module add " + f.ModuleFile("front", "replicas: 1") + wait)
+	f.Succeed("module add " + f.WriteFile("orders.yaml", "module: orders\nplace: {replicas: 1}\nresources:\n"+
 		"- container: {name: db, image: db, mounts: [{source: store, target: /db}]}\n") + wait)
-	f.addNode("SIM00002", "web2")
-	f.addNode("SIM00003", "web3")
-	f.succeed("node label --selector host=web1 rack=r1 --yes")
-	f.succeed("node label web2 rack=r1")
+	f.AddNode("SIM00002", "web2")
+	f.AddNode("SIM00003", "web3")
+	f.Succeed("node label --selector host=web1 rack=r1 --yes")
+	f.Succeed("node label web2 rack=r1")
 
 	t.Run("secret and name", func(t *testing.T) {
-		f.expect(exitOK, "one\n", "secret set token")
-		f.succeed("module add " + f.writeFile("reader.yaml", `{module: reader, place: {replicas: 1}, resources: [
+		f.Expect(cmdutil.ExitOK, "one\n", "secret set token")
+		f.Succeed("module add " + f.WriteFile("reader.yaml", `{module: reader, place: {replicas: 1}, resources: [
 			{file: {path: /etc/reader, secret: true, template: "{{ secret_token }} {{ node.hostname }}"}},
 			{service: {name: reader, restart_on: ["file:/etc/reader"]}}]}`) + wait)
-		f.expect(exitOK, "two\n", "secret set token", `(?s)RESTARTS ON.*reader +web`, "set to version 2")
-		f.succeed("module rm reader --yes" + wait)
-		f.succeed("node rename web1 web9 --dry-run", "would rename node web1", "impact:")
+		f.Expect(cmdutil.ExitOK, "two\n", "secret set token", `(?s)RESTARTS ON.*reader +web`, "set to version 2")
+		f.Succeed("module rm reader --yes" + wait)
+		f.Succeed("node rename web1 web9 --dry-run", "would rename node web1", "impact:")
 	})
 
 	t.Run("reboot", func(t *testing.T) {
-		f.succeed("node reboot web1 --dry-run", `front +- +web1 to web[23] +1 of 1 +1 +0\n`, `orders +web1 +- +1 of 1 +0 +0\n`, `web1: can boot again: yes`)
-		f.expect(exitFailed, "n\n", "boot decommission web1", `(?s)web1: can boot again: no.*y/N`)
-		f.succeed("boot decommission web1 --yes")
+		f.Succeed("node reboot web1 --dry-run", `front +- +web1 to web[23] +1 of 1 +1 +0\n`, `orders +web1 +- +1 of 1 +0 +0\n`, `web1: can boot again: yes`)
+		f.Expect(cmdutil.ExitFailed, "n\n", "boot decommission web1", `(?s)web1: can boot again: no.*y/N`)
+		f.Succeed("boot decommission web1 --yes")
 		for _, command := range []string{"node reboot web1", "node reboot web1 --now --yes"} {
-			f.expect(exitConflict, "", command, "cannot reboot node web1.*muster boot reactivate")
+			f.Expect(cmdutil.ExitConflict, "", command, "cannot reboot node web1.*muster boot reactivate")
 		}
-		f.succeed("node drain web1 --dry-run", `warning: web1: can boot again: no`)
-		f.eventually("machine ls --needs-attention", "web1")
-		f.succeed("boot reactivate web1")
-		f.succeed("node reboot web1 --dry-run", `web1: can boot again: yes`)
+		f.Succeed("node drain web1 --dry-run", `warning: web1: can boot again: no`)
+		f.Eventually("machine ls --needs-attention", "web1")
+		f.Succeed("boot reactivate web1")
+		f.Succeed("node reboot web1 --dry-run", `web1: can boot again: yes`)
 	})
 
 	t.Run("selection", func(t *testing.T) {
 		var result struct{ Impact api.ImpactPreview }
-		if err := json.Unmarshal([]byte(f.succeed("node expunge --selector rack=r1 --reason test --dry-run -o json")), &result); err != nil {
+		if err := json.Unmarshal([]byte(f.Succeed("node expunge --selector rack=r1 --reason test --dry-run -o json")), &result); err != nil {
 			t.Fatal(err)
 		}
 		if p := result.Impact; len(p.Nodes) != 2 || !p.Nodes[0].Alive || len(p.Modules) != 2 ||
 			!slices.Equal(p.Modules[0].Effect.Starts, []string{"web3"}) || p.Modules[0].Effect.LastCopy || !p.Modules[1].Effect.LastCopy {
 			t.Errorf("impact = %+v", p)
 		}
-		f.expect(exitFailed, "", "node drain --selector rack=r1", `(?s)web1 to web3.*Type the number of targets`)
+		f.Expect(cmdutil.ExitFailed, "", "node drain --selector rack=r1", `(?s)web1 to web3.*Type the number of targets`)
 	})
 
 	t.Run("declare", func(t *testing.T) {
-		f.succeed("node declare web2 " + f.writeFile("old.yaml", "resources:\n- file: {path: /etc/old, content: x}\n") + wait)
-		declare := "node declare --selector rack=r1 " + f.writeFile("new.yaml", "resources:\n- file: {path: /etc/new, content: x}\n")
-		f.expect(exitFailed, "", declare, `(?s)web2: removes file:/etc/old\n.*Type the number of targets`)
-		f.succeed(declare+" --yes", `(?s)1 of 2: .*\n2 of 2: `)
+		f.Succeed("node declare web2 " + f.WriteFile("old.yaml", "resources:\n- file: {path: /etc/old, content: x}\n") + wait)
+		declare := "node declare --selector rack=r1 " + f.WriteFile("new.yaml", "resources:\n- file: {path: /etc/new, content: x}\n")
+		f.Expect(cmdutil.ExitFailed, "", declare, `(?s)web2: removes file:/etc/old\n.*Type the number of targets`)
+		f.Succeed(declare+" --yes", `(?s)1 of 2: .*\n2 of 2: `)
 		for _, node := range []string{"web1", "web2"} { // it has waited for both
-			f.succeed("node owned "+node, "/etc/new")
+			f.Succeed("node owned "+node, "/etc/new")
 		}
 
-		dial := f.dial
-		defer func() { f.dial = dial }()
-		f.wrapClient(func(client fleet) fleet { return failingApplies{client} })
-		f.expect(exitFailed, "", "node declare --selector rack=r1 --yes "+f.writeFile("bad.yaml", "resources:\n- file: {path: /etc/bad, content: x}\n"),
+		dial := f.Dial
+		defer func() { f.Dial = dial }()
+		f.WrapClient(func(client cmdutil.Fleet) cmdutil.Fleet { return failingApplies{client} })
+		f.Expect(cmdutil.ExitFailed, "", "node declare --selector rack=r1 --yes "+f.WriteFile("bad.yaml", "resources:\n- file: {path: /etc/bad, content: x}\n"),
 			"stopped at web1 .*number 1 of 2")
-		if out := f.succeed("node declaration web2"); strings.Contains(out, "/etc/bad") {
+		if out := f.Succeed("node declaration web2"); strings.Contains(out, "/etc/bad") {
 			t.Errorf("the second node was changed after the first had failed:\n%s", out)
 		}
 	})
 
 	t.Run("last copy", func(t *testing.T) {
 		const expunge = "node expunge web1 --reason test"
-		f.expect(exitFailed, "", expunge, `(?s)module orders would lose 1 of 1 placement \(on web1\).*LAST COPY.*web1: alive and connected.*Type the serial number`)
-		f.expect(exitFailed, "SIM00001\nfront\n", expunge, "is not the name of module orders")
-		f.expect(exitFailed, "", expunge+" --yes --serial SIM00001", "--abandon-data orders")
-		web1, err := findNode(t.Context(), f.dev.Fleet(), "web1")
+		f.Expect(cmdutil.ExitFailed, "", expunge, `(?s)module orders would lose 1 of 1 placement \(on web1\).*LAST COPY.*web1: alive and connected.*Type the serial number`)
+		f.Expect(cmdutil.ExitFailed, "SIM00001\nfront\n", expunge, "is not the name of module orders")
+		f.Expect(cmdutil.ExitFailed, "", expunge+" --yes --serial SIM00001", "--abandon-data orders")
+		web1, err := find.Node(t.Context(), f.Dev.Fleet(), "web1")
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = f.dev.Fleet().ExpungeNode(t.Context(), web1.ID, api.ExpungeRequest{Confirm: "SIM00001", Reason: "test", AbandonData: []string{"front"}})
+		_, err = f.Dev.Fleet().ExpungeNode(t.Context(), web1.ID, api.ExpungeRequest{Confirm: "SIM00001", Reason: "test", AbandonData: []string{"front"}})
 		if impacts := api.ImpactsOf(err); len(impacts) != 1 || impacts[0].Module != "orders" {
 			t.Errorf("the control plane answered %v, want a refusal for module orders", err)
 		}
-		f.succeed(expunge+" --yes --serial SIM00001 --abandon-data orders -o json", `"last_copy": true`)
+		f.Succeed(expunge+" --yes --serial SIM00001 --abandon-data orders -o json", `"last_copy": true`)
 	})
 }
 
@@ -143,12 +146,12 @@ func TestNoArgumentIsIgnored(t *testing.T) {
 		"registration log --operation 0190f3a5 --epoch 2":           "--operation and --epoch are mutually exclusive",
 		"node declare --selector a=b x.yaml --dry-run --timeout 5s": "--timeout requires --wait",
 	} {
-		if code, output := runCommand(t, io.Discard, strings.Fields(line)...); code != exitUsage || !strings.Contains(output, want) {
+		if code, output := runCommand(t, io.Discard, strings.Fields(line)...); code != cmdutil.ExitUsage || !strings.Contains(output, want) {
 			t.Errorf("%s exits with %d, want %q: %s", line, code, want, output)
 		}
 	}
 	takesAnyNumber := regexp.MustCompile(`\.\.\.`)
-	forEachCommand(func(path []string, c *cobra.Command) {
+	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		if c.Runnable() && !takesAnyNumber.MatchString(c.Use) && c.ValidateArgs(strings.Fields("a=1 b=1 c=1 d=1 e=1")) == nil {
 			t.Errorf("%s accepts more arguments than it uses", c.CommandPath())
 		}

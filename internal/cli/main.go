@@ -11,12 +11,14 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+
+	"muster.internal/internal/cli/cmdutil"
 )
 
 // Main runs the muster command and exits with its status.
 func Main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	code := run(ctx, osEnv(), os.Args[1:])
+	code := Run(ctx, cmdutil.OsEnv(), os.Args[1:])
 	stop()
 	os.Exit(code)
 }

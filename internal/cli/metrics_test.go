@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"crypto/tls"
@@ -22,6 +22,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"go.yaml.in/yaml/v3"
 
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
 )
@@ -30,7 +32,7 @@ const monitoringDir = "../../packaging/monitoring/"
 
 // A monitoredFleet has two nodes that run a module, and a booter that serves metrics.
 type monitoredFleet struct {
-	*testFleet
+	*clitest.Fleet
 	booterAddr string
 	http       *http.Client
 }
@@ -38,31 +40,22 @@ type monitoredFleet struct {
 func newMonitoredFleet(t *testing.T) *monitoredFleet {
 	t.Helper()
 	f := &monitoredFleet{booterAddr: testbed.Address()}
-	f.testFleet = newTestFleet(t, 2, func(c *dev.Config) { c.BooterMetrics = f.booterAddr })
-	f.addNode("SIM00001", "web1")
-	f.addNode("SIM00002", "web2")
-	f.succeed("node label web1 env=prod rack=a1 example.com/owner=dba")
-	f.succeed("budget set --max-unavailable 1")
-	f.succeed("module add --wait --timeout 2m " + f.moduleFile("motd", "each_node: true, minimum: 1"))
+	f.Fleet = clitest.Start(t, 2, func(c *dev.Config) { c.BooterMetrics = f.booterAddr })
+	f.AddNode("SIM00001", "web1")
+	f.AddNode("SIM00002", "web2")
+	f.Succeed("node label web1 env=prod rack=a1 example.com/owner=dba")
+	f.Succeed("budget set --max-unavailable 1")
+	f.Succeed("module add --wait --timeout 2m " + f.ModuleFile("motd", "each_node: true, minimum: 1"))
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM([]byte(readText(t, f.vars["MUSTER_CA"])))
+	roots.AppendCertsFromPEM([]byte(clitest.ReadText(t, f.Vars["MUSTER_CA"])))
 	f.http = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
 	t.Cleanup(f.http.CloseIdleConnections)
 	return f
 }
 
-func readText(t *testing.T, path string) string {
-	t.Helper()
-	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
-}
-
 // get returns the body of a successful response. key may be empty.
 func (f *monitoredFleet) get(address, key string) (string, error) {
-	request, err := http.NewRequestWithContext(f.t.Context(), http.MethodGet, address, nil)
+	request, err := http.NewRequestWithContext(f.T.Context(), http.MethodGet, address, nil)
 	if err != nil {
 		return "", err
 	}
@@ -83,13 +76,13 @@ func (f *monitoredFleet) get(address, key string) (string, error) {
 
 // scrape returns the metrics of musterd and of the booter.
 func (f *monitoredFleet) scrape() (musterd, booter string) {
-	f.t.Helper()
-	musterd, err := f.get(f.dev.URL()+"/metrics", f.vars["MUSTER_KEY"])
+	f.T.Helper()
+	musterd, err := f.get(f.Dev.URL()+"/metrics", f.Vars["MUSTER_KEY"])
 	if err == nil {
 		booter, err = f.get("http://"+f.booterAddr+"/metrics", "")
 	}
 	if err != nil {
-		f.t.Fatal(err)
+		f.T.Fatal(err)
 	}
 	return musterd, booter
 }
@@ -110,8 +103,8 @@ func retry(t *testing.T, check func() error) {
 
 // awaitSamples waits until musterd's metrics contain all the lines.
 func (f *monitoredFleet) awaitSamples(lines ...string) {
-	f.t.Helper()
-	retry(f.t, func() error {
+	f.T.Helper()
+	retry(f.T, func() error {
 		text, _ := f.scrape()
 		for _, line := range lines {
 			if !strings.Contains(text, "\n"+line+"\n") {
@@ -147,8 +140,8 @@ func TestMetricsFollowTheFleet(t *testing.T) {
 		`muster_transitions_total{event="rollout_completed",object="rollout"} 1`,
 		`muster_transitions_total{event="quiesce",object="node"} 0`,
 	)
-	f.succeed("node drain web2 --dry-run") // a transaction that is rolled back does not count
-	f.succeed("node drain web2 --wait --timeout 2m")
+	f.Succeed("node drain web2 --dry-run") // a transaction that is rolled back does not count
+	f.Succeed("node drain web2 --wait --timeout 2m")
 	f.awaitSamples(
 		`muster_nodes{state="quiesced"} 1`,
 		`muster_node_policies{policy="quiesce"} 1`,
@@ -158,7 +151,7 @@ func TestMetricsFollowTheFleet(t *testing.T) {
 	)
 
 	for _, path := range []string{"/planted", "/v1/nodes/planted", "/v1/nodes?planted=1", "/metrics"} {
-		if _, err := f.get(f.dev.URL()+path, ""); err == nil {
+		if _, err := f.get(f.Dev.URL()+path, ""); err == nil {
 			t.Errorf("GET %s succeeded without a key", path)
 		}
 	}
@@ -172,8 +165,8 @@ func TestMetricsFollowTheFleet(t *testing.T) {
 		t.Error("the agents' long polls must be counted, but not timed")
 	}
 
-	f.succeed("node expunge web2 --reason test --yes --serial SIM00002")
-	if nodes, err := f.dev.Fleet().NodeEndpoints(t.Context(), ""); err != nil || len(nodes) != 1 || nodes[0].Hostname != "web1" {
+	f.Succeed("node expunge web2 --reason test --yes --serial SIM00002")
+	if nodes, err := f.Dev.Fleet().NodeEndpoints(t.Context(), ""); err != nil || len(nodes) != 1 || nodes[0].Hostname != "web1" {
 		t.Errorf("endpoints after expunging web2: %+v, %v", nodes, err)
 	}
 
@@ -184,7 +177,7 @@ func TestMetricsFollowTheFleet(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if diff := cmp.Diff(readText(t, path), page); diff != "" {
+	if diff := cmp.Diff(clitest.ReadText(t, path), page); diff != "" {
 		t.Errorf("%s is stale: make generate\n%s", path, diff)
 	}
 }
@@ -221,7 +214,7 @@ type alertRule struct{ Alert, Expr string }
 func shippedAlerts(t *testing.T) (rules []alertRule) {
 	t.Helper()
 	var file struct{ Groups []struct{ Rules []alertRule } }
-	if err := yaml.Unmarshal([]byte(readText(t, monitoringDir+"alerts.yml")), &file); err != nil || len(file.Groups) == 0 {
+	if err := yaml.Unmarshal([]byte(clitest.ReadText(t, monitoringDir+"alerts.yml")), &file); err != nil || len(file.Groups) == 0 {
 		t.Fatalf("alerts.yml has %d groups: %v", len(file.Groups), err)
 	}
 	for _, g := range file.Groups {
@@ -235,7 +228,7 @@ func dashboardQueries(t *testing.T) (queries []string) {
 	var dashboard struct {
 		Panels []struct{ Targets []struct{ Expr string } }
 	}
-	if err := json.Unmarshal([]byte(readText(t, monitoringDir+"dashboard.json")), &dashboard); err != nil || len(dashboard.Panels) == 0 {
+	if err := json.Unmarshal([]byte(clitest.ReadText(t, monitoringDir+"dashboard.json")), &dashboard); err != nil || len(dashboard.Panels) == 0 {
 		t.Fatalf("dashboard.json has %d panels: %v", len(dashboard.Panels), err)
 	}
 	for _, p := range dashboard.Panels {
@@ -248,18 +241,18 @@ func dashboardQueries(t *testing.T) (queries []string) {
 
 func TestAlertRules(t *testing.T) {
 	t.Parallel()
-	requirePrograms(t, "prometheus", "promtool")
+	clitest.RequirePrograms(t, "prometheus", "promtool")
 	if out, err := exec.Command("promtool", "test", "rules", monitoringDir+"alerts_test.yml").CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
-	tests := readText(t, monitoringDir+"alerts_test.yml")
+	tests := clitest.ReadText(t, monitoringDir+"alerts_test.yml")
 	for _, rule := range shippedAlerts(t) {
 		if !strings.Contains(tests, `alertname="`+rule.Alert+`"`) {
 			t.Errorf("no test in alerts_test.yml makes %s fire", rule.Alert)
 		}
 	}
-	for _, m := range regexp.MustCompile(`"muster ([^"]+)"`).FindAllStringSubmatch(readText(t, monitoringDir+"alerts.yml"), -1) {
-		if err := checkCommandLine(strings.Fields(m[1])); err != nil {
+	for _, m := range regexp.MustCompile(`"muster ([^"]+)"`).FindAllStringSubmatch(clitest.ReadText(t, monitoringDir+"alerts.yml"), -1) {
+		if err := clitest.CheckCommandLine(strings.Fields(m[1])); err != nil {
 			t.Errorf("an alert suggests muster %s: %v", m[1], err)
 		}
 	}
@@ -268,23 +261,23 @@ func TestAlertRules(t *testing.T) {
 // startPrometheus follows the how-to, and returns a function that runs a query and returns
 // the labels of each result.
 func (f *monitoredFleet) startPrometheus(exporterPort int) (query func(string) ([]map[string]string, error)) {
-	t := f.t
+	t := f.T
 	shipped, err := filepath.Abs(monitoringDir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	page := readPage(t, "how-to/monitor-muster.md")
-	page.Text = strings.NewReplacer("/etc/prometheus", f.dir, "/usr/share/muster", shipped, "chown prometheus", "chown "+strconv.Itoa(os.Getuid()),
-		"muster.example.com:8443", strings.TrimPrefix(f.dev.URL(), "https://"), "192.0.2.11:9480", f.booterAddr,
+	page := clitest.ReadPage(t, "how-to/monitor-muster.md")
+	page.Text = strings.NewReplacer("/etc/prometheus", f.Dir, "/usr/share/muster", shipped, "chown prometheus", "chown "+strconv.Itoa(os.Getuid()),
+		"muster.example.com:8443", strings.TrimPrefix(f.Dev.URL(), "https://"), "192.0.2.11:9480", f.booterAddr,
 		"port=9100", "port="+strconv.Itoa(exporterPort), "interval: 30s", "interval: 1s").Replace(page.Text)
-	f.writeFile("muster-ca.pem", readText(t, filepath.Join(f.dir, "dev", "control", "tls", "ca.pem")))
-	config := f.writeFile("prometheus.yml", page.Blocks("yaml")[0])
-	f.followPage(page)
+	f.WriteFile("muster-ca.pem", clitest.ReadText(t, filepath.Join(f.Dir, "dev", "control", "tls", "ca.pem")))
+	config := f.WriteFile("prometheus.yml", page.Blocks("yaml")[0])
+	f.FollowPage(page)
 
 	address := testbed.Address()
 	server := exec.CommandContext(t.Context(), "prometheus", "--config.file", config, "--storage.tsdb.path", t.TempDir(), "--web.listen-address", address)
 	server.Env = []string{} // no proxy
-	log := &outputBuffer{}
+	log := &clitest.Buffer{}
 	server.Stderr = log
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
@@ -314,15 +307,15 @@ func (f *monitoredFleet) startPrometheus(exporterPort int) (query func(string) (
 
 // startExporter serves one metric at a node's address.
 func (f *monitoredFleet) startExporter(node string) (address string, port int) {
-	machine, err := f.dev.Fleet().MachineView(f.t.Context(), node)
+	machine, err := f.Dev.Fleet().MachineView(f.T.Context(), node)
 	if err != nil || !strings.HasPrefix(machine.Address, "127.") {
-		f.t.Fatalf("address of %s = %q, %v", node, machine.Address, err)
+		f.T.Fatalf("address of %s = %q, %v", node, machine.Address, err)
 	}
 	l, err := net.Listen("tcp", machine.Address+":0")
 	if err != nil {
-		f.t.Fatal(err)
+		f.T.Fatal(err)
 	}
-	f.t.Cleanup(func() { l.Close() })
+	f.T.Cleanup(func() { l.Close() })
 	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "node_load1 0.5\n") }))
 	return l.Addr().String(), l.Addr().(*net.TCPAddr).Port
 }
@@ -335,13 +328,13 @@ var alternatives = regexp.MustCompile(`=~"(\w+(?:\|\w+)+)"`)
 
 func TestPrometheusHowTo(t *testing.T) {
 	t.Parallel()
-	requirePrograms(t, "prometheus", "prometheus", "promtool")
+	clitest.RequirePrograms(t, "prometheus", "prometheus", "promtool")
 	f := newMonitoredFleet(t)
 	musterd, booter := f.scrape()
 	for name, text := range map[string]string{"musterd.txt": musterd, "booter.txt": booter} {
-		f.shell("promtool check metrics < " + f.writeFile(name, text))
+		f.Shell("promtool check metrics < " + f.WriteFile(name, text))
 	}
-	f.expect(exitNotFound, "", "rollout status missing") // for the panel of failed requests
+	f.Expect(cmdutil.ExitNotFound, "", "rollout status missing") // for the panel of failed requests
 	exporter, port := f.startExporter("web1")
 	query := f.startPrometheus(port)
 	await := func(expr string) (series []map[string]string) {
@@ -364,7 +357,7 @@ func TestPrometheusHowTo(t *testing.T) {
 		t.Errorf("discovered targets (-want +got):\n%s", diff)
 	}
 
-	body, err := f.get(f.dev.URL()+"/v1/prometheus/targets?port=9100&selector=rack=a1", f.vars["MUSTER_KEY"])
+	body, err := f.get(f.Dev.URL()+"/v1/prometheus/targets?port=9100&selector=rack=a1", f.Vars["MUSTER_KEY"])
 	for _, label := range []string{`_label_example_com_owner":"dba"`, `_modules":",motd,"`, `_serial":"SIM00001"`, `_connected":"true"`, `_state":"in_service"`} {
 		if err != nil || !strings.Contains(body, `"__meta_muster`+label) {
 			t.Errorf("no __meta_muster%s in %s: %v", label, body, err)
@@ -397,6 +390,6 @@ func TestPrometheusHowTo(t *testing.T) {
 		}
 	}
 
-	f.succeed("blueprint disable --reason test")
+	f.Succeed("blueprint disable --reason test")
 	await(`ALERTS{alertname="MusterPlanningStopped"}`)
 }

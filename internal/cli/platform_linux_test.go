@@ -1,26 +1,25 @@
-package cli
+package cli_test
 
 import (
 	"io"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
 
-	"muster.internal/internal/lab"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
 )
 
 func TestLinuxOnlyCommandsOnOtherSystems(t *testing.T) {
-	a := &app{}
-	for line, c := range map[string]*cobra.Command{
-		"dev --demo":            a.devCmd(),
-		"lab --firmware uefi":   a.labCmd(),
-		"kubernetes --holder a": a.claimKubernetes(),
-		"build --zfs none":      a.imageBuild(),
+	for path, flags := range map[string]string{
+		"dev": "--demo", "lab": "--firmware uefi", "claim kubernetes": "--holder a", "image build": "--zfs none",
 	} {
+		c := clitest.Command(t, path)
+		c.GroupID = ""
+		line := c.Name() + " " + flags
 		root := &cobra.Command{Use: "muster"}
-		root.AddCommand(linuxOnlyOn("darwin", c))
+		root.AddCommand(cmdutil.LinuxOnlyOn("darwin", c))
 		root.SetOut(io.Discard)
 		root.SetErr(io.Discard)
 		root.SetArgs(strings.Fields(line))
@@ -31,11 +30,5 @@ func TestLinuxOnlyCommandsOnOtherSystems(t *testing.T) {
 		if !c.IsAvailableCommand() || !strings.HasSuffix(c.Short, "(needs Linux)") {
 			t.Errorf("%s is hidden or unmarked: %q", line, c.Short)
 		}
-	}
-}
-
-func TestLabFirmwareMatchesLab(t *testing.T) {
-	if want := lab.FirmwareChoices(); !slices.Equal(labFirmware, want) {
-		t.Errorf("labFirmware is %q, want %q", labFirmware, want)
 	}
 }

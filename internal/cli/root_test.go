@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"bytes"
@@ -13,21 +13,10 @@ import (
 	"github.com/spf13/pflag"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
 )
-
-// forEachCommand calls do for the root and every visible command, with its path.
-func forEachCommand(do func(path []string, c *cobra.Command)) {
-	var walk func(path []string, c *cobra.Command)
-	walk = func(path []string, c *cobra.Command) {
-		do(path, c)
-		for _, s := range c.Commands() {
-			if s.IsAvailableCommand() && s.Name() != "completion" {
-				walk(append(path[:len(path):len(path)], s.Name()), s)
-			}
-		}
-	}
-	walk(nil, (&app{env: env{getenv: func(string) string { return "" }}}).rootCmd())
-}
 
 // requiredArgs returns the placeholders of a command's required arguments.
 func requiredArgs(c *cobra.Command) (all []string) {
@@ -48,7 +37,7 @@ func checkUsageError(t *testing.T, args []string, want ...string) {
 	for _, format := range []string{"table", "json"} {
 		var out bytes.Buffer
 		code, output := runCommand(t, &out, append(append([]string{}, args...), "-o", format)...)
-		if code != exitUsage || out.Len() > 0 {
+		if code != cmdutil.ExitUsage || out.Len() > 0 {
 			t.Errorf("%q (%s): exit %d, %.200s%.200s", args, format, code, output, out.String())
 			continue
 		}
@@ -76,7 +65,7 @@ func checkUsageError(t *testing.T, args []string, want ...string) {
 // output formats.
 func TestUsageErrorsForEveryCommand(t *testing.T) {
 	t.Parallel()
-	forEachCommand(func(path []string, c *cobra.Command) {
+	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		with := func(more ...string) []string { return append(append([]string{}, path...), more...) }
 		var out bytes.Buffer
 		if code, output := runCommand(t, &out, with("--help")...); code != 0 || output != "" || !strings.Contains(out.String(), "Usage:") || !c.HasSubCommands() && c.Name() != "help" && !strings.Contains(out.String(), "Examples:") {
@@ -87,7 +76,7 @@ func TestUsageErrorsForEveryCommand(t *testing.T) {
 		}
 		checkUsageError(t, with("--no-such-flag"), "no-such-flag")
 		if c.HasSubCommands() {
-			for _, verb := range subcommandNames(c) {
+			for _, verb := range cmdutil.SubcommandNames(c) {
 				if !strings.Contains(out.String(), verb) {
 					t.Errorf("%q --help does not list %s", path, verb)
 				}
@@ -96,8 +85,8 @@ func TestUsageErrorsForEveryCommand(t *testing.T) {
 			checkUsageError(t, with("no-such-verb", "--help"), "no-such-verb")
 			checkUsageError(t, append([]string{"help"}, with("no-such-verb")...), "no-such-verb")
 			if len(path) > 0 {
-				checkUsageError(t, path, subcommandNames(c)...)
-				checkUsageError(t, with("no-such-verb"), subcommandNames(c)...)
+				checkUsageError(t, path, cmdutil.SubcommandNames(c)...)
+				checkUsageError(t, with("no-such-verb"), cmdutil.SubcommandNames(c)...)
 			}
 			return
 		}
@@ -149,8 +138,8 @@ func TestListsHideDecommissioned(t *testing.T) {
 	ds[0].State = api.DiskDecommissioned
 	list := func(args string) (out, output string) {
 		var o, e bytes.Buffer
-		code := run(t.Context(), env{stdin: strings.NewReader(""), stdout: &o, stderr: &e, now: func() time.Time { return noon }, dial: func(connection) (fleet, error) { return fleetWithDisks{f, ds}, nil },
-			getenv: func(k string) string { return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k] }}, strings.Fields(args))
+		code := cli.Run(t.Context(), cmdutil.Env{Stdin: strings.NewReader(""), Stdout: &o, Stderr: &e, Now: func() time.Time { return noon }, Dial: func(cmdutil.Connection) (cmdutil.Fleet, error) { return fleetWithDisks{f, ds}, nil },
+			Getenv: func(k string) string { return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k] }}, strings.Fields(args))
 		if code != 0 {
 			t.Fatalf("%s: exit %d, %s", args, code, e.String())
 		}

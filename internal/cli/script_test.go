@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"bytes"
@@ -7,7 +7,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io/fs"
 	"net/http/httptest"
 	"path/filepath"
 	"strconv"
@@ -19,6 +18,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/control/httpapi"
 )
 
@@ -33,12 +34,12 @@ var update = flag.Bool("update", false, "rewrite golden files")
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	t.Run("in-process", func(t *testing.T) {
-		runScripts(t, *update, func(_ *testscript.Env, m *fakeFleet, c connection) (fleet, error) { return m.dial(c) })
+		runScripts(t, *update, func(_ *testscript.Env, m *fakeFleet, c cmdutil.Connection) (cmdutil.Fleet, error) { return m.dial(c) })
 	})
 	t.Run("http", func(t *testing.T) {
-		runScripts(t, false, func(e *testscript.Env, m *fakeFleet, c connection) (fleet, error) {
-			if c.url != testURL { // Nothing listens at any other URL.
-				unreachableClient, err := client.New("https://127.0.0.1:1", c.token, client.Trust{})
+		runScripts(t, false, func(e *testscript.Env, m *fakeFleet, c cmdutil.Connection) (cmdutil.Fleet, error) {
+			if c.URL != testURL { // Nothing listens at any other URL.
+				unreachableClient, err := client.New("https://127.0.0.1:1", c.Token, client.Trust{})
 				if err == nil {
 					unreachableClient.Pause = func(context.Context, time.Duration) {}
 				}
@@ -54,7 +55,7 @@ func TestScripts(t *testing.T) {
 				}
 				e.Values["client"] = anonymous
 			}
-			return e.Values["client"].(*client.Client).WithToken(c.token), nil
+			return e.Values["client"].(*client.Client).WithToken(c.Token), nil
 		})
 	})
 }
@@ -63,19 +64,19 @@ const testURL = "https://muster.test:8443"
 
 type scriptRunner struct {
 	fleet *fakeFleet
-	dial  func(connection) (fleet, error)
+	dial  func(cmdutil.Connection) (cmdutil.Fleet, error)
 	code  int
 	typed string
 }
 
-func runScripts(t *testing.T, update bool, dial func(*testscript.Env, *fakeFleet, connection) (fleet, error)) {
+func runScripts(t *testing.T, update bool, dial func(*testscript.Env, *fakeFleet, cmdutil.Connection) (cmdutil.Fleet, error)) {
 	of := func(ts *testscript.TestScript) *scriptRunner { return ts.Value("runner").(*scriptRunner) }
 	testscript.Run(t, testscript.Params{
 		Dir:           "testdata/script",
 		UpdateScripts: update,
 		Setup: func(e *testscript.Env) error {
 			m := newFakeFleet()
-			e.Values["runner"] = &scriptRunner{fleet: m, dial: func(c connection) (fleet, error) { return dial(e, m, c) }}
+			e.Values["runner"] = &scriptRunner{fleet: m, dial: func(c cmdutil.Connection) (cmdutil.Fleet, error) { return dial(e, m, c) }}
 			e.Setenv("MUSTER_URL", testURL)
 			e.Setenv("MUSTER_KEY", goodKey)
 			return nil
@@ -107,19 +108,19 @@ func (s *scriptRunner) run(ts *testscript.TestScript, args []string) {
 	s.fleet.idle, s.fleet.followed = cancel, 0
 	in := strings.NewReader(s.typed)
 	s.typed = ""
-	s.code = run(ctx, env{
-		stdin: in, stdout: ts.Stdout(), stderr: ts.Stderr(), getenv: ts.Getenv, abs: ts.MkAbs,
-		now: func() time.Time { return noon }, configDir: filepath.Join(ts.Getenv("WORK"), "config"), controlDir: filepath.Join(ts.Getenv("WORK"), "musterd"),
-		dial: s.dial, readSecret: func(string) (string, error) { return readLine(in) },
+	s.code = cli.Run(ctx, cmdutil.Env{
+		Stdin: in, Stdout: ts.Stdout(), Stderr: ts.Stderr(), Getenv: ts.Getenv, Abs: ts.MkAbs,
+		Now: func() time.Time { return noon }, ConfigDir: filepath.Join(ts.Getenv("WORK"), "config"), ControlDir: filepath.Join(ts.Getenv("WORK"), "musterd"),
+		Dial: s.dial, ReadSecret: func(string) (string, error) { return cmdutil.ReadLine(in) },
 	}, args)
 }
 
 // dial is the in-process transport. It checks the URL and the key.
-func (m *fakeFleet) dial(c connection) (fleet, error) {
-	if c.url != testURL {
-		return nil, &client.Unreachable{URL: c.url, Err: errors.New("connection refused")}
+func (m *fakeFleet) dial(c cmdutil.Connection) (cmdutil.Fleet, error) {
+	if c.URL != testURL {
+		return nil, &client.Unreachable{URL: c.URL, Err: errors.New("connection refused")}
 	}
-	if c.token != "" && c.token != goodKey {
+	if c.Token != "" && c.Token != goodKey {
 		return nil, api.Problemf(api.CodeUnauthenticated, "the key is not known")
 	}
 	return m, nil
@@ -206,37 +207,12 @@ func (m *fakeFleet) setOption(args []string) error {
 func TestColorOnlyOnTerminals(t *testing.T) {
 	for _, color := range []bool{false, true} {
 		var out bytes.Buffer
-		code := run(t.Context(), env{stdout: &out, stderr: &out, color: color, now: func() time.Time { return noon }, dial: newFakeFleet().dial,
-			getenv: func(k string) string {
+		code := cli.Run(t.Context(), cmdutil.Env{Stdout: &out, Stderr: &out, Color: color, Now: func() time.Time { return noon }, Dial: newFakeFleet().dial,
+			Getenv: func(k string) string {
 				return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
 			}}, []string{"registration", "ls"})
 		if code != 0 || strings.Contains(out.String(), "\x1b[") != color {
 			t.Errorf("color %v: exit %d\n%q", color, code, out.String())
-		}
-	}
-}
-
-func TestEveryErrorHasItsExitCode(t *testing.T) {
-	for _, c := range []struct {
-		err  error
-		code int
-	}{
-		{nil, exitOK},
-		{errors.New("x"), exitFailed},
-		{&fs.PathError{Op: "open", Path: "x", Err: fs.ErrNotExist}, exitFailed},
-		{usagef("x"), exitUsage},
-		{withHint(usagef("x"), ""), exitUsage},
-		{&client.Unreachable{Err: errors.New("refused")}, exitUnreachable},
-		{api.Problemf(api.CodeUnavailable, "x"), exitUnreachable},
-		{fmt.Errorf("wrapped: %w", api.Problemf(api.CodeNotFound, "x")), exitNotFound},
-		{api.Problemf(api.CodeUnauthenticated, "x"), exitForbidden},
-		{api.Problemf(api.CodeForbidden, "x"), exitForbidden},
-		{api.Problemf(api.CodeConflict, "x"), exitConflict},
-		{api.Problemf(api.CodeInvalid, "x"), exitUsage},
-		{api.Problemf(api.CodeInternal, "x"), exitFailed},
-	} {
-		if got := exitCode(c.err); got != c.code {
-			t.Errorf("%v: exit code %d, want %d", c.err, got, c.code)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"bytes"
@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/cmdutil"
 )
 
 // setupSteps is the log of the fake fleet's setup.
@@ -107,8 +109,8 @@ func TestWatchOnATerminal(t *testing.T) {
 	m.regs[uuidBare].State, m.regs[uuidBare].SetupEpoch = api.SettingUp, 1
 	m.watched = true
 	var out, stderr bytes.Buffer
-	code := run(t.Context(), env{stdout: &out, stderr: &stderr, terminal: true, now: func() time.Time { return noon }, dial: m.dial,
-		getenv: func(k string) string {
+	code := cli.Run(t.Context(), cmdutil.Env{Stdout: &out, Stderr: &stderr, Terminal: true, Now: func() time.Time { return noon }, Dial: m.dial,
+		Getenv: func(k string) string {
 			return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
 		}}, []string{"registration", "log", "--follow", "8DZ6J93"})
 	bar := "[###############---------]  63%  build  1m"

@@ -7,9 +7,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/display"
 )
 
-func (a *app) versionCmd() *cobra.Command {
+func versionCmd(a *cmdutil.App) *cobra.Command {
 	var client bool
 	c := &cobra.Command{
 		Use:   "version",
@@ -23,16 +25,16 @@ func (a *app) versionCmd() *cobra.Command {
 			}{Client: api.Build}
 			var asked error
 			if !client {
-				conn, err := a.resolveConnection()
+				conn, err := a.ResolveConnection()
 				if err == nil {
-					v.Server, err = a.serverVersion(c, conn)
+					v.Server, err = serverVersion(a, c, conn)
 				}
 				asked = err
 			}
-			if err := a.printResult(v, func(w io.Writer) {
+			if err := a.PrintResult(v, func(w io.Writer) {
 				fmt.Fprintf(w, "muster  %s (capability %d)\n", v.Client, api.Capability)
 				if v.Server != nil {
-					fmt.Fprintf(w, "musterd %s (capability %d) at %s\n", sanitize(v.Server.Version), v.Server.Capability, sanitize(v.Server.URL))
+					fmt.Fprintf(w, "musterd %s (capability %d) at %s\n", display.Clean(v.Server.Version), v.Server.Capability, display.Clean(v.Server.URL))
 				}
 			}); err != nil {
 				return err
@@ -44,8 +46,8 @@ func (a *app) versionCmd() *cobra.Command {
 	return c
 }
 
-func (a *app) serverVersion(c *cobra.Command, conn connection) (*api.Version, error) {
-	f, err := a.dial(conn)
+func serverVersion(a *cmdutil.App, c *cobra.Command, conn cmdutil.Connection) (*api.Version, error) {
+	f, err := a.Dial(conn)
 	if err != nil {
 		return nil, err
 	}

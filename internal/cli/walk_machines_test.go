@@ -1,10 +1,8 @@
-package cli
+package cli_test
 
 import (
 	"bufio"
 	"context"
-	"encoding/base64"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -17,7 +15,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/sim"
 )
 
@@ -238,20 +236,9 @@ func (w *walk) registerMachine(m *sim.Machine) {
 
 // redeemToken enrolls a simulated machine with the most recently issued token.
 func (w *walk) redeemToken(m *sim.Machine) {
-	node, err := enrollWithToken(w.t.Context(), w.anonymousClient(), m, m.Name, w.ids["WORD"])
+	node, err := clitest.EnrollWithToken(w.t.Context(), w.anonymousClient(), m, m.Name, w.ids["WORD"])
 	w.ok(err)
 	w.writeMachineOutput("muster-host enrol --token -", "enrolled as node "+node+"\n")
-}
-
-// enrollWithToken does what "muster-host enrol" does, and returns the node's ID.
-func enrollWithToken(ctx context.Context, c *client.Client, m *sim.Machine, hostname, token string) (string, error) {
-	t, err := enrolltoken.Decode(token)
-	if err = errors.Join(err, m.PowerOn()); err != nil {
-		return "", err
-	}
-	r, err := c.Enroll(ctx, api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
-		Nonce: hex.EncodeToString([]byte(m.UUID[:16])), ServerUUID: m.UUID, Hostname: hostname, Sysinfo: m.Sysinfo(api.Build)})
-	return r.NodeID, err
 }
 
 // advanceClock moves the clock forward and logs in again, because an operator token

@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"bytes"
@@ -14,6 +14,9 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/sim/dev"
 )
@@ -59,7 +62,7 @@ type walk struct {
 	t        *testing.T
 	dev      *dev.Dev
 	vars     map[string]string // environment variables
-	dial     func(connection) (fleet, error)
+	dial     func(cmdutil.Connection) (cmdutil.Fleet, error)
 	dir      string
 	host     string // path of the muster-host binary
 	page     strings.Builder
@@ -79,7 +82,7 @@ func newWalk(t *testing.T) *walk {
 	if _, err := exec.LookPath("go"); err != nil {
 		t.Skip("the go command is required to build muster-host")
 	}
-	w := &walk{t: t, dial: reuseClients(t), dir: t.TempDir(), names: map[string]string{}, ids: map[string]string{}, walked: map[string]bool{}, happened: map[api.Event]bool{}}
+	w := &walk{t: t, dial: clitest.ReuseClients(t), dir: t.TempDir(), names: map[string]string{}, ids: map[string]string{}, walked: map[string]bool{}, happened: map[api.Event]bool{}}
 	w.stage.hold = make(chan struct{})
 	close(w.stage.hold)
 	w.host = filepath.Join(w.dir, "muster-host")
@@ -108,7 +111,7 @@ func newWalk(t *testing.T) *walk {
 		w.names["("+name+")"] = "(db1)"
 		w.names[claimant[:8]+"  "+name+" "] = claimant[:8] + "  db1 "
 	}
-	w.vars, w.states = readEnvFile(t, w.dev.Env()), w.snapshot()
+	w.vars, w.states = clitest.ReadEnvFile(t, w.dev.Env()), w.snapshot()
 	return w
 }
 
@@ -196,9 +199,9 @@ func (w *walk) expandPlaceholders(text string) string {
 func (w *walk) muster(s step) (int, string) {
 	var out bytes.Buffer
 	in := strings.NewReader(w.expandPlaceholders(s.typed))
-	code := run(w.t.Context(), env{stdin: in, stdout: &out, stderr: &out, getenv: func(k string) string { return w.vars[k] }, now: w.stage.now,
-		dial: w.dial, abs: func(p string) string { return p }, configDir: filepath.Join(w.dir, "config"),
-		readSecret: func(string) (string, error) { return readLine(in) }}, strings.Fields(w.expandPlaceholders(s.command))[1:])
+	code := cli.Run(w.t.Context(), cmdutil.Env{Stdin: in, Stdout: &out, Stderr: &out, Getenv: func(k string) string { return w.vars[k] }, Now: w.stage.now,
+		Dial: w.dial, Abs: func(p string) string { return p }, ConfigDir: filepath.Join(w.dir, "config"),
+		ReadSecret: func(string) (string, error) { return cmdutil.ReadLine(in) }}, strings.Fields(w.expandPlaceholders(s.command))[1:])
 	return code, out.String()
 }
 

@@ -192,7 +192,10 @@ func isClient(x ast.Expr) bool {
 func TestParity(t *testing.T) {
 	operations := readOperations(t)
 	methods := clientMethods(t, operations)
-	inCLI, inConsole := usedMethods(t, "../../cli", "../../cli/kubernetes"), usedMethods(t, ".")
+	commands, err := filepath.Glob("../../cli/*")
+	check(t, err)
+	commands = slices.DeleteFunc(commands, func(dir string) bool { return filepath.Base(dir) == "clitest" })
+	inCLI, inConsole := usedMethods(t, append(commands, "../../cli")...), usedMethods(t, ".")
 	var rows strings.Builder
 	total, missingCLI, missingConsole := 0, 0, 0
 	unused := maps.Clone(exceptions)

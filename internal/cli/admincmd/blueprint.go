@@ -1,0 +1,306 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Blueprint returns the command "muster blueprint".
+func Blueprint(a *cmdutil.App) *cobra.Command {
+	c := cmdutil.Group("blueprint", "Manage blueprints, the revisions of the fleet's desired state",
+		`A blueprint is one revision of the fleet's desired state. For every node it lists
+the placements, their module versions and the generation of the node's declaration.
+
+Blueprints are immutable: the planner records each change as a child blueprint. The
+control plane applies one blueprint, the target, and only a child of the target can
+replace it. If several control planes plan at once, one wins and the others plan
+again from its result.
+
+BLUEPRINT is a number, an ID, an ID prefix or the word "target".`)
+	a.Complete(c, completeBlueprints, "BLUEPRINT", "FROM", "TO")
+	return cmdutil.AddSections(c,
+		cmdutil.NewSection("Inspection", blueprintLs(a), blueprintShow(a), blueprintDiff(a), blueprintTarget(a)),
+		cmdutil.NewSection("Planning", blueprintEnable(a), blueprintDisable(a), blueprintSet(a), blueprintPrune(a)))
+}
+
+func blueprintLs(a *cmdutil.App) *cobra.Command {
+	var before int64
+	limit := 20
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List current and past target blueprints, newest first",
+		Example: `  muster blueprint ls
+  muster blueprint ls --before 41   # blueprints older than number 41`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			filter := api.BlueprintFilter{Paging: api.Paging{Limit: limit}}
+			if before != 0 {
+				filter.After = strconv.FormatInt(before, 10)
+			}
+			page, err := f.Blueprints(c.Context(), filter)
+			if err != nil {
+				return err
+			}
+			bs := page.Items
+			return a.PrintResult(cmdutil.NonNil(bs), func(w io.Writer) {
+				if len(bs) == 0 {
+					fmt.Fprintln(a.Stderr, "no blueprints found; the first is created when you add a module")
+					return
+				}
+				rows := make([][]string, len(bs))
+				for i, b := range bs {
+					rows[i] = []string{blueprintNumber(a, b), display.Clean(b.ID), fmt.Sprint(b.Changes), a.RelativeTime(&b.CreatedAt), display.Clean(b.CreatedBy), cmdutil.OrDash(b.Reason)}
+				}
+				cmdutil.PrintTable(w, []string{"NUMBER", "BLUEPRINT", "CHANGES", "CREATED", "BY", "REASON"}, rows)
+			})
+		}),
+	}
+	cmdutil.NumberVar(c.Flags(), &before, "before", 0, 1, cmdutil.MaxSeq, "list only blueprints older than this number")
+	cmdutil.NumberVar(c.Flags(), &limit, "limit", limit, 1, api.MaxPageSize, "maximum number of blueprints to list")
+	return c
+}
+
+func blueprintNumber(a *cmdutil.App, b api.BlueprintEntry) string {
+	if b.Target {
+		return a.Colorize(cmdutil.Green, fmt.Sprintf("%d target", b.Number))
+	}
+	return fmt.Sprint(b.Number)
+}
+
+func blueprintShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show [BLUEPRINT]",
+		Short: "Show a blueprint's nodes, placements and changes (default: the target)",
+		Example: `  muster blueprint show
+  muster blueprint show 41 -o json`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			ref, err := findBlueprint(c.Context(), f, cmp.Or(append(args, "target")...))
+			if err != nil {
+				return err
+			}
+			d, err := f.Blueprint(c.Context(), ref)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(d, func(w io.Writer) { printBlueprint(a, w, d, a.NodeTitler(c.Context(), f)) })
+		}),
+	}
+}
+
+// findBlueprint expands an ID prefix. Numbers, "target" and the empty string are
+// returned unchanged for the server to resolve.
+func findBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	if _, err := strconv.ParseInt(ref, 10, 64); err == nil || ref == "" || ref == "target" {
+		return ref, nil
+	}
+	return find.ByIDPrefix("blueprint", "muster blueprint ls", ref, func() ([]api.BlueprintEntry, error) { return api.All(ctx, f.Blueprints, api.BlueprintFilter{}) },
+		func(b api.BlueprintEntry) string { return b.ID })
+}
+
+func printBlueprint(a *cmdutil.App, w io.Writer, d api.BlueprintDetail, title func(string) string) {
+	a.PrintFields(w, "blueprint", display.Clean(d.ID), "number", blueprintNumber(a, d.BlueprintEntry), "parent", display.Clean(d.Parent), "created", a.RelativeTime(&d.CreatedAt), "by", display.Clean(d.CreatedBy), "reason", display.Clean(d.Reason))
+	a.PrintPlanLines(w, d.Report, "done")
+	var rows [][]string
+	for i := range d.Blueprint.Nodes {
+		n := &d.Blueprint.Nodes[i]
+		rows = append(rows, []string{title(n.ID), display.Clean(string(n.State)), fmt.Sprint(n.Generation), "", "", "", ""})
+		for _, p := range n.Placements {
+			rows = append(rows, []string{"", modulecmd.FormatPlacementState(a, p.State), "", display.Clean(p.Name), display.Clean(p.Module), fmt.Sprint(p.Version), cmdutil.OrDash(p.Disk)})
+		}
+	}
+	fmt.Fprintln(w)
+	cmdutil.PrintTable(w, []string{"NODE", "STATE", "GENERATION", "PLACEMENT", "MODULE", "VERSION", "DISK"}, rows)
+}
+
+func blueprintDiff(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "diff [FROM] [TO]",
+		Short: "Show the differences between two blueprints",
+		Long: `Show the differences between the modules, rollouts and nodes of two blueprints:
+added (+), removed (-) and changed (~). With one argument, compares that blueprint with
+its parent. With no arguments, compares the target with its parent.`,
+		Example: `  muster blueprint diff
+  muster blueprint diff 41
+  muster blueprint diff 38 target`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			from, to := "", "target"
+			switch len(args) {
+			case 1:
+				to = args[0]
+			case 2:
+				from, to = args[0], args[1]
+			}
+			for _, ref := range []*string{&from, &to} {
+				var err error
+				if *ref, err = findBlueprint(c.Context(), f, *ref); err != nil {
+					return err
+				}
+			}
+			d, err := f.BlueprintDiff(c.Context(), from, to)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(d, func(w io.Writer) { a.PrintBlueprintDiff(w, d) })
+		}),
+	}
+}
+
+func blueprintTarget(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "target",
+		Short:   "Show the target blueprint and whether planning is enabled",
+		Example: `  muster blueprint target`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			t, err := f.Target(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(t, func(w io.Writer) { printTarget(a, w, t) })
+		}),
+	}
+}
+
+func printTarget(a *cmdutil.App, w io.Writer, t api.BlueprintTarget) {
+	target := "none"
+	if t.Number > 0 {
+		target = fmt.Sprintf("%d (%s)", t.Number, display.Clean(t.ID))
+	}
+	planning := a.Colorize(cmdutil.Green, "enabled")
+	if !t.Planning {
+		planning = a.Colorize(cmdutil.Red, "paused") + " " + a.RelativeTime(t.SetAt) + " by " + display.Clean(t.SetBy) + ": " + display.Clean(t.Reason)
+	}
+	a.PrintFields(w, "target", target, "planning", planning)
+}
+
+func blueprintSet(a *cmdutil.App) *cobra.Command {
+	var reason string
+	c := &cobra.Command{
+		Use:   "set BLUEPRINT",
+		Short: "Roll the fleet back to an earlier blueprint",
+		Long: `Roll the fleet back to an earlier blueprint. Placements added since then are
+removed. Removed placements return to their previous nodes and versions.
+
+This is for emergencies: all placements change at once, outside the disruption budget.
+The command shows the impact on each module and asks first, and the override is audited.
+
+Disable planning first, or the next plan would undo the rollback. To roll back one
+module within the budget, use "muster rollout undo" or "muster module set-desired"
+instead, which work while planning is enabled.
+
+Agents reject generations older than their current one, so the rollback creates a
+new blueprint with the old content and higher generations. Nodes that were added
+since or are out of service are not changed, and deleted data is not restored.`,
+		Example: `  muster blueprint disable --reason "web version 4 returns HTTP 500"
+  muster blueprint diff target 38
+  muster blueprint set 38 --reason "web version 4 returns HTTP 500"`,
+		Annotations: trait.Set(trait.Destructive | trait.ImpactChecked | trait.Disruptive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			ref, err := findBlueprint(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			req := api.SetTargetRequest{Blueprint: ref, Reason: reason}
+			change := cmdutil.Change{Action: "roll the fleet back to blueprint " + ref}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetTarget(ctx, req)) }
+			agreed, err := a.Confirm(c, change)
+			if err != nil {
+				return err
+			}
+			req.Confirm = agreed.Modules
+			e, err := f.SetTarget(c.Context(), req)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(e, func(w io.Writer) {
+				fmt.Fprintf(w, "blueprint %d (%s) is now the target\n", e.Number, display.Clean(e.ID))
+				fmt.Fprintf(a.Stderr, "see the changes: muster blueprint diff; resume planning: muster blueprint enable\n")
+			})
+		}),
+	}
+	cmdutil.RequireReason(c, &reason)
+	return c
+}
+
+func blueprintEnable(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "enable",
+		Short:   "Resume planning",
+		Long:    `Resume planning from the current target toward the desired module versions.`,
+		Example: `  muster blueprint enable`,
+		RunE:    runSetPlanning(a, &api.PlanningChange{Planning: true}),
+	}
+}
+
+func blueprintDisable(a *cmdutil.App) *cobra.Command {
+	change := &api.PlanningChange{}
+	c := &cobra.Command{
+		Use:   "disable",
+		Short: "Pause planning",
+		Long: `Pause planning and record the reason. The control plane keeps applying the current
+target, and only "muster blueprint set" can replace it. Placements on a node that
+fails are not replaced while planning is paused.`,
+		Example: `  muster blueprint disable --reason "replacing the switch in rack 7"`,
+		RunE:    runSetPlanning(a, change),
+	}
+	cmdutil.RequireReason(c, &change.Reason)
+	return c
+}
+
+func runSetPlanning(a *cmdutil.App, change *api.PlanningChange) func(*cobra.Command, []string) error {
+	return a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+		t, err := f.SetPlanning(c.Context(), *change)
+		if err != nil {
+			return err
+		}
+		return a.PrintResult(t, func(w io.Writer) { printTarget(a, w, t) })
+	})
+}
+
+func blueprintPrune(a *cmdutil.App) *cobra.Command {
+	p := api.BlueprintPrune{}
+	c := &cobra.Command{
+		Use:   "prune",
+		Short: "Delete old blueprints",
+		Long: `Delete old blueprints. The target is always kept. Automatic pruning keeps about
+1,000 of the target's ancestors.`,
+		Example: `  muster blueprint prune              # keep the target and 100 ancestors
+  muster blueprint prune --keep 10`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			change := cmdutil.Change{Action: "delete all blueprints except the target and " + api.Count(p.Keep, "ancestor")}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.PruneBlueprints(ctx, p)) }
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			done, err := f.PruneBlueprints(c.Context(), p)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(done, func(w io.Writer) {
+				fmt.Fprintf(w, "%s deleted\n", api.Count(done.Deleted, "blueprint", "blueprints"))
+			})
+		}),
+	}
+	cmdutil.NumberVar(c.Flags(), &p.Keep, "keep", 100, 0, cmdutil.MaxSeq, "number of the target's ancestors to keep")
+	return c
+}
+
+func completeBlueprints(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	recent, err := f.Blueprints(ctx, api.BlueprintFilter{Paging: api.Paging{Limit: 50}})
+	words := []string{"target\tthe blueprint being applied"}
+	for _, b := range recent.Items {
+		words = append(words, strconv.FormatInt(b.Number, 10)+"\t"+display.Clean(b.Reason))
+	}
+	return words, err
+}

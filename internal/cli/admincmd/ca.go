@@ -1,0 +1,95 @@
+package admincmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// CA returns the command "muster ca".
+func CA(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("ca", "Rotate the certificate authority",
+		`The certificate authority (CA) signs the certificates of musterd and of the nodes. To
+replace it, rotate it, wait until nothing needs the old one, and retire that.`,
+		caShow(a), caRotate(a), caRetire(a))
+}
+
+func caShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "show",
+		Short:   "Show the CA, and what still needs an old one",
+		Example: `  muster ca show`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			return cmdutil.Show(a, printCAStatus)(f.CAStatus(c.Context()))
+		}),
+	}
+}
+
+func caRotate(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rotate",
+		Short: "Add a new CA, and keep trusting the old one",
+		Long: `Add a new CA. Connected agents and booters learn it within about a minute, and nodes
+get new certificates. The old CA stays valid until "muster ca retire".`,
+		Example: `  muster ca rotate`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			return cmdutil.Show(a, printCAStatus)(f.RotateCA(c.Context()))
+		}),
+	}
+}
+
+func caRetire(a *cmdutil.App) *cobra.Command {
+	var r api.RetireCARequest
+	c := &cobra.Command{
+		Use:   "retire",
+		Short: "Stop trusting the old CA",
+		Long: `End a rotation. The old CA's node certificates are refused from then on, and other
+programs, such as curl and Prometheus, must trust the new CA.
+
+This is refused while nodes, booters or enrollment tokens need the old CA. With
+--force, the tokens stop working, and agents and booters recover when they
+reconnect.`,
+		Example:     `  muster ca retire`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			request := func(ctx context.Context) error { return cmdutil.ErrorOf(f.RetireCA(ctx, r)) }
+			if err := cmdutil.ValidateRequest(c.Context(), request); err != nil {
+				return err
+			}
+			if err := a.ConfirmChange(c, cmdutil.Change{Action: "retire the old CA", Warning: "Programs that trust only the old CA can no longer connect."}); err != nil {
+				return err
+			}
+			return cmdutil.Show(a, printCAStatus)(f.RetireCA(c.Context(), r))
+		}),
+	}
+	c.Flags().BoolVar(&r.Force, "force", false, "retire it even if nodes, booters or tokens still need it")
+	return c
+}
+
+func printCAStatus(a *cmdutil.App, w io.Writer, s api.CAStatus) {
+	var rows [][]string
+	for _, g := range s.Generations {
+		rows = append(rows, []string{fmt.Sprint(g.Generation), display.Clean(string(g.State)), a.RelativeTime(&g.CreatedAt), "sha256:" + display.Clean(g.Fingerprint)})
+	}
+	cmdutil.PrintTable(w, []string{"GENERATION", "STATE", "CREATED", "FINGERPRINT"}, rows)
+	if !s.Rotating {
+		return
+	}
+	if len(s.Dependents) == 0 {
+		fmt.Fprintln(w, "\nNothing needs the old CA. Finish the rotation with: muster ca retire")
+		return
+	}
+	fmt.Fprintf(w, "\nThe old CA is still needed by %s:\n", s.DescribeDependents())
+	rows = nil
+	for _, d := range s.Dependents {
+		rows = append(rows, []string{display.Clean(d.Kind), display.Clean(d.ID), cmdutil.OrDash(d.Name)})
+	}
+	cmdutil.PrintTable(w, []string{"KIND", "ID", "NAME"}, rows)
+}

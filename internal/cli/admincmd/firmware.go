@@ -1,0 +1,106 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Firmware returns the command "muster firmware".
+func Firmware(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("firmware", "Manage minimum firmware versions",
+		`Firmware below a configured minimum produces a warning when a disk or machine is
+adopted, and in "muster node inventory". Versions are compared component by component,
+with digits compared numerically.`,
+		cmdutil.Group("minimum", "Manage the minimum firmware version of each part",
+			`VENDOR and PART must match the inventory: a disk's vendor and model, a NIC's PCI
+vendor and device (8086 8086:1521), or a machine's vendor and product for its BIOS.
+Use - if the inventory shows no vendor.`,
+			firmwareSet(a), firmwareLs(a), firmwareRm(a)))
+}
+
+func firmwareSet(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "set VENDOR PART VERSION",
+		Short:   "Set a minimum firmware version",
+		Example: `  muster firmware minimum set "Dell Inc." "PowerEdge R640" 2.10.0`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			m, err := f.SetFirmwareMinimum(c.Context(), api.FirmwareMinimum{Vendor: parseVendor(args[0]), Part: args[1], Version: args[2]})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(m, func(w io.Writer) {
+				fmt.Fprintf(w, "minimum firmware for %s set to %s\n", display.Clean(strings.TrimSpace(m.Vendor+" "+m.Part)), display.Clean(m.Version))
+			})
+		}),
+	}
+}
+
+func parseVendor(word string) string {
+	if word == "-" {
+		return ""
+	}
+	return word
+}
+
+func firmwareLs(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List minimum firmware versions",
+		Example: `  muster firmware minimum ls`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			ms, err := f.FirmwareMinimums(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(ms), func(w io.Writer) {
+				rows := make([][]string, len(ms))
+				for i, m := range ms {
+					rows[i] = []string{cmdutil.OrDash(m.Vendor), display.Clean(m.Part), display.Clean(m.Version), a.RelativeTime(&m.SetAt), display.Clean(m.SetBy)}
+				}
+				cmdutil.PrintTable(w, []string{"VENDOR", "PART", "MINIMUM", "SET", "BY"}, rows)
+			})
+		}),
+	}
+}
+
+func firmwareRm(a *cmdutil.App) *cobra.Command {
+	c := &cobra.Command{
+		Use:         "rm VENDOR PART",
+		Short:       "Remove a minimum firmware version",
+		Example:     `  muster firmware minimum rm "Dell Inc." "PowerEdge R640"`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			remove := func(ctx context.Context) error { return f.RemoveFirmwareMinimum(ctx, parseVendor(args[0]), args[1]) }
+			if err := a.ConfirmAndRemove(c, "remove the minimum firmware for "+args[0]+" "+args[1], remove); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"vendor": args[0], "part": args[1]}, func(w io.Writer) {
+				fmt.Fprintf(w, "minimum firmware for %s removed\n", display.Clean(strings.TrimSpace(args[0]+" "+args[1])))
+			})
+		}),
+	}
+	a.Complete(c, completeFirmwareVendors, "VENDOR")
+	return a.Complete(c, completeFirmwareParts, "PART")
+}
+
+func completeFirmwareVendors(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := f.FirmwareMinimums(ctx)
+	return cmdutil.Candidates(all, func(m api.FirmwareMinimum) (string, string) { return cmp.Or(m.Vendor, "-"), "" }), err
+}
+
+func completeFirmwareParts(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+	all, err := f.FirmwareMinimums(ctx)
+	all = slices.DeleteFunc(all, func(m api.FirmwareMinimum) bool { return m.Vendor != parseVendor(now.Args[0]) })
+	return cmdutil.Candidates(all, func(m api.FirmwareMinimum) (string, string) { return m.Part, "" }), err
+}

@@ -1,0 +1,114 @@
+package admincmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+)
+
+// MasterKey returns the command "muster master-key".
+func MasterKey(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("master-key", "Choose the nodes that run the control plane, and rotate its key",
+		`The master key decrypts every secret in the database, so each replica of musterd needs it.
+The shipped module musterd runs only on the nodes that an admin has allowed to receive it.`,
+		masterKeyShow(a), masterKeyAllow(a), masterKeyDeny(a), masterKeyRotate(a))
+}
+
+func masterKeyShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show",
+		Short: "List the nodes that have the master key",
+		Long: `List the nodes that have the master key, or may fetch it. The key is never shown.
+
+  allowed    an admin chose the node
+  installed  a musterd that was installed by hand has run there
+  leaving    an admin denied the node, and its replica has not gone yet
+  revoking   the node has left, and its database login is being revoked
+  released   the node has left; it is listed until the key is rotated`,
+		Example:     `  muster master-key show`,
+		Annotations: trait.Set(trait.Watchable),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			return cmdutil.Show(a, printMasterKey)(f.MasterKey(c.Context()))
+		}),
+	}
+}
+
+func masterKeyAllow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "allow NODE",
+		Short: "Let a node receive the master key and run a replica",
+		Long: `Let a node fetch the master key and a database login. Whoever is root there then controls
+the whole fleet. Only an admin can do this; no API key, label or module can.`,
+		Example:     `  muster master-key allow cp1`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			if err := cmdutil.ValidateRequest(c.Context(), func(ctx context.Context) error { return cmdutil.ErrorOf(f.AllowKeyHolder(ctx, n.ID)) }); err != nil {
+				return err
+			}
+			if err := a.ConfirmChange(c, cmdutil.Change{Action: "give the master key to node " + n.Title(), Warning: "Whoever is root on it can then read every secret and control the fleet."}); err != nil {
+				return err
+			}
+			return cmdutil.Show(a, printMasterKey)(f.AllowKeyHolder(c.Context(), n.ID))
+		}),
+	}
+}
+
+func masterKeyDeny(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "deny NODE",
+		Short: "Move a node's replica away, and revoke its database login",
+		Long: `Stop using a node for the control plane. Its replica runs until another allowed node has
+replaced it. Its login is then revoked, and "muster status" asks for a rotation, because
+the node still has the key. To end its access at once, expunge or disable the node.`,
+		Example: `  muster master-key deny cp1`,
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			return cmdutil.Show(a, printMasterKey)(f.DenyKeyHolder(c.Context(), n.ID))
+		}),
+	}
+}
+
+func masterKeyRotate(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rotate",
+		Short: "Replace the master key on every replica",
+		Long: `Create a new master key, give it to every running replica, and encrypt the database with
+it. The API stays up. If it is interrupted, run it again.
+
+The new key exists only on the replicas, so take a backup afterwards. A stopped replica of
+the module fetches it when it starts. One that was installed by hand needs a copy of the
+file master.key.`,
+		Example:     `  muster master-key rotate`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if err := a.ConfirmChange(c, cmdutil.Change{Action: "rotate the master key", Warning: "Your copies of master.key become useless; take a backup afterwards."}); err != nil {
+				return err
+			}
+			return cmdutil.Show(a, printMasterKey)(f.RotateMasterKey(c.Context()))
+		}),
+	}
+}
+
+func printMasterKey(a *cmdutil.App, w io.Writer, s api.MasterKeyStatus) {
+	fmt.Fprintf(w, "The master key has the fingerprint %.8s.\n", s.Fingerprint)
+	if len(s.Holders) > 0 {
+		rows := make([][]string, len(s.Holders))
+		for i, h := range s.Holders {
+			rows[i] = []string{h.Title(), string(h.State), cmdutil.OrDash(h.Login), a.RelativeTime(&h.ChangedAt), h.ChangedBy, h.NodeID}
+		}
+		fmt.Fprintln(w)
+		a.PrintWideTable(w, []string{"NODE", "STATE", "LOGIN", "CHANGED", "BY", "ID"}, 1, rows)
+	}
+	if exposed := s.Exposed(); s.Unfinished {
+		fmt.Fprintln(w, "\nA rotation is unfinished. Run: muster master-key rotate")
+	} else if len(exposed) > 0 {
+		fmt.Fprintf(w, "\nIt is known to %s, which the control plane no longer trusts. Run: muster master-key rotate\n", strings.Join(exposed, ", "))
+	}
+}

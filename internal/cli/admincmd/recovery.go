@@ -1,0 +1,202 @@
+package admincmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Recovery returns the command "muster recovery".
+func Recovery(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("recovery", "Review a database that went back in time, and resume",
+		`After a restore, a copied database file or a failover to a lagging replica, musterd enters
+recovery mode. It then serves only operators, and plans and delivers nothing.
+
+Review what was lost, repeat the changes that you want to keep, and resume. A node that has a
+declaration which the database lost stays held until the two are equal, or until you accept
+the rollback.`,
+		recoveryShow(a), recoveryResume(a), recoveryAccept(a))
+}
+
+func recoveryShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show",
+		Short: "Show what the database lost, and the held nodes",
+		Long: `Show whether musterd is in recovery mode and why, the lost changes that its state
+directory recorded and whether each was repeated, and what accepting the rollback would do
+on each held node.`,
+		Example: `  muster recovery show`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			r, err := f.Recovery(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(r, func(w io.Writer) { printRecovery(a, w, r) })
+		}),
+	}
+}
+
+func printRecovery(a *cmdutil.App, w io.Writer, r api.Recovery) {
+	if !r.Active && r.HeldTotal+r.Unchecked == 0 {
+		fmt.Fprintln(w, "not in recovery mode, and no node is held")
+		return
+	}
+	entry := func(seq int64, at time.Time) string {
+		return fmt.Sprintf("audit entry %d, %s UTC", seq, at.UTC().Format(time.DateTime))
+	}
+	fields := []string{"recovery mode", "off"}
+	if r.Active {
+		lost := "unknown; no checkpoint so far is newer than the database"
+		if r.LostSeq > 0 {
+			lost = entry(r.LostSeq, r.LostAt)
+		}
+		fields = []string{"recovery mode", a.Colorize(cmdutil.Red, "on"), "cause", display.Clean(r.Cause), "database ends at", entry(r.RestoredSeq, r.RestoredAt), "lost up to", lost}
+	}
+	a.PrintFields(w, append(fields, "held nodes", fmt.Sprint(r.HeldTotal), "not yet connected", api.Count(r.Unchecked, "node"))...)
+	if r.Active && len(r.LostChanges) > 0 {
+		var rows [][]string
+		for _, e := range r.LostChanges {
+			rows = append(rows, []string{e.At.UTC().Format(time.DateTime), display.Clean(e.Actor), display.Clean(e.Action), display.Clean(e.Subject), display.Clean(e.Repeated())})
+		}
+		fmt.Fprintln(w, "\nLost changes. muster repeats only those that took access away:")
+		cmdutil.PrintTable(w, []string{"AT (UTC)", "ACTOR", "ACTION", "SUBJECT", "REPEATED"}, rows)
+	}
+	if len(r.Held) > 0 {
+		fmt.Fprintln(w, "\nHeld nodes, and what accepting the rollback would do:")
+		printHeldNodes(w, r.Held)
+	}
+	if more := r.HeldTotal - len(r.Held); more > 0 {
+		fmt.Fprintf(w, "and %d more\n", more)
+	}
+	switch {
+	case r.Active:
+		fmt.Fprintln(w)
+		if warning := r.Warning(); warning != "" {
+			a.Warn(w, "%s", warning)
+		}
+		fmt.Fprintln(w, "next: repeat the changes that you want to keep, then run muster recovery resume")
+	case r.HeldTotal > 0:
+		fmt.Fprintln(w, "\nnext: declare again what a node should keep, or run muster recovery accept NODE")
+	}
+}
+
+func printHeldNodes(w io.Writer, held []api.HeldNode) {
+	var rows [][]string
+	for _, n := range held {
+		title := cmdutil.ListedNodeTitle(n.NodeID, n.Hostname)
+		for _, effect := range n.Effects() {
+			rows, title = append(rows, []string{title, display.Clean(effect)}), ""
+		}
+	}
+	cmdutil.PrintTable(w, []string{"NODE", "EFFECT"}, rows)
+}
+
+func recoveryResume(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "resume",
+		Short: "End recovery mode",
+		Long: `End recovery mode. API keys, booters and the planner work again. Held nodes stay held,
+so this removes nothing from them.`,
+		Example:     `  muster recovery resume`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			r, err := f.Recovery(c.Context())
+			if err == nil && r.Active {
+				if err = a.ConfirmChange(c, cmdutil.Change{Action: "end recovery mode", Warning: r.Warning(), Request: f.ResumeFromRecovery}); err == nil {
+					err = f.ResumeFromRecovery(c.Context())
+				}
+				if err == nil {
+					r, err = f.Recovery(c.Context())
+				}
+			}
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(r, func(w io.Writer) { printRecovery(a, w, r) })
+		}),
+	}
+}
+
+func recoveryAccept(a *cmdutil.App) *cobra.Command {
+	var all bool
+	c := &cobra.Command{
+		Use:   "accept [NODE...]",
+		Short: "Give held nodes the database's declarations",
+		Long: `Accept that held nodes lose the changes that the database lost. Each node then applies
+the database's declaration at once: it removes and changes what muster recovery show lists,
+without regard to the disruption budget. It keeps the guests that it claims. What must not
+run twice starts only once no other node may be running it.`,
+		Example: `  muster recovery accept web1 web2
+  muster recovery accept --all`,
+		Annotations: trait.Set(trait.Destructive | trait.Disruptive),
+		PreRunE: func(_ *cobra.Command, refs []string) error {
+			if all == (len(refs) > 0) {
+				return cmdutil.Usagef("name the nodes, or use --all")
+			}
+			return nil
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, refs []string) error {
+			held, err := selectHeldNodes(c.Context(), f, refs)
+			if err != nil {
+				return err
+			}
+			var r api.AcceptRollbackRequest
+			for _, n := range held {
+				r.Nodes = append(r.Nodes, n.NodeID)
+			}
+			accept := func(ctx context.Context) error { return f.AcceptRollback(ctx, r) }
+			if len(held) > 0 {
+				change := cmdutil.Change{Action: "accept the rollback of " + api.Count(len(held), "node"),
+					Request: accept, Impact: api.RollbackImpact(held...)}
+				if err := a.ConfirmChange(c, change); err != nil {
+					return err
+				}
+				if err := accept(c.Context()); err != nil {
+					return err
+				}
+			}
+			return a.PrintResult(held, func(w io.Writer) { fmt.Fprintf(w, "accepted the rollback of %s\n", api.Count(len(held), "node")) })
+		}),
+	}
+	c.Flags().BoolVar(&all, "all", false, fmt.Sprintf("accept for all held nodes, up to %d at a time", api.MaxRecoveryItems))
+	return c
+}
+
+// selectHeldNodes returns the held nodes that refs name, or all of them if refs is empty.
+func selectHeldNodes(ctx context.Context, f api.Fleet, refs []string) ([]api.HeldNode, error) {
+	r, err := f.Recovery(ctx)
+	if err != nil || len(refs) == 0 {
+		return r.Held, err
+	}
+	var selected []api.HeldNode
+	var notHeld []string
+	for _, ref := range refs {
+		n, err := find.Node(ctx, f, ref)
+		if err != nil {
+			return nil, err
+		}
+		switch i := slices.IndexFunc(r.Held, func(h api.HeldNode) bool { return h.NodeID == n.ID }); {
+		case i >= 0:
+			selected = append(selected, r.Held[i])
+		case r.HeldTotal > len(r.Held): // not listed; the control plane checks it
+			selected = append(selected, api.HeldNode{NodeID: n.ID, Hostname: n.Hostname})
+		default:
+			notHeld = append(notHeld, n.Title())
+		}
+	}
+	if len(notHeld) > 0 {
+		return nil, api.Problemf(api.CodeConflict, "nothing was changed: not held: %s; see muster recovery show", strings.Join(notHeld, ", "))
+	}
+	return selected, nil
+}

@@ -1,0 +1,182 @@
+package applycmd
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// AnsibleInventory returns the command "muster ansible-inventory".
+func AnsibleInventory(a *cmdutil.App) *cobra.Command {
+	var list bool
+	var host string
+	c := &cobra.Command{
+		Use:   "ansible-inventory",
+		Short: "Print the nodes as an Ansible dynamic inventory",
+		Long: `Print the nodes in the format of an Ansible inventory script. Ansible calls the script
+with --list or --host.
+
+Each node is in the group muster, and in groups for its state, policy, labels and
+modules, such as state_in_service, policy_quiesce, label_rack_a1 and module_etcd.
+Nodes that are decommissioned or expunged, or whose registration is not approved,
+are left out. Every value is marked as unsafe, so Ansible never runs it as a template.`,
+		Example: `  printf '#!/bin/sh\nexec muster ansible-inventory "$@"\n' > inventory && chmod +x inventory
+  ansible -i inventory label_rack_a1 -m ping`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if list && host != "" {
+				return cmdutil.Usagef("--list and --host cannot be used together")
+			}
+			nodes, err := f.NodeEndpoints(c.Context(), "")
+			if err != nil {
+				return err
+			}
+			inventory, err := newAnsibleInventory(nodes)
+			if err != nil {
+				return err
+			}
+			if host == "" {
+				return a.WriteStructured(a.Stdout, inventory.document())
+			}
+			vars, ok := inventory.hosts[host]
+			if !ok {
+				return api.Problemf(api.CodeNotFound, "the inventory has no host %.80q; use --list to see its hosts", host)
+			}
+			return a.WriteStructured(a.Stdout, vars)
+		}),
+	}
+	c.Flags().BoolVar(&list, "list", false, "print all groups and hosts (the default)")
+	c.Flags().StringVar(&host, "host", "", "print the variables of the host `NAME`")
+	return c
+}
+
+// An unsafeText is a string that Ansible must not evaluate. Ansible treats any other
+// string in an inventory as a Jinja template, so a serial number such as
+// {{ lookup("pipe", "…") }} would run a command on the Ansible controller.
+type unsafeText string
+
+func (s unsafeText) MarshalJSON() ([]byte, error) {
+	return json.Marshal(map[string]string{"__ansible_unsafe": string(s)})
+}
+
+// ansibleVars are the variables of one host. Every string value must be an unsafeText.
+// Label names cannot be marked, but the control plane allows no braces in them.
+type ansibleVars struct {
+	Address   unsafeText            `json:"ansible_host,omitempty"`
+	NodeID    unsafeText            `json:"muster_node_id"`
+	Hostname  unsafeText            `json:"muster_hostname"`
+	Serial    unsafeText            `json:"muster_serial"`
+	State     unsafeText            `json:"muster_state"`
+	Policy    unsafeText            `json:"muster_policy"`
+	Connected bool                  `json:"muster_connected"`
+	Labels    map[string]unsafeText `json:"muster_labels"`
+	Modules   []unsafeText          `json:"muster_modules"`
+}
+
+type ansibleGroup struct {
+	Hosts  []string `json:"hosts"`
+	source string   // the state, label or module that the group stands for
+}
+
+type ansibleInventory struct {
+	hosts  map[string]ansibleVars
+	groups map[string]*ansibleGroup
+}
+
+// ansibleAllNodes is the group of every node. It tells them from the hosts of other
+// inventories.
+const ansibleAllNodes = "muster"
+
+// newAnsibleInventory returns an error if two labels or modules would share a group,
+// because a play would then reach hosts that it was not meant for.
+func newAnsibleInventory(nodes []api.NodeEndpoint) (*ansibleInventory, error) {
+	inventory := &ansibleInventory{hosts: map[string]ansibleVars{}, groups: map[string]*ansibleGroup{}}
+	names := ansibleHostNames(nodes)
+	for i, n := range nodes {
+		if n.Held != "" { // the machine is not trusted, and plays may carry secrets
+			continue
+		}
+		vars := ansibleVars{Address: unsafeText(n.Address), NodeID: unsafeText(n.ID), Hostname: unsafeText(n.Hostname), Serial: unsafeText(n.Serial),
+			State: unsafeText(n.State), Policy: unsafeText(n.Policy), Connected: n.Connected, Labels: map[string]unsafeText{}, Modules: []unsafeText{}}
+		sources := []string{ansibleAllNodes, "state " + string(n.State), "policy " + string(n.Policy)}
+		for _, key := range slices.Sorted(maps.Keys(n.Labels)) {
+			vars.Labels[key] = unsafeText(n.Labels[key])
+			sources = append(sources, "label "+key+"="+n.Labels[key])
+		}
+		for _, name := range n.Modules {
+			vars.Modules = append(vars.Modules, unsafeText(name))
+			sources = append(sources, "module "+name)
+		}
+		inventory.hosts[names[i]] = vars
+		for _, source := range sources {
+			if err := inventory.addToGroup(source, names[i]); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return inventory, nil
+}
+
+var notInAnsibleGroupName = regexp.MustCompile(`[^A-Za-z0-9_]`)
+
+func (v *ansibleInventory) addToGroup(source, host string) error {
+	name := notInAnsibleGroupName.ReplaceAllString(source, "_")
+	g := v.groups[name]
+	if g == nil {
+		g = &ansibleGroup{source: source}
+		v.groups[name] = g
+	}
+	if g.source != source {
+		return fmt.Errorf("cannot build the Ansible inventory: %s and %s would both be the group %s; rename one of them", g.source, source, name)
+	}
+	g.Hosts = append(g.Hosts, host)
+	return nil
+}
+
+// document returns the response to --list. With _meta, Ansible does not call --host for
+// each host.
+func (v *ansibleInventory) document() map[string]any {
+	document := map[string]any{"_meta": map[string]any{"hostvars": v.hosts}}
+	for name, g := range v.groups {
+		slices.Sort(g.Hosts)
+		document[name] = g
+	}
+	return document
+}
+
+// reservedHostNames have another meaning in a host pattern. A node named localhost
+// would receive the tasks that a play delegates to the controller.
+var reservedHostNames = []string{"all", "ungrouped", "localhost", ansibleAllNodes}
+
+// numericHostName matches names that a resolver reads as an IPv4 address, such as
+// 2130706433 for 127.0.0.1.
+var numericHostName = regexp.MustCompile(`^([0-9]+|0x[0-9a-f]*)$`)
+
+// ansibleHostNames returns the inventory name of each node: its hostname if that is safe
+// and unique, and otherwise its ID. A name cannot be marked as unsafe, and a machine can
+// choose its own hostname. A valid one has no underscore, so it is not a group's name.
+func ansibleHostNames(nodes []api.NodeEndpoint) []string {
+	uses := map[string]int{}
+	for _, name := range reservedHostNames {
+		uses[name]++
+	}
+	for _, n := range nodes {
+		uses[n.ID]++
+		uses[strings.ToLower(n.Hostname)]++
+	}
+	names := make([]string, len(nodes))
+	for i, n := range nodes {
+		names[i] = n.ID
+		if lower := strings.ToLower(n.Hostname); api.ValidHostname(n.Hostname) && uses[lower] == 1 && !numericHostName.MatchString(lower) {
+			names[i] = n.Hostname
+		}
+	}
+	return names
+}

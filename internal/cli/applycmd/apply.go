@@ -1,0 +1,344 @@
+// Package applycmd implements the commands that read and write the fleet's configuration as files: apply,
+// export and ansible-inventory.
+package applycmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/manifest"
+	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/rolloutcmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Apply returns the command "muster apply".
+func Apply(a *cmdutil.App) *cobra.Command {
+	var paths []string
+	var prune bool
+	c := &cobra.Command{
+		Use:   "apply -f PATH",
+		Short: "Make the fleet match a set of files",
+		Long: `Make the fleet match the documents in files or directories, and print what changed.
+Everything is validated first and applied in one transaction, so an error changes
+nothing. Applying the same files again changes nothing.
+
+A module whose definition was rolled back is an error. To try it again, use "muster
+module set-desired".
+
+Directories are searched recursively for .yaml, .yml and .json files, skipping names
+that start with a dot and files that a module.yaml uses as a source. A file can hold
+several documents. One key gives each its kind:
+
+  module: NAME             a module, as for "muster module add"
+  node: NAME               all labels of a node, by hostname, serial number or ID
+  boot_policy: {...}       the whole boot policy, as in "muster policy show -o yaml"
+  expected_machine: {...}  a machine, with the columns of "muster machine import"
+
+--prune also removes the modules, node labels and expected machines that the files
+omit, but only of the kinds that the files contain.
+
+The command asks first if it would remove an object, leave a module matching no node,
+end most of a module's placements, remove host configuration, or abandon data. --wait waits
+until every module in the files is rolled out. To write the current state as files, use
+"muster export".`,
+		Example: `  muster apply -f fleet/ --dry-run
+  muster apply -f fleet/ --prune --yes --wait
+  muster apply -f web.yaml -f db.yaml`,
+		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
+		Args:        cmdutil.ExactArgs(),
+		RunE: func(c *cobra.Command, args []string) error {
+			set, err := readManifests(a, paths)
+			if err != nil {
+				return err
+			}
+			return a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+				return applyManifests(a, c, f, set, prune)
+			})(c, args)
+		},
+	}
+	c.Flags().StringArrayVarP(&paths, "file", "f", nil, "file or directory to apply, or - for standard input (repeatable)")
+	c.Flags().BoolVar(&prune, "prune", false, "remove objects that the files omit, of the kinds that they contain")
+	return c
+}
+
+// readManifests reads and validates documents without contacting the server.
+func readManifests(a *cmdutil.App, paths []string) (*manifest.Set, error) {
+	if len(paths) == 0 {
+		return nil, cmdutil.Usagef("nothing to apply: give a file or directory with -f")
+	}
+	set, sources := new(manifest.Set), map[string]bool{}
+	for _, path := range paths {
+		files, err := manifestFiles(a, path)
+		if err != nil {
+			return nil, err
+		}
+		documents := 0
+		for _, file := range modulesFirst(files) {
+			if file != path && sources[a.Abs(file)] {
+				continue
+			}
+			name, text, err := a.ReadInput(file, api.MaxApplyBytes)
+			if err != nil {
+				return nil, err
+			}
+			if len(text) > api.MaxApplyBytes {
+				return nil, cmdutil.Usagef("cannot apply %s: it is larger than %d MiB", name, api.MaxApplyBytes>>20)
+			}
+			documents += set.AddWithSources(name, text, a.SourceReader(file, sources))
+		}
+		if documents == 0 && len(set.Errors) == 0 {
+			return nil, cmdutil.Usagef("cannot apply %s: it contains no YAML or JSON documents", path)
+		}
+	}
+	if len(set.Errors) > 0 {
+		p := api.Problemf(api.CodeInvalid, "nothing was changed: the configuration has %s", api.Count(len(set.Errors), "error"))
+		p.Errors = set.Errors
+		return nil, p
+	}
+	return set, nil
+}
+
+// modulesFirst moves the definitions of module directories to the front, because the files
+// that they refer to are not documents.
+func modulesFirst(files []string) []string {
+	var first, rest []string
+	for _, file := range files {
+		if filepath.Base(file) == module.DirectoryFile {
+			first = append(first, file)
+		} else {
+			rest = append(rest, file)
+		}
+	}
+	return append(first, rest...)
+}
+
+// manifestFiles returns the YAML and JSON files below path, or path itself if it is not
+// a directory.
+func manifestFiles(a *cmdutil.App, path string) (files []string, err error) {
+	if path == "-" || !a.IsDir(path) {
+		return []string{path}, nil
+	}
+	err = fs.WalkDir(os.DirFS(a.Abs(path)), ".", func(name string, d fs.DirEntry, err error) error {
+		file := filepath.Join(path, name)
+		switch {
+		case err != nil || name == ".":
+			return err
+		case strings.HasPrefix(d.Name(), ".") && d.IsDir():
+			return fs.SkipDir
+		case strings.HasPrefix(d.Name(), ".") || d.IsDir():
+		case d.Type()&fs.ModeSymlink != 0 && a.IsDir(file): // if it were skipped, --prune would remove what it holds
+			return cmdutil.Usagef("%s is a link to a directory; pass its target with -f instead", file)
+		case slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(name))):
+			files = append(files, file)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("cannot read directory %s: %w", path, err)
+	}
+	return files, nil
+}
+
+// applyManifests previews the changes, asks for confirmation if necessary, and makes them.
+func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *manifest.Set, prune bool) error {
+	ctx := c.Context()
+	request := api.ApplyRequest{Configuration: set.Configuration, Prune: prune, DryRun: true}
+	result, err := f.Apply(ctx, request)
+	if err != nil {
+		return locateErrors(set, err)
+	}
+	if !a.Structured() {
+		printObjectChanges(a, a.Stdout, result.Changes)
+	}
+	change, err := previewApply(ctx, f, set, result)
+	if err != nil {
+		return err
+	}
+	if a.Flags.DryRun {
+		impact := a.PreviewChange(ctx, change).Impact
+		return a.PrintResult(struct {
+			api.ApplyResult
+			Impact api.ImpactPreview `json:"impact"`
+		}{result, impact}, func(w io.Writer) {
+			if !cmdutil.IsRoutine(impact) {
+				a.PrintImpact(w, impact)
+			}
+			a.PrintNotes(result.Notes)
+			fmt.Fprintf(w, "dry run: %s; nothing was changed\n", summarizeChanges(result.Changes, "to add", "to change", "to remove"))
+		})
+	}
+	if request.Confirm, err = confirmApply(a, c, change, result); err != nil {
+		return err
+	}
+	if result.DryRun, request.DryRun = false, false; len(result.Changes) > 0 {
+		if result, err = f.Apply(ctx, request); err != nil {
+			return locateErrors(set, err)
+		}
+		a.WarnIfPlanningStopped(ctx, f)
+	}
+	return a.PrintResultAndWait(ctx, result, applyIsRolledOut(a, f, result), func(w io.Writer) {
+		a.PrintNotes(result.Notes)
+		fmt.Fprintln(w, summarizeChanges(result.Changes, "added", "changed", "removed"))
+	})
+}
+
+// previewApply returns the change that a dry run has described.
+func previewApply(ctx context.Context, f cmdutil.Fleet, set *manifest.Set, dryRun api.ApplyResult) (cmdutil.Change, error) {
+	change, w := cmdutil.Change{Gated: dryRun.Impacts}, new(api.WhatIf)
+	labels := map[string]api.LabelChange{} // by node name
+	for _, o := range dryRun.Changes {
+		switch m := module.Find(set.Configuration.Modules, o.Name); {
+		case o.Kind == api.ObjectNode:
+			labels[o.Name] = labelChangeOf(o)
+		case o.Kind != api.ObjectModule:
+		case m == nil:
+			w.RemoveModules = append(w.RemoveModules, o.Name)
+		default:
+			w.AddModules = append(w.AddModules, *m)
+		}
+	}
+	if len(labels) > 0 {
+		nodes, err := api.All(ctx, f.Nodes, api.NodeFilter{Live: true})
+		if err != nil {
+			return change, err
+		}
+		w.Labels = map[string]api.LabelChange{}
+		for _, n := range nodes {
+			for _, name := range []string{n.ID, n.Hostname, n.Serial} { // the dry run uses one that is unique
+				if c, changed := labels[name]; changed {
+					w.Labels[n.ID] = c
+				}
+			}
+		}
+		w.Nodes = slices.Sorted(maps.Keys(w.Labels))
+	}
+	if !w.IsZero() {
+		change.WhatIf = w
+	}
+	return change, nil
+}
+
+// labelChangeOf returns what applying does to the labels of a node.
+func labelChangeOf(o api.ObjectChange) api.LabelChange {
+	c := api.LabelChange{Set: map[string]string{}}
+	for _, field := range o.Fields {
+		if key := strings.TrimPrefix(field.Field, "labels."); field.To == "" {
+			c.Remove = append(c.Remove, key)
+		} else {
+			c.Set[key] = field.To
+		}
+	}
+	return c
+}
+
+// confirmApply shows the impact, and asks about it and about removals. It returns the modules
+// whose impact the user accepted.
+func confirmApply(a *cmdutil.App, c *cobra.Command, change cmdutil.Change, dryRun api.ApplyResult) ([]string, error) {
+	removes := slices.ContainsFunc(dryRun.Changes, func(o api.ObjectChange) bool { return o.Change == api.ObjectRemoved })
+	if !removes && len(change.Gated) == 0 {
+		return nil, a.ConfirmChange(c, change)
+	}
+	return a.ConfirmKnownImpacts(c, change)
+}
+
+// applyIsRolledOut waits for every applied module, and for the removal of pruned ones.
+func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult) cmdutil.Condition {
+	conditions := []cmdutil.Condition{rolloutcmd.WaitForModules(a, f, result.Versions)}
+	for _, change := range result.Changes {
+		if change.Kind == api.ObjectModule && change.Change == api.ObjectRemoved {
+			conditions = append(conditions, modulecmd.ModuleIsRemoved(f, change.Name))
+		}
+	}
+	return cmdutil.WaitForAll(conditions)
+}
+
+// locateErrors adds the file and line to each field error from the control plane.
+func locateErrors(set *manifest.Set, err error) error {
+	if p := new(api.Problem); errors.As(err, &p) {
+		for i, e := range p.Errors {
+			p.Errors[i] = set.Locate(e)
+		}
+	}
+	return err
+}
+
+// summarizeChanges counts changes, using the given words for each kind of change.
+func summarizeChanges(changes []api.ObjectChange, added, changed, removed string) string {
+	if len(changes) == 0 {
+		return "no changes"
+	}
+	count := map[string]int{}
+	for _, c := range changes {
+		count[c.Change]++
+	}
+	return fmt.Sprintf("%d %s, %d %s, %d %s", count[api.ObjectAdded], added, count[api.ObjectChanged], changed, count[api.ObjectRemoved], removed)
+}
+
+func printObjectChanges(a *cmdutil.App, w io.Writer, changes []api.ObjectChange) {
+	line := func(color cmdutil.Style, format string, args ...any) {
+		fmt.Fprintln(w, a.Colorize(color, display.Clean(fmt.Sprintf(format, args...))))
+	}
+	for _, c := range changes {
+		title := strings.TrimSpace(string(c.Kind) + " " + c.Name)
+		switch c.Change {
+		case api.ObjectAdded:
+			line(cmdutil.Green, "+ %s", title)
+		case api.ObjectRemoved:
+			line(cmdutil.Red, "- %s", title)
+		default:
+			line(cmdutil.Yellow, "~ %s", title)
+		}
+		for _, f := range c.Fields {
+			switch {
+			case strings.Contains(f.From+f.To, "\n"):
+				line(cmdutil.Yellow, "    ~ %s:", f.Field)
+				removed, added := changedLines(f.From, f.To)
+				for _, text := range removed {
+					line(cmdutil.Red, "        - %s", text)
+				}
+				for _, text := range added {
+					line(cmdutil.Green, "        + %s", text)
+				}
+			case f.From == "":
+				line(cmdutil.Green, "    + %s: %s", f.Field, f.To)
+			case f.To == "":
+				line(cmdutil.Red, "    - %s: %s", f.Field, f.From)
+			default:
+				line(cmdutil.Yellow, "    ~ %s: %s → %s", f.Field, f.From, f.To)
+			}
+		}
+	}
+}
+
+// changedLines returns the lines of from and to without those that both start or end
+// with.
+func changedLines(from, to string) (removed, added []string) {
+	removed, added = slices.Collect(strings.Lines(from)), slices.Collect(strings.Lines(to))
+	for len(removed) > 0 && len(added) > 0 && removed[0] == added[0] {
+		removed, added = removed[1:], added[1:]
+	}
+	for len(removed) > 0 && len(added) > 0 && removed[len(removed)-1] == added[len(added)-1] {
+		removed, added = removed[:len(removed)-1], added[:len(added)-1]
+	}
+	for _, lines := range [][]string{removed, added} {
+		for i := range lines {
+			lines[i] = strings.ReplaceAll(strings.TrimSuffix(lines[i], "\n"), "\t", "    ")
+		}
+	}
+	return removed, added
+}

@@ -1,0 +1,122 @@
+package applycmd
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/manifest"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/proto/yamlfmt"
+)
+
+// Export returns the command "muster export".
+func Export(a *cmdutil.App) *cobra.Command {
+	var dir string
+	c := &cobra.Command{
+		Use:   "export",
+		Short: "Write the fleet's configuration as files for apply",
+		Long: `Print the desired modules, the boot policy, node labels and expected machines as
+YAML documents. Passing them to "muster apply" changes nothing.
+
+With --dir, write them to files in a directory that has no such files yet. Secrets,
+images and disk labels are not exported.`,
+		Example: `  muster export --dir fleet/
+  muster export | muster apply -f - --dry-run`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			config, err := f.Export(c.Context())
+			if err != nil {
+				return err
+			}
+			files := exportFiles(config)
+			if dir != "" {
+				return writeExport(a, dir, files)
+			}
+			var documents []any
+			for _, name := range slices.Sorted(maps.Keys(files)) {
+				documents = append(documents, files[name]...)
+			}
+			return writeDocuments(a.Stdout, documents, a.Output == "json")
+		}),
+	}
+	c.Flags().StringVar(&dir, "dir", "", "directory to write the files to, instead of standard output")
+	return c
+}
+
+// exportFiles returns the documents of c, by file name.
+func exportFiles(c api.Configuration) map[string][]any {
+	files := map[string][]any{}
+	add := func(name string, document any) { files[name] = append(files[name], document) }
+	for _, m := range c.Modules {
+		add(filepath.Join("modules", filepath.Base(m.Name)+".yaml"), m)
+	}
+	if c.BootPolicy != nil {
+		add("boot-policy.yaml", manifest.BootPolicyDocument{BootPolicy: *c.BootPolicy})
+	}
+	for _, n := range c.Nodes {
+		add("nodes.yaml", n)
+	}
+	for _, m := range c.ExpectedMachines {
+		add("expected-machines.yaml", manifest.ExpectedMachineDocument{Machine: m})
+	}
+	return files
+}
+
+func writeDocuments(w io.Writer, documents []any, asJSON bool) error {
+	write := yamlfmt.Write
+	if asJSON {
+		write = cmdutil.WriteJSON
+	}
+	for i, d := range documents {
+		if i > 0 && !asJSON {
+			fmt.Fprintln(w, "---")
+		}
+		if err := write(w, d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writeExport writes files below dir. It refuses a directory with documents, because
+// overwriting them would lose comments and leave stale files beside the new ones.
+func writeExport(a *cmdutil.App, dir string, files map[string][]any) error {
+	if a.IsDir(dir) {
+		existing, err := manifestFiles(a, dir)
+		if err != nil {
+			return err
+		}
+		if len(existing) > 0 {
+			return cmdutil.Usagef("cannot export to %s: it already contains %s; choose an empty directory", dir, existing[0])
+		}
+	}
+	var written []string
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		var text bytes.Buffer
+		path := filepath.Join(dir, name)
+		err := writeDocuments(&text, files[name], false)
+		if err == nil {
+			err = os.MkdirAll(a.Abs(filepath.Dir(path)), 0o755)
+		}
+		if err == nil {
+			err = os.WriteFile(a.Abs(path), text.Bytes(), 0o600) // webhook URLs may contain tokens
+		}
+		if err != nil {
+			return fmt.Errorf("cannot export to %s: %w", dir, err)
+		}
+		written = append(written, path)
+	}
+	return a.PrintResult(map[string][]string{"files": written}, func(w io.Writer) {
+		for _, path := range written {
+			fmt.Fprintf(w, "wrote %s\n", display.Clean(path))
+		}
+	})
+}

@@ -1,0 +1,154 @@
+package authcmd
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Context returns the command "muster context".
+func Context(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("context", "Switch between control planes",
+		`A context is a saved login: the address of a control plane, its CA certificate and
+your token. "muster login --context NAME" creates one. A login without a name is
+the context "default".
+
+A command uses the context named by --context, then by MUSTER_CONTEXT, then by
+"muster context use". A token is sent only to the address it was saved with.
+
+MUSTER_URL, MUSTER_KEY and MUSTER_CA override the current context, and are ignored
+when --context is given. If several contexts are saved, MUSTER_KEY requires
+MUSTER_URL, so that switching contexts cannot send the key to another address.`,
+		contextLs(a), contextUse(a), contextRm(a))
+}
+
+// A contextSummary is a saved context without its token.
+type contextSummary struct {
+	Name      string    `json:"name"`
+	Current   bool      `json:"current"`
+	URL       string    `json:"url"`
+	Operator  string    `json:"operator,omitempty"`
+	ExpiresAt time.Time `json:"expires_at,omitzero"`
+}
+
+func contextLs(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List saved contexts",
+		Example: "  muster context ls",
+		RunE: func(*cobra.Command, []string) error {
+			all, err := a.ContextNames()
+			if err != nil {
+				return err
+			}
+			selected, _, err := a.SelectedContext()
+			if err != nil {
+				return err
+			}
+			summaries := []contextSummary{}
+			var rows [][]string
+			for _, name := range all {
+				s, err := a.LoadContext(name)
+				if err != nil {
+					return err
+				}
+				summaries = append(summaries, contextSummary{name, name == selected, s.URL, s.Operator, s.ExpiresAt})
+				mark, expires := "", "logged out"
+				if name == selected {
+					mark = "*"
+				}
+				if s.Token != "" {
+					expires = a.RelativeTime(&s.ExpiresAt)
+				}
+				rows = append(rows, []string{mark, name, display.Clean(s.URL), cmdutil.OrDash(s.Operator), expires})
+			}
+			return a.PrintResult(summaries, func(w io.Writer) {
+				if len(rows) == 0 {
+					fmt.Fprintln(a.Stderr, "no contexts found; create one with muster login --context NAME --url URL")
+					return
+				}
+				cmdutil.PrintTable(w, []string{"CURRENT", "NAME", "URL", "OPERATOR", "EXPIRES"}, rows)
+			})
+		},
+	}
+}
+
+func contextUse(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "use CONTEXT",
+		Short:   "Set the context that commands use by default",
+		Example: "  muster context use prod",
+		RunE: func(_ *cobra.Command, args []string) error {
+			if err := requireContext(a, args[0]); err != nil {
+				return err
+			}
+			if err := a.SetCurrentContext(args[0]); err != nil {
+				return err
+			}
+			for _, variable := range []string{"MUSTER_CONTEXT", "MUSTER_URL"} {
+				if a.Getenv(variable) != "" {
+					a.Warn(a.Stderr, "%s is set and overrides the current context", variable)
+				}
+			}
+			return a.PrintResult(map[string]string{"context": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "switched to context %s\n", args[0]) })
+		},
+	}
+}
+
+func contextRm(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rm CONTEXT",
+		Short: "Delete a saved context",
+		Long: `Delete a saved context. Its token stays valid until it expires. If it was the current
+context, commands fail until you choose another with "muster context use".`,
+		Example:     "  muster context rm staging",
+		Annotations: trait.Set(trait.Destructive),
+		RunE: func(c *cobra.Command, args []string) error {
+			if err := requireContext(a, args[0]); err != nil {
+				return err
+			}
+			if err := a.ConfirmChange(c, cmdutil.Change{Action: "delete context " + args[0]}); err != nil {
+				return err
+			}
+			if err := os.Remove(a.ContextFile(args[0])); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"context": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "context %s deleted\n", args[0]) })
+		},
+	}
+}
+
+// requireContext returns an error unless a context with this name is saved.
+func requireContext(a *cmdutil.App, name string) error {
+	all, err := a.ContextNames()
+	if err == nil && !slices.Contains(all, name) {
+		return cmdutil.ContextNotFound(name)
+	}
+	return err
+}
+
+// activateFirstContext makes name the current context if it is the only one. Otherwise
+// it leaves the current context alone and prints how to switch.
+func activateFirstContext(a *cmdutil.App, name string) error {
+	current, err := a.CurrentContext()
+	if err != nil || current == name {
+		return err
+	}
+	all, err := a.ContextNames()
+	if err != nil {
+		return err
+	}
+	if len(all) == 1 {
+		return a.SetCurrentContext(name)
+	}
+	fmt.Fprintf(a.Stderr, "saved as context %[1]s; to make it the current one: muster context use %[1]s\n", name)
+	return nil
+}

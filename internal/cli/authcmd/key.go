@@ -1,0 +1,180 @@
+package authcmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Key returns the command "muster key".
+func Key(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("key", "Manage API keys",
+		`API keys are for programs; operators use "muster login". Each key has a scope:
+
+  metrics          Prometheus: metrics and scrape targets
+  claims           schedulers: list nodes and disks, and hold claims
+  read_only        read the fleet, without secrets, logs or the audit log
+  deploy           CI: read_only, plus modules, declarations, secrets and labels
+  full             deploy, plus drains, reboots, disks, claims and logs
+  audit_only       audit log consumers
+  booter           a booter's access to boot records and images
+  ur_enroll        a booter's second key, for registering and setting up machines
+  agent            machines; created only by approving a machine
+
+A deploy or full key can run anything as root on every node. No key can admit or
+expunge a machine, choose what it boots, or manage keys. That requires an admin.`,
+		keyCreate(a), keyLs(a), keyRotate(a), keyRevoke(a))
+}
+
+func keyCreate(a *cmdutil.App) *cobra.Command {
+	var n api.CreateKeyRequest
+	var expires cmdutil.DurationFlag
+	c := &cobra.Command{
+		Use:   "create",
+		Short: "Create an API key",
+		Long: `Create an API key. The secret is printed once, by itself, on standard output. The
+key's details go to standard error.`,
+		Example: `  muster key create --scope read_only --comment dashboard --expires 90d
+  umask 077; muster key create --scope booter > booter.key`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if n.Scope == "" {
+				return cmdutil.Usagef("--scope is required: %s", cmdutil.JoinOr(api.GrantableScopes()))
+			}
+			n.ExpiresIn = int(expires)
+			k, err := f.CreateKey(c.Context(), n)
+			if err != nil {
+				return err
+			}
+			end := "never expires"
+			if k.ExpiresAt != nil {
+				end = "expires " + k.ExpiresAt.UTC().Format(time.RFC3339)
+			}
+			return a.PrintSecret(k, k.Secret, fmt.Sprintf("key %s, scope %s, %s; the secret will not be shown again", k.ID, k.Scope, end),
+				fmt.Sprintf("key %s was created, but its secret could not be written", k.ID), "the secret is lost; revoke the key: muster key revoke "+k.ID)
+		}),
+	}
+	f := c.Flags()
+	cmdutil.ChoiceVar(c, &n.Scope, "scope", "", "scope of the key (required)", api.GrantableScopes()...)
+	f.StringVar(&n.Comment, "comment", "", "description of its purpose")
+	f.Var(&expires, "expires", "lifetime, such as 12h or 90d (default: no expiry)")
+	return c
+}
+
+func keyLs(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List API keys",
+		Example: `  muster key ls`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			ks, err := api.All(c.Context(), f.Keys, api.KeyFilter{})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(ks), func(w io.Writer) {
+				if len(ks) == 0 {
+					fmt.Fprintln(a.Stderr, "no keys found")
+					return
+				}
+				rows := make([][]string, len(ks))
+				for i, k := range ks {
+					rows[i] = []string{k.ID, string(k.Scope), cmdutil.OrDash(cmdutil.ShortUUID(k.ServerUUID)), cmdutil.OrDash(k.CreatedBy), a.RelativeTime(&k.CreatedAt), a.RelativeTime(k.LastUsed), formatKeyExpiry(a, k), display.Clean(k.Comment)}
+				}
+				cmdutil.PrintTable(w, []string{"ID", "SCOPE", "MACHINE", "BY", "CREATED", "USED", "EXPIRES", "COMMENT"}, rows)
+			})
+		}),
+	}
+}
+
+// findKey resolves a key ID or ID prefix. The API treats revoking an unknown key as
+// success, which would mislead an operator who mistyped the ID.
+func findKey(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	return find.ByIDPrefix("key", "see muster key ls; the key may already be revoked", ref, func() ([]api.APIKey, error) {
+		return api.All(ctx, f.Keys, api.KeyFilter{Search: strings.TrimSpace(ref)})
+	}, func(k api.APIKey) string { return k.ID })
+}
+
+func keyRevoke(a *cmdutil.App) *cobra.Command {
+	c := &cobra.Command{
+		Use:         "revoke ID",
+		Short:       "Revoke an API key immediately",
+		Example:     `  muster key revoke q2qywnguwzb4`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: cmdutil.WithResolved(a, findKey, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+			remove := func(ctx context.Context) error { return f.RevokeKey(ctx, id) }
+			if err := a.ConfirmAndRemove(c, "revoke key "+id, remove); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "key %s revoked\n", id)
+			})
+		}),
+	}
+	return a.Complete(c, completeKeys(""), "ID")
+}
+
+func keyRotate(a *cmdutil.App) *cobra.Command {
+	var overlap cmdutil.DurationFlag
+	c := &cobra.Command{
+		Use:   "rotate ID",
+		Short: "Replace a key's secret",
+		Long: `Replace a key's secret. The old secret stops working immediately, or after
+--overlap, during which both are valid. The ID, scope and expiry do not change.
+The new secret is printed once, by itself, on standard output.
+
+Agent keys cannot be rotated with this command, because only the machine may hold
+its key.`,
+		Example: `  umask 077; muster key rotate q2qywnguwzb4 --overlap 1h > booter.key`,
+		RunE: cmdutil.WithResolved(a, findKey, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+			k, err := f.RotateKey(c.Context(), id, api.KeyRotation{Overlap: int(overlap)})
+			if err != nil {
+				return err
+			}
+			old := "the old secret is revoked"
+			if k.OldUntil != nil {
+				old = "the old secret is valid until " + k.OldUntil.UTC().Format(time.RFC3339)
+			}
+			return a.PrintSecret(k, k.Secret, fmt.Sprintf("key %s, scope %s: %s; the new secret will not be shown again", k.ID, k.Scope, old),
+				fmt.Sprintf("key %s was rotated, but its secret could not be written", k.ID), "the new secret is lost; rotate the key again: muster key rotate "+k.ID)
+		}),
+	}
+	cmdutil.DurationVar(c.Flags(), &overlap, "overlap", time.Second, api.MaxKeyOverlap, "how long the old secret stays valid, such as 10m or 1h (default: no overlap)")
+	return a.Complete(c, completeKeys(api.ScopeAgent), "ID")
+}
+
+// expiryWarning is how long before its expiry a key is highlighted.
+const expiryWarning = 14 * 24 * time.Hour
+
+// formatKeyExpiry returns a key's expiry time, highlighted if it is near or past.
+func formatKeyExpiry(a *cmdutil.App, k api.APIKey) string {
+	if k.ExpiresAt == nil {
+		return "never"
+	}
+	remaining := k.ExpiresAt.Sub(a.Now())
+	switch {
+	case remaining <= 0:
+		return a.Colorize(cmdutil.Red, "expired "+a.RelativeTime(k.ExpiresAt))
+	case remaining < expiryWarning:
+		return a.Colorize(cmdutil.Yellow, a.RelativeTime(k.ExpiresAt)+" (soon)")
+	}
+	return a.RelativeTime(k.ExpiresAt)
+}
+
+// completeKeys completes the IDs of the keys that do not have the scope except.
+func completeKeys(except api.Scope) cmdutil.Completer {
+	return func(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+		all, err := api.All(ctx, f.Keys, api.KeyFilter{})
+		all = slices.DeleteFunc(all, func(k api.APIKey) bool { return k.Scope == except })
+		return cmdutil.Candidates(all, func(k api.APIKey) (string, string) { return k.ID, string(k.Scope) + " " + k.Comment }), err
+	}
+}

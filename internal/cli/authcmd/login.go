@@ -1,0 +1,211 @@
+// Package authcmd implements the commands for access to the control plane: login, logout, context,
+// operator, key, token and window.
+package authcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/display"
+)
+
+// Login returns the command "muster login".
+func Login(a *cmdutil.App) *cobra.Command {
+	var name, fingerprint string
+	var print, sso bool
+	c := &cobra.Command{
+		Use:   "login",
+		Short: "Log in to a control plane",
+		Long: `Log in as an operator. The password is prompted for, or read from standard input if
+that is not a terminal. The token is saved with the server's URL and CA certificate as
+a context in a directory that only you can read: ~/.config/muster on Linux,
+~/Library/Application Support/muster on macOS, and %AppData%\muster on Windows.
+Use --context NAME to keep logins to several control planes, or --print to print the
+token instead of saving it.
+
+With --sso, log in through your site's identity provider instead: the command prints a
+URL and a code, and waits until you approve the login in a browser on any device.
+
+Specify the CA as a file (--ca or MUSTER_CA), or pass the fingerprint that "musterd
+ca" prints to download and save the certificate.
+
+On the musterd host you do not need to log in until the initial password is changed
+with "muster operator password". That password is in the JSON file first-login in
+musterd's directory. If musterd uses its default directory, other commands log in with
+it automatically.`,
+		Example: `  MUSTER_CA=ca.pem muster login --url https://10.77.0.2:8443 --name admin
+  muster login --url https://10.77.0.2:8443 --fingerprint 3f1c…
+  muster login --sso --url https://muster.example.com
+  muster login --context staging --url https://10.88.0.2:8443 --ca staging.pem
+  export MUSTER_KEY=$(muster login --name admin --print < password-file)`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if sso && c.Flags().Changed("name") {
+				return cmdutil.Usagef("--name cannot be combined with --sso: the identity provider determines the name")
+			}
+			conn, err := a.ResolveConnectionFor(true)
+			if err != nil {
+				return err
+			}
+			if !print && conn.RedirectsContext() {
+				return cmdutil.WithHint(
+					cmdutil.Usagef("context %s belongs to %s, not %s", conn.Context, conn.SavedURL, conn.URL),
+					"save this login under another name with --context NAME, or first run muster context rm "+conn.Context,
+				)
+			}
+			conn.Token = ""
+			if fingerprint != "" {
+				conn.CA, conn.Fingerprint = nil, fingerprint
+			}
+			f, err := a.Dial(conn)
+			if err != nil {
+				return err
+			}
+			// Verify the server's identity before asking for a password.
+			v, err := f.Version(c.Context())
+			if err != nil {
+				return err
+			}
+			skew := api.ClockSkew(cmdutil.OrZero(v.Time), a.Now())
+			var t api.Token
+			if sso {
+				t, err = loginWithSSO(c.Context(), a, f)
+			} else {
+				t, err = loginWithPassword(c.Context(), a, f, name, conn)
+			}
+			if err != nil {
+				return err
+			}
+			if print {
+				return a.PrintResult(t, func(w io.Writer) { fmt.Fprintln(w, t.Token) })
+			}
+			if fingerprint != "" { // The certificate came over the pinned connection, so it is trusted.
+				conn.CA = []byte(v.CA)
+				os.Remove(conn.CAFile) // it may be from a rotation that a restore has undone
+			}
+			s := cmdutil.SavedLogin{URL: conn.URL, CA: string(conn.CA), Token: t.Token, Device: t.Device, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt.Add(-skew)}
+			if err := a.SaveContext(conn.Context, s); err != nil {
+				return err
+			}
+			if err := activateFirstContext(a, conn.Context); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]any{"operator": t.Operator, "role": t.Role, "expires_at": t.ExpiresAt}, func(w io.Writer) {
+				fmt.Fprintf(w, "logged in as %s (%s) at %s until %s\n", t.Operator, t.Role, conn.URL, t.ExpiresAt.UTC().Format(time.RFC3339))
+			})
+		},
+	}
+	c.Flags().StringVar(&name, "name", "admin", "operator name")
+	c.Flags().StringVar(&fingerprint, "fingerprint", "", "SHA-256 fingerprint of the control plane's CA, as 64 hex digits")
+	c.Flags().BoolVar(&sso, "sso", false, "log in through the identity provider (single sign-on)")
+	c.Flags().BoolVar(&print, "print", false, "print the token instead of saving it")
+	return c
+}
+
+func loginWithPassword(ctx context.Context, a *cmdutil.App, f api.OperatorService, name string, conn cmdutil.Connection) (api.Token, error) {
+	password, err := a.PromptSecret(ctx, fmt.Sprintf("Password for %s at %s: ", name, conn.URL))
+	if err != nil {
+		return api.Token{}, fmt.Errorf("cannot read password: %w", err)
+	}
+	login := api.Login{Name: name, Password: password}
+	if saved, err := a.LoadContext(conn.Context); err == nil && saved.URL == conn.URL {
+		login.Device = saved.Device
+	}
+	t, err := f.Login(ctx, login)
+	if api.IsCode(err, api.CodeUnauthenticated) {
+		err = cmdutil.WithHint(err, fmt.Sprintf("to reset a lost password, run on the control plane host: musterd reset-password %s", name))
+	}
+	return t, err
+}
+
+// Logout returns the command "muster logout".
+func Logout(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "logout",
+		Short: "Revoke and delete the saved login token",
+		Long: `Revoke and delete the token of the current context. If --url or MUSTER_URL names another
+control plane, use the tokens saved for that address instead. If the control plane cannot
+be reached, the token is still deleted, but stays valid until it expires. To end all of
+your sessions, run "muster operator password".`,
+		Example: `  muster logout`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			names, url, err := contextsToLogOut(a)
+			if err != nil {
+				return err
+			}
+			if len(names) == 0 {
+				fmt.Fprintf(a.Stderr, "not logged in at %s\n", display.Clean(url))
+			}
+			for _, name := range names {
+				if err := revokeSavedToken(c.Context(), a, name); err != nil {
+					fmt.Fprintf(a.Stderr, "warning: cannot revoke the token of context %s, so it stays valid until it expires: %s\n", name, display.Clean(err.Error()))
+				}
+				if err := a.DeleteSavedToken(name); err != nil {
+					return err
+				}
+				fmt.Fprintf(a.Stderr, "logged out of context %s\n", name)
+			}
+			return nil
+		},
+	}
+}
+
+// revokeSavedToken revokes a context's token, if it has a valid one.
+func revokeSavedToken(ctx context.Context, a *cmdutil.App, name string) error {
+	s, err := a.LoadContext(name)
+	if err != nil || s.Token == "" {
+		return err
+	}
+	conn := cmdutil.Connection{Context: name, URL: s.URL, Token: s.Token, AddressDir: a.AddressDir()}
+	if s.CA != "" {
+		conn.CA = []byte(s.CA)
+	}
+	f, err := a.Dial(conn)
+	if err == nil {
+		err = f.Logout(ctx)
+	}
+	if api.IsCode(err, api.CodeUnauthenticated) {
+		return nil
+	}
+	return err
+}
+
+// contextsToLogOut returns the contexts that logout applies to, and the address given
+// by --url or MUSTER_URL, if any.
+func contextsToLogOut(a *cmdutil.App) (names []string, url string, err error) {
+	selected, explicit, err := a.SelectedContext()
+	if err != nil {
+		return nil, "", err
+	}
+	if url = a.URLFlag; a.ContextFlag == "" {
+		url = cmp.Or(url, a.Getenv("MUSTER_URL"))
+	}
+	if url = strings.TrimRight(url, "/"); url == "" {
+		return []string{selected}, "", nil
+	}
+	all, err := a.ContextNames()
+	if err != nil {
+		return nil, url, err
+	}
+	for _, name := range all {
+		saved, err := a.LoadContext(name)
+		switch {
+		case err != nil:
+			return nil, url, err
+		case saved.URL != url || saved.Token == "":
+		case name == selected:
+			return []string{name}, url, nil
+		case !explicit:
+			names = append(names, name)
+		}
+	}
+	return names, url, nil
+}

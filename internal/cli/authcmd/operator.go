@@ -1,0 +1,156 @@
+package authcmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Operator returns the command "muster operator".
+func Operator(a *cmdutil.App) *cobra.Command {
+	c := cmdutil.Group("operator", "Manage operator accounts",
+		`An operator is a user account with the role admin or viewer. Managing operators
+requires an admin login. An operator whose name starts with "sso:" was created by single
+sign-on; it has no password, and gets its role from the identity provider at each login.`, operatorCreate(a), operatorLs(a), operatorSet(a), operatorPassword(a), operatorRm(a))
+	return a.Complete(c, completeOperators, "NAME")
+}
+
+func operatorCreate(a *cmdutil.App) *cobra.Command {
+	var role api.Role
+	c := &cobra.Command{
+		Use:   "create NAME",
+		Short: "Create an operator, prompting for the initial password",
+		Example: `  muster operator create maria --role admin
+  muster operator create night-shift --role viewer < password-file`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			password, err := a.PromptSecret(c.Context(), "Initial password for "+args[0]+": ")
+			if err != nil {
+				return fmt.Errorf("cannot read password: %w", err)
+			}
+			o, err := f.CreateOperator(c.Context(), api.CreateOperatorRequest{Name: args[0], Role: role, Password: password})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(o, func(w io.Writer) { fmt.Fprintf(w, "operator %s created (role %s)\n", display.Clean(o.Name), o.Role) })
+		}),
+	}
+	cmdutil.ChoiceVar(c, &role, "role", api.Viewer, "operator role", api.Roles...)
+	return c
+}
+
+func operatorLs(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List operators",
+		Example: `  muster operator ls`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			os, err := f.Operators(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(os), func(w io.Writer) {
+				rows := make([][]string, len(os))
+				for i, o := range os {
+					rows[i] = []string{display.Clean(o.Name), string(o.Role), a.RelativeTime(&o.CreatedAt), a.RelativeTime(o.LastLogin)}
+				}
+				cmdutil.PrintTable(w, []string{"NAME", "ROLE", "CREATED", "LAST LOGIN"}, rows)
+			})
+		}),
+	}
+}
+
+func operatorSet(a *cmdutil.App) *cobra.Command {
+	var role api.Role
+	var password bool
+	c := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Change an operator's role or password",
+		Long: `Change an operator's role or password. --password prompts for the new password
+and ends all of the operator's sessions. The last admin cannot be demoted.`,
+		Example: `  muster operator set maria --role viewer
+  muster operator set maria --password`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if role == "" && !password {
+				return cmdutil.Usagef("nothing to change: specify --role or --password")
+			}
+			change := api.OperatorChange{Role: role}
+			if password {
+				var err error
+				if change.Password, err = a.PromptSecret(c.Context(), "New password for "+args[0]+": "); err != nil {
+					return fmt.Errorf("cannot read password: %w", err)
+				}
+			}
+			o, err := f.ChangeOperator(c.Context(), args[0], change)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(o, func(w io.Writer) {
+				fmt.Fprintf(w, "operator %s updated (role %s)\n", display.Clean(o.Name), o.Role)
+				if password {
+					fmt.Fprintln(a.Stderr, "all of the operator's sessions have ended")
+				}
+			})
+		}),
+	}
+	cmdutil.ChoiceVar(c, &role, "role", "", "operator role", api.Roles...)
+	c.Flags().BoolVar(&password, "password", false, "prompt for a new password")
+	return c
+}
+
+func operatorPassword(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "password",
+		Short: "Change your own password",
+		Long: `Change your own password. Prompts for the current password, then the new one.
+All of your sessions end, including this one.`,
+		Example: `  muster operator password`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			var p api.PasswordChange
+			var err error
+			if p.Old, err = a.PromptSecret(c.Context(), "Current password: "); err != nil {
+				return fmt.Errorf("cannot read password: %w", err)
+			}
+			if p.New, err = a.PromptSecret(c.Context(), "New password: "); err != nil {
+				return fmt.Errorf("cannot read password: %w", err)
+			}
+			if err := f.ChangePassword(c.Context(), p); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"changed": "true"}, func(w io.Writer) {
+				fmt.Fprintln(w, "password changed; log in again: muster login")
+			})
+		}),
+	}
+}
+
+func operatorRm(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rm NAME",
+		Short: "Remove an operator",
+		Long: `Remove an operator and end their sessions immediately. The last admin cannot be
+removed. Exits with code 4 if the operator does not exist.`,
+		Example:     `  muster operator rm maria`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			remove := func(ctx context.Context) error { return f.RemoveOperator(ctx, args[0]) }
+			if err := a.ConfirmAndRemove(c, "remove operator "+args[0], remove); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "operator %s removed\n", display.Clean(args[0]))
+			})
+		}),
+	}
+}
+
+func completeOperators(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := f.Operators(ctx)
+	return cmdutil.Candidates(all, func(o api.Operator) (string, string) { return o.Name, string(o.Role) }), err
+}

@@ -1,0 +1,121 @@
+package bootcmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Booter returns the command "muster booter".
+func Booter(a *cmdutil.App) *cobra.Command {
+	return a.Complete(cmdutil.Group("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", booterLs(a), booterRm(a)), completeBooters, "BOOTER")
+}
+
+// printBooterFindings prints the other DHCP servers and the boot loops that a booter
+// has detected.
+func printBooterFindings(a *cmdutil.App, w io.Writer, b api.BooterStatus) {
+	if problem := b.ClockProblem(); problem != "" {
+		a.Warn(w, "%s: %s", display.Clean(b.Booter), problem)
+	}
+	for _, s := range b.OtherServers {
+		switch {
+		case s.Differs == 0:
+			fmt.Fprintf(w, "%s: %s appears to be another booter: its DHCP replies matched the boot records %s\n", display.Clean(b.Booter), display.Clean(s.Address), api.Times(s.Same))
+		case b.Proxy:
+			fmt.Fprintf(w, "%s: %s has assigned addresses on this segment %s\n", display.Clean(b.Booter), display.Clean(s.Address), api.Times(s.Differs))
+		default:
+			did := "offered " + display.Clean(s.Offered) + " to " + display.Clean(s.MAC)
+			if s.Offered == "" {
+				did = "refused " + display.Clean(s.MAC) + " its address"
+			}
+			a.Warn(w, "%s: a second DHCP server, %s, answered %s on this segment, most recently %s (it %s); disable that server, or run the booter with --proxy",
+				display.Clean(b.Booter), display.Clean(s.Address), api.Times(s.Differs), a.RelativeTime(&s.LastSeen), did)
+		}
+	}
+	for _, l := range b.Loops {
+		a.Warn(w, "%s: boot loop: %s was served its %s %s without progress; serving is paused until %s",
+			display.Clean(b.Booter), display.Clean(l.MAC), display.Clean(l.Stage), api.Times(l.Count), l.Until.UTC().Format("15:04:05 UTC"))
+	}
+}
+
+func booterLs(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List booters",
+		Example: `  muster booter ls`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			bs, err := f.Booters(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(bs), func(w io.Writer) {
+				if len(bs) == 0 {
+					fmt.Fprintln(a.Stderr, "no booters found")
+					return
+				}
+				rows := make([][]string, len(bs))
+				for i, b := range bs {
+					rows[i] = []string{cmdutil.OrDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), formatBooterSeen(a, b), cmdutil.OrDash(strings.Join(b.Addresses(), ",")), cmdutil.YesNo(b.Proxy), cmdutil.OrDash(b.Version)}
+				}
+				a.PrintWideTable(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN", "ADDRESS", "PROXY", "VERSION"}, 3, rows)
+				for _, b := range bs {
+					for _, e := range b.Errors {
+						a.Warn(w, "%s: %s", display.Clean(b.Booter), display.Clean(e))
+					}
+					printBooterFindings(a, w, b)
+				}
+			})
+		}),
+	}
+}
+
+func formatBooterSeen(a *cmdutil.App, b api.BooterStatus) string {
+	if b.Stopped {
+		return "stopped " + a.RelativeTime(b.LastSeen)
+	}
+	if b.Offline {
+		return a.RelativeTime(b.LastSeen) + " (offline)"
+	}
+	return a.RelativeTime(b.LastSeen)
+}
+
+func booterRm(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rm BOOTER",
+		Short: "Remove a booter that is permanently gone",
+		Long: `Remove a booter whose host has failed or been replaced. Expunges no longer wait for
+its confirmation. Machines that were connected to it are marked disconnected, and their
+approvals are canceled unless setup has started.
+
+A booter that reported in the last 45 seconds cannot be removed unless it shut down
+cleanly: stop it first, or wait. A removed booter reappears if it reports again. Its
+keys are not revoked; use "muster key revoke" if it was lost or stolen.
+
+Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
+		Example: `  muster booter ls
+  muster booter rm rack1`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			remove := func(ctx context.Context) error { return f.RemoveBooter(ctx, args[0]) }
+			if err := a.ConfirmAndRemove(c, "remove booter "+args[0], remove); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"booter": args[0], "removed": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "booter %s removed\n", display.Clean(args[0]))
+			})
+		}),
+	}
+}
+
+func completeBooters(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := f.Booters(ctx)
+	return cmdutil.Candidates(all, func(b api.BooterStatus) (string, string) { return b.Booter, b.Address }), err
+}

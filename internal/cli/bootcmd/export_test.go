@@ -1,0 +1,3 @@
+package bootcmd
+
+var PrintBootExplanation = printBootExplanation

@@ -1,0 +1,429 @@
+package bootcmd
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v3"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/display"
+)
+
+// Policy returns the command "muster policy".
+func Policy(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("policy", "Manage the boot policy for new machines",
+		`The boot policy controls how unknown machines are handled: whether they may enroll,
+which image they boot, and which network their address comes from.`,
+		policyShow(a), policySet(a))
+}
+
+func policyShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show",
+		Short: "Show the boot policy",
+		Example: `  muster policy show
+  muster policy show --output json > policy.json`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			p, err := f.BootPolicy(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(p, func(w io.Writer) { printPolicy(a, w, p) })
+		}),
+	}
+}
+
+func printPolicy(a *cmdutil.App, w io.Writer, p api.BootPolicy) {
+	admit := "every machine on an admin network"
+	if len(p.Allow) > 0 {
+		parts := make([]string, len(p.Allow))
+		for i, e := range p.Allow {
+			parts[i] = formatAllowEntry(e)
+		}
+		admit = strings.Join(parts, ", ")
+	}
+	if !p.AutoEnroll {
+		admit = "none automatically"
+	}
+	a.PrintFields(w,
+		"admits", display.Clean(admit),
+		"answers only PXE", cmdutil.YesNo(p.AnswerOnlyPXE),
+		"enrollment image", cmdutil.ImageName(p.EnrollmentImage),
+		"rescue image", cmdutil.ImageName(p.RescueImage),
+		"new disks", map[api.DiskAdoption]string{api.AdoptAuto: "adopted automatically if empty"}[p.AdoptDisks],
+	)
+	for _, key := range slices.Sorted(maps.Keys(p.NodeConfig)) {
+		fmt.Fprintf(w, "node.config       %s=%s\n", display.Clean(key), display.Clean(p.NodeConfig[key]))
+	}
+	for _, key := range p.SSHKeys {
+		fingerprint, comment := api.DescribeSSHKey(key)
+		fmt.Fprintf(w, "SSH key           %s\n", strings.TrimSpace(fingerprint+" "+display.Clean(comment)))
+	}
+	for _, q := range p.Quirks {
+		fmt.Fprintf(w, "quirk             %s\n", display.Clean(boot.FormatQuirk(q)))
+	}
+	if p.AutoEnroll && p.EnrollmentImage == nil {
+		a.Warn(w, "no enrollment image is set, so enrolling machines cannot boot (muster policy set --enrollment-image NAME)")
+	}
+	if len(p.Networks) == 0 {
+		a.Warn(w, "no admin network is set, so no addresses can be reserved (muster policy set --network name=…,prefix=…,range=…)")
+		return
+	}
+	fmt.Fprintln(w)
+	rows := make([][]string, len(p.Networks))
+	for i, n := range p.Networks {
+		via := []string{}
+		if n.Interface != "" {
+			via = append(via, "interface "+n.Interface)
+		}
+		if len(n.Giaddrs) > 0 {
+			via = append(via, "relays "+strings.Join(n.Giaddrs, " "))
+		}
+		if n.CircuitID != "" {
+			via = append(via, "circuit "+n.CircuitID)
+		}
+		rows[i] = []string{cmdutil.OrDash(n.Name), cmdutil.OrDash(n.Prefix), n.Start + "-" + n.End, cmdutil.OrDash(n.Gateway), cmdutil.OrDash(strings.Join(n.Resolvers, " ")), cmdutil.OrDash(strings.Join(via, ", "))}
+	}
+	cmdutil.PrintTable(w, []string{"NETWORK", "PREFIX", "RANGE", "GATEWAY", "RESOLVERS", "VIA"}, rows)
+}
+
+func formatAllowEntry(e api.AllowEntry) string {
+	if e.ServiceTag != "" {
+		return "tag:" + e.ServiceTag
+	}
+	return "mac:" + e.MACPrefix
+}
+
+// policySettingFlags lists the flags of "policy set" that change one setting.
+var policySettingFlags = []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "quirk", "rm-quirk", "node-config", "ssh-key", "rm-ssh-key", "adopt-disks"}
+
+type policyFlags struct {
+	autoEnroll, onlyPXE    bool
+	enrollmentPI, rescuePI string
+	allow                  []string
+	allowAll               bool
+	networks               []string
+	rmNetworks             []string
+	quirks                 quirkFlags
+	nodeConfig             []string
+	sshKeys, rmSSHKeys     []string
+	adoptDisks             api.DiskAdoption
+	file                   string
+}
+
+func policySet(a *cmdutil.App) *cobra.Command {
+	var o policyFlags
+	c := &cobra.Command{
+		Use:   "set",
+		Short: "Change the boot policy",
+		Long: `Change the boot policy. Flags change individual settings. --file replaces the whole
+policy with a JSON or YAML document in the format of "policy show --output json".
+
+--network requires name=, prefix= (CIDR) and range=FIRST-LAST. It also accepts
+gateway=, resolver= (repeatable), interface= (where its requests arrive), giaddr= (its
+DHCP relay; repeatable), circuit= and lease= (seconds). It replaces any network with
+the same name.
+
+--ssh-key lets the holders of the public keys in a file log in as root on every node
+that runs one of muster's images, and on machines in rescue mode. Only an admin
+operator may add or remove keys. Connected nodes apply the change within seconds.
+
+--quirk adds a workaround for firmware, or replaces the one with the same name=. It
+applies to the clients that match all of mac= (a prefix), arch=, client=, vendor-class=,
+user-class= and option=CODE:PATTERN that are given. Its effects are treat-as=,
+treat-as-arch=, loader=, drop-option=CODE, set-option=CODE:VALUE, broadcast=true,
+tftp-max-blksize= and tftp-max-windowsize=. A loader has full control of the machines
+that run it. Try a quirk first with "boot replay --quirk".
+
+SmartOS machines receive a node.config file, which their services evaluate at every
+boot. --node-config adds fleet-wide values such as datacenter_name, dns_domain and
+ntp_hosts. Values that would be altered by that evaluation are rejected.`,
+		Example: `  muster policy set --enrollment-image debian-12-3
+  muster policy set --network name=rack1,prefix=10.77.0.0/24,range=10.77.0.100-10.77.0.199,gateway=10.77.0.1,interface=eno1
+  muster policy set --allow tag:8CX2P53 --allow mac:52:54:00
+  muster policy set --allow-all --auto-enroll=false
+  muster policy set --ssh-key ~/.ssh/id_ed25519.pub --rm-ssh-key ada@old-laptop
+  muster policy set --node-config datacenter_name=east-1 --node-config ntp_hosts=10.77.0.1
+  muster policy set --quirk name=plain-offer,mac=00:25:90,client=pxe,drop-option=60,drop-option=43
+  muster policy set --file policy.yaml`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			p, err := o.buildPolicy(a, c, f)
+			if err != nil {
+				return err
+			}
+			if p, err = f.SetBootPolicy(c.Context(), p); err != nil {
+				return err
+			}
+			o.quirks.warnIfUnrestricted(a)
+			return a.PrintResult(p, func(w io.Writer) { printPolicy(a, w, p) })
+		}),
+	}
+	f := c.Flags()
+	f.BoolVar(&o.autoEnroll, "auto-enroll", true, "enroll unknown machines automatically")
+	f.BoolVar(&o.onlyPXE, "answer-only-pxe", true, "ignore DHCP clients that are not network booting")
+	f.StringVar(&o.enrollmentPI, "enrollment-image", "", `image that enrolling machines boot; "" clears it`)
+	f.StringVar(&o.rescuePI, "rescue-image", "", `image for rescue mode; "" clears it`)
+	f.StringArrayVar(&o.allow, "allow", nil, "allow tag:SERVICETAG or mac:PREFIX (repeatable); replaces the allowlist")
+	f.BoolVar(&o.allowAll, "allow-all", false, "clear the allowlist and admit every machine")
+	f.StringArrayVar(&o.networks, "network", nil, "add or replace a network: name=…,prefix=…,range=FIRST-LAST,… (repeatable)")
+	f.StringArrayVar(&o.rmNetworks, "rm-network", nil, "remove the network with this name")
+	o.quirks.addFlags(c)
+	f.StringArrayVar(&o.nodeConfig, "node-config", nil, "set KEY=VALUE in the SmartOS node.config, or KEY= to remove it (repeatable)")
+	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "add the SSH public keys in this file, or - for standard input (repeatable)")
+	f.StringArrayVar(&o.rmSSHKeys, "rm-ssh-key", nil, "remove the SSH key with this fingerprint, or all with this comment (repeatable)")
+	cmdutil.ChoiceVar(c, &o.adoptDisks, "adopt-disks", "", "how new disks are adopted (auto adopts empty disks that are new to a node)", api.DiskAdoptions...)
+	f.StringVar(&o.file, "file", "", "JSON or YAML file with the whole policy, or - for standard input")
+	cmdutil.AllowEmpty(c, "enrollment-image", "rescue-image")
+	a.Complete(c, completeNetworks, "--rm-network")
+	a.Complete(c, completeQuirks, "--rm-quirk")
+	return a.Complete(c, completeSSHKeys, "--rm-ssh-key")
+}
+
+// buildPolicy returns the policy from --file, or the current policy with the flags
+// applied.
+func (o *policyFlags) buildPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet) (api.BootPolicy, error) {
+	if o.file != "" {
+		if err := o.validateFileOnly(c); err != nil {
+			return api.BootPolicy{}, err
+		}
+		return readPolicy(a, o.file)
+	}
+	p, err := f.BootPolicy(c.Context())
+	if err != nil {
+		return p, err
+	}
+	if err := o.apply(c, &p); err != nil {
+		return p, err
+	}
+	p.SSHKeys, err = o.editSSHKeys(a, p.SSHKeys)
+	return p, err
+}
+
+// editSSHKeys applies --rm-ssh-key and then --ssh-key. Adding a key again updates its
+// comment.
+func (o *policyFlags) editSSHKeys(a *cmdutil.App, keys []string) ([]string, error) {
+	remove := func(name string) (found bool) {
+		count := len(keys)
+		keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool {
+			fingerprint, comment := api.DescribeSSHKey(key)
+			return name != "" && (name == fingerprint || name == comment)
+		})
+		return len(keys) < count
+	}
+	for _, name := range o.rmSSHKeys {
+		if !remove(name) {
+			return nil, api.Problemf(api.CodeNotFound, "the policy has no SSH key with the fingerprint or comment %q; muster policy show lists them", name)
+		}
+	}
+	for _, path := range o.sshKeys {
+		added, err := a.ReadSSHKeys(path)
+		if err != nil {
+			return nil, err
+		}
+		for _, key := range added {
+			fingerprint, _ := api.DescribeSSHKey(key)
+			remove(fingerprint)
+			keys = append(keys, key)
+		}
+	}
+	return keys, nil
+}
+
+func (o *policyFlags) validateFileOnly(c *cobra.Command) error {
+	for _, n := range policySettingFlags {
+		if c.Flags().Changed(n) {
+			return cmdutil.Usagef("--file replaces the whole policy and cannot be used with --%s", n)
+		}
+	}
+	return nil
+}
+
+func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
+	set := c.Flags().Changed
+	touched := false
+	for _, n := range policySettingFlags {
+		touched = touched || set(n)
+	}
+	if !touched {
+		return cmdutil.Usagef("nothing to set: specify at least one flag, or --file")
+	}
+	if set("auto-enroll") {
+		p.AutoEnroll = o.autoEnroll
+	}
+	if set("answer-only-pxe") {
+		p.AnswerOnlyPXE = o.onlyPXE
+	}
+	if set("adopt-disks") {
+		p.AdoptDisks = o.adoptDisks
+	}
+	if set("enrollment-image") {
+		p.EnrollmentImage = imageRef(o.enrollmentPI)
+	}
+	if set("rescue-image") {
+		p.RescueImage = imageRef(o.rescuePI)
+	}
+	if o.allowAll {
+		if set("allow") {
+			return cmdutil.Usagef("--allow and --allow-all are mutually exclusive")
+		}
+		p.Allow = []api.AllowEntry{}
+	}
+	if set("allow") {
+		p.Allow = nil
+		for _, s := range o.allow {
+			e, err := parseAllow(s)
+			if err != nil {
+				return err
+			}
+			p.Allow = append(p.Allow, e)
+		}
+	}
+	for _, s := range o.nodeConfig {
+		key, value, ok := strings.Cut(s, "=")
+		if !ok || key == "" {
+			return cmdutil.Usagef("invalid --node-config %q: expected KEY=VALUE", s)
+		}
+		if p.NodeConfig == nil {
+			p.NodeConfig = map[string]string{}
+		}
+		if p.NodeConfig[key] = value; value == "" {
+			delete(p.NodeConfig, key)
+		}
+	}
+	for _, name := range o.rmNetworks {
+		if !dropNetwork(p, name) {
+			return api.Problemf(api.CodeNotFound, "the policy has no network %q", name)
+		}
+	}
+	for _, s := range o.networks {
+		n, err := parseNetwork(s)
+		if err != nil {
+			return err
+		}
+		dropNetwork(p, n.Name)
+		p.Networks = append(p.Networks, n)
+	}
+	return o.quirks.apply(p)
+}
+
+func dropNetwork(p *api.BootPolicy, name string) bool {
+	for i, n := range p.Networks {
+		if n.Name == name {
+			p.Networks = append(p.Networks[:i:i], p.Networks[i+1:]...)
+			return true
+		}
+	}
+	return false
+}
+
+func imageRef(name string) *api.ImageRef {
+	if name == "" {
+		return nil
+	}
+	return &api.ImageRef{Name: name}
+}
+
+func parseAllow(s string) (api.AllowEntry, error) {
+	kind, value, ok := strings.Cut(s, ":")
+	switch {
+	case ok && value != "" && kind == "tag":
+		return api.AllowEntry{ServiceTag: value}, nil
+	case ok && value != "" && kind == "mac":
+		return api.AllowEntry{MACPrefix: strings.ToLower(value)}, nil
+	}
+	return api.AllowEntry{}, cmdutil.Usagef("invalid --allow %q: expected tag:SERVICETAG or mac:PREFIX", s)
+}
+
+func parseNetwork(s string) (api.AdminNetwork, error) {
+	var n api.AdminNetwork
+	for _, part := range strings.Split(s, ",") {
+		key, value, ok := strings.Cut(strings.TrimSpace(part), "=")
+		if !ok {
+			return n, cmdutil.Usagef("--network: %q is not key=value", part)
+		}
+		switch key {
+		case "name":
+			n.Name = value
+		case "prefix":
+			n.Prefix = value
+		case "range":
+			if n.Start, n.End, ok = strings.Cut(value, "-"); !ok {
+				return n, cmdutil.Usagef("--network: range=%s is not FIRST-LAST", value)
+			}
+		case "gateway":
+			n.Gateway = value
+		case "resolver":
+			n.Resolvers = append(n.Resolvers, value)
+		case "interface":
+			n.Interface = value
+		case "giaddr":
+			n.Giaddrs = append(n.Giaddrs, value)
+		case "circuit":
+			n.CircuitID = value
+		case "lease":
+			l, err := strconv.Atoi(value)
+			if err != nil {
+				return n, cmdutil.Usagef("--network: lease=%s is not a number of seconds", value)
+			}
+			n.Lease = l
+		default:
+			return n, cmdutil.Usagef("--network: unknown key %q (name, prefix, range, gateway, resolver, interface, giaddr, circuit, lease)", key)
+		}
+	}
+	if n.Name == "" || n.Prefix == "" || n.Start == "" {
+		return n, cmdutil.Usagef("--network %s: name=, prefix= and range= are required", s)
+	}
+	return n, nil
+}
+
+// readPolicy reads a JSON or YAML policy and rejects unknown fields.
+func readPolicy(a *cmdutil.App, path string) (api.BootPolicy, error) {
+	p := api.BootPolicy{}
+	b, err := a.ReadFile(path)
+	if err != nil {
+		return p, err
+	}
+	var doc, another any
+	in := yaml.NewDecoder(bytes.NewReader(b)) // YAML is a superset of JSON.
+	if err := in.Decode(&doc); err != nil && err != io.EOF {
+		return p, fmt.Errorf("%s: %v", path, err)
+	}
+	if err := in.Decode(&another); another != nil || err != nil && err != io.EOF {
+		return p, fmt.Errorf("%s: contains more than one document (separated by ---); a policy must be a single document", path)
+	}
+	if err := resource.EncodeBinary(doc); err != nil {
+		return p, fmt.Errorf("%s: %v", path, err)
+	}
+	if b, err = json.Marshal(doc); err != nil {
+		return p, fmt.Errorf("%s: %v", path, err)
+	}
+	d := json.NewDecoder(bytes.NewReader(b))
+	d.DisallowUnknownFields()
+	if err := d.Decode(&p); err != nil {
+		return p, fmt.Errorf("%s: %v", path, errors.New(strings.TrimPrefix(err.Error(), "json: ")))
+	}
+	return p, nil
+}
+
+func completeNetworks(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	p, err := f.BootPolicy(ctx)
+	return cmdutil.Candidates(p.Networks, func(n api.AdminNetwork) (string, string) { return n.Name, n.Prefix }), err
+}
+
+func completeSSHKeys(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	p, err := f.BootPolicy(ctx)
+	return cmdutil.Candidates(p.SSHKeys, api.DescribeSSHKey), err
+}

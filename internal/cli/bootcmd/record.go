@@ -1,0 +1,353 @@
+// Package bootcmd implements the commands for network boot: boot, policy and booter.
+package bootcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// Boot returns the command "muster boot".
+func Boot(a *cmdutil.App) *cobra.Command {
+	c := cmdutil.Group("boot", "Manage boot records, which control what each NIC boots",
+		`A boot record controls what one admin NIC boots over the network. It is identified
+by its MAC address and has one of these states:
+
+  discovered      is not served
+  enrolling       boots the enrollment image
+  enrolled        boots its assigned image
+  decommissioned  is not served, except in rescue mode or to be erased
+
+Records cannot be deleted, because that would release their address. Decommission a
+record instead; you can reactivate it later.
+
+Commands that change a record accept --selector instead of NIC. It matches a
+record's state, mode, network or image, or the host, vendor, model, serial or labels
+of its machine.`)
+	a.CompleteWith(c, cmdutil.Files(), "--pcap")
+	return cmdutil.AddSections(c,
+		cmdutil.NewSection("Inspection", bootLs(a), bootShow(a), bootNetworks(a), bootLimits(a)),
+		cmdutil.NewSection("Troubleshooting", bootExplain(a), bootReplay(a)),
+		cmdutil.NewSection("Change", a.WithSelector(bootSet(a), "NIC", bootRecordTargets, "address", "hostname", "uuid"),
+			bootTransitionCmd(a, "enroll", "Reserve an address and serve the enrollment image",
+				"enrolling", `  muster boot enroll 52:54:00:77:00:01`, 0),
+			bootTransitionCmd(a, "decommission", "Stop serving a NIC, except in rescue mode",
+				"decommissioned", `  muster boot decommission 52:54:00:77:00:01`, trait.Destructive|trait.Disruptive|trait.Removal),
+			bootTransitionCmd(a, "reactivate", "Return a decommissioned record to its node, or else to the discovered state",
+				"reactivated", `  muster boot reactivate 52:54:00:77:00:01`, 0)))
+}
+
+func bootLs(a *cmdutil.App) *cobra.Command {
+	var state api.BootState
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List boot records",
+		Example: `  muster boot ls
+  muster boot ls --state discovered`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			rs, err := api.All(c.Context(), f.BootRecords, api.BootFilter{State: state})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(rs), func(w io.Writer) {
+				if len(rs) == 0 {
+					fmt.Fprintln(a.Stderr, "no boot records found: no NIC has sent a boot request yet")
+					return
+				}
+				uuids := make([]string, len(rs))
+				for i, r := range rs {
+					uuids[i] = cmp.Or(r.ServerUUID, r.SeenUUID)
+				}
+				short := cmdutil.UUIDShortener(uuids)
+				rows := make([][]string, len(rs))
+				for i, r := range rs {
+					rows[i] = []string{r.MAC, FormatBootState(a, r.State), FormatBootMode(a, r), cmdutil.OrDash(r.Address),
+						cmdutil.OrDash(short(cmp.Or(r.ServerUUID, r.SeenUUID))), cmdutil.OrDash(r.ServiceTag), cmdutil.ImageName(r.AssignedImage), a.RelativeTime(r.LastSeen), display.Clean(r.Note),
+						cmdutil.OrDash(r.Network), cmdutil.OrDash(strings.Join(r.KernelArgs, " "))}
+				}
+				a.PrintWideTable(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE", "NETWORK", "KERNEL ARGS"}, 2, rows)
+			})
+		}),
+	}
+	cmdutil.ChoiceVar(c, &state, "state", "", "filter by state", api.BootStates...)
+	return c
+}
+
+func FormatBootMode(a *cmdutil.App, r api.BootRecord) string {
+	if r.Mode == api.RescueMode {
+		s := string(r.Mode)
+		if r.RescueUntil != nil {
+			s += ", " + cmdutil.FormatRemaining(r.RescueUntil.Sub(a.Now())) + " left"
+		}
+		return a.Colorize(cmdutil.Yellow, s)
+	}
+	if r.Erase {
+		return a.Colorize(cmdutil.Yellow, "erase")
+	}
+	return cmdutil.OrDash(string(r.Mode))
+}
+
+func bootShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show NIC",
+		Short: "Show a boot record (an unknown MAC address is shown as discovered)",
+		Example: `  muster boot show 52:54:00:77:00:01
+  muster boot show 10.77.0.101
+  muster boot show web1`,
+		RunE: cmdutil.WithResolved(a, find.NIC, func(c *cobra.Command, f cmdutil.Fleet, mac string) error {
+			r, err := f.BootRecord(c.Context(), mac)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(r, func(w io.Writer) { printBootRecord(a, w, r) })
+		}),
+	}
+}
+
+func printBootRecord(a *cmdutil.App, w io.Writer, r api.BootRecord) {
+	var net api.Networking
+	if r.Networking != nil {
+		net = *r.Networking
+	}
+	a.PrintFields(w,
+		"mac", r.MAC,
+		"state", FormatBootState(a, r.State),
+		"mode", FormatBootMode(a, r),
+		"network", display.Clean(r.Network),
+		"address", cmp.Or(display.Clean(net.Address), display.Clean(r.Address)),
+		"gateway", display.Clean(net.Gateway),
+		"resolvers", display.Clean(strings.Join(net.Resolvers, ", ")),
+		"hostname", display.Clean(net.Hostname),
+		"machine", cmp.Or(r.ServerUUID, display.Clean(r.SeenUUID)),
+		"assigned uuid", r.AssignedUUID,
+		"serial", display.Clean(r.ServiceTag),
+		"image", strings.TrimPrefix(cmdutil.ImageName(r.AssignedImage), "-"),
+		"kernel arguments", display.Clean(strings.Join(r.KernelArgs, " ")),
+		"source", display.Clean(r.Provenance),
+		"seen", a.RelativeTime(r.LastSeen),
+		"note", display.Clean(r.Note),
+	)
+	if r.Synthesized {
+		fmt.Fprintln(w, "this NIC has never sent a boot request, so it has no stored record")
+	}
+}
+
+// bootFlags holds the flags of "boot set". Only flags that were given change the
+// record.
+type bootFlags struct {
+	mode      api.BootMode
+	image     string
+	rescueFor cmdutil.DurationFlag
+	args      []string
+	clearArgs bool
+	address   string
+	gateway   string
+	resolvers []string
+	uuid      string
+	hostname  string
+}
+
+func bootSet(a *cmdutil.App) *cobra.Command {
+	var o bootFlags
+	c := &cobra.Command{
+		Use:   "set NIC",
+		Short: "Change a boot record's mode, image, kernel arguments or networking",
+		Long: `Change a boot record's mode, image, kernel arguments or networking. Settings that
+you omit are not changed. If the NIC is unknown, a record is created. Rescue mode
+expires after 4 hours by default and after 24 hours at most.
+
+If a machine boots from several NICs, the mode, image and kernel arguments change for all.`,
+		Example: `  muster boot set 52:54:00:77:00:01 --mode rescue --for 2h
+  muster boot set 52:54:00:77:00:01 --image debian-12-3
+  muster boot set 52:54:00:77:00:01 --kernel-arg console=ttyS0 --kernel-arg quiet
+  muster boot set 52:54:00:77:00:01 --address 10.77.0.140/24 --gateway 10.77.0.1`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			forOneNIC := slices.ContainsFunc([]string{"address", "gateway", "resolver", "hostname", "uuid"}, c.Flags().Changed)
+			mac, err := find.ResolveNIC(c.Context(), f, args[0], !forOneNIC)
+			if err != nil {
+				return err
+			}
+			was, err := f.BootRecord(c.Context(), mac)
+			if err != nil {
+				return err
+			}
+			change, err := o.buildChange(c, was)
+			if err != nil {
+				return err
+			}
+			r, err := f.SetBootRecord(c.Context(), mac, change)
+			if err != nil {
+				return err
+			}
+			if o.image != "" && r.State == api.Enrolled && !a.Structured() {
+				fmt.Fprintf(a.Stderr, "the image takes effect at the next boot; to drain, upgrade and verify a node, use: muster node reboot NODE --image %s\n", display.Clean(o.image))
+			}
+			return a.PrintResult(r, func(w io.Writer) { printBootRecord(a, w, r) })
+		}),
+	}
+	f := c.Flags()
+	cmdutil.ChoiceVar(c, &o.mode, "mode", "", "boot mode", api.BootModes...)
+	cmdutil.DurationVar(f, &o.rescueFor, "for", time.Minute, lifecycle.MaxRescue, "duration of rescue mode, with --mode rescue (default: 4h, at most 24h)")
+	f.StringVar(&o.image, "image", "", `name of the image to boot; "" clears it`)
+	f.StringArrayVar(&o.args, "kernel-arg", nil, "kernel argument (repeatable); replaces the existing arguments")
+	f.BoolVar(&o.clearArgs, "no-kernel-args", false, "remove all kernel arguments")
+	f.StringVar(&o.address, "address", "", "IP address with prefix length, such as 10.77.0.140/24")
+	f.StringVar(&o.gateway, "gateway", "", `default gateway; "" clears it`)
+	f.StringSliceVar(&o.resolvers, "resolver", nil, `comma-separated DNS servers; replaces the existing list; "" clears it`)
+	f.StringVar(&o.hostname, "hostname", "", `hostname, as a single DNS label; "" clears it`)
+	f.StringVar(&o.uuid, "uuid", "", `UUID that the machine must report as its own; "" clears it`)
+	cmdutil.AllowEmpty(c, "image", "gateway", "resolver", "hostname", "uuid")
+	return a.Complete(c, completeAnyNIC, "NIC")
+}
+
+func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootChange, error) {
+	set := c.Flags().Changed
+	var b api.BootChange
+	if set("mode") {
+		b.Mode = &o.mode
+	}
+	if set("for") {
+		if o.mode != api.RescueMode {
+			return b, cmdutil.Usagef("--for requires --mode rescue")
+		}
+		s := int(o.rescueFor)
+		b.RescueFor = &s
+	}
+	if set("image") {
+		b.AssignedImage = &o.image
+	}
+	switch {
+	case set("kernel-arg") && o.clearArgs:
+		return b, cmdutil.Usagef("--kernel-arg and --no-kernel-args are mutually exclusive")
+	case o.clearArgs:
+		b.KernelArgs = &[]string{}
+	case set("kernel-arg"):
+		b.KernelArgs = &o.args
+	}
+	if set("address") || set("gateway") || set("resolver") || set("hostname") {
+		n := api.Networking{}
+		if was.Networking != nil {
+			n = *was.Networking
+		}
+		if set("address") {
+			n.Address = o.address
+		}
+		if set("gateway") {
+			n.Gateway = o.gateway
+		}
+		if set("resolver") {
+			n.Resolvers = o.resolvers
+		}
+		if set("hostname") {
+			n.Hostname = o.hostname
+		}
+		b.Networking = &n
+	}
+	if set("uuid") {
+		b.AssignedUUID = &o.uuid
+	}
+	if b == (api.BootChange{}) {
+		return b, cmdutil.Usagef("nothing to set: specify at least one flag")
+	}
+	return b, nil
+}
+
+func bootTransitionCmd(a *cmdutil.App, verb, shortHelp, done, example string, traits trait.Traits) *cobra.Command {
+	e := cmdutil.EventForVerb(lifecycle.BootRecords, verb)
+	c := &cobra.Command{
+		Use:         verb + " NIC",
+		Short:       shortHelp,
+		Example:     example,
+		Annotations: trait.Set(traits),
+		RunE: cmdutil.WithResolved(a, find.NIC, func(c *cobra.Command, f cmdutil.Fleet, mac string) error {
+			change := cmdutil.Change{Action: verb + " boot record " + mac}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.TransitionBootRecord(ctx, mac, e)) }
+			if e == lifecycle.Decommission {
+				r, err := f.BootRecord(c.Context(), mac)
+				if err != nil {
+					return err
+				}
+				if r.ServerUUID != "" {
+					change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfUnserve, MACs: []string{mac}}, r.ServerUUID)
+				}
+			}
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			r, err := f.TransitionBootRecord(c.Context(), mac, e)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(r, func(w io.Writer) {
+				line := r.MAC + " " + done
+				if r.Address != "" {
+					line += ", address " + r.Address
+				}
+				fmt.Fprintln(w, line)
+			})
+		}),
+	}
+	return a.WithSelector(c, "NIC", bootRecordTargets)
+}
+
+// completeAnyNIC completes boot records in any state.
+func completeAnyNIC(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	return cmdutil.CompleteNICs(ctx, f, cmdutil.CompletionRequest{})
+}
+
+var bootRecordKeys = api.SelectorKeys{Noun: "boot record", Texts: []string{"vendor", "model", "method", "mode", "image"},
+	Names: []string{"host", "serial", "network"}, States: map[string][]string{"state": api.Strings(api.BootStates), "expunged": {"yes", "no"}}}
+
+// bootRecordTargets lists boot records. Selectors match their state, mode, network and
+// image, and the properties of the machine they are bound to. The UUID that a NIC
+// merely reports is ignored.
+func bootRecordTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
+	ms, err := find.RegistrationTargets(ctx, f, "")
+	if err != nil {
+		return nil, err
+	}
+	machines := map[string]cmdutil.Target{}
+	for _, m := range ms {
+		machines[m.ID] = m
+	}
+	rs, err := api.All(ctx, f.BootRecords, api.BootFilter{})
+	var ts []cmdutil.Target
+	for _, r := range rs {
+		m, is := machines[r.ServerUUID], map[string]string{}
+		maps.Copy(is, m.Properties)
+		is["state"], is["mode"], is["network"] = string(r.State), string(r.Mode), r.Network
+		if r.AssignedImage != nil {
+			is["image"] = r.AssignedImage.Name
+		}
+		ts = append(ts, cmdutil.Target{r.MAC, cmp.Or(m.Name, r.Address, r.MAC), is})
+	}
+	return cmdutil.MatchTargets(ts, selector, bootRecordKeys, err)
+}
+
+func FormatBootState(a *cmdutil.App, s api.BootState) string {
+	switch s {
+	case api.Enrolled:
+		return a.Colorize(cmdutil.Green, string(s))
+	case api.Enrolling:
+		return a.Colorize(cmdutil.Cyan, string(s))
+	case api.BootDecommissioned:
+		return a.Colorize(cmdutil.Red, string(s))
+	case api.Discovered:
+		return a.Colorize(cmdutil.Yellow, string(s))
+	}
+	return display.Clean(string(s))
+}

@@ -1,0 +1,47 @@
+package clitest
+
+import (
+	"bytes"
+	"regexp"
+	"sync"
+	"testing"
+	"time"
+)
+
+// Buffer collects a running command's output and signals each write.
+type Buffer struct {
+	mu      sync.Mutex
+	b       bytes.Buffer
+	Written chan struct{}
+}
+
+func (l *Buffer) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	select {
+	case l.Written <- struct{}{}:
+	default:
+	}
+	return l.b.Write(p)
+}
+
+func (l *Buffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.String()
+}
+
+// WaitFor waits until the output matches pattern.
+func (l *Buffer) WaitFor(t *testing.T, pattern string) {
+	t.Helper()
+	re := regexp.MustCompile(pattern)
+	limit := time.NewTimer(5 * time.Minute)
+	defer limit.Stop()
+	for !re.MatchString(l.String()) {
+		select {
+		case <-l.Written:
+		case <-limit.C:
+			t.Fatalf("timed out waiting for %q:\n%s", pattern, l.String())
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package clitest
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// Root returns a new command tree, to inspect.
+func Root() *cobra.Command { return cli.NewRoot(new(cmdutil.App)) }
+
+// Command returns the command at a path such as "node expunge", in a new tree.
+func Command(t *testing.T, path string) *cobra.Command {
+	t.Helper()
+	c, rest, err := Root().Find(strings.Fields(path))
+	if err != nil || len(rest) > 0 {
+		t.Fatalf("no command %q: %v", path, err)
+	}
+	return c
+}
+
+// ForEachCommand calls do for the root and every visible command, with its path.
+func ForEachCommand(do func(path []string, c *cobra.Command)) {
+	var walk func(path []string, c *cobra.Command)
+	walk = func(path []string, c *cobra.Command) {
+		do(path, c)
+		for _, s := range c.Commands() {
+			if s.IsAvailableCommand() && s.Name() != "completion" {
+				walk(append(path[:len(path):len(path)], s.Name()), s)
+			}
+		}
+	}
+	walk(nil, Root())
+}
+
+// CheckCommandLine returns an error if args name a command or flag that does not exist.
+// It does not count arguments or validate values, which the pages often abbreviate.
+func CheckCommandLine(args []string) error {
+	root := Root()
+	root.InitDefaultCompletionCmd()
+	if len(args) > 0 && args[0] == "help" {
+		args = args[1:]
+	}
+	c, rest, err := root.Find(args)
+	if err != nil {
+		return err
+	}
+	c.InitDefaultHelpFlag()
+	err = c.Flags().ParseAll(rest, func(*pflag.Flag, string) error { return nil })
+	if err != nil && !errors.As(err, new(*pflag.ValueRequiredError)) {
+		return err
+	}
+	if c.HasSubCommands() && c.Flags().NArg() > 0 {
+		return fmt.Errorf("%s has no subcommand %q", c.CommandPath(), c.Flags().Arg(0))
+	}
+	return nil
+}

@@ -1,0 +1,301 @@
+// Package clitest runs commands in tests against a real control plane, a booter and simulated machines,
+// all in the test's process.
+package clitest
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
+)
+
+// UnknownKey has the form of an operator's token, but no control plane knows it.
+const UnknownKey = "musop_AAAAAAAAAAAA_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
+
+// Main runs the tests of a package that starts fleets. Call it from TestMain.
+func Main(m *testing.M) {
+	if filepath.Base(os.Args[0]) == "muster" { // another program runs it through a link; see Fleet.Shell
+		cli.Main()
+	}
+	testbed.Tune()
+	testbed.UseMemoryTempDir()
+	auth.UseMinimumPasswordCost()
+	cmdutil.CompletionTimeout = time.Minute
+	os.Exit(m.Run())
+}
+
+// A Fleet runs the command line against a real control plane, booter and
+// simulated machines in this process.
+type Fleet struct {
+	T    *testing.T
+	Dir  string
+	Dev  *dev.Dev
+	Vars map[string]string // environment variables
+	Dial func(cmdutil.Connection) (cmdutil.Fleet, error)
+
+	adminKey string
+}
+
+// Start starts a fleet whose machines, SIM00001 and up, will await setup.
+func Start(t *testing.T, machines int, options ...func(*dev.Config)) *Fleet {
+	t.Helper()
+	f := &Fleet{T: t, Dir: t.TempDir(), Dial: ReuseClients(t)}
+	if err := dbtest.CreateFile(t.Context(), filepath.Join(f.Dir, "dev", "control", "muster.db")); err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	cfg := dev.Config{Machines: machines, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(f.Dir, "dev"), Speed: 20, Budget: &api.Budget{}}
+	for _, option := range options {
+		option(&cfg)
+	}
+	var err error
+	f.Dev, err = dev.Open(ctx, cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	done := make(chan error, 1)
+	go func() { done <- f.Dev.Run(ctx) }()
+	t.Cleanup(func() {
+		stop()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+	f.Vars = ReadEnvFile(t, f.Dev.Env())
+	f.adminKey = f.Vars["MUSTER_KEY"]
+	return f
+}
+
+func (f *Fleet) NewEnv(stdin string) cmdutil.Env {
+	in := strings.NewReader(stdin)
+	return cmdutil.Env{Stdin: in, Getenv: func(k string) string { return f.Vars[k] }, Now: time.Now, Dial: f.Dial,
+		Abs: func(p string) string { return p }, ConfigDir: filepath.Join(f.Dir, "config"),
+		ReadSecret: func(string) (string, error) { return cmdutil.ReadLine(in) }}
+}
+
+// Run runs a command line, which is split at spaces outside double quotes.
+func (f *Fleet) Run(stdin, command string) (code int, stdout, stderr string) {
+	var out, errs bytes.Buffer
+	e := f.NewEnv(stdin)
+	e.Stdout, e.Stderr = &out, &errs
+	args := regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(command, -1)
+	for i := range args {
+		args[i] = strings.Trim(args[i], `"`)
+	}
+	code = cli.Run(f.T.Context(), e, args)
+	return code, out.String(), errs.String()
+}
+
+// Expect runs a command, checks its exit code and that its output matches every
+// pattern, and returns its standard output.
+func (f *Fleet) Expect(wantCode int, stdin, command string, patterns ...string) string {
+	f.T.Helper()
+	code, stdout, stderr := f.Run(stdin, command)
+	if code != wantCode {
+		f.T.Fatalf("muster %s: exit code %d, want %d\n%s%s", command, code, wantCode, stdout, stderr)
+	}
+	for _, p := range patterns {
+		if !regexp.MustCompile(p).MatchString(stdout + stderr) {
+			f.T.Errorf("muster %s: no match for %q in\n%s%s", command, p, stdout, stderr)
+		}
+	}
+	return stdout
+}
+
+// Succeed is expect for a command that reads no input and exits with 0.
+func (f *Fleet) Succeed(command string, patterns ...string) string {
+	f.T.Helper()
+	return f.Expect(cmdutil.ExitOK, "", command, patterns...)
+}
+
+// Eventually repeats a command until it succeeds with output that matches pattern.
+func (f *Fleet) Eventually(command, pattern string) {
+	f.T.Helper()
+	f.EventuallyExits(cmdutil.ExitOK, command, pattern)
+}
+
+// EventuallyExits is eventually for a command with the given exit code.
+func (f *Fleet) EventuallyExits(want int, command, pattern string) {
+	f.T.Helper()
+	for deadline := time.Now().Add(5 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
+		code, stdout, stderr := f.Run("", command)
+		if code == want && regexp.MustCompile(pattern).MatchString(stdout+stderr) {
+			return
+		}
+		if time.Now().After(deadline) {
+			f.T.Fatalf("muster %s never printed %q:\n%s%s", command, pattern, stdout, stderr)
+		}
+	}
+}
+
+// AddNode installs a machine and waits until it is in service.
+func (f *Fleet) AddNode(serial, hostname string) {
+	f.T.Helper()
+	f.Eventually("registration approve-setup --dry-run "+serial, "dry run")
+	f.Succeed("registration approve-setup " + serial + " --hostname " + hostname + " --yes --serial " + serial + " --wait --timeout 2m")
+	f.Eventually("machine ls", hostname+` +`+serial+` +in_service .* connected`)
+}
+
+// WriteFile creates a file in the test's directory and returns its path.
+func (f *Fleet) WriteFile(name, content string) string {
+	f.T.Helper()
+	path := filepath.Join(f.Dir, name)
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		f.T.Fatal(err)
+	}
+	return path
+}
+
+// ModuleFile writes a module with one file and returns its path.
+func (f *Fleet) ModuleFile(name, place string) string {
+	return f.WriteFile(name+".yaml", "module: "+name+"\nplace: {"+place+"}\nresources:\n- file: {path: /etc/"+name+", content: hello}\n")
+}
+
+// WrapClient passes every client through wrap, to observe or alter its calls.
+func (f *Fleet) WrapClient(wrap func(cmdutil.Fleet) cmdutil.Fleet) {
+	connect := ReuseClients(f.T)
+	f.Dial = func(c cmdutil.Connection) (cmdutil.Fleet, error) {
+		client, err := connect(c)
+		if err != nil {
+			return nil, err
+		}
+		return wrap(client), nil
+	}
+}
+
+// ReuseClients returns a dial function that makes one client for each address, credential
+// and CA, because a TLS handshake costs more than most commands.
+func ReuseClients(t *testing.T) func(cmdutil.Connection) (cmdutil.Fleet, error) {
+	var mu sync.Mutex
+	clients := map[[4]string]cmdutil.Fleet{}
+	return func(c cmdutil.Connection) (cmdutil.Fleet, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		key := [4]string{c.URL, c.Token, string(c.CA), c.Fingerprint}
+		if clients[key] == nil {
+			f, err := cmdutil.Dial(c)
+			if err != nil {
+				return nil, err
+			}
+			t.Cleanup(f.(*client.Client).Close)
+			clients[key] = f
+		}
+		return clients[key], nil
+	}
+}
+
+func (f *Fleet) AdminPassword() string {
+	f.T.Helper()
+	password, err := os.ReadFile(filepath.Join(f.Dir, "dev", "admin.password"))
+	if err != nil {
+		f.T.Fatal(err)
+	}
+	return string(password)
+}
+
+// Shell runs a script in the test's directory, with this test binary as "muster", and
+// returns all its output.
+func (f *Fleet) Shell(script string) string {
+	f.T.Helper()
+	self, err := os.Executable()
+	if err == nil {
+		err = os.Symlink(self, filepath.Join(f.Dir, "muster"))
+	}
+	if err != nil && !os.IsExist(err) {
+		f.T.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(f.T.Context(), 5*time.Minute)
+	defer cancel()
+	c := exec.CommandContext(ctx, "sh", "-ec", script)
+	c.WaitDelay = time.Second
+	c.Dir = f.Dir
+	c.Env = []string{"PATH=" + f.Dir + ":" + os.Getenv("PATH"), "HOME=" + f.Dir, "LC_ALL=C.UTF-8"}
+	for name, value := range f.Vars {
+		c.Env = append(c.Env, name+"="+value)
+	}
+	out, err := c.CombinedOutput()
+	if err != nil {
+		f.T.Fatalf("%s: %v\n%s", script, err, out)
+	}
+	return string(out)
+}
+
+func (f *Fleet) LatestRollout() api.Rollout {
+	f.T.Helper()
+	var all []api.Rollout
+	if err := json.Unmarshal([]byte(f.Succeed("rollout ls --all -o json")), &all); err != nil || len(all) == 0 {
+		f.T.Fatalf("rollouts: %v, %v", all, err)
+	}
+	return all[0]
+}
+
+// StartNodes starts a fleet whose nodes, web1 and up, are in service.
+func StartNodes(t *testing.T, nodes int, options ...func(*dev.Config)) *Fleet {
+	t.Helper()
+	f := Start(t, nodes, options...)
+	for n := 1; n <= nodes; n++ {
+		f.AddNode(fmt.Sprintf("SIM%05d", n), fmt.Sprint("web", n))
+	}
+	return f
+}
+
+// ReadEnvFile parses the export statements of a shell environment file.
+func ReadEnvFile(t *testing.T, file string) map[string]string {
+	t.Helper()
+	b, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	vars := map[string]string{}
+	for _, m := range regexp.MustCompile(`(?m)^export (\w+)='([^']*)'$`).FindAllStringSubmatch(string(b), -1) {
+		vars[m[1]] = m[2]
+	}
+	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 || len(vars) != 3 {
+		t.Fatalf("%s: %v, %v, %d variables", file, err, st.Mode(), len(vars))
+	}
+	return vars
+}
+
+// EnrollWithToken does what "muster-host enrol" does, and returns the node's ID.
+func EnrollWithToken(ctx context.Context, c *client.Client, m *sim.Machine, hostname, token string) (string, error) {
+	t, err := enrolltoken.Decode(token)
+	if err = errors.Join(err, m.PowerOn()); err != nil {
+		return "", err
+	}
+	r, err := c.Enroll(ctx, api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
+		Nonce: hex.EncodeToString([]byte(m.UUID[:16])), ServerUUID: m.UUID, Hostname: hostname, Sysinfo: m.Sysinfo(api.Build)})
+	return r.NodeID, err
+}
+
+// Client returns a client of the control plane that is logged in as its admin.
+func (f *Fleet) Client() *client.Client {
+	f.T.Helper()
+	c, err := client.New(f.Dev.URL(), f.adminKey, client.Trust{CA: []byte(ReadText(f.T, filepath.Join(f.Dir, "dev", "ca.pem")))})
+	if err != nil {
+		f.T.Fatal(err)
+	}
+	f.T.Cleanup(c.Close)
+	return c
+}

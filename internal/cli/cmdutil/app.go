@@ -1,0 +1,172 @@
+// Package cmdutil holds what the commands of muster share: the connection to the control plane, flags,
+// confirmation, waiting, output and exit codes.
+package cmdutil
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// App holds the environment and global flags of one invocation.
+type App struct {
+	Env
+	URLFlag, keyFile, caFlag string
+	ContextFlag              string
+	Flags                    sharedFlags
+	Output                   string // one of outputFormats
+	// lastCommand is the path of the command being run, for use in hints.
+	lastCommand string
+	flagChanged func(name string) bool // reports whether a flag was given; nil until flags are parsed
+	titles      map[string]string      // cache of node display names, by ID
+	Client      Fleet                  // cached by connect
+	completions map[completionKey]cobra.CompletionFunc
+	helpErr     error // set when help was requested for an unknown command
+}
+
+// Configure completes the tree below root: it adds the global flags, and the flags that each
+// command's traits call for.
+func (a *App) Configure(root *cobra.Command) {
+	root.SetIn(a.Stdin)
+	root.SetErr(a.Stderr)
+	root.SetFlagErrorFunc(FlagError)
+	requireSubcommand(root)
+	pf := root.PersistentFlags()
+	pf.StringVar(&a.URLFlag, "url", "", "control plane URL, https://HOST:PORT (MUSTER_URL)")
+	pf.StringVar(&a.keyFile, "key-file", "", "file containing an API key or operator token, or - for standard input (MUSTER_KEY holds the key itself)")
+	pf.StringVar(&a.caFlag, "ca", "", "PEM file of the control plane's certificate authority (MUSTER_CA)")
+	pf.StringVar(&a.ContextFlag, "context", "", "saved context to use instead of the current one (MUSTER_CONTEXT)")
+	a.Output = "table"
+	pf.VarP(choiceFlag[string]{&a.Output, outputFormats}, "output", "o", "output format: "+JoinOr(outputFormats))
+
+	a.addSharedFlags(root)
+	a.rejectUnknownHelp(root)
+	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
+}
+
+// Execute runs the command line args in the tree below root, prints any error, and returns the exit code.
+func (a *App) Execute(ctx context.Context, root *cobra.Command, args []string) int {
+	out := &errWriter{w: a.Stdout}
+	a.Stdout = out
+	root.SetOut(out)
+	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
+		a.completeCommonWords(root)
+		a.registerCompletions(root) // visits every flag, and Cobra never frees what is registered
+	}
+	root.SetArgs(args)
+	started := false
+	root.PersistentPreRunE = func(c *cobra.Command, positional []string) error {
+		a.lastCommand, a.flagChanged = c.CommandPath(), c.Flags().Changed
+		if err := ValidateNonEmpty(c, positional); err != nil {
+			return err
+		}
+		if err := validateFlagsAreUsed(c, args); err != nil {
+			return err
+		}
+		if err := a.validateSharedFlags(c); err != nil {
+			return err
+		}
+		started = true
+		return nil
+	}
+	cmd, err := root.ExecuteContextC(ctx)
+	if err == nil {
+		err = a.helpErr
+	}
+	if err == nil && out.err != nil { // The command succeeded, but its output was lost.
+		err = fmt.Errorf("cannot write output: %w", out.err)
+	}
+	if err == nil {
+		return ExitOK
+	}
+	if !started { // Cobra rejected the flags, arguments or command name.
+		a.lastCommand = cmd.CommandPath()
+		if format := requestedFormat(args); format != "" { // Parsing may have stopped before it reached --output.
+			a.Output = format
+		}
+		if !errors.As(err, new(*UsageError)) {
+			err = Usagef("%s", strings.TrimSpace(err.Error()))
+		}
+	}
+	a.PrintError(err)
+	return ExitCode(err)
+}
+
+// requestedFormat returns "json" or "yaml" if unparsed arguments request that output
+// format, and "" otherwise.
+func requestedFormat(args []string) string {
+	for i, arg := range args {
+		if arg == "--" {
+			break
+		}
+		if (arg == "-o" || arg == "--output") && i+1 < len(args) {
+			arg += "=" + args[i+1]
+		}
+		for _, format := range []string{"json", "yaml"} {
+			if arg == "-o"+format || arg == "-o="+format || arg == "--output="+format {
+				return format
+			}
+		}
+	}
+	return ""
+}
+
+// rejectUnknownHelp makes help for an unknown command an error. Cobra would print the
+// parent's help, which looks like an answer.
+func (a *App) rejectUnknownHelp(root *cobra.Command) {
+	help := root.HelpFunc()
+	root.SetHelpFunc(func(c *cobra.Command, args []string) {
+		if rest := c.Flags().Args(); c.HasSubCommands() && len(rest) > 0 {
+			a.helpErr, a.lastCommand = c.Args(c, rest), c.CommandPath()
+			return
+		}
+		help(c, args)
+	})
+	root.InitDefaultHelpCmd()
+	for _, c := range root.Commands() {
+		if c.Name() == "help" {
+			c.Run, c.Example = nil, "  muster help node expunge"
+			c.RunE = func(c *cobra.Command, args []string) error {
+				about, rest, err := c.Root().Find(args)
+				switch {
+				case err != nil:
+					return err
+				case about.HasSubCommands() && len(rest) > 0:
+					return about.Args(about, rest)
+				}
+				about.InitDefaultHelpFlag()
+				return about.Help()
+			}
+		}
+	}
+}
+
+// Must panics on an error that only a bug can cause.
+func Must(err error) {
+	if err != nil {
+		panic(fmt.Sprintf("muster: %v", err))
+	}
+}
+
+func OrZero[T any](p *T) (value T) {
+	if p != nil {
+		value = *p
+	}
+	return value
+}
+
+// EventForVerb returns the lifecycle event for a verb. It panics if the transition
+// table has no such verb.
+func EventForVerb(on lifecycle.Subject, verb string) api.Event {
+	i, ok := lifecycle.ByVerb(on, verb)
+	if !ok {
+		Must(fmt.Errorf("%s have no event %q", on, verb))
+	}
+	return i.Event
+}

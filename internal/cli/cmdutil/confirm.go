@@ -1,0 +1,247 @@
+package cmdutil
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// errDryRun ends a command after --dry-run has printed its result. It is not
+// reported as a failure.
+var errDryRun = errors.New("dry run")
+
+// A Change describes what a command is about to do.
+type Change struct {
+	// Action completes the sentence "Would ...", as in "remove module web".
+	Action string
+	// Warning is the consequence to show before the prompt. It may be empty.
+	Warning string
+	// Hardware is set if the user confirms by typing a serial number instead of "y".
+	Hardware *Hardware
+	// Request sends the command's request, confirming no impact, and returns its error. It is called
+	// only with a context in which the control plane discards the change.
+	Request func(ctx context.Context) error
+	// WhatIf is the change as the planner sees it, from which its impact is previewed.
+	WhatIf *api.WhatIf
+	// Impact is what is known about the impact without that.
+	Impact api.ImpactPreview
+	// Details prints more about the change in a dry run. It may be nil.
+	Details func(io.Writer)
+
+	Gated []api.Impact // the impacts that the control plane wants confirmed
+}
+
+// A confirmation is what the user has agreed to.
+type confirmation struct {
+	Serial  string   // the serial number or ID as typed, for API calls that check it again
+	Modules []string // the modules whose impact is accepted
+}
+
+// A Hardware is what a user types to confirm a change to a machine or disk.
+type Hardware struct {
+	Kind   string // "machine" or "disk"
+	ID     string
+	Serial string // empty if the hardware has none
+	Title  string // how prompts name it, as in "machine web1 (UUID)"
+	// SerialOnly rejects the ID as an answer if there is a serial number.
+	SerialOnly bool
+	// SerialName is what prompts call serial. The default is "serial number".
+	SerialName string
+}
+
+func MachineIdentity(uuid, serial, hostname string) *Hardware {
+	h := &Hardware{Kind: "machine", ID: uuid, Serial: serial, Title: "machine " + uuid}
+	if hostname != "" {
+		h.Title = "machine " + display.Clean(hostname) + " (" + uuid + ")"
+	}
+	return h
+}
+
+// DryRunAnswer returns the confirmation to send in a dry run, which never prompts.
+func (h *Hardware) DryRunAnswer() string { return cmp.Or(h.Serial, h.ID) }
+
+// ConfirmChange is confirm for a command whose request carries no confirmation.
+func (a *App) ConfirmChange(c *cobra.Command, change Change) error {
+	return ErrorOf(a.Confirm(c, change))
+}
+
+// Confirm returns no error if the command may make the change. A disruptive command first shows its
+// impact. With --dry-run, confirm prints the change and returns errDryRun. Otherwise it prompts,
+// unless there is nothing to ask about or --yes was given.
+func (a *App) Confirm(c *cobra.Command, change Change) (agreed confirmation, err error) {
+	ctx := c.Context()
+	if a.Flags.DryRun && a.Flags.Serial != "" && change.Hardware != nil { // --serial implies --yes, so this does not prompt
+		if _, err := a.ConfirmSerial(ctx, *change.Hardware, ""); err != nil {
+			return agreed, err
+		}
+	}
+	if change.Request != nil && (a.Flags.DryRun || trait.Has(c, trait.Disruptive)) {
+		err := ValidateRequest(ctx, change.Request)
+		if change.Gated = api.ImpactsOf(err); err != nil && len(change.Gated) == 0 {
+			return agreed, err
+		}
+	}
+	if s := a.Flags.Selection; s != nil && s.Collecting {
+		s.changes = append(s.changes, change)
+		return agreed, errDryRun
+	}
+	if a.Flags.DryRun {
+		return agreed, a.PrintDryRun(c, change)
+	}
+	err = a.showImpactAndAsk(c, change, func(preview *changePreview) (err error) {
+		if err := a.confirmSelection(ctx); err != nil {
+			return err
+		}
+		if len(change.Gated) == 0 || change.Hardware != nil {
+			if agreed.Serial, err = a.promptForChange(c, change); err != nil {
+				return err
+			}
+		}
+		if len(change.Gated) > 0 || change.overridesBudget(preview) && !trait.Has(c, trait.Prompting) {
+			agreed.Modules, err = a.confirmImpacts(ctx, change.Gated)
+		}
+		return err
+	})
+	return agreed, err
+}
+
+// promptForChange asks about the change itself, if the command is destructive. It returns the serial
+// number or ID that the user supplied.
+func (a *App) promptForChange(c *cobra.Command, change Change) (string, error) {
+	switch {
+	case !trait.Has(c, trait.Destructive), a.Flags.Yes && (!AcceptsSerial(c) || change.Hardware == nil):
+		return "", nil
+	case a.Flags.Yes && a.Flags.Serial == "":
+		return "", Usagef("--yes requires --serial to %s: %s", display.Clean(change.Action), display.Clean(change.Warning))
+	case change.Hardware != nil:
+		return a.ConfirmSerial(c.Context(), *change.Hardware, change.Warning)
+	case a.Flags.Selection != nil:
+		return "", nil
+	}
+	question := strings.ToUpper(change.Action[:1]) + change.Action[1:] + "? [y/N] "
+	answer, err := a.promptForAnswer(c.Context(), change.Warning, display.Clean(question))
+	if err != nil {
+		return "", WithHint(fmt.Errorf("nothing was changed: not confirmed (%w)", err), "use --yes to skip the prompt")
+	}
+	if !isYes(answer) {
+		return "", errors.New("nothing was changed: not confirmed")
+	}
+	return "", nil
+}
+
+func isYes(answer string) bool {
+	return strings.EqualFold(answer, "y") || strings.EqualFold(answer, "yes")
+}
+
+// ConfirmSerial returns the serial number or ID of h, as given by --serial or at a
+// prompt. It returns an error if the user supplied anything else.
+func (a *App) ConfirmSerial(ctx context.Context, h Hardware, warning string) (string, error) {
+	want, label := h.Serial, cmp.Or(h.SerialName, "serial number")
+	if want == "" {
+		want, label = h.ID, map[string]string{"machine": "UUID", "disk": "ID"}[h.Kind]
+	}
+	answer := strings.TrimSpace(a.Flags.Serial)
+	if !a.Flags.Yes {
+		var err error
+		question := fmt.Sprintf("Type the %s of %s to continue, or anything else to cancel: ", label, h.Title)
+		if answer, err = a.promptForAnswer(ctx, warning, question); err != nil {
+			return "", fmt.Errorf("nothing was changed: the %s was not confirmed (%w)", label, err)
+		}
+	}
+	if answer != want && (answer != h.ID || h.SerialOnly) {
+		return "", fmt.Errorf("nothing was changed: %q is not the %s of %s", display.Clean(answer), label, h.Title)
+	}
+	return answer, nil
+}
+
+// promptForAnswer prints an optional warning and a question, and reads one line.
+func (a *App) promptForAnswer(ctx context.Context, warning, question string) (string, error) {
+	if warning != "" {
+		fmt.Fprintln(a.Stderr, a.Colorize(Red, display.Clean(warning)))
+	}
+	fmt.Fprint(a.Stderr, question)
+	answer, err := ReadInterruptibly(ctx, func() (string, error) { return ReadLine(a.Stdin) })
+	if err != nil {
+		fmt.Fprintln(a.Stderr) // no answer ended the prompt's line
+	}
+	return strings.TrimSpace(answer), err
+}
+
+// ValidateRequest sends a request as a dry run. It returns the error with which the
+// control plane would refuse it, or nil.
+func ValidateRequest(ctx context.Context, request func(context.Context) error) error {
+	if err := request(api.WithDryRun(ctx)); !errors.Is(err, api.ErrDryRun) {
+		return err
+	}
+	return nil
+}
+
+// ErrorOf drops the result of an API call.
+func ErrorOf[T any](_ T, err error) error { return err }
+
+// PrintDryRun prints what change would do and returns errDryRun.
+func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
+	result := struct {
+		DryRun  bool               `json:"dry_run"`
+		Action  string             `json:"action"`
+		Warning string             `json:"warning,omitempty"`
+		Impact  *api.ImpactPreview `json:"impact,omitempty"`
+		Plan    *api.PlanPreview   `json:"plan,omitempty"`
+	}{DryRun: true, Action: change.Action, Warning: change.Warning}
+	if trait.Has(c, trait.Disruptive) || change.WhatIf != nil {
+		p := a.PreviewChange(c.Context(), change)
+		result.Impact, result.Plan = &p.Impact, p.plan
+	}
+	err := a.PrintResult(result, func(w io.Writer) {
+		fmt.Fprintf(w, "would %s\n", display.Clean(change.Action))
+		if change.Warning != "" {
+			a.Warn(w, "%s", display.Clean(change.Warning))
+		}
+		if change.Details != nil {
+			change.Details(w)
+		}
+		if plan := result.Plan; plan != nil {
+			a.PrintPlanReport(w, api.PlanReport{Done: plan.Report.Done, Notes: plan.Report.Notes})
+			for _, step := range plan.LaterSteps {
+				a.PrintPlanReport(w, api.PlanReport{Done: step.Report.Done})
+			}
+		}
+		if result.Impact != nil {
+			a.PrintImpact(w, *result.Impact)
+		}
+		fmt.Fprintln(w, "dry run: nothing was changed")
+	})
+	if err != nil {
+		return err
+	}
+	return errDryRun
+}
+
+// ConfirmAndRemove confirms a removal that has no result, then sends its request.
+func (a *App) ConfirmAndRemove(c *cobra.Command, action string, request func(context.Context) error) error {
+	if err := a.ConfirmChange(c, Change{Action: action, Request: request}); err != nil {
+		return err
+	}
+	return request(c.Context())
+}
+
+// RequireReason adds a mandatory --reason flag, for operations that others will need to
+// understand later.
+func RequireReason(c *cobra.Command, reason *string) {
+	c.Flags().StringVar(reason, "reason", "", "one-line reason, recorded in the audit log (required)")
+	c.PreRunE = func(*cobra.Command, []string) error {
+		if *reason == "" {
+			return Usagef("--reason is required; it is recorded in the audit log")
+		}
+		return nil
+	}
+}

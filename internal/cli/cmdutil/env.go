@@ -1,0 +1,156 @@
+package cmdutil
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/term"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/proto/textfile"
+)
+
+// Env holds the CLI's external dependencies, so that tests can replace them.
+type Env struct {
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+	Getenv         func(string) string
+	Now            func() time.Time
+	// Color is true if stdout is a terminal that supports color.
+	Color bool
+	// Terminal is true if lines on stdout can be erased.
+	Terminal bool
+	// Interactive is true if stdin is a terminal.
+	Interactive bool
+	// ConfigDir holds the saved login. If it is empty, nothing is saved.
+	ConfigDir string
+	// ControlDir is the directory of the current user's local control plane, which
+	// holds the first-login file. It may be empty.
+	ControlDir string
+	// Dial creates a client without sending a request.
+	Dial func(Connection) (Fleet, error)
+	// Abs resolves a path relative to the working directory.
+	Abs func(path string) string
+	// ReadSecret prompts for one line without echoing it.
+	ReadSecret func(prompt string) (string, error)
+	// restoreEcho turns terminal echo back on after an interrupted prompt. It may be
+	// nil.
+	restoreEcho func()
+}
+
+// errInterrupted is returned when a prompt is interrupted with Ctrl-C.
+var errInterrupted = errors.New("interrupted")
+
+// ReadInterruptibly calls read and returns early if ctx is canceled, because a signal
+// does not interrupt a terminal read.
+func ReadInterruptibly(ctx context.Context, read func() (string, error)) (string, error) {
+	type answer struct {
+		line string
+		err  error
+	}
+	got := make(chan answer, 1)
+	go func() {
+		line, err := read()
+		got <- answer{line, err}
+	}()
+	select {
+	case a := <-got:
+		return a.line, a.err
+	case <-ctx.Done():
+		return "", errInterrupted
+	}
+}
+
+// PromptSecret prompts for one line without echoing it.
+func (a *App) PromptSecret(ctx context.Context, prompt string) (string, error) {
+	line, err := ReadInterruptibly(ctx, func() (string, error) { return a.ReadSecret(prompt) })
+	if err == errInterrupted {
+		if a.restoreEcho != nil {
+			a.restoreEcho()
+		}
+		fmt.Fprintln(a.Stderr)
+	}
+	return line, err
+}
+
+// Fleet is the API that the commands use: fleet operations and authentication.
+type Fleet interface {
+	api.Fleet
+	api.OperatorService
+	api.SSOService
+	Ready(ctx context.Context) error
+	Metrics(ctx context.Context) ([]byte, error)
+}
+
+// Connection holds the control plane's address and the credentials for it.
+type Connection struct {
+	// Context is the name of the selected context, and savedURL its address, if any.
+	Context, SavedURL string
+
+	URL   string
+	Token string // API key or operator token
+	CA    []byte // PEM; nil means the system roots
+	// first is set for a local control plane that still has its first-login file, which
+	// holds the initial admin password.
+	first *localLogin
+	// Fingerprint identifies the CA when its certificate is not available.
+	Fingerprint string
+	// AddressDir holds the other addresses learned for url. If it is empty, none are saved.
+	AddressDir string
+	// CAFile holds the CA that replaced ca in a rotation. It is empty if nothing can be saved.
+	CAFile string
+	// onFailover reports a move to another address. It may be nil.
+	onFailover func(client.Failover)
+}
+
+func OsEnv() Env {
+	e := Env{
+		Stdin:  os.Stdin,
+		Stdout: os.Stdout,
+		Stderr: os.Stderr,
+		Getenv: os.Getenv,
+		Now:    time.Now,
+		Dial:   Dial,
+		Abs:    func(path string) string { return path },
+
+		ControlDir: localControlDir(),
+	}
+	e.Terminal = term.IsTerminal(int(os.Stdout.Fd())) && os.Getenv("TERM") != "dumb" && enableEscapeSequences(os.Stdout)
+	e.Color = e.Terminal && os.Getenv("NO_COLOR") == ""
+	if dir, err := os.UserConfigDir(); err == nil {
+		e.ConfigDir = filepath.Join(dir, "muster")
+	}
+	if in := int(os.Stdin.Fd()); term.IsTerminal(in) {
+		e.Interactive = true
+		if shown, err := term.GetState(in); err == nil {
+			e.restoreEcho = func() { term.Restore(in, shown) }
+		}
+	}
+	e.ReadSecret = func(prompt string) (string, error) {
+		in := int(os.Stdin.Fd())
+		if !term.IsTerminal(in) {
+			return ReadLine(os.Stdin)
+		}
+		fmt.Fprint(os.Stderr, prompt)
+		b, err := term.ReadPassword(in)
+		fmt.Fprintln(os.Stderr)
+		return string(b), err
+	}
+	return e
+}
+
+// ReadLine reads one line without buffering, so that the rest of r stays available to
+// the next reader.
+func ReadLine(r io.Reader) (string, error) {
+	line, err := textfile.ReadLine(r)
+	if err == io.EOF {
+		return "", errors.New("no input on standard input")
+	}
+	return line, err
+}

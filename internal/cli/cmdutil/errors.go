@@ -1,0 +1,197 @@
+package cmdutil
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/domain/display"
+)
+
+// Exit codes, documented in the root command's help.
+const (
+	ExitOK          = 0
+	ExitFailed      = 1
+	ExitUsage       = 2
+	ExitUnreachable = 3
+	ExitNotFound    = 4
+	ExitForbidden   = 5
+	ExitConflict    = 6
+)
+
+// UsageError reports an invalid command line.
+type UsageError struct{ msg string }
+
+func (e *UsageError) Error() string { return e.msg }
+
+func Usagef(format string, args ...any) error { return &UsageError{fmt.Sprintf(format, args...)} }
+
+// hintError is an error with a suggested next step.
+type hintError struct {
+	err  error
+	hint string
+}
+
+// WithHint returns err with a suggested next step, which is printed after it.
+func WithHint(err error, hint string) error { return &hintError{err, hint} }
+
+func (e *hintError) Error() string { return e.err.Error() }
+func (e *hintError) Unwrap() error { return e.err }
+
+// ExitCode maps an error to the process exit code.
+func ExitCode(err error) int {
+	if err == nil {
+		return ExitOK
+	}
+	var use *UsageError
+	if errors.As(err, &use) {
+		return ExitUsage
+	}
+	var p *api.Problem
+	if errors.As(err, &p) {
+		switch p.Code {
+		case api.CodeNotFound:
+			return ExitNotFound
+		case api.CodeUnauthenticated, api.CodeForbidden:
+			return ExitForbidden
+		case api.CodeConflict:
+			return ExitConflict
+		case api.CodeUnavailable:
+			return ExitUnreachable
+		case api.CodeInvalid: // Invalid input is a usage error even if the server detected it.
+			return ExitUsage
+		}
+		return ExitFailed
+	}
+	if isUnreachable(err) {
+		return ExitUnreachable
+	}
+	return ExitFailed
+}
+
+// isUnreachable reports whether err means that the server did not respond.
+func isUnreachable(err error) bool { return errors.As(err, new(*client.Unreachable)) }
+
+// PrintError writes err to stderr, one item per line: the error, the current state, the
+// allowed actions and a hint.
+func (a *App) PrintError(err error) {
+	if errors.Is(err, context.Canceled) {
+		fmt.Fprintln(a.Stderr, "muster: interrupted")
+		return
+	}
+	if a.Structured() {
+		a.printStructuredError(err)
+		return
+	}
+	printLine := func(kind, s string) {
+		for line := range strings.Lines(s) {
+			fmt.Fprintf(a.Stderr, "muster: %s: %s\n", kind, display.Clean(strings.TrimSuffix(line, "\n")))
+		}
+	}
+	var p *api.Problem
+	switch {
+	case errors.As(err, &p):
+		printLine("error", cmp.Or(p.Detail, p.Title))
+		for _, f := range p.Errors {
+			printLine("error", a.fieldLabel(f.Field)+": "+f.Message)
+		}
+		if p.State != "" {
+			printLine("state", p.State)
+		}
+		if len(p.Allowed) > 0 {
+			printLine("allowed actions", strings.Join(p.Allowed, ", "))
+		}
+		if p.RetryAfter > 0 {
+			printLine("hint", fmt.Sprintf("retry in %d seconds", p.RetryAfter))
+		}
+	default:
+		printLine("error", err.Error())
+	}
+	if h := a.HintFor(err); h != "" {
+		printLine("hint", h)
+	}
+}
+
+// fieldFlags maps API fields to the flags that set them, where the names differ.
+var fieldFlags = map[string]string{
+	"assigned_pi": "image", "enrollment_pi": "enrollment-image", "rescue_pi": "rescue-image",
+	"disk_compress": "compression", "kernel_args": "kernel-arg", "own_uuid": "uuid", "rescue_seconds": "for", "ssh_keys": "ssh-key",
+}
+
+// fieldLabel returns the name under which the user supplied an API field: a flag, or
+// the field itself if it came from a file.
+func (a *App) fieldLabel(field string) string {
+	name, _, _ := strings.Cut(field, "[")
+	if flag := fieldFlags[name]; flag != "" && a.flagChanged != nil && a.flagChanged(flag) {
+		return "--" + flag
+	}
+	return field
+}
+
+// printStructuredError writes err to stderr as a JSON problem object with a hint.
+func (a *App) printStructuredError(err error) {
+	var out struct {
+		api.Problem
+		Status int    `json:"status,omitempty"` // a local error has no HTTP status
+		Hint   string `json:"hint,omitempty"`
+	}
+	if p := new(api.Problem); errors.As(err, &p) {
+		out.Problem, out.Status = *p, p.Status
+	} else {
+		out.Problem = *api.Problemf(api.CodeInternal, "%s", err)
+		switch ExitCode(err) {
+		case ExitUsage:
+			out.Code, out.Title = api.CodeInvalid, "invalid usage"
+		case ExitUnreachable:
+			out.Code, out.Title = api.CodeUnavailable, "unreachable"
+		default:
+			out.Code, out.Title = "failed", "failed"
+		}
+	}
+	if u := new(unconfirmedError); errors.As(err, &u) {
+		out.Type, out.Impacts = api.TypeUnconfirmed, u.impacts
+	}
+	out.Hint = a.HintFor(err)
+	_ = a.WriteStructured(a.Stderr, out) // A failure to write to stderr cannot be reported.
+}
+
+func (a *App) HintFor(err error) string {
+	var h *hintError
+	var use *UsageError
+	switch {
+	case errors.As(err, &h):
+		return h.hint
+	case errors.As(err, &use) && a.lastCommand != "":
+		return a.lastCommand + " --help"
+	case api.IsCode(err, api.CodeUnauthenticated):
+		return "the credentials were rejected: run muster login, or check MUSTER_KEY"
+	case errors.Is(err, client.ErrUntrusted):
+		return "do not log in to this server; compare the address and fingerprint with the output of \"musterd ca\" on the control plane host"
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return "the control plane uses a private CA: run muster login --fingerprint HEX, with the fingerprint that \"musterd ca\" prints on its host"
+	case isUnreachable(err):
+		return "check MUSTER_URL and that musterd is running"
+	}
+	return ""
+}
+
+// Warn prints a non-fatal warning.
+func (a *App) Warn(w io.Writer, format string, args ...any) {
+	fmt.Fprintln(w, a.Colorize(Red, "warning: "+fmt.Sprintf(format, args...)))
+}
+
+func IsTransient(err error) bool { return isUnreachable(err) || api.IsCode(err, api.CodeUnavailable) }
+
+// RetryDelay returns the jittered exponential backoff before attempt n.
+func RetryDelay(n int) time.Duration {
+	bound := min(5*time.Second, 200*time.Millisecond<<min(n, 6))
+	return bound/2 + rand.N(bound/2)
+}

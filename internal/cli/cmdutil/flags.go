@@ -1,0 +1,249 @@
+package cmdutil
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"muster.internal/api"
+)
+
+// An intFlag is a flag that takes a bounded integer.
+type intFlag[T int | int64] struct {
+	to       *T
+	min, max T
+}
+
+// NumberVar defines an integer flag that accepts values from min to max.
+func NumberVar[T int | int64](f *pflag.FlagSet, to *T, name string, value, min, max T, usage string) {
+	*to = value
+	f.Var(intFlag[T]{to, min, max}, name, usage)
+}
+
+// ParseInt parses a decimal integer from min to max.
+func ParseInt(s string, min, max int64) (int64, error) {
+	v, err := strconv.ParseInt(s, 10, 64)
+	if err != nil || v < min || v > max {
+		return 0, fmt.Errorf("%q is not an integer from %d to %d", s, min, max)
+	}
+	return v, nil
+}
+
+func (n intFlag[T]) Set(s string) error {
+	v, err := ParseInt(s, int64(n.min), int64(n.max))
+	*n.to = T(v)
+	return err
+}
+
+func (n intFlag[T]) String() string { return fmt.Sprint(*n.to) }
+func (n intFlag[T]) Type() string   { return "int" }
+
+// A listFlag is a repeatable flag that takes comma-separated values. Unlike pflag's, it
+// keeps an empty occurrence among others, so that validateNonEmpty rejects it.
+type listFlag struct {
+	pflag.Value
+	pflag.SliceValue
+}
+
+func ListVar(f *pflag.FlagSet, to *[]string, name, usage string) {
+	f.StringSliceVar(to, name, nil, usage)
+	flag := f.Lookup(name)
+	flag.Value, flag.DefValue = listFlag{flag.Value, flag.Value.(pflag.SliceValue)}, ""
+}
+
+func (l listFlag) Set(s string) error {
+	if s == "" {
+		s = `""` // one empty field, in CSV
+	}
+	return l.Value.Set(s)
+}
+
+// A choiceFlag is a flag that takes one of a fixed set of values.
+type choiceFlag[S ~string] struct {
+	to      *S
+	allowed []S
+}
+
+// ChoiceVar defines a flag that takes one of a fixed set of values, and adds them to
+// its usage text and completion. An empty value means that the flag is unset.
+func ChoiceVar[S ~string](c *cobra.Command, to *S, name string, value S, usage string, of ...S) {
+	*to = value
+	c.Flags().Var(choiceFlag[S]{to, of}, name, usage+": "+JoinOr(of))
+}
+
+func (o choiceFlag[S]) Set(s string) (err error) {
+	*o.to, err = parseChoice(s, o.allowed)
+	return err
+}
+
+func (o choiceFlag[S]) String() string    { return string(*o.to) }
+func (o choiceFlag[S]) Type() string      { return "string" }
+func (o choiceFlag[S]) choices() []string { return api.Strings(o.allowed) }
+
+// parseChoice returns s if it is one of the allowed values.
+func parseChoice[S ~string](s string, of []S) (S, error) {
+	if !slices.Contains(of, S(s)) {
+		return "", fmt.Errorf("%.40q is not one of %s", s, api.JoinList(of))
+	}
+	return S(s), nil
+}
+
+// ChoiceArg is parseChoice for a positional argument.
+func ChoiceArg[S ~string](name, s string, of []S) (S, error) {
+	if strings.TrimSpace(s) == "" { // validateNonEmpty reports this case.
+		return "", nil
+	}
+	got, err := parseChoice(s, of)
+	if err != nil {
+		return "", Usagef("%s: %v", name, err)
+	}
+	return got, nil
+}
+
+// JoinOr formats values as "a, b or c".
+func JoinOr[S ~string](of []S) string {
+	all := api.Strings(of)
+	if n := len(all); n > 1 {
+		return strings.Join(all[:n-1], ", ") + " or " + all[n-1]
+	}
+	return strings.Join(all, "")
+}
+
+// MaxSeq is the largest audit sequence number or setup attempt number (epoch): the
+// largest integer that JSON represents exactly.
+const MaxSeq = 1<<53 - 1
+
+// A DurationFlag is a flag that takes a duration and stores whole seconds, as the API
+// does.
+type DurationFlag int
+
+func (l *DurationFlag) Set(s string) error {
+	d, err := parseDays(s)
+	*l = DurationFlag(d / time.Second)
+	return err
+}
+
+func (l *DurationFlag) String() string {
+	if *l == 0 {
+		return "" // unset
+	}
+	return (time.Duration(*l) * time.Second).String()
+}
+
+func (l *DurationFlag) Type() string { return "duration" }
+
+// A boundedDuration is a durationFlag with limits.
+type boundedDuration struct {
+	*DurationFlag
+	min, max time.Duration
+}
+
+// DurationVar defines a duration flag that accepts values from min to max.
+func DurationVar(f *pflag.FlagSet, to *DurationFlag, name string, min, max time.Duration, usage string) {
+	f.Var(boundedDuration{to, min, max}, name, usage)
+}
+
+func (l boundedDuration) Set(s string) error {
+	var got DurationFlag
+	if err := got.Set(s); err != nil {
+		return err
+	}
+	if d := time.Duration(got) * time.Second; d < l.min || d > l.max {
+		return fmt.Errorf("%q is not between %s and %s", s, FormatDuration(l.min), FormatDuration(l.max))
+	}
+	*l.DurationFlag = got
+	return nil
+}
+
+// parseDays is time.ParseDuration with support for days, such as "90d". It rejects
+// durations under a second, which the API would truncate to 0, meaning no expiry.
+func parseDays(s string) (time.Duration, error) {
+	const day = 24 * time.Hour
+	d, err := time.ParseDuration(s)
+	if days, ok := strings.CutSuffix(s, "d"); ok {
+		var n int64
+		n, err = strconv.ParseInt(days, 10, 64)
+		if err == nil && n > int64(math.MaxInt64/day) {
+			return 0, fmt.Errorf("%q exceeds the maximum of %dd", s, int64(math.MaxInt64/day))
+		}
+		d = time.Duration(n) * day
+	}
+	switch {
+	case err != nil || d <= 0:
+		return 0, fmt.Errorf("%q is not a duration such as 30m, 12h or 90d", s)
+	case d < time.Second:
+		return 0, fmt.Errorf("%q is shorter than a second", s)
+	}
+	return d, nil
+}
+
+// FlagError rewrites a flag parsing error so that it names the flag and the expected
+// value.
+func FlagError(c *cobra.Command, err error) error {
+	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 { // Report the unknown subcommand: the flag may be valid for the intended one.
+		return c.Args(c, args)
+	}
+	var e *pflag.InvalidValueError
+	if !errors.As(err, &e) {
+		return Usagef("%v", err)
+	}
+	reason := e.Unwrap()
+	switch e.GetFlag().Value.Type() {
+	case "bool":
+		reason = fmt.Errorf("%q is not true or false", e.GetValue())
+	case "float64":
+		reason = fmt.Errorf("%q is not a number", e.GetValue())
+	}
+	return Usagef("--%s: %v", e.GetFlag().Name, reason)
+}
+
+// AllowEmpty marks flags that accept an empty value, which clears the setting.
+func AllowEmpty(c *cobra.Command, flags ...string) {
+	for _, name := range flags {
+		Must(c.Flags().SetAnnotation(name, emptyClears, nil))
+	}
+}
+
+const emptyClears = "empty_clears"
+
+// MaxArgLen is the maximum length of an argument or flag value. No path is longer, and
+// a longer name would not fit in a URL.
+const MaxArgLen = 4096
+
+// ValidateNonEmpty rejects empty arguments and flag values, so that an unset variable
+// in a script does not silently select the default. It also rejects overlong values,
+// such as a file's content in place of its name, without echoing them.
+func ValidateNonEmpty(c *cobra.Command, args []string) error {
+	if c.DisableFlagParsing { // The completion command receives another command's arguments.
+		return nil
+	}
+	blank := func(s string) bool { return strings.TrimSpace(s) == "" }
+	if slices.ContainsFunc(args, blank) {
+		return Usagef("%s: an argument is empty", c.CommandPath())
+	}
+	long := func(s string) bool { return len(s) > MaxArgLen }
+	if slices.ContainsFunc(args, long) {
+		return Usagef("%s: an argument is longer than %d bytes", c.CommandPath(), MaxArgLen)
+	}
+	var err error
+	c.Flags().Visit(func(f *pflag.Flag) {
+		values := []string{f.Value.String()}
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			values = list.GetSlice()
+		}
+		if _, may := f.Annotations[emptyClears]; !may && (len(values) == 0 || slices.ContainsFunc(values, blank)) {
+			err = Usagef("--%s is empty: provide a value or omit the flag", f.Name)
+		}
+		if slices.ContainsFunc(values, long) {
+			err = Usagef("--%s is longer than %d bytes", f.Name, MaxArgLen)
+		}
+	})
+	return err
+}

@@ -1,0 +1,235 @@
+package cmdutil
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
+)
+
+// previewTimeout keeps a slow preview from holding up an urgent change.
+const previewTimeout = 15 * time.Second
+
+// A changePreview is the impact of a pendingChange.
+type changePreview struct {
+	Impact api.ImpactPreview
+	plan   *api.PlanPreview // nil if the planner was not asked, or did not answer
+}
+
+// PreviewChange returns the impact of a change. If the planner cannot be asked, it says so in the
+// result: the control plane has its own checks.
+func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
+	p := new(changePreview)
+	if change.WhatIf != nil {
+		if !a.Flags.DryRun {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, previewTimeout)
+			defer cancel()
+		}
+		change.WhatIf.AbandonData = a.Flags.AbandonData
+		if plan, err := a.Client.Plan(ctx, *change.WhatIf); err != nil {
+			p.Impact.Unchecked = previewFailure(err)
+		} else {
+			p.Impact, p.plan, plan.Impact = plan.Impact, &plan, api.ImpactPreview{}
+		}
+	}
+	p.Impact.Include(slices.DeleteFunc(slices.Clone(change.Gated), func(g api.Impact) bool { // it may be of one target only
+		return slices.ContainsFunc(p.Impact.Modules, func(i api.Impact) bool {
+			return i.Module == g.Module && i.IsHarmful() && (i.AbandonsData || !g.AbandonsData)
+		})
+	}))
+	p.Impact.Nodes = append(p.Impact.Nodes, change.Impact.Nodes...)
+	p.Impact.Unchecked = append(p.Impact.Unchecked, change.Impact.Unchecked...)
+	return p
+}
+
+// PreviewMachines makes w the change's preview, for the nodes of those machines that have one.
+func (change *Change) PreviewMachines(ctx context.Context, f Fleet, w api.WhatIf, uuids ...string) {
+	filter := api.NodeFilter{Live: true}
+	if len(uuids) == 1 {
+		filter.Name = uuids[0]
+	}
+	nodes, err := api.All(ctx, f.Nodes, filter)
+	if err != nil {
+		change.Impact.Unchecked = previewFailure(err)
+	}
+	for _, n := range nodes {
+		if n.Policy != api.PolicyExpunged && slices.Contains(uuids, n.ServerUUID) {
+			w.Nodes, change.WhatIf = append(w.Nodes, n.ID), &w
+		}
+	}
+}
+
+func previewFailure(err error) []string { return []string{"the effect on placements: " + err.Error()} }
+
+// PreviewVersion makes the change's preview that of desiring a stored version of a module.
+func (change *Change) PreviewVersion(ctx context.Context, f Fleet, name string, version int64) {
+	for v, err := range api.Each(ctx, f.ModuleVersions, api.ModuleVersionFilter{Module: name}) {
+		if err != nil {
+			change.Impact.Unchecked = previewFailure(err)
+		} else if v.Version == version {
+			change.WhatIf = &api.WhatIf{AddModules: []module.Module{*v.Document}}
+			return
+		}
+	}
+}
+
+// overridesBudget reports whether a forced change may interrupt placements. p is nil if the
+// change was confirmed with its selection.
+func (change Change) overridesBudget(p *changePreview) bool {
+	return p != nil && change.WhatIf != nil && change.WhatIf.Force &&
+		(p.plan == nil || slices.ContainsFunc(p.Impact.Modules, func(i api.Impact) bool {
+			e := i.Effect
+			return e != nil && (e.Interrupted > 0 || len(e.Kept) > 0 && e.Available < e.Minimum)
+		}))
+}
+
+// IsRoutine reports whether a change at most adds placements.
+func IsRoutine(p api.ImpactPreview) bool {
+	return len(p.Nodes)+len(p.Unchecked) == 0 && !slices.ContainsFunc(p.Modules, func(i api.Impact) bool {
+		e := i.Effect
+		return i.IsHarmful() || i.Ended+len(e.Stops)+len(e.Restarts)+len(e.Moves)+len(e.Waits) > 0
+	})
+}
+
+// showImpactAndAsk prints the impact of a disruptive command's change to standard error, and calls
+// ask. A script that wants JSON or YAML gets the impact in that format, or else in the error.
+func (a *App) showImpactAndAsk(c *cobra.Command, change Change, ask func(*changePreview) error) error {
+	s := a.Flags.Selection
+	if !trait.Has(c, trait.Disruptive) || s != nil && s.confirmed {
+		return ask(nil)
+	}
+	p := a.PreviewChange(c.Context(), change)
+	if IsRoutine(p.Impact) && !trait.Has(c, trait.Prompting) && s == nil {
+		return ask(p)
+	}
+	if !a.Structured() || a.Interactive && !a.Flags.Yes {
+		a.PrintImpact(a.Stderr, p.Impact)
+		return ask(p)
+	}
+	if err := ask(p); err != nil {
+		return &unconfirmedError{err, p.Impact.Modules}
+	}
+	return a.WriteStructured(a.Stderr, map[string]api.ImpactPreview{"impact": p.Impact})
+}
+
+// ConfirmKnownImpacts shows the impact of a change that has its own kind of dry run, and asks about
+// change.gated. It returns the modules whose impact is accepted, which in a dry run is all of them.
+func (a *App) ConfirmKnownImpacts(c *cobra.Command, change Change) (modules []string, err error) {
+	err = a.showImpactAndAsk(c, change, func(*changePreview) (err error) {
+		modules, err = a.confirmImpacts(c.Context(), change.Gated)
+		return err
+	})
+	return modules, err
+}
+
+// confirmImpacts returns the modules of impacts once the user has accepted them all. Abandoning data
+// needs the module's name, typed or in --abandon-data.
+func (a *App) confirmImpacts(ctx context.Context, impacts []api.Impact) (modules []string, err error) {
+	var withData []string
+	flags := "--yes"
+	for _, i := range impacts {
+		if modules = append(modules, i.Module); i.AbandonsData {
+			withData, flags = append(withData, i.Module), flags+" --abandon-data "+i.Module
+		}
+	}
+	switch {
+	case a.Flags.DryRun:
+	case a.Flags.Yes:
+		for _, name := range withData {
+			if !slices.Contains(a.Flags.AbandonData, name) {
+				err = fmt.Errorf("--yes is not enough to abandon the data of module %s", name)
+			}
+		}
+	case len(withData) > 0:
+		err = a.promptForModuleNames(ctx, withData)
+	default:
+		err = a.promptToContinue(ctx)
+	}
+	if err != nil {
+		return nil, WithHint(fmt.Errorf("nothing was changed: %w", err), "to proceed without a prompt, use "+flags)
+	}
+	return modules, nil
+}
+
+// An unconfirmedError reports that the user did not accept the impacts of a change.
+type unconfirmedError struct {
+	cause   error
+	impacts []api.Impact
+}
+
+func (e *unconfirmedError) Error() string { return e.cause.Error() }
+func (e *unconfirmedError) Unwrap() error { return e.cause }
+
+func (a *App) promptForModuleNames(ctx context.Context, names []string) error {
+	for _, name := range names {
+		answer, err := a.promptForAnswer(ctx, "", fmt.Sprintf("Type the name of module %s to abandon its data, or anything else to cancel: ", display.Clean(name)))
+		if err != nil {
+			return fmt.Errorf("not confirmed (%w)", err)
+		}
+		if answer != name {
+			return fmt.Errorf("%q is not the name of module %s", answer, name)
+		}
+	}
+	return nil
+}
+
+func (a *App) promptToContinue(ctx context.Context) error {
+	answer, err := a.promptForAnswer(ctx, "", "Continue? [y/N] ")
+	if err != nil {
+		return fmt.Errorf("not confirmed (%w)", err)
+	}
+	if !isYes(answer) {
+		return errors.New("not confirmed")
+	}
+	return nil
+}
+
+func (a *App) PrintImpact(w io.Writer, p api.ImpactPreview) {
+	words := explain.DescribeImpact(p)
+	fmt.Fprintln(w, "impact:")
+	if len(words.Rows) > 0 {
+		for i := range words.Header {
+			words.Header[i] = strings.ToUpper(words.Header[i])
+			for _, row := range words.Rows {
+				row[i] = OrDash(row[i])
+			}
+		}
+		var table strings.Builder
+		PrintTable(&table, words.Header, words.Rows)
+		for line := range strings.Lines(table.String()) {
+			fmt.Fprint(w, "  ", line)
+		}
+	}
+	for _, note := range words.Notes {
+		fmt.Fprintf(w, "  %s\n", display.Clean(note))
+	}
+	for _, warning := range words.Warnings {
+		a.Warn(w, "%s", display.Clean(warning))
+	}
+}
+
+func (a *App) PrintNotes(notes []string) {
+	for _, note := range notes {
+		fmt.Fprintf(a.Stderr, "note: %s\n", display.Clean(note))
+	}
+}
+
+// WarnIfPlanningStopped tells the user that a stored change has no effect yet. The
+// change has been made, so a failure to check is not the command's failure.
+func (a *App) WarnIfPlanningStopped(ctx context.Context, f api.BlueprintService) {
+	if t, err := f.Target(ctx); err == nil && !t.Planning {
+		a.Warn(a.Stderr, "planning was paused by %s (%s); no placement changes until you run muster blueprint enable", display.Clean(t.SetBy), display.Clean(t.Reason))
+	}
+}

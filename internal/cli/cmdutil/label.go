@@ -1,0 +1,129 @@
+package cmdutil
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+// parseLabelChanges parses arguments of the form key=value (set a label) and key-
+// (remove one).
+func parseLabelChanges(words []string) (c api.LabelChange, err error) {
+	c.Set = map[string]string{}
+	for _, w := range words {
+		key, value, set := strings.Cut(w, "=")
+		if !set {
+			bare, removes := strings.CutSuffix(w, "-")
+			if !removes || bare == "" {
+				return c, Usagef("invalid label %q: use key=value to set a label or key- to remove one", w)
+			}
+			c.Remove = append(c.Remove, bare)
+			continue
+		}
+		if had, duplicate := c.Set[key]; duplicate && had != value {
+			return c, Usagef("label %q has conflicting values", key)
+		}
+		c.Set[key] = value
+	}
+	return c, nil
+}
+
+// FormatLabels returns the labels as key=value pairs, sorted by key.
+func FormatLabels(labels map[string]string) string {
+	words := make([]string, 0, len(labels))
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		words = append(words, key+"="+labels[key])
+	}
+	return strings.Join(words, " ")
+}
+
+// ParseLabelFilter parses --label flags. An object must have all of the labels to
+// match.
+func ParseLabelFilter(words []string) (map[string]string, error) {
+	want := map[string]string{}
+	for _, w := range words {
+		key, value, ok := strings.Cut(w, "=")
+		if !ok || key == "" || value == "" {
+			return nil, Usagef("invalid --label %s: expected key=value", w)
+		}
+		if had, duplicate := want[key]; duplicate && had != value {
+			return nil, Usagef("invalid --label %s: conflicting values for one label", w)
+		}
+		want[key] = value
+	}
+	return want, nil
+}
+
+// labelArgs validates the arguments of a label command.
+func labelArgs(what string) cobra.PositionalArgs {
+	return func(c *cobra.Command, args []string) error {
+		if len(args) < 2 {
+			return ExactArgs(what, "KEY=VALUE")(c, args)
+		}
+		_, err := parseLabelChanges(args[1:])
+		return err
+	}
+}
+
+// A Labeler labels one kind of object.
+type Labeler[T any] struct {
+	Argument string // as in the usage line, such as NODE
+	Targets  targetLister
+	FindID   func(ctx context.Context, f Fleet, ref string) (string, error)
+	Label    func(f Fleet, ctx context.Context, c api.BulkLabelChange) ([]T, error)
+	WhatIf   func(api.BulkLabelChange) *api.WhatIf
+	Describe func(T) string
+}
+
+// NewCommand makes c a label command. The matches of --selector are labeled in one
+// request, so that the control plane judges the impact of the whole change.
+func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
+	c.Args = labelArgs(l.Argument)
+	a.WithSelector(c, l.Argument, l.Targets)
+	c.RunE = a.WithClient(func(c *cobra.Command, f Fleet, args []string) error {
+		change, err := l.parseChange(a, c, f, args)
+		if err != nil {
+			return err
+		}
+		subject := api.Count(len(change.IDs), strings.ToLower(l.Argument))
+		agreed, err := a.Confirm(c, Change{Action: "change the labels of " + subject, WhatIf: l.WhatIf(change),
+			Request: func(ctx context.Context) error { return ErrorOf(l.Label(f, ctx, change)) }})
+		if err != nil {
+			return err
+		}
+		change.Confirm = agreed.Modules
+		all, err := l.Label(f, c.Context(), change)
+		for i := 0; i < len(all) && err == nil; i++ {
+			err = a.PrintResult(all[i], func(w io.Writer) { fmt.Fprintln(w, l.Describe(all[i])) })
+		}
+		return err
+	})
+	return c
+}
+
+func (l Labeler[T]) parseChange(a *App, c *cobra.Command, f Fleet, args []string) (change api.BulkLabelChange, err error) {
+	if selector := c.Flag("selector").Value.String(); selector != "" {
+		ts, err := a.SelectTargets(c, l.Argument, selector, l.Targets)
+		if err != nil {
+			return change, err
+		}
+		for _, t := range ts {
+			change.IDs = append(change.IDs, t.ID)
+		}
+	} else {
+		id, err := l.FindID(c.Context(), f, args[0])
+		if err != nil {
+			return change, err
+		}
+		change.IDs, args = []string{id}, args[1:]
+	}
+	change.LabelChange, err = parseLabelChanges(args)
+	return change, err
+}

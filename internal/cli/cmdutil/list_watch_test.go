@@ -1,0 +1,49 @@
+package cmdutil
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+// noon is the fixed current time of the tests.
+var noon = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
+
+func TestWatchPause(t *testing.T) {
+	for took, want := range map[time.Duration]time.Duration{
+		time.Millisecond: time.Second,
+		2 * time.Second:  10 * time.Second,
+		35 * time.Second: 15 * time.Second, // a dropped connection
+	} {
+		if got := watchPause(took); got != want {
+			t.Errorf("after a run of %v: got %v, want %v", took, got, want)
+		}
+	}
+}
+
+func TestWatchIgnoresAges(t *testing.T) {
+	fingerprint := func(table string) string { return string((&App{}).watchFingerprint([]byte(table))) }
+	before := fingerprint("web1  now  in_service\n")
+	if before != fingerprint("web1  12s ago  in_service\n") || before == fingerprint("web1  now  quiesced\n") {
+		t.Error("a table must be printed again for a new state, and not for a new age")
+	}
+}
+
+func TestWatchIgnoresHeartbeats(t *testing.T) {
+	for _, format := range []string{"json", "yaml"} {
+		a := &App{}
+		a.Output = format
+		fingerprint := func(at time.Time, linked bool) string {
+			var out strings.Builder
+			if err := a.WriteStructured(&out, []api.Node{{LastSeen: &at, Link: &api.NodeLink{LastLinked: at, Linked: linked}}}); err != nil {
+				t.Fatal(err)
+			}
+			return string(a.watchFingerprint([]byte(out.String())))
+		}
+		if before := fingerprint(noon, true); before != fingerprint(noon.Add(time.Minute), true) || before == fingerprint(noon, false) {
+			t.Errorf("%s must be printed again for a disconnection, and not for a heartbeat", format)
+		}
+	}
+}

@@ -1,0 +1,223 @@
+package cmdutil
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const LogHelp = `The node's agent sends the lines over its own connection, so the node must be
+connected. Reading logs needs the admin role or a full key, and is audited. Terminal
+escapes are removed, and the node's secrets are shown as [secret]. Times are in UTC, by
+the node's clock.
+
+A line is cut at 4096 bytes. If a node logs faster than --follow can deliver, the number
+of dropped lines is reported. --follow ends after an hour or 64 MiB.
+
+With --output json, each line is one object with time, source, priority and message.`
+
+// LogOptions holds the flags of the logs commands.
+type LogOptions struct {
+	Query api.LogQuery
+	since sinceFlag
+}
+
+func AddLogFlags(c *cobra.Command, o *LogOptions) {
+	f := c.Flags()
+	f.Var(&o.since, "since", "omit lines older than a duration (30m, 2d) or an RFC 3339 time")
+	NumberVar(f, &o.Query.Tail, "tail", api.DefaultLogTail, 0, api.MaxLogTail, "number of past lines, at most 10000, which is the default with --since")
+	f.BoolVarP(&o.Query.Follow, "follow", "f", false, "stream new lines until interrupted")
+}
+
+// A sinceFlag is a flag that takes a time or an age.
+type sinceFlag struct {
+	text string
+	at   time.Time
+	age  time.Duration
+}
+
+func (f *sinceFlag) Set(s string) (err error) {
+	*f = sinceFlag{text: s}
+	if f.at, err = time.Parse(time.RFC3339, s); err == nil {
+		return nil
+	}
+	if f.age, err = parseDays(s); err != nil {
+		return fmt.Errorf("%q is neither a duration such as 30m or 2d, nor a time such as 2026-03-01T12:00:00Z", s)
+	}
+	return nil
+}
+
+func (f *sinceFlag) String() string { return f.text }
+func (f *sinceFlag) Type() string   { return "time" }
+
+// A logReader streams the log of a node or placement.
+type logReader func(ctx context.Context, id string, q api.LogQuery, f func(api.LogBatch) error) error
+
+type logLineKey struct {
+	time            int64
+	source, message string
+}
+
+func keyOfLogLine(l api.LogLine) logLineKey {
+	return logLineKey{l.Time.UnixNano(), l.Source, l.Message}
+}
+
+// resumingLogs makes a stream continue after its last line when its connection is lost. Several
+// lines can have the same time, so it resumes at that time and omits those already delivered.
+func (a *App) resumingLogs(read logReader) logReader {
+	return func(ctx context.Context, id string, q api.LogQuery, f func(api.LogBatch) error) error {
+		resumeAt, err := firstNewLogTime(ctx, read, id, q)
+		if err != nil {
+			return err
+		}
+		started := false
+		var newest []api.LogLine // the delivered lines that a query since q.Since returns again
+		for failures := 0; ; failures++ {
+			repeats := map[logLineKey]int{}
+			for _, l := range newest {
+				repeats[keyOfLogLine(l)]++
+			}
+			err := read(ctx, id, q, func(b api.LogBatch) error {
+				started, failures = true, 0
+				var fresh []api.LogLine
+				for _, l := range b.Lines {
+					if key := keyOfLogLine(l); repeats[key] > 0 {
+						repeats[key]--
+						continue
+					}
+					if l.Time.After(q.Since) {
+						newest = slices.DeleteFunc(newest, func(old api.LogLine) bool { return old.Time.Before(l.Time) })
+					}
+					fresh, newest = append(fresh, l), append(newest, l)
+					q.Since, q.Tail = l.Time, api.MaxLogTail
+				}
+				b.Lines = fresh
+				return f(b)
+			})
+			if !started || !errors.As(err, new(*client.Unreachable)) {
+				return err
+			}
+			if q.Tail == api.NoLogTail { // no line has arrived yet
+				q.Since, q.Tail = resumeAt, api.MaxLogTail
+			}
+			if failures == 0 {
+				a.Warn(a.Stderr, "the log stream was interrupted; resuming (%s)", display.Clean(err.Error()))
+			}
+			if err := ctxtime.Sleep(ctx, RetryDelay(failures)); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// firstNewLogTime returns the time at which the lines of a query without past lines begin.
+// It asks for the last line, because the node's clock may differ from this machine's.
+func firstNewLogTime(ctx context.Context, read logReader, id string, q api.LogQuery) (time.Time, error) {
+	first := q.Since
+	if q.Tail != api.NoLogTail {
+		return first, nil
+	}
+	q.Tail, q.Follow = 1, false
+	err := read(ctx, id, q, func(b api.LogBatch) error {
+		for _, l := range b.Lines {
+			if !l.Time.Before(first) {
+				first = l.Time.Add(time.Nanosecond)
+			}
+		}
+		return nil
+	})
+	return first, err
+}
+
+// StreamLogs prints the lines that read returns. Notices go to standard error.
+func (a *App) StreamLogs(c *cobra.Command, read logReader, id string, o LogOptions) error {
+	q := o.Query
+	if q.Since = o.since.at; o.since.age > 0 {
+		q.Since = a.Now().Add(-o.since.age)
+	}
+	wantsAll := !q.Since.IsZero() && !c.Flags().Changed("tail")
+	if wantsAll {
+		q.Tail = api.MaxLogTail
+	} else if q.Tail == 0 {
+		q.Tail = api.NoLogTail
+	}
+	if q.Follow {
+		read = a.resumingLogs(read)
+	}
+	count, older := 0, false
+	err := read(c.Context(), id, q, func(b api.LogBatch) error {
+		older = older || b.Older
+		if b.Older && wantsAll && q.Follow {
+			a.Warn(a.Stderr, "older lines were omitted, because the log exceeds the size limit")
+		}
+		if b.Dropped > 0 {
+			a.Warn(a.Stderr, "dropped %s: the node logs faster than they can be delivered", api.Count(b.Dropped, "line"))
+		}
+		count += len(b.Lines)
+		return a.printLogLines(b.Lines)
+	})
+	switch {
+	case q.Follow && c.Context().Err() != nil:
+		return nil // An interrupt is the normal way to stop following.
+	case err != nil:
+		return err
+	case older && (wantsAll || count < q.Tail):
+		a.Warn(a.Stderr, "showing only the last %s, because the log exceeds the size limit", api.Count(count, "line"))
+	case count == 0 && !older:
+		fmt.Fprintln(a.Stderr, "no log lines found")
+	}
+	return nil
+}
+
+func (a *App) printLogLines(lines []api.LogLine) (err error) {
+	for _, l := range lines {
+		if l = l.Sanitized(); a.Structured() {
+			err = a.WriteStreamItem(a.Stdout, l)
+		} else {
+			_, err = fmt.Fprintln(a.Stdout, a.formatLogEntry(l))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// formatLogEntry formats a sanitized line. Continuation lines are indented, so that a
+// message cannot imitate another entry.
+func (a *App) formatLogEntry(l api.LogLine) string {
+	message := strings.ReplaceAll(l.Message, "\n", "\n    ")
+	switch l.Priority {
+	case "emerg", "alert", "crit", "err":
+		message = a.Colorize(Red, message)
+	case "warning":
+		message = a.Colorize(Yellow, message)
+	}
+	if l.Truncated {
+		message += a.Colorize(Dim, " [truncated]")
+	}
+	return a.Colorize(Dim, l.Time.UTC().Format(time.DateTime)) + "  " + l.Source + ": " + message
+}
+
+// PrintLogExcerpt prints the last log lines of a failed resource or an unhealthy
+// placement, if there are any.
+func PrintLogExcerpt(w io.Writer, of string, lines []string) {
+	if len(lines) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\nlast log lines of %s:\n", display.Clean(of))
+	for _, line := range lines {
+		fmt.Fprintf(w, "  %s\n", display.Clean(line))
+	}
+}

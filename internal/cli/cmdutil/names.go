@@ -1,0 +1,71 @@
+package cmdutil
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/status"
+)
+
+// NodeName returns a node's hostname or serial number.
+func NodeName(n api.Node) string { return OrDash(cmp.Or(n.Hostname, n.Serial)) }
+
+// NodeTitler returns nodeTitle bound to ctx and f.
+func (a *App) NodeTitler(ctx context.Context, f api.Fleet) func(id string) string {
+	return func(id string) string { return a.NodeTitle(ctx, f, id) }
+}
+
+// maxTitleLookups is how many nodes nodeTitle fetches one by one before it fetches all.
+const maxTitleLookups = 10
+
+// NodeTitle returns the display name of the node with the given ID, or the ID if the
+// node is unknown.
+func (a *App) NodeTitle(ctx context.Context, f api.Fleet, id string) string {
+	if _, known := a.titles[id]; !known && id != "" {
+		if a.titles == nil {
+			a.titles = map[string]string{}
+		}
+		filter := api.NodeFilter{Name: id}
+		if len(a.titles) == maxTitleLookups {
+			filter.Name = ""
+		}
+		a.titles[id] = id
+		ns, _ := api.All(ctx, f.Nodes, filter)
+		for _, n := range ns {
+			a.titles[n.ID] = n.Title()
+		}
+	}
+	return display.Clean(a.titles[id])
+}
+
+// ListedNodeTitle returns the display name of a node from the ID and name in a list item.
+func ListedNodeTitle(id, name string) string { return display.Clean(api.NodeTitle(id, name, "")) }
+
+// FormatSubject returns an audit subject, adding the name if it is a node.
+func (a *App) FormatSubject(ctx context.Context, f api.Fleet, s string) string {
+	return a.appendNodeName(ctx, f, s, "node/")
+}
+
+// FormatActor returns an audit actor, adding the name if it is a node.
+func (a *App) FormatActor(ctx context.Context, f api.Fleet, s string) string {
+	return a.appendNodeName(ctx, f, s, "node:")
+}
+
+func (a *App) appendNodeName(ctx context.Context, f api.Fleet, s, prefix string) string {
+	id, is := strings.CutPrefix(s, prefix)
+	if !is {
+		return display.Clean(s)
+	}
+	name, _, called := strings.Cut(a.NodeTitle(ctx, f, id), " (")
+	if !called {
+		return display.Clean(s)
+	}
+	return display.Clean(s) + " (" + name + ")"
+}
+
+// MachineRef returns a shell-safe reference to a machine for use in suggested commands:
+// its serial number, which is printed on the chassis, or else its UUID.
+func MachineRef(r api.Registration) string { return status.CommandArgument(r.Serial, r.ServerUUID) }

@@ -1,0 +1,16 @@
+package cmdutil
+
+import (
+	"os"
+
+	"golang.org/x/sys/windows"
+)
+
+// enableEscapeSequences asks the console to interpret ANSI escape sequences, and reports
+// whether it does. By default it prints them as text.
+func enableEscapeSequences(console *os.File) bool {
+	var mode uint32
+	h := windows.Handle(console.Fd())
+	return windows.GetConsoleMode(h, &mode) == nil &&
+		windows.SetConsoleMode(h, mode|windows.ENABLE_PROCESSED_OUTPUT|windows.ENABLE_VIRTUAL_TERMINAL_PROCESSING) == nil
+}

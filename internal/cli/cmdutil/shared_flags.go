@@ -1,0 +1,101 @@
+package cmdutil
+
+import (
+	"cmp"
+	"errors"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/internal/cli/trait"
+)
+
+// sharedFlags holds the flags that mean the same on every command that has them.
+// "muster help scripting" describes them to users.
+type sharedFlags struct {
+	Yes     bool
+	Serial  string
+	DryRun  bool
+	Wait    bool
+	timeout DurationFlag
+	Watch   bool
+
+	AbandonData []string // modules whose data the user agrees to abandon
+
+	Selection *selection // the matches of --selector, once they are known
+}
+
+// addSharedFlags gives c and all commands below it the flags and the help that their traits call for.
+func (a *App) addSharedFlags(c *cobra.Command) {
+	for _, sub := range c.Commands() {
+		a.addSharedFlags(sub)
+	}
+	f, traits := c.Flags(), trait.Of(c)
+	if traits == 0 && f.Lookup("selector") == nil {
+		return
+	}
+	if traits.Has(trait.Removal) {
+		c.Long = cmp.Or(c.Long, c.Short+".") + "\n\nSee \"muster help removal\" to choose between the removal commands."
+	}
+	if AcceptsYes(c) {
+		f.BoolVarP(&a.Flags.Yes, "yes", "y", false, "skip the confirmation prompt")
+	}
+	if AcceptsSerial(c) {
+		f.StringVar(&a.Flags.Serial, "serial", "", `serial number of the target; required with --yes (see "muster help scripting")`)
+	}
+	if traits.Has(trait.ImpactChecked) {
+		f.StringArrayVar(&a.Flags.AbandonData, "abandon-data", nil, "module whose data may be abandoned; required with --yes to do so (repeatable)")
+	}
+	if traits.Has(trait.Previewable) {
+		f.BoolVar(&a.Flags.DryRun, "dry-run", false, "print what would be done and change nothing")
+		run := c.RunE
+		c.RunE = func(c *cobra.Command, args []string) error {
+			if err := run(c, args); !errors.Is(err, errDryRun) {
+				return err
+			}
+			return nil
+		}
+	}
+	if traits.Has(trait.Async) {
+		f.BoolVar(&a.Flags.Wait, "wait", false, "wait until the change has taken effect; exit with 1 if it fails")
+		DurationVar(f, &a.Flags.timeout, "timeout", time.Second, 30*24*time.Hour, "with --wait, give up after this long (default: no limit)")
+		FlagExcludes(c, "wait", "dry-run")
+	}
+	if traits.Has(trait.Watchable) {
+		f.BoolVarP(&a.Flags.Watch, "watch", "w", false, "print the list again whenever it changes, until interrupted")
+		if f.Lookup("follow") == nil { // a command that can stream its entries does that instead
+			c.RunE = a.withWatch(c.RunE)
+		}
+	}
+}
+
+// validateSharedFlags rejects combinations of shared flags that c cannot honor.
+func (a *App) validateSharedFlags(c *cobra.Command) error {
+	s := a.Flags
+	switch {
+	case s.timeout != 0 && !s.Wait && !isPacedByDefault(c):
+		return Usagef("--timeout requires --wait")
+	case len(s.AbandonData) > 0 && !s.Yes:
+		return Usagef("--abandon-data requires --yes; without both, you are prompted for the module's name")
+	case s.Serial != "" && !s.Yes:
+		return Usagef("--serial requires --yes; without both, you are prompted for the serial number")
+	case s.Yes && trait.Has(c, trait.SerialRequired) && c.Flags().Changed("selector"):
+		return Usagef("--yes cannot be combined with --selector here: each match must be confirmed by its serial number")
+	case s.Serial != "" && c.Flags().Changed("selector"):
+		return Usagef("--serial applies to a single target and cannot be used with --selector")
+	case s.Yes && trait.Has(c, trait.SerialRequired) && s.Serial == "" && !s.DryRun:
+		return Usagef("--yes requires --serial here, so that a typo cannot destroy data on the wrong hardware")
+	}
+	return nil
+}
+
+// AcceptsSerial reports whether c has the --serial flag.
+func AcceptsSerial(c *cobra.Command) bool {
+	return trait.Of(c)&(trait.SerialRequired|trait.SerialConditional) != 0
+}
+
+// AcceptsYes reports whether c can prompt: for its change, or for the matches of --selector.
+func AcceptsYes(c *cobra.Command) bool {
+	traits := trait.Of(c)
+	return traits.Has(trait.Prompting) || traits.Has(trait.ImpactChecked) || c.Flags().Lookup("selector") != nil && !traits.Has(trait.Watchable)
+}

@@ -1,0 +1,113 @@
+package cmdutil
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// Polling for --wait starts quickly, because most changes take effect at once, and
+// then slows down.
+const (
+	minWaitInterval = 100 * time.Millisecond
+	maxWaitInterval = 2 * time.Second
+)
+
+// A Condition returns what a change is still waiting for, or "" once it has
+// taken effect. It returns an error if the change failed.
+type Condition func(ctx context.Context) (pending string, err error)
+
+// WaitForAll waits for each condition in turn. One that has been met is not checked again.
+func WaitForAll(conditions []Condition) Condition {
+	return func(ctx context.Context) (string, error) {
+		for ; len(conditions) > 0; conditions = conditions[1:] {
+			if pending, err := conditions[0](ctx); pending != "" || err != nil {
+				return pending, err
+			}
+		}
+		return "", nil
+	}
+}
+
+// PrintResultAndWait prints the result of an asynchronous change and, with --wait, waits for
+// done. JSON and YAML are printed after the wait, so done may update *result.
+func (a *App) PrintResultAndWait(ctx context.Context, result any, done Condition, printText func(io.Writer)) error {
+	if !a.Flags.Wait {
+		return a.PrintResult(result, printText)
+	}
+	if !a.Structured() {
+		printText(a.Stdout)
+	}
+	if err := a.WaitUntil(ctx, done); err != nil {
+		return err
+	}
+	return a.PrintResult(result, func(w io.Writer) { fmt.Fprintln(w, "done") })
+}
+
+// WaitUntil polls done until it holds, fails, or --timeout passes. It keeps waiting
+// while the control plane is unreachable.
+func (a *App) WaitUntil(ctx context.Context, done Condition) error {
+	limited := ctx
+	if a.Flags.timeout != 0 {
+		var cancel context.CancelFunc
+		limited, cancel = context.WithTimeout(ctx, time.Duration(a.Flags.timeout)*time.Second)
+		defer cancel()
+	}
+	last := ""
+	for interval := minWaitInterval; limited.Err() == nil; interval = min(2*interval, maxWaitInterval) {
+		pending, err := done(limited)
+		switch {
+		case err != nil && limited.Err() != nil:
+			continue
+		case err != nil && IsTransient(err):
+			pending = "the control plane to be reachable"
+		case err != nil || pending == "":
+			return err
+		}
+		if pending != last && !a.Structured() {
+			fmt.Fprintf(a.Stderr, "waiting for %s\n", display.Clean(pending))
+		}
+		last = pending
+		_ = ctxtime.Sleep(limited, interval) // the loop condition handles cancellation
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return WithHint(
+		fmt.Errorf("timed out after %s waiting for %s", &a.Flags.timeout, cmp.Or(last, "the control plane")),
+		"the change was not canceled; check it with muster status",
+	)
+}
+
+// WithBlocker appends to pending the planner's reason why a node or disk is not making
+// progress, if there is one.
+func WithBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending string) (string, error) {
+	x, err := f.Explain(ctx, kind, id)
+	if err != nil {
+		return "", err
+	}
+	if len(x.Next) > 0 {
+		target, err := f.Target(ctx)
+		if err != nil {
+			return "", err
+		}
+		if !target.Planning {
+			return pending + ": planning is paused (muster blueprint enable)", nil
+		}
+	}
+	reasons := slices.Concat(x.Refused, x.Waits)
+	if len(reasons) > 0 {
+		pending += ": " + reasons[0].Text
+	}
+	if len(reasons) > 1 {
+		pending += fmt.Sprintf(" (and %d more: muster explain %s %s)", len(reasons)-1, kind, id)
+	}
+	return pending, nil
+}

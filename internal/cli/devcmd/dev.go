@@ -1,0 +1,75 @@
+// Package devcmd implements the commands that run a fleet for development: dev and lab.
+package devcmd
+
+import (
+	"github.com/spf13/cobra"
+
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// devOptions holds the flags of "muster dev".
+type devOptions struct {
+	Machines   int
+	API, Dir   string
+	Demo, Auto bool
+	Speed      float64
+	SecureBoot bool
+}
+
+// Dev returns the command "muster dev".
+func Dev(a *cmdutil.App) *cobra.Command {
+	var cfg devOptions
+	var verbose bool
+	c := &cobra.Command{
+		Use:   "dev",
+		Short: "Run a simulated fleet locally, without root or hardware",
+		Long: `Run a control plane, a booter and simulated machines in one process, without root.
+They use the real protocols: relayed DHCP, TFTP, HTTP, the boot bus and the API over
+TLS. The machines boot with empty disks, register and wait for your approval.
+
+To use the web console, open the link that this command prints. It signs you in once;
+after that, sign in as admin with the password in DIR/admin.password. To use the CLI,
+run this in another shell:
+
+  . DIR/dev.env
+  muster registration ls
+  muster registration approve-setup SIM00001
+
+Each machine has a Redfish BMC for "muster bmc confirm". Its address is in DIR/bmcs, and
+the password of its user admin is in DIR/bmc.password.
+
+With --demo, the fleet is already in use: three racks with 18 nodes, four modules,
+three machines that await approval, and one unhealthy replica to diagnose.
+
+Simulated nodes apply their declarations, and placements become healthy immediately,
+so you can try modules, plans and removals. To make a module version fail, set the path
+of its health check to /missing. To watch a network revert itself, put {{ node.address }}
+on a VLAN. To try disk adoption, keep a disk out of the pool with approve-setup --exclude.
+
+To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
+by "failing" or "removed". Removing a member degrades its pool. Delete a line to undo it.
+While the file DIR/netboot-down exists, no machine can boot from the network, and nodes
+with EFI partitions boot from their disks.
+
+State is stored in DIR and restored on the next run. Delete DIR to start over.`,
+		Example: `  muster dev
+  muster dev --demo
+  muster dev --machines 30 --dir ./big --auto`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if cfg.Demo && c.Flags().Changed("machines") {
+				return cmdutil.Usagef("--demo has its own machines; omit --machines")
+			}
+			return runDev(a, c, cfg, verbose)
+		},
+	}
+	f := c.Flags()
+	cmdutil.NumberVar(f, &cfg.Machines, "machines", 4, 0, 4000, "number of simulated machines, at most 4000")
+	f.StringVar(&cfg.API, "api", "", "listen address of the control plane (default: the previous one, initially 127.0.0.1:8443)")
+	f.StringVar(&cfg.Dir, "dir", "muster-dev", "state directory")
+	f.BoolVar(&cfg.Demo, "demo", false, "start with racks of nodes, running modules and a problem to diagnose")
+	f.BoolVar(&cfg.Auto, "auto", false, "approve every setup automatically")
+	f.BoolVar(&cfg.SecureBoot, "secure-boot", false, "turn Secure Boot on in the UEFI machines, which have even numbers")
+	f.Float64Var(&cfg.Speed, "speed", 1, "speed up simulated firmware delays by this factor")
+	f.BoolVarP(&verbose, "verbose", "v", false, "enable debug logging for the control plane and booter")
+	return cmdutil.LinuxOnly(c)
+}

@@ -1,0 +1,16 @@
+//go:build !linux
+
+package devcmd
+
+import (
+	"context"
+	"errors"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// cmdutil.LinuxOnly keeps these from being called.
+func runDev(*cmdutil.App, *cobra.Command, devOptions, bool) error { return errors.ErrUnsupported }
+func runLab(context.Context, *cmdutil.App, labOptions) error      { return errors.ErrUnsupported }

@@ -1,0 +1,52 @@
+package devcmd
+
+import (
+	"github.com/spf13/cobra"
+
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// labOptions holds the flags of "muster lab".
+type labOptions struct {
+	Machines      int
+	Firmware, Dir string
+	Auto          bool
+}
+
+// labFirmware repeats lab.FirmwareChoices, because package lab builds only on Linux.
+var labFirmware = []string{"bios", "uefi", "uefi-http", "arm64", "arm64-http", "secure-boot", "secure-boot-http", "both", "all"}
+
+// Lab runs real virtual machines. It affects only the installation that it creates.
+func Lab(a *cmdutil.App) *cobra.Command {
+	var c labOptions
+	cmd := &cobra.Command{
+		Use:   "lab",
+		Short: "Run a lab of virtual machines that boot from the network (requires root)",
+		Long: `Run musterd, muster-booter and QEMU virtual machines in a private network namespace,
+and show their progress until interrupted. --firmware selects how the machines boot:
+
+  bios               SeaBIOS and iPXE
+  uefi, uefi-http    OVMF, using PXE or HTTP
+  arm64, arm64-http  AAVMF on 64-bit ARM; approve these with --pool btrfs
+  secure-boot        OVMF with Microsoft's keys, using PXE
+  secure-boot-http   the same, using HTTP
+  both               alternate between bios and uefi
+  all                cycle through every type
+
+Requires root, QEMU and the boot loaders ("make packages" installs them). Nothing
+outside the lab's directory and namespace is changed.`,
+		Example: `  muster lab --machines 4 --firmware uefi --auto
+  make lab
+  make lab LAB='--machines 4 --firmware uefi'`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return runLab(cmd.Context(), a, c)
+		},
+	}
+	f := cmd.Flags()
+	cmdutil.NumberVar(f, &c.Machines, "machines", 2, 1, 64, "number of virtual machines")
+	cmdutil.ChoiceVar(cmd, &c.Firmware, "firmware", "both", "firmware type", labFirmware...)
+	f.StringVar(&c.Dir, "dir", "muster-lab", "directory for disks, consoles and logs; recreated on every run")
+	f.BoolVar(&c.Auto, "auto", false, "approve machines automatically")
+	return cmdutil.LinuxOnly(cmd)
+}

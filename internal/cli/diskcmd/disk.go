@@ -1,0 +1,286 @@
+// Package diskcmd implements the commands for disks, their erasure and their encryption: disk, erasure
+// and quorum.
+package diskcmd
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// Disk returns the command "muster disk".
+func Disk(a *cmdutil.App) *cobra.Command {
+	selectable := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "DISK", diskTargets) }
+	c := cmdutil.Group("disk", "Manage disks",
+		`The disks in a node's pool are adopted with the node. Adopt other disks with
+"muster disk adopt". DISK is an ID, an ID prefix or a serial number.`)
+	a.Complete(c, completeDiskLabels, "KEY=VALUE", "--label", "--selector")
+	return cmdutil.AddSections(c,
+		cmdutil.NewSection("Basic", diskLs(a), a.WithSelector(diskAdopt(a), "NODE DISK", unadoptedDiskTargets), diskLabel(a)),
+		cmdutil.NewSection("Removal", selectable(diskRemove(a)), diskReplace(a),
+			selectable(diskTransitionCmd(a, "keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
+			selectable(diskExpunge(a)), diskErase(a)))
+}
+
+func diskRemove(a *cmdutil.App) *cobra.Command {
+	c := diskTransitionCmd(a, "graceful-remove", "Move placements off a disk, then remove it",
+		`Move placements off a disk, then remove it. A pool member is removed only if all
+data stays readable without it. If the pool would lose redundancy, the command shows
+the effect and asks for the disk's serial number; --yes then requires --serial. To
+swap in another disk instead, use "muster disk replace".`,
+		"will be removed once it is drained", func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
+			cost, err := poolRemovalCost(c.Context(), f, d)
+			if err != nil {
+				return err
+			}
+			change := cmdutil.Change{Action: "remove disk " + cmp.Or(d.Disk.Serial, d.ID), Warning: cost, WhatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Disks: []string{d.ID}}}
+			change.Request = func(ctx context.Context) error {
+				return cmdutil.ErrorOf(f.TransitionDisk(ctx, d.ID, lifecycle.RemoveDisk))
+			}
+			if cost != "" || a.Flags.Serial != "" {
+				change.Hardware = diskIdentity(c.Context(), a, f, d)
+			}
+			return a.ConfirmChange(c, change)
+		})
+	c.Annotations = trait.Set(trait.Destructive | trait.SerialConditional | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal)
+	return withEraseOption(a, c, lifecycle.RemoveDisk, new(string))
+}
+
+// poolRemovalCost describes how removing d would affect its pool. It returns "" if
+// there is no effect or if the disk cannot be removed, which the server reports itself.
+func poolRemovalCost(ctx context.Context, f cmdutil.Fleet, d api.NodeDisk) (string, error) {
+	if !d.Member || d.State != api.DiskInService || d.Policy != api.DiskPolicyInService {
+		return "", nil
+	}
+	p, err := f.NodeProfile(ctx, d.NodeID)
+	if api.IsCode(err, api.CodeNotFound) {
+		return "", nil
+	} else if err != nil {
+		return "", err
+	}
+	var system inventory.Profile
+	identity := d.Disk.Identity()
+	if json.Unmarshal(p.Profile.Profile, &system) != nil || system.Pool == nil || system.Pool.RemovalBlocker(identity, nil) != "" {
+		return "", nil
+	}
+	return system.Pool.RemovalImpact(identity), nil
+}
+
+func diskReplace(a *cmdutil.App) *cobra.Command {
+	var r api.ReplaceDiskRequest
+	c := &cobra.Command{
+		Use:   "replace DISK",
+		Short: "Replace a disk in a node's pool",
+		Long: `Replace a failing, missing or unwanted disk in a node's pool with another disk in
+the same node. The replacement must be attached, blank, unused and at least as large.
+It is adopted if necessary. A disk that contains any data is rejected: inspect and
+wipe it first.
+
+The agent copies or rebuilds the data, and the old disk is decommissioned when the
+agent reports completion. Use "muster explain disk" to follow progress and "muster
+disk keep" to cancel.`,
+		Example: `  muster disk replace S4EVNX0R --by S4EVNX0T
+  muster disk replace S4EVNX0R --by /dev/sdc`,
+		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Removal),
+		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
+			change := cmdutil.Change{Action: "replace disk " + cmp.Or(d.Disk.Serial, d.ID) + " with " + r.By}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.ReplaceDisk(ctx, d.ID, r)) }
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			d, err := f.ReplaceDisk(c.Context(), d.ID, r)
+			if err != nil {
+				return err
+			}
+			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s is replacing disk %s (%s), which will be removed when the copy completes\n", d.ReplacedBy, d.ID, cmdutil.OrDash(d.Disk.Serial))
+				modulecmd.PrintClaims(a, w, d.Claims)
+				a.PrintProgressHint(api.SubjectDisk, d.ID)
+			})
+		}),
+	}
+	c.Flags().StringVar(&r.By, "by", "", "replacement disk: serial number, WWN, path or, if adopted, ID (required)")
+	c.PreRunE = func(*cobra.Command, []string) error {
+		if r.By == "" {
+			return cmdutil.Usagef("--by is required: the replacement disk (see muster disk ls --unadopted)")
+		}
+		return nil
+	}
+	return c
+}
+
+// diskTransitionCmd returns a command that changes a disk's policy. If before is not
+// nil, it runs first and can abort the change.
+func diskTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done string, before func(*cobra.Command, cmdutil.Fleet, api.NodeDisk) error) *cobra.Command {
+	e := cmdutil.EventForVerb(lifecycle.Disks, verb)
+	return &cobra.Command{
+		Use:     verb + " DISK",
+		Short:   shortHelp,
+		Long:    long,
+		Example: "  muster disk " + verb + " S4EVNX0R",
+		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
+			if before != nil {
+				if err := before(c, f, d); err != nil {
+					return err
+				}
+			}
+			d, err := f.TransitionDisk(c.Context(), d.ID, e)
+			if err != nil {
+				return err
+			}
+			if err := modulecmd.AbandonForRemoval(c.Context(), a, f, api.ReleaseDataRequest{Disk: d.ID}); err != nil {
+				return err
+			}
+			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s (%s) %s\n", d.ID, cmdutil.OrDash(d.Disk.Serial), done)
+				modulecmd.PrintClaims(a, w, d.Claims)
+				if e == lifecycle.RemoveDisk {
+					a.PrintProgressHint(api.SubjectDisk, d.ID)
+				}
+			})
+		}),
+	}
+}
+
+func diskExpunge(a *cmdutil.App) *cobra.Command {
+	var reason string
+	c := &cobra.Command{
+		Use:   "expunge DISK",
+		Short: "Permanently remove a failed or lost disk",
+		Long: `Permanently remove a failed or lost disk. Its data is treated as lost and claims on
+it are not waited for. This cannot be undone.
+
+Requires an admin login and confirmation of the disk's serial number. If the disk still
+works and has the last copy of a module's data, you must also type that module's name,
+or pass it with --abandon-data.`,
+		Example:     `  muster disk expunge S4EVNX0R --reason "reads fail"`,
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
+		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
+			warning := "all data on the disk will be treated as permanently lost"
+			if cost, err := poolRemovalCost(c.Context(), f, d); err != nil {
+				return err
+			} else if cost != "" {
+				warning += "; " + display.Clean(cost)
+			}
+			change := cmdutil.Change{Action: "expunge disk " + cmp.Or(d.Disk.Serial, d.ID), Warning: warning,
+				Hardware: diskIdentity(c.Context(), a, f, d), WhatIf: &api.WhatIf{Event: lifecycle.Expunge, Disks: []string{d.ID}}}
+			change.Request = func(ctx context.Context) error {
+				return cmdutil.ErrorOf(f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: change.Hardware.DryRunAnswer(), Reason: reason}))
+			}
+			agreed, err := a.Confirm(c, change)
+			if err != nil {
+				return err
+			}
+			d, err = f.ExpungeDisk(c.Context(), d.ID, api.ExpungeRequest{Confirm: agreed.Serial, Reason: reason, AbandonData: agreed.Modules})
+			if err != nil {
+				return err
+			}
+			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s (%s) expunged\n", d.ID, cmdutil.OrDash(d.Disk.Serial))
+				modulecmd.PrintClaims(a, w, d.Claims)
+				a.PrintProgressHint(api.SubjectDisk, d.ID)
+			})
+		}),
+	}
+	cmdutil.RequireReason(c, &reason)
+	return withEraseOption(a, c, lifecycle.ExpungeDisk, &reason)
+}
+
+func diskAdopt(a *cmdutil.App) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "adopt NODE DISK",
+		Short: "Add a node's unused disk to the fleet",
+		Long: `Add a disk from a node's inventory to the fleet, so that placements can use it. DISK
+is its serial number, WWN or path, as listed by "muster disk ls --unadopted". A
+decommissioned disk is adopted as a new disk.
+
+A disk that contains a pool, a file system or any other data is rejected: inspect it,
+then use "muster disk erase". A disk that is in service on another node is also
+rejected. To automatically adopt empty disks that are new to a node, run "muster policy
+set --adopt-disks auto".
+
+--selector matches adoptable disks by node, vendor and model, and by their nodes'
+labels.`,
+		Example: `  muster disk adopt 8CX2P53 S4EVNX0R`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			n, err := find.Node(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			d, err := f.AdoptDisk(c.Context(), n.ID, api.AdoptDiskRequest{Disk: args[1]})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s (%s) of %s adopted\n", d.ID, cmdutil.OrDash(d.Disk.Serial), display.Clean(n.Title()))
+				for _, warning := range d.Warnings {
+					a.Warn(w, "%s", display.Clean(warning))
+				}
+				a.PrintProgressHint(api.SubjectDisk, d.ID)
+			})
+		}),
+	}
+	a.Complete(c, cmdutil.CompleteNodeLabels, "--selector")
+	return a.Complete(c, completeUnadoptedDisks(true), "DISK")
+}
+
+// diskIsDecommissioned waits until *d has left the fleet, and keeps *d up to date.
+func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		n, err := f.Node(ctx, d.NodeID)
+		if err != nil {
+			return "", err
+		}
+		if i := slices.IndexFunc(n.Disks, func(k api.NodeDisk) bool { return k.ID == d.ID }); i >= 0 {
+			*d = n.Disks[i]
+		}
+		name := cmp.Or(d.Disk.Serial, d.ID)
+		switch {
+		case d.State == api.DiskDecommissioned:
+			return "", nil
+		case d.Policy == api.DiskPolicyInService:
+			return "", fmt.Errorf("stopped waiting for disk %s: its removal was canceled", name)
+		}
+		return cmdutil.WithBlocker(ctx, f, api.SubjectDisk, d.ID, "disk "+name+" to become decommissioned")
+	}
+}
+
+func diskLabel(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Labeler[api.NodeDisk]{
+		Argument: "DISK", Targets: diskTargets, Label: cmdutil.Fleet.LabelDisks,
+		WhatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Disks: c.IDs, Labels: c.ByID()} },
+		FindID: func(ctx context.Context, f cmdutil.Fleet, ref string) (string, error) {
+			d, err := find.Disk(ctx, f, ref)
+			return d.ID, err
+		},
+		Describe: func(d api.NodeDisk) string {
+			return fmt.Sprintf("disk %s (%s) labeled: %s", d.ID, cmdutil.OrDash(d.Disk.Serial), cmdutil.OrDash(cmdutil.FormatLabels(d.Labels)))
+		},
+	}.NewCommand(a, &cobra.Command{
+		Use:   "label DISK KEY=VALUE [KEY-]...",
+		Short: "Set or remove a disk's labels",
+		Long: `Set or remove a disk's labels. KEY=VALUE sets a label and KEY- removes one. All
+changes are applied atomically. Per-disk modules select disks by label.`,
+		Example: `  muster disk label S4EVNX0R class=fast
+  muster disk label S4EVNX0R class-`,
+		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
+	})
+}
+
+func diskIdentity(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.NodeDisk) *cmdutil.Hardware {
+	return &cmdutil.Hardware{Kind: "disk", ID: d.ID, Serial: d.Disk.Serial, Title: "disk " + d.ID + " in node " + a.NodeTitle(ctx, f, d.NodeID)}
+}

@@ -1,0 +1,180 @@
+package diskcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func diskErase(a *cmdutil.App) *cobra.Command {
+	var r api.EraseDiskRequest
+	c := &cobra.Command{
+		Use:   "erase NODE DISK",
+		Short: "Erase a disk that is not in use (destroys its data)",
+		Long: `Have a node's agent erase a disk and verify that by reading it back. DISK is its serial
+number, WWN or path, as listed by "muster disk ls --unadopted". It must be decommissioned
+or never adopted, and in a fleet-owned machine. For a disk that is in service, use
+"muster disk graceful-remove --erase".
+
+This requires an admin login; API keys are not accepted. You confirm the disk's serial
+number, or its WWN if it has none. The approval is bound to that disk and its contents,
+and expires if the agent does not start within an hour. Until it starts, "muster erasure
+cancel" cancels it. A verified erasure has a certificate; see "muster erasure".`,
+		Example: `  muster disk erase web1 S4EVNX0R --dry-run
+  muster disk erase web1 S4EVNX0R --reason "return to vendor" --wait`,
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Removal),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			n, err := find.Node(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			r.Disk = args[1]
+			return eraseDisk(a, c, f, n.ID, r, cmdutil.Change{Action: "erase disk " + args[1]})
+		}),
+	}
+	cmdutil.ChoiceVar(c, &r.Method, "method", "", "use only this method (default: the strongest that is safe for the disk)", api.ErasureMethods...)
+	c.Flags().StringVar(&r.Reason, "reason", "", "one-line reason, recorded in the audit log and the certificate")
+	return a.Complete(c, completeUnadoptedDisks(false), "DISK")
+}
+
+// withEraseOption adds --erase to a command that removes a disk with the given event.
+func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason *string) *cobra.Command {
+	erase := c.Flags().Bool("erase", false, `erase the disk once it is decommissioned, as "muster disk erase" does`)
+	verb, whatIf := "remove", lifecycle.GracefulRemove
+	if removal == lifecycle.ExpungeDisk {
+		verb, whatIf = "expunge", lifecycle.Expunge
+	}
+	remove := c.RunE
+	removeAndErase := cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
+		cost, err := poolRemovalCost(c.Context(), f, d)
+		if err != nil {
+			return err
+		}
+		change := cmdutil.Change{Action: verb + " and erase disk " + cmp.Or(d.Disk.Serial, d.ID), Warning: cost}
+		if d.State == api.DiskInService {
+			change.WhatIf = &api.WhatIf{Event: whatIf, Disks: []string{d.ID}}
+		}
+		return eraseDisk(a, c, f, d.NodeID, api.EraseDiskRequest{Disk: d.ID, Removal: removal, Reason: *reason}, change)
+	})
+	c.RunE = func(c *cobra.Command, args []string) error {
+		if *erase {
+			return removeAndErase(c, args)
+		}
+		return remove(c, args)
+	}
+	return c
+}
+
+// eraseDisk sends no approval until the disk has been shown and its serial number confirmed.
+// change describes the command, including a removal that r asks for.
+func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string, r api.EraseDiskRequest, change cmdutil.Change) error {
+	ctx := c.Context()
+	p, err := f.PlanErasure(ctx, nodeID, r.Disk)
+	if err != nil {
+		return err
+	}
+	answer, name := p.Confirmation()
+	r.Plan, r.Confirm = p.Digest, answer
+	change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.EraseDisk(ctx, nodeID, r)) }
+	change.Warning = strings.TrimSuffix("all data on "+DescribeErasedDisk(p)+" will be destroyed; "+change.Warning, "; ")
+	change.Hardware = &cmdutil.Hardware{Kind: "disk", ID: answer, Serial: answer, SerialName: name, SerialOnly: true,
+		Title: "disk " + display.Clean(p.Disk.Path) + " in node " + a.NodeTitle(ctx, f, nodeID)}
+	if !a.Flags.DryRun && !a.Flags.Yes && !trait.Has(c, trait.Disruptive) { // do not make a person type for a request that will be refused
+		if err := cmdutil.ValidateRequest(ctx, change.Request); err != nil {
+			return err
+		}
+	}
+	agreed, err := a.Confirm(c, change)
+	if err != nil {
+		return err
+	}
+	r.Confirm, r.AbandonData = agreed.Serial, agreed.Modules
+	e, err := f.EraseDisk(ctx, nodeID, r)
+	if err != nil {
+		return err
+	}
+	if r.Removal == lifecycle.RemoveDisk {
+		if err := modulecmd.AbandonForRemoval(ctx, a, f, api.ReleaseDataRequest{Disk: r.Disk}); err != nil {
+			return err
+		}
+	}
+	return a.PrintResultAndWait(ctx, &e, erasureSucceeds(f, &e), func(w io.Writer) {
+		when := ""
+		if e.State == api.ErasureWaiting {
+			when = " once it is decommissioned"
+		}
+		fmt.Fprintf(w, "erasure %s approved: disk %s will be erased%s\n", e.ID, display.Clean(answer), when)
+		fmt.Fprintf(a.Stderr, "follow progress: muster erasure show %s\n", e.ID)
+	})
+}
+
+func DescribeErasedDisk(p api.ErasurePlan) string {
+	contents := "no known contents"
+	if len(p.Disk.Contents) > 0 {
+		contents = FormatDiskContents(p.Disk)
+	}
+	return fmt.Sprintf("%s (%s, %s, %s)", p.Disk.Describe(), DiskPaths(p.Disk), cmdutil.FormatSize(p.Disk.Size), contents)
+}
+
+func ErasedDiskName(d api.Disk) string {
+	return display.Clean(cmp.Or(strings.TrimSpace(d.Serial), d.WWN))
+}
+
+// erasureSucceeds waits until *e is verified, and keeps *e up to date.
+func erasureSucceeds(f api.Fleet, e *api.Erasure) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		now, err := f.Erasure(ctx, e.ID)
+		if err != nil {
+			return "", err
+		}
+		*e = now
+		name := ErasedDiskName(e.Disk)
+		switch {
+		case e.State == api.ErasureErased:
+			return "", nil
+		case e.State.Ended():
+			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s", name, display.Clean(e.Problem)), "muster erasure show "+e.ID)
+		case e.State == api.ErasureWaiting && !e.WholeMachine:
+			return cmdutil.WithBlocker(ctx, f, api.SubjectDisk, e.DiskID, "disk "+name+" to become decommissioned")
+		}
+		return "the erasure of disk " + name + ": " + e.Summary(), nil
+	}
+}
+
+// findErasure resolves an erasure's ID or ID prefix, or the serial number or WWN of a disk, which
+// selects the disk's newest erasure.
+func findErasure(ctx context.Context, f api.Fleet, ref string) (api.Erasure, error) {
+	ref = strings.ToLower(strings.TrimSpace(ref))
+	all, err := api.All(ctx, f.Erasures, api.ErasureFilter{Search: ref})
+	if err != nil {
+		return api.Erasure{}, err
+	}
+	var found []api.Erasure
+	for _, e := range all {
+		byDisk := ref != "" && (strings.EqualFold(strings.TrimSpace(e.Disk.Serial), ref) || strings.EqualFold(e.Disk.WWN, ref))
+		older := slices.ContainsFunc(found, func(newer api.Erasure) bool { return newer.Disk.PreciseIdentity() == e.Disk.PreciseIdentity() })
+		if byDisk && !older || len(ref) >= api.MinIDPrefix && strings.HasPrefix(e.ID, ref) {
+			found = append(found, e)
+		}
+	}
+	switch len(found) {
+	case 1:
+		return found[0], nil
+	case 0:
+		return api.Erasure{}, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no erasure has the ID or the disk %q", ref), "muster erasure ls")
+	}
+	return api.Erasure{}, cmdutil.Usagef("%q matches %d erasures; use a full ID from muster erasure ls", ref, len(found))
+}

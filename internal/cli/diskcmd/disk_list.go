@@ -1,0 +1,262 @@
+package diskcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
+)
+
+func diskLs(a *cmdutil.App) *cobra.Command {
+	var labels []string
+	var node, search string
+	var all, unadopted bool
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List disks",
+		Example: `  muster disk ls
+  muster disk ls --label class=fast
+  muster disk ls --unadopted`,
+		PreRunE: func(*cobra.Command, []string) error {
+			if unadopted && (all || len(labels) > 0 || search != "") {
+				return cmdutil.Usagef("--unadopted cannot be used with --all, --label or --search")
+			}
+			return nil
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			filter := api.DiskFilter{Selector: strings.Join(labels, ","), Search: search}
+			if _, err := cmdutil.ParseLabelFilter(labels); err != nil {
+				return err
+			}
+			if node != "" {
+				n, err := find.Node(c.Context(), f, node)
+				if err != nil {
+					return err
+				}
+				filter.NodeID = n.ID
+			}
+			if unadopted {
+				ds, err := api.All(c.Context(), f.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: filter.NodeID})
+				if err != nil {
+					return err
+				}
+				return a.PrintResult(ds, func(w io.Writer) { printUnadoptedDisks(a, w, ds) })
+			}
+			if !all {
+				filter.State = api.DiskInService
+			}
+			ds, err := api.All(c.Context(), f.Disks, filter)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(ds, func(w io.Writer) {
+				printFleetDisks(a, w, ds)
+				if !all {
+					filter.State = api.DiskDecommissioned
+					hidden, _ := api.All(c.Context(), f.Disks, filter)
+					a.PrintHiddenCount(len(hidden), "disk")
+				}
+			})
+		}),
+	}
+	c.Flags().StringArrayVar(&labels, "label", nil, "filter by label, as key=value (repeatable)")
+	c.Flags().StringVar(&node, "node", "", "filter by node")
+	c.Flags().StringVar(&search, "search", "", "filter by text in the ID, serial number, model, path or node name")
+	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
+	c.Flags().BoolVar(&unadopted, "unadopted", false, "list disks that nodes report but that have not been adopted")
+	return c
+}
+
+// FormatDiskState returns a disk's state, or how long it has been missing.
+func FormatDiskState(a *cmdutil.App, d api.NodeDisk) string {
+	if d.MissingSince != nil {
+		return a.Colorize(cmdutil.Yellow, "missing since "+a.RelativeTime(d.MissingSince))
+	}
+	if d.Health.Failing() {
+		return a.Colorize(cmdutil.Red, "failing")
+	}
+	if d.Encrypted {
+		return display.Clean(string(d.State)) + " (encrypted)"
+	}
+	return display.Clean(string(d.State))
+}
+
+// formatDiskHealth returns a disk's condition with its reason and age.
+func formatDiskHealth(a *cmdutil.App, h api.DiskHealth) string {
+	text := string(h.Condition)
+	if h.Reason != "" {
+		text += " (" + h.Reason + ")"
+	}
+	if !h.CheckedAt.IsZero() {
+		text += ", checked " + a.RelativeTime(&h.CheckedAt)
+	}
+	return cmdutil.OrDash(text)
+}
+
+func WarnFailingDisk(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
+	if d.Health.Failing() {
+		a.Warn(w, "disk %s is %s; run muster %s", display.Clean(d.Title()), formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk))
+	}
+}
+
+func FormatPoolMembership(d api.NodeDisk) string {
+	if d.Member && d.State != api.DiskDecommissioned {
+		return "member"
+	}
+	return "-"
+}
+
+func printFleetDisks(a *cmdutil.App, w io.Writer, ds []api.NodeDisk) {
+	if len(ds) == 0 {
+		fmt.Fprintln(a.Stderr, "no disks found")
+		return
+	}
+	title := func(d api.NodeDisk) string { return cmdutil.ListedNodeTitle(d.NodeID, d.NodeName) }
+	ds = slices.Clone(ds)
+	slices.SortStableFunc(ds, func(x, y api.NodeDisk) int { // Sort in physical order: by node, then by path.
+		return cmp.Or(strings.Compare(title(x), title(y)), strings.Compare(x.Disk.Path, y.Disk.Path), strings.Compare(x.Disk.Serial, y.Disk.Serial))
+	})
+	rows := make([][]string, len(ds))
+	for i, d := range ds {
+		rows[i] = []string{d.ID, title(d), DiskPaths(d.Disk), cmdutil.OrDash(d.Disk.Serial), cmdutil.FormatSize(d.Disk.Size), FormatPoolMembership(d), FormatDiskPolicy(d), FormatDiskState(a, d), cmdutil.OrDash(cmdutil.FormatLabels(d.Labels)),
+			cmdutil.OrDash(d.Disk.Vendor), cmdutil.OrDash(d.Disk.Model), cmdutil.OrDash(d.Disk.WWN), cmdutil.OrDash(d.Slot), formatDiskHealth(a, d.Health)}
+	}
+	a.PrintWideTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS", "VENDOR", "MODEL", "WWN", "SLOT", "HEALTH"}, 5, rows)
+	for _, d := range ds {
+		if d.FoundIn != nil {
+			a.Warn(w, "disk %s: %s", display.Clean(d.Title()), display.Clean(explain.Misplaced(*d.FoundIn, title(d))))
+		}
+		WarnFailingDisk(a, w, d)
+		modulecmd.PrintClaims(a, w, d.Claims)
+		modulecmd.PrintHandOvers(a, w, d.HandOvers...)
+	}
+}
+
+func printUnadoptedDisks(a *cmdutil.App, w io.Writer, ds []api.UnadoptedDisk) {
+	if len(ds) == 0 {
+		fmt.Fprintln(a.Stderr, "no unadopted disks found")
+		return
+	}
+	rows := make([][]string, len(ds))
+	for i, u := range ds {
+		next := "muster disk adopt " + cmp.Or(u.Hostname, u.NodeID) + " " + u.Name
+		if u.PreviousDiskID != "" {
+			next = "was disk " + u.PreviousDiskID + "; " + next
+		}
+		if u.Refused != "" {
+			next = "cannot adopt: " + u.Refused
+		}
+		rows[i] = []string{cmdutil.OrDash(cmp.Or(u.Hostname, u.NodeID)), DiskPaths(u.Disk.Disk), cmdutil.OrDash(u.Disk.Vendor), cmdutil.OrDash(u.Disk.Model), cmdutil.OrDash(u.Disk.Serial), cmdutil.FormatSize(u.Disk.Size), display.Clean(next)}
+	}
+	cmdutil.PrintTable(w, []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"}, rows)
+	for _, u := range ds {
+		for _, warning := range u.Warnings {
+			a.Warn(w, "%s", display.Clean(warning))
+		}
+	}
+}
+
+// completeUnadoptedDisks completes the unadopted disks of the node given as the first argument: all
+// of them, or only those that can be adopted.
+func completeUnadoptedDisks(onlyAdoptable bool) cmdutil.Completer {
+	return func(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+		if len(now.Args) == 0 { // With --selector there is no single node.
+			return nil, nil
+		}
+		n, err := find.Node(ctx, f, now.Args[0])
+		if err != nil {
+			return nil, err
+		}
+		all, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: n.ID})
+		all = slices.DeleteFunc(all, func(d api.UnadoptedDisk) bool {
+			return onlyAdoptable && d.Refused != "" || !cmdutil.IsShellWord(d.Name)
+		})
+		return cmdutil.Candidates(all, func(d api.UnadoptedDisk) (string, string) { return d.Name, d.Disk.Describe() }), err
+	}
+}
+
+func completeDiskLabels(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Disks, api.DiskFilter{})
+	return cmdutil.LabelCandidates(all, func(d api.NodeDisk) map[string]string { return d.Labels }), err
+}
+
+// The properties by which disks are selected.
+var (
+	diskKeys = api.SelectorKeys{Noun: "disk", Texts: []string{"vendor", "model", "pool"}, Names: []string{"node"}, States: map[string][]string{
+		"policy": api.Strings([]api.DiskPolicy{api.DiskPolicyInService, api.DiskPolicyGracefulRemove, api.DiskPolicyExpunged})}}
+	unadoptedDiskKeys = api.SelectorKeys{Noun: "adoptable disk", Texts: []string{"vendor", "model"}, Names: []string{"node"}}
+)
+
+// diskTargets lists the disks that are not decommissioned. Selectors match their
+// labels, node (hostname or ID), policy, vendor, model and pool ("member").
+func diskTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
+	ds, err := api.All(ctx, f.Disks, api.DiskFilter{State: api.DiskInService})
+	var ts []cmdutil.Target
+	for _, d := range ds {
+		host := cmp.Or(d.NodeName, d.NodeID)
+		is := map[string]string{"node": host, "policy": string(d.Policy), "vendor": d.Disk.Vendor, "model": d.Disk.Model, "pool": FormatPoolMembership(d)}
+		maps.Copy(is, d.Labels)
+		ts = append(ts, cmdutil.Target{d.ID, host + " " + d.Disk.Describe(), is})
+	}
+	return cmdutil.MatchTargets(ts, selector, diskKeys, err)
+}
+
+// unadoptedDiskTargets lists the disks that can be adopted. Selectors match their node,
+// vendor and model, and their nodes' labels. Disks are never identified by path, which
+// may refer to another disk by the time the command runs.
+func unadoptedDiskTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{})
+	if err != nil {
+		return nil, err
+	}
+	nodes := map[string]api.Node{}
+	for _, n := range ns {
+		nodes[n.ID] = n
+	}
+	ds, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{})
+	var ts []cmdutil.Target
+	for _, d := range ds {
+		if d.Refused != "" {
+			continue
+		}
+		n := nodes[d.NodeID]
+		host := cmp.Or(n.Hostname, n.Serial, d.NodeID)
+		is := map[string]string{}
+		maps.Copy(is, n.Labels) // Copied first, so that a node label such as "model" cannot override the disk's.
+		is["node"], is["vendor"], is["model"] = host, d.Disk.Vendor, d.Disk.Model
+		ts = append(ts, cmdutil.Target{d.NodeID + " " + d.Name, host + " " + d.Disk.Describe(), is})
+	}
+	return cmdutil.MatchTargets(ts, selector, unadoptedDiskKeys, err)
+}
+
+// FormatDiskPolicy returns a disk's policy for display. It hides the policy of a
+// decommissioned disk, which is "expunged" however its node was removed.
+func FormatDiskPolicy(d api.NodeDisk) string {
+	if d.State == api.DiskDecommissioned {
+		return "-"
+	}
+	return display.Clean(string(d.Policy))
+}
+
+// FormatDiskContents lists the pools and file systems on a disk.
+func FormatDiskContents(d api.Disk) string {
+	var words []string
+	for _, c := range d.Contents {
+		words = append(words, strings.TrimSpace(c.Kind+" "+c.Name))
+	}
+	return strings.Join(words, ", ")
+}
+
+func DiskPaths(d api.Disk) string { return cmdutil.OrDash(strings.Join(d.AllPaths(), ",")) }

@@ -1,0 +1,205 @@
+package diskcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/erasure"
+	"muster.internal/internal/proto/textfile"
+)
+
+// Erasure returns the command "muster erasure".
+func Erasure(a *cmdutil.App) *cobra.Command {
+	c := cmdutil.Group("erasure", "Follow disk erasures, and save and verify their certificates",
+		`"muster disk erase", "muster node erase" and the --erase option of removals create one
+erasure for each disk. They are kept after the disk and the node have left. ERASURE is
+an ID, an ID prefix, or the serial number or WWN of a disk, which selects its newest erasure.`,
+		erasureLs(a), erasureShow(a), erasureCancel(a), erasureCertificate(a), erasureVerify(a))
+	return a.Complete(c, completeErasures, "ERASURE")
+}
+
+func erasureLs(a *cmdutil.App) *cobra.Command {
+	var filter api.ErasureFilter
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List erasures, newest first",
+		Example: `  muster erasure ls
+  muster erasure ls --state failed`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			all, err := api.All(c.Context(), f.Erasures, filter)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(all, func(w io.Writer) {
+				if len(all) == 0 {
+					fmt.Fprintln(a.Stderr, "no erasures found")
+					return
+				}
+				rows := make([][]string, len(all))
+				for i, e := range all {
+					rows[i] = []string{e.ID, cmdutil.ListedNodeTitle(e.NodeID, e.NodeName), ErasedDiskName(e.Disk), a.RelativeTime(&e.ApprovedAt), string(e.State), display.Clean(e.Summary())}
+				}
+				cmdutil.PrintTable(w, []string{"ERASURE", "NODE", "DISK", "APPROVED", "STATE", "DETAIL"}, rows)
+			})
+		}),
+	}
+	cmdutil.ChoiceVar(c, &filter.State, "state", "", "filter by state", api.ErasureStates...)
+	c.Flags().StringVar(&filter.Search, "search", "", "filter by text in the ID, the disk's serial number or WWN, or the node's name")
+	return c
+}
+
+func erasureShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show ERASURE",
+		Short: "Show an erasure's progress or result",
+		Example: `  muster erasure show S4EVNX0R
+  muster erasure show S4EVNX0R --wait`,
+		Annotations: trait.Set(trait.Async),
+		RunE: cmdutil.WithResolved(a, findErasure, func(c *cobra.Command, f cmdutil.Fleet, e api.Erasure) error {
+			if a.Flags.Wait {
+				if err := a.WaitUntil(c.Context(), erasureSucceeds(f, &e)); err != nil {
+					return err
+				}
+			}
+			return a.PrintResult(e, func(w io.Writer) {
+				fields := []string{"erasure", e.ID, "state", string(e.State) + ": " + display.Clean(e.Summary()), "node", cmdutil.ListedNodeTitle(e.NodeID, e.NodeName),
+					"disk", display.Clean(DescribeErasedDisk(e.ErasurePlan)), "approved", formatApproval(e.ApprovedAt, e.ApprovedBy, e.Reason)}
+				if e.Deadline != nil {
+					fields = append(fields, "times out", a.RelativeTime(e.Deadline))
+				}
+				if e.State == api.ErasureErased {
+					fields = append(fields, erasureResultFields(*e.Result)...)
+				}
+				a.PrintFields(w, fields...)
+			})
+		}),
+	}
+}
+
+func formatApproval(at time.Time, by, reason string) string {
+	return display.Clean(strings.TrimSuffix(at.UTC().Format(time.RFC3339)+" by "+by+": "+reason, ": "))
+}
+
+func erasureResultFields(r api.ErasureResult) []string {
+	fields := []string{
+		"method", display.Clean(strings.TrimSuffix(string(r.Method)+", "+r.Technique, ", ")),
+		"category", display.Clean(string(r.Category)) + " (NIST SP 800-88)",
+		"read back", display.Clean(cmdutil.FormatSize(r.Verification.BytesRead) + " of " + cmp.Or(r.Verification.Found, "data")),
+	}
+	if r.Resumed > 0 {
+		fields = append(fields, "resumed", api.Times(r.Resumed))
+	}
+	for _, note := range r.Notes {
+		fields = append(fields, "note", display.Clean(note))
+	}
+	return fields
+}
+
+func erasureCancel(a *cmdutil.App) *cobra.Command {
+	var r api.CancelErasureRequest
+	c := &cobra.Command{
+		Use:   "cancel ERASURE",
+		Short: "Cancel an erasure that has not started",
+		Long: `Cancel an erasure that has not started. The disk keeps its data. A removal that was
+requested along with the erasure continues; "muster disk keep" cancels both. If the
+whole machine is being erased, the erasures of all its disks end.
+
+With --force, a running erasure is abandoned and counts as failed. The agent stops at its
+next report, but a drive that is erasing itself may continue.`,
+		Example:     `  muster erasure cancel S4EVNX0R`,
+		Annotations: trait.Set(trait.Previewable),
+		RunE: cmdutil.WithResolved(a, findErasure, func(c *cobra.Command, f cmdutil.Fleet, e api.Erasure) error {
+			change := cmdutil.Change{Action: "cancel the erasure of disk " + ErasedDiskName(e.Disk)}
+			if e.WholeMachine {
+				change.Action += " and the other disks of its machine"
+			}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.CancelErasure(ctx, e.ID, r)) }
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			e, err := f.CancelErasure(c.Context(), e.ID, r)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(e, func(w io.Writer) {
+				fmt.Fprintf(w, "erasure %s: %s\n", e.ID, display.Clean(e.Problem))
+				if e.WholeMachine {
+					fmt.Fprintf(w, "the erasures of its machine's other disks have ended too; see muster node show %s\n", e.NodeID)
+				}
+			})
+		}),
+	}
+	c.Flags().BoolVar(&r.Force, "force", false, "abandon the erasure if it is running, which leaves the disk partly erased")
+	return c
+}
+
+func erasureCertificate(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "certificate ERASURE",
+		Short: "Print the signed certificate of a verified erasure",
+		Long: `Print the certificate of a verified erasure, as JSON that the fleet's current CA has
+signed. An erasure that failed or was not verified has none.`,
+		Example: `  muster erasure certificate S4EVNX0R > S4EVNX0R.json`,
+		RunE: cmdutil.WithResolved(a, findErasure, func(c *cobra.Command, f cmdutil.Fleet, e api.Erasure) error {
+			signed, err := f.ErasureCertificate(c.Context(), e.ID)
+			if err != nil {
+				return err
+			}
+			_, err = io.WriteString(a.Stdout, signed.Document) // in any output format, because it is signed
+			return err
+		}),
+	}
+}
+
+func erasureVerify(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "verify FILE",
+		Short: "Verify a certificate of erasure offline",
+		Long: `Verify that a saved certificate of erasure is unaltered and was signed by the fleet's CA,
+and print what it states. This contacts no control plane and needs no login. The CA's
+certificate comes from --ca or MUSTER_CA, or else from the current context.`,
+		Example: `  muster erasure verify S4EVNX0R.json --ca ca.pem`,
+		RunE: func(_ *cobra.Command, args []string) error {
+			signed, err := textfile.From(os.ReadFile(a.Abs(args[0])))
+			if err != nil {
+				return fmt.Errorf("cannot read the certificate of erasure: %w", err)
+			}
+			ca, err := a.ReadOfflineCA()
+			if err != nil {
+				return err
+			}
+			c, err := erasure.Verify(signed, ca)
+			if err != nil {
+				return fmt.Errorf("cannot verify %s: %w", args[0], err)
+			}
+			return a.PrintResult(c, func(w io.Writer) {
+				fmt.Fprintln(w, "the certificate is valid")
+				a.PrintFields(w, append([]string{
+					"disk", display.Clean(c.Result.Disk.Describe()) + " (" + cmdutil.FormatSize(c.Result.Disk.Size) + ")",
+					"machine", display.Clean(api.NodeTitle(c.Machine.ID, c.Machine.Hostname, c.Machine.Serial)),
+					"approved", formatApproval(c.ApprovedAt, c.ApprovedBy, c.Reason),
+					"erased", c.IssuedAt.UTC().Format(time.RFC3339),
+				}, erasureResultFields(c.Result)...)...)
+			})
+		},
+	}
+}
+
+func completeErasures(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) (words []string, err error) {
+	all, err := api.All(ctx, f.Erasures, api.ErasureFilter{})
+	for _, e := range all {
+		words = append(words, cmdutil.AliasCandidates(string(e.State), ErasedDiskName(e.Disk), e.ID)...)
+	}
+	return words, err
+}

@@ -1,0 +1,117 @@
+package diskcmd_test
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/dev"
+)
+
+const encryptedDataModule = `module: data
+place: {each_disk: true}
+resources:
+  - disk: {id: "{{disk.id}}", identity: "{{disk.identity}}", path: "/data/{{disk.id}}", filesystem: ext4}
+`
+
+// The simulated nodes run the real protocol.
+func TestEncryptDisksHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/encrypt-disks.md")
+	f := clitest.Start(t, 4, func(cfg *dev.Config) {
+		cfg.Hardware = func(n int) *sim.Machine {
+			m := sim.Hardware(n)
+			m.Disks = nil
+			m.AddDisks(3, 960e9, true)
+			return m
+		}
+	})
+	addNode := func(n string) {
+		serial := "SIM0000" + n
+		f.Eventually("registration approve-setup --dry-run "+serial, "dry run")
+		f.Succeed("registration approve-setup " + serial + " --hostname web" + n + " --disks " + serial + "-1," + serial + "-2 --yes --serial " + serial)
+	}
+	for _, n := range []string{"1", "2", "3"} {
+		addNode(n)
+	}
+	f.Eventually("machine ls", `(?s)(web\d +SIM\d+ +in_service [^\n]* connected.*){3}`)
+	f.Eventually("disk ls --unadopted", "SIM00001-3")
+	f.Succeed("quorum status", "policy +off")
+	f.Expect(cmdutil.ExitUsage, "", "quorum enable --recovery-key AGE-SECRET-KEY-1X", "private key")
+	f.Expect(cmdutil.ExitNotFound, "", "quorum rotate --yes", "there is no quorum")
+
+	for _, step := range clitest.ConsoleSteps(page) {
+		command, _, redirected := strings.Cut(step.Command, " > ")
+		if redirected {
+			step.Patterns = []string{`"recovery":`}
+		}
+		switch {
+		case strings.HasPrefix(command, "node label web4"):
+			f.Succeed("module add --wait --timeout 2m " + f.WriteFile("data.yaml", encryptedDataModule))
+			f.Succeed("node declaration web1 --all", `encrypted"?: true`)
+			addNode("4")
+			f.Eventually("quorum status", `web4 +it has no label rack`)
+			f.Eventually("plan", `web4.* is not in service yet: it has not joined a quorum`)
+		case strings.HasPrefix(command, "node expunge"):
+			const warning = "it would have no margin"
+			f.Succeed("quorum status --wait --timeout 2m")
+			f.Eventually("plan --what-if expunge web2", warning)
+			f.Succeed("node expunge web2 --reason stolen --dry-run", warning)
+			f.Expect(cmdutil.ExitFailed, "", "node expunge web2 --reason stolen --yes --serial wrong", warning)
+		case strings.HasPrefix(command, "quorum rotate"):
+			f.Eventually("status", "margin 0")
+			f.Expect(cmdutil.ExitConflict, "", "quorum abort", "not preparing")
+		}
+		f.Succeed(strings.ReplaceAll(command, "--wait", "--wait --timeout 2m"), step.Patterns...)
+	}
+	f.Succeed("quorum status --wait --timeout 2m", `policy +off: `, `web1 +unlocked +- `)
+
+	path := filepath.Join(f.Dir, "bundle.tar.gz")
+	f.Succeed("support-bundle " + path)
+	secrets := memberSecrets(t, filepath.Join(f.Dir, "dev"))
+	for name, content := range clitest.ReadBundle(t, path) {
+		for _, secret := range secrets {
+			if slices.ContainsFunc(clitest.EncodingsOf(secret), func(s string) bool { return strings.Contains(content, s) }) {
+				t.Fatalf("%s in the support bundle has a member's key or share", name)
+			}
+		}
+	}
+}
+
+// memberSecrets returns the private keys and pieces of the shares that the simulated machines have saved.
+func memberSecrets(t *testing.T, dir string) (secrets []string) {
+	t.Helper()
+	files, _ := filepath.Glob(filepath.Join(dir, "*", "*.json"))
+	for _, file := range files {
+		text, _ := os.ReadFile(file)
+		match := regexp.MustCompile(`"` + quorumpeer.StateFile + `": "([^"]{200,})"`).FindSubmatch(text)
+		if match == nil {
+			continue
+		}
+		data, _ := base64.StdEncoding.DecodeString(string(match[1]))
+		_, data, _ = bytes.Cut(data, []byte("\n"))
+		var saved struct{ Seed, State []byte }
+		if err := json.Unmarshal(data, &saved); err != nil {
+			t.Fatal(err)
+		}
+		secrets = append(secrets, string(saved.Seed))
+		// Only a few flags and a checksum follow the share.
+		for piece := range slices.Chunk(saved.State[len(saved.State)-96:], 16) {
+			secrets = append(secrets, string(piece))
+		}
+	}
+	if len(secrets) == 0 {
+		t.Fatal("found no member's saved state")
+	}
+	return secrets
+}

@@ -1,0 +1,43 @@
+package find
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// Disk resolves a disk ID, ID prefix or serial number. If several disks match, it
+// prefers those in service.
+func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
+	ds, err := api.All(ctx, f.Disks, api.DiskFilter{Search: strings.TrimSpace(ref)})
+	if err != nil {
+		return api.NodeDisk{}, err
+	}
+	low := strings.ToLower(strings.TrimSpace(ref))
+	var found []api.NodeDisk
+	for _, d := range ds {
+		if d.ID == low {
+			return d, nil
+		}
+		if low != "" && strings.ToLower(d.Disk.Serial) == low || len(low) >= api.MinIDPrefix && strings.HasPrefix(d.ID, low) {
+			found = append(found, d)
+		}
+	}
+	if live := slices.DeleteFunc(slices.Clone(found), func(d api.NodeDisk) bool { return d.State != api.DiskInService }); len(live) > 0 {
+		found = live
+	}
+	switch len(found) {
+	case 1:
+		return found[0], nil
+	case 0:
+		return api.NodeDisk{}, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %q", ref), "muster disk ls")
+	}
+	ids := make([]string, len(found))
+	for i, d := range found {
+		ids[i] = d.ID
+	}
+	return api.NodeDisk{}, cmdutil.Usagef("%q matches %d disks: %s", ref, len(found), strings.Join(ids, ", "))
+}

@@ -1,0 +1,57 @@
+package find
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// Placement resolves a placement ID, name or ID prefix. Names are reused, so ended
+// placements are searched only if no active one matches.
+func Placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetail, error) {
+	d, err := f.Placement(ctx, ref)
+	if !api.IsCode(err, api.CodeNotFound) {
+		return d, err
+	}
+	for _, state := range []api.PlacementState{"", api.PlacementAny} {
+		ps, err := api.All(ctx, f.Placements, api.PlacementFilter{Name: ref, State: state})
+		if err != nil {
+			return d, err
+		}
+		switch found := matchPlacements(ps, ref); len(found) {
+		case 0:
+		case 1:
+			return f.Placement(ctx, found[0].ID)
+		default:
+			return d, cmdutil.WithHint(cmdutil.Usagef("%q matches %d placements: %s", ref, len(found), describePlacements(found)), "select one by its ID prefix")
+		}
+	}
+	return d, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no placement has the name or ID prefix %q", ref), "muster placement ls; to include ended placements: muster placement ls --state any")
+}
+
+// matchPlacements returns the placements named ref or, if there are none, those whose
+// ID starts with ref.
+func matchPlacements(ps []api.PlacementRecord, ref string) []api.PlacementRecord {
+	named := slices.DeleteFunc(slices.Clone(ps), func(p api.PlacementRecord) bool { return p.Name != ref })
+	if len(named) > 0 || len(ref) < api.MinIDPrefix {
+		return named
+	}
+	return slices.DeleteFunc(ps, func(p api.PlacementRecord) bool { return !strings.HasPrefix(p.ID, strings.ToLower(ref)) })
+}
+
+func describePlacements(ps []api.PlacementRecord) string {
+	var all []string
+	for i, p := range ps {
+		if i == 5 {
+			all = append(all, fmt.Sprintf("and %d more", len(ps)-i))
+			break
+		}
+		all = append(all, fmt.Sprintf("%s (%s, created %s)", p.ID, p.State, p.CreatedAt.UTC().Format(time.DateTime)))
+	}
+	return strings.Join(all, ", ")
+}

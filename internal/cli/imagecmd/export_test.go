@@ -1,0 +1,3 @@
+package imagecmd
+
+var PackageMagic = packageMagic

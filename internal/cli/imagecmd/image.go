@@ -1,0 +1,270 @@
+// Package imagecmd implements the commands for the software that machines receive: image and package.
+package imagecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/image"
+)
+
+// Image returns the command "muster image".
+func Image(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("image", "Manage boot images",
+		`An image is a manifest and a set of files, all addressed by digest. Build one into a
+directory, then add it to the control plane. Booters download the images that the boot
+policy and boot records refer to.`,
+		imageBuild(a), imageImport(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a))
+}
+
+// imageBuild returns the command "muster build".
+func imageBuild(a *cmdutil.App) *cobra.Command {
+	var o image.Options
+	c := &cobra.Command{
+		Use:   "build [DIR]",
+		Short: "Build a Linux image from Debian packages",
+		Long: `Build a Linux image from Debian's packages. It has three parts: the kernel, an
+initrd with muster-host and the disk tools, and a root file system with systemd.
+The build needs apt, a network (or the cache of an earlier build), kmod, and
+mmdebstrap, which runs as root or in a user namespace.
+
+The initrd has the kernel's storage and network drivers, their firmware, and
+microcode for Intel and AMD processors. --module and --firmware add more. The
+smaller --kernel cloud boots only virtual machines.
+
+A node downloads the root file system once, verifies its hash and unpacks it on
+its pool. Each image gets a root of its own. When a node changes to another image,
+it keeps /var/lib, /srv and /home, and applies its declaration again. Everything
+else stays behind in the old root.
+
+--initrd-only leaves out the root file system, and with --zfs none needs neither
+mmdebstrap nor root. Such an image can set up a machine, but its nodes cannot
+apply declarations or run modules, and its rescue mode has only a basic shell.
+
+The image supports btrfs and ZFS pools. OpenZFS is compiled from Debian's source in
+a temporary root, which takes about 10 CPU minutes once per kernel, and only for
+this machine's architecture. --zfs none skips that if you use only btrfs.
+
+The image and its nodes use the release, its updates and its security archive.
+With --mirror http://HOST/debian, the security archive is expected at
+http://HOST/debian-security; --security-mirror names another place.
+
+The same packages produce the same bytes; pin them with --mirror and a dated
+archive from snapshot.debian.org. Building a root file system for another
+architecture requires the package qemu-user-static.`,
+		Example: `  muster image build
+  muster image build ./serving --release trixie --root-package tcpdump --root-package rsync
+  muster image build ./extra --module ib_ipoib --firmware firmware-qlogic --firmware ./aic94xx-seq.fw
+  muster image build ./small --initrd-only --arch amd64,arm64 --zfs none
+  muster image build ./metal --zfs none
+  muster image add ./metal`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(c *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				o.Out = a.Abs(args[0])
+			}
+			for n, source := range o.Firmware {
+				if strings.Contains(source, "/") {
+					o.Firmware[n] = a.Abs(source)
+				}
+			}
+			o.Progress = a.Stderr
+			dir, err := image.Build(c.Context(), o)
+			if err != nil {
+				return err
+			}
+			i, _, err := image.ReadDir(dir)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]any{"directory": dir, "image": i}, func(w io.Writer) {
+				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %s\n", i.Name, cmdutil.FormatSize(imageSize(i)), dir, dir)
+			})
+		},
+	}
+	f := c.Flags()
+	f.StringVar(&o.Name, "name", "", "image name (default linux-FLAVOR-KERNELVERSION)")
+	f.StringSliceVar(&o.Arches, "arch", []string{"amd64"}, "architectures to include in the image: amd64, arm64")
+	cmdutil.ChoiceVar(c, &o.Kernel, "kernel", "generic", "kernel flavor (cloud supports only virtual machines; generic also supports real hardware)", "cloud", "generic")
+	cmdutil.ChoiceVar(c, &o.Release, "release", "", "Debian release (default: this host's, or else the newest)", image.Releases...)
+	f.StringSliceVar(&o.Modules, "module", nil, "kernel module to add to the initrd and load at boot (repeatable)")
+	f.StringArrayVar(&o.Firmware, "firmware", nil, "firmware to add: a Debian package, or the path (with a slash) of a file or directory (repeatable)")
+	cmdutil.ChoiceVar(c, &o.ZFS, "zfs", "openzfs", "ZFS implementation (none supports only btrfs pools; fuse is for tests)", "openzfs", "none", "fuse")
+	f.StringVar(&o.Host, "host", "", "static muster-host binary to include (default: the one next to this program)")
+	f.BoolVar(&o.InitrdOnly, "initrd-only", false, "leave out the root file system; nodes of such an image cannot apply declarations")
+	f.StringSliceVar(&o.RootPackages, "root-package", nil, "extra package for the root file system (repeatable)")
+	f.StringVar(&o.Mirror, "mirror", "", "Debian mirror to download packages from (default: this host's apt sources)")
+	f.StringVar(&o.SecurityMirror, "security-mirror", "",
+		`mirror of the security archive, or "none" to build without any updates (default: debian-security beside --mirror)`)
+	cmdutil.ChoiceVar(c, &o.Compress, "compress", "zstd", "compression format", "zstd", "gzip")
+	f.StringArrayVar(&o.Args, "arg", nil, "extra kernel argument (repeatable)")
+	f.StringVar(&o.Cache, "cache", "", "download cache directory (default: the user's cache directory)")
+	a.CompleteWith(c, cmdutil.Files(), "--host")
+	return cmdutil.LinuxOnly(c)
+}
+
+func imageAdd(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "add DIR",
+		Short: "Upload an image to the control plane",
+		Long: `Upload an image directory (manifest.json and blobs/, as created by "image build") to
+the control plane. Files that were already uploaded are skipped. Both sides verify
+every digest.`,
+		Example: `  muster image add ./debian-12-3`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			return addImage(c.Context(), a, f, a.Abs(args[0]))
+		}),
+	}
+}
+
+// addImage uploads the image in dir.
+func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) error {
+	i, blobs, err := image.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	for _, file := range image.Files(i) {
+		if err := uploadBlob(ctx, a, f, file.Role, file.Digest, file.Size, blobs.Open); err != nil {
+			return err
+		}
+	}
+	previous, _ := f.Image(ctx, i.Name) // only for the warning
+	if i, err = f.AddImage(ctx, i); err != nil {
+		return err
+	}
+	if previous.Digest != "" && previous.Digest != i.Digest {
+		a.Warn(a.Stderr, "the name %s no longer refers to image %s; machines that use that image keep it", i.Name, shortDigest(previous.Digest))
+	}
+	return a.PrintResult(i, func(w io.Writer) { fmt.Fprintf(w, "image %s added, %s\n", i.Name, i.Digest) })
+}
+
+// uploadBlob uploads a file unless the control plane has it. label names it in messages.
+func uploadBlob(ctx context.Context, a *cmdutil.App, f api.Fleet, label, digest string, size int64, open func(digest string) (*os.File, error)) error {
+	there, err := f.HasBlob(ctx, digest)
+	if err != nil {
+		return err
+	}
+	if there {
+		fmt.Fprintf(a.Stderr, "%s (%s) already uploaded\n", label, cmdutil.FormatSize(size))
+		return nil
+	}
+	r, err := open(digest)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	fmt.Fprintf(a.Stderr, "uploading %s, %s\n", label, cmdutil.FormatSize(size))
+	if !a.Terminal {
+		return f.PutBlob(ctx, digest, size, r)
+	}
+	bar := &progressBar{app: a}
+	defer bar.finish()
+	return f.PutBlob(ctx, digest, size, &progressReader{ReadSeeker: r, show: func(done int64) { bar.show("uploading", done, size) }})
+}
+
+func imageLs(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List images",
+		Example: `  muster image ls`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			is, err := api.All(c.Context(), f.Images, api.ImageFilter{})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(is), func(w io.Writer) {
+				if len(is) == 0 {
+					fmt.Fprintln(a.Stderr, "no images found; run muster image build, then muster image add DIR")
+					return
+				}
+				rows := make([][]string, len(is))
+				for n, i := range is {
+					var archs []string
+					for _, v := range i.Variants {
+						archs = append(archs, v.Arch)
+					}
+					rows[n] = []string{display.Clean(i.Name), string(i.Kind), strings.Join(archs, " "), cmdutil.FormatSize(imageSize(i)), shortDigest(i.Digest), a.RelativeTime(i.AddedAt), display.Clean(i.Comment), display.Clean(i.Digest)}
+				}
+				a.PrintWideTable(w, []string{"NAME", "KIND", "ARCH", "SIZE", "DIGEST", "ADDED", "COMMENT", "FULL DIGEST"}, 1, rows)
+			})
+		}),
+	}
+}
+
+// imageSize returns the total size of an image's files, counting shared files once.
+func imageSize(i api.Image) int64 {
+	var n int64
+	for _, f := range image.Files(i) {
+		n += f.Size
+	}
+	return n
+}
+
+func shortDigest(d string) string {
+	d = strings.TrimPrefix(d, "sha256:")
+	if len(d) > 12 {
+		d = d[:12]
+	}
+	return cmdutil.OrDash(d)
+}
+
+func imageShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "show IMAGE",
+		Short:   "Show an image by name or digest",
+		Example: `  muster image show debian-12-3`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			i, err := f.Image(c.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(i, func(w io.Writer) {
+				a.PrintFields(w, "name", display.Clean(i.Name), "kind", string(i.Kind), "digest", display.Clean(i.Digest), "added", a.RelativeTime(i.AddedAt), "comment", display.Clean(i.Comment))
+				for _, v := range i.Variants {
+					fmt.Fprintln(w)
+					zfs := cmp.Or(v.ZFS, new(api.ZFSImplementation))
+					fields := []string{"architecture", display.Clean(v.Arch), "zfs", display.Clean(zfs.String()), "arguments", display.Clean(strings.Join(v.Args, " "))}
+					if d := v.Disk; d != nil {
+						fields = append(fields, "firmware", display.Clean(strings.Join(d.Firmware, ", ")), "disk size", cmdutil.FormatSize(d.Size), "disk digest", display.Clean(d.Digest))
+					}
+					a.PrintFields(w, fields...)
+					rows := make([][]string, len(v.Files))
+					for n, file := range v.Files {
+						rows[n] = []string{display.Clean(file.Role), cmdutil.FormatSize(file.Size), display.Clean(file.Digest)}
+					}
+					cmdutil.PrintTable(w, []string{"FILE", "SIZE", "DIGEST"}, rows)
+				}
+			})
+		}),
+	}
+}
+
+func imageRm(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rm IMAGE",
+		Short: "Remove an unused image",
+		Long: `Remove an image that is no longer referenced. Files that no other image uses are
+deleted too. Files uploaded in the last 24 hours are kept until a later removal.`,
+		Example:     `  muster image rm debian-12-2`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			remove := func(ctx context.Context) error { return f.RemoveImage(ctx, args[0]) }
+			if err := a.ConfirmAndRemove(c, "remove image "+args[0], remove); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "image %s removed\n", display.Clean(args[0]))
+			})
+		}),
+	}
+}

@@ -1,0 +1,239 @@
+package imagecmd
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/proto/textfile"
+)
+
+// Package returns the command "muster package".
+func Package(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("package", "Manage the agent's own packages",
+		`The control plane hosts packages of muster-host, so that an upgrade of the agents needs
+no package repository. A node downloads one when its declaration names that version of
+the package muster-host, and installs it after verifying its signature and digest.`,
+		packageAdd(a), packageLs(a), packageRm(a))
+}
+
+func packageAdd(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "add PATH...",
+		Short: "Upload packages of the agent",
+		Long: `Upload the deb, rpm and Arch packages and the tarball of muster-host that "make package"
+builds. Each PATH is such a file, or a directory whose other files are ignored. A file
+must match the SHA256SUMS beside it, if that lists it.
+
+This takes an admin, because nodes run the packages as root. No node changes until a
+module or a declaration names the version.`,
+		Example: `  muster package add dist
+  muster package add dist/muster-host_1.2.0_amd64.deb`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			files, err := findPackageFiles(a, args)
+			if err != nil {
+				return err
+			}
+			existing, err := api.All(c.Context(), f.Packages, api.PackageFilter{})
+			if err != nil {
+				return err
+			}
+			if err := checkPackageConflicts(files, existing); err != nil {
+				return err
+			}
+			var added []api.AgentPackage
+			for _, file := range files {
+				open := func(string) (*os.File, error) { return os.Open(file.path) }
+				if err := uploadBlob(c.Context(), a, f, file.Name, file.Digest, file.Size, open); err != nil {
+					return err
+				}
+				p, err := f.AddPackage(c.Context(), file.PackageFile)
+				if err != nil {
+					return err
+				}
+				added = append(added, p)
+			}
+			return a.PrintResult(added, func(w io.Writer) {
+				for _, p := range added {
+					fmt.Fprintf(w, "%s added\n", display.Clean(p.PackageRef.String()))
+				}
+			})
+		}),
+	}
+}
+
+// A localPackage is a package on the operator's computer.
+type localPackage struct {
+	api.PackageFile
+	path string
+}
+
+// findPackageFiles checks every file before any is uploaded, so that a bad one changes nothing.
+func findPackageFiles(a *cmdutil.App, args []string) (files []localPackage, err error) {
+	for _, arg := range args {
+		paths, err := listPackagePaths(a.Abs(arg))
+		if err != nil {
+			return nil, err
+		}
+		if len(paths) == 0 {
+			return nil, cmdutil.Usagef("%s is not a package of muster-host and contains none; give the files that make package builds, under their original names", arg)
+		}
+		for _, path := range paths {
+			file, err := readPackageFile(path)
+			if err != nil {
+				return nil, fmt.Errorf("cannot add %s: %w", filepath.Base(path), err)
+			}
+			files = append(files, localPackage{file, path})
+		}
+	}
+	return files, nil
+}
+
+// checkPackageConflicts finds beforehand what would make the control plane refuse one of several files.
+func checkPackageConflicts(files []localPackage, existing []api.AgentPackage) error {
+	digests := map[api.PackageRef]string{}
+	for _, p := range existing {
+		digests[p.PackageRef] = p.Digest
+	}
+	given := map[api.PackageRef]localPackage{}
+	for _, file := range files {
+		ref, _ := api.ParsePackageName(file.Name)
+		if digest, exists := digests[ref]; exists && digest != file.Digest {
+			return api.PackageConflict(file.Name, ref)
+		}
+		if other, twice := given[ref]; twice && other.Digest != file.Digest {
+			return cmdutil.Usagef("%s and %s are different files for %s; give only one", other.path, file.path, ref)
+		}
+		given[ref] = file
+	}
+	return nil
+}
+
+// packageMagic has the bytes with which a file of each format begins.
+var packageMagic = map[api.PackageFormat]string{
+	api.DebPackage:     "!<arch>\n",
+	api.ServerPackage:  "!<arch>\n",
+	api.RPMPackage:     "\xed\xab\xee\xdb",
+	api.PacmanPackage:  "\x28\xb5\x2f\xfd", // zstd
+	api.TarballPackage: "\x1f\x8b",
+}
+
+// listPackagePaths returns the agent's packages at path, which is a file or a directory.
+func listPackagePaths(path string) (paths []string, err error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	if !info.IsDir() {
+		if _, ok := api.ParsePackageName(info.Name()); !ok {
+			return nil, nil
+		}
+		return []string{path}, nil
+	}
+	entries, err := os.ReadDir(path)
+	for _, e := range entries {
+		if ref, ok := api.ParsePackageName(e.Name()); ok && ref.Format != api.ServerPackage { // few sites need that, so it must be named
+			paths = append(paths, filepath.Join(path, e.Name()))
+		}
+	}
+	return paths, err
+}
+
+func readPackageFile(path string) (api.PackageFile, error) {
+	file := api.PackageFile{Name: filepath.Base(path)}
+	r, err := os.Open(path)
+	if err != nil {
+		return file, err
+	}
+	defer r.Close()
+	ref, _ := api.ParsePackageName(file.Name)
+	content, magic := bufio.NewReader(io.LimitReader(r, api.MaxPackageSize+1)), packageMagic[ref.Format]
+	if start, err := content.Peek(len(magic)); err != nil && err != io.EOF {
+		return file, err
+	} else if string(start) != magic {
+		return file, fmt.Errorf("it is empty or not in the format %s; build or copy it again", ref.Format)
+	}
+	sum := sha256.New()
+	if file.Size, err = io.Copy(sum, content); err != nil {
+		return file, err
+	}
+	if file.Size > api.MaxPackageSize {
+		return file, fmt.Errorf("it is larger than %s; build or copy it again", cmdutil.FormatSize(api.MaxPackageSize))
+	}
+	file.Digest = fmt.Sprintf("sha256:%x", sum.Sum(nil))
+	sums, err := textfile.From(os.ReadFile(filepath.Join(filepath.Dir(path), "SHA256SUMS")))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return file, err
+	}
+	for line := range strings.Lines(string(sums)) {
+		if f := strings.Fields(line); len(f) == 2 && strings.TrimPrefix(f[1], "*") == file.Name && !strings.EqualFold("sha256:"+f[0], file.Digest) {
+			return file, errors.New("it does not match SHA256SUMS; build or copy it again")
+		}
+	}
+	return file, nil
+}
+
+func packageLs(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List the agent's packages",
+		Example: `  muster package ls`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			all, err := api.All(c.Context(), f.Packages, api.PackageFilter{})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(all), func(w io.Writer) {
+				if len(all) == 0 {
+					fmt.Fprintln(a.Stderr, "no packages found; run make package, then muster package add dist")
+					return
+				}
+				rows := make([][]string, len(all))
+				for n, p := range all {
+					rows[n] = []string{display.Clean(p.Version), display.Clean(p.Arch), display.Clean(string(p.Format)), cmdutil.FormatSize(p.Size), shortDigest(p.Digest), a.RelativeTime(&p.AddedAt), display.Clean(p.AddedBy), display.Clean(p.Name), display.Clean(p.Digest)}
+				}
+				a.PrintWideTable(w, []string{"VERSION", "ARCH", "FORMAT", "SIZE", "DIGEST", "ADDED", "BY", "FILE", "FULL DIGEST"}, 2, rows)
+			})
+		}),
+	}
+}
+
+func packageRm(a *cmdutil.App) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "rm VERSION",
+		Short: "Remove the packages of one version",
+		Long: `Remove every package of one version of the agent. Nodes that have installed it keep it.
+A version cannot be removed while a module, a placement or a node's own declaration
+names it, or an unfinished rollout could return to it.`,
+		Example:     `  muster package rm 1.1.0`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			remove := func(ctx context.Context) error { return f.RemovePackages(ctx, args[0]) }
+			if err := a.ConfirmAndRemove(c, "remove the packages of muster-host "+args[0], remove); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"version": args[0], "removed": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "packages of muster-host %s removed\n", display.Clean(args[0]))
+			})
+		}),
+	}
+	return a.Complete(c, completePackageVersions, "VERSION")
+}
+
+func completePackageVersions(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Packages, api.PackageFilter{})
+	return cmdutil.Candidates(all, func(p api.AgentPackage) (string, string) { return p.Version, "" }), err
+}

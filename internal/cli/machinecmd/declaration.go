@@ -1,0 +1,284 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/proto/yamlfmt"
+)
+
+func nodeDeclare(a *cmdutil.App) *cobra.Command {
+	var d resource.Declaration
+	return &cobra.Command{
+		Use:   "declare NODE FILE",
+		Short: "Set a node's own resources and values from a file",
+		Long: `Set a node's own declaration from a JSON or YAML file ("-" for standard input). The
+file is an ordered list of resources, such as files, packages, users and services,
+which the node gets in addition to its modules. Its "values" override those of the
+modules. The agent applies the newest declaration whenever it connects, however long
+it was offline.
+
+Resources that the agent created are removed when they are no longer declared.
+Resources that already existed are not changed unless they are marked "adopt":
+
+    resources:
+      - file: {path: /etc/motd, content: "welcome\n"}
+        adopt: true
+
+The command prints the difference from the current declaration; --dry-run stops
+there. Secrets are compared and shown as hashes. An identical declaration changes
+nothing, unless the agent reverted it because it failed or was not confirmed, in which case it
+is retried.
+
+With --selector, the command lists what each node would lose before it asks. No disruption
+budget covers own resources, so it then changes one node at a time, waits for its result
+for up to 10 minutes, and stops at the first failure. --wait=false changes all at once.
+
+A resource that conflicts with a module on the node is rejected. So are actions and
+files with a source; deliver those in a bundle or with "muster-host apply".`,
+		Example: `  muster node declare 8CX2P53 web.yaml --dry-run
+  muster node declare 8CX2P53 web.yaml --wait`,
+		Annotations: trait.Set(trait.Async | trait.Disruptive | trait.Paced),
+		// Read the file once, however many nodes are selected.
+		PreRunE: func(c *cobra.Command, args []string) (err error) {
+			file := args[len(args)-1]
+			if file == "-" && c.Flags().Changed("selector") && !a.Flags.Yes && !a.Flags.DryRun {
+				return cmdutil.Usagef("cannot prompt for confirmation while reading the declaration from standard input: use a file or --yes")
+			}
+			d, err = readDeclaration(a, file)
+			return err
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			n, err := find.Node(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			current, err := f.Declaration(c.Context(), n.ID)
+			if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeInvalid) { // sealed with a lost master key
+				a.Warn(a.Stderr, "cannot compare with the current declaration: %s", display.Clean(err.Error()))
+			} else if err != nil && !api.IsCode(err, api.CodeNotFound) {
+				return err
+			}
+			was := cmdutil.OrZero(current.Own)
+			changes := explain.DeclarationChanges(was.Declaration.Redacted(resource.AsHash), d.Redacted(resource.AsHash))
+			selected := a.Flags.Selection
+			if was.Reverted && (selected == nil || selected.Collecting) {
+				a.Warn(a.Stderr, "comparing with generation %d, which the agent reverted because it failed or was not confirmed; its remaining changes will be retried", was.Generation)
+			}
+			if selected != nil && selected.Paced && (n.Link == nil || !n.Link.Linked) {
+				return cmdutil.WithHint(api.Problemf(api.CodeConflict, "node %s is not connected, so its result cannot be checked", n.Title()),
+					"leave it out, or add --wait to wait for it, or --wait=false to change all the nodes at once")
+			}
+			change := cmdutil.Change{Action: "set the declaration of node " + n.Title(), Impact: declarationImpact(n, changes)}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.Declare(ctx, n.ID, d)) }
+			change.Details = func(w io.Writer) {
+				if selected != nil {
+					fmt.Fprintf(w, "%s:\n", display.Clean(n.Title()))
+				}
+				printDeclarationDiff(a, w, changes)
+			}
+			if a.Flags.DryRun && selected == nil {
+				if err := cmdutil.ValidateRequest(c.Context(), change.Request); err != nil {
+					return err
+				}
+				return a.PrintResult(map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": cmdutil.NonNil(changes), "impact": change.Impact}, change.Details)
+			}
+			if selected != nil || len(change.Impact.Nodes[0].Removed) > 0 { // otherwise the difference says it all
+				if err := a.ConfirmChange(c, change); err != nil {
+					return err
+				}
+			}
+			now, err := f.Declare(c.Context(), n.ID, d)
+			if err != nil {
+				return err
+			}
+			return a.PrintResultAndWait(c.Context(), now, ownDeclarationIsApplied(f, n, now.Generation), func(w io.Writer) {
+				defer warnHeld(a, n)
+				if len(changes) == 0 && cmdutil.OrZero(now.Own).Generation == was.Generation {
+					fmt.Fprintf(w, "%s (%s) unchanged, generation %d\n", n.ID, cmdutil.NodeName(n), now.Generation)
+					return
+				}
+				printDeclarationDiff(a, w, changes)
+				fmt.Fprintf(w, "%s (%s) configured, generation %d\n", n.ID, cmdutil.NodeName(n), now.Generation)
+				fmt.Fprintf(a.Stderr, "see the result: muster node report %s\n", n.ID)
+			})
+		}),
+	}
+}
+
+// declarationImpact returns the impact of changing a node's own resources.
+func declarationImpact(n api.Node, changes []explain.DeclarationChange) (p api.ImpactPreview) {
+	i := api.NodeImpact{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID)}
+	for _, c := range changes {
+		switch {
+		case c.Ref == "":
+			i.Changed = append(i.Changed, resource.DeclarationRef)
+			p.Unchecked = []string{"which placements restart because of changed values"}
+		case c.Change == "added":
+			i.Added = append(i.Added, c.Ref)
+		case c.Change == "removed":
+			i.Removed = append(i.Removed, c.Ref)
+		default:
+			i.Changed = append(i.Changed, c.Ref)
+		}
+	}
+	p.Nodes = []api.NodeImpact{i}
+	return p
+}
+
+// readDeclaration reads and validates a declaration without contacting the server.
+func readDeclaration(a *cmdutil.App, file string) (resource.Declaration, error) {
+	name, text, err := a.ReadInput(file, resource.MaxBytes)
+	if err != nil {
+		return resource.Declaration{}, err
+	}
+	d, err := resource.Parse(name, unwrapOwnDeclaration(text))
+	if err == nil {
+		if err = d.CheckRemote(); err != nil {
+			err = fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	if err != nil {
+		return d, cmdutil.Usagef("%v", err)
+	}
+	return d, nil
+}
+
+// unwrapOwnDeclaration returns the own declaration if text is the structured output of
+// "muster node declaration", and otherwise text itself.
+func unwrapOwnDeclaration(text []byte) []byte {
+	var shown struct {
+		NodeID string `json:"node_id"`
+		Own    struct {
+			Declaration json.RawMessage `json:"declaration"`
+		} `json:"own"`
+	}
+	asJSON, err := resource.ToJSON(text)
+	switch {
+	case err != nil || json.Unmarshal(asJSON, &shown) != nil || shown.NodeID == "":
+		return text
+	case shown.Own.Declaration == nil:
+		return []byte(`{"resources": []}`)
+	}
+	return shown.Own.Declaration
+}
+
+// ownDeclarationIsApplied is like generationIsApplied, but also fails if a later
+// generation has replaced a reverted one.
+func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
+	applied := generationIsApplied(f, n.ID, n.Title(), generation)
+	return func(ctx context.Context) (string, error) {
+		if pending, err := applied(ctx); pending != "" || err != nil {
+			return pending, err
+		}
+		d, err := f.Declaration(ctx, n.ID)
+		if err == nil && d.Own != nil && d.Own.Reverted {
+			err = fmt.Errorf("node %s reverted generation %d because it failed or was not confirmed", n.Title(), d.Own.Generation)
+		}
+		return "", err
+	}
+}
+
+// printDeclarationDiff prints changes in diff style, with "-" for removed lines and "+"
+// for added ones.
+func printDeclarationDiff(a *cmdutil.App, w io.Writer, changes []explain.DeclarationChange) {
+	if len(changes) == 0 {
+		fmt.Fprintln(w, "no changes")
+		return
+	}
+	for _, c := range changes {
+		switch c.Change {
+		case "added":
+			fmt.Fprintln(w, a.Colorize(cmdutil.Green, "+ "+display.Clean(string(c.Ref))))
+		case "removed":
+			fmt.Fprintln(w, a.Colorize(cmdutil.Red, "- "+display.Clean(string(c.Ref))))
+		default:
+			fmt.Fprintf(w, "  %s\n", cmp.Or(display.Clean(string(c.Ref)), "(declaration)"))
+		}
+		for _, f := range c.Fields {
+			printDiffField(a, w, cmdutil.Red, "-", f.Field, f.Is)
+			printDiffField(a, w, cmdutil.Green, "+", f.Field, f.Want)
+		}
+	}
+}
+
+// printDiffField prints the old or new value of a field, line by line if it has
+// several.
+func printDiffField(a *cmdutil.App, w io.Writer, c cmdutil.Style, sign, field, text string) {
+	if text == "" {
+		return
+	}
+	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
+	if len(lines) == 1 {
+		fmt.Fprintln(w, a.Colorize(c, fmt.Sprintf("%s   %s: %s", sign, display.Clean(field), display.Clean(lines[0]))))
+		return
+	}
+	fmt.Fprintln(w, a.Colorize(c, fmt.Sprintf("%s   %s:", sign, display.Clean(field))))
+	for _, l := range lines {
+		fmt.Fprintln(w, a.Colorize(c, sign+"     "+display.Clean(l)))
+	}
+}
+
+func nodeDeclaration(a *cmdutil.App) *cobra.Command {
+	var all bool
+	c := &cobra.Command{
+		Use:   "declaration NODE",
+		Short: "Show a node's own declaration",
+		Long: `Show a node's own declaration, when it was set and by whom. The output, in any format,
+is valid input for "muster node declare". Secrets are replaced by their hashes; when you
+declare the same node again, a hash keeps its secret unchanged.
+
+With --all, show everything that the agent receives, including the modules' resources.`,
+		Example: `  muster node declaration 8CX2P53 > web.yaml
+  muster node declaration 8CX2P53 --all`,
+		Annotations: trait.Set(trait.ReadOnly),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			d, err := f.Declaration(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			if !all && !a.Structured() {
+				return printOwnDeclaration(a, n, d)
+			}
+			return a.PrintResult(d, func(w io.Writer) {
+				a.PrintFields(w, "node", d.NodeID, "generation", fmt.Sprint(d.Generation), "declared", a.RelativeTime(&d.DeclaredAt), "by", display.Clean(d.DeclaredBy), "confirm", display.Clean(d.Declaration.Confirm))
+				fmt.Fprintln(w)
+				printDeclarationDiff(a, w, explain.DeclarationChanges(resource.Declaration{}, d.Declaration))
+			})
+		}),
+	}
+	c.Flags().BoolVar(&all, "all", false, "include the resources of the node's modules")
+	return c
+}
+
+// printOwnDeclaration prints a node's own declaration as YAML, with the rest in comments.
+func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) error {
+	own := resource.Declaration{Resources: []resource.Resource{}}
+	if d.Own == nil {
+		fmt.Fprintf(a.Stdout, "# node %s has no declaration of its own\n", display.Clean(n.Title()))
+	} else {
+		own = d.Own.Declaration
+		fmt.Fprintf(a.Stdout, "# node %s, generation %d, declared %s by %s\n", display.Clean(n.Title()), d.Own.Generation, a.RelativeTime(&d.Own.DeclaredAt), display.Clean(d.Own.DeclaredBy))
+		if d.Own.Reverted {
+			fmt.Fprintf(a.Stdout, "# %s\n", explain.Reverted(d.Own.Generation, ""))
+		}
+	}
+	if slices.ContainsFunc(d.Declaration.Resources, func(r resource.Resource) bool { return own.Find(r.Ref()) == nil }) {
+		fmt.Fprintf(a.Stdout, "# the node has other resources too: muster node declaration %s --all\n", n.ID)
+	}
+	return yamlfmt.Write(a.Stdout, own)
+}

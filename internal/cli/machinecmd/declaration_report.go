@@ -1,0 +1,334 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/inventory"
+)
+
+func nodeReport(a *cmdutil.App) *cobra.Command {
+	var now, briefing, health bool
+	c := &cobra.Command{
+		Use:   "report NODE",
+		Short: "Show the result of a node's last apply",
+		Long: `Show the result of a node's last apply, as reported by its agent. Resources that
+are ok are only counted. The others are listed with one of these outcomes:
+
+  changed  the agent changed the resource to match the declaration
+  kept     the resource differs, but may not be changed without "adopt"
+  unknown  the agent could not determine the resource's state
+  failed   the agent could not apply the resource
+
+Admins and full keys also see the last log lines of a failed service or container.
+
+With --now, the agent applies the declaration again and the command waits for the
+new report.
+
+--briefing lists every resource as ok, kept, unknown or failed, like "muster-host
+briefing" on the machine. Its JSON format is stable.
+
+--health shows the placements whose modules define a health check. The agent checks
+every 10 seconds; a placement becomes unhealthy after three consecutive failures.
+
+Exits with code 1 if the apply failed or, with --health, if a placement is unhealthy.`,
+		Example: `  muster node report 8CX2P53
+  muster node report 8CX2P53 --now
+  muster node report 8CX2P53 --briefing -o json
+  muster node report 8CX2P53 --health`,
+		Annotations: trait.Set(trait.ReadOnly),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			if now {
+				if err := reportNow(c.Context(), a, f, n); err != nil {
+					return err
+				}
+			}
+			switch {
+			case briefing:
+				return showBriefing(c.Context(), a, f, n)
+			case health:
+				return showHealth(c.Context(), a, f, n)
+			}
+			r, err := f.NodeReport(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			err = a.PrintResult(r, func(w io.Writer) {
+				a.PrintFields(w, "node", r.NodeID, "generation", fmt.Sprint(r.Report.Generation), "outcome", display.Clean(string(r.Report.Outcome)),
+					"reported", a.RelativeTime(&r.ReportedAt), "trigger", display.Clean(r.Report.Trigger), "version", display.Clean(r.Report.Version),
+					"ok", fmt.Sprint(r.Report.CountOutcomes()[resource.OutcomeOK]))
+				warnAgentRollback(a, w, r.Report.AgentRollback)
+				printReport(a, w, r.Report)
+				if r.Notable != nil && r.Report.Outcome == resource.OutcomeOK {
+					fmt.Fprintf(w, "\nprevious notable apply, %s:\n", a.RelativeTime(&r.Notable.Finished))
+					printReport(a, w, *r.Notable)
+				}
+				warnStale(c.Context(), a, f, n, r.Report.Generation)
+			})
+			if err == nil && r.Report.Outcome == resource.OutcomeFailed {
+				return applyFailure(n.Title(), r.Report.Outcome)
+			}
+			return err
+		}),
+	}
+	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report")
+	c.Flags().BoolVar(&briefing, "briefing", false, "list every resource with its status, in a stable format")
+	c.Flags().BoolVar(&health, "health", false, "show the results of health checks instead")
+	c.SuggestFor = []string{"briefing", "health"}
+	cmdutil.FlagExcludes(c, "briefing", "health")
+	return c
+}
+
+// showBriefing prints the briefing of node n: the result of the last apply for every
+// resource. It returns an error if the apply failed.
+func showBriefing(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
+	b, err := f.NodeBriefing(ctx, n.ID)
+	if err != nil {
+		return err
+	}
+	err = a.PrintResult(b, func(w io.Writer) {
+		fmt.Fprint(w, sanitizeBriefing(b).Text())
+		warnStale(ctx, a, f, n, b.Generation)
+	})
+	if err == nil && b.Outcome == resource.OutcomeFailed {
+		return applyFailure(n.Title(), b.Outcome)
+	}
+	return err
+}
+
+// sanitizeBriefing returns the per-resource apply results b without terminal control
+// characters. They come from nodes and are untrusted.
+func sanitizeBriefing(b resource.Briefing) resource.Briefing {
+	b.Lines = slices.Clone(b.Lines)
+	for i, l := range b.Lines {
+		l.Ref, l.Outcome, l.Action, l.Reason = resource.Ref(display.Clean(string(l.Ref))), resource.Outcome(display.Clean(string(l.Outcome))), display.Clean(l.Action), display.Clean(l.Reason)
+		l.Differences = slices.Clone(l.Differences)
+		for j, d := range l.Differences {
+			l.Differences[j] = resource.Difference{Field: display.Clean(d.Field), Is: display.Clean(d.Is), Want: display.Clean(d.Want)}
+		}
+		b.Lines[i] = l
+	}
+	return b
+}
+
+func nodeResolve(a *cmdutil.App) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "resolve NODE RESOURCE take|keep",
+		Short: "Resolve a conflict on an adopted resource",
+		Long: `Resolve a conflict on an adopted resource that differs from its declaration. Until
+it is resolved, the machine's version stays in place.
+
+  take  apply the declared version; the original is saved on the machine and
+        restored when the resource is no longer declared
+  keep  keep the machine's version and stop managing the resource
+
+The decision is delivered as the next generation of the node's declaration. You can
+also run "muster-host adopt resolve" on the machine. On a node that has placements,
+use that command or set "resolve: take" in the module.`,
+		Example: `  muster node owned 8CX2P53
+  muster node resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
+		Annotations: trait.Set(trait.Async),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			ref := resource.ParseRef(args[1])
+			word, err := cmdutil.ChoiceArg("resolution", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep})
+			if err != nil {
+				return err
+			}
+			n, err := find.Node(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			r := api.ConflictResolution{Ref: ref, Resolve: word}
+			d, err := f.ResolveConflict(c.Context(), n.ID, r)
+			if err != nil {
+				return err
+			}
+			return a.PrintResultAndWait(c.Context(), d, ownDeclarationIsApplied(f, n, d.Generation), func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) will %s %s, generation %d\n", n.ID, cmdutil.NodeName(n), r.Resolve, display.Clean(string(r.Ref)), d.Generation)
+				fmt.Fprintf(a.Stderr, "see the result: muster node report %s\n", n.ID)
+			})
+		}),
+	}
+	return a.Complete(c, completeOwnedResources, "RESOURCE")
+}
+
+func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
+	var rows [][]string
+	for _, revert := range r.Reverts {
+		fmt.Fprintf(w, "the agent %s\n", display.Clean(revert.String()))
+	}
+	for _, l := range r.Lines {
+		if l.Outcome == resource.OutcomeOK && l.Reason == "" {
+			continue
+		}
+		reason := display.Clean(l.Reason)
+		switch {
+		case reason != "":
+		case l.RecurringDrift:
+			reason = "recurring drift: changed repeatedly outside muster"
+		case l.Drift:
+			reason = "drift: changed outside muster"
+		}
+		rows = append(rows, []string{display.Clean(string(l.Ref)), display.Clean(string(l.Outcome)), cmdutil.OrDash(l.Action), cmdutil.OrDash(reason)})
+	}
+	if len(rows) > 0 {
+		fmt.Fprintln(w)
+		cmdutil.PrintTable(w, []string{"RESOURCE", "OUTCOME", "ACTION", "REASON"}, rows)
+	}
+	for _, l := range r.Lines {
+		cmdutil.PrintLogExcerpt(w, string(l.Ref), l.Log)
+	}
+}
+
+func nodeOwned(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "owned NODE",
+		Short: "List the resources that a node's agent manages",
+		Long: `List the resources that a node's agent manages, as last reported: those it created,
+adopted or found already matching. The agent changes nothing else on the machine.`,
+		Example:     `  muster node owned 8CX2P53`,
+		Annotations: trait.Set(trait.Watchable),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			o, err := f.NodeOwned(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(o, func(w io.Writer) {
+				defer warnHeld(a, n)
+				if len(o.Owned) == 0 {
+					fmt.Fprintf(a.Stderr, "the agent on %s manages no resources\n", o.NodeID)
+					return
+				}
+				rows := make([][]string, len(o.Owned))
+				for i, x := range o.Owned {
+					rows[i] = []string{display.Clean(string(x.Ref)), display.Clean(x.OriginText()), a.RelativeTime(&x.Since), fmt.Sprint(x.Generation), display.Clean(string(x.Removal())), cmdutil.OrDash(x.Original)}
+					if x.Local { // Applied from a local file, so no declaration can remove it.
+						rows[i][3], rows[i][4] = "local", "stay"
+					}
+				}
+				cmdutil.PrintTable(w, []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "ON REMOVAL", "ORIGINAL"}, rows)
+			})
+		}),
+	}
+}
+
+// showHealth prints the health of the placements on n. It returns an error if one is
+// unhealthy.
+func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
+	h, err := f.NodeHealth(ctx, n.ID)
+	if err != nil {
+		return err
+	}
+	err = a.PrintResult(h, func(w io.Writer) {
+		defer warnHeld(a, n)
+		if h.UnavailableReason != "" {
+			fmt.Fprintf(a.Stderr, "health is unknown on %s: %s\n", h.NodeID, h.UnavailableReason)
+		}
+		if len(h.Placements) == 0 {
+			fmt.Fprintf(a.Stderr, "the agent on %s has not reported any placement health\n", h.NodeID)
+			return
+		}
+		rows := make([][]string, len(h.Placements))
+		for i, p := range h.Placements {
+			rows[i] = []string{display.Clean(p.ID), cmdutil.YesNo(p.Healthy), cmdutil.YesNo(p.CaughtUp), a.RelativeTime(&p.Since), cmdutil.OrDash(display.Clean(p.Reason))}
+		}
+		cmdutil.PrintTable(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"}, rows)
+		for _, p := range h.Placements {
+			cmdutil.PrintLogExcerpt(w, p.ID, p.Log)
+		}
+	})
+	if err == nil && slices.ContainsFunc(h.Placements, func(p api.PlacementHealth) bool { return !p.Healthy }) {
+		return fmt.Errorf("node %s has unhealthy placements", n.Title())
+	}
+	return err
+}
+
+// showProfile prints the storage pool status of node n and the facts that its templates
+// can use.
+func showProfile(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
+	p, err := f.NodeProfile(ctx, n.ID)
+	if err != nil {
+		return err
+	}
+	return a.PrintResult(p, func(w io.Writer) {
+		a.PrintFields(w, "node", p.NodeID, "reported", a.RelativeTime(&p.ProfiledAt))
+		pairs := []string{"pool", poolHealth(p.Profile)}
+		for _, name := range slices.Sorted(maps.Keys(p.Facts)) {
+			pairs = append(pairs, display.Clean(name), display.Clean(p.Facts[name]))
+		}
+		a.PrintFields(w, pairs...)
+		if len(p.Profile.Profile) > 0 {
+			fmt.Fprintln(a.Stderr, "use -o json for the full profile")
+		}
+	})
+}
+
+// poolHealth returns the health of a node's pool, or "" if the agent reported no pool.
+func poolHealth(p api.Profile) string {
+	var system inventory.Profile
+	if json.Unmarshal(p.Profile, &system) != nil || system.Pool == nil {
+		return ""
+	}
+	return display.Clean(system.Pool.Health())
+}
+
+// warnHeld warns if a node's registration state prevents it from receiving changes.
+func warnHeld(a *cmdutil.App, n api.Node) {
+	if n.Held != "" {
+		a.Warn(a.Stderr, "the node is %s; for options, run muster explain machine %s", display.Clean(explain.Held(n.Held)), n.ServerUUID)
+	}
+}
+
+// warnStale warns if an agent's report for the given declaration generation may be out
+// of date.
+func warnStale(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, generation int64) {
+	if n.State == api.NodeDecommissioned {
+		a.Warn(a.Stderr, "the node is decommissioned: this is its agent's last report")
+		return
+	}
+	reported, _ := f.NodeReport(ctx, n.ID) // Only used for a warning, and most new nodes have no report.
+	last := reported.Report
+	switch d, err := f.Declaration(ctx, n.ID); {
+	case api.IsCode(err, api.CodeNotFound):
+	case err != nil:
+		a.Warn(a.Stderr, "cannot check whether this is the newest generation: %s", display.Clean(err.Error()))
+	case d.Own != nil && d.Own.Reverted:
+		reason := cmp.Or(last.RevertOf(resource.OwnPart), &resource.Revert{}).Reason
+		a.Warn(a.Stderr, "%s", explain.Reverted(d.Own.Generation, display.Clean(reason)))
+	case d.Generation > generation:
+		a.Warn(a.Stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
+	}
+	warnHeld(a, n)
+}
+
+// completeOwnedResources completes the resources that the agent manages on the node
+// given as the first argument.
+func completeOwnedResources(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+	if len(now.Args) == 0 { // With --selector there is no single node.
+		return nil, nil
+	}
+	n, err := find.Node(ctx, f, now.Args[0])
+	if err != nil {
+		return nil, err
+	}
+	o, err := f.NodeOwned(ctx, n.ID)
+	var words []string
+	for _, x := range o.Owned {
+		words = append(words, display.Clean(string(x.Ref))+"\t"+display.Clean(x.OriginText()))
+	}
+	return words, err
+}

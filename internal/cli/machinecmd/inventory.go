@@ -1,0 +1,235 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/diskcmd"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+func nodeInventory(a *cmdutil.App) *cobra.Command {
+	var history, diff, profile bool
+	var numbers [2]int64
+	c := &cobra.Command{
+		Use:   "inventory NODE|MACHINE [FROM TO]",
+		Short: "Show a node's hardware, its changes, or the system profile",
+		Long: `Show a node's hardware as last reported by its agent: firmware, processors, memory
+modules, NICs and disks. Firmware below a configured minimum produces a warning (see
+"muster firmware minimum"). You can also name a machine that is not a node yet.
+
+Each hardware change creates a numbered collection. --history lists the stored
+collections. --diff shows the parts that were added, removed or moved between two of
+them (by default the last two), including which machine a disk came from or went to.
+
+Before a machine becomes a node, its boot image collects the inventory (sysinfo,
+survey); afterwards the agent does. A diff between different sources compares only
+the data that both collect.
+
+--profile shows the system instead of the hardware: the status of the node's pool,
+and the facts that file templates can use.`,
+		Example: `  muster node inventory 8CX2P53
+  muster node inventory 8CX2P53 --history
+  muster node inventory 8CX2P53 --diff
+  muster node inventory 8CX2P53 --diff 3 7
+  muster node inventory 8CX2P53 --profile`,
+		Annotations: trait.Set(trait.ReadOnly),
+		Args: func(c *cobra.Command, args []string) error {
+			if len(args) != 3 {
+				return cmdutil.ExactArgs("NODE")(c, args)
+			}
+			for i, word := range args[1:] {
+				n, err := strconv.ParseInt(word, 10, 64)
+				if err != nil || n < 1 || n > cmdutil.MaxSeq {
+					return cmdutil.Usagef("%q is not a collection number (see muster node inventory %s --history)", word, args[0])
+				}
+				numbers[i] = n
+			}
+			return nil
+		},
+		PreRunE: func(c *cobra.Command, args []string) error {
+			if profile && (history || diff) {
+				return cmdutil.Usagef("--profile cannot be combined with --history or --diff")
+			}
+			if history && diff || len(args) > 1 && !diff {
+				return cmdutil.Usagef("--history and --diff are mutually exclusive, and collection numbers require --diff")
+			}
+			return nil
+		},
+		RunE: cmdutil.WithResolved(a, findNodeOrMachine, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+			switch {
+			case profile:
+				n, err := find.Node(c.Context(), f, id)
+				if err != nil {
+					return err
+				}
+				return showProfile(c.Context(), a, f, n)
+			case history:
+				cs, err := f.NodeInventories(c.Context(), id)
+				if err != nil {
+					return err
+				}
+				return a.PrintResult(cmdutil.NonNil(cs), func(w io.Writer) { printCollections(a, w, cs) })
+			case diff:
+				d, err := f.DiffInventory(c.Context(), id, numbers[0], numbers[1])
+				if err != nil {
+					return err
+				}
+				return a.PrintResult(d, func(w io.Writer) { printHardwareDiff(a, w, d) })
+			}
+			col, err := f.NodeInventory(c.Context(), id, 0)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(col, func(w io.Writer) { printInventory(a, w, col) })
+		}),
+	}
+	c.Flags().BoolVar(&history, "history", false, "list the stored hardware snapshots (collections)")
+	c.Flags().BoolVar(&diff, "diff", false, "show the differences between two hardware snapshots (collections)")
+	c.Flags().BoolVar(&profile, "profile", false, "show the pool status and template facts instead")
+	c.SuggestFor = []string{"profile"}
+	return a.Complete(c, completeCollections, "FROM", "TO")
+}
+
+// findNodeOrMachine resolves ref to a node ID or, for a machine without a node, to its
+// UUID.
+func findNodeOrMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	n, err := find.Node(ctx, f, ref)
+	if api.IsCode(err, api.CodeNotFound) {
+		if r, err := find.Registration(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
+			return r.ServerUUID, err
+		}
+	}
+	return n.ID, err
+}
+
+func printCollections(a *cmdutil.App, w io.Writer, cs []api.Collection) {
+	rows := make([][]string, len(cs))
+	for i, c := range cs {
+		rows[i] = []string{fmt.Sprint(c.Number), a.RelativeTime(&c.CollectedAt), display.Clean(string(c.Source)), cmdutil.OrDash(c.NodeID)}
+	}
+	cmdutil.PrintTable(w, []string{"NUMBER", "COLLECTED", "SOURCE", "NODE"}, rows)
+}
+
+func printInventory(a *cmdutil.App, w io.Writer, c api.Collection) {
+	h := c.Hardware
+	a.PrintFields(w, "collection", fmt.Sprintf("%d, by %s, %s", c.Number, c.Source, a.RelativeTime(&c.CollectedAt)), "machine", c.ServerUUID,
+		"product", display.Clean(strings.TrimSpace(h.Vendor+" "+h.Product)), "serial", display.Clean(h.Serial),
+		"firmware", display.Clean(strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date)),
+		"secure boot", display.Clean(string(h.BIOS.SecureBoot)), "memory", formatMemory(h.MemoryMiB))
+	for _, p := range h.CPUs {
+		fmt.Fprintf(w, "processor %s\n", display.Clean(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), formatThreads(p))), " ")))
+	}
+	var rows [][]string
+	for _, d := range h.DIMMs {
+		rows = append(rows, []string{cmdutil.OrDash(d.Slot), fmt.Sprintf("%d MiB", d.SizeMiB), cmdutil.OrDash(d.Vendor), cmdutil.OrDash(d.Part), cmdutil.OrDash(d.Serial)})
+	}
+	cmdutil.PrintSection(w, []string{"MEMORY SLOT", "SIZE", "VENDOR", "PART", "SERIAL"}, rows)
+	rows = nil
+	for _, n := range h.NICs {
+		device, port := n.Neighbor.Describe()
+		rows = append(rows, []string{n.MAC, cmdutil.OrDash(n.Name), cmdutil.OrDash(n.Part), cmdutil.OrDash(n.Driver), cmdutil.OrDash(n.Firmware), cmdutil.OrDash(strings.Join(n.Tags, " ")), cmdutil.OrDash(device), cmdutil.OrDash(port)})
+	}
+	cmdutil.PrintSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS", "SWITCH", "PORT"}, rows)
+	rows = nil
+	for _, d := range h.Disks {
+		rows = append(rows, []string{cmdutil.OrDash(d.Path), cmdutil.OrDash(d.Slot), cmdutil.OrDash(strings.TrimSpace(d.Vendor + " " + d.Model)), cmdutil.OrDash(d.Serial), cmdutil.FormatSize(d.Size), cmdutil.OrDash(d.Firmware), cmdutil.OrDash(diskcmd.FormatDiskContents(d.Disk))})
+	}
+	cmdutil.PrintSection(w, []string{"DISK", "SLOT", "PART", "SERIAL", "SIZE", "FIRMWARE", "CONTENTS"}, rows)
+	for _, f := range h.Foreign {
+		a.Warn(w, "%s %s runs on this node and is not managed by muster", display.Clean(f.Kind), display.Clean(f.Name))
+	}
+	for _, warning := range c.Warnings {
+		a.Warn(w, "%s", display.Clean(warning))
+	}
+}
+
+func formatMemory(mib int64) string {
+	if mib == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d MiB", mib)
+}
+
+func formatThreads(c api.CPU) string {
+	if c.Cores == 0 {
+		return api.Count(c.Threads, "thread")
+	}
+	return api.Count(c.Cores, "core") + ", " + api.Count(c.Threads, "thread")
+}
+
+func printHardwareDiff(a *cmdutil.App, w io.Writer, d api.HardwareDiff) {
+	of := func(c api.Collection) string {
+		return fmt.Sprintf("%d (by %s, %s)", c.Number, display.Clean(string(c.Source)), a.RelativeTime(&c.CollectedAt))
+	}
+	fmt.Fprintf(w, "from collection %s to %s\n", of(d.From), of(d.To))
+	if d.From.Source != d.To.Source {
+		fmt.Fprintln(w, "the collections have different sources: comparing only the data that both contain")
+	}
+	if len(d.Changes) == 0 {
+		fmt.Fprintln(w, "no differences")
+	}
+	for _, c := range d.Changes {
+		name := display.Clean(c.Part + " " + c.Name)
+		switch c.Change {
+		case "added":
+			fmt.Fprintf(w, "%s %s%s%s\n", a.Colorize(cmdutil.Green, "+"), name, prefixLocation(" at ", c.To), formatDiskLocation(a, c))
+		case "removed":
+			fmt.Fprintf(w, "%s %s%s%s\n", a.Colorize(cmdutil.Red, "-"), name, prefixLocation(", previously at ", c.From), formatDiskLocation(a, c))
+		case "moved":
+			fmt.Fprintf(w, "%s %s moved from %s to %s\n", a.Colorize(cmdutil.Yellow, "~"), name, cmdutil.OrDash(c.From), cmdutil.OrDash(c.To))
+		default:
+			fmt.Fprintf(w, "%s %s: %s %s -> %s\n", a.Colorize(cmdutil.Yellow, "~"), name, display.Clean(c.Field), cmdutil.OrDash(c.From), cmdutil.OrDash(c.To))
+		}
+	}
+}
+
+func prefixLocation(word, place string) string {
+	if place == "" {
+		return ""
+	}
+	return word + display.Clean(place)
+}
+
+// formatDiskLocation describes the other machine that a disk came from or went to.
+func formatDiskLocation(a *cmdutil.App, c api.HardwareChange) string {
+	e := c.OtherLocation
+	if e == nil {
+		return ""
+	}
+	name := display.Clean(cmp.Or(e.Hostname, e.NodeID, e.ServerUUID))
+	switch {
+	case e.Until == nil && c.Change == "removed":
+		return "; it is in " + name + " now" + prefixLocation(", at ", e.Slot)
+	case e.Until == nil:
+		return "; it was in " + name + ", which has not reported its removal"
+	case c.Change == "removed":
+		return "; it was in " + name + " until " + a.RelativeTime(e.Until)
+	}
+	return "; it came from " + name + ", where it was until " + a.RelativeTime(e.Until)
+}
+
+// completeCollections completes the numbers of the hardware snapshots (inventory
+// collections) of the node given as the first argument.
+func completeCollections(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+	id, err := findNodeOrMachine(ctx, f, now.Args[0])
+	if err != nil {
+		return nil, err
+	}
+	cs, err := f.NodeInventories(ctx, id)
+	var words []string
+	for _, c := range cs {
+		words = append(words, strconv.FormatInt(c.Number, 10)+"\tby "+string(c.Source))
+	}
+	return words, err
+}

@@ -1,0 +1,227 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/inventory"
+)
+
+func machineImport(a *cmdutil.App) *cobra.Command {
+	var mapping []string
+	c := &cobra.Command{
+		Use:   "import FILE",
+		Short: "Import expected machines from a CSV or JSON file",
+		Long: `Import machines before they are racked. FILE ("-" for standard input) is either CSV
+with a header row, in any column order, or a JSON list of objects with the same fields.
+
+  serial,macs,rack,labels,hostname,pool,layout
+  8CX2P53,24:6E:96:aa:bb:01 24:6E:96:aa:bb:02,r1,role=storage zone=b,web1,btrfs,mirror
+  8CX2P54,246e.96aa.bb11,r2,,web2,,
+
+A machine is identified by its serial number or any of its MAC addresses, in any
+common format. Separate multiple MAC addresses or labels with spaces. Placeholders
+such as "To be filled by O.E.M." are rejected because they are not unique.
+
+A NetBox export of devices needs no changes. For other tables, --map assigns a column
+to a field, to a label (label:KEY) or to nothing (-). Empty and unknown columns are
+skipped, unless a name looks like a misspelled field. The rack "Rack 12" becomes the
+label rack=Rack-12, and the hostname web1.example.com becomes web1.
+
+When a machine registers, by any method, it is matched to its row. A match grants no
+trust: the machine still needs approval. Its setup plan defaults to the row's
+hostname, pool and layout, and the hostname is reserved for it. Its node starts with
+the row's labels, including rack. A machine that only partly matches a row is flagged
+in "muster machine ls".
+
+The import is atomic, and importing the same file again changes nothing. A changed
+row updates the expected machine; once the machine has registered, only its labels
+are updated. Use --dry-run to preview the result of each row.`,
+		Example: `  muster machine import machines.csv --dry-run
+  muster machine import machines.csv
+  muster machine import assets.csv --map "Asset S/N=serial" --map Site=label:site
+  muster machine ls --state expected`,
+		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			columns, err := inventory.ParseColumnMap(mapping)
+			if err != nil {
+				return cmdutil.Usagef("--map: %v", err)
+			}
+			name, text, err := a.ReadInput(args[0], api.MaxImportBytes)
+			if err != nil {
+				return err
+			}
+			table := inventory.ParseTable(text, columns)
+			for _, notice := range table.Notices {
+				fmt.Fprintln(a.Stderr, display.Clean(notice))
+			}
+			if len(table.Bad) > 0 {
+				return importParseError(a, name, table.Bad)
+			}
+			req := api.MachineImport{Rows: table.Rows, DryRun: a.Flags.DryRun}
+			m, err := f.ImportMachines(c.Context(), req)
+			if change := (cmdutil.Change{Action: "import " + name, Gated: api.ImpactsOf(err)}); len(change.Gated) > 0 {
+				if req.Confirm, err = a.ConfirmKnownImpacts(c, change); err == nil {
+					m, err = f.ImportMachines(c.Context(), req)
+				}
+			}
+			if err != nil {
+				return err
+			}
+			if err := a.PrintResult(m, func(w io.Writer) { printImport(a, w, m) }); err != nil {
+				return err
+			}
+			if n := m.Refused(); n > 0 {
+				return fmt.Errorf("%d of %s would be rejected, so nothing would be imported", n, api.Count(len(m.Lines), "line"))
+			}
+			return nil
+		}),
+	}
+	c.Flags().StringArrayVar(&mapping, "map", nil, "assign a CSV column to a field, as `COLUMN=FIELD` (repeatable)")
+	return a.CompleteWith(c, cmdutil.Files("csv", "json"), "FILE")
+}
+
+// importParseError returns an error that lists every row that could not be parsed.
+func importParseError(a *cmdutil.App, name string, bad []api.ImportedLine) error {
+	p := api.Problemf(api.CodeInvalid, "nothing was imported: cannot parse %s", name)
+	for _, l := range bad {
+		for _, e := range l.Errors {
+			p.Errors = append(p.Errors, api.FieldError{Field: strings.TrimSuffix(fmt.Sprintf("line %d, %s", l.Line, e.Field), ", "), Message: e.Message})
+		}
+	}
+	return p
+}
+
+var importOutcomeLabels = map[api.ImportOutcome]string{
+	api.ImportAdds: "new", api.ImportChanges: "changed", api.ImportSame: "unchanged", api.ImportRefused: "rejected",
+}
+
+func printImport(a *cmdutil.App, w io.Writer, m api.ImportedMachines) {
+	count := map[api.ImportOutcome]int{}
+	var rows [][]string
+	for _, l := range m.Lines {
+		count[l.Outcome]++
+		what := slices.Clone(l.Notes)
+		for _, ch := range l.Changes {
+			what = append(what, fmt.Sprintf("%s: %s -> %s", ch.Field, cmdutil.OrDash(ch.From), cmdutil.OrDash(ch.To)))
+		}
+		for _, e := range l.Errors {
+			what = append(what, e.Field+": "+e.Message)
+		}
+		if l.ServerUUID != "" {
+			what = append(what, "matches machine "+l.ServerUUID)
+		}
+		word := importOutcomeLabels[l.Outcome]
+		if l.Outcome == api.ImportRefused {
+			word = a.Colorize(cmdutil.Red, word)
+		}
+		rows = append(rows, []string{fmt.Sprint(l.Line), display.Clean(l.Name), word, display.Clean(strings.Join(what, "; "))})
+	}
+	cmdutil.PrintTable(w, []string{"LINE", "MACHINE", "OUTCOME", "DETAILS"}, rows)
+	sum := fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
+	if m.DryRun {
+		sum += fmt.Sprintf(", %d rejected; dry run: nothing was changed", count[api.ImportRefused])
+	}
+	fmt.Fprintln(a.Stderr, sum)
+}
+
+func machineRmExpected(a *cmdutil.App) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "rm-expected NAME",
+		Short: "Remove an imported machine from the expected list",
+		Long: `Remove an imported machine from the expected list and release its hostname. NAME is
+its hostname, serial number, MAC address or ID. If the machine has already
+registered, its registration, node and labels are not changed.`,
+		Example:     `  muster machine rm-expected web1`,
+		Annotations: trait.Set(trait.Destructive | trait.Removal),
+		RunE: cmdutil.WithResolved(a, findExpected, func(c *cobra.Command, f cmdutil.Fleet, x api.ExpectedMachine) error {
+			remove := func(ctx context.Context) error { return f.RemoveExpected(ctx, x.ID) }
+			if err := a.ConfirmAndRemove(c, "remove expected machine "+inventory.ExpectedName(x.ExpectedRow), remove); err != nil {
+				return err
+			}
+			return a.PrintResult(x, func(w io.Writer) {
+				fmt.Fprintf(w, "expected machine %s removed\n", display.Clean(inventory.ExpectedName(x.ExpectedRow)))
+			})
+		}),
+	}
+	return a.Complete(c, completeExpected, "NAME")
+}
+
+// findExpected returns the imported machine with the given ID, hostname, serial number
+// or MAC address.
+func findExpected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMachine, error) {
+	xs, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
+	if err != nil {
+		return api.ExpectedMachine{}, err
+	}
+	ref = strings.TrimSpace(ref)
+	mac, _ := api.ParseMAC(ref)
+	for _, x := range xs {
+		if x.ID == ref || x.Hostname != "" && x.Hostname == inventory.Hostname(ref) || x.Serial != "" && strings.EqualFold(x.Serial, ref) || slices.Contains(x.MACs, mac) {
+			return x, nil
+		}
+	}
+	return api.ExpectedMachine{}, cmdutil.WithHint(
+		api.Problemf(api.CodeNotFound, "no imported machine has the hostname, serial number, MAC address or ID %q", ref),
+		"list them: muster machine ls --state expected",
+	)
+}
+
+func printExpected(a *cmdutil.App, w io.Writer, xs []api.ExpectedMachine, titles map[string]string) {
+	if len(xs) == 0 {
+		fmt.Fprintln(a.Stderr, "no imported machines found; see muster machine import --help")
+		return
+	}
+	rows := make([][]string, len(xs))
+	for i, x := range xs {
+		rows[i] = []string{display.Clean(inventory.ExpectedName(x.ExpectedRow)), cmdutil.OrDash(x.Serial), cmdutil.OrDash(strings.Join(x.MACs, " ")), cmdutil.OrDash(inventory.LabelText(x.Labels)),
+			cmdutil.OrDash(strings.TrimSpace(string(x.Pool) + " " + x.Layout)), cmdutil.OrDash(describeExpectedMatch(a, x, titles)), a.RelativeTime(&x.ImportedAt)}
+	}
+	cmdutil.PrintTable(w, []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "SEEN", "IMPORTED"}, rows)
+}
+
+// machineTitles maps machine UUIDs to display names.
+func machineTitles(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) map[string]string {
+	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
+	titles := map[string]string{}
+	for _, r := range rs {
+		if name := cmp.Or(r.Hostname, r.Serial); err == nil && name != "" {
+			titles[r.ServerUUID] = name
+		}
+	}
+	return titles
+}
+
+// describeExpectedMatch describes the registration, or the boot request seen by a
+// booter, that matches an imported machine.
+func describeExpectedMatch(a *cmdutil.App, x api.ExpectedMachine, titles map[string]string) string {
+	var parts []string
+	if x.ServerUUID != "" {
+		what := fmt.Sprintf("machine %s, %s", display.Clean(cmp.Or(titles[x.ServerUUID], x.Serial, x.ServerUUID)), x.State)
+		if x.NodeID != "" {
+			what += ", node " + api.ShortID(x.NodeID)
+		}
+		parts = append(parts, what+", "+a.RelativeTime(x.MatchedAt))
+	}
+	if x.Note != "" {
+		parts = append(parts, display.Clean(x.Note))
+	}
+	return strings.Join(parts, "; ")
+}
+
+func completeExpected(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
+	return cmdutil.Candidates(all, func(x api.ExpectedMachine) (string, string) {
+		return inventory.ExpectedName(x.ExpectedRow), inventory.ExpectedEvidence(x.ExpectedRow)
+	}), err
+}

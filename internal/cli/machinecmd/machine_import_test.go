@@ -1,0 +1,43 @@
+package machinecmd_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/testbed"
+)
+
+// TestImportHowTo runs the page's import commands on its tables.
+func TestImportHowTo(t *testing.T) {
+	t.Parallel()
+	imports, _, _ := strings.Cut(clitest.ReadPage(t, "how-to/add-many-machines.md").Text, "## Warn about")
+	page, f := testbed.Page{Text: imports}, clitest.Start(t, 1)
+	var paths []string
+	for i, name := range []string{"machines.csv", "netbox.csv", "assets.csv"} {
+		paths = append(paths, name, f.WriteFile(name, page.Blocks("csv")[i]))
+	}
+	inTempDir := strings.NewReplacer(paths...)
+	for line := range strings.Lines(strings.Join(page.Blocks("sh"), "")) {
+		f.Succeed(inTempDir.Replace(strings.TrimPrefix(line, "muster ")))
+	}
+	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
+		command, want, _ := strings.Cut(step, "\n")
+		code, stdout, stderr := f.Run("", inTempDir.Replace(command))
+		for line := range strings.Lines(want) {
+			if code != cmdutil.ExitOK || !strings.Contains(stdout+stderr, strings.TrimSpace(line)) {
+				t.Errorf("muster %s: exit code %d, no line %q in\n%s%s", command, code, line, stdout, stderr)
+			}
+		}
+	}
+	f.Succeed("machine show app1", `7XK1Q93`, `rack=Rack-12`)
+	f.Succeed("machine show cache1", `9ZT4R11`, `24:6e:96:aa:bb:21`, `site=North-Hall`)
+	f.Expect(cmdutil.ExitUsage, "serial,hostnmae\nA1,a\n", "machine import -", `did you mean hostname`)
+	f.Expect(cmdutil.ExitUsage, "", "machine import - --map Name=host", `COLUMN=FIELD`)
+
+	f.AddNode("SIM00001", "web1")
+	f.Expect(cmdutil.ExitConflict, "", "node rename web1 app1", `reserved`)
+	f.Succeed("node rename web1 web2", `\(web1\): renamed to web2`)
+	f.Succeed("machine show web2", `SIM00001`)
+}

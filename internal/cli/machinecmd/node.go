@@ -1,0 +1,205 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Node returns the command "muster node".
+func Node(a *cmdutil.App) *cobra.Command {
+	selectable := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "NODE", nodeTargets) }
+	c := cmdutil.Group("node", "Manage nodes, the machines in the fleet",
+		`A node is a machine that belongs to the fleet. Its policy is the state you requested,
+and its state is the actual one. NODE is a node ID, or the machine's serial number,
+hostname, MAC address or UUID.
+
+Commands that change a node accept --selector instead of NODE, for example --selector
+rack=r1,model="PowerEdge R640". It matches labels and the properties policy, state,
+registration, host, vendor, model, serial and image. The command lists the matches,
+shows its impact on all of them together, and asks you to type their count. A failure on
+one node does not stop the others, except with --wait and in "muster node declare".`)
+	return cmdutil.AddSections(c,
+		cmdutil.NewSection("Inspection", nodeLs(a), nodeShow(a), nodeLogs(a), nodeConsole(a), nodeInventory(a)),
+		cmdutil.NewSection("Label and Capacity", nodeLabel(a), nodeRename(a), selectable(nodeNote(a)), selectable(nodeReservoir(a))),
+		cmdutil.NewSection("Configuration", selectable(nodeDeclare(a)), nodeDeclaration(a), selectable(nodeReport(a)), nodeOwned(a), selectable(nodeResolve(a))),
+		cmdutil.NewSection("Maintenance",
+			selectable(cmdutil.WithKubectlAlias("cordon", nodeTransitionCmd(a, "no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", "", trait.Previewable))),
+			selectable(cmdutil.WithKubectlAlias("drain", nodeTransitionCmd(a, "quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move, and stop the others in\nplace with their files, accounts and data. An each_node module keeps running, unless it\nhas on_drain: stop. Undo with resume.", "is draining", "", trait.Async|trait.Disruptive|trait.Removal))),
+			selectable(cmdutil.WithKubectlAlias("uncordon", nodeTransitionCmd(a, "resume", "Return a node to service", "Return a node to service. Cancels no-provision, quiesce or an unfinished graceful\nremoval.", "resumed", "", trait.Previewable|trait.Async))),
+			nodeReboot(a)),
+		cmdutil.NewSection("Credential", selectable(nodeGrant(a)), nodeGrants(a), selectable(nodeRevoke(a)), selectable(nodeRekey(a)), nodeTicket(a)),
+		cmdutil.NewSection("Join and Removal", nodeAdd(a),
+			selectable(nodeTransitionCmd(a, "graceful-remove", "Drain a node, then remove it from the fleet",
+				`Drain a node, then remove it from the fleet. Once it is empty, the node and its disks
+are decommissioned, its key is revoked and its boot records are no longer served. A
+node with no placements or claims is removed immediately. Until then, resume cancels
+the removal.
+
+If the node has its own declaration, the agent first removes those resources, as with
+"muster node retire". The removal cannot be canceled once the agent has received that
+command.
+
+With --keep-boot-records, the machine still boots its image at its address, without a
+root password. It is not a fleet member, and its disks are not touched until a factory
+reset and a new approval.`,
+				"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements", trait.Destructive|trait.SerialConditional|trait.Async|trait.Disruptive|trait.ImpactChecked|trait.Removal)),
+			selectable(nodeRetire(a)), selectable(nodeExpunge(a)), nodeFence(a), nodeErase(a), selectable(nodeAcknowledge(a))))
+}
+
+func nodeLs(a *cmdutil.App) *cobra.Command {
+	var labels []string
+	var all bool
+	var selector, search string
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List nodes",
+		Long: `List nodes. HEALTH shows how many of a node's placements are healthy, followed by any
+failed resources, reverted declaration or unhealthy pool.`,
+		Example: `  muster node ls
+  muster node ls --all
+  muster node ls --label rack=r1
+  muster node ls --selector rack=r1,policy=quiesce`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if _, err := cmdutil.ParseLabelFilter(labels); err != nil {
+				return err
+			}
+			filters := slices.Clone(labels)
+			if selector != "" {
+				if err := cmdutil.CheckSelector(selector); err != nil {
+					return err
+				}
+				filters = append(filters, selector)
+			}
+			filter := api.NodeFilter{Live: !all, Selector: strings.Join(filters, ","), Search: search, WithStatus: true}
+			ns, err := api.All(c.Context(), f.Nodes, filter)
+			if err != nil {
+				return err
+			}
+			if search != "" {
+				filters = append(filters, strconv.Quote(search))
+			}
+			tombstones, err := loadTombstones(c.Context(), f, ns)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(ns, func(w io.Writer) {
+				if !all {
+					hidden, _ := api.All(c.Context(), f.Nodes, api.NodeFilter{State: api.NodeDecommissioned, Selector: filter.Selector, Search: search})
+					defer a.PrintHiddenCount(len(hidden), "node")
+				}
+				if len(ns) == 0 {
+					none := "no nodes found"
+					if len(filters) > 0 {
+						none = "no node matches " + strings.Join(filters, " and ")
+					}
+					fmt.Fprintln(a.Stderr, none)
+					return
+				}
+				uuids := make([]string, len(ns))
+				for i, n := range ns {
+					uuids[i] = n.ServerUUID
+				}
+				short := cmdutil.UUIDShortener(uuids)
+				rows := make([][]string, len(ns))
+				for i, n := range ns {
+					link := cmdutil.OrZero(n.Link)
+					rows[i] = []string{n.ID, cmdutil.OrDash(n.Hostname), cmdutil.OrDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), display.Clean(string(n.State)) + modulecmd.HeldSuffix(a, n.Held), formatLink(a, n), formatNodeHealth(a, n), cmdutil.OrDash(link.Image.Name), a.RelativeTime(n.LastSeen), cmdutil.OrDash(cmdutil.FormatLabels(n.Labels)),
+						cmdutil.OrDash(link.Version), fmt.Sprint(link.CurrentGeneration), cmdutil.OrDash(n.Note)}
+				}
+				a.PrintWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "HEALTH", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "NOTE"}, 3, rows)
+			})
+		}),
+	}
+	c.Flags().StringVar(&selector, "selector", "", "filter "+cmdutil.SelectorExample)
+	c.Flags().StringVar(&search, "search", "", "filter by text in the ID, UUID, hostname or serial number")
+	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
+	c.Flags().StringArrayVar(&labels, "label", nil, "filter by label, as key=value (repeatable)")
+	return c
+}
+
+func nodeTicket(a *cmdutil.App) *cobra.Command {
+	r := api.TicketRequest{}
+	c := &cobra.Command{
+		Use:   "ticket MACHINE --kind KIND",
+		Short: "Issue a short-lived access ticket for a machine",
+		Long: `Issue a short-lived ticket that proves to a machine that the control plane authorized
+its bearer. The machine verifies it locally with "muster-host ticket". The maximum
+lifetime is 1 minute for console tickets, 10 minutes for move tickets and 6 hours for
+metadata tickets.`,
+		Example: `  muster node ticket 8CX2P53 --kind metadata --seconds 600`,
+		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, m api.Registration) error {
+			t, err := f.IssueTicket(c.Context(), m.ServerUUID, r)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(t, func(w io.Writer) {
+				fmt.Fprintln(w, t.Ticket)
+				fmt.Fprintf(a.Stderr, "%s ticket for %s, valid until %s\n", t.Kind, t.ServerUUID, t.ExpiresAt.Format(time.RFC3339))
+			})
+		}),
+	}
+	cmdutil.ChoiceVar(c, &r.Kind, "kind", api.TicketConsole, "ticket type", api.TicketKinds...)
+	cmdutil.NumberVar(c.Flags(), &r.Seconds, "seconds", 0, 1, 6*3600, "lifetime in seconds (default: the maximum for its kind)")
+	return c
+}
+
+// formatLink returns the connection status of a node's agent.
+func formatLink(a *cmdutil.App, n api.Node) string {
+	l := n.Link
+	switch {
+	case l == nil, n.State == api.NodeDecommissioned:
+		return "-"
+	case n.Held != "": // The node's key is revoked, however recently it connected.
+		return a.Colorize(cmdutil.Yellow, "blocked")
+	case l.Linked:
+		return a.Colorize(cmdutil.Green, "connected")
+	}
+	return a.Colorize(cmdutil.Red, "disconnected "+cmdutil.FormatDuration(max(0, a.Now().Sub(l.LastLinked))))
+}
+
+// nodeTargets lists the nodes that are not decommissioned. Selectors match their
+// labels, policy, state, registration, host, vendor, model, serial and image.
+func nodeTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Live: true, Selector: selector})
+	var ts []cmdutil.Target
+	for _, n := range ns {
+		ts = append(ts, cmdutil.Target{ID: n.ID, Name: strings.TrimSpace(n.Hostname + " " + cmp.Or(n.Serial, n.ServerUUID))})
+	}
+	return ts, err
+}
+
+// formatNodeHealth returns text such as "3/3" or "2/3, 1 resource failed".
+func formatNodeHealth(a *cmdutil.App, n api.Node) string {
+	s := cmdutil.OrZero(n.Status)
+	text := fmt.Sprintf("%d/%d", s.Healthy, s.Placements)
+	switch {
+	case n.Status == nil, n.Link == nil:
+		return "-"
+	case !n.Link.Linked, n.Held != "":
+		return a.Colorize(cmdutil.Yellow, "unknown")
+	case s.Reverted != "":
+		return a.Colorize(cmdutil.Red, text+", reverted")
+	case s.FailedResources > 0:
+		return a.Colorize(cmdutil.Red, text+", "+api.Count(s.FailedResources, "resource")+" failed")
+	case s.Pool != "" && s.Pool != "healthy":
+		return a.Colorize(cmdutil.Red, text+", pool "+display.Clean(s.Pool))
+	case s.Healthy < s.Placements:
+		return a.Colorize(cmdutil.Yellow, text)
+	}
+	return text
+}

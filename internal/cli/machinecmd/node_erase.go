@@ -1,0 +1,129 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/diskcmd"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+const eraseMachineUsage = `then erase all of the machine's disks and power it off, as "muster node erase" does`
+
+func nodeErase(a *cmdutil.App) *cobra.Command {
+	var reason string
+	c := &cobra.Command{
+		Use:   "erase NODE",
+		Short: "Erase all disks of a machine that has left (destroys its data)",
+		Long: `Erase all disks of a machine whose node was removed or expunged, including those of its
+pool. To do both at once, add --erase to "muster node graceful-remove" or "muster node expunge".
+
+The machine must be fleet-owned and boot from muster. Its BMC or its agent restarts it
+into the enrollment image, which erases and verifies the disks and then powers it off.
+If it has neither, power it on yourself. Each verified disk gets a certificate.
+
+This requires an admin login and the machine's serial number. The approval is bound to
+the disks that are listed, and expires if the machine does not boot within a week.
+"muster node show" lists the steps, and "muster erasure cancel" cancels all of its disks.`,
+		Example: `  muster node erase 8CX2P53 --dry-run
+  muster node erase 8CX2P53 --reason "end of lease" --wait`,
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Removal),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			ctx := c.Context()
+			change := cmdutil.Change{Action: "erase the machine of node " + n.Title()}
+			r, err := planMachineErasure(ctx, f, n, reason, &change)
+			if err != nil {
+				return err
+			}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.EraseMachine(ctx, n.ID, *r)) }
+			if err := cmdutil.ValidateRequest(ctx, change.Request); err != nil { // do not make a person type for a request that will be refused
+				return err
+			}
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			d, err := f.EraseMachine(ctx, n.ID, *r)
+			if err != nil {
+				return err
+			}
+			return a.PrintResultAndWait(ctx, &d, machineIsErased(a, f, &d), func(w io.Writer) {
+				fmt.Fprintf(w, "%s of %s will be erased\n", api.Count(len(d.Erasure.Erasures), "disk"), display.Clean(d.Title()))
+				if !a.Flags.Wait {
+					printErasureSteps(a, w, d.Erasure)
+				}
+			})
+		}),
+	}
+	c.Flags().StringVar(&reason, "reason", "", "one-line reason, recorded in the audit log and the certificates")
+	return c
+}
+
+// planMachineErasure makes change list the disks of n's machine and ask for its serial number.
+// Send the request that it returns only after change is confirmed.
+func planMachineErasure(ctx context.Context, f api.Fleet, n api.Node, reason string, change *cmdutil.Change) (*api.EraseMachineRequest, error) {
+	p, err := f.PlanMachineErasure(ctx, n.ID)
+	if err != nil {
+		return nil, err
+	}
+	var erased []string
+	for _, d := range p.Disks {
+		erased = append(erased, diskcmd.DescribeErasedDisk(d))
+	}
+	warning := "all data on " + api.JoinList(erased) + " will be destroyed"
+	for _, s := range p.Skipped {
+		warning += "; " + s.Disk.Describe() + " is NOT erased: " + s.Reason
+	}
+	change.Warning = strings.TrimSuffix(warning+"; "+change.Warning, "; ")
+	change.Hardware = cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname)
+	change.Hardware.SerialOnly = true
+	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(n.Serial, n.ServerUUID), Reason: reason}, nil
+}
+
+// printErasureSteps prints nothing if x is nil.
+func printErasureSteps(a *cmdutil.App, w io.Writer, x *api.MachineErasure) {
+	if x != nil {
+		fmt.Fprintln(w, "erasure of the machine:")
+		printExpungeSteps(a, w, x.Steps)
+	}
+}
+
+// machineIsErased waits until the erasure of d's machine has ended, and fails unless every disk
+// was verified. It keeps *d up to date, and prints each step when it ends.
+func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Condition {
+	printed := 0
+	return func(ctx context.Context) (string, error) {
+		now, err := f.Node(ctx, d.ID)
+		if err != nil || now.Erasure == nil {
+			return "", err
+		}
+		*d = now
+		for steps := d.Erasure.Steps; printed < len(steps); printed++ {
+			if steps[printed].State == api.StepWaiting {
+				return "the step " + display.Clean(describeStep(steps[printed])), nil
+			}
+			if !a.Structured() {
+				printExpungeSteps(a, a.Stdout, steps[printed:printed+1])
+			}
+		}
+		list := "muster erasure ls --search " + display.Clean(cmp.Or(d.Hostname, d.Serial, d.ID))
+		if i := slices.IndexFunc(d.Erasure.Erasures, func(e api.Erasure) bool { return e.State != api.ErasureErased }); i >= 0 {
+			e := d.Erasure.Erasures[i]
+			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s", diskcmd.ErasedDiskName(e.Disk), display.Clean(e.Problem)), list)
+		}
+		if disk := d.Erasure.UnapprovedDisk(); disk != nil {
+			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it", diskcmd.ErasedDiskName(*disk), api.SkippedUnapproved), list)
+		}
+		fmt.Fprintf(a.Stderr, "list the certificates: %s\n", list)
+		return "", nil
+	}
+}

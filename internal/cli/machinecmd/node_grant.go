@@ -1,0 +1,120 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+func nodeGrant(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "grant NODE PROVIDER ROLE",
+		Short: "Create an account (a grant) for a node at a credential provider",
+		Long: `Create an account for a node at a provider, with the privileges of ROLE, which the provider
+must offer. Files marked "secret" in the node's declaration can use the credentials in
+their templates:
+
+  postgres://{{ grant_app_user }}:{{ grant_app_password }}@{{ grant_app_host }}:{{ grant_app_port }}/{{ grant_app_database }}
+
+The variables are grant_PROVIDER_ followed by:
+
+  postgresql  user, password, host, port, hosts, database
+  rabbitmq    user, password, host, port, vhost, url
+  s3          access_key, secret_key, endpoint, region, bucket
+
+The grant is revoked automatically when the node is disabled, retired, removed or
+expunged: the account is deleted and its connections stop working. Revocation is retried
+until it succeeds; "muster status" shows it while it is overdue.`,
+		Example:     `  muster node grant 8CX2P53 app app_readwrite`,
+		Annotations: trait.Set(trait.Async),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			n, err := find.Node(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			g, err := f.GrantNode(c.Context(), n.ID, api.CreateGrantRequest{Provider: args[1], MemberOf: args[2]})
+			if err != nil {
+				return err
+			}
+			return a.PrintResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) granted role %s at %s\n", n.ID, cmdutil.NodeName(n), display.Clean(g.Name), display.Clean(g.Provider))
+				fmt.Fprintf(a.Stderr, "check its status: muster node grants %s\n", n.ID)
+			})
+		}),
+	}
+}
+
+func nodeRevoke(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "revoke NODE PROVIDER",
+		Short: "Revoke a node's account (its grant) at a credential provider",
+		Long: `Revoke a node's account at a provider. Its connections are closed at once, outside
+the disruption budget. If placements on the node use the role, the command shows the
+impact on their modules and asks first, and the override is audited.
+
+To replace a role within the budget, drain the node, revoke the role, grant a new one,
+and uncordon the node. An each_node module keeps running during a drain, unless it
+has on_drain: stop.`,
+		Example:     `  muster node revoke 8CX2P53 app`,
+		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Disruptive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			n, err := find.Node(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			change := cmdutil.Change{Action: "revoke the grant of node " + n.Title() + " at provider " + args[1],
+				WhatIf: &api.WhatIf{Event: api.WhatIfRevoke, Nodes: []string{n.ID}, Provider: args[1]}}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.RevokeGrant(ctx, n.ID, args[1])) }
+			agreed, err := a.Confirm(c, change)
+			if err != nil {
+				return err
+			}
+			g, err := f.RevokeGrant(c.Context(), n.ID, args[1], agreed.Modules...)
+			if err != nil {
+				return err
+			}
+			return a.PrintResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
+				fmt.Fprintf(w, "revoking role %s of %s at %s\n", display.Clean(g.Name), n.ID, display.Clean(g.Provider))
+				fmt.Fprintf(a.Stderr, "check its status: muster node grants %s\n", n.ID)
+			})
+		}),
+	}
+}
+
+func nodeGrants(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "grants NODE",
+		Short: "List a node's current and past credentials",
+		Long: `List a node's current and past credentials: its agent key and its connection to the
+control plane (link), which are revoked together with its registration, and its
+accounts (grants) at providers. A grant that is "revoking" may still work,
+because the provider has not responded yet.`,
+		Example:     `  muster node grants 8CX2P53`,
+		Annotations: trait.Set(trait.Watchable),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			gs, err := f.NodeGrants(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(gs), func(w io.Writer) {
+				rows := make([][]string, len(gs))
+				for i, g := range gs {
+					reason := "-"
+					if g.Error != "" {
+						reason = fmt.Sprintf("tried %s: %s", api.Times(g.Attempts), display.Clean(g.Error))
+					}
+					rows[i] = []string{display.Clean(g.Provider), cmdutil.OrDash(display.Clean(g.Name)), cmdutil.OrDash(display.Clean(g.MemberOf)), string(g.State), a.RelativeTime(&g.ChangedAt), reason}
+				}
+				cmdutil.PrintTable(w, []string{"PROVIDER", "NAME", "MEMBER OF", "STATE", "SINCE", "ERROR"}, rows)
+			})
+		}),
+	}
+}

@@ -1,0 +1,42 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+)
+
+func nodeLabel(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Labeler[api.Node]{
+		Argument: "NODE", Targets: nodeTargets, Label: cmdutil.Fleet.LabelNodes,
+		WhatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Nodes: c.IDs, Labels: c.ByID()} },
+		FindID: func(ctx context.Context, f cmdutil.Fleet, ref string) (string, error) {
+			n, err := find.Node(ctx, f, ref)
+			return n.ID, err
+		},
+		Describe: func(n api.Node) string {
+			return fmt.Sprintf("%s (%s) labeled: %s", n.ID, cmdutil.NodeName(n), cmdutil.OrDash(cmdutil.FormatLabels(n.Labels)))
+		},
+	}.NewCommand(a, &cobra.Command{
+		Use:   "label NODE KEY=VALUE [KEY-]...",
+		Short: "Set or remove a node's labels",
+		Long: `Set or remove a node's labels. KEY=VALUE sets a label and KEY- removes one. All
+changes are applied atomically.
+
+Use labels for facts that cannot be detected, such as rack, row, power feed or owner.
+Modules select nodes by label and spread replicas across a label's values. Existing
+placements move only when the planner next runs. The command asks first if a module
+would match no node, lose most of its placements, abandon data, or take host configuration
+off a node.`,
+		Example: `  muster node label 8CX2P53 rack=r1 power=a
+  muster node label 8CX2P53 rack=r2 power-
+  muster node ls --label rack=r2`,
+		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
+	})
+}

@@ -1,0 +1,67 @@
+package machinecmd_test
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/sim/dev"
+)
+
+// interruptingWriter cancels a command at its first output.
+type interruptingWriter struct {
+	io.Writer
+	interrupt func()
+}
+
+func (w interruptingWriter) Write(b []byte) (int, error) {
+	defer w.interrupt()
+	return w.Writer.Write(b)
+}
+
+// TestReadLogsHowTo runs the console blocks of the guide. Each line of output that they
+// show must be printed, where "..." matches anything.
+func TestReadLogsHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/read-logs.md")
+	f := clitest.Start(t, 1, func(cfg *dev.Config) {
+		cfg.Probe = func(agent.Target) agent.Probe { return agent.Probe{Reason: "connection refused on port 8080"} }
+	})
+	f.AddNode("SIM00001", "web1")
+	f.Succeed("module add " + f.WriteFile("web.yaml", "module: web\nplace: {replicas: 1}\nhealth: {port: 8080}\nresources:\n- service: {name: web}\n"))
+	f.Eventually("placement show web-1", "last log lines")
+	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
+		command, output, _ := strings.Cut(step, "\n")
+		var patterns []string
+		for line := range strings.Lines(output) {
+			patterns = append(patterns, "(?m)^"+strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSuffix(line, "\n")), `\.\.\.`, ".*")+"$")
+		}
+		if !strings.Contains(command, "--follow") {
+			f.Succeed(command, patterns...)
+			continue
+		}
+		var out bytes.Buffer
+		ctx, interrupt := context.WithTimeout(t.Context(), time.Minute)
+		e := f.NewEnv("")
+		e.Stdout, e.Stderr = interruptingWriter{&out, interrupt}, &out
+		if code := cli.Run(ctx, e, strings.Fields(command)); code != cmdutil.ExitOK || !regexp.MustCompile(patterns[0]).Match(out.Bytes()) {
+			t.Errorf("muster %s: exit code %d\n%s", command, code, &out)
+		}
+		interrupt()
+	}
+	f.Succeed("node report web1 --now")
+	f.Expect(cmdutil.ExitFailed, "", "node report web1 --health", `last log lines of \S+:\n(.*\n)*  web: level=error`)
+	f.Succeed("node logs web1 --unit absent", "no log lines found")
+	f.Expect(cmdutil.ExitUsage, "", "node logs web1 --unit a --container bb", "mutually exclusive")
+	f.Expect(cmdutil.ExitUsage, "", "node logs web1 --since yesterday", "neither a duration")
+	f.Succeed("module add " + f.ModuleFile("motd", "replicas: 1") + " --wait --timeout 2m")
+	f.Expect(cmdutil.ExitConflict, "", "placement logs motd-1", "keeps no service or container running")
+}

@@ -1,0 +1,182 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// nodeTransitionCmd returns a command that changes a node's policy. If warning is not
+// empty, the command asks for the machine's serial number.
+func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning string, traits trait.Traits) *cobra.Command {
+	e := cmdutil.EventForVerb(lifecycle.Nodes, verb)
+	var removal api.RemoveNodeRequest
+	var erase bool
+	c := &cobra.Command{
+		Use:         verb + " NODE",
+		Short:       shortHelp,
+		Long:        long,
+		Example:     "  muster node " + verb + " 8CX2P53",
+		Annotations: trait.Set(traits),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			send := func(ctx context.Context) (api.Node, error) {
+				switch keep := c.Flags().Changed("keep-boot-records"); {
+				case keep, erase:
+					return f.RemoveNode(ctx, n.ID, removal)
+				case removal.Force && e == lifecycle.GracefulRemove:
+					return f.RemoveNode(ctx, n.ID, api.RemoveNodeRequest{KeepBootRecords: n.KeepBootRecords, Override: removal.Override})
+				case removal.Force:
+					return f.DrainNode(ctx, n.ID, removal.Override)
+				}
+				return f.TransitionNode(ctx, n.ID, e)
+			}
+			action := strings.NewReplacer("graceful-", "gracefully ", "no-provision", "cordon").Replace(verb)
+			change := cmdutil.Change{Action: action + " node " + n.Title(), Warning: warning, Hardware: cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname), WhatIf: &api.WhatIf{Event: e, Nodes: []string{n.ID}, Force: removal.Force}}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(send(ctx)) }
+			if warning != "" && n.State != api.NodeDecommissioned {
+				// Only used for the warning, and many nodes have no declaration.
+				if d, _ := f.Declaration(c.Context(), n.ID); len(d.OwnResources()) > 0 {
+					change.Warning += "; first, " + explain.OwnRemoval
+				}
+			}
+			if erase {
+				var err error
+				if removal.Erase, err = planMachineErasure(c.Context(), f, n, "removal of its node", &change); err != nil {
+					return err
+				}
+			}
+			if !erase && a.Flags.Yes && a.Flags.Serial == "" {
+				change.Hardware = nil // only --erase needs --serial
+			}
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			was := n
+			n, err := send(c.Context())
+			if err != nil {
+				return err
+			}
+			if err := modulecmd.AbandonForRemoval(c.Context(), a, f, api.ReleaseDataRequest{Node: n.ID}); err != nil {
+				return err
+			}
+			cs, err := api.All(c.Context(), f.Claims, api.ClaimFilter{NodeID: n.ID})
+			if err != nil {
+				return err
+			}
+			conditions := []cmdutil.Condition{nodeReachesPolicy(f, &n)}
+			if erase {
+				conditions = append(conditions, machineIsErased(a, f, &api.NodeDetail{Node: n}))
+			}
+			return a.PrintResultAndWait(c.Context(), &n, cmdutil.WaitForAll(conditions), func(w io.Writer) {
+				result := done
+				if n.State == api.NodeDecommissioned {
+					result = "decommissioned"
+				}
+				fmt.Fprintf(w, "%s (%s) %s\n", n.ID, cmdutil.NodeName(n), result)
+				printKeptBootRecords(w, n)
+				if erase {
+					fmt.Fprintln(w, "its machine will then be erased and powered off")
+				}
+				warnForced(a, w, n)
+				if n.State != api.NodeDecommissioned {
+					warnHeld(a, was)
+				}
+				if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
+					modulecmd.PrintClaims(a, w, cs)
+					a.PrintProgressHint(api.SubjectNode, n.ID)
+				}
+			})
+		}),
+	}
+	if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
+		c.Flags().BoolVar(&removal.Force, "force", false, "emergency override: ignore the disruption budget and module minimums; requires --reason")
+		c.Flags().StringVar(&removal.Reason, "reason", "", "with --force, a one-line reason for the audit log")
+		c.PreRunE = func(*cobra.Command, []string) error {
+			if removal.Force != (removal.Reason != "") {
+				return cmdutil.Usagef("--force and --reason must be used together; the reason is recorded in the audit log")
+			}
+			return nil
+		}
+	}
+	if e == lifecycle.GracefulRemove {
+		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "keep serving the machine's image from its enrolled boot records")
+		c.Flags().BoolVar(&erase, "erase", false, eraseMachineUsage)
+	}
+	return c
+}
+
+func warnForced(a *cmdutil.App, w io.Writer, n api.Node) {
+	if n.ForceReason != "" && n.State != api.NodeDecommissioned {
+		a.Warn(w, "the node ignores the disruption budget until its policy changes: %s", display.Clean(n.ForceReason))
+	}
+}
+
+func printKeptBootRecords(w io.Writer, n api.Node) {
+	if n.KeepBootRecords {
+		fmt.Fprintln(w, "its enrolled boot records are kept after removal")
+	}
+}
+
+func nodeReservoir(a *cmdutil.App) *cobra.Command {
+	var r module.Capacity
+	var none bool
+	c := &cobra.Command{
+		Use:   "reservoir NODE",
+		Short: "Reserve part of a node's capacity",
+		Long: `Reserve part of a node's capacity, so that the planner does not allocate it. Omitted
+resources are set to 0. Existing placements stay even if they exceed the remaining
+capacity, but no new ones are added.`,
+		Example: `  muster node reservoir 8CX2P53 --cpu-millis 2000 --memory-mib 8192
+  muster node reservoir 8CX2P53 --clear`,
+		PreRunE: func(*cobra.Command, []string) error {
+			if none == (r != module.Capacity{}) {
+				return cmdutil.Usagef("specify either the capacity to reserve (--cpu-millis, --memory-mib, --disk-mib) or --clear")
+			}
+			return nil
+		},
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			n, err := f.SetReservoir(c.Context(), n.ID, r)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(n, func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) reserved capacity: %s\n", n.ID, cmdutil.NodeName(n), cmp.Or(formatCapacity(n.Reservoir), "none"))
+			})
+		}),
+	}
+	const limit = 1 << 50
+	cmdutil.NumberVar(c.Flags(), &r.CPUMillis, "cpu-millis", 0, 0, limit, "CPU to reserve, in thousandths of a processor")
+	cmdutil.NumberVar(c.Flags(), &r.MemoryMiB, "memory-mib", 0, 0, limit, "memory to reserve, in MiB")
+	cmdutil.NumberVar(c.Flags(), &r.DiskMiB, "disk-mib", 0, 0, limit, "pool space to reserve, in MiB")
+	c.Flags().BoolVar(&none, "clear", false, "remove the reservation")
+	return c
+}
+
+// formatCapacity describes the nonzero amounts in c. It returns "" if there are none.
+func formatCapacity(c module.Capacity) string {
+	var words []string
+	if c.CPUMillis > 0 {
+		words = append(words, fmt.Sprintf("%d.%03d processors", c.CPUMillis/1000, c.CPUMillis%1000))
+	}
+	if c.MemoryMiB > 0 {
+		words = append(words, fmt.Sprintf("%d MiB of memory", c.MemoryMiB))
+	}
+	if c.DiskMiB > 0 {
+		words = append(words, fmt.Sprintf("%d MiB of pool space", c.DiskMiB))
+	}
+	return strings.Join(words, ", ")
+}

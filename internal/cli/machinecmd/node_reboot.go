@@ -1,0 +1,150 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/rolloutcmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+func nodeReboot(a *cmdutil.App) *cobra.Command {
+	var selector, image, reason string
+	var deadline cmdutil.DurationFlag
+	var now bool
+	c := &cobra.Command{
+		Use:   "reboot [NODE...]",
+		Short: "Reboot nodes or upgrade their image, within the disruption budget",
+		Long: `Start a rollout that drains each node, reboots it, and checks its image and health. One
+node goes first, as the canary; the rest follow as the disruption budget allows. A node
+that was cordoned or drained returns to that state. Disconnected nodes are deferred.
+
+With --image, the nodes boot that image, and those that already run it are left alone.
+If a node does not return within the deadline, or returns with another image or
+unhealthy, the rollout halts and the node is assigned its previous image again. Use
+"muster rollout" to follow, pause, resume or undo the rollout.
+
+A node with EFI partitions falls back to the image on its disks if the new one does not
+link. The command refuses a node that needs the network and that no booter would serve.
+
+--now is the emergency override. It reboots all the nodes at once without draining
+them, and is recorded in the audit log. If this interrupts placements, it asks
+first. A disconnected agent reboots when it reconnects.`,
+		Example: `  muster node reboot 8CX2P53 --wait
+  muster node reboot --selector rack=r1 --image debian-12-3 --wait
+  muster node reboot 8CX2P53 --now --reason "kernel is stuck"`,
+		Annotations: trait.Set(trait.Async | trait.Disruptive),
+		Args: func(_ *cobra.Command, args []string) error {
+			switch {
+			case (selector == "") == (len(args) == 0):
+				return cmdutil.Usagef("specify either nodes or --selector")
+			case now && (image != "" || deadline != 0):
+				return cmdutil.Usagef("--now does not verify the nodes, so it cannot be used with --image or --deadline")
+			}
+			return nil
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			nodes, err := findRebootNodes(a, c, f, args, selector)
+			if err != nil {
+				return err
+			}
+			ids, subject := make([]string, len(nodes)), api.Count(len(nodes), "node")
+			for i, n := range nodes {
+				ids[i] = n.ID
+			}
+			if len(nodes) == 1 {
+				subject = "node " + nodes[0].Title()
+			}
+			if now {
+				return forceReboot(a, c, f, nodes, subject, api.ForceRebootRequest{NodeIDs: ids, Reason: reason})
+			}
+			return startReboot(a, c, f, subject, api.RebootRequest{NodeIDs: ids, Image: image, DeadlineSeconds: int(deadline)})
+		}),
+	}
+	f := c.Flags()
+	f.StringVar(&selector, "selector", "", "instead of NODE: select "+cmdutil.SelectorExample)
+	f.StringVar(&image, "image", "", "name of the image to boot (default: each node's assigned image)")
+	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour, "how long a node may take to return, and then to become healthy (default: 20m)")
+	f.BoolVar(&now, "now", false, "emergency override: reboot at once, ignoring the disruption budget")
+	f.StringVar(&reason, "reason", "", "with --now, a one-line reason for the audit log")
+	cmdutil.FlagRequires(c, "reason", "now")
+	return c
+}
+
+// findRebootNodes returns the named nodes, or the matches of selector.
+func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []string, selector string) (nodes []api.Node, err error) {
+	if selector != "" {
+		matches, err := a.SelectTargets(c, "NODE", selector, nodeTargets)
+		if err != nil {
+			return nil, err
+		}
+		selected := map[string]bool{}
+		for _, t := range matches {
+			selected[t.ID] = true
+		}
+		nodes, err = api.All(c.Context(), f.Nodes, api.NodeFilter{Live: true, Selector: selector})
+		return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return !selected[n.ID] }), err
+	}
+	for _, name := range names {
+		n, err := find.Node(c.Context(), f, name)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(nodes, func(o api.Node) bool { return o.ID == n.ID }) {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes, nil
+}
+
+func startReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject string, req api.RebootRequest) error {
+	action := "drain and reboot " + subject
+	if req.Image != "" {
+		action += " into image " + req.Image
+	}
+	change := cmdutil.Change{Action: action, WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}
+	change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.RebootNodes(ctx, req)) }
+	if err := a.ConfirmChange(c, change); err != nil {
+		return err
+	}
+	r, err := f.RebootNodes(c.Context(), req)
+	if err != nil {
+		return err
+	}
+	return a.PrintResultAndWait(c.Context(), &r, rolloutcmd.WaitForRollout(a, f, &r), func(w io.Writer) {
+		fmt.Fprintf(w, "rollout %s will %s\n", r.ID, display.Clean(action))
+		rolloutcmd.PrintRolloutHint(a, r.ID)
+	})
+}
+
+func forceReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodes []api.Node, subject string, req api.ForceRebootRequest) error {
+	change := cmdutil.Change{Action: "reboot " + subject + " at once", WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Force: true}}
+	change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.ForceReboot(ctx, req)) }
+	agreed, err := a.Confirm(c, change)
+	if err != nil {
+		return err
+	}
+	req.Confirm = agreed.Modules
+	impact, err := f.ForceReboot(c.Context(), req)
+	if err != nil {
+		return err
+	}
+	rebooted := make([]cmdutil.Condition, len(nodes))
+	for i, n := range nodes {
+		rebooted[i] = commandIsDone(f, n, api.CommandReboot)
+	}
+	return a.PrintResultAndWait(c.Context(), impact, cmdutil.WaitForAll(rebooted), func(w io.Writer) {
+		for _, n := range nodes {
+			printQueuedCommand(w, n, "will reboot the machine")
+		}
+	})
+}

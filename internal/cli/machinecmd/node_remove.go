@@ -1,0 +1,139 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func nodeExpunge(a *cmdutil.App) *cobra.Command {
+	var x api.ExpungeRequest
+	var erase bool
+	c := &cobra.Command{
+		Use:   "expunge NODE",
+		Short: "Permanently remove a failed, lost or stolen node",
+		Long: `Immediately and permanently remove a failed, lost or stolen node. Its key is revoked,
+its boot records are no longer served, its disks are expunged and its placements are
+lost. A tombstone blocks the machine from registering until an operator readmits it.
+Until then, a fleet-owned machine is kept powered off. This cannot be undone.
+
+Expunge does not wait for other schedulers' claims. To remove a working node, use
+graceful-remove.
+
+A placement that must not run twice is replaced only once the node is fenced: see
+"muster node fence". --wait prints each step, and ends when the replacements are up.
+
+Requires an admin login, the machine's serial number and a reason. If the node is still
+connected and has the last copy of a module's data, you must also type that module's
+name, or pass it with --abandon-data. Expunging a node again keeps the original reason.`,
+		Example: `  muster node expunge 8CX2P53 --reason "mainboard failure"
+  muster node expunge 8CX2P53 --yes --serial 8CX2P53 --reason "stolen from rack 4"`,
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			d, err := f.Node(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			change := cmdutil.Change{Action: "expunge node " + n.Title(), Warning: "the node will be permanently removed and all of its placements lost",
+				Hardware: cmdutil.MachineIdentity(d.ServerUUID, d.Serial, d.Hostname), WhatIf: &api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{n.ID}, ConfirmOff: x.ConfirmOff}}
+			if erase {
+				if x.Erase, err = planMachineErasure(c.Context(), f, n, x.Reason, &change); err != nil {
+					return err
+				}
+			} else if d.Erasure.IsOpen() && !d.Erasure.IsDue() {
+				change.Warning += "; the erasure that was approved with its removal is canceled, unless you add --erase"
+			}
+			change.Request = func(ctx context.Context) error {
+				return cmdutil.ErrorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: change.Hardware.DryRunAnswer(), Reason: x.Reason, ConfirmOff: x.ConfirmOff, Erase: x.Erase}))
+			}
+			agreed, err := a.Confirm(c, change)
+			if err != nil {
+				return err
+			}
+			x.Confirm, x.AbandonData = agreed.Serial, agreed.Modules
+			if d, err = f.ExpungeNode(c.Context(), n.ID, x); err != nil {
+				return err
+			}
+			conditions := []cmdutil.Condition{nodeReachesPolicy(f, &d.Node), expungeIsDone(a, f, &d)}
+			if erase {
+				conditions = append(conditions, machineIsErased(a, f, &d))
+			}
+			return a.PrintResultAndWait(c.Context(), &d, cmdutil.WaitForAll(conditions), func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) expunged\n", d.ID, cmdutil.NodeName(d.Node))
+				printNodeClaims(a, w, d)
+				printTombstone(a, w, d.Expunged)
+				if !a.Flags.Wait {
+					printExpungeSteps(a, w, d.ExpungeSteps)
+					printErasureSteps(a, w, d.Erasure)
+				}
+				fmt.Fprintf(a.Stderr, "see booter confirmations: muster node show %s\n", d.ID)
+				a.PrintProgressHint(api.SubjectNode, d.ID)
+			})
+		}),
+	}
+	cmdutil.RequireReason(c, &x.Reason)
+	c.Flags().BoolVar(&x.ConfirmOff, "confirm-off", false, confirmOffUsage)
+	c.Flags().BoolVar(&erase, "erase", false, eraseMachineUsage)
+	return c
+}
+
+func nodeAcknowledge(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "acknowledge-foreign NODE",
+		Short: "Accept the loss of workloads that muster does not manage",
+		Long: `Acknowledge that the virtual machines and containers that run on a node and are not
+managed by muster may be lost. A factory reset is refused until you do. Workloads that
+appear later need a new acknowledgment.`,
+		Example: `  muster node acknowledge-foreign 8CX2P53`,
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			d, err := f.AcknowledgeForeign(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "%s on %s acknowledged\n", api.Count(len(d.Foreign), "foreign workload"), d.Title())
+			})
+		}),
+	}
+}
+
+func nodeRetire(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "retire NODE",
+		Short: "Undo a node's configuration, then remove it from the fleet",
+		Long: `Have a node's agent undo its configuration, then remove the node from the fleet.
+Resources that the agent created are removed, services are stopped, and adopted files
+and directories are restored. Packages stay installed. The final report lists the
+result for each resource. The agent then deletes its identity and the node is
+decommissioned. The machine can rejoin as a new node with an enrollment token.
+
+Resources applied locally with "muster-host apply FILE" are left in place and listed in
+the report.
+
+The command takes effect once the node has no placements and its agent is connected;
+until then, "muster node show" lists it as pending. Resume cancels it until the agent
+receives it. If the agent will never reconnect, use "muster node expunge".
+
+Requires confirmation of the machine's serial number.`,
+		Example: `  muster node retire 8CX2P53
+  muster node retire 8CX2P53 --yes --serial 8CX2P53`,
+		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			change := cmdutil.Change{Action: "retire node " + n.Title(), Warning: "the node's configuration will be undone and it will leave the fleet",
+				Hardware: cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname), WhatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{n.ID}}}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SendCommand(ctx, n.ID, api.CommandRetire)) }
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			return sendNodeCommand(c.Context(), a, f, n, api.CommandRetire, "will undo its configuration and leave the fleet")
+		}),
+	}
+}

@@ -1,0 +1,411 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const (
+	powerSelectorUsage = "instead of MACHINE: select " + cmdutil.SelectorExample
+	powerPollInterval  = 300 * time.Millisecond
+	// maxPowerLookups is how many machines are fetched one by one instead of listing all.
+	maxPowerLookups = 10
+	// maxPowerReadings is the most BMCs that "power status" reads; for more, it shows stored readings.
+	maxPowerReadings = 64
+)
+
+const cutPowerHelp = `A node must be drained first, which is where the disruption budget applies. --now is the
+emergency override; it is recorded in the audit log, and asks about the placements that
+it interrupts. Without it, a working node that could not boot again is not cycled.`
+
+// Power returns the command "muster power".
+func Power(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("power", "Power machines on and off through their BMCs",
+		`muster controls a fleet-owned machine once its BMC is confirmed; see "muster bmc".
+Each action waits until its effect has been read back from the BMC, and exits with 1 if
+it failed on any machine. Interrupting the command does not cancel the action.
+"muster power on" takes the place of a cycle that has not finished.`,
+		powerStatus(a),
+		powerAction(a, api.PowerActionOn, &cobra.Command{
+			Use:         "on [MACHINE...]",
+			Short:       "Power machines on, one after another",
+			Example:     "  muster power on web1\n  muster power on --selector rack=r1 --stagger 5s",
+			Annotations: trait.Set(trait.Previewable),
+		}),
+		powerAction(a, api.PowerActionOff, &cobra.Command{
+			Use:         "off [MACHINE...]",
+			Short:       "Cut the power of machines",
+			Long:        "Cut the power of machines, in place of any action that has not finished. The operating\nsystem is not shut down, unless you add --graceful.\n\n" + cutPowerHelp,
+			Example:     "  muster node drain web1 --wait\n  muster power off web1 --graceful",
+			Annotations: trait.Set(trait.Destructive | trait.Disruptive),
+		}),
+		powerAction(a, api.PowerActionCycle, &cobra.Command{
+			Use:         "cycle [MACHINE...]",
+			Short:       "Power machines off and on again",
+			Long:        "Cut the power of machines, see that they are off, and power them on. The operating\nsystem is not shut down.\n\n" + cutPowerHelp,
+			Example:     `  muster power cycle web1 --now --reason "kernel is stuck"`,
+			Annotations: trait.Set(trait.Destructive | trait.Disruptive),
+		}),
+		powerAction(a, api.PowerActionNextBoot, &cobra.Command{
+			Use:         "next-boot [MACHINE...]",
+			Short:       "Select the device for the next boot only",
+			Example:     "  muster power next-boot web1 --device network",
+			Annotations: trait.Set(trait.Previewable),
+		}),
+		powerAction(a, api.PowerActionIdentifyOn, &cobra.Command{
+			Use:         "identify [MACHINE...]",
+			Short:       "Switch the identify light of machines",
+			Example:     "  muster power identify web1\n  muster power identify web1 --off",
+			Annotations: trait.Set(trait.Previewable),
+		}))
+}
+
+func findMachinePower(ctx context.Context, f api.Fleet, ref string) (api.MachinePower, error) {
+	v, err := f.MachineView(ctx, ref)
+	if uuid, notUUID := api.ParseUUID(ref); notUUID == nil && api.IsCode(err, api.CodeNotFound) {
+		return f.MachinePower(ctx, uuid) // an expunged machine outlives its registration
+	} else if err != nil {
+		return api.MachinePower{}, err
+	}
+	if v.PowerID() == "" {
+		return api.MachinePower{}, cmdutil.WithHint(api.Problemf(api.CodeConflict, "machine %s is neither registered nor imported, so muster cannot identify its BMC", v.Name), "muster machine show "+v.ID)
+	}
+	return f.MachinePower(ctx, v.PowerID())
+}
+
+// findPowerTargets returns the named machines, or the registered and expected ones that match selector.
+func findPowerTargets(ctx context.Context, f api.Fleet, names []string, selector string) (all []api.MachinePower, err error) {
+	for _, name := range names {
+		m, err := findMachinePower(ctx, f, name)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(all, func(o api.MachinePower) bool { return o.ID == m.ID }) {
+			all = append(all, m)
+		}
+	}
+	if selector == "" {
+		return all, nil
+	}
+	if err := cmdutil.CheckSelector(selector); err != nil {
+		return nil, err
+	}
+	views, err := listMachineViews(ctx, f, api.MachineViewFilter{Selector: selector})
+	if err != nil {
+		return nil, err
+	}
+	var ids []string
+	for _, v := range views {
+		if id := v.PowerID(); id != "" {
+			ids = append(ids, id)
+		}
+	}
+	if len(ids) == 0 {
+		return nil, api.Problemf(api.CodeNotFound, "no machine matches %s", selector)
+	}
+	return fetchPower(ctx, f, ids)
+}
+
+// fetchPower returns the machines with the given IDs, in that order.
+func fetchPower(ctx context.Context, f api.Fleet, ids []string) ([]api.MachinePower, error) {
+	listed := map[string]api.MachinePower{}
+	if len(ids) > maxPowerLookups {
+		for m, err := range api.Each(ctx, f.PowerStates, api.PowerFilter{}) {
+			if err != nil {
+				return nil, err
+			}
+			listed[m.ID] = m
+		}
+	}
+	all := make([]api.MachinePower, len(ids))
+	for i, id := range ids {
+		m, found := listed[id]
+		if !found {
+			var err error
+			if m, err = f.MachinePower(ctx, id); err != nil {
+				return nil, err
+			}
+		}
+		all[i] = m
+	}
+	return all, nil
+}
+
+func machinesOrSelector(selector *string) cobra.PositionalArgs {
+	return func(_ *cobra.Command, args []string) error {
+		if (*selector == "") == (len(args) == 0) {
+			return cmdutil.Usagef("specify either machines or --selector")
+		}
+		return nil
+	}
+}
+
+func powerStatus(a *cmdutil.App) *cobra.Command {
+	var selector string
+	c := &cobra.Command{
+		Use:   "status [MACHINE...]",
+		Short: "Show the power state, ownership and BMC of machines",
+		Long: `Show the named machines, or else all that have a BMC. Up to 64 BMCs are read now; for
+more, and for one that is busy, failing or slow, OBSERVED gives the age of the last reading.
+muster also reads each BMC once a minute. The state is unknown if the last read failed or
+is more than 3 minutes old; unknown never means off.`,
+		Example:     "  muster power status\n  muster power status --selector rack=r1",
+		Annotations: trait.Set(trait.Watchable),
+		Args: func(c *cobra.Command, args []string) error {
+			if selector == "" {
+				return nil
+			}
+			return machinesOrSelector(&selector)(c, args)
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			all, err := findPowerTargets(c.Context(), f, args, selector)
+			if len(args) == 0 && selector == "" {
+				all, err = api.All(c.Context(), f.PowerStates, api.PowerFilter{})
+				slices.SortFunc(all, func(x, y api.MachinePower) int { return strings.Compare(x.Name, y.Name) })
+			}
+			if err == nil && len(all) <= maxPowerReadings {
+				err = readPower(c.Context(), f, all)
+			}
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(all), func(w io.Writer) { printPowerStates(a, w, all) })
+		}),
+	}
+	c.Flags().StringVar(&selector, "selector", "", powerSelectorUsage)
+	return c
+}
+
+// readPower replaces the last observations in all with new ones.
+func readPower(ctx context.Context, f api.Fleet, all []api.MachinePower) error {
+	errs := make([]error, len(all))
+	callBMCs(len(all), func(i int) {
+		if all[i].BMC != nil {
+			all[i], errs[i] = f.ReadPower(ctx, all[i].ID)
+		}
+	})
+	return cmp.Or(errs...)
+}
+
+func printPowerStates(a *cmdutil.App, w io.Writer, all []api.MachinePower) {
+	if len(all) == 0 {
+		fmt.Fprintln(a.Stderr, "no machine has a BMC; add one with muster bmc confirm")
+		return
+	}
+	rows := make([][]string, len(all))
+	for i, m := range all {
+		address, observed, action, failure := "-", "-", "-", m.Error
+		if b := m.BMC; b != nil {
+			address, observed = display.Clean(string(b.Protocol)+" "+b.Address), a.RelativeTime(&m.ObservedAt)
+		} else if m.SuggestedAddress != "" {
+			address = display.Clean(m.SuggestedAddress) + " (not confirmed)"
+		}
+		if o := m.Operation; o != nil {
+			action, failure = display.Clean(string(o.Action)+" "+string(o.Outcome)), cmp.Or(failure, o.Error)
+		}
+		rows[i] = []string{display.Clean(m.Name), display.Clean(string(m.State)), observed, display.Clean(string(m.Ownership)), address, action, cmdutil.OrDash(failure)}
+	}
+	cmdutil.PrintTable(w, []string{"MACHINE", "POWER", "OBSERVED", "OWNERSHIP", "BMC", "LAST ACTION", "ERROR"}, rows)
+}
+
+// powerAction adds to c the flags and the implementation of an action.
+func powerAction(a *cmdutil.App, action api.PowerAction, c *cobra.Command) *cobra.Command {
+	var selector string
+	var stagger cmdutil.DurationFlag
+	var lightOff, graceful bool
+	r, flags := api.PowerRequest{Action: action}, c.Flags()
+	flags.StringVar(&selector, "selector", "", powerSelectorUsage)
+	if action.PowersOn() {
+		cmdutil.DurationVar(flags, &stagger, "stagger", time.Second, 10*time.Minute, "time between two machines (default: 2s)")
+	}
+	if action == api.PowerActionOff {
+		flags.BoolVar(&graceful, "graceful", false, "ask the operating system to shut down instead; fail if the machine is still on after 2 minutes")
+	}
+	switch {
+	case action.CutsPower():
+		flags.BoolVar(&r.Force, "now", false, "emergency override: also cut the power of nodes that are not drained, ignoring the disruption budget")
+		flags.StringVar(&r.Reason, "reason", "", "one-line reason for the audit log")
+	case action == api.PowerActionNextBoot:
+		cmdutil.ChoiceVar(c, &r.Device, "device", "", "device to boot from (required)", api.BootDevices...)
+	case action == api.PowerActionIdentifyOn:
+		flags.BoolVar(&lightOff, "off", false, "switch the light off")
+	}
+	c.Args = func(c *cobra.Command, args []string) error {
+		if action == api.PowerActionNextBoot && r.Device == "" {
+			return cmdutil.Usagef("--device is required: %s", cmdutil.JoinOr(api.BootDevices))
+		}
+		return machinesOrSelector(&selector)(c, args)
+	}
+	c.RunE = a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+		r.StaggerSeconds = int(stagger)
+		if lightOff {
+			r.Action = api.PowerActionIdentifyOff
+		} else if graceful {
+			r.Action = api.PowerActionShutdown
+		}
+		machines, err := findPowerTargets(c.Context(), f, args, selector)
+		if err == nil && selector != "" {
+			machines, err = confirmPowerSelection(a, c, machines)
+		}
+		if err != nil {
+			return err
+		}
+		return requestPower(a, c, f, machines, r)
+	})
+	return c
+}
+
+// confirmPowerSelection leaves out the matches of a selector that muster cannot control, and
+// lists the others.
+func confirmPowerSelection(a *cmdutil.App, c *cobra.Command, matches []api.MachinePower) (selected []api.MachinePower, err error) {
+	var targets []cmdutil.Target
+	for _, m := range matches {
+		switch {
+		case m.Ownership != api.FleetOwned:
+			a.Warn(a.Stderr, "skipping %s: it is shared", display.Clean(m.Name))
+		case m.BMC == nil:
+			a.Warn(a.Stderr, "skipping %s: it has no confirmed BMC", display.Clean(m.Name))
+		default:
+			selected, targets = append(selected, m), append(targets, cmdutil.Target{ID: m.ID, Name: m.Name})
+		}
+	}
+	if len(selected) == 0 {
+		return nil, cmdutil.WithHint(api.Problemf(api.CodeConflict, "muster can control none of the matching machines"), "muster bmc confirm --help")
+	}
+	a.ListSelection(c, targets)
+	return selected, nil
+}
+
+// describePowerAction completes the sentence "Would ...".
+func describePowerAction(r api.PowerRequest, machines []api.MachinePower) string {
+	subject := api.Count(len(machines), "machine")
+	if len(machines) <= 3 {
+		var names []string
+		for _, m := range machines {
+			if m.BMC != nil && m.BMC.Serial != "" && m.BMC.Serial != m.Name {
+				m.Name += " (" + m.BMC.Serial + ")"
+			}
+			names = append(names, m.Name)
+		}
+		subject = strings.Join(names, ", ")
+	}
+	switch r.Action {
+	case api.PowerActionShutdown:
+		return "shut down " + subject
+	case api.PowerActionNextBoot:
+		return "set the next boot device of " + subject + " to " + string(r.Device)
+	case api.PowerActionIdentifyOn, api.PowerActionIdentifyOff:
+		return "switch " + strings.TrimPrefix(string(r.Action), "identify_") + " the identify light of " + subject
+	}
+	return "power " + string(r.Action) + " " + subject
+}
+
+func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api.MachinePower, r api.PowerRequest) (err error) {
+	for _, m := range machines {
+		r.Machines = append(r.Machines, m.ID)
+	}
+	change := cmdutil.Change{Action: describePowerAction(r, machines), Request: func(ctx context.Context) error { return cmdutil.ErrorOf(f.RequestPower(ctx, r)) }}
+	if r.Action.CutsPower() {
+		change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfCutPower, Force: r.Force}, r.Machines...)
+	}
+	agreed, err := a.Confirm(c, change)
+	if err != nil {
+		return err
+	}
+	r.Confirm = agreed.Modules
+	requested, err := f.RequestPower(c.Context(), r)
+	if err != nil {
+		return err
+	}
+	if machines, err = waitForPower(c.Context(), a, f, r.Machines, requested.OperationID); err != nil {
+		return cmdutil.WithHint(fmt.Errorf("the action was requested, but its result is not known: %w", err), "muster power status")
+	}
+	failed := 0
+	for _, m := range machines {
+		if powerFailure(m, requested.OperationID) != "" {
+			failed++
+		}
+	}
+	err = a.PrintResult(machines, func(w io.Writer) {
+		for _, m := range machines {
+			fmt.Fprintf(w, "%s: %s\n", display.Clean(m.Name), display.Clean(cmp.Or(powerFailure(m, requested.OperationID), describePowerResult(r))))
+		}
+	})
+	if err == nil && failed > 0 {
+		return fmt.Errorf("the action failed on %d of %s", failed, api.Count(len(machines), "machine"))
+	}
+	return err
+}
+
+// waitForPower returns the machines once none of them has the operation pending. The control
+// plane gives every operation a deadline.
+func waitForPower(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ids []string, operation string) ([]api.MachinePower, error) {
+	finished, reported := map[string]api.MachinePower{}, 0
+	for waiting := ids; len(waiting) > 0; {
+		if err := ctxtime.Sleep(ctx, powerPollInterval*time.Duration(1+len(waiting)/100)); err != nil {
+			return nil, err
+		}
+		machines, err := fetchPower(ctx, f, waiting)
+		if err != nil {
+			return nil, err
+		}
+		var still []string
+		for i, m := range machines { // m.ID changes when an expected machine appears
+			if m.Operation.IsPending() && m.Operation.ID == operation {
+				still = append(still, waiting[i])
+			} else {
+				finished[waiting[i]] = m
+			}
+		}
+		waiting = still
+		if a.Interactive && len(finished) > reported && len(waiting) > 0 {
+			reported = len(finished)
+			fmt.Fprintf(a.Stderr, "%d of %d finished\n", reported, len(ids))
+		}
+	}
+	all := make([]api.MachinePower, len(ids))
+	for i, id := range ids {
+		all[i] = finished[id]
+	}
+	return all, nil
+}
+
+// powerFailure returns why an operation did not succeed on m, or "".
+func powerFailure(m api.MachinePower, operation string) string {
+	switch o := m.Operation; {
+	case o == nil:
+		return "failed: its BMC was removed or replaced before the result was known"
+	case o.ID != operation:
+		return fmt.Sprintf("failed: %s requested the action %s before the result was known", o.RequestedBy, o.Action)
+	case o.Outcome != api.PowerSucceeded:
+		return "failed: " + o.Error
+	}
+	return ""
+}
+
+func describePowerResult(r api.PowerRequest) string {
+	switch r.Action {
+	case api.PowerActionShutdown:
+		return "shut down; power is off"
+	case api.PowerActionCycle:
+		return "seen off, and on again"
+	case api.PowerActionNextBoot:
+		return "the next boot device is " + string(r.Device)
+	case api.PowerActionIdentifyOn, api.PowerActionIdentifyOff:
+		return "the identify light is " + strings.TrimPrefix(string(r.Action), "identify_")
+	}
+	return "power is " + string(r.Action)
+}

@@ -1,0 +1,323 @@
+package machinecmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// maxConcurrentBMCCalls keeps a few dead BMCs from stalling the confirmation of a rack.
+const maxConcurrentBMCCalls = 16
+
+// BMC returns the command "muster bmc".
+func BMC(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("bmc", "Confirm and remove the BMCs of machines",
+		`muster uses a machine's baseboard management controller (BMC) only after an admin has
+confirmed it. "muster power status" lists the confirmed ones.`, bmcConfirm(a), bmcRm(a))
+}
+
+// A bmcCandidate is one machine of "bmc confirm", and its result.
+type bmcCandidate struct {
+	ID          string         `json:"id"`
+	Name        string         `json:"name"`
+	Address     string         `json:"address,omitempty"`
+	Source      string         `json:"source,omitempty"`
+	Fingerprint string         `json:"fingerprint,omitempty"`
+	State       api.PowerState `json:"state,omitempty"`
+	CipherSuite int            `json:"cipher_suite,omitempty"`
+	Clock       string         `json:"clock,omitempty"` // its skew, such as "3h0m0s behind"
+	Error       string         `json:"error,omitempty"`
+
+	request api.ConfirmBMCRequest // without the address, the fingerprint and the password
+	cause   error                 // of Error, if a call failed
+}
+
+// confirm sends the password to the candidate's BMC, unless ctx is a dry run.
+func (b *bmcCandidate) confirm(ctx context.Context, f cmdutil.Fleet, password string) (api.MachinePower, error) {
+	r := b.request
+	r.Address, r.Fingerprint, r.Password = b.Address, b.Fingerprint, password
+	return f.ConfirmBMC(ctx, b.ID, r)
+}
+
+func bmcConfirm(a *cmdutil.App) *cobra.Command {
+	var r api.ConfirmBMCRequest
+	var selector, passwordFile string
+	c := &cobra.Command{
+		Use:   "confirm [MACHINE...]",
+		Short: "Confirm the BMCs of machines, and store their credentials",
+		Long: `Show each BMC's address and certificate fingerprint, and ask before the password is sent.
+muster then logs in, checks that the BMC reports the machine's UUID or serial number,
+pins the certificate and stores the password encrypted. The password is read from
+--password-file or a prompt, or with --yes from standard input.
+
+The address comes from --address, an earlier confirmation, the import table's bmc column
+or the machine's inventory. A machine can report any address, so --yes and --selector do
+not accept one from its inventory. With --yes and no --fingerprint, the certificate that the
+BMC presents is pinned unchecked, unless another one is pinned already.
+
+Confirm a BMC again to change its address, password or certificate. It keeps its protocol
+and --allow-cipher-suite-3 unless you give them. A stored password is never reused. Loopback,
+link-local and cloud metadata addresses are refused unless musterd runs with --bmc-allow.`,
+		Example: `  muster bmc confirm web1 --address 10.0.9.11 --username root
+  muster bmc confirm --selector rack=r1 --username root --password-file bmc.txt`,
+		Annotations: trait.Set(trait.Destructive),
+		Args: func(c *cobra.Command, args []string) error {
+			switch {
+			case r.Username == "":
+				return cmdutil.Usagef("--username is required")
+			case len(args) != 1 && (r.Address != "" || r.Fingerprint != ""):
+				return cmdutil.Usagef("--address and --fingerprint apply to a single machine")
+			}
+			return machinesOrSelector(&selector)(c, args)
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			ctx := c.Context()
+			machines, err := findPowerTargets(ctx, f, args, selector)
+			if err != nil {
+				return err
+			}
+			all := probeBMCs(a, c, f, machines, r, selector != "")
+			if a.Flags.DryRun {
+				forEachBMC(all, func(b *bmcCandidate) error {
+					return cmdutil.ValidateRequest(ctx, func(ctx context.Context) error { return cmdutil.ErrorOf(b.confirm(ctx, f, "not sent")) })
+				})
+			}
+			if err := confirmBMCs(a, c, all); err != nil {
+				return err
+			}
+			if r.Password, err = a.ReadSecretValue(ctx, "the BMC password", passwordFile); err != nil {
+				return fmt.Errorf("cannot read the BMC password: %w", err)
+			}
+			forEachBMC(all, func(b *bmcCandidate) error {
+				m, err := b.confirm(ctx, f, r.Password)
+				stored := cmdutil.OrZero(m.BMC)
+				b.State, b.CipherSuite, b.Clock = m.State, stored.CipherSuite, stored.DescribeClock()
+				return err
+			})
+			return printConfirmedBMCs(a, all)
+		}),
+	}
+	f := c.Flags()
+	f.StringVar(&selector, "selector", "", powerSelectorUsage)
+	f.StringVar(&r.Address, "address", "", "the BMC's HOST or HOST:PORT")
+	cmdutil.ChoiceVar(c, &r.Protocol, "protocol", api.BMCRedfish, "protocol", api.BMCRedfish, api.BMCIPMI)
+	f.StringVar(&r.Username, "username", "", "the BMC's user name (required)")
+	f.StringVar(&passwordFile, "password-file", "", "file containing the BMC's password (default: prompt, or standard input)")
+	f.StringVar(&r.Fingerprint, "fingerprint", "", "SHA-256 of the certificate that the BMC must present")
+	f.BoolVar(&r.AllowCipherSuite3, "allow-cipher-suite-3", false, "for an old IPMI BMC that lacks cipher suite 17, allow SHA-1")
+	return c
+}
+
+// forEachBMC calls do for the candidates that have not failed, and records its errors.
+func forEachBMC(all []bmcCandidate, do func(*bmcCandidate) error) {
+	callBMCs(len(all), func(i int) {
+		if b := &all[i]; b.Error == "" {
+			if err := do(b); err != nil {
+				b.Error, b.cause = err.Error(), err
+			}
+		}
+	})
+}
+
+// callBMCs runs call for 0 to n-1, at most maxConcurrentBMCCalls at a time, and waits for all.
+func callBMCs(n int, call func(i int)) {
+	var calls sync.WaitGroup
+	slots := make(chan struct{}, maxConcurrentBMCCalls)
+	for i := range n {
+		slots <- struct{}{}
+		calls.Go(func() {
+			call(i)
+			<-slots
+		})
+	}
+	calls.Wait()
+}
+
+// probeBMCs chooses each machine's address and reads the certificate there.
+func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api.MachinePower, r api.ConfirmBMCRequest, selected bool) []bmcCandidate {
+	all, pinned := make([]bmcCandidate, len(machines)), map[string]string{}
+	for i, m := range machines {
+		b := bmcCandidate{ID: m.ID, Name: m.Name, Address: m.SuggestedAddress, Source: string(m.SuggestedBy), Fingerprint: r.Fingerprint, request: r}
+		if m.BMC != nil && !c.Flags().Changed("protocol") {
+			b.request.Protocol = m.BMC.Protocol
+		}
+		if m.BMC != nil && !c.Flags().Changed("allow-cipher-suite-3") {
+			b.request.AllowCipherSuite3 = m.BMC.AllowCipherSuite3
+		}
+		if r.Address != "" {
+			b.Address, b.Source = r.Address, "--address"
+		} else if m.BMC != nil {
+			b.Address, b.Source = m.BMC.Address, "confirmed"
+		}
+		switch {
+		case m.Ownership != api.FleetOwned:
+			b.Error = "it is shared; if it belongs to the fleet, run muster machine ownership " + m.ID + " fleet"
+		case b.Address == "":
+			b.Error = "no address is known; use --address, or the bmc column of muster machine import"
+		case selected && b.Source == string(api.SuggestedByInventory):
+			b.Error = "the machine itself reported " + b.Address + "; check that address, and name the machine or import the address"
+		case a.Flags.Yes && b.Source == string(api.SuggestedByInventory):
+			b.Error = "the machine itself reported " + b.Address + "; check that address, and give it with --address or run without --yes"
+		}
+		all[i] = b
+		if m.BMC != nil && m.BMC.Address == b.Address {
+			pinned[m.ID] = m.BMC.Fingerprint
+		}
+	}
+	if r.Fingerprint == "" {
+		forEachBMC(all, func(b *bmcCandidate) error {
+			if b.request.Protocol != api.BMCRedfish {
+				return nil
+			}
+			certificate, err := f.ProbeBMC(c.Context(), api.ProbeBMCRequest{Address: b.Address})
+			b.Fingerprint = certificate.Fingerprint
+			if err != nil || pinned[b.ID] == "" || pinned[b.ID] == b.Fingerprint {
+				return err
+			}
+			if a.Flags.Yes {
+				return errors.New("its certificate has changed to " + b.Fingerprint + "; check that, and give it with --fingerprint or run without --yes")
+			}
+			b.Source += ", NEW CERTIFICATE"
+			return nil
+		})
+	}
+	return all
+}
+
+// commonRefusal returns the error with which the control plane refused every candidate alike,
+// such as a missing permission, so that the command has its exit code. Otherwise it returns nil.
+func commonRefusal(all []bmcCandidate) error {
+	if code := cmdutil.ExitCode(all[0].cause); code == cmdutil.ExitConflict || code == cmdutil.ExitFailed ||
+		slices.ContainsFunc(all, func(b bmcCandidate) bool { return b.Error != all[0].Error }) {
+		return nil
+	}
+	return all[0].cause
+}
+
+// confirmBMCs shows where the password would go, and asks.
+func confirmBMCs(a *cmdutil.App, c *cobra.Command, all []bmcCandidate) error {
+	if err := commonRefusal(all); err != nil {
+		return err
+	}
+	var rows [][]string
+	for _, b := range all {
+		if b.Error == "" {
+			rows = append(rows, []string{display.Clean(b.Name), display.Clean(b.Address), display.Clean(b.Source), cmdutil.OrDash(b.Fingerprint)})
+		} else if len(all) == 1 {
+			return fmt.Errorf("cannot confirm the BMC of %s: %s", b.Name, b.Error)
+		} else if !a.Structured() || !a.Flags.Yes {
+			a.Warn(a.Stderr, "skipping %s: %s", display.Clean(b.Name), display.Clean(b.Error))
+		}
+	}
+	if len(rows) == 0 {
+		return fmt.Errorf("none of the %d BMCs can be confirmed; for %s, %s", len(all), all[0].Name, all[0].Error)
+	}
+	if !a.Structured() || !a.Flags.Yes {
+		cmdutil.PrintTable(a.Stderr, []string{"MACHINE", "ADDRESS", "SOURCE", "CERTIFICATE SHA-256"}, rows)
+	}
+	return a.ConfirmChange(c, cmdutil.Change{Action: "send the password to " + api.Count(len(rows), "BMC")})
+}
+
+func printConfirmedBMCs(a *cmdutil.App, all []bmcCandidate) error {
+	if err := commonRefusal(all); err != nil {
+		return err
+	}
+	err := a.PrintResult(all, func(w io.Writer) {
+		for _, b := range all {
+			result := fmt.Sprintf("BMC %s confirmed; power is %s", b.Address, b.State)
+			if b.Error != "" {
+				result = "failed: " + b.Error
+			} else if b.CipherSuite == 3 {
+				result += "; it uses cipher suite 3 (SHA-1)"
+			}
+			if b.Clock != "" {
+				result += "; its clock is " + b.Clock + ", so its event log has wrong times"
+			}
+			fmt.Fprintf(w, "%s: %s\n", display.Clean(b.Name), display.Clean(result))
+		}
+	})
+	if failed := slices.DeleteFunc(slices.Clone(all), func(b bmcCandidate) bool { return b.Error == "" }); err == nil && len(failed) > 0 {
+		return fmt.Errorf("%d of %s not confirmed", len(failed), api.Count(len(all), "BMC"))
+	}
+	return err
+}
+
+func bmcRm(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         "rm MACHINE",
+		Short:       "End the power control of a machine, and delete its BMC's password",
+		Example:     `  muster bmc rm web1`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: cmdutil.WithResolved(a, findMachinePower, func(c *cobra.Command, f cmdutil.Fleet, m api.MachinePower) error {
+			if m.BMC == nil {
+				return api.Problemf(api.CodeNotFound, "machine %s has no confirmed BMC", m.Name)
+			}
+			if err := a.ConfirmAndRemove(c, "remove the BMC of "+m.Name, func(ctx context.Context) error { return f.RemoveBMC(ctx, m.ID) }); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"id": m.ID}, func(w io.Writer) { fmt.Fprintf(w, "BMC of %s removed\n", display.Clean(m.Name)) })
+		}),
+	}
+}
+
+func machineOwnership(a *cmdutil.App) *cobra.Command {
+	return a.WithSelector(&cobra.Command{
+		Use:   "ownership MACHINE fleet|shared",
+		Short: "Mark a machine as fleet-owned or shared",
+		Long: `muster never powers or erases a shared machine. A machine that enrolled by network boot is
+fleet-owned; one that enrolled with its own operating system is shared until it is marked.
+Marking a machine as shared removes its BMC and ends its erasures, even a running one.
+"muster power status MACHINE" shows the ownership.`,
+		Example:     `  muster machine ownership web1 fleet`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			ownership, err := cmdutil.ChoiceArg("ownership", args[1], api.Ownerships)
+			if err != nil {
+				return err
+			}
+			m, err := findMachinePower(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			note := ""
+			if ownership == api.SharedMachine && m.BMC != nil {
+				note = "; its BMC was removed"
+			}
+			r := api.OwnershipRequest{Ownership: ownership}
+			change := cmdutil.Change{Action: "mark machine " + m.Name + " as " + describeOwnership(ownership)}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetOwnership(ctx, m.ID, r)) }
+			if ownership == api.SharedMachine && m.Ownership != ownership {
+				change.Warning = "any BMC that it has is removed, and any erasure ends; muster can no longer fence it by power"
+			}
+			if change.Warning != "" || a.Flags.DryRun {
+				if err := a.ConfirmChange(c, change); err != nil {
+					return err
+				}
+			}
+			if m, err = f.SetOwnership(c.Context(), m.ID, r); err != nil {
+				return err
+			}
+			return a.PrintResult(m, func(w io.Writer) {
+				fmt.Fprintf(w, "machine %s is %s%s\n", display.Clean(m.Name), describeOwnership(ownership), note)
+			})
+		}),
+	}, "MACHINE", find.RegistrationTargets)
+}
+
+func describeOwnership(o api.Ownership) string {
+	if o == api.FleetOwned {
+		return "fleet-owned"
+	}
+	return string(o)
+}

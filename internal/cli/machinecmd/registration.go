@@ -1,0 +1,306 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// Registration returns the command "muster registration".
+func Registration(a *cmdutil.App) *cobra.Command {
+	selectable := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "MACHINE", find.RegistrationTargets) }
+	c := cmdutil.Group("registration", "Manage machine registrations and approvals",
+		`A registration is the control plane's record of one machine, identified by its hardware
+UUID. It has one of these states:
+
+  pending         waiting for an operator to enter its claim code
+  awaiting_setup  booted the enrollment image and is waiting for approval
+  setting_up      running an approved installation
+  approved        a member of the fleet
+  disabled        its key is revoked
+
+Commands that change a registration accept --selector instead of MACHINE. It matches
+state, method, expunged (yes or no), host, vendor, model, serial, or the node's labels.`)
+	cmdutil.AddSections(c,
+		cmdutil.NewSection("Inspection", registrationLs(a), registrationShow(a), registrationHistory(a), registrationLog(a)),
+		cmdutil.NewSection("Approval", registrationApprove(a), a.WithSelector(registrationApproveSetup(a), "MACHINE", find.RegistrationTargets, "hostname"),
+			selectable(registrationTransitionCmd(a, "cancel-setup", "Cancel a running setup",
+				`Cancel a machine's running setup. Its key is revoked immediately, and the machine
+needs a new approval. A setup script that has already reached the machine is not
+stopped and may still write to the approved disks, so reboot the machine before you
+approve it again.`,
+				"is awaiting setup again", trait.Destructive)),
+			selectable(registrationRootPassword(a))),
+		cmdutil.NewSection("Removal",
+			selectable(registrationTransitionCmd(a, "disable", "Disable a machine and revoke its key",
+				`Disable a machine and revoke its key immediately. Its workloads keep running, but
+lose their database grants. To return, the machine must register again with a new claim
+code or setup.`,
+				"disabled", trait.Destructive|trait.Disruptive|trait.Removal)),
+			selectable(registrationFactoryReset(a)), a.WithSelector(registrationReadmit(a), "UUID", find.RegistrationTargets), selectable(registrationRm(a))))
+	c.Aliases = []string{"reg"}
+	return c
+}
+
+func registrationLs(a *cmdutil.App) *cobra.Command {
+	var state api.RegistrationState
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List registered machines",
+		Example: `  muster registration ls
+  muster registration ls --state awaiting_setup
+  muster registration ls --output json | jq -r '.[].server_uuid'`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			rs, err := api.All(c.Context(), f.Registrations, api.RegistrationFilter{State: state})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(rs), func(w io.Writer) {
+				if len(rs) == 0 {
+					if state != "" {
+						fmt.Fprintf(a.Stderr, "no machines found in state %s\n", state)
+						return
+					}
+					fmt.Fprintln(a.Stderr, "no registered machines found; to see unanswered boot requests: muster boot ls")
+					return
+				}
+				uuids := make([]string, len(rs))
+				for i, r := range rs {
+					uuids[i] = r.ServerUUID
+				}
+				short := cmdutil.UUIDShortener(uuids)
+				rows := make([][]string, len(rs))
+				for i, r := range rs {
+					rows[i] = []string{short(r.ServerUUID), cmdutil.OrDash(r.Hostname), cmdutil.OrDash(r.Serial), cmdutil.OrDash(r.Product),
+						formatRegistrationState(a, r.State), a.RelativeTime(&r.LastSeen), registrationNote(a, r),
+						r.ServerUUID, cmdutil.OrDash(string(r.EnrollmentMethod)), cmdutil.OrDash(strings.Join(r.MACs, ",")), cmdutil.OrDash(r.NodeID)}
+				}
+				a.PrintWideTable(w, []string{"UUID", "HOSTNAME", "SERIAL", "PRODUCT", "STATE", "SEEN", "NOTE", "FULL UUID", "METHOD", "MAC", "NODE"}, 4, rows)
+			})
+		}),
+	}
+	cmdutil.ChoiceVar(c, &state, "state", "", "filter by state", api.RegistrationStates...)
+	return c
+}
+
+// registrationNote returns the most important issue with a machine, for the NOTE
+// column.
+func registrationNote(a *cmdutil.App, r api.Registration) string {
+	switch {
+	case r.Tombstone != nil:
+		return a.Colorize(cmdutil.Red, "expunged "+a.RelativeTime(&r.Tombstone.At))
+	case len(r.Conflicts) > 0:
+		return a.Colorize(cmdutil.Red, fmt.Sprintf("%d other machine(s) claim this UUID", len(r.Conflicts)))
+	case r.State == api.AwaitingSetup && r.SurveyError != "":
+		return a.Colorize(cmdutil.Red, "disk survey failed: "+display.Clean(r.SurveyError))
+	case r.LastSetupError != "":
+		return a.Colorize(cmdutil.Red, "setup failed: "+display.Clean(r.LastSetupError))
+	case r.DisconnectReason != "":
+		return "disconnected: " + display.Clean(r.DisconnectReason)
+	case r.State == api.AwaitingSetup && r.SurveyedAt == nil:
+		return "disks not surveyed yet"
+	case r.State == api.SettingUp && r.SetupDeadline != nil:
+		return "deadline " + a.RelativeTime(r.SetupDeadline)
+	case r.EnrollmentOutcome != nil && r.EnrollmentOutcome.Outcome == "same_node":
+		return "returns as node " + display.Clean(r.EnrollmentOutcome.NodeID)
+	}
+	return ""
+}
+
+func registrationShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show MACHINE",
+		Short: "Show a registration's state, setup, disks and conflicts",
+		Example: `  muster registration show 8CX2P53
+  muster registration show 4c4c4544 --output json`,
+		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
+			return a.PrintResult(r, func(w io.Writer) { printRegistration(a, w, r) })
+		}),
+	}
+}
+
+func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration) {
+	when := ""
+	if r.SetupDeadline != nil {
+		when = a.RelativeTime(r.SetupDeadline)
+	}
+	epoch := ""
+	if r.SetupEpoch > 0 {
+		epoch = fmt.Sprint(r.SetupEpoch)
+	}
+	password := ""
+	if p := r.RootPassword; p != nil {
+		password = fmt.Sprintf("set %s by %s", a.RelativeTime(&p.SetAt), display.Clean(p.SetBy))
+		if p.FetchedAt != nil {
+			password += ", fetched " + a.RelativeTime(p.FetchedAt)
+		}
+	}
+	a.PrintFields(w,
+		"uuid", r.ServerUUID,
+		"state", formatRegistrationState(a, r.State),
+		"hostname", display.Clean(r.Hostname),
+		"hardware", display.Clean(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
+		"serial", display.Clean(r.Serial),
+		"mac", display.Clean(strings.Join(r.MACs, ", ")),
+		"disconnected", display.Clean(r.DisconnectReason),
+		"enrolled by", string(r.EnrollmentMethod),
+		"node", r.NodeID,
+		"seen", a.RelativeTime(&r.LastSeen),
+		"key", r.BoundKeyID,
+		"setup epoch", epoch,
+		"deadline", when,
+		"operation", r.OperationID,
+		"image", strings.TrimPrefix(cmdutil.ImageName(r.AssignedImage), "-"),
+		"root password", password,
+	)
+	printTombstone(a, w, r.Tombstone)
+	if r.EnrollmentOutcome != nil {
+		fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Dim, "On approval:"), display.Clean(r.EnrollmentOutcome.Reason))
+	}
+	if r.LastSetupError != "" {
+		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "last setup failed: "+display.Clean(r.LastSetupError)))
+	}
+	for _, x := range r.Conflicts {
+		a.Warn(w, "%s from %s also claims this UUID: %s", display.Clean(x.MAC), cmdutil.OrDash(x.Source), display.Clean(x.Reason))
+	}
+	if r.State == api.AwaitingSetup && r.SurveyError != "" {
+		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "disk survey failed: "+display.Clean(r.SurveyError)))
+		fmt.Fprintf(a.Stderr, "\nfor the next steps: muster boot explain %s\n", cmdutil.MachineRef(r))
+	} else if len(r.Disks) > 0 {
+		fmt.Fprintln(w)
+		printDisks(a, w, r.Disks, r.ServerUUID)
+	} else if r.State == api.AwaitingSetup {
+		fmt.Fprintln(w, "its disks have not been surveyed yet, so it cannot be approved")
+	}
+	if r.State == api.AwaitingSetup && r.DisconnectReason != "" {
+		fmt.Fprintln(a.Stderr, "\nthe machine cannot be approved until it reconnects; it does so within a minute of its booter coming back, or when you reboot it")
+	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
+		fmt.Fprintf(a.Stderr, "\nto approve it: muster registration approve-setup %s\n", cmdutil.MachineRef(r))
+	}
+}
+
+func registrationApprove(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "approve CODE",
+		Short: "Approve a pending machine by its claim code",
+		Long: `Approve a pending machine by its claim code. The code (XXX-XXX) is shown on the
+machine's console and in /var/lib/muster-host/claim-code. The machine then fetches its
+own key, which is never shown to operators.`,
+		Example: `  muster registration approve K7P-2QX`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			code, err := api.ParseClaimCode(args[0])
+			if err != nil {
+				return cmdutil.Usagef("%v", err)
+			}
+			r, err := f.ApproveCode(c.Context(), code)
+			if err != nil {
+				return err
+			}
+			defer printInventoryWarnings(a, a.Stderr, r.Warnings)
+			return a.PrintResult(r, func(w io.Writer) { printRegistrationResult(a, w, r, "approved"+enrollmentSuffix(r)) })
+		}),
+	}
+}
+
+// enrollmentSuffix describes the node that an approved machine became.
+func enrollmentSuffix(r api.Registration) string {
+	if r.EnrollmentOutcome == nil || r.EnrollmentOutcome.NodeID == "" {
+		return ""
+	}
+	if r.EnrollmentOutcome.Outcome == "same_node" {
+		return " as node " + r.EnrollmentOutcome.NodeID + " again"
+	}
+	return " as new node " + r.EnrollmentOutcome.NodeID
+}
+
+// printRegistrationResult prints the one-line result of a change to a registration.
+func printRegistrationResult(a *cmdutil.App, w io.Writer, r api.Registration, what string) {
+	fmt.Fprintf(w, "%s (%s) %s\n", r.ServerUUID, strings.TrimSpace(display.Clean(cmp.Or(r.Hostname, r.Product)+" "+r.Serial)), what)
+}
+
+func registrationTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done string, traits trait.Traits) *cobra.Command {
+	e := cmdutil.EventForVerb(lifecycle.Registrations, verb)
+	return &cobra.Command{
+		Use:         verb + " MACHINE",
+		Short:       shortHelp,
+		Long:        long,
+		Example:     "  muster registration " + verb + " 8CX2P53",
+		Annotations: trait.Set(traits),
+		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
+			change := cmdutil.Change{Action: "cancel the setup of machine " + cmdutil.MachineRef(r)}
+			change.Request = func(ctx context.Context) error {
+				return cmdutil.ErrorOf(f.TransitionRegistration(ctx, r.ServerUUID, e))
+			}
+			if e == lifecycle.Disable {
+				change.Action = "disable machine " + cmdutil.MachineRef(r) + " and revoke its key"
+				change.PreviewMachines(c.Context(), f, api.WhatIf{Event: e}, r.ServerUUID)
+			}
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, e)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(r, func(w io.Writer) {
+				printRegistrationResult(a, w, r, done)
+				if e == lifecycle.Disable && r.Tombstone == nil {
+					fmt.Fprintf(a.Stderr, "to re-enable it: muster token issue, then muster-host enrol --again on the machine; other options: muster explain machine %s\n", cmdutil.MachineRef(r))
+				}
+			})
+		}),
+	}
+}
+
+func registrationHistory(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "history MACHINE",
+		Short: "Show a machine's state history",
+		Long: `Show the states that a machine has been in, how long each lasted, and who or what
+caused it. The history comes from the audit log, so it outlives the registration.
+Identify a deleted machine by its full UUID or, if it was a node, by the hostname or
+UUID prefix in "muster node ls --all".`,
+		Example: `  muster registration history 8CX2P53
+  muster registration history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
+		Annotations: trait.Set(trait.Watchable),
+		RunE: cmdutil.WithResolved(a, find.HistoricalUUID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
+			ps, err := f.RegistrationHistory(c.Context(), uuid)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(ps), func(w io.Writer) {
+				rows := make([][]string, len(ps))
+				for i, p := range ps {
+					rows[i] = []string{display.Clean(cmp.Or(string(p.State), "deleted")), p.Since.UTC().Format(time.DateTime), a.FormatElapsed(p.Since, p.Until), display.Clean(string(p.Event)), a.FormatActor(c.Context(), f, p.By), cmdutil.OrDash(p.Reason)}
+				}
+				cmdutil.PrintTable(w, []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"}, rows)
+			})
+		}),
+	}
+}
+
+func formatRegistrationState(a *cmdutil.App, s api.RegistrationState) string {
+	switch s {
+	case api.Approved:
+		return a.Colorize(cmdutil.Green, string(s))
+	case api.AwaitingSetup, api.Pending:
+		return a.Colorize(cmdutil.Yellow, string(s))
+	case api.SettingUp:
+		return a.Colorize(cmdutil.Cyan, string(s))
+	case api.Disabled:
+		return a.Colorize(cmdutil.Red, string(s))
+	}
+	return display.Clean(string(s)) // The state comes from a newer server.
+}

@@ -1,0 +1,165 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func registrationFactoryReset(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "factory-reset MACHINE",
+		Short: "Reset a machine so that it enrolls again as a new node",
+		Long: `Reset an approved or disabled machine. Its keys are revoked, its node and disks are
+decommissioned, its root password is deleted, and it enrolls again at its next boot.
+No data is destroyed until you approve its setup again.
+
+A machine that is already awaiting setup cannot be reset (exit code 6). In any other
+state, the error lists the allowed actions.
+
+The reset is refused, with instructions, if:
+
+  - anything other than base modules is placed or about to be placed on the node
+  - a move is in progress
+  - another scheduler holds a workload claim on the node or its disks
+  - workloads not managed by muster run there and have not been acknowledged
+  - the boot policy has no enrollment image`,
+		Example: `  muster registration factory-reset 8CX2P53
+  muster registration factory-reset 8CX2P53 --yes --serial 8CX2P53`,
+		Annotations: trait.Set(trait.DestroysData | trait.Disruptive | trait.Removal),
+		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
+			change := cmdutil.Change{Action: "factory-reset machine " + cmdutil.MachineRef(r), Warning: "the machine's keys will be revoked and it will leave the fleet", Hardware: cmdutil.MachineIdentity(r.ServerUUID, r.Serial, r.Hostname)}
+			change.Request = func(ctx context.Context) error {
+				return cmdutil.ErrorOf(f.TransitionRegistration(ctx, r.ServerUUID, lifecycle.FactoryReset))
+			}
+			change.PreviewMachines(c.Context(), f, api.WhatIf{Event: lifecycle.FactoryReset}, r.ServerUUID)
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, lifecycle.FactoryReset)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(r, func(w io.Writer) {
+				printRegistrationResult(a, w, r, "is awaiting setup again")
+				fmt.Fprintln(a.Stderr, "power-cycle the machine to enroll it again; no data is lost until you approve its setup (with --rebuild if it has a pool); if it was removed gracefully, first run `muster boot reactivate MAC`")
+			})
+		}),
+	}
+}
+
+func registrationReadmit(a *cmdutil.App) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "readmit UUID",
+		Short: "Allow an expunged machine to register again",
+		Long: `Remove the tombstone of an expunged machine whose node is decommissioned, so that it
+can register as a new node. Its old key stays revoked. Its boot records stay
+decommissioned until you run "muster boot reactivate".
+
+Exits with code 6 if the machine is not expunged.`,
+		Example: `  muster registration readmit 4c4c4544-0043-5810-8032-b8c04f503533`,
+		RunE: cmdutil.WithResolved(a, find.UUID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
+			r, err := f.TransitionRegistration(c.Context(), uuid, lifecycle.Readmit)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(r, func(w io.Writer) {
+				fmt.Fprintf(w, "%[1]s readmitted; it can register as a new node with a token (`muster-host enrol --again`); to reinstall it over the network, run `muster registration factory-reset %[1]s` and `muster boot reactivate MAC`, then reboot it\n", uuid)
+			})
+		}),
+	}
+	return a.Complete(c, completeExpunged, "UUID")
+}
+
+// printTombstone prints who expunged a machine and why, and which booters have
+// confirmed it.
+func printTombstone(a *cmdutil.App, w io.Writer, x *api.Expunged) {
+	if x == nil {
+		return
+	}
+	line := fmt.Sprintf("expunged %s by %s", a.RelativeTime(&x.At), display.Clean(x.By))
+	if x.Reason != "" {
+		line += ": " + display.Clean(x.Reason)
+	}
+	fmt.Fprintln(w, a.Colorize(cmdutil.Red, line))
+	if len(x.Booters) > 0 {
+		fmt.Fprintln(w, formatConfirmations(a, x.Booters))
+	}
+}
+
+func formatConfirmations(a *cmdutil.App, bs []api.BooterConfirmation) string {
+	n := 0
+	var late []string
+	for _, b := range bs {
+		if b.Confirmed {
+			n++
+			continue
+		}
+		late = append(late, fmt.Sprintf("%s has not confirmed, last seen %s", display.Clean(b.Booter), a.RelativeTime(b.LastSeen)))
+	}
+	line := fmt.Sprintf("confirmed by %d of %s", n, api.Count(len(bs), "booter"))
+	if len(late) > 0 {
+		line += "; " + strings.Join(late, "; ")
+	}
+	return line
+}
+
+func registrationRm(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "rm MACHINE",
+		Aliases: []string{"delete"}, // The server's error messages use this name.
+		Short:   "Delete a registration that is disabled, pending or awaiting setup",
+		Long: `Delete a registration that is disabled, pending or awaiting setup. Its keys are
+deleted and its boot records are decommissioned; audit entries are kept. Deleting an
+unknown UUID succeeds. The machine cannot boot from the network again until you run
+"muster boot reactivate MAC".
+
+If the machine has a node, the node and its disks are permanently decommissioned. No
+data is erased, and the machine can register again as a new node. Expunge a stolen
+machine first ("muster node expunge"); that is not possible after deletion.`,
+		Example:     `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
+		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.Removal),
+		RunE: cmdutil.WithResolved(a, find.UUID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
+			n, err := findLiveNode(c.Context(), f, uuid)
+			if err != nil {
+				return err
+			}
+			change := cmdutil.Change{Action: "delete registration " + uuid}
+			change.Request = func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid) }
+			if n != nil {
+				change.Warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
+				if n.Policy != api.PolicyExpunged {
+					change.WhatIf = &api.WhatIf{Event: lifecycle.Delete, Nodes: []string{n.ID}}
+				}
+			}
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			if err := f.DeleteRegistration(c.Context(), uuid); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "registration %s deleted\n", uuid)
+				if n != nil && n.Policy != api.PolicyExpunged {
+					fmt.Fprintf(w, "node %s and its disks are permanently decommissioned; no data was erased\n", api.ShortID(n.ID))
+					fmt.Fprintln(a.Stderr, "the machine can register again as a new node; a stolen machine must be expunged before it is deleted (muster node expunge)")
+				}
+			})
+		}),
+	}
+}
+
+func completeExpunged(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
+	return cmdutil.MachineCandidates(all, func(r api.Registration) bool { return r.Tombstone != nil }), err
+}

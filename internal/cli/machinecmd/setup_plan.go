@@ -1,0 +1,205 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/diskcmd"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
+)
+
+// setupFlags holds the operator's setup options. The layout rules decide any that are
+// unset.
+type setupFlags struct {
+	req           api.SetupRequest
+	spares, width int
+	// The files to read for a cloud image. They are read once, even for several machines.
+	sshKeys           []string
+	userData, network string
+}
+
+func (s *setupFlags) addFlags(a *cmdutil.App, c *cobra.Command) {
+	f := c.Flags()
+	cmdutil.ChoiceVar(c, &s.req.Pool, "pool", "", "pool kind (default: btrfs; zfs for SmartOS and raidz layouts)", api.PoolKinds...)
+	cmdutil.ChoiceVar(c, &s.req.Layout, "layout", "", "pool layout (default: automatic)", api.Layouts...)
+	cmdutil.NumberVar(f, &s.spares, "spares", 0, 0, 1024, "number of hot spares (default: automatic)")
+	cmdutil.NumberVar(f, &s.width, "width", 0, 1, 1024, "number of disks per group (default: automatic)")
+	f.BoolVar(&s.req.NoCache, "no-cache", false, "do not use any disk as a read cache")
+	cmdutil.ListVar(f, &s.req.Disks, "disks", "use only these disks, by serial number, WWN or path")
+	cmdutil.ListVar(f, &s.req.Exclude, "exclude", "disks to leave untouched, by serial number, WWN or path")
+	cmdutil.ChoiceVar(c, &s.req.Compression, "compression", "", "pool compression (default: on)", api.Compressions...)
+	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, as a single DNS label")
+	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
+	f.StringVar(&s.req.Image, "image", "", "cloud image to write to one disk, instead of building a pool")
+	f.StringArrayVar(&s.sshKeys, "ssh-key", nil, "with --image: file of SSH public keys for the image's default user (repeatable)")
+	f.StringVar(&s.userData, "user-data", "", "with --image: file of cloud-init user data")
+	f.StringVar(&s.network, "network", "", "with --image: netplan version 2 file (default: the boot NIC keeps its address)")
+	a.Complete(c, completeSurveyedDisks, "--disks", "--exclude")
+	a.CompleteWith(c, cmdutil.Files(), "--user-data", "--network")
+}
+
+// readFiles moves the content of the files that the flags name into the request.
+func (s *setupFlags) readFiles(a *cmdutil.App) error {
+	for _, path := range s.sshKeys {
+		keys, err := a.ReadSSHKeys(path)
+		if err != nil {
+			return err
+		}
+		s.req.SSHKeys = append(s.req.SSHKeys, keys...)
+	}
+	for _, f := range []struct {
+		flag, path string
+		text       *string
+	}{{"--user-data", s.userData, &s.req.UserData}, {"--network", s.network, &s.req.Network}} {
+		if f.path == "" {
+			continue
+		}
+		if strings.Contains(f.path, "\n") { // the error of readFile would print it
+			return cmdutil.Usagef("%s takes a file, not its content", f.flag)
+		}
+		content, err := a.ReadFile(f.path)
+		if err != nil {
+			return err
+		}
+		if len(content) == 0 || !utf8.Valid(content) {
+			return cmdutil.Usagef("%s: %s is empty or not UTF-8 text", f.flag, f.path)
+		}
+		*f.text = string(content)
+	}
+	s.sshKeys, s.userData, s.network = nil, "", ""
+	return nil
+}
+
+func (s *setupFlags) buildRequest(c *cobra.Command) api.SetupRequest {
+	r := s.req
+	if c.Flags().Changed("spares") {
+		r.Spares = &s.spares
+	}
+	if c.Flags().Changed("width") {
+		r.Width = &s.width
+	}
+	return r
+}
+
+// printSetupPlan prints the pool that would be created and the data that would be lost.
+func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.SetupPlan) {
+	fields := []string{
+		"machine", p.ServerUUID,
+		"serial", cmp.Or(display.Clean(p.Serial), "none (confirm with the UUID)"),
+		"hardware", display.Clean(strings.TrimSpace(r.Manufacturer + " " + r.Product)),
+		"mac", display.Clean(strings.Join(r.MACs, ", ")),
+		"hostname", display.Clean(p.Hostname),
+	}
+	a.PrintFields(w, append(fields, setupResultFields(p)...)...)
+	fmt.Fprintln(w)
+	header := []string{"ROLE", "PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "CONTENTS"}
+	var rows [][]string
+	add := func(role string, d api.Disk) {
+		rows = append(rows, append([]string{role}, diskCells(a, d, p.ServerUUID)...))
+	}
+	for i, v := range p.VDevs {
+		role := cmp.Or(v.Type, "data")
+		if p.Install != nil {
+			role = "system"
+		}
+		if len(p.VDevs) > 1 {
+			role = fmt.Sprintf("%s %d", role, i+1)
+		}
+		for _, d := range v.Disks {
+			add(role, d)
+		}
+	}
+	for _, g := range []struct {
+		role  string
+		disks []api.Disk
+	}{{"spare", p.Spares}, {"log", p.Logs}, {"cache", p.Cache}} {
+		for _, d := range g.disks {
+			add(g.role, d)
+		}
+	}
+	for _, u := range p.Unused {
+		rows = append(rows, append([]string{a.Colorize(cmdutil.Dim, "unused")}, diskCells(a, u.Disk, p.ServerUUID)...))
+	}
+	cmdutil.PrintTable(w, header, rows)
+	for _, u := range p.Unused {
+		fmt.Fprintf(w, "%s is unused: %s\n", diskcmd.DiskPaths(u.Disk), display.Clean(u.Reason))
+	}
+	if p.Rebuild {
+		a.Warn(w, "this machine's existing pool would be replaced")
+	}
+	for _, s := range p.Warnings {
+		a.Warn(w, "%s", display.Clean(s))
+	}
+}
+
+// setupResultFields describes the pool or the cloud image of a plan, for printFields.
+func setupResultFields(p api.SetupPlan) []string {
+	in := p.Install
+	if in == nil {
+		return []string{
+			"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, display.Clean(p.FileSystem()), p.Layout, cmdutil.FormatSize(p.Capacity), p.Compression),
+			"boots from", p.BootSources(),
+			"image", strings.TrimPrefix(cmdutil.ImageName(p.Image), "-"),
+		}
+	}
+	fields := []string{"image", fmt.Sprintf("%s (%s, %s), grown to fill the disk", cmdutil.ImageName(p.Image), display.Clean(in.Arch), cmdutil.FormatSize(in.Disk.Size))}
+	for _, s := range explain.CloudInitSettings(in) {
+		fields = append(fields, s.Name, display.Clean(s.Value))
+	}
+	return fields
+}
+
+// diskCells returns a disk's path, vendor, model, serial, WWN, size and contents.
+func diskCells(a *cmdutil.App, d api.Disk, uuid string) []string {
+	on := "empty"
+	if len(d.Contents) > 0 {
+		on = a.Colorize(cmdutil.Red, display.Clean(explain.DiskContents(d.Contents, uuid)))
+	}
+	return []string{diskcmd.DiskPaths(d), cmdutil.OrDash(d.Vendor), cmdutil.OrDash(d.Model), cmdutil.OrDash(d.Serial), cmdutil.OrDash(d.WWN), cmdutil.FormatSize(d.Size), on}
+}
+
+func printDisks(a *cmdutil.App, w io.Writer, ds []api.Disk, uuid string) {
+	rows := make([][]string, len(ds))
+	for i, d := range ds {
+		kind := "hdd"
+		switch {
+		case d.SSD:
+			kind = "ssd"
+		case d.Transport == "virtio":
+			kind = "disk" // A virtual disk does not reveal its backing storage.
+		}
+		cells := diskCells(a, d, uuid) // The contents may be long, so they stay in the last column.
+		rows[i] = slices.Insert(cells, len(cells)-1, strings.TrimSpace(display.Clean(d.Transport)+" "+kind))
+	}
+	cmdutil.PrintTable(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "KIND", "CONTENTS"}, rows)
+}
+
+// completeSurveyedDisks completes the disks of the machine whose disk setup is being
+// planned.
+func completeSurveyedDisks(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+	if len(now.Args) == 0 {
+		return nil, nil
+	}
+	r, err := find.Registration(ctx, f, now.Args[0])
+	if err != nil {
+		return nil, err
+	}
+	var words []string
+	disks := disklayout.Identify(r.Disks)
+	for i, name := range disklayout.UniqueNames(disks) {
+		words = append(words, cmdutil.AliasCandidates(display.Clean(disks[i].Describe()), disks[i].Path, name)...)
+	}
+	return words, nil
+}

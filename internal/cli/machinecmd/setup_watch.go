@@ -1,0 +1,305 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// Settings of "registration log --follow". A terminal polls more often, to update the
+// elapsed time.
+const (
+	watchWait     = 20 * time.Second
+	watchTerminal = time.Second
+	barWidth      = 24
+)
+
+// followSetup prints the log of the machine's current or next setup until it ends.
+func followSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) error {
+	r, err := find.Registration(ctx, f, ref)
+	if err != nil {
+		return err
+	}
+	epoch, err := epochToWatch(ctx, a, f, r)
+	if err != nil {
+		return err
+	}
+	return watchSetup(ctx, a, f, r.ServerUUID, epoch)
+}
+
+// epochToWatch returns the attempt number (epoch) of the running or completed setup, or
+// waits for the next one to be approved.
+func epochToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Registration) (int64, error) {
+	switch r.State {
+	case api.SettingUp:
+		return r.SetupEpoch, nil
+	case api.Approved:
+		if r.SetupEpoch > 0 {
+			return r.SetupEpoch, nil // The log of the completed setup is still available.
+		}
+	case api.AwaitingSetup:
+		fmt.Fprintf(a.Stderr, "waiting for approval (muster registration approve-setup %s)\n", cmdutil.MachineRef(r))
+		before, away := r.SetupEpoch, ""
+		for r.State == api.AwaitingSetup && r.SetupEpoch == before {
+			away = printConnectivityChange(a, r.DisconnectReason, away)
+			if err := ctxtime.Sleep(ctx, pollInterval); err != nil {
+				return 0, err
+			}
+			now, err := f.Registration(ctx, r.ServerUUID)
+			switch {
+			case err == nil:
+				r = now
+			case !cmdutil.IsTransient(err):
+				return 0, err
+			}
+		}
+		if r.SetupEpoch > before {
+			return r.SetupEpoch, nil
+		}
+	}
+	p := api.Problemf(api.CodeConflict, "machine %s is %s: there is no setup to watch", r.ServerUUID, r.State)
+	p.State = string(r.State)
+	return 0, p
+}
+
+// printConnectivityChange prints a message when a machine disconnects from or
+// reconnects to the boot bus, and returns now.
+func printConnectivityChange(a *cmdutil.App, now, before string) string {
+	switch {
+	case now == before:
+	case now == "":
+		fmt.Fprintln(a.Stderr, "the machine reconnected to the boot bus")
+	default:
+		fmt.Fprintf(a.Stderr, "the machine is disconnected and cannot be approved: %s\n", display.Clean(now))
+	}
+	return now
+}
+
+// A setupWatcher displays the progress of one installation.
+type setupWatcher struct {
+	*cmdutil.App
+	w          io.Writer
+	barVisible bool // the last line holds a progress bar
+	last       int64
+}
+
+// watchSetup follows one setup until it ends, across control plane restarts.
+func watchSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, uuid string, epoch int64) error {
+	v := &setupWatcher{App: a, w: a.Stdout}
+	defer v.clearBar()
+	away := false
+	for {
+		l, err := f.InstallLog(ctx, api.InstallQuery{ServerUUID: uuid, Epoch: epoch, After: v.last, Wait: v.pollTimeout()})
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case err != nil && cmdutil.IsTransient(err):
+			if !away {
+				v.clearBar()
+				fmt.Fprintf(a.Stderr, "control plane unreachable; setup continues, and watching resumes when it is back (%v)\n", err)
+			}
+			away = true
+			if err := ctxtime.Sleep(ctx, pollInterval); err != nil {
+				return err
+			}
+			continue
+		case err != nil:
+			return err
+		}
+		away = false
+		if err := v.update(l); err != nil {
+			return err
+		}
+		if l.Outcome != api.InstallRunning {
+			return v.printOutcome(ctx, f, l)
+		}
+	}
+}
+
+func (v *setupWatcher) pollTimeout() time.Duration {
+	if v.Terminal && !v.Structured() {
+		return watchTerminal
+	}
+	return watchWait
+}
+
+func (v *setupWatcher) update(l api.InstallLog) error {
+	if v.Structured() {
+		for _, line := range l.Lines {
+			if err := v.WriteStreamItem(v.w, line); err != nil {
+				return err
+			}
+			v.last = line.N
+		}
+		return nil
+	}
+	v.clearBar()
+	v.printLines(l)
+	if v.Terminal && l.Outcome == api.InstallRunning {
+		fmt.Fprint(v.w, v.progressBar(l))
+		v.barVisible = true
+	}
+	return nil
+}
+
+func (v *setupWatcher) printLines(l api.InstallLog) {
+	for _, line := range l.Lines {
+		if line.N > v.last+1 {
+			fmt.Fprintln(v.w, v.Colorize(cmdutil.Dim, fmt.Sprintf("          (%s omitted)", api.Count(line.N-v.last-1, "line"))))
+		}
+		v.last = line.N
+		fmt.Fprintln(v.w, formatLogLine(v.App, line))
+	}
+	v.last = max(v.last, l.Last)
+}
+
+// formatLogLine formats a log line: a step with its percentage, or indented script
+// output.
+func formatLogLine(a *cmdutil.App, l api.InstallLine) string {
+	at := l.At.UTC().Format(time.TimeOnly)
+	if l.Step == "" {
+		return fmt.Sprintf("%s        %s", a.Colorize(cmdutil.Dim, at), display.Clean(l.Text))
+	}
+	paint := cmdutil.Bold
+	switch l.Step {
+	case "failed":
+		paint = cmdutil.Red
+	case "complete":
+		paint = cmdutil.Green
+	}
+	return strings.TrimRight(fmt.Sprintf("%s  %3d%%  %s  %s", a.Colorize(cmdutil.Dim, at), l.Percent, a.Colorize(paint, fmt.Sprintf("%-10s", display.Clean(l.Step))), display.Clean(l.Text)), " ")
+}
+
+func (v *setupWatcher) progressBar(l api.InstallLog) string {
+	full := l.Percent * barWidth / 100
+	return fmt.Sprintf("[%s%s] %3d%%  %s  %s", v.Colorize(cmdutil.Green, strings.Repeat("#", full)), strings.Repeat("-", barWidth-full), l.Percent,
+		display.Clean(l.Step), v.Colorize(cmdutil.Dim, cmdutil.FormatDuration(v.Now().Sub(l.StartedAt))))
+}
+
+// clearBar erases the progress bar.
+func (v *setupWatcher) clearBar() {
+	if v.barVisible {
+		fmt.Fprint(v.w, "\r\x1b[K")
+		v.barVisible = false
+	}
+}
+
+func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.InstallLog) error {
+	if v.Structured() {
+		l.Lines = []api.InstallLine{}
+		if err := v.WriteStreamItem(v.w, l); err != nil {
+			return err
+		}
+	}
+	if l.Outcome == api.InstallComplete {
+		if !v.Structured() {
+			if r, err := f.Registration(ctx, l.ServerUUID); err == nil {
+				printRegistrationResult(v.App, v.w, r, "approved")
+			}
+			fmt.Fprintln(v.Stderr, "the machine is rebooting; check that it comes online: muster node ls")
+		}
+		return nil
+	}
+	return cmdutil.WithHint(
+		fmt.Errorf("setup of %s failed: %s", l.ServerUUID, display.Clean(cmp.Or(l.Reason, "no reason was given"))),
+		"muster registration log "+l.ServerUUID,
+	)
+}
+
+func registrationLog(a *cmdutil.App) *cobra.Command {
+	var q api.InstallQuery
+	var follow bool
+	c := &cobra.Command{
+		Use:   "log [MACHINE]",
+		Short: "Show or follow the log of a machine's setup",
+		Long: `Show the log of a machine's latest setup, or of an earlier one with --epoch. You can
+also select a log by the operation ID from approve-setup or the audit log, even after
+the machine has been deleted.
+
+The last 16 logs of each machine are kept. A long log keeps its first and last lines
+and the end of the script's output. Secrets are redacted.
+
+--follow prints each step as it happens, with a progress bar on a terminal, until the
+setup ends. If the machine is not approved yet, it waits. Ctrl-C does not stop the
+setup. For a stock agent that reports no progress, it shows when the script was
+fetched, sent and started.
+
+Exits with code 1 if the setup failed.`,
+		Example: `  muster registration log 8CX2P53
+  muster registration log 8CX2P53 --follow
+  muster registration log 8CX2P53 --epoch 1
+  muster registration log --operation 0190f3a5-7e1c-7c3e-9d5a-0242ac120002 --output json`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if (len(args) == 1) == (q.OperationID != "") {
+				return cmdutil.Usagef("specify either a machine or --operation")
+			}
+			if follow {
+				if q.OperationID != "" || q.Epoch != 0 {
+					return cmdutil.Usagef("--follow cannot be combined with --epoch or --operation")
+				}
+				return followSetup(c.Context(), a, f, args[0])
+			}
+			if len(args) == 1 {
+				var err error
+				if q.ServerUUID, err = find.HistoricalUUID(c.Context(), f, args[0]); err != nil {
+					return err
+				}
+			}
+			l, err := f.InstallLog(c.Context(), q)
+			if err != nil {
+				return err
+			}
+			err = a.PrintResult(l, func(w io.Writer) { printInstallLog(a, w, l) })
+			if err == nil && l.Outcome == api.InstallFailed {
+				return fmt.Errorf("setup of %s failed: %s", l.ServerUUID, cmp.Or(l.Reason, "no reason given"))
+			}
+			return err
+		}),
+	}
+	cmdutil.NumberVar(c.Flags(), &q.Epoch, "epoch", 0, 1, cmdutil.MaxSeq, "setup attempt number (default: the latest)")
+	c.Flags().StringVar(&q.OperationID, "operation", "", "operation ID of the setup")
+	c.Flags().BoolVarP(&follow, "follow", "f", false, "print the log as it grows, until the setup ends")
+	c.SuggestFor = []string{"watch"}
+	cmdutil.FlagExcludes(c, "operation", "epoch")
+	return c
+}
+
+func printInstallLog(a *cmdutil.App, w io.Writer, l api.InstallLog) {
+	outcome := map[api.InstallOutcome]cmdutil.Style{api.InstallComplete: cmdutil.Green, api.InstallFailed: cmdutil.Red, api.InstallRunning: cmdutil.Cyan}
+	took := a.Now().Sub(l.StartedAt)
+	if l.EndedAt != nil {
+		took = l.EndedAt.Sub(l.StartedAt)
+	}
+	a.PrintFields(w,
+		"machine", l.ServerUUID,
+		"operation", l.OperationID,
+		"epoch", fmt.Sprint(l.Epoch),
+		"started", l.StartedAt.UTC().Format(time.DateTime)+" UTC",
+		"duration", cmdutil.FormatDuration(took),
+		"outcome", a.Colorize(outcome[l.Outcome], string(l.Outcome)),
+		"reason", display.Clean(l.Reason),
+	)
+	fmt.Fprintln(w)
+	(&setupWatcher{App: a, w: w}).printLines(l)
+	for _, s := range []struct{ name, text string }{{"standard output", l.Stdout}, {"standard error", l.Stderr}} {
+		if strings.TrimSpace(s.text) == "" {
+			continue
+		}
+		fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Dim, "last lines of "+s.name+":"))
+		for line := range strings.Lines(s.text) {
+			fmt.Fprintln(w, "  "+display.Clean(strings.TrimRight(line, "\r\n")))
+		}
+	}
+}

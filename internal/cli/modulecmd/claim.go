@@ -1,0 +1,319 @@
+package modulecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Claim returns the command "muster claim".
+func Claim(a *cmdutil.App) *cobra.Command {
+	c := cmdutil.Group("claim", "Manage workload claims, which other schedulers hold on nodes and disks",
+		`A claim records that another scheduler, such as Kubernetes, Nomad or a VM manager,
+still uses a node or disk. Quiescing, gracefully removing or retiring a node, and
+removing a disk, all wait for its claims to end. Those claims become "draining", which
+tells their holders to move their workloads. A factory reset is refused while the node
+has claims. Expunging does not wait for claims.
+
+A claim has a lease of 10 minutes by default and 24 hours at most. The operator or
+API key that created it must renew or release it. A claim that is not
+renewed expires, but never within one lease of a control plane restart. An operator
+can break a claim held by someone else.`)
+	a.Complete(c, completeClaims, "CLAIM")
+	a.Complete(c, completeHolders, "--holder")
+	a.Complete(c, completeNodesAndDisks, "NODE|DISK")
+	return cmdutil.AddSections(c,
+		cmdutil.NewSection("Operator", claimLs(a), claimShow(a), claimBreak(a)),
+		cmdutil.NewSection("Scheduler", claimAdd(a), claimRenew(a), claimRelease(a), claimKubernetes(a)))
+}
+
+// describeClaimTarget names the node or disk that workload claim c is held on.
+func describeClaimTarget(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, c api.Claim) string {
+	if c.DiskID != "" {
+		return "disk " + c.DiskID + " of node " + a.NodeTitle(ctx, f, c.NodeID)
+	}
+	return "node " + a.NodeTitle(ctx, f, c.NodeID)
+}
+
+// formatClaimEnd returns when a live workload claim expires, or how an ended one ended.
+func formatClaimEnd(a *cmdutil.App, c api.Claim) string {
+	if !c.Live() {
+		return string(c.Ended)
+	}
+	return formatClaimRemaining(a, c, "in ")
+}
+
+// formatClaimRemaining returns the time left on a workload claim's lease, prefixed by
+// in. An overdue claim is either in a grace period or about to expire.
+func formatClaimRemaining(a *cmdutil.App, c api.Claim, in string) string {
+	switch more := c.Deadline(a.Now()).Sub(a.Now()); {
+	case more <= 0:
+		return "now"
+	case c.ExpiresAt.After(a.Now()):
+		return in + cmdutil.FormatRemaining(more)
+	default:
+		return "overdue, extended by " + cmdutil.FormatRemaining(more)
+	}
+}
+
+func claimLs(a *cmdutil.App) *cobra.Command {
+	var f api.ClaimFilter
+	var on string
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List claims",
+		Example: `  muster claim ls
+  muster claim ls --node 8CX2P53 --ended`,
+		RunE: a.WithClient(func(c *cobra.Command, fl cmdutil.Fleet, _ []string) error {
+			if on != "" {
+				n, err := find.Node(c.Context(), fl, on)
+				if err != nil {
+					return err
+				}
+				f.NodeID = n.ID
+			}
+			cs, err := api.All(c.Context(), fl.Claims, f)
+			if err == nil && len(cs) == 0 && f.Holder != "" {
+				err = checkHolder(c.Context(), fl, f.Holder)
+			}
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(cs), func(w io.Writer) {
+				if len(cs) == 0 {
+					fmt.Fprintln(a.Stderr, "no claims found")
+					return
+				}
+				rows := make([][]string, len(cs))
+				for i, k := range cs {
+					rows[i] = []string{k.ID, display.Clean(k.Holder), describeClaimTarget(c.Context(), a, fl, k), string(k.State), a.RelativeTime(&k.Since), formatClaimEnd(a, k), cmdutil.OrDash(display.Clean(k.Reason)), cmdutil.OrDash(display.Clean(k.StateReason))}
+				}
+				cmdutil.PrintTable(w, []string{"CLAIM", "HOLDER", "ON", "STATE", "SINCE", "EXPIRES", "REASON", "MESSAGE"}, rows)
+			})
+		}),
+	}
+	c.Flags().StringVar(&on, "node", "", "list only claims on this node and its disks")
+	c.Flags().StringVar(&f.Holder, "holder", "", "filter by holder")
+	c.Flags().BoolVar(&f.Ended, "ended", false, "include ended claims, which are kept for 30 days")
+	return c
+}
+
+func claimShow(a *cmdutil.App) *cobra.Command {
+	wait := false
+	c := &cobra.Command{
+		Use:   "show CLAIM",
+		Short: "Show a workload claim, or wait for its state to change",
+		Example: `  muster claim show 019add0c-7b00-7000-8000-0000000000c1
+  muster claim show 019add0c-7b00-7000-8000-0000000000c1 --until-changed -o json`,
+		Annotations: trait.Set(trait.ReadOnly),
+		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+			k, err := f.Claim(c.Context(), id, api.ClaimWait{})
+			for now := k.State; wait && err == nil && k.Live() && k.State == now && c.Context().Err() == nil; {
+				k, err = f.Claim(c.Context(), id, api.ClaimWait{Unless: now, Wait: time.Minute})
+			}
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(k, func(w io.Writer) {
+				a.PrintFields(w, "claim", k.ID, "holder", display.Clean(k.Holder), "on", describeClaimTarget(c.Context(), a, f, k), "reason", display.Clean(k.Reason), "state", string(k.State), "since", a.RelativeTime(&k.Since),
+					"message", display.Clean(k.StateReason), "expires", formatClaimEnd(a, k), "created", a.RelativeTime(&k.CreatedAt), "by", display.Clean(k.CreatedBy))
+			})
+		}),
+	}
+	c.Flags().BoolVar(&wait, "until-changed", false, "wait until the claim's state changes")
+	return c
+}
+
+func leaseVar(c *cobra.Command, to *cmdutil.DurationFlag, otherwise string) {
+	cmdutil.DurationVar(c.Flags(), to, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration, at most 24h (default "+otherwise+")")
+}
+
+func claimAdd(a *cmdutil.App) *cobra.Command {
+	var n api.CreateClaimRequest
+	var lease cmdutil.DurationFlag
+	c := &cobra.Command{
+		Use:   "add NODE|DISK --holder HOLDER",
+		Short: "Claim a node or disk, so that its removal waits for your workloads",
+		Long: `Claim a node or disk. If you already hold a claim on it, that claim is renewed. A
+node or disk that is being removed accepts no new claims, so that the removal can
+finish.
+
+Exits with code 6 if the node or disk is being removed, or if another caller has
+claimed it under the same holder name.`,
+		Example: `  muster claim add 8CX2P53 --holder nomad/dc1 --reason "7 allocations" --for 5m
+  muster claim add 019add0c-7b00-7000-8000-0000000000d1 --holder ceph`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if n.Holder == "" {
+				return cmdutil.Usagef("--holder is required: the name of the scheduler, such as kubernetes/prod")
+			}
+			n.Lease = int(lease)
+			var err error
+			if n.NodeID, n.DiskID, err = findNodeOrDisk(c.Context(), f, args[0]); err != nil {
+				return err
+			}
+			return claimPrinter(c.Context(), a, f)(f.AddClaim(c.Context(), n))
+		}),
+	}
+	c.Flags().StringVar(&n.Holder, "holder", "", "name of the scheduler that holds the claim (required)")
+	c.Flags().StringVar(&n.Reason, "reason", "", "one-line description of the holder's workloads")
+	leaseVar(c, &lease, "10m")
+	return c
+}
+
+// findNodeOrDisk resolves ref to either a node ID or a disk ID.
+func findNodeOrDisk(ctx context.Context, f cmdutil.Fleet, ref string) (nodeID, diskID string, err error) {
+	n, err := find.Node(ctx, f, ref)
+	if !api.IsCode(err, api.CodeNotFound) {
+		return n.ID, "", err
+	}
+	d, e := find.Disk(ctx, f, ref)
+	if api.IsCode(e, api.CodeNotFound) {
+		return "", "", cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no node, disk or machine matches %q", ref), "muster node ls, muster disk ls")
+	}
+	return "", d.ID, e
+}
+
+// findClaim resolves the ID or ID prefix of a workload claim.
+func findClaim(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	return find.ByIDPrefix("claim", "muster claim ls --ended", ref, func() ([]api.Claim, error) {
+		return api.All(ctx, f.Claims, api.ClaimFilter{Ended: true, Search: strings.TrimSpace(ref)})
+	},
+		func(c api.Claim) string { return c.ID })
+}
+
+// claimPrinter returns a function that prints the result of an API call on a workload
+// claim.
+func claimPrinter(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) func(api.Claim, error) error {
+	return func(k api.Claim, err error) error {
+		if err != nil {
+			return err
+		}
+		return a.PrintResult(k, func(w io.Writer) { printClaim(a, w, k, describeClaimTarget(ctx, a, f, k)) })
+	}
+}
+
+func printClaim(a *cmdutil.App, w io.Writer, k api.Claim, on string) {
+	switch {
+	case !k.Live():
+		fmt.Fprintf(w, "claim %s by %s on %s ended: %s\n", k.ID, display.Clean(k.Holder), on, display.Clean(k.StateReason))
+	case k.State == api.ClaimDraining:
+		fmt.Fprintf(w, "claim %s by %s on %s is draining: %s; expires %s\n", k.ID, display.Clean(k.Holder), on, display.Clean(k.StateReason), formatClaimRemaining(a, k, "in "))
+	default:
+		fmt.Fprintf(w, "claim %s by %s on %s is held for %s\n", k.ID, display.Clean(k.Holder), on, cmdutil.FormatRemaining(k.ExpiresAt.Sub(a.Now())))
+	}
+}
+
+func claimRenew(a *cmdutil.App) *cobra.Command {
+	var r api.ClaimRenewal
+	var lease cmdutil.DurationFlag
+	c := &cobra.Command{
+		Use:     "renew CLAIM",
+		Short:   "Renew the lease on your workload claim",
+		Example: `  muster claim renew 019add0c-7b00-7000-8000-0000000000c1 --for 1h`,
+		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+			r.Lease = int(lease)
+			return claimPrinter(c.Context(), a, f)(f.RenewClaim(c.Context(), id, r))
+		}),
+	}
+	c.Flags().StringVar(&r.Reason, "reason", "", "one-line description of the holder's remaining workloads (default: unchanged)")
+	leaseVar(c, &lease, "unchanged")
+	return c
+}
+
+func claimRelease(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "release CLAIM",
+		Short:   "Release your claim",
+		Example: `  muster claim release 019add0c-7b00-7000-8000-0000000000c1`,
+		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+			return claimPrinter(c.Context(), a, f)(f.ReleaseClaim(c.Context(), id))
+		}),
+	}
+}
+
+func claimBreak(a *cmdutil.App) *cobra.Command {
+	var b api.ClaimBreak
+	c := &cobra.Command{
+		Use:   "break CLAIM",
+		Short: "Force another scheduler's workload claim to end",
+		Long: `Force another holder's claim to end. Operations that were waiting for the claim
+continue, and the holder may lose its workloads on that node or disk.
+
+Requires an admin login and a reason, which the holder can see.`,
+		Example:     `  muster claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+			change := cmdutil.Change{Action: "break claim " + id, Warning: "the claim's holder may lose its workloads"}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.BreakClaim(ctx, id, b)) }
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			return claimPrinter(c.Context(), a, f)(f.BreakClaim(c.Context(), id, b))
+		}),
+	}
+	cmdutil.RequireReason(c, &b.Reason)
+	return c
+}
+
+// PrintClaims prints the external schedulers' workload claims that block, or would
+// block, the removal of a node or disk.
+func PrintClaims(a *cmdutil.App, w io.Writer, cs []api.Claim) {
+	claimed := func(k api.Claim) string {
+		if k.DiskID != "" {
+			return "disk " + k.DiskID
+		}
+		return "node " + api.ShortID(k.NodeID)
+	}
+	for _, k := range cs {
+		what := fmt.Sprintf("%s claims %s (since %s; %s), %s", display.Clean(k.Holder), claimed(k), a.RelativeTime(&k.Since), cmdutil.OrDash(display.Clean(k.Reason)), formatClaimRemaining(a, k, "for another "))
+		switch {
+		case k.Ended == api.ClaimGone:
+			what = fmt.Sprintf("%s had claimed %s; the claim was not waited for", display.Clean(k.Holder), claimed(k))
+		case k.State == api.ClaimDraining:
+			what = fmt.Sprintf("waiting for %s to drain %s (%s), requested %s; the claim expires %s", display.Clean(k.Holder), claimed(k), cmdutil.OrDash(display.Clean(k.Reason)), a.RelativeTime(&k.Since), formatClaimRemaining(a, k, "in "))
+		}
+		fmt.Fprintln(w, what)
+	}
+}
+
+// checkHolder returns an error unless a holder has a claim, which may have ended. The API accepts any
+// holder, because a scheduler lists its claims before it has made one.
+func checkHolder(ctx context.Context, f cmdutil.Fleet, holder string) error {
+	page, err := f.Claims(ctx, api.ClaimFilter{Holder: holder, Ended: true})
+	if err != nil || len(page.Items) > 0 {
+		return err
+	}
+	return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no claim has the holder %q", holder), "muster claim ls --ended")
+}
+
+func completeClaims(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: now.ReadOnly})
+	return cmdutil.Candidates(all, func(c api.Claim) (string, string) {
+		return c.ID, c.Holder + " on " + api.ShortID(cmp.Or(c.DiskID, c.NodeID))
+	}), err
+}
+
+func completeHolders(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: true})
+	return cmdutil.Candidates(all, func(c api.Claim) (string, string) { return c.Holder, "" }), err
+}
+
+func completeNodesAndDisks(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+	nodes, err := cmdutil.CompleteNodes(ctx, f, now)
+	if err != nil {
+		return nil, err
+	}
+	disks, err := cmdutil.CompleteDisks(ctx, f, now)
+	return append(nodes, disks...), err
+}

@@ -1,0 +1,44 @@
+package modulecmd_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api/module"
+	"muster.internal/internal/cli/clitest"
+)
+
+// TestVirtualMachinesHowTo runs the console blocks of the guide against simulated hypervisors.
+func TestVirtualMachinesHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	page := clitest.ReadPage(t, "how-to/run-virtual-machines.md")
+	for _, block := range page.Blocks("yaml") {
+		if _, err := module.ParseDraft("guide", []byte(block)); err != nil {
+			t.Error(err)
+		}
+	}
+	file := f.WriteFile("mail.yaml", page.Blocks("yaml")[0]+"rollout: {min_healthy: 0s}\n")
+	for _, step := range clitest.ConsoleSteps(page) {
+		command := strings.NewReplacer("mail.yaml", file, "--wait", "--wait --timeout 2m", `"burned out"`, "fire").Replace(step.Command)
+		if command == "status" {
+			f.Eventually(command, "was lost") // a reader is slower than the planner
+		}
+		f.Expect(step.Code, "", command, step.Patterns...)
+	}
+	f.Succeed("status -o json", `"kind": "guest_lost",\s+"severity": "critical"`)
+	f.Succeed("audit ls", `(?s)migration_preparing.*migration_copying.*migration_completed|migration_completed.*migration_copying.*migration_preparing`)
+}
+
+func TestFailedMigration(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("module add --wait --timeout 2m " + f.WriteFile("vm.yaml", `{module: vm, place: {replicas: 1}, moves: live, rollout: {min_healthy: 0s},
+ resources: [{vm: {name: a, cpus: 1, memory_mib: 64, migration_timeout: 1s, disks: [{name: root, size_mib: 1}]}}]}`))
+	f.Succeed("node drain web1")
+	f.Eventually("placement moves", `vm-1 +web1.* web2.* failed +live migration: its node is quiesced; .*it did not finish within 1s`)
+	f.Succeed("placement moves -o json", `"outcome": "failed"`)
+	f.Eventually("explain node web1", `vm-1 stays on web1.*: attempt \d to migrate it failed`)
+	f.Eventually("status", `(?s)guest vm-1.*to migrate it failed.*muster explain placement`)
+	f.Succeed("placement ls", `vm-1 .*web1.* healthy`)
+}

@@ -1,0 +1,31 @@
+package modulecmd_test
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+)
+
+// TestDrainHowTo runs the console blocks of the guide, and waits for the output that they show.
+func TestDrainHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/drain-data.md")
+	f := clitest.StartNodes(t, 1)
+	file := f.WriteFile("relay.yaml", page.Blocks("yaml")[0])
+	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
+		command, output, _ := strings.Cut(strings.TrimSpace(step), "\n")
+		if output == "" {
+			f.Succeed(strings.Replace(command, "relay.yaml", file, 1))
+			continue
+		}
+		f.Eventually(command, "(?m)^"+strings.ReplaceAll(regexp.QuoteMeta(output), `\.\.\.`, ".*")+"$")
+		if strings.HasPrefix(command, "node show") {
+			f.Succeed("placement ls", `(?m)^relay-\w+: draining: \d+% of the data has moved$`)
+		}
+	}
+	// A retiring agent removes everything, so it must not get the command before the drain is over.
+	f.Succeed("node retire web1 --yes --serial SIM00001")
+	f.Eventually("node show web1", `(?s)pending command.*not delivered yet.*draining: \d+%`)
+}

@@ -1,0 +1,352 @@
+// Package modulecmd implements the commands for workloads: module, placement and claim.
+package modulecmd
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/rolloutcmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Module returns the command "muster module".
+func Module(a *cmdutil.App) *cobra.Command {
+	c := cmdutil.Group("module", "Manage modules, the workloads and configuration placed on nodes",
+		`A module is a named list of resources (such as files, users, packages, services,
+containers) with a placement rule: on every node, on every disk, as replicas spread
+across nodes or a label, or on specific nodes. The planner keeps each module placed
+according to its rule.
+
+Module versions are immutable, and at most one version is desired at a time. The
+planner updates placements to that version while keeping the module's minimum
+available. All versions are stored, so you can return to any of them. See
+docs/reference/modules.md for examples.`,
+		moduleAdd(a), moduleLs(a), moduleShow(a), moduleSetDesired(a), moduleRm(a))
+	a.Complete(c, completeVersions, "VERSION", "--version")
+	return a.Complete(c, cmdutil.CompleteModules, "NAME")
+}
+
+func moduleAdd(a *cmdutil.App) *cobra.Command {
+	var storeOnly, builtin bool
+	c := &cobra.Command{
+		Use:   "add FILE",
+		Short: "Add a module version and deploy it",
+		Long: `Add a module version from a JSON or YAML file ("-" for standard input) and make it
+the desired version. If the file sets no version, the next number is used. If it is
+identical to the newest version, nothing changes. If that version was rolled back, the
+command fails; to try it again, use "muster module set-desired".
+
+  module: motd
+  place: {each_node: true}
+  resources:
+  - file: {path: /etc/motd, template: "this is {{ node.hostname }}\n"}
+
+"place" takes one of each_node: true, each_disk: true, replicas: N (with spread: LABEL
+and minimum: M) or pinned: [NODE-ID, ...]. Add where: {LABEL: VALUE} to filter nodes.
+With ports: {from: N, to: M}, each placement is assigned its own port, available as
+{{ placement.port }}.
+
+FILE can also be a directory with a module.yaml, whose files may then take their content
+from the directory: {path: /usr/local/bin/start, source: start.sh}.
+
+A module cannot contain actions or literal secrets. Grant the node a credential with
+"muster node grant" and refer to it in the template of a "secret" file.
+
+With --shipped, FILE is the name of a built-in module ("muster module ls --shipped").
+To customize one, add an edited copy.
+
+The command asks first if the version would match no node, end most of the module's
+placements, remove host configuration, or abandon data. To add several modules at once,
+use "muster apply".
+
+--dry-run shows the placements that would change. --wait follows the rollout until
+every placement is verified, and fails if the rollout does or the module is unhealthy.`,
+		Example: `  muster module add web.yaml
+  muster module add --store-only web.yaml   # store it without deploying
+  muster module add --shipped chrony`,
+		Annotations:       trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
+		ValidArgsFunction: completeModuleSource,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if storeOnly && a.Flags.Wait {
+				return cmdutil.Usagef("--wait cannot be used with --store-only, which starts no rollout")
+			}
+			read := a.ReadModule
+			if builtin {
+				read = readShipped
+			}
+			m, err := read(args[0])
+			if err != nil {
+				return err
+			}
+			had, err := api.All(c.Context(), f.Modules, api.ModuleFilter{})
+			if err != nil {
+				return err
+			}
+			req := api.AddModuleRequest{Module: m, StoreOnly: storeOnly}
+			change := cmdutil.Change{Action: "add a version of module " + m.Name, Request: func(ctx context.Context) error { return cmdutil.ErrorOf(f.AddModule(ctx, req)) }}
+			isNew := !slices.ContainsFunc(had, func(h api.ModuleVersion) bool { return h.Name == m.Name })
+			if !storeOnly && (a.Flags.DryRun || !isNew) { // a new module disrupts nothing
+				change.WhatIf = &api.WhatIf{AddModules: []module.Module{m}}
+			}
+			agreed, err := a.Confirm(c, change)
+			if err != nil {
+				return err
+			}
+			req.Confirm = agreed.Modules
+			v, err := f.AddModule(c.Context(), req)
+			if err != nil {
+				return err
+			}
+			if !storeOnly {
+				a.WarnIfPlanningStopped(c.Context(), f)
+			}
+			same := slices.ContainsFunc(had, func(h api.ModuleVersion) bool {
+				return h.Name == v.Name && h.Version == v.Version && h.Desired == v.Desired
+			})
+			return a.PrintResultAndWait(c.Context(), v, rolloutcmd.WaitForModules(a, f, map[string]int64{v.Name: v.Version}), func(w io.Writer) {
+				if same {
+					fmt.Fprintf(w, "no changes: identical to version %d\n", v.Version)
+				}
+				printModuleResult(a, w, v)
+				if v.Desired {
+					rolloutcmd.PrintRolloutHint(a, v.Name)
+				}
+			})
+		}),
+	}
+	c.Flags().BoolVar(&builtin, "shipped", false, "treat FILE as the name of a built-in module")
+	c.Flags().BoolVar(&storeOnly, "store-only", false, "store the version without making it the desired version")
+	return c
+}
+
+func printModuleResult(a *cmdutil.App, w io.Writer, v api.ModuleVersion) {
+	is := "is stored but not desired"
+	if v.Desired {
+		is = "is desired: " + display.Clean(v.Place)
+	}
+	fmt.Fprintf(w, "%s version %d %s\n", display.Clean(v.Name), v.Version, is)
+	a.PrintNotes(v.Notes)
+}
+
+func moduleLs(a *cmdutil.App) *cobra.Command {
+	var builtin bool
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List modules",
+		Long: `List modules with their desired version, or their newest version if none is desired.
+A module with no desired version has its placements removed.
+
+DESIRED is the number of placements that the module's rule asks for, UPDATED the number
+that have the desired version, and HEALTHY the number that are available, at any
+version. ROLLOUT is the state of the module's latest rollout.`,
+		Example: `  muster module ls
+  muster module ls --shipped   # built-in modules`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if builtin {
+				return showShipped(a)
+			}
+			vs, err := api.All(c.Context(), f.Modules, api.ModuleFilter{})
+			if err != nil {
+				return err
+			}
+			status, err := f.FleetStatus(c.Context(), api.StatusFilter{})
+			if err != nil {
+				return err
+			}
+			entries := make([]moduleEntry, len(vs))
+			for i, v := range vs {
+				entries[i] = moduleEntry{v, statusOf(status.Modules, v.Name)}
+			}
+			return a.PrintResult(entries, func(w io.Writer) {
+				if len(vs) == 0 {
+					fmt.Fprintln(a.Stderr, "no modules found; see muster module add --help")
+					return
+				}
+				printModuleList(a, w, entries)
+			})
+		}),
+	}
+	c.Flags().BoolVar(&builtin, "shipped", false, "list the built-in modules, which can be added by name")
+	return c
+}
+
+func printModules(a *cmdutil.App, w io.Writer, vs []api.ModuleVersion) {
+	rows := make([][]string, len(vs))
+	for i, v := range vs {
+		wanted := a.Colorize(cmdutil.Dim, "no")
+		if v.Desired {
+			wanted = a.Colorize(cmdutil.Green, "yes")
+		}
+		rows[i] = []string{display.Clean(v.Name), fmt.Sprint(v.Version), wanted, display.Clean(v.Place), a.RelativeTime(&v.AddedAt), display.Clean(v.AddedBy)}
+	}
+	cmdutil.PrintTable(w, []string{"MODULE", "VERSION", "DESIRED", "PLACE", "ADDED", "BY"}, rows)
+}
+
+func moduleShow(a *cmdutil.App) *cobra.Command {
+	var version int64
+	var builtin bool
+	c := &cobra.Command{
+		Use:   "show NAME",
+		Short: "Show a module's versions and definition",
+		Long: `Show a module's versions and the definition of one of them: the version given by
+--version, otherwise the desired version, otherwise the newest. With -o json or
+-o yaml, the output can be passed to "muster module add".
+
+With --shipped, print a built-in module, to add an edited copy of it. Use -o yaml for one
+that has further source files.`,
+		Example: `  muster module show web
+  muster module show web --version 3 -o json > web-3.json
+  muster module show --shipped vm > mail.yaml`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			vs, err := api.All(c.Context(), f.ModuleVersions, api.ModuleVersionFilter{Module: args[0]})
+			if err != nil {
+				return err
+			}
+			i := slices.IndexFunc(vs, func(v api.ModuleVersion) bool { return v.Version == version })
+			if version == 0 {
+				i = max(0, slices.IndexFunc(vs, func(v api.ModuleVersion) bool { return v.Desired }))
+			}
+			if i < 0 || i >= len(vs) {
+				return api.Problemf(api.CodeNotFound, "module %s has no version %d", args[0], version)
+			}
+			return a.PrintResult(vs[i], func(w io.Writer) {
+				printModules(a, w, vs)
+				text, err := json.MarshalIndent(vs[i].Document, "", "  ")
+				if err == nil {
+					fmt.Fprintf(w, "\nversion %d:\n", vs[i].Version)
+					for _, line := range strings.Split(string(text), "\n") {
+						fmt.Fprintln(w, display.Clean(line))
+					}
+				}
+			})
+		}),
+	}
+	showStored := c.RunE
+	c.RunE = func(c *cobra.Command, args []string) error {
+		if builtin {
+			return printShipped(a, args[0])
+		}
+		return showStored(c, args)
+	}
+	cmdutil.NumberVar(c.Flags(), &version, "version", 0, 1, cmdutil.MaxSeq, "version to show (default: the desired version, or the newest)")
+	c.Flags().BoolVar(&builtin, "shipped", false, "print the built-in module with this name")
+	cmdutil.FlagExcludes(c, "shipped", "version")
+	return c
+}
+
+func moduleSetDesired(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "set-desired NAME VERSION",
+		Short: "Set a module's desired version",
+		Long: `Make a stored version of a module the desired version. Use this to roll back a bad
+version or to restore a module after "muster module rm". When it restores a module, it
+says whether the placements return to their data or start empty.`,
+		Example:     `  muster module set-desired web 3`,
+		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			version, err := cmdutil.ParseInt(args[1], 1, cmdutil.MaxSeq)
+			if err != nil {
+				return cmdutil.Usagef("VERSION: %v", err)
+			}
+			change := cmdutil.Change{Action: fmt.Sprintf("make version %d of module %s the desired one", version, args[0])}
+			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetDesiredVersion(ctx, args[0], version)) }
+			change.PreviewVersion(c.Context(), f, args[0], version)
+			agreed, err := a.Confirm(c, change)
+			if err != nil {
+				return err
+			}
+			v, err := f.SetDesiredVersion(c.Context(), args[0], version, agreed.Modules...)
+			if err != nil {
+				return err
+			}
+			a.WarnIfPlanningStopped(c.Context(), f)
+			return a.PrintResultAndWait(c.Context(), v, rolloutcmd.WaitForModules(a, f, map[string]int64{v.Name: v.Version}), func(w io.Writer) { printModuleResult(a, w, v) })
+		}),
+	}
+}
+
+func moduleRm(a *cmdutil.App) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "rm NAME",
+		Short: "Remove a module's placements",
+		Long: `Remove all of a module's placements and the resources that agents created for them.
+Its versions stay stored, and "muster module set-desired" restores it.
+
+If the module holds data, you must type its name, or pass it with --abandon-data. The
+data is not erased, and stays listed until "muster placement release". A module cannot
+be removed while another depends on it.`,
+		Example: `  muster module rm web --dry-run
+  muster module rm db --yes --abandon-data db`,
+		Annotations: trait.Set(trait.Destructive | trait.Async | trait.ImpactChecked | trait.Disruptive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			change := cmdutil.Change{Action: "remove module " + args[0] + " from all nodes", WhatIf: &api.WhatIf{RemoveModules: args}}
+			change.Request = func(ctx context.Context) error { return f.RemoveModule(ctx, args[0]) }
+			agreed, err := a.Confirm(c, change)
+			if err != nil {
+				return err
+			}
+			if err := f.RemoveModule(c.Context(), args[0], agreed.Modules...); err != nil {
+				return err
+			}
+			a.WarnIfPlanningStopped(c.Context(), f)
+			return a.PrintResultAndWait(c.Context(), map[string]string{"module": args[0]}, ModuleIsRemoved(f, args[0]), func(w io.Writer) {
+				fmt.Fprintf(w, "module %s is no longer desired; its placements will be removed\n", args[0])
+				fmt.Fprintf(a.Stderr, "follow progress: muster placement ls --module %s\n", args[0])
+			})
+		}),
+	}
+	return a.Complete(c, cmdutil.CompleteDesiredModules, "NAME")
+}
+
+// completeVersions completes the versions of the module given as the first argument.
+func completeVersions(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+	if len(now.Args) == 0 {
+		return nil, nil
+	}
+	vs, err := api.All(ctx, f.ModuleVersions, api.ModuleVersionFilter{Module: now.Args[0]})
+	var words []string
+	for _, v := range vs {
+		is := "added by " + display.Clean(v.AddedBy)
+		if v.Desired {
+			is = "desired"
+		}
+		words = append(words, strconv.FormatInt(v.Version, 10)+"\t"+is)
+	}
+	return words, err
+}
+
+// ModuleIsRemoved waits until a module has no placements left, and the agents have confirmed that.
+func ModuleIsRemoved(f api.Fleet, name string) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		left, err := api.All(ctx, f.Placements, api.PlacementFilter{Module: name})
+		if err != nil {
+			return "", err
+		}
+		if len(left) > 0 {
+			return fmt.Sprintf("%s of module %s to be removed", api.Count(len(left), "placement"), name), nil
+		}
+		target, err := f.Blueprint(ctx, "target")
+		if api.IsCode(err, api.CodeNotFound) { // nothing was ever planned
+			return "", nil
+		}
+		for _, n := range target.Blueprint.Nodes {
+			for _, p := range n.Placements {
+				if p.Module == name && p.State == api.PlacementRemoved && !p.Gone() {
+					return fmt.Sprintf("node %s to remove %s", display.Clean(api.NodeTitle(n.ID, n.Hostname, "")), p.Name), nil
+				}
+			}
+		}
+		return "", err
+	}
+}

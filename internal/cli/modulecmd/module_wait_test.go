@@ -1,0 +1,34 @@
+package modulecmd
+
+import (
+	"context"
+	"testing"
+
+	"muster.internal/api"
+)
+
+// A removedFleet has one placement, which has been taken out of its node's declaration.
+type removedFleet struct {
+	api.Fleet
+	confirmed bool
+}
+
+func (removedFleet) Placements(context.Context, api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
+	return api.Page[api.PlacementRecord]{}, nil
+}
+
+func (f removedFleet) Blueprint(context.Context, string) (d api.BlueprintDetail, err error) {
+	var p api.BlueprintPlacement
+	p.Module, p.State, p.Ready = "web", api.PlacementRemoved, f.confirmed
+	d.Blueprint.Nodes = []api.BlueprintNode{{ID: "n1", Placements: []api.BlueprintPlacement{p}}}
+	return d, nil
+}
+
+func TestModuleRemovalWaitsForAgents(t *testing.T) {
+	for _, confirmed := range []bool{false, true} {
+		pending, err := ModuleIsRemoved(removedFleet{confirmed: confirmed}, "web")(t.Context())
+		if err != nil || (pending == "") != confirmed {
+			t.Errorf("confirmed = %t: waiting for %q, %v", confirmed, pending, err)
+		}
+	}
+}

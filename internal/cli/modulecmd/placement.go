@@ -1,0 +1,271 @@
+package modulecmd
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
+)
+
+// Placement returns the command "muster placement".
+func Placement(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("placement", "View and move placements, the instances of modules on nodes",
+		`A placement is one instance of a module on a node. It has one of these states:
+
+  reserved       assigned to a node, but not yet reported up by its agent
+  placed         up
+  moving         being replaced by another placement
+  removed, lost  ended
+
+PLACEMENT is an ID, an ID prefix or a name.`,
+		placementLs(a), placementShow(a), placementLogs(a), placementMove(a), placementRelease(a), placementMoves(a), placementHooks(a))
+}
+
+func placementLs(a *cmdutil.App) *cobra.Command {
+	var q api.PlacementFilter
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List placements (by default, only active ones)",
+		Long: `List placements with their health:
+
+  healthy    available
+  starting   started or changed recently, and not yet available
+  flapping   interrupted repeatedly, so each recovery counts only after a delay
+  unhealthy  its probe fails, or its resources could not be applied
+  unknown    its node is disconnected, or it has not been probed since the last apply
+
+Use -o wide for the full reason.
+
+In a fleet with the dns module, the DNS column shows whether the module's name resolves to
+the placement: published, withdrawn (before a planned stop) or unpublished.`,
+		Example: `  muster placement ls
+  muster placement ls --module web
+  muster placement ls --node 8CX2P53 --state any`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if q.Node != "" {
+				n, err := find.Node(c.Context(), f, q.Node)
+				if err != nil {
+					return err
+				}
+				q.Node = n.ID
+			}
+			q.WithStatus = true
+			ps, err := api.All(c.Context(), f.Placements, q)
+			if err != nil {
+				return err
+			}
+			left, err := findLeftBehind(c.Context(), f, q.Module, q.Node)
+			if err != nil {
+				a.Warn(a.Stderr, "the health of the placements and the data left behind are unknown: %s", display.Clean(err.Error()))
+			}
+			entries := make([]placementEntry, len(ps))
+			for i, p := range ps {
+				entries[i] = placementEntry{p, cmdutil.OrZero(p.Status)}
+				entries[i].Status = nil // its fields are at the top level
+			}
+			return a.PrintResult(entries, func(w io.Writer) {
+				defer PrintLeftBehind(a.Stderr, left)
+				if len(ps) == 0 {
+					fmt.Fprintln(a.Stderr, "no placements found; use --state any to include ended ones")
+					return
+				}
+				rows := make([][]string, len(ps))
+				for i, p := range entries {
+					rows[i] = []string{p.ID, cmdutil.OrDash(p.Name), display.Clean(p.Module), fmt.Sprint(p.Version), FormatPlacementState(a, p.State) + HeldSuffix(a, p.NodeHeld), a.RelativeTime(&p.ChangedAt), cmdutil.ListedNodeTitle(p.NodeID, p.NodeName), formatPlacementHealth(a, p.PlacementStatus),
+						cmdutil.OrDash(string(p.Kind)), cmdutil.OrDash(p.Disk), a.RelativeTime(&p.CreatedAt)}
+				}
+				const wideColumns = 3
+				header := []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "HEALTH", "KIND", "DISK", "CREATED"}
+				if slices.ContainsFunc(entries, func(p placementEntry) bool { return p.DNS != "" }) {
+					at := len(header) - wideColumns
+					header = slices.Insert(header, at, "DNS")
+					for i, p := range entries {
+						rows[i] = slices.Insert(rows[i], at, cmdutil.OrDash(string(p.DNS)))
+					}
+				}
+				a.PrintWideTable(w, header, wideColumns, rows)
+				for _, p := range entries {
+					if p.HandOver != "" {
+						fmt.Fprintf(w, "%s: %s\n", display.Clean(p.Name), display.Clean(p.HandOver))
+					}
+				}
+			})
+		}),
+	}
+	c.Flags().StringVar(&q.Node, "node", "", "filter by node")
+	c.Flags().StringVar(&q.Module, "module", "", "filter by module")
+	cmdutil.ChoiceVar(c, &q.State, "state", "", "filter by state", append(slices.Clone(api.PlacementStates), api.PlacementAny)...)
+	return c
+}
+
+func placementShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show PLACEMENT",
+		Short: "Show a placement's details and desired state",
+		Example: `  muster placement show db-2
+  muster placement show 4c1f09d2`,
+		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, d api.PlacementDetail) error {
+			return a.PrintResult(d, func(w io.Writer) {
+				printPlacement(a, w, d)
+				fmt.Fprintf(a.Stderr, "explanation: muster explain placement %s; history: muster audit ls --after 0 --subject placement/%s\n", d.ID, d.ID)
+			})
+		}),
+	}
+}
+
+func placementHooks(a *cmdutil.App) *cobra.Command {
+	var q api.HookFilter
+	c := &cobra.Command{
+		Use:   "hooks",
+		Short: "List hook calls for lost placements",
+		Long: `List the hook calls (a module's on_expunge) for placements that were lost with their
+node or disk, with the number of attempts, the result and the next retry.
+
+A call is retried with increasing delays until the receiver accepts it. After about 10
+hours it is abandoned, and you must notify the receiver manually. Only the URL's host
+is shown, because the rest may contain a token.`,
+		Example: `  muster placement hooks
+  muster placement hooks --state given_up -o json`,
+		Annotations: trait.Set(trait.Watchable),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			cs, err := api.All(c.Context(), f.HookCalls, q)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(cs), func(w io.Writer) {
+				if len(cs) == 0 {
+					fmt.Fprintln(a.Stderr, "no hook calls found")
+					return
+				}
+				rows := make([][]string, len(cs))
+				for i, h := range cs {
+					rows[i] = []string{h.ID, cmdutil.OrDash(h.Name), display.Clean(h.Module), a.NodeTitle(c.Context(), f, h.Node), display.Clean(h.Receiver), formatHookState(a, h.State), fmt.Sprint(h.Attempts), cmdutil.OrDash(a.RelativeTime(h.DoneAt)), formatRetryTime(h.RetryAt), cmdutil.OrDash(h.Error)}
+				}
+				cmdutil.PrintTable(w, []string{"CALL", "PLACEMENT", "MODULE", "NODE", "RECEIVER", "STATE", "ATTEMPTS", "DONE", "NEXT RETRY", "ERROR"}, rows)
+			})
+		}),
+	}
+	cmdutil.ChoiceVar(c, &q.State, "state", "", "filter by state", api.HookStates...)
+	return c
+}
+
+func formatHookState(a *cmdutil.App, s api.HookState) string {
+	switch s {
+	case api.HookDone:
+		return a.Colorize(cmdutil.Green, string(s))
+	case api.HookGivenUp:
+		return a.Colorize(cmdutil.Red, string(s))
+	}
+	return a.Colorize(cmdutil.Yellow, string(s))
+}
+
+func formatRetryTime(at *time.Time) string {
+	if at == nil {
+		return "-"
+	}
+	return at.UTC().Format(time.DateTime)
+}
+
+func printPlacement(a *cmdutil.App, w io.Writer, d api.PlacementDetail) {
+	a.PrintFields(w, "placement", d.ID, "name", display.Clean(d.Name), "module", fmt.Sprintf("%s version %d", display.Clean(d.Module), d.Version), "kind", display.Clean(string(d.Kind)),
+		"state", FormatPlacementState(a, d.State)+", "+a.RelativeTime(&d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+display.Clean(d.Hostname)), "dns", display.Clean(string(d.DNS)), "disk", display.Clean(d.Disk), "transient disk", display.Clean(d.Transient), "created", a.RelativeTime(&d.CreatedAt))
+	if d.NodeHeld != "" {
+		a.Warn(w, "the node is %s", display.Clean(explain.Held(d.NodeHeld)))
+	}
+	if d.Health != nil {
+		fmt.Fprintf(w, "the agent %s\n", display.Clean(explain.Health(*d.Health)))
+	}
+	if d.HandOver != nil {
+		PrintHandOvers(a, w, *d.HandOver)
+	}
+	for _, c := range d.Hooks {
+		fmt.Fprintln(w, display.Clean(explain.Hook(c)))
+	}
+	fmt.Fprintln(w, explain.Target(d.Target))
+	if t := d.Target; t != nil && t.Replaces != "" {
+		fmt.Fprintf(w, "replaces placement %s\n", display.Clean(t.Replaces))
+	}
+	if d.Health != nil {
+		cmdutil.PrintLogExcerpt(w, cmp.Or(d.Name, d.ID), d.Health.Log)
+	}
+}
+
+func FormatPlacementState(a *cmdutil.App, s api.PlacementState) string {
+	switch s {
+	case api.PlacementPlaced:
+		return a.Colorize(cmdutil.Green, string(s))
+	case api.PlacementReserved, api.PlacementMoving:
+		return a.Colorize(cmdutil.Yellow, string(s))
+	case api.PlacementLost:
+		return a.Colorize(cmdutil.Red, string(s))
+	}
+	return display.Clean(string(s))
+}
+
+func placementLogs(a *cmdutil.App) *cobra.Command {
+	var o cmdutil.LogOptions
+	c := &cobra.Command{
+		Use:   "logs PLACEMENT",
+		Short: "Show or follow the logs of a placement's services and containers",
+		Long:  "Show the logs of the services and containers that a placement keeps running, merged\nby time.\n\n" + cmdutil.LogHelp,
+		Example: `  muster placement logs db-2
+  muster placement logs db-2 --tail 0 --follow`,
+		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, p api.PlacementDetail) error {
+			return a.StreamLogs(c, f.PlacementLogs, p.ID, o)
+		}),
+	}
+	cmdutil.AddLogFlags(c, &o)
+	return c
+}
+
+// maxHealthReason limits the reason in a table, unless the output is wide.
+const maxHealthReason = 60
+
+func formatPlacementHealth(a *cmdutil.App, s api.PlacementStatus) string {
+	text := display.Clean(string(s.Health))
+	switch s.Health {
+	case "":
+		return "-"
+	case api.Healthy:
+		return a.Colorize(cmdutil.Green, text)
+	case api.Unhealthy:
+		text = a.Colorize(cmdutil.Red, text)
+	default:
+		text = a.Colorize(cmdutil.Yellow, text)
+	}
+	reason := []rune(display.Clean(s.Reason))
+	switch {
+	case len(reason) == 0, a.Output != "wide" && s.Health != api.Unhealthy && s.Health != api.HealthFlapping:
+		return text
+	case a.Output != "wide" && len(reason) > maxHealthReason:
+		reason = append(reason[:maxHealthReason-1], '…')
+	}
+	return text + ": " + string(reason)
+}
+
+// PrintHandOvers prints the progress of placements that are being drained or forgotten.
+func PrintHandOvers(a *cmdutil.App, w io.Writer, all ...api.HandOverStatus) {
+	for _, h := range all {
+		fmt.Fprintf(w, "%s on %s, started %s: %s\n", display.Clean(h.Name), display.Clean(h.NodeName), a.RelativeTime(&h.Since), display.Clean(h.Summary()))
+	}
+}
+
+// HeldSuffix returns the suffix for the state of a node or placement whose registration
+// state keeps it from serving.
+func HeldSuffix(a *cmdutil.App, s api.RegistrationState) string {
+	if s == "" {
+		return ""
+	}
+	return ", " + a.Colorize(cmdutil.Yellow, "held ("+display.Clean(string(s))+")")
+}

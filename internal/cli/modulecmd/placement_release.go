@@ -1,0 +1,113 @@
+package modulecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+func placementRelease(a *cmdutil.App) *cobra.Command {
+	var name string
+	c := &cobra.Command{
+		Use:   "release [PLACEMENT]",
+		Short: "Give up the data of a placement",
+		Long: `Give up the data of a placement. Nothing is erased.
+
+A placement that must leave its node stays there as long as no copy of its data is known.
+Releasing it lets it leave, and its replacement starts empty. In the same way, it lets a
+placement get a version or a variable that changes where it keeps its data.
+
+The data that an ended placement left behind is listed until you release it. Delete or move
+the files first: afterwards, a new placement of the module may find them on that node, and
+an erasure of the node or disk no longer waits for them.
+
+You must type the module's name, or pass it with --abandon-data.`,
+		Example: `  muster placement release db-1
+  muster placement release --module db --yes --abandon-data db`,
+		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if (len(args) == 1) == (name != "") {
+				return cmdutil.Usagef("name either a placement or a module")
+			}
+			var r api.ReleaseDataRequest
+			var all []api.PlacementData
+			var err error
+			if name != "" {
+				all, err = findLeftBehind(c.Context(), f, name, "")
+			} else {
+				var p api.PlacementDetail
+				p, err = find.Placement(c.Context(), f, args[0])
+				r.Placement = p.ID
+				all = []api.PlacementData{{Placement: p.ID, Name: p.Name, Module: p.Module, Node: p.NodeID,
+					NodeName: api.NodeTitle(p.NodeID, p.Hostname, ""), Ended: p.Target != nil && p.Target.HasEnded()}}
+			}
+			if err != nil {
+				return err
+			} else if len(all) == 0 {
+				return api.Problemf(api.CodeNotFound, "module %s has left no data behind", name)
+			}
+			module := all[0].Module
+			if err := cmdutil.ValidateRequest(c.Context(), func(ctx context.Context) error { return cmdutil.ErrorOf(f.ReleaseData(ctx, module, r)) }); err != nil {
+				return err
+			}
+			change := cmdutil.Change{Action: "release the data of " + api.ListData(all),
+				Gated: []api.Impact{{Module: module, AbandonsData: true, Data: all}}}
+			if !all[0].Ended {
+				change.WhatIf = &api.WhatIf{Release: r.Placement}
+			}
+			if err := a.ConfirmChange(c, change); err != nil {
+				return err
+			}
+			result, err := f.ReleaseData(c.Context(), module, r)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(result, func(w io.Writer) { printReleased(w, result) })
+		}),
+	}
+	c.Flags().StringVar(&name, "module", "", "release all the data that this module has left behind")
+	return c
+}
+
+func printReleased(w io.Writer, r api.ReleasedData) {
+	fmt.Fprintf(w, "gave up the data of %s\n", display.Clean(api.ListData(r.Released)))
+}
+
+// AbandonForRemoval gives up the data that --abandon-data names on a node or disk whose removal has started.
+func AbandonForRemoval(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, r api.ReleaseDataRequest) error {
+	for _, module := range a.Flags.AbandonData {
+		result, err := f.ReleaseData(ctx, module, r)
+		if err != nil {
+			return fmt.Errorf("the removal has started, but the data of module %s was not abandoned: %w", display.Clean(module), err)
+		} else if len(result.Released) == 0 {
+			a.Warn(a.Stderr, "--abandon-data %s had no effect: no data of that module is waiting for a decision there", display.Clean(module))
+		} else {
+			printReleased(a.Stderr, result)
+		}
+	}
+	return nil
+}
+
+// findLeftBehind returns the data that a module has left on a node. An empty argument matches any.
+func findLeftBehind(ctx context.Context, f cmdutil.Fleet, module, node string) ([]api.PlacementData, error) {
+	health, err := f.FleetHealth(ctx)
+	return slices.DeleteFunc(slices.Clone(health.LeftBehind), func(d api.PlacementData) bool {
+		return node != "" && d.Node != node || module != "" && d.Module != module
+	}), err
+}
+
+// PrintLeftBehind lists data that ended placements have left on their nodes.
+func PrintLeftBehind(w io.Writer, all []api.PlacementData) {
+	for _, d := range all {
+		fmt.Fprintf(w, "%s; to release it: muster %s\n", display.Clean(d.Summary()), api.ReleaseCommand(d.Placement))
+	}
+}

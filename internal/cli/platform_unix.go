@@ -1,8 +1,0 @@
-//go:build unix
-
-package cli
-
-import "os"
-
-// enableEscapeSequences reports whether the terminal interprets ANSI escape sequences.
-func enableEscapeSequences(*os.File) bool { return true }

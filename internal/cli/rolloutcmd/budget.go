@@ -1,0 +1,158 @@
+package rolloutcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/display"
+)
+
+// Budget returns the command "muster budget".
+func Budget(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("budget", "Limit how much of the fleet muster disrupts at once",
+		`The disruption budget limits how many nodes are drained, rebooting or being emptied for
+removal at once. A change that would exceed it waits. Each module has its own limits as
+well: place.minimum and rollout.batch.`,
+		budgetShow(a), budgetSet(a))
+}
+
+func budgetShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show",
+		Short: "Show the disruption budget and its current use",
+		Long: `Show the disruption budget, the nodes that count against it, and each module's
+available placements next to its minimum.`,
+		Example: `  muster budget show`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			s, err := f.Budget(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(s, func(w io.Writer) { printBudgetStatus(a, w, s) })
+		}),
+	}
+}
+
+// budgetFields returns the settings of b as arguments for printFields.
+func budgetFields(b api.Budget) []string {
+	return []string{
+		"max unavailable", cmp.Or(display.Clean(string(b.MaxUnavailable)), "no limit"),
+		"domain", cmp.Or(display.Clean(b.Domain), "none"),
+		"min healthy", (time.Duration(b.MinHealthySeconds) * time.Second).String(),
+	}
+}
+
+func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
+	use := api.Count(len(s.Unavailable), "node")
+	if s.Limit > 0 {
+		use = fmt.Sprintf("%d of %s allowed", len(s.Unavailable), api.Count(s.Limit, "node"))
+	}
+	a.PrintFields(w, append(budgetFields(s.Budget), "unavailable", use)...)
+	if len(s.Unavailable) > 0 {
+		var rows [][]string
+		for _, n := range s.Unavailable {
+			rows = append(rows, []string{display.Clean(n.Node), cmdutil.OrDash(n.Domain), display.Clean(n.Reason)})
+		}
+		fmt.Fprintln(w)
+		cmdutil.PrintTable(w, []string{"NODE", "DOMAIN", "REASON"}, rows)
+	}
+	if len(s.Modules) > 0 {
+		var rows [][]string
+		for _, m := range s.Modules {
+			available := fmt.Sprint(m.Available)
+			if m.Available < m.Minimum {
+				available = a.Colorize(cmdutil.Red, available)
+			}
+			rows = append(rows, []string{display.Clean(m.Module), available, fmt.Sprint(m.Minimum)})
+		}
+		fmt.Fprintln(w)
+		cmdutil.PrintTable(w, []string{"MODULE", "AVAILABLE", "MINIMUM"}, rows)
+	}
+}
+
+func budgetSet(a *cmdutil.App) *cobra.Command {
+	var maxUnavailable, domain, minHealthy string
+	var change api.BudgetChange
+	c := &cobra.Command{
+		Use:   "set",
+		Short: "Change the disruption budget",
+		Long: `Change the settings that you name, and keep the others. A lower budget does not
+interrupt changes that have started.
+
+A percentage is rounded down, but always allows one node. With --domain, all unavailable
+nodes must have the same value of that label, so muster works on one rack at a time.`,
+		Example: `  muster budget set --max-unavailable 2
+  muster budget set --max-unavailable 25% --domain rack
+  muster budget set --domain ""   # any nodes together
+  muster budget set --min-healthy 1m`,
+		PreRunE: func(c *cobra.Command, _ []string) error {
+			if maxUnavailable != "" {
+				change.MaxUnavailable = new(module.Amount(maxUnavailable))
+				if err := change.MaxUnavailable.Validate(); err != nil {
+					return cmdutil.Usagef("--max-unavailable: %v", err)
+				}
+			}
+			if c.Flags().Changed("domain") {
+				change.Domain = &domain
+			}
+			if minHealthy != "" {
+				d, err := time.ParseDuration(minHealthy)
+				if err != nil || d < 0 || d > api.MaxMinHealthy || d%time.Second != 0 {
+					return cmdutil.Usagef("--min-healthy: %q must be whole seconds from 0s to %s, such as 30s or 2m", minHealthy, cmdutil.FormatDuration(api.MaxMinHealthy))
+				}
+				change.MinHealthySeconds = new(int(d / time.Second))
+			}
+			if change == (api.BudgetChange{}) {
+				return cmdutil.Usagef("nothing to change: use --max-unavailable, --domain or --min-healthy")
+			}
+			return nil
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			b, err := f.SetBudget(c.Context(), change)
+			if err != nil {
+				return err
+			}
+			if domain != "" {
+				warnAboutUnlabeledNodes(c.Context(), a, f, domain)
+			}
+			return a.PrintResult(b, func(w io.Writer) { a.PrintFields(w, budgetFields(b)...) })
+		}),
+	}
+	c.Flags().StringVar(&maxUnavailable, "max-unavailable", "", "nodes that may be unavailable at once: a count, or a percentage such as 10%")
+	c.Flags().StringVar(&domain, "domain", "", `label, such as rack, whose value all unavailable nodes must share; "" clears it`)
+	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
+	cmdutil.AllowEmpty(c, "domain")
+	return c
+}
+
+// warnAboutUnlabeledNodes warns if nodes lack the budget's domain label. The budget has
+// been set, so a failure to check is not the command's failure.
+func warnAboutUnlabeledNodes(ctx context.Context, a *cmdutil.App, f api.Fleet, label string) {
+	nodes, err := api.All(ctx, f.Nodes, api.NodeFilter{})
+	if err != nil {
+		return
+	}
+	total, unlabeled := 0, 0
+	for _, n := range nodes {
+		if n.State != api.NodeDecommissioned {
+			if total++; n.Labels[label] == "" {
+				unlabeled++
+			}
+		}
+	}
+	const effect = "a node without it is drained or rebooted only while no other is; set it with muster node label"
+	switch {
+	case unlabeled == total:
+		a.Warn(a.Stderr, "no node has the label %s; %s", display.Clean(label), effect)
+	case unlabeled > 0:
+		a.Warn(a.Stderr, "the label %s is missing on %d of %d nodes; %s", display.Clean(label), unlabeled, total, effect)
+	}
+}

@@ -1,0 +1,390 @@
+// Package rolloutcmd implements the commands that preview, pace and follow changes: plan, budget and
+// rollout.
+package rolloutcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
+)
+
+// maxRolloutRows limits the rows that "rollout status" prints without -o wide.
+const maxRolloutRows = 20
+
+// Rollout returns the command "muster rollout".
+func Rollout(a *cmdutil.App) *cobra.Command {
+	c := cmdutil.Group("rollout", "Follow, pause and undo changes as they spread through the fleet",
+		`A rollout takes one change through the fleet: first to a canary, then in batches, each
+verified before the next. A new module version starts one, and so does a changed secret
+that restarts a module, or "muster node reboot". A failed version is rolled back, unless
+the module holds data. Any other rollout that fails halts. Adding a corrected version
+always replaces an unfinished rollout.
+
+ROLLOUT is a rollout's ID or a prefix of it, or a module's name for its latest rollout.`,
+		rolloutLs(a), rolloutStatus(a), rolloutPause(a), rolloutResume(a), rolloutUndo(a))
+	return a.Complete(c, completeRollouts, "ROLLOUT")
+}
+
+func rolloutLs(a *cmdutil.App) *cobra.Command {
+	var all bool
+	c := &cobra.Command{
+		Use:   "ls [MODULE]",
+		Short: "List rollouts",
+		Long: `List the rollouts that have not ended, newest first. With --all or a module's name,
+list the recent ones too.`,
+		Example: `  muster rollout ls
+  muster rollout ls web   # the history of one module`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			filter := api.RolloutFilter{Active: !all}
+			if len(args) > 0 {
+				filter = api.RolloutFilter{Module: args[0]}
+			}
+			rollouts, err := api.All(c.Context(), f.Rollouts, filter)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(rollouts), func(w io.Writer) {
+				switch {
+				case len(rollouts) > 0:
+					printRollouts(a, w, rollouts)
+				case filter.Active:
+					fmt.Fprintln(a.Stderr, "no active rollouts; use --all to list recent ones")
+				default:
+					fmt.Fprintln(a.Stderr, "no rollouts found; adding a module version starts one")
+				}
+			})
+		}),
+	}
+	c.Flags().BoolVar(&all, "all", false, "include rollouts that have ended")
+	return c
+}
+
+func printRollouts(a *cmdutil.App, w io.Writer, all []api.Rollout) {
+	rows := make([][]string, len(all))
+	for i, r := range all {
+		rows[i] = []string{display.Clean(api.ShortID(r.ID)), cmdutil.OrDash(r.Module), display.Clean(explain.RolloutChange(r)), formatRolloutState(a, r),
+			fmt.Sprintf("%d/%d", r.Updated, r.Total), fmt.Sprint(r.Verified), a.RelativeTime(&r.StartedAt), display.Clean(r.Reason)}
+	}
+	cmdutil.PrintTable(w, []string{"ID", "MODULE", "CHANGE", "STATE", "UPDATED", "VERIFIED", "STARTED", "REASON"}, rows)
+}
+
+func formatRolloutState(a *cmdutil.App, r api.Rollout) string {
+	text := display.Clean(string(r.State))
+	if r.Forced {
+		text += " (forced)"
+	}
+	switch r.State {
+	case api.RolloutCompleted:
+		return a.Colorize(cmdutil.Green, text)
+	case api.RolloutProgressing:
+		return a.Colorize(cmdutil.Cyan, text)
+	case api.RolloutPaused, api.RolloutStalled:
+		return a.Colorize(cmdutil.Yellow, text)
+	case api.RolloutHalted, api.RolloutRolledBack:
+		return a.Colorize(cmdutil.Red, text)
+	}
+	return text
+}
+
+func rolloutStatus(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "status ROLLOUT",
+		Short: "Show a rollout's progress and what it is waiting for",
+		Long: `Show a rollout's state, its progress on each placement, and what it is waiting for.
+The exit code is 1 if the rollout has halted or stalled, or was rolled back or superseded.
+
+After a rollback, a module's name selects the rollout that restores the old version, and
+the exit code is 1 until the module is changed again. To check only the restoring rollout,
+use its ID.`,
+		Example: `  muster rollout status web
+  muster rollout status web --wait --timeout 30m`,
+		Annotations: trait.Set(trait.Async),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			ctx, ref := c.Context(), args[0]
+			var failure error
+			if a.Flags.Wait {
+				done, err := waitForRef(ctx, a, f, ref)
+				if err != nil {
+					return err
+				}
+				if failure = a.WaitUntil(ctx, done); ctx.Err() != nil {
+					return failure
+				}
+			}
+			d, err := f.Rollout(ctx, ref)
+			if err != nil {
+				return cmp.Or(failure, err)
+			}
+			if err := a.PrintResult(d, func(w io.Writer) { printRolloutDetail(ctx, a, w, f, d) }); err != nil {
+				return err
+			}
+			return cmp.Or(failure, rolloutFailure(d.Rollout), checkNotRolledBack(ctx, f, ref, d.Rollout))
+		}),
+	}
+}
+
+// checkNotRolledBack returns an error if ref names a module, and r, its latest rollout,
+// takes back the module's last change.
+func checkNotRolledBack(ctx context.Context, f api.Fleet, ref string, r api.Rollout) error {
+	if ref != r.Module || r.RollbackOf == "" {
+		return nil
+	}
+	undone, err := f.Rollout(ctx, r.RollbackOf)
+	return cmp.Or(err, rolloutFailure(undone.Rollout))
+}
+
+// waitForRef returns the condition that the rollout named by ref has succeeded. For a
+// module, that is the rollout of its desired version, which may not have started yet.
+func waitForRef(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) (cmdutil.Condition, error) {
+	modules, err := api.All(ctx, f.Modules, api.ModuleFilter{})
+	i := slices.IndexFunc(modules, func(v api.ModuleVersion) bool { return v.Name == ref && v.Desired })
+	if i < 0 {
+		return WaitForRollout(a, f, &api.Rollout{ID: ref}), err
+	}
+	rolledOut := WaitForModules(a, f, map[string]int64{ref: modules[i].Version})
+	return func(ctx context.Context) (string, error) {
+		if pending, err := rolledOut(ctx); pending != "" || err != nil {
+			return pending, err
+		}
+		d, err := f.Rollout(ctx, ref)
+		return "", cmp.Or(err, checkNotRolledBack(ctx, f, ref, d.Rollout))
+	}, err
+}
+
+func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdutil.Fleet, d api.RolloutDetail) {
+	undoes := d.RollbackOf
+	if undoes != "" {
+		if failed, err := f.Rollout(ctx, undoes); err == nil { // it may have been pruned
+			undoes = fmt.Sprintf("%s (%s): %s", api.ShortID(undoes), explain.RolloutChange(failed.Rollout), failed.Reason)
+		}
+	}
+	deferred := ""
+	if len(d.Deferred) > 0 {
+		deferred = api.Count(len(d.Deferred), "node") + ", disconnected or drained"
+	}
+	a.PrintFields(w, "rollout", display.Clean(d.ID), "module", display.Clean(d.Module), "change", display.Clean(explain.RolloutChange(d.Rollout)), "rolls back", display.Clean(undoes),
+		"state", formatRolloutState(a, d.Rollout), "reason", display.Clean(d.Reason), "progress", FormatRolloutProgress(d.Rollout), "deferred", deferred,
+		"started", a.RelativeTime(&d.StartedAt), "last change", a.RelativeTime(&d.ProgressAt))
+	printRolloutPlacements(a, w, d.Placements)
+	printRebootNodes(a, w, d.Nodes)
+	report, hidden := api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused}, 0
+	if a.Output != "wide" && len(report.Waits) > maxRolloutRows {
+		report.Waits, hidden = report.Waits[:maxRolloutRows], len(report.Waits)-maxRolloutRows
+	}
+	if len(d.Next)+len(d.Waits)+len(d.Refused) > 0 {
+		fmt.Fprintln(w)
+		a.PrintPlanReport(w, report)
+	}
+	if hidden > 0 {
+		fmt.Fprintf(w, "and %d more waiting; use -o wide to list them all\n", hidden)
+	}
+	if d.Stopped != "" && !d.State.Ended() {
+		a.Warn(w, "the rollout cannot advance because planning was paused by %s", display.Clean(d.Stopped))
+	}
+}
+
+// printRolloutPlacements prints the placements that need attention first.
+func printRolloutPlacements(a *cmdutil.App, w io.Writer, all []api.RolloutPlacement) {
+	order := []api.PlacementProgress{api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressPending, api.ProgressVerified}
+	var rows [][]string
+	for _, p := range slices.SortedStableFunc(slices.Values(all), func(x, y api.RolloutPlacement) int {
+		return slices.Index(order, x.Progress) - slices.Index(order, y.Progress)
+	}) {
+		rows = append(rows, []string{display.Clean(p.Name), display.Clean(p.Node), fmt.Sprint(p.Version), display.Clean(string(p.Progress)), display.Clean(p.Reason)})
+	}
+	printRolloutTable(a, w, []string{"PLACEMENT", "NODE", "VERSION", "PROGRESS", "REASON"}, rows)
+}
+
+// printRolloutTable prints the first rows, or all of them with -o wide, after a blank
+// line. It prints nothing if there are no rows.
+func printRolloutTable(a *cmdutil.App, w io.Writer, header []string, rows [][]string) {
+	if len(rows) == 0 {
+		return
+	}
+	shown := len(rows)
+	if a.Output != "wide" {
+		shown = min(shown, maxRolloutRows)
+	}
+	fmt.Fprintln(w)
+	cmdutil.PrintTable(w, header, rows[:shown])
+	if hidden := len(rows) - shown; hidden > 0 {
+		fmt.Fprintf(w, "and %d more; use -o wide to list them all\n", hidden)
+	}
+}
+
+const optionalReasonUsage = "one-line reason, recorded in the audit log"
+
+func rolloutPause(a *cmdutil.App) *cobra.Command {
+	var req api.RolloutRequest
+	c := &cobra.Command{
+		Use:   "pause ROLLOUT",
+		Short: "Stop a rollout from starting further changes",
+		Long: `Stop a rollout from starting further changes. Changes that have started continue, and
+are still verified. A new version of the module replaces the paused rollout, and is not
+paused.`,
+		Example: `  muster rollout pause web --reason "checking the error rate"`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			r, err := f.PauseRollout(c.Context(), args[0], req)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(r, func(w io.Writer) {
+				printRolloutResult(a, w, r)
+				fmt.Fprintf(a.Stderr, "to continue: muster rollout resume %s\n", display.Clean(rolloutRef(r)))
+			})
+		}),
+	}
+	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage)
+	return c
+}
+
+func printRolloutResult(a *cmdutil.App, w io.Writer, r api.Rollout) {
+	fmt.Fprintf(w, "the %s is %s: %s\n", display.Clean(r.Title()), formatRolloutState(a, r), FormatRolloutProgress(r))
+}
+
+func rolloutResume(a *cmdutil.App) *cobra.Command {
+	var req api.ResumeRolloutRequest
+	c := &cobra.Command{
+		Use:   "resume ROLLOUT",
+		Short: "Continue a paused, halted or stalled rollout",
+		Long: `Continue a paused, halted or stalled rollout, and restart its deadlines. It halts
+again if the failure persists. For a completed rollout, try again on the nodes that
+got its version later and reverted it.
+
+--force is for emergencies. The rollout then ignores the disruption budget, its batch
+size and failures, so it can take the whole module down. It needs --reason, shows its
+impact and asks first. To end the override, pause the rollout and resume it without
+--force.`,
+		Example: `  muster rollout resume web --wait
+  muster rollout resume web --force --reason "every replica is already down"`,
+		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Disruptive),
+		PreRunE: func(*cobra.Command, []string) error {
+			if req.Force && req.Reason == "" {
+				return cmdutil.Usagef("--force requires --reason; it is recorded in the audit log")
+			}
+			return nil
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			ref := args[0]
+			if req.Force || a.Flags.DryRun {
+				d, err := f.Rollout(c.Context(), ref)
+				if err != nil {
+					return err
+				}
+				ref = cmp.Or(d.ID, ref) // the answer must not apply to a later rollout
+				change := cmdutil.Change{Action: "resume the " + d.Title()}
+				if req.Force {
+					change.Action = "force the " + d.Title()
+				} else {
+					change.Impact.Unchecked = []string{"the rollout's remaining steps, which keep to the disruption budget"}
+				}
+				change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.ResumeRollout(ctx, ref, req)) }
+				agreed, err := a.Confirm(c, change)
+				if err != nil {
+					return err
+				}
+				req.Confirm = agreed.Modules
+			}
+			r, err := f.ResumeRollout(c.Context(), ref, req)
+			if err != nil {
+				return err
+			}
+			return a.PrintResultAndWait(c.Context(), &r, WaitForRollout(a, f, &r), func(w io.Writer) { printRolloutResult(a, w, r) })
+		}),
+	}
+	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")
+	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage+" (required with --force)")
+	return c
+}
+
+func rolloutUndo(a *cmdutil.App) *cobra.Command {
+	var req api.RolloutRequest
+	c := &cobra.Command{
+		Use:   "undo ROLLOUT",
+		Short: "Abandon a rollout and return to the previous version",
+		Long: `Abandon a module's latest rollout, even a completed one, and make the previous version
+the desired one. Another rollout then restores that version, within the disruption
+budget. Data is not restored, so check that the old version can read what the new one
+wrote. The command asks first if the old version would end most placements or abandon
+data, for example because it has fewer replicas.
+
+To return to any other version, use "muster module set-desired". To undo a changed
+secret, set its previous value again.
+
+Undoing an image upgrade reboots the upgraded nodes into their previous images. Undoing
+a plain reboot cancels the reboots that have not begun.`,
+		Example: `  muster rollout undo web --dry-run
+  muster rollout undo web --wait`,
+		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			d, err := f.Rollout(c.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			ref := cmp.Or(d.ID, args[0]) // one that has not started has no ID
+			action := "undo the " + d.Title()
+			if d.Kind == api.RolloutModule {
+				action += fmt.Sprintf(" and return to version %d", d.From.Version)
+			}
+			change := cmdutil.Change{Action: action, Request: func(ctx context.Context) error { return cmdutil.ErrorOf(f.UndoRollout(ctx, ref, req)) }}
+			if d.Kind == api.RolloutModule {
+				change.PreviewVersion(c.Context(), f, d.Module, d.From.Version)
+			} else if d.ChangedImages() {
+				change.WhatIf = &api.WhatIf{Event: api.WhatIfReboot}
+				for _, n := range d.Nodes {
+					if n.ChangedImage() {
+						change.WhatIf.Nodes, change.WhatIf.Image = append(change.WhatIf.Nodes, n.ID), n.Previous.Digest
+					}
+				}
+			}
+			agreed, err := a.Confirm(c, change)
+			if err != nil {
+				return err
+			}
+			req.Confirm = agreed.Modules
+			r, err := f.UndoRollout(c.Context(), ref, req)
+			if err != nil {
+				return err
+			}
+			restored := waitForRebootRollback(a, f, r)
+			if r.Kind == api.RolloutModule {
+				restored = WaitForModules(a, f, map[string]int64{r.Module: r.From.Version})
+			}
+			return a.PrintResultAndWait(c.Context(), r, restored, func(w io.Writer) {
+				fmt.Fprintf(w, "the %s is undone\n", display.Clean(r.Title()))
+				if r.Kind == api.RolloutModule {
+					fmt.Fprintf(w, "%s returns to version %d\n", display.Clean(r.Module), r.From.Version)
+					PrintRolloutHint(a, r.Module)
+				}
+			})
+		}),
+	}
+	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage)
+	return c
+}
+
+// PrintRolloutHint prints the command that follows a rollout, unless this command waits
+// for it. ref is the rollout's ID or module.
+func PrintRolloutHint(a *cmdutil.App, ref string) {
+	if !a.Flags.Wait {
+		fmt.Fprintf(a.Stderr, "follow progress: muster rollout status %s\n", display.Clean(ref))
+	}
+}
+
+// completeRollouts completes the modules and IDs of the latest rollouts.
+func completeRollouts(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
+	return cmdutil.Candidates(all, func(r api.Rollout) (string, string) {
+		return rolloutRef(r), explain.RolloutChange(r) + ", " + string(r.State)
+	}), err
+}

@@ -1,0 +1,199 @@
+package rolloutcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/display"
+)
+
+// WaitForModules returns the condition that each module runs the given version and is
+// healthy. It fails if a rollout halts, stalls, or is rolled back or superseded, if the
+// planner is paused or refuses a step, or if a module that needs no rollout is
+// unhealthy. Placements on disconnected or drained nodes cause only a warning.
+func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdutil.Condition {
+	left, started := maps.Clone(versions), map[string]bool{}
+	return func(ctx context.Context) (string, error) {
+		if len(left) == 0 {
+			return "", nil
+		}
+		modules, err := api.All(ctx, f.Modules, api.ModuleFilter{})
+		if err != nil {
+			return "", err
+		}
+		first := ""
+		for _, name := range slices.Sorted(maps.Keys(left)) {
+			if !slices.ContainsFunc(modules, func(v api.ModuleVersion) bool { return v.Name == name && v.Version == left[name] && v.Desired }) {
+				if err := checkReplacedVersion(ctx, f, name, left[name], started[name]); err != nil {
+					return "", err
+				}
+				delete(left, name)
+				continue
+			}
+			pending, err := checkModule(ctx, a, f, name, left[name], started)
+			if err != nil {
+				return "", err
+			}
+			if pending == "" {
+				delete(left, name)
+			}
+			first = cmp.Or(first, pending)
+		}
+		return first, nil
+	}
+}
+
+// WaitForRollout returns the condition that the rollout *r has succeeded, and keeps *r
+// up to date.
+func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		d, err := f.Rollout(ctx, r.ID)
+		if err != nil {
+			return "", err
+		}
+		*r = d.Rollout
+		return checkRollout(a, d)
+	}
+}
+
+// checkReplacedVersion returns the error for a version that is no longer desired, or nil
+// if its rollout completed first. Unless that rollout was seen to start, a completed one
+// may be from an earlier time that the version was desired.
+func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version int64, started bool) error {
+	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: name})
+	if err != nil {
+		return err
+	}
+	switch i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == version }); {
+	case i < 0:
+	case all[i].State == api.RolloutRolledBack:
+		return rolloutFailure(all[i])
+	case all[i].State == api.RolloutCompleted && started:
+		return nil
+	}
+	return cmdutil.WithHint(fmt.Errorf("version %d of module %s was superseded: it is no longer desired", version, name), "muster module show "+name)
+}
+
+// checkModule returns what the desired version of a module is waiting for. It adds the
+// module to started once that version has a rollout.
+func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, version int64, started map[string]bool) (pending string, err error) {
+	d, err := f.Rollout(ctx, name)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return "", err
+	}
+	// A rollout that was abandoned belongs to an earlier attempt at this version, or has
+	// changed the desired version since the caller read it.
+	if err == nil && d.To.Version == version && d.State != api.RolloutRolledBack && d.State != api.RolloutSuperseded {
+		started[name] = started[name] || d.ID != ""
+		return checkRollout(a, d)
+	}
+	plan, err := f.Plan(ctx, api.WhatIf{})
+	if err != nil {
+		return "", err
+	}
+	if plan.Stopped != "" {
+		return "", planningStoppedError(plan.Stopped)
+	}
+	if i := slices.IndexFunc(plan.Report.Refused, func(l api.PlanLine) bool { return l.Module == name }); i >= 0 {
+		return "", cmdutil.WithHint(errors.New(plan.Report.Refused[i].Text), "muster plan")
+	}
+	return fmt.Sprintf("the rollout of %s version %d to start", name, version), nil
+}
+
+// checkRollout returns what a rollout is waiting for, or "" if it has succeeded.
+func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err error) {
+	if err := rolloutFailure(d.Rollout); err != nil {
+		return "", err
+	}
+	switch {
+	case d.Stopped != "" && (!d.State.Ended() || len(d.Next) > 0):
+		return "", planningStoppedError(d.Stopped)
+	case len(d.Refused) > 0:
+		return "", cmdutil.WithHint(errors.New(d.Refused[0].Text), "muster plan")
+	case d.State == api.RolloutPaused:
+		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
+	case !d.State.Ended():
+		return fmt.Sprintf("the %s: %s", d.Title(), FormatRolloutProgress(d.Rollout)), nil
+	case d.Kind == api.RolloutReboot:
+		return "", checkCompletedReboot(a, d.Rollout)
+	case len(d.Next) > 0:
+		return "the planner to update module " + d.Module, nil
+	}
+	return checkCompletedRollout(a, d)
+}
+
+// checkCompletedRollout checks that the placements of a completed rollout are healthy
+// now.
+func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err error) {
+	var deferred []api.RolloutPlacement
+	for _, p := range d.Placements {
+		switch p.Progress {
+		case api.ProgressVerified:
+		case api.ProgressDeferred:
+			deferred = append(deferred, p)
+		case api.ProgressUnhealthy:
+			return "", unhealthyPlacementError(d, p)
+		default:
+			pending = cmp.Or(pending, strings.TrimSuffix(fmt.Sprintf("%s on %s, which is %s: %s", p.Name, p.Node, p.Progress, p.Reason), ": "))
+		}
+	}
+	if pending != "" {
+		return pending, nil
+	}
+	if len(deferred) > 0 && len(deferred) == len(d.Placements) {
+		return "", unhealthyPlacementError(d, deferred[0])
+	}
+	for _, p := range deferred {
+		a.Warn(a.Stderr, "%s on %s was not verified: %s", display.Clean(p.Name), display.Clean(p.Node), display.Clean(p.Reason))
+	}
+	return "", nil
+}
+
+func unhealthyPlacementError(d api.RolloutDetail, p api.RolloutPlacement) error {
+	return cmdutil.WithHint(fmt.Errorf("module %s is not healthy: %s on %s: %s", d.Module, p.Name, p.Node, p.Reason), "muster rollout status "+d.Module)
+}
+
+func planningStoppedError(by string) error {
+	return cmdutil.WithHint(fmt.Errorf("nothing is rolled out because planning was paused by %s", by), "muster blueprint enable")
+}
+
+// rolloutFailure returns an error if r has failed or was abandoned.
+func rolloutFailure(r api.Rollout) error {
+	text := map[api.RolloutState]string{
+		api.RolloutHalted:     "has halted",
+		api.RolloutStalled:    "has stalled",
+		api.RolloutRolledBack: "was rolled back",
+		api.RolloutSuperseded: "was superseded by a later change",
+	}[r.State]
+	if text == "" {
+		return nil
+	}
+	if r.Reason != "" && r.State != api.RolloutSuperseded {
+		text += ": " + r.Reason
+	}
+	ref := rolloutRef(r)
+	hint := "muster rollout status " + ref + " shows what it is waiting for"
+	switch {
+	case r.State.Ended():
+		hint = "muster rollout ls " + cmp.Or(r.Module, "--all")
+	case r.State == api.RolloutHalted && r.Kind == api.RolloutModule:
+		hint = "add a corrected version, retry with muster rollout resume " + ref + ", or roll back with muster rollout undo " + ref
+	case r.State == api.RolloutHalted:
+		hint = "fix the cause, then run muster rollout resume " + ref
+	}
+	return cmdutil.WithHint(fmt.Errorf("the %s %s", r.Title(), text), hint)
+}
+
+// rolloutRef returns the shortest argument that selects r while it is active.
+func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
+
+func FormatRolloutProgress(r api.Rollout) string {
+	return fmt.Sprintf("%d/%d updated, %d verified", r.Updated, r.Total, r.Verified)
+}

@@ -1,0 +1,86 @@
+package rolloutcmd
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// A version can be replaced between the completion of its rollout and the next poll.
+func TestWaitAcceptsVersionThatCompletedFirst(t *testing.T) {
+	f := &rolloutFleet{desired: 2, d: api.RolloutDetail{Rollout: api.Rollout{ID: "r", Kind: api.RolloutModule, Module: "web", State: api.RolloutProgressing, To: api.Revision{Version: 2}}}}
+	done := WaitForModules(new(cmdutil.App), f, map[string]int64{"web": 2})
+	if pending, err := done(t.Context()); pending == "" || err != nil {
+		t.Fatalf("while progressing: %q, %v", pending, err)
+	}
+	f.desired, f.d.State = 3, api.RolloutCompleted
+	if pending, err := done(t.Context()); pending != "" || err != nil {
+		t.Errorf("after completion: %q, %v", pending, err)
+	}
+}
+
+// rolloutFleet has one module, web, whose latest rollout is d.
+type rolloutFleet struct {
+	api.Fleet
+	desired int64
+	d       api.RolloutDetail
+}
+
+func (f rolloutFleet) Modules(context.Context, api.ModuleFilter) (api.Page[api.ModuleVersion], error) {
+	return api.Page[api.ModuleVersion]{Items: []api.ModuleVersion{{Name: "web", Version: f.desired, Desired: true}}}, nil
+}
+
+func (f rolloutFleet) Rollouts(context.Context, api.RolloutFilter) (api.Page[api.Rollout], error) {
+	return api.Page[api.Rollout]{Items: []api.Rollout{f.d.Rollout}}, nil
+}
+
+func (f rolloutFleet) Rollout(context.Context, string) (api.RolloutDetail, error) { return f.d, nil }
+
+func (f rolloutFleet) Plan(context.Context, api.WhatIf) (api.PlanPreview, error) {
+	return api.PlanPreview{}, nil
+}
+
+// TestWaitForModules covers the states that a real fleet passes through too quickly.
+func TestWaitForModules(t *testing.T) {
+	rollout := func(version int64, state api.RolloutState, progress ...api.PlacementProgress) api.RolloutDetail {
+		d := api.RolloutDetail{Rollout: api.Rollout{Kind: api.RolloutModule, Module: "web", State: state, To: api.Revision{Version: version}}}
+		for _, p := range progress {
+			d.Placements = append(d.Placements, api.RolloutPlacement{Name: "web-1", Node: "n1", Progress: p, Reason: "a reason"})
+		}
+		return d
+	}
+	newSecret := rollout(2, api.RolloutCompleted, api.ProgressVerified)
+	newSecret.Next = []api.PlanLine{{Text: "a secret changed"}}
+	for _, c := range []struct {
+		desired int64
+		d       api.RolloutDetail
+		want    string
+	}{
+		{2, rollout(1, api.RolloutCompleted), "waiting for the rollout of web version 2 to start"},
+		{2, rollout(2, api.RolloutRolledBack), "waiting for the rollout of web version 2 to start"},
+		{2, newSecret, "waiting for the planner"},
+		{2, rollout(2, api.RolloutPaused), "waiting for the rollout of web version 2 to be resumed"},
+		{2, rollout(2, api.RolloutCompleted, api.ProgressStarting), "waiting for web-1 on n1"},
+		{2, rollout(2, api.RolloutCompleted, api.ProgressVerified, api.ProgressDeferred), "done; warning: web-1 on n1 was not verified"},
+		{2, rollout(2, api.RolloutCompleted, api.ProgressDeferred), "error: module web is not healthy"},
+		{1, rollout(2, api.RolloutRolledBack), "error: the rollout of web version 2 was rolled back"},
+		{3, rollout(2, api.RolloutCompleted), "error: version 2 of module web was superseded"}, // an earlier rollout of it
+		{3, rollout(2, api.RolloutProgressing), "error: version 2 of module web was superseded"},
+	} {
+		var stderr strings.Builder
+		a := &cmdutil.App{Env: cmdutil.Env{Stderr: &stderr}}
+		pending, err := WaitForModules(a, rolloutFleet{desired: c.desired, d: c.d}, map[string]int64{"web": 2})(t.Context())
+		got := "done; " + stderr.String()
+		if err != nil {
+			got = "error: " + err.Error()
+		} else if pending != "" {
+			got = "waiting for " + pending
+		}
+		if !strings.HasPrefix(got, c.want) {
+			t.Errorf("got %q, want %q", got, c.want)
+		}
+	}
+}

@@ -1,0 +1,146 @@
+// Package secretcmd implements the commands for the credentials of workloads: secret and provider.
+package secretcmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Secret returns the command "muster secret".
+func Secret(a *cmdutil.App) *cobra.Command {
+	c := cmdutil.Group("secret", "Manage secrets for declarations and modules",
+		`Secrets are stored encrypted and are never shown. In a file marked "secret": true, a
+template refers to one as {{ secret_NAME }}. The value is substituted when the
+declaration is delivered to the node.`,
+		secretSet(a), secretLs(a), secretRm(a))
+	return a.Complete(c, completeSecrets, "NAME")
+}
+
+func secretSet(a *cmdutil.App) *cobra.Command {
+	var file string
+	c := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Create or update a secret",
+		Long: `Create or update a secret. If the new value restarts a module's placements, a rollout
+updates them within the disruption budget. All other uses receive it at once.
+--dry-run shows what a new value would restart, and reads no value.
+
+The value is prompted for, or read from standard input or a file. It is never passed as
+an argument, which other users could see. It must be text of at most 64 KiB. A single
+line has its line ending removed; multi-line values are stored unchanged. NAME may
+contain lowercase letters, digits and underscores.`,
+		Example: `  muster secret set smtp_password
+  muster secret set tls_key --file key.pem`,
+		Annotations: trait.Set(trait.Disruptive),
+		Args: func(c *cobra.Command, args []string) error {
+			if len(args) > 1 {
+				args = []string{args[0], "…"} // The extra argument may be the secret, so keep it out of the error.
+			}
+			return cmdutil.ExactArgs("NAME")(c, args)
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if err := api.ValidateSecretName(args[0]); err != nil {
+				return err
+			}
+			// The impact comes before the prompt for the value.
+			if err := a.ConfirmChange(c, cmdutil.Change{Action: "set secret " + args[0], WhatIf: &api.WhatIf{Secret: args[0]}}); err != nil {
+				return err
+			}
+			text, err := a.ReadSecretValue(c.Context(), args[0], file)
+			if err != nil {
+				return fmt.Errorf("cannot read value: %w", err)
+			}
+			v := api.SecretValue{Value: text}
+			if err := v.Validate(args[0]); err != nil { // Validate before sending: JSON encoding would corrupt invalid UTF-8.
+				return err
+			}
+			s, err := f.SetSecret(c.Context(), args[0], v)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(s, func(w io.Writer) {
+				fmt.Fprintf(w, "secret %s set to version %d, used by %s; refer to it in templates as {{ %s%[1]s }}\n", display.Clean(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
+				if len(s.Modules) > 0 && s.Version > 1 {
+					fmt.Fprintf(w, "placements that it restarts keep the previous value until their rollout reaches them (%s): muster rollout ls\n", display.Clean(strings.Join(s.Modules, ", ")))
+				}
+				for _, node := range s.Unreached {
+					fmt.Fprintf(w, "a node still has the previous value: muster explain node %s\n", display.Clean(node))
+				}
+			})
+		}),
+	}
+	c.Flags().StringVar(&file, "file", "", "read the value from this `file`")
+	return c
+}
+
+func secretLs(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List secrets and where they are used",
+		Example: `  muster secret ls`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			all, err := allSecrets(c.Context(), f)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(cmdutil.NonNil(all), func(w io.Writer) {
+				rows := make([][]string, len(all))
+				for i, s := range all {
+					rows[i] = []string{display.Clean(s.Name), fmt.Sprint(s.Version), fmt.Sprint(len(s.Nodes)), display.Clean(strings.Join(s.Modules, ",")), a.RelativeTime(&s.SetAt), display.Clean(s.SetBy)}
+				}
+				cmdutil.PrintTable(w, []string{"NAME", "VERSION", "NODES", "MODULES", "SET", "BY"}, rows)
+			})
+		}),
+	}
+}
+
+// allSecrets returns every secret with all the nodes that reference it.
+func allSecrets(ctx context.Context, f api.SecretService) ([]api.Secret, error) {
+	all, err := api.All(ctx, f.Secrets, api.SecretFilter{})
+	for i, s := range all {
+		if !s.MoreNodes {
+			continue
+		}
+		page, err := f.Secrets(ctx, api.SecretFilter{Name: s.Name})
+		if err != nil {
+			return nil, err
+		}
+		if len(page.Items) > 0 {
+			all[i] = page.Items[0]
+		}
+	}
+	return all, err
+}
+
+func secretRm(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         "rm NAME",
+		Short:       "Remove an unused secret",
+		Example:     `  muster secret rm smtp_password`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			remove := func(ctx context.Context) error { return f.RemoveSecret(ctx, args[0]) }
+			if err := a.ConfirmAndRemove(c, "remove secret "+args[0], remove); err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "secret %s removed\n", args[0]) })
+		}),
+	}
+}
+
+func completeSecrets(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
+	all, err := allSecrets(ctx, f)
+	return cmdutil.Candidates(all, func(s api.Secret) (string, string) {
+		return s.Name, "for " + api.Count(len(s.Nodes), "node")
+	}), err
+}

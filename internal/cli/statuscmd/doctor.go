@@ -1,0 +1,174 @@
+package statuscmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/display"
+)
+
+// Doctor returns the command "muster doctor".
+func Doctor(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "doctor",
+		Short: "Check the control plane and the connection to it",
+		Long: `Check the control plane and the connection to it, and print the next step for each
+problem. "muster status" covers the machines and their workloads instead.
+
+The first checks run on this computer and need no credentials: name resolution, TCP, TLS
+and readiness for each address, then this computer's clock. The replica that answers checks
+the database, disk space, the audit log, recovery mode, backups, the other replicas,
+certificates, clocks, booters and the files of images. A read-only key is enough.
+
+The exit code is 0 if no check failed, even with warnings. It is 1 if one failed, 3 if the
+control plane is unreachable or unavailable, and 5 if the credentials do not work.`,
+		Example: `  muster doctor
+  muster doctor -o json | jq -e 'all(.checks[]; .status == "ok")'`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			e, err := examine(c.Context(), a)
+			if err != nil {
+				return err
+			}
+			if err := a.PrintResult(e.Diagnosis, func(w io.Writer) { printChecks(a, w, e.Checks) }); err != nil {
+				return err
+			}
+			return e.verdict()
+		},
+	}
+}
+
+// An examination holds the results of all checks that could run.
+type examination struct {
+	api.Diagnosis
+	server *api.Version // nil if no address answered
+	// stopped is the code of the problem that kept the control plane's own checks from running.
+	stopped api.Code
+}
+
+func (e *examination) add(name string, status api.CheckStatus, message, next string) {
+	e.Checks = append(e.Checks, api.DoctorCheck{Name: name, Status: status, Message: message, Next: next})
+}
+
+// verdict returns the error that sets the exit code.
+func (e *examination) verdict() error {
+	const hint = "follow the next step of each failed check"
+	if e.stopped != "" {
+		return cmdutil.WithHint(api.Problemf(e.stopped, "the control plane's own checks could not run"), hint)
+	}
+	if n := e.Count(api.CheckFailed); n > 0 {
+		return cmdutil.WithHint(errors.New(api.Count(n, "check")+" failed"), hint)
+	}
+	return nil
+}
+
+// examine runs the checks. It returns an error only if the connection settings are invalid or
+// ctx ends.
+func examine(ctx context.Context, a *cmdutil.App) (*examination, error) {
+	conn, err := a.ResolveConnection()
+	var expired error
+	if api.IsCode(err, api.CodeUnauthenticated) { // the connection can still be checked
+		expired = err
+		conn, err = a.ResolveConnectionFor(true)
+	}
+	if err != nil {
+		return nil, err
+	}
+	probes, err := probeAddresses(ctx, a, conn)
+	if err != nil {
+		return nil, err
+	}
+	e := new(examination)
+	if i := slices.IndexFunc(probes, func(p addressProbe) bool { return p.version != nil }); i < 0 {
+		e.stopped = api.CodeUnavailable
+	} else {
+		e.server = probes[i].version
+		e.checkThisComputer(probes[i].skew)
+		var d api.Diagnosis
+		if err = expired; err == nil {
+			d, err = diagnose(ctx, a, conn, probes)
+		}
+		addServerChecks(a, e, d, err)
+	}
+	for i, p := range probes {
+		e.Checks = slices.Insert(e.Checks, i, p.check)
+	}
+	return e, ctx.Err()
+}
+
+// checkThisComputer compares the local clock and version with the control plane's. skew is how
+// far the local clock is ahead.
+func (e *examination) checkThisComputer(skew time.Duration) {
+	if skew == 0 {
+		e.add("local-clock", api.CheckOK, "agrees with the control plane within a minute", "")
+	} else {
+		e.add("local-clock", api.CheckWarning, "this computer's clock is "+api.DescribeClockSkew(skew)+" the control plane's", "synchronize both with NTP")
+	}
+	if e.server.Capability == api.Capability {
+		e.add("version", api.CheckOK, fmt.Sprintf("muster %s, musterd %s", api.Build, e.server.Version), "")
+	} else {
+		e.add("version", api.CheckWarning, fmt.Sprintf("muster %s has capability %d, and musterd %s has %d", api.Build, api.Capability, e.server.Version, e.server.Capability),
+			"upgrade the older of the two")
+	}
+}
+
+// diagnose returns the control plane's own checks, and revises probes with what it knows.
+func diagnose(ctx context.Context, a *cmdutil.App, conn cmdutil.Connection, probes []addressProbe) (api.Diagnosis, error) {
+	f, err := a.ConnectTo(ctx, conn)
+	if err != nil {
+		return api.Diagnosis{}, err
+	}
+	d, err := f.Diagnose(ctx)
+	if err == nil {
+		excuseStoppedReplicas(ctx, f, conn, probes)
+	}
+	return d, err
+}
+
+// addServerChecks adds the control plane's own checks, or err as the reason why it ran none.
+func addServerChecks(a *cmdutil.App, e *examination, d api.Diagnosis, err error) {
+	switch cmdutil.ExitCode(err) {
+	case cmdutil.ExitOK:
+		e.Checks, e.Settings = append(e.Checks, d.Checks...), d.Settings
+	case cmdutil.ExitForbidden:
+		e.stopped = api.CodeUnauthenticated
+		e.add("credentials", api.CheckFailed, describeFailure(err), cmp.Or(a.HintFor(err), "log in as an operator, or use a key with the scope read_only"))
+	default:
+		e.stopped = api.CodeUnavailable
+		next := "check the database, and read the log on the control plane's host: journalctl -u musterd"
+		if p := new(api.Problem); errors.As(err, &p) && p.Type == api.TypeRecovery {
+			next = "log in as an operator, and run muster recovery show"
+		}
+		e.add("diagnosis", api.CheckFailed, describeFailure(err), next)
+	}
+}
+
+func printChecks(a *cmdutil.App, w io.Writer, checks []api.DoctorCheck) {
+	width := 0
+	for _, c := range checks {
+		width = max(width, len(c.Name))
+	}
+	for _, c := range checks {
+		status := fmt.Sprintf("%-7s", display.Clean(string(c.Status)))
+		switch c.Status {
+		case api.CheckOK:
+			status = a.Colorize(cmdutil.Green, status)
+		case api.CheckWarning:
+			status = a.Colorize(cmdutil.Yellow, status)
+		default:
+			status = a.Colorize(cmdutil.Red, status)
+		}
+		fmt.Fprintf(w, "%s  %-*s  %s\n", status, width, display.Clean(c.Name), display.Clean(c.Message))
+		if c.Next != "" {
+			fmt.Fprintf(w, "%*s  next: %s\n", width+9, "", display.Clean(c.Next))
+		}
+	}
+}

@@ -1,0 +1,7 @@
+//go:build unix
+
+package statuscmd
+
+import "syscall"
+
+const errConnectionRefused = syscall.ECONNREFUSED

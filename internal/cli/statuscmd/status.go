@@ -1,0 +1,109 @@
+// Package statuscmd implements the commands that report on the fleet and the control plane: status,
+// doctor and support-bundle.
+package statuscmd
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/rolloutcmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// Status returns the command "muster status".
+func Status(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "status",
+		Short: "Summarize the fleet and list what needs attention",
+		Long: `Summarize the fleet and list what needs a person, each item with the command to run
+next: machines that await approval, failed setups, identity conflicts, disconnected
+nodes, failed applies, missing disks, degraded pools, modules that are unhealthy, below
+their minimum or unplaceable, halted, stalled or paused rollouts, paused planning, and
+booters that are silent or report errors. The most urgent come first. The table shows
+ten items of each kind; every other output format has them all.
+
+The exit code is 0 whenever the status could be read. A read-only key is enough.`,
+		Example: `  muster status
+  muster status --watch
+  muster status -o json | jq -e '.attention == []'`,
+		Annotations: trait.Set(trait.Watchable),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			s, err := f.FleetStatus(c.Context(), api.StatusFilter{All: a.Output == "wide" || a.Structured()})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(s, func(w io.Writer) { printFleetStatus(a, w, s) })
+		}),
+	}
+}
+
+func printFleetStatus(a *cmdutil.App, w io.Writer, s api.FleetStatus) {
+	a.PrintFields(w, "machines", formatStateCounts(s.Machines), "nodes", formatStateCounts(s.Nodes), "placements", formatStateCounts(s.Placements), "booters", formatStateCounts(s.Booters))
+	printInProgress(a, w, s)
+	if len(s.Attention) == 0 {
+		fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Green, "Nothing needs attention."))
+		return
+	}
+	total := sumCounts(s.AttentionTotals)
+	fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Yellow, fmt.Sprintf("Needs attention (%d):", total)))
+	for _, item := range s.Attention {
+		fmt.Fprintf(w, "  %s: %s\n      %s\n", a.Colorize(cmdutil.Bold, display.Clean(item.Subject)), display.Clean(item.Message), display.Clean(item.Command))
+	}
+	printOmitted(w, total-len(s.Attention))
+}
+
+// printInProgress lists the running setups and the progressing rollouts. Other rollouts need
+// attention.
+func printInProgress(a *cmdutil.App, w io.Writer, s api.FleetStatus) {
+	total := s.InstallTotal + s.RolloutTotals[string(api.RolloutProgressing)]
+	if total == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\nIn progress (%d):\n", total)
+	printed := len(s.Installs)
+	for _, i := range s.Installs {
+		fmt.Fprintf(w, "  setup of %s: %d%% %s\n", display.Clean(i.Name), i.Percent, display.Clean(cmp.Or(i.StepText, i.Step)))
+	}
+	for _, r := range s.Rollouts {
+		if r.State == api.RolloutProgressing {
+			fmt.Fprintf(w, "  %s: %s\n", display.Clean(r.Title()), rolloutcmd.FormatRolloutProgress(r))
+			printed++
+		}
+	}
+	printOmitted(w, total-printed)
+}
+
+func printOmitted(w io.Writer, n int) {
+	if n > 0 {
+		fmt.Fprintf(w, "  and %d more; use -o wide to list them all\n", n)
+	}
+}
+
+func sumCounts(counts map[string]int) (total int) {
+	for _, n := range counts {
+		total += n
+	}
+	return total
+}
+
+// formatStateCounts returns text such as "3 (1 pending, 2 in_service)".
+func formatStateCounts(counts map[string]int) string {
+	var parts []string
+	for _, state := range slices.Sorted(maps.Keys(counts)) {
+		parts = append(parts, fmt.Sprintf("%d %s", counts[state], display.Clean(state)))
+	}
+	total := sumCounts(counts)
+	if total == 0 {
+		return "0"
+	}
+	return fmt.Sprintf("%d (%s)", total, strings.Join(parts, ", "))
+}
