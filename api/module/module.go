@@ -52,6 +52,9 @@ type Module struct {
 	DNS *DNS `json:"dns,omitempty"`
 	// Overlay makes the module join its nodes to the fleet's WireGuard network.
 	Overlay *Overlay `json:"overlay,omitempty"`
+	// Database declares that the module runs PostgreSQL. If musterd keeps its own database there,
+	// it refuses to remove the module.
+	Database *Database `json:"database,omitempty"`
 	// After lists modules that must be available somewhere before this one is placed.
 	// On a node that runs both, their resources are applied first.
 	After     []string            `json:"after,omitempty"`
@@ -191,6 +194,11 @@ func (r *PortRange) String() string {
 		return "no ports"
 	}
 	return fmt.Sprintf("ports %d to %d", r.From, r.To)
+}
+
+// A Database describes the PostgreSQL server that each placement of a module runs.
+type Database struct {
+	Port int `json:"port"` // TCP, on the node
 }
 
 // A Hook runs on the control plane when a placement is lost with its node or disk.

@@ -133,6 +133,7 @@ func (m *Module) Validate() (errs []error) {
 	m.checkPorts(report)
 	m.checkDNS(report)
 	m.checkOverlay(report)
+	m.checkDatabase(report)
 	m.checkHealth(report)
 	m.checkCommands(report)
 	for i, name := range m.After {
@@ -249,6 +250,16 @@ func (m *Module) checkSettings(report reportFunc) {
 func (m *Module) checkPorts(report reportFunc) {
 	if r := m.Ports; r != nil && (r.From < 1 || r.To > 65535 || r.To < r.From || r.To-r.From >= 1000) {
 		report("ports", "must be an ascending range of at most 1000 ports between 1 and 65535")
+	}
+}
+
+func (m *Module) checkDatabase(report reportFunc) {
+	switch d := m.Database; {
+	case d == nil:
+	case d.Port < 1 || d.Port > 65535:
+		report("database.port", "%d must be from 1 to 65535; PostgreSQL usually listens on 5432", d.Port)
+	case m.Place.EachDisk:
+		report("database", "two disks on one node would share the port; use replicas, pinned or each_node")
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/selfhost"
 )
 
 // bootID returns the machine's boot ID as its agent reports it, or "" on a system that has none.
@@ -38,7 +39,7 @@ func newPrepareDatabaseCommand(cfg *control.Config, stdout io.Writer) *cobra.Com
 			if cfg.Store == "" {
 				return errors.New("no server is given; set MUSTER_STORE to postgres://SUPERUSER@HOST/postgres")
 			}
-			url, err := control.PrepareDatabase(ctx, cfg.Store, args[0])
+			url, err := selfhost.PrepareDatabase(ctx, cfg.Store, args[0])
 			if err == nil {
 				_, err = fmt.Fprintln(stdout, url)
 			}

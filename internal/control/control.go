@@ -35,6 +35,7 @@ import (
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/refusal"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/sso"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/flock"
@@ -148,7 +149,7 @@ func (c Config) storeURL() string {
 	if c.Store == "" {
 		return db.FilePrefix + filepath.Join(c.Dir, "muster.db")
 	}
-	return c.followedStore()
+	return selfhost.FollowedURL(c.Dir, c.Store)
 }
 
 // CheckStore returns an error if Store is malformed. The error does not quote it.

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"encoding/base64"
 	"encoding/hex"
+	"fmt"
 	"io"
 	"net"
 	"net/url"
@@ -17,9 +18,9 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/enrolltoken"
@@ -84,7 +85,7 @@ func TestHandOverFromASharedLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	database := "own" + u.Path[1:]
-	own, err := control.PrepareDatabase(t.Context(), admin, database)
+	own, err := selfhost.PrepareDatabase(t.Context(), admin, database)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -144,6 +145,49 @@ func TestClaimingTheDatabaseAddressDoesNotPreventDisabling(t *testing.T) {
 	p.ok(errorOf(p.admin.TransitionRegistration(ctx, liar.uuid, lifecycle.Disable)))
 }
 
+func TestDeclaredDatabaseModuleCannotBeRemoved(t *testing.T) {
+	t.Parallel()
+	u, err := url.Parse(postgresURL(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := newTestServer(t, u.String())
+	p.restartOn("here")
+	p.addBootImage()
+	ctx, own := p.Context(), p.newAgentOn(1, "here")
+	p.ok(own.c.LinkProfile(ctx, api.Profile{Facts: map[string]string{"address": "192.0.2.1"}}))
+	p.ok(own.c.SetLinkOwned(ctx, []resource.Owned{}))
+	add := func(version int, fields string) error {
+		m, err := module.Parse("db", fmt.Appendf(nil, `{"module": "db", "version": %d, "place": {"each_node": true}, "base": true, %s
+			"resources": [{"service": {"name": "postgresql-16"}}]}`, version, fields))
+		p.ok(err)
+		return errorOf(p.admin.AddModule(ctx, api.AddModuleRequest{Module: m, Confirm: []string{"db"}}))
+	}
+	waitForVersion := func(version int64) {
+		p.pollUntil("the module is placed", func() bool {
+			id := must(p, p.admin.Target).ID
+			if id == "" {
+				return false
+			}
+			d, err := p.admin.Blueprint(ctx, id)
+			p.ok(err)
+			b := d.Blueprint
+			return len(b.Nodes) == 1 && len(b.Nodes[0].Placements) == 1 &&
+				slices.ContainsFunc(b.Modules, func(m module.Module) bool { return m.Version == version })
+		})
+	}
+	p.ok(add(1, ""))
+	waitForVersion(1)
+	p.wantCheck("database-module", "^warning: PostgreSQL runs on node .*, but no module there declares it")
+
+	p.ok(add(2, `"database": {"port": `+u.Port()+`},`))
+	waitForVersion(2)
+	p.wantCheck("database-module", "^ok: module db runs the database")
+	p.wantErrorText(p.admin.RemoveModule(ctx, "db", "db"), "the control plane's database needs it")
+	p.wantErrorText(add(3, ""), "keep this field")
+	p.wantErrorText(add(3, `"database": {"port": 1},`), "keep this field")
+}
+
 // forwardOwnConnections ignores other machines, because the test's database needs no password.
 func forwardOwnConnections(l net.Listener, to string) {
 	for from, err := l.Accept(); err == nil; from, err = l.Accept() {
@@ -174,7 +218,7 @@ func newDatabaseFleet(p *testServer, dead int) (f databaseFleet) {
 	p.addBootImage()
 	ctx := p.Context()
 	b := &api.Blueprint{Modules: []module.Module{{Name: "postgres", Version: 1, Place: module.Rule{Replicas: 3},
-		Resources: []resource.Resource{{Service: &resource.Service{Name: "patroni"}}}}}}
+		Database: &module.Database{Port: 5432}}}}
 	for i, bootID := range []string{"here", "second", "third"} {
 		h := p.newAgentOn(i+1, bootID)
 		disks, err := p.admin.Disks(ctx, api.DiskFilter{NodeID: h.node})

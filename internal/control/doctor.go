@@ -20,6 +20,7 @@ var doctorChecks = []struct {
 	run  func(*Control, context.Context) (api.DoctorCheck, error)
 }{
 	{"database", (*Control).checkDatabase},
+	{"database-module", (*Control).checkDatabaseModule},
 	{"schema", (*Control).checkSchema},
 	{"disk-space", (*Control).checkDiskSpace},
 	{"audit-log", (*Control).checkAuditLog},

@@ -41,6 +41,22 @@ func (c *Control) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
 	return okCheck("%s, %s, accepts writes", c.engineName(), formatBytes(size)), nil
 }
 
+func (c *Control) checkDatabaseModule(ctx context.Context) (api.DoctorCheck, error) {
+	p, err := c.store.DatabaseProtection(ctx, c.now())
+	switch {
+	case err != nil:
+		return api.DoctorCheck{}, err
+	case p.Module != "":
+		return okCheck("module %s runs the database, and is protected", p.Module), nil
+	case p.Node != "":
+		next := fmt.Sprintf("if a module runs it, add a version with database: {port: %d}, so that muster refuses to remove it", p.Port)
+		return warningCheck(next, "PostgreSQL runs on node %s, but no module there declares it, so none is protected", p.Node), nil
+	case c.store.Shared():
+		return okCheck("none is protected, because PostgreSQL is not at the address of a node with modules"), nil
+	}
+	return okCheck("none; the database is a file"), nil
+}
+
 func (c *Control) checkSchema(ctx context.Context) (api.DoctorCheck, error) {
 	s, err := c.store.Schema(ctx)
 	switch {

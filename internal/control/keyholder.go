@@ -4,13 +4,8 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
-	"fmt"
 	"io"
-	"os"
-	"regexp"
-	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -18,8 +13,6 @@ import (
 	"filippo.io/age"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/ctxtime"
@@ -173,115 +166,31 @@ func (c *Control) SyncKeyHolders(ctx context.Context) error {
 		return err
 	}
 	c.replicas.setNode(own)
-	all, err := c.store.KeyHolders(ctx)
-	for _, h := range all {
-		switch h.State {
-		case api.HolderLeaving:
-			err = errors.Join(err, c.store.EndDeniedKeyHolder(ctx, c.now(), h.NodeID))
-		case api.HolderRevoking:
-			err = errors.Join(err, c.revokeKeyHolder(ctx, h, store.SharesLogin(all, h)))
-		}
-	}
-	return err
+	return c.store.RevokeKeyHolders(ctx, c.now())
 }
 
-func (c *Control) revokeKeyHolder(ctx context.Context, h store.KeyHolder, sharesLogin bool) error {
-	if h.Login == "" || sharesLogin {
-		return c.store.ReleaseKeyHolder(ctx, c.now(), h.NodeID, "")
+func (s session) LinkReplica(ctx context.Context, r api.ReplicaRequest) (api.ReplicaSetup, error) {
+	if err := s.admitReplicaRequest(ctx); err != nil {
+		return api.ReplicaSetup{}, err
 	}
-	if h.Login == c.store.OwnLogin() { // leave it to the others, so that the last replica never locks itself out
-		return nil
-	}
-	if err := c.store.DisableLogin(ctx, h.Login); err != nil {
-		return fmt.Errorf("node %s: %w", h.Title(), err)
-	}
-	return c.store.ReleaseKeyHolder(ctx, c.now(), h.NodeID, h.Login)
-}
-
-// ownProgram is this process's executable, even after a package has replaced the file.
-const ownProgram = "/proc/self/exe"
-
-var describeOwnProgram = sync.OnceValues(func() (api.PackageFile, error) {
-	f, err := os.Open(ownProgram)
-	if err != nil {
-		return api.PackageFile{}, err
-	}
-	defer f.Close()
-	sum := sha256.New()
-	size, err := io.Copy(sum, f)
-	return api.PackageFile{Name: "musterd", Digest: fmt.Sprintf("sha256:%x", sum.Sum(nil)), Size: size}, err
-})
-
-var replicaPassword = regexp.MustCompile(`^[A-Za-z0-9]{26,128}$`)
-
-func (s session) LinkReplica(ctx context.Context, r api.ReplicaRequest) (none api.ReplicaSetup, err error) {
-	if err := s.checkKeyHolder(ctx); err != nil {
-		return none, err
-	}
-	if !replicaPassword.MatchString(r.Password) {
-		return none, api.Invalid("password", "must have 26 to 128 letters and digits")
-	}
-	if has, err := s.store.HasLogins(ctx); err != nil {
-		return none, err
-	} else if !has {
-		return none, api.Problemf(api.CodeConflict, "the control plane's database cannot give replicas their own logins; it must be on PostgreSQL, and set up by musterd prepare-database")
-	}
-	verifier, err := provider.PostgreSQLVerifier(r.Password)
-	if err != nil {
-		return none, err
-	}
-	setup := api.ReplicaSetup{Arch: runtime.GOARCH}
-	if setup.Program, err = describeOwnProgram(); err != nil {
-		return none, err
-	}
-	// Read before the permission is checked again, so that a node that is expunged meanwhile
-	// cannot get the key of the rotation that follows.
-	keys, err := s.neededMasterKeys(ctx)
-	if err != nil {
-		return none, err
-	}
-	login, err := s.store.SetReplicaLogin(ctx, s.now(), s.by, db.NewLoginName(), verifier)
-	if err != nil {
-		return none, err
-	}
-	if setup.Store, setup.StoreCA, err = s.store.RemoteURL(login, r.Password, store.ParseAddress(s.by.Source).IsLoopback()); err != nil {
-		return none, api.Problemf(api.CodeConflict, "cannot describe the database: %v", err)
-	}
-	setup.MasterKeys = string(formatMasterKeys(keys))
-	return setup, nil
+	return s.store.SetUpReplica(ctx, s.now(), s.by, r, func() ([]byte, error) {
+		keys, err := s.neededMasterKeys(ctx)
+		return formatMasterKeys(keys), err
+	})
 }
 
 func (s session) LinkReplicaProgram(ctx context.Context) (io.ReadCloser, error) {
-	if err := s.checkKeyHolder(ctx); err != nil {
+	if err := s.admitReplicaRequest(ctx); err != nil {
 		return nil, err
 	}
-	return os.Open(ownProgram)
+	return s.store.OpenReplicaProgram(ctx, s.by)
 }
 
-func (s session) checkKeyHolder(ctx context.Context) error {
+func (s session) admitReplicaRequest(ctx context.Context) error {
 	if err := s.limitReports(); err != nil {
 		return err
 	}
-	if err := s.checkNotRecovering(ctx); err != nil { // the database may have lost an expunge
-		return err
-	}
-	return s.store.CheckKeyHolder(ctx, s.by.NodeID)
-}
-
-// PrepareDatabase sets up a PostgreSQL database in which each replica has its own login, and returns
-// the URL of this machine's, with a new password. server is the connection string of an administrator.
-func PrepareDatabase(ctx context.Context, server, database string) (string, error) {
-	password := rand.Text()
-	verifier, err := provider.PostgreSQLVerifier(password)
-	if err != nil {
-		return "", err
-	}
-	host, err := os.Hostname()
-	if err != nil {
-		return "", err
-	}
-	machineID, _ := os.ReadFile("/etc/machine-id") // where it exists, it distinguishes equal host names
-	return db.Prepare(ctx, server, database, host+" "+string(machineID), password, verifier)
+	return s.checkNotRecovering(ctx) // the database may have lost an expunge
 }
 
 var keyHoldersGauge = metrics.Gauge("muster_master_key_nodes", "Nodes that have the master key or may fetch it. `exposed` counts those that left with a key that is still in use.", "state")

@@ -16,7 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/internal/control"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -133,7 +133,7 @@ func TestExpungedReplicaLosesAccess(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first, err := control.PrepareDatabase(t.Context(), admin.String(), "own"+admin.Path[1:])
+	first, err := selfhost.PrepareDatabase(t.Context(), admin.String(), "own"+admin.Path[1:])
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -213,3 +213,11 @@ func (s session) Replicas(ctx context.Context) ([]api.Replica, error) {
 	})
 	return all, nil
 }
+
+func (c *Control) followDatabase(ctx context.Context) error {
+	hosts, err := c.store.FollowDatabase(ctx, c.now(), c.cfg.Dir, c.cfg.Store)
+	if hosts != nil {
+		c.log.Info("the database's servers have changed", "hosts", hosts)
+	}
+	return err
+}

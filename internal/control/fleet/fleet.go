@@ -23,6 +23,7 @@ import (
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/registration"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/control/webhooks"
 )
@@ -43,6 +44,7 @@ type (
 	hardwareService     = hardware.Service
 	grantsService       = grants.Service
 	imagesService       = images.Service
+	selfhostService     = selfhost.Service
 )
 
 // A Fleet provides the operations of every service. It is safe for concurrent use.
@@ -62,12 +64,13 @@ type Fleet struct {
 	*hardwareService
 	*grantsService
 	*imagesService
+	*selfhostService
 }
 
 // Open opens the store, creating and migrating it as needed, and returns the
 // services over it. The caller must call Close.
 func Open(ctx context.Context, o store.Options) (*Fleet, error) {
-	s, err := store.Open(ctx, o)
+	s, err := store.Open(ctx, o, selfhost.Guard{})
 	if err != nil {
 		return nil, err
 	}
@@ -86,6 +89,7 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 		hardwareService:     &hardware.Service{Store: s},
 		grantsService:       &grants.Service{Store: s},
 		imagesService:       &images.Service{Store: s},
+		selfhostService:     &selfhost.Service{Store: s},
 		recoveryService: &recovery.Service{Store: s, Owners: recovery.Owners{
 			RemoveWebhook: webhooks.Remove, RestrictBootPolicy: netboot.RestrictBootPolicy, ClearRootPassword: netboot.DeleteRootPassword,
 			RemoveProviderRoles: grants.RemoveProviderRoles, RevokeModuleAccess: planning.RevokeModuleAccess,

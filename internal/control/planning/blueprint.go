@@ -95,7 +95,7 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 			return err
 		}
 		if manual {
-			if err := t.CheckBlueprintKeepsControlPlane(b); err != nil {
+			if err := t.Store.ControlPlane.GuardTarget(t, b); err != nil {
 				return err
 			}
 			err = t.RecordOverride(*override, "blueprint/"+b.ID, db.Detail{"operation": store.ActionSetTarget, "reason": b.Reason})

@@ -41,7 +41,7 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.
 	if old.ConfirmedOff, err = confirmsOff(t, e); err != nil {
 		return reply, nil, err
 	}
-	if err := t.CheckControlPlaneSurvives(old, store.LeavesAtOnce); err != nil {
+	if err := t.Store.ControlPlane.GuardTakeover(t, old); err != nil {
 		return reply, nil, err
 	}
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {

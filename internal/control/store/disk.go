@@ -78,7 +78,7 @@ func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, er
 // PutDisks creates or updates the machine's disks to match next. A decommissioned disk
 // that returns to service gets a new row.
 func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
-	if err := t.guardDatabaseDisks(m, next); err != nil {
+	if err := t.Store.ControlPlane.GuardDisks(t, m, next); err != nil {
 		return err
 	}
 	changed := false

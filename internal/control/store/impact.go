@@ -36,10 +36,6 @@ func (t *Tx) ReviewChange(change func() error) (Review, error) {
 	if _, before.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
 		return Review{}, err
 	}
-	plane, err := t.Store.findControlPlane(t, t.Now)
-	if err != nil {
-		return Review{}, err
-	}
 	if err := change(); err != nil {
 		return Review{}, err
 	}
@@ -48,7 +44,7 @@ func (t *Tx) ReviewChange(change func() error) (Review, error) {
 		return Review{}, err
 	}
 	impacts := planner.Impacts(before, after)
-	fatal, err := t.controlPlaneObstacles(&plane, before, after, impacts)
+	fatal, err := t.Store.ControlPlane.Obstacles(t, before, after, impacts)
 	return Review{append(fatal, planner.Obstacles(before, after)...), impacts, planner.Abandonments(before, after)}, err
 }
 

@@ -154,7 +154,7 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 			return err
 		}
 	}
-	if err := t.guardControlPlane(m, old, next); err != nil {
+	if err := t.Store.ControlPlane.GuardMachine(t, m, next); err != nil {
 		return err
 	}
 	if err := t.saveTombstone(m, next, seq); err != nil {

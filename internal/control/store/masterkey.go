@@ -83,7 +83,7 @@ func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 // it adds a generation from createCA. It opens and closes the store itself.
 func AdoptMasterKey(ctx context.Context, o Options, now time.Time, by api.Caller, createCA func(generation int64) (Authority, error)) (newCA bool, err error) {
 	o.SkipMasterKeyCheck = true
-	s, err := Open(ctx, o)
+	s, err := Open(ctx, o, nil) // no machine or module changes
 	if err != nil {
 		return false, err
 	}

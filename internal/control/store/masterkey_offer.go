@@ -40,7 +40,7 @@ func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller
 		trusted = nil
 		for _, h := range holders {
 			switch name := api.NodeTitle(h.NodeID, h.Node, ""); {
-			case h.holds():
+			case h.Holds():
 				trusted = append(trusted, h.NodeID)
 			case h.Login != "" && h.Login == s.OwnLogin() && !SharesLogin(holders, h):
 				return api.Problemf(api.CodeConflict, "cannot rotate the master key: this replica uses the database login of node %s, which has left; use another replica, or give this one a new login with musterd prepare-database", name)

@@ -32,7 +32,7 @@ func (s *Store) DeleteReplica(ctx context.Context, r api.Replica) error {
 // ClearReplicas deletes all replicas; the running ones report again within seconds. A restored
 // copy of a database must not send its clients to the replicas of the original.
 func (t *Tx) ClearReplicas() error {
-	if _, err := t.Exec(detachReplicasQuery, ""); err != nil {
+	if _, err := t.Exec(DetachReplicasQuery, ""); err != nil {
 		return err
 	}
 	_, err := t.Exec(clearReplicasQuery)
@@ -51,13 +51,14 @@ func (s *Store) writeBookkeeping(ctx context.Context, name string, q *db.Query, 
 // server's clock.
 func (s *Store) ListReplicas(ctx context.Context, now time.Time) (all []api.Replica, err error) {
 	err = s.Read(ctx, "listing replicas", func(tx *db.ReadTx) (err error) {
-		all, err = findReplicas(tx, now)
+		all, err = FindReplicas(tx, now)
 		return err
 	})
 	return all, err
 }
 
-func findReplicas(from db.Querier, now time.Time) (all []api.Replica, err error) {
+// FindReplicas is Store.Replicas within a transaction.
+func FindReplicas(from db.Querier, now time.Time) (all []api.Replica, err error) {
 	err = from.Each(allReplicasQuery, nil, func(scan func(...any) error) error {
 		var r api.Replica
 		var started, seen int64

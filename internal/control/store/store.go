@@ -69,6 +69,7 @@ type Store struct {
 
 	InitialBudget api.Budget // see Options
 	Self          Self
+	ControlPlane  ControlPlaneGuard
 
 	auditLimiter *ratelimit.AuditLimiter
 
@@ -81,7 +82,7 @@ type Store struct {
 }
 
 // Open opens the store, creating and migrating it as needed.
-func Open(ctx context.Context, o Options) (*Store, error) {
+func Open(ctx context.Context, o Options, guard ControlPlaneGuard) (*Store, error) {
 	open := db.Open
 	if o.Importing {
 		open = db.OpenImported
@@ -92,7 +93,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{DB: d, rand: o.Rand, InitialBudget: o.InitialBudget, Self: o.Self, auditLimiter: o.AuditLimiter}
+	s := &Store{DB: d, rand: o.Rand, InitialBudget: o.InitialBudget, Self: o.Self, ControlPlane: guard, auditLimiter: o.AuditLimiter}
 	if s.rand == nil {
 		s.rand = rand.Reader
 	}

@@ -25,6 +25,7 @@ health:
   path: /readiness
   caught_up: "/read-only?lag=65536"
   command: [sh, /etc/patroni/firewall, client, /etc/patroni/etcd] # fails if the rules cannot be applied
+database: {port: 5432}
 after: [etcd]
 generate_secrets: [postgres_admin_password, postgres_member_password]
 resources:

@@ -1,0 +1,168 @@
+package selfhost
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	releaseKeyHolderQuery = db.Define("key-holders/release", `
+UPDATE key_holders SET state = 'released', login = '', exposed_key = (SELECT fingerprint FROM master_key WHERE id = 1) WHERE node_id = $1 AND state = 'revoking'`)
+	dropNodeReplicasQuery = db.Define("replicas/drop-node", `DELETE FROM replicas WHERE replica_id > '' AND node_id = $1`)
+)
+
+// ChooseKeyHolder allows or denies a node to run a replica, and with it to fetch the master key.
+func (s *Service) ChooseKeyHolder(ctx context.Context, now time.Time, by api.Caller, nodeID string, allow bool) error {
+	if err := by.Require(api.ActMasterKey, "choose the nodes that receive the master key"); err != nil {
+		return err
+	}
+	return s.Write(ctx, "choosing a node for the control plane", now, by, func(t *store.Tx) error {
+		n, err := store.FindNodeByID(t, nodeID)
+		if err != nil {
+			return err
+		}
+		h, err := store.FindKeyHolder(t, nodeID)
+		switch {
+		case err != nil:
+			return err
+		case allow:
+			return allowKeyHolder(t, n, h)
+		case h.State == "":
+			return api.Problemf(api.CodeNotFound, "node %s does not have the master key; see muster master-key show", n.Title())
+		}
+		_, err = t.DenyKeyHolder(nodeID)
+		return err
+	})
+}
+
+func allowKeyHolder(t *store.Tx, n api.Node, h store.KeyHolder) error {
+	refuse := func(reason string) error {
+		return api.Problemf(api.CodeConflict, "cannot allow node %s to receive the master key: %s", n.Title(), reason)
+	}
+	p, err := findLayout(t.Store, t, t.Now)
+	switch {
+	case err != nil || h.State == api.HolderAllowed:
+		return err
+	case !staysInFleet(n):
+		return refuse("it is disabled, being removed or gone; choose another node")
+	case h.State == api.HolderRevoking:
+		return refuse("its earlier database login is being revoked; try again in a moment")
+	case p.runsReplica(n.ID) && !p.hasPlacedReplica(n.ID):
+		return refuse("it runs a musterd that was installed by hand, which has the module's port; hand over to other nodes, and stop that musterd first")
+	}
+	return t.SetKeyHolderState(h, api.HolderAllowed, store.ActionAllowReplica, nil)
+}
+
+func findAllowedHolder(from db.Querier, nodeID string) (store.KeyHolder, error) {
+	h, err := store.FindKeyHolder(from, nodeID)
+	if err == nil && h.State != api.HolderAllowed {
+		err = api.Problemf(api.CodeForbidden, "this node may not run a replica of the control plane; an admin can allow it with muster master-key allow")
+	}
+	return h, err
+}
+
+// RecordOwnNode returns the ID of the node on which this process runs, or "". It makes that node
+// a key holder, because this process has the key.
+func (s *Service) RecordOwnNode(ctx context.Context, now time.Time) (nodeID string, err error) {
+	var h store.KeyHolder
+	var certain bool
+	read := func(from db.Querier) (err error) {
+		if nodeID, certain, err = findOwnNode(s.Self, from); err == nil && certain {
+			h, err = store.FindKeyHolder(from, nodeID)
+		}
+		return err
+	}
+	if err := s.Read(ctx, "finding this replica's node", func(r *db.ReadTx) error { return read(r) }); err != nil || !certain || h.ReplicaID == s.Self.ReplicaID {
+		return nodeID, err
+	}
+	err = s.Write(ctx, "recording this replica's node", now, api.SystemCaller, func(t *store.Tx) error {
+		if err := read(t); err != nil || !certain {
+			return err
+		}
+		if _, err := t.Exec(store.DetachReplicasQuery, s.Self.ReplicaID); err != nil {
+			return err
+		}
+		if h.ReplicaID = s.Self.ReplicaID; h.State == "" {
+			h.State, h.ChangedAt, h.ChangedBy = api.HolderInstalled, t.Now, t.Caller.String()
+		}
+		if login := s.OwnLogin(); login != "" && (h.State == api.HolderInstalled || h.Login == "" && h.Holds()) {
+			h.Login = login
+		}
+		return t.PutKeyHolder(h)
+	})
+	return nodeID, err
+}
+
+// RevokeKeyHolders ends the database access of nodes that are no longer trusted. Several replicas
+// may call it at once.
+func (s *Service) RevokeKeyHolders(ctx context.Context, now time.Time) error {
+	all, err := s.KeyHolders(ctx)
+	for _, h := range all {
+		switch h.State {
+		case api.HolderLeaving:
+			err = errors.Join(err, s.endDeniedKeyHolder(ctx, now, h.NodeID))
+		case api.HolderRevoking:
+			err = errors.Join(err, s.revokeKeyHolder(ctx, now, h, store.SharesLogin(all, h)))
+		}
+	}
+	return err
+}
+
+// endDeniedKeyHolder calls EndKeyHolder for a denied node once its replica has gone.
+func (s *Service) endDeniedKeyHolder(ctx context.Context, now time.Time, nodeID string) error {
+	ready := func(from db.Querier) (bool, error) {
+		h, err := store.FindKeyHolder(from, nodeID)
+		if err != nil {
+			return false, err
+		}
+		p, err := findLayout(s.Store, from, now)
+		return err == nil && h.State == api.HolderLeaving && !p.runsReplica(nodeID) && !p.hasPlacedReplica(nodeID), err
+	}
+	var is bool
+	if err := s.Read(ctx, "looking for a denied node's replica", func(r *db.ReadTx) (err error) {
+		is, err = ready(r)
+		return err
+	}); err != nil || !is {
+		return err
+	}
+	return s.Write(ctx, "ending a node's use of the master key", now, api.SystemCaller, func(t *store.Tx) error {
+		if is, err := ready(t); err != nil || !is {
+			return err
+		}
+		return t.EndKeyHolder(nodeID)
+	})
+}
+
+func (s *Service) revokeKeyHolder(ctx context.Context, now time.Time, h store.KeyHolder, shared bool) error {
+	if h.Login == "" || shared {
+		return s.releaseKeyHolder(ctx, now, h.NodeID, "")
+	}
+	if h.Login == s.OwnLogin() { // leave it to the others, so that the last replica never locks itself out
+		return nil
+	}
+	if err := s.DisableLogin(ctx, h.Login); err != nil {
+		return fmt.Errorf("node %s: %w", h.Title(), err)
+	}
+	return s.releaseKeyHolder(ctx, now, h.NodeID, h.Login)
+}
+
+// releaseKeyHolder records that a node's database access has ended, and stops advertising its
+// replica. revoked is the login that was disabled, or "".
+func (s *Service) releaseKeyHolder(ctx context.Context, now time.Time, nodeID, revoked string) error {
+	return s.Write(ctx, "recording the end of a replica's access", now, api.SystemCaller, func(t *store.Tx) error {
+		if n, err := t.Exec(releaseKeyHolderQuery, nodeID); err != nil || n == 0 {
+			return err
+		}
+		if _, err := t.Exec(dropNodeReplicasQuery, nodeID); err != nil || revoked == "" {
+			return err
+		}
+		_, err := t.Audit(store.ActionReplicaRevoked, store.NodeSubject(nodeID), db.Detail{"login": revoked})
+		return err
+	})
+}

@@ -1,0 +1,131 @@
+package selfhost
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var nodesByBootQuery = db.Define("links/by-boot", `
+SELECT l.node_id, r.source FROM node_links l JOIN nodes n ON n.node_id = l.node_id JOIN registrations r ON r.server_uuid = n.server_uuid
+WHERE l.boot_id = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged'`)
+
+// findOwnNode returns the ID of the node on which this process runs, or "". It is certain if that
+// node's agent reports this kernel's boot ID. Otherwise the agent did so before the last boot.
+func findOwnNode(self store.Self, from db.Querier) (id string, certain bool, err error) {
+	if self.BootID == "" {
+		return "", false, nil
+	}
+	type match struct{ nodeID, source string }
+	var matches []match
+	if err := from.Each(nodesByBootQuery, []any{self.BootID}, func(scan func(...any) error) error {
+		var m match
+		err := scan(&m.nodeID, &m.source)
+		matches = append(matches, m)
+		return err
+	}); err != nil {
+		return "", false, err
+	}
+	if len(matches) > 1 {
+		// Any node can claim a boot ID, but not the address from which it enrolled. If that does not
+		// decide, the agents share a kernel, and are not machines of their own.
+		matches = slices.DeleteFunc(matches, func(m match) bool { return !db.IsOwnAddress(parseAddress(m.source)) })
+		if len(matches) != 1 {
+			return "", false, nil
+		}
+	}
+	if len(matches) == 1 {
+		return matches[0].nodeID, true, nil
+	}
+	holders, err := store.FindKeyHolders(from)
+	if i := slices.IndexFunc(holders, func(h store.KeyHolder) bool { return h.ReplicaID == self.ReplicaID }); i >= 0 {
+		id = holders[i].NodeID
+	}
+	return id, false, err
+}
+
+// A layout says where the replicas and their database run.
+type layout struct {
+	ownNode  string
+	certain  bool     // see findOwnNode
+	replicas []string // the node of each running replica, or "" if it is on none
+	servers  db.Servers
+	target   *api.Blueprint // never nil
+	database string         // the module that runs the database, or ""
+}
+
+// findLayout returns the layout under the current target blueprint.
+func findLayout(s *store.Store, from db.Querier, now time.Time) (layout, error) {
+	_, target, err := s.FindTargetBlueprint(from)
+	if err != nil {
+		return layout{}, err
+	}
+	return findLayoutUnder(s, from, now, target)
+}
+
+// findLayoutUnder returns the layout under a blueprint, which may be nil.
+func findLayoutUnder(s *store.Store, from db.Querier, now time.Time, target *api.Blueprint) (p layout, err error) {
+	if p.ownNode, p.certain, err = findOwnNode(s.Self, from); err != nil {
+		return p, err
+	}
+	if target == nil {
+		target = new(api.Blueprint)
+	}
+	p.replicas, p.servers, p.target = []string{p.ownNode}, s.Servers(), target
+	if !s.Shared() {
+		return p, nil
+	}
+	all, err := store.FindReplicas(from, now)
+	for _, r := range all {
+		if r.Status == api.ReplicaRunning && r.ID != s.Self.ReplicaID {
+			p.replicas = append(p.replicas, r.NodeID)
+		}
+	}
+	p.database = p.findDatabaseModule()
+	return p, err
+}
+
+// readLayout returns the current layout, outside any write.
+func (s *Service) readLayout(ctx context.Context, now time.Time) (p layout, err error) {
+	err = s.Read(ctx, "finding the control plane's nodes", func(r *db.ReadTx) (err error) {
+		p, err = findLayout(s.Store, r, now)
+		return err
+	})
+	return p, err
+}
+
+// eachPlacement visits the declared placements of the module versions that match.
+func (p *layout) eachPlacement(match func(*module.Module) bool, visit func(*api.BlueprintNode, *api.BlueprintPlacement)) {
+	for i := range p.target.Modules {
+		m := &p.target.Modules[i]
+		if !match(m) {
+			continue
+		}
+		for k := range p.target.Nodes {
+			n := &p.target.Nodes[k]
+			for at := range n.Placements {
+				if pl := &n.Placements[at]; pl.Module == m.Name && pl.Version == m.Version && pl.Declared() {
+					visit(n, pl)
+				}
+			}
+		}
+	}
+}
+
+func anyModule(*module.Module) bool { return true }
+
+// parseAddress returns the IP address in text, which may have a port. It is invalid if there is none.
+func parseAddress(text string) netip.Addr {
+	a, err := netip.ParseAddr(text)
+	if err != nil {
+		withPort, _ := netip.ParseAddrPort(text)
+		a = withPort.Addr()
+	}
+	return a.Unmap()
+}

@@ -1,0 +1,130 @@
+package selfhost
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"runtime"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/store"
+)
+
+// ownProgram is this process's executable, even after a package has replaced the file.
+const ownProgram = "/proc/self/exe"
+
+var describeOwnProgram = sync.OnceValues(func() (api.PackageFile, error) {
+	f, err := os.Open(ownProgram)
+	if err != nil {
+		return api.PackageFile{}, err
+	}
+	defer f.Close()
+	sum := sha256.New()
+	size, err := io.Copy(sum, f)
+	return api.PackageFile{Name: "musterd", Digest: fmt.Sprintf("sha256:%x", sum.Sum(nil)), Size: size}, err
+})
+
+var replicaPassword = regexp.MustCompile(`^[A-Za-z0-9]{26,128}$`)
+
+// SetUpReplica gives the calling node a database login, and returns what its replica needs to start.
+// readKeys returns the text of its master key file.
+func (s *Service) SetUpReplica(ctx context.Context, now time.Time, by api.Caller, r api.ReplicaRequest,
+	readKeys func() ([]byte, error)) (none api.ReplicaSetup, err error) {
+	if err := s.checkKeyHolder(ctx, by.NodeID); err != nil {
+		return none, err
+	}
+	if !replicaPassword.MatchString(r.Password) {
+		return none, api.Invalid("password", "must have 26 to 128 letters and digits")
+	}
+	if has, err := s.HasLogins(ctx); err != nil {
+		return none, err
+	} else if !has {
+		return none, api.Problemf(api.CodeConflict, "the control plane's database cannot give replicas their own logins; it must be on PostgreSQL, and set up by musterd prepare-database")
+	}
+	verifier, err := provider.PostgreSQLVerifier(r.Password)
+	if err != nil {
+		return none, err
+	}
+	setup := api.ReplicaSetup{Arch: runtime.GOARCH}
+	if setup.Program, err = describeOwnProgram(); err != nil {
+		return none, err
+	}
+	// Read before the permission is checked again, so that a node that is expunged meanwhile
+	// cannot get the key of the rotation that follows.
+	keys, err := readKeys()
+	if err != nil {
+		return none, err
+	}
+	login, err := s.setReplicaLogin(ctx, now, by, db.NewLoginName(), verifier)
+	if err != nil {
+		return none, err
+	}
+	if setup.Store, setup.StoreCA, err = s.RemoteURL(login, r.Password, parseAddress(by.Source).IsLoopback()); err != nil {
+		return none, api.Problemf(api.CodeConflict, "cannot describe the database: %v", err)
+	}
+	setup.MasterKeys = string(keys)
+	return setup, nil
+}
+
+// OpenReplicaProgram returns this process's executable, if the calling node may run a replica.
+func (s *Service) OpenReplicaProgram(ctx context.Context, by api.Caller) (io.ReadCloser, error) {
+	if err := s.checkKeyHolder(ctx, by.NodeID); err != nil {
+		return nil, err
+	}
+	return os.Open(ownProgram)
+}
+
+// checkKeyHolder returns a problem unless a node is allowed to run a replica.
+func (s *Service) checkKeyHolder(ctx context.Context, nodeID string) error {
+	return s.Read(ctx, "reading a node's permission for the master key", func(r *db.ReadTx) error {
+		_, err := findAllowedHolder(r, nodeID)
+		return err
+	})
+}
+
+// setReplicaLogin gives the calling node a database login with the password that has this
+// verifier, and records that it receives the master key. newLogin is used if it has no login yet.
+func (s *Service) setReplicaLogin(ctx context.Context, now time.Time, by api.Caller, newLogin, verifier string) (login string, err error) {
+	err = s.Write(ctx, "giving a node the master key", now, by, func(t *store.Tx) error {
+		h, err := findAllowedHolder(t, by.NodeID)
+		if err != nil {
+			return err
+		}
+		if h.Login == "" {
+			h.Login = newLogin
+		}
+		if err := t.PutKeyHolder(h); err != nil {
+			return err
+		}
+		if _, err := t.Audit(store.ActionDeliverMasterKey, store.NodeSubject(h.NodeID), db.Detail{"login": h.Login}); err != nil {
+			return err
+		}
+		login = h.Login
+		return t.SetLogin(login, verifier)
+	})
+	return login, err
+}
+
+// PrepareDatabase sets up a PostgreSQL database in which each replica has its own login, and returns
+// the URL of this machine's, with a new password. server is the connection string of an administrator.
+func PrepareDatabase(ctx context.Context, server, database string) (string, error) {
+	password := rand.Text()
+	verifier, err := provider.PostgreSQLVerifier(password)
+	if err != nil {
+		return "", err
+	}
+	host, err := os.Hostname()
+	if err != nil {
+		return "", err
+	}
+	machineID, _ := os.ReadFile("/etc/machine-id") // where it exists, it distinguishes equal host names
+	return db.Prepare(ctx, server, database, host+" "+string(machineID), password, verifier)
+}
