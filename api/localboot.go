@@ -48,7 +48,7 @@ func (p *SetupPlan) BootSources() string {
 		return ""
 	}
 	if !p.LocalBoot {
-		return "network only (booting from disk needs UEFI, btrfs and a current image)"
+		return "network only (booting from disk needs UEFI, btrfs and an image that supports it)"
 	}
 	return fmt.Sprintf("network, then an EFI partition of %d MiB on each disk", EFIPartitionSize>>20)
 }

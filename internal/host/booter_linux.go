@@ -2,7 +2,6 @@ package host
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -25,9 +24,6 @@ type booterReply struct {
 
 // askBooter fetches the SSH keys and the time from the booter.
 func askBooter(ctx context.Context, args agent.Args) (booterReply, error) {
-	if args.Keys == "" {
-		return booterReply{}, errors.New("the booter is too old; update muster-booter")
-	}
 	ctx, cancel := context.WithTimeout(ctx, booterTimeout)
 	defer cancel()
 	q, err := http.NewRequestWithContext(ctx, http.MethodGet, args.Keys, nil)

@@ -21,8 +21,7 @@ func (c *credentials) certificateTrust() client.Trust {
 	return t
 }
 
-// saveNewCA stores the CA that a client has learned, if any. It goes into the credential, where
-// an older agent finds it too after a rollback.
+// saveNewCA stores the CA that a client has learned, if any. It goes into the credential.
 func (l *link) saveNewCA() error {
 	ca := l.newCA.Load()
 	if ca == nil {

@@ -44,7 +44,6 @@ type linkPlane struct {
 	declaration   *resource.Declaration
 	orders        []api.CommandKind
 	refusal       *api.Problem
-	keyRefresh    bool  // like an older control plane, accept a refresh only with the agent key
 	last          int64 // the agent is cut off once this generation is delivered
 	reports       []resource.Report
 	owned         []resource.Owned
@@ -121,9 +120,6 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 	refuse := p.refusal
 	if refuse == nil && (who == "nobody" || who == "stranger" || who != "certificate" && strings.HasPrefix(r.URL.Path, "/v1/link/") && r.URL.Path != "/v1/link/certificate") {
 		refuse = api.Problemf(api.CodeUnauthenticated, "a certificate is needed, not a %s", who)
-	}
-	if p.keyRefresh && r.URL.Path == "/v1/agent/refresh" && who != "key" {
-		refuse = api.Problemf(api.CodeForbidden, "a %s may not refresh", who)
 	}
 	if refuse != nil {
 		w.Header().Set("Content-Type", "application/problem+json")

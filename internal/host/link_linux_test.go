@@ -100,23 +100,6 @@ func TestRequestedReportRenewsInventory(t *testing.T) {
 	}
 }
 
-func TestRefreshFallsBackToTheAgentKey(t *testing.T) {
-	t.Parallel()
-	p, b := newLinkPlane(t), newTestHost(t)
-	p.mu.Lock()
-	p.keyRefresh = true
-	p.mu.Unlock()
-	b.start(p)
-	p.waitUntil("it has refreshed with its key, and polls", func() bool {
-		return slices.Contains(p.requests, "agent/refresh by key") && len(p.polls) > 0
-	})
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if i := slices.Index(p.requests, "agent/refresh by key"); !slices.Contains(p.requests[:i], "agent/refresh by certificate") {
-		t.Errorf("it did not try its certificate first: %q", p.requests)
-	}
-}
-
 // A reconnecting agent gets the newest declaration. An agent that starts while the
 // control plane is down uses its saved one.
 func TestLinkReconnect(t *testing.T) {

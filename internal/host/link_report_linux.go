@@ -144,12 +144,7 @@ func (l *link) describeIfDue() error {
 // handshakes when a whole site starts at once.
 func (l *link) refresh() error {
 	h := heartbeatClient{ctx: l.ctx, e: l.e, remote: l.certClient, epoch: l.credential.Epoch}
-	err := h.Refresh()
-	if api.IsCode(err, api.CodeForbidden) { // an older control plane accepts only the agent key
-		h.remote = l.keyClient
-		err = h.Refresh()
-	}
-	return err
+	return h.Refresh()
 }
 
 func (l *link) Probe() {
@@ -174,8 +169,8 @@ func (l *link) Health() error {
 		return nil
 	}
 	err := l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all))
-	if err == nil || api.IsCode(err, api.CodeNotFound) { // an older control plane lacks this endpoint
-		l.reporting.sentHealth, l.reporting.lastHealth, err = d, all, nil
+	if err == nil {
+		l.reporting.sentHealth, l.reporting.lastHealth = d, all
 	} else {
 		l.monitor.tasks.polled(api.LinkResponse{}, err) // no poll follows
 	}

@@ -123,7 +123,7 @@ type packageSource interface {
 // the PEM certificates in ca has signed for ref.
 func downloadPackage(ctx context.Context, from packageSource, ca []byte, ref api.PackageRef, file string) error {
 	p, err := from.LinkPackage(ctx, ref)
-	if api.IsCode(err, api.CodeNotFound) { // also the answer of a musterd that hosts no packages
+	if api.IsCode(err, api.CodeNotFound) {
 		return notOfferedError{err}
 	} else if err != nil {
 		return err

@@ -17,7 +17,7 @@ var conditionsByWeight = []api.DiskCondition{api.DiskUnknown, api.DiskPending, a
 // VerdictOn returns the verdict among an agent's that applies to a disk. It ignores conditions
 // that it does not know.
 func VerdictOn(d api.Disk, all []api.DiskVerdict) api.DiskVerdict {
-	best, weight := api.DiskVerdict{Condition: api.DiskUnknown, Reason: "its agent reports no verdict; update muster-host"}, -1
+	best, weight := api.DiskVerdict{Condition: api.DiskUnknown, Reason: "its agent reports no verdict"}, -1
 	for _, v := range all {
 		if w := slices.Index(conditionsByWeight, v.Condition); w > weight && slices.Contains(d.AllPaths(), v.Path) {
 			best, weight = v, w

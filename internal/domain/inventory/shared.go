@@ -160,7 +160,7 @@ func (s *Shared) EvidenceOf(r api.Registration) Evidence {
 }
 
 func (s *Shared) buildEvidence(uuid, serial string, macs []string, disks []api.Disk) Evidence {
-	e := Evidence{UUID: uuid, Serial: s.Serial(trimPadding(printable(serial)))} // older versions stored the padding
+	e := Evidence{UUID: uuid, Serial: s.Serial(trimPadding(printable(serial)))} // firmware pads serial numbers
 	if _, is := s.UUID(uuid); is {
 		e.SharedUUID = true
 	}

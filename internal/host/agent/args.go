@@ -20,7 +20,7 @@ type Args struct {
 	Gateway netip.Addr // invalid if there is no gateway
 	Mode    string     // enroll, node, rescue or erase
 	Time    time.Time  // the booter's clock when it rendered the command line
-	// Keys is the URL of the boot policy's SSH keys. Older booters omit it.
+	// Keys is the URL of the boot policy's SSH keys.
 	Keys string
 	// UUID is the server UUID that the machine must use. If empty, it uses the
 	// firmware's.
@@ -34,7 +34,6 @@ type Args struct {
 	// Image is the image that Root belongs to, as NAME@DIGEST.
 	Image string
 	// KernelSum and InitrdSum are the SHA-256 of the image's other files, which are next to Root.
-	// Older booters omit them.
 	KernelSum, InitrdSum string
 	// Local is set if the machine booted from its own disks. It then has no Time, Once or boot bus.
 	Local bool

@@ -64,8 +64,8 @@ func keepUnnamedAccess(r *resource.Resource, o resource.Owned, current, want res
 			return
 		}
 		*declared = value
-		// Older agents recorded the defaults. Dropping one that still holds would change the
-		// ledger entry, and so restart the file's services after an agent upgrade.
+		// An earlier declaration may have named the default. Dropping one that still holds would
+		// change the ledger entry, and so restart the file's services.
 		if o.Conflict || o.Applied[field] != want[field] || from[field] != want[field] {
 			delete(want, field)
 		}

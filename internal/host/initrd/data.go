@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -52,27 +51,16 @@ func (r *Roots) previousRoot() (string, error) {
 	if name := strings.TrimSpace(string(last)); slices.Contains(names, name) {
 		return r.Pool.EnsureRoot(name)
 	}
-	// Older agents did not record the root. systemd writes its seed at every boot.
-	newest, newestAt := "", time.Time{}
-	for _, name := range names {
-		dir, err := r.Pool.EnsureRoot(name)
-		if err != nil {
-			return "", err
-		}
-		if seed, err := os.Stat(filepath.Join(dir, "var/lib/systemd/random-seed")); err == nil && seed.ModTime().After(newestAt) {
-			newest, newestAt = dir, seed.ModTime()
-		}
-	}
-	return newest, nil
+	return "", nil
 }
 
 // prepareData makes the shared /var/lib ready for the root in dir, and records that root
 // as the last one. previous is the result of previousRoot. It can be repeated after a
 // power loss.
-func (r *Roots) prepareData(dir, previous string, logf func(string)) error {
-	data, err := r.openData(previous, logf)
-	if err != nil {
-		return fmt.Errorf("opening the shared /var/lib: %w", err)
+func (r *Roots) prepareData(dir, previous string) error {
+	data := filepath.Join(r.VarDir, dataName)
+	if err := os.MkdirAll(data, 0o755); err != nil {
+		return fmt.Errorf("creating the shared /var/lib: %w", err)
 	}
 	if err := seedData(filepath.Join(dir, "var/lib"), data); err != nil {
 		return fmt.Errorf("copying the image's /var/lib to the pool: %w", err)
@@ -84,41 +72,6 @@ func (r *Roots) prepareData(dir, previous string, logf func(string)) error {
 		}
 	}
 	return atomicfile.Ensure(filepath.Join(r.VarDir, lastRootName), filepath.Base(dir)+"\n", 0o644)
-}
-
-// openData returns the directory that is shared as /var/lib, creating it if needed.
-//
-// A node that ran an older agent has its data in its previous root. That directory is
-// shared in place, through a symbolic link: a copy could fill the pool, and a return to
-// the older image would find stale data.
-func (r *Roots) openData(previous string, logf func(string)) (string, error) {
-	data := filepath.Join(r.VarDir, dataName)
-	if _, err := os.Lstat(data); errors.Is(err, fs.ErrNotExist) {
-		if previous == "" {
-			return data, os.Mkdir(data, 0o755)
-		}
-		if err := os.Symlink(filepath.Join("..", filepath.Base(filepath.Dir(previous)), filepath.Base(previous), "var/lib"), data); err != nil {
-			return "", err
-		}
-		unix.Sync()
-	}
-	target, err := os.Readlink(data)
-	if errors.Is(err, unix.EINVAL) { // a directory
-		return data, nil
-	} else if err != nil {
-		return "", err
-	}
-	name := filepath.Base(filepath.Dir(filepath.Dir(target)))
-	names, err := r.Pool.RootNames()
-	if err != nil {
-		return "", err
-	}
-	if !slices.Contains(names, name) {
-		return "", fmt.Errorf("it is in root %s, which was deleted; restore that root, or delete the link %s to start without the data", name, data)
-	}
-	logf(fmt.Sprintf("/var/lib is kept in root %.12s; do not delete that root", name))
-	dir, err := r.Pool.EnsureRoot(name)
-	return filepath.Join(dir, "var/lib"), err
 }
 
 // seedData copies the entries of an image's /var/lib that the shared directory lacks.

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -66,29 +65,6 @@ func TestDataSurvivesImageChange(t *testing.T) {
 	}
 	hosttest.WantText(t, root, "var/lib/db/data", "rows")
 	hosttest.WantText(t, root, "var/lib/dpkg/status", "two")
-}
-
-// An older agent kept the data in each root. The root that booted last has the current data.
-func TestDataInOldRootIsKept(t *testing.T) {
-	m := newTestRoots(t, "unused")
-	for name, age := range map[string]time.Duration{"a": 2 * time.Hour, "b": time.Hour, "c": 3 * time.Hour} {
-		hosttest.PutText(t, m.rootDir(name), "var/lib/db/data", "rows of "+name)
-		hosttest.PutText(t, m.rootDir(name), "var/lib/systemd/random-seed", "seed")
-		if err := os.Chtimes(filepath.Join(m.rootDir(name), "var/lib/systemd/random-seed"), time.Time{}, time.Now().Add(-age)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	dir := ""
-	for _, version := range []string{"one", "two"} {
-		dir = openImage(t, m, hosttest.FileEntry("etc/version", version, 0o644))
-		hosttest.WantText(t, m.VarDir, "lib/db/data", "rows of b")
-	}
-	if err := os.RemoveAll(m.rootDir("b")); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := m.OpenRoot(t.Context(), "", filepath.Base(dir), func(string) {}); err == nil || !strings.Contains(err.Error(), "it is in root b, which was deleted") {
-		t.Errorf("without the data: %v", err)
-	}
 }
 
 func TestAccountsKeepTheirIDs(t *testing.T) {

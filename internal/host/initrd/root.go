@@ -68,9 +68,6 @@ func (r *Roots) OpenRoot(ctx context.Context, url, sum string, logf func(string)
 		return "", fmt.Errorf("creating its file system on the pool: %w", err)
 	}
 	if b, err := os.ReadFile(filepath.Join(dir, rootMark)); err != nil || strings.TrimSpace(string(b)) != sum {
-		if target, _ := os.Readlink(filepath.Join(r.VarDir, dataName)); strings.Contains(target, sum) {
-			return "", fmt.Errorf("it holds the shared /var/lib, so it cannot be unpacked again; write %s to %s", sum, filepath.Join(dir, rootMark))
-		}
 		if previous == dir { // about to be emptied
 			previous = ""
 		}
@@ -83,7 +80,7 @@ func (r *Roots) OpenRoot(ctx context.Context, url, sum string, logf func(string)
 			return "", fmt.Errorf("adding the previous root's system accounts: %w", err)
 		}
 	}
-	return dir, r.prepareData(dir, previous, logf)
+	return dir, r.prepareData(dir, previous)
 }
 
 // installRoot downloads a root file system, unpacks it in dir and marks it complete.

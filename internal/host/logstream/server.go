@@ -88,10 +88,7 @@ func (s *Server) SetDeclaration(d *resource.Declaration) {
 
 // Start starts a stream for each of a's log requests that has none, and returns at once.
 func (s *Server) Start(a api.LinkResponse, c setup.Credential, to Uploader) {
-	now := a.Time     // the machine's clock may be wrong
-	if now.IsZero() { // an older control plane
-		now = time.Now()
-	}
+	now := a.Time // the machine's clock may be wrong
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range a.Logs {

@@ -81,7 +81,7 @@ func (m *LocalBoot) SaveGoodBoot(ctx context.Context, cmdline string) error {
 		return err
 	}
 	if args.KernelSum == "" || args.InitrdSum == "" {
-		return errors.New("the booter did not name the kernel and initrd; update muster-booter and reboot the node")
+		return errors.New("the booter did not name the kernel and initrd; reboot the node from the network")
 	}
 	dir := m.bootDir()
 	if err := os.MkdirAll(dir, 0o700); err != nil {

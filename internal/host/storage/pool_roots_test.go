@@ -1,9 +1,6 @@
 package storage
 
 import (
-	"errors"
-	"os"
-	"path/filepath"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -40,15 +37,6 @@ func checkDataOnPool(t *testing.T, m *PoolManager, kind api.PoolKind, reboot fun
 		return dir
 	}
 	boot("one", func(root string) { hosttest.PutText(t, root, "var/lib/db/data", "rows") })
-	second := boot("two", func(root string) { hosttest.WantText(t, root, "var/lib/db/data", "rows") })
+	boot("two", func(root string) { hosttest.WantText(t, root, "var/lib/db/data", "rows") })
 
-	// An older agent left the data inside the root.
-	hosttest.PutText(t, second, "var/lib/db/data", "older rows")
-	hosttest.PutText(t, second, "var/lib/systemd/random-seed", "seed")
-	if err := errors.Join(os.RemoveAll(filepath.Join(m.VarDir(), "lib")), os.Remove(filepath.Join(m.VarDir(), "last-root"))); err != nil {
-		t.Fatal(err)
-	}
-	for _, version := range []string{"three", "one"} {
-		boot(version, func(root string) { hosttest.WantText(t, root, "var/lib/db/data", "older rows") })
-	}
 }

@@ -19,10 +19,6 @@ import (
 // Prefix identifies a token and its format version, for people and for secret scanners.
 const Prefix = "musen1_"
 
-// prefixSeveral replaces Prefix in a token with several addresses, which older agents cannot
-// decode.
-const prefixSeveral = "musen2_"
-
 const (
 	idLen          = 12
 	secretLen      = 32
@@ -37,7 +33,7 @@ const (
 // secret, the fingerprint, the ID, one byte for the length of the address, the address
 // without "https://", and the CRC-32 (IEEE, big-endian) of Prefix and the preceding
 // fields. It contains only letters, digits, hyphens and underscores, so it needs no
-// shell quoting. In version 2, the address is a list separated by commas.
+// shell quoting. Several addresses are separated by commas.
 type Token struct {
 	URL string // control plane address, https://HOST:PORT
 	// OtherURLs are the addresses of further replicas. Encode omits those that do not fit.
@@ -53,25 +49,24 @@ func (t Token) Encode() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	prefix := Prefix
 	for _, address := range t.OtherURLs {
 		other, ok := hostOf(address)
 		if !ok {
 			return "", errAddress
 		}
 		if len(host)+1+len(other) <= maxURL {
-			prefix, host = prefixSeveral, host+","+other
+			host += "," + other
 		}
 	}
 	b := append(append([]byte(nil), t.Secret...), t.Fingerprint...)
 	b = append(b, t.ID...)
 	b = append(append(b, byte(len(host))), host...)
-	b = binary.BigEndian.AppendUint32(b, checksum(prefix, b))
-	return prefix + base64.RawURLEncoding.EncodeToString(b), nil
+	b = binary.BigEndian.AppendUint32(b, checksum(b))
+	return Prefix + base64.RawURLEncoding.EncodeToString(b), nil
 }
 
-func checksum(prefix string, body []byte) uint32 {
-	return crc32.Update(crc32.ChecksumIEEE([]byte(prefix)), crc32.IEEETable, body)
+func checksum(body []byte) uint32 {
+	return crc32.Update(crc32.ChecksumIEEE([]byte(Prefix)), crc32.IEEETable, body)
 }
 
 // Addresses returns URL and OtherURLs, separated by commas.
@@ -116,11 +111,7 @@ func Decode(s string) (Token, error) {
 		}
 		return r
 	}, s)
-	prefix := Prefix
-	if strings.HasPrefix(s, prefixSeveral) {
-		prefix = prefixSeveral
-	}
-	body, ok := strings.CutPrefix(s, prefix)
+	body, ok := strings.CutPrefix(s, Prefix)
 	if s == "" {
 		return Token{}, errEmpty
 	}
@@ -138,7 +129,7 @@ func Decode(s string) (Token, error) {
 		return Token{}, errDamaged
 	}
 	b, check := b[:len(b)-sumLen], b[len(b)-sumLen:]
-	if binary.BigEndian.Uint32(check) != checksum(prefix, b) || len(b) != fixed+int(b[fixed-1]) {
+	if binary.BigEndian.Uint32(check) != checksum(b) || len(b) != fixed+int(b[fixed-1]) {
 		return Token{}, errDamaged
 	}
 	t := Token{Secret: b[:secretLen:secretLen], Fingerprint: b[secretLen : secretLen+fingerprintLen : secretLen+fingerprintLen],

@@ -125,7 +125,7 @@ func TestSeveralAddresses(t *testing.T) {
 	tok := Token{URL: "https://a:8443", Fingerprint: make([]byte, 32), ID: "q2qywnguwzb4", Secret: make([]byte, 32),
 		OtherURLs: []string{"https://[2001:db8::1]:8443", "https://" + strings.Repeat("x", 250), "https://c"}}
 	text, err := tok.Encode()
-	if err != nil || !strings.HasPrefix(text, "musen2_") {
+	if err != nil {
 		t.Fatal(text, err)
 	}
 	got, err := Decode(text)

@@ -39,8 +39,8 @@ type Order struct {
 	Hostname   string    // empty if none was chosen
 	Plan       api.SetupPlan
 	Bundle     []byte // the encrypted credential bundle
-	// OtherURLs are the addresses of further replicas. They are not in the bundle, in which older
-	// images reject unknown fields. The bundle's CA must still vouch for them.
+	// OtherURLs are the addresses of further replicas. They are not in the bundle, but its CA
+	// must vouch for them.
 	OtherURLs []string
 }
 

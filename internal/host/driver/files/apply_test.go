@@ -152,8 +152,8 @@ func TestAdoptionKeepsUnnamedAccess(t *testing.T) {
 	h.expect("d 700 7:9")
 }
 
-// The ledger entry of an older agent stays as it is, so that no service restarts.
-func TestAdoptionByOlderAgent(t *testing.T) {
+// The ledger entry stays as it is, so that no service restarts.
+func TestAdoptedFileStopsNamingItsAccess(t *testing.T) {
 	h := newPathHost(t)
 	h.write("a", "old", 0o644, 0)
 	h.converge(`{file: {path: ~/a, content: new, mode: "0644", owner: root, group: root}, TAKE}`)

@@ -13,13 +13,13 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// A state directory written by muster-host at commit 173f66b still opens, with
-// its ledger, declaration and report intact. The fixture comes from a local apply
-// followed by two declarations from a control plane; the credential and key pair
-// were left out. Do not regenerate it.
-func TestOpensStateOfEarlierVersion(t *testing.T) {
+// A saved state directory opens with its ledger, declaration and report intact, so that an
+// upgrade of the agent loses nothing. The fixture comes from a local apply followed by two
+// declarations from a control plane; the credential and key pair were left out. Do not
+// regenerate it.
+func TestStateFormatIsStable(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "state")
-	if err := os.CopyFS(dir, os.DirFS("testdata/state-173f66b")); err != nil {
+	if err := os.CopyFS(dir, os.DirFS("testdata/state-format")); err != nil {
 		t.Fatal(err)
 	}
 	s, err := openStore(dir)
@@ -54,7 +54,7 @@ func TestOpensStateOfEarlierVersion(t *testing.T) {
 	if err != nil || saved.Node != "01a2aed4-de29-7f19-b73b-d419a850916f" || saved.Newest != 2 || saved.Declaration == nil {
 		t.Fatalf("loadState() = %+v, %v", saved, err)
 	}
-	// The digest covers the whole declaration as the earlier version encoded it.
+	// The digest covers the whole declaration as it was encoded then.
 	// If it differed, the agent would reject a redelivery of the same generation.
 	text, err := json.Marshal(saved.Declaration)
 	if err != nil || resource.Hash(string(text)) != saved.Digest {
