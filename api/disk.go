@@ -70,8 +70,8 @@ type Disk struct {
 	SectorSize int `json:"sector_size,omitempty"`
 	// Failing is the reason why the drive reports that it is failing. Only a survey sets it.
 	Failing string `json:"failing,omitempty"`
-	// KnownAs is the disk's identity if its WWN is shared or an identifier is a
-	// placeholder. The control plane sets it.
+	// KnownAs is the disk's identity if another disk has the same WWN. The control plane
+	// sets it.
 	KnownAs string `json:"known_as,omitempty"`
 }
 

@@ -27,56 +27,41 @@ func (d Disk) Identity() string {
 // PreciseIdentity returns an identity that includes both the WWN and the serial number if
 // the disk has both. It tells apart disks that share a WWN.
 func (d Disk) PreciseIdentity() string {
-	d.KnownAs = ""
 	if serial := d.RealSerial(); serial != "" && d.RealWWN() != "" {
-		return d.Identity() + " serial " + serial
+		return d.reportedIdentity() + " serial " + serial
 	}
-	return d.Identity()
+	return d.reportedIdentity()
 }
 
-// LegacyIdentity returns the identity that agents before capability 10 compute, and that
-// was stored for the disks of that time. It may be based on a placeholder.
-func (d Disk) LegacyIdentity() string {
-	if w := normalizeField(d.WWN); strings.Trim(w, "0.:- ") != "" {
-		return "wwn " + w
-	}
-	if strings.Trim(normalizeField(d.Serial), "0.- ") == "" {
-		return ""
-	}
-	return d.serialIdentity()
+// reportedIdentity returns the Identity that follows from the disk's identifiers alone.
+func (d Disk) reportedIdentity() string {
+	d.KnownAs = ""
+	return d.Identity()
 }
 
 func (d Disk) serialIdentity() string {
 	return "serial " + normalizeField(d.Vendor) + "|" + normalizeField(d.Model) + "|" + normalizeField(d.Serial)
 }
 
-// Identities returns every identity under which the disk may have been recorded.
+// Identities returns every identity under which the disk may have been recorded: the usual one,
+// and PreciseIdentity if that differs. A placeholder is never among them.
 func (d Disk) Identities() []string {
-	all := slices.Compact([]string{d.LegacyIdentity(), d.PreciseIdentity()})
+	all := slices.Compact([]string{d.reportedIdentity(), d.PreciseIdentity()})
 	return slices.DeleteFunc(all, func(id string) bool { return id == "" })
 }
 
 // AnswersTo reports whether identity is one of the disk's Identities.
 func (d Disk) AnswersTo(identity string) bool {
-	return identity != "" && (identity == d.LegacyIdentity() || identity == d.PreciseIdentity())
+	return identity != "" && (identity == d.reportedIdentity() || identity == d.PreciseIdentity())
 }
 
-// WithIdentity returns d with the given identity. It sets KnownAs unless old and new
-// programs both compute that identity anyway.
+// WithIdentity returns d with the given identity. It sets KnownAs unless the disk's identifiers
+// give that identity anyway.
 func (d Disk) WithIdentity(identity string) Disk {
-	if d.KnownAs = ""; identity != d.Identity() || identity != d.LegacyIdentity() {
+	if d.KnownAs = ""; identity != d.Identity() {
 		d.KnownAs = identity
 	}
 	return d
-}
-
-// Recorded returns a disk that was read from storage with the identity that it was stored
-// under.
-func (d Disk) Recorded() Disk {
-	if d.KnownAs != "" {
-		return d
-	}
-	return d.WithIdentity(d.LegacyIdentity())
 }
 
 // Matches reports whether found, an attached disk, can be the planned or adopted disk d:

@@ -29,8 +29,8 @@ func TestPlaceholdersAreNotIdentities(t *testing.T) {
 		{WWN: "naa.5000c500a1b2c3d4"}, {WWN: "naa.500000e01234abcd"}, {WWN: "naa.5000039000000001"}, {WWN: "eui.00000000000000010026b7683a1b2c35"},
 		{WWN: "naa.60000970000192601234533030334542"}, {Serial: "F"}, {Serial: "1234abcd"}, {Serial: "vol0123456789abcdef0"}, {Serial: "000000123A4B"},
 	} {
-		if got := d.Identity(); got == "" || got != d.LegacyIdentity() {
-			t.Errorf("%+v: identity %q, stored as %q", d, got, d.LegacyIdentity())
+		if got := d.Identity(); got == "" || !d.AnswersTo(got) {
+			t.Errorf("%+v: identity %q, but it answers to %q", d, got, d.Identities())
 		}
 	}
 }
@@ -39,9 +39,6 @@ func TestDiskMatches(t *testing.T) {
 	const real, zero = "naa.5000c500a1b2c3d4", "naa.0000000000000000"
 	disk := func(wwn, serial string) api.Disk { return api.Disk{WWN: wwn, Serial: serial} }
 	precise := func(d api.Disk) api.Disk { return d.WithIdentity(d.PreciseIdentity()) }
-	if got := disk(zero, "A").Recorded().Identity(); got != "wwn "+zero {
-		t.Errorf("a stored identity changed to %q", got)
-	}
 	for name, c := range map[string]struct {
 		recorded, found api.Disk
 		want            bool
@@ -52,12 +49,15 @@ func TestDiskMatches(t *testing.T) {
 		"another namespace":                     {disk(real, "A"), disk("eui.002538000000000a", "A"), false},
 		"a shared WWN needs the serial number":  {precise(disk(real, "A")), disk(real, ""), false},
 		"a shared WWN with the serial number":   {precise(disk(real, "A")), disk(real, "A"), true},
-		"stored under a placeholder":            {disk(zero, "A").Recorded(), disk(zero, "A"), true},
-		"another disk with that placeholder":    {disk(zero, "A").Recorded(), disk(zero, "B"), false},
+		"a placeholder WWN and a serial number": {disk(zero, "A"), disk(zero, "A"), true},
+		"another disk with that placeholder":    {disk(zero, "A"), disk(zero, "B"), false},
+		"that placeholder alone":                {disk(zero, "A"), disk(zero, ""), false},
+		"a placeholder as the identity":         {disk(zero, "A").WithIdentity("wwn " + zero), disk(zero, "A"), false},
+		"only placeholders":                     {disk(zero, "QM00001"), disk(zero, "QM00001"), false},
 		"a serial number does not select a WWN": {disk("", "A"), disk(real, "A"), false},
 		"no identity":                           {api.Disk{}, api.Disk{}, false},
 	} {
-		if got := c.recorded.Recorded().Matches(c.found); got != c.want {
+		if got := c.recorded.Matches(c.found); got != c.want {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}

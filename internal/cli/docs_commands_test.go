@@ -40,8 +40,8 @@ func documentedCommands(page testbed.Page) [][]string {
 }
 
 func TestDocumentedCommandsExist(t *testing.T) {
-	// The changelog lists old names, and the generated pages have their own tests.
-	skipped := []string{"CHANGELOG.md", "docs/reference/cli.md", "docs/reference/command-walkthrough.md"}
+	// The generated pages have their own tests.
+	skipped := []string{"docs/reference/cli.md", "docs/reference/command-walkthrough.md"}
 	count := 0
 	for _, page := range testbed.Pages(t, "../..") {
 		if slices.Contains(skipped, page.Path) {

@@ -118,17 +118,16 @@ func TestDisksThatShareIdentifiers(t *testing.T) {
 	})
 }
 
-func TestStoredPlaceholderIdentityKeepsWorking(t *testing.T) {
+func TestDiskKeepsIdentityWhenAnotherSharesItsWWN(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
-		const zero = "naa.0000000000000000"
+		const wwn = "naa.5000c500a1b2c3d4"
 		g := newDiskFixture(t, s)
-		old := diskWithWWN("sda", zero, "A")
+		old := diskWithWWN("sda", wwn, "A")
 		g.reportDisks(0, old)
 		id := must[api.AdoptedDisk](t)(g.adopt(0, "A")).ID
-		execSQL(t, s, `UPDATE disks SET identity = 'wwn `+zero+`', document = '{"path":"/dev/sda","serial":"A","wwn":"`+zero+`"}' WHERE disk_id = '`+id+`'`)
 
-		g.reportDisks(0, old, diskWithWWN("sdb", zero, "B"))
-		if k := g.diskBySerial(0, "A"); k.Disk.Identity() != "wwn "+zero || k.MissingSince != nil {
+		g.reportDisks(0, old, diskWithWWN("sdb", wwn, "B"))
+		if k := g.diskBySerial(0, "A"); k.Disk.Identity() != "wwn "+wwn || k.MissingSince != nil {
 			t.Errorf("%+v", k)
 		}
 		if got := fmt.Sprint(g.unadopted()); got != "[B]" {

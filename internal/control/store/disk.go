@@ -63,7 +63,6 @@ func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, er
 		return ds, nil
 	}
 	for _, m := range plan.Members() {
-		m = m.Recorded()
 		d := at[m.Identity()]
 		if d == nil {
 			d = &Disk{Identity: m.Identity()}
@@ -164,7 +163,6 @@ func ScanNodeDisk(scan func(...any) error) (d api.NodeDisk, err error) {
 	if err := errors.Join(json.Unmarshal([]byte(document), &d.Disk), json.Unmarshal([]byte(labels), &d.Labels)); err != nil {
 		return d, fmt.Errorf("disk %s: %w", d.ID, err)
 	}
-	d.Disk = d.Disk.Recorded()
 	return d, nil
 }
 

@@ -54,11 +54,11 @@ func FindDisksInService(from BatchQuerier, attached ...api.Disk) (DisksInService
 }
 
 // Elsewhere returns the record of an attached disk that is in service on a node other than
-// nodeID. A placeholder that both report proves nothing.
+// nodeID.
 func (all DisksInService) Elsewhere(d api.Disk, nodeID string) (api.NodeDisk, bool) {
 	for _, identity := range d.Identities() {
 		for _, k := range all[identity] {
-			if k.NodeID != nodeID && k.Disk.Matches(d) && k.Disk.PreciseIdentity() != "" && d.PreciseIdentity() != "" {
+			if k.NodeID != nodeID && k.Disk.Matches(d) {
 				return k, true
 			}
 		}

@@ -91,7 +91,7 @@ func Identify(devices []api.Disk) []Identified {
 	for _, d := range sorted {
 		key := identifiers(d)
 		same, wwn, serial := byIdentifiers[key], d.RealWWN(), d.RealSerial()
-		k := Identified{Disk: d.WithIdentity(d.Identity())}
+		k := Identified{Disk: d}
 		switch {
 		case merged[key]:
 			continue

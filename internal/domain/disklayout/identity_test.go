@@ -2,13 +2,14 @@ package disklayout_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
+	"pgregory.net/rapid"
+
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
-
-	"pgregory.net/rapid"
 )
 
 const sharedWWN = "naa.5000c500a1b2c3d4"
@@ -92,14 +93,14 @@ func TestPathsMergeOnlyIfAllEvidenceAgrees(t *testing.T) {
 	}
 }
 
-// An older image would look for a disk by its shared WWN, so it must not understand the plan.
-func TestPlanMarksOnlyDoubtfulMembers(t *testing.T) {
+func TestPlanIdentifiesPlaceholderWWNBySerialNumber(t *testing.T) {
 	disks := []api.Disk{withWWN("sda", "naa.0000000000000000", "A"), withWWN("sdb", "naa.0000000000000000", "B"), withWWN("sdc", sharedWWN, "C")}
 	p, err := disklayout.Realize(me, "S1", disks, api.SetupRequest{Exclude: []string{"A"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if m := p.Members(); m[0].KnownAs != "serial qemu|harddisk|b" || m[1].KnownAs != "" || p.Unused[0].KnownAs != "" {
+	if m := p.Members(); m[0].Identity() != "serial qemu|harddisk|b" || m[1].Identity() != "wwn "+sharedWWN ||
+		!slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "reports the placeholder WWN") }) {
 		t.Errorf("%+v", p)
 	}
 }

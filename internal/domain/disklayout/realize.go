@@ -53,12 +53,8 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, re
 	return p, nil
 }
 
-// sortUnused prepares the unused disks for a plan.
+// sortUnused orders the unused disks of a plan by path.
 func sortUnused(unused []api.UnusedDisk) []api.UnusedDisk {
-	for i := range unused {
-		// An older image refuses a plan that has these fields, so only the pool's disks keep them.
-		unused[i].KnownAs, unused[i].Failing = "", ""
-	}
 	slices.SortStableFunc(unused, func(a, b api.UnusedDisk) int { return comparePaths(a.Path, b.Path) })
 	return unused
 }

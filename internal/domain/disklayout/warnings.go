@@ -61,10 +61,9 @@ func dataWarnings(p api.SetupPlan) (all []string) {
 func identityWarnings(p api.SetupPlan) (all []string) {
 	for _, d := range p.Members() {
 		switch {
-		case d.KnownAs == "":
-		case d.RealWWN() == "":
+		case d.WWN != "" && d.RealWWN() == "":
 			all = append(all, fmt.Sprintf("%s reports the placeholder WWN %s, so it is identified by its serial number", describe(d), d.WWN))
-		default:
+		case d.KnownAs != "":
 			all = append(all, fmt.Sprintf("%s shares the WWN %s with a disk that has another serial number; check that they are separate disks", describe(d), d.WWN))
 		}
 	}

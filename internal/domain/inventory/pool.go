@@ -49,7 +49,8 @@ type PoolMember struct {
 
 // Identify records that the member is the attached disk d.
 func (m *PoolMember) Identify(d api.Disk) {
-	m.Identity, m.Alias = d.LegacyIdentity(), ""
+	d.KnownAs = ""
+	m.Identity, m.Alias = d.Identity(), ""
 	if precise := d.PreciseIdentity(); precise != m.Identity {
 		m.Alias = precise
 	}

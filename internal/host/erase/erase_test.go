@@ -257,7 +257,11 @@ func TestRefusals(t *testing.T) {
 			m.addDisk("sda", "")
 		}, api.ErasureReasonIdentity, "differs"},
 		{"no identity", func(m *testMachine) { m.addDisk("sda", "0123456789"); m.approve() }, api.ErasureReasonIdentity, "no serial number"},
-		{"placeholder", func(m *testMachine) { m.addDisk("sda", "0123456789"); m.approve(); m.req.Disk = m.req.Disk.Recorded() }, api.ErasureReasonIdentity, "placeholder"},
+		{"placeholder", func(m *testMachine) {
+			m.addDisk("sda", "0123456789")
+			m.approve()
+			m.req.Disk.KnownAs = "serial ||0123456789"
+		}, api.ErasureReasonIdentity, "placeholder"},
 		{"node of another device", func(m *testMachine) { m.write("sys/block/sda/dev", "8:0") }, api.ErasureReasonIdentity, "but the disk is 8:0"},
 		{"read-only", func(m *testMachine) { m.write("sys/block/sda/ro", "1") }, api.ErasureReasonReadOnly, "read-only"},
 		{"mounted partition", func(m *testMachine) {

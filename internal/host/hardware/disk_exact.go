@@ -39,9 +39,6 @@ func (m *System) FindExactDisk(want api.Disk) (d api.Disk, siblings []api.Disk, 
 	if d.Size != want.Size || differs(want.RealSerial(), d.RealSerial()) || differs(want.RealWWN(), d.RealWWN()) {
 		return api.Disk{}, nil, fmt.Errorf("%s (%s, %d bytes) differs from the approved disk in its size, serial number or WWN", d.Path, d.Describe(), d.Size)
 	}
-	if err := CheckRealIdentity(d); err != nil {
-		return api.Disk{}, nil, err
-	}
 	return d, slices.DeleteFunc(all, func(o api.Disk) bool { return o.Path == d.Path || !d.SharesDevice(o) }), nil
 }
 
@@ -55,7 +52,7 @@ func (m *System) CheckOpenDisk(d api.Disk, f *os.File) error {
 	switch {
 	case i < 0:
 		return errors.New("the disk is gone")
-	case !d.Recorded().Matches(now[i]) || now[i].Size != d.Size:
+	case !d.Matches(now[i]) || now[i].Size != d.Size:
 		return fmt.Errorf("this path now leads to another disk: %s, %d bytes", now[i].Describe(), now[i].Size)
 	}
 	var st unix.Stat_t
@@ -79,15 +76,4 @@ func (m *System) DeviceUse(dir string) (c api.Content, used bool) {
 		}
 	}
 	return c, used
-}
-
-// CheckRealIdentity fails if d was found by a placeholder, which any new disk of its kind
-// may report.
-func CheckRealIdentity(d api.Disk) error {
-	reported := d
-	reported.KnownAs = ""
-	if id := d.Identity(); id != reported.Identity() && id != d.PreciseIdentity() {
-		return fmt.Errorf("refusing to write to a disk that is known only by the placeholder %q; remove it from the fleet and adopt it again", id)
-	}
-	return nil
 }

@@ -149,7 +149,7 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 		} else if m.deviceNumber(d) != on.device && d.Path != on.source { // btrfs uses its own device numbers
 			continue
 		}
-		s[resource.FieldIdentity] = d.LegacyIdentity()
+		s[resource.FieldIdentity] = d.Identity()
 		f, err := os.Open(device)
 		if err != nil {
 			return nil, d, err

@@ -112,7 +112,7 @@ func (k *DiskDriver) checkDeclaredDisk(want *resource.DataDisk, d api.Disk) erro
 	if old, found := k.lastSeenOn(want.ID); found && old.KnownAs == want.Identity && !old.Matches(d) {
 		return fmt.Errorf("refusing to write to it: disk %s has the same WWN, but the serial number %s; put that disk back", want.ID, old.Serial)
 	}
-	return hardware.CheckRealIdentity(d)
+	return nil
 }
 
 // openUnused opens the disk that findDisk returns, read-only and exclusively. It fails if

@@ -50,9 +50,8 @@ func TestSharedIdentifierFindsNoOtherDisk(t *testing.T) {
 
 	s.plugAs(a, zero, "A")
 	d.Identity = "wwn " + zero
-	s.expect("a stored placeholder", s.put(d), "known only by the placeholder")
+	s.expect("a placeholder", s.put(d), "not plugged in")
 	s.plugAs(b, zero, "B")
-	mountAs("wwn " + zero)
 	mountAs("serial lab|disk|b")
 	if s.fingerprint(a) != blank {
 		t.Error("the other disk was written to")

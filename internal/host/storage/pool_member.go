@@ -160,7 +160,7 @@ func (k MemberDriver) checkReplacement(p *inventory.Pool, want *resource.PoolMem
 	if cause := p.SharedDeviceBlocker(want.Replaces, d, attached); cause != "" {
 		return errors.New(cause)
 	}
-	return hardware.CheckRealIdentity(d)
+	return nil
 }
 
 // freeForPool checks that a disk may be added to the pool. The disk must be blank or
