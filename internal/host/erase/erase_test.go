@@ -260,8 +260,8 @@ func TestRefusals(t *testing.T) {
 		{"placeholder", func(m *testMachine) {
 			m.addDisk("sda", "0123456789")
 			m.approve()
-			m.req.Disk.KnownAs = "serial ||0123456789"
-		}, api.ErasureReasonIdentity, "placeholder"},
+			m.req.Disk.KnownAs = strings.ToLower("serial " + m.req.Disk.Vendor + "|" + m.req.Disk.Model + "|0123456789")
+		}, api.ErasureReasonNotFound, "not attached"},
 		{"node of another device", func(m *testMachine) { m.write("sys/block/sda/dev", "8:0") }, api.ErasureReasonIdentity, "but the disk is 8:0"},
 		{"read-only", func(m *testMachine) { m.write("sys/block/sda/ro", "1") }, api.ErasureReasonReadOnly, "read-only"},
 		{"mounted partition", func(m *testMachine) {
