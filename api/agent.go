@@ -27,6 +27,56 @@ type AgentService interface {
 	ReportMachineErasure(ctx context.Context, r MachineErasureReport) (MachineErasureReceipt, error)
 }
 
+// The operations of AgentService.
+var (
+	OpRegister = &Operation{
+		Route: "POST /v1/agent/register", Actions: []Action{ActRegister},
+		ID: "register", Summary: "Register a machine and get a claim code",
+		Limits: Limits{Body: DefaultBodyLimit, Stores: storesUnapproved},
+	}
+	// OpRegisterStatus is not retried, because a lost response may have held the key.
+	OpRegisterStatus = &Operation{
+		Route: "GET /v1/agent/register/status", Actions: []Action{ActRegister},
+		ID: "register-status", Summary: "Wait for approval; the agent key is returned only once",
+		LongPoll: true, Retry: RetryNever, Limits: Limits{Stores: "one key, after approval"},
+		Params: Params{
+			"pollToken": `query:"poll_token" required:"true" maxLength:"64"`,
+			"wait":      `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for approval"`,
+		},
+	}
+	// OpEnroll is not retried after a lost response; the caller should retry with the same nonce.
+	OpEnroll = &Operation{
+		Route: "POST /v1/agent/enrol", Actions: []Action{ActRegister},
+		ID: "enroll", Summary: "Redeem an enrollment token for an agent key",
+		Limits: Limits{Body: DefaultBodyLimit, Stores: "one machine for each token"},
+	}
+	OpRefresh = &Operation{
+		Route: "POST /v1/agent/refresh", Actions: []Action{ActRefresh},
+		ID: "refresh", Summary: "Update an enrolled machine's registration",
+		Lenient: true,
+		Limits: Limits{
+			Body: SysinfoBodyLimit, Values: hardwareValues, Queue: NodeQueue,
+			Stores: "the newest sysinfo and 50 inventories",
+		},
+	}
+	OpHeartbeat = &Operation{
+		Route: "POST /v1/agent/heartbeat", Actions: []Action{ActHeartbeat},
+		ID: "heartbeat", Summary: "Report that the machine is alive",
+		Limits: Limits{Body: SmallBodyLimit, Stores: "the time"},
+	}
+	OpConfirmStopped = &Operation{
+		Route: "POST /v1/agent/stopped", Actions: []Action{ActRegister},
+		ID: "confirm-stopped", Summary: "Confirm, with its revoked key, that an expunged machine has stopped its work",
+		Limits: Limits{Body: SmallBodyLimit, Stores: "one audit entry for each expunged node"},
+	}
+	OpReportMachineErasure = &Operation{
+		Route: "POST /v1/agent/erasure", Actions: []Action{ActRegister},
+		ID: "report-machine-erasure", Summary: "Ask, with an erasure key, which disks to erase, or report on one",
+		Lenient: true,
+		Limits:  Limits{Body: MediumBodyLimit, Stores: "the progress and the results of a machine's approved erasure"},
+	}
+)
+
 // A RegisterRequest starts enrollment by claim code. ConsolePort and ConsolePin must be
 // set together or not at all.
 type RegisterRequest struct {

@@ -1,7 +1,7 @@
 // Package api defines muster's public API: the types that travel over HTTP, one service
-// interface per resource, errors ([Problem]) and the permission table. The database,
-// the CLI and the agent use the same types. The package performs no I/O and uses
-// neither the clock nor randomness.
+// interface per resource, the route of each method ([Operation]), errors ([Problem]) and the
+// permission table. The database, the CLI and the agent use the same types. The package performs
+// no I/O and uses neither the clock nor randomness.
 //
 // States, modes and scopes are strings because they are stored and transmitted. Their
 // values are part of the API.

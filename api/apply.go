@@ -16,6 +16,20 @@ type ApplyService interface {
 	Export(ctx context.Context) (Configuration, error)
 }
 
+// The operations of ApplyService.
+var (
+	OpApply = &Operation{
+		Route: "POST /v1/configuration", Actions: []Action{ActPlanChange},
+		ID: "apply", Summary: "Apply modules, the boot policy, node labels and expected machines atomically",
+		Limits: Limits{Body: MaxApplyBytes},
+	}
+	OpExport = &Operation{
+		Route: "GET /v1/configuration", Actions: []Action{ActPlanRead},
+		ID: "export", Summary: "Get the desired modules, the boot policy, node labels and expected machines",
+		Limits: Limits{Queue: ExpensiveQueue},
+	}
+)
+
 // MaxApplyBytes is the maximum size of an ApplyRequest.
 const MaxApplyBytes = 16 << 20
 

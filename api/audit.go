@@ -20,6 +20,24 @@ type AuditService interface {
 	AuditCheckpoint(ctx context.Context) (AuditCheckpoint, error)
 }
 
+// The operations of AuditService.
+var (
+	OpAudit = &Operation{
+		Route: "GET /v1/audit", Actions: []Action{ActAuditRead},
+		ID: "list-audit", Summary: "List audit entries, oldest first by default",
+		LongPoll: true,
+	}
+	OpVerifyAudit = &Operation{
+		Route: "GET /v1/audit/verify", Actions: []Action{ActAuditRead},
+		ID: "verify-audit", Summary: "Verify the audit log's hash chain, including its archives",
+		Limits: Limits{Queue: ExpensiveQueue},
+	}
+	OpAuditCheckpoint = &Operation{
+		Route: "GET /v1/audit/checkpoint", Actions: []Action{ActAuditRead},
+		ID: "get-audit-checkpoint", Summary: "Get a signed checkpoint of the audit log, and the public key",
+	}
+)
+
 // An AuditCheckpoint proves that the audit log had an entry, and so all entries before it. It is
 // also the last line of an export.
 type AuditCheckpoint struct {
@@ -70,7 +88,7 @@ type AuditFilter struct {
 	NewestFirst bool   `query:"newest_first" doc:"Start with the newest entry; after then selects older entries"`
 	Archived    bool   `query:"archived" doc:"Include archived entries"`
 	// Wait is how long the call waits for an entry if none match.
-	Wait time.Duration
+	Wait time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait if there are no entries yet"`
 }
 
 // Matches reports whether e has the subject, kind and actor that f selects.

@@ -29,6 +29,46 @@ type BlueprintService interface {
 	PruneBlueprints(ctx context.Context, p BlueprintPrune) (BlueprintsPruned, error)
 }
 
+// The operations of BlueprintService.
+var (
+	OpBlueprints = &Operation{
+		Route: "GET /v1/blueprints", Actions: []Action{ActPlanRead},
+		ID: "list-blueprints", Summary: "List current and former target blueprints, newest first",
+	}
+	OpBlueprint = &Operation{
+		Route: "GET /v1/blueprints/{ref}", Actions: []Action{ActPlanRead},
+		ID: "get-blueprint", Summary: "Get a blueprint and its plan report",
+		Params: Params{"ref": blueprintRefParam},
+	}
+	OpBlueprintDiff = &Operation{
+		Route: "GET /v1/blueprints/{ref}/diff", Actions: []Action{ActPlanRead},
+		ID: "diff-blueprint", Summary: "Compare two blueprints",
+		Limits: Limits{Queue: ExpensiveQueue},
+		Params: Params{
+			"from": `query:"from" maxLength:"64" doc:"Blueprint number, ID, or target; by default, the parent"`,
+			"to":   blueprintRefParam,
+		},
+	}
+	OpTarget = &Operation{
+		Route: "GET /v1/target", Actions: []Action{ActPlanRead},
+		ID: "get-target", Summary: "Get the target blueprint and whether planning is enabled",
+	}
+	OpSetTarget = &Operation{
+		Route: "PUT /v1/target", Actions: []Action{ActPlanChange}, DryRun: true,
+		ID: "set-target", Summary: "Restore an older blueprint as the target; planning must be stopped",
+	}
+	OpSetPlanning = &Operation{
+		Route: "PUT /v1/planning", Actions: []Action{ActPlanChange},
+		ID: "set-planning", Summary: "Enable planning, or stop it with a reason",
+	}
+	OpPruneBlueprints = &Operation{
+		Route: "POST /v1/blueprints/prune", Actions: []Action{ActPlanChange}, DryRun: true,
+		ID: "prune-blueprints", Summary: "Delete old blueprints; the target is always kept",
+	}
+)
+
+const blueprintRefParam = `path:"ref" maxLength:"64" doc:"Blueprint number, ID, or target"`
+
 // A Blueprint is the desired state of the whole fleet. Blueprints are immutable: a
 // change creates a child blueprint.
 type Blueprint struct {

@@ -16,6 +16,18 @@ type BooterAdminService interface {
 	RemoveBooter(ctx context.Context, name string) error
 }
 
+// The operations of BooterAdminService.
+var (
+	OpBooters = &Operation{
+		Route: "GET /v1/booters", Actions: []Action{ActBootRead},
+		ID: "list-booters", Summary: "List booters and their status",
+	}
+	OpRemoveBooter = &Operation{
+		Route: "DELETE /v1/booters/{name}", Actions: []Action{ActBooterRemove}, DryRun: true,
+		ID: "remove-booter", Summary: "Delete a retired booter",
+	}
+)
+
 // BooterService is the API that booters call. A booter has two API keys: one with scope
 // ur_enroll for Announce, Survey and SessionChanged, and one with scope booter for
 // everything else.
@@ -58,6 +70,97 @@ type BooterService interface {
 	// RegisterErasureKey registers the key of a machine that has booted from a NIC to erase its disks.
 	RegisterErasureKey(ctx context.Context, mac string, r ErasureKeyRequest) (ErasureContact, error)
 }
+
+// The operations of BooterService.
+var (
+	OpFeed = &Operation{
+		Route: "GET /v1/booter/feed", Actions: []Action{ActBooterFeed},
+		ID: "booter-feed", Summary: "Follow changes to boot records, the boot policy and approved setups",
+		LongPoll: true, Limits: Limits{Stores: "the booter's position"},
+		Params: Params{
+			"booter": `query:"booter" required:"true" maxLength:"64" doc:"Name of the booter"`,
+			"after":  `query:"after" minimum:"0" doc:"Position in the change feed; 0 returns everything"`,
+			"wait":   `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for a change"`,
+		},
+	}
+	OpReportSightings = &Operation{
+		Route: "POST /v1/booter/sightings", Actions: []Action{ActBooterFeed},
+		ID: "booter-sightings", Summary: "Report network boot requests",
+		BodySchema: "Sightings",
+		Limits: Limits{
+			Body: DefaultBodyLimit, Objects: 2_000,
+			Stores: "5,000 unknown NICs for each booter, and 10,000 in total",
+		},
+		Params: Params{"booter": `json:"booter"`, "s": `json:"sightings" maxItems:"1000"`},
+	}
+	OpReportBooter = &Operation{
+		Route: "POST /v1/booter/status", Actions: []Action{ActBooterFeed},
+		ID: "booter-status", Summary: "Report the booter's status and staged images",
+		Limits: Limits{Body: DefaultBodyLimit, Stores: storesNewest},
+	}
+	// OpReportTraces allows more than the largest batch. Each trace has up to 16 steps, each with a
+	// decision and two base64-encoded packets of 640 bytes.
+	OpReportTraces = &Operation{
+		Route: "POST /v1/booter/traces", Actions: []Action{ActBooterFeed},
+		ID: "booter-traces", Summary: "Report the booter's recent exchanges with machines",
+		BodySchema: "Traces",
+		Limits: Limits{
+			Body: 8 << 20, Objects: 10_000,
+			Stores: "20,000 traces in total, of at most 48 KiB each, trimmed every minute",
+		},
+		Params: Params{"booter": `json:"booter"`, "ts": `json:"traces" maxItems:"128"`},
+	}
+	OpBlob = &Operation{
+		Route: "GET /v1/blobs/{digest}", Actions: []Action{ActImageRead, ActBooterFeed},
+		ID: "get-blob", Summary: "Download a blob",
+		Custom: true, Produces: BlobMediaType, Limits: Limits{Stores: storesNothing},
+	}
+	OpAnnounce = &Operation{
+		Route: "POST /v1/booter/announce", Actions: []Action{ActAnnounce},
+		ID: "announce", Summary: "Report a machine that announced itself on the boot bus",
+		Limits: Limits{Body: SysinfoBodyLimit, Stores: storesUnapproved},
+	}
+	OpSurvey = &Operation{
+		Route: "POST /v1/booter/registrations/{uuid}/survey", Actions: []Action{ActAnnounce},
+		ID: "survey", Summary: "Report a machine's disks",
+		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Values: hardwareValues, Stores: storesUnapproved},
+	}
+	OpSessionChanged = &Operation{
+		Route: "POST /v1/booter/registrations/{uuid}/session-changed", Actions: []Action{ActAnnounce},
+		ID: "session-changed", Summary: "Report that another connection took, or tried to take, a machine's queue",
+		Limits: Limits{Body: MediumBodyLimit, Stores: storesState},
+	}
+	OpTakeBundle = &Operation{
+		Route: "POST /v1/booter/registrations/{uuid}/take", Actions: []Action{ActBooterInstall},
+		ID: "take-bundle", Summary: "Fetch an approved setup's bundle; succeeds only once",
+		Limits: Limits{Body: SmallBodyLimit, Stores: storesState},
+	}
+	OpSetupProgress = &Operation{
+		Route: "POST /v1/booter/registrations/{uuid}/progress", Actions: []Action{ActBooterInstall},
+		ID: "report-progress", Summary: "Report the progress of a running setup",
+		Limits: Limits{Body: DefaultBodyLimit, Stores: "the first and last lines of an approved setup"},
+	}
+	OpSetupComplete = &Operation{
+		Route: "POST /v1/booter/registrations/{uuid}/setup-complete", Actions: []Action{ActBooterInstall},
+		ID: "setup-complete", Summary: "Report that a setup succeeded",
+		Limits: Limits{Body: DefaultBodyLimit, Stores: storesState},
+	}
+	OpSetupFailed = &Operation{
+		Route: "POST /v1/booter/registrations/{uuid}/setup-failed", Actions: []Action{ActBooterInstall},
+		ID: "setup-failed", Summary: "Report that a setup failed",
+		Limits: Limits{Body: DefaultBodyLimit, Stores: storesState},
+	}
+	OpTakeRootPassword = &Operation{
+		Route: "POST /v1/booter/boot-records/{mac}/root-password", Actions: []Action{ActBooterInstall},
+		ID: "take-root-password", Summary: "Fetch the root password hash, once per boot",
+		Limits: Limits{Body: SmallBodyLimit, Stores: storesState},
+	}
+	OpRegisterErasureKey = &Operation{
+		Route: "POST /v1/booter/boot-records/{mac}/erasure-key", Actions: []Action{ActBooterInstall},
+		ID: "register-erasure-key", Summary: "Register the key of a machine that has booted to erase its disks",
+		Limits: Limits{Body: SmallBodyLimit, Stores: storesState},
+	}
+)
 
 // A BooterFeed holds the changes that a booter has not seen, given its position in the
 // change feed. Installs is always the complete list of approved setups.

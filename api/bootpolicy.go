@@ -14,6 +14,26 @@ type BootPolicyService interface {
 	DiscoveryQuotas(ctx context.Context) ([]DiscoveryQuota, error)
 }
 
+// The operations of BootPolicyService.
+var (
+	OpBootPolicy = &Operation{
+		Route: "GET /v1/boot-policy", Actions: []Action{ActPolicyRead},
+		ID: "get-boot-policy", Summary: "Get the boot policy",
+	}
+	OpSetBootPolicy = &Operation{
+		Route: "PUT /v1/boot-policy", Actions: []Action{ActPolicyChange},
+		ID: "set-boot-policy", Summary: "Replace the boot policy",
+	}
+	OpNetworkUsage = &Operation{
+		Route: "GET /v1/boot-networks", Actions: []Action{ActPolicyRead},
+		ID: "list-boot-networks", Summary: "List the address usage of each admin network",
+	}
+	OpDiscoveryQuotas = &Operation{
+		Route: "GET /v1/discovery-quotas", Actions: []Action{ActPolicyRead},
+		ID: "list-discovery-quotas", Summary: "List the quotas on unapproved records and their usage",
+	}
+)
+
 // A BootPolicy determines how the site treats unknown machines.
 type BootPolicy struct {
 	AutoEnroll      bool           `json:"auto_enroll"`

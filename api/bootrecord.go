@@ -21,6 +21,36 @@ type BootRecordService interface {
 	ExplainBoot(ctx context.Context, mac string) (BootExplanation, error)
 }
 
+// The operations of BootRecordService.
+var (
+	OpBootRecords = &Operation{
+		Route: "GET /v1/boot-records", Actions: []Action{ActBootRead},
+		ID: "list-boot-records", Summary: "List boot records",
+	}
+	OpBootRecord = &Operation{
+		Route: "GET /v1/boot-records/{mac}", Actions: []Action{ActBootRead},
+		ID: "get-boot-record", Summary: "Get a boot record; an unknown NIC is reported as discovered",
+	}
+	OpSetBootRecord = &Operation{
+		Route: "PATCH /v1/boot-records/{mac}", Actions: []Action{ActBootChange},
+		ID: "set-boot-record", Summary: "Change a boot record's mode, image, kernel arguments or networking",
+	}
+	OpDeleteBootRecord = &Operation{
+		Route: "DELETE /v1/boot-records/{mac}", Actions: []Action{ActBootRead},
+		ID: "delete-boot-record", Summary: "Always fails: decommission or reactivate the boot record instead",
+		Custom: true,
+	}
+	OpTransitionBootRecord = &Operation{
+		Route: "POST /v1/boot-records/{mac}/{event}", Actions: []Action{ActBootChange}, DryRun: true,
+		ID: "transition-boot-record", Summary: "Apply an event to a boot record (enroll, decommission, reactivate)",
+		Custom: true,
+	}
+	OpExplainBoot = &Operation{
+		Route: "GET /v1/boot-records/{mac}/explain", Actions: []Action{ActBootRead},
+		ID: "explain-boot", Summary: "Explain why a NIC boots or does not, and suggest remedies",
+	}
+)
+
 // BootState determines what an admin NIC is served when it boots from the network.
 type BootState string
 

@@ -15,6 +15,18 @@ type BudgetService interface {
 	SetBudget(ctx context.Context, c BudgetChange) (Budget, error)
 }
 
+// The operations of BudgetService.
+var (
+	OpBudget = &Operation{
+		Route: "GET /v1/budget", Actions: []Action{ActPlanRead},
+		ID: "get-budget", Summary: "Get the disruption budget and its current use",
+	}
+	OpSetBudget = &Operation{
+		Route: "PATCH /v1/budget", Actions: []Action{ActPlanChange},
+		ID: "set-budget", Summary: "Change settings of the disruption budget",
+	}
+)
+
 // A Budget limits voluntary disruption across the fleet. Each module also has its own
 // limits: place.minimum and rollout.batch.
 type Budget struct {

@@ -20,6 +20,22 @@ type CAService interface {
 	RetireCA(ctx context.Context, r RetireCARequest) (CAStatus, error)
 }
 
+// The operations of CAService.
+var (
+	OpCAStatus = &Operation{
+		Route: "GET /v1/ca", Actions: []Action{ActKeyRead},
+		ID: "get-ca", Summary: "Get the CA's generations and what depends on an old one",
+	}
+	OpRotateCA = &Operation{
+		Route: "POST /v1/ca/rotate", Actions: []Action{ActCARotate},
+		ID: "rotate-ca", Summary: "Add a new CA, and keep trusting the old one",
+	}
+	OpRetireCA = &Operation{
+		Route: "POST /v1/ca/retire", Actions: []Action{ActCARotate}, DryRun: true,
+		ID: "retire-ca", Summary: "Stop trusting the old CA",
+	}
+)
+
 // A RetireCARequest holds the options of RetireCA.
 type RetireCARequest struct {
 	Force bool `json:"force,omitempty"`

@@ -31,6 +31,36 @@ type ClaimService interface {
 	BreakClaim(ctx context.Context, id string, b ClaimBreak) (Claim, error)
 }
 
+// The operations of ClaimService.
+var (
+	OpClaims = &Operation{
+		Route: "GET /v1/claims", Actions: []Action{ActNodeRead, ActClaim},
+		ID: "list-claims", Summary: "List the claims of other schedulers",
+	}
+	OpClaim = &Operation{
+		Route: "GET /v1/claims/{id}", Actions: []Action{ActNodeRead, ActClaim},
+		ID: "get-claim", Summary: "Get a claim, optionally waiting for its state to change",
+		LongPoll: true,
+	}
+	OpAddClaim = &Operation{
+		Route: "POST /v1/claims", Actions: []Action{ActClaim},
+		ID: "add-claim", Summary: "Claim a node or disk, or renew the caller's existing claim",
+		Status: 201,
+	}
+	OpRenewClaim = &Operation{
+		Route: "POST /v1/claims/{id}/renew", Actions: []Action{ActClaim},
+		ID: "renew-claim", Summary: "Renew the caller's claim",
+	}
+	OpReleaseClaim = &Operation{
+		Route: "POST /v1/claims/{id}/release", Actions: []Action{ActClaim},
+		ID: "release-claim", Summary: "Release the caller's claim",
+	}
+	OpBreakClaim = &Operation{
+		Route: "POST /v1/claims/{id}/break", Actions: []Action{ActClaimBreak}, DryRun: true,
+		ID: "break-claim", Summary: "End another caller's claim",
+	}
+)
+
 // ClaimState is the lifecycle state of a workload claim.
 type ClaimState string
 
@@ -135,6 +165,6 @@ type ClaimFilter struct {
 // A ClaimWait makes a request wait up to Wait for a workload claim to leave state
 // Unless.
 type ClaimWait struct {
-	Unless ClaimState
-	Wait   time.Duration
+	Unless ClaimState    `query:"unless" enum:"held,draining,released" doc:"With wait: respond once the claim is not in this state"`
+	Wait   time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for the claim to leave the state given by unless"`
 }

@@ -36,6 +36,44 @@ type DeclarationService interface {
 	NodeHealth(ctx context.Context, nodeID string) (NodeHealth, error)
 }
 
+// The operations of DeclarationService.
+var (
+	OpDeclare = &Operation{
+		Route: "PUT /v1/nodes/{id}/declaration", Actions: []Action{ActDeclare}, DryRun: true,
+		ID: "declare", Summary: "Replace a node's own declaration",
+		Limits: Limits{Body: resource.MaxBytes},
+	}
+	OpDeclaration = &Operation{
+		Route: "GET /v1/nodes/{id}/declaration", Actions: []Action{ActNodeRead},
+		ID: "get-declaration", Summary: "Get a node's declaration, with secrets replaced by hashes",
+	}
+	OpResolveConflict = &Operation{
+		Route: "POST /v1/nodes/{id}/resolve", Actions: []Action{ActDeclare},
+		ID:      "resolve-conflict",
+		Summary: "Decide whether an adopted resource is changed to match its declaration or left as it is",
+	}
+	OpNodeReport = &Operation{
+		Route: "GET /v1/nodes/{id}/report", Actions: []Action{ActNodeRead},
+		ID: "get-report", Summary: "Get the report of a node's last apply",
+	}
+	OpNodeBriefing = &Operation{
+		Route: "GET /v1/nodes/{id}/briefing", Actions: []Action{ActNodeRead},
+		ID: "get-briefing", Summary: "Summarize a node's last apply as ok, kept, unknown and failed resources",
+	}
+	OpNodeOwned = &Operation{
+		Route: "GET /v1/nodes/{id}/owned", Actions: []Action{ActNodeRead},
+		ID: "get-owned", Summary: "Get the resources that a node's agent manages",
+	}
+	OpNodeProfile = &Operation{
+		Route: "GET /v1/nodes/{id}/profile", Actions: []Action{ActNodeRead},
+		ID: "get-profile", Summary: "Get the machine profile that a node's agent reported",
+	}
+	OpNodeHealth = &Operation{
+		Route: "GET /v1/nodes/{id}/health", Actions: []Action{ActNodeRead},
+		ID: "get-health", Summary: "Get the results of a node's placement health checks",
+	}
+)
+
 // MaxGeneration is the highest declaration generation accepted from an agent: the
 // largest integer that all JSON parsers represent exactly (RFC 8259, section 6). Real
 // generations never come close.

@@ -29,6 +29,44 @@ type DiskService interface {
 	LabelDisks(ctx context.Context, c BulkLabelChange) ([]NodeDisk, error)
 }
 
+// The operations of DiskService.
+var (
+	OpDisks = &Operation{
+		Route: "GET /v1/disks", Actions: []Action{ActNodeRead, ActClaim},
+		ID: "list-disks", Summary: "List adopted disks by node, including decommissioned ones",
+	}
+	OpUnadoptedDisks = &Operation{
+		Route: "GET /v1/inventory/disks", Actions: []Action{ActNodeRead},
+		ID: "list-unadopted-disks", Summary: "List disks that are attached to nodes but not adopted",
+	}
+	OpAdoptDisk = &Operation{
+		Route: "POST /v1/nodes/{id}/disks", Actions: []Action{ActNodeChange},
+		ID: "adopt-disk", Summary: "Adopt a disk from a node's inventory",
+		Status: 201,
+	}
+	OpTransitionDisk = &Operation{
+		Route: "POST /v1/disks/{id}/{event}", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "transition-disk", Summary: "Change a disk's policy (graceful-remove, keep)",
+		Custom: true,
+	}
+	OpExpungeDisk = &Operation{
+		Route: "POST /v1/disks/{id}/expunge", Actions: []Action{ActExpunge}, DryRun: true,
+		ID: "expunge-disk", Summary: "Permanently mark a disk as lost or unusable",
+	}
+	OpReplaceDisk = &Operation{
+		Route: "POST /v1/disks/{id}/replace", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "replace-disk", Summary: "Replace a pool member with another disk of the node",
+	}
+	OpLabelDisk = &Operation{
+		Route: "PATCH /v1/disks/{id}/labels", Actions: []Action{ActNodeChange, ActPlanChange},
+		ID: "label-disk", Summary: "Set and remove labels of a disk",
+	}
+	OpLabelDisks = &Operation{
+		Route: "PATCH /v1/disk-labels", Actions: []Action{ActNodeChange, ActPlanChange}, DryRun: true,
+		ID: "label-disks", Summary: "Set and remove labels of several disks atomically",
+	}
+)
+
 // DiskPolicy is an operator's intent for a disk, and DiskState is its actual state.
 type (
 	DiskPolicy string

@@ -30,6 +30,46 @@ type ErasureService interface {
 	ErasureCertificate(ctx context.Context, id string) (ErasureCertificate, error)
 }
 
+// The operations of ErasureService.
+var (
+	OpPlanErasure = &Operation{
+		Route: "GET /v1/nodes/{id}/erasure-plan", Actions: []Action{ActNodeRead},
+		ID: "plan-erasure", Summary: "Show the disk that an erasure would destroy",
+		Params: Params{
+			"disk": `query:"disk" maxLength:"512" doc:"Serial number, WWN, path or ID of a disk of the node"`,
+		},
+	}
+	OpEraseDisk = &Operation{
+		Route: "POST /v1/nodes/{id}/erasures", Actions: []Action{ActErase}, DryRun: true,
+		ID: "erase-disk", Summary: "Approve the erasure of a disk",
+		Status: 201,
+	}
+	OpPlanMachineErasure = &Operation{
+		Route: "GET /v1/nodes/{id}/machine-erasure-plan", Actions: []Action{ActNodeRead},
+		ID: "plan-machine-erasure", Summary: "Show the disks that the erasure of a machine would destroy",
+	}
+	OpEraseMachine = &Operation{
+		Route: "POST /v1/nodes/{id}/machine-erasure", Actions: []Action{ActErase}, DryRun: true,
+		ID: "erase-machine", Summary: "Approve the erasure of all disks of a machine whose node has left",
+	}
+	OpErasures = &Operation{
+		Route: "GET /v1/erasures", Actions: []Action{ActNodeRead},
+		ID: "list-erasures", Summary: "List erasures, newest first",
+	}
+	OpErasure = &Operation{
+		Route: "GET /v1/erasures/{id}", Actions: []Action{ActNodeRead},
+		ID: "get-erasure", Summary: "Get an erasure",
+	}
+	OpCancelErasure = &Operation{
+		Route: "POST /v1/erasures/{id}/cancel", Actions: []Action{ActErase}, DryRun: true,
+		ID: "cancel-erasure", Summary: "Cancel an erasure",
+	}
+	OpErasureCertificate = &Operation{
+		Route: "GET /v1/erasures/{id}/certificate", Actions: []Action{ActNodeRead},
+		ID: "get-erasure-certificate", Summary: "Get the signed certificate of a verified erasure",
+	}
+)
+
 // An ErasureState is the state of an Erasure.
 type ErasureState string
 

@@ -12,6 +12,19 @@ type DoctorService interface {
 	Diagnose(ctx context.Context) (Diagnosis, error)
 }
 
+// The operations of DoctorService, and the metrics.
+var (
+	OpDiagnose = &Operation{
+		Route: "GET /v1/diagnosis", Actions: []Action{ActMetricsRead},
+		ID: "diagnose", Summary: "Check the database, certificates, clocks, booters, images and backups",
+	}
+	OpMetrics = &Operation{
+		Route: "GET /metrics", Actions: []Action{ActMetricsRead},
+		ID: "metrics", Summary: "Get metrics in the Prometheus text format",
+		Custom: true, Produces: "text/plain",
+	}
+)
+
 // A Diagnosis holds the results of the checks. It contains no secret, and no text that a
 // machine or an operator supplied other than names, so it can be given to others.
 type Diagnosis struct {

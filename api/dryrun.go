@@ -13,8 +13,8 @@ type dryRunKey struct{}
 
 // WithDryRun returns a context in which the control plane validates a change exactly
 // as it would for real, then discards it. The call returns ErrDryRun, or the error with
-// which the change would be refused. Operations without the dry_run parameter in the
-// OpenAPI document fail with CodeInvalid.
+// which the change would be refused. Operations that do not declare
+// Operation.DryRun fail with CodeInvalid.
 func WithDryRun(ctx context.Context) context.Context {
 	return context.WithValue(ctx, dryRunKey{}, true)
 }

@@ -25,6 +25,53 @@ type EnrollmentService interface {
 	RevokeEnrollmentToken(ctx context.Context, id string) error
 }
 
+// The operations of EnrollmentService.
+var (
+	OpAutoApproveWindow = &Operation{
+		Route: "GET /v1/auto-approve-window", Actions: []Action{ActEnrollmentRead},
+		ID: "get-auto-approve-window", Summary: "Get the state of the window",
+		Custom: true,
+	}
+	OpEnrollmentWindow = &Operation{
+		Route: "GET /v1/enrollment-window", Actions: []Action{ActEnrollmentRead},
+		ID: "get-enrollment-window", Summary: "Get the state of the window",
+		Custom: true,
+	}
+	OpOpenAutoApproveWindow = &Operation{
+		Route: "POST /v1/auto-approve-window", Actions: []Action{ActEnrollmentChange},
+		ID: "open-auto-approve-window", Summary: "Open the window for up to a day, replacing an open one",
+		Custom: true,
+	}
+	OpOpenEnrollmentWindow = &Operation{
+		Route: "POST /v1/enrollment-window", Actions: []Action{ActEnrollmentChange},
+		ID: "open-enrollment-window", Summary: "Open the window for up to a day, replacing an open one",
+		Custom: true,
+	}
+	OpCloseAutoApproveWindow = &Operation{
+		Route: "DELETE /v1/auto-approve-window", Actions: []Action{ActEnrollmentChange},
+		ID: "close-auto-approve-window", Summary: "Close the window; succeeds if it is already closed",
+		Custom: true,
+	}
+	OpCloseEnrollmentWindow = &Operation{
+		Route: "DELETE /v1/enrollment-window", Actions: []Action{ActEnrollmentChange},
+		ID: "close-enrollment-window", Summary: "Close the window; succeeds if it is already closed",
+		Custom: true,
+	}
+	OpEnrollmentTokens = &Operation{
+		Route: "GET /v1/enrollment-tokens", Actions: []Action{ActEnrollmentRead},
+		ID: "list-enrollment-tokens", Summary: "List enrollment tokens, without their secrets",
+	}
+	OpIssueEnrollmentToken = &Operation{
+		Route: "POST /v1/enrollment-tokens", Actions: []Action{ActEnrollmentChange},
+		ID: "issue-enrollment-token", Summary: "Issue an enrollment token; it is returned only once",
+		Status: 201,
+	}
+	OpRevokeEnrollmentToken = &Operation{
+		Route: "DELETE /v1/enrollment-tokens/{id}", Actions: []Action{ActEnrollmentChange}, DryRun: true,
+		ID: "revoke-enrollment-token", Summary: "Revoke an unused enrollment token",
+	}
+)
+
 // EnrollmentMethod is the way in which a registration was created.
 type EnrollmentMethod string
 

@@ -18,6 +18,14 @@ type EventService interface {
 	Events(ctx context.Context, q EventQuery, f func(FeedEvent) error) error
 }
 
+// OpEvents is the operation of EventService.
+var OpEvents = &Operation{
+	Route: "GET /v1/events", Actions: []Action{ActAuditRead, ActRegistrationRead},
+	ID:      "events",
+	Summary: "Stream changes (requires audit_read) and setup progress (requires registration_read) as server-sent events",
+	Custom:  true, Produces: SSEMediaType,
+}
+
 // A FeedEvent is a change or a line of setup progress. For a change, ID is its audit
 // sequence number. Progress events have no ID and cannot be replayed; the install log
 // retains them.

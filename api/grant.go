@@ -34,6 +34,43 @@ type GrantService interface {
 	RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (Grant, error)
 }
 
+// The operations of GrantService.
+var (
+	OpAddProvider = &Operation{
+		Route: "POST /v1/providers", Actions: []Action{ActProviderManage},
+		ID: "add-provider", Summary: "Add a grant provider and the credential used to create grants",
+		Status: 201,
+	}
+	OpProviders = &Operation{
+		Route: "GET /v1/providers", Actions: []Action{ActNodeRead},
+		ID: "list-providers", Summary: "List grant providers",
+		BareList: true,
+	}
+	OpSetProviderRoles = &Operation{
+		Route: "PUT /v1/providers/{name}/roles", Actions: []Action{ActProviderManage},
+		ID: "set-provider-roles", Summary: "Set the roles that nodes may be granted at a provider",
+	}
+	OpRemoveProvider = &Operation{
+		Route: "DELETE /v1/providers/{name}", Actions: []Action{ActProviderManage}, DryRun: true,
+		ID: "remove-provider", Summary: "Delete a provider that has no active grants",
+	}
+	OpGrantNode = &Operation{
+		Route: "POST /v1/nodes/{id}/grants", Actions: []Action{ActNodeChange},
+		ID: "grant-node", Summary: "Create a node's own credential at a provider",
+		Status: 201,
+	}
+	OpNodeGrants = &Operation{
+		Route: "GET /v1/nodes/{id}/grants", Actions: []Action{ActNodeRead},
+		ID: "list-grants", Summary: "List a node's current and past grants",
+		BareList: true,
+	}
+	OpRevokeGrant = &Operation{
+		Route: "DELETE /v1/nodes/{id}/grants/{provider}", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "revoke-grant", Summary: "Revoke a node's grant at a provider",
+		Params: Params{"confirm": confirmParam},
+	}
+)
+
 // ProviderKind is the type of service at which a node can hold a credential (grant).
 type ProviderKind string
 

@@ -24,6 +24,39 @@ type ImageService interface {
 	RemoveImage(ctx context.Context, name string) error
 }
 
+// The operations of ImageService.
+var (
+	OpImages = &Operation{
+		Route: "GET /v1/images", Actions: []Action{ActImageRead},
+		ID: "list-images", Summary: "List images",
+	}
+	OpImage = &Operation{
+		Route: "GET /v1/images/{ref}", Actions: []Action{ActImageRead, ActBooterFeed},
+		ID: "get-image", Summary: "Get an image",
+		Custom: true, Limits: Limits{Stores: storesNothing},
+	}
+	OpHasBlob = &Operation{
+		Route: "HEAD /v1/blobs/{digest}", Actions: []Action{ActImageRead, ActBooterFeed},
+		ID: "has-blob", Summary: "Check whether a blob exists",
+		Custom: true, Limits: Limits{Stores: storesNothing},
+	}
+	OpPutBlob = &Operation{
+		Route: "PUT /v1/blobs/{digest}", Actions: []Action{ActImageChange},
+		ID: "put-blob", Summary: "Upload a blob",
+		Custom: true, Consumes: BlobMediaType,
+	}
+	OpAddImage = &Operation{
+		Route: "POST /v1/images", Actions: []Action{ActImageChange},
+		ID: "add-image", Summary: "Add an image manifest; its blobs must be uploaded first",
+		Status: 201,
+	}
+	OpRemoveImage = &Operation{
+		Route: "DELETE /v1/images/{ref}", Actions: []Action{ActBootContent}, DryRun: true,
+		ID: "remove-image", Summary: "Remove an image by name",
+		Params: Params{"name": `path:"ref" maxLength:"128"`},
+	}
+)
+
 // An ImageRef is an image's name and the digest that the name resolved to when it was
 // set.
 type ImageRef struct {

@@ -29,6 +29,54 @@ type InventoryService interface {
 	RemoveFirmwareMinimum(ctx context.Context, vendor, part string) error
 }
 
+// The operations of InventoryService.
+var (
+	OpNodeInventory = &Operation{
+		Route: "GET /v1/nodes/{id}/inventory", Actions: []Action{ActNodeRead},
+		ID: "get-inventory", Summary: "Get a machine's hardware inventory and firmware warnings",
+		Params: Params{
+			"nodeID": inventoryIDParam,
+			"number": `query:"number" minimum:"0" doc:"Collection number; 0 selects the newest"`,
+		},
+	}
+	OpNodeInventories = &Operation{
+		Route: "GET /v1/nodes/{id}/inventories", Actions: []Action{ActNodeRead},
+		ID:      "list-inventories",
+		Summary: "List a machine's inventory collections by node ID or server UUID, newest first",
+	}
+	OpDiffInventory = &Operation{
+		Route: "GET /v1/nodes/{id}/inventory-diff", Actions: []Action{ActNodeRead},
+		ID: "diff-inventory", Summary: "Compare two inventory collections",
+		Params: Params{
+			"nodeID": inventoryIDParam,
+			"from":   `query:"from" minimum:"0" doc:"Number of the earlier collection; 0 selects the previous one"`,
+			"to":     `query:"to" minimum:"0" doc:"Number of the later collection; 0 selects the newest"`,
+		},
+	}
+	OpUnadoptedMachines = &Operation{
+		Route: "GET /v1/inventory/machines", Actions: []Action{ActMachineRead},
+		ID: "list-unadopted-machines", Summary: "List known machines that are not part of the fleet",
+	}
+	OpFirmwareMinimums = &Operation{
+		Route: "GET /v1/firmware-minimums", Actions: []Action{ActNodeRead},
+		ID: "list-firmware-minimums", Summary: "List minimum firmware versions",
+	}
+	OpSetFirmwareMinimum = &Operation{
+		Route: "PUT /v1/firmware-minimums", Actions: []Action{ActPolicyChange},
+		ID: "set-firmware-minimum", Summary: "Set the version below which a part's firmware causes a warning",
+	}
+	OpRemoveFirmwareMinimum = &Operation{
+		Route: "DELETE /v1/firmware-minimums", Actions: []Action{ActPolicyChange}, DryRun: true,
+		ID: "remove-firmware-minimum", Summary: "Delete a part's minimum firmware version",
+		Params: Params{
+			"vendor": `query:"vendor" maxLength:"512"`,
+			"part":   `query:"part" required:"true" maxLength:"512"`,
+		},
+	}
+)
+
+const inventoryIDParam = `path:"id" maxLength:"64" doc:"Node ID, or the server UUID of any machine"`
+
 // Hardware describes a machine's components. Fields that could not be determined are
 // empty.
 type Hardware struct {

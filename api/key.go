@@ -19,6 +19,27 @@ type KeyService interface {
 	RevokeKey(ctx context.Context, id string) error
 }
 
+// The operations of KeyService.
+var (
+	OpKeys = &Operation{
+		Route: "GET /v1/keys", Actions: []Action{ActKeyRead},
+		ID: "list-keys", Summary: "List API keys, without their secrets",
+	}
+	OpCreateKey = &Operation{
+		Route: "POST /v1/keys", Actions: []Action{ActKeyManage},
+		ID: "create-key", Summary: "Create an API key; the secret is returned only once",
+		Status: 201,
+	}
+	OpRotateKey = &Operation{
+		Route: "POST /v1/keys/{id}/rotate", Actions: []Action{ActKeyManage},
+		ID: "rotate-key", Summary: "Rotate an API key; the new secret is returned only once",
+	}
+	OpRevokeKey = &Operation{
+		Route: "DELETE /v1/keys/{id}", Actions: []Action{ActKeyManage}, DryRun: true,
+		ID: "revoke-key", Summary: "Revoke an API key",
+	}
+)
+
 // An APIKey describes a key without revealing its secret.
 type APIKey struct {
 	ID         string     `json:"id"`

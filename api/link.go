@@ -52,6 +52,97 @@ type LinkService interface {
 	LinkPackageFile(ctx context.Context, ref PackageRef) (io.ReadCloser, error)
 }
 
+// The operations of LinkService.
+var (
+	OpLinkCertificate = &Operation{
+		Route: "POST /v1/link/certificate", Actions: []Action{ActLinkCertificate},
+		ID: "link-certificate", Summary: "Issue or renew a node certificate",
+		Limits: Limits{Body: SmallBodyLimit, Stores: "an audit entry, within the audit budget"},
+	}
+	OpLinkNext = &Operation{
+		Route: "POST /v1/link/next", Actions: []Action{ActLink},
+		ID: "link-next", Summary: "Wait for a new declaration or command",
+		LongPoll: true, Lenient: true, Custom: true, Limits: Limits{Body: SmallBodyLimit, Stores: storesNewest},
+	}
+	// OpLinkReport limits objects so that an agent's report reaches the limit on values first.
+	OpLinkReport = &Operation{
+		Route: "POST /v1/link/report", Actions: []Action{ActLink},
+		ID: "link-report", Summary: "Report the result of an apply",
+		Lenient: true,
+		Limits: Limits{
+			Body: MirrorBodyLimit, Values: mirrorValues, Objects: 120_000, Queue: NodeQueue,
+			Stores: "two reports",
+		},
+	}
+	OpLinkProfile = &Operation{
+		Route: "PUT /v1/link/profile", Actions: []Action{ActLink},
+		ID: "link-profile", Summary: "Report the machine's profile",
+		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Queue: NodeQueue, Stores: storesNewest},
+	}
+	OpLinkHardware = &Operation{
+		Route: "PUT /v1/link/hardware", Actions: []Action{ActLink},
+		ID: "link-hardware", Summary: "Report the machine's hardware inventory",
+		Lenient: true,
+		Limits: Limits{
+			Body: DefaultBodyLimit, Values: hardwareValues, Queue: NodeQueue,
+			Stores: "50 inventories, 1,024 former disks and 4,096 foreign workloads",
+		},
+	}
+	OpSetLinkOwned = &Operation{
+		Route: "PUT /v1/link/owned", Actions: []Action{ActLink},
+		ID: "link-set-owned", Summary: "Replace the stored list of resources that the agent manages",
+		Lenient: true, Custom: true,
+		Limits: Limits{Body: MirrorBodyLimit, Values: mirrorValues, Queue: NodeQueue, Stores: storesNewest},
+	}
+	OpLinkOwned = &Operation{
+		Route: "GET /v1/link/owned", Actions: []Action{ActLink},
+		ID: "link-owned", Summary: "Get the stored list of managed resources, to recover lost agent state",
+		Custom: true, Limits: Limits{Queue: LargeReadQueue, Stores: storesNothing},
+	}
+	OpSetLinkHealth = &Operation{
+		Route: "PUT /v1/link/health", Actions: []Action{ActLink},
+		ID: "link-set-health", Summary: "Replace the results of all placement health checks",
+		Lenient: true, Custom: true, Limits: Limits{Body: DefaultBodyLimit, Queue: NodeQueue, Stores: storesNewest},
+	}
+	OpSetLinkDigests = &Operation{
+		Route: "PUT /v1/link/digests", Actions: []Action{ActLink},
+		ID: "link-set-digests", Summary: "Describe the declaration of a held node",
+		Lenient: true, Limits: Limits{Body: MirrorBodyLimit, Queue: NodeQueue, Stores: storesNewest},
+	}
+	OpLinkKey = &Operation{
+		Route: "POST /v1/link/key", Actions: []Action{ActLink},
+		ID: "link-key", Summary: "Get the next agent key after a rekey command",
+		Limits: Limits{Stores: "one key, after a rekey command"},
+	}
+	// OpLinkLogs allows at most MediumBodyLimit, so that logs never delay reports.
+	OpLinkLogs = &Operation{
+		Route: "POST /v1/link/logs", Actions: []Action{ActLink},
+		ID: "link-logs", Summary: "Send log lines that a reader requested",
+		Lenient: true, Limits: Limits{Body: MaxLogUpload, Stores: "lines that a reader requested, until they are read"},
+	}
+	OpLinkErasure = &Operation{
+		Route: "POST /v1/link/erasure", Actions: []Action{ActLink},
+		ID: "link-erasure", Summary: "Ask to start an erasure, or report its progress or result",
+		Lenient: true,
+		Limits:  Limits{Body: MediumBodyLimit, Stores: "the progress and the result of an approved erasure"},
+	}
+	OpLinkQuorum = &Operation{
+		Route: "PUT /v1/link/quorum", Actions: []Action{ActLink},
+		ID: "link-quorum", Summary: "Report the state of the node's quorum member, and get its assignment",
+		Lenient: true, Limits: Limits{Body: MaxQuorumReportSize, Queue: NodeQueue, Stores: storesNewest},
+	}
+	OpLinkPackage = &Operation{
+		Route: "GET /v1/link/packages/{version}/{arch}/{format}", Actions: []Action{ActLink},
+		ID: "link-package", Summary: "Get the signed digest of a package of the agent",
+		Custom: true, Limits: Limits{Stores: storesNothing},
+	}
+	OpLinkPackageFile = &Operation{
+		Route: "GET /v1/link/packages/{version}/{arch}/{format}/file", Actions: []Action{ActLink},
+		ID: "link-package-file", Summary: "Download a package of the agent",
+		Custom: true, Produces: BlobMediaType, Limits: Limits{Stores: storesNothing},
+	}
+)
+
 // A LinkKey is a node's next agent key.
 type LinkKey struct {
 	APIKey string `json:"api_key"`

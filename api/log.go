@@ -26,6 +26,22 @@ type LogService interface {
 	PlacementLogs(ctx context.Context, placementID string, q LogQuery, f func(LogBatch) error) error
 }
 
+// The operations of LogService.
+var (
+	OpNodeLogs = &Operation{
+		Route: "GET /v1/nodes/{id}/logs", Actions: []Action{ActLogRead},
+		ID: "node-logs", Summary: "Stream a node's logs" + logFormat,
+		Custom: true, Produces: SSEMediaType,
+	}
+	OpPlacementLogs = &Operation{
+		Route: "GET /v1/placements/{id}/logs", Actions: []Action{ActLogRead},
+		ID: "placement-logs", Summary: "Stream the logs of a placement's services and containers" + logFormat,
+		Custom: true, Produces: SSEMediaType,
+	}
+)
+
+const logFormat = ` as server-sent events: "lines", then "complete", or "end" with a problem`
+
 // Values of LogQuery.Tail.
 const (
 	DefaultLogTail = 100

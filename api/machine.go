@@ -29,6 +29,40 @@ type MachineService interface {
 	RemoveSharedIdentity(ctx context.Context, kind SharedKind, value string) error
 }
 
+// The operations of MachineService.
+var (
+	OpMachines = &Operation{
+		Route: "GET /v1/machines", Actions: []Action{ActMachineRead},
+		ID: "list-machines", Summary: "List machines, both registered and blocked by a conflict",
+	}
+	OpMachine = &Operation{
+		Route: "GET /v1/machines/{id}", Actions: []Action{ActMachineRead},
+		ID: "get-machine", Summary: "Get a machine with its identity evidence and conflicts",
+	}
+	OpTransitionMachine = &Operation{
+		Route: "POST /v1/machines/{id}/{event}", Actions: []Action{ActIdentityChange}, DryRun: true,
+		ID: "transition-machine", Summary: "Resolve a conflict: accept, separate, move-nic or forget",
+		Custom: true,
+	}
+	OpNoteMachine = &Operation{
+		Route: "PUT /v1/machines/{id}/note", Actions: []Action{ActMachineChange},
+		ID: "note-machine", Summary: "Set a machine's note; an empty note removes it",
+	}
+	OpSharedIdentities = &Operation{
+		Route: "GET /v1/shared-identities", Actions: []Action{ActMachineRead},
+		ID: "list-shared-identities", Summary: "List UUIDs, serial numbers and MAC addresses that many machines share",
+	}
+	OpAddSharedIdentity = &Operation{
+		Route: "POST /v1/shared-identities", Actions: []Action{ActIdentityChange},
+		ID: "add-shared-identity", Summary: "Stop using a UUID, serial number or MAC address as identity evidence",
+	}
+	OpRemoveSharedIdentity = &Operation{
+		Route: "DELETE /v1/shared-identities/{kind}/{value}", Actions: []Action{ActIdentityChange}, DryRun: true,
+		ID: "remove-shared-identity", Summary: "Use a value as identity evidence again",
+		Params: Params{"kind": `path:"kind" enum:"uuid,serial,mac"`, "value": `path:"value" maxLength:"128"`},
+	}
+)
+
 // MachineState reports whether a machine has its own identity or conflicts with another
 // machine.
 type MachineState string

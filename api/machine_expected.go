@@ -18,6 +18,24 @@ type ExpectedMachineService interface {
 	RemoveExpected(ctx context.Context, id string) error
 }
 
+// The operations of ExpectedMachineService.
+var (
+	OpExpectedMachines = &Operation{
+		Route: "GET /v1/expected-machines", Actions: []Action{ActMachineRead},
+		ID: "list-expected-machines", Summary: "List imported machines and their matches",
+	}
+	OpImportMachines = &Operation{
+		Route: "POST /v1/expected-machines", Actions: []Action{ActMachineChange},
+		ID:      "import-machines",
+		Summary: "Import a table of expected machines atomically; a dry run reports the result of each row",
+		Limits:  Limits{Body: MaxImportBytes},
+	}
+	OpRemoveExpected = &Operation{
+		Route: "DELETE /v1/expected-machines/{id}", Actions: []Action{ActMachineChange}, DryRun: true,
+		ID: "remove-expected-machine", Summary: "Delete an expected machine; a machine that matched it is not affected",
+	}
+)
+
 // Import limits.
 const (
 	MaxImportBytes  = 4 << 20

@@ -134,17 +134,17 @@ var MachineSorts = []MachineSort{SortByName, SortByStatus, SortByRack, SortBySer
 
 // A MachineViewFilter selects and orders servers; zero fields match everything.
 type MachineViewFilter struct {
-	// Search holds words that must each occur in the name, serial number, UUID, an ID, a MAC
-	// address or the address. Case is ignored.
-	Search string
-	Status MachineStatus
+	// Search ignores case.
+	Search string        `query:"search" maxLength:"256" doc:"Words that must each occur in the name, serial number, UUID, an ID, a MAC address or the address"`
+	Status MachineStatus `query:"status" maxLength:"64" doc:"Filter by status, such as in_service"`
 	// Selector matches labels and the properties in NodeSelectorKeys.
-	Selector       string
-	NeedsAttention bool
-	Sort           MachineSort // default SortByName
-	Descending     bool
-	After          string // Next of the previous page, which must have the same order
-	Limit          int    // default 100, at most 1000
+	Selector       string      `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as rack=r1,host!=web3"`
+	NeedsAttention bool        `query:"needs_attention" doc:"Return only servers that have an attention item"`
+	Sort           MachineSort `query:"sort" enum:"name,status,rack,serial,cpus,memory,last_seen" doc:"Sort order; name by default"`
+	Descending     bool        `query:"descending" doc:"Reverse the order"`
+	// After must come from a page in the same order.
+	After string `query:"after" maxLength:"4096" doc:"Cursor: the value of next in the previous page"`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 100 by default"`
 }
 
 // A MachineViewPage is one page of servers.

@@ -20,6 +20,26 @@ type MasterKeyService interface {
 	RotateMasterKey(ctx context.Context) (MasterKeyStatus, error)
 }
 
+// The operations of MasterKeyService.
+var (
+	OpMasterKey = &Operation{
+		Route: "GET /v1/master-key", Actions: []Action{ActKeyRead},
+		ID: "get-master-key", Summary: "List the nodes that have the master key",
+	}
+	OpAllowKeyHolder = &Operation{
+		Route: "POST /v1/nodes/{id}/allow-master-key", Actions: []Action{ActMasterKey}, DryRun: true,
+		ID: "allow-master-key", Summary: "Let a node run a replica and fetch the master key",
+	}
+	OpDenyKeyHolder = &Operation{
+		Route: "POST /v1/nodes/{id}/deny-master-key", Actions: []Action{ActMasterKey},
+		ID: "deny-master-key", Summary: "Move a node's replica away, and revoke its database login",
+	}
+	OpRotateMasterKey = &Operation{
+		Route: "POST /v1/master-key/rotate", Actions: []Action{ActMasterKey},
+		ID: "rotate-master-key", Summary: "Replace the master key on every running replica",
+	}
+)
+
 // MasterKeyStatus describes the master key.
 type MasterKeyStatus struct {
 	Fingerprint string `json:"fingerprint"` // identifies the key without revealing it
@@ -72,6 +92,24 @@ type ReplicaLinkService interface {
 	// LinkReplicaProgram opens the program of the answering musterd.
 	LinkReplicaProgram(ctx context.Context) (io.ReadCloser, error)
 }
+
+// The operations of ReplicaLinkService.
+var (
+	OpLinkReplica = &Operation{
+		Route: "POST /v1/link/replica", Actions: []Action{ActLink},
+		ID: "link-replica", Summary: "Get the master key and a database login, if an admin has allowed the node",
+		Lenient: true,
+		Limits: Limits{
+			Body:   SmallBodyLimit,
+			Stores: "one database login, and an audit entry within the audit budget, if an admin has allowed the node",
+		},
+	}
+	OpLinkReplicaProgram = &Operation{
+		Route: "GET /v1/link/replica/program", Actions: []Action{ActLink},
+		ID: "link-replica-program", Summary: "Download musterd, if an admin has allowed the node",
+		Custom: true, Produces: BlobMediaType, Limits: Limits{Stores: storesNothing},
+	}
+)
 
 // A ReplicaRequest has the password that a node has chosen. The control plane does not keep it.
 type ReplicaRequest struct {

@@ -29,6 +29,41 @@ type ModuleService interface {
 	ReleaseData(ctx context.Context, name string, r ReleaseDataRequest) (ReleasedData, error)
 }
 
+// The operations of ModuleService.
+var (
+	OpAddModule = &Operation{
+		Route: "POST /v1/modules", Actions: []Action{ActPlanChange}, DryRun: true,
+		ID: "add-module", Summary: "Add a module version; without a number it gets the next one",
+		Status: 201, Custom: true, Limits: Limits{Body: module.MaxBytes},
+	}
+	OpModules = &Operation{
+		Route: "GET /v1/modules", Actions: []Action{ActPlanRead},
+		ID: "list-modules", Summary: "List modules, each with its desired version or else its newest",
+	}
+	OpModuleVersions = &Operation{
+		Route: "GET /v1/modules/{name}", Actions: []Action{ActPlanRead},
+		ID: "get-module", Summary: "List all versions of a module, newest first",
+	}
+	OpSetDesiredVersion = &Operation{
+		Route: "PUT /v1/modules/{name}/desired", Actions: []Action{ActPlanChange}, DryRun: true,
+		ID: "set-desired-version", Summary: "Select a stored version of a module for deployment",
+		BodySchema: "DesiredVersionRequest",
+		Params:     Params{"version": `json:"version" minimum:"1"`, "confirm": confirmParam},
+	}
+	OpRemoveModule = &Operation{
+		Route: "DELETE /v1/modules/{name}", Actions: []Action{ActPlanChange}, DryRun: true,
+		ID: "remove-module", Summary: "Stop deploying a module; its placements are removed and its versions kept",
+		Params: Params{"confirm": confirmParam},
+	}
+	OpReleaseData = &Operation{
+		Route: "POST /v1/modules/{name}/release-data", Actions: []Action{ActPlanChange}, DryRun: true,
+		ID:      "release-data",
+		Summary: "Give up data that a module has left behind, or that keeps a placement from leaving",
+	}
+)
+
+const confirmParam = `query:"confirm" doc:"Modules whose impact is accepted"`
+
 // An AddModuleRequest adds a module version. If the module has no version number, it
 // gets the next one, unless it equals the newest version.
 type AddModuleRequest struct {

@@ -56,6 +56,78 @@ type NodeService interface {
 	SendCommand(ctx context.Context, nodeID string, kind CommandKind) (NodeCommand, error)
 }
 
+// The operations of NodeService.
+var (
+	OpNodes = &Operation{
+		Route: "GET /v1/nodes", Actions: []Action{ActNodeRead, ActClaim},
+		ID: "list-nodes", Summary: "List nodes",
+	}
+	OpNode = &Operation{
+		Route: "GET /v1/nodes/{id}", Actions: []Action{ActNodeRead},
+		ID: "get-node", Summary: "Get a node with its disks, placements and claims",
+	}
+	OpTransitionNode = &Operation{
+		Route: "POST /v1/nodes/{id}/{event}", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "transition-node", Summary: "Change a node's policy (no-provision, quiesce, resume, graceful-remove)",
+		Custom: true,
+	}
+	OpDrainNode = &Operation{
+		Route: "PUT /v1/nodes/{id}/drain", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "drain-node", Summary: "Drain a node, optionally overriding the disruption budget",
+	}
+	OpRebootNodes = &Operation{
+		Route: "POST /v1/reboots", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "reboot-nodes", Summary: "Start a rolling reboot or image upgrade",
+	}
+	OpForceReboot = &Operation{
+		Route: "POST /v1/forced-reboots", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "force-reboot", Summary: "Reboot nodes at once, overriding the disruption budget",
+	}
+	OpRemoveNode = &Operation{
+		Route: "PUT /v1/nodes/{id}/removal", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "remove-node", Summary: "Remove a node gracefully, optionally keeping its boot records",
+	}
+	OpExpungeNode = &Operation{
+		Route: "POST /v1/nodes/{id}/expunge", Actions: []Action{ActExpunge}, DryRun: true,
+		ID: "expunge-node", Summary: "Permanently cut a node off from the fleet",
+	}
+	OpFenceNode = &Operation{
+		Route: "POST /v1/nodes/{id}/fence", Actions: []Action{ActExpunge}, DryRun: true,
+		ID: "fence-node", Summary: "Assert that an expunged node is off",
+	}
+	OpAcknowledgeForeign = &Operation{
+		Route: "POST /v1/nodes/{id}/acknowledge-foreign", Actions: []Action{ActNodeChange},
+		ID: "acknowledge-foreign", Summary: "Accept the loss of workloads that muster does not manage",
+	}
+	OpLabelNode = &Operation{
+		Route: "PATCH /v1/nodes/{id}/labels", Actions: []Action{ActNodeChange, ActPlanChange},
+		ID: "label-node", Summary: "Set and remove labels of a node",
+	}
+	OpLabelNodes = &Operation{
+		Route: "PATCH /v1/node-labels", Actions: []Action{ActNodeChange, ActPlanChange}, DryRun: true,
+		ID: "label-nodes", Summary: "Set and remove labels of several nodes atomically",
+	}
+	OpSetReservoir = &Operation{
+		Route: "PUT /v1/nodes/{id}/reservoir", Actions: []Action{ActNodeChange},
+		ID: "set-reservoir", Summary: "Withhold capacity of a node from all placements; an empty value releases it",
+	}
+	OpRenameNode = &Operation{
+		Route: "PUT /v1/nodes/{id}/hostname", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "rename-node", Summary: "Set a node's name",
+	}
+	OpNoteNode = &Operation{
+		Route: "PUT /v1/nodes/{id}/note", Actions: []Action{ActNodeChange},
+		ID: "note-node", Summary: "Set a node's note; an empty note removes it",
+	}
+	OpSendCommand = &Operation{
+		Route: "POST /v1/nodes/{id}/commands", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID:         "send-command",
+		Summary:    "Send a command to a node's agent (report_now, rekey, retire, reboot, reboot_drained)",
+		BodySchema: "CommandRequest",
+		Params:     Params{"kind": `json:"kind" enum:"report_now,retire,rekey,reboot,reboot_drained"`},
+	}
+)
+
 // NodePolicy is an operator's intent for a node.
 type NodePolicy string
 

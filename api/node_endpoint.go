@@ -12,6 +12,22 @@ type NodeEndpointService interface {
 	NodeEndpoints(ctx context.Context, selector string) ([]NodeEndpoint, error)
 }
 
+// The operations of NodeEndpointService.
+var (
+	OpNodeEndpoints = &Operation{
+		Route: "GET /v1/node-endpoints", Actions: []Action{ActNodeRead},
+		ID: "get-node-endpoints", Summary: "Get the addresses, labels and modules of the nodes, for inventories",
+		Params: Params{
+			"selector": `query:"selector" maxLength:"1024" doc:"Only nodes that match this selector, such as env=prod,rack!=r1"`,
+		},
+	}
+	OpPrometheusTargets = &Operation{
+		Route: "GET /v1/prometheus/targets", Actions: []Action{ActNodeRead, ActMetricsRead},
+		ID: "get-prometheus-targets", Summary: "Get the nodes as targets for Prometheus HTTP service discovery",
+		Custom: true,
+	}
+)
+
 // A NodeEndpoint is a node's address, with the properties that tools select nodes by.
 type NodeEndpoint struct {
 	ID string `json:"node_id"`

@@ -28,6 +28,47 @@ type OperatorService interface {
 	ChangePassword(ctx context.Context, c PasswordChange) error
 }
 
+// The operations of OperatorService.
+var (
+	// OpLogin can be repeated, because a token whose response was lost is never used.
+	OpLogin = &Operation{
+		Route: "POST /v1/login", Actions: []Action{ActLogin},
+		ID: "login", Summary: "Exchange a password for a token",
+		Retry: RetryAlways, Limits: Limits{Body: SmallBodyLimit, Stores: storesToken},
+	}
+	OpCurrentOperator = &Operation{
+		Route: "GET /v1/session", Actions: []Action{ActSession},
+		ID: "get-session", Summary: "Get the calling operator",
+	}
+	OpLogout = &Operation{
+		Route: "DELETE /v1/session", Actions: []Action{ActSession},
+		ID: "logout", Summary: "Revoke the caller's token",
+	}
+	OpOperators = &Operation{
+		Route: "GET /v1/operators", Actions: []Action{ActOperatorManage},
+		ID: "list-operators", Summary: "List operators",
+	}
+	OpCreateOperator = &Operation{
+		Route: "POST /v1/operators", Actions: []Action{ActOperatorManage},
+		ID: "create-operator", Summary: "Create an operator",
+		Status: 201,
+	}
+	OpChangeOperator = &Operation{
+		Route: "PATCH /v1/operators/{name}", Actions: []Action{ActOperatorManage},
+		ID: "change-operator", Summary: "Change an operator's role or password",
+		Limits: Limits{Body: SmallBodyLimit},
+	}
+	OpRemoveOperator = &Operation{
+		Route: "DELETE /v1/operators/{name}", Actions: []Action{ActOperatorManage}, DryRun: true,
+		ID: "remove-operator", Summary: "Delete an operator, ending their access immediately",
+	}
+	OpChangePassword = &Operation{
+		Route: "POST /v1/password", Actions: []Action{ActPasswordChange},
+		ID: "change-password", Summary: "Change the caller's password and invalidate their tokens",
+		Retry: RetryNever, Limits: Limits{Body: SmallBodyLimit},
+	}
+)
+
 // A Login is a request to exchange an operator's password for a token.
 type Login struct {
 	Name     string `json:"name"`

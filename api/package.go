@@ -20,6 +20,24 @@ type PackageService interface {
 	RemovePackages(ctx context.Context, version string) error
 }
 
+// The operations of PackageService.
+var (
+	OpPackages = &Operation{
+		Route: "GET /v1/packages", Actions: []Action{ActPackageRead},
+		ID: "list-packages", Summary: "List the agent's packages",
+	}
+	OpAddPackage = &Operation{
+		Route: "POST /v1/packages", Actions: []Action{ActPackageChange},
+		ID: "add-package", Summary: "Add a package of the agent; its blob must be uploaded first",
+		Status: 201,
+	}
+	OpRemovePackages = &Operation{
+		Route: "DELETE /v1/packages/{version}", Actions: []Action{ActPackageChange}, DryRun: true,
+		ID: "remove-packages", Summary: "Remove the agent's packages of one version",
+		Params: Params{"version": `path:"version" maxLength:"128"`},
+	}
+)
+
 // MaxPackageSize is the size limit of a package in bytes.
 const MaxPackageSize = 256 << 20
 

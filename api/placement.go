@@ -24,6 +24,34 @@ type PlacementQueryService interface {
 	HookCalls(ctx context.Context, f HookFilter) (Page[HookCall], error)
 }
 
+// The operations of PlacementQueryService.
+var (
+	OpPlacements = &Operation{
+		Route: "GET /v1/placements", Actions: []Action{ActPlanRead},
+		ID: "list-placements", Summary: "List placements",
+	}
+	OpPlacement = &Operation{
+		Route: "GET /v1/placements/{id}", Actions: []Action{ActPlanRead},
+		ID: "get-placement", Summary: "Get a placement and its entry in the target",
+	}
+	OpMovePlacement = &Operation{
+		Route: "POST /v1/placements/{id}/move", Actions: []Action{ActPlanChange},
+		ID: "move-placement", Summary: "Ask for a replica to move to another node, or cancel that",
+	}
+	OpFleetHealth = &Operation{
+		Route: "GET /v1/fleet/health", Actions: []Action{ActPlanRead},
+		ID: "get-fleet-health", Summary: "Get the health of every placement, module and node",
+	}
+	OpMoves = &Operation{
+		Route: "GET /v1/moves", Actions: []Action{ActPlanRead},
+		ID: "list-moves", Summary: "List placement moves and their outcomes",
+	}
+	OpHookCalls = &Operation{
+		Route: "GET /v1/hook-calls", Actions: []Action{ActPlanRead},
+		ID: "list-hook-calls", Summary: "List hook calls for lost placements",
+	}
+)
+
 // PlacementKind is the rule by which a placement was created: with the node itself,
 // once per node, once per disk, or as a service replica.
 type PlacementKind string

@@ -16,6 +16,22 @@ type PlanService interface {
 	Explain(ctx context.Context, kind Subject, id string) (Explanation, error)
 }
 
+// The operations of PlanService.
+var (
+	OpPlan = &Operation{
+		Route: "POST /v1/plan", Actions: []Action{ActPlanRead},
+		ID: "plan", Summary: "Preview the next plan, optionally assuming one change; modifies nothing",
+		Retry: RetryNever, Limits: Limits{Body: module.MaxBytes, Queue: ExpensiveQueue},
+	}
+	OpExplain = &Operation{
+		Route: "GET /v1/explain/{kind}/{id}", Actions: []Action{ActPlanRead},
+		ID:      "explain",
+		Summary: "Explain the state of a machine, node, disk or placement, what happens next and what it is waiting for",
+		Limits:  Limits{Queue: ExpensiveQueue},
+		Params:  Params{"kind": `path:"kind" maxLength:"64" doc:"machine, node, disk or placement"`},
+	}
+)
+
 // A PlanReport explains what a plan changed and why, and everything that it could not
 // do.
 type PlanReport struct {

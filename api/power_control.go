@@ -36,6 +36,45 @@ type PowerService interface {
 	RemoveBMC(ctx context.Context, machine string) error
 }
 
+// The operations of PowerService.
+var (
+	OpPowerStates = &Operation{
+		Route: "GET /v1/power", Actions: []Action{ActMachineRead},
+		ID: "list-power", Summary: "List the machines that have a BMC, with their power states",
+	}
+	OpMachinePower = &Operation{
+		Route: "GET /v1/power/{id}", Actions: []Action{ActMachineRead},
+		ID:      "get-power",
+		Summary: "Get the ownership, BMC and power state of a machine, by server UUID or expected machine ID",
+	}
+	OpReadPower = &Operation{
+		Route: "GET /v1/power/{id}/reading", Actions: []Action{ActMachineRead},
+		ID: "read-power", Summary: "Have a machine's BMC read, and get its power state; waits up to 10 seconds",
+	}
+	OpRequestPower = &Operation{
+		Route: "POST /v1/power", Actions: []Action{ActPower}, DryRun: true,
+		ID: "request-power", Summary: "Queue a power action for machines; each machine's operation shows the outcome",
+		Status: 202,
+	}
+	OpSetOwnership = &Operation{
+		Route: "PUT /v1/power/{id}/ownership", Actions: []Action{ActBMCManage}, DryRun: true,
+		ID: "set-ownership", Summary: "Mark a machine as fleet-owned or shared",
+	}
+	OpProbeBMC = &Operation{
+		Route: "POST /v1/bmc-probes", Actions: []Action{ActBMCManage},
+		ID: "probe-bmc", Summary: "Read the certificate of a Redfish service, without sending credentials",
+	}
+	OpConfirmBMC = &Operation{
+		Route: "PUT /v1/power/{id}/bmc", Actions: []Action{ActBMCManage}, DryRun: true,
+		ID:      "confirm-bmc",
+		Summary: "Log in to a BMC, check that it belongs to the machine, and store it; a dry run does not call it",
+	}
+	OpRemoveBMC = &Operation{
+		Route: "DELETE /v1/power/{id}/bmc", Actions: []Action{ActBMCManage}, DryRun: true,
+		ID: "remove-bmc", Summary: "End the power control of a machine",
+	}
+)
+
 // Ownership says whether muster may power and erase a machine.
 type Ownership string
 

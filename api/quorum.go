@@ -25,6 +25,35 @@ type QuorumService interface {
 	QuorumCertificate(ctx context.Context, name string) (QuorumCertificate, error)
 }
 
+// The operations of QuorumService.
+var (
+	OpQuorumStatus = &Operation{
+		Route: "GET /v1/quorums", Actions: []Action{ActNodeRead},
+		ID: "get-quorum-status", Summary: "Get the quorum policy, the trust quorums and their members",
+	}
+	OpSetQuorumPolicy = &Operation{
+		Route: "PATCH /v1/quorum-policy", Actions: []Action{ActQuorumManage}, DryRun: true,
+		ID: "set-quorum-policy", Summary: "Change settings of the quorum policy",
+	}
+	OpRotateQuorum = &Operation{
+		Route: "POST /v1/quorums/{name}/rotate", Actions: []Action{ActQuorumManage}, DryRun: true,
+		ID: "rotate-quorum", Summary: "Propose an epoch with a new secret",
+		Params: Params{"name": quorumNameParam},
+	}
+	OpAbortQuorumEpoch = &Operation{
+		Route: "POST /v1/quorums/{name}/abort", Actions: []Action{ActQuorumManage}, DryRun: true,
+		ID: "abort-quorum-epoch", Summary: "Abort an unfinished epoch",
+		Params: Params{"name": quorumNameParam},
+	}
+	OpQuorumCertificate = &Operation{
+		Route: "GET /v1/quorums/{name}/certificate", Actions: []Action{ActQuorumManage},
+		ID: "get-quorum-certificate", Summary: "Get the certificate that the recovery key opens",
+		Params: Params{"name": quorumNameParam},
+	}
+)
+
+const quorumNameParam = `path:"name" maxLength:"256"`
+
 // A QuorumPolicy determines whether nodes form quorums and encrypt the disks that they adopt.
 type QuorumPolicy struct {
 	// Enabled covers every node. Clearing it leaves existing quorums and encrypted disks as they are.

@@ -27,6 +27,24 @@ type RecoveryService interface {
 	AcceptRollback(ctx context.Context, r AcceptRollbackRequest) error
 }
 
+// The operations of RecoveryService.
+var (
+	OpRecovery = &Operation{
+		Route: "GET /v1/recovery", Actions: []Action{ActRecoveryRead},
+		ID: "get-recovery", Summary: "Get the state of recovery mode, the lost changes and the held nodes",
+	}
+	OpResumeFromRecovery = &Operation{
+		Route: "POST /v1/recovery/resume", Actions: []Action{ActRecover}, DryRun: true,
+		ID: "resume-from-recovery", Summary: "End recovery mode",
+		Retry: RetryNever,
+	}
+	OpAcceptRollback = &Operation{
+		Route: "POST /v1/recovery/accept", Actions: []Action{ActRecover}, DryRun: true,
+		ID: "accept-rollback", Summary: "Give held nodes the database's declarations",
+		Retry: RetryNever,
+	}
+)
+
 // CheckpointHeader carries the newest checkpoint that an agent or booter has received, in
 // unpadded URL-safe base64. A checkpoint that the control plane did not sign is ignored.
 const CheckpointHeader = "Muster-Checkpoint"

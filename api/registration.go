@@ -28,6 +28,52 @@ type RegistrationService interface {
 	DeleteRegistration(ctx context.Context, serverUUID string) error
 }
 
+// The operations of RegistrationService.
+var (
+	OpRegistrations = &Operation{
+		Route: "GET /v1/registrations", Actions: []Action{ActRegistrationRead},
+		ID: "list-registrations", Summary: "List registrations",
+	}
+	OpRegistration = &Operation{
+		Route: "GET /v1/registrations/{uuid}", Actions: []Action{ActRegistrationRead},
+		ID: "get-registration", Summary: "Get a registration",
+	}
+	OpRegistrationHistory = &Operation{
+		Route: "GET /v1/registrations/{uuid}/history", Actions: []Action{ActRegistrationRead},
+		ID: "get-registration-history", Summary: "List a machine's past states, even if its registration was deleted",
+	}
+	OpApproveCode = &Operation{
+		Route: "POST /v1/claim-codes/approve", Actions: []Action{ActRegistrationApprove},
+		ID: "approve-claim-code", Summary: "Approve the pending registration that has this claim code",
+		BodySchema: "ClaimCode",
+		Params:     Params{"code": claimCodeParam},
+	}
+	OpApproveMachine = &Operation{
+		Route: "POST /v1/registrations/{uuid}/approve", Actions: []Action{ActRegistrationApprove},
+		ID: "approve-machine", Summary: "Approve a pending machine if the claim code is its own",
+		BodySchema: "ClaimCode",
+		Params:     Params{"code": claimCodeParam},
+	}
+	OpTransitionRegistration = &Operation{
+		Route: "POST /v1/registrations/{uuid}/{event}", Actions: []Action{ActRegistrationChange}, DryRun: true,
+		ID:      "transition-registration",
+		Summary: "Apply an event to a registration (cancel-setup, disable, factory-reset)",
+		Custom:  true,
+	}
+	// OpReadmit is the one event of TransitionRegistration that needs a stricter permission.
+	OpReadmit = &Operation{
+		Route: "POST /v1/registrations/{uuid}/readmit", Actions: []Action{ActExpunge},
+		ID: "readmit", Summary: "Remove the tombstone of an expunged machine",
+		Custom: true,
+	}
+	OpDeleteRegistration = &Operation{
+		Route: "DELETE /v1/registrations/{uuid}", Actions: []Action{ActRegistrationChange}, DryRun: true,
+		ID: "delete-registration", Summary: "Delete a registration; succeeds if it does not exist",
+	}
+)
+
+const claimCodeParam = `json:"code" doc:"The code that the machine displays: XXX-XXX"`
+
 // RegistrationState is the control plane's level of trust in a machine. Clients must
 // tolerate unknown states.
 type RegistrationState string

@@ -12,6 +12,12 @@ type ReplicaService interface {
 	Replicas(ctx context.Context) ([]Replica, error)
 }
 
+// OpReplicas is the operation of ReplicaService.
+var OpReplicas = &Operation{
+	Route: "GET /v1/replicas", Actions: []Action{ActNodeRead},
+	ID: "list-replicas", Summary: "List the replicas of the control plane",
+}
+
 // A Replica is one musterd process.
 type Replica struct {
 	ID        string        `json:"id"` // derived from the host name, the state directory and the database login

@@ -30,6 +30,36 @@ type RolloutService interface {
 	UndoRollout(ctx context.Context, ref string, r RolloutRequest) (Rollout, error)
 }
 
+// The operations of RolloutService.
+var (
+	OpRollouts = &Operation{
+		Route: "GET /v1/rollouts", Actions: []Action{ActPlanRead},
+		ID: "list-rollouts", Summary: "List current and recent rollouts, newest first",
+	}
+	OpRollout = &Operation{
+		Route: "GET /v1/rollouts/{ref}", Actions: []Action{ActPlanRead},
+		ID: "get-rollout", Summary: "Get a rollout, its progress and what it is waiting for",
+		Params: Params{"ref": rolloutRefParam},
+	}
+	OpPauseRollout = &Operation{
+		Route: "POST /v1/rollouts/{ref}/pause", Actions: []Action{ActPlanChange},
+		ID: "pause-rollout", Summary: "Stop a rollout from starting further changes",
+		Params: Params{"ref": rolloutRefParam},
+	}
+	OpResumeRollout = &Operation{
+		Route: "POST /v1/rollouts/{ref}/resume", Actions: []Action{ActPlanChange}, DryRun: true,
+		ID: "resume-rollout", Summary: "Continue a rollout; with force, it ignores the disruption budget and failures",
+		Params: Params{"ref": rolloutRefParam},
+	}
+	OpUndoRollout = &Operation{
+		Route: "POST /v1/rollouts/{ref}/undo", Actions: []Action{ActPlanChange}, DryRun: true,
+		ID: "undo-rollout", Summary: "Abandon a rollout and return to the previous version",
+		Params: Params{"ref": rolloutRefParam},
+	}
+)
+
+const rolloutRefParam = `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its latest rollout"`
+
 // RolloutKind is what a rollout changes.
 type RolloutKind string
 

@@ -14,6 +14,19 @@ type RootPasswordService interface {
 	ClearRootPassword(ctx context.Context, serverUUID string) error
 }
 
+// The operations of RootPasswordService.
+var (
+	OpSetRootPassword = &Operation{
+		Route: "PUT /v1/registrations/{uuid}/root-password", Actions: []Action{ActRootPassword},
+		ID: "set-root-password", Summary: "Set a machine's root password; it cannot be read back",
+		Limits: Limits{Body: SmallBodyLimit},
+	}
+	OpClearRootPassword = &Operation{
+		Route: "DELETE /v1/registrations/{uuid}/root-password", Actions: []Action{ActRootPassword},
+		ID: "clear-root-password", Summary: "Delete a machine's root password",
+	}
+)
+
 // A RootPassword holds either a plaintext password, which is hashed and discarded, or a
 // SHA-512 crypt(3) hash ($6$…). Operators cannot read it back.
 type RootPassword struct {

@@ -23,6 +23,25 @@ type SecretService interface {
 	RemoveSecret(ctx context.Context, name string) error
 }
 
+// The operations of SecretService.
+var (
+	// OpSetSecret needs only the permission to declare, because a declaration can already put any
+	// secret on a node. Its limit allows for JSON escaping, which takes up to six bytes per byte.
+	OpSetSecret = &Operation{
+		Route: "PUT /v1/secrets/{name}", Actions: []Action{ActDeclare},
+		ID: "set-secret", Summary: "Set a secret and deliver it to the nodes that reference it",
+		Limits: Limits{Body: 8 * MaxSecret},
+	}
+	OpSecrets = &Operation{
+		Route: "GET /v1/secrets", Actions: []Action{ActNodeRead},
+		ID: "list-secrets", Summary: "List secrets and their references, without values",
+	}
+	OpRemoveSecret = &Operation{
+		Route: "DELETE /v1/secrets/{name}", Actions: []Action{ActDeclare}, DryRun: true,
+		ID: "remove-secret", Summary: "Delete an unreferenced secret",
+	}
+)
+
 // A Secret describes a secret without revealing its value.
 type Secret struct {
 	Name    string    `json:"name"`

@@ -16,6 +16,22 @@ type SerialConsoleService interface {
 	SendSerialInput(ctx context.Context, sessionID string, in SerialInput) error
 }
 
+// The operations of SerialConsoleService.
+var (
+	OpOpenSerialConsole = &Operation{
+		Route: "POST /v1/power/{id}/console", Actions: []Action{ActSerialConsole},
+		ID:      "open-serial-console",
+		Summary: `Open a machine's serial console, and stream it as server-sent events: "output", then "end" with a problem`,
+		Custom:  true, Produces: SSEMediaType,
+	}
+	// OpSendSerialInput can be repeated, because the offset identifies the input.
+	OpSendSerialInput = &Operation{
+		Route: "POST /v1/consoles/{id}/input", Actions: []Action{ActSerialConsole},
+		ID: "send-serial-input", Summary: "Type into a serial console session",
+		Retry: RetryAlways,
+	}
+)
+
 // Limits of a serial console session.
 const (
 	MaxSerialInput    = 4096      // bytes in one SerialInput

@@ -18,6 +18,29 @@ type SetupService interface {
 	InstallLog(ctx context.Context, q InstallQuery) (InstallLog, error)
 }
 
+// The operations of SetupService.
+var (
+	OpPlanSetup = &Operation{
+		Route: "POST /v1/registrations/{uuid}/plan-setup", Actions: []Action{ActSetupPlan},
+		ID: "plan-setup", Summary: "Preview the pool that an approval would build",
+		Retry: RetryNever,
+	}
+	OpApproveSetup = &Operation{
+		Route: "POST /v1/registrations/{uuid}/approve-setup", Actions: []Action{ActSetupApprove}, DryRun: true,
+		ID: "approve-setup", Summary: "Approve a setup, destroying the data on the planned disks",
+	}
+	OpInstallLog = &Operation{
+		Route: "GET /v1/registrations/{uuid}/progress", Actions: []Action{ActRegistrationRead},
+		ID: "get-progress", Summary: "Get the install log of a machine's setup",
+		LongPoll: true, Custom: true,
+	}
+	OpInstallLogByOperation = &Operation{
+		Route: "GET /v1/install-logs/{id}", Actions: []Action{ActRegistrationRead},
+		ID: "get-install-log", Summary: "Get an install log by operation ID",
+		Custom: true,
+	}
+)
+
 // PoolKind selects the type of storage pool that setup builds.
 type PoolKind string
 

@@ -21,6 +21,27 @@ type SSOService interface {
 	FinishSSOLogin(ctx context.Context, r FinishSSORequest) (SSOResult, error)
 }
 
+// The operations of SSOService.
+var (
+	OpLoginMethods = &Operation{
+		Route: "GET /v1/login/methods", Actions: []Action{ActLogin},
+		ID: "get-login-methods", Summary: "List the ways to log in",
+		Limits: Limits{Stores: storesNothing},
+	}
+	OpStartSSOLogin = &Operation{
+		Route: "POST /v1/login/sso/start", Actions: []Action{ActLogin},
+		ID: "start-sso-login", Summary: "Start a login through the identity provider",
+		Limits: Limits{Body: SmallBodyLimit, Stores: storesNothing},
+	}
+	// OpFinishSSOLogin leaves room for authorization and device codes, which some providers make
+	// several kilobytes long.
+	OpFinishSSOLogin = &Operation{
+		Route: "POST /v1/login/sso/finish", Actions: []Action{ActLogin},
+		ID: "finish-sso-login", Summary: "Exchange a login that the identity provider approved for a token",
+		Limits: Limits{Body: 16 << 10, Stores: storesToken},
+	}
+)
+
 // SSOCallbackPath is the path of the console page to which the provider redirects
 // browsers.
 const SSOCallbackPath = "/signin/sso/callback"

@@ -25,13 +25,33 @@ type StatusService interface {
 	MachineView(ctx context.Context, ref string) (MachineDetail, error)
 }
 
+// The operations of StatusService.
+var (
+	OpFleetStatus = &Operation{
+		Route: "GET /v1/status", Actions: []Action{ActNodeRead},
+		ID: "get-status", Summary: "Summarize the fleet and list what needs attention",
+	}
+	OpMachineViews = &Operation{
+		Route: "GET /v1/machine-views", Actions: []Action{ActMachineRead},
+		ID: "list-machine-views", Summary: "List servers, each joined from its registration, boot records and node",
+	}
+	OpMachineView = &Operation{
+		Route: "GET /v1/machine-views/{ref}", Actions: []Action{ActMachineRead},
+		ID: "get-machine-view", Summary: "Get a server with all its records",
+		Params: Params{
+			"ref": `path:"ref" maxLength:"512" doc:"ID, UUID, node ID, name, serial number, MAC address or IP address"`,
+		},
+	}
+)
+
 // MaxStatusItems limits each kind of attention item, the installs and the rollouts of a
 // FleetStatus, so that one outage does not hide other problems.
 const MaxStatusItems = 10
 
 // A StatusFilter selects the contents of a FleetStatus.
 type StatusFilter struct {
-	All bool // lift the limit of MaxStatusItems
+	// All lifts the limit of MaxStatusItems.
+	All bool `query:"all" doc:"List every attention item, install and rollout, instead of 10 of each kind"`
 }
 
 // A FleetStatus is a summary of the fleet. Its maps omit counts of zero.

@@ -11,6 +11,12 @@ type TicketService interface {
 	IssueTicket(ctx context.Context, serverUUID string, r TicketRequest) (Ticket, error)
 }
 
+// OpIssueTicket is the operation of TicketService.
+var OpIssueTicket = &Operation{
+	Route: "POST /v1/registrations/{uuid}/ticket", Actions: []Action{ActTicketIssue},
+	ID: "issue-ticket", Summary: "Issue a short-lived ticket for a machine",
+}
+
 // TicketKind is the service on a machine that a ticket gives access to. A machine has
 // one signing key per kind.
 type TicketKind string

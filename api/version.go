@@ -11,6 +11,30 @@ type VersionService interface {
 	Version(ctx context.Context) (Version, error)
 }
 
+// The operations of VersionService, the health probes and the OpenAPI document.
+var (
+	OpVersion = &Operation{
+		Route: "GET /v1/version", Actions: []Action{ActHealth},
+		ID: "version", Summary: "Get the server's version, address and CA",
+		Limits: Limits{Stores: storesNothing},
+	}
+	OpHealthz = &Operation{
+		Route: "GET /healthz", Actions: []Action{ActHealth},
+		ID: "healthz", Summary: "Check that the process is alive",
+		Custom: true, Limits: Limits{Stores: storesNothing},
+	}
+	OpReady = &Operation{
+		Route: "GET /readyz", Actions: []Action{ActHealth},
+		ID: "readyz", Summary: "Check that the server can handle requests",
+		Retry: RetryNever, Custom: true, Limits: Limits{Stores: storesNothing},
+	}
+	OpOpenAPI = &Operation{
+		Route: "GET /openapi.json", Actions: []Action{ActHealth},
+		ID: "openapi", Summary: "Get this OpenAPI document",
+		Custom: true, Produces: "application/openapi+json", Limits: Limits{Stores: storesNothing},
+	}
+)
+
 // Version describes a control plane.
 type Version struct {
 	Version    string `json:"version"`

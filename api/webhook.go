@@ -32,6 +32,50 @@ type WebhookService interface {
 	RedeliverWebhook(ctx context.Context, name string, number int64) (WebhookDelivery, error)
 }
 
+// The operations of WebhookService.
+var (
+	OpWebhooks = &Operation{
+		Route: "GET /v1/webhooks", Actions: []Action{ActWebhookRead},
+		ID: "list-webhooks", Summary: "List event webhooks, without their URLs and secrets",
+	}
+	OpWebhook = &Operation{
+		Route: "GET /v1/webhooks/{name}", Actions: []Action{ActWebhookRead},
+		ID: "get-webhook", Summary: "Get an event webhook",
+	}
+	OpAddWebhook = &Operation{
+		Route: "POST /v1/webhooks", Actions: []Action{ActWebhookManage},
+		ID: "add-webhook", Summary: "Add an event webhook; the signing secret is returned only once",
+		Status: 201,
+	}
+	OpRemoveWebhook = &Operation{
+		Route: "DELETE /v1/webhooks/{name}", Actions: []Action{ActWebhookManage}, DryRun: true,
+		ID: "remove-webhook", Summary: "Delete an event webhook and its deliveries",
+	}
+	OpTestWebhook = &Operation{
+		Route: "POST /v1/webhooks/{name}/test", Actions: []Action{ActWebhookManage},
+		ID: "test-webhook", Summary: "Queue a test event, which is attempted once",
+		Status: 202,
+	}
+	// OpWebhookDeliveries needs the permission of the audit log, because deliveries reveal its entries.
+	OpWebhookDeliveries = &Operation{
+		Route: "GET /v1/webhooks/{name}/deliveries", Actions: []Action{ActAuditRead},
+		ID: "list-webhook-deliveries", Summary: "List a webhook's deliveries, newest first",
+	}
+	OpWebhookDelivery = &Operation{
+		Route: "GET /v1/webhooks/{name}/deliveries/{number}", Actions: []Action{ActAuditRead},
+		ID: "get-webhook-delivery", Summary: "Get a delivery and its payload",
+		Params: Params{"number": deliveryNumberParam},
+	}
+	OpRedeliverWebhook = &Operation{
+		Route: "POST /v1/webhooks/{name}/deliveries/{number}/redeliver", Actions: []Action{ActWebhookManage},
+		ID: "redeliver-webhook", Summary: "Queue a delivery again",
+		Status: 202,
+		Params: Params{"number": deliveryNumberParam},
+	}
+)
+
+const deliveryNumberParam = `path:"number" minimum:"1"`
+
 // Limits on webhooks.
 const (
 	MaxWebhooks      = 32

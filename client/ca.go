@@ -14,18 +14,6 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) CAStatus(ctx context.Context) (api.CAStatus, error) {
-	return fetch[api.CAStatus](ctx, c, get("/v1/ca"))
-}
-
-func (c *Client) RotateCA(ctx context.Context) (api.CAStatus, error) {
-	return fetch[api.CAStatus](ctx, c, postOnce(nil, "/v1/ca/rotate"))
-}
-
-func (c *Client) RetireCA(ctx context.Context, r api.RetireCARequest) (api.CAStatus, error) {
-	return fetch[api.CAStatus](ctx, c, postOnce(r, "/v1/ca/retire"))
-}
-
 // A caFollower is a transport that follows rotations of the control plane's CA.
 type caFollower struct {
 	trust    Trust
@@ -91,7 +79,7 @@ const learnTimeout = 5 * time.Second
 func (f *caFollower) learn(host string) {
 	ctx, cancel := context.WithTimeout(context.Background(), learnTimeout)
 	defer cancel()
-	r := &http.Request{Method: http.MethodGet, URL: &url.URL{Scheme: "https", Host: host, Path: "/v1/version"}, Header: http.Header{}}
+	r := &http.Request{Method: http.MethodGet, URL: &url.URL{Scheme: "https", Host: host, Path: api.OpVersion.Path()}, Header: http.Header{}}
 	transport := f.current.Load()
 	resp, err := transport.RoundTrip(r.WithContext(ctx))
 	if err != nil {

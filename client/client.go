@@ -1,6 +1,7 @@
 // Package client is the Go client of muster's HTTPS API. A [Client] implements
 // [api.Fleet], [api.OperatorService], [api.SSOService], [api.BooterService],
 // [api.AgentService] and [api.LinkService]; its methods are documented on those interfaces.
+// Most are generated from the declarations there; see [api.Operation].
 //
 // An error response is returned as an [*api.Problem], and a call that got no response
 // as an [*Unreachable]. Calls time out after 30 seconds plus any long-poll wait, and
@@ -52,11 +53,13 @@ type Client struct {
 }
 
 var (
-	_ api.Fleet           = (*Client)(nil)
-	_ api.BooterService   = (*Client)(nil)
-	_ api.AgentService    = (*Client)(nil)
-	_ api.LinkService     = (*Client)(nil)
-	_ api.OperatorService = (*Client)(nil)
+	_ api.Fleet              = (*Client)(nil)
+	_ api.BooterService      = (*Client)(nil)
+	_ api.AgentService       = (*Client)(nil)
+	_ api.LinkService        = (*Client)(nil)
+	_ api.ReplicaLinkService = (*Client)(nil)
+	_ api.OperatorService    = (*Client)(nil)
+	_ api.SSOService         = (*Client)(nil)
 )
 
 // New returns a client for the control plane at rawURL (https://host:port, or several separated

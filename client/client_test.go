@@ -182,11 +182,11 @@ func TestCallEndsWithContext(t *testing.T) {
 	}
 }
 
-func TestJoinPath(t *testing.T) {
+func TestPathValuesAreEscaped(t *testing.T) {
 	for _, c := range []struct{ in, want string }{
 		{"52:54:00:00:00:01", "/v1/x/52:54:00:00:00:01"}, {"a/b", "/v1/x/a%2Fb"}, {"..", "/v1/x/-"}, {"", "/v1/x/-"}, {"a?b#c%", "/v1/x/a%3Fb%23c%25"},
 	} {
-		if got := joinPath([]string{"/v1/x", c.in}); got != c.want {
+		if got := newCall(&api.Operation{Route: "GET /v1/x/{id}"}).withPath("id", c.in).path; got != c.want {
 			t.Errorf("%q: %s, want %s", c.in, got, c.want)
 		}
 	}

@@ -26,11 +26,11 @@ const (
 // interrupted. An interruption is returned as an *Unreachable or a CodeUnavailable
 // problem; to resume, call Events again with the last ID received.
 func (c *Client) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
-	k := get("/v1/events").withQuery(map[string]string{"subject": q.Subject, "kind": q.Kind})
+	k := newCall(api.OpEvents).withQuery("subject", q.Subject).withQuery("kind", q.Kind)
 	if q.After != api.FromNow {
-		k.query.Set("after", formatInt(q.After))
+		k.query.Set("after", strconv.FormatInt(q.After, 10)) // also if it is 0
 	} else if q.Last > 0 {
-		k.query.Set("last", formatInt(q.Last))
+		k = k.withQuery("last", q.Last)
 	}
 	return c.stream(ctx, k, func(_, id string, data []byte) error { return dispatchEvent(id, data, f) })
 }
@@ -53,7 +53,7 @@ func (c *Client) stream(ctx context.Context, k call, f sseHandler) error {
 		return err
 	}
 	defer resp.Body.Close()
-	if kind := resp.Header.Get("Content-Type"); !strings.HasPrefix(kind, "text/event-stream") {
+	if kind := resp.Header.Get("Content-Type"); !strings.HasPrefix(kind, api.SSEMediaType) {
 		return fmt.Errorf("%s returned content type %.40q instead of an event stream (is it a muster control plane?)", addressOf(resp), kind)
 	}
 	err = readEvents(resp.Body, func() { idleTimer.Reset(streamIdleTimeout) }, f)

@@ -9,12 +9,9 @@ import (
 	"muster.internal/api"
 )
 
-// postOnce is like post, for an operation that honors idempotency keys. The call gets a key
-// of its own and can be retried.
-func postOnce(in any, path ...string) call {
-	k := post(in, path...)
-	k.needsKey = true
-	return k
+// needsKey reports whether k gets an idempotency key of its own, so that it can be retried.
+func (k call) needsKey() bool {
+	return k.op.Method() == http.MethodPost && k.op.AcceptsIdempotencyKey() && k.op.Retry == api.RetryIfSafe
 }
 
 // keySupport records whether the server honors idempotency keys. It is unknown until the
@@ -40,14 +37,14 @@ func (s *keySupport) honored() bool { return s.state.Load() == keysHonored }
 // idempotencyKey returns the key to send with every attempt of k, or "".
 func (c *Client) idempotencyKey(ctx context.Context, k call) (string, error) {
 	switch key := api.IdempotencyKey(ctx); {
-	case k.method == http.MethodGet, k.method == http.MethodHead, k.isDryRun(ctx):
+	case k.op.IsRead(), k.isDryRun(ctx):
 		return "", nil
 	case c.keys.state.Load() == keysIgnored:
 		// net/http resends a request that has the header if a reused connection breaks.
 		return "", nil
 	case key != "":
 		return key, api.ValidateIdempotencyKey(key)
-	case k.needsKey:
+	case k.needsKey():
 		return rand.Text(), nil
 	}
 	return "", nil

@@ -3,21 +3,20 @@ package client
 import (
 	"context"
 	"io"
-	"net/http"
 
 	"muster.internal/api"
 )
 
-func (c *Client) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.Image], error) {
-	return fetch[api.Page[api.Image]](ctx, c, get("/v1/images").withFilter(f))
+func (c *Client) Image(ctx context.Context, ref string) (api.Image, error) {
+	return fetch[api.Image](ctx, c, newCall(api.OpImage).withPath("ref", ref))
 }
 
-func (c *Client) Image(ctx context.Context, ref string) (api.Image, error) {
-	return fetch[api.Image](ctx, c, get("/v1/images", ref))
+func (c *Client) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
+	return c.Image(ctx, digest)
 }
 
 func (c *Client) HasBlob(ctx context.Context, digest string) (bool, error) {
-	err := c.do(ctx, call{method: http.MethodHead, path: joinPath([]string{"/v1/blobs", digest})})
+	err := c.do(ctx, newCall(api.OpHasBlob).withPath("digest", digest))
 	if api.IsCode(err, api.CodeNotFound) {
 		return false, nil
 	}
@@ -27,17 +26,28 @@ func (c *Client) HasBlob(ctx context.Context, digest string) (bool, error) {
 // PutBlob uploads size bytes from r. It has no timeout other than ctx, and is never
 // retried.
 func (c *Client) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
-	resp, err := c.send(ctx, call{method: http.MethodPut, path: joinPath([]string{"/v1/blobs", digest}), stream: r}, func() io.Reader { return io.LimitReader(r, size) }, size)
+	k := newCall(api.OpPutBlob).withPath("digest", digest)
+	k.stream = r
+	resp, err := c.send(ctx, k, func() io.Reader { return io.LimitReader(r, size) }, size)
 	if err != nil {
 		return err
 	}
 	return resp.Body.Close()
 }
 
-func (c *Client) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
-	return fetch[api.Image](ctx, c, postOnce(i, "/v1/images"))
+// Blob opens a blob for reading. The caller must close it and verify the digest. It fails
+// if no data arrives for 50 seconds, but has no other timeout than ctx.
+func (c *Client) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
+	return c.download(ctx, newCall(api.OpBlob).withPath("digest", digest))
 }
 
-func (c *Client) RemoveImage(ctx context.Context, name string) error {
-	return c.do(ctx, remove("/v1/images", name))
+// download returns the body of a response, which may take any time as long as data arrives.
+func (c *Client) download(ctx context.Context, k call) (io.ReadCloser, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	resp, err := c.send(ctx, k, nil, 0)
+	if err != nil {
+		cancel(nil)
+		return nil, err
+	}
+	return idleLimitedBody{cancelOnClose{resp.Body, cancel}, func() { cancel(c.interrupted(resp, errSilent)) }}, nil
 }

@@ -11,32 +11,11 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"reflect"
 	"strconv"
-	"strings"
 	"time"
 
 	"muster.internal/api"
 )
-
-// A call describes one API request.
-type call struct {
-	method, path   string
-	query          url.Values
-	in, out        any           // JSON request and response bodies
-	wait           time.Duration // long-poll duration
-	stream         io.Reader     // raw request body, instead of in
-	noRetry        bool          // never retry, although the method is safe
-	repeatable     bool          // retry, although the method is not safe
-	useCertificate bool          // authenticate with the client certificate, if there is one
-	needsKey       bool          // send an idempotency key even if the context has none
-	key            string        // the idempotency key, the same in every attempt
-}
-
-// isDryRun reports whether k is a change that the server must validate but not make.
-func (k call) isDryRun(ctx context.Context) bool {
-	return api.IsDryRun(ctx) && k.method != http.MethodGet && k.method != http.MethodHead
-}
 
 // do performs a call and decodes the response. Reads are retried, as are calls whose
 // idempotency key the server is known to honor. Others are retried only if the server
@@ -100,10 +79,10 @@ func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.
 		return c.interrupted(resp, err)
 	}
 	if len(data) > maxResponseBytes {
-		return fmt.Errorf("the response to %s %s exceeds %d bytes", k.method, k.path, maxResponseBytes)
+		return fmt.Errorf("the response to %s %s exceeds %d bytes", k.op.Method(), k.path, maxResponseBytes)
 	}
 	if err := json.Unmarshal(data, k.out); err != nil {
-		return fmt.Errorf("cannot decode the response to %s %s (is %s a muster control plane?): %w", k.method, k.path, addressOf(resp), err)
+		return fmt.Errorf("cannot decode the response to %s %s (is %s a muster control plane?): %w", k.op.Method(), k.path, addressOf(resp), err)
 	}
 	return nil
 }
@@ -123,19 +102,19 @@ func (c *Client) newRequest(ctx context.Context, address string, k call, newBody
 	if len(query) > 0 {
 		target += "?" + query.Encode()
 	}
-	req, err := http.NewRequestWithContext(ctx, k.method, target, body)
+	req, err := http.NewRequestWithContext(ctx, k.op.Method(), target, body)
 	if err != nil {
 		return nil, fmt.Errorf("invalid request path %s", k.path)
 	}
 	req.ContentLength = size
 	switch {
 	case k.stream != nil:
-		req.Header.Set("Content-Type", "application/octet-stream")
+		req.Header.Set("Content-Type", k.op.Consumes)
 		req.Header.Set("Expect", "100-continue") // let the server reject a large upload before it is sent
 	case body != nil:
 		req.Header.Set("Content-Type", "application/json")
 	}
-	if c.token != "" && !(k.useCertificate && c.hasCertificate) {
+	if c.token != "" && !(k.needsCertificate() && c.hasCertificate) {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
 	if signed := api.CheckpointOf(ctx); signed != "" {
@@ -153,7 +132,7 @@ func decodeProblem(resp *http.Response, k call) error {
 	p := new(api.Problem)
 	data, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if json.Unmarshal(data, p) != nil || p.Code == "" {
-		p = api.Problemf(api.CodeForStatus(resp.StatusCode), "%s %s returned %s", k.method, k.path, resp.Status)
+		p = api.Problemf(api.CodeForStatus(resp.StatusCode), "%s %s returned %s", k.op.Method(), k.path, resp.Status)
 	}
 	p.Status = resp.StatusCode
 	if s, err := strconv.Atoi(resp.Header.Get("Retry-After")); err == nil && p.RetryAfter == 0 {
@@ -170,8 +149,8 @@ func (c *Client) isRetryable(k call, err error) bool {
 	if errors.Is(err, ErrUntrusted) {
 		return false
 	}
-	safe := k.repeatable || !k.noRetry && (k.method == http.MethodGet || k.method == http.MethodHead)
-	safe = safe || k.needsKey && k.key != "" && c.keys.honored()
+	safe := k.op.Retry == api.RetryAlways || k.op.Retry == api.RetryIfSafe && k.op.IsRead()
+	safe = safe || k.needsKey() && k.key != "" && c.keys.honored()
 	if errors.As(err, new(*api.Problem)) {
 		safe = safe && isOutage(err)
 	}
@@ -197,76 +176,3 @@ func fetchList[T any](ctx context.Context, c *Client, k call) ([]T, error) {
 	}](ctx, c, k)
 	return l.Items, err
 }
-
-func get(path ...string) call { return call{method: http.MethodGet, path: joinPath(path)} }
-
-func post(in any, path ...string) call {
-	return call{method: http.MethodPost, path: joinPath(path), in: in}
-}
-
-func put(in any, path ...string) call {
-	return call{method: http.MethodPut, path: joinPath(path), in: in}
-}
-
-func patch(in any, path ...string) call {
-	return call{method: http.MethodPatch, path: joinPath(path), in: in}
-}
-
-func remove(path ...string) call { return call{method: http.MethodDelete, path: joinPath(path)} }
-
-func (k call) withQuery(q map[string]string) call {
-	k.query = url.Values{}
-	for name, v := range q {
-		if v != "" && v != "0" {
-			k.query.Set(name, v)
-		}
-	}
-	return k
-}
-
-// withFilter sets a query parameter for each non-zero field of filter that has a query tag.
-func (k call) withFilter(filter any) call {
-	k.query = url.Values{}
-	v := reflect.ValueOf(filter)
-	for _, field := range reflect.VisibleFields(v.Type()) {
-		if name, value := field.Tag.Get("query"), v.FieldByIndex(field.Index); name != "" && !value.IsZero() {
-			k.query.Set(name, fmt.Sprint(value))
-		}
-	}
-	return k
-}
-
-// withWait makes k a long poll. d is capped at a minute and rounded up to whole
-// seconds.
-func (k call) withWait(d time.Duration) call {
-	k.wait = min(max(d, 0), time.Minute)
-	if s := int((k.wait + time.Second - 1) / time.Second); s > 0 {
-		k.query.Set("wait", strconv.Itoa(s))
-	}
-	return k
-}
-
-// withCertificate makes k authenticate with the client certificate.
-func (k call) withCertificate() call {
-	k.useCertificate = true
-	return k
-}
-
-// joinPath builds a URL path. The first segment is a constant; the others come from
-// callers and are escaped.
-func joinPath(segments []string) string {
-	b := new(strings.Builder)
-	b.WriteString(segments[0])
-	for _, s := range segments[1:] {
-		if s == "" || s == "." || s == ".." {
-			s = "-" // match nothing rather than a different route
-		}
-		b.WriteString("/" + url.PathEscape(s))
-	}
-	return b.String()
-}
-
-func formatInt[N int | int64](n N) string { return strconv.FormatInt(int64(n), 10) }
-
-// eventSegment returns the form of an event name used in URL paths.
-func eventSegment(e api.Event) string { return strings.ReplaceAll(string(e), "_", "-") }

@@ -9,10 +9,7 @@ import (
 )
 
 func (c *Client) OpenSerialConsole(ctx context.Context, machine string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) error {
-	k := post(nil, "/v1/power", machine, "console")
-	if r.TakeOver {
-		k = k.withQuery(map[string]string{"take_over": "true"})
-	}
+	k := newCall(api.OpOpenSerialConsole).withPath("id", machine).withQuery("take_over", r.TakeOver)
 	return c.stream(ctx, k, func(kind, _ string, data []byte) error {
 		if kind != "output" {
 			return nil
@@ -23,10 +20,4 @@ func (c *Client) OpenSerialConsole(ctx context.Context, machine string, r api.Se
 		}
 		return f(out)
 	})
-}
-
-func (c *Client) SendSerialInput(ctx context.Context, sessionID string, in api.SerialInput) error {
-	k := post(in, "/v1/consoles", sessionID, "input")
-	k.repeatable = true
-	return c.do(ctx, k)
 }

@@ -6,18 +6,10 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) PlanSetup(ctx context.Context, serverUUID string, r api.SetupRequest) (api.SetupPlan, error) {
-	return fetch[api.SetupPlan](ctx, c, post(r, "/v1/registrations", serverUUID, "plan-setup"))
-}
-
-func (c *Client) ApproveSetup(ctx context.Context, serverUUID string, a api.SetupApproval) (api.SetupGrant, error) {
-	return fetch[api.SetupGrant](ctx, c, postOnce(a, "/v1/registrations", serverUUID, "approve-setup"))
-}
-
 func (c *Client) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
+	k := newCall(api.OpInstallLog).withPath("uuid", q.ServerUUID).withQuery("epoch", q.Epoch).withQuery("wait", q.Wait)
 	if q.OperationID != "" {
-		return fetch[api.InstallLog](ctx, c, get("/v1/install-logs", q.OperationID).withQuery(map[string]string{"after": formatInt(q.After)}))
+		k = newCall(api.OpInstallLogByOperation).withPath("id", q.OperationID)
 	}
-	return fetch[api.InstallLog](ctx, c, get("/v1/registrations", q.ServerUUID, "progress").withQuery(map[string]string{
-		"epoch": formatInt(q.Epoch), "after": formatInt(q.After)}).withWait(q.Wait))
+	return fetch[api.InstallLog](ctx, c, k.withQuery("after", q.After))
 }

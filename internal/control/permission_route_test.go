@@ -19,7 +19,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/proto/ticket"
 )
 
@@ -62,8 +61,6 @@ func (c rawCaller) send(method, path string, body any) (int, string) {
 		}
 	}
 }
-
-func allRoutes() []httpapi.Route { return httpapi.New(nil, httpapi.Options{}).Routes() }
 
 var pathParameter = regexp.MustCompile(`\{\w+\}`)
 
@@ -151,32 +148,32 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 		{"a ticket", api.Caller{}, p.newRawCaller(own.Ticket)},
 		{"an enrollment token", api.Caller{}, p.newRawCaller(token.Token)},
 	} {
-		for _, r := range allRoutes() {
+		for _, r := range api.Operations() {
 			if slices.ContainsFunc(r.Actions, api.Caller{}.May) {
 				continue
 			}
-			a, listed := attacks[r.Path]
-			path := strings.NewReplacer("{uuid}", cmp.Or(a.uuid, victim.uuid), "{id}", victim.node, "{mac}", victimMachine.mac).Replace(r.Path)
+			a, listed := attacks[r.Path()]
+			path := strings.NewReplacer("{uuid}", cmp.Or(a.uuid, victim.uuid), "{id}", victim.node, "{mac}", victimMachine.mac).Replace(r.Path())
 			path = pathParameter.ReplaceAllString(path, "b1")
-			if r.Path == "/v1/booter/feed" {
+			if r.Path() == "/v1/booter/feed" {
 				path += "?booter=b1&after=1"
 			}
-			if a.body == nil && r.Method != http.MethodGet && r.Method != http.MethodHead {
-				if a.body = selfService[r.Path]; a.body == nil {
+			if a.body == nil && r.Method() != http.MethodGet && r.Method() != http.MethodHead {
+				if a.body = selfService[r.Path()]; a.body == nil {
 					a.body = struct{}{}
 				}
 			}
-			status, body := c.raw.send(r.Method, path, a.body)
-			where := fmt.Sprintf("%s %s with %s", r.Method, r.Path, c.name)
+			status, body := c.raw.send(r.Method(), path, a.body)
+			where := fmt.Sprintf("%s %s with %s", r.Method(), r.Path(), c.name)
 			p.checkNoSecrets(where, body)
 			// All booters share the images, and all nodes the agent's packages.
-			shared := slices.Contains(r.Actions, api.ActImageRead) || strings.HasPrefix(r.Path, "/v1/link/packages/")
+			shared := slices.Contains(r.Actions, api.ActImageRead) || strings.HasPrefix(r.Path(), "/v1/link/packages/")
 			switch allowed := slices.ContainsFunc(r.Actions, c.as.May); {
 			case !allowed && status != 401 && status != 403 && status != 429, allowed && listed && status != 403 && status != 409 && status != 410:
 				t.Errorf("%s: %d %s", where, status, body)
-			case allowed && !listed && strings.Contains(r.Path, "{") && !shared:
+			case allowed && !listed && strings.Contains(r.Path(), "{") && !shared:
 				t.Errorf("%s: the route names a subject, so it needs an entry in attacks", where)
-			case allowed && selfService[r.Path] != nil && (status >= 300 || strings.Contains(body, `"node_id":"`+victim.node)):
+			case allowed && selfService[r.Path()] != nil && (status >= 300 || strings.Contains(body, `"node_id":"`+victim.node)):
 				t.Errorf("%s: %d %s", where, status, body)
 			}
 		}
@@ -306,10 +303,10 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 				t.Errorf("%s shows %s a hash: %s", path, name, hash)
 			}
 		}
-		for _, r := range allRoutes() {
-			for _, path := range expand(r.Path) {
-				if query := map[string]string{"/v1/events": "?after=0", "/v1/audit": "?limit=1000"}[path]; r.Method == http.MethodGet && path != "/openapi.json" {
-					read(r.Method, r.Path, path+query, nil)
+		for _, r := range api.Operations() {
+			for _, path := range expand(r.Path()) {
+				if query := map[string]string{"/v1/events": "?after=0", "/v1/audit": "?limit=1000"}[path]; r.Method() == http.MethodGet && path != "/openapi.json" {
+					read(r.Method(), r.Path(), path+query, nil)
 				}
 			}
 		}

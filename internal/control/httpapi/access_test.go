@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -51,8 +52,8 @@ func TestAccess(t *testing.T) {
 		rule += "---|"
 	}
 	b.WriteString(rule + "\n")
-	for _, r := range a.Routes() {
-		fmt.Fprintf(b, "| `%s %s` |", r.Method, r.Path)
+	for _, r := range api.Operations() {
+		fmt.Fprintf(b, "| `%s` |", r.Route)
 		for _, c := range callers() {
 			fmt.Fprintf(b, " %s |", requestAs(t, f, a, r, c[1]))
 		}
@@ -70,14 +71,18 @@ func TestAccess(t *testing.T) {
 	if diff := cmp.Diff(strings.Split(string(want), "\n"), strings.Split(b.String(), "\n")); diff != "" {
 		t.Errorf("docs/reference/permissions.md differs (-committed +actual):\n%s", diff)
 	}
-	t.Logf("%d routes × %d callers = %d requests", len(a.Routes()), len(callers()), len(a.Routes())*len(callers()))
+	t.Logf("%d routes × %d callers = %d requests", len(api.Operations()), len(callers()), len(api.Operations())*len(callers()))
 }
 
-func requestAs(t *testing.T, f *fake, a *httpapi.API, r httpapi.Route, token string) string {
+var placeholder = regexp.MustCompile(`\{\w+\}`)
+
+// samplePath returns a path that is routed to o.
+func samplePath(o *api.Operation) string { return placeholder.ReplaceAllString(o.Path(), "1") }
+
+func requestAs(t *testing.T, f *fake, a *httpapi.API, r *api.Operation, token string) string {
 	t.Helper()
 	body := new(trackedBody)
-	req := httptest.NewRequest(r.Method, strings.NewReplacer("{uuid}", "u", "{mac}", "m", "{event}", "e",
-		"{ref}", "r", "{digest}", "d", "{id}", "i").Replace(r.Path), body)
+	req := httptest.NewRequest(r.Method(), samplePath(r), body)
 	req.RemoteAddr = "192.0.2.1:999"
 	if token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
@@ -88,15 +93,15 @@ func requestAs(t *testing.T, f *fake, a *httpapi.API, r httpapi.Route, token str
 	switch w.Code {
 	case http.StatusUnauthorized, http.StatusForbidden:
 		if body.read || len(calls) > 0 {
-			t.Errorf("%s %s as %q: denied, but read=%v and the service received %q", r.Method, r.Path, token, body.read, calls)
+			t.Errorf("%s as %q: denied, but read=%v and the service received %q", r.Route, token, body.read, calls)
 		}
 		if w.Code == http.StatusUnauthorized && w.Header().Get("WWW-Authenticate") == "" {
-			t.Errorf("%s %s: 401 without WWW-Authenticate", r.Method, r.Path)
+			t.Errorf("%s: 401 without WWW-Authenticate", r.Route)
 		}
 		return fmt.Sprint(w.Code)
 	}
 	if w.Code >= 500 {
-		t.Errorf("%s %s as %q: %d %s", r.Method, r.Path, token, w.Code, w.Body)
+		t.Errorf("%s as %q: %d %s", r.Route, token, w.Code, w.Body)
 	}
 	return "yes"
 }
@@ -108,10 +113,10 @@ func TestAccessAgreesWithRules(t *testing.T) {
 	a := httpapi.New(f, httpapi.Options{})
 	used := map[api.Action]bool{}
 	var routes []string
-	for _, r := range a.Routes() {
-		routes = append(routes, r.Method+" "+r.Path)
+	for _, r := range api.Operations() {
+		routes = append(routes, r.Route)
 		if len(r.Actions) == 0 {
-			t.Errorf("%s %s names no action", r.Method, r.Path)
+			t.Errorf("%s names no action", r.Route)
 		}
 		for _, act := range r.Actions {
 			used[act] = true
@@ -127,7 +132,7 @@ func TestAccessAgreesWithRules(t *testing.T) {
 			}
 			got := requestAs(t, f, a, r, c[1])
 			if want == 0 && got != "yes" || want != 0 && got != fmt.Sprint(want) {
-				t.Errorf("%s %s as %s: %s, want %d", r.Method, r.Path, c[0], got, want)
+				t.Errorf("%s as %s: %s, want %d", r.Route, c[0], got, want)
 			}
 		}
 	}
@@ -140,7 +145,7 @@ func TestAccessAgreesWithRules(t *testing.T) {
 	slices.Sort(ops)
 	slices.Sort(routes)
 	if diff := cmp.Diff(ops, routes); diff != "" {
-		t.Errorf("the documented operations differ from the registered routes:\n%s", diff)
+		t.Errorf("the documented operations differ from the declared ones:\n%s", diff)
 	}
 }
 

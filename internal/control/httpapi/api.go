@@ -2,6 +2,9 @@
 // requests, authorizes them in one place, and encodes responses and problems. The
 // OpenAPI document is generated from the same Go types.
 //
+// The operations are declared in package api, and operation_gen.go binds them to a Session.
+// For an api.OpX that is custom, it calls the hand-written function bindX.
+//
 // The package must not access the database, make decisions about machines, or log
 // secrets (bearer tokens, bodies, poll tokens).
 package httpapi
@@ -85,13 +88,6 @@ type Options struct {
 	Gate RecoveryGate
 }
 
-// A Route is one endpoint and the actions that permit it. Any one of the actions is
-// sufficient.
-type Route struct {
-	Method, Path string
-	Actions      []api.Action
-}
-
 // An API is the HTTP handler. Create it with New.
 type API struct {
 	svc            Service
@@ -102,12 +98,10 @@ type API struct {
 	log            *slog.Logger
 	mux            *http.ServeMux
 	huma           huma.API
-	routes         []Route
-	openEnded      map[string]bool // by route pattern; see RequestStats
+	routes         map[string]*route // by pattern
 	metrics        http.Handler
 	onRequest      func(RequestStats)
 	onRefusal      func(Refusal)
-	operations     map[string]op // by route pattern
 	spec           func() []byte // returns the OpenAPI document
 	admission      admission
 	hugeBodies     chan struct{} // semaphore for huge operator bodies
@@ -126,9 +120,9 @@ func New(svc Service, o Options) *API {
 	if a.log == nil {
 		a.log = slog.New(slog.DiscardHandler)
 	}
-	a.openEnded, a.metrics, a.onRequest = map[string]bool{}, o.Metrics, o.OnRequest
+	a.metrics, a.onRequest = o.Metrics, o.OnRequest
 	a.deduplicator, a.gate = o.Deduplicator, o.Gate
-	a.operations, a.onRefusal = map[string]op{}, o.OnRefusal
+	a.routes, a.onRefusal = map[string]*route{}, o.OnRefusal
 	a.addresses, a.caDigest = o.Addresses, o.CADigest
 	a.drain, a.stop = context.WithCancel(context.Background())
 	cfg := huma.DefaultConfig("muster", o.Version)
@@ -144,7 +138,8 @@ func New(svc Service, o Options) *API {
 	}
 	a.huma = humago.New(a.mux, cfg)
 	a.huma.UseMiddleware(a.authorize, a.runPoll, a.applyDryRun, a.deduplicate)
-	a.registerRoutes()
+	a.patchModuleSchema()
+	bindOperations(a)
 	a.spec = sync.OnceValue(a.renderDocument) // slow to render, and rarely requested
 	return a
 }
@@ -158,72 +153,16 @@ func schemaName(t reflect.Type, hint string) string {
 	return huma.DefaultSchemaNamer(t, hint)
 }
 
-// registerRoutes registers every route. The order is that of docs/reference/permissions.md.
-func (a *API) registerRoutes() {
-	a.registerHealthRoutes()
-	a.registerStatusRoutes()
-	a.registerReplicaRoutes()
-	a.registerDoctorRoutes()
-	a.registerMetricsRoute()
-	a.registerRegistrationRoutes()
-	a.registerSetupRoutes()
-	a.registerEnrollmentRoutes()
-	a.registerRootPasswordRoutes()
-	a.registerTicketRoutes()
-	a.registerMachineRoutes()
-	a.registerExpectedMachineRoutes()
-	a.registerBootRecordRoutes()
-	a.registerBootPolicyRoutes()
-	a.registerBooterAdminRoutes()
-	a.registerBooterRoutes()
-	a.registerAgentRoutes()
-	a.registerImageRoutes()
-	a.registerPackageRoutes()
-	a.registerNodeRoutes()
-	a.registerLogRoutes()
-	a.registerSerialRoutes()
-	a.registerNodeEndpointRoutes()
-	a.registerDiskRoutes()
-	a.registerErasureRoutes()
-	a.registerInventoryRoutes()
-	a.registerClaimRoutes()
-	a.registerDeclarationRoutes()
-	a.registerLinkRoutes()
-	a.registerSecretRoutes()
-	a.registerGrantRoutes()
-	a.registerModuleRoutes()
-	a.registerApplyRoutes()
-	a.registerBlueprintRoutes()
-	a.registerPlacementRoutes()
-	a.registerPlanRoutes()
-	a.registerRolloutRoutes()
-	a.registerBudgetRoutes()
-	a.registerQuorumRoutes()
-	a.registerSSORoutes()
-	a.registerOperatorRoutes()
-	a.registerKeyRoutes()
-	a.registerCARoutes()
-	a.registerMasterKeyRoutes()
-	a.registerAuditRoutes()
-	a.registerRecoveryRoutes()
-	a.registerEventRoutes()
-	a.registerWebhookRoutes()
-	a.registerPowerRoutes()
-}
-
 // Drain ends all long polls and streams with a response that asks the client to retry.
 // Call it before shutting down the server.
 func (a *API) Drain() { a.stop() }
-
-// Routes returns all routes.
-func (a *API) Routes() []Route { return append([]Route(nil), a.routes...) }
 
 // Document returns the indented OpenAPI 3.1 document.
 func (a *API) Document() []byte { return append([]byte(nil), a.spec()...) }
 
 func (a *API) renderDocument() []byte {
-	for _, o := range a.operations {
-		o.documentResponses(a.huma.OpenAPI().Paths[o.path])
+	for _, r := range a.routes {
+		r.documentResponses(a.huma.OpenAPI().Paths[r.Path()])
 	}
 	b, err := json.MarshalIndent(a.huma.OpenAPI(), "", "  ")
 	if err != nil {

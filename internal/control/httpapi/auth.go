@@ -19,13 +19,13 @@ func sessionOf(ctx context.Context) Session { return ctx.Value(sessionKey{}).(Se
 // authorize is the only place where access is decided. It runs before the body is read.
 // Routes that allow anonymous callers ignore credentials.
 func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
-	actions, _ := ctx.Operation().Metadata[actionsKey].([]api.Action)
+	o := routeOf(ctx).Operation
 	caller := api.Caller{Source: remoteHost(ctx.RemoteAddr())}
 	if err := a.observeCheckpoint(ctx, caller.Source); err != nil {
 		a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
 		return
 	}
-	if !mayAny(caller, actions) {
+	if !o.Permits(caller) {
 		credentials, ok := credentialsOf(ctx)
 		if !ok {
 			a.rejectRequest(ctx, api.Problemf(api.CodeUnauthenticated,
@@ -40,16 +40,16 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 		c.Source = caller.Source
 		caller = c
 		ratelimit.Identify(ctx.Context(), caller)
-		ctx = huma.WithValue(ctx, savedCredentialsKey{}, &savedCredentials{credentials, caller.Source, caller.Role, actions})
+		ctx = huma.WithValue(ctx, savedCredentialsKey{}, &savedCredentials{credentials, caller.Source, caller.Role, o})
 	}
 	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
 		q.caller = caller
 	}
-	if !mayAny(caller, actions) {
-		a.rejectRequest(ctx, forbidden(caller, actions))
+	if !o.Permits(caller) {
+		a.rejectRequest(ctx, forbidden(caller, o))
 		return
 	}
-	if err := a.admit(ctx, caller, actions); err != nil {
+	if err := a.admit(ctx, caller, o.Actions); err != nil {
 		a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
 		return
 	}
@@ -62,17 +62,8 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 	next(huma.WithValue(ctx, sessionKey{}, a.svc.As(caller)))
 }
 
-func mayAny(c api.Caller, actions []api.Action) bool {
-	for _, act := range actions {
-		if c.May(act) {
-			return true
-		}
-	}
-	return false
-}
-
-func forbidden(c api.Caller, actions []api.Action) *api.Problem {
-	return api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", describeCaller(c), actions[0])
+func forbidden(c api.Caller, o *api.Operation) *api.Problem {
+	return api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", describeCaller(c), o.Actions[0])
 }
 
 func describeCaller(c api.Caller) string {
@@ -121,15 +112,15 @@ func remoteHost(remote string) string {
 type savedCredentials struct {
 	credentials Credentials
 	source      string
-	role        api.Role     // that the request's session has
-	actions     []api.Action // any of which permits the request
+	role        api.Role // that the request's session has
+	operation   *api.Operation
 }
 
 // permit decides whether an open request may go on for its caller, as they are now.
 func (s *savedCredentials) permit(c api.Caller) error {
 	switch {
-	case !mayAny(c, s.actions):
-		return forbidden(c, s.actions)
+	case !s.operation.Permits(c):
+		return forbidden(c, s.operation)
 	case c.Role != s.role: // the session might still show what only the old role may see
 		p := api.Problemf(api.CodeUnavailable, "operator %s now has the role %s; repeat the request", c.Operator, c.Role)
 		p.RetryAfter = 1

@@ -49,7 +49,7 @@ func (a *API) applyDryRun(ctx huma.Context, next func(huma.Context)) {
 	switch {
 	case q == nil || !q.dryRun:
 		next(ctx)
-	case ctx.Operation().Metadata[dryRunParam] != true:
+	case !routeOf(ctx).DryRun:
 		a.rejectRequest(ctx, api.Invalid(dryRunParam, "is not supported by this operation; nothing was changed"))
 	default:
 		next(huma.WithContext(ctx, api.WithDryRun(ctx.Context())))

@@ -14,8 +14,6 @@ import (
 	"muster.internal/api"
 )
 
-const sseMediaType = "text/event-stream"
-
 // Limits on event streams.
 const (
 	maxEventStreams    = 256              // per process
@@ -30,10 +28,8 @@ type eventsQuery struct {
 	LastEventID string `header:"Last-Event-ID" maxLength:"32" doc:"Overrides after; sent by browsers when they reconnect"`
 }
 
-// registerEventRoutes registers the event stream.
-func (a *API) registerEventRoutes() {
-	handleStream(a, op{method: get, path: "/v1/events", id: "events", produces: sseMediaType, summary: "Stream changes (requires audit_read) and setup progress (requires registration_read) as server-sent events",
-		actions: anyOf(api.ActAuditRead, api.ActRegistrationRead)}, a.handleEvents)
+func bindEvents(a *API, o *api.Operation) {
+	handleStream(a, o, a.handleEvents)
 }
 
 // handleEvents validates the query and streams events until the client disconnects.
@@ -47,7 +43,7 @@ func (a *API) handleEvents(_ context.Context, s Session, in *eventsQuery) (func(
 	select {
 	case a.streams <- struct{}{}:
 	default:
-		return nil, (*api.Problem)(unavailableProblem(fmt.Sprintf("too many concurrent event streams (%d); retry shortly", maxEventStreams)))
+		return nil, busyProblem("too many concurrent event streams (the limit is %d for each replica)", maxEventStreams)
 	}
 	return func(ctx huma.Context) {
 		defer func() { <-a.streams }()
@@ -68,7 +64,7 @@ func (o *sseWriter) write(format string, args ...any) error {
 	if !o.started {
 		o.started = true
 		h := o.w.Header()
-		h.Set("Content-Type", sseMediaType)
+		h.Set("Content-Type", api.SSEMediaType)
 		h.Set("X-Accel-Buffering", "no")
 		o.w.WriteHeader(http.StatusOK)
 	}

@@ -3,7 +3,7 @@ package httpapi_test
 import (
 	"bufio"
 	"context"
-	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -18,18 +18,10 @@ import (
 	"muster.internal/internal/control/httpapi"
 )
 
-func (s session) InstallLog(_ ctx, q api.InstallQuery) (api.InstallLog, error) {
-	return fakeResult[api.InstallLog](s.f, "InstallLog", q)
-}
-
-func (s session) SetupProgress(_ ctx, u string, p api.SetupProgress) error {
-	return s.f.recordCall("SetupProgress", u, p)
-}
-
 // Events emits two events and a checkpoint, then fails as if the consumer were too
 // slow. With the subject "never" it blocks until its context ends instead.
 func (s session) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) error) error {
-	if err := s.f.recordCall("Events", q); err != nil {
+	if err := s.fake.recordCall("Events", q); err != nil {
 		return err
 	}
 	change, progress := filled[api.FeedEvent](), filled[api.FeedEvent]()
@@ -47,44 +39,12 @@ func (s session) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) error) er
 	return api.Problemf(api.CodeUnavailable, "too slow")
 }
 
-func init() {
-	enough := errors.New("enough")
-	events := func(q api.EventQuery) func(allServices, context.Context) ([]api.FeedEvent, error) {
-		return func(e allServices, c context.Context) ([]api.FeedEvent, error) {
-			var got []api.FeedEvent
-			err := e.Events(c, q, func(v api.FeedEvent) error {
-				got = append(got, v)
-				if v.Kind == "" {
-					return enough
-				}
-				return nil
-			})
-			if errors.Is(err, enough) {
-				err = nil
-			}
-			return got, err
-		}
-	}
-	methodCalls = append(methodCalls,
-		call0("InstallLog of a machine", "viewer", func(e allServices, c context.Context) (api.InstallLog, error) {
-			return e.InstallLog(c, api.InstallQuery{ServerUUID: "u", Epoch: 2, After: 7, Wait: 2 * time.Second})
-		}),
-		call0("InstallLog of an operation", "key-read_only", func(e allServices, c context.Context) (api.InstallLog, error) {
-			return e.InstallLog(c, api.InstallQuery{OperationID: "o", After: 7})
-		}),
-		call0("SetupProgress", "key-booter", func(e allServices, c context.Context) (bool, error) {
-			return true, e.SetupProgress(c, "u", filled[api.SetupProgress]())
-		}),
-		call0("Events", "viewer", events(api.EventQuery{After: 7, Subject: "registration/u", Kind: "registration"})),
-		call0("Events from the beginning", "key-audit_only", events(api.EventQuery{})),
-		call0("Events from now", "key-read_only", events(api.EventQuery{After: api.FromNow, Last: 3})),
-	)
-}
-
 // TestEventsWireFormat checks the stream as a browser receives it.
 func TestEventsWireFormat(t *testing.T) {
 	f := new(fake)
-	srv, _, a := serve(t, f)
+	a := httpapi.New(f, httpapi.Options{})
+	srv, _ := serve(t, a)
+	t.Cleanup(a.Drain)
 	open := func(header, value, query string) *http.Response {
 		t.Helper()
 		r, _ := http.NewRequestWithContext(t.Context(), "GET", srv.URL+"/v1/events"+query, nil)
@@ -152,7 +112,7 @@ type revokingService struct {
 }
 
 func (f *revokingService) As(api.Caller) httpapi.Session {
-	return revokingSession{session{f: f.fake}, f.revoked}
+	return revokingSession{session{stub{f.fake}}, f.revoked}
 }
 
 type revokingSession struct {
@@ -219,6 +179,9 @@ func TestOpenRequestsAreLimited(t *testing.T) {
 			if w.Code != 503 || w.Header().Get("Retry-After") != "1" || w.Header().Get("Content-Type") != "application/problem+json" {
 				t.Errorf("over the limit: %d %v %s", w.Code, w.Header(), w.Body)
 			}
+			if !strings.Contains(w.Body.String(), fmt.Sprintf("the limit is %d for ", c.bound)) {
+				t.Errorf("the refusal does not name the limit: %s", w.Body)
+			}
 			if w := ask(t.Context(), c.other, c.otherBearer); w.Code != 200 {
 				t.Errorf("%s: %d %s", c.other, w.Code, w.Body)
 			}
@@ -241,7 +204,7 @@ type blockingService struct {
 }
 
 func (p *blockingService) As(api.Caller) httpapi.Session {
-	return blockingSession{session{f: p.fake}, p}
+	return blockingSession{session{stub{p.fake}}, p}
 }
 
 type blockingSession struct {

@@ -39,20 +39,11 @@ type Response struct {
 	Body   []byte
 }
 
-const idempotentKey = "idempotent"
-
-// acceptsIdempotencyKey reports whether o is a change that operators and their programs make.
-// Machines have protocols of their own for retries, anonymous callers have no identity to
-// scope a key to, and blobs are named by their content.
-func (o op) acceptsIdempotencyKey() bool {
-	admin := api.Caller{Operator: "admin", Role: api.Admin}
-	return o.method != get && o.method != head && o.body == "" && !o.long && !o.streams &&
-		mayAny(admin, o.actions) && !mayAny(api.Caller{}, o.actions)
-}
+// deduplicates reports whether r honors idempotency keys. A stream's response cannot be saved.
+func (r *route) deduplicates() bool { return r.AcceptsIdempotencyKey() && !r.streams }
 
 // documentIdempotencyKey adds the Idempotency-Key header to an operation.
 func documentIdempotencyKey(h *huma.Operation) {
-	h.Metadata[idempotentKey] = true
 	h.Parameters = append(h.Parameters, &huma.Param{
 		Name: api.IdempotencyKeyHeader, In: "header", Schema: &huma.Schema{Type: huma.TypeString},
 		Description: "A random value, such as a UUID. For 24 hours, repeating the request with this key returns the first response and changes nothing.",
@@ -70,7 +61,7 @@ func (a *API) advertiseIdempotency(h http.Header) {
 func (a *API) deduplicate(ctx huma.Context, next func(huma.Context)) {
 	r, _ := humago.Unwrap(ctx)
 	values := r.Header.Values(api.IdempotencyKeyHeader)
-	if len(values) == 0 || a.deduplicator == nil || ctx.Operation().Metadata[idempotentKey] != true || api.IsDryRun(ctx.Context()) {
+	if len(values) == 0 || a.deduplicator == nil || !routeOf(ctx).deduplicates() || api.IsDryRun(ctx.Context()) {
 		next(ctx)
 		return
 	}
@@ -133,7 +124,7 @@ func readBody(ctx huma.Context) ([]byte, error) {
 	if contentLength(ctx) == 0 {
 		return nil, nil
 	}
-	limit := ctx.Operation().Metadata[limitsKey].(*routeLimits).body + 1
+	limit := routeOf(ctx).limits.Body + 1
 	_ = ctx.SetReadDeadline(time.Now().Add(ratelimit.BodyTimeout)) // unsupported for requests from this process
 	body, err := io.ReadAll(io.LimitReader(ctx.BodyReader(), limit))
 	switch p, exceeded := err.(*api.Problem); {
@@ -142,7 +133,7 @@ func readBody(ctx huma.Context) ([]byte, error) {
 	case err != nil:
 		return nil, api.Invalid("body", "cannot read request body")
 	case int64(len(body)) == limit:
-		return nil, tooLargeProblem()
+		return nil, routeOf(ctx).tooLarge()
 	}
 	return body, nil
 }

@@ -22,19 +22,16 @@ func (k *keyRecorder) ExecuteOnce(c context.Context, r httpapi.IdempotentRequest
 
 // The client retries a call that it gave a key, so the server must honor the key of each.
 func TestClientKeysAreHonored(t *testing.T) {
-	f, recorder := new(fake), new(keyRecorder)
-	srv, remote, _ := serve(t, f)
-	a := httpapi.New(f, httpapi.Options{Deduplicator: recorder})
+	recorder := new(keyRecorder)
 	var sent []string
-	srv.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	observe := func(_ *api.Operation, r *http.Request) {
 		if key := r.Header.Get(api.IdempotencyKeyHeader); key != "" {
 			sent = append(sent, strings.Trim(key, `"`))
 		}
-		a.ServeHTTP(w, r)
-	})
-	for _, q := range methodCalls {
-		_, err := q.invoke(t.Context(), remote.WithToken(q.token))
-		if err != nil && !strings.Contains(q.name, "absent") || !slices.Equal(sent, recorder.keys) {
+	}
+	_, remote := serve(t, asPermitted(httpapi.New(new(fake), httpapi.Options{Deduplicator: recorder}), observe))
+	for _, q := range methodCalls() {
+		if _, err := q.invoke(t.Context(), remote); !slices.Equal(sent, recorder.keys) {
 			t.Fatalf("%s: %v; the client sent %d keys and the server used %d", q.name, err, len(sent), len(recorder.keys))
 		}
 	}

@@ -13,14 +13,8 @@ import (
 	"muster.internal/api"
 )
 
-const blobMediaType = "application/octet-stream"
-
 type imageRef struct {
 	Ref string `path:"ref" maxLength:"128" doc:"Image name or manifest digest (sha256:…)"`
-}
-
-type imageName struct {
-	Name string `path:"ref" maxLength:"128"`
 }
 
 type digestInput struct {
@@ -40,45 +34,42 @@ func (u *uploadInput) Resolve(ctx huma.Context) []error {
 	return nil
 }
 
-// registerImageRoutes registers the routes for images and their blobs.
-func (a *API) registerImageRoutes() {
-	handleList(a, op{method: get, path: "/v1/images", id: "list-images", summary: "List images", actions: anyOf(api.ActImageRead)}, Session.Images)
-	handleJSON(a, op{method: post, path: "/v1/images", id: "add-image", summary: "Add an image manifest; its blobs must be uploaded first", actions: anyOf(api.ActImageChange), status: http.StatusCreated},
-		func(ctx context.Context, s Session, in *body[api.Image]) (api.Image, error) {
-			return s.AddImage(ctx, in.Body)
-		})
-	handleJSON(a, op{method: get, path: "/v1/images/{ref}", id: "get-image", summary: "Get an image", actions: anyOf(api.ActImageRead, api.ActBooterFeed)},
-		func(ctx context.Context, s Session, in *imageRef) (api.Image, error) {
-			if strings.HasPrefix(in.Ref, "sha256:") {
-				return s.ImageByDigest(ctx, in.Ref)
-			}
-			return s.Image(ctx, in.Ref)
-		})
-	handleNoContent(a, op{method: remove, path: "/v1/images/{ref}", id: "remove-image", dryRun: true, summary: "Remove an image by name", actions: anyOf(api.ActBootContent)},
-		func(ctx context.Context, s Session, in *imageName) error { return s.RemoveImage(ctx, in.Name) })
-	handleStream(a, op{method: head, path: "/v1/blobs/{digest}", id: "has-blob", summary: "Check whether a blob exists", actions: anyOf(api.ActImageRead, api.ActBooterFeed)},
-		func(ctx context.Context, s Session, in *digestInput) (func(huma.Context), error) {
-			has, err := s.HasBlob(ctx, in.Digest)
-			if err == nil && !has {
-				err = api.Problemf(api.CodeNotFound, "no blob %s", in.Digest)
-			}
-			return func(ctx huma.Context) { ctx.SetStatus(http.StatusOK) }, err
-		})
-	handleNoContent(a, op{method: put, path: "/v1/blobs/{digest}", id: "put-blob", summary: "Upload a blob", actions: anyOf(api.ActImageChange), body: blobMediaType},
-		func(ctx context.Context, s Session, in *uploadInput) error {
-			if in.r.ContentLength <= 0 {
-				return api.Invalid("Content-Length", "is required and must be greater than 0")
-			}
-			return s.PutBlob(ctx, in.Digest, in.r.ContentLength, in.r.Body)
-		})
-	handleStream(a, op{method: get, path: "/v1/blobs/{digest}", id: "get-blob", produces: blobMediaType, summary: "Download a blob", actions: anyOf(api.ActImageRead, api.ActBooterFeed)},
-		func(ctx context.Context, s Session, in *digestInput) (func(huma.Context), error) {
-			blob, err := s.Blob(ctx, in.Digest)
-			if err != nil {
-				return nil, err
-			}
-			return func(ctx huma.Context) { sendBlob(ctx, in.Digest, blob) }, nil
-		})
+func bindImage(a *API, o *api.Operation) {
+	handleJSON(a, o, func(ctx context.Context, s Session, in *imageRef) (api.Image, error) {
+		if strings.HasPrefix(in.Ref, "sha256:") {
+			return s.ImageByDigest(ctx, in.Ref)
+		}
+		return s.Image(ctx, in.Ref)
+	})
+}
+
+func bindHasBlob(a *API, o *api.Operation) {
+	handleStream(a, o, func(ctx context.Context, s Session, in *digestInput) (func(huma.Context), error) {
+		has, err := s.HasBlob(ctx, in.Digest)
+		if err == nil && !has {
+			err = api.Problemf(api.CodeNotFound, "no blob %s", in.Digest)
+		}
+		return func(ctx huma.Context) { ctx.SetStatus(http.StatusOK) }, err
+	})
+}
+
+func bindPutBlob(a *API, o *api.Operation) {
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *uploadInput) error {
+		if in.r.ContentLength <= 0 {
+			return api.Invalid("Content-Length", "is required and must be greater than 0")
+		}
+		return s.PutBlob(ctx, in.Digest, in.r.ContentLength, in.r.Body)
+	})
+}
+
+func bindBlob(a *API, o *api.Operation) {
+	handleStream(a, o, func(ctx context.Context, s Session, in *digestInput) (func(huma.Context), error) {
+		blob, err := s.Blob(ctx, in.Digest)
+		if err != nil {
+			return nil, err
+		}
+		return func(ctx huma.Context) { sendBlob(ctx, in.Digest, blob) }, nil
+	})
 }
 
 // sendBlob writes a blob, with support for range requests if it is seekable. digest is optional.
@@ -86,7 +77,7 @@ func sendBlob(ctx huma.Context, digest string, blob io.ReadCloser) {
 	defer blob.Close()
 	r, w := humago.Unwrap(ctx)
 	h := w.Header()
-	h.Set("Content-Type", blobMediaType)
+	h.Set("Content-Type", api.BlobMediaType)
 	if digest != "" {
 		h.Set("ETag", `"`+digest+`"`)
 	}

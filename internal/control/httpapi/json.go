@@ -64,7 +64,7 @@ func unmarshalStrict(data []byte, v any) (err error) {
 		case *ownedRequest:
 			return v.decode(data)
 		case *resource.Report:
-			if len(data) > bodyLimit { // growing the list would allocate five times its size
+			if len(data) > hugeBody { // growing the list would allocate five times its size
 				v.Lines = make([]resource.Line, 0, min(bytes.Count(data, []byte(`"ref"`)), maxValues))
 			}
 		}

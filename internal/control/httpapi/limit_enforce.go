@@ -5,10 +5,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"math"
 	"net/http"
-	"slices"
 	"strconv"
 	"time"
 
@@ -19,21 +19,9 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-const limitsKey = "limits"
-
-// limits returns the limits of o. Operators' routes have defaults.
-func (o op) limits() routeLimits {
-	l := limitsByRoute[o.id]
-	l.body, l.values = cmp.Or(l.body, o.limit, bodyLimit), cmp.Or(l.values, maxValues)
-	if slices.Contains(expensiveRoutes, o.id) {
-		l.queue = expensiveQueue
-	}
-	return l
-}
-
 // isMetered reports whether a JSON body is read through a meteredBody. A smaller one cannot
 // decode into much.
-func (l *routeLimits) isMetered() bool { return l.body > loginLimit }
+func (r *route) isMetered() bool { return r.limits.Body > api.SmallBodyLimit }
 
 // admission holds the state of the limits in limit.go.
 type admission struct {
@@ -69,7 +57,8 @@ type queueTicket struct {
 
 func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Problem {
 	if q.Acquire(ctx, t.key, queueTimeout) != nil {
-		return (*api.Problem)(unavailableProblem("too many expensive requests are in progress; retry shortly"))
+		return busyProblem("too many expensive requests are in progress (the limit is %s; a request waits up to %s)",
+			q.Describe(), queueTimeout)
 	}
 	t.queues[t.held] = q
 	t.held++
@@ -102,12 +91,13 @@ func (t *queueTicket) finish() {
 
 // reserveResponse reserves memory for a response to a node, until it has been written.
 func (a *API) reserveResponse(ctx context.Context, size int) error {
-	if size <= bodyLimit { // the node's share of connections covers it
+	if size <= hugeBody { // the node's share of connections covers it
 		return nil
 	}
 	t := &ctx.Value(requestInfoKey{}).(*requestInfo).ticket
 	if t.bytes = size; !a.admission.hugeResponses.Take(t.key, 1) {
-		return (*api.Problem)(unavailableProblem("too many large responses are in progress; retry shortly"))
+		return busyProblem("too many large responses are in progress (the limit is %s)",
+			a.admission.hugeResponses.Describe(fmt.Sprintf("responses above %d bytes", hugeBody)))
 	}
 	t.response = a.admission.hugeResponses
 	return nil
@@ -126,38 +116,44 @@ func queueKey(c api.Caller) string {
 // enforceLimits applies a route's limits. A request with a body joins its queues only once the body
 // has arrived, so that a client that sends slowly holds no slot either.
 func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func(), p *api.Problem) {
-	limits := ctx.Operation().Metadata[limitsKey].(*routeLimits)
+	route := routeOf(ctx)
 	ticket := &ctx.Context().Value(requestInfoKey{}).(*requestInfo).ticket
 	ticket.key = queueKey(caller)
 	r, w := humago.Unwrap(ctx)
 	switch {
 	case !takesJSON(ctx.Operation()):
-		if p := a.joinQueues(r.Context(), ticket, caller, limits.queue, jsonShape{}); p != nil {
+		if p := a.joinQueues(r.Context(), ticket, caller, route.limits.Queue, jsonShape{}); p != nil {
 			return nil, p
 		}
-	case r.ContentLength > limits.body: // reject without reading
-		return nil, tooLargeProblem()
-	case limits.isMetered():
-		r.Body = &meteredBody{ReadCloser: r.Body, limits: limits, length: r.ContentLength, header: w.Header(), complete: func(s jsonShape) *api.Problem {
-			return a.joinQueues(r.Context(), ticket, caller, limits.queue, s)
+	case r.ContentLength > route.limits.Body: // reject without reading
+		return nil, route.tooLarge()
+	case route.isMetered():
+		r.Body = &meteredBody{ReadCloser: r.Body, route: route, length: r.ContentLength, header: w.Header(), complete: func(s jsonShape) *api.Problem {
+			return a.joinQueues(r.Context(), ticket, caller, route.limits.Queue, s)
 		}}
 	}
-	return a.acquireSlot(ctx, caller, limits.body)
+	return a.acquireSlot(ctx, caller, route)
 }
 
-func tooLargeProblem() *api.Problem {
-	return api.Problemf(api.CodeTooLarge, "%s", problemDetail(http.StatusRequestEntityTooLarge, ""))
+// tooLarge refuses a body that exceeds the limit in bytes.
+func (r *route) tooLarge() *api.Problem {
+	return api.Problemf(api.CodeTooLarge, "the request body exceeds %d bytes, the limit for %s", r.limits.Body, r.Route)
+}
+
+// busyProblem refuses a request because of a limit on concurrency, which the message must name.
+func busyProblem(format string, args ...any) *api.Problem {
+	return (*api.Problem)(unavailableProblem(fmt.Sprintf(format, args...) + "; retry shortly"))
 }
 
 // joinQueues waits in the route's queue, and then in the one for bodies of this shape.
-func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller, kind queueKind, body jsonShape) *api.Problem {
+func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller, kind api.Queue, body jsonShape) *api.Problem {
 	var route, decode *ratelimit.Queue
 	switch kind {
-	case nodeQueue:
+	case api.NodeQueue:
 		route = a.admission.nodes
-	case largeReadQueue:
+	case api.LargeReadQueue:
 		route = a.admission.hugeDecodes
-	case expensiveQueue:
+	case api.ExpensiveQueue:
 		route = a.admission.expensive
 	}
 	switch {
@@ -165,7 +161,7 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 	case isAnonymous(caller):
 		decode = a.admission.anonymousDecodes
 	case !caller.IsMachine():
-	case body.bytes > bodyLimit || body.values > maxValues:
+	case body.bytes > hugeBody || body.values > maxValues:
 		decode = a.admission.hugeDecodes
 	default:
 		decode = a.admission.largeDecodes
@@ -188,7 +184,7 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 // Its errors are problems, which newError passes on.
 type meteredBody struct {
 	io.ReadCloser
-	limits   *routeLimits
+	route    *route
 	length   int64                        // as declared; negative if unknown
 	header   http.Header                  // of the response
 	complete func(jsonShape) *api.Problem // called once, at the end of the body
@@ -235,11 +231,11 @@ func (p *bodyParts) Write(data []byte) (int, error) {
 
 func (b *meteredBody) Read(data []byte) (int, error) {
 	n, err := b.ReadCloser.Read(data)
-	p := b.scanner.scan(data[:n], b.limits.values)
-	if p == nil && b.isTooLarge() {
-		p = tooLargeProblem()
+	p := b.scanner.scan(data[:n], b.route.limits.Values)
+	if p == nil {
+		p = b.checkSize()
 	}
-	if limit := b.limits.objects; p == nil && limit > 0 && b.scanner.objects > limit {
+	if limit := b.route.limits.Objects; p == nil && limit > 0 && b.scanner.objects > limit {
 		p = api.Invalid(b.scanner.field(), "contains more than %d objects", limit)
 	}
 	if complete := b.complete; p == nil && errors.Is(err, io.EOF) && complete != nil {
@@ -259,56 +255,66 @@ func (b *meteredBody) Read(data []byte) (int, error) {
 	return 0, p
 }
 
-// isTooLarge applies the limit in bytes. For anonymous clients, nodes and booters it also applies
+// checkSize applies the limit in bytes. For anonymous clients, nodes and booters it also applies
 // to the body as it would be stored, so that escaping cannot multiply a large one.
-func (b *meteredBody) isTooLarge() bool {
-	size, exposed := int64(b.scanner.bytes), b.limits.stores != ""
-	return size > b.limits.body || exposed && size+int64(b.scanner.growth) > max(b.limits.body, bodyLimit)
+func (b *meteredBody) checkSize() *api.Problem {
+	limits := &b.route.limits
+	size, exposed, storable := int64(b.scanner.bytes), limits.Stores != "", max(limits.Body, hugeBody)
+	switch {
+	case size > limits.Body:
+		return b.route.tooLarge()
+	case exposed && size+int64(b.scanner.growth) > storable:
+		return api.Problemf(api.CodeTooLarge,
+			"once its text is escaped for storage, the request body exceeds %d bytes, the limit for %s", storable, b.route.Route)
+	}
+	return nil
 }
 
 // acquireSlot enforces the concurrency limits on large bodies and long polls.
-func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, limit int64) (release func(), p *api.Problem) {
+func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (release func(), p *api.Problem) {
 	size := contentLength(ctx)
 	if size < 0 {
-		size = limit
+		size = r.limits.Body
 	}
-	long, _ := ctx.Operation().Metadata[longKey].(bool)
 	var semaphore chan struct{}
+	var callers string
 	switch {
 	case takesJSON(ctx.Operation()) && caller.IsMachine() && size > largeBody:
 		return a.reserveBody(caller.KeyID, size)
-	case takesJSON(ctx.Operation()) && size > sysinfoLimit:
+	case takesJSON(ctx.Operation()) && size > api.SysinfoBodyLimit:
 		_ = ctx.SetReadDeadline(time.Time{}) // it is set again when the body is read
 		return a.waitForHugeSlot(ctx.Context())
 	case ctx.Operation().RequestBody != nil && !takesJSON(ctx.Operation()):
 		_ = ctx.SetReadDeadline(time.Time{}) // a blob may take any time
 		return func() {}, nil
-	case long && caller.NodeID != "":
-		semaphore = a.nodePolls
-	case !long || !requestsWait(ctx.Query("wait")):
+	case r.LongPoll && caller.NodeID != "":
+		semaphore, callers = a.nodePolls, "nodes"
+	case !r.LongPoll || !requestsWait(ctx.Query("wait")):
 		return func() {}, nil
 	case isAnonymous(caller):
-		semaphore = a.anonymousPolls
+		semaphore, callers = a.anonymousPolls, "anonymous clients"
 	default:
-		semaphore = a.polls
+		semaphore, callers = a.polls, "operators and API keys"
 	}
 	select {
 	case semaphore <- struct{}{}:
 		return func() { <-semaphore }, nil
 	default:
-		return nil, (*api.Problem)(unavailableProblem("too many concurrent long polls; retry shortly, or omit wait"))
+		return nil, busyProblem("too many concurrent long polls (the limit is %d for %s, except for requests without wait)",
+			cap(semaphore), callers)
 	}
 }
 
 // reserveBody reserves memory for a large body from a node or booter. It does not wait,
 // because an unread body would stall the other requests of an HTTP/2 connection.
 func (a *API) reserveBody(key string, size int64) (release func(), p *api.Problem) {
-	budget := a.admission.largeBodies
-	if size > bodyLimit {
-		budget = a.admission.hugeBodies
+	budget, threshold := a.admission.largeBodies, largeBody
+	if size > hugeBody {
+		budget, threshold = a.admission.hugeBodies, hugeBody
 	}
 	if !budget.Take(key, size) {
-		return nil, (*api.Problem)(unavailableProblem("too many large requests are in progress; retry shortly"))
+		return nil, busyProblem("too many large requests are in progress (the limit for bodies above %d bytes is %s)",
+			threshold, budget.Describe("bytes"))
 	}
 	return func() { budget.Return(key, size) }, nil
 }

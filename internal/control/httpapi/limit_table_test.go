@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -32,38 +31,33 @@ func operationsByID() map[string]*huma.Operation {
 }
 
 // exposedTo returns the least trusted kind of caller that may call o, or "" for operators.
-func exposedTo(o *huma.Operation) string {
-	switch actions := o.Metadata[actionsKey].([]api.Action); {
-	case mayAny(api.Caller{}, actions):
+func exposedTo(o *api.Operation) string {
+	switch {
+	case o.Permits(api.Caller{}):
 		return "anyone"
-	case mayAny(api.Caller{NodeID: "n", KeyID: "k"}, actions), mayAny(api.Caller{KeyID: "k", Scope: api.ScopeAgent}, actions):
+	case o.Permits(api.Caller{NodeID: "n", KeyID: "k"}), o.Permits(api.Caller{KeyID: "k", Scope: api.ScopeAgent}):
 		return "nodes"
-	case mayAny(api.Caller{KeyID: "k", Scope: api.ScopeBooter}, actions), mayAny(api.Caller{KeyID: "k", Scope: api.ScopeURenroll}, actions):
+	case o.Permits(api.Caller{KeyID: "k", Scope: api.ScopeBooter}), o.Permits(api.Caller{KeyID: "k", Scope: api.ScopeURenroll}):
 		return "booters"
 	}
 	return ""
 }
 
 func TestEveryExposedRouteHasLimits(t *testing.T) {
-	all := operationsByID()
-	for id, o := range all {
-		switch l := limitsByRoute[id]; {
+	documented := operationsByID()
+	for _, o := range api.Operations() {
+		switch l, h := o.Limits, documented[o.ID]; {
 		case exposedTo(o) == "":
-		case l.stores == "":
-			t.Errorf("%s can call %s %s, which has no entry in limitsByRoute", exposedTo(o), o.Method, o.Path)
-		case (o.RequestBody != nil) != (l.body > 0), o.RequestBody != nil && !takesJSON(o):
-			t.Errorf("%s: a route must have a body limit exactly if it takes a body, which must be JSON", id)
-		case exposedTo(o) == "anyone" && l.body > bodyLimit, l.body > hugeBodyShare:
-			t.Errorf("%s: no budget covers a body of %d bytes", id, l.body)
-		case l.body > loginLimit && o.Metadata[longKey] == true:
-			t.Errorf("%s: a long poll would hold a decoding slot", id)
-		case l.queue != noQueue && l.body > 0 && l.body <= loginLimit:
-			t.Errorf("%s: a body this small joins no queue", id)
-		}
-	}
-	for _, id := range slices.Concat(slices.Collect(maps.Keys(limitsByRoute)), expensiveRoutes) {
-		if all[id] == nil {
-			t.Errorf("there are limits for %s, which is not a route", id)
+		case l.Stores == "":
+			t.Errorf("%s can call %s, which does not declare Limits.Stores", exposedTo(o), o.Route)
+		case (h.RequestBody != nil) != (l.Body > 0), h.RequestBody != nil && !takesJSON(h):
+			t.Errorf("%s: a route must have a body limit exactly if it takes a body, which must be JSON", o.ID)
+		case exposedTo(o) == "anyone" && l.Body > hugeBody, l.Body > hugeBodyShare:
+			t.Errorf("%s: no budget covers a body of %d bytes", o.ID, l.Body)
+		case l.Body > api.SmallBodyLimit && o.LongPoll:
+			t.Errorf("%s: a long poll would hold a decoding slot", o.ID)
+		case l.Queue != api.NoQueue && l.Body > 0 && l.Body <= api.SmallBodyLimit:
+			t.Errorf("%s: a body this small joins no queue", o.ID)
 		}
 	}
 }
@@ -121,6 +115,12 @@ func TestLimitsReference(t *testing.T) {
 			fmt.Fprintf(&b, "| %v | %v |\n", r[0], r[1])
 		}
 	}
+	var expensive []string
+	for _, o := range api.Operations() {
+		if o.Limits.Queue == api.ExpensiveQueue {
+			expensive = append(expensive, o.ID)
+		}
+	}
 	type row = [2]any
 	table("Every request, including the console's",
 		row{"PROXY header, TLS handshake and request headers", formatSeconds(ratelimit.HeaderTimeout) + " each"},
@@ -142,12 +142,12 @@ func TestLimitsReference(t *testing.T) {
 		row{"Each operator or other key", formatBytes(ratelimit.OperatorShare)})
 	table("Bodies and expensive requests",
 		row{"Bodies above " + formatBytes(largeBody) + " from nodes and booters", formatBytes(largeBodyBudget) + ", and " + formatBytes(largeBodyShare) + " each"},
-		row{"Their bodies above " + formatBytes(bodyLimit), formatBytes(hugeBodyBudget) + ", and " + formatBytes(hugeBodyShare) + " each"},
+		row{"Their bodies above " + formatBytes(hugeBody), formatBytes(hugeBodyBudget) + ", and " + formatBytes(hugeBodyShare) + " each"},
 		row{"Such bodies being decoded", fmt.Sprintf("%d and %d", largeDecodeSlots, hugeDecodeSlots)},
-		row{"Responses above " + formatBytes(bodyLimit) + " that nodes are reading", fmt.Sprintf("%d, and 1 each", hugeResponses)},
+		row{"Responses above " + formatBytes(hugeBody) + " that nodes are reading", fmt.Sprintf("%d, and 1 each", hugeResponses)},
 		row{"One entry in a node's list of owned resources", formatBytes(ownedEntryLimit)},
 		row{"Anonymous bodies above " + formatBytes(largeBody) + " being decoded", anonymousDecodeSlots},
-		row{"Operations `" + strings.Join(expensiveRoutes, "`, `") + "` in progress", expensiveSlots},
+		row{"Operations `" + strings.Join(expensive, "`, `") + "` in progress", expensiveSlots},
 		row{"The wait for a slot", formatSeconds(queueTimeout)})
 	table("Stored bytes of unapproved machines",
 		row{"Each anonymous source", formatBytes(ratelimit.SourceStorage)},
@@ -167,13 +167,13 @@ func TestLimitsReference(t *testing.T) {
 		row{"All of them", formatRate(totalLogRate)})
 
 	var rows []string
-	for _, o := range operationsByID() {
-		if l := o.Metadata[limitsKey].(*routeLimits); exposedTo(o) != "" {
+	for _, o := range api.Operations() {
+		if l := newRoute(o).limits; exposedTo(o) != "" {
 			body := "none"
-			if o.RequestBody != nil {
-				body = fmt.Sprintf("%s, %d values", formatBytes(l.body), min(int64(l.values), l.body/2))
+			if o.Limits.Body > 0 {
+				body = fmt.Sprintf("%s, %d values", formatBytes(l.Body), min(int64(l.Values), l.Body/2))
 			}
-			rows = append(rows, fmt.Sprintf("| %s | `%s` | %s | %s | %s |\n", exposedTo(o), o.Path, o.Method, body, l.stores))
+			rows = append(rows, fmt.Sprintf("| %s | `%s` | %s | %s | %s |\n", exposedTo(o), o.Path(), o.Method(), body, l.Stores))
 		}
 	}
 	slices.Sort(rows)

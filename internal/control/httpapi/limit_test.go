@@ -1,7 +1,10 @@
 package httpapi_test
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http/httptest"
@@ -41,7 +44,8 @@ func TestNodeLargeBodiesAreLimited(t *testing.T) {
 		stalled = append(stalled, w)
 	}
 	for _, size := range []int{70_000, 2_000_000} {
-		if w := send(a, "POST", at, "node", report(size)); w.Code != 503 || w.Header().Get("Retry-After") == "" {
+		if w := send(a, "POST", at, "node", report(size)); w.Code != 503 || w.Header().Get("Retry-After") == "" ||
+			!strings.Contains(w.Body.String(), "16777216 bytes in total") {
 			t.Errorf("another body of %d bytes: %d %s", size, w.Code, w.Body)
 		}
 	}
@@ -218,4 +222,38 @@ func TestFailedRequestsDoNotFillTheLog(t *testing.T) {
 			t.Errorf("%d lines, want 100 and the operator's", n)
 		}
 	})
+}
+
+// TestBodyLimitsAreAsDeclared sends every operation that takes JSON one byte too many, with and
+// without declaring the length.
+func TestBodyLimitsAreAsDeclared(t *testing.T) {
+	f := new(fake)
+	a := httpapi.New(f, httpapi.Options{})
+	var document struct {
+		Paths map[string]map[string]struct{ RequestBody any }
+	}
+	if err := json.Unmarshal(a.Document(), &document); err != nil {
+		t.Fatal(err)
+	}
+	for _, o := range api.Operations() {
+		if document.Paths[o.Path()][strings.ToLower(o.Method())].RequestBody == nil || o.Consumes != "" {
+			continue
+		}
+		limit := cmp.Or(o.Limits.Body, api.DefaultBodyLimit)
+		lengths := []int64{limit + 1}
+		if limit <= api.MediumBodyLimit { // TestBodiesAreMeasuredAsStored reads larger ones
+			lengths = append(lengths, -1)
+		}
+		for _, length := range lengths {
+			body := strings.NewReader(strings.Repeat(" ", api.MediumBodyLimit+1))
+			r, w := httptest.NewRequest(o.Method(), samplePath(o), body), httptest.NewRecorder()
+			r.ContentLength = length
+			r.Header.Set("Authorization", "Bearer "+permittedToken(o))
+			a.ServeHTTP(w, r)
+			want := fmt.Sprintf("the request body exceeds %d bytes, the limit for %s", limit, o.Route)
+			if w.Code != 413 || problemOf(t, w).Detail != want || len(f.takeCalls()) > 0 {
+				t.Errorf("%s with length %d: %d %s", o.Route, length, w.Code, w.Body)
+			}
+		}
+	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	messages "muster.internal/internal/domain/admission"
 )
@@ -129,7 +130,7 @@ func (o *ownedRequest) decodeList(d *entryDecoder, size int) error {
 		return markedError("owned", "must be a list")
 	}
 	var list strings.Builder
-	list.Grow(min(size, mirrorLimit))
+	list.Grow(min(size, api.MirrorBodyLimit))
 	list.WriteByte('[')
 	entry := new(resource.Owned)
 	for o.count = 0; d.More(); o.count++ {
@@ -150,8 +151,8 @@ func (o *ownedRequest) decodeList(d *entryDecoder, size int) error {
 		if err != nil {
 			return err
 		}
-		if list.Len()+len(text)+len(",]") > mirrorLimit {
-			return markedError("owned", "exceeds %d bytes once its missing fields are added", mirrorLimit)
+		if list.Len()+len(text)+len(",]") > api.MirrorBodyLimit {
+			return markedError("owned", "exceeds %d bytes once its missing fields are added", api.MirrorBodyLimit)
 		}
 		if o.count > 0 {
 			list.WriteByte(',')

@@ -33,17 +33,16 @@ type nodeLogQuery struct {
 	Container string `query:"container" maxLength:"128" doc:"Return this container's log instead of the journal"`
 }
 
-// registerLogRoutes registers the routes of api.LogService.
-func (a *API) registerLogRoutes() {
-	const format = ` as server-sent events: "lines", then "complete", or "end" with a problem`
-	handleStream(a, op{method: get, path: "/v1/nodes/{id}/logs", id: "node-logs", produces: sseMediaType, summary: "Stream a node's logs" + format, actions: anyOf(api.ActLogRead)},
-		func(_ context.Context, s Session, in *nodeLogQuery) (func(huma.Context), error) {
-			return a.streamLogs(s.NodeLogs, in.ID, api.LogQuery{Unit: in.Unit, Container: in.Container, Since: in.Since, Tail: in.Tail, Follow: in.Follow}), nil
-		})
-	handleStream(a, op{method: get, path: "/v1/placements/{id}/logs", id: "placement-logs", produces: sseMediaType, summary: "Stream the logs of a placement's services and containers" + format, actions: anyOf(api.ActLogRead)},
-		func(_ context.Context, s Session, in *LogRange) (func(huma.Context), error) {
-			return a.streamLogs(s.PlacementLogs, in.ID, api.LogQuery{Since: in.Since, Tail: in.Tail, Follow: in.Follow}), nil
-		})
+func bindNodeLogs(a *API, o *api.Operation) {
+	handleStream(a, o, func(_ context.Context, s Session, in *nodeLogQuery) (func(huma.Context), error) {
+		return a.streamLogs(s.NodeLogs, in.ID, api.LogQuery{Unit: in.Unit, Container: in.Container, Since: in.Since, Tail: in.Tail, Follow: in.Follow}), nil
+	})
+}
+
+func bindPlacementLogs(a *API, o *api.Operation) {
+	handleStream(a, o, func(_ context.Context, s Session, in *LogRange) (func(huma.Context), error) {
+		return a.streamLogs(s.PlacementLogs, in.ID, api.LogQuery{Since: in.Since, Tail: in.Tail, Follow: in.Follow}), nil
+	})
 }
 
 // streamLogs returns a handler that writes the batches that read produces.

@@ -22,24 +22,26 @@ type RequestStats struct {
 	OpenEnded bool
 }
 
-// registerMetricsRoute registers the Prometheus endpoint.
-func (a *API) registerMetricsRoute() {
-	handleStream(a, op{method: get, path: "/metrics", id: "metrics", produces: "text/plain", summary: "Get metrics in the Prometheus text format", actions: anyOf(api.ActMetricsRead)},
-		func(context.Context, Session, *noInput) (func(huma.Context), error) {
-			if a.metrics == nil {
-				return nil, api.Problemf(api.CodeNotFound, "this server has no metrics")
-			}
-			return func(ctx huma.Context) {
-				r, w := humago.Unwrap(ctx)
-				a.metrics.ServeHTTP(w, r)
-			}, nil
-		})
+func bindMetrics(a *API, o *api.Operation) {
+	handleStream(a, o, func(context.Context, Session, *noInput) (func(huma.Context), error) {
+		if a.metrics == nil {
+			return nil, api.Problemf(api.CodeNotFound, "this server has no metrics")
+		}
+		return func(ctx huma.Context) {
+			r, w := humago.Unwrap(ctx)
+			a.metrics.ServeHTTP(w, r)
+		}, nil
+	})
 }
 
 // observeRequest reports a request to Options.OnRequest. pattern is empty if no route
 // matched.
 func (a *API) observeRequest(pattern string, status int, took time.Duration) {
 	if a.onRequest != nil {
-		a.onRequest(RequestStats{Route: cmp.Or(pattern, "unmatched"), Status: cmp.Or(status, http.StatusOK), Took: took, OpenEnded: a.openEnded[pattern]})
+		r, routed := a.routes[pattern]
+		a.onRequest(RequestStats{
+			Route: cmp.Or(pattern, "unmatched"), Status: cmp.Or(status, http.StatusOK), Took: took,
+			OpenEnded: routed && r.isOpenEnded(),
+		})
 	}
 }

@@ -11,10 +11,6 @@ import (
 	"muster.internal/api"
 )
 
-type nodeEndpointsQuery struct {
-	Selector string `query:"selector" maxLength:"1024" doc:"Only nodes that match this selector, such as env=prod,rack!=r1"`
-}
-
 type prometheusTargetsQuery struct {
 	Port     int    `query:"port" required:"true" minimum:"1" maximum:"65535" doc:"Port to scrape on each node, such as 9100 for the node exporter"`
 	Selector string `query:"selector" maxLength:"1024" doc:"Only nodes that match this selector, such as env=prod,rack!=r1"`
@@ -27,23 +23,17 @@ type prometheusTargetGroup struct {
 	Labels  map[string]string `json:"labels"`
 }
 
-// registerNodeEndpointRoutes registers the routes of api.NodeEndpointService.
-func (a *API) registerNodeEndpointRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/node-endpoints", id: "get-node-endpoints", summary: "Get the addresses, labels and modules of the nodes, for inventories", actions: anyOf(api.ActNodeRead)},
-		func(ctx context.Context, s Session, in *nodeEndpointsQuery) (list[api.NodeEndpoint], error) {
-			return newList(s.NodeEndpoints(ctx, in.Selector))
-		})
-	handleJSON(a, op{method: get, path: "/v1/prometheus/targets", id: "get-prometheus-targets", summary: "Get the nodes as targets for Prometheus HTTP service discovery", actions: anyOf(api.ActNodeRead, api.ActMetricsRead)},
-		func(ctx context.Context, s Session, in *prometheusTargetsQuery) ([]prometheusTargetGroup, error) {
-			nodes, err := s.NodeEndpoints(ctx, in.Selector)
-			groups := make([]prometheusTargetGroup, 0, len(nodes))
-			for _, n := range nodes {
-				if n.Address != "" {
-					groups = append(groups, prometheusTargetGroup{[]string{net.JoinHostPort(n.Address, strconv.Itoa(in.Port))}, metaLabels(n)})
-				}
+func bindPrometheusTargets(a *API, o *api.Operation) {
+	handleJSON(a, o, func(ctx context.Context, s Session, in *prometheusTargetsQuery) ([]prometheusTargetGroup, error) {
+		nodes, err := s.NodeEndpoints(ctx, in.Selector)
+		groups := make([]prometheusTargetGroup, 0, len(nodes))
+		for _, n := range nodes {
+			if n.Address != "" {
+				groups = append(groups, prometheusTargetGroup{[]string{net.JoinHostPort(n.Address, strconv.Itoa(in.Port))}, metaLabels(n)})
 			}
-			return groups, err
-		})
+		}
+		return groups, err
+	})
 }
 
 // prometheusName converts the name of a node label to the characters that Prometheus

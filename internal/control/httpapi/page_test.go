@@ -74,7 +74,7 @@ func TestListsHaveCursors(t *testing.T) {
 		case paged && excused:
 			t.Errorf("%s has a cursor; remove it from unpagedLists", path)
 		case !paged && !excused:
-			t.Errorf("%s needs after, limit and next: embed api.Paging in its filter and use handleList, or justify it in unpagedLists", path)
+			t.Errorf("%s needs after, limit and next: embed api.Paging in its filter and return an api.Page, or justify it in unpagedLists", path)
 		}
 	}
 	for path := range unpagedLists {

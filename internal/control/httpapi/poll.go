@@ -35,7 +35,7 @@ func (p *decodedPoll) SetStatus(status int) {
 
 // runPoll is the middleware that runs the operations registered by handlePoll.
 func (a *API) runPoll(ctx huma.Context, next func(huma.Context)) {
-	if ctx.Operation().Metadata[pollKey] == nil {
+	if !routeOf(ctx).polls {
 		next(ctx)
 		return
 	}
@@ -46,14 +46,11 @@ func (a *API) runPoll(ctx huma.Context, next func(huma.Context)) {
 	}
 }
 
-const pollKey = "poll"
-
 // handlePoll is like handleJSON for a long poll that every agent makes.
-func handlePoll[I, O any](a *API, o op, f func(ctx context.Context, s Session, in *I) (O, error)) {
-	a.addRoute(o, false)
-	operation := o.humaOperation()
-	operation.Metadata[pollKey] = true
-	register(a, operation, func(ctx context.Context, in *I) (*reply[O], error) {
+func handlePoll[I, O any](a *API, o *api.Operation, f func(context.Context, Session, *I) (O, error)) {
+	r := newRoute(o)
+	r.polls = true
+	register(a, r, func(ctx context.Context, in *I) (*reply[O], error) {
 		ctx.Value(decodedPollKey{}).(*decodedPoll).respond = func(hc huma.Context) {
 			out := new(O)
 			a.respondToPoll(hc, out, func(ctx context.Context) (err error) {

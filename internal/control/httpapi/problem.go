@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"strconv"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
 )
 
 // Problem adapts api.Problem to huma's error interfaces.
@@ -40,6 +42,7 @@ func (p *Problem) GetHeaders() http.Header {
 // huma configures its error constructor and case sensitivity through package variables.
 func init() {
 	huma.NewError = newError
+	huma.NewErrorWithContext = newRequestError
 	huma.ValidateStrictCasing = true
 }
 
@@ -49,6 +52,14 @@ const (
 	maxErrors = 20
 	maxName   = 128 // bytes per field name, which the client may have chosen
 )
+
+// newRequestError is like newError, but can name the limit of the request's route.
+func newRequestError(ctx huma.Context, status int, msg string, errs ...error) huma.StatusError {
+	if status == http.StatusRequestEntityTooLarge {
+		return (*Problem)(routeOf(ctx).tooLarge())
+	}
+	return newError(status, msg, errs...)
+}
 
 // newError converts huma's errors to a problem. All validation errors are 400 and name
 // their fields. Values are never echoed, because they may be secrets.
@@ -82,11 +93,8 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 }
 
 func problemDetail(status int, msg string) string {
-	switch status {
-	case http.StatusRequestEntityTooLarge:
-		return "the request body exceeds the limit for this route"
-	case http.StatusRequestTimeout:
-		return "timed out reading the request body"
+	if status == http.StatusRequestTimeout {
+		return fmt.Sprintf("timed out reading the request body (the limit is %s)", ratelimit.BodyTimeout)
 	}
 	if msg == "validation failed" || msg == "request body is required" {
 		return "the request is not valid"

@@ -38,15 +38,3 @@ func (a *API) admit(ctx huma.Context, by api.Caller, actions []api.Action) error
 	}
 	return a.gate.Admit(ctx.Context(), by, actions)
 }
-
-// registerRecoveryRoutes registers the routes of api.RecoveryService.
-func (a *API) registerRecoveryRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/recovery", id: "get-recovery", summary: "Get the state of recovery mode, the lost changes and the held nodes", actions: anyOf(api.ActRecoveryRead)},
-		func(ctx context.Context, s Session, _ *noInput) (api.Recovery, error) { return s.Recovery(ctx) })
-	handleNoContent(a, op{method: post, path: "/v1/recovery/resume", id: "resume-from-recovery", dryRun: true, summary: "End recovery mode", actions: anyOf(api.ActRecover)},
-		func(ctx context.Context, s Session, _ *noInput) error { return s.ResumeFromRecovery(ctx) })
-	handleNoContent(a, op{method: post, path: "/v1/recovery/accept", id: "accept-rollback", dryRun: true, summary: "Give held nodes the database's declarations", actions: anyOf(api.ActRecover)},
-		func(ctx context.Context, s Session, in *body[api.AcceptRollbackRequest]) error {
-			return s.AcceptRollback(ctx, in.Body)
-		})
-}

@@ -27,12 +27,12 @@ const maxReason = 400
 
 // observeRefusal reports a finished request to Options.OnRefusal if it was refused.
 func (a *API) observeRefusal(r *http.Request, q *requestInfo, pattern string) {
-	o, routed := a.operations[pattern]
+	o, routed := a.routes[pattern]
 	var p *api.Problem
 	if a.onRefusal == nil || !routed || !errors.As(q.err, &p) || !o.isRefusal(q, p) {
 		return
 	}
-	f := Refusal{Caller: q.caller, Operation: o.id, Request: r.Method + " " + api.OneLine(redactedPath(r)), Code: p.Code, Err: q.err}
+	f := Refusal{Caller: q.caller, Operation: o.ID, Request: r.Method + " " + api.OneLine(redactedPath(r)), Code: p.Code, Err: q.err}
 	f.Caller.Source = remoteHost(r.RemoteAddr)
 	if f.Reason = api.OneLine(secretInPath.ReplaceAllString(p.Error(), "${1}…")); len(f.Reason) > maxReason {
 		f.Reason = strings.ToValidUTF8(f.Reason[:maxReason], "") + "…"
@@ -44,7 +44,7 @@ func (a *API) observeRefusal(r *http.Request, q *requestInfo, pattern string) {
 }
 
 // isRefusal reports whether the audit log records that a request failed with p.
-func (o op) isRefusal(q *requestInfo, p *api.Problem) bool {
+func (r *route) isRefusal(q *requestInfo, p *api.Problem) bool {
 	switch p.Code {
 	case api.CodeUnauthenticated, api.CodeForbidden:
 		return true
@@ -53,23 +53,23 @@ func (o op) isRefusal(q *requestInfo, p *api.Problem) bool {
 	case api.CodeGone:
 		return p.Type == api.TypeExpunged
 	case api.CodeConflict: // for nodes, it means only that a report is outdated
-		return o.changes() && !q.dryRun && q.caller.NodeID == ""
+		return r.changes() && !q.dryRun && q.caller.NodeID == ""
 	case api.CodeInvalid: // such as a wrong serial number
-		return o.destroys() && !q.dryRun
+		return r.destroys() && !q.dryRun
 	}
 	return false
 }
 
-// changes reports whether o can change something. Previews are POST requests too, but
+// changes reports whether r can change something. Previews are POST requests too, but
 // read-only callers may make them.
-func (o op) changes() bool {
+func (r *route) changes() bool {
 	viewer := api.Caller{Operator: "viewer", Role: api.Viewer}
-	return o.method != get && o.method != head && (mayAny(api.Caller{}, o.actions) || !mayAny(viewer, o.actions))
+	return !r.IsRead() && (r.Permits(api.Caller{}) || !r.Permits(viewer))
 }
 
-// destroys reports whether o can erase disks, or remove a machine or another object.
-func (o op) destroys() bool {
-	return o.method == remove || slices.ContainsFunc(o.actions, func(a api.Action) bool {
+// destroys reports whether r can erase disks, or remove a machine or another object.
+func (r *route) destroys() bool {
+	return r.Method() == http.MethodDelete || slices.ContainsFunc(r.Actions, func(a api.Action) bool {
 		return a == api.ActSetupApprove || a == api.ActExpunge || a == api.ActRegistrationChange
 	})
 }

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"context"
 	"maps"
 	"net/http"
 	"sync"
@@ -10,12 +9,12 @@ import (
 	"muster.internal/api"
 )
 
-// registerReplicaRoutes registers the routes of api.ReplicaService.
-func (a *API) registerReplicaRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/replicas", id: "list-replicas", summary: "List the replicas of the control plane", actions: anyOf(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.Replica], error) {
-			return newList(s.Replicas(ctx))
-		})
+// advertiseCA lets clients notice a rotation. A refusal has the header too, because its cause
+// may be a certificate from a retired CA.
+func (a *API) advertiseCA(h http.Header) {
+	if a.caDigest != nil {
+		h.Set(api.CAHeader, a.caDigest())
+	}
 }
 
 // advertiseAddresses tells an authenticated caller where else it can reach the control plane.

@@ -1,9 +1,12 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
-	"net/http"
+	"reflect"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -11,77 +14,124 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-// An op describes one API operation.
-type op struct {
-	method, path string
-	id, summary  string
-	actions      []api.Action
-	limit        int64 // body limit of an operator's route in bytes; 0 means bodyLimit. See also limitsByRoute.
-	long         bool  // the operation is a long poll
-	lenient      bool  // skip schema validation, so that newer agents can send unknown fields
-	status       int   // success status; 0 means 200, or 204 without a body
-	body         string
-	streams      bool   // set by handleStream
-	produces     string // media type of a response that handleStream writes
-	// dryRun accepts the dry_run parameter. The operation must make its change in one
-	// transaction and have no other effect until that has committed.
-	dryRun bool
+// A route is an operation that is being served.
+type route struct {
+	*api.Operation
+	limits  api.Limits // with the defaults filled in
+	streams bool       // set by handleStream
+	polls   bool       // set by handlePoll
 }
 
-func anyOf(actions ...api.Action) []api.Action { return actions }
+func newRoute(o *api.Operation) *route {
+	r := &route{Operation: o, limits: o.Limits}
+	r.limits.Body = cmp.Or(o.Limits.Body, api.DefaultBodyLimit)
+	r.limits.Values = cmp.Or(o.Limits.Values, api.DefaultValueLimit)
+	return r
+}
 
-const (
-	actionsKey = "x-muster-actions"
-	longKey    = "long"
-)
+const routeKey = "route"
 
-func (o op) humaOperation() huma.Operation {
-	limits := o.limits()
+func routeOf(ctx huma.Context) *route { return ctx.Operation().Metadata[routeKey].(*route) }
+
+// isOpenEnded reports whether the duration of a request says nothing about the server's speed.
+func (r *route) isOpenEnded() bool { return r.streams || r.LongPoll || r.Consumes != "" }
+
+func (r *route) humaOperation() huma.Operation {
 	h := huma.Operation{
-		Method: o.method, Path: o.path, OperationID: o.id, Summary: o.summary,
-		Tags:            []string{strings.SplitN(strings.TrimPrefix(o.path, "/v1/"), "/", 2)[0]},
-		DefaultStatus:   o.status,
-		MaxBodyBytes:    limits.body + 1, // huma rejects a body of exactly this size
+		Method: r.Method(), Path: r.Path(), OperationID: r.ID, Summary: r.Summary,
+		Tags:            []string{strings.SplitN(strings.TrimPrefix(r.Path(), "/v1/"), "/", 2)[0]},
+		DefaultStatus:   r.Status,
+		MaxBodyBytes:    r.limits.Body + 1, // huma rejects a body of exactly this size
 		BodyReadTimeout: ratelimit.BodyTimeout,
-		Metadata:        map[string]any{actionsKey: o.actions, limitsKey: &limits, longKey: o.long, dryRunParam: o.dryRun},
-		Extensions:      map[string]any{actionsKey: o.actions},
+		Metadata:        map[string]any{routeKey: r},
+		Extensions:      map[string]any{"x-muster-actions": r.Actions},
 
-		SkipValidateBody: o.lenient,
+		SkipValidateBody: r.Lenient,
 	}
-	if o.body == "" && limits.isMetered() {
+	if r.Consumes == "" && r.isMetered() {
 		h.MaxBodyBytes = -1 // a limit of huma's would hide meteredBody.WriteTo
 	}
-	if !mayAny(api.Caller{}, o.actions) {
+	if !r.Permits(api.Caller{}) {
 		h.Security = []map[string][]string{{"bearer": {}}}
 	}
-	if o.dryRun {
+	if r.DryRun {
 		documentDryRun(&h)
 	}
-	if o.acceptsIdempotencyKey() {
+	if r.deduplicates() {
 		documentIdempotencyKey(&h)
 	}
-	if o.body != "" {
+	if r.Consumes != "" {
 		h.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
-			o.body: {Schema: &huma.Schema{Type: "string", Format: "binary"}},
+			r.Consumes: {Schema: &huma.Schema{Type: "string", Format: "binary"}},
 		}}
 	}
 	return h
 }
 
-// addRoute records an operation for Routes and for metrics.
-func (a *API) addRoute(o op, streams bool) {
-	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
-	a.operations[o.method+" "+o.path] = o
-	a.openEnded[o.method+" "+o.path] = streams || o.long || o.body != ""
+// register registers a route with huma. The tags of its input I declare the parameters. If nodes
+// call it, its body passes Admit before handle.
+func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, error)) {
+	a.routes[r.Route] = r
+	prepare := a.preparation(r, reflect.TypeFor[I]())
+	huma.Register(a.huma, r.humaOperation(), func(ctx context.Context, in *I) (*O, error) {
+		if err := prepare(ctx, reflect.ValueOf(in).Elem()); err != nil {
+			return nil, err
+		}
+		return handle(ctx, in)
+	})
 }
 
-type reply[O any] struct{ Body O }
+// preparation returns the function that completes a decoded input of the route.
+func (a *API) preparation(r *route, input reflect.Type) func(context.Context, reflect.Value) error {
+	durations := slices.DeleteFunc(reflect.VisibleFields(input), func(f reflect.StructField) bool {
+		return f.Type != reflect.TypeFor[time.Duration]()
+	})
+	body, hasBody := input.FieldByName("Body")
+	isMessage := hasBody && r.isForNodes()
+	return func(ctx context.Context, in reflect.Value) error {
+		for _, f := range durations { // huma has parsed a number of seconds
+			d := in.FieldByIndex(f.Index)
+			d.SetInt(d.Int() * int64(time.Second))
+		}
+		if isMessage {
+			return a.admitMessage(ctx, in.FieldByIndex(body.Index).Addr().Interface())
+		}
+		return nil
+	}
+}
+
+// Inputs and outputs that routes share.
+type (
+	noInput      struct{}
+	body[T any]  struct{ Body T }
+	reply[T any] struct{ Body T }
+)
+
+// A list is the response of an operation that returns all its items at once. Lists that
+// grow with the fleet or with time return an api.Page instead.
+type list[T any] struct {
+	Items []T `json:"items" nullable:"false"`
+}
+
+func newList[T any](items []T, err error) (list[T], error) {
+	if items == nil {
+		items = []T{}
+	}
+	return list[T]{Items: items}, err
+}
+
+// newPage makes sure that the items of an empty page are not null.
+func newPage[T any](page api.Page[T], err error) (api.Page[T], error) {
+	if page.Items == nil {
+		page.Items = []T{}
+	}
+	return page, err
+}
 
 // handleJSON registers an operation that responds with a JSON body.
-func handleJSON[I, O any](a *API, o op, f func(ctx context.Context, s Session, in *I) (O, error)) {
-	a.addRoute(o, false)
-	register(a, o.humaOperation(), func(ctx context.Context, in *I) (*reply[O], error) {
-		if o.long {
+func handleJSON[I, O any](a *API, o *api.Operation, f func(context.Context, Session, *I) (O, error)) {
+	register(a, newRoute(o), func(ctx context.Context, in *I) (*reply[O], error) {
+		if o.LongPoll {
 			var end context.CancelFunc
 			ctx, end = a.untilDrained(ctx)
 			defer end()
@@ -100,32 +150,19 @@ func handleJSON[I, O any](a *API, o op, f func(ctx context.Context, s Session, i
 	})
 }
 
-// handleList registers an operation that returns one page of a list. The tags of the filter
-// F declare its parameters.
-func handleList[F, T any](a *API, o op, list func(Session, context.Context, F) (api.Page[T], error)) {
-	handleJSON(a, o, func(ctx context.Context, s Session, filter *F) (api.Page[T], error) {
-		page, err := list(s, ctx, *filter)
-		if page.Items == nil {
-			page.Items = []T{}
-		}
-		return page, err
-	})
-}
-
 // handleNoContent registers an operation whose response has no body.
-func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error) {
-	a.addRoute(o, false)
-	register(a, o.humaOperation(), func(ctx context.Context, in *I) (*struct{}, error) {
+func handleNoContent[I any](a *API, o *api.Operation, f func(context.Context, Session, *I) error) {
+	register(a, newRoute(o), func(ctx context.Context, in *I) (*struct{}, error) {
 		reclaimBody(ctx)
 		return nil, a.responseError(ctx, f(ctx, sessionOf(ctx), in))
 	})
 }
 
 // handleStream registers an operation that writes its own response.
-func handleStream[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) (func(huma.Context), error)) {
-	o.streams = true
-	a.addRoute(o, true)
-	register(a, o.humaOperation(), func(ctx context.Context, in *I) (*huma.StreamResponse, error) {
+func handleStream[I any](a *API, o *api.Operation, f func(context.Context, Session, *I) (func(huma.Context), error)) {
+	r := newRoute(o)
+	r.streams = true
+	register(a, r, func(ctx context.Context, in *I) (*huma.StreamResponse, error) {
 		write, err := f(ctx, sessionOf(ctx), in)
 		if err != nil {
 			return nil, a.toProblem(ctx, err)
@@ -140,12 +177,3 @@ func (a *API) untilDrained(ctx context.Context) (context.Context, context.Cancel
 	stop := context.AfterFunc(a.drain, cancel)
 	return ctx, func() { stop(); cancel() }
 }
-
-const (
-	get    = http.MethodGet
-	head   = http.MethodHead
-	post   = http.MethodPost
-	put    = http.MethodPut
-	patch  = http.MethodPatch
-	remove = http.MethodDelete
-)

@@ -1,10 +1,13 @@
 package ratelimit
 
-import "sync"
+import (
+	"fmt"
+	"sync"
+)
 
 // A Budget is an amount that callers borrow from, each up to a share.
 type Budget struct {
-	share int64
+	total, share int64
 
 	mu    sync.Mutex
 	free  int64
@@ -13,7 +16,12 @@ type Budget struct {
 
 // NewBudget returns a budget of total, of which one key may hold share.
 func NewBudget(total, share int64) *Budget {
-	return &Budget{free: total, share: share, taken: map[string]int64{}}
+	return &Budget{total: total, free: total, share: share, taken: map[string]int64{}}
+}
+
+// Describe names the limits in a refusal. unit is what the budget counts.
+func (b *Budget) Describe(unit string) string {
+	return fmt.Sprintf("%d %s in total, and %d for each caller", b.total, unit, b.share)
 }
 
 // Take borrows n and reports whether that was possible.

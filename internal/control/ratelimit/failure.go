@@ -1,6 +1,6 @@
 // Package ratelimit protects the control plane from guessing and overload. It limits
 // connections, failed authentication attempts and the rate of machines' reports. The limits
-// of single routes are in package httpapi.
+// of single routes are declared in package api.
 //
 // All state is in memory, so each replica applies the limits separately.
 package ratelimit

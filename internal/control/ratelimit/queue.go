@@ -4,6 +4,8 @@ import (
 	"container/list"
 	"context"
 	"errors"
+	"fmt"
+	"math"
 	"sync"
 	"time"
 )
@@ -11,7 +13,7 @@ import (
 // A Queue is a semaphore that serves keys in turn, so that a caller waits behind each
 // other caller once, however many requests that one has queued.
 type Queue struct {
-	perKey int
+	slots, perKey int
 
 	mu    sync.Mutex
 	free  int
@@ -27,7 +29,15 @@ type queueKey struct {
 
 // NewQueue returns a queue with the given number of slots, of which one key may hold perKey.
 func NewQueue(slots, perKey int) *Queue {
-	return &Queue{free: slots, perKey: perKey, keys: map[string]*queueKey{}}
+	return &Queue{slots: slots, free: slots, perKey: perKey, keys: map[string]*queueKey{}}
+}
+
+// Describe names the limits in a refusal.
+func (q *Queue) Describe() string {
+	if q.slots == math.MaxInt {
+		return fmt.Sprintf("%d at a time for each caller", q.perKey)
+	}
+	return fmt.Sprintf("%d at a time in total, and %d for each caller", q.slots, q.perKey)
 }
 
 // ErrQueueTimeout reports that no slot became free in time.

@@ -1,0 +1,92 @@
+package api
+
+import (
+	"slices"
+	"strings"
+)
+
+//go:generate go run ../internal/apigen
+
+// An Operation declares one route of the HTTP API. The variable OpX, which follows the interface
+// that has the method X, declares the route of that method. "go generate" derives the client's
+// method, the server's binding and [Operations] from the two. Declarations must not be modified.
+//
+// The arguments of the method travel as follows, unless Params lists them:
+//
+//   - A string fills the next placeholder of the route, and may have 64 characters.
+//   - Any other argument of a POST, PUT or PATCH is the JSON body.
+//   - Otherwise it is a filter, whose fields have query or path tags.
+//
+// A time.Duration travels as whole seconds. A result that is a slice travels as {"items": [...]}.
+type Operation struct {
+	Route   string   // method and path, as for http.ServeMux
+	Actions []Action // any one of them permits the operation
+	// DryRun accepts the dry_run parameter. The operation must make its change in one
+	// transaction and have no other effect until that has committed.
+	DryRun bool
+
+	ID, Summary string // in the OpenAPI document
+
+	Status   int  // of a success; 0 means 200, or 204 without a result
+	LongPoll bool // the response may wait for a change
+	Lenient  bool // the body is not validated against its schema, so that newer agents can send unknown fields
+	Retry    Retry
+	Limits   Limits
+
+	Params     Params
+	BodySchema string // names the body that Params assembles from arguments with a json tag
+	BareList   bool   // the result is a JSON array, not an object with items
+
+	// Custom is set if the client's method and the binding are written by hand, as those of streams are.
+	Custom bool
+	// Consumes and Produces are the media types of a request and a response that are not JSON.
+	Consumes, Produces string
+}
+
+// Params maps the names of a method's arguments to struct tags, written as in a filter. A path,
+// query or json tag says where the argument travels; the others constrain and describe it.
+type Params map[string]string
+
+// Media types of the bodies that are streamed.
+const (
+	BlobMediaType = "application/octet-stream"
+	SSEMediaType  = "text/event-stream"
+)
+
+// Retry says whether a client repeats a call that the server may have begun.
+type Retry int
+
+const (
+	// RetryIfSafe repeats reads, and POST requests that accept an idempotency key, which the client adds.
+	RetryIfSafe Retry = iota
+	// RetryNever leaves the decision to the caller.
+	RetryNever
+	// RetryAlways is for changes whose repetition does no harm.
+	RetryAlways
+)
+
+// Method returns the HTTP method of o.
+func (o *Operation) Method() string {
+	method, _, _ := strings.Cut(o.Route, " ")
+	return method
+}
+
+// Path returns the path of o, with placeholders such as {id}.
+func (o *Operation) Path() string {
+	_, path, _ := strings.Cut(o.Route, " ")
+	return path
+}
+
+// IsRead reports whether the method of o is GET or HEAD.
+func (o *Operation) IsRead() bool { return o.Method() == "GET" || o.Method() == "HEAD" }
+
+// Permits reports whether c may call o.
+func (o *Operation) Permits(c Caller) bool { return slices.ContainsFunc(o.Actions, c.May) }
+
+// AcceptsIdempotencyKey reports whether o is a change that operators and their programs make.
+// Machines have protocols of their own for retries, anonymous callers have no identity to
+// scope a key to, and blobs are named by their content.
+func (o *Operation) AcceptsIdempotencyKey() bool {
+	return !o.IsRead() && o.Consumes == "" && o.Produces == "" && !o.LongPoll &&
+		o.Permits(Caller{Operator: "admin", Role: Admin}) && !o.Permits(Caller{})
+}

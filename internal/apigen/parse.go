@@ -1,0 +1,140 @@
+package main
+
+import (
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// An apiPackage is what package api declares, in the order of its source.
+type apiPackage struct {
+	Methods    []method
+	Operations []*operation
+
+	constants map[string]ast.Expr
+}
+
+// parsePackage reads the service interfaces and the operations in dir, and joins them.
+func parsePackage(dir string) (*apiPackage, error) {
+	names, err := filepath.Glob(filepath.Join(dir, "*.go"))
+	if err != nil {
+		return nil, err
+	}
+	pkg := &apiPackage{constants: map[string]ast.Expr{}}
+	for _, name := range names {
+		if strings.HasSuffix(name, "_test.go") || strings.HasSuffix(name, "_gen.go") {
+			continue
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
+		if err != nil {
+			return nil, err
+		}
+		ast.Inspect(file, pkg.collect)
+	}
+	for _, o := range pkg.Operations {
+		if err := pkg.resolve(o); err != nil {
+			return nil, fmt.Errorf("api.Op%s: %w", o.Name, err)
+		}
+	}
+	return pkg, nil
+}
+
+// collect records n if it declares a service, an operation or a constant.
+func (pkg *apiPackage) collect(n ast.Node) (descend bool) {
+	switch n := n.(type) {
+	case *ast.TypeSpec:
+		if service, ok := n.Type.(*ast.InterfaceType); ok && strings.HasSuffix(n.Name.Name, "Service") {
+			for _, m := range service.Methods.List {
+				if signature, ok := m.Type.(*ast.FuncType); ok {
+					pkg.Methods = append(pkg.Methods, parseMethod(n.Name.Name, m.Names[0].Name, signature))
+				}
+			}
+		}
+	case *ast.ValueSpec:
+		for i, value := range n.Values {
+			name := n.Names[i].Name
+			pkg.constants[name] = value
+			if address, ok := value.(*ast.UnaryExpr); ok && strings.HasPrefix(types.ExprString(value), "&Operation{") {
+				o := &operation{method: method{Name: strings.TrimPrefix(name, "Op")}, literal: address.X}
+				pkg.Operations = append(pkg.Operations, o)
+			}
+		}
+	case *ast.File, *ast.GenDecl:
+		return true
+	}
+	return false
+}
+
+func parseMethod(service, name string, signature *ast.FuncType) method {
+	m := method{Service: service, Name: name}
+	for _, field := range signature.Params.List[1:] { // after the context
+		for _, name := range field.Names {
+			m.Args = append(m.Args, &argument{declared: name.Name, Type: qualify(field.Type)})
+		}
+	}
+	if results := signature.Results.List; len(results) == 2 {
+		m.Result = qualify(results[0].Type)
+	}
+	return m
+}
+
+var unqualifiedType = regexp.MustCompile(`(^|\.\.\.|[^.\w])([A-Z])`)
+
+// qualify returns a type as it is written outside package api.
+func qualify(t ast.Expr) string {
+	return unqualifiedType.ReplaceAllString(types.ExprString(t), "${1}api.${2}")
+}
+
+// resolve reads the declaration of o, and applies it to its method.
+func (pkg *apiPackage) resolve(o *operation) error {
+	fields := pkg.elements(o.literal)
+	if o.Custom = pkg.text(fields["Custom"]) == "true"; o.Custom {
+		return nil
+	}
+	o.BodySchema, o.bareList = pkg.text(fields["BodySchema"]), pkg.text(fields["BareList"]) == "true"
+	params := map[string]string{}
+	for name, tag := range pkg.elements(fields["Params"]) {
+		params[name] = pkg.text(tag)
+	}
+	for _, m := range pkg.Methods {
+		if m.Name == o.Name {
+			o.method = m
+			return o.placeArguments(pkg.text(fields["Route"]), params)
+		}
+	}
+	return fmt.Errorf("no service has a method %s; add it, or set Custom", o.Name)
+}
+
+// elements returns the elements of a struct or map literal by their keys.
+func (pkg *apiPackage) elements(e ast.Expr) map[string]ast.Expr {
+	all := map[string]ast.Expr{}
+	if literal, ok := e.(*ast.CompositeLit); ok {
+		for _, element := range literal.Elts {
+			if pair, ok := element.(*ast.KeyValueExpr); ok {
+				all[strings.Trim(types.ExprString(pair.Key), `"`)] = pair.Value
+			}
+		}
+	}
+	return all
+}
+
+// text returns the value of a literal or of a constant that names one, and otherwise "".
+func (pkg *apiPackage) text(e ast.Expr) string {
+	switch e := e.(type) {
+	case *ast.BasicLit:
+		s, _ := strconv.Unquote(e.Value)
+		return s
+	case *ast.Ident:
+		if value, ok := pkg.constants[e.Name]; ok {
+			return pkg.text(value)
+		}
+		return e.Name // true or false
+	}
+	return ""
+}
