@@ -65,7 +65,8 @@ sim: ## run randomized fleet simulations; a failure prints a scenario to keep (S
 lab: build ## start VMs that PXE boot in their own network namespace; needs root
 	bin/muster lab $(LAB)
 
-generate: ## rewrite generated pages and golden files
+generate: ## rewrite generated code, pages and golden files
+	go generate ./api
 	go test $$(git grep -lF 'flag.Bool("update"' -- '*_test.go' | sed 's|^|./|; s|/[^/]*$$||') -update
 
 screenshots: ## retake the pictures of the console in docs/images; needs chromium and fonts-inter
