@@ -47,7 +47,7 @@ func newLimits(cfg Config) limits {
 		loginLimiter:     ratelimit.NewFailureLimiter("failed attempts", loginRate, rate(time.Second/20, 200)),
 		// One address may fail once every six seconds, so exhausting an operator's
 		// limit takes many addresses.
-		operatorLimiter: ratelimit.NewFailureLimiter("failed attempts for this operator", rate(time.Second, 60), rate(time.Second/200, 2000)),
+		operatorLimiter: ratelimit.NewFailureLimiter("failed attempts for this operator", rate(time.Second, 60), rate(time.Second/200, 2000)).Per("operator"),
 		loginSources:    new(ratelimit.KnownSources),
 		approverSources: new(ratelimit.KnownSources),
 		// A claim code has 30 random bits and lasts an hour. This allows about 3,650
@@ -73,7 +73,8 @@ const queueTimeout = 20 * time.Second
 func awaitTurn(ctx context.Context, q *ratelimit.Queue, key string) error {
 	err := q.Acquire(ctx, key, queueTimeout)
 	if errors.Is(err, ratelimit.ErrQueueTimeout) {
-		p := api.Problemf(api.CodeUnavailable, "too many such requests are in progress; retry shortly")
+		p := api.Problemf(api.CodeUnavailable,
+			"too many such requests are in progress (the limit is %s); retry shortly", q.Describe())
 		p.RetryAfter = 1
 		return p
 	}

@@ -94,7 +94,10 @@ func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported 
 		wait = max(wait, pollRetryDelay)
 	}
 	if wait > 0 {
-		q := api.Problemf(api.CodeTooMany, "node %s exceeded its poll rate limit; check for cloned machines that share its certificate. If there are any, run \"muster node retire\" or \"muster registration disable\" and enroll each machine separately", node)
+		q := api.Problemf(api.CodeTooMany, "node %s exceeded its poll rate limit (%s, with at most %d open); "+
+			"check for cloned machines that share its certificate. If there are any, run \"muster node retire\" or "+
+			"\"muster registration disable\" and enroll each machine separately",
+			node, pollRate.Describe(), maxConcurrentPolls)
 		q.RetryAfter = int((wait + time.Second - 1) / time.Second)
 		return nil, q
 	}

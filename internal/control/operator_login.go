@@ -29,7 +29,8 @@ func (s session) Login(ctx context.Context, l api.Login) (api.Token, error) {
 	t, err := s.store.LoginWithPassword(ctx, s.now(), s.by.Source, l)
 	switch wrong := api.IsCode(err, api.CodeUnauthenticated); {
 	case wrong && turn.wait > 0:
-		p := api.Problemf(api.CodeTooMany, "name or password is wrong, and there were too many failed attempts; wait before retrying")
+		p := api.Problemf(api.CodeTooMany, "name or password is wrong, and there were too many failed attempts "+
+			"(the limit for each source is %s); wait before retrying", loginRate.Describe())
 		p.RetryAfter = int(loginRate.Interval / time.Second)
 		return api.Token{}, p
 	case !wrong:

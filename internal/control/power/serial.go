@@ -149,7 +149,8 @@ func (s *Service) PutSerialInput(ctx context.Context, now time.Time, by api.Call
 			return err
 		}
 		if len(waiting)+len(in.Data) > maxSerialBacklog {
-			return api.Problemf(api.CodeTooLarge, "cannot type into the console session: %d bytes are still waiting for the BMC; paste less at a time", len(waiting))
+			return api.Problemf(api.CodeTooLarge, "cannot type into the console session: %d bytes are still waiting "+
+				"for the BMC, and the limit is %d; paste less at a time", len(waiting), maxSerialBacklog)
 		}
 		sealed, err := t.Seal(append(waiting, in.Data...), serialOwner(id))
 		if err != nil {

@@ -1,6 +1,7 @@
 package ratelimit
 
 import (
+	"fmt"
 	"maps"
 	"sync"
 	"time"
@@ -58,6 +59,17 @@ func (lim *AuditLimiter) Wait(now time.Time, by api.Caller, subject, action stri
 		wait = max(wait, t.rate.Wait(lim.buckets[auditKey{caller: t.name}].arrival, now))
 	}
 	return wait, own.omitted
+}
+
+// DescribeAuditLimits names the limits on the entries of a caller in a refusal.
+func DescribeAuditLimits(by api.Caller) string {
+	totals := auditTotals(by)
+	text := fmt.Sprintf("the limit for one action on one subject is %s; for all of the caller's entries, in units of %d bytes, %s",
+		RepeatedAuditRate.Describe(), AuditUnit, totals[0].rate.Describe())
+	if len(totals) > 1 {
+		text += "; for all anonymous callers, " + totals[1].rate.Describe()
+	}
+	return text
 }
 
 // Record counts an entry whose detail has the given size.

@@ -6,6 +6,7 @@
 package ratelimit
 
 import (
+	"fmt"
 	"net/netip"
 	"sync"
 	"time"
@@ -17,6 +18,11 @@ import (
 type Rate struct {
 	Interval time.Duration
 	Burst    int
+}
+
+// Describe names the limit in a refusal.
+func (r Rate) Describe() string {
+	return fmt.Sprintf("%d at once, then one every %s", r.Burst, r.Interval)
 }
 
 // An ArrivalTime is the state of one rate limit: the time at which all recorded events
@@ -50,6 +56,7 @@ func (r Rate) Add(d ArrivalTime, now time.Time) ArrivalTime {
 // sources are tracked; beyond that the total limit still applies.
 type FailureLimiter struct {
 	description      string
+	sourceKind       string // what a source is, for errors
 	perSource, total Rate
 	strictTotal      bool
 
@@ -61,13 +68,19 @@ type FailureLimiter struct {
 // maxSources is the number of sources that a limiter tracks.
 const maxSources = 10_000
 
-// NewFailureLimiter returns a limiter whose errors read "too many DESCRIPTION".
+// NewFailureLimiter returns a limiter whose errors read "too many DESCRIPTION", and name the limit.
 func NewFailureLimiter(description string, perSource, total Rate) *FailureLimiter {
-	return &FailureLimiter{description: description, perSource: perSource, total: total, sources: map[string]ArrivalTime{}}
+	return &FailureLimiter{
+		description: description, sourceKind: "source", perSource: perSource, total: total,
+		sources: map[string]ArrivalTime{},
+	}
 }
 
 // Strict makes the total limit apply to all untrusted sources, and returns the limiter.
 func (lim *FailureLimiter) Strict() *FailureLimiter { lim.strictTotal = true; return lim }
+
+// Per says in errors what the sources are, if they are not addresses, and returns the limiter.
+func (lim *FailureLimiter) Per(kind string) *FailureLimiter { lim.sourceKind = kind; return lim }
 
 // SourcePrefix returns the unit in which sources are limited: an IPv4 address or an
 // IPv6 /64. Any other string is returned unchanged.
@@ -160,14 +173,19 @@ func (lim *FailureLimiter) refundFor(source string) func() {
 // intervene.
 func (lim *FailureLimiter) checkLocked(now time.Time, source string, trusted bool) error {
 	own := lim.sources[source]
-	wait := lim.perSource.Wait(own, now)
+	wait, totalWait := lim.perSource.Wait(own, now), time.Duration(0)
 	if lim.strictTotal && !trusted || !lim.strictTotal && own.After(now) {
-		wait = max(wait, lim.total.Wait(lim.totalArrival, now))
+		totalWait = lim.total.Wait(lim.totalArrival, now)
 	}
-	if wait == 0 {
+	if wait == 0 && totalWait == 0 {
 		return nil
 	}
-	p := api.Problemf(api.CodeTooMany, "too many %s; wait before retrying", lim.description)
+	rate, scope := lim.perSource, "for each "+lim.sourceKind
+	if totalWait > wait {
+		wait, rate, scope = totalWait, lim.total, "in total"
+	}
+	p := api.Problemf(api.CodeTooMany, "too many %s (the limit %s is %s); wait before retrying",
+		lim.description, scope, rate.Describe())
 	p.RetryAfter = int((wait + time.Second - 1) / time.Second)
 	return p
 }

@@ -176,3 +176,18 @@ func TestReserveTurn(t *testing.T) {
 		t.Errorf("after a refund: %s, %v", wait, err)
 	}
 }
+
+func TestRefusalsNameTheLimit(t *testing.T) {
+	now := time.Unix(1_700_000_000, 0)
+	lim := NewFailureLimiter("guesses", Rate{Interval: time.Minute, Burst: 1}, Rate{Interval: time.Second, Burst: 2}).Strict()
+	lim.RecordFailure(now, "192.0.2.1")
+	lim.RecordFailure(now, "192.0.2.2")
+	for source, want := range map[string]string{
+		"192.0.2.1": "too many guesses (the limit for each source is 1 at once, then one every 1m0s); wait before retrying",
+		"192.0.2.3": "too many guesses (the limit in total is 2 at once, then one every 1s); wait before retrying",
+	} {
+		if err := lim.Check(now, source); err == nil || err.Error() != want {
+			t.Errorf("%s: got %v, want %s", source, err, want)
+		}
+	}
+}

@@ -30,7 +30,9 @@ func (lim *ReportLimiter) Take(now time.Time, node string) error {
 	lim.mu.Lock()
 	defer lim.mu.Unlock()
 	if wait := reportRate.Wait(lim.nodes[node], now); wait > 0 {
-		p := api.Problemf(api.CodeTooMany, "node %s exceeded its report rate limit; retry shortly. If this persists, check the muster-host log and look for cloned machines sharing its certificate", node)
+		p := api.Problemf(api.CodeTooMany, "node %s exceeded its report rate limit (%s); retry shortly. "+
+			"If this persists, check the muster-host log and look for cloned machines sharing its certificate",
+			node, reportRate.Describe())
 		p.RetryAfter = int((wait + time.Second - 1) / time.Second)
 		return p
 	}

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/ratelimit"
 )
 
 // auditLimit is the state of a transaction's audit budget.
@@ -58,7 +59,9 @@ func (t *Tx) checkAuditBudget() error {
 			return nil
 		}
 	}
-	p := api.Problemf(api.CodeTooMany, "cannot record %s for %s: this caller has caused too many audit entries; retry later. If this persists, look in \"muster audit ls\" for a value that keeps changing", entries[0].Action, entries[0].Subject)
+	p := api.Problemf(api.CodeTooMany, "cannot record %s for %s: this caller has caused too many audit entries "+
+		"(%s); retry later. If this persists, look in \"muster audit ls\" for a value that keeps changing",
+		entries[0].Action, entries[0].Subject, ratelimit.DescribeAuditLimits(t.Caller))
 	p.RetryAfter = int((shortest + time.Second - 1) / time.Second)
 	return p
 }
