@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"muster.internal/api/resource"
 )
@@ -194,13 +193,7 @@ func SanitizeLogExcerpt(lines []string) (out []string) {
 // CleanLogText removes terminal escape sequences and trailing line breaks from s. It
 // replaces invalid UTF-8, and control characters other than tab and newline, with "·".
 func CleanLogText(s string) string {
-	s = removeEscapes(s)
-	return strings.Map(func(r rune) rune {
-		if r == utf8.RuneError || r != '\t' && r != '\n' && (r < ' ' || r > '~') && IsControlOrFormat(r) {
-			return '·'
-		}
-		return r
-	}, strings.TrimRight(strings.ReplaceAll(s, "\r\n", "\n"), "\r\n"))
+	return Mask(strings.TrimRight(strings.ReplaceAll(removeEscapes(s), "\r\n", "\n"), "\r\n"), '·', "\t\n")
 }
 
 // removeEscapes removes the complete control sequences (CSI) and operating system commands

@@ -55,13 +55,17 @@ func Times[N ~int | ~int64](n N) string {
 	return fmt.Sprintf("%d times", n)
 }
 
-// OneLine replaces each unprintable character of s with a space. It is for text from
-// machines, which is sanitized rather than rejected.
-func OneLine(s string) string {
+// Mask replaces invalid UTF-8, and each control or format character that is not in keep, with the rune
+// mask. A negative mask removes them.
+func Mask(s string, mask rune, keep string) string {
 	return strings.Map(func(r rune) rune {
-		if r == utf8.RuneError || IsControlOrFormat(r) {
-			return ' '
+		if (r < ' ' || r > '~') && (r == utf8.RuneError || IsControlOrFormat(r)) && !strings.ContainsRune(keep, r) {
+			return mask
 		}
 		return r
 	}, s)
 }
+
+// OneLine replaces each unprintable character of s with a space. It is for text from
+// machines, which is sanitized rather than rejected.
+func OneLine(s string) string { return Mask(s, ' ', "") }

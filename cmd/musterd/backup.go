@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/backup"
+	"muster.internal/internal/domain/display"
 )
 
 func newBackupCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Command {
@@ -33,7 +34,7 @@ func newBackupCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Comm
 			if len(s.Missing) > 0 {
 				return fmt.Errorf("wrote %s, but it lacks %s; check that --blobs is the same as for the musterd service, and that replicas share it; images can be added again", args[0], strings.Join(s.Missing, ", "))
 			}
-			_, err = fmt.Fprintf(stdout, "Wrote %s (%.1f MiB): %s.\n", args[0], float64(s.Bytes)/(1<<20), describeContents(s))
+			_, err = fmt.Fprintf(stdout, "Wrote %s (%s): %s.\n", args[0], display.BinarySize(s.Bytes), describeContents(s))
 			return err
 		})}
 	cmd.Flags().StringArrayVar(&publicKeys, "recipient", nil, "age public key (age1…) whose owner can restore the archive; may be repeated")

@@ -19,6 +19,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/display"
 )
 
 const (
@@ -276,7 +277,7 @@ func serviceTag(query string) string {
 	if plain, err := url.PathUnescape(value); err == nil {
 		value = plain
 	}
-	return strings.TrimSpace(sanitizeBytes([]byte(value), 64))
+	return strings.TrimSpace(display.ASCII([]byte(value), 64, '.'))
 }
 
 // serveRendered serves a file that is generated for this machine's normal boot, or the

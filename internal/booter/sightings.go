@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -84,8 +85,8 @@ func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decisi
 	if u := p.MachineUUID(); u != "" {
 		e.UUID = u
 	}
-	e.Class = sanitizeBytes(p.Get(dhcp.OptClassID), 64)
-	e.CircuitID = sanitizeBytes(p.RelaySub(dhcp.RelayCircuitID), 64)
+	e.Class = display.ASCII(p.Get(dhcp.OptClassID), 64, '.')
+	e.CircuitID = display.ASCII(p.RelaySub(dhcp.RelayCircuitID), 64, '.')
 	e.Giaddr, e.Interface = "", s.links.name(index)
 	if !p.GIAddr.IsUnspecified() {
 		e.Giaddr = p.GIAddr.String()
@@ -254,18 +255,4 @@ func (b *Booter) seenMACs(uuid string) []string {
 	}
 	slices.Sort(macs)
 	return macs
-}
-
-// sanitizeBytes truncates untrusted bytes to n and replaces all but printable ASCII
-// with dots.
-func sanitizeBytes(b []byte, n int) string {
-	b = b[:min(n, len(b))]
-	out := make([]byte, len(b))
-	for i, c := range b {
-		if c < ' ' || c > '~' {
-			c = '.'
-		}
-		out[i] = c
-	}
-	return string(out)
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 func (c *Control) engineName() string {
@@ -15,13 +16,6 @@ func (c *Control) engineName() string {
 		return "PostgreSQL"
 	}
 	return "SQLite"
-}
-
-func formatBytes(n int64) string {
-	if n >= 1e9 {
-		return fmt.Sprintf("%.1f GB", float64(n)/1e9)
-	}
-	return fmt.Sprintf("%.1f MB", float64(n)/1e6)
 }
 
 func (c *Control) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
@@ -38,7 +32,7 @@ func (c *Control) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
 		c.log.Warn("the database does not accept writes", "error", err)
 		return failedCheck(next, "%s can be read, but does not accept writes", c.engineName()), nil
 	}
-	return okCheck("%s, %s, accepts writes", c.engineName(), formatBytes(size)), nil
+	return okCheck("%s, %s, accepts writes", c.engineName(), display.Size(size)), nil
 }
 
 func (c *Control) checkDatabaseModule(ctx context.Context) (api.DoctorCheck, error) {
@@ -98,11 +92,11 @@ func judgeFreeSpace(dir string, free int64) api.DoctorCheck {
 	const next = "enlarge the file system, or remove unused images with muster image rm"
 	switch {
 	case free < criticalFreeBytes:
-		return failedCheck(next, "only %s free in %s", formatBytes(free), dir)
+		return failedCheck(next, "only %s free in %s", display.Size(free), dir)
 	case free < lowFreeBytes:
-		return warningCheck(next, "only %s free in %s", formatBytes(free), dir)
+		return warningCheck(next, "only %s free in %s", display.Size(free), dir)
 	}
-	return okCheck("%s free in %s", formatBytes(free), dir)
+	return okCheck("%s free in %s", display.Size(free), dir)
 }
 
 // recentAuditEntries is how many entries the check verifies.

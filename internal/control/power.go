@@ -132,12 +132,7 @@ func bmcProblem(err error) error {
 
 // describeBMCError returns one printable line. It may quote the BMC, which is untrusted.
 func describeBMCError(err error) string {
-	return fmt.Sprintf("%.600s", strings.Map(func(r rune) rune {
-		if api.IsControlOrFormat(r) {
-			return ' '
-		}
-		return r
-	}, err.Error()))
+	return fmt.Sprintf("%.600s", api.OneLine(err.Error()))
 }
 
 func (s session) ProbeBMC(ctx context.Context, r api.ProbeBMCRequest) (api.BMCCertificate, error) {

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -79,7 +80,7 @@ func surveyCommand(_ context.Context, e *env) error {
 
 func printDisks(w io.Writer, disks []api.Disk) {
 	for _, d := range disklayout.Identify(disks) {
-		fmt.Fprintf(w, "disk     %s  %.1f GB  %s\n", strings.Join(d.AllPaths(), ","), float64(d.Size)/1e9, d.Describe())
+		fmt.Fprintf(w, "disk     %s  %s  %s\n", strings.Join(d.AllPaths(), ","), display.Size(d.Size), d.Describe())
 		if d.Problem != "" {
 			fmt.Fprintf(w, "           %s\n", d.Problem)
 		}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/sim/dev"
 )
 
@@ -180,7 +181,7 @@ func followAudit(ctx context.Context, s *Site, v *viewer, names map[string]strin
 		for _, e := range es {
 			after = e.Seq
 			name, text := dev.DescribeAudit(e, names)
-			v.printf("%-12s control: %s", name, dev.Printable(text))
+			v.printf("%-12s control: %s", name, display.Clean(text))
 		}
 		if auto {
 			approveAll(ctx, s, v)

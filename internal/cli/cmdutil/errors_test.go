@@ -64,24 +64,6 @@ func TestErrorsAreSanitized(t *testing.T) {
 	}
 }
 
-// Remaining time is rounded, so an hour that has just begun shows as 1h.
-func TestFormatRemaining(t *testing.T) {
-	for d, want := range map[time.Duration]string{
-		time.Hour - time.Millisecond:        "1h",
-		30*time.Minute - 2*time.Second:      "30m",
-		24*time.Hour - time.Second:          "24h",
-		90*24*time.Hour - time.Second:       "90d",
-		2*time.Hour - 20*time.Minute:        "1h",
-		time.Minute - 300*time.Millisecond:  "1m",
-		59 * time.Second:                    "59s",
-		10*time.Second - 2*time.Millisecond: "10s",
-	} {
-		if got := FormatRemaining(d); got != want {
-			t.Errorf("%s: %s, want %s", d, got, want)
-		}
-	}
-}
-
 // A misparsed duration must never become a longer one: 0 seconds means no expiry to the
 // API, and an overflow can produce any value.
 func TestParseDays(t *testing.T) {

@@ -116,12 +116,6 @@ func splitAddress(address, defaultPort string) (host, port string, err error) {
 
 // cleanText makes text from a BMC short and safe to print.
 func cleanText(s string) string {
-	s = strings.Map(func(r rune) rune {
-		if api.IsControlOrFormat(r) {
-			return -1
-		}
-		return r
-	}, s)
-	runes := []rune(strings.TrimSpace(s))
+	runes := []rune(strings.TrimSpace(api.Mask(s, -1, "")))
 	return string(runes[:min(len(runes), 100)])
 }

@@ -12,19 +12,20 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/proto/checkpoint"
 )
 
-func auditTone(e api.AuditEntry) tone {
+func auditTone(e api.AuditEntry) display.Severity {
 	for _, word := range []string{"fail", "refused", "unhealthy", "overdue", "expunge", "conflict", "halt", "disconnected", "degraded", "placement_lost", "missing", "reverted"} {
 		if strings.Contains(e.Action, word) {
-			return danger
+			return display.Danger
 		}
 	}
 	if strings.HasPrefix(e.Actor, "operator:") {
-		return busy
+		return display.Busy
 	}
-	return neutral
+	return display.Neutral
 }
 
 // auditSummary returns the first few short fields of an entry's detail as one line.
@@ -233,11 +234,11 @@ var auditActions = []*action{{
 				err = compareCheckpoint(ctx, r.api, saved, &v)
 			}
 			if !v.OK {
-				d.Result = []component{notice{Tone: danger, Title: fmt.Sprint("The chain is broken at entry ", v.BrokenAt), Text: sentence(v.Reason)}}
+				d.Result = []component{notice{Tone: display.Danger, Title: fmt.Sprint("The chain is broken at entry ", v.BrokenAt), Text: sentence(v.Reason)}}
 				return err
 			}
 			d.Result = []component{
-				notice{Tone: good, Title: "Verified " + api.Count(v.VerifiedTo, "entry", "entries"), Text: fmt.Sprint(v.ArchivedTo, " of them are archived. To prove the log without trusting this server, save a checkpoint and use muster audit export.")},
+				notice{Tone: display.Good, Title: "Verified " + api.Count(v.VerifiedTo, "entry", "entries"), Text: fmt.Sprint(v.ArchivedTo, " of them are archived. To prove the log without trusting this server, save a checkpoint and use muster audit export.")},
 				code{"Hash of the newest entry", v.Head},
 			}
 			return err

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/display"
 )
 
 // maxDiffLines limits a diff, which can have several lines for every node.
@@ -32,7 +33,7 @@ func blueprintDiff(d api.BlueprintDiff) component {
 	return lines
 }
 
-var targetBadge = value{Text: "Target", Badge: good}
+var targetBadge = value{Text: "Target", Badge: display.Good}
 
 func blueprintsPage(r *request) (*page, error) {
 	p, target, err := plansSection(r)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/status"
 )
 
@@ -41,17 +42,17 @@ func booterStatus(r *request, b api.BooterStatus) string {
 
 func booterFindings(r *request, b api.BooterStatus) (items itemList) {
 	for _, e := range b.Errors {
-		items = append(items, item{Tone: danger, Title: text("Booter " + b.Booter), Text: sentence(e)})
+		items = append(items, item{Tone: display.Danger, Title: text("Booter " + b.Booter), Text: sentence(e)})
 	}
 	if problem := b.ClockProblem(); problem != "" {
-		items = append(items, item{Tone: warning, Title: text("Booter " + b.Booter), Text: sentence(problem)})
+		items = append(items, item{Tone: display.Warning, Title: text("Booter " + b.Booter), Text: sentence(problem)})
 	}
 	for _, s := range b.ConflictingServers() {
-		items = append(items, item{Tone: warning, Title: text("A second DHCP server, " + s.Address + ", answers next to booter " + b.Booter),
+		items = append(items, item{Tone: display.Warning, Title: text("A second DHCP server, " + s.Address + ", answers next to booter " + b.Booter),
 			Text: fmt.Sprintf("It answered %s, most recently %s. Disable that server, or run the booter with --proxy.", api.Times(s.Differs), relativeTime(s.LastSeen, r.now))})
 	}
 	for _, l := range b.Loops[:min(len(b.Loops), pageSize)] {
-		items = append(items, item{Tone: warning, Title: link(l.MAC+" is in a boot loop", bootRecordLink(l.MAC).Href),
+		items = append(items, item{Tone: display.Warning, Title: link(l.MAC+" is in a boot loop", bootRecordLink(l.MAC).Href),
 			Text: fmt.Sprintf("Booter %s served its %s %s without progress. Serving resumes %s.", b.Booter, l.Stage, api.Times(l.Count), relativeTime(l.Until, r.now))})
 	}
 	return items
@@ -72,7 +73,7 @@ var booterActions = []*action{{
 	Build: func(r *request, d *dialog) error {
 		d.Subject = r.query("name")
 		d.Text = "For a booter that is permanently gone. Machines that were connected to it are marked disconnected, and their approvals are canceled unless setup has started."
-		d.Details = []component{notice{Tone: warning, Text: "Its API keys stay valid. Revoke them if it was lost or stolen."}}
+		d.Details = []component{notice{Tone: display.Warning, Text: "Its API keys stay valid. Revoke them if it was lost or stolen."}}
 		d.Command, d.Done = command("booter", "rm", orPlaceholder(d.Subject, "BOOTER")), "Removed booter "+d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RemoveBooter(ctx, d.Subject) }
 		return nil

@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/fielddiff"
 )
 
@@ -23,7 +24,7 @@ func bootPolicyPage(r *request) (*page, error) {
 		return p, err
 	}
 	if policy.EnrollmentImage == nil {
-		p.add(notice{Tone: warning, Text: "No enrollment image is set, so new machines cannot boot.", Buttons: []button{linkButton("Go to images", "/images")}})
+		p.add(notice{Tone: display.Warning, Text: "No enrollment image is set, so new machines cannot boot.", Buttons: []button{linkButton("Go to images", "/images")}})
 	}
 	networks, err := networkTable(r, policy.Networks)
 	if err != nil {
@@ -117,7 +118,7 @@ func quotaTable(r *request) (*table, error) {
 	for _, q := range quotas {
 		used := usageBar(int64(q.Used), int64(q.Cap), fmt.Sprintf("%d of %d", q.Used, q.Cap))
 		used.Warning = sentenceCase(q.Note)
-		t.add("", text(stateLabel(q.Name)), link(q.Booter, "/boot/booters"), used, text(formatDuration(time.Duration(q.Expires)*time.Second)))
+		t.add("", text(stateLabel(q.Name)), link(q.Booter, "/boot/booters"), used, text(display.Duration(time.Duration(q.Expires)*time.Second)))
 	}
 	return t, err
 }
@@ -292,7 +293,7 @@ func editAllowlist(d *dialog, p *api.BootPolicy) (flags []string) {
 
 func editNodeConfig(d *dialog, p *api.BootPolicy) (flags []string) {
 	config := map[string]string{}
-	f := field{Name: "node_config", Label: "SmartOS node.config", Value: strings.Join(formatLabels(p.NodeConfig), "\n"), Placeholder: "datacenter_name=east-1", Help: "One KEY=VALUE per line.", Advanced: true}
+	f := field{Name: "node_config", Label: "SmartOS node.config", Value: strings.Join(display.LabelPairs(p.NodeConfig), "\n"), Placeholder: "datacenter_name=east-1", Help: "One KEY=VALUE per line.", Advanced: true}
 	for line := range strings.Lines(d.textarea(f)) {
 		if key, v, ok := strings.Cut(strings.TrimSpace(line), "="); !ok && key != "" {
 			d.reject("write each line as KEY=VALUE")

@@ -8,15 +8,16 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
 
 // bootExplanation returns the verdict and advice as its first component, followed by the
 // requests and the evidence.
 func bootExplanation(r *request, x api.BootExplanation) []component {
-	verdict := item{Tone: toneOf(x.Verdict), Title: text(stateLabel(x.Verdict) + prefixed(": ", strings.ReplaceAll(strings.TrimPrefix(x.Cause, "is_"), "_", " "))), Text: x.Summary}
+	verdict := item{Tone: display.SeverityOf(x.Verdict), Title: text(stateLabel(x.Verdict) + prefixed(": ", strings.ReplaceAll(strings.TrimPrefix(x.Cause, "is_"), "_", " "))), Text: x.Summary}
 	if x.Verdict == api.BootNeverSeen {
-		verdict.Tone = warning
+		verdict.Tone = display.Warning
 	}
 	if m := x.Machine; x.Verdict == api.BootWaiting && orZero(m).State == api.AwaitingSetup {
 		verdict.Buttons = []button{r.button("approve-setup", "id", m.ServerUUID).labeled("Review setup")}
@@ -52,7 +53,7 @@ func bootSteps(x api.BootExplanation) (list steps) {
 			continue
 		}
 		next := step{Tone: bootStepTone(s), Title: text(bootStepTitle(s)), Aside: text(s.At.UTC().Format(time.TimeOnly)),
-			Detail: joinNonEmpty(s.Via+" "+s.Request, explain.StepResult(s, formatBytes))}
+			Detail: joinNonEmpty(s.Via+" "+s.Request, explain.StepResult(s, display.BinarySize))}
 		if !s.Serve {
 			next.Detail = joinNonEmpty(s.Via+" "+s.Request, cmp.Or(s.Message, s.Reason))
 		}
@@ -60,7 +61,7 @@ func bootSteps(x api.BootExplanation) (list steps) {
 			next.Detail = joinNonEmpty(next.Detail, "image "+s.Image.Name)
 		}
 		if !s.Serve && all[len(all)-1].Serve { // such as a new machine's first request
-			next.Tone = neutral
+			next.Tone = display.Neutral
 		}
 		if s.Count > 1 {
 			next.Title.Text += fmt.Sprintf(" ×%d", s.Count)
@@ -119,18 +120,18 @@ func bootStepTitle(s api.ExplainedStep) string {
 	}[s.Stage], map[string]string{"rootfs": "Root file system", "unix": "Kernel"}[s.Request], stateLabel(s.Request))
 }
 
-func bootStepTone(s api.ExplainedStep) tone {
+func bootStepTone(s api.ExplainedStep) display.Severity {
 	switch {
 	case !s.Serve:
-		return danger
+		return display.Danger
 	case s.Via == boot.DHCP.String() || s.Outcome == "done":
-		return good
+		return display.Good
 	case s.Outcome == "":
-		return busy
+		return display.Busy
 	case s.Outcome == "aborted": // firmware asks for a file's size and then cancels
-		return neutral
+		return display.Neutral
 	}
-	return danger
+	return display.Danger
 }
 
 func bootProperties(r *request, x api.BootExplanation) properties {

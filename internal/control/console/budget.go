@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/display"
 )
 
 func budgetPage(r *request) (*page, error) {
@@ -20,7 +21,7 @@ func budgetPage(r *request) (*page, error) {
 	if b.Limit > 0 {
 		use.Figure, use.Detail = fmt.Sprintf("%d of %s", len(b.Unavailable), api.Count(b.Limit, "node")), "Drained, rebooting or being removed"
 		if len(b.Unavailable) >= b.Limit {
-			use.Tone, use.Detail = warning, "Further drains and reboots wait"
+			use.Tone, use.Detail = display.Warning, "Further drains and reboots wait"
 		}
 	}
 	domain := tile{Label: "Failure domain", Figure: "None", Detail: "Any nodes may be out together"}
@@ -38,7 +39,7 @@ func budgetPage(r *request) (*page, error) {
 	for _, m := range b.Modules {
 		spare := number(m.Available - m.Minimum)
 		if m.Available < m.Minimum {
-			spare = value{Text: "Below minimum", Badge: danger}
+			spare = value{Text: "Below minimum", Badge: display.Danger}
 		}
 		modules.add(m.Module, moduleLink(m.Module), number(m.Available), number(m.Minimum), spare)
 	}
@@ -60,7 +61,7 @@ func (d *dialog) warnOfUnlabeledNodes(label string) error {
 		}
 	}
 	if unlabeled > 0 {
-		d.Preview = []component{notice{Tone: warning, Title: fmt.Sprintf("The label %s is missing on %s", label, api.Count(unlabeled, "node")),
+		d.Preview = []component{notice{Tone: display.Warning, Title: fmt.Sprintf("The label %s is missing on %s", label, api.Count(unlabeled, "node")),
 			Text: "A node without it is drained or rebooted only while no other is."}}
 	}
 	return nil

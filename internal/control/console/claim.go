@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 func claimsPage(r *request) (*page, error) {
@@ -27,7 +28,7 @@ func claimTable(r *request, claims []api.Claim, ifEmpty empty) *table {
 	for _, c := range claims {
 		state, expires := badge(c.State), at(c.Deadline(r.now))
 		if !c.Live() {
-			state, expires = value{Text: stateLabel(c.Ended), Badge: neutral}, value{}
+			state, expires = value{Text: stateLabel(c.Ended), Badge: display.Neutral}, value{}
 		}
 		t.add(c.ID, text(c.Holder).withDetail(c.Reason), state.withDetail(c.StateReason), claimedObject(c), at(c.Since), expires).
 			withMenu(r.button("claim-break", "id", c.ID).disabledIf(!c.Live(), "The claim has ended."))

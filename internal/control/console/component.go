@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"muster.internal/internal/domain/display"
 )
 
 // A component is a part of a page or dialog. It names its template in components.html.
@@ -64,7 +66,7 @@ func (paragraph) template() string { return "paragraph" }
 
 // A notice is a colored message, with an optional next step.
 type notice struct {
-	Tone    tone
+	Tone    display.Severity
 	Title   string
 	Text    string
 	Items   []string
@@ -91,7 +93,7 @@ func (code) template() string { return "code" }
 
 // shownOnce returns the result of a dialog that created a secret.
 func shownOnce(label, secret, note string) []component {
-	return []component{notice{Tone: warning, Title: "Copy it now. It will not be shown again.", Text: note}, code{label, secret}}
+	return []component{notice{Tone: display.Warning, Title: "Copy it now. It will not be shown again.", Text: note}, code{label, secret}}
 }
 
 // A diff is a list of lines that are colored by their first character: +, - or ~.
@@ -114,7 +116,7 @@ func (diff) Kind(line string) string {
 type steps []step
 
 type step struct {
-	Tone   tone
+	Tone   display.Severity
 	Title  value
 	Detail string
 	Aside  value // usually the time
@@ -127,7 +129,7 @@ type tiles []tile
 
 type tile struct {
 	Label, Figure, Detail, Href string
-	Tone                        tone // colors Detail
+	Tone                        display.Severity // colors Detail
 }
 
 func (tiles) template() string { return "tiles" }
@@ -136,7 +138,7 @@ func (tiles) template() string { return "tiles" }
 type itemList []item
 
 type item struct {
-	Tone    tone
+	Tone    display.Severity
 	Title   value
 	Text    string
 	Lines   []string // shown as a list

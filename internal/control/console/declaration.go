@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/proto/yamlfmt"
 )
@@ -17,7 +18,7 @@ import (
 func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	declared, err := r.api.Declaration(r.ctx, m.NodeID)
 	if err != nil && !isNotFound(err) {
-		p.add(notice{Tone: danger, Title: "The declaration cannot be read", Text: sentence(r.console.toProblem(err).Error())})
+		p.add(notice{Tone: display.Danger, Title: "The declaration cannot be read", Text: sentence(r.console.toProblem(err).Error())})
 	}
 	report, err := r.api.NodeReport(r.ctx, m.NodeID)
 	if err != nil && !isNotFound(err) {
@@ -30,9 +31,9 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	last := report.Report
 	switch {
 	case len(last.Reverts) > 0:
-		p.add(notice{Tone: danger, Text: sentence("the agent " + explain.Reverts(last.Reverts))})
+		p.add(notice{Tone: display.Danger, Text: sentence("the agent " + explain.Reverts(last.Reverts))})
 	case last.Generation < declared.Generation:
-		p.add(notice{Tone: busy, Text: fmt.Sprintf("The agent has not applied generation %d yet.", declared.Generation)})
+		p.add(notice{Tone: display.Busy, Text: fmt.Sprintf("The agent has not applied generation %d yet.", declared.Generation)})
 	}
 	briefing := card{Title: "Apply report", Buttons: []button{machineButton(r, "node-apply", m.MachineView)}, Body: []component{briefingTable(r, m, owned.Owned, last)}}
 	if !last.Finished.IsZero() {
@@ -72,7 +73,7 @@ func briefingTable(r *request, m api.MachineDetail, owned []resource.Owned, repo
 		}
 		result := badge(l.Outcome)
 		if l.Outcome != resource.OutcomeFailed {
-			result.Badge = warning
+			result.Badge = display.Warning
 		}
 		row := t.add(string(l.Ref), mono(l.Ref), result, text(stateLabel(ownership[l.Ref].Origin)), text(l.Reason).withDetail(formatDifferences(l.Differences)))
 		if ownership[l.Ref].Conflict {
@@ -103,9 +104,9 @@ func driftCard(r *request, report *resource.Report) card {
 	var drift itemList
 	for _, l := range report.Lines {
 		if l.Drift || l.RecurringDrift {
-			i := item{Tone: warning, Title: mono(l.Ref), Text: joinNonEmpty(formatDifferences(l.Differences), l.Action, l.Reason)}
+			i := item{Tone: display.Warning, Title: mono(l.Ref), Text: joinNonEmpty(formatDifferences(l.Differences), l.Action, l.Reason)}
 			if l.RecurringDrift {
-				i.Tone, i.Title.Detail = danger, "Something on the machine keeps changing it"
+				i.Tone, i.Title.Detail = display.Danger, "Something on the machine keeps changing it"
 			}
 			drift = append(drift, i)
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -46,7 +47,7 @@ func diskTable(r *request, f api.DiskFilter) (*table, error) {
 	})
 	for _, k := range disks.Items {
 		t.add(k.ID, diskLink(k).withDetail(k.Disk.Path), diskStatus(k), nodeLink(k.NodeID, k.NodeName), diskModel(k.Disk),
-			text(formatDiskSize(k.Disk.Size)), diskUse(k), labelChips(k.Labels)).withMenu(diskButtons(r, k)...)
+			text(display.Size(k.Disk.Size)), diskUse(k), labelChips(k.Labels)).withMenu(diskButtons(r, k)...)
 	}
 	return t.paginate(r, disks.Next), err
 }
@@ -80,15 +81,13 @@ func diskStatus(k api.NodeDisk) value {
 	case k.State == api.DiskDecommissioned:
 		return badge(k.State)
 	case k.ReplacedBy != "":
-		return value{Text: "Being replaced", Badge: busy}
-	case k.MissingSince != nil:
-		return badge("missing")
-	case k.Health.Failing() && k.Policy == api.DiskPolicyInService:
-		return value{Text: "Failing", Badge: danger}
+		return value{Text: "Being replaced", Badge: display.Busy}
+	case k.MissingSince != nil, k.Health.Failing() && k.Policy == api.DiskPolicyInService:
+		return labelBadge(display.DiskFault(k))
 	case k.Policy == api.DiskPolicyGracefulRemove:
-		return value{Text: "Removing", Badge: busy}
+		return value{Text: "Removing", Badge: display.Busy}
 	case k.Replaces != "":
-		return value{Text: "Joining the pool", Badge: busy}
+		return value{Text: "Joining the pool", Badge: display.Busy}
 	}
 	return badge(k.State)
 }
@@ -153,21 +152,21 @@ func diskPage(r *request) (*page, error) {
 	machine := nodeLink(k.NodeID, k.NodeName)
 	buttons := diskButtons(r, k)
 	p := &page{Parent: link("Disks", "/disks"), Title: diskName(k.Disk), Status: []value{diskStatus(k)}, Buttons: buttons[:2], Menu: buttons[2:],
-		Subtitle: joinNonEmpty(diskModel(k.Disk).Text, formatDiskSize(k.Disk.Size), k.Disk.Path+" in "+machine.Text)}
+		Subtitle: joinNonEmpty(diskModel(k.Disk).Text, display.Size(k.Disk.Size), k.Disk.Path+" in "+machine.Text)}
 	switch {
 	case k.State == api.DiskDecommissioned:
 	case k.Policy == api.DiskPolicyGracefulRemove:
-		p.add(notice{Tone: busy, Text: "The disk leaves the fleet once nothing depends on it.", Buttons: []button{r.button("disk-explain", "id", k.ID), r.button("disk-keep", "id", k.ID)}})
+		p.add(notice{Tone: display.Busy, Text: "The disk leaves the fleet once nothing depends on it.", Buttons: []button{r.button("disk-explain", "id", k.ID), r.button("disk-keep", "id", k.ID)}})
 	case k.FoundIn != nil:
-		p.add(notice{Tone: danger, Title: "This disk is in the wrong machine", Text: sentence(explain.Misplaced(*k.FoundIn, machine.Text))})
+		p.add(notice{Tone: display.Danger, Title: "This disk is in the wrong machine", Text: sentence(explain.Misplaced(*k.FoundIn, machine.Text))})
 	case k.MissingSince != nil:
-		p.add(notice{Tone: danger, Title: "The agent lost sight of this disk " + relativeTime(*k.MissingSince, r.now), Text: "It stays in the fleet in case it returns. If it has failed, replace or expunge it."})
+		p.add(notice{Tone: display.Danger, Title: "The agent lost sight of this disk " + relativeTime(*k.MissingSince, r.now), Text: "It stays in the fleet in case it returns. If it has failed, replace or expunge it."})
 	case k.Health.Failing():
 		action := r.button("disk-remove", "id", k.ID)
 		if k.Member {
 			action = r.button("disk-replace", "id", k.ID)
 		}
-		p.add(notice{Tone: danger, Title: "This disk is failing", Buttons: []button{action},
+		p.add(notice{Tone: display.Danger, Title: "This disk is failing", Buttons: []button{action},
 			Text: sentence(k.Health.Reason) + " Nothing new is placed on it. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk)})
 	}
 	about := properties{
@@ -176,7 +175,7 @@ func diskPage(r *request) (*page, error) {
 		{"Health", diskHealth(r, k.Health)},
 		{"Slot", mono(k.Slot)},
 		{"Model", diskModel(k.Disk)},
-		{"Size", text(formatDiskSize(k.Disk.Size))},
+		{"Size", text(display.Size(k.Disk.Size))},
 		{"Serial number", mono(k.Disk.Serial)},
 		{"WWN", mono(k.Disk.WWN)},
 		{"Path", mono(cmp.Or(strings.Join(k.Disk.Paths, "\n"), k.Disk.Path))},
@@ -227,16 +226,16 @@ func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk) *table {
 		"Disk", "Status", "Machine", "Model", "Size", "Slot")
 	t.Bulk = []button{r.button("disk-adopt")}
 	for _, u := range disks {
-		status := value{Text: "Can be adopted", Badge: good}
+		status := value{Text: "Can be adopted", Badge: display.Good}
 		if u.Refused != "" {
-			status = value{Text: "Cannot be adopted", Badge: warning, Detail: sentence(u.Refused)}
+			status = value{Text: "Cannot be adopted", Badge: display.Warning, Detail: sentence(u.Refused)}
 		} else if len(u.Warnings) > 0 {
-			status = value{Text: "Check before adopting", Badge: warning, Detail: sentence(strings.Join(u.Warnings, "; "))}
+			status = value{Text: "Check before adopting", Badge: display.Warning, Detail: sentence(strings.Join(u.Warnings, "; "))}
 		} else if u.PreviousDiskID != "" {
 			status.Detail = "It was in the fleet before."
 		}
 		id := unadoptedDiskID(u)
-		t.add(id, mono(diskName(u.Disk.Disk)).withDetail(diskPaths(u.Disk.Disk)), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(formatDiskSize(u.Disk.Size)), text(u.Disk.Slot)).
+		t.add(id, mono(diskName(u.Disk.Disk)).withDetail(diskPaths(u.Disk.Disk)), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(display.Size(u.Disk.Size)), text(u.Disk.Slot)).
 			withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)), r.button("disk-erase", "id", id))
 	}
 	return t
@@ -288,7 +287,7 @@ func surveyCard(r *request, m api.MachineDetail) card {
 	}
 	t := newTable(none, "Disk", "Model", "Size", "Contents")
 	for _, k := range registration.Disks {
-		t.add("", mono(diskName(k)).withDetail(k.Path), diskModel(k), text(formatDiskSize(k.Size)), text(cmp.Or(explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
+		t.add("", mono(diskName(k)).withDetail(k.Path), diskModel(k), text(display.Size(k.Size)), text(cmp.Or(explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
 	}
 	c := newCard("Surveyed disks", t)
 	if registration.SurveyedAt != nil {

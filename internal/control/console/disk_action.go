@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -107,7 +108,7 @@ func buildDiskAdopt(r *request, d *dialog) error {
 	}
 	for _, u := range s.items {
 		if len(u.Warnings) > 0 {
-			d.Details = append(d.Details, notice{Tone: warning, Title: "Check " + name(u) + " before adopting it", Items: u.Warnings})
+			d.Details = append(d.Details, notice{Tone: display.Warning, Title: "Check " + name(u) + " before adopting it", Items: u.Warnings})
 		}
 	}
 	s.setCommand(func(u api.UnadoptedDisk) []string {
@@ -116,7 +117,7 @@ func buildDiskAdopt(r *request, d *dialog) error {
 	s.setRun("Adopted", func(ctx context.Context, u api.UnadoptedDisk) error {
 		adopted, err := r.api.AdoptDisk(ctx, u.NodeID, api.AdoptDiskRequest{Disk: name(u)})
 		if len(adopted.Warnings) > 0 {
-			d.Result = append(d.Result, notice{Tone: warning, Title: "Adopted " + name(u) + ", with warnings", Items: adopted.Warnings})
+			d.Result = append(d.Result, notice{Tone: display.Warning, Title: "Adopted " + name(u) + ", with warnings", Items: adopted.Warnings})
 		}
 		return err
 	})
@@ -131,7 +132,7 @@ func buildDiskReplace(r *request, d *dialog) error {
 	d.Text = "The agent copies or rebuilds the data onto the new disk. The old disk is then decommissioned."
 	options, err := replacementChoices(r, k)
 	if len(options) == 0 {
-		d.Blocked = "The machine has no unused disk. Attach a blank one of at least " + formatDiskSize(k.Disk.Size) + "."
+		d.Blocked = "The machine has no unused disk. Attach a blank one of at least " + display.Size(k.Disk.Size) + "."
 		return err
 	}
 	by := d.choose(field{Name: "by", Label: "New disk", Options: options, Help: "It must be blank, unused and at least as large."})
@@ -146,7 +147,7 @@ func buildDiskReplace(r *request, d *dialog) error {
 func replacementChoices(r *request, old api.NodeDisk) (options []choice, err error) {
 	nodeID := old.NodeID
 	add := func(name string, k api.Disk, note string) {
-		options = append(options, choice{name, joinNonEmpty(k.Path, diskName(k), formatDiskSize(k.Size), note)})
+		options = append(options, choice{name, joinNonEmpty(k.Path, diskName(k), display.Size(k.Size), note)})
 	}
 	for u, err := range api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: nodeID}) {
 		if err != nil {
@@ -177,7 +178,7 @@ func diskSubject(d *dialog) (api.NodeDisk, error) {
 	k, err := findDisk(d.request, d.request.query("id"))
 	if err == nil {
 		d.Subject = diskName(k.Disk)
-		d.Details = []component{facts{{"Machine", text(nodeLink(k.NodeID, k.NodeName).Text)}, {"Path", mono(k.Disk.Path)}, {"Model", text(diskModel(k.Disk).Text)}, {"Size", text(formatDiskSize(k.Disk.Size))}}}
+		d.Details = []component{facts{{"Machine", text(nodeLink(k.NodeID, k.NodeName).Text)}, {"Path", mono(k.Disk.Path)}, {"Model", text(diskModel(k.Disk).Text)}, {"Size", text(display.Size(k.Disk.Size))}}}
 	}
 	return k, err
 }
@@ -194,7 +195,7 @@ func showDiskLoss(d *dialog, k api.NodeDisk, e api.Event) (affectsPool bool, err
 			return false, nil // the API reports the reason
 		}
 		if impact := pool.RemovalImpact(identity); impact != "" {
-			affectsPool, d.Details = true, append(d.Details, notice{Tone: warning, Title: "This disk is a member of the pool", Text: sentence(impact)})
+			affectsPool, d.Details = true, append(d.Details, notice{Tone: display.Warning, Title: "This disk is a member of the pool", Text: sentence(impact)})
 		}
 	}
 	d.previewImpact(api.WhatIf{Event: e, Disks: []string{k.ID}})

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -21,7 +22,7 @@ func erasuresPage(r *request) (*page, error) {
 		"Disk", "State", "Machine", "Model", "Size", "Approved")
 	for _, e := range erasures.Items {
 		t.add(e.ID, mono(diskName(e.Disk)), badge(e.State).withDetail(sentence(e.Summary())), text(nodeLink(e.NodeID, e.NodeName).Text), diskModel(e.Disk),
-			text(formatDiskSize(e.Disk.Size)), changedBy(e.ApprovedAt, e.ApprovedBy)).withMenu(
+			text(display.Size(e.Disk.Size)), changedBy(e.ApprovedAt, e.ApprovedBy)).withMenu(
 			r.button("erasure-certificate", "id", e.ID).disabledIf(e.State != api.ErasureErased, "Only a verified erasure has a certificate."),
 			r.button("erasure-cancel", "id", e.ID).disabledIf(e.State.Ended(), "The erasure has ended."))
 	}
@@ -84,9 +85,9 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 	}
 	d.Subject = diskName(p.Disk)
 	if req.Removal == "" {
-		d.Details = []component{facts{{"Machine", text(nodeLink(p.NodeID, p.NodeName).Text)}, {"Path", mono(diskPaths(p.Disk))}, {"Model", text(diskModel(p.Disk).Text)}, {"Size", text(formatDiskSize(p.Disk.Size))}}}
+		d.Details = []component{facts{{"Machine", text(nodeLink(p.NodeID, p.NodeName).Text)}, {"Path", mono(diskPaths(p.Disk))}, {"Model", text(diskModel(p.Disk).Text)}, {"Size", text(display.Size(p.Disk.Size))}}}
 	}
-	d.Details = append(d.Details, notice{Tone: danger, Title: "All data on this disk will be destroyed", Text: "Plan " + abbreviateDigest(p.Digest) + ".", Items: contents})
+	d.Details = append(d.Details, notice{Tone: display.Danger, Title: "All data on this disk will be destroyed", Text: "Plan " + display.ShortDigest(p.Digest) + ".", Items: contents})
 	answer, name := p.Confirmation()
 	d.confirmation(name, answer) // the dialog checks it, so a dry run can show a refusal before it is typed
 	d.Done, d.Location = "Approved the erasure of "+d.Subject, "/disks/erasures"

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 func enrollmentSection(r *request, buttons ...button) *page {
@@ -22,7 +23,7 @@ func enrollmentPage(r *request) (*page, error) {
 	}
 	for _, status := range []api.RegistrationState{api.AwaitingSetup, api.Pending} {
 		if n := found.Counts[string(status)]; n > 0 {
-			p.add(notice{Tone: warning, Title: machineStatusLabel(status) + ": " + api.Count(n, "machine"), Buttons: []button{linkButton("Review", withQuery("/machines", "status", string(status)))}})
+			p.add(notice{Tone: display.Warning, Title: machineStatusLabel(status) + ": " + api.Count(n, "machine"), Buttons: []button{linkButton("Review", withQuery("/machines", "status", string(status)))}})
 		}
 	}
 	policy, err := r.api.BootPolicy(r.ctx)
@@ -51,17 +52,17 @@ func enrollmentPage(r *request) (*page, error) {
 // netbootCard lists the steps of adding a machine by network boot, and marks those that
 // the boot policy is not ready for.
 func netbootCard(r *request, policy api.BootPolicy) card {
-	network := step{Tone: warning, Title: link("Add a network", "/boot/policy"), Detail: "Booters assign addresses from it."}
+	network := step{Tone: display.Warning, Title: link("Add a network", "/boot/policy"), Detail: "Booters assign addresses from it."}
 	if n := len(policy.Networks); n > 0 {
-		network.Tone, network.Detail = good, "The boot policy has "+api.Count(n, "network")+"."
+		network.Tone, network.Detail = display.Good, "The boot policy has "+api.Count(n, "network")+"."
 	}
-	image := step{Tone: warning, Title: link("Choose the enrollment image", "/images"), Detail: "New machines boot it to report their hardware."}
+	image := step{Tone: display.Warning, Title: link("Choose the enrollment image", "/images"), Detail: "New machines boot it to report their hardware."}
 	if policy.EnrollmentImage != nil {
-		image.Tone, image.Detail = good, "New machines boot "+policy.EnrollmentImage.Name+"."
+		image.Tone, image.Detail = display.Good, "New machines boot "+policy.EnrollmentImage.Name+"."
 	}
-	admission := step{Tone: good, Title: link("Admit the machine", "/boot/policy"), Detail: "The boot policy admits " + strings.ToLower(describeAdmission(policy)) + "."}
+	admission := step{Tone: display.Good, Title: link("Admit the machine", "/boot/policy"), Detail: "The boot policy admits " + strings.ToLower(describeAdmission(policy)) + "."}
 	if !policy.AutoEnroll {
-		admission.Tone, admission.Detail = warning, "Automatic enrollment is off. Open the enrollment window, and enroll the machine's boot record."
+		admission.Tone, admission.Detail = display.Warning, "Automatic enrollment is off. Open the enrollment window, and enroll the machine's boot record."
 	}
 	return newCard("By network boot", paragraph("For a bare machine. muster sets up its disks and serves its operating system."), steps{
 		network, image, admission,
@@ -88,7 +89,7 @@ func windowItem(r *request, w api.Window) item {
 	if w.Count != nil {
 		admitted = fmt.Sprintf("%d of %s left", orZero(w.Remaining), api.Count(*w.Count, "slot"))
 	}
-	return item{Tone: warning, Text: windowEffects[w.Kind], Buttons: []button{open.labeled("Restart window"), r.button("window-close", "kind", string(w.Kind))},
+	return item{Tone: display.Warning, Text: windowEffects[w.Kind], Buttons: []button{open.labeled("Restart window"), r.button("window-close", "kind", string(w.Kind))},
 		Title: text(name + " is open").withDetail(joinNonEmpty("Closes "+relativeTime(orZero(w.ClosesAt), r.now), admitted, "opened by "+actorName(w.OpenedBy)))}
 }
 
@@ -105,7 +106,7 @@ func tokensPage(r *request) (*page, error) {
 	for _, k := range tokens.Items {
 		state, expires := badge(k.State), value{}
 		if k.State == api.TokenUnused {
-			state.Badge, expires = busy, at(k.ExpiresAt)
+			state.Badge, expires = display.Busy, at(k.ExpiresAt)
 		}
 		var machine value
 		if k.UsedBy != "" {
@@ -147,7 +148,7 @@ var enrollmentActions = []*action{{
 		}
 		d.Title, d.Text = "Open the "+string(kind)+" window", windowEffects[kind]
 		if kind == api.AutoApproveWindow {
-			d.Details = []component{notice{Tone: warning, Text: "Anyone who can reach the control plane can add a node while it is open."}}
+			d.Details = []component{notice{Tone: display.Warning, Text: "Anyone who can reach the control plane can add a node while it is open."}}
 		}
 		n := api.OpenWindowRequest{Duration: d.duration(field{Name: "duration_seconds", Label: "Duration", Value: "30m", Required: true, Help: "At most 24h."})}
 		if n.Duration > int(api.MaxWindowDuration.Seconds()) {

@@ -5,12 +5,13 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 var confirmOffField = field{Name: "confirm_off", Label: "The machine is off and will stay off",
 	Help: "Placements that must not run twice are then replaced at once. If the machine is in fact running, they run twice."}
 
-var stepTones = map[api.StepState]tone{api.StepDone: good, api.StepWaiting: busy, api.StepSkipped: neutral, api.StepFailed: danger}
+var stepTones = map[api.StepState]display.Severity{api.StepDone: display.Good, api.StepWaiting: display.Busy, api.StepSkipped: display.Neutral, api.StepFailed: display.Danger}
 
 func stepTable(steps []api.ExpungeStep) component {
 	t := newTable(empty{}, "Step", "State", "Details")

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -9,6 +8,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"muster.internal/internal/domain/display"
 )
 
 // stateLabel turns awaiting_setup into "Awaiting setup".
@@ -48,52 +49,9 @@ func prefixed(prefix, s string) string {
 	return prefix + s
 }
 
-// formatLabels returns sorted KEY=VALUE pairs.
-func formatLabels(labels map[string]string) []string {
-	var pairs []string
-	for _, key := range sortedKeys(labels) {
-		pairs = append(pairs, key+"="+labels[key])
-	}
-	return pairs
-}
-
-// formatDiskSize formats bytes in the decimal units that are printed on disks.
-func formatDiskSize(bytes int64) string {
-	return formatScaled(bytes, 1000, "B", "kB", "MB", "GB", "TB", "PB")
-}
-
-// formatBytes formats bytes in binary units, for memory and files.
-func formatBytes(bytes int64) string {
-	return formatScaled(bytes, 1024, "B", "KiB", "MiB", "GiB", "TiB", "PiB")
-}
-
-func formatMebibytes(n int64) string { return formatBytes(n << 20) }
-
-func formatScaled(n int64, base float64, units ...string) string {
-	v := float64(n)
-	for ; v >= base-0.5 && len(units) > 1; units = units[1:] {
-		v /= base
-	}
-	if v >= 99.5 {
-		return fmt.Sprintf("%.0f %s", v, units[0])
-	}
-	return fmt.Sprintf("%.3g %s", v, units[0])
-}
+func formatMebibytes(n int64) string { return display.BinarySize(n << 20) }
 
 func formatCPUMillis(n int64) string { return strconv.FormatFloat(float64(n)/1000, 'f', -1, 64) }
-
-// formatDuration returns d in its largest sensible unit.
-func formatDuration(d time.Duration) string {
-	switch {
-	case d < time.Minute:
-		return fmt.Sprintf("%d s", d/time.Second)
-	case d < 2*time.Hour:
-		return fmt.Sprintf("%d min", d/time.Minute)
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%d h", d/time.Hour)
-	}
-	return fmt.Sprintf("%d days", d/(24*time.Hour))
-}
 
 // formatSeconds returns a duration as it is typed into a field or command, or "" for zero.
 func formatSeconds(seconds int) string {
@@ -111,21 +69,16 @@ func formatSeconds(seconds int) string {
 func relativeTime(t, now time.Time) string {
 	switch d := now.Sub(t); {
 	case d < -time.Second:
-		return "in " + formatDuration(-d)
+		return "in " + display.Duration(-d)
 	case d < time.Minute: // seconds would make the page flicker
 		return "just now"
 	default:
-		return formatDuration(d) + " ago"
+		return display.Duration(d) + " ago"
 	}
 }
 
 // actorName shortens a caller such as operator:alice to the operator's name.
 func actorName(caller string) string { return strings.TrimPrefix(caller, "operator:") }
-
-func abbreviateDigest(digest string) string {
-	digest = strings.TrimPrefix(digest, "sha256:")
-	return digest[:min(len(digest), 12)]
-}
 
 // shortIDSuffix matches the ID that api.NodeTitle appends for use on the command line.
 var shortIDSuffix = regexp.MustCompile(` \([0-9a-f]{8}-[0-9a-f]{4}\)`)

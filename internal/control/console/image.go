@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 const imageUploadCommand = "muster image build ./image && muster image add ./image"
@@ -30,7 +31,7 @@ func imagesPage(r *request) (*page, error) {
 			architectures = append(architectures, v.Arch)
 		}
 		t.add(i.Digest, link(i.Name, href("/images", i.Digest)).withDetail(i.Comment), chips(imagePurposes(i, policy)...), text(i.Kind), text(strings.Join(architectures, ", ")),
-			text(formatBytes(imageSize(i))), mono(abbreviateDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
+			text(display.BinarySize(imageSize(i))), mono(display.ShortDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
 	}
 	return p.add(newCard("", t.paginate(r, images.Next))), nil
 }
@@ -59,7 +60,7 @@ func imageNameLink(name string) value { return link(name, href("/images", name))
 
 // describeImageRef includes the digest, because a name can move to a newer image.
 func describeImageRef(ref *api.ImageRef) string {
-	return orZero(ref).Name + prefixed("@", abbreviateDigest(orZero(ref).Digest))
+	return orZero(ref).Name + prefixed("@", display.ShortDigest(orZero(ref).Digest))
 }
 
 func imagePurposes(i api.Image, p api.BootPolicy) (purposes []string) {
@@ -97,17 +98,17 @@ func imagePage(r *request) (*page, error) {
 	buttons := imageButtons(r, i, policy)
 	p := &page{Parent: link("Images", "/images"), Title: i.Name, Subtitle: i.Comment, Buttons: buttons[:2], Menu: buttons[2:]}
 	for _, purpose := range imagePurposes(i, policy) {
-		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: good})
+		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: display.Good})
 	}
-	about := properties{{"Kind", text(i.Kind)}, {"Size", text(formatBytes(imageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
+	about := properties{{"Kind", text(i.Kind)}, {"Size", text(display.BinarySize(imageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
 	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "SHA-256")
 	for _, v := range i.Variants {
 		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))}, property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())})
 		if d := v.Disk; d != nil {
-			about = append(about, property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))}, property{"Disk size, " + v.Arch, text(formatBytes(d.Size))})
+			about = append(about, property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))}, property{"Disk size, " + v.Arch, text(display.BinarySize(d.Size))})
 		}
 		for _, f := range v.Files {
-			files.add("", text(f.Role), text(v.Arch), text(formatBytes(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))
+			files.add("", text(f.Role), text(v.Arch), text(display.BinarySize(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))
 		}
 	}
 	return p.add(columns{newCard("Details", about.withoutEmpty()), card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}}}, newCard("Files", files)), nil

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -84,10 +85,10 @@ func impactComponents(p api.ImpactPreview, asked []api.Impact) (all []component)
 		})
 	})
 	if len(warnings) > 0 {
-		all = append(all, notice{Tone: danger, Title: "Check this first", Items: warnings})
+		all = append(all, notice{Tone: display.Danger, Title: "Check this first", Items: warnings})
 	}
 	if len(words.Notes) > 0 {
-		all = append(all, notice{Tone: neutral, Items: words.Notes})
+		all = append(all, notice{Tone: display.Neutral, Items: words.Notes})
 	}
 	return []component{newCard("Impact", all...)}
 }

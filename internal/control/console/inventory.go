@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -23,7 +24,7 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 		return err
 	}
 	if len(c.Warnings) > 0 {
-		p.add(notice{Tone: warning, Title: "Drivers or firmware need attention", Items: c.Warnings})
+		p.add(notice{Tone: display.Warning, Title: "Drivers or firmware need attention", Items: c.Warnings})
 	}
 	h := orZero(c.Hardware)
 	system := properties{
@@ -34,11 +35,7 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 		{"Memory", text(formatMebibytes(h.MemoryMiB))},
 	}
 	for _, cpu := range h.CPUs {
-		size := api.Count(cpu.Threads, "thread")
-		if cpu.Cores > 0 {
-			size = api.Count(cpu.Cores, "core") + ", " + size
-		}
-		system = append(system, property{cmp.Or(cpu.Socket, "Processors"), text(joinNonEmpty(cpu.Model, size))})
+		system = append(system, property{cmp.Or(cpu.Socket, "Processors"), text(joinNonEmpty(cpu.Model, display.CPUSize(cpu)))})
 	}
 	history, err := inventoryHistory(r, m, c)
 	if err != nil {
@@ -51,7 +48,7 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	disks := newTable(empty{Title: "No disks were reported"}, "Disk", "Model", "Size", "Slot", "Firmware", "Contents")
 	for _, d := range h.Disks {
-		disks.add("", mono(diskName(d.Disk)).withDetail(d.Path), diskModel(d.Disk), text(formatDiskSize(d.Size)), text(d.Slot), text(d.Firmware), text(explain.DiskContents(d.Disk.Contents, m.ServerUUID)))
+		disks.add("", mono(diskName(d.Disk)).withDetail(d.Path), diskModel(d.Disk), text(display.Size(d.Size)), text(d.Slot), text(d.Firmware), text(explain.DiskContents(d.Disk.Contents, m.ServerUUID)))
 	}
 	p.add(columns{card{Title: "System", Note: "collected " + relativeTime(c.CollectedAt, r.now), Body: []component{system.withoutEmpty()}}, history},
 		newCard("Network adapters", nics), newCard("Disks", disks))
@@ -81,7 +78,7 @@ func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (ca
 		number := strconv.FormatInt(c.Number, 10)
 		s := step{Title: link("Snapshot "+number, r.changeQuery("snapshot", number)).withDetail("source: " + string(c.Source)), Aside: at(c.CollectedAt)}
 		if c.Number == shown.Number {
-			s.Tone, s.Title.Href = busy, ""
+			s.Tone, s.Title.Href = display.Busy, ""
 		}
 		list = append(list, s)
 		if c.Number != shown.Number || i+1 == len(all) {

@@ -2,13 +2,10 @@ package console
 
 import (
 	"context"
-	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
-
-// keyExpiryWarning is how long before its expiry a key is highlighted.
-const keyExpiryWarning = 14 * 24 * time.Hour
 
 func keysPage(r *request) (*page, error) {
 	p := accessSection(r, r.button("key-create").primary()).add(r.filters(
@@ -40,11 +37,10 @@ func keysPage(r *request) (*page, error) {
 
 func keyExpiry(r *request, k api.APIKey) value {
 	v := atOrNever(k.ExpiresAt)
-	switch {
-	case k.ExpiresAt == nil:
-	case !k.ExpiresAt.After(r.now):
+	switch display.KeyExpiry(k, r.now) {
+	case display.Danger:
 		v.Warning = "Expired"
-	case k.ExpiresAt.Sub(r.now) < keyExpiryWarning:
+	case display.Warning:
 		v.Warning = "Expires soon"
 	}
 	return v

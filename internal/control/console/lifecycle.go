@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -66,7 +67,7 @@ func newStateDiagram[S ~string](name string, current S) stateDiagram {
 	for i, s := range graph.States {
 		box := stateBox{Label: label(s.Name), Y: i*stateRowHeight + 1}
 		if s.Name == string(current) {
-			box.Class, d.Meaning = "current "+string(toneOf(current)), sentence(s.Doc)
+			box.Class, d.Meaning = "current "+string(display.SeverityOf(current)), sentence(s.Doc)
 		}
 		d.States = append(d.States, box)
 	}

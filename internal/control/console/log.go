@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // A logView is filled by the console's script, from the event stream at Stream.
@@ -44,9 +45,9 @@ func placementLogsTab(r *request, p *page, d api.PlacementDetail) error {
 
 // A logEvent is one line of a logView. The last one has End set.
 type logEvent struct {
-	Text string `json:"text"`
-	Tone tone   `json:"tone"`
-	End  bool   `json:"end,omitempty"`
+	Text string           `json:"text"`
+	Tone display.Severity `json:"tone"`
+	End  bool             `json:"end,omitempty"`
 }
 
 // serveLogStream follows the log of a node or a placement as server-sent events.
@@ -78,7 +79,7 @@ func serveLogStream(r *request) {
 
 func logEvents(b api.LogBatch) (events []logEvent) {
 	if b.Dropped > 0 {
-		events = append(events, logEvent{Text: "[" + api.Count(b.Dropped, "line") + " dropped]", Tone: warning})
+		events = append(events, logEvent{Text: "[" + api.Count(b.Dropped, "line") + " dropped]", Tone: display.Warning})
 	}
 	for _, l := range b.Lines {
 		e := logEvent{Text: clean(l.Time.UTC().Format("Jan 02 15:04:05") + " " + l.Source + ": " + l.Message)}
@@ -87,9 +88,9 @@ func logEvents(b api.LogBatch) (events []logEvent) {
 		}
 		switch priority := slices.Index(api.LogPriorities, l.Priority); {
 		case l.Priority == "warning":
-			e.Tone = warning
+			e.Tone = display.Warning
 		case priority >= 0 && priority < slices.Index(api.LogPriorities, "warning"):
-			e.Tone = danger
+			e.Tone = display.Danger
 		}
 		events = append(events, e)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // machineTab returns the function for one tab of a machine's page.
@@ -57,7 +58,7 @@ func machineStatusLabel[S ~string](s S) string {
 }
 
 func machineStatus(m api.MachineView) value {
-	return value{Text: machineStatusLabel(m.Status), Badge: toneOf(m.Status)}
+	return value{Text: machineStatusLabel(m.Status), Badge: display.SeverityOf(m.Status)}
 }
 
 func isLiveNode(m api.MachineView) bool {
@@ -125,10 +126,10 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		notices = append(notices, n)
 	}
 	if m.Registration == api.SettingUp {
-		notices = append(notices, notice{Tone: busy, Text: "Setup is running.", Buttons: []button{linkButton("View progress", href("/machines", m.ID, "setup"))}})
+		notices = append(notices, notice{Tone: display.Busy, Text: "Setup is running.", Buttons: []button{linkButton("View progress", href("/machines", m.ID, "setup"))}})
 	}
 	if x := cmp.Or(node.Expunged, orZero(m.RegistrationRecord).Tombstone); x != nil {
-		n := notice{Tone: danger, Title: "Expunged " + relativeTime(x.At, r.now) + " by " + x.By, Text: sentence(x.Reason)}
+		n := notice{Tone: display.Danger, Title: "Expunged " + relativeTime(x.At, r.now) + " by " + x.By, Text: sentence(x.Reason)}
 		for _, b := range x.Booters {
 			if !b.Confirmed {
 				n.Items = append(n.Items, "Booter "+b.Booter+" has not received the change.")
@@ -137,7 +138,7 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		notices = append(notices, n)
 	}
 	if q := node.Quorum; q != nil && q.Detail != "" {
-		notices = append(notices, notice{Tone: warning, Title: "Trust quorum: " + string(q.State), Text: sentence(q.Detail)})
+		notices = append(notices, notice{Tone: display.Warning, Title: "Trust quorum: " + string(q.State), Text: sentence(q.Detail)})
 	}
 	if len(node.ExpungeSteps) > 0 {
 		notices = append(notices, expungeCard(r, node))
@@ -146,29 +147,29 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		notices = append(notices, machineErasureCard(r, node.Erasure))
 	}
 	if warnings := orZero(m.RegistrationRecord).Warnings; len(warnings) > 0 {
-		n := notice{Tone: warning, Title: "Some values that the machine reported could not be used"}
+		n := notice{Tone: display.Warning, Title: "Some values that the machine reported could not be used"}
 		for _, w := range warnings {
 			n.Items = append(n.Items, w.String())
 		}
 		notices = append(notices, n)
 	}
 	if node.ForceReason != "" && node.State != api.NodeDecommissioned {
-		notices = append(notices, notice{Tone: warning, Title: "This node ignores the disruption budget until its policy changes", Text: node.ForceReason})
+		notices = append(notices, notice{Tone: display.Warning, Title: "This node ignores the disruption budget until its policy changes", Text: node.ForceReason})
 	}
 	if problem := node.ImageProblem(); problem != "" {
-		notices = append(notices, notice{Tone: warning, Text: sentence(problem)})
+		notices = append(notices, notice{Tone: display.Warning, Text: sentence(problem)})
 	}
 	if b := node.LocalBoot; b != nil && b.Problem != "" {
-		notices = append(notices, notice{Tone: warning, Title: "Booting from disk needs attention", Text: sentence(b.Problem)})
+		notices = append(notices, notice{Tone: display.Warning, Title: "Booting from disk needs attention", Text: sentence(b.Problem)})
 	}
 	if b := node.AgentRollback; b != nil {
-		notices = append(notices, notice{Tone: warning, Title: "The agent runs its previous version", Text: b.String() + "."})
+		notices = append(notices, notice{Tone: display.Warning, Title: "The agent runs its previous version", Text: b.String() + "."})
 	}
 	for _, c := range node.Commands {
-		notices = append(notices, notice{Tone: busy, Text: fmt.Sprintf("%s asked the agent to %s %s. It has not finished.", c.RequestedBy, c.Kind.Describe(), relativeTime(c.RequestedAt, r.now))})
+		notices = append(notices, notice{Tone: display.Busy, Text: fmt.Sprintf("%s asked the agent to %s %s. It has not finished.", c.RequestedBy, c.Kind.Describe(), relativeTime(c.RequestedAt, r.now))})
 	}
 	if note := cmp.Or(node.Note, orZero(m.Identity).Note); note != "" {
-		notices = append(notices, notice{Tone: neutral, Title: "Note", Text: note})
+		notices = append(notices, notice{Tone: display.Neutral, Title: "Note", Text: note})
 	}
 	return notices
 }
@@ -179,7 +180,7 @@ func identityProperties(m api.MachineDetail) properties {
 		hardware = append(hardware, api.Count(m.CPUs, "CPU"), formatMebibytes(m.MemoryMiB))
 	}
 	if m.DiskCount > 0 {
-		hardware = append(hardware, formatDiskSize(m.DiskBytes)+" on "+api.Count(m.DiskCount, "disk"))
+		hardware = append(hardware, display.Size(m.DiskBytes)+" on "+api.Count(m.DiskCount, "disk"))
 	}
 	registration := orZero(m.RegistrationRecord)
 	incumbent := orZero(m.Identity).Incumbent
@@ -231,7 +232,7 @@ func loadCard(r *request, node api.NodeDetail) card {
 		return newCard("Load", paragraph("The agent has not reported its load."))
 	}
 	usage := func(u api.Usage) value {
-		return usageBar(u.UsedBytes, u.TotalBytes, formatBytes(u.UsedBytes)+" of "+formatBytes(u.TotalBytes))
+		return usageBar(u.UsedBytes, u.TotalBytes, display.BinarySize(u.UsedBytes)+" of "+display.BinarySize(u.TotalBytes))
 	}
 	bars := meters{
 		{text("CPU"), usageBar(int64(l.CPUPercent), 100, fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU")))},
@@ -242,7 +243,7 @@ func loadCard(r *request, node api.NodeDetail) card {
 	}
 	return card{Title: "Load", Body: []component{bars}, Note: joinNonEmpty(
 		fmt.Sprintf("%.2f, %.2f, %.2f", l.Load1, l.Load5, l.Load15),
-		"up "+formatDuration(time.Duration(l.UptimeSeconds)*time.Second),
+		"up "+display.Duration(time.Duration(l.UptimeSeconds)*time.Second),
 		"reported "+relativeTime(l.ObservedAt, r.now))}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
 )
 
 var eraseMachineAction = machineAction{
@@ -42,7 +43,7 @@ func offerMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReque
 		if m.Node != nil && m.NodePolicy == api.PolicyGracefulRemove {
 			n, err := d.request.api.Node(d.request.ctx, m.NodeID)
 			if err == nil && n.Erasure.IsOpen() && !n.Erasure.IsDue() {
-				d.Details = append(d.Details, notice{Tone: warning, Text: "An erasure was approved with this node's removal. An expunge cancels it, unless you choose to erase again."})
+				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "An erasure was approved with this node's removal. An expunge cancels it, unless you choose to erase again."})
 			}
 			return nil, err
 		}
@@ -58,15 +59,15 @@ func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReques
 	if err != nil {
 		return nil, err
 	}
-	erased := notice{Tone: danger, Title: "All data on these disks will be destroyed", Text: "Plan " + abbreviateDigest(p.Digest) + "."}
+	erased := notice{Tone: display.Danger, Title: "All data on these disks will be destroyed", Text: "Plan " + display.ShortDigest(p.Digest) + "."}
 	for _, e := range p.Disks {
-		parts := []string{e.Disk.Describe(), formatDiskSize(e.Disk.Size)}
+		parts := []string{e.Disk.Describe(), display.Size(e.Disk.Size)}
 		for _, c := range e.Disk.Contents {
 			parts = append(parts, disklayout.DescribeContent(c))
 		}
 		erased.Items = append(erased.Items, strings.Join(parts, ", "))
 	}
-	skipped := notice{Tone: warning, Title: "These disks will not be erased"}
+	skipped := notice{Tone: display.Warning, Title: "These disks will not be erased"}
 	for _, s := range p.Skipped {
 		skipped.Items = append(skipped.Items, s.Disk.Describe()+": "+s.Reason)
 	}

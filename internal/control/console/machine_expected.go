@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -23,9 +24,9 @@ func expectedMachinesPage(r *request) (*page, error) {
 		Text: "Import a list of machines before they are racked, and each gets its hostname, labels and pool layout when it appears. It still needs approval."}, "search", "unmatched"),
 		"Machine", "Status", "Serial number", "MAC addresses", "Labels", "Pool", "Imported")
 	for _, x := range expected.Items {
-		status := value{Text: "Not seen yet", Badge: neutral}
+		status := value{Text: "Not seen yet", Badge: display.Neutral}
 		if x.ServerUUID != "" {
-			status = value{Text: machineStatusLabel(x.State), Badge: toneOf(x.State)}
+			status = value{Text: machineStatusLabel(x.State), Badge: display.SeverityOf(x.State)}
 		}
 		name := inventory.ExpectedName(x.ExpectedRow)
 		t.add(x.ID, link(name, href("/machines", cmp.Or(x.ServerUUID, x.ID))), status.withDetail(x.Note), mono(x.Serial), mono(strings.Join(x.MACs, "\n")),
@@ -97,7 +98,7 @@ func buildMachineImport(r *request, d *dialog) error {
 		}
 	}
 	for _, text := range parsed.Notices {
-		d.Preview = append(d.Preview, notice{Tone: neutral, Text: sentence(text)})
+		d.Preview = append(d.Preview, notice{Tone: display.Neutral, Text: sentence(text)})
 	}
 	if d.Preview = append(d.Preview, newCard("", importTable(preview))); len(unparsed) > 0 || preview.Refused() > 0 {
 		d.Blocked = "Nothing can be imported until you correct the rejected lines."
@@ -114,8 +115,8 @@ func summarizeImport(m api.ImportedMachines) string {
 }
 
 var importOutcomes = map[api.ImportOutcome]value{
-	api.ImportAdds: {Text: "New", Badge: good}, api.ImportChanges: {Text: "Changed", Badge: warning},
-	api.ImportSame: {Text: "Unchanged", Badge: neutral}, api.ImportRefused: {Text: "Rejected", Badge: danger},
+	api.ImportAdds: {Text: "New", Badge: display.Good}, api.ImportChanges: {Text: "Changed", Badge: display.Warning},
+	api.ImportSame: {Text: "Unchanged", Badge: display.Neutral}, api.ImportRefused: {Text: "Rejected", Badge: display.Danger},
 }
 
 // importTable shows the first lines of an import, starting with those that need attention.

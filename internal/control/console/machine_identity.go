@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -68,7 +69,7 @@ func conflictAction(id, label string, e api.Event, effect string) machineAction 
 		},
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Done, d.Location = effect, "Resolved the conflict", "/machines"
-			d.Details = []component{machineFacts(m.MachineView), notice{Tone: warning, Text: sentence(orZero(m.Identity).Reason)}}
+			d.Details = []component{machineFacts(m.MachineView), notice{Tone: display.Warning, Text: sentence(orZero(m.Identity).Reason)}}
 			d.Command = command("machine", strings.TrimPrefix(id, "machine-"), m.MachineID)
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionMachine(ctx, m.MachineID, e)) }
 			return nil

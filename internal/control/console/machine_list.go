@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // rackPageSize keeps the rack view below 100 kB.
@@ -53,7 +54,7 @@ func machinesPage(r *request) (*page, error) {
 			cpus, memory = number(m.CPUs), text(formatMebibytes(m.MemoryMiB))
 		}
 		if m.DiskCount > 0 {
-			disks = text(formatDiskSize(m.DiskBytes)).withDetail(api.Count(m.DiskCount, "disk"))
+			disks = text(display.Size(m.DiskBytes)).withDetail(api.Count(m.DiskCount, "disk"))
 		}
 		if m.Placements > 0 {
 			placements = textf("%d of %d healthy", m.HealthyPlacements, m.Placements)
@@ -102,7 +103,7 @@ type rack struct {
 
 type rackUnit struct {
 	ID, Name, Status string
-	Tone             tone
+	Tone             display.Severity
 }
 
 // newRackView groups machines, which must be sorted by rack.
@@ -112,9 +113,9 @@ func newRackView(machines []api.MachineView, pager *table) rackView {
 		if i == 0 || m.Rack != machines[i-1].Rack {
 			v.Racks = append(v.Racks, rack{Name: m.Rack})
 		}
-		u := rackUnit{m.ID, m.Name, machineStatusLabel(m.Status), toneOf(m.Status)}
+		u := rackUnit{m.ID, m.Name, machineStatusLabel(m.Status), display.SeverityOf(m.Status)}
 		if a := m.Attention; a != nil && a.Severity != api.SeverityInfo {
-			u.Status, u.Tone = stateLabel(a.Kind), danger
+			u.Status, u.Tone = stateLabel(a.Kind), display.Danger
 		}
 		last := &v.Racks[len(v.Racks)-1]
 		last.Units = append(last.Units, u)

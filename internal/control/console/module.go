@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/proto/yamlfmt"
 )
 
@@ -36,7 +37,7 @@ func modulesPage(r *request) (*page, error) {
 			version = versionLink(v.Name, v.Version)
 		}
 		if s, ok := fleet.Modules[v.Name]; ok {
-			healthy = progress(s.Healthy, s.Desired, moduleTone(s), fmt.Sprintf("%d of %d", s.Healthy, s.Desired))
+			healthy = progress(s.Healthy, s.Desired, display.ModuleHealth(s), fmt.Sprintf("%d of %d", s.Healthy, s.Desired))
 			if s.Healthy < s.Minimum {
 				healthy.Warning = fmt.Sprint("Below its minimum of ", s.Minimum)
 			}
@@ -46,16 +47,6 @@ func modulesPage(r *request) (*page, error) {
 			withMenu(r.button("module-edit", "name", v.Name), removeOrDeployButton(r, v))
 	}
 	return p.add(newCard("", t.paginate(r, modules.Next))), nil
-}
-
-func moduleTone(s api.ModuleStatus) tone {
-	switch {
-	case s.Healthy < s.Minimum:
-		return danger
-	case s.Healthy < s.Desired:
-		return warning
-	}
-	return good
 }
 
 func moduleLink(name string) value { return link(name, href("/modules", name)) }
@@ -153,19 +144,19 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 	}
 	for i, o := range latest.Items {
 		if o.State == api.RolloutRolledBack && (i == 0 || latest.Items[0].RollbackOf == o.ID) {
-			p.add(notice{Tone: warning, Title: fmt.Sprintf("Version %d was rolled back %s", o.To.Version, relativeTime(o.ProgressAt, r.now)),
+			p.add(notice{Tone: display.Warning, Title: fmt.Sprintf("Version %d was rolled back %s", o.To.Version, relativeTime(o.ProgressAt, r.now)),
 				Text: sentence(withoutShortIDs(o.Reason)), Buttons: []button{linkButton("View rollout", rolloutLink(o).Href)}})
 		}
 	}
 	if s, ok := fleet.Modules[v.Name]; ok {
-		healthy := tile{Label: "Healthy", Figure: fmt.Sprint(s.Healthy), Detail: "All are available", Tone: moduleTone(s)}
+		healthy := tile{Label: "Healthy", Figure: fmt.Sprint(s.Healthy), Detail: "All are available", Tone: display.ModuleHealth(s)}
 		switch {
 		case s.Healthy < s.Minimum:
 			healthy.Detail = fmt.Sprint("Below the minimum of ", s.Minimum)
 		case s.Healthy < s.Desired:
 			healthy.Detail = fmt.Sprint(s.Desired-s.Healthy, " not available")
 		case s.Desired == 0:
-			healthy.Detail, healthy.Tone = "Nothing matches the module's rule", warning
+			healthy.Detail, healthy.Tone = "Nothing matches the module's rule", display.Warning
 		}
 		p.add(tiles{
 			{Label: "Desired", Figure: fmt.Sprint(s.Desired), Detail: fmt.Sprint("Minimum available: ", s.Minimum)},
@@ -210,7 +201,7 @@ func moduleVersionsTab(r *request, p *page, current api.ModuleVersion) error {
 	for _, v := range versions.Items {
 		version, status := versionLink(v.Name, v.Version), text("Stored")
 		if v.Desired {
-			status = value{Text: "Desired", Badge: good}
+			status = value{Text: "Desired", Badge: display.Good}
 		}
 		t.add(version.Text, link("Version "+version.Text, version.Href), status, text(sentenceCase(v.Place)), number(len(v.Document.Resources)), at(v.AddedAt), text(actorName(v.AddedBy))).
 			withMenu(makeDesiredButton(r, v))

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/shipped"
 )
 
@@ -93,7 +94,7 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 	case err != nil:
 		return err
 	case current.Desired && definitionText(current.Document) == definitionText(m):
-		d.Preview = []component{notice{Tone: neutral, Text: fmt.Sprintf("This is the same as version %d, which is desired.", current.Version)}}
+		d.Preview = []component{notice{Tone: display.Neutral, Text: fmt.Sprintf("This is the same as version %d, which is desired.", current.Version)}}
 		return nil
 	default:
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, m))}
@@ -176,6 +177,6 @@ func (d *dialog) finishModuleChange(v api.ModuleVersion) {
 		d.Done, d.Location = fmt.Sprintf("Stored version %d of %s", v.Version, v.Name), d.Location+"/versions"
 	}
 	if len(v.Notes) > 0 {
-		d.Location, d.Result = "", []component{notice{Tone: good, Title: d.Done, Items: v.Notes}}
+		d.Location, d.Result = "", []component{notice{Tone: display.Good, Title: d.Done, Items: v.Notes}}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -133,7 +134,7 @@ var nodeActions = []machineAction{
 			d.Title, d.Text = "Remove", "The node is drained. Once it is empty, it and its disks are decommissioned and its key is revoked. Until then, you can return it to service."
 			// Only needed for the warning, and many nodes have no declaration.
 			if own, _ := r.api.Declaration(r.ctx, m.NodeID); len(own.OwnResources()) > 0 {
-				d.Details = append(d.Details, notice{Tone: warning, Text: "First, " + explain.OwnRemoval + "."})
+				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "First, " + explain.OwnRemoval + "."})
 			}
 			removal := api.RemoveNodeRequest{KeepBootRecords: d.checkbox(field{Name: "keep_boot_records", Label: "Let it keep booting its image", Advanced: true}, false), Override: overrideFields(d)}
 			var err error
@@ -211,7 +212,7 @@ func agentCommand(id, label string, kind api.CommandKind, verb, effect string) m
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Command, d.Done = effect, command(slices.Concat(strings.Fields(verb), []string{m.NodeID})...), "Asked "+m.Name+" to "+kind.Describe()
 			if !m.Connected {
-				d.Details = append(d.Details, notice{Tone: warning, Text: "The agent is disconnected. It gets the request when it reconnects."})
+				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "The agent is disconnected. It gets the request when it reconnects."})
 			}
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, kind)) }
 			return nil

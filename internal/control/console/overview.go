@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 func overviewPage(r *request) (*page, error) {
@@ -39,7 +40,7 @@ func attentionCard(r *request, s api.FleetStatus) card {
 	c := card{Title: "Needs attention"}
 	total := sum(s.AttentionTotals)
 	if total == 0 {
-		c.Body = []component{itemList{{Tone: good, Text: "Nothing needs attention."}}}
+		c.Body = []component{itemList{{Tone: display.Good, Text: "Nothing needs attention."}}}
 		return c
 	}
 	// One outage must not push other problems off the screen.
@@ -62,7 +63,7 @@ func attentionCard(r *request, s api.FleetStatus) card {
 	return c
 }
 
-var severityTones = map[api.Severity]tone{api.SeverityCritical: danger, api.SeverityWarning: warning, api.SeverityInfo: neutral}
+var severityTones = map[api.Severity]display.Severity{api.SeverityCritical: display.Danger, api.SeverityWarning: display.Warning, api.SeverityInfo: display.Neutral}
 
 func attentionItem(r *request, a api.AttentionItem) item {
 	i := item{Tone: severityTones[a.Severity], Title: link(sentenceCase(a.Subject), objectHref(a.Object)), Text: sentence(a.Message)}
@@ -127,12 +128,12 @@ func healthTiles(s api.FleetStatus) tiles {
 	// ratio shows the total, and how many objects are not in the normal state.
 	ratio := func(label, href string, counts map[string]int, normal, problem string) tile {
 		total := sum(counts)
-		t := tile{Label: label, Href: href, Figure: strconv.Itoa(total), Detail: "All " + strings.ReplaceAll(normal, "_", " "), Tone: good}
+		t := tile{Label: label, Href: href, Figure: strconv.Itoa(total), Detail: "All " + strings.ReplaceAll(normal, "_", " "), Tone: display.Good}
 		switch others := total - counts[normal]; {
 		case total == 0:
-			t.Detail, t.Tone = "None yet", neutral
+			t.Detail, t.Tone = "None yet", display.Neutral
 		case others > 0:
-			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, problem), warning
+			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, problem), display.Warning
 		}
 		return t
 	}
@@ -149,7 +150,7 @@ func machineStatusCard(s api.FleetStatus) card {
 	var bars meters
 	for _, status := range api.MachineStatuses {
 		if n := s.Machines[string(status)]; n > 0 {
-			bars = append(bars, meter{link(machineStatusLabel(status), withQuery("/machines", "status", string(status))), progress(n, total, toneOf(status), strconv.Itoa(n))})
+			bars = append(bars, meter{link(machineStatusLabel(status), withQuery("/machines", "status", string(status))), progress(n, total, display.SeverityOf(status), strconv.Itoa(n))})
 		}
 	}
 	c := card{Title: "Machines", Note: strconv.Itoa(total), More: link("Rack view", "/machines?view=racks"), Body: []component{bars}}
@@ -175,7 +176,7 @@ func inProgressCard(s api.FleetStatus) card {
 	if len(s.Installs) > 0 {
 		t := newTable(empty{}, "Install", "Progress", "Started")
 		for _, i := range s.Installs {
-			t.add(i.Machine, link(i.Name, href("/machines", i.Machine, "setup")), progress(i.Percent, 100, busy, strconv.Itoa(i.Percent)+"%").withDetail(i.StepText), at(i.StartedAt))
+			t.add(i.Machine, link(i.Name, href("/machines", i.Machine, "setup")), progress(i.Percent, 100, display.Busy, strconv.Itoa(i.Percent)+"%").withDetail(i.StepText), at(i.StartedAt))
 		}
 		if s.InstallTotal > len(s.Installs) {
 			t.Summary = fmt.Sprintf("%d of %d installs", len(s.Installs), s.InstallTotal)
@@ -196,8 +197,8 @@ func moduleHealthCard(modules map[string]api.ModuleStatus) card {
 	var unhealthy, healthy meters
 	for _, name := range sortedKeys(modules) {
 		m := modules[name]
-		bar := meter{moduleLink(name), progress(m.Healthy, m.Desired, moduleTone(m), fmt.Sprintf("%d of %d healthy", m.Healthy, m.Desired))}
-		if moduleTone(m) == good {
+		bar := meter{moduleLink(name), progress(m.Healthy, m.Desired, display.ModuleHealth(m), fmt.Sprintf("%d of %d healthy", m.Healthy, m.Desired))}
+		if display.ModuleHealth(m) == display.Good {
 			healthy = append(healthy, bar)
 		} else {
 			unhealthy = append(unhealthy, bar)

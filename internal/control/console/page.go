@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/domain/display"
 )
 
 // A request is a browser's request on behalf of a signed-in operator.
@@ -180,7 +181,7 @@ func withQuery(path string, pairs ...string) string {
 // stalenessNote says how old cached data is, unless it is current.
 func (r *request) stalenessNote(asOf time.Time) string {
 	if age := r.now.Sub(asOf); age > 10*time.Second {
-		return "As of " + formatDuration(age) + " ago"
+		return "As of " + display.Duration(age) + " ago"
 	}
 	return ""
 }

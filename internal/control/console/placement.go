@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -56,9 +57,9 @@ func placementHealth(s api.PlacementStatus) value {
 // handOverNotices returns a notice for each placement that is being drained or forgotten.
 func handOverNotices(all ...api.HandOverStatus) (notices []component) {
 	for _, h := range all {
-		n := notice{Tone: busy, Title: h.Name, Text: h.Summary(), Buttons: []button{linkButton("Explain", href("/placements", h.Placement, "explanation"))}}
+		n := notice{Tone: display.Busy, Title: h.Name, Text: h.Summary(), Buttons: []button{linkButton("Explain", href("/placements", h.Placement, "explanation"))}}
 		if h.Stalled {
-			n.Tone = warning
+			n.Tone = display.Warning
 		}
 		notices = append(notices, n)
 	}
@@ -75,11 +76,8 @@ func dnsStatus(s api.DNSStatus) value {
 // placementState returns a badge only for the states that need attention.
 func placementState(p api.PlacementRecord) value {
 	v := badge(p.State)
-	switch p.State {
-	case api.PlacementPlaced:
+	if p.State == api.PlacementPlaced {
 		v.Badge = ""
-	case api.PlacementLost:
-		v.Badge = danger
 	}
 	if p.NodeHeld != "" {
 		v.Detail = "Node held: " + stateLabel(p.NodeHeld)
@@ -156,14 +154,14 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	status, target := orZero(d.Status), orZero(d.Target)
 	if status.Reason != "" {
-		p.add(notice{Tone: toneOf(status.Health), Title: "This placement is not available", Text: status.Reason,
+		p.add(notice{Tone: display.SeverityOf(status.Health), Title: "This placement is not available", Text: status.Reason,
 			Buttons: []button{linkButton("View logs", href("/placements", d.ID, "logs")), linkButton("Node configuration", href("/machines", d.NodeID, "configuration")), linkButton("Explain", href("/placements", d.ID, "explanation"))}})
 	}
 	if progress := orZero(target.Progress); progress.Overdue != "" {
-		p.add(notice{Tone: warning, Title: "This placement is past its deadline", Text: sentence(progress.Overdue)})
+		p.add(notice{Tone: display.Warning, Title: "This placement is past its deadline", Text: sentence(progress.Overdue)})
 	}
 	if d.NodeHeld != "" {
-		p.add(notice{Tone: warning, Text: "The node is " + explain.Held(d.NodeHeld) + "."})
+		p.add(notice{Tone: display.Warning, Text: "The node is " + explain.Held(d.NodeHeld) + "."})
 	}
 	if d.HandOver != nil {
 		p.add(handOverNotices(*d.HandOver)...)
@@ -248,7 +246,7 @@ func movesPage(r *request) (*page, error) {
 			outcome = badge(m.Migration.State).withDetail(m.Migration.Details())
 		}
 		t.add(m.ID, placementLink(m.Placement, m.Name), outcome, moduleLink(m.Module),
-			nodeLink(m.From, m.FromName), nodeLink(m.To, m.ToName), at(m.StartedAt), text(formatDuration(max(0, end.Sub(m.StartedAt)))))
+			nodeLink(m.From, m.FromName), nodeLink(m.To, m.ToName), at(m.StartedAt), text(display.Duration(max(0, end.Sub(m.StartedAt)))))
 	}
 	return p.add(newCard("", t.paginate(r, moves.Next))), nil
 }
@@ -268,7 +266,7 @@ func hookCallTable(calls []api.HookCall, ifEmpty empty) *table {
 	for _, c := range calls {
 		state := badge(c.State).withDetail(c.Error)
 		if c.State == api.HookGivenUp {
-			state.Badge, state.Detail = danger, joinNonEmpty("Notify the receiver manually", c.Error)
+			state.Detail = joinNonEmpty("Notify the receiver manually", c.Error)
 		}
 		t.add(c.ID, placementLink(c.Placement, c.Name), mono(c.Receiver), state, nodeLink(c.Node, c.NodeName), number(c.Attempts), at(orZero(c.RetryAt)), at(c.CreatedAt))
 	}

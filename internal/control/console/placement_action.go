@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 var placementActions = []*action{{
@@ -55,10 +56,10 @@ func buildPlacementMove(r *request, d *dialog, req api.MoveRequest) error {
 func leftBehindNotices(r *request, all []api.PlacementData) (notices []component) {
 	const maxNotices = 10
 	for _, d := range all[:min(len(all), maxNotices)] {
-		notices = append(notices, notice{Tone: warning, Text: d.Summary() + ".", Buttons: []button{r.button("placement-release", "id", d.Placement)}})
+		notices = append(notices, notice{Tone: display.Warning, Text: d.Summary() + ".", Buttons: []button{r.button("placement-release", "id", d.Placement)}})
 	}
 	if more := len(all) - maxNotices; more > 0 {
-		notices = append(notices, notice{Tone: warning, Text: "Data was also left by " + api.Count(more, "other placement") + "."})
+		notices = append(notices, notice{Tone: display.Warning, Text: "Data was also left by " + api.Count(more, "other placement") + "."})
 	}
 	return notices
 }

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -29,10 +30,10 @@ func planSentences(lines []api.PlanLine) (sentences []string) {
 // the title of its changes.
 func reportItems(report api.PlanReport, done string) (items itemList) {
 	for _, kind := range []struct {
-		tone  tone
+		tone  display.Severity
 		title string
 		lines []api.PlanLine
-	}{{danger, "Needs an operator", report.Refused}, {warning, "Waiting", report.Waits}, {busy, done, report.Done}, {neutral, "Notes", report.Notes}} {
+	}{{display.Danger, "Needs an operator", report.Refused}, {display.Warning, "Waiting", report.Waits}, {display.Busy, done, report.Done}, {display.Neutral, "Notes", report.Notes}} {
 		if len(kind.lines) > 0 {
 			items = append(items, item{Tone: kind.tone, Title: text(kind.title), Lines: planSentences(kind.lines)})
 		}
@@ -63,7 +64,7 @@ func explanationItems(e api.Explanation) itemList {
 func addPlanningNotice(r *request, p *page) error {
 	t, err := r.api.Target(r.ctx)
 	if err == nil && !t.Planning {
-		p.add(notice{Tone: warning, Title: "Planning is paused: " + t.Reason, Buttons: []button{r.button("planning-resume")},
+		p.add(notice{Tone: display.Warning, Title: "Planning is paused: " + t.Reason, Buttons: []button{r.button("planning-resume")},
 			Text: fmt.Sprintf("Paused by %s, %s. Rollouts do not advance, and failed placements are not replaced.", actorName(t.SetBy), relativeTime(orZero(t.SetAt), r.now))})
 	}
 	return err
@@ -110,7 +111,7 @@ func planPage(r *request) (*page, error) {
 func plannerTiles(r *request, t api.BlueprintTarget, last *api.PlanRun) tiles {
 	planning := tile{Label: "Planning", Figure: "Enabled", Detail: "The planner reacts to every change"}
 	if !t.Planning {
-		planning.Figure, planning.Detail, planning.Tone = "Paused", "The target is still applied", warning
+		planning.Figure, planning.Detail, planning.Tone = "Paused", "The target is still applied", display.Warning
 	}
 	target := tile{Label: "Target", Figure: "None", Detail: "Add a module to create the first blueprint"}
 	if t.Number > 0 {
@@ -127,7 +128,7 @@ func plannerTiles(r *request, t api.BlueprintTarget, last *api.PlanRun) tiles {
 func planSteps(p api.PlanPreview) (cards []component) {
 	items := reportItems(p.Report, "Changes")
 	if len(p.Report.Done)+len(p.Report.Waits)+len(p.Report.Refused) == 0 && isEmptyDiff(p.Diff) {
-		return []component{newCard("", append(itemList{{Tone: good, Title: text("Nothing to change"), Text: "The planner has no work to do and is waiting for nothing."}}, items...))}
+		return []component{newCard("", append(itemList{{Tone: display.Good, Title: text("Nothing to change"), Text: "The planner has no work to do and is waiting for nothing."}}, items...))}
 	}
 	stepCard := func(title, note string, items itemList, d api.BlueprintDiff) card {
 		c := card{Title: title, Note: note, Body: []component{items}}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 )
@@ -34,12 +35,12 @@ type poolDisk struct {
 }
 
 func newPoolDiagram(plan api.SetupPlan) poolDiagram {
-	p := poolDiagram{Title: formatDiskSize(plan.Capacity) + " usable",
+	p := poolDiagram{Title: display.Size(plan.Capacity) + " usable",
 		Detail: joinNonEmpty(plan.FileSystem(), plan.Layout, "compression "+plan.Compression, prefixed("hostname ", plan.Hostname), prefixed("image ", orZero(plan.Image).Name))}
 	single := "data, without redundancy"
 	if in := plan.Install; in != nil {
 		p.Title, single = "Image "+orZero(plan.Image).Name, "system disk"
-		p.Detail = joinNonEmpty(in.Arch, formatBytes(in.Disk.Size)+", grown to fill the disk", prefixed("hostname ", plan.Hostname))
+		p.Detail = joinNonEmpty(in.Arch, display.BinarySize(in.Disk.Size)+", grown to fill the disk", prefixed("hostname ", plan.Hostname))
 	}
 	for i, v := range plan.VDevs {
 		role := sentenceCase(cmp.Or(v.Type, single))
@@ -74,7 +75,7 @@ func (p *poolDiagram) addGroup(role string, erased bool, disks []api.Disk, serve
 }
 
 func newPoolDisk(d api.Disk, serverUUID string) poolDisk {
-	return poolDisk{Path: diskPaths(d), Name: diskName(d), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: formatDiskSize(d.Size), Contents: explain.DiskContents(d.Contents, serverUUID)}
+	return poolDisk{Path: diskPaths(d), Name: diskName(d), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: display.Size(d.Size), Contents: explain.DiskContents(d.Contents, serverUUID)}
 }
 
 // findPool returns the pool that a node's agent last reported, or nil.
@@ -114,9 +115,9 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 	}
 	c := newCard("Pool", diagram)
 	if reasons != "" {
-		n := notice{Tone: warning, Text: sentence(strings.TrimSuffix(reasons, ")"))}
+		n := notice{Tone: display.Warning, Text: sentence(strings.TrimSuffix(reasons, ")"))}
 		if health == "unreadable" || pool.Damaged != "" {
-			n.Tone = danger
+			n.Tone = display.Danger
 		}
 		for _, k := range disks {
 			id := k.Disk.Identity()
@@ -141,12 +142,12 @@ func poolMember(m inventory.PoolMember, adopted []api.NodeDisk) poolDisk {
 		disk = newPoolDisk(adopted[i].Disk, "")
 		disk.Href, disk.Contents = href("/disks", adopted[i].ID), ""
 	}
-	disk.Status = value{Text: stateLabel(m.State), Badge: danger}
+	disk.Status = value{Text: stateLabel(m.State), Badge: display.Danger}
 	switch {
 	case m.Incoming:
-		disk.Status = value{Text: "Receiving data", Badge: busy}
+		disk.Status = value{Text: "Receiving data", Badge: display.Busy}
 	case m.State == inventory.MemberOnline:
-		disk.Status.Badge = good
+		disk.Status.Badge = display.Good
 	}
 	return disk
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 func requirePowerID(m api.MachineView) string {
@@ -17,7 +18,7 @@ func requirePowerID(m api.MachineView) string {
 func powerState(m api.MachinePower) value {
 	v := badge(m.State).withDetail(m.Error)
 	if m.Error != "" {
-		v.Badge = danger
+		v.Badge = display.Danger
 	}
 	return v
 }
@@ -26,7 +27,7 @@ func powerOperation(o *api.PowerOperation) value {
 	if o == nil {
 		return value{}
 	}
-	v := value{Text: stateLabel(o.Action) + ": " + string(o.Outcome), Badge: toneOf(o.Outcome)}
+	v := value{Text: stateLabel(o.Action) + ": " + string(o.Outcome), Badge: display.SeverityOf(o.Outcome)}
 	return v.withDetail(cmp.Or(o.Error, o.RequestedBy))
 }
 

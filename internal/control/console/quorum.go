@@ -7,13 +7,14 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
-var memberTones = map[api.MemberState]tone{api.MemberUnlocked: good, api.MemberJoining: busy, api.MemberCatchingUp: busy, api.MemberLocked: warning,
-	api.MemberDisconnected: danger, api.MemberRevoked: neutral, api.MemberRemoved: neutral}
+var memberTones = map[api.MemberState]display.Severity{api.MemberUnlocked: display.Good, api.MemberJoining: display.Busy, api.MemberCatchingUp: display.Busy, api.MemberLocked: display.Warning,
+	api.MemberDisconnected: display.Danger, api.MemberRevoked: display.Neutral, api.MemberRemoved: display.Neutral}
 
 func memberState(m api.QuorumMember) value {
-	return value{Text: sentenceCase(string(m.State)), Badge: cmp.Or(memberTones[m.State], neutral)}.withDetail(sentenceCase(m.Detail))
+	return value{Text: sentenceCase(string(m.State)), Badge: cmp.Or(memberTones[m.State], display.Neutral)}.withDetail(sentenceCase(m.Detail))
 }
 
 func quorumLink(name string) string { return withQuery("/disks/quorums", "name", name) }
@@ -37,7 +38,7 @@ func quorumsPage(r *request) (*page, error) {
 		margin := value{}
 		if q.HasMargin() {
 			if margin = number(q.Margin); q.Margin <= 0 {
-				margin.Badge = danger
+				margin.Badge = display.Danger
 			}
 		}
 		quorums.add(q.Name, mono(q.Name).linkedTo(quorumLink(q.Name)), text(sentenceCase(q.DescribeEpoch())), text(q.DescribeThreshold()), margin, text(q.DescribeDisks()), text(sentenceCase(q.Next))).withMenu(

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 func recoveryPage(r *request) (*page, error) {
@@ -18,9 +19,9 @@ func recoveryPage(r *request) (*page, error) {
 	}
 	mode := tile{Label: "Recovery mode", Figure: "Off", Detail: "It starts if the database goes back in time"}
 	if state.Active {
-		mode.Figure, mode.Tone, mode.Detail = "On", danger, "Only operators are served"
+		mode.Figure, mode.Tone, mode.Detail = "On", display.Danger, "Only operators are served"
 		p.Buttons = []button{r.button("recovery-resume").primary()}
-		p.add(notice{Tone: danger, Title: "The database went back to " + state.RestoredAt.UTC().Format(time.DateTime) + " UTC", Text: sentence(state.Cause)})
+		p.add(notice{Tone: display.Danger, Title: "The database went back to " + state.RestoredAt.UTC().Format(time.DateTime) + " UTC", Text: sentence(state.Cause)})
 		p.add(revocationWarning(state)...)
 	}
 	held := newTable(empty{Title: "No node is held"}, "Node", "Effect of accepting the rollback")
@@ -46,7 +47,7 @@ func revocationWarning(state api.Recovery) []component {
 	if state.Warning() == "" {
 		return nil
 	}
-	return []component{notice{Tone: warning, Title: "Revoked access may be valid again", Text: sentence(state.Warning())}}
+	return []component{notice{Tone: display.Warning, Title: "Revoked access may be valid again", Text: sentence(state.Warning())}}
 }
 
 var recoveryActions = []*action{{

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -47,7 +48,7 @@ var registrationActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text = "The machine's keys are deleted, and it cannot boot from the network until you reactivate its boot record. No data is erased."
 			if isLiveNode(m.MachineView) {
-				d.Details = append(d.Details, notice{Tone: danger, Title: "Its node and disks are permanently decommissioned", Text: "If the machine was stolen, expunge it first. That is not possible afterwards."})
+				d.Details = append(d.Details, notice{Tone: display.Danger, Title: "Its node and disks are permanently decommissioned", Text: "If the machine was stolen, expunge it first. That is not possible afterwards."})
 			}
 			d.previewNodes(api.WhatIf{Event: lifecycle.Delete}, m)
 			d.Command, d.Done, d.Location = command("registration", "rm", m.ServerUUID), "Deleted the registration of "+m.Name, "/machines"

@@ -43,14 +43,7 @@ func parseTemplates(now func() time.Time) *template.Template {
 
 // clean replaces the characters with which a reported string could hide or reorder the
 // text around it. Templates apply it to all text, apart from the values of inputs.
-func clean(s string) string {
-	return strings.Map(func(r rune) rune {
-		if r != '\n' && r != '\t' && api.IsControlOrFormat(r) {
-			return unicode.ReplacementChar
-		}
-		return r
-	}, s)
-}
+func clean(s string) string { return api.Mask(s, unicode.ReplacementChar, "\n\t") }
 
 func (c *Console) writeHTML(w http.ResponseWriter, status int, name string, data any) {
 	b := new(bytes.Buffer)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -15,7 +16,7 @@ import (
 func rolloutTable(rollouts []api.Rollout, ifEmpty empty) *table {
 	t := newTable(ifEmpty, "Rollout", "State", "Progress", "Started")
 	for _, o := range rollouts {
-		t.add(o.ID, rolloutLink(o), rolloutState(o).withDetail(withoutShortIDs(o.Reason)), rolloutProgress(o), at(o.StartedAt))
+		t.add(o.ID, rolloutLink(o), labelBadge(display.Rollout(o)).withDetail(withoutShortIDs(o.Reason)), rolloutProgress(o), at(o.StartedAt))
 	}
 	return t
 }
@@ -34,16 +35,8 @@ func rolloutName(o api.Rollout) string {
 	return name
 }
 
-func rolloutState(o api.Rollout) value {
-	v := badge(o.State)
-	if o.Forced {
-		v.Text += " (forced)"
-	}
-	return v
-}
-
 func rolloutProgress(o api.Rollout) value {
-	v := progress(o.Verified, o.Total, toneOf(o.State), fmt.Sprintf("%d of %d verified", o.Verified, o.Total))
+	v := progress(o.Verified, o.Total, display.SeverityOf(o.State), fmt.Sprintf("%d of %d verified", o.Verified, o.Total))
 	if n := o.Updated - o.Verified; n > 0 && !o.State.Ended() {
 		v.Detail = fmt.Sprintf("%d updated, not yet verified", n)
 	}
@@ -113,7 +106,7 @@ func rolloutPage(r *request) (*page, error) {
 		return nil, err
 	}
 	o := d.Rollout
-	p := &page{Parent: link("Rollouts", "/rollouts"), Title: rolloutName(o), Status: []value{rolloutState(o)},
+	p := &page{Parent: link("Rollouts", "/rollouts"), Title: rolloutName(o), Status: []value{labelBadge(display.Rollout(o))},
 		Static: o.State == api.RolloutCompleted || fleet.Nodes["connected"]+fleet.Nodes["disconnected"] > maxLiveRolloutNodes}
 	if !o.State.Ended() {
 		p.Buttons = []button{rolloutButton(r, o, lifecycle.PauseRollout), rolloutButton(r, o, lifecycle.ResumeRollout)}
@@ -174,10 +167,10 @@ func rolloutNotices(o api.Rollout) (notices []component) {
 		api.RolloutPaused:  "Changes that have started continue. No others start until you resume.",
 	}[o.State]
 	if o.Reason != "" {
-		notices = append(notices, notice{Tone: toneOf(o.State), Title: stateLabel(o.State), Text: advice, Items: []string{withoutShortIDs(o.Reason)}})
+		notices = append(notices, notice{Tone: display.SeverityOf(o.State), Title: stateLabel(o.State), Text: advice, Items: []string{withoutShortIDs(o.Reason)}})
 	}
 	if o.Forced && !o.State.Ended() {
-		notices = append(notices, notice{Tone: danger, Title: "This rollout is forced", Text: "It ignores the disruption budget, its batch size and failures. To end that, pause and resume it."})
+		notices = append(notices, notice{Tone: display.Danger, Title: "This rollout is forced", Text: "It ignores the disruption budget, its batch size and failures. To end that, pause and resume it."})
 	}
 	return notices
 }
@@ -185,8 +178,8 @@ func rolloutNotices(o api.Rollout) (notices []component) {
 // stageBadge shows the stage of a placement or node. Being pending needs no attention here.
 func stageBadge[S ~string](stage S, reason string) value {
 	v := badge(stage).withDetail(reason)
-	if t, ok := map[S]tone{"pending": neutral, "deferred": warning, "verified": good}[stage]; ok {
-		v.Badge = t
+	if stage == "pending" {
+		v.Badge = display.Neutral
 	}
 	return v
 }
@@ -196,8 +189,7 @@ func rolloutPlacementTable(r *request, d api.RolloutDetail) *table {
 	if !d.State.Ended() {
 		t.Empty.Text = "The planner has not created any yet."
 	}
-	for _, p := range pageOf(r, t, sortedByStage(d.Placements, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
-		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressPending, api.ProgressVerified)) {
+	for _, p := range pageOf(r, t, display.RolloutPlacements(d.Placements)) {
 		t.add(p.ID, placementLink(p.ID, p.Name), stageBadge(p.Progress, p.Reason), versionLink(d.Module, p.Version), nodeLink(p.NodeID, p.Node))
 	}
 	return t
@@ -205,11 +197,7 @@ func rolloutPlacementTable(r *request, d api.RolloutDetail) *table {
 
 func rebootTable(r *request, nodes []api.RolloutNode) *table {
 	t := newTable(empty{Title: "No nodes"}, "Node", "Step", "Since", "Image", "Previous image")
-	for _, n := range pageOf(r, t, sortedByStage(nodes, func(n api.RolloutNode) api.RebootStep { return n.Step },
-		api.RebootFailed, api.RebootVerifying, api.RebootRebooting, api.RebootDraining, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)) {
-		if n.Step == api.RebootPending && n.Reason != "" {
-			n.Step = "deferred"
-		}
+	for _, n := range pageOf(r, t, display.RebootNodes(nodes)) {
 		t.add(n.ID, nodeLink(n.ID, n.Title), stageBadge(n.Step, n.Reason), at(n.StepAt),
 			imageNameLink(n.Image.Name), imageNameLink(n.Previous.Name))
 	}

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/display"
 )
 
 func secretsPage(r *request) (*page, error) {
@@ -81,7 +82,7 @@ func buildSecretSet(r *request, d *dialog) error {
 			for _, id := range s.Unreached[:min(len(s.Unreached), pageSize)] {
 				t.add(id, nodeLink(id, ""))
 			}
-			d.Result = []component{notice{Tone: warning, Text: "The value was saved, but did not reach " + api.Count(len(s.Unreached), "node") + "."}, newCard("", t)}
+			d.Result = []component{notice{Tone: display.Warning, Text: "The value was saved, but did not reach " + api.Count(len(s.Unreached), "node") + "."}, newCard("", t)}
 		}
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // A selection is the objects to which a dialog applies.
@@ -64,7 +65,7 @@ func (s selection[T]) show(skipped []string) {
 		d.Blocked = "None of the selected " + s.noun + "s can take this action."
 	}
 	if slices.Sort(skipped); len(skipped) > 0 {
-		d.Details = append(d.Details, notice{Tone: warning, Title: fmt.Sprintf("%d of the %d selected %ss will be skipped", len(skipped), len(s.ids), s.noun), Items: skipped})
+		d.Details = append(d.Details, notice{Tone: display.Warning, Title: fmt.Sprintf("%d of the %d selected %ss will be skipped", len(skipped), len(s.ids), s.noun), Items: skipped})
 	}
 }
 
@@ -98,7 +99,7 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 		}
 		if len(failures) > 0 {
 			d.Done = fmt.Sprintf("%s %d of %s", done, len(s.items)-len(failures), api.Count(len(s.items), s.noun))
-			d.Result = append(d.Result, notice{Tone: danger, Title: d.Done + ". These failed:", Items: failures})
+			d.Result = append(d.Result, notice{Tone: display.Danger, Title: d.Done + ". These failed:", Items: failures})
 		}
 		return nil
 	}

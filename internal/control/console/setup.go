@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -38,7 +39,7 @@ var approveSetupAction = machineAction{
 		}
 		for _, w := range plan.Warnings {
 			if !strings.HasSuffix(w, "it will be destroyed") { // destructionNotice lists these
-				d.Details = append(d.Details, notice{Tone: warning, Text: sentence(w)})
+				d.Details = append(d.Details, notice{Tone: display.Warning, Text: sentence(w)})
 			}
 		}
 		d.Done, d.Location = "Approved the setup of "+m.Name, href("/machines", m.ID, "setup")
@@ -65,7 +66,7 @@ func setupFields(d *dialog, m api.MachineDetail) (s api.SetupRequest, args []str
 	surveyed := disklayout.Identify(orZero(m.RegistrationRecord).Disks)
 	for i, name := range disklayout.UniqueNames(surveyed) {
 		disk := surveyed[i].Disk
-		disks = append(disks, choice{name, joinNonEmpty(diskPaths(disk), diskName(disk), formatDiskSize(disk.Size))})
+		disks = append(disks, choice{name, joinNonEmpty(diskPaths(disk), diskName(disk), display.Size(disk.Size))})
 		hasOwnPool = hasOwnPool || slices.ContainsFunc(disk.Contents, func(c api.Content) bool { return c.Stamp == m.ServerUUID })
 	}
 	if hasOwnPool {
@@ -117,10 +118,10 @@ func cloudInitProperties(in *api.ImageInstall) (all properties) {
 
 func destructionNotice(plan api.SetupPlan) notice {
 	members := plan.Members()
-	n := notice{Tone: warning, Title: "Everything on " + api.Count(len(members), "disk") + " will be destroyed", Text: "The survey found no data."}
+	n := notice{Tone: display.Warning, Title: "Everything on " + api.Count(len(members), "disk") + " will be destroyed", Text: "The survey found no data."}
 	for _, disk := range members {
 		if contents := explain.DiskContents(disk.Contents, plan.ServerUUID); contents != "" {
-			n.Tone, n.Text = danger, "This data will be lost:"
+			n.Tone, n.Text = display.Danger, "This data will be lost:"
 			n.Items = append(n.Items, diskPaths(disk)+", "+disk.Describe()+": "+contents)
 		}
 	}
@@ -153,7 +154,7 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	switch log.Outcome {
 	case api.InstallFailed:
-		p.add(notice{Tone: danger, Title: "Setup failed", Text: sentence(log.Reason)})
+		p.add(notice{Tone: display.Danger, Title: "Setup failed", Text: sentence(log.Reason)})
 	case api.InstallComplete:
 		next := "The pool is built and the machine has its credential."
 		if orZero(m.RegistrationRecord).Install() != nil {
@@ -162,7 +163,7 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 		if m.NodeState == api.NodeInitializing {
 			next += " It joins the fleet when it has rebooted."
 		}
-		p.add(notice{Tone: good, Title: "Setup is complete", Text: next})
+		p.add(notice{Tone: display.Good, Title: "Setup is complete", Text: next})
 	default:
 		status.Buttons = []button{machineButton(r, "cancel-setup", m.MachineView)}
 	}
@@ -173,12 +174,12 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 			output.WriteString(l.Text + "\n")
 			continue
 		}
-		done = append(done, step{Tone: good, Title: text(sentenceCase(cmp.Or(l.Text, l.Step))), Aside: text(l.At.UTC().Format(time.TimeOnly))})
+		done = append(done, step{Tone: display.Good, Title: text(sentenceCase(cmp.Or(l.Text, l.Step))), Aside: text(l.At.UTC().Format(time.TimeOnly))})
 	}
 	if len(done) == 0 {
 		done = steps{{Title: text("Waiting for the machine to start")}}
 	}
-	done[len(done)-1].Tone = map[api.InstallOutcome]tone{api.InstallRunning: busy, api.InstallComplete: good, api.InstallFailed: danger}[log.Outcome]
+	done[len(done)-1].Tone = map[api.InstallOutcome]display.Severity{api.InstallRunning: display.Busy, api.InstallComplete: display.Good, api.InstallFailed: display.Danger}[log.Outcome]
 	status.Body = []component{meters{{text(stateLabel(log.Outcome)), progress(log.Percent, 100, done[len(done)-1].Tone, strconv.Itoa(log.Percent)+"%")}}, done}
 	var side stack
 	if plan := orZero(m.RegistrationRecord).DiskLayout; plan != nil && log.Epoch == m.RegistrationRecord.SetupEpoch {

@@ -5,53 +5,19 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
+
+	"muster.internal/internal/domain/display"
 )
-
-// A tone is the meaning of a color.
-type tone string
-
-const (
-	neutral tone = "neutral"
-	good    tone = "good"
-	busy    tone = "busy" // in progress, without need for a person
-	warning tone = "warning"
-	danger  tone = "danger"
-)
-
-// stateTones gives every lifecycle state, verdict and outcome one color on all pages.
-// States that are not listed are neutral.
-var stateTones = func() map[string]tone {
-	m := map[string]tone{}
-	for t, states := range map[tone]string{
-		good:    "on succeeded in_service approved enrolled healthy running connected ok complete completed done booted active open live staged delivered erased converged",
-		busy:    "initializing setting_up installing progressing underway quiesce graceful_remove draining rebooting verifying starting enrolling reserved moving preparing copying canceling handing_over recovering cleaning_up",
-		warning: "warning pending awaiting_setup waiting paused stalled no_provision rescue degraded rolled_back reverted drifted expired partial",
-		danger:  "conflict survey_failed setup_failed failed unhealthy flapping halted disconnected silent offline refused stuck loop elsewhere missing expunged error",
-	} {
-		for s := range strings.FieldsSeq(states) {
-			m[s] = t
-		}
-	}
-	return m
-}()
-
-func toneOf[S ~string](state S) tone {
-	if t, ok := stateTones[string(state)]; ok {
-		return t
-	}
-	return neutral
-}
 
 // A value is a short piece of content: a table cell, a property or a badge. The zero
 // value is shown as a dash.
 type value struct {
 	Text    string
 	Href    string
-	Detail  string // a second, quieter line
-	Warning string // a second line that stands out
-	Badge   tone   // show Text as a badge
+	Detail  string           // a second, quieter line
+	Warning string           // a second line that stands out
+	Badge   display.Severity // show Text as a badge
 	Mono    bool
 	Time    time.Time
 	Chips   []string
@@ -63,7 +29,7 @@ func (value) template() string { return "value" }
 // A bar shows how much of a total is used or done.
 type bar struct {
 	Value, Max int64
-	Tone       tone
+	Tone       display.Severity
 }
 
 func text[S ~string](s S) value { return value{Text: string(s)} }
@@ -75,7 +41,9 @@ func mono[S ~string](s S) value { return value{Text: string(s), Mono: true} }
 
 func link(label, href string) value { return value{Text: label, Href: href} }
 
-func badge[S ~string](state S) value { return value{Text: stateLabel(state), Badge: toneOf(state)} }
+func badge[S ~string](state S) value { return labelBadge(display.State(state)) }
+
+func labelBadge(l display.Label) value { return value{Text: stateLabel(l.Text), Badge: l.Severity} }
 
 func number[N ~int | ~int64](n N) value { return text(strconv.FormatInt(int64(n), 10)) }
 
@@ -94,16 +62,16 @@ func changedBy(t time.Time, actor string) value {
 }
 
 // progress returns a bar with a label.
-func progress[N ~int | ~int64](done, total N, t tone, label string) value {
+func progress[N ~int | ~int64](done, total N, t display.Severity, label string) value {
 	return value{Text: label, Bar: &bar{int64(done), max(int64(total), 1), t}}
 }
 
 // usageBar returns a bar that turns to a warning when it is nearly full.
 func usageBar(used, total int64, label string) value {
 	if total > 0 && used >= total-total/10 {
-		return progress(used, total, warning, label)
+		return progress(used, total, display.Warning, label)
 	}
-	return progress(used, total, busy, label)
+	return progress(used, total, display.Busy, label)
 }
 
 func yesOrNo(b bool) value {
@@ -115,7 +83,7 @@ func yesOrNo(b bool) value {
 
 func chips(items ...string) value { return value{Chips: items} }
 
-func labelChips(labels map[string]string) value { return chips(formatLabels(labels)...) }
+func labelChips(labels map[string]string) value { return chips(display.LabelPairs(labels)...) }
 
 func (v value) withDetail(detail string) value {
 	v.Detail = detail

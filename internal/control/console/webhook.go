@@ -7,17 +7,8 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
-
-func webhookState(w api.Webhook) value {
-	switch {
-	case w.Failures > 0:
-		return value{Text: "Failing", Badge: danger}
-	case w.DeliveredAt == nil:
-		return badge("unused")
-	}
-	return badge("ok")
-}
 
 func webhookKinds(w api.Webhook) value {
 	if len(w.Kinds) == 0 {
@@ -35,7 +26,7 @@ func webhooksPage(r *request) (*page, error) {
 	t := newTable(empty{Title: "No webhooks", Text: "A webhook posts the fleet's events to another system, as signed requests.", Command: "muster webhook add NAME URL"},
 		"Webhook", "State", "Events", "Pending", "Failed", "Last delivery")
 	for _, w := range webhooks {
-		t.add(w.Name, link(w.Name, href("/webhooks", w.Name)).withDetail(w.Receiver), webhookState(w), webhookKinds(w), number(w.Pending), number(w.Failed), at(orZero(w.DeliveredAt))).
+		t.add(w.Name, link(w.Name, href("/webhooks", w.Name)).withDetail(w.Receiver), labelBadge(display.Webhook(w)), webhookKinds(w), number(w.Pending), number(w.Failed), at(orZero(w.DeliveredAt))).
 			withMenu(r.button("webhook-test", "name", w.Name), r.button("webhook-rm", "name", w.Name))
 	}
 	return p.add(newCard("", t)), nil
@@ -46,10 +37,10 @@ func webhookPage(r *request) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &page{Parent: link("Webhooks", "/webhooks"), Title: w.Name, Status: []value{webhookState(w)}, Subtitle: w.Receiver,
+	p := &page{Parent: link("Webhooks", "/webhooks"), Title: w.Name, Status: []value{labelBadge(display.Webhook(w))}, Subtitle: w.Receiver,
 		Buttons: []button{r.button("webhook-test", "name", w.Name)}, Menu: []button{r.button("webhook-rm", "name", w.Name)}}
 	if w.Failures > 0 {
-		p.add(notice{Tone: danger, Title: api.Count(w.Failures, "failed attempt") + " since the last success", Text: w.Error})
+		p.add(notice{Tone: display.Danger, Title: api.Count(w.Failures, "failed attempt") + " since the last success", Text: w.Error})
 	}
 	p.add(newCard("", properties{
 		{"Events", webhookKinds(w)}, {"Pending", number(w.Pending)}, {"Failed", number(w.Failed)},

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // RealizeInstall is Realize for a cloud image that needs a disk of at least size bytes. The
@@ -96,7 +97,7 @@ func chooseTarget(candidates []api.Disk, size int64, hasOthers bool) (api.Disk, 
 			if len(d.Contents) > 0 {
 				state = "holds data"
 			}
-			choices = append(choices, fmt.Sprintf("%s, %s, %s", describe(d), gigabytes(d.Size), state))
+			choices = append(choices, fmt.Sprintf("%s, %s, %s", describe(d), display.Size(d.Size), state))
 		}
 		return api.Disk{}, api.Invalid("disks", "the machine has several disks, and not all are empty; select the one to overwrite (--disks): %s", strings.Join(choices, "; "))
 	}

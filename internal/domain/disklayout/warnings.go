@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // planWarnings lists the data that approving the setup plan destroys, the disks with
@@ -29,7 +30,7 @@ func planWarnings(p api.SetupPlan, candidates []api.Disk) []string {
 		idle = slices.DeleteFunc(idle, func(d api.Disk) bool { return !muchLarger(d.Size, storage[0].Size) && d.SSD == storage[0].SSD })
 	}
 	if muchLarger(totalSize(idle), totalSize(storage)) {
-		all = append(all, fmt.Sprintf("the pool stores data on %s of disks and leaves out %s (%s); %s", gigabytes(totalSize(storage)), gigabytes(totalSize(idle)), listPaths(idle), selectAdvice))
+		all = append(all, fmt.Sprintf("the pool stores data on %s of disks and leaves out %s (%s); %s", display.Size(totalSize(storage)), display.Size(totalSize(idle)), listPaths(idle), selectAdvice))
 	}
 	return all
 }
@@ -77,7 +78,7 @@ func vdevWarnings(p api.SetupPlan, v api.VDev) (all []string) {
 		usable = totalSize(v.Disks) - largest.Size
 	}
 	if muchLarger(largest.Size, usable) {
-		all = append(all, fmt.Sprintf("the disks of a %s are very unequal: it can use only %s of the %s of %s", v.Type, gigabytes(usable), gigabytes(largest.Size), largest.Path))
+		all = append(all, fmt.Sprintf("the disks of a %s are very unequal: it can use only %s of the %s of %s", v.Type, display.Size(usable), display.Size(largest.Size), largest.Path))
 	}
 	if slices.ContainsFunc(v.Disks, func(d api.Disk) bool { return d.SSD != smallest.SSD }) {
 		all = append(all, fmt.Sprintf("a %s mixes solid-state and spinning disks (%s), so it writes at the speed of the slowest", v.Type, listPaths(v.Disks)))
@@ -88,7 +89,7 @@ func vdevWarnings(p api.SetupPlan, v api.VDev) (all []string) {
 // auxiliaryWarnings judges the log or cache disks, which store no data.
 func auxiliaryWarnings(role string, disks, storage []api.Disk) (all []string) {
 	if totalSize(disks) > totalSize(storage) {
-		all = append(all, fmt.Sprintf("the %s disks (%s) are larger than the storage disks (%s), but store no data; %s", role, gigabytes(totalSize(disks)), gigabytes(totalSize(storage)), selectAdvice))
+		all = append(all, fmt.Sprintf("the %s disks (%s) are larger than the storage disks (%s), but store no data; %s", role, display.Size(totalSize(disks)), display.Size(totalSize(storage)), selectAdvice))
 	}
 	useless := slices.DeleteFunc(slices.Clone(disks), func(d api.Disk) bool { return d.SSD && !slices.ContainsFunc(storage, d.SharesDevice) })
 	if len(useless) > 0 {
@@ -106,5 +107,3 @@ func totalSize(disks []api.Disk) (sum int64) {
 	}
 	return sum
 }
-
-func gigabytes(n int64) string { return fmt.Sprintf("%.0f GB", float64(n)/1e9) }

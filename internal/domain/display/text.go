@@ -3,6 +3,8 @@
 package display
 
 import (
+	"maps"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -10,11 +12,38 @@ import (
 
 // Clean makes untrusted text safe to show on one line. It replaces the characters with which text
 // could control a terminal, or hide or reorder the text around it.
-func Clean(s string) string {
-	return strings.Map(func(r rune) rune {
-		if api.IsControlOrFormat(r) {
-			return '·'
+func Clean(s string) string { return api.Mask(s, '·', "") }
+
+// ASCII returns at most limit bytes of b, with mask in place of each that is not printable ASCII. It is
+// for bytes from firmware and packets, which have no known encoding.
+func ASCII(b []byte, limit int, mask byte) string {
+	out := slices.Clone(b[:min(limit, len(b))])
+	for i, c := range out {
+		if c < ' ' || c > '~' {
+			out[i] = mask
 		}
-		return r
-	}, s)
+	}
+	return string(out)
+}
+
+// Truncate shortens s to at most limit characters, of which the last is then an ellipsis.
+func Truncate(s string, limit int) string {
+	if r := []rune(s); len(r) > limit {
+		return string(r[:limit-1]) + "…"
+	}
+	return s
+}
+
+// LabelPairs returns labels as KEY=VALUE pairs, sorted by key.
+func LabelPairs(labels map[string]string) (pairs []string) {
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		pairs = append(pairs, key+"="+labels[key])
+	}
+	return pairs
+}
+
+// ShortDigest returns the first 12 hexadecimal digits of a SHA-256 digest.
+func ShortDigest(digest string) string {
+	digest = strings.TrimPrefix(digest, "sha256:")
+	return digest[:min(len(digest), 12)]
 }

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/display"
 )
 
 // diagnose sets the verdict from the first case that applies.
@@ -54,7 +55,7 @@ func (c *diagnosis) skipUnrelated() bool {
 
 func (c *diagnosis) diagnoseNeverSeen() {
 	if seen := c.Record.LastSeen; seen != nil {
-		c.setVerdict(api.BootNeverSeen, "forgotten", fmt.Sprintf("No trace remains for %s: it was last seen %s ago, and traces are kept for two weeks.", c.mac, formatAge(c.Now.Sub(*seen))))
+		c.setVerdict(api.BootNeverSeen, "forgotten", fmt.Sprintf("No trace remains for %s: it was last seen %s ago, and traces are kept for two weeks.", c.mac, display.Duration(c.Now.Sub(*seen))))
 	} else {
 		c.setVerdict(api.BootNeverSeen, "", fmt.Sprintf("No booter has ever received a request from %s.", c.mac))
 	}
@@ -101,7 +102,7 @@ func (c *diagnosis) checkExpunged() bool {
 		verdict = api.BootNeverSeen
 	}
 	c.setVerdict(verdict, "is_expunged", fmt.Sprintf("Machine %s was expunged %s ago by %s%s: its boot records are not served, its keys are revoked, and it cannot register.",
-		uuid, formatAge(c.Now.Sub(x.At)), x.By, reason))
+		uuid, display.Duration(c.Now.Sub(x.At)), x.By, reason))
 	at := x.At
 	c.x.Since = &at
 	c.advise("To let it rejoin as a new node, remove its tombstone. Its old keys stay revoked.", "muster registration readmit "+uuid)
@@ -196,16 +197,16 @@ func (c *diagnosis) checkRegistration() bool {
 		if rebooted {
 			return false
 		}
-		c.setVerdict(api.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its agent last reported %s ago.", name, formatAge(c.Now.Sub(m.LastSeen))))
+		c.setVerdict(api.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its agent last reported %s ago.", name, display.Duration(c.Now.Sub(m.LastSeen))))
 		c.checkRestart(name)
 		at := c.last.At
 		c.x.Since = &at
 		for _, o := range c.Commands {
 			target := "not delivered yet"
 			if o.DeliveredAt != nil {
-				target = fmt.Sprintf("delivered %s ago", formatAge(c.Now.Sub(*o.DeliveredAt)))
+				target = fmt.Sprintf("delivered %s ago", display.Duration(c.Now.Sub(*o.DeliveredAt)))
 			}
-			c.x.Summary += fmt.Sprintf(" Pending command: %[3]s, requested %[1]s ago by %[2]s, %[4]s.", formatAge(c.Now.Sub(o.RequestedAt)), o.RequestedBy, o.Kind, target)
+			c.x.Summary += fmt.Sprintf(" Pending command: %[3]s, requested %[1]s ago by %[2]s, %[4]s.", display.Duration(c.Now.Sub(o.RequestedAt)), o.RequestedBy, o.Kind, target)
 		}
 	default:
 		return false
@@ -246,7 +247,7 @@ func (c *diagnosis) checkRestart(name string) {
 	verdict, ago := api.BootUnderway, c.Now.Sub(*r.ApprovedAt)
 	if r.AssignedImage != nil && c.Image != nil {
 		if i := c.Image(r.AssignedImage.Digest); i != nil && i.Kind == api.SmartOSImage {
-			c.setVerdict(api.BootWaiting, "is_not_back", fmt.Sprintf("%s finished setup %s ago. SmartOS has no muster-host, so its node stays initializing.", name, formatAge(ago)))
+			c.setVerdict(api.BootWaiting, "is_not_back", fmt.Sprintf("%s finished setup %s ago. SmartOS has no muster-host, so its node stays initializing.", name, display.Duration(ago)))
 			c.advise("Install muster-host for illumos on the machine. It finds the credential that the setup stored.", "")
 			return
 		}
@@ -259,7 +260,7 @@ func (c *diagnosis) checkRestart(name string) {
 			c.advise("Check its console. Network boot must be first in its boot order.", "")
 		}
 	}
-	c.setVerdict(verdict, "is_not_back", fmt.Sprintf("%s finished setup %s ago, but has not reconnected with its own key since restarting.", name, formatAge(ago)))
+	c.setVerdict(verdict, "is_not_back", fmt.Sprintf("%s finished setup %s ago, but has not reconnected with its own key since restarting.", name, display.Duration(ago)))
 }
 
 // isBooting reports whether the last DHCP message came from firmware or iPXE.
@@ -312,7 +313,7 @@ func (c *diagnosis) checkLoop() bool {
 	if n < loopTimes || stage == boot.Address.String() {
 		return false
 	}
-	c.setVerdict(api.BootLoop, "loop_"+stage, fmt.Sprintf("The machine was served the same stage (%s) %d times in %s without reaching the next one.", stage, n, formatAge(c.last.At.Sub(first))))
+	c.setVerdict(api.BootLoop, "loop_"+stage, fmt.Sprintf("The machine was served the same stage (%s) %d times in %s without reaching the next one.", stage, n, display.Duration(c.last.At.Sub(first))))
 	c.x.Since = &first
 	switch stage {
 	case boot.Loader.String():
@@ -347,7 +348,7 @@ func (c *diagnosis) diagnoseUnanswered() {
 	c.setSince(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == reason })
 	c.setVerdict(api.BootSilent, reason, capitalize(c.last.Message)+".")
 	if asked := c.last.At.Sub(c.last.First); reason == boot.Unknown.String() && c.Record.Synthesized && asked > stageTimeout {
-		c.x.Summary = fmt.Sprintf("The machine has been sending requests for %s, but has no boot record: the booter's reports are not reaching the control plane.", formatAge(asked))
+		c.x.Summary = fmt.Sprintf("The machine has been sending requests for %s, but has no boot record: the booter's reports are not reaching the control plane.", display.Duration(asked))
 		c.x.Cause = "unreported"
 	}
 	if now := c.x.Now; now != nil && now.Reason != reason {
@@ -393,10 +394,10 @@ func (c *diagnosis) diagnoseProgress() {
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Address.String():
 		c.setVerdict(api.BootBooted, "", "The machine is running an operating system, which gets its address from the booter.")
 	case !quiet:
-		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine is booting: its %s request for %s was answered %s ago.", s.Via, requestedItem(s), formatAge(c.age)))
+		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine is booting: its %s request for %s was answered %s ago.", s.Via, requestedItem(s), display.Duration(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Stage == boot.File.String() && s.Outcome == "" && c.age < restartTimeout: // GRUB downloads slowly
-		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine has been downloading its %s for %s.", s.Request, formatAge(c.age)))
+		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine has been downloading its %s for %s.", s.Request, display.Duration(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Via == boot.DHCP.String() && s.Request == "DISCOVER":
 		c.setStuck("offer_unheard", fmt.Sprintf("The machine is offered %s but never requests it. Either the offers do not reach it or it accepts another server's.", s.Address),
@@ -447,19 +448,19 @@ func (c *diagnosis) diagnoseLoaded() {
 	s := c.last
 	switch {
 	case c.age < announceTimeout:
-		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine downloaded image %s %s ago and should be starting.", imageOf(s), formatAge(c.age)))
+		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine downloaded image %s %s ago and should be starting.", imageOf(s), display.Duration(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Mode == boot.Enroll.String() && c.Machine == nil && !c.Policy.AutoEnroll && !c.Window.Open:
-		c.setStuck("not_admitted", fmt.Sprintf("The machine downloaded image %s %s ago but is not registered. New machines are rejected because auto_enroll is off and no enrollment window is open.", imageOf(s), formatAge(c.age)),
+		c.setStuck("not_admitted", fmt.Sprintf("The machine downloaded image %s %s ago but is not registered. New machines are rejected because auto_enroll is off and no enrollment window is open.", imageOf(s), display.Duration(c.age)),
 			"It keeps announcing itself and will register as soon as enrollment is allowed.")
 		c.advise("Open an enrollment window.", "muster window open enrollment --for 30m --count 1")
 		c.advise("Or enroll all new machines automatically.", "muster policy set --auto-enroll")
 	case s.Mode == boot.Enroll.String() && c.Machine == nil:
-		c.setStuck("no_announce", fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.", imageOf(s), formatAge(c.age)),
+		c.setStuck("no_announce", fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.", imageOf(s), display.Duration(c.age)),
 			"Check its console. The image must reach the booter's boot bus (TCP port 5672). Common causes are a missing NIC driver, a different VLAN after boot, and a firewall.")
 		c.advise("Enable a serial console and restart it.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
 	default:
-		c.setVerdict(api.BootBooted, "", fmt.Sprintf("The machine downloaded image %s (mode %s) %s ago and has made no requests since.", imageOf(s), s.Mode, formatAge(c.age)))
+		c.setVerdict(api.BootBooted, "", fmt.Sprintf("The machine downloaded image %s (mode %s) %s ago and has made no requests since.", imageOf(s), s.Mode, display.Duration(c.age)))
 	}
 }
 
@@ -484,7 +485,7 @@ func (c *diagnosis) addNotes() {
 		if !b.Alive {
 			when := "has not reported yet"
 			if b.LastSeen != nil {
-				when = "has not reported for " + formatAge(c.Now.Sub(*b.LastSeen))
+				when = "has not reported for " + display.Duration(c.Now.Sub(*b.LastSeen))
 			}
 			c.x.Summary += fmt.Sprintf(" Booter %s, which saw the machine, %s, so this information may be stale.", b.Booter, when)
 			c.advise("Start that booter, or check why it cannot reach the control plane.", "muster booter ls")

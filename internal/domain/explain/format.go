@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -46,19 +45,6 @@ func capitalize(s string) string {
 		return s // do not capitalize a MAC address
 	}
 	return strings.ToUpper(s[:1]) + s[1:]
-}
-
-// formatAge formats a duration in its largest suitable unit.
-func formatAge(d time.Duration) string {
-	switch {
-	case d < time.Minute:
-		return fmt.Sprintf("%d s", int(max(0, d).Seconds()))
-	case d < time.Hour:
-		return fmt.Sprintf("%d min", int(d.Minutes()))
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%d h", int(d.Hours()))
-	}
-	return api.Count(int(d.Hours()/24), "day")
 }
 
 // Reverts says which changes an agent has reverted and why, or returns "".

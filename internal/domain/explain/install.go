@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/display"
 )
 
 // A CloudInitSetting is one thing that cloud-init is told, for display.
@@ -73,6 +74,6 @@ func (c *diagnosis) checkSentToDisk() bool {
 		verdict = api.BootStuck
 		c.advise(diskBootAdvice, "")
 	}
-	c.setVerdict(verdict, "sent_to_disk", fmt.Sprintf("%s was sent to its disk %s ago, and its agent has not reported since.", nameOf(c.Machine), formatAge(c.age)))
+	c.setVerdict(verdict, "sent_to_disk", fmt.Sprintf("%s was sent to its disk %s ago, and its agent has not reported since.", nameOf(c.Machine), display.Duration(c.age)))
 	return true
 }

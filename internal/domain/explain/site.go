@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/proto/dhcp"
 )
 
@@ -141,19 +142,10 @@ func serverOf(p *dhcp.Packet) netip.Addr {
 
 // printable truncates untrusted bytes to n and replaces unprintable ones.
 func printable(b []byte, n int) string {
-	cut := len(b) > n
-	b = b[:min(n, len(b))]
-	out := make([]byte, len(b))
-	for i, c := range b {
-		if c < ' ' || c > '~' {
-			c = '.'
-		}
-		out[i] = c
+	if len(b) > n {
+		return fmt.Sprintf("%s… (%d more)", display.ASCII(b, n, '.'), len(b)-n)
 	}
-	if cut {
-		return fmt.Sprintf("%s… (%d more)", out, len(b)-n)
-	}
-	return string(out)
+	return display.ASCII(b, n, '.')
 }
 
 func parse4(s string) netip.Addr {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 )
@@ -104,7 +105,7 @@ func (r *repairs) advise(d api.NodeDisk) (advice, command string) {
 	if spare := r.takeSpare(d); spare != "" {
 		return "", explain.ReplacementCommand(d, spare)
 	}
-	return fmt.Sprintf("; attach a blank disk at least as large (%.1f GB)", float64(d.Disk.Size)/1e9), command
+	return "; attach a blank disk at least as large (" + display.Size(d.Disk.Size) + ")", command
 }
 
 // takeSpare returns the name of the smallest unadopted disk that can replace d and is not

@@ -99,7 +99,7 @@ func TestAttention(t *testing.T) {
 			f.Storage = failingDisk(true, spare("small", 1e9), spare("$(reboot)", 2e9), spare("large", 4e9), spare("fits", 3e9))
 		}, "disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk replace d1 --by fits"},
 		{func(f *Fleet, _ *Records) { f.Storage = failingDisk(true, spare("small", 1e9)) },
-			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn; attach a blank disk at least as large (2.0 GB)|muster disk replace d1 --by NEW_DISK"},
+			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn; attach a blank disk at least as large (2 GB)|muster disk replace d1 --by NEW_DISK"},
 		{func(f *Fleet, _ *Records) {
 			u := spare("U", 1e9)
 			u.Health = worn

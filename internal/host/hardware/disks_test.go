@@ -81,7 +81,7 @@ func TestPlansForOddDisks(t *testing.T) {
 		"same-wwn":    "mirror [/dev/sda /dev/sdb] unused []",
 		"zero-wwn":    "mirror [/dev/sda /dev/sdb] unused []",
 		"same-serial": "/dev/vdd (serial EXAMPLE16000-2K_ZL2) is left out: it cannot be told apart from /dev/vdb, /dev/vdc",
-		"boot-card":   "the log disks (15363 GB) are larger than the storage disks (240 GB)",
+		"boot-card":   "the log disks (15.4 TB) are larger than the storage disks (240 GB)",
 		"zoned":       "/dev/sdb (ATA EXAMPLE HM-SMR serial Zb) are each left out: it is a host-managed zoned drive",
 		"zoned-nvme":  "is left out: it is a host-managed zoned drive",
 	} {

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -68,12 +67,7 @@ const maxOutputBytes = 200
 // SanitizeOutput returns a line of a command's output without secrets and unprintable characters,
 // and shortened.
 func (s *Server) SanitizeOutput(line string) string {
-	line = strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) {
-			return ' '
-		}
-		return r
-	}, s.masker.sanitize(api.LogLine{Message: line}).Message)
+	line = api.OneLine(s.masker.sanitize(api.LogLine{Message: line}).Message)
 	if len(line) > maxOutputBytes {
 		line = strings.ToValidUTF8(line[:maxOutputBytes], "") + "…"
 	}

@@ -6,8 +6,9 @@ import (
 	"encoding/hex"
 	"fmt"
 	"strings"
-	"unicode"
 	"unicode/utf8"
+
+	"muster.internal/api"
 )
 
 const (
@@ -93,16 +94,7 @@ func ParseFailure(output string) (reason string, ok bool) {
 
 // CutReason converts s to one printable line of at most MaxReason bytes.
 func CutReason(s string) string {
-	s = strings.Map(func(r rune) rune {
-		switch {
-		case r == '\n' || r == '\r' || r == '\t':
-			return ' '
-		case !unicode.IsPrint(r) || r == utf8.RuneError:
-			return -1
-		}
-		return r
-	}, s)
-	s = strings.TrimSpace(s)
+	s = strings.TrimSpace(api.OneLine(api.Mask(s, -1, "\n\r\t")))
 	if len(s) <= MaxReason {
 		return s
 	}

@@ -5,6 +5,8 @@ import (
 	"io"
 	"slices"
 	"strings"
+
+	"muster.internal/internal/domain/display"
 )
 
 // A Screen prints one line per event. On a terminal it also keeps a status area below
@@ -43,8 +45,8 @@ func (s *Screen) Print(h Event) {
 	if name == "" {
 		name = "muster"
 	}
-	fmt.Fprintf(&b, "%s  %-6s  %s  %s\n", s.colorize("2", h.At.Local().Format("15:04:05")), Printable(name),
-		s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), Printable(h.Text))
+	fmt.Fprintf(&b, "%s  %-6s  %s  %s\n", s.colorize("2", h.At.Local().Format("15:04:05")), display.Clean(name),
+		s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), display.Clean(h.Text))
 	s.recordState(h)
 	if s.Terminal {
 		s.drawStatus(&b)
@@ -76,7 +78,7 @@ func (s *Screen) drawStatus(b *strings.Builder) {
 	if len(s.order) <= s.Rows {
 		for _, name := range s.order {
 			h := s.state[name]
-			rows = append(rows, fmt.Sprintf("  %-6s  %s  %s", Printable(name), s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), truncate(Printable(h.Text), width)))
+			rows = append(rows, fmt.Sprintf("  %-6s  %s  %s", display.Clean(name), s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), truncate(display.Clean(h.Text), width)))
 		}
 	}
 	if s.Footer != "" {
@@ -107,17 +109,6 @@ func (s *Screen) stageCounts() string {
 		}
 	}
 	return strings.Join(parts, ", ")
-}
-
-// Printable replaces control characters, so that text from a machine cannot control the
-// terminal.
-func Printable(s string) string {
-	return strings.Map(func(r rune) rune {
-		if r < 0x20 || r >= 0x7f && r < 0xa0 {
-			return '·'
-		}
-		return r
-	}, s)
 }
 
 func truncate(s string, n int) string {

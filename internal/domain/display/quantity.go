@@ -1,0 +1,65 @@
+package display
+
+import (
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+)
+
+// Size formats a number of bytes with three digits, in the decimal units that are printed on disks:
+// "960 GB", "7.68 TB".
+func Size(bytes int64) string { return scale(bytes, 1000, "B", "kB", "MB", "GB", "TB", "PB") }
+
+// BinarySize is like Size, in the binary units that are usual for memory: "256 GiB".
+func BinarySize(bytes int64) string {
+	return scale(bytes, 1024, "B", "KiB", "MiB", "GiB", "TiB", "PiB")
+}
+
+func scale(n int64, base float64, units ...string) string {
+	v := float64(n)
+	for ; v >= base-0.5 && len(units) > 1; units = units[1:] {
+		v /= base
+	}
+	if v >= 99.5 {
+		return fmt.Sprintf("%.0f %s", v, units[0])
+	}
+	return fmt.Sprintf("%.3g %s", v, units[0])
+}
+
+// Duration formats d for a sentence, rounded down to one unit: "40 s", "90 min", "5 h", "3 days".
+func Duration(d time.Duration) string { return oneUnit(d, 2*time.Hour, " s", " min", " h", " days") }
+
+// ShortDuration formats d for a narrow column, rounded down to one unit: "40s", "5m", "1h", "3d".
+func ShortDuration(d time.Duration) string { return oneUnit(d, time.Hour, "s", "m", "h", "d") }
+
+// Remaining is ShortDuration for time that is left. It rounds, so that an hour that has just begun
+// shows as 1h and not 59m.
+func Remaining(d time.Duration) string {
+	if d = d.Round(time.Second); d >= time.Minute {
+		d = d.Round(time.Minute)
+	}
+	return ShortDuration(d)
+}
+
+// oneUnit formats a negative duration, which differing clocks can cause, as zero.
+func oneUnit(d, hoursFrom time.Duration, seconds, minutes, hours, days string) string {
+	unit, name := 24*time.Hour, days
+	switch {
+	case d < time.Minute:
+		unit, name = time.Second, seconds
+	case d < hoursFrom:
+		unit, name = time.Minute, minutes
+	case d < 48*time.Hour:
+		unit, name = time.Hour, hours
+	}
+	return fmt.Sprintf("%d%s", max(d, 0)/unit, name)
+}
+
+// CPUSize returns text such as "8 cores, 16 threads". It omits an unknown number of cores.
+func CPUSize(c api.CPU) string {
+	if c.Cores == 0 {
+		return api.Count(c.Threads, "thread")
+	}
+	return api.Count(c.Cores, "core") + ", " + api.Count(c.Threads, "thread")
+}
