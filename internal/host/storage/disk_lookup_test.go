@@ -50,7 +50,7 @@ func TestSharedIdentifierFindsNoOtherDisk(t *testing.T) {
 
 	s.plugAs(a, zero, "A")
 	d.Identity = "wwn " + zero
-	s.expect("a placeholder", s.put(d), "not plugged in")
+	s.expect("a placeholder", s.put(d), "is missing")
 	s.plugAs(b, zero, "B")
 	mountAs("serial lab|disk|b")
 	if s.fingerprint(a) != blank {
