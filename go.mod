@@ -14,6 +14,7 @@ require (
 	github.com/digitalocean/go-libvirt v0.0.0-20261013170128-efbbdf578ac8 // virtual machines: the libvirt protocol, without C
 	github.com/distribution/reference v0.6.0 // container image names
 	github.com/go-crypt/x v0.4.17 // SHA-512 crypt(3), for root passwords
+	github.com/go-json-experiment/json v0.0.0-20250725192818-e39067aee2d2 // jsontext, until encoding/json/jsontext needs no GOEXPERIMENT
 	github.com/golang-jwt/jwt/v5 v5.3.1 // tickets (HS256)
 	github.com/google/uuid v1.6.0 // node ids (UUIDv7)
 	github.com/gopacket/gopacket v1.7.7 // packet captures, pcap and pcapng
@@ -79,7 +80,6 @@ require (
 	github.com/felixge/httpsnoop v1.1.0 // indirect
 	github.com/fxamacker/cbor/v2 v2.9.0 // indirect
 	github.com/go-jose/go-jose/v4 v4.1.8 // indirect
-	github.com/go-json-experiment/json v0.0.0-20250725192818-e39067aee2d2 // indirect
 	github.com/go-logr/logr v1.4.4 // indirect
 	github.com/go-logr/stdr v1.2.2 // indirect
 	github.com/go-ole/go-ole v1.3.0 // indirect

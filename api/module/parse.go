@@ -6,13 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"path"
 	"slices"
 	"strconv"
 	"strings"
 
 	"muster.internal/api/resource"
+	"muster.internal/api/strictjson"
 )
 
 // MaxBytes is the maximum size of a module.
@@ -76,13 +76,8 @@ func decode(text []byte) (m Module, err error) {
 	if text, err = resource.ToJSON(text); err != nil {
 		return m, err
 	}
-	in := json.NewDecoder(bytes.NewReader(text))
-	in.DisallowUnknownFields()
-	if err := in.Decode(&m); err != nil {
-		return m, fmt.Errorf("%s%w", m.errorPrefix(), resource.DescribeJSONError(err, text))
-	}
-	if _, err := in.Token(); err != io.EOF {
-		return m, fmt.Errorf("%sunexpected data after the closing brace", m.errorPrefix())
+	if err := strictjson.Unmarshal(text, &m); err != nil {
+		return m, fmt.Errorf("%s%w", m.errorPrefix(), err)
 	}
 	return m, nil
 }

@@ -2,11 +2,13 @@ package resource
 
 import (
 	"cmp"
+	"encoding/base64"
 	"fmt"
 	"path"
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 )
 
 // A File is a regular file.
@@ -221,4 +223,15 @@ func ParseMode(s string) (uint32, error) {
 func FormatMode(m uint32) string {
 	digit := func(n uint32) byte { return byte('0' + n&7) }
 	return string([]byte{digit(m >> 9), digit(m >> 6), digit(m >> 3), digit(m)})
+}
+
+// IsText reports whether content is UTF-8 without NUL bytes.
+func IsText(content string) bool {
+	return utf8.ValidString(content) && !strings.Contains(content, "\x00")
+}
+
+// decodeBase64 ignores white space, so that long values can be wrapped.
+func decodeBase64(text string) (string, error) {
+	content, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(text), ""))
+	return string(content), err
 }

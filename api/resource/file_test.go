@@ -62,7 +62,7 @@ func TestInvalidPathResources(t *testing.T) {
 			t.Errorf("%s: got %v, want %s", text, err, want)
 		}
 	}
-	if err := CheckUnicode([]byte(`"\ud83d\ude00 \\ud800 \`)); err != nil {
+	if _, err := Parse("d", []byte(`{"values":{"a":"\ud83d\ude00 \\ud800"}}`)); err != nil {
 		t.Error(err)
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"muster.internal/api/strictjson"
 )
 
 // NetworkRef identifies the network resource. A machine has at most one.
@@ -279,7 +281,7 @@ func ParseNetwork(source string, text []byte) (*Network, error) {
 	var top map[string]json.RawMessage
 	body, err := ToJSON(text)
 	if err == nil {
-		err = json.Unmarshal(body, &top)
+		err = strictjson.Unmarshal(body, &top)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: not a network configuration in netplan version 2 form: %w", source, err)
@@ -287,14 +289,13 @@ func ParseNetwork(source string, text []byte) (*Network, error) {
 	if inner, wrapped := top["network"]; wrapped && len(top) == 1 {
 		body = inner
 	}
-	n, in := new(Network), json.NewDecoder(strings.NewReader(string(body)))
-	in.DisallowUnknownFields()
-	switch err := in.Decode(n); {
-	case err == nil || n.Version == 1: // Validate names the version, which explains its unknown fields
-	case strings.HasPrefix(err.Error(), "json: unknown field"):
-		return nil, fmt.Errorf("%s: %w; remove it, or see the supported part of netplan in docs/reference/declarations.md", source, simplifyJSONError(err))
+	n := new(Network)
+	switch flaws := strictjson.NewReader(body, strictjson.Options{}).Decode(n); {
+	case len(flaws) == 0 || n.Version == 1: // Validate names the version, which explains its unknown fields
+	case flaws[0].Flaw == strictjson.UnknownField:
+		return nil, fmt.Errorf("%s: %w; remove it, or see the supported part of netplan in docs/reference/declarations.md", source, flaws[0])
 	default:
-		return nil, fmt.Errorf("%s: %w", source, simplifyJSONError(err))
+		return nil, fmt.Errorf("%s: %w", source, flaws[0])
 	}
 	if err := n.Validate(); err != nil {
 		return nil, fmt.Errorf("%s: %w", source, err)

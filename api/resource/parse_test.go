@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
@@ -94,17 +95,24 @@ checks: [{id: p1, port: 8080, path: /up, caught_up: /caught-up}]
 // Every error names the source, the resource and the field.
 func TestParseErrors(t *testing.T) {
 	file := func(fields string) string { return `{"resources":[{"file":{` + fields + `}}]}` }
-	disk := func(field string) string { // the later of two duplicate fields wins
-		return `{"resources":[{"disk":{"id":"00112233-4455-4677-8899-aabbccddeeff","identity":"wwn 1","path":"/a","filesystem":"xfs",` + field + `}}]}`
+	disk := func(field string) string { // field replaces the valid one of its name
+		name, _, _ := strings.Cut(field, ":")
+		valid := `{"resources":[{"disk":{"id":"00112233-4455-4677-8899-aabbccddeeff","identity":"wwn 1","path":"/a","filesystem":"xfs"}}]}`
+		return regexp.MustCompile(name+`:"[^"]*"`).ReplaceAllLiteralString(valid, field)
 	}
 	for _, c := range []struct{ text, want string }{
 		{``, `d: input is empty; to declare no resources, use {"resources":[]}`},
 		{`[]`, `d: input must be an object with "resources"`},
 		{`{}`, `d: missing "resources"; to declare none, use "resources":[]`},
-		{"{\"resources\":[\n{\"file\":{\"path\":\"/a\",,}}]}", `d: resources: line 2: invalid character ',' looking for beginning of object key string`},
-		{"{\"resources\":[\n", `d: resources: line 2: unexpected end of input`},
+		{"{\"resources\":[\n{\"file\":{\"path\":\"/a\",,}}]}", `d: line 2: invalid character ',' looking for beginning of object key string`},
+		{"{\"resources\":[\n", `d: line 2: unexpected end of input`},
 		{`{"resources":[]} x`, `d: unexpected data after the closing brace`},
-		{`{"resources":[],"resources":[]}`, `d: duplicate field "resources"`},
+		{`{"resources":[],"resources":[]}`, `d: resources: appears more than once`},
+		{file(`"path":"/a","mode":"0600","mode":"0666"`), `d: resource 1 (file:/a): file.mode: appears more than once`},
+		{file(`"mode":"0600","Mode":"0666","path":"/a"`), `d: resource 1 (file:/a): file.Mode: appears more than once`},
+		{"resources:\n- file: {path: /a, Mode: '0600', mode: '0666'}", `d: resource 1 (file:/a): file.mode: appears more than once`},
+		{"{resources: [{file: {path: /a, path: /b}}]}", `d: resources[0].file.path: appears more than once`},
+		{"values: {1: a}", `d: values: must be an object with string keys`},
 		{`{"resource":[]}`, `d: unknown field "resource"; valid fields are generation, confirm, values, resources and checks`},
 		{`{"resources":{}}`, `d: resources: must be a list`},
 		{file(`"path":"/a","template":"{{ grant_app_password }}"`), `d: resource 1 (file:/a): file.secret: the template uses a database credential (grant); set "secret": true`},
@@ -164,7 +172,7 @@ func TestParseErrors(t *testing.T) {
 		{`{"resources":[],"checks":[{"id":"a","port":1},{"id":"a","port":1}]}`, `d: check 2 (a): id: is a duplicate`},
 		{`{"resources":[],"checks":[{"id":"a","port":0}]}`, `d: check 1 (a): port: 0 must be from 1 to 65535`},
 		{`{"resources":[],"checks":[{"id":"a","port":1,"caught_up":"x y"}]}`, `d: check 1 (a): caught_up: "x y" must be a path that begins with /`},
-		{`{"resources":[],"checks":[{"id":"a","port":1,"prot":2}]}`, `d: checks: unknown field "prot"`},
+		{`{"resources":[],"checks":[{"id":"a","port":1,"prot":2}]}`, `d: checks[0]: unknown field "prot"`},
 		{`{"confirm":"2h","resources":[]}`, `d: confirm: "2h" must be a duration such as "2m", from 1s to 1h0m0s`},
 		{`{"values":{"os":"x"},"resources":[]}`, `d: values: invalid name "os": use lowercase letters, digits, dots and underscores, and not the name of a fact`},
 		{"resources:\n- file: {path: /a, mode: 0644}\n", `d: resource 1 (file:/a): file.mode: must be a quoted string, not a number`},

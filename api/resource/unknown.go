@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"muster.internal/api/strictjson"
 )
 
 // An UnknownResource is a resource from a newer control plane that this version cannot decode.
@@ -23,16 +25,16 @@ type UnknownResource struct {
 
 // newUnknownResource wraps a resource that failed to decode, recovering its Ref and dependencies
 // if possible. place is its position, counted from 1.
-func newUnknownResource(text []byte, place int, err error) Resource {
-	u := &UnknownResource{Text: text, Unidentified: true, Reason: fmt.Sprintf("this value (%v)", simplifyJSONError(err))}
+func newUnknownResource(text []byte, place int, flaw *strictjson.Error) Resource {
+	u := &UnknownResource{Text: text, Unidentified: true, Reason: fmt.Sprintf("this value (%v)", flaw)}
 	var fields map[string]json.RawMessage
 	_ = json.Unmarshal(text, &fields) // fields stays empty if text is not an object
 	r := Resource{Unknown: u}
 	_ = json.Unmarshal(fields["after"], &r.After)
 	kind, known := guessKind(fields)
 	key := guessKey(kind, known, fields[string(kind)])
-	if word, is := strings.CutPrefix(err.Error(), "json: unknown field "); is {
-		u.Reason = "the field " + word
+	if flaw.Flaw == strictjson.UnknownField {
+		u.Reason = fmt.Sprintf("the field %q", flaw.Name)
 	}
 	switch {
 	case kind == "":

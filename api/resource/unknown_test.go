@@ -54,6 +54,7 @@ func TestUnknownResourceValidation(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"resources":{}}`: "must be a list",
 		`{"resources":[`:   "unexpected end",
+		`{"resources":[{"file":{"acl":1,"path":"/a","Path":"/b"}}]}`: "resources[0].file.Path: appears more than once",
 		`{"generation":1}`: `missing "resources"`,
 		`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a","acl":1}}]}`:                 "resource 1 already declares file:/a",
 		`{"resources":[{"file":{"path":"/a","acl":1}},{"file":{"path":"/a/b"}}]}`:               "is below /a",

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/proto/amqp"
 	"muster.internal/internal/proto/setup"
@@ -64,7 +65,7 @@ func parseReply(id string, body []byte) (busReply, error) {
 		Stdout     string          `json:"stdout"`
 		Stderr     string          `json:"stderr"`
 	}
-	if err := parseObject(body, &r); err != nil {
+	if err := parseObject(body, &r, nil); err != nil {
 		return busReply{}, err
 	}
 	status := strings.Trim(string(r.ExitStatus), `"`)
@@ -74,11 +75,13 @@ func parseReply(id string, body []byte) (busReply, error) {
 	return busReply{id: id, Status: status, Stdout: r.Stdout, Stderr: r.Stderr}, nil
 }
 
-func parseObject(body []byte, into any) error {
+// parseObject decodes a message from a machine. It refuses a repeated field, unless onRepeat is set.
+func parseObject(body []byte, into any, onRepeat func(field string)) error {
 	if b := bytes.TrimSpace(body); len(b) == 0 || b[0] != '{' {
 		return errors.New("message is not a JSON object")
 	}
-	if err := json.Unmarshal(body, into); err != nil {
+	o := strictjson.Options{IgnoreUnknown: true, RepairText: true, OnRepeat: onRepeat}
+	if err := o.Unmarshal(body, into); err != nil {
 		return fmt.Errorf("message is not valid JSON: %v", err)
 	}
 	return nil
@@ -91,7 +94,8 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 		return "", fmt.Errorf("sysinfo is too large: %d bytes", len(body))
 	}
 	var m map[string]json.RawMessage
-	if err := parseObject(inventory.EscapeControls(body), &m); err != nil {
+	ignore := func(string) {} // the control plane warns about a repeated field
+	if err := parseObject(inventory.EscapeControls(body), &m, ignore); err != nil {
 		return "", err
 	}
 	var reported string
@@ -337,7 +341,7 @@ func (c *busConn) handleReceived(body []byte) {
 	var got struct {
 		Requests []string `json:"requests"`
 	}
-	if len(body) > maxReceived || parseObject(body, &got) != nil || got.Requests == nil {
+	if len(body) > maxReceived || parseObject(body, &got, nil) != nil || got.Requests == nil {
 		c.bus.counts.add("bus_refused_messages")
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -30,7 +31,7 @@ func Load(path string) (setup.Credential, error) {
 	if err != nil {
 		return c, err
 	}
-	if json.Unmarshal(b, &c) != nil || c.APIKey == "" || c.URL == "" || c.ServerUUID == "" {
+	if strictjson.UnmarshalKnown(b, &c) != nil || c.APIKey == "" || c.URL == "" || c.ServerUUID == "" {
 		return setup.Credential{}, fmt.Errorf("%s is not a complete credential", path)
 	}
 	return c, nil

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/term"
 
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/domain/quorum"
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/host/storage"
@@ -141,11 +142,13 @@ func readCertificate(file string) (*quorum.Certificate, error) {
 		return nil, err
 	}
 	var described struct{ Certificate json.RawMessage }
-	if json.Unmarshal(data, &described) == nil && described.Certificate != nil {
+	if err := strictjson.UnmarshalKnown(data, &described); err != nil {
+		return nil, fmt.Errorf("%s does not contain one: %w", file, err)
+	} else if described.Certificate != nil {
 		data = described.Certificate
 	}
 	var c quorum.Certificate
-	if json.Unmarshal(data, &c) != nil || len(c.Recovery) == 0 {
+	if strictjson.UnmarshalKnown(data, &c) != nil || len(c.Recovery) == 0 {
 		return nil, fmt.Errorf("%s does not contain one", file)
 	}
 	return &c, nil

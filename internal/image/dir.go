@@ -1,14 +1,13 @@
 package image
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -28,13 +27,8 @@ func ReadDir(dir string) (api.Image, *Blobs, error) {
 	if err != nil {
 		return i, nil, fmt.Errorf("%s is not an image directory: %w", dir, err)
 	}
-	d := json.NewDecoder(bytes.NewReader(raw))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&i); err != nil {
+	if err := strictjson.Unmarshal(raw, &i); err != nil {
 		return i, nil, fmt.Errorf("%s: %w", filepath.Join(dir, manifestName), err)
-	}
-	if _, err := d.Token(); err != io.EOF {
-		return i, nil, fmt.Errorf("%s: trailing data after the manifest", filepath.Join(dir, manifestName))
 	}
 	if err := Verify(i); err != nil {
 		return i, nil, fmt.Errorf("%s: %w", filepath.Join(dir, manifestName), err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -14,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/display"
@@ -106,7 +106,7 @@ func readSavedProof(a *cmdutil.App, known *audit.Known, keyFile string, checkpoi
 	// read accepts the text and the JSON output of muster audit checkpoint.
 	read := func(file string) (saved api.AuditCheckpoint, _ error) {
 		text, err := textfile.From(os.ReadFile(a.Abs(file)))
-		if json.Unmarshal(text, &saved) != nil {
+		if strictjson.UnmarshalKnown(text, &saved) != nil {
 			saved.PublicKey = strings.TrimSpace(strings.ReplaceAll(string(text), "\r", ""))
 			saved.Checkpoint = saved.PublicKey + "\n"
 		}

@@ -1,9 +1,7 @@
 package bootcmd
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,10 +11,10 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"go.yaml.in/yaml/v3"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/display"
@@ -396,24 +394,13 @@ func readPolicy(a *cmdutil.App, path string) (api.BootPolicy, error) {
 	if err != nil {
 		return p, err
 	}
-	var doc, another any
-	in := yaml.NewDecoder(bytes.NewReader(b)) // YAML is a superset of JSON.
-	if err := in.Decode(&doc); err != nil && err != io.EOF {
+	if b, err = resource.ToJSON(b); errors.Is(err, resource.ErrNotObject) {
+		err = errors.New("a policy must be an object")
+	} else if err == nil {
+		err = strictjson.Unmarshal(b, &p)
+	}
+	if err != nil {
 		return p, fmt.Errorf("%s: %v", path, err)
-	}
-	if err := in.Decode(&another); another != nil || err != nil && err != io.EOF {
-		return p, fmt.Errorf("%s: contains more than one document (separated by ---); a policy must be a single document", path)
-	}
-	if err := resource.EncodeBinary(doc); err != nil {
-		return p, fmt.Errorf("%s: %v", path, err)
-	}
-	if b, err = json.Marshal(doc); err != nil {
-		return p, fmt.Errorf("%s: %v", path, err)
-	}
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&p); err != nil {
-		return p, fmt.Errorf("%s: %v", path, errors.New(strings.TrimPrefix(err.Error(), "json: ")))
 	}
 	return p, nil
 }

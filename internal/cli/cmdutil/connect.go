@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 	"muster.internal/client"
 	"muster.internal/internal/clientfile"
 	"muster.internal/internal/domain/display"
@@ -55,7 +56,7 @@ func (a *App) LoadContext(name string) (SavedLogin, error) {
 	if err != nil {
 		return s, err
 	}
-	if err := json.Unmarshal(b, &s); err != nil {
+	if err := strictjson.UnmarshalKnown(b, &s); err != nil {
 		return SavedLogin{}, fmt.Errorf("%s is corrupt (%v): delete it and log in again", a.ContextFile(name), err)
 	}
 	return s, nil

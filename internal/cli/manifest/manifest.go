@@ -5,9 +5,11 @@ package manifest
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"reflect"
+	"maps"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/api/strictjson"
 )
 
 // A Set is the configuration in a group of files. The zero value is empty.
@@ -38,14 +41,12 @@ type source struct {
 
 // position returns "FILE:LINE" for a field of the object.
 func (s source) position(field string) string {
-	return fmt.Sprintf("%s:%d", s.file, lineOf(s.node, joinPath(s.prefix, field)))
+	return fmt.Sprintf("%s:%d", s.file, lineOf(s.node, strictjson.Join(s.prefix, field)))
 }
 
 func (s source) describe(field string) string {
-	return strings.TrimSuffix(s.position(field)+": "+joinPath(s.prefix, field), ": ")
+	return strings.TrimSuffix(s.position(field)+": "+strictjson.Join(s.prefix, field), ": ")
 }
-
-func joinPath(parent, child string) string { return strings.Trim(parent+"."+child, ".") }
 
 func (s *Set) reportf(at source, field, format string, args ...any) {
 	s.Errors = append(s.Errors, api.FieldError{Field: at.describe(field), Message: fmt.Sprintf(format, args...)})
@@ -80,31 +81,32 @@ func syntaxError(file string, err error) api.FieldError {
 }
 
 func (s *Set) addDocument(at source) {
-	var tree any
-	if err := at.node.Decode(&tree); err != nil {
+	text, err := resource.NodeToJSON(at.node)
+	if e, is := errors.AsType[*strictjson.Error](err); is {
+		line := cmp.Or(e.Line, lineOf(at.node, e.Field))
+		field := strings.TrimSuffix(fmt.Sprintf("%s:%d: %s", at.file, line, e.Field), ": ")
+		s.Errors = append(s.Errors, api.FieldError{Field: field, Message: e.Message})
+		return
+	} else if err != nil {
 		s.Errors = append(s.Errors, syntaxError(at.file, err))
 		return
 	}
-	if err := resource.EncodeBinary(tree); err != nil {
-		field, message, _ := strings.Cut(err.Error(), ": ")
-		s.reportf(at, field, "%s", message)
-		return
-	}
-	fields, _ := tree.(map[string]any)
+	var fields map[string]any
+	_ = json.Unmarshal(text, &fields) // fields stays empty if text is not an object
 	has := func(kind api.ObjectKind) bool { _, found := fields[string(kind)]; return found }
 	switch {
 	case has(api.ObjectModule):
-		s.addModule(at, fields)
+		s.addModule(at, text)
 	case has(api.ObjectNode):
 		var n api.NodeLabels
-		if s.decode(at, fields, &n) && s.require(at, fields, "labels") && s.define(at, "node "+strings.ToLower(n.Node)) {
+		if s.decode(at, text, &n) && s.require(at, fields, "labels") && s.define(at, "node "+strings.ToLower(n.Node)) {
 			s.checkLabels(at, n.Labels)
 			s.sources[fmt.Sprintf("nodes[%d]", len(s.Nodes))] = at
 			s.Nodes = append(s.Nodes, n)
 		}
 	case has(api.ObjectBootPolicy):
 		var d BootPolicyDocument
-		ok := s.decode(at, fields, &d)
+		ok := s.decode(at, text, &d)
 		at.prefix = string(api.ObjectBootPolicy)
 		policy, _ := fields[at.prefix].(map[string]any)
 		// No default for these two would be safe at every site.
@@ -113,7 +115,7 @@ func (s *Set) addDocument(at source) {
 		}
 	case has(api.ObjectExpectedMachine):
 		var d ExpectedMachineDocument
-		if s.decode(at, fields, &d) {
+		if s.decode(at, text, &d) {
 			at.prefix, d.Machine.Line = string(api.ObjectExpectedMachine), at.node.Line
 			s.sources[fmt.Sprintf("expected_machines[%d]", len(s.ExpectedMachines))] = at
 			s.ExpectedMachines = append(s.ExpectedMachines, d.Machine)
@@ -133,9 +135,9 @@ type ExpectedMachineDocument struct {
 	Machine api.ExpectedRow `json:"expected_machine"`
 }
 
-func (s *Set) addModule(at source, fields map[string]any) {
+func (s *Set) addModule(at source, text []byte) {
 	var m module.Module
-	if !s.decode(at, fields, &m) || !s.define(at, "module "+m.Name) {
+	if !s.decode(at, text, &m) || !s.define(at, "module "+m.Name) {
 		return
 	}
 	numbered := m
@@ -169,30 +171,16 @@ func narrowToResource(field, message string) (string, string) {
 		return field, message
 	}
 	number, _ := strconv.Atoi(m[1])
-	return joinPath(fmt.Sprintf("%s[%d]", field, number-1), cmp.Or(m[3], m[2])), message[len(m[0]):]
+	return strictjson.Join(fmt.Sprintf("%s[%d]", field, number-1), cmp.Or(m[3], m[2])), message[len(m[0]):]
 }
 
-// decode stores tree in the value that into points to, and reports whether it fits.
-func (s *Set) decode(at source, tree, into any) bool {
-	before := len(s.Errors)
-	checkShape(tree, reflect.TypeOf(into), "", func(field, message string) { s.reportf(at, field, "%s", message) })
-	if len(s.Errors) > before {
-		return false
+// decode stores JSON text in the value that into points to, and reports whether it fits.
+func (s *Set) decode(at source, text []byte, into any) bool {
+	flaws := strictjson.NewReader(text, strictjson.Options{}).Decode(into)
+	for _, e := range flaws {
+		s.reportf(at, e.Field, "%s", e.Message)
 	}
-	err := convert(tree, into)
-	if err != nil {
-		s.reportf(at, "", "%v", err)
-	}
-	return err == nil
-}
-
-// convert copies a decoded YAML value into a type that has JSON tags.
-func convert(tree, into any) error {
-	text, err := json.Marshal(tree)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(text, into)
+	return len(flaws) == 0
 }
 
 // require reports whether fields has a value for each of names.
@@ -217,7 +205,7 @@ func (s *Set) define(at source, name string) bool {
 }
 
 func (s *Set) checkLabels(at source, labels map[string]string) {
-	for _, key := range sortedKeys(labels) {
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if err := api.ValidateLabel(key, labels[key]); err != nil {
 			s.reportf(at, "labels."+key, "%s", err.(*api.Problem).Errors[0].Message)
 		}

@@ -20,13 +20,15 @@ func TestErrorsGiveFileLineAndField(t *testing.T) {
 	edit := func(old, new string) string { return strings.Replace(motd, old, new, 1) }
 	for _, c := range []struct{ text, want string }{
 		{edit("content", "contnet"), "f:7: resources[1].file.contnet: unknown field"},
-		{edit("hello", "12"), "f:7: resources[1].file.content: must be a string"},
+		{edit("hello", "12"), "f:7: resources[1].file.content: must be a quoted string"},
 		{edit("/etc/motd", "etc/motd"), "f:6: resources[1].file.path: "},
 		{edit("each_node: true", "replicas: -1"), "f:2: place.replicas: "},
 		{edit("each_node: true", "replicas: two"), "f:2: place.replicas: must be an integer"},
 		{motd + "---\n" + motd, "f:9: module motd is already defined at f:1"},
 		{motd + "---\nmodules: x\n", "f:9: unknown kind of document"},
-		{motd + "module: again\n", `f:8: mapping key "module" already defined`},
+		{motd + "module: again\n", "f:8: module: appears more than once"},
+		{motd + "    Content: again\n", "f:7: resources[1].file.content: appears more than once"},
+		{"{\"node\": \"a\", \"labels\": {\"x\": \"1\",\n\"x\": \"2\"}}", "f:2: labels.x: appears more than once"},
 		{motd + "after: b: c\n", "f:8: mapping values are not allowed"},
 		{"node: a\n", "f:1: labels: is required"},
 		{"node: a\nlabels:\n  a: b\n  example.com/x: \"-\"\n", "f:4: labels.example.com/x: "},

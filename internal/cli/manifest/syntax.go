@@ -2,22 +2,21 @@ package manifest
 
 import (
 	"bytes"
-	"encoding/json"
-	"fmt"
 	"io"
 	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
-	"muster.internal/api/resource"
+	"muster.internal/api/strictjson"
+	"muster.internal/internal/proto/yamlfmt"
 )
 
 // splitDocuments returns the documents in text that are not empty. After an error, it
 // returns those that came before it.
 func splitDocuments(text []byte) (documents []*yaml.Node, err error) {
-	if documents, err := splitJSON(text); err == nil {
-		if err := resource.CheckUnicode(text); err != nil {
+	if documents, err := yamlfmt.FromJSON(text); err == nil {
+		if err := checkText(text); err != nil {
 			return nil, err
 		}
 		return documents, nil
@@ -35,57 +34,14 @@ func splitDocuments(text []byte) (documents []*yaml.Node, err error) {
 	}
 }
 
-// splitJSON parses a sequence of JSON values. The YAML parser cannot: it needs "---"
-// between them, and rejects some JSON escapes.
-func splitJSON(text []byte) (documents []*yaml.Node, err error) {
-	for in := json.NewDecoder(bytes.NewReader(text)); ; { // validate first, which also limits the depth
-		if err := in.Decode(new(json.RawMessage)); err == io.EOF {
-			break
-		} else if err != nil {
-			return nil, err
+// checkText refuses the strings in a sequence of JSON values that FromJSON has repaired.
+func checkText(text []byte) error {
+	for in := strictjson.NewReader(text, strictjson.Options{OnRepeat: func(string) {}}); !in.AtEnd(); {
+		if _, flaws := in.Value(); len(flaws) > 0 {
+			return flaws[0]
 		}
 	}
-	p := jsonParser{in: json.NewDecoder(bytes.NewReader(text)), text: text, line: 1}
-	for p.in.UseNumber(); p.in.More(); {
-		documents = append(documents, p.parseValue())
-	}
-	return documents, nil
-}
-
-// A jsonParser converts valid JSON to YAML nodes with line numbers.
-type jsonParser struct {
-	in     *json.Decoder
-	text   []byte
-	offset int64 // the position that line refers to
-	line   int
-}
-
-func (p *jsonParser) nextToken() json.Token {
-	token, _ := p.in.Token() // the text is valid
-	p.line += bytes.Count(p.text[p.offset:p.in.InputOffset()], []byte("\n"))
-	p.offset = p.in.InputOffset()
-	return token
-}
-
-func (p *jsonParser) parseValue() *yaml.Node {
-	token := p.nextToken()
-	n := &yaml.Node{Kind: yaml.ScalarNode, Line: p.line, Value: fmt.Sprint(token)}
-	switch token := token.(type) {
-	case nil:
-		n.Value = "null"
-	case string:
-		n.Tag, n.Style = "!!str", yaml.DoubleQuotedStyle
-	case json.Delim:
-		n.Kind, n.Value = yaml.SequenceNode, ""
-		if token == '{' {
-			n.Kind = yaml.MappingNode
-		}
-		for p.in.More() {
-			n.Content = append(n.Content, p.parseValue())
-		}
-		p.nextToken() // the closing bracket
-	}
-	return n
+	return nil
 }
 
 // lineOf returns the line of the field at a path such as "resources[2].file.mode", or

@@ -2,12 +2,15 @@ package httpapi
 
 import (
 	"encoding/json"
+	"fmt"
 	"reflect"
 	"strings"
 	"testing"
+
+	"muster.internal/api/resource"
 )
 
-// FuzzParser checks that strictParser agrees with encoding/json on values and on syntax
+// FuzzParser checks that unmarshalStrict agrees with encoding/json on values and on syntax
 // errors.
 func FuzzParser(f *testing.F) {
 	for _, text := range []string{
@@ -67,6 +70,23 @@ func TestStrictParserRejections(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("%.60s: got %q, want %q", text, got, want)
+		}
+	}
+}
+
+// A schema accepts a name in any case, so only the second pass can see these repeats.
+func TestNamesThatDifferInCaseAreRepeats(t *testing.T) {
+	var body struct {
+		Scope       string               `json:"scope"`
+		Declaration resource.Declaration `json:"declaration"`
+	}
+	for text, want := range map[string]string{
+		`{"scope":"read","Scope":"full"}`:                                        "Scope",
+		`{"declaration":{"resources":[{"file":{"mode":"0600","MODE":"0666"}}]}}`: "declaration.resources[0].file.MODE",
+	} {
+		field, reason, _ := splitMark(fmt.Sprint(unmarshalStrict([]byte(text), &body)))
+		if field != want || reason != "appears more than once" {
+			t.Errorf("%s: got %q %q", text, field, reason)
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/api/strictjson"
 	messages "muster.internal/internal/domain/admission"
 )
 
@@ -62,84 +63,42 @@ func marshalBody(w io.Writer, v any) error {
 // emptyEntrySize is how much an entry can grow when its missing fields are added.
 const emptyEntrySize = len(`"ref":"","origin":"","since":"0001-01-01T00:00:00Z","generation":0,`)
 
-// An entryDecoder reads at most ownedEntryLimit more bytes for each value that it decodes.
-type entryDecoder struct {
-	*json.Decoder
-	input io.LimitedReader
-}
-
-func (d *entryDecoder) decode(v any) error {
-	err := d.Decode(v)
-	if err == nil {
-		d.input.N = ownedEntryLimit
-	}
-	return err
-}
-
 // decode reads an ownedList, and holds only one decoded entry at a time.
 func (o *ownedRequest) decode(data []byte) error {
-	d := &entryDecoder{input: io.LimitedReader{R: bytes.NewReader(data), N: ownedEntryLimit}}
-	d.Decoder = json.NewDecoder(&d.input)
-	switch err := o.decodeObject(d, len(data)+emptyEntrySize*bytes.Count(data, []byte("{"))); {
-	case err == nil:
-		return nil
-	case strings.HasPrefix(err.Error(), fieldMarker):
-		return err
-	case d.input.N == 0:
-		return markedError("owned", "has an entry of more than %d bytes", ownedEntryLimit)
-	case !json.Valid(data): // its error has the position in the whole document
-		return describeDecodeError(json.Unmarshal(data, new(struct{})))
-	default:
-		return describeDecodeError(err)
-	}
-}
-
-func (o *ownedRequest) decodeObject(d *entryDecoder, size int) error {
-	if start, _ := d.Token(); start != json.Delim('{') {
-		return errNotJSON
+	in := strictjson.NewReader(data, strictjson.Options{IgnoreUnknown: true, MaxBytes: ownedEntryLimit})
+	if in.Peek() != '{' {
+		return markedError("body", "must be an object")
 	}
 	o.list = "[]"
-	for seen := false; d.More(); {
-		key, err := d.Token()
-		if name, _ := key.(string); strings.EqualFold(name, "owned") {
-			if seen { // each list would allocate room for the whole body
-				return markedError("owned", "appears more than once")
-			}
-			seen, err = true, o.decodeList(d, size)
-		} else if err == nil {
-			err = d.decode(new(json.RawMessage)) // from a newer agent
+	seen := false
+	in.Members(func(name string) error {
+		if !strings.EqualFold(name, "owned") { // from a newer agent
+			return in.Decode(new(json.RawMessage)).First()
 		}
-		if err != nil {
-			return err
+		if seen { // each list would allocate room for the whole body
+			return markedError("owned", strictjson.RepeatedMessage)
 		}
+		seen = true
+		return o.decodeList(in, len(data)+emptyEntrySize*bytes.Count(data, []byte("{")))
+	})
+	if e, is := errors.AsType[*strictjson.Error](in.Err()); is && e.Flaw == strictjson.OverLimit {
+		return markedError("owned", "has an entry of more than %d bytes", ownedEntryLimit)
 	}
-	if _, err := d.Token(); err != nil {
-		return err
-	}
-	if _, err := d.Token(); err != io.EOF || d.input.N == 0 {
-		return errNotJSON
-	}
-	return nil
+	return describeDecodeError(in.Close())
 }
 
-func (o *ownedRequest) decodeList(d *entryDecoder, size int) error {
-	switch start, err := d.Token(); {
-	case err != nil || start == nil:
-		return err
-	case start != json.Delim('['):
-		return markedError("owned", "must be a list")
+func (o *ownedRequest) decodeList(in *strictjson.Reader, size int) error {
+	if in.Peek() != '[' {
+		return in.Decode(new([]resource.Owned)).First() // accepts null
 	}
 	var list strings.Builder
 	list.Grow(min(size, api.MirrorBodyLimit))
 	list.WriteByte('[')
 	entry := new(resource.Owned)
-	for o.count = 0; d.More(); o.count++ {
+	err := in.Elements(func() error {
 		*entry = resource.Owned{}
-		if err := d.decode(entry); err != nil {
-			if wrongType, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-				wrongType.Field = strings.TrimSuffix("owned."+wrongType.Field, ".")
-			}
-			return err
+		if flaws := in.Decode(entry); len(flaws) > 0 {
+			return markedError(strictjson.Join(fmt.Sprintf("owned[%d]", o.count), flaws[0].Field), "%s", flaws[0].Message)
 		}
 		if path, found := findBadTime(reflect.ValueOf(entry)); found {
 			return markedError(fmt.Sprintf("owned[%d]%s", o.count, path), timeRule)
@@ -154,13 +113,13 @@ func (o *ownedRequest) decodeList(d *entryDecoder, size int) error {
 		if list.Len()+len(text)+len(",]") > api.MirrorBodyLimit {
 			return markedError("owned", "exceeds %d bytes once its missing fields are added", api.MirrorBodyLimit)
 		}
-		if o.count > 0 {
+		if o.count++; o.count > 1 {
 			list.WriteByte(',')
 		}
 		list.Write(text)
-	}
+		return nil
+	})
 	list.WriteByte(']')
 	o.list = list.String()
-	_, err := d.Token()
 	return err
 }

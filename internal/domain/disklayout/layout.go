@@ -7,12 +7,13 @@
 package disklayout
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
+
+	"muster.internal/api/strictjson"
 )
 
 // A Disk is an input to the layout rules. Size is in bytes.
@@ -125,13 +126,8 @@ func ParseRequest(r io.Reader) (Request, error) {
 	if len(b) > maxRequest {
 		return q, refuse("disks", "request exceeds %d bytes", maxRequest)
 	}
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&q); err != nil {
+	if err := strictjson.Unmarshal(b, &q); err != nil {
 		return Request{}, fmt.Errorf("invalid layout request: %w", err)
-	}
-	if _, err := d.Token(); err != io.EOF {
-		return Request{}, fmt.Errorf("invalid layout request: trailing data")
 	}
 	return q, nil
 }

@@ -3,7 +3,6 @@ package inventory
 import (
 	"bytes"
 	"encoding/csv"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/proto/textfile"
 )
 
@@ -234,39 +234,30 @@ func splitList(value string) []string {
 }
 
 func parseJSON(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
-	d := json.NewDecoder(bytes.NewReader(text))
-	line := func() int { return 1 + bytes.Count(text[:min(int(d.InputOffset()), len(text))], []byte("\n")) }
-	if _, err := d.Token(); err != nil {
-		return nil, badLine(line(), "", "invalid JSON: %v", err)
-	}
-	for d.More() {
-		var raw json.RawMessage
-		if err := d.Decode(&raw); err != nil {
-			return rows, append(bad, badLine(line(), "", "invalid JSON: %v", err)...)
-		}
-		at := line() - bytes.Count(raw, []byte("\n"))
-		strict := json.NewDecoder(bytes.NewReader(raw))
-		strict.DisallowUnknownFields()
+	in := strictjson.NewReader(text, strictjson.Options{})
+	in.Elements(func() error {
 		var row api.ExpectedRow
-		if err := strict.Decode(&row); err != nil {
-			var wrong *json.UnmarshalTypeError
-			if errors.As(err, &wrong) && wrong.Field == "" {
-				bad = append(bad, badLine(at, "", "each machine must be a JSON object")...)
-			} else if errors.As(err, &wrong) {
-				bad = append(bad, badLine(at, wrong.Field, "got a JSON %s, expected %s", wrong.Value, wrong.Type)...)
-			} else {
-				bad = append(bad, badLine(at, "", "%s", strings.TrimPrefix(err.Error(), "json: "))...)
-			}
-			continue
+		line := in.Line()
+		switch flaws := in.Decode(&row); {
+		case in.Err() != nil:
+		case len(flaws) == 0:
+			row.Line = line
+			rows = append(rows, row)
+		case flaws[0].Flaw == strictjson.UnknownField:
+			bad = append(bad, badLine(line, "", "%v", flaws[0])...)
+		case flaws[0].Field == "":
+			bad = append(bad, badLine(line, "", "each machine must be a JSON object")...)
+		default:
+			bad = append(bad, badLine(line, flaws[0].Field, "%s", flaws[0].Message)...)
 		}
-		row.Line = at
-		rows = append(rows, row)
-	}
-	if _, err := d.Token(); err != nil {
-		bad = append(bad, badLine(line(), "", "invalid JSON: %v", err)...)
-	}
-	if d.More() {
-		bad = append(bad, badLine(line(), "", "unexpected data after the JSON array")...)
+		return nil
+	})
+	switch e, failed := errors.AsType[*strictjson.Error](in.Close()); {
+	case !failed:
+	case e.Flaw == strictjson.TrailingData:
+		bad = append(bad, badLine(e.Line, "", "unexpected data after the JSON array")...)
+	default:
+		bad = append(bad, badLine(e.Line, "", "invalid JSON: %s", e.Message)...)
 	}
 	return rows, bad
 }

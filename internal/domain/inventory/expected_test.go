@@ -187,9 +187,10 @@ func TestParseTableErrors(t *testing.T) {
 		"serial\nA\xff\n":                     "2 : invalid UTF-8; save the table as UTF-8 text",
 		"serial\nA\nB\x00\n":                  "3 : unexpected NUL character; the table must be text",
 		"[{\"serial\": \"A\"},\n5]":           "2 : each machine must be a JSON object",
-		"[{\"serial\": 4}]":                   "1 serial: got a JSON number, expected string",
+		"[{\"serial\": 4}]":                   "1 serial: must be a quoted string, not a number",
+		`[{"serial": "A", "Serial": "B"}]`:    "1 Serial: appears more than once",
 		"[\n{\"serial\": \"A\", \"cpu\": 4}]": "2 : unknown field \"cpu\"",
-		"[{\"serial\": \"A\"}":                "1 : invalid JSON: EOF",
+		"[{\"serial\": \"A\"}":                "1 : invalid JSON: unexpected end of input",
 		"[{\"serial\": \"A\"}] x":             "1 : unexpected data after the JSON array",
 	} {
 		bad := ParseTable([]byte(text), ColumnMap{}).Bad

@@ -1,10 +1,9 @@
 package inventory
 
 import (
-	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"reflect"
 	"slices"
@@ -13,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 )
 
 const (
@@ -26,32 +26,32 @@ func (w *warnings) decode(b []byte) (map[string]any, error) {
 	if len(b) > maxBytes {
 		return nil, api.Invalid("sysinfo", "%d bytes exceed the limit of %d", len(b), maxBytes)
 	}
-	b = EscapeControls(b)
-	size := measure(b)
-	if size.depth > maxDepth {
+	o := w.lenientOptions("sysinfo")
+	o.MaxDepth = maxDepth
+	v, err := o.Parse(EscapeControls(b))
+	switch e, failed := errors.AsType[*strictjson.Error](err); {
+	case !failed:
+	case e.Flaw == strictjson.OverLimit:
 		return nil, api.Invalid("sysinfo", "nested more than %d levels deep", maxDepth)
-	}
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.UseNumber()
-	var v any
-	if err := d.Decode(&v); err != nil {
-		return nil, api.Invalid("sysinfo", "invalid JSON: %v", err)
-	}
-	if _, err := d.Token(); err != io.EOF {
+	case e.Flaw == strictjson.TrailingData:
 		return nil, api.Invalid("sysinfo", "unexpected data after the JSON object")
+	default:
+		return nil, api.Invalid("sysinfo", "invalid JSON: %s", e.Message)
 	}
 	root, ok := v.(map[string]any)
 	if !ok {
 		return nil, api.Invalid("sysinfo", "must be a JSON object")
 	}
-	keys, sound := inspect(root) // spares most objects the slower passes that name fields
-	if keys != size.keys {
-		w.findDuplicateKeys(b, "sysinfo")
-	}
-	if !sound {
+	if !isSound(root) { // spares most objects the slower pass that names fields
 		w.repair("sysinfo", root)
 	}
 	return root, nil
+}
+
+// lenientOptions accepts any JSON, and warns about the fields that it repeats, as fields of parent.
+func (w *warnings) lenientOptions(parent string) strictjson.Options {
+	warn := func(field string) { w.add(strictjson.Join(parent, field), repeated) }
+	return strictjson.Options{RepairText: true, UseNumber: true, OnRepeat: warn}
 }
 
 // decode is like warnings.decode, for callers that pass the object on.
@@ -88,34 +88,6 @@ func EscapeControls(b []byte) []byte {
 	return append(out, b[copied:]...)
 }
 
-// A jsonSize holds the deepest nesting of a JSON text, its number of object keys, and an
-// upper bound of its number of nested values.
-type jsonSize struct{ depth, keys, values int }
-
-// measure returns the size of a JSON text without allocating.
-func measure(b []byte) (s jsonSize) {
-	depth, quoted := 0, false
-	for i := 0; i < len(b); i++ {
-		switch c := b[i]; {
-		case quoted && c == '\\':
-			i++
-		case c == '"':
-			quoted = !quoted
-		case quoted:
-		case c == '{' || c == '[':
-			depth++
-			s.depth, s.values = max(s.depth, depth), s.values+1
-		case c == '}' || c == ']':
-			depth--
-		case c == ',':
-			s.values++
-		case c == ':':
-			s.keys++
-		}
-	}
-	return s
-}
-
 // isSoundText reports whether a decoded string had neither NUL nor invalid UTF-8.
 func isSoundText(s string) bool {
 	return !strings.ContainsRune(s, 0) && !strings.ContainsRune(s, utf8.RuneError)
@@ -123,31 +95,30 @@ func isSoundText(s string) bool {
 
 func replaceNUL(s string) string { return strings.ReplaceAll(s, "\x00", "\ufffd") }
 
-// inspect returns the number of keys in a decoded value, and whether it needs no repair.
-func inspect(v any) (keys int, sound bool) {
-	sound = true
+// isSound reports whether a decoded value needs no repair.
+func isSound(v any) bool {
 	switch v := v.(type) {
 	case string:
-		sound = isSoundText(v)
+		return isSoundText(v)
 	case json.Number:
 		_, err := v.Float64()
-		sound = err == nil
+		return err == nil
 	case []any:
-		for _, e := range v {
-			n, ok := inspect(e)
-			keys, sound = keys+n, sound && ok
-		}
+		return !slices.ContainsFunc(v, func(e any) bool { return !isSound(e) })
 	case map[string]any:
 		for k, e := range v {
-			n, ok := inspect(e)
-			keys, sound = keys+n+1, sound && ok && isSoundText(k)
+			if !isSoundText(k) || !isSound(e) {
+				return false
+			}
 		}
 	}
-	return keys, sound
+	return true
 }
 
 // shortField bounds a path, so that long keys cannot make a walk quadratic.
-func shortField(parent, name string) string { return fmt.Sprintf("%.120s", joinField(parent, name)) }
+func shortField(parent, name string) string {
+	return fmt.Sprintf("%.120s", strictjson.Join(parent, name))
+}
 
 // repair returns v with U+FFFD in place of NUL, and numbers out of range as strings.
 func (w *warnings) repair(field string, v any) any {
@@ -177,35 +148,6 @@ func (w *warnings) repair(field string, v any) any {
 		}
 	}
 	return v
-}
-
-// findDuplicateKeys warns about each key that an object in a valid JSON text repeats.
-func (w *warnings) findDuplicateKeys(b []byte, field string) {
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.UseNumber()
-	var walk func(field string)
-	walk = func(field string) {
-		switch start, _ := d.Token(); start {
-		case json.Delim('['):
-			for i := 0; d.More(); i++ {
-				walk(field + "[" + strconv.Itoa(i) + "]")
-			}
-		case json.Delim('{'):
-			for seen := map[json.Token]bool{}; d.More(); {
-				key, _ := d.Token()
-				at := shortField(field, fmt.Sprint(key))
-				if seen[key] {
-					w.add(at, repeated)
-				}
-				seen[key] = true
-				walk(at)
-			}
-		default:
-			return
-		}
-		_, _ = d.Token() // the closing delimiter
-	}
-	walk(field)
 }
 
 // A reader extracts typed values from a JSON object. A bad value reads as absent or

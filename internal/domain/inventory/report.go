@@ -2,12 +2,14 @@ package inventory
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 )
 
 // maxReportValues bounds the memory that decoding a report takes.
@@ -18,21 +20,20 @@ const maxReportValues = 100_000
 // may be empty. It fails only if data exceeds a size limit, or is not JSON of into's shape.
 func DecodeReport(data []byte, field string, into any) ([]api.InventoryWarning, error) {
 	data = EscapeControls(data)
-	switch s := measure(data); {
-	case s.depth > 2*maxDepth:
-		return nil, fmt.Errorf("is nested more than %d levels deep", 2*maxDepth)
-	case s.values > maxReportValues:
-		return nil, fmt.Errorf("contains more than %d values", maxReportValues)
+	var w, repeats warnings
+	o := repeats.lenientOptions(field)
+	o.MaxDepth, o.MaxValues = 2*maxDepth, maxReportValues
+	switch e, failed := errors.AsType[*strictjson.Error](o.Check(data)); {
+	case !failed:
+	case e.Flaw == strictjson.OverLimit:
+		return nil, errors.New(e.Message)
+	default:
+		return nil, fmt.Errorf("is not valid JSON: %s", e.Message)
 	}
-	if err := json.Unmarshal(data, new(json.RawMessage)); err != nil {
-		return nil, fmt.Errorf("is not valid JSON: %w", err)
-	}
-	var w warnings
 	if v := reflect.ValueOf(into).Elem(); !w.decodeValue(data, field, v) {
 		return nil, fmt.Errorf("must be %s", describeType(v.Type()))
 	}
-	w.findDuplicateKeys(data, field)
-	return w.list, nil
+	return MergeWarnings(w.list, repeats.list), nil
 }
 
 // decodeField is like decodeValue, but warns if nothing could be decoded.
@@ -80,7 +81,7 @@ func (w *warnings) decodeMembers(members map[string]json.RawMessage, field strin
 		case f.Anonymous:
 			w.decodeMembers(members, field, v.Field(i))
 		case name != "" && members[name] != nil:
-			w.decodeField(members[name], joinField(field, name), v.Field(i))
+			w.decodeField(members[name], strictjson.Join(field, name), v.Field(i))
 			damaged[name] = w.count > before
 		}
 	}
@@ -99,13 +100,6 @@ func (w *warnings) decodeMembers(members map[string]json.RawMessage, field strin
 func jsonName(f reflect.StructField) string {
 	name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 	return strings.TrimPrefix(name, "-")
-}
-
-func joinField(parent, name string) string {
-	if parent == "" {
-		return name
-	}
-	return parent + "." + name
 }
 
 func describeType(t reflect.Type) string {
@@ -167,7 +161,7 @@ func (w *warnings) cleanValue(field string, v reflect.Value) {
 		for _, key := range keys {
 			element, before := reflect.New(v.Type().Elem()).Elem(), w.count
 			element.Set(v.MapIndex(key))
-			if w.cleanValue(joinField(field, key.String()), element); w.count > before {
+			if w.cleanValue(strictjson.Join(field, key.String()), element); w.count > before {
 				v.SetMapIndex(key, element)
 			}
 		}
@@ -176,7 +170,7 @@ func (w *warnings) cleanValue(field string, v reflect.Value) {
 			if f := v.Type().Field(i); f.Anonymous {
 				w.cleanValue(field, v.Field(i))
 			} else if name := jsonName(f); name != "" {
-				w.cleanValue(joinField(field, name), v.Field(i))
+				w.cleanValue(strictjson.Join(field, name), v.Field(i))
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 )
 
 // MaxWarnings is the most warnings that are kept about one report.
@@ -20,7 +21,7 @@ const maxValueLen = 512
 
 const (
 	notText  = "contains bytes that are not printable text; they were replaced"
-	repeated = "appears more than once; the last value is used"
+	repeated = strictjson.RepeatedMessage + "; the last value is used"
 )
 
 // warnings collects the bad values of one report.

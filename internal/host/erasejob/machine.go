@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 	"muster.internal/client"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -153,7 +153,7 @@ func (n Netboot) registerKey(ctx context.Context, p *keyClient) error {
 		return err
 	}
 	var c api.ErasureContact
-	if err := json.Unmarshal(text, &c); err != nil {
+	if err := strictjson.UnmarshalKnown(text, &c); err != nil {
 		return fmt.Errorf("cannot read the booter's response: %w", err)
 	}
 	p.nodeID = c.NodeID

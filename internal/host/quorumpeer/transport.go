@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/domain/quorum"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -186,7 +186,7 @@ func (p *Peer) serveInbound(self *identity, v pendingConn) {
 	c := &connection{raw: v.conn, tls: tls.Server(v.conn, self.tlsConfig("")), queue: make(chan quorum.Secret, queueLength), unconfirmed: true}
 	c.raw.SetDeadline(time.Now().Add(handshakeTimeout))
 	var h hello
-	if data, err := readFrame(c.tls, maxHello); err != nil || json.Unmarshal(data, &h) != nil {
+	if data, err := readFrame(c.tls, maxHello); err != nil || strictjson.UnmarshalKnown(data, &h) != nil {
 		return
 	}
 	if c.peer = peerID(c.tls.ConnectionState()); c.peer == self.id {

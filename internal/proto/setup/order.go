@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"bytes"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 )
 
 // The environment variables that carry an Order (the setup parameters). The agent runs
@@ -121,13 +121,8 @@ func ParseOrder(env map[string]string) (Order, error) {
 
 func parsePlan(s string) (api.SetupPlan, error) {
 	var p api.SetupPlan
-	d := json.NewDecoder(bytes.NewReader([]byte(s)))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&p); err != nil {
+	if err := strictjson.Unmarshal([]byte(s), &p); err != nil {
 		return p, fmt.Errorf("%s is not a setup plan: %v", EnvPlan, err)
-	}
-	if d.More() {
-		return p, fmt.Errorf("%s has trailing data after the plan", EnvPlan)
 	}
 	if got := PlanDigest(p); p.Digest != got {
 		return api.SetupPlan{}, fmt.Errorf("the plan's digest is %q, but its content hashes to %s: it was modified in transit", p.Digest, got)

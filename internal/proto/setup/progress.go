@@ -1,11 +1,12 @@
 package setup
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
 	"strings"
+
+	"muster.internal/api/strictjson"
 )
 
 // A Progress is a boot bus message about a running setup. It reports the start of a
@@ -30,7 +31,7 @@ func ParseProgress(body []byte) (Progress, error) {
 	if len(body) > maxProgress {
 		return p, fmt.Errorf("progress report is too large: %d bytes", len(body))
 	}
-	if err := json.Unmarshal(body, &p); err != nil {
+	if err := (strictjson.Options{IgnoreUnknown: true, RepairText: true}).Unmarshal(body, &p); err != nil {
 		return p, fmt.Errorf("cannot parse progress report: %v", err)
 	}
 	switch {

@@ -1,13 +1,14 @@
 package setup
 
 import (
-	"bytes"
 	"crypto/ecdh"
 	"crypto/hpke"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
+
+	"muster.internal/api/strictjson"
 )
 
 // sealInfo separates this use of the keys from any other (RFC 9180, 5.1).
@@ -77,9 +78,7 @@ func Open(private, sealed []byte) (Bundle, error) {
 	if err != nil {
 		return b, errors.New("the setup bundle was not sealed for this boot of this machine; approve its setup again")
 	}
-	d := json.NewDecoder(bytes.NewReader(text))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&b); err != nil {
+	if strictjson.Unmarshal(text, &b) != nil {
 		return Bundle{}, errors.New("the setup bundle has an unsupported format; use an image that matches the control plane's version")
 	}
 	return b, nil

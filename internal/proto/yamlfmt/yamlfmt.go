@@ -1,14 +1,14 @@
-// Package yamlfmt writes API objects as YAML.
+// Package yamlfmt converts JSON to YAML, and writes API objects as YAML.
 package yamlfmt
 
 import (
-	"bytes"
 	"encoding/json"
-	"fmt"
 	"io"
 	"regexp"
 
 	"go.yaml.in/yaml/v3"
+
+	"muster.internal/api/strictjson"
 )
 
 // Write writes v with the field names and field order of its JSON encoding.
@@ -17,15 +17,13 @@ func Write(w io.Writer, v any) error {
 	if err != nil {
 		return err
 	}
-	dec := json.NewDecoder(bytes.NewReader(text))
-	dec.UseNumber()
-	doc, err := decodeYAMLNode(dec)
+	documents, err := FromJSON(text)
 	if err != nil {
 		return err
 	}
 	enc := yaml.NewEncoder(w)
 	enc.SetIndent(2)
-	if err := enc.Encode(doc); err != nil {
+	if err := enc.Encode(documents[0]); err != nil {
 		return err
 	}
 	return enc.Close()
@@ -36,35 +34,45 @@ func Write(w io.Writer, v any) error {
 // addresses look like), the merge and value keys, and text that starts with white space.
 var ambiguousYAML = regexp.MustCompile(`(?i)^(y|n|yes|no|on|off|<<|=|[-+]?[0-9][0-9_]*(:[0-9_.]+)+)$|^\s`)
 
-// decodeYAMLNode converts the next JSON value in dec to a YAML node.
-func decodeYAMLNode(dec *json.Decoder) (*yaml.Node, error) {
-	token, err := dec.Token()
-	if err != nil {
-		return nil, err
+// FromJSON converts a sequence of JSON values to YAML nodes with line numbers. The YAML parser
+// cannot: it needs "---" between them, and rejects some JSON escapes. Only a syntax error fails.
+func FromJSON(text []byte) (documents []*yaml.Node, err error) {
+	in := strictjson.NewReader(text, strictjson.Options{RepairText: true, OnRepeat: func(string) {}})
+	for !in.AtEnd() {
+		documents = append(documents, readNode(in))
 	}
-	switch t := token.(type) {
-	case nil:
-		return &yaml.Node{Kind: yaml.ScalarNode, Value: "null"}, nil
-	case string:
-		n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: t}
-		if ambiguousYAML.MatchString(t) {
-			n.Style = yaml.DoubleQuotedStyle
-		}
-		return n, nil
-	case json.Delim:
-		n := &yaml.Node{Kind: yaml.SequenceNode}
-		if t == '{' {
-			n.Kind = yaml.MappingNode
-		}
-		for dec.More() { // a mapping's content alternates between keys and values
-			child, err := decodeYAMLNode(dec)
-			if err != nil {
-				return nil, err
-			}
-			n.Content = append(n.Content, child)
-		}
-		_, err := dec.Token() // the closing bracket
-		return n, err
+	return documents, in.Err()
+}
+
+func readNode(in *strictjson.Reader) *yaml.Node {
+	n := &yaml.Node{Kind: yaml.ScalarNode, Line: in.Line()}
+	switch in.Peek() {
+	case '{':
+		n.Kind = yaml.MappingNode
+		in.Members(func(name string) error {
+			n.Content = append(n.Content, stringNode(name, in.Line()), readNode(in))
+			return nil
+		})
+	case '[':
+		n.Kind = yaml.SequenceNode
+		in.Elements(func() error {
+			n.Content = append(n.Content, readNode(in))
+			return nil
+		})
+	case '"':
+		in.Decode(&n.Value)
+		return stringNode(n.Value, n.Line)
+	default:
+		text, _ := in.Value()
+		n.Value = string(text)
 	}
-	return &yaml.Node{Kind: yaml.ScalarNode, Value: fmt.Sprint(token)}, nil
+	return n
+}
+
+func stringNode(text string, line int) *yaml.Node {
+	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: text, Line: line}
+	if ambiguousYAML.MatchString(text) {
+		n.Style = yaml.DoubleQuotedStyle
+	}
+	return n
 }

@@ -1,0 +1,125 @@
+package resource
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+
+	"muster.internal/api/strictjson"
+)
+
+// ErrNotObject means that a declaration or module is a list, a single value or nothing.
+var ErrNotObject = errors.New(`input must be an object with "resources"`)
+
+// ToJSON converts a YAML object to JSON. It returns what looks like JSON unchanged, without
+// checking it.
+func ToJSON(text []byte) ([]byte, error) {
+	if !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
+		return yamlToJSON(text)
+	}
+	if !json.Valid(text) { // YAML in flow style also starts with a brace
+		converted, err := yamlToJSON(text)
+		if _, isYAML := errors.AsType[*strictjson.Error](err); err == nil || isYAML {
+			return converted, err
+		}
+	}
+	return text, nil
+}
+
+func yamlToJSON(text []byte) ([]byte, error) {
+	var document yaml.Node
+	var another any
+	in := yaml.NewDecoder(bytes.NewReader(text))
+	if err := in.Decode(&document); err != nil && err != io.EOF {
+		return nil, fmt.Errorf("invalid JSON or YAML: %w", err)
+	}
+	// A second document must not be dropped silently.
+	if err := in.Decode(&another); another != nil || err != nil && err != io.EOF {
+		return nil, errors.New("more than one document (separated by ---); put each in its own file")
+	}
+	if len(document.Content) == 0 || document.Content[0].Kind != yaml.MappingNode {
+		return nil, ErrNotObject
+	}
+	return NodeToJSON(document.Content[0])
+}
+
+// NodeToJSON converts a YAML value to JSON. It moves a file's !!binary content to content_base64.
+// It returns a *strictjson.Error for what the conversion would lose: binary data anywhere else,
+// a repeated key, or a key that is not a string.
+func NodeToJSON(n *yaml.Node) ([]byte, error) {
+	if err := checkKeys(n, ""); err != nil {
+		return nil, err
+	}
+	var tree any
+	if err := n.Decode(&tree); err != nil {
+		return nil, fmt.Errorf("invalid JSON or YAML: %w", err)
+	}
+	if err := encodeBinary(tree, ""); err != nil {
+		return nil, err
+	}
+	text, err := json.Marshal(tree)
+	if err != nil {
+		return nil, fmt.Errorf("cannot convert YAML to JSON: %w", err)
+	}
+	return text, nil
+}
+
+// checkKeys finds a repeated key. The YAML decoder would too, but does not give its path.
+func checkKeys(n *yaml.Node, field string) error {
+	seen := map[string]bool{}
+	for i, child := range n.Content {
+		at := fmt.Sprintf("%s[%d]", field, i)
+		if n.Kind == yaml.MappingNode { // its content alternates between keys and values
+			key := n.Content[i-i%2].Value
+			if at = strictjson.Join(field, key); i%2 == 0 && seen[key] {
+				return &strictjson.Error{Flaw: strictjson.Repeated, Field: at, Message: strictjson.RepeatedMessage, Line: child.Line}
+			}
+			seen[key] = true
+		}
+		if err := checkKeys(child, at); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// encodeBinary keeps binary data from json.Marshal, which would silently replace it with U+FFFD.
+func encodeBinary(v any, field string) error {
+	switch v := v.(type) {
+	case string:
+		if !utf8.ValidString(v) {
+			const message = "must be UTF-8 text; !!binary data is allowed only as the content of a file"
+			return &strictjson.Error{Flaw: strictjson.NotText, Field: field, Message: message}
+		}
+	case []any:
+		for i, element := range v {
+			if err := encodeBinary(element, fmt.Sprintf("%s[%d]", field, i)); err != nil {
+				return err
+			}
+		}
+	case map[any]any:
+		return &strictjson.Error{Flaw: strictjson.WrongType, Field: field, Message: "must be an object with string keys"}
+	case map[string]any:
+		content, _ := v["content"].(string)
+		if strings.HasSuffix(field, "].file") && !IsText(content) && v["content_base64"] == nil {
+			v["content_base64"] = base64.StdEncoding.EncodeToString([]byte(content))
+			delete(v, "content")
+		}
+		for _, key := range slices.Sorted(maps.Keys(v)) {
+			if err := cmp.Or(encodeBinary(key, field), encodeBinary(v[key], strictjson.Join(field, key))); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

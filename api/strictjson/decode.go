@@ -1,0 +1,204 @@
+package strictjson
+
+import (
+	"cmp"
+	"encoding"
+	"encoding/json"
+	"errors"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+)
+
+// Unmarshal stores the value of text in what into points to, as Reader.Decode does. It returns
+// the first flaw as an *Error.
+func Unmarshal(text []byte, into any) error { return Options{}.Unmarshal(text, into) }
+
+// UnmarshalKnown is like Unmarshal, but ignores unknown fields. Use it for part of a document, or
+// for one that a newer version may have written.
+func UnmarshalKnown(text []byte, into any) error {
+	return Options{IgnoreUnknown: true}.Unmarshal(text, into)
+}
+
+// Unmarshal is like the function of that name.
+func (o Options) Unmarshal(text []byte, into any) error {
+	r := NewReader(text, o)
+	r.Decode(into)
+	return r.firstError()
+}
+
+// Decode stores the next value in what into points to, and returns its flaws. It stores as much as
+// fits, so that the caller can say which object has the flaw.
+//
+// It follows the struct tags and Unmarshalers of encoding/json, except the option "string" and embedded
+// pointers. Field names match in any case, so "mode" repeats "Mode". The keys of a map are exact.
+func (r *Reader) Decode(into any) Errors {
+	if r.options.MaxBytes > 0 {
+		r.end = r.Offset() + r.options.MaxBytes
+	}
+	r.flaws = nil
+	r.decode(reflect.ValueOf(into).Elem())
+	r.end = 0
+	return r.flaws
+}
+
+func (r *Reader) decode(v reflect.Value) {
+	next := r.Peek()
+	for v.Kind() == reflect.Pointer && next != 'n' {
+		if v.IsNil() {
+			v.Set(reflect.New(v.Type().Elem()))
+		}
+		v = v.Elem()
+	}
+	switch v.Addr().Interface().(type) {
+	case json.Unmarshaler, encoding.TextUnmarshaler:
+		r.decodeWhole(v)
+		return
+	}
+	switch kind := v.Kind(); {
+	case next == '"' && kind == reflect.String:
+		v.SetString(string(r.readString()))
+	case next == '0' && v.CanInt():
+		n, err := strconv.ParseInt(string(r.next()), 10, v.Type().Bits())
+		if v.SetInt(n); err != nil {
+			r.report(WrongType, "must be an integer, not "+otherNumber)
+		}
+	case next == '{' && kind == reflect.Struct:
+		r.decodeStruct(v)
+	case next == '{' && kind == reflect.Map && v.Type().Key().Kind() == reflect.String:
+		r.decodeMap(v)
+	case next == '[' && kind == reflect.Slice:
+		if v.Len() > 0 || v.IsNil() { // the caller may have reserved room in an empty one
+			v.Set(reflect.MakeSlice(v.Type(), 0, 0))
+		}
+		r.elements(func() {
+			v.Grow(1)
+			v.SetLen(v.Len() + 1)
+			r.decode(v.Index(v.Len() - 1))
+		})
+	default:
+		r.decodeWhole(v)
+	}
+}
+
+func (r *Reader) decodeStruct(v reflect.Value) {
+	fields, seen := fieldsOf(v.Type()), map[int]bool{}
+	r.members(func(name string) {
+		i := slices.IndexFunc(fields.all, func(f field) bool { return strings.EqualFold(f.name, name) })
+		if i >= 0 {
+			r.checkFirst(seen[i])
+			seen[i] = true
+			r.decode(v.FieldByIndex(fields.all[i].index))
+			return
+		}
+		if !r.options.IgnoreUnknown {
+			r.report(UnknownField, fields.unknown)
+		}
+		r.skip()
+	})
+}
+
+func (r *Reader) decodeMap(v reflect.Value) {
+	v.Set(reflect.MakeMap(v.Type()))
+	key, element := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
+	r.members(func(name string) {
+		key.SetString(name)
+		r.checkFirst(v.MapIndex(key).IsValid())
+		element.SetZero()
+		r.decode(element)
+		v.SetMapIndex(key, element)
+	})
+}
+
+// decodeWhole leaves a value to encoding/json.
+func (r *Reader) decodeWhole(v reflect.Value) {
+	text := r.checkedText()
+	if r.err != nil {
+		return
+	}
+	err := json.Unmarshal(text, v.Addr().Interface())
+	if wrong, is := errors.AsType[*json.UnmarshalTypeError](err); is {
+		r.report(WrongType, "must be "+describeType(wrong.Type)+", not "+describeValue(wrong.Value))
+	} else if inner, is := errors.AsType[*Error](err); is && len(r.flaws) < maxFlaws { // an Unmarshaler uses this package
+		inner.Field = Join(r.path.String(), inner.Field)
+		r.flaws = append(r.flaws, inner)
+	} else if err != nil {
+		r.report(WrongType, "cannot be decoded") // the error may quote the value
+	}
+}
+
+func describeType(t reflect.Type) string {
+	switch t.Kind() {
+	case reflect.String:
+		return "a quoted string"
+	case reflect.Bool:
+		return "true or false"
+	case reflect.Slice:
+		return "a list"
+	case reflect.Struct, reflect.Map:
+		return "an object"
+	case reflect.Float32, reflect.Float64:
+		return "a number"
+	}
+	return "an integer"
+}
+
+const otherNumber = "a fraction or a number out of range"
+
+// describeValue rewords the Value of a json.UnmarshalTypeError.
+func describeValue(value string) string {
+	switch {
+	case value == "object":
+		return "an object"
+	case value == "array":
+		return "a list"
+	case strings.HasPrefix(value, "number "): // followed by the number
+		return otherNumber
+	}
+	return "a " + value
+}
+
+// structFields describes a struct type.
+type structFields struct {
+	all     []field
+	unknown string // the message for any other field
+}
+
+type field struct {
+	name  string
+	index []int
+}
+
+var fieldCache sync.Map // from reflect.Type to *structFields
+
+func fieldsOf(t reflect.Type) *structFields {
+	if cached, found := fieldCache.Load(t); found {
+		return cached.(*structFields)
+	}
+	fields := &structFields{all: listFields(t, nil)}
+	var names []string
+	for _, f := range fields.all {
+		names = append(names, f.name)
+	}
+	slices.Sort(names)
+	fields.unknown = "unknown field; valid fields are " + strings.Join(slices.Compact(names), ", ")
+	fieldCache.Store(t, fields)
+	return fields
+}
+
+// listFields returns the fields of t before those of the structs that it embeds, which they hide.
+func listFields(t reflect.Type, parent []int) (own []field) {
+	var embedded []field
+	for i := range t.NumField() {
+		f, index := t.Field(i), append(slices.Clip(parent), i)
+		switch name, _, _ := strings.Cut(f.Tag.Get("json"), ","); {
+		case name == "" && f.Anonymous && f.Type.Kind() == reflect.Struct:
+			embedded = append(embedded, listFields(f.Type, index)...)
+		case name != "-" && f.IsExported():
+			own = append(own, field{cmp.Or(name, f.Name), index})
+		}
+	}
+	return append(own, embedded...)
+}
