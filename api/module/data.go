@@ -49,20 +49,12 @@ func (m *Module) anyStore(match func(store) bool) bool {
 	is := func(kind, name string) bool { return match == nil || match(store{kind, name}) }
 	durable := m.Requests.DurableMiB > 0
 	for i := range m.Resources {
-		switch r := &m.Resources[i]; {
-		case r.Container != nil:
-			if slices.ContainsFunc(r.Container.Mounts, func(v resource.Mount) bool { return isData(v) && is("mount", v.Source) }) {
+		for _, s := range m.Resources[i].Stores() {
+			if s.Type == resource.StoreDisk && strings.Contains(s.Name, "disk.id") && !isTransient(s.Name) {
+				durable = !s.Disposable
+			} else if isData(s) && is(s.Type, s.Name) {
 				return true
 			}
-		case r.VM != nil:
-			if slices.ContainsFunc(r.VM.Disks, func(d resource.VMDisk) bool { return !d.Disposable && is("guest disk", d.Name) }) {
-				return true
-			}
-		case r.Disk == nil || isTransient(r.Disk.ID):
-		case strings.Contains(r.Disk.ID, "disk.id"):
-			durable = !r.Disk.Disposable
-		case !r.Disk.Disposable && is("disk", r.Disk.ID):
-			return true
 		}
 	}
 	return durable && is("its durable disk", "")
@@ -89,7 +81,7 @@ func (m *Module) fillPlace(text string, inputs map[string]string) string {
 	return filled
 }
 
-func isData(v resource.Mount) bool { return !v.ReadOnly && !v.Disposable && !isTransient(v.Source) }
+func isData(s resource.Store) bool { return !s.Disposable && !isTransient(s.Name) }
 
 // isTransient reports whether a template refers to the placement's transient disk.
 func isTransient(text string) bool {
@@ -98,5 +90,5 @@ func isTransient(text string) bool {
 
 // mountsData reports whether r is a container with a mount that holds data.
 func mountsData(r resource.Resource) bool {
-	return r.Container != nil && slices.ContainsFunc(r.Container.Mounts, isData)
+	return r.Container != nil && slices.ContainsFunc(r.Stores(), isData)
 }

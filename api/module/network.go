@@ -26,7 +26,7 @@ func useNetworkSamples(n *resource.Network, value Value) {
 	}
 	var count int
 	var to *string
-	n.EachText(func(field string, text *string) {
+	(&resource.Resource{Network: n}).EachText(func(field string, text *string) {
 		if field == "to" { // its IP version must agree with that of via, which follows
 			to = text
 			return

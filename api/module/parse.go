@@ -291,10 +291,10 @@ func isWebhook(text string) bool {
 	return host != "" && !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r == 0x7f })
 }
 
-// checkResources renders the resources for a sample placement and validates the result.
 // resourceListNames are the fields that hold the lists of ResourceLists.
 var resourceListNames = []string{"resources", "hand_over.leaving", "hand_over.arriving"}
 
+// checkResources renders the resources for a sample placement and validates the result.
 func (m *Module) checkResources(report reportFunc) {
 	for i, list := range m.ResourceLists() {
 		field := resourceListNames[i]
@@ -356,18 +356,17 @@ var labelSamples = map[string]string{"url": "https://example.net/sample", "sha25
 func (m *Module) withSampleLabels(list []resource.Resource) []resource.Resource {
 	out := make([]resource.Resource, len(list))
 	for i := range list {
-		out[i] = cloneResource(list[i])
+		out[i] = list[i].Clone()
 		if n := out[i].Network; n != nil {
 			useNetworkSamples(n, m.sampleValues("sample-1", "1"))
 		}
-		_ = eachText(&out[i], func(field string, text *string, _ bool) error {
+		out[i].EachText(func(field string, text *string) {
 			rest, isVariable := strings.CutPrefix(*text, "{{")
 			if sample := labelSamples[field]; sample != "" && isVariable && strings.HasPrefix(strings.TrimSpace(rest), LabelPrefix) {
 				if _, err := fillText(*text, func(string) (string, bool) { return "", true }, false); err == nil {
 					*text = sample
 				}
 			}
-			return nil
 		})
 	}
 	return out

@@ -68,11 +68,12 @@ type Value func(name string) (string, bool)
 func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 	out := make([]resource.Resource, len(all))
 	for i := range all {
-		out[i] = cloneResource(all[i])
-		err := eachText(&out[i], func(_ string, text *string, template bool) error {
-			filled, err := fillText(*text, value, template)
-			*text = filled
-			return err
+		var err error
+		out[i] = all[i].Clone()
+		out[i].EachText(func(field string, text *string) {
+			if err == nil {
+				*text, err = fillText(*text, value, field == "template")
+			}
 		})
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", all[i].Ref(), err)
@@ -153,177 +154,6 @@ func fillText(text string, value Value, template bool) (string, error) {
 		}
 		text = rest
 	}
-}
-
-// eachText calls do for each field of r that may contain variables.
-func eachText(r *resource.Resource, do func(field string, text *string, template bool) error) error {
-	var err error
-	visit := func(field string, text *string) {
-		if err == nil {
-			err = do(field, text, field == "template")
-		}
-	}
-	switch {
-	case r.File != nil:
-		visit("path", &r.File.Path)
-		visit("template", &r.File.Template)
-		visit("url", &r.File.URL)
-		visit("sha256", &r.File.SHA256)
-		visit("mode", &r.File.Mode)
-		visit("owner", &r.File.Owner)
-		visit("group", &r.File.Group)
-		for i := range r.File.Validate {
-			visit("validate", &r.File.Validate[i])
-		}
-	case r.Directory != nil:
-		visit("path", &r.Directory.Path)
-		visit("mode", &r.Directory.Mode)
-		visit("owner", &r.Directory.Owner)
-		visit("group", &r.Directory.Group)
-	case r.Symlink != nil:
-		visit("path", &r.Symlink.Path)
-		visit("target", &r.Symlink.Target)
-	case r.Archive != nil:
-		visit("path", &r.Archive.Path)
-		visit("url", &r.Archive.URL)
-		visit("sha256", &r.Archive.SHA256)
-		visit("owner", &r.Archive.Owner)
-		visit("group", &r.Archive.Group)
-	case r.User != nil:
-		eachUserText(r.User, visit)
-	case r.Group != nil:
-		visit("name", &r.Group.Name)
-	case r.Service != nil:
-		visit("name", &r.Service.Name)
-		eachRef(r.Service.RestartOn, visit)
-		eachRef(r.Service.ReloadOn, visit)
-	case r.Container != nil:
-		eachContainerText(r.Container, visit)
-	case r.VM != nil:
-		eachVMText(r.VM, visit)
-	case r.Network != nil:
-		r.Network.EachText(visit)
-	case r.Disk != nil:
-		visit("id", &r.Disk.ID)
-		visit("identity", &r.Disk.Identity)
-		visit("path", &r.Disk.Path)
-	}
-	eachRef(r.After, visit)
-	return err
-}
-
-func eachUserText(u *resource.User, visit func(string, *string)) {
-	visit("name", &u.Name)
-	visit("group", &u.Group)
-	visit("home", &u.Home)
-	visit("shell", &u.Shell)
-	for i := range u.Groups {
-		visit("groups", &u.Groups[i])
-	}
-	for i := range u.SSHKeys {
-		visit("ssh_keys", &u.SSHKeys[i])
-	}
-}
-
-func eachContainerText(c *resource.Container, visit func(string, *string)) {
-	visit("name", &c.Name)
-	for i := range c.Command {
-		visit("command", &c.Command[i])
-	}
-	for _, k := range slices.Sorted(maps.Keys(c.Environment)) {
-		v := c.Environment[k]
-		visit("environment", &v)
-		c.Environment[k] = v
-	}
-	for i := range c.Mounts {
-		visit("mounts", &c.Mounts[i].Source)
-		visit("mounts", &c.Mounts[i].Target)
-	}
-	for i := range c.Ports {
-		visit("ports", &c.Ports[i].Address)
-	}
-	visit("user", &c.User)
-	if c.Registry != nil {
-		visit("registry", &c.Registry.Username)
-		visit("registry", &c.Registry.PasswordFile)
-	}
-	eachRef(c.RestartOn, visit)
-}
-
-func eachVMText(v *resource.VM, visit func(string, *string)) {
-	visit("name", &v.Name)
-	visit("cpu_model", &v.CPUModel)
-	visit("bridge", &v.Bridge)
-	visit("mac", &v.MAC)
-	visit("directory", &v.Directory)
-	visit("user_data_file", &v.UserDataFile)
-	visit("network_data_file", &v.NetworkDataFile)
-	for i := range v.Disks {
-		d := &v.Disks[i]
-		visit("url", &d.URL)
-		visit("sha256", &d.SHA256)
-		if c := d.Ceph; c != nil {
-			for _, text := range []*string{&c.Pool, &c.Image, &c.User, &c.KeyFile} {
-				visit("ceph", text)
-			}
-		}
-	}
-	eachRef(v.RestartOn, visit)
-}
-
-func eachRef(refs []resource.Ref, visit func(string, *string)) {
-	for i := range refs {
-		text := string(refs[i])
-		visit("after", &text)
-		refs[i] = resource.Ref(text)
-	}
-}
-
-// cloneResource copies the parts of r that substitution modifies.
-func cloneResource(r resource.Resource) resource.Resource {
-	r.After = slices.Clone(r.After)
-	switch {
-	case r.File != nil:
-		c := *r.File
-		c.Validate = slices.Clone(c.Validate)
-		r.File = &c
-	case r.Symlink != nil:
-		c := *r.Symlink
-		r.Symlink = &c
-	case r.Archive != nil:
-		c := *r.Archive
-		r.Archive = &c
-	case r.Directory != nil:
-		c := *r.Directory
-		r.Directory = &c
-	case r.User != nil:
-		c := *r.User
-		c.Groups, c.SSHKeys = slices.Clone(c.Groups), slices.Clone(c.SSHKeys)
-		r.User = &c
-	case r.Group != nil:
-		c := *r.Group
-		r.Group = &c
-	case r.Service != nil:
-		c := *r.Service
-		c.RestartOn, c.ReloadOn = slices.Clone(c.RestartOn), slices.Clone(c.ReloadOn)
-		r.Service = &c
-	case r.Container != nil:
-		c := *r.Container
-		c.Command, c.Mounts, c.Ports, c.RestartOn = slices.Clone(c.Command), slices.Clone(c.Mounts), slices.Clone(c.Ports), slices.Clone(c.RestartOn)
-		c.Environment = maps.Clone(c.Environment)
-		if c.Registry != nil {
-			c.Registry = new(*c.Registry)
-		}
-		r.Container = &c
-	case r.VM != nil:
-		r.VM = r.VM.Clone()
-	case r.Network != nil:
-		r.Network = r.Network.Clone()
-	case r.Disk != nil:
-		c := *r.Disk
-		r.Disk = &c
-	}
-	return r
 }
 
 // ResourceLists returns the module's resources, followed by those for both ends of a live move,

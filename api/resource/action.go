@@ -1,6 +1,12 @@
 package resource
 
-import "time"
+import (
+	"slices"
+	"time"
+)
+
+// KindAction is the kind of an Action.
+const KindAction Kind = "action"
 
 // An Action is a resource that runs a command. It is allowed in setup bundles and local
 // files, never in a declaration from the control plane.
@@ -10,6 +16,25 @@ type Action struct {
 	Unless  []string `json:"unless,omitempty"`  // skip the action if this command exits 0
 	Timeout string   `json:"timeout,omitempty"` // default "5m"
 }
+
+func (*Action) traits() traits {
+	return traits{
+		kind: KindAction, keyField: "name",
+		whyNotAdopted: "actions cannot be adopted",
+	}
+}
+
+func (a *Action) key() string        { return a.Name }
+func (*Action) eachText(visitFunc)   {}
+func (*Action) eachSecret(visitFunc) {}
+func (*Action) stores() []Store      { return nil }
+
+func (a *Action) cloneInto(r *Resource) {
+	r.Action = new(*a)
+	r.Action.Command, r.Action.Unless = slices.Clone(a.Command), slices.Clone(a.Unless)
+}
+
+func (*Action) desiredState(map[string]string) (State, error) { return State{FieldDone: Yes}, nil }
 
 const actionTimeout = 5 * time.Minute
 
@@ -21,7 +46,7 @@ func (a *Action) TimeoutDuration() time.Duration {
 	return actionTimeout
 }
 
-func (a *Action) validateFields(report reportFunc) {
+func (a *Action) validate(_ scope, report reportFunc) {
 	checkName(a.Name, actionName, "name", "an action", report)
 	if len(a.Command) == 0 || a.Command[0] == "" {
 		report("command", "must be a program and its arguments, as a list")

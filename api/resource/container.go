@@ -3,11 +3,20 @@ package resource
 import (
 	"cmp"
 	"encoding/json"
+	"maps"
 	"net/netip"
 	"path"
 	"slices"
 	"strings"
 )
+
+// KindContainer is the kind of a Container.
+const KindContainer Kind = "container"
+
+// StoreMount is the Store type of a writable mount. Its name is the source.
+const StoreMount = "mount"
+
+var restartPolicies = []string{"", "no", "on-failure", "always", "unless-stopped"}
 
 // A Container is run by the machine's container runtime.
 type Container struct {
@@ -55,6 +64,62 @@ type Port struct {
 	Address   string `json:"address,omitempty"`  // IP address to listen on; default: all
 }
 
+func (*Container) traits() traits {
+	return traits{
+		kind: KindContainer, class: classWorkload, keyField: "name",
+		removal: removals{created: RemovalRemove},
+	}
+}
+
+func (c *Container) key() string                       { return c.Name }
+func (c *Container) triggers() (restart, reload []Ref) { return c.RestartOn, nil }
+
+func (c *Container) cloneInto(r *Resource) {
+	clone := *c
+	clone.Command, clone.Mounts, clone.Ports = slices.Clone(c.Command), slices.Clone(c.Mounts), slices.Clone(c.Ports)
+	clone.Environment, clone.Registry = maps.Clone(c.Environment), clonePointer(c.Registry)
+	clone.RestartOn = slices.Clone(c.RestartOn)
+	r.Container = &clone
+}
+
+func (c *Container) eachText(visit visitFunc) {
+	visit("name", &c.Name)
+	visitEach(visit, "command", c.Command)
+	updateEach(c.Environment, func(value *string) { visit("environment", value) })
+	for i := range c.Mounts {
+		visit("mounts", &c.Mounts[i].Source)
+		visit("mounts", &c.Mounts[i].Target)
+	}
+	for i := range c.Ports {
+		visit("ports", &c.Ports[i].Address)
+	}
+	visit("user", &c.User)
+	if c.Registry != nil {
+		visit("registry", &c.Registry.Username)
+		visit("registry", &c.Registry.PasswordFile)
+	}
+	visitEach(visit, "restart_on", c.RestartOn)
+}
+
+func (c *Container) eachSecret(visit visitFunc) {
+	for _, name := range slices.Sorted(maps.Keys(c.Environment)) {
+		value := c.Environment[name]
+		visit("container.environment: "+name, &value)
+		c.Environment[name] = value
+	}
+}
+
+func (c *Container) stores() (all []Store) {
+	for _, m := range c.Mounts {
+		if !m.ReadOnly {
+			all = append(all, Store{StoreMount, m.Source, m.Disposable})
+		}
+	}
+	return all
+}
+
+func (c *Container) desiredState(map[string]string) (State, error) { return c.State(true), nil }
+
 // State returns the container's state in canonical form, so that equivalent containers
 // compare equal: unordered lists are sorted and names are normalized. The environment
 // may hold secrets and appears as a hash.
@@ -95,7 +160,7 @@ func (c *Container) sortedPorts() []Port {
 	return all
 }
 
-func (c *Container) validateFields(report reportFunc) {
+func (c *Container) validate(_ scope, report reportFunc) {
 	checkName(c.Name, containerName, "name", "a container", report)
 	if c.Image == "" || strings.ContainsFunc(c.Image, isSpaceOrControl) {
 		report("image", "invalid image name %q", c.Image)

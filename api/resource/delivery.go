@@ -3,6 +3,7 @@ package resource
 import (
 	"encoding/json"
 	"fmt"
+	"reflect"
 )
 
 // ValidateForDelivery validates d as an agent would on delivery. It returns the first error and
@@ -29,22 +30,7 @@ func (d *Declaration) validateForDelivery(limit int) error {
 // checkSize returns an error if the JSON form of d exceeds limit bytes. It encodes d
 // only if a cheap upper bound reaches the limit.
 func (d *Declaration) checkSize(limit int) error {
-	const (
-		around  = 4 << 10 // bound on a resource's JSON, without its variable-length fields
-		check   = 16 << 10
-		escaped = 6 // worst-case JSON bytes per input byte
-	)
-	most := check*len(d.Checks) + around*(len(d.Revocations)+len(d.ClockChecks)+len(d.Exclusive))
-	for _, p := range d.Parts {
-		most += around * (1 + len(p.Resources) + len(p.AccessLists))
-	}
-	for _, w := range d.Workloads {
-		most += around * (1 + len(w.Resources))
-	}
-	for i := range d.Resources {
-		most += around + escaped*d.Resources[i].variableLength()
-	}
-	if most < limit && len(d.Commands) == 0 {
+	if maxEncodedSize(reflect.ValueOf(d)) < limit {
 		return nil
 	}
 	if text, err := json.Marshal(d); err != nil || len(text) <= limit {
@@ -53,50 +39,28 @@ func (d *Declaration) checkSize(limit int) error {
 	return fmt.Errorf("declaration is larger than %d MiB", limit>>20)
 }
 
-// variableLength returns the total size of r's variable-length fields.
-func (r *Resource) variableLength() (n int) {
-	const each = 64 // JSON overhead per list element
-	add := func(texts ...string) {
-		for _, t := range texts {
-			n += each + len(t)
+// maxEncodedSize returns an upper bound on the size of v in JSON.
+func maxEncodedSize(v reflect.Value) int {
+	const escaped = 6 // worst-case JSON bytes per input byte
+	n := 48           // a field's name, a number, and punctuation
+	switch v.Kind() {
+	case reflect.String:
+		n += escaped * v.Len()
+	case reflect.Pointer:
+		if !v.IsNil() {
+			return maxEncodedSize(v.Elem())
 		}
-	}
-	add(r.key())
-	for _, refs := range [][]Ref{r.After, r.RestartOn(), r.ReloadOn()} {
-		for _, ref := range refs {
-			add(string(ref))
+	case reflect.Slice:
+		for i := range v.Len() {
+			n += maxEncodedSize(v.Index(i))
 		}
-	}
-	switch {
-	case r.File != nil:
-		add(r.File.Content, r.File.ContentBase64, r.File.Template, r.File.URL)
-		add(r.File.Validate...)
-	case r.Symlink != nil:
-		add(r.Symlink.Target)
-	case r.Archive != nil:
-		add(r.Archive.URL)
-	case r.User != nil:
-		add(r.User.Group, r.User.Home, r.User.Shell)
-		add(r.User.Groups...)
-		add(r.User.SSHKeys...)
-	case r.Network != nil:
-		add(string(r.Network.encode()))
-	case r.VM != nil:
-		add(r.VM.texts()...)
-	case r.Container != nil:
-		add(r.Container.Image, r.Container.Network, r.Container.User)
-		if l := r.Container.Registry; l != nil {
-			add(l.Username, l.PasswordFile)
+	case reflect.Map:
+		for entry := v.MapRange(); entry.Next(); {
+			n += maxEncodedSize(entry.Key()) + maxEncodedSize(entry.Value())
 		}
-		add(r.Container.Command...)
-		for name, value := range r.Container.Environment {
-			add(name, value)
-		}
-		for _, m := range r.Container.Mounts {
-			add(m.Source, m.Target)
-		}
-		for _, p := range r.Container.Ports {
-			add(p.Address)
+	case reflect.Struct:
+		for i := range v.NumField() {
+			n += maxEncodedSize(v.Field(i))
 		}
 	}
 	return n

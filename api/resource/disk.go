@@ -5,6 +5,14 @@ import (
 	"strings"
 )
 
+// KindDisk is the kind of a DataDisk.
+const KindDisk Kind = "disk"
+
+// StoreDisk is the Store type of a DataDisk. Its name is the ID.
+const StoreDisk = "disk"
+
+var filesystems = []string{"xfs", "ext4", "btrfs"}
+
 // A DataDisk is a whole disk with one mounted file system whose UUID is the disk's ID.
 // The agent formats blank disks only, and never writes to a disk with other contents.
 type DataDisk struct {
@@ -20,7 +28,35 @@ type DataDisk struct {
 	Disposable bool `json:"disposable,omitempty"`
 }
 
-func (k *DataDisk) validateFields(report reportFunc) {
+func (*DataDisk) traits() traits {
+	return traits{
+		kind: KindDisk, class: classMount, keyField: "path",
+		// The file system ID proves ownership.
+		removal:       removals{created: RemovalUnmount, adopted: RemovalUnmount, found: RemovalUnmount},
+		whyNotAdopted: "disks cannot be adopted; a disk is recognized by its file system ID",
+	}
+}
+
+func (k *DataDisk) key() string           { return k.Path }
+func (k *DataDisk) cloneInto(r *Resource) { r.Disk = new(*k) }
+func (*DataDisk) eachSecret(visitFunc)    {}
+func (k *DataDisk) stores() []Store       { return []Store{{StoreDisk, k.ID, k.Disposable}} }
+
+func (k *DataDisk) eachText(visit visitFunc) {
+	visit("id", &k.ID)
+	visit("identity", &k.Identity)
+	visit("path", &k.Path)
+}
+
+func (k *DataDisk) desiredState(map[string]string) (State, error) {
+	s := State{FieldType: string(KindDisk), FieldIdentity: k.Identity, FieldFilesystem: k.Filesystem, FieldID: k.ID}
+	if k.Encrypted {
+		s[FieldEncrypted], s[FieldUnlocked] = Yes, Yes
+	}
+	return s, nil
+}
+
+func (k *DataDisk) validate(_ scope, report reportFunc) {
 	if !isUUID(k.ID) {
 		report("id", "%q must be a lowercase UUID", k.ID)
 	}
@@ -29,23 +65,6 @@ func (k *DataDisk) validateFields(report reportFunc) {
 	if !slices.Contains(filesystems, k.Filesystem) {
 		report("filesystem", "must be one of %s, not %q", strings.Join(filesystems, ", "), k.Filesystem)
 	}
-}
-
-// A PoolMember is a disk that replaces another in the machine's pool. The agent adds it
-// only if it is blank, and leaves it in the pool when it is no longer declared.
-type PoolMember struct {
-	Identity string `json:"identity"` // as in DataDisk
-	Replaces string `json:"instead_of"`
-}
-
-// A FormerMember is a disk to remove from the machine's pool. The agent removes it only
-// if all data stays readable, and does not erase it. When it is no longer declared, the
-// disk rejoins the pool if its slot still exists.
-type FormerMember struct {
-	Identity string `json:"identity"` // as in DataDisk
-	// UnlessReplaced is the disk that this one was meant to replace. If the
-	// replacement has completed, this disk stays.
-	UnlessReplaced string `json:"unless_instead_of,omitempty"`
 }
 
 func checkIdentity(identity, field string, report reportFunc) {

@@ -32,7 +32,7 @@ func TestDeclarationsPage(t *testing.T) {
 	if d, err := Parse("README.md", []byte(example)); err != nil || len(d.Resources) != 3 {
 		t.Errorf("%d resources in %q: %v", len(d.Resources), example, err)
 	}
-	for _, k := range []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindService, KindContainer, KindVM, KindNetwork, KindPackage, KindUser, KindGroup, KindAction, KindDisk, KindPoolMember, KindFormerMember} {
+	for _, k := range Kinds {
 		row := "| " + string(k)
 		for _, o := range []Origin{OriginCreated, OriginAdopted, OriginFound} {
 			row += " | " + string(Owned{Ref: NewRef(k, "x"), Origin: o}.Removal())

@@ -14,6 +14,9 @@ import (
 	"muster.internal/api/strictjson"
 )
 
+// KindNetwork is the kind of a Network.
+const KindNetwork Kind = "network"
+
 // NetworkRef identifies the network resource. A machine has at most one.
 const NetworkRef Ref = "network:host"
 
@@ -234,6 +237,21 @@ func (r Route) String() string {
 	return text
 }
 
+func (*Network) traits() traits {
+	return traits{
+		kind: KindNetwork, keyField: "name",
+		removal:       removals{created: RemovalRemove, found: RemovalRemove}, // only the agent writes its files
+		whyNotAdopted: "a network cannot be adopted; it overrides the machine's own configuration until it is removed",
+	}
+}
+
+func (*Network) key() string             { return NetworkRef.Key() }
+func (n *Network) cloneInto(r *Resource) { r.Network = n.Clone() }
+func (*Network) eachSecret(visitFunc)    {}
+func (*Network) stores() []Store         { return nil }
+
+func (n *Network) desiredState(map[string]string) (State, error) { return n.State(), nil }
+
 // Clone returns a deep copy.
 func (n *Network) Clone() *Network {
 	c := new(Network)
@@ -319,13 +337,7 @@ func updateEach[T any](all map[string]T, change func(*T)) {
 	}
 }
 
-// EachText lets visit modify each field in which a module may use variables.
-func (n *Network) EachText(visit func(field string, text *string)) {
-	each := func(field string, texts []string) {
-		for i := range texts {
-			visit(field, &texts[i])
-		}
-	}
+func (n *Network) eachText(visit visitFunc) {
 	updateEach(n.Ethernets, func(e *Ethernet) {
 		if m := e.Match; m != nil {
 			visit("name", &m.Name)
@@ -337,7 +349,7 @@ func (n *Network) EachText(visit func(field string, text *string)) {
 	updateEach(n.VLANs, func(v *VLAN) { visit("macaddress", &v.MACAddress) })
 	updateEach(n.Bridges, func(b *Bridge) { visit("macaddress", &b.MACAddress) })
 	n.eachSettings(func(s *LinkSettings) {
-		each("addresses", s.Addresses)
+		visitEach(visit, "addresses", s.Addresses)
 		visit("gateway4", &s.Gateway4)
 		visit("gateway6", &s.Gateway6)
 		for i := range s.Routes {
@@ -345,8 +357,8 @@ func (n *Network) EachText(visit func(field string, text *string)) {
 			visit("via", &s.Routes[i].Via)
 		}
 		if ns := s.Nameservers; ns != nil {
-			each("nameservers", ns.Addresses)
-			each("search", ns.Search)
+			visitEach(visit, "nameservers", ns.Addresses)
+			visitEach(visit, "search", ns.Search)
 		}
 	})
 }

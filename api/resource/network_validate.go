@@ -16,13 +16,13 @@ const maxLinks = 512
 // Validate returns all errors in n, joined.
 func (n *Network) Validate() error {
 	var errs []error
-	n.validateFields(func(field, format string, args ...any) {
+	n.validate(scope{}, func(field, format string, args ...any) {
 		errs = append(errs, fmt.Errorf("%s: %s", field, fmt.Sprintf(format, args...)))
 	})
 	return errors.Join(errs...)
 }
 
-func (n *Network) validateFields(report reportFunc) {
+func (n *Network) validate(_ scope, report reportFunc) {
 	if n.Version != 0 && n.Version != 2 {
 		report("version", "must be 2, not %d; convert the file to netplan's form", n.Version)
 		return

@@ -1,6 +1,9 @@
 package resource
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // An Origin records how the agent came to own a resource.
 type Origin string
@@ -90,24 +93,6 @@ const (
 	RemovalRejoin  Removal = "rejoin"  // return the disk to the pool, if its slot still exists
 )
 
-// removals maps a resource's kind and origin to the action taken when it is no longer
-// declared. Missing entries mean RemovalForget.
-var removals = map[Kind]map[Origin]Removal{
-	KindFile:      {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
-	KindDirectory: {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
-	KindSymlink:   {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
-	KindArchive:   {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
-	KindUser:      {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
-	KindGroup:     {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
-	KindService:   {OriginCreated: RemovalStop, OriginAdopted: RemovalRestore},
-	KindContainer: {OriginCreated: RemovalRemove, OriginAdopted: RemovalForget},
-	KindVM:        {OriginCreated: RemovalRemove},                                                              // its disks stay
-	KindNetwork:   {OriginCreated: RemovalRemove, OriginFound: RemovalRemove},                                  // only the agent writes its files
-	KindDisk:      {OriginCreated: RemovalUnmount, OriginAdopted: RemovalUnmount, OriginFound: RemovalUnmount}, // the file system ID proves ownership
-
-	KindFormerMember: {OriginCreated: RemovalRejoin, OriginAdopted: RemovalRejoin, OriginFound: RemovalRejoin},
-}
-
 // OriginText returns the origin, followed by any pending or conflict status.
 func (o Owned) OriginText() string {
 	switch {
@@ -133,8 +118,13 @@ func (o Owned) Removal() Removal {
 	if o.Exclusive && o.Origin == OriginAdopted && o.Ref.Kind() == KindService {
 		return RemovalStop
 	}
-	if r := removals[o.Ref.Kind()][o.Origin]; r != "" {
-		return r
+	switch r := o.Ref.Kind().traits().removal; o.Origin {
+	case OriginCreated:
+		return cmp.Or(r.created, RemovalForget)
+	case OriginAdopted:
+		return cmp.Or(r.adopted, RemovalForget)
+	case OriginFound:
+		return cmp.Or(r.found, RemovalForget)
 	}
 	return RemovalForget
 }

@@ -26,47 +26,20 @@ const Hidden = "(hidden)"
 // HiddenAdvice is the error for input that contains Hidden.
 const HiddenAdvice = Hidden + " is a placeholder from the output for a read-only caller; replace it with the real value"
 
-// Fields of mapSecrets that are redacted in their own way.
+// Fields of eachSecret that are redacted in their own way.
 const (
 	urlField      = "url"
 	checksumField = "file.sha256"
 )
 
-// mapSecrets returns a copy of r in which replace has replaced each possible secret: the content
-// of a secret file, a URL with credentials, and the values of a container's environment. It is
-// the only list of such fields. It skips those that are empty.
+// mapSecrets returns a copy of r in which replace has replaced each possible secret that is not empty.
 func (r Resource) mapSecrets(replace func(field, text string) string) Resource {
-	visit := func(field, text string) string {
-		if text == "" {
-			return ""
+	r = r.Clone()
+	r.spec().eachSecret(func(field string, text *string) {
+		if *text != "" {
+			*text = replace(field, *text)
 		}
-		return replace(field, text)
-	}
-	if r.IsSecret() {
-		f := *r.File
-		f.Content, f.Template = visit("file.content", f.Content), visit("file.template", f.Template)
-		f.ContentBase64, f.SHA256 = visit("file.content_base64", f.ContentBase64), visit(checksumField, f.SHA256)
-		r.File = &f
-	}
-	if address := r.DownloadURL(); PublicURL(address) != address {
-		r = r.withURL(visit(urlField, address))
-	}
-	if r.VM != nil {
-		r.VM = r.VM.Clone()
-		for i, d := range r.VM.Disks {
-			if PublicURL(d.URL) != d.URL {
-				r.VM.Disks[i].URL = visit(urlField, d.URL)
-			}
-		}
-	}
-	if r.Container != nil && len(r.Container.Environment) > 0 {
-		c := *r.Container
-		c.Environment = maps.Clone(c.Environment)
-		for _, name := range slices.Sorted(maps.Keys(c.Environment)) {
-			c.Environment[name] = visit("container.environment: "+name, c.Environment[name])
-		}
-		r.Container = &c
-	}
+	})
 	return r
 }
 

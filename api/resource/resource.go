@@ -3,8 +3,10 @@
 // them, compares desired and actual state, and defines the reports that the agent
 // sends.
 //
+// Each kind of resource has its own file, in which it implements the interface in kind.go.
+//
 // The package does no I/O. Package agent orders the steps of an apply, and package
-// linux performs them.
+// driver performs them.
 package resource
 
 import (
@@ -13,39 +15,6 @@ import (
 	"strings"
 	"time"
 )
-
-// A Kind is a type of resource.
-type Kind string
-
-// The resource kinds, as named in JSON.
-const (
-	KindFile      Kind = "file"
-	KindDirectory Kind = "directory"
-	KindSymlink   Kind = "symlink"
-	KindArchive   Kind = "archive"
-	KindPackage   Kind = "package"
-	KindService   Kind = "service"
-	KindContainer Kind = "container"
-	KindVM        Kind = "vm"
-	KindAction    Kind = "action"
-	KindDisk      Kind = "disk"
-	KindUser      Kind = "user"
-	KindGroup     Kind = "group"
-	KindNetwork   Kind = "network"
-
-	// Only the control plane declares KindPoolMember and KindFormerMember.
-	KindPoolMember   Kind = "pool_member"
-	KindFormerMember Kind = "former_member"
-)
-
-// Kinds lists every resource kind.
-var Kinds = []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindPackage, KindService, KindContainer, KindVM, KindAction, KindDisk, KindUser, KindGroup, KindNetwork, KindPoolMember, KindFormerMember}
-
-// IsWorkload reports whether k is a service, a container or a virtual machine.
-func (k Kind) IsWorkload() bool { return k == KindService || k == KindContainer || k == KindVM }
-
-// IsAccount reports whether k is a user or a group.
-func (k Kind) IsAccount() bool { return k == KindUser || k == KindGroup }
 
 // A Ref identifies a resource on a machine, such as "file:/etc/motd" or
 // "package:chrony".
@@ -116,14 +85,14 @@ type Resource struct {
 	Symlink   *Symlink   `json:"symlink,omitempty"`
 	Archive   *Archive   `json:"archive,omitempty"`
 	Package   *Package   `json:"package,omitempty"`
+	User      *User      `json:"user,omitempty"`
+	Group     *Group     `json:"group,omitempty"`
 	Service   *Service   `json:"service,omitempty"`
 	Container *Container `json:"container,omitempty"`
 	VM        *VM        `json:"vm,omitempty"`
+	Network   *Network   `json:"network,omitempty"`
 	Action    *Action    `json:"action,omitempty"`
 	Disk      *DataDisk  `json:"disk,omitempty"`
-	User      *User      `json:"user,omitempty"`
-	Group     *Group     `json:"group,omitempty"`
-	Network   *Network   `json:"network,omitempty"`
 
 	PoolMember   *PoolMember   `json:"pool_member,omitempty"`
 	FormerMember *FormerMember `json:"former_member,omitempty"`
@@ -160,107 +129,105 @@ const (
 	ResolveKeep Resolution = "keep" // keep the machine's version, unmanaged
 )
 
+// spec returns the kind field that is set, or else Unknown, which may be nil.
+func (r *Resource) spec() spec {
+	switch {
+	case r.File != nil:
+		return r.File
+	case r.Directory != nil:
+		return r.Directory
+	case r.Symlink != nil:
+		return r.Symlink
+	case r.Archive != nil:
+		return r.Archive
+	case r.Package != nil:
+		return r.Package
+	case r.User != nil:
+		return r.User
+	case r.Group != nil:
+		return r.Group
+	case r.Service != nil:
+		return r.Service
+	case r.Container != nil:
+		return r.Container
+	case r.VM != nil:
+		return r.VM
+	case r.Network != nil:
+		return r.Network
+	case r.Action != nil:
+		return r.Action
+	case r.Disk != nil:
+		return r.Disk
+	case r.PoolMember != nil:
+		return r.PoolMember
+	case r.FormerMember != nil:
+		return r.FormerMember
+	}
+	return r.Unknown
+}
+
+// RemovalOrder lists every kind in the order in which the agent removes what is no longer
+// declared: workloads go before the things they need.
+var RemovalOrder = []Kind{
+	KindVM, KindContainer, KindService, KindFile, KindSymlink, KindArchive, KindDirectory, KindUser, KindGroup,
+	KindDisk, KindPoolMember, KindFormerMember, KindNetwork, KindPackage, KindAction,
+}
+
 // Kind returns the resource's kind, or "" if none is set. An unknown resource may
 // return a kind that is not in Kinds.
-func (r *Resource) Kind() Kind {
-	switch {
-	case r.File != nil:
-		return KindFile
-	case r.Directory != nil:
-		return KindDirectory
-	case r.Symlink != nil:
-		return KindSymlink
-	case r.Archive != nil:
-		return KindArchive
-	case r.Package != nil:
-		return KindPackage
-	case r.Service != nil:
-		return KindService
-	case r.Container != nil:
-		return KindContainer
-	case r.VM != nil:
-		return KindVM
-	case r.Action != nil:
-		return KindAction
-	case r.Disk != nil:
-		return KindDisk
-	case r.User != nil:
-		return KindUser
-	case r.Group != nil:
-		return KindGroup
-	case r.Network != nil:
-		return KindNetwork
-	case r.PoolMember != nil:
-		return KindPoolMember
-	case r.FormerMember != nil:
-		return KindFormerMember
-	case r.Unknown != nil:
-		return r.Unknown.Ref.Kind()
-	}
-	return ""
-}
+func (r *Resource) Kind() Kind { return r.spec().traits().kind }
 
 // Ref returns the identifier of the resource.
-func (r *Resource) Ref() Ref { return NewRef(r.Kind(), r.key()) }
+func (r *Resource) Ref() Ref { return NewRef(r.Kind(), r.spec().key()) }
 
-// key returns the resource's path or name.
-func (r *Resource) key() string {
-	switch {
-	case r.File != nil:
-		return r.File.Path
-	case r.Directory != nil:
-		return r.Directory.Path
-	case r.Symlink != nil:
-		return r.Symlink.Path
-	case r.Archive != nil:
-		return r.Archive.Path
-	case r.Package != nil:
-		return r.Package.Name
-	case r.Service != nil:
-		return r.Service.Name
-	case r.Container != nil:
-		return r.Container.Name
-	case r.VM != nil:
-		return r.VM.Name
-	case r.Action != nil:
-		return r.Action.Name
-	case r.Disk != nil:
-		return r.Disk.Path
-	case r.User != nil:
-		return r.User.Name
-	case r.Group != nil:
-		return r.Group.Name
-	case r.Network != nil:
-		return NetworkRef.Key()
-	case r.PoolMember != nil:
-		return r.PoolMember.Identity
-	case r.FormerMember != nil:
-		return r.FormerMember.Identity
-	case r.Unknown != nil:
-		return r.Unknown.Ref.Key()
+// Path returns the path of a file, directory, link, archive or disk mount, and "" for other kinds.
+func (r *Resource) Path() string {
+	if r.Kind().traits().keyField != "path" {
+		return ""
 	}
-	return ""
+	return r.spec().key()
 }
 
-// RestartOn returns the resources whose change restarts r.
-func (r *Resource) RestartOn() []Ref {
-	switch {
-	case r.Service != nil:
-		return r.Service.RestartOn
-	case r.Container != nil:
-		return r.Container.RestartOn
-	case r.VM != nil:
-		return r.VM.RestartOn
+// DesiredState returns the desired state of r. names supplies the variables for a file's
+// template.
+func (r *Resource) DesiredState(names map[string]string) (State, error) {
+	if r.Absent {
+		return State{FieldType: TypeAbsent}, nil
 	}
-	return nil
+	return r.spec().desiredState(names)
+}
+
+// Clone returns a deep copy of r.
+func (r Resource) Clone() Resource {
+	r.After = slices.Clone(r.After)
+	r.spec().cloneInto(&r)
+	return r
+}
+
+// EachText lets visit modify each field in which a module may use variables. field is its name
+// in JSON, without its parents. Clone r first if anything else refers to its parts.
+func (r *Resource) EachText(visit func(field string, text *string)) {
+	r.spec().eachText(visit)
+	visitEach(visit, "after", r.After)
+}
+
+// Stores returns the places where r keeps data.
+func (r *Resource) Stores() []Store { return r.spec().stores() }
+
+// RestartOn returns the resources whose change restarts r.
+func (r *Resource) RestartOn() (refs []Ref) {
+	if w, is := r.spec().(restartable); is {
+		refs, _ = w.triggers()
+	}
+	return refs
 }
 
 // ReloadOn returns the resources whose change reloads r.
-func (r *Resource) ReloadOn() []Ref {
-	if r.Service == nil {
-		return nil
+func (r *Resource) ReloadOn() (refs []Ref) {
+	if w, is := r.spec().(restartable); is {
+		_, refs = w.triggers()
 	}
-	return r.Service.ReloadOn
+	return refs
 }
 
 // Triggers returns the resources whose change restarts or reloads r.

@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// KindService is the kind of a Service.
+const KindService Kind = "service"
+
 // A Service is a systemd unit.
 type Service struct {
 	Name    string `json:"name"`              // ".service" is appended if there is no suffix
@@ -16,6 +19,40 @@ type Service struct {
 	RestartOn []Ref `json:"restart_on,omitempty"`
 	// ReloadOn is like RestartOn, but reloads the service. A restart makes it unnecessary.
 	ReloadOn []Ref `json:"reload_on,omitempty"`
+}
+
+func (*Service) traits() traits {
+	return traits{
+		kind: KindService, class: classWorkload, keyField: "name",
+		removal: removals{created: RemovalStop, adopted: RemovalRestore},
+	}
+}
+
+func (s *Service) key() string                       { return s.Name }
+func (*Service) eachSecret(visitFunc)                {}
+func (*Service) stores() []Store                     { return nil }
+func (s *Service) triggers() (restart, reload []Ref) { return s.RestartOn, s.ReloadOn }
+
+func (s *Service) cloneInto(r *Resource) {
+	r.Service = new(*s)
+	r.Service.Enabled, r.Service.Running = clonePointer(s.Enabled), clonePointer(s.Running)
+	r.Service.RestartOn, r.Service.ReloadOn = slices.Clone(s.RestartOn), slices.Clone(s.ReloadOn)
+}
+
+func (s *Service) eachText(visit visitFunc) {
+	visit("name", &s.Name)
+	visitEach(visit, "restart_on", s.RestartOn)
+	visitEach(visit, "reload_on", s.ReloadOn)
+}
+
+// validate also expands the name to its full form.
+func (s *Service) validate(_ scope, report reportFunc) {
+	s.Name = UnitName(s.Name)
+	checkName(s.Name, unitName, "name", "a unit", report)
+}
+
+func (s *Service) desiredState(map[string]string) (State, error) {
+	return State{FieldEnabled: YesNo(orTrue(s.Enabled)), FieldRunning: YesNo(orTrue(s.Running))}, nil
 }
 
 // unitSuffixes lists the types of systemd unit (systemd.unit(5)).

@@ -1,7 +1,6 @@
 package resource
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"maps"
@@ -121,50 +120,4 @@ func (is State) Satisfies(want State) bool {
 		}
 	}
 	return true
-}
-
-// DesiredState returns the desired state of r. names supplies the variables for a file's
-// template.
-func (r *Resource) DesiredState(names map[string]string) (State, error) {
-	switch {
-	case r.Absent:
-		return State{FieldType: TypeAbsent}, nil
-	case r.File != nil:
-		return r.File.state(names)
-	case r.Directory != nil:
-		return pathState(KindDirectory, cmp.Or(r.Directory.Mode, "0755"), r.Directory.Owner, r.Directory.Group, ""), nil
-	case r.Symlink != nil:
-		return State{FieldType: string(KindSymlink), FieldTarget: r.Symlink.Target}, nil
-	case r.Archive != nil:
-		return r.Archive.state(), nil
-	case r.Package != nil:
-		s := State{FieldType: "installed"}
-		if r.Package.Version != "" {
-			s[FieldVersion] = r.Package.Version
-		}
-		return s, nil
-	case r.User != nil:
-		return r.User.State(), nil
-	case r.Group != nil:
-		return r.Group.State(), nil
-	case r.Service != nil:
-		return State{FieldEnabled: YesNo(orTrue(r.Service.Enabled)), FieldRunning: YesNo(orTrue(r.Service.Running))}, nil
-	case r.Container != nil:
-		return r.Container.State(true), nil
-	case r.VM != nil:
-		return r.VM.state(), nil
-	case r.Network != nil:
-		return r.Network.State(), nil
-	case r.Disk != nil:
-		s := State{FieldType: string(KindDisk), FieldIdentity: r.Disk.Identity, FieldFilesystem: r.Disk.Filesystem, FieldID: r.Disk.ID}
-		if r.Disk.Encrypted {
-			s[FieldEncrypted], s[FieldUnlocked] = Yes, Yes
-		}
-		return s, nil
-	case r.PoolMember != nil:
-		return State{FieldType: string(KindPoolMember)}, nil
-	case r.FormerMember != nil:
-		return State{FieldType: string(KindFormerMember)}, nil
-	}
-	return State{FieldDone: Yes}, nil
 }

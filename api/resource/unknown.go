@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"muster.internal/api/strictjson"
 )
@@ -21,6 +20,27 @@ type UnknownResource struct {
 	// Unidentified means that Ref is a guess, so the resource could correspond to anything
 	// on the machine.
 	Unidentified bool
+}
+
+// ref accepts nil, which is the spec of a resource without any kind.
+func (u *UnknownResource) ref() Ref {
+	if u == nil {
+		return ""
+	}
+	return u.Ref
+}
+
+func (u *UnknownResource) traits() traits           { return traits{kind: u.ref().Kind()} }
+func (u *UnknownResource) key() string              { return u.ref().Key() }
+func (u *UnknownResource) cloneInto(r *Resource)    { r.Unknown = clonePointer(u) } // Text never changes
+func (*UnknownResource) validate(scope, reportFunc) {}
+func (*UnknownResource) eachText(visitFunc)         {}
+func (*UnknownResource) eachSecret(visitFunc)       {} // Redacted drops all of Text
+func (*UnknownResource) stores() []Store            { return nil }
+
+// desiredState returns a state that no machine is in.
+func (*UnknownResource) desiredState(map[string]string) (State, error) {
+	return State{FieldType: "unknown"}, nil
 }
 
 // newUnknownResource wraps a resource that failed to decode, recovering its Ref and dependencies
@@ -81,8 +101,7 @@ func guessKey(kind Kind, known bool, text json.RawMessage) (key string) {
 	_ = json.Unmarshal(text, &fields)
 	words := []string{"path", "name"}
 	if known {
-		_, word, _ := strings.Cut(keyField(kind), ".")
-		words = []string{word}
+		words = []string{kind.traits().keyField}
 	}
 	for _, word := range words {
 		if json.Unmarshal(fields[word], &key) == nil && key != "" {

@@ -10,6 +10,9 @@ import (
 	"unicode"
 )
 
+// KindUser is the kind of a User.
+const KindUser Kind = "user"
+
 // A User is a local account. The agent manages only the fields that are set.
 type User struct {
 	Name string `json:"name"`
@@ -46,6 +49,34 @@ const EmptyList = "(none)"
 
 // MaxSSHKeyBytes is the maximum size of a user's authorized_keys file.
 const MaxSSHKeyBytes = 1 << 20
+
+func (*User) traits() traits {
+	return traits{
+		kind: KindUser, class: classAccount, keyField: "name", canBeAbsent: true,
+		removal: removals{created: RemovalRemove, adopted: RemovalRestore},
+	}
+}
+
+func (u *User) key() string        { return u.Name }
+func (*User) eachSecret(visitFunc) {}
+func (*User) stores() []Store      { return nil }
+
+func (u *User) cloneInto(r *Resource) {
+	r.User = new(*u)
+	r.User.UID = clonePointer(u.UID)
+	r.User.Groups, r.User.SSHKeys = slices.Clone(u.Groups), slices.Clone(u.SSHKeys)
+}
+
+func (u *User) eachText(visit visitFunc) {
+	visit("name", &u.Name)
+	visit("group", &u.Group)
+	visit("home", &u.Home)
+	visit("shell", &u.Shell)
+	visitEach(visit, "groups", u.Groups)
+	visitEach(visit, "ssh_keys", u.SSHKeys)
+}
+
+func (u *User) desiredState(map[string]string) (State, error) { return u.State(), nil }
 
 // State returns the desired state of u.
 func (u *User) State() State {
@@ -105,7 +136,7 @@ func FormatSSHKeys(text string) string {
 	return fmt.Sprintf("%d (%s)", len(keys), Hash(strings.Join(keys, "\n")))
 }
 
-func (u *User) validateFields(report reportFunc) {
+func (u *User) validate(_ scope, report reportFunc) {
 	checkAccountName(u.Name, "name", "a user", report)
 	checkAccountID(u.UID, "uid", report)
 	checkAccess("", "", u.Group, report)

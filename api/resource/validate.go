@@ -7,16 +7,8 @@ import (
 	"maps"
 	"path"
 	"slices"
+	"strings"
 	"time"
-)
-
-// forbiddenPaths lists the paths that declarations cannot manage: the kernel's file systems
-// and the agent's own state.
-var forbiddenPaths = []string{"/proc", "/sys", "/dev", "/var/lib/muster-host"}
-
-var (
-	filesystems     = []string{"xfs", "ext4", "btrfs"}
-	restartPolicies = []string{"", "no", "on-failure", "always", "unless-stopped"}
 )
 
 // A reportFunc reports a validation error in one field.
@@ -55,20 +47,17 @@ func (d *Declaration) validate() (errs []error) {
 		r := &d.Resources[i]
 		at = i
 		if kinds := r.countKinds(); kinds != 1 && r.Unknown == nil {
-			report("kind", "must have exactly one of file, directory, symlink, archive, package, user, group, service, container, vm, network, action and disk, but has %d", kinds)
+			report("kind", "must have exactly one of %s, but has %d", declarableKinds(), kinds)
 			continue
-		}
-		if r.Service != nil {
-			r.Service.Name = UnitName(r.Service.Name)
 		}
 		r.validateFields(d.Values, report)
 		ref := r.Ref()
 		if first, twice := earlier[ref]; twice && r.Network != nil {
 			report("network", "resource %d already declares the network; put all interfaces in one resource", first+1)
 		} else if twice {
-			report(keyField(r.Kind()), "resource %d already declares %s", first+1, ref)
+			report(r.Kind().keyField(), "resource %d already declares %s", first+1, ref)
 		} else if first := paths[r.Path()]; r.Path() != "" && first != i {
-			report(keyField(r.Kind()), "resource %d already uses this path", first+1)
+			report(r.Kind().keyField(), "resource %d already uses this path", first+1)
 		}
 		d.checkRefs("after", r.After, i, earlier, report)
 		d.checkRefs(string(r.Kind())+".restart_on", r.RestartOn(), i, earlier, report)
@@ -81,32 +70,16 @@ func (d *Declaration) validate() (errs []error) {
 	return errs
 }
 
-func (r *Resource) countKinds() int {
-	n := 0
-	for _, is := range []bool{r.File != nil, r.Directory != nil, r.Symlink != nil, r.Archive != nil, r.Package != nil, r.Service != nil, r.Container != nil, r.VM != nil, r.Action != nil, r.Disk != nil, r.User != nil, r.Group != nil, r.Network != nil, r.PoolMember != nil, r.FormerMember != nil} {
-		if is {
-			n++
+// declarableKinds lists the kinds that an operator can declare, for an error.
+func declarableKinds() string {
+	var names []string
+	for _, k := range Kinds {
+		if !k.is(classPoolMembership) {
+			names = append(names, string(k))
 		}
 	}
-	return n
-}
-
-func keyField(k Kind) string {
-	if k.IsPath() || k == KindDisk {
-		return string(k) + ".path"
-	}
-	if k == KindPoolMember || k == KindFormerMember {
-		return string(k) + ".identity"
-	}
-	return string(k) + ".name"
-}
-
-// Path returns the path of a file, directory, link, archive or disk mount, and "" for other kinds.
-func (r *Resource) Path() string {
-	if k := r.Kind(); k.IsPath() || k == KindDisk {
-		return r.key()
-	}
-	return ""
+	last := len(names) - 1
+	return strings.Join(names[:last], ", ") + " and " + names[last]
 }
 
 // checkRefs verifies that each referenced resource is declared earlier.
@@ -154,12 +127,12 @@ func (d *Declaration) checkParents(i int, paths map[string]int, report reportFun
 		case !declared:
 		case d.Resources[k].Absent:
 			if !d.Resources[i].Absent || k < i {
-				report(keyField(d.Resources[i].Kind()), "is below %s, which resource %d declares absent; it must be absent too, and come first", dir, k+1)
+				report(d.Resources[i].Kind().keyField(), "is below %s, which resource %d declares absent; it must be absent too, and come first", dir, k+1)
 			}
 		case d.Resources[k].Kind().IsLeaf():
-			report(keyField(d.Resources[i].Kind()), "is below %s, which resource %d declares as a %s", dir, k+1, d.Resources[k].Kind())
+			report(d.Resources[i].Kind().keyField(), "is below %s, which resource %d declares as a %s", dir, k+1, d.Resources[k].Kind())
 		case k > i:
-			report(keyField(d.Resources[i].Kind()), "its directory %s is declared later, as resource %d; move the directory first", dir, k+1)
+			report(d.Resources[i].Kind().keyField(), "its directory %s is declared later, as resource %d; move the directory first", dir, k+1)
 		}
 	}
 }
@@ -167,69 +140,9 @@ func (d *Declaration) checkParents(i int, paths map[string]int, report reportFun
 func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 	kind := string(r.Kind())
 	in := func(field, format string, args ...any) { report(kind+"."+field, format, args...) }
-	switch {
-	case r.File != nil:
-		r.File.validateFields(values, in)
-	case r.Directory != nil:
-		checkPath(r.Directory.Path, in)
-		checkAccess(r.Directory.Mode, r.Directory.Owner, r.Directory.Group, in)
-	case r.Symlink != nil:
-		r.Symlink.validateFields(r.Absent, in)
-	case r.Archive != nil:
-		r.Archive.validateFields(in)
-	case r.Package != nil:
-		checkName(r.Package.Name, packageName, "name", "a package", in)
-		if v := r.Package.Version; v != "" && !versionText.matches(v) {
-			in("version", "invalid version %q", v)
-		}
-		for _, name := range r.Package.Replaces {
-			checkName(name, packageName, "replaces", "a package", in)
-			if name == r.Package.Name {
-				in("replaces", "a package cannot replace itself")
-			}
-		}
-	case r.User != nil:
-		r.User.validateFields(in)
-	case r.Group != nil:
-		r.Group.validateFields(in)
-	case r.Service != nil:
-		checkName(r.Service.Name, unitName, "name", "a unit", in)
-	case r.Container != nil:
-		r.Container.validateFields(in)
-	case r.VM != nil:
-		r.VM.validateFields(in)
-		if r.Adopt {
-			report("adopt", "virtual machines cannot be adopted; the agent never changes a domain that it did not create")
-		}
-	case r.Network != nil:
-		r.Network.validateFields(in)
-		if r.Adopt {
-			report("adopt", "a network cannot be adopted; it overrides the machine's own configuration until it is removed")
-		}
-	case r.Action != nil:
-		r.Action.validateFields(in)
-		if r.Adopt {
-			report("adopt", "actions cannot be adopted")
-		}
-	case r.Disk != nil:
-		r.Disk.validateFields(in)
-		if r.Adopt {
-			report("adopt", "disks cannot be adopted; a disk is recognized by its file system ID")
-		}
-	case r.PoolMember != nil:
-		checkIdentity(r.PoolMember.Identity, "identity", in)
-		checkIdentity(r.PoolMember.Replaces, "instead_of", in)
-		if r.Adopt {
-			report("adopt", "pool members cannot be adopted; the agent already manages them")
-		}
-	case r.FormerMember != nil:
-		checkIdentity(r.FormerMember.Identity, "identity", in)
-		if other := r.FormerMember.UnlessReplaced; other != "" {
-			checkIdentity(other, "unless_instead_of", in)
-		}
-		if r.Adopt {
-			report("adopt", "pool members cannot be adopted; the agent already manages them")
-		}
+	r.spec().validate(scope{values, r.Absent}, in)
+	if why := r.Kind().traits().whyNotAdopted; r.Adopt && why != "" {
+		report("adopt", "%s", why)
 	}
 	if r.Absent {
 		r.checkAbsent(report)
@@ -243,14 +156,11 @@ func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 	}
 }
 
-// absentKinds lists the kinds that can be declared absent.
-var absentKinds = []Kind{KindFile, KindDirectory, KindSymlink, KindPackage, KindUser, KindGroup}
-
 // checkAbsent verifies that an absent resource has nothing but its path or name, since
 // other fields would be ignored.
 func (r *Resource) checkAbsent(report reportFunc) {
 	kind := string(r.Kind())
-	if !slices.Contains(absentKinds, r.Kind()) {
+	if !r.Kind().traits().canBeAbsent {
 		report("absent", "a %s cannot be declared absent", kind)
 		return
 	}
@@ -259,7 +169,7 @@ func (r *Resource) checkAbsent(report reportFunc) {
 	_ = json.Unmarshal(text, &all)
 	fields, _ := all[kind].(map[string]any)
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		if field := kind + "." + name; field != keyField(r.Kind()) && fields[name] != "" {
+		if field := kind + "." + name; field != r.Kind().keyField() && fields[name] != "" {
 			report(field, "cannot be set on an absent %s", kind)
 		}
 	}

@@ -10,6 +10,12 @@ import (
 	"time"
 )
 
+// KindVM is the kind of a VM.
+const KindVM Kind = "vm"
+
+// StoreGuestDisk is the Store type of a VMDisk.
+const StoreGuestDisk = "guest disk"
+
 // A VM is a virtual machine that libvirt runs. Secrets reach it through files on the machine,
 // usually declared secret files.
 type VM struct {
@@ -99,6 +105,62 @@ var (
 	cephName   = namePattern{letters + digits + "_", ".-", 1, 128}
 )
 
+func (*VM) traits() traits {
+	return traits{
+		kind: KindVM, class: classWorkload, keyField: "name",
+		removal:       removals{created: RemovalRemove}, // its disks stay
+		whyNotAdopted: "virtual machines cannot be adopted; the agent never changes a domain that it did not create",
+	}
+}
+
+func (v *VM) key() string                       { return v.Name }
+func (v *VM) cloneInto(r *Resource)             { r.VM = v.Clone() }
+func (v *VM) triggers() (restart, reload []Ref) { return v.RestartOn, nil }
+
+// Clone returns a deep copy of v.
+func (v *VM) Clone() *VM {
+	clone := *v
+	clone.Disks, clone.RestartOn, clone.Migration = slices.Clone(v.Disks), slices.Clone(v.RestartOn), clonePointer(v.Migration)
+	for i, d := range v.Disks {
+		clone.Disks[i].Ceph = clonePointer(d.Ceph)
+	}
+	return &clone
+}
+
+func (v *VM) eachText(visit visitFunc) {
+	visit("name", &v.Name)
+	visit("cpu_model", &v.CPUModel)
+	visit("bridge", &v.Bridge)
+	visit("mac", &v.MAC)
+	visit("directory", &v.Directory)
+	visit("user_data_file", &v.UserDataFile)
+	visit("network_data_file", &v.NetworkDataFile)
+	for i := range v.Disks {
+		d := &v.Disks[i]
+		visit("url", &d.URL)
+		visit("sha256", &d.SHA256)
+		if c := d.Ceph; c != nil {
+			for _, text := range []*string{&c.Pool, &c.Image, &c.User, &c.KeyFile} {
+				visit("ceph", text)
+			}
+		}
+	}
+	visitEach(visit, "restart_on", v.RestartOn)
+}
+
+func (v *VM) eachSecret(visit visitFunc) {
+	for i := range v.Disks {
+		visitSecretURL(visit, &v.Disks[i].URL)
+	}
+}
+
+func (v *VM) stores() (all []Store) {
+	for _, d := range v.Disks {
+		all = append(all, Store{StoreGuestDisk, d.Name, d.Disposable})
+	}
+	return all
+}
+
 // Model returns the guest's CPU model.
 func (v *VM) Model() string { return cmp.Or(v.CPUModel, DefaultCPUModel) }
 
@@ -164,15 +226,15 @@ func (v *VM) Definition() State {
 	}
 }
 
-// state returns the desired state. A migration postpones changes to the definition, and decides
-// by itself where the guest runs.
-func (v *VM) state() State {
+// desiredState lets a migration postpone changes to the definition, and decide by itself where
+// the guest runs.
+func (v *VM) desiredState(map[string]string) (State, error) {
 	if v.Migration != nil {
-		return State{FieldType: string(KindVM), FieldMigration: v.Migration.String(), FieldStartPending: ""}
+		return State{FieldType: string(KindVM), FieldMigration: v.Migration.String(), FieldStartPending: ""}, nil
 	}
 	s := v.Definition()
 	s[FieldRunning], s[FieldMigration] = Yes, ""
-	return s
+	return s, nil
 }
 
 // VMRestartFields returns the fields that differ between two states of a virtual machine and
@@ -186,22 +248,7 @@ func VMRestartFields(is, want State) (fields []string) {
 	return fields
 }
 
-// Clone returns a deep copy of v.
-func (v *VM) Clone() *VM {
-	c := *v
-	c.Disks, c.RestartOn = slices.Clone(c.Disks), slices.Clone(c.RestartOn)
-	for i, d := range c.Disks {
-		if d.Ceph != nil {
-			c.Disks[i].Ceph = new(*d.Ceph)
-		}
-	}
-	if c.Migration != nil {
-		c.Migration = new(*c.Migration)
-	}
-	return &c
-}
-
-func (v *VM) validateFields(report reportFunc) {
+func (v *VM) validate(_ scope, report reportFunc) {
 	checkName(v.Name, vmName, "name", "a virtual machine", report)
 	if v.ID != "" && !isUUID(v.ID) {
 		report("id", "%q must be a lowercase UUID", v.ID)
@@ -272,15 +319,4 @@ func (d *VMDisk) validateFields(earlier []VMDisk, report reportFunc) {
 	if !isCleanAbsolute(c.KeyFile) || strings.ContainsAny(c.KeyFile, `:\`) {
 		report("ceph.key_file", "must be a clean absolute path without colons or backslashes")
 	}
-}
-
-// texts returns the fields of v that have no length limit.
-func (v *VM) texts() []string {
-	all := []string{v.Directory, v.UserDataFile, v.NetworkDataFile}
-	for _, d := range v.Disks {
-		if all = append(all, d.Name, d.URL, d.SHA256); d.Ceph != nil {
-			all = append(all, d.Ceph.Pool, d.Ceph.Image, d.Ceph.User, d.Ceph.KeyFile)
-		}
-	}
-	return all
 }

@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/domain/shipped"
 )
 
@@ -70,10 +71,13 @@ func (a *App) ReadModule(file string) (module.Module, error) {
 		return module.Module{}, err
 	}
 	var m module.Module
+	if text, err = unwrapModuleVersion(text); err != nil {
+		return m, Usagef("%s: %v", name, err)
+	}
 	if read := a.SourceReader(file, nil); read != nil {
-		m, err = module.ParseDirectory(name, unwrapModuleVersion(text), read)
+		m, err = module.ParseDirectory(name, text, read)
 	} else {
-		m, err = module.ParseDraft(name, unwrapModuleVersion(text))
+		m, err = module.ParseDraft(name, text)
 	}
 	if err != nil {
 		return m, Usagef("%v", err)
@@ -83,13 +87,13 @@ func (a *App) ReadModule(file string) (module.Module, error) {
 
 // unwrapModuleVersion returns the definition inside the output of "module show -o json"
 // or "-o yaml". It returns any other text unchanged.
-func unwrapModuleVersion(text []byte) []byte {
+func unwrapModuleVersion(text []byte) ([]byte, error) {
 	var shown struct {
 		Document json.RawMessage `json:"document"`
 		AddedAt  string          `json:"added_at"`
 	}
 	if converted, err := resource.ToJSON(text); err == nil && json.Unmarshal(converted, &shown) == nil && shown.Document != nil && shown.AddedAt != "" {
-		return shown.Document
+		return shown.Document, strictjson.Options{}.Check(converted)
 	}
-	return text
+	return text, nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/api/strictjson"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
@@ -146,7 +147,10 @@ func readDeclaration(a *cmdutil.App, file string) (resource.Declaration, error) 
 	if err != nil {
 		return resource.Declaration{}, err
 	}
-	d, err := resource.Parse(name, unwrapOwnDeclaration(text))
+	if text, err = unwrapOwnDeclaration(text); err != nil {
+		return resource.Declaration{}, cmdutil.Usagef("%s: %v", name, err)
+	}
+	d, err := resource.Parse(name, text)
 	if err == nil {
 		if err = d.CheckRemote(); err != nil {
 			err = fmt.Errorf("%s: %w", name, err)
@@ -160,7 +164,7 @@ func readDeclaration(a *cmdutil.App, file string) (resource.Declaration, error) 
 
 // unwrapOwnDeclaration returns the own declaration if text is the structured output of
 // "muster node declaration", and otherwise text itself.
-func unwrapOwnDeclaration(text []byte) []byte {
+func unwrapOwnDeclaration(text []byte) ([]byte, error) {
 	var shown struct {
 		NodeID string `json:"node_id"`
 		Own    struct {
@@ -170,11 +174,11 @@ func unwrapOwnDeclaration(text []byte) []byte {
 	asJSON, err := resource.ToJSON(text)
 	switch {
 	case err != nil || json.Unmarshal(asJSON, &shown) != nil || shown.NodeID == "":
-		return text
+		return text, nil
 	case shown.Own.Declaration == nil:
-		return []byte(`{"resources": []}`)
+		shown.Own.Declaration = []byte(`{"resources": []}`)
 	}
-	return shown.Own.Declaration
+	return shown.Own.Declaration, strictjson.Options{}.Check(asJSON)
 }
 
 // ownDeclarationIsApplied is like generationIsApplied, but also fails if a later

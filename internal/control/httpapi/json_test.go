@@ -44,7 +44,8 @@ func FuzzParser(f *testing.F) {
 func TestStrictParserRejections(t *testing.T) {
 	deep := func(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
 	for text, want := range map[string]string{
-		`{"a":"\udc80"}`:                                         `a contains a \u escape that is half of a surrogate pair; use content_base64 for a binary file`,
+		`{"a":"\udc80"}`:                                         `a contains a \u escape that is half of a surrogate pair`,
+		`{"content":"\udc80"}`:                                   `content contains a \u escape that is half of a surrogate pair; use content_base64 for a binary file`,
 		`{"a":1,"a":2}`:                                          "a appears more than once",
 		`{"a":{"b":[0,{"c":1,"c":2}]}}`:                          "a.b[1].c appears more than once",
 		`{"sysinfo":{"a":1,"a":2}}`:                              "",

@@ -11,10 +11,6 @@ import (
 	"muster.internal/api/resource"
 )
 
-// removalOrder lists kinds in the order of removal: workloads go before the things they
-// need.
-var removalOrder = []resource.Kind{resource.KindVM, resource.KindContainer, resource.KindService, resource.KindFile, resource.KindSymlink, resource.KindArchive, resource.KindDirectory, resource.KindUser, resource.KindGroup, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindNetwork, resource.KindPackage, resource.KindAction}
-
 // removeUndeclared deletes, stops, restores or leaves each owned resource that is no
 // longer declared, depending on its kind and on whether the agent created or adopted
 // it. It returns the workloads that will keep running. The caller releases those last,
@@ -78,7 +74,7 @@ func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 			return comparePathRemovals(x, y)
 		}
 		return cmp.Or(
-			slices.Index(removalOrder, x.Ref.Kind())-slices.Index(removalOrder, y.Ref.Kind()),
+			slices.Index(resource.RemovalOrder, x.Ref.Kind())-slices.Index(resource.RemovalOrder, y.Ref.Kind()),
 			triggerRank(y.Ref)-triggerRank(x.Ref),
 			y.Position-x.Position,                     // a workload may depend on earlier ones
 			strings.Compare(y.Ref.Key(), x.Ref.Key()), // deeper mount points first

@@ -1,0 +1,100 @@
+package resource
+
+import (
+	"fmt"
+	"path"
+	"strconv"
+	"strings"
+)
+
+// This file has what the kinds that are paths share.
+
+// forbiddenPaths lists the paths that declarations cannot manage: the kernel's file systems
+// and the agent's own state.
+var forbiddenPaths = []string{"/proc", "/sys", "/dev", "/var/lib/muster-host"}
+
+func isControl(r rune) bool { return r < ' ' || r == 0x7f }
+
+// CanAdopt reports whether a path of kind k can adopt one whose FieldType is found.
+func (k Kind) CanAdopt(found string) bool {
+	return Kind(found) == k || k.IsLeaf() && Kind(found).IsLeaf() || k == KindArchive && Kind(found) == KindDirectory
+}
+
+func checkPath(p string, report reportFunc) {
+	switch {
+	case p == "":
+		report("path", "is required")
+	case !path.IsAbs(p):
+		report("path", "%q must begin with /", p)
+	case p == "/" || path.Clean(p) != p:
+		report("path", "%q must be a clean path, without ., .. or a trailing slash", p)
+	case strings.ContainsFunc(p, isControl):
+		report("path", "%q contains control characters", p)
+	case len(p) > 4095:
+		report("path", "is longer than 4095 bytes")
+	default:
+		for _, f := range forbiddenPaths {
+			if p == f || strings.HasPrefix(p, f+"/") {
+				report("path", "paths in %s cannot be declared", f)
+			}
+		}
+	}
+}
+
+func checkAccess(mode, owner, group string, report reportFunc) {
+	if mode != "" {
+		if _, err := ParseMode(mode); err != nil {
+			report("mode", "%v", err)
+		}
+	}
+	for _, a := range []struct{ field, name string }{{"owner", owner}, {"group", group}} {
+		if a.name != "" && !isAccount(a.name) {
+			report(a.field, "%q is not a valid user or group name or ID", a.name)
+		}
+	}
+}
+
+func pathState(kind Kind, mode, owner, group, content string) State {
+	s := State{FieldType: string(kind)}
+	if mode != "" {
+		perm, _ := ParseMode(mode) // validated when parsed
+		s[FieldMode] = FormatMode(perm)
+	}
+	s[accountField(owner, FieldOwner, FieldOwnerID)] = orRoot(owner)
+	s[accountField(group, FieldGroup, FieldGroupID)] = orRoot(group)
+	if content != "" {
+		s[FieldContent] = content
+	}
+	return s
+}
+
+// accountField returns the field to compare an account by: byNumber if it was declared as an
+// ID, otherwise byName.
+func accountField(name, byName, byNumber string) string {
+	if name != "" && consistsOf(name, digits) {
+		return byNumber
+	}
+	return byName
+}
+
+func orRoot(name string) string {
+	if name == "" {
+		return "root"
+	}
+	return name
+}
+
+// ParseMode parses permission bits in octal, such as "0644".
+func ParseMode(s string) (uint32, error) {
+	n, err := strconv.ParseUint(s, 8, 32)
+	if err != nil || n > 0o7777 || len(s) < 3 {
+		return 0, fmt.Errorf("invalid mode %q; use octal, such as \"0644\"", s)
+	}
+	return uint32(n), nil
+}
+
+// FormatMode formats permission bits as four octal digits.
+func FormatMode(m uint32) string {
+	digit := func(n uint32) byte { return byte('0' + n&7) }
+	return string([]byte{digit(m >> 9), digit(m >> 6), digit(m >> 3), digit(m)})
+}
