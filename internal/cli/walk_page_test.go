@@ -63,7 +63,7 @@ func (w *walk) normalize(out string) string {
 func TestWalkOutputIsStable(t *testing.T) {
 	for _, ago := range []string{"now", "9s ago", "59s ago", "3m ago", "2h ago"} {
 		var b strings.Builder
-		cmdutil.PrintTable(&b, []string{"UUID", "HOST", "SEEN", "NOTE"}, [][]string{{"c1a1ab1e", "-", ago, ""}, {"5ca1ab1e", "web1", "now", ""}})
+		new(cmdutil.App).PrintTable(&b, []string{"UUID", "HOST", "SEEN", "NOTE"}, [][]any{{"c1a1ab1e", "-", ago, ""}, {"5ca1ab1e", "web1", "now", ""}})
 		got := (&walk{dir: t.TempDir()}).normalize(b.String())
 		if want := "UUID      HOST  SEEN  NOTE\nc1a1ab1e  -     now\n5ca1ab1e  web1  now\n"; got != want {
 			t.Errorf("%s:\n%s", ago, got)

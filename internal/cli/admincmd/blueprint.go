@@ -12,7 +12,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
-	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
@@ -53,17 +52,13 @@ func blueprintLs(a *cmdutil.App) *cobra.Command {
 				return err
 			}
 			bs := page.Items
-			return a.PrintResult(cmdutil.NonNil(bs), func(w io.Writer) {
-				if len(bs) == 0 {
-					fmt.Fprintln(a.Stderr, "no blueprints found; the first is created when you add a module")
-					return
-				}
-				rows := make([][]string, len(bs))
-				for i, b := range bs {
-					rows[i] = []string{blueprintNumber(a, b), display.Clean(b.ID), fmt.Sprint(b.Changes), a.RelativeTime(&b.CreatedAt), display.Clean(b.CreatedBy), cmdutil.OrDash(b.Reason)}
-				}
-				cmdutil.PrintTable(w, []string{"NUMBER", "BLUEPRINT", "CHANGES", "CREATED", "BY", "REASON"}, rows)
-			})
+			return cmdutil.List[api.BlueprintEntry]{
+				Columns: []string{"NUMBER", "BLUEPRINT", "CHANGES", "CREATED", "BY", "REASON"},
+				Row: func(b api.BlueprintEntry) []any {
+					return []any{blueprintNumber(b), b.ID, b.Changes, b.CreatedAt, b.CreatedBy, b.Reason}
+				},
+				Empty: "no blueprints found; the first is created when you add a module",
+			}.Print(a, bs)
 		}),
 	}
 	cmdutil.NumberVar(c.Flags(), &before, "before", 0, 1, cmdutil.MaxSeq, "list only blueprints older than this number")
@@ -71,11 +66,11 @@ func blueprintLs(a *cmdutil.App) *cobra.Command {
 	return c
 }
 
-func blueprintNumber(a *cmdutil.App, b api.BlueprintEntry) string {
+func blueprintNumber(b api.BlueprintEntry) display.Label {
 	if b.Target {
-		return a.Colorize(cmdutil.Green, fmt.Sprintf("%d target", b.Number))
+		return display.Label{Text: fmt.Sprint(b.Number, " target"), Severity: display.Good}
 	}
-	return fmt.Sprint(b.Number)
+	return display.Label{Text: fmt.Sprint(b.Number)}
 }
 
 func blueprintShow(a *cmdutil.App) *cobra.Command {
@@ -109,18 +104,18 @@ func findBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error)
 }
 
 func printBlueprint(a *cmdutil.App, w io.Writer, d api.BlueprintDetail, title func(string) string) {
-	a.PrintFields(w, "blueprint", display.Clean(d.ID), "number", blueprintNumber(a, d.BlueprintEntry), "parent", display.Clean(d.Parent), "created", a.RelativeTime(&d.CreatedAt), "by", display.Clean(d.CreatedBy), "reason", display.Clean(d.Reason))
+	a.PrintFields(w, "blueprint", d.ID, "number", blueprintNumber(d.BlueprintEntry), "parent", d.Parent, "created", d.CreatedAt, "by", d.CreatedBy, "reason", d.Reason)
 	a.PrintPlanLines(w, d.Report, "done")
-	var rows [][]string
+	var rows [][]any
 	for i := range d.Blueprint.Nodes {
 		n := &d.Blueprint.Nodes[i]
-		rows = append(rows, []string{title(n.ID), display.Clean(string(n.State)), fmt.Sprint(n.Generation), "", "", "", ""})
+		rows = append(rows, []any{title(n.ID), n.State, n.Generation, cmdutil.Plain(""), cmdutil.Plain(""), cmdutil.Plain(""), cmdutil.Plain("")})
 		for _, p := range n.Placements {
-			rows = append(rows, []string{"", modulecmd.FormatPlacementState(a, p.State), "", display.Clean(p.Name), display.Clean(p.Module), fmt.Sprint(p.Version), cmdutil.OrDash(p.Disk)})
+			rows = append(rows, []any{cmdutil.Plain(""), display.State(p.State), cmdutil.Plain(""), p.Name, p.Module, p.Version, p.Disk})
 		}
 	}
 	fmt.Fprintln(w)
-	cmdutil.PrintTable(w, []string{"NODE", "STATE", "GENERATION", "PLACEMENT", "MODULE", "VERSION", "DISK"}, rows)
+	a.PrintTable(w, []string{"NODE", "STATE", "GENERATION", "PLACEMENT", "MODULE", "VERSION", "DISK"}, rows)
 }
 
 func blueprintDiff(a *cmdutil.App) *cobra.Command {
@@ -162,11 +157,7 @@ func blueprintTarget(a *cmdutil.App) *cobra.Command {
 		Short:   "Show the target blueprint and whether planning is enabled",
 		Example: `  muster blueprint target`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			t, err := f.Target(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(t, func(w io.Writer) { printTarget(a, w, t) })
+			return cmdutil.Show(a, printTarget)(f.Target(c.Context()))
 		}),
 	}
 }
@@ -178,7 +169,7 @@ func printTarget(a *cmdutil.App, w io.Writer, t api.BlueprintTarget) {
 	}
 	planning := a.Colorize(cmdutil.Green, "enabled")
 	if !t.Planning {
-		planning = a.Colorize(cmdutil.Red, "paused") + " " + a.RelativeTime(t.SetAt) + " by " + display.Clean(t.SetBy) + ": " + display.Clean(t.Reason)
+		planning = a.Colorize(cmdutil.Red, "paused") + cmdutil.Plain(" "+a.RelativeTime(t.SetAt)+" by "+t.SetBy+": "+t.Reason)
 	}
 	a.PrintFields(w, "target", target, "planning", planning)
 }
@@ -212,13 +203,10 @@ since or are out of service are not changed, and deleted data is not restored.`,
 			}
 			req := api.SetTargetRequest{Blueprint: ref, Reason: reason}
 			change := cmdutil.Change{Action: "roll the fleet back to blueprint " + ref}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetTarget(ctx, req)) }
-			agreed, err := a.Confirm(c, change)
-			if err != nil {
-				return err
-			}
-			req.Confirm = agreed.Modules
-			e, err := f.SetTarget(c.Context(), req)
+			e, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.BlueprintEntry, error) {
+				req.Confirm = change.Agreed.Modules
+				return f.SetTarget(ctx, req)
+			})
 			if err != nil {
 				return err
 			}
@@ -259,11 +247,7 @@ fails are not replaced while planning is paused.`,
 
 func runSetPlanning(a *cmdutil.App, change *api.PlanningChange) func(*cobra.Command, []string) error {
 	return a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-		t, err := f.SetPlanning(c.Context(), *change)
-		if err != nil {
-			return err
-		}
-		return a.PrintResult(t, func(w io.Writer) { printTarget(a, w, t) })
+		return cmdutil.Show(a, printTarget)(f.SetPlanning(c.Context(), *change))
 	})
 }
 
@@ -279,17 +263,13 @@ func blueprintPrune(a *cmdutil.App) *cobra.Command {
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			change := cmdutil.Change{Action: "delete all blueprints except the target and " + api.Count(p.Keep, "ancestor")}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.PruneBlueprints(ctx, p)) }
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			done, err := f.PruneBlueprints(c.Context(), p)
+			done, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.BlueprintsPruned, error) {
+				return f.PruneBlueprints(ctx, p)
+			})
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(done, func(w io.Writer) {
-				fmt.Fprintf(w, "%s deleted\n", api.Count(done.Deleted, "blueprint", "blueprints"))
-			})
+			return a.PrintResultf(done, "%s deleted", api.Count(done.Deleted, "blueprint", "blueprints"))
 		}),
 	}
 	cmdutil.NumberVar(c.Flags(), &p.Keep, "keep", 100, 0, cmdutil.MaxSeq, "number of the target's ancestors to keep")

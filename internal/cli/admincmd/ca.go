@@ -10,7 +10,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 )
 
 // CA returns the command "muster ca".
@@ -74,11 +73,11 @@ reconnect.`,
 }
 
 func printCAStatus(a *cmdutil.App, w io.Writer, s api.CAStatus) {
-	var rows [][]string
+	var rows [][]any
 	for _, g := range s.Generations {
-		rows = append(rows, []string{fmt.Sprint(g.Generation), display.Clean(string(g.State)), a.RelativeTime(&g.CreatedAt), "sha256:" + display.Clean(g.Fingerprint)})
+		rows = append(rows, []any{g.Generation, g.State, g.CreatedAt, "sha256:" + g.Fingerprint})
 	}
-	cmdutil.PrintTable(w, []string{"GENERATION", "STATE", "CREATED", "FINGERPRINT"}, rows)
+	a.PrintTable(w, []string{"GENERATION", "STATE", "CREATED", "FINGERPRINT"}, rows)
 	if !s.Rotating {
 		return
 	}
@@ -89,7 +88,7 @@ func printCAStatus(a *cmdutil.App, w io.Writer, s api.CAStatus) {
 	fmt.Fprintf(w, "\nThe old CA is still needed by %s:\n", s.DescribeDependents())
 	rows = nil
 	for _, d := range s.Dependents {
-		rows = append(rows, []string{display.Clean(d.Kind), display.Clean(d.ID), cmdutil.OrDash(d.Name)})
+		rows = append(rows, []any{d.Kind, d.ID, d.Name})
 	}
-	cmdutil.PrintTable(w, []string{"KIND", "ID", "NAME"}, rows)
+	a.PrintTable(w, []string{"KIND", "ID", "NAME"}, rows)
 }

@@ -3,8 +3,6 @@ package admincmd
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -13,7 +11,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 )
 
 // Firmware returns the command "muster firmware".
@@ -39,9 +36,8 @@ func firmwareSet(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(m, func(w io.Writer) {
-				fmt.Fprintf(w, "minimum firmware for %s set to %s\n", display.Clean(strings.TrimSpace(m.Vendor+" "+m.Part)), display.Clean(m.Version))
-			})
+			return a.PrintResultf(m, "minimum firmware for %s set to %s",
+				strings.TrimSpace(m.Vendor+" "+m.Part), m.Version)
 		}),
 	}
 }
@@ -58,19 +54,15 @@ func firmwareLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List minimum firmware versions",
 		Example: `  muster firmware minimum ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			ms, err := f.FirmwareMinimums(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(ms), func(w io.Writer) {
-				rows := make([][]string, len(ms))
-				for i, m := range ms {
-					rows[i] = []string{cmdutil.OrDash(m.Vendor), display.Clean(m.Part), display.Clean(m.Version), a.RelativeTime(&m.SetAt), display.Clean(m.SetBy)}
-				}
-				cmdutil.PrintTable(w, []string{"VENDOR", "PART", "MINIMUM", "SET", "BY"}, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.FirmwareMinimum]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.FirmwareMinimum, error) {
+				return f.FirmwareMinimums(ctx)
+			},
+			Columns: []string{"VENDOR", "PART", "MINIMUM", "SET", "BY"},
+			Row: func(m api.FirmwareMinimum) []any {
+				return []any{m.Vendor, m.Part, m.Version, m.SetAt, m.SetBy}
+			},
+		}.Run(a),
 	}
 }
 
@@ -85,9 +77,8 @@ func firmwareRm(a *cmdutil.App) *cobra.Command {
 			if err := a.ConfirmAndRemove(c, "remove the minimum firmware for "+args[0]+" "+args[1], remove); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"vendor": args[0], "part": args[1]}, func(w io.Writer) {
-				fmt.Fprintf(w, "minimum firmware for %s removed\n", display.Clean(strings.TrimSpace(args[0]+" "+args[1])))
-			})
+			return a.PrintResultf(map[string]string{"vendor": args[0], "part": args[1]},
+				"minimum firmware for %s removed", strings.TrimSpace(args[0]+" "+args[1]))
 		}),
 	}
 	a.Complete(c, completeFirmwareVendors, "VENDOR")

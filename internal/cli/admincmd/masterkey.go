@@ -99,12 +99,14 @@ file master.key.`,
 func printMasterKey(a *cmdutil.App, w io.Writer, s api.MasterKeyStatus) {
 	fmt.Fprintf(w, "The master key has the fingerprint %.8s.\n", s.Fingerprint)
 	if len(s.Holders) > 0 {
-		rows := make([][]string, len(s.Holders))
-		for i, h := range s.Holders {
-			rows[i] = []string{h.Title(), string(h.State), cmdutil.OrDash(h.Login), a.RelativeTime(&h.ChangedAt), h.ChangedBy, h.NodeID}
-		}
 		fmt.Fprintln(w)
-		a.PrintWideTable(w, []string{"NODE", "STATE", "LOGIN", "CHANGED", "BY", "ID"}, 1, rows)
+		cmdutil.List[api.KeyHolder]{
+			Columns: []string{"NODE", "STATE", "LOGIN", "CHANGED", "BY"},
+			Wide:    []string{"ID"},
+			Row: func(h api.KeyHolder) []any {
+				return []any{h.Title(), h.State, h.Login, h.ChangedAt, cmdutil.Plain(h.ChangedBy), h.NodeID}
+			},
+		}.PrintTable(a, w, s.Holders)
 	}
 	if exposed := s.Exposed(); s.Unfinished {
 		fmt.Fprintln(w, "\nA rotation is unfinished. Run: muster master-key rotate")

@@ -14,7 +14,6 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 )
 
 // Recovery returns the command "muster recovery".
@@ -38,11 +37,7 @@ directory recorded and whether each was repeated, and what accepting the rollbac
 on each held node.`,
 		Example: `  muster recovery show`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			r, err := f.Recovery(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(r, func(w io.Writer) { printRecovery(a, w, r) })
+			return cmdutil.Show(a, printRecovery)(f.Recovery(c.Context()))
 		}),
 	}
 }
@@ -55,26 +50,26 @@ func printRecovery(a *cmdutil.App, w io.Writer, r api.Recovery) {
 	entry := func(seq int64, at time.Time) string {
 		return fmt.Sprintf("audit entry %d, %s UTC", seq, at.UTC().Format(time.DateTime))
 	}
-	fields := []string{"recovery mode", "off"}
+	fields := []any{"recovery mode", "off"}
 	if r.Active {
 		lost := "unknown; no checkpoint so far is newer than the database"
 		if r.LostSeq > 0 {
 			lost = entry(r.LostSeq, r.LostAt)
 		}
-		fields = []string{"recovery mode", a.Colorize(cmdutil.Red, "on"), "cause", display.Clean(r.Cause), "database ends at", entry(r.RestoredSeq, r.RestoredAt), "lost up to", lost}
+		fields = []any{"recovery mode", a.Colorize(cmdutil.Red, "on"), "cause", r.Cause, "database ends at", entry(r.RestoredSeq, r.RestoredAt), "lost up to", lost}
 	}
 	a.PrintFields(w, append(fields, "held nodes", fmt.Sprint(r.HeldTotal), "not yet connected", api.Count(r.Unchecked, "node"))...)
 	if r.Active && len(r.LostChanges) > 0 {
-		var rows [][]string
+		var rows [][]any
 		for _, e := range r.LostChanges {
-			rows = append(rows, []string{e.At.UTC().Format(time.DateTime), display.Clean(e.Actor), display.Clean(e.Action), display.Clean(e.Subject), display.Clean(e.Repeated())})
+			rows = append(rows, []any{e.At.UTC().Format(time.DateTime), e.Actor, e.Action, e.Subject, e.Repeated()})
 		}
 		fmt.Fprintln(w, "\nLost changes. muster repeats only those that took access away:")
-		cmdutil.PrintTable(w, []string{"AT (UTC)", "ACTOR", "ACTION", "SUBJECT", "REPEATED"}, rows)
+		a.PrintTable(w, []string{"AT (UTC)", "ACTOR", "ACTION", "SUBJECT", "REPEATED"}, rows)
 	}
 	if len(r.Held) > 0 {
 		fmt.Fprintln(w, "\nHeld nodes, and what accepting the rollback would do:")
-		printHeldNodes(w, r.Held)
+		printHeldNodes(a, w, r.Held)
 	}
 	if more := r.HeldTotal - len(r.Held); more > 0 {
 		fmt.Fprintf(w, "and %d more\n", more)
@@ -91,15 +86,15 @@ func printRecovery(a *cmdutil.App, w io.Writer, r api.Recovery) {
 	}
 }
 
-func printHeldNodes(w io.Writer, held []api.HeldNode) {
-	var rows [][]string
+func printHeldNodes(a *cmdutil.App, w io.Writer, held []api.HeldNode) {
+	var rows [][]any
 	for _, n := range held {
 		title := cmdutil.ListedNodeTitle(n.NodeID, n.Hostname)
 		for _, effect := range n.Effects() {
-			rows, title = append(rows, []string{title, display.Clean(effect)}), ""
+			rows, title = append(rows, []any{cmdutil.Plain(title), effect}), ""
 		}
 	}
-	cmdutil.PrintTable(w, []string{"NODE", "EFFECT"}, rows)
+	a.PrintTable(w, []string{"NODE", "EFFECT"}, rows)
 }
 
 func recoveryResume(a *cmdutil.App) *cobra.Command {
@@ -166,7 +161,7 @@ run twice starts only once no other node may be running it.`,
 					return err
 				}
 			}
-			return a.PrintResult(held, func(w io.Writer) { fmt.Fprintf(w, "accepted the rollback of %s\n", api.Count(len(held), "node")) })
+			return a.PrintResultf(held, "accepted the rollback of %s", api.Count(len(held), "node"))
 		}),
 	}
 	c.Flags().BoolVar(&all, "all", false, fmt.Sprintf("accept for all held nodes, up to %d at a time", api.MaxRecoveryItems))

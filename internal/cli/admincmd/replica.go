@@ -3,7 +3,7 @@
 package admincmd
 
 import (
-	"io"
+	"context"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -23,20 +23,17 @@ reported for 20 seconds, and stopped if it shut down cleanly. Either kind leaves
 after a day. CLOCK is the offset from the database server's clock.`,
 		Example:     `  muster replicas`,
 		Annotations: trait.Set(trait.Watchable),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			all, err := f.Replicas(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(all), func(w io.Writer) {
-				rows := make([][]string, len(all))
-				for i, r := range all {
-					offset := (time.Duration(r.ClockOffsetMillis) * time.Millisecond).String()
-					rows[i] = []string{cmdutil.OrDash(r.Host), r.URL, formatReplicaStatus(r), r.Version, offset, a.RelativeTime(&r.LastSeen), a.RelativeTime(&r.StartedAt), r.ID}
-				}
-				a.PrintWideTable(w, []string{"HOST", "ADDRESS", "STATUS", "VERSION", "CLOCK", "SEEN", "STARTED", "ID"}, 2, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.Replica]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Replica, error) {
+				return f.Replicas(ctx)
+			},
+			Columns: []string{"HOST", "ADDRESS", "STATUS", "VERSION", "CLOCK", "SEEN"},
+			Wide:    []string{"STARTED", "ID"},
+			Row: func(r api.Replica) []any {
+				offset := (time.Duration(r.ClockOffsetMillis) * time.Millisecond).String()
+				return []any{r.Host, cmdutil.Plain(r.URL), formatReplicaStatus(r), cmdutil.Plain(r.Version), offset, r.LastSeen, r.StartedAt, r.ID}
+			},
+		}.Run(a),
 	}
 }
 

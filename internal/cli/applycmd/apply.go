@@ -23,7 +23,6 @@ import (
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 )
 
 // Apply returns the command "muster apply".
@@ -291,7 +290,7 @@ func summarizeChanges(changes []api.ObjectChange, added, changed, removed string
 
 func printObjectChanges(a *cmdutil.App, w io.Writer, changes []api.ObjectChange) {
 	line := func(color cmdutil.Style, format string, args ...any) {
-		fmt.Fprintln(w, a.Colorize(color, display.Clean(fmt.Sprintf(format, args...))))
+		fmt.Fprintln(w, a.Colorize(color, fmt.Sprintf(format, args...)))
 	}
 	for _, c := range changes {
 		title := strings.TrimSpace(string(c.Kind) + " " + c.Name)

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -60,13 +59,12 @@ archived ones. A subject, actor or kind that does not exist is an error.`,
 			if follow || a.Flags.Watch {
 				return followAudit(c.Context(), a, f, filter, es)
 			}
-			return a.PrintResult(cmdutil.NonNil(es), func(w io.Writer) {
-				rows := make([][]string, len(es))
-				for i, e := range es {
-					rows[i] = []string{fmt.Sprint(e.Seq), e.At.UTC().Format(time.DateTime), display.Clean(e.Actor), display.Clean(e.Action), display.Clean(e.Subject), formatAuditDetail(e)}
-				}
-				cmdutil.PrintTable(w, []string{"SEQ", "AT (UTC)", "ACTOR", "ACTION", "SUBJECT", "DETAIL"}, rows)
-			})
+			return cmdutil.List[api.AuditEntry]{
+				Columns: []string{"SEQ", "AT (UTC)", "ACTOR", "ACTION", "SUBJECT", "DETAIL"},
+				Row: func(e api.AuditEntry) []any {
+					return []any{e.Seq, e.At.UTC().Format(time.DateTime), e.Actor, e.Action, e.Subject, cmdutil.Plain(formatAuditDetail(e))}
+				},
+			}.Print(a, es)
 		}),
 	}
 	f := c.Flags()
@@ -95,10 +93,7 @@ func formatAuditDetail(e api.AuditEntry) string {
 	if s == "{}" || s == "null" {
 		return ""
 	}
-	if r := []rune(s); len(r) > 80 {
-		return string(r[:79]) + "…"
-	}
-	return s
+	return display.Truncate(s, 80)
 }
 
 // followWait is the duration of one long poll for new entries.
@@ -141,7 +136,7 @@ func printAuditEntry(ctx context.Context, a *cmdutil.App, f api.Fleet, e api.Aud
 		return a.WriteStreamItem(a.Stdout, e)
 	}
 	_, err := fmt.Fprintf(a.Stdout, "%d  %s  %s  %s  %s  %s\n", e.Seq, e.At.UTC().Format(time.DateTime),
-		a.FormatActor(ctx, f, e.Actor), a.Colorize(cmdutil.Bold, display.Clean(e.Action)), a.FormatSubject(ctx, f, e.Subject), formatAuditDetail(e))
+		a.FormatActor(ctx, f, e.Actor), a.Colorize(cmdutil.Bold, e.Action), a.FormatSubject(ctx, f, e.Subject), formatAuditDetail(e))
 	return err
 }
 

@@ -109,6 +109,6 @@ func printEvent(ctx context.Context, a *cmdutil.App, f api.Fleet, e api.FeedEven
 		}
 	}
 	_, err := fmt.Fprintf(a.Stdout, "%s  %s  %s  %s  %s  %s\n", number, e.At.UTC().Format(time.DateTime),
-		cmdutil.OrDash(a.FormatActor(ctx, f, e.Actor)), a.Colorize(cmdutil.Bold, display.Clean(e.Kind)), a.FormatSubject(ctx, f, e.Subject), text)
+		cmdutil.OrDash(a.FormatActor(ctx, f, e.Actor)), a.Colorize(cmdutil.Bold, e.Kind), a.FormatSubject(ctx, f, e.Subject), text)
 	return err
 }

@@ -2,7 +2,6 @@ package authcmd
 
 import (
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"time"
@@ -11,7 +10,6 @@ import (
 
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 )
 
 // Context returns the command "muster context".
@@ -37,6 +35,7 @@ type contextSummary struct {
 	URL       string    `json:"url"`
 	Operator  string    `json:"operator,omitempty"`
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
+	loggedIn  bool
 }
 
 func contextLs(a *cmdutil.App) *cobra.Command {
@@ -53,30 +52,28 @@ func contextLs(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			summaries := []contextSummary{}
-			var rows [][]string
+			var summaries []contextSummary
 			for _, name := range all {
 				s, err := a.LoadContext(name)
 				if err != nil {
 					return err
 				}
-				summaries = append(summaries, contextSummary{name, name == selected, s.URL, s.Operator, s.ExpiresAt})
-				mark, expires := "", "logged out"
-				if name == selected {
-					mark = "*"
-				}
-				if s.Token != "" {
-					expires = a.RelativeTime(&s.ExpiresAt)
-				}
-				rows = append(rows, []string{mark, name, display.Clean(s.URL), cmdutil.OrDash(s.Operator), expires})
+				summaries = append(summaries, contextSummary{name, name == selected, s.URL, s.Operator, s.ExpiresAt, s.Token != ""})
 			}
-			return a.PrintResult(summaries, func(w io.Writer) {
-				if len(rows) == 0 {
-					fmt.Fprintln(a.Stderr, "no contexts found; create one with muster login --context NAME --url URL")
-					return
-				}
-				cmdutil.PrintTable(w, []string{"CURRENT", "NAME", "URL", "OPERATOR", "EXPIRES"}, rows)
-			})
+			return cmdutil.List[contextSummary]{
+				Columns: []string{"CURRENT", "NAME", "URL", "OPERATOR", "EXPIRES"},
+				Row: func(s contextSummary) []any {
+					mark, expires := "", "logged out"
+					if s.Current {
+						mark = "*"
+					}
+					if s.loggedIn {
+						expires = a.RelativeTime(&s.ExpiresAt)
+					}
+					return []any{cmdutil.Plain(mark), s.Name, s.URL, s.Operator, expires}
+				},
+				Empty: "no contexts found; create one with muster login --context NAME --url URL",
+			}.Print(a, summaries)
 		},
 	}
 }
@@ -98,7 +95,7 @@ func contextUse(a *cmdutil.App) *cobra.Command {
 					a.Warn(a.Stderr, "%s is set and overrides the current context", variable)
 				}
 			}
-			return a.PrintResult(map[string]string{"context": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "switched to context %s\n", args[0]) })
+			return a.PrintResultf(map[string]string{"context": args[0]}, "switched to context %s", args[0])
 		},
 	}
 }
@@ -121,7 +118,7 @@ context, commands fail until you choose another with "muster context use".`,
 			if err := os.Remove(a.ContextFile(args[0])); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"context": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "context %s deleted\n", args[0]) })
+			return a.PrintResultf(map[string]string{"context": args[0]}, "context %s deleted", args[0])
 		},
 	}
 }

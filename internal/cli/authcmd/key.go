@@ -3,7 +3,6 @@ package authcmd
 import (
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -76,23 +75,16 @@ func keyLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List API keys",
 		Example: `  muster key ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			ks, err := api.All(c.Context(), f.Keys, api.KeyFilter{})
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(ks), func(w io.Writer) {
-				if len(ks) == 0 {
-					fmt.Fprintln(a.Stderr, "no keys found")
-					return
-				}
-				rows := make([][]string, len(ks))
-				for i, k := range ks {
-					rows[i] = []string{k.ID, string(k.Scope), cmdutil.OrDash(cmdutil.ShortUUID(k.ServerUUID)), cmdutil.OrDash(k.CreatedBy), a.RelativeTime(&k.CreatedAt), a.RelativeTime(k.LastUsed), formatKeyExpiry(a, k), display.Clean(k.Comment)}
-				}
-				cmdutil.PrintTable(w, []string{"ID", "SCOPE", "MACHINE", "BY", "CREATED", "USED", "EXPIRES", "COMMENT"}, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.APIKey]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.APIKey, error) {
+				return api.All(ctx, f.Keys, api.KeyFilter{})
+			},
+			Columns: []string{"ID", "SCOPE", "MACHINE", "BY", "CREATED", "USED", "EXPIRES", "COMMENT"},
+			Row: func(k api.APIKey) []any {
+				return []any{k.ID, k.Scope, cmdutil.ShortUUID(k.ServerUUID), k.CreatedBy, k.CreatedAt, k.LastUsed, formatKeyExpiry(a, k), cmdutil.Plain(k.Comment)}
+			},
+			Empty: "no keys found",
+		}.Run(a),
 	}
 }
 
@@ -115,9 +107,7 @@ func keyRevoke(a *cmdutil.App) *cobra.Command {
 			if err := a.ConfirmAndRemove(c, "revoke key "+id, remove); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "key %s revoked\n", id)
-			})
+			return a.PrintResultf(map[string]string{"id": id, "revoked": "true"}, "key %s revoked", id)
 		}),
 	}
 	return a.Complete(c, completeKeys(""), "ID")
@@ -152,22 +142,16 @@ its key.`,
 	return a.Complete(c, completeKeys(api.ScopeAgent), "ID")
 }
 
-// expiryWarning is how long before its expiry a key is highlighted.
-const expiryWarning = 14 * 24 * time.Hour
-
 // formatKeyExpiry returns a key's expiry time, highlighted if it is near or past.
-func formatKeyExpiry(a *cmdutil.App, k api.APIKey) string {
-	if k.ExpiresAt == nil {
-		return "never"
+func formatKeyExpiry(a *cmdutil.App, k api.APIKey) display.Label {
+	l := display.Label{Text: a.RelativeTime(k.ExpiresAt), Severity: display.KeyExpiry(k, a.Now())}
+	switch l.Severity {
+	case display.Danger:
+		l.Text = "expired " + l.Text
+	case display.Warning:
+		l.Text += " (soon)"
 	}
-	remaining := k.ExpiresAt.Sub(a.Now())
-	switch {
-	case remaining <= 0:
-		return a.Colorize(cmdutil.Red, "expired "+a.RelativeTime(k.ExpiresAt))
-	case remaining < expiryWarning:
-		return a.Colorize(cmdutil.Yellow, a.RelativeTime(k.ExpiresAt)+" (soon)")
-	}
-	return a.RelativeTime(k.ExpiresAt)
+	return l
 }
 
 // completeKeys completes the IDs of the keys that do not have the scope except.

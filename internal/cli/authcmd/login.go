@@ -98,9 +98,8 @@ it automatically.`,
 			if err := activateFirstContext(a, conn.Context); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]any{"operator": t.Operator, "role": t.Role, "expires_at": t.ExpiresAt}, func(w io.Writer) {
-				fmt.Fprintf(w, "logged in as %s (%s) at %s until %s\n", t.Operator, t.Role, conn.URL, t.ExpiresAt.UTC().Format(time.RFC3339))
-			})
+			return a.PrintResultf(map[string]any{"operator": t.Operator, "role": t.Role, "expires_at": t.ExpiresAt},
+				"logged in as %s (%s) at %s until %s", t.Operator, t.Role, conn.URL, t.ExpiresAt.UTC().Format(time.RFC3339))
 		},
 	}
 	c.Flags().StringVar(&name, "name", "admin", "operator name")

@@ -38,7 +38,7 @@ func operatorCreate(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(o, func(w io.Writer) { fmt.Fprintf(w, "operator %s created (role %s)\n", display.Clean(o.Name), o.Role) })
+			return a.PrintResultf(o, "operator %s created (role %s)", o.Name, o.Role)
 		}),
 	}
 	cmdutil.ChoiceVar(c, &role, "role", api.Viewer, "operator role", api.Roles...)
@@ -50,19 +50,15 @@ func operatorLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List operators",
 		Example: `  muster operator ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			os, err := f.Operators(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(os), func(w io.Writer) {
-				rows := make([][]string, len(os))
-				for i, o := range os {
-					rows[i] = []string{display.Clean(o.Name), string(o.Role), a.RelativeTime(&o.CreatedAt), a.RelativeTime(o.LastLogin)}
-				}
-				cmdutil.PrintTable(w, []string{"NAME", "ROLE", "CREATED", "LAST LOGIN"}, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.Operator]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Operator, error) {
+				return f.Operators(ctx)
+			},
+			Columns: []string{"NAME", "ROLE", "CREATED", "LAST LOGIN"},
+			Row: func(o api.Operator) []any {
+				return []any{o.Name, o.Role, o.CreatedAt, o.LastLogin}
+			},
+		}.Run(a),
 	}
 }
 
@@ -143,9 +139,7 @@ removed. Exits with code 4 if the operator does not exist.`,
 			if err := a.ConfirmAndRemove(c, "remove operator "+args[0], remove); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "operator %s removed\n", display.Clean(args[0]))
-			})
+			return a.PrintResultf(map[string]string{"name": args[0], "removed": "true"}, "operator %s removed", args[0])
 		}),
 	}
 }

@@ -3,7 +3,6 @@ package authcmd
 import (
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 )
 
 // Token returns the command "muster token".
@@ -52,14 +50,10 @@ its BMC's report, or --confirm-off.`,
 		Example: `  muster token issue --comment 'rack 7' --expires 2d
   muster token issue --as 8CX2P53
   umask 077; muster token issue > token; scp token new-machine:`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
 			n.ExpiresIn = int(expires)
-			if n.AsNode != "" {
-				as, err := find.Node(c.Context(), f, n.AsNode)
-				if err != nil {
-					return err
-				}
-				n.AsNode = as.ID
+			if n.AsNode, err = find.NodeID(c.Context(), f, n.AsNode); err != nil {
+				return err
 			}
 			t, err := f.IssueEnrollmentToken(c.Context(), n)
 			if err != nil {
@@ -85,27 +79,20 @@ func tokenLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List enrollment tokens",
 		Example: "  muster token ls",
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			ts, err := api.All(c.Context(), f.EnrollmentTokens, api.EnrollmentTokenFilter{})
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(ts), func(w io.Writer) {
-				if len(ts) == 0 {
-					fmt.Fprintln(a.Stderr, "no enrollment tokens found; to issue one: muster token issue")
-					return
+		RunE: cmdutil.List[api.EnrollmentToken]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.EnrollmentToken, error) {
+				return api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{})
+			},
+			Columns: []string{"ID", "STATE", "BY", "ISSUED", "EXPIRES", "USED BY", "AS NODE", "COMMENT"},
+			Row: func(t api.EnrollmentToken) []any {
+				end := "-"
+				if t.State == api.TokenUnused {
+					end = a.RelativeTime(&t.ExpiresAt)
 				}
-				rows := make([][]string, len(ts))
-				for i, t := range ts {
-					end := "-"
-					if t.State == api.TokenUnused {
-						end = a.RelativeTime(&t.ExpiresAt)
-					}
-					rows[i] = []string{t.ID, display.Clean(string(t.State)), cmdutil.OrDash(t.CreatedBy), a.RelativeTime(&t.CreatedAt), end, cmdutil.OrDash(cmdutil.ShortUUID(t.UsedBy)), cmdutil.OrDash(t.AsNode), display.Clean(t.Comment)}
-				}
-				cmdutil.PrintTable(w, []string{"ID", "STATE", "BY", "ISSUED", "EXPIRES", "USED BY", "AS NODE", "COMMENT"}, rows)
-			})
-		}),
+				return []any{t.ID, t.State, t.CreatedBy, t.CreatedAt, end, cmdutil.ShortUUID(t.UsedBy), t.AsNode, cmdutil.Plain(t.Comment)}
+			},
+			Empty: "no enrollment tokens found; to issue one: muster token issue",
+		}.Run(a),
 	}
 }
 
@@ -127,9 +114,7 @@ func tokenRevoke(a *cmdutil.App) *cobra.Command {
 			if err := a.ConfirmAndRemove(c, "revoke enrollment token "+id, remove); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "enrollment token %s revoked\n", id)
-			})
+			return a.PrintResultf(map[string]string{"id": id, "revoked": "true"}, "enrollment token %s revoked", id)
 		}),
 	}
 }

@@ -23,7 +23,7 @@ func Booter(a *cmdutil.App) *cobra.Command {
 // has detected.
 func printBooterFindings(a *cmdutil.App, w io.Writer, b api.BooterStatus) {
 	if problem := b.ClockProblem(); problem != "" {
-		a.Warn(w, "%s: %s", display.Clean(b.Booter), problem)
+		a.Warn(w, "%s: %s", b.Booter, problem)
 	}
 	for _, s := range b.OtherServers {
 		switch {
@@ -37,12 +37,12 @@ func printBooterFindings(a *cmdutil.App, w io.Writer, b api.BooterStatus) {
 				did = "refused " + display.Clean(s.MAC) + " its address"
 			}
 			a.Warn(w, "%s: a second DHCP server, %s, answered %s on this segment, most recently %s (it %s); disable that server, or run the booter with --proxy",
-				display.Clean(b.Booter), display.Clean(s.Address), api.Times(s.Differs), a.RelativeTime(&s.LastSeen), did)
+				b.Booter, s.Address, api.Times(s.Differs), a.RelativeTime(&s.LastSeen), did)
 		}
 	}
 	for _, l := range b.Loops {
 		a.Warn(w, "%s: boot loop: %s was served its %s %s without progress; serving is paused until %s",
-			display.Clean(b.Booter), display.Clean(l.MAC), display.Clean(l.Stage), api.Times(l.Count), l.Until.UTC().Format("15:04:05 UTC"))
+			b.Booter, l.MAC, l.Stage, api.Times(l.Count), l.Until.UTC().Format("15:04:05 UTC"))
 	}
 }
 
@@ -51,29 +51,23 @@ func booterLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List booters",
 		Example: `  muster booter ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			bs, err := f.Booters(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(bs), func(w io.Writer) {
-				if len(bs) == 0 {
-					fmt.Fprintln(a.Stderr, "no booters found")
-					return
+		RunE: cmdutil.List[api.BooterStatus]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.BooterStatus, error) {
+				return f.Booters(ctx)
+			},
+			Columns: []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN"},
+			Wide:    []string{"ADDRESS", "PROXY", "VERSION"},
+			Row: func(b api.BooterStatus) []any {
+				return []any{b.Booter, b.Seq, len(b.Staged), b.SessionCount, formatBooterSeen(a, b), strings.Join(b.Addresses(), ","), cmdutil.YesNo(b.Proxy), b.Version}
+			},
+			Notes: func(w io.Writer, b api.BooterStatus) {
+				for _, e := range b.Errors {
+					a.Warn(w, "%s: %s", b.Booter, e)
 				}
-				rows := make([][]string, len(bs))
-				for i, b := range bs {
-					rows[i] = []string{cmdutil.OrDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), formatBooterSeen(a, b), cmdutil.OrDash(strings.Join(b.Addresses(), ",")), cmdutil.YesNo(b.Proxy), cmdutil.OrDash(b.Version)}
-				}
-				a.PrintWideTable(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN", "ADDRESS", "PROXY", "VERSION"}, 3, rows)
-				for _, b := range bs {
-					for _, e := range b.Errors {
-						a.Warn(w, "%s: %s", display.Clean(b.Booter), display.Clean(e))
-					}
-					printBooterFindings(a, w, b)
-				}
-			})
-		}),
+				printBooterFindings(a, w, b)
+			},
+			Empty: "no booters found",
+		}.Run(a),
 	}
 }
 
@@ -108,9 +102,7 @@ Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
 			if err := a.ConfirmAndRemove(c, "remove booter "+args[0], remove); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"booter": args[0], "removed": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "booter %s removed\n", display.Clean(args[0]))
-			})
+			return a.PrintResultf(map[string]string{"booter": args[0], "removed": "true"}, "booter %s removed", args[0])
 		}),
 	}
 }

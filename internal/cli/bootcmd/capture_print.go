@@ -41,12 +41,12 @@ func printCapture(a *cmdutil.App, w io.Writer, x explain.Wire) {
 	}
 	for _, s := range x.Warnings {
 		fmt.Fprintln(w)
-		fmt.Fprintln(w, a.Colorize(cmdutil.Yellow, wrapText("warning: "+display.Clean(s), 0, "  ")))
+		fmt.Fprintln(w, colorizeLines(a, cmdutil.Yellow, wrapText("warning: "+display.Clean(s), 0, "  ")))
 	}
 }
 
 func printBootAttempt(a *cmdutil.App, w io.Writer, t explain.Attempt) {
-	head := a.Colorize(cmdutil.Bold, t.MAC)
+	head := string(a.Colorize(cmdutil.Bold, t.MAC))
 	if t.Firmware != nil {
 		head += "  " + display.Clean(t.Firmware.Stage) + ", " + display.Clean(t.Firmware.Name)
 		if t.Firmware.UUID != "" {
@@ -74,7 +74,7 @@ func printBootAttempt(a *cmdutil.App, w io.Writer, t explain.Attempt) {
 			if l.Verdict.Quirk != "" {
 				v += ", quirk " + l.Verdict.Quirk
 			}
-			fmt.Fprintln(w, indent+a.Colorize(answerStyle(a, *l.Verdict), wrapText("muster: "+display.Clean(v), len(start), indent+"  ")))
+			fmt.Fprintln(w, indent+colorizeLines(a, answerStyle(*l.Verdict), wrapText("muster: "+display.Clean(v), len(start), indent+"  ")))
 		}
 	}
 	if v := t.Verdict; v != nil && !v.Serve {
@@ -97,7 +97,7 @@ func describeIfAdmitted(v api.BootVerdict) string {
 	return explain.SummarizeVerdict(v) + " to its first request"
 }
 
-func answerStyle(a *cmdutil.App, v api.BootVerdict) cmdutil.Style {
+func answerStyle(v api.BootVerdict) cmdutil.Style {
 	if v.Serve {
 		return cmdutil.Green
 	}

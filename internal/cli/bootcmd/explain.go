@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -12,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -59,11 +59,7 @@ readable part is explained and the exit code is 1.`,
 			if o.follow {
 				return followBoot(c.Context(), a, f, mac)
 			}
-			x, err := f.ExplainBoot(c.Context(), mac)
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(x, func(w io.Writer) { printBootExplanation(a, w, x) })
+			return cmdutil.Show(a, printBootExplanation)(f.ExplainBoot(c.Context(), mac))
 		},
 	}
 	o.addFlags(c)
@@ -159,7 +155,7 @@ func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) er
 					mark = -s.Count
 				}
 				if printed[key] != mark && !first {
-					fmt.Fprintln(a.Stdout, strings.Join(stepCells(a, s), "  "))
+					fmt.Fprintln(a.Stdout, display.Clean(fmt.Sprintf("%s  %s  %s  %s", stepCells(s)...)))
 				}
 				printed[key] = mark
 			}

@@ -37,16 +37,13 @@ func wrapText(text string, first int, indent string) string {
 	return b.String()
 }
 
-func verdictStyle(a *cmdutil.App, v api.ExplainVerdict) cmdutil.Style {
-	switch v {
-	case api.BootRunning, api.BootBooted:
-		return cmdutil.Green
-	case api.BootUnderway, api.BootInstall:
-		return cmdutil.Cyan
-	case api.BootWaiting:
-		return cmdutil.Yellow
+// colorizeLines colors each line of wrapped text.
+func colorizeLines(a *cmdutil.App, style cmdutil.Style, text string) string {
+	lines := strings.Split(text, "\n")
+	for i, line := range lines {
+		lines[i] = string(a.Colorize(style, line))
 	}
-	return cmdutil.Red
+	return strings.Join(lines, "\n")
 }
 
 func printBootExplanation(a *cmdutil.App, w io.Writer, x api.BootExplanation) {
@@ -54,7 +51,7 @@ func printBootExplanation(a *cmdutil.App, w io.Writer, x api.BootExplanation) {
 	if x.Cause != "" {
 		head += ": " + strings.ReplaceAll(x.Cause, "_", " ")
 	}
-	fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Bold, x.MAC), a.Colorize(verdictStyle(a, x.Verdict), display.Clean(head)))
+	fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Bold, x.MAC), a.Colorize(cmp.Or(cmdutil.StyleOf(display.SeverityOf(x.Verdict)), cmdutil.Red), head))
 	fmt.Fprintf(w, "%s\n\n", wrapText(display.Clean(x.Summary), 0, ""))
 	printWrappedFields(a, w, explainFields(a, x)...)
 	if len(x.Steps) > 0 {
@@ -72,7 +69,7 @@ func printBootExplanation(a *cmdutil.App, w io.Writer, x api.BootExplanation) {
 		no := fmt.Sprintf("%2d. ", i+1)
 		fmt.Fprintf(w, "%s%s\n", no, wrapText(display.Clean(v.Text), len(no), "    "))
 		if v.Command != "" {
-			fmt.Fprintf(w, "      %s\n", a.Colorize(cmdutil.Cyan, display.Clean(v.Command)))
+			fmt.Fprintf(w, "      %s\n", a.Colorize(cmdutil.Cyan, v.Command))
 		}
 	}
 }
@@ -186,27 +183,22 @@ func printWrappedFields(a *cmdutil.App, w io.Writer, pairs ...string) {
 
 // printBootSteps prints one row per boot request, wrapping long responses.
 func printBootSteps(a *cmdutil.App, w io.Writer, steps []api.ExplainedStep) {
-	rows := make([][]string, len(steps))
-	for i, s := range steps {
-		rows[i] = stepCells(a, s)
-	}
-	printRequestTable(w, "BOOTER", rows)
+	printRequestTable(a, w, "BOOTER", cmdutil.Rows(steps, stepCells))
 }
 
 // printOtherRequests is like printBootSteps, but names each request's source.
 func printOtherRequests(a *cmdutil.App, w io.Writer, steps []api.ExplainedStep) {
-	rows := make([][]string, len(steps))
-	for i, s := range steps {
+	printRequestTable(a, w, "FROM", cmdutil.Rows(steps, func(s api.ExplainedStep) []any {
 		from, _, _ := strings.Cut(s.Source, ":")
-		rows[i] = stepCells(a, s)
-		rows[i][1], rows[i][3] = display.Clean(from), display.Clean(explain.OtherResult(s))
-	}
-	printRequestTable(w, "FROM", rows)
+		row := stepCells(s)
+		row[1], row[3] = from, explain.OtherResult(s)
+		return row
+	}))
 }
 
-func printRequestTable(w io.Writer, secondColumn string, rows [][]string) {
+func printRequestTable(a *cmdutil.App, w io.Writer, secondColumn string, rows [][]any) {
 	var b strings.Builder
-	cmdutil.PrintTable(&b, []string{"AT (UTC)", secondColumn, "REQUEST", "RESPONSE"}, rows)
+	a.PrintTable(&b, []string{"AT (UTC)", secondColumn, "REQUEST", "RESPONSE"}, rows)
 	lines := strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
 	at := strings.Index(lines[0], "RESPONSE")
 	for _, l := range lines {
@@ -220,12 +212,12 @@ func printRequestTable(w io.Writer, secondColumn string, rows [][]string) {
 	}
 }
 
-func stepCells(a *cmdutil.App, s api.ExplainedStep) []string {
-	asked := s.Via + " " + display.Clean(s.Request)
+func stepCells(s api.ExplainedStep) []any {
+	asked := s.Via + " " + s.Request
 	if s.Count > 1 {
 		asked += fmt.Sprintf(" ×%d", s.Count)
 	}
-	return []string{s.At.UTC().Format(time.TimeOnly), display.Clean(s.Booter), asked, display.Clean(explain.StepResult(s, cmdutil.FormatSize))}
+	return []any{s.At.UTC().Format(time.TimeOnly), s.Booter, asked, explain.StepResult(s, display.Size)}
 }
 
 func printReplayChanges(a *cmdutil.App, w io.Writer, cs []explain.Change) {
@@ -249,7 +241,7 @@ func printReplayChanges(a *cmdutil.App, w io.Writer, cs []explain.Change) {
 		now := wrapText(display.Clean(c.Now), 18, "                  ")
 		if c.Changed {
 			changed++
-			now = a.Colorize(cmdutil.Yellow, now)
+			now = colorizeLines(a, cmdutil.Yellow, now)
 		}
 		fmt.Fprintf(w, "            now:  %s\n", now)
 	}

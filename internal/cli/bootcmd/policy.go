@@ -35,11 +35,7 @@ func policyShow(a *cmdutil.App) *cobra.Command {
 		Example: `  muster policy show
   muster policy show --output json > policy.json`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			p, err := f.BootPolicy(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(p, func(w io.Writer) { printPolicy(a, w, p) })
+			return cmdutil.Show(a, printPolicy)(f.BootPolicy(c.Context()))
 		}),
 	}
 }
@@ -57,7 +53,7 @@ func printPolicy(a *cmdutil.App, w io.Writer, p api.BootPolicy) {
 		admit = "none automatically"
 	}
 	a.PrintFields(w,
-		"admits", display.Clean(admit),
+		"admits", admit,
 		"answers only PXE", cmdutil.YesNo(p.AnswerOnlyPXE),
 		"enrollment image", cmdutil.ImageName(p.EnrollmentImage),
 		"rescue image", cmdutil.ImageName(p.RescueImage),
@@ -81,7 +77,7 @@ func printPolicy(a *cmdutil.App, w io.Writer, p api.BootPolicy) {
 		return
 	}
 	fmt.Fprintln(w)
-	rows := make([][]string, len(p.Networks))
+	rows := make([][]any, len(p.Networks))
 	for i, n := range p.Networks {
 		via := []string{}
 		if n.Interface != "" {
@@ -93,9 +89,9 @@ func printPolicy(a *cmdutil.App, w io.Writer, p api.BootPolicy) {
 		if n.CircuitID != "" {
 			via = append(via, "circuit "+n.CircuitID)
 		}
-		rows[i] = []string{cmdutil.OrDash(n.Name), cmdutil.OrDash(n.Prefix), n.Start + "-" + n.End, cmdutil.OrDash(n.Gateway), cmdutil.OrDash(strings.Join(n.Resolvers, " ")), cmdutil.OrDash(strings.Join(via, ", "))}
+		rows[i] = []any{n.Name, n.Prefix, n.Start + "-" + n.End, n.Gateway, strings.Join(n.Resolvers, " "), strings.Join(via, ", ")}
 	}
-	cmdutil.PrintTable(w, []string{"NETWORK", "PREFIX", "RANGE", "GATEWAY", "RESOLVERS", "VIA"}, rows)
+	a.PrintTable(w, []string{"NETWORK", "PREFIX", "RANGE", "GATEWAY", "RESOLVERS", "VIA"}, rows)
 }
 
 func formatAllowEntry(e api.AllowEntry) string {

@@ -63,42 +63,33 @@ func bootLs(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(cmdutil.NonNil(rs), func(w io.Writer) {
-				if len(rs) == 0 {
-					fmt.Fprintln(a.Stderr, "no boot records found: no NIC has sent a boot request yet")
-					return
-				}
-				uuids := make([]string, len(rs))
-				for i, r := range rs {
-					uuids[i] = cmp.Or(r.ServerUUID, r.SeenUUID)
-				}
-				short := cmdutil.UUIDShortener(uuids)
-				rows := make([][]string, len(rs))
-				for i, r := range rs {
-					rows[i] = []string{r.MAC, FormatBootState(a, r.State), FormatBootMode(a, r), cmdutil.OrDash(r.Address),
-						cmdutil.OrDash(short(cmp.Or(r.ServerUUID, r.SeenUUID))), cmdutil.OrDash(r.ServiceTag), cmdutil.ImageName(r.AssignedImage), a.RelativeTime(r.LastSeen), display.Clean(r.Note),
-						cmdutil.OrDash(r.Network), cmdutil.OrDash(strings.Join(r.KernelArgs, " "))}
-				}
-				a.PrintWideTable(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE", "NETWORK", "KERNEL ARGS"}, 2, rows)
-			})
+			short := cmdutil.UUIDShortener(rs, func(r api.BootRecord) string { return cmp.Or(r.ServerUUID, r.SeenUUID) })
+			return cmdutil.List[api.BootRecord]{
+				Columns: []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE"},
+				Wide:    []string{"NETWORK", "KERNEL ARGS"},
+				Row: func(r api.BootRecord) []any {
+					return []any{r.MAC, display.State(r.State), BootMode(a, r), r.Address,
+						short(cmp.Or(r.ServerUUID, r.SeenUUID)), r.ServiceTag, cmdutil.ImageName(r.AssignedImage), r.LastSeen, cmdutil.Plain(r.Note),
+						r.Network, strings.Join(r.KernelArgs, " ")}
+				},
+				Empty: "no boot records found: no NIC has sent a boot request yet",
+			}.Print(a, rs)
 		}),
 	}
 	cmdutil.ChoiceVar(c, &state, "state", "", "filter by state", api.BootStates...)
 	return c
 }
 
-func FormatBootMode(a *cmdutil.App, r api.BootRecord) string {
-	if r.Mode == api.RescueMode {
-		s := string(r.Mode)
-		if r.RescueUntil != nil {
-			s += ", " + cmdutil.FormatRemaining(r.RescueUntil.Sub(a.Now())) + " left"
-		}
-		return a.Colorize(cmdutil.Yellow, s)
+// BootMode returns a boot record's mode, with the time that is left of a rescue.
+func BootMode(a *cmdutil.App, r api.BootRecord) display.Label {
+	l := display.State(r.Mode)
+	if r.Mode != api.RescueMode && r.Erase {
+		return display.Label{Text: "erase", Severity: display.Warning}
 	}
-	if r.Erase {
-		return a.Colorize(cmdutil.Yellow, "erase")
+	if r.Mode == api.RescueMode && r.RescueUntil != nil {
+		l.Text += ", " + display.Remaining(r.RescueUntil.Sub(a.Now())) + " left"
 	}
-	return cmdutil.OrDash(string(r.Mode))
+	return l
 }
 
 func bootShow(a *cmdutil.App) *cobra.Command {
@@ -109,11 +100,7 @@ func bootShow(a *cmdutil.App) *cobra.Command {
   muster boot show 10.77.0.101
   muster boot show web1`,
 		RunE: cmdutil.WithResolved(a, find.NIC, func(c *cobra.Command, f cmdutil.Fleet, mac string) error {
-			r, err := f.BootRecord(c.Context(), mac)
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(r, func(w io.Writer) { printBootRecord(a, w, r) })
+			return cmdutil.Show(a, printBootRecord)(f.BootRecord(c.Context(), mac))
 		}),
 	}
 }
@@ -125,21 +112,21 @@ func printBootRecord(a *cmdutil.App, w io.Writer, r api.BootRecord) {
 	}
 	a.PrintFields(w,
 		"mac", r.MAC,
-		"state", FormatBootState(a, r.State),
-		"mode", FormatBootMode(a, r),
-		"network", display.Clean(r.Network),
-		"address", cmp.Or(display.Clean(net.Address), display.Clean(r.Address)),
-		"gateway", display.Clean(net.Gateway),
-		"resolvers", display.Clean(strings.Join(net.Resolvers, ", ")),
-		"hostname", display.Clean(net.Hostname),
-		"machine", cmp.Or(r.ServerUUID, display.Clean(r.SeenUUID)),
+		"state", display.State(r.State),
+		"mode", BootMode(a, r),
+		"network", r.Network,
+		"address", cmp.Or(net.Address, r.Address),
+		"gateway", net.Gateway,
+		"resolvers", strings.Join(net.Resolvers, ", "),
+		"hostname", net.Hostname,
+		"machine", cmp.Or(r.ServerUUID, r.SeenUUID),
 		"assigned uuid", r.AssignedUUID,
-		"serial", display.Clean(r.ServiceTag),
+		"serial", r.ServiceTag,
 		"image", strings.TrimPrefix(cmdutil.ImageName(r.AssignedImage), "-"),
-		"kernel arguments", display.Clean(strings.Join(r.KernelArgs, " ")),
-		"source", display.Clean(r.Provenance),
-		"seen", a.RelativeTime(r.LastSeen),
-		"note", display.Clean(r.Note),
+		"kernel arguments", strings.Join(r.KernelArgs, " "),
+		"source", r.Provenance,
+		"seen", r.LastSeen,
+		"note", r.Note,
 	)
 	if r.Synthesized {
 		fmt.Fprintln(w, "this NIC has never sent a boot request, so it has no stored record")
@@ -275,7 +262,6 @@ func bootTransitionCmd(a *cmdutil.App, verb, shortHelp, done, example string, tr
 		Annotations: trait.Set(traits),
 		RunE: cmdutil.WithResolved(a, find.NIC, func(c *cobra.Command, f cmdutil.Fleet, mac string) error {
 			change := cmdutil.Change{Action: verb + " boot record " + mac}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.TransitionBootRecord(ctx, mac, e)) }
 			if e == lifecycle.Decommission {
 				r, err := f.BootRecord(c.Context(), mac)
 				if err != nil {
@@ -285,10 +271,9 @@ func bootTransitionCmd(a *cmdutil.App, verb, shortHelp, done, example string, tr
 					change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfUnserve, MACs: []string{mac}}, r.ServerUUID)
 				}
 			}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			r, err := f.TransitionBootRecord(c.Context(), mac, e)
+			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.BootRecord, error) {
+				return f.TransitionBootRecord(ctx, mac, e)
+			})
 			if err != nil {
 				return err
 			}
@@ -336,18 +321,4 @@ func bootRecordTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([
 		ts = append(ts, cmdutil.Target{r.MAC, cmp.Or(m.Name, r.Address, r.MAC), is})
 	}
 	return cmdutil.MatchTargets(ts, selector, bootRecordKeys, err)
-}
-
-func FormatBootState(a *cmdutil.App, s api.BootState) string {
-	switch s {
-	case api.Enrolled:
-		return a.Colorize(cmdutil.Green, string(s))
-	case api.Enrolling:
-		return a.Colorize(cmdutil.Cyan, string(s))
-	case api.BootDecommissioned:
-		return a.Colorize(cmdutil.Red, string(s))
-	case api.Discovered:
-		return a.Colorize(cmdutil.Yellow, string(s))
-	}
-	return display.Clean(string(s))
 }

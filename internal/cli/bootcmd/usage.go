@@ -1,14 +1,15 @@
 package bootcmd
 
 import (
+	"context"
 	"fmt"
 	"io"
 
 	"github.com/spf13/cobra"
 
+	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 )
 
 func bootNetworks(a *cmdutil.App) *cobra.Command {
@@ -22,29 +23,22 @@ func bootNetworks(a *cmdutil.App) *cobra.Command {
 Unannounced addresses were reserved by the boot policy for NICs whose machines have not
 identified themselves. They expire after 30 minutes of inactivity. They cannot fill a
 network: one eighth of it, up to 64 addresses, is kept for "muster boot enroll".`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			ns, err := f.NetworkUsage(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(ns), func(w io.Writer) {
-				if len(ns) == 0 {
-					fmt.Fprintln(a.Stderr, "the boot policy has no networks; add one with muster policy set --network …")
-					return
+		RunE: cmdutil.List[api.NetworkUsage]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.NetworkUsage, error) {
+				return f.NetworkUsage(ctx)
+			},
+			Columns: []string{"NETWORK", "ADDRESSES", "USED", "FREE", "UNANNOUNCED", "OUTSIDE"},
+			Row: func(n api.NetworkUsage) []any {
+				return []any{n.Name, n.Total, n.Used, n.Free,
+					fmt.Sprintf("%d of %d", n.Unannounced, n.UnannouncedCap), n.Outside}
+			},
+			Notes: func(w io.Writer, n api.NetworkUsage) {
+				if n.Note != "" {
+					a.Warn(w, "%s: %s", n.Name, n.Note)
 				}
-				rows := make([][]string, len(ns))
-				for i, n := range ns {
-					rows[i] = []string{display.Clean(n.Name), fmt.Sprint(n.Total), fmt.Sprint(n.Used), fmt.Sprint(n.Free),
-						fmt.Sprintf("%d of %d", n.Unannounced, n.UnannouncedCap), fmt.Sprint(n.Outside)}
-				}
-				cmdutil.PrintTable(w, []string{"NETWORK", "ADDRESSES", "USED", "FREE", "UNANNOUNCED", "OUTSIDE"}, rows)
-				for _, n := range ns {
-					if n.Note != "" {
-						a.Warn(w, "%s: %s", display.Clean(n.Name), display.Clean(n.Note))
-					}
-				}
-			})
-		}),
+			},
+			Empty: "the boot policy has no networks; add one with muster policy set --network …",
+		}.Run(a),
 	}
 }
 
@@ -53,24 +47,20 @@ func bootLimits(a *cmdutil.App) *cobra.Command {
 		Use:     "limits",
 		Short:   "Show the quotas on unapproved records and their usage",
 		Example: `  muster boot limits`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			ls, err := f.DiscoveryQuotas(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(ls), func(w io.Writer) {
-				rows := make([][]string, len(ls))
-				for i, l := range ls {
-					rows[i] = []string{display.Clean(l.Name), cmdutil.OrDash(l.Booter), fmt.Sprint(l.Used), fmt.Sprint(l.Cap), formatTTL(l.Expires)}
+		RunE: cmdutil.List[api.DiscoveryQuota]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.DiscoveryQuota, error) {
+				return f.DiscoveryQuotas(ctx)
+			},
+			Columns: []string{"QUOTA", "BOOTER", "USED", "LIMIT", "EXPIRES AFTER"},
+			Row: func(l api.DiscoveryQuota) []any {
+				return []any{l.Name, l.Booter, l.Used, l.Cap, formatTTL(l.Expires)}
+			},
+			Notes: func(w io.Writer, l api.DiscoveryQuota) {
+				if l.Note != "" {
+					a.Warn(w, "%s: %s", l.Name, l.Note)
 				}
-				cmdutil.PrintTable(w, []string{"QUOTA", "BOOTER", "USED", "LIMIT", "EXPIRES AFTER"}, rows)
-				for _, l := range ls {
-					if l.Note != "" {
-						a.Warn(w, "%s: %s", display.Clean(l.Name), display.Clean(l.Note))
-					}
-				}
-			})
-		}),
+			},
+		}.Run(a),
 	}
 }
 

@@ -37,11 +37,14 @@ type Change struct {
 	// Details prints more about the change in a dry run. It may be nil.
 	Details func(io.Writer)
 
-	Gated []api.Impact // the impacts that the control plane wants confirmed
+	// Gated are the impacts that the control plane wants confirmed.
+	Gated []api.Impact
+	// Agreed is what the user has agreed to, once Perform has asked.
+	Agreed Confirmation
 }
 
-// A confirmation is what the user has agreed to.
-type confirmation struct {
+// A Confirmation is what the user has agreed to.
+type Confirmation struct {
 	Serial  string   // the serial number or ID as typed, for API calls that check it again
 	Modules []string // the modules whose impact is accepted
 }
@@ -77,7 +80,7 @@ func (a *App) ConfirmChange(c *cobra.Command, change Change) error {
 // Confirm returns no error if the command may make the change. A disruptive command first shows its
 // impact. With --dry-run, confirm prints the change and returns errDryRun. Otherwise it prompts,
 // unless there is nothing to ask about or --yes was given.
-func (a *App) Confirm(c *cobra.Command, change Change) (agreed confirmation, err error) {
+func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err error) {
 	ctx := c.Context()
 	if a.Flags.DryRun && a.Flags.Serial != "" && change.Hardware != nil { // --serial implies --yes, so this does not prompt
 		if _, err := a.ConfirmSerial(ctx, *change.Hardware, ""); err != nil {
@@ -166,7 +169,7 @@ func (a *App) ConfirmSerial(ctx context.Context, h Hardware, warning string) (st
 // promptForAnswer prints an optional warning and a question, and reads one line.
 func (a *App) promptForAnswer(ctx context.Context, warning, question string) (string, error) {
 	if warning != "" {
-		fmt.Fprintln(a.Stderr, a.Colorize(Red, display.Clean(warning)))
+		fmt.Fprintln(a.Stderr, a.Colorize(Red, warning))
 	}
 	fmt.Fprint(a.Stderr, question)
 	answer, err := ReadInterruptibly(ctx, func() (string, error) { return ReadLine(a.Stdin) })
@@ -204,7 +207,7 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 	err := a.PrintResult(result, func(w io.Writer) {
 		fmt.Fprintf(w, "would %s\n", display.Clean(change.Action))
 		if change.Warning != "" {
-			a.Warn(w, "%s", display.Clean(change.Warning))
+			a.Warn(w, "%s", change.Warning)
 		}
 		if change.Details != nil {
 			change.Details(w)
@@ -224,6 +227,19 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 		return err
 	}
 	return errDryRun
+}
+
+// Perform confirms a change and makes it. send sends its request: first as a dry run, if the command
+// calls for one, and then with change.Agreed set.
+func Perform[T any](a *App, c *cobra.Command, change *Change, send func(context.Context) (T, error)) (result T, err error) {
+	change.Request = func(ctx context.Context) error { return ErrorOf(send(ctx)) }
+	if change.Hardware != nil {
+		change.Agreed.Serial = change.Hardware.DryRunAnswer()
+	}
+	if change.Agreed, err = a.Confirm(c, *change); err != nil {
+		return result, err
+	}
+	return send(c.Context())
 }
 
 // ConfirmAndRemove confirms a removal that has no result, then sends its request.

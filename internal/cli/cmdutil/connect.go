@@ -20,7 +20,6 @@ import (
 	"muster.internal/api/strictjson"
 	"muster.internal/client"
 	"muster.internal/internal/clientfile"
-	"muster.internal/internal/domain/display"
 	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -115,7 +114,7 @@ func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 		Context:  name,
 		SavedURL: saved.URL,
 
-		onFailover: func(f client.Failover) { a.Warn(a.Stderr, "%s", display.Clean(f.String())) },
+		onFailover: func(f client.Failover) { a.Warn(a.Stderr, "%s", f.String()) },
 	}
 	if a.URLFlag == "" { // --url always asks the given replica first
 		c.AddressDir = a.AddressDir()

@@ -183,7 +183,7 @@ func (a *App) HintFor(err error) string {
 	return ""
 }
 
-// Warn prints a non-fatal warning.
+// Warn prints a non-fatal warning on one line. It replaces control characters.
 func (a *App) Warn(w io.Writer, format string, args ...any) {
 	fmt.Fprintln(w, a.Colorize(Red, "warning: "+fmt.Sprintf(format, args...)))
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // An intFlag is a flag that takes a bounded integer.
@@ -156,7 +157,7 @@ func (l boundedDuration) Set(s string) error {
 		return err
 	}
 	if d := time.Duration(got) * time.Second; d < l.min || d > l.max {
-		return fmt.Errorf("%q is not between %s and %s", s, FormatDuration(l.min), FormatDuration(l.max))
+		return fmt.Errorf("%q is not between %s and %s", s, display.ShortDuration(l.min), display.ShortDuration(l.max))
 	}
 	*l.DurationFlag = got
 	return nil

@@ -202,12 +202,14 @@ func (a *App) PrintImpact(w io.Writer, p api.ImpactPreview) {
 	if len(words.Rows) > 0 {
 		for i := range words.Header {
 			words.Header[i] = strings.ToUpper(words.Header[i])
-			for _, row := range words.Rows {
-				row[i] = OrDash(row[i])
-			}
 		}
 		var table strings.Builder
-		PrintTable(&table, words.Header, words.Rows)
+		a.PrintTable(&table, words.Header, Rows(words.Rows, func(texts []string) (row []any) {
+			for _, text := range texts {
+				row = append(row, text)
+			}
+			return row
+		}))
 		for line := range strings.Lines(table.String()) {
 			fmt.Fprint(w, "  ", line)
 		}
@@ -216,7 +218,7 @@ func (a *App) PrintImpact(w io.Writer, p api.ImpactPreview) {
 		fmt.Fprintf(w, "  %s\n", display.Clean(note))
 	}
 	for _, warning := range words.Warnings {
-		a.Warn(w, "%s", display.Clean(warning))
+		a.Warn(w, "%s", warning)
 	}
 }
 
@@ -230,6 +232,6 @@ func (a *App) PrintNotes(notes []string) {
 // change has been made, so a failure to check is not the command's failure.
 func (a *App) WarnIfPlanningStopped(ctx context.Context, f api.BlueprintService) {
 	if t, err := f.Target(ctx); err == nil && !t.Planning {
-		a.Warn(a.Stderr, "planning was paused by %s (%s); no placement changes until you run muster blueprint enable", display.Clean(t.SetBy), display.Clean(t.Reason))
+		a.Warn(a.Stderr, "planning was paused by %s (%s); no placement changes until you run muster blueprint enable", t.SetBy, t.Reason)
 	}
 }

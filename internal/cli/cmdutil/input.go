@@ -31,7 +31,7 @@ func (a *App) ReadFile(path string) ([]byte, error) {
 	}
 	b, err := textfile.ReadAll(in, maxFile)
 	if err == nil && len(b) > maxFile {
-		err = fmt.Errorf("%s is larger than %s", path, FormatSize(maxFile))
+		err = fmt.Errorf("%s is larger than %s", path, display.Size(maxFile))
 	}
 	return b, err
 }

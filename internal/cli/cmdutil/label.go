@@ -4,13 +4,12 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // parseLabelChanges parses arguments of the form key=value (set a label) and key-
@@ -37,11 +36,7 @@ func parseLabelChanges(words []string) (c api.LabelChange, err error) {
 
 // FormatLabels returns the labels as key=value pairs, sorted by key.
 func FormatLabels(labels map[string]string) string {
-	words := make([]string, 0, len(labels))
-	for _, key := range slices.Sorted(maps.Keys(labels)) {
-		words = append(words, key+"="+labels[key])
-	}
-	return strings.Join(words, " ")
+	return strings.Join(display.LabelPairs(labels), " ")
 }
 
 // ParseLabelFilter parses --label flags. An object must have all of the labels to

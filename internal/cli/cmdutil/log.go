@@ -112,7 +112,7 @@ func (a *App) resumingLogs(read logReader) logReader {
 				q.Since, q.Tail = resumeAt, api.MaxLogTail
 			}
 			if failures == 0 {
-				a.Warn(a.Stderr, "the log stream was interrupted; resuming (%s)", display.Clean(err.Error()))
+				a.Warn(a.Stderr, "the log stream was interrupted; resuming (%s)", err.Error())
 			}
 			if err := ctxtime.Sleep(ctx, RetryDelay(failures)); err != nil {
 				return err
@@ -197,17 +197,17 @@ func (a *App) printLogLines(lines []api.LogLine) (err error) {
 // formatLogEntry formats a sanitized line. Continuation lines are indented, so that a
 // message cannot imitate another entry.
 func (a *App) formatLogEntry(l api.LogLine) string {
-	message := strings.ReplaceAll(l.Message, "\n", "\n    ")
+	message := Styled(strings.ReplaceAll(l.Message, "\n", "\n    ")) // it keeps its tabs and line breaks
 	switch l.Priority {
 	case "emerg", "alert", "crit", "err":
-		message = a.Colorize(Red, message)
+		message = a.applyStyle(Red, message)
 	case "warning":
-		message = a.Colorize(Yellow, message)
+		message = a.applyStyle(Yellow, message)
 	}
 	if l.Truncated {
 		message += a.Colorize(Dim, " [truncated]")
 	}
-	return a.Colorize(Dim, l.Time.UTC().Format(time.DateTime)) + "  " + l.Source + ": " + message
+	return fmt.Sprintf("%s  %s: %s", a.Colorize(Dim, l.Time.UTC().Format(time.DateTime)), l.Source, message)
 }
 
 // PrintLogExcerpt prints the last log lines of a failed resource or an unhealthy

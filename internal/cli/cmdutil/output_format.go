@@ -31,15 +31,3 @@ func (a *App) WriteStreamItem(w io.Writer, v any) error {
 	}
 	return yamlfmt.Write(w, v)
 }
-
-// PrintWideTable prints a table whose last wideColumns columns appear only with
-// --output wide.
-func (a *App) PrintWideTable(w io.Writer, header []string, wideColumns int, rows [][]string) {
-	if a.Output != "wide" {
-		header = header[:len(header)-wideColumns]
-		for i := range rows {
-			rows[i] = rows[i][:len(header)]
-		}
-	}
-	PrintTable(w, header, rows)
-}

@@ -30,9 +30,6 @@ func (a *App) PrintPlanLines(w io.Writer, r api.PlanReport, steps string) {
 func (a *App) PrintBlueprintDiff(w io.Writer, d api.BlueprintDiff) {
 	colors := map[byte]Style{'+': Green, '-': Red, '~': Yellow}
 	for _, line := range strings.Split(strings.TrimSuffix(blueprint.Text(d), "\n"), "\n") {
-		if c, is := colors[line[0]]; is {
-			line = a.Colorize(c, display.Clean(line))
-		}
-		fmt.Fprintln(w, line)
+		fmt.Fprintln(w, a.Colorize(colors[line[0]], line))
 	}
 }

@@ -98,7 +98,7 @@ type targetRun struct {
 	*App
 	what   string
 	total  int
-	failed [][]string
+	failed [][]any
 }
 
 // mustStop records the outcome for t, and reports whether it ends the run.
@@ -106,7 +106,7 @@ func (r *targetRun) mustStop(c *cobra.Command, t Target, err error) bool {
 	if err == nil || errors.Is(err, errDryRun) {
 		return false
 	}
-	r.failed = append(r.failed, []string{display.Clean(t.ID), OrDash(t.Name), display.Clean(err.Error())})
+	r.failed = append(r.failed, []any{t.ID, t.Name, err.Error()})
 	return c.Context().Err() != nil || r.Flags.Wait
 }
 
@@ -114,7 +114,7 @@ func (r *targetRun) result() error {
 	if len(r.failed) == 0 {
 		return nil
 	}
-	PrintTable(r.Stderr, []string{r.what, "NAME", "ERROR"}, r.failed)
+	r.PrintTable(r.Stderr, []string{r.what, "NAME", "ERROR"}, r.failed)
 	return fmt.Errorf("%d of %d failed", len(r.failed), r.total)
 }
 

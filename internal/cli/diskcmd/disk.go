@@ -98,11 +98,9 @@ disk keep" to cancel.`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
 			change := cmdutil.Change{Action: "replace disk " + cmp.Or(d.Disk.Serial, d.ID) + " with " + r.By}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.ReplaceDisk(ctx, d.ID, r)) }
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			d, err := f.ReplaceDisk(c.Context(), d.ID, r)
+			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDisk, error) {
+				return f.ReplaceDisk(ctx, d.ID, r)
+			})
 			if err != nil {
 				return err
 			}
@@ -178,14 +176,9 @@ or pass it with --abandon-data.`,
 			}
 			change := cmdutil.Change{Action: "expunge disk " + cmp.Or(d.Disk.Serial, d.ID), Warning: warning,
 				Hardware: diskIdentity(c.Context(), a, f, d), WhatIf: &api.WhatIf{Event: lifecycle.Expunge, Disks: []string{d.ID}}}
-			change.Request = func(ctx context.Context) error {
-				return cmdutil.ErrorOf(f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: change.Hardware.DryRunAnswer(), Reason: reason}))
-			}
-			agreed, err := a.Confirm(c, change)
-			if err != nil {
-				return err
-			}
-			d, err = f.ExpungeDisk(c.Context(), d.ID, api.ExpungeRequest{Confirm: agreed.Serial, Reason: reason, AbandonData: agreed.Modules})
+			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDisk, error) {
+				return f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: change.Agreed.Serial, Reason: reason, AbandonData: change.Agreed.Modules})
+			})
 			if err != nil {
 				return err
 			}
@@ -228,7 +221,7 @@ labels.`,
 			return a.PrintResult(d, func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s (%s) of %s adopted\n", d.ID, cmdutil.OrDash(d.Disk.Serial), display.Clean(n.Title()))
 				for _, warning := range d.Warnings {
-					a.Warn(w, "%s", display.Clean(warning))
+					a.Warn(w, "%s", warning)
 				}
 				a.PrintProgressHint(api.SubjectDisk, d.ID)
 			})

@@ -126,7 +126,7 @@ func DescribeErasedDisk(p api.ErasurePlan) string {
 	if len(p.Disk.Contents) > 0 {
 		contents = FormatDiskContents(p.Disk)
 	}
-	return fmt.Sprintf("%s (%s, %s, %s)", p.Disk.Describe(), DiskPaths(p.Disk), cmdutil.FormatSize(p.Disk.Size), contents)
+	return fmt.Sprintf("%s (%s, %s, %s)", p.Disk.Describe(), DiskPaths(p.Disk), display.Size(p.Disk.Size), contents)
 }
 
 func ErasedDiskName(d api.Disk) string {

@@ -3,7 +3,6 @@ package diskcmd
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -35,24 +34,20 @@ func diskLs(a *cmdutil.App) *cobra.Command {
 			}
 			return nil
 		},
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
 			filter := api.DiskFilter{Selector: strings.Join(labels, ","), Search: search}
 			if _, err := cmdutil.ParseLabelFilter(labels); err != nil {
 				return err
 			}
-			if node != "" {
-				n, err := find.Node(c.Context(), f, node)
-				if err != nil {
-					return err
-				}
-				filter.NodeID = n.ID
+			if filter.NodeID, err = find.NodeID(c.Context(), f, node); err != nil {
+				return err
 			}
 			if unadopted {
 				ds, err := api.All(c.Context(), f.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: filter.NodeID})
 				if err != nil {
 					return err
 				}
-				return a.PrintResult(ds, func(w io.Writer) { printUnadoptedDisks(a, w, ds) })
+				return printUnadoptedDisks(a, ds)
 			}
 			if !all {
 				filter.State = api.DiskInService
@@ -61,14 +56,12 @@ func diskLs(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(ds, func(w io.Writer) {
-				printFleetDisks(a, w, ds)
-				if !all {
-					filter.State = api.DiskDecommissioned
-					hidden, _ := api.All(c.Context(), f.Disks, filter)
-					a.PrintHiddenCount(len(hidden), "disk")
-				}
-			})
+			if !all && !a.Structured() {
+				filter.State = api.DiskDecommissioned
+				hidden, _ := api.All(c.Context(), f.Disks, filter)
+				defer a.PrintHiddenCount(len(hidden), "disk")
+			}
+			return printFleetDisks(a, ds)
 		}),
 	}
 	c.Flags().StringArrayVar(&labels, "label", nil, "filter by label, as key=value (repeatable)")
@@ -79,18 +72,19 @@ func diskLs(a *cmdutil.App) *cobra.Command {
 	return c
 }
 
-// FormatDiskState returns a disk's state, or how long it has been missing.
-func FormatDiskState(a *cmdutil.App, d api.NodeDisk) string {
-	if d.MissingSince != nil {
-		return a.Colorize(cmdutil.Yellow, "missing since "+a.RelativeTime(d.MissingSince))
+// DiskState returns a disk's fault, or else its state.
+func DiskState(a *cmdutil.App, d api.NodeDisk) display.Label {
+	l := display.DiskFault(d)
+	switch {
+	case d.MissingSince != nil:
+		l.Text += " since " + a.RelativeTime(d.MissingSince)
+	case l.Text != "":
+	case d.Encrypted:
+		l.Text = string(d.State) + " (encrypted)"
+	default:
+		l.Text = string(d.State)
 	}
-	if d.Health.Failing() {
-		return a.Colorize(cmdutil.Red, "failing")
-	}
-	if d.Encrypted {
-		return display.Clean(string(d.State)) + " (encrypted)"
-	}
-	return display.Clean(string(d.State))
+	return l
 }
 
 // formatDiskHealth returns a disk's condition with its reason and age.
@@ -107,7 +101,7 @@ func formatDiskHealth(a *cmdutil.App, h api.DiskHealth) string {
 
 func WarnFailingDisk(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
 	if d.Health.Failing() {
-		a.Warn(w, "disk %s is %s; run muster %s", display.Clean(d.Title()), formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk))
+		a.Warn(w, "disk %s is %s; run muster %s", d.Title(), formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk))
 	}
 }
 
@@ -118,54 +112,52 @@ func FormatPoolMembership(d api.NodeDisk) string {
 	return "-"
 }
 
-func printFleetDisks(a *cmdutil.App, w io.Writer, ds []api.NodeDisk) {
-	if len(ds) == 0 {
-		fmt.Fprintln(a.Stderr, "no disks found")
-		return
-	}
+func printFleetDisks(a *cmdutil.App, ds []api.NodeDisk) error {
 	title := func(d api.NodeDisk) string { return cmdutil.ListedNodeTitle(d.NodeID, d.NodeName) }
-	ds = slices.Clone(ds)
-	slices.SortStableFunc(ds, func(x, y api.NodeDisk) int { // Sort in physical order: by node, then by path.
-		return cmp.Or(strings.Compare(title(x), title(y)), strings.Compare(x.Disk.Path, y.Disk.Path), strings.Compare(x.Disk.Serial, y.Disk.Serial))
-	})
-	rows := make([][]string, len(ds))
-	for i, d := range ds {
-		rows[i] = []string{d.ID, title(d), DiskPaths(d.Disk), cmdutil.OrDash(d.Disk.Serial), cmdutil.FormatSize(d.Disk.Size), FormatPoolMembership(d), FormatDiskPolicy(d), FormatDiskState(a, d), cmdutil.OrDash(cmdutil.FormatLabels(d.Labels)),
-			cmdutil.OrDash(d.Disk.Vendor), cmdutil.OrDash(d.Disk.Model), cmdutil.OrDash(d.Disk.WWN), cmdutil.OrDash(d.Slot), formatDiskHealth(a, d.Health)}
+	if !a.Structured() {
+		slices.SortStableFunc(ds, func(x, y api.NodeDisk) int { // Sort in physical order: by node, then by path.
+			return cmp.Or(strings.Compare(title(x), title(y)), strings.Compare(x.Disk.Path, y.Disk.Path), strings.Compare(x.Disk.Serial, y.Disk.Serial))
+		})
 	}
-	a.PrintWideTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS", "VENDOR", "MODEL", "WWN", "SLOT", "HEALTH"}, 5, rows)
-	for _, d := range ds {
-		if d.FoundIn != nil {
-			a.Warn(w, "disk %s: %s", display.Clean(d.Title()), display.Clean(explain.Misplaced(*d.FoundIn, title(d))))
-		}
-		WarnFailingDisk(a, w, d)
-		modulecmd.PrintClaims(a, w, d.Claims)
-		modulecmd.PrintHandOvers(a, w, d.HandOvers...)
-	}
+	return cmdutil.List[api.NodeDisk]{
+		Columns: []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"},
+		Wide:    []string{"VENDOR", "MODEL", "WWN", "SLOT", "HEALTH"},
+		Row: func(d api.NodeDisk) []any {
+			return []any{d.ID, title(d), DiskPaths(d.Disk), d.Disk.Serial, display.Size(d.Disk.Size), FormatPoolMembership(d), FormatDiskPolicy(d), DiskState(a, d), cmdutil.FormatLabels(d.Labels),
+				d.Disk.Vendor, d.Disk.Model, d.Disk.WWN, d.Slot, formatDiskHealth(a, d.Health)}
+		},
+		Notes: func(w io.Writer, d api.NodeDisk) {
+			if d.FoundIn != nil {
+				a.Warn(w, "disk %s: %s", d.Title(), explain.Misplaced(*d.FoundIn, title(d)))
+			}
+			WarnFailingDisk(a, w, d)
+			modulecmd.PrintClaims(a, w, d.Claims)
+			modulecmd.PrintHandOvers(a, w, d.HandOvers...)
+		},
+		Empty: "no disks found",
+	}.Print(a, ds)
 }
 
-func printUnadoptedDisks(a *cmdutil.App, w io.Writer, ds []api.UnadoptedDisk) {
-	if len(ds) == 0 {
-		fmt.Fprintln(a.Stderr, "no unadopted disks found")
-		return
-	}
-	rows := make([][]string, len(ds))
-	for i, u := range ds {
-		next := "muster disk adopt " + cmp.Or(u.Hostname, u.NodeID) + " " + u.Name
-		if u.PreviousDiskID != "" {
-			next = "was disk " + u.PreviousDiskID + "; " + next
-		}
-		if u.Refused != "" {
-			next = "cannot adopt: " + u.Refused
-		}
-		rows[i] = []string{cmdutil.OrDash(cmp.Or(u.Hostname, u.NodeID)), DiskPaths(u.Disk.Disk), cmdutil.OrDash(u.Disk.Vendor), cmdutil.OrDash(u.Disk.Model), cmdutil.OrDash(u.Disk.Serial), cmdutil.FormatSize(u.Disk.Size), display.Clean(next)}
-	}
-	cmdutil.PrintTable(w, []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"}, rows)
-	for _, u := range ds {
-		for _, warning := range u.Warnings {
-			a.Warn(w, "%s", display.Clean(warning))
-		}
-	}
+func printUnadoptedDisks(a *cmdutil.App, ds []api.UnadoptedDisk) error {
+	return cmdutil.List[api.UnadoptedDisk]{
+		Columns: []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"},
+		Row: func(u api.UnadoptedDisk) []any {
+			next := "muster disk adopt " + cmp.Or(u.Hostname, u.NodeID) + " " + u.Name
+			if u.PreviousDiskID != "" {
+				next = "was disk " + u.PreviousDiskID + "; " + next
+			}
+			if u.Refused != "" {
+				next = "cannot adopt: " + u.Refused
+			}
+			return []any{cmp.Or(u.Hostname, u.NodeID), DiskPaths(u.Disk.Disk), u.Disk.Vendor, u.Disk.Model, u.Disk.Serial, display.Size(u.Disk.Size), next}
+		},
+		Notes: func(w io.Writer, u api.UnadoptedDisk) {
+			for _, warning := range u.Warnings {
+				a.Warn(w, "%s", warning)
+			}
+		},
+		Empty: "no unadopted disks found",
+	}.Print(a, ds)
 }
 
 // completeUnadoptedDisks completes the unadopted disks of the node given as the first argument: all

@@ -36,23 +36,16 @@ func erasureLs(a *cmdutil.App) *cobra.Command {
 		Short: "List erasures, newest first",
 		Example: `  muster erasure ls
   muster erasure ls --state failed`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			all, err := api.All(c.Context(), f.Erasures, filter)
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(all, func(w io.Writer) {
-				if len(all) == 0 {
-					fmt.Fprintln(a.Stderr, "no erasures found")
-					return
-				}
-				rows := make([][]string, len(all))
-				for i, e := range all {
-					rows[i] = []string{e.ID, cmdutil.ListedNodeTitle(e.NodeID, e.NodeName), ErasedDiskName(e.Disk), a.RelativeTime(&e.ApprovedAt), string(e.State), display.Clean(e.Summary())}
-				}
-				cmdutil.PrintTable(w, []string{"ERASURE", "NODE", "DISK", "APPROVED", "STATE", "DETAIL"}, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.Erasure]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Erasure, error) {
+				return api.All(ctx, f.Erasures, filter)
+			},
+			Columns: []string{"ERASURE", "NODE", "DISK", "APPROVED", "STATE", "DETAIL"},
+			Row: func(e api.Erasure) []any {
+				return []any{e.ID, cmdutil.ListedNodeTitle(e.NodeID, e.NodeName), ErasedDiskName(e.Disk), e.ApprovedAt, e.State, e.Summary()}
+			},
+			Empty: "no erasures found",
+		}.Run(a),
 	}
 	cmdutil.ChoiceVar(c, &filter.State, "state", "", "filter by state", api.ErasureStates...)
 	c.Flags().StringVar(&filter.Search, "search", "", "filter by text in the ID, the disk's serial number or WWN, or the node's name")
@@ -73,10 +66,10 @@ func erasureShow(a *cmdutil.App) *cobra.Command {
 				}
 			}
 			return a.PrintResult(e, func(w io.Writer) {
-				fields := []string{"erasure", e.ID, "state", string(e.State) + ": " + display.Clean(e.Summary()), "node", cmdutil.ListedNodeTitle(e.NodeID, e.NodeName),
-					"disk", display.Clean(DescribeErasedDisk(e.ErasurePlan)), "approved", formatApproval(e.ApprovedAt, e.ApprovedBy, e.Reason)}
+				fields := []any{"erasure", e.ID, "state", string(e.State) + ": " + e.Summary(), "node", cmdutil.ListedNodeTitle(e.NodeID, e.NodeName),
+					"disk", DescribeErasedDisk(e.ErasurePlan), "approved", formatApproval(e.ApprovedAt, e.ApprovedBy, e.Reason)}
 				if e.Deadline != nil {
-					fields = append(fields, "times out", a.RelativeTime(e.Deadline))
+					fields = append(fields, "times out", e.Deadline)
 				}
 				if e.State == api.ErasureErased {
 					fields = append(fields, erasureResultFields(*e.Result)...)
@@ -91,17 +84,17 @@ func formatApproval(at time.Time, by, reason string) string {
 	return display.Clean(strings.TrimSuffix(at.UTC().Format(time.RFC3339)+" by "+by+": "+reason, ": "))
 }
 
-func erasureResultFields(r api.ErasureResult) []string {
-	fields := []string{
-		"method", display.Clean(strings.TrimSuffix(string(r.Method)+", "+r.Technique, ", ")),
-		"category", display.Clean(string(r.Category)) + " (NIST SP 800-88)",
-		"read back", display.Clean(cmdutil.FormatSize(r.Verification.BytesRead) + " of " + cmp.Or(r.Verification.Found, "data")),
+func erasureResultFields(r api.ErasureResult) []any {
+	fields := []any{
+		"method", strings.TrimSuffix(string(r.Method)+", "+r.Technique, ", "),
+		"category", string(r.Category) + " (NIST SP 800-88)",
+		"read back", display.Size(r.Verification.BytesRead) + " of " + cmp.Or(r.Verification.Found, "data"),
 	}
 	if r.Resumed > 0 {
 		fields = append(fields, "resumed", api.Times(r.Resumed))
 	}
 	for _, note := range r.Notes {
-		fields = append(fields, "note", display.Clean(note))
+		fields = append(fields, "note", note)
 	}
 	return fields
 }
@@ -124,11 +117,9 @@ next report, but a drive that is erasing itself may continue.`,
 			if e.WholeMachine {
 				change.Action += " and the other disks of its machine"
 			}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.CancelErasure(ctx, e.ID, r)) }
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			e, err := f.CancelErasure(c.Context(), e.ID, r)
+			e, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Erasure, error) {
+				return f.CancelErasure(ctx, e.ID, r)
+			})
 			if err != nil {
 				return err
 			}
@@ -185,9 +176,9 @@ certificate comes from --ca or MUSTER_CA, or else from the current context.`,
 			}
 			return a.PrintResult(c, func(w io.Writer) {
 				fmt.Fprintln(w, "the certificate is valid")
-				a.PrintFields(w, append([]string{
-					"disk", display.Clean(c.Result.Disk.Describe()) + " (" + cmdutil.FormatSize(c.Result.Disk.Size) + ")",
-					"machine", display.Clean(api.NodeTitle(c.Machine.ID, c.Machine.Hostname, c.Machine.Serial)),
+				a.PrintFields(w, append([]any{
+					"disk", c.Result.Disk.Describe() + " (" + display.Size(c.Result.Disk.Size) + ")",
+					"machine", api.NodeTitle(c.Machine.ID, c.Machine.Hostname, c.Machine.Serial),
 					"approved", formatApproval(c.ApprovedAt, c.ApprovedBy, c.Reason),
 					"erased", c.IssuedAt.UTC().Format(time.RFC3339),
 				}, erasureResultFields(c.Result)...)...)

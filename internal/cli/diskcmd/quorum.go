@@ -101,9 +101,9 @@ func quorumBacklog(s api.QuorumStatus) string {
 	return ""
 }
 
-func quorumPolicyFields(p api.QuorumPolicy) []string {
+func quorumPolicyFields(p api.QuorumPolicy) []any {
 	if p == (api.QuorumPolicy{}) {
-		return []string{"policy", "off; see muster quorum enable --help"}
+		return []any{"policy", "off; see muster quorum enable --help"}
 	}
 	state, groups := "on", "one quorum for the fleet"
 	if !p.Enabled {
@@ -115,7 +115,7 @@ func quorumPolicyFields(p api.QuorumPolicy) []string {
 	if p.AllowStandalone {
 		groups += "; one or two nodes may unlock alone"
 	}
-	return []string{"policy", state, "groups", groups, "recovery key", display.Clean(p.RecoveryKey)}
+	return []any{"policy", state, "groups", groups, "recovery key", p.RecoveryKey}
 }
 
 func printQuorumStatus(a *cmdutil.App, w io.Writer, s api.QuorumStatus) {
@@ -124,49 +124,49 @@ func printQuorumStatus(a *cmdutil.App, w io.Writer, s api.QuorumStatus) {
 		fmt.Fprintln(w)
 		printQuorum(a, w, &s.Quorums[0])
 	} else if len(s.Quorums) > 1 {
-		var rows [][]string
+		var rows [][]any
 		for i := range s.Quorums {
 			q := &s.Quorums[i]
-			rows = append(rows, []string{display.Clean(q.Name), q.DescribeEpoch(), fmt.Sprint(q.Size), fmt.Sprint(q.Threshold), formatMargin(a, q), cmdutil.OrDash(q.DescribeDisks()), cmdutil.OrDash(q.Next)})
+			rows = append(rows, []any{q.Name, q.DescribeEpoch(), q.Size, q.Threshold, formatMargin(a, q), q.DescribeDisks(), q.Next})
 		}
 		fmt.Fprintln(w)
-		cmdutil.PrintTable(w, []string{"QUORUM", "EPOCH", "MEMBERS", "K", "MARGIN", "DISKS", "NEXT"}, rows)
+		a.PrintTable(w, []string{"QUORUM", "EPOCH", "MEMBERS", "K", "MARGIN", "DISKS", "NEXT"}, rows)
 	}
 	if len(s.Waiting) > 0 {
-		var rows [][]string
+		var rows [][]any
 		for _, m := range s.Waiting {
-			rows = append(rows, []string{display.Clean(m.Node), display.Clean(m.Detail)})
+			rows = append(rows, []any{m.Node, cmdutil.Plain(m.Detail)})
 		}
 		fmt.Fprintf(w, "\n%s without a quorum:\n", api.Count(s.WaitingTotal, "node"))
-		cmdutil.PrintTable(w, []string{"NODE", "REASON"}, rows)
+		a.PrintTable(w, []string{"NODE", "REASON"}, rows)
 	}
 }
 
-func formatMargin(a *cmdutil.App, q *api.Quorum) string {
+func formatMargin(a *cmdutil.App, q *api.Quorum) cmdutil.Styled {
 	switch {
 	case !q.HasMargin():
 		return "-"
 	case q.Margin <= 0:
 		return a.Colorize(cmdutil.Red, fmt.Sprint(q.Margin))
 	}
-	return fmt.Sprint(q.Margin)
+	return cmdutil.Plain(fmt.Sprint(q.Margin))
 }
 
 func printQuorum(a *cmdutil.App, w io.Writer, q *api.Quorum) {
-	fields := []string{"quorum", display.Clean(q.Name), "epoch", q.DescribeEpoch()}
+	fields := []any{"quorum", q.Name, "epoch", q.DescribeEpoch()}
 	if q.Epoch > 0 {
 		fields = append(fields, "threshold", q.DescribeThreshold(), "margin", formatMargin(a, q))
 	}
 	if q.Next != "" {
-		fields = append(fields, "next", display.Clean(q.Next))
+		fields = append(fields, "next", q.Next)
 	}
 	a.PrintFields(w, fields...)
-	var rows [][]string
+	var rows [][]any
 	for _, m := range q.Members {
-		rows = append(rows, []string{display.Clean(m.Node), display.Clean(string(m.State)), cmdutil.OrDash(m.DescribeDisks()), cmdutil.OrDash(m.Detail)})
+		rows = append(rows, []any{m.Node, m.State, m.DescribeDisks(), m.Detail})
 	}
 	fmt.Fprintln(w)
-	cmdutil.PrintTable(w, []string{"NODE", "STATE", "DISKS", "DETAIL"}, rows)
+	a.PrintTable(w, []string{"NODE", "STATE", "DISKS", "DETAIL"}, rows)
 }
 
 func quorumEnable(a *cmdutil.App) *cobra.Command {
@@ -217,11 +217,9 @@ A member stays in its quorum until it leaves the fleet, even if its label change
 }
 
 func setQuorumPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.QuorumPolicyChange, change cmdutil.Change) error {
-	change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetQuorumPolicy(ctx, r)) }
-	if err := a.ConfirmChange(c, change); err != nil {
-		return err
-	}
-	p, err := f.SetQuorumPolicy(c.Context(), r)
+	p, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.QuorumPolicy, error) {
+		return f.SetQuorumPolicy(ctx, r)
+	})
 	if err != nil {
 		return err
 	}
@@ -268,11 +266,10 @@ are then needed to unlock.`,
 			if len(r.Revoke) > 0 {
 				change.Warning = strings.TrimSpace(change.Warning + " The encrypted disks of revoked members do not open again.")
 			}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.RotateQuorum(ctx, q.Name, r)) }
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			if q, err = f.RotateQuorum(c.Context(), q.Name, r); err != nil {
+			q, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Quorum, error) {
+				return f.RotateQuorum(ctx, q.Name, r)
+			})
+			if err != nil {
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &q, epochIsCommitted(f, &q), func(w io.Writer) {
@@ -321,14 +318,13 @@ login.`,
 			}
 			r := api.AbortEpochRequest{Epoch: q.Pending.Epoch}
 			change := cmdutil.Change{Action: fmt.Sprintf("abort epoch %d of quorum %s", r.Epoch, q.Name)}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.AbortQuorumEpoch(ctx, q.Name, r)) }
-			if err := a.ConfirmChange(c, change); err != nil {
+			q, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Quorum, error) {
+				return f.AbortQuorumEpoch(ctx, q.Name, r)
+			})
+			if err != nil {
 				return err
 			}
-			if q, err = f.AbortQuorumEpoch(c.Context(), q.Name, r); err != nil {
-				return err
-			}
-			return a.PrintResult(q, func(w io.Writer) { fmt.Fprintf(w, "quorum %s: aborted epoch %d\n", display.Clean(q.Name), r.Epoch) })
+			return a.PrintResultf(q, "quorum %s: aborted epoch %d", q.Name, r.Epoch)
 		}),
 	}
 }
@@ -347,7 +343,7 @@ node lost its state. It does not open a disk that was rekeyed later. Requires an
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(out, func(w io.Writer) { fmt.Fprintf(w, "%s\n", out.Certificate) })
+			return a.PrintResultf(out, "%s", out.Certificate)
 		}),
 	}
 }

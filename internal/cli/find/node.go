@@ -99,3 +99,12 @@ func HistoricalUUID(ctx context.Context, f api.Fleet, ref string) (string, error
 	}
 	return n.ServerUUID, err
 }
+
+// NodeID is like Node, for an optional filter: it returns "" if ref is empty.
+func NodeID(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	if ref == "" {
+		return "", nil
+	}
+	n, err := Node(ctx, f, ref)
+	return n.ID, err
+}

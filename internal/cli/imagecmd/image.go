@@ -87,9 +87,8 @@ architecture requires the package qemu-user-static.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]any{"directory": dir, "image": i}, func(w io.Writer) {
-				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %s\n", i.Name, cmdutil.FormatSize(imageSize(i)), dir, dir)
-			})
+			return a.PrintResultf(map[string]any{"directory": dir, "image": i},
+				"image %s (%s) written to %s; to upload it: muster image add %s", i.Name, display.Size(imageSize(i)), dir, dir)
 		},
 	}
 	f := c.Flags()
@@ -143,9 +142,9 @@ func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) erro
 		return err
 	}
 	if previous.Digest != "" && previous.Digest != i.Digest {
-		a.Warn(a.Stderr, "the name %s no longer refers to image %s; machines that use that image keep it", i.Name, shortDigest(previous.Digest))
+		a.Warn(a.Stderr, "the name %s no longer refers to image %s; machines that use that image keep it", i.Name, display.ShortDigest(previous.Digest))
 	}
-	return a.PrintResult(i, func(w io.Writer) { fmt.Fprintf(w, "image %s added, %s\n", i.Name, i.Digest) })
+	return a.PrintResultf(i, "image %s added, %s", i.Name, i.Digest)
 }
 
 // uploadBlob uploads a file unless the control plane has it. label names it in messages.
@@ -155,7 +154,7 @@ func uploadBlob(ctx context.Context, a *cmdutil.App, f api.Fleet, label, digest 
 		return err
 	}
 	if there {
-		fmt.Fprintf(a.Stderr, "%s (%s) already uploaded\n", label, cmdutil.FormatSize(size))
+		fmt.Fprintf(a.Stderr, "%s (%s) already uploaded\n", label, display.Size(size))
 		return nil
 	}
 	r, err := open(digest)
@@ -163,7 +162,7 @@ func uploadBlob(ctx context.Context, a *cmdutil.App, f api.Fleet, label, digest 
 		return err
 	}
 	defer r.Close()
-	fmt.Fprintf(a.Stderr, "uploading %s, %s\n", label, cmdutil.FormatSize(size))
+	fmt.Fprintf(a.Stderr, "uploading %s, %s\n", label, display.Size(size))
 	if !a.Terminal {
 		return f.PutBlob(ctx, digest, size, r)
 	}
@@ -177,27 +176,21 @@ func imageLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List images",
 		Example: `  muster image ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			is, err := api.All(c.Context(), f.Images, api.ImageFilter{})
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(is), func(w io.Writer) {
-				if len(is) == 0 {
-					fmt.Fprintln(a.Stderr, "no images found; run muster image build, then muster image add DIR")
-					return
+		RunE: cmdutil.List[api.Image]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Image, error) {
+				return api.All(ctx, f.Images, api.ImageFilter{})
+			},
+			Columns: []string{"NAME", "KIND", "ARCH", "SIZE", "DIGEST", "ADDED", "COMMENT"},
+			Wide:    []string{"FULL DIGEST"},
+			Row: func(i api.Image) []any {
+				var archs []string
+				for _, v := range i.Variants {
+					archs = append(archs, v.Arch)
 				}
-				rows := make([][]string, len(is))
-				for n, i := range is {
-					var archs []string
-					for _, v := range i.Variants {
-						archs = append(archs, v.Arch)
-					}
-					rows[n] = []string{display.Clean(i.Name), string(i.Kind), strings.Join(archs, " "), cmdutil.FormatSize(imageSize(i)), shortDigest(i.Digest), a.RelativeTime(i.AddedAt), display.Clean(i.Comment), display.Clean(i.Digest)}
-				}
-				a.PrintWideTable(w, []string{"NAME", "KIND", "ARCH", "SIZE", "DIGEST", "ADDED", "COMMENT", "FULL DIGEST"}, 1, rows)
-			})
-		}),
+				return []any{i.Name, i.Kind, strings.Join(archs, " "), display.Size(imageSize(i)), display.ShortDigest(i.Digest), i.AddedAt, cmdutil.Plain(i.Comment), i.Digest}
+			},
+			Empty: "no images found; run muster image build, then muster image add DIR",
+		}.Run(a),
 	}
 }
 
@@ -208,14 +201,6 @@ func imageSize(i api.Image) int64 {
 		n += f.Size
 	}
 	return n
-}
-
-func shortDigest(d string) string {
-	d = strings.TrimPrefix(d, "sha256:")
-	if len(d) > 12 {
-		d = d[:12]
-	}
-	return cmdutil.OrDash(d)
 }
 
 func imageShow(a *cmdutil.App) *cobra.Command {
@@ -229,20 +214,20 @@ func imageShow(a *cmdutil.App) *cobra.Command {
 				return err
 			}
 			return a.PrintResult(i, func(w io.Writer) {
-				a.PrintFields(w, "name", display.Clean(i.Name), "kind", string(i.Kind), "digest", display.Clean(i.Digest), "added", a.RelativeTime(i.AddedAt), "comment", display.Clean(i.Comment))
+				a.PrintFields(w, "name", i.Name, "kind", i.Kind, "digest", i.Digest, "added", i.AddedAt, "comment", i.Comment)
 				for _, v := range i.Variants {
 					fmt.Fprintln(w)
 					zfs := cmp.Or(v.ZFS, new(api.ZFSImplementation))
-					fields := []string{"architecture", display.Clean(v.Arch), "zfs", display.Clean(zfs.String()), "arguments", display.Clean(strings.Join(v.Args, " "))}
+					fields := []any{"architecture", v.Arch, "zfs", zfs.String(), "arguments", strings.Join(v.Args, " ")}
 					if d := v.Disk; d != nil {
-						fields = append(fields, "firmware", display.Clean(strings.Join(d.Firmware, ", ")), "disk size", cmdutil.FormatSize(d.Size), "disk digest", display.Clean(d.Digest))
+						fields = append(fields, "firmware", strings.Join(d.Firmware, ", "), "disk size", display.Size(d.Size), "disk digest", d.Digest)
 					}
 					a.PrintFields(w, fields...)
-					rows := make([][]string, len(v.Files))
+					rows := make([][]any, len(v.Files))
 					for n, file := range v.Files {
-						rows[n] = []string{display.Clean(file.Role), cmdutil.FormatSize(file.Size), display.Clean(file.Digest)}
+						rows[n] = []any{file.Role, display.Size(file.Size), file.Digest}
 					}
-					cmdutil.PrintTable(w, []string{"FILE", "SIZE", "DIGEST"}, rows)
+					a.PrintTable(w, []string{"FILE", "SIZE", "DIGEST"}, rows)
 				}
 			})
 		}),
@@ -262,9 +247,7 @@ deleted too. Files uploaded in the last 24 hours are kept until a later removal.
 			if err := a.ConfirmAndRemove(c, "remove image "+args[0], remove); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "image %s removed\n", display.Clean(args[0]))
-			})
+			return a.PrintResultf(map[string]string{"name": args[0], "removed": "true"}, "image %s removed", args[0])
 		}),
 	}
 }

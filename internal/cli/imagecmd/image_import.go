@@ -2,14 +2,13 @@ package imagecmd
 
 import (
 	"context"
-	"fmt"
-	"io"
 	"os"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
 )
 
@@ -50,9 +49,8 @@ node stays initializing until you install muster-host for illumos on it.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]any{"directory": a.Abs(args[1]), "image": i}, func(w io.Writer) {
-				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %[3]s\n", i.Name, cmdutil.FormatSize(imageSize(i)), args[1])
-			})
+			return a.PrintResultf(map[string]any{"directory": a.Abs(args[1]), "image": i},
+				"image %s (%s) written to %s; to upload it: muster image add %[3]s", i.Name, display.Size(imageSize(i)), args[1])
 		},
 	}
 	f := c.Flags()

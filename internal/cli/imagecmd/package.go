@@ -171,7 +171,7 @@ func readPackageFile(path string) (api.PackageFile, error) {
 		return file, err
 	}
 	if file.Size > api.MaxPackageSize {
-		return file, fmt.Errorf("it is larger than %s; build or copy it again", cmdutil.FormatSize(api.MaxPackageSize))
+		return file, fmt.Errorf("it is larger than %s; build or copy it again", display.Size(api.MaxPackageSize))
 	}
 	file.Digest = fmt.Sprintf("sha256:%x", sum.Sum(nil))
 	sums, err := textfile.From(os.ReadFile(filepath.Join(filepath.Dir(path), "SHA256SUMS")))
@@ -191,23 +191,17 @@ func packageLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List the agent's packages",
 		Example: `  muster package ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			all, err := api.All(c.Context(), f.Packages, api.PackageFilter{})
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(all), func(w io.Writer) {
-				if len(all) == 0 {
-					fmt.Fprintln(a.Stderr, "no packages found; run make package, then muster package add dist")
-					return
-				}
-				rows := make([][]string, len(all))
-				for n, p := range all {
-					rows[n] = []string{display.Clean(p.Version), display.Clean(p.Arch), display.Clean(string(p.Format)), cmdutil.FormatSize(p.Size), shortDigest(p.Digest), a.RelativeTime(&p.AddedAt), display.Clean(p.AddedBy), display.Clean(p.Name), display.Clean(p.Digest)}
-				}
-				a.PrintWideTable(w, []string{"VERSION", "ARCH", "FORMAT", "SIZE", "DIGEST", "ADDED", "BY", "FILE", "FULL DIGEST"}, 2, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.AgentPackage]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.AgentPackage, error) {
+				return api.All(ctx, f.Packages, api.PackageFilter{})
+			},
+			Columns: []string{"VERSION", "ARCH", "FORMAT", "SIZE", "DIGEST", "ADDED", "BY"},
+			Wide:    []string{"FILE", "FULL DIGEST"},
+			Row: func(p api.AgentPackage) []any {
+				return []any{p.Version, p.Arch, p.Format, display.Size(p.Size), display.ShortDigest(p.Digest), p.AddedAt, p.AddedBy, p.Name, p.Digest}
+			},
+			Empty: "no packages found; run make package, then muster package add dist",
+		}.Run(a),
 	}
 }
 
@@ -225,9 +219,8 @@ names it, or an unfinished rollout could return to it.`,
 			if err := a.ConfirmAndRemove(c, "remove the packages of muster-host "+args[0], remove); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"version": args[0], "removed": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "packages of muster-host %s removed\n", display.Clean(args[0]))
-			})
+			return a.PrintResultf(map[string]string{"version": args[0], "removed": "true"},
+				"packages of muster-host %s removed", args[0])
 		}),
 	}
 	return a.Complete(c, completePackageVersions, "VERSION")

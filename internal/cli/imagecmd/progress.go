@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/display"
 )
 
 // A progressBar shows the steps of a long transfer on standard error. Without a terminal, it
@@ -24,10 +25,10 @@ func (b *progressBar) show(step string, done, total int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	const width = 30
-	mark, text := done>>23, cmdutil.FormatSize(done)
+	mark, text := done>>23, display.Size(done)
 	if total > 0 {
 		mark = min(100*done/total, 100)
-		text = fmt.Sprintf("%3d%% of %s", mark, cmdutil.FormatSize(total))
+		text = fmt.Sprintf("%3d%% of %s", mark, display.Size(total))
 	}
 	if !b.app.Terminal {
 		mark /= 25

@@ -70,7 +70,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			}
 			current, err := f.Declaration(c.Context(), n.ID)
 			if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeInvalid) { // sealed with a lost master key
-				a.Warn(a.Stderr, "cannot compare with the current declaration: %s", display.Clean(err.Error()))
+				a.Warn(a.Stderr, "cannot compare with the current declaration: %s", err.Error())
 			} else if err != nil && !api.IsCode(err, api.CodeNotFound) {
 				return err
 			}
@@ -207,9 +207,9 @@ func printDeclarationDiff(a *cmdutil.App, w io.Writer, changes []explain.Declara
 	for _, c := range changes {
 		switch c.Change {
 		case "added":
-			fmt.Fprintln(w, a.Colorize(cmdutil.Green, "+ "+display.Clean(string(c.Ref))))
+			fmt.Fprintln(w, a.Colorize(cmdutil.Green, "+ "+string(c.Ref)))
 		case "removed":
-			fmt.Fprintln(w, a.Colorize(cmdutil.Red, "- "+display.Clean(string(c.Ref))))
+			fmt.Fprintln(w, a.Colorize(cmdutil.Red, "- "+string(c.Ref)))
 		default:
 			fmt.Fprintf(w, "  %s\n", cmp.Or(display.Clean(string(c.Ref)), "(declaration)"))
 		}
@@ -228,12 +228,12 @@ func printDiffField(a *cmdutil.App, w io.Writer, c cmdutil.Style, sign, field, t
 	}
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 	if len(lines) == 1 {
-		fmt.Fprintln(w, a.Colorize(c, fmt.Sprintf("%s   %s: %s", sign, display.Clean(field), display.Clean(lines[0]))))
+		fmt.Fprintln(w, a.Colorize(c, fmt.Sprintf("%s   %s: %s", sign, field, lines[0])))
 		return
 	}
-	fmt.Fprintln(w, a.Colorize(c, fmt.Sprintf("%s   %s:", sign, display.Clean(field))))
+	fmt.Fprintln(w, a.Colorize(c, fmt.Sprintf("%s   %s:", sign, field)))
 	for _, l := range lines {
-		fmt.Fprintln(w, a.Colorize(c, sign+"     "+display.Clean(l)))
+		fmt.Fprintln(w, a.Colorize(c, sign+"     "+l))
 	}
 }
 
@@ -259,7 +259,7 @@ With --all, show everything that the agent receives, including the modules' reso
 				return printOwnDeclaration(a, n, d)
 			}
 			return a.PrintResult(d, func(w io.Writer) {
-				a.PrintFields(w, "node", d.NodeID, "generation", fmt.Sprint(d.Generation), "declared", a.RelativeTime(&d.DeclaredAt), "by", display.Clean(d.DeclaredBy), "confirm", display.Clean(d.Declaration.Confirm))
+				a.PrintFields(w, "node", d.NodeID, "generation", d.Generation, "declared", d.DeclaredAt, "by", d.DeclaredBy, "confirm", d.Declaration.Confirm)
 				fmt.Fprintln(w)
 				printDeclarationDiff(a, w, explain.DeclarationChanges(resource.Declaration{}, d.Declaration))
 			})

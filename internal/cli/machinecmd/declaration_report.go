@@ -68,9 +68,9 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 				return err
 			}
 			err = a.PrintResult(r, func(w io.Writer) {
-				a.PrintFields(w, "node", r.NodeID, "generation", fmt.Sprint(r.Report.Generation), "outcome", display.Clean(string(r.Report.Outcome)),
-					"reported", a.RelativeTime(&r.ReportedAt), "trigger", display.Clean(r.Report.Trigger), "version", display.Clean(r.Report.Version),
-					"ok", fmt.Sprint(r.Report.CountOutcomes()[resource.OutcomeOK]))
+				a.PrintFields(w, "node", r.NodeID, "generation", r.Report.Generation, "outcome", r.Report.Outcome,
+					"reported", r.ReportedAt, "trigger", r.Report.Trigger, "version", r.Report.Version,
+					"ok", r.Report.CountOutcomes()[resource.OutcomeOK])
 				warnAgentRollback(a, w, r.Report.AgentRollback)
 				printReport(a, w, r.Report)
 				if r.Notable != nil && r.Report.Outcome == resource.OutcomeOK {
@@ -167,7 +167,7 @@ use that command or set "resolve: take" in the module.`,
 }
 
 func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
-	var rows [][]string
+	var rows [][]any
 	for _, revert := range r.Reverts {
 		fmt.Fprintf(w, "the agent %s\n", display.Clean(revert.String()))
 	}
@@ -183,12 +183,9 @@ func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
 		case l.Drift:
 			reason = "drift: changed outside muster"
 		}
-		rows = append(rows, []string{display.Clean(string(l.Ref)), display.Clean(string(l.Outcome)), cmdutil.OrDash(l.Action), cmdutil.OrDash(reason)})
+		rows = append(rows, []any{l.Ref, l.Outcome, l.Action, reason})
 	}
-	if len(rows) > 0 {
-		fmt.Fprintln(w)
-		cmdutil.PrintTable(w, []string{"RESOURCE", "OUTCOME", "ACTION", "REASON"}, rows)
-	}
+	a.PrintSection(w, []string{"RESOURCE", "OUTCOME", "ACTION", "REASON"}, rows)
 	for _, l := range r.Lines {
 		cmdutil.PrintLogExcerpt(w, string(l.Ref), l.Log)
 	}
@@ -209,18 +206,16 @@ adopted or found already matching. The agent changes nothing else on the machine
 			}
 			return a.PrintResult(o, func(w io.Writer) {
 				defer warnHeld(a, n)
-				if len(o.Owned) == 0 {
-					fmt.Fprintf(a.Stderr, "the agent on %s manages no resources\n", o.NodeID)
-					return
-				}
-				rows := make([][]string, len(o.Owned))
-				for i, x := range o.Owned {
-					rows[i] = []string{display.Clean(string(x.Ref)), display.Clean(x.OriginText()), a.RelativeTime(&x.Since), fmt.Sprint(x.Generation), display.Clean(string(x.Removal())), cmdutil.OrDash(x.Original)}
-					if x.Local { // Applied from a local file, so no declaration can remove it.
-						rows[i][3], rows[i][4] = "local", "stay"
-					}
-				}
-				cmdutil.PrintTable(w, []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "ON REMOVAL", "ORIGINAL"}, rows)
+				cmdutil.List[resource.Owned]{
+					Columns: []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "ON REMOVAL", "ORIGINAL"},
+					Row: func(x resource.Owned) []any {
+						if x.Local { // Applied from a local file, so no declaration can remove it.
+							return []any{x.Ref, x.OriginText(), x.Since, "local", "stay", x.Original}
+						}
+						return []any{x.Ref, x.OriginText(), x.Since, x.Generation, x.Removal(), x.Original}
+					},
+					Empty: "the agent on " + o.NodeID + " manages no resources",
+				}.PrintTable(a, w, o.Owned)
 			})
 		}),
 	}
@@ -238,18 +233,14 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 		if h.UnavailableReason != "" {
 			fmt.Fprintf(a.Stderr, "health is unknown on %s: %s\n", h.NodeID, h.UnavailableReason)
 		}
-		if len(h.Placements) == 0 {
-			fmt.Fprintf(a.Stderr, "the agent on %s has not reported any placement health\n", h.NodeID)
-			return
-		}
-		rows := make([][]string, len(h.Placements))
-		for i, p := range h.Placements {
-			rows[i] = []string{display.Clean(p.ID), cmdutil.YesNo(p.Healthy), cmdutil.YesNo(p.CaughtUp), a.RelativeTime(&p.Since), cmdutil.OrDash(display.Clean(p.Reason))}
-		}
-		cmdutil.PrintTable(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"}, rows)
-		for _, p := range h.Placements {
-			cmdutil.PrintLogExcerpt(w, p.ID, p.Log)
-		}
+		cmdutil.List[api.PlacementHealth]{
+			Columns: []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"},
+			Row: func(p api.PlacementHealth) []any {
+				return []any{p.ID, cmdutil.YesNo(p.Healthy), cmdutil.YesNo(p.CaughtUp), p.Since, p.Reason}
+			},
+			Notes: func(w io.Writer, p api.PlacementHealth) { cmdutil.PrintLogExcerpt(w, p.ID, p.Log) },
+			Empty: "the agent on " + h.NodeID + " has not reported any placement health",
+		}.PrintTable(a, w, h.Placements)
 	})
 	if err == nil && slices.ContainsFunc(h.Placements, func(p api.PlacementHealth) bool { return !p.Healthy }) {
 		return fmt.Errorf("node %s has unhealthy placements", n.Title())
@@ -265,10 +256,10 @@ func showProfile(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Nod
 		return err
 	}
 	return a.PrintResult(p, func(w io.Writer) {
-		a.PrintFields(w, "node", p.NodeID, "reported", a.RelativeTime(&p.ProfiledAt))
-		pairs := []string{"pool", poolHealth(p.Profile)}
+		a.PrintFields(w, "node", p.NodeID, "reported", p.ProfiledAt)
+		pairs := []any{"pool", poolHealth(p.Profile)}
 		for _, name := range slices.Sorted(maps.Keys(p.Facts)) {
-			pairs = append(pairs, display.Clean(name), display.Clean(p.Facts[name]))
+			pairs = append(pairs, name, p.Facts[name])
 		}
 		a.PrintFields(w, pairs...)
 		if len(p.Profile.Profile) > 0 {
@@ -289,7 +280,7 @@ func poolHealth(p api.Profile) string {
 // warnHeld warns if a node's registration state prevents it from receiving changes.
 func warnHeld(a *cmdutil.App, n api.Node) {
 	if n.Held != "" {
-		a.Warn(a.Stderr, "the node is %s; for options, run muster explain machine %s", display.Clean(explain.Held(n.Held)), n.ServerUUID)
+		a.Warn(a.Stderr, "the node is %s; for options, run muster explain machine %s", explain.Held(n.Held), n.ServerUUID)
 	}
 }
 
@@ -305,10 +296,10 @@ func warnStale(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, gen
 	switch d, err := f.Declaration(ctx, n.ID); {
 	case api.IsCode(err, api.CodeNotFound):
 	case err != nil:
-		a.Warn(a.Stderr, "cannot check whether this is the newest generation: %s", display.Clean(err.Error()))
+		a.Warn(a.Stderr, "cannot check whether this is the newest generation: %s", err.Error())
 	case d.Own != nil && d.Own.Reverted:
 		reason := cmp.Or(last.RevertOf(resource.OwnPart), &resource.Revert{}).Reason
-		a.Warn(a.Stderr, "%s", explain.Reverted(d.Own.Generation, display.Clean(reason)))
+		a.Warn(a.Stderr, "%s", explain.Reverted(d.Own.Generation, reason))
 	case d.Generation > generation:
 		a.Warn(a.Stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
 	}

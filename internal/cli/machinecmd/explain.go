@@ -55,11 +55,7 @@ func explainSubjectCmd[T any](a *cmdutil.App, kind api.Subject, arg, example str
 		Example:     "  muster explain " + string(kind) + " " + example,
 		Annotations: trait.Set(trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, find, func(c *cobra.Command, f cmdutil.Fleet, found T) error {
-			x, err := f.Explain(c.Context(), kind, id(found))
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(x, func(w io.Writer) { printExplanation(a, w, x) })
+			return cmdutil.Show(a, printExplanation)(f.Explain(c.Context(), kind, id(found)))
 		}),
 	}
 }

@@ -79,19 +79,11 @@ and the facts that file templates can use.`,
 				if err != nil {
 					return err
 				}
-				return a.PrintResult(cmdutil.NonNil(cs), func(w io.Writer) { printCollections(a, w, cs) })
+				return printCollections(a, cs)
 			case diff:
-				d, err := f.DiffInventory(c.Context(), id, numbers[0], numbers[1])
-				if err != nil {
-					return err
-				}
-				return a.PrintResult(d, func(w io.Writer) { printHardwareDiff(a, w, d) })
+				return cmdutil.Show(a, printHardwareDiff)(f.DiffInventory(c.Context(), id, numbers[0], numbers[1]))
 			}
-			col, err := f.NodeInventory(c.Context(), id, 0)
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(col, func(w io.Writer) { printInventory(a, w, col) })
+			return cmdutil.Show(a, printInventory)(f.NodeInventory(c.Context(), id, 0))
 		}),
 	}
 	c.Flags().BoolVar(&history, "history", false, "list the stored hardware snapshots (collections)")
@@ -113,44 +105,45 @@ func findNodeOrMachine(ctx context.Context, f api.Fleet, ref string) (string, er
 	return n.ID, err
 }
 
-func printCollections(a *cmdutil.App, w io.Writer, cs []api.Collection) {
-	rows := make([][]string, len(cs))
-	for i, c := range cs {
-		rows[i] = []string{fmt.Sprint(c.Number), a.RelativeTime(&c.CollectedAt), display.Clean(string(c.Source)), cmdutil.OrDash(c.NodeID)}
-	}
-	cmdutil.PrintTable(w, []string{"NUMBER", "COLLECTED", "SOURCE", "NODE"}, rows)
+func printCollections(a *cmdutil.App, cs []api.Collection) error {
+	return cmdutil.List[api.Collection]{
+		Columns: []string{"NUMBER", "COLLECTED", "SOURCE", "NODE"},
+		Row: func(c api.Collection) []any {
+			return []any{c.Number, c.CollectedAt, c.Source, c.NodeID}
+		},
+	}.Print(a, cs)
 }
 
 func printInventory(a *cmdutil.App, w io.Writer, c api.Collection) {
 	h := c.Hardware
 	a.PrintFields(w, "collection", fmt.Sprintf("%d, by %s, %s", c.Number, c.Source, a.RelativeTime(&c.CollectedAt)), "machine", c.ServerUUID,
-		"product", display.Clean(strings.TrimSpace(h.Vendor+" "+h.Product)), "serial", display.Clean(h.Serial),
-		"firmware", display.Clean(strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date)),
-		"secure boot", display.Clean(string(h.BIOS.SecureBoot)), "memory", formatMemory(h.MemoryMiB))
+		"product", strings.TrimSpace(h.Vendor+" "+h.Product), "serial", h.Serial,
+		"firmware", strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date),
+		"secure boot", h.BIOS.SecureBoot, "memory", formatMemory(h.MemoryMiB))
 	for _, p := range h.CPUs {
-		fmt.Fprintf(w, "processor %s\n", display.Clean(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), formatThreads(p))), " ")))
+		fmt.Fprintf(w, "processor %s\n", display.Clean(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), display.CPUSize(p))), " ")))
 	}
-	var rows [][]string
+	var rows [][]any
 	for _, d := range h.DIMMs {
-		rows = append(rows, []string{cmdutil.OrDash(d.Slot), fmt.Sprintf("%d MiB", d.SizeMiB), cmdutil.OrDash(d.Vendor), cmdutil.OrDash(d.Part), cmdutil.OrDash(d.Serial)})
+		rows = append(rows, []any{d.Slot, fmt.Sprintf("%d MiB", d.SizeMiB), d.Vendor, d.Part, d.Serial})
 	}
-	cmdutil.PrintSection(w, []string{"MEMORY SLOT", "SIZE", "VENDOR", "PART", "SERIAL"}, rows)
+	a.PrintSection(w, []string{"MEMORY SLOT", "SIZE", "VENDOR", "PART", "SERIAL"}, rows)
 	rows = nil
 	for _, n := range h.NICs {
 		device, port := n.Neighbor.Describe()
-		rows = append(rows, []string{n.MAC, cmdutil.OrDash(n.Name), cmdutil.OrDash(n.Part), cmdutil.OrDash(n.Driver), cmdutil.OrDash(n.Firmware), cmdutil.OrDash(strings.Join(n.Tags, " ")), cmdutil.OrDash(device), cmdutil.OrDash(port)})
+		rows = append(rows, []any{n.MAC, n.Name, n.Part, n.Driver, n.Firmware, strings.Join(n.Tags, " "), device, port})
 	}
-	cmdutil.PrintSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS", "SWITCH", "PORT"}, rows)
+	a.PrintSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS", "SWITCH", "PORT"}, rows)
 	rows = nil
 	for _, d := range h.Disks {
-		rows = append(rows, []string{cmdutil.OrDash(d.Path), cmdutil.OrDash(d.Slot), cmdutil.OrDash(strings.TrimSpace(d.Vendor + " " + d.Model)), cmdutil.OrDash(d.Serial), cmdutil.FormatSize(d.Size), cmdutil.OrDash(d.Firmware), cmdutil.OrDash(diskcmd.FormatDiskContents(d.Disk))})
+		rows = append(rows, []any{d.Path, d.Slot, strings.TrimSpace(d.Vendor + " " + d.Model), d.Serial, display.Size(d.Size), d.Firmware, diskcmd.FormatDiskContents(d.Disk)})
 	}
-	cmdutil.PrintSection(w, []string{"DISK", "SLOT", "PART", "SERIAL", "SIZE", "FIRMWARE", "CONTENTS"}, rows)
+	a.PrintSection(w, []string{"DISK", "SLOT", "PART", "SERIAL", "SIZE", "FIRMWARE", "CONTENTS"}, rows)
 	for _, f := range h.Foreign {
-		a.Warn(w, "%s %s runs on this node and is not managed by muster", display.Clean(f.Kind), display.Clean(f.Name))
+		a.Warn(w, "%s %s runs on this node and is not managed by muster", f.Kind, f.Name)
 	}
 	for _, warning := range c.Warnings {
-		a.Warn(w, "%s", display.Clean(warning))
+		a.Warn(w, "%s", warning)
 	}
 }
 
@@ -159,13 +152,6 @@ func formatMemory(mib int64) string {
 		return ""
 	}
 	return fmt.Sprintf("%d MiB", mib)
-}
-
-func formatThreads(c api.CPU) string {
-	if c.Cores == 0 {
-		return api.Count(c.Threads, "thread")
-	}
-	return api.Count(c.Cores, "core") + ", " + api.Count(c.Threads, "thread")
 }
 
 func printHardwareDiff(a *cmdutil.App, w io.Writer, d api.HardwareDiff) {

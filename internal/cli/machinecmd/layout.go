@@ -114,16 +114,16 @@ func (o *layoutFlags) buildRequest(c *cobra.Command, b []byte) (disklayout.Reque
 }
 
 func printLayout(a *cmdutil.App, w io.Writer, r disklayout.Result) {
-	a.PrintFields(w, "layout", r.Layout, "capacity", cmdutil.FormatSize(r.Capacity))
+	a.PrintFields(w, "layout", r.Layout, "capacity", display.Size(r.Capacity))
 	fmt.Fprintln(w)
-	var rows [][]string
+	var rows [][]any
 	add := func(role string, ds []disklayout.Device) {
 		for _, d := range ds {
 			kind := "hdd"
 			if d.SolidState {
 				kind = "ssd"
 			}
-			rows = append(rows, []string{role, cmdutil.OrDash(d.Name), cmdutil.OrDash(d.VID), cmdutil.OrDash(d.PID), cmdutil.FormatSize(d.Size), kind})
+			rows = append(rows, []any{role, d.Name, d.VID, d.PID, display.Size(d.Size), kind})
 		}
 	}
 	for i, v := range r.VDevs {
@@ -136,7 +136,7 @@ func printLayout(a *cmdutil.App, w io.Writer, r disklayout.Result) {
 	add("spare", r.Spares)
 	add("log", r.Logs)
 	add("cache", r.Cache)
-	cmdutil.PrintTable(w, []string{"ROLE", "DISK", "VENDOR", "MODEL", "SIZE", "KIND"}, rows)
+	a.PrintTable(w, []string{"ROLE", "DISK", "VENDOR", "MODEL", "SIZE", "KIND"}, rows)
 	for _, name := range slices.Sorted(maps.Keys(r.Unused)) {
 		fmt.Fprintf(w, "%s is unused: %s\n", display.Clean(name), display.Clean(r.Unused[name]))
 	}

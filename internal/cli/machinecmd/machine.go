@@ -145,27 +145,27 @@ assigned to boot.
 				if err != nil {
 					return err
 				}
-				return a.PrintResult(cmdutil.NonNil(ms), func(w io.Writer) { printUnadoptedMachines(a, w, ms) })
+				return printUnadoptedMachines(a, ms)
 			}
 			if state == stateExpected {
 				xs, err := api.All(c.Context(), f.ExpectedMachines, api.ExpectedMachineFilter{})
 				if err != nil {
 					return err
 				}
-				return a.PrintResult(cmdutil.NonNil(xs), func(w io.Writer) { printExpected(a, w, xs, machineTitles(c.Context(), a, f)) })
+				return printExpected(a, xs, machineTitles(c.Context(), a, f))
 			}
 			if state == "" {
 				views, err := listMachineViews(c.Context(), f, filter)
 				if err != nil {
 					return err
 				}
-				return a.PrintResult(views, func(w io.Writer) { printMachineViews(a, w, views) })
+				return printMachineViews(a, views)
 			}
 			ms, err := api.All(c.Context(), f.Machines, api.MachineFilter{State: state})
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(cmdutil.NonNil(ms), func(w io.Writer) { printMachines(a, w, ms) })
+			return printMachines(a, ms)
 		}),
 	}
 	cmdutil.ChoiceVar(c, &state, "state", "", "list the identity records in this state", append(slices.Clone(api.MachineStates), stateExpected)...)
@@ -180,24 +180,15 @@ assigned to boot.
 // stateExpected is the state shown for an imported machine that has not registered.
 const stateExpected api.MachineState = "expected"
 
-func printMachines(a *cmdutil.App, w io.Writer, ms []api.Machine) {
-	if len(ms) == 0 {
-		fmt.Fprintln(a.Stderr, "no machines found")
-		return
-	}
-	var rows [][]string
-	for _, m := range ms {
-		rows = append(rows, []string{m.ID, formatMachineState(a, m.State), m.UUID, cmdutil.OrDash(m.Serial), cmdutil.OrDash(cmp.Or(m.BootMAC, strings.Join(m.MACs, " "))),
-			cmdutil.OrDash(m.Case), cmdutil.OrDash(strings.Join(m.Actions, ", ")), a.RelativeTime(&m.LastSeen)})
-	}
-	cmdutil.PrintTable(w, []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "ACTIONS", "SEEN"}, rows)
-}
-
-func formatMachineState(a *cmdutil.App, s api.MachineState) string {
-	if s == api.MachineConflict {
-		return a.Colorize(cmdutil.Yellow, string(s))
-	}
-	return display.Clean(string(s))
+func printMachines(a *cmdutil.App, ms []api.Machine) error {
+	return cmdutil.List[api.Machine]{
+		Columns: []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "ACTIONS", "SEEN"},
+		Row: func(m api.Machine) []any {
+			return []any{m.ID, display.State(m.State), cmdutil.Plain(m.UUID), m.Serial, cmp.Or(m.BootMAC, strings.Join(m.MACs, " ")),
+				m.Case, strings.Join(m.Actions, ", "), m.LastSeen}
+		},
+		Empty: "no machines found",
+	}.Print(a, ms)
 }
 
 func machineShow(a *cmdutil.App) *cobra.Command {
@@ -226,29 +217,25 @@ func machineTransitionCmd(a *cmdutil.App, verb, shortHelp, example string, trait
 		Annotations: trait.Set(traits),
 		RunE: cmdutil.WithResolved(a, findConflictingMachine, func(c *cobra.Command, f cmdutil.Fleet, m api.Machine) error {
 			change := cmdutil.Change{Action: verb + " machine " + cmp.Or(m.Serial, m.ID)}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.TransitionMachine(ctx, m.ID, e)) }
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			m, err := f.TransitionMachine(c.Context(), m.ID, e)
+			m, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Machine, error) {
+				return f.TransitionMachine(ctx, m.ID, e)
+			})
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(m, func(w io.Writer) { fmt.Fprintf(w, "%s: %s\n", m.ID, display.Clean(cmp.Or(m.Reason, "done"))) })
+			return a.PrintResultf(m, "%s: %s", m.ID, cmp.Or(m.Reason, "done"))
 		}),
 	}
 }
 
-func printUnadoptedMachines(a *cmdutil.App, w io.Writer, ms []api.UnadoptedMachine) {
-	if len(ms) == 0 {
-		fmt.Fprintln(a.Stderr, "no unadopted machines found")
-		return
-	}
-	rows := make([][]string, len(ms))
-	for i, m := range ms {
-		rows[i] = []string{cmdutil.OrDash(m.Vendor), cmdutil.OrDash(m.Part), cmdutil.OrDash(m.Serial), m.ServerUUID, display.Clean(m.State), a.RelativeTime(&m.LastSeen), display.Clean(m.Next)}
-	}
-	cmdutil.PrintTable(w, []string{"VENDOR", "PART", "SERIAL", "UUID", "STATE", "SEEN", "NEXT"}, rows)
+func printUnadoptedMachines(a *cmdutil.App, ms []api.UnadoptedMachine) error {
+	return cmdutil.List[api.UnadoptedMachine]{
+		Columns: []string{"VENDOR", "PART", "SERIAL", "UUID", "STATE", "SEEN", "NEXT"},
+		Row: func(m api.UnadoptedMachine) []any {
+			return []any{m.Vendor, m.Part, m.Serial, m.ServerUUID, m.State, m.LastSeen, m.Next}
+		},
+		Empty: "no unadopted machines found",
+	}.Print(a, ms)
 }
 
 // completeHardware completes the machines whose identity conflict the command can

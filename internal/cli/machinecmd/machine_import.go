@@ -108,7 +108,7 @@ var importOutcomeLabels = map[api.ImportOutcome]string{
 
 func printImport(a *cmdutil.App, w io.Writer, m api.ImportedMachines) {
 	count := map[api.ImportOutcome]int{}
-	var rows [][]string
+	var rows [][]any
 	for _, l := range m.Lines {
 		count[l.Outcome]++
 		what := slices.Clone(l.Notes)
@@ -121,13 +121,13 @@ func printImport(a *cmdutil.App, w io.Writer, m api.ImportedMachines) {
 		if l.ServerUUID != "" {
 			what = append(what, "matches machine "+l.ServerUUID)
 		}
-		word := importOutcomeLabels[l.Outcome]
+		word := display.Label{Text: importOutcomeLabels[l.Outcome]}
 		if l.Outcome == api.ImportRefused {
-			word = a.Colorize(cmdutil.Red, word)
+			word.Severity = display.Danger
 		}
-		rows = append(rows, []string{fmt.Sprint(l.Line), display.Clean(l.Name), word, display.Clean(strings.Join(what, "; "))})
+		rows = append(rows, []any{l.Line, l.Name, word, cmdutil.Plain(strings.Join(what, "; "))})
 	}
-	cmdutil.PrintTable(w, []string{"LINE", "MACHINE", "OUTCOME", "DETAILS"}, rows)
+	a.PrintTable(w, []string{"LINE", "MACHINE", "OUTCOME", "DETAILS"}, rows)
 	sum := fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
 	if m.DryRun {
 		sum += fmt.Sprintf(", %d rejected; dry run: nothing was changed", count[api.ImportRefused])
@@ -149,9 +149,7 @@ registered, its registration, node and labels are not changed.`,
 			if err := a.ConfirmAndRemove(c, "remove expected machine "+inventory.ExpectedName(x.ExpectedRow), remove); err != nil {
 				return err
 			}
-			return a.PrintResult(x, func(w io.Writer) {
-				fmt.Fprintf(w, "expected machine %s removed\n", display.Clean(inventory.ExpectedName(x.ExpectedRow)))
-			})
+			return a.PrintResultf(x, "expected machine %s removed", inventory.ExpectedName(x.ExpectedRow))
 		}),
 	}
 	return a.Complete(c, completeExpected, "NAME")
@@ -177,17 +175,15 @@ func findExpected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMac
 	)
 }
 
-func printExpected(a *cmdutil.App, w io.Writer, xs []api.ExpectedMachine, titles map[string]string) {
-	if len(xs) == 0 {
-		fmt.Fprintln(a.Stderr, "no imported machines found; see muster machine import --help")
-		return
-	}
-	rows := make([][]string, len(xs))
-	for i, x := range xs {
-		rows[i] = []string{display.Clean(inventory.ExpectedName(x.ExpectedRow)), cmdutil.OrDash(x.Serial), cmdutil.OrDash(strings.Join(x.MACs, " ")), cmdutil.OrDash(inventory.LabelText(x.Labels)),
-			cmdutil.OrDash(strings.TrimSpace(string(x.Pool) + " " + x.Layout)), cmdutil.OrDash(describeExpectedMatch(a, x, titles)), a.RelativeTime(&x.ImportedAt)}
-	}
-	cmdutil.PrintTable(w, []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "SEEN", "IMPORTED"}, rows)
+func printExpected(a *cmdutil.App, xs []api.ExpectedMachine, titles map[string]string) error {
+	return cmdutil.List[api.ExpectedMachine]{
+		Columns: []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "SEEN", "IMPORTED"},
+		Row: func(x api.ExpectedMachine) []any {
+			return []any{inventory.ExpectedName(x.ExpectedRow), x.Serial, strings.Join(x.MACs, " "), inventory.LabelText(x.Labels),
+				strings.TrimSpace(string(x.Pool) + " " + x.Layout), describeExpectedMatch(a, x, titles), x.ImportedAt}
+		},
+		Empty: "no imported machines found; see muster machine import --help",
+	}.Print(a, xs)
 }
 
 // machineTitles maps machine UUIDs to display names.

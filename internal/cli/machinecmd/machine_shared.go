@@ -3,8 +3,6 @@ package machinecmd
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"io"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -12,7 +10,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 )
 
 func sharedCmd(a *cmdutil.App) *cobra.Command {
@@ -29,19 +26,15 @@ func sharedLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List shared UUIDs, serial numbers and MAC addresses",
 		Example: `  muster machine shared ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			ss, err := api.All(c.Context(), f.SharedIdentities, api.SharedIdentityFilter{})
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(ss), func(w io.Writer) {
-				rows := make([][]string, len(ss))
-				for i, s := range ss {
-					rows[i] = []string{string(s.Kind), display.Clean(s.Value), cmdutil.OrDash(s.Vendor), cmdutil.OrDash(s.Comment), cmp.Or(display.Clean(s.AddedBy), "muster")}
-				}
-				cmdutil.PrintTable(w, []string{"KIND", "VALUE", "VENDOR", "COMMENT", "BY"}, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.SharedIdentity]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.SharedIdentity, error) {
+				return api.All(ctx, f.SharedIdentities, api.SharedIdentityFilter{})
+			},
+			Columns: []string{"KIND", "VALUE", "VENDOR", "COMMENT", "BY"},
+			Row: func(s api.SharedIdentity) []any {
+				return []any{s.Kind, s.Value, s.Vendor, s.Comment, cmp.Or(s.AddedBy, "muster")}
+			},
+		}.Run(a),
 	}
 }
 
@@ -59,7 +52,7 @@ func sharedAdd(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(got, func(w io.Writer) { fmt.Fprintf(w, "%s %s marked as shared\n", got.Kind, display.Clean(got.Value)) })
+			return a.PrintResultf(got, "%s %s marked as shared", got.Kind, got.Value)
 		}),
 	}
 	c.Flags().StringVar(&s.Vendor, "vendor", "", "vendor whose boards or adapters use the value")
@@ -90,9 +83,7 @@ func sharedRm(a *cmdutil.App) *cobra.Command {
 			if err := a.ConfirmAndRemove(c, "stop treating "+args[0]+" "+args[1]+" as shared", remove); err != nil {
 				return err
 			}
-			return a.PrintResult(struct{}{}, func(w io.Writer) {
-				fmt.Fprintf(w, "%s %s is no longer marked as shared\n", display.Clean(args[0]), display.Clean(args[1]))
-			})
+			return a.PrintResultf(struct{}{}, "%s %s is no longer marked as shared", args[0], args[1])
 		}),
 	}
 	return a.Complete(c, completeSharedValues, "VALUE")

@@ -40,38 +40,34 @@ func findMachineView(ctx context.Context, f api.Fleet, ref string) (api.MachineD
 	return d, err
 }
 
-func printMachineViews(a *cmdutil.App, w io.Writer, views []api.MachineView) {
-	if len(views) == 0 {
-		fmt.Fprintln(a.Stderr, "no machines found")
-		return
-	}
-	rows := make([][]string, len(views))
-	for i, v := range views {
-		var boot api.BootRecord
-		if len(v.Boots) > 0 {
-			boot = api.BootRecord{State: v.Boots[0].State, Mode: v.Boots[0].Mode, RescueUntil: v.Boots[0].RescueUntil}
-		}
-		node := api.Node{Held: v.NodeHeld}
-		if !v.LastLinked.IsZero() {
-			node.Link = &api.NodeLink{Linked: v.Connected, LastLinked: v.LastLinked}
-		}
-		rows[i] = []string{
-			cmdutil.OrDash(v.Name), cmdutil.OrDash(v.Serial), display.Clean(string(v.Status)), describeBoot(a, boot), cmdutil.OrDash(v.Address), cmdutil.OrDash(v.Image), formatLink(a, node), a.RelativeTime(&v.LastSeen),
-			cmdutil.OrDash(string(v.Registration)), cmdutil.OrDash(v.UUID), cmdutil.OrDash(v.NodeID), cmdutil.OrDash(strings.Join(v.MACs, ",")), cmdutil.OrDash(v.Product), cmdutil.OrDash(cmdutil.FormatLabels(v.Labels)),
-		}
-	}
-	a.PrintWideTable(w, []string{
-		"NAME", "SERIAL", "STATUS", "BOOT", "ADDRESS", "IMAGE", "AGENT", "SEEN",
-		"REGISTRATION", "UUID", "NODE", "MAC", "PRODUCT", "LABELS",
-	}, 6, rows)
+func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
+	return cmdutil.List[api.MachineView]{
+		Columns: []string{"NAME", "SERIAL", "STATUS", "BOOT", "ADDRESS", "IMAGE", "AGENT", "SEEN"},
+		Wide:    []string{"REGISTRATION", "UUID", "NODE", "MAC", "PRODUCT", "LABELS"},
+		Row: func(v api.MachineView) []any {
+			var boot api.BootRecord
+			if len(v.Boots) > 0 {
+				boot = api.BootRecord{State: v.Boots[0].State, Mode: v.Boots[0].Mode, RescueUntil: v.Boots[0].RescueUntil}
+			}
+			node := api.Node{Held: v.NodeHeld}
+			if !v.LastLinked.IsZero() {
+				node.Link = &api.NodeLink{Linked: v.Connected, LastLinked: v.LastLinked}
+			}
+			return []any{
+				v.Name, v.Serial, v.Status, describeBoot(a, boot), v.Address, v.Image, formatLink(a, node), v.LastSeen,
+				v.Registration, v.UUID, v.NodeID, strings.Join(v.MACs, ","), v.Product, cmdutil.FormatLabels(v.Labels),
+			}
+		},
+		Empty: "no machines found",
+	}.Print(a, views)
 }
 
 // describeBoot returns the state of a boot record, or its mode during a rescue.
-func describeBoot(a *cmdutil.App, r api.BootRecord) string {
+func describeBoot(a *cmdutil.App, r api.BootRecord) display.Label {
 	if r.Mode == api.RescueMode {
-		return bootcmd.FormatBootMode(a, r)
+		return bootcmd.BootMode(a, r)
 	}
-	return cmp.Or(bootcmd.FormatBootState(a, r.State), "-")
+	return display.State(r.State)
 }
 
 // describeLastPower returns the last reading of a machine's BMC. It returns "" if there is no BMC,
@@ -94,13 +90,13 @@ func printMachineView(a *cmdutil.App, w io.Writer, v api.MachineDetail, power st
 	r, n, m := cmdutil.OrZero(v.RegistrationRecord), cmdutil.OrZero(v.Node), cmdutil.OrZero(v.Identity)
 	var boots []string
 	for _, b := range v.BootRecords {
-		boots = append(boots, strings.TrimSpace(describeBoot(a, b)+" "+b.MAC+" "+b.Address))
+		boots = append(boots, string(a.Cell(describeBoot(a, b))+cmdutil.Plain(strings.TrimRight(" "+b.MAC+" "+b.Address, " "))))
 	}
-	registration, nodeState, connection := "none", "none", ""
+	registration, nodeState, connection := cmdutil.Plain("none"), "none", cmdutil.Plain("")
 	if v.RegistrationRecord != nil {
-		registration = formatRegistrationState(a, r.State)
+		registration = a.Cell(display.State(r.State))
 		if r.EnrollmentMethod != "" {
-			registration += " (enrollment method: " + display.Clean(string(r.EnrollmentMethod)) + ")"
+			registration += " (enrollment method: " + a.Cell(r.EnrollmentMethod) + ")"
 		}
 	}
 	if v.Node != nil {
@@ -108,44 +104,44 @@ func printMachineView(a *cmdutil.App, w io.Writer, v api.MachineDetail, power st
 		connection = "never connected"
 	}
 	if n.SendsOnlyHeartbeats() {
-		connection = "sends only heartbeats (last " + a.RelativeTime(n.LastSeen) + ")"
+		connection = "sends only heartbeats (last " + a.Cell(n.LastSeen) + ")"
 	} else if n.Link != nil {
-		connection = fmt.Sprintf("%s (version %s, generation %d)", formatLink(a, n), cmdutil.OrDash(n.Link.Version), n.Link.CurrentGeneration)
+		connection = formatLink(a, n) + cmdutil.Plain(fmt.Sprintf(" (version %s, generation %d)", cmp.Or(n.Link.Version, "-"), n.Link.CurrentGeneration))
 	}
 	a.PrintFields(w,
-		"name", display.Clean(v.Name),
-		"status", display.Clean(string(v.Status)),
+		"name", v.Name,
+		"status", v.Status,
 		"power", power,
-		"product", display.Clean(strings.TrimSpace(v.Vendor+" "+v.Product)),
-		"serial", display.Clean(v.Serial),
+		"product", strings.TrimSpace(v.Vendor+" "+v.Product),
+		"serial", v.Serial,
 		"uuid", v.UUID,
 		"machine id", m.ID,
-		"mac", display.Clean(strings.Join(v.MACs, ", ")),
-		"disks", display.Clean(strings.Join(m.Disks, ", ")),
+		"mac", strings.Join(v.MACs, ", "),
+		"disks", strings.Join(m.Disks, ", "),
 		"registration", registration,
-		"survey error", display.Clean(r.SurveyError),
-		"setup error", display.Clean(r.LastSetupError),
-		"boot", cmp.Or(strings.Join(boots, ", "), "none"),
-		"image", display.Clean(v.Image),
+		"survey error", r.SurveyError,
+		"setup error", r.LastSetupError,
+		"boot", cmdutil.Styled(cmp.Or(strings.Join(boots, ", "), "none")),
+		"image", v.Image,
 		"node", nodeState,
 		"agent", connection,
-		"boot bus", display.Clean(r.DisconnectReason),
-		"labels", display.Clean(cmdutil.FormatLabels(n.Labels)),
-		"seen", a.RelativeTime(&v.LastSeen),
+		"boot bus", r.DisconnectReason,
+		"labels", cmdutil.FormatLabels(n.Labels),
+		"seen", v.LastSeen,
 		"conflicts with", m.Incumbent,
-		"source", display.Clean(strings.TrimSpace(m.BootMAC+" "+m.Source)),
-		"key", display.Clean(m.KeyID),
+		"source", strings.TrimSpace(m.BootMAC+" "+m.Source),
+		"key", m.KeyID,
 		"case", m.Case,
-		"reason", display.Clean(m.Reason),
+		"reason", m.Reason,
 		"conflicting machines", strings.Join(m.ConflictingMachines, ", "),
-		"note", display.Clean(strings.TrimSpace(m.Note+" "+n.Note)),
+		"note", strings.TrimSpace(m.Note+" "+n.Note),
 	)
 	printInventoryWarnings(a, w, r.Warnings)
 	warnClockSkew(a, w, n.Link)
 	if x := v.Expected; x != nil {
 		fmt.Fprintln(w)
-		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+display.Clean(x.ImportedBy), "hostname", display.Clean(x.Hostname), "labels", display.Clean(cmdutil.FormatLabels(x.Labels)),
-			"pool", display.Clean(strings.TrimSpace(string(x.Pool)+" "+x.Layout)), "note", display.Clean(x.Note))
+		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+x.ImportedBy, "hostname", x.Hostname, "labels", cmdutil.FormatLabels(x.Labels),
+			"pool", strings.TrimSpace(string(x.Pool)+" "+x.Layout), "note", x.Note)
 	}
 	printTombstone(a, w, r.Tombstone)
 	for _, verb := range m.Actions {
@@ -155,6 +151,6 @@ func printMachineView(a *cmdutil.App, w io.Writer, v api.MachineDetail, power st
 
 func printInventoryWarnings(a *cmdutil.App, w io.Writer, warnings []api.InventoryWarning) {
 	for _, warning := range warnings {
-		a.Warn(w, "%s", display.Clean(warning.String()))
+		a.Warn(w, "%s", warning.String())
 	}
 }

@@ -97,32 +97,25 @@ failed resources, reverted declaration or unhealthy pool.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(ns, func(w io.Writer) {
-				if !all {
-					hidden, _ := api.All(c.Context(), f.Nodes, api.NodeFilter{State: api.NodeDecommissioned, Selector: filter.Selector, Search: search})
-					defer a.PrintHiddenCount(len(hidden), "node")
-				}
-				if len(ns) == 0 {
-					none := "no nodes found"
-					if len(filters) > 0 {
-						none = "no node matches " + strings.Join(filters, " and ")
-					}
-					fmt.Fprintln(a.Stderr, none)
-					return
-				}
-				uuids := make([]string, len(ns))
-				for i, n := range ns {
-					uuids[i] = n.ServerUUID
-				}
-				short := cmdutil.UUIDShortener(uuids)
-				rows := make([][]string, len(ns))
-				for i, n := range ns {
+			if !all && !a.Structured() {
+				hidden, _ := api.All(c.Context(), f.Nodes, api.NodeFilter{State: api.NodeDecommissioned, Selector: filter.Selector, Search: search})
+				defer a.PrintHiddenCount(len(hidden), "node")
+			}
+			none := "no nodes found"
+			if len(filters) > 0 {
+				none = "no node matches " + strings.Join(filters, " and ")
+			}
+			short := cmdutil.UUIDShortener(ns, func(n api.Node) string { return n.ServerUUID })
+			return cmdutil.List[api.Node]{
+				Columns: []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "HEALTH", "IMAGE", "SEEN", "LABELS"},
+				Wide:    []string{"VERSION", "GENERATION", "NOTE"},
+				Row: func(n api.Node) []any {
 					link := cmdutil.OrZero(n.Link)
-					rows[i] = []string{n.ID, cmdutil.OrDash(n.Hostname), cmdutil.OrDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), display.Clean(string(n.State)) + modulecmd.HeldSuffix(a, n.Held), formatLink(a, n), formatNodeHealth(a, n), cmdutil.OrDash(link.Image.Name), a.RelativeTime(n.LastSeen), cmdutil.OrDash(cmdutil.FormatLabels(n.Labels)),
-						cmdutil.OrDash(link.Version), fmt.Sprint(link.CurrentGeneration), cmdutil.OrDash(n.Note)}
-				}
-				a.PrintWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "HEALTH", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "NOTE"}, 3, rows)
-			})
+					return []any{n.ID, n.Hostname, n.Serial, short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), a.Cell(n.State) + modulecmd.HeldSuffix(a, n.Held), formatLink(a, n), formatNodeHealth(a, n), link.Image.Name, n.LastSeen, cmdutil.FormatLabels(n.Labels),
+						link.Version, link.CurrentGeneration, n.Note}
+				},
+				Empty: none,
+			}.Print(a, ns)
 		}),
 	}
 	c.Flags().StringVar(&selector, "selector", "", "filter "+cmdutil.SelectorExample)
@@ -159,7 +152,7 @@ metadata tickets.`,
 }
 
 // formatLink returns the connection status of a node's agent.
-func formatLink(a *cmdutil.App, n api.Node) string {
+func formatLink(a *cmdutil.App, n api.Node) cmdutil.Styled {
 	l := n.Link
 	switch {
 	case l == nil, n.State == api.NodeDecommissioned:
@@ -169,7 +162,7 @@ func formatLink(a *cmdutil.App, n api.Node) string {
 	case l.Linked:
 		return a.Colorize(cmdutil.Green, "connected")
 	}
-	return a.Colorize(cmdutil.Red, "disconnected "+cmdutil.FormatDuration(max(0, a.Now().Sub(l.LastLinked))))
+	return a.Colorize(cmdutil.Red, "disconnected "+display.ShortDuration(max(0, a.Now().Sub(l.LastLinked))))
 }
 
 // nodeTargets lists the nodes that are not decommissioned. Selectors match their
@@ -184,7 +177,7 @@ func nodeTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdut
 }
 
 // formatNodeHealth returns text such as "3/3" or "2/3, 1 resource failed".
-func formatNodeHealth(a *cmdutil.App, n api.Node) string {
+func formatNodeHealth(a *cmdutil.App, n api.Node) cmdutil.Styled {
 	s := cmdutil.OrZero(n.Status)
 	text := fmt.Sprintf("%d/%d", s.Healthy, s.Placements)
 	switch {
@@ -197,9 +190,9 @@ func formatNodeHealth(a *cmdutil.App, n api.Node) string {
 	case s.FailedResources > 0:
 		return a.Colorize(cmdutil.Red, text+", "+api.Count(s.FailedResources, "resource")+" failed")
 	case s.Pool != "" && s.Pool != "healthy":
-		return a.Colorize(cmdutil.Red, text+", pool "+display.Clean(s.Pool))
+		return a.Colorize(cmdutil.Red, text+", pool "+s.Pool)
 	case s.Healthy < s.Placements:
 		return a.Colorize(cmdutil.Yellow, text)
 	}
-	return text
+	return cmdutil.Plain(text)
 }

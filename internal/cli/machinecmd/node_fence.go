@@ -37,11 +37,9 @@ Requires an admin login and a reason. A node that is already fenced is left unch
 				return cmdutil.Usagef("--confirm-off is required; first make sure that the machine of node %s is off", n.Title())
 			}
 			change := cmdutil.Change{Action: "fence node " + n.Title()}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.FenceNode(ctx, n.ID, r)) }
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			d, err := f.FenceNode(c.Context(), n.ID, r)
+			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDetail, error) {
+				return f.FenceNode(ctx, n.ID, r)
+			})
 			if err != nil {
 				return err
 			}

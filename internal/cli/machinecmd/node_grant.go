@@ -72,12 +72,9 @@ has on_drain: stop.`,
 			}
 			change := cmdutil.Change{Action: "revoke the grant of node " + n.Title() + " at provider " + args[1],
 				WhatIf: &api.WhatIf{Event: api.WhatIfRevoke, Nodes: []string{n.ID}, Provider: args[1]}}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.RevokeGrant(ctx, n.ID, args[1])) }
-			agreed, err := a.Confirm(c, change)
-			if err != nil {
-				return err
-			}
-			g, err := f.RevokeGrant(c.Context(), n.ID, args[1], agreed.Modules...)
+			g, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Grant, error) {
+				return f.RevokeGrant(ctx, n.ID, args[1], change.Agreed.Modules...)
+			})
 			if err != nil {
 				return err
 			}
@@ -104,17 +101,16 @@ because the provider has not responded yet.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(cmdutil.NonNil(gs), func(w io.Writer) {
-				rows := make([][]string, len(gs))
-				for i, g := range gs {
+			return cmdutil.List[api.Grant]{
+				Columns: []string{"PROVIDER", "NAME", "MEMBER OF", "STATE", "SINCE", "ERROR"},
+				Row: func(g api.Grant) []any {
 					reason := "-"
 					if g.Error != "" {
 						reason = fmt.Sprintf("tried %s: %s", api.Times(g.Attempts), display.Clean(g.Error))
 					}
-					rows[i] = []string{display.Clean(g.Provider), cmdutil.OrDash(display.Clean(g.Name)), cmdutil.OrDash(display.Clean(g.MemberOf)), string(g.State), a.RelativeTime(&g.ChangedAt), reason}
-				}
-				cmdutil.PrintTable(w, []string{"PROVIDER", "NAME", "MEMBER OF", "STATE", "SINCE", "ERROR"}, rows)
-			})
+					return []any{g.Provider, g.Name, g.MemberOf, g.State, g.ChangedAt, reason}
+				},
+			}.Print(a, gs)
 		}),
 	}
 }

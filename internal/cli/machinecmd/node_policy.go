@@ -15,7 +15,6 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -46,7 +45,6 @@ func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning stri
 			}
 			action := strings.NewReplacer("graceful-", "gracefully ", "no-provision", "cordon").Replace(verb)
 			change := cmdutil.Change{Action: action + " node " + n.Title(), Warning: warning, Hardware: cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname), WhatIf: &api.WhatIf{Event: e, Nodes: []string{n.ID}, Force: removal.Force}}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(send(ctx)) }
 			if warning != "" && n.State != api.NodeDecommissioned {
 				// Only used for the warning, and many nodes have no declaration.
 				if d, _ := f.Declaration(c.Context(), n.ID); len(d.OwnResources()) > 0 {
@@ -62,11 +60,8 @@ func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning stri
 			if !erase && a.Flags.Yes && a.Flags.Serial == "" {
 				change.Hardware = nil // only --erase needs --serial
 			}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
 			was := n
-			n, err := send(c.Context())
+			n, err := cmdutil.Perform(a, c, &change, send)
 			if err != nil {
 				return err
 			}
@@ -121,7 +116,7 @@ func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning stri
 
 func warnForced(a *cmdutil.App, w io.Writer, n api.Node) {
 	if n.ForceReason != "" && n.State != api.NodeDecommissioned {
-		a.Warn(w, "the node ignores the disruption budget until its policy changes: %s", display.Clean(n.ForceReason))
+		a.Warn(w, "the node ignores the disruption budget until its policy changes: %s", n.ForceReason)
 	}
 }
 
@@ -153,9 +148,8 @@ capacity, but no new ones are added.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) reserved capacity: %s\n", n.ID, cmdutil.NodeName(n), cmp.Or(formatCapacity(n.Reservoir), "none"))
-			})
+			return a.PrintResultf(n, "%s (%s) reserved capacity: %s",
+				n.ID, cmdutil.NodeName(n), cmp.Or(formatCapacity(n.Reservoir), "none"))
 		}),
 	}
 	const limit = 1 << 50

@@ -112,11 +112,9 @@ func startReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject stri
 		action += " into image " + req.Image
 	}
 	change := cmdutil.Change{Action: action, WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}
-	change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.RebootNodes(ctx, req)) }
-	if err := a.ConfirmChange(c, change); err != nil {
-		return err
-	}
-	r, err := f.RebootNodes(c.Context(), req)
+	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
+		return f.RebootNodes(ctx, req)
+	})
 	if err != nil {
 		return err
 	}
@@ -128,13 +126,10 @@ func startReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject stri
 
 func forceReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodes []api.Node, subject string, req api.ForceRebootRequest) error {
 	change := cmdutil.Change{Action: "reboot " + subject + " at once", WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Force: true}}
-	change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.ForceReboot(ctx, req)) }
-	agreed, err := a.Confirm(c, change)
-	if err != nil {
-		return err
-	}
-	req.Confirm = agreed.Modules
-	impact, err := f.ForceReboot(c.Context(), req)
+	impact, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.RebootImpact, error) {
+		req.Confirm = change.Agreed.Modules
+		return f.ForceReboot(ctx, req)
+	})
 	if err != nil {
 		return err
 	}

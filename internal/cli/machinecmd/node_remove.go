@@ -51,15 +51,11 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 			} else if d.Erasure.IsOpen() && !d.Erasure.IsDue() {
 				change.Warning += "; the erasure that was approved with its removal is canceled, unless you add --erase"
 			}
-			change.Request = func(ctx context.Context) error {
-				return cmdutil.ErrorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: change.Hardware.DryRunAnswer(), Reason: x.Reason, ConfirmOff: x.ConfirmOff, Erase: x.Erase}))
-			}
-			agreed, err := a.Confirm(c, change)
+			d, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDetail, error) {
+				x.Confirm, x.AbandonData = change.Agreed.Serial, change.Agreed.Modules
+				return f.ExpungeNode(ctx, n.ID, x)
+			})
 			if err != nil {
-				return err
-			}
-			x.Confirm, x.AbandonData = agreed.Serial, agreed.Modules
-			if d, err = f.ExpungeNode(c.Context(), n.ID, x); err != nil {
 				return err
 			}
 			conditions := []cmdutil.Condition{nodeReachesPolicy(f, &d.Node), expungeIsDone(a, f, &d)}
@@ -98,9 +94,7 @@ appear later need a new acknowledgment.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(d, func(w io.Writer) {
-				fmt.Fprintf(w, "%s on %s acknowledged\n", api.Count(len(d.Foreign), "foreign workload"), d.Title())
-			})
+			return a.PrintResultf(d, "%s on %s acknowledged", api.Count(len(d.Foreign), "foreign workload"), d.Title())
 		}),
 	}
 }

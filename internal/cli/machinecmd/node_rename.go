@@ -2,8 +2,6 @@ package machinecmd
 
 import (
 	"context"
-	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -31,18 +29,15 @@ shows it, and this command accepts it. Giving the current name dismisses it.`,
 				return err
 			}
 			r := api.RenameRequest{Hostname: args[1]}
-			if err := a.ConfirmChange(c, cmdutil.Change{Action: "rename node " + old.Title() + " to " + r.Hostname,
-				WhatIf:  &api.WhatIf{Nodes: []string{old.ID}, Hostname: r.Hostname},
-				Request: func(ctx context.Context) error { return cmdutil.ErrorOf(f.RenameNode(ctx, old.ID, r)) }}); err != nil {
-				return err
-			}
-			n, err := f.RenameNode(c.Context(), old.ID, r)
+			change := cmdutil.Change{Action: "rename node " + old.Title() + " to " + r.Hostname,
+				WhatIf: &api.WhatIf{Nodes: []string{old.ID}, Hostname: r.Hostname}}
+			n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) {
+				return f.RenameNode(ctx, old.ID, r)
+			})
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s): renamed to %s\n", n.ID, cmdutil.NodeName(old), cmdutil.NodeName(n))
-			})
+			return a.PrintResultf(n, "%s (%s): renamed to %s", n.ID, cmdutil.NodeName(old), cmdutil.NodeName(n))
 		}),
 	}
 }

@@ -28,11 +28,7 @@ func nodeShow(a *cmdutil.App) *cobra.Command {
 		Example:     `  muster node show 8CX2P53`,
 		Annotations: trait.Set(trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			d, err := f.Node(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(d, func(w io.Writer) { printNode(a, w, d) })
+			return cmdutil.Show(a, printNode)(f.Node(c.Context(), n.ID))
 		}),
 	}
 }
@@ -42,17 +38,17 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 	if d.Link != nil {
 		generation, version = fmt.Sprint(d.Link.CurrentGeneration), display.Clean(d.Link.Version)
 	}
-	a.PrintFields(w, "node", d.ID, "machine", d.ServerUUID, "hostname", display.Clean(d.Hostname), "serial", display.Clean(d.Serial),
-		"policy", formatNodePolicy(d.Node, d.Expunged), "state", display.Clean(string(d.State))+modulecmd.HeldSuffix(a, d.Held), "created", a.RelativeTime(&d.CreatedAt), "seen", a.RelativeTime(d.LastSeen), "agent", formatLink(a, d.Node), "generation", generation, "version", version, "image", display.Clean(cmdutil.OrZero(d.Link).Image.Name),
-		"boots from", display.Clean(d.BootSources()), "overlay", display.Clean(d.Overlay.String()), "labels", display.Clean(cmdutil.FormatLabels(d.Labels)), "reserved", formatCapacity(d.Reservoir), "note", display.Clean(d.Note))
+	a.PrintFields(w, "node", d.ID, "machine", d.ServerUUID, "hostname", d.Hostname, "serial", d.Serial,
+		"policy", formatNodePolicy(d.Node, d.Expunged), "state", a.Cell(d.State)+modulecmd.HeldSuffix(a, d.Held), "created", d.CreatedAt, "seen", d.LastSeen, "agent", formatLink(a, d.Node), "generation", generation, "version", version, "image", cmdutil.OrZero(d.Link).Image.Name,
+		"boots from", d.BootSources(), "overlay", d.Overlay.String(), "labels", cmdutil.FormatLabels(d.Labels), "reserved", formatCapacity(d.Reservoir), "note", d.Note)
 	if d.Held != "" {
-		a.Warn(w, "the node is %s", display.Clean(explain.Held(d.Held)))
+		a.Warn(w, "the node is %s", explain.Held(d.Held))
 	}
 	if reason := d.ImageProblem(); reason != "" {
-		a.Warn(w, "%s", display.Clean(reason))
+		a.Warn(w, "%s", reason)
 	}
 	if problem := cmdutil.OrZero(d.LocalBoot).Problem; problem != "" {
-		a.Warn(w, "booting from disk: %s", display.Clean(problem))
+		a.Warn(w, "booting from disk: %s", problem)
 	}
 	warnClockSkew(a, w, d.Link)
 	warnAgentRollback(a, w, d.AgentRollback)
@@ -66,7 +62,7 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 		fmt.Fprintf(w, "pending command, requested %s by %s: %s (%s)\n", a.RelativeTime(&o.RequestedAt), display.Clean(o.RequestedBy), o.Kind.Describe(), status)
 	}
 	if d.DeliveryFailure != nil {
-		a.Warn(w, "%s", display.Clean(explain.DeliveryFailure(*d.DeliveryFailure)))
+		a.Warn(w, "%s", explain.DeliveryFailure(*d.DeliveryFailure))
 	}
 	if q := d.Quorum; q != nil {
 		fmt.Fprintln(w, display.Clean(strings.TrimSuffix(fmt.Sprintf("%s: %s; %s", strings.TrimSpace("quorum "+q.Quorum), q.State, q.Detail), "; ")))
@@ -78,32 +74,29 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 	printLoad(a, w, d.Load)
 	if len(d.Disks) > 0 {
 		slices.SortStableFunc(d.Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })
-		rows := make([][]string, len(d.Disks))
+		rows := make([][]any, len(d.Disks))
 		for i, k := range d.Disks {
-			rows[i] = []string{k.ID, cmdutil.OrDash(k.Disk.Path), cmdutil.OrDash(k.Disk.Serial), cmdutil.FormatSize(k.Disk.Size), diskcmd.FormatPoolMembership(k), diskcmd.FormatDiskPolicy(k), diskcmd.FormatDiskState(a, k), cmdutil.OrDash(string(k.Health.Condition)), cmdutil.OrDash(cmdutil.FormatLabels(k.Labels))}
+			rows[i] = []any{k.ID, k.Disk.Path, k.Disk.Serial, display.Size(k.Disk.Size), diskcmd.FormatPoolMembership(k), diskcmd.FormatDiskPolicy(k), diskcmd.DiskState(a, k), k.Health.Condition, cmdutil.FormatLabels(k.Labels)}
 		}
 		fmt.Fprintln(w)
-		cmdutil.PrintTable(w, []string{"DISK", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "HEALTH", "LABELS"}, rows)
+		a.PrintTable(w, []string{"DISK", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "HEALTH", "LABELS"}, rows)
 		for _, k := range d.Disks {
 			diskcmd.WarnFailingDisk(a, w, k)
 		}
 	}
-	if len(d.Placements) > 0 {
-		rows := make([][]string, len(d.Placements))
-		for i, p := range d.Placements {
-			state := display.Clean(string(p.State))
-			if p.State != api.PlacementLost {
-				state += modulecmd.HeldSuffix(a, d.Held)
-			}
-			health := healthCells(a, d.Health, p.ID)
-			if slices.Contains(d.Stopped, p.ID) {
-				health = []string{string(api.HealthStopped), "-"}
-			}
-			rows[i] = append([]string{p.ID, display.Clean(p.Module), display.Clean(string(p.Kind)), state}, health...)
+	rows := make([][]any, len(d.Placements))
+	for i, p := range d.Placements {
+		state := a.Cell(p.State)
+		if p.State != api.PlacementLost {
+			state += modulecmd.HeldSuffix(a, d.Held)
 		}
-		fmt.Fprintln(w)
-		cmdutil.PrintTable(w, []string{"PLACEMENT", "MODULE", "KIND", "STATE", "HEALTH", "SINCE"}, rows)
+		health := healthCells(a, d.Health, p.ID)
+		if slices.Contains(d.Stopped, p.ID) {
+			health = []any{api.HealthStopped, ""}
+		}
+		rows[i] = append([]any{p.ID, p.Module, cmdutil.Plain(string(p.Kind)), state}, health...)
 	}
+	a.PrintSection(w, []string{"PLACEMENT", "MODULE", "KIND", "STATE", "HEALTH", "SINCE"}, rows)
 	modulecmd.PrintHandOvers(a, w, d.HandOvers...)
 	modulecmd.PrintLeftBehind(w, d.LeftBehind)
 	for _, v := range d.Moves {
@@ -111,7 +104,7 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 	}
 	for _, x := range d.Foreign {
 		if x.AcknowledgedAt == nil {
-			a.Warn(w, "%s %s runs on this node and is not managed by muster", display.Clean(x.Kind), display.Clean(x.Name))
+			a.Warn(w, "%s %s runs on this node and is not managed by muster", x.Kind, x.Name)
 			continue
 		}
 		fmt.Fprintf(w, "%s %s runs on this node and is not managed by muster; acknowledged by %s\n", display.Clean(x.Kind), display.Clean(x.Name), display.Clean(x.AcknowledgedBy))
@@ -126,24 +119,24 @@ func warnClockSkew(a *cmdutil.App, w io.Writer, l *api.NodeLink) {
 
 func warnAgentRollback(a *cmdutil.App, w io.Writer, b *resource.AgentRollback) {
 	if b != nil {
-		a.Warn(w, "%s", display.Clean(b.String()))
+		a.Warn(w, "%s", b.String())
 	}
 }
 
 // healthCells returns the HEALTH and SINCE cells of one placement.
-func healthCells(a *cmdutil.App, all []api.PlacementHealth, id string) []string {
+func healthCells(a *cmdutil.App, all []api.PlacementHealth, id string) []any {
 	for _, h := range all {
 		switch {
 		case h.ID != id:
 		case !h.Healthy:
-			return []string{a.Colorize(cmdutil.Red, "down: "+cmp.Or(display.Clean(h.Reason), "not responding")), a.RelativeTime(&h.Since)}
+			return []any{a.Colorize(cmdutil.Red, "down: "+cmp.Or(h.Reason, "not responding")), h.Since}
 		case !h.CaughtUp:
-			return []string{a.Colorize(cmdutil.Yellow, "up, not caught up"), a.RelativeTime(&h.Since)}
+			return []any{a.Colorize(cmdutil.Yellow, "up, not caught up"), h.Since}
 		default:
-			return []string{a.Colorize(cmdutil.Green, "up"), a.RelativeTime(&h.Since)}
+			return []any{a.Colorize(cmdutil.Green, "up"), h.Since}
 		}
 	}
-	return []string{"-", "-"}
+	return []any{"-", "-"}
 }
 
 // printLoad prints a node's load summary, which may be nil.
@@ -152,7 +145,7 @@ func printLoad(a *cmdutil.App, w io.Writer, l *api.Load) {
 		return
 	}
 	usage := func(u api.Usage) string {
-		return fmt.Sprintf("%d%% of %s", u.Percent(), cmdutil.FormatSize(u.TotalBytes))
+		return fmt.Sprintf("%d%% of %s", u.Percent(), display.Size(u.TotalBytes))
 	}
 	var filesystems []string
 	for _, f := range l.Filesystems {
@@ -161,7 +154,7 @@ func printLoad(a *cmdutil.App, w io.Writer, l *api.Load) {
 	fmt.Fprintln(w)
 	a.PrintFields(w, "load", fmt.Sprintf("%.2f, %.2f, %.2f (measured %s)", l.Load1, l.Load5, l.Load15, a.RelativeTime(&l.ObservedAt)),
 		"cpu", fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU")), "memory", usage(l.Memory),
-		"filesystems", strings.Join(filesystems, ", "), "uptime", cmdutil.FormatDuration(time.Duration(l.UptimeSeconds)*time.Second))
+		"filesystems", strings.Join(filesystems, ", "), "uptime", display.ShortDuration(time.Duration(l.UptimeSeconds)*time.Second))
 }
 
 func printNodeClaims(a *cmdutil.App, w io.Writer, d api.NodeDetail) {

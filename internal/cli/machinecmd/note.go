@@ -1,8 +1,6 @@
 package machinecmd
 
 import (
-	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -28,7 +26,7 @@ informational only. Use --clear instead of TEXT to remove the note.`,
 			if n, err = f.NoteNode(c.Context(), n.ID, api.Note{Note: strings.Join(args[1:], "")}); err != nil {
 				return err
 			}
-			return a.PrintResult(n, func(w io.Writer) { fmt.Fprintf(w, "%s (%s): %s\n", n.ID, cmdutil.NodeName(n), noteResult(n.Note)) })
+			return a.PrintResultf(n, "%s (%s): %s", n.ID, cmdutil.NodeName(n), noteResult(n.Note))
 		}),
 	}
 	return withClearFlag(c, "NODE")
@@ -49,7 +47,7 @@ informational only. Use --clear instead of TEXT to remove the note.`,
 			if m, err = f.NoteMachine(c.Context(), m.ID, api.Note{Note: strings.Join(args[1:], "")}); err != nil {
 				return err
 			}
-			return a.PrintResult(m, func(w io.Writer) { fmt.Fprintf(w, "%s (%s): %s\n", m.ID, cmdutil.OrDash(m.Serial), noteResult(m.Note)) })
+			return a.PrintResultf(m, "%s (%s): %s", m.ID, cmdutil.OrDash(m.Serial), noteResult(m.Note))
 		}),
 	}
 	return withClearFlag(c, "MACHINE")

@@ -182,7 +182,7 @@ is more than 3 minutes old; unknown never means off.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(cmdutil.NonNil(all), func(w io.Writer) { printPowerStates(a, w, all) })
+			return printPowerStates(a, all)
 		}),
 	}
 	c.Flags().StringVar(&selector, "selector", "", powerSelectorUsage)
@@ -200,25 +200,23 @@ func readPower(ctx context.Context, f api.Fleet, all []api.MachinePower) error {
 	return cmp.Or(errs...)
 }
 
-func printPowerStates(a *cmdutil.App, w io.Writer, all []api.MachinePower) {
-	if len(all) == 0 {
-		fmt.Fprintln(a.Stderr, "no machine has a BMC; add one with muster bmc confirm")
-		return
-	}
-	rows := make([][]string, len(all))
-	for i, m := range all {
-		address, observed, action, failure := "-", "-", "-", m.Error
-		if b := m.BMC; b != nil {
-			address, observed = display.Clean(string(b.Protocol)+" "+b.Address), a.RelativeTime(&m.ObservedAt)
-		} else if m.SuggestedAddress != "" {
-			address = display.Clean(m.SuggestedAddress) + " (not confirmed)"
-		}
-		if o := m.Operation; o != nil {
-			action, failure = display.Clean(string(o.Action)+" "+string(o.Outcome)), cmp.Or(failure, o.Error)
-		}
-		rows[i] = []string{display.Clean(m.Name), display.Clean(string(m.State)), observed, display.Clean(string(m.Ownership)), address, action, cmdutil.OrDash(failure)}
-	}
-	cmdutil.PrintTable(w, []string{"MACHINE", "POWER", "OBSERVED", "OWNERSHIP", "BMC", "LAST ACTION", "ERROR"}, rows)
+func printPowerStates(a *cmdutil.App, all []api.MachinePower) error {
+	return cmdutil.List[api.MachinePower]{
+		Columns: []string{"MACHINE", "POWER", "OBSERVED", "OWNERSHIP", "BMC", "LAST ACTION", "ERROR"},
+		Row: func(m api.MachinePower) []any {
+			address, observed, action, failure := "-", "-", "-", m.Error
+			if b := m.BMC; b != nil {
+				address, observed = display.Clean(string(b.Protocol)+" "+b.Address), a.RelativeTime(&m.ObservedAt)
+			} else if m.SuggestedAddress != "" {
+				address = display.Clean(m.SuggestedAddress) + " (not confirmed)"
+			}
+			if o := m.Operation; o != nil {
+				action, failure = display.Clean(string(o.Action)+" "+string(o.Outcome)), cmp.Or(failure, o.Error)
+			}
+			return []any{m.Name, m.State, observed, m.Ownership, address, action, failure}
+		},
+		Empty: "no machine has a BMC; add one with muster bmc confirm",
+	}.Print(a, all)
 }
 
 // powerAction adds to c the flags and the implementation of an action.
@@ -275,9 +273,9 @@ func confirmPowerSelection(a *cmdutil.App, c *cobra.Command, matches []api.Machi
 	for _, m := range matches {
 		switch {
 		case m.Ownership != api.FleetOwned:
-			a.Warn(a.Stderr, "skipping %s: it is shared", display.Clean(m.Name))
+			a.Warn(a.Stderr, "skipping %s: it is shared", m.Name)
 		case m.BMC == nil:
-			a.Warn(a.Stderr, "skipping %s: it has no confirmed BMC", display.Clean(m.Name))
+			a.Warn(a.Stderr, "skipping %s: it has no confirmed BMC", m.Name)
 		default:
 			selected, targets = append(selected, m), append(targets, cmdutil.Target{ID: m.ID, Name: m.Name})
 		}
@@ -317,16 +315,14 @@ func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []
 	for _, m := range machines {
 		r.Machines = append(r.Machines, m.ID)
 	}
-	change := cmdutil.Change{Action: describePowerAction(r, machines), Request: func(ctx context.Context) error { return cmdutil.ErrorOf(f.RequestPower(ctx, r)) }}
+	change := cmdutil.Change{Action: describePowerAction(r, machines)}
 	if r.Action.CutsPower() {
 		change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfCutPower, Force: r.Force}, r.Machines...)
 	}
-	agreed, err := a.Confirm(c, change)
-	if err != nil {
-		return err
-	}
-	r.Confirm = agreed.Modules
-	requested, err := f.RequestPower(c.Context(), r)
+	requested, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.RequestedPower, error) {
+		r.Confirm = change.Agreed.Modules
+		return f.RequestPower(ctx, r)
+	})
 	if err != nil {
 		return err
 	}

@@ -210,21 +210,21 @@ func confirmBMCs(a *cmdutil.App, c *cobra.Command, all []bmcCandidate) error {
 	if err := commonRefusal(all); err != nil {
 		return err
 	}
-	var rows [][]string
+	var rows [][]any
 	for _, b := range all {
 		if b.Error == "" {
-			rows = append(rows, []string{display.Clean(b.Name), display.Clean(b.Address), display.Clean(b.Source), cmdutil.OrDash(b.Fingerprint)})
+			rows = append(rows, []any{b.Name, b.Address, b.Source, b.Fingerprint})
 		} else if len(all) == 1 {
 			return fmt.Errorf("cannot confirm the BMC of %s: %s", b.Name, b.Error)
 		} else if !a.Structured() || !a.Flags.Yes {
-			a.Warn(a.Stderr, "skipping %s: %s", display.Clean(b.Name), display.Clean(b.Error))
+			a.Warn(a.Stderr, "skipping %s: %s", b.Name, b.Error)
 		}
 	}
 	if len(rows) == 0 {
 		return fmt.Errorf("none of the %d BMCs can be confirmed; for %s, %s", len(all), all[0].Name, all[0].Error)
 	}
 	if !a.Structured() || !a.Flags.Yes {
-		cmdutil.PrintTable(a.Stderr, []string{"MACHINE", "ADDRESS", "SOURCE", "CERTIFICATE SHA-256"}, rows)
+		a.PrintTable(a.Stderr, []string{"MACHINE", "ADDRESS", "SOURCE", "CERTIFICATE SHA-256"}, rows)
 	}
 	return a.ConfirmChange(c, cmdutil.Change{Action: "send the password to " + api.Count(len(rows), "BMC")})
 }
@@ -266,7 +266,7 @@ func bmcRm(a *cmdutil.App) *cobra.Command {
 			if err := a.ConfirmAndRemove(c, "remove the BMC of "+m.Name, func(ctx context.Context) error { return f.RemoveBMC(ctx, m.ID) }); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"id": m.ID}, func(w io.Writer) { fmt.Fprintf(w, "BMC of %s removed\n", display.Clean(m.Name)) })
+			return a.PrintResultf(map[string]string{"id": m.ID}, "BMC of %s removed", m.Name)
 		}),
 	}
 }
@@ -308,9 +308,7 @@ Marking a machine as shared removes its BMC and ends its erasures, even a runnin
 			if m, err = f.SetOwnership(c.Context(), m.ID, r); err != nil {
 				return err
 			}
-			return a.PrintResult(m, func(w io.Writer) {
-				fmt.Fprintf(w, "machine %s is %s%s\n", display.Clean(m.Name), describeOwnership(ownership), note)
-			})
+			return a.PrintResultf(m, "machine %s is %s%s", m.Name, describeOwnership(ownership), note)
 		}),
 	}, "MACHINE", find.RegistrationTargets)
 }

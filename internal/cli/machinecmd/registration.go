@@ -67,28 +67,21 @@ func registrationLs(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(cmdutil.NonNil(rs), func(w io.Writer) {
-				if len(rs) == 0 {
-					if state != "" {
-						fmt.Fprintf(a.Stderr, "no machines found in state %s\n", state)
-						return
-					}
-					fmt.Fprintln(a.Stderr, "no registered machines found; to see unanswered boot requests: muster boot ls")
-					return
-				}
-				uuids := make([]string, len(rs))
-				for i, r := range rs {
-					uuids[i] = r.ServerUUID
-				}
-				short := cmdutil.UUIDShortener(uuids)
-				rows := make([][]string, len(rs))
-				for i, r := range rs {
-					rows[i] = []string{short(r.ServerUUID), cmdutil.OrDash(r.Hostname), cmdutil.OrDash(r.Serial), cmdutil.OrDash(r.Product),
-						formatRegistrationState(a, r.State), a.RelativeTime(&r.LastSeen), registrationNote(a, r),
-						r.ServerUUID, cmdutil.OrDash(string(r.EnrollmentMethod)), cmdutil.OrDash(strings.Join(r.MACs, ",")), cmdutil.OrDash(r.NodeID)}
-				}
-				a.PrintWideTable(w, []string{"UUID", "HOSTNAME", "SERIAL", "PRODUCT", "STATE", "SEEN", "NOTE", "FULL UUID", "METHOD", "MAC", "NODE"}, 4, rows)
-			})
+			empty := "no registered machines found; to see unanswered boot requests: muster boot ls"
+			if state != "" {
+				empty = "no machines found in state " + string(state)
+			}
+			short := cmdutil.UUIDShortener(rs, func(r api.Registration) string { return r.ServerUUID })
+			return cmdutil.List[api.Registration]{
+				Columns: []string{"UUID", "HOSTNAME", "SERIAL", "PRODUCT", "STATE", "SEEN", "NOTE"},
+				Wide:    []string{"FULL UUID", "METHOD", "MAC", "NODE"},
+				Row: func(r api.Registration) []any {
+					return []any{short(r.ServerUUID), r.Hostname, r.Serial, r.Product,
+						display.State(r.State), r.LastSeen, registrationNote(a, r),
+						r.ServerUUID, r.EnrollmentMethod, strings.Join(r.MACs, ","), r.NodeID}
+				},
+				Empty: empty,
+			}.Print(a, rs)
 		}),
 	}
 	cmdutil.ChoiceVar(c, &state, "state", "", "filter by state", api.RegistrationStates...)
@@ -97,24 +90,24 @@ func registrationLs(a *cmdutil.App) *cobra.Command {
 
 // registrationNote returns the most important issue with a machine, for the NOTE
 // column.
-func registrationNote(a *cmdutil.App, r api.Registration) string {
+func registrationNote(a *cmdutil.App, r api.Registration) cmdutil.Styled {
 	switch {
 	case r.Tombstone != nil:
 		return a.Colorize(cmdutil.Red, "expunged "+a.RelativeTime(&r.Tombstone.At))
 	case len(r.Conflicts) > 0:
 		return a.Colorize(cmdutil.Red, fmt.Sprintf("%d other machine(s) claim this UUID", len(r.Conflicts)))
 	case r.State == api.AwaitingSetup && r.SurveyError != "":
-		return a.Colorize(cmdutil.Red, "disk survey failed: "+display.Clean(r.SurveyError))
+		return a.Colorize(cmdutil.Red, "disk survey failed: "+r.SurveyError)
 	case r.LastSetupError != "":
-		return a.Colorize(cmdutil.Red, "setup failed: "+display.Clean(r.LastSetupError))
+		return a.Colorize(cmdutil.Red, "setup failed: "+r.LastSetupError)
 	case r.DisconnectReason != "":
-		return "disconnected: " + display.Clean(r.DisconnectReason)
+		return cmdutil.Plain("disconnected: " + r.DisconnectReason)
 	case r.State == api.AwaitingSetup && r.SurveyedAt == nil:
 		return "disks not surveyed yet"
 	case r.State == api.SettingUp && r.SetupDeadline != nil:
-		return "deadline " + a.RelativeTime(r.SetupDeadline)
+		return "deadline " + a.Cell(r.SetupDeadline)
 	case r.EnrollmentOutcome != nil && r.EnrollmentOutcome.Outcome == "same_node":
-		return "returns as node " + display.Clean(r.EnrollmentOutcome.NodeID)
+		return "returns as node " + cmdutil.Plain(r.EnrollmentOutcome.NodeID)
 	}
 	return ""
 }
@@ -149,15 +142,15 @@ func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration) {
 	}
 	a.PrintFields(w,
 		"uuid", r.ServerUUID,
-		"state", formatRegistrationState(a, r.State),
-		"hostname", display.Clean(r.Hostname),
-		"hardware", display.Clean(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
-		"serial", display.Clean(r.Serial),
-		"mac", display.Clean(strings.Join(r.MACs, ", ")),
-		"disconnected", display.Clean(r.DisconnectReason),
-		"enrolled by", string(r.EnrollmentMethod),
+		"state", display.State(r.State),
+		"hostname", r.Hostname,
+		"hardware", strings.TrimSpace(r.Manufacturer+" "+r.Product),
+		"serial", r.Serial,
+		"mac", strings.Join(r.MACs, ", "),
+		"disconnected", r.DisconnectReason,
+		"enrolled by", r.EnrollmentMethod,
 		"node", r.NodeID,
-		"seen", a.RelativeTime(&r.LastSeen),
+		"seen", r.LastSeen,
 		"key", r.BoundKeyID,
 		"setup epoch", epoch,
 		"deadline", when,
@@ -170,13 +163,13 @@ func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration) {
 		fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Dim, "On approval:"), display.Clean(r.EnrollmentOutcome.Reason))
 	}
 	if r.LastSetupError != "" {
-		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "last setup failed: "+display.Clean(r.LastSetupError)))
+		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "last setup failed: "+r.LastSetupError))
 	}
 	for _, x := range r.Conflicts {
-		a.Warn(w, "%s from %s also claims this UUID: %s", display.Clean(x.MAC), cmdutil.OrDash(x.Source), display.Clean(x.Reason))
+		a.Warn(w, "%s from %s also claims this UUID: %s", x.MAC, cmdutil.OrDash(x.Source), x.Reason)
 	}
 	if r.State == api.AwaitingSetup && r.SurveyError != "" {
-		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "disk survey failed: "+display.Clean(r.SurveyError)))
+		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "disk survey failed: "+r.SurveyError))
 		fmt.Fprintf(a.Stderr, "\nfor the next steps: muster boot explain %s\n", cmdutil.MachineRef(r))
 	} else if len(r.Disks) > 0 {
 		fmt.Fprintln(w)
@@ -240,17 +233,13 @@ func registrationTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done strin
 		Annotations: trait.Set(traits),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
 			change := cmdutil.Change{Action: "cancel the setup of machine " + cmdutil.MachineRef(r)}
-			change.Request = func(ctx context.Context) error {
-				return cmdutil.ErrorOf(f.TransitionRegistration(ctx, r.ServerUUID, e))
-			}
 			if e == lifecycle.Disable {
 				change.Action = "disable machine " + cmdutil.MachineRef(r) + " and revoke its key"
 				change.PreviewMachines(c.Context(), f, api.WhatIf{Event: e}, r.ServerUUID)
 			}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, e)
+			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Registration, error) {
+				return f.TransitionRegistration(ctx, r.ServerUUID, e)
+			})
 			if err != nil {
 				return err
 			}
@@ -280,27 +269,12 @@ UUID prefix in "muster node ls --all".`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(cmdutil.NonNil(ps), func(w io.Writer) {
-				rows := make([][]string, len(ps))
-				for i, p := range ps {
-					rows[i] = []string{display.Clean(cmp.Or(string(p.State), "deleted")), p.Since.UTC().Format(time.DateTime), a.FormatElapsed(p.Since, p.Until), display.Clean(string(p.Event)), a.FormatActor(c.Context(), f, p.By), cmdutil.OrDash(p.Reason)}
-				}
-				cmdutil.PrintTable(w, []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"}, rows)
-			})
+			return cmdutil.List[api.Period]{
+				Columns: []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"},
+				Row: func(p api.Period) []any {
+					return []any{cmp.Or(string(p.State), "deleted"), p.Since.UTC().Format(time.DateTime), a.FormatElapsed(p.Since, p.Until), cmdutil.Plain(string(p.Event)), cmdutil.Plain(a.FormatActor(c.Context(), f, p.By)), p.Reason}
+				},
+			}.Print(a, ps)
 		}),
 	}
-}
-
-func formatRegistrationState(a *cmdutil.App, s api.RegistrationState) string {
-	switch s {
-	case api.Approved:
-		return a.Colorize(cmdutil.Green, string(s))
-	case api.AwaitingSetup, api.Pending:
-		return a.Colorize(cmdutil.Yellow, string(s))
-	case api.SettingUp:
-		return a.Colorize(cmdutil.Cyan, string(s))
-	case api.Disabled:
-		return a.Colorize(cmdutil.Red, string(s))
-	}
-	return display.Clean(string(s)) // The state comes from a newer server.
 }

@@ -39,14 +39,10 @@ The reset is refused, with instructions, if:
 		Annotations: trait.Set(trait.DestroysData | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
 			change := cmdutil.Change{Action: "factory-reset machine " + cmdutil.MachineRef(r), Warning: "the machine's keys will be revoked and it will leave the fleet", Hardware: cmdutil.MachineIdentity(r.ServerUUID, r.Serial, r.Hostname)}
-			change.Request = func(ctx context.Context) error {
-				return cmdutil.ErrorOf(f.TransitionRegistration(ctx, r.ServerUUID, lifecycle.FactoryReset))
-			}
 			change.PreviewMachines(c.Context(), f, api.WhatIf{Event: lifecycle.FactoryReset}, r.ServerUUID)
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, lifecycle.FactoryReset)
+			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Registration, error) {
+				return f.TransitionRegistration(ctx, r.ServerUUID, lifecycle.FactoryReset)
+			})
 			if err != nil {
 				return err
 			}
@@ -73,9 +69,8 @@ Exits with code 6 if the machine is not expunged.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(r, func(w io.Writer) {
-				fmt.Fprintf(w, "%[1]s readmitted; it can register as a new node with a token (`muster-host enrol --again`); to reinstall it over the network, run `muster registration factory-reset %[1]s` and `muster boot reactivate MAC`, then reboot it\n", uuid)
-			})
+			return a.PrintResultf(r, "%[1]s readmitted; it can register as a new node with a token (`muster-host enrol --again`); to reinstall it over the network, run `muster registration factory-reset %[1]s` and `muster boot reactivate MAC`, then reboot it",
+				uuid)
 		}),
 	}
 	return a.Complete(c, completeExpunged, "UUID")

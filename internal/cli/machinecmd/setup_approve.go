@@ -93,7 +93,7 @@ func approveSetup(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Regis
 	}
 	printSetupPlan(a, w, r, p)
 	if r.DisconnectReason != "" {
-		a.Warn(a.Stderr, "the machine is disconnected and cannot be approved until it reconnects: %s", display.Clean(r.DisconnectReason))
+		a.Warn(a.Stderr, "the machine is disconnected and cannot be approved until it reconnects: %s", r.DisconnectReason)
 	}
 	if !a.Flags.Yes {
 		fmt.Fprintln(a.Stderr)
@@ -120,7 +120,7 @@ func printSetupGrant(a *cmdutil.App, w io.Writer, g api.SetupGrant) {
 	printRegistrationResult(a, w, g.Registration, "setup started")
 	a.PrintFields(w,
 		"operation", g.OperationID,
-		"epoch", fmt.Sprint(g.Epoch),
+		"epoch", g.Epoch,
 		"deadline", fmt.Sprintf("%s (%s)", g.Deadline.UTC().Format(time.RFC3339), a.RelativeTime(&g.Deadline)),
 	)
 }

@@ -95,19 +95,19 @@ func (s *setupFlags) buildRequest(c *cobra.Command) api.SetupRequest {
 
 // printSetupPlan prints the pool that would be created and the data that would be lost.
 func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.SetupPlan) {
-	fields := []string{
+	fields := []any{
 		"machine", p.ServerUUID,
-		"serial", cmp.Or(display.Clean(p.Serial), "none (confirm with the UUID)"),
-		"hardware", display.Clean(strings.TrimSpace(r.Manufacturer + " " + r.Product)),
-		"mac", display.Clean(strings.Join(r.MACs, ", ")),
-		"hostname", display.Clean(p.Hostname),
+		"serial", cmp.Or(p.Serial, "none (confirm with the UUID)"),
+		"hardware", strings.TrimSpace(r.Manufacturer + " " + r.Product),
+		"mac", strings.Join(r.MACs, ", "),
+		"hostname", p.Hostname,
 	}
 	a.PrintFields(w, append(fields, setupResultFields(p)...)...)
 	fmt.Fprintln(w)
 	header := []string{"ROLE", "PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "CONTENTS"}
-	var rows [][]string
+	var rows [][]any
 	add := func(role string, d api.Disk) {
-		rows = append(rows, append([]string{role}, diskCells(a, d, p.ServerUUID)...))
+		rows = append(rows, append([]any{role}, diskCells(d, p.ServerUUID)...))
 	}
 	for i, v := range p.VDevs {
 		role := cmp.Or(v.Type, "data")
@@ -130,9 +130,9 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 		}
 	}
 	for _, u := range p.Unused {
-		rows = append(rows, append([]string{a.Colorize(cmdutil.Dim, "unused")}, diskCells(a, u.Disk, p.ServerUUID)...))
+		rows = append(rows, append([]any{a.Colorize(cmdutil.Dim, "unused")}, diskCells(u.Disk, p.ServerUUID)...))
 	}
-	cmdutil.PrintTable(w, header, rows)
+	a.PrintTable(w, header, rows)
 	for _, u := range p.Unused {
 		fmt.Fprintf(w, "%s is unused: %s\n", diskcmd.DiskPaths(u.Disk), display.Clean(u.Reason))
 	}
@@ -140,38 +140,38 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 		a.Warn(w, "this machine's existing pool would be replaced")
 	}
 	for _, s := range p.Warnings {
-		a.Warn(w, "%s", display.Clean(s))
+		a.Warn(w, "%s", s)
 	}
 }
 
 // setupResultFields describes the pool or the cloud image of a plan, for printFields.
-func setupResultFields(p api.SetupPlan) []string {
+func setupResultFields(p api.SetupPlan) []any {
 	in := p.Install
 	if in == nil {
-		return []string{
-			"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, display.Clean(p.FileSystem()), p.Layout, cmdutil.FormatSize(p.Capacity), p.Compression),
+		return []any{
+			"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, p.FileSystem(), p.Layout, display.Size(p.Capacity), p.Compression),
 			"boots from", p.BootSources(),
 			"image", strings.TrimPrefix(cmdutil.ImageName(p.Image), "-"),
 		}
 	}
-	fields := []string{"image", fmt.Sprintf("%s (%s, %s), grown to fill the disk", cmdutil.ImageName(p.Image), display.Clean(in.Arch), cmdutil.FormatSize(in.Disk.Size))}
+	fields := []any{"image", fmt.Sprintf("%s (%s, %s), grown to fill the disk", cmdutil.ImageName(p.Image), in.Arch, display.Size(in.Disk.Size))}
 	for _, s := range explain.CloudInitSettings(in) {
-		fields = append(fields, s.Name, display.Clean(s.Value))
+		fields = append(fields, s.Name, s.Value)
 	}
 	return fields
 }
 
 // diskCells returns a disk's path, vendor, model, serial, WWN, size and contents.
-func diskCells(a *cmdutil.App, d api.Disk, uuid string) []string {
-	on := "empty"
+func diskCells(d api.Disk, uuid string) []any {
+	contents := display.Label{Text: "empty"}
 	if len(d.Contents) > 0 {
-		on = a.Colorize(cmdutil.Red, display.Clean(explain.DiskContents(d.Contents, uuid)))
+		contents = display.Label{Text: explain.DiskContents(d.Contents, uuid), Severity: display.Danger}
 	}
-	return []string{diskcmd.DiskPaths(d), cmdutil.OrDash(d.Vendor), cmdutil.OrDash(d.Model), cmdutil.OrDash(d.Serial), cmdutil.OrDash(d.WWN), cmdutil.FormatSize(d.Size), on}
+	return []any{diskcmd.DiskPaths(d), d.Vendor, d.Model, d.Serial, d.WWN, display.Size(d.Size), contents}
 }
 
 func printDisks(a *cmdutil.App, w io.Writer, ds []api.Disk, uuid string) {
-	rows := make([][]string, len(ds))
+	rows := make([][]any, len(ds))
 	for i, d := range ds {
 		kind := "hdd"
 		switch {
@@ -180,10 +180,10 @@ func printDisks(a *cmdutil.App, w io.Writer, ds []api.Disk, uuid string) {
 		case d.Transport == "virtio":
 			kind = "disk" // A virtual disk does not reveal its backing storage.
 		}
-		cells := diskCells(a, d, uuid) // The contents may be long, so they stay in the last column.
-		rows[i] = slices.Insert(cells, len(cells)-1, strings.TrimSpace(display.Clean(d.Transport)+" "+kind))
+		cells := diskCells(d, uuid) // The contents may be long, so they stay in the last column.
+		rows[i] = slices.Insert(cells, len(cells)-1, any(strings.TrimSpace(d.Transport+" "+kind)))
 	}
-	cmdutil.PrintTable(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "KIND", "CONTENTS"}, rows)
+	a.PrintTable(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "KIND", "CONTENTS"}, rows)
 }
 
 // completeSurveyedDisks completes the disks of the machine whose disk setup is being

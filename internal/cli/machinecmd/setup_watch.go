@@ -178,13 +178,13 @@ func formatLogLine(a *cmdutil.App, l api.InstallLine) string {
 	case "complete":
 		paint = cmdutil.Green
 	}
-	return strings.TrimRight(fmt.Sprintf("%s  %3d%%  %s  %s", a.Colorize(cmdutil.Dim, at), l.Percent, a.Colorize(paint, fmt.Sprintf("%-10s", display.Clean(l.Step))), display.Clean(l.Text)), " ")
+	return strings.TrimRight(fmt.Sprintf("%s  %3d%%  %s  %s", a.Colorize(cmdutil.Dim, at), l.Percent, a.Colorize(paint, fmt.Sprintf("%-10s", l.Step)), display.Clean(l.Text)), " ")
 }
 
 func (v *setupWatcher) progressBar(l api.InstallLog) string {
 	full := l.Percent * barWidth / 100
 	return fmt.Sprintf("[%s%s] %3d%%  %s  %s", v.Colorize(cmdutil.Green, strings.Repeat("#", full)), strings.Repeat("-", barWidth-full), l.Percent,
-		display.Clean(l.Step), v.Colorize(cmdutil.Dim, cmdutil.FormatDuration(v.Now().Sub(l.StartedAt))))
+		display.Clean(l.Step), v.Colorize(cmdutil.Dim, display.ShortDuration(v.Now().Sub(l.StartedAt))))
 }
 
 // clearBar erases the progress bar.
@@ -285,11 +285,11 @@ func printInstallLog(a *cmdutil.App, w io.Writer, l api.InstallLog) {
 	a.PrintFields(w,
 		"machine", l.ServerUUID,
 		"operation", l.OperationID,
-		"epoch", fmt.Sprint(l.Epoch),
+		"epoch", l.Epoch,
 		"started", l.StartedAt.UTC().Format(time.DateTime)+" UTC",
-		"duration", cmdutil.FormatDuration(took),
+		"duration", display.ShortDuration(took),
 		"outcome", a.Colorize(outcome[l.Outcome], string(l.Outcome)),
-		"reason", display.Clean(l.Reason),
+		"reason", l.Reason,
 	)
 	fmt.Fprintln(w)
 	(&setupWatcher{App: a, w: w}).printLines(l)

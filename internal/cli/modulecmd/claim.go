@@ -61,9 +61,9 @@ func formatClaimRemaining(a *cmdutil.App, c api.Claim, in string) string {
 	case more <= 0:
 		return "now"
 	case c.ExpiresAt.After(a.Now()):
-		return in + cmdutil.FormatRemaining(more)
+		return in + display.Remaining(more)
 	default:
-		return "overdue, extended by " + cmdutil.FormatRemaining(more)
+		return "overdue, extended by " + display.Remaining(more)
 	}
 }
 
@@ -75,13 +75,9 @@ func claimLs(a *cmdutil.App) *cobra.Command {
 		Short: "List claims",
 		Example: `  muster claim ls
   muster claim ls --node 8CX2P53 --ended`,
-		RunE: a.WithClient(func(c *cobra.Command, fl cmdutil.Fleet, _ []string) error {
-			if on != "" {
-				n, err := find.Node(c.Context(), fl, on)
-				if err != nil {
-					return err
-				}
-				f.NodeID = n.ID
+		RunE: a.WithClient(func(c *cobra.Command, fl cmdutil.Fleet, _ []string) (err error) {
+			if f.NodeID, err = find.NodeID(c.Context(), fl, on); err != nil {
+				return err
 			}
 			cs, err := api.All(c.Context(), fl.Claims, f)
 			if err == nil && len(cs) == 0 && f.Holder != "" {
@@ -90,17 +86,13 @@ func claimLs(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(cmdutil.NonNil(cs), func(w io.Writer) {
-				if len(cs) == 0 {
-					fmt.Fprintln(a.Stderr, "no claims found")
-					return
-				}
-				rows := make([][]string, len(cs))
-				for i, k := range cs {
-					rows[i] = []string{k.ID, display.Clean(k.Holder), describeClaimTarget(c.Context(), a, fl, k), string(k.State), a.RelativeTime(&k.Since), formatClaimEnd(a, k), cmdutil.OrDash(display.Clean(k.Reason)), cmdutil.OrDash(display.Clean(k.StateReason))}
-				}
-				cmdutil.PrintTable(w, []string{"CLAIM", "HOLDER", "ON", "STATE", "SINCE", "EXPIRES", "REASON", "MESSAGE"}, rows)
-			})
+			return cmdutil.List[api.Claim]{
+				Columns: []string{"CLAIM", "HOLDER", "ON", "STATE", "SINCE", "EXPIRES", "REASON", "MESSAGE"},
+				Row: func(k api.Claim) []any {
+					return []any{k.ID, k.Holder, describeClaimTarget(c.Context(), a, fl, k), k.State, k.Since, formatClaimEnd(a, k), k.Reason, k.StateReason}
+				},
+				Empty: "no claims found",
+			}.Print(a, cs)
 		}),
 	}
 	c.Flags().StringVar(&on, "node", "", "list only claims on this node and its disks")
@@ -126,8 +118,8 @@ func claimShow(a *cmdutil.App) *cobra.Command {
 				return err
 			}
 			return a.PrintResult(k, func(w io.Writer) {
-				a.PrintFields(w, "claim", k.ID, "holder", display.Clean(k.Holder), "on", describeClaimTarget(c.Context(), a, f, k), "reason", display.Clean(k.Reason), "state", string(k.State), "since", a.RelativeTime(&k.Since),
-					"message", display.Clean(k.StateReason), "expires", formatClaimEnd(a, k), "created", a.RelativeTime(&k.CreatedAt), "by", display.Clean(k.CreatedBy))
+				a.PrintFields(w, "claim", k.ID, "holder", k.Holder, "on", describeClaimTarget(c.Context(), a, f, k), "reason", k.Reason, "state", k.State, "since", k.Since,
+					"message", k.StateReason, "expires", formatClaimEnd(a, k), "created", k.CreatedAt, "by", k.CreatedBy)
 			})
 		}),
 	}
@@ -210,7 +202,7 @@ func printClaim(a *cmdutil.App, w io.Writer, k api.Claim, on string) {
 	case k.State == api.ClaimDraining:
 		fmt.Fprintf(w, "claim %s by %s on %s is draining: %s; expires %s\n", k.ID, display.Clean(k.Holder), on, display.Clean(k.StateReason), formatClaimRemaining(a, k, "in "))
 	default:
-		fmt.Fprintf(w, "claim %s by %s on %s is held for %s\n", k.ID, display.Clean(k.Holder), on, cmdutil.FormatRemaining(k.ExpiresAt.Sub(a.Now())))
+		fmt.Fprintf(w, "claim %s by %s on %s is held for %s\n", k.ID, display.Clean(k.Holder), on, display.Remaining(k.ExpiresAt.Sub(a.Now())))
 	}
 }
 
@@ -255,11 +247,9 @@ Requires an admin login and a reason, which the holder can see.`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			change := cmdutil.Change{Action: "break claim " + id, Warning: "the claim's holder may lose its workloads"}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.BreakClaim(ctx, id, b)) }
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			return claimPrinter(c.Context(), a, f)(f.BreakClaim(c.Context(), id, b))
+			return claimPrinter(c.Context(), a, f)(cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Claim, error) {
+				return f.BreakClaim(ctx, id, b)
+			}))
 		}),
 	}
 	cmdutil.RequireReason(c, &b.Reason)

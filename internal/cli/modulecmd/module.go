@@ -94,17 +94,15 @@ every placement is verified, and fails if the rollout does or the module is unhe
 				return err
 			}
 			req := api.AddModuleRequest{Module: m, StoreOnly: storeOnly}
-			change := cmdutil.Change{Action: "add a version of module " + m.Name, Request: func(ctx context.Context) error { return cmdutil.ErrorOf(f.AddModule(ctx, req)) }}
+			change := cmdutil.Change{Action: "add a version of module " + m.Name}
 			isNew := !slices.ContainsFunc(had, func(h api.ModuleVersion) bool { return h.Name == m.Name })
 			if !storeOnly && (a.Flags.DryRun || !isNew) { // a new module disrupts nothing
 				change.WhatIf = &api.WhatIf{AddModules: []module.Module{m}}
 			}
-			agreed, err := a.Confirm(c, change)
-			if err != nil {
-				return err
-			}
-			req.Confirm = agreed.Modules
-			v, err := f.AddModule(c.Context(), req)
+			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
+				req.Confirm = change.Agreed.Modules
+				return f.AddModule(ctx, req)
+			})
 			if err != nil {
 				return err
 			}
@@ -168,13 +166,7 @@ version. ROLLOUT is the state of the module's latest rollout.`,
 			for i, v := range vs {
 				entries[i] = moduleEntry{v, statusOf(status.Modules, v.Name)}
 			}
-			return a.PrintResult(entries, func(w io.Writer) {
-				if len(vs) == 0 {
-					fmt.Fprintln(a.Stderr, "no modules found; see muster module add --help")
-					return
-				}
-				printModuleList(a, w, entries)
-			})
+			return printModuleList(a, entries)
 		}),
 	}
 	c.Flags().BoolVar(&builtin, "shipped", false, "list the built-in modules, which can be added by name")
@@ -182,15 +174,15 @@ version. ROLLOUT is the state of the module's latest rollout.`,
 }
 
 func printModules(a *cmdutil.App, w io.Writer, vs []api.ModuleVersion) {
-	rows := make([][]string, len(vs))
+	rows := make([][]any, len(vs))
 	for i, v := range vs {
 		wanted := a.Colorize(cmdutil.Dim, "no")
 		if v.Desired {
 			wanted = a.Colorize(cmdutil.Green, "yes")
 		}
-		rows[i] = []string{display.Clean(v.Name), fmt.Sprint(v.Version), wanted, display.Clean(v.Place), a.RelativeTime(&v.AddedAt), display.Clean(v.AddedBy)}
+		rows[i] = []any{v.Name, v.Version, wanted, v.Place, v.AddedAt, v.AddedBy}
 	}
-	cmdutil.PrintTable(w, []string{"MODULE", "VERSION", "DESIRED", "PLACE", "ADDED", "BY"}, rows)
+	a.PrintTable(w, []string{"MODULE", "VERSION", "DESIRED", "PLACE", "ADDED", "BY"}, rows)
 }
 
 func moduleShow(a *cmdutil.App) *cobra.Command {
@@ -260,13 +252,10 @@ says whether the placements return to their data or start empty.`,
 				return cmdutil.Usagef("VERSION: %v", err)
 			}
 			change := cmdutil.Change{Action: fmt.Sprintf("make version %d of module %s the desired one", version, args[0])}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetDesiredVersion(ctx, args[0], version)) }
 			change.PreviewVersion(c.Context(), f, args[0], version)
-			agreed, err := a.Confirm(c, change)
-			if err != nil {
-				return err
-			}
-			v, err := f.SetDesiredVersion(c.Context(), args[0], version, agreed.Modules...)
+			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
+				return f.SetDesiredVersion(ctx, args[0], version, change.Agreed.Modules...)
+			})
 			if err != nil {
 				return err
 			}

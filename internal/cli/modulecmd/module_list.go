@@ -2,7 +2,6 @@ package modulecmd
 
 import (
 	"fmt"
-	"io"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
@@ -30,23 +29,30 @@ func statusOf[T any](all map[string]T, key string) *T {
 }
 
 // printModuleList prints modules with the counts of their placements.
-func printModuleList(a *cmdutil.App, w io.Writer, all []moduleEntry) {
-	rows := make([][]string, len(all))
-	for i, m := range all {
-		desired, updated, healthy, rollout := a.Colorize(cmdutil.Dim, "no"), "-", "-", "-"
-		if m.Desired {
-			desired = "yes"
-		}
-		if s := m.Status; s != nil {
-			desired, updated, healthy, rollout = fmt.Sprint(s.Desired), fmt.Sprint(s.Updated), fmt.Sprint(s.Healthy), cmdutil.OrDash(string(s.Rollout))
-			switch {
-			case s.Healthy < s.Minimum:
-				healthy = a.Colorize(cmdutil.Red, fmt.Sprintf("%d (minimum %d)", s.Healthy, s.Minimum))
-			case s.Healthy < s.Desired:
-				healthy = a.Colorize(cmdutil.Yellow, healthy)
+func printModuleList(a *cmdutil.App, all []moduleEntry) error {
+	return cmdutil.List[moduleEntry]{
+		Columns: []string{"MODULE", "VERSION", "DESIRED", "UPDATED", "HEALTHY", "ROLLOUT", "PLACE", "ADDED"},
+		Wide:    []string{"BY"},
+		Row: func(m moduleEntry) []any {
+			row := []any{m.Name, m.Version, a.Colorize(cmdutil.Dim, "no"), "", "", "", m.Place, m.AddedAt, m.AddedBy}
+			if s := m.Status; s != nil {
+				row[2], row[3], row[4], row[5] = s.Desired, s.Updated, healthyCount(*s), s.Rollout
+			} else if m.Desired {
+				row[2] = "yes"
 			}
-		}
-		rows[i] = []string{display.Clean(m.Name), fmt.Sprint(m.Version), desired, updated, healthy, rollout, display.Clean(m.Place), a.RelativeTime(&m.AddedAt), display.Clean(m.AddedBy)}
+			return row
+		},
+		Empty: "no modules found; see muster module add --help",
+	}.Print(a, all)
+}
+
+// healthyCount returns a module's number of healthy placements, highlighted if that is too few.
+func healthyCount(s api.ModuleStatus) any {
+	switch severity := display.ModuleHealth(s); severity {
+	case display.Danger:
+		return display.Label{Text: fmt.Sprintf("%d (minimum %d)", s.Healthy, s.Minimum), Severity: severity}
+	case display.Warning:
+		return display.Label{Text: fmt.Sprint(s.Healthy), Severity: severity}
 	}
-	a.PrintWideTable(w, []string{"MODULE", "VERSION", "DESIRED", "UPDATED", "HEALTHY", "ROLLOUT", "PLACE", "ADDED", "BY"}, 1, rows)
+	return s.Healthy
 }

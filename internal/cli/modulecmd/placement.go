@@ -52,13 +52,9 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 		Example: `  muster placement ls
   muster placement ls --module web
   muster placement ls --node 8CX2P53 --state any`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			if q.Node != "" {
-				n, err := find.Node(c.Context(), f, q.Node)
-				if err != nil {
-					return err
-				}
-				q.Node = n.ID
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
+			if q.Node, err = find.NodeID(c.Context(), f, q.Node); err != nil {
+				return err
 			}
 			q.WithStatus = true
 			ps, err := api.All(c.Context(), f.Placements, q)
@@ -67,46 +63,49 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 			}
 			left, err := findLeftBehind(c.Context(), f, q.Module, q.Node)
 			if err != nil {
-				a.Warn(a.Stderr, "the health of the placements and the data left behind are unknown: %s", display.Clean(err.Error()))
+				a.Warn(a.Stderr, "the health of the placements and the data left behind are unknown: %s", err.Error())
 			}
 			entries := make([]placementEntry, len(ps))
 			for i, p := range ps {
 				entries[i] = placementEntry{p, cmdutil.OrZero(p.Status)}
 				entries[i].Status = nil // its fields are at the top level
 			}
-			return a.PrintResult(entries, func(w io.Writer) {
+			if !a.Structured() {
 				defer PrintLeftBehind(a.Stderr, left)
-				if len(ps) == 0 {
-					fmt.Fprintln(a.Stderr, "no placements found; use --state any to include ended ones")
-					return
-				}
-				rows := make([][]string, len(ps))
-				for i, p := range entries {
-					rows[i] = []string{p.ID, cmdutil.OrDash(p.Name), display.Clean(p.Module), fmt.Sprint(p.Version), FormatPlacementState(a, p.State) + HeldSuffix(a, p.NodeHeld), a.RelativeTime(&p.ChangedAt), cmdutil.ListedNodeTitle(p.NodeID, p.NodeName), formatPlacementHealth(a, p.PlacementStatus),
-						cmdutil.OrDash(string(p.Kind)), cmdutil.OrDash(p.Disk), a.RelativeTime(&p.CreatedAt)}
-				}
-				const wideColumns = 3
-				header := []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "HEALTH", "KIND", "DISK", "CREATED"}
-				if slices.ContainsFunc(entries, func(p placementEntry) bool { return p.DNS != "" }) {
-					at := len(header) - wideColumns
-					header = slices.Insert(header, at, "DNS")
-					for i, p := range entries {
-						rows[i] = slices.Insert(rows[i], at, cmdutil.OrDash(string(p.DNS)))
-					}
-				}
-				a.PrintWideTable(w, header, wideColumns, rows)
-				for _, p := range entries {
-					if p.HandOver != "" {
-						fmt.Fprintf(w, "%s: %s\n", display.Clean(p.Name), display.Clean(p.HandOver))
-					}
-				}
-			})
+			}
+			return printPlacements(a, entries)
 		}),
 	}
 	c.Flags().StringVar(&q.Node, "node", "", "filter by node")
 	c.Flags().StringVar(&q.Module, "module", "", "filter by module")
 	cmdutil.ChoiceVar(c, &q.State, "state", "", "filter by state", append(slices.Clone(api.PlacementStates), api.PlacementAny)...)
 	return c
+}
+
+func printPlacements(a *cmdutil.App, all []placementEntry) error {
+	columns := []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "HEALTH"}
+	withDNS := slices.ContainsFunc(all, func(p placementEntry) bool { return p.DNS != "" })
+	if withDNS {
+		columns = append(columns, "DNS")
+	}
+	return cmdutil.List[placementEntry]{
+		Columns: columns,
+		Wide:    []string{"KIND", "DISK", "CREATED"},
+		Row: func(p placementEntry) []any {
+			row := []any{p.ID, p.Name, p.Module, p.Version, a.Cell(display.State(p.State)) + HeldSuffix(a, p.NodeHeld), p.ChangedAt,
+				cmdutil.ListedNodeTitle(p.NodeID, p.NodeName), formatPlacementHealth(a, p.PlacementStatus)}
+			if withDNS {
+				row = append(row, p.DNS)
+			}
+			return append(row, p.Kind, p.Disk, p.CreatedAt)
+		},
+		Notes: func(w io.Writer, p placementEntry) {
+			if p.HandOver != "" {
+				fmt.Fprintln(w, display.Clean(p.Name+": "+p.HandOver))
+			}
+		},
+		Empty: "no placements found; use --state any to include ended ones",
+	}.Print(a, all)
 }
 
 func placementShow(a *cmdutil.App) *cobra.Command {
@@ -143,31 +142,17 @@ is shown, because the rest may contain a token.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(cmdutil.NonNil(cs), func(w io.Writer) {
-				if len(cs) == 0 {
-					fmt.Fprintln(a.Stderr, "no hook calls found")
-					return
-				}
-				rows := make([][]string, len(cs))
-				for i, h := range cs {
-					rows[i] = []string{h.ID, cmdutil.OrDash(h.Name), display.Clean(h.Module), a.NodeTitle(c.Context(), f, h.Node), display.Clean(h.Receiver), formatHookState(a, h.State), fmt.Sprint(h.Attempts), cmdutil.OrDash(a.RelativeTime(h.DoneAt)), formatRetryTime(h.RetryAt), cmdutil.OrDash(h.Error)}
-				}
-				cmdutil.PrintTable(w, []string{"CALL", "PLACEMENT", "MODULE", "NODE", "RECEIVER", "STATE", "ATTEMPTS", "DONE", "NEXT RETRY", "ERROR"}, rows)
-			})
+			return cmdutil.List[api.HookCall]{
+				Columns: []string{"CALL", "PLACEMENT", "MODULE", "NODE", "RECEIVER", "STATE", "ATTEMPTS", "DONE", "NEXT RETRY", "ERROR"},
+				Row: func(h api.HookCall) []any {
+					return []any{h.ID, h.Name, h.Module, a.NodeTitle(c.Context(), f, h.Node), h.Receiver, display.State(h.State), h.Attempts, h.DoneAt, formatRetryTime(h.RetryAt), h.Error}
+				},
+				Empty: "no hook calls found",
+			}.Print(a, cs)
 		}),
 	}
 	cmdutil.ChoiceVar(c, &q.State, "state", "", "filter by state", api.HookStates...)
 	return c
-}
-
-func formatHookState(a *cmdutil.App, s api.HookState) string {
-	switch s {
-	case api.HookDone:
-		return a.Colorize(cmdutil.Green, string(s))
-	case api.HookGivenUp:
-		return a.Colorize(cmdutil.Red, string(s))
-	}
-	return a.Colorize(cmdutil.Yellow, string(s))
 }
 
 func formatRetryTime(at *time.Time) string {
@@ -178,10 +163,10 @@ func formatRetryTime(at *time.Time) string {
 }
 
 func printPlacement(a *cmdutil.App, w io.Writer, d api.PlacementDetail) {
-	a.PrintFields(w, "placement", d.ID, "name", display.Clean(d.Name), "module", fmt.Sprintf("%s version %d", display.Clean(d.Module), d.Version), "kind", display.Clean(string(d.Kind)),
-		"state", FormatPlacementState(a, d.State)+", "+a.RelativeTime(&d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+display.Clean(d.Hostname)), "dns", display.Clean(string(d.DNS)), "disk", display.Clean(d.Disk), "transient disk", display.Clean(d.Transient), "created", a.RelativeTime(&d.CreatedAt))
+	a.PrintFields(w, "placement", d.ID, "name", d.Name, "module", fmt.Sprintf("%s version %d", d.Module, d.Version), "kind", d.Kind,
+		"state", a.Cell(display.State(d.State))+", "+a.Cell(d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+d.Hostname), "dns", d.DNS, "disk", d.Disk, "transient disk", d.Transient, "created", d.CreatedAt)
 	if d.NodeHeld != "" {
-		a.Warn(w, "the node is %s", display.Clean(explain.Held(d.NodeHeld)))
+		a.Warn(w, "the node is %s", explain.Held(d.NodeHeld))
 	}
 	if d.Health != nil {
 		fmt.Fprintf(w, "the agent %s\n", display.Clean(explain.Health(*d.Health)))
@@ -199,18 +184,6 @@ func printPlacement(a *cmdutil.App, w io.Writer, d api.PlacementDetail) {
 	if d.Health != nil {
 		cmdutil.PrintLogExcerpt(w, cmp.Or(d.Name, d.ID), d.Health.Log)
 	}
-}
-
-func FormatPlacementState(a *cmdutil.App, s api.PlacementState) string {
-	switch s {
-	case api.PlacementPlaced:
-		return a.Colorize(cmdutil.Green, string(s))
-	case api.PlacementReserved, api.PlacementMoving:
-		return a.Colorize(cmdutil.Yellow, string(s))
-	case api.PlacementLost:
-		return a.Colorize(cmdutil.Red, string(s))
-	}
-	return display.Clean(string(s))
 }
 
 func placementLogs(a *cmdutil.App) *cobra.Command {
@@ -232,26 +205,16 @@ func placementLogs(a *cmdutil.App) *cobra.Command {
 // maxHealthReason limits the reason in a table, unless the output is wide.
 const maxHealthReason = 60
 
-func formatPlacementHealth(a *cmdutil.App, s api.PlacementStatus) string {
-	text := display.Clean(string(s.Health))
-	switch s.Health {
-	case "":
-		return "-"
-	case api.Healthy:
-		return a.Colorize(cmdutil.Green, text)
-	case api.Unhealthy:
-		text = a.Colorize(cmdutil.Red, text)
-	default:
-		text = a.Colorize(cmdutil.Yellow, text)
-	}
-	reason := []rune(display.Clean(s.Reason))
+func formatPlacementHealth(a *cmdutil.App, s api.PlacementStatus) cmdutil.Styled {
+	text := a.Cell(display.State(cmp.Or(s.Health, "-")))
 	switch {
-	case len(reason) == 0, a.Output != "wide" && s.Health != api.Unhealthy && s.Health != api.HealthFlapping:
-		return text
-	case a.Output != "wide" && len(reason) > maxHealthReason:
-		reason = append(reason[:maxHealthReason-1], '…')
+	case s.Reason == "" || s.Health == "" || s.Health == api.Healthy:
+	case a.Output == "wide":
+		return text + ": " + cmdutil.Plain(s.Reason)
+	case s.Health == api.Unhealthy || s.Health == api.HealthFlapping:
+		return text + ": " + cmdutil.Plain(display.Truncate(s.Reason, maxHealthReason))
 	}
-	return text + ": " + string(reason)
+	return text
 }
 
 // PrintHandOvers prints the progress of placements that are being drained or forgotten.
@@ -263,9 +226,9 @@ func PrintHandOvers(a *cmdutil.App, w io.Writer, all ...api.HandOverStatus) {
 
 // HeldSuffix returns the suffix for the state of a node or placement whose registration
 // state keeps it from serving.
-func HeldSuffix(a *cmdutil.App, s api.RegistrationState) string {
+func HeldSuffix(a *cmdutil.App, s api.RegistrationState) cmdutil.Styled {
 	if s == "" {
 		return ""
 	}
-	return ", " + a.Colorize(cmdutil.Yellow, "held ("+display.Clean(string(s))+")")
+	return ", " + a.Colorize(cmdutil.Yellow, "held ("+string(s)+")")
 }

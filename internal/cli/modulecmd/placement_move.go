@@ -2,8 +2,6 @@ package modulecmd
 
 import (
 	"cmp"
-	"fmt"
-	"io"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -12,7 +10,6 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 )
 
 func placementMoves(a *cmdutil.App) *cobra.Command {
@@ -32,12 +29,8 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --a
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
 			ctx := c.Context()
-			if q.Node != "" {
-				n, err := find.Node(ctx, f, q.Node)
-				if err != nil {
-					return err
-				}
-				q.Node = n.ID
+			if q.Node, err = find.NodeID(ctx, f, q.Node); err != nil {
+				return err
 			}
 			if q.ServerUUID != "" {
 				if q.ServerUUID, err = find.HistoricalUUID(ctx, f, q.ServerUUID); err != nil {
@@ -49,7 +42,7 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --a
 				return err
 			}
 			slices.SortStableFunc(vs, func(a, b api.MoveRecord) int { return a.StartedAt.Compare(b.StartedAt) })
-			return a.PrintResult(cmdutil.NonNil(vs), func(w io.Writer) { printMoves(a, w, vs, a.NodeTitler(ctx, f)) })
+			return printMoves(a, vs, a.NodeTitler(ctx, f))
 		}),
 	}
 	c.Flags().StringVar(&q.Node, "node", "", "list only moves from or to this node")
@@ -57,24 +50,21 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --a
 	return c
 }
 
-func printMoves(a *cmdutil.App, w io.Writer, vs []api.MoveRecord, title func(string) string) {
-	if len(vs) == 0 {
-		fmt.Fprintln(a.Stderr, "no moves found")
-		return
+func printMoves(a *cmdutil.App, all []api.MoveRecord, title func(string) string) error {
+	columns := []string{"MOVE", "PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}
+	if slices.ContainsFunc(all, func(v api.MoveRecord) bool { return v.Migration != nil }) {
+		columns = append(columns, "DETAILS")
 	}
-	header, rows := []string{"MOVE", "PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}, make([][]string, len(vs))
-	anyLive := slices.ContainsFunc(vs, func(v api.MoveRecord) bool { return v.Migration != nil })
-	if anyLive {
-		header = append(header, "DETAILS")
-	}
-	for i, v := range vs {
-		rows[i] = []string{v.ID, display.Clean(cmp.Or(v.Name, v.Placement)), title(v.From), title(v.To), a.RelativeTime(&v.StartedAt), a.FormatElapsed(v.StartedAt, v.EndedAt), display.Clean(cmp.Or(string(v.Outcome), "in progress"))}
-		if m := v.Migration; m != nil {
-			rows[i][6] = display.Clean(string(m.State))
-			rows[i] = append(rows[i], display.Clean(m.Details()))
-		} else if anyLive {
-			rows[i] = append(rows[i], "")
-		}
-	}
-	cmdutil.PrintTable(w, header, rows)
+	return cmdutil.List[api.MoveRecord]{
+		Columns: columns,
+		Row: func(v api.MoveRecord) []any {
+			outcome, details := cmp.Or(string(v.Outcome), "in progress"), ""
+			if m := v.Migration; m != nil {
+				outcome, details = string(m.State), m.Details()
+			}
+			return []any{v.ID, cmp.Or(v.Name, v.Placement), title(v.From), title(v.To), v.StartedAt,
+				a.FormatElapsed(v.StartedAt, v.EndedAt), outcome, cmdutil.Plain(details)}
+		},
+		Empty: "no moves found",
+	}.Print(a, all)
 }

@@ -89,7 +89,7 @@ func AbandonForRemoval(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, r a
 		if err != nil {
 			return fmt.Errorf("the removal has started, but the data of module %s was not abandoned: %w", display.Clean(module), err)
 		} else if len(result.Released) == 0 {
-			a.Warn(a.Stderr, "--abandon-data %s had no effect: no data of that module is waiting for a decision there", display.Clean(module))
+			a.Warn(a.Stderr, "--abandon-data %s had no effect: no data of that module is waiting for a decision there", module)
 		} else {
 			printReleased(a.Stderr, result)
 		}

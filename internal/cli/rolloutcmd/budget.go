@@ -32,20 +32,16 @@ func budgetShow(a *cmdutil.App) *cobra.Command {
 available placements next to its minimum.`,
 		Example: `  muster budget show`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			s, err := f.Budget(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(s, func(w io.Writer) { printBudgetStatus(a, w, s) })
+			return cmdutil.Show(a, printBudgetStatus)(f.Budget(c.Context()))
 		}),
 	}
 }
 
 // budgetFields returns the settings of b as arguments for printFields.
-func budgetFields(b api.Budget) []string {
-	return []string{
-		"max unavailable", cmp.Or(display.Clean(string(b.MaxUnavailable)), "no limit"),
-		"domain", cmp.Or(display.Clean(b.Domain), "none"),
+func budgetFields(b api.Budget) []any {
+	return []any{
+		"max unavailable", cmp.Or(string(b.MaxUnavailable), "no limit"),
+		"domain", cmp.Or(b.Domain, "none"),
 		"min healthy", (time.Duration(b.MinHealthySeconds) * time.Second).String(),
 	}
 }
@@ -56,26 +52,20 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 		use = fmt.Sprintf("%d of %s allowed", len(s.Unavailable), api.Count(s.Limit, "node"))
 	}
 	a.PrintFields(w, append(budgetFields(s.Budget), "unavailable", use)...)
-	if len(s.Unavailable) > 0 {
-		var rows [][]string
-		for _, n := range s.Unavailable {
-			rows = append(rows, []string{display.Clean(n.Node), cmdutil.OrDash(n.Domain), display.Clean(n.Reason)})
-		}
-		fmt.Fprintln(w)
-		cmdutil.PrintTable(w, []string{"NODE", "DOMAIN", "REASON"}, rows)
+	var rows [][]any
+	for _, n := range s.Unavailable {
+		rows = append(rows, []any{n.Node, n.Domain, n.Reason})
 	}
-	if len(s.Modules) > 0 {
-		var rows [][]string
-		for _, m := range s.Modules {
-			available := fmt.Sprint(m.Available)
-			if m.Available < m.Minimum {
-				available = a.Colorize(cmdutil.Red, available)
-			}
-			rows = append(rows, []string{display.Clean(m.Module), available, fmt.Sprint(m.Minimum)})
+	a.PrintSection(w, []string{"NODE", "DOMAIN", "REASON"}, rows)
+	rows = nil
+	for _, m := range s.Modules {
+		available := display.Label{Text: fmt.Sprint(m.Available)}
+		if m.Available < m.Minimum {
+			available.Severity = display.Danger
 		}
-		fmt.Fprintln(w)
-		cmdutil.PrintTable(w, []string{"MODULE", "AVAILABLE", "MINIMUM"}, rows)
+		rows = append(rows, []any{m.Module, available, m.Minimum})
 	}
+	a.PrintSection(w, []string{"MODULE", "AVAILABLE", "MINIMUM"}, rows)
 }
 
 func budgetSet(a *cmdutil.App) *cobra.Command {
@@ -106,7 +96,7 @@ nodes must have the same value of that label, so muster works on one rack at a t
 			if minHealthy != "" {
 				d, err := time.ParseDuration(minHealthy)
 				if err != nil || d < 0 || d > api.MaxMinHealthy || d%time.Second != 0 {
-					return cmdutil.Usagef("--min-healthy: %q must be whole seconds from 0s to %s, such as 30s or 2m", minHealthy, cmdutil.FormatDuration(api.MaxMinHealthy))
+					return cmdutil.Usagef("--min-healthy: %q must be whole seconds from 0s to %s, such as 30s or 2m", minHealthy, display.ShortDuration(api.MaxMinHealthy))
 				}
 				change.MinHealthySeconds = new(int(d / time.Second))
 			}
@@ -151,8 +141,8 @@ func warnAboutUnlabeledNodes(ctx context.Context, a *cmdutil.App, f api.Fleet, l
 	const effect = "a node without it is drained or rebooted only while no other is; set it with muster node label"
 	switch {
 	case unlabeled == total:
-		a.Warn(a.Stderr, "no node has the label %s; %s", display.Clean(label), effect)
+		a.Warn(a.Stderr, "no node has the label %s; %s", label, effect)
 	case unlabeled > 0:
-		a.Warn(a.Stderr, "the label %s is missing on %d of %d nodes; %s", display.Clean(label), unlabeled, total, effect)
+		a.Warn(a.Stderr, "the label %s is missing on %d of %d nodes; %s", label, unlabeled, total, effect)
 	}
 }

@@ -141,7 +141,7 @@ func (x whatIfOption) completion(a *cmdutil.App) cobra.CompletionFunc {
 
 func printPlanPreview(a *cmdutil.App, w io.Writer, d api.PlanPreview, assumed string, title func(string) string) {
 	if d.Stopped != "" {
-		a.Warn(w, "planning was paused by %s; this is what the planner would do", display.Clean(d.Stopped))
+		a.Warn(w, "planning was paused by %s; this is what the planner would do", d.Stopped)
 	}
 	if assumed == "" {
 		printLastPlan(a, w, d, title)
@@ -183,6 +183,6 @@ func printLastPlan(a *cmdutil.App, w io.Writer, d api.PlanPreview, title func(st
 		a.PrintPlanReport(w, api.PlanReport{Waits: explain.LinesExcept(l.Report.Waits, d.Report.Waits), Refused: explain.LinesExcept(l.Report.Refused, d.Report.Refused)})
 	}
 	for _, u := range d.DeliveryFailures {
-		a.Warn(w, "node %s: %s", title(u.NodeID), display.Clean(explain.DeliveryFailure(u)))
+		a.Warn(w, "node %s: %s", title(u.NodeID), explain.DeliveryFailure(u))
 	}
 }

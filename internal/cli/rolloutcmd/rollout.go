@@ -53,47 +53,26 @@ list the recent ones too.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(cmdutil.NonNil(rollouts), func(w io.Writer) {
-				switch {
-				case len(rollouts) > 0:
-					printRollouts(a, w, rollouts)
-				case filter.Active:
-					fmt.Fprintln(a.Stderr, "no active rollouts; use --all to list recent ones")
-				default:
-					fmt.Fprintln(a.Stderr, "no rollouts found; adding a module version starts one")
-				}
-			})
+			empty := "no rollouts found; adding a module version starts one"
+			if filter.Active {
+				empty = "no active rollouts; use --all to list recent ones"
+			}
+			return printRollouts(a, rollouts, empty)
 		}),
 	}
 	c.Flags().BoolVar(&all, "all", false, "include rollouts that have ended")
 	return c
 }
 
-func printRollouts(a *cmdutil.App, w io.Writer, all []api.Rollout) {
-	rows := make([][]string, len(all))
-	for i, r := range all {
-		rows[i] = []string{display.Clean(api.ShortID(r.ID)), cmdutil.OrDash(r.Module), display.Clean(explain.RolloutChange(r)), formatRolloutState(a, r),
-			fmt.Sprintf("%d/%d", r.Updated, r.Total), fmt.Sprint(r.Verified), a.RelativeTime(&r.StartedAt), display.Clean(r.Reason)}
-	}
-	cmdutil.PrintTable(w, []string{"ID", "MODULE", "CHANGE", "STATE", "UPDATED", "VERIFIED", "STARTED", "REASON"}, rows)
-}
-
-func formatRolloutState(a *cmdutil.App, r api.Rollout) string {
-	text := display.Clean(string(r.State))
-	if r.Forced {
-		text += " (forced)"
-	}
-	switch r.State {
-	case api.RolloutCompleted:
-		return a.Colorize(cmdutil.Green, text)
-	case api.RolloutProgressing:
-		return a.Colorize(cmdutil.Cyan, text)
-	case api.RolloutPaused, api.RolloutStalled:
-		return a.Colorize(cmdutil.Yellow, text)
-	case api.RolloutHalted, api.RolloutRolledBack:
-		return a.Colorize(cmdutil.Red, text)
-	}
-	return text
+func printRollouts(a *cmdutil.App, all []api.Rollout, empty string) error {
+	return cmdutil.List[api.Rollout]{
+		Columns: []string{"ID", "MODULE", "CHANGE", "STATE", "UPDATED", "VERIFIED", "STARTED", "REASON"},
+		Row: func(r api.Rollout) []any {
+			return []any{api.ShortID(r.ID), r.Module, explain.RolloutChange(r), display.Rollout(r),
+				fmt.Sprintf("%d/%d", r.Updated, r.Total), r.Verified, r.StartedAt, cmdutil.Plain(r.Reason)}
+		},
+		Empty: empty,
+	}.Print(a, all)
 }
 
 func rolloutStatus(a *cmdutil.App) *cobra.Command {
@@ -172,9 +151,9 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 	if len(d.Deferred) > 0 {
 		deferred = api.Count(len(d.Deferred), "node") + ", disconnected or drained"
 	}
-	a.PrintFields(w, "rollout", display.Clean(d.ID), "module", display.Clean(d.Module), "change", display.Clean(explain.RolloutChange(d.Rollout)), "rolls back", display.Clean(undoes),
-		"state", formatRolloutState(a, d.Rollout), "reason", display.Clean(d.Reason), "progress", FormatRolloutProgress(d.Rollout), "deferred", deferred,
-		"started", a.RelativeTime(&d.StartedAt), "last change", a.RelativeTime(&d.ProgressAt))
+	a.PrintFields(w, "rollout", d.ID, "module", d.Module, "change", explain.RolloutChange(d.Rollout), "rolls back", undoes,
+		"state", display.Rollout(d.Rollout), "reason", d.Reason, "progress", display.RolloutProgress(d.Rollout), "deferred", deferred,
+		"started", d.StartedAt, "last change", d.ProgressAt)
 	printRolloutPlacements(a, w, d.Placements)
 	printRebootNodes(a, w, d.Nodes)
 	report, hidden := api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused}, 0
@@ -189,34 +168,26 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 		fmt.Fprintf(w, "and %d more waiting; use -o wide to list them all\n", hidden)
 	}
 	if d.Stopped != "" && !d.State.Ended() {
-		a.Warn(w, "the rollout cannot advance because planning was paused by %s", display.Clean(d.Stopped))
+		a.Warn(w, "the rollout cannot advance because planning was paused by %s", d.Stopped)
 	}
 }
 
 // printRolloutPlacements prints the placements that need attention first.
 func printRolloutPlacements(a *cmdutil.App, w io.Writer, all []api.RolloutPlacement) {
-	order := []api.PlacementProgress{api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressPending, api.ProgressVerified}
-	var rows [][]string
-	for _, p := range slices.SortedStableFunc(slices.Values(all), func(x, y api.RolloutPlacement) int {
-		return slices.Index(order, x.Progress) - slices.Index(order, y.Progress)
-	}) {
-		rows = append(rows, []string{display.Clean(p.Name), display.Clean(p.Node), fmt.Sprint(p.Version), display.Clean(string(p.Progress)), display.Clean(p.Reason)})
-	}
+	rows := cmdutil.Rows(display.RolloutPlacements(all), func(p api.RolloutPlacement) []any {
+		return []any{p.Name, p.Node, p.Version, p.Progress, cmdutil.Plain(p.Reason)}
+	})
 	printRolloutTable(a, w, []string{"PLACEMENT", "NODE", "VERSION", "PROGRESS", "REASON"}, rows)
 }
 
 // printRolloutTable prints the first rows, or all of them with -o wide, after a blank
 // line. It prints nothing if there are no rows.
-func printRolloutTable(a *cmdutil.App, w io.Writer, header []string, rows [][]string) {
-	if len(rows) == 0 {
-		return
-	}
+func printRolloutTable(a *cmdutil.App, w io.Writer, header []string, rows [][]any) {
 	shown := len(rows)
 	if a.Output != "wide" {
 		shown = min(shown, maxRolloutRows)
 	}
-	fmt.Fprintln(w)
-	cmdutil.PrintTable(w, header, rows[:shown])
+	a.PrintSection(w, header, rows[:shown])
 	if hidden := len(rows) - shown; hidden > 0 {
 		fmt.Fprintf(w, "and %d more; use -o wide to list them all\n", hidden)
 	}
@@ -249,7 +220,7 @@ paused.`,
 }
 
 func printRolloutResult(a *cmdutil.App, w io.Writer, r api.Rollout) {
-	fmt.Fprintf(w, "the %s is %s: %s\n", display.Clean(r.Title()), formatRolloutState(a, r), FormatRolloutProgress(r))
+	fmt.Fprintf(w, "the %s is %s: %s\n", display.Clean(r.Title()), a.Cell(display.Rollout(r)), display.RolloutProgress(r))
 }
 
 func rolloutResume(a *cmdutil.App) *cobra.Command {
@@ -336,7 +307,7 @@ a plain reboot cancels the reboots that have not begun.`,
 			if d.Kind == api.RolloutModule {
 				action += fmt.Sprintf(" and return to version %d", d.From.Version)
 			}
-			change := cmdutil.Change{Action: action, Request: func(ctx context.Context) error { return cmdutil.ErrorOf(f.UndoRollout(ctx, ref, req)) }}
+			change := cmdutil.Change{Action: action}
 			if d.Kind == api.RolloutModule {
 				change.PreviewVersion(c.Context(), f, d.Module, d.From.Version)
 			} else if d.ChangedImages() {
@@ -347,12 +318,10 @@ a plain reboot cancels the reboots that have not begun.`,
 					}
 				}
 			}
-			agreed, err := a.Confirm(c, change)
-			if err != nil {
-				return err
-			}
-			req.Confirm = agreed.Modules
-			r, err := f.UndoRollout(c.Context(), ref, req)
+			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
+				req.Confirm = change.Agreed.Modules
+				return f.UndoRollout(ctx, ref, req)
+			})
 			if err != nil {
 				return err
 			}

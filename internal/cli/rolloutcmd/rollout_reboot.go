@@ -16,7 +16,7 @@ import (
 func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
 	for _, n := range r.Nodes {
 		if n.Step != api.RebootDone && n.Step != api.RebootUnchanged {
-			a.Warn(a.Stderr, "node %s was not verified: %s", display.Clean(n.Title), display.Clean(n.Reason))
+			a.Warn(a.Stderr, "node %s was not verified: %s", n.Title, n.Reason)
 		}
 	}
 	if r.Verified == 0 {
@@ -49,15 +49,8 @@ func waitForRebootRollback(a *cmdutil.App, f api.Fleet, undone api.Rollout) cmdu
 
 // printRebootNodes prints the nodes of a reboot rollout, those that need attention first.
 func printRebootNodes(a *cmdutil.App, w io.Writer, all []api.RolloutNode) {
-	order := []api.RebootStep{api.RebootFailed, api.RebootVerifying, api.RebootRebooting, api.RebootDraining, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged}
-	var rows [][]string
-	for _, n := range slices.SortedStableFunc(slices.Values(all), func(x, y api.RolloutNode) int {
-		return slices.Index(order, x.Step) - slices.Index(order, y.Step)
-	}) {
-		if n.Step == api.RebootPending && n.Reason != "" {
-			n.Step = "deferred"
-		}
-		rows = append(rows, []string{display.Clean(n.Title), display.Clean(string(n.Step)), cmdutil.OrDash(n.Image.Name), cmdutil.OrDash(n.Previous.Name), display.Clean(n.Reason)})
-	}
+	rows := cmdutil.Rows(display.RebootNodes(all), func(n api.RolloutNode) []any {
+		return []any{n.Title, n.Step, n.Image.Name, n.Previous.Name, cmdutil.Plain(n.Reason)}
+	})
 	printRolloutTable(a, w, []string{"NODE", "STEP", "IMAGE", "PREVIOUS", "REASON"}, rows)
 }

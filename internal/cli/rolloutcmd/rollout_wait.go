@@ -120,7 +120,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	case d.State == api.RolloutPaused:
 		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
 	case !d.State.Ended():
-		return fmt.Sprintf("the %s: %s", d.Title(), FormatRolloutProgress(d.Rollout)), nil
+		return fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout)), nil
 	case d.Kind == api.RolloutReboot:
 		return "", checkCompletedReboot(a, d.Rollout)
 	case len(d.Next) > 0:
@@ -151,7 +151,7 @@ func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string,
 		return "", unhealthyPlacementError(d, deferred[0])
 	}
 	for _, p := range deferred {
-		a.Warn(a.Stderr, "%s on %s was not verified: %s", display.Clean(p.Name), display.Clean(p.Node), display.Clean(p.Reason))
+		a.Warn(a.Stderr, "%s on %s was not verified: %s", p.Name, p.Node, p.Reason)
 	}
 	return "", nil
 }
@@ -193,7 +193,3 @@ func rolloutFailure(r api.Rollout) error {
 
 // rolloutRef returns the shortest argument that selects r while it is active.
 func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
-
-func FormatRolloutProgress(r api.Rollout) string {
-	return fmt.Sprintf("%d/%d updated, %d verified", r.Updated, r.Total, r.Verified)
-}

@@ -71,7 +71,7 @@ link-local and cloud metadata addresses are refused unless musterd runs with
 				}
 				fmt.Fprintf(w, "provider %s (%s) %s\n", display.Clean(p.Name), display.Clean(p.Address), verb)
 				if len(p.Roles) == 0 {
-					a.Warn(a.Stderr, "it offers no role yet: muster provider set-roles %s ROLE", display.Clean(p.Name))
+					a.Warn(a.Stderr, "it offers no role yet: muster provider set-roles %s ROLE", p.Name)
 				}
 			})
 		}),
@@ -111,9 +111,7 @@ list becomes empty. Live grants of other roles stay; end them with "muster node 
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(p, func(w io.Writer) {
-				fmt.Fprintf(w, "provider %s offers %s\n", display.Clean(p.Name), cmp.Or(display.Clean(strings.Join(p.Roles, ", ")), "no role"))
-			})
+			return a.PrintResultf(p, "provider %s offers %s", p.Name, cmp.Or(strings.Join(p.Roles, ", "), "no role"))
 		}),
 	}
 }
@@ -123,19 +121,15 @@ func providerLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List providers",
 		Example: `  muster provider ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			ps, err := f.Providers(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(ps), func(w io.Writer) {
-				rows := make([][]string, len(ps))
-				for i, p := range ps {
-					rows[i] = []string{display.Clean(p.Name), string(p.Kind), display.Clean(p.Address), cmdutil.OrDash(display.Clean(strings.Join(p.Roles, ","))), a.RelativeTime(&p.AddedAt), display.Clean(p.AddedBy)}
-				}
-				cmdutil.PrintTable(w, []string{"NAME", "KIND", "ADDRESS", "ROLES", "ADDED", "BY"}, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.Provider]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Provider, error) {
+				return f.Providers(ctx)
+			},
+			Columns: []string{"NAME", "KIND", "ADDRESS", "ROLES", "ADDED", "BY"},
+			Row: func(p api.Provider) []any {
+				return []any{p.Name, cmdutil.Plain(string(p.Kind)), p.Address, strings.Join(p.Roles, ","), p.AddedAt, p.AddedBy}
+			},
+		}.Run(a),
 	}
 }
 
@@ -150,7 +144,7 @@ func providerRm(a *cmdutil.App) *cobra.Command {
 			if err := a.ConfirmAndRemove(c, "remove provider "+args[0], remove); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "provider %s removed\n", args[0]) })
+			return a.PrintResultf(map[string]string{"name": args[0]}, "provider %s removed", args[0])
 		}),
 	}
 }

@@ -88,19 +88,15 @@ func secretLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List secrets and where they are used",
 		Example: `  muster secret ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			all, err := allSecrets(c.Context(), f)
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(all), func(w io.Writer) {
-				rows := make([][]string, len(all))
-				for i, s := range all {
-					rows[i] = []string{display.Clean(s.Name), fmt.Sprint(s.Version), fmt.Sprint(len(s.Nodes)), display.Clean(strings.Join(s.Modules, ",")), a.RelativeTime(&s.SetAt), display.Clean(s.SetBy)}
-				}
-				cmdutil.PrintTable(w, []string{"NAME", "VERSION", "NODES", "MODULES", "SET", "BY"}, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.Secret]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Secret, error) {
+				return allSecrets(ctx, f)
+			},
+			Columns: []string{"NAME", "VERSION", "NODES", "MODULES", "SET", "BY"},
+			Row: func(s api.Secret) []any {
+				return []any{s.Name, s.Version, len(s.Nodes), cmdutil.Plain(strings.Join(s.Modules, ",")), s.SetAt, s.SetBy}
+			},
+		}.Run(a),
 	}
 }
 
@@ -133,7 +129,7 @@ func secretRm(a *cmdutil.App) *cobra.Command {
 			if err := a.ConfirmAndRemove(c, "remove secret "+args[0], remove); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "secret %s removed\n", args[0]) })
+			return a.PrintResultf(map[string]string{"name": args[0]}, "secret %s removed", args[0])
 		}),
 	}
 }

@@ -157,15 +157,7 @@ func printChecks(a *cmdutil.App, w io.Writer, checks []api.DoctorCheck) {
 		width = max(width, len(c.Name))
 	}
 	for _, c := range checks {
-		status := fmt.Sprintf("%-7s", display.Clean(string(c.Status)))
-		switch c.Status {
-		case api.CheckOK:
-			status = a.Colorize(cmdutil.Green, status)
-		case api.CheckWarning:
-			status = a.Colorize(cmdutil.Yellow, status)
-		default:
-			status = a.Colorize(cmdutil.Red, status)
-		}
+		status := a.Colorize(cmdutil.StyleOf(display.SeverityOf(c.Status)), fmt.Sprintf("%-7s", c.Status))
 		fmt.Fprintf(w, "%s  %-*s  %s\n", status, width, display.Clean(c.Name), display.Clean(c.Message))
 		if c.Next != "" {
 			fmt.Fprintf(w, "%*s  next: %s\n", width+9, "", display.Clean(c.Next))

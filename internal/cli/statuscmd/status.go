@@ -14,7 +14,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
@@ -37,11 +36,7 @@ The exit code is 0 whenever the status could be read. A read-only key is enough.
   muster status -o json | jq -e '.attention == []'`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			s, err := f.FleetStatus(c.Context(), api.StatusFilter{All: a.Output == "wide" || a.Structured()})
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(s, func(w io.Writer) { printFleetStatus(a, w, s) })
+			return cmdutil.Show(a, printFleetStatus)(f.FleetStatus(c.Context(), api.StatusFilter{All: a.Output == "wide" || a.Structured()}))
 		}),
 	}
 }
@@ -56,7 +51,7 @@ func printFleetStatus(a *cmdutil.App, w io.Writer, s api.FleetStatus) {
 	total := sumCounts(s.AttentionTotals)
 	fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Yellow, fmt.Sprintf("Needs attention (%d):", total)))
 	for _, item := range s.Attention {
-		fmt.Fprintf(w, "  %s: %s\n      %s\n", a.Colorize(cmdutil.Bold, display.Clean(item.Subject)), display.Clean(item.Message), display.Clean(item.Command))
+		fmt.Fprintf(w, "  %s: %s\n      %s\n", a.Colorize(cmdutil.Bold, item.Subject), display.Clean(item.Message), display.Clean(item.Command))
 	}
 	printOmitted(w, total-len(s.Attention))
 }
@@ -75,7 +70,7 @@ func printInProgress(a *cmdutil.App, w io.Writer, s api.FleetStatus) {
 	}
 	for _, r := range s.Rollouts {
 		if r.State == api.RolloutProgressing {
-			fmt.Fprintf(w, "  %s: %s\n", display.Clean(r.Title()), rolloutcmd.FormatRolloutProgress(r))
+			fmt.Fprintf(w, "  %s: %s\n", display.Clean(r.Title()), display.RolloutProgress(r))
 			printed++
 		}
 	}

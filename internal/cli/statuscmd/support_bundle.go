@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -19,7 +18,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/domain/display"
 )
 
 // SupportBundle returns the command "muster support-bundle".
@@ -55,11 +53,10 @@ control plane is down. It never overwrites a file.`,
 				return fmt.Errorf("cannot write the support bundle: %w", err)
 			}
 			for _, name := range slices.Sorted(maps.Keys(b.Missing)) {
-				a.Warn(a.Stderr, "left out %s: %s", name, display.Clean(b.Missing[name]))
+				a.Warn(a.Stderr, "left out %s: %s", name, b.Missing[name])
 			}
-			return a.PrintResult(map[string]any{"file": path, "files": b.Files, "missing": b.Missing}, func(w io.Writer) {
-				fmt.Fprintf(w, "wrote %s; it has no secrets, but it names your hosts, addresses and operators\n", path)
-			})
+			return a.PrintResultf(map[string]any{"file": path, "files": b.Files, "missing": b.Missing},
+				"wrote %s; it has no secrets, but it names your hosts, addresses and operators", path)
 		},
 	}
 }

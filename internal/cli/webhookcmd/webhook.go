@@ -74,38 +74,21 @@ func webhookLs(a *cmdutil.App) *cobra.Command {
 		Use:     "ls",
 		Short:   "List webhooks",
 		Example: `  muster webhook ls`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			all, err := f.Webhooks(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(cmdutil.NonNil(all), func(w io.Writer) {
-				if len(all) == 0 {
-					fmt.Fprintln(a.Stderr, "no webhooks found")
-					return
-				}
-				rows := make([][]string, len(all))
-				for i, h := range all {
-					rows[i] = []string{display.Clean(h.Name), display.Clean(h.Receiver), formatWebhookKinds(h), formatWebhookState(a, h), formatPendingDeliveries(h), fmt.Sprint(h.Failed), a.RelativeTime(h.DeliveredAt)}
-				}
-				cmdutil.PrintTable(w, []string{"NAME", "RECEIVER", "KINDS", "STATE", "PENDING", "FAILED", "DELIVERED"}, rows)
-			})
-		}),
+		RunE: cmdutil.List[api.Webhook]{
+			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Webhook, error) {
+				return f.Webhooks(ctx)
+			},
+			Columns: []string{"NAME", "RECEIVER", "KINDS", "STATE", "PENDING", "FAILED", "DELIVERED"},
+			Row: func(h api.Webhook) []any {
+				return []any{h.Name, h.Receiver, formatWebhookKinds(h), display.Webhook(h), formatPendingDeliveries(h), h.Failed, h.DeliveredAt}
+			},
+			Empty: "no webhooks found",
+		}.Run(a),
 	}
 }
 
 func formatWebhookKinds(w api.Webhook) string {
 	return cmp.Or(display.Clean(strings.Join(w.Kinds, ",")), "all")
-}
-
-func formatWebhookState(a *cmdutil.App, w api.Webhook) string {
-	switch {
-	case w.Failures > 0:
-		return a.Colorize(cmdutil.Red, "failing")
-	case w.DeliveredAt == nil:
-		return "unused"
-	}
-	return a.Colorize(cmdutil.Green, "ok")
 }
 
 // formatPendingDeliveries marks the count of a full queue, behind which more events may wait.
@@ -135,9 +118,9 @@ func webhookShow(a *cmdutil.App) *cobra.Command {
 				if h.Failures > 0 {
 					failure = fmt.Sprintf("%s (%s in a row)", display.Clean(h.Error), api.Count(h.Failures, "failure"))
 				}
-				a.PrintFields(w, "name", display.Clean(h.Name), "receiver", display.Clean(h.Receiver), "kinds", formatWebhookKinds(h),
-					"state", formatWebhookState(a, h), "error", failure, "pending", formatPendingDeliveries(h), "failed", fmt.Sprint(h.Failed),
-					"delivered", a.RelativeTime(h.DeliveredAt), "added", a.RelativeTime(&h.CreatedAt)+" by "+display.Clean(h.CreatedBy))
+				a.PrintFields(w, "name", h.Name, "receiver", h.Receiver, "kinds", formatWebhookKinds(h),
+					"state", display.Webhook(h), "error", failure, "pending", formatPendingDeliveries(h), "failed", h.Failed,
+					"delivered", h.DeliveredAt, "added", a.RelativeTime(&h.CreatedAt)+" by "+h.CreatedBy)
 			})
 		}),
 	}
@@ -166,8 +149,8 @@ func showDelivery(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, name, nu
 	}
 	return a.PrintResult(d, func(w io.Writer) {
 		status, duration := formatAttempt(d)
-		a.PrintFields(w, "delivery", fmt.Sprint(d.Number), "webhook-id", display.Clean(d.MessageID), "state", formatDeliveryState(a, d.State), "attempts", fmt.Sprint(d.Attempts),
-			"attempted", a.RelativeTime(d.AttemptedAt), "status", status, "duration", duration, "error", display.Clean(d.Error), "next attempt", formatNextAttempt(a, d))
+		a.PrintFields(w, "delivery", d.Number, "webhook-id", d.MessageID, "state", display.State(d.State), "attempts", d.Attempts,
+			"attempted", d.AttemptedAt, "status", status, "duration", duration, "error", d.Error, "next attempt", formatNextAttempt(a, d))
 		fmt.Fprintln(w)
 		for line := range strings.Lines(payload.String()) {
 			fmt.Fprintln(w, display.Clean(strings.TrimSuffix(line, "\n")))
@@ -197,16 +180,6 @@ func formatNextAttempt(a *cmdutil.App, d api.WebhookDelivery) string {
 	return "due"
 }
 
-func formatDeliveryState(a *cmdutil.App, s api.DeliveryState) string {
-	switch s {
-	case api.DeliveryDelivered:
-		return a.Colorize(cmdutil.Green, string(s))
-	case api.DeliveryFailed:
-		return a.Colorize(cmdutil.Red, string(s))
-	}
-	return a.Colorize(cmdutil.Yellow, display.Clean(string(s)))
-}
-
 func webhookDeliveries(a *cmdutil.App) *cobra.Command {
 	var filter api.WebhookDeliveryFilter
 	c := &cobra.Command{
@@ -228,19 +201,15 @@ among the webhook's latest 10,000.`,
 			if page.Next != "" {
 				defer fmt.Fprintf(a.Stderr, "older deliveries are not shown; use --before %s\n", display.Clean(page.Next))
 			}
-			return a.PrintResult(cmdutil.NonNil(all), func(w io.Writer) {
-				if len(all) == 0 {
-					fmt.Fprintln(a.Stderr, "no deliveries found")
-					return
-				}
-				rows := make([][]string, len(all))
-				for i, d := range all {
+			return cmdutil.List[api.WebhookDelivery]{
+				Columns: []string{"DELIVERY", "KIND", "QUEUED", "STATE", "ATTEMPTS", "STATUS", "DURATION", "NEXT", "ERROR"},
+				Row: func(d api.WebhookDelivery) []any {
 					status, duration := formatAttempt(d)
-					rows[i] = []string{fmt.Sprint(d.Number), display.Clean(d.Kind), a.RelativeTime(&d.CreatedAt), formatDeliveryState(a, d.State), fmt.Sprint(d.Attempts),
-						cmdutil.OrDash(status), cmdutil.OrDash(duration), cmdutil.OrDash(formatNextAttempt(a, d)), cmdutil.OrDash(d.Error)}
-				}
-				cmdutil.PrintTable(w, []string{"DELIVERY", "KIND", "QUEUED", "STATE", "ATTEMPTS", "STATUS", "DURATION", "NEXT", "ERROR"}, rows)
-			})
+					return []any{d.Number, d.Kind, d.CreatedAt, display.State(d.State), d.Attempts,
+						status, duration, formatNextAttempt(a, d), d.Error}
+				},
+				Empty: "no deliveries found",
+			}.Print(a, all)
 		}),
 	}
 	cmdutil.NumberVar(c.Flags(), &filter.Limit, "limit", api.DefaultPageSize, 1, api.MaxPageSize, "maximum number of deliveries")
@@ -337,7 +306,7 @@ func webhookRm(a *cmdutil.App) *cobra.Command {
 			if err := change.Request(c.Context()); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"name": h.Name}, func(w io.Writer) { fmt.Fprintf(w, "webhook %s removed\n", h.Name) })
+			return a.PrintResultf(map[string]string{"name": h.Name}, "webhook %s removed", h.Name)
 		}),
 	}
 }
