@@ -89,7 +89,7 @@ var extraImports = map[string][]string{
 	"internal/domain/inventory": {"crypto/sha256", "reflect"},                                                                                            // derives UUIDs; cleans every field of a report
 	"api":                       {"crypto/sha256"},                                                                                                       // fingerprints SSH keys
 	"api/resource":              {"crypto/sha256", "net/url", "reflect", "go.yaml.in/yaml/v3"},                                                           // redacts contents as hashes; parses URLs and YAML declarations; finds the kinds
-	"api/strictjson":            {"reflect", "sync", "github.com/go-json-experiment/json/jsontext"},                                                      // decodes into any type; caches the fields of each
+	"api/strictjson":            {"encoding", "reflect", "sync", "github.com/go-json-experiment/json/jsontext"},                                          // decodes into any type; caches the fields of each
 	"internal/sim":              {"math/rand/v2"},                                                                                                        // seeded randomness
 	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds
 	"internal/domain/quorum":    {"crypto/aes", "crypto/cipher", "crypto/hkdf", "crypto/sha256", "log/slog", "github.com/cloudflare/circl/"},             // randomness is passed in; slog only to redact secrets
