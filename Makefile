@@ -1,5 +1,5 @@
-# `make run` starts a simulated fleet. `make test` installs the test dependencies
-# and runs what CI runs.
+# `make run` starts a simulated fleet. `make test` runs the Go tests. CONTRIBUTING.md describes
+# the other test targets.
 
 export CGO_ENABLED ?= 0
 # Builds and tests use the same flags, so that they share the build cache.
@@ -11,9 +11,8 @@ export RAPID_SEED ?= 1
 VERSION ?= $(shell scripts/version)
 FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
-SOAK    ?= 1m
 
-.PHONY: run build check race test test-full cluster upgrade firmware soak sim lab generate screenshots packages package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan sizes
+.PHONY: run build test check race test-full test-parts cluster upgrade firmware soak fuzz sim lab generate screenshots packages package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -21,7 +20,12 @@ run: build ## start a simulated demo fleet, or N new machines; no root needed (N
 build: ## build the four static programs into bin/
 	go build $(FLAGS) -o bin/ ./cmd/...
 
-check: ## gofmt, vet, staticcheck, cross builds and the tests on both databases; no root needed
+test: ## the Go tests, on both databases and in a browser; first installs what they need
+	@echo 'The tests need PostgreSQL, Chromium, npm and a few small tools. Missing ones are installed with apt-get.'
+	@scripts/packages
+	go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) ./... # some packages mostly wait
+
+check: ## gofmt, vet, staticcheck and cross builds
 	@bad=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "not gofmt-clean: $$bad"; exit 1; }
 	go vet ./...
 	GOOS=illumos GOARCH=amd64 go vet ./cmd/muster-host ./internal/host ./internal/host/illumos
@@ -29,35 +33,30 @@ check: ## gofmt, vet, staticcheck, cross builds and the tests on both databases;
 	GOOS=windows GOARCH=amd64 go build -o /dev/null ./cmd/muster
 	go tool staticcheck ./...
 	go mod verify >/dev/null
-	go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) ./... # some packages mostly wait
 
 race: ## the race detector on the concurrent packages; needs a C compiler
 	scripts/race
 
-test: packages ## install the test dependencies, then run what CI runs
-	$(MAKE) --no-print-directory check
-	scripts/race
-	scripts/slow
+test-full: ## the parts of the full suite that have not passed on this commit; takes hours and needs root (PART='ceph vm-*')
+	set -f; scripts/suite $(if $(PART),run $(PART),resume)
 
-test-full: ## every test, including all VM tests, full matrices and fuzzing; takes hours and needs root
-	scripts/packages --full
-	$(MAKE) --no-print-directory check
-	scripts/race --full
-	scripts/slow --full
-	scripts/soak $(SOAK)
+test-parts: ## list the parts of test-full, each with its last result
+	@scripts/suite list
 
 cluster: ## kill, pause and partition three replicas and their database during rollouts; needs root and weed (FAULTS=50 SEED=1)
-	scripts/packages --full
-	MUSTER_SLOW=1 MUSTER_FAULTS=$(FAULTS) MUSTER_SEED=$(SEED) scripts/slow TestClusterForReal
+	MUSTER_FAULTS=$(FAULTS) MUSTER_SEED=$(SEED) scripts/suite test TestClusterForReal
 
-upgrade: packages ## upgrade older replicas, a booter and agents one at a time under load; needs root (FROM=git revision, or absolute directory of programs)
-	MUSTER_SLOW=1 MUSTER_UPGRADE_FROM=$(FROM) scripts/slow 'TestUpgrade.*ForReal'
+upgrade: ## upgrade older replicas, a booter and agents one at a time under load; needs root (FROM=git revision, or absolute directory of programs)
+	MUSTER_UPGRADE_FROM=$(FROM) scripts/suite test 'TestUpgrade(SingleServer|Replicas)'
 
 firmware: ## provision a VM with each kind of firmware, and print the time to each stage; needs root
-	scripts/slow TestLabProvision
+	scripts/suite test TestLabProvision
 
-soak: ## fuzz each target for SOAK (default 1m), then run the long crash and model tests
-	scripts/soak $(SOAK)
+soak: ## the long crash, model and leak tests
+	scripts/suite run 'soak-*'
+
+fuzz: ## fuzz each target (FUZZTIME=1m)
+	scripts/fuzz
 
 sim: ## run randomized fleet simulations; a failure prints a scenario to keep (SEEDS=100 FROM=1)
 	go test -count=1 -timeout 0 ./internal/sim/scenario -run Seeds -seeds $(or $(SEEDS),20) -from $(or $(FROM),1)
@@ -80,8 +79,8 @@ package: build ## build deb, rpm and Arch packages, tarballs, the CLI for macOS 
 	scripts/package $(VERSION) muster-host muster muster-bundle darwin-arm64 darwin-amd64 windows-amd64
 	@ls -l dist | awk 'NR>1 {printf "%-52s %5.1f MiB\n", $$NF, $$5/1048576}'
 
-packages: ## install the programs that the tests need
-	scripts/packages
+packages: ## install QEMU, firmware and the other programs of the lab and of CI
+	scripts/packages --system
 
 bench: ## compare the booter with Kea, coredhcp, dnsmasq, atftpd and nginx; needs root (BENCH='-rounds 3')
 	scripts/bench-netboot $(BENCH)

@@ -15,12 +15,12 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
 )
 
 // TestPacketSocketWorksAfterDroppingRoot checks that a machine without an address that
@@ -35,7 +35,7 @@ func TestPacketSocketWorksAfterDroppingRoot(t *testing.T) {
 		if _, err := exec.LookPath("ip"); err != nil {
 			t.Skip("requires ip (package iproute2)")
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 		defer cancel()
 		c := exec.CommandContext(ctx, os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.v")
 		c.Env = append(os.Environ(), mark+"=1")

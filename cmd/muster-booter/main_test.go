@@ -15,7 +15,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 // If this variable is set, the test binary runs main with its value as the arguments.
@@ -53,7 +54,7 @@ func testFlags(t *testing.T, more ...string) []string {
 
 func startBooter(t *testing.T, args []string) (*exec.Cmd, *bufio.Reader) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testbed.Patience)
 	t.Cleanup(cancel)
 	c := exec.CommandContext(ctx, os.Args[0])
 	c.Env = append(os.Environ(), asCommand+"="+strings.Join(args, "\n"))

@@ -145,7 +145,7 @@ func (f *fakeControl) count(what string) int {
 // await waits for the first call of the given kind that satisfies fits.
 func (f *fakeControl) await(t *testing.T, what string, fits func(controlCall) bool) controlCall {
 	t.Helper()
-	limit := time.After(20 * time.Second)
+	limit := time.After(patience())
 	for {
 		f.mu.Lock()
 		for _, s := range f.calls {
@@ -231,7 +231,7 @@ func serveBus(t *testing.T, l net.Listener, o busOptions, control *fakeControl) 
 // waitFor waits until a condition on the sessions holds.
 func (b *testBus) waitFor(t *testing.T, what string, is func() bool) {
 	t.Helper()
-	limit := time.After(20 * time.Second)
+	limit := time.After(patience())
 	for {
 		changed := b.Changed()
 		if is() {
@@ -353,4 +353,13 @@ func (l *pipeListener) from(source string) func(context.Context, string) (net.Co
 			return nil, ctx.Err()
 		}
 	}
+}
+
+// patience limits a wait. Under synctest, whose clock starts in 2000, load does not matter, and a
+// longer wait would let the bus's own timeouts satisfy it.
+func patience() time.Duration {
+	if time.Now().Year() == 2000 {
+		return 20 * time.Second
+	}
+	return testbed.Patience
 }

@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/host/busclient"
+	"muster.internal/internal/testbed"
 )
 
 func emptyReply(busclient.Message) busclient.Reply { return busclient.Reply{} }
@@ -212,7 +213,7 @@ func TestManyMachines(t *testing.T) {
 	for _, m := range ms[n/2:] {
 		m.stop()
 	}
-	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); runtime.Gosched() {
+	for end := time.Now().Add(testbed.Patience); time.Now().Before(end); runtime.Gosched() {
 		if runtime.NumGoroutine() <= before+2 { // goroutines that signaled completion may still be exiting
 			return
 		}

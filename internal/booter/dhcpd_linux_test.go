@@ -19,6 +19,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/sys/udp"
+	"muster.internal/internal/testbed"
 )
 
 // inNamespace reruns the test in a new network namespace. It reports whether the caller
@@ -34,7 +35,7 @@ func inNamespace(t *testing.T) bool {
 	if _, err := exec.LookPath("ip"); err != nil {
 		t.Skip("requires ip (package iproute2)")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.v")
 	cmd.Env = append(os.Environ(), mark+"="+t.Name())
@@ -215,7 +216,7 @@ func TestAnswersOnALink(t *testing.T) {
 			tt.set(q)
 			q.XID = uint32(i + 1)
 			w.sendUDP(f.mac, tt.from, "255.255.255.255:67", q.Append(nil))
-			a := w.receive(q.XID, 5*time.Second)
+			a := w.receive(q.XID, testbed.Patience)
 			if a == nil {
 				t.Fatalf("no reply: %v", b.Counters())
 			}
@@ -330,7 +331,7 @@ func TestPacketFilterPassesOnlyServerReplies(t *testing.T) {
 			w.put(relay, tt.datagram)
 			w.put(relay, datagram("10.77.0.2:67", dhcp.BootReply, "next"))
 			buf := make([]byte, 2048)
-			f.receiver.SetReadDeadline(time.Now().Add(10 * time.Second))
+			f.receiver.SetReadDeadline(time.Now().Add(testbed.Patience))
 			for _, mark := range []string{"it", "next"} {
 				if mark == "it" && !tt.heard {
 					continue

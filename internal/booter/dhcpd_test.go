@@ -21,6 +21,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/sys/udp"
+	"muster.internal/internal/testbed"
 )
 
 var update = flag.Bool("update", false, "rewrite golden files")
@@ -101,7 +102,7 @@ func (f *firmware) lease() *dhcp.Packet {
 	req.Set(dhcp.OptServerID, offer.Get(dhcp.OptServerID))
 	a := offer.YIAddr.As4()
 	req.Set(dhcp.OptRequestedIP, a[:])
-	ack := f.ask(req, 5*time.Second)
+	ack := f.ask(req, testbed.Patience)
 	if ack == nil || ack.Type() != dhcp.Ack || ack.YIAddr != offer.YIAddr {
 		f.t.Fatalf("REQUEST got %+v", ack)
 	}
@@ -432,7 +433,7 @@ func TestSendErrorDoesNotStopBatch(t *testing.T) {
 		v.enqueue([]byte("three"), way, dhcp.MAC{2, 0, 0, 0, 0, 3}, netip.Addr{}, 0)
 		v.flush()
 		in := make([]byte, 100)
-		far.SetReadDeadline(time.Now().Add(10 * time.Second))
+		far.SetReadDeadline(time.Now().Add(testbed.Patience))
 		for _, want := range []string{"one", "three"} {
 			if n, err := far.Read(in); string(in[:n]) != want {
 				t.Errorf("got %q, want %q, %v", in[:n], want, err)

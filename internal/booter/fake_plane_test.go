@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/image"
 	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
 )
 
 // A fakePlane is a small control plane for tests. It stores records, policy and images,
@@ -278,7 +279,7 @@ func start(t *testing.T, b *Booter) (stop func()) {
 // waitFor polls until f returns true.
 func waitFor(t *testing.T, what string, f func() bool) {
 	t.Helper()
-	end := time.After(20 * time.Second)
+	end := time.After(testbed.Patience)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for !f() {

@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/proto/tftp"
+	"muster.internal/internal/testbed"
 )
 
 // A segment is a booter with one machine that has a loopback address of its own.
@@ -110,7 +111,7 @@ func (c *tftpClient) send(b []byte) { c.conn.WriteToUDPAddrPort(b, c.peer) }
 func (c *tftpClient) read() (p tftp.Packet) {
 	c.t.Helper()
 	buf := make([]byte, 2048)
-	c.conn.SetReadDeadline(time.Now().Add(time.Minute))
+	c.conn.SetReadDeadline(time.Now().Add(testbed.Patience))
 	n, peer, err := c.conn.ReadFromUDPAddrPort(buf)
 	if c.peer = peer; err == nil {
 		p, err = tftp.Parse(buf[:n])

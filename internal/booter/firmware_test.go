@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
 )
 
 // TestHTTPBoot follows UEFI HTTP boot on both architectures: an HTTPClient offer with a
@@ -101,7 +102,7 @@ func TestUBoot(t *testing.T) {
 			q.Delete(dhcp.OptMessageType)
 			q.Delete(dhcp.OptArch)
 		}
-		a := f.ask(q, 5*time.Second)
+		a := f.ask(q, testbed.Patience)
 		if a == nil {
 			t.Fatalf("%v: no reply, %v", typ, b.Counters())
 		}
@@ -154,7 +155,7 @@ func TestHolderKeepsItsAddress(t *testing.T) {
 						expect = 0
 					}
 				}
-				timeout := 5 * time.Second
+				timeout := testbed.Patience
 				if expect == 0 {
 					timeout = 20 * time.Millisecond
 				}
@@ -185,7 +186,7 @@ func TestInform(t *testing.T) {
 	q := f.message(dhcp.Inform)
 	q.Delete(dhcp.OptClassID)
 	q.CIAddr = netip.MustParseAddr(enrolledRecord(1, nil).Address)
-	a := f.ask(q, 5*time.Second)
+	a := f.ask(q, testbed.Patience)
 	if a == nil || a.Type() != dhcp.Ack || !a.YIAddr.IsUnspecified() || a.Get(dhcp.OptLeaseTime) != nil || a.Get(dhcp.OptRouter) == nil {
 		t.Fatalf("%+v", a)
 	}
@@ -210,7 +211,7 @@ func TestProxy(t *testing.T) {
 	b, _ := run(t, cfg)
 	waitStaged(t, b, ref)
 	f := newFirmware(t, b, mac(1), 7)
-	offer := f.ask(f.message(dhcp.Discover), 5*time.Second)
+	offer := f.ask(f.message(dhcp.Discover), testbed.Patience)
 	if offer == nil || !offer.YIAddr.IsUnspecified() || offer.Get(dhcp.OptLeaseTime) != nil || offer.Get(dhcp.OptSubnetMask) != nil ||
 		string(offer.Get(dhcp.OptClassID)) != "PXEClient" || string(offer.Get(dhcp.OptVendorInfo)) != "\x06\x01\x08\xff" ||
 		string(offer.File) != "52-54-00-77-00-01/snponly.efi" {
@@ -233,7 +234,7 @@ func TestProxy(t *testing.T) {
 	g.conn = at
 	q := f.message(dhcp.Request)
 	q.GIAddr, q.CIAddr = netip.IPv4Unspecified(), netip.MustParseAddr("192.0.2.78")
-	ack := g.ask(q, 5*time.Second)
+	ack := g.ask(q, testbed.Patience)
 	if ack == nil || ack.Type() != dhcp.Ack || !ack.YIAddr.IsUnspecified() || string(ack.File) != "52-54-00-77-00-01/snponly.efi" {
 		t.Fatalf("%+v", ack)
 	}
@@ -241,7 +242,7 @@ func TestProxy(t *testing.T) {
 		t.Errorf("the machine has %s now", r.Address)
 	}
 	f.ipxe = true
-	if a := f.ask(f.message(dhcp.Discover), 5*time.Second); a == nil || !strings.HasSuffix(string(a.File), "/start.ipxe") || string(a.Get(dhcp.OptClassID)) != "PXEClient" {
+	if a := f.ask(f.message(dhcp.Discover), testbed.Patience); a == nil || !strings.HasSuffix(string(a.File), "/start.ipxe") || string(a.Get(dhcp.OptClassID)) != "PXEClient" {
 		t.Errorf("iPXE: %+v", a)
 	}
 	if s := httpGet(t, b.site.URL(f.mac)+"/script.ipxe", 200); !strings.Contains(s, "muster.ip=${netX/ip}/${netX/netmask} muster.gw=${netX/gateway} ") {

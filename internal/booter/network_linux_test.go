@@ -16,6 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/sys/udp"
+	"muster.internal/internal/testbed"
 )
 
 // ip runs ip(8) commands, separated by semicolons.
@@ -120,7 +121,7 @@ func expectServed(t *testing.T, b *Booter, n int, server string) {
 	}
 	defer c.Close()
 	c.WriteToUDPAddrPort([]byte("\x00\x01"+strings.ReplaceAll(mac(n), ":", "-")+"/snponly.efi\x00octet\x00"), netip.MustParseAddrPort(server+":69"))
-	c.SetReadDeadline(time.Now().Add(20 * time.Second))
+	c.SetReadDeadline(time.Now().Add(testbed.Patience))
 	block := make([]byte, 600)
 	if size, from, err := c.ReadFromUDPAddrPort(block); err != nil || size != 516 || from.Addr().String() != server {
 		t.Errorf("TFTP: %d bytes from %v, %v", size, from, err)

@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/proto/tftp"
 	"muster.internal/internal/sys/udp"
+	"muster.internal/internal/testbed"
 )
 
 func parseAddr(s string) netip.Addr { return netip.MustParseAddr(s) }
@@ -45,7 +46,7 @@ func tftpGet(t testing.TB, b *Booter, name string, blksize, window int) ([]byte,
 	r := tftp.NewReceiver(req, 1<<24)
 	buf := make([]byte, 4096)
 	for !r.Done {
-		c.SetReadDeadline(time.Now().Add(10 * time.Second))
+		c.SetReadDeadline(time.Now().Add(testbed.Patience))
 		n, src, err := c.ReadFromUDPAddrPort(buf)
 		if err != nil {
 			return nil, err
@@ -156,7 +157,7 @@ func TestSizeProbe(t *testing.T) {
 	name := "52-54-00-77-00-01/snponly.efi"
 	read := func() (tftp.Packet, netip.AddrPort) {
 		buf := make([]byte, 2048)
-		c.SetReadDeadline(time.Now().Add(10 * time.Second))
+		c.SetReadDeadline(time.Now().Add(testbed.Patience))
 		n, src, err := c.ReadFromUDPAddrPort(buf)
 		if err != nil {
 			t.Fatal(err)
@@ -244,7 +245,7 @@ func TestIdleTransfersAreEvicted(t *testing.T) {
 			t.Fatal(text)
 		}
 		buf := make([]byte, 2048)
-		c.SetReadDeadline(time.Now().Add(10 * time.Second))
+		c.SetReadDeadline(time.Now().Add(testbed.Patience))
 		_, src, err := c.ReadFromUDPAddrPort(buf)
 		if err != nil {
 			t.Fatalf("a client is not answered: %v", err)
@@ -256,7 +257,7 @@ func TestIdleTransfersAreEvicted(t *testing.T) {
 		ask()
 		// The first client has received the OACK or the following block by now.
 		going.WriteToUDPAddrPort(tftp.AppendAck(nil, 0), at)
-		going.SetReadDeadline(time.Now().Add(10 * time.Second))
+		going.SetReadDeadline(time.Now().Add(testbed.Patience))
 		block := uint16(0)
 		for buf := make([]byte, 2048); ; {
 			n, _, err := going.ReadFromUDPAddrPort(buf)
@@ -304,7 +305,7 @@ func TestWithoutSegmentation(t *testing.T) {
 		}
 		buf := make([]byte, 1000)
 		for _, want := range []int{100, 100, 100, 50} {
-			server.SetReadDeadline(time.Now().Add(5 * time.Second))
+			server.SetReadDeadline(time.Now().Add(testbed.Patience))
 			if n, err := server.Read(buf); err != nil || n != want {
 				t.Fatalf("segmented %v: %d bytes, %v, want %d", segmented, n, err, want)
 			}
@@ -337,7 +338,7 @@ func TestTFTPClients(t *testing.T) {
 			}
 			for _, v := range variants {
 				os.Remove(out)
-				ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+				ctx, cancel := context.WithTimeout(context.Background(), testbed.Patience)
 				output, err := exec.CommandContext(ctx, tool, v...).CombinedOutput()
 				cancel()
 				got, rerr := os.ReadFile(out)

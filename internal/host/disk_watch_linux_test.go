@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/testbed"
 )
 
 func TestHotPluggedDiskIsNoticed(t *testing.T) {
@@ -24,7 +25,7 @@ func TestHotPluggedDiskIsNoticed(t *testing.T) {
 		if err := os.Rename(move[0], move[1]); err != nil {
 			t.Fatal(err)
 		}
-		for timeout := time.After(time.Minute); !w.changed.Swap(false); {
+		for timeout := time.After(testbed.Patience); !w.changed.Swap(false); {
 			select {
 			case <-woken: // possibly by a verdict
 			case <-timeout:
@@ -44,7 +45,7 @@ func TestPollNoticesChangeWithoutAnEvent(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.pollIfDue(minStoragePollInterval)
-	for timeout := time.After(time.Minute); !w.changed.Load(); {
+	for timeout := time.After(testbed.Patience); !w.changed.Load(); {
 		select {
 		case <-woken:
 		case <-timeout:

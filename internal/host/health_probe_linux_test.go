@@ -174,7 +174,7 @@ func TestWatchSeesDisks(t *testing.T) {
 	w.probeOnce(context.Background())
 	select {
 	case <-w.updates:
-	case <-time.After(time.Minute):
+	case <-time.After(testbed.Patience):
 		t.Fatal("nobody is woken")
 	}
 	if a, b := w.takeTrigger(), w.takeTrigger(); a != "disk" || b != "" {

@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/illumos"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/testbed"
 )
 
 // smartOS returns a machine whose sysinfo prints a sample file.
@@ -120,13 +121,7 @@ func TestSmartOSLimits(t *testing.T) {
 
 // The illumos binary builds like the Linux one, and is as small.
 func TestBuildsForIllumos(t *testing.T) {
-	t.Parallel()
-	if testing.Short() {
-		t.Skip("it builds the program")
-	}
-	if _, err := exec.LookPath("go"); err != nil {
-		t.Skip("there is no go command to build with")
-	}
+	testbed.Part(t, "packaging")
 	file := filepath.Join(t.TempDir(), "muster-host")
 	cmd := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", file, "../../cmd/muster-host")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=illumos", "GOARCH=amd64")

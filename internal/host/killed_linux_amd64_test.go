@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
+	"muster.internal/internal/testbed"
 )
 
 // A killable is muster-host running as a subprocess.
@@ -85,7 +86,7 @@ func (b *testHost) startRebooted(args ...string) *killable {
 // waitFor waits for a condition, and shows the agent's output on timeout.
 func (k *killable) waitFor(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(60 * time.Second); !cond(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(testbed.Patience); !cond(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting until %s: %s", what, k.out.String())
 		}

@@ -168,7 +168,7 @@ var loopback = []net.IP{net.IPv4(127, 0, 0, 1)}
 // old listener until it calls exec.
 func listen(t *testing.T, addr string) net.Listener {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testbed.Patience); ; time.Sleep(10 * time.Millisecond) {
 		l, err := net.Listen("tcp", addr)
 		if err == nil {
 			return l
@@ -227,7 +227,7 @@ func (p *linkPlane) declare(b *testHost, generation int64, text string) {
 // waitUntil waits for a condition.
 func (p *linkPlane) waitUntil(what string, cond func() bool) {
 	p.t.Helper()
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(testbed.Patience); ; time.Sleep(5 * time.Millisecond) {
 		p.mu.Lock()
 		ok := cond()
 		p.mu.Unlock()

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 // needRoot skips the test unless it can create a network namespace.
@@ -25,7 +27,7 @@ func needRoot(t *testing.T) {
 
 func TestSegment(t *testing.T) {
 	needRoot(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
 	s, err := NewSegment(ctx)
 	if err != nil {
@@ -81,7 +83,7 @@ func interfaceNames(is []net.Interface) []string {
 // A killed run's segment is removed, and a live run's is left alone.
 func TestStaleSegmentsAreRemoved(t *testing.T) {
 	needRoot(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
 	alive, err := NewSegment(ctx)
 	if err != nil {

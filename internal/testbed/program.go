@@ -18,7 +18,7 @@ func Program(t testing.TB, name string) string {
 		path, err = exec.LookPath(filepath.Join("/usr/sbin", name))
 	}
 	if err != nil {
-		Missing(t, "needs %s; run scripts/packages", name)
+		Missing(t, "needs %s; run scripts/packages --full", name)
 	}
 	return path
 }

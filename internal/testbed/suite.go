@@ -3,6 +3,7 @@ package testbed
 import (
 	"os"
 	"testing"
+	"time"
 )
 
 // SuiteVariable is the one switch that selects how much the tests do. Its value is one of:
@@ -42,3 +43,7 @@ func RunsElsewhere(t testing.TB, where string) {
 	t.Helper()
 	t.Skip("runs elsewhere: " + where)
 }
+
+// Patience is how long a test waits for something that must happen. It is generous because the
+// machine may be heavily loaded, and only a failing test waits that long.
+const Patience = 3 * time.Minute

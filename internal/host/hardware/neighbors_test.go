@@ -72,7 +72,7 @@ func TestNeighborOnAnIdleNIC(t *testing.T) {
 	}
 	defer unix.Close(s)
 	const frame = "\x01\x80\xc2\x00\x00\x0e\x02\x00\x00\x00\x00\x01\x88\xcc\x02\x02\x07c\x04\x04\x05Et1\x06\x02\x00\x78\x0a\x04tor1\x00\x00"
-	for timeout := time.After(time.Minute); len(w.Changed) == 0; {
+	for timeout := time.After(testbed.Patience); len(w.Changed) == 0; {
 		for _, f := range []string{frame[:20], frame} {
 			unix.Sendto(s, []byte(f), 0, &unix.SockaddrLinklayer{Ifindex: link("switch").Index}) // repeated until the link is up
 		}
@@ -87,7 +87,7 @@ func TestNeighborOnAnIdleNIC(t *testing.T) {
 	}
 
 	w.Annotate(nil) // the NIC is gone
-	for timeout := time.After(time.Minute); ; {
+	for timeout := time.After(testbed.Patience); ; {
 		sockets, err := os.ReadFile("/proc/thread-self/net/packet")
 		if err == nil && !strings.Contains(string(sockets), " 88cc ") {
 			break

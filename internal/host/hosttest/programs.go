@@ -13,7 +13,7 @@ func RequirePrograms(t *testing.T, programs ...string) {
 	t.Helper()
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
-			testbed.Missing(t, "needs %s; run scripts/packages", p)
+			testbed.Missing(t, "needs %s; run scripts/packages --full", p)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 func startDemo(t *testing.T, dir string) *installation {
@@ -18,7 +19,7 @@ func startDemo(t *testing.T, dir string) *installation {
 
 func (in *installation) waitForDemo() {
 	in.t.Helper()
-	ctx, cancel := context.WithTimeout(in.t.Context(), waitTimeout)
+	ctx, cancel := context.WithTimeout(in.t.Context(), testbed.Patience)
 	defer cancel()
 	if err := in.d.WaitForDemo(ctx); err != nil {
 		in.t.Fatal(err)

@@ -50,9 +50,6 @@ func (l *lockedBuffer) String() string {
 // address.
 var started sync.Map
 
-// waitTimeout bounds each wait in a test.
-const waitTimeout = 60 * time.Second
-
 // start opens and runs an installation in dir on its own loopback network.
 func start(t *testing.T, dir string, network int, cfg Config) *installation {
 	t.Helper()
@@ -129,7 +126,7 @@ func (in *installation) countEvents(machine, text string) int {
 // waitFor waits until cond is true, checking after each event and once a second.
 func (in *installation) waitFor(what string, cond func() bool) {
 	in.t.Helper()
-	limit, again := time.NewTimer(waitTimeout), time.NewTicker(time.Second)
+	limit, again := time.NewTimer(testbed.Patience), time.NewTicker(time.Second)
 	defer limit.Stop()
 	defer again.Stop()
 	for !cond() {

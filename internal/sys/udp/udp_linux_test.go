@@ -11,6 +11,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"muster.internal/internal/testbed"
 )
 
 // TestConn checks blocking reads, deadlines and kernel errors.
@@ -135,7 +137,7 @@ func TestMessages(t *testing.T) {
 	if n, err := q.Write(many); n != len(many) || err != nil {
 		t.Fatalf("%d sent, %v", n, err)
 	}
-	far.SetReadDeadline(time.Now().Add(10 * time.Second))
+	far.SetReadDeadline(time.Now().Add(testbed.Patience))
 	b := make([]byte, 100)
 	for i := 0; i < len(many); i += 2 {
 		if n, err := far.Read(b); err != nil || n != 1 || b[0] != byte(i) {

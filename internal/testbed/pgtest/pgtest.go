@@ -131,7 +131,7 @@ func (p *Server) Restart() (err error) {
 	if p.Admin, err = sql.Open("pgx", p.URL("postgres")); err != nil {
 		return err
 	}
-	for tooLong := time.After(time.Minute); ; {
+	for tooLong := time.After(testbed.Patience); ; {
 		if err = p.Admin.Ping(); err == nil {
 			return nil
 		}

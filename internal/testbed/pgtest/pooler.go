@@ -42,7 +42,7 @@ func (p *Server) Pooler(t testing.TB, settings ...string) string {
 	}
 	stop := func() { _, _ = cmd.Process.Kill(), cmd.Wait() } // it may have exited already
 	t.Cleanup(stop)
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(testbed.Patience); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		if c, err := net.Dial("tcp", "127.0.0.1:"+port); err == nil {
 			c.Close()
 			return "127.0.0.1:" + port

@@ -58,7 +58,7 @@ func Weed(t testing.TB) string {
 		path, err = exec.LookPath(filepath.Join(cache, "muster-test", "seaweedfs", "bin", "weed"))
 	}
 	if err != nil {
-		t.Fatal("needs weed (SeaweedFS); put it in PATH, or install micromamba and run scripts/packages")
+		t.Fatal("needs weed (SeaweedFS); put it in PATH, or install micromamba and run scripts/packages --full")
 	}
 	return path
 }

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // testLogs reads a container's log, and follows it across a replacement.
@@ -26,7 +27,7 @@ func testLogs(t *testing.T, c *Driver) {
 			t.Fatalf("tail = %q, %v", got, err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
 	followed := make(chan []string)
 	go func() {

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // inNetworkOf runs f in the network namespace of a process.
@@ -175,12 +176,12 @@ func testSettings(t *testing.T, c *Driver, pid int) {
 			conn.Close()
 			return fmt.Errorf("the port is open on another address")
 		}
-		conn, err := net.DialTimeout("tcp", "127.0.0.2:8090", time.Minute)
+		conn, err := net.DialTimeout("tcp", "127.0.0.2:8090", testbed.Patience)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		conn.SetDeadline(time.Now().Add(time.Minute))
+		conn.SetDeadline(time.Now().Add(testbed.Patience))
 		got := new(bytes.Buffer)
 		if got.ReadFrom(conn); got.String() != "kept 1234:99 "+namespace+"\n" {
 			return fmt.Errorf("the container responds %q", got)

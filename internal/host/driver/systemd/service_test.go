@@ -17,7 +17,7 @@ import (
 
 func TestNotSystemd(t *testing.T) {
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
-		t.Skip("this machine was started by systemd")
+		testbed.RunsElsewhere(t, "on a machine without systemd")
 	}
 	if _, err := New().Read("ssh.service"); err == nil || !strings.Contains(err.Error(), "not started by systemd") {
 		t.Error(err)
