@@ -6,7 +6,7 @@ export CGO_ENABLED ?= 0
 export GOFLAGS += -trimpath
 # Every target also tests on PostgreSQL and with the larger bounds; see CONTRIBUTING.md.
 export MUSTER_SUITE := thorough
-# Property tests get a fixed seed, so that a rare case cannot fail an unrelated change. scripts/soak draws new ones.
+# Property tests get a fixed seed, so that a rare case cannot fail an unrelated change. The soaks draw new ones.
 export RAPID_SEED ?= 1
 VERSION ?= $(shell scripts/version)
 FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'

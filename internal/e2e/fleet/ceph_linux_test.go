@@ -57,18 +57,6 @@ func TestCephForReal(t *testing.T) {
 	f.guide.requireAllUsed()
 }
 
-// TestCephDiskRelease measures what docs/reference/benchmarks.md reports. It asserts no time.
-func TestCephDiskRelease(t *testing.T) {
-	testbed.Part(t, "ceph")
-	f := newCephFleet(t)
-	if f == nil {
-		return
-	}
-	f.addCapacity(f.machines[0])
-	f.removeDisk(f.machines[0], f.machines[1:]...)
-	f.verifyWrites()
-}
-
 // newCephFleet starts Ceph on three nodes, and a writer. The first node has a second disk that is
 // not plugged in. It returns nil if the test has run in a child process.
 func newCephFleet(t *testing.T) *cephFleet {

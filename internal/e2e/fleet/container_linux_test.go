@@ -22,10 +22,9 @@ func containersDebian(t *testing.T) string {
 		`--customize-hook=printf '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\ngraphroot="/var/lib/containers/storage"\n' >"$1/etc/containers/storage.conf"`)
 }
 
-// The hello module runs in a Podman container with data from its machine's disk.
-// During a graceful removal it starts on another machine first, so requests never fail.
-// It is then upgraded, and finally removed without leftovers. Run it by name:
-// scripts/slow PlacedContainer.
+// The hello module runs in a Podman container with data from its machine's disk. During a graceful
+// removal it starts on another machine first, so requests never fail. It is then upgraded, and finally
+// removed without leftovers.
 func TestPlacedContainer(t *testing.T) {
 	testbed.Part(t, "modules")
 	root := containersDebian(t) // while the network is still available

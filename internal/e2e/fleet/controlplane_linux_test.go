@@ -39,7 +39,7 @@ type selfHostedSite struct {
 }
 
 // The first node hands over to the module. Then every node of the control plane is replaced, one by
-// expunge, while a client uses the API. It takes many minutes: scripts/slow TestControlPlaneOnFleet.
+// expunge, while a client uses the API.
 func TestControlPlaneOnFleet(t *testing.T) {
 	testbed.Part(t, "control-plane")
 	// The packages are installed but not set up, because seven machines would take too long.

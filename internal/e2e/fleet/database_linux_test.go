@@ -181,10 +181,9 @@ func (f *realFleet) query(m *realMachine, q string) string {
 	return out
 }
 
-// Three PostgreSQL replicas run over etcd on Debian machines. A follower's node is
-// quiesced and resumed, the primary's node is removed gracefully, and the next
-// primary's node is disconnected and expunged. A client that writes throughout loses no
-// acknowledged row. It takes minutes; run it by name: scripts/slow PlacedDatabase.
+// Three PostgreSQL replicas run over etcd on Debian machines. A follower's node is quiesced and
+// resumed, the primary's node is removed gracefully, and the next primary's node is disconnected and
+// expunged. A client that writes throughout loses no acknowledged row.
 func TestPlacedDatabase(t *testing.T) {
 	testbed.Part(t, "databases")
 	root := modulesDebian(t) // while the network is still available

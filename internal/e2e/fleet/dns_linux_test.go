@@ -112,8 +112,7 @@ func serveUpstream(t *testing.T, address string) {
 	}()
 }
 
-// Five machines run the shipped dns module: n2 with systemd-resolved, the others without. It takes
-// minutes; run it by name: scripts/slow PlacedDNS.
+// Five machines run the shipped dns module: n2 with systemd-resolved, the others without.
 func TestPlacedDNS(t *testing.T) {
 	testbed.Part(t, "modules")
 	root := debianWithRepository(t, "bookworm", "debian-dns", "knot knot-dnsutils systemd-resolved iproute2 curl")

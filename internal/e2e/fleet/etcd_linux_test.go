@@ -19,8 +19,8 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// The shipped etcd module goes through every routine change while a client writes. No
-// acknowledged write is lost. It takes minutes; run it by name: scripts/slow PlacedEtcd.
+// The shipped etcd module goes through every routine change while a client writes. No acknowledged
+// write is lost.
 func TestPlacedEtcd(t *testing.T) {
 	testbed.Part(t, "databases")
 	root := modulesDebian(t) // while the network is still available

@@ -26,9 +26,8 @@ import (
 )
 
 // Each file in examples/ is delivered by a real control plane to a new machine that lacks its
-// packages. It must converge in one apply, change nothing in the second, have its effect, and
-// be removed as examples/README.md says. It takes minutes; run it by name:
-// scripts/slow TestExamplesForReal.
+// packages. It must converge in one apply, change nothing in the second, have its effect, and be
+// removed as examples/README.md says.
 func TestExamplesForReal(t *testing.T) {
 	testbed.Part(t, "examples-debian12")
 	testExamples(t, "bookworm", "")

@@ -14,7 +14,6 @@ import (
 )
 
 // A guest on Ceph is migrated, and restarts with its data once its expunged node is fenced.
-// Run it by name: scripts/slow PlacedGuestOnCeph.
 func TestPlacedGuestOnCeph(t *testing.T) {
 	testbed.Part(t, "guests-ceph")
 	root, err := vmtest.RootWithCeph() // while the network is still available

@@ -219,8 +219,8 @@ func (f *guestFleet) cutAtHandOver(source, destination *realMachine) {
 
 const foreignDomain = `<domain type='qemu'><name>foreign</name><memory unit='MiB'>16</memory><os><type>hvm</type></os></domain>`
 
-// A guest with a local disk keeps one TCP connection through a drain, a partition at the hand-over
-// and a graceful removal. Then its node is expunged. Run it by name: scripts/slow 'PlacedGuest$'.
+// A guest with a local disk keeps one TCP connection through a drain, a partition at the hand-over and
+// a graceful removal. Then its node is expunged.
 func TestPlacedGuest(t *testing.T) {
 	testbed.Part(t, "guests")
 	root, err := vmtest.Root() // while the network is still available

@@ -18,8 +18,7 @@ func (m *realMachine) pings(address string, options ...string) bool {
 	return err == nil
 }
 
-// Three machines run the shipped wireguard module. It takes minutes; run it by name:
-// scripts/slow PlacedWireGuard.
+// Three machines run the shipped wireguard module.
 func TestPlacedWireGuard(t *testing.T) {
 	testbed.Part(t, "modules")
 	root := debianWithRepository(t, "bookworm", "debian-wireguard", "wireguard-tools wireguard-go iproute2 nftables iputils-ping")

@@ -38,8 +38,7 @@ func TestInstalledForReal(t *testing.T) {
 	inDebian(t, buildTwoVersions(t), "testdata/installed.sh")
 }
 
-// This test installs good and bad agent versions through declarations. It takes
-// minutes; run it by name: scripts/slow UpdatedByPackage.
+// This test installs good and bad agent versions through declarations.
 func TestUpdatedByPackage(t *testing.T) {
 	testbed.Part(t, "packaging")
 	shared := t.TempDir()

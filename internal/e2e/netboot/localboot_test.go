@@ -71,8 +71,8 @@ func (l *localBootLab) cli(t *testing.T, ctx context.Context, command string) {
 	t.Logf("$ muster %s\n%s", command, must[string](t)(l.CLI(ctx, strings.Fields(command)...)))
 }
 
-// TestSignedDiskBootInVM boots a node from disk under Secure Boot, and then rescues, resets,
-// rebuilds and erases it. Run it with scripts/slow SignedDiskBootInVM.
+// TestSignedDiskBootInVM boots a node from disk under Secure Boot, and then rescues, resets, rebuilds
+// and erases it.
 func TestSignedDiskBootInVM(t *testing.T) {
 	testbed.Part(t, "vm-signed-disk")
 	ctx, l := newLocalBootLab(t, lab.SecureBoot)
@@ -134,8 +134,7 @@ func (l *localBootLab) expectEFIFileSystems(t *testing.T, when string, want int)
 	}
 }
 
-// TestLocalBootInVM follows one node through the life of its EFI partitions. Run it with
-// scripts/slow LocalBootInVM.
+// TestLocalBootInVM follows one node through the life of its EFI partitions.
 func TestLocalBootInVM(t *testing.T) {
 	testbed.Part(t, "vm-local-boot")
 	ctx, l := newLocalBootLab(t, lab.UEFI)

@@ -27,8 +27,7 @@ type networkLab struct {
 	generation int64     // of the last report that was awaited
 }
 
-// TestNetworkInVM rolls out the module of the how-to page on networks, and variations of it. It
-// takes minutes; run it with scripts/slow NetworkInVM.
+// TestNetworkInVM rolls out the module of the how-to page on networks, and variations of it.
 func TestNetworkInVM(t *testing.T) {
 	testbed.Part(t, "vm-network")
 	ctx, s := newLabWith(t, time.Hour, lab.BIOS, rootImage)

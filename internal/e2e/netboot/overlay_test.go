@@ -41,9 +41,8 @@ func (n *overlayNode) show(command string, patterns ...string) {
 	n.Logf("%s# %s\n%s", n.m.Serial, command, n.expect("export WG_COLOR_MODE=never; "+command, patterns...))
 }
 
-// TestWireGuardInVM runs the shipped module on two nodes with muster's own image and the
-// kernel's driver, first as it is and then with an IPv6 network. Run it with scripts/slow
-// WireGuardInVM.
+// TestWireGuardInVM runs the shipped module on two nodes with muster's own image and the kernel's
+// driver, first as it is and then with an IPv6 network.
 func TestWireGuardInVM(t *testing.T) {
 	testbed.Part(t, "vm-wireguard")
 	ctx, s := newLabWith(t, 45*time.Minute, lab.BIOS, rootImage)

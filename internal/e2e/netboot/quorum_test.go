@@ -42,8 +42,8 @@ type rack struct {
 	recoveryKey string // a file
 }
 
-// TestLabQuorum takes machines with encrypted disks through power cuts and changes of their
-// trust quorum. Run it with scripts/slow LabQuorum.
+// TestLabQuorum takes machines with encrypted disks through power cuts and changes of their trust
+// quorum.
 func TestLabQuorum(t *testing.T) {
 	testbed.Part(t, "vm-quorum")
 	ctx, s := newLabWith(t, 40*time.Minute, lab.BIOS, rootImage)

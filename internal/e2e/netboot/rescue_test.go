@@ -37,9 +37,8 @@ type rescueLab struct {
 	port string // forwarded to the machine's sshd
 }
 
-// TestSSHAndRescueInVM runs the how-to pages on SSH and rescue mode, and the bond of the
-// page on images, with the real ssh client. It takes minutes; run it with scripts/slow
-// SSHAndRescueInVM.
+// TestSSHAndRescueInVM runs the how-to pages on SSH and rescue mode, and the bond of the page on
+// images, with the real ssh client.
 func TestSSHAndRescueInVM(t *testing.T) {
 	testbed.Part(t, "vm-root")
 	ctx, s := newLabWith(t, 45*time.Minute, lab.BIOS, rootImage)

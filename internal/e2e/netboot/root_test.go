@@ -44,9 +44,8 @@ var (
 	loginPrompt   = regexp.MustCompile(`^Debian GNU/Linux \S+ (\S+) ttyS0`)
 )
 
-// TestNodeRootInVM sets up a machine that then boots Debian with systemd from its pool.
-// The agent runs as a unit, connects and applies a declaration, and the result survives
-// a reboot. The test takes minutes; run it with scripts/slow NodeRootInVM.
+// TestNodeRootInVM sets up a machine that then boots Debian with systemd from its pool. The agent runs
+// as a unit, connects and applies a declaration, and the result survives a reboot.
 func TestNodeRootInVM(t *testing.T) {
 	testbed.Part(t, "vm-root")
 	t.Parallel()

@@ -22,8 +22,6 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// Run these tests with scripts/slow TestSecureBoot.
-
 var quickInitrdImage = sync.OnceValues(func() (string, error) {
 	programs, err := builtPrograms()
 	if err != nil {

@@ -50,8 +50,7 @@ var (
 	keptData       = regexp.MustCompile(`keeper has run in 2 roots`)
 )
 
-// TestImageUpgradeInVM upgrades two virtual machines to a good image, then to one that
-// does not boot. It takes many minutes; run it with scripts/slow ImageUpgradeInVM.
+// TestImageUpgradeInVM upgrades two virtual machines to a good image, then to one that does not boot.
 func TestImageUpgradeInVM(t *testing.T) {
 	testbed.Part(t, "vm-image-upgrade")
 	ctx, s := newLabWith(t, time.Hour, lab.BIOS, rootImage)
