@@ -206,7 +206,7 @@ func (s *Service) mayStartSecondCopy(t *store.Tx, nodeID string) (bool, error) {
 
 // settleHold forgets what a released node ran, once its report shows that all of that has stopped.
 func (s *Service) settleHold(t *store.Tx, nodeID string, r resource.Report) error {
-	if found, err := t.Get(releasedHoldQuery, []any{nodeID, r.Generation}, new(int)); err != nil || !found || len(r.Reverts) > 0 {
+	if found, err := t.Get(releasedHoldQuery, []any{nodeID, r.Generation}, new(int)); err != nil || !found {
 		return err
 	}
 	d, err := s.FindDeclaration(t, nodeID)
@@ -214,6 +214,10 @@ func (s *Service) settleHold(t *store.Tx, nodeID string, r resource.Report) erro
 		return nil
 	} else if err != nil {
 		return err
+	}
+	parts := d.Declaration.Split()
+	if slices.ContainsFunc(r.Reverts, func(x resource.Revert) bool { return parts[x.Part] == nil }) {
+		return nil // the agent has put back a placement that the database does not have
 	}
 	for _, l := range r.Lines {
 		declared := d.Declaration.Find(l.Ref)
