@@ -210,7 +210,8 @@ func (b *invariants) checkRestarts(p *process) {
 }
 
 // checkCanary fails if a version that cannot pass verification runs on more placements
-// than its canary.
+// than its canary. A failure on a node that was failing before says nothing about the version, so
+// the sound nodes get a canary of their own.
 func (b *invariants) checkCanary(p *process) {
 	w := p.m.w
 	v := w.versions[p.image]
@@ -219,7 +220,7 @@ func (b *invariants) checkCanary(p *process) {
 	}
 	var nodes []string
 	for _, other := range w.processesOf(p.module) {
-		if other.image == p.image {
+		if other.image == p.image && other.onFailingNode == p.onFailingNode {
 			nodes = append(nodes, other.m.name)
 		}
 	}

@@ -27,6 +27,7 @@ type process struct {
 	listensAt, caughtUpAt time.Time
 	crashed               bool
 	restarted             bool // it took over from a process that muster stopped while it served
+	onFailingNode         bool // another module's process had crashed there when it started
 
 	probedUp bool // the agent's last probe succeeded
 	reported bool // and the control plane has received that result
@@ -40,6 +41,9 @@ func (m *machine) startProcess(c *resource.Container) *process {
 	p.listensAt = w.now.Add(w.randomDuration(minStartupTime, maxStartupTime))
 	if p.caughtUpAt = p.listensAt; w.versions[p.image].module.HoldsData() {
 		p.caughtUpAt = p.listensAt.Add(w.randomDuration(0, maxCatchUpTime))
+	}
+	for _, other := range m.processes {
+		p.onFailingNode = p.onFailingNode || other.crashed && other.module != p.module
 	}
 	m.processes[p.placement] = p
 	if d := defect(env["DEFECT"]); d != "" {
