@@ -266,7 +266,7 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 	if pl.Secrets = k.startRevision.Secrets; m == k.desired {
 		pl.Secrets = k.target.Secrets
 	}
-	pl.ID, pl.Module, pl.Kind, pl.State, pl.Version = n.nextID(p.in.Seed), k.name, blueprint.KindOf(m), api.PlacementReserved, m.Version
+	pl.ID, pl.Module, pl.Kind, pl.State, pl.Version = n.nextID(p.in.Seed, k.name), k.name, blueprint.KindOf(m), api.PlacementReserved, m.Version
 	if m.Place.Replicas > 0 {
 		if pl.Guest == "" {
 			pl.Number, pl.First = k.nextNumber(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return !o.HasEnded() })

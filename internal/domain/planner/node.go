@@ -251,10 +251,11 @@ func reasonSuffix(reason string) string {
 	return ": " + reason
 }
 
-// nextID returns the next ID from the node's own stream.
-func (n *node) nextID(seed uint64) string {
+// nextID returns the ID of the node's next placement. A restore sets the counter back, so the module
+// counts too: an agent must not take a new placement for a change to one that the database lost.
+func (n *node) nextID(seed uint64, module string) string {
 	n.now.IDCounter++
-	return deriveID(seed, n.now.IDCounter, n.now.ID)
+	return deriveID(seed, n.now.IDCounter, n.now.ID+"/"+module)
 }
 
 // deriveID returns a version 8 UUID (RFC 9562, section 5.8) that depends only on its

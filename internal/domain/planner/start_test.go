@@ -379,3 +379,21 @@ func (w *exclusiveFleet) heal() {
 	w.f.want(singleton("pinned", w.version+1, pinnedTo("n1")))
 	w.settle()
 }
+
+// Two fleets with one past stand for a fleet before and after a restore.
+func TestRestoreGivesNoPlacementIDToAnotherModule(t *testing.T) {
+	firstID := func(name string) string {
+		f := newFleet(t)
+		f.add("n1", 0, "")
+		f.want(singleton(name, 1, oneReplica))
+		f.converge()
+		return f.on(name, "n1").ID
+	}
+	lost := firstID("job")
+	if again := firstID("job"); again != lost {
+		t.Errorf("the same placement is %s, and then %s", lost, again)
+	}
+	if other := firstID("web"); other == lost {
+		t.Errorf("placements of two modules have the ID %s", lost)
+	}
+}
