@@ -31,7 +31,7 @@ func TestAuditHowTo(t *testing.T) {
 	check(t, old.Close())
 	c, err := control.Open(ctx, control.Config{Dir: d.dir, AuditRetention: 30 * 24 * time.Hour})
 	check(t, err)
-	check(t, c.ApplyRetention(ctx))
+	check(t, c.Expiry.ApplyRetention(ctx))
 	check(t, c.Close())
 	d.flags = append(d.flags, "--audit-retention", "30")
 	d.start(t)

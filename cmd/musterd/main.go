@@ -25,6 +25,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/events"
 	"muster.internal/internal/control/sso"
 	"muster.internal/internal/sys/logrepeat"
 )
@@ -151,10 +153,10 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.Func("provider-allow", "loopback, link-local or metadata `network` (CIDR) in which RabbitMQ and S3 providers may be; may be repeated", appendNetwork(&cfg.ProviderAllow))
 	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", appendNetwork(&cfg.WebhookAllow))
 	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated", appendNetwork(&cfg.ProxyFrom))
-	own.Func("audit-retention", fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", control.DefaultAuditRetention/day), setDays(&cfg.AuditRetention))
-	own.Func("disconnect-after", fmt.Sprintf("`duration` of silence after which a node raises the event node.disconnected (default %v)", control.DefaultDisconnectAfter), func(text string) (err error) {
-		if cfg.DisconnectAfter, err = time.ParseDuration(text); err != nil || cfg.DisconnectAfter < control.MinDisconnectAfter {
-			return fmt.Errorf("want a duration of at least %v, such as 15m or 2h", control.MinDisconnectAfter)
+	own.Func("audit-retention", fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", events.DefaultAuditRetention/day), setDays(&cfg.AuditRetention))
+	own.Func("disconnect-after", fmt.Sprintf("`duration` of silence after which a node raises the event node.disconnected (default %v)", delivery.DefaultDisconnectAfter), func(text string) (err error) {
+		if cfg.DisconnectAfter, err = time.ParseDuration(text); err != nil || cfg.DisconnectAfter < delivery.MinDisconnectAfter {
+			return fmt.Errorf("want a duration of at least %v, such as 15m or 2h", delivery.MinDisconnectAfter)
 		}
 		return nil
 	})

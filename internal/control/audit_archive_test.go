@@ -14,11 +14,12 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/events"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/audit"
 )
 
-const pastRetention = DefaultAuditRetention + 48*time.Hour
+const pastRetention = events.DefaultAuditRetention + 48*time.Hour
 
 func mustSucceed(t *testing.T, errs ...error) {
 	t.Helper()
@@ -30,27 +31,27 @@ func mustSucceed(t *testing.T, errs ...error) {
 // addEntries appends n audit entries and returns the position of the last.
 func addEntries(t *testing.T, c *Control, at time.Time, n int) db.Position {
 	t.Helper()
-	mustSucceed(t, c.store.Write(t.Context(), "adding entries", at, root, func(tx *store.Tx) (err error) {
+	mustSucceed(t, c.Core.Store.Write(t.Context(), "adding entries", at, root, func(tx *store.Tx) (err error) {
 		for i := 0; i < n && err == nil; i++ {
 			_, err = tx.Audit("note", fmt.Sprint("node/", i%7), nil)
 		}
 		return err
 	}))
-	p, err := c.store.Position(t.Context())
+	p, err := c.Core.Store.Position(t.Context())
 	mustSucceed(t, err)
 	return p
 }
 
 func archivedTo(t *testing.T, c *Control) db.Archive {
 	t.Helper()
-	a, err := c.store.NewestArchive(t.Context())
+	a, err := c.Core.Store.NewestArchive(t.Context())
 	mustSucceed(t, err)
 	return a
 }
 
 func tamper(t *testing.T, c *Control, statements ...string) {
 	t.Helper()
-	mustSucceed(t, c.store.Write(t.Context(), "tampering", time.Time{}, root, func(tx *store.Tx) (err error) {
+	mustSucceed(t, c.Core.Store.Write(t.Context(), "tampering", time.Time{}, root, func(tx *store.Tx) (err error) {
 		for _, text := range statements {
 			_, failure := tx.Exec(&db.Query{Name: text, Text: text})
 			err = errors.Join(err, failure)
@@ -74,29 +75,29 @@ func TestArchiveTakesOnlyOldEntries(t *testing.T) {
 	c, clock := openControl(t)
 	ctx := t.Context()
 	addEntries(t, c, clock.now().AddDate(50, 0, 0), 1) // from a wrong clock
-	old := addEntries(t, c, clock.now(), maxArchiveEntries+20)
+	old := addEntries(t, c, clock.now(), events.MaxArchiveEntries+20)
 	clock.advance(pastRetention)
-	addEntries(t, c, clock.now().Add(-DefaultAuditRetention), 1)
+	addEntries(t, c, clock.now().Add(-events.DefaultAuditRetention), 1)
 	addEntries(t, c, time.Unix(0, 0), 1) // also from a wrong clock
-	addEntries(t, c, clock.now(), 2*minLiveEntries)
-	mustSucceed(t, c.ApplyRetention(ctx))
-	if a := archivedTo(t, c); a.First != maxArchiveEntries+1 || a.Last != old.Seq {
+	addEntries(t, c, clock.now(), 2*events.MinLiveEntries)
+	mustSucceed(t, c.Expiry.ApplyRetention(ctx))
+	if a := archivedTo(t, c); a.First != events.MaxArchiveEntries+1 || a.Last != old.Seq {
 		t.Fatalf("the second archive has entries %d to %d, want the rest up to %d", a.First, a.Last, old.Seq)
 	}
 
 	clock.advance(pastRetention)
 	head := addEntries(t, c, time.Unix(0, 0), 1)
-	mustSucceed(t, c.ApplyRetention(ctx))
-	if a := archivedTo(t, c); a.Last != head.Seq-minLiveEntries {
+	mustSucceed(t, c.Expiry.ApplyRetention(ctx))
+	if a := archivedTo(t, c); a.Last != head.Seq-events.MinLiveEntries {
 		t.Errorf("archived up to entry %d of %d", a.Last, head.Seq)
 	}
 	v, err := c.As(root).VerifyAudit(ctx)
-	if err != nil || !v.OK || v.VerifiedTo != head.Seq+1 || v.ArchivedTo != head.Seq-minLiveEntries {
+	if err != nil || !v.OK || v.VerifiedTo != head.Seq+1 || v.ArchivedTo != head.Seq-events.MinLiveEntries {
 		t.Errorf("%+v, %v", v, err)
 	}
-	all, err := api.All(ctx, c.As(root).Audit, api.AuditFilter{Archived: true, Paging: api.AfterSeq(maxArchiveEntries - 1500)})
+	all, err := api.All(ctx, c.As(root).Audit, api.AuditFilter{Archived: true, Paging: api.AfterSeq(events.MaxArchiveEntries - 1500)})
 	for i, e := range all {
-		if e.Seq != int64(maxArchiveEntries-1499+i) {
+		if e.Seq != int64(events.MaxArchiveEntries-1499+i) {
 			t.Fatalf("item %d is entry %d", i, e.Seq)
 		}
 	}
@@ -114,14 +115,14 @@ func (lossyStore) Put(context.Context, string, int64, io.Reader) error { return 
 func TestArchiveDeletesNothingUnverified(t *testing.T) {
 	t.Parallel()
 	for name, spoil := range map[string]func(t *testing.T, c *Control){
-		"the storage loses the archive": func(_ *testing.T, c *Control) { c.blobs.Audit = lossyStore{c.blobs.Audit} },
+		"the storage loses the archive": func(_ *testing.T, c *Control) { c.Core.Blobs.Audit = lossyStore{c.Core.Blobs.Audit} },
 		"the previous archive is elsewhere": func(t *testing.T, c *Control) {
 			mustSucceed(t, os.Remove(archiveFile(c, archivedTo(t, c))))
 		},
 		"an old entry was deleted": func(t *testing.T, c *Control) { tamper(t, c, `DELETE FROM audit WHERE seq = 60`) },
 		// These entries are consistent with the archive before them, and only later ones disagree.
 		"the old entries were rewritten": func(t *testing.T, c *Control) {
-			es, err := c.store.AuditAfter(t.Context(), 0, "", 40)
+			es, err := c.Core.Store.AuditAfter(t.Context(), 0, "", 40)
 			mustSucceed(t, err)
 			for i, prev := 0, es[0].PrevHash; i < len(es); i++ {
 				e := es[i]
@@ -135,11 +136,11 @@ func TestArchiveDeletesNothingUnverified(t *testing.T) {
 			c, clock := openControl(t)
 			addEntries(t, c, clock.now(), 150)
 			clock.advance(pastRetention)
-			mustSucceed(t, c.ApplyRetention(t.Context()))
+			mustSucceed(t, c.Expiry.ApplyRetention(t.Context()))
 			addEntries(t, c, clock.now(), 20)
 			before := archivedTo(t, c)
 			spoil(t, c)
-			if err := c.ApplyRetention(t.Context()); err == nil || archivedTo(t, c) != before {
+			if err := c.Expiry.ApplyRetention(t.Context()); err == nil || archivedTo(t, c) != before {
 				t.Errorf("archived up to %d, after %d: %v", archivedTo(t, c).Last, before.Last, err)
 			}
 		})
@@ -170,8 +171,8 @@ func TestVerifyCoversArchives(t *testing.T) {
 		}, "found entry 0", true},
 		"deletion with an earlier seal": {func(t *testing.T, c *Control, _, a db.Archive) { deleteAsArchive(t, c, a, a.Seal) }, "is damaged", false},
 		"deletion with a checkpoint as its seal": {func(t *testing.T, c *Control, _, a db.Archive) {
-			es, err := c.store.AuditAfter(t.Context(), a.Last+29, "", 1)
-			signed, signErr := c.signCheckpoint(db.Position{Seq: es[0].Seq, Hash: es[0].Hash}, 0)
+			es, err := c.Core.Store.AuditAfter(t.Context(), a.Last+29, "", 1)
+			signed, signErr := c.Core.History.SignCheckpoint(db.Position{Seq: es[0].Seq, Hash: es[0].Hash}, 0)
 			mustSucceed(t, err, signErr)
 			deleteAsArchive(t, c, a, signed)
 		}, "is damaged", false},
@@ -187,7 +188,7 @@ func TestVerifyCoversArchives(t *testing.T) {
 			for range 2 {
 				addEntries(t, c, clock.now(), 120)
 				clock.advance(pastRetention)
-				mustSucceed(t, c.ApplyRetention(ctx))
+				mustSucceed(t, c.Expiry.ApplyRetention(ctx))
 				archives = append(archives, archivedTo(t, c))
 			}
 			k.spoil(t, c, archives[0], archives[1])
@@ -195,10 +196,10 @@ func TestVerifyCoversArchives(t *testing.T) {
 			if err != nil || v.OK != (k.reason == "") || !strings.Contains(v.Reason, k.reason) {
 				t.Errorf("%+v, %v; want %q", v, err, k.reason)
 			}
-			if found, err := c.store.Contains(ctx, early); err != nil || found != k.contained {
+			if found, err := c.Core.Store.Contains(ctx, early); err != nil || found != k.contained {
 				t.Errorf("Contains(entry %d) = %v, %v", early.Seq, found, err)
 			}
-			if found, _ := c.store.Contains(ctx, db.Position{Seq: archives[1].Last, Hash: early.Hash}); found {
+			if found, _ := c.Core.Store.Contains(ctx, db.Position{Seq: archives[1].Last, Hash: early.Hash}); found {
 				t.Error("the last archived entry matches another hash")
 			}
 		})
@@ -210,17 +211,17 @@ func TestExcerptsOutliveTheArchive(t *testing.T) {
 	t.Parallel()
 	c, clock := openControl(t)
 	ctx := t.Context()
-	mustSucceed(t, c.store.RecordBackup(ctx, clock.now(), root, 1, 1), c.store.RecordBackup(ctx, clock.now().Add(time.Hour), root, 2, 1))
+	mustSucceed(t, c.Core.Store.RecordBackup(ctx, clock.now(), root, 1, 1), c.Core.Store.RecordBackup(ctx, clock.now().Add(time.Hour), root, 2, 1))
 	addEntries(t, c, clock.now(), 150)
 	read := func() string {
-		state, stateErr := c.store.NewFleetReader().Read(ctx, clock.now())
-		backup, backupErr := c.store.LastBackup(ctx)
+		state, stateErr := c.Planning.NewFleetReader().Read(ctx, clock.now())
+		backup, backupErr := c.Core.Store.LastBackup(ctx)
 		mustSucceed(t, stateErr, backupErr)
 		return fmt.Sprint("planner seed ", state.Seed, ", last backup ", backup)
 	}
 	before := read()
 	clock.advance(pastRetention)
-	mustSucceed(t, c.ApplyRetention(ctx))
+	mustSucceed(t, c.Expiry.ApplyRetention(ctx))
 	if after := read(); after != before || archivedTo(t, c).Last == 0 {
 		t.Errorf("before: %s\nafter:  %s", before, after)
 	}
@@ -230,16 +231,16 @@ func TestWebhookFallsBehindTheArchive(t *testing.T) {
 	t.Parallel()
 	c, clock := openControl(t)
 	ctx := t.Context()
-	_, err := c.store.SaveWebhook(ctx, clock.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/", Kinds: []string{"key"}})
+	_, err := c.Webhooks.SaveWebhook(ctx, clock.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/", Kinds: []string{"key"}})
 	newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
-	mustSucceed(t, err, c.store.QueueWebhookEvents(ctx, clock.now(), "w"))
+	mustSucceed(t, err, c.Webhooks.QueueWebhookEvents(ctx, clock.now(), "w"))
 	addEntries(t, c, clock.now(), 150)
 	clock.advance(pastRetention)
-	mustSucceed(t, c.ApplyRetention(ctx), c.deliverEvents(ctx, "w"))
-	if d, err := c.store.WebhookDelivery(ctx, "w", 1); err != nil || d.State != api.DeliveryFailed || !strings.Contains(d.Error, "has been archived") {
+	mustSucceed(t, c.Expiry.ApplyRetention(ctx), c.Webhooks.DeliverEvents(ctx, "w"))
+	if d, err := c.Webhooks.WebhookDelivery(ctx, "w", 1); err != nil || d.State != api.DeliveryFailed || !strings.Contains(d.Error, "has been archived") {
 		t.Errorf("%+v, %v", d, err)
 	}
-	if skips, err := c.store.Audit(ctx, api.AuditFilter{Kind: "webhook.skip_archived"}); err != nil || len(skips.Items) != 1 {
+	if skips, err := c.Core.Store.Audit(ctx, api.AuditFilter{Kind: "webhook.skip_archived"}); err != nil || len(skips.Items) != 1 {
 		t.Errorf("entries about skipped events: %+v, %v", skips.Items, err)
 	}
 }

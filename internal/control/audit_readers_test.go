@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
-	"muster.internal/internal/control"
+	"muster.internal/internal/control/events"
 )
 
 func TestCheckpointIsRefusedInRecovery(t *testing.T) {
@@ -43,7 +43,7 @@ func TestReadersOfArchivedEntries(t *testing.T) {
 		live, gone := p.newAgent(1), p.newAgent(2)
 		expunge := api.ExpungeRequest{Confirm: gone.uuid, Reason: "stolen"}
 		p.ok(errorOf(s.ExpungeNode(ctx, gone.node, expunge)))
-		early, err := p.c.Checkpoint(ctx)
+		early, err := p.c.Core.History.Checkpoint(ctx)
 		p.ok(err)
 		for range 110 {
 			p.ok(errorOf(s.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})))
@@ -60,11 +60,11 @@ func TestReadersOfArchivedEntries(t *testing.T) {
 		}
 		before := read()
 
-		p.advance(control.DefaultAuditRetention + 48*time.Hour)
+		p.advance(events.DefaultAuditRetention + 48*time.Hour)
 		var replicas sync.WaitGroup
 		for range 3 {
 			replicas.Go(func() {
-				if err := p.c.ApplyRetention(ctx); err != nil {
+				if err := p.c.Expiry.ApplyRetention(ctx); err != nil {
 					p.Error(err)
 				}
 			})
@@ -81,7 +81,7 @@ func TestReadersOfArchivedEntries(t *testing.T) {
 		if diff := cmp.Diff(before, read()); diff != "" {
 			p.Errorf("(-before +after):\n%s", diff)
 		}
-		p.ok(p.c.ObserveCheckpoint(ctx, early, "192.0.2.1"))
+		p.ok(p.c.Recovery.ObserveCheckpoint(ctx, early, "192.0.2.1"))
 		if r := must(p, s.Recovery); r.Active {
 			p.Errorf("a checkpoint of an archived entry started recovery mode: %s", r.Cause)
 		}

@@ -13,8 +13,10 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/fleet"
+	"muster.internal/internal/control/history"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -78,8 +80,8 @@ func TestRevocationIsImmediate(t *testing.T) {
 	for name, revoke := range map[string]func(id string) error{
 		"here": func(id string) error { return c.As(root).RevokeKey(t.Context(), id) },
 		"there": func(id string) error {
-			err := other.RevokeKey(t.Context(), clock.now(), root, id)
-			clock.advance(cacheLag) // the documented bound
+			err := other.At(clock.now(), root).RevokeKey(t.Context(), id)
+			clock.advance(history.MaxLag) // the documented bound
 			return err
 		},
 	} {
@@ -89,7 +91,7 @@ func TestRevocationIsImmediate(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if len(c.keys.entries) == 0 {
+		if len(c.Keys.Entries) == 0 {
 			t.Fatal("the key was not cached, so the test is ineffective")
 		}
 		if err := revoke(k.ID); err != nil {
@@ -118,7 +120,7 @@ func TestRevokingEventsFlushCache(t *testing.T) {
 					continue
 				}
 				ends++
-				if !mayEndCredential(string(e.Event)) {
+				if !auth.MayEndCredential(string(e.Event)) {
 					t.Errorf("%s revokes a key (registration %s, bundle %q) but does not flush the cache", e.Event, s, b)
 				}
 			}
@@ -137,7 +139,7 @@ func TestExpiredKey(t *testing.T) {
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
 	}
-	clock.advance(time.Second + cacheTTL)
+	clock.advance(time.Second + auth.CacheTTL)
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); !api.IsCode(err, api.CodeUnauthenticated) {
 		t.Errorf("%v", err)
 	}
@@ -152,8 +154,8 @@ func TestAuthCacheFailsClosed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c.store.Close()
-	clock.advance(cacheLag)
+	c.Core.Store.Close()
+	clock.advance(history.MaxLag)
 	if caller, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err == nil {
 		t.Errorf("authenticated %v without a database", caller)
 	}
@@ -167,14 +169,14 @@ func TestAuthCacheSharesFeedReads(t *testing.T) {
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
 	}
-	readsAtArrival := c.keys.readsStarted.Load()
-	c.keys.refresh(t.Context(), clock.now())
+	readsAtArrival := c.Keys.ReadsStarted.Load()
+	c.Keys.Refresh(t.Context(), clock.now())
 	newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeBooter})
-	c.store.Close() // any further read fails
-	if !c.keys.catchUp(t.Context(), clock.now(), readsAtArrival) {
+	c.Core.Store.Close() // any further read fails
+	if !c.Keys.CatchUp(t.Context(), clock.now(), readsAtArrival) {
 		t.Error("a caller that arrived before the feed read caused another read")
 	}
-	if c.keys.catchUp(t.Context(), clock.now(), c.keys.readsStarted.Load()) {
+	if c.Keys.CatchUp(t.Context(), clock.now(), c.Keys.ReadsStarted.Load()) {
 		t.Error("a caller that arrived after the feed read reused it")
 	}
 }
@@ -230,7 +232,7 @@ func TestPasswordGuesses(t *testing.T) {
 	}
 	// Simulate many attackers, each with its own address.
 	for range 60 {
-		c.operatorLimiter.RecordFailure(c.now(), "operator "+FirstOperator)
+		c.OperatorLimiter.RecordFailure(c.Core.Now(), "operator "+FirstOperator)
 	}
 	if err := login("192.0.2.67", "a wrong password"); !api.IsCode(err, api.CodeTooMany) {
 		t.Errorf("guess during a distributed attack: %v", err)
@@ -292,7 +294,7 @@ func TestHeartbeatsAreSpread(t *testing.T) {
 	c, _ := openControl(t)
 	seen := map[int]bool{}
 	for range 200 {
-		n := c.nextHeartbeatSeconds()
+		n := c.Registration.NextHeartbeatSeconds()
 		if n < 24 || n > 36 {
 			t.Fatalf("%d s", n)
 		}
@@ -318,9 +320,9 @@ func TestAdvertisedURL(t *testing.T) {
 		{"control.example:8443", "", []string{"10.0.0.1"}, "https://control.example:8443"},
 		{"127.0.0.1:8443", "https://front.example", nil, "https://front.example"},
 	} {
-		k := Control{cfg: Config{Listen: c.listen, Advertise: c.advertise, Names: c.names}}
-		if _, err := k.resolveURL(); err != nil || k.url != c.want {
-			t.Errorf("%+v: %s %v", c, k.url, err)
+		k := Control{Cfg: Config{Listen: c.listen, Advertise: c.advertise, Names: c.names}}
+		if _, err := k.resolveURL(); err != nil || k.URL != c.want {
+			t.Errorf("%+v: %s %v", c, k.URL, err)
 		}
 	}
 }
@@ -328,8 +330,8 @@ func TestAdvertisedURL(t *testing.T) {
 // After a flush, every waiting poll authenticates again.
 func TestAnonymousClientsCannotFlushCache(t *testing.T) {
 	c, _ := openControl(t)
-	c.keys.get(t.Context(), c.now(), "")
-	before := c.keys.mark()
+	c.Keys.Get(t.Context(), c.Core.Now(), "")
+	before := c.Keys.Mark()
 	const uuid = "4c4c4544-0000-4000-8000-000000000001"
 	for serial, conflict := range []bool{false, true} {
 		sysinfo := fmt.Appendf(nil, `{"UUID":%q,"Serial Number":"D-%d"}`, uuid, serial)
@@ -338,7 +340,7 @@ func TestAnonymousClientsCannotFlushCache(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if c.keys.refresh(t.Context(), c.now()); c.keys.mark() != before {
+	if c.Keys.Refresh(t.Context(), c.Core.Now()); c.Keys.Mark() != before {
 		t.Error("a conflicting machine flushed the cache")
 	}
 }

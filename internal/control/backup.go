@@ -19,7 +19,8 @@ import (
 	"muster.internal/internal/control/backup"
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet"
+	"muster.internal/internal/control/images"
+	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -51,7 +52,7 @@ func Backup(ctx context.Context, cfg Config, file string, to []age.Recipient) (B
 	}
 	if !b.currentSchema {
 		b.Warnings = append(b.Warnings, "the backup was not recorded in the database, because an older musterd uses it")
-	} else if err := withDatabase(ctx, cfg, func(s *fleet.Fleet) error { return s.RecordBackup(ctx, time.Now(), Local, b.Seq, b.Bytes) }); err != nil {
+	} else if err := withDatabase(ctx, cfg, func(f *Features) error { return f.Core.RecordBackup(ctx, time.Now(), Local, b.Seq, b.Bytes) }); err != nil {
 		b.Warnings = append(b.Warnings, "the backup was not recorded in the database: "+err.Error())
 	}
 	return b.BackupSummary, nil
@@ -112,8 +113,8 @@ func (b *backupJob) keepImageBlobs(ctx context.Context) error {
 	}); err != nil || !b.currentSchema || len(used) == 0 {
 		return err
 	}
-	err := withDatabase(ctx, b.cfg, func(s *fleet.Fleet) error {
-		return s.KeepBlobs(ctx, time.Now(), time.Now().Add(blobGrace), slices.Sorted(maps.Keys(used))...)
+	err := withDatabase(ctx, b.cfg, func(f *Features) error {
+		return f.Images.KeepBlobs(ctx, time.Now(), time.Now().Add(images.BlobGrace), slices.Sorted(maps.Keys(used))...)
 	})
 	if api.IsCode(err, api.CodeUnavailable) {
 		return nil // a database that is full or read-only can still be backed up, and collects nothing
@@ -202,11 +203,11 @@ func (b *backupJob) findMissingAuditArchives(e *db.Export) error {
 
 // writeState writes the files and the database.
 func (b *backupJob) writeState(w *backup.Writer, e *db.Export) error {
-	masters, err := readMasterKeys(b.cfg.masterKeyFile())
+	masters, err := keys.ReadMasterKeys(b.cfg.keyFile())
 	if err != nil {
 		return fmt.Errorf("cannot read the master key: %w; use the same --dir and --master-key-file as the musterd service", err)
 	}
-	if err := w.AddFile(MasterKeyName, formatMasterKeys(masters)); err != nil {
+	if err := w.AddFile(MasterKeyName, keys.FormatMasterKeys(masters)); err != nil {
 		return err
 	}
 	for _, name := range backedUpFiles {
@@ -226,14 +227,6 @@ func (b *backupJob) writeState(w *backup.Writer, e *db.Export) error {
 		b.Rows += len(c.Rows)
 		return w.AddChunk(c)
 	})
-}
-
-// formatMasterKeys is the inverse of readMasterKeys.
-func formatMasterKeys(keys [][]byte) (text []byte) {
-	for _, key := range keys {
-		text = fmt.Appendf(text, "%x\n", key)
-	}
-	return text
 }
 
 func (b *backupJob) writeBlob(ctx context.Context, w *backup.Writer, name string, info blob.Info) error {

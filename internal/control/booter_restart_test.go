@@ -188,12 +188,12 @@ func TestSilentBooter(t *testing.T) {
 		r.accept(m)
 		r.sendStatus()
 		p.advance(store.BooterSilence - time.Second)
-		p.ok(p.c.Tick(p.Context()))
+		p.ok(p.c.Expiry.Tick(p.Context()))
 		if reason := p.registration(m.uuid).DisconnectReason; reason != "" {
 			p.Errorf("disconnected too early: %s", reason)
 		}
 		p.advance(2 * time.Second)
-		p.ok(p.c.Tick(p.Context()))
+		p.ok(p.c.Expiry.Tick(p.Context()))
 		if reason := p.registration(m.uuid).DisconnectReason; !strings.Contains(reason, "has not reported for 45s") {
 			p.Errorf("disconnect reason = %q", reason)
 		}
@@ -233,7 +233,7 @@ func TestSilentBooter(t *testing.T) {
 		p.advance(time.Hour)
 		p.start()
 		p.login()
-		p.ok(p.c.Tick(p.Context()))
+		p.ok(p.c.Expiry.Tick(p.Context()))
 		if reason := p.registration(m.uuid).DisconnectReason; reason != "" {
 			p.Errorf("after a restart of the control plane: %s", reason)
 		}

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -49,29 +50,29 @@ func ReadFirstLogin(dir string) (l FirstLogin, err error) {
 // only to the first-login file, because a service's output ends up in logs. The file is
 // written first, so a crash cannot leave an operator whose password is unknown.
 func (c *Control) createFirstOperator(ctx context.Context) error {
-	ops, err := c.store.Operators(ctx)
+	ops, err := c.Auth.Operators(ctx)
 	if err != nil || len(ops) > 0 {
 		return err
 	}
-	password, err := newPassword()
+	password, err := auth.NewPassword()
 	if err != nil {
 		return err
 	}
 	if err := c.writeFirstLogin(password); err != nil {
 		return err
 	}
-	made, err := c.store.CreateFirstOperator(ctx, c.now(), FirstOperator, password)
+	made, err := c.Auth.CreateFirstOperator(ctx, c.Core.Now(), FirstOperator, password)
 	if err == nil && !made { // another replica created the operator first
 		return removeFirstLogin(c.cfg.Dir, FirstOperator)
 	}
 	if err == nil {
-		c.log.Info("created the first operator", "operator", FirstOperator, "password_in", FirstLoginFile(c.cfg.Dir))
+		c.cfg.Log.Info("created the first operator", "operator", FirstOperator, "password_in", FirstLoginFile(c.cfg.Dir))
 	}
 	return err
 }
 
 func (c *Control) writeFirstLogin(password string) error {
-	b, err := json.MarshalIndent(FirstLogin{URL: c.url, Operator: FirstOperator, Password: password, CA: string(c.CA())}, "", "  ")
+	b, err := json.MarshalIndent(FirstLogin{URL: c.Core.URL, Operator: FirstOperator, Password: password, CA: string(c.CA())}, "", "  ")
 	if err != nil {
 		return err
 	}
@@ -85,17 +86,17 @@ func (c *Control) updateFirstLoginURL() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err != nil || l.URL == c.url {
+	if err != nil || l.URL == c.Core.URL {
 		return err
 	}
 	return c.writeFirstLogin(l.Password)
 }
 
-// removeFirstLogin deletes the first-login file once its password is no longer valid. A
+// passwordChanged deletes the first-login file once its password is no longer valid. A
 // leftover file is harmless, so a failure is only logged.
-func (c *Control) removeFirstLogin(operator string) {
-	if err := removeFirstLogin(c.cfg.Dir, operator); err != nil {
-		c.log.Warn("cannot delete the obsolete first-login file", "error", err)
+func (c Config) passwordChanged(operator string) {
+	if err := removeFirstLogin(c.Dir, operator); err != nil {
+		c.Log.Warn("cannot delete the obsolete first-login file", "error", err)
 	}
 }
 

@@ -106,7 +106,7 @@ func TestCARotation(t *testing.T) {
 
 		_, err = p.admin.RetireCA(ctx, api.RetireCARequest{})
 		p.ok(err)
-		p.ok(other.c.RefreshKeys(ctx))
+		p.ok(other.c.Keys.RefreshKeys(ctx))
 		_, err = oldClient.LinkCertificate(ctx, api.CertificateRequest{CSR: agent.csr(p)})
 		p.wantProblem(err, api.CodeUnauthenticated)
 		agent.useCertificate(p, renewed)

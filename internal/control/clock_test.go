@@ -78,7 +78,7 @@ func TestClockStepExpiresNothing(t *testing.T) {
 		status string
 	}{{2 * time.Hour, "2 hours ahead of"}, {2 * year, "730 days ahead of"}, {-year, "365 days behind"}, {0, ""}} {
 		offset.Store(int64(step.offset))
-		p.ok(p.c.Tick(ctx))
+		p.ok(p.c.Expiry.Tick(ctx))
 		if state := p.registration(m.uuid).State; state != api.SettingUp {
 			t.Fatalf("after a step of %s, the setup has ended: %s", step.offset, state)
 		}
@@ -124,7 +124,7 @@ func TestNodeClockSkewIsReported(t *testing.T) {
 			if c.want == "" {
 				continue
 			}
-			p.ok(p.c.SaveLinks(p.Context()))
+			p.ok(p.c.Delivery.SaveLinks(p.Context()))
 			nodes := []api.NodeDetail{must(p, func(ctx context.Context) (api.NodeDetail, error) { return p.admin.Node(ctx, h.node) })}
 			if p.store != "" {
 				stored, err := p.otherReplica().As(api.SystemCaller).Node(p.Context(), h.node)

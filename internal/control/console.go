@@ -21,7 +21,7 @@ func (c *Control) ServeLocalConsole(l net.Listener) error {
 	s.localConsole = c.conns.NewServer(s.console.LoopbackHandler(), nil)
 	s.done.Go(func() {
 		if err := s.localConsole.Serve(c.conns.Wrap(l)); !errors.Is(err, http.ErrServerClosed) {
-			c.log.Error("the local console has stopped", "error", err)
+			c.cfg.Log.Error("the local console has stopped", "error", err)
 		}
 	})
 	return nil

@@ -11,7 +11,7 @@ func TestDrainKeepsTheOnlyDatabaseServer(t *testing.T) {
 	p := newTestServer(t, postgresURL(t))
 	f := newDatabaseFleet(p, 0)
 	drain := func(i int) error {
-		return errorOf(f.DrainNode(p.Context(), p.clock(), ada, f.nodes[i].node, api.Override{}))
+		return errorOf(f.At(p.clock(), ada).DrainNode(p.Context(), f.nodes[i].node, api.Override{}))
 	}
 	replicated := f.CachedTarget.Load()
 	single := *replicated

@@ -66,7 +66,7 @@ func TestNodeThatLeavesDuringARotationStaysExposed(t *testing.T) {
 		return len(strings.Fields(string(text))) == 2
 	})
 	p.ok(p.expungeAgent(h, false))
-	p.ok(p.c.SyncKeyHolders(ctx))
+	p.ok(p.c.Selfhost.SyncKeyHolders(ctx))
 	p.ok(<-rotated)
 	if !p.keyHolder(h.node).Exposed {
 		t.Error("nothing asks for another rotation")
@@ -95,10 +95,10 @@ func TestHandOverFromASharedLogin(t *testing.T) {
 	p.restartOn("first")
 	p.addBootImage()
 	ctx, first := p.Context(), p.newAgentOn(1, "first")
-	p.ok(p.c.SyncKeyHolders(ctx))
+	p.ok(p.c.Selfhost.SyncKeyHolders(ctx))
 	p.store = own
 	p.restartOn("first")
-	p.ok(p.c.SyncKeyHolders(ctx))
+	p.ok(p.c.Selfhost.SyncKeyHolders(ctx))
 	if login := p.keyHolder(first.node).Login; login == "" || !strings.Contains(own, login) {
 		t.Errorf("the first node's login is recorded as %q, so its removal would not revoke it", login)
 	}
@@ -267,14 +267,14 @@ func TestDatabaseKeepsItsMinimum(t *testing.T) {
 	}
 	run("two disabled nodes", 0, func(p *testServer, f databaseFleet) {
 		disable := func(i int) error {
-			return errorOf(f.TransitionRegistration(p.Context(), p.clock(), ada, f.nodes[i].uuid, lifecycle.Disable))
+			return errorOf(f.At(p.clock(), ada).TransitionRegistration(p.Context(), f.nodes[i].uuid, lifecycle.Disable))
 		}
 		p.ok(disable(1))
 		p.wantErrorText(disable(2), refusal)
 	})
 	run("two dead nodes", 2, func(p *testServer, f databaseFleet) {
 		expunge := func(off bool) error {
-			return errorOf(f.SaveExpunge(p.Context(), p.clock(), ada, f.nodes[2].node, api.ExpungeRequest{Confirm: f.nodes[2].uuid, Reason: "test", ConfirmOff: off}))
+			return errorOf(f.Nodes.SaveExpunge(p.Context(), p.clock(), ada, f.nodes[2].node, api.ExpungeRequest{Confirm: f.nodes[2].uuid, Reason: "test", ConfirmOff: off}))
 		}
 		p.wantErrorText(expunge(false), "expunge it with --confirm-off")
 		p.ok(expunge(true))

@@ -4,11 +4,12 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/doctor"
 )
 
 func TestDoctorJudgesFreeSpace(t *testing.T) {
 	for free, want := range map[int64]api.CheckStatus{0: api.CheckFailed, 15e6: api.CheckFailed, 900e6: api.CheckWarning, 2e9: api.CheckOK} {
-		if got := judgeFreeSpace("/state", free); got.Status != want {
+		if got := doctor.JudgeFreeSpace("/state", free); got.Status != want {
 			t.Errorf("%d bytes: got %+v, want %s", free, got, want)
 		}
 	}

@@ -154,7 +154,7 @@ func TestDoctorFindsWhatHasAged(t *testing.T) {
 
 		p.wantCheck("certificates", `^ok`)
 		p.advance(330 * day)
-		p.ok(p.c.RefreshKeys(p.Context())) // renews the server certificate
+		p.ok(p.c.Keys.RefreshKeys(p.Context())) // renews the server certificate
 		p.wantCheck("certificates", `^ok: .*server 365 days`)
 		block, _ := pem.Decode(p.c.CA())
 		ca, err := x509.ParseCertificate(block.Bytes)
@@ -187,7 +187,7 @@ func TestDoctorFindsProblemsOfOtherReplicas(t *testing.T) {
 
 func TestDoctorFindsRecoveryMode(t *testing.T) {
 	forEachEngine(t, func(p *testServer) {
-		_, err := p.openStore().EnterRecovery(p.Context(), p.clock(), api.SystemCaller, recovery.Evidence{Cause: "the database was restored"})
+		_, err := p.openStore().Recovery.EnterRecovery(p.Context(), p.clock(), api.SystemCaller, recovery.Evidence{Cause: "the database was restored"})
 		p.ok(err)
 		p.wantCheck("recovery", `^failed: in recovery mode`)
 		must(p, p.admin.Diagnose) // the API serves it in that mode

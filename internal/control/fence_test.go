@@ -213,7 +213,7 @@ func TestFenceByPower(t *testing.T) {
 		t.Fatalf("a reading before the next poll: %+v, %v", power, err)
 	}
 	requests := audited("request_power")
-	f.ok(f.s.EnforceFences(t.Context(), time.Now().Add(183*time.Second)))
+	f.ok(f.s.Power.EnforceFences(t.Context(), time.Now().Add(183*time.Second)))
 	if confirm() || audited("request_power") != requests || !machine.PoweredOn() {
 		t.Error("a readmitted machine is powered off")
 	}
@@ -256,9 +256,9 @@ func TestTakeoverNeedsEvidence(t *testing.T) {
 	f, lost := newSingleton(p)
 	facts := (&worker{n: 9, uuid: "5ca1ab1e-0000-4000-8000-000000000099"}).facts()
 	takeOver := func(confirmOff bool) error {
-		token, secret, err := f.s.CreateEnrollmentToken(t.Context(), time.Now(), ada, api.IssueEnrollmentTokenRequest{AsNode: lost.node, ConfirmOff: confirmOff})
+		token, secret, err := f.s.Registration.CreateEnrollmentToken(t.Context(), time.Now(), ada, api.IssueEnrollmentTokenRequest{AsNode: lost.node, ConfirmOff: confirmOff})
 		f.ok(err)
-		_, err = f.s.RedeemToken(t.Context(), time.Now(), api.Caller{}, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret),
+		_, err = f.s.Registration.RedeemToken(t.Context(), time.Now(), api.Caller{}, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret),
 			Nonce: strings.Repeat("9", 32), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
 		return err
 	}

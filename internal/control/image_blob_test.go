@@ -44,7 +44,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	wantBlobs := func(when string, want map[string]bool) {
 		t.Helper()
 		for content, want := range want { // avoid HasBlob, which would touch the blob
-			if exists, err := c.blobExists(t.Context(), image.DigestOf([]byte(content))); exists != want || err != nil {
+			if exists, err := c.Images.BlobExists(t.Context(), image.DigestOf([]byte(content))); exists != want || err != nil {
 				t.Errorf("%s: blob %q exists = %v", when, content, !want)
 			}
 		}
@@ -85,7 +85,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	remove("c")
 	clock.advance(25 * time.Hour)
 	remove("no such image")
-	if left, err := c.blobs.Images.List(t.Context()); err != nil || len(left) != 0 {
+	if left, err := c.Core.Blobs.Images.List(t.Context()); err != nil || len(left) != 0 {
 		t.Errorf("remaining blobs: %v %v", left, err)
 	}
 }
@@ -101,13 +101,13 @@ func TestCollectionKeepsTouchedBlobs(t *testing.T) {
 	}
 	clock.advance(48 * time.Hour)
 	i := api.Image{Variants: []api.ImageVariant{{Files: []api.ImageFile{{Digest: d}}}}}
-	if missing, err := c.missingFiles(t.Context(), i); len(missing) != 0 || err != nil {
+	if missing, err := c.Images.MissingFiles(t.Context(), i); len(missing) != 0 || err != nil {
 		t.Fatal(missing, err)
 	}
-	if err := c.collectBlobs(t.Context()); err != nil {
+	if err := c.Images.CollectBlobs(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if missing, err := c.missingFiles(t.Context(), i); len(missing) != 0 || err != nil {
+	if missing, err := c.Images.MissingFiles(t.Context(), i); len(missing) != 0 || err != nil {
 		t.Errorf("a blob was collected before its manifest was stored: %v %v", missing, err)
 	}
 }
@@ -122,13 +122,13 @@ func TestCollectionNeedsManifests(t *testing.T) {
 	clock.advance(48 * time.Hour)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := c.collectBlobs(ctx); err == nil {
+	if err := c.Images.CollectBlobs(ctx); err == nil {
 		t.Error("collection succeeded without the database")
 	}
 	if _, err := os.Stat(file); err != nil {
 		t.Error(err)
 	}
-	if err := c.collectBlobs(t.Context()); err != nil {
+	if err := c.Images.CollectBlobs(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(file); !os.IsNotExist(err) {
@@ -137,4 +137,4 @@ func TestCollectionNeedsManifests(t *testing.T) {
 }
 
 // BlobStorage exposes the storage to the external tests.
-func (c *Control) BlobStorage() *blob.Storage { return c.blobs }
+func (c *Control) BlobStorage() *blob.Storage { return c.Core.Blobs }

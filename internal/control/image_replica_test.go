@@ -147,7 +147,7 @@ func TestReplicasWithoutBucketNameTheRemedy(t *testing.T) {
 			t.Errorf("got %v, want the image's name and the remedy", err)
 		}
 	}
-	if names, err := b.IncompleteImages(t.Context()); len(names) != 1 || names[0] != "debian" || err != nil {
+	if names, err := b.Images.IncompleteImages(t.Context()); len(names) != 1 || names[0] != "debian" || err != nil {
 		t.Errorf("incomplete images: %v, %v", names, err)
 	}
 }

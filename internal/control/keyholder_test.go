@@ -26,7 +26,7 @@ func (p *testServer) newAgentOn(n int, bootID string) *testAgent {
 	h := p.newAgent(n)
 	_, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: bootID, Busy: true})
 	p.ok(err)
-	p.ok(p.c.SaveLinks(p.Context()))
+	p.ok(p.c.Delivery.SaveLinks(p.Context()))
 	return h
 }
 
@@ -78,7 +78,7 @@ func TestLastReplicaCannotBeRemoved(t *testing.T) {
 		p.ok(p.expungeAgent(other, false))
 
 		// After a boot, the agent's last report has another boot ID.
-		p.ok(p.c.SyncKeyHolders(ctx))
+		p.ok(p.c.Selfhost.SyncKeyHolders(ctx))
 		p.restartOn("here again")
 		p.advance(time.Hour)
 		p.wantErrorText(p.expungeAgent(own, false), "if the node is dead, expunge it with --confirm-off")
@@ -105,7 +105,7 @@ func TestOnlyAnAdminGivesOutTheMasterKey(t *testing.T) {
 		p.wantErrorText(err, "musterd prepare-database")
 		_, err = p.full.TransitionRegistration(ctx, h.uuid, lifecycle.Disable)
 		p.ok(err)
-		p.ok(p.c.SyncKeyHolders(ctx))
+		p.ok(p.c.Selfhost.SyncKeyHolders(ctx))
 		if got := p.keyHolder(h.node); got.State != api.HolderReleased || !got.Exposed {
 			p.Errorf("a disabled node: %+v", got)
 		}

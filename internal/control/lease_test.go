@@ -13,7 +13,7 @@ import (
 
 func TestWorkEndsWithItsLease(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
-		c, began, renewed := &Control{now: time.Now}, time.Now(), time.Now()
+		c, began, renewed := &Control{Now: time.Now}, time.Now(), time.Now()
 		renew := func(_ context.Context, now time.Time) (bool, error) {
 			if now.Sub(renewed) > store.WorkLease/2 {
 				t.Errorf("the lease was not renewed for %v", now.Sub(renewed))
@@ -23,7 +23,7 @@ func TestWorkEndsWithItsLease(t *testing.T) {
 			}
 			return now.Sub(began) < time.Minute, nil
 		}
-		held := c.whileLeased(t.Context(), renew, func(ctx context.Context) { _ = ctxtime.Sleep(ctx, time.Hour) })
+		held := c.Core.WhileLeased(t.Context(), renew, func(ctx context.Context) { _ = ctxtime.Sleep(ctx, time.Hour) })
 		if took := time.Since(began); held || took != time.Minute {
 			t.Errorf("the work ended after %v with held = %t, want it canceled when the lease was lost", took, held)
 		}

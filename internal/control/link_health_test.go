@@ -35,7 +35,7 @@ func TestFlappingHealthIsRateLimited(t *testing.T) {
 		p.Errorf("health = %+v, want unhealthy", health)
 	}
 	p.advance(20 * time.Minute)
-	p.ok(p.c.Tick(p.Context()))
+	p.ok(p.c.Expiry.Tick(p.Context()))
 	if n := count(); n["placements_flapping"] < 1 {
 		p.Errorf("no flapping event: %v", n)
 	}

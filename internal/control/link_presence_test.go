@@ -5,36 +5,36 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/presence"
 )
 
 // Nodes are saved in batches. A disconnected node in the second batch is dropped when
 // the first is saved, which must not break the second.
 func TestPresenceSavesInBatches(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	p := &presenceTracker{nodes: map[string]*nodePresence{}}
+	p := &presence.Tracker{Nodes: map[string]*presence.NodePresence{}}
 	reported := api.LinkPoll{}
 	for _, node := range []string{"here", "gone"} {
-		poll, err := p.beginPoll(func() time.Time { return now }, node, reported, 0)
+		poll, err := p.BeginPoll(func() time.Time { return now }, node, reported, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if node == "gone" {
-			poll.end()
+			poll.End()
 		}
 	}
-	now = now.Add(linkGrace + time.Minute)
-	seen := p.unsavedNodes(now)
+	now = now.Add(presence.Grace + time.Minute)
+	seen := p.UnsavedNodes(now)
 	if len(seen) != 2 {
 		t.Fatalf("%d unsaved nodes, want 2", len(seen))
 	}
 	if seen[0].NodeID == "gone" {
 		seen[0], seen[1] = seen[1], seen[0]
 	}
-	p.markSaved(now, seen[:1])
-	p.markSaved(now, []delivery.NodeSeen{seen[1]})
-	if len(p.nodes) != 1 || p.nodes["here"] == nil {
-		t.Errorf("tracked nodes = %v, want only the connected one", p.nodes)
+	p.MarkSaved(now, seen[:1])
+	p.MarkSaved(now, []presence.NodeSeen{seen[1]})
+	if len(p.Nodes) != 1 || p.Nodes["here"] == nil {
+		t.Errorf("tracked nodes = %v, want only the connected one", p.Nodes)
 	}
 }
 
@@ -42,8 +42,8 @@ func TestPresenceSavesInBatches(t *testing.T) {
 // connected or hide its agent's current state.
 func TestPresenceIgnoresFutureTimestamps(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	p := &presenceTracker{nodes: map[string]*nodePresence{}}
-	if _, err := p.beginPoll(func() time.Time { return now }, "here", api.LinkPoll{CurrentGeneration: 7}, 0); err != nil {
+	p := &presence.Tracker{Nodes: map[string]*presence.NodePresence{}}
+	if _, err := p.BeginPoll(func() time.Time { return now }, "here", api.LinkPoll{CurrentGeneration: 7}, 0); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -58,7 +58,7 @@ func TestPresenceIgnoresFutureTimestamps(t *testing.T) {
 		{"gone", -24 * time.Hour, false, 3},
 	} {
 		n := api.Node{ID: c.node, Link: &api.NodeLink{LastLinked: now.Add(c.ahead), CurrentGeneration: 3}}
-		if p.fillLink(now, &n); n.Link.Linked != c.linked || n.Link.CurrentGeneration != c.generation {
+		if p.FillLink(now, &n); n.Link.Linked != c.linked || n.Link.CurrentGeneration != c.generation {
 			t.Errorf("%s, %v ahead: linked %v, generation %d", c.node, c.ahead, n.Link.Linked, n.Link.CurrentGeneration)
 		}
 	}

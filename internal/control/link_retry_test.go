@@ -16,7 +16,7 @@ func TestMissedCommandIsRedelivered(t *testing.T) {
 	p := newTestServer(t, "")
 	h := p.newAgent(1)
 	hasUpdate := func(missed bool) bool {
-		q, err := p.c.BeginPoll(p.Context(), api.Caller{NodeID: h.node}, api.LinkPoll{Capability: api.Capability, Missed: missed})
+		q, err := p.c.Delivery.BeginPoll(p.Context(), api.Caller{NodeID: h.node}, api.LinkPoll{Capability: api.Capability, Missed: missed})
 		p.ok(err)
 		defer q.End()
 		_, hasUpdate, err := q.Check(p.Context())

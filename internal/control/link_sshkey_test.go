@@ -14,7 +14,7 @@ func TestLinkDeliversSSHKeys(t *testing.T) {
 	setKeys := func(keys []string) {
 		p := api.DefaultBootPolicy()
 		p.SSHKeys = keys
-		_, err := f.a.store.SetBootPolicy(t.Context(), f.now(), api.Caller{Operator: "ada", Role: api.Admin}, p)
+		_, err := f.a.At(f.now(), api.Caller{Operator: "ada", Role: api.Admin}).SetBootPolicy(t.Context(), p)
 		f.ok(err)
 	}
 	check := func(digest string) (*[]string, bool) {
@@ -36,7 +36,7 @@ func TestLinkDeliversSSHKeys(t *testing.T) {
 	}
 
 	// Removing the last key wakes the node's poll, which gets an empty list.
-	updates, leave, err := f.a.watcher.subscribe(t.Context(), f.node.NodeID)
+	updates, leave, err := f.a.Watcher.Subscribe(t.Context(), f.node.NodeID)
 	f.ok(err)
 	defer leave()
 	setKeys(nil)

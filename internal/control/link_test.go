@@ -273,11 +273,11 @@ func TestLinkDisconnectEvents(t *testing.T) {
 			if err != nil || a.Generation != 0 || a.Declaration != nil {
 				p.Fatalf("%+v, %v", a, err)
 			}
-			p.ok(p.c.SaveLinks(p.Context()))
+			p.ok(p.c.Delivery.SaveLinks(p.Context()))
 		}
 		at := func(when string, linked bool, events string) {
 			t.Helper()
-			p.ok(p.c.SaveLinks(p.Context()))
+			p.ok(p.c.Delivery.SaveLinks(p.Context()))
 			d := must(p, func(ctx context.Context) (api.NodeDetail, error) { return p.admin.Node(ctx, h.node) })
 			if got := p.linkEvents(h.node); d.Link == nil || d.Link.Linked != linked || got != events {
 				p.Errorf("%s: %+v, events %q, want linked %v and %q", when, d.Link, got, linked, events)

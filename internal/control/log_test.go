@@ -272,7 +272,7 @@ func TestLoadIsSavedWithConnectionState(t *testing.T) {
 		h := p.newAgent(1)
 		report := func(average float64) {
 			h.keepalive(p, &api.Load{ObservedAt: time.Unix(1, 0), Load1: average, CPUPercent: 900, Filesystems: slices.Repeat([]api.FilesystemUsage{{Mount: "/\x1b"}}, 20)})
-			p.ok(p.c.SaveLinks(p.Context()))
+			p.ok(p.c.Delivery.SaveLinks(p.Context()))
 		}
 		expect := func(average float64, age time.Duration) {
 			p.Helper()

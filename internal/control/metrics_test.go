@@ -12,14 +12,15 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/pki"
+	"muster.internal/internal/control/status"
 )
 
 func TestModuleSeriesAreLimited(t *testing.T) {
 	all := map[string]api.ModuleStatus{"zookeeper": {Healthy: 1, Minimum: 2}}
-	for i := range 2 * maxModuleSeries {
+	for i := range 2 * status.MaxModuleSeries {
 		all[fmt.Sprintf("app%03d", i)] = api.ModuleStatus{Healthy: 1, Minimum: 1}
 	}
-	if names := exportedModules(all); len(names) != 200 || names[0] != "zookeeper" || names[199] != "app198" {
+	if names := status.ExportedModules(all); len(names) != 200 || names[0] != "zookeeper" || names[199] != "app198" {
 		t.Errorf("exported %d modules: %v", len(names), names)
 	}
 }
@@ -42,7 +43,7 @@ func TestMetricsCountOnlyCommittedTransitions(t *testing.T) {
 	c, _ := openControl(t)
 	write := func(action, subject string, result error) {
 		t.Helper()
-		err := c.store.DB.Write(t.Context(), "test", c.now(), api.SystemCaller, func(tx *db.Tx) error {
+		err := c.Core.Store.DB.Write(t.Context(), "test", c.Core.Now(), api.SystemCaller, func(tx *db.Tx) error {
 			if _, err := tx.Audit(action, subject, nil); err != nil {
 				return err
 			}
@@ -69,7 +70,7 @@ func TestMetricsReportCertificateExpiry(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.siteCert = site
+	c.Core.SiteCert = site
 	for _, name := range []string{"server", "site"} {
 		wantMetrics(t, c, fmt.Sprintf("muster_certificate_expiry_timestamp_seconds{certificate=%q} %g", name, float64(site.Leaf().NotAfter.Unix())))
 	}
@@ -79,11 +80,11 @@ func TestMetricsReportDatabaseFailure(t *testing.T) {
 	t.Parallel()
 	c, _ := openControl(t)
 	wantMetrics(t, c, "muster_database_up 1", "muster_fleet_status_up 1")
-	c.store.InjectFault(func(*sql.Conn, string) error { return errors.New("disk failure") })
+	c.Core.Store.InjectFault(func(*sql.Conn, string) error { return errors.New("disk failure") })
 	if _, err := c.As(root).CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeReadOnly}); err == nil {
 		t.Fatal("the write succeeded")
 	}
-	c.store.ReadPool().Close()
+	c.Core.Store.ReadPool().Close()
 	text := wantMetrics(t, c, "muster_database_up 0", "muster_fleet_status_up 0", "muster_database_commit_failures_total 1")
 	if strings.Contains(text, "muster_nodes") {
 		t.Error("the fleet's gauges are reported although the fleet is unknown")
@@ -94,9 +95,9 @@ func TestMetricsCountWebhookAttempts(t *testing.T) {
 	t.Parallel()
 	c, _ := openControl(t)
 	// The store does not check the target, so the attempt is refused when it dials.
-	_, addErr := c.store.SaveWebhook(t.Context(), c.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/"})
+	_, addErr := c.Webhooks.SaveWebhook(t.Context(), c.Core.Now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/"})
 	_, testErr := c.As(root).TestWebhook(t.Context(), "w")
-	if err := errors.Join(addErr, testErr, c.deliverEvents(t.Context(), "w")); err != nil {
+	if err := errors.Join(addErr, testErr, c.Webhooks.DeliverEvents(t.Context(), "w")); err != nil {
 		t.Fatal(err)
 	}
 	wantMetrics(t, c, `muster_webhook_attempts_total{result="failure"} 1`, `muster_webhook_attempts_total{result="success"} 0`)

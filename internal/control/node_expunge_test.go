@@ -27,7 +27,7 @@ func TestExpungedStarts(t *testing.T) {
 	w.powerOff()
 	w.expunge()
 	f.waitFor("decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
-	declared, err := f.s.LoadDeclaration(t.Context(), w.node)
+	declared, err := f.s.Delivery.LoadDeclaration(t.Context(), w.node)
 	f.ok(err)
 	received := w.updates.Load()
 	head, err := f.s.Head(t.Context())
@@ -61,7 +61,7 @@ func TestExpungedStarts(t *testing.T) {
 			t.Errorf("%s: %+v", what, p)
 		}
 	}
-	if now, err := f.s.LoadDeclaration(t.Context(), w.node); err != nil || now.Generation != declared.Generation || w.updates.Load() != received {
+	if now, err := f.s.Delivery.LoadDeclaration(t.Context(), w.node); err != nil || now.Generation != declared.Generation || w.updates.Load() != received {
 		t.Errorf("generation %d was delivered after %d, %v", now.Generation, declared.Generation, err)
 	}
 	entries, err := api.All(t.Context(), f.s.Audit, api.AuditFilter{Paging: api.AfterSeq(head)})
@@ -92,14 +92,14 @@ func TestConcurrentExpungesKeepACopy(t *testing.T) {
 	})
 	var guarded []context.Context
 	for _, w := range nodes {
-		ctx, err := p.c.GuardLoss(t.Context(), []string{w.node}, nil, nil)
+		ctx, err := p.c.Planning.GuardLoss(t.Context(), []string{w.node}, nil, nil)
 		f.ok(err)
 		guarded = append(guarded, ctx)
 	}
 	results := make(chan error, len(nodes))
 	for i, w := range nodes {
 		go func() {
-			results <- errorOf(f.s.SaveExpunge(guarded[i], time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
+			results <- errorOf(f.s.Nodes.SaveExpunge(guarded[i], time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
 		}()
 	}
 	first, second := <-results, <-results
@@ -126,13 +126,13 @@ func TestDiskBeforeAnyBlueprint(t *testing.T) {
 	w := f.add(nil)
 	f.waitFor("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
 	by := api.Caller{NodeID: w.node, ServerUUID: w.uuid}
-	f.ok(f.s.SaveHardware(t.Context(), time.Now(), by, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdx", Serial: "X1", Model: "m", Size: 1 << 40}}}}))
+	f.ok(f.s.At(time.Now(), by).LinkHardware(t.Context(), api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdx", Serial: "X1", Model: "m", Size: 1 << 40}}}}))
 	d, err := f.admin().AdoptDisk(t.Context(), w.node, api.AdoptDiskRequest{Disk: "X1"})
 	f.ok(err)
 	_, err = f.admin().ExpungeDisk(t.Context(), d.ID, api.ExpungeRequest{Confirm: d.ID, Reason: "reads fail"})
 	f.ok(err)
 	f.waitFor("decommissioned", func() bool {
-		n, err := f.s.LoadNode(t.Context(), w.node)
+		n, err := f.s.Nodes.LoadNode(t.Context(), w.node)
 		f.ok(err)
 		return len(n.Disks) == 1 && n.Disks[0].State == api.DiskDecommissioned
 	})

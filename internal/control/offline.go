@@ -13,8 +13,9 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/fleet"
+	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/store"
 )
 
@@ -43,11 +44,11 @@ func ReadCA(dir string) (certificate []byte, fingerprint string, err error) {
 // ResetPassword sets and returns a new random password for an operator, directly in the
 // database.
 func ResetPassword(ctx context.Context, cfg Config, name string) (password string, err error) {
-	if password, err = newPassword(); err != nil {
+	if password, err = auth.NewPassword(); err != nil {
 		return "", err
 	}
-	err = withDatabase(ctx, cfg, func(s *fleet.Fleet) error {
-		return s.ResetPassword(ctx, time.Now(), Local, name, password)
+	err = withDatabase(ctx, cfg, func(f *Features) error {
+		return f.Auth.ResetPassword(ctx, time.Now(), Local, name, password)
 	})
 	if err == nil {
 		err = removeFirstLogin(cfg.Dir, name)
@@ -58,8 +59,8 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 // CreateKey creates an API key directly in the database. Before the first start, it creates
 // the database.
 func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
-	err = withAnyDatabase(ctx, cfg, func(s *fleet.Fleet) error {
-		k, err = s.CreateKey(ctx, time.Now(), Local, n)
+	err = withAnyDatabase(ctx, cfg, func(f *Features) error {
+		k, err = f.Auth.As(Local).CreateKey(ctx, n)
 		return err
 	})
 	return k, err
@@ -76,13 +77,13 @@ func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 		return false, err
 	}
 	if cfg.MasterKeyFile == "" {
-		if err := createMasterKey(cfg.masterKeyFile()); err != nil {
+		if err := keys.CreateMasterKey(cfg.keyFile()); err != nil {
 			return false, err
 		}
 	}
-	load := func(bool) ([][]byte, error) { return readMasterKeys(cfg.masterKeyFile()) }
+	load := func(bool) ([][]byte, error) { return keys.ReadMasterKeys(cfg.keyFile()) }
 	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), LoadMasterKeys: load, KeepSchema: true}, time.Now(), Local,
-		func(generation int64) (store.Authority, error) { return newStoredCA(generation, time.Now()) })
+		func(generation int64) (store.Authority, error) { return keys.NewStoredCA(generation, time.Now()) })
 }
 
 // checkDatabaseExists keeps a command that lacks --store from creating an empty SQLite file.
@@ -95,7 +96,7 @@ func (c Config) checkDatabaseExists() error {
 
 // withDatabase opens an existing database and calls f. It works whether or not a control plane
 // is running, and never migrates.
-func withDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) error {
+func withDatabase(ctx context.Context, cfg Config, f func(*Features) error) error {
 	if err := cfg.checkDatabaseExists(); err != nil {
 		return err
 	}
@@ -103,13 +104,13 @@ func withDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) e
 }
 
 // withAnyDatabase is like withDatabase, but creates the database of a new installation.
-func withAnyDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) error {
+func withAnyDatabase(ctx context.Context, cfg Config, f func(*Features) error) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	s, err := openFleet(ctx, cfg, store.Options{KeepSchema: true})
+	s, err := openStore(ctx, cfg, store.Options{KeepSchema: true})
 	if err != nil {
 		return err
 	}
-	return errors.Join(f(s), s.Close())
+	return errors.Join(f(NewFeatures(s, cfg)), s.Close())
 }

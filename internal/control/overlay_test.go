@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/enrolltoken"
@@ -17,10 +18,10 @@ import (
 func TestProfileWithAnotherNodesOverlayKey(t *testing.T) {
 	key := overlaykey.Derive(overlaykey.Seed{1}, "n1")
 	text, _ := json.Marshal(inventory.Profile{OverlayKey: key.Public, OverlayProof: key.Proof})
-	if err := checkOverlayKey(api.Profile{Profile: text}, "n1"); err != nil {
+	if err := delivery.CheckOverlayKey(api.Profile{Profile: text}, "n1"); err != nil {
 		t.Error(err)
 	}
-	if err := checkOverlayKey(api.Profile{Profile: text}, "n2"); !api.IsCode(err, api.CodeInvalid) {
+	if err := delivery.CheckOverlayKey(api.Profile{Profile: text}, "n2"); !api.IsCode(err, api.CodeInvalid) {
 		t.Errorf("got %v, want the profile rejected", err)
 	}
 }
@@ -43,7 +44,7 @@ func TestOverlayKeyDoesNotOutliveADisable(t *testing.T) {
 			node, admin := enrollNode(t, c), c.As(api.Caller{Operator: "ada", Role: api.Admin})
 			key := overlaykey.Derive(overlaykey.Seed{1}, node)
 			text, _ := json.Marshal(inventory.Profile{OS: "debian", OverlayKey: key.Public, OverlayProof: key.Proof})
-			check(nil, c.store.SaveProfile(ctx, c.now(), api.Caller{NodeID: node}, api.Profile{Profile: text}))
+			check(nil, c.At(c.Core.Now(), api.Caller{NodeID: node}).LinkProfile(ctx, api.Profile{Profile: text}))
 			check(admin.TransitionRegistration(ctx, first, lifecycle.Disable))
 
 			issued, err := admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: node, ConfirmOff: true})

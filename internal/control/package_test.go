@@ -38,15 +38,15 @@ func TestPackageLifetime(t *testing.T) {
 	if err := admin.RemovePackages(ctx, "1"); err != nil {
 		t.Fatal(err)
 	}
-	if exists, err := c.blobExists(ctx, old.Digest); exists || err != nil {
+	if exists, err := c.Images.BlobExists(ctx, old.Digest); exists || err != nil {
 		t.Errorf("the removed package's blob exists = %v, %v", exists, err)
 	}
-	if allowed, err := c.store.BeginBlobDeletion(ctx, c.now(), c.now().Add(time.Minute), kept.Digest); allowed || err != nil {
+	if allowed, err := c.Images.BeginBlobDeletion(ctx, c.Core.Now(), c.Core.Now().Add(time.Minute), kept.Digest); allowed || err != nil {
 		t.Errorf("another replica may delete the blob = %v, %v", allowed, err)
 	}
 
 	ref := api.PackageRef{Version: "2", Arch: "amd64", Format: api.DebPackage}
-	if p, err := node.LinkPackage(ctx, ref); err != nil || p.PackageFile != kept || !credential.VerifyPackage(c.authority.PEM(), ref, p) {
+	if p, err := node.LinkPackage(ctx, ref); err != nil || p.PackageFile != kept || !credential.VerifyPackage(c.Core.Authority.PEM(), ref, p) {
 		t.Errorf("got %#v, %v", p, err)
 	}
 	r, err := node.LinkPackageFile(ctx, ref)

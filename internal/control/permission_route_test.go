@@ -86,7 +86,7 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 	own := must(p, func(ctx context.Context) (api.Ticket, error) {
 		return p.admin.IssueTicket(ctx, attacker.uuid, api.TicketRequest{Kind: api.TicketConsole})
 	})
-	key, err := p.newWorkers().s.TicketKey(ctx, p.clock(), ada, victim.uuid, api.TicketConsole)
+	key, err := p.newWorkers().s.Registration.TicketKey(ctx, p.clock(), ada, victim.uuid, api.TicketConsole)
 	p.ok(err)
 	if _, _, err := ticket.Verify(key.Key, api.TicketConsole, victim.uuid, own.Ticket, p.clock()); err == nil {
 		t.Error("a node accepts another's ticket")
@@ -261,7 +261,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 		}}
 	p.ok(agent.Admit(ctx, &report))
 	p.ok(agent.LinkReport(ctx, report))
-	p.ok(p.c.RunPlanner(ctx))
+	p.ok(p.c.Planning.RunPlanner(ctx))
 
 	p.withViewer()
 	login, err := p.anonymous.Login(ctx, api.Login{Name: "vic", Password: "a viewer's password"})

@@ -39,14 +39,14 @@ func TestResolveAddresses(t *testing.T) {
 			b.Nodes = append(b.Nodes, api.BlueprintNode{ID: id, Address: c.had[id]})
 		}
 		got := make([]string, len(nodes))
-		for i, a := range resolveAddresses(nodes, b) {
-			got[i] = a.addr
+		for i, a := range planning.ResolveAddresses(nodes, b) {
+			got[i] = a.Addr
 			want := ""
 			if c.disputed != nil {
 				want = c.disputed[i]
 			}
-			if (a.disputed == "") != (want == "") || !strings.Contains(a.disputed, want) {
-				t.Errorf("%s: node n%d: disputed = %q, want %q", c.what, i+1, a.disputed, want)
+			if (a.Disputed == "") != (want == "") || !strings.Contains(a.Disputed, want) {
+				t.Errorf("%s: node n%d: disputed = %q, want %q", c.what, i+1, a.Disputed, want)
 			}
 		}
 		if !slices.Equal(got, c.want) {
@@ -59,8 +59,8 @@ func TestAddressOfNodeWithTwoBootRecords(t *testing.T) {
 	for reported, want := range map[string]string{"": "10.0.0.1", "10.0.0.1": "10.0.0.1", "10.0.0.2": "10.0.0.2", "10.20.0.1": "10.0.0.1"} {
 		nodes := []planning.FleetNode{{Node: api.Node{ID: "n1", State: api.NodeInService}, ReservedAddress: "10.0.0.2", OtherReserved: []string{"10.0.0.1"},
 			ReportedState: planning.ReportedState{Profile: &api.Profile{Facts: map[string]string{"address": reported}}}}}
-		if got := resolveAddresses(nodes, &api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Address: "10.0.0.1"}}}); got[0].addr != want {
-			t.Errorf("the agent reports %q: the node has %s, want %s", reported, got[0].addr, want)
+		if got := planning.ResolveAddresses(nodes, &api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Address: "10.0.0.1"}}}); got[0].Addr != want {
+			t.Errorf("the agent reports %q: the node has %s, want %s", reported, got[0].Addr, want)
 		}
 	}
 }

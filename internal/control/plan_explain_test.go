@@ -65,7 +65,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 		t.Errorf("explanation of the placement: %+v", x)
 	}
 	// Reported health appears on the placement and on its node.
-	_, err = f.s.SaveHealth(ctx, p.now, api.Caller{NodeID: a.node}, []api.PlacementHealth{{ID: placed[0].ID, Reason: "port 80 refuses", Since: p.now}}, true)
+	_, err = f.s.Delivery.SaveHealth(ctx, p.now, api.Caller{NodeID: a.node}, []api.PlacementHealth{{ID: placed[0].ID, Reason: "port 80 refuses", Since: p.now}}, true)
 	f.ok(err)
 	shown, err := p.admin.Placement(ctx, placed[0].ID)
 	f.ok(err)
@@ -81,7 +81,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	declared, err := p.admin.Declaration(ctx, a.node)
 	f.ok(err)
 	ref := declared.Declaration.Resources[0].Ref()
-	f.ok(f.s.SaveOwnedJSON(ctx, p.now, api.Caller{NodeID: a.node}, `[{"ref":"`+string(ref)+`","origin":"adopted","conflict":true}]`))
+	f.ok(f.s.Delivery.SaveOwnedJSON(ctx, p.now, api.Caller{NodeID: a.node}, `[{"ref":"`+string(ref)+`","origin":"adopted","conflict":true}]`))
 	_, err = p.admin.ResolveConflict(ctx, a.node, api.ConflictResolution{Ref: ref, Resolve: resource.ResolveTake})
 	if c := p.wantProblem(err, api.CodeConflict); !strings.Contains(c.Detail, "resolve: take next to adopt: true in the module") || !strings.Contains(c.Detail, "muster-host adopt resolve "+string(ref)+" take") {
 		t.Errorf("unexpected error: %v", c)

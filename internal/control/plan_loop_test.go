@@ -10,6 +10,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/proto/enrolltoken"
 )
 
@@ -36,11 +38,11 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 	}
 	replanned := func() (again bool) {
 		t.Helper()
-		c.planning.report.Parent = "not replanned"
-		if err := c.RunPlanner(t.Context()); err != nil {
+		c.Planning.Report.Parent = "not replanned"
+		if err := c.Planning.RunPlanner(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		return c.planning.report.Parent != "not replanned"
+		return c.Planning.Report.Parent != "not replanned"
 	}
 	// A plan's own writes trigger another pass, and so does a rollout's deadline.
 	settle := func() {
@@ -49,10 +51,10 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 			if !replanned() {
 				return
 			}
-			wait, _ := c.NextPlan()
+			wait, _ := c.Planning.NextPlan()
 			clock.advance(wait)
 		}
-		t.Fatalf("planning never becomes idle: %+v", c.planning.report)
+		t.Fatalf("planning never becomes idle: %+v", c.Planning.Report)
 	}
 	want("web")
 	node := enrollNode(t, c)
@@ -60,7 +62,7 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 		t.Fatal("a new fleet was not planned")
 	}
 	settle()
-	if _, at := c.LastPlan(); !at.Equal(clock.now()) {
+	if _, at := c.Planning.LastPlan(); !at.Equal(clock.now()) {
 		t.Errorf("last plan time = %v", at)
 	}
 	for _, step := range []struct {
@@ -69,13 +71,13 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 	}{
 		{"a module is added", func() { want("db") }},
 		{"a node connects", func() {
-			poll, err := c.presence.beginPoll(c.now, node, api.LinkPoll{CurrentGeneration: 1}, 0)
+			poll, err := c.Core.Presence.BeginPoll(c.Core.Now, node, api.LinkPoll{CurrentGeneration: 1}, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
-			poll.end()
+			poll.End()
 		}},
-		{"a node disconnects", func() { clock.advance(2 * linkGrace) }},
+		{"a node disconnects", func() { clock.advance(2 * presence.Grace) }},
 	} {
 		step.do()
 		if !replanned() {
@@ -108,9 +110,9 @@ func enrollNode(t *testing.T, c *Control) (node string) {
 // bounded.
 func TestPauseAfter(t *testing.T) {
 	for took, want := range map[time.Duration][2]time.Duration{
-		0: {minPlanPause, minPlanPause}, time.Millisecond: {minPlanPause, minPlanPause}, 300 * time.Millisecond: {3 * time.Second, 900 * time.Millisecond}, time.Hour: {maxPlanPause, maxPlanPause},
+		0: {planning.MinPlanPause, planning.MinPlanPause}, time.Millisecond: {planning.MinPlanPause, planning.MinPlanPause}, 300 * time.Millisecond: {3 * time.Second, 900 * time.Millisecond}, time.Hour: {planning.MaxPlanPause, planning.MaxPlanPause},
 	} {
-		if got := [2]time.Duration{pauseAfter(took, false), pauseAfter(took, true)}; got != want {
+		if got := [2]time.Duration{planning.PauseAfter(took, false), planning.PauseAfter(took, true)}; got != want {
 			t.Errorf("pauses after %v = %v, want %v", took, got, want)
 		}
 	}
@@ -124,7 +126,7 @@ func TestRefusedOrDryRunAcceptChangesNothing(t *testing.T) {
 	f.ok(err)
 	accept := func(ctx context.Context, nodes ...string) error {
 		err := f.a.As(root).AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: nodes})
-		if _, at := f.a.LastPlan(); !at.IsZero() {
+		if _, at := f.a.Planning.LastPlan(); !at.IsZero() {
 			t.Fatalf("accepting %v ran a planning pass", nodes)
 		}
 		return err
@@ -132,7 +134,7 @@ func TestRefusedOrDryRunAcceptChangesNothing(t *testing.T) {
 	if err := accept(t.Context(), f.node.NodeID); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("accepting a node that is not held: %v, want a conflict", err)
 	}
-	_, err = f.a.store.CheckHold(t.Context(), f.now(), f.node, 7, true)
+	_, err = f.a.Delivery.CheckHold(t.Context(), f.now(), f.node, 7, true)
 	f.ok(err)
 	if err := accept(t.Context(), f.node.NodeID, "00000000-0000-4000-8000-000000000000"); !api.IsCode(err, api.CodeNotFound) {
 		t.Errorf("accepting a held node and an unknown one: %v, want not found", err)

@@ -17,10 +17,10 @@ func TestReportOverridesOlderPoolState(t *testing.T) {
 		n := new(planning.FleetNode)
 		n.System.Pool = new(inventory.Pool)
 		n.Report = &resource.Report{Lines: []resource.Line{{Ref: resource.NewRef(resource.KindFormerMember, d.Disk.Identity()), Outcome: outcome}}}
-		if refs := pendingPoolChanges(n, d); (refs != nil) != stays {
+		if refs := planning.PendingPoolChanges(n, d); (refs != nil) != stays {
 			t.Errorf("%s: %v", outcome, refs)
 		}
-		if n.DeclaredGeneration++; pendingPoolChanges(n, d) == nil {
+		if n.DeclaredGeneration++; planning.PendingPoolChanges(n, d) == nil {
 			t.Errorf("outcome %s for an older declaration released the disk", outcome)
 		}
 	}

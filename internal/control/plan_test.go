@@ -122,7 +122,7 @@ func TestLostPlacementCallsWebhook(t *testing.T) {
 		}
 	}
 	mu.Unlock()
-	if d, err := f.s.LoadDeclaration(t.Context(), lost.node); err != nil || d.Generation > generation {
+	if d, err := f.s.Delivery.LoadDeclaration(t.Context(), lost.node); err != nil || d.Generation > generation {
 		t.Errorf("the expunged node received generation %d after %d: %v", d.Generation, generation, err)
 	}
 	if _, s := lost.state(); s != api.NodeDecommissioned {

@@ -56,9 +56,9 @@ func TestQuorumMemberWithUnreadableStateDoesNotCount(t *testing.T) {
 func (r *quorumRack) takeOver(m *rackMember) {
 	r.Helper()
 	s, facts := r.newWorkers().s, (&worker{n: 9, uuid: "5ca1ab1e-0000-4000-8000-000000000099"}).facts()
-	token, secret, err := s.CreateEnrollmentToken(r.Context(), r.clock(), ada, api.IssueEnrollmentTokenRequest{AsNode: m.node})
+	token, secret, err := s.Registration.CreateEnrollmentToken(r.Context(), r.clock(), ada, api.IssueEnrollmentTokenRequest{AsNode: m.node})
 	r.ok(err)
-	reply, err := s.RedeemToken(r.Context(), r.clock(), api.Caller{}, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret),
+	reply, err := s.Registration.RedeemToken(r.Context(), r.clock(), api.Caller{}, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret),
 		Nonce: strings.Repeat("9", 32), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
 	r.ok(err)
 	cert, err := r.anonymous.WithToken(reply.APIKey).LinkCertificate(r.Context(), api.CertificateRequest{CSR: m.csr(r.testServer)})

@@ -166,7 +166,7 @@ func (r *quorumRack) round() {
 			r.exchange(m)
 		}
 	}
-	r.ok(r.c.AdvanceQuorums(r.Context()))
+	r.ok(r.c.Quorums.AdvanceQuorums(r.Context()))
 }
 
 func (r *quorumRack) until(what string, done func() bool) {
@@ -226,7 +226,7 @@ func (r *quorumRack) switchOff(all ...*rackMember) {
 
 func (r *quorumRack) node(m *rackMember) api.NodeDetail {
 	r.Helper()
-	r.ok(r.c.Tick(r.Context()))
+	r.ok(r.c.Expiry.Tick(r.Context()))
 	d, err := r.admin.Node(r.Context(), m.node)
 	r.ok(err)
 	return d
@@ -643,7 +643,7 @@ func TestQuorumChangesDespiteLiars(t *testing.T) {
 			lie := func() {
 				n++
 				r.ok(r.lie(liar, claim, c.state(n)))
-				r.ok(r.c.AdvanceQuorums(t.Context()))
+				r.ok(r.c.Quorums.AdvanceQuorums(t.Context()))
 			}
 			lie()
 			r.expunge(stolen)

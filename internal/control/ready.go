@@ -20,12 +20,12 @@ const (
 // Ready implements httpapi.Service. Recovery mode does not affect it: a load balancer must
 // still let an admin through.
 func (c *Control) Ready(ctx context.Context) error {
-	if err := c.databaseReady(ctx); err != nil || !c.blobs.Shared {
+	if err := c.databaseReady(ctx); err != nil || !c.Core.Blobs.Shared {
 		return err
 	}
 	return c.blobCheck.run(ctx, "the image storage", func(ctx context.Context) error {
-		if _, err := blob.Exists(ctx, c.blobs.Images, "sha256:"+strings.Repeat("0", 64)); err != nil {
-			c.log.Warn("cannot reach the image storage", "error", err)
+		if _, err := blob.Exists(ctx, c.Core.Blobs.Images, "sha256:"+strings.Repeat("0", 64)); err != nil {
+			c.cfg.Log.Warn("cannot reach the image storage", "error", err)
 			return api.Problemf(api.CodeUnavailable, "the image storage is unreachable; see the musterd log for the cause")
 		}
 		return nil
@@ -41,17 +41,17 @@ func (c *Control) databaseReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout+time.Second) // so that run's error comes first
 	defer cancel()
 	var err error
-	if c.store.Shared() {
+	if c.Core.Store.Shared() {
 		// Only a commit shows that the server is not read-only and has its synchronous standby,
 		// and that this replica's writer is not stuck behind a lock.
-		err = c.databaseCheck.run(ctx, "the database", c.reportReplica)
+		err = c.databaseCheck.run(ctx, "the database", c.Replicas.ReportReplica)
 	} else {
-		err = c.store.Ping(ctx)
+		err = c.Core.Store.Ping(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	return c.store.CheckMasterKey(ctx)
+	return c.Core.Store.CheckMasterKey(ctx)
 }
 
 // A sharedCheck runs a readiness check once for all concurrent callers.

@@ -338,7 +338,7 @@ func TestRestoreOfDatabaseInRecoveryMode(t *testing.T) {
 // enterRecovery does what musterd restore does to the database.
 func (p *testServer) enterRecovery() {
 	s := p.openStore()
-	p.ok(errorOf(s.EnterRecovery(p.Context(), p.clock(), api.SystemCaller, recovery.Evidence{Cause: "the database was restored"})))
+	p.ok(errorOf(s.Recovery.EnterRecovery(p.Context(), p.clock(), api.SystemCaller, recovery.Evidence{Cause: "the database was restored"})))
 	p.ok(s.Close())
 }
 
@@ -354,10 +354,10 @@ func TestPlannerWaitsForResumeAndSeesHolds(t *testing.T) {
 		p.ok(errorOf(p.admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
 		p.ok(errorOf(p.admin.Rollout(ctx, "app"))) // plans, if it may
 		s := p.openStore()
-		if _, b, err := s.LoadTarget(ctx); err != nil || b != nil {
+		if _, b, err := s.Planning.LoadTarget(ctx); err != nil || b != nil {
 			p.Fatalf("a blueprint was planned in recovery mode: %+v, %v", b, err)
 		}
-		if state, err := s.NewFleetReader().Read(ctx, p.clock()); err != nil || !state.Nodes[0].Held {
+		if state, err := s.Planning.NewFleetReader().Read(ctx, p.clock()); err != nil || !state.Nodes[0].Held {
 			p.Errorf("the planner does not learn of the hold: %v", err)
 		}
 	})
@@ -394,7 +394,7 @@ func TestLyingNodeHarmsNobody(t *testing.T) {
 		if r := p.recovery(); r.Active || r.HeldTotal != 1 {
 			p.Fatalf("%+v", r)
 		}
-		if state, err := p.openStore().NewFleetReader().ReadAll(p.Context(), p.clock()); err != nil || len(state.Lost) > 0 {
+		if state, err := p.openStore().Planning.NewFleetReader().ReadAll(p.Context(), p.clock()); err != nil || len(state.Lost) > 0 {
 			p.Errorf("the planner takes the node's word for a restore: %+v, %v", state.Lost, err)
 		}
 		p.declare(other.node, "two")

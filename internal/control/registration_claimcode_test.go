@@ -129,7 +129,7 @@ func TestClaimCodeExpires(t *testing.T) {
 		if err == nil {
 			p.Fatal("an expired code was approved")
 		}
-		p.ok(p.c.Tick(p.Context()))
+		p.ok(p.c.Expiry.Tick(p.Context()))
 		again := p.mustRegister()
 		must(p, func(ctx context.Context) (api.Registration, error) {
 			return p.admin.ApproveCode(ctx, again.ClaimCode)
@@ -145,7 +145,7 @@ func TestUnfetchedKeyExpires(t *testing.T) {
 			return p.admin.ApproveCode(ctx, reply.ClaimCode)
 		})
 		p.advance(time.Hour + time.Second)
-		p.ok(p.c.Tick(p.Context()))
+		p.ok(p.c.Expiry.Tick(p.Context()))
 		if s, err := p.anonymous.RegisterStatus(p.Context(), reply.PollToken, 0); err == nil && s.APIKey != "" {
 			p.Errorf("key was delivered after it expired: %+v", s.State)
 		}

@@ -181,7 +181,7 @@ func (f *workerFleet) randomChange(rng *rand.Rand, n int) {
 		verbs := []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume}
 		w.transition(verbs[rng.IntN(3)])
 	case 1:
-		_, err := f.s.LabelNode(f.Context(), time.Now(), ada, w.node, api.LabelChange{Set: map[string]string{"rack": fmt.Sprintf("r%d", rng.IntN(4))}})
+		_, err := f.s.At(time.Now(), ada).LabelNode(f.Context(), w.node, api.LabelChange{Set: map[string]string{"rack": fmt.Sprintf("r%d", rng.IntN(4))}})
 		f.ok(err)
 	case 2:
 		f.addModules(strings.Replace(dbModule, `"content": "x"`, fmt.Sprintf(`"content": "db %d"`, n), 1))
@@ -193,7 +193,7 @@ func (f *workerFleet) randomChange(rng *rand.Rand, n int) {
 // converged reports whether every agent has applied the target and all desired modules
 // are placed.
 func (f *workerFleet) converged() bool {
-	state, err := f.s.NewFleetReader().Read(f.Context(), time.Now())
+	state, err := f.s.Planning.NewFleetReader().Read(f.Context(), time.Now())
 	if err != nil || state.Blueprint == nil {
 		return false
 	}
@@ -225,7 +225,7 @@ func (f *workerFleet) converged() bool {
 // ownExactlyDeclared reports whether each machine owns exactly its declared resources.
 func (f *workerFleet) ownExactlyDeclared(b *api.Blueprint) bool {
 	for _, w := range f.all {
-		d, err := f.s.LoadDeclaration(context.WithoutCancel(f.Context()), w.node)
+		d, err := f.s.Delivery.LoadDeclaration(context.WithoutCancel(f.Context()), w.node)
 		if err != nil {
 			return false
 		}

@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/control/backup"
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/atomicfile"
@@ -101,7 +102,7 @@ func (r *restoreJob) checkTarget(ctx context.Context) (err error) {
 		return err
 	}
 	for _, e := range entries {
-		if e.Name() != "lost+found" && e.Name() != historyDir { // the history tells what was revoked since the backup
+		if e.Name() != "lost+found" && e.Name() != recovery.HistoryDir { // the history tells what was revoked since the backup
 			return fmt.Errorf("%s is not empty: it has %s; stop musterd and move the directory away, or use another --dir", r.cfg.Dir, e.Name())
 		}
 	}
@@ -118,7 +119,7 @@ func (r *restoreJob) checkTarget(ctx context.Context) (err error) {
 func (r *restoreJob) keepFile(name string, content []byte) error {
 	switch {
 	case name == MasterKeyName:
-		r.files[r.cfg.masterKeyFile()] = content
+		r.files[r.cfg.keyFile()] = content
 	case slices.Contains(backedUpFiles, name):
 		r.files[filepath.Join(r.cfg.Dir, name)] = content
 	default:
@@ -129,16 +130,16 @@ func (r *restoreJob) keepFile(name string, content []byte) error {
 
 // checkMasterKey keeps the restore from replacing a key file outside the state directory.
 func (r *restoreJob) checkMasterKey() error {
-	path := r.cfg.masterKeyFile()
+	path := r.cfg.keyFile()
 	if r.files[path] == nil {
 		return fmt.Errorf("%w: it has no master key", backup.ErrDamaged)
 	}
-	existing, err := readMasterKeys(path)
+	existing, err := keys.ReadMasterKeys(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	for key := range bytes.Lines(r.files[path]) {
-		if err == nil && !bytes.Contains(formatMasterKeys(existing), key) {
+		if err == nil && !bytes.Contains(keys.FormatMasterKeys(existing), key) {
 			err = fmt.Errorf("%s lacks a master key that the archive has; move it away, or leave out --master-key-file", path)
 		}
 	}
@@ -186,12 +187,12 @@ func (r *restoreJob) write(ctx context.Context) error {
 
 // enterRecovery migrates the database, puts it in recovery mode and records the backup.
 func (r *restoreJob) enterRecovery(ctx context.Context) error {
-	s, err := openFleet(ctx, r.cfg, store.Options{Importing: true})
+	s, err := openStore(ctx, r.cfg, store.Options{Importing: true})
 	if err != nil {
 		return err
 	}
 	cause := "musterd restore loaded the backup of " + r.CreatedAt.Format(time.RFC3339)
-	_, err = s.EnterRecovery(ctx, time.Now(), Local, recovery.Evidence{Cause: cause})
+	_, err = NewFeatures(s, r.cfg).Recovery.EnterRecovery(ctx, time.Now(), Local, recovery.Evidence{Cause: cause})
 	if err == nil && len(r.Missing) == 0 { // as in Backup, an incomplete archive does not count
 		err = s.RecordRestoredBackup(ctx, time.Now(), Local, r.Seq, r.Bytes, r.CreatedAt)
 	}

@@ -84,7 +84,7 @@ func TestRolloutSurvivesRestart(t *testing.T) {
 		restart()
 		release()
 		f.waitFor("the canary is verified", func() bool { return f.waitForRollout(2, api.RolloutPaused).Verified == 1 })
-		p.ok(p.c.RunPlanner(p.Context()))
+		p.ok(p.c.Planning.RunPlanner(p.Context()))
 		if d := f.waitForRollout(2, api.RolloutPaused); d.Updated != 1 || len(d.Next) > 0 || len(d.Waits) != 2 || !strings.Contains(d.Waits[0].Text, "paused") {
 			p.Errorf("a paused rollout: %+v", d)
 		}

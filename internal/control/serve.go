@@ -14,17 +14,13 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/console"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/task"
 )
 
-// Timing of the server and its background loops.
-const (
-	drainTimeout       = 10 * time.Second // time for requests to finish at shutdown
-	tickInterval       = time.Second      // interval of Tick, which expires overdue state
-	flushInterval      = 5 * time.Second  // saves last-seen times and agents' connection states
-	tracePruneInterval = time.Minute      // prunes boot traces, webhook deliveries and idempotency keys
-)
+// drainTimeout is the time for requests to finish at shutdown.
+const drainTimeout = 10 * time.Second
 
-// A server holds the HTTPS listener and background loops of a started control plane.
+// A server holds the HTTPS listener and background tasks of a started control plane.
 type server struct {
 	api          *httpapi.API
 	console      *console.Console
@@ -38,7 +34,7 @@ type server struct {
 	once         sync.Once
 }
 
-// Start starts the HTTPS server and the background loops. If Config.Listen has port 0,
+// Start starts the HTTPS server and the background tasks. If Config.Listen has port 0,
 // Addr returns the chosen port.
 func (c *Control) Start() error {
 	l, err := net.Listen("tcp", c.cfg.Listen)
@@ -53,16 +49,20 @@ func (c *Control) Start() error {
 		c.setChosenPort(l.Addr())
 	}
 	if err := c.updateFirstLoginURL(); err != nil {
-		c.log.Warn("cannot update the URL in the first-login file", "error", err)
+		c.cfg.Log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
-	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest, OnRefusal: c.observeRefusal, Deduplicator: c, CADigest: c.authority.Digest, Gate: c, Addresses: c.addressesHeader})
-	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 3)}
-	s.http = c.conns.NewServer(s.console, c.authority.Config())
+	a := httpapi.New(c, httpapi.Options{
+		Version: api.Build, Log: c.cfg.Log, Metrics: c.metrics.handler,
+		OnRequest: c.metrics.observeRequest, OnRefusal: c.Events.ObserveRefusal,
+		Deduplicator: c, CADigest: c.Core.Authority.Digest, Gate: c.Recovery, Addresses: c.Replicas.AddressesHeader,
+	})
+	s := &server{api: a, console: console.New(a, console.Options{Log: c.cfg.Log, Now: c.Core.Now}), listener: l, failed: make(chan error, 3)}
+	s.http = c.conns.NewServer(s.console, c.Core.Authority.Config())
 	ctx, quit := context.WithCancel(context.Background())
 	s.quit = quit
-	c.updateFleetSize(ctx)
-	if own, err := c.store.RecordOwnNode(ctx, c.now()); err == nil { // before the first report; SyncKeyHolders retries
-		c.replicas.setNode(own)
+	_ = c.updateFleetSize(ctx)                                               // its task retries
+	if own, err := c.Selfhost.RecordOwnNode(ctx, c.Core.Now()); err == nil { // before the first report; SyncKeyHolders retries
+		c.Replicas.SetNode(own)
 	}
 	s.done.Go(func() {
 		if err := s.http.ServeTLS(c.conns.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
@@ -70,52 +70,50 @@ func (c *Control) Start() error {
 		}
 	})
 	if siteListener != nil {
-		c.serveSite(ctx, s, siteListener)
+		c.serveSite(s, siteListener)
 	}
-	s.done.Go(func() { c.checkSSO(ctx) })
-	s.done.Go(func() { c.watchKeys(ctx) })
-	s.done.Go(func() { c.runMaintenance(ctx) })
-	s.done.Go(func() { c.runGrants(ctx) })
-	s.done.Go(func() {
-		c.runEveryTick(ctx, c.unlessRecovering(c.ProcessHooks), "cannot load pending hook calls; will retry")
-	})
-	s.done.Go(func() {
-		c.runEveryTick(ctx, c.saveLocalHistory, "cannot save a checkpoint in the state directory; will retry")
-	})
-	s.done.Go(func() {
-		c.runEveryTick(ctx, c.unlessRecovering(c.enforceFences), "cannot fence expunged machines; will retry")
-	})
-	s.done.Go(func() {
-		c.runEveryTick(ctx, c.unlessRecovering(c.AdvanceQuorums), "cannot advance the trust quorums; will retry")
-	})
-	s.done.Go(func() {
-		c.runEveryTick(ctx, c.unlessRecovering(c.SyncKeyHolders), "cannot update the nodes that have the master key; will retry")
-	})
-	s.done.Go(func() { c.runRefusalLog(ctx) })
-	s.done.Go(func() { c.runRetention(ctx) })
-	s.done.Go(func() { c.runWebhooks(ctx) })
-	s.done.Go(func() { c.runPower(ctx) })
-	s.done.Go(func() { c.runReplicaSync(ctx) })
-	s.done.Go(func() { c.runPlanLoop(ctx) })
+	c.Core.Tasks.Go(func() { c.Auth.CheckSSO(ctx) })
+	c.Core.Tasks.Start(ctx)
+	s.done.Go(c.Core.Tasks.Wait)
 	c.server = s
-	c.log.Info("serving", "listen", l.Addr().String(), "url", c.url, "fingerprint", c.Fingerprint())
+	c.cfg.Log.Info("serving", "listen", l.Addr().String(), "url", c.Core.URL, "fingerprint", c.Fingerprint())
 	return nil
 }
 
-// updateFleetSize tells the connection limiter how many agents to expect.
-func (c *Control) updateFleetSize(ctx context.Context) {
-	if nodes, err := c.store.CountNodes(ctx); err == nil {
-		c.conns.SetFleetSize(nodes)
-	} else if ctx.Err() == nil {
-		c.log.Warn("cannot count the nodes; will retry", "error", err)
+// addTasks adds the background tasks that belong to no feature.
+func (c *Control) addTasks() {
+	c.Core.Tasks.Add(task.Task{
+		Name: "fleet-size", Interval: time.Minute, Run: c.updateFleetSize,
+		DuringRecovery: true, // agents connect then too
+		Failure:        "cannot count the nodes; will retry",
+	})
+	c.Core.Tasks.Add(task.Task{
+		Name: "idempotency-keys", Interval: time.Minute, Run: c.Core.AtNow(c.Core.PurgeIdempotencyKeys),
+		Failure: "cannot purge old idempotency keys; will retry",
+	})
+	if c.Core.SiteCert != nil {
+		c.Core.Tasks.Add(task.Task{
+			Name: "site-certificate", Interval: task.Tick, Run: c.reloadSiteCertificate,
+			DuringRecovery: true, // admins need the console
+			Failure:        "the site certificate's files are not usable; still serving the certificate that was last loaded",
+		})
 	}
+}
+
+// updateFleetSize tells the connection limiter how many agents to expect.
+func (c *Control) updateFleetSize(ctx context.Context) error {
+	nodes, err := c.Delivery.CountNodes(ctx)
+	if err == nil {
+		c.conns.SetFleetSize(nodes)
+	}
+	return err
 }
 
 // setChosenPort replaces port 0 in the advertised URL with the listener's port.
 func (c *Control) setChosenPort(addr net.Addr) {
-	host, port, err := net.SplitHostPort(c.url[len("https://"):])
+	host, port, err := net.SplitHostPort(c.Core.URL[len("https://"):])
 	if err == nil && port == "0" {
-		c.url = fmt.Sprintf("https://%s", net.JoinHostPort(host, fmt.Sprint(addr.(*net.TCPAddr).Port)))
+		c.Core.URL = fmt.Sprintf("https://%s", net.JoinHostPort(host, fmt.Sprint(addr.(*net.TCPAddr).Port)))
 	}
 }
 
@@ -127,7 +125,7 @@ func (c *Control) Addr() net.Addr {
 	return c.server.listener.Addr()
 }
 
-// stop ends long polls, waits for requests in progress and stops the background loops.
+// stop ends long polls, waits for requests in progress and stops the background tasks.
 func (s *server) stop() {
 	s.once.Do(func() {
 		s.api.Drain()
@@ -174,37 +172,20 @@ func runOnce(ctx context.Context, cfg Config) error {
 	}
 	// Notify systemd. This does nothing without a service manager.
 	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady); err != nil {
-		c.log.Warn("cannot notify the service manager of readiness", "error", err)
+		c.cfg.Log.Warn("cannot notify the service manager of readiness", "error", err)
 	}
 	select {
 	case <-ctx.Done():
-		c.log.Info("stopping")
+		c.cfg.Log.Info("stopping")
 		return c.Close()
-	case <-c.store.WentBack():
-		c.log.Error("the database lost changes while musterd was running; restarting in recovery mode")
-		c.Close()                                  // cannot flush to this database
-		if err := c.saveCheckpoint(); err != nil { // without it the next start would notice nothing
+	case <-c.Core.Store.WentBack():
+		c.cfg.Log.Error("the database lost changes while musterd was running; restarting in recovery mode")
+		c.Close()                                           // cannot flush to this database
+		if err := c.Recovery.SaveCheckpoint(); err != nil { // without it the next start would notice nothing
 			return fmt.Errorf("%w, and the evidence cannot be saved in the state directory: %w", errWentBack, err)
 		}
 		return errWentBack
 	case err := <-c.server.failed:
 		return errors.Join(err, c.Close())
-	}
-}
-
-// runEveryTick calls work on every tick. It runs apart from runMaintenance because work
-// may wait for an external service or the disk.
-func (c *Control) runEveryTick(ctx context.Context, work func(context.Context) error, failed string) {
-	tick := time.NewTicker(tickInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			if err := work(ctx); err != nil && ctx.Err() == nil {
-				c.log.Warn(failed, "error", err)
-			}
-		}
 	}
 }

@@ -223,11 +223,11 @@ func TestFailedInstallsCanBeRetried(t *testing.T) {
 			}, "10.77.0."},
 			{"the deadline passed", true, func(*bareMachine, int64) error {
 				p.advance(api.SetupDeadline + time.Second)
-				return p.c.Tick(ctx)
+				return p.c.Expiry.Tick(ctx)
 			}, ""},
 			{"the deadline passed before the take", false, func(*bareMachine, int64) error {
 				p.advance(api.SetupDeadline + time.Second)
-				return p.c.Tick(ctx)
+				return p.c.Expiry.Tick(ctx)
 			}, ""},
 		} {
 			n++

@@ -28,49 +28,49 @@ type SiteConfig struct {
 }
 
 // openSite validates the site's configuration, fills in its defaults and loads the
-// certificate. It runs after resolveURL.
-func (c *Control) openSite() (err error) {
-	site := &c.cfg.Site
+// certificate. That is nil if none is configured.
+func (c *Config) openSite(advertisedURL string) (cert *pki.SiteCertificate, err error) {
+	site := &c.Site
 	var host string
 	if site.URL != "" {
 		u, ok := parseOrigin(site.URL)
 		if !ok {
-			return errors.New("--console-url must have the form https://HOST or https://HOST:PORT")
+			return nil, errors.New("--console-url must have the form https://HOST or https://HOST:PORT")
 		}
 		site.URL, host = "https://"+u.Host, u.Hostname()
 	}
 	switch {
 	case site.CertFile+site.KeyFile+site.Listen == "":
-		return nil
+		return nil, nil
 	case site.CertFile == "" || site.KeyFile == "":
-		return errors.New("serving the site certificate requires both --tls-cert and --tls-key")
+		return nil, errors.New("serving the site certificate requires both --tls-cert and --tls-key")
 	case site.Listen == "":
-		listenHost, _, _ := net.SplitHostPort(c.cfg.Listen)
+		listenHost, _, _ := net.SplitHostPort(c.Listen)
 		site.Listen = net.JoinHostPort(listenHost, "443")
 	}
 	_, port, err := net.SplitHostPort(site.Listen)
 	if err != nil || port == "" || !validPort(port) {
-		return fmt.Errorf("--tls-listen %q is not HOST:PORT with a port from 1 to 65535", site.Listen)
+		return nil, fmt.Errorf("--tls-listen %q is not HOST:PORT with a port from 1 to 65535", site.Listen)
 	}
-	if site.Listen == c.cfg.Listen {
-		return fmt.Errorf("--listen and --tls-listen are both %s; give --tls-listen another port, because machines must keep receiving muster's own certificate", site.Listen)
+	if site.Listen == c.Listen {
+		return nil, fmt.Errorf("--listen and --tls-listen are both %s; give --tls-listen another port, because machines must keep receiving muster's own certificate", site.Listen)
 	}
-	if c.siteCert, err = pki.OpenSiteCertificate(site.CertFile, site.KeyFile); err != nil {
-		return fmt.Errorf("cannot load the site certificate: %w", err)
+	if cert, err = pki.OpenSiteCertificate(site.CertFile, site.KeyFile); err != nil {
+		return nil, fmt.Errorf("cannot load the site certificate: %w", err)
 	}
-	leaf := c.siteCert.Leaf()
+	leaf := cert.Leaf()
 	if host == "" {
-		advertised, _ := url.Parse(c.url)
+		advertised, _ := url.Parse(advertisedURL)
 		if host = certificateHost(leaf, advertised.Hostname()); host == "" {
-			return fmt.Errorf("cannot derive the console's address: %s has only wildcard names; set --console-url", site.CertFile)
+			return nil, fmt.Errorf("cannot derive the console's address: %s has only wildcard names; set --console-url", site.CertFile)
 		}
 		site.URL = "https://" + strings.TrimSuffix(net.JoinHostPort(host, port), ":443")
 	}
 	if err := leaf.VerifyHostname(host); err != nil {
-		return fmt.Errorf("%s does not match --console-url: %w", site.CertFile, err)
+		return nil, fmt.Errorf("%s does not match --console-url: %w", site.CertFile, err)
 	}
-	c.siteCert.Host = host
-	return nil
+	cert.Host = host
+	return cert, nil
 }
 
 // certificateHost returns preferred if the certificate covers it, and otherwise the
@@ -90,13 +90,10 @@ func certificateHost(leaf *x509.Certificate, preferred string) string {
 	return ""
 }
 
-// browserURL returns the URL at which browsers reach the control plane.
-func (c *Control) browserURL() string { return cmp.Or(c.cfg.Site.URL, c.url) }
-
 // listenForSite opens the listener for the site certificate, or returns nil if there is
 // no such certificate.
 func (c *Control) listenForSite() (net.Listener, error) {
-	if c.siteCert == nil {
+	if c.Core.SiteCert == nil {
 		return nil, nil
 	}
 	l, err := net.Listen("tcp", c.cfg.Site.Listen)
@@ -107,32 +104,22 @@ func (c *Control) listenForSite() (net.Listener, error) {
 }
 
 // serveSite serves the same content as the main listener, with the site certificate.
-func (c *Control) serveSite(ctx context.Context, s *server, l net.Listener) {
-	s.site = c.conns.NewServer(s.console, c.siteCert.Config())
+func (c *Control) serveSite(s *server, l net.Listener) {
+	s.site = c.conns.NewServer(s.console, c.Core.SiteCert.Config())
 	s.done.Go(func() {
 		if err := s.site.ServeTLS(c.conns.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
 			s.failed <- err
 		}
 	})
-	s.done.Go(func() { c.watchSiteCertificate(ctx) })
-	c.log.Info("serving the site certificate", "listen", l.Addr().String(), "console", c.browserURL(), "expires", c.siteCert.Leaf().NotAfter)
+	c.cfg.Log.Info("serving the site certificate", "listen", l.Addr().String(), "console", c.Core.BrowserURL(), "expires", c.Core.SiteCert.Leaf().NotAfter)
 }
 
-// watchSiteCertificate reloads the site certificate until ctx ends. It logs a problem
-// once, not at every attempt.
-func (c *Control) watchSiteCertificate(ctx context.Context) {
-	var logged string
-	c.runEveryTick(ctx, func(context.Context) error {
-		changed, err := c.siteCert.Reload(c.now())
-		if changed {
-			c.log.Info("reloaded the site certificate", "expires", c.siteCert.Leaf().NotAfter)
-		}
-		if err = cmp.Or(err, c.siteCert.CheckValidity(c.now())); err == nil {
-			logged = ""
-		} else if err.Error() != logged {
-			logged = err.Error()
-			return err
-		}
-		return nil
-	}, "the site certificate's files are not usable; still serving the certificate that was last loaded")
+// reloadSiteCertificate loads the site certificate's files if they have changed.
+func (c *Control) reloadSiteCertificate(context.Context) error {
+	cert, now := c.Core.SiteCert, c.Core.Now()
+	changed, err := cert.Reload(now)
+	if changed {
+		c.cfg.Log.Info("reloaded the site certificate", "expires", cert.Leaf().NotAfter)
+	}
+	return cmp.Or(err, cert.CheckValidity(now))
 }

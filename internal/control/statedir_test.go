@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/keys"
 )
 
 // A second control plane on the same directory or SQLite file fails with an error that
@@ -79,10 +80,10 @@ func TestConcurrentFirstStart(t *testing.T) {
 
 // loadMasterKey returns the first master key at path, after creating it if it is missing.
 func loadMasterKey(path string) ([]byte, error) {
-	if err := createMasterKey(path); err != nil {
+	if err := keys.CreateMasterKey(path); err != nil {
 		return nil, err
 	}
-	keys, err := readMasterKeys(path)
+	keys, err := keys.ReadMasterKeys(path)
 	if err != nil {
 		return nil, err
 	}

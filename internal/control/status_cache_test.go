@@ -6,6 +6,9 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/presence"
+	"muster.internal/internal/control/status"
 )
 
 func (f *evidenceFixture) status() api.FleetStatus {
@@ -24,11 +27,11 @@ func (f *evidenceFixture) importMachine(serial string) {
 func TestStatusIsCachedWhileNothingChanges(t *testing.T) {
 	f := newEvidenceFixture(t)
 	// Every read below would wait forever if it needed the planner's lock.
-	f.a.planning.pass.Lock()
-	defer f.a.planning.pass.Unlock()
+	f.a.Planning.Pass.Lock()
+	defer f.a.Planning.Pass.Unlock()
 	read := f.now()
 	f.status()
-	f.advance(currentFor / 2)
+	f.advance(status.CurrentFor / 2)
 	if s := f.status(); !s.AsOf.Equal(read) || !s.PlannedAt.IsZero() {
 		t.Errorf("as of %v, planned at %v; want the first read and no plan", s.AsOf, s.PlannedAt)
 	}
@@ -43,7 +46,7 @@ func TestStatusIsCachedWhileNothingChanges(t *testing.T) {
 	if s := f.status(); s.Machines["expected"] != 1 || !s.AsOf.Equal(f.now()) {
 		t.Errorf("after an import: %+v", s)
 	}
-	f.a.planning.setReport(api.PlanReport{Refused: []api.PlanLine{{Text: "no room"}, {Text: planningStopped + "earlier"}}})
+	f.a.Planning.SetReport(api.PlanReport{Refused: []api.PlanLine{{Text: "no room"}, {Text: planning.PlanningStopped + "earlier"}}})
 	if s := f.status(); s.AttentionTotals["plan_refused"] != 1 {
 		t.Errorf("after a plan: %+v", s.Attention)
 	}
@@ -63,15 +66,15 @@ func TestStatusFollowsConnections(t *testing.T) {
 		}
 	}
 	connect := func() {
-		poll, err := f.a.presence.beginPoll(f.a.now, f.node.NodeID, api.LinkPoll{Capability: api.Capability}, 0)
+		poll, err := f.a.Presence.BeginPoll(f.a.Now, f.node.NodeID, api.LinkPoll{Capability: api.Capability}, 0)
 		f.ok(err)
-		poll.end()
-		f.a.presence.markSaved(f.now(), f.a.presence.unsavedNodes(f.now()))
+		poll.End()
+		f.a.Presence.MarkSaved(f.now(), f.a.Presence.UnsavedNodes(f.now()))
 	}
 	expect("at first", "disconnected")
 	connect()
 	expect("after a poll", "connected")
-	f.advance(2 * linkGrace)
+	f.advance(2 * presence.Grace)
 	expect("after a silence", "disconnected")
 	connect()
 	expect("after another poll", "connected")
@@ -79,13 +82,13 @@ func TestStatusFollowsConnections(t *testing.T) {
 
 func TestStatusOfLargeFleet(t *testing.T) {
 	f := newEvidenceFixture(t)
-	cache, admin, ctx := f.a.status, f.a.As(root), t.Context()
-	cache.smallFleet, cache.refreshing = 0, true // the test runs the background refresh itself
+	cache, admin, ctx := f.a.Status, f.a.As(root), t.Context()
+	cache.SmallFleet, cache.Refreshing = 0, true // the test runs the background refresh itself
 	read := f.now()
 	f.status()
 
 	// No build can run, and yet operators see their changes to a machine.
-	cache.building <- struct{}{}
+	cache.Building <- struct{}{}
 	f.advance(10 * time.Second)
 	brief, stop := context.WithTimeout(ctx, 20*time.Second)
 	defer stop()
@@ -106,22 +109,22 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	}
 	impatient, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
 	defer cancel()
-	if _, err := cache.getCurrent(impatient); err == nil {
+	if _, err := cache.GetCurrent(impatient); err == nil {
 		t.Error("got a current snapshot without a build")
 	}
-	<-cache.building
+	<-cache.Building
 
 	if d, err := admin.MachineView(ctx, "LATER"); err != nil || d.Status != api.MachineExpected {
 		t.Errorf("a machine that is newer than the snapshot: %+v, %v", d, err)
 	}
 	f.importMachine("LATER2")
-	f.advance(maxStatusAge + time.Second)
+	f.advance(status.MaxStatusAge + time.Second)
 	if s := f.status(); s.Machines["expected"] != 2 || !s.AsOf.Equal(f.now()) {
 		t.Errorf("an old snapshot was served: %+v", s)
 	}
 
 	f.importMachine("LATER3")
-	cache.refreshing = false
+	cache.Refreshing = false
 	for deadline := time.Now().Add(time.Minute); f.status().Machines["expected"] != 3; {
 		if time.Now().After(deadline) {
 			t.Fatal("the background refresh never ran")

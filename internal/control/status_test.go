@@ -73,7 +73,7 @@ func TestMachineViewFollowsSetup(t *testing.T) {
 		}
 		_, err = p.admin.ExpungeNode(ctx, v.NodeID, api.ExpungeRequest{Confirm: m.serial, Reason: "stolen"})
 		p.ok(err)
-		p.ok(p.c.RunPlanner(ctx))
+		p.ok(p.c.Planning.RunPlanner(ctx))
 		if s := p.fleetStatus(); p.onlyView(m.uuid).Status != "expunged" || len(s.Nodes) != 0 || len(s.Installs) != 0 {
 			p.Errorf("after an expunge: %+v", s)
 		}

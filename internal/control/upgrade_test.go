@@ -55,7 +55,7 @@ func TestDoctorCountsWhatIsLeftToUpgrade(t *testing.T) {
 		poll := func(h *testAgent, version string, capability int) {
 			_, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: version, Capability: capability, BootID: "b", Busy: true})
 			p.ok(err)
-			p.ok(p.c.SaveLinks(p.Context()))
+			p.ok(p.c.Delivery.SaveLinks(p.Context()))
 		}
 		poll(agents[0], "0.9", api.MinCapability)
 		poll(agents[1], "0.9", api.Capability)

@@ -82,7 +82,7 @@ func (p *testServer) newWorkers() *workerFleet {
 	f := newWorkers(p.TB, p.dir, cmp.Or(p.store, filepath.Join(p.dir, "muster.db")))
 	f.admin = func() *client.Client { return p.admin }
 	f.urls = func() []string { return []string{p.c.URL()} }
-	f.plan = func() api.PlanReport { r, _ := p.c.LastPlan(); return r }
+	f.plan = func() api.PlanReport { r, _ := p.c.Planning.LastPlan(); return r }
 	return f
 }
 
@@ -123,7 +123,7 @@ func (f *workerFleet) addModules(texts ...string) {
 		m, err := module.Parse("test", []byte(text))
 		f.ok(err)
 		m.Version = 0
-		_, err = f.s.AddModule(f.Context(), time.Now(), ada, m, true, m.Name)
+		_, err = f.s.At(time.Now(), ada).AddModule(f.Context(), api.AddModuleRequest{Module: m, Confirm: []string{m.Name}})
 		f.ok(err)
 	}
 }
@@ -140,7 +140,7 @@ func (f *workerFleet) add(labels map[string]string) *worker {
 	f.mu.Unlock()
 	w.enroll()
 	if labels != nil {
-		_, err := f.s.LabelNode(f.Context(), time.Now(), ada, w.node, api.LabelChange{Set: labels})
+		_, err := f.s.At(time.Now(), ada).LabelNode(f.Context(), w.node, api.LabelChange{Set: labels})
 		f.ok(err)
 	}
 	return w
@@ -218,7 +218,7 @@ func (f *workerFleet) namesRunning(module string) string {
 // target returns the current target blueprint.
 func (f *workerFleet) target() *api.Blueprint {
 	f.Helper()
-	_, b, err := f.s.LoadTarget(f.Context())
+	_, b, err := f.s.Planning.LoadTarget(f.Context())
 	f.ok(err)
 	if b == nil {
 		return &api.Blueprint{}
@@ -245,20 +245,20 @@ func (w *worker) targetNode() api.BlueprintNode {
 
 func (w *worker) state() (api.NodePolicy, api.NodeState) {
 	w.f.Helper()
-	d, err := w.f.s.LoadNode(w.f.Context(), w.node)
+	d, err := w.f.s.Nodes.LoadNode(w.f.Context(), w.node)
 	w.f.ok(err)
 	return d.Policy, d.State
 }
 
 func (w *worker) transition(e api.Event) {
 	w.f.Helper()
-	_, err := w.f.s.TransitionNode(w.f.Context(), time.Now(), ada, w.node, e)
+	_, err := w.f.s.At(time.Now(), ada).TransitionNode(w.f.Context(), w.node, e)
 	w.f.ok(err)
 }
 
 func (w *worker) expunge() {
 	w.f.Helper()
-	_, err := w.f.s.SaveExpunge(w.f.Context(), time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "destroyed by fire"})
+	_, err := w.f.s.Nodes.SaveExpunge(w.f.Context(), time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "destroyed by fire"})
 	w.f.ok(err)
 }
 

@@ -28,7 +28,7 @@ const maxKeyTTL = 100 * 365 * 24 * time.Hour
 
 // CreateKey creates an API key for a program. Agent keys are created only by approving
 // a machine.
-func (s *Service) CreateKey(ctx context.Context, now time.Time, by api.Caller, n api.CreateKeyRequest) (api.CreatedKey, error) {
+func (op Operations) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	if n.Scope == api.ScopeAgent {
 		return api.CreatedKey{}, api.Invalid("scope", "agent keys are created by approving a machine and cannot be created manually")
 	}
@@ -45,12 +45,12 @@ func (s *Service) CreateKey(ctx context.Context, now time.Time, by api.Caller, n
 		return api.CreatedKey{}, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
 	}
 	var k api.CreatedKey
-	err := s.Write(ctx, "creating a key", now, by, func(t *store.Tx) error {
-		id, err := s.NewID()
+	err := op.Write(ctx, "creating a key", op.Now(), op.by, func(t *store.Tx) error {
+		id, err := op.NewID()
 		if err != nil {
 			return err
 		}
-		k = api.CreatedKey{APIKey: api.APIKey{ID: id, Scope: n.Scope, Comment: n.Comment, CreatedAt: t.Now, CreatedBy: by.String()}}
+		k = api.CreatedKey{APIKey: api.APIKey{ID: id, Scope: n.Scope, Comment: n.Comment, CreatedAt: t.Now, CreatedBy: op.by.String()}}
 		if n.ExpiresIn > 0 {
 			at := t.Now.Add(time.Duration(n.ExpiresIn) * time.Second)
 			k.ExpiresAt = &at
@@ -87,11 +87,11 @@ func scanKey(scan func(...any) error) (k api.APIKey, hash []byte, err error) {
 
 // RevokeKey revokes a key immediately, and succeeds if the key does not exist. An agent
 // key cannot be revoked directly; disable the machine's registration instead.
-func (s *Service) RevokeKey(ctx context.Context, now time.Time, by api.Caller, id string) error {
+func (op Operations) RevokeKey(ctx context.Context, id string) error {
 	if !store.KeyIDPattern.MatchString(id) { // probably a whole key: reporting success would leave it valid
 		return api.Invalid("id", "a key ID is the 12 letters and digits between mus_ and the next underscore; see muster key ls")
 	}
-	return s.Write(ctx, "revoking a key", now, by, func(t *store.Tx) error {
+	return op.Write(ctx, "revoking a key", op.Now(), op.by, func(t *store.Tx) error {
 		k, found, err := findKey(t, id)
 		if err != nil || !found {
 			return err
@@ -237,13 +237,13 @@ WHERE id = $1`)
 
 // RotateKey gives a key a new secret. The previous secret stays valid for the requested
 // overlap, which may be zero. Any older secret is revoked.
-func (s *Service) RotateKey(ctx context.Context, now time.Time, by api.Caller, id string, q api.KeyRotation) (api.CreatedKey, error) {
+func (op Operations) RotateKey(ctx context.Context, id string, q api.KeyRotation) (api.CreatedKey, error) {
 	var k api.CreatedKey
 	overlap := time.Duration(q.Overlap) * time.Second
 	if q.Overlap < 0 || q.Overlap > int(api.MaxKeyOverlap/time.Second) { // compare seconds, because the Duration may overflow
 		return k, api.Invalid("overlap_seconds", "the old secret's overlap must last from 0 to %d seconds", int(api.MaxKeyOverlap/time.Second))
 	}
-	err := s.Write(ctx, "rotating a key", now, by, func(t *store.Tx) error {
+	err := op.Write(ctx, "rotating a key", op.Now(), op.by, func(t *store.Tx) error {
 		old, found, err := findKey(t, id)
 		if err != nil {
 			return err
@@ -256,7 +256,7 @@ func (s *Service) RotateKey(ctx context.Context, now time.Time, by api.Caller, i
 		case old.ExpiresAt != nil && !t.Now.Before(*old.ExpiresAt):
 			return api.Problemf(api.CodeConflict, "key %s has expired; create a new one", id)
 		}
-		secret, hash, err := s.NewSecret(store.KeyPrefix, id)
+		secret, hash, err := op.NewSecret(store.KeyPrefix, id)
 		if err != nil {
 			return err
 		}

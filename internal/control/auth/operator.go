@@ -2,6 +2,8 @@ package auth
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/base64"
 	"flag"
 	"sync"
 	"time"
@@ -77,13 +79,13 @@ func (s *Service) CreateFirstOperator(ctx context.Context, now time.Time, name, 
 }
 
 // CreateOperator creates an operator account.
-func (s *Service) CreateOperator(ctx context.Context, now time.Time, by api.Caller, n api.CreateOperatorRequest) (api.Operator, error) {
+func (op Operations) CreateOperator(ctx context.Context, n api.CreateOperatorRequest) (api.Operator, error) {
 	hash, err := checkOperator(n)
 	if err != nil {
 		return api.Operator{}, err
 	}
 	var o api.Operator
-	err = s.Write(ctx, "creating an operator", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "creating an operator", op.Now(), op.by, func(t *store.Tx) error {
 		o = api.Operator{Name: n.Name, Role: n.Role, CreatedAt: t.Now}
 		if _, _, found, err := findOperator(t, n.Name); err != nil {
 			return err
@@ -128,6 +130,10 @@ func (s *Service) Operators(ctx context.Context) ([]api.Operator, error) {
 		})
 	})
 	return os, err
+}
+
+func (op Operations) CurrentOperator(ctx context.Context) (api.Operator, error) {
+	return op.Operator(ctx, op.by.Operator)
 }
 
 // Operator returns one operator, or CodeNotFound.
@@ -224,12 +230,12 @@ func (s *Service) issueToken(t *store.Tx, name string, role api.Role) (api.Token
 }
 
 // Logout revokes the token that authenticated the caller.
-func (s *Service) Logout(ctx context.Context, now time.Time, by api.Caller) error {
-	return s.Write(ctx, "logging out", now, by, func(t *store.Tx) error {
-		if _, err := t.Exec(dropTokenQuery, by.TokenID); err != nil {
+func (op Operations) Logout(ctx context.Context) error {
+	return op.Write(ctx, "logging out", op.Now(), op.by, func(t *store.Tx) error {
+		if _, err := t.Exec(dropTokenQuery, op.by.TokenID); err != nil {
 			return err
 		}
-		_, err := t.Audit("logout", "operator/"+by.Operator, db.Detail{"token": by.TokenID})
+		_, err := t.Audit("logout", "operator/"+op.by.Operator, db.Detail{"token": op.by.TokenID})
 		return err
 	})
 }
@@ -311,6 +317,14 @@ func checkNotLastAdmin(t *store.Tx, o api.Operator, action string) error {
 	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin with a password; create another admin first", o.Name, action)
 }
 
+func (op Operations) ChangeOperator(ctx context.Context, name string, c api.OperatorChange) (api.Operator, error) {
+	o, err := op.UpdateOperator(ctx, op.Now(), op.by, name, c)
+	if err == nil && c.Password != "" {
+		op.cfg.PasswordChanged(name)
+	}
+	return o, err
+}
+
 // UpdateOperator changes an operator's role or password. A password change revokes
 // their tokens; a role change applies to existing tokens.
 func (s *Service) UpdateOperator(ctx context.Context, now time.Time, by api.Caller, name string, c api.OperatorChange) (api.Operator, error) {
@@ -371,6 +385,14 @@ func (s *Service) UpdateOperator(ctx context.Context, now time.Time, by api.Call
 	return o, err
 }
 
+func (op Operations) RemoveOperator(ctx context.Context, name string) error {
+	err := op.DeleteOperator(ctx, op.Now(), op.by, name)
+	if err == nil {
+		op.cfg.PasswordChanged(name)
+	}
+	return err
+}
+
 // DeleteOperator deletes an operator and revokes their tokens immediately.
 func (s *Service) DeleteOperator(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing an operator", now, by, func(t *store.Tx) error {
@@ -393,6 +415,27 @@ func deleteOperator(t *store.Tx, name string, detail db.Detail) error {
 		return err
 	}
 	_, err := t.Audit("remove_operator", "operator/"+name, detail)
+	return err
+}
+
+// ChangePassword limits wrong passwords as Login does, so that a stolen token cannot be
+// used to guess the password.
+func (op Operations) ChangePassword(ctx context.Context, c api.PasswordChange) error {
+	now, who := op.Now(), "operator "+op.by.Operator
+	if err := op.operatorLimiter.Check(now, who); err != nil {
+		return err
+	}
+	if err := op.knownHashing.AwaitTurn(ctx, who); err != nil {
+		return err
+	}
+	defer op.knownHashing.Release(who)
+	err := op.ReplacePassword(ctx, now, op.by, c)
+	if err == nil {
+		op.cfg.PasswordChanged(op.by.Operator)
+	}
+	if api.IsCode(err, api.CodeForbidden) {
+		op.operatorLimiter.RecordFailure(now, who)
+	}
 	return err
 }
 
@@ -436,4 +479,13 @@ func (s *Service) ReplacePassword(ctx context.Context, now time.Time, by api.Cal
 		_, err = t.Audit("change_password", "operator/"+o.Name, nil)
 		return err
 	})
+}
+
+// NewPassword returns a typeable password with 120 random bits.
+func NewPassword() (string, error) {
+	b := make([]byte, 15)
+	if _, err := rand.Read(b); err != nil {
+		return "", err
+	}
+	return base64.RawURLEncoding.EncodeToString(b), nil
 }

@@ -3,12 +3,15 @@ package auth
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"regexp"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/control/sso"
 	"muster.internal/internal/control/store"
 )
 
@@ -123,4 +126,84 @@ func checkNotSSO(name string) error {
 		return nil
 	}
 	return api.Problemf(api.CodeConflict, "cannot change operator %.64s: it logs in with single sign-on; change its password or groups at the identity provider", name)
+}
+
+// OpenSSO sets up single sign-on, if it is configured.
+func (s *Service) OpenSSO() (err error) {
+	if s.cfg.SSO.IsZero() {
+		return nil
+	}
+	if s.sso, err = sso.New(s.cfg.SSO, s.loginKeys, s.Now); err != nil {
+		return fmt.Errorf("cannot set up single sign-on: %w", err)
+	}
+	return nil
+}
+
+func (s *Service) loginKeys() (keys [][]byte) {
+	for _, k := range s.Vault.LookupKeys(s.Now()) {
+		keys = append(keys, k.Login)
+	}
+	return keys
+}
+
+// CheckSSO logs whether the identity provider responds, so that a mistake in its
+// configuration shows before the first login.
+func (s *Service) CheckSSO(ctx context.Context) {
+	if s.sso == nil {
+		return
+	}
+	if err := s.sso.Check(ctx); err == nil {
+		s.Log.Info("single sign-on is ready", "issuer", s.cfg.SSO.Issuer, "redirect_uri", s.ssoRedirectURL())
+	} else if ctx.Err() == nil {
+		s.Log.Warn("cannot reach the identity provider; will retry at each login", "issuer", s.cfg.SSO.Issuer, "error", err)
+	}
+}
+
+// ssoRedirectURL comes from the configuration only, so that no caller can direct an
+// authorization code elsewhere.
+func (s *Service) ssoRedirectURL() string { return s.BrowserURL() + api.SSOCallbackPath }
+
+func (s *Service) LoginMethods(context.Context) (m api.LoginMethods, _ error) {
+	if s.sso != nil {
+		m.SSO = &api.SSOMethod{Issuer: s.cfg.SSO.Issuer, ConsoleURL: s.BrowserURL()}
+	}
+	return m, nil
+}
+
+// admitSSOCall counts every call against the limit, because each may cause a request to
+// the identity provider.
+func (op Operations) admitSSOCall(limiter *ratelimit.FailureLimiter) error {
+	if op.sso == nil {
+		return api.Problemf(api.CodeNotFound, "single sign-on is not configured; log in with a password, or start musterd with --oidc-issuer")
+	}
+	_, err := limiter.Reserve(op.Now(), op.by.Source, false)
+	return err
+}
+
+func (op Operations) StartSSOLogin(ctx context.Context, r api.StartSSORequest) (api.SSOLogin, error) {
+	if err := op.admitSSOCall(op.ssoStartLimiter); err != nil {
+		return api.SSOLogin{}, err
+	}
+	return op.sso.Start(ctx, r.Flow, op.ssoRedirectURL())
+}
+
+func (op Operations) FinishSSOLogin(ctx context.Context, r api.FinishSSORequest) (api.SSOResult, error) {
+	if err := op.admitSSOCall(op.ssoFinishLimiter); err != nil {
+		return api.SSOResult{}, err
+	}
+	id, err := op.sso.Finish(ctx, r)
+	if slowDown := errors.Is(err, sso.ErrSlowDown); slowDown || errors.Is(err, sso.ErrPending) {
+		return api.SSOResult{SlowDown: slowDown}, nil
+	}
+	if err != nil {
+		return api.SSOResult{}, err
+	}
+	if id.Role == "" {
+		op.Log.Warn("refused a login: none of the groups has a role", "username", fmt.Sprintf("%.64s", id.Username), "subject", id.Subject, "groups", fmt.Sprintf("%.1000s", fmt.Sprint(id.Groups)))
+	}
+	t, err := op.LoginSSO(ctx, op.Now(), op.by.Source, SSOUser{Issuer: id.Issuer, Subject: id.Subject, Username: id.Username, Role: id.Role})
+	if err != nil {
+		return api.SSOResult{}, err
+	}
+	return api.SSOResult{Token: &t}, nil
 }

@@ -4,15 +4,44 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/grants"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 )
+
+func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
+	if len(d.Parts)+len(d.Revocations) > 0 {
+		return api.NodeDeclaration{}, api.Invalid("parts", "only the control plane sets parts and revocations; remove these fields")
+	}
+	if len(d.SecretVersions) > 0 {
+		return api.NodeDeclaration{}, api.Invalid("secret_versions", "only the planner selects versions of secrets; remove the field")
+	}
+	if d.CheckNotRedacted() != nil {
+		// If this fails, the hashes remain and are reported below.
+		if current, err := op.LoadDeclaration(ctx, nodeID); err == nil && current.Own != nil {
+			d = d.Unredacted(&current.Own.Declaration)
+		}
+	}
+	d, err := planning.CheckDeclaration(d)
+	if err != nil {
+		return api.NodeDeclaration{}, err
+	}
+	node, err := op.nodes.LinkedNode(ctx, nodeID)
+	if err != nil {
+		return api.NodeDeclaration{}, err
+	}
+	if err := checkNodeImage(node, "declare"); err != nil {
+		return api.NodeDeclaration{}, err
+	}
+	n, err := op.SaveOwnDeclaration(ctx, op.Now(), op.by, nodeID, d)
+	return op.redactDeclaration(n), err
+}
 
 // SaveOwnDeclaration replaces a node's own declaration. An unchanged one does not create a
 // generation, unless the agent has reverted it. If d has a generation, the own
@@ -105,6 +134,44 @@ func (s *Service) findNodeDeclaration(from db.Querier, nodeID string) (api.NodeD
 	return d.NodeDeclaration, cmp.Or(lost, err)
 }
 
+func (op Operations) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
+	n, err := op.LoadDeclaration(ctx, nodeID)
+	return op.redactDeclaration(n), err
+}
+
+// ResolveConflict republishes the node's own declaration with the operator's
+// decision (take or keep) set on one conflicting resource.
+func (op Operations) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
+	if r.Resolve != resource.ResolveTake && r.Resolve != resource.ResolveKeep {
+		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is neither take nor keep", r.Resolve)
+	}
+	current, err := op.LoadDeclaration(ctx, nodeID)
+	if err != nil {
+		return api.NodeDeclaration{}, err
+	}
+	mirror, err := op.LoadOwned(ctx, nodeID)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return api.NodeDeclaration{}, err
+	}
+	if current.Declaration.Find(r.Ref) == nil || !isResolvable(mirror.Owned, r.Ref) {
+		return api.NodeDeclaration{}, errNoConflict(op.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
+	}
+	if r.Resolve == resource.ResolveTake && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled }) {
+		return api.NodeDeclaration{}, api.Problemf(api.CodeConflict, "on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; resolve it (in its module, if it has one) with keep, then with take once the agent has applied that; or run on the machine: muster-host adopt resolve %[2]s take", op.nodeTitle(ctx, nodeID), r.Ref)
+	}
+	var d resource.Declaration
+	if own := current.Own; own != nil {
+		d = own.Declaration
+		d.Generation, d.Resources = own.Generation, slices.Clone(d.Resources)
+	}
+	declared := d.Find(r.Ref)
+	if declared == nil {
+		return api.NodeDeclaration{}, errResolveInModule(op.nodeTitle(ctx, nodeID), r)
+	}
+	declared.Resolve = r.Resolve
+	return op.Declare(ctx, nodeID, d) // fails if the generation changed since it was read
+}
+
 // LoadDeclaration returns a node's latest declaration, including sensitive values.
 func (s *Service) LoadDeclaration(ctx context.Context, nodeID string) (d api.NodeDeclaration, err error) {
 	err = s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) error {
@@ -191,10 +258,64 @@ func findDueErasures(from db.Querier, nodeID string) (due []api.ErasureRequest, 
 func (s *Service) findDeliverable(from db.Querier, nodeID string) (resource.Declaration, error) {
 	d, err := s.FindDeclaration(from, nodeID)
 	if err == nil {
-		err = (&grants.Service{Store: s.Store}).AddGrants(from, nodeID, &d.Declaration)
+		err = s.grants.AddGrants(from, nodeID, &d.Declaration)
 	}
 	if err == nil {
-		err = s.addSecrets(from, &d.Declaration)
+		err = s.secrets.AddSecrets(from, &d.Declaration)
 	}
 	return d.Declaration, err
+}
+
+// seesHashes reports whether the caller may see hashes of secrets, against which guesses can be
+// tested. A caller that can declare could have a node disclose the secrets themselves.
+func (op Operations) seesHashes() bool { return op.by.May(api.ActDeclare) }
+
+func (op Operations) redactDeclaration(n api.NodeDeclaration) api.NodeDeclaration {
+	as := resource.AsHidden
+	if op.seesHashes() {
+		as = resource.AsHash
+	}
+	n.Declaration = n.Declaration.Redacted(as)
+	if n.Own != nil {
+		own := *n.Own
+		own.Declaration = own.Declaration.Redacted(as)
+		n.Own = &own
+	}
+	return n
+}
+
+// errResolveInModule explains how to resolve a conflict in a module's resource.
+func errResolveInModule(title string, r api.ConflictResolution) error {
+	return api.Problemf(api.CodeConflict, "on node %s, %s belongs to a module; to resolve the conflict on every node, add resolve: %s next to adopt: true in the module that declares it and add that as a new version (muster module add); for this node only, run on the machine: muster-host adopt resolve %s %s",
+		title, r.Ref, r.Resolve, r.Ref, r.Resolve)
+}
+
+// isResolvable reports whether a take or keep decision would affect a resource: it is
+// in conflict, or an earlier decision kept it.
+func isResolvable(owned []resource.Owned, ref resource.Ref) bool {
+	return slices.ContainsFunc(owned, func(o resource.Owned) bool { return o.Ref == ref && (o.Conflict || o.Resolved != "") })
+}
+
+func errNoConflict(title, nodeID string, ref resource.Ref, owned []resource.Owned) error {
+	p := api.Problemf(api.CodeConflict, "%s on node %s is not in conflict according to the agent's last report; list conflicts with \"muster node owned %s\"", ref, title, nodeID)
+	p.State = "no conflict"
+	for _, o := range owned {
+		if isResolvable(owned, o.Ref) {
+			p.Allowed = append(p.Allowed, "resolve "+string(o.Ref))
+		}
+	}
+	return p
+}
+
+func (op Operations) NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error) {
+	r, err := op.NodeReport(ctx, nodeID)
+	return r.Report.Briefing(), err
+}
+
+// nodeTitle returns a node's display name for error messages.
+func (s *Service) nodeTitle(ctx context.Context, nodeID string) string {
+	if n, err := s.nodes.LoadNode(ctx, nodeID); err == nil {
+		return n.Title()
+	}
+	return nodeID
 }

@@ -276,14 +276,14 @@ func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
 	return n, err
 }
 
-// SaveDigests stores the digests of a held node's declaration. It ignores those of other nodes.
-func (s *Service) SaveDigests(ctx context.Context, now time.Time, by api.Caller, digests map[string]string) error {
-	return s.Write(ctx, "saving a declaration's digests", now, by, func(t *store.Tx) error {
-		h, err := findHold(t, by.NodeID)
+// SetLinkDigests stores the digests of a held node's declaration. It ignores those of other nodes.
+func (op Operations) SetLinkDigests(ctx context.Context, d api.DeclarationDigests) error {
+	return op.Write(ctx, "saving a declaration's digests", op.Now(), op.by, func(t *store.Tx) error {
+		h, err := findHold(t, op.by.NodeID)
 		if err != nil || !h.isHeld() {
 			return err
 		}
-		if h.digests, err = t.SealJSON(digests, store.DigestsOwner(by.NodeID)); err != nil {
+		if h.digests, err = t.SealJSON(d.Digests, store.DigestsOwner(op.by.NodeID)); err != nil {
 			return err
 		}
 		return h.save(t)

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 )
 
@@ -25,29 +26,15 @@ ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, current_gene
 	getLoadQuery    = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
 )
 
-// NodeSeen records when a node's agent last polled the control plane, and the poll's
-// contents.
-type NodeSeen struct {
-	NodeID string
-	At     time.Time
-	Poll   api.LinkPoll
-	Load   *api.Load // may be nil
-	// ClockSkew is how far the node's clock is ahead.
-	ClockSkew time.Duration
-	// PolledAt, ProbedAt and Broken are as in api.NodeLink.
-	PolledAt, ProbedAt time.Time
-	Broken             bool
-}
-
 // WriteLinks stores when nodes were last connected.
-func (s *Service) WriteLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
+func (s *Service) WriteLinks(ctx context.Context, now time.Time, seen []presence.NodeSeen) error {
 	return s.saveLinks(ctx, now, seen, true)
 }
 
 // SaveEvidence is like SaveLinks for one node whose ProbedAt has changed. Unlike
 // SaveLinks, it wakes the planner.
-func (s *Service) SaveEvidence(ctx context.Context, now time.Time, seen NodeSeen) error {
-	return s.saveLinks(ctx, now, []NodeSeen{seen}, false)
+func (s *Service) SaveEvidence(ctx context.Context, now time.Time, seen presence.NodeSeen) error {
+	return s.saveLinks(ctx, now, []presence.NodeSeen{seen}, false)
 }
 
 // microsOrZero returns t as it is stored in columns where 0 means never.
@@ -58,7 +45,7 @@ func microsOrZero(t time.Time) int64 {
 	return db.Micros(t)
 }
 
-func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []NodeSeen, lastSeenOnly bool) error {
+func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.NodeSeen, lastSeenOnly bool) error {
 	return s.Write(ctx, "saving nodes' last-connected times", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = lastSeenOnly
 		var keys, rows []any
@@ -103,7 +90,7 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []NodeSeen,
 // are refused while a node has no stored link. Concurrent calls share a commit. Later
 // connections are left to SaveLinks, so agents that return after a restart cause no
 // write here.
-func (s *Service) SaveNewLink(ctx context.Context, seen NodeSeen) error {
+func (s *Service) SaveNewLink(ctx context.Context, seen presence.NodeSeen) error {
 	var stored *api.NodeLink
 	err := s.Read(ctx, "reading a node's connection", func(r *db.ReadTx) (err error) {
 		stored, err = store.FindLink(r, seen.NodeID)
@@ -112,7 +99,7 @@ func (s *Service) SaveNewLink(ctx context.Context, seen NodeSeen) error {
 	if err != nil || stored != nil {
 		return err
 	}
-	return s.WriteLinks(ctx, seen.At, []NodeSeen{seen})
+	return s.WriteLinks(ctx, seen.At, []presence.NodeSeen{seen})
 }
 
 // CountNodes returns the number of nodes whose agents may connect.
@@ -146,4 +133,23 @@ func (s *Service) RecordCertificate(ctx context.Context, now time.Time, by api.C
 		_, err := t.Audit("sign_certificate", store.NodeSubject(nodeID), db.Detail{"serial": serial, "public_key_sha256": key, "not_after": notAfter, "api_key": by.KeyID})
 		return err
 	})
+}
+
+// linkBatchSize is the number of nodes saved per transaction.
+const linkBatchSize = 500
+
+// SaveLinks saves which nodes are connected and emits events for those that
+// disconnected or returned.
+func (s *Service) SaveLinks(ctx context.Context) error {
+	now := s.Now()
+	seen := s.Presence.UnsavedNodes(now)
+	for len(seen) > 0 {
+		n := min(len(seen), linkBatchSize)
+		if err := s.WriteLinks(ctx, now, seen[:n]); err != nil {
+			return err
+		}
+		s.Presence.MarkSaved(now, seen[:n])
+		seen = seen[n:]
+	}
+	return s.emitOutages(ctx, now)
 }

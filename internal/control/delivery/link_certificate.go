@@ -2,9 +2,13 @@ package delivery
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/pki"
 )
 
 var oldCertificatesQuery = db.Define("certificates/old", `
@@ -33,4 +37,38 @@ func (s *Service) FindOldCertificates(ctx context.Context, before time.Time) (al
 		})
 	})
 	return all, err
+}
+
+// LinkCertificate issues a client certificate to a node's agent.
+func (op Operations) LinkCertificate(ctx context.Context, r api.CertificateRequest) (api.Certificate, error) {
+	if op.by.Expired && op.by.NodeID == "" { // the agent authenticated with its pending key
+		if err := op.ActivatePendingKey(ctx, op.Now(), op.by); err != nil {
+			return api.Certificate{}, err
+		}
+	}
+	nodeID, err := op.auth.NodeForKey(ctx, op.by)
+	if err != nil {
+		return api.Certificate{}, err
+	}
+	if nodeID == "" {
+		return api.Certificate{}, api.Problemf(api.CodeConflict, "cannot issue a certificate to machine %s: it is not a node until its setup completes", op.by.ServerUUID)
+	}
+	if r.CA != "" && r.CA != op.Authority.Digest() { // another replica may have rotated the CA just now
+		if err := op.keys.RefreshAuthority(ctx); err != nil {
+			return api.Certificate{}, err
+		}
+	}
+	ca, confirmed := op.Authority.Newest(), int64(0)
+	if r.CA == op.Authority.Digest() {
+		confirmed = ca.Generation
+	}
+	cert, err := op.Authority.Sign(ca, r.CSR, nodeID, op.by.KeyID)
+	if err != nil {
+		return api.Certificate{}, err
+	}
+	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
+	if err := op.RecordCertificate(ctx, op.Now(), op.by, nodeID, cert.SerialNumber.Text(16), hex.EncodeToString(sum[:]), cert.NotAfter, confirmed); err != nil {
+		return api.Certificate{}, err
+	}
+	return api.Certificate{Certificate: string(pki.EncodeCertificate(cert.Raw)), NotAfter: cert.NotAfter, RenewAfter: cert.NotAfter.Add(-api.CertificateTTL / 2), NodeID: nodeID}, nil
 }

@@ -17,6 +17,20 @@ var allMirrorsQuery = db.Define("mirrors/all", `SELECT node_id, reported_at, doc
 // are too frequent to audit individually.
 const ActionFlapping = "placements_flapping"
 
+func (op Operations) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) error {
+	all, err := detachExcerpts(ctx, op, HealthExcerpts, all, HealthExcerpt)
+	if err != nil {
+		return err
+	}
+	now, node := op.Now(), op.by.NodeID
+	hasUpdate := op.flaps.MayEmit(now, node)
+	changes, err := op.SaveHealth(ctx, now, op.by, all, hasUpdate)
+	if err == nil {
+		op.flaps.RecordChanges(now, node, changes, hasUpdate)
+	}
+	return err
+}
+
 // SaveHealth stores the complete placement health report of the caller's agent, and
 // returns the number of placements whose health changed. It audits the changes unless
 // the caller suppresses that. A placement that has never been healthy is still starting
@@ -93,6 +107,21 @@ func emitHealthEvent(t *store.Tx, action string, all []api.PlacementHealth) erro
 	}
 	_, err := t.Audit(action, store.NodeSubject(t.Caller.NodeID), d)
 	return err
+}
+
+func (op Operations) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
+	h, err := op.LoadHealth(ctx, nodeID)
+	if err != nil {
+		return h, err
+	}
+	if err := AttachExcerpts(ctx, op, nodeID, HealthExcerpts, h.Placements, HealthExcerpt); err != nil {
+		return h, err
+	}
+	node, err := op.nodes.LinkedNode(ctx, nodeID)
+	if err == nil && node.Link == nil {
+		h.UnavailableReason = "the agent has never connected"
+	}
+	return h, err
 }
 
 // LoadHealth returns the placement health that a node's agent last reported.

@@ -2,10 +2,12 @@ package delivery
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 )
 
@@ -98,4 +100,65 @@ func resetFutureContact(t *store.Tx, node string) error {
 	}
 	_, err := t.Exec(resetFutureSeenQuery, node, db.Micros(t.Now))
 	return err
+}
+
+const (
+	// flushInterval is how often last-seen times and agents' connection states are saved.
+	flushInterval = 5 * time.Second
+	// DefaultDisconnectAfter is the default of Config.DisconnectAfter.
+	DefaultDisconnectAfter = 5 * time.Minute
+	// MinDisconnectAfter is its minimum. A replica learns of the others' agents a minute late.
+	MinDisconnectAfter = presence.Grace
+
+	// maxFlushGap is the time between two successful flushes that counts as an outage of this
+	// replica or its database.
+	maxFlushGap = 6 * flushInterval
+)
+
+// An uptimeTracker notices when this replica could not record its contact with nodes, because
+// it was frozen or its database was down. Nodes are not to blame for that silence.
+type uptimeTracker struct {
+	mu                 sync.Mutex
+	lastFlush, resumed time.Time
+}
+
+// Flushed records that the database has just answered.
+func (u *uptimeTracker) Flushed(now time.Time) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if !u.lastFlush.IsZero() && now.Sub(u.lastFlush) > maxFlushGap {
+		u.resumed = now
+	}
+	u.lastFlush = now
+}
+
+func (u *uptimeTracker) ResumedAt() time.Time {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.resumed
+}
+
+// flushContacts saves when machines were last seen and which nodes are connected.
+func (s *Service) flushContacts(ctx context.Context) error {
+	if err := s.FlushLastSeen(ctx, s.Now()); err != nil {
+		return err
+	}
+	if _, err := s.ChangeHead(ctx); err != nil { // there may have been nothing to save
+		return err
+	}
+	s.uptime.Flushed(s.Now())
+	return s.SaveLinks(ctx)
+}
+
+// emitOutages emits the events for nodes that have disconnected or returned. After an outage of
+// the control plane, agents get linkGrace to reconnect, which is longer than their backoff.
+func (s *Service) emitOutages(ctx context.Context, now time.Time) error {
+	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
+		threshold := s.disconnectAfter
+		if now.Sub(s.History.ServingSince()) < presence.Grace || now.Sub(s.uptime.ResumedAt()) < presence.Grace {
+			threshold = 0
+		}
+		_, err := s.EmitOutages(ctx, now, threshold)
+		return err
+	})
 }

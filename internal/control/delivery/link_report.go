@@ -34,6 +34,13 @@ ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, di
 // outcome was not ok.
 const notableReportSlot = "notable"
 
+func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err error) {
+	if r.Lines, err = detachExcerpts(ctx, op, ReportExcerpts, r.Lines, reportExcerpt); err != nil {
+		return err
+	}
+	return op.SaveReport(ctx, op.Now(), op.by, r)
+}
+
 // SaveReport stores an apply report from the caller's agent. A duplicate or overtaken
 // report changes nothing.
 func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, r resource.Report) error {
@@ -157,6 +164,24 @@ func selectRefs(match func(resource.Line) bool) func(resource.Report) []resource
 	}
 }
 
+func (op Operations) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
+	r, err := op.LoadReport(ctx, nodeID)
+	if api.IsCode(err, api.CodeNotFound) {
+		if n, err := op.nodes.LinkedNode(ctx, nodeID); err == nil && n.ImageProblem() != "" {
+			return r, api.Problemf(api.CodeNotFound, "node %s has no report: %s", n.Title(), n.ImageProblem())
+		}
+	}
+	if err != nil {
+		return r, err
+	}
+	if !op.seesHashes() {
+		if r.Report = r.Report.WithHiddenHashes(); r.Notable != nil {
+			r.Notable = new(r.Notable.WithHiddenHashes())
+		}
+	}
+	return r, AttachExcerpts(ctx, op, nodeID, ReportExcerpts, r.Report.Lines, reportExcerpt)
+}
+
 // LoadReport returns a node's latest apply report, and the latest one whose outcome was
 // not ok.
 func (s *Service) LoadReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
@@ -237,10 +262,24 @@ func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (a
 	return at, title, found, err
 }
 
+func (op Operations) SetLinkOwnedJSON(ctx context.Context, list string, count int) error {
+	if err := op.LimitReports(op.by); err != nil {
+		return err
+	}
+	if count > 2*resource.MaxResources {
+		return api.Invalid("owned", "an agent may own at most %d resources", 2*resource.MaxResources)
+	}
+	return op.SaveOwnedJSON(ctx, op.Now(), op.by, list)
+}
+
 // SaveOwnedJSON stores the complete list of resources that the caller's agent manages. list is
 // the encoding of a []resource.Owned.
 func (s *Service) SaveOwnedJSON(ctx context.Context, now time.Time, by api.Caller, list string) error {
 	return s.saveEncodedMirror(ctx, now, by, store.OwnedMirror, list, nil)
+}
+
+func (op Operations) LinkOwnedJSON(ctx context.Context) (json.RawMessage, error) {
+	return op.OwnedJSON(ctx, op.by.NodeID)
 }
 
 // OwnedJSON returns what SaveOwnedJSON stored for a node, or an empty list.
@@ -253,6 +292,21 @@ func (s *Service) OwnedJSON(ctx context.Context, nodeID string) (json.RawMessage
 	return list, err
 }
 
+func (op Operations) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
+	o, err := op.LoadOwned(ctx, nodeID)
+	if !op.seesHashes() {
+		for i := range o.Owned {
+			o.Owned[i] = o.Owned[i].WithHiddenHashes()
+		}
+	}
+	return o, err
+}
+
+func (op Operations) LinkOwned(ctx context.Context) ([]resource.Owned, error) {
+	o, err := op.LoadOwned(ctx, op.by.NodeID)
+	return o.Owned, err
+}
+
 // LoadOwned returns the resources that a node's agent manages. If the agent has never
 // reported them, the list is empty and the time is zero.
 func (s *Service) LoadOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
@@ -262,14 +316,14 @@ func (s *Service) LoadOwned(ctx context.Context, nodeID string) (api.NodeOwned, 
 	return out, err
 }
 
-// SaveProfile stores the machine profile reported by the caller's agent.
-func (s *Service) SaveProfile(ctx context.Context, now time.Time, by api.Caller, p api.Profile) error {
-	return s.saveMirror(ctx, now, by, store.ProfileMirror, p, func(t *store.Tx, _ string) error {
+// LinkProfile stores the machine profile reported by the caller's agent.
+func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
+	return op.saveMirror(ctx, op.Now(), op.by, store.ProfileMirror, p, func(t *store.Tx, _ string) error {
 		pool := store.PoolFromProfile(p)
-		if err := t.FinishDiskReplacements(by.NodeID, pool); err != nil {
+		if err := t.FinishDiskReplacements(op.by.NodeID, pool); err != nil {
 			return err
 		}
-		return emitPoolEvent(t, by.NodeID, pool)
+		return emitPoolEvent(t, op.by.NodeID, pool)
 	})
 }
 
@@ -281,4 +335,12 @@ func (s *Service) NodeProfile(ctx context.Context, nodeID string) (api.NodeProfi
 		err = api.Problemf(api.CodeNotFound, "the agent of node %s has not reported a profile yet", title)
 	}
 	return out, err
+}
+
+func (op Operations) SetLinkOwned(ctx context.Context, owned []resource.Owned) error {
+	list, err := json.Marshal(owned)
+	if err != nil {
+		return err
+	}
+	return op.SetLinkOwnedJSON(ctx, string(list), len(owned))
 }

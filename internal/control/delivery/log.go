@@ -36,7 +36,8 @@ const (
 const LogStreamLease = time.Minute
 
 func logRequestOwner(id string) string { return "log request " + id }
-func logBatchOwner(id string) string   { return "log batch " + id }
+
+func logBatchOwner(id string) string { return "log batch " + id }
 
 // OpenLogStream audits a request for a node's logs, issues its console ticket and queues
 // it for the agent. placementID may be empty. The caller must call CloseLogStream.

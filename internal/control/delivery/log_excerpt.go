@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 )
@@ -60,3 +62,34 @@ func (s *Service) LogExcerpts(ctx context.Context, nodeID string, kind ExcerptKi
 	}
 	return all, nil
 }
+
+// detachExcerpts stores the log excerpts of items separately, and returns the items
+// without them. Whatever reads reports and health therefore cannot disclose log lines.
+func detachExcerpts[T any](ctx context.Context, op Operations, kind ExcerptKind, items []T, field func(*T) (key string, log *[]string)) ([]T, error) {
+	items, all := slices.Clone(items), LogExcerpts{}
+	for i := range items {
+		key, log := field(&items[i])
+		if len(*log) > 0 && len(all) < api.MaxLogExcerpts {
+			all[key] = api.SanitizeLogExcerpt(*log)
+		}
+		*log = nil
+	}
+	return items, op.SaveLogExcerpts(ctx, op.Now(), op.by.NodeID, kind, all)
+}
+
+// AttachExcerpts restores the log excerpts of items, if the caller may read logs.
+func AttachExcerpts[T any](ctx context.Context, op Operations, nodeID string, kind ExcerptKind, items []T, field func(*T) (key string, log *[]string)) error {
+	if !op.by.May(api.ActLogRead) {
+		return nil
+	}
+	all, err := op.LogExcerpts(ctx, nodeID, kind)
+	for i := range items {
+		key, log := field(&items[i])
+		*log = all[key]
+	}
+	return err
+}
+
+func reportExcerpt(l *resource.Line) (string, *[]string) { return string(l.Ref), &l.Log }
+
+func HealthExcerpt(h *api.PlacementHealth) (string, *[]string) { return h.ID, &h.Log }

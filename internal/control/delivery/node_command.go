@@ -256,6 +256,17 @@ func (s *Service) HasRebooted(ctx context.Context, nodeID, bootID string) (reboo
 	return rebooted, err
 }
 
+func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
+	if err := op.LimitReports(op.by); err != nil {
+		return k, err
+	}
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
+		return k, err
+	}
+	k.APIKey, err = op.IssuePendingKey(ctx, op.Now(), op.by)
+	return k, err
+}
+
 // IssuePendingKey issues a pending agent key to a node that has a rekey command. The current
 // key is revoked when a certificate is signed for the new one. Until then, each call
 // replaces the pending key.

@@ -1,11 +1,71 @@
-// Package delivery manages what passes between the control plane and agents:
-// declarations, reports, commands, secrets and grants.
+// Package delivery manages what passes between the control plane and agents: polls, declarations,
+// reports, commands and logs.
 package delivery
 
-import "muster.internal/internal/control/store"
+import (
+	"cmp"
+	"time"
 
-// A Service implements the operations of this package. Each operation runs its
-// own transactions. It is safe for concurrent use.
+	"muster.internal/api"
+	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/grants"
+	"muster.internal/internal/control/keys"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/quorums"
+	"muster.internal/internal/control/replicas"
+	"muster.internal/internal/control/secrets"
+	"muster.internal/internal/control/task"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
-	*store.Store
+	*core.Core
+	secrets  *secrets.Service
+	replicas *replicas.Service
+	auth     *auth.Service
+	keys     *keys.Service
+	netboot  *netboot.Service
+	quorums  *quorums.Service
+	planning *planning.Service
+	grants   *grants.Service
+	nodes    *nodes.Service
+
+	disconnectAfter time.Duration
+	flaps           *flapTracker // limits health events per node
+	uptime          uptimeTracker
+	generations     generationCache
 }
+
+// New returns the service, and adds its tasks to c. A node that is silent for disconnectAfter, or DefaultDisconnectAfter if that is
+// zero, raises the event disconnected.
+func New(
+	c *core.Core, disconnectAfter time.Duration, secrets *secrets.Service, replicas *replicas.Service, auth *auth.Service,
+	keys *keys.Service, netboot *netboot.Service, quorums *quorums.Service, planning *planning.Service,
+	grants *grants.Service, nodes *nodes.Service,
+) *Service {
+	s := &Service{
+		Core: c, secrets: secrets, replicas: replicas, auth: auth, keys: keys, netboot: netboot,
+		quorums: quorums, planning: planning, grants: grants, nodes: nodes,
+	}
+	s.disconnectAfter, s.flaps = cmp.Or(disconnectAfter, DefaultDisconnectAfter), newFlapTracker()
+	s.History.OnChange(s.generations.clear)
+	s.Watcher.Observe(s.wakePolls)
+	s.Tasks.Add(task.Task{
+		Name: "contacts", Interval: flushInterval, Run: s.flushContacts,
+		DuringRecovery: true, // the review shows which nodes are connected
+		Failure:        "cannot save last-seen times and agents' connection states; will retry",
+	})
+	return s
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

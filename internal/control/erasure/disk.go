@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -68,6 +69,24 @@ func erasurePlanDigest(values ...any) (string, error) {
 	text, err := json.Marshal(values)
 	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:]), err
+}
+
+func (op Operations) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRequest) (api.Erasure, error) {
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
+		return api.Erasure{}, err
+	}
+	if r.Removal != lifecycle.ExpungeDisk {
+		return op.ApproveDiskErasure(ctx, op.Now(), op.by, nodeID, r)
+	}
+	plan, err := op.PlanErasure(ctx, nodeID, r.Disk)
+	if err != nil {
+		return api.Erasure{}, err
+	}
+	guarded, err := op.planning.GuardLoss(ctx, nil, []string{plan.DiskID}, r.AbandonData)
+	if err != nil {
+		return api.Erasure{}, err
+	}
+	return op.ApproveDiskErasure(guarded, op.Now(), op.by, nodeID, r)
 }
 
 // ApproveDiskErasure records a person's approval to erase a disk, and starts its removal if r asks for it.
@@ -196,8 +215,8 @@ func diskBlocker(from store.BatchQuerier, m *store.Machine, d disklayout.Attache
 }
 
 // CancelErasure ends an erasure that has not started, or with r.Force a running one.
-func (s *Service) CancelErasure(ctx context.Context, now time.Time, by api.Caller, id string, r api.CancelErasureRequest) (e api.Erasure, err error) {
-	err = s.Write(ctx, "canceling an erasure", now, by, func(t *store.Tx) error {
+func (op Operations) CancelErasure(ctx context.Context, id string, r api.CancelErasureRequest) (e api.Erasure, err error) {
+	err = op.Write(ctx, "canceling an erasure", op.Now(), op.by, func(t *store.Tx) error {
 		if e, err = store.FindErasure(t, id); err != nil {
 			return err
 		}
@@ -208,9 +227,9 @@ func (s *Service) CancelErasure(ctx context.Context, now time.Time, by api.Calle
 			}
 			return err
 		case e.State != api.ErasureRunning:
-			return t.TransitionErasure(&e, lifecycle.CancelErasure, "canceled by "+by.String())
+			return t.TransitionErasure(&e, lifecycle.CancelErasure, "canceled by "+op.by.String())
 		case r.Force:
-			return t.TransitionErasure(&e, lifecycle.AbandonErasure, "abandoned by "+by.String())
+			return t.TransitionErasure(&e, lifecycle.AbandonErasure, "abandoned by "+op.by.String())
 		}
 		return alreadyStarted(e)
 	})
@@ -278,4 +297,26 @@ func (s *Service) CountErasures(ctx context.Context) (counts map[string]int, err
 		})
 	})
 	return counts, err
+}
+
+// ErasureCertificate signs on each request, so that the current CA verifies old erasures too.
+func (s *Service) ErasureCertificate(ctx context.Context, id string) (api.ErasureCertificate, error) {
+	e, err := s.Erasure(ctx, id)
+	if err != nil {
+		return api.ErasureCertificate{}, err
+	}
+	if e.State != api.ErasureErased {
+		p := api.Problemf(api.CodeConflict, "erasure %s has no certificate: its state is %s: %s", e.ID, e.State, e.Summary())
+		p.State = string(e.State)
+		return api.ErasureCertificate{}, p
+	}
+	ca := s.Authority.Newest()
+	signed, err := erasure.Sign(erasure.Certificate{
+		Machine:    erasure.Machine{ID: e.ServerUUID, Hostname: e.NodeName, Serial: e.MachineSerial},
+		ApprovedBy: e.ApprovedBy, Reason: e.Reason, ApprovedAt: e.ApprovedAt, IssuedAt: *e.EndedAt, Result: *e.Result,
+	}, ca.Certificate, ca.Key)
+	if err != nil {
+		return api.ErasureCertificate{}, api.Problemf(api.CodeConflict, "%v; see muster ca show", err)
+	}
+	return api.ErasureCertificate{Document: string(signed)}, nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/store"
@@ -16,10 +15,13 @@ import (
 // maxErasureReportSize limits progress and results, which are stored forever and returned in lists.
 const maxErasureReportSize = 64 << 10
 
-// SaveErasureReport handles a report from the caller's agent. A report that is false or comes out
+// LinkErasure handles a report from the caller's agent. A report that is false or comes out
 // of order fails the erasure instead of being rejected, so that the agent does not repeat it.
-func (s *Service) SaveErasureReport(ctx context.Context, now time.Time, by api.Caller, r api.ErasureReport) (receipt api.ErasureReceipt, err error) {
-	err = s.Write(ctx, "saving the report of an erasure", now, by, func(t *store.Tx) error {
+func (op Operations) LinkErasure(ctx context.Context, r api.ErasureReport) (receipt api.ErasureReceipt, err error) {
+	if err := op.History.CheckNotRecovering(ctx); err != nil && r.Start != nil {
+		return api.ErasureReceipt{}, err
+	}
+	err = op.Write(ctx, "saving the report of an erasure", op.Now(), op.by, func(t *store.Tx) error {
 		receipt, err = saveErasureReport(t, r, false)
 		return err
 	})

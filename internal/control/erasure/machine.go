@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/explain"
 )
 
 var (
@@ -196,6 +197,16 @@ func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attache
 	return "", nil
 }
 
+func (op Operations) EraseMachine(ctx context.Context, nodeID string, r api.EraseMachineRequest) (api.NodeDetail, error) {
+	if err := op.CheckMayErase(ctx, &r); err != nil {
+		return api.NodeDetail{}, err
+	}
+	if err := op.SaveMachineApproval(ctx, op.Now(), op.by, nodeID, r); err != nil {
+		return api.NodeDetail{}, err
+	}
+	return op.Views(op.by).Node(ctx, nodeID)
+}
+
 // SaveMachineApproval approves the erasure of a machine whose node has left or is being removed.
 func (s *Service) SaveMachineApproval(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseMachineRequest) error {
 	return s.Write(ctx, "approving the erasure of a machine", now, by, func(t *store.Tx) error {
@@ -273,9 +284,23 @@ func cancelMachineErasure(t *store.Tx, e api.Erasure, force bool) error {
 	return t.WithdrawNodeErasures(e.NodeID, "canceled by "+t.Caller.String())
 }
 
-// MachineErasure returns the newest erasure of a node's machine without its steps, or nil. It also
+// MachineErasure returns the newest erasure of a node's machine with its steps, or nil.
+func (s *Service) MachineErasure(ctx context.Context, n api.Node) (*api.MachineErasure, error) {
+	x, behind, err := s.LoadMachineErasure(ctx, n.ID)
+	if err != nil || x == nil {
+		return nil, err
+	}
+	power, err := s.power.KnownPower(ctx, x.ServerUUID)
+	if err != nil {
+		return nil, err
+	}
+	x.Steps = explain.ErasureSteps(explain.ErasureInput{Node: n, Erasure: x, Power: power, BootersBehind: behind, Now: s.Now()})
+	return x, nil
+}
+
+// LoadMachineErasure returns the newest erasure of a node's machine without its steps, or nil. It also
 // returns the booters that do not know yet that it is due.
-func (s *Service) MachineErasure(ctx context.Context, nodeID string) (out *api.MachineErasure, behind []string, err error) {
+func (s *Service) LoadMachineErasure(ctx context.Context, nodeID string) (out *api.MachineErasure, behind []string, err error) {
 	err = s.Snapshot(ctx, "reading the erasure of a machine", func(r *db.ReadTx) error {
 		x, err := store.FindMachineErasure(r, nodeID)
 		if out, behind = nil, nil; err != nil || x == nil {
@@ -310,4 +335,12 @@ func (s *Service) FailedErasures(ctx context.Context, now time.Time) (failed []a
 	})
 	slices.SortFunc(failed, func(a, b api.Erasure) int { return cmp.Compare(a.ID, b.ID) })
 	return failed, err
+}
+
+// CheckMayErase refuses an erasure in recovery mode. r is nil for a removal without one.
+func (s *Service) CheckMayErase(ctx context.Context, r *api.EraseMachineRequest) error {
+	if r == nil {
+		return nil
+	}
+	return s.History.CheckNotRecovering(ctx)
 }

@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/lifecycle"
@@ -21,6 +22,24 @@ const (
 	ActionRefuseErasureBoot  = "refuse_erasure_boot"
 	ActionBootToErase        = "boot_to_erase"
 )
+
+func (op Operations) RegisterErasureKey(ctx context.Context, mac string, r api.ErasureKeyRequest) (api.ErasureContact, error) {
+	if err := netboot.CheckBooter(r.Booter); err != nil {
+		return api.ErasureContact{}, err
+	}
+	if err := op.netboot.AuthorizeBooter(ctx, op.Now(), op.by, r.Booter); err != nil {
+		return api.ErasureContact{}, err
+	}
+	others, err := op.replicas.OtherAddresses(ctx)
+	if err != nil {
+		return api.ErasureContact{}, err
+	}
+	nodeID, err := op.SaveErasureKey(ctx, op.Now(), op.by, mac, r)
+	if err != nil {
+		return api.ErasureContact{}, err
+	}
+	return api.ErasureContact{NodeID: nodeID, URLs: append([]string{op.URL}, others...), CA: string(op.Authority.PEM())}, nil
+}
 
 // SaveErasureKey stores the key of the machine that a booter serves at a NIC, in place of that
 // of its earlier boot. It returns the machine's node, or a not-found error if no erasure is due.
@@ -60,6 +79,15 @@ func (s *Service) SaveErasureKey(ctx context.Context, now time.Time, by api.Call
 		return t.PutMachineErasure(x)
 	})
 	return nodeID, err
+}
+
+func (op Operations) ReportMachineErasure(ctx context.Context, r api.MachineErasureReport) (api.MachineErasureReceipt, error) {
+	now := op.Now()
+	receipt, err := op.SaveMachineErasureReport(ctx, now, op.by, r)
+	if api.IsCode(err, api.CodeUnauthenticated) {
+		err = op.SecretLimiter.Reject(now, op.by.Source, err)
+	}
+	return receipt, err
 }
 
 // SaveMachineErasureReport authenticates and handles a report from a machine that has booted to

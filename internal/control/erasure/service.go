@@ -1,10 +1,45 @@
-// Package erasure is a feature.
+// Package erasure approves and follows the erasure of disks and of whole machines, and issues its
+// certificates.
 package erasure
 
-import "muster.internal/internal/control/store"
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/control/replicas"
+	"muster.internal/internal/control/task"
+)
 
-// A Service implements the operations of this package. Each operation runs its
-// own transactions. It is safe for concurrent use.
+// A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
-	*store.Store
+	*core.Core
+	replicas *replicas.Service
+	netboot  *netboot.Service
+	planning *planning.Service
+	power    *power.Service
 }
+
+// New returns the service, and adds its tasks to c.
+func New(
+	c *core.Core, replicas *replicas.Service, netboot *netboot.Service, planning *planning.Service,
+	power *power.Service,
+) *Service {
+	s := &Service{Core: c, replicas: replicas, netboot: netboot, planning: planning, power: power}
+	s.Collect(s.collectErasures)
+	s.Tasks.Add(task.Task{
+		Name: "erasure-power", Interval: task.Tick, Run: s.AtNow(s.PowerErasingMachines),
+		Failure: "cannot power the machines that are being erased; will retry",
+	})
+	return s
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

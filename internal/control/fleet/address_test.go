@@ -34,12 +34,12 @@ func randomAddressOperation(ctx context.Context, s *Fleet, d *rand.Rand) (mac, o
 	op = []string{"see", "see", "see", "see", "enroll", "decommission", "reactivate", "address"}[d.IntN(8)]
 	switch op {
 	case "see":
-		_, err = s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: mac, Giaddr: fmt.Sprintf("10.9.%d.1", rack)}})
+		_, err = s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: mac, Giaddr: fmt.Sprintf("10.9.%d.1", rack)}})
 	case "address":
 		n := api.Networking{Address: fmt.Sprintf("10.9.%d.%d/27", rack, d.IntN(33))}
-		_, err = s.SetBootRecord(ctx, startTime, ada, mac, api.BootChange{Networking: &n})
+		_, err = s.At(startTime, ada).SetBootRecord(ctx, mac, api.BootChange{Networking: &n})
 	default:
-		_, err = s.TransitionBootRecord(ctx, startTime, ada, mac, api.Event(op))
+		_, err = s.At(startTime, ada).TransitionBootRecord(ctx, mac, api.Event(op))
 	}
 	if api.IsCode(err, api.CodeConflict) || op == "address" && api.IsCode(err, api.CodeInvalid) {
 		err = nil
@@ -52,7 +52,7 @@ func randomAddressOperation(ctx context.Context, s *Fleet, d *rand.Rand) (mac, o
 func checkReservations(t *testing.T, s *Fleet) (by map[string]api.BootRecord, full int) {
 	t.Helper()
 	holders, by := map[string]string{}, map[string]api.BootRecord{}
-	for _, r := range must[[]api.BootRecord](t)(api.All(t.Context(), s.BootRecords, api.BootFilter{})) {
+	for _, r := range must[[]api.BootRecord](t)(api.All(t.Context(), s.Netboot.BootRecords, api.BootFilter{})) {
 		by[r.MAC] = r
 		if strings.Contains(r.Note, "no free address left") || strings.Contains(r.Note, "the rest are reserved for operators") {
 			full++
@@ -79,7 +79,7 @@ func TestRandomOperationsKeepAddressesUnique(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		setUpSite(t, s)
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, threeNetworkPolicy()))
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, threeNetworkPolicy()))
 		d := rand.New(rand.NewPCG(7, 9))
 		before, full := checkReservations(t, s)
 		for step := range 400 {
@@ -113,7 +113,7 @@ func TestRandomOperationsKeepAddressesUnique(t *testing.T) {
 		checkStore(t, s)
 		// Expiry frees every address, except those of records that an operator
 		// modified.
-		if _, err := s.Expire(ctx, startTime.Add(lifecycle.UnapprovedDeadline)); err != nil {
+		if _, err := s.Expiry.Expire(ctx, startTime.Add(lifecycle.UnapprovedDeadline)); err != nil {
 			t.Fatal(err)
 		}
 		checkReservations(t, s)
@@ -126,11 +126,11 @@ func TestNoAddressOfABooterIsAssigned(t *testing.T) {
 		setUpSite(t, s)
 		p := testPolicy()
 		p.Networks = []api.AdminNetwork{{Name: "wide", Prefix: "10.64.0.0/16", Start: "10.64.1.0", End: "10.64.255.0"}}
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
-		if err := s.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Address: "10.64.1.0", OtherAddresses: []string{"10.64.1.1"}}); err != nil {
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, p))
+		if err := s.Netboot.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Address: "10.64.1.0", OtherAddresses: []string{"10.64.1.1"}}); err != nil {
 			t.Fatal(err)
 		}
-		got := must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: "52:54:01:00:00:01"}}))
+		got := must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: "52:54:01:00:00:01"}}))
 		if got[0].Address != "10.64.1.2" {
 			t.Errorf("address = %s, want 10.64.1.2", got[0].Address)
 		}
@@ -149,7 +149,7 @@ func TestTenThousandNICs(t *testing.T) {
 		setUpSite(t, s)
 		p := testPolicy()
 		p.Networks = []api.AdminNetwork{{Name: "wide", Prefix: "10.64.0.0/16", Start: "10.64.1.0", End: "10.64.255.0"}}
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, p))
 		given := map[string]bool{}
 		at := netip.MustParseAddr("10.64.1.0")
 		for from := 0; from < nics; from += 500 {
@@ -158,7 +158,7 @@ func TestTenThousandNICs(t *testing.T) {
 				n := from + i
 				seen = append(seen, api.Sighting{MAC: fmt.Sprintf("52:54:01:%02x:%02x:%02x", n>>16, n>>8&255, n&255)})
 			}
-			for _, r := range must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, fmt.Sprintf("b%d", from/500), seen)) {
+			for _, r := range must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, startTime, booterCaller, fmt.Sprintf("b%d", from/500), seen)) {
 				if r.Address != at.String() || given[r.Address] {
 					t.Fatalf("%s got %s, want %s", r.MAC, r.Address, at)
 				}

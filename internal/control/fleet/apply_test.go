@@ -21,7 +21,7 @@ func moduleAfter(name string, after ...string) module.Module {
 func TestApplyIsAtomicAndIdempotent(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, n := t.Context(), twoNodes(t, s)
-		policy := must[api.BootPolicy](t)(s.BootPolicy(ctx))
+		policy := must[api.BootPolicy](t)(s.Netboot.BootPolicy(ctx))
 		policy.AutoEnroll = !policy.AutoEnroll
 		good := api.Configuration{
 			Modules:          []module.Module{moduleAfter("a", "b"), moduleAfter("b")},
@@ -32,7 +32,7 @@ func TestApplyIsAtomicAndIdempotent(t *testing.T) {
 		// apply returns the number of changes and whether anything was audited.
 		apply := func(r api.ApplyRequest) (int, bool, error) {
 			before := len(must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{})))
-			result, err := s.ApplyConfiguration(ctx, startTime, ada, r)
+			result, err := s.Apply.ApplyConfiguration(ctx, startTime, ada, r)
 			return len(result.Changes), len(must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{}))) > before, err
 		}
 		expect := func(what string, r api.ApplyRequest, want int) {
@@ -65,8 +65,8 @@ func TestApplyIsAtomicAndIdempotent(t *testing.T) {
 		expect("reversed dependency", api.ApplyRequest{Configuration: reversed, Prune: true}, 2)
 		_, _, err = apply(api.ApplyRequest{Configuration: api.Configuration{Modules: reversed.Modules[:1]}, Prune: true})
 		wantCode(t, err, api.CodeInvalid) // b depends on a
-		must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "b", 1))
-		expect("export", api.ApplyRequest{Configuration: must[api.Configuration](t)(s.ExportConfiguration(ctx)), Prune: true}, 0)
+		must[api.ModuleVersion](t)(s.At(startTime, ada).SetDesiredVersion(ctx, "b", 1))
+		expect("export", api.ApplyRequest{Configuration: must[api.Configuration](t)(s.Apply.ExportConfiguration(ctx)), Prune: true}, 0)
 		checkStore(t, s)
 	})
 }
@@ -78,28 +78,28 @@ func TestLabelChangesNeedConfirmation(t *testing.T) {
 		row := func(role string) []api.ExpectedRow {
 			return []api.ExpectedRow{{Serial: serialOf(t, s, n[0]), Labels: map[string]string{"role": role}}}
 		}
-		must[api.ImportedMachines](t)(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: row("web")}))
+		must[api.ImportedMachines](t)(s.At(startTime, ada).ImportMachines(ctx, api.MachineImport{Rows: row("web")}))
 		m := moduleAfter("web")
 		m.Place.Where = map[string]string{"role": "web"}
-		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, m, true))
+		must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: m}))
 
 		onlySecond := api.Configuration{Nodes: []api.NodeLabels{{Node: n[1], Labels: map[string]string{"a": "b"}}}}
-		must[api.ApplyResult](t)(s.ApplyConfiguration(ctx, startTime, ada, api.ApplyRequest{Configuration: onlySecond, Prune: true})) // keeps imported labels
+		must[api.ApplyResult](t)(s.Apply.ApplyConfiguration(ctx, startTime, ada, api.ApplyRequest{Configuration: onlySecond, Prune: true})) // keeps imported labels
 		unlabel := api.LabelChange{Remove: []string{"role"}, Confirm: []string{"other"}}
 		for route, err := range map[string]error{
-			"label":  errorOf(s.LabelNode(ctx, startTime, ada, n[0], unlabel)),
-			"bulk":   errorOf(s.LabelNodes(ctx, startTime, ada, api.BulkLabelChange{IDs: n, LabelChange: unlabel})),
-			"import": errorOf(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: row("wbe")})),
-			"apply":  errorOf(s.ApplyConfiguration(ctx, startTime, ada, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeLabels{{Node: n[0]}}}})),
+			"label":  errorOf(s.At(startTime, ada).LabelNode(ctx, n[0], unlabel)),
+			"bulk":   errorOf(s.At(startTime, ada).LabelNodes(ctx, api.BulkLabelChange{IDs: n, LabelChange: unlabel})),
+			"import": errorOf(s.At(startTime, ada).ImportMachines(ctx, api.MachineImport{Rows: row("wbe")})),
+			"apply":  errorOf(s.Apply.ApplyConfiguration(ctx, startTime, ada, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeLabels{{Node: n[0]}}}})),
 		} {
 			if diff := cmp.Diff([]api.Impact{{Module: "web", MatchesNoNode: true}}, api.ImpactsOf(err)); diff != "" {
 				t.Errorf("%s: %v\n%s", route, err, diff)
 			}
 		}
-		if got := must[api.NodeDetail](t)(s.LoadNode(ctx, n[0])).Labels; !maps.Equal(got, m.Place.Where) {
+		if got := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, n[0])).Labels; !maps.Equal(got, m.Place.Where) {
 			t.Errorf("the labels became %v", got)
 		}
 		unlabel.Confirm = []string{"web"}
-		must[api.Node](t)(s.LabelNode(ctx, startTime, ada, n[0], unlabel))
+		must[api.Node](t)(s.At(startTime, ada).LabelNode(ctx, n[0], unlabel))
 	})
 }

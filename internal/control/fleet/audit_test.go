@@ -10,7 +10,7 @@ func TestVerifyNamesTheFirstBrokenEntry(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		for range 5 {
-			must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+			must[api.CreatedKey](t)(s.At(startTime, ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		}
 		checkStore(t, s)
 		for _, damage := range []struct {

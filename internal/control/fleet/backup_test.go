@@ -54,13 +54,13 @@ func TestExportAndImport(t *testing.T) {
 	s := openFleet(t, urls[0])
 	fillAllTables(t, s)
 	for i := range 150 { // more than one INSERT takes
-		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, fmt.Sprint("s", i), api.SecretValue{Value: "x"}))
+		must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, fmt.Sprint("s", i), api.SecretValue{Value: "x"}))
 	}
 	execSQL(t, s, "UPDATE grants SET sealed = x''") // not NULL
 	for i, to := range urls[1:] {
 		want := allRows(t, urls[i])
 		if err := copyDatabase(ctx, urls[i], to, func() {
-			must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeReadOnly}))
+			must[api.CreatedKey](t)(s.At(startTime, ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly}))
 		}); err != nil {
 			t.Fatal(err)
 		}

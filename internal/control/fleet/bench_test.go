@@ -18,7 +18,7 @@ func BenchmarkRegister(b *testing.B) {
 			b.ReportAllocs()
 			b.RunParallel(func(p *testing.PB) {
 				for p.Next() {
-					if _, err := s.SaveRegistration(b.Context(), startTime, anonymous, machineNo(int(n.Add(1))&0xffff).registerRequest()); err != nil {
+					if _, err := s.Registration.SaveRegistration(b.Context(), startTime, anonymous, machineNo(int(n.Add(1))&0xffff).registerRequest()); err != nil {
 						b.Fatal(err)
 					}
 				}
@@ -30,13 +30,13 @@ func BenchmarkRegister(b *testing.B) {
 // BenchmarkAuthenticate measures the authentication cost of every request.
 func BenchmarkAuthenticate(b *testing.B) {
 	s := openFleet(b, sqliteURL(b))
-	k, err := s.CreateKey(b.Context(), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull})
+	k, err := s.At(startTime, ada).CreateKey(b.Context(), api.CreateKeyRequest{Scope: api.ScopeFull})
 	if err != nil {
 		b.Fatal(err)
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := s.VerifySecret(b.Context(), startTime, k.Secret, ""); err != nil {
+		if _, err := s.Auth.VerifySecret(b.Context(), startTime, k.Secret, ""); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -16,13 +16,13 @@ func TestTargetKeepsData(t *testing.T) {
 		s.mustSetTarget(t, first)
 		next := childBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 placed"})
 		next.Modules = first.Modules
-		wantErrorText(t, errorOf(s.AdvanceTarget(ctx, startTime, ada, next, api.PlanReport{})), "gives up the data of web-p1")
+		wantErrorText(t, errorOf(s.Planning.AdvanceTarget(ctx, startTime, ada, next, api.PlanReport{})), "gives up the data of web-p1")
 
-		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "manual change"))
+		must[api.BlueprintTarget](t)(s.At(startTime, ada).SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: "manual change"}))
 		o := store.Override{Impacts: []api.Impact{{Module: "web", Ended: 1}}, Confirm: []string{"web"}}
-		wantErrorText(t, errorOf(s.SetTargetManually(ctx, startTime, ada, next, api.PlanReport{}, o)), "gives up the data of web-p1")
+		wantErrorText(t, errorOf(s.Planning.SetTargetManually(ctx, startTime, ada, next, api.PlanReport{}, o)), "gives up the data of web-p1")
 		o.Impacts[0].AbandonsData = true
-		must[api.BlueprintEntry](t)(s.SetTargetManually(ctx, startTime, ada, next, api.PlanReport{}, o))
+		must[api.BlueprintEntry](t)(s.Planning.SetTargetManually(ctx, startTime, ada, next, api.PlanReport{}, o))
 	})
 }
 
@@ -36,8 +36,8 @@ func TestTargetCountsOnNoExpungedCopy(t *testing.T) {
 		next := childBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 placed"})
 		next.Modules = first.Modules
 
-		expunge := api.ExpungeRequest{Confirm: must[api.NodeDetail](t)(s.LoadNode(ctx, nodes[1])).ServerUUID, Reason: "stolen"}
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, nodes[1], expunge))
-		wantErrorText(t, errorOf(s.AdvanceTarget(ctx, startTime, ada, next, api.PlanReport{})), "which has been expunged")
+		expunge := api.ExpungeRequest{Confirm: must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, nodes[1])).ServerUUID, Reason: "stolen"}
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, nodes[1], expunge))
+		wantErrorText(t, errorOf(s.Planning.AdvanceTarget(ctx, startTime, ada, next, api.PlanReport{})), "which has been expunged")
 	})
 }

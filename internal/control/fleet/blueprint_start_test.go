@@ -18,7 +18,7 @@ func TestTargetStartsNoSecondCopy(t *testing.T) {
 		s.mustSetTarget(t, first)
 		moved := childBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 reserved"})
 		moved.Modules = first.Modules
-		wantErrorText(t, errorOf(s.AdvanceTarget(ctx, startTime, ada, moved, api.PlanReport{})), "starts web-p2, which must not run twice")
+		wantErrorText(t, errorOf(s.Planning.AdvanceTarget(ctx, startTime, ada, moved, api.PlanReport{})), "starts web-p2, which must not run twice")
 
 		moved.Nodes[0].Placements[0].Ready = true
 		s.mustSetTarget(t, moved)
@@ -28,11 +28,11 @@ func TestTargetStartsNoSecondCopy(t *testing.T) {
 func TestTargetStartsNothingThatUncheckedNodesMayRun(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
-		must[bool](t)(s.EnterRecovery(ctx, startTime, ada, recovery.Evidence{Cause: "a test"}))
+		must[bool](t)(s.Recovery.EnterRecovery(ctx, startTime, ada, recovery.Evidence{Cause: "a test"}))
 		b := childBlueprint(nil, "b1", nodes, []string{"p1 reserved"})
 		b.Modules[0].Place.Replicas = 1
 		b.Modules[0].Resources = []resource.Resource{{Service: &resource.Service{Name: "web"}}}
-		wantErrorText(t, errorOf(s.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{})), "since the database was restored")
+		wantErrorText(t, errorOf(s.Planning.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{})), "since the database was restored")
 	})
 }
 
@@ -52,23 +52,23 @@ func TestAcceptedNodeWaitsForTheOtherCopy(t *testing.T) {
 			}
 		}
 		for _, n := range nodes {
-			check(s.PublishDeclaration(ctx, startTime, api.SystemCaller, n, b.ID, motdDeclaration(t, 1, "one")))
+			check(s.Planning.PublishDeclaration(ctx, startTime, api.SystemCaller, n, b.ID, motdDeclaration(t, 1, "one")))
 		}
-		must[bool](t)(s.EnterRecovery(ctx, startTime, ada, recovery.Evidence{Cause: "a test"}))
+		must[bool](t)(s.Recovery.EnterRecovery(ctx, startTime, ada, recovery.Evidence{Cause: "a test"}))
 		isHeld := func(i int) bool {
-			return must[delivery.Hold](t)(s.CheckHold(ctx, startTime, api.Caller{NodeID: nodes[i]}, 7, true)).Held
+			return must[delivery.Hold](t)(s.Delivery.CheckHold(ctx, startTime, api.Caller{NodeID: nodes[i]}, 7, true)).Held
 		}
 		for i, has := range []resource.Declaration{{}, {Resources: b.Modules[0].Resources}} {
 			isHeld(i)
-			check(s.SaveDigests(ctx, startTime, api.Caller{NodeID: nodes[i]}, has.Digests()))
+			check(s.At(startTime, api.Caller{NodeID: nodes[i]}).SetLinkDigests(ctx, api.DeclarationDigests{Digests: has.Digests()}))
 		}
-		check(s.AcceptHolds(ctx, startTime, ada, nodes))
+		check(s.Delivery.AcceptHolds(ctx, startTime, ada, nodes))
 		if isHeld(1) || !isHeld(0) {
 			t.Fatal("only the node that has the singleton must be released at first")
 		}
 		for _, outcome := range []resource.Outcome{resource.OutcomeFailed, resource.OutcomeChanged} {
 			r := resource.Report{Generation: 8, Outcome: outcome, Lines: []resource.Line{{Ref: "service:web.service", Outcome: outcome}}}
-			check(s.SaveReport(ctx, startTime, api.Caller{NodeID: nodes[1]}, r))
+			check(s.Delivery.SaveReport(ctx, startTime, api.Caller{NodeID: nodes[1]}, r))
 			if held, want := isHeld(0), outcome == resource.OutcomeFailed; held != want {
 				t.Errorf("after its removal was reported as %s: held %v, want %v", outcome, held, want)
 			}

@@ -21,7 +21,7 @@ func twoNodes(t testing.TB, s *Fleet) (ids []string) {
 	setUpSite(t, s)
 	for i := 1; i <= 2; i++ {
 		setUpNode(t, s, machineNo(i), startTime)
-		ids = append(ids, must[api.Registration](t)(s.Registration(t.Context(), machineNo(i).uuid)).NodeID)
+		ids = append(ids, must[api.Registration](t)(s.Registration.Registration(t.Context(), machineNo(i).uuid)).NodeID)
 	}
 	slices.Sort(ids)
 	return ids
@@ -51,14 +51,14 @@ func childBlueprint(parent *api.Blueprint, id string, nodes []string, on ...[]st
 
 func (s *Fleet) mustSetTarget(t testing.TB, b *api.Blueprint) *api.Blueprint {
 	t.Helper()
-	must[api.BlueprintEntry](t)(s.AdvanceTarget(t.Context(), startTime, ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}))
+	must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(t.Context(), startTime, ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}))
 	return b
 }
 
 func placementStates(t testing.TB, s *Fleet) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	for _, p := range must[[]api.PlacementRecord](t)(api.All(t.Context(), s.ListPlacements, api.PlacementFilter{State: api.PlacementAny})) {
+	for _, p := range must[[]api.PlacementRecord](t)(api.All(t.Context(), s.Planning.ListPlacements, api.PlacementFilter{State: api.PlacementAny})) {
 		all[p.ID] = string(p.State)
 	}
 	return all
@@ -70,16 +70,16 @@ func TestSetTarget(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
-		if current, b, err := s.LoadTarget(ctx); err != nil || b != nil || current.Number != 0 || !current.Planning {
+		if current, b, err := s.Planning.LoadTarget(ctx); err != nil || b != nil || current.Number != 0 || !current.Planning {
 			t.Fatalf("%+v %v %v", current, b, err)
 		}
-		_, err := s.LoadBlueprint(ctx, "target")
+		_, err := s.Planning.LoadBlueprint(ctx, "target")
 		wantCode(t, err, api.CodeNotFound)
 
 		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 reserved"}))
 		b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 placed"}))
 		c := s.mustSetTarget(t, childBlueprint(b, "c", nodes, []string{"p1 moving"}, []string{"p2 reserved p1"}))
-		h := must[api.NodeDetail](t)(s.LoadNode(ctx, nodes[1]))
+		h := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, nodes[1]))
 		if want := []api.Move{{ID: "p2", Placement: "p1", From: nodes[0], To: nodes[1], StartedAt: startTime}}; !cmp.Equal(h.Moves, want) {
 			t.Errorf("moves %+v, want %+v", h.Moves, want)
 		}
@@ -87,7 +87,7 @@ func TestSetTarget(t *testing.T) {
 		if got := placementStates(t, s); !cmp.Equal(got, map[string]string{"p1": "removed", "p2": "placed"}) {
 			t.Error(got)
 		}
-		if h := must[api.NodeDetail](t)(s.LoadNode(ctx, nodes[1])); len(h.Moves) != 0 {
+		if h := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, nodes[1])); len(h.Moves) != 0 {
 			t.Errorf("a finished move is still listed: %+v", h.Moves)
 		}
 		// A placement that is dropped from the blueprint before it has ended, like p3,
@@ -110,20 +110,20 @@ func TestSetTarget(t *testing.T) {
 
 		// Read it back with an empty cache, then list.
 		s.CachedTarget.Store(nil)
-		current, back, err := s.LoadTarget(ctx)
+		current, back, err := s.Planning.LoadTarget(ctx)
 		if err != nil || current.Number != 6 || current.ID != "f" || back.Nodes[1].Placements[0].Name != "web-p2" {
 			t.Fatalf("%+v %+v %v", current, back, err)
 		}
 		for _, ref := range []string{"a", "1"} {
-			got := must[api.BlueprintDetail](t)(s.LoadBlueprint(ctx, ref))
+			got := must[api.BlueprintDetail](t)(s.Planning.LoadBlueprint(ctx, ref))
 			if diff := cmp.Diff(*a, got.Blueprint); diff != "" || got.Number != 1 || got.Target || got.Report.Done[0].Text != "done" || got.CreatedBy != "operator ada" && got.CreatedBy != ada.String() {
 				t.Errorf("%+v\n%s", got, diff)
 			}
 		}
-		_, err = s.LoadBlueprint(ctx, "77")
+		_, err = s.Planning.LoadBlueprint(ctx, "77")
 		wantCode(t, err, api.CodeNotFound)
 		var numbers []int64
-		for _, e := range must[[]api.BlueprintEntry](t)(api.All(ctx, s.Blueprints, api.BlueprintFilter{Paging: api.Paging{Limit: 4}})) {
+		for _, e := range must[[]api.BlueprintEntry](t)(api.All(ctx, s.Planning.Blueprints, api.BlueprintFilter{Paging: api.Paging{Limit: 4}})) {
 			numbers = append(numbers, e.Number)
 			if e.Target != (e.ID == "f") || e.Changes != 1 {
 				t.Errorf("%+v", e)
@@ -134,14 +134,14 @@ func TestSetTarget(t *testing.T) {
 		}
 
 		// Pruning never deletes the target.
-		_, err = s.PruneBlueprints(ctx, startTime, ada, -1)
+		_, err = s.Planning.PruneBlueprints(ctx, startTime, ada, -1)
 		wantCode(t, err, api.CodeInvalid)
 		for keep, gone := range map[int64]int64{2: 3} {
-			if n := must[int64](t)(s.PruneBlueprints(ctx, startTime, ada, keep)); n != gone {
+			if n := must[int64](t)(s.Planning.PruneBlueprints(ctx, startTime, ada, keep)); n != gone {
 				t.Errorf("%d pruned, want %d", n, gone)
 			}
 		}
-		if n := must[int64](t)(s.PruneBlueprints(ctx, startTime, ada, 0)); n != 2 || must[api.BlueprintDetail](t)(s.LoadBlueprint(ctx, "target")).ID != "f" {
+		if n := must[int64](t)(s.Planning.PruneBlueprints(ctx, startTime, ada, 0)); n != 2 || must[api.BlueprintDetail](t)(s.Planning.LoadBlueprint(ctx, "target")).ID != "f" {
 			t.Errorf("%d pruned", n)
 		}
 		checkStore(t, s)
@@ -164,7 +164,7 @@ func TestTargetRace(t *testing.T) {
 			var won atomic.Pointer[api.Blueprint]
 			errs := runConcurrently(2, func(i int) error {
 				b := childBlueprint(target, fmt.Sprintf("%d-%d", round, i), nodes, []string{fmt.Sprintf("p-%d-%d reserved", round, i)})
-				_, err := []*Fleet{s, other}[i].AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{})
+				_, err := []*Fleet{s, other}[i].Planning.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{})
 				if err == nil && !won.CompareAndSwap(nil, b) {
 					err = errors.New("both blueprints became the target")
 				}
@@ -179,7 +179,7 @@ func TestTargetRace(t *testing.T) {
 			if !errors.As(errs[lost], &p) || p.Code != api.CodeConflict || p.State != target.ID {
 				t.Fatalf("round %d: the loser got %+v", round, errs[lost])
 			}
-			if _, b, err := other.LoadTarget(ctx); err != nil || b.ID != target.ID {
+			if _, b, err := other.Planning.LoadTarget(ctx); err != nil || b.ID != target.ID {
 				t.Fatalf("round %d: %v %v", round, b, err)
 			}
 		}
@@ -198,7 +198,7 @@ func TestSetTargetRejectsStalePlans(t *testing.T) {
 		nodes := twoNodes(t, s)
 		refused := func(b *api.Blueprint, state, reason string) {
 			t.Helper()
-			_, err := s.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{})
+			_, err := s.Planning.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{})
 			var p *api.Problem
 			if !errors.As(err, &p) || p.Code != api.CodeConflict || p.State != state || !strings.Contains(p.Detail, reason) {
 				t.Errorf("%v, want state %q and %q", err, state, reason)
@@ -208,18 +208,18 @@ func TestSetTargetRejectsStalePlans(t *testing.T) {
 		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 placed"}, []string{"p2 placed"}))
 		refused(childBlueprint(nil, "x", nodes), "a", "is based on none, but the target is blueprint 1 (a)")
 
-		_, err := s.SetPlanning(ctx, startTime, ada, false, "")
+		_, err := s.At(startTime, ada).SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: ""})
 		wantCode(t, err, api.CodeInvalid)
-		if current := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "the auditors are here")); current.Planning || current.SetBy != ada.String() || !current.SetAt.Equal(startTime) {
+		if current := must[api.BlueprintTarget](t)(s.At(startTime, ada).SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: "the auditors are here"})); current.Planning || current.SetBy != ada.String() || !current.SetAt.Equal(startTime) {
 			t.Errorf("%+v", current)
 		}
 		refused(childBlueprint(a, "x", nodes), "a", "the auditors are here")
-		if current := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, true, "")); !current.Planning || current.Reason != "" {
+		if current := must[api.BlueprintTarget](t)(s.At(startTime, ada).SetPlanning(ctx, api.PlanningChange{Planning: true, Reason: ""})); !current.Planning || current.Reason != "" {
 			t.Errorf("%+v", current)
 		}
 
 		// Expunging a node ends its placements immediately.
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, nodes[0], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[0]), Reason: "its board is broken"}))
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, nodes[0], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[0]), Reason: "its board is broken"}))
 		refused(childBlueprint(a, "x", nodes, []string{"p1 moving"}, []string{"p2 placed"}), "a", "placement web-p1 on node "+nodes[0]+" became lost during planning")
 		refused(childBlueprint(a, "x", nodes, []string{"p1 placed", "p3 reserved"}, []string{"p2 placed"}), "a", "node "+nodes[0]+" cannot receive")
 		b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 lost"}, []string{"p2 placed"}))
@@ -239,7 +239,7 @@ func TestSetTargetRejectsStalePlans(t *testing.T) {
 
 func serialOf(t testing.TB, s *Fleet, node string) string {
 	t.Helper()
-	return must[api.NodeDetail](t)(s.LoadNode(t.Context(), node)).Serial
+	return must[api.NodeDetail](t)(s.Nodes.LoadNode(t.Context(), node)).Serial
 }
 
 // TestMoveEndsWithPlacement checks that a move ends with its new placement, including when the
@@ -254,7 +254,7 @@ func TestMoveEndsWithPlacement(t *testing.T) {
 			if c.to != "" {
 				s.mustSetTarget(t, childBlueprint(b, "c", nodes, []string{"p1 placed"}, []string{"p2 " + c.to}))
 			} else {
-				must[api.NodeDetail](t)(s.SaveExpunge(t.Context(), startTime, ada, nodes[1], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[1]), Reason: "its board is broken"}))
+				must[api.NodeDetail](t)(s.Nodes.SaveExpunge(t.Context(), startTime, ada, nodes[1], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[1]), Reason: "its board is broken"}))
 			}
 			var outcome string
 			if err := s.ReadPool().QueryRow("SELECT outcome FROM moves WHERE move_id = 'p2' AND ended_at > 0").Scan(&outcome); err != nil || outcome != c.outcome {
@@ -330,7 +330,7 @@ func TestPlacementChangesAreBatched(t *testing.T) {
 // allPlacements returns all placements, including ended ones.
 func allPlacements(t testing.TB, s *Fleet) (all []api.PlacementRecord) {
 	t.Helper()
-	return must[[]api.PlacementRecord](t)(api.All(t.Context(), s.ListPlacements, api.PlacementFilter{State: api.PlacementAny}))
+	return must[[]api.PlacementRecord](t)(api.All(t.Context(), s.Planning.ListPlacements, api.PlacementFilter{State: api.PlacementAny}))
 }
 
 // TestOldBlueprintsArePruned checks that the oldest blueprints are pruned automatically.
@@ -342,7 +342,7 @@ func TestOldBlueprintsArePruned(t *testing.T) {
 	execSQL(t, s, "UPDATE blueprint_target SET number = 1999")
 	s.mustSetTarget(t, childBlueprint(b, "c", nodes))
 	var left []string
-	for _, e := range must[[]api.BlueprintEntry](t)(api.All(t.Context(), s.Blueprints, api.BlueprintFilter{})) {
+	for _, e := range must[[]api.BlueprintEntry](t)(api.All(t.Context(), s.Planning.Blueprints, api.BlueprintFilter{})) {
 		left = append(left, e.ID)
 	}
 	if !slices.Equal(left, []string{"c", "b"}) {
@@ -359,7 +359,7 @@ func TestLastChange(t *testing.T) {
 		var parent *api.Blueprint
 		for i, l := range []api.PlanLine{{Node: nodes[0], Placement: "p1", Text: "one"}, {Node: nodes[0], Disk: "d1", Text: "two"}, {Node: nodes[1], Text: "three"}} {
 			b := childBlueprint(parent, fmt.Sprint("b", i), nodes)
-			must[api.BlueprintEntry](t)(s.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "unrelated line"}, l}}))
+			must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(ctx, startTime, ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "unrelated line"}, l}}))
 			parent = b
 		}
 		for _, c := range []struct {
@@ -368,12 +368,12 @@ func TestLastChange(t *testing.T) {
 			number int64
 			text   string
 		}{{api.SubjectNode, nodes[0], 2, "two"}, {api.SubjectNode, nodes[1], 3, "three"}, {api.SubjectPlacement, "p1", 1, "one"}, {api.SubjectDisk, "d1", 2, "two"}} {
-			got := must[*api.ExplainedChange](t)(s.LastChange(ctx, c.kind, c.id))
+			got := must[*api.ExplainedChange](t)(s.Planning.LastChange(ctx, c.kind, c.id))
 			if got == nil || got.Number != c.number || len(got.Lines) != 1 || got.Lines[0].Text != c.text || got.By != ada.String() || got.Reason != "a test" || !got.At.Equal(startTime) {
 				t.Errorf("%s %s: %+v, want %q of %d", c.kind, c.id, got, c.text, c.number)
 			}
 		}
-		if got := must[*api.ExplainedChange](t)(s.LastChange(ctx, api.SubjectDisk, "d2")); got != nil {
+		if got := must[*api.ExplainedChange](t)(s.Planning.LastChange(ctx, api.SubjectDisk, "d2")); got != nil {
 			t.Errorf("%+v", got)
 		}
 	})

@@ -19,21 +19,21 @@ func TestRemoveBooter(t *testing.T) {
 		now := startTime
 		reports := func(name string, stopped bool) {
 			t.Helper()
-			if err := s.SaveBooterStatus(ctx, now, booterCaller, api.BooterStatus{Booter: name, Stopped: stopped}); err != nil {
+			if err := s.Netboot.SaveBooterStatus(ctx, now, booterCaller, api.BooterStatus{Booter: name, Stopped: stopped}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		names := func() string {
 			t.Helper()
 			var all []string
-			for _, b := range must[[]api.BooterStatus](t)(s.Booters(ctx)) {
+			for _, b := range must[[]api.BooterStatus](t)(s.Netboot.Booters(ctx)) {
 				all = append(all, b.Booter)
 			}
 			return strings.Join(all, " ")
 		}
 		refused := func(when, name string, words ...string) {
 			t.Helper()
-			err := s.DeleteBooter(ctx, now, ada, name)
+			err := s.Netboot.DeleteBooter(ctx, now, ada, name)
 			wantCode(t, err, api.CodeConflict)
 			for _, w := range words {
 				if !strings.Contains(err.Error(), w) {
@@ -43,7 +43,7 @@ func TestRemoveBooter(t *testing.T) {
 		}
 		reports("b1", false)
 		reports("b2", false)
-		wantCode(t, s.DeleteBooter(ctx, now, ada, "b3"), api.CodeNotFound)
+		wantCode(t, s.Netboot.DeleteBooter(ctx, now, ada, "b3"), api.CodeNotFound)
 
 		// On b1, one machine awaits setup, one is approved and one is being set up. A
 		// fourth is on b2.
@@ -53,17 +53,17 @@ func TestRemoveBooter(t *testing.T) {
 		}
 		a := other.announcement("s2")
 		a.Booter = "b2"
-		must[api.Announced](t)(s.SaveAnnouncement(ctx, now, booterCaller, a))
+		must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, now, booterCaller, a))
 		for _, b := range []testMachine{approved, taken} {
-			must[api.SetupGrant](t)(s.SaveApproval(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
+			must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
 		}
 		var k capturedSecrets
-		must[api.TakenBundle](t)(s.IssueBundle(ctx, now, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
+		must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
 
 		// A booter that reports, or only follows the feed, cannot be removed.
 		now = startTime.Add(44 * time.Second)
 		refused("after a report", "b1", "cannot remove booter b1", "last reported 44s ago", "Stop it", "45s")
-		s.RecordBooterPosition(now, "b1", 3)
+		s.Netboot.RecordBooterPosition(now, "b1", 3)
 		now = now.Add(store.BooterSilence - time.Second)
 		refused("while following the feed", "b1", "last reported 44s ago")
 		if got := names(); got != "b1 b2" {
@@ -84,18 +84,18 @@ func TestRemoveBooter(t *testing.T) {
 			}
 			return all
 		}
-		s.RecordBooterPosition(now, "b2", head)
+		s.Netboot.RecordBooterPosition(now, "b2", head)
 		if got := strings.Join(confirmed(), ", "); got != "b1 has not, b2 has" {
 			t.Errorf("confirmed: %s", got)
 		}
-		s.RecordBooterPosition(now.Add(-store.BooterSilence), "b1", head) // its confirmations are removed with it
-		if err := s.DeleteBooter(ctx, now, ada, "b1"); err != nil {
+		s.Netboot.RecordBooterPosition(now.Add(-store.BooterSilence), "b1", head) // its confirmations are removed with it
+		if err := s.Netboot.DeleteBooter(ctx, now, ada, "b1"); err != nil {
 			t.Fatal(err)
 		}
 		if got := strings.Join(confirmed(), ", "); got != "b2 has" {
 			t.Errorf("confirmed after the removal: %s", got)
 		}
-		wantCode(t, s.DeleteBooter(ctx, now, ada, "b1"), api.CodeNotFound)
+		wantCode(t, s.Netboot.DeleteBooter(ctx, now, ada, "b1"), api.CodeNotFound)
 		es := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "booter/b1"}))
 		if len(es) != 1 || es[0].Action != "remove_booter" || es[0].Actor != "operator:ada" || !strings.Contains(string(es[0].Detail), `"sessions_lost":3`) {
 			t.Errorf("audit: %+v", es)
@@ -108,11 +108,11 @@ func TestRemoveBooter(t *testing.T) {
 		}{
 			{waits, api.AwaitingSetup, reason}, {approved, api.AwaitingSetup, reason}, {taken, api.SettingUp, reason}, {other, api.AwaitingSetup, ""},
 		} {
-			if r := must[api.Registration](t)(s.Registration(ctx, c.b.uuid)); r.State != c.state || r.DisconnectReason != c.away {
+			if r := must[api.Registration](t)(s.Registration.Registration(ctx, c.b.uuid)); r.State != c.state || r.DisconnectReason != c.away {
 				t.Errorf("%s: state %s, disconnect reason %q", c.b.serial, r.State, r.DisconnectReason)
 			}
 		}
-		r := must[api.Registration](t)(s.Registration(ctx, approved.uuid))
+		r := must[api.Registration](t)(s.Registration.Registration(ctx, approved.uuid))
 		if want := "after the approval " + reason + "; an approval is valid for one connection only, and nothing was run on the machine: approve again when it reconnects"; r.LastSetupError != want ||
 			countAuditEntries(t, s, store.RegistrationSubject(approved.uuid), lifecycle.Void) != 1 || countAuditEntries(t, s, store.RegistrationSubject(taken.uuid), lifecycle.Void) != 0 {
 			t.Errorf("setup error: %q", r.LastSetupError)
@@ -125,7 +125,7 @@ func TestRemoveBooter(t *testing.T) {
 		}
 		refused("after its return", "b1", "last reported 0s ago")
 		reports("b1", true)
-		if err := s.DeleteBooter(ctx, now, ada, "b1"); err != nil {
+		if err := s.Netboot.DeleteBooter(ctx, now, ada, "b1"); err != nil {
 			t.Errorf("after it reported its shutdown: %v", err)
 		}
 		if got := names(); got != "b2" {
@@ -144,11 +144,11 @@ func TestSilentBooterSessionsEnd(t *testing.T) {
 		waits, taken, late := machineNo(1), machineNo(2), machineNo(3)
 		announceAndSurvey(t, s, waits, startTime)
 		announceAndSurvey(t, s, taken, startTime)
-		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, taken.uuid, newApproval(t, s, taken, startTime)))
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, taken.uuid, newApproval(t, s, taken, startTime)))
 		var k capturedSecrets
-		must[api.TakenBundle](t)(s.IssueBundle(ctx, startTime, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
+		must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, startTime, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
 		reportedAt := startTime.Add(30 * time.Second)
-		if err := s.SaveBooterStatus(ctx, reportedAt, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+		if err := s.Netboot.SaveBooterStatus(ctx, reportedAt, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 			t.Fatal(err)
 		}
 		announceAndSurvey(t, s, late, reportedAt.Add(40*time.Second)) // this machine announced itself later
@@ -156,11 +156,11 @@ func TestSilentBooterSessionsEnd(t *testing.T) {
 			after time.Duration
 			lost  int
 		}{{44 * time.Second, 0}, {46 * time.Second, 2}, {47 * time.Second, 0}} {
-			if n := must[int](t)(s.EndSilentSessions(ctx, reportedAt.Add(c.after))); n != c.lost {
+			if n := must[int](t)(s.Registration.EndSilentSessions(ctx, reportedAt.Add(c.after))); n != c.lost {
 				t.Errorf("%s after the booter's report %d sessions were lost, want %d", c.after, n, c.lost)
 			}
 		}
-		if r := must[api.Registration](t)(s.Registration(ctx, late.uuid)); r.DisconnectReason != "" {
+		if r := must[api.Registration](t)(s.Registration.Registration(ctx, late.uuid)); r.DisconnectReason != "" {
 			t.Errorf("the machine that announced itself later is disconnected: %s", r.DisconnectReason)
 		}
 	})

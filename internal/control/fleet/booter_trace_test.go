@@ -18,13 +18,13 @@ func TestTraces(t *testing.T) {
 		at := func(sec int) time.Time { return startTime.Add(time.Duration(sec) * time.Second) }
 		keep := func(booter, mac string, sec int, request string) {
 			t.Helper()
-			if err := s.SaveTraces(ctx, at(100), ada, booter, []api.BootTrace{{MAC: mac, At: at(sec), Steps: []api.BootStep{{Request: request, Packet: []byte{1, 2}}}}}); err != nil {
+			if err := s.Netboot.SaveTraces(ctx, at(100), ada, booter, []api.BootTrace{{MAC: mac, At: at(sec), Steps: []api.BootStep{{Request: request, Packet: []byte{1, 2}}}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		traces := func(mac string) (out []string) {
 			t.Helper()
-			for _, v := range must[[]api.BootTrace](t)(s.Traces(ctx, mac)) {
+			for _, v := range must[[]api.BootTrace](t)(s.Netboot.Traces(ctx, mac)) {
 				out = append(out, fmt.Sprint(v.Booter, " ", v.MAC, " ", v.Steps[0].Request, " ", v.At.Sub(startTime)))
 			}
 			return out
@@ -38,7 +38,7 @@ func TestTraces(t *testing.T) {
 			"[b1 52:54:00:77:00:01 third 3s b2 52:54:00:77:00:01 other 2s] [b2 52:54:00:77:00:02 from the future 1m40s]" {
 			t.Error(got)
 		}
-		if err := s.SaveTraces(ctx, at(100), ada, "b1", []api.BootTrace{{MAC: "nonsense"}}); !api.IsCode(err, api.CodeInvalid) {
+		if err := s.Netboot.SaveTraces(ctx, at(100), ada, "b1", []api.BootTrace{{MAC: "nonsense"}}); !api.IsCode(err, api.CodeInvalid) {
 			t.Errorf("a trace with an invalid MAC address: %v", err)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
@@ -47,13 +47,13 @@ func TestTraces(t *testing.T) {
 		for i := range 20 {
 			keep("b3", fmt.Sprintf("52:54:00:88:00:%02x", i), 10+i, "noise")
 		}
-		if err := s.TrimTraces(ctx, at(100), 10); err != nil {
+		if err := s.Netboot.TrimTraces(ctx, at(100), 10); err != nil {
 			t.Fatal(err)
 		}
 		if got := fmt.Sprint(len(traces("52:54:00:88:00:13")), len(traces("52:54:00:88:00:00")), len(traces("52:54:00:77:00:01")), len(traces("52:54:00:77:00:02"))); got != "1 0 0 1" {
 			t.Errorf("want the latest 10 of 23 traces: %s", got)
 		}
-		if err := s.ExpireTraces(ctx, at(100).Add(netboot.TraceRetention+time.Second)); err != nil {
+		if err := s.Netboot.ExpireTraces(ctx, at(100).Add(netboot.TraceRetention+time.Second)); err != nil {
 			t.Fatal(err)
 		}
 		if n := len(traces("52:54:00:77:00:02")); n != 0 {
@@ -62,7 +62,7 @@ func TestTraces(t *testing.T) {
 		for i := range 20 {
 			keep("b3", fmt.Sprintf("52:54:00:99:00:%02x", i), 50, "same time")
 		}
-		if err := s.TrimTraces(ctx, at(100), 10); err != nil {
+		if err := s.Netboot.TrimTraces(ctx, at(100), 10); err != nil {
 			t.Fatal(err)
 		}
 		left := 0

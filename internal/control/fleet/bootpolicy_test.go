@@ -7,16 +7,17 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/expiry"
 	"muster.internal/internal/domain/lifecycle"
 )
 
 func mustSight(t testing.TB, s *Fleet, v api.Sighting) api.BootRecord {
 	t.Helper()
-	rs := must[[]api.BootRecord](t)(s.RecordSightings(t.Context(), startTime, booterCaller, "b1", []api.Sighting{v}))
+	rs := must[[]api.BootRecord](t)(s.Netboot.RecordSightings(t.Context(), startTime, booterCaller, "b1", []api.Sighting{v}))
 	if len(rs) != 1 {
 		t.Fatalf("%d records for one sighting", len(rs))
 	}
-	kept := must[api.BootRecord](t)(s.BootRecord(t.Context(), v.MAC))
+	kept := must[api.BootRecord](t)(s.Netboot.BootRecord(t.Context(), v.MAC))
 	if kept.State != rs[0].State || kept.Address != rs[0].Address || kept.Probe != rs[0].Probe || kept.Note != rs[0].Note {
 		t.Fatalf("returned %+v, stored %+v", rs[0], kept)
 	}
@@ -54,7 +55,7 @@ func TestBootPolicyAdmission(t *testing.T) {
 		if c.policy != nil {
 			c.policy(&p)
 		}
-		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, p))
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(t.Context(), p))
 		c.seen.MAC = machineNo(1).mac
 		r := mustSight(t, s, c.seen)
 		if r.State != c.state || r.Address != c.addr || !strings.Contains(r.Note, c.note) || c.note == "" && r.Note != "" {
@@ -79,7 +80,7 @@ func TestServiceTagProbe(t *testing.T) {
 		p := testPolicy()
 		p.EnrollmentImage = nil
 		p.Allow = []api.AllowEntry{{ServiceTag: "abc123"}}
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, p))
 		good, bad, mute := machineNo(1).mac, machineNo(2).mac, machineNo(3).mac
 		for _, mac := range []string{good, bad, mute} {
 			if r := mustSight(t, s, api.Sighting{MAC: mac}); r.State != api.Discovered || !r.Probe || r.Address == "" {
@@ -96,15 +97,15 @@ func TestServiceTagProbe(t *testing.T) {
 		if r := mustSight(t, s, api.Sighting{MAC: bad}); r.Probe || r.Address != "" {
 			t.Errorf("probed again though its tag is known: %+v", r)
 		}
-		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(lifecycle.ProbeDeadline))); done != (Expired{Probes: 1}) {
+		if done := must[expiry.Expired](t)(s.Expiry.Expire(ctx, startTime.Add(lifecycle.ProbeDeadline))); done != (expiry.Expired{Probes: 1}) {
 			t.Errorf("%+v", done)
 		}
-		if r := must[api.BootRecord](t)(s.BootRecord(ctx, mute)); r.Probe || r.Address != "" || r.Note == "" {
+		if r := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, mute)); r.Probe || r.Address != "" || r.Note == "" {
 			t.Errorf("after the deadline: %+v", r)
 		}
 		// Once the tag is allowed, the next request is admitted.
 		p.Allow = append(p.Allow, api.AllowEntry{ServiceTag: "xyz"})
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, p))
 		if r := mustSight(t, s, api.Sighting{MAC: bad}); r.State != api.Enrolling || r.Note != "" {
 			t.Errorf("%+v", r)
 		}
@@ -117,14 +118,14 @@ func TestBootRecordOperatorActions(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		mac := machineNo(1).mac
-		r := must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, mac, lifecycle.Enroll))
+		r := must[api.BootRecord](t)(s.At(startTime, ada).TransitionBootRecord(ctx, mac, lifecycle.Enroll))
 		if r.State != api.Enrolling || r.Address != "10.77.0.100" || r.Provenance != "created by operator:ada" {
 			t.Fatalf("%+v", r)
 		}
 		net := *r.Networking
 		net.Resolvers = []string{"10.77.0.2"}
 		image, rescue := "enroll", api.RescueMode
-		r = must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, mac, api.BootChange{
+		r = must[api.BootRecord](t)(s.At(startTime, ada).SetBootRecord(ctx, mac, api.BootChange{
 			Mode: &rescue, AssignedImage: &image, KernelArgs: &[]string{"console=ttyS0"}, Networking: &net}))
 		if r.Mode != api.RescueMode || !r.RescueUntil.Equal(startTime.Add(lifecycle.RescueDefault)) || r.AssignedImage.Digest != digestNo(1) || r.KernelArgs[0] != "console=ttyS0" || r.Networking.Resolvers[0] != "10.77.0.2" {
 			t.Fatalf("%+v", r)
@@ -140,31 +141,31 @@ func TestBootRecordOperatorActions(t *testing.T) {
 			"no such image":   {api.BootChange{AssignedImage: &none}, "assigned_pi"},
 			"another address": {api.BootChange{Networking: &net}, "networking.address"},
 		} {
-			_, err := s.SetBootRecord(ctx, startTime, ada, mac, c.change)
+			_, err := s.At(startTime, ada).SetBootRecord(ctx, mac, c.change)
 			wantCode(t, err, api.CodeInvalid)
 			if !strings.Contains(err.Error(), c.field+":") {
 				t.Errorf("%s: %v does not name %s", name, err, c.field)
 			}
 		}
-		err := s.DeleteImage(ctx, startTime, ada, "enroll")
+		err := s.Images.DeleteImage(ctx, startTime, ada, "enroll")
 		wantCode(t, err, api.CodeConflict)
 
-		r = must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, mac, lifecycle.Decommission))
+		r = must[api.BootRecord](t)(s.At(startTime, ada).TransitionBootRecord(ctx, mac, lifecycle.Decommission))
 		if r.State != api.BootDecommissioned || r.Address == "" {
 			t.Fatalf("%+v", r)
 		}
-		_, err = s.TransitionBootRecord(ctx, startTime, ada, mac, lifecycle.Enroll)
+		_, err = s.At(startTime, ada).TransitionBootRecord(ctx, mac, lifecycle.Enroll)
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "reactivate") {
 			t.Errorf("the error names no remedy: %v", err)
 		}
-		r = must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, mac, lifecycle.Reactivate))
+		r = must[api.BootRecord](t)(s.At(startTime, ada).TransitionBootRecord(ctx, mac, lifecycle.Reactivate))
 		if r.State != api.Discovered || r.Address != "10.77.0.100" || r.Provenance == "" || r.ServerUUID != "" {
 			t.Fatalf("%+v", r)
 		}
-		_, err = s.TransitionBootRecord(ctx, startTime, ada, mac, "explode")
+		_, err = s.At(startTime, ada).TransitionBootRecord(ctx, mac, "explode")
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.TransitionBootRecord(ctx, startTime, ada, "no mac", lifecycle.Enroll)
+		_, err = s.At(startTime, ada).TransitionBootRecord(ctx, "no mac", lifecycle.Enroll)
 		wantCode(t, err, api.CodeInvalid)
 		checkStore(t, s)
 	})
@@ -201,7 +202,7 @@ func TestInvalidPolicyNamesField(t *testing.T) {
 		} {
 			p := testPolicy()
 			c.change(&p)
-			_, err := s.SetBootPolicy(t.Context(), startTime, ada, p)
+			_, err := s.At(startTime, ada).SetBootPolicy(t.Context(), p)
 			wantCode(t, err, api.CodeInvalid)
 			if !strings.Contains(err.Error(), c.field+":") {
 				t.Errorf("%s: %v does not name %s", name, err, c.field)
@@ -209,16 +210,16 @@ func TestInvalidPolicyNamesField(t *testing.T) {
 		}
 		// A policy that is read and written back keeps its image, even if the name now
 		// refers to a newer one.
-		must[api.Image](t)(s.SaveImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Digest: digestNo(2)}))
-		old := must[api.BootPolicy](t)(s.BootPolicy(t.Context()))
-		same := must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, old))
+		must[api.Image](t)(s.Images.SaveImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Digest: digestNo(2)}))
+		old := must[api.BootPolicy](t)(s.Netboot.BootPolicy(t.Context()))
+		same := must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(t.Context(), old))
 		if *same.EnrollmentImage != *old.EnrollmentImage || same.EnrollmentImage.Digest != digestNo(1) {
 			t.Errorf("%+v became %+v", old.EnrollmentImage, same.EnrollmentImage)
 		}
-		if i := must[api.Image](t)(s.Image(t.Context(), "enroll")); i.Digest != digestNo(2) {
+		if i := must[api.Image](t)(s.Images.Image(t.Context(), "enroll")); i.Digest != digestNo(2) {
 			t.Errorf("the name resolves to %s", i.Digest)
 		}
-		if i := must[api.Image](t)(s.Image(t.Context(), digestNo(1))); i.Name != "enroll" {
+		if i := must[api.Image](t)(s.Images.Image(t.Context(), digestNo(1))); i.Name != "enroll" {
 			t.Errorf("%+v", i)
 		}
 	})
@@ -230,30 +231,30 @@ func TestBooterFeedIsIncremental(t *testing.T) {
 		setUpSite(t, s)
 		b := machineNo(1)
 		announceAndSurvey(t, s, b, startTime)
-		all := must[api.BooterFeed](t)(s.BooterFeed(ctx, 0))
+		all := must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, 0))
 		if len(all.Records) != 1 || all.Policy == nil || len(all.Installs) != 0 {
 			t.Fatalf("%+v", all)
 		}
-		none := must[api.BooterFeed](t)(s.BooterFeed(ctx, all.Seq))
+		none := must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, all.Seq))
 		if none.Seq != all.Seq || len(none.Records) != 0 || none.Policy != nil {
 			t.Fatalf("%+v", none)
 		}
-		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
-		f := must[api.BooterFeed](t)(s.BooterFeed(ctx, all.Seq))
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		f := must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, all.Seq))
 		if f.Seq != all.Seq+1 || len(f.Installs) != 1 || f.Installs[0].Session != "s1" || f.Installs[0].Taken || !f.Installs[0].Deadline.Equal(startTime.Add(api.SetupDeadline)) {
 			t.Fatalf("%+v", f)
 		}
-		if f := must[api.BooterFeed](t)(s.BooterFeed(ctx, 1<<40)); len(f.Records) != 1 || f.Policy == nil {
+		if f := must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, 1<<40)); len(f.Records) != 1 || f.Policy == nil {
 			t.Fatalf("a booter that is ahead of the store did not get the full state: %+v", f)
 		}
-		must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Decommission))
-		if f := must[api.BooterFeed](t)(s.BooterFeed(ctx, f.Seq)); len(f.Records) != 1 || f.Records[0].State != api.BootDecommissioned {
+		must[api.BootRecord](t)(s.At(startTime, ada).TransitionBootRecord(ctx, b.mac, lifecycle.Decommission))
+		if f := must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, f.Seq)); len(f.Records) != 1 || f.Records[0].State != api.BootDecommissioned {
 			t.Fatalf("%+v", f)
 		}
-		if err := s.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Seq: 3, Staged: []string{digestNo(1)}}); err != nil {
+		if err := s.Netboot.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Seq: 3, Staged: []string{digestNo(1)}}); err != nil {
 			t.Fatal(err)
 		}
-		if bs := must[[]api.BooterStatus](t)(s.Booters(ctx)); len(bs) != 1 || bs[0].Seq != 3 || !bs[0].LastSeen.Equal(startTime) {
+		if bs := must[[]api.BooterStatus](t)(s.Netboot.Booters(ctx)); len(bs) != 1 || bs[0].Seq != 3 || !bs[0].LastSeen.Equal(startTime) {
 			t.Fatalf("%+v", bs)
 		}
 	})
@@ -270,14 +271,14 @@ func TestHeartbeatsWriteNothing(t *testing.T) {
 	if dumpDB(t, rawDB(t, s)) != before {
 		t.Error("a heartbeat wrote to the database")
 	}
-	if r := must[api.Registration](t)(s.Registration(t.Context(), b.uuid)); !r.LastSeen.Equal(later) {
+	if r := must[api.Registration](t)(s.Registration.Registration(t.Context(), b.uuid)); !r.LastSeen.Equal(later) {
 		t.Errorf("last seen %s", r.LastSeen)
 	}
 	head := must[int64](t)(s.Head(t.Context()))
 	if err := s.FlushLastSeen(t.Context(), later); err != nil {
 		t.Fatal(err)
 	}
-	if ns := must[[]api.Node](t)(api.All(t.Context(), s.ListNodes, api.NodeFilter{})); !ns[0].LastSeen.Equal(later) {
+	if ns := must[[]api.Node](t)(api.All(t.Context(), s.Nodes.ListNodes, api.NodeFilter{})); !ns[0].LastSeen.Equal(later) {
 		t.Errorf("%+v", ns[0])
 	}
 	if now := must[int64](t)(s.Head(t.Context())); now != head {
@@ -307,7 +308,7 @@ func TestOtherDHCPServersAreAudited(t *testing.T) {
 			{"gone", api.BooterStatus{Booter: "b1"}, 2},
 			{"back", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{foreign}}, 3},
 		} {
-			if err := s.SaveBooterStatus(t.Context(), startTime, booterCaller, step.b); err != nil {
+			if err := s.Netboot.SaveBooterStatus(t.Context(), startTime, booterCaller, step.b); err != nil {
 				t.Fatal(err)
 			}
 			if n := countAuditEntries(t, s, "booter/b1", "second_dhcp_server"); n != step.events {

@@ -12,13 +12,13 @@ func TestNodeBootsFromItsOtherNIC(t *testing.T) {
 		const second, foreign = "52:54:00:aa:00:02", "52:54:00:aa:00:03"
 		ctx, b := t.Context(), machineNo(1)
 		setUpSite(t, s)
-		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, setUpNode(t, s, b, startTime).APIKey, ""))
-		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: b.sysinfoWithNIC(second)}))
+		c := must[api.Caller](t)(s.Auth.VerifySecret(ctx, startTime, setUpNode(t, s, b, startTime).APIKey, ""))
+		must[api.Registration](t)(s.At(startTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: b.sysinfoWithNIC(second)}))
 		mustSight(t, s, api.Sighting{MAC: b.mac, UUID: b.uuid})
-		first := must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, b.mac, api.BootChange{KernelArgs: &[]string{"iommu=pt"}, Mode: new(api.RescueMode)}))
-		policy := must[api.BootPolicy](t)(s.BootPolicy(ctx))
+		first := must[api.BootRecord](t)(s.At(startTime, ada).SetBootRecord(ctx, b.mac, api.BootChange{KernelArgs: &[]string{"iommu=pt"}, Mode: new(api.RescueMode)}))
+		policy := must[api.BootPolicy](t)(s.Netboot.BootPolicy(ctx))
 		policy.AutoEnroll = false
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, policy))
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, policy))
 
 		for _, v := range []api.Sighting{{MAC: foreign, UUID: b.uuid}, {MAC: second}, {MAC: second, UUID: machineNo(2).uuid}} {
 			if r := mustSight(t, s, v); r.State != api.Discovered || r.Address != "" {
@@ -31,11 +31,11 @@ func TestNodeBootsFromItsOtherNIC(t *testing.T) {
 			t.Errorf("the second NIC has %+v, the first %+v", r, first)
 		}
 		for _, mode := range []api.BootMode{api.NormalMode, api.RescueMode} {
-			must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, second, api.BootChange{Mode: &mode, KernelArgs: &[]string{"quiet"}, Networking: &api.Networking{Hostname: "second"}}))
-			if r := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)); r.Mode != mode || !slices.Equal(r.KernelArgs, []string{"quiet"}) || r.Networking.Hostname == "second" {
+			must[api.BootRecord](t)(s.At(startTime, ada).SetBootRecord(ctx, second, api.BootChange{Mode: &mode, KernelArgs: &[]string{"quiet"}, Networking: &api.Networking{Hostname: "second"}}))
+			if r := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, b.mac)); r.Mode != mode || !slices.Equal(r.KernelArgs, []string{"quiet"}) || r.Networking.Hostname == "second" {
 				t.Errorf("after the second NIC got the mode %s, the first has %+v", mode, r)
 			}
-			if r := must[api.BootRecord](t)(s.BootRecord(ctx, foreign)); r.Mode != api.NormalMode {
+			if r := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, foreign)); r.Mode != api.NormalMode {
 				t.Errorf("another machine's NIC has the mode %s", r.Mode)
 			}
 		}

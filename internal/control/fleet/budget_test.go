@@ -15,7 +15,7 @@ func TestSetBudget(t *testing.T) {
 		for _, s := range both {
 			s.InitialBudget = api.DefaultBudget
 		}
-		reader := s.NewFleetReader()
+		reader := s.Planning.NewFleetReader()
 		wantBudget := func(want api.Budget) {
 			t.Helper()
 			if got := must[planning.FleetState](t)(reader.Read(ctx, startTime)).Budget; got != want {
@@ -24,7 +24,7 @@ func TestSetBudget(t *testing.T) {
 		}
 		zero, tooMuch, notALabel, negative, tooLong := module.Amount("0"), module.Amount("101%"), "Rack 7", -1, 3601
 		for _, c := range []api.BudgetChange{{MaxUnavailable: &zero}, {MaxUnavailable: &tooMuch}, {Domain: &notALabel}, {MinHealthySeconds: &negative}, {MinHealthySeconds: &tooLong}} {
-			_, err := s.SetBudget(ctx, startTime, ada, c)
+			_, err := s.At(startTime, ada).SetBudget(ctx, c)
 			wantCode(t, err, api.CodeInvalid)
 		}
 		wantBudget(api.DefaultBudget)
@@ -34,7 +34,7 @@ func TestSetBudget(t *testing.T) {
 		changes := []api.BudgetChange{{MaxUnavailable: &want.MaxUnavailable}, {Domain: &want.Domain}, {MinHealthySeconds: &want.MinHealthySeconds}}
 		for range 2 {
 			if err := errors.Join(runConcurrently(len(changes), func(i int) error {
-				_, err := both[i%2].SetBudget(ctx, startTime, ada, changes[i])
+				_, err := both[i%2].At(startTime, ada).SetBudget(ctx, changes[i])
 				return err
 			})...); err != nil {
 				t.Fatal(err)

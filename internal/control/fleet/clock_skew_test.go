@@ -23,35 +23,35 @@ func TestRetriesAreDueAfterClockCorrection(t *testing.T) {
 		}
 		b := s.mustSetTarget(t, hooked(childBlueprint(nil, "b1", nodes[:1], []string{"p1 placed"})))
 		s.mustSetTarget(t, hooked(childBlueprint(b, "b2", nodes[:1], []string{"p1 lost"})))
-		call := must[[]planning.HookCall](t)(s.HooksDue(ctx, ahead))[0]
-		if !must[bool](t)(s.LeaseHook(ctx, ahead, call)) {
+		call := must[[]planning.HookCall](t)(s.Planning.HooksDue(ctx, ahead))[0]
+		if !must[bool](t)(s.Planning.LeaseHook(ctx, ahead, call)) {
 			t.Fatal("cannot lease the webhook call")
 		}
 		for _, failed := range []bool{false, true} { // the lease holder died, or the call failed
 			if failed {
-				if err := s.RecordHookResult(ctx, ahead, call, errors.New("no answer")); err != nil {
+				if err := s.Planning.RecordHookResult(ctx, ahead, call, errors.New("no answer")); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if due := must[[]planning.HookCall](t)(s.HooksDue(ctx, startTime)); len(due) != 1 {
+			if due := must[[]planning.HookCall](t)(s.Planning.HooksDue(ctx, startTime)); len(due) != 1 {
 				t.Errorf("failed=%v: the webhook call is not due", failed)
 			}
 		}
 
-		must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider))
-		must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, nodes[0], api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
-		if err := s.RecordGrantResult(ctx, ahead, must[[]grants.GrantWork](t)(s.GrantsDue(ctx, ahead))[0], errors.New("no answer")); err != nil {
+		must[api.Provider](t)(s.Grants.SaveProvider(ctx, startTime, ada, appProvider))
+		must[api.Grant](t)(s.At(startTime, ada).GrantNode(ctx, nodes[0], api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		if err := s.Grants.RecordGrantResult(ctx, ahead, must[[]grants.GrantWork](t)(s.Grants.GrantsDue(ctx, ahead))[0], errors.New("no answer")); err != nil {
 			t.Fatal(err)
 		}
-		if due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, startTime)); len(due) != 1 {
+		if due := must[[]grants.GrantWork](t)(s.Grants.GrantsDue(ctx, startTime)); len(due) != 1 {
 			t.Error("the grant is not due")
 		}
 
-		late := must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, ahead, api.SystemCaller, nodes[0], 3, errors.New("too old")))
+		late := must[api.DeliveryFailure](t)(s.Planning.RecordDeliveryFailure(ctx, ahead, api.SystemCaller, nodes[0], 3, errors.New("too old")))
 		if !planning.RetryDue(late, startTime) {
 			t.Error("the delivery is not due")
 		}
-		again := must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, nodes[0], 3, errors.New("too old")))
+		again := must[api.DeliveryFailure](t)(s.Planning.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, nodes[0], 3, errors.New("too old")))
 		if again.Attempts != 2 || planning.RetryDue(again, startTime) || !planning.RetryDue(again, again.RetryAt) {
 			t.Errorf("after the next attempt: %+v", again)
 		}

@@ -46,100 +46,100 @@ func crashSteps() []crashStep {
 	// received.
 	sight := func(b testMachine) crashStep {
 		return crashStep{"sight", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7}})
+			_, err := s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7}})
 			return err
 		}}
 	}
 	announce := func(b testMachine, session string) crashStep {
 		return crashStep{"announce", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.SaveAnnouncement(ctx, at(), booterCaller, b.announcement(session))
+			_, err := s.Registration.SaveAnnouncement(ctx, at(), booterCaller, b.announcement(session))
 			return err
 		}}
 	}
 	survey := func(b testMachine, session string) crashStep {
 		return crashStep{"survey", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.RecordSurvey(ctx, at(), booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()})
+			return s.Registration.RecordSurvey(ctx, at(), booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()})
 		}}
 	}
 	approveSetup := func(b testMachine) crashStep {
 		return crashStep{"approve_setup", func(ctx context.Context, t testing.TB, s *Fleet) error {
-			_, err := s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime))
+			_, err := s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime))
 			return err
 		}}
 	}
 	take := func(b testMachine, epoch int64, session string) crashStep {
 		return crashStep{"take", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: session}, k.seal)
+			_, err := s.Registration.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: session}, k.seal)
 			return err
 		}}
 	}
 	operator := func(b testMachine, e api.Event) crashStep {
 		return crashStep{string(e), func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.TransitionRegistration(ctx, startTime, ada, b.uuid, e)
+			_, err := s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, e)
 			return err
 		}}
 	}
 	record := func(b testMachine, e api.Event) crashStep {
 		return crashStep{string(e), func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.TransitionBootRecord(ctx, startTime, ada, b.mac, e)
+			_, err := s.At(startTime, ada).TransitionBootRecord(ctx, b.mac, e)
 			return err
 		}}
 	}
 	clock := func(name string, after time.Duration) crashStep {
 		return crashStep{name, func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.Expire(ctx, startTime.Add(after))
+			_, err := s.Expiry.Expire(ctx, startTime.Add(after))
 			return err
 		}}
 	}
 	register := crashStep{"register", func(ctx context.Context, _ testing.TB, s *Fleet) (err error) {
-		r, err := s.SaveRegistration(ctx, startTime, anonymous, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()})
+		r, err := s.Registration.SaveRegistration(ctx, startTime, anonymous, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()})
 		if err == nil {
 			reply = r
 		}
 		return err
 	}}
 	approve := crashStep{"approve", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-		_, err := s.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
+		_, err := s.Registration.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
 		return err
 	}}
 	deliver := crashStep{"deliver", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-		_, err := s.PollRegistration(ctx, startTime, anonymous, reply.PollToken)
+		_, err := s.Registration.PollRegistration(ctx, startTime, anonymous, reply.PollToken)
 		return err
 	}}
 	rescue, normal, image := api.RescueMode, api.NormalMode, "enroll"
 	set := func(name string, ch api.BootChange) crashStep {
 		return crashStep{name, func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.SetBootRecord(ctx, startTime, ada, d.mac, ch)
+			_, err := s.At(startTime, ada).SetBootRecord(ctx, d.mac, ch)
 			return err
 		}}
 	}
 	return []crashStep{
 		sight(b), announce(b, "s1"), survey(b, "s1"), approveSetup(b), take(b, 1, "s1"),
 		{"setup_failed", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.SaveSetupFailure(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "foreign pool"})
+			return s.Registration.SaveSetupFailure(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "foreign pool"})
 		}},
 		approveSetup(b), announce(b, "s2"), // a new session voids the approval
 		survey(b, "s2"), approveSetup(b),
 		{"session_changed", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.SaveSessionChange(ctx, startTime, booterCaller, b.uuid, api.SessionChange{MAC: b.mac, Source: "10.77.0.66", Reason: "refused"})
+			return s.Registration.SaveSessionChange(ctx, startTime, booterCaller, b.uuid, api.SessionChange{MAC: b.mac, Source: "10.77.0.66", Reason: "refused"})
 		}},
 		approveSetup(b), operator(b, lifecycle.CancelSetup),
 		approveSetup(b), take(b, 5, "s2"), clock("expire", api.SetupDeadline+time.Minute),
 		approveSetup(b), take(b, 6, "s2"),
 		{"setup_complete", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.SetupComplete(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 6, Proof: k.proof(b, 6), MACs: []string{b.mac, "52:54:00:00:00:77"}})
+			return s.At(startTime, booterCaller).SetupComplete(ctx, b.uuid, api.SetupOutcome{Epoch: 6, Proof: k.proof(b, 6), MACs: []string{b.mac, "52:54:00:00:00:77"}})
 		}},
 		{"refresh", func(ctx context.Context, t testing.TB, s *Fleet) error {
-			r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+			r := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid))
 			by := api.Caller{KeyID: r.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: b.uuid}
-			_, err := s.Refresh(ctx, startTime, by, api.RefreshRequest{Epoch: 6, Sysinfo: b.sysinfo()})
+			_, err := s.At(startTime, by).Refresh(ctx, api.RefreshRequest{Epoch: 6, Sysinfo: b.sysinfo()})
 			return err
 		}},
 		{"conflict", func(ctx context.Context, _ testing.TB, s *Fleet) error {
 			a := b.announcement("s9")
 			a.Sysinfo, a.MAC = machineNo(9).sysinfo(), machineNo(9).mac
 			a.Sysinfo = []byte(replaceUUID(string(a.Sysinfo), machineNo(9).uuid, b.uuid))
-			_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, a)
+			_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, a)
 			if api.IsCode(err, api.CodeConflict) {
 				return nil
 			}
@@ -147,7 +147,7 @@ func crashSteps() []crashStep {
 		}},
 		operator(b, lifecycle.Disable),
 		{"delete", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.DeleteRegistration(ctx, startTime, ada, b.uuid)
+			return s.At(startTime, ada).DeleteRegistration(ctx, b.uuid)
 		}},
 		register, register.withoutCrash(), approve, deliver, operator(c, lifecycle.Disable),
 		register, clock("expire_code", 2*time.Hour), register.withoutCrash(), approve, clock("expire_key", 2*time.Hour),
@@ -156,26 +156,26 @@ func crashSteps() []crashStep {
 		set("pin", api.BootChange{AssignedImage: &image}), set("set", api.BootChange{KernelArgs: &[]string{"console=ttyS0"}}),
 		record(d, lifecycle.Enroll), record(d, lifecycle.Decommission), record(d, lifecycle.Reactivate),
 		{"set_policy", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.SetBootPolicy(ctx, startTime, ada, testPolicy())
+			_, err := s.At(startTime, ada).SetBootPolicy(ctx, testPolicy())
 			return err
 		}},
 		{"add_image", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.SaveImage(ctx, startTime, ada, api.Image{Name: "other", Digest: digestNo(2)})
+			_, err := s.Images.SaveImage(ctx, startTime, ada, api.Image{Name: "other", Digest: digestNo(2)})
 			return err
 		}},
 		{"remove_image", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			return s.DeleteImage(ctx, startTime, ada, "other")
+			return s.Images.DeleteImage(ctx, startTime, ada, "other")
 		}},
 		{"create_key", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull})
+			_, err := s.At(startTime, ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
 			return err
 		}},
 		{"create_operator", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery")
+			_, err := s.Auth.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery")
 			return err
 		}},
 		{"login", func(ctx context.Context, _ testing.TB, s *Fleet) error {
-			_, err := s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"})
+			_, err := s.Auth.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"})
 			return err
 		}},
 	}

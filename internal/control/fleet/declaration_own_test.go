@@ -51,7 +51,7 @@ func (n *mixedNode) plan(generation int64, content string) {
 func (n *mixedNode) publish() {
 	n.Helper()
 	d := resource.Declaration{Generation: n.target.Nodes[0].Generation, Resources: n.target.Modules[0].Resources}
-	if err := n.s.PublishDeclaration(n.Context(), startTime, api.SystemCaller, n.id, n.target.ID, d); err != nil {
+	if err := n.s.Planning.PublishDeclaration(n.Context(), startTime, api.SystemCaller, n.id, n.target.ID, d); err != nil {
 		n.Fatal(err)
 	}
 }
@@ -59,7 +59,7 @@ func (n *mixedNode) publish() {
 // declare declares /etc/own and returns the generation that carries it.
 func (n *mixedNode) declare(content string) int64 {
 	n.Helper()
-	return must[api.NodeDeclaration](n)(n.s.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, fileDeclaration("/etc/own", content))).Generation
+	return must[api.NodeDeclaration](n)(n.s.Delivery.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, fileDeclaration("/etc/own", content))).Generation
 }
 
 func (n *mixedNode) report(trigger string, generation, reverted int64) {
@@ -69,7 +69,7 @@ func (n *mixedNode) report(trigger string, generation, reverted int64) {
 	if r.Trigger, r.Generation = trigger, generation; reverted != 0 {
 		r.Reverts = []resource.Revert{{Part: resource.OwnPart, Generation: reverted}}
 	}
-	if err := n.s.SaveReport(n.Context(), startTime.Add(n.reports), api.Caller{NodeID: n.id}, r); err != nil {
+	if err := n.s.Delivery.SaveReport(n.Context(), startTime.Add(n.reports), api.Caller{NodeID: n.id}, r); err != nil {
 		n.Fatal(err)
 	}
 }
@@ -77,7 +77,7 @@ func (n *mixedNode) report(trigger string, generation, reverted int64) {
 // wantDelivered checks the generation and the file contents that the agent receives.
 func (n *mixedNode) wantDelivered(want string) {
 	n.Helper()
-	d := must[delivery.PendingUpdates](n)(n.s.PendingUpdates(n.Context(), n.id, 0)).Declaration
+	d := must[delivery.PendingUpdates](n)(n.s.Delivery.PendingUpdates(n.Context(), n.id, 0)).Declaration
 	got := fmt.Sprint(d.Generation)
 	for _, r := range d.Resources {
 		got += " " + r.File.Content
@@ -88,7 +88,7 @@ func (n *mixedNode) wantDelivered(want string) {
 }
 
 func (n *mixedNode) plannerView() planning.FleetNode {
-	return must[planning.FleetState](n)(n.s.NewFleetReader().Read(n.Context(), startTime)).Nodes[0]
+	return must[planning.FleetState](n)(n.s.Planning.NewFleetReader().Read(n.Context(), startTime)).Nodes[0]
 }
 
 func TestOwnResourcesAndModulesAreMerged(t *testing.T) {
@@ -102,7 +102,7 @@ func TestOwnResourcesAndModulesAreMerged(t *testing.T) {
 		n.declare("a")
 		n.wantDelivered("3 v2 a")
 
-		_, err := n.s.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, fileDeclaration("/etc/web", "mine"))
+		_, err := n.s.Delivery.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, fileDeclaration("/etc/web", "mine"))
 		wantCode(n.T, err, api.CodeConflict)
 		if !strings.Contains(fmt.Sprint(err), "module web") || !strings.Contains(fmt.Sprint(err), "file:/etc/web") {
 			n.Errorf("the error does not name the module and the resource: %v", err)
@@ -110,12 +110,12 @@ func TestOwnResourcesAndModulesAreMerged(t *testing.T) {
 
 		// A module's change does not outdate an edit of the own declaration.
 		d := resource.Declaration{Generation: 2, Values: map[string]string{"port": "81"}}
-		must[api.NodeDeclaration](n)(n.s.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, d))
+		must[api.NodeDeclaration](n)(n.s.Delivery.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, d))
 		n.wantDelivered("4 v2")
 		if v := n.plannerView(); v.Own.Values["port"] != "81" || v.DeclaredGeneration != 4 || v.PlannedGeneration != 3 {
 			n.Errorf("the planner sees %v, generation %d planned as %d", v.Own, v.DeclaredGeneration, v.PlannedGeneration)
 		}
-		_, err = n.s.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, d)
+		_, err = n.s.Delivery.SaveOwnDeclaration(n.Context(), startTime, ada, n.id, d)
 		wantCode(n.T, err, api.CodeConflict)
 	})
 }
@@ -126,7 +126,7 @@ func TestDeclareDuringPlanning(t *testing.T) {
 		stale := n.next(2, "v2")
 		for _, content := range []string{"a", "b"} {
 			n.declare(content)
-			_, err := n.s.AdvanceTarget(n.Context(), startTime, ada, stale, api.PlanReport{})
+			_, err := n.s.Planning.AdvanceTarget(n.Context(), startTime, ada, stale, api.PlanReport{})
 			wantCode(n.T, err, api.CodeConflict)
 		}
 		n.plan(4, "v2")
@@ -144,7 +144,7 @@ func TestDeclareDuringPlanning(t *testing.T) {
 func TestOwnResourcesPassFailedDelivery(t *testing.T) {
 	forEachMixedNode(t, func(n *mixedNode) {
 		fail := func(generation int64) {
-			must[api.DeliveryFailure](n)(n.s.RecordDeliveryFailure(n.Context(), startTime, api.SystemCaller, n.id, generation, errors.New("the agent is too old")))
+			must[api.DeliveryFailure](n)(n.s.Planning.RecordDeliveryFailure(n.Context(), startTime, api.SystemCaller, n.id, generation, errors.New("the agent is too old")))
 		}
 		n.plan(2, "v2")
 		n.declare("a")
@@ -172,7 +172,7 @@ func TestRevertedOwnDeclarationIsNotSentAgain(t *testing.T) {
 		n.plan(4, "v2")
 		n.publish()
 		n.wantDelivered("4 v2 good")
-		if own := must[api.NodeDeclaration](n)(n.s.LoadDeclaration(n.Context(), n.id)).Own; !own.Reverted || own.Generation != 3 {
+		if own := must[api.NodeDeclaration](n)(n.s.Delivery.LoadDeclaration(n.Context(), n.id)).Own; !own.Reverted || own.Generation != 3 {
 			n.Errorf("shown as %+v", own)
 		}
 

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -29,8 +30,8 @@ func testDeclaration(t testing.TB, motd string) resource.Declaration {
 // nodeCaller returns the caller for a node that authenticates with its certificate.
 func nodeCaller(t testing.TB, s *Fleet, key, node string) api.Caller {
 	t.Helper()
-	c := must[api.Caller](t)(s.VerifySecret(t.Context(), startTime, key, ""))
-	return must[api.Caller](t)(s.AuthenticateNode(t.Context(), startTime, node, c.KeyID, "192.0.2.7"))
+	c := must[api.Caller](t)(s.Auth.VerifySecret(t.Context(), startTime, key, ""))
+	return must[api.Caller](t)(s.Auth.AuthenticateNode(t.Context(), startTime, node, c.KeyID, "192.0.2.7"))
 }
 
 func testReport(at time.Duration, o resource.Outcome, lines ...resource.Line) resource.Report {
@@ -41,13 +42,13 @@ func testReport(at time.Duration, o resource.Outcome, lines ...resource.Line) re
 func exerciseLink(t testing.TB, s *Fleet, node string) {
 	t.Helper()
 	ctx, by := t.Context(), api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
-	must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "hello")))
+	must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "hello")))
 	for _, err := range []error{
-		s.SaveReport(ctx, startTime, by, testReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
-		s.SaveOwnedJSON(ctx, startTime, by, encodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: startTime, Generation: 1})),
-		s.SaveProfile(ctx, startTime, by, api.Profile{Facts: map[string]string{"os": "debian"}}),
-		errorOnly(s.SaveHealth(ctx, startTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: startTime}}, true)),
-		s.WriteLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
+		s.Delivery.SaveReport(ctx, startTime, by, testReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
+		s.Delivery.SaveOwnedJSON(ctx, startTime, by, encodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: startTime, Generation: 1})),
+		s.At(startTime, by).LinkProfile(ctx, api.Profile{Facts: map[string]string{"os": "debian"}}),
+		errorOnly(s.Delivery.SaveHealth(ctx, startTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: startTime}}, true)),
+		s.Delivery.WriteLinks(ctx, startTime, []presence.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
 	} {
 		if err != nil {
 			t.Fatal(err)
@@ -69,52 +70,52 @@ func TestDeclare(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
-		_, err := s.LoadDeclaration(ctx, node)
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
+		_, err := s.Delivery.LoadDeclaration(ctx, node)
 		wantCode(t, err, api.CodeNotFound)
-		if n, err := s.PendingUpdates(ctx, node, 0); n.Generation != 0 || n.Declaration != nil || err != nil {
+		if n, err := s.Delivery.PendingUpdates(ctx, node, 0); n.Generation != 0 || n.Declaration != nil || err != nil {
 			t.Fatalf("before any declaration: %+v %v", n, err)
 		}
 		for i := range 2 { // the second declaration is identical
-			n := must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "one")))
+			n := must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "one")))
 			if n.Generation != 1 || n.DeclaredBy != "operator:ada" {
 				t.Fatalf("attempt %d: %+v", i+1, n)
 			}
 		}
 		for i := range 20 {
-			must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, strings.Repeat("x", i+2))))
+			must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, strings.Repeat("x", i+2))))
 		}
-		n, err := s.PendingUpdates(ctx, node, 3)
+		n, err := s.Delivery.PendingUpdates(ctx, node, 3)
 		g, d := n.Generation, n.Declaration
 		if err != nil || g != 21 || d == nil || d.Generation != 21 || d.Resources[0].File.Content != strings.Repeat("x", 21) || d.Resources[1].File.Content != fileSecret {
 			t.Fatalf("the newest: %d %+v %v", g, d, err)
 		}
-		if n, err := s.PendingUpdates(ctx, node, 21); n.Generation != 21 || n.Declaration != nil || err != nil {
+		if n, err := s.Delivery.PendingUpdates(ctx, node, 21); n.Generation != 21 || n.Declaration != nil || err != nil {
 			t.Fatalf("nothing newer: %+v %v", n, err)
 		}
 		stale := testDeclaration(t, "stale")
 		stale.Generation = 20
-		_, err = s.SaveOwnDeclaration(ctx, startTime, ada, node, stale)
+		_, err = s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, stale)
 		wantCode(t, err, api.CodeConflict)
 		var kept int
 		if err := s.ReadPool().QueryRow("SELECT count(*) FROM declarations").Scan(&kept); err != nil || kept != store.MaxDeclarations {
 			t.Fatalf("%d declarations are kept (%v), want %d", kept, err, store.MaxDeclarations)
 		}
 		// An agent's word does not move the generation.
-		if err := s.WriteLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: api.MaxGeneration}}}); err != nil {
+		if err := s.Delivery.WriteLinks(ctx, startTime, []presence.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: api.MaxGeneration}}}); err != nil {
 			t.Fatal(err)
 		}
-		last := must[api.NodeDeclaration](t)(s.LoadDeclaration(ctx, node)).Generation
-		if n := must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "again"))); n.Generation != last+1 {
+		last := must[api.NodeDeclaration](t)(s.Delivery.LoadDeclaration(ctx, node)).Generation
+		if n := must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "again"))); n.Generation != last+1 {
 			t.Fatalf("generation %d follows %d", n.Generation, last)
 		}
 		if text := dumpDB(t, rawDB(t, s)); strings.Contains(text, fileSecret) {
 			t.Error("the secret is in the database, in the clear")
 		}
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "gone"}))
-		_, err = s.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "too late"))
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "gone"}))
+		_, err = s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, testDeclaration(t, "too late"))
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.SaveOwnDeclaration(ctx, startTime, ada, "nobody", testDeclaration(t, "x"))
+		_, err = s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, "nobody", testDeclaration(t, "x"))
 		wantCode(t, err, api.CodeNotFound)
 		checkStore(t, s)
 	})
@@ -127,16 +128,16 @@ func TestFutureLinkTimeIsReset(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		ahead := startTime.Add(24 * time.Hour)
-		if err := s.WriteLinks(ctx, ahead, []delivery.NodeSeen{{NodeID: node, At: ahead}}); err != nil {
+		if err := s.Delivery.WriteLinks(ctx, ahead, []presence.NodeSeen{{NodeID: node, At: ahead}}); err != nil {
 			t.Fatal(err)
 		}
 		for _, c := range []struct {
 			after time.Duration
 			want  int
 		}{{0, 0}, {5*time.Minute - time.Second, 0}, {5*time.Minute + time.Second, 1}, {5*time.Minute + time.Minute, 0}} {
-			if n := must[int](t)(s.EmitOutages(ctx, startTime.Add(c.after), 5*time.Minute)); n != c.want {
+			if n := must[int](t)(s.Delivery.EmitOutages(ctx, startTime.Add(c.after), 5*time.Minute)); n != c.want {
 				t.Errorf("after %v: %d events, want %d", c.after, n, c.want)
 			}
 		}
@@ -151,8 +152,8 @@ func TestCertificateIsRevokedWithKey(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		a, b := setUpNode(t, s, machineNo(1), startTime), setUpNode(t, s, machineNo(2), startTime)
-		nodeA := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
-		nodeB := must[api.Registration](t)(s.Registration(ctx, machineNo(2).uuid)).NodeID
+		nodeA := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
+		nodeB := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(2).uuid)).NodeID
 		byA, byB := nodeCaller(t, s, a.APIKey, nodeA), nodeCaller(t, s, b.APIKey, nodeB)
 		if byA.NodeID != nodeA || byA.ServerUUID != machineNo(1).uuid || byA.String() != "node:"+nodeA {
 			t.Fatalf("caller %+v", byA)
@@ -160,24 +161,24 @@ func TestCertificateIsRevokedWithKey(t *testing.T) {
 		for name, x := range map[string][2]string{
 			"another's node": {nodeB, byA.KeyID}, "no key": {nodeA, "aaaaaaaaaaaa"}, "no node": {"", byA.KeyID},
 		} {
-			if _, err := s.AuthenticateNode(ctx, startTime, x[0], x[1], ""); !api.IsCode(err, api.CodeUnauthenticated) {
+			if _, err := s.Auth.AuthenticateNode(ctx, startTime, x[0], x[1], ""); !api.IsCode(err, api.CodeUnauthenticated) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
 		// A key without a machine cannot back a certificate.
-		k := must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
-		_, err := s.AuthenticateNode(ctx, startTime, "", k.ID, "")
+		k := must[api.CreatedKey](t)(s.At(startTime, ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
+		_, err := s.Auth.AuthenticateNode(ctx, startTime, "", k.ID, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, lifecycle.Disable))
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, nodeB, api.ExpungeRequest{Confirm: machineNo(2).uuid, Reason: "stolen"}))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, machineNo(1).uuid, lifecycle.Disable))
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, nodeB, api.ExpungeRequest{Confirm: machineNo(2).uuid, Reason: "stolen"}))
 		for _, x := range []struct {
 			node, key, secret string
 			code              api.Code
 		}{{nodeA, byA.KeyID, a.APIKey, api.CodeUnauthenticated}, {nodeB, byB.KeyID, b.APIKey, api.CodeGone}} {
-			_, err := s.AuthenticateNode(ctx, startTime, x.node, x.key, "")
+			_, err := s.Auth.AuthenticateNode(ctx, startTime, x.node, x.key, "")
 			wantCode(t, err, x.code)
-			_, keyErr := s.VerifySecret(ctx, startTime, x.secret, "")
+			_, keyErr := s.Auth.VerifySecret(ctx, startTime, x.secret, "")
 			if err.Error() != keyErr.Error() {
 				t.Errorf("certificate error %v, key error %v", err, keyErr)
 			}
@@ -192,9 +193,9 @@ func TestReports(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
-		_, err := s.LoadReport(ctx, node)
+		_, err := s.Delivery.LoadReport(ctx, node)
 		wantCode(t, err, api.CodeNotFound)
 		revert := testReport(5*time.Minute, resource.OutcomeChanged, resource.Line{Ref: "file:/etc/hosts", Outcome: resource.OutcomeChanged})
 		revert.Trigger, revert.Reverts = resource.TriggerRevert, []resource.Revert{{Part: resource.OwnPart, Generation: revert.Generation}}
@@ -230,13 +231,13 @@ func TestReports(t *testing.T) {
 			{"the clock was set back a long way", testReport(-time.Hour, resource.OutcomeFailed, failed), -time.Hour, -time.Hour, "apply_failed"},
 		} {
 			head := must[int64](t)(s.Head(ctx))
-			err := s.SaveReport(ctx, startTime, by, step.report)
+			err := s.Delivery.SaveReport(ctx, startTime, by, step.report)
 			if api.IsCode(err, api.Code(step.events)) {
 				step.events = ""
 			} else if err != nil {
 				t.Fatal(err)
 			}
-			r := must[api.NodeReport](t)(s.LoadReport(ctx, node))
+			r := must[api.NodeReport](t)(s.Delivery.LoadReport(ctx, node))
 			if got := r.Report.Finished.Sub(startTime); got != step.newest {
 				t.Errorf("%s: the latest report is from %v, want %v", step.name, got, step.newest)
 			}
@@ -253,10 +254,10 @@ func TestReports(t *testing.T) {
 		}
 		// The clock was set back by minutes: no report can have been in transit for
 		// this long.
-		if err := s.SaveReport(ctx, startTime.Add(store.LateReportWindow), by, testReport(-time.Hour-time.Minute, resource.OutcomeOK)); err != nil {
+		if err := s.Delivery.SaveReport(ctx, startTime.Add(store.LateReportWindow), by, testReport(-time.Hour-time.Minute, resource.OutcomeOK)); err != nil {
 			t.Fatal(err)
 		}
-		if r := must[api.NodeReport](t)(s.LoadReport(ctx, node)); r.Report.Outcome != resource.OutcomeOK {
+		if r := must[api.NodeReport](t)(s.Delivery.LoadReport(ctx, node)); r.Report.Outcome != resource.OutcomeOK {
 			t.Errorf("a report after the clock was set back was not stored: %+v", r.Report)
 		}
 		for _, e := range must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: store.NodeSubject(node)})) {
@@ -273,12 +274,12 @@ func TestMirrors(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
-		if o := must[api.NodeOwned](t)(s.LoadOwned(ctx, node)); len(o.Owned) != 0 {
+		if o := must[api.NodeOwned](t)(s.Delivery.LoadOwned(ctx, node)); len(o.Owned) != 0 {
 			t.Fatalf("before any report: %+v", o)
 		}
-		_, err := s.NodeProfile(ctx, node)
+		_, err := s.Delivery.NodeProfile(ctx, node)
 		wantCode(t, err, api.CodeNotFound)
 		for i := range 3 { // the third report repeats the second
 			owned := make([]resource.Owned, min(i+1, 2))
@@ -286,13 +287,13 @@ func TestMirrors(t *testing.T) {
 				owned[k] = resource.Owned{Ref: resource.NewRef(resource.KindFile, "/etc/"+strings.Repeat("f", k+1)), Origin: resource.OriginCreated, Since: startTime}
 			}
 			at := startTime.Add(time.Duration(i) * time.Minute)
-			if err := s.SaveOwnedJSON(ctx, at, by, encodeOwned(owned...)); err != nil {
+			if err := s.Delivery.SaveOwnedJSON(ctx, at, by, encodeOwned(owned...)); err != nil {
 				t.Fatal(err)
 			}
-			if err := s.SaveProfile(ctx, at, by, api.Profile{Facts: map[string]string{"os": strings.Repeat("x", len(owned))}}); err != nil {
+			if err := s.At(at, by).LinkProfile(ctx, api.Profile{Facts: map[string]string{"os": strings.Repeat("x", len(owned))}}); err != nil {
 				t.Fatal(err)
 			}
-			o, p := must[api.NodeOwned](t)(s.LoadOwned(ctx, node)), must[api.NodeProfile](t)(s.NodeProfile(ctx, node))
+			o, p := must[api.NodeOwned](t)(s.Delivery.LoadOwned(ctx, node)), must[api.NodeProfile](t)(s.Delivery.NodeProfile(ctx, node))
 			want := startTime.Add(time.Duration(min(i, 1)) * time.Minute)
 			if len(o.Owned) != len(owned) || !o.MirroredAt.Equal(want) || !p.ProfiledAt.Equal(want) || len(p.Facts["os"]) != len(owned) {
 				t.Errorf("report %d: %+v %+v", i+1, o, p)
@@ -306,14 +307,14 @@ func TestHugeReportKeepsItsOutcomesInOutline(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		reason := strings.Repeat("x", 1<<20)
 		report := resource.Report{Generation: 3, Outcome: resource.OutcomeFailed, Lines: []resource.Line{
 			{Ref: "file:/a", Outcome: resource.OutcomeFailed, Reason: reason}, {Ref: "file:/b", Outcome: resource.OutcomeChanged, Action: "removed"}}}
-		if err := s.SaveReport(ctx, startTime, api.Caller{NodeID: node}, report); err != nil {
+		if err := s.Delivery.SaveReport(ctx, startTime, api.Caller{NodeID: node}, report); err != nil {
 			t.Fatal(err)
 		}
-		if full := must[api.NodeReport](t)(s.LoadReport(ctx, node)); !reflect.DeepEqual(full.Report.Lines, report.Lines) {
+		if full := must[api.NodeReport](t)(s.Delivery.LoadReport(ctx, node)); !reflect.DeepEqual(full.Report.Lines, report.Lines) {
 			t.Error("the stored report differs")
 		}
 		report.Lines[0].Reason = ""
@@ -334,19 +335,19 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		seen := func(at time.Time) {
 			t.Helper()
-			if err := s.WriteLinks(ctx, at, []delivery.NodeSeen{{NodeID: node, At: at, Poll: api.LinkPoll{CurrentGeneration: 3, Version: "1.2", Capability: 4}}}); err != nil {
+			if err := s.Delivery.WriteLinks(ctx, at, []presence.NodeSeen{{NodeID: node, At: at, Poll: api.LinkPoll{CurrentGeneration: 3, Version: "1.2", Capability: 4}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if n := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{})); n[0].Link != nil {
+		if n := must[[]api.Node](t)(api.All(ctx, s.Nodes.ListNodes, api.NodeFilter{})); n[0].Link != nil {
 			t.Fatalf("before connecting: %+v", n[0].Link)
 		}
 		seen(startTime.Add(24 * time.Hour)) // from a clock that was ahead; must not override the next time
 		seen(startTime)
-		for _, n := range []api.Node{must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{}))[0], must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Node} {
+		for _, n := range []api.Node{must[[]api.Node](t)(api.All(ctx, s.Nodes.ListNodes, api.NodeFilter{}))[0], must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Node} {
 			if l := n.Link; l == nil || !l.LastLinked.Equal(startTime) || l.CurrentGeneration != 3 || l.Version != "1.2" || l.Capability != 4 {
 				t.Fatalf("link: %+v", l)
 			}
@@ -354,7 +355,7 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 		var events []string
 		for _, after := range []time.Duration{time.Minute, 5 * time.Minute, 6 * time.Minute, time.Hour, 24 * time.Hour, 7 * 24 * time.Hour, 70 * 24 * time.Hour} {
 			head := must[int64](t)(s.Head(ctx))
-			must[int](t)(s.EmitOutages(ctx, startTime.Add(after), 5*time.Minute))
+			must[int](t)(s.Delivery.EmitOutages(ctx, startTime.Add(after), 5*time.Minute))
 			events = append(events, strings.Join(nodeAuditActions(t, s, node, head), "+"))
 		}
 		if got := strings.Join(events, " "); got != " disconnected     " {
@@ -362,15 +363,15 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 		}
 		seen(startTime.Add(71 * 24 * time.Hour))
 		seen(startTime.Add(71*24*time.Hour + time.Minute))
-		must[int](t)(s.EmitOutages(ctx, startTime.Add(71*24*time.Hour+time.Minute), 5*time.Minute))
-		if n := must[int](t)(s.EmitOutages(ctx, startTime.Add(73*24*time.Hour), 5*time.Minute)); n != 1 {
+		must[int](t)(s.Delivery.EmitOutages(ctx, startTime.Add(71*24*time.Hour+time.Minute), 5*time.Minute))
+		if n := must[int](t)(s.Delivery.EmitOutages(ctx, startTime.Add(73*24*time.Hour), 5*time.Minute)); n != 1 {
 			t.Errorf("%d events, want 1", n)
 		}
 		if got := strings.Join(nodeAuditActions(t, s, node, 0), " "); !strings.HasSuffix(got, "disconnected reconnected disconnected") {
 			t.Errorf("audit actions: %s", got)
 		}
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "gone"}))
-		if n := must[int](t)(s.EmitOutages(ctx, startTime.Add(173*24*time.Hour), 5*time.Minute)); n != 0 {
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "gone"}))
+		if n := must[int](t)(s.Delivery.EmitOutages(ctx, startTime.Add(173*24*time.Hour), 5*time.Minute)); n != 0 {
 			t.Errorf("an expunged node was reported as disconnected")
 		}
 		checkStore(t, s)

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/expiry"
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -20,19 +21,19 @@ type erasureFixture struct {
 func newErasureFixture(t *testing.T, s *Fleet) *erasureFixture {
 	g := &erasureFixture{newDiskFixture(t, s), diskInSlot("sdx", "X1", api.Content{Kind: "ext4"}), diskInSlot("sdy", "X2")}
 	g.reportDisks(0, g.old, g.blank)
-	reportPool(t, s, g.nodes[0], 1, must[api.NodeDetail](t)(s.LoadNode(t.Context(), g.nodes[0])).Disks...)
+	reportPool(t, s, g.nodes[0], 1, must[api.NodeDetail](t)(s.Nodes.LoadNode(t.Context(), g.nodes[0])).Disks...)
 	return g
 }
 
 func (g *erasureFixture) request(serial string) api.EraseDiskRequest {
 	g.t.Helper()
-	p := must[api.ErasurePlan](g.t)(g.s.PlanErasure(g.t.Context(), g.nodes[0], serial))
+	p := must[api.ErasurePlan](g.t)(g.s.Erasure.PlanErasure(g.t.Context(), g.nodes[0], serial))
 	return api.EraseDiskRequest{Disk: serial, Plan: p.Digest, Confirm: serial}
 }
 
 func (g *erasureFixture) erase(r api.EraseDiskRequest) (api.Erasure, error) {
 	g.now = g.now.Add(time.Second)
-	return g.s.ApproveDiskErasure(g.t.Context(), g.now, ada, g.nodes[0], r)
+	return g.s.Erasure.ApproveDiskErasure(g.t.Context(), g.now, ada, g.nodes[0], r)
 }
 
 func (g *erasureFixture) approve(serial string) api.Erasure {
@@ -43,7 +44,7 @@ func (g *erasureFixture) approve(serial string) api.Erasure {
 // report sends a report as the agent of a node, and returns whether it may proceed.
 func (g *erasureFixture) report(node int, r api.ErasureReport) bool {
 	g.t.Helper()
-	return must[api.ErasureReceipt](g.t)(g.s.SaveErasureReport(g.t.Context(), g.now, api.Caller{NodeID: g.nodes[node]}, r)).Proceed
+	return must[api.ErasureReceipt](g.t)(g.s.At(g.now, api.Caller{NodeID: g.nodes[node]}).LinkErasure(g.t.Context(), r)).Proceed
 }
 
 func (g *erasureFixture) start(e api.Erasure) bool {
@@ -53,11 +54,11 @@ func (g *erasureFixture) start(e api.Erasure) bool {
 
 func (g *erasureFixture) want(e api.Erasure, state api.ErasureState, problem string) {
 	g.t.Helper()
-	if e = must[api.Erasure](g.t)(g.s.Erasure(g.t.Context(), e.ID)); e.State != state || !strings.Contains(e.Problem, problem) {
+	if e = must[api.Erasure](g.t)(g.s.Erasure.Erasure(g.t.Context(), e.ID)); e.State != state || !strings.Contains(e.Problem, problem) {
 		g.t.Fatalf("the erasure is %s (%s), want %s (%s)", e.State, e.Problem, state, problem)
 	}
 	offered := false
-	for _, r := range must[delivery.PendingUpdates](g.t)(g.s.PendingUpdates(g.t.Context(), g.nodes[0], 99)).Erasures {
+	for _, r := range must[delivery.PendingUpdates](g.t)(g.s.Delivery.PendingUpdates(g.t.Context(), g.nodes[0], 99)).Erasures {
 		offered = offered || r.ID == e.ID
 	}
 	if offered != (state == api.ErasurePending || state == api.ErasureRunning) {
@@ -79,7 +80,7 @@ func TestErasureApproval(t *testing.T) {
 			wantErrorText(t, err, text)
 		}
 		r := g.request("X1")
-		_, err := s.ApproveDiskErasure(ctx, g.now, api.Caller{KeyID: "k", Scope: api.ScopeFull}, g.nodes[0], r)
+		_, err := s.Erasure.ApproveDiskErasure(ctx, g.now, api.Caller{KeyID: "k", Scope: api.ScopeFull}, g.nodes[0], r)
 		wantCode(t, err, api.CodeForbidden)
 		refused(api.EraseDiskRequest{Disk: "X1", Plan: r.Plan, Confirm: "X2"}, "not the serial number")
 		refused(api.EraseDiskRequest{Disk: "X2", Plan: r.Plan, Confirm: "X2"}, "not the disk that was reviewed")
@@ -102,7 +103,7 @@ func TestErasureApproval(t *testing.T) {
 
 		e := must[api.Erasure](t)(g.erase(r))
 		refused(g.request("X1"), "is being erased")
-		must[api.Erasure](t)(s.CancelErasure(ctx, g.now, ada, e.ID, api.CancelErasureRequest{}))
+		must[api.Erasure](t)(s.At(g.now, ada).CancelErasure(ctx, e.ID, api.CancelErasureRequest{}))
 		if g.start(e) {
 			t.Error("a canceled erasure may start")
 		}
@@ -117,7 +118,7 @@ func TestErasureExcludesUse(t *testing.T) {
 		e := g.approve("X2")
 		_, err := g.adopt(0, "X2")
 		wantErrorText(t, err, "is being erased")
-		_, err = s.ReplaceDisk(ctx, g.now, ada, g.diskBySerial(0, poolDisks(machineNo(1))[0].Serial).ID, api.ReplaceDiskRequest{By: "X2"})
+		_, err = s.At(g.now, ada).ReplaceDisk(ctx, g.diskBySerial(0, poolDisks(machineNo(1))[0].Serial).ID, api.ReplaceDiskRequest{By: "X2"})
 		wantErrorText(t, err, "is being erased")
 		g.reportDisks(1, g.blank) // a disk with two ports
 		_, err = g.adopt(1, "X2")
@@ -126,14 +127,14 @@ func TestErasureExcludesUse(t *testing.T) {
 		if g.report(1, api.ErasureReport{ID: e.ID, Start: &e.Disk}) || !g.start(e) || !g.start(e) {
 			t.Fatal("only the disk's node may start and resume")
 		}
-		_, err = s.CancelErasure(ctx, g.now, ada, e.ID, api.CancelErasureRequest{})
+		_, err = s.At(g.now, ada).CancelErasure(ctx, e.ID, api.CancelErasureRequest{})
 		wantErrorText(t, err, "it has started")
 		g.report(0, api.ErasureReport{ID: e.ID, Result: verifiedResult(e)})
 		g.want(e, api.ErasureErased, "")
 
-		policy := must[api.BootPolicy](t)(s.BootPolicy(ctx))
+		policy := must[api.BootPolicy](t)(s.Netboot.BootPolicy(ctx))
 		policy.AdoptDisks = api.AdoptAuto
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, g.now, ada, policy))
+		must[api.BootPolicy](t)(s.At(g.now, ada).SetBootPolicy(ctx, policy))
 		if g.reportDisks(0, g.blank, diskInSlot("sdz", "X3")); g.diskBySerial(0, "X2").ID != "" || g.diskBySerial(0, "X3").ID == "" {
 			t.Error("the policy must adopt the new disk, and not the erased one")
 		}
@@ -146,16 +147,16 @@ func TestErasureExcludesUse(t *testing.T) {
 			t.Error("an erasure may start before the disk is decommissioned")
 		}
 		g.want(waiting, api.ErasureWaiting, "")
-		must[api.NodeDisk](t)(s.ChangeDisk(ctx, g.now, ada, disk.ID, lifecycle.KeepDisk, nil))
+		must[api.NodeDisk](t)(s.Hardware.ChangeDisk(ctx, g.now, ada, disk.ID, lifecycle.KeepDisk, nil))
 		g.want(waiting, api.ErasureCanceled, "removal was canceled")
 
 		g.reportDisks(0, g.old, g.blank)
 		running := g.approve("X1")
 		g.start(running)
-		must[api.Node](t)(s.TransitionNode(ctx, g.now, ada, g.nodes[0], lifecycle.GracefulRemove))
-		must[Expired](t)(s.Expire(ctx, g.now))
+		must[api.Node](t)(s.At(g.now, ada).TransitionNode(ctx, g.nodes[0], lifecycle.GracefulRemove))
+		must[expiry.Expired](t)(s.Expiry.Expire(ctx, g.now))
 		g.want(running, api.ErasureRunning, "")
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, g.now, ada, g.nodes[0], api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "stolen"}))
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, g.now, ada, g.nodes[0], api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "stolen"}))
 		g.want(running, api.ErasureFailed, "partly erased")
 		g.want(e, api.ErasureErased, "")
 	})
@@ -205,14 +206,14 @@ func TestErasureEndsWithoutCertificate(t *testing.T) {
 			if g.now = g.now.Add(23 * time.Hour); state == api.ErasureRunning {
 				g.report(0, api.ErasureReport{ID: e.ID, Progress: &api.ErasureProgress{}})
 			}
-			must[Expired](t)(s.Expire(ctx, g.now.Add(2*time.Hour)))
+			must[expiry.Expired](t)(s.Expiry.Expire(ctx, g.now.Add(2*time.Hour)))
 			g.want(e, state, "")
 		}
 
 		running, pending := g.approve("X1"), g.approve("X2")
 		g.start(running)
-		must[bool](t)(s.EnterRecovery(ctx, g.now, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
-		if err := s.SaveResumption(ctx, g.now, ada); err != nil {
+		must[bool](t)(s.Recovery.EnterRecovery(ctx, g.now, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
+		if err := s.Recovery.SaveResumption(ctx, g.now, ada); err != nil {
 			t.Fatal(err)
 		}
 		if g.start(running) || g.start(pending) {
@@ -234,7 +235,7 @@ func TestErasureResultNamesTheApprovedDisk(t *testing.T) {
 	result.Disk.Serial, result.Disk.Model = "", "another model"
 	g.report(0, api.ErasureReport{ID: e.ID, Result: result})
 	g.want(e, api.ErasureErased, "")
-	if got := must[api.Erasure](t)(s.Erasure(t.Context(), e.ID)).Result.Disk; got.Describe() != e.Disk.Describe() {
+	if got := must[api.Erasure](t)(s.Erasure.Erasure(t.Context(), e.ID)).Result.Disk; got.Describe() != e.Disk.Describe() {
 		t.Errorf("the certificate would name %s, not %s", got.Describe(), e.Disk.Describe())
 	}
 }
@@ -244,7 +245,7 @@ func TestMarkingSharedEndsErasures(t *testing.T) {
 	g := newErasureFixture(t, s)
 	running, pending := g.approve("X1"), g.approve("X2")
 	g.start(running)
-	must[api.MachinePower](t)(s.SetOwnership(t.Context(), g.now, ada, running.ServerUUID, api.SharedMachine))
+	must[api.MachinePower](t)(s.At(g.now, ada).SetOwnership(t.Context(), running.ServerUUID, api.OwnershipRequest{Ownership: api.SharedMachine}))
 	if g.report(0, api.ErasureReport{ID: running.ID, Progress: &api.ErasureProgress{}}) {
 		t.Error("a shared machine goes on erasing")
 	}
@@ -257,8 +258,8 @@ func TestErasureDoesNotFollowTakeover(t *testing.T) {
 	g, other := newErasureFixture(t, s), machineNo(7)
 	e := g.approve("X1")
 	token, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: g.nodes[0]})
-	must[api.EnrollReply](t)(s.RedeemToken(t.Context(), startTime, anonymous, other.enrollRequest(token, secret, 1)))
-	must[api.MachinePower](t)(s.SetOwnership(t.Context(), startTime, ada, other.uuid, api.FleetOwned))
+	must[api.EnrollReply](t)(s.Registration.RedeemToken(t.Context(), startTime, anonymous, other.enrollRequest(token, secret, 1)))
+	must[api.MachinePower](t)(s.At(startTime, ada).SetOwnership(t.Context(), other.uuid, api.OwnershipRequest{Ownership: api.FleetOwned}))
 	if g.start(e) {
 		t.Error("an approval for one machine erases a disk in another")
 	}

@@ -21,7 +21,7 @@ func (g *diskFixture) reportVerdict(v api.DiskVerdict, ds ...api.HardwareDisk) {
 		h.DiskVerdicts = append(h.DiskVerdicts, v)
 	}
 	for range 2 {
-		if err := g.s.SaveHardware(g.t.Context(), g.now, api.Caller{NodeID: g.nodes[0]}, h); err != nil {
+		if err := g.s.At(g.now, api.Caller{NodeID: g.nodes[0]}).LinkHardware(g.t.Context(), h); err != nil {
 			g.t.Fatal(err)
 		}
 	}
@@ -33,9 +33,9 @@ func TestDiskVerdicts(t *testing.T) {
 		g.reportDisks(0, disk)
 		id := must[api.AdoptedDisk](t)(g.adopt(0, "X1")).ID
 		listed := func() api.NodeDisk {
-			return must[[]api.NodeDisk](t)(api.All(ctx, s.ListDisks, api.DiskFilter{Search: id}))[0]
+			return must[[]api.NodeDisk](t)(api.All(ctx, s.Hardware.ListDisks, api.DiskFilter{Search: id}))[0]
 		}
-		inventories := len(must[[]api.Collection](t)(s.NodeInventories(ctx, g.nodes[0])))
+		inventories := len(must[[]api.Collection](t)(s.Hardware.NodeInventories(ctx, g.nodes[0])))
 		for i, c := range []struct {
 			verdict api.DiskVerdict
 			want    api.DiskCondition
@@ -55,18 +55,18 @@ func TestDiskVerdicts(t *testing.T) {
 			if h := listed().Health; h.Condition != c.want || g.now.Sub(h.CheckedAt) != c.age {
 				t.Errorf("verdict %d at %v: %+v, want %s, %v old", i, g.now, h, c.want, c.age)
 			}
-			if n := must[map[string]int](t)(s.CountDiskHealth(ctx))["failing"]; (n == 1) != (c.want == api.DiskFailing) {
+			if n := must[map[string]int](t)(s.Hardware.CountDiskHealth(ctx))["failing"]; (n == 1) != (c.want == api.DiskFailing) {
 				t.Errorf("verdict %d: %d disks count as failing", i, n)
 			}
 		}
 		if got := strings.Join(g.events(id), " "); got != "adopt_disk disk_failing disk_recovered" {
 			t.Errorf("events: %s", got)
 		}
-		if n := len(must[[]api.Collection](t)(s.NodeInventories(ctx, g.nodes[0]))); n != inventories {
+		if n := len(must[[]api.Collection](t)(s.Hardware.NodeInventories(ctx, g.nodes[0]))); n != inventories {
 			t.Errorf("verdicts added %d inventories", n-inventories)
 		}
 		for i, want := range []api.DiskCondition{api.DiskHealthy, api.DiskUnknown} {
-			if err := s.ExpireDiskVerdicts(ctx, g.now.Add(api.DiskVerdictTTL+time.Duration(i)*time.Second)); err != nil || listed().Health.Condition != want {
+			if err := s.Hardware.ExpireDiskVerdicts(ctx, g.now.Add(api.DiskVerdictTTL+time.Duration(i)*time.Second)); err != nil || listed().Health.Condition != want {
 				t.Errorf("%d s after the TTL: %+v, %v", i, listed().Health, err)
 			}
 		}
@@ -82,10 +82,10 @@ func TestDiskVerdicts(t *testing.T) {
 func TestOnlyAPersonAdoptsADoubtfulDisk(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newDiskFixture(t, s)
-		p := must[api.BootPolicy](t)(s.BootPolicy(ctx))
+		p := must[api.BootPolicy](t)(s.Netboot.BootPolicy(ctx))
 		p.AdoptDisks = api.AdoptAuto
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
-		must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Part: "Old", Version: "1.1"}))
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, p))
+		must[api.FirmwareMinimum](t)(s.At(startTime, ada).SetFirmwareMinimum(ctx, api.FirmwareMinimum{Part: "Old", Version: "1.1"}))
 		old := func(serial string) api.HardwareDisk {
 			d := diskInSlot("sdx", serial)
 			d.Model = "Old"
@@ -113,7 +113,7 @@ func TestOnlyAPersonAdoptsADoubtfulDisk(t *testing.T) {
 			if c.warning == "" {
 				continue
 			}
-			if u := must[[]api.UnadoptedDisk](t)(api.All(ctx, s.UnadoptedDisks, api.UnadoptedDiskFilter{})); len(u) != 1 || !strings.Contains(strings.Join(u[0].Warnings, ""), c.warning) {
+			if u := must[[]api.UnadoptedDisk](t)(api.All(ctx, s.Hardware.UnadoptedDisks, api.UnadoptedDiskFilter{})); len(u) != 1 || !strings.Contains(strings.Join(u[0].Warnings, ""), c.warning) {
 				t.Errorf("%+v: listed as %+v", c, u)
 			}
 		}
@@ -168,7 +168,7 @@ func TestOutageOfNodesWithoutALink(t *testing.T) {
 				t.Fatal(err)
 			}
 			for range 2 { // as by two replicas
-				must[int](t)(s.EmitOutages(ctx, now, 10*time.Minute))
+				must[int](t)(s.Delivery.EmitOutages(ctx, now, 10*time.Minute))
 			}
 			if got := strings.Join(nodeAuditActions(t, s, g.nodes[0], head), "+") + "/" + strings.Join(nodeAuditActions(t, s, g.nodes[1], head), "+"); got != c.want {
 				t.Errorf("minute %d: events %q, want %q", c.minute, got, c.want)

@@ -20,7 +20,7 @@ func diskWithWWN(slot, wwn, serial string, contents ...api.Content) api.Hardware
 
 func (g *diskFixture) listUnadopted() []api.UnadoptedDisk {
 	g.t.Helper()
-	return must[[]api.UnadoptedDisk](g.t)(api.All(g.t.Context(), g.s.UnadoptedDisks, api.UnadoptedDiskFilter{}))
+	return must[[]api.UnadoptedDisk](g.t)(api.All(g.t.Context(), g.s.Hardware.UnadoptedDisks, api.UnadoptedDiskFilter{}))
 }
 
 func wantErrorText(t *testing.T, err error, text string) {
@@ -54,9 +54,9 @@ func TestDiskInWrongNode(t *testing.T) {
 			t.Errorf("found in %+v", at)
 		}
 
-		members := must[api.NodeDetail](t)(s.LoadNode(ctx, g.nodes[1])).Disks
+		members := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, g.nodes[1])).Disks
 		reportPool(t, s, g.nodes[1], 1, members...)
-		_, err := s.ReplaceDisk(ctx, g.now, ada, members[0].ID, api.ReplaceDiskRequest{By: "X1"})
+		_, err := s.At(g.now, ada).ReplaceDisk(ctx, members[0].ID, api.ReplaceDiskRequest{By: "X1"})
 		wantErrorText(t, err, "it is the missing disk X1")
 
 		g.reportDisks(1)
@@ -66,10 +66,10 @@ func TestDiskInWrongNode(t *testing.T) {
 
 		fresh := machineNo(3)
 		announceAndSurvey(t, s, fresh, g.now)
-		if err := s.RecordSurvey(ctx, g.now, booterCaller, fresh.uuid, api.Survey{Session: "s1", Disks: append(fresh.disks(), moved.Disk)}); err != nil {
+		if err := s.Registration.RecordSurvey(ctx, g.now, booterCaller, fresh.uuid, api.Survey{Session: "s1", Disks: append(fresh.disks(), moved.Disk)}); err != nil {
 			t.Fatal(err)
 		}
-		inputs, err := s.SetupInputs(ctx, fresh.uuid)
+		inputs, err := s.Registration.SetupInputs(ctx, fresh.uuid)
 		if r := inputs.Reserved; err != nil || len(r) != 1 || r[0].Path != moved.Path || !strings.Contains(r[0].Reason, "it is the missing disk X1") {
 			t.Errorf("reserved in a setup: %+v, %v", r, err)
 		}
@@ -139,8 +139,8 @@ func TestDiskKeepsIdentityWhenAnotherSharesItsWWN(t *testing.T) {
 
 		// The agent would take the new disk for the old one, and remove it from the pool.
 		execSQL(t, s, `UPDATE disks SET member = true WHERE disk_id = '`+id+`'`)
-		reportPool(t, s, g.nodes[0], 1, must[api.NodeDetail](t)(s.LoadNode(t.Context(), g.nodes[0])).Disks...)
-		_, err := s.ReplaceDisk(t.Context(), g.now, ada, id, api.ReplaceDiskRequest{By: "B"})
+		reportPool(t, s, g.nodes[0], 1, must[api.NodeDetail](t)(s.Nodes.LoadNode(t.Context(), g.nodes[0])).Disks...)
+		_, err := s.At(g.now, ada).ReplaceDisk(t.Context(), id, api.ReplaceDiskRequest{By: "B"})
 		wantErrorText(t, err, "which this disk reports too")
 	})
 }
@@ -148,7 +148,7 @@ func TestDiskKeepsIdentityWhenAnotherSharesItsWWN(t *testing.T) {
 func TestReplacementOnAnotherMembersDevice(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newDiskFixture(t, s)
-		members := must[api.NodeDetail](t)(s.LoadNode(ctx, g.nodes[0])).Disks
+		members := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, g.nodes[0])).Disks
 		first, second := diskWithWWN("nvme0n1", "eui.00253800000000a1", "N"), diskWithWWN("nvme0n2", "eui.00253800000000a2", "N")
 		second.Size = members[0].Disk.Size
 		g.reportDisks(0, first, second)
@@ -159,7 +159,7 @@ func TestReplacementOnAnotherMembersDevice(t *testing.T) {
 			group.Members = append(group.Members, m)
 		}
 		reportProfile(t, s, g.nodes[0], inventory.Profile{Pool: &inventory.Pool{Kind: api.Btrfs, Groups: []inventory.PoolGroup{group}}})
-		_, err := s.ReplaceDisk(ctx, g.now, ada, members[0].ID, api.ReplaceDiskRequest{By: second.WWN})
+		_, err := s.At(g.now, ada).ReplaceDisk(ctx, members[0].ID, api.ReplaceDiskRequest{By: second.WWN})
 		wantErrorText(t, err, "on the same physical device as /dev/nvme0n1")
 	})
 }

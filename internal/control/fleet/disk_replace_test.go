@@ -21,21 +21,21 @@ func TestReplaceDisk(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newDiskFixture(t, s)
 		node := g.nodes[0]
-		disks := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Disks
+		disks := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Disks
 		refused := func(diskID, by, reason string) {
 			t.Helper()
-			if _, err := s.ReplaceDisk(ctx, g.now, ada, diskID, api.ReplaceDiskRequest{By: by}); err == nil || !strings.Contains(err.Error(), reason) {
+			if _, err := s.At(g.now, ada).ReplaceDisk(ctx, diskID, api.ReplaceDiskRequest{By: by}); err == nil || !strings.Contains(err.Error(), reason) {
 				t.Errorf("replacing %s with %s: got %v, want %q", diskID, by, err, reason)
 			}
 		}
 		replace := func(diskID, by string) api.NodeDisk {
 			t.Helper()
-			return must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, diskID, api.ReplaceDiskRequest{By: by}))
+			return must[api.NodeDisk](t)(s.At(g.now, ada).ReplaceDisk(ctx, diskID, api.ReplaceDiskRequest{By: by}))
 		}
 		wantDeclared := func(oneOf ...string) {
 			t.Helper()
 			refs := []string{}
-			if d := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, node, 0)); d.Declaration != nil {
+			if d := must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(ctx, node, 0)); d.Declaration != nil {
 				for _, r := range d.Declaration.Resources {
 					if refs = append(refs, string(r.Ref())); len(r.After) > 0 {
 						refs = append(refs, fmt.Sprint("after ", r.After[0]))
@@ -68,9 +68,9 @@ func TestReplaceDisk(t *testing.T) {
 		refused("none", "A1", "there is no disk")
 		data := must[api.AdoptedDisk](t)(g.adopt(0, "C1"))
 		refused(data.ID, "A1", "it is not in its node's pool")
-		claim := must[api.Claim](t)(s.AddClaim(ctx, g.now, scheduler, api.CreateClaimRequest{DiskID: data.ID, Holder: "ceph"}))
+		claim := must[api.Claim](t)(s.At(g.now, scheduler).AddClaim(ctx, api.CreateClaimRequest{DiskID: data.ID, Holder: "ceph"}))
 		refused(disks[0].ID, data.ID, "it is claimed by ceph")
-		must[api.Claim](t)(s.ReleaseClaim(ctx, g.now, scheduler, claim.ID))
+		must[api.Claim](t)(s.At(g.now, scheduler).ReleaseClaim(ctx, claim.ID))
 		wantDeclared("")
 
 		old := replace(disks[0].ID, "A1")
@@ -89,7 +89,7 @@ func TestReplaceDisk(t *testing.T) {
 		}
 		refused(disks[0].ID, api.ShortID(old.ReplacedBy), "use a longer prefix") // two disks were adopted at the same instant
 		refused(old.ReplacedBy, "B1", "it is replacing disk")
-		_, err := s.ChangeDisk(ctx, g.now, ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
+		_, err := s.Hardware.ChangeDisk(ctx, g.now, ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
 		wantCode(t, err, api.CodeConflict)
 
 		// Choose a different, already adopted disk. The first choice must leave before
@@ -100,7 +100,7 @@ func TestReplaceDisk(t *testing.T) {
 			t.Errorf("%+v %+v", d, then)
 		}
 		refused(disks[1].ID, data.ID, "as the replacement for disk "+disks[0].ID)
-		kept := must[api.NodeDisk](t)(s.ChangeDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil))
+		kept := must[api.NodeDisk](t)(s.Hardware.ChangeDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil))
 		// Disks adopted at the same instant are ordered by their random IDs.
 		if wantDeclared("former_member:"+x("A1")+", former_member:"+x("C1"), "former_member:"+x("C1")+", former_member:"+x("A1")); kept.ReplacedBy != "" || kept.Policy != api.DiskPolicyInService {
 			t.Errorf("%+v", kept)
@@ -110,12 +110,12 @@ func TestReplaceDisk(t *testing.T) {
 		last := replace(disks[0].ID, "B1")
 		by := must[api.NodeDisk](t)(findDisk(ctx, s, last.ReplacedBy))
 		reportPool(t, s, node, 1, disks[1], by)
-		_, err = s.ChangeDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil)
+		_, err = s.Hardware.ChangeDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil)
 		if wantCode(t, err, api.CodeConflict); !strings.Contains(err.Error(), "has already replaced") {
 			t.Error(err)
 		}
 		execSQL(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+disks[0].ID+"'")
-		must[api.NodeDisk](t)(s.ChangeDisk(ctx, g.now, ada, by.ID, lifecycle.RemoveDisk, nil))
+		must[api.NodeDisk](t)(s.Hardware.ChangeDisk(ctx, g.now, ada, by.ID, lifecycle.RemoveDisk, nil))
 		checkStore(t, s)
 	})
 }
@@ -126,7 +126,7 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newDiskFixture(t, s)
 		node := g.nodes[0]
-		disks := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Disks
+		disks := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Disks
 		var spare []api.HardwareDisk
 		for _, name := range []string{"p", "q", "r", "s"} {
 			d := diskInSlot("sd"+name, name+"1")
@@ -138,16 +138,16 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 		now := func(id string) api.NodeDisk { return must[api.NodeDisk](t)(findDisk(ctx, s, id)) }
 		replace := func(d api.NodeDisk, by string) api.NodeDisk {
 			g.now = g.now.Add(time.Second)
-			return now(must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, d.ID, api.ReplaceDiskRequest{By: by})).ReplacedBy)
+			return now(must[api.NodeDisk](t)(s.At(g.now, ada).ReplaceDisk(ctx, d.ID, api.ReplaceDiskRequest{By: by})).ReplacedBy)
 		}
 		keep := func(d api.NodeDisk, reason string) {
 			t.Helper()
-			if _, err := s.ChangeDisk(ctx, g.now, ada, d.ID, lifecycle.KeepDisk, nil); (err == nil) != (reason == "") || !strings.Contains(fmt.Sprint(err), reason) {
+			if _, err := s.Hardware.ChangeDisk(ctx, g.now, ada, d.ID, lifecycle.KeepDisk, nil); (err == nil) != (reason == "") || !strings.Contains(fmt.Sprint(err), reason) {
 				t.Fatalf("keeping %s: got %v, want %q", d.Title(), err, reason)
 			}
 		}
 		declared := func(d api.NodeDisk) resource.Resource {
-			for _, r := range must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, node, 0)).Declaration.Resources {
+			for _, r := range must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(ctx, node, 0)).Declaration.Resources {
 				if r.Ref().Key() == d.Disk.Identity() {
 					return r
 				}
@@ -199,7 +199,7 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 
 		// Decommissioning the old disk does not prove that the new one has joined.
 		decommission(q)
-		if err := s.SyncPoolMembership(ctx, g.now, api.SystemCaller, []string{node}); err != nil || declared(last).PoolMember == nil {
+		if err := s.Planning.SyncPoolMembership(ctx, g.now, api.SystemCaller, []string{node}); err != nil || declared(last).PoolMember == nil {
 			t.Errorf("%+v, %v", declared(last), err)
 		}
 		wantReplaced(last, q)
@@ -208,7 +208,7 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 }
 
 func findDisk(ctx context.Context, s *Fleet, id string) (d api.NodeDisk, err error) {
-	ds, err := api.All(ctx, s.ListDisks, api.DiskFilter{})
+	ds, err := api.All(ctx, s.Hardware.ListDisks, api.DiskFilter{})
 	for _, k := range ds {
 		if k.ID == id {
 			d = k

@@ -21,32 +21,32 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		password := "correct horse battery"
-		must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", password))
-		tok := must[api.Token](t)(s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: password}))
-		key := must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+		must[bool](t)(s.Auth.CreateFirstOperator(ctx, startTime, "ada", password))
+		tok := must[api.Token](t)(s.Auth.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: password}))
+		key := must[api.CreatedKey](t)(s.At(startTime, ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		c := machineNo(2)
-		reply := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, c.registerRequest()))
-		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
-		st := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, reply.PollToken))
-		open2 := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(3).registerRequest()))
+		reply := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, c.registerRequest()))
+		must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
+		st := must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, startTime, anonymous, reply.PollToken))
+		open2 := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, machineNo(3).registerRequest()))
 
 		b := machineNo(1)
 		announceAndSurvey(t, s, b, startTime)
-		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		var failed capturedSecrets
-		must[api.TakenBundle](t)(s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, failed.seal))
-		if err := s.SaveSetupFailure(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "rabbitmq=guest:planted-bus-password:10.0.0.1:5672 refused"}); err != nil {
+		must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, failed.seal))
+		if err := s.Registration.SaveSetupFailure(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "rabbitmq=guest:planted-bus-password:10.0.0.1:5672 refused"}); err != nil {
 			t.Fatal(err)
 		}
-		g := must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		g := must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		var k capturedSecrets
-		must[api.TakenBundle](t)(s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+		must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 		proof := k.proof(b, g.Epoch)
 		log := "muster.bus=guest:planted-bus-password:10.0.0.1:5672\nMUSTER-SETUP-COMPLETE epoch=2 proof=" + proof + "\nok\n"
-		if err := s.SetupComplete(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: proof, Log: log}); err != nil {
+		if err := s.At(startTime, booterCaller).SetupComplete(ctx, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: proof, Log: log}); err != nil {
 			t.Fatal(err)
 		}
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, c.uuid, lifecycle.Disable))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, c.uuid, lifecycle.Disable))
 
 		secrets := map[string]string{
 			"password": password, "token": tok.Token[17:], "key": key.Secret[17:], "agent key": st.APIKey[17:], "setup key": k.APIKey[17:], "failed setup's key": failed.APIKey[17:],
@@ -76,7 +76,7 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 			}
 		}
 		// With the master key, the ticket keys can still be read.
-		if got := must[registration.TicketKey](t)(s.TicketKey(ctx, startTime, ada, b.uuid, "console")).Key; !bytes.Equal(got, k.Tickets.Console) {
+		if got := must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, startTime, ada, b.uuid, "console")).Key; !bytes.Equal(got, k.Tickets.Console) {
 			t.Error("the console key does not round-trip")
 		}
 		if s.Shared() {
@@ -87,7 +87,7 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer otherKeyStore.Close()
-		if _, err := otherKeyStore.TicketKey(ctx, startTime, ada, b.uuid, "console"); err == nil {
+		if _, err := otherKeyStore.Registration.TicketKey(ctx, startTime, ada, b.uuid, "console"); err == nil {
 			t.Error("a different master key decrypted the ticket key")
 		}
 	})

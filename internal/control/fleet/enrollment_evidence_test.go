@@ -8,6 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/expiry"
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -18,10 +19,10 @@ func tryEnroll(t testing.TB, s *Fleet, method string, b testMachine) error {
 	t.Helper()
 	if method == "token" {
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		_, err := s.RedeemToken(t.Context(), startTime, anonymous, b.enrollRequest(tok, secret, 1))
+		_, err := s.Registration.RedeemToken(t.Context(), startTime, anonymous, b.enrollRequest(tok, secret, 1))
 		return err
 	}
-	_, err := s.SaveRegistration(t.Context(), startTime, anonymous, b.registerRequest())
+	_, err := s.Registration.SaveRegistration(t.Context(), startTime, anonymous, b.registerRequest())
 	return err
 }
 
@@ -46,7 +47,7 @@ func testEnrollmentConflicts(t *testing.T, s *Fleet, method string) {
 	}
 	before := map[string]api.Registration{}
 	for _, b := range []testMachine{in, waits} {
-		before[b.uuid] = must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		before[b.uuid] = must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid))
 	}
 	twin := machineNo(10) // same UUID, different hardware
 	twin.uuid = in.uuid
@@ -90,13 +91,13 @@ func testEnrollmentConflicts(t *testing.T, s *Fleet, method string) {
 		t.Errorf("the live machine itself: %v", err)
 	}
 	for uuid, prev := range before {
-		now := must[api.Registration](t)(s.Registration(ctx, uuid))
+		now := must[api.Registration](t)(s.Registration.Registration(ctx, uuid))
 		if diff := cmp.Diff(prev, now); diff != "" {
 			t.Errorf("an anonymous caller changed machine %s:\n%s", uuid, diff)
 		}
 	}
 	if method == "window" {
-		if w := must[api.Window](t)(s.Window(ctx, startTime, api.AutoApproveWindow)); w.Used != 0 {
+		if w := must[api.Window](t)(s.At(startTime, api.SystemCaller).Window(ctx, api.AutoApproveWindow)); w.Used != 0 {
 			t.Errorf("%d slots were used", w.Used)
 		}
 	}
@@ -104,7 +105,7 @@ func testEnrollmentConflicts(t *testing.T, s *Fleet, method string) {
 	// Resolving the conflict admits the machine.
 	for _, m := range must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})) {
 		if m.BootMAC == nic.mac && m.Incumbent == in.uuid && m.Serial == nic.serial {
-			must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, m.ID, lifecycle.MoveNIC))
+			must[api.Machine](t)(s.At(startTime, ada).TransitionMachine(ctx, m.ID, lifecycle.MoveNIC))
 			if err := tryEnroll(t, s, method, nic); err != nil {
 				t.Errorf("after move-nic: %v", err)
 			}
@@ -123,31 +124,34 @@ func TestExpungedMachineCannotEnroll(t *testing.T) {
 		setUpNode(t, s, in, startTime)
 		// This machine was disabled, and is registering again as its old node.
 		setUpNode(t, s, again, startTime)
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, again.uuid, lifecycle.Disable))
-		shown := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, again.registerRequest()))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, again.uuid, lifecycle.Disable))
+		shown := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, again.registerRequest()))
 		openWindow(t, s, api.AutoApproveWindow, nil)
 		openWindow(t, s, api.EnrollmentWindow, nil)
 		named, namedSecret := map[string]api.IssuedEnrollmentToken{}, map[string][]byte{}
 		for _, b := range []testMachine{in, again} {
 			_, m := loadMachine(t, s, b.uuid)
 			named[b.uuid], namedSecret[b.uuid] = issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: m.Node.ID})
-			must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
+			must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
 		}
-		_, err := s.ApproveCode(ctx, startTime, ada, shown.ClaimCode)
+		_, err := s.Registration.ApproveCode(ctx, startTime, ada, shown.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
 		for _, when := range []string{"expunged", "decommissioned", "deleted"} {
 			for _, b := range []testMachine{in, again} {
 				prev, _ := loadMachine(t, s, b.uuid)
 				for _, c := range []testMachine{b, {uuid: api.SwapUUID(b.uuid), mac: b.mac, serial: b.serial}} {
 					for name, f := range map[string]func() error{
-						"claim, window": func() error { _, err := s.SaveRegistration(ctx, startTime, anonymous, c.registerRequest()); return err },
-						"token":         func() error { return tryEnroll(t, s, "token", c) },
+						"claim, window": func() error {
+							_, err := s.Registration.SaveRegistration(ctx, startTime, anonymous, c.registerRequest())
+							return err
+						},
+						"token": func() error { return tryEnroll(t, s, "token", c) },
 						"its own token": func() error {
-							_, err := s.RedeemToken(ctx, startTime, anonymous, c.enrollRequest(named[b.uuid], namedSecret[b.uuid], 1))
+							_, err := s.Registration.RedeemToken(ctx, startTime, anonymous, c.enrollRequest(named[b.uuid], namedSecret[b.uuid], 1))
 							return err
 						},
 						"announce": func() error {
-							_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, c.announcement("s9"))
+							_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, c.announcement("s9"))
 							return err
 						},
 					} {
@@ -161,15 +165,15 @@ func TestExpungedMachineCannotEnroll(t *testing.T) {
 				}
 				switch when {
 				case "decommissioned":
-					must[struct{}](t)(struct{}{}, s.DeleteRegistration(ctx, startTime, ada, b.uuid))
+					must[struct{}](t)(struct{}{}, s.At(startTime, ada).DeleteRegistration(ctx, b.uuid))
 				}
 			}
 			s.mustExpire(t, startTime)
 			checkStore(t, s)
 		}
 		for _, b := range []testMachine{in, again} {
-			must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Readmit))
-			if r := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest())); r.State != api.Approved { // approved by the window, like a new machine
+			must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Readmit))
+			if r := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, b.registerRequest())); r.State != api.Approved { // approved by the window, like a new machine
 				t.Errorf("readmitted: %+v", r)
 			}
 		}
@@ -186,14 +190,14 @@ func TestListPredictsEnrollmentOutcome(t *testing.T) {
 		for _, b := range []testMachine{back, expunged, machineNo(3)} {
 			setUpNode(t, s, b, startTime)
 		}
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, back.uuid, lifecycle.Disable))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, back.uuid, lifecycle.Disable))
 		_, m := loadMachine(t, s, expunged.uuid)
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: expunged.uuid, Reason: "gone"}))
-		must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(4).registerRequest()))
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: expunged.uuid, Reason: "gone"}))
+		must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, machineNo(4).registerRequest()))
 		announceAndSurvey(t, s, machineNo(5), startTime)
 		want := map[string]string{back.uuid: "same_node", expunged.uuid: "refused_expunged", machineNo(3).uuid: "", machineNo(4).uuid: "new_node", machineNo(5).uuid: "new_node"}
 		for _, r := range must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{})) {
-			one := must[api.Registration](t)(s.Registration(ctx, r.ServerUUID)).EnrollmentOutcome
+			one := must[api.Registration](t)(s.Registration.Registration(ctx, r.ServerUUID)).EnrollmentOutcome
 			if diff := cmp.Diff(one, r.EnrollmentOutcome); diff != "" {
 				t.Errorf("%s (-shown +listed):\n%s", r.ServerUUID, diff)
 			}
@@ -209,10 +213,10 @@ func TestEndedTokensAndWindowsArePurged(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		used, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime.Add(time.Minute), anonymous, machineNo(1).enrollRequest(used, secret, 1)))
+		must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime.Add(time.Minute), anonymous, machineNo(1).enrollRequest(used, secret, 1)))
 		issueToken(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 3600})
 		back, _ := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		must[struct{}](t)(struct{}{}, s.RevokeEnrollmentToken(ctx, startTime, ada, back.ID))
+		must[struct{}](t)(struct{}{}, s.At(startTime, ada).RevokeEnrollmentToken(ctx, back.ID))
 		issueToken(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 30 * 24 * 3600})
 		openWindow(t, s, api.AutoApproveWindow, nil) // two hours
 		s.mustExpire(t, startTime.Add(3*time.Hour))
@@ -223,12 +227,12 @@ func TestEndedTokensAndWindowsArePurged(t *testing.T) {
 		}{
 			{store.EndedRetention - time.Second, 4, 1}, {store.EndedRetention, 3, 1}, {store.EndedRetention + time.Minute, 2, 1}, {store.EndedRetention + time.Hour, 1, 1}, {store.EndedRetention + 2*time.Hour, 1, 0}, {2*store.EndedRetention - time.Second, 1, 0}, {2 * store.EndedRetention, 0, 0},
 		} {
-			done := must[Expired](t)(s.Expire(ctx, startTime.Add(c.at)))
+			done := must[expiry.Expired](t)(s.Expiry.Expire(ctx, startTime.Add(c.at)))
 			if tokens, windows = tokens+done.PurgedTokens, windows+done.PurgedWindows; tokens != 4-c.tokens || windows != 1-c.window {
 				t.Errorf("after %s: counted %d purged tokens and %d purged windows", c.at, tokens, windows)
 			}
 			kept := 0
-			if must[api.Window](t)(s.Window(ctx, startTime.Add(c.at), api.AutoApproveWindow)).Ended != "" {
+			if must[api.Window](t)(s.At(startTime.Add(c.at), api.SystemCaller).Window(ctx, api.AutoApproveWindow)).Ended != "" {
 				kept = 1
 			}
 			if n := len(listTokens(t, s, startTime.Add(c.at))); n != c.tokens || kept != c.window {

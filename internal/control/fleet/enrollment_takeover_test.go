@@ -29,13 +29,13 @@ func testTakeover(t *testing.T, s *Fleet, policy api.Event) {
 	setUpSite(t, s)
 	a, b := machineNo(1), machineNo(2)
 	k := setUpNode(t, s, a, startTime)
-	node := must[api.Registration](t)(s.Registration(ctx, a.uuid)).NodeID
+	node := must[api.Registration](t)(s.Registration.Registration(ctx, a.uuid)).NodeID
 	insertPlacement(t, s, node, "p-web", "service", "placed")
-	must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, a.uuid, api.RootPassword{Password: "a root password"}))
+	must[api.RootPasswordSet](t)(s.At(startTime, ada).SetRootPassword(ctx, a.uuid, api.RootPassword{Password: "a root password"}))
 	if policy != "" {
-		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, policy))
+		must[api.Node](t)(s.At(startTime, ada).TransitionNode(ctx, node, policy))
 	}
-	had := must[api.NodeDetail](t)(s.LoadNode(ctx, node))
+	had := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node))
 	before, _ := loadMachine(t, s, a.uuid)
 	tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
 	if tok.EnrollmentOutcome == nil || !strings.Contains(tok.EnrollmentOutcome.Reason, a.uuid) || !strings.Contains(tok.EnrollmentOutcome.Reason, "other hardware") {
@@ -43,7 +43,7 @@ func testTakeover(t *testing.T, s *Fleet, policy api.Event) {
 	}
 	b.mac = a.mac // the NIC moved to the new board
 	q := b.enrollRequest(tok, secret, 1)
-	reply := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, q))
+	reply := must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, q))
 	if reply.NodeID != node || reply.EnrollmentOutcome.Outcome != "replaces_hardware" || reply.ServerUUID != b.uuid {
 		t.Fatalf("%+v", reply)
 	}
@@ -60,13 +60,13 @@ func testTakeover(t *testing.T, s *Fleet, policy api.Event) {
 	if len(old.Registration.MACs) != 0 || old.Registration.NodeID != "" {
 		t.Errorf("the old hardware still has %v, node %q", old.Registration.MACs, old.Registration.NodeID)
 	}
-	if r := must[api.BootRecord](t)(s.BootRecord(ctx, a.mac)); r.State != api.Discovered || r.ServerUUID != "" || r.Address == "" {
+	if r := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, a.mac)); r.State != api.Discovered || r.ServerUUID != "" || r.Address == "" {
 		t.Errorf("the NIC's record: %+v", r)
 	}
-	_, err = s.VerifySecret(ctx, startTime, k.APIKey, "")
+	_, err = s.Auth.VerifySecret(ctx, startTime, k.APIKey, "")
 	wantCode(t, err, api.CodeUnauthenticated)
 	// The node is unchanged, except for its hardware.
-	now := must[api.NodeDetail](t)(s.LoadNode(ctx, node))
+	now := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node))
 	if now.Node.ServerUUID != b.uuid || now.Policy != had.Policy || now.State != api.NodeInitializing {
 		t.Errorf("%+v, was %+v", now.Node, had.Node)
 	}
@@ -75,18 +75,18 @@ func testTakeover(t *testing.T, s *Fleet, policy api.Event) {
 	}
 	checkStore(t, s)
 	// Its key works, and its inventory confirms the node.
-	c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, reply.APIKey, ""))
-	must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: b.sysinfo(), Version: "1"}))
-	if n := must[api.NodeDetail](t)(s.LoadNode(ctx, node)); policy == "" && n.State != api.NodeInService {
+	c := must[api.Caller](t)(s.Auth.VerifySecret(ctx, startTime, reply.APIKey, ""))
+	must[api.Registration](t)(s.At(startTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: b.sysinfo(), Version: "1"}))
+	if n := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); policy == "" && n.State != api.NodeInService {
 		t.Errorf("after its inventory: %+v", n.Node)
 	}
 	// From then on, the old hardware is told to stop. Its key does not speak for the node.
-	wantCode(t, errorOf(s.VerifySecret(ctx, startTime, k.APIKey, "")), api.CodeGone)
-	if by := must[api.Caller](t)(s.AuthenticateExpunged(ctx, k.APIKey, "")); by.NodeID != "" {
+	wantCode(t, errorOf(s.Auth.VerifySecret(ctx, startTime, k.APIKey, "")), api.CodeGone)
+	if by := must[api.Caller](t)(s.Auth.AuthenticateExpunged(ctx, k.APIKey, "")); by.NodeID != "" {
 		t.Errorf("the old key could fence node %s", by.NodeID)
 	}
 	// A retry after a lost response works as usual, and the old hardware has no node.
-	again := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime.Add(time.Minute), anonymous, q))
+	again := must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime.Add(time.Minute), anonymous, q))
 	if again.NodeID != node || again.APIKey == reply.APIKey {
 		t.Errorf("%+v", again)
 	}
@@ -99,9 +99,9 @@ func testTakeover(t *testing.T, s *Fleet, policy api.Event) {
 		t.Errorf("%d entries about the new hardware", n)
 	}
 	a.mac = "52:54:00:00:77:01" // its spare NIC
-	predicted := must[api.Registration](t)(s.Registration(ctx, a.uuid)).EnrollmentOutcome
-	r := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime.Add(time.Minute), anonymous, a.registerRequest()))
-	back := must[api.Registration](t)(s.ApproveCode(ctx, startTime.Add(time.Minute), ada, r.ClaimCode))
+	predicted := must[api.Registration](t)(s.Registration.Registration(ctx, a.uuid)).EnrollmentOutcome
+	r := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime.Add(time.Minute), anonymous, a.registerRequest()))
+	back := must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime.Add(time.Minute), ada, r.ClaimCode))
 	if predicted == nil || predicted.Outcome != "new_node" || back.NodeID == node {
 		t.Errorf("predicted %+v, enrolled as %+v", predicted, back)
 	}
@@ -114,11 +114,11 @@ func TestTakeoverByFormerNode(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, a, b := t.Context(), machineNo(1), machineNo(2)
 		enroll := func(at time.Duration, b testMachine, n api.IssueEnrollmentTokenRequest) (api.EnrollReply, error) {
-			tok, secret, err := s.CreateEnrollmentToken(ctx, startTime, ada, n)
+			tok, secret, err := s.Registration.CreateEnrollmentToken(ctx, startTime, ada, n)
 			if err != nil {
 				return api.EnrollReply{}, err
 			}
-			return s.RedeemToken(ctx, startTime.Add(at), anonymous, b.enrollRequest(tok, secret, 1))
+			return s.Registration.RedeemToken(ctx, startTime.Add(at), anonymous, b.enrollRequest(tok, secret, 1))
 		}
 		node := must[api.EnrollReply](t)(enroll(0, a, api.IssueEnrollmentTokenRequest{})).NodeID
 		own := must[api.EnrollReply](t)(enroll(time.Second, b, api.IssueEnrollmentTokenRequest{})).NodeID
@@ -127,10 +127,10 @@ func TestTakeoverByFormerNode(t *testing.T) {
 		if !strings.Contains(err.Error(), "live node node-1-ser0002 ("+api.ShortID(own)+")") || !strings.Contains(err.Error(), "--as "+own) || !strings.Contains(err.Error(), "decommission node node-1") {
 			t.Errorf("takeover by a live node: %v", err)
 		}
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
 		_, err = enroll(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict) // disabled, but its node still exists
-		if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
+		if err := s.At(startTime, ada).DeleteRegistration(ctx, b.uuid); err != nil {
 			t.Fatal(err)
 		}
 		if r := must[api.EnrollReply](t)(enroll(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})); r.NodeID != node {
@@ -139,12 +139,12 @@ func TestTakeoverByFormerNode(t *testing.T) {
 		if _, m := loadMachine(t, s, b.uuid); m.Node.ID != node || m.Registration.NodeID != node {
 			t.Errorf("the machine is node %s, but its registration has %s", m.Node.ID, m.Registration.NodeID)
 		}
-		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.NoProvision))
+		must[api.Node](t)(s.At(startTime, ada).TransitionNode(ctx, node, lifecycle.NoProvision))
 		checkStore(t, s)
 		// An expunged node cannot be taken over.
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
-		_, err = s.RedeemToken(ctx, startTime, anonymous, machineNo(3).enrollRequest(tok, secret, 1))
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
+		_, err = s.Registration.RedeemToken(ctx, startTime, anonymous, machineNo(3).enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "expunged") {
 			t.Errorf("%v", err)
@@ -162,11 +162,11 @@ func TestTakeoverDetectsConflicts(t *testing.T) {
 		var node string
 		for _, x := range []testMachine{third, a} {
 			tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-			node = must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, x.enrollRequest(tok, secret, 1))).NodeID
+			node = must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, x.enrollRequest(tok, secret, 1))).NodeID
 		}
 		b.mac = third.mac
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
-		_, err := s.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 1))
+		_, err := s.Registration.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict}))
 		if len(ms) != 1 || ms[0].Incumbent != third.uuid || !strings.Contains(err.Error(), "move-nic") {
@@ -175,8 +175,8 @@ func TestTakeoverDetectsConflicts(t *testing.T) {
 		if st := tokenState(t, s, tok.ID, 0); st != api.TokenUnused {
 			t.Errorf("the token is %s", st)
 		}
-		must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, ms[0].ID, lifecycle.MoveNIC))
-		if r := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 1))); r.NodeID != node {
+		must[api.Machine](t)(s.At(startTime, ada).TransitionMachine(ctx, ms[0].ID, lifecycle.MoveNIC))
+		if r := must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 1))); r.NodeID != node {
 			t.Errorf("%+v", r)
 		}
 		checkStore(t, s)
@@ -189,7 +189,7 @@ func TestConcurrentTakeovers(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		first, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		r := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, machineNo(0).enrollRequest(first, secret, 1)))
+		r := must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, machineNo(0).enrollRequest(first, secret, 1)))
 		const n = 12
 		keys := make([]string, n)
 		var toks [n]api.EnrollRequest
@@ -199,7 +199,7 @@ func TestConcurrentTakeovers(t *testing.T) {
 		}
 		var won atomic.Int64
 		for _, err := range runConcurrently(n, func(i int) error {
-			reply, err := s.RedeemToken(ctx, startTime, anonymous, toks[i])
+			reply, err := s.Registration.RedeemToken(ctx, startTime, anonymous, toks[i])
 			if keys[i] = reply.APIKey; err == nil {
 				won.Add(1)
 			}
@@ -211,12 +211,12 @@ func TestConcurrentTakeovers(t *testing.T) {
 		}
 		live := 0
 		for _, k := range append(keys, r.APIKey) {
-			if _, err := s.VerifySecret(ctx, startTime, k, ""); err == nil {
+			if _, err := s.Auth.VerifySecret(ctx, startTime, k, ""); err == nil {
 				live++
 			}
 		}
 		t.Logf("%d of %d took the node over, one after the other; %d key is live", won.Load(), n, live)
-		if ns := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{})); live != 1 || len(ns) != 1 {
+		if ns := must[[]api.Node](t)(api.All(ctx, s.Nodes.ListNodes, api.NodeFilter{})); live != 1 || len(ns) != 1 {
 			t.Errorf("%d live keys, %d nodes", live, len(ns))
 		}
 		checkStore(t, s)

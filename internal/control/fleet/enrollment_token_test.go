@@ -20,7 +20,7 @@ func (b testMachine) enrollRequest(tok api.IssuedEnrollmentToken, secret []byte,
 
 func issueToken(t testing.TB, s *Fleet, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, []byte) {
 	t.Helper()
-	tok, secret, err := s.CreateEnrollmentToken(t.Context(), startTime, ada, n)
+	tok, secret, err := s.Registration.CreateEnrollmentToken(t.Context(), startTime, ada, n)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,11 +48,11 @@ func TestTokenEnrollment(t *testing.T) {
 		q := b.enrollRequest(tok, secret, 1)
 		wrong := q
 		wrong.Secret = base64.RawURLEncoding.EncodeToString(make([]byte, 32))
-		_, err := s.RedeemToken(ctx, startTime, anonymous, wrong)
+		_, err := s.Registration.RedeemToken(ctx, startTime, anonymous, wrong)
 		wantCode(t, err, api.CodeUnauthenticated)
 		unknown := q
 		unknown.TokenID = "aaaaaaaaaaaa"
-		_, unknownErr := s.RedeemToken(ctx, startTime, anonymous, unknown)
+		_, unknownErr := s.Registration.RedeemToken(ctx, startTime, anonymous, unknown)
 		if unknownErr == nil || unknownErr.Error() != err.Error() {
 			t.Errorf("a wrong secret (%v) is distinguishable from an unknown token (%v)", err, unknownErr)
 		}
@@ -60,31 +60,31 @@ func TestTokenEnrollment(t *testing.T) {
 			t.Fatalf("a wrong secret changed the token to %s", st)
 		}
 
-		reply := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, q))
+		reply := must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, q))
 		if reply.State != api.Approved || reply.NodeID == "" || reply.EnrollmentOutcome.Outcome != "new_node" || reply.EnrollmentOutcome.NodeID != reply.NodeID {
 			t.Fatalf("%+v", reply)
 		}
-		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, reply.APIKey, ""))
-		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		c := must[api.Caller](t)(s.Auth.VerifySecret(ctx, startTime, reply.APIKey, ""))
+		r := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid))
 		if c.ServerUUID != b.uuid || r.EnrollmentMethod != api.EnrollByToken || r.BoundKeyID != c.KeyID || r.Hostname != "node-1" || r.NodeID != reply.NodeID {
 			t.Fatalf("%+v as %+v", r, c)
 		}
-		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: b.sysinfo()}))
-		if rs := must[[]api.BootRecord](t)(api.All(ctx, s.BootRecords, api.BootFilter{})); len(rs) != 0 {
+		must[api.Registration](t)(s.At(startTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: b.sysinfo()}))
+		if rs := must[[]api.BootRecord](t)(api.All(ctx, s.Netboot.BootRecords, api.BootFilter{})); len(rs) != 0 {
 			t.Errorf("token enrollment created boot records: %+v", rs)
 		}
 		if ts := listTokens(t, s, startTime); len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != b.uuid || ts[0].Comment != "rack 7" {
 			t.Errorf("%+v", ts)
 		}
 		// A used token is rejected, for other machines and for the same one.
-		_, err = s.RedeemToken(ctx, startTime, anonymous, machineNo(2).enrollRequest(tok, secret, 1))
+		_, err = s.Registration.RedeemToken(ctx, startTime, anonymous, machineNo(2).enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 2))
+		_, err = s.Registration.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 2))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "--as "+reply.NodeID) {
 			t.Errorf("the error names no remedy: %v", err)
 		}
-		wantCode(t, s.RevokeEnrollmentToken(ctx, startTime, ada, tok.ID), api.CodeConflict)
+		wantCode(t, s.At(startTime, ada).RevokeEnrollmentToken(ctx, tok.ID), api.CodeConflict)
 		checkStore(t, s)
 	})
 }
@@ -96,18 +96,18 @@ func TestEnrollmentRetryAfterLostResponse(t *testing.T) {
 		ctx, b := t.Context(), machineNo(1)
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
 		q := b.enrollRequest(tok, secret, 1)
-		lost := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, q))
-		again := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime.Add(api.EnrollmentRetryWindow-time.Second), anonymous, q))
+		lost := must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, q))
+		again := must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime.Add(api.EnrollmentRetryWindow-time.Second), anonymous, q))
 		if again.NodeID != lost.NodeID || again.APIKey == lost.APIKey {
 			t.Fatalf("%+v after %+v", again, lost)
 		}
-		_, err := s.VerifySecret(ctx, startTime, lost.APIKey, "")
+		_, err := s.Auth.VerifySecret(ctx, startTime, lost.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		must[api.Caller](t)(s.VerifySecret(ctx, startTime, again.APIKey, ""))
+		must[api.Caller](t)(s.Auth.VerifySecret(ctx, startTime, again.APIKey, ""))
 		stolen := machineNo(2).enrollRequest(tok, secret, 1) // the same nonce, another machine
-		_, err = s.RedeemToken(ctx, startTime, anonymous, stolen)
+		_, err = s.Registration.RedeemToken(ctx, startTime, anonymous, stolen)
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.RedeemToken(ctx, startTime.Add(api.EnrollmentRetryWindow), anonymous, q)
+		_, err = s.Registration.RedeemToken(ctx, startTime.Add(api.EnrollmentRetryWindow), anonymous, q)
 		wantCode(t, err, api.CodeConflict)
 
 		// After the retry window, the machine needs a token for its node, or must be
@@ -116,20 +116,20 @@ func TestEnrollmentRetryAfterLostResponse(t *testing.T) {
 		if named.EnrollmentOutcome == nil || named.EnrollmentOutcome.Outcome != "same_node" {
 			t.Errorf("issued: %+v", named)
 		}
-		third := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(named, namedSecret, 3)))
+		third := must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(named, namedSecret, 3)))
 		if third.NodeID != lost.NodeID || third.EnrollmentOutcome.Outcome != "same_node" {
 			t.Fatalf("%+v", third)
 		}
-		_, err = s.VerifySecret(ctx, startTime, again.APIKey, "")
+		_, err = s.Auth.VerifySecret(ctx, startTime, again.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		// Retrying the old token must not revoke the new key.
-		_, err = s.RedeemToken(ctx, startTime.Add(time.Second), anonymous, q)
+		_, err = s.Registration.RedeemToken(ctx, startTime.Add(time.Second), anonymous, q)
 		wantCode(t, err, api.CodeConflict)
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
-		_, err = s.RedeemToken(ctx, startTime.Add(time.Second), anonymous, b.enrollRequest(named, namedSecret, 3))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
+		_, err = s.Registration.RedeemToken(ctx, startTime.Add(time.Second), anonymous, b.enrollRequest(named, namedSecret, 3))
 		wantCode(t, err, api.CodeConflict)
 		plain, plainSecret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		if last := must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(plain, plainSecret, 4))); last.NodeID != lost.NodeID {
+		if last := must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(plain, plainSecret, 4))); last.NodeID != lost.NodeID {
 			t.Errorf("a machine that was only disabled enrolled as %+v", last)
 		}
 		checkStore(t, s)
@@ -140,30 +140,30 @@ func TestTokenExpiryAndRevocation(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), machineNo(1)
 		for _, n := range []int{-1, 1, 59, 30*24*3600 + 1} {
-			_, _, err := s.CreateEnrollmentToken(ctx, startTime, ada, api.IssueEnrollmentTokenRequest{ExpiresIn: n})
+			_, _, err := s.Registration.CreateEnrollmentToken(ctx, startTime, ada, api.IssueEnrollmentTokenRequest{ExpiresIn: n})
 			wantCode(t, err, api.CodeInvalid)
 		}
-		_, _, err := s.CreateEnrollmentToken(ctx, startTime, ada, api.IssueEnrollmentTokenRequest{AsNode: "nowhere"})
+		_, _, err := s.Registration.CreateEnrollmentToken(ctx, startTime, ada, api.IssueEnrollmentTokenRequest{AsNode: "nowhere"})
 		wantCode(t, err, api.CodeInvalid)
 		old, oldSecret := issueToken(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 60})
-		_, err = s.RedeemToken(ctx, startTime.Add(time.Minute), anonymous, b.enrollRequest(old, oldSecret, 1))
+		_, err = s.Registration.RedeemToken(ctx, startTime.Add(time.Minute), anonymous, b.enrollRequest(old, oldSecret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if a, z := tokenState(t, s, old.ID, 59*time.Second), tokenState(t, s, old.ID, time.Minute); a != api.TokenUnused || z != api.TokenExpired {
 			t.Errorf("%s, then %s", a, z)
 		}
 		back, backSecret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
 		for range 2 {
-			if err := s.RevokeEnrollmentToken(ctx, startTime, ada, back.ID); err != nil {
+			if err := s.At(startTime, ada).RevokeEnrollmentToken(ctx, back.ID); err != nil {
 				t.Fatal(err)
 			}
 		}
-		_, err = s.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(back, backSecret, 1))
+		_, err = s.Registration.RedeemToken(ctx, startTime, anonymous, b.enrollRequest(back, backSecret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if st := tokenState(t, s, back.ID, 0); st != api.TokenRevoked {
 			t.Errorf("%s", st)
 		}
-		wantCode(t, s.RevokeEnrollmentToken(ctx, startTime, ada, "aaaaaaaaaaaa"), api.CodeNotFound)
-		wantCode(t, s.RevokeEnrollmentToken(ctx, startTime, ada, "musen1_whole-token"), api.CodeInvalid)
+		wantCode(t, s.At(startTime, ada).RevokeEnrollmentToken(ctx, "aaaaaaaaaaaa"), api.CodeNotFound)
+		wantCode(t, s.At(startTime, ada).RevokeEnrollmentToken(ctx, "musen1_whole-token"), api.CodeInvalid)
 		if n := countAuditEntries(t, s, registration.TokenSubject(back.ID), "revoke_token"); n != 1 {
 			t.Errorf("revoked %d times", n)
 		}
@@ -178,7 +178,7 @@ func redeemRace(t *testing.T, stores ...*Fleet) {
 	tok, secret := issueToken(t, stores[0], api.IssueEnrollmentTokenRequest{})
 	var won atomic.Int64
 	for _, err := range runConcurrently(50, func(i int) error {
-		_, err := stores[i%len(stores)].RedeemToken(t.Context(), startTime, anonymous, machineNo(i).enrollRequest(tok, secret, i))
+		_, err := stores[i%len(stores)].Registration.RedeemToken(t.Context(), startTime, anonymous, machineNo(i).enrollRequest(tok, secret, i))
 		if err == nil {
 			won.Add(1)
 		} else if api.IsCode(err, api.CodeConflict) {
@@ -213,16 +213,16 @@ func TestReenrollment(t *testing.T) {
 	now := func() time.Time { clock = clock.Add(time.Second); return clock } // distinct times order a machine's nodes
 	methods := map[string]func(t *testing.T, s *Fleet, b testMachine) (api.EnrollmentOutcome, error){
 		"claim": func(t *testing.T, s *Fleet, b testMachine) (api.EnrollmentOutcome, error) {
-			r, err := s.SaveRegistration(t.Context(), now(), anonymous, b.registerRequest())
+			r, err := s.Registration.SaveRegistration(t.Context(), now(), anonymous, b.registerRequest())
 			if err != nil {
 				return api.EnrollmentOutcome{}, err
 			}
-			reg := must[api.Registration](t)(s.ApproveCode(t.Context(), now(), ada, r.ClaimCode))
+			reg := must[api.Registration](t)(s.Registration.ApproveCode(t.Context(), now(), ada, r.ClaimCode))
 			return *reg.EnrollmentOutcome, nil
 		},
 		"token": func(t *testing.T, s *Fleet, b testMachine) (api.EnrollmentOutcome, error) {
 			tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-			r, err := s.RedeemToken(t.Context(), now(), anonymous, b.enrollRequest(tok, secret, 9))
+			r, err := s.Registration.RedeemToken(t.Context(), now(), anonymous, b.enrollRequest(tok, secret, 9))
 			return r.EnrollmentOutcome, err
 		},
 	}
@@ -239,14 +239,14 @@ func TestReenrollment(t *testing.T) {
 			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "disable its registration") || !strings.Contains(err.Error(), "--as "+first.NodeID) {
 				t.Errorf("%s: live node: %v", name, err)
 			}
-			must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
-			predicted := must[api.Registration](t)(s.Registration(ctx, b.uuid)).EnrollmentOutcome
+			must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
+			predicted := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid)).EnrollmentOutcome
 			second, err := method(t, s, b)
 			if err != nil || predicted == nil || predicted.Outcome != "same_node" || second.Outcome != "same_node" || second.NodeID != first.NodeID {
 				t.Errorf("%s: disabled: predicted %+v, got %+v, %v", name, predicted, second, err)
 			}
-			must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
-			if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil { // this decommissions its node
+			must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
+			if err := s.At(startTime, ada).DeleteRegistration(ctx, b.uuid); err != nil { // this decommissions its node
 				t.Fatal(err)
 			}
 			third, err := method(t, s, b)
@@ -256,30 +256,30 @@ func TestReenrollment(t *testing.T) {
 		}
 		// A token's node is validated both when it is issued and when it is redeemed.
 		a, z := machineNo(1), machineNo(2)
-		node := must[api.Registration](t)(s.Registration(t.Context(), a.uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(t.Context(), a.uuid)).NodeID
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
-		_, err := s.RedeemToken(t.Context(), now(), anonymous, z.enrollRequest(tok, secret, 1))
+		_, err := s.Registration.RedeemToken(t.Context(), now(), anonymous, z.enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "live node") {
 			t.Errorf("a live machine redeeming another node's token: %v", err)
 		}
-		must[api.Registration](t)(s.TransitionRegistration(t.Context(), startTime, ada, a.uuid, lifecycle.Disable))
-		if err := s.DeleteRegistration(t.Context(), startTime, ada, a.uuid); err != nil {
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(t.Context(), a.uuid, lifecycle.Disable))
+		if err := s.At(startTime, ada).DeleteRegistration(t.Context(), a.uuid); err != nil {
 			t.Fatal(err)
 		}
-		_, err = s.RedeemToken(t.Context(), now(), anonymous, a.enrollRequest(tok, secret, 1))
+		_, err = s.Registration.RedeemToken(t.Context(), now(), anonymous, a.enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
-		_, _, err = s.CreateEnrollmentToken(t.Context(), startTime, ada, api.IssueEnrollmentTokenRequest{AsNode: node})
+		_, _, err = s.Registration.CreateEnrollmentToken(t.Context(), startTime, ada, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
 		// A machine that awaits or is running setup cannot use a token.
 		setUpSite(t, s)
 		w := machineNo(41)
 		announceAndSurvey(t, s, w, startTime)
-		if c := must[api.Registration](t)(s.Registration(t.Context(), w.uuid)).EnrollmentOutcome; c == nil || c.Outcome != "new_node" {
+		if c := must[api.Registration](t)(s.Registration.Registration(t.Context(), w.uuid)).EnrollmentOutcome; c == nil || c.Outcome != "new_node" {
 			t.Errorf("awaiting setup: %+v", c)
 		}
 		plain, plainSecret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		_, err = s.RedeemToken(t.Context(), now(), anonymous, w.enrollRequest(plain, plainSecret, 1))
+		_, err = s.Registration.RedeemToken(t.Context(), now(), anonymous, w.enrollRequest(plain, plainSecret, 1))
 		wantCode(t, err, api.CodeConflict)
 		checkStore(t, s)
 	})
@@ -287,5 +287,5 @@ func TestReenrollment(t *testing.T) {
 
 func listTokens(t testing.TB, s *Fleet, now time.Time) []api.EnrollmentToken {
 	t.Helper()
-	return must[api.Page[api.EnrollmentToken]](t)(s.EnrollmentTokens(t.Context(), now, api.EnrollmentTokenFilter{})).Items
+	return must[api.Page[api.EnrollmentToken]](t)(s.At(now, api.SystemCaller).EnrollmentTokens(t.Context(), api.EnrollmentTokenFilter{})).Items
 }

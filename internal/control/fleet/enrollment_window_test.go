@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/expiry"
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -17,7 +18,7 @@ func slots(n int) *int { return &n }
 
 func openWindow(t testing.TB, s *Fleet, k api.WindowKind, count *int) api.Window {
 	t.Helper()
-	return must[api.Window](t)(s.OpenWindow(t.Context(), startTime, ada, k, api.OpenWindowRequest{Duration: 7200, Count: count}))
+	return must[api.Window](t)(s.At(startTime, ada).OpenWindow(t.Context(), k, api.OpenWindowRequest{Duration: 7200, Count: count}))
 }
 
 func TestWindows(t *testing.T) {
@@ -26,23 +27,23 @@ func TestWindows(t *testing.T) {
 		for _, k := range api.WindowKinds {
 			read := func(at time.Duration) api.Window {
 				t.Helper()
-				return must[api.Window](t)(s.Window(ctx, startTime.Add(at), k))
+				return must[api.Window](t)(s.At(startTime.Add(at), api.SystemCaller).Window(ctx, k))
 			}
 			if w := read(0); w.Open || w.OpenedBy != "" {
 				t.Fatalf("never opened: %+v", w)
 			}
-			if err := s.CloseWindow(ctx, startTime, ada, k); err != nil {
+			if err := s.At(startTime, ada).CloseWindow(ctx, k); err != nil {
 				t.Fatal(err)
 			}
 			for _, n := range []api.OpenWindowRequest{{}, {Duration: -1}, {Duration: 60, Count: slots(0)}, {Duration: 60, Count: slots(-3)}, {Duration: 60, Count: slots(1_000_001)}} {
-				_, err := s.OpenWindow(ctx, startTime, ada, k, n)
+				_, err := s.At(startTime, ada).OpenWindow(ctx, k, n)
 				wantCode(t, err, api.CodeInvalid)
 			}
-			w := must[api.Window](t)(s.OpenWindow(ctx, startTime, ada, k, api.OpenWindowRequest{Duration: 30 * 24 * 3600}))
+			w := must[api.Window](t)(s.At(startTime, ada).OpenWindow(ctx, k, api.OpenWindowRequest{Duration: 30 * 24 * 3600}))
 			if !w.Open || !w.Clamped || w.Duration != 86400 || !w.ClosesAt.Equal(startTime.Add(24*time.Hour)) || w.Count != nil || w.Remaining != nil || w.OpenedBy != "operator:ada" {
 				t.Fatalf("clamped: %+v", w)
 			}
-			w = must[api.Window](t)(s.OpenWindow(ctx, startTime, ada, k, api.OpenWindowRequest{Duration: 60, Count: slots(3)}))
+			w = must[api.Window](t)(s.At(startTime, ada).OpenWindow(ctx, k, api.OpenWindowRequest{Duration: 60, Count: slots(3)}))
 			if w.Clamped || w.Duration != 60 || *w.Count != 3 || *w.Remaining != 3 || w.Used != 0 {
 				t.Fatalf("replaced: %+v", w)
 			}
@@ -53,11 +54,11 @@ func TestWindows(t *testing.T) {
 			if w := read(time.Minute); w.Open || w.Ended != api.WindowExpired || !w.EndedAt.Equal(startTime.Add(time.Minute)) {
 				t.Errorf("after the deadline: %+v", w)
 			}
-			if done := must[Expired](t)(s.Expire(ctx, startTime.Add(59*time.Second))); done != (Expired{}) {
+			if done := must[expiry.Expired](t)(s.Expiry.Expire(ctx, startTime.Add(59*time.Second))); done != (expiry.Expired{}) {
 				t.Errorf("too early: %+v", done)
 			}
 			for _, want := range []int{1, 0} {
-				if done := must[Expired](t)(s.Expire(ctx, startTime.Add(time.Hour))); done != (Expired{Windows: want}) {
+				if done := must[expiry.Expired](t)(s.Expiry.Expire(ctx, startTime.Add(time.Hour))); done != (expiry.Expired{Windows: want}) {
 					t.Errorf("%+v, want %d windows", done, want)
 				}
 			}
@@ -66,7 +67,7 @@ func TestWindows(t *testing.T) {
 			}
 			openWindow(t, s, k, nil)
 			for range 2 {
-				if err := s.CloseWindow(ctx, startTime, ada, k); err != nil {
+				if err := s.At(startTime, ada).CloseWindow(ctx, k); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -78,7 +79,7 @@ func TestWindows(t *testing.T) {
 				t.Errorf("audit: %s\nwant   %s", got, want)
 			}
 		}
-		_, err := s.Window(ctx, startTime, "garage")
+		_, err := s.At(startTime, api.SystemCaller).Window(ctx, "garage")
 		wantCode(t, err, api.CodeNotFound)
 		checkStore(t, s)
 	})
@@ -106,14 +107,14 @@ func registerRace(t *testing.T, stores ...*Fleet) {
 	ctx, s := context.Background(), stores[0]
 	openWindow(t, s, api.AutoApproveWindow, slots(10))
 	n := raceMachines(t, stores, 100, func(s *Fleet, b testMachine) (bool, error) {
-		r, err := s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest())
+		r, err := s.Registration.SaveRegistration(ctx, startTime, anonymous, b.registerRequest())
 		if err != nil {
 			return false, err
 		}
 		if (r.State == api.Approved) == (r.ClaimCode != "") || r.PollToken == "" {
 			return false, fmt.Errorf("answered %+v", r)
 		}
-		st, err := s.PollRegistration(ctx, startTime, anonymous, r.PollToken)
+		st, err := s.Registration.PollRegistration(ctx, startTime, anonymous, r.PollToken)
 		if err == nil && (st.State != r.State || (st.APIKey != "") != (r.State == api.Approved)) {
 			err = fmt.Errorf("registered as %s, then %+v", r.State, st)
 		}
@@ -121,7 +122,7 @@ func registerRace(t *testing.T, stores ...*Fleet) {
 	})
 	approved := must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{State: api.Approved}))
 	pending := must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{State: api.Pending}))
-	w := must[api.Window](t)(s.Window(ctx, startTime, api.AutoApproveWindow))
+	w := must[api.Window](t)(s.At(startTime, api.SystemCaller).Window(ctx, api.AutoApproveWindow))
 	taken := countAuditEntries(t, s, registration.WindowSubject(api.AutoApproveWindow), "take_slot")
 	t.Logf("100 machines, 10 slots: %d approved, %d pending with a code, %d slots in the audit", len(approved), len(pending), taken)
 	if n != 10 || len(approved) != 10 || len(pending) != 90 || taken != 10 || w.Open || w.Ended != api.WindowUsedUp || w.Used != 10 {
@@ -139,11 +140,11 @@ func announceRace(t *testing.T, stores ...*Fleet) {
 	ctx, s := context.Background(), stores[0]
 	p := testPolicy()
 	p.AutoEnroll = false
-	must[api.Image](t)(s.SaveImage(ctx, startTime, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
-	must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
+	must[api.Image](t)(s.Images.SaveImage(ctx, startTime, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
+	must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, p))
 	openWindow(t, s, api.EnrollmentWindow, slots(10))
 	n := raceMachines(t, stores, 100, func(s *Fleet, b testMachine) (bool, error) {
-		a, err := s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s1"))
+		a, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s1"))
 		switch {
 		case api.IsCode(err, api.CodeForbidden):
 			if !strings.Contains(err.Error(), "muster window open enrollment") {
@@ -156,7 +157,7 @@ func announceRace(t *testing.T, stores ...*Fleet) {
 		return err == nil, err
 	})
 	all := must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{}))
-	w := must[api.Window](t)(s.Window(ctx, startTime, api.EnrollmentWindow))
+	w := must[api.Window](t)(s.At(startTime, api.SystemCaller).Window(ctx, api.EnrollmentWindow))
 	t.Logf("100 machines, 10 slots: %d announced, %d rejected", n, 100-n)
 	if n != 10 || len(all) != 10 || w.Open || w.Used != 10 {
 		t.Errorf("%d registrations, window %+v", len(all), w)
@@ -167,7 +168,7 @@ func announceRace(t *testing.T, stores ...*Fleet) {
 		}
 		// An admitted machine stays admitted after the window closes.
 		b := testMachine{r.ServerUUID, r.MACs[0], r.Serial}
-		if a := must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime.Add(48*time.Hour), booterCaller, b.announcement("s2"))); a.State != api.AwaitingSetup {
+		if a := must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, startTime.Add(48*time.Hour), booterCaller, b.announcement("s2"))); a.State != api.AwaitingSetup {
 			t.Errorf("%+v", a)
 		}
 	}
@@ -197,15 +198,15 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 		waiting, prev, gone := machineNo(1), machineNo(2), machineNo(3)
 		register := func(b testMachine) api.RegisterReply {
 			t.Helper()
-			return must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
+			return must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
 		}
 		old := register(waiting)
 		for _, b := range []testMachine{prev, gone} {
-			must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, register(b).ClaimCode))
-			must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+			must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime, ada, register(b).ClaimCode))
+			must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
 		}
 		register(prev) // pending again, but still marked as once disabled
-		if err := s.DeleteRegistration(ctx, startTime, ada, gone.uuid); err != nil {
+		if err := s.At(startTime, ada).DeleteRegistration(ctx, gone.uuid); err != nil {
 			t.Fatal(err)
 		}
 		openWindow(t, s, api.AutoApproveWindow, slots(2))
@@ -218,16 +219,16 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 		if r.State != api.Approved || r.ClaimCode != "" {
 			t.Fatalf("a pending machine: %+v", r)
 		}
-		_, err := s.ApproveCode(ctx, startTime, ada, old.ClaimCode)
+		_, err := s.Registration.ApproveCode(ctx, startTime, ada, old.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.PollRegistration(ctx, startTime, anonymous, old.PollToken)
+		_, err = s.Registration.PollRegistration(ctx, startTime, anonymous, old.PollToken)
 		wantCode(t, err, api.CodeNotFound)
-		first := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, r.PollToken))
-		again := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, r.PollToken))
+		first := must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, startTime, anonymous, r.PollToken))
+		again := must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, startTime, anonymous, r.PollToken))
 		if first.APIKey == "" || again.APIKey != "" || !again.Delivered {
 			t.Errorf("delivered %+v, then %+v", first, again)
 		}
-		_, err = s.SaveRegistration(ctx, startTime, anonymous, waiting.registerRequest())
+		_, err = s.Registration.SaveRegistration(ctx, startTime, anonymous, waiting.registerRequest())
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "--as") || !strings.Contains(err.Error(), "disable") {
 			t.Errorf("the error names no remedy: %v", err)
@@ -236,14 +237,14 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 		if r := register(gone); r.State != api.Approved {
 			t.Fatalf("%+v", r)
 		}
-		if w := must[api.Window](t)(s.Window(ctx, startTime, api.AutoApproveWindow)); w.Open || w.Ended != api.WindowUsedUp {
+		if w := must[api.Window](t)(s.At(startTime, api.SystemCaller).Window(ctx, api.AutoApproveWindow)); w.Open || w.Ended != api.WindowUsedUp {
 			t.Errorf("%+v", w)
 		}
 		if r := register(machineNo(4)); r.State != api.Pending {
 			t.Errorf("%+v", r)
 		}
 		// An operator can still approve the machine that was disabled.
-		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, register(prev).ClaimCode))
+		must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime, ada, register(prev).ClaimCode))
 		checkStore(t, s)
 	})
 }
@@ -258,7 +259,7 @@ func TestWindowClosesOnTime(t *testing.T) {
 			at   time.Duration
 			want api.RegistrationState
 		}{{7199 * time.Second, api.Approved}, {7200 * time.Second, api.Pending}} {
-			if r := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime.Add(c.at), anonymous, machineNo(i).registerRequest())); r.State != c.want {
+			if r := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime.Add(c.at), anonymous, machineNo(i).registerRequest())); r.State != c.want {
 				t.Errorf("at %s: %s", c.at, r.State)
 			}
 		}

@@ -18,10 +18,10 @@ func TestDatabaseFileRemoved(t *testing.T) {
 	setUpSite(t, s)
 	refused := func(when string) {
 		t.Helper()
-		if _, err := s.SaveRegistration(t.Context(), startTime, anonymous, machineNo(1).registerRequest()); !api.IsCode(err, api.CodeUnavailable) {
+		if _, err := s.Registration.SaveRegistration(t.Context(), startTime, anonymous, machineNo(1).registerRequest()); !api.IsCode(err, api.CodeUnavailable) {
 			t.Errorf("%s, a write: %v", when, err)
 		}
-		if _, err := api.All(t.Context(), s.Keys, api.KeyFilter{}); !api.IsCode(err, api.CodeUnavailable) {
+		if _, err := api.All(t.Context(), s.Auth.Keys, api.KeyFilter{}); !api.IsCode(err, api.CodeUnavailable) {
 			t.Errorf("%s, a read: %v", when, err)
 		}
 		if _, err := s.VerifyAudit(t.Context()); !api.IsCode(err, api.CodeUnavailable) {
@@ -43,7 +43,7 @@ func TestDatabaseFileRemoved(t *testing.T) {
 	if err := os.Rename(away, path); err != nil {
 		t.Fatal(err)
 	}
-	must[api.RegisterReply](t)(s.SaveRegistration(t.Context(), startTime, anonymous, machineNo(1).registerRequest()))
+	must[api.RegisterReply](t)(s.Registration.SaveRegistration(t.Context(), startTime, anonymous, machineNo(1).registerRequest()))
 	if err := s.Ping(t.Context()); err != nil {
 		t.Error(err)
 	}
@@ -62,7 +62,7 @@ func TestPingFailsAfterFailedWrite(t *testing.T) {
 		}
 		return nil
 	})
-	if _, err := s.SaveRegistration(t.Context(), startTime, anonymous, machineNo(1).registerRequest()); err == nil {
+	if _, err := s.Registration.SaveRegistration(t.Context(), startTime, anonymous, machineNo(1).registerRequest()); err == nil {
 		t.Fatal("the write did not fail")
 	}
 	if err := s.Ping(t.Context()); err == nil {

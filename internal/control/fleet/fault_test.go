@@ -43,7 +43,7 @@ func TestFullDisk(t *testing.T) {
 	for i := 0; err == nil && i < 1000; i++ {
 		before = dumpDB(t, rawDB(t, s))
 		limit(1)
-		_, err = s.SaveRegistration(t.Context(), startTime, anonymous, machineNo(i).registerRequest())
+		_, err = s.Registration.SaveRegistration(t.Context(), startTime, anonymous, machineNo(i).registerRequest())
 	}
 	wantCode(t, err, api.CodeUnavailable)
 	if !strings.Contains(err.Error(), "out of space") {
@@ -54,7 +54,7 @@ func TestFullDisk(t *testing.T) {
 	}
 	checkStore(t, s)
 	limit(1 << 20)
-	must[api.RegisterReply](t)(s.SaveRegistration(t.Context(), startTime, anonymous, machineNo(2000).registerRequest()))
+	must[api.RegisterReply](t)(s.Registration.SaveRegistration(t.Context(), startTime, anonymous, machineNo(2000).registerRequest()))
 	checkStore(t, s)
 }
 
@@ -121,9 +121,9 @@ func TestDatabaseOutageAndRecovery(t *testing.T) {
 
 	w.setCut(true)
 	for range 3 {
-		_, err = s.Registration(ctx, machineNo(1).uuid)
+		_, err = s.Registration.Registration(ctx, machineNo(1).uuid)
 		wantCode(t, err, api.CodeUnavailable)
-		_, err = s.SaveRegistration(ctx, startTime, anonymous, machineNo(2).registerRequest())
+		_, err = s.Registration.SaveRegistration(ctx, startTime, anonymous, machineNo(2).registerRequest())
 		wantCode(t, err, api.CodeUnavailable)
 		wantCode(t, s.Ping(ctx), api.CodeUnavailable)
 	}
@@ -131,7 +131,7 @@ func TestDatabaseOutageAndRecovery(t *testing.T) {
 	if err := s.Ping(ctx); err != nil {
 		t.Fatal(err)
 	}
-	must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(2).registerRequest()))
+	must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, machineNo(2).registerRequest()))
 	completeSetup(t, s, machineNo(1), startTime)
 
 	// Cut connections repeatedly under load. No caller may get a 500, and every
@@ -143,7 +143,7 @@ func TestDatabaseOutageAndRecovery(t *testing.T) {
 				w.setCut(false)
 			}
 			b := machineNo(100 + 5*i + j)
-			_, err := s.SaveRegistration(context.Background(), startTime, anonymous, b.registerRequest())
+			_, err := s.Registration.SaveRegistration(context.Background(), startTime, anonymous, b.registerRequest())
 			if err == nil {
 				done.Store(b.uuid, true)
 			} else if !api.IsCode(err, api.CodeUnavailable) {
@@ -183,7 +183,7 @@ func TestKilledProcess(t *testing.T) {
 	}
 	for i := 0; ; i++ {
 		b := machineNo(int(time.Now().UnixNano()) & 0xffff)
-		if _, err := s.SaveRegistration(context.Background(), time.Now(), anonymous, b.registerRequest()); err != nil {
+		if _, err := s.Registration.SaveRegistration(context.Background(), time.Now(), anonymous, b.registerRequest()); err != nil {
 			t.Fatal(err)
 		}
 		fmt.Printf("\ndone %s\n", b.uuid)

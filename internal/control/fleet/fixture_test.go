@@ -191,19 +191,19 @@ func fillAllTables(t testing.TB, s *Fleet) {
 	t.Helper()
 	ctx := t.Context()
 	setUpSite(t, s)
-	must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery"))
-	must[api.Token](t)(s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"}))
+	must[bool](t)(s.Auth.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery"))
+	must[api.Token](t)(s.Auth.LoginWithPassword(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"}))
 	mustSucceed(t, s.AddFirstAuthority(ctx, startTime, store.Authority{Generation: 1, Certificate: []byte("a certificate"), Key: []byte("a key")}))
-	key := must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeBooter}))
-	if err := s.AuthorizeBooter(ctx, startTime, api.Caller{KeyID: key.ID, Scope: key.Scope}, "b1"); err != nil {
+	key := must[api.CreatedKey](t)(s.At(startTime, ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeBooter}))
+	if err := s.Netboot.AuthorizeBooter(ctx, startTime, api.Caller{KeyID: key.ID, Scope: key.Scope}, "b1"); err != nil {
 		t.Fatal(err)
 	}
 	announceAndSurvey(t, s, machineNo(1), startTime)
 	completeSetup(t, s, machineNo(1), startTime)
 	announceAndSurvey(t, s, machineNo(2), startTime)
-	must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, machineNo(2).uuid, newApproval(t, s, machineNo(2), startTime)))
-	must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(3).registerRequest()))
-	if err := s.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+	must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, machineNo(2).uuid, newApproval(t, s, machineNo(2), startTime)))
+	must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, machineNo(3).registerRequest()))
+	if err := s.Netboot.SaveBooterStatus(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 		t.Fatal(err)
 	}
 	fillLaterTables(t, s)
@@ -213,62 +213,62 @@ func fillAllTables(t testing.TB, s *Fleet) {
 func fillLaterTables(t testing.TB, s *Fleet) {
 	t.Helper()
 	ctx := t.Context()
-	must[api.Window](t)(s.OpenWindow(ctx, startTime, ada, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
+	must[api.Window](t)(s.At(startTime, ada).OpenWindow(ctx, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
 	issueToken(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
-	must[api.AgentPackage](t)(s.SavePackage(ctx, startTime, ada, api.PackageRef{Version: "1.0.0", Arch: "amd64", Format: api.DebPackage},
+	must[api.AgentPackage](t)(s.Images.SavePackage(ctx, startTime, ada, api.PackageRef{Version: "1.0.0", Arch: "amd64", Format: api.DebPackage},
 		api.PackageFile{Name: "muster-host_1.0.0_amd64.deb", Digest: "sha256:" + strings.Repeat("1", 64), Size: 1}))
-	if err := s.KeepBlobs(ctx, startTime, startTime.Add(time.Hour), "sha256:"+strings.Repeat("0", 64)); err != nil {
+	if err := s.Images.KeepBlobs(ctx, startTime, startTime.Add(time.Hour), "sha256:"+strings.Repeat("0", 64)); err != nil {
 		t.Fatal(err)
 	}
-	must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, machineNo(1).uuid, api.RootPassword{Password: "a root password"}))
-	must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
-	if err := s.SaveTraces(ctx, startTime, booterCaller, "b1", []api.BootTrace{{MAC: machineNo(1).mac, At: startTime, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
+	must[api.RootPasswordSet](t)(s.At(startTime, ada).SetRootPassword(ctx, machineNo(1).uuid, api.RootPassword{Password: "a root password"}))
+	must[api.SharedIdentity](t)(s.At(startTime, ada).AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
+	if err := s.Netboot.SaveTraces(ctx, startTime, booterCaller, "b1", []api.BootTrace{{MAC: machineNo(1).mac, At: startTime, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
 		t.Fatal(err)
 	}
-	must[api.ImportedMachines](t)(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: []api.ExpectedRow{
+	must[api.ImportedMachines](t)(s.At(startTime, ada).ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{
 		{Serial: machineNo(4).serial, Hostname: "box4"}, {Serial: "ABC123", MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "web9", Rack: "r9"}}}))
 	setUpNode(t, s, machineNo(4), startTime)
-	gone := must[api.Registration](t)(s.Registration(ctx, machineNo(4).uuid))
-	must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
-	node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+	gone := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(4).uuid))
+	must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
+	node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 	exerciseLink(t, s, node)
 	confirmTestBMC(t, s, machineNo(1).uuid)
-	if err := s.PutSerialInput(ctx, startTime, ada, must[power.SerialSession](t)(s.OpenSerialSession(ctx, startTime, ada, machineNo(1).uuid, api.SerialConsoleRequest{})).ID, api.SerialInput{Data: []byte("root\r")}); err != nil {
+	if err := s.Power.PutSerialInput(ctx, startTime, ada, must[power.SerialSession](t)(s.Power.OpenSerialSession(ctx, startTime, ada, machineNo(1).uuid, api.SerialConsoleRequest{})).ID, api.SerialInput{Data: []byte("root\r")}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.SaveHardware(ctx, startTime, api.Caller{NodeID: node}, hardwareWith(machineNo(1), poolDisks(machineNo(1))...)); err != nil {
+	if err := s.At(startTime, api.Caller{NodeID: node}).LinkHardware(ctx, hardwareWith(machineNo(1), poolDisks(machineNo(1))...)); err != nil {
 		t.Fatal(err)
 	}
-	must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
-	must[api.Node](t)(s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
-	must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "a secret"}))
-	must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
+	must[api.FirmwareMinimum](t)(s.At(startTime, ada).SetFirmwareMinimum(ctx, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
+	must[api.Node](t)(s.At(startTime, ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+	must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: "a secret"}))
+	must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
 	insertPlacement(t, s, node, "p1", "service", "placed")
-	must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider))
-	must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
-	must[api.Claim](t)(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"}))
-	must[api.NodeCommand](t)(s.EnqueueCommand(ctx, startTime, ada, node, api.CommandRekey))
-	must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("hello"), true))
+	must[api.Provider](t)(s.Grants.SaveProvider(ctx, startTime, ada, appProvider))
+	must[api.Grant](t)(s.At(startTime, ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+	must[api.Claim](t)(s.At(startTime, ada).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"}))
+	must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, startTime, ada, node, api.CommandRekey))
+	must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: motdModule("hello")}))
 	b := childBlueprint(nil, "b1", []string{node}, []string{"p2 placed"})
 	b.Nodes[0].Generation = 3 // after the declarations above
 	b.Rollouts = []api.Rollout{{ID: "r1", Kind: api.RolloutModule, State: api.RolloutCompleted, Module: "web", To: api.Revision{Version: 1}, StartedAt: startTime, ProgressAt: startTime}}
 	s.mustSetTarget(t, b)
 	execSQL(t, s, "INSERT INTO secret_pins VALUES ('"+node+"', 'key', 1)")
-	must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "a newer secret"}))
+	must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: "a newer secret"}))
 	domain := "rack"
-	must[api.QuorumPolicy](t)(s.SetQuorumPolicy(ctx, startTime, ada, api.QuorumPolicyChange{Enabled: new(true), Label: &domain, RecoveryKey: new(testRecoveryKey)}))
-	must[api.QuorumAssignment](t)(s.SaveQuorumReport(ctx, startTime, api.Caller{NodeID: node}, api.QuorumReport{Key: make([]byte, 32), Addresses: []string{"10.0.0.1:7443"}}))
-	if err := s.AssignQuorums(ctx, startTime); err != nil {
+	must[api.QuorumPolicy](t)(s.At(startTime, ada).SetQuorumPolicy(ctx, api.QuorumPolicyChange{Enabled: new(true), Label: &domain, RecoveryKey: new(testRecoveryKey)}))
+	must[api.QuorumAssignment](t)(s.At(startTime, api.Caller{NodeID: node}).LinkQuorum(ctx, api.QuorumReport{Key: make([]byte, 32), Addresses: []string{"10.0.0.1:7443"}}))
+	if err := s.Quorums.AssignQuorums(ctx, startTime); err != nil {
 		t.Fatal(err)
 	}
-	must[api.Budget](t)(s.SetBudget(ctx, startTime, ada, api.BudgetChange{Domain: &domain}))
-	must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))
-	must[api.CreatedWebhook](t)(s.SaveWebhook(ctx, startTime, ada, api.AddWebhookRequest{Name: "alerts", URL: "https://example.net/events", Kinds: []string{"node"}}))
-	must[api.WebhookDelivery](t)(s.TestWebhook(s.NewIdempotencyKey(ada, "k1", nil, "e1").Bind(ctx), startTime, ada, "alerts"))
+	must[api.Budget](t)(s.At(startTime, ada).SetBudget(ctx, api.BudgetChange{Domain: &domain}))
+	must[api.DeliveryFailure](t)(s.Planning.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))
+	must[api.CreatedWebhook](t)(s.Webhooks.SaveWebhook(ctx, startTime, ada, api.AddWebhookRequest{Name: "alerts", URL: "https://example.net/events", Kinds: []string{"node"}}))
+	must[api.WebhookDelivery](t)(s.At(startTime, ada).TestWebhook(s.NewIdempotencyKey(ada, "k1", nil, "e1").Bind(ctx), "alerts"))
 	execSQL(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
 	execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
-	must[string](t)(s.OpenLogStream(ctx, startTime, ada, must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Node, "", api.LogRequest{Tail: 10}))
-	if err := s.SaveLogExcerpts(ctx, startTime, node, delivery.HealthExcerpts, delivery.LogExcerpts{"p1": {"db: out of memory"}}); err != nil {
+	must[string](t)(s.Delivery.OpenLogStream(ctx, startTime, ada, must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Node, "", api.LogRequest{Tail: 10}))
+	if err := s.Delivery.SaveLogExcerpts(ctx, startTime, node, delivery.HealthExcerpts, delivery.LogExcerpts{"p1": {"db: out of memory"}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SaveReplica(ctx, api.Replica{ID: "r1", Host: "cp1", URL: "https://cp1:8443", Version: "1", StartedAt: startTime, LastSeen: startTime}); err != nil {
@@ -281,7 +281,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	execSQL(t, s, `INSERT INTO lost_changes VALUES ('ab', 2, '{"seq":2}')`)
 	execSQL(t, s, "INSERT INTO node_holds VALUES ('"+node+"', 1, -1, TRUE, FALSE, NULL)")
 	first := must[[]api.AuditEntry](t)(s.AuditAfter(ctx, 0, "", 1))
-	if err := s.RecordAuditArchive(ctx, startTime, db.Archive{First: 1, Last: 1, Hash: first[0].Hash, Digest: "sha256:" + first[0].Hash}, first); err != nil {
+	if err := s.Events.RecordAuditArchive(ctx, startTime, db.Archive{First: 1, Last: 1, Hash: first[0].Hash, Digest: "sha256:" + first[0].Hash}, first); err != nil {
 		t.Fatal(err)
 	}
 	execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+machineNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
@@ -331,8 +331,8 @@ func setUpNode(t testing.TB, s *Fleet, b testMachine, now time.Time) capturedSec
 	t.Helper()
 	announceAndSurvey(t, s, b, now)
 	k := completeSetup(t, s, b, now)
-	c := must[api.Caller](t)(s.VerifySecret(t.Context(), now, k.APIKey, ""))
-	must[api.Registration](t)(s.Refresh(t.Context(), now, c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
+	c := must[api.Caller](t)(s.Auth.VerifySecret(t.Context(), now, k.APIKey, ""))
+	must[api.Registration](t)(s.At(now, c).Refresh(t.Context(), api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
 	if _, m := loadMachine(t, s, b.uuid); m.Node.State != api.NodeInService {
 		t.Fatalf("node: %+v", m.Node)
 	}
@@ -341,7 +341,7 @@ func setUpNode(t testing.TB, s *Fleet, b testMachine, now time.Time) capturedSec
 
 func (s *Fleet) mustExpire(t testing.TB, now time.Time) {
 	t.Helper()
-	if _, err := s.Expire(t.Context(), now); err != nil {
+	if _, err := s.Expiry.Expire(t.Context(), now); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -16,7 +16,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"muster.internal/api"
+	"muster.internal/internal/control"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/testbed"
 )
@@ -158,4 +161,28 @@ func wantCode(t testing.TB, err error, c api.Code) {
 	if !api.IsCode(err, c) {
 		t.Fatalf("got %v, want %s", err, c)
 	}
+}
+
+// A Fleet is the features over one database, without the rest of a control plane.
+type Fleet struct {
+	*store.Store
+	*control.Features
+}
+
+// Open opens a store and its features, whose clock stands at startTime.
+func Open(ctx context.Context, o store.Options) (*Fleet, error) {
+	s, err := store.Open(ctx, o, selfhost.Guard{})
+	if err != nil {
+		return nil, err
+	}
+	return &Fleet{s, featuresAt(s, startTime)}, nil
+}
+
+func featuresAt(s *store.Store, now time.Time) *control.Features {
+	return control.NewFeatures(s, control.Config{Now: func() time.Time { return now }})
+}
+
+// At returns the API's operations for a caller, on a replica whose clock stands at now.
+func (f *Fleet) At(now time.Time, by api.Caller) httpapi.Session {
+	return featuresAt(f.Store, now).As(by)
 }

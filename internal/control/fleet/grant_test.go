@@ -20,92 +20,92 @@ func TestGrants(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		for _, bad := range []api.AddProviderRequest{
 			{Name: "App", Kind: api.ProviderPostgreSQL, URL: appProvider.URL}, {Name: "app", Kind: "mysql", URL: appProvider.URL},
 			{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://db1/app"}, {Name: "app", Kind: api.ProviderPostgreSQL, URL: "http://a:b@c/d"},
 		} {
-			_, err := s.SaveProvider(ctx, startTime, ada, bad)
+			_, err := s.Grants.SaveProvider(ctx, startTime, ada, bad)
 			wantCode(t, err, api.CodeInvalid)
 		}
-		_, err := s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
+		_, err := s.At(startTime, ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
 		wantCode(t, err, api.CodeNotFound)
-		if p := must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider)); p.Address != "db1:6432/app" {
+		if p := must[api.Provider](t)(s.Grants.SaveProvider(ctx, startTime, ada, appProvider)); p.Address != "db1:6432/app" {
 			t.Errorf("%+v", p)
 		}
-		_, err = s.SaveProvider(ctx, startTime, ada, appProvider)
+		_, err = s.Grants.SaveProvider(ctx, startTime, ada, appProvider)
 		wantCode(t, err, api.CodeConflict)
 
 		for _, role := range []string{"pg_execute_server_program", "muster", "RW"} {
-			_, err = s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: role})
+			_, err = s.At(startTime, ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: role})
 			wantCode(t, err, api.CodeForbidden)
 		}
 
-		g := must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
-		again := must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		g := must[api.Grant](t)(s.At(startTime, ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		again := must[api.Grant](t)(s.At(startTime, ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
 		if again.Name != g.Name || g.State != api.GrantPending {
 			t.Errorf("%+v, then %+v", g, again)
 		}
-		_, err = s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "ro"})
+		_, err = s.At(startTime, ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "ro"})
 		wantCode(t, err, api.CodeConflict)
-		wantCode(t, s.RemoveProvider(ctx, startTime, ada, "app"), api.CodeConflict)
+		wantCode(t, s.At(startTime, ada).RemoveProvider(ctx, "app"), api.CodeConflict)
 
 		now := startTime
 		for i, pause := range []time.Duration{0, 2 * time.Second, 4 * time.Second, 8 * time.Second} {
 			if pause > 0 {
-				if due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now.Add(pause-time.Microsecond))); len(due) != 0 {
+				if due := must[[]grants.GrantWork](t)(s.Grants.GrantsDue(ctx, now.Add(pause-time.Microsecond))); len(due) != 0 {
 					t.Fatalf("attempt %d is due too early", i)
 				}
 			}
 			now = now.Add(pause)
-			due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now))
+			due := must[[]grants.GrantWork](t)(s.Grants.GrantsDue(ctx, now))
 			if len(due) != 1 || due[0].URL != appProvider.URL || len(due[0].Secret) != 39 || due[0].Attempts != i {
 				t.Fatalf("attempt %d: %+v", i, due)
 			}
-			if err := s.RecordGrantResult(ctx, now, due[0], errors.New("no route to host")); err != nil {
+			if err := s.Grants.RecordGrantResult(ctx, now, due[0], errors.New("no route to host")); err != nil {
 				t.Fatal(err)
 			}
 		}
-		all := must[[]api.Grant](t)(s.NodeGrants(ctx, node))
+		all := must[[]api.Grant](t)(s.Grants.NodeGrants(ctx, node))
 		if len(all) != 3 || all[0].Kind != api.ProviderAPIKey || all[0].State != api.GrantLive || all[1].Kind != api.ProviderLink || all[2].Attempts != 4 || all[2].Error != "no route to host" {
 			t.Errorf("%+v", all)
 		}
 		now = now.Add(time.Hour)
-		due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now))
+		due := must[[]grants.GrantWork](t)(s.Grants.GrantsDue(ctx, now))
 		for range 2 { // another replica reports the same result
-			if err := s.RecordGrantResult(ctx, now, due[0], nil); err != nil {
+			if err := s.Grants.RecordGrantResult(ctx, now, due[0], nil); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if due := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now)); len(due) != 0 {
+		if due := must[[]grants.GrantWork](t)(s.Grants.GrantsDue(ctx, now)); len(due) != 0 {
 			t.Errorf("still due: %+v", due)
 		}
 
 		// Revoking the node's key revokes the grant.
-		if _, err := s.TransitionRegistration(ctx, now, ada, machineNo(1).uuid, lifecycle.Disable); err != nil {
+		if _, err := s.At(now, ada).TransitionRegistration(ctx, machineNo(1).uuid, lifecycle.Disable); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.RevokeIneligibleGrants(ctx, now); err != nil {
+		if err := s.Grants.RevokeIneligibleGrants(ctx, now); err != nil {
 			t.Fatal(err)
 		}
-		due = must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now))
+		due = must[[]grants.GrantWork](t)(s.Grants.GrantsDue(ctx, now))
 		if len(due) != 1 || due[0].State != api.GrantRevoking || due[0].Name != g.Name {
 			t.Fatalf("%+v", due)
 		}
-		if err := s.RecordGrantResult(ctx, now, due[0], nil); err != nil {
+		if err := s.Grants.RecordGrantResult(ctx, now, due[0], nil); err != nil {
 			t.Fatal(err)
 		}
-		all = must[[]api.Grant](t)(s.NodeGrants(ctx, node))
+		all = must[[]api.Grant](t)(s.Grants.NodeGrants(ctx, node))
 		for _, g := range all {
 			if g.State != api.GrantRevoked {
 				t.Errorf("%+v", g)
 			}
 		}
-		_, err = s.GrantNode(ctx, now, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
+		_, err = s.At(now, ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
 		wantCode(t, err, api.CodeConflict) // a disabled node gets no grant
-		_, err = s.BeginRevocation(ctx, now, ada, node, "app", store.Override{})
+		_, err = s.Grants.BeginRevocation(ctx, now, ada, node, "app", store.Override{})
 		wantCode(t, err, api.CodeNotFound)
-		if err := s.RemoveProvider(ctx, now, ada, "app"); err != nil {
+		if err := s.At(now, ada).RemoveProvider(ctx, "app"); err != nil {
 			t.Error(err)
 		}
 		checkStore(t, s)
@@ -119,17 +119,17 @@ func TestPendingGrantNeedsOfferedRole(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
-		must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider))
-		must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
-		work := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, startTime))[0]
-		if err := s.CheckGrantPending(ctx, work); err != nil {
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
+		must[api.Provider](t)(s.Grants.SaveProvider(ctx, startTime, ada, appProvider))
+		must[api.Grant](t)(s.At(startTime, ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		work := must[[]grants.GrantWork](t)(s.Grants.GrantsDue(ctx, startTime))[0]
+		if err := s.Grants.CheckGrantPending(ctx, work); err != nil {
 			t.Fatal(err)
 		}
-		_, err := s.SaveProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{""}})
+		_, err := s.Grants.SaveProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{""}})
 		wantCode(t, err, api.CodeInvalid)
-		must[api.Provider](t)(s.SaveProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{"ro"}}))
-		wantCode(t, s.CheckGrantPending(ctx, work), api.CodeForbidden)
+		must[api.Provider](t)(s.Grants.SaveProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{"ro"}}))
+		wantCode(t, s.Grants.CheckGrantPending(ctx, work), api.CodeForbidden)
 	})
 }
 
@@ -147,7 +147,7 @@ func TestSlowCreationOfGrant(t *testing.T) {
 		due := func(after time.Duration, want int) (w grants.GrantWork) {
 			t.Helper()
 			now = now.Add(after)
-			all := must[[]grants.GrantWork](t)(s.GrantsDue(ctx, now))
+			all := must[[]grants.GrantWork](t)(s.Grants.GrantsDue(ctx, now))
 			if len(all) != want {
 				t.Fatalf("due: %+v, want %d", all, want)
 			}
@@ -155,35 +155,35 @@ func TestSlowCreationOfGrant(t *testing.T) {
 		}
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), now)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
-		must[api.Provider](t)(s.SaveProvider(ctx, now, ada, appProvider))
-		must[api.Grant](t)(s.GrantNode(ctx, now, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
+		must[api.Provider](t)(s.Grants.SaveProvider(ctx, now, ada, appProvider))
+		must[api.Grant](t)(s.At(now, ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
 		slow, simultaneous := due(0, 1), due(0, 1)
-		ok(s.BeginGrantCreation(ctx, now, &slow))
-		wantCode(t, s.BeginGrantCreation(ctx, now, &simultaneous), api.CodeConflict)
+		ok(s.Grants.BeginGrantCreation(ctx, now, &slow))
+		wantCode(t, s.Grants.BeginGrantCreation(ctx, now, &simultaneous), api.CodeConflict)
 		due(grants.GrantTimeout-time.Second, 0)
 		later := due(time.Second, 1)
-		ok(s.BeginGrantCreation(ctx, now, &later))
-		wantCode(t, s.CheckGrantPending(ctx, slow), api.CodeConflict)
+		ok(s.Grants.BeginGrantCreation(ctx, now, &later))
+		wantCode(t, s.Grants.CheckGrantPending(ctx, slow), api.CodeConflict)
 		slow.Secret, later.Secret = "slow", "later"
-		ok(s.RecordGrantResult(ctx, now, slow, nil))
-		ok(s.RecordGrantResult(ctx, now, later, nil))
+		ok(s.Grants.RecordGrantResult(ctx, now, slow, nil))
+		ok(s.Grants.RecordGrantResult(ctx, now, later, nil))
 
 		moved := api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:new@db1,db2/app", Replace: true}
-		if p := must[api.Provider](t)(s.SaveProvider(ctx, now, ada, moved)); p.Address != "db1:5432,db2:5432/app" || len(p.Roles) != 1 {
+		if p := must[api.Provider](t)(s.Grants.SaveProvider(ctx, now, ada, moved)); p.Address != "db1:5432,db2:5432/app" || len(p.Roles) != 1 {
 			t.Errorf("%+v", p)
 		}
-		must[api.Grant](t)(s.BeginRevocation(ctx, now, ada, node, "app", store.Override{}))
+		must[api.Grant](t)(s.Grants.BeginRevocation(ctx, now, ada, node, "app", store.Override{}))
 		revocation := due(0, 1)
 		if revocation.Secret != "later" || revocation.URL != moved.URL {
 			t.Errorf("%+v", revocation)
 		}
-		ok(s.RecordGrantResult(ctx, now, revocation, nil))
-		ok(s.RecordGrantResult(ctx, now, due(time.Minute, 1), nil))
-		ok(s.RecordGrantResult(ctx, now, due(2*time.Hour, 1), errors.New("no route to host")))
-		ok(s.RecordGrantResult(ctx, now, due(time.Minute, 1), nil))
+		ok(s.Grants.RecordGrantResult(ctx, now, revocation, nil))
+		ok(s.Grants.RecordGrantResult(ctx, now, due(time.Minute, 1), nil))
+		ok(s.Grants.RecordGrantResult(ctx, now, due(2*time.Hour, 1), errors.New("no route to host")))
+		ok(s.Grants.RecordGrantResult(ctx, now, due(time.Minute, 1), nil))
 		due(time.Hour, 0)
-		ok(s.RecordGrantResult(ctx, now, slow, nil)) // its replica was frozen
+		ok(s.Grants.RecordGrantResult(ctx, now, slow, nil)) // its replica was frozen
 		if w := due(0, 1); w.State != api.GrantRevoked {
 			t.Errorf("%+v", w)
 		}

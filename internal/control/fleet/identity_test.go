@@ -18,14 +18,14 @@ func TestDuplicateUUIDIsSeparated(t *testing.T) {
 		a, b := machineNo(1), machineNo(2)
 		b.uuid = a.uuid
 		announceAndSurvey(t, s, a, startTime)
-		prev := must[api.Registration](t)(s.Registration(ctx, a.uuid))
-		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
-		_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2"))
+		prev := must[api.Registration](t)(s.Registration.Registration(ctx, a.uuid))
+		must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
+		_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2"))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "separate") {
 			t.Errorf("the error names no resolution: %v", err)
 		}
-		now := must[api.Registration](t)(s.Registration(ctx, api.SwapUUID(a.uuid)))
+		now := must[api.Registration](t)(s.Registration.Registration(ctx, api.SwapUUID(a.uuid)))
 		if now.State != prev.State || now.Serial != prev.Serial || len(now.MACs) != len(prev.MACs) || len(now.Conflicts) != 1 {
 			t.Errorf("the registered machine changed to %+v", now)
 		}
@@ -33,13 +33,13 @@ func TestDuplicateUUIDIsSeparated(t *testing.T) {
 		if len(ms) != 1 || ms[0].Incumbent != a.uuid || ms[0].ServerUUID != "" {
 			t.Fatalf("%+v", ms)
 		}
-		must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, ms[0].ID, lifecycle.Separate))
-		own := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)).AssignedUUID
+		must[api.Machine](t)(s.At(startTime, ada).TransitionMachine(ctx, ms[0].ID, lifecycle.Separate))
+		own := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, b.mac)).AssignedUUID
 		if own == "" || api.SameUUID(own, a.uuid) {
 			t.Fatalf("assigned UUID %q", own)
 		}
 		b.uuid = own
-		must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s3")))
+		must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s3")))
 		checkStore(t, s)
 	})
 }
@@ -55,7 +55,7 @@ func TestDefaultUUIDsAreReplaced(t *testing.T) {
 			b := machineNo(i)
 			see := func(v api.Sighting) api.BootRecord {
 				v.MAC, v.UUID = b.mac, shared
-				return must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{v}))[0]
+				return must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{v}))[0]
 			}
 			if r := see(api.Sighting{}); !r.AwaitsUUID || r.AssignedUUID != "" {
 				t.Fatalf("%+v", r)
@@ -69,10 +69,10 @@ func TestDefaultUUIDsAreReplaced(t *testing.T) {
 				t.Errorf("the assigned UUID changed from %s to %s", r.AssignedUUID, again.AssignedUUID)
 			}
 			b.uuid = shared
-			_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s1"))
+			_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s1"))
 			wantCode(t, err, api.CodeConflict)
 			b.uuid = r.AssignedUUID
-			must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2")))
+			must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2")))
 		}
 		checkStore(t, s)
 	})
@@ -86,22 +86,22 @@ func TestUnannouncedNICsExpire(t *testing.T) {
 		setUpSite(t, s)
 		announceAndSurvey(t, s, machineNo(1), startTime)
 		for i := range 20 {
-			must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: machineNo(100 + i).mac}}))
+			must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: machineNo(100 + i).mac}}))
 		}
-		done, err := s.Expire(ctx, startTime.Add(lifecycle.UnannouncedDeadline-time.Second))
+		done, err := s.Expiry.Expire(ctx, startTime.Add(lifecycle.UnannouncedDeadline-time.Second))
 		if err != nil || done.NICs != 0 {
 			t.Fatal(done, err)
 		}
-		done, err = s.Expire(ctx, startTime.Add(lifecycle.UnannouncedDeadline))
+		done, err = s.Expiry.Expire(ctx, startTime.Add(lifecycle.UnannouncedDeadline))
 		if err != nil || done.NICs != 20 {
 			t.Fatal(done, err)
 		}
-		u := must[[]api.NetworkUsage](t)(s.NetworkUsage(ctx))[0]
+		u := must[[]api.NetworkUsage](t)(s.Netboot.NetworkUsage(ctx))[0]
 		if u.Used != 1 || u.Unannounced != 0 {
 			t.Errorf("%+v", u)
 		}
 		checkStore(t, s)
-		done, err = s.Expire(ctx, startTime.Add(lifecycle.UnapprovedDeadline))
+		done, err = s.Expiry.Expire(ctx, startTime.Add(lifecycle.UnapprovedDeadline))
 		if err != nil || done.Unapproved != 1 {
 			t.Fatal(done, err)
 		}

@@ -17,14 +17,14 @@ func TestNeighborsAffectNeitherThePlanNorTheHistory(t *testing.T) {
 		for port := range 10 {
 			a := b.announcement("s1")
 			a.Sysinfo = b.sysinfoWith(fmt.Sprintf(`"revisions":{"nics":[{"mac":%q,"neighbor":{"chassis":"c","name":"tor\u001b1","port":"%d"}}]}`, b.mac, port))
-			if must[api.Announced](t)(s.SaveAnnouncement(ctx, later, booterCaller, a)).Survey {
+			if must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, later, booterCaller, a)).Survey {
 				t.Fatal("a neighbor caused another survey")
 			}
 		}
-		c := must[api.Collection](t)(s.NodeInventory(ctx, b.uuid, 0))
+		c := must[api.Collection](t)(s.Hardware.NodeInventory(ctx, b.uuid, 0))
 		if n := c.Hardware.NICs[0].Neighbor; c.Number != 3 || n == nil || n.Port != "9" || n.Name == "tor\x1b1" {
 			t.Errorf("snapshot %d has neighbor %+v; want snapshot 3, port 9 and no control character", c.Number, n)
 		}
-		must[api.SetupGrant](t)(s.SaveApproval(ctx, later, ada, b.uuid, reviewed))
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, later, ada, b.uuid, reviewed))
 	})
 }

@@ -43,7 +43,7 @@ func newDiskFixture(t *testing.T, s *Fleet) *diskFixture {
 	setUpSite(t, s)
 	for i := range g.nodes {
 		setUpNode(t, s, machineNo(i+1), startTime)
-		g.nodes[i] = must[api.Registration](t)(s.Registration(t.Context(), machineNo(i+1).uuid)).NodeID
+		g.nodes[i] = must[api.Registration](t)(s.Registration.Registration(t.Context(), machineNo(i+1).uuid)).NodeID
 	}
 	return g
 }
@@ -53,7 +53,7 @@ func (g *diskFixture) reportDisks(i int, ds ...api.HardwareDisk) {
 	g.t.Helper()
 	g.now = g.now.Add(time.Minute)
 	for range 2 {
-		if err := g.s.SaveHardware(g.t.Context(), g.now, api.Caller{NodeID: g.nodes[i]}, hardwareWith(machineNo(i+1), append(poolDisks(machineNo(i+1)), ds...)...)); err != nil {
+		if err := g.s.At(g.now, api.Caller{NodeID: g.nodes[i]}).LinkHardware(g.t.Context(), hardwareWith(machineNo(i+1), append(poolDisks(machineNo(i+1)), ds...)...)); err != nil {
 			g.t.Fatal(err)
 		}
 	}
@@ -61,13 +61,13 @@ func (g *diskFixture) reportDisks(i int, ds ...api.HardwareDisk) {
 
 func (g *diskFixture) adopt(i int, disk string) (api.AdoptedDisk, error) {
 	g.now = g.now.Add(time.Second)
-	return g.s.AdoptDisk(g.t.Context(), g.now, ada, g.nodes[i], api.AdoptDiskRequest{Disk: disk})
+	return g.s.At(g.now, ada).AdoptDisk(g.t.Context(), g.nodes[i], api.AdoptDiskRequest{Disk: disk})
 }
 
 // diskBySerial returns the node's newest disk with a serial number.
 func (g *diskFixture) diskBySerial(i int, serial string) (d api.NodeDisk) {
 	g.t.Helper()
-	for _, k := range must[api.NodeDetail](g.t)(g.s.LoadNode(g.t.Context(), g.nodes[i])).Disks {
+	for _, k := range must[api.NodeDetail](g.t)(g.s.Nodes.LoadNode(g.t.Context(), g.nodes[i])).Disks {
 		if k.Disk.Serial == serial {
 			d = k
 		}
@@ -77,7 +77,7 @@ func (g *diskFixture) diskBySerial(i int, serial string) (d api.NodeDisk) {
 
 func (g *diskFixture) unadopted() (words []string) {
 	g.t.Helper()
-	for _, u := range must[[]api.UnadoptedDisk](g.t)(api.All(g.t.Context(), g.s.UnadoptedDisks, api.UnadoptedDiskFilter{})) {
+	for _, u := range must[[]api.UnadoptedDisk](g.t)(api.All(g.t.Context(), g.s.Hardware.UnadoptedDisks, api.UnadoptedDiskFilter{})) {
 		word := u.Disk.Serial
 		if u.PreviousDiskID != "" {
 			word += " again"
@@ -101,7 +101,7 @@ func (g *diskFixture) events(id string) (actions []string) {
 // decommission expunges a disk and simulates the agent's confirmation.
 func (g *diskFixture) decommission(id string) {
 	g.t.Helper()
-	must[api.NodeDisk](g.t)(g.s.ChangeDisk(g.t.Context(), g.now, ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
+	must[api.NodeDisk](g.t)(g.s.Hardware.ChangeDisk(g.t.Context(), g.now, ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
 	execSQL(g.t, g.s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+id+"'")
 }
 
@@ -113,13 +113,13 @@ func TestInventoryOfReenrolledMachine(t *testing.T) {
 			if err := tryEnroll(t, s, "token", b); err != nil {
 				t.Fatal(err)
 			}
-			g.nodes[0] = must[api.Registration](t)(s.Registration(t.Context(), b.uuid)).NodeID
+			g.nodes[0] = must[api.Registration](t)(s.Registration.Registration(t.Context(), b.uuid)).NodeID
 			g.reportDisks(0, diskInSlot("sdx", "X1"))
 			if got := g.unadopted(); !slices.Contains(got, "X1") {
 				t.Errorf("unadopted: %q, want X1 among them", got)
 			}
-			must[api.Registration](t)(s.TransitionRegistration(t.Context(), g.now, ada, b.uuid, lifecycle.Disable))
-			if err := s.DeleteRegistration(t.Context(), g.now, ada, b.uuid); err != nil { // this decommissions its node
+			must[api.Registration](t)(s.At(g.now, ada).TransitionRegistration(t.Context(), b.uuid, lifecycle.Disable))
+			if err := s.At(g.now, ada).DeleteRegistration(t.Context(), b.uuid); err != nil { // this decommissions its node
 				t.Fatal(err)
 			}
 		}
@@ -131,18 +131,18 @@ func TestCollections(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		announceAndSurvey(t, s, machineNo(1), startTime)
-		before := must[[]api.UnadoptedMachine](t)(api.All(ctx, s.UnadoptedMachines, api.UnadoptedMachineFilter{}))
+		before := must[[]api.UnadoptedMachine](t)(api.All(ctx, s.Hardware.UnadoptedMachines, api.UnadoptedMachineFilter{}))
 		if len(before) != 1 || before[0].Serial != machineNo(1).serial || before[0].Part != "Standard PC" || before[0].State != "awaiting_setup" {
 			t.Errorf("unadopted: %+v", before)
 		}
 		b := machineNo(2)
 		setUpNode(t, s, b, startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
-		if all := must[[]api.UnadoptedMachine](t)(api.All(ctx, s.UnadoptedMachines, api.UnadoptedMachineFilter{})); len(all) != 1 {
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid)).NodeID
+		if all := must[[]api.UnadoptedMachine](t)(api.All(ctx, s.Hardware.UnadoptedMachines, api.UnadoptedMachineFilter{})); len(all) != 1 {
 			t.Errorf("unadopted: %+v", all)
 		}
 		// Collections from before the adoption stay in the history.
-		all := must[[]api.Collection](t)(s.NodeInventories(ctx, node))
+		all := must[[]api.Collection](t)(s.Hardware.NodeInventories(ctx, node))
 		if len(all) < 2 || all[len(all)-1].Source != api.SourceSysinfo || all[len(all)-2].Source != api.SourceSurvey || all[len(all)-2].NodeID != "" {
 			t.Errorf("history: %+v", all)
 		}
@@ -153,54 +153,54 @@ func TestCollections(t *testing.T) {
 			h.MemoryMiB = 2048 << i
 			h.ForeignScanned, h.Foreign = true, []api.ForeignName{{Kind: "container", Name: "db"}}
 			for range 2 {
-				if err := s.SaveHardware(ctx, startTime.Add(time.Duration(i)*time.Hour), by, h); err != nil {
+				if err := s.At(startTime.Add(time.Duration(i)*time.Hour), by).LinkHardware(ctx, h); err != nil {
 					t.Fatal(err)
 				}
 			}
 		}
 		// A refresh is less detailed than the agent's report, and adds no collection.
-		c := must[api.Collection](t)(s.NodeInventory(ctx, node, 0))
+		c := must[api.Collection](t)(s.Hardware.NodeInventory(ctx, node, 0))
 		if c.Number != kept+3 || c.NodeID != node || c.Hardware.MemoryMiB != 8192 || !c.CollectedAt.Equal(startTime.Add(2*time.Hour)) || len(c.Warnings) != 0 {
 			t.Errorf("newest: %+v", c)
 		}
-		if d := must[api.HardwareDiff](t)(s.DiffInventory(ctx, node, 0, 0)); d.From.Number != kept+2 || len(d.Changes) != 1 || d.Changes[0].Part != "memory" {
+		if d := must[api.HardwareDiff](t)(s.Hardware.DiffInventory(ctx, node, 0, 0)); d.From.Number != kept+2 || len(d.Changes) != 1 || d.Changes[0].Part != "memory" {
 			t.Errorf("diff: %+v", d)
 		}
-		if d := must[api.HardwareDiff](t)(s.DiffInventory(ctx, node, kept+1, kept+3)); d.Changes[0].From != "2048 MiB" || d.Changes[0].To != "8192 MiB" {
+		if d := must[api.HardwareDiff](t)(s.Hardware.DiffInventory(ctx, node, kept+1, kept+3)); d.Changes[0].From != "2048 MiB" || d.Changes[0].To != "8192 MiB" {
 			t.Errorf("diff: %+v", d)
 		}
-		_, err := s.NodeInventory(ctx, node, 99)
+		_, err := s.Hardware.NodeInventory(ctx, node, 99)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.NodeInventory(ctx, "no-such-node", 0)
+		_, err = s.Hardware.NodeInventory(ctx, "no-such-node", 0)
 		wantCode(t, err, api.CodeNotFound)
 
 		// Foreign workloads reflect the last complete scan.
-		if f := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Foreign; len(f) != 1 || f[0].Name != "db" || !f[0].FirstSeen.Equal(startTime) {
+		if f := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Foreign; len(f) != 1 || f[0].Name != "db" || !f[0].FirstSeen.Equal(startTime) {
 			t.Errorf("foreign: %+v", f)
 		}
 		h := hardwareWith(b, poolDisks(b)...)
-		if err := s.SaveHardware(ctx, startTime, by, h); err != nil { // no scan was made
+		if err := s.At(startTime, by).LinkHardware(ctx, h); err != nil { // no scan was made
 			t.Fatal(err)
 		}
-		if f := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Foreign; len(f) != 1 {
+		if f := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Foreign; len(f) != 1 {
 			t.Errorf("foreign: %+v", f)
 		}
 		h.ForeignScanned = true
-		if err := s.SaveHardware(ctx, startTime, by, h); err != nil {
+		if err := s.At(startTime, by).LinkHardware(ctx, h); err != nil {
 			t.Fatal(err)
 		}
-		if f := must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Foreign; len(f) != 0 {
+		if f := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Foreign; len(f) != 0 {
 			t.Errorf("foreign: %+v", f)
 		}
 
 		// Only the newest collections are retained.
 		for i := range int64(store.MaxCollections + 2) {
 			h.MemoryMiB = 100 + i
-			if err := s.SaveHardware(ctx, startTime, by, h); err != nil {
+			if err := s.At(startTime, by).LinkHardware(ctx, h); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if all := must[[]api.Collection](t)(s.NodeInventories(ctx, node)); len(all) != store.MaxCollections {
+		if all := must[[]api.Collection](t)(s.Hardware.NodeInventories(ctx, node)); len(all) != store.MaxCollections {
 			t.Errorf("%d collections retained", len(all))
 		}
 		checkStore(t, s)
@@ -216,7 +216,7 @@ func TestCollectionsOfUnapprovedMachines(t *testing.T) {
 		for i := range store.MaxUnadoptedCollections + 3 {
 			a := machineNo(1).announcement("s1")
 			a.Sysinfo = []byte(strings.Replace(string(a.Sysinfo), `"2048"`, `"`+strings.Repeat("9", i+1)+`"`, 1))
-			must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, a))
+			must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, a))
 		}
 		count := func(table string) (n int) {
 			if err := rawDB(t, s).QueryRow("SELECT count(*) FROM " + table).Scan(&n); err != nil {
@@ -230,7 +230,7 @@ func TestCollectionsOfUnapprovedMachines(t *testing.T) {
 		if count("disk_locations") == 0 {
 			t.Error("no disk locations were recorded")
 		}
-		if err := s.DeleteRegistration(ctx, startTime, ada, machineNo(1).uuid); err != nil {
+		if err := s.At(startTime, ada).DeleteRegistration(ctx, machineNo(1).uuid); err != nil {
 			t.Fatal(err)
 		}
 		if n, m := count("collections"), count("disk_locations"); n+m != 0 {
@@ -280,7 +280,7 @@ func TestDiskMissingAndReinserted(t *testing.T) {
 			t.Errorf("events: %q", got)
 		}
 		g.reportDisks(0, diskInSlot("sdz", "X1"))
-		d := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[0], 0, 0))
+		d := must[api.HardwareDiff](t)(s.Hardware.DiffInventory(t.Context(), g.nodes[0], 0, 0))
 		if len(d.Changes) != 1 || d.Changes[0].Change != "moved" || d.Changes[0].From != "sdq" || d.Changes[0].To != "sdz" {
 			t.Errorf("the other slot: %+v", d.Changes)
 		}
@@ -295,7 +295,7 @@ func TestReadoptDisk(t *testing.T) {
 		g := newDiskFixture(t, s)
 		g.reportDisks(0, diskInSlot("sdx", "X1"))
 		first := must[api.AdoptedDisk](t)(g.adopt(0, "X1"))
-		must[api.NodeDisk](t)(s.ChangeDisk(t.Context(), g.now, ada, first.ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: "X1", Reason: "reads fail"}))
+		must[api.NodeDisk](t)(s.Hardware.ChangeDisk(t.Context(), g.now, ada, first.ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: "X1", Reason: "reads fail"}))
 		if _, err := g.adopt(0, "X1"); !api.IsCode(err, api.CodeConflict) {
 			t.Errorf("before the agent released it: %v", err)
 		}
@@ -316,7 +316,7 @@ func TestReadoptDisk(t *testing.T) {
 		if second.ID == first.ID || second.State != api.DiskInService {
 			t.Errorf("adopted again: %+v", second)
 		}
-		if d := must[api.NodeDetail](t)(s.LoadNode(t.Context(), g.nodes[0])); len(d.Disks) != 4 {
+		if d := must[api.NodeDetail](t)(s.Nodes.LoadNode(t.Context(), g.nodes[0])); len(d.Disks) != 4 {
 			t.Errorf("the decommissioned disk must stay listed: %+v", d.Disks)
 		}
 		g.reportDisks(0, diskInSlot("sdx", "X1"), api.HardwareDisk{Disk: api.Disk{Path: "/dev/sdn", Size: 1}})
@@ -344,11 +344,11 @@ func TestDiskInAnotherNode(t *testing.T) {
 		if got := g.unadopted(); !slices.Equal(got, []string{"X1 refused"}) {
 			t.Errorf("unadopted: %q", got)
 		}
-		removed := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[0], 0, 0))
+		removed := must[api.HardwareDiff](t)(s.Hardware.DiffInventory(t.Context(), g.nodes[0], 0, 0))
 		if e := removed.Changes[0].OtherLocation; removed.Changes[0].Change != "removed" || e == nil || e.NodeID != g.nodes[1] || e.Until != nil || e.Slot != "sdy" {
 			t.Errorf("destination: %+v %+v", removed.Changes, e)
 		}
-		added := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[1], 0, 0))
+		added := must[api.HardwareDiff](t)(s.Hardware.DiffInventory(t.Context(), g.nodes[1], 0, 0))
 		if e := added.Changes[0].OtherLocation; added.Changes[0].Change != "added" || e == nil || e.NodeID != g.nodes[0] || e.Until == nil {
 			t.Errorf("origin: %+v %+v", added.Changes, e)
 		}
@@ -366,8 +366,8 @@ func TestDiskInAnotherNode(t *testing.T) {
 func TestAdoptByPolicy(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		g := newDiskFixture(t, s)
-		p := must[api.BootPolicy](t)(s.BootPolicy(t.Context()))
-		if p.AdoptDisks = "always"; errorOf(s.SetBootPolicy(t.Context(), startTime, ada, p)) == nil {
+		p := must[api.BootPolicy](t)(s.Netboot.BootPolicy(t.Context()))
+		if p.AdoptDisks = "always"; errorOf(s.At(startTime, ada).SetBootPolicy(t.Context(), p)) == nil {
 			t.Error("an invalid policy was accepted")
 		}
 		g.reportDisks(0, diskInSlot("sdx", "X1"))
@@ -375,7 +375,7 @@ func TestAdoptByPolicy(t *testing.T) {
 			t.Errorf("adopted without a request: %+v", d)
 		}
 		p.AdoptDisks = api.AdoptAuto
-		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, p))
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(t.Context(), p))
 		stick := diskInSlot("sdu", "U1")
 		stick.Removable = true
 		g.reportDisks(0, diskInSlot("sdx", "X1"), diskInSlot("sdy", "Y1", api.Content{Kind: "ext4"}), stick)
@@ -412,7 +412,7 @@ func TestFirmwareMinimums(t *testing.T) {
 		g := newDiskFixture(t, s)
 		ctx := t.Context()
 		for range 2 {
-			m := must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Vendor: "ATA", Part: " Disk  9 ", Version: "1.1"}))
+			m := must[api.FirmwareMinimum](t)(s.At(startTime, ada).SetFirmwareMinimum(ctx, api.FirmwareMinimum{Vendor: "ATA", Part: " Disk  9 ", Version: "1.1"}))
 			if m.Part != "Disk 9" || m.SetBy != "operator:ada" {
 				t.Errorf("%+v", m)
 			}
@@ -423,20 +423,20 @@ func TestFirmwareMinimums(t *testing.T) {
 		old := diskInSlot("sdx", "X1")
 		old.Vendor, old.Model = "ATA", "disk 9"
 		g.reportDisks(0, old)
-		if c := must[api.Collection](t)(s.NodeInventory(ctx, g.nodes[0], 0)); len(c.Warnings) != 1 || !strings.Contains(c.Warnings[0], "1.1 is the minimum") {
+		if c := must[api.Collection](t)(s.Hardware.NodeInventory(ctx, g.nodes[0], 0)); len(c.Warnings) != 1 || !strings.Contains(c.Warnings[0], "1.1 is the minimum") {
 			t.Errorf("%q", c.Warnings)
 		}
 		if d := must[api.AdoptedDisk](t)(g.adopt(0, "X1")); len(d.Warnings) != 1 {
 			t.Errorf("%+v", d)
 		}
-		if err := s.RemoveFirmwareMinimum(ctx, startTime, ada, "ATA", "Disk 9"); err != nil {
+		if err := s.At(startTime, ada).RemoveFirmwareMinimum(ctx, "ATA", "Disk 9"); err != nil {
 			t.Fatal(err)
 		}
-		wantCode(t, s.RemoveFirmwareMinimum(ctx, startTime, ada, "ATA", "Disk 9"), api.CodeNotFound)
-		if all := must[[]api.FirmwareMinimum](t)(s.FirmwareMinimums(ctx)); len(all) != 0 {
+		wantCode(t, s.At(startTime, ada).RemoveFirmwareMinimum(ctx, "ATA", "Disk 9"), api.CodeNotFound)
+		if all := must[[]api.FirmwareMinimum](t)(s.Hardware.FirmwareMinimums(ctx)); len(all) != 0 {
 			t.Errorf("%+v", all)
 		}
-		_, err := s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Vendor: "ATA", Version: "1"})
+		_, err := s.At(startTime, ada).SetFirmwareMinimum(ctx, api.FirmwareMinimum{Vendor: "ATA", Version: "1"})
 		wantCode(t, err, api.CodeInvalid)
 		checkStore(t, s)
 	})

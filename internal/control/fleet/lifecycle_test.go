@@ -60,23 +60,23 @@ func digestNo(n int) string { return fmt.Sprintf("sha256:%064x", n) }
 // setUpSite adds an enrollment image and a boot policy that admits machines.
 func setUpSite(t testing.TB, s *Fleet) {
 	t.Helper()
-	must[api.Image](t)(s.SaveImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
-	must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, testPolicy()))
+	must[api.Image](t)(s.Images.SaveImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
+	must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(t.Context(), testPolicy()))
 }
 
 // announceAndSurvey brings a machine to awaiting_setup with its disks surveyed.
 func announceAndSurvey(t testing.TB, s *Fleet, b testMachine, now time.Time) {
 	t.Helper()
 	ctx := t.Context()
-	rs := must[[]api.BootRecord](t)(s.RecordSightings(ctx, now, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7, At: now}}))
+	rs := must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, now, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7, At: now}}))
 	if len(rs) != 1 || rs[0].State != api.Enrolling || rs[0].Address == "" {
 		t.Fatalf("sighted: %+v", rs)
 	}
-	a := must[api.Announced](t)(s.SaveAnnouncement(ctx, now, booterCaller, b.announcement("s1")))
+	a := must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, now, booterCaller, b.announcement("s1")))
 	if a.State != api.AwaitingSetup || !a.Survey {
 		t.Fatalf("announced: %+v", a)
 	}
-	if err := s.RecordSurvey(ctx, now, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: b.disks()}); err != nil {
+	if err := s.Registration.RecordSurvey(ctx, now, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: b.disks()}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -88,9 +88,9 @@ func newApproval(t testing.TB, s *Fleet, b testMachine, now time.Time) registrat
 
 // buildApproval builds an approval from the store's current state, ignoring errors.
 func buildApproval(ctx context.Context, s *Fleet, b testMachine, now time.Time) registration.Approval {
-	r, _ := s.Registration(ctx, b.uuid)
-	p, _ := s.BootPolicy(ctx)
-	g, _ := s.SetupInputs(ctx, b.uuid)
+	r, _ := s.Registration.Registration(ctx, b.uuid)
+	p, _ := s.Netboot.BootPolicy(ctx)
+	g, _ := s.Registration.SetupInputs(ctx, b.uuid)
 	a := registration.Approval{Plan: b.plan(p.EnrollmentImage), Session: g.Session, LayoutValid: true, Confirmed: true, Deadline: now.Add(api.SetupDeadline)}
 	a.ReviewedDigest = a.Plan.Digest
 	if r.SurveyedAt != nil {
@@ -115,10 +115,10 @@ func (k *capturedSecrets) proof(b testMachine, epoch int64) string {
 func completeSetup(t testing.TB, s *Fleet, b testMachine, now time.Time) capturedSecrets {
 	t.Helper()
 	ctx := t.Context()
-	g := must[api.SetupGrant](t)(s.SaveApproval(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
+	g := must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
 	var k capturedSecrets
-	must[api.TakenBundle](t)(s.IssueBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
-	if err := s.SetupComplete(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
+	must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+	if err := s.At(now, booterCaller).SetupComplete(ctx, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
 		t.Fatal(err)
 	}
 	return k
@@ -126,7 +126,7 @@ func completeSetup(t testing.TB, s *Fleet, b testMachine, now time.Time) capture
 
 func stateOf(t testing.TB, s *Fleet, uuid string) api.RegistrationState {
 	t.Helper()
-	return must[api.Registration](t)(s.Registration(t.Context(), uuid)).State
+	return must[api.Registration](t)(s.Registration.Registration(t.Context(), uuid)).State
 }
 
 func TestMachineLifecycle(t *testing.T) {
@@ -137,50 +137,50 @@ func TestMachineLifecycle(t *testing.T) {
 		announceAndSurvey(t, s, b, startTime)
 		k := completeSetup(t, s, b, startTime.Add(time.Minute))
 
-		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		r := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid))
 		if r.State != api.Approved || r.BoundKeyID == "" || r.NodeID == "" || r.ApprovedAt == nil || r.SetupDeadline != nil || r.BundleTaken || r.Hostname != "node-ser0000" {
 			t.Fatalf("registration: %+v", r)
 		}
 		if strings.Contains(string(r.Sysinfo), "planted") {
 			t.Fatal("a boot secret was stored")
 		}
-		rec := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac))
+		rec := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, b.mac))
 		if rec.State != api.Enrolled || rec.ServerUUID != b.uuid || rec.AssignedImage == nil || rec.AssignedImage.Digest != digestNo(1) || rec.Address != "10.77.0.100" {
 			t.Fatalf("boot record: %+v", rec)
 		}
-		ns := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{}))
+		ns := must[[]api.Node](t)(api.All(ctx, s.Nodes.ListNodes, api.NodeFilter{}))
 		if len(ns) != 1 || ns[0].ID != r.NodeID || ns[0].State != api.NodeInitializing || ns[0].Policy != api.PolicyInService {
 			t.Fatalf("nodes: %+v", ns)
 		}
 		for _, purpose := range []string{"console", "metadata", "move"} {
-			if key := must[registration.TicketKey](t)(s.TicketKey(ctx, startTime, ada, b.uuid, api.TicketKind(purpose))).Key; len(key) != 32 {
+			if key := must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, startTime, ada, b.uuid, api.TicketKind(purpose))).Key; len(key) != 32 {
 				t.Fatalf("%s key has %d bytes", purpose, len(key))
 			}
 		}
-		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.APIKey, ""))
+		c := must[api.Caller](t)(s.Auth.VerifySecret(ctx, startTime, k.APIKey, ""))
 		if c.ServerUUID != b.uuid || c.Scope != api.ScopeAgent || c.KeyID != r.BoundKeyID {
 			t.Fatalf("the agent key authenticates as %+v", c)
 		}
 		// After the second boot the agent reports, and the node enters service.
-		must[api.Registration](t)(s.Refresh(ctx, startTime.Add(2*time.Minute), c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
-		if ns := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{})); ns[0].State != api.NodeInService {
+		must[api.Registration](t)(s.At(startTime.Add(2*time.Minute), c).Refresh(ctx, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
+		if ns := must[[]api.Node](t)(api.All(ctx, s.Nodes.ListNodes, api.NodeFilter{})); ns[0].State != api.NodeInService {
 			t.Fatalf("nodes: %+v", ns)
 		}
 		// Disabling revokes the key, and deleting decommissions the node.
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime.Add(time.Hour), ada, b.uuid, lifecycle.Disable))
-		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
+		must[api.Registration](t)(s.At(startTime.Add(time.Hour), ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
+		_, err := s.Auth.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		for range 2 {
-			if err := s.DeleteRegistration(ctx, startTime.Add(time.Hour), ada, b.uuid); err != nil {
+			if err := s.At(startTime.Add(time.Hour), ada).DeleteRegistration(ctx, b.uuid); err != nil {
 				t.Fatal(err)
 			}
 		}
-		_, err = s.Registration(ctx, b.uuid)
+		_, err = s.Registration.Registration(ctx, b.uuid)
 		wantCode(t, err, api.CodeNotFound)
-		if rec := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)); rec.State != api.BootDecommissioned || rec.Address == "" {
+		if rec := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, b.mac)); rec.State != api.BootDecommissioned || rec.Address == "" {
 			t.Fatalf("boot record: %+v", rec)
 		}
-		if ns := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{})); ns[0].State != api.NodeDecommissioned {
+		if ns := must[[]api.Node](t)(api.All(ctx, s.Nodes.ListNodes, api.NodeFilter{})); ns[0].State != api.NodeDecommissioned {
 			t.Fatalf("nodes: %+v", ns)
 		}
 		checkStore(t, s)
@@ -189,11 +189,11 @@ func TestMachineLifecycle(t *testing.T) {
 
 func TestReadUnknownBootRecord(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
-		rec := must[api.BootRecord](t)(s.BootRecord(t.Context(), "52-54-0-0-0-9"))
+		rec := must[api.BootRecord](t)(s.Netboot.BootRecord(t.Context(), "52-54-0-0-0-9"))
 		if rec.MAC != "52:54:00:00:00:09" || rec.State != api.Discovered || !rec.Synthesized {
 			t.Fatalf("%+v", rec)
 		}
-		if rs := must[[]api.BootRecord](t)(api.All(t.Context(), s.BootRecords, api.BootFilter{})); len(rs) != 0 {
+		if rs := must[[]api.BootRecord](t)(api.All(t.Context(), s.Netboot.BootRecords, api.BootFilter{})); len(rs) != 0 {
 			t.Fatalf("a read created %+v", rs)
 		}
 		_, err := api.All(t.Context(), s.Registrations, api.RegistrationFilter{State: "wild"})
@@ -216,10 +216,10 @@ func TestHostnameSurvivesAnnouncement(t *testing.T) {
 		announceAndSurvey(t, s, b, startTime)
 		a := newApproval(t, s, b, startTime)
 		a.Plan.Hostname = "web2"
-		must[api.SetupGrant](t)(s.SaveApproval(t.Context(), startTime, ada, b.uuid, a))
-		must[api.Registration](t)(s.TransitionRegistration(t.Context(), startTime, ada, b.uuid, lifecycle.CancelSetup))
-		must[api.Announced](t)(s.SaveAnnouncement(t.Context(), startTime, booterCaller, b.announcement("s2")))
-		if r := must[api.Registration](t)(s.Registration(t.Context(), b.uuid)); r.Hostname != "web2" || r.State != api.AwaitingSetup {
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(t.Context(), startTime, ada, b.uuid, a))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(t.Context(), b.uuid, lifecycle.CancelSetup))
+		must[api.Announced](t)(s.Registration.SaveAnnouncement(t.Context(), startTime, booterCaller, b.announcement("s2")))
+		if r := must[api.Registration](t)(s.Registration.Registration(t.Context(), b.uuid)); r.Hostname != "web2" || r.State != api.AwaitingSetup {
 			t.Errorf("state %s, hostname %q", r.State, r.Hostname)
 		}
 	})

@@ -19,9 +19,9 @@ func TestHealth(t *testing.T) {
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
 		setUpNode(t, s, machineNo(2), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
-		if h := must[api.NodeHealth](t)(s.LoadHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() || len(must[[]api.NodeHealth](t)(s.Health(ctx))) != 0 {
+		if h := must[api.NodeHealth](t)(s.Delivery.LoadHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() || len(must[[]api.NodeHealth](t)(s.Delivery.Health(ctx))) != 0 {
 			t.Fatalf("before any report: %+v", h)
 		}
 		p := func(id string, healthy bool) api.PlacementHealth {
@@ -42,7 +42,7 @@ func TestHealth(t *testing.T) {
 			{[]api.PlacementHealth{}, "[]"},
 		} {
 			last := must[int64](t)(s.Head(ctx))
-			if _, err := s.SaveHealth(ctx, startTime.Add(time.Duration(i)*time.Minute), by, c.report, true); err != nil {
+			if _, err := s.Delivery.SaveHealth(ctx, startTime.Add(time.Duration(i)*time.Minute), by, c.report, true); err != nil {
 				t.Fatal(err)
 			}
 			events := []string{}
@@ -59,8 +59,8 @@ func TestHealth(t *testing.T) {
 			if got := fmt.Sprint(events); got != c.want {
 				t.Errorf("report %d: got %s, want %s", i+1, got, c.want)
 			}
-			h := must[api.NodeHealth](t)(s.LoadHealth(ctx, node))
-			all := must[[]api.NodeHealth](t)(s.Health(ctx))
+			h := must[api.NodeHealth](t)(s.Delivery.LoadHealth(ctx, node))
+			all := must[[]api.NodeHealth](t)(s.Delivery.Health(ctx))
 			want := startTime.Add(time.Duration(i) * time.Minute)
 			if i == 1 {
 				want = startTime // a repeated report is not stored
@@ -81,12 +81,12 @@ func TestFlapping(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
 		last := must[int64](t)(s.Head(ctx))
 		report := func(a, b bool, changes int) {
 			t.Helper()
-			if n, err := s.SaveHealth(ctx, startTime, by, []api.PlacementHealth{{ID: "a", Healthy: a}, {ID: "b", Healthy: b}}, false); err != nil || n != changes {
+			if n, err := s.Delivery.SaveHealth(ctx, startTime, by, []api.PlacementHealth{{ID: "a", Healthy: a}, {ID: "b", Healthy: b}}, false); err != nil || n != changes {
 				t.Fatalf("%d changes, want %d: %v", n, changes, err)
 			}
 		}
@@ -94,17 +94,17 @@ func TestFlapping(t *testing.T) {
 		report(false, false, 2)
 		report(false, false, 0)
 		report(true, false, 1)
-		if h := must[api.NodeHealth](t)(s.LoadHealth(ctx, node)); !h.Placements[0].Healthy || h.Placements[1].Healthy {
+		if h := must[api.NodeHealth](t)(s.Delivery.LoadHealth(ctx, node)); !h.Placements[0].Healthy || h.Placements[1].Healthy {
 			t.Errorf("stored health: %+v", h)
 		}
-		if err := s.EmitFlapping(ctx, startTime.Add(time.Hour), node, 5, startTime); err != nil {
+		if err := s.Delivery.EmitFlapping(ctx, startTime.Add(time.Hour), node, 5, startTime); err != nil {
 			t.Fatal(err)
 		}
 		all := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Paging: api.AfterSeq(last), Subject: store.NodeSubject(node)}))
 		if len(all) != 1 || all[0].Action != delivery.ActionFlapping || string(all[0].Detail) != `{"changes":5,"healthy":1,"since":"2026-05-04T10:00:00Z","unhealthy":1,"unhealthy_placements":["b"]}` {
 			t.Errorf("%+v %s", all, all[0].Detail)
 		}
-		if err := s.EmitFlapping(ctx, startTime, "nobody", 1, startTime); err != nil {
+		if err := s.Delivery.EmitFlapping(ctx, startTime, "nobody", 1, startTime); err != nil {
 			t.Errorf("for a deleted node: %v", err)
 		}
 		checkStore(t, s)

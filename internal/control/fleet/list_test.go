@@ -112,55 +112,55 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 	registrations := one("registrations", "state = 'pending'", "server_uuid", set{"claim_hash": "NULL", "poll_hash": "NULL"})
 	audit := one("audit", "seq = 2", "subject", set{"seq": "i"})
 	tokens := func(ctx context.Context, f api.EnrollmentTokenFilter) (api.Page[api.EnrollmentToken], error) {
-		return s.EnrollmentTokens(ctx, startTime, f)
+		return s.At(startTime, api.SystemCaller).EnrollmentTokens(ctx, f)
 	}
 	const threeDisks = `'{"disks":[{"path":"c","serial":"' || id || 'c"},{"path":"a","serial":"' || id || 'a"},{"path":"b","serial":"' || id || 'b"}]}'`
 	return []pagedList{
-		{name: "nodes", fetch: fetcher(t, s.ListNodes, func(p paging) api.NodeFilter { return api.NodeFilter{Paging: p, Live: true} }), sources: nodes},
-		{name: "disks", fetch: fetcher(t, s.ListDisks, func(p paging) api.DiskFilter { return api.DiskFilter{Paging: p} }),
+		{name: "nodes", fetch: fetcher(t, s.Nodes.ListNodes, func(p paging) api.NodeFilter { return api.NodeFilter{Paging: p, Live: true} }), sources: nodes},
+		{name: "disks", fetch: fetcher(t, s.Hardware.ListDisks, func(p paging) api.DiskFilter { return api.DiskFilter{Paging: p} }),
 			sources: one("disks", "policy = 'in_service'", "disk_id", set{"identity": "id", "created_at": "at"})},
-		{name: "unadopted disks", fetch: fetcher(t, s.UnadoptedDisks, func(p paging) api.UnadoptedDiskFilter { return api.UnadoptedDiskFilter{Paging: p} }),
+		{name: "unadopted disks", fetch: fetcher(t, s.Hardware.UnadoptedDisks, func(p paging) api.UnadoptedDiskFilter { return api.UnadoptedDiskFilter{Paging: p} }),
 			sources: append(nodes, rowSource{"collections", "source = 'host'", "server_uuid", set{"node_id": "id", "document": threeDisks}}), items: []string{"a", "b", "c"}},
 		{name: "registrations", fetch: fetcher(t, s.Registrations, func(p paging) api.RegistrationFilter { return api.RegistrationFilter{Paging: p} }), sources: registrations},
-		{name: "unadopted machines", fetch: fetcher(t, s.UnadoptedMachines, func(p paging) api.UnadoptedMachineFilter { return api.UnadoptedMachineFilter{Paging: p} }), sources: registrations},
-		{name: "unadopted machines in conflict", fetch: fetcher(t, s.UnadoptedMachines, func(p paging) api.UnadoptedMachineFilter { return api.UnadoptedMachineFilter{Paging: p} }),
+		{name: "unadopted machines", fetch: fetcher(t, s.Hardware.UnadoptedMachines, func(p paging) api.UnadoptedMachineFilter { return api.UnadoptedMachineFilter{Paging: p} }), sources: registrations},
+		{name: "unadopted machines in conflict", fetch: fetcher(t, s.Hardware.UnadoptedMachines, func(p paging) api.UnadoptedMachineFilter { return api.UnadoptedMachineFilter{Paging: p} }),
 			sources: one("machines", "state = 'known'", "machine_id", set{"state": "'conflict'", "server_uuid": "''", "incumbent": "id", "uuid_key": "id"})},
 		{name: "machines", fetch: fetcher(t, s.Machines, func(p paging) api.MachineFilter { return api.MachineFilter{Paging: p} }),
 			sources: one("machines", "state = 'known'", "machine_id", set{"server_uuid": "id"})},
-		{name: "expected machines", fetch: fetcher(t, s.ExpectedMachines, func(p paging) api.ExpectedMachineFilter { return api.ExpectedMachineFilter{Paging: p} }),
+		{name: "expected machines", fetch: fetcher(t, s.Registration.ExpectedMachines, func(p paging) api.ExpectedMachineFilter { return api.ExpectedMachineFilter{Paging: p} }),
 			sources: append(one("expected_machines", "server_uuid = ''", "expected_id", set{"imported_at": "at"}), rowSource{"expected_evidence", "kind = 'mac'", "expected_id", set{"value": "id"}})},
 		{name: "power states", fetch: fetcher(t, func(ctx context.Context, f api.PowerFilter) (api.Page[api.MachinePower], error) {
-			return s.PowerStates(ctx, startTime, f)
+			return s.At(startTime, api.SystemCaller).PowerStates(ctx, f)
 		},
 			func(p paging) api.PowerFilter { return api.PowerFilter{Paging: p} }), sources: one("bmcs", "true", "bmc_id", set{"server_uuid": "id"})},
-		{name: "boot records", fetch: fetcher(t, s.BootRecords, func(p paging) api.BootFilter { return api.BootFilter{Paging: p} }),
+		{name: "boot records", fetch: fetcher(t, s.Netboot.BootRecords, func(p paging) api.BootFilter { return api.BootFilter{Paging: p} }),
 			sources: one("boot_records", "state = 'enrolling'", "mac", set{"address": "''"})},
-		{name: "shared identities", fetch: fetcher(t, s.SharedIdentities, func(p paging) api.SharedIdentityFilter { return api.SharedIdentityFilter{Paging: p} }),
+		{name: "shared identities", fetch: fetcher(t, s.Registration.SharedIdentities, func(p paging) api.SharedIdentityFilter { return api.SharedIdentityFilter{Paging: p} }),
 			sources: one("shared_identities", "true", "value", nil)},
-		{name: "claims", fetch: fetcher(t, s.Claims, func(p paging) api.ClaimFilter { return api.ClaimFilter{Paging: p} }),
+		{name: "claims", fetch: fetcher(t, s.Nodes.Claims, func(p paging) api.ClaimFilter { return api.ClaimFilter{Paging: p} }),
 			sources: one("claims", "true", "claim_id", set{"holder": "id", "created_at": "at"})},
-		{name: "keys", fetch: fetcher(t, s.Keys, func(p paging) api.KeyFilter { return api.KeyFilter{Paging: p} }),
+		{name: "keys", fetch: fetcher(t, s.Auth.Keys, func(p paging) api.KeyFilter { return api.KeyFilter{Paging: p} }),
 			sources: one("api_keys", "scope = 'agent'", "id", set{"server_uuid": "id", "created_at": "at"})},
 		{name: "enrollment tokens", fetch: fetcher(t, tokens, func(p paging) api.EnrollmentTokenFilter { return api.EnrollmentTokenFilter{Paging: p} }),
 			sources: one("enrollment_tokens", "true", "id", set{"created_at": "at"})},
-		{name: "secrets", fetch: fetcher(t, s.Secrets, func(p paging) api.SecretFilter { return api.SecretFilter{Paging: p} }), sources: one("secrets", "true", "name", nil)},
-		{name: "images", fetch: fetcher(t, s.Images, func(p paging) api.ImageFilter { return api.ImageFilter{Paging: p} }),
+		{name: "secrets", fetch: fetcher(t, s.Secrets.Secrets, func(p paging) api.SecretFilter { return api.SecretFilter{Paging: p} }), sources: one("secrets", "true", "name", nil)},
+		{name: "images", fetch: fetcher(t, s.Images.Images, func(p paging) api.ImageFilter { return api.ImageFilter{Paging: p} }),
 			sources: one("images", "current", "digest", set{"name": "id"})},
-		{name: "packages", fetch: fetcher(t, s.Packages, func(p paging) api.PackageFilter { return api.PackageFilter{Paging: p} }),
+		{name: "packages", fetch: fetcher(t, s.Images.Packages, func(p paging) api.PackageFilter { return api.PackageFilter{Paging: p} }),
 			sources: one("packages", "size = 1", "name", set{"version": "id"})},
-		{name: "erasures", fetch: fetcher(t, s.Erasures, func(p paging) api.ErasureFilter { return api.ErasureFilter{Paging: p} }),
+		{name: "erasures", fetch: fetcher(t, s.Erasure.Erasures, func(p paging) api.ErasureFilter { return api.ErasureFilter{Paging: p} }),
 			sources: one("erasures", "true", "erasure_id", set{"created_at": "at", "document": `'{"erasure_id":"' || id || '"}'`})},
-		{name: "modules", fetch: fetcher(t, s.Modules, func(p paging) api.ModuleFilter { return api.ModuleFilter{Paging: p} }),
+		{name: "modules", fetch: fetcher(t, s.Planning.Modules, func(p paging) api.ModuleFilter { return api.ModuleFilter{Paging: p} }),
 			sources: one("modules", "name = 'motd'", "name", set{"desired": "false"})},
-		{name: "module versions", fetch: fetcher(t, s.ListModuleVersions, func(p paging) api.ModuleVersionFilter { return api.ModuleVersionFilter{Paging: p, Module: "motd"} }),
+		{name: "module versions", fetch: fetcher(t, s.Planning.ListModuleVersions, func(p paging) api.ModuleVersionFilter { return api.ModuleVersionFilter{Paging: p, Module: "motd"} }),
 			sources: one("modules", "name = 'motd'", "added_by", set{"version": "i", "desired": "false"})},
-		{name: "blueprints", fetch: fetcher(t, s.Blueprints, func(p paging) api.BlueprintFilter { return api.BlueprintFilter{Paging: p} }),
+		{name: "blueprints", fetch: fetcher(t, s.Planning.Blueprints, func(p paging) api.BlueprintFilter { return api.BlueprintFilter{Paging: p} }),
 			sources: one("blueprints", "true", "blueprint_id", set{"number": "i"})},
-		{name: "placements", fetch: fetcher(t, s.ListPlacements, func(p paging) api.PlacementFilter { return api.PlacementFilter{Paging: p} }),
+		{name: "placements", fetch: fetcher(t, s.Planning.ListPlacements, func(p paging) api.PlacementFilter { return api.PlacementFilter{Paging: p} }),
 			sources: one("placements", "state = 'placed'", "placement_id", nil)},
-		{name: "moves", fetch: fetcher(t, s.ListMoves, func(p paging) api.MoveFilter { return api.MoveFilter{Paging: p} }), sources: one("moves", "true", "move_id", nil)},
-		{name: "webhook calls", fetch: fetcher(t, s.HookCalls, func(p paging) api.HookFilter { return api.HookFilter{Paging: p} }), sources: one("hook_calls", "true", "call_id", nil)},
-		{name: "rollouts", fetch: fetcher(t, s.Rollouts, func(p paging) api.RolloutFilter { return api.RolloutFilter{Paging: p} }),
+		{name: "moves", fetch: fetcher(t, s.Registration.ListMoves, func(p paging) api.MoveFilter { return api.MoveFilter{Paging: p} }), sources: one("moves", "true", "move_id", nil)},
+		{name: "webhook calls", fetch: fetcher(t, s.Planning.HookCalls, func(p paging) api.HookFilter { return api.HookFilter{Paging: p} }), sources: one("hook_calls", "true", "call_id", nil)},
+		{name: "rollouts", fetch: fetcher(t, s.Planning.Rollouts, func(p paging) api.RolloutFilter { return api.RolloutFilter{Paging: p} }),
 			sources: one("rollouts", "true", "rollout_id", set{"seq": "i", "summary": `'{"rollout_id":"' || id || '"}'`})},
 		{name: "audit", fetch: fetcher(t, s.Audit, func(p paging) api.AuditFilter { return api.AuditFilter{Paging: p} }), sources: audit},
 		{name: "newest audit", fetch: fetcher(t, s.Audit, func(p paging) api.AuditFilter { return api.AuditFilter{Paging: p, NewestFirst: true} }), sources: audit},
@@ -299,9 +299,9 @@ func TestListFilters(t *testing.T) {
 		ctx, raw := t.Context(), newRawExecer(t, s)
 		const first, expunged = "node-ser0001", "node-ser0004"
 		raw(`UPDATE nodes SET labels = '{"host":"other","track":"r1"}' WHERE hostname = '` + expunged + `'`)
-		node := must[api.Page[api.Node]](t)(s.ListNodes(ctx, api.NodeFilter{Name: first})).Items[0]
+		node := must[api.Page[api.Node]](t)(s.Nodes.ListNodes(ctx, api.NodeFilter{Name: first})).Items[0]
 
-		nodes := wantListed(t, s.ListNodes, func(n api.Node) string { return n.Hostname })
+		nodes := wantListed(t, s.Nodes.ListNodes, func(n api.Node) string { return n.Hostname })
 		nodes(api.NodeFilter{}, first, expunged)
 		nodes(api.NodeFilter{State: api.NodeInitializing}, first)
 		nodes(api.NodeFilter{Policy: api.PolicyExpunged}, expunged)
@@ -323,12 +323,12 @@ func TestListFilters(t *testing.T) {
 		nodes(api.NodeFilter{Search: "%"})
 		nodes(api.NodeFilter{Search: "node_ser"})
 		for _, f := range []api.NodeFilter{{Selector: "rakc"}, {Selector: "host=" + expunged} /* the label hides it */, {Selector: "a=b,a=c"}, {State: "up"}, {Policy: "up"}, {Search: "\x00"}} {
-			_, err := s.ListNodes(ctx, f)
+			_, err := s.Nodes.ListNodes(ctx, f)
 			wantCode(t, err, api.CodeInvalid)
 		}
 
 		raw(`UPDATE disks SET labels = '{"class":"fast"}' WHERE identity LIKE '%ser0004-b'`)
-		disks := wantListed(t, s.ListDisks, func(d api.NodeDisk) string { return d.NodeName + " " + d.Disk.Path })
+		disks := wantListed(t, s.Hardware.ListDisks, func(d api.NodeDisk) string { return d.NodeName + " " + d.Disk.Path })
 		disks(api.DiskFilter{NodeID: node.ID}, first+" /dev/vdb", first+" /dev/vdc")
 		disks(api.DiskFilter{Policy: api.DiskPolicyExpunged, Search: "vdc"}, expunged+" /dev/vdc")
 		disks(api.DiskFilter{Selector: "class=fast", Search: expunged}, expunged+" /dev/vdb")
@@ -338,36 +338,36 @@ func TestListFilters(t *testing.T) {
 		registrations(api.RegistrationFilter{Name: "52-54-00-00-00-02"}, "SER0002")
 		registrations(api.RegistrationFilter{Name: first}, "SER0001")
 		registrations(api.RegistrationFilter{State: api.Pending, Search: "standard"}, "SER0003")
-		wantListed(t, s.UnadoptedMachines, func(m api.UnadoptedMachine) string { return m.Serial })(api.UnadoptedMachineFilter{Search: "ser000"}, "SER0002", "SER0003")
+		wantListed(t, s.Hardware.UnadoptedMachines, func(m api.UnadoptedMachine) string { return m.Serial })(api.UnadoptedMachineFilter{Search: "ser000"}, "SER0002", "SER0003")
 		wantListed(t, s.Machines, func(m api.Machine) string { return m.Serial })(api.MachineFilter{State: api.MachineKnown, Search: "00:00:04"}, "SER0004")
 
-		expected := wantListed(t, s.ExpectedMachines, func(x api.ExpectedMachine) string { return x.Hostname })
+		expected := wantListed(t, s.Registration.ExpectedMachines, func(x api.ExpectedMachine) string { return x.Hostname })
 		expected(api.ExpectedMachineFilter{Unmatched: true}, "web9")
 		expected(api.ExpectedMachineFilter{Search: "ser0004"}, "box4")
 
-		records := wantListed(t, s.BootRecords, func(r api.BootRecord) string { return r.MAC })
+		records := wantListed(t, s.Netboot.BootRecords, func(r api.BootRecord) string { return r.MAC })
 		records(api.BootFilter{Address: "10.77.0.101"}, "52:54:00:00:00:02")
 		records(api.BootFilter{Machine: node.ServerUUID}, "52:54:00:00:00:01")
 		records(api.BootFilter{Machine: machineNo(2).uuid}, "52:54:00:00:00:02") // not bound yet
 		records(api.BootFilter{State: api.BootDecommissioned, Search: "10.77"}, "52:54:00:00:00:04")
 
-		keys := wantListed(t, s.Keys, func(k api.APIKey) string { return string(k.Scope) })
+		keys := wantListed(t, s.Auth.Keys, func(k api.APIKey) string { return string(k.Scope) })
 		keys(api.KeyFilter{ExcludeAgents: true}, "booter")
 		keys(api.KeyFilter{Scope: api.ScopeAgent, Search: node.ServerUUID}, "agent")
 
 		for at, state := range map[time.Duration]api.TokenState{0: api.TokenUnused, time.Hour: api.TokenExpired} {
 			tokens := wantListed(t, func(ctx context.Context, f api.EnrollmentTokenFilter) (api.Page[api.EnrollmentToken], error) {
-				return s.EnrollmentTokens(ctx, startTime.Add(at), f)
+				return s.At(startTime.Add(at), api.SystemCaller).EnrollmentTokens(ctx, f)
 			}, func(e api.EnrollmentToken) string { return string(e.State) })
 			tokens(api.EnrollmentTokenFilter{State: state, Search: "Rack"}, string(state))
 			tokens(api.EnrollmentTokenFilter{State: api.TokenUsed})
 		}
 
-		claims := wantListed(t, s.Claims, func(c api.Claim) string { return c.NodeName })
+		claims := wantListed(t, s.Nodes.Claims, func(c api.Claim) string { return c.NodeName })
 		claims(api.ClaimFilter{NodeID: node.ID, Holder: "kubernetes/prod", Search: "prod"}, first)
 		claims(api.ClaimFilter{Holder: "kubernetes"})
 
-		placements := wantListed(t, s.ListPlacements, func(p api.PlacementRecord) string { return p.ID + " " + p.NodeName })
+		placements := wantListed(t, s.Planning.ListPlacements, func(p api.PlacementRecord) string { return p.ID + " " + p.NodeName })
 		placements(api.PlacementFilter{Name: "web-p2"}, "p2 "+first)
 		placements(api.PlacementFilter{Node: node.ID, Module: "web", State: api.PlacementPlaced, Search: "p1"}, "p1 "+first)
 		placements(api.PlacementFilter{State: api.PlacementLost})
@@ -400,7 +400,7 @@ func TestListedSecretLimitsItsNodes(t *testing.T) {
 		raw := newRawExecer(t, s)
 		pagedLists(t, s)[0].insert(t, s, raw, 1, api.MaxListedNodes)
 		rowSource{"secret_uses", "true", "node_id", nil}.insert(t, s, raw, 1, api.MaxListedNodes)
-		secrets := wantListed(t, s.Secrets, func(x api.Secret) string { return fmt.Sprint(len(x.Nodes), x.MoreNodes) })
+		secrets := wantListed(t, s.Secrets.Secrets, func(x api.Secret) string { return fmt.Sprint(len(x.Nodes), x.MoreNodes) })
 		secrets(api.SecretFilter{}, "100 true")
 		secrets(api.SecretFilter{Name: "key"}, "101 false")
 	})

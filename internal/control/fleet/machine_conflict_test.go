@@ -83,13 +83,13 @@ func TestConflictResolutions(t *testing.T) {
 					known, other := machineNo(n), machineNo(n+1)
 					announceAndSurvey(t, s, known, startTime)
 					completeSetup(t, s, known, startTime)
-					prev := must[api.Registration](t)(s.Registration(ctx, known.uuid))
-					nic := must[api.BootRecord](t)(s.BootRecord(ctx, known.mac))
+					prev := must[api.Registration](t)(s.Registration.Registration(ctx, known.uuid))
+					nic := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, known.mac))
 					p := c.make(known, other)
-					before := must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: p.mac, At: startTime}}))[0]
-					_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, p.announcement("new"))
+					before := must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: p.mac, At: startTime}}))[0]
+					_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, p.announcement("new"))
 					wantCode(t, err, api.CodeConflict)
-					now := must[api.Registration](t)(s.Registration(ctx, known.uuid))
+					now := must[api.Registration](t)(s.Registration.Registration(ctx, known.uuid))
 					if now.State != prev.State || now.Serial != prev.Serial || !slices.Equal(now.MACs, prev.MACs) || now.NodeID != prev.NodeID || now.BoundKeyID != prev.BoundKeyID || len(now.Conflicts) != 1 {
 						t.Fatalf("the registered machine changed to %+v", now)
 					}
@@ -97,7 +97,7 @@ func TestConflictResolutions(t *testing.T) {
 					if w.Case != string(c.kind) || w.BootMAC != p.mac {
 						t.Fatalf("conflicting machine: %+v", w)
 					}
-					_, err = s.TransitionMachine(ctx, startTime, ada, w.ID, verbs[verb])
+					_, err = s.At(startTime, ada).TransitionMachine(ctx, w.ID, verbs[verb])
 					if !slices.Contains(c.kind.Verbs(), verb) {
 						wantCode(t, err, api.CodeConflict)
 						if conflictWith(t, s, known.uuid).ID != w.ID {
@@ -113,16 +113,16 @@ func TestConflictResolutions(t *testing.T) {
 					if ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})); slices.ContainsFunc(ms, func(m api.Machine) bool { return m.ID == w.ID }) {
 						t.Error("the conflict is still listed")
 					}
-					now = must[api.Registration](t)(s.Registration(ctx, known.uuid))
+					now = must[api.Registration](t)(s.Registration.Registration(ctx, known.uuid))
 					if now.State != prev.State || now.NodeID != prev.NodeID || now.BoundKeyID != prev.BoundKeyID || len(now.Conflicts) != 0 {
 						t.Errorf("the registered machine changed to %+v", now)
 					}
-					after := must[api.BootRecord](t)(s.BootRecord(ctx, p.mac))
+					after := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, p.mac))
 					if after.Address != before.Address {
 						t.Errorf("the NIC's address changed from %s to %s", before.Address, after.Address)
 					}
 					if p.mac != known.mac {
-						if r := must[api.BootRecord](t)(s.BootRecord(ctx, known.mac)); r.State != nic.State || r.Address != nic.Address || r.ServerUUID != nic.ServerUUID {
+						if r := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, known.mac)); r.State != nic.State || r.Address != nic.Address || r.ServerUUID != nic.ServerUUID {
 							t.Errorf("the registered machine's NIC changed to %+v", r)
 						}
 					}
@@ -130,7 +130,7 @@ func TestConflictResolutions(t *testing.T) {
 					if after.AssignedUUID != "" {
 						again.uuid = after.AssignedUUID
 					}
-					got, err := s.SaveAnnouncement(ctx, startTime, booterCaller, again.announcement("again"))
+					got, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, again.announcement("again"))
 					switch verb {
 					case inventory.VerbForget:
 						wantCode(t, err, api.CodeConflict)

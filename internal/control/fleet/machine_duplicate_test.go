@@ -29,7 +29,7 @@ func machineOfUUID(t *testing.T, s *Fleet, uuid string) api.Machine {
 	t.Helper()
 	for _, m := range must[[]api.Machine](t)(api.All(t.Context(), s.Machines, api.MachineFilter{State: api.MachineKnown})) {
 		if m.ServerUUID == uuid {
-			return must[api.Machine](t)(s.Machine(t.Context(), m.ID))
+			return must[api.Machine](t)(s.Registration.Machine(t.Context(), m.ID))
 		}
 	}
 	t.Fatalf("machine %s is not known", uuid)
@@ -48,12 +48,12 @@ func TestApprovedMachineReportsDuplicateNIC(t *testing.T) {
 				a, b := machineNo(1), machineNo(2)
 				setUpNode(t, s, a, startTime)
 				k := setUpNode(t, s, b, startTime)
-				c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.APIKey, ""))
-				prev := must[api.Registration](t)(s.Registration(ctx, a.uuid))
-				nic := must[api.BootRecord](t)(s.BootRecord(ctx, a.mac))
+				c := must[api.Caller](t)(s.Auth.VerifySecret(ctx, startTime, k.APIKey, ""))
+				prev := must[api.Registration](t)(s.Registration.Registration(ctx, a.uuid))
+				nic := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, a.mac))
 				refresh := func(sysinfo json.RawMessage) api.Registration {
 					t.Helper()
-					return must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: sysinfo}))
+					return must[api.Registration](t)(s.At(startTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: sysinfo}))
 				}
 				for range 2 {
 					if r := refresh(b.sysinfoWithNIC(a.mac)); slices.Contains(r.MACs, a.mac) || r.State != api.Approved {
@@ -70,7 +70,7 @@ func TestApprovedMachineReportsDuplicateNIC(t *testing.T) {
 				if x := machineOfUUID(t, s, a.uuid); x.Case != "" {
 					t.Errorf("the NIC's owner is flagged: %+v", x)
 				}
-				got, err := s.TransitionMachine(ctx, startTime, ada, m.ID, verb)
+				got, err := s.At(startTime, ada).TransitionMachine(ctx, m.ID, verb)
 				if verb == lifecycle.Accept {
 					wantCode(t, err, api.CodeConflict)
 					refresh(b.sysinfo()) // the NIC is no longer reported
@@ -83,7 +83,7 @@ func TestApprovedMachineReportsDuplicateNIC(t *testing.T) {
 					t.Fatalf("%+v: %v", got, err)
 				}
 				checkStore(t, s)
-				now, after := must[api.Registration](t)(s.Registration(ctx, a.uuid)), must[api.BootRecord](t)(s.BootRecord(ctx, a.mac))
+				now, after := must[api.Registration](t)(s.Registration.Registration(ctx, a.uuid)), must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, a.mac))
 				if now.State != prev.State || now.NodeID != prev.NodeID || now.BoundKeyID != prev.BoundKeyID || after.Address != nic.Address {
 					t.Errorf("the NIC's owner changed to %+v, its record to %+v", now, after)
 				}
@@ -121,25 +121,25 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 		in, waits, asks := machineNo(1), machineNo(2), machineNo(3)
 		setUpNode(t, s, in, startTime)
 		announceAndSurvey(t, s, waits, startTime)
-		must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, asks.registerRequest()))
+		must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, asks.registerRequest()))
 		for method, f := range map[string]func() error{
 			"boot bus": func() error {
 				a := waits.announcement("s2")
 				a.Sysinfo = waits.sysinfoWithNIC(in.mac)
-				_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, a)
+				_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, a)
 				return err
 			},
 			"claim code": func() error {
 				q := asks.registerRequest()
 				q.Sysinfo = asks.sysinfoWithNIC(in.mac)
-				_, err := s.SaveRegistration(ctx, startTime, anonymous, q)
+				_, err := s.Registration.SaveRegistration(ctx, startTime, anonymous, q)
 				return err
 			},
 			"token": func() error {
 				tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
 				q := asks.enrollRequest(tok, secret, 1)
 				q.Sysinfo = asks.sysinfoWithNIC(in.mac)
-				_, err := s.RedeemToken(ctx, startTime, anonymous, q)
+				_, err := s.Registration.RedeemToken(ctx, startTime, anonymous, q)
 				return err
 			},
 		} {
@@ -149,7 +149,7 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 			}
 		}
 		a := in.announcement("s3") // the owner itself, with its own NIC
-		if got, err := s.SaveAnnouncement(ctx, startTime, booterCaller, a); err != nil || got.State != api.Approved {
+		if got, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, a); err != nil || got.State != api.Approved {
 			t.Errorf("the NIC's owner: %+v, %v", got, err)
 		}
 		n := 0
@@ -159,7 +159,7 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 			}
 			n++
 			if m.UUID == waits.uuid {
-				must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, m.ID, lifecycle.MoveNIC))
+				must[api.Machine](t)(s.At(startTime, ada).TransitionMachine(ctx, m.ID, lifecycle.MoveNIC))
 			}
 		}
 		if n != 2 {
@@ -167,10 +167,10 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 		}
 		again := waits.announcement("s4")
 		again.Sysinfo = waits.sysinfoWithNIC(in.mac)
-		if got, err := s.SaveAnnouncement(ctx, startTime, booterCaller, again); err != nil || got.State != api.AwaitingSetup {
+		if got, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, again); err != nil || got.State != api.AwaitingSetup {
 			t.Errorf("after move-nic: %+v, %v", got, err)
 		}
-		if r := must[api.Registration](t)(s.Registration(ctx, waits.uuid)); !slices.Contains(r.MACs, in.mac) {
+		if r := must[api.Registration](t)(s.Registration.Registration(ctx, waits.uuid)); !slices.Contains(r.MACs, in.mac) {
 			t.Errorf("%v", r.MACs)
 		}
 		checkStore(t, s)
@@ -185,27 +185,27 @@ func TestKeyMovedResolutions(t *testing.T) {
 		setUpSite(t, s)
 		b, other := machineNo(1), machineNo(2)
 		k := setUpNode(t, s, b, startTime)
-		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.APIKey, ""))
+		c := must[api.Caller](t)(s.Auth.VerifySecret(ctx, startTime, k.APIKey, ""))
 		other.uuid = b.uuid
-		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: other.sysinfo()}))
+		must[api.Registration](t)(s.At(startTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: other.sysinfo()}))
 		m := machineOfUUID(t, s, b.uuid)
 		if m.Case != string(inventory.KeyMoved) || !slices.Equal(m.Actions, []string{inventory.VerbAccept, inventory.VerbForget}) {
 			t.Fatalf("%+v", m)
 		}
 		for _, e := range []api.Event{lifecycle.Separate, lifecycle.MoveNIC} {
-			_, err := s.TransitionMachine(ctx, startTime, ada, m.ID, e)
+			_, err := s.At(startTime, ada).TransitionMachine(ctx, m.ID, e)
 			wantCode(t, err, api.CodeConflict)
 			if p := err.(*api.Problem); !slices.Equal(p.Allowed, []string{"accept", "forget"}) {
 				t.Errorf("%s: allowed resolutions are %v", e, p.Allowed)
 			}
 		}
-		must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, m.ID, lifecycle.Accept))
-		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: other.sysinfo()}))
+		must[api.Machine](t)(s.At(startTime, ada).TransitionMachine(ctx, m.ID, lifecycle.Accept))
+		must[api.Registration](t)(s.At(startTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: other.sysinfo()}))
 		if m = machineOfUUID(t, s, b.uuid); m.Case != "" {
 			t.Errorf("accepted, and flagged again: %+v", m)
 		}
 		for _, e := range []api.Event{lifecycle.Accept, lifecycle.Separate, lifecycle.MoveNIC, lifecycle.Forget} {
-			_, err := s.TransitionMachine(ctx, startTime, ada, m.ID, e)
+			_, err := s.At(startTime, ada).TransitionMachine(ctx, m.ID, e)
 			wantCode(t, err, api.CodeConflict)
 			if p := err.(*api.Problem); len(p.Allowed) != 0 || !strings.Contains(p.Detail, "has no identity anomaly") {
 				t.Errorf("%s: %+v", e, p)
@@ -226,23 +226,23 @@ func TestDefaultUUIDResolutions(t *testing.T) {
 				in, twin := machineNo(1), machineNo(2)
 				twin.uuid = api.SwapUUID(in.uuid)
 				setUpNode(t, s, in, startTime)
-				prev := must[api.Registration](t)(s.Registration(ctx, in.uuid))
-				must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedUUID, Value: in.uuid}))
-				if got, err := s.SaveAnnouncement(ctx, startTime, booterCaller, in.announcement("s2")); err != nil || got.State != api.Approved {
+				prev := must[api.Registration](t)(s.Registration.Registration(ctx, in.uuid))
+				must[api.SharedIdentity](t)(s.At(startTime, ada).AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedUUID, Value: in.uuid}))
+				if got, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, in.announcement("s2")); err != nil || got.State != api.Approved {
 					t.Errorf("the registered machine: %+v, %v", got, err)
 				}
-				if r := must[api.BootRecord](t)(s.BootRecord(ctx, in.mac)); r.AssignedUUID != "" {
+				if r := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, in.mac)); r.AssignedUUID != "" {
 					t.Errorf("it was assigned UUID %s", r.AssignedUUID)
 				}
-				must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: twin.mac}}))
-				_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s3"))
+				must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: twin.mac}}))
+				_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s3"))
 				wantCode(t, err, api.CodeConflict)
 				w := conflictWith(t, s, in.uuid)
 				if w.Case != string(inventory.DefaultUUID) {
 					t.Fatalf("%+v", w)
 				}
-				_, err = s.TransitionMachine(ctx, startTime, ada, w.ID, e)
-				own := must[api.BootRecord](t)(s.BootRecord(ctx, twin.mac)).AssignedUUID
+				_, err = s.At(startTime, ada).TransitionMachine(ctx, w.ID, e)
+				own := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, twin.mac)).AssignedUUID
 				switch e {
 				case lifecycle.Accept, lifecycle.MoveNIC:
 					wantCode(t, err, api.CodeConflict)
@@ -251,13 +251,13 @@ func TestDefaultUUIDResolutions(t *testing.T) {
 						t.Fatalf("assigned UUID %q: %v", own, err)
 					}
 					twin.uuid = own
-					must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s4")))
+					must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s4")))
 				default:
 					if err != nil || own != "" {
 						t.Errorf("assigned UUID %q: %v", own, err)
 					}
 				}
-				now := must[api.Registration](t)(s.Registration(ctx, in.uuid))
+				now := must[api.Registration](t)(s.Registration.Registration(ctx, in.uuid))
 				if now.State != prev.State || now.NodeID != prev.NodeID || now.BoundKeyID != prev.BoundKeyID || !slices.Equal(now.MACs, prev.MACs) || now.Serial != prev.Serial {
 					t.Errorf("the registered machine changed to %+v", now)
 				}

@@ -9,7 +9,7 @@ import (
 )
 
 func (g *machineErasureFixture) requestPower(action api.PowerAction) error {
-	return errorOf(g.s.QueueRequest(g.t.Context(), g.now, ada, api.PowerRequest{Machines: []string{g.uuid}, Action: action}, nil, nil))
+	return errorOf(g.s.Power.QueueRequest(g.t.Context(), g.now, ada, api.PowerRequest{Machines: []string{g.uuid}, Action: action}, nil, nil))
 }
 
 func TestErasingMachineStaysOffForOperator(t *testing.T) {
@@ -17,8 +17,8 @@ func TestErasingMachineStaysOffForOperator(t *testing.T) {
 		t.Run(string(off), func(t *testing.T) {
 			g := newMachineErasureFixture(t, openFleet(t, sqliteURL(t)))
 			confirmTestBMC(t, g.s, g.uuid)
-			must[api.Node](t)(g.s.RemoveNode(t.Context(), g.now, ada, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
-			must[int](t)(g.s.AdvanceNodes(t.Context(), g.now))
+			must[api.Node](t)(g.s.At(g.now, ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+			must[int](t)(g.s.Nodes.AdvanceNodes(t.Context(), g.now))
 			mustSucceed(t, g.requestPower(off))
 			g.wantPower(off, api.PowerOff)
 			wantErrorText(t, g.registerKey(g.mac, "impostor"), "until its BMC has restarted it")
@@ -40,8 +40,8 @@ func TestErasingMachineStaysOffForOperator(t *testing.T) {
 func TestOverdueErasureDoesNotRestartMachine(t *testing.T) {
 	g := newMachineErasureFixture(t, openFleet(t, sqliteURL(t)))
 	confirmTestBMC(t, g.s, g.uuid)
-	must[api.Node](t)(g.s.RemoveNode(t.Context(), g.now, ada, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
-	must[int](t)(g.s.AdvanceNodes(t.Context(), g.now))
+	must[api.Node](t)(g.s.At(g.now, ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+	must[int](t)(g.s.Nodes.AdvanceNodes(t.Context(), g.now))
 	g.now = g.now.Add(lifecycle.ErasureTimeout(api.ErasureWaiting))
 	g.wantPower("", api.PowerOn)
 	mustSucceed(t, g.requestPower(api.PowerActionCycle))
@@ -56,7 +56,7 @@ func TestExpungedMachineIsNotPoweredOnForStaleBooter(t *testing.T) {
 	s := openFleet(t, sqliteURL(t))
 	g := newMachineErasureFixture(t, s)
 	confirmTestBMC(t, s, g.uuid)
-	mustSucceed(t, s.SaveBooterStatus(t.Context(), g.now, booterCaller, api.BooterStatus{Booter: "b1"}))
+	mustSucceed(t, s.Netboot.SaveBooterStatus(t.Context(), g.now, booterCaller, api.BooterStatus{Booter: "b1"}))
 	mustSucceed(t, g.expunge(g.approval()))
 	g.wantPower(api.PowerActionOff, api.PowerOff)
 	g.wantPower("", api.PowerOff)
@@ -64,22 +64,22 @@ func TestExpungedMachineIsNotPoweredOnForStaleBooter(t *testing.T) {
 
 	// The node's old software must not get a key by ignoring a shutdown.
 	mustSucceed(t, g.requestPower(api.PowerActionShutdown))
-	mustSucceed(t, s.ReleaseBMC(t.Context(), g.now, leaseBMCs(t, s, g.now, 1)[0], power.PowerObservation{State: api.PowerOn, At: g.now}, "it is still on"))
+	mustSucceed(t, s.Power.ReleaseBMC(t.Context(), g.now, leaseBMCs(t, s, g.now, 1)[0], power.PowerObservation{State: api.PowerOn, At: g.now}, "it is still on"))
 	wantErrorText(t, g.registerKey(g.mac, "old software"), "until its BMC has restarted it")
 
-	s.RecordBooterPosition(g.now, "b1", must[int64](t)(s.ChangeHead(t.Context())))
+	s.Netboot.RecordBooterPosition(g.now, "b1", must[int64](t)(s.ChangeHead(t.Context())))
 	mustSucceed(t, g.requestPower(api.PowerActionOn))
 }
 
 func TestExpungeWithdrawsErasureOfGracefulRemoval(t *testing.T) {
 	remove := func(t *testing.T) *machineErasureFixture {
 		g := newMachineErasureFixture(t, openFleet(t, sqliteURL(t)))
-		must[api.Node](t)(g.s.RemoveNode(t.Context(), g.now, ada, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+		must[api.Node](t)(g.s.At(g.now, ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
 		return g
 	}
 	t.Run("node", func(t *testing.T) {
 		g := remove(t)
-		wantErrorText(t, errorOf(g.s.RemoveNode(t.Context(), g.now, ada, g.node, api.RemoveNodeRequest{KeepBootRecords: true})), "is to be erased")
+		wantErrorText(t, errorOf(g.s.At(g.now, ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{KeepBootRecords: true})), "is to be erased")
 		mustSucceed(t, g.expunge(nil))
 		g.wantAll(api.ErasureCanceled, "expunged before its data had moved", false)
 	})
@@ -94,7 +94,7 @@ func TestExpungeWithdrawsErasureOfGracefulRemoval(t *testing.T) {
 		r := g.request("X2")
 		r.Removal = lifecycle.RemoveDisk
 		e := must[api.Erasure](t)(g.erase(r))
-		mustSucceed(t, errorOf(g.s.ChangeDisk(t.Context(), g.now, ada, e.DiskID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: e.DiskID, Reason: "failing"})))
+		mustSucceed(t, errorOf(g.s.Hardware.ChangeDisk(t.Context(), g.now, ada, e.DiskID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: e.DiskID, Reason: "failing"})))
 		g.want(e, api.ErasureCanceled, "expunged before its data had moved")
 	})
 }
@@ -105,7 +105,7 @@ func TestMachineErasureSparesDiskOfAnotherNode(t *testing.T) {
 		volume := diskInSlot("sdz", "LUN7", api.Content{Kind: "xfs"})
 		volume.WWN = "0x600a098038303053453f463045727a6d"
 		skipped := func() int {
-			return len(must[api.MachineErasurePlan](t)(s.PlanMachineErasure(t.Context(), g.node)).Skipped)
+			return len(must[api.MachineErasurePlan](t)(s.Erasure.PlanMachineErasure(t.Context(), g.node)).Skipped)
 		}
 		g.reportDisks(0, volume)
 		execSQL(t, s, "INSERT INTO evidence (kind, value, machine_id) SELECT 'disk', '"+volume.Identity()+"', machine_id FROM machines")

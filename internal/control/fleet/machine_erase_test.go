@@ -33,23 +33,23 @@ func newMachineErasureFixture(t *testing.T, s *Fleet) *machineErasureFixture {
 
 func (g *machineErasureFixture) approval() *api.EraseMachineRequest {
 	g.t.Helper()
-	return &api.EraseMachineRequest{Plan: must[api.MachineErasurePlan](g.t)(g.s.PlanMachineErasure(g.t.Context(), g.node)).Digest, Confirm: g.serial}
+	return &api.EraseMachineRequest{Plan: must[api.MachineErasurePlan](g.t)(g.s.Erasure.PlanMachineErasure(g.t.Context(), g.node)).Digest, Confirm: g.serial}
 }
 
 func (g *machineErasureFixture) expunge(r *api.EraseMachineRequest) error {
-	return errorOf(g.s.SaveExpunge(g.t.Context(), g.now, ada, g.node, api.ExpungeRequest{Confirm: g.serial, Reason: "leaving", Erase: r}))
+	return errorOf(g.s.Nodes.SaveExpunge(g.t.Context(), g.now, ada, g.node, api.ExpungeRequest{Confirm: g.serial, Reason: "leaving", Erase: r}))
 }
 
 func (g *machineErasureFixture) registerKey(mac, key string) error {
-	return errorOf(g.s.SaveErasureKey(g.t.Context(), g.now, booterCaller, mac, api.ErasureKeyRequest{Booter: "b1", KeyHash: hex.EncodeToString(store.HashSecret(key))}))
+	return errorOf(g.s.Erasure.SaveErasureKey(g.t.Context(), g.now, booterCaller, mac, api.ErasureKeyRequest{Booter: "b1", KeyHash: hex.EncodeToString(store.HashSecret(key))}))
 }
 
 func (g *machineErasureFixture) ask(key string, self api.ErasingMachine) (api.MachineErasureReceipt, error) {
-	return g.s.SaveMachineErasureReport(g.t.Context(), g.now, anonymous, api.MachineErasureReport{NodeID: g.node, Key: key, Machine: &self})
+	return g.s.Erasure.SaveMachineErasureReport(g.t.Context(), g.now, anonymous, api.MachineErasureReport{NodeID: g.node, Key: key, Machine: &self})
 }
 
 func (g *machineErasureFixture) send(key string, r api.ErasureReport) (proceed bool, _ error) {
-	receipt, err := g.s.SaveMachineErasureReport(g.t.Context(), g.now, anonymous, api.MachineErasureReport{NodeID: g.node, Key: key, Erasure: &r})
+	receipt, err := g.s.Erasure.SaveMachineErasureReport(g.t.Context(), g.now, anonymous, api.MachineErasureReport{NodeID: g.node, Key: key, Erasure: &r})
 	return receipt.Proceed, err
 }
 
@@ -61,7 +61,7 @@ func (g *machineErasureFixture) boot(key string) (started []api.Erasure) {
 		if !must[bool](g.t)(g.send(key, api.ErasureReport{ID: r.ID, Start: &r.Disk})) {
 			g.t.Fatalf("erasure of %s may not start: %s", r.Disk.Serial, g.state().Erasures[len(started)].Problem)
 		}
-		started = append(started, must[api.Erasure](g.t)(g.s.Erasure(g.t.Context(), r.ID)))
+		started = append(started, must[api.Erasure](g.t)(g.s.Erasure.Erasure(g.t.Context(), r.ID)))
 	}
 	return started
 }
@@ -74,7 +74,7 @@ func (g *machineErasureFixture) finish(key string, all ...api.Erasure) {
 
 func (g *machineErasureFixture) state() *api.MachineErasure {
 	g.t.Helper()
-	x, _, err := g.s.MachineErasure(g.t.Context(), g.node)
+	x, _, err := g.s.Erasure.LoadMachineErasure(g.t.Context(), g.node)
 	mustSucceed(g.t, err)
 	return x
 }
@@ -87,7 +87,7 @@ func (g *machineErasureFixture) wantAll(state api.ErasureState, problem string, 
 			g.t.Fatalf("the erasure of %s is %s (%s), want %s (%s)", e.Disk.Serial, e.State, e.Problem, state, problem)
 		}
 	}
-	for _, r := range must[api.BooterFeed](g.t)(g.s.BooterFeed(g.t.Context(), 0)).Records {
+	for _, r := range must[api.BooterFeed](g.t)(g.s.Netboot.BooterFeed(g.t.Context(), 0)).Records {
 		if r.Erase != (served && r.ServerUUID == g.uuid) {
 			g.t.Fatalf("boot record %s has erase = %v", r.MAC, r.Erase)
 		}
@@ -99,21 +99,21 @@ func (g *machineErasureFixture) wantPower(want api.PowerAction, after api.PowerS
 	g.t.Helper()
 	ctx := g.t.Context()
 	g.now = g.now.Add(61 * time.Second)
-	mustSucceed(g.t, g.s.EnforceFences(ctx, g.now))
-	mustSucceed(g.t, g.s.PowerErasingMachines(ctx, g.now))
+	mustSucceed(g.t, g.s.Power.EnforceFences(ctx, g.now))
+	mustSucceed(g.t, g.s.Erasure.PowerErasingMachines(ctx, g.now))
 	l := leaseBMCs(g.t, g.s, g.now, 1)[0]
 	if l.Run == nil && want != "" || l.Run != nil && l.Run.Action != want {
 		g.t.Fatalf("the BMC's operation is %+v, want %q", l.Run, want)
 	}
-	mustSucceed(g.t, g.s.ReleaseBMC(ctx, g.now, l, power.PowerObservation{State: after, At: g.now}, ""))
+	mustSucceed(g.t, g.s.Power.ReleaseBMC(ctx, g.now, l, power.PowerObservation{State: after, At: g.now}, ""))
 }
 
 func TestMachineErasureApproval(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newMachineErasureFixture(t, s)
 		r := g.approval()
-		wantErrorText(t, s.SaveMachineApproval(ctx, g.now, ada, g.node, *r), "the node is in the fleet")
-		wantCode(t, errorOf(s.RemoveNode(ctx, g.now, api.Caller{KeyID: "k", Scope: api.ScopeFull}, g.node, api.RemoveNodeRequest{Erase: r})), api.CodeForbidden)
+		wantErrorText(t, s.Erasure.SaveMachineApproval(ctx, g.now, ada, g.node, *r), "the node is in the fleet")
+		wantCode(t, errorOf(s.At(g.now, api.Caller{KeyID: "k", Scope: api.ScopeFull}).RemoveNode(ctx, g.node, api.RemoveNodeRequest{Erase: r})), api.CodeForbidden)
 		wantErrorText(t, g.expunge(&api.EraseMachineRequest{Plan: r.Plan, Confirm: "X1"}), "not the serial number")
 		execSQL(t, s, "UPDATE registrations SET enrollment_method = 'token'")
 		wantErrorText(t, g.expunge(r), "shared")
@@ -123,7 +123,7 @@ func TestMachineErasureApproval(t *testing.T) {
 		must[api.AdoptedDisk](t)(g.adopt(1, "X3"))
 		g.reportDisks(0, g.old, diskInSlot("sdz", "X3"))
 		wantErrorText(t, g.expunge(r), "not the disks that were reviewed")
-		if p := must[api.MachineErasurePlan](t)(s.PlanMachineErasure(ctx, g.node)); len(p.Skipped) != 1 || p.Skipped[0].Disk.Serial != "X3" {
+		if p := must[api.MachineErasurePlan](t)(s.Erasure.PlanMachineErasure(ctx, g.node)); len(p.Skipped) != 1 || p.Skipped[0].Disk.Serial != "X3" {
 			t.Errorf("another node's disk must be left out: %+v", p.Skipped)
 		}
 		if n := currentNode(t, s, g.uuid); n.Policy != api.PolicyInService || g.state() != nil {
@@ -131,7 +131,7 @@ func TestMachineErasureApproval(t *testing.T) {
 		}
 
 		execSQL(t, s, "UPDATE boot_records SET state = 'discovered', server_uuid = ''")
-		wantErrorText(t, errorOf(s.PlanMachineErasure(ctx, g.node)), "its system disk")
+		wantErrorText(t, errorOf(s.Erasure.PlanMachineErasure(ctx, g.node)), "its system disk")
 	})
 }
 
@@ -142,7 +142,7 @@ func TestMachineErasureNeedsTheMachine(t *testing.T) {
 		mustSucceed(t, g.expunge(r))
 		mustSucceed(t, g.expunge(r)) // the first response was lost
 		g.wantAll(api.ErasureWaiting, "", true)
-		if must[api.StopReceipt](t)(s.SaveStopConfirmation(t.Context(), g.now, api.Caller{NodeID: g.node})).PowerOff {
+		if must[api.StopReceipt](t)(s.Nodes.SaveStopConfirmation(t.Context(), g.now, api.Caller{NodeID: g.node})).PowerOff {
 			t.Error("the agent powers off a machine that is to be erased")
 		}
 		execSQL(t, s, "UPDATE nodes SET fence = 'pending' WHERE fence <> ''")
@@ -177,19 +177,19 @@ func TestMachineErasureNeedsTheMachine(t *testing.T) {
 		again := g.boot("second")
 		wantCode(t, errorOf(g.send("first", api.ErasureReport{ID: again[0].ID, Result: verifiedResult(again[0])})), api.CodeUnauthenticated)
 		g.finish("second", again...)
-		if e := must[api.Erasure](t)(s.Erasure(t.Context(), again[0].ID)); e.State != api.ErasureErased || e.Result.Resumed != 1 {
+		if e := must[api.Erasure](t)(s.Erasure.Erasure(t.Context(), again[0].ID)); e.State != api.ErasureErased || e.Result.Resumed != 1 {
 			t.Errorf("the result must count the restart: %+v", e)
 		}
 		if x := g.state(); x.IsOpen() || len(x.Skipped) != 1 || !must[api.MachineErasureReceipt](t)(g.ask("second", g.self)).PowerOff {
 			t.Errorf("want an ended erasure that lists the new disk, and a power-off: %+v", x)
 		}
-		if failed := must[[]api.Erasure](t)(s.FailedErasures(t.Context(), g.now)); len(failed) != 1 || failed[0].ID != gone.ID || !strings.Contains(failed[0].Problem, "partly erased") {
+		if failed := must[[]api.Erasure](t)(s.Erasure.FailedErasures(t.Context(), g.now)); len(failed) != 1 || failed[0].ID != gone.ID || !strings.Contains(failed[0].Problem, "partly erased") {
 			t.Errorf("failed erasures: %+v", failed)
 		}
 
 		g.now = g.now.Add(time.Second)
-		mustSucceed(t, s.SaveMachineApproval(t.Context(), g.now, ada, g.node, *g.approval()))
-		if x := g.state(); len(x.Erasures) != 1 || x.Erasures[0].Disk.Serial != gone.Disk.Serial || len(must[[]api.Erasure](t)(s.FailedErasures(t.Context(), g.now))) > 0 {
+		mustSucceed(t, s.Erasure.SaveMachineApproval(t.Context(), g.now, ada, g.node, *g.approval()))
+		if x := g.state(); len(x.Erasures) != 1 || x.Erasures[0].Disk.Serial != gone.Disk.Serial || len(must[[]api.Erasure](t)(s.Erasure.FailedErasures(t.Context(), g.now))) > 0 {
 			t.Errorf("a second approval must cover only the failed disk, and clear its failure: %+v", x.Erasures)
 		}
 	})
@@ -199,7 +199,7 @@ func TestMachineErasureAndFencingShareThePower(t *testing.T) {
 	s := openFleet(t, sqliteURL(t))
 	g := newMachineErasureFixture(t, s)
 	confirmTestBMC(t, s, g.uuid)
-	mustSucceed(t, s.SaveBooterStatus(t.Context(), g.now, booterCaller, api.BooterStatus{Booter: "b1"}))
+	mustSucceed(t, s.Netboot.SaveBooterStatus(t.Context(), g.now, booterCaller, api.BooterStatus{Booter: "b1"}))
 	mustSucceed(t, g.expunge(g.approval()))
 	wantErrorText(t, g.registerKey(g.mac, "old software"), "until its BMC has restarted it")
 	g.wantPower(api.PowerActionOff, api.PowerOff)
@@ -207,7 +207,7 @@ func TestMachineErasureAndFencingShareThePower(t *testing.T) {
 	if currentNode(t, s, g.uuid).Unfenced() {
 		t.Fatal("the fence waits for the erasure")
 	}
-	s.RecordBooterPosition(g.now, "b1", must[int64](t)(s.ChangeHead(t.Context())))
+	s.Netboot.RecordBooterPosition(g.now, "b1", must[int64](t)(s.ChangeHead(t.Context())))
 	g.wantPower(api.PowerActionOn, api.PowerOn)
 	g.boot("first")
 	g.wantPower("", api.PowerOn)
@@ -226,15 +226,15 @@ func TestMachineErasureFollowsGracefulRemoval(t *testing.T) {
 	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
 	g := newMachineErasureFixture(t, s)
 	confirmTestBMC(t, s, g.uuid)
-	must[api.Node](t)(s.RemoveNode(ctx, g.now, ada, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+	must[api.Node](t)(s.At(g.now, ada).RemoveNode(ctx, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
 	g.wantAll(api.ErasureWaiting, "", false)
 	wantCode(t, g.registerKey(g.mac, "early"), api.CodeNotFound)
 	g.wantPower("", api.PowerOn)
-	must[api.Node](t)(s.TransitionNode(ctx, g.now, ada, g.node, lifecycle.Resume))
+	must[api.Node](t)(s.At(g.now, ada).TransitionNode(ctx, g.node, lifecycle.Resume))
 	g.wantAll(api.ErasureCanceled, "removal was canceled", false)
 
-	must[api.Node](t)(s.RemoveNode(ctx, g.now, ada, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
-	must[int](t)(s.AdvanceNodes(ctx, g.now))
+	must[api.Node](t)(s.At(g.now, ada).RemoveNode(ctx, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+	must[int](t)(s.Nodes.AdvanceNodes(ctx, g.now))
 	g.wantAll(api.ErasureWaiting, "", true)
 	g.wantPower(api.PowerActionCycle, api.PowerOn)
 	g.wantPower("", api.PowerOn)
@@ -247,7 +247,7 @@ func TestMachineErasureFollowsGracefulRemoval(t *testing.T) {
 func TestMachineErasureLetsMemberLeaveQuorum(t *testing.T) {
 	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
 	g := newMachineErasureFixture(t, s)
-	n := must[api.Node](t)(s.RemoveNode(ctx, g.now, ada, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+	n := must[api.Node](t)(s.At(g.now, ada).RemoveNode(ctx, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
 	mustSucceed(t, s.Snapshot(ctx, "testing", func(r *db.ReadTx) error {
 		if !must[bool](t)(s.IsReadyToLeave(r, &n)) {
 			t.Error("the quorum waits for the erasure, which waits for the removal")
@@ -259,25 +259,27 @@ func TestMachineErasureLetsMemberLeaveQuorum(t *testing.T) {
 func TestMachineErasureIsWithdrawn(t *testing.T) {
 	for problem, withdraw := range map[string]func(*machineErasureFixture) error{
 		"marked as shared": func(g *machineErasureFixture) error {
-			return errorOf(g.s.SetOwnership(g.t.Context(), g.now, ada, g.uuid, api.SharedMachine))
+			return errorOf(g.s.At(g.now, ada).SetOwnership(g.t.Context(), g.uuid, api.OwnershipRequest{Ownership: api.SharedMachine}))
 		},
 		"readmitted": func(g *machineErasureFixture) error {
-			return errorOf(g.s.TransitionRegistration(g.t.Context(), g.now, ada, g.uuid, lifecycle.Readmit))
+			return errorOf(g.s.At(g.now, ada).TransitionRegistration(g.t.Context(), g.uuid, lifecycle.Readmit))
 		},
-		"deleted": func(g *machineErasureFixture) error { return g.s.DeleteRegistration(g.t.Context(), g.now, ada, g.uuid) },
+		"deleted": func(g *machineErasureFixture) error {
+			return g.s.At(g.now, ada).DeleteRegistration(g.t.Context(), g.uuid)
+		},
 		"canceled by": func(g *machineErasureFixture) error {
 			id := g.state().ErasureIDs[0]
-			wantErrorText(g.t, errorOf(g.s.CancelErasure(g.t.Context(), g.now, ada, id, api.CancelErasureRequest{})), "it has started")
-			return errorOf(g.s.CancelErasure(g.t.Context(), g.now, ada, id, api.CancelErasureRequest{Force: true}))
+			wantErrorText(g.t, errorOf(g.s.At(g.now, ada).CancelErasure(g.t.Context(), id, api.CancelErasureRequest{})), "it has started")
+			return errorOf(g.s.At(g.now, ada).CancelErasure(g.t.Context(), id, api.CancelErasureRequest{Force: true}))
 		},
 		"back in time": func(g *machineErasureFixture) error {
-			return errorOf(g.s.EnterRecovery(g.t.Context(), g.now, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
+			return errorOf(g.s.Recovery.EnterRecovery(g.t.Context(), g.now, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
 		},
 	} {
 		t.Run(problem, func(t *testing.T) {
 			g := newMachineErasureFixture(t, openFleet(t, sqliteURL(t)))
 			mustSucceed(t, g.expunge(g.approval()))
-			must[int](t)(g.s.AdvanceNodes(t.Context(), g.now))
+			must[int](t)(g.s.Nodes.AdvanceNodes(t.Context(), g.now))
 			started := g.boot("key")
 			mustSucceed(t, withdraw(g))
 			g.wantAll(api.ErasureFailed, problem, false)

@@ -12,13 +12,13 @@ import (
 
 func mustImport(t testing.TB, s *Fleet, rows ...api.ExpectedRow) api.ImportedMachines {
 	t.Helper()
-	return must[api.ImportedMachines](t)(s.ImportMachines(t.Context(), startTime, ada, api.MachineImport{Rows: rows}))
+	return must[api.ImportedMachines](t)(s.At(startTime, ada).ImportMachines(t.Context(), api.MachineImport{Rows: rows}))
 }
 
 // expectedByHostname returns the imported machine with a hostname.
 func expectedByHostname(t testing.TB, s *Fleet, hostname string) api.ExpectedMachine {
 	t.Helper()
-	for _, x := range must[[]api.ExpectedMachine](t)(api.All(t.Context(), s.ExpectedMachines, api.ExpectedMachineFilter{})) {
+	for _, x := range must[[]api.ExpectedMachine](t)(api.All(t.Context(), s.Registration.ExpectedMachines, api.ExpectedMachineFilter{})) {
 		if x.Hostname == hostname {
 			return x
 		}
@@ -45,7 +45,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 			api.ExpectedRow{MACs: []string{token.mac}, Hostname: "web2", Rack: "r2"},
 			api.ExpectedRow{Serial: claims.serial, Hostname: "web3", Rack: "r3"})
 
-		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: boots.mac, Arch: 7, At: startTime}}))
+		must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: boots.mac, Arch: 7, At: startTime}}))
 		if x := expectedByHostname(t, s, "web1"); x.ServerUUID != "" || !strings.Contains(x.Note, boots.mac+" requested a network boot and is enrolling") {
 			t.Errorf("after its NIC was seen: %+v", x)
 		}
@@ -53,7 +53,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		if st := stateOf(t, s, boots.uuid); st != api.AwaitingSetup {
 			t.Errorf("the import approved the machine: %s", st)
 		}
-		g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, boots.uuid))
+		g := must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, boots.uuid))
 		if g.Expected == nil || g.Expected.Hostname != "web1" || g.Expected.Pool != api.Btrfs || g.Expected.Layout != "mirror" {
 			t.Errorf("setup inputs: %+v", g.Expected)
 		}
@@ -63,12 +63,12 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		completeSetup(t, s, boots, startTime)
 
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, token.enrollRequest(tok, secret, 1)))
-		reply := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, claims.registerRequest()))
+		must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, token.enrollRequest(tok, secret, 1)))
+		reply := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, claims.registerRequest()))
 		if reply.State != api.Pending {
 			t.Errorf("the import approved the machine: %+v", reply)
 		}
-		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
+		must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
 
 		for b, rack := range map[testMachine]string{boots: "r1", token: "r2", claims: "r3"} {
 			if n := currentNode(t, s, b.uuid); n.Labels["rack"] != rack {
@@ -78,16 +78,16 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		checkStore(t, s)
 
 		// Deleting the machine unbinds the row, and a new node gets the labels again.
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, claims.uuid, lifecycle.Disable))
-		if err := s.DeleteRegistration(ctx, startTime, ada, claims.uuid); err != nil {
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, claims.uuid, lifecycle.Disable))
+		if err := s.At(startTime, ada).DeleteRegistration(ctx, claims.uuid); err != nil {
 			t.Fatal(err)
 		}
 		if x := expectedByHostname(t, s, "web3"); x.ServerUUID != "" || x.MatchedAt != nil {
 			t.Errorf("still matched after deletion: %+v", x)
 		}
 		old := currentNode(t, s, claims.uuid).ID
-		reply = must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, claims.registerRequest()))
-		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
+		reply = must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, claims.registerRequest()))
+		must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
 		if n := currentNode(t, s, claims.uuid); n.ID == old || n.Labels["rack"] != "r3" {
 			t.Errorf("after enrolling again: %+v, was %s", n, old)
 		}
@@ -103,7 +103,7 @@ func TestImportAllOrNothing(t *testing.T) {
 		rows := []api.ExpectedRow{{Serial: "A1", Hostname: "h1", Rack: "r1"}, {Serial: "A2", MACs: []string{"52:54:00:aa:00:02"}, Hostname: "h2"}}
 		db := rawDB(t, s)
 		empty := dumpDB(t, db)
-		tried := must[api.ImportedMachines](t)(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: rows, DryRun: true}))
+		tried := must[api.ImportedMachines](t)(s.At(startTime, ada).ImportMachines(ctx, api.MachineImport{Rows: rows, DryRun: true}))
 		if len(tried.Lines) != 2 || tried.Lines[1].Outcome != api.ImportAdds || dumpDB(t, db) != empty {
 			t.Fatalf("a dry run: %+v", tried)
 		}
@@ -114,10 +114,10 @@ func TestImportAllOrNothing(t *testing.T) {
 			t.Errorf("repeated import: %+v", again)
 		}
 		bad := append([]api.ExpectedRow{{Serial: "A3", Hostname: "h3"}}, api.ExpectedRow{Line: 9, Serial: "A1", Hostname: "h2"})
-		if tried := must[api.ImportedMachines](t)(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: bad, DryRun: true})); tried.Refused() != 1 {
+		if tried := must[api.ImportedMachines](t)(s.At(startTime, ada).ImportMachines(ctx, api.MachineImport{Rows: bad, DryRun: true})); tried.Refused() != 1 {
 			t.Errorf("a dry run of a bad table: %+v", tried)
 		}
-		_, err := s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: bad})
+		_, err := s.At(startTime, ada).ImportMachines(ctx, api.MachineImport{Rows: bad})
 		if p, ok := err.(*api.Problem); !ok || p.Code != api.CodeInvalid || len(p.Errors) != 1 || p.Errors[0].Field != "line 9, hostname" || dumpDB(t, db) != before {
 			t.Errorf("a bad table: %v", err)
 		}
@@ -126,7 +126,7 @@ func TestImportAllOrNothing(t *testing.T) {
 		for i := range all {
 			all[i] = api.ExpectedRow{Serial: "A8", Hostname: "h8"}
 		}
-		_, err = s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: all})
+		_, err = s.At(startTime, ada).ImportMachines(ctx, api.MachineImport{Rows: all})
 		if p, ok := err.(*api.Problem); !ok || p.Code != api.CodeInvalid || len(p.Errors) != registration.MaxImportErrors+1 || !strings.Contains(p.Errors[registration.MaxImportErrors].Message, "19896 faults more") {
 			t.Errorf("a table that is wrong throughout: %.500v", err)
 		}
@@ -135,7 +135,7 @@ func TestImportAllOrNothing(t *testing.T) {
 		if x := expectedByHostname(t, s, "h1"); traded.Lines[0].Outcome != api.ImportChanges || x.Serial != "A2" || len(x.MACs) != 0 {
 			t.Errorf("after the swap: %+v, %+v", traded, x)
 		}
-		if err := s.RemoveExpected(ctx, startTime, ada, expectedByHostname(t, s, "h1").ID); err != nil {
+		if err := s.At(startTime, ada).RemoveExpected(ctx, expectedByHostname(t, s, "h1").ID); err != nil {
 			t.Fatal(err)
 		}
 		mustImport(t, s, api.ExpectedRow{Serial: "A9", Hostname: "h1"}) // the hostname is free again
@@ -159,13 +159,13 @@ func TestImportOfKnownMachines(t *testing.T) {
 		}
 		// A new import updates a matched node's labels, except those that an operator
 		// set.
-		must[api.Node](t)(s.LabelNode(ctx, startTime, ada, currentNode(t, s, in.uuid).ID, api.LabelChange{Set: map[string]string{"mine": "1"}}))
+		must[api.Node](t)(s.At(startTime, ada).LabelNode(ctx, currentNode(t, s, in.uuid).ID, api.LabelChange{Set: map[string]string{"mine": "1"}}))
 		mustImport(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Labels: map[string]string{"role": "db"}})
 		if l := currentNode(t, s, in.uuid).Labels; len(l) != 2 || l["role"] != "db" || l["mine"] != "1" {
 			t.Errorf("labels: %v", l)
 		}
-		must[api.Node](t)(s.LabelNode(ctx, startTime, ada, currentNode(t, s, in.uuid).ID, api.LabelChange{Set: map[string]string{"role": "web"}}))
-		must[api.Node](t)(s.LabelNode(ctx, startTime, ada, currentNode(t, s, old.uuid).ID, api.LabelChange{Set: map[string]string{"rack": "r2"}}))
+		must[api.Node](t)(s.At(startTime, ada).LabelNode(ctx, currentNode(t, s, in.uuid).ID, api.LabelChange{Set: map[string]string{"role": "web"}}))
+		must[api.Node](t)(s.At(startTime, ada).LabelNode(ctx, currentNode(t, s, old.uuid).ID, api.LabelChange{Set: map[string]string{"rack": "r2"}}))
 		mustImport(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Rack: "r8", Labels: map[string]string{"role": "cache"}},
 			api.ExpectedRow{Serial: old.serial, Rack: "r5", Labels: map[string]string{"role": "db"}})
 		if l := currentNode(t, s, in.uuid).Labels; l["role"] != "web" || l["rack"] != "r8" {
@@ -176,7 +176,7 @@ func TestImportOfKnownMachines(t *testing.T) {
 		}
 		refused := func(name, field, reason string, row api.ExpectedRow) {
 			t.Helper()
-			_, err := s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: []api.ExpectedRow{row}})
+			_, err := s.At(startTime, ada).ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{row}})
 			if p, ok := err.(*api.Problem); !ok || len(p.Errors) != 1 || p.Errors[0].Field != "line 1, "+field || !strings.Contains(p.Errors[0].Message, reason) {
 				t.Errorf("%s: %v", name, err)
 			}
@@ -190,10 +190,10 @@ func TestImportOfKnownMachines(t *testing.T) {
 
 		a := newApproval(t, s, other, startTime)
 		a.Plan.Hostname = "WEB2"
-		if _, err := s.SaveApproval(ctx, startTime, ada, other.uuid, a); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "reserved") {
+		if _, err := s.Registration.SaveApproval(ctx, startTime, ada, other.uuid, a); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "reserved") {
 			t.Errorf("another machine takes a reserved hostname: %v", err)
 		}
-		if err := s.CheckHostnameAvailable(ctx, "web2", waits.uuid); err != nil {
+		if err := s.Registration.CheckHostnameAvailable(ctx, "web2", waits.uuid); err != nil {
 			t.Errorf("its own hostname: %v", err)
 		}
 		checkStore(t, s)
@@ -221,13 +221,13 @@ func TestImportPartialMatch(t *testing.T) {
 						t.Errorf("%s: %+v", name, x)
 					}
 				}
-				if g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid)); g.Expected != nil || len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "differs from its imported row") {
+				if g := must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, b.uuid)); g.Expected != nil || len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "differs from its imported row") {
 					t.Errorf("setup inputs: %+v", g)
 				}
-				must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, ms[0].ID, e))
+				must[api.Machine](t)(s.At(startTime, ada).TransitionMachine(ctx, ms[0].ID, e))
 				moved := b.announcement("s2") // it boots again
-				must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, moved))
-				m := must[api.Machine](t)(s.Machine(ctx, ms[0].ID))
+				must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, moved))
+				m := must[api.Machine](t)(s.Registration.Machine(ctx, ms[0].ID))
 				x1, x2 := expectedByHostname(t, s, "web1"), expectedByHostname(t, s, "web2")
 				switch e {
 				case lifecycle.Accept: // the serial number selects web1
@@ -254,8 +254,8 @@ func TestCapacityOfNodeWithoutSetup(t *testing.T) {
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
 		q := b.enrollRequest(tok, secret, 1)
 		q.Sysinfo = []byte(strings.Replace(string(b.sysinfo()), `{"UUID"`, `{"Muster":{"root_mib":20480},"UUID"`, 1))
-		must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, q))
-		state := must[planning.FleetState](t)(s.NewFleetReader().ReadAll(ctx, startTime))
+		must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, q))
+		state := must[planning.FleetState](t)(s.Planning.NewFleetReader().ReadAll(ctx, startTime))
 		if len(state.Nodes) != 1 || state.Nodes[0].Capacity == nil || state.Nodes[0].Capacity.PoolMiB != 20480 {
 			t.Errorf("%+v", state.Nodes)
 		}
@@ -271,11 +271,11 @@ func TestSetupInputsWarnOfFirmware(t *testing.T) {
 		announceAndSurvey(t, s, b, startTime)
 		disks := b.disks()
 		disks[0].Model = "Disk 9"
-		if err := s.RecordSurvey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: disks}); err != nil {
+		if err := s.Registration.RecordSurvey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: disks}); err != nil {
 			t.Fatal(err)
 		}
-		must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
-		g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid))
+		must[api.FirmwareMinimum](t)(s.At(startTime, ada).SetFirmwareMinimum(ctx, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
+		g := must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, b.uuid))
 		if len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "is unknown; 1.1 is the minimum") {
 			t.Errorf("%q", g.Warnings)
 		}

@@ -29,7 +29,7 @@ func TestUnapprovedStorageIsBounded(t *testing.T) {
 		register := func(n int, source string, padding int) error {
 			q := machineNo(n).registerRequest()
 			q.Sysinfo = machineNo(n).paddedSysinfo(padding)
-			_, err := s.SaveRegistration(t.Context(), startTime, api.Caller{Source: source}, q)
+			_, err := s.Registration.SaveRegistration(t.Context(), startTime, api.Caller{Source: source}, q)
 			return err
 		}
 		for n := range 4 {
@@ -45,7 +45,7 @@ func TestUnapprovedStorageIsBounded(t *testing.T) {
 		if err := register(6, "192.0.2.1", 1_000_000); err != nil {
 			t.Errorf("another source: %v", err)
 		}
-		if err := s.DeleteRegistration(t.Context(), startTime, ada, machineNo(0).uuid); err != nil {
+		if err := s.At(startTime, ada).DeleteRegistration(t.Context(), machineNo(0).uuid); err != nil {
 			t.Fatal(err)
 		}
 		if err := register(4, "2001:db8::9", 1_000_000); err != nil {
@@ -55,12 +55,12 @@ func TestUnapprovedStorageIsBounded(t *testing.T) {
 		// A machine that conflicts with a registered one is stored too.
 		twin := machineNo(7)
 		twin.uuid = machineNo(5).uuid
-		s.SaveRegistration(t.Context(), startTime, api.Caller{Source: "192.0.2.2"}, twin.registerRequest())
+		s.Registration.SaveRegistration(t.Context(), startTime, api.Caller{Source: "192.0.2.2"}, twin.registerRequest())
 		if n, stored := queryInt(t, s, `SELECT count(*) FROM unapproved_storage`), queryInt(t, s, `SELECT count(*) FROM machines`); n != stored {
 			t.Errorf("%d of %d machines are counted", n, stored)
 		}
 		for range 2 {
-			if _, err := s.Expire(t.Context(), startTime.Add(lifecycle.UnapprovedDeadline+time.Hour)); err != nil {
+			if _, err := s.Expiry.Expire(t.Context(), startTime.Add(lifecycle.UnapprovedDeadline+time.Hour)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -82,7 +82,7 @@ func TestBooterStorageIsBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 		by.Scope = api.ScopeURenroll
-		_, err := s.SaveAnnouncement(t.Context(), startTime, by, a)
+		_, err := s.Registration.SaveAnnouncement(t.Context(), startTime, by, a)
 		wantCode(t, err, api.CodeTooMany)
 		announceAndSurvey(t, s, machineNo(2), startTime)
 	})
@@ -92,12 +92,12 @@ func TestTokensAndWindowsIgnoreWaitingMachines(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		execSQL(t, s, fmt.Sprint(`UPDATE audit_head SET waiting = `, store.MaxUnapprovedMachines))
-		_, err := s.SaveRegistration(ctx, startTime, anonymous, machineNo(1).registerRequest())
+		_, err := s.Registration.SaveRegistration(ctx, startTime, anonymous, machineNo(1).registerRequest())
 		wantCode(t, err, api.CodeTooMany)
 		token, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
-		must[api.EnrollReply](t)(s.RedeemToken(ctx, startTime, anonymous, machineNo(2).enrollRequest(token, secret, 1)))
-		must[api.Window](t)(s.OpenWindow(ctx, startTime, ada, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 600}))
-		if r := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(3).registerRequest())); r.State != api.Approved {
+		must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, startTime, anonymous, machineNo(2).enrollRequest(token, secret, 1)))
+		must[api.Window](t)(s.At(startTime, ada).OpenWindow(ctx, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 600}))
+		if r := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, machineNo(3).registerRequest())); r.State != api.Approved {
 			t.Errorf("under a window: %+v", r)
 		}
 		execSQL(t, s, `UPDATE audit_head SET waiting = 0`)
@@ -110,7 +110,7 @@ func TestReportedPartsAreBounded(t *testing.T) {
 		setUpSite(t, s)
 		announceAndSurvey(t, s, machineNo(1), startTime)
 		completeSetup(t, s, machineNo(1), startTime)
-		node := api.Caller{NodeID: must[api.Registration](t)(s.Registration(t.Context(), machineNo(1).uuid)).NodeID}
+		node := api.Caller{NodeID: must[api.Registration](t)(s.Registration.Registration(t.Context(), machineNo(1).uuid)).NodeID}
 		for round := range 5 {
 			var h api.Hardware
 			for i := range 1000 {
@@ -120,7 +120,7 @@ func TestReportedPartsAreBounded(t *testing.T) {
 					h.Disks = append(h.Disks, api.HardwareDisk{Disk: api.Disk{Path: "/dev/" + name, Serial: name}})
 				}
 			}
-			if err := s.SaveHardware(t.Context(), startTime, node, h); err != nil {
+			if err := s.At(startTime, node).LinkHardware(t.Context(), h); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -113,16 +113,16 @@ func binaryColumns(t *testing.T, s *Fleet) map[string][]string {
 // fillSealedColumns adds the encrypted values that fillAllTables leaves out.
 func fillSealedColumns(t *testing.T, s *Fleet) {
 	ctx := t.Context()
-	node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+	node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 	execSQL(t, s, "UPDATE own_declarations SET fallback = sealed")
 	execSQL(t, s, "UPDATE node_holds SET generation = 50")
-	if err := s.SaveDigests(ctx, startTime, api.Caller{NodeID: node}, map[string]string{}); err != nil {
+	if err := s.At(startTime, api.Caller{NodeID: node}).SetLinkDigests(ctx, api.DeclarationDigests{Digests: map[string]string{}}); err != nil {
 		t.Fatal(err)
 	}
-	request := must[[]api.LogRequest](t)(s.PendingLogRequests(ctx, startTime, node))[0]
-	must[bool](t)(s.PutLogBatch(ctx, startTime, api.Caller{NodeID: node}, api.LogUpload{ID: request.ID, Seq: 1}))
+	request := must[[]api.LogRequest](t)(s.Delivery.PendingLogRequests(ctx, startTime, node))[0]
+	must[bool](t)(s.Delivery.PutLogBatch(ctx, startTime, api.Caller{NodeID: node}, api.LogUpload{ID: request.ID, Seq: 1}))
 	key := s.NewIdempotencyKey(ada, "k2", nil, "e2")
-	must[api.CreatedKey](t)(s.CreateKey(key.Bind(ctx), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+	must[api.CreatedKey](t)(s.At(startTime, ada).CreateKey(key.Bind(ctx), api.CreateKeyRequest{Scope: api.ScopeFull}))
 	if err := s.SaveIdempotentResponse(ctx, startTime, key, "a response"); err != nil {
 		t.Fatal(err)
 	}
@@ -130,7 +130,7 @@ func fillSealedColumns(t *testing.T, s *Fleet) {
 		t.Fatal(err)
 	}
 	for i := range 40 { // more than a page
-		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "s"+strings.Repeat("x", i), api.SecretValue{Value: "v"}))
+		must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "s"+strings.Repeat("x", i), api.SecretValue{Value: "v"}))
 	}
 }
 
@@ -171,11 +171,11 @@ func TestRotationReencryptsEveryColumn(t *testing.T) {
 func TestRotationKeepsDerivedValues(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, node := t.Context(), twoNodes(t, s)[0]
-		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "one"}))
-		declared := must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
-		code := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, machineNo(30).registerRequest())).ClaimCode
+		must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: "one"}))
+		declared := must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
+		code := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, machineNo(30).registerRequest())).ClaimCode
 		key := s.NewIdempotencyKey(ada, "k", nil, "first")
-		must[api.CreatedKey](t)(s.CreateKey(key.Bind(ctx), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+		must[api.CreatedKey](t)(s.At(startTime, ada).CreateKey(key.Bind(ctx), api.CreateKeyRequest{Scope: api.ScopeFull}))
 		if err := s.SaveIdempotentResponse(ctx, startTime, key, "a response"); err != nil {
 			t.Fatal(err)
 		}
@@ -185,17 +185,17 @@ func TestRotationKeepsDerivedValues(t *testing.T) {
 		must[store.Reencrypted](t)(switchMasterKey(t, s).Reencrypt(ctx, atStart, ada))
 		s, _ = mustOpenWithKeys(t, s, nextMasterKey)
 
-		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "one"}))
-		if again := must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key"))); again.Generation != declared.Generation {
+		must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: "one"}))
+		if again := must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key"))); again.Generation != declared.Generation {
 			t.Errorf("the same declaration became generation %d, from %d", again.Generation, declared.Generation)
 		}
 		must[checkpoint.Checkpoint](t)(s.Signer.Verify(signed))
 		if len(quorumKey) == 0 || !quorumKey.Equal(s.QuorumKey) {
 			t.Error("the key that signs for the quorums has changed")
 		}
-		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, code))
+		must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime, ada, code))
 		retry, response := s.NewIdempotencyKey(ada, "k", nil, "second"), ""
-		_, err := s.CreateKey(retry.Bind(ctx), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull})
+		_, err := s.At(startTime, ada).CreateKey(retry.Bind(ctx), api.CreateKeyRequest{Scope: api.ScopeFull})
 		wantCode(t, err, api.CodeConflict)
 		use := must[*store.IdempotencyKeyUse](t)(s.IdempotencyKeyUse(ctx, startTime, retry))
 		if must[bool](t)(use.DecodeResponse(&response)); !use.SameRequest || response != "a response" {
@@ -259,7 +259,7 @@ func TestRotationStopsIfReplicaLacksKey(t *testing.T) {
 		if err := s.RefreshKeyring(ctx, startTime, "cp2"); err != nil {
 			t.Error(err)
 		}
-		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "one"}))
+		must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: "one"}))
 	})
 }
 
@@ -268,12 +268,12 @@ func TestRotationStopsIfReplicaLacksKey(t *testing.T) {
 func TestPausedReplicaIsFencedByRotation(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, node := t.Context(), twoNodes(t, s)[0]
-		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "one"}))
-		must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
+		must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: "one"}))
+		must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
 		paused, file := mustOpenWithKeys(t, s, masterKey)
 		must[store.Reencrypted](t)(switchMasterKey(t, s).Reencrypt(ctx, atStart, ada))
 
-		_, err := paused.SetSecret(ctx, startTime, ada, "other", api.SecretValue{Value: "two"})
+		_, err := paused.At(startTime, ada).SetSecret(ctx, "other", api.SecretValue{Value: "two"})
 		wantCode(t, err, api.CodeUnavailable)
 		wantCode(t, paused.Write(ctx, "acting on a lost declaration", startTime, ada, func(tx *store.Tx) error {
 			if _, err := paused.FindDeclaration(tx, node); !errors.Is(err, store.ErrUndecryptable) {
@@ -284,9 +284,9 @@ func TestPausedReplicaIsFencedByRotation(t *testing.T) {
 		wantCode(t, paused.CheckMasterKey(ctx), api.CodeUnavailable)
 
 		file.add(nextMasterKey)
-		must[api.Secret](t)(paused.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "two"}))
+		must[api.Secret](t)(paused.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: "two"}))
 		after, _ := mustOpenWithKeys(t, s, nextMasterKey)
-		if n := must[delivery.PendingUpdates](t)(after.PendingUpdates(ctx, node, 0)); n.Declaration == nil || n.Declaration.Values["secret_key"] != "two" {
+		if n := must[delivery.PendingUpdates](t)(after.Delivery.PendingUpdates(ctx, node, 0)); n.Declaration == nil || n.Declaration.Values["secret_key"] != "two" {
 			t.Errorf("delivered %+v", n.Declaration)
 		}
 	})
@@ -297,7 +297,7 @@ func TestRotationWaitsForWriteInProgress(t *testing.T) {
 	t.Parallel()
 	s := openFleet(t, postgresURL(t))
 	sealed, release, written := make(chan struct{}), make(chan struct{}), make(chan error, 1)
-	must[api.Secret](t)(s.SetSecret(t.Context(), startTime, ada, "key", api.SecretValue{Value: "one"}))
+	must[api.Secret](t)(s.At(startTime, ada).SetSecret(t.Context(), "key", api.SecretValue{Value: "one"}))
 	go func() {
 		written <- s.Write(t.Context(), "a slow write", startTime, ada, func(tx *store.Tx) error {
 			_, err := tx.Seal([]byte("two"), "secret key")

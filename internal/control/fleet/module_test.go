@@ -22,13 +22,13 @@ func TestModules(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		add := func(m module.Module, want bool) (api.ModuleVersion, error) {
-			return s.AddModule(ctx, startTime, ada, m, want)
+			return s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: m, StoreOnly: !want})
 		}
 		before := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "module/motd"}))
 		if v := must[api.ModuleVersion](t)(add(motdModule("one"), true)); v.Version != 1 || !v.Desired || v.Place != "each node" || !v.AddedAt.Equal(startTime) {
 			t.Errorf("%+v", v)
 		}
-		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, startTime.Add(time.Hour), ada, motdModule("one"), true)); v.Version != 1 || !v.AddedAt.Equal(startTime) {
+		if v := must[api.ModuleVersion](t)(s.At(startTime.Add(time.Hour), ada).AddModule(ctx, api.AddModuleRequest{Module: motdModule("one")})); v.Version != 1 || !v.AddedAt.Equal(startTime) {
 			t.Errorf("adding the same content again: %+v", v)
 		}
 		if n := len(must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "module/motd"}))) - len(before); n != 2 {
@@ -37,11 +37,11 @@ func TestModules(t *testing.T) {
 		if v := must[api.ModuleVersion](t)(add(motdModule("two"), false)); v.Version != 2 || v.Desired {
 			t.Errorf("%+v", v)
 		}
-		wanted := must[[]module.Module](t)(s.DesiredModules(ctx))
+		wanted := must[[]module.Module](t)(s.Planning.DesiredModules(ctx))
 		if len(wanted) != 1 || wanted[0].Version != 1 || wanted[0].Resources[0].File.Content != "one" {
 			t.Errorf("%+v", wanted)
 		}
-		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Version != 1 || !all[0].Desired || all[0].Document != nil {
+		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Planning.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Version != 1 || !all[0].Desired || all[0].Document != nil {
 			t.Errorf("%+v", all)
 		}
 
@@ -67,27 +67,27 @@ func TestModules(t *testing.T) {
 		wantCode(t, err, api.CodeInvalid)
 
 		// Select an older version, then none.
-		if v := must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "motd", 1)); v.Version != 1 || !v.Desired {
+		if v := must[api.ModuleVersion](t)(s.At(startTime, ada).SetDesiredVersion(ctx, "motd", 1)); v.Version != 1 || !v.Desired {
 			t.Errorf("%+v", v)
 		}
-		_, err = s.SetDesiredVersion(ctx, startTime, ada, "motd", 3)
+		_, err = s.At(startTime, ada).SetDesiredVersion(ctx, "motd", 3)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.SetDesiredVersion(ctx, startTime, ada, "nothing", 1)
+		_, err = s.At(startTime, ada).SetDesiredVersion(ctx, "nothing", 1)
 		wantCode(t, err, api.CodeNotFound)
 		for range 2 { // a repeated removal changes nothing
-			if err := s.RemoveModule(ctx, startTime, ada, "motd"); err != nil {
+			if err := s.At(startTime, ada).RemoveModule(ctx, "motd"); err != nil {
 				t.Fatal(err)
 			}
 		}
-		wantCode(t, s.RemoveModule(ctx, startTime, ada, "nothing"), api.CodeNotFound)
-		all := must[[]api.ModuleVersion](t)(api.All(ctx, s.ListModuleVersions, api.ModuleVersionFilter{Module: "motd"}))
+		wantCode(t, s.At(startTime, ada).RemoveModule(ctx, "nothing"), api.CodeNotFound)
+		all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Planning.ListModuleVersions, api.ModuleVersionFilter{Module: "motd"}))
 		if len(all) != 3 || all[0].Version != 7 || all[0].Desired || all[2].Document.Resources[0].File.Content != "one" {
 			t.Errorf("%+v", all)
 		}
-		if wanted := must[[]module.Module](t)(s.DesiredModules(ctx)); len(wanted) != 0 {
+		if wanted := must[[]module.Module](t)(s.Planning.DesiredModules(ctx)); len(wanted) != 0 {
 			t.Errorf("%+v", wanted)
 		}
-		_, err = api.All(ctx, s.ListModuleVersions, api.ModuleVersionFilter{Module: "nothing"})
+		_, err = api.All(ctx, s.Planning.ListModuleVersions, api.ModuleVersionFilter{Module: "nothing"})
 		wantCode(t, err, api.CodeNotFound)
 		if n := countAuditEntries(t, s, "module/motd", planning.ActionRemoveModule); n != 1 {
 			t.Errorf("%d audit entries for one removal", n)
@@ -107,7 +107,7 @@ func TestModuleValidation(t *testing.T) {
 	} {
 		m := motdModule("x")
 		m.Resources = []resource.Resource{r}
-		_, err := s.AddModule(t.Context(), startTime, ada, m, true)
+		_, err := s.At(startTime, ada).AddModule(t.Context(), api.AddModuleRequest{Module: m})
 		wantCode(t, err, api.CodeInvalid)
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "planted") {
 			t.Errorf("%v, want %q", err, want)
@@ -122,7 +122,7 @@ func TestModuleValidation(t *testing.T) {
 	} {
 		m := motdModule("x")
 		m.Place = place
-		_, err := s.AddModule(t.Context(), startTime, ada, m, true)
+		_, err := s.At(startTime, ada).AddModule(t.Context(), api.AddModuleRequest{Module: m})
 		wantCode(t, err, api.CodeInvalid)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
@@ -130,7 +130,7 @@ func TestModuleValidation(t *testing.T) {
 	}
 	m := motdModule("x")
 	m.Resources[0].File = &resource.File{Path: "/etc/key", Secret: true, Template: "{{ grant_app_password }}"}
-	must[api.ModuleVersion](t)(s.AddModule(t.Context(), startTime, ada, m, true))
+	must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(t.Context(), api.AddModuleRequest{Module: m}))
 }
 
 // A dependency cycle, direct or indirect, is rejected when the module becomes desired.
@@ -140,7 +140,7 @@ func TestModuleDependencyCycle(t *testing.T) {
 		add := func(name string, want bool, after ...string) error {
 			m := motdModule(name)
 			m.Name, m.After = name, after
-			_, err := s.AddModule(ctx, startTime, ada, m, want)
+			_, err := s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: m, StoreOnly: !want})
 			return err
 		}
 		for _, err := range []error{add("a", true, "b"), add("b", true, "c"), add("d", true, "a"), add("c", false, "a")} {
@@ -148,19 +148,19 @@ func TestModuleDependencyCycle(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, err := s.SetDesiredVersion(ctx, startTime, ada, "c", 1)
+		_, err := s.At(startTime, ada).SetDesiredVersion(ctx, "c", 1)
 		for _, err := range []error{err, add("c", true, "d", "a")} {
 			if wantCode(t, err, api.CodeInvalid); !strings.Contains(err.Error(), " after a after b after c; none of these modules could start") {
 				t.Errorf("%v", err)
 			}
 		}
-		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.ListModuleVersions, api.ModuleVersionFilter{Module: "c"})); len(all) != 1 || all[0].Desired {
+		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Planning.ListModuleVersions, api.ModuleVersionFilter{Module: "c"})); len(all) != 1 || all[0].Desired {
 			t.Errorf("the rejected version was stored: %+v", all)
 		}
 		if err := add("b", true); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.SetDesiredVersion(ctx, startTime, ada, "c", 1); err != nil {
+		if _, err := s.At(startTime, ada).SetDesiredVersion(ctx, "c", 1); err != nil {
 			t.Error(err)
 		}
 		checkStore(t, s)
@@ -172,19 +172,19 @@ func TestModulesAreListedFromColumns(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		for _, text := range []string{"one", "two", "three"} {
-			must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule(text), false))
+			must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: motdModule(text), StoreOnly: true}))
 		}
 		execSQL(t, s, `UPDATE modules SET document = 'spoiled' WHERE name = 'motd' AND version < 3`)
-		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Place != "each node" || all[0].Document != nil {
+		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Planning.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Place != "each node" || all[0].Document != nil {
 			t.Errorf("%+v", all)
 		}
-		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("four"), true)); v.Version != 4 || v.Document == nil {
+		if v := must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: motdModule("four")})); v.Version != 4 || v.Document == nil {
 			t.Errorf("%+v", v)
 		}
-		if v := must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "motd", 3)); v.Document == nil || v.Document.Resources[0].File.Content != "three" {
+		if v := must[api.ModuleVersion](t)(s.At(startTime, ada).SetDesiredVersion(ctx, "motd", 3)); v.Document == nil || v.Document.Resources[0].File.Content != "three" {
 			t.Errorf("%+v", v)
 		}
-		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Version != 3 {
+		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Planning.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Version != 3 {
 			t.Errorf("%+v", all)
 		}
 	})

@@ -17,12 +17,12 @@ func TestAdvanceNodesInBatches(t *testing.T) {
 	var ids []string
 	for i := 1; i <= n; i++ {
 		setUpNode(t, s, machineNo(i), startTime)
-		ids = append(ids, must[api.Registration](t)(s.Registration(t.Context(), machineNo(i).uuid)).NodeID)
+		ids = append(ids, must[api.Registration](t)(s.Registration.Registration(t.Context(), machineNo(i).uuid)).NodeID)
 	}
 	all := func(e api.Event, current api.NodeState) (commits int) {
 		t.Helper()
 		for _, id := range ids {
-			must[api.Node](t)(s.TransitionNode(t.Context(), startTime, ada, id, e))
+			must[api.Node](t)(s.At(startTime, ada).TransitionNode(t.Context(), id, e))
 		}
 		s.InjectFault(func(_ *sql.Conn, point string) error {
 			if point == "COMMIT" {
@@ -30,10 +30,10 @@ func TestAdvanceNodesInBatches(t *testing.T) {
 			}
 			return nil
 		})
-		_, err := s.AdvanceNodes(t.Context(), startTime)
+		_, err := s.Nodes.AdvanceNodes(t.Context(), startTime)
 		s.InjectFault(nil)
 		settled := 0
-		for _, node := range must[[]api.Node](t)(api.All(t.Context(), s.ListNodes, api.NodeFilter{})) {
+		for _, node := range must[[]api.Node](t)(api.All(t.Context(), s.Nodes.ListNodes, api.NodeFilter{})) {
 			if node.State == current {
 				settled++
 			}

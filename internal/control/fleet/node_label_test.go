@@ -16,7 +16,7 @@ func TestLabels(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		auditLength := func() int64 {
 			return must[api.AuditVerdict](t)(s.VerifyAudit(ctx)).VerifiedTo
 		}
@@ -33,78 +33,78 @@ func TestLabels(t *testing.T) {
 				t.Errorf("%s: %d entries in the audit, want 1", name, n)
 			}
 		}
-		disks := must[[]api.NodeDisk](t)(api.All(ctx, s.ListDisks, api.DiskFilter{}))
+		disks := must[[]api.NodeDisk](t)(api.All(ctx, s.Hardware.ListDisks, api.DiskFilter{}))
 		if len(disks) == 0 || !disks[0].Member || disks[0].NodeID != node {
 			t.Fatalf("disks: %+v", disks)
 		}
 		machines := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{}))
 		twice("labels", func() error {
-			_, err := s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1", "row": "2"}, Remove: []string{"power"}})
+			_, err := s.At(startTime, ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r1", "row": "2"}, Remove: []string{"power"}})
 			return err
 		})
 		twice("label removal", func() error {
-			_, err := s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Remove: []string{"row"}})
+			_, err := s.At(startTime, ada).LabelNode(ctx, node, api.LabelChange{Remove: []string{"row"}})
 			return err
 		})
 		twice("a disk's label", func() error {
-			_, err := s.LabelDisk(ctx, startTime, ada, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "fast"}})
+			_, err := s.At(startTime, ada).LabelDisk(ctx, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "fast"}})
 			return err
 		})
 		held := module.Capacity{CPUMillis: 1500, MemoryMiB: 8192, DiskMiB: 1}
-		twice("a reservoir", func() error { _, err := s.SetReservoir(ctx, startTime, ada, node, held); return err })
+		twice("a reservoir", func() error { _, err := s.At(startTime, ada).SetReservoir(ctx, node, held); return err })
 		twice("a note", func() error {
-			_, err := s.NoteNode(ctx, startTime, ada, node, api.Note{Note: " fan 3\nwas changed "})
+			_, err := s.At(startTime, ada).NoteNode(ctx, node, api.Note{Note: " fan 3\nwas changed "})
 			return err
 		})
 		twice("a machine's note", func() error {
-			_, err := s.NoteMachine(ctx, startTime, ada, machines[0].ID, api.Note{Note: "lent"})
+			_, err := s.At(startTime, ada).NoteMachine(ctx, machines[0].ID, api.Note{Note: "lent"})
 			return err
 		})
-		n := must[api.NodeDetail](t)(s.LoadNode(ctx, node))
+		n := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node))
 		if !maps.Equal(n.Labels, map[string]string{"rack": "r1"}) || n.Reservoir != held || n.Note != "fan 3\nwas changed" || n.Disks[0].Labels["class"] != "fast" {
 			t.Errorf("%+v", n)
 		}
-		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, "no_provision"))
-		if all := must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{})); all[0].Labels["rack"] != "r1" || all[0].Reservoir != held {
+		must[api.Node](t)(s.At(startTime, ada).TransitionNode(ctx, node, "no_provision"))
+		if all := must[[]api.Node](t)(api.All(ctx, s.Nodes.ListNodes, api.NodeFilter{})); all[0].Labels["rack"] != "r1" || all[0].Reservoir != held {
 			t.Errorf("%+v", all)
 		}
-		if m := must[api.Machine](t)(s.Machine(ctx, machines[0].ID)); m.Note != "lent" {
+		if m := must[api.Machine](t)(s.Registration.Machine(ctx, machines[0].ID)); m.Note != "lent" {
 			t.Errorf("%+v", m)
 		}
-		must[api.Node](t)(s.SetReservoir(ctx, startTime, ada, node, module.Capacity{}))
-		if n := must[api.NodeDetail](t)(s.LoadNode(ctx, node)); n.Reservoir != (module.Capacity{}) {
+		must[api.Node](t)(s.At(startTime, ada).SetReservoir(ctx, node, module.Capacity{}))
+		if n := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); n.Reservoir != (module.Capacity{}) {
 			t.Errorf("the reservoir was not cleared: %+v", n.Reservoir)
 		}
 		checkStore(t, s)
 
 		for name, err := range map[string]error{
-			"invalid label":                errorOf(s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"a b": "c"}})),
-			"a reservoir of disks":         errorOf(s.SetReservoir(ctx, startTime, ada, node, module.Capacity{DurableMiB: 1})),
-			"negative reservoir":           errorOf(s.SetReservoir(ctx, startTime, ada, node, module.Capacity{MemoryMiB: -1})),
-			"a long note":                  errorOf(s.NoteNode(ctx, startTime, ada, node, api.Note{Note: strings.Repeat("x", api.MaxNoteBytes+1)})),
-			"note with an escape sequence": errorOf(s.NoteNode(ctx, startTime, ada, node, api.Note{Note: "\x1b[31m"})),
-			"note with a bidi override":    errorOf(s.NoteNode(ctx, startTime, ada, node, api.Note{Note: "a\u202eb"})),
-			"holder with a bidi isolate":   errorOf(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "a\u2066b"})),
-			"reason with a line separator": errorOf(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "a", Reason: "a\u2028b"})),
+			"invalid label":                errorOf(s.At(startTime, ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"a b": "c"}})),
+			"a reservoir of disks":         errorOf(s.At(startTime, ada).SetReservoir(ctx, node, module.Capacity{DurableMiB: 1})),
+			"negative reservoir":           errorOf(s.At(startTime, ada).SetReservoir(ctx, node, module.Capacity{MemoryMiB: -1})),
+			"a long note":                  errorOf(s.At(startTime, ada).NoteNode(ctx, node, api.Note{Note: strings.Repeat("x", api.MaxNoteBytes+1)})),
+			"note with an escape sequence": errorOf(s.At(startTime, ada).NoteNode(ctx, node, api.Note{Note: "\x1b[31m"})),
+			"note with a bidi override":    errorOf(s.At(startTime, ada).NoteNode(ctx, node, api.Note{Note: "a\u202eb"})),
+			"holder with a bidi isolate":   errorOf(s.At(startTime, ada).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "a\u2066b"})),
+			"reason with a line separator": errorOf(s.At(startTime, ada).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "a", Reason: "a\u2028b"})),
 		} {
 			if !api.IsCode(err, api.CodeInvalid) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		_, err := s.LabelDisk(ctx, startTime, ada, "no-such-disk", api.LabelChange{})
+		_, err := s.At(startTime, ada).LabelDisk(ctx, "no-such-disk", api.LabelChange{})
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.NoteMachine(ctx, startTime, ada, "no-such-machine", api.Note{})
+		_, err = s.At(startTime, ada).NoteMachine(ctx, "no-such-machine", api.Note{})
 		wantCode(t, err, api.CodeNotFound)
 
 		// The machine returns as a new node, without labels or notes.
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, "factory_reset"))
-		_, err = s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"rack": "r9"}})
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, machineNo(1).uuid, "factory_reset"))
+		_, err = s.At(startTime, ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r9"}})
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.LabelDisk(ctx, startTime, ada, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "slow"}})
+		_, err = s.At(startTime, ada).LabelDisk(ctx, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "slow"}})
 		wantCode(t, err, api.CodeConflict)
 		setUpNode(t, s, machineNo(1), startTime)
-		again := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
-		if n := must[api.NodeDetail](t)(s.LoadNode(ctx, again)); again == node || len(n.Labels) != 0 || n.Note != "" || len(n.Disks[0].Labels) != 0 {
+		again := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
+		if n := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, again)); again == node || len(n.Labels) != 0 || n.Note != "" || len(n.Disks[0].Labels) != 0 {
 			t.Errorf("%+v", n)
 		}
 	})

@@ -15,15 +15,15 @@ func TestNodeIsHeldWhileUnapproved(t *testing.T) {
 	ctx, b := t.Context(), machineNo(1)
 	setUpSite(t, s)
 	setUpNode(t, s, b, startTime)
-	node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
+	node := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid)).NodeID
 	insertPlacement(t, s, node, "p1", "service", "placed")
 	check := func(want api.RegistrationState) {
 		t.Helper()
 		for where, got := range map[string]api.RegistrationState{
-			"nodes":      must[[]api.Node](t)(api.All(ctx, s.ListNodes, api.NodeFilter{}))[0].Held,
-			"node":       must[api.NodeDetail](t)(s.LoadNode(ctx, node)).Held,
-			"placements": must[[]api.PlacementRecord](t)(api.All(ctx, s.ListPlacements, api.PlacementFilter{State: api.PlacementAny}))[0].NodeHeld,
-			"placement":  must[api.PlacementRecord](t)(s.LoadPlacement(ctx, "p1")).NodeHeld,
+			"nodes":      must[[]api.Node](t)(api.All(ctx, s.Nodes.ListNodes, api.NodeFilter{}))[0].Held,
+			"node":       must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Held,
+			"placements": must[[]api.PlacementRecord](t)(api.All(ctx, s.Planning.ListPlacements, api.PlacementFilter{State: api.PlacementAny}))[0].NodeHeld,
+			"placement":  must[api.PlacementRecord](t)(s.Planning.LoadPlacement(ctx, "p1")).NodeHeld,
 		} {
 			if got != want {
 				t.Errorf("%s: held %q, want %q", where, got, want)
@@ -31,11 +31,11 @@ func TestNodeIsHeldWhileUnapproved(t *testing.T) {
 		}
 	}
 	check("")
-	must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+	must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
 	check(api.Disabled)
-	must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
+	must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
 	check(api.Pending)
-	must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "burnt"}))
+	must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "burnt"}))
 	check("")
 }
 
@@ -44,7 +44,7 @@ func reportRetired(t testing.TB, s *Fleet, node string) {
 	t.Helper()
 	r := testReport(time.Hour, resource.OutcomeOK)
 	r.Trigger = resource.TriggerRetire
-	if err := s.SaveReport(t.Context(), startTime.Add(time.Hour), api.Caller{NodeID: node, Scope: api.ScopeAgent}, r); err != nil {
+	if err := s.Delivery.SaveReport(t.Context(), startTime.Add(time.Hour), api.Caller{NodeID: node, Scope: api.ScopeAgent}, r); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -56,22 +56,22 @@ func TestRemovalRetiresNodeWithOwnResources(t *testing.T) {
 	for i, emptied := range []bool{false, true} {
 		b := machineNo(i + 1)
 		k := setUpNode(t, s, b, startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid)).NodeID
 		exerciseLink(t, s, node)
 		if emptied { // the agent may still have the earlier resources
-			must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, resource.Declaration{}))
+			must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, resource.Declaration{}))
 		}
 		for _, e := range []api.Event{lifecycle.GracefulRemove, lifecycle.Resume, lifecycle.GracefulRemove} {
-			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, e))
+			must[api.Node](t)(s.At(startTime, ada).TransitionNode(ctx, node, e))
 			s.mustExpire(t, startTime)
 			s.mustExpire(t, startTime)
 			if got := pendingCommands(t, s, node); (got == "retire") != (e == lifecycle.GracefulRemove) {
 				t.Fatalf("emptied %v: after %s the pending commands are %q", emptied, e, got)
 			}
-			must[api.Caller](t)(s.VerifySecret(ctx, startTime, k.APIKey, ""))
+			must[api.Caller](t)(s.Auth.VerifySecret(ctx, startTime, k.APIKey, ""))
 		}
 		reportRetired(t, s, node)
-		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
+		_, err := s.Auth.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 	}
 	checkStore(t, s)
@@ -84,14 +84,14 @@ func TestKeepBootRecords(t *testing.T) {
 	for i, then := range []api.Event{"", lifecycle.Resume, lifecycle.Expunge} {
 		b, want := machineNo(i+1), api.BootDecommissioned
 		setUpNode(t, s, b, startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
-		must[api.Node](t)(s.RemoveNode(ctx, startTime, ada, node, api.RemoveNodeRequest{KeepBootRecords: true}))
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid)).NodeID
+		must[api.Node](t)(s.At(startTime, ada).RemoveNode(ctx, node, api.RemoveNodeRequest{KeepBootRecords: true}))
 		switch then {
 		case lifecycle.Resume:
-			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, then))
-			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.GracefulRemove))
+			must[api.Node](t)(s.At(startTime, ada).TransitionNode(ctx, node, then))
+			must[api.Node](t)(s.At(startTime, ada).TransitionNode(ctx, node, lifecycle.GracefulRemove))
 		case lifecycle.Expunge:
-			must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
+			must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
 		default:
 			want = api.Enrolled
 		}
@@ -100,11 +100,11 @@ func TestKeepBootRecords(t *testing.T) {
 		if st.NodeState != api.NodeDecommissioned || st.Credential != lifecycle.NoCredential || st.Boots[m.BootRecordIndex(b.mac)].State != want {
 			t.Errorf("then %q: %+v", then, st)
 		}
-		_, err := s.RemoveNode(ctx, startTime, ada, node, api.RemoveNodeRequest{KeepBootRecords: then != ""})
+		_, err := s.At(startTime, ada).RemoveNode(ctx, node, api.RemoveNodeRequest{KeepBootRecords: then != ""})
 		wantCode(t, err, api.CodeConflict)
 	}
 	// A kept record needs no reactivation for a new setup.
-	must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, lifecycle.FactoryReset))
+	must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, machineNo(1).uuid, lifecycle.FactoryReset))
 	setUpNode(t, s, machineNo(1), startTime)
 	checkStore(t, s)
 }

@@ -20,14 +20,14 @@ func TestNodeTransitions(t *testing.T) {
 		id := m.Node.ID
 		check := func(p api.NodePolicy, st api.NodeState) {
 			t.Helper()
-			if d := must[api.NodeDetail](t)(s.LoadNode(ctx, id)); d.Policy != p || d.State != st {
+			if d := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, id)); d.Policy != p || d.State != st {
 				t.Fatalf("%s/%s, want %s/%s", d.Policy, d.State, p, st)
 			}
 		}
 		raise := func(e api.Event) {
 			t.Helper()
 			before, _ := loadMachine(t, s, b.uuid)
-			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, id, e))
+			must[api.Node](t)(s.At(startTime, ada).TransitionNode(ctx, id, e))
 			wantLifecycleState(t, s, before, b.uuid, noBlockers, e)
 		}
 		insertPlacement(t, s, id, "p1", "service", "placed")
@@ -52,9 +52,9 @@ func TestNodeTransitions(t *testing.T) {
 		s.mustExpire(t, startTime)
 		check(api.PolicyGracefulRemove, api.NodeDecommissioned)
 		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.DecommissionNode)
-		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
+		_, err := s.Auth.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.TransitionNode(ctx, startTime, ada, id, lifecycle.Resume)
+		_, err = s.At(startTime, ada).TransitionNode(ctx, id, lifecycle.Resume)
 		wantCode(t, err, api.CodeConflict)
 		head := must[int64](t)(s.Head(ctx))
 		s.mustExpire(t, startTime.Add(time.Hour))
@@ -71,10 +71,10 @@ func TestDiskTransitions(t *testing.T) {
 		b := machineNo(1)
 		setUpNode(t, s, b, startTime)
 		_, m := loadMachine(t, s, b.uuid)
-		disks := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID)).Disks
+		disks := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, m.Node.ID)).Disks
 		raise := func(e api.Event, x *api.ExpungeRequest, want api.DiskPolicy) {
 			t.Helper()
-			if d := must[api.NodeDisk](t)(s.ChangeDisk(ctx, startTime, ada, disks[0].ID, e, x)); d.Policy != want || d.State != api.DiskInService {
+			if d := must[api.NodeDisk](t)(s.Hardware.ChangeDisk(ctx, startTime, ada, disks[0].ID, e, x)); d.Policy != want || d.State != api.DiskInService {
 				t.Errorf("%s: %+v", e, d)
 			}
 			checkStore(t, s)
@@ -82,19 +82,19 @@ func TestDiskTransitions(t *testing.T) {
 		reportPool(t, s, m.Node.ID, 1, disks...)
 		raise(lifecycle.RemoveDisk, nil, api.DiskPolicyGracefulRemove)
 		raise(lifecycle.KeepDisk, nil, api.DiskPolicyInService)
-		_, err := s.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[1].Disk.Serial, Reason: "gone"})
+		_, err := s.Hardware.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[1].Disk.Serial, Reason: "gone"})
 		wantCode(t, err, api.CodeInvalid)
 		raise(lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].Disk.Serial, Reason: "gone"}, api.DiskPolicyExpunged)
 		raise(lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "gone"}, api.DiskPolicyExpunged)
 		for reason, code := range map[string]api.Code{"": api.CodeInvalid, " ": api.CodeInvalid, "loud": api.CodeConflict} {
-			_, err = s.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: reason})
+			_, err = s.Hardware.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: reason})
 			wantCode(t, err, code)
 		}
-		_, err = s.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.KeepDisk, nil)
+		_, err = s.Hardware.ChangeDisk(ctx, startTime, ada, disks[0].ID, lifecycle.KeepDisk, nil)
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.ChangeDisk(ctx, startTime, ada, "none", lifecycle.KeepDisk, nil)
+		_, err = s.Hardware.ChangeDisk(ctx, startTime, ada, "none", lifecycle.KeepDisk, nil)
 		wantCode(t, err, api.CodeNotFound)
-		if now := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID)).Disks; now[1].Policy != api.DiskPolicyInService {
+		if now := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, m.Node.ID)).Disks; now[1].Policy != api.DiskPolicyInService {
 			t.Error("the other disk was modified")
 		}
 	})

@@ -12,7 +12,7 @@ func TestWatchersWakeBeforeWriteReturns(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		for range 300 {
 			changed := s.Changed()
-			must[api.CreatedKey](t)(s.CreateKey(t.Context(), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeReadOnly}))
+			must[api.CreatedKey](t)(s.At(startTime, ada).CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeReadOnly}))
 			select {
 			case <-changed:
 			default:

@@ -27,7 +27,7 @@ func TestSlowHookReceiverDoesNotStarveOthers(t *testing.T) {
 		b = s.mustSetTarget(t, to("silent", childBlueprint(b, "b2", n, append([]string{"q placed"}, lost...))))
 		s.mustSetTarget(t, to("answers", childBlueprint(b, "b3", n, append([]string{"q lost"}, lost...))))
 		of := map[string]int{}
-		for _, c := range must[[]planning.HookCall](t)(s.HooksDue(t.Context(), startTime)) {
+		for _, c := range must[[]planning.HookCall](t)(s.Planning.HooksDue(t.Context(), startTime)) {
 			of[strings.TrimPrefix(c.URL, "https://")]++
 		}
 		if of["silent/"] != 64 || of["answers/"] != 1 || len(of) != 2 {

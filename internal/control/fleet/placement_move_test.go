@@ -17,12 +17,12 @@ func TestMoveRequestsAndOverduePlacementsAreAudited(t *testing.T) {
 			b.Nodes[0].Placements[0].Progress = &api.PhaseProgress{Phase: api.PhaseStarting, Overdue: "it has not caught up"}
 			parent = s.mustSetTarget(t, b)
 		}
-		wantCode(t, s.RequestMove(ctx, startTime, ada, "p2", api.MoveRequest{}), api.CodeNotFound)
+		wantCode(t, s.Planning.RequestMove(ctx, startTime, ada, "p2", api.MoveRequest{}), api.CodeNotFound)
 		for _, cancel := range []bool{false, false, true} {
-			if err := s.RequestMove(ctx, startTime, ada, "p1", api.MoveRequest{Cancel: cancel}); err != nil {
+			if err := s.Planning.RequestMove(ctx, startTime, ada, "p1", api.MoveRequest{Cancel: cancel}); err != nil {
 				t.Fatal(err)
 			}
-			if _, b, err := s.LoadTarget(ctx); err != nil || b.Nodes[0].Placements[0].MoveRequested == cancel || parent.Nodes[0].Placements[0].MoveRequested {
+			if _, b, err := s.Planning.LoadTarget(ctx); err != nil || b.Nodes[0].Placements[0].MoveRequested == cancel || parent.Nodes[0].Placements[0].MoveRequested {
 				t.Fatalf("cancel %v: %+v, %v", cancel, b, err)
 			}
 		}

@@ -11,8 +11,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/presence"
 )
 
 // checkFleetCache checks that an incremental reader returns the same state as a new one. It
@@ -20,7 +20,7 @@ import (
 func checkFleetCache(t testing.TB, s *Fleet, f *planning.FleetReader, now time.Time) planning.FleetState {
 	t.Helper()
 	got := must[planning.FleetState](t)(f.ReadAll(t.Context(), now))
-	want := must[planning.FleetState](t)(s.NewFleetReader().ReadAll(t.Context(), now))
+	want := must[planning.FleetState](t)(s.Planning.NewFleetReader().ReadAll(t.Context(), now))
 	plain := func(state planning.FleetState) planning.FleetState {
 		state.Version, state.NextBlueprintID = 0, ""
 		state.Nodes = append([]planning.FleetNode(nil), state.Nodes...)
@@ -49,12 +49,12 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 		s.mustSetTarget(t, childBlueprint(nil, "b1", n, []string{"p1 placed"}, nil))
 		poll := api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}
 		saveLink := func(now time.Time) error {
-			return s.WriteLinks(ctx, now, []delivery.NodeSeen{{NodeID: n[0], At: now, Poll: poll}})
+			return s.Delivery.WriteLinks(ctx, now, []presence.NodeSeen{{NodeID: n[0], At: now, Poll: poll}})
 		}
 		if err := saveLink(startTime); err != nil {
 			t.Fatal(err)
 		}
-		f := s.NewFleetReader()
+		f := s.Planning.NewFleetReader()
 		prev := checkFleetCache(t, s, f, startTime)
 		for range 2 {
 			s.RecordHeartbeat(startTime.Add(time.Second), machineNo(1).uuid)
@@ -71,40 +71,40 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 			do   func() error
 		}{
 			{"a report", func() error {
-				return s.SaveReport(ctx, startTime, host, resource.Report{Generation: 1, Outcome: resource.OutcomeOK})
+				return s.Delivery.SaveReport(ctx, startTime, host, resource.Report{Generation: 1, Outcome: resource.OutcomeOK})
 			}},
-			{"owned resources", func() error { return s.SaveOwnedJSON(ctx, startTime, host, `[{"ref":"file:/x"}]`) }},
+			{"owned resources", func() error { return s.Delivery.SaveOwnedJSON(ctx, startTime, host, `[{"ref":"file:/x"}]`) }},
 			{"health", func() error {
-				_, err := s.SaveHealth(ctx, startTime, host, []api.PlacementHealth{{ID: "p1", Healthy: true}}, true)
+				_, err := s.Delivery.SaveHealth(ctx, startTime, host, []api.PlacementHealth{{ID: "p1", Healthy: true}}, true)
 				return err
 			}},
 			{"a profile", func() error {
-				return s.SaveProfile(ctx, startTime, host, api.Profile{Profile: json.RawMessage(`{"arch":"amd64"}`)})
+				return s.At(startTime, host).LinkProfile(ctx, api.Profile{Profile: json.RawMessage(`{"arch":"amd64"}`)})
 			}},
 			{"a failure", func() error {
-				_, err := s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, n[0], 3, errors.New("x"))
+				_, err := s.Planning.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, n[0], 3, errors.New("x"))
 				return err
 			}},
 			{"a second failure, which is not audited", func() error {
-				_, err := s.RecordDeliveryFailure(ctx, startTime.Add(time.Hour), api.SystemCaller, n[0], 3, errors.New("y"))
+				_, err := s.Planning.RecordDeliveryFailure(ctx, startTime.Add(time.Hour), api.SystemCaller, n[0], 3, errors.New("y"))
 				return err
 			}},
 			{"a label", func() error {
-				_, err := s.LabelNode(ctx, startTime, ada, n[0], api.LabelChange{Set: map[string]string{"rack": "r1"}})
+				_, err := s.At(startTime, ada).LabelNode(ctx, n[0], api.LabelChange{Set: map[string]string{"rack": "r1"}})
 				return err
 			}},
 			{"a claim", func() (err error) {
-				claim, err = s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: n[0], Holder: "k8s", Lease: 60})
+				claim, err = s.At(startTime, ada).AddClaim(ctx, api.CreateClaimRequest{NodeID: n[0], Holder: "k8s", Lease: 60})
 				return err
 			}},
 			{"a claim renewal", func() error {
-				_, err := s.RenewClaim(ctx, startTime.Add(time.Minute), ada, claim.ID, api.ClaimRenewal{Lease: 600})
+				_, err := s.At(startTime.Add(time.Minute), ada).RenewClaim(ctx, claim.ID, api.ClaimRenewal{Lease: 600})
 				return err
 			}},
-			{"a claim release", func() error { _, err := s.ReleaseClaim(ctx, startTime, ada, claim.ID); return err }},
-			{"a policy", func() error { _, err := s.TransitionNode(ctx, startTime, ada, n[0], "no_provision"); return err }},
+			{"a claim release", func() error { _, err := s.At(startTime, ada).ReleaseClaim(ctx, claim.ID); return err }},
+			{"a policy", func() error { _, err := s.At(startTime, ada).TransitionNode(ctx, n[0], "no_provision"); return err }},
 			{"a declaration", func() error {
-				return s.PublishDeclaration(ctx, startTime, api.SystemCaller, n[1], "b1", motdDeclaration(t, 1, "x"))
+				return s.Planning.PublishDeclaration(ctx, startTime, api.SystemCaller, n[1], "b1", motdDeclaration(t, 1, "x"))
 			}},
 			{"a target", func() error {
 				s.mustSetTarget(t, childBlueprint(must[*api.Blueprint](t)(s.CachedTarget.Load(), nil), "b2", n))
@@ -132,10 +132,10 @@ func TestFleetReaderSeesOtherReplicas(t *testing.T) {
 	host := api.Caller{NodeID: n[0]}
 	s.mustSetTarget(t, childBlueprint(nil, "b1", n, []string{"p1 placed"}, nil))
 	other := openFleet(t, s.DataSource())
-	f := s.NewFleetReader()
+	f := s.Planning.NewFleetReader()
 	read := func(now time.Time) int64 { return must[planning.FleetState](t)(f.ReadAll(t.Context(), now)).Version }
 	prev := read(startTime)
-	if err := other.SaveReport(t.Context(), startTime, host, resource.Report{Generation: 1, Outcome: resource.OutcomeOK}); err != nil {
+	if err := other.Delivery.SaveReport(t.Context(), startTime, host, resource.Report{Generation: 1, Outcome: resource.OutcomeOK}); err != nil {
 		t.Fatal(err)
 	}
 	if read(startTime.Add(time.Second)) != prev {
@@ -143,7 +143,7 @@ func TestFleetReaderSeesOtherReplicas(t *testing.T) {
 	}
 	checkFleetCache(t, s, f, startTime.Add(planning.SharedRefreshInterval))
 	prev = read(startTime.Add(planning.SharedRefreshInterval))
-	must[api.Node](t)(other.LabelNode(t.Context(), startTime, ada, n[0], api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+	must[api.Node](t)(other.At(startTime, ada).LabelNode(t.Context(), n[0], api.LabelChange{Set: map[string]string{"rack": "r1"}}))
 	if read(startTime.Add(planning.SharedRefreshInterval)) == prev {
 		t.Error("an audited change was not seen")
 	}
@@ -153,7 +153,7 @@ func TestFleetReaderSeesOtherReplicas(t *testing.T) {
 func TestFullFleetReadDoesNotStartPlanning(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		twoNodes(t, s)
-		f := s.NewFleetReader()
+		f := s.Planning.NewFleetReader()
 		for range 2 {
 			if whole := must[planning.FleetState](t)(f.ReadAll(t.Context(), startTime)); len(whole.Nodes) != 2 {
 				t.Errorf("the full read has %d nodes", len(whole.Nodes))
@@ -173,9 +173,9 @@ func TestEarlyRefreshCountsAsInventory(t *testing.T) {
 		b, created := machineNo(0), startTime.Add(time.Minute)
 		announceAndSurvey(t, s, b, startTime)
 		k := completeSetup(t, s, b, created)
-		c := must[api.Caller](t)(s.VerifySecret(t.Context(), created, k.APIKey, ""))
-		must[api.Registration](t)(s.Refresh(t.Context(), created.Add(-time.Millisecond), c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
-		state := must[planning.FleetState](t)(s.NewFleetReader().ReadAll(t.Context(), created))
+		c := must[api.Caller](t)(s.Auth.VerifySecret(t.Context(), created, k.APIKey, ""))
+		must[api.Registration](t)(s.At(created.Add(-time.Millisecond), c).Refresh(t.Context(), api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
+		state := must[planning.FleetState](t)(s.Planning.NewFleetReader().ReadAll(t.Context(), created))
 		if n := state.Nodes[0]; n.State != api.NodeInService || !n.HasInventory {
 			t.Errorf("node is %s, HasInventory = %v; want it in service with an inventory", n.State, n.HasInventory)
 		}

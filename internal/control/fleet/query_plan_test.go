@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/expiry"
 	"muster.internal/internal/control/nodes"
 )
 
@@ -163,7 +164,7 @@ func scansPostgres(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
 // table scan.
 func TestPeriodicQueriesUseIndexes(t *testing.T) {
 	s := openFleet(t, sqliteURL(t))
-	for q, index := range map[*db.Query]string{overdueKeysQuery: "registrations_undelivered", nodes.DueNodesQuery: "nodes_by_policy"} {
+	for q, index := range map[*db.Query]string{expiry.OverdueKeysQuery: "registrations_undelivered", nodes.DueNodesQuery: "nodes_by_policy"} {
 		rows, err := s.ReadPool().QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.SQL(q), make([]any, countParameters(q))...)
 		if err != nil {
 			t.Fatal(err)

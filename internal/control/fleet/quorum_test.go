@@ -21,7 +21,7 @@ func insertRack(t *testing.T, s *Fleet, rack string, from, to int) {
 		id := fmt.Sprintf("%s-n%02d", rack, i)
 		execSQL(t, s, fmt.Sprintf(`INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, seq, labels)
 VALUES ('%s', '%[1]s', '%[1]s', 'in_service', 'in_service', 1, 1, '{"rack":"%s"}')`, id, rack))
-		must[api.QuorumAssignment](t)(s.SaveQuorumReport(t.Context(), startTime, api.Caller{NodeID: id}, api.QuorumReport{Key: make([]byte, 32)}))
+		must[api.QuorumAssignment](t)(s.At(startTime, api.Caller{NodeID: id}).LinkQuorum(t.Context(), api.QuorumReport{Key: make([]byte, 32)}))
 	}
 }
 
@@ -40,10 +40,10 @@ func TestQuorumsWithTwoReplicas(t *testing.T) {
 				var replicas sync.WaitGroup
 				for _, replica := range []*Fleet{s, other, s, other} {
 					replicas.Go(func() {
-						if err := replica.AssignQuorums(ctx, startTime); err != nil {
+						if err := replica.Quorums.AssignQuorums(ctx, startTime); err != nil {
 							t.Error(err)
 						}
-						if err := replica.AdvanceEpochs(ctx, startTime, alwaysConnected); err != nil {
+						if err := replica.Quorums.AdvanceEpochs(ctx, startTime, alwaysConnected); err != nil {
 							t.Error(err)
 						}
 					})
@@ -53,15 +53,15 @@ func TestQuorumsWithTwoReplicas(t *testing.T) {
 			insertRack(t, s, "a", 0, 31)
 			insertRack(t, s, "b", 0, 3)
 			enable := api.QuorumPolicyChange{Enabled: new(true), RecoveryKey: new(testRecoveryKey)}
-			if _, err := s.SetQuorumPolicy(ctx, startTime, ada, enable); err == nil || !strings.Contains(err.Error(), "the fleet has 34 nodes") {
+			if _, err := s.At(startTime, ada).SetQuorumPolicy(ctx, enable); err == nil || !strings.Contains(err.Error(), "the fleet has 34 nodes") {
 				t.Fatalf("enabling one quorum for 34 nodes: %v", err)
 			}
 			enable.Label = new("rack")
-			must[api.QuorumPolicy](t)(s.SetQuorumPolicy(ctx, startTime, ada, enable))
+			must[api.QuorumPolicy](t)(s.At(startTime, ada).SetQuorumPolicy(ctx, enable))
 			insertRack(t, s, "a", 31, 33)
 			advance()
 
-			status := must[api.QuorumStatus](t)(s.QuorumStatus(ctx, api.QuorumFilter{}, alwaysConnected))
+			status := must[api.QuorumStatus](t)(s.Quorums.QuorumStatus(ctx, api.QuorumFilter{}, alwaysConnected))
 			if q := status.Quorums; len(q) != 2 || len(q[0].Members) != 32 || q[0].Pending == nil || q[0].Pending.Threshold != 17 || q[1].Pending == nil {
 				t.Fatalf("quorums: %+v", q)
 			}

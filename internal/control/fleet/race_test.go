@@ -61,27 +61,27 @@ func TestConcurrentTransitions(t *testing.T) {
 			repeats bool
 		}{
 			{lifecycle.ApproveSetup, store.RegistrationSubject(b.uuid), func(int) error {
-				_, err := s.SaveApproval(ctx, startTime, ada, b.uuid, appr)
+				_, err := s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, appr)
 				return err
 			}, false},
 			{lifecycle.Take, store.RegistrationSubject(b.uuid), func(int) error {
-				_, err := s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
+				_, err := s.Registration.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
 				return err
 			}, false},
 			{lifecycle.SetupComplete, store.RegistrationSubject(b.uuid), func(int) error {
-				return s.SetupComplete(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
+				return s.At(startTime, booterCaller).SetupComplete(ctx, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
 			}, true},
 			{lifecycle.Disable, store.RegistrationSubject(b.uuid), func(int) error {
-				_, err := s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable)
+				_, err := s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable)
 				return err
 			}, true},
-			{lifecycle.Delete, store.RegistrationSubject(b.uuid), func(int) error { return s.DeleteRegistration(ctx, startTime, ada, b.uuid) }, true},
+			{lifecycle.Delete, store.RegistrationSubject(b.uuid), func(int) error { return s.At(startTime, ada).DeleteRegistration(ctx, b.uuid) }, true},
 			{lifecycle.Approve, store.RegistrationSubject(c.uuid), func(int) error {
-				_, err := s.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
+				_, err := s.Registration.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
 				return err
 			}, false},
 			{lifecycle.Deliver, store.RegistrationSubject(c.uuid), func(int) error {
-				st, err := s.PollRegistration(ctx, startTime, anonymous, reply.PollToken)
+				st, err := s.Registration.PollRegistration(ctx, startTime, anonymous, reply.PollToken)
 				if st.APIKey != "" {
 					keys <- st.APIKey
 				} else if err == nil && !st.Delivered {
@@ -90,20 +90,20 @@ func TestConcurrentTransitions(t *testing.T) {
 				return err
 			}, true},
 			{lifecycle.Reactivate, store.BootRecordSubject(b.mac), func(int) error {
-				_, err := s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Reactivate)
+				_, err := s.At(startTime, ada).TransitionBootRecord(ctx, b.mac, lifecycle.Reactivate)
 				return err
 			}, true},
 			{lifecycle.Enroll, store.BootRecordSubject(b.mac), func(int) error {
-				_, err := s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Enroll)
+				_, err := s.At(startTime, ada).TransitionBootRecord(ctx, b.mac, lifecycle.Enroll)
 				return err
 			}, true},
 			{lifecycle.Decommission, store.BootRecordSubject(b.mac), func(int) error {
-				_, err := s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Decommission)
+				_, err := s.At(startTime, ada).TransitionBootRecord(ctx, b.mac, lifecycle.Decommission)
 				return err
 			}, true},
 		} {
 			if tr.event == lifecycle.Approve {
-				reply = must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()}))
+				reply = must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()}))
 			}
 			won := 0
 			for _, err := range runConcurrently(callers, tr.do) {
@@ -140,10 +140,10 @@ func TestExpungeRacesWithGracefulRemove(t *testing.T) {
 		insertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
 		errs := runConcurrently(6, func(i int) error {
 			if i%2 == 0 {
-				_, err := s.TransitionNode(ctx, startTime, ada, m.Node.ID, lifecycle.GracefulRemove)
+				_, err := s.At(startTime, ada).TransitionNode(ctx, m.Node.ID, lifecycle.GracefulRemove)
 				return err
 			}
-			_, err := s.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
+			_, err := s.Nodes.SaveExpunge(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
 			return err
 		})
 		for i, err := range errs {
@@ -151,7 +151,7 @@ func TestExpungeRacesWithGracefulRemove(t *testing.T) {
 				t.Errorf("caller %d: %v", i, err)
 			}
 		}
-		d := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID))
+		d := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, m.Node.ID))
 		if d.Policy != api.PolicyExpunged {
 			t.Errorf("its policy is %s", d.Policy)
 		}
@@ -164,7 +164,7 @@ func TestExpungeRacesWithGracefulRemove(t *testing.T) {
 		if n := countAuditEntries(t, s, "placement/p1", "lost_placement"); n != 1 {
 			t.Errorf("its placement was lost %d times", n)
 		}
-		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
+		_, err := s.Auth.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeGone)
 		checkStore(t, s)
 	})
@@ -180,7 +180,7 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 			for j := range 3 { // 150 machines for 100 addresses, each seen twice
 				b := machineNo(3*i + j)
 				for range 2 {
-					rs, err := s.RecordSightings(t.Context(), startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7}})
+					rs, err := s.Netboot.RecordSightings(t.Context(), startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7}})
 					if err != nil {
 						return err
 					}
@@ -210,7 +210,7 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 			t.Errorf("%d addresses were reserved of %d", len(at), room-kept)
 		}
 		for i, err := range runConcurrently(kept, func(i int) error {
-			r, err := s.TransitionBootRecord(t.Context(), startTime, ada, machineNo(200+i).mac, lifecycle.Enroll)
+			r, err := s.At(startTime, ada).TransitionBootRecord(t.Context(), machineNo(200+i).mac, lifecycle.Enroll)
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil && (r.Address == "" || at[r.Address] != "") {
@@ -223,9 +223,9 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 				t.Error(i, err)
 			}
 		}
-		_, err := s.TransitionBootRecord(t.Context(), startTime, ada, machineNo(300).mac, lifecycle.Enroll)
+		_, err := s.At(startTime, ada).TransitionBootRecord(t.Context(), machineNo(300).mac, lifecycle.Enroll)
 		wantCode(t, err, api.CodeConflict)
-		u := must[[]api.NetworkUsage](t)(s.NetworkUsage(t.Context()))[0]
+		u := must[[]api.NetworkUsage](t)(s.Netboot.NetworkUsage(t.Context()))[0]
 		if u.Total != room || u.Used != room || u.Free != 0 || u.Unannounced != room-kept || u.UnannouncedCap != room-kept || u.Note == "" {
 			t.Errorf("%+v", u)
 		}
@@ -233,9 +233,9 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 		// Existing NICs keep their addresses, and a wider range admits the rest.
 		p := testPolicy()
 		p.Networks[0].Start, p.Networks[0].End = "10.77.0.40", "10.77.0.250"
-		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, p))
+		must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(t.Context(), p))
 		for i := range 150 {
-			rs := must[[]api.BootRecord](t)(s.RecordSightings(t.Context(), startTime, booterCaller, "b1", []api.Sighting{{MAC: machineNo(i).mac}}))
+			rs := must[[]api.BootRecord](t)(s.Netboot.RecordSightings(t.Context(), startTime, booterCaller, "b1", []api.Sighting{{MAC: machineNo(i).mac}}))
 			if rs[0].State != api.Enrolling || rs[0].Note != "" {
 				t.Fatalf("%+v", rs[0])
 			}
@@ -259,7 +259,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 		appr[i] = newApproval(t, stores[0], machineNo(i), startTime)
 	}
 	errs := runConcurrently(24, func(i int) error {
-		_, err := stores[i%2].SaveApproval(context.Background(), startTime, ada, machineNo(i/4).uuid, appr[i/4])
+		_, err := stores[i%2].Registration.SaveApproval(context.Background(), startTime, ada, machineNo(i/4).uuid, appr[i/4])
 		return err
 	})
 	won := 0
@@ -274,7 +274,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 		t.Errorf("%d approvals for 6 machines", won)
 	}
 	for _, err := range runConcurrently(20, func(i int) error {
-		_, err := stores[i%2].RecordSightings(context.Background(), startTime, booterCaller, "b1", []api.Sighting{{MAC: machineNo(100 + i).mac}})
+		_, err := stores[i%2].Netboot.RecordSightings(context.Background(), startTime, booterCaller, "b1", []api.Sighting{{MAC: machineNo(100 + i).mac}})
 		return err
 	}) {
 		if err != nil {
@@ -287,7 +287,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 	head := must[int64](t)(stores[0].Head(t.Context()))
 	woken := make(chan error)
 	go func() { woken <- stores[0].Wait(t.Context(), head) }()
-	must[api.CreatedKey](t)(stores[1].CreateKey(t.Context(), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+	must[api.CreatedKey](t)(stores[1].At(startTime, ada).CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeFull}))
 	select {
 	case err := <-woken:
 		if err != nil {

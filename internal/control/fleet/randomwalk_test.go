@@ -23,7 +23,7 @@ import (
 func TestRandomWalks(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		setUpSite(t, s)
-		w, most := &randomWalk{s: s, outer: t, steps: 25, reader: s.NewFleetReader()}, sampleSize(20, 40)
+		w, most := &randomWalk{s: s, outer: t, steps: 25, reader: s.Planning.NewFleetReader()}, sampleSize(20, 40)
 		if s.Shared() || !testbed.Thorough() {
 			most = 10 // on PostgreSQL the rules are the same, and each walk is slower
 		}
@@ -197,7 +197,7 @@ var externalFacts = func() []lifecycle.Facts {
 }()
 
 func (w *randomWalk) nodeOf(uuid string) string {
-	ns, err := api.All(w.outer.Context(), w.s.ListNodes, api.NodeFilter{})
+	ns, err := api.All(w.outer.Context(), w.s.Nodes.ListNodes, api.NodeFilter{})
 	if err != nil {
 		w.outer.Fatal(err)
 	}
@@ -213,7 +213,7 @@ func (w *randomWalk) nodeOf(uuid string) string {
 func (w *randomWalk) randomEvent(r *rapid.T, b testMachine) (string, error) {
 	s, ctx, now := w.s, w.outer.Context(), w.now
 	epoch := int64(0)
-	if reg, err := s.Registration(ctx, b.uuid); err == nil {
+	if reg, err := s.Registration.Registration(ctx, b.uuid); err == nil {
 		epoch = reg.SetupEpoch - int64(rapid.IntRange(0, 4).Draw(r, "stale")/4)
 	}
 	session := w.sessions[b.mac]
@@ -224,53 +224,53 @@ func (w *randomWalk) randomEvent(r *rapid.T, b testMachine) (string, error) {
 	}
 	switch rapid.IntRange(0, 23).Draw(r, "event") {
 	case 0, 1:
-		_, err := s.RecordSightings(ctx, now, booterCaller, "b1", []api.Sighting{{MAC: b.mac}})
+		_, err := s.Netboot.RecordSightings(ctx, now, booterCaller, "b1", []api.Sighting{{MAC: b.mac}})
 		return "sight", err
 	case 2, 3:
 		if session == "" || rapid.IntRange(0, 3).Draw(r, "reconnect") == 0 {
 			session = fmt.Sprintf("%s-%d", b.mac, now.UnixNano())
 			w.sessions[b.mac] = session
 		}
-		_, err := s.SaveAnnouncement(ctx, now, booterCaller, b.announcement(session))
+		_, err := s.Registration.SaveAnnouncement(ctx, now, booterCaller, b.announcement(session))
 		return "announce", err
 	case 4, 5:
-		return "survey", s.RecordSurvey(ctx, now, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()})
+		return "survey", s.Registration.RecordSurvey(ctx, now, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()})
 	case 6, 7:
 		a := buildApproval(ctx, s, b, now)
-		_, err := s.SaveApproval(ctx, now, ada, b.uuid, a)
+		_, err := s.Registration.SaveApproval(ctx, now, ada, b.uuid, a)
 		return "approve_setup", err
 	case 8:
-		_, err := s.IssueBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: session}, k.seal)
+		_, err := s.Registration.IssueBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: session}, k.seal)
 		return "take", err
 	case 9:
-		return "setup_complete", s.SetupComplete(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: epoch, Proof: k.proof(b, epoch), MACs: []string{b.mac}})
+		return "setup_complete", s.At(now, booterCaller).SetupComplete(ctx, b.uuid, api.SetupOutcome{Epoch: epoch, Proof: k.proof(b, epoch), MACs: []string{b.mac}})
 	case 10:
-		return "setup_failed", s.SaveSetupFailure(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: epoch, Reason: "no luck"})
+		return "setup_failed", s.Registration.SaveSetupFailure(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: epoch, Reason: "no luck"})
 	case 11:
-		c, err := s.VerifySecret(ctx, now, k.APIKey, "")
+		c, err := s.Auth.VerifySecret(ctx, now, k.APIKey, "")
 		if err != nil {
 			return "authenticate", err
 		}
-		_, err = s.Refresh(ctx, now, c, api.RefreshRequest{Epoch: epoch, Sysinfo: b.sysinfo()})
+		_, err = s.At(now, c).Refresh(ctx, api.RefreshRequest{Epoch: epoch, Sysinfo: b.sysinfo()})
 		return "refresh", err
 	case 12:
 		e := rapid.SampledFrom([]api.Event{lifecycle.Disable, lifecycle.CancelSetup}).Draw(r, "verb")
-		_, err := s.TransitionRegistration(ctx, now, ada, b.uuid, e)
+		_, err := s.At(now, ada).TransitionRegistration(ctx, b.uuid, e)
 		return string(e), err
 	case 13:
-		return "delete", s.DeleteRegistration(ctx, now, ada, b.uuid)
+		return "delete", s.At(now, ada).DeleteRegistration(ctx, b.uuid)
 	case 14:
-		reply, err := s.SaveRegistration(ctx, now, anonymous, b.registerRequest())
+		reply, err := s.Registration.SaveRegistration(ctx, now, anonymous, b.registerRequest())
 		if err == nil {
 			w.replies[b.uuid] = reply
 		}
 		return "register", err
 	case 15:
-		_, err := s.ApproveCode(ctx, now, ada, w.replies[b.uuid].ClaimCode)
+		_, err := s.Registration.ApproveCode(ctx, now, ada, w.replies[b.uuid].ClaimCode)
 		if err != nil {
 			return "approve", err
 		}
-		st, err := s.PollRegistration(ctx, now, anonymous, w.replies[b.uuid].PollToken)
+		st, err := s.Registration.PollRegistration(ctx, now, anonymous, w.replies[b.uuid].PollToken)
 		if st.APIKey != "" {
 			k.APIKey = st.APIKey
 		}
@@ -278,43 +278,43 @@ func (w *randomWalk) randomEvent(r *rapid.T, b testMachine) (string, error) {
 	case 17:
 		if rapid.Bool().Draw(r, "open") {
 			count := rapid.IntRange(1, 3).Draw(r, "slots")
-			_, err := s.OpenWindow(ctx, now, ada, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 600, Count: &count})
+			_, err := s.At(now, ada).OpenWindow(ctx, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 600, Count: &count})
 			return "window", err
 		}
-		return "window", s.CloseWindow(ctx, now, ada, api.AutoApproveWindow)
+		return "window", s.At(now, ada).CloseWindow(ctx, api.AutoApproveWindow)
 	case 18:
 		n := api.IssueEnrollmentTokenRequest{}
-		if reg, err := s.Registration(ctx, b.uuid); err == nil && rapid.Bool().Draw(r, "named") {
+		if reg, err := s.Registration.Registration(ctx, b.uuid); err == nil && rapid.Bool().Draw(r, "named") {
 			n.AsNode = reg.NodeID
 		}
-		tok, secret, err := s.CreateEnrollmentToken(ctx, now, ada, n)
+		tok, secret, err := s.Registration.CreateEnrollmentToken(ctx, now, ada, n)
 		if err != nil {
 			return "window", err
 		}
-		reply, err := s.RedeemToken(ctx, now, anonymous, b.enrollRequest(tok, secret, 0))
+		reply, err := s.Registration.RedeemToken(ctx, now, anonymous, b.enrollRequest(tok, secret, 0))
 		if err == nil {
 			k.APIKey = reply.APIKey
 		}
 		return "redeem", err
 	case 16:
 		e := rapid.SampledFrom([]api.Event{lifecycle.Enroll, lifecycle.Decommission, lifecycle.Reactivate}).Draw(r, "record")
-		_, err := s.TransitionBootRecord(ctx, now, ada, b.mac, e)
+		_, err := s.At(now, ada).TransitionBootRecord(ctx, b.mac, e)
 		return string(e), err
 	case 19:
-		_, err := s.TransitionRegistration(ctx, now, ada, b.uuid, lifecycle.FactoryReset)
+		_, err := s.At(now, ada).TransitionRegistration(ctx, b.uuid, lifecycle.FactoryReset)
 		return "factory_reset", err
 	case 20:
 		if rapid.IntRange(0, 2).Draw(r, "mercy") > 0 {
-			_, err := s.TransitionRegistration(ctx, now, ada, b.uuid, lifecycle.Readmit)
+			_, err := s.At(now, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Readmit)
 			return "readmit", err
 		}
-		_, err := s.SaveExpunge(ctx, now, ada, w.nodeOf(b.uuid), api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"})
+		_, err := s.Nodes.SaveExpunge(ctx, now, ada, w.nodeOf(b.uuid), api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"})
 		return "expunge", err
 	case 21:
 		e := rapid.SampledFrom(nodes.OperatorEvents).Draw(r, "policy")
-		_, err := s.TransitionNode(ctx, now, ada, w.nodeOf(b.uuid), e)
+		_, err := s.At(now, ada).TransitionNode(ctx, w.nodeOf(b.uuid), e)
 		return "node", err
 	}
-	_, err := s.Expire(ctx, now)
+	_, err := s.Expiry.Expire(ctx, now)
 	return "expire", err
 }

@@ -20,12 +20,12 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 		return func(t *testing.T, s *Fleet, b testMachine) {
 			a := b.announcement(session)
 			a.Source, a.PublicKey = "10.77.0.66", key
-			must[api.Announced](t)(s.SaveAnnouncement(t.Context(), startTime, booterCaller, a))
+			must[api.Announced](t)(s.Registration.SaveAnnouncement(t.Context(), startTime, booterCaller, a))
 		}
 	}
 	changed := func(c api.SessionChange) func(t *testing.T, s *Fleet, b testMachine) {
 		return func(t *testing.T, s *Fleet, b testMachine) {
-			if err := s.SaveSessionChange(t.Context(), startTime, booterCaller, b.uuid, c); err != nil {
+			if err := s.Registration.SaveSessionChange(t.Context(), startTime, booterCaller, b.uuid, c); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -57,10 +57,10 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 		} {
 			b := machineNo(10 + i)
 			announceAndSurvey(t, s, b, startTime)
-			must[api.SetupGrant](t)(s.SaveApproval(t.Context(), startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+			must[api.SetupGrant](t)(s.Registration.SaveApproval(t.Context(), startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 			var k capturedSecrets
 			take := func() error {
-				_, err := s.IssueBundle(t.Context(), startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
+				_, err := s.Registration.IssueBundle(t.Context(), startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
 				return err
 			}
 			if c.taken {
@@ -69,7 +69,7 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 				}
 			}
 			c.then(t, s, b)
-			r := must[api.Registration](t)(s.Registration(t.Context(), b.uuid))
+			r := must[api.Registration](t)(s.Registration.Registration(t.Context(), b.uuid))
 			if r.State != c.want {
 				t.Errorf("%s: %s", c.name, r.State)
 			}
@@ -81,7 +81,7 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 					t.Errorf("%s: the bundle could still be fetched: %v", c.name, err)
 				}
 				if c.taken {
-					_, err := s.VerifySecret(t.Context(), startTime, k.APIKey, "")
+					_, err := s.Auth.VerifySecret(t.Context(), startTime, k.APIKey, "")
 					wantCode(t, err, api.CodeUnauthenticated)
 				}
 			} else if c.taken {
@@ -93,7 +93,7 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 					t.Errorf("%s: %d reconnection entries", c.name, n)
 				}
 				o := api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)}
-				if err := s.SetupComplete(t.Context(), startTime, booterCaller, b.uuid, o); err != nil {
+				if err := s.At(startTime, booterCaller).SetupComplete(t.Context(), b.uuid, o); err != nil {
 					t.Errorf("%s: %v", c.name, err)
 				}
 			}
@@ -122,24 +122,24 @@ func TestApprovalMustMatchReviewedPlan(t *testing.T) {
 		} {
 			a := newApproval(t, s, b, startTime)
 			c.change(&a)
-			if _, err := s.SaveApproval(ctx, startTime, ada, b.uuid, a); !api.IsCode(err, c.want) {
+			if _, err := s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, a); !api.IsCode(err, c.want) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
 		// After a disconnection, approval must wait until the machine reconnects and
 		// its disks are surveyed again.
 		good := newApproval(t, s, b, startTime)
-		if err := s.SaveSessionChange(ctx, startTime, booterCaller, b.uuid, api.SessionChange{Lost: "s1", MAC: b.mac}); err != nil {
+		if err := s.Registration.SaveSessionChange(ctx, startTime, booterCaller, b.uuid, api.SessionChange{Lost: "s1", MAC: b.mac}); err != nil {
 			t.Fatal(err)
 		}
-		_, err := s.SaveApproval(ctx, startTime, ada, b.uuid, good)
+		_, err := s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, good)
 		wantCode(t, err, api.CodeConflict)
-		if a := must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2"))); !a.Survey {
+		if a := must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2"))); !a.Survey {
 			t.Fatalf("%+v", a)
 		}
-		_, err = s.SaveApproval(ctx, startTime, ada, b.uuid, good)
+		_, err = s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, good)
 		wantCode(t, err, api.CodeConflict)
-		err = s.RecordSurvey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: b.disks()})
+		err = s.Registration.RecordSurvey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: b.disks()})
 		wantCode(t, err, api.CodeConflict)
 		checkStore(t, s)
 	})
@@ -151,18 +151,18 @@ func TestSetupInputs(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		setUpSite(t, s)
-		p := must[api.BootPolicy](t)(s.BootPolicy(ctx))
+		p := must[api.BootPolicy](t)(s.Netboot.BootPolicy(ctx))
 		b := machineNo(1)
-		_, err := s.SetupInputs(ctx, b.uuid)
+		_, err := s.Registration.SetupInputs(ctx, b.uuid)
 		wantCode(t, err, api.CodeNotFound)
 		announceAndSurvey(t, s, b, startTime)
-		g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid))
+		g := must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, b.uuid))
 		if g.Session.ID != "s1" || *g.Image != *p.EnrollmentImage || len(g.Registration.Disks) != len(b.disks()) {
 			t.Errorf("%+v", g)
 		}
-		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		head := must[int64](t)(s.Head(ctx))
-		_, err = s.SetupInputs(ctx, b.uuid)
+		_, err = s.Registration.SetupInputs(ctx, b.uuid)
 		var rejection *api.Problem
 		if !errors.As(err, &rejection) || rejection.Code != api.CodeConflict || rejection.State != "setting_up" || !slices.Contains(rejection.Allowed, "cancel-setup") {
 			t.Errorf("%v", err)
@@ -182,15 +182,15 @@ func TestTwoMachinesWithOneUUID(t *testing.T) {
 		b, twin := machineNo(1), machineNo(2)
 		twin.uuid = b.uuid
 		announceAndSurvey(t, s, b, startTime)
-		before := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		before := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid))
 		for range 3 { // it announces itself every minute
-			_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s2"))
+			_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s2"))
 			wantCode(t, err, api.CodeConflict)
 			if !strings.Contains(err.Error(), "another machine") {
 				t.Errorf("the error gives no reason: %v", err)
 			}
 		}
-		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		r := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid))
 		if r.Serial != b.serial || r.SurveyedAt == nil || string(r.Sysinfo) != string(before.Sysinfo) {
 			t.Fatalf("the registered machine was overwritten: %+v", r)
 		}
@@ -200,15 +200,15 @@ func TestTwoMachinesWithOneUUID(t *testing.T) {
 		if n := countAuditEntries(t, s, store.RegistrationSubject(b.uuid), "conflict"); n != 1 {
 			t.Errorf("%d conflict entries, want 1", n)
 		}
-		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
-		_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s3"))
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, twin.announcement("s3"))
 		wantCode(t, err, api.CodeConflict)
 		if st := stateOf(t, s, b.uuid); st != api.SettingUp {
 			t.Errorf("a conflicting machine ended the registered machine's setup: %s", st)
 		}
 		a := twin.announcement("s4") // the same, but from the registered machine's NIC
 		a.MAC = b.mac
-		_, err = s.SaveAnnouncement(ctx, startTime, booterCaller, a)
+		_, err = s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, a)
 		wantCode(t, err, api.CodeConflict)
 		if st := stateOf(t, s, b.uuid); st != api.AwaitingSetup {
 			t.Errorf("an approval survived a second connection under the machine's name: %s", st)
@@ -227,15 +227,15 @@ func TestAnnouncementAfterSetupOnlyUpdatesLastSeen(t *testing.T) {
 		a := b.announcement("s2")
 		a.Sysinfo = []byte(strings.Replace(string(a.Sysinfo), "Standard PC", "Impostor PC", 1))
 		head := must[int64](t)(s.Head(ctx))
-		got := must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime.Add(5e9), booterCaller, a))
-		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		got := must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, startTime.Add(5e9), booterCaller, a))
+		r := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid))
 		if got.State != api.Approved || got.Survey || r.Product != "Standard PC" || !r.LastSeen.Equal(startTime.Add(5e9)) {
 			t.Fatalf("%+v %+v", got, r)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
 			t.Error("a repeated announcement advanced the feed")
 		}
-		_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, api.Announcement{ServerUUID: b.uuid, MAC: b.mac, Session: "s", Sysinfo: []byte(`{"UUID":"ffffffff-ffff-ffff-ffff-ffffffffffff"}`)})
+		_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, api.Announcement{ServerUUID: b.uuid, MAC: b.mac, Session: "s", Sysinfo: []byte(`{"UUID":"ffffffff-ffff-ffff-ffff-ffffffffffff"}`)})
 		wantCode(t, err, api.CodeInvalid)
 	})
 }
@@ -254,17 +254,17 @@ func TestReconnectDuringSetupRequiresNewSurvey(t *testing.T) {
 		}
 		approve := func(session string) {
 			t.Helper()
-			if got, err := s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement(session)); err != nil || !got.Survey {
+			if got, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement(session)); err != nil || !got.Survey {
 				t.Fatalf("no survey was requested on session %s: %v", session, err)
 			}
-			ok(nil, s.RecordSurvey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()}))
-			ok(s.SaveApproval(ctx, startTime, ada, b.uuid, buildApproval(ctx, s, b, startTime)))
+			ok(nil, s.Registration.RecordSurvey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()}))
+			ok(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, buildApproval(ctx, s, b, startTime)))
 		}
-		ok(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
+		ok(s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
 		approve("s1")
-		ok(s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, new(capturedSecrets).seal))
-		ok(s.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2")))
-		ok(nil, s.SaveSetupFailure(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "the script never came"}))
+		ok(s.Registration.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, new(capturedSecrets).seal))
+		ok(s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, b.announcement("s2")))
+		ok(nil, s.Registration.SaveSetupFailure(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "the script never came"}))
 		approve("s2")
 	})
 }
@@ -277,16 +277,16 @@ func TestSetupDoesNotTakeAnotherMachinesNIC(t *testing.T) {
 		b, other, spare := machineNo(1), machineNo(2), machineNo(3).mac
 		announceAndSurvey(t, s, b, startTime)
 		announceAndSurvey(t, s, other, startTime)
-		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{
+		must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{
 			{MAC: spare, Arch: 7, ServiceTag: b.serial}, {MAC: other.mac, Arch: 7, ServiceTag: b.serial}}))
-		g := must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		g := must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		var k capturedSecrets
-		must[api.TakenBundle](t)(s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+		must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 		o := api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac, other.mac, spare}}
-		if err := s.SetupComplete(ctx, startTime, booterCaller, b.uuid, o); err != nil {
+		if err := s.At(startTime, booterCaller).SetupComplete(ctx, b.uuid, o); err != nil {
 			t.Fatal(err)
 		}
-		if got := must[api.Registration](t)(s.Registration(ctx, b.uuid)).MACs; strings.Join(got, " ") != b.mac+" "+spare {
+		if got := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid)).MACs; strings.Join(got, " ") != b.mac+" "+spare {
 			t.Errorf("the machine has NICs %v, want %s and %s", got, b.mac, spare)
 		}
 	})

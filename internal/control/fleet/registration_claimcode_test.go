@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/expiry"
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -19,51 +20,51 @@ func TestClaimCodeEnrollment(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		b := machineNo(1)
-		first := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
+		first := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
 		if first.State != api.Pending || len(first.ClaimCode) != 7 || len(first.PollToken) != 32 || !first.ClaimCodeExpires.Equal(startTime.Add(time.Hour)) {
 			t.Fatalf("%+v", first)
 		}
-		if rs := must[[]api.BootRecord](t)(api.All(ctx, s.BootRecords, api.BootFilter{})); len(rs) != 0 {
+		if rs := must[[]api.BootRecord](t)(api.All(ctx, s.Netboot.BootRecords, api.BootFilter{})); len(rs) != 0 {
 			t.Fatalf("claim code enrollment must create no boot record, got %+v", rs)
 		}
 		// Registering again invalidates the earlier code and poll token.
-		reply := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
-		_, err := s.ApproveCode(ctx, startTime, ada, first.ClaimCode)
+		reply := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
+		_, err := s.Registration.ApproveCode(ctx, startTime, ada, first.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.PollRegistration(ctx, startTime, anonymous, first.PollToken)
+		_, err = s.Registration.PollRegistration(ctx, startTime, anonymous, first.PollToken)
 		wantCode(t, err, api.CodeNotFound)
-		if st := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, reply.PollToken)); st.State != api.Pending || st.APIKey != "" {
+		if st := must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, startTime, anonymous, reply.PollToken)); st.State != api.Pending || st.APIKey != "" {
 			t.Fatalf("%+v", st)
 		}
-		_, err = s.ApproveCode(ctx, startTime.Add(time.Hour), ada, reply.ClaimCode)
+		_, err = s.Registration.ApproveCode(ctx, startTime.Add(time.Hour), ada, reply.ClaimCode)
 		wantCode(t, err, api.CodeNotFound) // expired, although the expiry loop has not run
 
-		r := must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, strings.ToLower(strings.ReplaceAll(reply.ClaimCode, "-", ""))))
+		r := must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime, ada, strings.ToLower(strings.ReplaceAll(reply.ClaimCode, "-", ""))))
 		if r.State != api.Approved || r.BoundKeyID == "" || r.NodeID == "" || r.Hostname != "node-1" {
 			t.Fatalf("%+v", r)
 		}
-		_, err = s.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
+		_, err = s.Registration.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
 		wantCode(t, err, api.CodeConflict) // used
 
-		st := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, reply.PollToken))
-		c := must[api.Caller](t)(s.VerifySecret(ctx, startTime, st.APIKey, ""))
+		st := must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, startTime, anonymous, reply.PollToken))
+		c := must[api.Caller](t)(s.Auth.VerifySecret(ctx, startTime, st.APIKey, ""))
 		if c.ServerUUID != b.uuid || c.KeyID != r.BoundKeyID {
 			t.Fatalf("the key authenticates as %+v", c)
 		}
-		if st := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, reply.PollToken)); st.APIKey != "" || !st.Delivered {
+		if st := must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, startTime, anonymous, reply.PollToken)); st.APIKey != "" || !st.Delivered {
 			t.Fatalf("second delivery: %+v", st)
 		}
 		// Recovery from a lost response: an operator disables the machine, and it
 		// registers again as the same node.
-		_, err = s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest())
+		_, err = s.Registration.SaveRegistration(ctx, startTime, anonymous, b.registerRequest())
 		wantCode(t, err, api.CodeConflict)
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
-		_, err = s.VerifySecret(ctx, startTime, st.APIKey, "")
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
+		_, err = s.Auth.VerifySecret(ctx, startTime, st.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.Refresh(ctx, startTime, c, api.RefreshRequest{})
+		_, err = s.At(startTime, c).Refresh(ctx, api.RefreshRequest{})
 		wantCode(t, err, api.CodeUnauthenticated)
-		reply = must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
-		again := must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
+		reply = must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, b.registerRequest()))
+		again := must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
 		if again.NodeID != r.NodeID || again.BoundKeyID == r.BoundKeyID {
 			t.Fatalf("registered again as %+v", again)
 		}
@@ -93,7 +94,7 @@ func TestInvalidRegistrationNamesField(t *testing.T) {
 		} {
 			q := machineNo(1).registerRequest()
 			c.change(&q)
-			_, err := s.SaveRegistration(t.Context(), startTime, anonymous, q)
+			_, err := s.Registration.SaveRegistration(t.Context(), startTime, anonymous, q)
 			wantCode(t, err, api.CodeInvalid)
 			if !strings.Contains(err.Error(), c.field+":") {
 				t.Errorf("%s: %v does not name %s", name, err, c.field)
@@ -122,7 +123,7 @@ func TestAnonymousRegistrationCannotOverwrite(t *testing.T) {
 			before := dumpDB(t, rawDB(t, s))
 			q := b.registerRequest()
 			q.Hostname = "mine-now"
-			_, err := s.SaveRegistration(ctx, startTime, anonymous, q)
+			_, err := s.Registration.SaveRegistration(ctx, startTime, anonymous, q)
 			wantCode(t, err, api.CodeConflict)
 			if st := stateOf(t, s, b.uuid); st != want {
 				t.Fatalf("state %s", st)
@@ -132,9 +133,9 @@ func TestAnonymousRegistrationCannotOverwrite(t *testing.T) {
 			}
 		}
 		try(api.AwaitingSetup)
-		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		try(api.SettingUp)
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.CancelSetup))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.CancelSetup))
 		completeSetup(t, s, b, startTime)
 		try(api.Approved)
 	})
@@ -146,51 +147,51 @@ func TestExpire(t *testing.T) {
 		setUpSite(t, s)
 		b, c, d := machineNo(1), machineNo(2), machineNo(3)
 		announceAndSurvey(t, s, b, startTime)
-		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		var k capturedSecrets
-		must[api.TakenBundle](t)(s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
-		reply := must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, c.registerRequest()))
+		must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
+		reply := must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, c.registerRequest()))
 		rescue, hour := api.RescueMode, 3600
-		must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, d.mac, api.BootChange{Mode: &rescue, RescueFor: &hour}))
+		must[api.BootRecord](t)(s.At(startTime, ada).SetBootRecord(ctx, d.mac, api.BootChange{Mode: &rescue, RescueFor: &hour}))
 
-		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(api.SetupDeadline-time.Second))); done != (Expired{}) {
+		if done := must[expiry.Expired](t)(s.Expiry.Expire(ctx, startTime.Add(api.SetupDeadline-time.Second))); done != (expiry.Expired{}) {
 			t.Fatalf("too early: %+v", done)
 		}
-		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(api.SetupDeadline))); done != (Expired{Setups: 1}) {
+		if done := must[expiry.Expired](t)(s.Expiry.Expire(ctx, startTime.Add(api.SetupDeadline))); done != (expiry.Expired{Setups: 1}) {
 			t.Fatalf("%+v", done)
 		}
-		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		r := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid))
 		if r.State != api.AwaitingSetup || r.LastSetupError != registration.SetupTimeoutReason || r.BoundKeyID != "" || r.AssignedImage != nil || r.DiskLayout != nil {
 			t.Fatalf("%+v", r)
 		}
-		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
+		_, err := s.Auth.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		// A report from the expired attempt is rejected.
-		err = s.SetupComplete(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
+		err = s.At(startTime, booterCaller).SetupComplete(ctx, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
 		wantCode(t, err, api.CodeConflict)
 
-		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(time.Hour))); done != (Expired{Codes: 1, Rescues: 1}) {
+		if done := must[expiry.Expired](t)(s.Expiry.Expire(ctx, startTime.Add(time.Hour))); done != (expiry.Expired{Codes: 1, Rescues: 1}) {
 			t.Fatalf("%+v", done)
 		}
-		if rec := must[api.BootRecord](t)(s.BootRecord(ctx, d.mac)); rec.Mode != api.NormalMode || rec.RescueUntil != nil {
+		if rec := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, d.mac)); rec.Mode != api.NormalMode || rec.RescueUntil != nil {
 			t.Fatalf("%+v", rec)
 		}
-		_, err = s.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
+		_, err = s.Registration.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
 
-		reply = must[api.RegisterReply](t)(s.SaveRegistration(ctx, startTime, anonymous, c.registerRequest()))
-		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
-		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(time.Hour))); done != (Expired{Keys: 1}) {
+		reply = must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, startTime, anonymous, c.registerRequest()))
+		must[api.Registration](t)(s.Registration.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
+		if done := must[expiry.Expired](t)(s.Expiry.Expire(ctx, startTime.Add(time.Hour))); done != (expiry.Expired{Keys: 1}) {
 			t.Fatalf("%+v", done)
 		}
-		if st := must[api.RegisterStatus](t)(s.PollRegistration(ctx, startTime, anonymous, reply.PollToken)); st.State != api.Disabled || st.APIKey != "" {
+		if st := must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, startTime, anonymous, reply.PollToken)); st.State != api.Disabled || st.APIKey != "" {
 			t.Fatalf("%+v", st)
 		}
 
 		// A setup without a deadline is reverted at once.
-		must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		execSQL(t, s, "UPDATE registrations SET setup_deadline = NULL WHERE state = 'setting_up'")
-		if done := must[Expired](t)(s.Expire(ctx, startTime)); done != (Expired{Setups: 1}) {
+		if done := must[expiry.Expired](t)(s.Expiry.Expire(ctx, startTime)); done != (expiry.Expired{Setups: 1}) {
 			t.Fatalf("%+v", done)
 		}
 		checkStore(t, s)

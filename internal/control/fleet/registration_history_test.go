@@ -15,12 +15,12 @@ import (
 func TestHistoryOutlivesTheRegistration(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
-		n := must[api.NodeDetail](t)(s.LoadNode(ctx, nodes[0]))
+		n := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, nodes[0]))
 		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 placed", "p3 placed"}))
 		b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 moving", "p3 moving"}, []string{"p2 reserved p1", "p4 reserved p3"}))
 		s.mustSetTarget(t, childBlueprint(b, "c", nodes, []string{"p1 removed", "p3 placed"}, []string{"p2 placed", "p4 removed"}))
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime.Add(time.Hour), ada, n.ID, api.ExpungeRequest{Confirm: n.Serial, Reason: "burnt"}))
-		if err := s.DeleteRegistration(ctx, startTime.Add(3*time.Hour), ada, n.ServerUUID); err != nil {
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime.Add(time.Hour), ada, n.ID, api.ExpungeRequest{Confirm: n.Serial, Reason: "burnt"}))
+		if err := s.At(startTime.Add(3*time.Hour), ada).DeleteRegistration(ctx, n.ServerUUID); err != nil {
 			t.Fatal(err)
 		}
 		const first, second = "web-p1 done;", "web-p3 cancelled;"
@@ -37,7 +37,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 			{api.MoveFilter{ServerUUID: machineNo(9).uuid}, ""},
 		} {
 			got := ""
-			for _, v := range must[api.Page[api.MoveRecord]](t)(s.ListMoves(ctx, c.f)).Items {
+			for _, v := range must[api.Page[api.MoveRecord]](t)(s.Registration.ListMoves(ctx, c.f)).Items {
 				got += fmt.Sprintf("%s %s;", v.Name, v.Outcome)
 			}
 			if got != c.want {
@@ -45,7 +45,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 			}
 		}
 		var lines []string
-		for _, p := range must[[]api.Period](t)(s.RegistrationHistory(ctx, api.SwapUUID(n.ServerUUID))) {
+		for _, p := range must[[]api.Period](t)(s.Registration.RegistrationHistory(ctx, api.SwapUUID(n.ServerUUID))) {
 			line := fmt.Sprintf("%s>%s", p.Event, p.State)
 			if p.Reason != "" {
 				line += fmt.Sprintf("(%s,%s)", p.Reason, p.Until.Sub(p.Since))
@@ -55,7 +55,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 		if got := strings.Join(lines, " "); got != "announce>awaiting_setup approve_setup>setting_up setup_complete>approved expunge>disabled(burnt,2h0m0s) delete>" {
 			t.Error(got)
 		}
-		_, err := s.RegistrationHistory(ctx, machineNo(9).uuid)
+		_, err := s.Registration.RegistrationHistory(ctx, machineNo(9).uuid)
 		wantCode(t, err, api.CodeNotFound)
 	})
 }

@@ -38,12 +38,12 @@ func TestSetupRefusesHostnameOfAnotherMachine(t *testing.T) {
 		approve := func(b testMachine, hostname string) error {
 			a := newApproval(t, s, b, startTime)
 			a.Plan.Hostname = hostname
-			_, err := s.SaveApproval(ctx, startTime, ada, b.uuid, a)
+			_, err := s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, a)
 			return err
 		}
 		wantRefused := func(b testMachine, hostname, owner string) {
 			t.Helper()
-			for step, err := range map[string]error{"planning": s.CheckHostnameAvailable(ctx, hostname, b.uuid), "approving": approve(b, hostname)} {
+			for step, err := range map[string]error{"planning": s.Registration.CheckHostnameAvailable(ctx, hostname, b.uuid), "approving": approve(b, hostname)} {
 				var p *api.Problem
 				if !errors.As(err, &p) || p.Code != api.CodeConflict || len(p.Errors) != 1 || p.Errors[0].Field != "hostname" || !strings.Contains(p.Errors[0].Message, owner) {
 					t.Errorf("%s with hostname %s: got %v, want a conflict that names %s", step, hostname, err, owner)
@@ -61,7 +61,7 @@ func TestSetupRefusesHostnameOfAnotherMachine(t *testing.T) {
 		}
 		wantRefused(second, "wEB1", first.uuid)
 		for uuid, hostname := range map[string]string{live.uuid: node.Hostname, first.uuid: "web1"} {
-			if err := s.CheckHostnameAvailable(ctx, hostname, uuid); err != nil {
+			if err := s.Registration.CheckHostnameAvailable(ctx, hostname, uuid); err != nil {
 				t.Errorf("the machine's own hostname: %v", err)
 			}
 		}
@@ -69,11 +69,11 @@ func TestSetupRefusesHostnameOfAnotherMachine(t *testing.T) {
 		if err := approve(unapproved, ""); err != nil {
 			t.Fatalf("no hostname: %v", err)
 		}
-		if r := must[api.Registration](t)(s.Registration(ctx, unapproved.uuid)); r.Hostname != "" {
+		if r := must[api.Registration](t)(s.Registration.Registration(ctx, unapproved.uuid)); r.Hostname != "" {
 			t.Errorf("a setup without a hostname kept %q, which belongs to another machine", r.Hostname)
 		}
 
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, live.uuid, lifecycle.FactoryReset))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, live.uuid, lifecycle.FactoryReset))
 		if err := approve(second, node.Hostname); err != nil {
 			t.Errorf("the hostname of a decommissioned node: %v", err)
 		}

@@ -23,31 +23,31 @@ func TestFactoryReset(t *testing.T) {
 		// Add a second, decommissioned record of the machine. It and all unrelated
 		// records must stay unchanged.
 		second := "52:54:00:00:99:01"
-		must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, second, lifecycle.Enroll))
-		must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, second, lifecycle.Decommission))
+		must[api.BootRecord](t)(s.At(startTime, ada).TransitionBootRecord(ctx, second, lifecycle.Enroll))
+		must[api.BootRecord](t)(s.At(startTime, ada).TransitionBootRecord(ctx, second, lifecycle.Decommission))
 		execSQL(t, s, "UPDATE boot_records SET server_uuid = '"+b.uuid+"' WHERE mac = '"+second+"'")
-		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Password: "a root password"}))
+		must[api.RootPasswordSet](t)(s.At(startTime, ada).SetRootPassword(ctx, b.uuid, api.RootPassword{Password: "a root password"}))
 		before, m := loadMachine(t, s, b.uuid)
 		insertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
 		insertPlacement(t, s, m.Node.ID, "p-disk", "per_disk", "placed")
-		records := must[[]api.BootRecord](t)(api.All(ctx, s.BootRecords, api.BootFilter{}))
+		records := must[[]api.BootRecord](t)(api.All(ctx, s.Netboot.BootRecords, api.BootFilter{}))
 		_, otherBefore := loadMachine(t, s, other.uuid)
 
-		r := must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset))
+		r := must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.FactoryReset))
 		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.FactoryReset)
 		if r.State != api.AwaitingSetup || r.ApprovedAt != nil || r.AssignedImage != nil || r.DiskLayout != nil || r.SetupDeadline != nil ||
 			r.OperationID != "" || r.BoundKeyID != "" || r.NodeID != "" || r.SurveyedAt != nil || r.RootPassword != nil {
 			t.Errorf("setup state remains after the reset: %+v", r)
 		}
-		if g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid)); g.Registration.DisconnectReason == "" {
+		if g := must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, b.uuid)); g.Registration.DisconnectReason == "" {
 			t.Error("no disconnect reason, although the machine must announce itself before approval")
 		}
-		_, err := s.VerifySecret(ctx, startTime, k.APIKey, "")
+		_, err := s.Auth.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.TicketKey(ctx, startTime, ada, b.uuid, api.TicketConsole)
+		_, err = s.Registration.TicketKey(ctx, startTime, ada, b.uuid, api.TicketConsole)
 		wantCode(t, err, api.CodeConflict)
 
-		for i, now := range must[[]api.BootRecord](t)(api.All(ctx, s.BootRecords, api.BootFilter{})) {
+		for i, now := range must[[]api.BootRecord](t)(api.All(ctx, s.Netboot.BootRecords, api.BootFilter{})) {
 			want := records[i]
 			if want.MAC == b.mac {
 				want.State, want.AssignedImage, want.Seq = api.Enrolling, nil, now.Seq
@@ -59,12 +59,12 @@ func TestFactoryReset(t *testing.T) {
 		if _, after := loadMachine(t, s, other.uuid); after.Node.State != otherBefore.Node.State || after.Node.Policy != otherBefore.Node.Policy || after.Registration.Seq != otherBefore.Registration.Seq {
 			t.Error("another machine was modified")
 		}
-		d := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID))
+		d := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, m.Node.ID))
 		if d.State != api.NodeDecommissioned || len(d.Disks) != 2 || d.Disks[0].State != api.DiskDecommissioned || d.Disks[1].State != api.DiskDecommissioned || len(d.Placements) != 0 {
 			t.Errorf("its node: %+v", d)
 		}
 		seq := must[int64](t)(s.Head(ctx))
-		_, err = s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset) // it already awaits setup
+		_, err = s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.FactoryReset) // it already awaits setup
 		wantCode(t, err, api.CodeConflict)
 		if now := must[int64](t)(s.Head(ctx)); now != seq {
 			t.Errorf("a rejected reset wrote %d entries", now-seq)
@@ -72,16 +72,16 @@ func TestFactoryReset(t *testing.T) {
 		// The machine returns as a new node.
 		later := startTime.Add(time.Hour)
 		a := b.announcement("s2")
-		must[api.Announced](t)(s.SaveAnnouncement(ctx, later, booterCaller, a))
-		if err := s.RecordSurvey(ctx, later, booterCaller, b.uuid, api.Survey{Session: "s2", Disks: b.disks()}); err != nil {
+		must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, later, booterCaller, a))
+		if err := s.Registration.RecordSurvey(ctx, later, booterCaller, b.uuid, api.Survey{Session: "s2", Disks: b.disks()}); err != nil {
 			t.Fatal(err)
 		}
-		g := must[api.SetupGrant](t)(s.SaveApproval(ctx, later, ada, b.uuid, newApproval(t, s, b, later)))
+		g := must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, later, ada, b.uuid, newApproval(t, s, b, later)))
 		if g.Epoch != 2 {
 			t.Errorf("epoch %d: an epoch must not be reused", g.Epoch)
 		}
-		must[api.TakenBundle](t)(s.IssueBundle(ctx, later, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s2"}, k.seal))
-		if err := s.SetupComplete(ctx, later, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
+		must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, later, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s2"}, k.seal))
+		if err := s.At(later, booterCaller).SetupComplete(ctx, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
 			t.Fatal(err)
 		}
 		if _, again := loadMachine(t, s, b.uuid); again.Node.ID == m.Node.ID || again.Node.State != api.NodeInitializing {
@@ -120,11 +120,11 @@ func TestFactoryResetBlockers(t *testing.T) {
 			if c.write == "" {
 				p := testPolicy()
 				p.EnrollmentImage = nil
-				must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
+				must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, p))
 			} else {
 				execSQL(t, s, c.write)
 			}
-			_, err := s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset)
+			_, err := s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.FactoryReset)
 			wantCode(t, err, api.CodeConflict)
 			if !strings.Contains(err.Error(), c.message) || !strings.Contains(err.Error(), c.names) {
 				t.Errorf("%s: got\n%v", c.name, err)
@@ -134,7 +134,7 @@ func TestFactoryResetBlockers(t *testing.T) {
 				t.Errorf("%s: more than one reason: %v", c.name, err)
 			}
 			if c.write == "" {
-				must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, testPolicy()))
+				must[api.BootPolicy](t)(s.At(startTime, ada).SetBootPolicy(ctx, testPolicy()))
 			} else {
 				execSQL(t, s, c.undo)
 			}
@@ -151,11 +151,11 @@ func TestFactoryResetBlockers(t *testing.T) {
 		insertPlacement(t, s, o.Node.ID, "p-other", "service", "placed")
 		execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m3', 'p-old', '"+m.Node.ID+"', '"+o.Node.ID+"', 'done', 1, 2)")
 		execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
-		d := must[api.NodeDetail](t)(s.AcknowledgeForeign(ctx, startTime, ada, m.Node.ID))
+		d := must[api.NodeDetail](t)(s.At(startTime, ada).AcknowledgeForeign(ctx, m.Node.ID))
 		if len(d.Foreign) != 1 || d.Foreign[0].AcknowledgedBy != "operator:ada" {
 			t.Errorf("acknowledged: %+v", d.Foreign)
 		}
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.FactoryReset))
 		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.FactoryReset)
 	})
 }
@@ -166,23 +166,23 @@ func TestDeleteRegistration(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		b := machineNo(1)
-		if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
+		if err := s.At(startTime, ada).DeleteRegistration(ctx, b.uuid); err != nil {
 			t.Errorf("deleting an unknown registration: %v", err)
 		}
 		k := setUpNode(t, s, b, startTime)
 		_, m := loadMachine(t, s, b.uuid)
-		err := s.DeleteRegistration(ctx, startTime, ada, b.uuid)
+		err := s.At(startTime, ada).DeleteRegistration(ctx, b.uuid)
 		wantCode(t, err, api.CodeConflict)
 		if p := err.(*api.Problem); p.State != "approved" || !slices.Contains(p.Allowed, "disable") {
 			t.Errorf("rejection: %+v", p)
 		}
-		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Password: "a root password"}))
+		must[api.RootPasswordSet](t)(s.At(startTime, ada).SetRootPassword(ctx, b.uuid, api.RootPassword{Password: "a root password"}))
 		insertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
 		insertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
 		execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
 		execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', '"+m.Node.ID+"', 'n2', 'failed', 1, 2)")
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
-		err = s.DeleteRegistration(ctx, startTime, ada, b.uuid)
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
+		err = s.At(startTime, ada).DeleteRegistration(ctx, b.uuid)
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "web (p1)") || !strings.Contains(err.Error(), "expunge the node") {
 			t.Errorf("got %v", err)
@@ -190,13 +190,13 @@ func TestDeleteRegistration(t *testing.T) {
 		execSQL(t, s, "DELETE FROM placements WHERE placement_id = 'p1'")
 		before, _ := loadMachine(t, s, b.uuid)
 		for range 2 {
-			if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
+			if err := s.At(startTime, ada).DeleteRegistration(ctx, b.uuid); err != nil {
 				t.Fatal(err)
 			}
 		}
-		_, err = s.Registration(ctx, b.uuid)
+		_, err = s.Registration.Registration(ctx, b.uuid)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.VerifySecret(ctx, startTime, k.APIKey, "")
+		_, err = s.Auth.VerifySecret(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		text := dumpDB(t, rawDB(t, s))
 		for _, table := range []string{"sysinfos", "ticket_keys", "root_passwords", "foreign_workloads", "revoked_keys"} {
@@ -212,7 +212,7 @@ func TestDeleteRegistration(t *testing.T) {
 		if n := len(es); n == 0 || es[n-1].Action != "delete" {
 			t.Errorf("audit entries of the deleted machine: %+v", es)
 		}
-		rec := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac))
+		rec := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, b.mac))
 		if rec.State != api.BootDecommissioned || rec.Address == "" {
 			t.Errorf("its record: %+v", rec)
 		}
@@ -220,7 +220,7 @@ func TestDeleteRegistration(t *testing.T) {
 		if err != nil || want.NodeState != api.NodeDecommissioned {
 			t.Fatal(want, err)
 		}
-		if d := must[api.NodeDetail](t)(s.LoadNode(ctx, m.Node.ID)); d.State != want.NodeState || d.Policy != want.NodePolicy {
+		if d := must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, m.Node.ID)); d.State != want.NodeState || d.Policy != want.NodePolicy {
 			t.Errorf("its node: %+v", d)
 		}
 		checkStore(t, s)

@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/expiry"
 )
 
 func TestEveryTableHasRetentionRule(t *testing.T) {
@@ -21,8 +22,8 @@ WHERE type = 'table' AND name NOT LIKE 'sqlite%' AND name NOT LIKE 'goose%'`).Sc
 		t.Fatal(err)
 	}
 	var declared []string
-	for _, r := range retentionRules {
-		declared = append(declared, strings.Fields(r.tables)...)
+	for _, r := range expiry.RetentionRules {
+		declared = append(declared, strings.Fields(r.Tables)...)
 	}
 	slices.Sort(declared)
 	if diff := cmp.Diff(declared, slices.Sorted(strings.FieldsSeq(stored))); diff != "" {
@@ -48,8 +49,8 @@ Some tables grow with what operators add, and are kept on purpose. Their rules s
 func TestRetentionPageIsCurrent(t *testing.T) {
 	const file = "../../../docs/reference/retention.md"
 	page := retentionPage
-	for _, r := range retentionRules {
-		page += fmt.Sprintf("| `%s` | %s |\n", strings.ReplaceAll(r.tables, " ", "`, `"), r.rule)
+	for _, r := range expiry.RetentionRules {
+		page += fmt.Sprintf("| `%s` | %s |\n", strings.ReplaceAll(r.Tables, " ", "`, `"), r.Rule)
 	}
 	if *update {
 		if err := os.WriteFile(file, []byte(page), 0o644); err != nil {
@@ -67,11 +68,11 @@ func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
 		uuid := machineNo(1).uuid
-		node := must[api.Registration](t)(s.Registration(ctx, uuid)).NodeID
-		must[api.Provider](t)(s.SaveProvider(ctx, startTime, ada, appProvider))
-		must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery"))
-		now := startTime.Add(2 * historyRetention)
-		values := strings.NewReplacer("OLD", fmt.Sprint(now.Add(-historyRetention).UnixMicro()), "RECENT", fmt.Sprint(now.Add(time.Second-historyRetention).UnixMicro()),
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, uuid)).NodeID
+		must[api.Provider](t)(s.Grants.SaveProvider(ctx, startTime, ada, appProvider))
+		must[bool](t)(s.Auth.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery"))
+		now := startTime.Add(2 * expiry.HistoryRetention)
+		values := strings.NewReplacer("OLD", fmt.Sprint(now.Add(-expiry.HistoryRetention).UnixMicro()), "RECENT", fmt.Sprint(now.Add(time.Second-expiry.HistoryRetention).UnixMicro()),
 			"FUTURE", fmt.Sprint(now.Add(time.Second).UnixMicro()), "NODE", node, "UUID", uuid)
 		manyMoves := ""
 		for n := range 250 {
@@ -99,7 +100,7 @@ func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
 		for _, r := range rows {
 			execSQL(t, s, "INSERT INTO "+r.table+" ("+r.columns+") VALUES "+values.Replace(r.values))
 		}
-		deleted := must[map[string]int64](t)(s.Prune(ctx, now))
+		deleted := must[map[string]int64](t)(s.Expiry.Prune(ctx, now))
 		if len(deleted) != len(rows) {
 			t.Errorf("this test covers %d of the tables in %v", len(rows), deleted)
 		}

@@ -24,14 +24,14 @@ func motdRollout(id string, from, to int64, state api.RolloutState) api.Rollout 
 func addMotdVersions(t testing.TB, s *Fleet, n int) {
 	t.Helper()
 	for i := range n {
-		must[api.ModuleVersion](t)(s.AddModule(t.Context(), startTime, ada, motdModule(fmt.Sprint("text ", i)), true))
+		must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(t.Context(), api.AddModuleRequest{Module: motdModule(fmt.Sprint("text ", i))}))
 	}
 }
 
 // blueprintWithRollouts returns a child of the target that has only the given rollouts.
 func blueprintWithRollouts(t testing.TB, s *Fleet, all ...api.Rollout) *api.Blueprint {
 	t.Helper()
-	target, parent, err := s.LoadTarget(t.Context())
+	target, parent, err := s.Planning.LoadTarget(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +48,7 @@ func planRollouts(t testing.TB, s *Fleet, all ...api.Rollout) {
 func wantRollouts(t testing.TB, s *Fleet, f api.RolloutFilter, want ...string) {
 	t.Helper()
 	var got []string
-	for _, r := range must[api.Page[api.Rollout]](t)(s.Rollouts(t.Context(), f)).Items {
+	for _, r := range must[api.Page[api.Rollout]](t)(s.Planning.Rollouts(t.Context(), f)).Items {
 		got = append(got, r.ID+" "+string(r.State))
 	}
 	if !slices.Equal(got, want) {
@@ -74,7 +74,7 @@ func wantRolloutAudit(t testing.TB, s *Fleet, id string, want ...string) {
 
 func wantDesiredMotd(t testing.TB, s *Fleet, want int64) {
 	t.Helper()
-	if v := must[[]api.ModuleVersion](t)(api.All(t.Context(), s.Modules, api.ModuleFilter{}))[0]; !v.Desired || v.Version != want {
+	if v := must[[]api.ModuleVersion](t)(api.All(t.Context(), s.Planning.Modules, api.ModuleFilter{}))[0]; !v.Desired || v.Version != want {
 		t.Errorf("module: %+v, want version %d to be desired", v, want)
 	}
 }
@@ -88,7 +88,7 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 		planRollouts(t, s, r2, reboot)
 		r2.Updated = 1
 		planRollouts(t, s, r2, reboot)
-		if diff := cmp.Diff(r2, must[api.Rollout](t)(s.LoadRollout(t.Context(), "motd"))); diff != "" {
+		if diff := cmp.Diff(r2, must[api.Rollout](t)(s.Planning.LoadRollout(t.Context(), "motd"))); diff != "" {
 			t.Errorf("latest rollout (-want +got):\n%s", diff)
 		}
 		r2.State, r2.Reason = api.RolloutHalted, "it crashed"
@@ -102,23 +102,23 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 		wantRolloutAudit(t, s, "r1", "rollout_started", "rollout_completed")
 		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_halted: it crashed", "rollout_superseded: it crashed")
 		for _, ref := range []string{"web", ""} {
-			_, err := s.LoadRollout(t.Context(), ref)
+			_, err := s.Planning.LoadRollout(t.Context(), ref)
 			wantCode(t, err, api.CodeNotFound)
 		}
 
 		for i := range planning.MaxRolloutHistory {
 			planRollouts(t, s, motdRollout(fmt.Sprint("later", i), 1, 3, api.RolloutCompleted), reboot)
 		}
-		kept := must[[]api.Rollout](t)(api.All(t.Context(), s.Rollouts, api.RolloutFilter{}))
+		kept := must[[]api.Rollout](t)(api.All(t.Context(), s.Planning.Rollouts, api.RolloutFilter{}))
 		if n := planning.MaxRolloutHistory; len(kept) != n+1 || kept[n-1].ID != "later0" || kept[n].ID != "reboot" {
 			t.Errorf("kept %+v, want the newest %d of motd and the reboot", kept, n)
 		}
 		planRollouts(t, s, motdRollout("0123456789-a", 1, 3, api.RolloutCompleted))
 		planRollouts(t, s, motdRollout("0123456780-b", 1, 3, api.RolloutCompleted))
-		if r := must[api.Rollout](t)(s.LoadRollout(t.Context(), "0123456789")); r.ID != "0123456789-a" {
+		if r := must[api.Rollout](t)(s.Planning.LoadRollout(t.Context(), "0123456789")); r.ID != "0123456789-a" {
 			t.Errorf("by prefix: %+v", r)
 		}
-		_, err := s.LoadRollout(t.Context(), "012345678")
+		_, err := s.Planning.LoadRollout(t.Context(), "012345678")
 		wantCode(t, err, api.CodeInvalid)
 		checkStore(t, s)
 	})
@@ -132,28 +132,28 @@ func TestPauseAndResumeRollout(t *testing.T) {
 		planRollouts(t, s, r)
 		stale := blueprintWithRollouts(t, s, r)
 		for range 2 {
-			if got := must[api.Rollout](t)(s.SavePause(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "lunch"})); got.State != api.RolloutPaused {
+			if got := must[api.Rollout](t)(s.Planning.SavePause(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "lunch"})); got.State != api.RolloutPaused {
 				t.Fatalf("%+v", got)
 			}
 		}
-		if target, b, err := s.LoadTarget(ctx); err != nil || target.Number != 2 || b.Rollouts[0].State != api.RolloutPaused || len(b.Modules) != 1 {
+		if target, b, err := s.Planning.LoadTarget(ctx); err != nil || target.Number != 2 || b.Rollouts[0].State != api.RolloutPaused || len(b.Modules) != 1 {
 			t.Fatalf("after two pauses: %+v %+v %v", target, b, err)
 		}
-		_, err := s.AdvanceTarget(ctx, startTime, api.SystemCaller, stale, api.PlanReport{})
+		_, err := s.Planning.AdvanceTarget(ctx, startTime, api.SystemCaller, stale, api.PlanReport{})
 		wantCode(t, err, api.CodeConflict) // a plan from before the pause must not undo it
 
-		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "an incident"))
+		must[api.BlueprintTarget](t)(s.At(startTime, ada).SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: "an incident"}))
 		r.ProgressAt, r.ResumedAt = later, later
-		if diff := cmp.Diff(r, must[api.Rollout](t)(s.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{}))); diff != "" {
+		if diff := cmp.Diff(r, must[api.Rollout](t)(s.Planning.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{}))); diff != "" {
 			t.Errorf("resumed (-want +got):\n%s", diff)
 		}
-		_, err = s.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true})
+		_, err = s.Planning.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true})
 		wantCode(t, err, api.CodeInvalid)
-		if got := must[api.Rollout](t)(s.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true, Reason: "outage"})); !got.Forced {
+		if got := must[api.Rollout](t)(s.Planning.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true, Reason: "outage"})); !got.Forced {
 			t.Errorf("not forced: %+v", got)
 		}
-		must[api.Rollout](t)(s.SavePause(ctx, later, ada, "r2", api.RolloutRequest{}))
-		if got := must[api.Rollout](t)(s.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{})); got.Forced {
+		must[api.Rollout](t)(s.Planning.SavePause(ctx, later, ada, "r2", api.RolloutRequest{}))
+		if got := must[api.Rollout](t)(s.Planning.SaveResume(ctx, later, ada, "r2", api.ResumeRolloutRequest{})); got.Forced {
 			t.Errorf("an ordinary resume kept the override: %+v", got)
 		}
 		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_paused: paused by operator:ada: lunch", "rollout_progressing",
@@ -169,7 +169,7 @@ func TestUndoRollout(t *testing.T) {
 		refused := func(ref, want string) {
 			t.Helper()
 			head := must[int64](t)(s.Head(ctx))
-			if _, err := s.SaveUndo(ctx, startTime, ada, ref, api.RolloutRequest{}); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), want) {
+			if _, err := s.Planning.SaveUndo(ctx, startTime, ada, ref, api.RolloutRequest{}); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), want) {
 				t.Errorf("undo %s: %v, want a conflict that mentions %q", ref, err, want)
 			}
 			if must[int64](t)(s.Head(ctx)) != head {
@@ -179,7 +179,7 @@ func TestUndoRollout(t *testing.T) {
 		planRollouts(t, s, motdRollout("first", 0, 2, api.RolloutHalted))
 		refused("motd", "muster module rm motd")
 		secret := motdRollout("secret", 2, 2, api.RolloutCompleted)
-		secret.To.Secrets = map[string]int64{"key": must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "a secret"})).Version}
+		secret.To.Secrets = map[string]int64{"key": must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: "a secret"})).Version}
 		planRollouts(t, s, secret)
 		refused("motd", "muster secret set")
 		refused("first", "ended in state superseded")
@@ -190,11 +190,11 @@ func TestUndoRollout(t *testing.T) {
 		refused("motd", "no longer desired")
 
 		planRollouts(t, s, motdRollout("r2", 1, 2, api.RolloutCompleted))
-		must[api.Rollout](t)(s.SaveUndo(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "too slow"}))
+		must[api.Rollout](t)(s.Planning.SaveUndo(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "too slow"}))
 		wantDesiredMotd(t, s, 1)
 		// A repeated request must not revert a later choice.
-		must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "motd", 2))
-		must[api.Rollout](t)(s.SaveUndo(ctx, startTime, ada, "r2", api.RolloutRequest{}))
+		must[api.ModuleVersion](t)(s.At(startTime, ada).SetDesiredVersion(ctx, "motd", 2))
+		must[api.Rollout](t)(s.Planning.SaveUndo(ctx, startTime, ada, "r2", api.RolloutRequest{}))
 		wantDesiredMotd(t, s, 2)
 		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_completed", "rollout_rolled_back: undone by operator:ada: too slow")
 		checkStore(t, s)
@@ -215,20 +215,20 @@ func TestAutomaticRollback(t *testing.T) {
 		// Version 4 can no longer be selected, because its dependency now depends on it.
 		m := motdModule("after other")
 		m.After = []string{"other"}
-		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, m, true))
-		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("alone"), true))
+		must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: m}))
+		must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: motdModule("alone")}))
 		m.Name, m.After = "other", []string{"motd"}
-		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, m, true))
+		must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: m}))
 		r := motdRollout("r5", 4, 5, api.RolloutProgressing)
 		planRollouts(t, s, r)
 		r.State, r.Reason = api.RolloutRolledBack, "it crashed"
 		planRollouts(t, s, r)
 		wantDesiredMotd(t, s, 5)
-		got := must[api.Rollout](t)(s.LoadRollout(ctx, "motd"))
+		got := must[api.Rollout](t)(s.Planning.LoadRollout(ctx, "motd"))
 		if got.State != api.RolloutHalted || !strings.HasPrefix(got.Reason, "it crashed; cannot return module motd to version 4") || !strings.Contains(got.Reason, "dependency cycle") {
 			t.Errorf("an impossible rollback: %+v", got)
 		}
-		_, err := s.SaveUndo(ctx, startTime, ada, "motd", api.RolloutRequest{})
+		_, err := s.Planning.SaveUndo(ctx, startTime, ada, "motd", api.RolloutRequest{})
 		wantCode(t, err, api.CodeConflict)
 		checkStore(t, s)
 	})
@@ -256,16 +256,16 @@ func TestConcurrentRolloutChanges(t *testing.T) {
 			}
 		}
 		run(func(s *Fleet, id string) error {
-			return s.ChangeRollouts(ctx, startTime, ada, func(_ *store.Tx, b *api.Blueprint) error {
+			return s.Planning.ChangeRollouts(ctx, startTime, ada, func(_ *store.Tx, b *api.Blueprint) error {
 				b.Rollouts = append(b.Rollouts, api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing})
 				return nil
 			})
 		})
 		run(func(s *Fleet, id string) error {
-			_, err := s.SavePause(ctx, startTime, ada, id, api.RolloutRequest{})
+			_, err := s.Planning.SavePause(ctx, startTime, ada, id, api.RolloutRequest{})
 			return err
 		})
-		target, b, err := s.LoadTarget(ctx)
+		target, b, err := s.Planning.LoadTarget(ctx)
 		if err != nil || target.Number != 2*n || len(b.Rollouts) != n || slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.State != api.RolloutPaused }) {
 			t.Fatalf("%+v %+v %v", target, b, err)
 		}
@@ -273,7 +273,7 @@ func TestConcurrentRolloutChanges(t *testing.T) {
 		addMotdVersions(t, s, 2)
 		planRollouts(t, s, motdRollout("r2", 1, 2, api.RolloutHalted))
 		run(func(s *Fleet, _ string) error {
-			_, err := s.SaveUndo(ctx, startTime, ada, "r2", api.RolloutRequest{})
+			_, err := s.Planning.SaveUndo(ctx, startTime, ada, "r2", api.RolloutRequest{})
 			return err
 		})
 		wantDesiredMotd(t, s, 1)
@@ -288,14 +288,14 @@ func TestRollbackOfARebootIsListedBrieflyAndPrefetched(t *testing.T) {
 		r := api.Rollout{ID: "back", Kind: api.RolloutReboot, State: api.RolloutProgressing, Total: 2, Deferred: []string{"n2"},
 			Nodes: []api.RolloutNode{{ID: "n1", Step: api.RebootPending, Image: previous}, {ID: "n2", Step: api.RebootPending, Image: previous}}}
 		planRollouts(t, s, r)
-		if diff := cmp.Diff(r, must[api.Rollout](t)(s.LoadRollout(t.Context(), r.ID))); diff != "" {
+		if diff := cmp.Diff(r, must[api.Rollout](t)(s.Planning.LoadRollout(t.Context(), r.ID))); diff != "" {
 			t.Errorf("rollout (-want +got):\n%s", diff)
 		}
 		r.Nodes, r.Deferred = nil, nil
-		if diff := cmp.Diff([]api.Rollout{r}, must[[]api.Rollout](t)(api.All(t.Context(), s.Rollouts, api.RolloutFilter{}))); diff != "" {
+		if diff := cmp.Diff([]api.Rollout{r}, must[[]api.Rollout](t)(api.All(t.Context(), s.Planning.Rollouts, api.RolloutFilter{}))); diff != "" {
 			t.Errorf("list (-want +got):\n%s", diff)
 		}
-		if got := must[api.BooterFeed](t)(s.BooterFeed(t.Context(), 0)).Prefetch; !slices.Equal(got, []api.ImageRef{previous}) {
+		if got := must[api.BooterFeed](t)(s.Netboot.BooterFeed(t.Context(), 0)).Prefetch; !slices.Equal(got, []api.ImageRef{previous}) {
 			t.Errorf("booters prefetch %v, want only %v", got, previous)
 		}
 	})
@@ -315,23 +315,23 @@ func TestKeyCannotSteerImageRollouts(t *testing.T) {
 		} {
 			r := c.rollout
 			r.Kind, r.State, r.StartedAt, r.ProgressAt, r.Total = api.RolloutReboot, api.RolloutProgressing, startTime, startTime, 1
-			if err := s.ChangeRollouts(ctx, startTime, ada, func(_ *store.Tx, b *api.Blueprint) error {
+			if err := s.Planning.ChangeRollouts(ctx, startTime, ada, func(_ *store.Tx, b *api.Blueprint) error {
 				b.Rollouts, b.Reason = append(b.Rollouts, r), "test"
 				return nil
 			}); err != nil {
 				t.Fatal(err)
 			}
-			must[api.Rollout](t)(s.SavePause(ctx, startTime, key, r.ID, api.RolloutRequest{}))
-			_, resumed := s.SaveResume(ctx, startTime, key, r.ID, api.ResumeRolloutRequest{})
-			_, undone := s.SaveUndo(ctx, startTime, key, r.ID, api.RolloutRequest{})
+			must[api.Rollout](t)(s.Planning.SavePause(ctx, startTime, key, r.ID, api.RolloutRequest{}))
+			_, resumed := s.Planning.SaveResume(ctx, startTime, key, r.ID, api.ResumeRolloutRequest{})
+			_, undone := s.Planning.SaveUndo(ctx, startTime, key, r.ID, api.RolloutRequest{})
 			for _, err := range []error{resumed, undone} {
 				if c.reserved && !api.IsCode(err, api.CodeForbidden) || !c.reserved && err != nil {
 					t.Errorf("%s: %v", r.ID, err)
 				}
 			}
 			if c.reserved {
-				must[api.Rollout](t)(s.SaveResume(ctx, startTime, ada, r.ID, api.ResumeRolloutRequest{}))
-				must[api.Rollout](t)(s.SaveUndo(ctx, startTime, ada, r.ID, api.RolloutRequest{}))
+				must[api.Rollout](t)(s.Planning.SaveResume(ctx, startTime, ada, r.ID, api.ResumeRolloutRequest{}))
+				must[api.Rollout](t)(s.Planning.SaveUndo(ctx, startTime, ada, r.ID, api.RolloutRequest{}))
 			}
 		}
 	})

@@ -13,29 +13,29 @@ func TestRootPassword(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		b, other := machineNo(1), machineNo(2)
-		_, err := s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Password: "a root password"})
+		_, err := s.At(startTime, ada).SetRootPassword(ctx, b.uuid, api.RootPassword{Password: "a root password"})
 		wantCode(t, err, api.CodeNotFound)
 		setUpNode(t, s, b, startTime)
 		setUpNode(t, s, other, startTime)
 		for _, p := range []api.RootPassword{{}, {Password: "short"}, {Password: "two\nlines of it"}, {Hash: "$1$md5$abc"}, {Password: "a root password", Hash: "$6$x$y"},
 			{Hash: "$6$salt$" + strings.Repeat("a", 85) + "|"}, {Hash: "$6$sa&t$" + strings.Repeat("a", 86)}, {Hash: "$6$salt$" + strings.Repeat("a", 86) + "\n"}, {Hash: "$6$salt,$" + strings.Repeat("a", 86)}} {
-			_, err := s.SetRootPassword(ctx, startTime, ada, b.uuid, p)
+			_, err := s.At(startTime, ada).SetRootPassword(ctx, b.uuid, p)
 			wantCode(t, err, api.CodeInvalid)
 		}
-		feed := must[api.BooterFeed](t)(s.BooterFeed(ctx, 0))
+		feed := must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, 0))
 		hash := "$6$salt$" + strings.Repeat("Zz", 43)
-		set := must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Hash: hash}))
+		set := must[api.RootPasswordSet](t)(s.At(startTime, ada).SetRootPassword(ctx, b.uuid, api.RootPassword{Hash: hash}))
 		if set.SetBy != "operator:ada" || !set.SetAt.Equal(startTime) {
 			t.Errorf("set: %+v", set)
 		}
 		// The booter feed marks the record that has a root password.
-		feed = must[api.BooterFeed](t)(s.BooterFeed(ctx, feed.Seq))
+		feed = must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, feed.Seq))
 		if len(feed.Records) != 1 || feed.Records[0].MAC != b.mac || !feed.Records[0].RootPassword {
 			t.Errorf("feed: %+v", feed.Records)
 		}
 		nonce := strings.Repeat("ab", 16)
 		take := func(mac, nonce string) (string, error) {
-			v, err := s.TakeRootPassword(ctx, startTime, booterCaller, mac, api.BootSecretRequest{Booter: "b1", Nonce: nonce})
+			v, err := s.At(startTime, booterCaller).TakeRootPassword(ctx, mac, api.BootSecretRequest{Booter: "b1", Nonce: nonce})
 			return v.RootPasswordHash, err
 		}
 		_, err = take(other.mac, nonce)
@@ -48,7 +48,7 @@ func TestRootPassword(t *testing.T) {
 		_, err = take(b.mac, nonce)
 		wantCode(t, err, api.CodeConflict)
 		must[string](t)(take(b.mac, strings.Repeat("cd", 16))) // the next boot
-		if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); r.RootPassword == nil || r.RootPassword.FetchedAt == nil {
+		if r := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid)); r.RootPassword == nil || r.RootPassword.FetchedAt == nil {
 			t.Errorf("shown: %+v", r.RootPassword)
 		}
 		if text := dumpDB(t, rawDB(t, s)); strings.Contains(text, hash) || strings.Contains(text, strings.Repeat("Zz", 20)) {
@@ -57,20 +57,20 @@ func TestRootPassword(t *testing.T) {
 		// Only a normal boot of an approved machine gets it: not a rescue boot or a
 		// disabled machine.
 		mode := api.RescueMode
-		must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, b.mac, api.BootChange{Mode: &mode}))
+		must[api.BootRecord](t)(s.At(startTime, ada).SetBootRecord(ctx, b.mac, api.BootChange{Mode: &mode}))
 		_, err = take(b.mac, nonce)
 		wantCode(t, err, api.CodeConflict)
 		mode = api.NormalMode
-		must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, b.mac, api.BootChange{Mode: &mode}))
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+		must[api.BootRecord](t)(s.At(startTime, ada).SetBootRecord(ctx, b.mac, api.BootChange{Mode: &mode}))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
 		_, err = take(b.mac, nonce)
 		wantCode(t, err, api.CodeNotFound)
 		for range 2 {
-			if err := s.ClearRootPassword(ctx, startTime, ada, b.uuid); err != nil {
+			if err := s.At(startTime, ada).ClearRootPassword(ctx, b.uuid); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); r.RootPassword != nil {
+		if r := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid)); r.RootPassword != nil {
 			t.Error("the root password was not cleared")
 		}
 		checkStore(t, s)

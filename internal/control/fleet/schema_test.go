@@ -71,12 +71,12 @@ func TestEverySchemaOpens(t *testing.T) {
 				if st := stateOf(t, s, b.uuid); st != api.Approved {
 					t.Fatalf("%s: %s", b.uuid, st)
 				}
-				if key := must[registration.TicketKey](t)(s.TicketKey(ctx, startTime, ada, b.uuid, "move")).Key; len(key) != 32 {
+				if key := must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, startTime, ada, b.uuid, "move")).Key; len(key) != 32 {
 					t.Errorf("its ticket key has %d bytes", len(key))
 				}
 				announceAndSurvey(t, s, machineNo(40), startTime)
 				completeSetup(t, s, machineNo(40), startTime)
-				must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+				must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
 				checkStore(t, s)
 			})
 		})
@@ -123,13 +123,13 @@ func TestNodeHasOneLiveRegistration(t *testing.T) {
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
 		setUpNode(t, s, machineNo(2), startTime)
-		node := must[api.Registration](t)(s.Registration(t.Context(), machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(t.Context(), machineNo(1).uuid)).NodeID
 		take := "UPDATE registrations SET node_id = '" + node + "' WHERE server_uuid = '" + machineNo(2).uuid + "'"
 		_, err := rawDB(t, s).Exec(take)
 		if err == nil || !s.IsUniqueViolation(err) {
 			t.Fatalf("a second live registration of a node: %v", err)
 		}
-		must[api.Registration](t)(s.TransitionRegistration(t.Context(), startTime, ada, machineNo(1).uuid, lifecycle.Disable))
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(t.Context(), machineNo(1).uuid, lifecycle.Disable))
 		execSQL(t, s, take)
 	})
 }

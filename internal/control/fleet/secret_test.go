@@ -26,40 +26,40 @@ func TestSecrets(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		setUpNode(t, s, machineNo(1), startTime)
-		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		node := must[api.Registration](t)(s.Registration.Registration(ctx, machineNo(1).uuid)).NodeID
 		set := func(name, value string) {
-			must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, name, api.SecretValue{Value: value}))
+			must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, name, api.SecretValue{Value: value}))
 		}
 		wantDelivered := func(want string) {
 			t.Helper()
-			if n := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, node, 0)); fmt.Sprint(n.Generation, n.Declaration.Values) != want {
+			if n := must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(ctx, node, 0)); fmt.Sprint(n.Generation, n.Declaration.Values) != want {
 				t.Errorf("delivered %d %v, want %s", n.Generation, n.Declaration.Values, want)
 			}
 		}
 		for name, value := range map[string]string{"Key": "x", "empty": "", "binary": "\xff", "long": strings.Repeat("x", api.MaxSecret+1)} {
-			_, err := s.SetSecret(ctx, startTime, ada, name, api.SecretValue{Value: value})
+			_, err := s.At(startTime, ada).SetSecret(ctx, name, api.SecretValue{Value: value})
 			wantCode(t, err, api.CodeInvalid)
 		}
 		m := motdModule("")
 		m.Resources = declarationWithSecret("other").Resources
-		_, err := s.AddModule(ctx, startTime, ada, m, true)
+		_, err := s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: m})
 		wantCode(t, err, api.CodeInvalid)
-		_, err = s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key"))
+		_, err = s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key"))
 		wantCode(t, err, api.CodeInvalid)
 
 		set("key", "planted1")
-		must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
+		must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
 		set("key", "planted1")
 		set("other", "planted3")
 		wantDelivered("1 map[secret_key:planted1]")
 		set("key", "planted2")
 		wantDelivered("2 map[secret_key:planted2]")
-		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, m, true))
-		all := must[[]api.Secret](t)(api.All(ctx, s.Secrets, api.SecretFilter{}))
+		must[api.ModuleVersion](t)(s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: m}))
+		all := must[[]api.Secret](t)(api.All(ctx, s.Secrets.Secrets, api.SecretFilter{}))
 		if len(all) != 2 || all[0].Version != 2 || len(all[0].Nodes) != 1 || len(all[1].Modules) != 1 {
 			t.Errorf("%+v", all)
 		}
-		shown := fmt.Sprint(all, must[api.NodeDeclaration](t)(s.LoadDeclaration(ctx, node)))
+		shown := fmt.Sprint(all, must[api.NodeDeclaration](t)(s.Delivery.LoadDeclaration(ctx, node)))
 		db := rawDB(t, s)
 		for _, table := range tables {
 			shown += fmt.Sprint(rowsOf(t, db, table))
@@ -68,15 +68,15 @@ func TestSecrets(t *testing.T) {
 			t.Error("a secret value is readable")
 		}
 
-		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "key"), api.CodeConflict)
-		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "other"), api.CodeConflict)
-		must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("other")))
-		if err := s.RemoveSecret(ctx, startTime, ada, "key"); err != nil {
+		wantCode(t, s.At(startTime, ada).RemoveSecret(ctx, "key"), api.CodeConflict)
+		wantCode(t, s.At(startTime, ada).RemoveSecret(ctx, "other"), api.CodeConflict)
+		must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("other")))
+		if err := s.At(startTime, ada).RemoveSecret(ctx, "key"); err != nil {
 			t.Error(err)
 		}
-		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "key"), api.CodeNotFound)
-		must[api.NodeDetail](t)(s.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "stolen"}))
-		if all := must[[]api.Secret](t)(api.All(ctx, s.Secrets, api.SecretFilter{})); len(all[0].Nodes) > 0 {
+		wantCode(t, s.At(startTime, ada).RemoveSecret(ctx, "key"), api.CodeNotFound)
+		must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "stolen"}))
+		if all := must[[]api.Secret](t)(api.All(ctx, s.Secrets.Secrets, api.SecretFilter{})); len(all[0].Nodes) > 0 {
 			t.Errorf("an expunged node is still listed as a user: %+v", all)
 		}
 		checkStore(t, s)
@@ -89,13 +89,13 @@ func TestSecretUpdateDuringPendingPlan(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
 		set := func(value string) {
-			must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: value}))
+			must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: value}))
 		}
 		publish := func(b *api.Blueprint) {
 			t.Helper()
 			d := declarationWithSecret("key")
 			d.Generation, d.Resources[0].File.Path = b.Nodes[0].Generation, "/"+b.ID
-			if err := s.PublishDeclaration(ctx, startTime, api.SystemCaller, nodes[0], b.ID, d); err != nil {
+			if err := s.Planning.PublishDeclaration(ctx, startTime, api.SystemCaller, nodes[0], b.ID, d); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -104,21 +104,21 @@ func TestSecretUpdateDuringPendingPlan(t *testing.T) {
 		b2 := childBlueprint(b1, "b2", nodes)
 		b2.Nodes[0].Generation = 2
 		set("one")
-		_, err := s.AdvanceTarget(ctx, startTime, ada, b2, api.PlanReport{})
+		_, err := s.Planning.AdvanceTarget(ctx, startTime, ada, b2, api.PlanReport{})
 		wantCode(t, err, api.CodeConflict)
 
 		b2.Nodes[0].Generation = 3
 		s.mustSetTarget(t, b2)
 		set("two")
 		publish(b2)
-		if n := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, nodes[0], 2)); n.Declaration.Values["secret_key"] != "two" {
+		if n := must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(ctx, nodes[0], 2)); n.Declaration.Values["secret_key"] != "two" {
 			t.Errorf("%+v", n.Declaration)
 		}
 		unreached := func() int {
-			return len(must[[]api.Secret](t)(api.All(ctx, s.Secrets, api.SecretFilter{}))[0].Unreached)
+			return len(must[[]api.Secret](t)(api.All(ctx, s.Secrets.Secrets, api.SecretFilter{}))[0].Unreached)
 		}
 		before := unreached()
-		must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, nodes[0], 4, errors.New("delivery failed")))
+		must[api.DeliveryFailure](t)(s.Planning.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, nodes[0], 4, errors.New("delivery failed")))
 		if after := unreached(); before != 0 || after != 1 {
 			t.Errorf("%d unreached nodes before the delivery failure and %d after, want 0 and 1", before, after)
 		}
@@ -130,15 +130,15 @@ func TestSecretsAfterMasterKeyLoss(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, node := t.Context(), twoNodes(t, s)[0]
 		for i, value := range []string{"one", "two"} {
-			must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: value}))
-			must[api.NodeDeclaration](t)(s.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
-			if n := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, node, int64(i))); n.Declaration == nil || n.Declaration.Values["secret_key"] != value {
+			must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: value}))
+			must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, startTime, ada, node, declarationWithSecret("key")))
+			if n := must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(ctx, node, int64(i))); n.Declaration == nil || n.Declaration.Values["secret_key"] != value {
 				t.Fatalf("delivered %+v", n.Declaration)
 			}
 			key := []byte(strings.Repeat(value[:1], 32))
 			s.Vault = must[*store.Vault](t)(store.NewVault(key))
 			execSQL(t, s, "UPDATE master_key SET fingerprint = '"+store.MasterKeyFingerprint(key)+"'")
-			_, err := s.LoadDeclaration(ctx, node)
+			_, err := s.Delivery.LoadDeclaration(ctx, node)
 			wantCode(t, err, api.CodeConflict)
 		}
 	})
@@ -148,11 +148,11 @@ func TestRestoredBlueprintRequiresItsSecrets(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), childBlueprint(nil, "b1", twoNodes(t, s))
 		b.Modules[0].Resources = declarationWithSecret("key").Resources
-		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "manual change"))
-		_, err := s.SetTargetManually(ctx, startTime, ada, b, api.PlanReport{}, store.Override{})
+		must[api.BlueprintTarget](t)(s.At(startTime, ada).SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: "manual change"}))
+		_, err := s.Planning.SetTargetManually(ctx, startTime, ada, b, api.PlanReport{}, store.Override{})
 		wantCode(t, err, api.CodeInvalid)
-		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "back"}))
-		must[api.BlueprintEntry](t)(s.SetTargetManually(ctx, startTime, ada, b, api.PlanReport{}, store.Override{}))
+		must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: "back"}))
+		must[api.BlueprintEntry](t)(s.Planning.SetTargetManually(ctx, startTime, ada, b, api.PlanReport{}, store.Override{}))
 	})
 }
 
@@ -162,7 +162,7 @@ func TestSecretVersions(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
 		set := func(value string) {
-			must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: value}))
+			must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "key", api.SecretValue{Value: value}))
 		}
 		pinning := func(parent *api.Blueprint, id string, generation, version int64) *api.Blueprint {
 			b := childBlueprint(parent, id, nodes, []string{"p1 placed"})
@@ -174,13 +174,13 @@ func TestSecretVersions(t *testing.T) {
 			d := declarationWithSecret("key")
 			d.Generation, d.Resources = b.Nodes[0].Generation, append(d.Resources, more...)
 			d.SecretVersions = map[resource.Ref]map[string]int64{"file:/etc/key": b.Nodes[0].Placements[0].Secrets}
-			if err := s.PublishDeclaration(ctx, startTime, api.SystemCaller, nodes[0], b.ID, d); err != nil {
+			if err := s.Planning.PublishDeclaration(ctx, startTime, api.SystemCaller, nodes[0], b.ID, d); err != nil {
 				t.Fatal(err)
 			}
 		}
 		want := func(generation int64, files string, retained int) {
 			t.Helper()
-			d := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, nodes[0], 0)).Declaration
+			d := must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(ctx, nodes[0], 0)).Declaration
 			if err := d.ValidateForDelivery(); err != nil || d.SecretVersions != nil {
 				t.Errorf("delivered versions %v: %v", d.SecretVersions, err)
 			}
@@ -195,15 +195,15 @@ func TestSecretVersions(t *testing.T) {
 
 		set("one")
 		set("two")
-		_, err := s.AdvanceTarget(ctx, startTime, ada, pinning(nil, "stale", 1, 1), api.PlanReport{})
+		_, err := s.Planning.AdvanceTarget(ctx, startTime, ada, pinning(nil, "stale", 1, 1), api.PlanReport{})
 		wantCode(t, err, api.CodeConflict)
 		b1 := s.mustSetTarget(t, pinning(nil, "b1", 1, 2))
-		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "key"), api.CodeConflict)
+		wantCode(t, s.At(startTime, ada).RemoveSecret(ctx, "key"), api.CodeConflict)
 		set("three") // only the blueprint pins version 2
 		publish(b1)
 		set("four")
 		want(1, "two", 1)
-		if newest := must[planning.FleetState](t)(s.NewFleetReader().Read(ctx, startTime)).Secrets["key"]; newest != 4 {
+		if newest := must[planning.FleetState](t)(s.Planning.NewFleetReader().Read(ctx, startTime)).Secrets["key"]; newest != 4 {
 			t.Errorf("the planner sees version %d, want 4", newest)
 		}
 
@@ -232,15 +232,15 @@ func TestSecretVersions(t *testing.T) {
 func TestGeneratedSecrets(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		value := func(name string) string { return must[string](t)(s.SecretValue(ctx, name)) }
+		value := func(name string) string { return must[string](t)(s.Secrets.SecretValue(ctx, name)) }
 		add := func(template string, deploy bool) error {
 			m := module.Module{Name: "app", Place: module.Rule{EachNode: true}, GenerateSecrets: []string{"a", "b", "given"},
 				Resources: []resource.Resource{{File: &resource.File{Path: "/etc/key", Secret: true, Template: template}}}}
-			_, err := s.AddModule(ctx, startTime, ada, m, deploy, "app")
+			_, err := s.At(startTime, ada).AddModule(ctx, api.AddModuleRequest{Module: m, StoreOnly: !deploy, Confirm: []string{"app"}})
 			return err
 		}
 		const all = "{{ secret_a }} {{ secret_b }} {{ secret_given }}"
-		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "given", api.SecretValue{Value: "mine"}))
+		must[api.Secret](t)(s.At(startTime, ada).SetSecret(ctx, "given", api.SecretValue{Value: "mine"}))
 		wantCode(t, add("{{ secret_a }}", true), api.CodeInvalid)
 		wantCode(t, add(all+"{{ secret_typo }}", true), api.CodeInvalid)
 		if err := add(all, false); err != nil || value("a") != "" {

@@ -29,27 +29,27 @@ func TestInstallLog(t *testing.T) {
 		setUpSite(t, s)
 		b := machineNo(0)
 		announceAndSurvey(t, s, b, startTime)
-		_, err := s.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid})
+		_, err := s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid})
 		wantCode(t, err, api.CodeNotFound)
-		g := must[api.SetupGrant](t)(s.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		g := must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		report := api.SetupProgress{Epoch: g.Epoch, Session: "s1", Steps: []api.SetupStep{
 			{At: startTime.Add(time.Second), Step: "build", Percent: 60, Text: "building"}, {Percent: 10, Text: "api_key=x mus_abcdefghijkl_secretsecret " + strings.Repeat("ä", 600)},
 			{Text: setup.Sentinel(1, setup.Proof([]byte("k"), "u", 1))}}, Dropped: 7}
-		wantCode(t, s.SaveSetupProgress(ctx, startTime, booterCaller, b.uuid, report), api.CodeConflict) // the setup's credential bundle has not been fetched yet
+		wantCode(t, s.Registration.SaveSetupProgress(ctx, startTime, booterCaller, b.uuid, report), api.CodeConflict) // the setup's credential bundle has not been fetched yet
 		var k capturedSecrets
-		must[api.TakenBundle](t)(s.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+		must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 		head := must[int64](t)(s.Head(ctx))
-		if err := s.SaveSetupProgress(ctx, startTime, booterCaller, b.uuid, report); err != nil {
+		if err := s.Registration.SaveSetupProgress(ctx, startTime, booterCaller, b.uuid, report); err != nil {
 			t.Fatal(err)
 		}
 		for _, wrong := range []api.SetupProgress{{Epoch: 2, Session: "s1"}, {Epoch: 1, Session: "s2"}, {Epoch: 1}} {
-			wantCode(t, s.SaveSetupProgress(ctx, startTime, booterCaller, b.uuid, wrong), api.CodeConflict)
+			wantCode(t, s.Registration.SaveSetupProgress(ctx, startTime, booterCaller, b.uuid, wrong), api.CodeConflict)
 		}
-		wantCode(t, s.SaveSetupProgress(ctx, startTime, booterCaller, machineNo(9).uuid, report), api.CodeNotFound)
+		wantCode(t, s.Registration.SaveSetupProgress(ctx, startTime, booterCaller, machineNo(9).uuid, report), api.CodeNotFound)
 		if now := must[int64](t)(s.Head(ctx)); now != head {
 			t.Errorf("progress moved the feed from %d to %d", head, now)
 		}
-		l := must[api.InstallLog](t)(s.LoadInstallLog(ctx, api.InstallQuery{OperationID: g.OperationID}))
+		l := must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{OperationID: g.OperationID}))
 		if l.Outcome != api.InstallRunning || l.Step != "build" || l.StepText != "building" || l.Percent != 60 || logSteps(l) != "1 approved, 2 taken, 10 build, 11 , 12 " || l.Last != 12 {
 			t.Errorf("%+v", l)
 		}
@@ -57,27 +57,27 @@ func TestInstallLog(t *testing.T) {
 			t.Errorf("the lines are %s", all)
 		}
 		secret := "MUSTER_X root_shadow=$6$abc\nmus_abcdefghijkl_secretsecret\n" + strings.Repeat("x", store.MaxInstallOutput) + "\nthe end"
-		if err := s.SaveSetupFailure(ctx, startTime.Add(time.Minute), booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "no luck", Stdout: "out", Stderr: secret}); err != nil {
+		if err := s.Registration.SaveSetupFailure(ctx, startTime.Add(time.Minute), booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "no luck", Stdout: "out", Stderr: secret}); err != nil {
 			t.Fatal(err)
 		}
-		l = must[api.InstallLog](t)(s.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, After: 11}))
+		l = must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, After: 11}))
 		if l.Outcome != api.InstallFailed || l.Reason != "no luck" || l.EndedAt == nil || l.Percent != 60 || logSteps(l) != "12 , 13 failed" || l.Stdout != "out" ||
 			!strings.HasSuffix(l.Stderr, "the end") || len(l.Stderr) > store.MaxInstallOutput {
 			t.Errorf("%+v", l)
 		}
-		wantCode(t, s.SaveSetupProgress(ctx, startTime, booterCaller, b.uuid, report), api.CodeConflict)
+		wantCode(t, s.Registration.SaveSetupProgress(ctx, startTime, booterCaller, b.uuid, report), api.CodeConflict)
 
 		// The next setup succeeds.
 		k = completeSetup(t, s, b, startTime.Add(time.Hour))
-		l = must[api.InstallLog](t)(s.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid}))
+		l = must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid}))
 		if l.Epoch != 2 || l.Outcome != api.InstallComplete || l.Percent != 100 || logSteps(l) != "1 approved, 2 taken, 3 complete" {
 			t.Errorf("%+v", l)
 		}
-		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
-		if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
+		must[api.Registration](t)(s.At(startTime, ada).TransitionRegistration(ctx, b.uuid, lifecycle.Disable))
+		if err := s.At(startTime, ada).DeleteRegistration(ctx, b.uuid); err != nil {
 			t.Fatal(err)
 		}
-		if l := must[api.InstallLog](t)(s.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, Epoch: 1})); l.OperationID != g.OperationID {
+		if l := must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, Epoch: 1})); l.OperationID != g.OperationID {
 			t.Errorf("%+v", l)
 		}
 		checkStore(t, s)
@@ -94,9 +94,9 @@ func TestInstallLogsAreBounded(t *testing.T) {
 		announceAndSurvey(t, s, b, startTime)
 		for epoch := int64(1); epoch <= store.MaxInstallLogs+2; epoch++ {
 			now := startTime.Add(time.Duration(epoch) * time.Hour)
-			must[api.SetupGrant](t)(s.SaveApproval(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
+			must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
 			var k capturedSecrets
-			must[api.TakenBundle](t)(s.IssueBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: "s1"}, k.seal))
+			must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: "s1"}, k.seal))
 			if epoch == 1 {
 				seen := map[string]int64{}
 				for n := range 10 {
@@ -104,26 +104,26 @@ func TestInstallLogsAreBounded(t *testing.T) {
 					for i := range steps {
 						steps[i].Text = fmt.Sprint(n, " ", i)
 					}
-					if err := s.SaveSetupProgress(ctx, now, booterCaller, b.uuid, api.SetupProgress{Epoch: 1, Session: "s1", Steps: steps}); err != nil {
+					if err := s.Registration.SaveSetupProgress(ctx, now, booterCaller, b.uuid, api.SetupProgress{Epoch: 1, Session: "s1", Steps: steps}); err != nil {
 						t.Fatal(err)
 					}
-					logs, next, err := s.InstallProgressSince(ctx, seen)
+					logs, next, err := s.Registration.InstallProgressSince(ctx, seen)
 					if err != nil || len(logs) != 1 || len(logs[0].Lines) < 100 || logs[0].Lines[len(logs[0].Lines)-1].N != logs[0].Last {
 						t.Fatalf("followed: %v %v", logs, err)
 					}
 					seen = next
 				}
-				l := must[api.InstallLog](t)(s.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid}))
+				l := must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid}))
 				if len(l.Lines) != store.InstallLogHeadLines+store.InstallLogTailLines || l.Lines[store.InstallLogHeadLines-1].N != store.InstallLogHeadLines || l.Lines[store.InstallLogHeadLines].N != 1002-store.InstallLogTailLines+1 || l.Last != 1002 {
 					t.Fatalf("%d lines, the last is %d", len(l.Lines), l.Last)
 				}
 			}
-			if err := s.SaveSetupFailure(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: epoch, Reason: "again"}); err != nil {
+			if err := s.Registration.SaveSetupFailure(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: epoch, Reason: "again"}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		for epoch := int64(1); epoch <= store.MaxInstallLogs+2; epoch++ {
-			_, err := s.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, Epoch: epoch})
+			_, err := s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, Epoch: epoch})
 			if gone := api.IsCode(err, api.CodeNotFound); gone != (epoch <= 2) {
 				t.Errorf("log of setup %d: %v", epoch, err)
 			}

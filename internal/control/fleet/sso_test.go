@@ -13,7 +13,7 @@ func TestSSOOperators(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		const password = "correct horse battery"
-		must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", password))
+		must[bool](t)(s.Auth.CreateFirstOperator(ctx, startTime, "ada", password))
 		local := api.Caller{Operator: "ada", Role: api.Admin}
 		for _, c := range []struct{ issuer, subject, username, want string }{
 			{"https://a", "1", "ada", `sso:ada`},
@@ -24,32 +24,32 @@ func TestSSOOperators(t *testing.T) {
 			{"https://a", "4", strings.Repeat("x", 300), `sso:x{49}`},
 			{"https://a", "5", strings.Repeat("x", 301), `sso:x{49}~[0-9a-f]{10}`},
 		} {
-			tok := must[api.Token](t)(s.LoginSSO(ctx, startTime, "", auth.SSOUser{Issuer: c.issuer, Subject: c.subject, Username: c.username, Role: api.Admin}))
+			tok := must[api.Token](t)(s.Auth.LoginSSO(ctx, startTime, "", auth.SSOUser{Issuer: c.issuer, Subject: c.subject, Username: c.username, Role: api.Admin}))
 			if !regexp.MustCompile("^" + c.want + "$").MatchString(tok.Operator) {
 				t.Errorf("%s of %s is %q, want %s", c.subject, c.issuer, tok.Operator, c.want)
 			}
 		}
-		_, err := s.LoginSSO(ctx, startTime, "", auth.SSOUser{Issuer: "https://a", Subject: "6", Username: "ada"})
+		_, err := s.Auth.LoginSSO(ctx, startTime, "", auth.SSOUser{Issuer: "https://a", Subject: "6", Username: "ada"})
 		wantCode(t, err, api.CodeForbidden)
-		if all := must[[]api.Operator](t)(s.Operators(ctx)); len(all) != 7 {
+		if all := must[[]api.Operator](t)(s.Auth.Operators(ctx)); len(all) != 7 {
 			t.Errorf("got %d operators, want 1 with a password and 6 without: %+v", len(all), all)
 		}
 
 		// No password works, including that of the dummy hash, and none can be set.
 		for _, guess := range []string{"", "nobody", password} {
-			_, err = s.LoginWithPassword(ctx, startTime, "", api.Login{Name: "sso:ada", Password: guess})
+			_, err = s.Auth.LoginWithPassword(ctx, startTime, "", api.Login{Name: "sso:ada", Password: guess})
 			wantCode(t, err, api.CodeUnauthenticated)
 		}
-		_, err = s.UpdateOperator(ctx, startTime, local, "sso:ada", api.OperatorChange{Password: password})
+		_, err = s.Auth.UpdateOperator(ctx, startTime, local, "sso:ada", api.OperatorChange{Password: password})
 		wantCode(t, err, api.CodeConflict)
-		wantCode(t, s.ResetPassword(ctx, startTime, local, "sso:ada", password), api.CodeConflict)
-		wantCode(t, s.ReplacePassword(ctx, startTime, api.Caller{Operator: "sso:ada"}, api.PasswordChange{New: password}), api.CodeConflict)
-		_, err = s.CreateOperator(ctx, startTime, local, api.CreateOperatorRequest{Name: "sso:eve", Role: api.Admin, Password: password})
+		wantCode(t, s.Auth.ResetPassword(ctx, startTime, local, "sso:ada", password), api.CodeConflict)
+		wantCode(t, s.Auth.ReplacePassword(ctx, startTime, api.Caller{Operator: "sso:ada"}, api.PasswordChange{New: password}), api.CodeConflict)
+		_, err = s.At(startTime, local).CreateOperator(ctx, api.CreateOperatorRequest{Name: "sso:eve", Role: api.Admin, Password: password})
 		wantCode(t, err, api.CodeInvalid)
 
 		// The provider's admins do not replace the last admin with a password.
-		wantCode(t, s.DeleteOperator(ctx, startTime, local, "ada"), api.CodeConflict)
-		if err := s.DeleteOperator(ctx, startTime, local, "sso:ada"); err != nil {
+		wantCode(t, s.Auth.DeleteOperator(ctx, startTime, local, "ada"), api.CodeConflict)
+		if err := s.Auth.DeleteOperator(ctx, startTime, local, "sso:ada"); err != nil {
 			t.Error(err)
 		}
 	})

@@ -51,13 +51,13 @@ func TestIPv6IsRejected(t *testing.T) {
 				return func() error {
 					p := testPolicy()
 					change(&p.Networks[0])
-					_, err := s.SetBootPolicy(ctx, startTime, ada, p)
+					_, err := s.At(startTime, ada).SetBootPolicy(ctx, p)
 					return err
 				}
 			}
 			record := func(n api.Networking) func() error {
 				return func() error {
-					_, err := s.SetBootRecord(ctx, startTime, ada, mac, api.BootChange{Networking: &n})
+					_, err := s.At(startTime, ada).SetBootRecord(ctx, mac, api.BootChange{Networking: &n})
 					return err
 				}
 			}
@@ -87,27 +87,27 @@ func TestInvalidMACIsRejected(t *testing.T) {
 		hostname := api.BootChange{Networking: &api.Networking{Hostname: "web1"}}
 		for mac, reason := range map[string]string{"00:00:00:00:00:00": "all zeros", "ff-ff-ff-ff-ff-ff": "broadcast", "0100.5e00.00fb": "multicast", "33:33:0:0:0:1": "multicast"} {
 			calls := map[string]func() error{
-				"mac, read": func() error { _, err := s.BootRecord(ctx, mac); return err },
-				"mac, set":  func() error { _, err := s.SetBootRecord(ctx, startTime, ada, mac, hostname); return err },
+				"mac, read": func() error { _, err := s.Netboot.BootRecord(ctx, mac); return err },
+				"mac, set":  func() error { _, err := s.At(startTime, ada).SetBootRecord(ctx, mac, hostname); return err },
 				"mac, sighting": func() error {
-					_, err := s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: mac}})
+					_, err := s.Netboot.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: mac}})
 					return err
 				},
-				"mac, conflicting machines": func() error { _, err := s.ConflictingMachines(ctx, mac); return err },
+				"mac, conflicting machines": func() error { _, err := s.Registration.ConflictingMachines(ctx, mac); return err },
 				"value, shared": func() error {
-					_, err := s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedMAC, Value: mac})
+					_, err := s.At(startTime, ada).AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedMAC, Value: mac})
 					return err
 				},
-				"value, shared, remove": func() error { return s.RemoveSharedIdentity(ctx, startTime, ada, api.SharedMAC, mac) },
+				"value, shared, remove": func() error { return s.At(startTime, ada).RemoveSharedIdentity(ctx, api.SharedMAC, mac) },
 				"mac, announcement": func() error {
 					a := b.announcement("s2")
 					a.MAC = mac
-					_, err := s.SaveAnnouncement(ctx, startTime, booterCaller, a)
+					_, err := s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, a)
 					return err
 				},
 			}
 			for _, e := range []api.Event{lifecycle.Enroll, lifecycle.Decommission, lifecycle.Reactivate} {
-				calls["mac, "+string(e)] = func() error { _, err := s.TransitionBootRecord(ctx, startTime, ada, mac, e); return err }
+				calls["mac, "+string(e)] = func() error { _, err := s.At(startTime, ada).TransitionBootRecord(ctx, mac, e); return err }
 			}
 			wantRejected(t, s, reason, calls)
 		}
@@ -116,7 +116,7 @@ func TestInvalidMACIsRejected(t *testing.T) {
 				"allow[0].mac_prefix": func() error {
 					p := testPolicy()
 					p.Allow = []api.AllowEntry{{MACPrefix: prefix}}
-					_, err := s.SetBootPolicy(ctx, startTime, ada, p)
+					_, err := s.At(startTime, ada).SetBootPolicy(ctx, p)
 					return err
 				},
 			})
@@ -126,8 +126,8 @@ func TestInvalidMACIsRejected(t *testing.T) {
 		for _, mac := range []string{"00:00:00:00:00:00", "01:00:5e:00:00:fb"} {
 			a := b.announcement("s3")
 			a.Sysinfo = b.sysinfoWithNIC(mac)
-			must[api.Announced](t)(s.SaveAnnouncement(ctx, startTime, booterCaller, a))
-			if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); len(r.MACs) != 1 {
+			must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, startTime, booterCaller, a))
+			if r := must[api.Registration](t)(s.Registration.Registration(ctx, b.uuid)); len(r.MACs) != 1 {
 				t.Errorf("%v", r.MACs)
 			}
 		}
@@ -143,16 +143,16 @@ func TestNetworkingRequiresAddress(t *testing.T) {
 		setUpSite(t, s)
 		b := machineNo(1)
 		hostname := api.BootChange{Networking: &api.Networking{Hostname: "web1", Gateway: "10.77.0.2"}}
-		_, err := s.SetBootRecord(ctx, startTime, ada, b.mac, hostname)
+		_, err := s.At(startTime, ada).SetBootRecord(ctx, b.mac, hostname)
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "muster boot enroll "+b.mac) || strings.Contains(err.Error(), "networking.address") {
 			t.Error(err)
 		}
-		if r := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)); !r.Synthesized {
+		if r := must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, b.mac)); !r.Synthesized {
 			t.Errorf("a rejected change created %+v", r)
 		}
-		had := must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Enroll))
-		got := must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, b.mac, hostname))
+		had := must[api.BootRecord](t)(s.At(startTime, ada).TransitionBootRecord(ctx, b.mac, lifecycle.Enroll))
+		got := must[api.BootRecord](t)(s.At(startTime, ada).SetBootRecord(ctx, b.mac, hostname))
 		if got.Address != had.Address || got.Networking.Address != had.Networking.Address || got.Networking.Hostname != "web1" || got.Networking.Gateway != "10.77.0.2" {
 			t.Errorf("%+v, %+v", got, got.Networking)
 		}
@@ -165,13 +165,13 @@ func TestInvalidSharedIdentityNamesField(t *testing.T) {
 		ctx := t.Context()
 		add := func(kind, value string) func() error {
 			return func() error {
-				_, err := s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedKind(kind), Value: value})
+				_, err := s.At(startTime, ada).AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedKind(kind), Value: value})
 				return err
 			}
 		}
 		wantRejected(t, s, "uuid, serial, mac", map[string]func() error{
 			"kind": add("ip", "10.0.0.1"), "kind, empty": add("", "x"),
-			"kind, remove": func() error { return s.RemoveSharedIdentity(ctx, startTime, ada, "nic", "x") },
+			"kind, remove": func() error { return s.At(startTime, ada).RemoveSharedIdentity(ctx, "nic", "x") },
 		})
 		wantRejected(t, s, "UUID", map[string]func() error{"value": add("uuid", "x")})
 	})

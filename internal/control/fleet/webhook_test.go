@@ -22,7 +22,7 @@ type webhookTest struct {
 var rejected = webhooks.Result{Status: 500, Duration: 7 * time.Millisecond, Err: errors.New("example.net returned 500")}
 
 func newWebhookTest(t *testing.T, s *Fleet, kinds ...string) *webhookTest {
-	must[api.CreatedWebhook](t)(s.SaveWebhook(t.Context(), startTime, ada, api.AddWebhookRequest{Name: "w", URL: "https://example.net/", Kinds: kinds}))
+	must[api.CreatedWebhook](t)(s.Webhooks.SaveWebhook(t.Context(), startTime, ada, api.AddWebhookRequest{Name: "w", URL: "https://example.net/", Kinds: kinds}))
 	return &webhookTest{t, s, startTime}
 }
 
@@ -41,11 +41,11 @@ func (w *webhookTest) emit(subject string, n int) {
 		}
 		return err
 	}))
-	w.ok(w.s.QueueWebhookEvents(w.Context(), w.now, "w"))
+	w.ok(w.s.Webhooks.QueueWebhookEvents(w.Context(), w.now, "w"))
 }
 
 func (w *webhookTest) lease() *webhooks.Attempt {
-	return must[*webhooks.Attempt](w)(w.s.LeaseWebhook(w.Context(), w.now, "w"))
+	return must[*webhooks.Attempt](w)(w.s.Webhooks.LeaseWebhook(w.Context(), w.now, "w"))
 }
 
 // attempt advances the clock and records r for the due delivery. It returns its number, or 0.
@@ -55,20 +55,20 @@ func (w *webhookTest) attempt(after time.Duration, r webhooks.Result) int64 {
 	if a == nil {
 		return 0
 	}
-	w.ok(w.s.RecordWebhookResult(w.Context(), w.now, a, r))
+	w.ok(w.s.Webhooks.RecordWebhookResult(w.Context(), w.now, a, r))
 	return a.Delivery.Number
 }
 
 func (w *webhookTest) state() api.Webhook {
-	return must[api.Webhook](w)(w.s.Webhook(w.Context(), "w"))
+	return must[api.Webhook](w)(w.s.Webhooks.Webhook(w.Context(), "w"))
 }
 
 func (w *webhookTest) delivery(number int64) api.WebhookDelivery {
-	return must[api.WebhookDelivery](w)(w.s.WebhookDelivery(w.Context(), "w", number))
+	return must[api.WebhookDelivery](w)(w.s.Webhooks.WebhookDelivery(w.Context(), "w", number))
 }
 
 func (w *webhookTest) numbers(state api.DeliveryState) (numbers []int64) {
-	for _, d := range must[[]api.WebhookDelivery](w)(api.All(w.Context(), w.s.WebhookDeliveries, api.WebhookDeliveryFilter{Webhook: "w", State: state, Paging: api.Paging{Limit: 2}})) {
+	for _, d := range must[[]api.WebhookDelivery](w)(api.All(w.Context(), w.s.Webhooks.WebhookDeliveries, api.WebhookDeliveryFilter{Webhook: "w", State: state, Paging: api.Paging{Limit: 2}})) {
 		numbers = append(numbers, d.Number)
 	}
 	return numbers
@@ -99,7 +99,7 @@ func TestWebhookRetriesThenFails(t *testing.T) {
 			t.Error("delivering an event counted as a change")
 		}
 
-		must[api.WebhookDelivery](t)(s.RedeliverWebhook(t.Context(), w.now, ada, "w", 1))
+		must[api.WebhookDelivery](t)(s.At(w.now, ada).RedeliverWebhook(t.Context(), "w", 1))
 		w.attempt(0, webhooks.Result{Status: 200})
 		if d, h := w.delivery(1), w.state(); d.State != api.DeliveryDelivered || d.MessageID != first.MessageID || d.Error != "" || h.Failures != 0 || h.Failed != 0 {
 			t.Errorf("after redelivery: %+v, %+v", d, h)
@@ -121,16 +121,16 @@ func TestRejectedEventDoesNotBlockLaterOnes(t *testing.T) {
 			t.Errorf("listed %v, of which %v are pending", all, pending)
 		}
 
-		w.ok(s.PurgeWebhookDeliveries(t.Context(), startTime.Add(webhooks.Retention)))
+		w.ok(s.Webhooks.PurgeWebhookDeliveries(t.Context(), startTime.Add(webhooks.Retention)))
 		if n := len(w.numbers("")); n != 3 {
 			t.Errorf("%d deliveries remain within their retention, want 3", n)
 		}
 		execSQL(t, s, fmt.Sprint("UPDATE webhooks SET last_number = ", webhooks.MaxDelivered+2))
-		w.ok(s.PurgeWebhookDeliveries(t.Context(), w.now))
+		w.ok(s.Webhooks.PurgeWebhookDeliveries(t.Context(), w.now))
 		if got := w.numbers(""); !slices.Equal(got, []int64{3, 1}) {
 			t.Errorf("%v remain beyond the count limit, want 3 and the pending 1", got)
 		}
-		w.ok(s.PurgeWebhookDeliveries(t.Context(), w.now.Add(webhooks.Retention+time.Second)))
+		w.ok(s.Webhooks.PurgeWebhookDeliveries(t.Context(), w.now.Add(webhooks.Retention+time.Second)))
 		if got := w.numbers(""); !slices.Equal(got, []int64{1}) {
 			t.Errorf("%v remain after their retention, want the pending 1", got)
 		}
@@ -144,12 +144,12 @@ func TestWebhookLeaseIsRenewed(t *testing.T) {
 		slow := w.lease()
 		for range 5 {
 			w.now = w.now.Add(webhooks.Lease / 2)
-			if w.lease() != nil || !must[bool](t)(s.RenewWebhookLease(t.Context(), w.now, slow)) {
+			if w.lease() != nil || !must[bool](t)(s.Webhooks.RenewWebhookLease(t.Context(), w.now, slow)) {
 				t.Fatal("a lease was lost although it was renewed")
 			}
 		}
 		w.now = w.now.Add(9 * time.Second)
-		if w.lease() == nil || must[bool](t)(s.RenewWebhookLease(t.Context(), w.now, slow)) {
+		if w.lease() == nil || must[bool](t)(s.Webhooks.RenewWebhookLease(t.Context(), w.now, slow)) {
 			t.Error("a replica that was frozen for 9 seconds kept its lease")
 		}
 	})
@@ -160,20 +160,20 @@ func TestWebhookLease(t *testing.T) {
 		w := newWebhookTest(t, s)
 		w.emit("node", 2)
 		stalled := w.lease()
-		must[api.WebhookDelivery](t)(s.RedeliverWebhook(t.Context(), w.now, ada, "w", 2))
+		must[api.WebhookDelivery](t)(s.At(w.now, ada).RedeliverWebhook(t.Context(), "w", 2))
 		if n := w.attempt(webhooks.Lease-time.Second, webhooks.Result{}); n != 0 {
 			t.Fatalf("delivery %d was leased while another was being sent", n)
 		}
 		if n := w.attempt(time.Second, webhooks.Result{}); n != 1 {
 			t.Fatalf("delivery %d was leased after the lease expired, want 1", n)
 		}
-		w.ok(s.RecordWebhookResult(t.Context(), w.now, stalled, rejected))
+		w.ok(s.Webhooks.RecordWebhookResult(t.Context(), w.now, stalled, rejected))
 		if d := w.delivery(1); d.State != api.DeliveryDelivered || d.Attempts != 1 {
 			t.Errorf("a replica that lost its lease changed the delivery: %+v", d)
 		}
 
 		// A lease taken by a clock that was a day ahead does not stop deliveries for a day.
-		must[*webhooks.Attempt](t)(s.LeaseWebhook(t.Context(), w.now.Add(24*time.Hour), "w"))
+		must[*webhooks.Attempt](t)(s.Webhooks.LeaseWebhook(t.Context(), w.now.Add(24*time.Hour), "w"))
 		if n := w.attempt(0, webhooks.Result{}); n != 2 {
 			t.Errorf("delivery %d was leased, want 2", n)
 		}
@@ -184,10 +184,10 @@ func TestFullWebhookQueueSkipsNoEvent(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		w := newWebhookTest(t, s)
 		w.emit("node", api.WebhookQueueLimit+30)
-		if h, due := w.state(), must[[]string](t)(s.WebhooksDue(t.Context(), w.now)); h.Pending != api.WebhookQueueLimit || len(due) != 1 {
+		if h, due := w.state(), must[[]string](t)(s.Webhooks.WebhooksDue(t.Context(), w.now)); h.Pending != api.WebhookQueueLimit || len(due) != 1 {
 			t.Fatalf("%d deliveries are pending; due: %v", h.Pending, due)
 		}
-		test := must[api.WebhookDelivery](t)(s.TestWebhook(t.Context(), w.now, ada, "w"))
+		test := must[api.WebhookDelivery](t)(s.At(w.now, ada).TestWebhook(t.Context(), "w"))
 		if n := w.attempt(0, rejected); n != test.Number || w.delivery(n).State != api.DeliveryFailed || w.state().Failed != 0 {
 			t.Errorf("delivery %d went before the test, or the test was not attempted exactly once", n)
 		}
@@ -202,7 +202,7 @@ func TestFullWebhookQueueSkipsNoEvent(t *testing.T) {
 func TestIdempotencyKeysAreBounded(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		record := func(key string) {
-			must[api.CreatedKey](t)(s.CreateKey(s.NewIdempotencyKey(ada, key, nil, key).Bind(t.Context()), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+			must[api.CreatedKey](t)(s.At(startTime, ada).CreateKey(s.NewIdempotencyKey(ada, key, nil, key).Bind(t.Context()), api.CreateKeyRequest{Scope: api.ScopeFull}))
 		}
 		known := func(key string) bool {
 			return must[*store.IdempotencyKeyUse](t)(s.IdempotencyKeyUse(t.Context(), startTime, s.NewIdempotencyKey(ada, key, nil, ""))) != nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/base32"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -15,7 +14,9 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -71,7 +72,8 @@ type grantRow struct {
 }
 
 func providerOwner(name string) string { return "provider " + name }
-func grantOwner(name string) string    { return "grant " + name }
+
+func grantOwner(name string) string { return "grant " + name }
 
 // providerFor returns the provider as it would be after n.
 func providerFor(from db.Querier, n api.AddProviderRequest) (p api.Provider, err error) {
@@ -121,6 +123,17 @@ func (s *Service) PreviewProvider(ctx context.Context, n api.AddProviderRequest)
 	return roles, accounts, err
 }
 
+func (op Operations) AddProvider(ctx context.Context, n api.AddProviderRequest) (api.Provider, error) {
+	roles, accounts, err := op.PreviewProvider(ctx, n)
+	if err != nil {
+		return api.Provider{}, err
+	}
+	if err := op.checkProvider(ctx, n.Kind, n.URL, roles, accounts); err != nil {
+		return api.Provider{}, api.Invalid("url", "cannot use provider %s: %v", n.Name, err)
+	}
+	return op.SaveProvider(ctx, op.Now(), op.by, n)
+}
+
 // SaveProvider stores a provider and, encrypted, the credential for creating accounts there.
 func (s *Service) SaveProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
 	err = s.Write(ctx, "adding a provider", now, by, func(t *store.Tx) (err error) {
@@ -164,7 +177,7 @@ func (s *Service) replaceProvider(t *store.Tx, p api.Provider, url string, seale
 		return nil
 	}
 	for _, g := range live {
-		if err := RedeclareNode(t, g.NodeID); err != nil {
+		if err := secrets.RedeclareNode(t, g.NodeID); err != nil {
 			return err
 		}
 	}
@@ -207,6 +220,23 @@ func (s *Service) locationOf(g *grantRow) (provider.Location, error) {
 		return nil, fmt.Errorf("provider %s: its URL %w", g.Provider, err)
 	}
 	return at, nil
+}
+
+func (op Operations) SetProviderRoles(ctx context.Context, name string, r api.ProviderRoles) (api.Provider, error) {
+	if err := r.Validate(); err != nil {
+		return api.Provider{}, err
+	}
+	p, url, err := op.ProviderWithURL(ctx, name)
+	if err != nil {
+		return p, err
+	}
+	// Roles can be withdrawn while the provider is down.
+	if added := slices.DeleteFunc(slices.Clone(r.Roles), func(role string) bool { return slices.Contains(p.Roles, role) }); len(added) > 0 {
+		if err := op.checkProvider(ctx, p.Kind, url, added, nil); err != nil {
+			return api.Provider{}, api.Invalid("roles", "cannot use provider %s: %v", name, err)
+		}
+	}
+	return op.SaveProviderRoles(ctx, op.Now(), op.by, name, r)
 }
 
 // SaveProviderRoles replaces the roles that nodes may be granted at a provider.
@@ -302,8 +332,8 @@ func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error)
 
 // RemoveProvider deletes a provider and the records of its revoked
 // credentials.
-func (s *Service) RemoveProvider(ctx context.Context, now time.Time, by api.Caller, name string) error {
-	return s.Write(ctx, "removing a provider", now, by, func(t *store.Tx) error {
+func (op Operations) RemoveProvider(ctx context.Context, name string) error {
+	return op.Write(ctx, "removing a provider", op.Now(), op.by, func(t *store.Tx) error {
 		found, err := findProvider(t, name)
 		if err != nil {
 			return err
@@ -330,11 +360,11 @@ func (s *Service) RemoveProvider(ctx context.Context, now time.Time, by api.Call
 }
 
 // GrantNode requests a dedicated account for a node at a provider.
-func (s *Service) GrantNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, n api.CreateGrantRequest) (g api.Grant, err error) {
+func (op Operations) GrantNode(ctx context.Context, nodeID string, n api.CreateGrantRequest) (g api.Grant, err error) {
 	if n.MemberOf == "" || len(n.MemberOf) > 63 || strings.ContainsRune(n.MemberOf, 0) {
 		return g, api.Invalid("member_of", "name the provider role whose privileges the node receives, in at most 63 bytes")
 	}
-	err = s.Write(ctx, "granting", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "granting", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err
@@ -452,6 +482,14 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 	return all, err
 }
 
+func (op Operations) RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (api.Grant, error) {
+	in, _, err := op.planning.ReadInput(ctx, false)
+	if err != nil {
+		return api.Grant{}, err
+	}
+	return op.BeginRevocation(ctx, op.Now(), op.by, nodeID, provider, store.Override{Impacts: planner.RevocationImpacts(in, []string{nodeID}, provider), Confirm: confirm})
+}
+
 // BeginRevocation starts revoking a node's credential. It is idempotent. o
 // applies only to a live credential, because no placement works with any other.
 func (s *Service) BeginRevocation(ctx context.Context, now time.Time, by api.Caller, nodeID, providerName string, o store.Override) (g api.Grant, err error) {
@@ -499,29 +537,6 @@ func setGrant(t *store.Tx, g *grantRow) error {
 	return err
 }
 
-// RedeclareNode republishes a node's declaration under a new generation, because values
-// that its templates use have changed.
-func RedeclareNode(t *store.Tx, nodeID string) error {
-	m, err := t.LoadMachineByNode(nodeID)
-	if api.IsCode(err, api.CodeConflict) || err == nil && m.CheckNodeActive() != nil {
-		return nil // the node no longer receives declarations
-	}
-	if err != nil {
-		return err
-	}
-	d, err := t.Store.FindDeclaration(t, nodeID)
-	if errors.Is(err, store.ErrUndecryptable) {
-		return nil // the change arrives with the next declaration
-	}
-	if err != nil || d.Generation == 0 {
-		return err
-	}
-	if _, err := t.AmendDeclaration(nodeID); !errors.Is(err, store.ErrUndecryptable) {
-		return err
-	}
-	return nil
-}
-
 // AddGrants adds a node's live credentials to the template values of its
 // declaration.
 func (s *Service) AddGrants(from db.Querier, nodeID string, d *resource.Declaration) error {
@@ -550,4 +565,38 @@ func (s *Service) AddGrants(from db.Querier, nodeID string, d *resource.Declarat
 		}
 	}
 	return nil
+}
+
+const (
+	// providerCheckTimeout limits the check of a provider's credential.
+	providerCheckTimeout = 20 * time.Second
+	// maxSampledGrants is how many live grants are looked for at a provider's new URL.
+	maxSampledGrants = 10
+)
+
+func (s *Service) openProvider(kind api.ProviderKind, url string) (provider.Provider, error) {
+	if s.cfg.Provider != nil {
+		return s.cfg.Provider(kind, url)
+	}
+	return provider.New(kind, url, s.sender)
+}
+
+// checkProvider returns an error unless the credential in url can grant roles. If there are
+// accounts, one of them must exist: at another server, every revocation would seem to succeed.
+func (s *Service) checkProvider(ctx context.Context, kind api.ProviderKind, url string, roles, accounts []string) error {
+	ctx, cancel := context.WithTimeout(ctx, providerCheckTimeout)
+	defer cancel()
+	p, err := s.openProvider(kind, url)
+	if err == nil {
+		err = p.Check(ctx, roles)
+	}
+	if err != nil || len(accounts) == 0 {
+		return err
+	}
+	for _, name := range accounts[:min(len(accounts), maxSampledGrants)] {
+		if exists, err := p.Exists(ctx, name); err != nil || exists {
+			return err
+		}
+	}
+	return fmt.Errorf("this server lacks the accounts of its live grants, such as %s; for another server, add a provider with another name", accounts[0])
 }

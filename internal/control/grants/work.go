@@ -3,10 +3,13 @@ package grants
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/status"
 )
@@ -171,7 +174,7 @@ func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantW
 		if _, err := t.Audit(action, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name}); err != nil {
 			return err
 		}
-		return RedeclareNode(t, g.NodeID)
+		return secrets.RedeclareNode(t, g.NodeID)
 	})
 }
 
@@ -198,4 +201,73 @@ func scheduleRecheck(t *store.Tx, g *grantRow, w GrantWork, failure error) error
 		g.RetryAt = new(t.Now.Add(min(max(t.Now.Sub(g.ChangedAt), grantRetryDelay), maxGrantRetryDelay)))
 	}
 	return setGrant(t, g)
+}
+
+// grantBatchTime is how long a worker continues with grants before they are read again.
+const grantBatchTime = 5 * time.Second
+
+// A grantQueue has one worker at a time. A provider that hangs therefore delays no other, and
+// a creation never delays a revocation.
+type grantQueue struct {
+	provider string
+	state    api.GrantState
+}
+
+// findBatches returns the grants that are due. Several replicas may work on them at once.
+func (s *Service) findBatches(ctx context.Context) (map[grantQueue][]GrantWork, error) {
+	due, err := s.GrantsDue(ctx, s.Now())
+	batches := map[grantQueue][]GrantWork{}
+	for _, w := range due {
+		q := grantQueue{w.Provider, w.State}
+		batches[q] = append(batches[q], w)
+	}
+	return batches, err
+}
+
+func (s *Service) processGrants(ctx context.Context, _ grantQueue, batch []GrantWork) {
+	start := time.Now()
+	for _, w := range batch {
+		failure := s.processGrant(ctx, &w)
+		if ctx.Err() != nil {
+			return
+		}
+		if err := s.RecordGrantResult(ctx, s.Now(), w, failure); err != nil {
+			s.Log.Warn("cannot record the result of creating or revoking a credential; will retry", "provider", w.Provider, "role", w.Name, "error", err)
+		}
+		if time.Since(start) > grantBatchTime {
+			return
+		}
+	}
+}
+
+// processGrant makes one attempt, and updates w's attempt number and secret.
+func (s *Service) processGrant(ctx context.Context, w *GrantWork) error {
+	if w.State != api.GrantPending && w.Creations == 0 {
+		return nil // muster never created the account
+	}
+	if w.Err != nil {
+		return w.Err
+	}
+	ctx, cancel := context.WithTimeout(ctx, GrantTimeout)
+	defer cancel()
+	p, err := s.openProvider(w.Kind, w.URL)
+	if err != nil {
+		return err
+	}
+	r := provider.Role{Name: w.Name, MemberOf: w.MemberOf, Secret: w.Secret}
+	if w.State != api.GrantPending {
+		return p.Revoke(ctx, r)
+	}
+	if w.Creations == 0 {
+		if exists, err := p.Exists(ctx, w.Name); err != nil {
+			return err
+		} else if exists {
+			return fmt.Errorf("account %s exists, and muster did not create it; revoke this grant, which leaves the account alone, and grant again", w.Name)
+		}
+	}
+	if err := s.BeginGrantCreation(ctx, s.Now(), w); err != nil {
+		return err
+	}
+	w.Secret, err = p.Create(ctx, r, func(ctx context.Context) error { return s.CheckGrantPending(ctx, *w) })
+	return err
 }

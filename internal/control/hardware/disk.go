@@ -25,6 +25,24 @@ func DiskTitle(from db.Querier, diskID string) string {
 
 var diskEvents = []api.Event{lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle.ExpungeDisk}
 
+func (op Operations) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
+	return op.ChangeDisk(ctx, op.Now(), op.by, diskID, e, nil)
+}
+
+func (op Operations) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
+	if x.Erase != nil {
+		return api.NodeDisk{}, api.Invalid("erase", "applies only to nodes; to expunge and erase a disk, approve its erasure with the removal expunge_disk")
+	}
+	if x.ConfirmOff {
+		return api.NodeDisk{}, api.Invalid("confirm_off", "applies only to nodes; a disk's placements are replaced when its agent confirms or its node is fenced")
+	}
+	guarded, err := op.planning.GuardLoss(ctx, nil, []string{diskID}, x.AbandonData)
+	if err != nil {
+		return api.NodeDisk{}, err
+	}
+	return op.ChangeDisk(guarded, op.Now(), op.by, diskID, lifecycle.ExpungeDisk, &x)
+}
+
 // ChangeDisk applies an operator event to a disk. An expunge requires confirm, which
 // must hold the disk's serial number or ID.
 func (s *Service) ChangeDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -17,8 +16,8 @@ import (
 
 // AdoptDisk adds a disk reported by a node's agent to the fleet. A previously
 // decommissioned disk gets a new ID.
-func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, nodeID string, a api.AdoptDiskRequest) (out api.AdoptedDisk, err error) {
-	err = s.Write(ctx, "adopting a disk", now, by, func(t *store.Tx) error {
+func (op Operations) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (out api.AdoptedDisk, err error) {
+	err = op.Write(ctx, "adopting a disk", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err

@@ -1,11 +1,8 @@
 package hardware
 
 import (
-	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -78,39 +75,6 @@ func reasonPoolNeedsDisk(from db.Querier, d api.NodeDisk) (reason string, err er
 // removesFromPool reports whether an event removes a disk from its pool.
 func removesFromPool(e api.Event) bool {
 	return e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk
-}
-
-// SyncPoolMembership updates the disks that the given nodes' declarations add to or
-// remove from their storage pools, including disks whose workload claims have ended.
-func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
-	for _, id := range nodeIDs {
-		upToDate := false
-		if err := s.Snapshot(ctx, "checking declared pool membership", func(r *db.ReadTx) error {
-			prev, err := s.FindDeclaration(r, id)
-			if err != nil {
-				return err
-			}
-			_, text, err := s.CompleteDeclaration(r, id, prev.Declaration)
-			sum := sha256.Sum256(text)
-			upToDate = store.ConstantTimeEqual(prev.Digest, sum[:])
-			return err
-		}); err != nil {
-			return err
-		}
-		if upToDate {
-			continue
-		}
-		if err := s.Write(ctx, "publishing pool membership", now, by, func(t *store.Tx) error {
-			m, err := t.LoadMachineByNode(id)
-			if err != nil {
-				return err
-			}
-			return t.RedeclarePool(m)
-		}); err != nil && !api.IsCode(err, api.CodeConflict) {
-			return err
-		}
-	}
-	return nil
 }
 
 // explainPoolRejection extends a conflict error with the reason why the storage pool

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -21,8 +20,8 @@ WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'm
 
 // ReplaceDisk starts replacing a pool member with another disk of the same node,
 // adopting that disk if necessary. It is idempotent.
-func (s *Service) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, r api.ReplaceDiskRequest) (d api.NodeDisk, err error) {
-	err = s.Write(ctx, "replacing a disk", now, by, func(t *store.Tx) error {
+func (op Operations) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (d api.NodeDisk, err error) {
+	err = op.Write(ctx, "replacing a disk", op.Now(), op.by, func(t *store.Tx) error {
 		old, m, at, err := t.LoadDisk(diskID)
 		if err != nil {
 			return err

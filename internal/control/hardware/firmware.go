@@ -2,7 +2,6 @@ package hardware
 
 import (
 	"context"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -32,7 +31,7 @@ func (s *Service) FirmwareMinimums(ctx context.Context) (all []api.FirmwareMinim
 }
 
 // SetFirmwareMinimum sets the minimum firmware version for a part. It is idempotent.
-func (s *Service) SetFirmwareMinimum(ctx context.Context, now time.Time, by api.Caller, m api.FirmwareMinimum) (api.FirmwareMinimum, error) {
+func (op Operations) SetFirmwareMinimum(ctx context.Context, m api.FirmwareMinimum) (api.FirmwareMinimum, error) {
 	m.Vendor, m.Part = collapseSpaces(m.Vendor), collapseSpaces(m.Part)
 	if err := store.ValidateLines("vendor", m.Vendor, "part", m.Part, "version", m.Version); err != nil {
 		return m, err
@@ -40,7 +39,7 @@ func (s *Service) SetFirmwareMinimum(ctx context.Context, now time.Time, by api.
 	if m.Part == "" || m.Version == "" || len(m.Vendor)+len(m.Part)+len(m.Version) > 512 {
 		return m, api.Invalid("part", "a firmware minimum needs the vendor's part name and a version, at most 512 bytes in total")
 	}
-	err := s.Write(ctx, "setting a firmware minimum", now, by, func(t *store.Tx) error {
+	err := op.Write(ctx, "setting a firmware minimum", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := store.FindFirmwareMinimums(t)
 		if err != nil {
 			return err
@@ -51,7 +50,7 @@ func (s *Service) SetFirmwareMinimum(ctx context.Context, now time.Time, by api.
 				return nil
 			}
 		}
-		m.SetAt, m.SetBy = t.Now, by.String()
+		m.SetAt, m.SetBy = t.Now, op.by.String()
 		if _, err := t.Exec(setMinimumQuery, m.Vendor, m.Part, m.Version, db.Micros(t.Now), m.SetBy); err != nil {
 			return err
 		}
@@ -62,9 +61,9 @@ func (s *Service) SetFirmwareMinimum(ctx context.Context, now time.Time, by api.
 }
 
 // RemoveFirmwareMinimum removes the minimum firmware version for a part.
-func (s *Service) RemoveFirmwareMinimum(ctx context.Context, now time.Time, by api.Caller, vendor, part string) error {
+func (op Operations) RemoveFirmwareMinimum(ctx context.Context, vendor, part string) error {
 	vendor, part = collapseSpaces(vendor), collapseSpaces(part)
-	return s.Write(ctx, "removing a firmware minimum", now, by, func(t *store.Tx) error {
+	return op.Write(ctx, "removing a firmware minimum", op.Now(), op.by, func(t *store.Tx) error {
 		n, err := t.Exec(dropMinimumQuery, vendor, part)
 		if err != nil {
 			return err

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -29,9 +28,10 @@ const (
 	ActionDiskReturned = "disk_returned"
 )
 
-// SaveHardware stores the hardware inventory reported by the caller's agent and the health of
+// LinkHardware stores the hardware inventory reported by the caller's agent and the health of
 // its disks, if they have changed.
-func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller, report api.Hardware) error {
+func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) error {
+	now := op.Now()
 	h := report
 	h.DiskVerdicts = nil
 	_, digest, err := store.EncodeHardware(h)
@@ -40,16 +40,16 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 	}
 	same := false
 	var health []healthChange
-	if err := s.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
-		n, err := store.FindNodeByID(r, by.NodeID)
+	if err := op.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
+		n, err := store.FindNodeByID(r, op.by.NodeID)
 		if err != nil {
 			return err
 		}
 		last, err := store.FindLatestCollection(r, n.ServerUUID)
-		if same = last.Repeats(by.NodeID, api.SourceHost, digest); err != nil || !same {
+		if same = last.Repeats(op.by.NodeID, api.SourceHost, digest); err != nil || !same {
 			return err
 		}
-		if health, err = findHealthChanges(r, by.NodeID, report, now); err != nil {
+		if health, err = findHealthChanges(r, op.by.NodeID, report, now); err != nil {
 			return err
 		}
 		reg, err := store.FindRegistration(r, n.ServerUUID)
@@ -59,13 +59,13 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 		return err
 	}
 	if same && !slices.ContainsFunc(health, func(c healthChange) bool { return !c.onlyYounger() }) {
-		return s.Write(ctx, "saving the health of disks", now, by, func(t *store.Tx) error {
+		return op.Write(ctx, "saving the health of disks", now, op.by, func(t *store.Tx) error {
 			t.LastSeenOnly = true
-			return saveDiskHealth(t, by.NodeID, report)
+			return saveDiskHealth(t, op.by.NodeID, report)
 		})
 	}
-	return s.Write(ctx, "saving an inventory", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachineByNode(by.NodeID)
+	return op.Write(ctx, "saving an inventory", now, op.by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(op.by.NodeID)
 		if err != nil {
 			return err
 		}

@@ -1,10 +1,37 @@
-// Package hardware is a feature.
+// Package hardware manages what nodes consist of: disks and their pools and health, inventories, and
+// firmware.
 package hardware
 
-import "muster.internal/internal/control/store"
+import (
+	"time"
 
-// A Service implements the operations of this package. Each operation runs its
-// own transactions. It is safe for concurrent use.
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/task"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
-	*store.Store
+	*core.Core
+	planning *planning.Service
 }
+
+// New returns the service, and adds its tasks to c.
+func New(c *core.Core, planning *planning.Service) *Service {
+	s := &Service{Core: c, planning: planning}
+	s.Tasks.Add(task.Task{
+		Name: "disk-verdicts", Interval: time.Minute, Run: s.AtNow(s.ExpireDiskVerdicts),
+		Failure: "cannot expire old verdicts on disks; will retry",
+	})
+	return s
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

@@ -2,11 +2,17 @@ package images
 
 import (
 	"context"
+	"errors"
+	"maps"
+	"slices"
+	"syscall"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/image"
 )
 
 // Blobs are stored outside the database, so no transaction covers both a manifest and its
@@ -83,4 +89,158 @@ func (s *Service) ImageBlobs(ctx context.Context) (used map[string]string, err e
 		return err
 	})
 	return used, err
+}
+
+const (
+	// BlobGrace is how long an unreferenced blob is kept. Clients upload blobs before the
+	// manifest and skip those that the server already has.
+	BlobGrace = 24 * time.Hour
+	// A replica tries to delete a blob for blobDeletionTimeout. Its lease is much longer, to
+	// cover a request that is still in flight and clocks that differ.
+	blobDeletionTimeout = time.Minute
+	blobDeletionLease   = 10 * time.Minute
+)
+
+const ShareBlobsAdvice = "replicas must share their images: start each with --blobs s3://BUCKET/PREFIX"
+
+// OpenBlobs opens the blob storage at location; see blob.Open.
+// An S3 server that is down does not stop start-up, because
+// nodes do not need it; one that refuses the settings does.
+func (s *Service) OpenBlobs(ctx context.Context, location string) (err error) {
+	if s.Blobs, err = blob.Open(s.Dir, location); err != nil {
+		return err
+	}
+	if s.Shared() && !s.Blobs.Shared {
+		s.Log.Warn("images and audit archives are stored in this replica's directory, where no other replica can read them; if there are several, "+ShareBlobsAdvice, "dir", s.Dir)
+	}
+	copied, err := s.Blobs.Prepare(ctx)
+	if copied > 0 {
+		s.Log.Info("copied blobs from the state directory to the bucket", "blobs", copied)
+	}
+	if errors.Is(err, blob.ErrUnavailable) && !errors.Is(err, blob.ErrRefused) {
+		s.Log.Warn("images cannot be added or downloaded until the S3 server responds", "error", err)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if incomplete, err := s.IncompleteImages(ctx); err != nil {
+		s.Log.Warn("cannot check the files of images", "error", err)
+	} else if len(incomplete) > 0 {
+		s.Log.Warn("files of images are missing; "+s.MissingBlobAdvice(), "images", incomplete, "storage", s.Blobs.Images.String())
+	}
+	return nil
+}
+
+// IncompleteImages returns the sorted names of the images whose files this replica cannot serve.
+func (s *Service) IncompleteImages(ctx context.Context) ([]string, error) {
+	used, err := s.ImageBlobs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	stored, err := blob.Digests(ctx, s.Blobs.Images)
+	if err != nil {
+		return nil, err
+	}
+	maps.DeleteFunc(used, func(digest, _ string) bool { return stored[digest] })
+	return slices.Compact(slices.Sorted(maps.Values(used))), nil
+}
+
+// MissingBlobAdvice returns the remedy for a blob that should be stored and is not.
+func (s *Service) MissingBlobAdvice() string {
+	if s.Shared() && !s.Blobs.Shared {
+		return "another replica may have them; " + ShareBlobsAdvice
+	}
+	return "upload them with muster image add"
+}
+
+// blobProblem converts a failure of the storage into an error for callers, and logs the cause.
+func (s *Service) blobProblem(verb, digest string, err error) error {
+	var p *api.Problem
+	switch {
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
+		p = api.Problemf(api.CodeUnavailable, "cannot %s the blob: the image disk is full or read-only; free space on the control plane's host and upload it again", verb)
+	case errors.Is(err, blob.ErrUnavailable):
+		p = api.Problemf(api.CodeUnavailable, "cannot %s the blob: %v; see the musterd log for the cause, then try again", verb, blob.ErrUnavailable)
+	default:
+		return err
+	}
+	s.Log.Error("cannot "+verb+" blob", "blob", digest, "error", err)
+	p.RetryAfter = 30
+	return p
+}
+
+func (s *Service) BlobExists(ctx context.Context, digest string) (bool, error) {
+	exists, err := blob.Exists(ctx, s.Blobs.Images, digest)
+	return exists, s.blobProblem("find", digest, err)
+}
+
+// keepBlob protects a blob from collection for blobGrace, then reports whether it is stored.
+// In the other order, a replica could delete it between the two steps.
+func (s *Service) keepBlob(ctx context.Context, digest string) (bool, error) {
+	now := s.Now()
+	if err := s.KeepBlobs(ctx, now, now.Add(BlobGrace), digest); err != nil {
+		return false, err
+	}
+	return s.BlobExists(ctx, digest)
+}
+
+// MissingFiles returns the files of an image that are not stored. It protects the
+// others for blobGrace, which is ample time to store the manifest.
+func (s *Service) MissingFiles(ctx context.Context, i api.Image) ([]api.ImageFile, error) {
+	var ms []api.ImageFile
+	for _, f := range image.Files(i) {
+		exists, err := s.keepBlob(ctx, f.Digest)
+		if err != nil {
+			return nil, err
+		}
+		if !exists {
+			ms = append(ms, f)
+		}
+	}
+	return ms, nil
+}
+
+// CollectBlobs deletes the blobs that no manifest or package references and that nobody has
+// stored or asked for within blobGrace.
+func (s *Service) CollectBlobs(ctx context.Context) error {
+	used, err := s.ImageBlobs(ctx)
+	if err != nil {
+		return err
+	}
+	packages, err := s.PackageBlobs(ctx)
+	if err != nil {
+		return err
+	}
+	maps.Copy(used, packages)
+	stored, err := s.Blobs.Images.List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, b := range stored {
+		if used[b.Digest] == "" && s.Now().Sub(b.Stored) >= BlobGrace {
+			if err := s.deleteUnusedBlob(ctx, b.Digest); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (s *Service) deleteUnusedBlob(ctx context.Context, digest string) error {
+	ctx, cancel := context.WithTimeout(ctx, blobDeletionTimeout)
+	defer cancel()
+	now := s.Now()
+	until := now.Add(blobDeletionLease)
+	if allowed, err := s.BeginBlobDeletion(ctx, now, until, digest); !allowed {
+		return err
+	}
+	if s.Now().Sub(now) > blobDeletionTimeout { // this process was paused
+		return context.DeadlineExceeded
+	}
+	if err := s.Blobs.Images.Remove(ctx, digest); err != nil {
+		return err // the request may still arrive, so the lease is left to expire
+	}
+	s.Log.Info("deleted an unreferenced blob", "blob", digest)
+	return s.EndBlobDeletion(ctx, now, until, digest)
 }

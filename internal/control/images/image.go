@@ -3,6 +3,9 @@ package images
 import (
 	"context"
 	"encoding/json"
+	"errors"
+	"io"
+	"io/fs"
 	"slices"
 	"strings"
 	"time"
@@ -10,7 +13,114 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/image"
 )
+
+func (s *Service) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
+	if !image.ValidDigest(digest) {
+		return api.Image{}, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
+	}
+	return s.Image(ctx, digest)
+}
+
+func (s *Service) HasBlob(ctx context.Context, digest string) (bool, error) {
+	if !image.ValidDigest(digest) {
+		return false, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
+	}
+	// Look first, so that asking for digests that do not exist stores nothing.
+	if exists, err := s.BlobExists(ctx, digest); !exists {
+		return false, err
+	}
+	return s.keepBlob(ctx, digest)
+}
+
+func (op Operations) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
+	if !image.ValidDigest(digest) {
+		return api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
+	}
+	if size <= 0 {
+		return api.Invalid("size", "a blob must not be empty")
+	}
+	if exists, err := op.keepBlob(ctx, digest); exists || err != nil {
+		return err
+	}
+	body := &uploadReader{r: r}
+	err := op.Blobs.Images.Put(ctx, digest, size, body)
+	if err != nil && body.err != nil {
+		op.Log.Info("blob upload was interrupted", "blob", digest, "caller", op.by.String(), "error", body.err)
+		return api.Invalid("body", "the upload ended before all %d bytes arrived; nothing was stored", size)
+	}
+	return op.blobProblem("store", digest, err)
+}
+
+// An uploadReader records read errors, to distinguish a failed upload from a failed
+// write.
+type uploadReader struct {
+	r   io.Reader
+	err error
+}
+
+func (u *uploadReader) Read(b []byte) (int, error) {
+	n, err := u.r.Read(b)
+	if err != nil && err != io.EOF {
+		u.err = err
+	}
+	return n, err
+}
+
+func (s *Service) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
+	if !image.ValidDigest(digest) {
+		return nil, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
+	}
+	f, err := s.Blobs.Images.Open(ctx, digest)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return f, s.blobProblem("read", digest, err)
+	}
+	if used, err := s.ImageBlobs(ctx); err == nil && used[digest] != "" {
+		return nil, api.Problemf(api.CodeNotFound, "cannot read blob %s: files of image %s are missing from this control plane; %s", digest, used[digest], s.MissingBlobAdvice())
+	}
+	return nil, api.Problemf(api.CodeNotFound, "blob %s not found on this control plane", digest)
+}
+
+// AddImage stores a manifest. Its blobs must be uploaded first, so that every listed
+// image is bootable.
+func (op Operations) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
+	if err := image.Verify(i); err != nil {
+		return api.Image{}, err
+	}
+	missing, err := op.MissingFiles(ctx, i)
+	if err != nil {
+		return api.Image{}, err
+	}
+	if len(missing) > 0 {
+		p := api.Problemf(api.CodeConflict, "cannot add image %s: some of its blobs are missing; upload them first", i.Name)
+		if op.Shared() && !op.Blobs.Shared {
+			p.Detail += ". If you did, " + op.MissingBlobAdvice()
+		}
+		for _, f := range missing {
+			p.Errors = append(p.Errors, api.FieldError{Field: f.Role, Message: "blob " + f.Digest + " has not been uploaded"})
+		}
+		return api.Image{}, p
+	}
+	i.Digest = image.Digest(i)
+	return op.SaveImage(ctx, op.Now(), op.by, i)
+}
+
+// RemoveImage deletes all images with the given name, then the blobs that are no longer
+// referenced. If blob collection fails, the next removal retries it.
+func (op Operations) RemoveImage(ctx context.Context, name string) error {
+	if err := op.DeleteImage(ctx, op.Now(), op.by, name); err != nil {
+		return err
+	}
+	op.collectAfterRemoval(ctx)
+	return nil
+}
+
+func (s *Service) collectAfterRemoval(ctx context.Context) {
+	if err := s.History.UnlessRecovering(ctx, s.CollectBlobs); err != nil { // in recovery mode, lost images may need them
+		s.Log.Error("cannot delete unreferenced blobs; will retry when the next image or package is removed", "error", err)
+	}
+}
 
 var (
 	imageList = db.DefineList(&db.List{Name: "images/list", Key: []db.Key{db.TextKey("name")},

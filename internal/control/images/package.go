@@ -1,16 +1,21 @@
 package images
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"io"
+	"io/fs"
 	"slices"
 	"strings"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/image"
 )
 
 const selectPackages = `SELECT name, version, arch, format, digest, size, added_at, added_by FROM packages`
@@ -47,6 +52,13 @@ func (s *Service) Packages(ctx context.Context, f api.PackageFilter) (api.Page[a
 	return db.QueryPage(ctx, s.DB, "listing packages", q, scanPackage)
 }
 
+func (s *Service) findPackage(ctx context.Context, ref api.PackageRef) (api.AgentPackage, error) {
+	if err := cmp.Or(core.CheckText("version", ref.Version), core.CheckText("arch", ref.Arch), api.OneOf("format", ref.Format, api.PackageFormats)); err != nil {
+		return api.AgentPackage{}, err
+	}
+	return s.Package(ctx, ref)
+}
+
 // Package returns one package. If there is none, the error names those of the same version.
 func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.AgentPackage, error) {
 	var all []api.AgentPackage
@@ -79,6 +91,32 @@ func (s *Service) PackageBlobs(ctx context.Context) (used map[string]string, err
 	return used, err
 }
 
+// AddPackage publishes a blob as a package. Nodes check that it holds what its name says.
+func (op Operations) AddPackage(ctx context.Context, f api.PackageFile) (api.AgentPackage, error) {
+	ref, ok := api.ParsePackageName(f.Name)
+	switch {
+	case !ok:
+		return api.AgentPackage{}, api.Invalid("name", "must be the name that make package gives to a package of muster-host, such as muster-host_1.2.0_amd64.deb")
+	case !image.ValidDigest(f.Digest):
+		return api.AgentPackage{}, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
+	case f.Size <= 0 || f.Size > api.MaxPackageSize:
+		return api.AgentPackage{}, api.Invalid("size", "a package must have 1 to %d bytes", api.MaxPackageSize)
+	}
+	if exists, err := op.keepBlob(ctx, f.Digest); err != nil {
+		return api.AgentPackage{}, err
+	} else if !exists {
+		return api.AgentPackage{}, api.Problemf(api.CodeConflict, "cannot add %s: blob %s is missing; %s", f.Name, f.Digest, op.missingPackageAdvice())
+	}
+	stored, err := op.Blobs.Images.Stat(ctx, f.Digest)
+	if err != nil {
+		return api.AgentPackage{}, op.blobProblem("find", f.Digest, err)
+	}
+	if stored.Size != f.Size {
+		return api.AgentPackage{}, api.Invalid("size", "blob %s has %d bytes, not %d", f.Digest, stored.Size, f.Size)
+	}
+	return op.SavePackage(ctx, op.Now(), op.by, ref, f)
+}
+
 // SavePackage stores a package whose name and blob the caller has verified.
 func (s *Service) SavePackage(ctx context.Context, now time.Time, by api.Caller, ref api.PackageRef, f api.PackageFile) (p api.AgentPackage, err error) {
 	err = s.Write(ctx, "adding a package", now, by, func(t *store.Tx) error {
@@ -101,6 +139,18 @@ func (s *Service) SavePackage(ctx context.Context, now time.Time, by api.Caller,
 		return err
 	})
 	return p, err
+}
+
+// RemovePackages deletes the packages of a version, then the blobs that are no longer referenced.
+func (op Operations) RemovePackages(ctx context.Context, version string) error {
+	if err := core.CheckText("version", version); err != nil {
+		return err
+	}
+	if err := op.DeletePackages(ctx, op.Now(), op.by, version); err != nil {
+		return err
+	}
+	op.collectAfterRemoval(ctx)
+	return nil
 }
 
 // DeletePackages deletes every package of a version. It fails if the version is in use.
@@ -191,4 +241,38 @@ func declaresAgent(version string, lists ...[]resource.Resource) bool {
 	return slices.ContainsFunc(slices.Concat(lists...), func(r resource.Resource) bool {
 		return r.Ref() == resource.AgentPackage && r.Package.Version == version
 	})
+}
+
+func (s *Service) missingPackageAdvice() string {
+	if s.Shared() && !s.Blobs.Shared {
+		return "another replica may have it; " + ShareBlobsAdvice
+	}
+	return "upload it with muster package add"
+}
+
+// LinkPackage signs on request, so that signatures follow a rotation of the CA.
+func (op Operations) LinkPackage(ctx context.Context, ref api.PackageRef) (api.SignedPackage, error) {
+	if err := op.LimitReports(op.by); err != nil {
+		return api.SignedPackage{}, err
+	}
+	p, err := op.findPackage(ctx, ref)
+	if err != nil {
+		return api.SignedPackage{}, err
+	}
+	return op.Authority.SignPackage(p.PackageRef, p.PackageFile)
+}
+
+func (op Operations) LinkPackageFile(ctx context.Context, ref api.PackageRef) (io.ReadCloser, error) {
+	if err := op.LimitReports(op.by); err != nil {
+		return nil, err
+	}
+	p, err := op.findPackage(ctx, ref)
+	if err != nil {
+		return nil, err
+	}
+	f, err := op.Blobs.Images.Open(ctx, p.Digest)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, api.Problemf(api.CodeNotFound, "the file %s is missing from this control plane; %s", p.Name, op.missingPackageAdvice())
+	}
+	return f, op.blobProblem("read", p.Digest, err)
 }

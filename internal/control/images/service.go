@@ -1,10 +1,26 @@
-// Package images is a feature.
+// Package images manages boot images and the agent's packages, and the blobs that hold their files.
 package images
 
-import "muster.internal/internal/control/store"
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+)
 
-// A Service implements the operations of this package. Each operation runs its
-// own transactions. It is safe for concurrent use.
+// A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
-	*store.Store
+	*core.Core
 }
+
+// New returns the service.
+func New(c *core.Core) *Service {
+	return &Service{Core: c}
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

@@ -1,6 +1,7 @@
 package netboot
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/images"
 	"muster.internal/internal/control/store"
@@ -27,6 +29,14 @@ ON CONFLICT (name) DO UPDATE SET document = excluded.document, last_seen = exclu
 	booterStateQuery  = db.Define("booters/state", `SELECT document, feed_seq, last_seen FROM booters WHERE name = $1`)
 	dropBooterQuery   = db.Define("booters/drop", `DELETE FROM booters WHERE name = $1`)
 )
+
+func (op Operations) readFeed(ctx context.Context, after int64) (api.BooterFeed, error) {
+	if err := op.feedReads.AwaitTurn(ctx, op.by.KeyID); err != nil {
+		return api.BooterFeed{}, err
+	}
+	defer op.feedReads.Release(op.by.KeyID)
+	return op.BooterFeed(ctx, after)
+}
 
 // BooterFeed returns a consistent snapshot of the changes that a booter needs after a
 // change feed position. A position beyond the end of the feed, as after a restore from
@@ -76,6 +86,23 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 		})
 	})
 	return f, err
+}
+
+func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error {
+	if len(b.Staged) > maxReported || len(b.Counters) > maxReported || len(b.Errors) > maxErrors || len(b.OtherServers) > maxErrors || len(b.Loops) > maxReported {
+		return api.Invalid("staged", "a report may contain at most %d images, counters and loops, and %d errors and servers", maxReported, maxErrors)
+	}
+	if len(b.Sessions) > maxSessions {
+		return api.Invalid("sessions", "a report may contain at most %d boot bus sessions", maxSessions)
+	}
+	if err := cmp.Or(CheckBooter(b.Booter), core.CheckText("version", b.Version)); err != nil {
+		return err
+	}
+	if err := op.AuthorizeBooter(ctx, op.Now(), op.by, b.Booter); err != nil {
+		return err
+	}
+	b.ClockSkewSeconds, b.Time = int64(api.ClockSkew(b.Time, op.Now())/time.Second), time.Time{}
+	return op.SaveBooterStatus(ctx, op.Now(), op.by, b)
 }
 
 // SaveBooterStatus stores a booter's latest status. The status itself is not audited and
@@ -130,6 +157,15 @@ func auditOtherDHCPServers(t *store.Tx, b api.BooterStatus) error {
 		}
 	}
 	return nil
+}
+
+// RemoveBooter removes a booter. It fails shortly after startup, when running booters
+// may not have reported yet.
+func (op Operations) RemoveBooter(ctx context.Context, name string) error {
+	if up := op.Now().Sub(op.History.ServingSince()); up < store.BooterSilence {
+		return api.Problemf(api.CodeConflict, "cannot remove a booter yet: the control plane has been up for only %s and needs %s to learn which booters are still running; retry then", up.Round(time.Second), store.BooterSilence)
+	}
+	return op.DeleteBooter(ctx, op.Now(), op.by, name)
 }
 
 // DeleteBooter deletes a booter that has been permanently shut down. Its boot bus
@@ -192,8 +228,42 @@ func (s *Service) Booters(ctx context.Context) (all []api.BooterStatus, err erro
 	return all, err
 }
 
+// Feed returns the changes that a booter needs after the given change feed position,
+// waiting up to wait for one. It returns early if the server shuts down or the booter
+// disconnects.
+func (op Operations) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
+	if err := CheckBooter(booter); err != nil {
+		return api.BooterFeed{}, err
+	}
+	if err := op.AuthorizeBooter(ctx, op.Now(), op.by, booter); err != nil {
+		return api.BooterFeed{}, err
+	}
+	if after > 0 { // the booter has processed the feed up to this position
+		op.RecordBooterPosition(op.Now(), booter, after)
+	}
+	waiting, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	f, err := op.readFeed(ctx, after)
+	if err == nil && wait > 0 && f.Seq == after {
+		if err = op.Wait(waiting, after); err == nil && ctx.Err() == nil {
+			f, err = op.readFeed(ctx, after)
+		}
+	}
+	if err == nil { // also while the server shuts down
+		f.Checkpoint, err = op.History.Checkpoint(context.WithoutCancel(ctx))
+	}
+	return f, err
+}
+
 // RecordBooterPosition records a booter's change feed position in memory. A periodic
 // flush writes it to the database.
 func (s *Service) RecordBooterPosition(now time.Time, booter string, seq int64) {
 	s.Seen.RecordBooter(booter, seq, now)
 }
+
+// Limits of a booter's status report.
+const (
+	maxReported = 1000
+	maxErrors   = api.MaxBooterErrors
+	maxSessions = 10_000
+)

@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -33,12 +32,12 @@ func (s *Service) BootPolicy(ctx context.Context) (p api.BootPolicy, err error) 
 
 // SetBootPolicy replaces the boot policy. It resolves image names to digests and stores
 // both.
-func (s *Service) SetBootPolicy(ctx context.Context, now time.Time, by api.Caller, p api.BootPolicy) (api.BootPolicy, error) {
+func (op Operations) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.BootPolicy, error) {
 	if err := checkPolicy(&p); err != nil {
 		return api.BootPolicy{}, err
 	}
 	var set api.BootPolicy
-	err := s.Write(ctx, "setting the boot policy", now, by, func(t *store.Tx) (err error) {
+	err := op.Write(ctx, "setting the boot policy", op.Now(), op.by, func(t *store.Tx) (err error) {
 		if set, err = resolvePolicyImages(t, p); err != nil {
 			return err
 		}

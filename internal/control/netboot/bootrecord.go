@@ -58,7 +58,7 @@ func (s *Service) BootRecord(ctx context.Context, mac string) (api.BootRecord, e
 }
 
 // TransitionBootRecord applies an enroll, decommission or reactivate event to a boot record.
-func (s *Service) TransitionBootRecord(ctx context.Context, now time.Time, by api.Caller, mac string, e api.Event) (api.BootRecord, error) {
+func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
 	var b api.BootRecord
 	mac, err := store.ParseMAC(mac)
 	if err != nil {
@@ -67,7 +67,7 @@ func (s *Service) TransitionBootRecord(ctx context.Context, now time.Time, by ap
 	if e != lifecycle.Enroll && e != lifecycle.Decommission && e != lifecycle.Reactivate {
 		return b, api.Problemf(api.CodeNotFound, "a boot record has no event %s", e)
 	}
-	err = s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, string(e), op.Now(), op.by, func(t *store.Tx) error {
 		m, i, err := t.LoadMachineByMAC(mac)
 		if err != nil {
 			return err
@@ -117,7 +117,7 @@ func rejoinNode(c *store.BootRecordChange, was api.BootRecord) error {
 
 // SetBootRecord applies an operator's changes to a boot record atomically. The mode, image and
 // kernel arguments apply to every NIC from which its machine can boot.
-func (s *Service) SetBootRecord(ctx context.Context, now time.Time, by api.Caller, mac string, c api.BootChange) (api.BootRecord, error) {
+func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootChange) (api.BootRecord, error) {
 	var b api.BootRecord
 	mac, err := store.ParseMAC(mac)
 	if err != nil {
@@ -126,12 +126,12 @@ func (s *Service) SetBootRecord(ctx context.Context, now time.Time, by api.Calle
 	if err := checkChange(c); err != nil {
 		return b, err
 	}
-	err = s.Write(ctx, "setting a boot record", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "setting a boot record", op.Now(), op.by, func(t *store.Tx) error {
 		m, i, err := t.LoadMachineByMAC(mac)
 		if err != nil {
 			return err
 		}
-		if err := changeRecord(t, by, m, i, c); err != nil {
+		if err := changeRecord(t, op.by, m, i, c); err != nil {
 			return err
 		}
 		b = m.BootRecords[i].Public()
@@ -142,7 +142,7 @@ func (s *Service) SetBootRecord(ctx context.Context, now time.Time, by api.Calle
 			if j == i || !bootsMachine(m.BootRecords[i]) || !bootsMachine(other) {
 				continue
 			}
-			if err := changeRecord(t, by, m, j, api.BootChange{Mode: c.Mode, RescueFor: c.RescueFor, AssignedImage: c.AssignedImage, KernelArgs: c.KernelArgs}); err != nil {
+			if err := changeRecord(t, op.by, m, j, api.BootChange{Mode: c.Mode, RescueFor: c.RescueFor, AssignedImage: c.AssignedImage, KernelArgs: c.KernelArgs}); err != nil {
 				return err
 			}
 		}

@@ -2,12 +2,45 @@ package netboot
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/store"
 )
+
+// ReportSightings validates and records the network boot requests (sightings) that a
+// booter saw. One invalid sighting rejects the whole batch, with an error that names
+// the field.
+func (op Operations) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
+	if err := CheckBooter(booter); err != nil {
+		return nil, err
+	}
+	for i, v := range seen {
+		at := fmt.Sprintf("sightings[%d]", i)
+		if _, err := api.ParseMAC(v.MAC); err != nil {
+			return nil, api.Invalid(at+".mac", "%v", err)
+		}
+		for field, text := range map[string]string{"interface": v.Interface, "giaddr": v.Giaddr, "circuit_id": v.CircuitID, "class": v.Class} {
+			if err := core.CheckText(at+"."+field, text); err != nil {
+				return nil, err
+			}
+		}
+		if v.Arch < 0 || v.Arch > 0xffff {
+			return nil, api.Invalid(at+".arch", "%d is not a valid value of DHCP option 93", v.Arch)
+		}
+	}
+	if err := op.AuthorizeBooter(ctx, op.Now(), op.by, booter); err != nil {
+		return nil, err
+	}
+	rs, err := op.RecordSightings(ctx, op.Now(), op.by, booter, seen)
+	if err != nil {
+		return nil, err
+	}
+	return rs, op.MarkPasswords(ctx, rs)
+}
 
 // RecordSightings records the boot requests that a booter saw, applies the boot policy, and
 // returns the resulting boot records. One invalid sighting rejects the whole call,

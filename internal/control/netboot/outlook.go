@@ -2,10 +2,14 @@ package netboot
 
 import (
 	"context"
+	"encoding/json"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/status"
 )
 
@@ -46,4 +50,89 @@ func (s *Service) NodeBootRecords(ctx context.Context, nodeID string) (n api.Nod
 		return err
 	})
 	return n, records, err
+}
+
+// bootOutlooks calls visit with each node and whether it would come back from a reboot into image,
+// which is empty if it does not change. It assumes that the boot records in unserved are decommissioned.
+func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image string, unserved []string,
+	visit func(api.Node, boot.Outlook) error) error {
+	f := status.Fleet{AsOf: s.Now(), BooterSilence: store.BooterSilence}
+	if err := s.ReadBootForecast(ctx, &f); err != nil {
+		return err
+	}
+	forecast := f.BootForecast()
+	var ref api.ImageRef
+	if image != "" {
+		i, err := s.images.Image(ctx, image)
+		if api.IsCode(err, api.CodeNotFound) {
+			return api.Invalid("image", "there is no image %.80s; list images with muster image ls", image)
+		} else if err != nil {
+			return err
+		}
+		ref = api.ImageRef{Name: i.Name, Digest: i.Digest}
+	}
+	for _, id := range nodeIDs {
+		n, records, err := s.NodeBootRecords(ctx, id)
+		if err != nil {
+			return err
+		}
+		for i := range records {
+			if slices.Contains(unserved, records[i].MAC) {
+				records[i].State = api.BootDecommissioned
+			}
+		}
+		s.MarkConnected(&n)
+		local, err := s.LocalBoot(ctx, n)
+		if err != nil {
+			return err
+		}
+		if err := visit(n, forecast.Outlook(&n, records, local, ref)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// AddBootOutlooks says of each node in a preview whether it can boot again.
+func (s *Service) AddBootOutlooks(ctx context.Context, nodes []api.NodeImpact, w api.WhatIf) error {
+	ids, byID := make([]string, len(nodes)), map[string]*api.NodeImpact{}
+	for i := range nodes {
+		ids[i], byID[nodes[i].ID] = nodes[i].ID, &nodes[i]
+	}
+	return s.bootOutlooks(ctx, ids, w.Image, w.MACs, func(n api.Node, o boot.Outlook) error {
+		byID[n.ID].Boot = &o.BootOutlook
+		return nil
+	})
+}
+
+// CheckCanBoot returns a conflict if one of the nodes would not come back from a reboot into image. A
+// rollout waits until the booters have downloaded an image.
+func (s *Service) CheckCanBoot(ctx context.Context, nodeIDs []string, image string, inRollout bool) error {
+	return s.bootOutlooks(ctx, nodeIDs, image, nil, func(n api.Node, o boot.Outlook) error {
+		if o.Obstacle == boot.NoObstacle || o.Obstacle == boot.ImageNotStaged && inRollout ||
+			n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned { // the request has its own error for these
+			return nil
+		}
+		p := api.Problemf(api.CodeConflict, "cannot reboot node %s: %s", n.Title(), o.Reason)
+		p.State = string(n.State)
+		return p
+	})
+}
+
+// LocalBoot returns what a node last reported about its EFI partitions, or nil.
+func (s *Service) LocalBoot(ctx context.Context, n api.Node) (*api.LocalBoot, error) {
+	if n.Link == nil || n.Link.Image.Digest == "" || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
+		return nil, nil
+	}
+	var document []byte
+	err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
+		_, err := r.Get(store.MirrorQuery, []any{n.ID, store.ProfileMirror}, new(int64), new([]byte), &document)
+		return err
+	})
+	var reported api.Profile
+	var system inventory.Profile
+	if err != nil || json.Unmarshal(document, &reported) != nil || json.Unmarshal(reported.Profile, &system) != nil {
+		return nil, err
+	}
+	return system.LocalBoot, nil
 }

@@ -4,9 +4,9 @@ import (
 	"context"
 	"encoding/hex"
 	"fmt"
-	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -24,33 +24,37 @@ const rootPasswordPurpose = "root-password"
 
 // SetRootPassword stores the encrypted hash of a machine's root password. The hash is
 // never displayed, and is released only to a boot of that machine.
-func (s *Service) SetRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
+func (op Operations) SetRootPassword(ctx context.Context, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return api.RootPasswordSet{}, err
+	}
 	var set api.RootPasswordSet
-	hash, err := s.rootPasswordHash(p)
+	hash, err := op.rootPasswordHash(p)
 	if err != nil {
 		return set, err
 	}
-	err = s.Write(ctx, "setting a root password", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(serverUUID)
+	err = op.Write(ctx, "setting a root password", op.Now(), op.by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(uuid)
 		if err != nil {
 			return err
 		}
 		if m.StoredState != api.Approved && m.StoredState != api.Disabled {
 			if m.StoredState == lifecycle.NoRegistration {
-				return store.RegistrationNotFound(serverUUID)
+				return store.RegistrationNotFound(uuid)
 			}
-			p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s; set it once the machine is approved", serverUUID, m.StoredState)
+			p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s; set it once the machine is approved", uuid, m.StoredState)
 			p.State = string(m.StoredState)
 			return p
 		}
 		if m.Tombstone != nil {
-			return api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it was expunged, and muster no longer boots it", serverUUID)
+			return api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it was expunged, and muster no longer boots it", uuid)
 		}
 		sealed, err := t.Seal([]byte(hash), store.TicketOwner(m.UUID, rootPasswordPurpose))
 		if err != nil {
 			return err
 		}
-		set = api.RootPasswordSet{SetAt: t.Now, SetBy: by.String()}
+		set = api.RootPasswordSet{SetAt: t.Now, SetBy: op.by.String()}
 		if _, err := t.Exec(setRootPasswordQuery, m.UUID, sealed, db.Micros(t.Now), set.SetBy); err != nil {
 			return err
 		}
@@ -84,9 +88,13 @@ func (s *Service) rootPasswordHash(p api.RootPassword) (string, error) {
 }
 
 // ClearRootPassword deletes a machine's root password. It succeeds if there is none.
-func (s *Service) ClearRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string) error {
-	return s.Write(ctx, "clearing a root password", now, by, func(t *store.Tx) error {
-		_, err := DeleteRootPassword(t, serverUUID)
+func (op Operations) ClearRootPassword(ctx context.Context, serverUUID string) error {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	return op.Write(ctx, "clearing a root password", op.Now(), op.by, func(t *store.Tx) error {
+		_, err := DeleteRootPassword(t, uuid)
 		return err
 	})
 }
@@ -154,7 +162,13 @@ func (s *Service) MarkPasswords(ctx context.Context, rs []api.BootRecord) error 
 
 // TakeRootPassword returns the root password hash, once per boot, for an enrolled NIC
 // of the machine.
-func (s *Service) TakeRootPassword(ctx context.Context, now time.Time, by api.Caller, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
+func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
+	if err := CheckBooter(q.Booter); err != nil {
+		return api.BootSecret{}, err
+	}
+	if err := op.AuthorizeBooter(ctx, op.Now(), op.by, q.Booter); err != nil {
+		return api.BootSecret{}, err
+	}
 	var secret api.BootSecret
 	mac, err := store.ParseMAC(mac)
 	if err != nil {
@@ -163,7 +177,7 @@ func (s *Service) TakeRootPassword(ctx context.Context, now time.Time, by api.Ca
 	if b, err := hex.DecodeString(q.Nonce); err != nil || len(b) != 16 {
 		return secret, api.Invalid("nonce", "must be the 32 hex digits that identify a boot")
 	}
-	err = s.Write(ctx, "delivering a root password", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "delivering a root password", op.Now(), op.by, func(t *store.Tx) error {
 		b, err := store.FindBootRecord(t, mac)
 		if err != nil {
 			return err
@@ -179,9 +193,9 @@ func (s *Service) TakeRootPassword(ctx context.Context, now time.Time, by api.Ca
 		}
 		var sealed, last []byte
 		var at int64
-		var by string
+		var setBy string
 		var fetched *int64
-		found, err := t.Get(store.RootPasswordQuery, []any{b.ServerUUID}, &sealed, &at, &by, &last, &fetched)
+		found, err := t.Get(store.RootPasswordQuery, []any{b.ServerUUID}, &sealed, &at, &setBy, &last, &fetched)
 		if err != nil {
 			return err
 		}
@@ -191,7 +205,7 @@ func (s *Service) TakeRootPassword(ctx context.Context, now time.Time, by api.Ca
 		if store.ConstantTimeEqual(last, store.HashSecret(q.Nonce)) {
 			return api.Problemf(api.CodeConflict, "this boot of %s has already received the root password, which is delivered only once", mac)
 		}
-		hash, err := s.Vault.Open(sealed, store.TicketOwner(b.ServerUUID, rootPasswordPurpose))
+		hash, err := op.Vault.Open(sealed, store.TicketOwner(b.ServerUUID, rootPasswordPurpose))
 		if err != nil {
 			return fmt.Errorf("root password of %s: %w (was the master key changed?)", b.ServerUUID, err)
 		}

@@ -1,11 +1,40 @@
-// Package netboot manages network boot: boot records, the boot policy, booters,
-// images and root passwords.
+// Package netboot manages network boot: boot records, the boot policy, booters and root passwords.
 package netboot
 
-import "muster.internal/internal/control/store"
+import (
+	"time"
 
-// A Service implements the operations of this package. Each operation runs its
-// own transactions. It is safe for concurrent use.
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/images"
+	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/control/task"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
-	*store.Store
+	*core.Core
+	images *images.Service
+
+	feedReads *ratelimit.Queue // a booter's feed may hold every boot record
 }
+
+// New returns the service, and adds its tasks to c.
+func New(c *core.Core, images *images.Service) *Service {
+	s := &Service{Core: c, images: images}
+	s.feedReads = ratelimit.NewQueue(2, 1)
+	s.Tasks.Add(task.Task{
+		Name: "boot-traces", Interval: time.Minute, Run: s.AtNow(s.ExpireTraces),
+		Failure: "cannot prune boot traces; will retry",
+	})
+	return s
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

@@ -57,6 +57,16 @@ func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.C
 	})
 }
 
+// Claim returns a workload claim, waiting up to w.Wait for its state to differ from
+// w.Unless.
+func (s *Service) Claim(ctx context.Context, id string, w api.ClaimWait) (c api.Claim, err error) {
+	err = s.Watcher.WaitUntil(ctx, "claim/"+id, w.Wait, func() (bool, error) {
+		c, err = s.LoadClaim(ctx, id)
+		return c.State != w.Unless, err
+	})
+	return c, err
+}
+
 // LoadClaim returns a workload claim by ID. Ended claims are retained for a limited time.
 func (s *Service) LoadClaim(ctx context.Context, id string) (c api.Claim, err error) {
 	err = s.Read(ctx, "reading a claim", func(r *db.ReadTx) error {
@@ -100,7 +110,7 @@ func checkClaimReason(reason string) error {
 
 // AddClaim records that another scheduler needs a node or disk. A node or disk that is
 // draining accepts no new workload claims, because the drain would never finish.
-func (s *Service) AddClaim(ctx context.Context, now time.Time, by api.Caller, n api.CreateClaimRequest) (c api.Claim, err error) {
+func (op Operations) AddClaim(ctx context.Context, n api.CreateClaimRequest) (c api.Claim, err error) {
 	if err := checkClaim(n); err != nil {
 		return c, err
 	}
@@ -108,7 +118,7 @@ func (s *Service) AddClaim(ctx context.Context, now time.Time, by api.Caller, n 
 	if err != nil {
 		return c, err
 	}
-	err = s.Write(ctx, "claiming", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "claiming", op.Now(), op.by, func(t *store.Tx) error {
 		nodeID := n.NodeID
 		if n.DiskID != "" {
 			d, err := store.FindDiskByID(t, n.DiskID)
@@ -127,18 +137,18 @@ func (s *Service) AddClaim(ctx context.Context, now time.Time, by api.Caller, n 
 		}
 		for _, c = range live {
 			if c.Live() && c.DiskID == n.DiskID && c.Holder == n.Holder {
-				return s.extendClaim(t, &c, lease, n.Reason)
+				return op.extendClaim(t, &c, lease, n.Reason)
 			}
 		}
 		if err := checkClaimable(t, m, n.DiskID); err != nil {
 			return err
 		}
-		id, err := s.NewUUID(t.Now.UnixMilli())
+		id, err := op.NewUUID(t.Now.UnixMilli())
 		if err != nil {
 			return err
 		}
 		c = api.Claim{ID: id, NodeID: nodeID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimHeld, Since: t.Now,
-			CreatedAt: t.Now, CreatedBy: by.String(), Lease: int(lease / time.Second), ExpiresAt: t.Now.Add(lease)}
+			CreatedAt: t.Now, CreatedBy: op.by.String(), Lease: int(lease / time.Second), ExpiresAt: t.Now.Add(lease)}
 		if _, err := t.Exec(addClaimQuery, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, db.Micros(t.Now), c.CreatedBy, c.Lease, db.Micros(c.ExpiresAt)); err != nil {
 			return err
 		}
@@ -195,11 +205,11 @@ func (s *Service) checkClaimOwner(t *store.Tx, c *api.Claim) error {
 }
 
 // RenewClaim starts a new lease for a workload claim, beginning now.
-func (s *Service) RenewClaim(ctx context.Context, now time.Time, by api.Caller, id string, r api.ClaimRenewal) (c api.Claim, err error) {
+func (op Operations) RenewClaim(ctx context.Context, id string, r api.ClaimRenewal) (c api.Claim, err error) {
 	if err := checkClaimReason(r.Reason); err != nil {
 		return c, err
 	}
-	err = s.Write(ctx, "renewing a claim", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "renewing a claim", op.Now(), op.by, func(t *store.Tx) error {
 		if c, err = findClaim(t, id); err != nil {
 			return err
 		}
@@ -212,18 +222,18 @@ func (s *Service) RenewClaim(ctx context.Context, now time.Time, by api.Caller, 
 		if err != nil {
 			return err
 		}
-		return s.extendClaim(t, &c, lease, r.Reason)
+		return op.extendClaim(t, &c, lease, r.Reason)
 	})
 	return c, err
 }
 
 // ReleaseClaim ends a workload claim at its creator's request. It is idempotent.
-func (s *Service) ReleaseClaim(ctx context.Context, now time.Time, by api.Caller, id string) (c api.Claim, err error) {
-	err = s.Write(ctx, "releasing a claim", now, by, func(t *store.Tx) error {
+func (op Operations) ReleaseClaim(ctx context.Context, id string) (c api.Claim, err error) {
+	err = op.Write(ctx, "releasing a claim", op.Now(), op.by, func(t *store.Tx) error {
 		if c, err = findClaim(t, id); err != nil || !c.Live() {
 			return err
 		}
-		if err := s.checkClaimOwner(t, &c); err != nil {
+		if err := op.checkClaimOwner(t, &c); err != nil {
 			return err
 		}
 		return t.EndClaim(&c, api.ClaimReleasedByOwner, "its holder released it")
@@ -232,15 +242,15 @@ func (s *Service) ReleaseClaim(ctx context.Context, now time.Time, by api.Caller
 }
 
 // BreakClaim ends a workload claim at an operator's request.
-func (s *Service) BreakClaim(ctx context.Context, now time.Time, by api.Caller, id, reason string) (c api.Claim, err error) {
-	if strings.TrimSpace(reason) == "" || len(reason) > 512 || !api.Printable(reason) {
+func (op Operations) BreakClaim(ctx context.Context, id string, b api.ClaimBreak) (c api.Claim, err error) {
+	if strings.TrimSpace(b.Reason) == "" || len(b.Reason) > 512 || !api.Printable(b.Reason) {
 		return c, api.Invalid("reason", "give a reason for breaking the claim, in one line of at most 512 bytes; it is shown to the holder")
 	}
-	err = s.Write(ctx, "breaking a claim", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "breaking a claim", op.Now(), op.by, func(t *store.Tx) error {
 		if c, err = findClaim(t, id); err != nil || !c.Live() {
 			return err
 		}
-		return t.EndClaim(&c, api.ClaimBroken, reason)
+		return t.EndClaim(&c, api.ClaimBroken, b.Reason)
 	})
 	return c, err
 }

@@ -2,11 +2,63 @@ package nodes
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/explain"
 )
+
+func (op Operations) FenceNode(ctx context.Context, nodeID string, r api.FenceRequest) (api.NodeDetail, error) {
+	if err := op.SaveFence(ctx, op.Now(), op.by, nodeID, r); err != nil {
+		return api.NodeDetail{}, err
+	}
+	return op.Views(op.by).Node(ctx, nodeID)
+}
+
+func (op Operations) ConfirmStopped(ctx context.Context, c api.StopConfirmation) (api.StopReceipt, error) {
+	now := op.Now()
+	by, err := op.auth.AuthenticateExpunged(ctx, c.APIKey, op.by.Source)
+	if api.IsCode(err, api.CodeUnauthenticated) {
+		err = op.SecretLimiter.Reject(now, op.by.Source, err)
+	}
+	if err != nil || by.NodeID == "" { // an earlier key is acknowledged, but proves nothing
+		return api.StopReceipt{}, err
+	}
+	return op.SaveStopConfirmation(ctx, now, by)
+}
+
+// ExpungeSteps returns the progress of a node's expunge, or nil if there is none to show.
+func (s *Service) ExpungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.ExpungeStep, error) {
+	if d.Fence == nil {
+		return nil, nil
+	}
+	in := explain.ExpungeInput{Node: d, Placements: map[string][]api.PlacementRecord{}}
+	_, target, err := s.planning.LoadTarget(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if d.Expunged != nil {
+		if in.Power, err = s.power.MachinePower(ctx, d.ServerUUID); err != nil {
+			return nil, err
+		}
+	}
+	if target != nil {
+		if i := slices.IndexFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == d.ID }); i >= 0 {
+			in.Planned = &target.Nodes[i]
+		}
+	}
+	for _, p := range d.Placements {
+		if _, read := in.Placements[p.Module]; read || p.Kind != api.PlacementService {
+			continue
+		}
+		if in.Placements[p.Module], err = api.All(ctx, s.planning.ListPlacements, api.PlacementFilter{Module: p.Module, State: api.PlacementAny}); err != nil {
+			return nil, err
+		}
+	}
+	return explain.ExpungeSteps(in), nil
+}
 
 // SaveFence records an operator's assertion that an expunged node is off. It also works
 // after the machine was deleted, or has become another node.

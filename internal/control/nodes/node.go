@@ -3,7 +3,6 @@ package nodes
 import (
 	"context"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -18,15 +17,6 @@ var nodeList = db.DefineList(&db.List{Name: "nodes/list", Key: []db.Key{db.IntKe
 // registered returns SQL for a column of a node's registration.
 func registered(column string) string {
 	return "(SELECT r." + column + " FROM registrations r WHERE r.server_uuid = nodes.server_uuid)"
-}
-
-// SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
-func (s *Service) SelectNodes(ctx context.Context, selector string) (selected map[string]bool, err error) {
-	err = s.Read(ctx, "selecting nodes", func(r *db.ReadTx) (err error) {
-		selected, err = store.SelectNodes(r, selector)
-		return err
-	})
-	return selected, err
 }
 
 // ListNodes returns one page of nodes, without their status.
@@ -61,15 +51,16 @@ func (s *Service) ListNodes(ctx context.Context, f api.NodeFilter) (page api.Pag
 var OperatorEvents = []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, lifecycle.GracefulRemove}
 
 // TransitionNode applies an operator event that takes no parameters to a node.
-func (s *Service) TransitionNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, e api.Event) (api.Node, error) {
+func (op Operations) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
+	now := op.Now()
 	var n api.Node
 	if !slices.Contains(OperatorEvents, e) {
 		return n, api.Problemf(api.CodeNotFound, "a node has no event %s without parameters", e)
 	}
 	if e == lifecycle.Quiesce {
-		return s.DrainNode(ctx, now, by, nodeID, api.Override{})
+		return op.DrainNode(ctx, nodeID, api.Override{})
 	}
-	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
+	err := op.Write(ctx, string(e), now, op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err
@@ -171,8 +162,8 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 }
 
 // AcknowledgeForeign records that the unmanaged workloads on a node may be lost.
-func (s *Service) AcknowledgeForeign(ctx context.Context, now time.Time, by api.Caller, nodeID string) (api.NodeDetail, error) {
-	err := s.Write(ctx, "acknowledging foreign workloads", now, by, func(t *store.Tx) error {
+func (op Operations) AcknowledgeForeign(ctx context.Context, nodeID string) (api.NodeDetail, error) {
+	err := op.Write(ctx, "acknowledging foreign workloads", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err
@@ -182,7 +173,7 @@ func (s *Service) AcknowledgeForeign(ctx context.Context, now time.Time, by api.
 		if err != nil || len(names) == 0 {
 			return err
 		}
-		if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, db.Micros(t.Now), by.String()); err != nil {
+		if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, db.Micros(t.Now), op.by.String()); err != nil {
 			return err
 		}
 		_, err = t.Audit("acknowledge_foreign", store.NodeSubject(nodeID), db.Detail{"server_uuid": m.UUID, "workloads": names})
@@ -191,5 +182,20 @@ func (s *Service) AcknowledgeForeign(ctx context.Context, now time.Time, by api.
 	if err != nil {
 		return api.NodeDetail{}, err
 	}
-	return s.LoadNode(ctx, nodeID)
+	return op.LoadNode(ctx, nodeID)
+}
+
+// LinkedNode is like LoadNode, with the state of the agent's connection and the reboot that a
+// rollout has in store for the node.
+func (s *Service) LinkedNode(ctx context.Context, nodeID string) (api.NodeDetail, error) {
+	d, err := s.LoadNode(ctx, nodeID)
+	if err != nil {
+		return d, err
+	}
+	s.MarkConnected(&d.Node)
+	reboot, err := s.planning.PendingReboot(ctx, nodeID)
+	if reboot != nil && !slices.ContainsFunc(d.Commands, func(c api.NodeCommand) bool { return c.Kind == reboot.Kind }) {
+		d.Commands = append(d.Commands, *reboot)
+	}
+	return d, err
 }

@@ -33,6 +33,27 @@ func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, er
 	return found, err
 }
 
+func (op Operations) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
+	if err := op.erasure.CheckMayErase(ctx, x.Erase); err != nil {
+		return api.NodeDetail{}, err
+	}
+	guarded, err := op.planning.GuardLoss(ctx, []string{nodeID}, nil, x.AbandonData)
+	if err != nil {
+		return api.NodeDetail{}, err
+	}
+	d, err := op.SaveExpunge(guarded, op.Now(), op.by, nodeID, x)
+	if err == nil {
+		d.Erasure, err = op.erasure.MachineErasure(ctx, d.Node)
+	}
+	if err == nil {
+		d.ExpungeSteps, err = op.ExpungeSteps(ctx, &d)
+	}
+	if err == nil {
+		err = op.quorums.AddQuorum(ctx, &d)
+	}
+	return d, err
+}
+
 // SaveExpunge permanently removes a node. In one transaction it updates the policy,
 // registration, keys, boot records, disks and placements, and adds a tombstone that
 // locks the machine out until an operator readmits it.

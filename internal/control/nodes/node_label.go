@@ -25,8 +25,8 @@ const (
 )
 
 // LabelNode sets and removes labels on a node. It is idempotent.
-func (s *Service) LabelNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, c api.LabelChange) (api.Node, error) {
-	all, err := s.LabelNodes(ctx, now, by, api.BulkLabelChange{IDs: []string{nodeID}, LabelChange: c})
+func (op Operations) LabelNode(ctx context.Context, nodeID string, c api.LabelChange) (api.Node, error) {
+	all, err := op.LabelNodes(ctx, api.BulkLabelChange{IDs: []string{nodeID}, LabelChange: c})
 	if err != nil {
 		return api.Node{}, err
 	}
@@ -34,8 +34,8 @@ func (s *Service) LabelNode(ctx context.Context, now time.Time, by api.Caller, n
 }
 
 // LabelNodes sets and removes labels on all the given nodes, or on none.
-func (s *Service) LabelNodes(ctx context.Context, now time.Time, by api.Caller, c api.BulkLabelChange) (all []api.Node, err error) {
-	err = s.Write(ctx, "labeling nodes", now, by, func(t *store.Tx) error {
+func (op Operations) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all []api.Node, err error) {
+	err = op.Write(ctx, "labeling nodes", op.Now(), op.by, func(t *store.Tx) error {
 		all = make([]api.Node, len(c.IDs))
 		takesAway := false
 		for i, id := range c.IDs {
@@ -84,7 +84,7 @@ func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() er
 }
 
 // SetReservoir sets the node capacity that is withheld from the planner.
-func (s *Service) SetReservoir(ctx context.Context, now time.Time, by api.Caller, nodeID string, r module.Capacity) (api.Node, error) {
+func (op Operations) SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (api.Node, error) {
 	const most = 1 << 50
 	if r.DurableMiB != 0 || r.TransientMiB != 0 {
 		return api.Node{}, api.Invalid("reservoir", "a reservoir accepts only cpu_millis, memory_mib and disk_mib (of the node's pool)")
@@ -92,7 +92,7 @@ func (s *Service) SetReservoir(ctx context.Context, now time.Time, by api.Caller
 	if min(r.CPUMillis, r.MemoryMiB, r.DiskMiB) < 0 || max(r.CPUMillis, r.MemoryMiB, r.DiskMiB) > most {
 		return api.Node{}, api.Invalid("reservoir", "values must be between 0 and %d", int64(most))
 	}
-	return s.updateNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
+	return op.updateNode(ctx, op.Now(), op.by, nodeID, func(t *store.Tx, n *api.Node) error {
 		if n.Reservoir == r {
 			return nil
 		}
@@ -103,12 +103,12 @@ func (s *Service) SetReservoir(ctx context.Context, now time.Time, by api.Caller
 }
 
 // NoteNode sets the note on a node.
-func (s *Service) NoteNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, note api.Note) (api.Node, error) {
+func (op Operations) NoteNode(ctx context.Context, nodeID string, note api.Note) (api.Node, error) {
 	text, err := normalizeNote(note)
 	if err != nil {
 		return api.Node{}, err
 	}
-	return s.updateNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
+	return op.updateNode(ctx, op.Now(), op.by, nodeID, func(t *store.Tx, n *api.Node) error {
 		if n.Note == text {
 			return nil
 		}
@@ -143,8 +143,8 @@ func findLiveNode(t *store.Tx, nodeID string) (api.Node, error) {
 }
 
 // LabelDisk sets and removes labels on a disk.
-func (s *Service) LabelDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, c api.LabelChange) (api.NodeDisk, error) {
-	all, err := s.LabelDisks(ctx, now, by, api.BulkLabelChange{IDs: []string{diskID}, LabelChange: c})
+func (op Operations) LabelDisk(ctx context.Context, diskID string, c api.LabelChange) (api.NodeDisk, error) {
+	all, err := op.LabelDisks(ctx, api.BulkLabelChange{IDs: []string{diskID}, LabelChange: c})
 	if err != nil {
 		return api.NodeDisk{}, err
 	}
@@ -152,8 +152,8 @@ func (s *Service) LabelDisk(ctx context.Context, now time.Time, by api.Caller, d
 }
 
 // LabelDisks sets and removes labels on all the given disks, or on none.
-func (s *Service) LabelDisks(ctx context.Context, now time.Time, by api.Caller, c api.BulkLabelChange) (all []api.NodeDisk, err error) {
-	err = s.Write(ctx, "labeling disks", now, by, func(t *store.Tx) error {
+func (op Operations) LabelDisks(ctx context.Context, c api.BulkLabelChange) (all []api.NodeDisk, err error) {
+	err = op.Write(ctx, "labeling disks", op.Now(), op.by, func(t *store.Tx) error {
 		all = make([]api.NodeDisk, len(c.IDs))
 		takesAway := false
 		for i, id := range c.IDs {
@@ -189,13 +189,13 @@ func labelDisk(t *store.Tx, d *api.NodeDisk, c api.LabelChange) error {
 }
 
 // NoteMachine sets the note on a machine.
-func (s *Service) NoteMachine(ctx context.Context, now time.Time, by api.Caller, id string, note api.Note) (api.Machine, error) {
+func (op Operations) NoteMachine(ctx context.Context, id string, note api.Note) (api.Machine, error) {
 	var found api.Machine
 	text, err := normalizeNote(note)
 	if err != nil {
 		return found, err
 	}
-	err = s.Write(ctx, "setting a machine's note", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "setting a machine's note", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := store.FindHardware(t, store.HardwareByIDQuery, id)
 		if err != nil {
 			return err

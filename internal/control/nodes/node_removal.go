@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"context"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -15,8 +14,11 @@ var setKeepBootRecordsQuery = db.Define("nodes/keep-records", `UPDATE nodes SET 
 
 // RemoveNode starts a graceful removal and stores its options in the same transaction,
 // because an empty node may be decommissioned by the very next one.
-func (s *Service) RemoveNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.RemoveNodeRequest) (n api.Node, err error) {
-	err = s.Write(ctx, "removing a node", now, by, func(t *store.Tx) error {
+func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (n api.Node, err error) {
+	if err := op.erasure.CheckMayErase(ctx, r.Erase); err != nil {
+		return api.Node{}, err
+	}
+	err = op.Write(ctx, "removing a node", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err
@@ -42,8 +44,8 @@ func (s *Service) RemoveNode(ctx context.Context, now time.Time, by api.Caller, 
 }
 
 // DrainNode starts a drain and stores its override in the same transaction.
-func (s *Service) DrainNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, o api.Override) (n api.Node, err error) {
-	err = s.Write(ctx, "draining a node", now, by, func(t *store.Tx) error {
+func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Override) (n api.Node, err error) {
+	err = op.Write(ctx, "draining a node", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err

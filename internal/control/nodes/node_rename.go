@@ -3,7 +3,6 @@ package nodes
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -14,8 +13,8 @@ import (
 const ActionRename = "rename"
 
 // RenameNode sets a node's name, which also accepts or dismisses one that the node reported. It is idempotent.
-func (s *Service) RenameNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, q api.RenameRequest) (api.Node, error) {
-	return s.updateNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
+func (op Operations) RenameNode(ctx context.Context, nodeID string, q api.RenameRequest) (api.Node, error) {
+	return op.updateNode(ctx, op.Now(), op.by, nodeID, func(t *store.Tx, n *api.Node) error {
 		m, err := t.LoadMachineByNode(n.ID)
 		if err != nil {
 			return err

@@ -1,13 +1,42 @@
-// Package nodes manages the members of the fleet: nodes, disks, labels, claims and
-// hardware inventory.
+// Package nodes manages the members of the fleet: their policy, labels and workload claims, and their
+// removal, expunge and fencing.
 package nodes
 
-import "muster.internal/internal/control/store"
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/erasure"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/control/quorums"
+)
 
-// A Service implements the operations of this package. Each operation runs its
-// own transactions. It is safe for concurrent use.
+// A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
-	*store.Store
+	*core.Core
+	auth     *auth.Service
+	quorums  *quorums.Service
+	planning *planning.Service
+	power    *power.Service
+	erasure  *erasure.Service
 
 	grace leaseGrace
 }
+
+// New returns the service.
+func New(
+	c *core.Core, auth *auth.Service, quorums *quorums.Service, planning *planning.Service, power *power.Service,
+	erasure *erasure.Service,
+) *Service {
+	return &Service{Core: c, auth: auth, quorums: quorums, planning: planning, power: power, erasure: erasure}
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

@@ -1,14 +1,21 @@
 package planning
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -41,6 +48,49 @@ func (s *Service) AdvanceTarget(ctx context.Context, now time.Time, by api.Calle
 			return e, err
 		}
 	}
+}
+
+// SetTarget makes the content of an older blueprint the target again.
+func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.BlueprintEntry, error) {
+	none := api.BlueprintEntry{}
+	if strings.TrimSpace(n.Reason) == "" {
+		return none, api.Invalid("reason", "a reason is required to restore an older blueprint; it is recorded in the blueprint history")
+	}
+	old, err := op.LoadBlueprint(ctx, n.Blueprint)
+	if err != nil {
+		return none, err
+	}
+	current, target, err := op.LoadTarget(ctx)
+	if err != nil {
+		return none, err
+	}
+	if old.ID == current.ID {
+		return old.BlueprintEntry, nil
+	}
+	minGenerations, err := op.Generations(ctx)
+	if err != nil {
+		return none, err
+	}
+	id, err := op.NewBlueprintID(op.Now())
+	if err != nil {
+		return none, err
+	}
+	b, report := blueprint.Restore(&old.Blueprint, target, id, op.Now(), n.Reason, minGenerations)
+	if len(report.Done) == 0 {
+		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: it does not differ from the target in any way that can be reverted; nodes that were added, removed or taken out of service since then are left unchanged, and so is what must not run twice if it has moved", old.Number)
+		p.State = current.ID
+		return none, p
+	}
+	if found := blueprint.Lint(&b); len(found) > 0 {
+		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: %s; select its module versions with \"muster module set-desired\" and resume planning", old.Number, found[0])
+		p.State = current.ID
+		return none, p
+	}
+	in, _, err := op.ReadInput(ctx, false)
+	if err != nil {
+		return none, err
+	}
+	return op.SetTargetManually(ctx, op.Now(), op.by, &b, report, store.Override{Impacts: planner.RestoreImpacts(in, &b), Confirm: n.Confirm})
 }
 
 // SetTargetManually is like SetTarget, but requires planning to be stopped. Operators use
@@ -179,6 +229,29 @@ func (s *Service) staleParentErrorFromDB(ctx context.Context, b *api.Blueprint) 
 	return staleParentError(b, target)
 }
 
+func (s *Service) Target(ctx context.Context) (api.BlueprintTarget, error) {
+	current, _, err := s.LoadTarget(ctx)
+	return current, err
+}
+
+func (s *Service) Rollout(ctx context.Context, ref string) (d api.RolloutDetail, err error) {
+	in, unstarted, err := s.startNextRollout(ctx, ref)
+	if err != nil {
+		return d, err
+	}
+	if unstarted != nil {
+		d = planner.DescribeRollout(in, *unstarted)
+		d.Reason, d.Total = cmp.Or(d.Reason, "it has not started"), len(d.Placements)
+	} else if d, err = s.describeStarted(ctx, ref); err != nil {
+		return d, err
+	}
+	target, _, err := s.LoadTarget(ctx)
+	if !target.Planning {
+		d.Stopped = target.SetBy + ": " + target.Reason
+	}
+	return d, err
+}
+
 // LoadTarget returns the reference to the target blueprint and the blueprint itself, which
 // is nil if there is none yet. The blueprint is shared and must not be modified.
 func (s *Service) LoadTarget(ctx context.Context) (target api.BlueprintTarget, b *api.Blueprint, err error) {
@@ -187,6 +260,25 @@ func (s *Service) LoadTarget(ctx context.Context) (target api.BlueprintTarget, b
 		return err
 	})
 	return target, b, err
+}
+
+func (op Operations) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {
+	d, err := op.LoadBlueprint(ctx, ref)
+	if err == nil && !op.by.May(api.ActPlanChange) {
+		all := slices.Clone(d.Blueprint.Modules) // the original is shared with other readers
+		for i := range all {
+			all[i] = all[i].Redacted()
+		}
+		d.Blueprint.Modules, d.Blueprint.Nodes = all, slices.Clone(d.Blueprint.Nodes)
+		for i := range d.Blueprint.Nodes {
+			n := &d.Blueprint.Nodes[i]
+			n.Variables, n.Placements = HideValues(n.Variables), slices.Clone(n.Placements)
+			for k := range n.Placements {
+				n.Placements[k].Inputs = HideValues(n.Placements[k].Inputs)
+			}
+		}
+	}
+	return d, err
 }
 
 // LoadBlueprint returns a blueprint by ID, by number, or by the reference "target".
@@ -254,21 +346,22 @@ func (s *Service) Blueprints(ctx context.Context, f api.BlueprintFilter) (page a
 }
 
 // SetPlanning enables or stops planning. Stopping requires a reason.
-func (s *Service) SetPlanning(ctx context.Context, now time.Time, by api.Caller, on bool, reason string) (target api.BlueprintTarget, err error) {
-	if !on || reason != "" {
+func (op Operations) SetPlanning(ctx context.Context, c api.PlanningChange) (target api.BlueprintTarget, err error) {
+	reason := c.Reason
+	if !c.Planning || reason != "" {
 		if err := store.ValidateReason(reason); err != nil {
 			return target, err
 		}
 	}
-	err = s.Write(ctx, "enabling or stopping planning", now, by, func(t *store.Tx) error {
-		if target, err = store.FindTarget(t); err != nil || target.Planning == on && target.Reason == reason {
+	err = op.Write(ctx, "enabling or stopping planning", op.Now(), op.by, func(t *store.Tx) error {
+		if target, err = store.FindTarget(t); err != nil || target.Planning == c.Planning && target.Reason == reason {
 			return err
 		}
-		target.Planning, target.SetAt, target.SetBy, target.Reason = on, &t.Now, by.String(), reason
-		if err := t.UpdateOne(setPlanningQuery, on, db.Micros(t.Now), target.SetBy, reason); err != nil {
+		target.Planning, target.SetAt, target.SetBy, target.Reason = c.Planning, &t.Now, op.by.String(), reason
+		if err := t.UpdateOne(setPlanningQuery, c.Planning, db.Micros(t.Now), target.SetBy, reason); err != nil {
 			return err
 		}
-		_, err := t.Audit(ActionPlanning, "blueprint/target", db.Detail{"planning": on, "reason": reason})
+		_, err := t.Audit(ActionPlanning, "blueprint/target", db.Detail{"planning": c.Planning, "reason": reason})
 		return err
 	})
 	return target, err
@@ -290,26 +383,38 @@ func (s *Service) Generations(ctx context.Context) (all map[string]int64, err er
 }
 
 // PruneBlueprints deletes all blueprints except the target and its most recent
-// ancestors. It returns the number deleted.
-func (s *Service) PruneBlueprints(ctx context.Context, now time.Time, by api.Caller, ancestors int64) (deleted int64, err error) {
-	if ancestors < 0 {
-		return 0, api.Invalid("keep", "must be 0 or more; the target itself is always kept")
+// ancestors.
+func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) (pruned api.BlueprintsPruned, err error) {
+	if p.Keep < 0 {
+		return pruned, api.Invalid("keep", "must be 0 or more; the target itself is always kept")
 	}
-	err = s.Write(ctx, "pruning blueprints", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "pruning blueprints", op.Now(), op.by, func(t *store.Tx) error {
 		target, err := store.FindTarget(t)
 		if err != nil {
 			return err
 		}
-		if deleted, err = t.Exec(store.PruneBlueprintsQuery, target.Number-ancestors); err != nil || deleted == 0 {
+		if pruned.Deleted, err = t.Exec(store.PruneBlueprintsQuery, target.Number-p.Keep); err != nil || pruned.Deleted == 0 {
 			return err
 		}
-		_, err = t.Audit(ActionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": deleted, "ancestors": ancestors})
+		_, err = t.Audit(ActionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": pruned.Deleted, "ancestors": p.Keep})
 		return err
 	})
-	return deleted, err
+	return pruned, err
 }
 
 // AbandonData records an operator's decisions to give up data.
 func (s *Service) AbandonData(ctx context.Context, now time.Time, by api.Caller, all []blueprint.Abandonment) error {
 	return s.Write(ctx, "giving up data", now, by, func(t *store.Tx) error { return t.AbandonData(all) })
+}
+
+// HideValues returns a copy of a node's template variables without its own values, which
+// modules may use in secrets.
+func HideValues(variables map[string]string) map[string]string {
+	variables = maps.Clone(variables)
+	for name, v := range variables {
+		if v != "" && strings.HasPrefix(name, module.ValuePrefix) {
+			variables[name] = resource.Hidden
+		}
+	}
+	return variables
 }

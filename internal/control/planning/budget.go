@@ -2,11 +2,11 @@ package planning
 
 import (
 	"context"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -29,9 +29,9 @@ func (s *Service) findBudget(from db.Querier) (api.Budget, error) {
 
 // SetBudget applies c to the disruption budget and returns the result. A lower budget
 // does not interrupt changes that have already started.
-func (s *Service) SetBudget(ctx context.Context, now time.Time, by api.Caller, c api.BudgetChange) (b api.Budget, err error) {
-	err = s.Write(ctx, "setting the disruption budget", now, by, func(t *store.Tx) error {
-		prev, err := s.findBudget(t)
+func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.Budget, err error) {
+	err = op.Write(ctx, "setting the disruption budget", op.Now(), op.by, func(t *store.Tx) error {
+		prev, err := op.findBudget(t)
 		if err != nil {
 			return err
 		}
@@ -46,4 +46,12 @@ func (s *Service) SetBudget(ctx context.Context, now time.Time, by api.Caller, c
 		return err
 	})
 	return b, err
+}
+
+func (s *Service) Budget(ctx context.Context) (api.BudgetStatus, error) {
+	in, _, err := s.ReadInput(ctx, true)
+	if err != nil {
+		return api.BudgetStatus{}, err
+	}
+	return planner.DescribeBudget(in), nil
 }

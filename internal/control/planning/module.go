@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -53,10 +52,12 @@ func loadModuleDocument(from db.Querier, v *api.ModuleVersion) error {
 // AddModule stores a module version and, if deploy is set, makes it the desired one. A
 // module without a version number gets the next number, or reuses the newest version if
 // the content is identical.
-func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m module.Module, deploy bool, confirm ...string) (v api.ModuleVersion, err error) {
-	err = s.Write(ctx, "adding a module", now, by, func(t *store.Tx) error {
+func (op Operations) AddModule(ctx context.Context, n api.AddModuleRequest) (v api.ModuleVersion, err error) {
+	deploy := !n.StoreOnly
+	confirm := n.Confirm
+	err = op.Write(ctx, "adding a module", op.Now(), op.by, func(t *store.Tx) error {
 		var wasRemoved bool
-		if v, wasRemoved, err = storeModule(t, m); err != nil || !deploy {
+		if v, wasRemoved, err = storeModule(t, n.Module); err != nil || !deploy {
 			return err
 		}
 		if err := checkNotRolledBack(t, v, wasRemoved); err != nil {
@@ -306,8 +307,8 @@ func RevokeModuleAccess(t *store.Tx, name string, revoked []resource.Access) (in
 }
 
 // SetDesiredVersion makes an existing version the desired version of its module.
-func (s *Service) SetDesiredVersion(ctx context.Context, now time.Time, by api.Caller, name string, version int64, confirm ...string) (v api.ModuleVersion, err error) {
-	err = s.Write(ctx, "selecting a module version", now, by, func(t *store.Tx) error {
+func (op Operations) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (v api.ModuleVersion, err error) {
+	err = op.Write(ctx, "selecting a module version", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := store.FindModules(t, modulesByNameQuery, name)
 		if err != nil {
 			return err
@@ -334,8 +335,8 @@ func moduleNotFound(name string) error {
 
 // RemoveModule leaves a module with no desired version, so the planner removes its
 // placements. The versions are retained.
-func (s *Service) RemoveModule(ctx context.Context, now time.Time, by api.Caller, name string, confirm ...string) error {
-	return s.Write(ctx, "removing a module", now, by, func(t *store.Tx) error {
+func (op Operations) RemoveModule(ctx context.Context, name string, confirm ...string) error {
+	return op.Write(ctx, "removing a module", op.Now(), op.by, func(t *store.Tx) error {
 		return t.GuardChange(confirm, func() error { return removeModule(t, name) })
 	})
 }
@@ -366,6 +367,17 @@ func (s *Service) Modules(ctx context.Context, f api.ModuleFilter) (api.Page[api
 	q.Where(`desired OR NOT EXISTS (SELECT 1 FROM modules m WHERE m.name = modules.name AND (m.desired OR m.version > modules.version))`)
 	q.Search(f.Search, "name")
 	return db.QueryPage(ctx, s.DB, "listing modules", q, store.ScanModule)
+}
+
+func (op Operations) ModuleVersions(ctx context.Context, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
+	page, err := op.ListModuleVersions(ctx, f)
+	if err == nil && !op.by.May(api.ActPlanChange) {
+		for i, v := range page.Items {
+			m := v.Document.Redacted()
+			page.Items[i].Document = &m
+		}
+	}
+	return page, err
 }
 
 // ListModuleVersions returns one page of a module's versions.

@@ -2,14 +2,19 @@ package planning
 
 import (
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"strings"
+	"sync"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
 	"muster.internal/internal/domain/audit"
 )
 
@@ -202,4 +207,68 @@ func (s *Service) RecordHookResult(ctx context.Context, now time.Time, c HookCal
 		_, err := t.Audit(ActionHookFailed, store.NodeSubject(c.NodeID), db.Detail{"call": c.ID, "tries": attempts, "error": text, "given_up": next == nil})
 		return err
 	})
+}
+
+// hookIDHeader carries the call ID, which lets receivers detect duplicates.
+const hookIDHeader = "Muster-Hook-Id"
+
+// hookSigningSecret names the secret with which hook calls are signed, if it is set.
+const hookSigningSecret = "hook_signing_key"
+
+// ProcessHooks makes the hook calls that are due, in parallel. Several replicas may call
+// it at once, because each call is leased.
+func (s *Service) ProcessHooks(ctx context.Context) error {
+	due, err := s.HooksDue(ctx, s.Now())
+	if err != nil {
+		return err
+	}
+	var all sync.WaitGroup
+	for _, call := range due {
+		all.Go(func() {
+			if err := s.processHook(ctx, call); err != nil && ctx.Err() == nil {
+				s.Log.Warn("cannot record the result of a hook call; it will be repeated", "call", call.ID, "error", err)
+			}
+		})
+	}
+	all.Wait()
+	return nil
+}
+
+func (s *Service) processHook(ctx context.Context, call HookCall) error {
+	now := s.Now()
+	taken, err := s.LeaseHook(ctx, now, call)
+	if err != nil || !taken {
+		return err
+	}
+	var failure error
+	held := s.WhileLeased(ctx, s.HookLeaseRenewer(call, now), func(ctx context.Context) {
+		failure = s.sendHook(ctx, call)
+	})
+	if !held || ctx.Err() != nil {
+		return nil // retried when the lease expires
+	}
+	return s.RecordHookResult(ctx, s.Now(), call, failure)
+}
+
+func (s *Service) sendHook(ctx context.Context, call HookCall) error {
+	secret, err := s.secrets.SecretValue(ctx, hookSigningSecret)
+	if err != nil {
+		return err
+	}
+	header := http.Header{}
+	if secret != "" {
+		header = webhooks.SignatureHeaders(hookKey(secret), call.ID, s.Now(), call.Body)
+	}
+	header.Set(hookIDHeader, call.ID)
+	_, err = s.webhooks.Sender.Post(ctx, call.URL, header, call.Body)
+	return err
+}
+
+// hookKey decodes a secret in the format of Standard Webhooks. Any other text is itself the key.
+func hookKey(secret string) []byte {
+	encoded, prefixed := strings.CutPrefix(secret, "whsec_")
+	if key, err := base64.StdEncoding.DecodeString(encoded); prefixed && err == nil {
+		return key
+	}
+	return []byte(secret)
 }

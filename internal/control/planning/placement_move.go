@@ -16,6 +16,13 @@ const (
 	ActionOverdue     = "overdue"
 )
 
+func (op Operations) MovePlacement(ctx context.Context, id string, r api.MoveRequest) (api.PlacementDetail, error) {
+	if err := op.RequestMove(ctx, op.Now(), op.by, id, r); err != nil {
+		return api.PlacementDetail{}, err
+	}
+	return op.Views(op.by).Placement(ctx, id)
+}
+
 // RequestMove records in a new target blueprint that a replica is to leave its node, or no longer
 // is. The planner does the rest. It is idempotent.
 func (s *Service) RequestMove(ctx context.Context, now time.Time, by api.Caller, id string, r api.MoveRequest) error {

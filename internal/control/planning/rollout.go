@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -266,6 +267,26 @@ func (s *Service) Rollouts(ctx context.Context, f api.RolloutFilter) (api.Page[a
 	q.EqualReference("module", f.Module, store.ModuleReference)
 	q.WhereIf(f.Active, "active")
 	return db.QueryPage(ctx, s.DB, "listing rollouts", q, scanRollout)
+}
+
+func (s *Service) describeStarted(ctx context.Context, ref string) (d api.RolloutDetail, err error) {
+	r, missing := s.LoadRollout(ctx, ref)
+	if missing != nil && !api.IsCode(missing, api.CodeNotFound) {
+		return d, missing
+	}
+	in, _, err := s.ReadInput(ctx, false) // read after r, so that it is at least as new
+	if err != nil {
+		return d, err
+	}
+	if missing != nil || r.Module == ref { // r may be from before the module was removed
+		if d, found := planner.DescribeUnrecorded(in, ref); found {
+			return d, nil
+		}
+	}
+	if missing != nil {
+		return d, missing
+	}
+	return planner.DescribeRollout(in, r), nil
 }
 
 // LoadRollout returns a rollout by ID, or a module's latest rollout by the module's name.

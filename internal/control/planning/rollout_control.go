@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 // ChangeRollouts makes an operator's change to the rollouts the new target blueprint,
@@ -56,9 +57,34 @@ func (s *Service) changeRollouts(ctx context.Context, now time.Time, by api.Call
 	})
 }
 
+func (op Operations) PauseRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {
+	if err := op.requireStarted(ctx, "pause", ref); err != nil {
+		return api.Rollout{}, err
+	}
+	return op.SavePause(ctx, op.Now(), op.by, ref, r)
+}
+
 // SavePause stops a rollout from starting further changes.
 func (s *Service) SavePause(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
 	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{event: lifecycle.PauseRollout, verb: "pause", past: "paused", reason: req.Reason})
+}
+
+func (op Operations) ResumeRollout(ctx context.Context, ref string, r api.ResumeRolloutRequest) (api.Rollout, error) {
+	if err := op.requireStarted(ctx, "resume", ref); err != nil {
+		return api.Rollout{}, err
+	}
+	if !r.Force {
+		return op.SaveResume(ctx, op.Now(), op.by, ref, r)
+	}
+	rollout, err := op.LoadRollout(ctx, ref)
+	if err != nil {
+		return api.Rollout{}, err
+	}
+	in, _, err := op.ReadInput(ctx, false)
+	if err != nil {
+		return api.Rollout{}, err
+	}
+	return op.SaveResume(ctx, op.Now(), op.by, rollout.ID, r, planner.ForcedRolloutImpacts(in, rollout)...)
 }
 
 // SaveResume continues a rollout and restarts its deadlines. An earlier override ends
@@ -69,6 +95,13 @@ func (s *Service) SaveResume(ctx context.Context, now time.Time, by api.Caller, 
 		c.past, c.override = "forced", store.Override{Impacts: impacts, Confirm: req.Confirm}
 	}
 	return s.transitionRollout(ctx, now, by, ref, c)
+}
+
+func (op Operations) UndoRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {
+	if err := op.requireStarted(ctx, "undo", ref); err != nil {
+		return api.Rollout{}, err
+	}
+	return op.SaveUndo(ctx, op.Now(), op.by, ref, r)
 }
 
 // SaveUndo abandons a rollout. For a module, it makes the previous version the
@@ -171,4 +204,45 @@ func (c rolloutTransition) refuse(r api.Rollout, format string, args ...any) err
 	p := api.Problemf(api.CodeConflict, "cannot %s the %s: "+format, append([]any{c.verb, r.Title()}, args...)...)
 	p.State = string(r.State)
 	return p
+}
+
+// maxStartAttempts limits how often a request plans to start a rollout. A plan is lost
+// only if the target changes meanwhile.
+const maxStartAttempts = 3
+
+// startNextRollout makes sure that, if ref names a module, the module's latest rollout is
+// that of its desired revision. It plans if the planning loop has not yet reacted to a
+// change. It returns the planner's input, and the rollout if it still has not started.
+func (s *Service) startNextRollout(ctx context.Context, ref string) (in planner.Input, unstarted *api.Rollout, err error) {
+	// The plan is the control plane's own work, so it must not be part of a dry run.
+	planCtx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer context.AfterFunc(ctx, cancel)()
+	var planErr error
+	for attempt := 0; ; attempt++ {
+		if in, _, err = s.ReadInput(ctx, false); err != nil {
+			return in, nil, err
+		}
+		next, found := planner.NextRollout(in, ref)
+		switch {
+		case !found:
+			return in, nil, nil
+		case planErr != nil || attempt == maxStartAttempts:
+			return in, &next, planErr
+		}
+		if target, _, err := s.LoadTarget(ctx); err != nil || !target.Planning {
+			return in, &next, err
+		}
+		planErr = s.History.UnlessRecovering(planCtx, s.RunPlanner)
+	}
+}
+
+// requireStarted returns a conflict if ref names a module whose next rollout cannot start
+// yet. The verb would otherwise apply to the previous one.
+func (s *Service) requireStarted(ctx context.Context, verb, ref string) error {
+	_, unstarted, err := s.startNextRollout(ctx, ref)
+	if err != nil || unstarted == nil {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "cannot %s the %s: it has not started; muster plan shows why, and muster module set-desired selects another version", verb, unstarted.Title())
 }

@@ -1,11 +1,69 @@
-// Package planning stores the planner's input and output: modules, blueprints,
-// placements, rollouts, the disruption budget and hooks.
+// Package planning runs the planner, and manages its input and output: modules, blueprints, placements,
+// rollouts and the disruption budget.
 package planning
 
-import "muster.internal/internal/control/store"
+import (
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
-// A Service implements the operations of this package. Each operation runs its
-// own transactions. It is safe for concurrent use.
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/secrets"
+	"muster.internal/internal/control/task"
+	"muster.internal/internal/control/webhooks"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
-	*store.Store
+	*core.Core
+	webhooks *webhooks.Service
+	secrets  *secrets.Service
+	netboot  *netboot.Service
+
+	loop         *planLoop
+	planDuration prometheus.Histogram
+	planFailures *prometheus.CounterVec
 }
+
+// New returns the service, and adds its tasks to c.
+func New(c *core.Core, webhooks *webhooks.Service, secrets *secrets.Service, netboot *netboot.Service) *Service {
+	s := &Service{Core: c, webhooks: webhooks, secrets: secrets, netboot: netboot}
+	s.loop = newPlanLoop(s)
+	s.planDuration = promauto.With(c.Metrics).NewHistogram(prometheus.HistogramOpts{
+		Name: "muster_planner_duration_seconds", Buckets: core.DurationBuckets,
+		Help: "Time to read the fleet and plan. Passes that are skipped because nothing changed do not count.",
+	})
+	s.planFailures = promauto.With(c.Metrics).NewCounterVec(prometheus.CounterOpts{
+		Name: "muster_planner_failures_total",
+		Help: "Planning passes that ended with an error, or whose plan violated an invariant and was discarded.",
+	}, []string{"reason"})
+	s.planFailures.WithLabelValues(planFailedInvalid)
+
+	s.Tasks.Add(task.Task{
+		Name: "planner", Run: s.RunPlanner, Wait: s.loop.wait, AtStart: true,
+		OnFailure: s.planFailures.WithLabelValues(planFailedError).Inc,
+		Failure:   "planning failed; will retry",
+	})
+	s.Tasks.Add(task.Task{
+		Name: "hooks", Interval: task.Tick, Run: s.ProcessHooks,
+		Failure: "cannot load pending hook calls; will retry",
+	})
+	return s
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }
+
+const planFailedError = "error"
+
+// Values of the label "reason" of muster_planner_failures_total.
+const (
+	planFailedInvalid = "invalid_plan"
+)

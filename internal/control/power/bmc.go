@@ -4,10 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 )
@@ -120,8 +123,8 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 }
 
 // RemoveBMC ends the power control of a machine.
-func (s *Service) RemoveBMC(ctx context.Context, now time.Time, by api.Caller, machine string) error {
-	return s.Write(ctx, "removing a BMC", now, by, func(t *store.Tx) error {
+func (op Operations) RemoveBMC(ctx context.Context, machine string) error {
+	return op.Write(ctx, "removing a BMC", op.Now(), op.by, func(t *store.Tx) error {
 		p, err := findPowerTarget(t, machine)
 		if err != nil {
 			return err
@@ -138,4 +141,89 @@ func (s *Service) BMCCredentials(b *store.BMC) (r api.ConfirmBMCRequest, err err
 		return r, fmt.Errorf("cannot decrypt the BMC's password with this master key; run muster bmc confirm %s again", b.MachineID())
 	}
 	return r, nil
+}
+
+// confirmBMCTimeout is shorter than the client's timeout, so that the caller learns the cause.
+const confirmBMCTimeout = 25 * time.Second
+
+func (s *Service) ProbeBMC(ctx context.Context, r api.ProbeBMCRequest) (api.BMCCertificate, error) {
+	ctx, cancel := context.WithTimeout(ctx, confirmBMCTimeout)
+	defer cancel()
+	address, err := s.resolveBMC(ctx, r.Address)
+	if err != nil {
+		return api.BMCCertificate{}, bmcProblem(err)
+	}
+	certificate, err := bmc.Probe(ctx, address)
+	if err != nil {
+		return api.BMCCertificate{}, bmcProblem(err)
+	}
+	return api.BMCCertificate{Fingerprint: certificate.Fingerprint, Subject: certificate.Subject, NotAfter: certificate.NotAfter.UTC()}, nil
+}
+
+var sha256Hex = regexp.MustCompile(`^[0-9a-f]{64}$`)
+
+// normalizeBMC validates r. It accepts a fingerprint as browsers and openssl print it.
+func normalizeBMC(r *api.ConfirmBMCRequest) error {
+	r.Fingerprint = strings.ToLower(strings.NewReplacer(":", "", " ", "").Replace(r.Fingerprint))
+	isLine := func(s string) bool { return s != "" && len(s) <= 256 && api.Printable(s) }
+	switch redfish := r.Protocol == api.BMCRedfish; {
+	case !redfish && r.Protocol != api.BMCIPMI:
+		return api.Invalid("protocol", "must be redfish or ipmi")
+	case !isLine(r.Username):
+		return api.Invalid("username", "must be one line of 1 to 256 bytes")
+	case !isLine(r.Password):
+		return api.Invalid("password", "must be one line of 1 to 256 bytes")
+	case redfish && !sha256Hex.MatchString(r.Fingerprint):
+		return api.Invalid("fingerprint", "must be the SHA-256 of the BMC's certificate, as 64 hexadecimal digits")
+	case !redfish && r.Fingerprint != "":
+		return api.Invalid("fingerprint", "applies only to redfish; IPMI has no certificate")
+	}
+	return nil
+}
+
+func (op Operations) ConfirmBMC(ctx context.Context, machine string, r api.ConfirmBMCRequest) (out api.MachinePower, err error) {
+	if err := normalizeBMC(&r); err != nil {
+		return out, err
+	}
+	v := VerifiedBMC{ConfirmBMCRequest: r}
+	if v.Identity, err = op.BMCIdentity(ctx, machine); err != nil {
+		return out, err
+	}
+	if api.IsDryRun(ctx) { // it never sends the password
+		if _, err := op.resolveBMC(ctx, r.Address); err != nil {
+			return out, bmcProblem(err)
+		}
+		return out, api.ErrDryRun
+	}
+	for {
+		if err := op.verifyBMC(ctx, &v); err != nil {
+			return out, bmcProblem(err)
+		}
+		if out, err = op.SaveVerifiedBMC(ctx, op.Now(), op.by, machine, v); !api.IsCode(err, api.CodeConflict) {
+			return out, err
+		}
+		// An imported machine that boots meanwhile gains a UUID, which the BMC must then prove too.
+		current, readErr := op.BMCIdentity(ctx, machine)
+		if readErr != nil || v.Identity.UUID != "" || current.UUID == "" {
+			return out, err
+		}
+		v.Identity = current
+	}
+}
+
+// verifyBMC logs in to a BMC that is not stored yet, and completes v.
+func (s *Service) verifyBMC(ctx context.Context, v *VerifiedBMC) error {
+	ctx, cancel := context.WithTimeout(ctx, confirmBMCTimeout)
+	defer cancel()
+	controller, err := s.dialBMC(ctx, v.ConfirmBMCRequest, bmc.Identity(v.Identity), nil)
+	if err != nil {
+		return err
+	}
+	defer controller.Close()
+	v.CipherSuite, v.ReportedUUID = controller.Info().CipherSuite, controller.Info().UniqueUUID()
+	if clock := controller.Clock(ctx); !clock.IsZero() {
+		v.ClockSkew = clock.Sub(s.Now())
+	}
+	v.PowerObservation, err = s.observePower(ctx, controller)
+	return err
 }

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 const (
@@ -228,6 +229,26 @@ func (s *Service) RenewBMC(ctx context.Context, now time.Time, l BMCLease) (rene
 	}
 	l.BMC = &copied
 	return l, held, nil
+}
+
+func (s *Service) ReadPower(ctx context.Context, machine string) (api.MachinePower, error) {
+	const timeout, interval = 10 * time.Second, 200 * time.Millisecond
+	last, err := s.MachinePower(ctx, machine)
+	if err != nil || last.BMC == nil || s.History.CheckNotRecovering(ctx) != nil {
+		return last, err
+	}
+	if requested, err := s.RequestPowerPoll(ctx, s.Now(), machine); err != nil || !requested {
+		return last, err
+	}
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); {
+		if err := ctxtime.Sleep(ctx, interval); err != nil {
+			return last, err
+		}
+		if m, err := s.MachinePower(ctx, machine); err != nil || !m.ObservedAt.Equal(last.ObservedAt) {
+			return m, err
+		}
+	}
+	return last, nil
 }
 
 // RequestPowerPoll makes a machine's BMC due, and reports whether a new observation will follow.

@@ -117,7 +117,8 @@ func findReportedBMC(from db.Querier, uuid string) (string, error) {
 }
 
 // PowerStates returns one page of the machines that have a BMC.
-func (s *Service) PowerStates(ctx context.Context, now time.Time, f api.PowerFilter) (api.Page[api.MachinePower], error) {
+func (s *Service) PowerStates(ctx context.Context, f api.PowerFilter) (api.Page[api.MachinePower], error) {
+	now := s.Now()
 	return db.QueryPage(ctx, s.DB, "listing power states", bmcList.Page(f.Paging), func(scan func(...any) error) (api.MachinePower, error) {
 		b, err := store.ScanBMC(scan)
 		if err != nil {
@@ -128,7 +129,8 @@ func (s *Service) PowerStates(ctx context.Context, now time.Time, f api.PowerFil
 }
 
 // MachinePower returns the ownership, BMC and power state of one machine.
-func (s *Service) MachinePower(ctx context.Context, now time.Time, id string) (out api.MachinePower, err error) {
+func (s *Service) MachinePower(ctx context.Context, id string) (out api.MachinePower, err error) {
+	now := s.Now()
 	err = s.Snapshot(ctx, "reading a power state", func(r *db.ReadTx) error {
 		out, err = findMachinePower(r, now, id)
 		return err
@@ -137,19 +139,20 @@ func (s *Service) MachinePower(ctx context.Context, now time.Time, id string) (o
 }
 
 // SetOwnership marks a registered machine as fleet-owned or shared.
-func (s *Service) SetOwnership(ctx context.Context, now time.Time, by api.Caller, id string, o api.Ownership) (out api.MachinePower, err error) {
-	if err := api.OneOf("ownership", o, api.Ownerships); err != nil {
+func (op Operations) SetOwnership(ctx context.Context, machine string, r api.OwnershipRequest) (out api.MachinePower, err error) {
+	now := op.Now()
+	if err := api.OneOf("ownership", r.Ownership, api.Ownerships); err != nil {
 		return out, err
 	}
-	err = s.Write(ctx, "setting a machine's ownership", now, by, func(t *store.Tx) error {
-		p, err := findPowerTarget(t, id)
+	err = op.Write(ctx, "setting a machine's ownership", now, op.by, func(t *store.Tx) error {
+		p, err := findPowerTarget(t, machine)
 		if err != nil {
 			return err
 		}
 		if p.registered == nil {
 			return api.Problemf(api.CodeConflict, "cannot set the ownership of machine %s: it has not registered yet; until then it counts as fleet-owned", p.name)
 		}
-		if o == api.SharedMachine {
+		if r.Ownership == api.SharedMachine {
 			const reason = "the machine was marked as shared"
 			if err := t.RemoveBMC(p.bmc, reason); err != nil {
 				return err
@@ -158,11 +161,11 @@ func (s *Service) SetOwnership(ctx context.Context, now time.Time, by api.Caller
 				return err
 			}
 		}
-		if _, err := t.Exec(store.PutOwnershipQuery, p.id, string(o)); err != nil {
+		if _, err := t.Exec(store.PutOwnershipQuery, p.id, string(r.Ownership)); err != nil {
 			return err
 		}
-		if o != p.ownership {
-			if _, err := t.Audit(store.ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": o}); err != nil {
+		if r.Ownership != p.ownership {
+			if _, err := t.Audit(store.ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": r.Ownership}); err != nil {
 				return err
 			}
 		}
@@ -250,4 +253,17 @@ func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
 		}
 	}
 	return nil
+}
+
+// KnownPower returns the last reading of a machine's power, or a zero value if uuid does not name
+// exactly one machine.
+func (s *Service) KnownPower(ctx context.Context, uuid string) (api.MachinePower, error) {
+	if uuid == "" {
+		return api.MachinePower{}, nil
+	}
+	p, err := s.MachinePower(ctx, uuid)
+	if api.IsCode(err, api.CodeNotFound) || api.IsCode(err, api.CodeConflict) {
+		return api.MachinePower{}, nil
+	}
+	return p, err
 }

@@ -9,6 +9,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/status"
 )
 
 const maxPowerStagger = 10 * time.Minute
@@ -44,6 +46,24 @@ func validatePowerRequest(r api.PowerRequest) error {
 // to call off a staggered cycle.
 func mayReplace(action, pending api.PowerAction) bool {
 	return action == api.PowerActionOff || action == api.PowerActionOn && pending == api.PowerActionCycle
+}
+
+func (op Operations) RequestPower(ctx context.Context, r api.PowerRequest) (out api.RequestedPower, err error) {
+	if err := op.History.CheckNotRecovering(ctx); err != nil { // nothing would carry it out
+		return out, err
+	}
+	if r.Action == api.PowerActionCycle && !r.Force {
+		if err := op.checkMachinesCanBoot(ctx, r.Machines); err != nil {
+			return out, err
+		}
+	}
+	var in planner.Input
+	if r.Force {
+		if in, _, err = op.planning.ReadInput(ctx, false); err != nil {
+			return out, err
+		}
+	}
+	return op.QueueRequest(ctx, op.Now(), op.by, r, op.MarkConnected, func(nodeIDs []string) []api.Impact { return planner.RebootImpacts(in, nodeIDs) })
 }
 
 // QueueRequest queues an action for all the machines or for none. impactsOf returns the effect
@@ -127,4 +147,22 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 		}
 	}
 	return stopped, interrupted, nil
+}
+
+// checkMachinesCanBoot is checkCanBoot for those of the machines whose agents are connected. A power
+// cycle cannot make things worse for the others.
+func (s *Service) checkMachinesCanBoot(ctx context.Context, machines []string) error {
+	var ids []string
+	for _, uuid := range machines[:min(len(machines), api.MaxPowerMachines)] {
+		records, err := s.registration.MachineRecords(ctx, status.Keys{ServerUUID: uuid})
+		if err != nil {
+			return err
+		}
+		for _, n := range records.Nodes {
+			if n.Link != nil && n.Link.Linked {
+				ids = append(ids, n.ID)
+			}
+		}
+	}
+	return s.netboot.CheckCanBoot(ctx, ids, "", false)
 }

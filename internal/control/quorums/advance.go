@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"muster.internal/api"
@@ -24,21 +25,21 @@ var (
 
 // AdvanceEpochs reviews the quorums that may need a change. A settled quorum is not read, and one
 // that keeps waiting costs no transaction.
-func (s *Service) AdvanceEpochs(ctx context.Context, now time.Time, fill store.LinkFiller) error {
+func (s *Service) AdvanceEpochs(ctx context.Context, now time.Time) error {
 	var due []string
 	err := s.Read(ctx, "finding quorums to review", func(r *db.ReadTx) (err error) {
 		due, err = findStrings(r, dueQuery)
 		return err
 	})
 	for _, name := range due {
-		err = errors.Join(err, s.advance(ctx, now, name, fill))
+		err = errors.Join(err, s.advance(ctx, now, name))
 	}
 	return err
 }
 
-func (s *Service) advance(ctx context.Context, now time.Time, name string, fill store.LinkFiller) error {
+func (s *Service) advance(ctx context.Context, now time.Time, name string) error {
 	step := func(from db.Querier) (changed *edit, err error) {
-		e, err := s.beginEdit(from, now, name, fill)
+		e, err := s.beginEdit(from, now, name)
 		if e == nil || err != nil {
 			return nil, err
 		}
@@ -161,4 +162,31 @@ func (s *Service) findOrGenerateName(t *store.Tx, labelValue string) (string, er
 	}
 	suffix, err := s.RandomHex(4)
 	return membership.NewName(labelValue, suffix), err
+}
+
+// assignInterval is how often nodes without a quorum are reviewed if nothing was audited.
+const assignInterval = 10 * time.Second
+
+// A quorumLoop remembers when a replica last reviewed the nodes without a quorum.
+type quorumLoop struct {
+	mu   sync.Mutex
+	head int64
+	at   time.Time
+}
+
+// AdvanceQuorums proposes, commits and aborts the epochs that are due, and assigns new nodes to
+// quorums. Every replica runs it.
+func (s *Service) AdvanceQuorums(ctx context.Context) error {
+	l := &s.loop
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	// The quorums come first, because a new policy may change which nodes they admit.
+	failed := s.AdvanceEpochs(ctx, s.Now())
+	head, err := s.ChangeHead(ctx)
+	if now := s.Now(); err == nil && (head != l.head || now.Sub(l.at).Abs() >= assignInterval) {
+		if err = s.AssignQuorums(ctx, now); err == nil {
+			l.head, l.at = head, now
+		}
+	}
+	return errors.Join(failed, err)
 }

@@ -6,7 +6,7 @@ import (
 	"encoding/json"
 	"net/netip"
 	"slices"
-	"time"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -43,18 +43,23 @@ func parseReport(nodeID string, in api.QuorumReport) (membership.Report, error) 
 	return r, nil
 }
 
-// SaveQuorumReport stores the report of the caller's member, and returns its assignment. A
+// LinkQuorum stores the report of the caller's member, and returns its assignment. A
 // repeated report causes no write.
-func (s *Service) SaveQuorumReport(ctx context.Context, now time.Time, by api.Caller, in api.QuorumReport) (out api.QuorumAssignment, err error) {
-	report, err := parseReport(by.NodeID, in)
+func (op Operations) LinkQuorum(ctx context.Context, r api.QuorumReport) (out api.QuorumAssignment, err error) {
+	now := op.Now()
+	if err := op.History.CheckNotRecovering(ctx); err != nil {
+		return api.QuorumAssignment{}, err
+	}
+	in := r
+	report, err := parseReport(op.by.NodeID, in)
 	if err != nil {
 		return out, err
 	}
 	var prev membership.Report
 	stored, ahead := "", false
-	if err := s.Snapshot(ctx, "reading a member's assignment", func(r *db.ReadTx) error {
+	if err := op.Snapshot(ctx, "reading a member's assignment", func(r *db.ReadTx) error {
 		n, name := membership.Node{Report: &report}, ""
-		if _, err := r.Get(getReportQuery, []any{by.NodeID}, &name, &n.Standing, &stored); err != nil {
+		if _, err := r.Get(getReportQuery, []any{op.by.NodeID}, &name, &n.Standing, &stored); err != nil {
 			return err
 		}
 		prev = membership.Report{}
@@ -67,7 +72,7 @@ func (s *Service) SaveQuorumReport(ctx context.Context, now time.Time, by api.Ca
 			return err
 		}
 		ahead = q != nil && report.Quorum == name && report.State.LastEpoch > q.Group.LastEpoch
-		out, err = s.newAssignment(q, &n)
+		out, err = op.newAssignment(q, &n)
 		return err
 	}); err != nil || report.Member == "" {
 		return out, err
@@ -76,17 +81,17 @@ func (s *Service) SaveQuorumReport(ctx context.Context, now time.Time, by api.Ca
 	if err != nil || stored == string(text) {
 		return out, err
 	}
-	return out, s.Write(ctx, "saving a member's report", now, by, func(t *store.Tx) error {
+	return out, op.Write(ctx, "saving a member's report", now, op.by, func(t *store.Tx) error {
 		// A report that makes the quorum change spends the node's audit budget, which limits a faulty one.
 		if ahead || prev.Member != report.Member || prev.Claim() != report.Claim() || !slices.Equal(prev.Addresses, report.Addresses) {
-			if _, err := t.Audit(actionAnnounce, store.NodeSubject(by.NodeID), db.Detail{"member": report.Member, "addresses": report.Addresses, "quorum": report.Claim()}); err != nil {
+			if _, err := t.Audit(actionAnnounce, store.NodeSubject(op.by.NodeID), db.Detail{"member": report.Member, "addresses": report.Addresses, "quorum": report.Claim()}); err != nil {
 				return err
 			}
 		}
-		if _, err := t.Exec(putReportQuery, by.NodeID, string(text)); err != nil {
+		if _, err := t.Exec(putReportQuery, op.by.NodeID, string(text)); err != nil {
 			return err
 		}
-		return t.TouchQuorum(by.NodeID)
+		return t.TouchQuorum(op.by.NodeID)
 	})
 }
 
@@ -119,4 +124,24 @@ func (s *Service) QuorumNodeIDs(ctx context.Context, name string) (all []string,
 		return err
 	})
 	return all, err
+}
+
+// wakeMembers wakes the polls that audit entries about quorums concern.
+func (s *Service) wakeMembers(ctx context.Context, entries []api.AuditEntry) {
+	for _, e := range entries {
+		if e.Subject == store.QuorumPolicySubject() { // it concerns every node
+			s.Watcher.WakeAll()
+		}
+		name, isQuorum := strings.CutPrefix(e.Subject, store.QuorumSubject(""))
+		if !isQuorum {
+			continue
+		}
+		ids, err := s.QuorumNodeIDs(ctx, name)
+		if err != nil {
+			s.Watcher.WakeAll()
+		}
+		for _, id := range ids {
+			s.Watcher.Wake(id)
+		}
+	}
 }

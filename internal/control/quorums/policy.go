@@ -70,8 +70,8 @@ func checkGroupSizes(from db.Querier, p api.QuorumPolicy) error {
 
 // SetQuorumPolicy applies c to the policy. A quorum whose recovery key or threshold no longer
 // matches gets a new epoch.
-func (s *Service) SetQuorumPolicy(ctx context.Context, now time.Time, by api.Caller, c api.QuorumPolicyChange) (p api.QuorumPolicy, err error) {
-	err = s.Write(ctx, "setting the quorum policy", now, by, func(t *store.Tx) error {
+func (op Operations) SetQuorumPolicy(ctx context.Context, c api.QuorumPolicyChange) (p api.QuorumPolicy, err error) {
+	err = op.Write(ctx, "setting the quorum policy", op.Now(), op.by, func(t *store.Tx) error {
 		prev, err := store.FindQuorumPolicy(t)
 		if p = c.Apply(prev); err != nil || p == prev {
 			return err

@@ -19,7 +19,7 @@ var waitingNodesQuery = db.Define("quorum-members/waiting", store.SelectQuorumNo
  AND `+store.CanJoinQuorumSQL)
 
 // QuorumStatus returns the policy, the quorums, and the nodes that wait for one.
-func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter, fill store.LinkFiller) (out api.QuorumStatus, err error) {
+func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter) (out api.QuorumStatus, err error) {
 	err = s.Snapshot(ctx, "reading the quorums", func(r *db.ReadTx) (err error) {
 		out = api.QuorumStatus{Quorums: []api.Quorum{}}
 		if out.Policy, err = store.FindQuorumPolicy(r); err != nil {
@@ -40,7 +40,7 @@ func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter, fill sto
 			if err != nil {
 				return err
 			}
-			if err := store.LinkNodes(r, q.Nodes, fill); err != nil {
+			if err := store.LinkNodes(r, q.Nodes, s.MarkConnected); err != nil {
 				return err
 			}
 			described, err := describe(r, out.Policy, &q.Quorum)
@@ -52,7 +52,7 @@ func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter, fill sto
 		if f.Name != "" || out.Policy == (api.QuorumPolicy{}) {
 			return nil
 		}
-		return addWaiting(r, &out, full, fill)
+		return s.addWaiting(r, &out, full)
 	})
 	return out, err
 }
@@ -67,14 +67,14 @@ func describe(from db.Querier, p api.QuorumPolicy, q *membership.Quorum) (_ api.
 	return q.Describe(p, disks), err
 }
 
-func addWaiting(r *db.ReadTx, out *api.QuorumStatus, full map[string]bool, fill store.LinkFiller) error {
+func (s *Service) addWaiting(r *db.ReadTx, out *api.QuorumStatus, full map[string]bool) error {
 	all, err := store.FindQuorumNodes(r, waitingNodesQuery, out.Policy.Enabled)
 	if err != nil {
 		return err
 	}
 	all = slices.DeleteFunc(all, func(n membership.Node) bool { return !n.IsCovered(out.Policy) })
 	out.WaitingTotal, all = len(all), all[:min(len(all), api.MaxQuorumWaiting)]
-	err = store.LinkNodes(r, all, fill)
+	err = store.LinkNodes(r, all, s.MarkConnected)
 	for _, n := range all {
 		out.Waiting = append(out.Waiting, api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), State: api.MemberJoining,
 			Detail: membership.UnassignedReason(out.Policy, &n.Node, func(value string) bool { return full[value] })})
@@ -83,13 +83,13 @@ func addWaiting(r *db.ReadTx, out *api.QuorumStatus, full map[string]bool, fill 
 }
 
 // change applies an operator's change to a quorum.
-func (s *Service) change(ctx context.Context, now time.Time, by api.Caller, ref string, fill store.LinkFiller, apply func(*edit) error) (out api.Quorum, err error) {
+func (s *Service) change(ctx context.Context, now time.Time, by api.Caller, ref string, apply func(*edit) error) (out api.Quorum, err error) {
 	err = s.Write(ctx, "changing a quorum", now, by, func(t *store.Tx) error {
 		name, err := resolve(t, ref)
 		if err != nil {
 			return err
 		}
-		e, err := s.beginEdit(t, t.Now, name, fill)
+		e, err := s.beginEdit(t, t.Now, name)
 		if err != nil {
 			return err
 		} else if e == nil {
@@ -107,8 +107,11 @@ func (s *Service) change(ctx context.Context, now time.Time, by api.Caller, ref 
 }
 
 // RotateQuorum proposes an epoch with a new secret.
-func (s *Service) RotateQuorum(ctx context.Context, now time.Time, by api.Caller, ref string, r api.RotateQuorumRequest, fill store.LinkFiller) (api.Quorum, error) {
-	return s.change(ctx, now, by, ref, fill, func(e *edit) error {
+func (op Operations) RotateQuorum(ctx context.Context, name string, r api.RotateQuorumRequest) (api.Quorum, error) {
+	if err := op.History.CheckNotRecovering(ctx); err != nil { // the members may know of a newer epoch
+		return api.Quorum{}, err
+	}
+	return op.change(ctx, op.Now(), op.by, name, func(e *edit) error {
 		if err := e.StartRotation(r); err != nil {
 			return api.Problemf(api.CodeConflict, "cannot start a new epoch of quorum %s: %v", e.Name(), err)
 		}
@@ -117,8 +120,11 @@ func (s *Service) RotateQuorum(ctx context.Context, now time.Time, by api.Caller
 }
 
 // AbortQuorumEpoch gives up an unfinished epoch.
-func (s *Service) AbortQuorumEpoch(ctx context.Context, now time.Time, by api.Caller, ref string, r api.AbortEpochRequest, fill store.LinkFiller) (api.Quorum, error) {
-	return s.change(ctx, now, by, ref, fill, func(e *edit) error {
+func (op Operations) AbortQuorumEpoch(ctx context.Context, name string, r api.AbortEpochRequest) (api.Quorum, error) {
+	if err := op.History.CheckNotRecovering(ctx); err != nil { // the epoch may have committed
+		return api.Quorum{}, err
+	}
+	return op.change(ctx, op.Now(), op.by, name, func(e *edit) error {
 		if err := e.Abort(quorum.Epoch(r.Epoch)); err != nil {
 			return api.Problemf(api.CodeConflict, "%v; see muster quorum status %s", err, e.Name())
 		}
@@ -147,9 +153,19 @@ func (s *Service) QuorumCertificate(ctx context.Context, ref string) (out api.Qu
 	return out, err
 }
 
+// AddQuorum adds a node's part in its quorum to d, whose other expunge steps must be set.
+func (s *Service) AddQuorum(ctx context.Context, d *api.NodeDetail) error {
+	member, step, err := s.NodeQuorum(ctx, &d.Node)
+	d.Quorum = member
+	if step != nil && len(d.ExpungeSteps) > 0 {
+		d.ExpungeSteps = slices.Insert(d.ExpungeSteps, 2, *step) // after the credential
+	}
+	return err
+}
+
 // NodeQuorum returns a node's part in its quorum, and if the node is expunged, that step of the
 // expunge. Each is nil if it does not apply.
-func (s *Service) NodeQuorum(ctx context.Context, n *api.Node, fill store.LinkFiller) (member *api.QuorumMember, step *api.ExpungeStep, err error) {
+func (s *Service) NodeQuorum(ctx context.Context, n *api.Node) (member *api.QuorumMember, step *api.ExpungeStep, err error) {
 	err = s.Snapshot(ctx, "reading a node's quorum", func(r *db.ReadTx) error {
 		member, step = nil, nil
 		p, err := store.FindQuorumPolicy(r)
@@ -173,7 +189,7 @@ func (s *Service) NodeQuorum(ctx context.Context, n *api.Node, fill store.LinkFi
 		if n.Policy == api.PolicyExpunged && standing != membership.Candidate {
 			step = new(q.ExpungeStep(n.ID))
 		}
-		err = store.LinkNodes(r, q.Nodes, fill)
+		err = store.LinkNodes(r, q.Nodes, s.MarkConnected)
 		for _, m := range q.Describe(p, nil).Members {
 			if m.NodeID != n.ID {
 				continue

@@ -1,155 +1,36 @@
-// Package quorums stores the trust quorums: their policy, their members' reports, and the changes
+// Package quorums manages the trust quorums: their policy, their members' reports, and the changes
 // that package membership decides on. It never sees a secret or a share.
 package quorums
 
 import (
-	"crypto/ed25519"
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
-	"time"
-
 	"muster.internal/api"
-	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/membership"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/task"
 )
 
-// Service implements the trust quorums over a store.
-type Service struct{ *store.Store }
+// A Service is the feature on one replica. It is safe for concurrent use.
+type Service struct {
+	*core.Core
 
-// Audit actions besides those of package membership.
-const (
-	actionSetPolicy   = "set_quorum_policy"
-	actionAnnounce    = "announce_member"
-	actionUpdatePeers = "update_peers"
-)
-
-var (
-	addQuorumQuery = db.Define("quorums/add", `
-INSERT INTO quorums (name, label_value, record, version, closed, restored, due, rev) VALUES ($1, $2, $3, $4, FALSE, $5, TRUE, 1) ON CONFLICT (name) DO NOTHING`)
-	setQuorumQuery = db.Define("quorums/set", `
-UPDATE quorums SET label_value = $3, record = $4, version = $5, closed = $6, restored = $7, due = $8, rev = rev + 1 WHERE name = $1 AND rev = $2`)
-	dropQuorumQuery = db.Define("quorums/drop", `DELETE FROM quorums WHERE name = $1 AND rev = $2`)
-	assignQuery     = db.Define("quorum-members/assign", `
-INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, $2, $3, '') ON CONFLICT (node_id) DO UPDATE SET quorum = $2, standing = $3`)
-)
-
-// An edit is a quorum that is being changed.
-type edit struct {
-	membership.Stepper
-	row       *store.Quorum
-	before    membership.Record
-	standings []membership.Standing // of the nodes, before
+	loop quorumLoop
 }
 
-// beginEdit returns nil if there is no such quorum.
-func (s *Service) beginEdit(from db.Querier, now time.Time, name string, fill store.LinkFiller) (*edit, error) {
-	q, err := store.FindQuorum(from, name)
-	if q == nil {
-		return nil, err
-	}
-	e := &edit{row: q, before: q.Record, Stepper: membership.Stepper{Quorum: &q.Quorum, Now: now,
-		Sign:   func(statement []byte) []byte { return ed25519.Sign(s.QuorumKey, statement) },
-		Verify: func(statement, signature []byte) bool { return ed25519.Verify(s.publicKey(), statement, signature) },
-	}}
-	for i := range q.Nodes {
-		n := &q.Nodes[i]
-		e.standings = append(e.standings, n.Standing)
-		if n.ReadyToLeave, err = s.IsReadyToLeave(from, &n.Node); err != nil {
-			return nil, err
-		}
-	}
-	if e.Policy, err = store.FindQuorumPolicy(from); err != nil {
-		return nil, err
-	}
-	return e, store.LinkNodes(from, q.Nodes, fill)
-}
-
-func (s *Service) publicKey() ed25519.PublicKey { return s.QuorumKey.Public().(ed25519.PublicKey) }
-
-// encode returns a record as JSON, and the version of its assignment.
-func encode(r *membership.Record) (text, version string) {
-	all, _ := json.Marshal(r) // it has no type that can fail
-	sent, _ := json.Marshal([]any{r.Group.Instruction(), r.Peers})
-	sum := sha256.Sum256(sent)
-	return string(all), hex.EncodeToString(sum[:12])
-}
-
-// isDue reports whether the quorum needs another review. It does after any event, because a
-// catch-up may change which nodes belong to it.
-func (e *edit) isDue() bool { return !e.IsSettled() || len(e.Events) > 0 }
-
-// hasChanged reports whether save would write anything new.
-func (e *edit) hasChanged() bool {
-	for i := range e.Nodes {
-		if n := &e.Nodes[i]; n.Standing != e.standings[i] || e.Releases(e.Policy, n) {
-			return true
-		}
-	}
-	text, _ := encode(&e.Record)
-	return text != e.row.Text || e.isDue() != e.row.Due || e.LabelValue != e.before.LabelValue || len(e.Events) > 0 || len(e.Nodes) == 0 && e.Group.Committed == nil
-}
-
-// save stores the edit. If the quorum or one of its nodes has changed since it was read, the
-// transaction starts over.
-func (e *edit) save(t *store.Tx) error {
-	name, assigned := e.Name(), 0
-	for i := range e.Nodes {
-		n, in := &e.Nodes[i], name
-		if e.Releases(e.Policy, n) {
-			in = ""
-		} else if assigned++; n.Standing == e.standings[i] {
-			continue
-		}
-		if _, err := t.Exec(assignQuery, n.ID, in, string(n.Standing)); err != nil {
-			return err
-		}
-	}
-	text, version := encode(&e.Record)
-	if len(e.Events) == 0 && version != e.row.Version { // the entry wakes the members' polls
-		e.Events = []membership.Event{{Action: actionUpdatePeers, Detail: db.Detail{"peers": len(e.Peers)}}}
-	}
-	for _, event := range e.Events {
-		if _, err := t.Audit(event.Action, store.QuorumSubject(name), event.Detail); err != nil {
-			return err
-		}
-	}
-	if assigned == 0 && e.Group.Committed == nil {
-		return t.UpdateOne(dropQuorumQuery, name, e.row.Rev)
-	}
-	return t.UpdateOne(setQuorumQuery, name, e.row.Rev, e.LabelValue, text, version, e.Closed, e.Restored, e.isDue())
-}
-
-// findStrings returns the first column of a query's rows.
-func findStrings(from db.Querier, q *db.Query, args ...any) (all []string, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		all = append(all, "")
-		return scan(&all[len(all)-1])
+// New returns the service, and adds its tasks to c.
+func New(c *core.Core) *Service {
+	s := &Service{Core: c}
+	s.Watcher.Observe(s.wakeMembers)
+	s.Tasks.Add(task.Task{
+		Name: "quorums", Interval: task.Tick, Run: s.AdvanceQuorums,
+		Failure: "cannot advance the trust quorums; will retry",
 	})
-	return all, err
+	return s
 }
 
-var (
-	openNamesQuery = db.Define("quorums/open-names", `SELECT name FROM quorums WHERE NOT closed ORDER BY name`)
-	// A quorum that exists only because a node claims it counts as restored, and comes last.
-	byLabelQuery = db.Define("quorums/by-label", `SELECT name FROM quorums WHERE label_value = $1 AND NOT closed ORDER BY restored, name`)
-	existsQuery  = db.Define("quorums/exists", `SELECT 1 FROM quorums WHERE name = $1`)
-)
-
-// resolve returns the name of the quorum that has ref as its name or its label value.
-func resolve(from db.Querier, ref string) (string, error) {
-	if found, err := from.Get(existsQuery, []any{ref}, new(int)); err != nil || found {
-		return ref, err
-	}
-	switch names, err := findStrings(from, byLabelQuery, ref); {
-	case err != nil:
-		return "", err
-	case len(names) == 0:
-		return "", api.Problemf(api.CodeNotFound, "there is no quorum %.64q; see muster quorum status", ref)
-	case len(names) > 1:
-		return "", api.Problemf(api.CodeConflict, "%.64q matches the quorums %s; name one of them", ref, api.JoinList(names))
-	default:
-		return names[0], nil
-	}
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
 }
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

@@ -1,5 +1,3 @@
-// Package recovery stores recovery mode, which the control plane enters when its database has
-// gone back in time, and repeats the revocations that the database lost.
 package recovery
 
 import (
@@ -12,15 +10,10 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/history"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/proto/checkpoint"
 )
-
-// Service implements recovery mode over a store.
-type Service struct {
-	*store.Store
-	Owners Owners
-}
 
 // Audit actions, with the subject "store".
 const (
@@ -29,7 +22,6 @@ const (
 )
 
 var (
-	getRecoveryQuery = db.Define("recovery/get", `SELECT active, since, cause, restored_seq, restored_at, lost, resumed, journaled FROM recovery WHERE id = 1`)
 	putRecoveryQuery = db.Define("recovery/put", `
 INSERT INTO recovery (id, active, since, cause, restored_seq, restored_at, lost, resumed, journaled) VALUES (1, $1, $2, $3, $4, $5, $6, $7, $8)
 ON CONFLICT (id) DO UPDATE SET active = excluded.active, since = excluded.since, cause = excluded.cause, restored_seq = excluded.restored_seq,
@@ -42,49 +34,9 @@ ON CONFLICT (id) DO UPDATE SET active = excluded.active, since = excluded.since,
 	clearLostChangesQuery = db.Define("lost-changes/clear", `DELETE FROM lost_changes WHERE seq > 0`)
 )
 
-// A State is the stored state of recovery mode.
-type State struct {
-	Active bool
-	// Epoch is that of the checkpoints to sign. See checkpoint.Checkpoint.
-	Epoch int64
-	// ResumedAt is when the epoch began, and RestoredSeq the last audit entry before the latest
-	// recovery. They are zero if there has been none.
-	ResumedAt   time.Time
-	RestoredSeq int64
-
-	since, restoredAt time.Time
-	cause             string
-	lost              checkpoint.Checkpoint
-	resumed           string // signed, so that write access to the database cannot raise Epoch
-	journaled         bool   // a replica's journal had all the lost changes
-}
-
-func (s *Service) findState(from db.Querier) (st State, err error) {
-	var since, restoredAt int64
-	var lost string
-	found, err := from.Get(getRecoveryQuery, nil, &st.Active, &since, &st.cause, &st.RestoredSeq, &restoredAt, &lost, &st.resumed, &st.journaled)
-	if err != nil || !found {
-		return st, err
-	}
-	st.since, st.restoredAt = db.FromMicros(since), db.FromMicros(restoredAt)
-	st.lost, _ = checkpoint.Parse(lost)       // zero if there is none
-	resumed, _ := s.Signer.Verify(st.resumed) // likewise
-	st.Epoch, st.ResumedAt = resumed.Epoch, resumed.At
-	return st, nil
-}
-
-func putState(t *store.Tx, st State) error {
-	_, err := t.Exec(putRecoveryQuery, st.Active, db.Micros(st.since), st.cause, st.RestoredSeq, db.Micros(st.restoredAt), st.lost.String(), st.resumed, st.journaled)
+func putState(t *store.Tx, st history.State) error {
+	_, err := t.Exec(putRecoveryQuery, st.Active, db.Micros(st.Since), st.Cause, st.RestoredSeq, db.Micros(st.RestoredAt), st.Lost.String(), st.Resumed, st.Journaled)
 	return err
-}
-
-// RecoveryState returns the state of recovery mode.
-func (s *Service) RecoveryState(ctx context.Context) (st State, err error) {
-	err = s.Read(ctx, "reading the recovery state", func(r *db.ReadTx) (err error) {
-		st, err = s.findState(r)
-		return err
-	})
-	return st, err
 }
 
 // Evidence shows that the database went back in time.
@@ -107,7 +59,7 @@ type Evidence struct {
 // it entered the mode. A checkpoint whose loss an admin has accepted does not start it again.
 func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Caller, e Evidence) (entered bool, err error) {
 	err = s.Write(ctx, "entering recovery mode", now, by, func(t *store.Tx) error {
-		st, err := s.findState(t)
+		st, err := history.FindState(t, s.Signer)
 		deliberate := e.Checkpoint.Seq == 0
 		entered = false
 		if err != nil {
@@ -119,21 +71,21 @@ func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Calle
 		switch entered = !st.Active; {
 		case entered:
 			st, err = enter(t, st, e)
-		case deliberate || e.Checkpoint.Epoch > max(st.Epoch, st.lost.Epoch): // it went back to a time in recovery mode
-			st.journaled = false
+		case deliberate || e.Checkpoint.Epoch > max(st.Epoch, st.Lost.Epoch): // it went back to a time in recovery mode
+			st.Journaled = false
 			err = distrustState(t, st, e)
 		}
 		if err != nil {
 			return err
 		}
-		isNewest := e.Checkpoint.Epoch > st.lost.Epoch || e.Checkpoint.Epoch == st.lost.Epoch && e.Checkpoint.Seq > st.lost.Seq
-		if e.HasJournal && e.JournalStart <= st.RestoredSeq+1 && (isNewest || !isMuchLater(st.lost, e.Checkpoint)) {
-			st.journaled = true
-		} else if isNewest && isMuchLater(e.Checkpoint, st.lost) {
-			st.journaled = false
+		isNewest := e.Checkpoint.Epoch > st.Lost.Epoch || e.Checkpoint.Epoch == st.Lost.Epoch && e.Checkpoint.Seq > st.Lost.Seq
+		if e.HasJournal && e.JournalStart <= st.RestoredSeq+1 && (isNewest || !isMuchLater(st.Lost, e.Checkpoint)) {
+			st.Journaled = true
+		} else if isNewest && isMuchLater(e.Checkpoint, st.Lost) {
+			st.Journaled = false
 		}
 		if isNewest {
-			st.lost = e.Checkpoint
+			st.Lost = e.Checkpoint
 		}
 		if err := putState(t, st); err != nil {
 			return err
@@ -148,13 +100,13 @@ func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Calle
 func isMuchLater(a, b checkpoint.Checkpoint) bool { return a.At.Sub(b.At) > 2*time.Second }
 
 // enter returns the state of a new recovery.
-func enter(t *store.Tx, prev State, e Evidence) (State, error) {
-	st := State{Active: true, since: t.Now, cause: e.Cause, resumed: prev.resumed}
+func enter(t *store.Tx, prev history.State, e Evidence) (history.State, error) {
+	st := history.State{Active: true, Since: t.Now, Cause: e.Cause, Resumed: prev.Resumed}
 	var at int64
 	if _, err := t.Get(lastEntryQuery, nil, &st.RestoredSeq, &at); err != nil {
 		return st, err
 	}
-	st.restoredAt = db.FromMicros(at)
+	st.RestoredAt = db.FromMicros(at)
 	if _, err := t.Exec(clearLostChangesQuery); err != nil {
 		return st, err
 	}
@@ -162,7 +114,7 @@ func enter(t *store.Tx, prev State, e Evidence) (State, error) {
 }
 
 // distrustState has every node checked, and withdraws what may have been used up since.
-func distrustState(t *store.Tx, st State, e Evidence) error {
+func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	if _, err := t.Audit(ActionEnter, "store", db.Detail{"cause": e.Cause, "restored_seq": st.RestoredSeq, "lost_seq": e.Checkpoint.Seq}); err != nil {
 		return err
 	}
@@ -216,17 +168,17 @@ func (s *Service) saveLostChanges(t *store.Tx, changes []api.AuditEntry) error {
 // lost changes no longer count as evidence.
 func (s *Service) SaveResumption(ctx context.Context, now time.Time, by api.Caller) error {
 	return s.Write(ctx, "resuming from recovery mode", now, by, func(t *store.Tx) error {
-		st, err := s.findState(t)
+		st, err := history.FindState(t, s.Signer)
 		if err != nil || !st.Active {
 			return err
 		}
-		e, row, err := t.NextAuditEntry(ActionResume, "store", db.Detail{"restored_seq": st.RestoredSeq, "lost_seq": st.lost.Seq})
+		e, row, err := t.NextAuditEntry(ActionResume, "store", db.Detail{"restored_seq": st.RestoredSeq, "lost_seq": st.Lost.Seq})
 		if err != nil {
 			return err
 		}
 		// The time puts the epoch above those of lost recoveries that no checkpoint has shown yet.
-		epoch := max(t.Now.Unix(), st.Epoch+1, st.lost.Epoch+1)
-		if st.resumed, err = s.Signer.Sign(checkpoint.Checkpoint{Seq: e.Seq, Hash: e.Hash, Epoch: epoch, At: t.Now}); err != nil {
+		epoch := max(t.Now.Unix(), st.Epoch+1, st.Lost.Epoch+1)
+		if st.Resumed, err = s.Signer.Sign(checkpoint.Checkpoint{Seq: e.Seq, Hash: e.Hash, Epoch: epoch, At: t.Now}); err != nil {
 			return err
 		}
 		st.Active = false
@@ -240,12 +192,12 @@ func (s *Service) SaveResumption(ctx context.Context, now time.Time, by api.Call
 // LatestRecovery describes the latest recovery, without the held nodes.
 func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err error) {
 	err = s.Snapshot(ctx, "reading the latest recovery", func(r *db.ReadTx) error {
-		st, err := s.findState(r)
+		st, err := history.FindState(r, s.Signer)
 		if err != nil {
 			return err
 		}
-		out = api.Recovery{Active: st.Active, Since: st.since, Cause: st.cause, RestoredSeq: st.RestoredSeq, RestoredAt: st.restoredAt,
-			LostSeq: st.lost.Seq, LostAt: st.lost.At, LostChanges: []api.LostChange{}, RevocationsUnknown: !st.since.IsZero() && !st.journaled}
+		out = api.Recovery{Active: st.Active, Since: st.Since, Cause: st.Cause, RestoredSeq: st.RestoredSeq, RestoredAt: st.RestoredAt,
+			LostSeq: st.Lost.Seq, LostAt: st.Lost.At, LostChanges: []api.LostChange{}, RevocationsUnknown: !st.Since.IsZero() && !st.Journaled}
 		return r.Each(listLostChangesQuery, nil, func(scan func(...any) error) error {
 			var text string
 			var c api.LostChange

@@ -7,22 +7,10 @@ import (
 	"strings"
 
 	"muster.internal/api"
-	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/audit"
 )
-
-// Owners holds the operations with which other services revoke what they store. Each reports
-// whether there was anything to revoke.
-type Owners struct {
-	RemoveWebhook       func(t *store.Tx, name string) (bool, error)
-	RestrictBootPolicy  func(t *store.Tx, was, next api.BootPolicy) (bool, error)
-	ClearRootPassword   func(t *store.Tx, serverUUID string) (bool, error)
-	RemoveProviderRoles func(t *store.Tx, name string, roles []string) (bool, error)
-	// RevokeModuleAccess returns the version that it added, or 0.
-	RevokeModuleAccess func(t *store.Tx, name string, revoked []resource.Access) (int64, error)
-}
 
 // A repeater takes away the access that a lost change took away. It grants nothing, so a
 // replacement that the change issued stays unknown. The zero outcome says that this change
@@ -67,7 +55,6 @@ func CanRepeat(action string) bool { return repeaters[action] != nil || action =
 // A lostChange is an audit entry that is being repeated in a transaction.
 type lostChange struct {
 	*store.Tx
-	Owners
 	entry      api.AuditEntry
 	kind, name string // of the subject
 }
@@ -102,7 +89,7 @@ func byHand(note string) repeater {
 
 // repeat takes away again whatever access the lost change e took away.
 func (s *Service) repeat(t *store.Tx, e api.AuditEntry) (api.LostChange, error) {
-	c := lostChange{Tx: t, Owners: s.Owners, entry: e}
+	c := lostChange{Tx: t, entry: e}
 	c.kind, c.name, _ = strings.Cut(e.Subject, "/")
 	if e.Action == actionRevokeAgain {
 		d := detailOf[struct {

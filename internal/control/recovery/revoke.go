@@ -7,7 +7,11 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/grants"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -136,7 +140,7 @@ func restrictBootPolicy(c lostChange) (outcome, error) {
 	if len(missing(d.Was.SSHKeys, d.Policy.SSHKeys)) == 0 && (!d.Was.AutoEnroll || d.Policy.AutoEnroll) {
 		return outcome{}, nil
 	}
-	changed, err := c.RestrictBootPolicy(c.Tx, d.Was, d.Policy)
+	changed, err := netboot.RestrictBootPolicy(c.Tx, d.Was, d.Policy)
 	return repeated(changed, "only its removal of SSH keys or of auto_enroll"), err
 }
 
@@ -146,7 +150,7 @@ func missing(was, next []string) []string {
 }
 
 func clearRootPassword(c lostChange) (outcome, error) {
-	changed, err := c.ClearRootPassword(c.Tx, c.name)
+	changed, err := netboot.DeleteRootPassword(c.Tx, c.name)
 	return repeated(changed, "the earlier root password is deleted"), err
 }
 
@@ -160,7 +164,7 @@ func revokeAccounts(c lostChange) (outcome, error) {
 		what += fmt.Sprintf(" and %d more", len(revoked)-1)
 	}
 	if c.kind == "module" {
-		version, err := c.RevokeModuleAccess(c.Tx, c.name, revoked)
+		version, err := planning.RevokeModuleAccess(c.Tx, c.name, revoked)
 		return repeated(version > 0, fmt.Sprintf("the new version %d lacks %s", version, what)), err
 	}
 	changed, err := c.RevokeOwnAccess(c.name, revoked)
@@ -183,12 +187,12 @@ func removeProviderRoles(c lostChange) (outcome, error) {
 	if len(removed) == 0 {
 		return outcome{}, nil
 	}
-	changed, err := c.RemoveProviderRoles(c.Tx, c.name, removed)
+	changed, err := grants.RemoveProviderRoles(c.Tx, c.name, removed)
 	return repeated(changed, "only its removal of roles"), err
 }
 
 func removeWebhook(c lostChange) (outcome, error) {
-	changed, err := c.RemoveWebhook(c.Tx, c.name)
+	changed, err := webhooks.Remove(c.Tx, c.name)
 	return repeated(changed, "the webhook is removed"), err
 }
 

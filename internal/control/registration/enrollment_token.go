@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/enrolltoken"
 )
 
 const tokenColumns = `id, secret_hash, comment, as_node, created_at, created_by, expires_at, used_at, used_by, nonce_hash, key_id, revoked_at, revoked_by`
@@ -61,7 +62,8 @@ func findToken(from db.Querier, id string, now time.Time) (e store.EnrollmentTok
 func TokenSubject(id string) string { return "enrollment-token/" + id }
 
 // EnrollmentTokens returns one page of enrollment tokens, without secrets.
-func (s *Service) EnrollmentTokens(ctx context.Context, now time.Time, f api.EnrollmentTokenFilter) (page api.Page[api.EnrollmentToken], err error) {
+func (s *Service) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFilter) (page api.Page[api.EnrollmentToken], err error) {
+	now := s.Now()
 	q := tokenList.Page(f.Paging)
 	if f.State != "" {
 		if err := api.OneOf("state", f.State, []api.TokenState{api.TokenUnused, api.TokenUsed, api.TokenExpired, api.TokenRevoked}); err != nil {
@@ -75,6 +77,28 @@ func (s *Service) EnrollmentTokens(ctx context.Context, now time.Time, f api.Enr
 		e, err := scanToken(scan, now)
 		return e.EnrollmentToken, err
 	})
+}
+
+// IssueEnrollmentToken creates and encodes an enrollment token. The database stores
+// only a hash of its secret.
+func (op Operations) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
+	others, err := op.replicas.OtherAddresses(ctx)
+	if err != nil {
+		return api.IssuedEnrollmentToken{}, err
+	}
+	if err := op.keys.RefreshAuthority(ctx); err != nil {
+		return api.IssuedEnrollmentToken{}, err
+	}
+	issued, secret, err := op.CreateEnrollmentToken(ctx, op.Now(), op.by, n)
+	if err != nil {
+		return issued, err
+	}
+	fingerprint, err := hex.DecodeString(op.Authority.Newest().Fingerprint()) // a token may outlast a rotation
+	if err != nil {
+		return api.IssuedEnrollmentToken{}, err
+	}
+	issued.Token, err = enrolltoken.Token{URL: op.URL, OtherURLs: others, Fingerprint: fingerprint, ID: issued.ID, Secret: secret}.Encode()
+	return issued, err
 }
 
 // CreateEnrollmentToken creates an enrollment token and returns its secret, which is not
@@ -154,11 +178,11 @@ func loadTokenNode(t *store.Tx, node string) (*store.Machine, error) {
 
 // RevokeEnrollmentToken revokes an unused token. It is idempotent, and returns a
 // conflict for a used token.
-func (s *Service) RevokeEnrollmentToken(ctx context.Context, now time.Time, by api.Caller, id string) error {
+func (op Operations) RevokeEnrollmentToken(ctx context.Context, id string) error {
 	if !store.KeyIDPattern.MatchString(id) {
 		return api.Invalid("id", "a token ID is 12 letters and digits; see muster token ls")
 	}
-	return s.Write(ctx, "revoking an enrollment token", now, by, func(t *store.Tx) error {
+	return op.Write(ctx, "revoking an enrollment token", op.Now(), op.by, func(t *store.Tx) error {
 		e, found, err := findToken(t, id, t.Now)
 		switch {
 		case err != nil:
@@ -173,8 +197,19 @@ func (s *Service) RevokeEnrollmentToken(ctx context.Context, now time.Time, by a
 		if _, err := t.Audit("revoke_token", TokenSubject(id), db.Detail{"comment": e.Comment}); err != nil {
 			return err
 		}
-		return t.UpdateOne(revokeTokenQuery, id, db.Micros(t.Now), by.String())
+		return t.UpdateOne(revokeTokenQuery, id, db.Micros(t.Now), op.by.String())
 	})
+}
+
+// Enroll enrolls a machine and limits invalid tokens per source. A valid token is
+// accepted even from a throttled source, because its 256-bit secret cannot be guessed.
+func (op Operations) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
+	now := op.Now()
+	reply, err := op.RedeemToken(ctx, now, op.by, r)
+	if api.IsCode(err, api.CodeUnauthenticated) {
+		err = op.enrollLimiter.Reject(now, op.by.Source, err)
+	}
+	return reply, err
 }
 
 // RedeemToken enrolls a machine with a token and returns its agent key. It creates no boot

@@ -66,7 +66,8 @@ func checkWindowKind(k api.WindowKind) error {
 }
 
 // Window returns an enrollment window's state at now.
-func (s *Service) Window(ctx context.Context, now time.Time, k api.WindowKind) (w api.Window, err error) {
+func (s *Service) Window(ctx context.Context, k api.WindowKind) (w api.Window, err error) {
+	now := s.Now()
 	if err := checkWindowKind(k); err != nil {
 		return w, err
 	}
@@ -79,7 +80,7 @@ func (s *Service) Window(ctx context.Context, now time.Time, k api.WindowKind) (
 
 // OpenWindow opens an enrollment window, replacing any open window of that kind. The
 // duration is capped at one day.
-func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
+func (op Operations) OpenWindow(ctx context.Context, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	var w api.Window
 	if err := checkWindowKind(k); err != nil {
 		return w, err
@@ -91,7 +92,7 @@ func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, 
 		return w, api.Invalid("count", "an enrollment window must admit 1 to 1000000 machines; omit count to limit it by time only")
 	}
 	seconds := min(n.Duration, maxWindowSeconds)
-	err := s.Write(ctx, "opening a window", now, by, func(t *store.Tx) error {
+	err := op.Write(ctx, "opening a window", op.Now(), op.by, func(t *store.Tx) error {
 		old, err := findWindow(t, k, t.Now)
 		if err != nil {
 			return err
@@ -112,7 +113,7 @@ func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, 
 		if n.Count != nil {
 			slots = int64(*n.Count)
 		}
-		if _, err := t.Exec(setWindowQuery, string(k), by.String(), db.Micros(t.Now), db.Micros(closes), slots, seq); err != nil {
+		if _, err := t.Exec(setWindowQuery, string(k), op.by.String(), db.Micros(t.Now), db.Micros(closes), slots, seq); err != nil {
 			return err
 		}
 		w, err = findWindow(t, k, t.Now)
@@ -123,11 +124,11 @@ func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, 
 }
 
 // CloseWindow closes an enrollment window. It does nothing if the window is not open.
-func (s *Service) CloseWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind) error {
+func (op Operations) CloseWindow(ctx context.Context, k api.WindowKind) error {
 	if err := checkWindowKind(k); err != nil {
 		return err
 	}
-	return s.Write(ctx, "closing a window", now, by, func(t *store.Tx) error {
+	return op.Write(ctx, "closing a window", op.Now(), op.by, func(t *store.Tx) error {
 		w, err := findWindow(t, k, t.Now)
 		if err != nil || !w.Open {
 			return err

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -73,7 +72,8 @@ func canonicalSharedValue(kind api.SharedKind, value string) (string, error) {
 
 // AddSharedIdentity marks a UUID, serial number or MAC address as shared, so that it is
 // not used to identify machines. It is idempotent.
-func (s *Service) AddSharedIdentity(ctx context.Context, now time.Time, by api.Caller, a api.SharedIdentity) (api.SharedIdentity, error) {
+func (op Operations) AddSharedIdentity(ctx context.Context, a api.SharedIdentity) (api.SharedIdentity, error) {
+	now := op.Now()
 	value, err := canonicalSharedValue(a.Kind, a.Value)
 	if err != nil {
 		return a, err
@@ -81,8 +81,8 @@ func (s *Service) AddSharedIdentity(ctx context.Context, now time.Time, by api.C
 	if err := store.ValidateLines("value", value, "vendor", a.Vendor, "comment", a.Comment); err != nil {
 		return a, err
 	}
-	a.Value, a.Builtin, a.AddedBy, a.AddedAt = value, false, by.String(), &now
-	err = s.Write(ctx, "adding a shared identity", now, by, func(t *store.Tx) error {
+	a.Value, a.Builtin, a.AddedBy, a.AddedAt = value, false, op.by.String(), &now
+	err = op.Write(ctx, "adding a shared identity", now, op.by, func(t *store.Tx) error {
 		if n, err := t.Exec(addSharedIdentityQuery, string(a.Kind), a.Value, a.Vendor, a.Comment, a.AddedBy, db.Micros(now)); err != nil || n == 0 {
 			return err
 		}
@@ -94,12 +94,12 @@ func (s *Service) AddSharedIdentity(ctx context.Context, now time.Time, by api.C
 
 // RemoveSharedIdentity lets a value identify machines again. Built-in values cannot be
 // removed.
-func (s *Service) RemoveSharedIdentity(ctx context.Context, now time.Time, by api.Caller, kind api.SharedKind, value string) error {
+func (op Operations) RemoveSharedIdentity(ctx context.Context, kind api.SharedKind, value string) error {
 	v, err := canonicalSharedValue(kind, value)
 	if err != nil {
 		return err
 	}
-	return s.Write(ctx, "removing a shared identity", now, by, func(t *store.Tx) error {
+	return op.Write(ctx, "removing a shared identity", op.Now(), op.by, func(t *store.Tx) error {
 		n, err := t.Exec(dropSharedIdentityQuery, string(kind), v)
 		if err != nil {
 			return err

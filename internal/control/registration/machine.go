@@ -3,7 +3,6 @@ package registration
 import (
 	"context"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -81,12 +80,12 @@ var MachineVerbs = map[api.Event]string{
 
 // TransitionMachine applies an operator's decision on an identity conflict. It returns
 // the machine as it was before, with Reason describing what happens next.
-func (s *Service) TransitionMachine(ctx context.Context, now time.Time, by api.Caller, id string, e api.Event) (api.Machine, error) {
+func (op Operations) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
 	var found api.Machine
 	if MachineVerbs[e] == "" {
 		return found, api.Problemf(api.CodeNotFound, "a machine has no event %s", e)
 	}
-	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
+	err := op.Write(ctx, string(e), op.Now(), op.by, func(t *store.Tx) error {
 		n, err := store.FindHardware(t, store.HardwareByIDQuery, id)
 		if err != nil {
 			return err
@@ -284,4 +283,8 @@ func checkMachineQuota(t *store.Tx, mac string) error {
 	p := api.Problemf(api.CodeTooMany, "%d machines that booted from NIC %s are already waiting for approval, which is the limit per NIC", n, mac)
 	p.RetryAfter = 600
 	return p
+}
+
+func (s *Service) Machines(ctx context.Context, f api.MachineFilter) (api.Page[api.Machine], error) {
+	return s.Store.Machines(ctx, f)
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -102,11 +101,11 @@ var errRollBackImport = api.Problemf(api.CodeConflict, "dry run: nothing was cha
 
 // ImportMachines imports all rows or none. A dry run performs the import and rolls it
 // back.
-func (s *Service) ImportMachines(ctx context.Context, now time.Time, by api.Caller, i api.MachineImport) (out api.ImportedMachines, err error) {
+func (op Operations) ImportMachines(ctx context.Context, i api.MachineImport) (out api.ImportedMachines, err error) {
 	if len(i.Rows) == 0 || len(i.Rows) > api.MaxImportRows {
 		return out, api.Invalid("rows", "an import must contain 1 to %d machines", api.MaxImportRows)
 	}
-	err = s.Write(ctx, "importing machines", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "importing machines", op.Now(), op.by, func(t *store.Tx) error {
 		out = api.ImportedMachines{DryRun: i.DryRun}
 		var steps []inventory.ImportStep
 		review, err := t.ReviewChange(func() (err error) {
@@ -277,8 +276,8 @@ func putExpectedEvidence(t *store.Tx, x api.ExpectedMachine) error {
 }
 
 // RemoveExpected deletes an expected machine. It succeeds if the row does not exist.
-func (s *Service) RemoveExpected(ctx context.Context, now time.Time, by api.Caller, id string) error {
-	return s.Write(ctx, "removing an expected machine", now, by, func(t *store.Tx) error {
+func (op Operations) RemoveExpected(ctx context.Context, id string) error {
+	return op.Write(ctx, "removing an expected machine", op.Now(), op.by, func(t *store.Tx) error {
 		xs, err := store.FindExpected(t, expectedByIDQuery, id)
 		if err != nil || len(xs) == 0 {
 			return err

@@ -127,7 +127,7 @@ func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]api.HardwareSummary,
 	return summaries, nil
 }
 
-// MachineRecords returns those records of one server that still exist.
+// MachineRecords returns those records of one server that still exist, with its connection state.
 func (s *Service) MachineRecords(ctx context.Context, k status.Keys) (found status.Records, err error) {
 	err = s.Snapshot(ctx, "reading a machine's records", func(r *db.ReadTx) (err error) {
 		found = status.Records{}
@@ -160,6 +160,9 @@ func (s *Service) MachineRecords(ctx context.Context, k status.Keys) (found stat
 		}
 		return err
 	})
+	for i := range found.Nodes {
+		s.MarkConnected(&found.Nodes[i])
+	}
 	return found, err
 }
 

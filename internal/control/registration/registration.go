@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
@@ -25,14 +26,18 @@ ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
 
 // Registration returns one registration, including its sysinfo.
 func (s *Service) Registration(ctx context.Context, serverUUID string) (api.Registration, error) {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return api.Registration{}, err
+	}
 	var found api.Registration
-	err := s.Snapshot(ctx, "reading a registration", func(r *db.ReadTx) error {
-		m, err := store.FindMachine(r, serverUUID)
+	err = s.Snapshot(ctx, "reading a registration", func(r *db.ReadTx) error {
+		m, err := store.FindMachine(r, uuid)
 		if err != nil {
 			return err
 		}
 		if m.StoredState == lifecycle.NoRegistration {
-			return store.RegistrationNotFound(serverUUID)
+			return store.RegistrationNotFound(uuid)
 		}
 		found = s.PublicRegistration(m.Registration)
 		if m.CanEnroll() {
@@ -69,14 +74,18 @@ var operatorEvents = map[api.Event]string{
 
 // TransitionRegistration applies an operator event that takes no parameters to a
 // registration.
-func (s *Service) TransitionRegistration(ctx context.Context, now time.Time, by api.Caller, serverUUID string, e api.Event) (api.Registration, error) {
+func (op Operations) TransitionRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return api.Registration{}, err
+	}
 	reason, known := operatorEvents[e]
 	if !known {
 		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no event %s without parameters", e)
 	}
 	var found api.Registration
-	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(serverUUID)
+	err = op.Write(ctx, string(e), op.Now(), op.by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(uuid)
 		if err != nil {
 			return err
 		}
@@ -86,7 +95,7 @@ func (s *Service) TransitionRegistration(ctx context.Context, now time.Time, by 
 			return err
 		}
 		if m.StoredState == lifecycle.NoRegistration {
-			return store.RegistrationNotFound(serverUUID)
+			return store.RegistrationNotFound(uuid)
 		}
 		switch e {
 		case lifecycle.FactoryReset:
@@ -107,9 +116,13 @@ func (s *Service) TransitionRegistration(ctx context.Context, now time.Time, by 
 }
 
 // DeleteRegistration deletes a machine's registration. It succeeds if there is none.
-func (s *Service) DeleteRegistration(ctx context.Context, now time.Time, by api.Caller, serverUUID string) error {
-	return s.Write(ctx, "deleting a registration", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(serverUUID)
+func (op Operations) DeleteRegistration(ctx context.Context, serverUUID string) error {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	return op.Write(ctx, "deleting a registration", op.Now(), op.by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(uuid)
 		if err != nil {
 			return err
 		}
@@ -250,4 +263,20 @@ func (s *Service) TicketKey(ctx context.Context, now time.Time, by api.Caller, s
 		return err
 	})
 	return k, err
+}
+
+func (s *Service) Registrations(ctx context.Context, f api.RegistrationFilter) (api.Page[api.Registration], error) {
+	return s.Store.Registrations(ctx, f)
+}
+
+func (op Operations) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
+	return op.approveClaimCode(ctx, "", code)
+}
+
+func (op Operations) ApproveMachine(ctx context.Context, serverUUID, code string) (api.Registration, error) {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return api.Registration{}, err
+	}
+	return op.approveClaimCode(ctx, uuid, code)
 }

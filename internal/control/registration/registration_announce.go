@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -23,6 +25,28 @@ const (
 	// machine, which announces itself every minute.
 	conflictAuditInterval = time.Hour
 )
+
+// Announce records a machine's announcement on the boot bus, repeating the booter's
+// validation. The sysinfo is validated by the registration service and the other fields
+// here.
+func (op Operations) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
+	if err := checkSession("session", a.Session); err != nil {
+		return api.Announced{}, err
+	}
+	if err := checkSource(a.Source); err != nil {
+		return api.Announced{}, err
+	}
+	if err := checkPublicKey(a.PublicKey); err != nil {
+		return api.Announced{}, err
+	}
+	if err := netboot.CheckBooter(a.Booter); err != nil {
+		return api.Announced{}, err
+	}
+	if err := op.netboot.AuthorizeBooter(ctx, op.Now(), op.by, a.Booter); err != nil {
+		return api.Announced{}, err
+	}
+	return op.SaveAnnouncement(ctx, op.Now(), op.by, a)
+}
 
 // SaveAnnouncement processes a machine's announcement from the boot bus. If its hardware
 // identifiers conflict with a registered machine's, the announcement is rejected and
@@ -305,6 +329,23 @@ func addConflictEntry(t *store.Tx, m *store.Machine, c api.Conflict) error {
 	return t.PutRegistration(r, m.StoredState)
 }
 
+func (op Operations) Survey(ctx context.Context, serverUUID string, v api.Survey) error {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	if err := checkSession("session", v.Session); err != nil {
+		return err
+	}
+	if err := cleanDisks(&v.Disks, &v.Warnings); err != nil {
+		return err
+	}
+	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
+		return err
+	}
+	return op.RecordSurvey(ctx, op.Now(), op.by, uuid, v)
+}
+
 // RecordSurvey stores the result of a read-only inspection of a machine's disks, or why it failed.
 func (s *Service) RecordSurvey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, v api.Survey) error {
 	if err := store.ValidateLines("error", v.Error); err != nil {
@@ -361,6 +402,41 @@ func saveSurveyError(t *store.Tx, m *store.Machine, next lifecycle.State, reason
 	}
 	r.SurveyError = reason
 	return t.SaveMachine(m, next, seq)
+}
+
+func (op Operations) SessionChanged(ctx context.Context, serverUUID string, c api.SessionChange) error {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	for field, id := range map[string]string{"session": c.Session, "lost": c.Lost} {
+		if id == "" {
+			continue
+		}
+		if err := checkSession(field, id); err != nil {
+			return err
+		}
+	}
+	if err := checkSource(c.Source); err != nil {
+		return err
+	}
+	if err := checkPublicKey(c.PublicKey); err != nil {
+		return err
+	}
+	if c.MAC != "" {
+		if c.MAC, err = api.ParseMAC(c.MAC); err != nil {
+			return api.Invalid("mac", "%v", err)
+		}
+	}
+	if err := core.CheckText("reason", c.Reason); err != nil {
+		return err
+	}
+	if c.Lost != "" { // only its own booter can lose a connection
+		if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, c.Lost); err != nil {
+			return err
+		}
+	}
+	return op.SaveSessionChange(ctx, op.Now(), op.by, uuid, c)
 }
 
 // SaveSessionChange records that a machine's boot bus session ended, or that another

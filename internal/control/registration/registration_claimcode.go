@@ -33,6 +33,15 @@ func parseSysinfo(serverUUID, hostname string, sysinfo []byte) (string, store.Sy
 	return uuid, store.Sysinfo{Facts: f, Redacted: redacted}, nil
 }
 
+func (op Operations) Register(ctx context.Context, r api.RegisterRequest) (api.RegisterReply, error) {
+	now := op.Now()
+	if err := op.registerLimiter.Check(now, op.by.Source); err != nil {
+		return api.RegisterReply{}, err
+	}
+	op.registerLimiter.RecordFailure(now, op.by.Source) // count every request: it is an unauthenticated write
+	return op.SaveRegistration(ctx, now, op.by, r)
+}
+
 // SaveRegistration starts enrollment by claim code. It is anonymous and creates no boot record.
 // While an auto-approve window is open, it approves the machine instead of issuing a
 // code.
@@ -232,6 +241,25 @@ func (s *Service) ApproveCode(ctx context.Context, now time.Time, by api.Caller,
 	return s.ApproveByClaimCode(ctx, now, by, "", code)
 }
 
+// approveClaimCode approves a machine by claim code. Wrong codes are limited per source
+// and in total, because a code has only 30 bits and lasts an hour. An operator who has
+// approved from the same source before is exempt from the total limit.
+func (op Operations) approveClaimCode(ctx context.Context, serverUUID, code string) (api.Registration, error) {
+	now := op.Now()
+	refund, err := op.codeLimiter.Reserve(now, op.by.Source, op.approverSources.Contains(op.by.String(), op.by.Source))
+	if err != nil {
+		return api.Registration{}, err
+	}
+	r, err := op.ApproveByClaimCode(ctx, now, op.by, serverUUID, code)
+	if !api.IsCode(err, api.CodeNotFound) {
+		refund()
+	}
+	if err == nil {
+		op.approverSources.Add(op.by.String(), op.by.Source)
+	}
+	return r, err
+}
+
 // ApproveByClaimCode approves a claim code only if it belongs to the given machine; an
 // empty UUID matches any. Another machine's code is treated as unknown.
 func (s *Service) ApproveByClaimCode(ctx context.Context, now time.Time, by api.Caller, wantUUID, code string) (api.Registration, error) {
@@ -308,6 +336,21 @@ func approveRegistration(t *store.Tx, m *store.Machine) error {
 		return err
 	}
 	return t.SaveMachine(m, next, seq)
+}
+
+// awaitApproval polls the registration's status only when the change feed mentions this
+// machine, because many machines may be waiting at once. The poll that finds the
+// machine approved creates its agent key.
+func (op Operations) awaitApproval(ctx context.Context, pollToken string, wait time.Duration) (status api.RegisterStatus, err error) {
+	subject, err := op.PollSubject(ctx, pollToken)
+	if err != nil {
+		return status, err
+	}
+	err = op.Watcher.WaitUntil(ctx, subject, wait, func() (bool, error) {
+		status, err = op.PollRegistration(ctx, op.Now(), op.by, pollToken)
+		return status.State != api.Pending, err
+	})
+	return status, err
 }
 
 // PollRegistration answers a machine that is polling for approval. After approval, the
@@ -403,4 +446,16 @@ func deliverAgentKey(t *store.Tx, m *store.Machine) (status api.RegisterStatus, 
 // approval.
 func mintAgentKey(t *store.Tx, m *store.Machine) (secret string, err error) {
 	return t.MintKey(api.APIKey{ID: m.Registration.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: m.UUID, CreatedAt: t.Now, CreatedBy: t.Caller.String()})
+}
+
+// RegisterStatus returns a registration's status, waiting up to wait for approval.
+func (op Operations) RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (api.RegisterStatus, error) {
+	if b, err := hex.DecodeString(pollToken); err != nil || len(b) != 16 {
+		return api.RegisterStatus{}, api.Invalid("poll_token", "must be the 32 hex digits returned by registration")
+	}
+	status, err := op.awaitApproval(ctx, pollToken, wait)
+	if api.IsCode(err, api.CodeNotFound) {
+		err = op.pollTokenLimiter.Reject(op.Now(), op.by.Source, err) // a valid token (128 random bits) is never throttled
+	}
+	return status, err
 }

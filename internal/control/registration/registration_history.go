@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -41,7 +42,11 @@ FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id`})
 // RegistrationHistory reconstructs a registration's history from the audit log, which
 // outlives the registration. It matches both byte orders of the UUID, because a deleted
 // machine may have returned with the other one.
-func (s *Service) RegistrationHistory(ctx context.Context, uuid string) (all []api.Period, err error) {
+func (s *Service) RegistrationHistory(ctx context.Context, serverUUID string) (all []api.Period, err error) {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return nil, err
+	}
 	err = s.Read(ctx, "reading a registration's history", func(r *db.ReadTx) error {
 		all = nil
 		return r.Each(machineAuditQuery, []any{store.RegistrationSubject(uuid), store.RegistrationSubject(api.SwapUUID(uuid))}, func(scan func(...any) error) error {

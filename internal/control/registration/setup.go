@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
@@ -26,6 +27,30 @@ type Secrets struct {
 // Sealer builds the credential bundle for r's setup from its new secrets, encrypted to
 // publicKey. It must not retain the secrets, and may be called more than once.
 type Sealer func(r api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error)
+
+// TakeBundle returns the setup script and its environment, which holds the machine's newly
+// created secrets.
+func (op Operations) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRequest) (api.TakenBundle, error) {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return api.TakenBundle{}, err
+	}
+	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
+		return api.TakenBundle{}, err
+	}
+	others, err := op.replicas.OtherAddresses(ctx)
+	if err != nil {
+		return api.TakenBundle{}, err
+	}
+	now := op.Now()
+	return op.IssueBundle(ctx, now, op.by, uuid, r, func(reg api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error) {
+		order := setup.Order{ServerUUID: uuid, Epoch: reg.SetupEpoch, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, OtherURLs: others}
+		return packBundle(order, setup.Bundle{
+			ServerUUID: uuid, Epoch: reg.SetupEpoch, Plan: reg.DiskLayout.Digest, ProofKey: secrets.ProofKey,
+			URL: op.URL, CA: string(op.Authority.PEM()), APIKey: secrets.APIKey, Tickets: secrets.Tickets, UserData: secrets.UserData,
+		}, publicKey)
+	})
+}
 
 // IssueBundle returns the encrypted credential bundle of an approved setup. A bundle can
 // be fetched only once.
@@ -101,22 +126,26 @@ func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
 
 // SetupComplete finishes a successful setup. In one transaction it approves the
 // registration, enrolls its boot records, and adopts its node and disks.
-func (s *Service) SetupComplete(ctx context.Context, now time.Time, by api.Caller, serverUUID string, o api.SetupOutcome) error {
+func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api.SetupOutcome) error {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
 	macs, err := parseMACs(o.MACs)
 	if err != nil {
 		return err
 	}
-	return s.Write(ctx, "completing a setup", now, by, func(t *store.Tx) error {
-		macs, err := excludeClaimedMACs(t, serverUUID, macs)
+	return op.Write(ctx, "completing a setup", op.Now(), op.by, func(t *store.Tx) error {
+		macs, err := excludeClaimedMACs(t, uuid, macs)
 		if err != nil {
 			return err
 		}
-		m, err := t.LoadMachine(serverUUID, macs...)
+		m, err := t.LoadMachine(uuid, macs...)
 		if err != nil {
 			return err
 		}
 		if m.StoredState == lifecycle.NoRegistration {
-			return store.RegistrationNotFound(serverUUID)
+			return store.RegistrationNotFound(uuid)
 		}
 		macs = m.ExcludeForeignNICs(macs)
 		m.Stdout, m.Stderr = o.Stdout, o.Stderr
@@ -197,6 +226,17 @@ func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e a
 	return t.SaveMachine(m, next, seq)
 }
 
+func (op Operations) SetupFailed(ctx context.Context, serverUUID string, o api.SetupOutcome) error {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
+		return err
+	}
+	return op.SaveSetupFailure(ctx, op.Now(), op.by, uuid, o)
+}
+
 // SaveSetupFailure ends a failed setup. The registration returns to awaiting_setup and its
 // keys are revoked.
 func (s *Service) SaveSetupFailure(ctx context.Context, now time.Time, by api.Caller, serverUUID string, o api.SetupOutcome) error {
@@ -219,21 +259,21 @@ func (s *Service) SaveSetupFailure(ctx context.Context, now time.Time, by api.Ca
 
 // Refresh processes a report from an installed machine, authenticated with its agent
 // key. It can also complete a setup, if the booter's report of success has not arrived.
-func (s *Service) Refresh(ctx context.Context, now time.Time, by api.Caller, q api.RefreshRequest) (api.Registration, error) {
+func (op Operations) Refresh(ctx context.Context, q api.RefreshRequest) (api.Registration, error) {
 	var info store.Sysinfo
 	var err error
 	if len(q.Sysinfo) > 0 {
-		if _, info, err = parseSysinfo(by.ServerUUID, q.Hostname, q.Sysinfo); err != nil {
+		if _, info, err = parseSysinfo(op.by.ServerUUID, q.Hostname, q.Sysinfo); err != nil {
 			return api.Registration{}, err
 		}
 	}
 	var found api.Registration
-	err = s.Write(ctx, "refreshing", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(by.ServerUUID, info.Facts.MACs...)
+	err = op.Write(ctx, "refreshing", op.Now(), op.by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(op.by.ServerUUID, info.Facts.MACs...)
 		if err != nil {
 			return err
 		}
-		if m.StoredState == lifecycle.NoRegistration || m.Registration.BoundKeyID != by.KeyID || m.Registration.CredentialState != lifecycle.Live {
+		if m.StoredState == lifecycle.NoRegistration || m.Registration.BoundKeyID != op.by.KeyID || m.Registration.CredentialState != lifecycle.Live {
 			return store.Unauthenticated() // revoked since the request was authenticated
 		}
 		if err := applyRefresh(t, m, q, info); err != nil {

@@ -3,13 +3,16 @@ package registration
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/setup"
 )
 
 // Session identifies one boot bus session of a machine.
@@ -213,4 +216,59 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 		return grant, err
 	}
 	return api.SetupGrant{Registration: r.Registration, OperationID: r.OperationID, Epoch: r.SetupEpoch, Deadline: a.Deadline}, nil
+}
+
+// ApproveSetup passes the plan that the operator reviewed and the current plan to the
+// lifecycle rules, which decide inside the transaction.
+func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.SetupApproval) (api.SetupGrant, error) {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return api.SetupGrant{}, err
+	}
+	p, err := op.prepareSetup(ctx, uuid, a.SetupRequest)
+	if err != nil {
+		return api.SetupGrant{}, err
+	}
+	if p.Session.ID != "" && p.Session.PublicKey == "" {
+		if err := op.checkUnsealed(ctx, p.SetupInputs, p.image); err != nil {
+			return api.SetupGrant{}, err
+		}
+		if _, err := (setup.Order{Plan: p.plan}).SmartOSEnv(setup.Bundle{}); err != nil {
+			return api.SetupGrant{}, api.Problemf(api.CodeConflict, "cannot approve the setup of machine %s: %v", uuid, err)
+		}
+	}
+	now := op.Now()
+	if err := checkSendable(p.plan, now); err != nil {
+		return api.SetupGrant{}, err
+	}
+	return op.SaveApproval(ctx, now, op.by, uuid, Approval{
+		Plan:           p.plan,
+		ReviewedDigest: a.Plan,
+		Session:        p.Session,
+		SurveyedAt:     *p.Registration.SurveyedAt,
+		LayoutValid:    true,
+		Confirmed:      isConfirmed(p.Registration, a.Confirm),
+		Deadline:       now.Add(api.SetupDeadline),
+		UserData:       a.UserData,
+	})
+}
+
+// checkSendable rejects a plan that is too large to send to the machine, before any
+// credentials are created.
+func checkSendable(plan api.SetupPlan, now time.Time) error {
+	_, err := setup.Order{ServerUUID: plan.ServerUUID, Epoch: 1, Time: now, Hostname: plan.Hostname, Plan: plan, Bundle: make([]byte, 8<<10)}.Env()
+	if err != nil {
+		return api.Invalid("exclude", "%v", err)
+	}
+	return nil
+}
+
+// isConfirmed reports whether the operator's confirmation matches the machine's serial
+// number, or its UUID if it has none.
+func isConfirmed(r api.Registration, reported string) bool {
+	reported = strings.TrimSpace(reported)
+	if r.Serial != "" {
+		return reported == r.Serial
+	}
+	return strings.EqualFold(reported, r.ServerUUID)
 }

@@ -5,9 +5,12 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/feed"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 var (
@@ -19,6 +22,29 @@ SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND 
 	runningLogsQuery = db.Define("install-logs/running", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE ended_at IS NULL ORDER BY operation_id`)
 	linesAfterQuery  = db.Define("install-lines/after", `SELECT n, at, step, percent, line FROM install_lines WHERE operation_id = $1 AND n > $2 ORDER BY n`)
 )
+
+func (op Operations) SetupProgress(ctx context.Context, serverUUID string, p api.SetupProgress) error {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	if err := checkSession("session", p.Session); err != nil {
+		return err
+	}
+	if len(p.Steps) > api.MaxProgressSteps {
+		return api.Invalid("steps", "contains %d lines; the limit per request is %d", len(p.Steps), api.MaxProgressSteps)
+	}
+	now := op.Now()
+	for i := range p.Steps { // the booter's clock may be wrong; keep log times plausible
+		if at := p.Steps[i].At; at.After(now) || now.Sub(at) > api.SetupDeadline {
+			p.Steps[i].At = now
+		}
+	}
+	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
+		return err
+	}
+	return op.SaveSetupProgress(ctx, now, op.by, uuid, p)
+}
 
 // SaveSetupProgress appends progress lines to a running setup's log. They are not audited
 // and do not advance the change feed.
@@ -36,6 +62,36 @@ func (s *Service) SaveSetupProgress(ctx context.Context, now time.Time, by api.C
 		}
 		return t.AppendSetupSteps(r.ServerUUID, p.Steps, min(max(p.Dropped, 0), 1<<20))
 	})
+}
+
+// InstallLog returns an install's log, waiting up to q.Wait for new lines.
+func (s *Service) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
+	if q.OperationID == "" {
+		uuid, err := core.ParseMachineUUID(q.ServerUUID)
+		if err != nil {
+			return api.InstallLog{}, err
+		}
+		q.ServerUUID = uuid
+	}
+	waiting, cancel := context.WithTimeout(ctx, q.Wait)
+	defer cancel()
+	for {
+		changed := s.Changed()
+		l, err := s.LoadInstallLog(ctx, q)
+		if err != nil || q.Wait <= 0 || l.Last > q.After || l.Outcome != api.InstallRunning {
+			return l, err
+		}
+		select {
+		case <-changed:
+		case <-s.PollTimer():
+		case <-waiting.Done():
+			return l, nil
+		}
+		if ctx.Err() != nil { // the client disconnected or the server is stopping
+			return l, nil
+		}
+		ctxtime.Sleep(waiting, feed.CommitBatchDelay)
+	}
 }
 
 // LoadInstallLog returns an install log with its lines after q.After.

@@ -83,3 +83,11 @@ func (p *layout) databaseHosts() (hosts []string) {
 	}
 	return hosts
 }
+
+func (s *Service) followDatabase(ctx context.Context) error {
+	hosts, err := s.FollowDatabase(ctx, s.Now(), s.Dir, s.cfg.Store)
+	if hosts != nil {
+		s.Log.Info("the database's servers have changed", "hosts", hosts)
+	}
+	return err
+}

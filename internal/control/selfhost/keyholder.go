@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/sys/metrics"
 )
 
 var (
@@ -16,6 +17,13 @@ var (
 UPDATE key_holders SET state = 'released', login = '', exposed_key = (SELECT fingerprint FROM master_key WHERE id = 1) WHERE node_id = $1 AND state = 'revoking'`)
 	dropNodeReplicasQuery = db.Define("replicas/drop-node", `DELETE FROM replicas WHERE replica_id > '' AND node_id = $1`)
 )
+
+func (op Operations) chooseKeyHolder(ctx context.Context, nodeID string, allow bool) (api.MasterKeyStatus, error) {
+	if err := op.ChooseKeyHolder(ctx, op.Now(), op.by, nodeID, allow); err != nil {
+		return api.MasterKeyStatus{}, err
+	}
+	return op.keys.MasterKey(ctx)
+}
 
 // ChooseKeyHolder allows or denies a node to run a replica, and with it to fetch the master key.
 func (s *Service) ChooseKeyHolder(ctx context.Context, now time.Time, by api.Caller, nodeID string, allow bool) error {
@@ -165,4 +173,47 @@ func (s *Service) releaseKeyHolder(ctx context.Context, now time.Time, nodeID, r
 		_, err := t.Audit(store.ActionReplicaRevoked, store.NodeSubject(nodeID), db.Detail{"login": revoked})
 		return err
 	})
+}
+
+const (
+	// revocationTimeout limits one attempt to end a replica's database access.
+	revocationTimeout = 20 * time.Second
+)
+
+func (op Operations) AllowKeyHolder(ctx context.Context, nodeID string) (api.MasterKeyStatus, error) {
+	return op.chooseKeyHolder(ctx, nodeID, true)
+}
+
+func (op Operations) DenyKeyHolder(ctx context.Context, nodeID string) (api.MasterKeyStatus, error) {
+	return op.chooseKeyHolder(ctx, nodeID, false)
+}
+
+// SyncKeyHolders records on which node this replica runs, and ends the database access of nodes
+// that are no longer trusted. Several replicas may call it at once.
+func (s *Service) SyncKeyHolders(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, revocationTimeout)
+	defer cancel()
+	own, err := s.RecordOwnNode(ctx, s.Now())
+	if err != nil {
+		return err
+	}
+	s.replicas.SetNode(own)
+	return s.RevokeKeyHolders(ctx, s.Now())
+}
+
+var keyHoldersGauge = metrics.Gauge("muster_master_key_nodes", "Nodes that have the master key or may fetch it. `exposed` counts those that left with a key that is still in use.", "state")
+
+func (s *Service) collectKeyHolders(ctx context.Context, scrape metrics.Scrape) {
+	all, err := s.KeyHolders(ctx)
+	if err != nil { // muster_database_up reports it
+		return
+	}
+	counts := map[string]int{}
+	for _, h := range all {
+		if counts[string(h.State)]++; h.Exposed {
+			counts["exposed"]++
+		}
+	}
+	delete(counts, string(api.HolderReleased))
+	metrics.AddCounts(scrape, keyHoldersGauge, counts, string(api.HolderAllowed), string(api.HolderInstalled), string(api.HolderLeaving), string(api.HolderRevoking), "exposed")
 }

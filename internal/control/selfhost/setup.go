@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/store"
 )
@@ -127,4 +128,28 @@ func PrepareDatabase(ctx context.Context, server, database string) (string, erro
 	}
 	machineID, _ := os.ReadFile("/etc/machine-id") // where it exists, it distinguishes equal host names
 	return db.Prepare(ctx, server, database, host+" "+string(machineID), password, verifier)
+}
+
+func (op Operations) LinkReplica(ctx context.Context, r api.ReplicaRequest) (api.ReplicaSetup, error) {
+	if err := op.admitReplicaRequest(ctx); err != nil {
+		return api.ReplicaSetup{}, err
+	}
+	return op.SetUpReplica(ctx, op.Now(), op.by, r, func() ([]byte, error) {
+		needed, err := op.keys.NeededMasterKeys(ctx)
+		return keys.FormatMasterKeys(needed), err
+	})
+}
+
+func (op Operations) LinkReplicaProgram(ctx context.Context) (io.ReadCloser, error) {
+	if err := op.admitReplicaRequest(ctx); err != nil {
+		return nil, err
+	}
+	return op.OpenReplicaProgram(ctx, op.by)
+}
+
+func (op Operations) admitReplicaRequest(ctx context.Context) error {
+	if err := op.LimitReports(op.by); err != nil {
+		return err
+	}
+	return op.History.CheckNotRecovering(ctx) // the database may have lost an expunge
 }

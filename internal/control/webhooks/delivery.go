@@ -105,8 +105,8 @@ func (s *Service) WebhookDelivery(ctx context.Context, name string, number int64
 }
 
 // TestWebhook queues a test event for one webhook. The event is the test's own audit entry.
-func (s *Service) TestWebhook(ctx context.Context, now time.Time, by api.Caller, name string) (d api.WebhookDelivery, err error) {
-	err = s.Write(ctx, "testing a webhook", now, by, func(t *store.Tx) error {
+func (op Operations) TestWebhook(ctx context.Context, name string) (d api.WebhookDelivery, err error) {
+	err = op.Write(ctx, "testing a webhook", op.Now(), op.by, func(t *store.Tx) error {
 		w, err := loadRow(t, name)
 		if err != nil {
 			return err
@@ -128,8 +128,8 @@ func (s *Service) TestWebhook(ctx context.Context, now time.Time, by api.Caller,
 }
 
 // RedeliverWebhook makes a delivery due now, with a new budget of attempts.
-func (s *Service) RedeliverWebhook(ctx context.Context, now time.Time, by api.Caller, name string, number int64) (d api.WebhookDelivery, err error) {
-	err = s.Write(ctx, "redelivering an event", now, by, func(t *store.Tx) error {
+func (op Operations) RedeliverWebhook(ctx context.Context, name string, number int64) (d api.WebhookDelivery, err error) {
+	err = op.Write(ctx, "redelivering an event", op.Now(), op.by, func(t *store.Tx) error {
 		if _, err := t.Exec(requeueQuery, name, number, db.Micros(t.Now)); err != nil {
 			return err
 		}

@@ -1,5 +1,4 @@
-// Package webhooks stores event webhooks and schedules their deliveries. Package control
-// sends them.
+// Package webhooks sends audit entries to webhooks.
 //
 // Each webhook has a position in the audit log. QueueWebhookEvents turns the entries after it
 // into deliveries, up to a limit, so an outage of the receiver costs no storage and loses no
@@ -7,7 +6,56 @@
 // time. Queuing and sending write no audit entries, and so cannot cause further events.
 package webhooks
 
-import "muster.internal/internal/control/store"
+import (
+	"net/netip"
+	"time"
 
-// Service provides the webhook operations of a store.
-type Service struct{ *store.Store }
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/egress"
+	"muster.internal/internal/control/task"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
+type Service struct {
+	*core.Core
+
+	Sender          *egress.Sender
+	webhookAttempts *prometheus.CounterVec
+}
+
+// New returns the service, and adds its tasks to c. allow is as for egress.NewSender.
+func New(c *core.Core, allow []netip.Prefix) *Service {
+	s := &Service{Core: c}
+	s.Sender = egress.NewSender(allow, "--webhook-allow")
+	s.OnStop(s.Sender.Close)
+	s.webhookAttempts = promauto.With(c.Metrics).NewCounterVec(prometheus.CounterOpts{
+		Name: "muster_webhook_attempts_total",
+		Help: "Attempts to deliver an event to a webhook, by result: success or failure.",
+	}, []string{"result"})
+	s.webhookAttempts.WithLabelValues(webhookSuccess)
+	s.webhookAttempts.WithLabelValues(webhookFailure)
+
+	s.Tasks.Add(task.Task{
+		Name: "webhooks", Interval: task.Tick, Run: task.PerKey(s.Tasks, s.findDue, s.work),
+		DuringRecovery: true, // receivers must learn of it
+		Failure:        "cannot load webhooks; will retry",
+	})
+	s.Tasks.Add(task.Task{
+		Name: "webhook-history", Interval: time.Minute, Run: s.AtNow(s.PurgeWebhookDeliveries),
+		Failure: "cannot purge old webhook deliveries; will retry",
+	})
+	return s
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

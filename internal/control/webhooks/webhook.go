@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/store"
 )
 
@@ -95,6 +96,25 @@ func (s *Service) Webhook(ctx context.Context, name string) (api.Webhook, error)
 	return w.Webhook, err
 }
 
+// AddWebhook checks the target so that a mistake is reported at once. The sender checks it
+// again for every connection.
+func (op Operations) AddWebhook(ctx context.Context, r api.AddWebhookRequest) (api.CreatedWebhook, error) {
+	if err := r.Validate(); err != nil {
+		return api.CreatedWebhook{}, err
+	}
+	if err := CheckKinds(r.Kinds); err != nil {
+		return api.CreatedWebhook{}, err
+	}
+	u, err := egress.ParseURL(r.URL)
+	if err == nil {
+		err = op.Sender.CheckHost(ctx, u.Hostname())
+	}
+	if err != nil {
+		return api.CreatedWebhook{}, api.Invalid("url", "%v", err)
+	}
+	return op.SaveWebhook(ctx, op.Now(), op.by, r)
+}
+
 // SaveWebhook stores a webhook with a new signing key. The caller must have validated r and
 // its URL.
 func (s *Service) SaveWebhook(ctx context.Context, now time.Time, by api.Caller, r api.AddWebhookRequest) (api.CreatedWebhook, error) {
@@ -135,8 +155,8 @@ func (s *Service) SaveWebhook(ctx context.Context, now time.Time, by api.Caller,
 }
 
 // RemoveWebhook deletes a webhook and its deliveries.
-func (s *Service) RemoveWebhook(ctx context.Context, now time.Time, by api.Caller, name string) error {
-	return s.Write(ctx, "removing a webhook", now, by, func(t *store.Tx) error {
+func (op Operations) RemoveWebhook(ctx context.Context, name string) error {
+	return op.Write(ctx, "removing a webhook", op.Now(), op.by, func(t *store.Tx) error {
 		if _, err := loadRow(t, name); err != nil {
 			return err
 		}

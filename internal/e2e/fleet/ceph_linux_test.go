@@ -118,7 +118,7 @@ func (m *realMachine) runCephScript(script string) string {
 func (f *cephFleet) waitForPlan(text string) {
 	f.Helper()
 	f.waitUntil("the plan says: "+text, func() bool {
-		report, _ := f.LastPlan()
+		report, _ := f.Planning.LastPlan()
 		return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool { return strings.Contains(l.Text, text) })
 	})
 }

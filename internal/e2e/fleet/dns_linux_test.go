@@ -243,7 +243,7 @@ func TestPlacedDNS(t *testing.T) {
 	watch("restart of the control plane", false, func() {
 		f.Resume()
 		f.waitUntil("the planner has run with every agent connected", func() bool {
-			report, at := f.LastPlan()
+			report, at := f.Planning.LastPlan()
 			return !at.IsZero() && len(report.Waits)+len(report.Notes) == 0
 		})
 	})

@@ -377,7 +377,7 @@ func (f *realFleet) waitUntil(what string, cond func() bool) {
 // logDiagnostics logs the planner's waits and each machine's journal.
 func (f *realFleet) logDiagnostics() {
 	if f.Control != nil { // otherwise it runs in other processes
-		report, _ := f.LastPlan()
+		report, _ := f.Planning.LastPlan()
 		for _, l := range append(report.Waits, report.Refused...) {
 			f.Log(l.Text)
 		}

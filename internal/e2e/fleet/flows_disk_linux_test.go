@@ -132,7 +132,7 @@ func flowDiskGone(t *testing.T, f *realFleet) {
 	f.waitUntil("the agent has stopped the disk's workloads and reports it missing", func() bool { return m.runningVolumes() == 0 && !m.mounted(id) && m.disk(id).MissingSince != nil })
 	f.addModule(strings.ReplaceAll(strings.Replace(motdModule, "each_node", "each_disk", 1), "motd", "second"))
 	f.waitUntil("the plan explains what the second module waits for", func() bool {
-		report, _ := f.LastPlan()
+		report, _ := f.Planning.LastPlan()
 		return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool {
 			return l.Module == "second" && strings.Contains(l.Text, "not attached")
 		})

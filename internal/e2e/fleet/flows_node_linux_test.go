@@ -52,7 +52,7 @@ func flowNoProvision(t *testing.T, f *realFleet) {
 	f.addModule(extraModule)
 	version := f.addModule(strings.Replace(baseModule, "one", "two", 1))
 	f.waitUntil("the plan explains why the module is not placed", func() bool {
-		report, _ := f.LastPlan()
+		report, _ := f.Planning.LastPlan()
 		for _, l := range report.Refused {
 			if l.Module == "extra" {
 				return true

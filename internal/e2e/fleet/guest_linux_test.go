@@ -194,7 +194,7 @@ func (f *guestFleet) fence(m *realMachine) {
 func (f *guestFleet) waitForPlan(text string) {
 	f.Helper()
 	f.waitFor("the plan says "+text, func([]*realMachine) bool {
-		report, _ := f.LastPlan()
+		report, _ := f.Planning.LastPlan()
 		return slices.ContainsFunc(slices.Concat(report.Waits, report.Refused), func(l api.PlanLine) bool { return strings.Contains(l.Text, text) })
 	})
 }

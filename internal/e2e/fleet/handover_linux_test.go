@@ -71,7 +71,7 @@ func TestHandOverForReal(t *testing.T) {
 	}
 	awaitWait := func(text string) {
 		f.waitUntil("the plan says "+text, func() bool {
-			report, _ := f.LastPlan()
+			report, _ := f.Planning.LastPlan()
 			return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool { return strings.Contains(l.Text, text) })
 		})
 	}

@@ -64,7 +64,7 @@ func (f *realFleet) verifiedPlacements(module string) map[*realMachine]api.Bluep
 
 // isWaiting reports whether the latest plan waits for something that mentions text.
 func (f *realFleet) isWaiting(text string) bool {
-	report, _ := f.LastPlan()
+	report, _ := f.Planning.LastPlan()
 	return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool { return strings.Contains(l.Text, text) })
 }
 

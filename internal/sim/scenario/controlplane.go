@@ -18,8 +18,9 @@ import (
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/db/dbtest"
-	"muster.internal/internal/control/fleet"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim"
@@ -33,7 +34,7 @@ type controlPlane struct {
 	config       control.Config
 	c            *control.Control // nil while it is down
 	ca           []byte
-	anchor       *fleet.Fleet
+	anchor       *control.Features
 	feed         int64 // last audit sequence number processed
 	parked       map[string][]*parkedPoll
 	auditPending bool // whether the audit log may have new entries
@@ -54,7 +55,7 @@ type parkedPoll struct {
 	turn    int
 	request request
 	node    string
-	poll    *control.Poll
+	poll    *delivery.Poll
 }
 
 // Intervals of the background loops. They slow down when the fleet is idle, because
@@ -104,7 +105,10 @@ func (p *controlPlane) openAnchor() error {
 	if err != nil {
 		return err
 	}
-	p.anchor, err = fleet.Open(w.ctx, store.Options{URL: p.config.Store, MasterKey: master})
+	s, err := store.Open(w.ctx, store.Options{URL: p.config.Store, MasterKey: master}, selfhost.Guard{})
+	if err == nil {
+		p.anchor = control.NewFeatures(s, p.config)
+	}
 	return err
 }
 
@@ -133,7 +137,7 @@ func (p *controlPlane) close() {
 		p.c.Kill()
 	}
 	if p.anchor != nil {
-		p.anchor.Close()
+		p.anchor.Core.Close()
 	}
 }
 
@@ -177,8 +181,8 @@ func (p *controlPlane) scheduleTick(loop int) {
 		if loop != p.tickLoop || p.c == nil {
 			return
 		}
-		p.w.must(p.c.Tick(p.w.ctx))
-		p.w.must(p.c.SaveLinks(p.w.ctx))
+		p.w.must(p.c.Expiry.Tick(p.w.ctx))
+		p.w.must(p.c.Delivery.SaveLinks(p.w.ctx))
 		p.auditPending = true
 		if p.w.now.Sub(p.plannedAt) >= planLate {
 			p.runPlanner()
@@ -209,8 +213,8 @@ func (p *controlPlane) runPlanner() {
 	}
 	p.w.load.Plans++
 	p.auditPending = true
-	p.w.must(p.c.RunPlanner(p.w.ctx))
-	report, _ := p.c.LastPlan()
+	p.w.must(p.c.Planning.RunPlanner(p.w.ctx))
+	report, _ := p.c.Planning.LastPlan()
 	if p.w.explain {
 		p.logPlan(report)
 	}
@@ -343,7 +347,7 @@ func decodeAndCall[T any](ctx context.Context, s httpapi.Session, a request, do 
 func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller) {
 	var pollRequest api.LinkPoll
 	p.w.must(json.Unmarshal(a.body, &pollRequest))
-	poll, err := p.c.BeginPoll(p.w.ctx, by, pollRequest)
+	poll, err := p.c.Delivery.BeginPoll(p.w.ctx, by, pollRequest)
 	if err != nil {
 		p.auditPending = true // the node may have become held
 		p.schedulePlan(planLate)
@@ -446,13 +450,13 @@ func (p *controlPlane) resetPolls(node string) {
 func (p *controlPlane) processAudit() {
 	for p.c != nil && p.auditPending {
 		p.auditPending = false
-		entries, err := api.All(p.w.ctx, p.anchor.Audit, api.AuditFilter{Paging: api.AfterSeq(p.feed)})
+		entries, err := api.All(p.w.ctx, p.anchor.Core.Audit, api.AuditFilter{Paging: api.AfterSeq(p.feed)})
 		p.w.must(err)
 		var woken []string
 		for _, e := range entries {
 			p.feed = e.Seq
 			p.w.invariants.onAuditEntry(p.w, e)
-			if id, wakes := control.NodeToWake(e); wakes {
+			if id, wakes := delivery.NodeToWake(e); wakes {
 				woken = append(woken, id)
 			} else if e.Action == string(lifecycle.Expunge) {
 				p.resetPolls(id)

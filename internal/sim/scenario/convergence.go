@@ -17,7 +17,7 @@ func (w *simulation) checkConverged() {
 		return
 	}
 	w.plane.runPlanner()
-	report, _ := w.plane.c.LastPlan()
+	report, _ := w.plane.c.Planning.LastPlan()
 	refused := func(n string) bool { // the planner's refusal, such as for lack of capacity, needs an operator
 		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == n })
 	}
@@ -31,7 +31,7 @@ func (w *simulation) checkConverged() {
 	}
 	nodes, err := api.All(w.ctx, w.plane.as(operator).Nodes, api.NodeFilter{})
 	w.must(err)
-	_, target, err := w.plane.anchor.LoadTarget(w.ctx)
+	_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
 	w.must(err)
 	slices.SortFunc(nodes, func(a, b api.Node) int { return strings.Compare(a.Hostname, b.Hostname) })
 	w.finalCounts = map[string]int{}
@@ -107,7 +107,7 @@ func declaredPlacements(n *api.BlueprintNode) (all []string) {
 
 // checkAuditChain verifies the whole audit chain.
 func (w *simulation) checkAuditChain() {
-	v, err := w.plane.anchor.VerifyAudit(w.ctx)
+	v, err := w.plane.anchor.Core.VerifyAudit(w.ctx)
 	w.must(err)
 	if !v.OK {
 		w.fail("the audit chain is broken at entry %d: %s", v.BrokenAt, v.Reason)

@@ -32,7 +32,7 @@ func (m *machine) fenceIfAwaited(nodeID string) {
 		w.scheduleAfter(time.Minute, func() { m.fenceIfAwaited(nodeID) })
 		return
 	}
-	_, target, err := w.plane.anchor.LoadTarget(w.ctx)
+	_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
 	awaited := target != nil && slices.ContainsFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID })
 	if err == nil && (awaited || w.recovering) {
 		err = m.fence()

@@ -35,7 +35,7 @@ func (s monitoredSession) CheckCredential() error {
 	}
 	by, err := c.Authenticate(m.w.ctx, httpapi.Credentials{Bearer: m.key}, m.node.Address)
 	if err == nil {
-		err = c.Admit(m.w.ctx, by, nil)
+		err = c.Recovery.Admit(m.w.ctx, by, nil)
 	}
 	return roundTripError(err)
 }

@@ -146,7 +146,7 @@ func (b *invariants) checkTarget(w *simulation) {
 	if rest := w.now.Sub(b.lastActivity); rest > convergenceTime {
 		w.fail("a blueprint was created although nothing has changed for %v", rest)
 	}
-	_, target, err := w.plane.anchor.LoadTarget(w.ctx)
+	_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
 	w.must(err)
 	if target == nil {
 		return

@@ -96,7 +96,7 @@ func (b *diskInvariants) checkChanges(w *simulation) {
 
 // allDisks returns every disk that was ever adopted.
 func (w *simulation) allDisks() []api.NodeDisk {
-	all, err := api.All(w.ctx, w.plane.anchor.ListDisks, api.DiskFilter{})
+	all, err := api.All(w.ctx, w.plane.anchor.Hardware.ListDisks, api.DiskFilter{})
 	w.must(err)
 	return all
 }

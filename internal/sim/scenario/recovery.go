@@ -78,7 +78,7 @@ func (w *simulation) restore() error {
 	}
 	defer release()
 	p.config.Store, p.feed = db.Memory+name, b.feed
-	if err := errors.Join(p.anchor.Close(), p.openAnchor()); err != nil {
+	if err := errors.Join(p.anchor.Core.Close(), p.openAnchor()); err != nil {
 		return err
 	}
 	was, now := b.invariants.cloneIntent(), &w.invariants
@@ -102,7 +102,7 @@ func (w *simulation) restore() error {
 		}
 	}
 	w.beginReview()
-	_, err = p.anchor.EnterRecovery(w.ctx, w.now, api.SystemCaller, recovery.Evidence{Cause: "it was restored from a backup"})
+	_, err = p.anchor.Recovery.EnterRecovery(w.ctx, w.now, api.SystemCaller, recovery.Evidence{Cause: "it was restored from a backup"})
 	return err
 }
 
@@ -124,7 +124,7 @@ func (w *simulation) review() {
 	s := w.plane.as(operator)
 	r, err := s.Recovery(w.ctx)
 	w.must(err)
-	lost, err := w.plane.anchor.NewFleetReader().ReadAll(w.ctx, w.now)
+	lost, err := w.plane.anchor.Planning.NewFleetReader().ReadAll(w.ctx, w.now)
 	w.must(err)
 	switch {
 	case r.Active:
@@ -209,7 +209,7 @@ func (m *machine) lie() {
 		digests[string(ref)], owned = "false", append(owned, resource.Owned{Ref: ref, Origin: resource.OriginCreated})
 	}
 	h, _ := m.session.Load()
-	if poll, err := w.plane.c.BeginPoll(w.ctx, by, api.LinkPoll{CurrentGeneration: h.Newest + 100, Version: api.Build, Capability: api.Capability,
+	if poll, err := w.plane.c.Delivery.BeginPoll(w.ctx, by, api.LinkPoll{CurrentGeneration: h.Newest + 100, Version: api.Build, Capability: api.Capability,
 		BootID: m.session.Moment().Boot}); err == nil {
 		poll.End()
 	}

@@ -181,7 +181,7 @@ const (
 // abandons reboots that the budget can never allow, and releases data that was left behind.
 func (w *simulation) repairRollouts() {
 	for i := 0; i < maxRepairs && len(w.failures) == 0 && w.plane.c != nil; i++ {
-		_, target, err := w.plane.anchor.LoadTarget(w.ctx)
+		_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
 		if w.must(err); target == nil {
 			return
 		}
@@ -215,7 +215,7 @@ func (w *simulation) repairRollouts() {
 // wasReverted reports whether a node has reverted a change to the module, as it does if a fault cuts
 // it off just then.
 func (w *simulation) wasReverted(module string) bool {
-	report, _ := w.plane.c.LastPlan()
+	report, _ := w.plane.c.Planning.LastPlan()
 	return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool {
 		return l.Module == module && strings.Contains(l.Text, "its node reverted the change")
 	})

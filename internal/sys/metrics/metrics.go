@@ -80,3 +80,16 @@ func (Collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (c Collector) Collect(out chan<- prometheus.Metric) { c(out) }
+
+// AddCounts adds a sample for each state in counts, and a zero for each of the other
+// states, so that a series does not vanish with its last object.
+func AddCounts[S ~string](s Scrape, f Family, counts map[string]int, states ...S) {
+	for state, n := range counts {
+		s.Add(f, float64(n), state)
+	}
+	for _, state := range states {
+		if _, counted := counts[string(state)]; !counted {
+			s.Add(f, 0, string(state))
+		}
+	}
+}

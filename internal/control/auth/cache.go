@@ -1,0 +1,193 @@
+package auth
+
+import (
+	"context"
+	"crypto/sha256"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/feed"
+	"muster.internal/internal/control/history"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/audit"
+)
+
+// Limits of the authentication cache.
+const (
+	// CacheTTL is how long a secret is cached. Agent keys, which every heartbeat
+	// carries, are cached for cacheAgentTTL.
+	CacheTTL      = 5 * time.Second
+	cacheAgentTTL = 10 * time.Minute
+	cacheSize     = 50_000
+	// cacheRetryDelay is how long the cache stops querying the database after a
+	// failure, so that callers do not wait for one timeout after another.
+	cacheRetryDelay = time.Second
+)
+
+// An authCache caches valid secrets so that a heartbeat needs no SQL. It follows the
+// change feed and returns a hit only after it has processed all committed changes.
+type authCache struct {
+	store        *store.Store
+	ReadsStarted atomic.Int64 // number of feed reads started
+
+	mu       sync.Mutex
+	Entries  map[[32]byte]cacheEntry
+	seq      int64           // last feed entry processed
+	readAt   time.Time       // time of the last successful feed read
+	lastRead int64           // number of the last successful feed read
+	changed  <-chan struct{} // closed when this process next adds to the feed
+	flushes  int64
+	current  context.Context // canceled by the next flush
+	cancel   context.CancelFunc
+	failedAt time.Time // time of the last database failure
+}
+
+type cacheEntry struct {
+	caller api.Caller
+	until  time.Time
+}
+
+func newAuthCache(s *store.Store) *authCache {
+	a := &authCache{store: s, Entries: map[[32]byte]cacheEntry{}}
+	a.current, a.cancel = context.WithCancel(context.Background())
+	return a
+}
+
+// Get returns the cached caller for a secret. It reports a miss if the change feed
+// cannot be read.
+func (a *authCache) Get(ctx context.Context, now time.Time, secret string) (_ api.Caller, until time.Time, _ bool) {
+	sum := sha256.Sum256([]byte(secret))
+	readsAtArrival := a.ReadsStarted.Load()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !a.CatchUp(ctx, now, readsAtArrival) {
+		return api.Caller{}, now, false
+	}
+	b, ok := a.Entries[sum]
+	return b.caller, b.until, ok && now.Before(b.until)
+}
+
+// Mark returns a value to pass to put. Call it before looking a secret up in the
+// database, so that a secret revoked in between is not cached.
+func (a *authCache) Mark() int64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.flushes
+}
+
+// put caches a secret, at most until the secret expires, and returns the entry's expiry
+// time.
+func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, ends *time.Time) (until time.Time) {
+	age := CacheTTL
+	if c.Scope == api.ScopeAgent {
+		age = cacheAgentTTL
+	}
+	until = now.Add(age)
+	if ends != nil && ends.Before(until) {
+		until = *ends
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if mark != a.flushes || a.changed == nil {
+		return now
+	}
+	if len(a.Entries) >= cacheSize {
+		a.flush()
+	}
+	a.Entries[sha256.Sum256([]byte(secret))] = cacheEntry{c, until}
+	return until
+}
+
+// MayEndCredential reports whether the cache must be flushed after an audit action.
+func MayEndCredential(action string) bool {
+	e := audit.EffectOf(action)
+	return e == audit.RevokesCredential || e == audit.Undeclared
+}
+
+// untilFlush returns a context that is canceled when the cache is next flushed.
+func (a *authCache) untilFlush() context.Context {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.current
+}
+
+// refresh reads the change feed immediately.
+func (a *authCache) refresh(ctx context.Context, now time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.changed != nil { // otherwise the cache is still empty
+		a.readFeed(ctx, now)
+	}
+}
+
+// CatchUp processes every change committed before the caller arrived, and reports
+// whether it succeeded. readsAtArrival is the number of feed reads started by then.
+// Callers that arrive together share one read.
+func (a *authCache) CatchUp(ctx context.Context, now time.Time, readsAtArrival int64) bool {
+	if a.lastRead > readsAtArrival {
+		return true
+	}
+	if a.changed != nil && now.Sub(a.readAt) < history.MaxLag && now.Sub(a.readAt) >= 0 {
+		select {
+		case <-a.changed:
+		default:
+			return true
+		}
+	}
+	if time.Since(a.failedAt) < cacheRetryDelay {
+		return false
+	}
+	ok := a.readFeed(ctx, now)
+	if !ok && ctx.Err() == nil {
+		a.failedAt = time.Now() // not now, which predates the wait for the lock
+	}
+	return ok
+}
+
+func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
+	number := a.ReadsStarted.Add(1)
+	changed := a.store.Committed()
+	if a.changed == nil { // the cache is empty, so earlier entries are irrelevant
+		head, err := a.store.Head(ctx)
+		if err != nil {
+			return false
+		}
+		a.seq = head
+	}
+	for {
+		es, err := a.store.AuditAfter(ctx, a.seq, "", feed.PageSize)
+		if err != nil {
+			return false
+		}
+		for _, e := range es {
+			a.seq = e.Seq
+			if MayEndCredential(e.Action) {
+				a.flush()
+			}
+		}
+		if len(es) < feed.PageSize {
+			break
+		}
+	}
+	a.readAt, a.lastRead, a.changed = now, number, changed
+	return true
+}
+
+// invalidate empties the cache.
+func (a *authCache) invalidate() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.flush()
+}
+
+func (a *authCache) flush() {
+	clear(a.Entries)
+	a.flushes++
+	a.cancel()
+	a.current, a.cancel = context.WithCancel(context.Background())
+}
+
+// ForgetCallers empties the cache, so that every caller is authenticated again.
+func (s *Service) ForgetCallers() { s.cache.invalidate() }

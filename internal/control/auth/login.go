@@ -1,0 +1,88 @@
+package auth
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
+)
+
+// loginRate limits wrong passwords per address or device.
+var loginRate = ratelimit.Rate{Interval: 6 * time.Second, Burst: 10}
+
+// Login exchanges a password for a token, and limits wrong passwords.
+func (op Operations) Login(ctx context.Context, l api.Login) (api.Token, error) {
+	turn, err := op.reserveLogin(ctx, l)
+	if err != nil {
+		return api.Token{}, err
+	}
+	if turn.wait > 0 {
+		select {
+		case <-time.After(turn.wait):
+		case <-ctx.Done():
+			turn.refund() // nothing was guessed
+			return api.Token{}, ctx.Err()
+		}
+	}
+	if err := turn.hashing.AwaitTurn(ctx, turn.key); err != nil {
+		return api.Token{}, err // still counts as a failure: it occupied the queue
+	}
+	defer turn.hashing.Release(turn.key)
+	t, err := op.LoginWithPassword(ctx, op.Now(), op.by.Source, l)
+	switch wrong := api.IsCode(err, api.CodeUnauthenticated); {
+	case wrong && turn.wait > 0:
+		p := api.Problemf(api.CodeTooMany, "name or password is wrong, and there were too many failed attempts "+
+			"(the limit for each source is %s); wait before retrying", loginRate.Describe())
+		p.RetryAfter = int(loginRate.Interval / time.Second)
+		return api.Token{}, p
+	case !wrong:
+		turn.refund()
+	}
+	if err == nil {
+		op.loginSources.Add(l.Name, op.by.Source)
+	}
+	return t, err
+}
+
+// A loginTurn is a login attempt that has been counted as a failure in advance.
+type loginTurn struct {
+	key     string // whose failures are counted
+	wait    time.Duration
+	hashing *ratelimit.Queue
+	refund  func()
+}
+
+// reserveLogin chooses the limits of a login. The more is known about the client, the fewer
+// others can use up its attempts.
+func (op Operations) reserveLogin(ctx context.Context, l api.Login) (turn loginTurn, err error) {
+	knownDevice, err := op.IsKnownDevice(ctx, l.Name, l.Device)
+	if err != nil {
+		return turn, err
+	}
+	now, refundOperator := op.Now(), func() {}
+	turn.key, turn.hashing = ratelimit.SourcePrefix(op.by.Source), op.knownHashing
+	switch {
+	case knownDevice:
+		turn.key = "device " + l.Device
+	case op.loginSources.Contains(l.Name, op.by.Source):
+		turn.key += " " + l.Name
+	default:
+		// Limit failures per operator too, to stop an attacker with many addresses.
+		if refundOperator, err = op.operatorLimiter.Reserve(now, "operator "+l.Name, false); err != nil {
+			return turn, err
+		}
+		turn.hashing = op.hashing
+	}
+	maxWait := ratelimit.MaxLoginWait
+	if op.Clock.Simulated() { // a simulated clock does not advance while a request waits
+		maxWait = 0
+	}
+	var refundKey func()
+	if turn.wait, refundKey, err = op.loginLimiter.ReserveTurn(now, turn.key, maxWait); err != nil {
+		refundOperator()
+		return turn, err
+	}
+	turn.refund = func() { refundOperator(); refundKey() }
+	return turn, nil
+}

@@ -1,0 +1,159 @@
+package control
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"net/url"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/selfhost"
+	"muster.internal/internal/control/sso"
+)
+
+// Config configures a control plane. Only Dir is required.
+type Config struct {
+	Dir       string   // state directory: master key, images and the SQLite file
+	Store     string   // see db.ParseLocation; default DIR/muster.db
+	Blobs     string   // s3://BUCKET[/PREFIX] for images and audit archives; default in Dir
+	Listen    string   // host:port; default 127.0.0.1:8443
+	Advertise string   // https://host:port that machines use; default derived from Listen and Names
+	Names     []string // names and addresses for the server certificate, in addition to loopback
+	Log       *slog.Logger
+	// MasterKeyFile holds the master key, and is never created. The default is DIR/master.key.
+	MasterKeyFile string
+	// BootID is the kernel's boot ID, by which the control plane recognizes the node on which it
+	// runs. If it is empty, it runs on none.
+	BootID string
+	// Now replaces the control plane's clock, for simulations. By default that clock starts at
+	// SystemClock, whose default is time.Now, and ignores its steps.
+	Now, SystemClock func() time.Time
+	// Site configures the certificate and address for browsers.
+	Site SiteConfig
+	// SSO configures single sign-on. The zero value disables it.
+	SSO sso.Config
+	// Rand is the source of IDs and secrets. The default is crypto/rand.
+	Rand io.Reader
+	// HeartbeatInterval is how often machines should send a heartbeat. The default is
+	// 30 seconds.
+	HeartbeatInterval time.Duration
+	// DisconnectAfter is how long a node must be silent to raise the event disconnected. The
+	// default is DefaultDisconnectAfter.
+	DisconnectAfter time.Duration
+	// Budget is the disruption budget until an operator sets one. The default is
+	// api.DefaultBudget.
+	Budget *api.Budget
+	// Provider returns the driver that creates and revokes nodes' credentials
+	// (grants). The default is provider.New.
+	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
+	// AuditRetention is how long audit entries stay in the database before they are archived.
+	// The default is DefaultAuditRetention.
+	AuditRetention time.Duration
+	// WebhookAllow lists the loopback, link-local and metadata networks that webhooks may
+	// nevertheless connect to.
+	WebhookAllow []netip.Prefix
+	// BMCAllow is like WebhookAllow, for the addresses of BMCs.
+	BMCAllow []netip.Prefix
+	// ProviderAllow is like WebhookAllow, for providers that are managed over HTTP.
+	ProviderAllow []netip.Prefix
+	// ProxyFrom lists the networks of load balancers. Their connections must begin with a
+	// PROXY protocol header, which gives the client's address.
+	ProxyFrom []netip.Prefix
+}
+
+// withDefaults fills in the settings that have a fixed default.
+func (c Config) withDefaults() Config {
+	if c.Log == nil {
+		c.Log = slog.New(slog.DiscardHandler)
+	}
+	c.Listen = cmp.Or(c.Listen, "127.0.0.1:8443")
+	c.Budget = cmp.Or(c.Budget, &api.DefaultBudget)
+	c.HeartbeatInterval = cmp.Or(c.HeartbeatInterval, 30*time.Second)
+	return c
+}
+
+func (c Config) storeURL() string {
+	if c.Store == "" {
+		return db.FilePrefix + filepath.Join(c.Dir, "muster.db")
+	}
+	return selfhost.FollowedURL(c.Dir, c.Store)
+}
+
+// CheckStore returns an error if Store is malformed. The error does not quote it.
+func (c Config) CheckStore() error {
+	_, err := db.ParseLocation(c.storeURL())
+	return err
+}
+
+// storeLocation returns where the database is. Call CheckStore first.
+func (c Config) storeLocation() db.Location {
+	at, _ := db.ParseLocation(c.storeURL())
+	return at
+}
+
+// resolveURL returns the advertised URL and the names that the server certificate
+// must cover.
+func (c Config) resolveURL() (advertised string, names []string, err error) {
+	host, port, err := net.SplitHostPort(c.Listen)
+	if err != nil {
+		return "", nil, fmt.Errorf("listen address %q is not HOST:PORT: %w", c.Listen, err)
+	}
+	names = append([]string(nil), c.Names...)
+	best := "127.0.0.1"
+	if len(names) > 0 {
+		best = names[0]
+	}
+	if ip := net.ParseIP(host); host != "" && (ip == nil || !ip.IsUnspecified()) {
+		names = append(names, host)
+		if ip == nil || !ip.IsLoopback() || len(c.Names) == 0 {
+			best = host // a specific listen address is known to be reachable
+		}
+	}
+	if c.Advertise == "" {
+		advertised = "https://" + net.JoinHostPort(strings.Trim(best, "[]"), port)
+		return advertised, names, checkServerNames(names)
+	}
+	u, ok := parseOrigin(c.Advertise)
+	if !ok {
+		return "", nil, errors.New("the advertised address must have exactly the form https://HOST:PORT, because machines receive it verbatim")
+	}
+	advertised = u.Scheme + "://" + u.Host
+	names = append(names, u.Hostname())
+	return advertised, names, checkServerNames(names)
+}
+
+// parseOrigin parses a URL of the form https://HOST[:PORT].
+func parseOrigin(rawURL string) (u *url.URL, ok bool) {
+	u, err := url.Parse(rawURL)
+	return u, err == nil && u.Scheme == "https" && u.Hostname() != "" && (u.Path == "" || u.Path == "/") &&
+		u.User == nil && u.RawQuery == "" && !u.ForceQuery && u.Fragment == "" && validPort(u.Port())
+}
+
+func validPort(port string) bool {
+	n, err := strconv.ParseUint(port, 10, 16)
+	return port == "" || err == nil && n > 0
+}
+
+var dnsName = regexp.MustCompile(`^([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*$`)
+
+// checkServerNames rejects names that are invalid in a certificate. Clients reject a
+// whole certificate if one name is invalid.
+func checkServerNames(names []string) error {
+	for _, n := range names {
+		if n = strings.Trim(n, "[]"); net.ParseIP(n) == nil && (len(n) > 253 || !dnsName.MatchString(n)) {
+			return fmt.Errorf("%.80q is neither an address nor a host name (use letters, digits, hyphens and dots; write international names as xn--…)", n)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,107 @@
+// Package core holds what every feature of the control plane is built on: the store, the clock, and
+// the parts of a replica that features share.
+package core
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/feed"
+	"muster.internal/internal/control/history"
+	"muster.internal/internal/control/pki"
+	"muster.internal/internal/control/presence"
+	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/task"
+	"muster.internal/internal/sys/metrics"
+)
+
+// A Core is one replica's share of the control plane, without any feature.
+type Core struct {
+	*store.Store
+	Dir     string // the state directory
+	Clock   *Clock
+	Log     *slog.Logger
+	Metrics *prometheus.Registry
+
+	History  *history.Cache
+	Presence *presence.Tracker
+	Tasks    *task.Scheduler
+	Watcher  *feed.Watcher
+
+	SecretLimiter *ratelimit.FailureLimiter // limits invalid API keys and operator tokens
+	reportLimiter *ratelimit.ReportLimiter
+
+	// These are set while the control plane opens, and are zero for offline commands.
+	URL       string // at which machines reach this replica
+	SiteURL   string // at which browsers do, if it differs
+	Authority *pki.Authority
+	SiteCert  *pki.SiteCertificate // nil unless configured
+	Blobs     *blob.Storage
+
+	// Views returns the views that a caller may see.
+	Views func(by api.Caller) Views
+
+	Stopping atomic.Bool // the server is ending its connections
+	onStop   []func()
+}
+
+// Views join several features. Package status implements them, above all others. An operation of
+// a lower feature may answer with one, but must not base a decision on it.
+type Views interface {
+	Node(ctx context.Context, nodeID string) (api.NodeDetail, error)
+	Placement(ctx context.Context, id string) (api.PlacementDetail, error)
+}
+
+// New returns a core over s. The caller must call Stop, and then close s.
+func New(s *store.Store, dir string, clock *Clock, log *slog.Logger) *Core {
+	c := &Core{
+		Store: s, Dir: dir, Clock: clock, Log: log,
+		Metrics:  metrics.NewRegistry("muster", api.Build),
+		History:  history.New(s, clock.Now),
+		Presence: presence.NewTracker(),
+		Watcher:  feed.NewWatcher(s.DB, log),
+		SecretLimiter: ratelimit.NewFailureLimiter("invalid keys and tokens",
+			ratelimit.Rate{Interval: 6 * time.Second, Burst: 10}, ratelimit.Rate{Interval: time.Second / 20, Burst: 200}),
+		reportLimiter: ratelimit.NewReportLimiter(),
+	}
+	c.Tasks = task.NewScheduler(c.History.Recovering, log)
+	c.Metrics.MustRegister(metrics.Collector(c.Tasks.Collect))
+	c.OnStop(c.Watcher.Close)
+	return c
+}
+
+// OnStop has Stop call f.
+func (c *Core) OnStop(f func()) { c.onStop = append(c.onStop, f) }
+
+// Stop ends the goroutines and connections that requests have started. No request may be running.
+func (c *Core) Stop() {
+	for _, f := range c.onStop {
+		f()
+	}
+}
+
+// Now returns the control plane's time.
+func (c *Core) Now() time.Time { return c.Clock.Now() }
+
+// AtNow returns a task's function that calls f with the current time.
+func (c *Core) AtNow(f func(context.Context, time.Time) error) func(context.Context) error {
+	return func(ctx context.Context) error { return f(ctx, c.Now()) }
+}
+
+// BrowserURL returns the URL at which browsers reach the control plane.
+func (c *Core) BrowserURL() string { return cmp.Or(c.SiteURL, c.URL) }
+
+// MarkConnected is a store.LinkFiller: it sets whether n's agent is connected.
+func (c *Core) MarkConnected(n *api.Node) { c.Presence.FillLink(c.Now(), n) }
+
+// LimitReports counts a report from a node's agent, or returns an error if the node
+// exceeded its rate limit.
+func (c *Core) LimitReports(by api.Caller) error { return c.reportLimiter.Take(c.Now(), by.NodeID) }

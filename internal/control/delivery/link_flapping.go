@@ -1,0 +1,107 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"muster.internal/internal/control/ratelimit"
+)
+
+// flapRate limits placement health events per node, so that endless flapping cannot
+// fill the audit log, which is never pruned.
+var flapRate = ratelimit.Rate{Interval: 10 * time.Minute, Burst: 60}
+
+// A flapTracker counts the health changes per node whose events were suppressed.
+// Current health is always stored. The counts are kept in memory by each replica and
+// are lost on restart.
+type flapTracker struct {
+	mu    sync.Mutex
+	Nodes map[string]*flapState
+}
+
+type flapState struct {
+	arrival    ratelimit.ArrivalTime
+	Suppressed int // changes suppressed since the time below
+	Since      time.Time
+	emitting   bool
+}
+
+func newFlapTracker() *flapTracker { return &flapTracker{Nodes: map[string]*flapState{}} }
+
+// MayEmit reports whether the node's next health change gets its own event.
+func (f *flapTracker) MayEmit(now time.Time, node string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	n := f.Nodes[node]
+	return n == nil || n.Suppressed == 0 && !n.emitting && flapRate.Wait(n.arrival, now) == 0
+}
+
+// RecordChanges records a node's health changes and whether events were emitted for
+// them.
+func (f *flapTracker) RecordChanges(now time.Time, node string, changes int, emitted bool) {
+	if changes == 0 {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	n := f.Nodes[node]
+	if n == nil {
+		n = new(flapState)
+		f.Nodes[node] = n
+	}
+	if emitted {
+		n.arrival = flapRate.Add(n.arrival, now)
+		return
+	}
+	if n.Suppressed == 0 {
+		n.Since = now
+	}
+	n.Suppressed += changes
+}
+
+// TakeDue returns the nodes that are due for a summary of suppressed health changes,
+// and drops nodes that have been stable for a long time.
+func (f *flapTracker) TakeDue(now time.Time) map[string]flapState {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	all := map[string]flapState{}
+	for node, n := range f.Nodes {
+		switch {
+		case n.Suppressed > 0 && flapRate.Wait(n.arrival, now) == 0:
+			all[node] = *n
+			n.arrival, n.Suppressed, n.emitting = flapRate.Add(n.arrival, now), 0, true
+		case n.Suppressed == 0 && !n.emitting && !n.arrival.After(now):
+			delete(f.Nodes, node)
+		}
+	}
+	return all
+}
+
+// FinishSummary completes a summary returned by takeDue. If it failed, its changes are
+// included in the next one.
+func (f *flapTracker) FinishSummary(node string, n flapState, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	state := f.Nodes[node]
+	if state.emitting = false; err != nil {
+		state.Suppressed, state.Since = state.Suppressed+n.Suppressed, n.Since
+	}
+}
+
+// EmitFlapSummaries emits one summary event, with the current health, for each node
+// that is due for one.
+func (s *Service) EmitFlapSummaries(ctx context.Context) (err error) {
+	now := s.Now()
+	due := s.flaps.TakeDue(now)
+	for _, node := range slices.Sorted(maps.Keys(due)) {
+		n := due[node]
+		e := s.EmitFlapping(ctx, now, node, n.Suppressed, n.Since)
+		s.flaps.FinishSummary(node, n, e)
+		err = errors.Join(err, e)
+	}
+	return err
+}

@@ -1,0 +1,185 @@
+package delivery
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// Log lines always pass through the database, one sealed batch at a time, so that it does
+// not matter which replicas the reader and the agent reach. A slow reader leaves its
+// batch there, which holds the agent back.
+const (
+	// logStartTimeout allows for an agent that is applying, and so polls less often.
+	logStartTimeout = api.LinkBusyInterval + 10*time.Second
+	// logBatchInterval limits the rate of a stream, whatever its agent sends.
+	logBatchInterval = 150 * time.Millisecond
+)
+
+// logLimits ends a stream after a duration or a number of bytes.
+type logLimits struct {
+	duration time.Duration
+	bytes    int
+}
+
+var (
+	followLimits = logLimits{time.Hour, 64 << 20}
+	tailLimits   = logLimits{5 * time.Minute, 8 << 20} // more than an agent sends
+)
+
+// logSubject is the key under which a stream's reader is woken.
+func logSubject(id string) string { return "log-stream/" + id }
+
+func (op Operations) NodeLogs(ctx context.Context, nodeID string, q api.LogQuery, f func(api.LogBatch) error) error {
+	if err := q.Validate(); err != nil {
+		return err
+	}
+	return op.streamLogs(ctx, nodeID, "", q.Sources(), q, f)
+}
+
+func (op Operations) PlacementLogs(ctx context.Context, placementID string, q api.LogQuery, f func(api.LogBatch) error) error {
+	if q.Sources() != nil {
+		return api.Invalid("unit", "a placement's logs cannot be filtered; read the node's logs instead")
+	}
+	if err := q.Validate(); err != nil {
+		return err
+	}
+	p, err := op.planning.LoadPlacement(ctx, placementID)
+	if err != nil {
+		return err
+	}
+	d, err := op.LoadDeclaration(ctx, p.NodeID)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return err
+	}
+	sources := d.Declaration.WorkloadOf(p.ID)
+	reason := ""
+	switch {
+	case len(sources) == 0:
+		reason = "it keeps no service or container running at present"
+	case len(sources) > api.MaxLogSources:
+		reason = "it has too many services and containers"
+	default:
+		return op.streamLogs(ctx, p.NodeID, p.ID, sources, q, f)
+	}
+	return api.Problemf(api.CodeConflict, "cannot read the logs of placement %s: %s; use muster node logs %s --unit UNIT", cmp.Or(p.Name, p.ID), reason, p.NodeID)
+}
+
+func (op Operations) streamLogs(ctx context.Context, nodeID, placementID string, sources []resource.Ref, q api.LogQuery, f func(api.LogBatch) error) error {
+	n, err := op.nodes.LinkedNode(ctx, nodeID)
+	if err != nil {
+		return err
+	}
+	if reason := logBlocker(n); reason != "" {
+		return logProblem(api.CodeConflict, n.Node, reason)
+	}
+	request := api.LogRequest{Sources: sources, Since: q.Since, Tail: max(0, cmp.Or(q.Tail, api.DefaultLogTail)), Follow: q.Follow}
+	// If the client left during the commit, nobody would close the stream.
+	detached := context.WithoutCancel(ctx)
+	id, err := op.OpenLogStream(detached, op.Now(), op.by, n.Node, placementID, request)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err := op.CloseLogStream(detached, op.Now(), id); err != nil {
+			op.Log.Warn("cannot close a log stream; it will expire", "node", n.ID, "error", err)
+		}
+	}()
+	if q.Follow {
+		return op.relayLogs(ctx, n.Node, id, followLimits, f)
+	}
+	return op.relayLogs(ctx, n.Node, id, tailLimits, f)
+}
+
+// logBlocker returns the reason why a node's logs cannot be read, or "".
+func logBlocker(n api.NodeDetail) string {
+	switch {
+	case n.Policy == api.PolicyExpunged:
+		return "it is expunged"
+	case n.State == api.NodeDecommissioned:
+		return "it is decommissioned"
+	case n.Held != "":
+		return "its registration is " + string(n.Held) + ", so its agent cannot connect"
+	}
+	return cmp.Or(n.ImageProblem(), n.Link.LogBlocker())
+}
+
+func logProblem(code api.Code, n api.Node, reason string) error {
+	return api.Problemf(code, "cannot read the logs of node %s: %s", n.Title(), reason)
+}
+
+// relayLogs passes a stream's batches to f until the stream ends.
+func (s *Service) relayLogs(ctx context.Context, n api.Node, id string, limits logLimits, f func(api.LogBatch) error) error {
+	updates, leave, err := s.Watcher.Subscribe(ctx, logSubject(id))
+	if err != nil {
+		return err
+	}
+	defer leave()
+	began, bytes := s.Now(), 0
+	for timeout := logStartTimeout; ; timeout = api.LogSilence {
+		u, err := s.awaitLogBatch(ctx, id, updates, timeout)
+		if err != nil {
+			return err
+		}
+		if u == nil {
+			return logProblem(api.CodeConflict, n, "its agent has not answered for "+timeout.String()+"; check its connection with muster node show "+n.ID)
+		}
+		if err := f(u.LogBatch); err != nil {
+			return err
+		}
+		for _, l := range u.Lines {
+			bytes += len(l.Source) + len(l.Message) + logLineOverhead
+		}
+		switch {
+		case u.Error != "":
+			return logProblem(api.CodeConflict, n, u.Error)
+		case u.End:
+			return nil
+		case bytes >= limits.bytes || s.Now().Sub(began) >= limits.duration:
+			return api.Problemf(api.CodeTooLarge, "the log stream of node %s reached its limit of %.0f minutes or %d MiB; request it again to continue", n.Title(), limits.duration.Minutes(), limits.bytes>>20)
+		}
+		if err := ctxtime.Sleep(ctx, logBatchInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// logLineOverhead approximates the encoded size of an empty line.
+const logLineOverhead = 64
+
+// awaitLogBatch returns a stream's next batch, or nil after timeout.
+func (s *Service) awaitLogBatch(ctx context.Context, id string, updates <-chan struct{}, timeout time.Duration) (*api.LogUpload, error) {
+	silence := time.NewTimer(timeout)
+	defer silence.Stop()
+	for expired := false; ; {
+		if u, err := s.TakeLogBatch(ctx, s.Now(), id); err != nil || u != nil || expired {
+			return u, cmp.Or(ctx.Err(), err)
+		}
+		select {
+		case <-updates:
+		case <-s.PollTimer():
+		case <-silence.C:
+			expired = true
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func (op Operations) LinkLogs(ctx context.Context, u api.LogUpload) (r api.LogReceipt, err error) {
+	u.Dropped = max(u.Dropped, 0)
+	if r.Accepted, err = op.PutLogBatch(ctx, op.Now(), op.by, u); r.Accepted {
+		op.Watcher.Wake(logSubject(u.ID))
+	}
+	return r, err
+}
+
+// logRequests returns the log requests for the poll's agent. They are repeated in every
+// response until the agent answers, in case a response is lost.
+func (q *Poll) logRequests(ctx context.Context) ([]api.LogRequest, error) {
+	return q.service.PendingLogRequests(ctx, q.service.Now(), q.by.NodeID)
+}

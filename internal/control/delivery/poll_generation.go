@@ -1,0 +1,83 @@
+package delivery
+
+import (
+	"context"
+	"sync"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/history"
+)
+
+// A generationCache holds, for nodes that are not held, a generation that the database is known
+// to have issued, so that most polls and reports need no query for it.
+type generationCache struct {
+	mu     sync.Mutex
+	issued map[string]int64
+}
+
+func (g *generationCache) covers(nodeID string, generation int64) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	issued, known := g.issued[nodeID]
+	return known && generation <= issued
+}
+
+func (g *generationCache) set(nodeID string, issued int64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.issued == nil {
+		g.issued = map[string]int64{}
+	}
+	g.issued[nodeID] = issued
+}
+
+// raise records a newer generation for a node that is in the cache.
+func (g *generationCache) raise(nodeID string, issued int64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if _, known := g.issued[nodeID]; known {
+		g.issued[nodeID] = issued
+	}
+}
+
+func (g *generationCache) remove(nodeID string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.issued, nodeID)
+}
+
+func (g *generationCache) clear() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.issued = nil
+}
+
+// checkPollGeneration returns the generation to record for a node whose agent reports one, and
+// a refusal if the node must not receive anything now.
+func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, reported int64) (generation int64, refusal, err error) {
+	v, err := s.History.Recent(ctx)
+	if err != nil {
+		return 0, nil, err
+	}
+	if v.Active {
+		refusal = history.ErrRecovering()
+	}
+	if s.generations.covers(by.NodeID, reported) {
+		return reported, refusal, nil
+	}
+	h, err := s.CheckHold(ctx, s.Now(), by, reported, !v.Active)
+	if err != nil {
+		return 0, nil, err
+	}
+	if !h.Held {
+		s.generations.set(by.NodeID, h.Issued)
+		return reported, refusal, nil
+	}
+	s.generations.remove(by.NodeID)
+	p := api.Problemf(api.CodeUnavailable, "this node keeps declaration %d, which the control plane's database may have lost; an admin must review it with muster recovery show", reported)
+	p.Type, p.RetryAfter = api.TypeHeld, history.RetrySeconds
+	if !h.Compared {
+		p.State = api.HeldUncompared
+	}
+	return max(0, min(reported, h.Baseline)), p, nil
+}

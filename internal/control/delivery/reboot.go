@@ -1,0 +1,103 @@
+package delivery
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/planner"
+)
+
+func (op Operations) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
+	if err := op.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
+		return api.Rollout{}, err
+	}
+	return op.planning.StartReboots(ctx, op.Now(), op.by, r)
+}
+
+// checkRebootImages returns a conflict if one of the nodes has no agent because of its
+// image, or would have none after booting its assigned image. image may be empty.
+func (s *Service) checkRebootImages(ctx context.Context, nodeIDs []string, image string) error {
+	for _, id := range nodeIDs {
+		n, err := s.nodes.LinkedNode(ctx, id)
+		if err != nil {
+			return err
+		}
+		if image == "" {
+			n.Link = nil // being connected proves nothing about the next boot
+		}
+		if err := checkNodeImage(n, "reboot"); err != nil {
+			return err
+		}
+	}
+	return s.netboot.CheckCanBoot(ctx, nodeIDs, image, true)
+}
+
+func (op Operations) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (impact api.RebootImpact, err error) {
+	if len(r.NodeIDs) == 0 {
+		return impact, api.Invalid("node_ids", "name at least one node")
+	}
+	for _, id := range r.NodeIDs {
+		n, err := op.nodes.LinkedNode(ctx, id)
+		if err != nil {
+			return impact, err
+		}
+		if err := checkNodeImage(n, "send a command to"); err != nil {
+			return impact, err
+		}
+	}
+	if err := op.netboot.CheckCanBoot(ctx, r.NodeIDs, "", false); err != nil {
+		return impact, err
+	}
+	in, _, err := op.planning.ReadInput(ctx, true) // a fleet without modules can have quorums
+	if err != nil {
+		return impact, err
+	}
+	impact.Impacts = append(planner.RebootImpacts(in, r.NodeIDs), planner.QuorumImpacts(in, r.NodeIDs)...)
+	return impact, op.QueueForcedReboots(ctx, op.Now(), op.by, r, impact)
+}
+
+func FindCommand(n api.NodeDetail, kind api.CommandKind) *api.NodeCommand {
+	for i := range n.Commands {
+		if n.Commands[i].Kind == kind {
+			return &n.Commands[i]
+		}
+	}
+	return nil
+}
+
+func (op Operations) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
+	node, err := op.nodes.LinkedNode(ctx, nodeID)
+	if err != nil {
+		return api.NodeCommand{}, err
+	}
+	if err := checkNodeImage(node, "send a command to"); err != nil {
+		return api.NodeCommand{}, err
+	}
+	if kind != api.CommandReboot && kind != api.CommandRebootDrained {
+		return op.EnqueueCommand(ctx, op.Now(), op.by, nodeID, kind)
+	}
+	if o := FindCommand(node, kind); o != nil {
+		return *o, nil
+	}
+	if kind == api.CommandReboot {
+		_, err = op.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{nodeID}})
+		if impacts := api.ImpactsOf(err); len(impacts) > 0 { // a command has no field to confirm them
+			err = api.Problemf(api.CodeConflict, "cannot reboot node %s at once: %s; send the command %s, or confirm the impact in POST /v1/forced-reboots", node.Title(), impacts[0], api.CommandRebootDrained)
+		}
+	} else {
+		_, err = op.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{nodeID}})
+	}
+	return api.NodeCommand{Kind: kind, RequestedAt: op.Now(), RequestedBy: op.by.String()}, err
+}
+
+// checkNodeImage returns a conflict if the node's image has no agent that could
+// carry out the operation.
+func checkNodeImage(n api.NodeDetail, operation string) error {
+	reason := n.ImageProblem()
+	if reason == "" {
+		return nil
+	}
+	p := api.Problemf(api.CodeConflict, "cannot %s node %s: %s", operation, n.Title(), reason)
+	p.State = string(n.State)
+	return p
+}

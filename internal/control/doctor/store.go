@@ -1,0 +1,165 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/images"
+	"muster.internal/internal/domain/display"
+)
+
+func (s *Service) engineName() string {
+	if s.Shared() {
+		return "PostgreSQL"
+	}
+	return "SQLite"
+}
+
+func (s *Service) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
+	next := "check the disk of the database file, and that no other program has locked or replaced the file; the musterd log has the cause"
+	if s.Shared() {
+		next = "check that the PostgreSQL server is running, is the primary and has free space; the musterd log has the cause"
+	}
+	size, err := s.Size(ctx)
+	if err != nil {
+		s.Log.Warn("cannot read the database's size", "error", err)
+		return failedCheck(next, "%s cannot be read", s.engineName()), nil
+	}
+	if err := s.CheckWritable(ctx); err != nil {
+		s.Log.Warn("the database does not accept writes", "error", err)
+		return failedCheck(next, "%s can be read, but does not accept writes", s.engineName()), nil
+	}
+	return okCheck("%s, %s, accepts writes", s.engineName(), display.Size(size)), nil
+}
+
+func (s *Service) checkDatabaseModule(ctx context.Context) (api.DoctorCheck, error) {
+	p, err := s.selfhost.DatabaseProtection(ctx, s.Now())
+	switch {
+	case err != nil:
+		return api.DoctorCheck{}, err
+	case p.Module != "":
+		return okCheck("module %s runs the database, and is protected", p.Module), nil
+	case p.Node != "":
+		next := fmt.Sprintf("if a module runs it, add a version with database: {port: %d}, so that muster refuses to remove it", p.Port)
+		return warningCheck(next, "PostgreSQL runs on node %s, but no module there declares it, so none is protected", p.Node), nil
+	case s.Shared():
+		return okCheck("none is protected, because PostgreSQL is not at the address of a node with modules"), nil
+	}
+	return okCheck("none; the database is a file"), nil
+}
+
+func (s *Service) checkSchema(ctx context.Context) (api.DoctorCheck, error) {
+	set, err := s.Schema(ctx)
+	switch {
+	case err != nil:
+		return api.DoctorCheck{}, err
+	case len(set.Missing) > 0:
+		return failedCheck("restart musterd, which applies missing migrations", "the database lacks the migrations %v", set.Missing), nil
+	case len(set.Unknown) > 0:
+		return failedCheck("upgrade and restart this replica", "a newer musterd has applied the migrations %v", set.Unknown), nil
+	}
+	return okCheck("version %d", set.Version), nil
+}
+
+// Free space below which the check fails or warns. An image takes about 250 MB.
+const (
+	criticalFreeBytes = 16e6
+	lowFreeBytes      = 1e9
+)
+
+func (s *Service) checkDiskSpace(context.Context) (api.DoctorCheck, error) {
+	dirs := []string{s.Dir}
+	if file := s.File(); file != "" {
+		dirs = append(dirs, filepath.Dir(file))
+	}
+	fullest, least := "", int64(0)
+	for _, dir := range dirs {
+		var st syscall.Statfs_t
+		if err := syscall.Statfs(dir, &st); err != nil {
+			return failedCheck("check that it exists and is mounted", "cannot inspect %s: %v", dir, err), nil
+		}
+		if free := int64(st.Bavail) * int64(st.Bsize); fullest == "" || free < least {
+			fullest, least = dir, free
+		}
+	}
+	return JudgeFreeSpace(fullest, least), nil
+}
+
+func JudgeFreeSpace(dir string, free int64) api.DoctorCheck {
+	const next = "enlarge the file system, or remove unused images with muster image rm"
+	switch {
+	case free < criticalFreeBytes:
+		return failedCheck(next, "only %s free in %s", display.Size(free), dir)
+	case free < lowFreeBytes:
+		return warningCheck(next, "only %s free in %s", display.Size(free), dir)
+	}
+	return okCheck("%s free in %s", display.Size(free), dir)
+}
+
+// recentAuditEntries is how many entries the check verifies.
+const recentAuditEntries = 1000
+
+func (s *Service) checkAuditLog(ctx context.Context) (api.DoctorCheck, error) {
+	v, read, err := s.VerifyRecentAudit(ctx, recentAuditEntries)
+	if !v.OK {
+		return failedCheck("run muster audit verify, and find out who can write to the database", "%s", v.Reason), err
+	}
+	return okCheck("the hash chain of the newest %s is intact", api.Count(read, "entry", "entries")), err
+}
+
+func (s *Service) checkRecovery(ctx context.Context) (api.DoctorCheck, error) {
+	r, err := s.recovery.LatestRecovery(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
+	const next = "review the differences with muster recovery show"
+	if r.Active {
+		return failedCheck(next, "in recovery mode since %s UTC: the database went back in time, and machines are not served", r.Since.UTC().Format(time.DateTime)), nil
+	}
+	held, _, err := s.delivery.CountHolds(ctx)
+	if held > 0 {
+		return warningCheck(next, "%s held since the database went back in time", api.Count(held, "node is", "nodes are")), err
+	}
+	return okCheck("not in recovery mode"), err
+}
+
+// maxBackupAge allows a daily backup to be missed once.
+const maxBackupAge = 2 * day
+
+func (s *Service) checkBackup(ctx context.Context) (api.DoctorCheck, error) {
+	at, err := s.LastBackup(ctx)
+	const next = "run musterd backup on the control plane's host every day"
+	switch age := max(s.Now().Sub(at), 0); {
+	case at.IsZero():
+		return warningCheck(next, "no backup is recorded"), err
+	case age > maxBackupAge:
+		return warningCheck(next, "the last backup is %s old", formatSpan(age)), err
+	default:
+		return okCheck("the last backup is %s old", formatSpan(age)), err
+	}
+}
+
+func (s *Service) checkReplicas(ctx context.Context) (api.DoctorCheck, error) {
+	all, err := s.replicas.Replicas(ctx)
+	var findings []api.DoctorCheck
+	running := 0
+	for _, r := range all {
+		switch r.Status {
+		case api.ReplicaSilent:
+			findings = append(findings, warningCheck("check musterd on that host, and its connection to the database",
+				"the replica on %s has not reported since %s UTC", r.Host, r.LastSeen.Format(time.DateTime)))
+		case api.ReplicaRunning:
+			if running++; r.Version != api.Build {
+				findings = append(findings, warningCheck("upgrade all replicas to the same version", "the replica on %s runs %s, and this one %s", r.Host, r.Version, api.Build))
+			}
+		}
+	}
+	if running > 1 && !s.Blobs.Shared {
+		findings = append(findings, warningCheck(images.ShareBlobsAdvice, "this replica keeps images in its own directory"))
+	}
+	return summarize(findings, okCheck("%d running", running)), err
+}

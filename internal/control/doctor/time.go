@@ -1,0 +1,103 @@
+package doctor
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+func (s *Service) checkCertificates(context.Context) (api.DoctorCheck, error) {
+	now := s.Clock.Latest()
+	var findings []api.DoctorCheck
+	var lifetimes []string
+	check := func(name string, expiry time.Time, notice time.Duration, next string) {
+		switch left := expiry.Sub(now); {
+		case left <= 0:
+			findings = append(findings, failedCheck(next, "the %s certificate expired on %s", name, expiry.UTC().Format(time.DateOnly)))
+		case left < notice:
+			findings = append(findings, warningCheck(next, "the %s certificate expires in %s", name, formatSpan(left)))
+		default:
+			lifetimes = append(lifetimes, name+" "+formatSpan(left))
+		}
+	}
+	ca, server := s.Authority.Expiry()
+	check("CA", ca, 180*day, "replace it with muster ca rotate") // every node must connect during a rotation
+	check("server", server, 30*day, "musterd cannot renew it without the CA's key; finish the rotation with muster ca retire")
+	if s.SiteCert != nil {
+		check("site", s.SiteCert.Leaf().NotAfter, 14*day, "renew the files of --tls-cert and --tls-key")
+	}
+	return summarize(findings, okCheck("time left: %s", strings.Join(lifetimes, ", "))), nil
+}
+
+// nodeCertificateNotice is when a node's certificate counts as expiring. An agent renews it
+// about a week earlier.
+const nodeCertificateNotice = 7 * day
+
+func (s *Service) checkNodeCertificates(ctx context.Context) (api.DoctorCheck, error) {
+	now := s.Now()
+	nodes, err := s.delivery.FindOldCertificates(ctx, now.Add(nodeCertificateNotice-api.CertificateTTL))
+	var findings []api.DoctorCheck
+	for _, n := range nodes {
+		const next = "an agent renews its certificate when it connects, even an expired one; if it is connected, check its clock and its log"
+		if left := n.IssuedAt.Add(api.CertificateTTL).Sub(now); left > 0 {
+			findings = append(findings, warningCheck(next, "that of node %s expires in %s", n.NodeID, formatSpan(left)))
+		} else {
+			findings = append(findings, warningCheck(next, "that of node %s has expired", n.NodeID))
+		}
+	}
+	return summarize(findings, okCheck("none expires within %s", formatSpan(nodeCertificateNotice))), err
+}
+
+// maxServerSkew is the tolerated difference between a replica's clock and the database server's.
+const maxServerSkew = 10 * time.Second
+
+func (s *Service) checkServerClocks(ctx context.Context) (api.DoctorCheck, error) {
+	var findings []api.DoctorCheck
+	if step := s.Clock.Step(); step != 0 {
+		findings = append(findings, warningCheck("correct the system clock, or restart musterd if it is right",
+			"this replica's system clock was set, and is %s the time that musterd keeps", api.DescribeClockSkew(step)))
+	}
+	if !s.Shared() {
+		return summarize(findings, okCheck("the system clock agrees with musterd's")), nil
+	}
+	replicas, err := s.replicas.Replicas(ctx)
+	for _, r := range replicas {
+		offset := (time.Duration(r.ClockOffsetMillis) * time.Millisecond).Round(time.Second)
+		if r.Status != api.ReplicaRunning || offset.Abs() <= maxServerSkew {
+			continue
+		}
+		direction := "ahead of"
+		if offset < 0 {
+			direction = "behind"
+		}
+		findings = append(findings, warningCheck("synchronize both hosts with NTP, then restart that musterd",
+			"the clock of the replica on %s is %s %s the database server's", r.Host, offset.Abs(), direction))
+	}
+	return summarize(findings, okCheck("the replicas agree with the database server within %s", maxServerSkew)), err
+}
+
+func (s *Service) checkNodeClocks(ctx context.Context) (api.DoctorCheck, error) {
+	return s.checkClocksOf(ctx, api.RefNode, "connected nodes")
+}
+
+func (s *Service) checkBooterClocks(ctx context.Context) (api.DoctorCheck, error) {
+	return s.checkClocksOf(ctx, api.RefBooter, "running booters")
+}
+
+// checkClocksOf summarizes the fleet status's items about the clocks of one kind of object.
+func (s *Service) checkClocksOf(ctx context.Context, kind api.RefKind, objects string) (api.DoctorCheck, error) {
+	snapshot, err := s.status.FleetSnapshot(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
+	var findings []api.DoctorCheck
+	for _, item := range snapshot.Status(api.StatusFilter{All: true}).Attention {
+		if item.Kind == api.AttentionClockSkew && item.Object.Kind == kind {
+			problem, next, _ := strings.Cut(item.Message, "; ")
+			findings = append(findings, warningCheck(next, "%s: %s", item.Subject, problem))
+		}
+	}
+	return summarize(findings, okCheck("%s agree with the control plane within a minute", objects)), nil
+}

@@ -1,0 +1,62 @@
+package doctor
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// checkUpgrade counts the booters and agents that run another version than this replica. Older
+// ones are supported, so only an agent that is known to be newer is a warning.
+func (s *Service) checkUpgrade(ctx context.Context) (api.DoctorCheck, error) {
+	booters, err := s.netboot.Booters(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
+	agents, err := s.delivery.CountAgentVersions(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
+	booterVersions, agentVersions, newer := map[string]int{}, map[string]int{}, 0
+	for _, b := range booters {
+		booterVersions[b.Version]++
+	}
+	for _, a := range agents {
+		if agentVersions[a.Version] += a.Nodes; a.Capability > api.Capability {
+			newer += a.Nodes
+		}
+	}
+	if newer > 0 {
+		return warningCheck("upgrade musterd first; muster node ls -o wide shows the agents' versions",
+			"%s newer than musterd %s", api.Count(newer, "agent is", "agents are"), api.Build), nil
+	}
+	others := slices.Concat(describeOtherVersions("booter", booterVersions), describeOtherVersions("agent", agentVersions))
+	if len(others) == 0 {
+		return okCheck("every booter and agent runs %s", api.Build), nil
+	}
+	return okCheck("not on %s: %s", api.Build, strings.Join(others, ", ")), nil
+}
+
+// describeOtherVersions describes the counts of all versions but this program's, most common first.
+func describeOtherVersions(program string, counts map[string]int) (parts []string) {
+	versions := slices.SortedFunc(maps.Keys(counts), func(a, b string) int { return cmp.Or(counts[b]-counts[a], cmp.Compare(a, b)) })
+	rest := 0
+	for _, v := range versions {
+		switch {
+		case v == api.Build:
+		case len(parts) == maxFindings:
+			rest += counts[v]
+		default:
+			parts = append(parts, fmt.Sprintf("%s (%.64s)", api.Count(counts[v], program), cmp.Or(v, "version not reported")))
+		}
+	}
+	if rest > 0 {
+		parts = append(parts, api.Count(rest, program)+" (other versions)")
+	}
+	return parts
+}

@@ -1,0 +1,336 @@
+package events
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/audit"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/image"
+	"muster.internal/internal/proto/checkpoint"
+)
+
+// DefaultAuditRetention is how long audit entries stay in the database by default.
+const DefaultAuditRetention = 365 * 24 * time.Hour
+
+const (
+	// MaxArchiveEntries limits an archive, and with it the transaction that deletes its entries.
+	MaxArchiveEntries = 5000
+	// MinLiveEntries is the number of newest entries that are never archived, however old.
+	MinLiveEntries = 100
+)
+
+// ArchiveAudit moves the audit entries that are past their retention to the blob store.
+func (s *Service) ArchiveAudit(ctx context.Context) error {
+	previous, ends, err := s.planArchives(ctx)
+	if err != nil {
+		return fmt.Errorf("cannot archive audit entries: %w", err)
+	}
+	for _, end := range ends {
+		a := db.Archive{First: previous.Last + 1, Last: end.Seq, Hash: end.Hash}
+		if err := s.addArchive(ctx, previous, a); err != nil {
+			if newest, _ := s.NewestArchive(ctx); newest.Last >= a.First { // another replica was faster
+				return nil
+			}
+			return fmt.Errorf("cannot archive audit entries %d to %d, so they stay in the database: %w", a.First, a.Last, err)
+		}
+		s.Log.Info("archived audit entries", "first", a.First, "last", a.Last, "store", s.Blobs.Audit.String())
+		previous = a
+	}
+	return nil
+}
+
+// planArchives returns the newest archive and the last entry of each archive that is due. It
+// verifies the log first, because a signature on an archive must not vouch for altered entries.
+func (s *Service) planArchives(ctx context.Context) (previous db.Archive, ends []db.Position, err error) {
+	now := s.Now()
+	// Whole days give one archive a day, and the same ones on every replica.
+	cutoff := now.Add(-s.auditRetention).Truncate(24 * time.Hour)
+	head, err := s.Position(ctx)
+	if err != nil {
+		return previous, nil, err
+	}
+	// An entry from the future came from a wrong clock, and must not hold back older ones after it.
+	mustStay := func(e api.AuditEntry) bool {
+		return e.Seq > head.Seq-MinLiveEntries || !e.At.Before(cutoff) && e.At.Before(now.Add(DefaultAuditRetention))
+	}
+	oldest, err := s.AuditAfter(ctx, 0, "", 1)
+	if err != nil || len(oldest) == 0 || mustStay(oldest[0]) {
+		return previous, nil, err
+	}
+	var stopped, hasHead bool
+	var start int64
+	var lastOld db.Position
+	v, previous, err := s.WalkAudit(ctx, func(e api.AuditEntry, first bool) {
+		if first {
+			stopped, hasHead, start, lastOld, ends = false, false, e.Seq-1, db.Position{}, nil
+		}
+		at := db.Position{Seq: e.Seq, Hash: e.Hash}
+		hasHead = hasHead || at == head
+		if stopped = stopped || mustStay(e); stopped {
+			return
+		}
+		if e.At.Before(cutoff) {
+			lastOld = at
+		}
+		if (e.Seq-start)%MaxArchiveEntries == 0 {
+			ends = append(ends, at)
+		}
+	})
+	switch {
+	case err != nil:
+		return previous, nil, err
+	case !v.OK || !hasHead:
+		return previous, nil, fmt.Errorf("the log is not intact (%s); run muster audit verify", cmp.Or(v.Reason, "it was replaced"))
+	case lastOld.Seq == 0:
+		return previous, nil, nil
+	}
+	ends = append(slices.DeleteFunc(ends, func(p db.Position) bool { return p.Seq >= lastOld.Seq }), lastOld)
+	return previous, ends, s.checkArchivesContinue(ctx, previous)
+}
+
+// checkArchivesContinue returns an error unless a new archive may follow previous.
+func (s *Service) checkArchivesContinue(ctx context.Context, previous db.Archive) error {
+	if previous.Last == 0 {
+		return nil
+	}
+	if previous.Sealed(s.Signer.Verifier) {
+		found, err := blob.Exists(ctx, s.Blobs.Audit, previous.Digest)
+		if err == nil && !found {
+			err = errors.New(s.missingArchive(previous))
+		}
+		return err
+	}
+	// The row is forged, or the signing key was lost with the master key. If no entry is
+	// missing, it does not matter which.
+	v, err := s.verifyArchives(ctx, previous)
+	if err == nil && !v.OK {
+		err = fmt.Errorf("the archives are not intact (%s); run muster audit verify", v.Reason)
+	}
+	return err
+}
+
+func (s *Service) missingArchive(a db.Archive) string {
+	return fmt.Sprintf("the archive of entries %d to %d (%s) is not in %s; restore it from a backup, and give replicas the same storage", a.First, a.Last, a.Digest, s.Blobs.Audit)
+}
+
+// addArchive stores a, reads it back, and only then deletes its entries. A blob that ends up
+// unused stays, because another replica or a backup may refer to it.
+func (s *Service) addArchive(ctx context.Context, previous, a db.Archive) error {
+	content, err := s.encodeArchive(ctx, a)
+	if err != nil {
+		return err
+	}
+	a.Digest = image.DigestOf(content)
+	if err := s.Blobs.Audit.Put(ctx, a.Digest, int64(len(content)), bytes.NewReader(content)); err != nil {
+		return err
+	}
+	var excerpts []api.AuditEntry
+	v, err := s.readArchive(ctx, a, previous.Hash, func(e api.AuditEntry) {
+		if IsAuditExcerpt(e) {
+			excerpts = append(excerpts, e)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	if !v.OK {
+		return fmt.Errorf("the copy that was read back is not intact: %s", v.Reason)
+	}
+	if a.Seal, err = s.Signer.Seal(a.Last, a.Hash); err != nil {
+		return err
+	}
+	return s.RecordAuditArchive(ctx, s.Now(), a, excerpts)
+}
+
+// encodeArchive returns a's entries as a compressed export.
+func (s *Service) encodeArchive(ctx context.Context, a db.Archive) ([]byte, error) {
+	var content bytes.Buffer
+	w := gzip.NewWriter(&content)
+	last := api.AuditEntry{Seq: a.First - 1}
+	for last.Seq < a.Last {
+		entries, err := s.AuditAfter(ctx, last.Seq, "", int(min(api.MaxPageSize, a.Last-last.Seq)))
+		if err != nil {
+			return nil, err
+		}
+		if len(entries) == 0 {
+			break
+		}
+		for _, last = range entries {
+			if err := audit.WriteLine(w, last); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if last.Hash != a.Hash {
+		return nil, errors.New("they changed after they were verified")
+	}
+	// The entry's own time makes the content the same on every replica.
+	signed, err := s.Signer.Sign(checkpoint.Checkpoint{Seq: a.Last, Hash: a.Hash, At: last.At})
+	if err != nil {
+		return nil, err
+	}
+	err = errors.Join(audit.WriteLine(w, api.AuditCheckpoint{Checkpoint: signed, PublicKey: s.Signer.PublicKey()}), w.Close())
+	return content.Bytes(), err
+}
+
+// readArchive verifies an archive and calls visit for its entries. They count only if the verdict
+// is OK. previous is the hash of the entry before the archive, or "" to accept any. An error means
+// that the storage failed.
+func (s *Service) readArchive(ctx context.Context, a db.Archive, previous string, visit func(api.AuditEntry)) (api.AuditVerdict, error) {
+	broken := func(reason string) (api.AuditVerdict, error) {
+		return api.AuditVerdict{VerifiedTo: a.First - 1, Head: previous, BrokenAt: a.First, Reason: reason}, nil
+	}
+	damaged := func(cause any) (api.AuditVerdict, error) {
+		return broken(fmt.Sprintf("the archive of entries %d to %d (%.80s) is damaged: %v; restore it from a backup", a.First, a.Last, a.Digest, cause))
+	}
+	stored, err := s.Blobs.Audit.Open(ctx, a.Digest)
+	switch {
+	case errors.Is(err, fs.ErrNotExist), api.IsCode(err, api.CodeInvalid):
+		return broken(s.missingArchive(a))
+	case err != nil:
+		return api.AuditVerdict{}, err
+	}
+	defer stored.Close()
+	var v audit.FileVerdict
+	start := previous
+	r, err := gzip.NewReader(stored)
+	if err == nil {
+		v, err = audit.ReadFile(r, audit.Known{After: a.First - 1, Signed: true}, func(e api.AuditEntry) {
+			if e.Seq == a.First {
+				start = e.PrevHash
+			}
+			visit(e)
+		})
+	}
+	switch {
+	case errors.Is(err, blob.ErrUnavailable), err != nil && ctx.Err() != nil:
+		return api.AuditVerdict{}, err
+	case err != nil:
+		return damaged(err)
+	case !v.OK:
+		return damaged(v.Reason)
+	case v.VerifiedTo != a.Last || v.Head != a.Hash || previous != "" && start != previous:
+		return damaged("it belongs to another log")
+	}
+	return v.AuditVerdict, nil
+}
+
+// verifyArchives verifies the chain from its first entry to the end of newest.
+func (s *Service) verifyArchives(ctx context.Context, newest db.Archive) (api.AuditVerdict, error) {
+	v := api.AuditVerdict{OK: true}
+	for v.OK && v.VerifiedTo < newest.Last {
+		next, err := s.ArchivesAfter(ctx, v.VerifiedTo, 1)
+		if err != nil {
+			return v, err
+		}
+		if len(next) == 0 || next[0].First != v.VerifiedTo+1 || next[0].Last >= newest.Last && next[0] != newest {
+			v.OK, v.BrokenAt = false, v.VerifiedTo+1
+			v.Reason = fmt.Sprintf("entry %d is missing: it is neither in the database nor in an archive", v.BrokenAt)
+			break
+		}
+		if v, err = s.readArchive(ctx, next[0], v.Head, func(api.AuditEntry) {}); err != nil {
+			return v, err
+		}
+	}
+	return v, nil
+}
+
+// verifyAudit verifies the archives and the entries that follow them.
+func (s *Service) verifyAudit(ctx context.Context) (api.AuditVerdict, error) {
+	live, newest, err := s.WalkAudit(ctx, func(api.AuditEntry, bool) {})
+	if err != nil {
+		return live, err
+	}
+	if archived, err := s.verifyArchives(ctx, newest); err != nil || !archived.OK {
+		return archived, s.archiveProblem(err)
+	}
+	if live.OK && newest.Last > 0 && !newest.Sealed(s.Signer.Verifier) {
+		return api.AuditVerdict{BrokenAt: newest.First, VerifiedTo: newest.First - 1,
+			Reason: fmt.Sprintf("entries up to %d are intact, but this control plane did not archive them; that is expected only from musterd adopt-master-key until the next archive", newest.Last)}, nil
+	}
+	return live, nil
+}
+
+// archiveProblem converts a failure of the blob store for the caller.
+func (s *Service) archiveProblem(err error) error {
+	if !errors.Is(err, blob.ErrUnavailable) {
+		return err
+	}
+	s.Log.Warn("cannot read an audit archive", "error", err)
+	return api.Problemf(api.CodeUnavailable, "cannot read the audit archives: %v; see the musterd log, then try again", blob.ErrUnavailable)
+}
+
+// auditWithArchives returns one page of the whole log. A page ends with its archive.
+func (s *Service) auditWithArchives(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
+	page := api.Page[api.AuditEntry]{}
+	if f.NewestFirst {
+		return page, api.Invalid("archived", "cannot be combined with newest_first")
+	}
+	f.After = cmp.Or(f.After, "0")
+	after, err := db.DecodeAuditCursor(f.After)
+	if err != nil {
+		return page, err
+	}
+	if live, err := s.Store.Audit(ctx, f); !api.IsCode(err, api.CodeGone) {
+		return live, err
+	}
+	next, err := s.ArchivesAfter(ctx, after, 1)
+	if err != nil || len(next) == 0 {
+		return page, err
+	}
+	end, limit := next[0].Last, cmp.Or(f.Limit, api.DefaultPageSize)
+	v, err := s.readArchive(ctx, next[0], "", func(e api.AuditEntry) {
+		if e.Seq > after && len(page.Items) < limit && f.Matches(e) {
+			if page.Items = append(page.Items, e); len(page.Items) == limit {
+				end = e.Seq
+			}
+		}
+	})
+	if err == nil && !v.OK {
+		err = api.Problemf(api.CodeGone, "cannot read archived audit entries: %s", v.Reason)
+	}
+	page.Next = api.AfterSeq(end).After
+	return page, s.archiveProblem(err)
+}
+
+// ActionArchiveAudit is the audit action that records a new archive.
+const ActionArchiveAudit = "archive_audit"
+
+// IsAuditExcerpt reports whether the database must keep a copy of e when e is archived. It
+// covers every query that uses db.SelectWithExcerpts.
+func IsAuditExcerpt(e api.AuditEntry) bool {
+	switch subjectType, _, _ := strings.Cut(e.Subject, "/"); {
+	case e.Seq == 1: // the planner's seed
+		return true
+	case subjectType == "registration":
+		return lifecycle.MayExtend(e)
+	case subjectType == "node", subjectType == "disk": // for a repeated expunge
+		return e.Action == string(lifecycle.Expunge) || e.Action == string(lifecycle.ExpungeDisk)
+	}
+	return e.Subject == "store" && e.Action == "backup" // for LastBackup
+}
+
+// RecordAuditArchive deletes the audit entries that an archive holds. The caller must have read
+// the archive back and verified it. See also db.Tx.AddArchive.
+func (s *Service) RecordAuditArchive(ctx context.Context, now time.Time, a db.Archive, excerpts []api.AuditEntry) error {
+	return s.Write(ctx, "recording an audit archive", now, api.SystemCaller, func(t *store.Tx) error {
+		if err := t.AddArchive(a, excerpts); err != nil {
+			return err
+		}
+		_, err := t.Audit(ActionArchiveAudit, "store", db.Detail{"first": a.First, "last": a.Last, "digest": a.Digest})
+		return err
+	})
+}

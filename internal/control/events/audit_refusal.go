@@ -1,0 +1,115 @@
+package events
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/refusal"
+	"muster.internal/internal/control/store"
+)
+
+// refusalBatch is the number of refusal entries per transaction.
+const refusalBatch = 100
+
+// A refusalLog holds this replica's refusals until they are in the audit log. Requests never
+// wait for that write, so refusing one stays cheap and works without the database.
+type refusalLog struct {
+	*refusal.Aggregator
+
+	saving  sync.Mutex
+	unsaved []refusal.Entry // taken from the aggregator, but not yet written
+}
+
+// ObserveRefusal counts a refused request for the audit log.
+func (s *Service) ObserveRefusal(f httpapi.Refusal) {
+	r := refusal.Refusal{Class: refusal.Anonymous, Source: f.Caller.Source, Operation: f.Operation, Request: f.Request, Code: string(f.Code), Reason: f.Reason}
+	caller := f.Caller
+	var wrong *auth.WrongPasswordError
+	var p *api.Problem
+	switch cert := f.Rejected.Certificate; {
+	case errors.As(f.Err, &wrong):
+		r.Class, r.Claimed = refusal.Login, "operator:"+wrong.Operator
+	case cert != nil:
+		if _, err := s.Authority.Verify(cert); err == nil {
+			caller.NodeID = cert.Subject.CommonName
+		}
+	case errors.As(f.Err, &p) && p.Type == api.TypeExpunged && f.Rejected.Bearer != "": // only for the right secret
+		caller.KeyID, _ = store.ParseSecretID(store.KeyPrefix, f.Rejected.Bearer)
+		caller.Scope = api.ScopeAgent
+	default:
+		r.Claimed = claimedIdentity(f.Rejected.Bearer)
+	}
+	switch r.Actor = caller.String(); {
+	case caller.IsMachine():
+		r.Class = refusal.Machine
+	case r.Actor != "anonymous":
+		r.Class = refusal.Operator
+	}
+	s.refusalCount.WithLabelValues(string(r.Class)).Inc()
+	s.refusals.Add(s.Now(), r)
+}
+
+// claimedIdentity returns the public ID in a well-formed key or token, or "".
+func claimedIdentity(bearer string) string {
+	for prefix, kind := range map[string]string{store.KeyPrefix: "key:", store.TokenPrefix: "token:"} {
+		if id, ok := store.ParseSecretID(prefix, bearer); ok && store.KeyIDPattern.MatchString(id) {
+			return kind + strings.Clone(id)
+		}
+	}
+	return ""
+}
+
+// saveRefusals writes the entries that take returns. After a failure it takes no more until
+// those are written, so the aggregator keeps counting in bounded memory.
+func (s *Service) saveRefusals(ctx context.Context, take func(time.Time) []refusal.Entry) error {
+	l := s.refusals
+	l.saving.Lock()
+	defer l.saving.Unlock()
+	if err := s.writeUnsavedRefusals(ctx); err != nil {
+		return err
+	}
+	l.unsaved = take(s.Now())
+	return s.writeUnsavedRefusals(ctx)
+}
+
+func (s *Service) writeUnsavedRefusals(ctx context.Context) error {
+	for l := s.refusals; len(l.unsaved) > 0; {
+		batch := make([]db.Refusal, min(refusalBatch, len(l.unsaved)))
+		for i := range batch {
+			batch[i] = refusalRecord(l.unsaved[i])
+		}
+		if err := s.AuditRefusals(ctx, s.Now(), batch); err != nil {
+			return err
+		}
+		l.unsaved = l.unsaved[len(batch):]
+	}
+	return nil
+}
+
+func refusalRecord(e refusal.Entry) db.Refusal {
+	d := db.Detail{"count": e.Count, "first_at": e.First.UTC()}
+	if e.Count > 1 {
+		d["last_at"] = e.Last.UTC()
+	}
+	if s := e.Summary; s != nil {
+		d["class"], d["actors"], d["sources"], d["operations"] = e.Class, s.Actors, s.Sources, s.Operations
+		return db.Refusal{Actor: api.SystemCaller.String(), Operation: "summary", Detail: d}
+	}
+	d["source"], d["request"], d["code"], d["reason"] = e.Source, e.Request, e.Code, e.Reason
+	if e.Claimed != "" {
+		d["claimed"] = e.Claimed
+	}
+	return db.Refusal{Actor: e.Actor, Operation: e.Operation, Detail: d}
+}
+
+// FlushRefusals writes all refusals that have been counted, whether or not they are due.
+func (s *Service) FlushRefusals(ctx context.Context) error {
+	return s.saveRefusals(ctx, s.refusals.TakeAll)
+}

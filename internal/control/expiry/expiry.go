@@ -1,0 +1,118 @@
+package expiry
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/erasure"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/registration"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// Tick expires overdue setups, claim codes, keys, rescue boots, service tag probes and
+// enrollment windows. It also ends the boot bus sessions of booters that have stopped
+// reporting.
+func (s *Service) Tick(ctx context.Context) error {
+	s.ticking.Lock()
+	defer s.ticking.Unlock()
+	s.LogClockStep()
+	now := s.Now() // read once, so a clock jump cannot reorder expirations
+	done, err := s.Expire(ctx, now)
+	if done != (Expired{}) {
+		s.Log.Info("expired overdue state", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "claims", done.Claims,
+			"erasures", done.Erasures, "nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
+			"purged_tokens", done.PurgedTokens, "purged_windows", done.PurgedWindows, "purged_claims", done.PurgedClaims)
+	}
+	if err == nil && now.Sub(s.History.ServingSince()) >= store.BooterSilence { // booters have had time to report
+		lost := 0
+		if lost, err = s.registration.EndSilentSessions(ctx, now); lost > 0 {
+			s.Log.Warn("marked machines as disconnected from the boot bus because their booters stopped reporting", "machines", lost)
+		}
+	}
+	return errors.Join(err, s.delivery.EmitFlapSummaries(ctx))
+}
+
+// Expired counts the items that one expiry pass ended.
+type Expired struct {
+	Setups, Codes, Keys, Rescues, Probes, Windows, Nodes int
+	Conflicts, Unapproved, NICs, Claims, Erasures        int
+	// Ended records that were deleted after their retention period.
+	PurgedTokens, PurgedWindows, PurgedClaims int
+}
+
+var (
+	overdueSetupsQuery  = db.Define("expiry/setups", `SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND (setup_deadline IS NULL OR setup_deadline <= $1) ORDER BY server_uuid`)
+	overdueCodesQuery   = db.Define("expiry/codes", `SELECT server_uuid FROM registrations WHERE claim_expires IS NOT NULL AND claim_expires <= $1 ORDER BY server_uuid`)
+	OverdueKeysQuery    = db.Define("expiry/keys", `SELECT server_uuid FROM registrations WHERE state = 'approved' AND credential = 'undelivered' AND (approved_at IS NULL OR approved_at <= $1) ORDER BY server_uuid`)
+	overdueRescuesQuery = db.Define("expiry/rescues", `SELECT mac FROM boot_records WHERE rescue_until IS NOT NULL AND rescue_until <= $1 ORDER BY mac`)
+	overdueProbesQuery  = db.Define("expiry/probes", `SELECT mac FROM boot_records WHERE probe_since IS NOT NULL AND probe_since <= $1 ORDER BY mac`)
+)
+
+// Expire ends everything whose deadline has passed. Each item gets its own transaction,
+// so that one failure does not block the others.
+func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
+	var done Expired
+	var first error
+	for _, w := range []struct {
+		q     *db.Query
+		until time.Time
+		count *int
+		one   func(t *store.Tx, key string) (bool, error)
+	}{
+		{overdueSetupsQuery, now, &done.Setups, registration.ExpireSetup},
+		{overdueCodesQuery, now, &done.Codes, registration.ExpireClaimCode},
+		{OverdueKeysQuery, now.Add(-lifecycle.ClaimDeadline), &done.Keys, registration.ExpireUndeliveredKey},
+		{erasure.OverdueErasuresQuery, now, &done.Erasures, erasure.ExpireErasure},
+		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
+		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},
+		{overdueProbesQuery, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},
+		{registration.OldTokensQuery, now.Add(-store.EndedRetention), &done.PurgedTokens, registration.PurgeToken},
+		{registration.OldWindowsQuery, now.Add(-store.EndedRetention), &done.PurgedWindows, registration.PurgeWindow},
+		{nodes.OldClaimsQuery, now.Add(-store.EndedRetention), &done.PurgedClaims, nodes.PurgeClaim},
+		{registration.ExpiredConflictsQuery, now.Add(-lifecycle.ConflictDeadline), &done.Conflicts, registration.ExpireConflict},
+		{registration.ExpiredRegistrationsQuery, now.Add(-lifecycle.UnapprovedDeadline), &done.Unapproved, registration.ExpireUnapproved},
+	} {
+		var keys []string
+		err := s.Read(ctx, "finding overdue items", func(r *db.ReadTx) error {
+			keys = keys[:0]
+			return r.Each(w.q, []any{db.Micros(w.until)}, func(scan func(...any) error) error {
+				keys = append(keys, "")
+				return scan(&keys[len(keys)-1])
+			})
+		})
+		for _, key := range keys {
+			ended := false
+			e := s.Write(ctx, "expiring an overdue item", now, api.SystemCaller, func(t *store.Tx) (err error) {
+				ended, err = w.one(t, key)
+				return err
+			})
+			if e != nil && !api.IsCode(e, api.CodeConflict) {
+				err = e
+			} else if ended {
+				*w.count++
+			}
+		}
+		if err != nil && first == nil {
+			first = err
+		}
+	}
+	nodes, err := s.nodes.AdvanceNodes(ctx, now)
+	if done.Nodes = nodes; err != nil && first == nil {
+		first = err
+	}
+	nics, err := s.netboot.ExpireUnannouncedNICs(ctx, now)
+	if done.NICs = nics; err != nil && first == nil {
+		first = err
+	}
+	claims, err := s.nodes.ExpireClaims(ctx, now)
+	if done.Claims = claims; err != nil && first == nil {
+		first = err
+	}
+	return done, first
+}

@@ -1,0 +1,198 @@
+package expiry
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// retentionInterval is the mean time between two runs of ApplyRetention.
+const retentionInterval = time.Hour
+
+// ApplyRetention archives old audit entries and deletes the rows that are past their retention.
+// Replicas may call it concurrently.
+func (s *Service) ApplyRetention(ctx context.Context) error {
+	archiveErr := s.events.ArchiveAudit(ctx)
+	deleted, pruneErr := s.Prune(ctx, s.Now())
+	for table, n := range deleted {
+		s.prunedRows.WithLabelValues(table).Add(float64(n))
+	}
+	return errors.Join(archiveErr, pruneErr)
+}
+
+// HistoryRetention is how long records of past work are kept. Their audit entries outlive them.
+const HistoryRetention = 365 * 24 * time.Hour
+
+// A retentionRule says what keeps tables from growing without limit. Every table needs one, and
+// docs/reference/retention.md is generated from them.
+type retentionRule struct {
+	Tables string // separated by spaces
+	Rule   string
+}
+
+var days = store.FormatDays
+
+var RetentionRules = []retentionRule{
+	{"audit", "Archived after `--audit-retention` days. Refused requests are aggregated."},
+	{"audit_archives", "One row per archive: one a day, or one per 5,000 entries. Kept, because verification needs all of them."},
+	{"audit_excerpts", "Copies of the archived entries that muster reads: the first, the last backup, new operators, expunges and registrations' state changes. A deleted registration's go when its last entry is archived."},
+	{"audit_head blueprint_target boot_policy budget master_key quorum_policy recovery", "One row."},
+	{"installation_keys", "Two rows."},
+	{"authorities", "One per rotation of the CA; kept."},
+	{"blob_leases", "Until they expire, after a day at most."},
+	{"lost_changes", "Those of the latest recovery."},
+	{"key_holders", "One per node that has the master key, and per former one until the key is rotated."},
+	{"replicas", "One per replica, until a day after its last report."},
+
+	{"registrations machines evidence distinct_machines sysinfos ticket_keys root_passwords foreign_workloads",
+		fmt.Sprintf("Per machine, until its registration is deleted. At most %d unapproved machines, each for %s, and %d conflicting ones.", store.MaxUnapprovedMachines, days(lifecycle.UnapprovedDeadline), store.MaxConflictingMachines)},
+	{"boot_records", fmt.Sprintf("One per NIC. At most %d belong to no machine, and those expire.", store.MaxUnannouncedNICs)},
+	{"boot_traces", "The latest per booter and NIC, for " + days(netboot.TraceRetention) + ", and at most 20,000."},
+	{"collections", fmt.Sprintf("The last %d inventories of each machine that is or was a node, and %d of any other.", store.MaxCollections, store.MaxUnadoptedCollections)},
+	{"unapproved_storage unapproved_totals", "One per unapproved or conflicting machine, and one per source of such machines."},
+	{"disk_locations", "One per disk and machine, until " + days(HistoryRetention) + " after the disk left it. At most 1024 former disks per machine."},
+	{"install_logs install_lines", fmt.Sprintf("The last %d logs of each machine, with %d lines each. A deleted machine's are kept for %s.", store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(HistoryRetention))},
+	{"enrollment_tokens windows claims", "Until " + days(store.EndedRetention) + " after they end."},
+	{"bmcs machine_ownership", "One per machine, until it is deleted. A graceful removal also deletes its BMC."},
+	{"tombstones", "One per expunged machine, until it is readmitted."},
+	{"revoked_keys", "One per revoked agent key, until its registration is deleted. An expunged machine's are kept, to refuse it."},
+
+	{"nodes disks", "One per node or disk that was ever admitted. Decommissioned ones are kept as the record of their removal."},
+	{"node_links node_mirrors node_reports node_commands node_holds quorum_members own_declarations delivery_failures log_excerpts secret_uses secret_pins", "Per node; new rows replace the old ones."},
+	{"quorums", "One per trust quorum that ever formed. A closed one is kept, because its certificate can recover disks."},
+	{"machine_erasures", "One per node whose machine's erasure was approved. A new approval replaces it."},
+	{"disk_health", "One per disk that is attached to a node or in service on it. The last ones are kept with the node."},
+	{"erasures", "One per approved erasure. Kept, because certificates of erasure are made from them."},
+	{"declarations", fmt.Sprintf("The last %d of each node.", store.MaxDeclarations)},
+	{"serial_sessions", "Only open sessions. One that a crashed replica left is deleted when the next is opened."},
+	{"log_streams", "Only open streams."},
+	{"grants", "Until " + days(HistoryRetention) + " after their revocation."},
+
+	{"blueprints", "The last 1,000 to 1,100."},
+	{"rollouts", fmt.Sprintf("The last %d of each module, and of reboots.", planning.MaxRolloutHistory)},
+	{"placements", "Until " + days(HistoryRetention) + " after their removal. Those lost with an expunged node or disk are kept with it."},
+	{"moves hook_calls", "Until " + days(HistoryRetention) + " after they end."},
+	{"modules", "One per version that an operator or key added. Kept, because a version number must never get another meaning."},
+	{"secret_versions", "Only versions that a node still uses."},
+
+	{"api_keys", "Until revoked, or " + days(HistoryRetention) + " after they expire."},
+	{"tokens", "Until they expire."},
+	{"idempotency_keys", fmt.Sprintf("For 24 hours, and at most %d per caller.", store.MaxIdempotencyKeys)},
+	{"webhook_deliveries", fmt.Sprintf("For %s after the last attempt. At most %d delivered and about %d pending ones per webhook.", days(webhooks.Retention), webhooks.MaxDelivered, api.WebhookQueueLimit)},
+	{"booters expected_machines expected_evidence firmware_minimums images operators packages providers secrets shared_identities webhooks", "Configuration; kept until an operator removes it."},
+	{"booter_keys", "Until the key is revoked or the booter is removed. At most 256 rows for each key."},
+}
+
+// A pruner deletes the rows of a table that match a condition on their age.
+type pruner struct {
+	table      string
+	age        time.Duration
+	batch      int // keys per transaction
+	find, drop *db.Query
+}
+
+// newPruner returns a pruner for the table that name begins with. In where, $1 is the time that is
+// age ago. Rows that share a key are deleted together.
+func newPruner(name, key string, batch int, age time.Duration, where string) pruner {
+	table, _, _ := strings.Cut(name, "/")
+	return pruner{table, age, batch,
+		db.Define("retention/find-"+name, `SELECT DISTINCT `+key+` FROM `+table+` WHERE `+where+` LIMIT $2`),
+		db.Define("retention/drop-"+name, `DELETE FROM `+table+` WHERE `+where+` AND `+key+` = $2`)}
+}
+
+const logOfDeletedMachine = `ended_at <= $1 AND NOT EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = install_logs.server_uuid)`
+
+// pruners covers the tables whose rows no other operation deletes.
+var pruners = []pruner{
+	newPruner("api_keys", "id", 100, HistoryRetention, `expires_at <= $1 AND scope <> 'agent'`),
+	newPruner("audit_excerpts", "subject", 100, 0, `at <= $1 AND seq > 1 AND substr(subject, 1, 13) = 'registration/'
+ AND NOT EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = substr(audit_excerpts.subject, 14))
+ AND NOT EXISTS (SELECT 1 FROM audit a WHERE a.subject = audit_excerpts.subject)`),
+	newPruner("audit_excerpts/backups", "subject", 1, 0, `at <= $1 AND subject = 'store' AND action = 'backup' AND seq > 1
+ AND EXISTS (SELECT 1 FROM audit_excerpts x WHERE x.subject = 'store' AND x.action = 'backup' AND x.seq > audit_excerpts.seq)`),
+	newPruner("disk_locations", "identity", 100, HistoryRetention, `until <= $1`),
+	newPruner("grants", "name", 100, HistoryRetention, `state = 'revoked' AND changed_at <= $1`),
+	newPruner("hook_calls", "call_id", 100, HistoryRetention, `done_at <= $1`),
+	newPruner("install_lines", "operation_id", 5, HistoryRetention,
+		`EXISTS (SELECT 1 FROM install_logs WHERE install_logs.operation_id = install_lines.operation_id AND `+logOfDeletedMachine+`)`),
+	newPruner("install_logs", "operation_id", 100, HistoryRetention,
+		logOfDeletedMachine+` AND NOT EXISTS (SELECT 1 FROM install_lines l WHERE l.operation_id = install_logs.operation_id)`),
+	newPruner("moves", "move_id", 100, HistoryRetention, `ended_at <= $1`),
+	newPruner("placements", "placement_id", 100, HistoryRetention, `state = 'removed' AND changed_at <= $1`),
+	newPruner("tokens", "id", 100, 0, `expires_at <= $1`),
+}
+
+// PrunedTables returns the tables that Prune deletes from.
+func PrunedTables() (tables []string) {
+	for _, p := range pruners {
+		tables = append(tables, p.table)
+	}
+	return slices.Compact(tables)
+}
+
+// Prune deletes the rows that are past their retention, and returns their number for each table
+// that it prunes. It searches outside of the writer and deletes in small transactions, so that
+// other writes never wait long.
+func (s *Service) Prune(ctx context.Context, now time.Time) (deleted map[string]int64, err error) {
+	deleted = map[string]int64{}
+	for _, p := range pruners {
+		n, failure := s.prune(ctx, now, p)
+		if deleted[p.table] += n; failure != nil {
+			err = errors.Join(err, fmt.Errorf("%s: %w", p.table, failure))
+		}
+	}
+	return deleted, err
+}
+
+func (s *Service) prune(ctx context.Context, now time.Time, p pruner) (total int64, err error) {
+	cutoff := db.Micros(now.Add(-p.age))
+	for {
+		var keys []string
+		if err := s.Read(ctx, "finding old rows", func(r *db.ReadTx) error {
+			keys = nil
+			return r.Each(p.find, []any{cutoff, p.batch}, func(scan func(...any) error) error {
+				keys = append(keys, "")
+				return scan(&keys[len(keys)-1])
+			})
+		}); err != nil || len(keys) == 0 {
+			return total, err
+		}
+		var deleted int64
+		if err := s.Write(ctx, "deleting old rows", now, api.SystemCaller, func(t *store.Tx) error {
+			deleted, t.LastSeenOnly = 0, true
+			for _, key := range keys {
+				n, err := t.Exec(p.drop, cutoff, key)
+				if deleted += n; err != nil {
+					return err
+				}
+			}
+			return nil
+		}); err != nil || deleted == 0 { // none: another replica is at work
+			return total, err
+		}
+		total += deleted
+	}
+}
+
+// newRetentionWait returns the pauses of ApplyRetention: a short one after the start, and then
+// retentionInterval. The jitter keeps replicas from doing the same work at once.
+func newRetentionWait() func(context.Context) {
+	pause := time.Minute
+	return func(ctx context.Context) {
+		ctxtime.Sleep(ctx, pause/2+rand.N(pause))
+		pause = retentionInterval
+	}
+}

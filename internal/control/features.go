@@ -1,0 +1,177 @@
+package control
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/apply"
+	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/doctor"
+	"muster.internal/internal/control/erasure"
+	"muster.internal/internal/control/events"
+	"muster.internal/internal/control/expiry"
+	"muster.internal/internal/control/grants"
+	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/images"
+	"muster.internal/internal/control/keys"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/control/quorums"
+	"muster.internal/internal/control/recovery"
+	"muster.internal/internal/control/registration"
+	"muster.internal/internal/control/replicas"
+	"muster.internal/internal/control/secrets"
+	"muster.internal/internal/control/selfhost"
+	"muster.internal/internal/control/status"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
+)
+
+// Features are the services of the control plane over one store. Each may use only those before it.
+type Features struct {
+	Core *core.Core
+
+	Replicas     *replicas.Service
+	Auth         *auth.Service
+	Keys         *keys.Service
+	Selfhost     *selfhost.Service
+	Webhooks     *webhooks.Service
+	Secrets      *secrets.Service
+	Images       *images.Service
+	Netboot      *netboot.Service
+	Quorums      *quorums.Service
+	Planning     *planning.Service
+	Registration *registration.Service
+	Grants       *grants.Service
+	Hardware     *hardware.Service
+	Power        *power.Service
+	Erasure      *erasure.Service
+	Nodes        *nodes.Service
+	Delivery     *delivery.Service
+	Recovery     *recovery.Service
+	Apply        *apply.Service
+	Events       *events.Service
+	Expiry       *expiry.Service
+	Status       *status.Service
+	Doctor       *doctor.Service
+}
+
+// NewFeatures wires the services together. It reads and writes nothing, and starts no task. What
+// needs the CA, the blob storage or the state directory works only in a Control.
+func NewFeatures(s *store.Store, cfg Config) *Features {
+	cfg = cfg.withDefaults()
+	c := core.New(s, cfg.Dir, core.NewClock(cfg.Now, cfg.SystemClock), cfg.Log)
+	keysConfig := keys.Config{TLSDir: cfg.tlsDir(), KeyFile: cfg.keyFile(), OwnsKeyFile: cfg.MasterKeyFile == "", Listen: cfg.Listen}
+	doctorConfig := doctor.Config{Listen: cfg.Listen, Names: cfg.Names, SingleSignOn: !cfg.SSO.IsZero()}
+
+	f := &Features{Core: c}
+	f.Replicas = replicas.New(c)
+	f.Auth = auth.New(c, auth.Config{SSO: cfg.SSO, PasswordChanged: cfg.passwordChanged})
+	f.Keys = keys.New(c, keysConfig, f.Replicas, f.Auth)
+	f.Selfhost = selfhost.New(c, selfhost.Config{Store: cfg.Store}, f.Replicas, f.Keys)
+	f.Webhooks = webhooks.New(c, cfg.WebhookAllow)
+	f.Secrets = secrets.New(c)
+	f.Images = images.New(c)
+	f.Netboot = netboot.New(c, f.Images)
+	f.Quorums = quorums.New(c)
+	f.Planning = planning.New(c, f.Webhooks, f.Secrets, f.Netboot)
+	f.Registration = registration.New(c, cfg.HeartbeatInterval, f.Replicas, f.Keys, f.Images, f.Netboot)
+	f.Grants = grants.New(c, grants.Config{Provider: cfg.Provider, Allow: cfg.ProviderAllow}, f.Planning)
+	f.Hardware = hardware.New(c, f.Planning)
+	f.Power = power.New(c, cfg.BMCAllow, f.Netboot, f.Planning, f.Registration)
+	f.Erasure = erasure.New(c, f.Replicas, f.Netboot, f.Planning, f.Power)
+	f.Nodes = nodes.New(c, f.Auth, f.Quorums, f.Planning, f.Power, f.Erasure)
+	f.Delivery = delivery.New(c, cfg.DisconnectAfter, f.Secrets, f.Replicas, f.Auth, f.Keys, f.Netboot, f.Quorums, f.Planning, f.Grants, f.Nodes)
+	f.Recovery = recovery.New(c, f.Keys, f.Planning, f.Delivery)
+	f.Apply = apply.New(c)
+	f.Events = events.New(c, cfg.AuditRetention, f.Auth, f.Planning, f.Registration, f.Hardware, f.Nodes, f.Recovery)
+	f.Expiry = expiry.New(c, f.Netboot, f.Registration, f.Nodes, f.Delivery, f.Events)
+	f.Status = status.New(c, f.Keys, f.Webhooks, f.Images, f.Netboot, f.Quorums, f.Planning, f.Registration, f.Grants, f.Hardware, f.Power, f.Erasure, f.Nodes, f.Delivery)
+	f.Doctor = doctor.New(c, doctorConfig, f.Replicas, f.Selfhost, f.Images, f.Netboot, f.Delivery, f.Recovery, f.Status)
+	c.Views = func(by api.Caller) core.Views { return f.Status.As(by) }
+	return f
+}
+
+// The aliases give the fields of operations distinct names.
+type (
+	replicasOperations     = *replicas.Service
+	authOperations         = auth.Operations
+	keysOperations         = keys.Operations
+	selfhostOperations     = selfhost.Operations
+	webhooksOperations     = webhooks.Operations
+	secretsOperations      = secrets.Operations
+	imagesOperations       = images.Operations
+	netbootOperations      = netboot.Operations
+	quorumsOperations      = quorums.Operations
+	planningOperations     = planning.Operations
+	registrationOperations = registration.Operations
+	grantsOperations       = grants.Operations
+	hardwareOperations     = hardware.Operations
+	powerOperations        = power.Operations
+	erasureOperations      = erasure.Operations
+	nodesOperations        = nodes.Operations
+	deliveryOperations     = delivery.Operations
+	recoveryOperations     = recovery.Operations
+	applyOperations        = apply.Operations
+	eventsOperations       = events.Operations
+	statusOperations       = status.Operations
+	doctorOperations       = *doctor.Service
+)
+
+// operations implements the API. Each of its methods comes from exactly one feature.
+type operations struct {
+	replicasOperations
+	authOperations
+	keysOperations
+	selfhostOperations
+	webhooksOperations
+	secretsOperations
+	imagesOperations
+	netbootOperations
+	quorumsOperations
+	planningOperations
+	registrationOperations
+	grantsOperations
+	hardwareOperations
+	powerOperations
+	erasureOperations
+	nodesOperations
+	deliveryOperations
+	recoveryOperations
+	applyOperations
+	eventsOperations
+	statusOperations
+	doctorOperations
+}
+
+// As returns the API's operations on behalf of a caller. They check only the permissions that depend
+// on a request's content; the code that calls As must check the others.
+func (f *Features) As(by api.Caller) httpapi.Session {
+	return &operations{
+		f.Replicas,
+		f.Auth.As(by),
+		f.Keys.As(by),
+		f.Selfhost.As(by),
+		f.Webhooks.As(by),
+		f.Secrets.As(by),
+		f.Images.As(by),
+		f.Netboot.As(by),
+		f.Quorums.As(by),
+		f.Planning.As(by),
+		f.Registration.As(by),
+		f.Grants.As(by),
+		f.Hardware.As(by),
+		f.Power.As(by),
+		f.Erasure.As(by),
+		f.Nodes.As(by),
+		f.Delivery.As(by),
+		f.Recovery.As(by),
+		f.Apply.As(by),
+		f.Events.As(by),
+		f.Status.As(by),
+		f.Doctor,
+	}
+}

@@ -1,0 +1,189 @@
+// Package feed wakes the requests that wait for a change. The change feed is the audit log, so it
+// includes the commits of other replicas.
+package feed
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const PageSize = 200 // audit entries read per query
+
+// A Watcher reads the change feed once for all long polls in this process and wakes
+// those that a change concerns. It runs only while it has users.
+type Watcher struct {
+	db        *db.DB
+	log       *slog.Logger
+	observers []func(context.Context, []api.AuditEntry)
+
+	Mu      sync.Mutex
+	users   int
+	waiting map[string]map[chan struct{}]struct{} // keyed by subject or node ID
+	stop    context.CancelFunc
+	work    sync.WaitGroup
+}
+
+// NewWatcher returns a watcher of d's change feed. The caller must call Close.
+func NewWatcher(d *db.DB, log *slog.Logger) *Watcher {
+	return &Watcher{db: d, log: log, waiting: map[string]map[chan struct{}]struct{}{}}
+}
+
+// Observe has f called after every read of the feed, with the new entries, if any, and before their
+// subjects are woken. Observers run in the order in which they were added, which must precede any use of w.
+func (w *Watcher) Observe(f func(context.Context, []api.AuditEntry)) {
+	w.observers = append(w.observers, f)
+}
+
+// Retain keeps the change feed watcher running until release is called.
+func (w *Watcher) Retain(ctx context.Context) (release func(), err error) {
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
+	if w.users == 0 {
+		pos, err := w.db.Head(ctx)
+		if err != nil {
+			return nil, err
+		}
+		var running context.Context
+		running, w.stop = context.WithCancel(context.Background())
+		w.work.Go(func() { w.run(running, pos) })
+	}
+	w.users++
+	return func() {
+		w.Mu.Lock()
+		defer w.Mu.Unlock()
+		if w.users--; w.users == 0 {
+			w.stop()
+		}
+	}, nil
+}
+
+// anySubject subscribes to entries of every subject.
+const anySubject = ""
+
+// WaitUntil calls check now and after each change to subject, until check returns true
+// or an error. Reaching the timeout or the end of ctx is not an error.
+func (w *Watcher) WaitUntil(ctx context.Context, subject string, wait time.Duration, check func() (content bool, err error)) error {
+	if wait <= 0 {
+		_, err := check()
+		return err
+	}
+	updates, leave, err := w.Subscribe(ctx, subject)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	timeout := time.After(wait)
+	for {
+		if content, err := check(); content || err != nil {
+			return err
+		}
+		select {
+		case <-updates:
+		case <-timeout:
+			_, err := check()
+			return err
+		case <-ctx.Done(): // the client disconnected or the server is stopping
+			return nil
+		}
+	}
+}
+
+// Subscribe returns a channel that signals entries for a subject or, given a bare node
+// ID, updates for that node's agent. Earlier entries are not signaled, so read the
+// database after subscribing.
+func (w *Watcher) Subscribe(ctx context.Context, subject string) (updates <-chan struct{}, leave func(), err error) {
+	end, err := w.Retain(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
+	ch := make(chan struct{}, 1)
+	if w.waiting[subject] == nil {
+		w.waiting[subject] = map[chan struct{}]struct{}{}
+	}
+	w.waiting[subject][ch] = struct{}{}
+	return ch, func() {
+		defer end()
+		w.Mu.Lock()
+		defer w.Mu.Unlock()
+		delete(w.waiting[subject], ch)
+		if len(w.waiting[subject]) == 0 {
+			delete(w.waiting, subject)
+		}
+	}, nil
+}
+
+// Close stops the watcher and waits for it to exit. There must be no remaining waiters.
+func (w *Watcher) Close() {
+	w.Mu.Lock()
+	if w.stop != nil {
+		w.stop()
+	}
+	w.Mu.Unlock()
+	w.work.Wait()
+}
+
+func (w *Watcher) run(ctx context.Context, pos int64) {
+	for ctx.Err() == nil {
+		changed := w.db.Committed()
+		entries, err := w.db.AuditAfter(ctx, pos, "", PageSize)
+		if err != nil {
+			if w.db.Outdated() != nil { // the polls then fail, and their clients move to an upgraded replica
+				w.WakeAll()
+			}
+			if ctx.Err() == nil {
+				w.log.Warn("cannot read the change feed for long polls; retrying", "error", err)
+				ctxtime.Sleep(ctx, time.Second)
+			}
+			continue
+		}
+		for _, observe := range w.observers {
+			observe(ctx, entries)
+		}
+		for _, e := range entries {
+			pos = e.Seq
+			w.Wake(e.Subject)
+			w.Wake(anySubject)
+		}
+		if len(entries) == PageSize {
+			continue
+		}
+		select {
+		case <-changed:
+		case <-w.db.PollTimer():
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (w *Watcher) WakeAll() {
+	w.Mu.Lock()
+	subjects := slices.Collect(maps.Keys(w.waiting))
+	w.Mu.Unlock()
+	for _, s := range subjects {
+		w.Wake(s)
+	}
+}
+
+func (w *Watcher) Wake(subject string) {
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
+	for ch := range w.waiting[subject] {
+		select {
+		case ch <- struct{}{}:
+		default: // already signaled
+		}
+	}
+}
+
+// CommitBatchDelay lets closely spaced commits be read together.
+const CommitBatchDelay = 20 * time.Millisecond

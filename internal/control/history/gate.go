@@ -1,0 +1,48 @@
+package history
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+)
+
+// RetrySeconds is how long a refused agent or booter waits before it asks again.
+const RetrySeconds = 5
+
+func ErrRecovering() error {
+	p := api.Problemf(api.CodeUnavailable, "the control plane is in recovery mode because its database went back in time; an admin must review it with muster recovery show, and resume")
+	p.Type, p.RetryAfter = api.TypeRecovery, RetrySeconds
+	return p
+}
+
+func (h *Cache) CheckNotRecovering(ctx context.Context) error {
+	v, err := h.Recent(ctx)
+	if err == nil && v.Active {
+		return ErrRecovering()
+	}
+	return err
+}
+
+// ServingSince returns when this replica began to serve booters: at its start, or at the end of
+// recovery mode.
+func (h *Cache) ServingSince() time.Time {
+	if v := h.latest.Load(); v != nil && v.ResumedAt.After(h.opened) {
+		return v.ResumedAt
+	}
+	return h.opened
+}
+
+// Recovering reports whether the control plane is in recovery mode. The answer is at most MaxLag old.
+func (h *Cache) Recovering(ctx context.Context) (bool, error) {
+	v, err := h.Recent(ctx)
+	return err == nil && v.Active, err
+}
+
+// UnlessRecovering calls work, except in recovery mode. Background tasks do not need it.
+func (h *Cache) UnlessRecovering(ctx context.Context, work func(context.Context) error) error {
+	if recovering, err := h.Recovering(ctx); err != nil || recovering {
+		return err
+	}
+	return work(ctx)
+}

@@ -1,0 +1,165 @@
+// Package history tells where the audit log stands, signs checkpoints of that position, and is the
+// gate that closes in recovery mode. Package recovery enters and leaves that mode.
+package history
+
+import (
+	"context"
+	"crypto/sha256"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/proto/checkpoint"
+)
+
+// MaxLag is the longest time a secret stays cached after another process (a
+// replica or an offline musterd command) revokes it. A revocation by this process
+// takes effect on the next request.
+const MaxLag = 250 * time.Millisecond
+
+// maxKnownCheckpoints bounds the checkpoints that need no second verification.
+const maxKnownCheckpoints = 50_000
+
+// A Cache holds the audit log's position and the state of recovery mode, so that most
+// requests need no query for them. Each read verifies that the database has not gone back.
+type Cache struct {
+	store    *store.Store
+	now      func() time.Time
+	opened   time.Time
+	onChange []func()
+
+	latest atomic.Pointer[View]
+
+	reading      sync.Mutex // guards the next two fields
+	failedAt     time.Time
+	failure      error
+	readsStarted atomic.Int64
+
+	mu    sync.Mutex
+	known map[[sha256.Size]byte]struct{} // hashes of signed checkpoints that need no further check
+}
+
+// A View is the result of one read.
+type View struct {
+	State
+	Head   db.Position
+	signed func() (string, error) // the checkpoint of head
+
+	readAt time.Time
+	number int64 // of the read
+}
+
+// New returns a cache of the history of s, for a replica that starts now.
+func New(s *store.Store, now func() time.Time) *Cache {
+	return &Cache{store: s, now: now, opened: now()}
+}
+
+// Opened returns when this replica started.
+func (h *Cache) Opened() time.Time { return h.opened }
+
+// OnChange has f called when recovery mode begins or ends, and after each change during it. Call it
+// before any other use of h.
+func (h *Cache) OnChange(f func()) { h.onChange = append(h.onChange, f) }
+
+// Epoch returns the epoch of the latest view, without a query. There must have been a view.
+func (h *Cache) Epoch() int64 { return h.latest.Load().Epoch }
+
+// Recent returns a view that is at most cacheLag old.
+func (h *Cache) Recent(ctx context.Context) (*View, error) {
+	if v := h.latest.Load(); v != nil && time.Since(v.readAt) < MaxLag {
+		return v, nil
+	}
+	return h.Current(ctx)
+}
+
+// Current returns a view that includes every change committed before the call.
+// Concurrent callers share one read, and one failure.
+func (h *Cache) Current(ctx context.Context) (*View, error) {
+	readsAtArrival := h.readsStarted.Load()
+	h.reading.Lock()
+	defer h.reading.Unlock()
+	prev := h.latest.Load()
+	if prev != nil && prev.number > readsAtArrival {
+		return prev, nil
+	}
+	if time.Since(h.failedAt) < MaxLag {
+		return nil, h.failure
+	}
+	v, err := h.read(ctx, prev)
+	if err != nil {
+		if ctx.Err() == nil {
+			h.failedAt, h.failure = time.Now(), err
+		}
+		return nil, err
+	}
+	if prev != nil && (prev.Active != v.Active || prev.Epoch != v.Epoch || v.Active && prev.Head != v.Head) { // nodes may need another check
+		for _, f := range h.onChange {
+			f()
+		}
+	}
+	h.latest.Store(v)
+	return v, nil
+}
+
+func (h *Cache) read(ctx context.Context, prev *View) (v *View, err error) {
+	v = &View{readAt: time.Now(), number: h.readsStarted.Add(1)}
+	if v.Head, err = h.store.Position(ctx); err != nil {
+		return nil, err
+	}
+	if prev != nil && prev.Head == v.Head { // the state changes only with an audit entry
+		v.State, v.signed = prev.State, prev.signed
+		return v, nil
+	}
+	if v.State, err = h.readState(ctx); err != nil {
+		return nil, err
+	}
+	v.signed = sync.OnceValues(func() (string, error) {
+		signed, err := h.SignCheckpoint(v.Head, v.Epoch)
+		h.Remember(sha256.Sum256([]byte(signed)))
+		return signed, err
+	})
+	return v, nil
+}
+
+func (h *Cache) SignCheckpoint(p db.Position, epoch int64) (string, error) {
+	return h.store.Signer.Sign(checkpoint.Checkpoint{Seq: p.Seq, Hash: p.Hash, Epoch: epoch, At: h.now()})
+}
+
+func (h *Cache) IsKnown(sum [sha256.Size]byte) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	_, known := h.known[sum]
+	return known
+}
+
+func (h *Cache) Remember(sum [sha256.Size]byte) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.known == nil || len(h.known) >= maxKnownCheckpoints {
+		h.known = map[[sha256.Size]byte]struct{}{}
+	}
+	h.known[sum] = struct{}{}
+}
+
+// Checkpoint returns a signed checkpoint that covers every change committed before the call. In
+// recovery mode it fails with api.TypeRecovery, so a response that includes it is safe to send.
+func (h *Cache) Checkpoint(ctx context.Context) (string, error) {
+	return signedView(h.Current(ctx))
+}
+
+// RecentCheckpoint is like Checkpoint, but may omit the changes of the last MaxLag.
+func (h *Cache) RecentCheckpoint(ctx context.Context) (string, error) {
+	return signedView(h.Recent(ctx))
+}
+
+func signedView(v *View, err error) (string, error) {
+	if err != nil {
+		return "", err
+	}
+	if v.Active {
+		return "", ErrRecovering()
+	}
+	return v.signed()
+}

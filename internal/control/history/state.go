@@ -1,0 +1,52 @@
+package history
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/proto/checkpoint"
+)
+
+var getRecoveryQuery = db.Define("recovery/get", `SELECT active, since, cause, restored_seq, restored_at, lost, resumed, journaled FROM recovery WHERE id = 1`)
+
+// A State is the stored state of recovery mode.
+type State struct {
+	Active bool
+	// Epoch is that of the checkpoints to sign. See checkpoint.Checkpoint.
+	Epoch int64
+	// ResumedAt is when the epoch began, and RestoredSeq the last audit entry before the latest
+	// recovery. They are zero if there has been none.
+	ResumedAt   time.Time
+	RestoredSeq int64
+
+	Since, RestoredAt time.Time
+	Cause             string
+	Lost              checkpoint.Checkpoint
+	Resumed           string // signed, so that write access to the database cannot raise Epoch
+	Journaled         bool   // a replica's journal had all the lost changes
+}
+
+// FindState reads the state of recovery mode.
+func FindState(from db.Querier, signer *checkpoint.Signer) (st State, err error) {
+	var since, restoredAt int64
+	var lost string
+	found, err := from.Get(getRecoveryQuery, nil, &st.Active, &since, &st.Cause, &st.RestoredSeq, &restoredAt, &lost, &st.Resumed, &st.Journaled)
+	if err != nil || !found {
+		return st, err
+	}
+	st.Since, st.RestoredAt = db.FromMicros(since), db.FromMicros(restoredAt)
+	st.Lost, _ = checkpoint.Parse(lost)     // zero if there is none
+	resumed, _ := signer.Verify(st.Resumed) // likewise
+	st.Epoch, st.ResumedAt = resumed.Epoch, resumed.At
+	return st, nil
+}
+
+// readState returns the state of recovery mode.
+func (h *Cache) readState(ctx context.Context) (st State, err error) {
+	err = h.store.Read(ctx, "reading the recovery state", func(r *db.ReadTx) (err error) {
+		st, err = FindState(r, h.store.Signer)
+		return err
+	})
+	return st, err
+}

@@ -1,0 +1,79 @@
+package keys
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/sys/metrics"
+)
+
+// RefreshAuthority follows a rotation of the CA by any replica.
+func (s *Service) RefreshAuthority(ctx context.Context) error {
+	s.refreshingCA.Lock() // an earlier read must not replace a later one
+	defer s.refreshingCA.Unlock()
+	stored, err := loadCAs(ctx, s.Store)
+	if err != nil {
+		return err
+	}
+	changed, err := s.Authority.Update(stored)
+	if changed {
+		s.auth.ForgetCallers() // it holds certificates that a retired CA signed
+		s.Log.Info("the trusted CAs have changed", "serving", s.Authority.Fingerprint(), "newest", s.Authority.Newest().Fingerprint())
+	}
+	return err
+}
+
+func (s *Service) CAStatus(ctx context.Context) (api.CAStatus, error) {
+	stored, status, err := s.AuthorityStatus(ctx, s.Now())
+	if err != nil {
+		return status, err
+	}
+	cas, err := parseCAs(stored)
+	for i, ca := range cas {
+		g := api.CAGeneration{Generation: ca.Generation, State: api.CAOld, Fingerprint: ca.Fingerprint(),
+			CreatedAt: stored[i].CreatedAt, NotAfter: ca.Certificate.NotAfter, RetiredAt: stored[i].RetiredAt}
+		if ca.Retired {
+			g.State = api.CARetired
+		} else if i == len(cas)-1 {
+			g.State = api.CACurrent
+		}
+		status.Generations = append(status.Generations, g)
+	}
+	return status, err
+}
+
+func (op Operations) RotateCA(ctx context.Context) (api.CAStatus, error) {
+	return op.afterCAChange(ctx, op.RotateAuthority(ctx, op.Now(), op.by, func(generation int64) (store.Authority, error) {
+		return NewStoredCA(generation, op.Clock.Latest())
+	}))
+}
+
+func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.CAStatus, error) {
+	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost dependents
+		return api.CAStatus{}, err
+	}
+	return op.afterCAChange(ctx, op.RetireAuthorities(ctx, op.Now(), op.by, r.Force))
+}
+
+func (s *Service) afterCAChange(ctx context.Context, err error) (api.CAStatus, error) {
+	if err != nil {
+		return api.CAStatus{}, err
+	}
+	if err := s.RefreshAuthority(ctx); err != nil { // the change has committed, and watchKeys retries
+		s.Log.Warn("cannot refresh the CA; will retry", "error", err)
+	}
+	return s.CAStatus(ctx)
+}
+
+var (
+	caRotatingGauge   = metrics.Gauge("muster_ca_rotating", "1 from `muster ca rotate` until `muster ca retire`, and otherwise 0.")
+	caDependentsGauge = metrics.Gauge("muster_ca_dependents", "Nodes, booters and enrollment tokens that still need the old CA.", "kind")
+)
+
+func (s *Service) collectCA(ctx context.Context, scrape metrics.Scrape) {
+	if _, status, err := s.AuthorityStatus(ctx, s.Now()); err == nil { // muster_database_up reports a failure
+		scrape.AddBool(caRotatingGauge, status.Rotating)
+		metrics.AddCounts(scrape, caDependentsGauge, status.DependentCounts, api.CADependentKinds...)
+	}
+}

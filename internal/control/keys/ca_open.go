@@ -1,0 +1,91 @@
+package keys
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"time"
+
+	"muster.internal/internal/control/pki"
+	"muster.internal/internal/control/store"
+)
+
+// OpenAuthority loads the CA from the database, after creating it if the database has none.
+func (s *Service) OpenAuthority(ctx context.Context, names []string) error {
+	dir := s.cfg.TLSDir
+	local, err := pki.ReadDirectory(dir)
+	if err != nil {
+		return err
+	}
+	stored, err := loadCAs(ctx, s.Store)
+	if err == nil && len(stored) == 0 {
+		if len(local) > 0 {
+			return ErrUnusedDatabase(dir)
+		}
+		if err = s.addFirstCA(ctx); err == nil {
+			stored, err = loadCAs(ctx, s.Store)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if len(local) > 0 {
+		if _, ok := pki.Find(stored, local[0]); !ok {
+			return fmt.Errorf("%s holds the CA sha256:%s, but this database's CA is sha256:%s; check --dir and --store. "+
+				"To use this directory with this database, move %s away", dir, local[0].Fingerprint(), stored[len(stored)-1].Fingerprint(), dir)
+		}
+	}
+	s.Authority, err = pki.OpenAuthority(dir, names, stored, s.Now, s.Clock.Latest)
+	return err
+}
+
+// addFirstCA creates the CA of an unused database.
+func (s *Service) addFirstCA(ctx context.Context) error {
+	ca, err := pki.NewCA(1, s.Clock.Latest())
+	if err != nil {
+		return err
+	}
+	a, err := storedForm(ca)
+	if err != nil {
+		return err
+	}
+	return s.AddFirstAuthority(ctx, s.Now(), a)
+}
+
+func ErrUnusedDatabase(dir string) error {
+	return fmt.Errorf("%s holds the CA of an installation, but the database is empty; check --store, or restore the database. "+
+		"To start a new installation, use an empty --dir", dir)
+}
+
+// loadCAs returns every generation of the CA, oldest first.
+func loadCAs(ctx context.Context, s *store.Store) ([]pki.CA, error) {
+	stored, err := s.Authorities(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return parseCAs(stored)
+}
+
+func parseCAs(stored []store.Authority) (_ []pki.CA, err error) {
+	all := make([]pki.CA, len(stored))
+	for i, a := range stored {
+		if all[i], err = pki.ParseCA(a.Certificate, a.Key); err != nil {
+			return nil, fmt.Errorf("CA %d in the database is damaged: %w; restore the database from a backup", a.Generation, err)
+		}
+		all[i].Generation, all[i].Retired = a.Generation, a.RetiredAt != nil
+	}
+	return all, nil
+}
+
+func storedForm(ca pki.CA) (store.Authority, error) {
+	key, err := x509.MarshalPKCS8PrivateKey(ca.Key)
+	return store.Authority{Generation: ca.Generation, Certificate: ca.PEM(), Key: key}, err
+}
+
+func NewStoredCA(generation int64, latest time.Time) (store.Authority, error) {
+	ca, err := pki.NewCA(generation, latest)
+	if err != nil {
+		return store.Authority{}, err
+	}
+	return storedForm(ca)
+}

@@ -1,0 +1,36 @@
+package planning
+
+import (
+	"encoding/json"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// CheckDeclaration rejects a declaration that the control plane may not send to an
+// agent, or that the agent would reject. It returns the declaration with its names
+// normalized.
+func CheckDeclaration(d resource.Declaration) (resource.Declaration, error) {
+	pins, parts, revocations := d.SecretVersions, d.Parts, d.Revocations
+	d.SecretVersions, d.Parts, d.Revocations = nil, nil, nil // only the control plane sets these, so Parse refuses them
+	text, err := json.Marshal(d)
+	if err != nil {
+		return d, err
+	}
+	if d, err = resource.Parse("declaration", text); err != nil {
+		p := api.Problemf(api.CodeInvalid, "the declaration is not valid")
+		for _, line := range strings.Split(err.Error(), "\n") {
+			p.Errors = append(p.Errors, api.FieldError{Field: "resources", Message: strings.TrimPrefix(line, "declaration: ")})
+		}
+		return d, p
+	}
+	if err := d.CheckRemote(); err != nil {
+		return d, api.Invalid("resources", "%v", err)
+	}
+	if err := d.CheckNotRedacted(); err != nil {
+		return d, api.Invalid("resources", "%v", err)
+	}
+	d.SecretVersions, d.Parts, d.Revocations = pins, parts, revocations
+	return d, nil
+}

@@ -1,0 +1,69 @@
+package planning
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.NodeEndpoint, error) {
+	selected, err := s.SelectNodes(ctx, selector)
+	if err != nil {
+		return nil, err
+	}
+	p := s.loop
+	p.Pass.Lock()
+	defer p.Pass.Unlock()
+	state, err := p.reader.ReadAll(ctx, s.Now())
+	if err != nil {
+		return nil, err
+	}
+	addresses, modules := ResolveAddresses(state.Nodes, state.Blueprint), placedModules(state.Blueprint)
+	var all []api.NodeEndpoint
+	for i := range state.Nodes {
+		n := state.Nodes[i].Node
+		if n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged || selected != nil && !selected[n.ID] {
+			continue
+		}
+		s.MarkConnected(&n)
+		// The planner ignores a reserved loopback address, as "muster dev" has, because
+		// other nodes cannot reach it. A tool on this host can.
+		address := cmp.Or(addresses[i].Addr, state.Nodes[i].ReservedAddress)
+		all = append(all, api.NodeEndpoint{ID: n.ID, Hostname: n.Hostname, Serial: n.Serial, Address: address, State: n.State, Policy: n.Policy,
+			Held: n.Held, Connected: n.Link != nil && n.Link.Linked, Labels: n.Labels, Modules: modules[n.ID]})
+	}
+	return all, nil
+}
+
+// placedModules returns the sorted names of the modules on each node of b, which may be
+// nil.
+func placedModules(b *api.Blueprint) map[string][]string {
+	if b == nil {
+		return nil
+	}
+	byNode := make(map[string][]string, len(b.Nodes))
+	for i := range b.Nodes {
+		var names []string
+		for k := range b.Nodes[i].Placements {
+			if p := &b.Nodes[i].Placements[k]; p.Declared() {
+				names = append(names, p.Module)
+			}
+		}
+		slices.Sort(names)
+		byNode[b.Nodes[i].ID] = slices.Compact(names)
+	}
+	return byNode
+}
+
+// SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
+func (s *Service) SelectNodes(ctx context.Context, selector string) (selected map[string]bool, err error) {
+	err = s.Read(ctx, "selecting nodes", func(r *db.ReadTx) (err error) {
+		selected, err = store.SelectNodes(r, selector)
+		return err
+	})
+	return selected, err
+}

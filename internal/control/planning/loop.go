@@ -1,0 +1,356 @@
+package planning
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/presence"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// Timing of the planning loop. Large fleets are planned less often: reading and
+// planning may use about a tenth of the time, or a quarter while the target is
+// changing, so that rollouts keep moving. Time spent saving and delivering a plan does
+// not lengthen the pause.
+const (
+	MinPlanPause     = 400 * time.Millisecond // minimum pause, which batches related changes
+	planInterval     = 10 * time.Second       // replan this often even without a change
+	MaxPlanPause     = 30 * time.Second       // upper bound on the pause
+	EvidenceInterval = time.Second            // replan this often while waiting for probes
+	maxProbePause    = 2 * time.Second        // upper bound on the pause after asking for probes
+
+	idlePauseFactor   = 10
+	activePauseFactor = 3
+)
+
+// PauseAfter returns the pause after a planning pass, given how long reading and
+// planning took and whether the target changed.
+func PauseAfter(took time.Duration, moved bool) time.Duration {
+	share := time.Duration(idlePauseFactor)
+	if moved {
+		share = activePauseFactor
+	}
+	return min(max(MinPlanPause, share*took), MaxPlanPause)
+}
+
+// A planLoop runs planning on this replica. All replicas plan from the same database,
+// and the first to set the target blueprint wins.
+type planLoop struct {
+	service *Service
+
+	Pass          sync.Mutex // serializes planning passes
+	reader        *FleetReader
+	planner       planner.Planner
+	renderer      *blueprint.Renderer // renderer for rendererFor
+	rendererFor   *api.Blueprint
+	links         []linkState   // agents' connection states in the last pass
+	took          time.Duration // time the last pass spent reading and planning
+	targetChanged bool          // whether the last pass changed the target
+	readVersion   int64         // fleet state version that the last pass read
+	idleVersion   int64         // fleet state version that needs no work while connection states are unchanged; 0 if none
+
+	// changed and head are the state of the change feed before the last pass. Only wait uses them.
+	changed <-chan struct{}
+	head    int64
+
+	Pause atomic.Int64 // pause after the last pass; read without holding pass
+
+	Reports atomic.Uint64 // number of reports so far
+
+	mu     sync.Mutex
+	Report api.PlanReport
+	at     time.Time
+	seed   uint64
+	waits  waitTimes
+}
+
+func newPlanLoop(s *Service) *planLoop {
+	return &planLoop{service: s, reader: s.NewFleetReader()}
+}
+
+// cachedRenderer returns a renderer for b, reusing it while the target is unchanged.
+func (p *planLoop) cachedRenderer(b *api.Blueprint) *blueprint.Renderer {
+	if b != nil && p.rendererFor != b {
+		p.rendererFor, p.renderer = b, blueprint.NewRenderer(b)
+	}
+	if b == nil {
+		return nil
+	}
+	return p.renderer
+}
+
+// RunPlanner runs one planning pass: it reads the fleet, sets a new target blueprint if the
+// plan changes anything, and executes the target. Losing the race to another replica is
+// not an error; the next pass starts from that replica's target. A pass is skipped if
+// the last one had nothing to do and nothing has changed since.
+func (s *Service) RunPlanner(ctx context.Context) error {
+	p := s.loop
+	p.Pass.Lock()
+	defer p.Pass.Unlock()
+	began := time.Now()
+	probing := false
+	defer func() {
+		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
+		p.Pause.Store(int64(PauseAfter(p.took, p.targetChanged)))
+		if probing { // the answers expire within seconds
+			p.Pause.Store(int64(min(PauseAfter(p.took, true), maxProbePause)))
+		}
+	}()
+	p.took, p.targetChanged = 0, false
+	state, sameLinks, err := p.readFleet(ctx)
+	if err != nil || !state.Planned {
+		return err
+	}
+	if sameLinks && state.Version == p.idleVersion {
+		p.touchReport()
+		return nil
+	}
+	p.idleVersion = 0
+	p.setSeed(state.Seed)
+	previous := state.Blueprint
+	if awaited := p.awaitedNode(&state); awaited != "" {
+		p.SetReport(api.PlanReport{Waits: []api.PlanLine{{Node: awaited, Text: "planning has not started: the control plane has just started and is waiting for agents to reconnect"}}})
+		if err := p.revokeOverlayPeers(ctx, &state); err != nil {
+			return err
+		}
+		_, err := p.executeTarget(ctx, state)
+		return err
+	}
+	if err := p.planNext(ctx, &state, began); err != nil {
+		return err
+	}
+	p.targetChanged = previous != state.Blueprint
+	busy, err := p.executeTarget(ctx, state)
+	probing = s.RequestProbes()
+	if _, due := s.NextPlan(); err == nil && !busy && !p.targetChanged && !due {
+		p.idleVersion = state.Version
+	}
+	return err
+}
+
+// readFleet returns the fleet state with current connection states, and reports whether
+// those are unchanged since the last pass.
+func (p *planLoop) readFleet(ctx context.Context) (state FleetState, sameLinks bool, err error) {
+	if _, due := p.service.NextPlan(); due {
+		p.reader.Refresh()
+	}
+	if state, err = p.reader.Read(ctx, p.service.Now()); err != nil || !state.Planned {
+		return state, false, err
+	}
+	cached := state.Version == p.readVersion
+	if p.readVersion = state.Version; p.refreshLinks(&state) {
+		return state, true, nil
+	}
+	// A node that seems to have disconnected may have moved to another replica since
+	// the state was cached.
+	if cached {
+		p.reader.Refresh()
+		if state, err = p.reader.Read(ctx, p.service.Now()); err == nil {
+			p.readVersion = state.Version
+			p.refreshLinks(&state)
+		}
+	}
+	return state, false, err
+}
+
+// RequestProbes asks this replica's agents for the probes that the last plan needs, and
+// reports whether it asked any. Every replica plans, so each asks its own agents.
+func (s *Service) RequestProbes() (asked bool) {
+	report, _ := s.LastPlan()
+	for _, node := range report.Probes {
+		if s.Presence.RequestProbe(s.Now(), node) {
+			s.Watcher.Wake(node)
+			asked = true
+		}
+	}
+	return asked
+}
+
+// NextPlan returns how soon the fleet must be planned again even if nothing changes. due
+// is false if the last plan waits neither for probes nor for time to pass.
+func (s *Service) NextPlan() (wait time.Duration, due bool) {
+	report, _ := s.LastPlan()
+	if due = !report.RetryAt.IsZero(); due {
+		wait = max(0, report.RetryAt.Sub(s.Now()))
+	}
+	if len(report.Probes) > 0 && (!due || wait > EvidenceInterval) {
+		return EvidenceInterval, true
+	}
+	return wait, due
+}
+
+// A linkState holds the properties of an agent's connection that affect planning.
+type linkState struct {
+	disconnected bool
+	generation   int64
+}
+
+// refreshLinks fills in the agents' current connection states and reports whether they
+// are unchanged since the last planning pass.
+func (p *planLoop) refreshLinks(state *FleetState) (same bool) {
+	now, previous := p.service.Now(), p.links
+	p.links = make([]linkState, len(state.Nodes))
+	for i := range state.Nodes {
+		n := &state.Nodes[i].Node
+		p.service.Presence.FillLink(now, n)
+		p.links[i] = linkState{disconnected: true}
+		if n.Link != nil {
+			p.links[i] = linkState{!n.Link.Linked, n.Link.CurrentGeneration}
+		}
+	}
+	return slices.Equal(previous, p.links)
+}
+
+// awaitedNode returns a node with placements whose agent may still reconnect after
+// startup, or "" if there is none. Planning must wait for it: assuming it is down would
+// remove its placements, and assuming it is up could remove others. A node whose
+// own connection broke is known to be down.
+func (p *planLoop) awaitedNode(state *FleetState) string {
+	if state.Blueprint == nil || p.service.Now().Sub(p.service.History.Opened()) >= presence.Grace {
+		return ""
+	}
+	placed := map[string]bool{}
+	for i := range state.Blueprint.Nodes {
+		n := &state.Blueprint.Nodes[i]
+		placed[n.ID] = len(n.Placements) > 0
+	}
+	for i := range state.Nodes {
+		n := &state.Nodes[i].Node
+		if placed[n.ID] && n.Link != nil && !n.Link.Linked && !n.Link.Broken && n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
+			return n.ID
+		}
+	}
+	return ""
+}
+
+// PlanningStopped begins the only line of a report while planning is stopped.
+const PlanningStopped = "planning is stopped: "
+
+// planNext plans the next blueprint and, if there is one, makes it the target. It
+// records the time spent since began.
+func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.Time) error {
+	in := p.buildInput(*state)
+	b, report := p.planner.Plan(in)
+	p.took = time.Since(began)
+	p.service.planDuration.Observe(p.took.Seconds())
+	if !state.Target.Planning {
+		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: PlanningStopped + state.Target.SetBy + " stopped it: " + state.Target.Reason}}}
+		p.SetReport(report)
+		return p.revokeOverlayPeers(ctx, state)
+	}
+	if report.Blueprint == "" {
+		p.SetReport(report)
+		return nil
+	}
+	if violations := blueprint.LintChild(&b, state.Blueprint); len(violations) > 0 {
+		for _, text := range violations {
+			report.Refused = append(report.Refused, api.PlanLine{Text: "the plan is invalid and was discarded: " + text})
+		}
+		p.service.planFailures.WithLabelValues(planFailedInvalid).Inc()
+		p.service.Log.Error("discarded a plan that violates an invariant", "rule", violations[0], "rules", len(violations))
+		report.Blueprint, report.Done = "", nil
+		p.SetReport(report)
+		return p.revokeOverlayPeers(ctx, state)
+	}
+	_, err := p.service.AdvanceTarget(ctx, p.service.Now(), api.SystemCaller, &b, report)
+	if api.IsCode(err, api.CodeConflict) {
+		p.service.Log.Debug("discarded a plan", "reason", err)
+		state.Blueprint = nil // the current target is now unknown
+		return nil
+	}
+	if err == nil {
+		state.Blueprint = &b
+		p.SetReport(report)
+	}
+	return err
+}
+
+func (p *planLoop) buildInput(state FleetState) planner.Input {
+	return BuildInput(state, p.cachedRenderer(state.Blueprint), p.service.Now())
+}
+
+func (p *planLoop) SetReport(r api.PlanReport) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.Report, p.at = r, p.service.Now()
+	p.waits = p.waits.stamp(&p.Report, p.at)
+	p.Reports.Add(1)
+}
+
+func (p *planLoop) setSeed(seed uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.seed = seed
+}
+
+// LastRun returns this replica's most recent planning run, or nil if there is none.
+func (s *Service) LastRun() *api.PlanRun {
+	p := s.loop
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.at.IsZero() {
+		return nil
+	}
+	return &api.PlanRun{At: p.at, Seed: strconv.FormatUint(p.seed, 10), Report: p.Report}
+}
+
+// touchReport records that the last plan is still current.
+func (p *planLoop) touchReport() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.at = p.service.Now()
+}
+
+// LastPlan returns the report and time of this replica's most recent plan. The report
+// lists what was done and what the plan is waiting for. The time is zero before the
+// first plan.
+func (s *Service) LastPlan() (api.PlanReport, time.Time) {
+	s.loop.mu.Lock()
+	defer s.loop.mu.Unlock()
+	return s.loop.Report, s.loop.at
+}
+
+// PlanCount returns a number that increases with each of this replica's plans.
+func (s *Service) PlanCount() uint64 { return s.loop.Reports.Load() }
+
+// wait returns when the next pass is due: after a pause, and then a change. Agents' reports to other
+// replicas do not count as one, so it also returns after planInterval.
+func (p *planLoop) wait(ctx context.Context) {
+	pause := max(MinPlanPause, time.Duration(p.Pause.Load())) // zero before the first pass
+	ctxtime.Sleep(ctx, pause+rand.N(pause/2))                 // jitter keeps replicas from planning in lockstep
+	p.waitForChange(ctx)
+	p.changed = p.service.Changed()
+	p.head, _ = p.service.ChangeHead(ctx) // a failure at worst causes another pass
+}
+
+// waitForChange waits for a local commit, a change feed entry from another replica, the
+// time at which the plan is due, or planInterval.
+func (p *planLoop) waitForChange(ctx context.Context) {
+	limit := planInterval
+	if wait, due := p.service.NextPlan(); due {
+		limit = min(limit, wait)
+	}
+	late := time.NewTimer(limit)
+	defer late.Stop()
+	for {
+		select {
+		case <-p.service.PollTimer():
+			if head, err := p.service.ChangeHead(ctx); err != nil || head == p.head {
+				continue
+			}
+		case <-p.changed:
+		case <-late.C:
+		case <-ctx.Done():
+		}
+		return
+	}
+}

@@ -1,0 +1,78 @@
+package planning
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
+)
+
+// Plan previews the planner's next steps, optionally assuming a hypothetical change.
+func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
+	var d api.PlanPreview
+	// The module is rendered with the nodes' hidden values, which its errors would quote. It is
+	// also compared with the stored one, which would confirm a guess of a hidden part.
+	if len(w.AddModules) > 0 {
+		if err := op.by.Require(api.ActPlanChange, "preview a module, which can read the nodes' hidden values"); err != nil {
+			return d, err
+		}
+	}
+	in, undelivered, err := op.ReadInput(ctx, !w.IsZero())
+	if err != nil {
+		return d, err
+	}
+	target, _, err := op.LoadTarget(ctx)
+	if err != nil {
+		return d, err
+	}
+	if d, err = planner.PreviewChange(in, w); err != nil {
+		return d, err
+	}
+	if w.Event == lifecycle.Quiesce || w.Event == api.WhatIfReboot || w.Event == api.WhatIfCutPower || w.Event == api.WhatIfUnserve {
+		if err := op.netboot.AddBootOutlooks(ctx, d.Impact.Nodes, w); err != nil {
+			return d, err
+		}
+	}
+	d.Last, d.DeliveryFailures = op.LastRun(), undelivered
+	if !target.Planning {
+		d.Stopped = target.SetBy + ": " + target.Reason
+		if !w.IsZero() {
+			d.Impact.Blocked = append(d.Impact.Blocked, "planning is paused, so the planner changes nothing until you run muster blueprint enable")
+		}
+	}
+	return d, nil
+}
+
+// GuardLoss returns the context for a request that treats nodes or disks as lost. Its transaction
+// fails if one that still works has the last copy of a module's data, unless abandon names that module.
+func (s *Service) GuardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string) (context.Context, error) {
+	seen, _, err := s.ReadInput(ctx, false)
+	return store.WithGuard(ctx, func(t *store.Tx) error { return t.CheckLoss(seen, nodeIDs, diskIDs, abandon) }), err
+}
+
+// ReadInput returns the planner input for the current fleet. If planning has never been
+// used, it has nodes only if allNodes is set.
+func (s *Service) ReadInput(ctx context.Context, allNodes bool) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
+	p := s.loop
+	p.Pass.Lock()
+	defer p.Pass.Unlock()
+	read := p.reader.Read
+	if allNodes {
+		read = p.reader.ReadAll
+	}
+	state, err := read(ctx, s.Now())
+	if err != nil {
+		return in, nil, err
+	}
+	for i := range state.Nodes {
+		if u := state.Nodes[i].DeliveryFailure; u != nil && state.Nodes[i].State != api.NodeDecommissioned {
+			undelivered = append(undelivered, *u)
+		}
+	}
+	if !p.refreshLinks(&state) {
+		p.idleVersion = 0 // the next planning pass has not seen these connection states
+	}
+	return p.buildInput(state), undelivered, nil
+}

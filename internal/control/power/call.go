@@ -1,0 +1,149 @@
+package power
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// savePowerTimeout limits saving a result, which continues during a shutdown.
+const savePowerTimeout = 5 * time.Second
+
+// callDueBMCs polls BMCs and carries out power actions. Each leased BMC gets its own goroutine, so
+// one that hangs holds up nothing but itself.
+func (s *Service) callDueBMCs(ctx context.Context) error {
+	leases, err := s.LeaseBMCs(ctx, s.Now(), s.MarkConnected)
+	for _, l := range leases {
+		s.Tasks.Go(func() { s.useBMCLease(ctx, l) })
+	}
+	return err
+}
+
+// A heldLease is a lease that is renewed while it is in use. Each renewal replaces it.
+type heldLease struct {
+	mu      sync.Mutex
+	current BMCLease
+}
+
+// renewBMCLease renews h until ctx ends. If it cannot, it calls onLost before the lease expires.
+func (s *Service) renewBMCLease(ctx context.Context, h *heldLease, onLost func()) {
+	const interval, safeTerm = BMCLeaseTerm / 4, BMCLeaseTerm * 3 / 4
+	expiry := time.AfterFunc(safeTerm, onLost)
+	defer expiry.Stop()
+	for ctxtime.Sleep(ctx, interval) == nil {
+		began := time.Now()
+		renewCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), interval)
+		h.mu.Lock()
+		renewed, held, err := s.RenewBMC(renewCtx, s.Now(), h.current)
+		h.current = renewed
+		h.mu.Unlock()
+		cancel()
+		if held {
+			expiry.Reset(safeTerm - time.Since(began))
+		} else if err == nil {
+			onLost()
+		}
+	}
+}
+
+// useBMCLease makes the calls of l, renewing it meanwhile, and saves their result.
+func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
+	h := &heldLease{current: l}
+	callCtx, stop := context.WithCancel(ctx)
+	var renewal sync.WaitGroup
+	renewal.Go(func() { s.renewBMCLease(callCtx, h, stop) })
+	seen, failure := s.callBMC(callCtx, l, h)
+	interrupted := callCtx.Err() != nil
+	stop()
+	renewal.Wait()
+	l = h.current
+	saveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), savePowerTimeout)
+	defer cancel()
+	var err error
+	switch {
+	case failure == nil:
+		err = s.ReleaseBMC(saveCtx, s.Now(), l, seen, "")
+	case interrupted:
+		err = s.AbandonBMC(saveCtx, s.Now(), l)
+	default:
+		err = s.ReleaseBMC(saveCtx, s.Now(), l, seen, describeBMCError(failure))
+	}
+	if err != nil {
+		s.Log.Warn("cannot save the result of a call to a BMC; the call is repeated when its lease expires", "machine", l.MachineID(), "error", err)
+	}
+}
+
+// callBMC carries out the lease's operation, if it has one, and then reads the power state.
+func (s *Service) callBMC(ctx context.Context, l BMCLease, h *heldLease) (PowerObservation, error) {
+	timeout := PowerPollTimeout
+	if l.Run != nil {
+		timeout = PowerActionTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	controller, err := s.connectBMC(ctx, l.BMC, l.LegacyBoot)
+	if err != nil {
+		return PowerObservation{State: api.PowerUnknown, At: s.Now()}, err
+	}
+	defer controller.Close()
+	if l.Run == nil {
+		return s.observePower(ctx, controller)
+	}
+	failure := s.runPowerAction(ctx, controller, l, h)
+	seen, _ := s.observePower(ctx, controller) // the action has read back its own effect
+	return seen, failure
+}
+
+// observePower takes the time first, so that the evidence is never older than it claims.
+func (s *Service) observePower(ctx context.Context, controller bmc.Controller) (seen PowerObservation, err error) {
+	seen.At = s.Now()
+	seen.State, err = controller.Power(ctx)
+	return seen, err
+}
+
+func (s *Service) runPowerAction(ctx context.Context, controller bmc.Controller, l BMCLease, h *heldLease) error {
+	switch action := l.Run.Action; action {
+	case api.PowerActionOn:
+		return controller.SetPower(ctx, api.PowerOn)
+	case api.PowerActionOff:
+		return controller.SetPower(ctx, api.PowerOff)
+	case api.PowerActionShutdown:
+		return controller.Shutdown(ctx)
+	case api.PowerActionCycle:
+		return s.cyclePower(ctx, controller, l, h)
+	case api.PowerActionNextBoot:
+		return controller.SetNextBoot(ctx, l.Run.Device)
+	case api.PowerActionIdentifyOn, api.PowerActionIdentifyOff:
+		return controller.SetIdentify(ctx, action == api.PowerActionIdentifyOn)
+	}
+	return fmt.Errorf("this version of musterd does not know the action %s; upgrade every replica", l.Run.Action)
+}
+
+// cyclePower powers the machine off and on. In between it checks that the cycle is still
+// allowed, because the machine may have been expunged meanwhile. It does not use the protocols'
+// own cycle commands: several vendors lack them, and their off phase can pass between two readings.
+func (s *Service) cyclePower(ctx context.Context, controller bmc.Controller, l BMCLease, h *heldLease) error {
+	if l.Run.OffAt.IsZero() {
+		if err := controller.SetPower(ctx, api.PowerOff); err != nil {
+			return err
+		}
+		h.mu.Lock()
+		proceed, err := s.SaveCycleOff(ctx, s.Now(), h.current, PowerObservation{State: api.PowerOff, At: s.Now()})
+		h.mu.Unlock()
+		if err != nil {
+			return fmt.Errorf("the machine was left off, because its state could not be saved: %w; run muster power on %s", err, l.MachineID())
+		} else if !proceed {
+			return errors.New("the machine was left off, because the cycle was canceled")
+		}
+	}
+	if err := controller.SetPower(ctx, api.PowerOn); err != nil {
+		return fmt.Errorf("the machine was powered off and may still be off: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,73 @@
+package power
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
+	"muster.internal/internal/control/egress"
+	"muster.internal/internal/control/store"
+)
+
+// resolveBMC returns address with its host replaced by an IP address that musterd may call.
+// The drivers get no name, so a later DNS answer cannot bypass the check.
+func (s *Service) resolveBMC(ctx context.Context, address string) (string, error) {
+	host, port, err := api.SplitBMCAddress(address)
+	if err != nil {
+		return "", api.Invalid("address", "%v", err)
+	}
+	ip, err := egress.Resolve(ctx, host, s.allow, "--bmc-allow")
+	switch {
+	case errors.As(err, new(*egress.RefusedError)):
+		return "", api.Invalid("address", "%v", err)
+	case err != nil:
+		return "", fmt.Errorf("cannot resolve the BMC's name %s; check it, or use its IP address", host)
+	case port == "":
+		return ip.String(), nil
+	}
+	return net.JoinHostPort(ip.String(), port), nil
+}
+
+// dialBMC logs in to a BMC and checks its identity. configure may be nil.
+func (s *Service) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.Identity, configure func(*bmc.Endpoint)) (bmc.Controller, error) {
+	address, err := s.resolveBMC(ctx, r.Address)
+	if err != nil {
+		return nil, err
+	}
+	e := bmc.Endpoint{Protocol: r.Protocol, Address: address, Username: r.Username, Password: r.Password, Fingerprint: r.Fingerprint, AllowCipherSuite3: r.AllowCipherSuite3}
+	if configure != nil {
+		configure(&e)
+	}
+	return bmc.Connect(ctx, e, id)
+}
+
+// connectBMC logs in to a confirmed BMC and checks that it still belongs to its machine. b comes
+// from a lease or a serial session. legacyBoot matters only to SetNextBoot. The
+// controller refuses every action unless b's operation is still pending.
+func (s *Service) connectBMC(ctx context.Context, b *store.BMC, legacyBoot bool) (bmc.Controller, error) {
+	credentials, err := s.BMCCredentials(b)
+	if err != nil {
+		return nil, err
+	}
+	return s.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, func(e *bmc.Endpoint) {
+		e.CipherSuite, e.LegacyBoot = b.CipherSuite, legacyBoot
+		e.BeforeRequest = func(ctx context.Context) error { return s.CheckPowerAction(ctx, b, s.MarkConnected) }
+	})
+}
+
+// bmcProblem turns the failure of a call to a BMC into an error for the operator. It is not
+// CodeUnavailable, because a client would retry that and could lock the BMC's account.
+func bmcProblem(err error) error {
+	if errors.As(err, new(*api.Problem)) {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "%s", describeBMCError(err))
+}
+
+// describeBMCError returns one printable line. It may quote the BMC, which is untrusted.
+func describeBMCError(err error) string {
+	return fmt.Sprintf("%.600s", api.OneLine(err.Error()))
+}

@@ -1,0 +1,63 @@
+package recovery
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+// ObserveCheckpoint implements httpapi.RecoveryGate. It enters recovery mode if the database
+// lacks a checkpoint that this installation signed. Anything else is ignored, so a client
+// cannot force the mode with a forged checkpoint.
+func (s *Service) ObserveCheckpoint(ctx context.Context, signed, source string) error {
+	sum := sha256.Sum256([]byte(signed))
+	if s.History.IsKnown(sum) {
+		return nil
+	}
+	cp, err := s.Signer.Verify(signed)
+	if err != nil {
+		return nil
+	}
+	found, err := s.Contains(ctx, db.Position{Seq: cp.Seq, Hash: cp.Hash})
+	if err == nil && !found {
+		err = s.enterRecovery(ctx, Evidence{Checkpoint: cp,
+			Cause: fmt.Sprintf("an agent or booter at %s has a checkpoint of audit entry %d, which the database lacks", source, cp.Seq)})
+	}
+	if err == nil {
+		s.History.Remember(sum)
+	}
+	return err
+}
+
+func (s *Service) enterRecovery(ctx context.Context, e Evidence) error {
+	e.OpenedAt = s.History.Opened()
+	entered, err := s.EnterRecovery(ctx, s.Now(), api.SystemCaller, e)
+	if err != nil {
+		return err
+	}
+	if entered {
+		s.Log.Error("the database went back in time; entered recovery mode", "cause", e.Cause)
+	}
+	_, err = s.History.Current(ctx)
+	return err
+}
+
+// Admit implements httpapi.RecoveryGate. In recovery mode any key or certificate may have been
+// revoked by a lost change, so it admits only operators, monitoring, and the reports of agents.
+// Polls are refused later, once they have shown which declaration the node has.
+func (s *Service) Admit(ctx context.Context, by api.Caller, actions []api.Action) error {
+	includes := func(some ...api.Action) bool {
+		return slices.ContainsFunc(actions, func(a api.Action) bool { return slices.Contains(some, a) })
+	}
+	switch {
+	case includes(api.ActHealth, api.ActLogin, api.ActMetricsRead, api.ActLink, api.ActRefresh):
+		return nil
+	case by.Operator != "" && !includes(api.ActRootPassword, api.ActTicketIssue): // these return machines' secrets
+		return nil
+	}
+	return s.History.CheckNotRecovering(ctx)
+}

@@ -1,0 +1,336 @@
+package recovery
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/feed"
+	"muster.internal/internal/domain/audit"
+	"muster.internal/internal/proto/checkpoint"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// HistoryDir is the part of the state directory that holds these files.
+const (
+	HistoryDir = "history"
+
+	checkpointFile = "checkpoint"      // signed, and at most a tick old
+	journalFile    = "changes.jsonl"   // the audit entries that isNotable selects
+	oldJournalFile = "changes.1.jsonl" // its predecessor
+	startFile      = "start"           // the number of the entry from which the journal has no gap
+
+	maxJournalBytes = 8 << 20 // about 20,000 entries
+)
+
+// localHistory is this replica's record, outside the database, of the audit log's position
+// and of its notable entries. It detects a database that went back while musterd was
+// stopped, and supplies the revocations to repeat.
+type localHistory struct {
+	dir    string
+	saving sync.Mutex // serializes saveCheckpoint
+
+	mu        sync.Mutex
+	saved     checkpoint.Checkpoint // the content of checkpointFile
+	lost      bool                  // the files hold changes that the database lacks, and stay as they are until an admin resumes
+	journaled int64                 // the journal is complete up to this entry
+	journal   *os.File              // nil until the first entry
+	size      int64
+	unsynced  bool
+}
+
+// isNotable reports whether an admin would want to know that e was lost: it may have taken
+// access away, or a person or their automation made it.
+func isNotable(e api.AuditEntry) bool {
+	kind, _, _ := strings.Cut(e.Subject, "/")
+	switch {
+	case api.IsRefusalSubject(e.Subject):
+		return false
+	case audit.EffectOf(e.Action) != audit.KeepsAccess:
+		return true
+	case strings.HasPrefix(e.Actor, "key:"): // booters and agents have keys too
+		return kind != "boot-record" && kind != "registration" && kind != "booter"
+	}
+	return strings.HasPrefix(e.Actor, "operator:") && e.Action != "login"
+}
+
+// OpenLocalHistory compares the state directory's record with the database, and enters recovery
+// mode if the database lacks part of it.
+func (s *Service) OpenLocalHistory(ctx context.Context) error {
+	l := &localHistory{dir: filepath.Join(s.Dir, HistoryDir)}
+	if err := os.MkdirAll(l.dir, 0o700); err != nil {
+		return err
+	}
+	saved, entries, err := l.load()
+	if err != nil {
+		return err
+	}
+	e := Evidence{Checkpoint: saved}
+	if n := len(entries); n > 0 && entries[n-1].Seq > saved.Seq {
+		last := entries[n-1]
+		e.Checkpoint = checkpoint.Checkpoint{Seq: last.Seq, Hash: last.Hash, Epoch: saved.Epoch, At: last.At}
+	}
+	found, err := s.Contains(ctx, db.Position{Seq: e.Checkpoint.Seq, Hash: e.Checkpoint.Hash})
+	if err != nil {
+		return err
+	}
+	if l.saved, l.lost = saved, !found; l.lost {
+		e.Cause = fmt.Sprintf("a replica's state directory records audit entry %d, which the database lacks", e.Checkpoint.Seq)
+		if e.Changes, err = s.lostChanges(ctx, entries); err != nil {
+			return err
+		}
+		e.JournalStart, e.HasJournal = l.start(entries)
+		if err := s.enterRecovery(ctx, e); err != nil {
+			return err
+		}
+		if err := s.keys.RefreshAuthority(ctx); err != nil { // the old CA may have been retired again
+			return err
+		}
+	}
+	v, err := s.History.Current(ctx)
+	if err != nil {
+		return err
+	}
+	if v.Active {
+		s.Log.Warn("in recovery mode: only operators are served, and nothing is planned or delivered; review with muster recovery show")
+	}
+	archived, err := s.NewestArchive(ctx)
+	if err != nil {
+		return err
+	}
+	l.journaled = max(saved.Seq, v.Head.Seq-maxJournalCatchUp, archived.Last)
+	if !l.lost && (l.journaled > saved.Seq || saved.Seq == 0 && len(entries) == 0) {
+		if err := l.setStart(l.journaled + 1); err != nil {
+			return err
+		}
+	}
+	s.local = l
+	return s.saveLocalHistory(ctx)
+}
+
+// start returns the audit entry from which the journal has every notable one. ok is false if
+// that is unknown.
+func (l *localHistory) start(entries []api.AuditEntry) (seq int64, ok bool) {
+	text, _ := os.ReadFile(filepath.Join(l.dir, startFile))
+	seq, err := strconv.ParseInt(string(text), 10, 64)
+	if _, err := os.Stat(filepath.Join(l.dir, oldJournalFile)); err == nil && len(entries) > 0 { // older ones may have been dropped
+		seq = max(seq, entries[0].Seq)
+	}
+	return seq, err == nil && len(entries) > 0
+}
+
+func (l *localHistory) setStart(seq int64) error {
+	return atomicfile.Replace(filepath.Join(l.dir, startFile), strconv.AppendInt(nil, seq, 10), 0o600)
+}
+
+// maxJournalCatchUp is the number of audit entries that a replica reads back when it starts.
+const maxJournalCatchUp = 10_000
+
+// lostChanges returns the entries, which are sorted, that the database lacks.
+func (s *Service) lostChanges(ctx context.Context, entries []api.AuditEntry) ([]api.AuditEntry, error) {
+	for i, e := range slices.Backward(entries) {
+		if found, err := s.Contains(ctx, db.Position{Seq: e.Seq, Hash: e.Hash}); err != nil || found {
+			return entries[i+1:], err // the hash chain covers all earlier ones
+		}
+	}
+	return entries, nil
+}
+
+// load returns the saved checkpoint, which is zero if there is none, and the sorted journal.
+func (l *localHistory) load() (saved checkpoint.Checkpoint, entries []api.AuditEntry, err error) {
+	for _, name := range []string{checkpointFile, oldJournalFile, journalFile} {
+		path := filepath.Join(l.dir, name)
+		text, err := os.ReadFile(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err == nil && name == checkpointFile {
+			// The signature is not verified: whoever can replace the key in the database must
+			// not be able to void this file.
+			saved, err = checkpoint.Parse(string(text))
+		}
+		if err != nil {
+			return saved, nil, fmt.Errorf("cannot read %s: %w; delete it if you are sure that the database is current", path, err)
+		}
+		for line := range bytes.Lines(text) {
+			var e api.AuditEntry
+			if json.Unmarshal(line, &e) == nil && e.Seq > 0 { // a power failure may have cut a line
+				entries = append(entries, e)
+			}
+		}
+	}
+	slices.SortFunc(entries, func(a, b api.AuditEntry) int { return cmp.Compare(a.Seq, b.Seq) })
+	return saved, slices.CompactFunc(entries, func(a, b api.AuditEntry) bool { return a.Hash == b.Hash }), nil
+}
+
+// Record appends the notable ones among consecutive entries to the journal. After a commit it
+// runs before the change is acknowledged, so a crash of musterd cannot lose a revocation.
+func (l *localHistory) Record(entries []api.AuditEntry) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.lost || len(entries) == 0 {
+		return nil
+	}
+	var text []byte
+	for _, e := range entries {
+		if e.Seq > l.journaled && isNotable(e) {
+			line, err := json.Marshal(e)
+			if err != nil {
+				return err
+			}
+			text = append(append(text, '\n'), line...) // the leading newline ends a line that was cut
+		}
+	}
+	if err := l.append(text); err != nil {
+		return err
+	}
+	if entries[0].Seq <= l.journaled+1 { // otherwise saveLocalHistory fetches the entries in between
+		l.journaled = max(l.journaled, entries[len(entries)-1].Seq)
+	}
+	return nil
+}
+
+func (l *localHistory) append(text []byte) (err error) {
+	if len(text) == 0 {
+		return nil
+	}
+	path := filepath.Join(l.dir, journalFile)
+	if l.size > maxJournalBytes {
+		if err := errors.Join(l.closeJournal(), os.Rename(path, filepath.Join(l.dir, oldJournalFile))); err != nil {
+			return err
+		}
+	}
+	if l.journal == nil {
+		if l.journal, err = os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600); err != nil {
+			return err
+		}
+		if info, err := l.journal.Stat(); err == nil {
+			l.size = info.Size()
+		}
+	}
+	n, err := l.journal.Write(text)
+	l.size, l.unsynced = l.size+int64(n), true
+	return err
+}
+
+func (l *localHistory) closeJournal() error {
+	f := l.journal
+	if l.journal, l.size, l.unsynced = nil, 0, false; f == nil {
+		return nil
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// saveLocalHistory adds other processes' changes to the journal, and saves a checkpoint.
+func (s *Service) saveLocalHistory(ctx context.Context) error {
+	v, err := s.History.Current(ctx)
+	if err != nil {
+		return errors.Join(err, s.SaveCheckpoint())
+	}
+	if !v.Active {
+		if err := s.local.discardLost(v.RestoredSeq); err != nil {
+			return err
+		}
+	}
+	for pos, lost := s.local.position(); !lost && pos < v.Head.Seq; {
+		entries, err := s.AuditAfter(ctx, pos, "", feed.PageSize)
+		if err == nil {
+			err = s.local.Record(entries)
+		}
+		if err != nil || len(entries) == 0 {
+			return errors.Join(err, s.SaveCheckpoint())
+		}
+		pos = entries[len(entries)-1].Seq
+	}
+	return s.SaveCheckpoint()
+}
+
+func (l *localHistory) position() (journaled int64, lost bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.journaled, l.lost
+}
+
+// discardLost deletes a record whose loss an admin has accepted. The new journal starts after
+// the entry restoredSeq, so that it has the revocations made during the recovery.
+func (l *localHistory) discardLost(restoredSeq int64) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.lost {
+		return nil
+	}
+	if err := l.setStart(restoredSeq + 1); err != nil {
+		return err
+	}
+	for _, name := range []string{oldJournalFile, journalFile, checkpointFile} {
+		if err := os.Remove(filepath.Join(l.dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	l.lost, l.saved, l.journaled = false, checkpoint.Checkpoint{}, restoredSeq
+	return nil
+}
+
+// SaveCheckpoint makes the journal durable and saves the newest position that this process has
+// seen. It needs no database.
+func (s *Service) SaveCheckpoint() error {
+	l := s.local
+	l.saving.Lock()
+	defer l.saving.Unlock()
+	l.mu.Lock()
+	p, epoch := s.LastSeenPosition(), s.History.Epoch()
+	journal, unsynced := l.journal, l.unsynced
+	current := l.lost || l.saved.Seq == p.Seq && l.saved.Epoch == epoch
+	l.unsynced = false
+	l.mu.Unlock() // commits must not wait for the disk
+	if unsynced {
+		_ = journal.Sync() // fails only if it was closed, and so synced, meanwhile, or like the write below
+	}
+	if current {
+		return nil
+	}
+	signed, err := s.History.SignCheckpoint(p, epoch)
+	if err == nil {
+		err = atomicfile.Replace(filepath.Join(l.dir, checkpointFile), []byte(signed), 0o600)
+	}
+	if err == nil {
+		l.mu.Lock()
+		l.saved = checkpoint.Checkpoint{Seq: p.Seq, Epoch: epoch}
+		l.mu.Unlock()
+	}
+	return err
+}
+
+func (l *localHistory) Close() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.closeJournal()
+}
+
+// CloseLocalHistory saves a last checkpoint if save is set, and closes the journal. It does nothing
+// before OpenLocalHistory.
+func (s *Service) CloseLocalHistory(save bool) (err error) {
+	if s.local == nil {
+		return nil
+	}
+	if save {
+		err = s.SaveCheckpoint()
+	}
+	return errors.Join(err, s.local.Close())
+}
+
+// RecordCommit adds the audit entries of a commit to the journal. After a failure, the task
+// "checkpoint" tries again and reports it.
+func (s *Service) RecordCommit(entries []api.AuditEntry) { _ = s.local.Record(entries) }

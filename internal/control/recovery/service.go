@@ -1,0 +1,42 @@
+// Package recovery stores recovery mode, which the control plane enters when its database has
+// gone back in time, and repeats the revocations that the database lost.
+package recovery
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/keys"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/task"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
+type Service struct {
+	*core.Core
+	keys     *keys.Service
+	planning *planning.Service
+	delivery *delivery.Service
+
+	local *localHistory // nil until OpenLocalHistory
+}
+
+// New returns the service, and adds its tasks to c.
+func New(c *core.Core, keys *keys.Service, planning *planning.Service, delivery *delivery.Service) *Service {
+	s := &Service{Core: c, keys: keys, planning: planning, delivery: delivery}
+	s.Tasks.Add(task.Task{
+		Name: "checkpoint", Interval: task.Tick, Run: s.saveLocalHistory,
+		DuringRecovery: true, // revocations made during it must not be lost either
+		Failure:        "cannot save a checkpoint in the state directory; will retry",
+	})
+	return s
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

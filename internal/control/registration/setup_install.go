@@ -1,0 +1,249 @@
+package registration
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/proto/setup"
+)
+
+// planInstall builds the plan of a setup that writes a cloud image to a disk.
+func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRequest) (p api.SetupPlan, err error) {
+	r := in.Registration
+	image, err := s.images.Image(ctx, q.Image)
+	if api.IsCode(err, api.CodeNotFound) {
+		return p, api.Invalid("image", "there is no image %.80s; list images with muster image ls, or add one with muster image import", q.Image)
+	} else if err != nil {
+		return p, err
+	}
+	install, err := describeInstall(image, in, q)
+	if err != nil {
+		return p, err
+	}
+	if q.Hostname == "" && in.Expected != nil {
+		q.Hostname = in.Expected.Hostname
+	}
+	q.Hostname = cmp.Or(q.Hostname, defaultHostname(r))
+	if err := s.CheckHostnameAvailable(ctx, q.Hostname, r.ServerUUID); err != nil {
+		return p, err
+	}
+	if p, err = disklayout.RealizeInstall(r.ServerUUID, r.Serial, r.Disks, q, install.Disk.Size+api.InstallOverhead, in.Reserved...); err != nil {
+		return p, err
+	}
+	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, install, in, q))
+	p.Install, p.Image, p.PublicKey = install, &api.ImageRef{Name: image.Name, Digest: image.Digest}, in.Session.PublicKey
+	p.Digest = setup.PlanDigest(p)
+	return p, nil
+}
+
+// installWarnings returns the reasons why the installed system may be out of reach.
+func installWarnings(p api.SetupPlan, install *api.ImageInstall, in SetupInputs, q api.SetupRequest) (all []string) {
+	switch hasKeys := len(install.SSHKeys) > 0; {
+	case !hasKeys && q.UserData == "":
+		all = append(all, "nobody will be able to log in: the setup has no SSH key and no user data; add a key with --ssh-key")
+	case hasKeys && dropsDefaultUser(q.UserData):
+		all = append(all, `the SSH keys will not work: they are for the image's default user, which the user data's "users" leaves out; add "- default" to that list`)
+	}
+	if in.SecureBoot == api.SecureBootOn {
+		all = append(all, "Secure Boot is on: the image boots only if its shim and GRUB are signed and recent")
+	}
+	if in.Firmware == "bios" && slices.ContainsFunc(p.Unused, func(u api.UnusedDisk) bool { return !u.Removable }) {
+		all = append(all, "BIOS boots only its first hard disk; make sure that is "+p.Members()[0].Describe())
+	}
+	return all
+}
+
+// defaultHostname keeps a machine's name. Without one, cloud-init would call every machine
+// by the distribution's default.
+func defaultHostname(r api.Registration) string {
+	for _, name := range []string{r.Hostname, strings.ToLower(r.Serial)} {
+		if api.ValidHostname(name) {
+			return name
+		}
+	}
+	return r.ServerUUID
+}
+
+// describeInstall checks that the machine can boot image, and collects cloud-init's inputs.
+func describeInstall(image api.Image, in SetupInputs, q api.SetupRequest) (*api.ImageInstall, error) {
+	v, err := chooseVariant(image, in)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkUserData(q.UserData); err != nil {
+		return nil, err
+	}
+	install := &api.ImageInstall{Arch: v.Arch, File: v.Files[0], Disk: *v.Disk, UserDataSize: len(q.UserData)}
+	if install.SSHKeys, err = netboot.CheckSSHKeys(q.SSHKeys); err != nil {
+		return nil, err
+	}
+	for _, key := range in.Policy.SSHKeys {
+		if !slices.Contains(install.SSHKeys, key) {
+			install.SSHKeys = append(install.SSHKeys, key)
+		}
+	}
+	network, err := installNetwork(q.Network, in)
+	if err != nil {
+		return nil, err
+	}
+	install.NetworkConfig = string(network.Netplan())
+	return install, nil
+}
+
+func chooseVariant(image api.Image, in SetupInputs) (v api.ImageVariant, err error) {
+	isStockAgent := in.Session.ID != "" && in.Session.PublicKey == ""
+	switch {
+	case image.Kind != api.CloudImage:
+		return v, api.Invalid("image", "%s boots from the network and is not a cloud image; set the machine up without --image, then run muster node reboot NODE --image %[1]s", image.Name)
+	case in.InstallArch == "" || isStockAgent:
+		return v, api.Invalid("image", "the agent that the machine booted cannot install cloud images; build a new image, select it with muster policy set --enrollment-image, and restart the machine")
+	}
+	i := slices.IndexFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == in.InstallArch })
+	if i < 0 {
+		return v, api.Invalid("image", "%s is for %s, but the machine's architecture is %s; import the distribution's %[3]s image", image.Name, image.Variants[0].Arch, in.InstallArch)
+	}
+	if v = image.Variants[i]; !slices.Contains(v.Disk.Firmware, in.Firmware) {
+		return v, api.Invalid("image", "%s has a boot loader only for %s, but the machine booted with %s; change the firmware's boot mode, or use another image",
+			image.Name, strings.ToUpper(v.Disk.Firmware[0]), strings.ToUpper(in.Firmware))
+	}
+	return v, nil
+}
+
+// userDataPrefixes are the first characters of the formats that cloud-init accepts. It ignores
+// anything else with no more than a line in its log.
+var userDataPrefixes = []string{"#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:", "content-type:", "mime-version:"}
+
+// checkUserData never quotes the data, which can hold secrets.
+func checkUserData(data string) error {
+	start := strings.ToLower(strings.TrimSpace(data))
+	switch firstLine, _, _ := strings.Cut(start, "\n"); {
+	case data == "":
+	case len(data) > api.MaxUserData:
+		return api.Invalid("user_data", "has %d bytes, but the limit is %d; let it download large files", len(data), api.MaxUserData)
+	case !utf8.ValidString(data) || strings.ContainsRune(data, 0):
+		return api.Invalid("user_data", "must be UTF-8 text")
+	case !slices.ContainsFunc(userDataPrefixes, func(prefix string) bool { return strings.HasPrefix(start, prefix) }):
+		return api.Invalid("user_data", "cloud-init would ignore it; its first line must be #cloud-config, #! and an interpreter, or a MIME header")
+	case strings.TrimSpace(firstLine) == "#cloud-config":
+		var document yaml.Node
+		if err := yaml.Unmarshal([]byte(data), &document); err != nil {
+			line := 0
+			fmt.Sscanf(err.Error(), "yaml: line %d:", &line)
+			return api.Invalid("user_data", "is not valid YAML at or after line %d; check it with cloud-init schema --config-file", max(line, 1))
+		}
+		if len(document.Content) > 0 && document.Content[0].Kind != yaml.MappingNode {
+			return api.Invalid("user_data", "a #cloud-config must be a YAML mapping; check it with cloud-init schema --config-file")
+		}
+		if _, found := cloudConfig(data)["vendor_data"]; found {
+			return api.Invalid("user_data", "must not set vendor_data, because muster installs its agent through the vendor data; remove that key")
+		}
+	}
+	return nil
+}
+
+// cloudConfig returns the keys of user data, or nil if it is not a valid #cloud-config.
+func cloudConfig(data string) map[string]yaml.Node {
+	var document yaml.Node
+	if !strings.HasPrefix(strings.ToLower(strings.TrimSpace(data)), "#cloud-config") || yaml.Unmarshal([]byte(data), &document) != nil ||
+		len(document.Content) == 0 || document.Content[0].Kind != yaml.MappingNode {
+		return nil
+	}
+	keys := map[string]yaml.Node{} // unlike this library, cloud-init accepts a repeated key
+	for pair := range slices.Chunk(document.Content[0].Content, 2) {
+		keys[pair[0].Value] = *pair[1]
+	}
+	return keys
+}
+
+// dropsDefaultUser reports whether user data replaces the image's users with a list that lacks its
+// default user.
+func dropsDefaultUser(data string) bool {
+	config := cloudConfig(data)
+	users := config["users"]
+	return users.Kind == yaml.SequenceNode && config["user"].Kind == 0 && !slices.ContainsFunc(users.Content, func(u *yaml.Node) bool {
+		var user struct{ Name string }
+		return u.Value == "default" || u.Decode(&user) == nil && user.Name == "default"
+	})
+}
+
+// checkPoolRequest rejects the options that only a cloud image can use.
+func checkPoolRequest(q api.SetupRequest) error {
+	const needsImage = "applies only to a cloud image; add --image, or leave it out"
+	switch {
+	case len(q.SSHKeys) > 0:
+		return api.Invalid("ssh_keys", needsImage)
+	case q.Network != "":
+		return api.Invalid("network", needsImage+" and declare a network resource after the setup")
+	case q.UserData != "":
+		return api.Invalid("user_data", needsImage)
+	}
+	return nil
+}
+
+// installNetwork returns the operator's network configuration, or else one in which the boot NIC
+// keeps its address.
+func installNetwork(text string, in SetupInputs) (*resource.Network, error) {
+	if text == "" {
+		return &resource.Network{Ethernets: map[string]resource.Ethernet{
+			"boot0": {Match: &resource.NICMatch{MACAddress: in.MAC}, LinkSettings: bootNICSettings(in)},
+		}}, nil
+	}
+	n, err := resource.ParseNetwork("the configuration", []byte(text))
+	if err != nil {
+		return nil, api.Invalid("network", "%v", err)
+	}
+	// Nothing could undo these mistakes: the machine would never connect.
+	if !slices.ContainsFunc(n.Links(), func(l resource.Link) bool {
+		return len(l.Addresses) > 0 || bool(l.DHCP4 || l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA)
+	}) {
+		return nil, api.Invalid("network", "no interface gets an address; set addresses, dhcp4, dhcp6 or accept-ra")
+	}
+	for _, id := range slices.Sorted(maps.Keys(n.Ethernets)) {
+		e, macs := n.Ethernets[id], in.Registration.MACs
+		if e.Match != nil && e.Match.MACAddress != "" && !bool(e.Optional) && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {
+			return nil, api.Invalid("network", "interface %s matches %s, but the machine's NICs are %s", id, e.Match.MACAddress, strings.Join(macs, ", "))
+		}
+	}
+	// Without netplan, as on Rocky, cloud-init finds a bond's members and a VLAN's link by name.
+	for _, l := range n.Links() {
+		for _, id := range l.Lower {
+			if e := n.Ethernets[id]; e.Match != nil && e.Match.MACAddress != "" && e.SetName == "" {
+				e.SetName = id
+				n.Ethernets[id] = e
+			}
+		}
+	}
+	return n, nil
+}
+
+// bootNICSettings makes an address from the booter static, so that the node starts while the
+// booter is down.
+func bootNICSettings(in SetupInputs) (s resource.LinkSettings) {
+	if in.BootRecord == nil {
+		return resource.LinkSettings{DHCP4: true}
+	}
+	address, gateway, dns := boot.NewMachine(in.BootRecord).Addressing(boot.NewPolicy(&in.Policy))
+	if !address.IsValid() {
+		return resource.LinkSettings{DHCP4: true}
+	}
+	s.Addresses = []string{address.String()}
+	if gateway.IsValid() {
+		s.Routes = []resource.Route{{To: "default", Via: gateway.String()}}
+	}
+	if len(dns) > 0 {
+		s.Nameservers = &resource.Nameservers{Addresses: dns}
+	}
+	return s
+}

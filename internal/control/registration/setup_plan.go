@@ -1,0 +1,118 @@
+package registration
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/proto/setup"
+)
+
+// A preparedSetup holds a setup plan and the inputs that its approval is bound to.
+type preparedSetup struct {
+	SetupInputs
+	plan  api.SetupPlan
+	image api.Image // the enrollment image
+}
+
+// prepareSetup builds a setup plan from a request and the surveyed disks. Unset request
+// fields default to the imported values for the machine.
+func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequest) (p preparedSetup, err error) {
+	if p.SetupInputs, err = s.SetupInputs(ctx, uuid); err != nil {
+		return p, err
+	}
+	r := p.Registration
+	switch {
+	case r.SurveyedAt == nil && r.DisconnectReason != "":
+		return p, api.Problemf(api.CodeConflict,
+			"cannot plan the setup of machine %s: it is disconnected (%s) and its disks were not surveyed; power it on or restart it, and retry once it has announced itself", uuid, r.DisconnectReason)
+	case r.SurveyedAt == nil && r.SurveyError != "":
+		return p, api.Problemf(api.CodeConflict,
+			"cannot plan the setup of machine %s: its disk survey failed (%s); for the next steps, run muster boot explain %[1]s", uuid, r.SurveyError)
+	case r.SurveyedAt == nil:
+		return p, api.Problemf(api.CodeConflict,
+			"cannot plan the setup of machine %s: its disks were not surveyed yet; wait for the booter to survey it, and run muster boot explain %[1]s if that does not happen", uuid)
+	}
+	if q.Image != "" {
+		p.plan, err = s.planInstall(ctx, p.SetupInputs, q)
+		return p, err
+	}
+	if err := checkPoolRequest(q); err != nil {
+		return p, err
+	}
+	image := api.Image{Kind: api.LinuxImage}
+	if p.Image != nil {
+		if image, err = s.images.Image(ctx, cmp.Or(p.Image.Digest, p.Image.Name)); err != nil {
+			return p, err
+		}
+	}
+	if x := p.Expected; x != nil {
+		q = withImportedDefaults(q, x.ExpectedRow, image.Kind)
+	}
+	q.Pool = cmp.Or(q.Pool, api.DefaultPool(image.Kind, q.Layout))
+	if p.image = image; image.Kind == api.SmartOSImage {
+		if err := checkSmartOSOptions(q); err != nil {
+			return p, err
+		}
+	}
+	if err := s.CheckHostnameAvailable(ctx, q.Hostname, uuid); err != nil {
+		return p, err
+	}
+	if p.plan, err = disklayout.Realize(uuid, r.Serial, r.Disks, q, p.Reserved...); err != nil {
+		// A missing driver may be why the layout lacks disks.
+		if problem, ok := errors.AsType[*api.Problem](err); ok && len(problem.Errors) > 0 {
+			for _, w := range p.MissingDrivers {
+				problem.Errors[0].Message += "; " + w
+			}
+		}
+		return p, err
+	}
+	if err := disklayout.CheckSecureBoot(p.plan, p.SecureBoot, p.ZFS, image); err != nil {
+		return p, err
+	}
+	if err := disklayout.BindZFS(&p.plan, p.ZFS); err != nil {
+		return p, err
+	}
+	if p.LocalBoot && image.SupportsLocalBoot() && !image.InitrdOnly() {
+		disklayout.AddLocalBoot(&p.plan)
+	}
+	if reason := image.PoolBlocker(p.plan); reason != "" { // the policy may have changed since the machine booted
+		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, which could not import a ZFS pool: %s; use btrfs, or select another image with muster policy set --enrollment-image", image.Name, reason)
+	}
+	p.plan.Warnings = slices.Concat(p.plan.Warnings, p.MissingDrivers, p.Warnings)
+	if image.Kind == api.SmartOSImage && p.Session.PublicKey == "" {
+		p.plan.Warnings = append(p.plan.Warnings, smartOSWarning)
+	}
+	p.plan.Image, p.plan.PublicKey = p.Image, p.Session.PublicKey
+	p.plan.Digest = setup.PlanDigest(p.plan)
+	return p, nil
+}
+
+// withImportedDefaults fills unset request fields from the expected machine's imported
+// values. A layout belongs to a pool kind, so the imported layout is ignored if the
+// request selects a different kind.
+func withImportedDefaults(q api.SetupRequest, x api.ExpectedRow, image api.ImageKind) api.SetupRequest {
+	if q.Hostname == "" {
+		q.Hostname = x.Hostname
+	}
+	if q.Layout == "" && (q.Pool == "" || q.Pool == cmp.Or(x.Pool, api.DefaultPool(image, x.Layout))) {
+		q.Layout = x.Layout
+	}
+	if q.Pool == "" {
+		q.Pool = x.Pool
+	}
+	return q
+}
+
+func (s *Service) PlanSetup(ctx context.Context, serverUUID string, q api.SetupRequest) (api.SetupPlan, error) {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return api.SetupPlan{}, err
+	}
+	p, err := s.prepareSetup(ctx, uuid, q)
+	return p.plan, err
+}

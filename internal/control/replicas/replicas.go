@@ -1,0 +1,206 @@
+package replicas
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+)
+
+func (s *Service) Version(context.Context) (api.Version, error) {
+	now := s.Now().UTC()
+	return api.Version{Time: &now, Version: api.Build, Capability: api.Capability, URL: s.URL, CA: string(s.Authority.PEM())}, nil
+}
+
+// replicaReportInterval is how often a replica updates its own row.
+const replicaReportInterval = 5 * time.Second
+
+// A replicaSet is this replica's view of all replicas.
+type replicaSet struct {
+	id, host string
+
+	mu         sync.Mutex
+	node       string        // on which this replica runs, or ""
+	offset     time.Duration // of this replica's clock from the database server's
+	reportedAt time.Time     // by the monotonic clock
+	addresses  []string      // of all listed replicas
+	header     string        // addresses, as api.AddressesHeader
+	added      chan struct{} // closed when a new address appears
+}
+
+func newReplicaSet(id string) *replicaSet {
+	host, _ := os.Hostname() // only informational
+	return &replicaSet{id: id, host: host, added: make(chan struct{})}
+}
+
+// AddressAdded returns a channel that is closed when a replica with a new address appears.
+func (s *Service) AddressAdded() <-chan struct{} {
+	s.set.mu.Lock()
+	defer s.set.mu.Unlock()
+	return s.set.added
+}
+
+func (s *replicaSet) clockOffset() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.offset
+}
+
+// SetNode records this replica's node. A change is reported at the next tick.
+func (s *Service) SetNode(id string) {
+	s.set.mu.Lock()
+	defer s.set.mu.Unlock()
+	if s.set.node != id {
+		s.set.node, s.set.reportedAt = id, time.Time{}
+	}
+}
+
+func (s *replicaSet) ownNode() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.node
+}
+
+// AddressesHeader returns the value of api.AddressesHeader.
+func (s *Service) AddressesHeader() string {
+	s.set.mu.Lock()
+	defer s.set.mu.Unlock()
+	return cmp.Or(s.set.header, s.URL)
+}
+
+// describeSelf returns this replica, with times by the database server's clock.
+func (s *Service) describeSelf(status api.ReplicaStatus) api.Replica {
+	offset := s.set.clockOffset()
+	return api.Replica{ID: s.set.id, Host: s.set.host, NodeID: s.set.ownNode(), URL: s.URL, Status: status, Version: api.Build,
+		StartedAt: s.History.Opened().Add(-offset), LastSeen: s.Now().Add(-offset), ClockOffsetMillis: offset.Milliseconds()}
+}
+
+// ReportReplica measures this replica's clock and updates its row.
+func (s *Service) ReportReplica(ctx context.Context) error {
+	offset, err := s.ClockOffset(ctx, s.Now)
+	if err != nil {
+		return err
+	}
+	s.set.mu.Lock()
+	s.set.offset, s.set.reportedAt = offset, time.Now()
+	s.set.mu.Unlock()
+	return s.SaveReplica(ctx, s.describeSelf(api.ReplicaRunning))
+}
+
+// ReportStopped marks this replica as stopped.
+func (s *Service) ReportStopped(ctx context.Context) error {
+	if !s.Shared() {
+		return nil
+	}
+	return s.SaveReplica(ctx, s.describeSelf(api.ReplicaStopped))
+}
+
+// syncReplicas reports this replica when that is due, and reads the others' addresses.
+func (s *Service) syncReplicas(ctx context.Context) error {
+	set := s.set
+	set.mu.Lock()
+	due := time.Since(set.reportedAt) >= replicaReportInterval
+	set.mu.Unlock()
+	if due {
+		if err := s.ReportReplica(ctx); err != nil {
+			return err
+		}
+	}
+	live, expired, err := s.LoadReplicas(ctx)
+	if err != nil {
+		return err
+	}
+	// Keep the most recently seen if there are too many, but in a stable order.
+	slices.SortFunc(live, func(a, b api.Replica) int { return b.LastSeen.Compare(a.LastSeen) })
+	addresses := distinctURLs(s.URL, live)
+	slices.Sort(addresses)
+	set.mu.Lock()
+	if slices.ContainsFunc(addresses, func(a string) bool { return a != s.URL && !slices.Contains(set.addresses, a) }) {
+		close(set.added)
+		set.added = make(chan struct{})
+	}
+	set.addresses, set.header = addresses, strings.Join(addresses, ",")
+	set.mu.Unlock()
+	for _, r := range expired {
+		if err := s.DeleteReplica(ctx, r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// distinctURLs returns first and the addresses of replicas, up to api.MaxAddresses in all.
+func distinctURLs(first string, replicas []api.Replica) []string {
+	all := []string{first}
+	for _, r := range replicas {
+		if len(all) < api.MaxAddresses && !slices.Contains(all, r.URL) {
+			all = append(all, r.URL)
+		}
+	}
+	return all
+}
+
+// LoadReplicas returns the other replicas, with times by the database server's clock.
+func (s *Service) LoadReplicas(ctx context.Context) (live, expired []api.Replica, err error) {
+	if !s.Shared() {
+		return nil, nil, nil
+	}
+	now := s.Now().Add(-s.set.clockOffset())
+	all, err := s.ListReplicas(ctx, now)
+	for _, r := range all {
+		switch {
+		case r.ID == s.set.id:
+		case now.Sub(r.LastSeen) >= api.ReplicaTTL:
+			expired = append(expired, r)
+		default:
+			live = append(live, r)
+		}
+	}
+	return live, expired, err
+}
+
+// OtherAddresses returns the addresses of the other running replicas, for a machine that
+// cannot learn them before it has a credential.
+func (s *Service) OtherAddresses(ctx context.Context) ([]string, error) {
+	all, _, err := s.LoadReplicas(ctx)
+	running := slices.DeleteFunc(all, func(r api.Replica) bool { return r.Status != api.ReplicaRunning })
+	return distinctURLs(s.URL, running)[1:], err
+}
+
+func (s *Service) Replicas(ctx context.Context) ([]api.Replica, error) {
+	all, _, err := s.LoadReplicas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	self := s.describeSelf(api.ReplicaRunning)
+	self.Answering = true
+	all = append(all, self)
+	offset := s.set.clockOffset()
+	for i := range all {
+		all[i].StartedAt, all[i].LastSeen = all[i].StartedAt.Add(offset).UTC(), all[i].LastSeen.Add(offset).UTC()
+	}
+	slices.SortFunc(all, func(a, b api.Replica) int {
+		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.URL, b.URL), cmp.Compare(a.ID, b.ID))
+	})
+	return all, nil
+}
+
+// ID identifies a replica by its host and state directory, which it has locked.
+// An ID in a file would be duplicated along with the directory. A database login of its own
+// tells it from the module's other replicas, whose nodes may all have one host name.
+func ID(dir, login string) string {
+	host, _ := os.Hostname()
+	if abs, err := filepath.Abs(dir); err == nil {
+		dir = abs
+	}
+	sum := sha256.Sum256([]byte(host + "\x00" + dir + login))
+	return hex.EncodeToString(sum[:6])
+}

@@ -1,0 +1,29 @@
+// Package replicas keeps the list of the replicas that share a database, so that clients can learn all
+// addresses from any of them. The list also shows whether a node runs the last one.
+package replicas
+
+import (
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/task"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
+type Service struct {
+	*core.Core
+
+	set *replicaSet
+}
+
+// New returns the service, and adds its tasks to c.
+func New(c *core.Core) *Service {
+	s := &Service{Core: c}
+	s.set = newReplicaSet(s.Self.ReplicaID)
+	if s.Shared() {
+		s.Tasks.Add(task.Task{
+			Name: "replicas", Interval: task.Tick, Run: s.syncReplicas, AtStart: true,
+			DuringRecovery: true, // admins must find the replicas
+			Failure:        "cannot update the list of replicas; will retry",
+		})
+	}
+	return s
+}

@@ -1,0 +1,279 @@
+package secrets
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	secretList = db.DefineList(&db.List{Name: "secrets/list", Key: []db.Key{db.TextKey("name")},
+		Select: `SELECT name, version, set_at, set_by FROM secrets`})
+	retainSecretQuery       = db.Define("secret-versions/add", `INSERT INTO secret_versions (name, version, sealed) VALUES ($1, $2, $3)`)
+	dropSecretVersionsQuery = db.Define("secret-versions/drop-all", `DELETE FROM secret_versions WHERE name = $1`)
+	dropSecretQuery         = db.Define("secrets/drop", `DELETE FROM secrets WHERE name = $1`)
+	secretUsersQuery        = db.Define("secret-uses/nodes", `
+SELECT u.node_id, (SELECT count(*) FROM delivery_failures e WHERE e.node_id = u.node_id) > 0
+ OR COALESCE((SELECT r.state FROM registrations r WHERE r.server_uuid = n.server_uuid), '') <> 'approved'
+FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
+WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id LIMIT $2`)
+)
+
+// ActionRemoveSecret is the audit action for the deletion of a secret.
+const ActionRemoveSecret = "remove_secret"
+
+// allNodes is a limit that no fleet reaches.
+const allNodes = 1 << 30
+
+// findSecretUses fills in the modules and nodes that refer to each secret, with at most
+// maxNodes nodes.
+func findSecretUses(from db.Querier, maxNodes int, all ...*api.Secret) error {
+	wanted, err := store.FindModules(from, store.DesiredModulesQuery)
+	if err != nil {
+		return err
+	}
+	for _, x := range all {
+		for _, v := range wanted {
+			if slices.Contains(v.Document.Secrets(), x.Name) {
+				x.Modules = append(x.Modules, v.Name)
+			}
+		}
+		if err := from.Each(secretUsersQuery, []any{x.Name, maxNodes + 1}, func(scan func(...any) error) error {
+			if x.MoreNodes = len(x.Nodes) == maxNodes; x.MoreNodes {
+				return nil
+			}
+			var node string
+			var unreached bool
+			err := scan(&node, &unreached)
+			if x.Nodes = append(x.Nodes, node); unreached {
+				x.Unreached = append(x.Unreached, node)
+			}
+			return err
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SetSecret encrypts and stores a value, and publishes a new generation for each node
+// that uses the newest version. Nodes that pin the previous version keep it until the
+// planner changes their pins.
+func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretValue) (x api.Secret, err error) {
+	if err := v.Validate(name); err != nil {
+		return x, err
+	}
+	err = op.Write(ctx, "setting a secret", op.Now(), op.by, func(t *store.Tx) (err error) {
+		var sealed []byte
+		if x, sealed, err = store.FindSecret(t, name); err != nil {
+			return err
+		}
+		if err := findSecretUses(t, allNodes, &x); err != nil {
+			return err
+		}
+		if prev, err := op.Vault.Open(sealed, store.SecretOwner(name)); err == nil { // a value under a lost master key is of no use
+			if store.ConstantTimeEqual(prev, []byte(v.Value)) {
+				return nil
+			}
+			if _, err := t.Exec(retainSecretQuery, name, x.Version, sealed); err != nil {
+				return err
+			}
+		}
+		if err := t.PutSecret(&x, v.Value); err != nil {
+			return err
+		}
+		for _, node := range x.Nodes {
+			if err := op.deliverSecret(t, node, x); err != nil {
+				return err
+			}
+		}
+		return t.PruneSecretVersions()
+	})
+	return x, err
+}
+
+// deliverSecret redeclares a node if any of its files receives x, the newest version of a
+// secret.
+func (s *Service) deliverSecret(t *store.Tx, nodeID string, x api.Secret) error {
+	d, err := s.FindDeclaration(t, nodeID)
+	if errors.Is(err, store.ErrUndecryptable) {
+		return nil // the change arrives with the next declaration
+	} else if err != nil {
+		return err
+	}
+	for _, use := range d.Declaration.SecretUses() {
+		if use.Name != x.Name {
+			continue
+		}
+		if v, err := s.openSecret(t, use); err != nil {
+			return err
+		} else if v.Version == x.Version {
+			return RedeclareNode(t, nodeID)
+		}
+	}
+	return nil
+}
+
+// Secrets returns one page of secrets, without their values.
+func (s *Service) Secrets(ctx context.Context, f api.SecretFilter) (page api.Page[api.Secret], err error) {
+	q, maxNodes := secretList.Page(f.Paging), api.MaxListedNodes
+	q.Search(f.Search, "name")
+	if q.Equal("name", f.Name); f.Name != "" {
+		maxNodes = allNodes
+	}
+	err = s.Snapshot(ctx, "listing secrets", func(r *db.ReadTx) error {
+		if page, err = db.ReadPage(r, q, scanSecret); err != nil {
+			return err
+		}
+		found := make([]*api.Secret, len(page.Items))
+		for i := range found {
+			found[i] = &page.Items[i]
+		}
+		return findSecretUses(r, maxNodes, found...)
+	})
+	return page, err
+}
+
+func scanSecret(scan func(...any) error) (x api.Secret, err error) {
+	var at int64
+	err = scan(&x.Name, &x.Version, &at, &x.SetBy)
+	x.SetAt = db.FromMicros(at)
+	return x, err
+}
+
+// RemoveSecret deletes a secret with all its versions. It fails if a module, node or
+// placement refers to it.
+func (op Operations) RemoveSecret(ctx context.Context, name string) error {
+	return op.Write(ctx, "removing a secret", op.Now(), op.by, func(t *store.Tx) error {
+		x, _, err := store.FindSecret(t, name)
+		if err == nil {
+			err = findSecretUses(t, allNodes, &x)
+		}
+		switch {
+		case err != nil:
+			return err
+		case x.Version == 0:
+			return api.Problemf(api.CodeNotFound, "there is no secret %.48q; see muster secret ls", name)
+		case len(x.Modules) > 0:
+			return secretInUse("secret %s is used by module %s; first add a version without it, or remove the module", name, strings.Join(x.Modules, ", "))
+		case len(x.Nodes) > 0:
+			return secretInUse("secret %s is used by %s, such as %s; first declare them without it, or wait until the placements that use it are removed", name, api.Count(len(x.Nodes), "node"), store.NodeTitle(t, x.Nodes[0]))
+		}
+		if err := checkSecretNotPlaced(t, name); err != nil {
+			return err
+		}
+		if _, err := t.Exec(dropSecretVersionsQuery, name); err != nil {
+			return err
+		}
+		if err := t.UpdateOne(dropSecretQuery, name); err != nil {
+			return err
+		}
+		_, err = t.Audit(ActionRemoveSecret, "secret/"+name, nil)
+		return err
+	})
+}
+
+// checkSecretNotPlaced returns an error if a placement of the target blueprint pins a
+// secret. Its node may not have received the declaration yet.
+func checkSecretNotPlaced(t *store.Tx, name string) error {
+	_, b, err := t.Store.FindTargetBlueprint(t)
+	if err != nil || b == nil {
+		return err
+	}
+	for i := range b.Nodes {
+		for k := range b.Nodes[i].Placements {
+			if p := &b.Nodes[i].Placements[k]; p.InDeclaration() && p.Secrets[name] > 0 {
+				return secretInUse("secret %s is used by placement %s; wait until it is updated or removed", name, p.Name)
+			}
+		}
+	}
+	return nil
+}
+
+func secretInUse(format string, args ...any) error {
+	p := api.Problemf(api.CodeConflict, format, args...)
+	p.State = "in use"
+	return p
+}
+
+// AddSecrets adds the secrets that a declaration references to its template values. A
+// missing secret is skipped, so only the file that uses it fails on the node.
+func (s *Service) AddSecrets(from db.Querier, d *resource.Declaration) error {
+	secrets := map[resource.SecretVersion]resource.SecretContent{}
+	for _, use := range d.SecretUses() {
+		v, err := s.openSecret(from, use)
+		if err != nil {
+			return err
+		}
+		if v.Version > 0 {
+			secrets[use] = v
+		}
+	}
+	*d = d.WithSecrets(secrets)
+	return nil
+}
+
+// SecretValue returns the newest value of a secret, or "" if it is not set. It is for the
+// control plane's own use, and must not reach the API.
+func (s *Service) SecretValue(ctx context.Context, name string) (value string, err error) {
+	err = s.Read(ctx, "reading a secret", func(r *db.ReadTx) error {
+		v, err := s.openSecret(r, resource.SecretVersion{Name: name})
+		value = v.Text
+		return err
+	})
+	return value, err
+}
+
+// openSecret decrypts a version of a secret. The newest takes the place of a version that
+// is gone, as after restoring an old blueprint or losing the master key. The result's
+// version is 0 if the secret does not exist.
+func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none resource.SecretContent, err error) {
+	if use.Version > 0 {
+		sealed, err := store.FindSecretVersion(from, use)
+		if err != nil {
+			return none, err
+		}
+		if value, err := s.Vault.Open(sealed, store.SecretOwner(use.Name)); err == nil {
+			return resource.SecretContent{Version: use.Version, Text: string(value)}, nil
+		}
+	}
+	x, sealed, err := store.FindSecret(from, use.Name)
+	if err != nil || x.Version == 0 {
+		return none, err
+	}
+	value, err := s.Vault.Open(sealed, store.SecretOwner(use.Name))
+	if err != nil {
+		return none, fmt.Errorf("secret %s: %w (was the master key changed? Set it again)", use.Name, err)
+	}
+	return resource.SecretContent{Version: x.Version, Text: string(value)}, nil
+}
+
+// RedeclareNode republishes a node's declaration under a new generation, because values
+// that its templates use have changed.
+func RedeclareNode(t *store.Tx, nodeID string) error {
+	m, err := t.LoadMachineByNode(nodeID)
+	if api.IsCode(err, api.CodeConflict) || err == nil && m.CheckNodeActive() != nil {
+		return nil // the node no longer receives declarations
+	}
+	if err != nil {
+		return err
+	}
+	d, err := t.Store.FindDeclaration(t, nodeID)
+	if errors.Is(err, store.ErrUndecryptable) {
+		return nil // the change arrives with the next declaration
+	}
+	if err != nil || d.Generation == 0 {
+		return err
+	}
+	if _, err := t.AmendDeclaration(nodeID); !errors.Is(err, store.ErrUndecryptable) {
+		return err
+	}
+	return nil
+}

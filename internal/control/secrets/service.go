@@ -1,0 +1,27 @@
+// Package secrets stores the secrets that declarations and modules refer to, and adds their values to
+// declarations.
+package secrets
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
+type Service struct {
+	*core.Core
+}
+
+// New returns the service.
+func New(c *core.Core) *Service {
+	return &Service{Core: c}
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }

@@ -1,0 +1,143 @@
+package status
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/planner"
+)
+
+// Explain explains the current state of a machine, node, disk or placement.
+func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
+	if kind == api.SubjectMachine {
+		k, err := op.loadMachineInput(ctx, id)
+		if err != nil {
+			return api.Explanation{}, err
+		}
+		return explain.Machine(k), nil
+	}
+	k, err := op.loadFleetInput(ctx, kind, id)
+	if err != nil {
+		return api.Explanation{}, err
+	}
+	in, _, err := op.planning.ReadInput(ctx, false)
+	if err != nil {
+		return api.Explanation{}, err
+	}
+	_, k.Preview = planner.Plan(in)
+	k.Last = op.planning.LastRun()
+	if k.Target, _, err = op.planning.LoadTarget(ctx); err != nil {
+		return api.Explanation{}, err
+	}
+	if d, err := op.delivery.LoadDeclaration(ctx, k.Node.ID); err == nil { // many nodes have none
+		k.Reverted, k.OwnResources = op.describeReverts(ctx, d), len(d.OwnResources())
+	}
+	if k.Power, err = op.power.KnownPower(ctx, k.Node.ServerUUID); err != nil {
+		return api.Explanation{}, err
+	}
+	k.LastChange, err = op.planning.LastChange(ctx, kind, id)
+	return explain.Fleet(k), err
+}
+
+// describeReverts says which changes a node's agent has reverted, or returns "".
+func (s *Service) describeReverts(ctx context.Context, d api.NodeDeclaration) string {
+	reported, _ := s.delivery.LoadReport(ctx, d.NodeID) // many nodes have none
+	if len(reported.Report.Reverts) == 0 && d.Own != nil && d.Own.Reverted {
+		return explain.Reverted(d.Own.Generation, "")
+	}
+	return explain.Reverts(reported.Report.Reverts)
+}
+
+// loadFleetInput loads the facts needed to explain a node, disk or placement.
+func (op Operations) loadFleetInput(ctx context.Context, kind api.Subject, id string) (k explain.FleetInput, err error) {
+	node := id
+	switch kind {
+	case api.SubjectNode:
+	case api.SubjectDisk:
+		all, err := api.All(ctx, op.hardware.ListDisks, api.DiskFilter{Search: id})
+		if err != nil {
+			return k, err
+		}
+		for i := range all {
+			if all[i].ID == id {
+				k.Disk, node = &all[i], all[i].NodeID
+			}
+		}
+		if k.Disk == nil {
+			return k, api.Problemf(api.CodeNotFound, "disk %.64q not found", id)
+		}
+		if k.OnDisk, err = api.All(ctx, op.planning.ListPlacements, api.PlacementFilter{Node: node}); err != nil {
+			return k, err
+		}
+	case api.SubjectPlacement:
+		p, err := op.Placement(ctx, id)
+		if err != nil {
+			return k, err
+		}
+		k.Placed, node = &p, p.NodeID
+		wanted, err := op.planning.DesiredModules(ctx)
+		if err != nil {
+			return k, err
+		}
+		for _, m := range wanted {
+			if m.Name == p.Module {
+				k.DesiredVersion = m.Version
+			}
+		}
+	default:
+		return k, api.OneOf("kind", kind, api.Subjects)
+	}
+	k.Node, err = op.Node(ctx, node)
+	return k, err
+}
+
+// loadMachineInput loads the facts needed to explain a machine, given any of its IDs.
+func (s *Service) loadMachineInput(ctx context.Context, id string) (k explain.MachineInput, err error) {
+	switch m, err := s.registration.Machine(ctx, id); {
+	case err == nil && m.ServerUUID == "":
+		return explain.MachineInput{ID: id, Evidence: &m}, nil
+	case err == nil:
+		return s.loadMachineInputByUUID(ctx, m.ServerUUID)
+	case !api.IsCode(err, api.CodeNotFound):
+		return k, err
+	}
+	all, err := api.All(ctx, s.registration.ExpectedMachines, api.ExpectedMachineFilter{Search: id})
+	if err != nil {
+		return k, err
+	}
+	for _, x := range all {
+		if x.ID == id && x.ServerUUID == "" {
+			return explain.MachineInput{ID: id, Expected: &x}, nil
+		} else if x.ID == id {
+			return s.loadMachineInputByUUID(ctx, x.ServerUUID)
+		}
+	}
+	uuid, err := api.ParseUUID(id)
+	if err != nil {
+		return k, api.Problemf(api.CodeNotFound, "no machine has the UUID or ID %.64q", id)
+	}
+	return s.loadMachineInputByUUID(ctx, uuid)
+}
+
+// loadMachineInputByUUID loads the facts about a machine that is or was registered.
+func (s *Service) loadMachineInputByUUID(ctx context.Context, uuid string) (k explain.MachineInput, err error) {
+	k.ID = uuid
+	if k.History, err = s.registration.RegistrationHistory(ctx, uuid); err != nil {
+		return k, err
+	}
+	if k.Tombstone, err = s.nodes.Tombstone(ctx, uuid); err != nil {
+		return k, err
+	}
+	var machineID string
+	if k.State, machineID, err = s.registration.MachineState(ctx, uuid); err != nil || machineID == "" {
+		return k, err
+	}
+	r, err := s.registration.Registration(ctx, uuid)
+	if err != nil {
+		return k, err
+	}
+	m, err := s.registration.Machine(ctx, machineID)
+	k.ID, k.Registration, k.Evidence = r.ServerUUID, &r, &m
+	return k, err
+}

@@ -1,0 +1,84 @@
+package status
+
+import (
+	"context"
+	"errors"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+)
+
+// ExplainBoot collects what is known about a NIC and explains why it boots or does not.
+func (s *Service) ExplainBoot(ctx context.Context, mac string) (api.BootExplanation, error) {
+	e := explain.Evidence{Now: s.Now().UTC()}
+	var err error
+	if e.Record, err = s.netboot.BootRecord(ctx, mac); err != nil {
+		return api.BootExplanation{}, err
+	}
+	if e.Policy, err = s.netboot.BootPolicy(ctx); err != nil {
+		return api.BootExplanation{}, err
+	}
+	if e.Traces, err = s.netboot.Traces(ctx, mac); err != nil {
+		return api.BootExplanation{}, err
+	}
+	if e.Booters, err = s.netboot.Booters(ctx); err != nil {
+		return api.BootExplanation{}, err
+	}
+	if e.Head, err = s.ChangeHead(ctx); err != nil {
+		return api.BootExplanation{}, err
+	}
+	if e.Machine, err = s.registrationForRecord(ctx, e.Record); err != nil {
+		return api.BootExplanation{}, err
+	}
+	if e.Machine != nil && e.Machine.State == api.Approved && e.Machine.NodeID != "" {
+		d, err := s.nodes.LoadNode(ctx, e.Machine.NodeID)
+		if err != nil {
+			return api.BootExplanation{}, err
+		}
+		e.Commands = d.Commands
+	}
+	if e.Waiting, err = s.registration.ConflictingMachines(ctx, mac); err != nil {
+		return api.BootExplanation{}, err
+	}
+	if e.Window, err = s.registration.Window(ctx, api.EnrollmentWindow); err != nil {
+		return api.BootExplanation{}, err
+	}
+	e.Image = func(digest string) *api.Image {
+		i, err := s.images.Image(ctx, digest)
+		if err != nil {
+			return nil
+		}
+		return &i
+	}
+	var lost error
+	e.Tombstone = func(uuid string) *api.Expunged {
+		x, err := s.nodes.Tombstone(ctx, uuid)
+		lost = errors.Join(lost, err)
+		return x
+	}
+	x := explain.Boot(e)
+	return x, lost
+}
+
+// registrationForRecord returns the registration that a boot record is bound to, else
+// the one that last announced itself from that NIC, else nil.
+func (s *Service) registrationForRecord(ctx context.Context, r api.BootRecord) (*api.Registration, error) {
+	uuid := r.ServerUUID
+	if uuid == "" {
+		var err error
+		if uuid, err = s.netboot.MachineByNIC(ctx, r.MAC); err != nil || uuid == "" {
+			return nil, err
+		}
+	}
+	reg, err := s.registration.Registration(ctx, uuid)
+	if api.IsCode(err, api.CodeNotFound) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if at, ok := s.LastHeartbeat(uuid); ok && at.After(reg.LastSeen) {
+		reg.LastSeen = at
+	}
+	return &reg, nil
+}

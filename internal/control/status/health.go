@@ -1,0 +1,42 @@
+package status
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/domain/explain"
+)
+
+func (s *Service) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
+	snapshot, err := s.cache.Get(ctx)
+	if err != nil {
+		return api.FleetHealth{}, err
+	}
+	return snapshot.Health(), nil
+}
+
+// AddReports returns s with a summary of the node's last apply and storage pool.
+func AddReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
+	if pool := n.System.Pool; pool != nil {
+		s.Pool = pool.Health()
+	}
+	r := n.Report
+	if r == nil {
+		return s
+	}
+	s.Outcome, s.Reverted, s.AgentRollback = r.Outcome, explain.Reverts(r.Reverts), r.AgentRollback
+	for _, l := range r.Lines {
+		if l.Withheld && s.Withheld == "" {
+			s.Withheld = l.Ref
+		}
+		if l.Outcome == resource.OutcomeFailed {
+			s.FailedResources++
+		}
+		if s.Cause == "" && l.Outcome == r.Outcome && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged {
+			s.Cause = l.Ref
+		}
+	}
+	return s
+}

@@ -1,0 +1,85 @@
+package status
+
+import (
+	"context"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
+)
+
+func (s *Service) Nodes(ctx context.Context, f api.NodeFilter) (api.Page[api.Node], error) {
+	page, err := s.nodes.ListNodes(ctx, f)
+	for i := range page.Items {
+		s.MarkConnected(&page.Items[i])
+	}
+	if err != nil || !f.WithStatus {
+		return page, err
+	}
+	health, err := s.FleetHealth(ctx)
+	for i, n := range page.Items {
+		if status, ok := health.Nodes[n.ID]; ok {
+			page.Items[i].Status = &status
+		}
+	}
+	return page, err
+}
+
+func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
+	d, err := s.nodes.LinkedNode(ctx, nodeID)
+	if err != nil {
+		return d, err
+	}
+	if d.Erasure, err = s.erasure.MachineErasure(ctx, d.Node); err != nil {
+		return d, err
+	}
+	if d.ExpungeSteps, err = s.nodes.ExpungeSteps(ctx, &d); err != nil {
+		return d, err
+	}
+	if err := s.quorums.AddQuorum(ctx, &d); err != nil {
+		return d, err
+	}
+	if d.Overlay, err = s.overlayMember(ctx, d.ID); err != nil {
+		return d, err
+	}
+	if d.LocalBoot, err = s.netboot.LocalBoot(ctx, d.Node); err != nil {
+		return d, err
+	}
+	if d.Load, err = s.delivery.NodeLoad(ctx, nodeID); err != nil {
+		return d, err
+	}
+	d.Load = s.Presence.NewerLoad(nodeID, d.Load)
+	_, target, err := s.planning.LoadTarget(ctx)
+	if err != nil {
+		return d, err
+	}
+	d.LeftBehind, d.Stopped = blueprint.LeftOn(target, nodeID), stoppedPlacements(blueprint.FindNode(target, nodeID))
+	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
+		return d, err
+	}
+	h, err := s.delivery.LoadHealth(ctx, nodeID)
+	d.Health = h.Placements
+	return d, err
+}
+
+// stoppedPlacements returns api.NodeDetail.Stopped for n, which may be nil.
+func stoppedPlacements(n *api.BlueprintNode) (ids []string) {
+	for i := 0; n != nil && i < len(n.Placements); i++ {
+		if p := &n.Placements[i]; p.Paused && p.Ready {
+			ids = append(ids, p.ID)
+		}
+	}
+	return ids
+}
+
+// overlayMember returns the node's place in the overlay according to the target blueprint, or nil.
+func (s *Service) overlayMember(ctx context.Context, nodeID string) (*api.OverlayMember, error) {
+	_, target, err := s.planning.LoadTarget(ctx)
+	if err != nil || target == nil || target.LastOverlayAddress == "" {
+		return nil, err
+	}
+	if i := slices.IndexFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID }); i >= 0 {
+		return target.Nodes[i].Overlay, nil
+	}
+	return nil, nil
+}

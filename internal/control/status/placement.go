@@ -1,0 +1,101 @@
+package status
+
+import (
+	"context"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/planning"
+)
+
+func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
+	page, err := s.planning.ListPlacements(ctx, f)
+	if err != nil || !f.WithStatus {
+		return page, err
+	}
+	health, err := s.FleetHealth(ctx)
+	if err != nil && ctx.Err() == nil { // the placements are known without it
+		s.Log.Warn("cannot add the health to a list of placements", "error", err)
+		return page, nil
+	}
+	for i, p := range page.Items {
+		if status, ok := health.Placements[p.ID]; ok {
+			page.Items[i].Status = &status
+		} else if k := slices.IndexFunc(health.HandOvers, func(h api.HandOverStatus) bool { return h.Placement == p.ID }); k >= 0 {
+			page.Items[i].Status = &api.PlacementStatus{HandOver: health.HandOvers[k].Summary()}
+		}
+	}
+	return page, err
+}
+
+func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
+	p, err := op.planning.LoadPlacement(ctx, id)
+	if err != nil {
+		return api.PlacementDetail{}, err
+	}
+	d := api.PlacementDetail{PlacementRecord: p}
+	if d.Hooks, err = op.planning.PlacementHooks(ctx, id); err != nil {
+		return d, err
+	}
+	if found, err := op.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Placement == id }); err != nil {
+		return d, err
+	} else if len(found) > 0 {
+		d.HandOver = &found[0]
+	}
+	h, err := op.delivery.As(op.by).NodeHealth(ctx, p.NodeID)
+	if err != nil {
+		return d, err
+	}
+	if i := slices.IndexFunc(h.Placements, func(h api.PlacementHealth) bool { return h.ID == id }); i >= 0 {
+		d.Health = &h.Placements[i]
+	}
+	_, target, err := op.planning.LoadTarget(ctx)
+	if err != nil || target == nil {
+		return d, err
+	}
+	if z := target.DNS; z != nil {
+		if i := slices.IndexFunc(z.Records, func(r api.DNSRecord) bool { return r.Placement == id }); i >= 0 {
+			d.DNS = z.Records[i].Status()
+		}
+	}
+	for i := range target.Nodes {
+		n := &target.Nodes[i]
+		if n.ID != p.NodeID {
+			continue
+		}
+		d.Hostname = n.Hostname
+		for k := range n.Placements {
+			if n.Placements[k].ID == id {
+				d.Target = new(n.Placements[k])
+			}
+		}
+	}
+	if d.Target != nil && !op.by.May(api.ActPlanChange) {
+		d.Target.Inputs = planning.HideValues(d.Target.Inputs)
+	}
+	return d, nil
+}
+
+func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (page api.Page[api.MoveRecord], err error) {
+	if f.ServerUUID != "" {
+		if f.ServerUUID, err = core.ParseMachineUUID(f.ServerUUID); err != nil {
+			return page, err
+		}
+	}
+	if page, err = s.registration.ListMoves(ctx, f); err != nil {
+		return page, err
+	}
+	for _, v := range page.Items { // the stored progress is that of the last change of state
+		if m := v.Migration; m != nil && !m.State.Ended() {
+			h, err := s.delivery.LoadHealth(ctx, v.From)
+			if err != nil && !api.IsCode(err, api.CodeNotFound) {
+				return page, err
+			}
+			if i := slices.IndexFunc(h.Placements, func(h api.PlacementHealth) bool { return h.ID == v.Placement }); i >= 0 {
+				*m = m.WithProgress(h.Placements[i].Guest)
+			}
+		}
+	}
+	return page, nil
+}

@@ -1,0 +1,163 @@
+package status
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/status"
+)
+
+func (s *Service) FleetStatus(ctx context.Context, f api.StatusFilter) (api.FleetStatus, error) {
+	snapshot, err := s.cache.Get(ctx)
+	if err != nil {
+		return api.FleetStatus{}, err
+	}
+	return snapshot.Status(f), nil
+}
+
+func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (api.MachineViewPage, error) {
+	snapshot, err := s.cache.Get(ctx)
+	if err != nil {
+		return api.MachineViewPage{}, err
+	}
+	return snapshot.List(f)
+}
+
+func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDetail, err error) {
+	snapshot, err := s.cache.Get(ctx)
+	if err != nil {
+		return d, err
+	}
+	keys, err := snapshot.Find(ref)
+	if api.IsCode(err, api.CodeNotFound) { // the machine may be newer than the snapshot
+		if snapshot, err = s.cache.getWithAudited(ctx); err == nil {
+			keys, err = snapshot.Find(ref)
+		}
+	}
+	if err != nil {
+		return d, err
+	}
+	records, err := s.registration.MachineRecords(ctx, keys)
+	if err != nil {
+		return d, err
+	}
+	return snapshot.Detail(keys.ID, records)
+}
+
+// readSnapshot reads the whole fleet. The caller must hold s.building.
+func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error) {
+	c := s.service
+	f := status.Fleet{AsOf: c.Now().UTC(), BooterSilence: store.BooterSilence, ClockStep: c.Clock.Step()}
+	if err := s.readPlannerState(ctx, &f); err != nil {
+		return nil, err
+	}
+	records, err := s.views.Read(ctx, &f)
+	if err != nil {
+		return nil, err
+	}
+	for i := range records.Nodes {
+		c.MarkConnected(&records.Nodes[i])
+	}
+	if f.Rollouts, err = api.All(ctx, c.planning.Rollouts, api.RolloutFilter{Active: true}); err != nil {
+		return nil, err
+	}
+	history, err := c.History.Current(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f.Recovering = history.Active
+	if f.HeldNodes, _, err = c.delivery.CountHolds(ctx); err != nil {
+		return nil, err
+	}
+	key, err := c.keys.MasterKey(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f.KeyExposedTo = key.Exposed()
+	if f.FailedErasures, err = c.erasure.FailedErasures(ctx, f.AsOf); err != nil {
+		return nil, err
+	}
+	if f.Revocations, err = c.grants.Revocations(ctx); err != nil {
+		return nil, err
+	}
+	if f.Webhooks, err = c.webhooks.Webhooks(ctx); err != nil {
+		return nil, err
+	}
+	return status.New(f, records), nil
+}
+
+// readStorage fills in the disks of the few nodes whose storage has a fault.
+func (s *statusCache) readStorage(ctx context.Context, f *status.Fleet, nodes []planning.FleetNode) (err error) {
+	var faulty []string
+	for i := range nodes {
+		n := &nodes[i]
+		if pool := n.System.Pool; pool != nil && pool.Degraded() || slices.ContainsFunc(n.Disks, func(d api.NodeDisk) bool { return d.MissingSince != nil }) {
+			faulty = append(faulty, n.ID)
+		}
+	}
+	if f.Storage, err = s.service.hardware.FaultyStorage(ctx, faulty); err != nil {
+		return err
+	}
+	for i := range nodes {
+		if storage, found := f.Storage[nodes[i].ID]; found {
+			storage.Pool = nodes[i].System.Pool
+			f.Storage[nodes[i].ID] = storage
+		}
+	}
+	return nil
+}
+
+// readPlannerState fills in the parts of f that come from the planner's input and its last
+// report. Evaluating the same input keeps lists and plans from disagreeing about health.
+func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) error {
+	c := s.service
+	s.fleet.Refresh()
+	state, err := s.fleet.ReadAll(ctx, c.Now())
+	if err != nil {
+		return err
+	}
+	now := c.Now()
+	for i := range state.Nodes {
+		c.Presence.FillLink(now, &state.Nodes[i].Node)
+	}
+	var renderer *blueprint.Renderer
+	if state.Blueprint != nil {
+		renderer = blueprint.NewRenderer(state.Blueprint)
+	}
+	in := planning.BuildInput(state, renderer, now)
+	f.Target, f.Health, f.Nodes = state.Blueprint, planner.Health(in), make(map[string]status.NodeFacts, len(state.Nodes))
+	described := map[string]bool{}
+	for i := range state.Nodes {
+		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
+			f.Health.Nodes[n.ID] = AddReports(f.Health.Nodes[n.ID], n)
+			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
+				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot}
+			if q := in.Nodes[i].Quorum; q == nil {
+				facts.QuorumObstacle = in.Nodes[i].QuorumWait
+			} else if !described[q.Name()] {
+				described[q.Name()], f.Quorums = true, append(f.Quorums, q.Describe(state.QuorumPolicy, nil))
+			}
+			f.Nodes[n.ID] = facts
+		}
+	}
+	if err := s.readStorage(ctx, f, state.Nodes); err != nil {
+		return err
+	}
+	f.Budget = planner.DescribeBudget(in)
+	if !state.Target.Planning {
+		f.Stopped = state.Target.SetBy + ": " + state.Target.Reason
+	}
+	report, at := c.planning.LastPlan()
+	f.PlannedAt, f.Waits, f.Notes = at.UTC(), report.Waits, report.Notes
+	// The target is a more recent source than the report for whether planning is stopped.
+	f.Refused = slices.DeleteFunc(slices.Concat(report.Refused, planner.DescribeOwnConflicts(in)), func(l api.PlanLine) bool {
+		return strings.HasPrefix(l.Text, planning.PlanningStopped)
+	})
+	return nil
+}

@@ -1,0 +1,158 @@
+// Package task runs the control plane's background work. Every replica runs every task, and tasks
+// coordinate through the database.
+package task
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/internal/sys/metrics"
+)
+
+// Tick is the interval of work that should follow its cause at once.
+const Tick = time.Second
+
+// relogAfter is how long a failure that repeats is not logged again.
+const relogAfter = 10 * time.Minute
+
+// A Task is work that is repeated while the control plane serves. Its runs never overlap. It does not
+// run in recovery mode, when the database may lack revocations, unless it sets DuringRecovery.
+type Task struct {
+	Name    string // the label of its metrics
+	Run     func(context.Context) error
+	Failure string // the message with which an error is logged
+
+	Interval time.Duration
+	// Wait, if set, replaces Interval. It returns when the next run is due or its context ends.
+	Wait    func(context.Context)
+	AtStart bool // the first run does not wait
+
+	DuringRecovery bool
+	OnFailure      func() // may be nil
+}
+
+// A Scheduler runs tasks, each in its own goroutine, so that one that hangs delays no other.
+type Scheduler struct {
+	recovering func(context.Context) (bool, error)
+	log        *slog.Logger
+	tasks      []*state
+	running    sync.WaitGroup
+}
+
+type state struct {
+	Task
+	lastSuccess, failures atomic.Int64 // in Unix seconds; a count
+
+	logged   string // the error of the current outage that was last logged
+	loggedAt time.Time
+}
+
+// NewScheduler returns a scheduler without tasks. recovering reports whether recovery mode is on.
+func NewScheduler(recovering func(context.Context) (bool, error), log *slog.Logger) *Scheduler {
+	return &Scheduler{recovering: recovering, log: log}
+}
+
+// Add adds a task. Call it before Start.
+func (s *Scheduler) Add(t Task) { s.tasks = append(s.tasks, &state{Task: t}) }
+
+// Start runs the tasks until ctx ends.
+func (s *Scheduler) Start(ctx context.Context) {
+	for _, t := range s.tasks {
+		s.Go(func() { s.repeat(ctx, t) })
+	}
+}
+
+// Go calls f in a goroutine that may outlast the run that starts it, and that Wait waits for.
+func (s *Scheduler) Go(f func()) { s.running.Go(f) }
+
+// Wait waits for the tasks to stop, after the context of Start has ended.
+func (s *Scheduler) Wait() { s.running.Wait() }
+
+func (s *Scheduler) repeat(ctx context.Context, t *state) {
+	wait := t.Wait
+	if wait == nil {
+		tick := time.NewTicker(t.Interval)
+		defer tick.Stop()
+		wait = func(ctx context.Context) {
+			select {
+			case <-tick.C:
+			case <-ctx.Done():
+			}
+		}
+	}
+	if !t.AtStart {
+		wait(ctx)
+	}
+	for ; ctx.Err() == nil; wait(ctx) {
+		if err := s.runOnce(ctx, t); err != nil && ctx.Err() == nil {
+			s.recordFailure(t, err)
+		}
+	}
+}
+
+func (s *Scheduler) runOnce(ctx context.Context, t *state) error {
+	if !t.DuringRecovery {
+		if recovering, err := s.recovering(ctx); err != nil || recovering {
+			return err
+		}
+	}
+	if err := t.Run(ctx); err != nil {
+		return err
+	}
+	t.lastSuccess.Store(time.Now().Unix())
+	t.logged = ""
+	return nil
+}
+
+func (s *Scheduler) recordFailure(t *state, err error) {
+	if t.failures.Add(1); t.OnFailure != nil {
+		t.OnFailure()
+	}
+	if err.Error() != t.logged || time.Since(t.loggedAt) >= relogAfter {
+		t.logged, t.loggedAt = err.Error(), time.Now()
+		s.log.Warn(t.Failure, "error", err)
+	}
+}
+
+var (
+	lastSuccessGauge = metrics.Gauge("muster_task_last_success_timestamp_seconds",
+		"When a background task of this replica last succeeded, as Unix time, or 0 if it has not yet. Most tasks pause in recovery mode.", "task")
+	failuresCounter = metrics.Counter("muster_task_failures_total", "Runs of a background task that failed.", "task")
+)
+
+// Collect exports each task's last success and failures.
+func (s *Scheduler) Collect(scrape metrics.Scrape) {
+	for _, t := range s.tasks {
+		scrape.Add(lastSuccessGauge, float64(t.lastSuccess.Load()), t.Name)
+		scrape.Add(failuresCounter, float64(t.failures.Load()), t.Name)
+	}
+}
+
+// PerKey returns a task's Run that gives the work for each key to a worker of its own, and does not
+// wait for it. A key has at most one worker, so work that hangs delays only its own key.
+func PerKey[K comparable, W any](
+	s *Scheduler, find func(context.Context) (map[K]W, error), work func(context.Context, K, W),
+) func(context.Context) error {
+	workers := map[K]*atomic.Bool{} // whether each has finished
+	return func(ctx context.Context) error {
+		// This precedes find, which may return work that a running worker is about to finish.
+		maps.DeleteFunc(workers, func(_ K, done *atomic.Bool) bool { return done.Load() })
+		due, err := find(ctx)
+		for key, w := range due {
+			if workers[key] != nil {
+				continue
+			}
+			done := new(atomic.Bool)
+			workers[key] = done
+			s.Go(func() {
+				defer done.Store(true)
+				work(ctx, key, w)
+			})
+		}
+		return err
+	}
+}

@@ -1,0 +1,100 @@
+package webhooks
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+
+	"muster.internal/api"
+)
+
+// findDue returns the names of the webhooks that have work.
+func (s *Service) findDue(ctx context.Context) (map[string]struct{}, error) {
+	names, err := s.WebhooksDue(ctx, s.Now())
+	due := map[string]struct{}{}
+	for _, name := range names {
+		due[name] = struct{}{}
+	}
+	return due, err
+}
+
+// work is a webhook's worker, so a slow receiver delays only its own events.
+func (s *Service) work(ctx context.Context, name string, _ struct{}) {
+	err := s.deliverEvents(ctx, name)
+	if err != nil && ctx.Err() == nil && !api.IsCode(err, api.CodeNotFound) { // not found: it was removed
+		s.Log.Warn("cannot update a webhook's deliveries; will retry", "webhook", name, "error", err)
+	}
+}
+
+const webhookSuccess = "success"
+
+// Values of the label "result" of muster_webhook_attempts_total.
+const (
+	webhookFailure = "failure"
+)
+
+// deliverEvents queues and sends one webhook's events until none is due.
+func (s *Service) deliverEvents(ctx context.Context, name string) error {
+	if err := s.QueueWebhookEvents(ctx, s.Now(), name); err != nil {
+		return err
+	}
+	for {
+		a, err := s.LeaseWebhook(ctx, s.Now(), name)
+		if err != nil || a == nil {
+			return err
+		}
+		start := time.Now()
+		var status int
+		var failure error
+		renew := func(ctx context.Context, now time.Time) (bool, error) {
+			return s.RenewWebhookLease(ctx, now, a)
+		}
+		held := s.WhileLeased(ctx, renew, func(ctx context.Context) { status, failure = s.sendEvent(ctx, a) })
+		if !held || ctx.Err() != nil {
+			return nil // sent again when the lease expires
+		}
+		result := webhookSuccess
+		if failure != nil {
+			result = webhookFailure
+			s.Log.Warn("cannot deliver an event to a webhook", "webhook", name, "delivery", a.Delivery.Number, "attempt", a.Delivery.Attempts+1, "error", failure)
+		}
+		s.webhookAttempts.WithLabelValues(result).Inc()
+		if err := s.RecordWebhookResult(ctx, s.Now(), a, Result{Status: status, Duration: time.Since(start), Err: failure}); err != nil {
+			return err
+		}
+	}
+}
+
+// sendEvent makes one attempt and returns the HTTP status, if there was a response.
+func (s *Service) sendEvent(ctx context.Context, a *Attempt) (int, error) {
+	if a.Delivery.Payload == nil {
+		return 0, fmt.Errorf("event %d has been archived; read it with muster audit export", a.Delivery.EventID)
+	}
+	endpoint, err := s.WebhookEndpoint(a)
+	if err != nil {
+		return 0, err
+	}
+	body, err := json.Marshal(a.Delivery.Payload)
+	if err != nil {
+		return 0, err
+	}
+	return s.Sender.Post(ctx, endpoint.URL, SignatureHeaders(endpoint.Key, a.Delivery.MessageID, s.Now(), body), body)
+}
+
+// SignatureHeaders returns the headers of the symmetric scheme of Standard Webhooks 1.0.0.
+func SignatureHeaders(key []byte, messageID string, now time.Time, body []byte) http.Header {
+	timestamp := strconv.FormatInt(now.Unix(), 10)
+	mac := hmac.New(sha256.New, key)
+	fmt.Fprintf(mac, "%s.%s.%s", messageID, timestamp, body)
+	return http.Header{
+		"Webhook-Id":        {messageID},
+		"Webhook-Timestamp": {timestamp},
+		"Webhook-Signature": {"v1," + base64.StdEncoding.EncodeToString(mac.Sum(nil))},
+	}
+}
