@@ -9,7 +9,7 @@ import (
 )
 
 // WebhookService manages event webhooks, which post changes from the audit log to other
-// systems. They are unrelated to a module's hooks; see HookCall.
+// systems. The calls of modules' hooks are not among them; see HookCall.
 type WebhookService interface {
 	// Webhooks returns all webhooks, sorted by name. There are at most MaxWebhooks.
 	Webhooks(ctx context.Context) ([]Webhook, error)

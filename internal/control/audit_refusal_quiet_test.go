@@ -39,7 +39,7 @@ func TestRefusalsAreNotChanges(t *testing.T) {
 		c.Keys.Refresh(ctx, c.Core.Now())
 		feed, feedErr := c.Netboot.BooterFeed(ctx, 0)
 		status, statusErr := c.Status.ReadVersion(ctx)
-		due, dueErr := c.Webhooks.WebhooksDue(ctx, c.Core.Now())
+		due, dueErr := c.Webhooks.WebhooksDue(ctx, c.Core.Now(), true)
 		if err := errors.Join(feedErr, statusErr, dueErr); err != nil {
 			t.Fatal(err)
 		}

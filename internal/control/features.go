@@ -38,8 +38,8 @@ type Features struct {
 	Auth         *auth.Service
 	Keys         *keys.Service
 	Selfhost     *selfhost.Service
-	Webhooks     *webhooks.Service
 	Secrets      *secrets.Service
+	Webhooks     *webhooks.Service
 	Images       *images.Service
 	Netboot      *netboot.Service
 	Quorums      *quorums.Service
@@ -72,12 +72,12 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Auth = auth.New(c, auth.Config{SSO: cfg.SSO, PasswordChanged: cfg.passwordChanged})
 	f.Keys = keys.New(c, keysConfig, f.Replicas, f.Auth)
 	f.Selfhost = selfhost.New(c, selfhost.Config{Store: cfg.Store}, f.Replicas, f.Keys)
-	f.Webhooks = webhooks.New(c, cfg.WebhookAllow)
 	f.Secrets = secrets.New(c)
+	f.Webhooks = webhooks.New(c, cfg.WebhookAllow, f.Secrets)
 	f.Images = images.New(c)
 	f.Netboot = netboot.New(c, f.Images)
 	f.Quorums = quorums.New(c)
-	f.Planning = planning.New(c, f.Webhooks, f.Secrets, f.Netboot)
+	f.Planning = planning.New(c, f.Netboot)
 	f.Registration = registration.New(c, cfg.HeartbeatInterval, f.Replicas, f.Keys, f.Images, f.Netboot)
 	f.Grants = grants.New(c, grants.Config{Provider: cfg.Provider, Allow: cfg.ProviderAllow}, f.Planning)
 	f.Hardware = hardware.New(c, f.Planning)

@@ -131,7 +131,7 @@ func placementHooks(a *cmdutil.App) *cobra.Command {
 		Long: `List the hook calls (a module's on_expunge) for placements that were lost with their
 node or disk, with the number of attempts, the result and the next retry.
 
-A call is retried with increasing delays until the receiver accepts it. After about 10
+A call is retried with increasing delays until the receiver accepts it. After about 22
 hours it is abandoned, and you must notify the receiver manually. Only the URL's host
 is shown, because the rest may contain a token.`,
 		Example: `  muster placement hooks

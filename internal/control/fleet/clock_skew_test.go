@@ -23,17 +23,14 @@ func TestRetriesAreDueAfterClockCorrection(t *testing.T) {
 		}
 		b := s.mustSetTarget(t, hooked(childBlueprint(nil, "b1", nodes[:1], []string{"p1 placed"})))
 		s.mustSetTarget(t, hooked(childBlueprint(b, "b2", nodes[:1], []string{"p1 lost"})))
-		call := must[[]planning.HookCall](t)(s.Planning.HooksDue(ctx, ahead))[0]
-		if !must[bool](t)(s.Planning.LeaseHook(ctx, ahead, call)) {
-			t.Fatal("cannot lease the webhook call")
-		}
+		call := s.leaseHookCall(t, ahead)
 		for _, failed := range []bool{false, true} { // the lease holder died, or the call failed
 			if failed {
-				if err := s.Planning.RecordHookResult(ctx, ahead, call, errors.New("no answer")); err != nil {
+				if err := s.Webhooks.RecordWebhookResult(ctx, ahead, call, rejected); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if due := must[[]planning.HookCall](t)(s.Planning.HooksDue(ctx, startTime)); len(due) != 1 {
+			if due := s.dueReceivers(t, startTime); len(due) != 1 {
 				t.Errorf("failed=%v: the webhook call is not due", failed)
 			}
 		}

@@ -22,6 +22,7 @@ import (
 	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -265,7 +266,11 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	must[api.DeliveryFailure](t)(s.Planning.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))
 	must[api.CreatedWebhook](t)(s.Webhooks.SaveWebhook(ctx, startTime, ada, api.AddWebhookRequest{Name: "alerts", URL: "https://example.net/events", Kinds: []string{"node"}}))
 	must[api.WebhookDelivery](t)(s.At(startTime, ada).TestWebhook(s.NewIdempotencyKey(ada, "k1", nil, "e1").Bind(ctx), "alerts"))
-	execSQL(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
+	if err := s.Write(ctx, "losing a placement", startTime, api.SystemCaller, func(t *store.Tx) error {
+		return webhooks.QueueHookCall(t, webhooks.HookCall{ID: "p9.1", Module: "db", URL: "https://example.net/gone", PlacementID: "p9", NodeID: node, Body: []byte("{}")})
+	}); err != nil {
+		t.Fatal(err)
+	}
 	execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
 	must[string](t)(s.Delivery.OpenLogStream(ctx, startTime, ada, must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Node, "", api.LogRequest{Tail: 10}))
 	if err := s.Delivery.SaveLogExcerpts(ctx, startTime, node, delivery.HealthExcerpts, delivery.LogExcerpts{"p1": {"db: out of memory"}}); err != nil {

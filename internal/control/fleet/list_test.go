@@ -159,7 +159,7 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 		{name: "placements", fetch: fetcher(t, s.Planning.ListPlacements, func(p paging) api.PlacementFilter { return api.PlacementFilter{Paging: p} }),
 			sources: one("placements", "state = 'placed'", "placement_id", nil)},
 		{name: "moves", fetch: fetcher(t, s.Registration.ListMoves, func(p paging) api.MoveFilter { return api.MoveFilter{Paging: p} }), sources: one("moves", "true", "move_id", nil)},
-		{name: "webhook calls", fetch: fetcher(t, s.Planning.HookCalls, func(p paging) api.HookFilter { return api.HookFilter{Paging: p} }), sources: one("hook_calls", "true", "call_id", nil)},
+		{name: "webhook calls", fetch: fetcher(t, s.Webhooks.HookCalls, func(p paging) api.HookFilter { return api.HookFilter{Paging: p} }), sources: one("webhook_deliveries", "placement_id <> ''", "message_id", set{"number": "i"})},
 		{name: "rollouts", fetch: fetcher(t, s.Planning.Rollouts, func(p paging) api.RolloutFilter { return api.RolloutFilter{Paging: p} }),
 			sources: one("rollouts", "true", "rollout_id", set{"seq": "i", "summary": `'{"rollout_id":"' || id || '"}'`})},
 		{name: "audit", fetch: fetcher(t, s.Audit, func(p paging) api.AuditFilter { return api.AuditFilter{Paging: p} }), sources: audit},

@@ -87,8 +87,6 @@ func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
 			{"disk_locations", "slot, identity, server_uuid, since, until", "('drop', 'd', 'a', 1, OLD), ('keep1', 'd', 'b', 1, RECENT), ('keep2', 'd', 'c', 1, NULL)"},
 			{"grants", "name, provider, node_id, member_of, state, sealed, created_at, created_by, changed_at, attempts, retry_at, error",
 				"('drop', 'app', 'NODE', '', 'revoked', '', 1, '', OLD, 0, 0, ''), ('keep1', 'app', 'NODE', '', 'revoked', '', 1, '', RECENT, 0, 0, ''), ('keep2', 'app', 'NODE', '', 'revoking', '', 1, '', 1, 0, 0, '')"},
-			{"hook_calls", "call_id, placement_id, node_id, module, url, body, created_at, attempts, error, done_at",
-				"('drop', '', '', '', '', '', 1, 1, '', OLD), ('keep1', '', '', '', '', '', 1, 1, '', RECENT), ('keep2', '', '', '', '', '', 1, 1, '', NULL)"},
 			{"install_logs", "operation_id, server_uuid, setup_epoch, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr",
 				"('drop', 'gone', 1, 1, OLD, 'failed', '', '', '', 0, 1, '', ''), ('keep1', 'gone', 2, 1, RECENT, 'failed', '', '', '', 0, 1, '', ''), ('keep2', 'UUID', 9, 1, 2, 'failed', '', '', '', 0, 1, '', '')"},
 			{"install_lines", "operation_id, n, at, step, percent, line", "('drop', 1, 1, '', 0, ''), ('keep1', 1, 1, '', 0, ''), ('keep2', 1, 1, '', 0, '')"},

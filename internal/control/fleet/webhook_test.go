@@ -184,7 +184,7 @@ func TestFullWebhookQueueSkipsNoEvent(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		w := newWebhookTest(t, s)
 		w.emit("node", api.WebhookQueueLimit+30)
-		if h, due := w.state(), must[[]string](t)(s.Webhooks.WebhooksDue(t.Context(), w.now)); h.Pending != api.WebhookQueueLimit || len(due) != 1 {
+		if h, due := w.state(), must[[]string](t)(s.Webhooks.WebhooksDue(t.Context(), w.now, true)); h.Pending != api.WebhookQueueLimit || len(due) != 1 {
 			t.Fatalf("%d deliveries are pending; due: %v", h.Pending, due)
 		}
 		test := must[api.WebhookDelivery](t)(s.At(w.now, ada).TestWebhook(t.Context(), "w"))

@@ -9,17 +9,13 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/netboot"
-	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/task"
-	"muster.internal/internal/control/webhooks"
 )
 
 // A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
-	webhooks *webhooks.Service
-	secrets  *secrets.Service
-	netboot  *netboot.Service
+	netboot *netboot.Service
 
 	loop         *planLoop
 	planDuration prometheus.Histogram
@@ -27,8 +23,8 @@ type Service struct {
 }
 
 // New returns the service, and adds its tasks to c.
-func New(c *core.Core, webhooks *webhooks.Service, secrets *secrets.Service, netboot *netboot.Service) *Service {
-	s := &Service{Core: c, webhooks: webhooks, secrets: secrets, netboot: netboot}
+func New(c *core.Core, netboot *netboot.Service) *Service {
+	s := &Service{Core: c, netboot: netboot}
 	s.loop = newPlanLoop(s)
 	s.planDuration = promauto.With(c.Metrics).NewHistogram(prometheus.HistogramOpts{
 		Name: "muster_planner_duration_seconds", Buckets: core.DurationBuckets,
@@ -45,10 +41,6 @@ func New(c *core.Core, webhooks *webhooks.Service, secrets *secrets.Service, net
 		OnFailure: s.planFailures.WithLabelValues(planFailedError).Inc,
 		Failure:   "planning failed; will retry",
 	})
-	s.Tasks.Add(task.Task{
-		Name: "hooks", Interval: task.Tick, Run: s.ProcessHooks,
-		Failure: "cannot load pending hook calls; will retry",
-	})
 	return s
 }
 
@@ -61,9 +53,8 @@ type Operations struct {
 // As returns the operations for a caller who has been authorized.
 func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }
 
-const planFailedError = "error"
-
 // Values of the label "reason" of muster_planner_failures_total.
 const (
+	planFailedError   = "error"
 	planFailedInvalid = "invalid_plan"
 )

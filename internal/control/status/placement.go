@@ -35,7 +35,7 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 		return api.PlacementDetail{}, err
 	}
 	d := api.PlacementDetail{PlacementRecord: p}
-	if d.Hooks, err = op.planning.PlacementHooks(ctx, id); err != nil {
+	if d.Hooks, err = op.webhooks.PlacementHooks(ctx, id); err != nil {
 		return d, err
 	}
 	if found, err := op.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Placement == id }); err != nil {

@@ -89,6 +89,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.Webhooks, err = c.webhooks.Webhooks(ctx); err != nil {
 		return nil, err
 	}
+	if f.HookReceivers, err = c.webhooks.HookReceivers(ctx, f.AsOf); err != nil {
+		return nil, err
+	}
 	return status.New(f, records), nil
 }
 

@@ -23,8 +23,9 @@ var (
 	deliveryList     = db.DefineList(&db.List{Name: "webhook-deliveries/page", Key: []db.Key{db.IntKey("number")}, Descending: true, Select: selectDeliveries})
 	getDeliveryQuery = db.Define("webhook-deliveries/get", selectDeliveries+` WHERE webhook = $1 AND number = $2`)
 	addDeliveryQuery = db.Define("webhook-deliveries/add", `
-INSERT INTO webhook_deliveries (webhook, number, message_id, seq, kind, subject, state, created_at, attempts, retry_at, status, duration_ms, error)
-VALUES ($1, $2, $3, $4, $5, $6, 'pending', $7, 0, $7, 0, 0, '')`)
+INSERT INTO webhook_deliveries (webhook, number, message_id, seq, kind, subject, state, created_at, attempts, retry_at, status, duration_ms, error,
+ placement_id, node_id, body)
+VALUES ($1, $2, $3, $4, $5, $6, 'pending', $7, 0, $7, 0, 0, '', $8, $9, $10)`)
 	requeueQuery = db.Define("webhook-deliveries/requeue", `
 UPDATE webhook_deliveries SET state = 'pending', attempts = 0, retry_at = $3, attempted_at = NULL, status = 0, duration_ms = 0, error = ''
 WHERE webhook = $1 AND number = $2`)
@@ -54,9 +55,6 @@ func loadDelivery(r db.Querier, name string, number int64) (d api.WebhookDeliver
 		return d, err
 	}
 	if d.Number == 0 {
-		if _, err := loadRow(r, name); err != nil {
-			return d, err
-		}
 		return d, api.Problemf(api.CodeNotFound, "webhook %s has no delivery %d; see muster webhook deliveries %[1]s", name, number)
 	}
 	err = r.Each(auditEntryQuery, []any{d.EventID}, func(scan func(...any) error) error {
@@ -77,7 +75,7 @@ func queueEvents(t *store.Tx, w row, seq int64, events ...api.FeedEvent) error {
 			return err
 		}
 		w.lastNumber++
-		if _, err := t.Exec(addDeliveryQuery, w.Name, w.lastNumber, "msg_"+id, e.ID, e.Kind, e.Subject, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(addDeliveryQuery, w.Name, w.lastNumber, "msg_"+id, e.ID, e.Kind, e.Subject, db.Micros(t.Now), "", "", ""); err != nil {
 			return err
 		}
 	}
@@ -98,6 +96,9 @@ func (s *Service) WebhookDeliveries(ctx context.Context, f api.WebhookDeliveryFi
 // WebhookDelivery returns one delivery with its payload.
 func (s *Service) WebhookDelivery(ctx context.Context, name string, number int64) (d api.WebhookDelivery, err error) {
 	err = s.Snapshot(ctx, "reading a webhook delivery", func(r *db.ReadTx) error {
+		if _, err := loadOperatorRow(r, name); err != nil {
+			return err
+		}
 		d, err = loadDelivery(r, name, number)
 		return err
 	})
@@ -107,7 +108,7 @@ func (s *Service) WebhookDelivery(ctx context.Context, name string, number int64
 // TestWebhook queues a test event for one webhook. The event is the test's own audit entry.
 func (op Operations) TestWebhook(ctx context.Context, name string) (d api.WebhookDelivery, err error) {
 	err = op.Write(ctx, "testing a webhook", op.Now(), op.by, func(t *store.Tx) error {
-		w, err := loadRow(t, name)
+		w, err := loadOperatorRow(t, name)
 		if err != nil {
 			return err
 		}
@@ -130,6 +131,9 @@ func (op Operations) TestWebhook(ctx context.Context, name string) (d api.Webhoo
 // RedeliverWebhook makes a delivery due now, with a new budget of attempts.
 func (op Operations) RedeliverWebhook(ctx context.Context, name string, number int64) (d api.WebhookDelivery, err error) {
 	err = op.Write(ctx, "redelivering an event", op.Now(), op.by, func(t *store.Tx) error {
+		if _, err := loadOperatorRow(t, name); err != nil {
+			return err
+		}
 		if _, err := t.Exec(requeueQuery, name, number, db.Micros(t.Now)); err != nil {
 			return err
 		}
@@ -149,12 +153,24 @@ func (op Operations) RedeliverWebhook(ctx context.Context, name string, number i
 func (s *Service) PurgeWebhookDeliveries(ctx context.Context, now time.Time) error {
 	return s.Write(ctx, "purging webhook deliveries", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = true
-		all, err := loadRows(t, listQuery)
+		all, err := loadRows(t, listAllQuery)
 		for _, w := range all {
-			if _, err := t.Exec(purgeQuery, w.Name, db.Micros(t.Now.Add(-Retention)), w.lastNumber-MaxDelivered); err != nil {
+			if err := purge(t, w); err != nil {
 				return err
 			}
 		}
 		return err
 	})
+}
+
+func purge(t *store.Tx, w row) error {
+	if w.module == "" {
+		_, err := t.Exec(purgeQuery, w.Name, db.Micros(t.Now.Add(-Retention)), w.lastNumber-MaxDelivered)
+		return err
+	}
+	if _, err := t.Exec(purgeQuery, w.Name, db.Micros(t.Now.Add(-HookRetention)), 0); err != nil {
+		return err
+	}
+	_, err := t.Exec(dropIdleHookQuery, w.Name)
+	return err
 }

@@ -60,11 +60,19 @@ func nextDue(r db.Querier, w row, now time.Time) (number int64, err error) {
 	return number, err
 }
 
-// WebhooksDue returns the names of the webhooks that have events to queue or to send.
-func (s *Service) WebhooksDue(ctx context.Context, now time.Time) (names []string, err error) {
+// takesEvents reports whether w follows the audit log, and has room in its queue.
+func (w row) takesEvents() bool { return w.module == "" && w.Pending < api.WebhookQueueLimit }
+
+// WebhooksDue returns the names of the webhooks that have events to queue or to send. It
+// includes the receivers of hook calls only with withHooks, which must be false in recovery mode.
+func (s *Service) WebhooksDue(ctx context.Context, now time.Time, withHooks bool) (names []string, err error) {
 	err = s.Snapshot(ctx, "finding due webhooks", func(r *db.ReadTx) error {
 		names = nil
-		all, err := loadRows(r, listQuery)
+		q := listQuery
+		if withHooks {
+			q = listAllQuery
+		}
+		all, err := loadRows(r, q)
 		if err != nil || len(all) == 0 {
 			return err
 		}
@@ -77,7 +85,7 @@ func (s *Service) WebhooksDue(ctx context.Context, now time.Time) (names []strin
 			if err != nil {
 				return err
 			}
-			if number != 0 || w.feedSeq < head && w.Pending < api.WebhookQueueLimit {
+			if number != 0 || w.feedSeq < head && w.takesEvents() {
 				names = append(names, w.Name)
 			}
 		}
@@ -94,7 +102,7 @@ func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name st
 		if err := s.Read(ctx, "reading a webhook's position", func(r *db.ReadTx) (err error) {
 			seen, err = loadRow(r, name)
 			return err
-		}); err != nil || seen.Pending >= api.WebhookQueueLimit {
+		}); err != nil || !seen.takesEvents() {
 			return err
 		}
 		// On PostgreSQL, reading the log inside the transaction would conflict with every change.
@@ -132,7 +140,9 @@ func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name st
 type Attempt struct {
 	Webhook  string
 	Delivery api.WebhookDelivery
+	HookBody []byte // for a hook call, it replaces the delivery's payload
 
+	hookNodeID string
 	sealed     []byte
 	leaseUntil int64
 }
@@ -153,6 +163,11 @@ func (s *Service) LeaseWebhook(ctx context.Context, now time.Time, name string) 
 		a = &Attempt{Webhook: name, sealed: w.sealed, leaseUntil: db.Micros(t.Now.Add(Lease))}
 		if a.Delivery, err = loadDelivery(t, name, number); err != nil {
 			return err
+		}
+		if w.module != "" {
+			if _, err := t.Get(hookOfQuery, []any{name, number}, &a.hookNodeID, &a.HookBody); err != nil {
+				return err
+			}
 		}
 		return t.UpdateOne(leaseQuery, name, a.leaseUntil)
 	})
@@ -202,12 +217,17 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 			w.Failures, w.Error = w.Failures+1, api.OneLine(r.Err.Error())
 			w.retryAt = db.Micros(t.Now.Add(backoff(w.Failures, firstWebhookDelay, MaxWebhookDelay)))
 			d.RetryAt = new(t.Now.Add(backoff(d.Attempts, firstDeliveryDelay, MaxDeliveryDelay)))
-			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || d.Payload == nil {
+			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || d.Payload == nil && a.HookBody == nil {
 				d.State, d.RetryAt = api.DeliveryFailed, nil
 			}
 		}
 		if err := t.UpdateOne(setResultQuery, w.Name, d.Number, string(d.State), d.Attempts, db.NullableMicros(d.RetryAt), db.Micros(t.Now), r.Status, r.Duration.Milliseconds(), w.Error); err != nil {
 			return err
+		}
+		if a.HookBody != nil {
+			if err := auditHookResult(t, a.hookNodeID, d, w.Error); err != nil {
+				return err
+			}
 		}
 		return t.UpdateOne(setHealthQuery, w.Name, w.retryAt, w.Failures, w.Error, db.NullableMicros(w.DeliveredAt))
 	})

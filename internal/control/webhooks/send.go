@@ -16,7 +16,7 @@ import (
 
 // findDue returns the names of the webhooks that have work.
 func (s *Service) findDue(ctx context.Context) (map[string]struct{}, error) {
-	names, err := s.WebhooksDue(ctx, s.Now())
+	names, err := s.WebhooksDue(ctx, s.Now(), s.History.CheckNotRecovering(ctx) == nil)
 	due := map[string]struct{}{}
 	for _, name := range names {
 		due[name] = struct{}{}
@@ -32,10 +32,9 @@ func (s *Service) work(ctx context.Context, name string, _ struct{}) {
 	}
 }
 
-const webhookSuccess = "success"
-
 // Values of the label "result" of muster_webhook_attempts_total.
 const (
+	webhookSuccess = "success"
 	webhookFailure = "failure"
 )
 
@@ -73,6 +72,9 @@ func (s *Service) deliverEvents(ctx context.Context, name string) error {
 
 // sendEvent makes one attempt and returns the HTTP status, if there was a response.
 func (s *Service) sendEvent(ctx context.Context, a *Attempt) (int, error) {
+	if a.HookBody != nil {
+		return s.sendHookCall(ctx, a)
+	}
 	if a.Delivery.Payload == nil {
 		return 0, fmt.Errorf("event %d has been archived; read it with muster audit export", a.Delivery.EventID)
 	}
@@ -84,11 +86,29 @@ func (s *Service) sendEvent(ctx context.Context, a *Attempt) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return s.Sender.Post(ctx, endpoint.URL, SignatureHeaders(endpoint.Key, a.Delivery.MessageID, s.Now(), body), body)
+	return s.sender.Post(ctx, endpoint.URL, signatureHeaders(endpoint.Key, a.Delivery.MessageID, s.Now(), body), body)
 }
 
-// SignatureHeaders returns the headers of the symmetric scheme of Standard Webhooks 1.0.0.
-func SignatureHeaders(key []byte, messageID string, now time.Time, body []byte) http.Header {
+// sendHookCall is sendEvent for a hook call, which is signed only if the fleet has a key for that.
+func (s *Service) sendHookCall(ctx context.Context, a *Attempt) (int, error) {
+	endpoint, err := s.WebhookEndpoint(a)
+	if err != nil {
+		return 0, err
+	}
+	secret, err := s.secrets.SecretValue(ctx, HookSigningSecret)
+	if err != nil {
+		return 0, err
+	}
+	header := http.Header{}
+	if secret != "" {
+		header = signatureHeaders(HookKey(secret), a.Delivery.MessageID, s.Now(), a.HookBody)
+	}
+	header.Set(HookIDHeader, a.Delivery.MessageID)
+	return s.sender.Post(ctx, endpoint.URL, header, a.HookBody)
+}
+
+// signatureHeaders returns the headers of the symmetric scheme of Standard Webhooks 1.0.0.
+func signatureHeaders(key []byte, messageID string, now time.Time, body []byte) http.Header {
 	timestamp := strconv.FormatInt(now.Unix(), 10)
 	mac := hmac.New(sha256.New, key)
 	fmt.Fprintf(mac, "%s.%s.%s", messageID, timestamp, body)

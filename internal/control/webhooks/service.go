@@ -3,7 +3,9 @@
 // Each webhook has a position in the audit log. QueueWebhookEvents turns the entries after it
 // into deliveries, up to a limit, so an outage of the receiver costs no storage and loses no
 // event. A replica leases the webhook for each attempt, so a receiver gets one request at a
-// time. Queuing and sending write no audit entries, and so cannot cause further events.
+// time. Queuing and sending events write no audit entries, and so cannot cause further events.
+//
+// The calls of modules' on_expunge hooks use the same queue; see QueueHookCall.
 package webhooks
 
 import (
@@ -16,22 +18,24 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/egress"
+	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/task"
 )
 
 // A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
+	secrets *secrets.Service
 
-	Sender          *egress.Sender
+	sender          *egress.sender
 	webhookAttempts *prometheus.CounterVec
 }
 
 // New returns the service, and adds its tasks to c. allow is as for egress.NewSender.
-func New(c *core.Core, allow []netip.Prefix) *Service {
-	s := &Service{Core: c}
-	s.Sender = egress.NewSender(allow, "--webhook-allow")
-	s.OnStop(s.Sender.Close)
+func New(c *core.Core, allow []netip.Prefix, secrets *secrets.Service) *Service {
+	s := &Service{Core: c, secrets: secrets}
+	s.sender = egress.NewSender(allow, "--webhook-allow")
+	s.OnStop(s.sender.Close)
 	s.webhookAttempts = promauto.With(c.Metrics).NewCounterVec(prometheus.CounterOpts{
 		Name: "muster_webhook_attempts_total",
 		Help: "Attempts to deliver an event to a webhook, by result: success or failure.",
@@ -41,7 +45,7 @@ func New(c *core.Core, allow []netip.Prefix) *Service {
 
 	s.Tasks.Add(task.Task{
 		Name: "webhooks", Interval: task.Tick, Run: task.PerKey(s.Tasks, s.findDue, s.work),
-		DuringRecovery: true, // receivers must learn of it
+		DuringRecovery: true, // receivers must learn of it; findDue holds back hook calls
 		Failure:        "cannot load webhooks; will retry",
 	})
 	s.Tasks.Add(task.Task{

@@ -17,15 +17,17 @@ const selectWebhooks = `
 SELECT name, receiver, kinds, created_at, created_by, failures, error, delivered_at,
  (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'pending'),
  (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'failed' AND d.kind <> '` + api.WebhookTestKind + `'),
- sealed, feed_seq, last_number, lease_until, retry_at
+ sealed, feed_seq, last_number, lease_until, retry_at, module
 FROM webhooks `
 
 var (
-	listQuery = db.Define("webhooks/list", selectWebhooks+`ORDER BY name`)
-	getQuery  = db.Define("webhooks/get", selectWebhooks+`WHERE name = $1`)
-	addQuery  = db.Define("webhooks/add", `
-INSERT INTO webhooks (name, receiver, kinds, sealed, created_at, created_by, feed_seq, last_number, lease_until, retry_at, failures, error)
-VALUES ($1, $2, $3, $4, $5, $6, $7, 0, 0, 0, 0, '')`)
+	listQuery    = db.Define("webhooks/list", selectWebhooks+`WHERE module = '' ORDER BY name`)
+	listAllQuery = db.Define("webhooks/list-all", selectWebhooks+`ORDER BY name`)
+	getQuery     = db.Define("webhooks/get", selectWebhooks+`WHERE name = $1`)
+	addQuery     = db.Define("webhooks/add", `
+INSERT INTO webhooks (name, receiver, kinds, sealed, created_at, created_by, feed_seq, last_number, lease_until, retry_at, failures, error, module)
+VALUES ($1, $2, $3, $4, $5, $6, $7, 0, 0, 0, 0, '', $8)
+ON CONFLICT (name) DO UPDATE SET sealed = excluded.sealed`)
 	dropQuery           = db.Define("webhooks/drop", `DELETE FROM webhooks WHERE name = $1`)
 	dropDeliveriesQuery = db.Define("webhook-deliveries/drop", `DELETE FROM webhook_deliveries WHERE webhook = $1`)
 )
@@ -36,6 +38,7 @@ type row struct {
 	sealed              []byte
 	feedSeq, lastNumber int64
 	leaseUntil, retryAt int64
+	module              string // whose hook calls it receives; empty for an operator's webhook
 }
 
 // An Endpoint holds the secret parts of a webhook.
@@ -53,7 +56,7 @@ func loadRows(r db.Querier, q *db.Query, args ...any) (all []row, err error) {
 		var created int64
 		var delivered *int64
 		err := scan(&w.Name, &w.Receiver, &kinds, &created, &w.CreatedBy, &w.Failures, &w.Error, &delivered, &w.Pending, &w.Failed,
-			&w.sealed, &w.feedSeq, &w.lastNumber, &w.leaseUntil, &w.retryAt)
+			&w.sealed, &w.feedSeq, &w.lastNumber, &w.leaseUntil, &w.retryAt, &w.module)
 		w.Kinds, w.CreatedAt, w.DeliveredAt = strings.Fields(kinds), db.FromMicros(created), db.FromNullableMicros(delivered)
 		all = append(all, w)
 		return err
@@ -68,9 +71,32 @@ func loadRow(r db.Querier, name string) (row, error) {
 		return row{}, err
 	}
 	if len(found) == 0 {
-		return row{}, api.Problemf(api.CodeNotFound, "there is no webhook %.48q; see muster webhook ls", name)
+		return row{}, errNoWebhook(name)
 	}
 	return found[0], nil
+}
+
+// loadOperatorRow is like loadRow, but does not find the receivers of hook calls.
+func loadOperatorRow(r db.Querier, name string) (row, error) {
+	w, err := loadRow(r, name)
+	if w.module != "" {
+		return row{}, errNoWebhook(name)
+	}
+	return w, err
+}
+
+func errNoWebhook(name string) error {
+	return api.Problemf(api.CodeNotFound, "there is no webhook %.48q; see muster webhook ls", name)
+}
+
+// putRow adds a webhook. If it exists, only its endpoint is stored.
+func putRow(t *store.Tx, w row, e Endpoint) error {
+	sealed, err := t.SealJSON(e, subject(w.Name))
+	if err != nil {
+		return err
+	}
+	_, err = t.Exec(addQuery, w.Name, w.Receiver, strings.Join(w.Kinds, " "), sealed, db.Micros(t.Now), w.CreatedBy, w.feedSeq, w.module)
+	return err
 }
 
 // Webhooks returns all webhooks, sorted by name.
@@ -90,7 +116,7 @@ func (s *Service) Webhooks(ctx context.Context) (all []api.Webhook, err error) {
 func (s *Service) Webhook(ctx context.Context, name string) (api.Webhook, error) {
 	var w row
 	err := s.Read(ctx, "reading a webhook", func(r *db.ReadTx) (err error) {
-		w, err = loadRow(r, name)
+		w, err = loadOperatorRow(r, name)
 		return err
 	})
 	return w.Webhook, err
@@ -136,17 +162,12 @@ func (s *Service) SaveWebhook(ctx context.Context, now time.Time, by api.Caller,
 		if len(existing) >= api.MaxWebhooks {
 			return api.Problemf(api.CodeConflict, "cannot add webhook %s: the limit of %d webhooks is reached; remove one first", w.Name, api.MaxWebhooks)
 		}
-		sealed, err := t.SealJSON(Endpoint{r.URL, key}, subject(r.Name))
-		if err != nil {
-			return err
-		}
 		w.CreatedAt = t.Now
 		seq, err := t.Audit("add", subject(w.Name), db.Detail{"receiver": w.Receiver, "kinds": w.Kinds})
 		if err != nil {
 			return err
 		}
-		_, err = t.Exec(addQuery, w.Name, w.Receiver, strings.Join(w.Kinds, " "), sealed, db.Micros(t.Now), w.CreatedBy, seq)
-		return err
+		return putRow(t, row{Webhook: w, feedSeq: seq}, Endpoint{r.URL, key})
 	})
 	if err != nil {
 		return api.CreatedWebhook{}, err
@@ -157,7 +178,7 @@ func (s *Service) SaveWebhook(ctx context.Context, now time.Time, by api.Caller,
 // RemoveWebhook deletes a webhook and its deliveries.
 func (op Operations) RemoveWebhook(ctx context.Context, name string) error {
 	return op.Write(ctx, "removing a webhook", op.Now(), op.by, func(t *store.Tx) error {
-		if _, err := loadRow(t, name); err != nil {
+		if _, err := loadOperatorRow(t, name); err != nil {
 			return err
 		}
 		_, err := Remove(t, name)

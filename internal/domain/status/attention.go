@@ -360,6 +360,15 @@ func (f *Fleet) checkWebhooks(l *itemList) {
 			l.add(api.AttentionWebhookFailing, webhook, api.Count(w.Failed, "event")+" could not be delivered", "webhook deliveries "+w.Name+" --state failed")
 		}
 	}
+	for _, w := range f.HookReceivers {
+		module, hook := moduleSubject(w.Name), "its hook to "+w.Receiver
+		switch {
+		case w.Failing() && w.Pending > 0: // without calls, nothing would ever clear the failures
+			l.add(api.AttentionWebhookFailing, module, fmt.Sprintf("%s failed %d times in a row: %s", hook, w.Failures, w.Error), "placement hooks")
+		case w.Failed > 0:
+			l.add(api.AttentionWebhookFailing, module, api.Count(w.Failed, "call")+" of "+hook+" could not be delivered", "placement hooks --state given_up")
+		}
+	}
 }
 
 func (f *Fleet) checkBooters(l *itemList) {

@@ -39,7 +39,8 @@ type Fleet struct {
 	Installs      []api.InstallLog // the running ones
 	Rollouts      []api.Rollout    // those that have not ended, newest first
 	Webhooks      []api.Webhook
-	Revocations   []Revocation // the unfinished ones
+	HookReceivers []api.Webhook // of on_expunge hooks; Name is the module's
+	Revocations   []Revocation  // the unfinished ones
 	// FailedErasures holds the recent failures of disks that have no newer erasure.
 	FailedErasures []api.Erasure
 

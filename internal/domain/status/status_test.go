@@ -238,6 +238,12 @@ func TestAttention(t *testing.T) {
 			f.Waits = []api.PlanLine{{Node: "n1", Text: "db-1 is still needed"},
 				{Node: "n1", Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster placement release p1"}}
 		}, "data_waiting|placement p1||module db: db-1 has no copy|muster placement release p1"},
+		{func(f *Fleet, _ *Records) {
+			f.HookReceivers = []api.Webhook{{Name: "db", Receiver: "https://a", Pending: 1, Failures: 3, Error: "refused"}}
+		}, "webhook_failing|module db||module db: its hook to https://a failed 3 times in a row: refused|muster placement hooks"},
+		{func(f *Fleet, _ *Records) {
+			f.HookReceivers = []api.Webhook{{Name: "db", Receiver: "https://a", Failures: 32, Failed: 1}}
+		}, "webhook_failing|module db||module db: 1 call of its hook to https://a could not be delivered|muster placement hooks --state given_up"},
 		{func(f *Fleet, _ *Records) { f.Webhooks = []api.Webhook{{Name: "chat", Failed: 2}} },
 			"webhook_failing|webhook chat||webhook chat: 2 events could not be delivered|muster webhook deliveries chat --state failed"},
 		{func(f *Fleet, _ *Records) {

@@ -1061,23 +1061,6 @@ CREATE TABLE budget (
     min_healthy_seconds bigint NOT NULL
 );
 
--- Calls of modules' on_expunge hooks.
-CREATE TABLE hook_calls (
-    call_id      text PRIMARY KEY, -- lets a receiver recognize a repeated call
-    placement_id text NOT NULL,
-    node_id      text NOT NULL,
-    module       text NOT NULL,
-    url          text NOT NULL,
-    body         text NOT NULL,
-    created_at   bigint NOT NULL,
-    attempts     bigint NOT NULL,
-    retry_at     bigint,           -- NULL once no further attempt is made
-    error        text NOT NULL,
-    done_at      bigint
-);
-CREATE INDEX hook_calls_due ON hook_calls (retry_at) WHERE done_at IS NULL;
-CREATE INDEX hook_calls_of_placement ON hook_calls (placement_id, call_id);
-
 --
 -- Trust quorums
 --
@@ -1115,6 +1098,7 @@ CREATE INDEX quorum_members_by_quorum ON quorum_members (quorum);
 -- Event webhooks
 --
 
+-- An operator's webhook, or the receiver of a module's on_expunge hook.
 CREATE TABLE webhooks (
     name         text PRIMARY KEY,
     receiver     text NOT NULL,   -- the scheme and host of the URL
@@ -1128,10 +1112,11 @@ CREATE TABLE webhooks (
     retry_at     bigint NOT NULL, -- no attempt is made before this
     failures     bigint NOT NULL, -- consecutive failed attempts
     error        text NOT NULL,
-    delivered_at bigint
+    delivered_at bigint,
+    module       text NOT NULL    -- empty for an operator's webhook
 );
 
--- The payload is built from the audit entry.
+-- The payload of an event is built from the audit entry. A hook call has its own.
 CREATE TABLE webhook_deliveries (
     webhook      text NOT NULL REFERENCES webhooks (name),
     number       bigint NOT NULL,
@@ -1147,9 +1132,14 @@ CREATE TABLE webhook_deliveries (
     status       bigint NOT NULL,
     duration_ms  bigint NOT NULL,
     error        text NOT NULL,
+    placement_id text NOT NULL, -- this and the following columns are empty except for a hook call
+    node_id      text NOT NULL,
+    body         text NOT NULL,
     PRIMARY KEY (webhook, number)
 );
 CREATE INDEX webhook_deliveries_by_state ON webhook_deliveries (webhook, state, number);
+CREATE INDEX hook_calls_by_id ON webhook_deliveries (message_id) WHERE placement_id <> '';
+CREATE INDEX hook_calls_of_placement ON webhook_deliveries (placement_id, message_id) WHERE placement_id <> '';
 
 --
 -- Replicas

@@ -1,0 +1,155 @@
+package webhooks
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// A call of a module's on_expunge hook is a delivery to a webhook that belongs to the module. That
+// webhook exists while it has deliveries, follows no events, and is hidden from the webhook operations.
+
+// Audit actions for hook calls.
+const (
+	ActionHook       = "hook"
+	ActionHookDone   = "hook_done"
+	ActionHookFailed = "hook_failed"
+)
+
+const (
+	// HookIDHeader carries the call ID, which lets receivers detect duplicates.
+	HookIDHeader = "Muster-Hook-Id"
+	// HookSigningSecret names the secret with which hook calls are signed, if it is set.
+	HookSigningSecret = "hook_signing_key"
+	// HookRetention is how long a hook call is kept after it has ended.
+	HookRetention = 365 * 24 * time.Hour
+)
+
+const hookState = `CASE d.state WHEN 'delivered' THEN 'done' WHEN 'failed' THEN 'given_up' ELSE 'waiting' END`
+
+var (
+	hookCallList = db.DefineList(&db.List{Name: "hooks/list", Key: []db.Key{db.TextKey("message_id")}, Select: `
+SELECT message_id, d.placement_id, COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = d.placement_id), ''),
+ d.node_id, ` + store.NodeNameOf("d.node_id") + `,
+ (SELECT w.module FROM webhooks w WHERE w.name = d.webhook), (SELECT w.receiver FROM webhooks w WHERE w.name = d.webhook),
+ ` + hookState + `, created_at, attempts, retry_at, attempted_at, error
+FROM webhook_deliveries d`})
+	hookQueuedQuery = db.Define("hooks/queued", `SELECT 1 FROM webhook_deliveries WHERE placement_id <> '' AND message_id = $1`)
+	hookOfQuery     = db.Define("hooks/get", `SELECT node_id, body FROM webhook_deliveries WHERE webhook = $1 AND number = $2`)
+	hookHealthQuery = db.Define("hooks/health", `
+SELECT module, receiver, failures, error,
+ (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'pending'),
+ (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'failed' AND d.attempted_at >= $1)
+FROM webhooks WHERE module <> '' ORDER BY name`)
+	dropIdleHookQuery = db.Define("hooks/drop-idle", `
+DELETE FROM webhooks WHERE name = $1 AND NOT EXISTS (SELECT 1 FROM webhook_deliveries d WHERE d.webhook = $1)`)
+)
+
+// A HookCall tells a module's receiver that a placement was lost.
+type HookCall struct {
+	ID                  string // lets the receiver detect duplicates
+	Module, URL         string
+	PlacementID, NodeID string
+	Body                []byte
+}
+
+// QueueHookCall queues and audits a call within t, unless one with its ID exists.
+func QueueHookCall(t *store.Tx, c HookCall) error {
+	if queued, err := t.Get(hookQueuedQuery, []any{c.ID}, new(int)); err != nil || queued {
+		return err
+	}
+	sum := sha256.Sum256([]byte(c.URL)) // the URL may hold a token, and the name is logged
+	name := fmt.Sprintf("%s/%x", c.Module, sum[:16])
+	// The URL is stored with every call, in case the master key of the earlier ones was lost.
+	receiver := api.Webhook{Name: name, Receiver: module.WebhookOrigin(c.URL), CreatedBy: t.Caller.String()}
+	if err := putRow(t, row{Webhook: receiver, module: c.Module}, Endpoint{URL: c.URL}); err != nil {
+		return err
+	}
+	w, err := loadRow(t, name)
+	if err != nil {
+		return err
+	}
+	about := "placement/" + c.PlacementID
+	seq, err := t.Audit(ActionHook, about, db.Detail{"call": c.ID, "node_id": c.NodeID})
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(addDeliveryQuery, name, w.lastNumber+1, c.ID, seq, "placement."+ActionHook, about, db.Micros(t.Now),
+		c.PlacementID, c.NodeID, string(c.Body)); err != nil {
+		return err
+	}
+	return t.UpdateOne(advanceQuery, name, w.feedSeq, w.lastNumber+1)
+}
+
+// HookKey decodes HookSigningSecret, which is in the format of Standard Webhooks. Any other text is
+// itself the key.
+func HookKey(secret string) []byte {
+	encoded, prefixed := strings.CutPrefix(secret, "whsec_")
+	if key, err := base64.StdEncoding.DecodeString(encoded); prefixed && err == nil {
+		return key
+	}
+	return []byte(secret)
+}
+
+// auditHookResult audits a hook call's success, its first failure, and its last.
+func auditHookResult(t *store.Tx, nodeID string, d api.WebhookDelivery, failure string) error {
+	action, detail := ActionHookDone, db.Detail{"call": d.MessageID, "tries": d.Attempts}
+	if d.State != api.DeliveryDelivered {
+		if d.State == api.DeliveryPending && d.Attempts > 1 {
+			return nil
+		}
+		action, detail["error"], detail["given_up"] = ActionHookFailed, failure, d.State == api.DeliveryFailed
+	}
+	t.LastSeenOnly = false
+	_, err := t.Audit(action, store.NodeSubject(nodeID), detail)
+	return err
+}
+
+// HookCalls returns one page of hook calls.
+func (s *Service) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.HookCall], error) {
+	q := hookCallList.Page(f.Paging)
+	q.Where("d.placement_id <> ''")
+	db.EqualOneOf(q, "state", hookState, f.State, api.HookStates)
+	q.Equal("d.placement_id", f.Placement)
+	return db.QueryPage(ctx, s.DB, "listing hook calls", q, scanHookCall)
+}
+
+// PlacementHooks returns the hook calls for one placement.
+func (s *Service) PlacementHooks(ctx context.Context, placementID string) ([]api.HookCall, error) {
+	return api.All(ctx, s.HookCalls, api.HookFilter{Placement: placementID})
+}
+
+func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
+	var created int64
+	var retryAt, attempted *int64
+	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.NodeName, &c.Module, &c.Receiver, &c.State,
+		&created, &c.Attempts, &retryAt, &attempted, &c.Error)
+	c.CreatedAt, c.RetryAt = db.FromMicros(created), db.FromNullableMicros(retryAt)
+	if c.State == api.HookDone {
+		c.DoneAt = db.FromNullableMicros(attempted)
+	}
+	return c, err
+}
+
+// HookReceivers returns the health of the receivers of hook calls, each with the name of its module.
+// Failed counts the calls that were abandoned within Retention.
+func (s *Service) HookReceivers(ctx context.Context, now time.Time) (all []api.Webhook, err error) {
+	err = s.Read(ctx, "listing the receivers of hook calls", func(r *db.ReadTx) error {
+		all = nil
+		return r.Each(hookHealthQuery, []any{db.Micros(now.Add(-Retention))}, func(scan func(...any) error) error {
+			var w api.Webhook
+			err := scan(&w.Name, &w.Receiver, &w.Failures, &w.Error, &w.Pending, &w.Failed)
+			all = append(all, w)
+			return err
+		})
+	})
+	return all, err
+}
