@@ -24,7 +24,9 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/provider"
 	"muster.internal/internal/image"
 	"muster.internal/internal/testbed"
 )
@@ -51,16 +53,16 @@ func TestFuzzAPI(t *testing.T) {
 	t.Parallel()
 	for seed := *fuzzFrom; seed < *fuzzFrom+rounds; seed++ {
 		// The engines get different requests, which doubles the coverage of the code they share.
-		t.Run(fmt.Sprint(seed, "/sqlite"), func(t *testing.T) { newAPIFuzzer(newTestServer(t, "", withIdleProviders), seed, 0).run(perOperation) })
+		t.Run(fmt.Sprint(seed, "/sqlite"), func(t *testing.T) { newAPIFuzzer(NewServer(t, "", withIdleProviders), seed, 0).run(perOperation) })
 		t.Run(fmt.Sprint(seed, "/postgres"), func(t *testing.T) {
-			newAPIFuzzer(newTestServer(t, postgresURL(t), withIdleProviders), seed, 1).run(perOperation)
+			newAPIFuzzer(NewServer(t, NewPostgresURL(t), withIdleProviders), seed, 1).run(perOperation)
 		})
 	}
 }
 
 type apiFuzzer struct {
 	valueSource
-	p         *testServer
+	p         *Server
 	seeds     []fuzzSeed
 	callers   []*fuzzCaller
 	admin     *fuzzCaller
@@ -95,13 +97,13 @@ type fuzzRequest struct {
 	body       any
 }
 
-func newAPIFuzzer(p *testServer, seed, stream int) *apiFuzzer {
+func newAPIFuzzer(p *Server, seed, stream int) *apiFuzzer {
 	doc, err := fuzzDocument()
-	p.ok(err)
+	p.OK(err)
 	f := &apiFuzzer{p: p, cursors: map[string]string{}, ids: map[string][]string{}, succeeded: map[string]bool{}, refusals: map[string]string{}, reported: map[string]bool{},
-		valueSource: valueSource{doc: doc, rand: rand.New(rand.NewPCG(uint64(seed), uint64(stream))), now: p.clock, words: map[string][]string{}}}
+		valueSource: valueSource{doc: doc, rand: rand.New(rand.NewPCG(uint64(seed), uint64(stream))), now: p.Clock, words: map[string][]string{}}}
 	text, err := os.ReadFile("testdata/fuzz-seeds.txt")
-	p.ok(err)
+	p.OK(err)
 	first := true
 	for line := range strings.Lines(string(text)) {
 		first = first && !strings.HasPrefix(line, "# End of the first requests")
@@ -119,23 +121,23 @@ func newAPIFuzzer(p *testServer, seed, stream int) *apiFuzzer {
 // addFleet creates the machines and the callers.
 func (f *apiFuzzer) addFleet() {
 	p := f.p
-	p.addBootImage()
-	workers := p.newWorkers()
+	p.AddBootImage()
+	workers := newWorkers(p)
 	w := workers.add(nil)
 	workers.addModules(`{"module": "app", "version": 1, "place": {"replicas": 1}, "resources": [{"file": {"path": "/app/conf", "content": "x"}}]}`)
 	workers.waitFor("the module runs", func() bool { return workers.namesRunning("app") != "" })
 	w.powerOff()
-	agent, spare, waiting, installing := p.newAgent(1), p.newAgent(2), p.newBareMachine(3), p.newBareMachine(4)
-	plan := waiting.readyForApproval()
-	installing.startSetup()
-	csr := encodeBody(agent.csr(p))
+	agent, spare, waiting, installing := p.NewAgent(1), p.NewAgent(2), p.NewBareMachine(3), p.NewBareMachine(4)
+	plan := waiting.ReadyForApproval()
+	installing.StartSetup()
+	csr := encodeBody(agent.CSR(p))
 	f.variables = map[string]string{
-		"blobs": image.DigestOf([]byte("the content of kernel")), "csr": csr[1 : len(csr)-1], "agent_uuid": agent.uuid, "agent_node": agent.node, "spare_node": spare.node, "spare_uuid": spare.uuid,
-		"boot_policy": encodeBody(must(p, p.admin.BootPolicy)), "announcement": encodeBody(waiting.announcement()), "plan": plan.Digest,
-		"waiting_uuid": waiting.uuid, "waiting_session": waiting.session, "waiting_serial": waiting.serial,
-		"setup_uuid": installing.uuid, "setup_session": installing.session, "setup_mac": installing.mac, "setup_address": installing.addr,
+		"blobs": image.DigestOf([]byte("the content of kernel")), "csr": csr[1 : len(csr)-1], "agent_uuid": agent.UUID, "agent_node": agent.Node, "spare_node": spare.Node, "spare_uuid": spare.UUID,
+		"boot_policy": encodeBody(MustCall(p, p.Admin.BootPolicy)), "announcement": encodeBody(waiting.Announcement()), "plan": plan.Digest,
+		"waiting_uuid": waiting.UUID, "waiting_session": waiting.Session, "waiting_serial": waiting.Serial,
+		"setup_uuid": installing.UUID, "setup_session": installing.Session, "setup_mac": installing.MAC, "setup_address": installing.Addr,
 	}
-	plain, owner := f.newClient(), p.c.As(ada)
+	plain, owner := f.newClient(), p.Control.As(Ada)
 	add := func(c api.Caller, issue func() string) *fuzzCaller {
 		caller := &fuzzCaller{Caller: c, client: plain}
 		caller.renew = func() { caller.token = issue() }
@@ -148,25 +150,25 @@ func (f *apiFuzzer) addFleet() {
 		f.admin = add(api.Caller{Operator: "fuzzer", Role: role}, func() string {
 			login := api.Login{Name: "fuzzer" + f.next(), Password: "a long password"}
 			_, err := owner.CreateOperator(p.Context(), api.CreateOperatorRequest{Name: login.Name, Role: role, Password: login.Password})
-			p.ok(err)
-			return must(p, func(ctx context.Context) (api.Token, error) { return p.c.As(api.Caller{}).Login(ctx, login) }).Token
+			p.OK(err)
+			return MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Control.As(api.Caller{}).Login(ctx, login) }).Token
 		})
 	}
 	for _, scope := range []api.Scope{api.ScopeFull, api.ScopeReadOnly, api.ScopeBooter, api.ScopeURenroll} {
 		add(api.Caller{KeyID: "k", Scope: scope}, func() string {
-			return must(p, func(ctx context.Context) (api.CreatedKey, error) {
+			return MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
 				return owner.CreateKey(ctx, api.CreateKeyRequest{Scope: scope})
 			}).Secret
 		})
 	}
 	// A node's credentials are not renewed. The fuzzer calls as a node before it can revoke them.
-	add(api.Caller{KeyID: "k", Scope: api.ScopeAgent, ServerUUID: agent.uuid}, func() string { return agent.key })
-	add(api.Caller{NodeID: agent.node}, func() string { return "" }).client = f.newClient(agent.pair)
+	add(api.Caller{KeyID: "k", Scope: api.ScopeAgent, ServerUUID: agent.UUID}, func() string { return agent.Key })
+	add(api.Caller{NodeID: agent.Node}, func() string { return "" }).client = f.newClient(agent.Pair)
 }
 
 func (f *apiFuzzer) newClient(certificates ...tls.Certificate) *http.Client {
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(f.p.c.CA())
+	roots.AppendCertsFromPEM(f.p.Control.CA())
 	c := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, DisableCompression: true, TLSClientConfig: &tls.Config{RootCAs: roots, Certificates: certificates}}}
 	f.p.Cleanup(c.CloseIdleConnections)
 	return c
@@ -276,10 +278,10 @@ func decodeJSON(text []byte) (v any) {
 
 func (f *apiFuzzer) expand(text string) string {
 	f.variables["n"], f.variables["now"] = f.next(), f.now().Format(time.RFC3339)
-	f.variables["uuid"] = testUUID(1000 + f.counter)
+	f.variables["uuid"] = SampleUUID(1000 + f.counter)
 	if strings.Contains(text, "$token_id") {
-		f.p.admin = f.p.anonymous.WithToken(f.validToken(f.admin))
-		r := f.p.tokenRequest(0, "", nil)
+		f.p.Admin = f.p.Anonymous.WithToken(f.validToken(f.admin))
+		r := f.p.TokenRequest(0, "", nil)
 		f.variables["token_id"], f.variables["token_secret"] = r.TokenID, r.Secret
 	}
 	return seedVariable.ReplaceAllStringFunc(text, func(name string) string { return f.idOf(name[1:]) })
@@ -288,7 +290,7 @@ func (f *apiFuzzer) expand(text string) string {
 // validToken renews c's token if it was revoked or has lost its role, and returns it.
 func (f *apiFuzzer) validToken(c *fuzzCaller) string {
 	if c.token != "" {
-		if caller, err := f.p.c.Authenticate(f.p.Context(), httpapi.Credentials{Bearer: c.token}, ""); err != nil || caller.Role != c.Role {
+		if caller, err := f.p.Control.Authenticate(f.p.Context(), httpapi.Credentials{Bearer: c.token}, ""); err != nil || caller.Role != c.Role {
 			c.renew()
 		}
 	}
@@ -375,8 +377,8 @@ func (f *apiFuzzer) newHTTPRequest(ctx context.Context, r fuzzRequest) (req *htt
 		header.Set("Content-Type", mediaType)
 		body = encodeBody(r.body)
 	}
-	req, err := http.NewRequestWithContext(ctx, r.op.method, f.p.c.URL()+path+"?"+query.Encode(), strings.NewReader(body))
-	f.p.ok(err)
+	req, err := http.NewRequestWithContext(ctx, r.op.method, f.p.Control.URL()+path+"?"+query.Encode(), strings.NewReader(body))
+	f.p.OK(err)
 	req.Header = header
 	return req, body
 }
@@ -384,7 +386,7 @@ func (f *apiFuzzer) newHTTPRequest(ctx context.Context, r fuzzRequest) (req *htt
 // send makes a request and checks the response. It returns the body of a success.
 func (f *apiFuzzer) send(c *fuzzCaller, r fuzzRequest) any {
 	f.sent++
-	f.p.advance(10 * time.Millisecond)
+	f.p.Advance(10 * time.Millisecond)
 	_, streams := r.op.Responses["200"].Content["text/event-stream"]
 	waits := streams || r.parameters["wait"] != "" || r.op.ID == "link-next"
 	timeout := 2 * time.Minute
@@ -423,7 +425,7 @@ func (f *apiFuzzer) send(c *fuzzCaller, r fuzzRequest) any {
 	}
 	switch resp.StatusCode {
 	case http.StatusTooManyRequests:
-		f.p.advance(5 * time.Second)
+		f.p.Advance(5 * time.Second)
 		fallthrough
 	case http.StatusUnauthorized, http.StatusForbidden:
 		f.validToken(c)
@@ -449,13 +451,17 @@ func (f *apiFuzzer) send(c *fuzzCaller, r fuzzRequest) any {
 
 // checkLog reports new errors in the log, which also come from the background loops.
 func (f *apiFuzzer) checkLog(report func(string, []byte)) {
-	log := f.p.log
-	log.mu.Lock()
-	defer log.mu.Unlock()
-	for line := range strings.Lines(log.b.String()) {
+	log := f.p.Logged
+	log.Mu.Lock()
+	defer log.Mu.Unlock()
+	for line := range strings.Lines(log.B.String()) {
 		if _, message, found := strings.Cut(line, "level=ERROR "); found && !strings.HasPrefix(message, "msg=request ") {
 			report("logged "+message, nil)
 		}
 	}
-	log.b.Reset()
+	log.B.Reset()
+}
+
+func withIdleProviders(p *Server) {
+	p.Provider = func(api.ProviderKind, string) (provider.Provider, error) { return IdleProvider{}, nil }
 }

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	. "muster.internal/internal/control/controltest"
 )
 
 // A valueSource generates JSON values for the schemas of an OpenAPI document.
@@ -27,7 +29,7 @@ const invalidUTF8 = "\uf8ff"
 var (
 	hostileStrings = []string{"", " ", "\x00", "a\x00b", "a" + invalidUTF8, "\n", "\x1b[2J", "é\u202e😀", "%", "_", `\`, `'`, `"`, "$1", "?", "..", "../x", "a/b", "/", "a=b,c", "=", ":",
 		"{{", "{{ x }}", "-1", "0", "1", "2147483648", "9223372036854775807", "9223372036854775808", "1e999", "NaN", "101%", "2562047h", "-1s", "null", "::", "0.0.0.0/0", "255.255.255.255",
-		"sha256:", "00000000-0000-0000-0000-000000000000", "ff:ff:ff:ff:ff:ff", strings.Repeat("é", 64), strings.Repeat("a", 63), incompressible(200), incompressible(4000), incompressible(12000)}
+		"sha256:", "00000000-0000-0000-0000-000000000000", "ff:ff:ff:ff:ff:ff", strings.Repeat("é", 64), strings.Repeat("a", 63), Incompressible(200), Incompressible(4000), Incompressible(12000)}
 	hostileNumbers = []json.Number{"0", "-1", "1", "255", "65536", "2147483647", "2147483648", "-2147483649", "9223372036", "9223372036854", "9007199254740993",
 		"4611686018427387904", "9223372036854775807", "-9223372036854775808", "9223372036854775808", "1.5", "1e308"}
 	hostileTimes = []string{"0000-01-01T00:00:00+23:59", "0001-01-01T00:00:00Z", "1600-01-01T00:00:00Z", "1969-12-31T23:59:59.999999999Z", "2263-01-01T00:00:00Z",
@@ -111,7 +113,7 @@ func (g *valueSource) hostile(s *apiSchema, old any) any {
 	case s.kind() == "boolean":
 		return old != true
 	case g.rand.IntN(4) == 0: // the classes of input that PostgreSQL treats differently
-		return text + pick(g.rand, "\x00", invalidUTF8, incompressible(4000))
+		return text + pick(g.rand, "\x00", invalidUTF8, Incompressible(4000))
 	}
 	return pick(g.rand, hostileStrings...)
 }

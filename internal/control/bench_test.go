@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
 )
 
 // cpuTime returns the CPU time used by this process, which runs both server and client.
@@ -26,19 +27,19 @@ func cpuTime() time.Duration {
 // BenchmarkHeartbeat sends heartbeats over persistent TLS connections. The "cpu-µs/op"
 // metric covers client and server.
 func BenchmarkHeartbeat(b *testing.B) {
-	p := newTestServer(b, "")
-	reply, err := p.anonymous.Register(b.Context(), api.RegisterRequest{ServerUUID: claimUUID, Hostname: "box", Sysinfo: json.RawMessage(`{"UUID":"` + claimUUID + `"}`)})
-	p.ok(err)
-	must(p, func(ctx context.Context) (api.Registration, error) {
-		return p.admin.ApproveCode(ctx, reply.ClaimCode)
+	p := NewServer(b, "")
+	reply, err := p.Anonymous.Register(b.Context(), api.RegisterRequest{ServerUUID: ClaimUUID, Hostname: "box", Sysinfo: json.RawMessage(`{"UUID":"` + ClaimUUID + `"}`)})
+	p.OK(err)
+	MustCall(p, func(ctx context.Context) (api.Registration, error) {
+		return p.Admin.ApproveCode(ctx, reply.ClaimCode)
 	})
-	key := p.poll(reply.PollToken).APIKey
+	key := p.Poll(reply.PollToken).APIKey
 	pool := x509.NewCertPool()
-	pool.AppendCertsFromPEM(p.c.CA())
+	pool.AppendCertsFromPEM(p.Control.CA())
 	tr := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool}, MaxIdleConnsPerHost: 16}
 	defer tr.CloseIdleConnections()
 	beat := func() error {
-		req, err := http.NewRequest("POST", p.c.URL()+"/v1/agent/heartbeat", strings.NewReader(`{"version":"1"}`))
+		req, err := http.NewRequest("POST", p.Control.URL()+"/v1/agent/heartbeat", strings.NewReader(`{"version":"1"}`))
 		if err != nil {
 			return err
 		}
@@ -54,7 +55,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 		}
 		return nil
 	}
-	p.ok(beat())
+	p.OK(beat())
 	b.ResetTimer()
 	start := cpuTime()
 	b.RunParallel(func(pb *testing.PB) {

@@ -13,6 +13,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/control"
+	. "muster.internal/internal/control/controltest"
 )
 
 // A client that resumes from its last event receives every change once and in order,
@@ -23,7 +24,7 @@ func TestEventsSurviveKills(t *testing.T) {
 		t.Run(engine, func(t *testing.T) {
 			store := ""
 			if engine == "postgres" {
-				store = postgresURL(t)
+				store = NewPostgresURL(t)
 			}
 			followKilled(t, t.TempDir(), store)
 		})
@@ -117,11 +118,11 @@ func followKilled(t *testing.T, dir, store string) {
 // gets only changes.
 func TestInstallEvents(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, postgresURL(t))
-	p.addBootImage()
-	o := p.replica()
-	readers := map[string]*client.Client{"admin": o.admin, "read_only": o.newKeyClient(api.ScopeReadOnly), "audit_only": o.newKeyClient(api.ScopeAuditOnly)}
-	m := p.newBareMachine(1)
+	p := NewServer(t, NewPostgresURL(t))
+	p.AddBootImage()
+	o := p.Replica()
+	readers := map[string]*client.Client{"admin": o.Admin, "read_only": o.NewKeyClient(api.ScopeReadOnly), "audit_only": o.NewKeyClient(api.ScopeAuditOnly)}
+	m := p.NewBareMachine(1)
 	type received struct{ kinds []string }
 	got := map[string]*received{}
 	var wg, ready sync.WaitGroup
@@ -133,7 +134,7 @@ func TestInstallEvents(t *testing.T) {
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(p.Context(), time.Minute)
 			defer cancel()
-			c.Events(ctx, api.EventQuery{After: api.FromNow, Subject: "registration/" + m.uuid}, func(e api.FeedEvent) error {
+			c.Events(ctx, api.EventQuery{After: api.FromNow, Subject: "registration/" + m.UUID}, func(e api.FeedEvent) error {
 				if e.Kind == "" {
 					once.Do(ready.Done)
 					return nil
@@ -157,19 +158,19 @@ func TestInstallEvents(t *testing.T) {
 		})
 	}
 	ready.Wait()
-	grant := m.startSetup()
-	b := m.openBundle(grant.Epoch)
-	p.ok(p.booter.SetupProgress(p.Context(), m.uuid, api.SetupProgress{Epoch: grant.Epoch, Session: m.session,
+	grant := m.StartSetup()
+	b := m.OpenBundle(grant.Epoch)
+	p.OK(p.Booter.SetupProgress(p.Context(), m.UUID, api.SetupProgress{Epoch: grant.Epoch, Session: m.Session,
 		Steps: []api.SetupStep{{Step: "build", Percent: 60, Text: "building the pool"}, {Text: "a line"}}}))
-	wait, err := o.admin.InstallLog(p.Context(), api.InstallQuery{ServerUUID: m.uuid, After: 2, Wait: 30 * time.Second})
-	p.ok(err)
+	wait, err := o.Admin.InstallLog(p.Context(), api.InstallQuery{ServerUUID: m.UUID, After: 2, Wait: 30 * time.Second})
+	p.OK(err)
 	if wait.Step != "build" || wait.Percent != 60 || len(wait.Lines) != 2 {
 		t.Errorf("%+v", wait)
 	}
-	p.ok(m.complete(b))
+	p.OK(m.Complete(b))
 	wg.Wait()
-	l, err := p.admin.InstallLog(p.Context(), api.InstallQuery{OperationID: grant.OperationID})
-	p.ok(err)
+	l, err := p.Admin.InstallLog(p.Context(), api.InstallQuery{OperationID: grant.OperationID})
+	p.OK(err)
 	if l.Outcome != api.InstallComplete || l.Last != 5 {
 		t.Errorf("%+v", l)
 	}
@@ -189,8 +190,8 @@ func TestInstallEvents(t *testing.T) {
 // off.
 func TestSlowSubscriberIsDropped(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
-	s := p.c.As(api.Caller{Operator: "ada", Role: api.Admin})
+	p := NewServer(t, "")
+	s := p.Control.As(api.Caller{Operator: "ada", Role: api.Admin})
 	stuck, going := make(chan struct{}), make(chan struct{})
 	var received []int64
 	q := api.EventQuery{After: api.FromNow}
@@ -215,7 +216,7 @@ func TestSlowSubscriberIsDropped(t *testing.T) {
 	<-first
 	const n = 700 // more than eventBuffer
 	change := func() {
-		must(p, func(ctx context.Context) (api.CreatedKey, error) {
+		MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
 			return s.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
 		})
 	}
@@ -225,7 +226,7 @@ func TestSlowSubscriberIsDropped(t *testing.T) {
 	// Once another subscriber has received the last event live, the hub has dropped the
 	// slow one.
 	done, lastChange := errors.New("done"), sync.OnceFunc(change)
-	if err := s.Events(t.Context(), api.EventQuery{After: must(p, s.VerifyAudit).VerifiedTo}, func(e api.FeedEvent) error {
+	if err := s.Events(t.Context(), api.EventQuery{After: MustCall(p, s.VerifyAudit).VerifiedTo}, func(e api.FeedEvent) error {
 		if lastChange(); e.Kind != "" {
 			return done
 		}
@@ -239,7 +240,7 @@ func TestSlowSubscriberIsDropped(t *testing.T) {
 	}
 	lost := len(received)
 	ctx, cancel := context.WithCancel(t.Context())
-	last := must(p, s.VerifyAudit).VerifiedTo
+	last := MustCall(p, s.VerifyAudit).VerifiedTo
 	s.Events(ctx, q, func(e api.FeedEvent) error {
 		if e.Kind != "" {
 			received = append(received, e.ID)

@@ -4,16 +4,10 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
-	"fmt"
 	"io"
-	"log/slog"
-	"net/http"
 	"os"
 	"os/exec"
-	"os/signal"
 	"regexp"
 	"strings"
 	"sync"
@@ -24,51 +18,28 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/control"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/testbed"
 )
 
-// rawRequest sends a request that package client would not send.
-func (p *testServer) rawRequest(method, path, token, body string) (int, api.Problem) {
-	p.Helper()
-	pool := x509.NewCertPool()
-	pool.AppendCertsFromPEM(p.c.CA())
-	h := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool}, DisableKeepAlives: true}}
-	req, err := http.NewRequestWithContext(p.Context(), method, p.c.URL()+path, strings.NewReader(body))
-	p.ok(err)
-	req.Header.Set("Authorization", "Bearer "+token)
-	resp, err := h.Do(req)
-	if err != nil {
-		// The server responded and closed the connection before reading the whole body.
-		return http.StatusRequestEntityTooLarge, api.Problem{}
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	p.ok(err)
-	var problem api.Problem
-	if resp.StatusCode >= 400 {
-		p.ok(json.Unmarshal(b, &problem))
-	}
-	return resp.StatusCode, problem
-}
-
 // Invalid input gets a 4xx response that names the field, and adds no audit entry.
 func TestBadInputChangesNothing(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		p.addBootImage()
-		m := p.newBareMachine(1)
-		m.reportSighting()
+	ForEachServer(t, func(p *Server) {
+		p.AddBootImage()
+		m := p.NewBareMachine(1)
+		m.ReportSighting()
 		secret := func(s api.Scope) string {
-			k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
-				return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
+			k := MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
+				return p.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
 			})
 			return k.Secret
 		}
 		full, booter, enroll := secret(api.ScopeFull), secret(api.ScopeBooter), secret(api.ScopeURenroll)
 		announce := func(change func(*api.Announcement)) string {
-			a := m.announcement()
+			a := m.Announcement()
 			change(&a)
 			b, err := json.Marshal(a)
-			p.ok(err)
+			p.OK(err)
 			return string(b)
 		}
 		sysinfo := func(s string) string {
@@ -77,17 +48,17 @@ func TestBadInputChangesNothing(t *testing.T) {
 		policy := func(network string) string {
 			return `{"auto_enroll":true,"answer_only_pxe":true,"allow":[],"networks":[` + network + `]}`
 		}
-		before := p.auditHead()
+		before := p.AuditHead()
 		for _, c := range []struct {
 			name, method, path, token, body string
 			field                           string
 		}{
 			{"20 MiB", "POST", "/v1/booter/announce", enroll, `{"mac":"` + strings.Repeat("x", 20<<20) + `"}`, ""},
-			{"unknown field", "POST", "/v1/agent/register", "", `{"server_uuid":"` + claimUUID + `","hostname":"h","sysinfo":{},"root":1}`, "root"},
-			{"NUL", "POST", "/v1/agent/register", "", `{"server_uuid":"` + claimUUID + `","hostname":"h\u0000","sysinfo":{"UUID":"` + claimUUID + `"}}`, "hostname"},
+			{"unknown field", "POST", "/v1/agent/register", "", `{"server_uuid":"` + ClaimUUID + `","hostname":"h","sysinfo":{},"root":1}`, "root"},
+			{"NUL", "POST", "/v1/agent/register", "", `{"server_uuid":"` + ClaimUUID + `","hostname":"h\u0000","sysinfo":{"UUID":"` + ClaimUUID + `"}}`, "hostname"},
 			{"quotes", "POST", "/v1/agent/register", "", `{"server_uuid":"'; DROP TABLE registrations; --","hostname":"h","sysinfo":{}}`, "server_uuid"},
 			{"nil UUID", "POST", "/v1/agent/register", "", `{"server_uuid":"00000000-0000-0000-0000-000000000000","hostname":"h","sysinfo":{}}`, "server_uuid"},
-			{"other UUID in sysinfo", "POST", "/v1/agent/register", "", `{"server_uuid":"` + claimUUID + `","hostname":"h","sysinfo":{"UUID":"` + m.uuid + `"}}`, ""},
+			{"other UUID in sysinfo", "POST", "/v1/agent/register", "", `{"server_uuid":"` + ClaimUUID + `","hostname":"h","sysinfo":{"UUID":"` + m.UUID + `"}}`, ""},
 			{"announce: sysinfo is a list", "POST", "/v1/booter/announce", enroll, sysinfo(`[]`), "sysinfo"},
 			{"announce: sysinfo is text", "POST", "/v1/booter/announce", enroll, sysinfo(`"x"`), "sysinfo"},
 			{"announce: no UUID", "POST", "/v1/booter/announce", enroll, sysinfo(`{}`), ""},
@@ -95,7 +66,7 @@ func TestBadInputChangesNothing(t *testing.T) {
 				a.ServerUUID = "ffffffff-ffff-ffff-ffff-ffffffffffff"
 				a.Sysinfo = json.RawMessage(`{"UUID":"ffffffff-ffff-ffff-ffff-ffffffffffff"}`)
 			}), "server_uuid"},
-			{"announce: topic and body differ", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.ServerUUID = claimUUID }), ""},
+			{"announce: topic and body differ", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.ServerUUID = ClaimUUID }), ""},
 			{"announce: MAC", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.MAC = "52:54" }), "mac"},
 			{"announce: session", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.Session = "" }), "session"},
 			{"announce: public key", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.PublicKey = "AAAA" }), "public_key"},
@@ -105,16 +76,16 @@ func TestBadInputChangesNothing(t *testing.T) {
 			{"policy: range", "PUT", "/v1/boot-policy", full, policy(`{"name":"n","prefix":"10.0.0.0/24","start":"10.0.1.1","end":"10.0.0.9"}`), ""},
 			{"policy: allow", "PUT", "/v1/boot-policy", full, `{"auto_enroll":true,"answer_only_pxe":true,"allow":[{}],"networks":[]}`, ""},
 			{"policy: image", "PUT", "/v1/boot-policy", full, `{"auto_enroll":true,"answer_only_pxe":true,"allow":[],"networks":[],"enrollment_pi":{"name":"no such image"}}`, ""},
-			{"kernel argument", "PATCH", "/v1/boot-records/" + m.mac, full, `{"kernel_args":["a\nb"]}`, ""},
-			{"mode", "PATCH", "/v1/boot-records/" + m.mac, full, `{"mode":"sideways"}`, ""},
-			{"rescue too long", "PATCH", "/v1/boot-records/" + m.mac, full, `{"mode":"rescue","rescue_seconds":9999999}`, ""},
+			{"kernel argument", "PATCH", "/v1/boot-records/" + m.MAC, full, `{"kernel_args":["a\nb"]}`, ""},
+			{"mode", "PATCH", "/v1/boot-records/" + m.MAC, full, `{"mode":"sideways"}`, ""},
+			{"rescue too long", "PATCH", "/v1/boot-records/" + m.MAC, full, `{"mode":"rescue","rescue_seconds":9999999}`, ""},
 			{"record with an invalid MAC", "PATCH", "/v1/boot-records/xyz", full, `{"kernel_args":[]}`, ""},
 			{"blob with the wrong digest", "PUT", "/v1/blobs/sha256:" + strings.Repeat("0", 64), full, "content", "digest"},
 			{"blob with an invalid digest", "PUT", "/v1/blobs/..%2f..%2fetc%2fpasswd", full, "content", "digest"},
 			{"malformed image", "POST", "/v1/images", full, `{"name":"../x","kind":"linux","variants":[]}`, ""},
-			{"non-operator event", "POST", "/v1/registrations/" + m.uuid + "/take", full, "", ""},
+			{"non-operator event", "POST", "/v1/registrations/" + m.UUID + "/take", full, "", ""},
 		} {
-			status, problem := p.rawRequest(c.method, c.path, c.token, c.body)
+			status, problem := p.RawRequest(c.method, c.path, c.token, c.body)
 			if status < 400 || status > 413 || status == 401 || status == 403 {
 				p.Errorf("%s: %d %+v", c.name, status, problem)
 				continue
@@ -122,7 +93,7 @@ func TestBadInputChangesNothing(t *testing.T) {
 			if named := len(problem.Errors) > 0 && problem.Errors[0].Field != ""; c.field != "" && (!named || problem.Errors[0].Field != c.field) {
 				p.Errorf("%s: field %+v, want %s", c.name, problem.Errors, c.field)
 			}
-			if now := p.auditHead(); now != before {
+			if now := p.AuditHead(); now != before {
 				p.Errorf("%s: state changed", c.name)
 				before = now
 			}
@@ -132,34 +103,34 @@ func TestBadInputChangesNothing(t *testing.T) {
 
 // An empty blob is rejected.
 func TestEmptyBlob(t *testing.T) {
-	p := newTestServer(t, "")
-	err := p.c.As(api.Caller{}).PutBlob(t.Context(), "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", 0, bytes.NewReader(nil))
-	p.wantProblem(err, api.CodeInvalid)
+	p := NewServer(t, "")
+	err := p.Control.As(api.Caller{}).PutBlob(t.Context(), "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", 0, bytes.NewReader(nil))
+	p.WantProblem(err, api.CodeInvalid)
 }
 
 // State survives a restart, and the first-login file gets the new URL.
 func TestRestart(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		p.addBootImage()
-		m := p.newBareMachine(1)
-		grant := m.startSetup()
-		fingerprint := p.c.Fingerprint()
-		p.ok(p.c.Close())
-		first, err := control.ReadFirstLogin(p.dir)
-		p.ok(err)
-		p.start()
-		again, err := control.ReadFirstLogin(p.dir)
-		p.ok(err)
-		if again.Password != first.Password || p.c.Fingerprint() != fingerprint {
+	ForEachServer(t, func(p *Server) {
+		p.AddBootImage()
+		m := p.NewBareMachine(1)
+		grant := m.StartSetup()
+		fingerprint := p.Control.Fingerprint()
+		p.OK(p.Control.Close())
+		first, err := control.ReadFirstLogin(p.Dir)
+		p.OK(err)
+		p.Start()
+		again, err := control.ReadFirstLogin(p.Dir)
+		p.OK(err)
+		if again.Password != first.Password || p.Control.Fingerprint() != fingerprint {
 			p.Error("a restart created a new operator or CA")
 		}
-		if again.URL != p.c.URL() || again.URL == first.URL {
-			p.Errorf("first-login URL = %s, server URL = %s", again.URL, p.c.URL())
+		if again.URL != p.Control.URL() || again.URL == first.URL {
+			p.Errorf("first-login URL = %s, server URL = %s", again.URL, p.Control.URL())
 		}
-		p.login()
-		p.connectBooter()
-		p.ok(m.complete(m.openBundle(grant.Epoch)))
-		if r := p.registration(m.uuid); r.State != api.Approved {
+		p.Login()
+		p.ConnectBooter()
+		p.OK(m.Complete(m.OpenBundle(grant.Epoch)))
+		if r := p.Registration(m.UUID); r.State != api.Approved {
 			p.Errorf("%+v", r)
 		}
 	})
@@ -167,30 +138,18 @@ func TestRestart(t *testing.T) {
 
 // Close does not wait for long polls to time out.
 func TestShutdownEndsLongPolls(t *testing.T) {
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	var wg sync.WaitGroup
 	var err error
-	p.booter.Pause = func(context.Context, time.Duration) {}
-	feed, feedErr := p.booter.Feed(t.Context(), "b1", 0, 0)
-	p.ok(feedErr)
-	wg.Go(func() { _, err = p.booter.Feed(t.Context(), "b1", feed.Seq+1000, time.Minute) })
-	p.ok(p.c.Close())
+	p.Booter.Pause = func(context.Context, time.Duration) {}
+	feed, feedErr := p.Booter.Feed(t.Context(), "b1", 0, 0)
+	p.OK(feedErr)
+	wg.Go(func() { _, err = p.Booter.Feed(t.Context(), "b1", feed.Seq+1000, time.Minute) })
+	p.OK(p.Control.Close())
 	wg.Wait()
 	if err == nil {
 		t.Log("the poll returned before shutdown")
 	}
-}
-
-// runChild runs a real control plane in a child process.
-func runChild(dir string) int {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
-	err := control.Run(ctx, control.Config{Dir: dir, Budget: &api.Budget{}, Store: os.Getenv("MUSTERD_TEST_STORE"), Listen: os.Getenv("MUSTERD_TEST_LISTEN"), Log: slog.New(slog.NewTextHandler(os.Stderr, nil))})
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	return 0
 }
 
 // A process is a musterd that can be killed.

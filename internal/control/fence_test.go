@@ -4,12 +4,12 @@ import (
 	"encoding/base64"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/client"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/redfish"
@@ -47,9 +47,9 @@ func (w *worker) steps() string {
 
 // newSingleton returns a fleet in which the agent of lost has gone silent while running the
 // module "one".
-func newSingleton(p *testServer) (f *workerFleet, lost *worker) {
-	f = p.newWorkers()
-	f.addModules(oneModule)
+func newSingleton(p *Server) (f *workerFleet, lost *worker) {
+	f = newWorkers(p)
+	f.addModules(OneModule)
 	lost = f.add(nil)
 	f.waitFor("w1 runs the module", func() bool { return f.namesRunning("one") == "w1" })
 	spare := f.add(nil)
@@ -77,12 +77,12 @@ func (f *workerFleet) waitForReplacement(lost *worker, evidence api.FenceEvidenc
 
 func TestFenceByOperator(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	f, lost := newSingleton(p)
-	if _, err := p.admin.FenceNode(t.Context(), lost.node, api.FenceRequest{ConfirmOff: true, Reason: "x"}); !api.IsCode(err, api.CodeConflict) {
+	if _, err := p.Admin.FenceNode(t.Context(), lost.node, api.FenceRequest{ConfirmOff: true, Reason: "x"}); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("fencing a node that is not expunged: %v", err)
 	}
-	preview, err := p.admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{lost.node}})
+	preview, err := p.Admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{lost.node}})
 	f.ok(err)
 	if !slices.ContainsFunc(preview.Final.Waits, func(l api.PlanLine) bool { return l.Attention == api.AttentionFenceWaiting }) {
 		t.Errorf("the preview ends with %+v", preview.Final)
@@ -90,15 +90,15 @@ func TestFenceByOperator(t *testing.T) {
 	lost.expungeByAPI()
 	f.waitForFence(lost)
 	f.waitFor("the steps show the wait", func() bool { return lost.steps() == "done done skipped waiting waiting" })
-	if _, err := p.admin.FenceNode(t.Context(), lost.node, api.FenceRequest{Reason: "x"}); !api.IsCode(err, api.CodeInvalid) {
+	if _, err := p.Admin.FenceNode(t.Context(), lost.node, api.FenceRequest{Reason: "x"}); !api.IsCode(err, api.CodeInvalid) {
 		t.Errorf("fencing without the assertion: %v", err)
 	}
 
 	// Neither readmitting nor deleting the machine is evidence.
 	f.waitFor("w1 is decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
-	_, err = p.admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
+	_, err = p.Admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
 	f.ok(err)
-	f.ok(p.admin.DeleteRegistration(t.Context(), lost.uuid))
+	f.ok(p.Admin.DeleteRegistration(t.Context(), lost.uuid))
 	f.waitForFence(lost)
 
 	lost.fence()
@@ -112,9 +112,9 @@ func TestFenceByOperator(t *testing.T) {
 
 func TestFenceByAgent(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	f, lost := newSingleton(p)
-	anyone, err := client.New(p.c.URL(), "", client.Trust{CA: f.ca})
+	anyone, err := client.New(p.Control.URL(), "", client.Trust{CA: f.ca})
 	f.ok(err)
 	defer anyone.Close()
 	confirm := func(key string) (api.StopReceipt, error) {
@@ -139,7 +139,7 @@ func TestFenceByAgent(t *testing.T) {
 	// The old key says nothing about the machine's next node.
 	oldKey := lost.key
 	f.waitFor("w1 is decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
-	_, err = p.admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
+	_, err = p.Admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
 	f.ok(err)
 	lost.enroll()
 	lost.expungeByAPI()
@@ -148,24 +148,17 @@ func TestFenceByAgent(t *testing.T) {
 	}
 }
 
-// A powerSwitch is a machine that has only a power state.
-type powerSwitch struct{ off atomic.Bool }
-
-func (s *powerSwitch) PoweredOn() bool      { return !s.off.Load() }
-func (s *powerSwitch) PowerOn(string) error { s.off.Store(false); return nil }
-func (s *powerSwitch) PowerOff() error      { s.off.Store(true); return nil }
-
 func TestFenceByPower(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	f, lost := newSingleton(p)
-	machine := new(powerSwitch)
+	machine := new(PowerSwitch)
 	bmc := redfish.New(redfish.Config{UUID: lost.uuid, Username: "root", Password: "secret", Machine: machine})
 	address, fingerprint, stop := bmc.Listen()
 	defer stop()
-	_, err := p.admin.SetOwnership(t.Context(), lost.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
+	_, err := p.Admin.SetOwnership(t.Context(), lost.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
 	f.ok(err)
-	_, err = p.admin.ConfirmBMC(t.Context(), lost.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
+	_, err = p.Admin.ConfirmBMC(t.Context(), lost.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
 	f.ok(err)
 	audited := func(action string) int {
 		entries, err := api.All(t.Context(), f.s.Audit, api.AuditFilter{})
@@ -183,20 +176,20 @@ func TestFenceByPower(t *testing.T) {
 	}
 
 	bmc.SetIdentity(lost.uuid, "")
-	p.advance(61 * time.Second)
+	p.Advance(61 * time.Second)
 	f.waitForReplacement(lost, api.FencePowerOff)
 	if machine.PoweredOn() {
 		t.Error("the node was fenced, but its machine is on")
 	}
 
-	machine.off.Store(false)
-	p.advance(61 * time.Second)
+	machine.Off.Store(false)
+	p.Advance(61 * time.Second)
 	f.waitFor("the machine is off again", func() bool { return audited("power_succeeded") == 2 })
 	if n := audited("expunged_seen_on"); n != 1 || machine.PoweredOn() {
 		t.Errorf("%d events, and the machine is on: %v", n, machine.PoweredOn())
 	}
 	confirm := func() bool {
-		r, err := p.admin.ConfirmStopped(t.Context(), api.StopConfirmation{APIKey: lost.key})
+		r, err := p.Admin.ConfirmStopped(t.Context(), api.StopConfirmation{APIKey: lost.key})
 		f.ok(err)
 		return r.PowerOff
 	}
@@ -205,11 +198,11 @@ func TestFenceByPower(t *testing.T) {
 	}
 
 	f.waitFor("w1 is decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
-	_, err = p.admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
+	_, err = p.Admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
 	f.ok(err)
-	machine.off.Store(false)
-	p.advance(6 * time.Second)
-	if power, err := p.admin.ReadPower(t.Context(), lost.uuid); err != nil || power.State != api.PowerOn {
+	machine.Off.Store(false)
+	p.Advance(6 * time.Second)
+	if power, err := p.Admin.ReadPower(t.Context(), lost.uuid); err != nil || power.State != api.PowerOn {
 		t.Fatalf("a reading before the next poll: %+v, %v", power, err)
 	}
 	requests := audited("request_power")
@@ -222,17 +215,17 @@ func TestFenceByPower(t *testing.T) {
 func TestFenceInterruptsLongShutdown(t *testing.T) {
 	testbed.Part(t, "servers")
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	f, lost := newSingleton(p)
-	bmc := redfish.New(redfish.Config{UUID: lost.uuid, Username: "root", Password: "secret", Machine: new(powerSwitch)})
+	bmc := redfish.New(redfish.Config{UUID: lost.uuid, Username: "root", Password: "secret", Machine: new(PowerSwitch)})
 	address, fingerprint, stop := bmc.Listen()
 	defer stop()
-	_, err := p.admin.SetOwnership(t.Context(), lost.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
+	_, err := p.Admin.SetOwnership(t.Context(), lost.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
 	f.ok(err)
-	_, err = p.admin.ConfirmBMC(t.Context(), lost.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
+	_, err = p.Admin.ConfirmBMC(t.Context(), lost.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
 	f.ok(err)
 	bmc.SetFaults(redfish.Faults{Ignore: true})
-	_, err = p.admin.RequestPower(t.Context(), api.PowerRequest{Machines: []string{lost.uuid}, Action: api.PowerActionShutdown, Force: true, Confirm: []string{"one"}})
+	_, err = p.Admin.RequestPower(t.Context(), api.PowerRequest{Machines: []string{lost.uuid}, Action: api.PowerActionShutdown, Force: true, Confirm: []string{"one"}})
 	f.ok(err)
 	f.waitFor("the shutdown is read back", func() bool { return bmc.State().Requests > 15 })
 
@@ -252,11 +245,11 @@ func TestFenceInterruptsLongShutdown(t *testing.T) {
 
 func TestTakeoverNeedsEvidence(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	f, lost := newSingleton(p)
 	facts := (&worker{n: 9, uuid: "5ca1ab1e-0000-4000-8000-000000000099"}).facts()
 	takeOver := func(confirmOff bool) error {
-		token, secret, err := f.s.Registration.CreateEnrollmentToken(t.Context(), time.Now(), ada, api.IssueEnrollmentTokenRequest{AsNode: lost.node, ConfirmOff: confirmOff})
+		token, secret, err := f.s.Registration.CreateEnrollmentToken(t.Context(), time.Now(), Ada, api.IssueEnrollmentTokenRequest{AsNode: lost.node, ConfirmOff: confirmOff})
 		f.ok(err)
 		_, err = f.s.Registration.RedeemToken(t.Context(), time.Now(), api.Caller{}, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret),
 			Nonce: strings.Repeat("9", 32), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})

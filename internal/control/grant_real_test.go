@@ -21,6 +21,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/blob/blobtest"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/testbed"
@@ -53,7 +54,7 @@ func startPostgreSQLPair(t *testing.T) (primary, standby *pgtest.Server, provide
 	t.Cleanup(primary.Stop)
 	execSQL(t, primary.Admin, `CREATE ROLE rw; CREATE TABLE things (n int); GRANT SELECT ON things TO rw;
 		CREATE ROLE granter LOGIN CREATEROLE PASSWORD 'planted-granter' IN ROLE pg_signal_backend; GRANT rw TO granter WITH ADMIN OPTION`)
-	if err := requirePasswords(primary); err != nil {
+	if err := RequirePasswords(primary); err != nil {
 		t.Fatal(err)
 	}
 	if standby, err = primary.StartStandby(); err != nil {
@@ -111,56 +112,56 @@ func s3Client(t testing.TB, address, id, secret string) *minio.Client {
 
 // A grantee is a node that uses the credentials in its declaration.
 type grantee struct {
-	*testAgent
+	*Agent
 	dbURLs                      []string
 	mqURL                       string
 	endpoint, bucket, id, s3Key string
 }
 
-func (p *testServer) newGrantee(n int) *grantee {
-	g := &grantee{testAgent: p.newAgent(n)}
+func newGrantee(p *Server, n int) *grantee {
+	g := &grantee{Agent: p.NewAgent(n)}
 	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/app.env","secret":true,"template":
 		"{{ grant_db_user }} {{ grant_db_password }} {{ grant_db_hosts }} {{ grant_db_database }} {{ grant_mq_url }} {{ grant_mq_password }} {{ grant_s3_endpoint }} {{ grant_s3_bucket }} {{ grant_s3_access_key }} {{ grant_s3_secret_key }}"}}]}`))
-	p.ok(err)
-	p.ok(errorOf(p.admin.Declare(p.Context(), g.node, d)))
+	p.OK(err)
+	p.OK(ErrorOf(p.Admin.Declare(p.Context(), g.Node, d)))
 	for _, name := range []string{"db", "mq", "s3"} {
-		p.ok(errorOf(p.admin.GrantNode(p.Context(), g.node, api.CreateGrantRequest{Provider: name, MemberOf: "rw"})))
+		p.OK(ErrorOf(p.Admin.GrantNode(p.Context(), g.Node, api.CreateGrantRequest{Provider: name, MemberOf: "rw"})))
 	}
-	p.waitForGrants(g.node, api.GrantLive, "db", "mq", "s3")
-	a, err := g.pollLink(p, 0)
-	p.ok(err)
+	p.WaitForGrants(g.Node, api.GrantLive, "db", "mq", "s3")
+	a, err := g.PollLink(p, 0)
+	p.OK(err)
 	text, err := a.Declaration.Resources[0].File.Text(a.Declaration.Values)
-	p.ok(err)
+	p.OK(err)
 	v := strings.Fields(text)
 	for host := range strings.SplitSeq(v[2], ",") {
 		g.dbURLs = append(g.dbURLs, fmt.Sprintf("postgres://%s:%s@%s/%s", v[0], v[1], host, v[3]))
 	}
 	g.mqURL, g.endpoint, g.bucket, g.id, g.s3Key = v[4], strings.TrimPrefix(v[6], "http://"), v[7], v[8], v[9]
-	p.addSecrets(v[1], v[5], v[9])
+	p.AddSecrets(v[1], v[5], v[9])
 	return g
 }
 
 // connect connects to every provider. It returns functions that use one connection each, or
 // report why it was refused.
-func (g *grantee) connect(p *testServer) map[string]func() error {
+func (g *grantee) connect(p *Server) map[string]func() error {
 	ctx, uses := p.Context(), map[string]func() error{}
 	for i, name := range []string{"standby", "primary"} {
 		c, err := pgx.Connect(ctx, g.dbURLs[i])
 		if uses[name] = func() error { return err }; err == nil {
 			p.Cleanup(func() { c.Close(ctx) })
-			uses[name] = func() error { return errorOf(c.Exec(ctx, "SELECT * FROM things")) }
+			uses[name] = func() error { return ErrorOf(c.Exec(ctx, "SELECT * FROM things")) }
 		}
 	}
 	c, err := amqp.Dial(g.mqURL + "?heartbeat=600")
 	if uses["broker"] = func() error { return err }; err == nil {
 		p.Cleanup(func() { c.Close() })
 		ch, err := c.Channel()
-		p.ok(err)
-		uses["broker"] = func() error { return errorOf(ch.QueueDeclare("jobs", false, false, false, false, nil)) }
+		p.OK(err)
+		uses["broker"] = func() error { return ErrorOf(ch.QueueDeclare("jobs", false, false, false, false, nil)) }
 	}
 	store := s3Client(p, g.endpoint, g.id, g.s3Key) // it keeps its connection alive
-	uses["store"] = func() error { return errorOf(store.StatObject(ctx, g.bucket, "large", minio.StatObjectOptions{})) }
-	presigned := must(p, func(ctx context.Context) (*url.URL, error) {
+	uses["store"] = func() error { return ErrorOf(store.StatObject(ctx, g.bucket, "large", minio.StatObjectOptions{})) }
+	presigned := MustCall(p, func(ctx context.Context) (*url.URL, error) {
 		return store.PresignedHeadObject(ctx, g.bucket, "large", time.Hour, nil)
 	})
 	uses["presigned URL"] = func() error {
@@ -174,8 +175,8 @@ func (g *grantee) connect(p *testServer) map[string]func() error {
 }
 
 // waitForAccess waits until all of a node's new connections work, and returns them.
-func (g *grantee) waitForAccess(p *testServer) (uses map[string]func() error) {
-	p.waitOnClock("access", func() (err error) {
+func (g *grantee) waitForAccess(p *Server) (uses map[string]func() error) {
+	p.WaitOnClock("access", func() (err error) {
 		uses = g.connect(p)
 		for name, use := range uses {
 			if err := use(); err != nil {
@@ -187,7 +188,7 @@ func (g *grantee) waitForAccess(p *testServer) (uses map[string]func() error) {
 	return uses
 }
 
-func wantAccess(p *testServer, who string, want bool, uses map[string]func() error) {
+func wantAccess(p *Server, who string, want bool, uses map[string]func() error) {
 	p.Helper()
 	for name, use := range uses {
 		if err := use(); (err == nil) != want {
@@ -199,53 +200,53 @@ func wantAccess(p *testServer, who string, want bool, uses map[string]func() err
 func TestRevocationAtRealProviders(t *testing.T) {
 	testbed.Part(t, "services")
 	r := startRealProviders(t)
-	p, ctx := newTestServer(t, ""), t.Context()
-	p.addBootImage()
-	p.addSecrets("planted-granter", providertest.Password, url.QueryEscape(providertest.Password))
+	p, ctx := NewServer(t, ""), t.Context()
+	p.AddBootImage()
+	p.AddSecrets("planted-granter", providertest.Password, url.QueryEscape(providertest.Password))
 	checkRefusedProviders(t, p, r)
 	checkOvertakenCreation(p, r.requests[1:])
 	for _, n := range r.requests {
-		p.ok(errorOf(p.admin.AddProvider(ctx, n)))
+		p.OK(ErrorOf(p.Admin.AddProvider(ctx, n)))
 	}
 	var nodes []*grantee
 	var open []map[string]func() error
 	for i := range 5 {
-		nodes = append(nodes, p.newGrantee(i+1))
+		nodes = append(nodes, newGrantee(p, i+1))
 		open = append(open, nodes[i].waitForAccess(p))
 	}
 	kept := nodes[4]
 	checkRoleLimits(p, r, kept)
 	lockOut := func(disabled, expunged *grantee) {
-		p.ok(errorOf(p.admin.TransitionRegistration(ctx, disabled.uuid, "disable")))
-		p.ok(errorOf(p.admin.ExpungeNode(ctx, expunged.node, api.ExpungeRequest{Confirm: expunged.uuid, Reason: "stolen"})))
+		p.OK(ErrorOf(p.Admin.TransitionRegistration(ctx, disabled.UUID, "disable")))
+		p.OK(ErrorOf(p.Admin.ExpungeNode(ctx, expunged.Node, api.ExpungeRequest{Confirm: expunged.UUID, Reason: "stolen"})))
 	}
 	wantLockedOut := func(indexes ...int) {
 		for _, i := range indexes {
-			p.waitForGrants(nodes[i].node, api.GrantRevoked, "db", "mq", "s3")
+			p.WaitForGrants(nodes[i].Node, api.GrantRevoked, "db", "mq", "s3")
 			wantAccess(p, fmt.Sprint("node ", i, ", already connected"), false, open[i])
 			wantAccess(p, fmt.Sprint("node ", i, ", connecting"), false, nodes[i].connect(p))
 		}
-		p.waitForOverdue(0)
+		p.WaitForOverdue(0)
 	}
 
 	t.Log("the nodes' connections are open, and the broker hangs")
 	thief := nodes[1] // it locks its role, and starts a download
-	locker := must(p, func(ctx context.Context) (*pgx.Conn, error) { return pgx.Connect(ctx, thief.dbURLs[1]) })
+	locker := MustCall(p, func(ctx context.Context) (*pgx.Conn, error) { return pgx.Connect(ctx, thief.dbURLs[1]) })
 	defer locker.Close(ctx)
-	p.ok(errorOf(locker.Exec(ctx, "BEGIN; ALTER ROLE CURRENT_USER PASSWORD 'mine'")))
+	p.OK(ErrorOf(locker.Exec(ctx, "BEGIN; ALTER ROLE CURRENT_USER PASSWORD 'mine'")))
 	download, _, _, err := minio.Core{Client: s3Client(t, thief.endpoint, thief.id, thief.s3Key)}.GetObject(ctx, "media", "large", minio.GetObjectOptions{})
-	p.ok(err)
+	p.OK(err)
 	defer download.Close()
 	r.mq.Signal(syscall.SIGSTOP)
 	lockOut(nodes[0], thief)
 	for _, g := range nodes[:2] {
-		p.waitForGrants(g.node, api.GrantRevoked, "db", "s3")
-		p.waitForGrants(g.node, api.GrantRevoking, "mq")
+		p.WaitForGrants(g.Node, api.GrantRevoked, "db", "s3")
+		p.WaitForGrants(g.Node, api.GrantRevoking, "mq")
 	}
 	if n, err := io.Copy(io.Discard, download); n != largeObject {
 		t.Errorf("the documentation says that a download in progress finishes, but it ended after %d bytes: %v", n, err)
 	}
-	p.waitForOverdue(2)
+	p.WaitForOverdue(2)
 	r.mq.Signal(syscall.SIGCONT)
 	wantLockedOut(0, 1)
 	wantAccess(p, "another node, already connected", true, open[4])
@@ -256,15 +257,15 @@ func TestRevocationAtRealProviders(t *testing.T) {
 	r.mq.Stop()
 	r.s3.Stop()
 	lockOut(nodes[2], nodes[3])
-	p.waitForOverdue(6)
-	p.whileStopped(func() {})
-	p.waitForOverdue(6)
-	p.ok(r.primary.Restart())
+	p.WaitForOverdue(6)
+	p.WhileStopped(func() {})
+	p.WaitForOverdue(6)
+	p.OK(r.primary.Restart())
 	r.mq.Start()
 	r.s3.Start()
-	p.waitForOverdue(2) // the standby still has the roles
-	p.waitForGrants(nodes[2].node, api.GrantRevoking, "db")
-	p.ok(r.standby.Restart())
+	p.WaitForOverdue(2) // the standby still has the roles
+	p.WaitForGrants(nodes[2].Node, api.GrantRevoking, "db")
+	p.OK(r.standby.Restart())
 	kept.waitForAccess(p)
 	wantLockedOut(2, 3)
 	for _, g := range nodes[:2] {
@@ -272,16 +273,16 @@ func TestRevocationAtRealProviders(t *testing.T) {
 	}
 	wantAccess(p, "another node, connecting", true, kept.connect(p))
 
-	for _, e := range must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-		return api.All(ctx, p.admin.Audit, api.AuditFilter{})
+	for _, e := range MustCall(p, func(ctx context.Context) ([]api.AuditEntry, error) {
+		return api.All(ctx, p.Admin.Audit, api.AuditFilter{})
 	}) {
-		p.checkNoSecrets("the audit log", string(e.Detail))
+		p.CheckNoSecrets("the audit log", string(e.Detail))
 	}
-	p.checkNoSecrets("the log", p.log.String())
+	p.CheckNoSecrets("the log", p.Logged.String())
 }
 
 // checkRefusedProviders checks that each mistake is named when a provider is added.
-func checkRefusedProviders(t *testing.T, p *testServer, r *realProviders) {
+func checkRefusedProviders(t *testing.T, p *Server, r *realProviders) {
 	execSQL(t, r.primary.Admin, "CREATE ROLE plain LOGIN PASSWORD 'planted-granter'; CREATE ROLE mute LOGIN CREATEROLE PASSWORD 'planted-granter'")
 	admin, both := url.UserPassword(providertest.Admin, providertest.Password).String(), "granter:planted-granter@"+r.standby.Address()+","
 	for _, c := range []struct {
@@ -302,23 +303,23 @@ func checkRefusedProviders(t *testing.T, p *testServer, r *realProviders) {
 	} {
 		n := r.requests[c.request]
 		n.URL, n.Roles = strings.Replace(n.URL, c.old, c.new, 1), []string{c.role}
-		_, err := p.admin.AddProvider(p.Context(), n)
-		if p.checkNoSecrets("the error", fmt.Sprint(err)); !api.IsCode(err, api.CodeInvalid) || !strings.Contains(err.Error(), c.want) {
+		_, err := p.Admin.AddProvider(p.Context(), n)
+		if p.CheckNoSecrets("the error", fmt.Sprint(err)); !api.IsCode(err, api.CodeInvalid) || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", n.Kind, err, c.want)
 		}
 	}
 }
 
 // checkOvertakenCreation lets a revocation overtake a creation that has just been told to continue.
-func checkOvertakenCreation(p *testServer, requests []api.AddProviderRequest) {
+func checkOvertakenCreation(p *Server, requests []api.AddProviderRequest) {
 	sender := egress.NewSender(egress.Loopback, "")
 	defer sender.Close()
 	for _, n := range requests {
 		at, err := provider.New(n.Kind, n.URL, sender)
-		p.ok(err)
+		p.OK(err)
 		role := provider.Role{Name: "overtaken", MemberOf: "rw", Secret: "secret"}
 		_, created := at.Create(p.Context(), role, func(ctx context.Context) error {
-			p.ok(at.Revoke(ctx, role))
+			p.OK(at.Revoke(ctx, role))
 			return nil
 		})
 		if exists, err := at.Exists(p.Context(), role.Name); created == nil || exists || err != nil {
@@ -328,22 +329,22 @@ func checkOvertakenCreation(p *testServer, requests []api.AddProviderRequest) {
 }
 
 // checkRoleLimits checks that a node can do no more than its role allows.
-func checkRoleLimits(p *testServer, r *realProviders, g *grantee) {
+func checkRoleLimits(p *Server, r *realProviders, g *grantee) {
 	c, err := amqp.Dial(g.mqURL)
-	p.ok(err)
+	p.OK(err)
 	defer c.Close()
 	channel := func() *amqp.Channel {
-		return must(p, func(context.Context) (*amqp.Channel, error) { return c.Channel() })
+		return MustCall(p, func(context.Context) (*amqp.Channel, error) { return c.Channel() })
 	}
 	wantAccess(p, "a node, beyond its role", false, map[string]func() error{
-		"other queue": func() error { return errorOf(channel().QueueDeclare("other", false, false, false, false, nil)) },
+		"other queue": func() error { return ErrorOf(channel().QueueDeclare("other", false, false, false, false, nil)) },
 		"other topic": func() error {
 			ch := channel()
-			p.ok(ch.Publish("amq.topic", "other", false, false, amqp.Publishing{}))
+			p.OK(ch.Publish("amq.topic", "other", false, false, amqp.Publishing{}))
 			return ch.Tx() // waits for the refusal
 		},
 		"other bucket": func() error {
-			return errorOf(s3Client(p, g.endpoint, g.id, g.s3Key).PutObject(p.Context(), "private", "x", strings.NewReader("x"), 1, minio.PutObjectOptions{}))
+			return ErrorOf(s3Client(p, g.endpoint, g.id, g.s3Key).PutObject(p.Context(), "private", "x", strings.NewReader("x"), 1, minio.PutObjectOptions{}))
 		},
 	})
 	user, _ := url.Parse(g.mqURL)
@@ -351,7 +352,7 @@ func checkRoleLimits(p *testServer, r *realProviders, g *grantee) {
 		"lacks the tag administrator": {Name: "own", Kind: api.ProviderRabbitMQ, URL: "http://" + user.User.String() + "@" + r.mq.API + "/%2F"},
 		"lacks this permission":       {Name: "own", Kind: api.ProviderS3, URL: "http://" + url.UserPassword(g.id, g.s3Key).String() + "@" + g.endpoint + "/media"},
 	} {
-		if _, err := p.admin.AddProvider(p.Context(), n); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := p.Admin.AddProvider(p.Context(), n); err == nil || !strings.Contains(err.Error(), want) {
 			p.Errorf("managing %s with a node's credential: got %v, want %q", n.Kind, err, want)
 		}
 	}

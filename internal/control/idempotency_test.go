@@ -11,74 +11,75 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/httpapi"
 )
 
 var readOnlyKey = api.CreateKeyRequest{Scope: api.ScopeReadOnly, Comment: "counted"}
 
 // wantCreatedKeys checks how many times readOnlyKey was executed.
-func (p *testServer) wantCreatedKeys(want int) {
+func wantCreatedKeys(p *Server, want int) {
 	p.Helper()
-	keys, err := api.All(p.Context(), p.admin.Keys, api.KeyFilter{})
-	p.ok(err)
+	keys, err := api.All(p.Context(), p.Admin.Keys, api.KeyFilter{})
+	p.OK(err)
 	if got := len(slices.DeleteFunc(keys, func(k api.APIKey) bool { return k.Comment != readOnlyKey.Comment })); got != want {
 		p.Errorf("%d keys were created, want %d", got, want)
 	}
 }
 
 func TestIdempotencyKeyReplaysResponse(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	ForEachServer(t, func(p *Server) {
 		ctx := api.WithIdempotencyKey(p.Context(), `a "planted" key`)
-		_, err := p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: "unknown"})
-		p.wantProblem(err, api.CodeInvalid) // does not use the key
-		first, err := p.admin.CreateKey(ctx, readOnlyKey)
-		p.ok(err)
-		p.addSecrets(first.Secret, "planted")
+		_, err := p.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: "unknown"})
+		p.WantProblem(err, api.CodeInvalid) // does not use the key
+		first, err := p.Admin.CreateKey(ctx, readOnlyKey)
+		p.OK(err)
+		p.AddSecrets(first.Secret, "planted")
 
-		p.restartAndLogin()
-		head := p.auditHead()
-		if again, err := p.admin.CreateKey(ctx, readOnlyKey); err != nil || again.Secret != first.Secret {
+		p.RestartAndLogin()
+		head := p.AuditHead()
+		if again, err := p.Admin.CreateKey(ctx, readOnlyKey); err != nil || again.Secret != first.Secret {
 			p.Errorf("the retry returned key %s, %v; want %s", again.ID, err, first.ID)
 		}
-		_, otherBody := p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
-		for _, err := range []error{otherBody, p.admin.RevokeKey(ctx, first.ID)} {
-			if problem := p.wantProblem(err, api.CodeInvalid); problem.Type != api.TypeIdempotencyKeyReused || problem.Status != http.StatusUnprocessableEntity {
+		_, otherBody := p.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
+		for _, err := range []error{otherBody, p.Admin.RevokeKey(ctx, first.ID)} {
+			if problem := p.WantProblem(err, api.CodeInvalid); problem.Type != api.TypeIdempotencyKeyReused || problem.Status != http.StatusUnprocessableEntity {
 				p.Errorf("a different request: %+v", problem)
 			}
 		}
-		if p.auditHead() != head {
+		if p.AuditHead() != head {
 			p.Error("a request with a used key changed something")
 		}
-		p.walkStateFiles(p.checkNoSecrets)
+		p.WalkStateFiles(p.CheckNoSecrets)
 
 		// Another caller's key is separate, and neither kind of dry run uses it.
-		other := p.newKeyClient(api.ScopeFull)
+		other := p.NewKeyClient(api.ScopeFull)
 		_, err = other.SetSecret(p.Context(), "smtp", api.SecretValue{Value: "v"})
-		p.ok(err)
+		p.OK(err)
 		if err := other.RemoveSecret(api.WithDryRun(ctx), "smtp"); !errors.Is(err, api.ErrDryRun) {
 			p.Errorf("dry run: %v", err)
 		}
 		_, err = other.ImportMachines(ctx, api.MachineImport{DryRun: true, Rows: []api.ExpectedRow{{Serial: "ABC123"}}})
-		p.ok(err)
-		p.wantProblem(other.RemoveSecret(ctx, "absent"), api.CodeNotFound)
-		p.ok(other.RemoveSecret(ctx, "smtp"))
-		p.ok(other.RemoveSecret(ctx, "smtp")) // replayed; it would be "not found"
+		p.OK(err)
+		p.WantProblem(other.RemoveSecret(ctx, "absent"), api.CodeNotFound)
+		p.OK(other.RemoveSecret(ctx, "smtp"))
+		p.OK(other.RemoveSecret(ctx, "smtp")) // replayed; it would be "not found"
 
-		p.advance(api.IdempotencyTTL)
-		p.login()
+		p.Advance(api.IdempotencyTTL)
+		p.Login()
 		for range 2 {
-			_, err = p.admin.CreateKey(ctx, readOnlyKey)
-			p.ok(err)
+			_, err = p.Admin.CreateKey(ctx, readOnlyKey)
+			p.OK(err)
 		}
-		p.wantCreatedKeys(2)
+		wantCreatedKeys(p, 2)
 	})
 }
 
 func TestConcurrentDuplicatesExecuteOnce(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		clients := []*client.Client{p.admin}
-		if p.store != "" {
-			clients = append(clients, p.replica().admin)
+	ForEachServer(t, func(p *Server) {
+		clients := []*client.Client{p.Admin}
+		if p.StoreURL != "" {
+			clients = append(clients, p.Replica().Admin)
 		}
 		const rounds = 5
 		for round := range rounds {
@@ -98,17 +99,17 @@ func TestConcurrentDuplicatesExecuteOnce(t *testing.T) {
 				p.Errorf("duplicates received %d different responses", n)
 			}
 		}
-		p.wantCreatedKeys(rounds)
+		wantCreatedKeys(p, rounds)
 	})
 }
 
 // TestIdempotencyKeyIsRecordedWithChange interrupts a request at the two points where a
 // duplicate can overtake it.
 func TestIdempotencyKeyIsRecordedWithChange(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	ForEachServer(t, func(p *Server) {
 		admin := api.Caller{Operator: "admin", Role: api.Admin}
 		create := func(ctx context.Context) httpapi.Response {
-			k, err := p.c.As(admin).CreateKey(ctx, readOnlyKey)
+			k, err := p.Control.As(admin).CreateKey(ctx, readOnlyKey)
 			if err != nil {
 				return httpapi.Response{Status: http.StatusConflict}
 			}
@@ -118,27 +119,27 @@ func TestIdempotencyKeyIsRecordedWithChange(t *testing.T) {
 		// The duplicate commits after the original has looked the key up.
 		request := httpapi.IdempotentRequest{Caller: admin, Key: "overtaken"}
 		var duplicate httpapi.Response
-		original, replayed, err := p.c.ExecuteOnce(p.Context(), request, func(ctx context.Context) httpapi.Response {
-			duplicate, _, _ = p.c.ExecuteOnce(p.Context(), request, create)
+		original, replayed, err := p.Control.ExecuteOnce(p.Context(), request, func(ctx context.Context) httpapi.Response {
+			duplicate, _, _ = p.Control.ExecuteOnce(p.Context(), request, create)
 			return create(ctx)
 		})
 		if err != nil || !replayed || original.Status != http.StatusCreated || string(original.Body) != string(duplicate.Body) {
 			p.Errorf("the original got %+v (replayed: %v, error: %v), and its duplicate %+v", original, replayed, err, duplicate)
 		}
-		p.wantCreatedKeys(1)
+		wantCreatedKeys(p, 1)
 
 		// The control plane stops between the commit and saving the response.
 		request.Key = "interrupted"
-		_, _, err = p.c.ExecuteOnce(p.Context(), request, func(ctx context.Context) httpapi.Response {
-			defer p.c.Close()
+		_, _, err = p.Control.ExecuteOnce(p.Context(), request, func(ctx context.Context) httpapi.Response {
+			defer p.Control.Close()
 			return create(ctx)
 		})
-		p.ok(err)
-		p.restartAndLogin()
-		_, _, err = p.c.ExecuteOnce(p.Context(), request, create)
-		if problem := p.wantProblem(err, api.CodeConflict); problem.Type != api.TypeAlreadyApplied {
+		p.OK(err)
+		p.RestartAndLogin()
+		_, _, err = p.Control.ExecuteOnce(p.Context(), request, create)
+		if problem := p.WantProblem(err, api.CodeConflict); problem.Type != api.TypeAlreadyApplied {
 			p.Errorf("after a crash: %+v", problem)
 		}
-		p.wantCreatedKeys(2)
+		wantCreatedKeys(p, 2)
 	})
 }

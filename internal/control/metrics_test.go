@@ -1,46 +1,22 @@
-package control
+package control_test
 
 import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"net/http/httptest"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/pki"
-	"muster.internal/internal/control/status"
 )
-
-func TestModuleSeriesAreLimited(t *testing.T) {
-	all := map[string]api.ModuleStatus{"zookeeper": {Healthy: 1, Minimum: 2}}
-	for i := range 2 * status.MaxModuleSeries {
-		all[fmt.Sprintf("app%03d", i)] = api.ModuleStatus{Healthy: 1, Minimum: 1}
-	}
-	if names := status.ExportedModules(all); len(names) != 200 || names[0] != "zookeeper" || names[199] != "app198" {
-		t.Errorf("exported %d modules: %v", len(names), names)
-	}
-}
-
-// wantMetrics scrapes c, checks that the result has all the lines, and returns it.
-func wantMetrics(t *testing.T, c *Control, lines ...string) string {
-	t.Helper()
-	w := httptest.NewRecorder()
-	c.metrics.handler.ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
-	for _, line := range lines {
-		if !strings.Contains(w.Body.String(), "\n"+line+"\n") {
-			t.Fatalf("status %d, and no line %s in\n%s", w.Code, line, w.Body)
-		}
-	}
-	return w.Body.String()
-}
 
 func TestMetricsCountOnlyCommittedTransitions(t *testing.T) {
 	t.Parallel()
-	c, _ := openControl(t)
+	c, _ := OpenControl(t)
 	write := func(action, subject string, result error) {
 		t.Helper()
 		err := c.Core.Store.DB.Write(t.Context(), "test", c.Core.Now(), api.SystemCaller, func(tx *db.Tx) error {
@@ -56,7 +32,7 @@ func TestMetricsCountOnlyCommittedTransitions(t *testing.T) {
 	write("quiesce", "node/n1", nil)
 	write("quiesce", "node/n2", api.Problemf(api.CodeConflict, "refused"))
 	write("named_by_a_module", "placement/p1", nil)
-	text := wantMetrics(t, c, `muster_transitions_total{event="quiesce",object="node"} 1`, "muster_database_commit_failures_total 0",
+	text := WantMetrics(t, c, `muster_transitions_total{event="quiesce",object="node"} 1`, "muster_database_commit_failures_total 0",
 		"muster_planner_enabled 1", `muster_nodes{state="in_service"} 0`)
 	if strings.Contains(text, "named_by_a_module") {
 		t.Error("a module's event name became a label")
@@ -65,27 +41,27 @@ func TestMetricsCountOnlyCommittedTransitions(t *testing.T) {
 
 func TestMetricsReportCertificateExpiry(t *testing.T) {
 	t.Parallel()
-	c, _ := openControl(t)
-	site, err := pki.OpenSiteCertificate(filepath.Join(c.cfg.Dir, "tls", "server.pem"), filepath.Join(c.cfg.Dir, "tls", "server.key"))
+	c, _ := OpenControl(t)
+	site, err := pki.OpenSiteCertificate(filepath.Join(c.Core.Dir, "tls", "server.pem"), filepath.Join(c.Core.Dir, "tls", "server.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.Core.SiteCert = site
 	for _, name := range []string{"server", "site"} {
-		wantMetrics(t, c, fmt.Sprintf("muster_certificate_expiry_timestamp_seconds{certificate=%q} %g", name, float64(site.Leaf().NotAfter.Unix())))
+		WantMetrics(t, c, fmt.Sprintf("muster_certificate_expiry_timestamp_seconds{certificate=%q} %g", name, float64(site.Leaf().NotAfter.Unix())))
 	}
 }
 
 func TestMetricsReportDatabaseFailure(t *testing.T) {
 	t.Parallel()
-	c, _ := openControl(t)
-	wantMetrics(t, c, "muster_database_up 1", "muster_fleet_status_up 1")
+	c, _ := OpenControl(t)
+	WantMetrics(t, c, "muster_database_up 1", "muster_fleet_status_up 1")
 	c.Core.Store.InjectFault(func(*sql.Conn, string) error { return errors.New("disk failure") })
-	if _, err := c.As(root).CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeReadOnly}); err == nil {
+	if _, err := c.As(Root).CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeReadOnly}); err == nil {
 		t.Fatal("the write succeeded")
 	}
 	c.Core.Store.ReadPool().Close()
-	text := wantMetrics(t, c, "muster_database_up 0", "muster_fleet_status_up 0", "muster_database_commit_failures_total 1")
+	text := WantMetrics(t, c, "muster_database_up 0", "muster_fleet_status_up 0", "muster_database_commit_failures_total 1")
 	if strings.Contains(text, "muster_nodes") {
 		t.Error("the fleet's gauges are reported although the fleet is unknown")
 	}
@@ -93,12 +69,12 @@ func TestMetricsReportDatabaseFailure(t *testing.T) {
 
 func TestMetricsCountWebhookAttempts(t *testing.T) {
 	t.Parallel()
-	c, _ := openControl(t)
+	c, _ := OpenControl(t)
 	// The store does not check the target, so the attempt is refused when it dials.
-	_, addErr := c.Webhooks.SaveWebhook(t.Context(), c.Core.Now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/"})
-	_, testErr := c.As(root).TestWebhook(t.Context(), "w")
+	_, addErr := c.Webhooks.SaveWebhook(t.Context(), c.Core.Now(), Root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/"})
+	_, testErr := c.As(Root).TestWebhook(t.Context(), "w")
 	if err := errors.Join(addErr, testErr, c.Webhooks.DeliverEvents(t.Context(), "w")); err != nil {
 		t.Fatal(err)
 	}
-	wantMetrics(t, c, `muster_webhook_attempts_total{result="failure"} 1`, `muster_webhook_attempts_total{result="success"} 0`)
+	WantMetrics(t, c, `muster_webhook_attempts_total{result="failure"} 1`, `muster_webhook_attempts_total{result="success"} 0`)
 }

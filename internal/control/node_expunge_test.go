@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -19,8 +20,8 @@ import (
 // changes.
 func TestExpungedStarts(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, postgresURL(t))
-	f := p.newWorkers()
+	p := NewServer(t, NewPostgresURL(t))
+	f := newWorkers(p)
 	f.addModules(timeModule)
 	w := f.add(nil)
 	f.waitFor("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
@@ -35,10 +36,10 @@ func TestExpungedStarts(t *testing.T) {
 
 	w.powerOn()
 	f.waitFor("agent has received its tombstone", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return w.cutOff != "" })
-	byKey, err := client.New(p.c.URL(), w.key, client.Trust{CA: f.ca})
+	byKey, err := client.New(p.Control.URL(), w.key, client.Trust{CA: f.ca})
 	f.ok(err)
 	defer byKey.Close()
-	line, err := client.New(p.c.URL(), "", client.Trust{CA: f.ca, Pair: w.identity.TLS()})
+	line, err := client.New(p.Control.URL(), "", client.Trust{CA: f.ca, Pair: w.identity.TLS()})
 	f.ok(err)
 	defer line.Close()
 	csr, err := w.identity.Request()
@@ -76,30 +77,30 @@ func TestExpungedStarts(t *testing.T) {
 // Two expunges that have both read the fleet cannot each count on the other's copy of the data.
 func TestConcurrentExpungesKeepACopy(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, postgresURL(t))
-	f := p.newWorkers()
+	p := NewServer(t, NewPostgresURL(t))
+	f := newWorkers(p)
 	nodes := []*worker{f.add(nil), f.add(nil)}
 	f.addModules(`{module: wiki, version: 1, place: {each_node: true}, resources: [
 		{container: {name: wiki, image: wiki, mounts: [{source: store, target: /data}]}}]}`)
 	expunge := func(ctx context.Context, w *worker) error {
-		return errorOf(p.admin.ExpungeNode(ctx, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
+		return ErrorOf(p.Admin.ExpungeNode(ctx, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
 	}
 	f.waitFor("both have a copy", func() bool {
-		health, err := p.admin.FleetHealth(t.Context())
+		health, err := p.Admin.FleetHealth(t.Context())
 		return err == nil && health.Modules["wiki"].Healthy == 2 && !slices.ContainsFunc(nodes, func(w *worker) bool {
 			return !errors.Is(expunge(api.WithDryRun(t.Context()), w), api.ErrDryRun)
 		})
 	})
 	var guarded []context.Context
 	for _, w := range nodes {
-		ctx, err := p.c.Planning.GuardLoss(t.Context(), []string{w.node}, nil, nil)
+		ctx, err := p.Control.Planning.GuardLoss(t.Context(), []string{w.node}, nil, nil)
 		f.ok(err)
 		guarded = append(guarded, ctx)
 	}
 	results := make(chan error, len(nodes))
 	for i, w := range nodes {
 		go func() {
-			results <- errorOf(f.s.Nodes.SaveExpunge(guarded[i], time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
+			results <- ErrorOf(f.s.Nodes.SaveExpunge(guarded[i], time.Now(), Ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "test"}))
 		}()
 	}
 	first, second := <-results, <-results
@@ -122,7 +123,7 @@ func (f *workerFleet) wantGone(what string, err error) *api.Problem {
 // decommissioned.
 func TestDiskBeforeAnyBlueprint(t *testing.T) {
 	t.Parallel()
-	f := newTestServer(t, postgresURL(t)).newWorkers()
+	f := newWorkers(NewServer(t, NewPostgresURL(t)))
 	w := f.add(nil)
 	f.waitFor("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
 	by := api.Caller{NodeID: w.node, ServerUUID: w.uuid}
@@ -139,3 +140,5 @@ func TestDiskBeforeAnyBlueprint(t *testing.T) {
 	w.transition(lifecycle.GracefulRemove)
 	f.waitFor("node is decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
 }
+
+const timeModule = `{"module": "time", "version": 1, "base": true, "place": {"each_node": true}, "resources": [{"file": {"path": "/time/conf", "content": "x"}}]}`

@@ -1,13 +1,16 @@
-package control
+package control_test
 
 import (
 	"bytes"
 	"io"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/image"
@@ -15,8 +18,8 @@ import (
 
 // A package is served with a signature, backed up, and kept until it is removed.
 func TestPackageLifetime(t *testing.T) {
-	c, clock := openControl(t)
-	ctx, admin, node := t.Context(), c.As(root), c.As(api.Caller{NodeID: "n"})
+	c, clock := OpenControl(t)
+	ctx, admin, node := t.Context(), c.As(Root), c.As(api.Caller{NodeID: "n"})
 	upload := func(name string) api.PackageFile {
 		f := api.PackageFile{Name: name, Digest: image.DigestOf([]byte(name)), Size: int64(len(name))}
 		if _, err := admin.AddPackage(ctx, f); !api.IsCode(err, api.CodeConflict) {
@@ -34,7 +37,7 @@ func TestPackageLifetime(t *testing.T) {
 		return f
 	}
 	old, kept := upload("muster-host_1_amd64.deb"), upload("muster-host_2_amd64.deb")
-	clock.advance(25 * time.Hour)
+	clock.Advance(25 * time.Hour)
 	if err := admin.RemovePackages(ctx, "1"); err != nil {
 		t.Fatal(err)
 	}
@@ -62,8 +65,8 @@ func TestPackageLifetime(t *testing.T) {
 		t.Errorf("another architecture: %v", err)
 	}
 
-	if err := db.WithExport(ctx, c.cfg.storeURL(), func(e *db.Export) error {
-		used, err := usedBlobs(e)
+	if err := db.WithExport(ctx, filepath.Join(c.Core.Dir, "muster.db"), func(e *db.Export) error {
+		used, err := control.UsedBlobs(e)
 		if len(used) != 1 || used[kept.Digest] != "package "+kept.Name {
 			t.Errorf("a backup would include %v", used)
 		}

@@ -20,6 +20,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/client"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -27,31 +28,31 @@ import (
 // attempt shows that nothing but the permission stood in the way.
 func TestKeyCannotReachReservedEffects(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	ctx := p.Context()
-	image := p.addBootImage()
-	node, reset, deleted, returning := p.newAgent(1), p.newAgent(2), p.newAgent(3), p.newAgent(4)
-	_, err := node.c.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
-	p.ok(err)
-	mac := p.newBareMachine(1).mac
+	image := p.AddBootImage()
+	node, reset, deleted, returning := p.NewAgent(1), p.NewAgent(2), p.NewAgent(3), p.NewAgent(4)
+	_, err := node.C.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
+	p.OK(err)
+	mac := p.NewBareMachine(1).MAC
 
 	// What a key may do on the way.
-	for _, h := range []*testAgent{deleted, returning} {
-		p.ok(errorOf(p.full.TransitionRegistration(ctx, h.uuid, lifecycle.Disable)))
+	for _, h := range []*Agent{deleted, returning} {
+		p.OK(ErrorOf(p.Full.TransitionRegistration(ctx, h.UUID, lifecycle.Disable)))
 	}
-	takeover, err := p.anonymous.Register(ctx, api.RegisterRequest{ServerUUID: returning.uuid, Sysinfo: p.newBareMachine(4).sysinfo()})
-	p.ok(err)
-	madeUp := p.mustRegister()
+	takeover, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: returning.UUID, Sysinfo: p.NewBareMachine(4).Sysinfo()})
+	p.OK(err)
+	madeUp := p.MustRegister()
 	own := api.Image{Name: "from-ci", Kind: image.Kind, Variants: image.Variants}
-	p.ok(errorOf(p.full.AddImage(ctx, own)))
-	p.ok(errorOf(p.full.AddImage(ctx, api.Image{Name: "unused", Kind: image.Kind, Variants: image.Variants})))
+	p.OK(ErrorOf(p.Full.AddImage(ctx, own)))
+	p.OK(ErrorOf(p.Full.AddImage(ctx, api.Image{Name: "unused", Kind: image.Kind, Variants: image.Variants})))
 
 	setRecord := func(change api.BootChange) func(*client.Client) error {
-		return func(c *client.Client) error { return errorOf(c.SetBootRecord(ctx, mac, change)) }
+		return func(c *client.Client) error { return ErrorOf(c.SetBootRecord(ctx, mac, change)) }
 	}
 	setPolicy := func(change func(*api.BootPolicy)) func(*client.Client) error {
 		return func(c *client.Client) error {
-			policy := must(p, p.admin.BootPolicy)
+			policy := MustCall(p, p.Admin.BootPolicy)
 			change(&policy)
 			_, applied := c.Apply(ctx, api.ApplyRequest{Configuration: api.Configuration{BootPolicy: &policy}, DryRun: true})
 			_, err := c.SetBootPolicy(ctx, policy)
@@ -61,37 +62,37 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 			return err
 		}
 	}
-	p.ok(setPolicy(func(b *api.BootPolicy) { b.AutoEnroll, b.AnswerOnlyPXE = false, false })(p.full))
-	keys := []*client.Client{p.full, p.newKeyClient(api.ScopeDeploy)}
+	p.OK(setPolicy(func(b *api.BootPolicy) { b.AutoEnroll, b.AnswerOnlyPXE = false, false })(p.Full))
+	keys := []*client.Client{p.Full, p.NewKeyClient(api.ScopeDeploy)}
 	for _, c := range []struct {
 		effect string
 		call   func(*client.Client) error
 	}{
-		{"become an existing node", func(c *client.Client) error { return errorOf(c.ApproveCode(ctx, takeover.ClaimCode)) }},
-		{"become a new node", func(c *client.Client) error { return errorOf(c.ApproveMachine(ctx, claimUUID, madeUp.ClaimCode)) }},
-		{"expunge by deletion", func(c *client.Client) error { return c.DeleteRegistration(ctx, deleted.uuid) }},
+		{"become an existing node", func(c *client.Client) error { return ErrorOf(c.ApproveCode(ctx, takeover.ClaimCode)) }},
+		{"become a new node", func(c *client.Client) error { return ErrorOf(c.ApproveMachine(ctx, ClaimUUID, madeUp.ClaimCode)) }},
+		{"expunge by deletion", func(c *client.Client) error { return c.DeleteRegistration(ctx, deleted.UUID) }},
 		{"expunge by factory reset", func(c *client.Client) error {
-			return errorOf(c.TransitionRegistration(ctx, reset.uuid, lifecycle.FactoryReset))
+			return ErrorOf(c.TransitionRegistration(ctx, reset.UUID, lifecycle.FactoryReset))
 		}},
 		{"disable identity checks", func(c *client.Client) error {
-			return errorOf(c.AddSharedIdentity(ctx, api.SharedIdentity{Kind: "serial", Value: "SN-0001"}))
+			return ErrorOf(c.AddSharedIdentity(ctx, api.SharedIdentity{Kind: "serial", Value: "SN-0001"}))
 		}},
 		{"reboot into an image", func(c *client.Client) error {
-			return errorOf(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{node.node}, Image: own.Name}))
+			return ErrorOf(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{node.Node}, Image: own.Name}))
 		}},
 		{"undo an upgrade", func(c *client.Client) error {
-			return errorOf(c.UndoRollout(ctx, mustList(p, p.admin.Rollouts)[0].ID, api.RolloutRequest{}))
+			return ErrorOf(c.UndoRollout(ctx, MustList(p, p.Admin.Rollouts)[0].ID, api.RolloutRequest{}))
 		}},
-		{"assign a UUID", setRecord(api.BootChange{AssignedUUID: &returning.uuid})},
+		{"assign a UUID", setRecord(api.BootChange{AssignedUUID: &returning.UUID})},
 		{"set kernel arguments", setRecord(api.BootChange{KernelArgs: &[]string{"systemd.debug_shell=ttyS0"}})},
 		{"assign an image", setRecord(api.BootChange{AssignedImage: &own.Name})},
 		{"open a rescue shell", setRecord(api.BootChange{Mode: new(api.RescueMode)})},
 		{"replace an image", func(c *client.Client) error {
-			return errorOf(c.AddImage(ctx, api.Image{Name: image.Name, Kind: image.Kind, Variants: image.Variants, Comment: "mine"}))
+			return ErrorOf(c.AddImage(ctx, api.Image{Name: image.Name, Kind: image.Kind, Variants: image.Variants, Comment: "mine"}))
 		}},
 		{"publish an agent", func(c *client.Client) error {
 			kernel := image.Variants[0].Files[0]
-			return errorOf(c.AddPackage(ctx, api.PackageFile{Name: "muster-host_1.0.0_amd64.deb", Digest: kernel.Digest, Size: kernel.Size}))
+			return ErrorOf(c.AddPackage(ctx, api.PackageFile{Name: "muster-host_1.0.0_amd64.deb", Digest: kernel.Digest, Size: kernel.Size}))
 		}},
 		{"free an image's name", func(c *client.Client) error { return c.RemoveImage(ctx, "unused") }},
 		{"choose the enrollment image", setPolicy(func(b *api.BootPolicy) { b.EnrollmentImage = &api.ImageRef{Name: own.Name} })},
@@ -107,50 +108,50 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 				t.Errorf("a key tried to %s: %v", c.effect, err)
 			}
 		}
-		if err := c.call(p.admin); err != nil {
+		if err := c.call(p.Admin); err != nil {
 			t.Errorf("an admin tried to %s: %v", c.effect, err)
 		}
 	}
-	p.ok(setRecord(api.BootChange{Mode: new(api.NormalMode)})(p.full))
+	p.OK(setRecord(api.BootChange{Mode: new(api.NormalMode)})(p.Full))
 }
 
 func TestDeployKeyAppliesConfiguration(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	ctx := p.Context()
-	p.addBootImage()
-	h, ci := p.newAgent(1), p.newKeyClient(api.ScopeDeploy)
-	config := must(p, ci.Export)
+	p.AddBootImage()
+	h, ci := p.NewAgent(1), p.NewKeyClient(api.ScopeDeploy)
+	config := MustCall(p, ci.Export)
 	m, err := module.Parse("test", []byte(`{"module": "motd", "version": 1, "place": {"each_node": true}, "resources": [{"file": {"path": "/etc/motd", "content": "x"}}]}`))
-	p.ok(err)
-	config.Modules, config.Nodes = []module.Module{m}, []api.NodeLabels{{Node: h.node, Labels: map[string]string{"role": "web"}}}
+	p.OK(err)
+	config.Modules, config.Nodes = []module.Module{m}, []api.NodeLabels{{Node: h.Node, Labels: map[string]string{"role": "web"}}}
 	config.ExpectedMachines = []api.ExpectedRow{{Serial: "LATER"}}
 	if r, err := ci.Apply(ctx, api.ApplyRequest{Configuration: config}); err != nil || len(r.Changes) != 3 {
 		t.Fatalf("%+v, %v", r, err)
 	}
 	config.BootPolicy.AnswerOnlyPXE = false
-	p.wantProblem(errorOf(ci.Apply(ctx, api.ApplyRequest{Configuration: config})), api.CodeForbidden)
-	p.wantProblem(errorOf(ci.DrainNode(ctx, h.node, api.Override{})), api.CodeForbidden)
+	p.WantProblem(ErrorOf(ci.Apply(ctx, api.ApplyRequest{Configuration: config})), api.CodeForbidden)
+	p.WantProblem(ErrorOf(ci.DrainNode(ctx, h.Node, api.Override{})), api.CodeForbidden)
 }
 
 // Anyone can register with the UUID and serial number of a disabled node.
 func TestAnonymousRegistrationLeavesNodeUnchanged(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	ctx := p.Context()
-	p.addBootImage()
-	h := p.newAgent(1)
-	p.ok(errorOf(p.admin.TransitionRegistration(ctx, h.uuid, lifecycle.Disable)))
+	p.AddBootImage()
+	h := p.NewAgent(1)
+	p.OK(ErrorOf(p.Admin.TransitionRegistration(ctx, h.UUID, lifecycle.Disable)))
 	describe := func() string {
-		r := p.registration(h.uuid)
-		n, err := p.admin.Node(ctx, h.node)
-		p.ok(err)
-		m := mustList(p, p.admin.Machines)[0]
-		return toJSON(p, []any{n.Hostname, n.Serial, r.Hostname, r.Product, r.MACs, r.Sysinfo, m.Source})
+		r := p.Registration(h.UUID)
+		n, err := p.Admin.Node(ctx, h.Node)
+		p.OK(err)
+		m := MustList(p, p.Admin.Machines)[0]
+		return ToJSON(p, []any{n.Hostname, n.Serial, r.Hostname, r.Product, r.MACs, r.Sysinfo, m.Source})
 	}
 	before := describe()
-	forged := bytes.Replace(p.newBareMachine(1).sysinfo(), []byte(`"Server 1"`), []byte(`"Forged"`), 1)
-	p.ok(errorOf(p.anonymous.Register(ctx, api.RegisterRequest{ServerUUID: h.uuid, Hostname: "renamed", Sysinfo: forged})))
+	forged := bytes.Replace(p.NewBareMachine(1).Sysinfo(), []byte(`"Server 1"`), []byte(`"Forged"`), 1)
+	p.OK(ErrorOf(p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: h.UUID, Hostname: "renamed", Sysinfo: forged})))
 	if diff := cmp.Diff(before, describe()); diff != "" {
 		t.Errorf("the node changed:\n%s", diff)
 	}
@@ -169,10 +170,10 @@ func TestHooksAreConfined(t *testing.T) {
 				signed <- r.Header.Get("Webhook-Signature") == "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil))
 			}))
 			defer receiver.Close()
-			p := &testServer{TB: t, dir: t.TempDir(), log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second), refuseLoopback: refuse}
-			p.bootstrap()
-			p.ok(errorOf(p.admin.SetSecret(p.Context(), "hook_signing_key", api.SecretValue{Value: "whsec_a2V5"})))
-			f := p.newWorkers()
+			p := &Server{TB: t, Dir: t.TempDir(), Logged: new(LockedBuffer), Now: time.Now().UTC().Truncate(time.Second), RefuseLoopback: refuse}
+			p.Bootstrap()
+			p.OK(ErrorOf(p.Admin.SetSecret(p.Context(), "hook_signing_key", api.SecretValue{Value: "whsec_a2V5"})))
+			f := newWorkers(p)
 			f.addModules(`{"module": "one", "version": 1, "place": {"replicas": 1}, "on_expunge": [{"webhook": "` + receiver.URL + `"}, {"event": "approve_setup"}], "resources": [{"file": {"path": "/one/conf", "content": "x"}}]}`)
 			w := f.add(nil)
 			f.waitFor("the module is placed", func() bool { return f.namesRunning("one") != "" })
@@ -180,8 +181,8 @@ func TestHooksAreConfined(t *testing.T) {
 			w.expunge()
 			var call api.HookCall
 			f.waitFor("the hook is called", func() bool {
-				p.advance(time.Second)
-				for _, call = range mustList(p, p.admin.HookCalls) {
+				p.Advance(time.Second)
+				for _, call = range MustList(p, p.Admin.HookCalls) {
 					return call.State == api.HookDone || call.Error != ""
 				}
 				return false
@@ -190,8 +191,8 @@ func TestHooksAreConfined(t *testing.T) {
 				t.Errorf("call: %+v", call)
 			}
 			var actions []string
-			for _, e := range must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-				return api.All(ctx, p.admin.Audit, api.AuditFilter{})
+			for _, e := range MustCall(p, func(ctx context.Context) ([]api.AuditEntry, error) {
+				return api.All(ctx, p.Admin.Audit, api.AuditFilter{})
 			}) {
 				actions = append(actions, e.Action)
 			}

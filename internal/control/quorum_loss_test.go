@@ -12,18 +12,19 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/redfish"
 )
 
 func TestQuorumWarnsBeforeExpunge(t *testing.T) {
 	t.Parallel()
-	r := newQuorumRack(newTestServer(t, ""))
+	r := newQuorumRack(NewServer(t, ""))
 	m := r.form(4)
 	for i, want := range []string{"", "2 members available, and needs 2 to unlock disks: it would have no margin", "1 member available, and needs 2 to unlock disks: a member that restarts would need the recovery key"} {
 		r.settle(4 - i)
-		plan, err := r.admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{m[i].node}})
-		r.ok(err)
+		plan, err := r.Admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{m[i].Node}})
+		r.OK(err)
 		if r.wantText(fmt.Sprint(plan.Impact.Modules), want); want == "" && len(plan.Impact.Modules) > 0 {
 			t.Errorf("one of four has the impacts %v", plan.Impact.Modules)
 		}
@@ -34,14 +35,14 @@ func TestQuorumWarnsBeforeExpunge(t *testing.T) {
 
 func TestQuorumMemberWithUnreadableStateDoesNotCount(t *testing.T) {
 	t.Parallel()
-	r := newQuorumRack(newTestServer(t, ""))
+	r := newQuorumRack(NewServer(t, ""))
 	a := r.form(3)[0]
 	epoch := r.first().Epoch
-	_, err := a.c.LinkQuorum(t.Context(), api.QuorumReport{})
-	r.wantProblem(err, api.CodeInvalid)
+	_, err := a.C.LinkQuorum(t.Context(), api.QuorumReport{})
+	r.WantProblem(err, api.CodeInvalid)
 	a.off = true
-	_, err = a.c.LinkQuorum(t.Context(), api.QuorumReport{Error: "input/output error"})
-	r.ok(err)
+	_, err = a.C.LinkQuorum(t.Context(), api.QuorumReport{Error: "input/output error"})
+	r.OK(err)
 	r.round()
 	if q := r.first(); q.Margin != 0 || q.Pending != nil || q.Members[0].Detail != "input/output error" {
 		t.Errorf("after the error: %+v", q)
@@ -55,15 +56,15 @@ func TestQuorumMemberWithUnreadableStateDoesNotCount(t *testing.T) {
 // takeOver moves a node to other hardware, whose agent keeps the test's connection.
 func (r *quorumRack) takeOver(m *rackMember) {
 	r.Helper()
-	s, facts := r.newWorkers().s, (&worker{n: 9, uuid: "5ca1ab1e-0000-4000-8000-000000000099"}).facts()
-	token, secret, err := s.Registration.CreateEnrollmentToken(r.Context(), r.clock(), ada, api.IssueEnrollmentTokenRequest{AsNode: m.node})
-	r.ok(err)
-	reply, err := s.Registration.RedeemToken(r.Context(), r.clock(), api.Caller{}, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret),
+	s, facts := newWorkers(r.Server).s, (&worker{n: 9, uuid: "5ca1ab1e-0000-4000-8000-000000000099"}).facts()
+	token, secret, err := s.Registration.CreateEnrollmentToken(r.Context(), r.Clock(), Ada, api.IssueEnrollmentTokenRequest{AsNode: m.Node})
+	r.OK(err)
+	reply, err := s.Registration.RedeemToken(r.Context(), r.Clock(), api.Caller{}, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret),
 		Nonce: strings.Repeat("9", 32), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
-	r.ok(err)
-	cert, err := r.anonymous.WithToken(reply.APIKey).LinkCertificate(r.Context(), api.CertificateRequest{CSR: m.csr(r.testServer)})
-	r.ok(err)
-	m.useCertificate(r.testServer, cert)
+	r.OK(err)
+	cert, err := r.Anonymous.WithToken(reply.APIKey).LinkCertificate(r.Context(), api.CertificateRequest{CSR: m.CSR(r.Server)})
+	r.OK(err)
+	m.UseCertificate(r.Server, cert)
 }
 
 func TestQuorumRevokesMemberAfterTakeover(t *testing.T) {
@@ -78,7 +79,7 @@ func TestQuorumRevokesMemberAfterTakeover(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newQuorumRack(newTestServer(t, ""))
+			r := newQuorumRack(NewServer(t, ""))
 			m := r.form(3)
 			if c.size == 2 {
 				r.expunge(m[2])
@@ -113,7 +114,7 @@ func TestQuorumRevokesMemberAfterTakeover(t *testing.T) {
 
 func TestQuorumIsCheckedWhenPowerActionStarts(t *testing.T) {
 	t.Parallel()
-	r, ctx := newQuorumRack(newTestServer(t, "")), t.Context()
+	r, ctx := newQuorumRack(NewServer(t, "")), t.Context()
 	m := r.form(5)
 	waitFor := func(what string, done func() bool) {
 		t.Helper()
@@ -125,25 +126,25 @@ func TestQuorumIsCheckedWhenPowerActionStarts(t *testing.T) {
 	}
 	for _, m := range m[:2] {
 		r.node(m)
-		_, err := r.admin.DrainNode(ctx, m.node, api.Override{Force: true, Reason: "test"})
-		r.ok(err)
+		_, err := r.Admin.DrainNode(ctx, m.Node, api.Override{Force: true, Reason: "test"})
+		r.OK(err)
 		waitFor("the drain", func() bool { return r.node(m).State == api.NodeQuiesced })
-		address, fingerprint, stop := redfish.New(redfish.Config{UUID: m.uuid, Username: "root", Password: "secret", Machine: new(powerSwitch)}).Listen()
+		address, fingerprint, stop := redfish.New(redfish.Config{UUID: m.UUID, Username: "root", Password: "secret", Machine: new(PowerSwitch)}).Listen()
 		defer stop()
-		_, err = r.admin.ConfirmBMC(ctx, m.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
-		r.ok(err)
+		_, err = r.Admin.ConfirmBMC(ctx, m.UUID, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
+		r.OK(err)
 	}
 	result := func(m *rackMember) (o *api.PowerOperation) {
 		waitFor("the cycle", func() bool {
-			p, err := r.admin.MachinePower(ctx, m.uuid)
-			r.ok(err)
+			p, err := r.Admin.MachinePower(ctx, m.UUID)
+			r.OK(err)
 			o = p.Operation
 			return !o.IsPending()
 		})
 		return o
 	}
-	_, err := r.admin.RequestPower(ctx, api.PowerRequest{Action: api.PowerActionCycle, Machines: []string{m[0].uuid, m[1].uuid}, StaggerSeconds: 200})
-	r.ok(err)
+	_, err := r.Admin.RequestPower(ctx, api.PowerRequest{Action: api.PowerActionCycle, Machines: []string{m[0].UUID, m[1].UUID}, StaggerSeconds: 200})
+	r.OK(err)
 	if o := result(m[0]); o.Outcome != api.PowerSucceeded {
 		t.Fatalf("the first cycle: %+v", o)
 	}
@@ -155,16 +156,16 @@ func TestQuorumIsCheckedWhenPowerActionStarts(t *testing.T) {
 // Members accept only the key that formed their quorum.
 func TestQuorumSigningKeySurvivesBackupAndRestore(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, "")
+	p := NewServer(t, "")
 	identity, err := age.GenerateX25519Identity()
-	p.ok(err)
+	p.OK(err)
 	file, target := filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "restored")
-	_, err = control.Backup(t.Context(), control.Config{Dir: p.dir}, file, []age.Recipient{identity.Recipient()})
-	p.ok(err)
+	_, err = control.Backup(t.Context(), control.Config{Dir: p.Dir}, file, []age.Recipient{identity.Recipient()})
+	p.OK(err)
 	_, err = control.Restore(t.Context(), control.Config{Dir: target}, file, []age.Identity{identity})
-	p.ok(err)
-	want := p.newWorkers().s.QuorumKey
-	if got := newWorkers(t, target, filepath.Join(target, "muster.db")).s.QuorumKey; len(want) == 0 || !got.Equal(want) {
+	p.OK(err)
+	want := newWorkers(p).s.QuorumKey
+	if got := openWorkers(t, target, filepath.Join(target, "muster.db")).s.QuorumKey; len(want) == 0 || !got.Equal(want) {
 		t.Error("the restored control plane has another key")
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/membership"
@@ -26,13 +27,13 @@ import (
 
 // A quorumRack runs real members behind the link API, and carries their messages in memory.
 type quorumRack struct {
-	*testServer
+	*Server
 	recoveryKey *age.X25519Identity
 	members     []*rackMember
 }
 
 type rackMember struct {
-	*testAgent
+	*Agent
 	name      string
 	publicKey []byte
 	member    *quorum.Member // nil before the first instruction
@@ -42,23 +43,23 @@ type rackMember struct {
 	disks     []api.QuorumDisk
 }
 
-func (m *rackMember) id() quorum.MemberID { return quorum.NewMemberID(m.node, m.publicKey) }
+func (m *rackMember) id() quorum.MemberID { return quorum.NewMemberID(m.Node, m.publicKey) }
 
 func (m *rackMember) loseState() {
 	m.publicKey, _, _ = ed25519.GenerateKey(nil)
 	m.member, m.quorum, m.version = nil, "", ""
 }
 
-func newQuorumRack(p *testServer) *quorumRack {
+func newQuorumRack(p *Server) *quorumRack {
 	key, err := age.GenerateX25519Identity()
-	p.ok(err)
-	return &quorumRack{testServer: p, recoveryKey: key}
+	p.OK(err)
+	return &quorumRack{Server: p, recoveryKey: key}
 }
 
 func (r *quorumRack) setPolicy(c api.QuorumPolicyChange) {
 	r.Helper()
-	_, err := r.admin.SetQuorumPolicy(r.Context(), c)
-	r.ok(err)
+	_, err := r.Admin.SetQuorumPolicy(r.Context(), c)
+	r.OK(err)
 }
 
 func (r *quorumRack) enable(label string) {
@@ -70,11 +71,11 @@ func (r *quorumRack) enable(label string) {
 func (r *quorumRack) add(rack string) *rackMember {
 	r.Helper()
 	n := len(r.members) + 1
-	m := &rackMember{testAgent: r.newAgent(n), name: fmt.Sprint("n", n)}
+	m := &rackMember{Agent: r.NewAgent(n), name: fmt.Sprint("n", n)}
 	m.loseState()
-	r.ok(errorOf(r.admin.RenameNode(r.Context(), m.node, api.RenameRequest{Hostname: m.name})))
-	_, err := m.c.Refresh(r.Context(), api.RefreshRequest{Hostname: m.name, Sysinfo: inventory.Facts{UUID: m.uuid, Hostname: m.name, CPUs: 1, MemoryMiB: 1024}.Sysinfo()})
-	if r.ok(err); rack != "" {
+	r.OK(ErrorOf(r.Admin.RenameNode(r.Context(), m.Node, api.RenameRequest{Hostname: m.name})))
+	_, err := m.C.Refresh(r.Context(), api.RefreshRequest{Hostname: m.name, Sysinfo: inventory.Facts{UUID: m.UUID, Hostname: m.name, CPUs: 1, MemoryMiB: 1024}.Sysinfo()})
+	if r.OK(err); rack != "" {
 		r.label(m, rack)
 	}
 	r.members = append(r.members, m)
@@ -83,8 +84,8 @@ func (r *quorumRack) add(rack string) *rackMember {
 
 func (r *quorumRack) label(m *rackMember, rack string) {
 	r.Helper()
-	_, err := r.admin.LabelNode(r.Context(), m.node, api.LabelChange{Set: map[string]string{"rack": rack}})
-	r.ok(err)
+	_, err := r.Admin.LabelNode(r.Context(), m.Node, api.LabelChange{Set: map[string]string{"rack": rack}})
+	r.OK(err)
 }
 
 // form returns n members of a committed quorum.
@@ -98,9 +99,9 @@ func (r *quorumRack) form(n int) []*rackMember {
 	return slices.Clone(r.members)
 }
 
-func (r *quorumRack) agents() (all []*testAgent) {
+func (r *quorumRack) agents() (all []*Agent) {
 	for _, m := range r.members {
-		all = append(all, m.testAgent)
+		all = append(all, m.Agent)
 	}
 	return all
 }
@@ -127,18 +128,18 @@ func (r *quorumRack) exchange(m *rackMember) {
 	if m.member != nil {
 		report.State, _ = json.Marshal(m.member.Report())
 	}
-	r.ok(m.pollBusy(r.testServer, 0, ""))
-	a, err := m.c.LinkQuorum(r.Context(), report)
-	r.ok(err)
+	r.OK(m.PollBusy(r.Server, 0, ""))
+	a, err := m.C.LinkQuorum(r.Context(), report)
+	r.OK(err)
 	if m.version = a.Version; len(a.Instruction) == 0 {
 		return
 	}
 	var in quorum.Instruction
-	r.ok(json.Unmarshal(a.Instruction, &in))
+	r.OK(json.Unmarshal(a.Instruction, &in))
 	if m.member == nil || m.member.Certificate() == nil && m.quorum != in.Quorum {
 		m.member, err = quorum.NewMember(quorum.Options{Quorum: in.Quorum, ID: m.id(), Rand: rand.Reader, Encrypt: encryptTo,
 			Verify: func(statement, signature []byte) bool { return ed25519.Verify(a.SigningKey, statement, signature) }}, nil)
-		r.ok(err)
+		r.OK(err)
 		m.quorum = in.Quorum
 	}
 	r.deliver(m, m.member.Instruct(in))
@@ -147,7 +148,7 @@ func (r *quorumRack) exchange(m *rackMember) {
 
 func (r *quorumRack) deliver(from *rackMember, out quorum.Output) {
 	r.Helper()
-	r.ok(out.Err)
+	r.OK(out.Err)
 	for _, e := range out.Send {
 		for _, to := range r.members {
 			if to.id() == e.To && to.member != nil && !to.off && !to.deaf && !from.deaf {
@@ -160,13 +161,13 @@ func (r *quorumRack) deliver(from *rackMember, out quorum.Output) {
 // round lets a second pass.
 func (r *quorumRack) round() {
 	r.Helper()
-	r.advance(time.Second)
+	r.Advance(time.Second)
 	for _, m := range r.members {
 		if !m.off {
 			r.exchange(m)
 		}
 	}
-	r.ok(r.c.Quorums.AdvanceQuorums(r.Context()))
+	r.OK(r.Control.Quorums.AdvanceQuorums(r.Context()))
 }
 
 func (r *quorumRack) until(what string, done func() bool) {
@@ -181,8 +182,8 @@ func (r *quorumRack) until(what string, done func() bool) {
 
 func (r *quorumRack) status() api.QuorumStatus {
 	r.Helper()
-	s, err := r.admin.QuorumStatus(r.Context(), api.QuorumFilter{})
-	r.ok(err)
+	s, err := r.Admin.QuorumStatus(r.Context(), api.QuorumFilter{})
+	r.OK(err)
 	return s
 }
 
@@ -219,33 +220,33 @@ func (r *quorumRack) switchOff(all ...*rackMember) {
 		m.off = true
 	}
 	for range 3 { // until the control plane has noticed, while the others stay connected
-		r.advance(45 * time.Second)
+		r.Advance(45 * time.Second)
 		r.round()
 	}
 }
 
 func (r *quorumRack) node(m *rackMember) api.NodeDetail {
 	r.Helper()
-	r.ok(r.c.Expiry.Tick(r.Context()))
-	d, err := r.admin.Node(r.Context(), m.node)
-	r.ok(err)
+	r.OK(r.Control.Expiry.Tick(r.Context()))
+	d, err := r.Admin.Node(r.Context(), m.Node)
+	r.OK(err)
 	return d
 }
 
 func (r *quorumRack) transition(m *rackMember, e api.Event) error {
-	_, err := r.admin.TransitionNode(r.Context(), m.node, e)
+	_, err := r.Admin.TransitionNode(r.Context(), m.Node, e)
 	return err
 }
 
 func (r *quorumRack) expunge(m *rackMember) {
 	r.Helper()
 	m.off = true
-	_, err := r.admin.ExpungeNode(r.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "stolen"})
-	r.ok(err)
+	_, err := r.Admin.ExpungeNode(r.Context(), m.Node, api.ExpungeRequest{Confirm: m.UUID, Reason: "stolen"})
+	r.OK(err)
 }
 
 func (r *quorumRack) rotate(request api.RotateQuorumRequest) error {
-	_, err := r.admin.RotateQuorum(r.Context(), r.first().Name, request)
+	_, err := r.Admin.RotateQuorum(r.Context(), r.first().Name, request)
 	return err
 }
 
@@ -259,30 +260,30 @@ func (r *quorumRack) wantText(got, want string) {
 func (r *quorumRack) diskKey(keys *quorum.Keyring, epoch uint64) string {
 	r.Helper()
 	key, err := keys.DiskKey(quorum.Epoch(epoch), "node", "disk")
-	r.ok(err)
+	r.OK(err)
 	return string(key.Reveal())
 }
 
 // openCertificate returns what a recovery key gets from the exported certificate, or nil.
 func (r *quorumRack) openCertificate(name string, key age.Identity) *quorum.Keyring {
 	r.Helper()
-	exported, err := r.admin.QuorumCertificate(r.Context(), name)
-	r.ok(err)
+	exported, err := r.Admin.QuorumCertificate(r.Context(), name)
+	r.OK(err)
 	var c quorum.Certificate
-	r.ok(json.Unmarshal(exported.Certificate, &c))
+	r.OK(json.Unmarshal(exported.Certificate, &c))
 	plain, err := age.Decrypt(bytes.NewReader(c.Recovery), key)
 	if err != nil {
 		return nil
 	}
 	secret, err := io.ReadAll(plain)
-	r.ok(err)
+	r.OK(err)
 	keys, err := c.Unlock(secret)
-	r.ok(err)
+	r.OK(err)
 	return keys
 }
 
 func TestQuorumPolicy(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	ForEachServer(t, func(p *Server) {
 		r, ctx := newQuorumRack(p), p.Context()
 		a := r.add("")
 		public := r.recoveryKey.Recipient().String()
@@ -292,14 +293,14 @@ func TestQuorumPolicy(t *testing.T) {
 			"not an age":       {Enabled: new(true), RecoveryKey: new(public[:len(public)-1])},
 			"not a label name": {Enabled: new(true), RecoveryKey: &public, Label: new("Rack 1")},
 		} {
-			_, err := p.admin.SetQuorumPolicy(ctx, c)
-			r.wantText(p.wantProblem(err, api.CodeInvalid).Error(), want)
+			_, err := p.Admin.SetQuorumPolicy(ctx, c)
+			r.wantText(p.WantProblem(err, api.CodeInvalid).Error(), want)
 			if strings.Contains(err.Error(), "AGE-SECRET") {
 				p.Errorf("the error has the key: %v", err)
 			}
 		}
-		_, err := p.full.SetQuorumPolicy(ctx, api.QuorumPolicyChange{Enabled: new(true), RecoveryKey: &public})
-		p.wantProblem(err, api.CodeForbidden)
+		_, err := p.Full.SetQuorumPolicy(ctx, api.QuorumPolicyChange{Enabled: new(true), RecoveryKey: &public})
+		p.WantProblem(err, api.CodeForbidden)
 		if got := r.status().Policy; got != (api.QuorumPolicy{}) {
 			p.Fatalf("refused changes left %+v", got)
 		}
@@ -308,7 +309,7 @@ func TestQuorumPolicy(t *testing.T) {
 		wantWoken := func(change func()) {
 			answers, version := make(chan api.LinkResponse, 1), a.version
 			go func() {
-				answer, _ := a.c.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Quorum: version})
+				answer, _ := a.C.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Quorum: version})
 				answers <- answer
 			}()
 			change()
@@ -325,17 +326,17 @@ func TestQuorumPolicy(t *testing.T) {
 		r.waitForNext("--allow-standalone")
 		r.setPolicy(api.QuorumPolicyChange{AllowStandalone: new(true)})
 		first := r.settle(1)
-		wantWoken(func() { p.ok(r.rotate(api.RotateQuorumRequest{})) })
+		wantWoken(func() { p.OK(r.rotate(api.RotateQuorumRequest{})) })
 		r.add("")
 		if q := r.settle(2); q.Threshold != 1 {
 			p.Errorf("a standalone quorum has the threshold %d", q.Threshold)
 		}
 
 		// SmartOS has no agent that could join.
-		smartOS := p.newAgent(9)
-		_, err = smartOS.c.Refresh(ctx, api.RefreshRequest{Sysinfo: fmt.Appendf(nil, `{"UUID": %q, "System Type": "SunOS"}`, smartOS.uuid)})
-		p.ok(err)
-		if d := r.node(&rackMember{testAgent: smartOS}); d.State != api.NodeInService || d.Quorum != nil || r.status().WaitingTotal != 0 {
+		smartOS := p.NewAgent(9)
+		_, err = smartOS.C.Refresh(ctx, api.RefreshRequest{Sysinfo: fmt.Appendf(nil, `{"UUID": %q, "System Type": "SunOS"}`, smartOS.UUID)})
+		p.OK(err)
+		if d := r.node(&rackMember{Agent: smartOS}); d.State != api.NodeInService || d.Quorum != nil || r.status().WaitingTotal != 0 {
 			p.Errorf("a SmartOS node is %s and waits for %+v", d.State, d.Quorum)
 		}
 
@@ -345,7 +346,7 @@ func TestQuorumPolicy(t *testing.T) {
 			p.Errorf("without consent the threshold is %d", q.Threshold)
 		}
 		next, err := age.GenerateX25519Identity()
-		p.ok(err)
+		p.OK(err)
 		r.setPolicy(api.QuorumPolicyChange{RecoveryKey: new(next.Recipient().String())})
 		r.settle(2)
 		if r.openCertificate("fleet", r.recoveryKey) != nil || r.diskKey(r.openCertificate("fleet", next), first.Epoch) != r.diskKey(a.member.Keys(), first.Epoch) {
@@ -355,7 +356,7 @@ func TestQuorumPolicy(t *testing.T) {
 }
 
 func TestQuorumFollowsNodes(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	ForEachServer(t, func(p *Server) {
 		r := newQuorumRack(p)
 		r.enable("rack")
 		a, b, c := r.add("r1"), r.add("r1"), r.add("")
@@ -377,7 +378,7 @@ func TestQuorumFollowsNodes(t *testing.T) {
 
 		// A member stays when its label changes, and a removal waits for a replacement.
 		r.label(b, "r2")
-		p.ok(r.transition(c, lifecycle.GracefulRemove))
+		p.OK(r.transition(c, lifecycle.GracefulRemove))
 		r.waitForNext("removing n3 would leave fewer than 3")
 		r.wantText(r.node(b).Quorum.Detail, "it stays in this quorum")
 		if d := r.node(c); d.State != api.NodeInService || r.first().Epoch != first.Epoch {
@@ -386,14 +387,14 @@ func TestQuorumFollowsNodes(t *testing.T) {
 		d := r.add("r1")
 		d.deaf = true
 		r.until("an epoch is pending", func() bool { return r.first().Pending != nil })
-		r.wantText(p.wantProblem(r.transition(c, lifecycle.Resume), api.CodeConflict).Error(), "muster quorum abort")
+		r.wantText(p.WantProblem(r.transition(c, lifecycle.Resume), api.CodeConflict).Error(), "muster quorum abort")
 		aborted := r.first().Pending.Epoch
-		_, err := p.admin.AbortQuorumEpoch(p.Context(), "r1", api.AbortEpochRequest{Epoch: aborted})
-		p.ok(err)
+		_, err := p.Admin.AbortQuorumEpoch(p.Context(), "r1", api.AbortEpochRequest{Epoch: aborted})
+		p.OK(err)
 		r.round()
 		r.wantText(r.first().Next, "an operator aborted it")
 		d.deaf, c.off = false, true // its key is about to be revoked
-		p.ok(r.rotate(api.RotateQuorumRequest{}))
+		p.OK(r.rotate(api.RotateQuorumRequest{}))
 		if q := r.settle(3); q.Epoch <= aborted || r.node(c).State != api.NodeDecommissioned {
 			p.Fatalf("after the replacement: %+v", q)
 		}
@@ -417,8 +418,8 @@ func TestQuorumFollowsNodes(t *testing.T) {
 
 		// The last members leave together, and the certificate outlives them.
 		a.off, d.off = true, true
-		p.ok(r.transition(a, lifecycle.GracefulRemove))
-		p.ok(r.transition(d, lifecycle.GracefulRemove))
+		p.OK(r.transition(a, lifecycle.GracefulRemove))
+		p.OK(r.transition(d, lifecycle.GracefulRemove))
 		r.until("the quorum is closed", func() bool { return len(r.status().Quorums) == 0 })
 		if r.node(a).State != api.NodeDecommissioned || r.diskKey(r.openCertificate(first.Name, r.recoveryKey), first.Epoch) != key {
 			p.Error("the closed quorum holds its nodes, or its certificate is wrong")
@@ -427,13 +428,13 @@ func TestQuorumFollowsNodes(t *testing.T) {
 }
 
 func TestQuorumWithMembersAway(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	ForEachServer(t, func(p *Server) {
 		r := newQuorumRack(p)
 		m := r.form(5)
 		r.switchOff(m[3], m[4])
-		r.wantText(p.wantProblem(r.rotate(api.RotateQuorumRequest{}), api.CodeConflict).Error(), "needs 4 of its 5 members, and 3 are connected; away: n4, n5; start them")
+		r.wantText(p.WantProblem(r.rotate(api.RotateQuorumRequest{}), api.CodeConflict).Error(), "needs 4 of its 5 members, and 3 are connected; away: n4, n5; start them")
 		before := r.first()
-		p.ok(r.rotate(api.RotateQuorumRequest{Force: true}))
+		p.OK(r.rotate(api.RotateQuorumRequest{Force: true}))
 		if q := r.settle(5); q.Epoch != before.Epoch+1 || q.Margin != 0 {
 			p.Fatalf("after a forced rotation: %+v", q)
 		}
@@ -451,16 +452,16 @@ func TestQuorumWithMembersAway(t *testing.T) {
 }
 
 func TestQuorumEncryptsAdoptedDisks(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	ForEachServer(t, func(p *Server) {
 		r, ctx := newQuorumRack(p), p.Context()
 		a := r.add("")
 		var hardware api.Hardware
 		var want resource.Declaration
 		for _, serial := range []string{"OLD", "NEW"} {
 			hardware.Disks = append(hardware.Disks, api.HardwareDisk{Disk: api.Disk{Path: "/dev/" + serial, Serial: serial, Model: "m", Size: 1 << 40}})
-			p.ok(a.c.LinkHardware(ctx, hardware))
-			d, err := p.admin.AdoptDisk(ctx, a.node, api.AdoptDiskRequest{Disk: serial})
-			if p.ok(err); d.Encrypted != (serial == "NEW") {
+			p.OK(a.C.LinkHardware(ctx, hardware))
+			d, err := p.Admin.AdoptDisk(ctx, a.Node, api.AdoptDiskRequest{Disk: serial})
+			if p.OK(err); d.Encrypted != (serial == "NEW") {
 				p.Errorf("disk %s: encrypted is %t", serial, d.Encrypted)
 			}
 			want.Resources = append(want.Resources, resource.Resource{Disk: &resource.DataDisk{ID: d.ID, Identity: d.Disk.Identity(), Path: "/data/" + serial, Filesystem: "ext4"}})
@@ -468,17 +469,17 @@ func TestQuorumEncryptsAdoptedDisks(t *testing.T) {
 		}
 		// The disk stays encrypted without the policy, so its node must still join.
 		r.setPolicy(api.QuorumPolicyChange{Enabled: new(false), AllowStandalone: new(true)})
-		if !a.mustPoll(p, 0).Quorum {
+		if !a.MustPoll(p, 0).Quorum {
 			p.Error("the agent is not asked for a report")
 		}
 		r.settle(1)
-		_, err := p.admin.Declare(ctx, a.node, want)
-		p.ok(err)
-		if got := a.mustPoll(p, 0).Declaration.Resources; got[0].Disk.Encrypted || !got[1].Disk.Encrypted {
+		_, err := p.Admin.Declare(ctx, a.Node, want)
+		p.OK(err)
+		if got := a.MustPoll(p, 0).Declaration.Resources; got[0].Disk.Encrypted || !got[1].Disk.Encrypted {
 			p.Errorf("declared %+v and %+v", got[0].Disk, got[1].Disk)
 		}
 		a.disks = []api.QuorumDisk{{ID: want.Resources[1].Disk.ID, Epoch: r.first().Epoch, Open: true}}
-		p.ok(r.rotate(api.RotateQuorumRequest{}))
+		p.OK(r.rotate(api.RotateQuorumRequest{}))
 		if got := r.settle(1).Members[0].DescribeDisks(); got != "not rekeyed: NEW; unencrypted: OLD" {
 			p.Errorf("disks: %s", got)
 		}
@@ -488,28 +489,28 @@ func TestQuorumEncryptsAdoptedDisks(t *testing.T) {
 // restoreAndResume puts back a copy of the database, as after restoring a backup.
 func (r *quorumRack) restoreAndResume(restore func()) {
 	r.Helper()
-	r.whileStopped(restore, r.agents()...)
-	if !r.recovery().Active {
+	r.WhileStopped(restore, r.agents()...)
+	if !r.Recovery().Active {
 		r.Fatal("the restore was not noticed")
 	}
-	r.ok(r.admin.ResumeFromRecovery(r.Context()))
+	r.OK(r.Admin.ResumeFromRecovery(r.Context()))
 }
 
 func TestQuorumCatchesUpAfterRestore(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	ForEachServer(t, func(p *Server) {
 		r := newQuorumRack(p)
 		var beforePolicy, atFirstEpoch func()
 		for range 3 {
 			r.add("")
 		}
-		p.whileStopped(func() { beforePolicy = p.copyDatabase() }, r.agents()...)
+		p.WhileStopped(func() { beforePolicy = p.CopyDatabase() }, r.agents()...)
 		r.enable("")
 		first := r.settle(3)
 		key := r.diskKey(r.members[0].member.Keys(), first.Epoch)
-		if p.store == "" { // PostgreSQL keeps one copy
-			p.whileStopped(func() { atFirstEpoch = p.copyDatabase() }, r.agents()...)
+		if p.StoreURL == "" { // PostgreSQL keeps one copy
+			p.WhileStopped(func() { atFirstEpoch = p.CopyDatabase() }, r.agents()...)
 		}
-		p.connectBooter()
+		p.ConnectBooter()
 		lost := r.add("")
 		newest := r.settle(4)
 		lost.off = true // the restored database does not know it
@@ -522,14 +523,14 @@ func TestQuorumCatchesUpAfterRestore(t *testing.T) {
 			if r.wantText(fmt.Sprint(q.Members), "a restore lost this node"); q.Name != first.Name || q.Epoch != newest.Epoch {
 				p.Fatalf("caught up to %+v, want epoch %d", q, newest.Epoch)
 			}
-			p.ok(r.rotate(api.RotateQuorumRequest{Force: true}))
+			p.OK(r.rotate(api.RotateQuorumRequest{Force: true}))
 			used := newest.Epoch
 			if newest = r.settle(4); newest.Epoch <= used+1 {
 				p.Errorf("epoch %d may have been used before the restore", newest.Epoch)
 			}
 		}
-		p.wantProblem(r.rotate(api.RotateQuorumRequest{Revoke: []string{r.members[0].node}}), api.CodeConflict)
-		p.ok(r.rotate(api.RotateQuorumRequest{Revoke: []string{lost.node}}))
+		p.WantProblem(r.rotate(api.RotateQuorumRequest{Revoke: []string{r.members[0].Node}}), api.CodeConflict)
+		p.OK(r.rotate(api.RotateQuorumRequest{Revoke: []string{lost.Node}}))
 		if r.settle(3); r.diskKey(r.openCertificate("fleet", r.recoveryKey), first.Epoch) != key {
 			p.Error("the first epoch's disk key has changed")
 		}
@@ -539,7 +540,7 @@ func TestQuorumCatchesUpAfterRestore(t *testing.T) {
 // A node of one quorum must not get the secret of another by claiming to be its member.
 func TestQuorumIgnoresFalseClaim(t *testing.T) {
 	t.Parallel()
-	r := newQuorumRack(newTestServer(t, ""))
+	r := newQuorumRack(NewServer(t, ""))
 	r.enable("rack")
 	for range 3 {
 		r.add("r1")
@@ -549,9 +550,9 @@ func TestQuorumIgnoresFalseClaim(t *testing.T) {
 	liar.off = true
 	state, _ := json.Marshal(r.members[0].member.Report())
 	for range 4 {
-		r.ok(liar.pollBusy(r.testServer, 0, ""))
-		_, err := liar.c.LinkQuorum(t.Context(), api.QuorumReport{Key: liar.publicKey, Quorum: before.Name, State: state})
-		r.ok(err)
+		r.OK(liar.PollBusy(r.Server, 0, ""))
+		_, err := liar.C.LinkQuorum(t.Context(), api.QuorumReport{Key: liar.publicKey, Quorum: before.Name, State: state})
+		r.OK(err)
 		r.round()
 	}
 	if q := r.first(); q.Epoch != before.Epoch || q.Pending != nil || len(q.Members) != 4 {
@@ -561,55 +562,55 @@ func TestQuorumIgnoresFalseClaim(t *testing.T) {
 
 func TestQuorumLimitsDisruption(t *testing.T) {
 	t.Parallel()
-	r, ctx := newQuorumRack(newTestServer(t, "")), t.Context()
+	r, ctx := newQuorumRack(NewServer(t, "")), t.Context()
 	m := r.form(3)
 	reboot := func(ids ...string) error {
-		_, err := r.admin.ForceReboot(api.WithDryRun(ctx), api.ForceRebootRequest{NodeIDs: ids})
+		_, err := r.Admin.ForceReboot(api.WithDryRun(ctx), api.ForceRebootRequest{NodeIDs: ids})
 		return err
 	}
-	if impacts := api.ImpactsOf(reboot(m[0].node)); len(impacts) > 0 {
+	if impacts := api.ImpactsOf(reboot(m[0].Node)); len(impacts) > 0 {
 		t.Errorf("one of three has the impacts %v", impacts)
 	}
-	r.wantText(fmt.Sprint(api.ImpactsOf(reboot(m[0].node, m[1].node))), "would have 1 of 3 members available, and needs 2")
+	r.wantText(fmt.Sprint(api.ImpactsOf(reboot(m[0].Node, m[1].Node))), "would have 1 of 3 members available, and needs 2")
 
 	// Even without any module, a drain passes the planner.
 	r.node(m[0])
 	r.switchOff(m[2])
-	r.ok(r.transition(m[0], lifecycle.Quiesce))
-	plan, err := r.admin.Plan(ctx, api.WhatIf{})
-	r.ok(err)
+	r.OK(r.transition(m[0], lifecycle.Quiesce))
+	plan, err := r.Admin.Plan(ctx, api.WhatIf{})
+	r.OK(err)
 	if r.wantText(fmt.Sprint(plan), "would have 1/3 members available"); r.node(m[0]).State != api.NodeInService {
 		t.Error("the node was drained")
 	}
 
 	// A drained node is not switched off if the quorum has come to need it.
-	_, err = r.admin.DrainNode(ctx, m[0].node, api.Override{Force: true, Reason: "test"})
-	r.ok(err)
+	_, err = r.Admin.DrainNode(ctx, m[0].Node, api.Override{Force: true, Reason: "test"})
+	r.OK(err)
 	for deadline := time.Now().Add(time.Minute); r.node(m[0]).State != api.NodeQuiesced; time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the forced drain did not finish")
 		}
 	}
-	machine := new(powerSwitch)
-	address, fingerprint, stop := redfish.New(redfish.Config{UUID: m[0].uuid, Username: "root", Password: "secret", Machine: machine}).Listen()
+	machine := new(PowerSwitch)
+	address, fingerprint, stop := redfish.New(redfish.Config{UUID: m[0].UUID, Username: "root", Password: "secret", Machine: machine}).Listen()
 	defer stop()
-	_, err = r.admin.ConfirmBMC(ctx, m[0].uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
-	r.ok(err)
-	off := api.PowerRequest{Action: api.PowerActionOff, Machines: []string{m[0].uuid}}
-	_, err = r.admin.RequestPower(ctx, off)
-	r.wantText(r.wantProblem(err, api.CodeConflict).Error(), "cannot cut the power: quorum")
+	_, err = r.Admin.ConfirmBMC(ctx, m[0].UUID, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
+	r.OK(err)
+	off := api.PowerRequest{Action: api.PowerActionOff, Machines: []string{m[0].UUID}}
+	_, err = r.Admin.RequestPower(ctx, off)
+	r.wantText(r.WantProblem(err, api.CodeConflict).Error(), "cannot cut the power: quorum")
 	off.Force = true
-	if _, err = r.admin.RequestPower(ctx, off); len(api.ImpactsOf(err)) != 1 {
+	if _, err = r.Admin.RequestPower(ctx, off); len(api.ImpactsOf(err)) != 1 {
 		t.Errorf("forcing the power off: %v", err)
 	}
 
 	m[1].disks = []api.QuorumDisk{{ID: "d1", Epoch: 9}}
 	r.round()
-	status, err := r.admin.FleetStatus(ctx, api.StatusFilter{})
-	r.ok(err)
+	status, err := r.Admin.FleetStatus(ctx, api.StatusFilter{})
+	r.OK(err)
 	r.wantText(fmt.Sprint(status.Attention), "margin 0: 2 of 3 members are available")
-	metrics, err := r.admin.Metrics(ctx)
-	r.ok(err)
+	metrics, err := r.Admin.Metrics(ctx)
+	r.OK(err)
 	r.wantText(string(metrics), `muster_quorums{status="no_margin"} 1`)
 	r.wantText(string(metrics), "muster_quorum_locked_disks 1")
 }
@@ -619,8 +620,8 @@ func (r *quorumRack) lie(m *rackMember, name string, state quorum.Report) error 
 	r.Helper()
 	m.off = true
 	text, _ := json.Marshal(state)
-	r.ok(m.pollBusy(r.testServer, 0, ""))
-	_, err := m.c.LinkQuorum(r.Context(), api.QuorumReport{Key: m.publicKey, Quorum: name, State: text})
+	r.OK(m.PollBusy(r.Server, 0, ""))
+	_, err := m.C.LinkQuorum(r.Context(), api.QuorumReport{Key: m.publicKey, Quorum: name, State: text})
 	return err
 }
 
@@ -635,15 +636,15 @@ func TestQuorumChangesDespiteLiars(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newQuorumRack(newTestServer(t, ""))
+			r := newQuorumRack(NewServer(t, ""))
 			r.enable("rack")
 			a, _, stolen := r.add("r1"), r.add("r1"), r.add("r1")
 			claim := cmp.Or(c.claim, r.settle(3).Name)
 			liar, n := r.add(c.rack), quorum.Epoch(0)
 			lie := func() {
 				n++
-				r.ok(r.lie(liar, claim, c.state(n)))
-				r.ok(r.c.Quorums.AdvanceQuorums(t.Context()))
+				r.OK(r.lie(liar, claim, c.state(n)))
+				r.OK(r.Control.Quorums.AdvanceQuorums(t.Context()))
 			}
 			lie()
 			r.expunge(stolen)
@@ -653,14 +654,14 @@ func TestQuorumChangesDespiteLiars(t *testing.T) {
 				c := a.member.Certificate()
 				return c.Has(next.id()) && !c.Has(stolen.id())
 			})
-			r.wantProblem(r.lie(liar, claim, quorum.Report{Revoked: make(quorum.Revocations, quorum.MaxMembers+1)}), api.CodeInvalid)
+			r.WantProblem(r.lie(liar, claim, quorum.Report{Revoked: make(quorum.Revocations, quorum.MaxMembers+1)}), api.CodeInvalid)
 		})
 	}
 }
 
 func TestQuorumLimitsRejoins(t *testing.T) {
 	t.Parallel()
-	r := newQuorumRack(newTestServer(t, ""))
+	r := newQuorumRack(NewServer(t, ""))
 	a := r.form(3)[0]
 	rejoined := func() bool { return a.member != nil && a.member.Keys() != nil }
 	for range membership.MaxRejoins {
@@ -675,20 +676,20 @@ func TestQuorumLimitsRejoins(t *testing.T) {
 	if r.wantText(r.node(a).Quorum.Detail, "muster quorum rotate"); rejoined() || r.first().Pending != nil {
 		t.Fatal("a member can use up the epochs")
 	}
-	r.ok(r.rotate(api.RotateQuorumRequest{}))
+	r.OK(r.rotate(api.RotateQuorumRequest{}))
 	r.until("n1 has rejoined", rejoined)
 }
 
 func TestQuorumKeepsOutNodeExpungedAfterBackup(t *testing.T) {
 	t.Parallel()
-	r := newQuorumRack(newTestServer(t, ""))
+	r := newQuorumRack(NewServer(t, ""))
 	m := r.form(4)
 	var restore func()
-	r.whileStopped(func() { restore = r.copyDatabase() }, r.agents()...)
+	r.WhileStopped(func() { restore = r.CopyDatabase() }, r.agents()...)
 	stolen := m[3]
 	r.expunge(stolen)
 	before := r.settle(3)
-	r.whileStopped(func() { restore(); r.forgetHistory() }, r.agents()...)
+	r.WhileStopped(func() { restore(); r.ForgetHistory() }, r.agents()...)
 	r.until("the control plane has caught up", func() bool { return r.first().Epoch == before.Epoch })
 	stolen.loseState()
 	stolen.off = false
@@ -701,24 +702,24 @@ func TestQuorumKeepsOutNodeExpungedAfterBackup(t *testing.T) {
 }
 
 func TestQuorumRefusesResetBelowThreshold(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	ForEachServer(t, func(p *Server) {
 		r, ctx := newQuorumRack(p), p.Context()
 		m := r.form(3)
-		p.ok(m[0].c.LinkHardware(ctx, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdb", Serial: "B", Model: "m", Size: 1 << 40}}}}))
-		_, err := p.admin.AdoptDisk(ctx, m[0].node, api.AdoptDiskRequest{Disk: "B"})
-		p.ok(err)
-		p.addBootImage()
+		p.OK(m[0].C.LinkHardware(ctx, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdb", Serial: "B", Model: "m", Size: 1 << 40}}}}))
+		_, err := p.Admin.AdoptDisk(ctx, m[0].Node, api.AdoptDiskRequest{Disk: "B"})
+		p.OK(err)
+		p.AddBootImage()
 		transition := func(m *rackMember, e api.Event) error {
-			_, err := p.admin.TransitionRegistration(ctx, m.uuid, e)
+			_, err := p.Admin.TransitionRegistration(ctx, m.UUID, e)
 			return err
 		}
 		m[2].off = true
-		p.ok(transition(m[2], lifecycle.FactoryReset))
+		p.OK(transition(m[2], lifecycle.FactoryReset))
 		const want = "only the recovery key would open the disks of n1"
-		r.wantText(p.wantProblem(transition(m[1], lifecycle.FactoryReset), api.CodeConflict).Error(), want)
+		r.wantText(p.WantProblem(transition(m[1], lifecycle.FactoryReset), api.CodeConflict).Error(), want)
 		r.settle(2)
-		p.ok(transition(m[1], lifecycle.Disable))
-		r.wantText(p.wantProblem(p.admin.DeleteRegistration(ctx, m[1].uuid), api.CodeConflict).Error(), want)
-		p.ok(transition(m[0], lifecycle.FactoryReset)) // n2 has no disk to lose
+		p.OK(transition(m[1], lifecycle.Disable))
+		r.wantText(p.WantProblem(p.Admin.DeleteRegistration(ctx, m[1].UUID), api.CodeConflict).Error(), want)
+		p.OK(transition(m[0], lifecycle.FactoryReset)) // n2 has no disk to lose
 	})
 }

@@ -6,18 +6,19 @@ import (
 	"time"
 
 	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
 )
 
 func TestReadyRequiresWrites(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, postgresURL(t))
-	direct, err := sql.Open("pgx", p.store)
-	p.ok(err)
+	p := NewServer(t, NewPostgresURL(t))
+	direct, err := sql.Open("pgx", p.StoreURL)
+	p.OK(err)
 	defer direct.Close()
 	await := func(what string, ready bool) {
 		t.Helper()
 		for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
-			err := p.c.Ready(t.Context())
+			err := p.Control.Ready(t.Context())
 			if ready && err == nil || !ready && api.IsCode(err, api.CodeUnavailable) {
 				return
 			}
@@ -29,11 +30,11 @@ func TestReadyRequiresWrites(t *testing.T) {
 	await("at the start", true)
 	// Reads go on, as they do on a server whose synchronous standby is gone.
 	tx, err := direct.Begin()
-	p.ok(err)
+	p.OK(err)
 	defer tx.Rollback()
 	_, err = tx.Exec("LOCK TABLE replicas IN SHARE MODE")
-	p.ok(err)
+	p.OK(err)
 	await("while writes hang", false)
-	p.ok(tx.Rollback())
+	p.OK(tx.Rollback())
 	await("afterward", true)
 }

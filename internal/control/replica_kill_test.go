@@ -17,6 +17,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/control"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/testbed"
@@ -32,7 +33,7 @@ type replicaSet struct {
 }
 
 func newReplicaSet(t *testing.T, n int) *replicaSet {
-	r := &replicaSet{T: t, store: postgresURL(t), up: make([]*process, n)}
+	r := &replicaSet{T: t, store: NewPostgresURL(t), up: make([]*process, n)}
 	for i := range n {
 		r.dirs = append(r.dirs, t.TempDir())
 		if i > 0 { // copy the master key, as an operator would
@@ -103,7 +104,7 @@ func TestControlPlanesAreKilled(t *testing.T) {
 		changes = 200
 	}
 	r := newReplicaSet(t, 3)
-	f := newWorkers(t, r.dirs[0], r.store)
+	f := openWorkers(t, r.dirs[0], r.store)
 	admin := r.admin()
 	f.admin, f.urls = func() *client.Client { return admin }, r.urls
 	f.plan = func() api.PlanReport { return api.PlanReport{} }
@@ -113,7 +114,7 @@ func TestControlPlanesAreKilled(t *testing.T) {
 			twice = fmt.Sprintf("module one ran on w%d and w%d at once", on[0].n, on[1].n)
 		}
 	}
-	f.addModules(timeModule, dbModule, oneModule)
+	f.addModules(timeModule, dbModule, OneModule)
 	for i := range 5 {
 		f.add(map[string]string{"rack": fmt.Sprintf("r%d", i%3)})
 	}
@@ -181,12 +182,12 @@ func (f *workerFleet) randomChange(rng *rand.Rand, n int) {
 		verbs := []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume}
 		w.transition(verbs[rng.IntN(3)])
 	case 1:
-		_, err := f.s.At(time.Now(), ada).LabelNode(f.Context(), w.node, api.LabelChange{Set: map[string]string{"rack": fmt.Sprintf("r%d", rng.IntN(4))}})
+		_, err := f.s.At(time.Now(), Ada).LabelNode(f.Context(), w.node, api.LabelChange{Set: map[string]string{"rack": fmt.Sprintf("r%d", rng.IntN(4))}})
 		f.ok(err)
 	case 2:
 		f.addModules(strings.Replace(dbModule, `"content": "x"`, fmt.Sprintf(`"content": "db %d"`, n), 1))
 	default:
-		f.addModules(strings.Replace(oneModule, `"content": "x"`, fmt.Sprintf(`"content": "one %d"`, n), 1))
+		f.addModules(strings.Replace(OneModule, `"content": "x"`, fmt.Sprintf(`"content": "one %d"`, n), 1))
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/client"
+	. "muster.internal/internal/control/controltest"
 )
 
 // addApp adds version n of a module whose file is named after the version, so that
@@ -28,10 +29,10 @@ func (f *workerFleet) addApp(n int) {
 }
 
 // newAppFleet returns three workers that have completed the rollout of version 1.
-func (p *testServer) newAppFleet() (f *workerFleet, setURL func()) {
-	f = p.newWorkers()
+func newAppFleet(p *Server) (f *workerFleet, setURL func()) {
+	f = newWorkers(p)
 	var url atomic.Pointer[string]
-	setURL = func() { url.Store(new(p.c.URL())) }
+	setURL = func() { url.Store(new(p.Control.URL())) }
 	setURL()
 	f.urls = func() []string { return []string{*url.Load()} }
 	for range 3 {
@@ -66,30 +67,30 @@ func (f *workerFleet) holdApplies() (release func()) {
 }
 
 func TestRolloutSurvivesRestart(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		f, setURL := p.newAppFleet()
+	ForEachServer(t, func(p *Server) {
+		f, setURL := newAppFleet(p)
 		restart := func() {
-			p.ok(p.c.Close())
-			p.start()
-			p.login()
+			p.OK(p.Control.Close())
+			p.Start()
+			p.Login()
 			setURL()
 		}
 		release := f.holdApplies()
 		f.addApp(2)
 		f.waitFor("the canary is updated", func() bool { return f.waitForRollout(2, api.RolloutProgressing).Updated == 1 })
 		restart()
-		paused := must(p, func(ctx context.Context) (api.Rollout, error) {
-			return p.admin.PauseRollout(ctx, "app", api.RolloutRequest{})
+		paused := MustCall(p, func(ctx context.Context) (api.Rollout, error) {
+			return p.Admin.PauseRollout(ctx, "app", api.RolloutRequest{})
 		})
 		restart()
 		release()
 		f.waitFor("the canary is verified", func() bool { return f.waitForRollout(2, api.RolloutPaused).Verified == 1 })
-		p.ok(p.c.Planning.RunPlanner(p.Context()))
+		p.OK(p.Control.Planning.RunPlanner(p.Context()))
 		if d := f.waitForRollout(2, api.RolloutPaused); d.Updated != 1 || len(d.Next) > 0 || len(d.Waits) != 2 || !strings.Contains(d.Waits[0].Text, "paused") {
 			p.Errorf("a paused rollout: %+v", d)
 		}
-		must(p, func(ctx context.Context) (api.Rollout, error) {
-			return p.admin.ResumeRollout(ctx, "app", api.ResumeRolloutRequest{})
+		MustCall(p, func(ctx context.Context) (api.Rollout, error) {
+			return p.Admin.ResumeRollout(ctx, "app", api.ResumeRolloutRequest{})
 		})
 		if d := f.waitForRollout(2, api.RolloutCompleted); d.ID != paused.ID || d.Verified != 3 || f.namesRunning("app/2") != "w1 w2 w3" {
 			p.Errorf("after the restarts: %+v, running on %q; want rollout %s on all nodes", d, f.namesRunning("app/2"), paused.ID)
@@ -98,8 +99,8 @@ func TestRolloutSurvivesRestart(t *testing.T) {
 }
 
 func TestFailedVersionIsRolledBack(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		f, _ := p.newAppFleet()
+	ForEachServer(t, func(p *Server) {
+		f, _ := newAppFleet(p)
 		fewest := 3
 		f.mu.Lock()
 		for _, w := range f.all {
@@ -113,11 +114,11 @@ func TestFailedVersionIsRolledBack(t *testing.T) {
 			back = f.waitForRollout(1, api.RolloutCompleted)
 			return back.RollbackOf != ""
 		})
-		failed := must(p, func(ctx context.Context) (api.RolloutDetail, error) { return p.admin.Rollout(ctx, back.RollbackOf) })
+		failed := MustCall(p, func(ctx context.Context) (api.RolloutDetail, error) { return p.Admin.Rollout(ctx, back.RollbackOf) })
 		if failed.State != api.RolloutRolledBack || failed.Updated != 1 || !strings.Contains(failed.Reason, "disk full") {
 			p.Errorf("the failed rollout: %+v", failed)
 		}
-		if v := mustList(p, p.admin.Modules)[0]; !v.Desired || v.Version != 1 || f.namesRunning("app/1") != "w1 w2 w3" {
+		if v := MustList(p, p.Admin.Modules)[0]; !v.Desired || v.Version != 1 || f.namesRunning("app/1") != "w1 w2 w3" {
 			p.Errorf("after the rollback: %+v, running on %q", v, f.namesRunning("app/1"))
 		}
 		f.mu.Lock()
@@ -131,11 +132,11 @@ func TestFailedVersionIsRolledBack(t *testing.T) {
 // Two operators pause and undo a rollout at once while the planner advances it. In
 // either order, the undo takes effect exactly once.
 func TestTwoOperatorsControlOneRollout(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		f, _ := p.newAppFleet()
-		operators := []*client.Client{p.admin, p.full}
-		if p.store != "" {
-			operators[1] = p.replica().admin
+	ForEachServer(t, func(p *Server) {
+		f, _ := newAppFleet(p)
+		operators := []*client.Client{p.Admin, p.Full}
+		if p.StoreURL != "" {
+			operators[1] = p.Replica().Admin
 		}
 		release := f.holdApplies()
 		f.addApp(2)
@@ -156,8 +157,8 @@ func TestTwoOperatorsControlOneRollout(t *testing.T) {
 		if d := f.waitForRollout(1, api.RolloutCompleted); d.RollbackOf != id || f.namesRunning("app/1") != "w1 w2 w3" {
 			p.Errorf("%+v, running on %q", d, f.namesRunning("app/1"))
 		}
-		entries := must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-			return api.All(ctx, p.admin.Audit, api.AuditFilter{Subject: "rollout/" + id})
+		entries := MustCall(p, func(ctx context.Context) ([]api.AuditEntry, error) {
+			return api.All(ctx, p.Admin.Audit, api.AuditFilter{Subject: "rollout/" + id})
 		})
 		if undone := slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "rollout_rolled_back" }); len(undone) != 1 {
 			p.Errorf("the rollout was undone %d times", len(undone))
@@ -168,20 +169,20 @@ func TestTwoOperatorsControlOneRollout(t *testing.T) {
 // The planning loop pauses between plans, so most of these requests arrive before it has
 // seen the change.
 func TestModuleNameSelectsNewestChange(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		f, _ := p.newAppFleet()
+	ForEachServer(t, func(p *Server) {
+		f, _ := newAppFleet(p)
 		defer f.holdApplies()()
 		ctx, version := p.Context(), 1
 		for range 2 {
 			for verb, request := range map[string]func() (api.Rollout, error){
-				"status": func() (api.Rollout, error) { d, err := p.admin.Rollout(ctx, "app"); return d.Rollout, err },
-				"pause":  func() (api.Rollout, error) { return p.admin.PauseRollout(ctx, "app", api.RolloutRequest{}) },
-				"resume": func() (api.Rollout, error) { return p.admin.ResumeRollout(ctx, "app", api.ResumeRolloutRequest{}) },
+				"status": func() (api.Rollout, error) { d, err := p.Admin.Rollout(ctx, "app"); return d.Rollout, err },
+				"pause":  func() (api.Rollout, error) { return p.Admin.PauseRollout(ctx, "app", api.RolloutRequest{}) },
+				"resume": func() (api.Rollout, error) { return p.Admin.ResumeRollout(ctx, "app", api.ResumeRolloutRequest{}) },
 				"undo": func() (api.Rollout, error) {
-					if _, err := p.admin.UndoRollout(api.WithDryRun(ctx), "app", api.RolloutRequest{}); !errors.Is(err, api.ErrDryRun) {
+					if _, err := p.Admin.UndoRollout(api.WithDryRun(ctx), "app", api.RolloutRequest{}); !errors.Is(err, api.ErrDryRun) {
 						return api.Rollout{}, fmt.Errorf("dry run: %v", err)
 					}
-					return p.admin.UndoRollout(ctx, "app", api.RolloutRequest{})
+					return p.Admin.UndoRollout(ctx, "app", api.RolloutRequest{})
 				},
 			} {
 				version++
@@ -192,14 +193,14 @@ func TestModuleNameSelectsNewestChange(t *testing.T) {
 			}
 		}
 
-		_, err := p.admin.SetPlanning(ctx, api.PlanningChange{Reason: "maintenance"})
-		p.ok(err)
+		_, err := p.Admin.SetPlanning(ctx, api.PlanningChange{Reason: "maintenance"})
+		p.OK(err)
 		f.addApp(99)
-		if d, err := p.admin.Rollout(ctx, "app"); err != nil || d.ID != "" || d.To.Version != 99 || d.Stopped == "" {
+		if d, err := p.Admin.Rollout(ctx, "app"); err != nil || d.ID != "" || d.To.Version != 99 || d.Stopped == "" {
 			p.Errorf("while planning is stopped: %+v, %v", d, err)
 		}
-		_, err = p.admin.PauseRollout(ctx, "app", api.RolloutRequest{})
-		if c := p.wantProblem(err, api.CodeConflict); !strings.Contains(c.Detail, "version 99: it has not started") {
+		_, err = p.Admin.PauseRollout(ctx, "app", api.RolloutRequest{})
+		if c := p.WantProblem(err, api.CodeConflict); !strings.Contains(c.Detail, "version 99: it has not started") {
 			p.Errorf("unexpected error: %v", c)
 		}
 	})

@@ -1,4 +1,4 @@
-package control
+package control_test
 
 import (
 	"context"
@@ -9,15 +9,16 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/keys"
+	"muster.internal/internal/control"
+	. "muster.internal/internal/control/controltest"
 )
 
 // A second control plane on the same directory or SQLite file fails with an error that
 // names the first, and can start once the first has stopped.
 func TestStateDirectoryIsLocked(t *testing.T) {
-	dir, db := t.TempDir(), filepath.Join(migratedDir(t), "muster.db")
-	open := func(dir, store string) (*Control, error) {
-		return Open(t.Context(), Config{Dir: dir, Store: store, Listen: "127.0.0.1:0"})
+	dir, db := t.TempDir(), filepath.Join(MigratedDir(t), "muster.db")
+	open := func(dir, store string) (*control.Control, error) {
+		return control.Open(t.Context(), control.Config{Dir: dir, Store: store, Listen: "127.0.0.1:0"})
 	}
 	first, err := open(dir, db)
 	if err != nil {
@@ -51,10 +52,10 @@ func TestConcurrentFirstStart(t *testing.T) {
 	dir := t.TempDir()
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	var open []*Control
+	var open []*control.Control
 	for range 4 {
 		wg.Go(func() {
-			c, err := Open(context.Background(), Config{Dir: dir, Listen: "127.0.0.1:0"})
+			c, err := control.Open(context.Background(), control.Config{Dir: dir, Listen: "127.0.0.1:0"})
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil {
@@ -66,7 +67,7 @@ func TestConcurrentFirstStart(t *testing.T) {
 	if len(open) != 1 {
 		t.Fatalf("%d control planes are open, want 1", len(open))
 	}
-	first, err := ReadFirstLogin(dir)
+	first, err := control.ReadFirstLogin(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,18 +79,6 @@ func TestConcurrentFirstStart(t *testing.T) {
 	}
 }
 
-// loadMasterKey returns the first master key at path, after creating it if it is missing.
-func loadMasterKey(path string) ([]byte, error) {
-	if err := keys.CreateMasterKey(path); err != nil {
-		return nil, err
-	}
-	keys, err := keys.ReadMasterKeys(path)
-	if err != nil {
-		return nil, err
-	}
-	return keys[0], nil
-}
-
 // musterd and its offline commands may create the master key concurrently.
 func TestConcurrentMasterKeyCreation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "master.key")
@@ -97,7 +86,7 @@ func TestConcurrentMasterKeyCreation(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range keys {
 		wg.Go(func() {
-			k, err := loadMasterKey(path)
+			k, err := LoadMasterKey(path)
 			if err != nil {
 				t.Error(err)
 			}
@@ -114,33 +103,18 @@ func TestConcurrentMasterKeyCreation(t *testing.T) {
 
 func TestMasterKey(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "master.key")
-	a, err := loadMasterKey(path)
+	a, err := LoadMasterKey(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := loadMasterKey(path)
+	b, err := LoadMasterKey(path)
 	if err != nil || string(a) != string(b) || len(a) != 32 {
 		t.Errorf("%x %x %v", a, b, err)
 	}
 	if err := os.WriteFile(path, []byte("cut sh"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := loadMasterKey(path); err == nil {
+	if _, err := LoadMasterKey(path); err == nil {
 		t.Error("a damaged master key was accepted")
-	}
-}
-
-func TestServiceAccountDefaultsToPackagedDirectory(t *testing.T) {
-	packaged, owner := t.TempDir(), os.Geteuid()
-	if owner == 0 {
-		owner = 999
-		if err := os.Chown(packaged, owner, -1); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for uid, want := range map[int]bool{0: true, owner: true, owner + 1: false} {
-		if got := defaultDir(packaged, uid); (got == packaged) != want {
-			t.Errorf("user %d: got %s", uid, got)
-		}
 	}
 }

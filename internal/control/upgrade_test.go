@@ -9,12 +9,13 @@ import (
 	"time"
 
 	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
 )
 
 func TestOutdatedReplicaEndsLongPolls(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, postgresURL(t))
-	h := p.newAgent(1)
+	p := NewServer(t, NewPostgresURL(t))
+	h := p.NewAgent(1)
 	// Left alone, a poll lasts at least 45 seconds, and a stream forever.
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Second)
 	defer cancel()
@@ -27,47 +28,47 @@ func TestOutdatedReplicaEndsLongPolls(t *testing.T) {
 		})
 	}
 	wantRefusal("an agent's poll", func() error {
-		_, err := h.c.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"})
+		_, err := h.C.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"})
 		return err
 	})
 	streaming := make(chan struct{})
 	started := sync.OnceFunc(func() { close(streaming) })
 	wantRefusal("an event stream", func() error {
 		defer started()
-		return p.c.As(api.Caller{Operator: "admin", Role: api.Admin}).Events(ctx, api.EventQuery{After: api.FromNow}, func(api.FeedEvent) error { started(); return nil })
+		return p.Control.As(api.Caller{Operator: "admin", Role: api.Admin}).Events(ctx, api.EventQuery{After: api.FromNow}, func(api.FeedEvent) error { started(); return nil })
 	})
 	<-streaming
 	for linked := false; !linked && ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
-		n, err := p.admin.Node(ctx, h.node)
+		n, err := p.Admin.Node(ctx, h.Node)
 		linked = err == nil && n.Link != nil && n.Link.Linked
 	}
-	p.execBehindItsBack(`INSERT INTO goose_db_version (version_id, is_applied) VALUES (9999, true)`)
+	p.ExecBehindItsBack(`INSERT INTO goose_db_version (version_id, is_applied) VALUES (9999, true)`)
 	wantRefusal("a write", func() error {
-		_, err := p.c.As(api.SystemCaller).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
+		_, err := p.Control.As(api.SystemCaller).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
 		return err
 	})
 	waiting.Wait()
 }
 
 func TestDoctorCountsWhatIsLeftToUpgrade(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		agents := []*testAgent{p.newAgent(1), p.newAgent(2)}
-		poll := func(h *testAgent, version string, capability int) {
-			_, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: version, Capability: capability, BootID: "b", Busy: true})
-			p.ok(err)
-			p.ok(p.c.Delivery.SaveLinks(p.Context()))
+	ForEachServer(t, func(p *Server) {
+		agents := []*Agent{p.NewAgent(1), p.NewAgent(2)}
+		poll := func(h *Agent, version string, capability int) {
+			_, err := h.C.LinkNext(p.Context(), api.LinkPoll{Version: version, Capability: capability, BootID: "b", Busy: true})
+			p.OK(err)
+			p.OK(p.Control.Delivery.SaveLinks(p.Context()))
 		}
 		poll(agents[0], "0.9", api.MinCapability)
 		poll(agents[1], "0.9", api.Capability)
-		p.ok(p.booter.ReportBooter(p.Context(), api.BooterStatus{Booter: "b1", Staged: []string{}}))
-		p.wantCheck("upgrade", `^ok: not on .*: 1 booter \(version not reported\), 2 agents \(0.9\)$`)
+		p.OK(p.Booter.ReportBooter(p.Context(), api.BooterStatus{Booter: "b1", Staged: []string{}}))
+		p.WantCheck("upgrade", `^ok: not on .*: 1 booter \(version not reported\), 2 agents \(0.9\)$`)
 
-		p.ok(p.booter.ReportBooter(p.Context(), api.BooterStatus{Booter: "b1", Staged: []string{}, Version: api.Build}))
+		p.OK(p.Booter.ReportBooter(p.Context(), api.BooterStatus{Booter: "b1", Staged: []string{}, Version: api.Build}))
 		poll(agents[0], api.Build, api.Capability)
-		p.wantCheck("upgrade", `^ok: not on [^:]*: 1 agent \(0.9\)$`)
+		p.WantCheck("upgrade", `^ok: not on [^:]*: 1 agent \(0.9\)$`)
 		poll(agents[1], "99", api.Capability+1)
-		p.wantCheck("upgrade", `^warning: 1 agent is newer than musterd`)
+		p.WantCheck("upgrade", `^warning: 1 agent is newer than musterd`)
 		poll(agents[1], api.Build, api.Capability)
-		p.wantCheck("upgrade", fmt.Sprint(`^ok: every booter and agent runs `, api.Build))
+		p.WantCheck("upgrade", fmt.Sprint(`^ok: every booter and agent runs `, api.Build))
 	})
 }

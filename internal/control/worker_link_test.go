@@ -22,25 +22,37 @@ import (
 func (w *worker) Moment() agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: "b", Up: speedup * time.Since(w.f.began)}
 }
-func (w *worker) Rand() float64                       { return 0.5 }
-func (w *worker) Log(string)                          {}
+
+func (w *worker) Rand() float64 { return 0.5 }
+
+func (w *worker) Log(string) {}
+
 func (w *worker) Load() (agent.PersistedState, error) { return w.held, nil }
+
 func (w *worker) Save(held agent.PersistedState) error {
 	w.f.mu.Lock()
 	defer w.f.mu.Unlock()
 	w.held, w.cutOff = held, held.CutOff
 	return nil
 }
-func (w *worker) LedgerLost() (bool, error)         { return false, nil }
-func (w *worker) DeleteIdentity() error             { return nil }
-func (w *worker) Node() string                      { return w.identity.NodeID() }
-func (w *worker) Reboot() error                     { return errors.New("test workers cannot reboot") }
+
+func (w *worker) LedgerLost() (bool, error) { return false, nil }
+
+func (w *worker) DeleteIdentity() error { return nil }
+
+func (w *worker) Node() string { return w.identity.NodeID() }
+
+func (w *worker) Reboot() error { return errors.New("test workers cannot reboot") }
+
 func (w *worker) Recover() ([]resource.Line, error) { return nil, nil }
-func (w *worker) MarkProven() error                 { return nil }
-func (w *worker) Updated() bool                     { return false }
+
+func (w *worker) MarkProven() error { return nil }
+
+func (w *worker) Updated() bool { return false }
 
 func (w *worker) CheckCredential() error { return nil }
-func (w *worker) PowerOff() error        { return errors.New("test workers cannot power off") }
+
+func (w *worker) PowerOff() error { return errors.New("test workers cannot power off") }
 
 // ConfirmStopped fails, so that tests decide which evidence a fence gets.
 func (w *worker) ConfirmStopped() (api.StopReceipt, error) {
@@ -203,8 +215,10 @@ func (w *worker) Mirror() error {
 	return w.failOver(err)
 }
 
-func (w *worker) Probe()              {}
-func (w *worker) Health() error       { return nil }
+func (w *worker) Probe() {}
+
+func (w *worker) Health() error { return nil }
+
 func (w *worker) TakeTrigger() string { return "" }
 
 func (w *worker) Report(r resource.Report) error { return w.failOver(w.link.LinkReport(w.ctx, r)) }

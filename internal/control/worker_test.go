@@ -20,7 +20,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/client"
-	"muster.internal/internal/control/fleet"
+	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/domain/inventory"
@@ -28,14 +28,11 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// ada is the operator in these tests.
-var ada = api.Caller{Operator: "ada", Role: api.Admin}
-
 // A workerFleet runs the real agent logic on simulated machines, whose time passes ten
 // times faster.
 type workerFleet struct {
 	testing.TB
-	s     *fleet.Fleet // direct database access for operator actions
+	s     *Fixture // direct database access for operator actions
 	admin func() *client.Client
 	urls  func() []string // URLs of the running control planes
 	plan  func() api.PlanReport
@@ -77,23 +74,23 @@ type worker struct {
 }
 
 // newWorkers returns an empty fleet that uses the server's database.
-func (p *testServer) newWorkers() *workerFleet {
+func newWorkers(p *Server) *workerFleet {
 	p.Helper()
-	f := newWorkers(p.TB, p.dir, cmp.Or(p.store, filepath.Join(p.dir, "muster.db")))
-	f.admin = func() *client.Client { return p.admin }
-	f.urls = func() []string { return []string{p.c.URL()} }
-	f.plan = func() api.PlanReport { r, _ := p.c.Planning.LastPlan(); return r }
+	f := openWorkers(p.TB, p.Dir, cmp.Or(p.StoreURL, filepath.Join(p.Dir, "muster.db")))
+	f.admin = func() *client.Client { return p.Admin }
+	f.urls = func() []string { return []string{p.Control.URL()} }
+	f.plan = func() api.PlanReport { r, _ := p.Control.Planning.LastPlan(); return r }
 	return f
 }
 
-func newWorkers(t testing.TB, dir, url string) *workerFleet {
+func openWorkers(t testing.TB, dir, url string) *workerFleet {
 	t.Helper()
 	f := &workerFleet{TB: t, began: time.Now(), check: func() {}}
 	text, err := os.ReadFile(filepath.Join(dir, "master.key"))
 	f.ok(err)
 	master, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	f.ok(err)
-	f.s, err = fleet.Open(t.Context(), store.Options{URL: url, MasterKey: master})
+	f.s, err = OpenFixture(t.Context(), store.Options{URL: url, MasterKey: master})
 	f.ok(err)
 	t.Cleanup(func() { f.s.Close() })
 	f.ca, err = os.ReadFile(filepath.Join(dir, "tls", "ca.pem"))
@@ -123,7 +120,7 @@ func (f *workerFleet) addModules(texts ...string) {
 		m, err := module.Parse("test", []byte(text))
 		f.ok(err)
 		m.Version = 0
-		_, err = f.s.At(time.Now(), ada).AddModule(f.Context(), api.AddModuleRequest{Module: m, Confirm: []string{m.Name}})
+		_, err = f.s.At(time.Now(), Ada).AddModule(f.Context(), api.AddModuleRequest{Module: m, Confirm: []string{m.Name}})
 		f.ok(err)
 	}
 }
@@ -140,7 +137,7 @@ func (f *workerFleet) add(labels map[string]string) *worker {
 	f.mu.Unlock()
 	w.enroll()
 	if labels != nil {
-		_, err := f.s.At(time.Now(), ada).LabelNode(f.Context(), w.node, api.LabelChange{Set: labels})
+		_, err := f.s.At(time.Now(), Ada).LabelNode(f.Context(), w.node, api.LabelChange{Set: labels})
 		f.ok(err)
 	}
 	return w
@@ -252,13 +249,13 @@ func (w *worker) state() (api.NodePolicy, api.NodeState) {
 
 func (w *worker) transition(e api.Event) {
 	w.f.Helper()
-	_, err := w.f.s.At(time.Now(), ada).TransitionNode(w.f.Context(), w.node, e)
+	_, err := w.f.s.At(time.Now(), Ada).TransitionNode(w.f.Context(), w.node, e)
 	w.f.ok(err)
 }
 
 func (w *worker) expunge() {
 	w.f.Helper()
-	_, err := w.f.s.Nodes.SaveExpunge(w.f.Context(), time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "destroyed by fire"})
+	_, err := w.f.s.Nodes.SaveExpunge(w.f.Context(), time.Now(), Ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "destroyed by fire"})
 	w.f.ok(err)
 }
 

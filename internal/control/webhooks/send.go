@@ -26,7 +26,7 @@ func (s *Service) findDue(ctx context.Context) (map[string]struct{}, error) {
 
 // work is a webhook's worker, so a slow receiver delays only its own events.
 func (s *Service) work(ctx context.Context, name string, _ struct{}) {
-	err := s.deliverEvents(ctx, name)
+	err := s.DeliverEvents(ctx, name)
 	if err != nil && ctx.Err() == nil && !api.IsCode(err, api.CodeNotFound) { // not found: it was removed
 		s.Log.Warn("cannot update a webhook's deliveries; will retry", "webhook", name, "error", err)
 	}
@@ -38,8 +38,8 @@ const (
 	webhookFailure = "failure"
 )
 
-// deliverEvents queues and sends one webhook's events until none is due.
-func (s *Service) deliverEvents(ctx context.Context, name string) error {
+// DeliverEvents queues and sends one webhook's events until none is due.
+func (s *Service) DeliverEvents(ctx context.Context, name string) error {
 	if err := s.QueueWebhookEvents(ctx, s.Now(), name); err != nil {
 		return err
 	}

@@ -27,7 +27,7 @@ type Service struct {
 	*core.Core
 	secrets *secrets.Service
 
-	sender          *egress.sender
+	sender          *egress.Sender
 	webhookAttempts *prometheus.CounterVec
 }
 

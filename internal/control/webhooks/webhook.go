@@ -133,7 +133,7 @@ func (op Operations) AddWebhook(ctx context.Context, r api.AddWebhookRequest) (a
 	}
 	u, err := egress.ParseURL(r.URL)
 	if err == nil {
-		err = op.Sender.CheckHost(ctx, u.Hostname())
+		err = op.sender.CheckHost(ctx, u.Hostname())
 	}
 	if err != nil {
 		return api.CreatedWebhook{}, api.Invalid("url", "%v", err)

@@ -1,0 +1,46 @@
+// Package controltest is the fixture that the tests of the control plane and its features share.
+//
+// ForEachEngine gives a test the features over a new database of each engine, to call directly and at
+// any time. ForEachServer gives it a running control plane, with a client for each kind of caller. A
+// package that uses either must call Main.
+package controltest
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/signal"
+	"syscall"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/auth"
+	"muster.internal/internal/testbed"
+)
+
+// runChild runs a real control plane in a child process.
+func runChild(dir string) int {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	err := control.Run(ctx, control.Config{Dir: dir, Budget: &api.Budget{}, Store: os.Getenv("MUSTERD_TEST_STORE"), Listen: os.Getenv("MUSTERD_TEST_LISTEN"), Log: slog.New(slog.NewTextHandler(os.Stderr, nil))})
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return 0
+}
+
+// Main runs the tests of a package that uses this one. Call it from TestMain.
+func Main(m *testing.M) {
+	testbed.Tune()
+	testbed.UseMemoryTempDir()
+	auth.UseMinimumPasswordCost()
+	if dir := os.Getenv("MUSTERD_TEST_DIR"); dir != "" {
+		os.Exit(runChild(dir))
+	}
+	code := m.Run()
+	stopCluster()
+	os.Exit(code)
+}

@@ -1,0 +1,209 @@
+package controltest
+
+import (
+	"bytes"
+	"context"
+	"database/sql"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"muster.internal/api"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/selfhost"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/testbed"
+)
+
+func WantErrorText(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want %q", err, text)
+	}
+}
+
+func (s *Fixture) MustExpire(t testing.TB, now time.Time) {
+	t.Helper()
+	if _, err := s.Expiry.Expire(t.Context(), now); err != nil {
+		t.Fatal(err)
+	}
+}
+
+var (
+	StartTime = time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
+	MasterKey = bytes.Repeat([]byte{7}, 32)
+	Ada       = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.9"}
+)
+
+// Thorough reports whether the slow suite is running. Otherwise, tests with many cases that
+// behave the same on both engines run only a sample on PostgreSQL.
+var Thorough = testbed.Full()
+
+// SampleSize returns full in the slow suite and fast otherwise.
+func SampleSize(fast, full int) int {
+	if Thorough {
+		return full
+	}
+	return fast
+}
+
+// ForEachEngine runs a test on both database engines and, in the soak test, on in-memory
+// SQLite too. It marks the test as parallel.
+func ForEachEngine(t *testing.T, f func(t *testing.T, s *Fixture)) {
+	t.Parallel()
+	type engine struct {
+		name string
+		url  func(testing.TB) string
+	}
+	all := []engine{{"sqlite", SQLiteURL}, {"postgres", PostgresURL}}
+	if testbed.Full() {
+		all = append(all, engine{"memory", memoryURL})
+	}
+	for _, e := range all {
+		t.Run(e.name, func(t *testing.T) {
+			t.Parallel()
+			f(t, NewFixture(t, e.url(t)))
+		})
+	}
+}
+
+// SQLiteURL returns the path of an empty, migrated database.
+func SQLiteURL(t testing.TB) string {
+	t.Helper()
+	file := EmptySQLite(t)
+	if err := dbtest.CreateFile(t.Context(), file); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+// memoryURL returns the URL of an in-memory database that is private to the test.
+func memoryURL(t testing.TB) string { return db.Memory + t.Name() }
+
+// EmptySQLite returns the path of a database that does not exist yet.
+func EmptySQLite(t testing.TB) string { return filepath.Join(t.TempDir(), "muster #1?.db") }
+
+func NewFixture(t testing.TB, url string) *Fixture {
+	t.Helper()
+	s, err := OpenFixture(context.Background(), store.Options{URL: url, MasterKey: MasterKey, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.Close() })
+	return s
+}
+
+// RawDB opens a direct connection to the store's database.
+func RawDB(t testing.TB, s *Fixture) *sql.DB {
+	t.Helper()
+	if s.Shared() {
+		return startCluster().rawDB(Must[*pgx.ConnConfig](t)(pgx.ParseConfig(s.DataSource())).Database)
+	}
+	name := s.DataSource() + "?"
+	if strings.Contains(s.DataSource(), "?") {
+		name = s.DataSource() + "&"
+	}
+	db, err := sql.Open("sqlite", name+"_pragma=busy_timeout(5000)")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { db.Close() })
+	return db
+}
+
+func ExecSQL(t testing.TB, s *Fixture, text string) {
+	t.Helper()
+	if _, err := RawDB(t, s).Exec(text); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Must returns a function that fails the test on an error and otherwise returns the
+// value.
+func Must[T any](t testing.TB) func(T, error) T {
+	return func(v T, err error) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+}
+
+func WantCode(t testing.TB, err error, c api.Code) {
+	t.Helper()
+	if !api.IsCode(err, c) {
+		t.Fatalf("got %v, want %s", err, c)
+	}
+}
+
+// A Fixture is the features over one database, without the rest of a control plane.
+type Fixture struct {
+	*store.Store
+	*control.Features
+}
+
+// OpenFixture opens a store and its features, whose clock stands at startTime.
+func OpenFixture(ctx context.Context, o store.Options) (*Fixture, error) {
+	s, err := store.Open(ctx, o, selfhost.Guard{})
+	if err != nil {
+		return nil, err
+	}
+	return &Fixture{s, featuresAt(s, StartTime)}, nil
+}
+
+func featuresAt(s *store.Store, now time.Time) *control.Features {
+	return control.NewFeatures(s, control.Config{Now: func() time.Time { return now }})
+}
+
+// At returns the API's operations for a caller, on a replica whose clock stands at now.
+func (f *Fixture) At(now time.Time, by api.Caller) httpapi.Session {
+	return featuresAt(f.Store, now).As(by)
+}
+
+func errorOnly(_ int, err error) error { return err }
+
+func ErrorOf[T any](_ T, err error) error { return err }
+
+func MustSucceed(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// RunConcurrently runs f in n goroutines at once and returns their errors.
+func RunConcurrently(n int, f func(i int) error) []error {
+	errs := make([]error, n)
+	gate := make(chan struct{})
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() {
+			<-gate
+			errs[i] = f(i)
+		})
+	}
+	close(gate)
+	wg.Wait()
+	return errs
+}
+
+// CountAuditEntries counts a subject's audit entries with the given action.
+func CountAuditEntries(t testing.TB, s *Fixture, subject string, action api.Event) int {
+	t.Helper()
+	n := 0
+	for _, e := range Must[[]api.AuditEntry](t)(api.All(t.Context(), s.Audit, api.AuditFilter{Subject: subject})) {
+		if e.Action == string(action) {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,258 @@
+package controltest
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/registration"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/setup"
+)
+
+// TryEnroll tries to enroll a machine by token, or otherwise by registering.
+func TryEnroll(t testing.TB, s *Fixture, method string, b Machine) error {
+	t.Helper()
+	if method == "token" {
+		tok, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{})
+		_, err := s.Registration.RedeemToken(t.Context(), StartTime, Anonymous, b.EnrollRequest(tok, secret, 1))
+		return err
+	}
+	_, err := s.Registration.SaveRegistration(t.Context(), StartTime, Anonymous, b.RegisterRequest())
+	return err
+}
+
+func (b Machine) EnrollRequest(tok api.IssuedEnrollmentToken, secret []byte, nonce int) api.EnrollRequest {
+	return api.EnrollRequest{TokenID: tok.ID, Secret: base64.RawURLEncoding.EncodeToString(secret), Nonce: fmt.Sprintf("%032x", nonce),
+		ServerUUID: b.UUID, Hostname: "node-1", Sysinfo: b.Sysinfo()}
+}
+
+func IssueToken(t testing.TB, s *Fixture, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, []byte) {
+	t.Helper()
+	tok, secret, err := s.Registration.CreateEnrollmentToken(t.Context(), StartTime, Ada, n)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return tok, secret
+}
+
+// LoadMachine returns a machine's lifecycle state and the loaded machine.
+func LoadMachine(t testing.TB, s *Fixture, uuid string) (st lifecycle.State, m *store.Machine) {
+	t.Helper()
+	if err := s.Snapshot(t.Context(), "looking", func(r *db.ReadTx) (err error) {
+		m, err = store.FindMachine(r, uuid)
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return m.State(), m
+}
+
+// WantLifecycleState checks that the stored machine equals the result of applying events to
+// before.
+func WantLifecycleState(t testing.TB, s *Fixture, before lifecycle.State, uuid string, f lifecycle.Facts, events ...api.Event) {
+	t.Helper()
+	want := before
+	for _, e := range events {
+		var err error
+		if want, err = lifecycle.Apply(want, e, -1, f); err != nil {
+			t.Fatalf("%s: %v", e, err)
+		}
+	}
+	have, _ := LoadMachine(t, s, uuid)
+	// The lifecycle rules do not determine which disks a plan names.
+	for _, st := range []*lifecycle.State{&want, &have} {
+		for i := range st.Disks {
+			st.Disks[i].Planned = false
+		}
+	}
+	if diff := cmp.Diff(want, have); diff != "" {
+		t.Errorf("after %v (-want +stored):\n%s", events, diff)
+	}
+	CheckStore(t, s)
+}
+
+var NoBlockers = lifecycle.Facts{NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, EnrollmentImage: true, Inventory: true, NothingRuns: true, Unclaimed: true}
+
+// SetUpNode sets up a machine and brings its node into service.
+func SetUpNode(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedSecrets {
+	t.Helper()
+	AnnounceAndSurvey(t, s, b, now)
+	k := CompleteSetup(t, s, b, now)
+	c := Must[api.Caller](t)(s.Auth.VerifySecret(t.Context(), now, k.APIKey, ""))
+	Must[api.Registration](t)(s.At(now, c).Refresh(t.Context(), api.RefreshRequest{Epoch: 1, Sysinfo: b.Sysinfo(), Version: "1"}))
+	if _, m := LoadMachine(t, s, b.UUID); m.Node.State != api.NodeInService {
+		t.Fatalf("node: %+v", m.Node)
+	}
+	return k
+}
+
+// InsertPlacement inserts a placement row directly, without a blueprint.
+func InsertPlacement(t testing.TB, s *Fixture, node, id, kind, state string) {
+	t.Helper()
+	ExecSQL(t, s, fmt.Sprintf("INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('%s', '%s', '', 'web', '%s', '%s', 1, 1)", id, node, kind, state))
+}
+
+var (
+	BooterCaller = api.Caller{KeyID: "booterkey001", Scope: api.ScopeBooter, Source: "192.0.2.2"}
+	Anonymous    = api.Caller{Source: "10.77.0.101"}
+	PublicKey    = base64.StdEncoding.EncodeToString(make([]byte, 31)) // opaque to the store
+)
+
+// Machine is a simulated machine.
+type Machine struct{ UUID, MAC, Serial string }
+
+func MachineNo(n int) Machine {
+	return Machine{fmt.Sprintf("4c4c4544-0000-4000-8000-%012x", n+1), fmt.Sprintf("52:54:00:00:%02x:%02x", n>>8, n&255), fmt.Sprintf("SER%04d", n)}
+}
+
+func (b Machine) Sysinfo() json.RawMessage {
+	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Hostname":"","Manufacturer":"QEMU","Product":"Standard PC","Serial Number":%q,"MiB of Memory":"2048",
+"Boot Parameters":{"root_shadow":"$5$planted-shadow-hash"},"Network Interfaces":{"net0":{"MAC Address":%q,"ip4addr":"","Link Status":"up","NIC Names":["admin"]}}}`, b.UUID, b.Serial, b.MAC))
+}
+
+func (b Machine) Announcement(session string) api.Announcement {
+	return api.Announcement{ServerUUID: b.UUID, MAC: b.MAC, Session: session, Source: "10.77.0.101", PublicKey: PublicKey, Booter: "b1", Sysinfo: b.Sysinfo()}
+}
+
+func (b Machine) Disks() []api.Disk {
+	return []api.Disk{{Path: "/dev/vdb", Serial: b.Serial + "-B", Size: 10 << 30}, {Path: "/dev/vdc", Serial: b.Serial + "-C", Size: 10 << 30}}
+}
+
+func (b Machine) plan(pi *api.ImageRef) api.SetupPlan {
+	p := api.SetupPlan{ServerUUID: b.UUID, Serial: b.Serial, Pool: api.ZFS, Layout: "mirror", Compression: "on", Hostname: "node-" + strings.ToLower(b.Serial),
+		VDevs: []api.VDev{{Type: "mirror", Disks: b.Disks()}}, Image: pi}
+	p.Digest = setup.PlanDigest(p)
+	return p
+}
+
+func SitePolicy() api.BootPolicy {
+	p := api.DefaultBootPolicy()
+	p.EnrollmentImage = &api.ImageRef{Name: "enroll"}
+	p.Networks = []api.AdminNetwork{{Name: "admin", Prefix: "10.77.0.0/24", Start: "10.77.0.100", End: "10.77.0.199", Gateway: "10.77.0.1"}}
+	return p
+}
+
+func DigestNo(n int) string { return fmt.Sprintf("sha256:%064x", n) }
+
+// SetUpSite adds an enrollment image and a boot policy that admits machines.
+func SetUpSite(t testing.TB, s *Fixture) {
+	t.Helper()
+	Must[api.Image](t)(s.Images.SaveImage(t.Context(), StartTime, Ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: DigestNo(1)}))
+	Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(t.Context(), SitePolicy()))
+}
+
+// AnnounceAndSurvey brings a machine to awaiting_setup with its disks surveyed.
+func AnnounceAndSurvey(t testing.TB, s *Fixture, b Machine, now time.Time) {
+	t.Helper()
+	ctx := t.Context()
+	rs := Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, now, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC, Arch: 7, At: now}}))
+	if len(rs) != 1 || rs[0].State != api.Enrolling || rs[0].Address == "" {
+		t.Fatalf("sighted: %+v", rs)
+	}
+	a := Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, now, BooterCaller, b.Announcement("s1")))
+	if a.State != api.AwaitingSetup || !a.Survey {
+		t.Fatalf("announced: %+v", a)
+	}
+	if err := s.Registration.RecordSurvey(ctx, now, BooterCaller, b.UUID, api.Survey{Session: "s1", Disks: b.Disks()}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func NewApproval(t testing.TB, s *Fixture, b Machine, now time.Time) registration.Approval {
+	t.Helper()
+	return BuildApproval(t.Context(), s, b, now)
+}
+
+// BuildApproval builds an approval from the store's current state, ignoring errors.
+func BuildApproval(ctx context.Context, s *Fixture, b Machine, now time.Time) registration.Approval {
+	r, _ := s.Registration.Registration(ctx, b.UUID)
+	p, _ := s.Netboot.BootPolicy(ctx)
+	g, _ := s.Registration.SetupInputs(ctx, b.UUID)
+	a := registration.Approval{Plan: b.plan(p.EnrollmentImage), Session: g.Session, LayoutValid: true, Confirmed: true, Deadline: now.Add(api.SetupDeadline)}
+	a.ReviewedDigest = a.Plan.Digest
+	if r.SurveyedAt != nil {
+		a.SurveyedAt = *r.SurveyedAt
+	}
+	return a
+}
+
+// CapturedSecrets captures the secrets of a setup bundle.
+type CapturedSecrets struct{ registration.Secrets }
+
+func (k *CapturedSecrets) Seal(r api.Registration, key string, v registration.Secrets) (api.TakenBundle, error) {
+	k.Secrets = v
+	return api.TakenBundle{Epoch: r.SetupEpoch, Script: setup.Script, Env: map[string]string{"MUSTER_SERVER_UUID": r.ServerUUID}}, nil
+}
+
+func (k *CapturedSecrets) Proof(b Machine, epoch int64) string {
+	return setup.Proof(k.ProofKey, b.UUID, epoch)
+}
+
+// CompleteSetup runs a machine's setup, from awaiting_setup to approved.
+func CompleteSetup(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedSecrets {
+	t.Helper()
+	ctx := t.Context()
+	g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, NewApproval(t, s, b, now)))
+	var k CapturedSecrets
+	Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.Seal))
+	if err := s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Epoch: g.Epoch, Proof: k.Proof(b, g.Epoch), MACs: []string{b.MAC}}); err != nil {
+		t.Fatal(err)
+	}
+	return k
+}
+
+func StateOf(t testing.TB, s *Fixture, uuid string) api.RegistrationState {
+	t.Helper()
+	return Must[api.Registration](t)(s.Registration.Registration(t.Context(), uuid)).State
+}
+
+// SysinfoWithNIC returns the machine's sysinfo with an additional NIC.
+func (b Machine) SysinfoWithNIC(mac string) json.RawMessage {
+	var all map[string]any
+	if err := json.Unmarshal(b.Sysinfo(), &all); err != nil {
+		panic(err)
+	}
+	all["Network Interfaces"].(map[string]any)["net1"] = map[string]any{"MAC Address": mac}
+	raw, err := json.Marshal(all)
+	if err != nil {
+		panic(err)
+	}
+	return raw
+}
+
+func MustImport(t testing.TB, s *Fixture, rows ...api.ExpectedRow) api.ImportedMachines {
+	t.Helper()
+	return Must[api.ImportedMachines](t)(s.At(StartTime, Ada).ImportMachines(t.Context(), api.MachineImport{Rows: rows}))
+}
+
+// ExpectedByHostname returns the imported machine with a hostname.
+func ExpectedByHostname(t testing.TB, s *Fixture, hostname string) api.ExpectedMachine {
+	t.Helper()
+	for _, x := range Must[[]api.ExpectedMachine](t)(api.All(t.Context(), s.Registration.ExpectedMachines, api.ExpectedMachineFilter{})) {
+		if x.Hostname == hostname {
+			return x
+		}
+	}
+	t.Fatalf("%s was not imported", hostname)
+	return api.ExpectedMachine{}
+}
+
+func CurrentNode(t testing.TB, s *Fixture, uuid string) api.Node {
+	t.Helper()
+	_, m := LoadMachine(t, s, uuid)
+	return m.Node
+}
+
+func (b Machine) RegisterRequest() api.RegisterRequest {
+	return api.RegisterRequest{ServerUUID: b.UUID, Hostname: "node-1", Sysinfo: b.Sysinfo()}
+}

@@ -1,0 +1,263 @@
+package controltest
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/control/presence"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+)
+
+// TwoNodes enrolls two nodes and returns their sorted IDs.
+func TwoNodes(t testing.TB, s *Fixture) (ids []string) {
+	t.Helper()
+	SetUpSite(t, s)
+	for i := 1; i <= 2; i++ {
+		SetUpNode(t, s, MachineNo(i), StartTime)
+		ids = append(ids, Must[api.Registration](t)(s.Registration.Registration(t.Context(), MachineNo(i).UUID)).NodeID)
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// ChildBlueprint returns a child blueprint of parent. Each list gives one node's placements as
+// "ID STATE", or "ID STATE REPLACED" for a replacement.
+func ChildBlueprint(parent *api.Blueprint, id string, nodes []string, on ...[]string) *api.Blueprint {
+	b := &api.Blueprint{ID: id, CreatedAt: StartTime, Reason: "a test", Modules: []module.Module{{Name: "web", Version: 1}}}
+	if parent != nil {
+		b.Parent = parent.ID
+	}
+	for i, n := range nodes {
+		bn := api.BlueprintNode{ID: n, State: api.NodeInService, Generation: 1, IDCounter: 9}
+		if i < len(on) {
+			for _, spec := range on[i] {
+				words := append(strings.Fields(spec), "")
+				bn.Placements = append(bn.Placements, api.BlueprintPlacement{
+					Placement: api.Placement{ID: words[0], Module: "web", Kind: api.PlacementService, State: api.PlacementState(words[1])},
+					Name:      "web-" + words[0], Version: 1, Since: 1, Replaces: words[2]})
+			}
+		}
+		b.Nodes = append(b.Nodes, bn)
+	}
+	return b
+}
+
+func (s *Fixture) MustSetTarget(t testing.TB, b *api.Blueprint) *api.Blueprint {
+	t.Helper()
+	Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(t.Context(), StartTime, Ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}))
+	return b
+}
+
+func SerialOf(t testing.TB, s *Fixture, node string) string {
+	t.Helper()
+	return Must[api.NodeDetail](t)(s.Nodes.LoadNode(t.Context(), node)).Serial
+}
+
+var Scheduler = api.Caller{KeyID: "kube", Scope: api.ScopeFull}
+
+const FileSecret = "a planted file's secret"
+
+// SampleDeclaration returns a parsed declaration that contains a secret.
+func SampleDeclaration(t testing.TB, motd string) resource.Declaration {
+	t.Helper()
+	return Must[resource.Declaration](t)(resource.Parse("test", []byte(`{"values": {"port": "80"}, "resources": [
+{"file": {"path": "/etc/motd", "content": "`+motd+`"}},
+{"file": {"path": "/etc/secret", "content": "`+FileSecret+`", "secret": true}}]}`)))
+}
+
+func SampleReport(at time.Duration, o resource.Outcome, lines ...resource.Line) resource.Report {
+	return resource.Report{Generation: 1, Trigger: "timer", Started: StartTime.Add(at), Finished: StartTime.Add(at), Version: "1", Outcome: o, Lines: lines}
+}
+
+// ExerciseLink performs each kind of link write once.
+func ExerciseLink(t testing.TB, s *Fixture, node string) {
+	t.Helper()
+	ctx, by := t.Context(), api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
+	Must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, StartTime, Ada, node, SampleDeclaration(t, "hello")))
+	for _, err := range []error{
+		s.Delivery.SaveReport(ctx, StartTime, by, SampleReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
+		s.Delivery.SaveOwnedJSON(ctx, StartTime, by, EncodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: StartTime, Generation: 1})),
+		s.At(StartTime, by).LinkProfile(ctx, api.Profile{Facts: map[string]string{"os": "debian"}}),
+		errorOnly(s.Delivery.SaveHealth(ctx, StartTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: StartTime}}, true)),
+		s.Delivery.WriteLinks(ctx, StartTime, []presence.NodeSeen{{NodeID: node, At: StartTime, Poll: api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
+	} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// NodeAuditActions returns a node's audit actions after a feed position.
+func NodeAuditActions(t testing.TB, s *Fixture, node string, after int64) (actions []string) {
+	t.Helper()
+	for _, e := range Must[[]api.AuditEntry](t)(api.All(t.Context(), s.Audit, api.AuditFilter{Paging: api.AfterSeq(after), Subject: store.NodeSubject(node)})) {
+		actions = append(actions, e.Action)
+	}
+	return actions
+}
+
+func EncodeOwned(all ...resource.Owned) string {
+	list, _ := json.Marshal(all)
+	return string(list)
+}
+
+// ReportPool reports a pool that has one group of the given disks and tolerates the given
+// number of failures.
+func ReportPool(t testing.TB, s *Fixture, node string, bears int, disks ...api.NodeDisk) {
+	t.Helper()
+	p := inventory.Pool{Kind: api.ZFS, GUID: "1", Groups: []inventory.PoolGroup{{Type: "mirror", FaultTolerance: bears}}}
+	for _, d := range disks {
+		p.Groups[0].Members = append(p.Groups[0].Members, inventory.PoolMember{Identity: d.Disk.Identity(), Name: d.Disk.Path, State: inventory.MemberOnline})
+	}
+	ReportProfile(t, s, node, inventory.Profile{Pool: &p})
+}
+
+func ReportProfile(t testing.TB, s *Fixture, node string, current inventory.Profile) {
+	t.Helper()
+	text, err := json.Marshal(current)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.At(StartTime, api.Caller{NodeID: node}).LinkProfile(t.Context(), api.Profile{Profile: text}); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Delivery.WriteLinks(t.Context(), StartTime, []presence.NodeSeen{{NodeID: node, At: StartTime, Poll: api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"}}}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+var AppProvider = api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:planted@db1:6432/app", Roles: []string{"rw"}}
+
+// HardwareWith returns an agent's hardware report with the given disks.
+func HardwareWith(b Machine, ds ...api.HardwareDisk) api.Hardware {
+	return api.Hardware{Vendor: "QEMU", Product: "Standard PC", Serial: b.Serial, MemoryMiB: 2048, Disks: ds}
+}
+
+func DiskInSlot(slot, serial string, contents ...api.Content) api.HardwareDisk {
+	return api.HardwareDisk{Disk: api.Disk{Path: "/dev/" + slot, Serial: serial, Size: 10 << 30, Contents: contents}, Slot: slot, Firmware: "1.0"}
+}
+
+// PoolDisks returns the pool disks that a machine was set up with.
+func PoolDisks(b Machine) []api.HardwareDisk {
+	var all []api.HardwareDisk
+	for _, d := range b.Disks() {
+		all = append(all, DiskInSlot(strings.TrimPrefix(d.Path, "/dev/"), d.Serial, api.Content{Kind: "zpool", Name: "zones"}))
+	}
+	return all
+}
+
+// DiskFixture is a fixture of two nodes whose agents report hardware.
+type DiskFixture struct {
+	T     *testing.T
+	S     *Fixture
+	Now   time.Time
+	Nodes [2]string
+}
+
+func NewDiskFixture(t *testing.T, s *Fixture) *DiskFixture {
+	g := &DiskFixture{T: t, S: s, Now: StartTime}
+	SetUpSite(t, s)
+	for i := range g.Nodes {
+		SetUpNode(t, s, MachineNo(i+1), StartTime)
+		g.Nodes[i] = Must[api.Registration](t)(s.Registration.Registration(t.Context(), MachineNo(i+1).UUID)).NodeID
+	}
+	return g
+}
+
+// ReportDisks advances the clock by a minute and reports a node's disks, twice.
+func (g *DiskFixture) ReportDisks(i int, ds ...api.HardwareDisk) {
+	g.T.Helper()
+	g.Now = g.Now.Add(time.Minute)
+	for range 2 {
+		if err := g.S.At(g.Now, api.Caller{NodeID: g.Nodes[i]}).LinkHardware(g.T.Context(), HardwareWith(MachineNo(i+1), append(PoolDisks(MachineNo(i+1)), ds...)...)); err != nil {
+			g.T.Fatal(err)
+		}
+	}
+}
+
+func (g *DiskFixture) Adopt(i int, disk string) (api.AdoptedDisk, error) {
+	g.Now = g.Now.Add(time.Second)
+	return g.S.At(g.Now, Ada).AdoptDisk(g.T.Context(), g.Nodes[i], api.AdoptDiskRequest{Disk: disk})
+}
+
+// DiskBySerial returns the node's newest disk with a serial number.
+func (g *DiskFixture) DiskBySerial(i int, serial string) (d api.NodeDisk) {
+	g.T.Helper()
+	for _, k := range Must[api.NodeDetail](g.T)(g.S.Nodes.LoadNode(g.T.Context(), g.Nodes[i])).Disks {
+		if k.Disk.Serial == serial {
+			d = k
+		}
+	}
+	return d
+}
+
+// MotdModule returns a module that puts a file on each node.
+func MotdModule(text string) module.Module {
+	return module.Module{Name: "motd", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{{File: &resource.File{Path: "/etc/motd", Content: text}}}}
+}
+
+// PendingCommands returns the kinds of a node's due commands.
+func PendingCommands(t testing.TB, s *Fixture, node string) string {
+	t.Helper()
+	var all []string
+	for _, o := range Must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(t.Context(), node, 99)).Commands {
+		all = append(all, string(o.Kind))
+	}
+	return strings.Join(all, " ")
+}
+
+// ReportRetired sends the final report of an agent that has retired.
+func ReportRetired(t testing.TB, s *Fixture, node string) {
+	t.Helper()
+	r := SampleReport(time.Hour, resource.OutcomeOK)
+	r.Trigger = resource.TriggerRetire
+	if err := s.Delivery.SaveReport(t.Context(), StartTime.Add(time.Hour), api.Caller{NodeID: node, Scope: api.ScopeAgent}, r); err != nil {
+		t.Fatal(err)
+	}
+}
+
+const BMCPassword = "planted-bmc-password"
+
+func ConfirmBMC(t testing.TB, s *Fixture, machine string) {
+	t.Helper()
+	Must[api.MachinePower](t)(s.Power.SaveVerifiedBMC(t.Context(), StartTime, Ada, machine, power.VerifiedBMC{
+		ConfirmBMCRequest: api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: "192.0.2.9", Username: "root", Password: BMCPassword},
+		Identity:          Must[power.BMCIdentity](t)(s.Power.BMCIdentity(t.Context(), machine)),
+		PowerObservation:  power.PowerObservation{State: api.PowerOn, At: StartTime}}))
+}
+
+func StoredBMC(t testing.TB, s *Fixture, uuid string) (b *store.BMC) {
+	t.Helper()
+	if err := s.Read(t.Context(), "looking", func(r *db.ReadTx) (err error) {
+		b, err = store.FindBMC(r, uuid)
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+func LeaseBMCs(t testing.TB, s *Fixture, now time.Time, want int) []power.BMCLease {
+	t.Helper()
+	leases := Must[[]power.BMCLease](t)(s.Power.LeaseBMCs(t.Context(), now, func(*api.Node) {}))
+	if len(leases) != want {
+		t.Fatalf("%v after the start: %d leases, want %d", now.Sub(StartTime), len(leases), want)
+	}
+	return leases
+}
+
+const RecoveryKey = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
+
+func DeclarationWithSecret(name string) resource.Declaration {
+	return resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: "/etc/key", Secret: true, Template: "{{ secret_" + name + " }}"}}}}
+}

@@ -1,0 +1,182 @@
+package controltest
+
+import (
+	"encoding/base64"
+	"fmt"
+	"net/http/httptest"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/keys"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/sys/metrics"
+)
+
+func RefuseAnonymous(c *control.Control, source string) {
+	c.Events.ObserveRefusal(httpapi.Refusal{Caller: api.Caller{Source: source}, Operation: "login", Code: api.CodeUnauthenticated})
+}
+
+// MigratedDir returns a new state directory whose database is already migrated.
+func MigratedDir(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// A Clock is set by a test and read by the control plane's goroutines.
+type Clock struct {
+	Start   time.Time
+	elapsed atomic.Int64
+}
+
+func (c *Clock) Now() time.Time { return c.Start.Add(time.Duration(c.elapsed.Load())) }
+
+func (c *Clock) Advance(d time.Duration) { c.elapsed.Add(int64(d)) }
+
+// OpenControl returns a control plane that does not serve, and its clock.
+func OpenControl(t *testing.T) (*control.Control, *Clock) {
+	t.Helper()
+	clock := &Clock{Start: time.Now()}
+	c, err := control.Open(t.Context(), control.Config{Dir: MigratedDir(t), Now: clock.Now})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	return c, clock
+}
+
+var Root = api.Caller{Operator: "ada", Role: api.Admin}
+
+func NewKey(t *testing.T, c *control.Control, n api.CreateKeyRequest) api.CreatedKey {
+	t.Helper()
+	k, err := c.As(Root).CreateKey(t.Context(), n)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return k
+}
+
+// An ReplicaPair is one node and two replicas that share a database and a clock.
+type ReplicaPair struct {
+	*testing.T
+	*Clock
+	A, B *control.Features
+	Node api.Caller
+}
+
+func NewReplicaPair(t *testing.T) *ReplicaPair {
+	t.Parallel()
+	f := &ReplicaPair{T: t, Clock: &Clock{Start: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)}}
+	a, err := control.Open(t.Context(), control.Config{Dir: MigratedDir(t), Now: f.Now})
+	f.OK(err)
+	t.Cleanup(func() { a.Close() })
+	f.A, f.B = a.Features, control.NewFeatures(a.Core.Store, control.Config{Now: f.Now})
+	f.Node = api.Caller{NodeID: EnrollNode(t, a)}
+	return f
+}
+
+func (f *ReplicaPair) OK(err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+// Poll begins a poll a second after the previous step.
+func (f *ReplicaPair) Poll(c *control.Features, p api.LinkPoll) *delivery.Poll {
+	f.Helper()
+	f.Advance(time.Second)
+	q, err := c.Delivery.BeginPoll(f.Context(), f.Node, p)
+	f.OK(err)
+	f.AsksForProbe(q)
+	return q
+}
+
+func (f *ReplicaPair) AsksForProbe(q *delivery.Poll) bool {
+	f.Helper()
+	a, hasUpdate, err := q.Check(f.Context())
+	f.OK(err)
+	return a.Probe && hasUpdate
+}
+
+// Expect checks what both replicas know about the node.
+func (f *ReplicaPair) Expect(when string, linked bool, age time.Duration) {
+	f.Helper()
+	for i, c := range []*control.Features{f.A, f.B} {
+		n, err := c.Nodes.LoadNode(f.Context(), f.Node.NodeID)
+		f.OK(err)
+		c.Core.Presence.FillLink(f.Now(), &n.Node)
+		if got := planning.EvidenceAge(n.Link, f.Now()); n.Link.Linked != linked || got != age {
+			f.Errorf("%s, replica %d: linked %v, age %v; want %v, %v", when, i, n.Link.Linked, got, linked, age)
+		}
+	}
+}
+
+// WantMetrics scrapes c, checks that the result has all the lines, and returns it.
+func WantMetrics(t *testing.T, c *control.Control, lines ...string) string {
+	t.Helper()
+	w := httptest.NewRecorder()
+	metrics.Handler(c.Core.Metrics, c.Core.Log).ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+	for _, line := range lines {
+		if !strings.Contains(w.Body.String(), "\n"+line+"\n") {
+			t.Fatalf("status %d, and no line %s in\n%s", w.Code, line, w.Body)
+		}
+	}
+	return w.Body.String()
+}
+
+// EnrollNode enrolls a machine and returns its node ID.
+func EnrollNode(t *testing.T, c *control.Control) (node string) {
+	t.Helper()
+	issued, err := c.As(api.Caller{Operator: "ada", Role: api.Admin}).IssueEnrollmentToken(t.Context(), api.IssueEnrollmentTokenRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	token, err := enrolltoken.Decode(issued.Token)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := c.As(api.Caller{Source: "192.0.2.9"}).Enroll(t.Context(), api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
+		Nonce: fmt.Sprintf("%032x", 1), ServerUUID: "6d757374-6572-4000-8000-000000000001", Hostname: "n1", Sysinfo: []byte(`{"UUID":"6d757374-6572-4000-8000-000000000001"}`)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r.NodeID
+}
+
+// LoadMasterKey returns the first master key at path, after creating it if it is missing.
+func LoadMasterKey(path string) ([]byte, error) {
+	if err := keys.CreateMasterKey(path); err != nil {
+		return nil, err
+	}
+	keys, err := keys.ReadMasterKeys(path)
+	if err != nil {
+		return nil, err
+	}
+	return keys[0], nil
+}
+
+func (f *ReplicaPair) Status() api.FleetStatus {
+	f.Helper()
+	s, err := f.A.As(Root).FleetStatus(f.Context(), api.StatusFilter{})
+	f.OK(err)
+	return s
+}
+
+func (f *ReplicaPair) ImportMachine(serial string) {
+	f.Helper()
+	_, err := f.A.As(Root).ImportMachines(f.Context(), api.MachineImport{Rows: []api.ExpectedRow{{Serial: serial}}})
+	f.OK(err)
+}

@@ -1,0 +1,301 @@
+package controltest
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/control/egress"
+	"muster.internal/internal/control/provider"
+	"muster.internal/internal/testbed"
+)
+
+// RawRequest sends a request that package client would not send.
+func (p *Server) RawRequest(method, path, token, body string) (int, api.Problem) {
+	p.Helper()
+	pool := x509.NewCertPool()
+	pool.AppendCertsFromPEM(p.Control.CA())
+	h := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool}, DisableKeepAlives: true}}
+	req, err := http.NewRequestWithContext(p.Context(), method, p.Control.URL()+path, strings.NewReader(body))
+	p.OK(err)
+	req.Header.Set("Authorization", "Bearer "+token)
+	resp, err := h.Do(req)
+	if err != nil {
+		// The server responded and closed the connection before reading the whole body.
+		return http.StatusRequestEntityTooLarge, api.Problem{}
+	}
+	defer resp.Body.Close()
+	b, err := io.ReadAll(resp.Body)
+	p.OK(err)
+	var problem api.Problem
+	if resp.StatusCode >= 400 {
+		p.OK(json.Unmarshal(b, &problem))
+	}
+	return resp.StatusCode, problem
+}
+
+// A Server is a running control plane with a client for each kind of caller. Its
+// clock advances only when a test advances it, but starts at the real time, which TLS
+// uses to check certificates.
+type Server struct {
+	testing.TB
+	Control  *control.Control
+	Dir      string
+	StoreURL string
+	Logged   *LockedBuffer
+	Mu       sync.Mutex
+	Now      time.Time
+	// Provider replaces the real grant providers if it is not nil.
+	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
+	// systemClock makes the control plane use its real clock at the next start.
+	systemClock          func() time.Time
+	booterKey, EnrollKey string
+	FirstLogin           api.Login
+	// RefuseLoopback applies the default restrictions on webhook targets at the next start.
+	RefuseLoopback bool
+	// BootID is that of the control plane's machine from the next start.
+	BootID string
+
+	Anonymous, Admin, Viewer, Full, Booter, Enroll *client.Client
+	Secrets                                        []string // values that must not leak
+}
+
+type LockedBuffer struct {
+	Mu sync.Mutex
+	B  bytes.Buffer
+}
+
+func (l *LockedBuffer) Write(p []byte) (int, error) {
+	l.Mu.Lock()
+	defer l.Mu.Unlock()
+	return l.B.Write(p)
+}
+
+func (l *LockedBuffer) String() string {
+	l.Mu.Lock()
+	defer l.Mu.Unlock()
+	return l.B.String()
+}
+
+// ForEachServer runs a test against a new control plane on each database engine.
+func ForEachServer(t *testing.T, f func(p *Server)) {
+	t.Parallel()
+	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(NewServer(t, "")) })
+	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(NewServer(t, NewPostgresURL(t))) })
+}
+
+func NewServer(t testing.TB, storeURL string, options ...func(*Server)) *Server {
+	t.Helper()
+	p := &Server{TB: t, Dir: t.TempDir(), StoreURL: storeURL, Logged: new(LockedBuffer), Now: time.Now().UTC().Truncate(time.Second)}
+	if storeURL == "" {
+		p.OK(dbtest.CreateFile(t.Context(), filepath.Join(p.Dir, "muster.db")))
+	}
+	for _, option := range options {
+		option(p)
+	}
+	p.Bootstrap()
+	return p
+}
+
+// Bootstrap starts a new control plane and creates the clients.
+func (p *Server) Bootstrap() {
+	p.Helper()
+	p.Start()
+	first, err := control.ReadFirstLogin(p.Dir)
+	p.OK(err)
+	p.FirstLogin = api.Login{Name: first.Operator, Password: first.Password}
+	tok := MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Anonymous.Login(ctx, p.FirstLogin) })
+	p.Admin = p.Anonymous.WithToken(tok.Token)
+	p.AddSecrets(first.Password, tok.Token)
+	p.Full = p.NewKeyClient(api.ScopeFull)
+	p.booterKey, p.EnrollKey = p.NewKeySecret(api.ScopeBooter), p.NewKeySecret(api.ScopeURenroll)
+	p.ConnectBooter()
+}
+
+// ConnectBooter creates the booter's clients. Its name is bound to its keys, so they outlast
+// a restart.
+func (p *Server) ConnectBooter() {
+	p.Booter, p.Enroll = p.Anonymous.WithToken(p.booterKey), p.Anonymous.WithToken(p.EnrollKey)
+}
+
+// WithViewer creates an operator with the viewer role.
+func (p *Server) WithViewer() {
+	p.Helper()
+	MustCall(p, func(ctx context.Context) (api.Operator, error) {
+		return p.Admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: "a viewer's password"})
+	})
+	tok := MustCall(p, func(ctx context.Context) (api.Token, error) {
+		return p.Anonymous.Login(ctx, api.Login{Name: "vic", Password: "a viewer's password"})
+	})
+	p.Viewer = p.Anonymous.WithToken(tok.Token)
+	p.AddSecrets("a viewer's password", tok.Token)
+}
+
+// Start starts or restarts the control plane.
+func (p *Server) Start() {
+	p.Helper()
+	allow := egress.Loopback
+	if p.RefuseLoopback {
+		allow = nil
+	}
+	now := p.Clock
+	if p.systemClock != nil {
+		now = nil
+	}
+	c, err := control.Open(p.Context(), control.Config{
+		WebhookAllow:  allow,
+		BMCAllow:      allow,
+		ProviderAllow: allow,
+		BootID:        p.BootID,
+		Dir:           p.Dir, Store: p.StoreURL, Listen: testbed.Address(), Now: now, SystemClock: p.systemClock, Provider: p.Provider, Budget: &api.Budget{},
+		Log: slog.New(slog.NewTextHandler(p.Logged, &slog.HandlerOptions{Level: slog.LevelDebug})),
+	})
+	if err != nil {
+		p.Fatal(err)
+	}
+	p.Cleanup(func() {
+		c.Close()
+		if p.Failed() {
+			for _, l := range strings.Split(p.Logged.String(), "\n") {
+				if strings.Contains(l, "level=WARN") || strings.Contains(l, "level=ERROR") {
+					p.Log(l)
+				}
+			}
+		}
+	})
+	if err := c.Start(); err != nil {
+		p.Fatal(err)
+	}
+	p.Control = c
+	if p.Anonymous, err = client.New(c.URL(), "", client.Trust{CA: c.CA()}); err != nil {
+		p.Fatal(err)
+	}
+	p.Cleanup(p.Anonymous.Close)
+}
+
+func (p *Server) Clock() time.Time {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	return p.Now
+}
+
+func (p *Server) Advance(d time.Duration) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	p.Now = p.Now.Add(d)
+}
+
+func (p *Server) AddSecrets(secrets ...string) { p.Secrets = append(p.Secrets, secrets...) }
+
+func (p *Server) NewKeyClient(s api.Scope) *client.Client {
+	p.Helper()
+	return p.Anonymous.WithToken(p.NewKeySecret(s))
+}
+
+func (p *Server) NewKeySecret(s api.Scope) string {
+	p.Helper()
+	k := MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
+		return p.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
+	})
+	p.AddSecrets(k.Secret)
+	return k.Secret
+}
+
+func MustCall[T any](p *Server, f func(context.Context) (T, error)) T {
+	p.Helper()
+	v, err := f(p.Context())
+	if err != nil {
+		p.Fatal(err)
+	}
+	return v
+}
+
+// MustList returns the first page of an unfiltered list.
+func MustList[F, T any](p *Server, list func(context.Context, F) (api.Page[T], error)) []T {
+	p.Helper()
+	return MustCall(p, func(ctx context.Context) (api.Page[T], error) { return list(ctx, *new(F)) }).Items
+}
+
+// WantProblem fails the test unless err is a problem with the given code.
+func (p *Server) WantProblem(err error, code api.Code) *api.Problem {
+	p.Helper()
+	if !api.IsCode(err, code) {
+		p.Fatalf("got %v, want %s", err, code)
+	}
+	return err.(*api.Problem)
+}
+
+func (p *Server) OK(err error) {
+	p.Helper()
+	if err != nil {
+		p.Fatal(err)
+	}
+}
+
+func (p *Server) Registration(uuid string) api.Registration {
+	p.Helper()
+	return MustCall(p, func(ctx context.Context) (api.Registration, error) { return p.Admin.Registration(ctx, uuid) })
+}
+
+// AuditHead returns the position and hash of the last change. Refusals, which are written in
+// the background, do not count.
+func (p *Server) AuditHead() string {
+	p.Helper()
+	v := MustCall(p, p.Admin.VerifyAudit)
+	if !v.OK {
+		p.Fatalf("the audit chain is broken at %d: %s", v.BrokenAt, v.Reason)
+	}
+	for e, err := range api.Each(p.Context(), p.Admin.Audit, api.AuditFilter{NewestFirst: true}) {
+		if p.OK(err); !api.IsRefusalSubject(e.Subject) {
+			return fmt.Sprint(e.Seq, e.Hash)
+		}
+	}
+	return ""
+}
+
+// CheckNoSecrets fails the test if text contains a known secret.
+func (p *Server) CheckNoSecrets(where, text string) {
+	p.Helper()
+	for _, s := range p.Secrets {
+		if strings.Contains(text, s) {
+			p.Errorf("%s contains a secret: …%s…", where, s[:min(6, len(s))])
+		}
+	}
+}
+
+// WalkStateFiles calls f for each file in the state directory except the keys and the
+// first-login file.
+func (p *Server) WalkStateFiles(f func(path string, content string)) {
+	p.Helper()
+	p.OK(filepath.WalkDir(p.Dir, func(path string, d os.DirEntry, err error) error {
+		if err != nil || d.IsDir() || strings.HasSuffix(path, ".key") || path == control.FirstLoginFile(p.Dir) {
+			return err
+		}
+		b, err := os.ReadFile(path)
+		f(path, string(b))
+		return err
+	}))
+}
+
+func (p *Server) FleetStatus() api.FleetStatus {
+	p.Helper()
+	return MustCall(p, func(ctx context.Context) (api.FleetStatus, error) {
+		return p.Admin.FleetStatus(ctx, api.StatusFilter{})
+	})
+}

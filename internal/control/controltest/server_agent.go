@@ -1,0 +1,183 @@
+package controltest
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"os"
+	"path/filepath"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/client"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/egress"
+)
+
+// A Agent is a node's agent with its own key pair and certificate.
+type Agent struct {
+	Node, UUID, Key string
+	Private         *ecdsa.PrivateKey
+	Pair            tls.Certificate
+	C               *client.Client
+}
+
+// NewAgent sets up machine n as a node and gets a certificate for it.
+func (p *Server) NewAgent(n int) *Agent {
+	p.Helper()
+	m := p.NewBareMachine(n)
+	b := m.OpenBundle(m.StartSetup().Epoch)
+	p.OK(m.Complete(b))
+	h := &Agent{UUID: m.UUID, Key: b.APIKey}
+	var err error
+	h.Private, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	p.OK(err)
+	cert := MustCall(p, func(ctx context.Context) (api.Certificate, error) {
+		return p.Anonymous.WithToken(h.Key).LinkCertificate(ctx, api.CertificateRequest{CSR: h.CSR(p)})
+	})
+	h.Node = cert.NodeID
+	h.UseCertificate(p, cert)
+	return h
+}
+
+func (h *Agent) CSR(p *Server) string {
+	p.Helper()
+	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, h.Private)
+	p.OK(err)
+	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der}))
+}
+
+// UseCertificate switches the client to cert.
+func (h *Agent) UseCertificate(p *Server, cert api.Certificate) {
+	p.Helper()
+	block, _ := pem.Decode([]byte(cert.Certificate))
+	h.Pair = tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: h.Private}
+	var err error
+	h.C, err = client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
+	p.OK(err)
+	p.Cleanup(h.C.Close)
+}
+
+const Planted = "a planted secret of a file"
+
+func MotdDeclaration(p *Server, motd string) resource.Declaration {
+	p.Helper()
+	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/motd","content":"`+motd+`"}},{"file":{"path":"/etc/key","content":"`+Planted+`","secret":true}}]}`))
+	p.OK(err)
+	return d
+}
+
+func (p *Server) Declare(node, motd string) api.NodeDeclaration {
+	p.Helper()
+	return MustCall(p, func(ctx context.Context) (api.NodeDeclaration, error) {
+		return p.Full.Declare(ctx, node, MotdDeclaration(p, motd))
+	})
+}
+
+func (h *Agent) PollLink(p *Server, generation int64) (api.LinkResponse, error) {
+	return h.C.LinkNext(p.Context(), api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b"})
+}
+
+// Keepalive polls without waiting.
+func (h *Agent) Keepalive(p *Server, load *api.Load) api.LinkResponse {
+	p.Helper()
+	a, err := h.C.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Load: load})
+	p.OK(err)
+	return a
+}
+
+func NewLogAgent(p *Server) *Agent {
+	p.AddBootImage()
+	h := p.NewAgent(1)
+	h.Keepalive(p, nil)
+	return h
+}
+
+// A LogReader follows a node's log in the background.
+type LogReader struct {
+	Request api.LogRequest
+	Batches chan api.LogBatch
+	Result  chan error
+	Leave   context.CancelFunc
+}
+
+// OpenLog starts a reader, and has the agent receive and answer its request.
+func (h *Agent) OpenLog(p *Server, from api.LogService) *LogReader {
+	p.Helper()
+	ctx, leave := context.WithCancel(p.Context())
+	p.Cleanup(leave)
+	r := &LogReader{Batches: make(chan api.LogBatch), Result: make(chan error, 1), Leave: leave}
+	go func() {
+		r.Result <- from.NodeLogs(ctx, h.Node, api.LogQuery{Unit: "web", Follow: true}, func(b api.LogBatch) error {
+			select {
+			case r.Batches <- b:
+			case <-ctx.Done():
+			}
+			return nil
+		})
+	}()
+	a, err := h.PollLink(p, 0)
+	if err != nil || len(a.Logs) != 1 {
+		p.Fatalf("the poll returned %+v, %v", a, err)
+	}
+	r.Request = a.Logs[0]
+	if again := h.Keepalive(p, nil); len(again.Logs) != 1 {
+		p.Errorf("an unanswered request was not repeated to a busy agent: %+v", again)
+	}
+	h.MustUpload(p, api.LogUpload{ID: r.Request.ID, Seq: 1})
+	<-r.Batches
+	return r
+}
+
+// MustUpload repeats an upload until it is accepted.
+func (h *Agent) MustUpload(p *Server, u api.LogUpload) {
+	p.Helper()
+	for !MustCall(p, func(ctx context.Context) (api.LogReceipt, error) { return h.C.LinkLogs(ctx, u) }).Accepted {
+		time.Sleep(20 * time.Millisecond)
+	}
+}
+
+// OtherReplica returns a second control plane on a shared database, or else the first.
+func (p *Server) OtherReplica() *control.Control {
+	if p.StoreURL == "" {
+		return p.Control
+	}
+	dir := p.TempDir()
+	key, err := os.ReadFile(filepath.Join(p.Dir, "master.key"))
+	p.OK(err)
+	p.OK(os.WriteFile(filepath.Join(dir, "master.key"), key, 0o600))
+	c, err := control.Open(p.Context(), control.Config{Dir: dir, Store: p.StoreURL, Now: p.Clock, BMCAllow: egress.Loopback})
+	p.OK(err)
+	p.Cleanup(func() { c.Close() })
+	return c
+}
+
+var AdminCaller = api.Caller{Operator: "admin", Role: api.Admin}
+
+func ToJSON(p *Server, v any) string {
+	text, err := json.Marshal(v)
+	p.OK(err)
+	return string(text)
+}
+
+const OneModule = `{"module": "one", "version": 1, "place": {"replicas": 1, "minimum": 0}, "moves": "restart", "resources": [{"file": {"path": "/one/{{ placement.id }}", "content": "x"}}]}`
+
+// PollBusy polls without waiting, and sends a checkpoint as an agent does.
+func (h *Agent) PollBusy(p *Server, generation int64, signed string) error {
+	ctx := api.WithCheckpoint(p.Context(), func() string { return signed })
+	_, err := h.C.LinkNext(ctx, api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
+	return err
+}
+
+func (h *Agent) MustPoll(p *Server, generation int64) api.LinkResponse {
+	p.Helper()
+	a, err := h.PollLink(p, generation)
+	p.OK(err)
+	return a
+}

@@ -1,0 +1,207 @@
+package controltest
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/store"
+)
+
+type refusalDetail struct {
+	Source, Request, Reason, Claimed string
+	Code                             api.Code
+	Count                            int
+}
+
+// NextRefusal waits for the first refusal of an operation after position seq.
+func (p *Server) NextRefusal(seq int64, operation string) (e api.AuditEntry, d refusalDetail) {
+	p.Helper()
+	page, err := p.Admin.Audit(p.Context(), api.AuditFilter{Paging: api.AfterSeq(seq), Subject: "request/" + operation, Wait: time.Minute})
+	if p.OK(err); len(page.Items) == 0 {
+		p.Fatalf("no refusal of %s after entry %d", operation, seq)
+	}
+	e = page.Items[0]
+	p.OK(json.Unmarshal(e.Detail, &d))
+	p.CheckNoSecrets("the audit entry", fmt.Sprintf("%s %s %s", e.Actor, e.Subject, e.Detail))
+	return e, d
+}
+
+// WantCheck runs the checks and compares one result, as "STATUS: MESSAGE", with a pattern. It
+// needs no login, which advancing the clock would end.
+func (p *Server) WantCheck(name, pattern string) {
+	p.Helper()
+	for _, c := range MustCall(p, p.Control.As(api.SystemCaller).Diagnose).Checks {
+		if c.Name != name {
+			continue
+		}
+		if got := string(c.Status) + ": " + c.Message; !regexp.MustCompile(pattern).MatchString(got) || (c.Next == "") != (c.Status == api.CheckOK) {
+			p.Errorf("%s: got %q with the next step %q, want %q", name, got, c.Next, pattern)
+		}
+		return
+	}
+	p.Errorf("there is no check %s", name)
+}
+
+// ExecBehindItsBack runs SQL on the control plane's database.
+func (p *Server) ExecBehindItsBack(statements string) {
+	p.Helper()
+	driver, source := "pgx", p.StoreURL
+	if source == "" {
+		driver, source = "sqlite", db.SQLiteURI(filepath.Join(p.Dir, "muster.db"))+"?_pragma=busy_timeout(60000)"
+	}
+	raw, err := sql.Open(driver, source)
+	p.OK(err)
+	defer raw.Close()
+	_, err = raw.Exec(statements)
+	p.OK(err)
+}
+
+// OpenStore opens the control plane's database, as an offline command does.
+func (p *Server) OpenStore() *Fixture {
+	p.Helper()
+	text, err := os.ReadFile(filepath.Join(p.Dir, "master.key"))
+	p.OK(err)
+	key, err := hex.DecodeString(strings.TrimSpace(string(text)))
+	p.OK(err)
+	f, err := OpenFixture(p.Context(), store.Options{URL: cmp.Or(p.StoreURL, filepath.Join(p.Dir, "muster.db")), MasterKey: key})
+	p.OK(err)
+	p.Cleanup(func() { f.Close() })
+	return f
+}
+
+// A PowerSwitch is a machine that has only a power state.
+type PowerSwitch struct{ Off atomic.Bool }
+
+func (s *PowerSwitch) PoweredOn() bool { return !s.Off.Load() }
+
+func (s *PowerSwitch) PowerOn(string) error { s.Off.Store(false); return nil }
+
+func (s *PowerSwitch) PowerOff() error { s.Off.Store(true); return nil }
+
+// WaitForGrant waits until the node's newest grant is in the given state.
+func (p *Server) WaitForGrant(node string, state api.GrantState) (g api.Grant) {
+	p.Helper()
+	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+		all := MustCall(p, func(ctx context.Context) ([]api.Grant, error) { return p.Admin.NodeGrants(ctx, node) })
+		if g = all[len(all)-1]; g.State == state {
+			return g
+		}
+		if time.Now().After(end) {
+			p.Fatalf("grant did not reach state %s: %+v", state, g)
+		}
+		p.Advance(time.Second) // retries follow the control plane's clock
+	}
+}
+
+// WaitOnClock advances the control plane's clock, which retries follow, until check returns nil.
+func (p *Server) WaitOnClock(what string, check func() error) {
+	p.Helper()
+	for end := time.Now().Add(3 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
+		err := check()
+		if err == nil {
+			return
+		}
+		if time.Now().After(end) {
+			p.Fatalf("waiting for %s: %v", what, err)
+		}
+		p.Advance(time.Second)
+	}
+}
+
+// GrantAt returns a node's newest grant at a provider.
+func (p *Server) GrantAt(node, provider string) (newest api.Grant) {
+	p.Helper()
+	for _, g := range MustCall(p, func(ctx context.Context) ([]api.Grant, error) { return p.Admin.NodeGrants(ctx, node) }) {
+		if g.Provider == provider {
+			newest = g
+		}
+	}
+	return newest
+}
+
+func (p *Server) WaitForGrants(node string, state api.GrantState, providers ...string) {
+	p.Helper()
+	p.WaitOnClock("grants to be "+string(state), func() error {
+		for _, name := range providers {
+			if g := p.GrantAt(node, name); g.State != state {
+				return fmt.Errorf("%+v", g)
+			}
+		}
+		return nil
+	})
+}
+
+// WaitForOverdue waits until the status shows n overdue revocations.
+func (p *Server) WaitForOverdue(n int) {
+	p.Helper()
+	p.WaitOnClock(fmt.Sprint(n, " overdue revocations"), func() error {
+		s, err := p.Admin.FleetStatus(p.Context(), api.StatusFilter{})
+		if err == nil && s.AttentionTotals[string(api.AttentionRevocationOverdue)] != n {
+			err = fmt.Errorf("%+v", s.Attention)
+		}
+		return err
+	})
+}
+
+// An IdleProvider accepts every request.
+type IdleProvider struct{}
+
+func (IdleProvider) Check(context.Context, []string) error { return nil }
+
+func (IdleProvider) Exists(context.Context, string) (bool, error) { return false, nil }
+
+func (IdleProvider) Revoke(context.Context, provider.Role) error { return nil }
+
+func (IdleProvider) Create(_ context.Context, r provider.Role, _ func(context.Context) error) (string, error) {
+	return r.Secret, nil
+}
+
+func (p *Server) KeyHolder(node string) api.KeyHolder {
+	p.Helper()
+	all := MustCall(p, p.Admin.MasterKey).Holders
+	if i := slices.IndexFunc(all, func(h api.KeyHolder) bool { return h.NodeID == node }); i >= 0 {
+		return all[i]
+	}
+	return api.KeyHolder{}
+}
+
+func (p *Server) WantErrorText(err error, text string) {
+	p.Helper()
+	if err == nil || !strings.Contains(fmt.Sprintf("%v %+v", err, err), text) {
+		p.Fatalf("got %v, want a refusal with %q", err, text)
+	}
+}
+
+// SetEnrollmentImage adds a copy of from with the given name, kind and file roles,
+// and makes it the enrollment image.
+func (p *Server) SetEnrollmentImage(from api.Image, name string, kind api.ImageKind, roles ...string) {
+	p.Helper()
+	variant := api.ImageVariant{Arch: "amd64"}
+	for n, role := range roles {
+		file := from.Variants[0].Files[n]
+		file.Role = role
+		variant.Files = append(variant.Files, file)
+	}
+	_, err := p.Admin.AddImage(p.Context(), api.Image{Name: name, Kind: kind, Variants: []api.ImageVariant{variant}})
+	p.OK(err)
+	policy := MustCall(p, p.Admin.BootPolicy)
+	policy.EnrollmentImage = &api.ImageRef{Name: name}
+	_, err = p.Admin.SetBootPolicy(p.Context(), policy)
+	p.OK(err)
+}
+
+// Ada is the operator in these tests.

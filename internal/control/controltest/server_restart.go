@@ -1,0 +1,158 @@
+package controltest
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/recovery"
+)
+
+// Stopped closes the control plane and returns the configuration that opens it again.
+func (p *Server) Stopped() control.Config {
+	p.OK(p.Control.Close())
+	if p.StoreURL == "" {
+		return control.Config{Dir: p.Dir, Store: filepath.Join(p.Dir, "muster.db")}
+	}
+	return control.Config{Dir: p.Dir, Store: p.StoreURL}
+}
+
+func (p *Server) ExecSQL(store, text string) {
+	p.Helper()
+	driver := "sqlite"
+	if p.StoreURL != "" {
+		driver = "pgx"
+	}
+	db, err := sql.Open(driver, store)
+	p.OK(err)
+	defer db.Close()
+	_, err = db.Exec(text)
+	p.OK(err)
+}
+
+// RestartWithSystemClock restarts the control plane with its real clock, on a system whose
+// clock is ahead by the returned offset.
+func (p *Server) RestartWithSystemClock(initial time.Duration) *atomic.Int64 {
+	offset := new(atomic.Int64)
+	offset.Store(int64(initial))
+	p.OK(p.Control.Close())
+	p.systemClock = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
+	p.Start()
+	return offset
+}
+
+// Attention returns the messages of the status items of one kind.
+func (p *Server) Attention(kind api.AttentionKind) string {
+	p.Helper()
+	s, err := p.Control.As(api.SystemCaller).FleetStatus(p.Context(), api.StatusFilter{})
+	p.OK(err)
+	var messages []string
+	for _, item := range s.Attention {
+		if item.Kind == kind {
+			messages = append(messages, item.Message)
+		}
+	}
+	return strings.Join(messages, "\n")
+}
+
+// WhileStopped stops the control plane, calls f, starts it again and reconnects the admin and
+// the agents.
+func (p *Server) WhileStopped(f func(), agents ...*Agent) {
+	p.Helper()
+	p.OK(p.Control.Close())
+	f()
+	p.Start()
+	tok := MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Anonymous.Login(ctx, p.FirstLogin) })
+	p.Admin = p.Anonymous.WithToken(tok.Token)
+	p.Full = p.Admin // for declare, because keys are refused in recovery mode
+	for _, h := range agents {
+		var err error
+		h.C, err = client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
+		p.OK(err)
+		p.Cleanup(h.C.Close)
+	}
+}
+
+// CopyDatabase copies the database of a stopped control plane, and returns a function that puts
+// the copy back. On PostgreSQL that works while the control plane runs, like a failover.
+func (p *Server) CopyDatabase() (restore func()) {
+	if p.StoreURL == "" {
+		file := filepath.Join(p.Dir, "muster.db")
+		content, err := os.ReadFile(file)
+		p.OK(err)
+		return func() { p.OK(os.WriteFile(file, content, 0o600)) }
+	}
+	pg := ClusterOrSkip(p)
+	u, err := url.Parse(p.StoreURL)
+	p.OK(err)
+	name := strings.TrimPrefix(u.Path, "/")
+	exec := func(format string) {
+		_, err := pg.Admin.Exec(fmt.Sprintf(format, name))
+		p.OK(err)
+	}
+	exec("CREATE DATABASE %[1]s_copy TEMPLATE %[1]s")
+	return func() {
+		exec("DROP DATABASE %s WITH (FORCE)")
+		exec("CREATE DATABASE %[1]s TEMPLATE %[1]s_copy")
+	}
+}
+
+// ForgetHistory makes the state directory as old as the database, as restoring a whole machine does.
+func (p *Server) ForgetHistory() { p.OK(os.RemoveAll(filepath.Join(p.Dir, "history"))) }
+
+func (p *Server) Recovery() api.Recovery {
+	p.Helper()
+	return MustCall(p, p.Admin.Recovery)
+}
+
+// EnterRecovery does what musterd restore does to the database.
+func (p *Server) EnterRecovery() {
+	s := p.OpenStore()
+	p.OK(ErrorOf(s.Recovery.EnterRecovery(p.Context(), p.Clock(), api.SystemCaller, recovery.Evidence{Cause: "the database was restored"})))
+	p.OK(s.Close())
+}
+
+// Replica starts a second control plane on the same database.
+func (p *Server) Replica() *Server {
+	p.Helper()
+	q := &Server{TB: p.TB, Dir: p.TempDir(), StoreURL: p.StoreURL, Logged: new(LockedBuffer), Now: p.Clock()}
+	key, err := os.ReadFile(filepath.Join(p.Dir, "master.key"))
+	p.OK(err)
+	p.OK(os.WriteFile(filepath.Join(q.Dir, "master.key"), key, 0o600))
+	q.Start()
+	if _, err := control.ReadFirstLogin(q.Dir); !errors.Is(err, fs.ErrNotExist) {
+		p.Errorf("the second control plane created another first operator: %v", err)
+	}
+	q.Secrets = p.Secrets
+	q.Login()
+	q.booterKey, q.EnrollKey = p.booterKey, p.EnrollKey
+	q.ConnectBooter()
+	return q
+}
+
+func (p *Server) PollUntil(what string, condition func() bool) {
+	p.Helper()
+	for end := time.Now().Add(3 * time.Minute); !condition(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(end) {
+			p.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
+func (p *Server) RestartAndLogin() {
+	p.Helper()
+	p.OK(p.Control.Close())
+	p.Start()
+	p.Login()
+}

@@ -1,0 +1,7 @@
+package events
+
+import "context"
+
+func (s *Service) SaveDueRefusals(ctx context.Context) error {
+	return s.saveRefusals(ctx, s.refusals.TakeDue)
+}

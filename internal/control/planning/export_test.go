@@ -1,0 +1,7 @@
+package planning
+
+import "muster.internal/api"
+
+func (s *Service) Loop() *planLoop { return s.loop }
+
+func (s *Service) SetReport(r api.PlanReport) { s.loop.SetReport(r) }

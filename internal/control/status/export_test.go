@@ -1,0 +1,3 @@
+package status
+
+func (s *Service) Cache() *statusCache { return s.cache }

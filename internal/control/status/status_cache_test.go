@@ -1,0 +1,89 @@
+package status_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/presence"
+	"muster.internal/internal/control/status"
+)
+
+// Connections come and go without a write to the database.
+func TestStatusFollowsConnections(t *testing.T) {
+	f := NewReplicaPair(t)
+	expect := func(when, state string) {
+		t.Helper()
+		if s := f.Status(); s.Nodes[state] != 1 {
+			t.Errorf("%s: nodes %v, want 1 %s", when, s.Nodes, state)
+		}
+	}
+	connect := func() {
+		poll, err := f.A.Core.Presence.BeginPoll(f.A.Core.Now, f.Node.NodeID, api.LinkPoll{Capability: api.Capability}, 0)
+		f.OK(err)
+		poll.End()
+		f.A.Core.Presence.MarkSaved(f.Now(), f.A.Core.Presence.UnsavedNodes(f.Now()))
+	}
+	expect("at first", "disconnected")
+	connect()
+	expect("after a poll", "connected")
+	f.Advance(2 * presence.Grace)
+	expect("after a silence", "disconnected")
+	connect()
+	expect("after another poll", "connected")
+}
+
+func TestStatusOfLargeFleet(t *testing.T) {
+	f := NewReplicaPair(t)
+	cache, admin, ctx := f.A.Status.Cache(), f.A.As(Root), t.Context()
+	cache.SmallFleet, cache.Refreshing = 0, true // the test runs the background refresh itself
+	read := f.Now()
+	f.Status()
+
+	// No build can run, and yet operators see their changes to a machine.
+	cache.Building <- struct{}{}
+	f.Advance(10 * time.Second)
+	brief, stop := context.WithTimeout(ctx, 20*time.Second)
+	defer stop()
+	if _, err := admin.MachineView(brief, "DELETED"); !api.IsCode(err, api.CodeNotFound) {
+		t.Errorf("looking up a machine that does not exist waited for a build: %v", err)
+	}
+	f.ImportMachine("LATER")
+	_, err := admin.LabelNode(ctx, f.Node.NodeID, api.LabelChange{Set: map[string]string{"rack": "r7"}})
+	f.OK(err)
+	page, err := admin.MachineViews(ctx, api.MachineViewFilter{})
+	if err != nil || len(page.Items) != 1 || page.Items[0].Rack != "r7" || !page.AsOf.Equal(read) {
+		t.Errorf("got %+v, %v; want the new label, without the import, as of the first read", page, err)
+	}
+	_, err = admin.TransitionNode(ctx, f.Node.NodeID, "no_provision")
+	f.OK(err)
+	if s := f.Status(); s.Machines["no_provision"] != 1 || len(s.Machines) != 1 {
+		t.Errorf("after a cordon: machines %v", s.Machines)
+	}
+	impatient, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
+	defer cancel()
+	if _, err := cache.GetCurrent(impatient); err == nil {
+		t.Error("got a current snapshot without a build")
+	}
+	<-cache.Building
+
+	if d, err := admin.MachineView(ctx, "LATER"); err != nil || d.Status != api.MachineExpected {
+		t.Errorf("a machine that is newer than the snapshot: %+v, %v", d, err)
+	}
+	f.ImportMachine("LATER2")
+	f.Advance(status.MaxStatusAge + time.Second)
+	if s := f.Status(); s.Machines["expected"] != 2 || !s.AsOf.Equal(f.Now()) {
+		t.Errorf("an old snapshot was served: %+v", s)
+	}
+
+	f.ImportMachine("LATER3")
+	cache.Refreshing = false
+	for deadline := time.Now().Add(time.Minute); f.Status().Machines["expected"] != 3; {
+		if time.Now().After(deadline) {
+			t.Fatal("the background refresh never ran")
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+}

@@ -1,0 +1,284 @@
+package store_test
+
+import (
+	"database/sql"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pressly/goose/v3"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/webhooks"
+)
+
+var update = flag.Bool("update", false, "rewrite golden files; existing schema fixtures are never overwritten")
+
+// unmigrated runs a test on a new, unmigrated database of each engine.
+func unmigrated(t *testing.T, f func(t *testing.T, shared bool, url func(testing.TB) string)) {
+	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(t, false, EmptySQLite) })
+	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(t, true, emptyPostgres) })
+}
+
+// loadFixture migrates a database to a past version, loads a fixture into it, and returns its
+// rows. Fixtures are portable SQL, except that binary values use SQLite's x'00' syntax.
+func loadFixture(t testing.TB, shared bool, url string, version int64, text string) (rows map[string][]row) {
+	t.Helper()
+	if err := db.WithMigrator(t.Context(), url, func(p *goose.Provider, db *sql.DB) {
+		if _, err := p.UpTo(t.Context(), version); err != nil {
+			t.Fatal(err)
+		}
+		if shared {
+			text = regexp.MustCompile(`x'([0-9a-f]*)'`).ReplaceAllString(text, `'\x$1'`)
+		}
+		if _, err := db.Exec("BEGIN;\n" + text + "COMMIT"); err != nil {
+			t.Fatal(err)
+		}
+		rows = fixtureRows(t, db, text)
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return rows
+}
+
+// fixtureRows returns the rows of every table that a fixture inserts into.
+func fixtureRows(t testing.TB, db *sql.DB, text string) map[string][]row {
+	t.Helper()
+	rows := map[string][]row{}
+	for _, m := range regexp.MustCompile(`(?m)^INSERT INTO (\w+) `).FindAllStringSubmatch(text, -1) {
+		if rows[m[1]] == nil {
+			rows[m[1]] = rowsOf(t, db, m[1])
+		}
+	}
+	return rows
+}
+
+// schemaVersions returns the version of each migration.
+func schemaVersions(t testing.TB) (versions []int64) {
+	t.Helper()
+	for _, file := range Must[[]string](t)(fs.Glob(db.Migrations, "migrations/*.sql")) {
+		versions = append(versions, Must[int64](t)(goose.NumericComponent(file)))
+	}
+	return versions
+}
+
+func fixturePath(version int64) string { return fmt.Sprintf("testdata/schema-%05d.sql", version) }
+
+// TestWriteFixture writes the fixture for the current schema (go test
+// ./internal/control/store -run WriteFixture -update), so that later versions can be
+// tested against it. It never overwrites a fixture.
+func TestWriteFixture(t *testing.T) {
+	file := fixturePath(slices.Max(schemaVersions(t)))
+	if _, err := os.Stat(file); err == nil || !*update {
+		t.Skip("the fixture exists; to regenerate it for an unreleased schema, delete it first")
+	}
+	s, err := OpenFixture(t.Context(), store.Options{URL: SQLiteURL(t), MasterKey: MasterKey, Rand: rand.NewChaCha8([32]byte{1})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	fillAllTables(t, s)
+	var out strings.Builder
+	out.WriteString("DELETE FROM audit_head;\nDELETE FROM blueprint_target;\n")
+	db := RawDB(t, s)
+	// Write referenced tables first.
+	written := map[string]bool{}
+	for _, table := range append([]string{"master_key", "installation_keys", "operators", "registrations", "nodes", "install_logs", "providers"}, Tables...) {
+		if written[table] {
+			continue
+		}
+		written[table] = true
+		rows := rowsOf(t, db, table)
+		if len(rows) == 0 {
+			t.Errorf("%s is empty: the fixture data must include a row for it", table)
+		}
+		for _, r := range rows {
+			var values []string
+			for _, c := range r.columns {
+				values = append(values, r.values[c])
+			}
+			fmt.Fprintf(&out, "INSERT INTO %s (%s) VALUES (%s);\n", table, strings.Join(r.columns, ", "), strings.Join(values, ", "))
+		}
+	}
+	if !t.Failed() {
+		if err := os.WriteFile(file, []byte(out.String()), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// row is a table row, with each value as a SQLite literal.
+type row struct {
+	columns []string
+	values  map[string]string
+}
+
+func rowsOf(t testing.TB, db *sql.DB, table string) (all []row) {
+	t.Helper()
+	rows, err := db.Query("SELECT * FROM " + table)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer rows.Close()
+	types, err := rows.ColumnTypes()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for rows.Next() {
+		r, vs := row{values: map[string]string{}}, make([]any, len(types))
+		for i := range vs {
+			vs[i] = new(any)
+		}
+		if err := rows.Scan(vs...); err != nil {
+			t.Fatal(err)
+		}
+		for i, c := range types {
+			value := *vs[i].(*any)
+			if n, ok := value.(int64); ok && strings.EqualFold(c.DatabaseTypeName(), "boolean") {
+				value = n != 0
+			}
+			r.columns = append(r.columns, c.Name())
+			r.values[c.Name()] = sqlLiteral(value)
+		}
+		all = append(all, r)
+	}
+	if err := rows.Err(); err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+func sqlLiteral(v any) string {
+	switch v := v.(type) {
+	case nil:
+		return "NULL"
+	case []byte:
+		return fmt.Sprintf("x'%x'", v)
+	case bool:
+		return fmt.Sprint(v)
+	case int64:
+		return fmt.Sprint(v)
+	case string:
+		return "'" + strings.ReplaceAll(v, "'", "''") + "'"
+	}
+	return "'" + fmt.Sprint(v) + "'"
+}
+
+// fillAllTables performs enough operations to give every table a row.
+func fillAllTables(t testing.TB, s *Fixture) {
+	t.Helper()
+	ctx := t.Context()
+	SetUpSite(t, s)
+	Must[bool](t)(s.Auth.CreateFirstOperator(ctx, StartTime, "ada", "correct horse battery"))
+	Must[api.Token](t)(s.Auth.LoginWithPassword(ctx, StartTime, "", api.Login{Name: "ada", Password: "correct horse battery"}))
+	MustSucceed(t, s.AddFirstAuthority(ctx, StartTime, store.Authority{Generation: 1, Certificate: []byte("a certificate"), Key: []byte("a key")}))
+	key := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeBooter}))
+	if err := s.Netboot.AuthorizeBooter(ctx, StartTime, api.Caller{KeyID: key.ID, Scope: key.Scope}, "b1"); err != nil {
+		t.Fatal(err)
+	}
+	AnnounceAndSurvey(t, s, MachineNo(1), StartTime)
+	CompleteSetup(t, s, MachineNo(1), StartTime)
+	AnnounceAndSurvey(t, s, MachineNo(2), StartTime)
+	Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, MachineNo(2).UUID, NewApproval(t, s, MachineNo(2), StartTime)))
+	Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, MachineNo(3).RegisterRequest()))
+	if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+		t.Fatal(err)
+	}
+	fillLaterTables(t, s)
+}
+
+// fillLaterTables fills the tables that were added after the first schema.
+func fillLaterTables(t testing.TB, s *Fixture) {
+	t.Helper()
+	ctx := t.Context()
+	Must[api.Window](t)(s.At(StartTime, Ada).OpenWindow(ctx, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
+	IssueToken(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
+	Must[api.AgentPackage](t)(s.Images.SavePackage(ctx, StartTime, Ada, api.PackageRef{Version: "1.0.0", Arch: "amd64", Format: api.DebPackage},
+		api.PackageFile{Name: "muster-host_1.0.0_amd64.deb", Digest: "sha256:" + strings.Repeat("1", 64), Size: 1}))
+	if err := s.Images.KeepBlobs(ctx, StartTime, StartTime.Add(time.Hour), "sha256:"+strings.Repeat("0", 64)); err != nil {
+		t.Fatal(err)
+	}
+	Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, MachineNo(1).UUID, api.RootPassword{Password: "a root password"}))
+	Must[api.SharedIdentity](t)(s.At(StartTime, Ada).AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
+	if err := s.Netboot.SaveTraces(ctx, StartTime, BooterCaller, "b1", []api.BootTrace{{MAC: MachineNo(1).MAC, At: StartTime, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
+		t.Fatal(err)
+	}
+	Must[api.ImportedMachines](t)(s.At(StartTime, Ada).ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{
+		{Serial: MachineNo(4).Serial, Hostname: "box4"}, {Serial: "ABC123", MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "web9", Rack: "r9"}}}))
+	SetUpNode(t, s, MachineNo(4), StartTime)
+	gone := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(4).UUID))
+	Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
+	node := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
+	ExerciseLink(t, s, node)
+	ConfirmBMC(t, s, MachineNo(1).UUID)
+	if err := s.Power.PutSerialInput(ctx, StartTime, Ada, Must[power.SerialSession](t)(s.Power.OpenSerialSession(ctx, StartTime, Ada, MachineNo(1).UUID, api.SerialConsoleRequest{})).ID, api.SerialInput{Data: []byte("root\r")}); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.At(StartTime, api.Caller{NodeID: node}).LinkHardware(ctx, HardwareWith(MachineNo(1), PoolDisks(MachineNo(1))...)); err != nil {
+		t.Fatal(err)
+	}
+	Must[api.FirmwareMinimum](t)(s.At(StartTime, Ada).SetFirmwareMinimum(ctx, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
+	Must[api.Node](t)(s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+	Must[api.Secret](t)(s.At(StartTime, Ada).SetSecret(ctx, "key", api.SecretValue{Value: "a secret"}))
+	Must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, StartTime, Ada, node, DeclarationWithSecret("key")))
+	InsertPlacement(t, s, node, "p1", "service", "placed")
+	Must[api.Provider](t)(s.Grants.SaveProvider(ctx, StartTime, Ada, AppProvider))
+	Must[api.Grant](t)(s.At(StartTime, Ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+	Must[api.Claim](t)(s.At(StartTime, Ada).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"}))
+	Must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRekey))
+	Must[api.ModuleVersion](t)(s.At(StartTime, Ada).AddModule(ctx, api.AddModuleRequest{Module: MotdModule("hello")}))
+	b := ChildBlueprint(nil, "b1", []string{node}, []string{"p2 placed"})
+	b.Nodes[0].Generation = 3 // after the declarations above
+	b.Rollouts = []api.Rollout{{ID: "r1", Kind: api.RolloutModule, State: api.RolloutCompleted, Module: "web", To: api.Revision{Version: 1}, StartedAt: StartTime, ProgressAt: StartTime}}
+	s.MustSetTarget(t, b)
+	ExecSQL(t, s, "INSERT INTO secret_pins VALUES ('"+node+"', 'key', 1)")
+	Must[api.Secret](t)(s.At(StartTime, Ada).SetSecret(ctx, "key", api.SecretValue{Value: "a newer secret"}))
+	domain := "rack"
+	Must[api.QuorumPolicy](t)(s.At(StartTime, Ada).SetQuorumPolicy(ctx, api.QuorumPolicyChange{Enabled: new(true), Label: &domain, RecoveryKey: new(RecoveryKey)}))
+	Must[api.QuorumAssignment](t)(s.At(StartTime, api.Caller{NodeID: node}).LinkQuorum(ctx, api.QuorumReport{Key: make([]byte, 32), Addresses: []string{"10.0.0.1:7443"}}))
+	if err := s.Quorums.AssignQuorums(ctx, StartTime); err != nil {
+		t.Fatal(err)
+	}
+	Must[api.Budget](t)(s.At(StartTime, Ada).SetBudget(ctx, api.BudgetChange{Domain: &domain}))
+	Must[api.DeliveryFailure](t)(s.Planning.RecordDeliveryFailure(ctx, StartTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))
+	Must[api.CreatedWebhook](t)(s.Webhooks.SaveWebhook(ctx, StartTime, Ada, api.AddWebhookRequest{Name: "alerts", URL: "https://example.net/events", Kinds: []string{"node"}}))
+	Must[api.WebhookDelivery](t)(s.At(StartTime, Ada).TestWebhook(s.NewIdempotencyKey(Ada, "k1", nil, "e1").Bind(ctx), "alerts"))
+	if err := s.Write(ctx, "losing a placement", StartTime, api.SystemCaller, func(t *store.Tx) error {
+		return webhooks.QueueHookCall(t, webhooks.HookCall{ID: "p9.1", Module: "db", URL: "https://example.net/gone", PlacementID: "p9", NodeID: node, Body: []byte("{}")})
+	}); err != nil {
+		t.Fatal(err)
+	}
+	ExecSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
+	Must[string](t)(s.Delivery.OpenLogStream(ctx, StartTime, Ada, Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Node, "", api.LogRequest{Tail: 10}))
+	if err := s.Delivery.SaveLogExcerpts(ctx, StartTime, node, delivery.HealthExcerpts, delivery.LogExcerpts{"p1": {"db: out of memory"}}); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.SaveReplica(ctx, api.Replica{ID: "r1", Host: "cp1", URL: "https://cp1:8443", Version: "1", StartedAt: StartTime, LastSeen: StartTime}); err != nil {
+		t.Fatal(err)
+	}
+	ExecSQL(t, s, `INSERT INTO key_holders VALUES ('`+node+`', 'allowed', 1, 'operator:admin', '', '', '')`)
+	ExecSQL(t, s, `INSERT INTO machine_erasures VALUES ('`+node+`', 'u1', FALSE, '{"ended_at":"2026-01-01T00:00:00Z"}')`)
+	ExecSQL(t, s, `INSERT INTO erasures VALUES ('e1', '`+node+`', 'wwn 1', 'X1', 'canceled', 1, NULL, '{"erasure_id":"e1","state":"canceled"}')`)
+	ExecSQL(t, s, "INSERT INTO recovery VALUES (1, FALSE, 2, 'the database was restored', 1, 1, '', '', FALSE)")
+	ExecSQL(t, s, `INSERT INTO lost_changes VALUES ('ab', 2, '{"seq":2}')`)
+	ExecSQL(t, s, "INSERT INTO node_holds VALUES ('"+node+"', 1, -1, TRUE, FALSE, NULL)")
+	first := Must[[]api.AuditEntry](t)(s.AuditAfter(ctx, 0, "", 1))
+	if err := s.Events.RecordAuditArchive(ctx, StartTime, db.Archive{First: 1, Last: 1, Hash: first[0].Hash, Digest: "sha256:" + first[0].Hash}, first); err != nil {
+		t.Fatal(err)
+	}
+	ExecSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+MachineNo(1).UUID+"', 'vm', 'theirs', 1, NULL, '')")
+	ExecSQL(t, s, "INSERT INTO distinct_machines VALUES ('"+MachineNo(1).UUID+"', '"+MachineNo(8).UUID+"')")
+}

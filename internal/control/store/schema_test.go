@@ -1,0 +1,168 @@
+package store_test
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/registration"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// A released migration must never change, so its digest is recorded. To add a new
+// file's digest, run go test -run Released -update.
+func TestReleasedMigrationsNeverChange(t *testing.T) {
+	files, err := fs.Glob(db.Migrations, "migrations/*.sql")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var lines []string
+	for _, f := range files {
+		b, err := fs.ReadFile(db.Migrations, f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		sum := sha256.Sum256(b)
+		lines = append(lines, hex.EncodeToString(sum[:])+"  "+path.Base(f))
+	}
+	have := strings.Join(lines, "\n") + "\n"
+	const golden = "testdata/migrations.sha256"
+	if *update {
+		if err := os.WriteFile(golden, []byte(have), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want, err := os.ReadFile(golden)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if string(want) != have {
+		t.Errorf("a released migration was modified:\n%s\nwant\n%s", have, want)
+	}
+}
+
+// A database that was written with any schema opens, is consistent and accepts writes. Every
+// schema's fixture is kept, and a new migration needs a new one.
+func TestEverySchemaOpens(t *testing.T) {
+	t.Parallel()
+	for _, version := range schemaVersions(t) {
+		text, err := os.ReadFile(fixturePath(version))
+		if err != nil {
+			t.Errorf("schema %d has no fixture: go test ./internal/control/fleet -run WriteFixture -update makes one (%v)", version, err)
+			continue
+		}
+		t.Run(fmt.Sprint(version), func(t *testing.T) {
+			t.Parallel()
+			unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
+				url := at(t)
+				before := loadFixture(t, shared, url, version, string(text))
+				s := NewFixture(t, url)
+				CheckStore(t, s)
+				checkRowsSurvived(t, before, s)
+				ctx, b := t.Context(), MachineNo(1)
+				if st := StateOf(t, s, b.UUID); st != api.Approved {
+					t.Fatalf("%s: %s", b.UUID, st)
+				}
+				if key := Must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, "move")).Key; len(key) != 32 {
+					t.Errorf("its ticket key has %d bytes", len(key))
+				}
+				AnnounceAndSurvey(t, s, MachineNo(40), StartTime)
+				CompleteSetup(t, s, MachineNo(40), StartTime)
+				Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
+				CheckStore(t, s)
+			})
+		})
+	}
+}
+
+// The database rejects a value that a CHECK constraint does not list.
+func TestCheckConstraintRejectsUnknownEvidenceKind(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ExecSQL(t, s, "INSERT INTO evidence VALUES ('mac', '1', 'm')")
+		if _, err := RawDB(t, s).Exec("INSERT INTO evidence VALUES ('nose', '2', 'm')"); err == nil {
+			t.Error("evidence of an unknown kind was accepted")
+		}
+	})
+}
+
+// checkRowsSurvived checks that every row from before the migration still exists with
+// the same value in each of its original columns.
+func checkRowsSurvived(t *testing.T, before map[string][]row, s *Fixture) {
+	t.Helper()
+	db := RawDB(t, s)
+	for table, rows := range before {
+		after := rowsOf(t, db, table)
+		for _, prev := range rows {
+			if !slices.ContainsFunc(after, func(current row) bool {
+				for c, v := range prev.values {
+					// A missing column reads as "", which is not a SQL literal.
+					if current.values[c] != v {
+						return false
+					}
+				}
+				return true
+			}) {
+				t.Errorf("%s: lost or changed: %v", table, prev.values)
+			}
+		}
+	}
+}
+
+// A database constraint rejects a second live registration for a node, independently of
+// the code.
+func TestNodeHasOneLiveRegistration(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		SetUpNode(t, s, MachineNo(1), StartTime)
+		SetUpNode(t, s, MachineNo(2), StartTime)
+		node := Must[api.Registration](t)(s.Registration.Registration(t.Context(), MachineNo(1).UUID)).NodeID
+		take := "UPDATE registrations SET node_id = '" + node + "' WHERE server_uuid = '" + MachineNo(2).UUID + "'"
+		_, err := RawDB(t, s).Exec(take)
+		if err == nil || !s.IsUniqueViolation(err) {
+			t.Fatalf("a second live registration of a node: %v", err)
+		}
+		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(t.Context(), MachineNo(1).UUID, lifecycle.Disable))
+		ExecSQL(t, s, take)
+	})
+}
+
+// TestReusedDatabaseIsEmpty checks that a reused PostgreSQL database keeps nothing
+// from the previous test.
+func TestReusedDatabaseIsEmpty(t *testing.T) {
+	s := NewFixture(t, emptyPostgres(t))
+	db := RawDB(t, s)
+	want := DumpDB(t, db)
+	fillAllTables(t, s)
+	if err := EmptyDatabase(db); err != nil {
+		t.Fatal(err)
+	}
+	if have := DumpDB(t, db); have != want {
+		t.Errorf("left behind:\n%s\nwant\n%s", have, want)
+	}
+	rows, err := db.Query(`SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename NOT IN ('goose_db_version', 'master_key', 'installation_keys')`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer rows.Close()
+	for rows.Next() {
+		var table string
+		if err := rows.Scan(&table); err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Contains(Tables, table) {
+			t.Errorf("table %s is missing from the list of tables that are emptied, dumped and compared", table)
+		}
+	}
+	if err := rows.Err(); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,179 @@
+package store_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// fieldOf returns a validation error's single field and message, or else the whole
+// error.
+func fieldOf(err error) string {
+	if p, ok := err.(*api.Problem); ok && len(p.Errors) == 1 {
+		return p.Errors[0].Field + ": " + p.Errors[0].Message
+	}
+	return err.Error()
+}
+
+// wantRejected checks that each call is rejected as invalid, names the field that its key
+// starts with, and writes nothing.
+func wantRejected(t *testing.T, s *Fixture, reason string, calls map[string]func() error) {
+	t.Helper()
+	db := RawDB(t, s)
+	before := DumpDB(t, db)
+	for name, call := range calls {
+		err := call()
+		if err == nil || !api.IsCode(err, api.CodeInvalid) {
+			t.Errorf("%s: %v", name, err)
+			continue
+		}
+		field, _, _ := strings.Cut(name, ",")
+		if text := fieldOf(err); !strings.HasPrefix(text, field+": ") || !strings.Contains(text, reason) {
+			t.Errorf("%s: %s", name, text)
+		}
+	}
+	if DumpDB(t, db) != before {
+		t.Errorf("a rejected call (%s) changed the database", reason)
+	}
+}
+
+// An IPv6 address is rejected in every field and in every notation.
+func TestIPv6IsRejected(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		SetUpSite(t, s)
+		AnnounceAndSurvey(t, s, MachineNo(1), StartTime)
+		mac := MachineNo(1).MAC
+		for _, a := range []string{"fd00::1", "::ffff:10.77.0.5", "fe80::1%eth0", "[fd00::1]", "2001:db8:0:0:0:0:0:1"} {
+			network := func(change func(*api.AdminNetwork)) func() error {
+				return func() error {
+					p := SitePolicy()
+					change(&p.Networks[0])
+					_, err := s.At(StartTime, Ada).SetBootPolicy(ctx, p)
+					return err
+				}
+			}
+			record := func(n api.Networking) func() error {
+				return func() error {
+					_, err := s.At(StartTime, Ada).SetBootRecord(ctx, mac, api.BootChange{Networking: &n})
+					return err
+				}
+			}
+			wantRejected(t, s, "IPv6", map[string]func() error{
+				"networks[0].prefix":       network(func(n *api.AdminNetwork) { n.Prefix = a + "/64" }),
+				"networks[0].start":        network(func(n *api.AdminNetwork) { n.Start = a }),
+				"networks[0].end":          network(func(n *api.AdminNetwork) { n.End = a }),
+				"networks[0].gateway":      network(func(n *api.AdminNetwork) { n.Gateway = a }),
+				"networks[0].resolvers[1]": network(func(n *api.AdminNetwork) { n.Resolvers = []string{"10.77.0.1", a} }),
+				"networks[0].giaddrs[0]":   network(func(n *api.AdminNetwork) { n.Giaddrs = []string{a} }),
+				"networking.address":       record(api.Networking{Address: a + "/64"}),
+				"networking.address, bare": record(api.Networking{Address: a}),
+				"networking.gateway":       record(api.Networking{Gateway: a}),
+				"networking.resolvers[0]":  record(api.Networking{Resolvers: []string{a}}),
+			})
+		}
+	})
+}
+
+// A MAC address that no NIC can have is rejected in every field.
+func TestInvalidMACIsRejected(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		SetUpSite(t, s)
+		b := MachineNo(1)
+		AnnounceAndSurvey(t, s, b, StartTime)
+		hostname := api.BootChange{Networking: &api.Networking{Hostname: "web1"}}
+		for mac, reason := range map[string]string{"00:00:00:00:00:00": "all zeros", "ff-ff-ff-ff-ff-ff": "broadcast", "0100.5e00.00fb": "multicast", "33:33:0:0:0:1": "multicast"} {
+			calls := map[string]func() error{
+				"mac, read": func() error { _, err := s.Netboot.BootRecord(ctx, mac); return err },
+				"mac, set":  func() error { _, err := s.At(StartTime, Ada).SetBootRecord(ctx, mac, hostname); return err },
+				"mac, sighting": func() error {
+					_, err := s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: mac}})
+					return err
+				},
+				"mac, conflicting machines": func() error { _, err := s.Registration.ConflictingMachines(ctx, mac); return err },
+				"value, shared": func() error {
+					_, err := s.At(StartTime, Ada).AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedMAC, Value: mac})
+					return err
+				},
+				"value, shared, remove": func() error { return s.At(StartTime, Ada).RemoveSharedIdentity(ctx, api.SharedMAC, mac) },
+				"mac, announcement": func() error {
+					a := b.Announcement("s2")
+					a.MAC = mac
+					_, err := s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, a)
+					return err
+				},
+			}
+			for _, e := range []api.Event{lifecycle.Enroll, lifecycle.Decommission, lifecycle.Reactivate} {
+				calls["mac, "+string(e)] = func() error { _, err := s.At(StartTime, Ada).TransitionBootRecord(ctx, mac, e); return err }
+			}
+			wantRejected(t, s, reason, calls)
+		}
+		for prefix, reason := range map[string]string{"01:00:5e": "multicast", "ff:ff": "multicast"} {
+			wantRejected(t, s, reason, map[string]func() error{
+				"allow[0].mac_prefix": func() error {
+					p := SitePolicy()
+					p.Allow = []api.AllowEntry{{MACPrefix: prefix}}
+					_, err := s.At(StartTime, Ada).SetBootPolicy(ctx, p)
+					return err
+				},
+			})
+		}
+		// A machine may report such an address for an unconfigured NIC. It is ignored,
+		// and the rest of the report is accepted.
+		for _, mac := range []string{"00:00:00:00:00:00", "01:00:5e:00:00:fb"} {
+			a := b.Announcement("s3")
+			a.Sysinfo = b.SysinfoWithNIC(mac)
+			Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, a))
+			if r := Must[api.Registration](t)(s.Registration.Registration(ctx, b.UUID)); len(r.MACs) != 1 {
+				t.Errorf("%v", r.MACs)
+			}
+		}
+		CheckStore(t, s)
+	})
+}
+
+// Setting networking without a reserved address fails and names the remedy. With one it
+// succeeds and keeps the address.
+func TestNetworkingRequiresAddress(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		SetUpSite(t, s)
+		b := MachineNo(1)
+		hostname := api.BootChange{Networking: &api.Networking{Hostname: "web1", Gateway: "10.77.0.2"}}
+		_, err := s.At(StartTime, Ada).SetBootRecord(ctx, b.MAC, hostname)
+		WantCode(t, err, api.CodeConflict)
+		if !strings.Contains(err.Error(), "muster boot enroll "+b.MAC) || strings.Contains(err.Error(), "networking.address") {
+			t.Error(err)
+		}
+		if r := Must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, b.MAC)); !r.Synthesized {
+			t.Errorf("a rejected change created %+v", r)
+		}
+		had := Must[api.BootRecord](t)(s.At(StartTime, Ada).TransitionBootRecord(ctx, b.MAC, lifecycle.Enroll))
+		got := Must[api.BootRecord](t)(s.At(StartTime, Ada).SetBootRecord(ctx, b.MAC, hostname))
+		if got.Address != had.Address || got.Networking.Address != had.Networking.Address || got.Networking.Hostname != "web1" || got.Networking.Gateway != "10.77.0.2" {
+			t.Errorf("%+v, %+v", got, got.Networking)
+		}
+	})
+}
+
+// A validation error for a shared identity names the offending field.
+func TestInvalidSharedIdentityNamesField(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		add := func(kind, value string) func() error {
+			return func() error {
+				_, err := s.At(StartTime, Ada).AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedKind(kind), Value: value})
+				return err
+			}
+		}
+		wantRejected(t, s, "uuid, serial, mac", map[string]func() error{
+			"kind": add("ip", "10.0.0.1"), "kind, empty": add("", "x"),
+			"kind, remove": func() error { return s.At(StartTime, Ada).RemoveSharedIdentity(ctx, "nic", "x") },
+		})
+		wantRejected(t, s, "UUID", map[string]func() error{"value": add("uuid", "x")})
+	})
+}
