@@ -23,7 +23,8 @@ build: ## build the four static programs into bin/
 test: ## the Go tests, on both databases and in a browser; first installs what they need
 	@echo 'The tests need PostgreSQL, Chromium, npm and a few small tools. Missing ones are installed with apt-get.'
 	@scripts/packages
-	go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) ./... # some packages mostly wait
+	@# Some packages mostly wait, so more of them run than there are CPUs. The slowest start first.
+	go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) ./internal/control/... ./...
 
 check: ## gofmt, vet, staticcheck and cross builds
 	@bad=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "not gofmt-clean: $$bad"; exit 1; }

@@ -1,13 +1,59 @@
 package muster_test
 
 import (
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
+
+// A system test without a part would run in "make test", or never. scripts/suite itself rejects a
+// test with two parts.
+func TestEverySystemTestHasOnePart(t *testing.T) {
+	if _, err := os.Stat(".git"); err != nil {
+		t.Skip("scripts/suite needs a git checkout")
+	}
+	out, err := exec.Command("scripts/suite", "tests").CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	listed := string(out)
+
+	testFunc, systemName := regexp.MustCompile(`(?m)^func (Test\w+)\(t `), regexp.MustCompile(`ForReal|InVM`)
+	startsNothing := []string{"TestFirstNodeTutorial", "TestLeakTestCoversEveryKind"}
+	err = filepath.WalkDir(".", func(file string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(file, "_test.go") {
+			return err
+		}
+		source, err := os.ReadFile(file)
+		for _, m := range testFunc.FindAllStringSubmatch(string(source), -1) {
+			name := m[1]
+			isSystem := systemName.MatchString(name) ||
+				strings.HasPrefix(file, "internal/e2e/") && !slices.Contains(startsNothing, name)
+			if isSystem && !strings.Contains(listed, " ./"+filepath.Dir(file)+" "+name+"\n") {
+				t.Errorf("%s: %s is in no part; begin it with a call of testbed.Part", file, name)
+			}
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	ci, err := os.ReadFile(".ci/run")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range regexp.MustCompile(`\bTest\w+`).FindAllString(string(ci), -1) {
+		if !strings.Contains(listed, " "+name+"\n") {
+			t.Errorf(".ci/run selects %s, which is not a system test", name)
+		}
+	}
+}
 
 // A suiteRepo is a repository with scripts/suite, one test in the soak "soak-a", and stand-ins for
 // the commands that the script runs. Its go command prints the file that output writes.

@@ -173,7 +173,7 @@ func testBMCs(t *testing.T, musterd *leak.Program, polls, bmcs int) {
 					return err
 				}
 			}
-			for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
+			for end := time.Now().Add(testbed.Patience); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
 				if p, err := m.Admin.ReadPower(ctx, machines[i]); err != nil || p.State == api.PowerOff && p.ObservedAt.After(began) {
 					return err
 				}

@@ -90,7 +90,7 @@ func (f *monitoredFleet) scrape() (musterd, booter string) {
 // retry calls check until it returns nil.
 func retry(t *testing.T, check func() error) {
 	t.Helper()
-	for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(200 * time.Millisecond) {
+	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(200 * time.Millisecond) {
 		err := check()
 		if err == nil {
 			return

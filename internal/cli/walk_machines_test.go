@@ -17,6 +17,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/testbed"
 )
 
 // This file simulates the walkthrough's machines and the events outside the CLI.
@@ -118,7 +119,7 @@ func (w *walk) runDirective(what string) {
 	case what == "muster-host exits":
 		select {
 		case <-w.ended:
-		case <-time.After(time.Minute):
+		case <-time.After(testbed.Patience):
 			w.t.Fatal("muster-host register did not exit")
 		}
 	case what == "delete credential":
@@ -152,7 +153,7 @@ func (w *walk) runDirective(what string) {
 // waitForGeneration waits until the first node has applied a generation and reported
 // its pool.
 func (w *walk) waitForGeneration(generation int64) {
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(testbed.Patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		n, err := w.dev.Fleet().Node(w.t.Context(), w.expandPlaceholders("NODE(SIM00001)"))
 		w.ok(err)
 		if n.Link != nil && n.Link.CurrentGeneration == generation {
@@ -186,7 +187,7 @@ func (w *walk) register() {
 	case w.ids["CODE"] = <-code:
 	case <-ended:
 		w.t.Fatal("muster-host register exited without a claim code")
-	case <-time.After(time.Minute):
+	case <-time.After(testbed.Patience):
 		w.t.Fatal("timed out waiting for a claim code")
 	}
 	w.names[w.ids["CODE"]] = "4K7-9PQ"

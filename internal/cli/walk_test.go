@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 // TestWalkDocs runs testdata/walk.txt against a real control plane and booter with
@@ -162,7 +163,7 @@ func (w *walk) runScript(text string) {
 }
 
 func (w *walk) runStep(s step) {
-	limit, tick := time.After(3*time.Minute), time.NewTicker(50*time.Millisecond)
+	limit, tick := time.After(testbed.Patience), time.NewTicker(50*time.Millisecond)
 	defer tick.Stop()
 	for {
 		code, out := w.muster(s)

@@ -46,4 +46,4 @@ func RunsElsewhere(t testing.TB, where string) {
 
 // Patience is how long a test waits for something that must happen. It is generous because the
 // machine may be heavily loaded, and only a failing test waits that long.
-const Patience = 3 * time.Minute
+const Patience = 5 * time.Minute

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 // Buffer collects a running command's output and signals each write.
@@ -35,7 +37,7 @@ func (l *Buffer) String() string {
 func (l *Buffer) WaitFor(t *testing.T, pattern string) {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
-	limit := time.NewTimer(5 * time.Minute)
+	limit := time.NewTimer(testbed.Patience)
 	defer limit.Stop()
 	for !re.MatchString(l.String()) {
 		select {

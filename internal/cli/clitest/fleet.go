@@ -139,7 +139,7 @@ func (f *Fleet) Eventually(command, pattern string) {
 // EventuallyExits is eventually for a command with the given exit code.
 func (f *Fleet) EventuallyExits(want int, command, pattern string) {
 	f.T.Helper()
-	for deadline := time.Now().Add(5 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
+	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(100 * time.Millisecond) {
 		code, stdout, stderr := f.Run("", command)
 		if code == want && regexp.MustCompile(pattern).MatchString(stdout+stderr) {
 			return
@@ -226,7 +226,7 @@ func (f *Fleet) Shell(script string) string {
 	if err != nil && !os.IsExist(err) {
 		f.T.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(f.T.Context(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(f.T.Context(), testbed.Patience)
 	defer cancel()
 	c := exec.CommandContext(ctx, "sh", "-ec", script)
 	c.WaitDelay = time.Second

@@ -24,10 +24,11 @@ import (
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/testbed"
 )
 
 // waitTimeout is generous because the test machine may be heavily loaded.
-const waitTimeout = 60 * time.Second
+const waitTimeout = testbed.Patience
 
 // A fixture is a control plane with two nodes, an API server and the agent between them.
 type fixture struct {

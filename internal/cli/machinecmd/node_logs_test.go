@@ -7,13 +7,13 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/internal/cli"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 // interruptingWriter cancels a command at its first output.
@@ -49,7 +49,7 @@ func TestReadLogsHowTo(t *testing.T) {
 			continue
 		}
 		var out bytes.Buffer
-		ctx, interrupt := context.WithTimeout(t.Context(), time.Minute)
+		ctx, interrupt := context.WithTimeout(t.Context(), testbed.Patience)
 		e := f.NewEnv("")
 		e.Stdout, e.Stderr = interruptingWriter{&out, interrupt}, &out
 		if code := cli.Run(ctx, e, strings.Fields(command)); code != cmdutil.ExitOK || !regexp.MustCompile(patterns[0]).Match(out.Bytes()) {

@@ -8,6 +8,7 @@ import (
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
 )
 
 // TestReplacedPowerActionIsNotRepeated replaces an action while its BMC is refusing it as busy.
@@ -31,7 +32,7 @@ func TestReplacedPowerActionIsNotRepeated(t *testing.T) {
 		}
 	}
 	waitFor := func(what string, done func() bool) { // for less than the 2 minutes that an action may last
-		for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(20 * time.Millisecond) {
+		for deadline := time.Now().Add(testbed.Patience); !done(); time.Sleep(20 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("timed out waiting for %s", what)
 			}

@@ -50,7 +50,7 @@ func TestSerialConsoleHowTo(t *testing.T) {
 	f := clitest.Start(t, 0)
 	admin := f.Client()
 	ipmisim.AddMachine(t, admin, "web1")
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
 	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
 		command, want, _ := strings.Cut(step, "\n")

@@ -77,10 +77,10 @@ func TestConflictResolutions(t *testing.T) {
 		n := 0
 		for _, c := range conflictCases {
 			for _, verb := range []string{inventory.VerbAccept, inventory.VerbSeparate, inventory.VerbMoveNIC, inventory.VerbForget} {
+				if n += 2; s.Shared() && !Thorough && n/2%5 != 0 {
+					continue // the full suite runs all cases on PostgreSQL
+				}
 				t.Run(c.name+"/"+verb, func(t *testing.T) {
-					if n += 2; s.Shared() && !Thorough && n/2%5 != 0 {
-						t.Skip("the slow suite runs all cases on PostgreSQL")
-					}
 					known, other := MachineNo(n), MachineNo(n+1)
 					AnnounceAndSurvey(t, s, known, StartTime)
 					CompleteSetup(t, s, known, StartTime)

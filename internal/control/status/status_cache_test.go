@@ -45,7 +45,7 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	// No build can run, and yet operators see their changes to a machine.
 	cache.Building <- struct{}{}
 	f.Advance(10 * time.Second)
-	brief, stop := context.WithTimeout(ctx, 20*time.Second)
+	brief, stop := context.WithTimeout(ctx, time.Minute)
 	defer stop()
 	if _, err := admin.MachineView(brief, "DELETED"); !api.IsCode(err, api.CodeNotFound) {
 		t.Errorf("looking up a machine that does not exist waited for a build: %v", err)

@@ -82,8 +82,10 @@ func fixturePath(version int64) string { return fmt.Sprintf("testdata/schema-%05
 // tested against it. It never overwrites a fixture.
 func TestWriteFixture(t *testing.T) {
 	file := fixturePath(slices.Max(schemaVersions(t)))
-	if _, err := os.Stat(file); err == nil || !*update {
-		t.Skip("the fixture exists; to regenerate it for an unreleased schema, delete it first")
+	if _, err := os.Stat(file); err == nil {
+		return // to regenerate it for an unreleased schema, delete it first
+	} else if !*update {
+		t.Fatalf("%s is missing; run make generate", file)
 	}
 	s, err := OpenFixture(t.Context(), store.Options{URL: SQLiteURL(t), MasterKey: MasterKey, Rand: rand.NewChaCha8([32]byte{1})})
 	if err != nil {

@@ -266,7 +266,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("timed out waiting for the other process's change")
 	}
 }

@@ -35,6 +35,8 @@ func InNamespaces(t *testing.T, flags uintptr, before func(), leave func()) bool
 	}
 	if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
 		t.Errorf("%v\n%s", err, out)
+	} else if strings.Contains(string(out), "--- SKIP: ") {
+		t.Logf("%s", out) // scripts/suite must see a skipped subtest
 	}
 	return false
 }

@@ -209,7 +209,7 @@ func TestMembersOfZFS(t *testing.T) {
 		t.Run("unfinished", func(t *testing.T) {
 			y := newPool(t, "", "sda")
 			// zfs-fuse releases a dataset some time after it is unmounted.
-			for until := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
+			for until := time.Now().Add(testbed.Patience); ; time.Sleep(100 * time.Millisecond) {
 				if _, err := y.run("zfs", "destroy", api.PoolName+"/var"); err == nil {
 					break
 				} else if time.Now().After(until) {

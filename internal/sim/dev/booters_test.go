@@ -24,6 +24,7 @@ import (
 	"muster.internal/internal/proto/setup"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // delayedAnnounce blocks announcements until its channel is closed.
@@ -79,7 +80,7 @@ func (in *installation) startSecondBooter() (*booter.Booter, *wire) {
 		}
 	})
 	p := b.Ports()
-	return b, &wire{relay: hostAddr(in.d.cfg.Net, 2), circuit: "sim", speed: 20, http: &http.Client{Timeout: time.Minute}, print: func(string) {},
+	return b, &wire{relay: hostAddr(in.d.cfg.Net, 2), circuit: "sim", speed: 20, http: &http.Client{Timeout: testbed.Patience}, print: func(string) {},
 		dhcp: netip.AddrPortFrom(hostAddr(in.d.cfg.Net, 3), uint16(p.DHCP)), tftp: netip.AddrPortFrom(hostAddr(in.d.cfg.Net, 3), uint16(p.TFTP))}
 }
 

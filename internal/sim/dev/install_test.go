@@ -2,6 +2,7 @@ package dev
 
 import (
 	"context"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -45,7 +46,9 @@ func TestCloudImageIsInstalled(t *testing.T) {
 	with(func(hw *sim.Machine) { hw.Faults.PowerCutAt = 3 }) // while the image is written
 	in.approve(in.d.machines[0].hw.UUID, api.SetupRequest{Image: cloudImage})
 	in.approve(uuid, api.SetupRequest{Image: cloudImage, UserData: "#!/bin/sh\necho first"})
-	in.waitFor("the machine to reconnect", func() bool { return in.countEvents("m02", "disks, waiting for approval") > 1 })
+	// An approval for the connection that the power cut ended would fail too.
+	reconnected := regexp.MustCompile(`(?s)lost power during setup.* m02 +enroll +reported \d+ disks`)
+	in.waitFor("the machine to reconnect", func() bool { return reconnected.MatchString(in.transcript()) })
 	const userData = "#cloud-config\npassword: hunter2\n"
 	in.approve(uuid, api.SetupRequest{Image: cloudImage, UserData: userData, Disks: []string{"sdb"}})
 	in.waitFor("the first node", inService(in.d.machines[0].hw.UUID))

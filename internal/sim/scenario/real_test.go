@@ -103,7 +103,7 @@ func (r *liveFleet) advanceTo(to time.Duration) {
 func (r *liveFleet) retry(try func() error) {
 	r.Helper()
 	err := try()
-	for end := time.Now().Add(5 * time.Minute); err != nil && time.Now().Before(end); err = try() {
+	for end := time.Now().Add(testbed.Patience); err != nil && time.Now().Before(end); err = try() {
 		time.Sleep(time.Second)
 	}
 	r.must(err)
@@ -276,7 +276,7 @@ func (r *liveFleet) adopt(m *machine, labels map[string]string) {
 // waitIdle waits until the fleet's state has stopped changing.
 func (r *liveFleet) waitIdle() {
 	var was string
-	for same, end := 0, time.Now().Add(5*time.Minute); same < 8 && !r.dead; {
+	for same, end := 0, time.Now().Add(testbed.Patience); same < 8 && !r.dead; {
 		time.Sleep(500 * time.Millisecond)
 		nodes, err := api.All(r.Context(), r.m.Admin.Nodes, api.NodeFilter{})
 		r.must(err)

@@ -83,7 +83,7 @@ func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) (_ *Dr
 		_ = exec.Command("sh", "-c", `for m in $(awk -v d="$1/" 'index($5,d)==1{print $5}' /proc/self/mountinfo); do umount -l "$m"; done`, "sh", dir).Run()
 		os.RemoveAll(dir)
 	})
-	for until := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+	for until := time.Now().Add(testbed.Patience); ; time.Sleep(50 * time.Millisecond) {
 		if _, err := listContainers(c.sockets[0]); err == nil {
 			return c, cmd.Process.Pid
 		}

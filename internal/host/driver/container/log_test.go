@@ -21,7 +21,7 @@ func testLogs(t *testing.T, c *Driver) {
 	defer c.Remove("lg")
 	var log *containerLog
 	var got []string
-	for until := time.Now().Add(time.Minute); !slices.Equal(got, []string{"one", "two", "three"}); time.Sleep(50 * time.Millisecond) {
+	for until := time.Now().Add(testbed.Patience); !slices.Equal(got, []string{"one", "two", "three"}); time.Sleep(50 * time.Millisecond) {
 		log, got = &containerLog{sockets: c.sockets, name: "lg"}, nil
 		if err := log.Tail(t.Context(), 5, func(l api.LogLine) { got = append(got, l.Sanitized().Message) }); err != nil || time.Now().After(until) {
 			t.Fatalf("tail = %q, %v", got, err)
