@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,7 +16,6 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/illumos"
 	"muster.internal/internal/proto/setup"
-	"muster.internal/internal/testbed"
 )
 
 // smartOS returns a machine whose sysinfo prints a sample file.
@@ -117,20 +115,4 @@ func TestSmartOSLimits(t *testing.T) {
 			t.Errorf("%q", line)
 		}
 	}
-}
-
-// The illumos binary builds like the Linux one, and is as small.
-func TestBuildsForIllumos(t *testing.T) {
-	testbed.Part(t, "packaging")
-	file := filepath.Join(t.TempDir(), "muster-host")
-	cmd := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", file, "../../cmd/muster-host")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=illumos", "GOARCH=amd64")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	st, err := os.Stat(file)
-	if err != nil || st.Size() > 20<<20 {
-		t.Errorf("%v, %d bytes", err, st.Size())
-	}
-	t.Logf("%.2f MB", float64(st.Size())/1e6)
 }

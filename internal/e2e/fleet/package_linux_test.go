@@ -197,3 +197,19 @@ func TestUpgradedFromFleetForReal(t *testing.T) {
 	}
 	inDebian(t, shared, "testdata/fleet-upgrade.sh")
 }
+
+// The illumos binary builds like the Linux one, and is as small.
+func TestBuildsForIllumos(t *testing.T) {
+	testbed.Part(t, "packaging")
+	file := filepath.Join(t.TempDir(), "muster-host")
+	cmd := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", file, "../../../cmd/muster-host")
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=illumos", "GOARCH=amd64")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	st, err := os.Stat(file)
+	if err != nil || st.Size() > 20<<20 {
+		t.Errorf("%v, %d bytes", err, st.Size())
+	}
+	t.Logf("%.2f MB", float64(st.Size())/1e6)
+}
