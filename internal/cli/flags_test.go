@@ -50,6 +50,8 @@ func setFlag(c *cobra.Command, flag, value string) error {
 // An empty value is rejected, unless the flag's help documents that it clears a
 // setting.
 func TestEmptyValuesAreRejected(t *testing.T) {
+	t.Parallel()
+	fleet := clitest.Start(t, 0)
 	forEachFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
 		for _, value := range []string{"", "  "} {
 			err := setFlag(c, f.Name, value)
@@ -70,13 +72,13 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 		if args == "node expunge" {
 			words = append(words, "--reason", "x")
 		}
-		if code, output := runCommand(t, io.Discard, words...); code != cmdutil.ExitUsage || !strings.Contains(output, "is empty") {
+		if code, output := runCommand(fleet, io.Discard, words...); code != cmdutil.ExitUsage || !strings.Contains(output, "is empty") {
 			t.Errorf("%s with an empty argument: exit %d, %s", args, code, output)
 		}
 	}
 	// With an unset variable among several, setup would erase the disk that it was to name.
 	for _, flags := range []string{"--exclude=A --exclude=", "--exclude= --exclude=A", "--disks=A --disks="} {
-		if code, output := runCommand(t, io.Discard, strings.Fields("registration approve-setup S1 "+flags)...); code != cmdutil.ExitUsage || !strings.Contains(output, "is empty") {
+		if code, output := runCommand(fleet, io.Discard, strings.Fields("registration approve-setup S1 "+flags)...); code != cmdutil.ExitUsage || !strings.Contains(output, "is empty") {
 			t.Errorf("%s: exit %d, %s", flags, code, output)
 		}
 	}
@@ -85,12 +87,14 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 // An overlong value, such as a file's content in place of its name, is rejected without
 // being echoed.
 func TestOverlongValuesAreRejected(t *testing.T) {
+	t.Parallel()
+	fleet := clitest.Start(t, 0)
 	for _, args := range [][]string{
 		{"token", "revoke", strings.Repeat("x", cmdutil.MaxArgLen+1)},
 		{"registration", "approve-setup", "--dry-run", "SIM00001", "--hostname", strings.Repeat("x", cmdutil.MaxArgLen+1)},
 		{"registration", "approve-setup", "--dry-run", "SIM00001", "--exclude", "sda," + strings.Repeat("x", cmdutil.MaxArgLen+1)},
 	} {
-		if code, output := runCommand(t, io.Discard, args...); code != cmdutil.ExitUsage || !strings.Contains(output, "is longer than 4096 bytes") || strings.Contains(output, "xxx") {
+		if code, output := runCommand(fleet, io.Discard, args...); code != cmdutil.ExitUsage || !strings.Contains(output, "is longer than 4096 bytes") || strings.Contains(output, "xxx") {
 			t.Errorf("%.30q: exit %d, %.200s", args, code, output)
 		}
 	}
@@ -98,6 +102,8 @@ func TestOverlongValuesAreRejected(t *testing.T) {
 
 // Numeric flags reject invalid and out-of-range values, without exposing parser errors.
 func TestNumbersAreBounded(t *testing.T) {
+	t.Parallel()
+	fleet := clitest.Start(t, 0)
 	forEachFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
 		var want string
 		switch f.Value.Type() {
@@ -136,7 +142,7 @@ func TestNumbersAreBounded(t *testing.T) {
 		{"events --after -1", cmdutil.ExitUsage},
 		{"key create --scope full --expires 0s", cmdutil.ExitUsage},
 	} {
-		if code, output := runCommand(t, io.Discard, strings.Fields(c.args)...); code != c.exit {
+		if code, output := runCommand(fleet, io.Discard, strings.Fields(c.args)...); code != c.exit {
 			t.Errorf("%s: exit %d, %s", c.args, code, output)
 		}
 	}

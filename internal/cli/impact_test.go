@@ -53,7 +53,7 @@ func (f failingApplies) NodeReport(ctx context.Context, id string) (api.NodeRepo
 func TestImpactPreview(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 3) // the first machine has a BIOS, and so boots only from the network
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	f.AddNode("SIM00001", "web1")
 	f.Succeed("module add " + f.ModuleFile("front", "replicas: 1") + wait)
 	f.Succeed("module add " + f.WriteFile("orders.yaml", "module: orders\nplace: {replicas: 1}\nresources:\n"+
@@ -135,6 +135,8 @@ func TestImpactPreview(t *testing.T) {
 }
 
 func TestNoArgumentIsIgnored(t *testing.T) {
+	t.Parallel()
+	fleet := clitest.Start(t, 0)
 	for line, want := range map[string]string{
 		"node drain web1 --dry-run --wait":                          "--wait and --dry-run are mutually exclusive",
 		"node drain --selector rack=r1 --selector role=web":         "--selector is given twice",
@@ -146,7 +148,7 @@ func TestNoArgumentIsIgnored(t *testing.T) {
 		"registration log --operation 0190f3a5 --epoch 2":           "--operation and --epoch are mutually exclusive",
 		"node declare --selector a=b x.yaml --dry-run --timeout 5s": "--timeout requires --wait",
 	} {
-		if code, output := runCommand(t, io.Discard, strings.Fields(line)...); code != cmdutil.ExitUsage || !strings.Contains(output, want) {
+		if code, output := runCommand(fleet, io.Discard, strings.Fields(line)...); code != cmdutil.ExitUsage || !strings.Contains(output, want) {
 			t.Errorf("%s exits with %d, want %q: %s", line, code, want, output)
 		}
 	}

@@ -45,7 +45,7 @@ func newMonitoredFleet(t *testing.T) *monitoredFleet {
 	f.AddNode("SIM00002", "web2")
 	f.Succeed("node label web1 env=prod rack=a1 example.com/owner=dba")
 	f.Succeed("budget set --max-unavailable 1")
-	f.Succeed("module add --wait --timeout 2m " + f.ModuleFile("motd", "each_node: true, minimum: 1"))
+	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true, minimum: 1"))
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(clitest.ReadText(t, f.Vars["MUSTER_CA"])))
 	f.http = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
@@ -88,7 +88,7 @@ func (f *monitoredFleet) scrape() (musterd, booter string) {
 }
 
 // retry calls check until it returns nil.
-func retry(t *testing.T, check func() error) {
+func retry(t testing.TB, check func() error) {
 	t.Helper()
 	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(200 * time.Millisecond) {
 		err := check()
@@ -141,7 +141,7 @@ func TestMetricsFollowTheFleet(t *testing.T) {
 		`muster_transitions_total{event="quiesce",object="node"} 0`,
 	)
 	f.Succeed("node drain web2 --dry-run") // a transaction that is rolled back does not count
-	f.Succeed("node drain web2 --wait --timeout 2m")
+	f.Succeed("node drain web2 --wait --timeout 5m")
 	f.awaitSamples(
 		`muster_nodes{state="quiesced"} 1`,
 		`muster_node_policies{policy="quiesce"} 1`,

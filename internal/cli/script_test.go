@@ -3,12 +3,11 @@ package cli_test
 import (
 	"bytes"
 	"context"
-	"encoding/pem"
-	"errors"
 	"flag"
-	"fmt"
-	"net/http/httptest"
+	"io"
+	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -17,202 +16,155 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"muster.internal/api"
-	"muster.internal/client"
 	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/testbed"
 )
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// TestScripts runs the scripts in testdata/script against a fake fleet at a fixed time,
-// both in-process and through the real client and HTTP API.
-//
-// In addition to testscript's commands, scripts can use "muster ..." (which can be
-// negated), "code N" to check its exit code, "type TEXT" to queue a line for its
-// standard input, and "fleet OPTION [VALUE]" to configure the fake fleet.
+// TestScripts runs the scripts in testdata/script, each against a control plane of its own. Besides
+// testscript's commands, they can use the methods of script that are listed here.
 func TestScripts(t *testing.T) {
 	t.Parallel()
-	t.Run("in-process", func(t *testing.T) {
-		runScripts(t, *update, func(_ *testscript.Env, m *fakeFleet, c cmdutil.Connection) (cmdutil.Fleet, error) { return m.dial(c) })
-	})
-	t.Run("http", func(t *testing.T) {
-		runScripts(t, false, func(e *testscript.Env, m *fakeFleet, c cmdutil.Connection) (cmdutil.Fleet, error) {
-			if c.URL != testURL { // Nothing listens at any other URL.
-				unreachableClient, err := client.New("https://127.0.0.1:1", c.Token, client.Trust{})
-				if err == nil {
-					unreachableClient.Pause = func(context.Context, time.Duration) {}
-				}
-				return unreachableClient, err
-			}
-			if e.Values["client"] == nil {
-				srv := httptest.NewTLSServer(httpapi.New(httpBackend{m}, httpapi.Options{}))
-				e.Defer(srv.Close)
-				ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw})
-				anonymous, err := client.New(srv.URL, "", client.Trust{CA: ca})
-				if err != nil {
-					return nil, err
-				}
-				e.Values["client"] = anonymous
-			}
-			return e.Values["client"].(*client.Client).WithToken(c.Token), nil
-		})
-	})
-}
-
-const testURL = "https://muster.test:8443"
-
-type scriptRunner struct {
-	fleet *fakeFleet
-	dial  func(cmdutil.Connection) (cmdutil.Fleet, error)
-	code  int
-	typed string
-}
-
-func runScripts(t *testing.T, update bool, dial func(*testscript.Env, *fakeFleet, cmdutil.Connection) (cmdutil.Fleet, error)) {
-	of := func(ts *testscript.TestScript) *scriptRunner { return ts.Value("runner").(*scriptRunner) }
-	testscript.Run(t, testscript.Params{
-		Dir:           "testdata/script",
-		UpdateScripts: update,
+	commands := map[string]func(*testscript.TestScript, bool, []string){}
+	for name, run := range map[string]func(s *script, neg bool, args []string){
+		"muster": (*script).muster, "code": (*script).checkCode, "type": (*script).typeLine, "until": (*script).until,
+		"start": (*script).start, "await": (*script).await, "finish": (*script).finish,
+		"capture": (*script).capture, "like": (*script).like,
+		"fleet": (*script).startFleet, "setups": (*script).setups, "register": (*script).register, "booter": (*script).booter,
+		"elapse": (*script).elapse, "respond": (*script).respond, "sent": (*script).sent,
+	} {
+		commands[name] = func(ts *testscript.TestScript, neg bool, args []string) {
+			s := ts.Value("script").(*script)
+			s.TestScript = ts
+			run(s, neg, args)
+		}
+	}
+	testscript.Run(t, testscript.Params{Dir: "testdata/script", UpdateScripts: *update, Cmds: commands,
 		Setup: func(e *testscript.Env) error {
-			m := newFakeFleet()
-			e.Values["runner"] = &scriptRunner{fleet: m, dial: func(c cmdutil.Connection) (cmdutil.Fleet, error) { return dial(e, m, c) }}
-			e.Setenv("MUSTER_URL", testURL)
-			e.Setenv("MUSTER_KEY", goodKey)
+			t := e.T().(testing.TB)
+			e.Values["script"] = &script{t: t, dial: clitest.ReuseClients(t), booters: map[string]api.BooterService{}}
 			return nil
 		},
-		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
-			"muster": func(ts *testscript.TestScript, neg bool, args []string) {
-				if of(ts).run(ts, args); (of(ts).code != 0) != neg {
-					ts.Fatalf("exit code %d", of(ts).code)
-				}
-			},
-			"code": func(ts *testscript.TestScript, _ bool, args []string) {
-				if got := strconv.Itoa(of(ts).code); got != args[0] {
-					ts.Fatalf("exit code %s, want %s", got, args[0])
-				}
-			},
-			"type": func(ts *testscript.TestScript, _ bool, args []string) {
-				of(ts).typed += strings.Join(args, " ") + "\n"
-			},
-			"fleet": func(ts *testscript.TestScript, _ bool, args []string) {
-				ts.Check(of(ts).fleet.setOption(args))
-			},
-		},
 	})
 }
 
-func (s *scriptRunner) run(ts *testscript.TestScript, args []string) {
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	s.fleet.idle, s.fleet.followed = cancel, 0
-	in := strings.NewReader(s.typed)
-	s.typed = ""
-	s.code = cli.Run(ctx, cmdutil.Env{
-		Stdin: in, Stdout: ts.Stdout(), Stderr: ts.Stderr(), Getenv: ts.Getenv, Abs: ts.MkAbs,
-		Now: func() time.Time { return noon }, ConfigDir: filepath.Join(ts.Getenv("WORK"), "config"), ControlDir: filepath.Join(ts.Getenv("WORK"), "musterd"),
-		Dial: s.dial, ReadSecret: func(string) (string, error) { return cmdutil.ReadLine(in) },
-	}, args)
+// A script is the state of one running script.
+type script struct {
+	*testscript.TestScript
+	t          testing.TB
+	rack       *rack // nil until "fleet"
+	dial       func(cmdutil.Connection) (cmdutil.Fleet, error)
+	canned     *cannedResponses             // nil until "respond"
+	booters    map[string]api.BooterService // by name
+	typed      string
+	last       *invocation
+	background *invocation
 }
 
-// dial is the in-process transport. It checks the URL and the key.
-func (m *fakeFleet) dial(c cmdutil.Connection) (cmdutil.Fleet, error) {
-	if c.URL != testURL {
-		return nil, &client.Unreachable{URL: c.URL, Err: errors.New("connection refused")}
+// An invocation is one run of muster.
+type invocation struct {
+	stdout, stderr bytes.Buffer
+	both           *clitest.Buffer
+	interrupt      func()
+	done           chan struct{}
+	code           int
+}
+
+func (s *script) invoke(args []string) *invocation {
+	ctx, interrupt := context.WithCancel(s.t.Context())
+	run := &invocation{both: clitest.NewBuffer(), interrupt: interrupt, done: make(chan struct{})}
+	vars, in, work := map[string]string{}, strings.NewReader(s.typed), s.Getenv("WORK")
+	for _, name := range []string{"MUSTER_URL", "MUSTER_KEY", "MUSTER_CA"} {
+		vars[name] = s.Getenv(name)
 	}
-	if c.Token != "" && c.Token != goodKey {
-		return nil, api.Problemf(api.CodeUnauthenticated, "the key is not known")
+	e := cmdutil.Env{
+		Stdin: in, Stdout: io.MultiWriter(&run.stdout, run.both), Stderr: io.MultiWriter(&run.stderr, run.both),
+		Getenv: func(name string) string { return vars[name] }, Abs: s.MkAbs, Now: time.Now, Dial: s.dial,
+		ConfigDir: filepath.Join(work, "config"), ControlDir: filepath.Join(work, "musterd"),
+		ReadSecret: func(string) (string, error) { return cmdutil.ReadLine(in) },
 	}
-	return m, nil
-}
-
-// httpBackend serves a fakeFleet through the HTTP API.
-type httpBackend struct{ m *fakeFleet }
-
-func (f httpBackend) Authenticate(_ context.Context, p httpapi.Credentials, _ string) (api.Caller, error) {
-	if p.Bearer != goodKey {
-		return api.Caller{}, api.Problemf(api.CodeUnauthenticated, "the key is not known")
+	if s.typed = ""; s.rack != nil {
+		e.Now = s.rack.now
 	}
-	return api.Caller{Operator: "admin", Role: api.Admin}, nil
+	go func() {
+		defer close(run.done)
+		defer interrupt()
+		run.code = cli.Run(ctx, e, args)
+	}()
+	return run
 }
 
-func (f httpBackend) As(api.Caller) httpapi.Session {
-	return struct {
-		*fakeFleet
-		httpapi.OwnedJSONService
-		httpapi.Admitter
-		api.BooterService
-		api.AgentService
-		api.LinkService
-		api.ReplicaLinkService
-	}{fakeFleet: f.m, BooterService: withImages{m: f.m}}
-}
-
-// withImages implements the one booter method that operators also call.
-type withImages struct {
-	api.BooterService
-	m *fakeFleet
-}
-
-func (w withImages) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
-	return w.m.Image(ctx, digest)
-}
-
-func (f httpBackend) Ready(context.Context) error { return f.m.checkAvailable() }
-
-func (m *fakeFleet) setOption(args []string) error {
-	switch args[0] {
-	case "down":
-		m.down = true
-	case "recovering":
-		m.enterRecovery()
-	case "broken-at":
-		n, err := strconv.Atoi(args[1])
-		m.brokenAt = int64(n)
-		return err
-	case "outcome":
-		m.outcome = strings.Join(args[1:], " ")
-	case "held":
-		m.regs[uuidWeb1].State, m.nodes[0].Held = api.Disabled, api.Disabled
-	case "spare":
-		m.spare = true
-	case "foreign":
-		m.foreign = true
-	case "retrying": // its firmware has been sending requests for five minutes
-		m.traces = map[string]api.BootTrace{args[1]: retryingTrace(args[1])}
-	case "watched":
-		m.watched = true
-	case "stopped": // add a booter that shut down cleanly
-		seen := noon.Add(-42 * time.Second)
-		m.booters = append(m.booters, api.BooterStatus{Booter: args[1], Address: "10.9.0.1", Seq: 5, Staged: []string{}, LastSeen: &seen, Stopped: true})
-	case "disconnected": // the machine disconnects, reconnects and is then approved
-		m.leaving = []string{args[1], args[1], "", ""}
-	case "slow":
-		m.slow = true
-	case "duplicate-serial": // a second machine with the same serial number
-		m.regs["4c4c4544-0043-5810-8032-000000000000"] = &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-000000000000", Serial: "8CX2P53", State: api.Pending, LastSeen: noon}
-	case "conflicting": // add a conflicting machine with this case
-		m.newcomer = args[1]
-	case "conflict":
-		m.regs[uuidWeb1].Conflicts = []api.Conflict{{MAC: "52:54:00:77:00:66", Source: "10.77.0.166", Reason: "other serial number and other disks", At: noon}}
-	case "hostile": // a machine reports control characters in its product name
-		m.regs[uuidBare].Product = "R640\x1b]0;owned\a\x1b[2J"
-	default:
-		return fmt.Errorf("unknown fleet option %q", args[0])
+// conclude waits for run, and makes it the command that the following lines check.
+func (s *script) conclude(run *invocation, mustFail bool) {
+	<-run.done
+	s.last = run
+	s.Stdout().Write(run.stdout.Bytes())
+	s.Stderr().Write(run.stderr.Bytes())
+	if (run.code != 0) != mustFail {
+		s.Fatalf("exit code %d", run.code)
 	}
-	return nil
 }
 
-// Color is used only when it is enabled for a terminal.
-func TestColorOnlyOnTerminals(t *testing.T) {
-	for _, color := range []bool{false, true} {
-		var out bytes.Buffer
-		code := cli.Run(t.Context(), cmdutil.Env{Stdout: &out, Stderr: &out, Color: color, Now: func() time.Time { return noon }, Dial: newFakeFleet().dial,
-			Getenv: func(k string) string {
-				return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
-			}}, []string{"registration", "ls"})
-		if code != 0 || strings.Contains(out.String(), "\x1b[") != color {
-			t.Errorf("color %v: exit %d\n%q", color, code, out.String())
+// "[!] muster ARG..." runs a command.
+func (s *script) muster(neg bool, args []string) { s.conclude(s.invoke(args), neg) }
+
+// "code N" checks the exit code of the last command.
+func (s *script) checkCode(_ bool, args []string) {
+	if got := strconv.Itoa(s.last.code); got != args[0] {
+		s.Fatalf("exit code %s, want %s", got, args[0])
+	}
+}
+
+// "type TEXT" queues a line for the standard input of the next command.
+func (s *script) typeLine(_ bool, args []string) { s.typed += strings.Join(args, " ") + "\n" }
+
+// "[!] until PATTERN muster ARG..." repeats a command until its output matches.
+func (s *script) until(neg bool, args []string) {
+	pattern := regexp.MustCompile("(?m)" + args[0])
+	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(50 * time.Millisecond) {
+		run := s.invoke(args[2:])
+		<-run.done
+		if pattern.MatchString(run.both.String()) {
+			s.conclude(run, neg)
+			return
 		}
+		if time.Now().After(deadline) {
+			s.Fatalf("it never printed that:\n%s", run.both)
+		}
+	}
+}
+
+// "start muster ARG..." starts a command in the background.
+func (s *script) start(_ bool, args []string) { s.background = s.invoke(args[1:]) }
+
+// "await PATTERN" waits for output of the command in the background.
+func (s *script) await(_ bool, args []string) { s.background.both.WaitFor(s.t, "(?m)"+args[0]) }
+
+// "[!] finish [interrupt]" waits for the end of the command in the background.
+func (s *script) finish(neg bool, args []string) {
+	if len(args) > 0 {
+		s.background.interrupt()
+	}
+	s.conclude(s.background, neg)
+}
+
+// "capture NAME PATTERN" sets a variable to the first group of a match in the last command's output.
+func (s *script) capture(_ bool, args []string) {
+	m := regexp.MustCompile("(?m)" + args[1]).FindStringSubmatch(s.last.both.String())
+	if m == nil {
+		s.Fatalf("no match")
+	}
+	s.Setenv(args[0], m[1])
+}
+
+// "like stdout|stderr FILE" is cmpenv for output that varies: "..." in FILE matches any text within a
+// line, and the width of columns does not matter.
+func (s *script) like(_ bool, args []string) {
+	want := os.Expand(s.ReadFile(args[1]), s.Getenv)
+	if !regexp.MustCompile("^" + clitest.OutputPattern(want) + "$").MatchString(s.ReadFile(args[0])) {
+		s.Fatalf("%s is not like this:\n%s", args[0], want)
 	}
 }

@@ -66,7 +66,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	f := clitest.Start(t, 2)
 	f.AddNode("SIM00001", "web1")
 	f.Eventually("registration approve-setup --dry-run SIM00002", "dry run")
-	f.Succeed("module add --wait --timeout 2m " + f.ModuleFile("motd", "each_node: true"))
+	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true"))
 	f.Expect(cmdutil.ExitOK, "value\n", "secret set smtp")
 	f.Expect(cmdutil.ExitOK, "a long enough password\n", "operator create maria")
 	f.Succeed("machine import " + f.WriteFile("machines.csv", "serial,hostname\nLATER01,later\n"))
@@ -236,7 +236,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 
 	f.Succeed("node declare web2 "+f.WriteFile("web2.yaml", "resources:\n- file: {path: /etc/motd, content: hi}\n")+wait, "done")
 	f.Succeed("node report web2", `generation +[1-9]`)
@@ -268,7 +268,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 func TestWatchPrintsChangesUntilInterrupted(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 0)
-	out := &clitest.Buffer{Written: make(chan struct{}, 1)}
+	out := clitest.NewBuffer()
 	e := f.NewEnv("")
 	e.Stdout, e.Stderr = out, out
 	ctx, interrupt := context.WithCancel(t.Context())

@@ -60,7 +60,7 @@ type stateSnapshot map[[2]string]string
 
 // snapshot returns the current state of every object.
 func (w *walk) snapshot() stateSnapshot {
-	f, all := w.dev.Fleet(), stateSnapshot{}
+	f, all := w.fleet.Dev.Fleet(), stateSnapshot{}
 	ctx := w.t.Context()
 	w.snapshotRegistrations(ctx, f, all)
 	recs, err := api.All(ctx, f.BootRecords, api.BootFilter{})
@@ -136,7 +136,7 @@ func eventOwners() map[api.Event]string {
 func (w *walk) recordEvents() {
 	was, is, owner := w.states, w.snapshot(), eventOwners()
 	w.states = is
-	entries, err := api.All(w.t.Context(), w.dev.Fleet().Audit, api.AuditFilter{Paging: api.AfterSeq(w.seq)})
+	entries, err := api.All(w.t.Context(), w.fleet.Dev.Fleet().Audit, api.AuditFilter{Paging: api.AfterSeq(w.seq)})
 	w.ok(err)
 	for _, e := range entries {
 		w.seq = max(w.seq, e.Seq)

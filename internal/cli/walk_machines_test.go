@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/client"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/testbed"
@@ -26,14 +25,14 @@ import (
 // machines and can delay setup bundles.
 type gatedBooterAPI struct {
 	api.BooterService
-	w *walk
+	stage *stage
 }
 
-// Sight drops the sightings of unplugged NICs.
+// ReportSightings drops the sightings of unplugged NICs.
 func (s gatedBooterAPI) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	var plugged []api.Sighting
 	for _, x := range seen {
-		if !s.w.unplugged(x.MAC) {
+		if !s.stage.unplugged(x.MAC) {
 			plugged = append(plugged, x)
 		}
 	}
@@ -46,19 +45,39 @@ func (s gatedBooterAPI) ReportSightings(ctx context.Context, booter string, seen
 // TakeBundle blocks while bundles are held, to simulate a slow machine.
 func (s gatedBooterAPI) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (api.TakenBundle, error) {
 	select {
-	case <-s.w.holding():
+	case <-s.stage.holding():
 	case <-ctx.Done():
 		return api.TakenBundle{}, ctx.Err()
 	}
 	return s.BooterService.TakeBundle(ctx, uuid, r)
 }
 
-// A stage is the walkthrough state that the machines' goroutines share.
+// A stage is what a test shares with the goroutines of its machines.
 type stage struct {
 	mu     sync.Mutex
 	hold   chan struct{}   // closed while bundles may be fetched
 	loose  map[string]bool // unplugged NICs, by MAC address
 	offset time.Duration   // offset added to the real clock
+}
+
+func newStage() *stage {
+	s := &stage{hold: make(chan struct{})}
+	s.holdBundles(false)
+	return s
+}
+
+// gate is the Intercept function of the stage's fleet.
+func (s *stage) gate(f api.BooterService) api.BooterService { return gatedBooterAPI{f, s} }
+
+// holdBundles begins or ends a delay of all setups. Calls must alternate.
+func (s *stage) holdBundles(hold bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if hold {
+		s.hold = make(chan struct{})
+	} else {
+		close(s.hold)
+	}
 }
 
 func (s *stage) holding() chan struct{} {
@@ -71,6 +90,12 @@ func (s *stage) unplugged(mac string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.loose[mac]
+}
+
+func (s *stage) advance(d time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.offset += d
 }
 
 // now is the clock of the control plane and the CLI.
@@ -108,12 +133,8 @@ func (w *walk) runDirective(what string) {
 		return n
 	}
 	switch {
-	case what == "hold bundles":
-		w.stage.mu.Lock()
-		w.stage.hold = make(chan struct{})
-		w.stage.mu.Unlock()
-	case what == "release bundles":
-		close(w.stage.holding())
+	case what == "hold bundles", what == "release bundles":
+		w.holdBundles(words[0] == "hold")
 	case what == "muster-host register":
 		w.register()
 	case what == "muster-host exits":
@@ -123,7 +144,7 @@ func (w *walk) runDirective(what string) {
 			w.t.Fatal("muster-host register did not exit")
 		}
 	case what == "delete credential":
-		os.Remove(filepath.Join(w.dir, "state", "credential"))
+		os.Remove(filepath.Join(w.fleet.Dir, "state", "credential"))
 	case what == "plug in":
 		w.stage.mu.Lock()
 		w.stage.loose = nil
@@ -154,7 +175,7 @@ func (w *walk) runDirective(what string) {
 // its pool.
 func (w *walk) waitForGeneration(generation int64) {
 	for end := time.Now().Add(testbed.Patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		n, err := w.dev.Fleet().Node(w.t.Context(), w.expandPlaceholders("NODE(SIM00001)"))
+		n, err := w.fleet.Dev.Fleet().Node(w.t.Context(), w.expandPlaceholders("NODE(SIM00001)"))
 		w.ok(err)
 		if n.Link != nil && n.Link.CurrentGeneration == generation {
 			return
@@ -167,7 +188,7 @@ const claimant = "c1a1ab1e-0009-4000-8000-000000000009"
 
 // register starts a real muster-host and waits for its claim code.
 func (w *walk) register() {
-	cmd := exec.Command(w.host, "register", "--url", w.vars["MUSTER_URL"], "--ca", w.vars["MUSTER_CA"], "--state", filepath.Join(w.dir, "state"), "--uuid", claimant)
+	cmd := exec.Command(w.host, "register", "--url", w.fleet.Vars["MUSTER_URL"], "--ca", w.fleet.Vars["MUSTER_CA"], "--state", filepath.Join(w.fleet.Dir, "state"), "--uuid", claimant)
 	out, err := cmd.StdoutPipe()
 	w.ok(err)
 	w.ok(cmd.Start())
@@ -199,22 +220,11 @@ func (w *walk) writeMachineOutput(command, want string) {
 	fmt.Fprintf(&w.page, "\n```console\nmachine# %s\n%s```\n\n", command, w.normalize(want))
 }
 
-// anonymousClient returns a client without credentials.
-func (w *walk) anonymousClient() *client.Client {
-	ca, err := os.ReadFile(w.vars["MUSTER_CA"])
-	w.ok(err)
-	c, err := client.New(w.vars["MUSTER_URL"], "", client.Trust{CA: ca})
-	w.ok(err)
-	w.t.Cleanup(c.Close)
-	return c
-}
-
 // registerMachine registers a simulated machine that has its own operating system, and
 // fetches its key if it is approved.
 func (w *walk) registerMachine(m *sim.Machine) {
-	w.ok(m.PowerOn())
-	remote := w.anonymousClient()
-	r, err := remote.Register(w.t.Context(), api.RegisterRequest{ServerUUID: m.UUID, Hostname: m.Name, Sysinfo: m.Sysinfo(api.Build)})
+	remote := w.fleet.ClientWith("")
+	r, err := register(w.t.Context(), remote, m)
 	var refused *api.Problem
 	switch {
 	case errors.As(err, &refused):
@@ -237,7 +247,7 @@ func (w *walk) registerMachine(m *sim.Machine) {
 
 // redeemToken enrolls a simulated machine with the most recently issued token.
 func (w *walk) redeemToken(m *sim.Machine) {
-	node, err := clitest.EnrollWithToken(w.t.Context(), w.anonymousClient(), m, m.Name, w.ids["WORD"])
+	node, err := clitest.EnrollWithToken(w.t.Context(), w.fleet.ClientWith(""), m, m.Name, w.ids["WORD"])
 	w.ok(err)
 	w.writeMachineOutput("muster-host enrol --token -", "enrolled as node "+node+"\n")
 }
@@ -245,12 +255,8 @@ func (w *walk) redeemToken(m *sim.Machine) {
 // advanceClock moves the clock forward and logs in again, because an operator token
 // expires after 12 hours.
 func (w *walk) advanceClock(d time.Duration) {
-	w.stage.mu.Lock()
-	w.stage.offset += d
-	w.stage.mu.Unlock()
-	password, err := os.ReadFile(filepath.Join(w.dir, "dev", "admin.password"))
+	w.advance(d)
+	t, err := w.fleet.ClientWith("").Login(w.t.Context(), api.Login{Name: "admin", Password: strings.TrimSpace(w.fleet.AdminPassword())})
 	w.ok(err)
-	t, err := w.anonymousClient().Login(w.t.Context(), api.Login{Name: "admin", Password: strings.TrimSpace(string(password))})
-	w.ok(err)
-	w.vars["MUSTER_KEY"] = t.Token
+	w.fleet.Vars["MUSTER_KEY"] = t.Token
 }

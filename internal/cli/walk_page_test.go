@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 )
 
@@ -32,7 +33,7 @@ func (w *walk) normalize(out string) string {
 	for from, to := range w.names {
 		pairs = append(pairs, from, to)
 	}
-	out = strings.NewReplacer(append(pairs, w.dir, "/tmp/walk")...).Replace(out) // one pass, because two addresses may swap
+	out = strings.NewReplacer(append(pairs, w.fleet.Dir, "/tmp/walk")...).Replace(out) // one pass, because two addresses may swap
 	out = anyUUID.ReplaceAllStringFunc(out, func(id string) string {
 		if strings.HasPrefix(id, "5ca1ab1e") || strings.HasPrefix(id, fixedIDPrefix) || id == claimant {
 			return id
@@ -63,8 +64,8 @@ func (w *walk) normalize(out string) string {
 func TestWalkOutputIsStable(t *testing.T) {
 	for _, ago := range []string{"now", "9s ago", "59s ago", "3m ago", "2h ago"} {
 		var b strings.Builder
-		new(cmdutil.App).PrintTable(&b, []string{"UUID", "HOST", "SEEN", "NOTE"}, [][]any{{"c1a1ab1e", "-", ago, ""}, {"5ca1ab1e", "web1", "now", ""}})
-		got := (&walk{dir: t.TempDir()}).normalize(b.String())
+		new(cmdutil.App).PrintTable(&b, []string{"UUID", "HOST", "SEEN", "NOTE"}, [][]any{{"c1a1ab1e", "-", ago, cmdutil.Plain("")}, {"5ca1ab1e", "web1", "now", cmdutil.Plain("")}})
+		got := (&walk{fleet: &clitest.Fleet{Dir: t.TempDir()}}).normalize(b.String())
 		if want := "UUID      HOST  SEEN  NOTE\nc1a1ab1e  -     now\n5ca1ab1e  web1  now\n"; got != want {
 			t.Errorf("%s:\n%s", ago, got)
 		}

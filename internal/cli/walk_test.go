@@ -2,7 +2,6 @@ package cli_test
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -16,8 +15,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli"
 	"muster.internal/internal/cli/clitest"
-	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
 )
@@ -59,12 +56,9 @@ func firstDifference(got, want string) string {
 
 // A walk is one run of the walkthrough script.
 type walk struct {
-	stage
+	*stage
 	t        *testing.T
-	dev      *dev.Dev
-	vars     map[string]string // environment variables
-	dial     func(cmdutil.Connection) (cmdutil.Fleet, error)
-	dir      string
+	fleet    *clitest.Fleet
 	host     string // path of the muster-host binary
 	page     strings.Builder
 	names    map[string]string // maps values that vary between runs to fixed ones
@@ -83,36 +77,17 @@ func newWalk(t *testing.T) *walk {
 	if _, err := exec.LookPath("go"); err != nil {
 		t.Skip("the go command is required to build muster-host")
 	}
-	w := &walk{t: t, dial: clitest.ReuseClients(t), dir: t.TempDir(), names: map[string]string{}, ids: map[string]string{}, walked: map[string]bool{}, happened: map[api.Event]bool{}}
-	w.stage.hold = make(chan struct{})
-	close(w.stage.hold)
-	w.host = filepath.Join(w.dir, "muster-host")
+	w := &walk{t: t, stage: newStage(), host: filepath.Join(t.TempDir(), "muster-host"),
+		names: map[string]string{}, ids: map[string]string{}, walked: map[string]bool{}, happened: map[api.Event]bool{}}
 	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", w.host, "../../cmd/muster-host").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	if err := dbtest.CreateFile(t.Context(), filepath.Join(w.dir, "dev", "control", "muster.db")); err != nil {
-		t.Fatal(err)
-	}
-	ctx, stop := context.WithCancel(context.Background())
-	var err error
-	w.dev, err = dev.Open(ctx, dev.Config{Machines: 4, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(w.dir, "dev"), Speed: 20, Budget: &api.Budget{}, Now: w.stage.now, Hardware: w.hardware,
-		Intercept: func(f api.BooterService) api.BooterService { return gatedBooterAPI{f, w} }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := make(chan error, 1)
-	go func() { done <- w.dev.Run(ctx) }()
-	t.Cleanup(func() {
-		stop()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-	})
+	w.fleet = clitest.Start(t, 4, func(cfg *dev.Config) { cfg.Now, cfg.Hardware, cfg.Intercept = w.now, w.hardware, w.gate })
 	if name, err := os.Hostname(); err == nil {
 		w.names["("+name+")"] = "(db1)"
 		w.names[claimant[:8]+"  "+name+" "] = claimant[:8] + "  db1 "
 	}
-	w.vars, w.states = clitest.ReadEnvFile(t, w.dev.Env()), w.snapshot()
+	w.states = w.snapshot()
 	return w
 }
 
@@ -199,10 +174,9 @@ func (w *walk) expandPlaceholders(text string) string {
 // muster runs a step's command in this process.
 func (w *walk) muster(s step) (int, string) {
 	var out bytes.Buffer
-	in := strings.NewReader(w.expandPlaceholders(s.typed))
-	code := cli.Run(w.t.Context(), cmdutil.Env{Stdin: in, Stdout: &out, Stderr: &out, Getenv: func(k string) string { return w.vars[k] }, Now: w.stage.now,
-		Dial: w.dial, Abs: func(p string) string { return p }, ConfigDir: filepath.Join(w.dir, "config"),
-		ReadSecret: func(string) (string, error) { return cmdutil.ReadLine(in) }}, strings.Fields(w.expandPlaceholders(s.command))[1:])
+	e := w.fleet.NewEnv(w.expandPlaceholders(s.typed))
+	e.Stdout, e.Stderr, e.Now = &out, &out, w.now
+	code := cli.Run(w.t.Context(), e, strings.Fields(w.expandPlaceholders(s.command))[1:])
 	return code, out.String()
 }
 

@@ -35,6 +35,8 @@ type Machine struct {
 	Volumes map[string]Volume `json:"volumes,omitempty"`
 	// Neighbors holds the switch port of each NIC, by MAC address.
 	Neighbors map[string]api.Neighbor `json:"neighbors,omitempty"`
+	// Foreign lists the workloads that run on it without being declared.
+	Foreign []api.ForeignName `json:"foreign,omitempty"`
 	// Drift is the error of the hardware clock at power-on.
 	Drift time.Duration `json:"drift,omitempty"`
 
@@ -196,7 +198,7 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 		return api.Hardware{}, err
 	}
 	h := inventory.HardwareOf(m.inventoryFacts())
-	h.BMCAddress = m.BMCAddress
+	h.BMCAddress, h.Foreign = m.BMCAddress, m.Foreign
 	for i, d := range disks {
 		v := api.DiskVerdict{Path: d.Path, Condition: api.DiskHealthy}
 		if d.Failing != "" {

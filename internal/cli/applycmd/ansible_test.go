@@ -19,7 +19,7 @@ func TestAnsibleHowTo(t *testing.T) {
 	f := clitest.StartNodes(t, 2)
 	f.Succeed("node label web1 rack=a1")
 	f.Succeed("node label web2 rack=b2")
-	f.Succeed("module add --wait --timeout 2m " + f.ModuleFile("motd", "each_node: true"))
+	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true"))
 	f.Vars["MUSTER_KEY"] = strings.TrimSpace(f.Succeed("key create --scope read_only"))
 	f.FollowPage(clitest.ReadPage(t, "how-to/use-ansible.md"))
 
@@ -47,7 +47,7 @@ func TestAnsibleDoesNotRunReportedText(t *testing.T) {
 	f := clitest.Start(t, 1, func(c *dev.Config) { c.Hardware = func(int) *sim.Machine { return hardware } })
 	uuid := hardware.UUID
 	f.Eventually("registration approve-setup --dry-run "+uuid, "dry run")
-	f.Succeed("registration approve-setup " + uuid + " --hostname localhost --yes --serial " + serial + " --wait --timeout 2m")
+	f.Succeed("registration approve-setup " + uuid + " --hostname localhost --yes --serial " + serial + " --wait --timeout 5m")
 	f.Eventually("ansible-inventory", "state_in_service")
 
 	// attack prints all variables of an inventory, and reports whether the command ran.

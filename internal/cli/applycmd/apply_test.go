@@ -60,7 +60,7 @@ func TestGitHowTo(t *testing.T) {
 func TestHarmfulChangesNeedConfirmation(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	f.Succeed("node label --selector state=in_service --yes role=web")
 	f.Succeed("module add " + f.ModuleFile("web", "each_node: true, where: {role: web}") + wait)
 

@@ -10,18 +10,21 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// Buffer collects a running command's output and signals each write.
+// Buffer collects a running command's output.
 type Buffer struct {
 	mu      sync.Mutex
 	b       bytes.Buffer
-	Written chan struct{}
+	written chan struct{}
 }
+
+// NewBuffer returns an empty buffer.
+func NewBuffer() *Buffer { return &Buffer{written: make(chan struct{}, 1)} }
 
 func (l *Buffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	select {
-	case l.Written <- struct{}{}:
+	case l.written <- struct{}{}:
 	default:
 	}
 	return l.b.Write(p)
@@ -34,14 +37,14 @@ func (l *Buffer) String() string {
 }
 
 // WaitFor waits until the output matches pattern.
-func (l *Buffer) WaitFor(t *testing.T, pattern string) {
+func (l *Buffer) WaitFor(t testing.TB, pattern string) {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
 	limit := time.NewTimer(testbed.Patience)
 	defer limit.Stop()
 	for !re.MatchString(l.String()) {
 		select {
-		case <-l.Written:
+		case <-l.written:
 		case <-limit.C:
 			t.Fatalf("timed out waiting for %q:\n%s", pattern, l.String())
 		}

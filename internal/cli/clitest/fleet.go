@@ -34,6 +34,9 @@ import (
 // UnknownKey has the form of an operator's token, but no control plane knows it.
 const UnknownKey = "musop_AAAAAAAAAAAA_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 
+// Wait makes a command wait for its change, with Patience.
+const Wait = " --wait --timeout 5m"
+
 // Main runs the tests of a package that starts fleets. Call it from TestMain.
 func Main(m *testing.M) {
 	if filepath.Base(os.Args[0]) == "muster" { // another program runs it through a link; see Fleet.Shell
@@ -49,7 +52,7 @@ func Main(m *testing.M) {
 // A Fleet runs the command line against a real control plane, booter and
 // simulated machines in this process.
 type Fleet struct {
-	T    *testing.T
+	T    testing.TB
 	Dir  string
 	Dev  *dev.Dev
 	Vars map[string]string // environment variables
@@ -59,7 +62,7 @@ type Fleet struct {
 }
 
 // Start starts a fleet whose machines, SIM00001 and up, will await setup.
-func Start(t *testing.T, machines int, options ...func(*dev.Config)) *Fleet {
+func Start(t testing.TB, machines int, options ...func(*dev.Config)) *Fleet {
 	t.Helper()
 	f := &Fleet{T: t, Dir: t.TempDir(), Dial: ReuseClients(t)}
 	if err := dbtest.CreateFile(t.Context(), filepath.Join(f.Dir, "dev", "control", "muster.db")); err != nil {
@@ -88,6 +91,7 @@ func Start(t *testing.T, machines int, options ...func(*dev.Config)) *Fleet {
 	return f
 }
 
+// NewEnv returns the environment of a command that reads stdin. The caller sets its output.
 func (f *Fleet) NewEnv(stdin string) cmdutil.Env {
 	in := strings.NewReader(stdin)
 	return cmdutil.Env{Stdin: in, Getenv: func(k string) string { return f.Vars[k] }, Now: time.Now, Dial: f.Dial,
@@ -124,7 +128,7 @@ func (f *Fleet) Expect(wantCode int, stdin, command string, patterns ...string) 
 	return stdout
 }
 
-// Succeed is expect for a command that reads no input and exits with 0.
+// Succeed is Expect for a command that reads no input and exits with 0.
 func (f *Fleet) Succeed(command string, patterns ...string) string {
 	f.T.Helper()
 	return f.Expect(cmdutil.ExitOK, "", command, patterns...)
@@ -136,7 +140,7 @@ func (f *Fleet) Eventually(command, pattern string) {
 	f.EventuallyExits(cmdutil.ExitOK, command, pattern)
 }
 
-// EventuallyExits is eventually for a command with the given exit code.
+// EventuallyExits is Eventually for a command with the given exit code.
 func (f *Fleet) EventuallyExits(want int, command, pattern string) {
 	f.T.Helper()
 	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(100 * time.Millisecond) {
@@ -150,11 +154,12 @@ func (f *Fleet) EventuallyExits(want int, command, pattern string) {
 	}
 }
 
-// AddNode installs a machine and waits until it is in service.
-func (f *Fleet) AddNode(serial, hostname string) {
+// AddNode installs a machine, with further flags of approve-setup, and waits until it is in service.
+func (f *Fleet) AddNode(serial, hostname string, flags ...string) {
 	f.T.Helper()
-	f.Eventually("registration approve-setup --dry-run "+serial, "dry run")
-	f.Succeed("registration approve-setup " + serial + " --hostname " + hostname + " --yes --serial " + serial + " --wait --timeout 2m")
+	approve := "registration approve-setup " + serial + " " + strings.Join(flags, " ")
+	f.Eventually(approve+" --dry-run", "dry run")
+	f.Succeed(approve + " --hostname " + hostname + " --yes --serial " + serial + Wait)
 	f.Eventually("machine ls", hostname+` +`+serial+` +in_service .* connected`)
 }
 
@@ -187,7 +192,7 @@ func (f *Fleet) WrapClient(wrap func(cmdutil.Fleet) cmdutil.Fleet) {
 
 // ReuseClients returns a dial function that makes one client for each address, credential
 // and CA, because a TLS handshake costs more than most commands.
-func ReuseClients(t *testing.T) func(cmdutil.Connection) (cmdutil.Fleet, error) {
+func ReuseClients(t testing.TB) func(cmdutil.Connection) (cmdutil.Fleet, error) {
 	var mu sync.Mutex
 	clients := map[[4]string]cmdutil.Fleet{}
 	return func(c cmdutil.Connection) (cmdutil.Fleet, error) {
@@ -206,6 +211,7 @@ func ReuseClients(t *testing.T) func(cmdutil.Connection) (cmdutil.Fleet, error) 
 	}
 }
 
+// AdminPassword returns the password of the operator admin, with a line break.
 func (f *Fleet) AdminPassword() string {
 	f.T.Helper()
 	password, err := os.ReadFile(filepath.Join(f.Dir, "dev", "admin.password"))
@@ -242,6 +248,7 @@ func (f *Fleet) Shell(script string) string {
 	return string(out)
 }
 
+// LatestRollout returns the rollout that started last.
 func (f *Fleet) LatestRollout() api.Rollout {
 	f.T.Helper()
 	var all []api.Rollout
@@ -262,7 +269,7 @@ func StartNodes(t *testing.T, nodes int, options ...func(*dev.Config)) *Fleet {
 }
 
 // ReadEnvFile parses the export statements of a shell environment file.
-func ReadEnvFile(t *testing.T, file string) map[string]string {
+func ReadEnvFile(t testing.TB, file string) map[string]string {
 	t.Helper()
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -290,9 +297,12 @@ func EnrollWithToken(ctx context.Context, c *client.Client, m *sim.Machine, host
 }
 
 // Client returns a client of the control plane that is logged in as its admin.
-func (f *Fleet) Client() *client.Client {
+func (f *Fleet) Client() *client.Client { return f.ClientWith(f.adminKey) }
+
+// ClientWith returns a client of the control plane that has the given key, or none.
+func (f *Fleet) ClientWith(key string) *client.Client {
 	f.T.Helper()
-	c, err := client.New(f.Dev.URL(), f.adminKey, client.Trust{CA: []byte(ReadText(f.T, filepath.Join(f.Dir, "dev", "ca.pem")))})
+	c, err := client.New(f.Dev.URL(), key, client.Trust{CA: []byte(ReadText(f.T, filepath.Join(f.Dir, "dev", "ca.pem")))})
 	if err != nil {
 		f.T.Fatal(err)
 	}

@@ -14,7 +14,8 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-func ReadText(t *testing.T, path string) string {
+// ReadText returns the content of a file.
+func ReadText(t testing.TB, path string) string {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -24,13 +25,13 @@ func ReadText(t *testing.T, path string) string {
 }
 
 // ReadPage returns a page of the documentation.
-func ReadPage(t *testing.T, name string) testbed.Page {
+func ReadPage(t testing.TB, name string) testbed.Page {
 	t.Helper()
 	return testbed.Page{Path: name, Text: ReadText(t, filepath.Join(repositoryRoot(t), "docs", name))}
 }
 
 // repositoryRoot returns the relative path of the directory that holds go.mod.
-func repositoryRoot(t *testing.T) string {
+func repositoryRoot(t testing.TB) string {
 	for dir := "."; len(dir) < 30; dir = filepath.Join(dir, "..") {
 		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
 			return dir
@@ -47,8 +48,14 @@ type consoleStep struct {
 	Patterns []string // one for each line of output, where "..." matches anything
 }
 
+// OutputPattern returns a regular expression for output like text, in which "..." matches anything
+// within a line, and any number of spaces matches any other.
+func OutputPattern(text string) string {
+	return regexp.MustCompile(` +`).ReplaceAllString(strings.ReplaceAll(regexp.QuoteMeta(text), `\.\.\.`, ".*"), " +")
+}
+
+// ConsoleSteps returns the commands of a page's console blocks, with the output that it shows.
 func ConsoleSteps(page testbed.Page) (steps []consoleStep) {
-	spaces := regexp.MustCompile(` +`)
 	for _, text := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
 		command, output, _ := strings.Cut(text, "\n")
 		step := consoleStep{Command: command, Code: cmdutil.ExitOK}
@@ -57,7 +64,7 @@ func ConsoleSteps(page testbed.Page) (steps []consoleStep) {
 		}
 		for _, line := range strings.Split(output, "\n") {
 			if line != "" {
-				step.Patterns = append(step.Patterns, "(?m)^"+spaces.ReplaceAllString(strings.ReplaceAll(regexp.QuoteMeta(line), `\.\.\.`, ".*"), " +")+" *$")
+				step.Patterns = append(step.Patterns, "(?m)^"+OutputPattern(line)+" *$")
 			}
 		}
 		steps = append(steps, step)

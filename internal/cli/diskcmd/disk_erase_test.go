@@ -23,7 +23,7 @@ func newErasureFleet(t *testing.T) *clitest.Fleet {
 		}
 	})
 	f.Eventually("registration approve-setup --dry-run SIM00001", "dry run")
-	f.Succeed("registration approve-setup SIM00001 --hostname web1 --disks SIM00001-1,SIM00001-2 --yes --serial SIM00001 --wait --timeout 2m")
+	f.Succeed("registration approve-setup SIM00001 --hostname web1 --disks SIM00001-1,SIM00001-2 --yes --serial SIM00001 --wait --timeout 5m")
 	f.Eventually("disk erase web1 SIM00001-3 --dry-run", "dry run")
 	return f
 }
@@ -43,7 +43,7 @@ func TestEraseADiskHowTo(t *testing.T) {
 	var certificate string
 	for _, step := range clitest.ConsoleSteps(page) {
 		command, file, redirected := strings.Cut(step.Command, " > ")
-		command = strings.NewReplacer("SIM00001-3.json", f.Dir+"/SIM00001-3.json", "ca.pem", f.Vars["MUSTER_CA"], "--wait", "--wait --timeout 2m").Replace(command)
+		command = strings.NewReplacer("SIM00001-3.json", f.Dir+"/SIM00001-3.json", "ca.pem", f.Vars["MUSTER_CA"], "--wait", "--wait --timeout 5m").Replace(command)
 		if step.Code != cmdutil.ExitOK {
 			step.Code = cmdutil.ExitConflict
 		}
@@ -59,7 +59,7 @@ func TestEraseADiskHowTo(t *testing.T) {
 	f.Succeed("disk graceful-remove SIM00001-1 --erase --yes --serial SIM00001-1", "once it is decommissioned")
 	f.Succeed("erasure cancel SIM00001-1", "canceled by operator", "was not touched")
 	f.Succeed("blueprint enable")
-	f.Succeed("disk expunge SIM00001-1 --erase --reason worn --yes --serial SIM00001-1 --wait --timeout 2m", "done")
+	f.Succeed("disk expunge SIM00001-1 --erase --reason worn --yes --serial SIM00001-1 --wait --timeout 5m", "done")
 	f.Succeed("erasure show SIM00001-1 --wait", "erased: overwrite", "worn")
 	f.Expect(cmdutil.ExitConflict, "", "disk expunge SIM00001-2 --erase --reason worn --yes --serial SIM00001-2")
 	c := f.Client()

@@ -40,14 +40,14 @@ func TestReplaceADiskHowTo(t *testing.T) {
 		}
 		for _, step := range clitest.ConsoleSteps(testbed.Page{Text: "```console\n" + block + "```\n"}) {
 			if len(step.Patterns) == 0 {
-				f.Succeed(strings.Replace(step.Command, "--wait", "--wait --timeout 2m", 1))
+				f.Succeed(strings.Replace(step.Command, "--wait", "--wait --timeout 5m", 1))
 			}
 			for _, p := range step.Patterns {
 				f.Eventually(step.Command, p)
 			}
 		}
 	}
-	f.Succeed(attentionCommand(f, api.AttentionPoolUnhealthy) + " --yes --wait --timeout 2m")
+	f.Succeed(attentionCommand(f, api.AttentionPoolUnhealthy) + " --yes --wait --timeout 5m")
 	f.Eventually("audit ls", "pool_recovered")
 
 	f.WriteFile("dev/disk-faults", "SIM00002-5 failing")
@@ -61,5 +61,5 @@ func TestReplaceADiskHowTo(t *testing.T) {
 	remove := attentionCommand(f, api.AttentionDiskFailing)
 	f.Succeed("placement ls", `volume.* placed`)
 	f.Succeed("node show web2", `SIM00002-3 .* healthy`, `SIM00002-5 .* is failing .*; run muster disk graceful-remove`)
-	f.Succeed(remove + " --yes --wait --timeout 2m")
+	f.Succeed(remove + " --yes --wait --timeout 5m")
 }

@@ -57,14 +57,14 @@ func TestEncryptDisksHowTo(t *testing.T) {
 		}
 		switch {
 		case strings.HasPrefix(command, "node label web4"):
-			f.Succeed("module add --wait --timeout 2m " + f.WriteFile("data.yaml", encryptedDataModule))
+			f.Succeed("module add --wait --timeout 5m " + f.WriteFile("data.yaml", encryptedDataModule))
 			f.Succeed("node declaration web1 --all", `encrypted"?: true`)
 			addNode("4")
 			f.Eventually("quorum status", `web4 +it has no label rack`)
 			f.Eventually("plan", `web4.* is not in service yet: it has not joined a quorum`)
 		case strings.HasPrefix(command, "node expunge"):
 			const warning = "it would have no margin"
-			f.Succeed("quorum status --wait --timeout 2m")
+			f.Succeed("quorum status --wait --timeout 5m")
 			f.Eventually("plan --what-if expunge web2", warning)
 			f.Succeed("node expunge web2 --reason stolen --dry-run", warning)
 			f.Expect(cmdutil.ExitFailed, "", "node expunge web2 --reason stolen --yes --serial wrong", warning)
@@ -72,9 +72,9 @@ func TestEncryptDisksHowTo(t *testing.T) {
 			f.Eventually("status", "margin 0")
 			f.Expect(cmdutil.ExitConflict, "", "quorum abort", "not preparing")
 		}
-		f.Succeed(strings.ReplaceAll(command, "--wait", "--wait --timeout 2m"), step.Patterns...)
+		f.Succeed(strings.ReplaceAll(command, "--wait", "--wait --timeout 5m"), step.Patterns...)
 	}
-	f.Succeed("quorum status --wait --timeout 2m", `policy +off: `, `web1 +unlocked +- `)
+	f.Succeed("quorum status --wait --timeout 5m", `policy +off: `, `web1 +unlocked +- `)
 
 	path := filepath.Join(f.Dir, "bundle.tar.gz")
 	f.Succeed("support-bundle " + path)

@@ -14,15 +14,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/kubernetes"
-	"muster.internal/internal/control"
-	"muster.internal/internal/control/db/dbtest"
-	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/testbed"
 )
@@ -33,10 +30,10 @@ const waitTimeout = testbed.Patience
 // A fixture is a control plane with two nodes, an API server and the agent between them.
 type fixture struct {
 	*testing.T
-	fleet    httpapi.Session
+	fleet    api.Fleet
 	base     string
 	http     *http.Client
-	log      *lines
+	log      *clitest.Buffer
 	nodes    [2]string // ids
 	stopWork func()
 }
@@ -45,22 +42,15 @@ func newFixture(t *testing.T, base string, ca []byte, kubeconfig string) *fixtur
 	t.Helper()
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca)
-	w := &fixture{T: t, base: base, log: new(lines), http: trusting(pool)}
-	dir := t.TempDir()
-	if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
-		t.Fatal(err)
+	w := &fixture{T: t, base: base, log: clitest.NewBuffer(), http: trusting(pool)}
+	f := clitest.Start(t, 0)
+	w.fleet = f.Dev.Fleet()
+	for i := range w.nodes {
+		w.nodes[i] = w.join(f.ClientWith(""), i)
 	}
-	c, err := control.Open(t.Context(), control.Config{Dir: dir, Budget: &api.Budget{}, Listen: "127.0.0.1:0"})
+	key, err := w.fleet.CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeClaims})
 	if err != nil {
 		t.Fatal(err)
-	}
-	t.Cleanup(func() { c.Close() })
-	if err := c.Start(); err != nil {
-		t.Fatal(err)
-	}
-	w.fleet = c.As(api.Caller{Operator: "ada", Role: api.Admin})
-	for i := range w.nodes {
-		w.nodes[i] = w.join(c.As(api.Caller{Source: "192.0.2.1"}), i)
 	}
 	k, err := kubernetes.Open(kubeconfig, "")
 	if err != nil {
@@ -68,7 +58,7 @@ func newFixture(t *testing.T, base string, ca []byte, kubeconfig string) *fixtur
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
-	agent := &kubernetes.Agent{Cluster: k, Fleet: c.As(api.Caller{KeyID: "kube", Scope: api.ScopeClaims}), Holder: "kubernetes/prod", Label: "muster.internal/node",
+	agent := &kubernetes.Agent{Cluster: k, Fleet: f.ClientWith(key.Secret), Holder: "kubernetes/prod", Label: "muster.internal/node",
 		Lease: time.Minute, Interval: 100 * time.Millisecond, Log: slog.New(slog.NewTextHandler(w.log, nil))}
 	go func() { defer close(done); agent.Run(ctx) }()
 	w.stopWork = func() { cancel(); <-done }
@@ -89,28 +79,10 @@ func trusting(pool *x509.CertPool) *http.Client {
 	return &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool}}}
 }
 
-// lines is a log buffer that is safe for concurrent use.
-type lines struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *lines) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *lines) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
-}
-
 func serverUUID(i int) string { return fmt.Sprintf("4c4c4544-0000-4000-8000-00000000000%d", i+1) }
 
 // join enrolls a machine with a token and returns its node ID.
-func (w *fixture) join(anyone httpapi.Session, i int) string {
+func (w *fixture) join(anyone api.AgentService, i int) string {
 	w.Helper()
 	issued, err := w.fleet.IssueEnrollmentToken(w.Context(), api.IssueEnrollmentTokenRequest{})
 	if err != nil {

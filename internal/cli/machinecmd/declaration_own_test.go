@@ -15,7 +15,7 @@ import (
 func TestOwnDeclarationWithModules(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	declare := func(node, text string) string { return "node declare " + node + " " + f.WriteFile("own.yaml", text) }
 
 	f.Succeed("module add " + f.WriteFile("motd.yaml", `

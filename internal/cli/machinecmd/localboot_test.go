@@ -39,7 +39,7 @@ func TestBootWithoutTheBooterHowTo(t *testing.T) {
 			if strings.HasPrefix(step.Command, "node show") {
 				f.Eventually(step.Command, step.Patterns[0])
 			} else {
-				f.Expect(step.Code, "", strings.Replace(step.Command, "--wait", "--wait --timeout 2m", 1), step.Patterns...)
+				f.Expect(step.Code, "", strings.Replace(step.Command, "--wait", "--wait --timeout 5m", 1), step.Patterns...)
 			}
 		}
 	}

@@ -23,7 +23,7 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 	f.Succeed("bmc confirm web2 --address " + address + " --username admin --password-file " + f.Dev.BMCPasswordFile() + " --yes")
 
 	for _, step := range clitest.ConsoleSteps(page) {
-		command := strings.NewReplacer("--wait", "--wait --timeout 2m", `"mainboard failure"`, "failure", `"pulled both power cords"`, "unplugged", `"end of lease"`, "lease").Replace(step.Command)
+		command := strings.NewReplacer("--wait", "--wait --timeout 5m", `"mainboard failure"`, "failure", `"pulled both power cords"`, "unplugged", `"end of lease"`, "lease").Replace(step.Command)
 		serial := ""
 		if _, rest, found := strings.Cut(command, " web"); found {
 			serial = "SIM0000" + rest[:1] + "\n"

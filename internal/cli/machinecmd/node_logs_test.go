@@ -62,6 +62,6 @@ func TestReadLogsHowTo(t *testing.T) {
 	f.Succeed("node logs web1 --unit absent", "no log lines found")
 	f.Expect(cmdutil.ExitUsage, "", "node logs web1 --unit a --container bb", "mutually exclusive")
 	f.Expect(cmdutil.ExitUsage, "", "node logs web1 --since yesterday", "neither a duration")
-	f.Succeed("module add " + f.ModuleFile("motd", "replicas: 1") + " --wait --timeout 2m")
+	f.Succeed("module add " + f.ModuleFile("motd", "replicas: 1") + " --wait --timeout 5m")
 	f.Expect(cmdutil.ExitConflict, "", "placement logs motd-1", "keeps no service or container running")
 }

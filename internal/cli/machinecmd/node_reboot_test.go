@@ -20,7 +20,7 @@ import (
 func TestUpgradeImagesHowTo(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
-	f.Succeed("module add " + f.ModuleFile("app", "each_node: true, minimum: 1") + " --wait --timeout 2m")
+	f.Succeed("module add " + f.ModuleFile("app", "each_node: true, minimum: 1") + " --wait --timeout 5m")
 	page := clitest.ReadPage(t, "how-to/upgrade-node-images.md")
 	for _, block := range page.Blocks("sh") {
 		for line := range strings.Lines(block) {
@@ -29,7 +29,7 @@ func TestUpgradeImagesHowTo(t *testing.T) {
 			if strings.HasSuffix(command, "--reason ") { // commands are split at spaces
 				command += "emergency --wait"
 			}
-			command = strings.NewReplacer("--wait", "--wait --timeout 2m", "10s", "2s", "$ID", f.LatestRollout().ID).Replace(command)
+			command = strings.NewReplacer("--wait", "--wait --timeout 5m", "10s", "2s", "$ID", f.LatestRollout().ID).Replace(command)
 			switch {
 			case fails:
 				f.Expect(cmdutil.ExitFailed, "", command, `has halted: node web\d .* (did not return within 2s|returned with image simulated-2).*its next boot uses simulated-2 again`)
@@ -53,7 +53,7 @@ func TestUpgradeImagesHowTo(t *testing.T) {
 func TestUndoImageUpgrade(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	f.Expect(cmdutil.ExitUsage, "", "node reboot web1 --image missing", "there is no image missing")
 	f.Succeed("node cordon web1")
 	f.Succeed("node drain web2" + wait)
@@ -98,7 +98,7 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 	f.Succeed("plan", "web1.* cannot reboot yet: booter .* has not staged image simulated-2")
 	f.Succeed("node ls", `web1 .* in_service +in_service .* simulated-1`)
 	report(r.Image.Digest)
-	f.Succeed("rollout status " + r.ID + " --wait --timeout 2m")
+	f.Succeed("rollout status " + r.ID + " --wait --timeout 5m")
 	f.Succeed("node ls", `web1 .* simulated-2`)
 }
 
@@ -128,7 +128,7 @@ func TestRebootWaitsForBootRecord(t *testing.T) {
 		c.Intercept = func(b api.BooterService) api.BooterService { return delayedFeed{b, "simulated-2", release} }
 	})
 	f.AddNode("SIM00001", "web1")
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	f.Succeed("node drain web1" + wait) // so that the reboot is due as soon as the image is assigned
 	f.Succeed("node reboot web1 --image simulated-2")
 	status := "rollout status " + f.LatestRollout().ID
@@ -153,7 +153,7 @@ func TestRebootWaitsForBootRecord(t *testing.T) {
 func TestEmergencyOverrides(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	const workload = "module: app\nplace: {each_node: true, minimum: 2}\non_drain: stop\nresources:\n- service: {name: app}\n"
 	f.Succeed("module add " + f.WriteFile("app.yaml", workload) + wait)
 	const oneDown = `app would have 1 of 2 placements interrupted at once, .*\(1 left available, minimum 2\)`

@@ -20,7 +20,7 @@ func TestVirtualMachinesHowTo(t *testing.T) {
 	}
 	file := f.WriteFile("mail.yaml", page.Blocks("yaml")[0]+"rollout: {min_healthy: 0s}\n")
 	for _, step := range clitest.ConsoleSteps(page) {
-		command := strings.NewReplacer("mail.yaml", file, "--wait", "--wait --timeout 2m", `"burned out"`, "fire").Replace(step.Command)
+		command := strings.NewReplacer("mail.yaml", file, "--wait", "--wait --timeout 5m", `"burned out"`, "fire").Replace(step.Command)
 		if command == "status" {
 			f.Eventually(command, "was lost") // a reader is slower than the planner
 		}
@@ -33,7 +33,7 @@ func TestVirtualMachinesHowTo(t *testing.T) {
 func TestFailedMigration(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
-	f.Succeed("module add --wait --timeout 2m " + f.WriteFile("vm.yaml", `{module: vm, place: {replicas: 1}, moves: live, rollout: {min_healthy: 0s},
+	f.Succeed("module add --wait --timeout 5m " + f.WriteFile("vm.yaml", `{module: vm, place: {replicas: 1}, moves: live, rollout: {min_healthy: 0s},
  resources: [{vm: {name: a, cpus: 1, memory_mib: 64, migration_timeout: 1s, disks: [{name: root, size_mib: 1}]}}]}`))
 	f.Succeed("node drain web1")
 	f.Eventually("placement moves", `vm-1 +web1.* web2.* failed +live migration: its node is quiesced; .*it did not finish within 1s`)

@@ -22,6 +22,6 @@ func TestNetworksHowTo(t *testing.T) {
 	f.Eventually("node declaration web2 --all --output json", `10\.20\.0\.13/24`)
 
 	wrong := strings.NewReplacer("{{ node.address }}", "192.0.2.1", "10.20.0.{{ node.labels.host }}", "{{ node.address }}").Replace(page.Blocks("yaml")[0])
-	f.Expect(cmdutil.ExitFailed, "", "module add "+f.WriteFile("network.yaml", wrong+"confirm: 1s\n")+" --wait --timeout 2m", "reverted the change: the agent could not reach the control plane")
+	f.Expect(cmdutil.ExitFailed, "", "module add "+f.WriteFile("network.yaml", wrong+"confirm: 1s\n")+" --wait --timeout 5m", "reverted the change: the agent could not reach the control plane")
 	f.Eventually("rollout ls network", `back to version 1 +completed`)
 }

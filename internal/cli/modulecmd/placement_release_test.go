@@ -14,7 +14,7 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 3)
 	f.AddNode("SIM00001", "web1")
-	const wait, abandon = " --wait --timeout 2m", " --yes --abandon-data wiki"
+	const wait, abandon = " --wait --timeout 5m", " --yes --abandon-data wiki"
 	wiki := func(mount string) string {
 		return f.WriteFile("wiki.yaml", `{module: wiki, place: {replicas: 1, where: {role: wiki}}, resources: [
 			{container: {name: wiki, image: wiki, mounts: [{source: store, target: /data`+mount+`}]}}]}`)

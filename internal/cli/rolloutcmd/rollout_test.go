@@ -53,7 +53,7 @@ func TestRollOutHowTo(t *testing.T) {
 func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	t.Parallel()
 	f, down := newWebFleet(t)
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	add := func(fields string) string {
 		return "module add " + f.WriteFile("db.yaml", "module: db\n"+fields+"\nresources:\n- file: {path: /etc/db, content: x}\n")
 	}
@@ -112,7 +112,7 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 func TestIndirectDataLossNeedsConfirmation(t *testing.T) {
 	t.Parallel()
 	f, _ := newWebFleet(t)
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	add := func(fields string) string {
 		return "module add " + f.WriteFile("db.yaml", "module: db\n"+fields+"\nresources:\n- file: {path: /etc/db, content: x}\n")
 	}
@@ -134,7 +134,7 @@ func TestIndirectDataLossNeedsConfirmation(t *testing.T) {
 func TestRolledBackVersionFailsPipelines(t *testing.T) {
 	t.Parallel()
 	f, _ := newWebFleet(t)
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	file := func(path string) string {
 		return f.WriteFile("web.yaml", "module: web\nplace: {replicas: 3}\nrollout: {deadline: 1s}\nhealth: {port: 80, path: "+path+"}\nresources:\n- file: {path: /etc/web, content: x}\n")
 	}
@@ -163,7 +163,7 @@ func TestRolledBackVersionFailsPipelines(t *testing.T) {
 func TestRestoringBlueprintIsAnOverride(t *testing.T) {
 	t.Parallel()
 	f, _ := newWebFleet(t)
-	const wait = " --wait --timeout 2m"
+	const wait = clitest.Wait
 	add := func(name, fields string) {
 		f.Succeed("module add " + f.WriteFile("m.yaml", "{module: "+name+", "+fields+", resources: [{file: {path: /etc/"+name+", content: x}}]}") + wait)
 	}

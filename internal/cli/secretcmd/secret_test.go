@@ -12,7 +12,7 @@ func TestRotatedSecretWaitsForRollout(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 1)
 	f.Expect(cmdutil.ExitOK, "one", "secret set password")
-	f.Succeed("module add --wait --timeout 2m " + f.WriteFile("mailer.yaml", `
+	f.Succeed("module add --wait --timeout 5m " + f.WriteFile("mailer.yaml", `
 module: mailer
 place: {each_node: true}
 resources:

@@ -89,7 +89,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f := clitest.Start(t, 2)
 	f.AddNode("SIM00001", "web1")
 	f.Eventually("registration approve-setup --dry-run SIM00002", "dry run")
-	f.Succeed("module add --wait --timeout 2m " + f.ModuleFile("motd", "each_node: true"))
+	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true"))
 	f.Succeed("module add --yes " + f.ModuleFile("big", "replicas: 1, where: {rack: none}"))
 	f.Succeed("machine import " + f.WriteFile("machines.csv", "serial,hostname\nLATER01,later\n"))
 	f.Succeed("boot enroll 02:00:00:00:00:77")

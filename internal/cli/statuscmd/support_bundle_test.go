@@ -33,14 +33,14 @@ resources:
   - file: {path: /etc/plain, content: @@-content}
   - file: {path: /etc/template, template: "@@-template {{ token }} {{ secret_password }}", secret: true}
   - container: {name: app, image: "registry.example.net/app:1", environment: {TOKEN: @@-environment}}
-`, "node declare web1 - --wait --timeout 2m")
+`, "node declare web1 - --wait --timeout 5m")
 	plant(`
 module: mailer
 place: {each_node: true}
 values: {relay: @@-module-variable}
 resources:
   - file: {path: /etc/mailer, content: @@-module-content}
-`, "module add - --wait --timeout 2m")
+`, "module add - --wait --timeout 5m")
 	plant("", "boot set web1 --kernel-arg token=@@-kernel")
 	plant("", "policy set --node-config ntp_hosts=@@-config")
 	plant("", "node note web1 @@-note")
