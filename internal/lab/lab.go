@@ -1,5 +1,5 @@
 // Package lab runs the real programs against QEMU machines that boot from the
-// network with real firmware, for `muster lab` and the slow tests. The machines
+// network with real firmware, for `muster lab` and the system tests. The machines
 // live in an isolated network namespace.
 package lab
 

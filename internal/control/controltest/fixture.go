@@ -43,11 +43,11 @@ var (
 	Ada       = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.9"}
 )
 
-// Thorough reports whether the slow suite is running. Otherwise, tests with many cases that
+// Thorough reports whether the full suite is running. Otherwise, tests with many cases that
 // behave the same on both engines run only a sample on PostgreSQL.
 var Thorough = testbed.Full()
 
-// SampleSize returns full in the slow suite and fast otherwise.
+// SampleSize returns full in the full suite and fast otherwise.
 func SampleSize(fast, full int) int {
 	if Thorough {
 		return full

@@ -139,7 +139,7 @@ func TestNoAddressOfABooterIsAssigned(t *testing.T) {
 }
 
 // TestTenThousandNICs checks that each of many NICs gets the lowest free address, and
-// none is assigned twice. Only the slow suite uses the full number.
+// none is assigned twice. Only the full suite uses the full number.
 func TestTenThousandNICs(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		nics := SampleSize(1_500, 10_000)

@@ -105,7 +105,7 @@ func TestInvariantsCatchMutants(t *testing.T) {
 			}
 		})
 	}
-	every, n := 32, 0 // only the slow suite tries every mutant
+	every, n := 32, 0 // only the full suite tries every mutant
 	if testbed.Full() {
 		every = 1
 	} else if testbed.Thorough() {

@@ -185,7 +185,7 @@ func (f *realFleet) query(m *realMachine, q string) string {
 // resumed, the primary's node is removed gracefully, and the next primary's node is disconnected and
 // expunged. A client that writes throughout loses no acknowledged row.
 func TestPlacedDatabase(t *testing.T) {
-	testbed.Part(t, "databases")
+	testbed.Part(t, "postgres")
 	root := modulesDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return

@@ -22,7 +22,7 @@ import (
 // The shipped etcd module goes through every routine change while a client writes. No acknowledged
 // write is lost.
 func TestPlacedEtcd(t *testing.T) {
-	testbed.Part(t, "databases")
+	testbed.Part(t, "etcd")
 	root := modulesDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return
