@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/proto/amqp"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -121,7 +122,7 @@ func (b *Bus) Serve(ctx context.Context, l net.Listener) error {
 		}
 		b.o.Log.Error("boot bus: cannot accept a connection; retrying", "error", err)
 		ctxtime.Sleep(ctx, delay) // probably out of file descriptors; wait for some to be closed
-		delay = min(2*delay, time.Second)
+		delay = backoff.Next(delay, 0, time.Second)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/proto/amqp"
 	"muster.internal/internal/proto/setup"
@@ -204,19 +205,16 @@ func retry(ctx context.Context, call func() error, onError func(error)) error {
 			return err
 		}
 		onError(err)
-		if ctxtime.Sleep(ctx, backoff(n)) != nil {
+		if ctxtime.Sleep(ctx, retryDelay(n)) != nil {
 			return ctx.Err()
 		}
 	}
 }
 
-// backoff returns a random delay whose upper bound doubles with n, from one second to
+// retryDelay returns a random delay whose upper bound doubles with n, from one second to
 // thirty.
-func backoff(n int) time.Duration {
-	bound := 30 * time.Second
-	if n < 5 {
-		bound = min(bound, time.Second<<n)
-	}
+func retryDelay(n int) time.Duration {
+	bound := backoff.Delay(time.Second, 30*time.Second, n)
 	return bound/10 + rand.N(bound)
 }
 

@@ -133,7 +133,7 @@ func (b *Bus) reportChanges(ctx context.Context) {
 			}
 			continue
 		}
-		if ctxtime.Sleep(ctx, backoff(n)) != nil {
+		if ctxtime.Sleep(ctx, retryDelay(n)) != nil {
 			return
 		}
 		n++

@@ -347,7 +347,7 @@ func FuzzBusMessages(f *testing.F) {
 
 func TestBackoffIsBounded(t *testing.T) {
 	for n := range 50 {
-		if d := backoff(n); d <= 0 || d > 33*time.Second {
+		if d := retryDelay(n); d <= 0 || d > 33*time.Second {
 			t.Errorf("attempt %d waits %v", n, d)
 		}
 	}

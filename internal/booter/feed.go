@@ -43,7 +43,7 @@ type failures int
 // record counts a failure. It returns whether to log it and the delay before the next
 // attempt.
 func (f *failures) record() (shouldLog bool, delay time.Duration) {
-	shouldLog, delay = *f%logEveryNFailures == 0, backoff(int(*f))
+	shouldLog, delay = *f%logEveryNFailures == 0, retryDelay(int(*f))
 	*f++
 	return shouldLog, delay
 }

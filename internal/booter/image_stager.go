@@ -107,7 +107,7 @@ func (s *imageStager) run(ctx context.Context) error {
 func (s *imageStager) awaitChangeOrRetry(ctx context.Context, changed <-chan struct{}, failed int) {
 	var again <-chan time.Time
 	if failed > 0 {
-		t := time.NewTimer(backoff(failed - 1))
+		t := time.NewTimer(retryDelay(failed - 1))
 		defer t.Stop()
 		again = t.C
 	}

@@ -47,7 +47,7 @@ func (i *installer) awaitReply(ctx context.Context, e entry) {
 					return
 				}
 				i.o.Log.Error("cannot write install outcome to the journal; retrying", "machine", e.ServerUUID, "error", err)
-				ctxtime.Sleep(ctx, backoff(n))
+				ctxtime.Sleep(ctx, retryDelay(n))
 			}
 		}
 	})
@@ -129,7 +129,7 @@ func (i *installer) reportOutcome(ctx context.Context, e entry) error {
 			return i.writeStep(&e, stepReported)
 		}
 		i.o.Log.Warn("cannot report install outcome; retrying", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
-		if ctxtime.Sleep(ctx, backoff(n)) != nil {
+		if ctxtime.Sleep(ctx, retryDelay(n)) != nil {
 			return nil
 		}
 	}

@@ -163,7 +163,7 @@ func (i *installer) forwardProgress(ctx context.Context) {
 		wait := progressInterval
 		for _, uuid := range i.progress.pendingMachines() {
 			if err := i.flushProgress(ctx, uuid); err != nil {
-				wait = backoff(n)
+				wait = retryDelay(n)
 			}
 		}
 		if n++; wait == progressInterval {

@@ -278,7 +278,7 @@ func (i *installer) takeBundle(ctx context.Context, e entry) error {
 		i.attempts[e.ServerUUID]++
 		n := i.attempts[e.ServerUUID]
 		i.mu.Unlock()
-		ctxtime.Sleep(ctx, backoff(n-1))
+		ctxtime.Sleep(ctx, retryDelay(n-1))
 		return nil
 	}
 	i.mu.Lock()

@@ -175,14 +175,14 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 
 // usedBlobs returns the digests that images and packages refer to, each with a description.
 func usedBlobs(e *db.Export) (map[string]string, error) {
-	used, err := store.ImageBlobs(e)
+	used, err := images.ImageBlobs(e)
 	for digest, name := range used {
 		used[digest] = "files of image " + name
 	}
 	if err != nil {
 		return used, err
 	}
-	packages, err := store.PackageBlobs(e)
+	packages, err := images.PackageBlobs(e)
 	for digest, name := range packages {
 		used[digest] = "package " + name
 	}

@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/display"
 )
 
@@ -44,6 +45,7 @@ type hintError struct {
 func WithHint(err error, hint string) error { return &hintError{err, hint} }
 
 func (e *hintError) Error() string { return e.err.Error() }
+
 func (e *hintError) Unwrap() error { return e.err }
 
 // ExitCode maps an error to the process exit code.
@@ -192,6 +194,6 @@ func IsTransient(err error) bool { return isUnreachable(err) || api.IsCode(err, 
 
 // RetryDelay returns the jittered exponential backoff before attempt n.
 func RetryDelay(n int) time.Duration {
-	bound := min(5*time.Second, 200*time.Millisecond<<min(n, 6))
+	bound := backoff.Delay(200*time.Millisecond, 5*time.Second, n)
 	return bound/2 + rand.N(bound/2)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -61,7 +62,7 @@ func (a *App) WaitUntil(ctx context.Context, done Condition) error {
 		defer cancel()
 	}
 	last := ""
-	for interval := minWaitInterval; limited.Err() == nil; interval = min(2*interval, maxWaitInterval) {
+	for interval := minWaitInterval; limited.Err() == nil; interval = backoff.Next(interval, minWaitInterval, maxWaitInterval) {
 		pending, err := done(limited)
 		switch {
 		case err != nil && limited.Err() != nil:

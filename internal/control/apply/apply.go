@@ -84,7 +84,7 @@ func (s *Service) ApplyConfiguration(ctx context.Context, now time.Time, by api.
 		}
 		var invalid store.FieldErrors
 		var notes []string
-		review, err := t.ReviewChange(func() (err error) {
+		review, err := planning.ReviewChange(t, func() (err error) {
 			notes, err = applyObjects(t, r, &invalid)
 			return err
 		})
@@ -106,7 +106,7 @@ func (s *Service) ApplyConfiguration(ctx context.Context, now time.Time, by api.
 		if r.DryRun {
 			return errRollBackApply
 		}
-		return t.Accept(review, r.Confirm)
+		return planning.Accept(t, review, r.Confirm)
 	})
 	if err != nil && err != errRollBackApply {
 		return api.ApplyResult{}, err
@@ -138,7 +138,7 @@ func applyObjects(t *store.Tx, r api.ApplyRequest, invalid *store.FieldErrors) (
 }
 
 // applyError returns one problem for all invalid fields and obstacles, or nil.
-func applyError(r api.ApplyRequest, review store.Review, invalid store.FieldErrors) error {
+func applyError(r api.ApplyRequest, review planning.Review, invalid store.FieldErrors) error {
 	for _, o := range review.Obstacles {
 		if i := slices.IndexFunc(r.Modules, func(m module.Module) bool { return m.Name == o.Module }); i >= 0 {
 			invalid.Addf(fmt.Sprintf("modules[%d].%s", i, o.Field), "%s", o.Reason)

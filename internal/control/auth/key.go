@@ -2,6 +2,7 @@ package auth
 
 import (
 	"context"
+	"regexp"
 	"time"
 
 	"muster.internal/api"
@@ -55,7 +56,7 @@ func (op Operations) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api
 			at := t.Now.Add(time.Duration(n.ExpiresIn) * time.Second)
 			k.ExpiresAt = &at
 		}
-		if k.Secret, err = t.MintKey(k.APIKey); err != nil {
+		if k.Secret, err = MintKey(t, k.APIKey); err != nil {
 			return err
 		}
 		_, err = t.Audit("create_key", "key/"+id, db.Detail{"scope": n.Scope, "comment": n.Comment, "expires_at": k.ExpiresAt})
@@ -88,7 +89,7 @@ func scanKey(scan func(...any) error) (k api.APIKey, hash []byte, err error) {
 // RevokeKey revokes a key immediately, and succeeds if the key does not exist. An agent
 // key cannot be revoked directly; disable the machine's registration instead.
 func (op Operations) RevokeKey(ctx context.Context, id string) error {
-	if !store.KeyIDPattern.MatchString(id) { // probably a whole key: reporting success would leave it valid
+	if !KeyIDPattern.MatchString(id) { // probably a whole key: reporting success would leave it valid
 		return api.Invalid("id", "a key ID is the 12 letters and digits between mus_ and the next underscore; see muster key ls")
 	}
 	return op.Write(ctx, "revoking a key", op.Now(), op.by, func(t *store.Tx) error {
@@ -141,7 +142,7 @@ func (s *Service) VerifySecretUntil(ctx context.Context, now time.Time, secret, 
 	if id, ok := store.ParseSecretID(store.TokenPrefix, secret); ok {
 		return s.authenticateToken(ctx, now, id, secret, source)
 	}
-	return api.Caller{}, nil, store.Unauthenticated()
+	return api.Caller{}, nil, Unauthenticated()
 }
 
 // AuthenticateExpunged returns the caller identified by the revoked key of an expunged
@@ -149,11 +150,11 @@ func (s *Service) VerifySecretUntil(ctx context.Context, now time.Time, secret, 
 func (s *Service) AuthenticateExpunged(ctx context.Context, secret, source string) (api.Caller, error) {
 	id, ok := store.ParseSecretID(store.KeyPrefix, secret)
 	if !ok {
-		return api.Caller{}, store.Unauthenticated()
+		return api.Caller{}, Unauthenticated()
 	}
 	c := api.Caller{Source: source}
 	err := s.Read(ctx, "authenticating", func(r *db.ReadTx) (err error) {
-		c.NodeID, err = store.FindExpungedKeyNode(r, id, store.HashSecret(secret))
+		c.NodeID, err = FindExpungedKeyNode(r, id, store.HashSecret(secret))
 		return err
 	})
 	return c, err
@@ -169,7 +170,7 @@ func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, k
 	}
 	keyNode, err := s.NodeForKey(ctx, c)
 	if err == nil && (keyNode == "" || keyNode != nodeID) {
-		err = store.Unauthenticated()
+		err = Unauthenticated()
 	}
 	if err != nil {
 		return api.Caller{}, err
@@ -207,7 +208,7 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 			if err != nil {
 				return err
 			}
-			return store.CheckExpungedKey(r, id, given)
+			return CheckExpungedKey(r, id, given)
 		}
 		if until = k.ExpiresAt; given != nil {
 			until, err = secretExpiry(r, k, hash, given)
@@ -216,7 +217,7 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 			return err
 		}
 		if until != nil && !now.Before(*until) {
-			return store.Unauthenticated()
+			return Unauthenticated()
 		}
 		c = api.Caller{KeyID: k.ID, Scope: k.Scope, ServerUUID: k.ServerUUID, Source: source}
 		return nil
@@ -288,10 +289,70 @@ func secretExpiry(from db.Querier, k api.APIKey, now, given []byte) (*time.Time,
 	}
 	at := db.FromNullableMicros(until)
 	if at == nil || !store.ConstantTimeEqual(old, given) {
-		return nil, store.Unauthenticated()
+		return nil, Unauthenticated()
 	}
 	if k.ExpiresAt != nil && k.ExpiresAt.Before(*at) {
 		return k.ExpiresAt, nil
 	}
 	return at, nil
+}
+
+var revokedKeyNodeQuery = db.Define("revoked-keys/node", `SELECT secret_hash, expunged, node_id FROM revoked_keys WHERE id = $1`)
+
+// FindExpungedKeyNode authenticates the revoked key of an expunged machine. It returns the
+// node whose stop the key may confirm, or "" if there is none.
+func FindExpungedKeyNode(from db.Querier, id string, given []byte) (nodeID string, err error) {
+	var hash []byte
+	var expunged bool
+	found, err := from.Get(revokedKeyNodeQuery, []any{id}, &hash, &expunged, &nodeID)
+	if err != nil {
+		return "", err
+	}
+	if !found || !expunged || !store.ConstantTimeEqual(hash, given) {
+		return "", Unauthenticated()
+	}
+	return nodeID, nil
+}
+
+var InsertKeyQuery = db.Define("keys/add", `
+INSERT INTO api_keys (id, scope, secret_hash, comment, server_uuid, created_at, created_by, expires_at)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
+
+var KeyIDPattern = regexp.MustCompile(`^[a-z2-7]{12}$`)
+
+// MintKey generates a key's secret and stores its hash. The returned secret is the only
+// copy.
+func MintKey(t *store.Tx, k api.APIKey) (secret string, err error) {
+	secret, hash, err := t.Store.NewSecret(store.KeyPrefix, k.ID)
+	if err != nil {
+		return "", err
+	}
+	_, err = t.Exec(InsertKeyQuery, k.ID, string(k.Scope), hash, k.Comment, k.ServerUUID, db.Micros(k.CreatedAt), k.CreatedBy, db.NullableMicros(k.ExpiresAt))
+	return secret, err
+}
+
+// Unauthenticated returns the error for any invalid credential.
+func Unauthenticated() error {
+	return api.Problemf(api.CodeUnauthenticated, "this key or token is unknown, has expired, or was revoked")
+}
+
+var getRevokedKeyQuery = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged FROM revoked_keys WHERE id = $1`)
+
+// CheckExpungedKey returns the error for an unknown key. If the key, or a certificate issued
+// for it, belonged to an expunged machine, the error reports that. Such a caller is not
+// guessing, and should stop retrying.
+func CheckExpungedKey(r db.Querier, id string, given []byte) error {
+	var hash []byte
+	var uuid string
+	var expunged bool
+	found, err := r.Get(getRevokedKeyQuery, []any{id}, &hash, &uuid, &expunged)
+	if err != nil {
+		return err
+	}
+	if given != nil && !store.ConstantTimeEqual(hash, given) || !found || !expunged {
+		return Unauthenticated()
+	}
+	p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; after an operator readmits the machine, register it again without the key", uuid)
+	p.Type = api.TypeExpunged
+	return p
 }

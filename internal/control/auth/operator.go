@@ -251,7 +251,7 @@ func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secr
 		}
 		at := db.FromMicros(expires)
 		if !store.ConstantTimeEqual(hash, store.HashSecret(secret)) || !found || !now.Before(at) {
-			return store.Unauthenticated()
+			return Unauthenticated()
 		}
 		c, until = caller, &at
 		return nil

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -171,7 +172,7 @@ func (c *controller) act(ctx context.Context, operation string, request func(con
 // It prefers the error of the last attempt that the end of ctx did not cut short.
 func poll(ctx context.Context, try func(context.Context) error, retry func(error) bool) error {
 	var last error
-	for wait := firstPollInterval; ; wait = min(2*wait, maxPollInterval) {
+	for wait := firstPollInterval; ; wait = backoff.Next(wait, firstPollInterval, maxPollInterval) {
 		err := try(ctx)
 		if err != nil && last != nil && ctx.Err() != nil {
 			return last
@@ -222,5 +223,6 @@ type operationError struct {
 	cause error
 }
 
-func (e *operationError) Error() string        { return e.text }
+func (e *operationError) Error() string { return e.text }
+
 func (e *operationError) Is(target error) bool { return errors.Is(e.cause, target) }

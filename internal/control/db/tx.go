@@ -349,3 +349,32 @@ func (d *DB) runSnapshot(caller context.Context, f func(*ReadTx) error) error {
 	}
 	return nil
 }
+
+// Load returns the result of f, which it calls through read: a DB's Read or Snapshot.
+func Load[T any](
+	ctx context.Context, read func(context.Context, string, func(*ReadTx) error) error, name string, f func(*ReadTx) (T, error),
+) (v T, err error) {
+	err = read(ctx, name, func(r *ReadTx) (err error) {
+		v, err = f(r)
+		return err
+	})
+	return v, err
+}
+
+// Collect returns the rows that q selects, or nil if there are none.
+func Collect[T any](from Querier, q *Query, args []any, scanRow func(scan func(...any) error) (T, error)) (all []T, err error) {
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		v, err := scanRow(scan)
+		all = append(all, v)
+		return err
+	})
+	return all, err
+}
+
+// Column is Collect for a query that selects one column.
+func Column[T any](from Querier, q *Query, args []any) ([]T, error) {
+	return Collect(from, q, args, func(scan func(...any) error) (v T, err error) {
+		err = scan(&v)
+		return v, err
+	})
+}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 )
 
 const (
@@ -186,7 +187,7 @@ func (l *groupWriter) commitWithRetry(batch []*job) error {
 		}
 		switch f := l.db.engine.classifyError(err); {
 		case (f == retryable || f == uniqueViolation) && try < maxCommitAttempts:
-			time.Sleep(time.Duration(rand.Int64N(int64(time.Millisecond) << min(try, 6))))
+			time.Sleep(rand.N(backoff.Delay(time.Millisecond, 64*time.Millisecond, try)))
 		case f == unavailable && !outcomeUnknown && !reconnected:
 			reconnected = true
 		case outcomeUnknown:

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 )
@@ -206,7 +207,7 @@ type PendingUpdates struct {
 var pendingSummaryQuery = db.Define("polls/summary", `
 SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0),
  EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1), EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0),
- EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL), `+store.QuorumVersionSQL)
+ EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL), `+quorums.QuorumVersionSQL)
 
 // PendingUpdates returns the declaration and commands that a node's agent has not
 // received, given the generation of its current declaration.

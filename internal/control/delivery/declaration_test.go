@@ -12,6 +12,7 @@ import (
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -213,7 +214,7 @@ func TestReports(t *testing.T) {
 		}
 		// The clock was set back by minutes: no report can have been in transit for
 		// this long.
-		if err := s.Delivery.SaveReport(ctx, StartTime.Add(store.LateReportWindow), by, SampleReport(-time.Hour-time.Minute, resource.OutcomeOK)); err != nil {
+		if err := s.Delivery.SaveReport(ctx, StartTime.Add(planning.LateReportWindow), by, SampleReport(-time.Hour-time.Minute, resource.OutcomeOK)); err != nil {
 			t.Fatal(err)
 		}
 		if r := Must[api.NodeReport](t)(s.Delivery.LoadReport(ctx, node)); r.Report.Outcome != resource.OutcomeOK {
@@ -278,7 +279,7 @@ func TestHugeReportKeepsItsOutcomesInOutline(t *testing.T) {
 		}
 		report.Lines[0].Reason = ""
 		if err := s.Read(ctx, "reading a report", func(r *db.ReadTx) error {
-			outline, err := store.FindReportOutline(r, node)
+			outline, err := planning.FindReportOutline(r, node)
 			if outline.Report.Generation != 3 || !reflect.DeepEqual(outline.Report.Lines, report.Lines) {
 				t.Errorf("outline: %.50v", outline.Report)
 			}

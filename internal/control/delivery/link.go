@@ -127,7 +127,7 @@ func (s *Service) NodeLoad(ctx context.Context, nodeID string) (load *api.Load, 
 // store.Tx.SetNodeAuthority.
 func (s *Service) RecordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time, caGeneration int64) error {
 	return s.Write(ctx, "recording a certificate", now, by, func(t *store.Tx) error {
-		if err := t.SetNodeAuthority(nodeID, caGeneration); err != nil {
+		if err := SetNodeAuthority(t, nodeID, caGeneration); err != nil {
 			return err
 		}
 		_, err := t.Audit("sign_certificate", store.NodeSubject(nodeID), db.Detail{"serial": serial, "public_key_sha256": key, "not_after": notAfter, "api_key": by.KeyID})
@@ -152,4 +152,13 @@ func (s *Service) SaveLinks(ctx context.Context) error {
 		seen = seen[n:]
 	}
 	return s.emitOutages(ctx, now)
+}
+
+var setNodeAuthorityQuery = db.Define("authorities/set-node", `UPDATE nodes SET ca_generation = $2 WHERE node_id = $1 AND ca_generation <> $2`)
+
+// SetNodeAuthority records the generation of the CA that signed a node's newest certificate, or 0
+// if the node has not confirmed that it trusts that CA.
+func SetNodeAuthority(t *store.Tx, nodeID string, generation int64) error {
+	_, err := t.Exec(setNodeAuthorityQuery, nodeID, generation)
+	return err
 }

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 )
 
@@ -36,7 +37,7 @@ func (op Operations) SetLinkHealth(ctx context.Context, all []api.PlacementHealt
 // the caller suppresses that. A placement that has never been healthy is still starting
 // and does not count as a change.
 func (s *Service) SaveHealth(ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, emitEvents bool) (changes int, err error) {
-	err = s.saveMirror(ctx, now, by, store.HealthMirror, all, func(t *store.Tx, document string) error {
+	err = s.saveMirror(ctx, now, by, planning.HealthMirror, all, func(t *store.Tx, document string) error {
 		t.AllowOverAuditBudget() // emitEvents bounds the entries
 		var prev []api.PlacementHealth
 		if err := json.Unmarshal([]byte(document), &prev); err != nil {
@@ -72,7 +73,7 @@ func (s *Service) EmitFlapping(ctx context.Context, now time.Time, nodeID string
 	return s.Write(ctx, "recording flapping placements", now, api.SystemCaller, func(t *store.Tx) error {
 		var document string
 		var health []api.PlacementHealth
-		found, err := t.Get(store.MirrorQuery, []any{nodeID, store.HealthMirror}, new(int64), new([]byte), &document)
+		found, err := t.Get(store.MirrorQuery, []any{nodeID, planning.HealthMirror}, new(int64), new([]byte), &document)
 		if err != nil || !found {
 			return err // the node was deleted
 		}
@@ -127,7 +128,7 @@ func (op Operations) NodeHealth(ctx context.Context, nodeID string) (api.NodeHea
 // LoadHealth returns the placement health that a node's agent last reported.
 func (s *Service) LoadHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
-	at, _, _, err := s.readMirror(ctx, nodeID, store.HealthMirror, &out.Placements)
+	at, _, _, err := s.readMirror(ctx, nodeID, planning.HealthMirror, &out.Placements)
 	out.ReportedAt = at
 	return out, err
 }
@@ -137,7 +138,7 @@ func (s *Service) LoadHealth(ctx context.Context, nodeID string) (api.NodeHealth
 func (s *Service) Health(ctx context.Context) (all []api.NodeHealth, err error) {
 	err = s.Read(ctx, "reading the health of placements", func(r *db.ReadTx) error {
 		all = nil
-		return r.Each(allMirrorsQuery, []any{store.HealthMirror}, func(scan func(...any) error) error {
+		return r.Each(allMirrorsQuery, []any{planning.HealthMirror}, func(scan func(...any) error) error {
 			var reportedAt int64
 			var document string
 			h := api.NodeHealth{}

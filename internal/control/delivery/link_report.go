@@ -12,6 +12,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 )
 
@@ -58,14 +60,14 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 	}
 	return s.Write(ctx, "saving a report", now, by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // its entries are notices, or answer an operator
-		prev, err := store.FindReportOutline(t, by.NodeID)
+		prev, err := planning.FindReportOutline(t, by.NodeID)
 		if err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && !answersCommand {
 			return err
 		}
 		if prev.IsLate(r, t.Now) {
 			return prev.SupersededError(r, t.Now)
 		}
-		slots := []string{store.NewestReportSlot}
+		slots := []string{planning.NewestReportSlot}
 		if r.Outcome != resource.OutcomeOK {
 			slots = append(slots, notableReportSlot)
 		}
@@ -191,14 +193,14 @@ func (s *Service) LoadReport(ctx context.Context, nodeID string) (api.NodeReport
 		if err != nil {
 			return err
 		}
-		newest, err := store.FindReport(r, nodeID, store.NewestReportSlot)
+		newest, err := FindReport(r, nodeID, planning.NewestReportSlot)
 		if err != nil {
 			return err
 		}
 		if !newest.Found {
 			return api.Problemf(api.CodeNotFound, "the agent of node %s has not reported yet", n.Title())
 		}
-		notable, err := store.FindReport(r, nodeID, notableReportSlot)
+		notable, err := FindReport(r, nodeID, notableReportSlot)
 		out.ReportedAt, out.Report, out.Notable = newest.ReportedAt, newest.Report, nil
 		if notable.Found {
 			out.Notable = &notable.Report
@@ -220,7 +222,7 @@ func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, 
 }
 
 func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.Caller, kind, document string, onChange func(t *store.Tx, prev string) error) error {
-	sum := sha256.Sum256(store.ReadOnlyBytes(document))
+	sum := sha256.Sum256(planning.ReadOnlyBytes(document))
 	var digest []byte
 	if err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
 		_, err := r.Get(mirrorDigestQuery, []any{by.NodeID, kind}, &digest)
@@ -319,8 +321,8 @@ func (s *Service) LoadOwned(ctx context.Context, nodeID string) (api.NodeOwned, 
 // LinkProfile stores the machine profile reported by the caller's agent.
 func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
 	return op.saveMirror(ctx, op.Now(), op.by, store.ProfileMirror, p, func(t *store.Tx, _ string) error {
-		pool := store.PoolFromProfile(p)
-		if err := t.FinishDiskReplacements(op.by.NodeID, pool); err != nil {
+		pool := hardware.PoolFromProfile(p)
+		if err := FinishDiskReplacements(t, op.by.NodeID, pool); err != nil {
 			return err
 		}
 		return emitPoolEvent(t, op.by.NodeID, pool)
@@ -343,4 +345,10 @@ func (op Operations) SetLinkOwned(ctx context.Context, owned []resource.Owned) e
 		return err
 	}
 	return op.SetLinkOwnedJSON(ctx, string(list), len(owned))
+}
+
+// FindReport returns a node's stored apply report; the slot selects which one. Found is
+// false if there is none.
+func FindReport(from db.Querier, nodeID, slot string) (planning.StoredReport, error) {
+	return planning.FindReport(from, nodeID, slot, func(document []byte, r *resource.Report) error { return json.Unmarshal(document, r) })
 }

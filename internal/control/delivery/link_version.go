@@ -17,15 +17,11 @@ type AgentVersion struct {
 }
 
 // CountAgentVersions returns the agent versions of the nodes that have not been removed.
-func (s *Service) CountAgentVersions(ctx context.Context) (all []AgentVersion, err error) {
-	err = s.Read(ctx, "counting agent versions", func(r *db.ReadTx) error {
-		all = nil
-		return r.Each(agentVersionsQuery, nil, func(scan func(...any) error) error {
-			var v AgentVersion
-			err := scan(&v.Version, &v.Capability, &v.Nodes)
-			all = append(all, v)
-			return err
+func (s *Service) CountAgentVersions(ctx context.Context) ([]AgentVersion, error) {
+	return db.Load(ctx, s.Read, "counting agent versions", func(r *db.ReadTx) ([]AgentVersion, error) {
+		return db.Collect(r, agentVersionsQuery, nil, func(scan func(...any) error) (v AgentVersion, err error) {
+			err = scan(&v.Version, &v.Capability, &v.Nodes)
+			return v, err
 		})
 	})
-	return all, err
 }

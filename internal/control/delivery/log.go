@@ -73,7 +73,7 @@ func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Calle
 		if !r.Since.IsZero() {
 			d["since"] = r.Since
 		}
-		_, err = t.Audit(store.ActionReadLogs, store.NodeSubject(n.ID), d)
+		_, err = t.Audit(ActionReadLogs, store.NodeSubject(n.ID), d)
 		return err
 	})
 }
@@ -187,4 +187,23 @@ func (s *Service) openJSON(sealed []byte, owner string, v any) error {
 		return err
 	}
 	return json.Unmarshal(text, v)
+}
+
+var agentKeyHashQuery = db.Define("keys/agent-hash", `SELECT secret_hash FROM api_keys WHERE server_uuid = $1 AND server_uuid <> ''`)
+
+// ActionReadLogs is the audit action of a request for a node's logs.
+const ActionReadLogs = "read_logs"
+
+// FindConsoleKey returns the key with which a machine's agent verifies log requests: its
+// console key or, if it was enrolled without a setup, one derived from its agent key.
+func (s *Service) FindConsoleKey(from db.Querier, serverUUID string) ([]byte, error) {
+	if key, err := s.FindTicketKey(from, serverUUID, api.TicketConsole); err != nil || key != nil {
+		return key, err
+	}
+	var hash []byte
+	found, err := from.Get(agentKeyHashQuery, []any{serverUUID}, &hash)
+	if err == nil && !found {
+		err = api.Problemf(api.CodeConflict, "cannot issue a console ticket for machine %s: its agent key was revoked; see muster explain machine %[1]s", serverUUID)
+	}
+	return ticket.DeriveKey(hash), err
 }

@@ -7,7 +7,11 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -19,7 +23,7 @@ var commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
  SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service' AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
  AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')
  AND NOT EXISTS (SELECT 1 FROM erasures e WHERE e.node_id = o.node_id AND e.deadline IS NOT NULL
-  AND NOT EXISTS (SELECT 1 FROM machine_erasures x WHERE x.node_id = e.node_id AND x.active)) AND NOT ` + store.HeldByQuorumSQL("o.node_id") + `) AND (o.kind <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
+  AND NOT EXISTS (SELECT 1 FROM machine_erasures x WHERE x.node_id = e.node_id AND x.active)) AND NOT ` + quorums.HeldByQuorumSQL("o.node_id") + `) AND (o.kind <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
 
 var (
 	dueCommandsQuery = db.Define("node-commands/due", `
@@ -54,7 +58,7 @@ func (s *Service) EnqueueCommand(ctx context.Context, now time.Time, by api.Call
 }
 
 func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (o api.NodeCommand, err error) {
-	if err := t.CheckCommandable(m); err != nil {
+	if err := planning.CheckCommandable(t, m); err != nil {
 		return o, err
 	}
 	if pending, err := store.FindCommand(t, m.Node.ID, kind); err != nil {
@@ -65,7 +69,7 @@ func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (o api.No
 	o = api.NodeCommand{Kind: kind, RequestedAt: t.Now, RequestedBy: t.Caller.String()}
 	switch kind {
 	case api.CommandRebootDrained:
-		return o, t.QueueDrainedReboot(m)
+		return o, planning.QueueDrainedReboot(t, m)
 	case api.CommandRetire:
 		if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
 			return o, err
@@ -82,7 +86,7 @@ func (s *Service) QueueForcedReboots(ctx context.Context, now time.Time, by api.
 			return err
 		}
 	}
-	override := store.Override{Impacts: impact.Impacts, Confirm: r.Confirm}
+	override := planning.Override{Impacts: impact.Impacts, Confirm: r.Confirm}
 	return s.Write(ctx, "forcing a reboot", now, by, func(t *store.Tx) error {
 		for _, id := range r.NodeIDs {
 			m, err := t.LoadMachineByNode(id)
@@ -92,7 +96,7 @@ func (s *Service) QueueForcedReboots(ctx context.Context, now time.Time, by api.
 			if _, err := queueCommand(t, m, api.CommandReboot); err != nil {
 				return err
 			}
-			if _, err := t.Audit(store.ActionOverride, store.NodeSubject(id), db.Detail{"operation": api.CommandReboot, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
+			if _, err := t.Audit(planning.ActionOverride, store.NodeSubject(id), db.Detail{"operation": api.CommandReboot, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
 				return err
 			}
 		}
@@ -167,7 +171,7 @@ func completeCommand(t *store.Tx, r resource.Report) error {
 	if err != nil {
 		return err
 	}
-	_, err = t.AdvanceNode(m.UUID, true)
+	_, err = nodes.AdvanceNode(t, m.UUID, true)
 	return err
 }
 
@@ -215,7 +219,7 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 			if err := t.UpdateOne(countRebootQuery, by.NodeID); err != nil {
 				return err
 			}
-			if err := t.EndRebootDrain(m, r.policy); err != nil {
+			if err := planning.EndRebootDrain(t, m, r.policy); err != nil {
 				return err
 			}
 		}
@@ -235,14 +239,11 @@ func (r deliveredReboot) isComplete(bootID string) bool {
 	return r.bootID != "" && bootID != "" && r.bootID != bootID
 }
 
-func findReboots(from db.Querier, nodeID string) (all []deliveredReboot, err error) {
-	err = from.Each(deliveredRebootsQuery, []any{nodeID}, func(scan func(...any) error) error {
-		var r deliveredReboot
-		err := scan(&r.kind, &r.bootID, &r.policy)
-		all = append(all, r)
-		return err
+func findReboots(from db.Querier, nodeID string) ([]deliveredReboot, error) {
+	return db.Collect(from, deliveredRebootsQuery, []any{nodeID}, func(scan func(...any) error) (r deliveredReboot, err error) {
+		err = scan(&r.kind, &r.bootID, &r.policy)
+		return r, err
 	})
-	return all, err
 }
 
 // HasRebooted reports whether a node's machine has rebooted since it received a reboot
@@ -311,7 +312,7 @@ func (s *Service) ActivatePendingKey(ctx context.Context, now time.Time, by api.
 		if _, err := t.Exec(store.DeleteAgentKeyQuery, n.UUID); err != nil {
 			return err
 		}
-		if _, err := t.Exec(store.InsertKeyQuery, by.KeyID, string(api.ScopeAgent), n.Hash, "", n.UUID, db.Micros(t.Now), "node:"+n.NodeID, nil); err != nil {
+		if _, err := t.Exec(auth.InsertKeyQuery, by.KeyID, string(api.ScopeAgent), n.Hash, "", n.UUID, db.Micros(t.Now), "node:"+n.NodeID, nil); err != nil {
 			return err
 		}
 		if _, err := t.Exec(store.DeleteCommandQuery, n.NodeID, string(api.CommandRekey)); err != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
@@ -251,7 +252,7 @@ func (q *Poll) mustHoldReboot(ctx context.Context, due []api.NodeCommand) (bool,
 	} else if err != nil {
 		return false, err
 	}
-	since := q.service.Now().Add(-store.BooterSilence)
+	since := q.service.Now().Add(-netboot.BooterSilence)
 	if since.Before(q.service.History.ServingSince()) { // running booters may not have reconnected yet
 		since = time.Time{}
 	}
@@ -290,7 +291,7 @@ func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 	id, isNode := strings.CutPrefix(e.Subject, "node/")
 	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot may now proceed
 	erasable := e.Action == store.ActionApproveErasure || e.Action == string(lifecycle.ReleaseErasure)
-	return id, isNode && (erasable || e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == store.ActionReadLogs || quiesced)
+	return id, isNode && (erasable || e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == ActionReadLogs || quiesced)
 }
 
 // wakePolls wakes the polls of the nodes that the entries concern.

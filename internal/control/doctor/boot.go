@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/image"
 )
@@ -28,7 +28,7 @@ func (s *Service) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 	}
 	var findings []api.DoctorCheck
 	for _, b := range booters {
-		state := status.OfBooter(&b, s.Now(), store.BooterSilence)
+		state := status.OfBooter(&b, s.Now(), netboot.BooterSilence)
 		if state == status.BooterOffline {
 			findings = append(findings, failedCheck("read the reason with muster booter ls", "booter %s is offline", b.Booter))
 			continue

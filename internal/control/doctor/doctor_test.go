@@ -128,11 +128,11 @@ func TestDoctorFindsProblemsOfOtherReplicas(t *testing.T) {
 	t.Parallel()
 	p := NewServer(t, NewPostgresURL(t))
 	other := api.Replica{ID: "other", Host: "cp2", URL: "https://127.0.0.1:1", Status: api.ReplicaRunning, Version: "0.1", LastSeen: time.Now().Add(time.Hour), ClockOffsetMillis: -90_000}
-	p.OK(p.OpenStore().SaveReplica(p.Context(), other))
+	p.OK(p.OpenStore().Replicas.SaveReplica(p.Context(), other))
 	p.WantCheck("server-clocks", `^warning: .*cp2 is 1m30s behind the database server's`)
 	p.WantCheck("replicas", `^warning: the replica on cp2 runs 0.1.* its own directory`)
 	other.LastSeen = time.Now().Add(-time.Hour)
-	p.OK(p.OpenStore().SaveReplica(p.Context(), other))
+	p.OK(p.OpenStore().Replicas.SaveReplica(p.Context(), other))
 	p.WantCheck("replicas", `^warning: the replica on cp2 has not reported`)
 }
 

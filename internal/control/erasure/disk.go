@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/erasure"
@@ -176,7 +177,7 @@ func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removi
 	if m.CheckNodeActive() != nil {
 		return "the node has left the fleet, so no agent can erase it; to erase all disks of its machine, run muster node erase " + m.Node.ID, nil
 	}
-	if o, err := store.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
+	if o, err := power.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
 		return sharedIsNeverErased, err
 	}
 	if o, err := store.FindCommand(t, m.Node.ID, api.CommandRetire); err != nil || o != nil && o.DeliveredAt != nil {
@@ -267,12 +268,10 @@ func expireIfOverdue(t *store.Tx, e *api.Erasure) (expired bool, err error) {
 }
 
 // Erasure returns one erasure.
-func (s *Service) Erasure(ctx context.Context, id string) (e api.Erasure, err error) {
-	err = s.Read(ctx, "reading an erasure", func(r *db.ReadTx) error {
-		e, err = store.FindErasure(r, id)
-		return err
+func (s *Service) Erasure(ctx context.Context, id string) (api.Erasure, error) {
+	return db.Load(ctx, s.Read, "reading an erasure", func(r *db.ReadTx) (api.Erasure, error) {
+		return store.FindErasure(r, id)
 	})
-	return e, err
 }
 
 // Erasures returns one page of erasures, newest first.

@@ -59,7 +59,7 @@ func machineErasureBlocker(from db.Querier, m *store.Machine) (string, error) {
 	if m.HasLeft() && m.StoredState != api.Disabled {
 		return "it was deleted, reset or registered again after its node left; if its registration is pending, disable that first, and otherwise set it up again and remove it with --erase", nil
 	}
-	if o, err := store.FindOwnership(from, m.UUID); err != nil || o != api.FleetOwned {
+	if o, err := power.FindOwnership(from, m.UUID); err != nil || o != api.FleetOwned {
 		return sharedIsNeverErased, err
 	}
 	if !m.BootsFromNetwork() {

@@ -250,7 +250,7 @@ func TestMachineErasureLetsMemberLeaveQuorum(t *testing.T) {
 	g := newMachineErasureFixture(t, s)
 	n := Must[api.Node](t)(s.At(g.Now, Ada).RemoveNode(ctx, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
 	MustSucceed(t, s.Snapshot(ctx, "testing", func(r *db.ReadTx) error {
-		if !Must[bool](t)(s.IsReadyToLeave(r, &n)) {
+		if !Must[bool](t)(s.Quorums.IsReadyToLeave(r, &n)) {
 			t.Error("the quorum waits for the erasure, which waits for the removal")
 		}
 		return nil

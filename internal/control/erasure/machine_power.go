@@ -42,7 +42,7 @@ func powerForErasure(t *store.Tx, uuid string) error {
 	if err != nil || action == "" {
 		return err
 	}
-	return t.QueueAutomaticPower(b, action, "the machine is to be erased")
+	return power.QueueAutomaticPower(t, b, action, "the machine is to be erased")
 }
 
 // findErasurePower returns the power action that x needs now, or "".

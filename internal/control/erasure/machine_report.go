@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/lifecycle"
@@ -44,7 +46,7 @@ func (op Operations) RegisterErasureKey(ctx context.Context, mac string, r api.E
 // SaveErasureKey stores the key of the machine that a booter serves at a NIC, in place of that
 // of its earlier boot. It returns the machine's node, or a not-found error if no erasure is due.
 func (s *Service) SaveErasureKey(ctx context.Context, now time.Time, by api.Caller, mac string, r api.ErasureKeyRequest) (nodeID string, err error) {
-	if mac, err = store.ParseMAC(mac); err != nil {
+	if mac, err = netboot.ParseMAC(mac); err != nil {
 		return "", err
 	}
 	hash, err := hex.DecodeString(r.KeyHash)
@@ -99,7 +101,7 @@ func (s *Service) SaveMachineErasureReport(ctx context.Context, now time.Time, b
 	authenticate := func(from db.Querier) (*store.MachineErasure, error) {
 		x, err := store.FindMachineErasure(from, r.NodeID)
 		if err == nil && (x == nil || !store.ConstantTimeEqual(x.KeyHash, store.HashSecret(r.Key)) || !x.Recognized && r.Machine == nil) {
-			err = store.Unauthenticated()
+			err = auth.Unauthenticated()
 		}
 		return x, err
 	}
@@ -165,7 +167,7 @@ func recognizeMachine(t *store.Tx, x *store.MachineErasure, booted api.ErasingMa
 	// The machine runs from memory now, so a replacement need not wait for its disks.
 	n, err := store.FindNodeByID(t, x.NodeID)
 	if err == nil {
-		err = t.Fence(n, api.FenceAgent, "the machine booted to erase its disks")
+		err = power.Fence(t, n, api.FenceAgent, "the machine booted to erase its disks")
 	}
 	for i := 0; i < len(open) && err == nil; i++ {
 		err = offerErasure(t, &open[i], booted.Disks)
@@ -241,7 +243,7 @@ func findErasureWork(t *store.Tx, nodeID string) (receipt api.MachineErasureRece
 		}
 		return receipt, err
 	}
-	ownership, err := store.FindOwnership(t, x.ServerUUID)
+	ownership, err := power.FindOwnership(t, x.ServerUUID)
 	receipt.PowerOff = x.Recognized && !x.KeepOn && ownership == api.FleetOwned
 	if err != nil || !receipt.PowerOff || x.PoweredOffAt != nil {
 		return receipt, err
@@ -259,7 +261,7 @@ func machineStartBlocker(t *store.Tx, e api.Erasure) (string, error) {
 	if m.Node.ID != e.NodeID || !m.HasLeft() {
 		return "its machine is in the fleet", nil
 	}
-	if o, err := store.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
+	if o, err := power.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
 		return sharedIsNeverErased, err
 	}
 	return machineDiskBlocker(t, m, disklayout.Attached{Identified: disklayout.Identified{Disk: e.Disk}})

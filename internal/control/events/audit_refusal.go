@@ -59,7 +59,7 @@ func (s *Service) ObserveRefusal(f httpapi.Refusal) {
 // claimedIdentity returns the public ID in a well-formed key or token, or "".
 func claimedIdentity(bearer string) string {
 	for prefix, kind := range map[string]string{store.KeyPrefix: "key:", store.TokenPrefix: "token:"} {
-		if id, ok := store.ParseSecretID(prefix, bearer); ok && store.KeyIDPattern.MatchString(id) {
+		if id, ok := store.ParseSecretID(prefix, bearer); ok && auth.KeyIDPattern.MatchString(id) {
 			return kind + strings.Clone(id)
 		}
 	}

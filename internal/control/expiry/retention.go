@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
@@ -58,10 +59,10 @@ var RetentionRules = []retentionRule{
 	{"replicas", "One per replica, until a day after its last report."},
 
 	{"registrations machines evidence distinct_machines sysinfos ticket_keys root_passwords foreign_workloads",
-		fmt.Sprintf("Per machine, until its registration is deleted. At most %d unapproved machines, each for %s, and %d conflicting ones.", store.MaxUnapprovedMachines, days(lifecycle.UnapprovedDeadline), store.MaxConflictingMachines)},
-	{"boot_records", fmt.Sprintf("One per NIC. At most %d belong to no machine, and those expire.", store.MaxUnannouncedNICs)},
+		fmt.Sprintf("Per machine, until its registration is deleted. At most %d unapproved machines, each for %s, and %d conflicting ones.", netboot.MaxUnapprovedMachines, days(lifecycle.UnapprovedDeadline), store.MaxConflictingMachines)},
+	{"boot_records", fmt.Sprintf("One per NIC. At most %d belong to no machine, and those expire.", netboot.MaxUnannouncedNICs)},
 	{"boot_traces", "The latest per booter and NIC, for " + days(netboot.TraceRetention) + ", and at most 20,000."},
-	{"collections", fmt.Sprintf("The last %d inventories of each machine that is or was a node, and %d of any other.", store.MaxCollections, store.MaxUnadoptedCollections)},
+	{"collections", fmt.Sprintf("The last %d inventories of each machine that is or was a node, and %d of any other.", hardware.MaxCollections, hardware.MaxUnadoptedCollections)},
 	{"unapproved_storage unapproved_totals", "One per unapproved or conflicting machine, and one per source of such machines."},
 	{"disk_locations", "One per disk and machine, until " + days(HistoryRetention) + " after the disk left it. At most 1024 former disks per machine."},
 	{"install_logs install_lines", fmt.Sprintf("The last %d logs of each machine, with %d lines each. A deleted machine's are kept for %s.", store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(HistoryRetention))},

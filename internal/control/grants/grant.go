@@ -13,6 +13,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/store"
@@ -425,19 +426,16 @@ func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (
 	return g, err
 }
 
-func findGrants(from db.Querier, q *db.Query, args ...any) (all []grantRow, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		var g grantRow
+func findGrants(from db.Querier, q *db.Query, args ...any) ([]grantRow, error) {
+	return db.Collect(from, q, args, func(scan func(...any) error) (g grantRow, err error) {
 		var created, changed, retryAt int64
-		err := scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &created, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &retryAt, &g.secret, &g.provider, &g.creations, &g.recheckUntil)
+		err = scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &created, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &retryAt, &g.secret, &g.provider, &g.creations, &g.recheckUntil)
 		g.CreatedAt, g.ChangedAt = db.FromMicros(created), db.FromMicros(changed)
 		if g.State == api.GrantPending || g.State == api.GrantRevoking {
 			g.RetryAt = db.FromNullableMicros(&retryAt)
 		}
-		all = append(all, g)
-		return err
+		return g, err
 	})
-	return all, err
 }
 
 // findActiveGrant returns the node's unrevoked credential at a provider, or
@@ -487,12 +485,12 @@ func (op Operations) RevokeGrant(ctx context.Context, nodeID, provider string, c
 	if err != nil {
 		return api.Grant{}, err
 	}
-	return op.BeginRevocation(ctx, op.Now(), op.by, nodeID, provider, store.Override{Impacts: planner.RevocationImpacts(in, []string{nodeID}, provider), Confirm: confirm})
+	return op.BeginRevocation(ctx, op.Now(), op.by, nodeID, provider, planning.Override{Impacts: planner.RevocationImpacts(in, []string{nodeID}, provider), Confirm: confirm})
 }
 
 // BeginRevocation starts revoking a node's credential. It is idempotent. o
 // applies only to a live credential, because no placement works with any other.
-func (s *Service) BeginRevocation(ctx context.Context, now time.Time, by api.Caller, nodeID, providerName string, o store.Override) (g api.Grant, err error) {
+func (s *Service) BeginRevocation(ctx context.Context, now time.Time, by api.Caller, nodeID, providerName string, o planning.Override) (g api.Grant, err error) {
 	err = s.Write(ctx, "revoking a grant", now, by, func(t *store.Tx) error {
 		if _, err := store.FindNodeByID(t, nodeID); err != nil {
 			return err
@@ -505,7 +503,7 @@ func (s *Service) BeginRevocation(ctx context.Context, now time.Time, by api.Cal
 			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), providerName)
 		}
 		if active.State == api.GrantLive {
-			if err := t.RecordOverride(o, store.NodeSubject(nodeID), db.Detail{"operation": ActionGrantRevoke, "provider": providerName}); err != nil {
+			if err := planning.RecordOverride(t, o, store.NodeSubject(nodeID), db.Detail{"operation": ActionGrantRevoke, "provider": providerName}); err != nil {
 				return err
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/status"
 )
 
@@ -180,7 +181,7 @@ func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantW
 
 func recordGrantFailure(t *store.Tx, g *grantRow, failure error) error {
 	g.Attempts, g.Error = g.Attempts+1, failure.Error()
-	g.RetryAt = new(t.Now.Add(min(grantRetryDelay<<min(g.Attempts, 10), maxGrantRetryDelay)))
+	g.RetryAt = new(t.Now.Add(backoff.Delay(grantRetryDelay, maxGrantRetryDelay, g.Attempts)))
 	if err := setGrant(t, g); err != nil || g.Attempts > 1 {
 		return err
 	}

@@ -32,7 +32,7 @@ func FindPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string
 	}
 	var profile api.Profile
 	if json.Unmarshal([]byte(document), &profile) == nil {
-		p = store.PoolFromProfile(profile)
+		p = PoolFromProfile(profile)
 	}
 	if p == nil {
 		return nil, "its agent has not reported an open pool with this machine's stamp, or cannot inspect pools", nil
@@ -90,4 +90,13 @@ func explainPoolRejection(err error, reason string) error {
 		}
 	}
 	return err
+}
+
+// PoolFromProfile returns the pool in an agent's profile, or nil.
+func PoolFromProfile(profile api.Profile) *inventory.Pool {
+	var decoded inventory.Profile
+	if json.Unmarshal(profile.Profile, &decoded) != nil {
+		return nil
+	}
+	return decoded.Pool
 }

@@ -203,18 +203,18 @@ func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, ot
 			return err
 		}
 	}
-	seq, err := t.Audit(store.ActionReplaceDisk, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "by": id, "by_serial": other.Serial})
+	seq, err := t.Audit(ActionReplaceDisk, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "by": id, "by_serial": other.Serial})
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(store.SetPoolMemberQuery, id, d.ID, seq); err != nil {
+	if _, err := t.Exec(SetPoolMemberQuery, id, d.ID, seq); err != nil {
 		return err
 	}
-	if _, err := t.Exec(store.SetDiskReplacedQuery, d.ID, id, seq); err != nil {
+	if _, err := t.Exec(SetDiskReplacedQuery, d.ID, id, seq); err != nil {
 		return err
 	}
 	if d.ReplacedBy = id; d.State == api.DiskInService && d.Policy == api.DiskPolicyInService {
-		if err := t.TransitionPoolMember(m, at, lifecycle.RemoveDisk); err != nil {
+		if err := TransitionPoolMember(t, m, at, lifecycle.RemoveDisk); err != nil {
 			return err
 		}
 		d.Policy = m.Disks[at].Policy
@@ -237,7 +237,7 @@ func describePendingReplacement(from db.Querier, d api.NodeDisk) string {
 // cancelReplacement cancels the replacement of d, unless it is known to be complete. The pool
 // report may be minutes old, so the agent makes the final decision.
 func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
-	if m.LiveDiskIndex(d.ReplacedBy) < 0 {
+	if LiveDiskIndex(m, d.ReplacedBy) < 0 {
 		return nil
 	}
 	by, err := store.FindDiskByID(t, d.ReplacedBy)
@@ -254,5 +254,53 @@ func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if unknown != "" {
 		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Title(), d.Title(), unknown)
 	}
-	return t.WithdrawReplacement(m, d)
+	return WithdrawReplacement(t, m, d)
+}
+
+// LiveDiskIndex returns the index of an in-service disk in the machine's disk list, or -1.
+func LiveDiskIndex(m *store.Machine, id string) int {
+	return slices.IndexFunc(m.Disks, func(k *store.Disk) bool { return id != "" && k.ID == id && k.State == api.DiskInService })
+}
+
+// WithdrawReplacement cancels the replacement of d and starts removing the new disk.
+func WithdrawReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
+	at := LiveDiskIndex(m, d.ReplacedBy)
+	if at < 0 {
+		return nil
+	}
+	seq, err := t.Audit(ActionReplaceCanceled, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ReplacedBy})
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(SetDiskReplacedQuery, d.ID, "", seq); err != nil {
+		return err
+	}
+	return TransitionPoolMember(t, m, at, lifecycle.RemoveDisk)
+}
+
+var (
+	SetDiskReplacedQuery = db.Define("disks/replaced", `UPDATE disks SET replaced_by = $2, seq = $3 WHERE disk_id = $1`)
+	SetPoolMemberQuery   = db.Define("disks/member", `UPDATE disks SET member = true, replaces = $2, seq = $3 WHERE disk_id = $1`)
+)
+
+// Audit actions for starting, canceling and completing a disk replacement.
+const (
+	ActionReplaceDisk     = "replace_disk"
+	ActionReplaceCanceled = "cancel_replace_disk"
+)
+
+// TransitionPoolMember removes or keeps a disk of the storage pool, in cases where that
+// is known not to lose data.
+func TransitionPoolMember(t *store.Tx, m *store.Machine, at int, e api.Event) error {
+	old := m.State()
+	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: true})
+	if err != nil || next.Equal(old) {
+		return store.RefusalProblem(err, "disk "+m.Disks[at].ID)
+	}
+	k := m.Disks[at]
+	seq, err := t.Audit(string(e), "disk/"+k.ID, db.Detail{"node_id": m.Node.ID, "server_uuid": m.UUID, "from": k.Policy, "to": next.Disks[at].Policy})
+	if err != nil {
+		return err
+	}
+	return t.PutDisks(m, next, seq)
 }

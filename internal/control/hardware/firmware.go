@@ -22,12 +22,10 @@ const (
 )
 
 // FirmwareMinimums returns all configured firmware minimums.
-func (s *Service) FirmwareMinimums(ctx context.Context) (all []api.FirmwareMinimum, err error) {
-	err = s.Read(ctx, "listing firmware minimums", func(r *db.ReadTx) error {
-		all, err = store.FindFirmwareMinimums(r)
-		return err
+func (s *Service) FirmwareMinimums(ctx context.Context) ([]api.FirmwareMinimum, error) {
+	return db.Load(ctx, s.Read, "listing firmware minimums", func(r *db.ReadTx) ([]api.FirmwareMinimum, error) {
+		return store.FindFirmwareMinimums(r)
 	})
-	return all, err
 }
 
 // SetFirmwareMinimum sets the minimum firmware version for a part. It is idempotent.

@@ -74,10 +74,10 @@ func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) erro
 				return err
 			}
 		}
-		if err := t.SaveCollection(m, api.SourceHost, h); err != nil {
+		if err := SaveCollection(t, m, api.SourceHost, h); err != nil {
 			return err
 		}
-		if err := t.SaveDiskLocations(m, h); err != nil {
+		if err := SaveDiskLocations(t, m, h); err != nil {
 			return err
 		}
 		attached, err := recognizeDisks(t, m.Node.ID, h)
@@ -87,7 +87,7 @@ func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) erro
 		if err := updateMissingDisks(t, m, attached); err != nil {
 			return err
 		}
-		if err := t.SaveForeignWorkloads(m, h); err != nil {
+		if err := SaveForeignWorkloads(t, m, h); err != nil {
 			return err
 		}
 		if err := saveDiskHealth(t, m.Node.ID, report); err != nil {

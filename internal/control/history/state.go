@@ -43,10 +43,8 @@ func FindState(from db.Querier, signer *checkpoint.Signer) (st State, err error)
 }
 
 // readState returns the state of recovery mode.
-func (h *Cache) readState(ctx context.Context) (st State, err error) {
-	err = h.store.Read(ctx, "reading the recovery state", func(r *db.ReadTx) (err error) {
-		st, err = FindState(r, h.store.Signer)
-		return err
+func (h *Cache) readState(ctx context.Context) (State, error) {
+	return db.Load(ctx, h.store.Read, "reading the recovery state", func(r *db.ReadTx) (State, error) {
+		return FindState(r, h.store.Signer)
 	})
-	return st, err
 }

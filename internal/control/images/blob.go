@@ -11,7 +11,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/store"
 	"muster.internal/internal/image"
 )
 
@@ -61,10 +60,10 @@ func (s *Service) KeepBlobs(ctx context.Context, now, until time.Time, digests .
 func (s *Service) BeginBlobDeletion(ctx context.Context, now, until time.Time, digest string) (allowed bool, err error) {
 	err = s.writeBlobLeases(ctx, "deleting a blob", now, func(t *db.Tx) error {
 		allowed = false
-		if used, err := store.ImageBlobs(t); err != nil || used[digest] != "" {
+		if used, err := ImageBlobs(t); err != nil || used[digest] != "" {
 			return err
 		}
-		if used, err := store.PackageBlobs(t); err != nil || used[digest] != "" {
+		if used, err := PackageBlobs(t); err != nil || used[digest] != "" {
 			return err
 		}
 		n, err := t.Exec(beginBlobDeletionQuery, digest, db.Micros(until))
@@ -83,12 +82,10 @@ func (s *Service) EndBlobDeletion(ctx context.Context, now, until time.Time, dig
 }
 
 // ImageBlobs returns the digests that manifests refer to, each with the name of one such image.
-func (s *Service) ImageBlobs(ctx context.Context) (used map[string]string, err error) {
-	err = s.Read(ctx, "listing the blobs of images", func(r *db.ReadTx) (err error) {
-		used, err = store.ImageBlobs(r)
-		return err
+func (s *Service) ImageBlobs(ctx context.Context) (map[string]string, error) {
+	return db.Load(ctx, s.Read, "listing the blobs of images", func(r *db.ReadTx) (map[string]string, error) {
+		return ImageBlobs(r)
 	})
-	return used, err
 }
 
 const (

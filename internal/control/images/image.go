@@ -149,16 +149,10 @@ func (s *Service) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.I
 }
 
 // Manifests returns every image, including those superseded by a newer one of the same name.
-func (s *Service) Manifests(ctx context.Context) (all []api.Image, err error) {
-	err = s.Read(ctx, "listing manifests", func(r *db.ReadTx) error {
-		all = nil
-		return r.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
-			i, err := store.ScanImage(scan)
-			all = append(all, i)
-			return err
-		})
+func (s *Service) Manifests(ctx context.Context) ([]api.Image, error) {
+	return db.Load(ctx, s.Read, "listing manifests", func(r *db.ReadTx) ([]api.Image, error) {
+		return db.Collect(r, store.StoredImagesQuery, nil, store.ScanImage)
 	})
-	return all, err
 }
 
 // BootImages returns the digests of the images that booters must be able to serve: those of the
@@ -347,4 +341,18 @@ func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
 		return err
 	})
 	return all, err
+}
+
+// ImageBlobs returns the digests that manifests refer to, each with the name of one such
+// image. Superseded manifests count, because machines may still boot them.
+func ImageBlobs(from db.Querier) (map[string]string, error) {
+	used := map[string]string{}
+	err := from.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
+		i, err := store.ScanImage(scan)
+		for _, f := range image.Files(i) {
+			used[f.Digest] = i.Name
+		}
+		return err
+	})
+	return used, err
 }

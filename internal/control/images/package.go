@@ -36,13 +36,8 @@ func scanPackage(scan func(...any) error) (p api.AgentPackage, err error) {
 	return p, err
 }
 
-func findPackages(from db.Querier, version string) (all []api.AgentPackage, err error) {
-	err = from.Each(packagesOfVersionQuery, []any{version}, func(scan func(...any) error) error {
-		p, err := scanPackage(scan)
-		all = append(all, p)
-		return err
-	})
-	return all, err
+func findPackages(from db.Querier, version string) ([]api.AgentPackage, error) {
+	return db.Collect(from, packagesOfVersionQuery, []any{version}, scanPackage)
 }
 
 // Packages returns one page of the agent's packages.
@@ -83,12 +78,10 @@ func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.AgentPac
 }
 
 // PackageBlobs returns the digests of all packages, each with a file name.
-func (s *Service) PackageBlobs(ctx context.Context) (used map[string]string, err error) {
-	err = s.Read(ctx, "listing the blobs of packages", func(r *db.ReadTx) (err error) {
-		used, err = store.PackageBlobs(r)
-		return err
+func (s *Service) PackageBlobs(ctx context.Context) (map[string]string, error) {
+	return db.Load(ctx, s.Read, "listing the blobs of packages", func(r *db.ReadTx) (map[string]string, error) {
+		return PackageBlobs(r)
 	})
-	return used, err
 }
 
 // AddPackage publishes a blob as a package. Nodes check that it holds what its name says.
@@ -275,4 +268,18 @@ func (op Operations) LinkPackageFile(ctx context.Context, ref api.PackageRef) (i
 		return nil, api.Problemf(api.CodeNotFound, "the file %s is missing from this control plane; %s", p.Name, op.missingPackageAdvice())
 	}
 	return f, op.blobProblem("read", p.Digest, err)
+}
+
+var packageBlobsQuery = db.Define("packages/blobs", `SELECT digest, name FROM packages`)
+
+// PackageBlobs returns the digests of the agent's packages, each with a file name.
+func PackageBlobs(from db.Querier) (map[string]string, error) {
+	used := map[string]string{}
+	err := from.Each(packageBlobsQuery, nil, func(scan func(...any) error) error {
+		var digest, name string
+		err := scan(&digest, &name)
+		used[digest] = name
+		return err
+	})
+	return used, err
 }

@@ -12,7 +12,7 @@ import (
 func (s *Service) RefreshAuthority(ctx context.Context) error {
 	s.refreshingCA.Lock() // an earlier read must not replace a later one
 	defer s.refreshingCA.Unlock()
-	stored, err := loadCAs(ctx, s.Store)
+	stored, err := s.loadCAs(ctx)
 	if err != nil {
 		return err
 	}

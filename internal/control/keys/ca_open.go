@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/store"
 )
@@ -17,13 +19,13 @@ func (s *Service) OpenAuthority(ctx context.Context, names []string) error {
 	if err != nil {
 		return err
 	}
-	stored, err := loadCAs(ctx, s.Store)
+	stored, err := s.loadCAs(ctx)
 	if err == nil && len(stored) == 0 {
 		if len(local) > 0 {
 			return ErrUnusedDatabase(dir)
 		}
 		if err = s.addFirstCA(ctx); err == nil {
-			stored, err = loadCAs(ctx, s.Store)
+			stored, err = s.loadCAs(ctx)
 		}
 	}
 	if err != nil {
@@ -58,7 +60,7 @@ func ErrUnusedDatabase(dir string) error {
 }
 
 // loadCAs returns every generation of the CA, oldest first.
-func loadCAs(ctx context.Context, s *store.Store) ([]pki.CA, error) {
+func (s *Service) loadCAs(ctx context.Context) ([]pki.CA, error) {
 	stored, err := s.Authorities(ctx)
 	if err != nil {
 		return nil, err
@@ -88,4 +90,22 @@ func NewStoredCA(generation int64, latest time.Time) (store.Authority, error) {
 		return store.Authority{}, err
 	}
 	return storedForm(ca)
+}
+
+// Authorities returns every generation of the CA, oldest first.
+func (s *Service) Authorities(ctx context.Context) ([]store.Authority, error) {
+	return db.Load(ctx, s.Read, "reading the CA", func(r *db.ReadTx) ([]store.Authority, error) {
+		return s.ReadAuthorities(r)
+	})
+}
+
+// AddFirstAuthority stores the CA, unless the database has one. Of several replicas that start
+// together, the first wins. It is not audited.
+func (s *Service) AddFirstAuthority(ctx context.Context, now time.Time, a store.Authority) error {
+	return s.Write(ctx, "storing the CA", now, api.SystemCaller, func(t *store.Tx) error {
+		if all, err := s.ReadAuthorities(t); err != nil || len(all) > 0 {
+			return err
+		}
+		return t.AddAuthority(a)
+	})
 }

@@ -11,7 +11,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -66,7 +66,7 @@ func checkReservations(t *testing.T, s *Fixture) (by map[string]api.BootRecord, 
 		}
 		holders[r.Address] = r.MAC
 		at := netip.MustParseAddr(r.Address)
-		if p := netip.MustParsePrefix("10.9." + strings.TrimPrefix(r.Network, "rack") + ".0/27"); !p.Contains(at) || at == p.Addr() || at == store.BroadcastAddress(p) || at == p.Addr().Next() {
+		if p := netip.MustParsePrefix("10.9." + strings.TrimPrefix(r.Network, "rack") + ".0/27"); !p.Contains(at) || at == p.Addr() || at == netboot.BroadcastAddress(p) || at == p.Addr().Next() {
 			t.Fatalf("invalid address %s in network %s is assigned to %s", at, r.Network, r.MAC)
 		}
 	}

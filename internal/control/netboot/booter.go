@@ -114,7 +114,7 @@ func (s *Service) SaveBooterStatus(ctx context.Context, now time.Time, by api.Ca
 	}
 	return s.Write(ctx, "saving a booter's status", now, by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // its entries are notices, or end a session whose announcement was counted
-		if err := t.ReconcileBusSessions(b); err != nil {
+		if err := ReconcileBusSessions(t, b); err != nil {
 			return err
 		}
 		b := b
@@ -162,8 +162,8 @@ func auditOtherDHCPServers(t *store.Tx, b api.BooterStatus) error {
 // RemoveBooter removes a booter. It fails shortly after startup, when running booters
 // may not have reported yet.
 func (op Operations) RemoveBooter(ctx context.Context, name string) error {
-	if up := op.Now().Sub(op.History.ServingSince()); up < store.BooterSilence {
-		return api.Problemf(api.CodeConflict, "cannot remove a booter yet: the control plane has been up for only %s and needs %s to learn which booters are still running; retry then", up.Round(time.Second), store.BooterSilence)
+	if up := op.Now().Sub(op.History.ServingSince()); up < BooterSilence {
+		return api.Problemf(api.CodeConflict, "cannot remove a booter yet: the control plane has been up for only %s and needs %s to learn which booters are still running; retry then", up.Round(time.Second), BooterSilence)
 	}
 	return op.DeleteBooter(ctx, op.Now(), op.by, name)
 }
@@ -190,13 +190,13 @@ func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller
 		if p, ok := s.Seen.BooterPosition(name); ok && p.At.After(seen) {
 			seen = p.At
 		}
-		if ago := t.Now.Sub(seen); !b.Stopped && ago < store.BooterSilence {
+		if ago := t.Now.Sub(seen); !b.Stopped && ago < BooterSilence {
 			p := api.Problemf(api.CodeConflict, "cannot remove booter %s: it last reported %s ago. Stop it and make sure nothing restarts it; it can be removed once it has reported its shutdown or been silent for %s",
-				name, ago.Round(time.Second), store.BooterSilence)
+				name, ago.Round(time.Second), BooterSilence)
 			p.State = "reporting"
 			return p
 		}
-		lost, err := t.BooterSessions(name, math.MaxInt64)
+		lost, err := BooterSessions(t, name, math.MaxInt64)
 		if err != nil {
 			return err
 		}
@@ -204,7 +204,7 @@ func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		for _, l := range lost {
-			if err := t.EndBusSession(l.UUID, fmt.Sprintf("booter %s, which held its connection, was removed", name)); err != nil {
+			if err := EndBusSession(t, l.UUID, fmt.Sprintf("booter %s, which held its connection, was removed", name)); err != nil {
 				return err
 			}
 		}
@@ -220,12 +220,10 @@ func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller
 }
 
 // Booters returns every booter that has reported and has not been removed.
-func (s *Service) Booters(ctx context.Context) (all []api.BooterStatus, err error) {
-	err = s.Read(ctx, "listing booters", func(r *db.ReadTx) (err error) {
-		all, err = store.FindBooters(r)
-		return err
+func (s *Service) Booters(ctx context.Context) ([]api.BooterStatus, error) {
+	return db.Load(ctx, s.Read, "listing booters", func(r *db.ReadTx) ([]api.BooterStatus, error) {
+		return store.FindBooters(r)
 	})
-	return all, err
 }
 
 // Feed returns the changes that a booter needs after the given change feed position,

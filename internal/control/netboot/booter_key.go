@@ -30,7 +30,7 @@ func (s *Service) AuthorizeBooter(ctx context.Context, now time.Time, by api.Cal
 	}
 	var bound bool
 	check := func(from db.Querier) error {
-		owner, err := store.FindBooterKey(from, name, by.Scope, now)
+		owner, err := FindBooterKey(from, name, by.Scope, now)
 		if bound = owner != ""; err != nil || !bound || owner == by.KeyID {
 			return err
 		}
@@ -75,4 +75,14 @@ func CheckBooter(name string) error {
 		return api.Invalid("booter", "must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	return nil
+}
+
+var booterKeyQuery = db.Define("booter-keys/get", `
+SELECT b.key_id FROM booter_keys b JOIN api_keys k ON k.id = b.key_id
+WHERE b.booter = $1 AND b.scope = $2 AND (k.expires_at IS NULL OR k.expires_at > $3)`)
+
+// FindBooterKey returns the ID of the key that owns a booter's name in a scope, or "".
+func FindBooterKey(from db.Querier, name string, scope api.Scope, now time.Time) (keyID string, err error) {
+	_, err = from.Get(booterKeyQuery, []any{name, string(scope), db.Micros(now)}, &keyID)
+	return keyID, err
 }

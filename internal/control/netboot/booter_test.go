@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -65,7 +66,7 @@ func TestRemoveBooter(t *testing.T) {
 		now = StartTime.Add(44 * time.Second)
 		refused("after a report", "b1", "cannot remove booter b1", "last reported 44s ago", "Stop it", "45s")
 		s.Netboot.RecordBooterPosition(now, "b1", 3)
-		now = now.Add(store.BooterSilence - time.Second)
+		now = now.Add(netboot.BooterSilence - time.Second)
 		refused("while following the feed", "b1", "last reported 44s ago")
 		if got := names(); got != "b1 b2" {
 			t.Errorf("after rejections: %s", got)
@@ -89,7 +90,7 @@ func TestRemoveBooter(t *testing.T) {
 		if got := strings.Join(confirmed(), ", "); got != "b1 has not, b2 has" {
 			t.Errorf("confirmed: %s", got)
 		}
-		s.Netboot.RecordBooterPosition(now.Add(-store.BooterSilence), "b1", head) // its confirmations are removed with it
+		s.Netboot.RecordBooterPosition(now.Add(-netboot.BooterSilence), "b1", head) // its confirmations are removed with it
 		if err := s.Netboot.DeleteBooter(ctx, now, Ada, "b1"); err != nil {
 			t.Fatal(err)
 		}

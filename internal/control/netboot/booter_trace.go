@@ -92,7 +92,7 @@ func (s *Service) SaveTraces(ctx context.Context, now time.Time, by api.Caller, 
 	}
 	rows := make([]row, 0, len(ts))
 	for _, v := range ts {
-		mac, err := store.ParseMAC(v.MAC)
+		mac, err := ParseMAC(v.MAC)
 		if err != nil {
 			return err
 		}
@@ -136,7 +136,7 @@ func encodeTrace(v api.BootTrace) ([]byte, error) {
 
 // Traces returns each booter's latest boot trace for a NIC.
 func (s *Service) Traces(ctx context.Context, mac string) ([]api.BootTrace, error) {
-	mac, err := store.ParseMAC(mac)
+	mac, err := ParseMAC(mac)
 	if err != nil {
 		return nil, err
 	}

@@ -22,12 +22,10 @@ INSERT INTO boot_policy (id, document, seq) VALUES (1, $1, $2)
 ON CONFLICT (id) DO UPDATE SET document = excluded.document, seq = excluded.seq`)
 
 // BootPolicy returns the site's boot policy.
-func (s *Service) BootPolicy(ctx context.Context) (p api.BootPolicy, err error) {
-	err = s.Read(ctx, "reading the boot policy", func(r *db.ReadTx) error {
-		p, err = store.FindBootPolicy(r)
-		return err
+func (s *Service) BootPolicy(ctx context.Context) (api.BootPolicy, error) {
+	return db.Load(ctx, s.Read, "reading the boot policy", func(r *db.ReadTx) (api.BootPolicy, error) {
+		return store.FindBootPolicy(r)
 	})
-	return p, err
 }
 
 // SetBootPolicy replaces the boot policy. It resolves image names to digests and stores
@@ -226,8 +224,8 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 		return zero, api.Invalid(field+".name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	prefix, err := netip.ParsePrefix(n.Prefix)
-	if store.LooksLikeIPv6(n.Prefix) {
-		return zero, store.IPv6Unsupported(field+".prefix", n.Prefix)
+	if LooksLikeIPv6(n.Prefix) {
+		return zero, IPv6Unsupported(field+".prefix", n.Prefix)
 	}
 	if err != nil || !prefix.Addr().Is4() || prefix.Bits() < 8 || prefix.Bits() > 30 {
 		return zero, api.Invalid(field+".prefix", "%q is not an IPv4 network from /8 to /30, like 10.77.0.0/24", n.Prefix)
@@ -236,11 +234,11 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 		return zero, api.Invalid(field+".prefix", "%s has host bits set; did you mean %s?", prefix, prefix.Masked())
 	}
 	inside := func(name, s string) (netip.Addr, error) {
-		a, err := store.ParseIPv4(field+"."+name, s)
+		a, err := ParseIPv4(field+"."+name, s)
 		if err != nil {
 			return a, err
 		}
-		if !prefix.Contains(a) || a == prefix.Addr() || a == store.BroadcastAddress(prefix) {
+		if !prefix.Contains(a) || a == prefix.Addr() || a == BroadcastAddress(prefix) {
 			return a, api.Invalid(field+"."+name, "%s is not a host address in %s", a, prefix)
 		}
 		return a, nil
@@ -263,7 +261,7 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 	}
 	for name, list := range map[string][]string{"resolvers": n.Resolvers, "giaddrs": n.Giaddrs} {
 		for i, s := range list {
-			if _, err := store.ParseIPv4(fmt.Sprintf("%s.%s[%d]", field, name, i), s); err != nil {
+			if _, err := ParseIPv4(fmt.Sprintf("%s.%s[%d]", field, name, i), s); err != nil {
 				return zero, err
 			}
 		}

@@ -43,7 +43,7 @@ func apiRecords(found []*store.BootRecord) []api.BootRecord {
 // discovered, and no row is written.
 func (s *Service) BootRecord(ctx context.Context, mac string) (api.BootRecord, error) {
 	var b api.BootRecord
-	mac, err := store.ParseMAC(mac)
+	mac, err := ParseMAC(mac)
 	if err != nil {
 		return b, err
 	}
@@ -60,7 +60,7 @@ func (s *Service) BootRecord(ctx context.Context, mac string) (api.BootRecord, e
 // TransitionBootRecord applies an enroll, decommission or reactivate event to a boot record.
 func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
 	var b api.BootRecord
-	mac, err := store.ParseMAC(mac)
+	mac, err := ParseMAC(mac)
 	if err != nil {
 		return b, err
 	}
@@ -68,12 +68,12 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 		return b, api.Problemf(api.CodeNotFound, "a boot record has no event %s", e)
 	}
 	err = op.Write(ctx, string(e), op.Now(), op.by, func(t *store.Tx) error {
-		m, i, err := t.LoadMachineByMAC(mac)
+		m, i, err := LoadMachineByMAC(t, mac)
 		if err != nil {
 			return err
 		}
 		if e == lifecycle.Reactivate && m.UUID == "" { // an expunged machine's other NICs are unbound, so find it by the MACs that it reported
-			holder, err := t.MACOwner(mac)
+			holder, err := MACOwner(t, mac)
 			if err != nil {
 				return err
 			}
@@ -81,7 +81,7 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 				return err
 			}
 		}
-		c := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+		c := &BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
 		was := c.Record.BootRecord
 		if e == lifecycle.Enroll {
 			err = c.Enroll()
@@ -103,7 +103,7 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 
 // rejoinNode gives a reactivated record its image again if its machine is still a node. As a discovered
 // NIC it would get nothing, or the enrollment image.
-func rejoinNode(c *store.BootRecordChange, was api.BootRecord) error {
+func rejoinNode(c *BootRecordChange, was api.BootRecord) error {
 	m := c.Machine
 	if was.AssignedImage == nil || was.ServerUUID != m.UUID || !m.HasLiveNode() || m.Registration.State != api.Approved {
 		return nil
@@ -119,7 +119,7 @@ func rejoinNode(c *store.BootRecordChange, was api.BootRecord) error {
 // kernel arguments apply to every NIC from which its machine can boot.
 func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootChange) (api.BootRecord, error) {
 	var b api.BootRecord
-	mac, err := store.ParseMAC(mac)
+	mac, err := ParseMAC(mac)
 	if err != nil {
 		return b, err
 	}
@@ -127,7 +127,7 @@ func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootCh
 		return b, err
 	}
 	err = op.Write(ctx, "setting a boot record", op.Now(), op.by, func(t *store.Tx) error {
-		m, i, err := t.LoadMachineByMAC(mac)
+		m, i, err := LoadMachineByMAC(t, mac)
 		if err != nil {
 			return err
 		}
@@ -152,7 +152,7 @@ func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootCh
 }
 
 func changeRecord(t *store.Tx, by api.Caller, m *store.Machine, i int, c api.BootChange) error {
-	rc := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+	rc := &BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
 	old := rc.Record.BootRecord
 	if err := rc.Apply(c); err != nil {
 		return err
@@ -195,11 +195,11 @@ func ExpireProbe(t *store.Tx, mac string) (bool, error) {
 }
 
 func expireRecord(t *store.Tx, mac string, e api.Event, due func(*store.BootRecord) bool) (bool, error) {
-	m, i, err := t.LoadMachineByMAC(mac)
+	m, i, err := LoadMachineByMAC(t, mac)
 	if err != nil {
 		return false, err
 	}
-	c := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+	c := &BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
 	if _, err := c.Transition(e, lifecycle.Facts{Overdue: due(c.Record)}); err != nil {
 		return false, err
 	}
@@ -252,20 +252,20 @@ func checkChange(c api.BootChange) error {
 }
 
 func checkNetworking(n *api.Networking) error {
-	if store.LooksLikeIPv6(n.Address) {
-		return store.IPv6Unsupported("networking.address", n.Address)
+	if LooksLikeIPv6(n.Address) {
+		return IPv6Unsupported("networking.address", n.Address)
 	}
 	// An empty address keeps the current one.
 	if _, err := netip.ParsePrefix(n.Address); err != nil && n.Address != "" {
 		return api.Invalid("networking.address", "%q is not an IPv4 address with its prefix length, like 10.77.0.101/24", n.Address)
 	}
 	if n.Gateway != "" {
-		if _, err := store.ParseIPv4("networking.gateway", n.Gateway); err != nil {
+		if _, err := ParseIPv4("networking.gateway", n.Gateway); err != nil {
 			return err
 		}
 	}
 	for i, r := range n.Resolvers {
-		if _, err := store.ParseIPv4(fmt.Sprintf("networking.resolvers[%d]", i), r); err != nil {
+		if _, err := ParseIPv4(fmt.Sprintf("networking.resolvers[%d]", i), r); err != nil {
 			return err
 		}
 	}
@@ -281,3 +281,36 @@ var (
 	recordList = db.DefineList(&db.List{Name: "boot-records/list", Key: []db.Key{db.TextKey("mac")},
 		Select: `SELECT ` + store.BootRecordColumns + ` FROM boot_records`})
 )
+
+var (
+	touchRecordQuery = db.Define("boot-records/seen", `
+UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1`)
+
+	reservedAddressesQuery = db.Define("boot-records/addresses", `SELECT address FROM boot_records WHERE address <> ''`)
+)
+
+// ParseMAC validates a MAC address and returns its canonical form.
+func ParseMAC(mac string) (string, error) {
+	c, err := api.ParseMAC(mac)
+	if err != nil {
+		return "", api.Invalid("mac", "%v", err)
+	}
+	return c, nil
+}
+
+// LoadMachineByMAC loads the machine that a boot record belongs to and returns the record's
+// index in it. The rules for a record's events may depend on its machine.
+func LoadMachineByMAC(t *store.Tx, mac string) (*store.Machine, int, error) {
+	r, err := store.FindBootRecord(t, mac)
+	if err != nil {
+		return nil, 0, err
+	}
+	if r.ServerUUID == "" {
+		return &store.Machine{Registration: &store.Registration{}, BootRecords: []*store.BootRecord{r}}, 0, nil
+	}
+	m, err := t.LoadMachine(r.ServerUUID, mac)
+	if err != nil {
+		return nil, 0, err
+	}
+	return m, m.BootRecordIndex(mac), nil
+}

@@ -16,7 +16,7 @@ import (
 var (
 	isAnnouncedQuery = db.Define("unannounced/is-announced", `SELECT machine_id FROM evidence WHERE kind = 'mac' AND value = $1 LIMIT 1`)
 	expiredNICsQuery = db.Define("expiry/nics", `
-SELECT mac FROM boot_records WHERE `+store.UnannouncedCondition+` AND mode = 'normal' AND pi_name = '' AND pi_digest = '' AND probe_since IS NULL
+SELECT mac FROM boot_records WHERE `+UnannouncedCondition+` AND mode = 'normal' AND pi_name = '' AND pi_digest = '' AND probe_since IS NULL
  AND last_seen <= CASE WHEN state = 'enrolling' THEN CAST($1 AS bigint) ELSE CAST($2 AS bigint) END ORDER BY last_seen, mac LIMIT 5000`)
 	dropRecordQuery    = db.Define("boot-records/drop", `DELETE FROM boot_records WHERE mac = $1 AND state = $2 AND seq = $3`)
 	usedAddressesQuery = db.Define("networks/use", `SELECT network, address FROM boot_records WHERE address <> ''`)
@@ -31,11 +31,11 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 		if err != nil {
 			return err
 		}
-		booters, err := store.BooterAddresses(r)
+		booters, err := BooterAddresses(r)
 		if err != nil {
 			return err
 		}
-		n, err := store.CountUnannounced(r)
+		n, err := CountUnannounced(r)
 		if err != nil {
 			return err
 		}
@@ -52,7 +52,7 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 			return err
 		}
 		for i := range policy.Networks {
-			p := store.NewAddressPool(&policy.Networks[i], booters)
+			p := NewAddressPool(&policy.Networks[i], booters)
 			all = append(all, p.Usage(used, n.ByNetwork[p.Network.Name]))
 		}
 		return nil
@@ -65,7 +65,7 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
 	var all []api.DiscoveryQuota
 	err := s.Snapshot(ctx, "reading discovery quotas", func(r *db.ReadTx) error {
-		n, err := store.CountUnannounced(r)
+		n, err := CountUnannounced(r)
 		if err != nil {
 			return err
 		}
@@ -79,12 +79,12 @@ func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, er
 		}
 		seconds := func(d time.Duration) int { return int(d / time.Second) }
 		all = []api.DiscoveryQuota{
-			{Name: "NICs with no identified machine", Used: n.Total, Cap: store.MaxUnannouncedNICs, Expires: seconds(lifecycle.UnannouncedDeadline)},
-			{Name: "machines waiting for approval", Used: waiting, Cap: store.MaxUnapprovedMachines, Expires: seconds(lifecycle.UnapprovedDeadline)},
+			{Name: "NICs with no identified machine", Used: n.Total, Cap: MaxUnannouncedNICs, Expires: seconds(lifecycle.UnannouncedDeadline)},
+			{Name: "machines waiting for approval", Used: waiting, Cap: MaxUnapprovedMachines, Expires: seconds(lifecycle.UnapprovedDeadline)},
 			{Name: "conflicting machines", Used: conflicts, Cap: store.MaxConflictingMachines, Expires: seconds(lifecycle.ConflictDeadline)},
 		}
 		for _, b := range slices.Sorted(maps.Keys(n.ByBooter)) {
-			all = append(all, api.DiscoveryQuota{Name: "NICs without an address", Booter: b, Used: n.ByBooter[b], Cap: store.MaxDiscoveredNICsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
+			all = append(all, api.DiscoveryQuota{Name: "NICs without an address", Booter: b, Used: n.ByBooter[b], Cap: MaxDiscoveredNICsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
 		}
 		for i := range all {
 			if all[i].Used >= all[i].Cap {
@@ -158,4 +158,73 @@ func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 	}
 	_, err := t.Audit(string(lifecycle.ExpireRecord), "boot-records", db.Detail{"macs": deleted, "addresses_freed": freed})
 	return len(deleted), err
+}
+
+// Quotas on the records that unapproved machines can create. They stop a flood of
+// spoofed addresses from filling the disk. All such records expire.
+const (
+	MaxDiscoveredNICsPerBooter = 5000  // discovered NICs per booter that first saw them
+	MaxUnannouncedNICs         = 10000 // discovered or enrolling NICs with no identified machine
+	MaxUnapprovedMachines      = 10000 // machines in pending or awaiting_setup
+)
+
+// UnannouncedCondition is the SQL condition for a NIC that no operator has modified, that is
+// bound to no machine, and that no machine has reported.
+const UnannouncedCondition = `operator_modified = 0 AND server_uuid = '' AND state IN ('discovered', 'enrolling')
+ AND NOT EXISTS (SELECT 1 FROM evidence e WHERE e.kind = 'mac' AND e.value = boot_records.mac)`
+
+var countUnannouncedQuery = db.Define("unannounced/count", `
+SELECT origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END, count(*) FROM boot_records WHERE `+UnannouncedCondition+`
+GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
+
+// UnannouncedCounts holds the counts of NICs that requested a network boot but belong
+// to no identified machine.
+type UnannouncedCounts struct {
+	Total     int
+	ByBooter  map[string]int // NICs without an address, by booter
+	ByNetwork map[string]int // NICs with an address, by network
+}
+
+// CountUnannounced counts the NICs that have no identified machine.
+func CountUnannounced(from db.Querier) (UnannouncedCounts, error) {
+	n := UnannouncedCounts{ByBooter: map[string]int{}, ByNetwork: map[string]int{}}
+	err := from.Each(countUnannouncedQuery, nil, func(scan func(...any) error) error {
+		var origin, network string
+		var has, count int
+		if err := scan(&origin, &network, &has, &count); err != nil {
+			return err
+		}
+		n.Total += count
+		if has == 1 {
+			n.ByNetwork[network] += count
+		} else {
+			n.ByBooter[origin] += count
+		}
+		return nil
+	})
+	return n, err
+}
+
+// unannouncedCounts returns the counts of NICs that belong to no identified machine,
+// loading them once per transaction.
+func (a *Admission) unannouncedCounts() (*UnannouncedCounts, error) {
+	if a.unannounced == nil {
+		n, err := CountUnannounced(a.Tx)
+		if err != nil {
+			return nil, err
+		}
+		a.unannounced = &n
+	}
+	return a.unannounced, nil
+}
+
+// takeNICQuota reports whether the quotas allow another NIC, and counts it if so.
+func (a *Admission) takeNICQuota() (bool, error) {
+	n, err := a.unannouncedCounts()
+	if err != nil || n.Total >= MaxUnannouncedNICs || n.ByBooter[a.Booter] >= MaxDiscoveredNICsPerBooter {
+		return false, err
+	}
+	n.Total++
+	n.ByBooter[a.Booter]++
+	return true, nil
 }

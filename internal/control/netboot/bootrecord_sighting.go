@@ -2,13 +2,18 @@ package netboot
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // ReportSightings validates and records the network boot requests (sightings) that a
@@ -78,7 +83,7 @@ func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Cal
 		if err != nil {
 			return err
 		}
-		a := &store.Admission{Tx: t, Policy: policy, Booter: booter, Shared: sh}
+		a := &Admission{Tx: t, Policy: policy, Booter: booter, Shared: sh}
 		for _, v := range canonical {
 			r, err := a.RecordSighting(v)
 			if err != nil {
@@ -92,4 +97,270 @@ func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Cal
 		return nil
 	})
 	return found, err
+}
+
+// Admission applies the boot policy to newly seen NICs within one transaction.
+type Admission struct {
+	Tx          *store.Tx
+	Policy      api.BootPolicy
+	Booter      string
+	reserved    map[netip.Addr]bool // all reserved addresses, loaded on first use
+	Shared      *inventory.Shared
+	unannounced *UnannouncedCounts // loaded on first use
+	booterAddrs []string           // the booters' own addresses, loaded on first use
+}
+
+// RecordSighting applies one network boot request seen by a booter, advancing the NIC's
+// boot record as far as the lifecycle rules allow.
+func (a *Admission) RecordSighting(v api.Sighting) (*store.BootRecord, error) {
+	r, err := store.FindBootRecord(a.Tx, v.MAC)
+	if err != nil {
+		return nil, err
+	}
+	isNew := r.StoredState == lifecycle.Unseen
+	if isNew {
+		if allowed, err := a.takeNICQuota(); err != nil || !allowed {
+			return nil, err // over quota; muster boot limits shows this
+		}
+	}
+	next, err := r.Transition(lifecycle.Sight, lifecycle.Facts{})
+	if err != nil {
+		return nil, err
+	}
+	at := a.Tx.Now
+	if !v.At.IsZero() && v.At.Before(at) {
+		at = v.At.UTC().Truncate(time.Microsecond)
+	}
+	tagged := v.ServiceTag != "" && v.ServiceTag != r.ServiceTag
+	r.LastSeen, r.Arch = &at, v.Arch
+	if v.UUID != "" {
+		r.SeenUUID = v.UUID
+	}
+	if tagged {
+		r.ServiceTag = v.ServiceTag
+	}
+	if isNew {
+		r.FirstSeen, r.Provenance, r.Origin = &at, describeProvenance(a.Booter, v), a.Booter
+	}
+	r.State = next.State
+	identified, err := a.assignUniqueUUID(r, v)
+	if err != nil {
+		return nil, err
+	}
+	e := api.Event("")
+	if joined, err := a.joinMachine(r, v); err != nil {
+		return nil, err
+	} else if joined {
+		e = lifecycle.JoinNIC
+	} else if r.State == api.Discovered {
+		if e, err = a.applyPolicy(r, a.selectNetwork(v)); err != nil {
+			return nil, err
+		}
+	}
+	if e == "" && !isNew && !tagged && !identified {
+		// Only the last-seen data changed, so write no audit entry.
+		_, err := a.Tx.Exec(touchRecordQuery, r.MAC, db.Micros(at), r.Arch, r.SeenUUID)
+		return r, err
+	}
+	if e == "" {
+		e = lifecycle.Sight
+	}
+	return r, a.saveRecord(r, e)
+}
+
+// saveRecord writes the boot record and its audit entry.
+func (a *Admission) saveRecord(r *store.BootRecord, e api.Event) error {
+	seq, err := a.Tx.Audit(string(e), store.BootRecordSubject(r.MAC), db.Detail{
+		"state": r.State, "address": r.Address, "network": r.Network, "service_tag": r.ServiceTag, "uuid": r.SeenUUID,
+		"booter": a.Booter, "note": r.Note})
+	if err != nil {
+		return err
+	}
+	return a.Tx.PutBootRecord(r, seq)
+}
+
+// applyPolicy tries the boot policy's transitions on a discovered boot record, in
+// order. It returns the event that was applied, or "". If only the reason for not
+// serving the NIC changed, it returns the event for a plain sighting.
+func (a *Admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api.Event, error) {
+	if installed, err := a.hasOwnSystem(r); err != nil || installed && r.Note == ownSystemNote {
+		return "", err
+	} else if installed {
+		r.Note = ownSystemNote
+		return lifecycle.Sight, nil
+	}
+	f := lifecycle.Facts{AutoEnroll: a.Policy.AutoEnroll, NetworkKnown: net != nil, AddressFree: true}
+	f.OnAllowlist, f.TagWanted = a.checkAllowlist(r)
+	var free netip.Addr
+	quotaReason := ""
+	if net != nil && r.Address == "" {
+		var err error
+		if free, quotaReason, err = a.addressForDiscovered(net); err != nil {
+			return "", err
+		}
+		f.AddressFree = free.IsValid()
+	}
+	note := ""
+	second := lifecycle.StartProbe
+	if r.ProbeSince != nil {
+		if f.TagWanted {
+			return "", nil // still waiting for its service tag
+		}
+		second = lifecycle.Dismiss
+	}
+	for _, e := range []api.Event{lifecycle.Admit, second} {
+		old := r.LifecycleState("")
+		next, err := r.Transition(e, f)
+		var rejection *lifecycle.Refusal
+		if errors.As(err, &rejection) {
+			if e == lifecycle.Admit {
+				if note = rejection.Reason(); quotaReason != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
+					note = quotaReason
+				}
+			}
+			continue
+		}
+		if err != nil {
+			return "", err
+		}
+		if next == old {
+			return "", nil
+		}
+		a.applyTransition(r, e, next, net, free, note)
+		return e, nil
+	}
+	if r.Note == note {
+		return "", nil
+	}
+	r.Note = note
+	return lifecycle.Sight, nil
+}
+
+const ownSystemNote = "it is a node that runs " + lifecycle.NoteOwnSystem
+
+// hasOwnSystem reports whether r is a NIC of a node that enrolled from its own operating system.
+// If its firmware tries the network first, the enrollment image would keep that system from starting.
+func (a *Admission) hasOwnSystem(r *store.BootRecord) (bool, error) {
+	uuid, err := a.machineForNIC(r.MAC)
+	// The firmware's UUID must agree, so that a node cannot block a new machine by claiming its NIC.
+	if err != nil || uuid == "" || !api.SameUUID(uuid, r.SeenUUID) {
+		return false, err
+	}
+	m, err := a.Tx.LoadMachine(uuid)
+	if err != nil {
+		return false, err
+	}
+	return m.Registration.State == api.Approved && m.Registration.EnrollmentMethod != api.EnrollByNetboot, nil
+}
+
+func (a *Admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {
+	hadAddress := r.Address
+	r.ApplyState(next, "", nil)
+	if next.Address == lifecycle.AddressReserved && hadAddress == "" {
+		r.ReserveAddress(net, free)
+		a.reserved[free] = true
+		if a.unannounced != nil {
+			a.unannounced.ByNetwork[net.Name]++
+			a.unannounced.ByBooter[r.Origin]--
+		}
+	}
+	if next.Address == lifecycle.NoAddress && hadAddress != "" {
+		if old, err := netip.ParseAddr(hadAddress); err == nil && a.reserved != nil {
+			delete(a.reserved, old)
+		}
+	}
+	r.Note = ""
+	if r.AwaitsUUID {
+		r.Note = awaitsUUIDNote
+	}
+	switch e {
+	case lifecycle.StartProbe:
+		r.ProbeSince, r.Note = &a.Tx.Now, "waiting for its first boot to report its service tag"
+	case lifecycle.Dismiss:
+		r.Note = note
+	}
+	r.Probe = r.ProbeSince != nil
+}
+
+// checkAllowlist reports whether the allowlist admits the boot record, and whether the
+// answer depends on a service tag that is not known yet.
+func (a *Admission) checkAllowlist(r *store.BootRecord) (on, tagWanted bool) {
+	if len(a.Policy.Allow) == 0 {
+		return true, false
+	}
+	tags := false
+	for _, e := range a.Policy.Allow {
+		tags = tags || e.ServiceTag != ""
+		if e.MACPrefix != "" && strings.HasPrefix(r.MAC, e.MACPrefix) ||
+			e.ServiceTag != "" && strings.EqualFold(e.ServiceTag, r.ServiceTag) {
+			return true, false
+		}
+	}
+	return false, tags && r.ServiceTag == ""
+}
+
+const awaitsUUIDNote = "its UUID is shared by many boards; waiting for its first boot to report its serial number, from which a unique UUID is derived"
+
+// assignUniqueUUID assigns a unique UUID to a machine whose firmware reports a vendor default.
+// The UUID is derived once and stored.
+func (a *Admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (changed bool, err error) {
+	row, isShared := a.Shared.UUID(v.UUID)
+	if v.UUID == "" || r.AssignedUUID != "" || r.ServerUUID != "" || !isShared && !r.AwaitsUUID {
+		return false, nil
+	}
+	prev, note := r.AwaitsUUID, r.Note
+	r.AwaitsUUID = isShared
+	if !isShared {
+		return true, nil
+	}
+	assigned, err := a.machineForNIC(r.MAC)
+	if err != nil {
+		return false, err
+	}
+	if assigned == "" && (v.Script || v.ServiceTag != "") {
+		assigned, _ = a.Shared.DeriveUUID(v.ServiceTag, r.MAC)
+		if assigned == "" {
+			r.Note = fmt.Sprintf("its UUID is shared by many boards (%s), and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC)
+		}
+	}
+	if assigned != "" {
+		r.AssignedUUID, r.AwaitsUUID, r.Note = assigned, false, ""
+	} else if r.State == api.Enrolling && r.Note == "" {
+		r.Note = awaitsUUIDNote
+	}
+	return prev != r.AwaitsUUID || note != r.Note || assigned != "", nil
+}
+
+// machineForNIC returns the UUID of the machine that reported a NIC, or "" if the NIC is shared
+// or has no single owner.
+func (a *Admission) machineForNIC(mac string) (uuid string, err error) {
+	if _, ok := a.Shared.MAC(mac); ok {
+		return "", nil
+	}
+	return MACOwner(a.Tx, mac)
+}
+
+// MACOwner returns the UUID of the only registered machine that has a NIC, or "" if
+// none or several do.
+func MACOwner(t *store.Tx, mac string) (uuid string, err error) {
+	n := 0
+	err = t.Each(store.EvidenceHoldersQuery, []any{"mac", mac}, func(scan func(...any) error) error {
+		n++
+		return scan(&uuid)
+	})
+	if n != 1 {
+		uuid = ""
+	}
+	return uuid, err
+}
+
+func describeProvenance(booter string, v api.Sighting) string {
+	s := "seen by booter " + booter
+	if v.Interface != "" && store.ValidateLines("", v.Interface) == nil {
+		s += " on " + v.Interface
+	}
+	if v.Giaddr != "" && store.ValidateLines("", v.Giaddr) == nil {
+		s += " through relay " + v.Giaddr
+	}
+	return s
 }

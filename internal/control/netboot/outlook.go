@@ -56,7 +56,7 @@ func (s *Service) NodeBootRecords(ctx context.Context, nodeID string) (n api.Nod
 // which is empty if it does not change. It assumes that the boot records in unserved are decommissioned.
 func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image string, unserved []string,
 	visit func(api.Node, boot.Outlook) error) error {
-	f := status.Fleet{AsOf: s.Now(), BooterSilence: store.BooterSilence}
+	f := status.Fleet{AsOf: s.Now(), BooterSilence: BooterSilence}
 	if err := s.ReadBootForecast(ctx, &f); err != nil {
 		return err
 	}

@@ -105,7 +105,7 @@ func DeleteRootPassword(t *store.Tx, serverUUID string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if current, err := store.FindRootPassword(t, m.UUID); err != nil || current == nil {
+	if current, err := FindRootPassword(t, m.UUID); err != nil || current == nil {
 		return false, err
 	}
 	if _, err := t.Exec(store.DeleteRootPasswordQuery, m.UUID); err != nil {
@@ -170,7 +170,7 @@ func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.Boo
 		return api.BootSecret{}, err
 	}
 	var secret api.BootSecret
-	mac, err := store.ParseMAC(mac)
+	mac, err := ParseMAC(mac)
 	if err != nil {
 		return secret, err
 	}
@@ -195,7 +195,7 @@ func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.Boo
 		var at int64
 		var setBy string
 		var fetched *int64
-		found, err := t.Get(store.RootPasswordQuery, []any{b.ServerUUID}, &sealed, &at, &setBy, &last, &fetched)
+		found, err := t.Get(RootPasswordQuery, []any{b.ServerUUID}, &sealed, &at, &setBy, &last, &fetched)
 		if err != nil {
 			return err
 		}
@@ -220,4 +220,21 @@ func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.Boo
 		return t.PutRegistration(reg, reg.State)
 	})
 	return secret, err
+}
+
+var RootPasswordQuery = db.Define("root-passwords/get", `SELECT sealed, set_at, set_by, last_nonce, fetched_at FROM root_passwords WHERE server_uuid = $1`)
+
+// FindRootPassword returns when and by whom a machine's root password was set, or nil
+// if it has none.
+func FindRootPassword(from db.Querier, uuid string) (*api.RootPasswordSet, error) {
+	var sealed, nonce []byte
+	var at int64
+	var fetched *int64
+	p := new(api.RootPasswordSet)
+	found, err := from.Get(RootPasswordQuery, []any{uuid}, &sealed, &at, &p.SetBy, &nonce, &fetched)
+	if err != nil || !found {
+		return nil, err
+	}
+	p.SetAt, p.FetchedAt = db.FromMicros(at), db.FromNullableMicros(fetched)
+	return p, nil
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/explain"
 )
@@ -79,7 +80,7 @@ func (s *Service) SaveFence(ctx context.Context, now time.Time, by api.Caller, n
 			p.State = string(n.Policy)
 			return p
 		}
-		return t.Fence(n, api.FenceOperator, r.Reason)
+		return power.Fence(t, n, api.FenceOperator, r.Reason)
 	})
 }
 
@@ -94,7 +95,7 @@ func (s *Service) SaveStopConfirmation(ctx context.Context, now time.Time, by ap
 		if err != nil {
 			return err
 		}
-		ownership, err := store.FindOwnership(t, n.ServerUUID)
+		ownership, err := power.FindOwnership(t, n.ServerUUID)
 		if err != nil {
 			return err
 		}
@@ -104,7 +105,7 @@ func (s *Service) SaveStopConfirmation(ctx context.Context, now time.Time, by ap
 		}
 		// A readmitted machine must stay on to enroll, and one that is to be erased reboots.
 		receipt.PowerOff = !erasing && ownership == api.FleetOwned && tombstone != nil && tombstone.NodeID == n.ID
-		return t.Fence(n, api.FenceAgent, "")
+		return power.Fence(t, n, api.FenceAgent, "")
 	})
 	return receipt, err
 }

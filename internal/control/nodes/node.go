@@ -3,10 +3,12 @@ package nodes
 import (
 	"context"
 	"slices"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -66,7 +68,7 @@ func (op Operations) TransitionNode(ctx context.Context, nodeID string, e api.Ev
 			return err
 		}
 		if e == lifecycle.Resume {
-			if err := t.CheckResumable(m.Node); err != nil {
+			if err := CheckResumable(t, m.Node); err != nil {
 				return err
 			}
 		}
@@ -142,7 +144,7 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 				return err
 			}
 			d.Commands = append(d.Commands, orders...)
-			report, err := store.FindReportOutline(r, nodeID)
+			report, err := planning.FindReportOutline(r, nodeID)
 			if err != nil {
 				return err
 			}
@@ -198,4 +200,28 @@ func (s *Service) LinkedNode(ctx context.Context, nodeID string) (api.NodeDetail
 		d.Commands = append(d.Commands, *reboot)
 	}
 	return d, err
+}
+
+// CheckResumable rejects resuming a node whose agent has already received a retire command.
+// Otherwise it cancels undelivered retire and drained reboot commands.
+func CheckResumable(t *store.Tx, n api.Node) error {
+	nodeID := n.ID
+	if drain, err := store.FindCommand(t, nodeID, api.CommandRebootDrained); err != nil {
+		return err
+	} else if drain != nil && drain.DeliveredAt == nil {
+		if _, err := t.Exec(store.DeleteCommandQuery, nodeID, string(api.CommandRebootDrained)); err != nil {
+			return err
+		}
+	}
+	o, err := store.FindCommand(t, nodeID, api.CommandRetire)
+	if err != nil || o == nil {
+		return err
+	}
+	if o.DeliveredAt != nil {
+		p := api.Problemf(api.CodeConflict, "cannot resume node %s: its agent received the retire command at %s and cannot be stopped; after the removal, enroll its machine as a new node with a token", n.Title(), o.DeliveredAt.Format(time.RFC3339))
+		p.State = string(n.State)
+		return p
+	}
+	_, err = t.Exec(store.DeleteCommandQuery, nodeID, string(api.CommandRetire))
+	return err
 }

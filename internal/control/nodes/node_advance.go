@@ -37,7 +37,7 @@ func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (settled int,
 		}
 		due = slices.DeleteFunc(due, func(n api.Node) bool {
 			s := shareOf(n.ID)
-			return !slices.ContainsFunc(store.AutomaticNodeEvents, func(e api.Event) bool { return eventApplies(n, e) && s.AllowsTransition(n, e) })
+			return !slices.ContainsFunc(AutomaticNodeEvents, func(e api.Event) bool { return eventApplies(n, e) && s.AllowsTransition(n, e) })
 		})
 		return nil
 	}); err != nil {
@@ -62,7 +62,7 @@ func (s *Service) advanceBatch(ctx context.Context, now time.Time, some []api.No
 	err = s.Write(ctx, "advancing nodes", now, api.SystemCaller, func(t *store.Tx) error {
 		settled = 0
 		for _, n := range some {
-			moved, err := t.AdvanceNode(n.ServerUUID, false)
+			moved, err := AdvanceNode(t, n.ServerUUID, false)
 			if err != nil {
 				return err
 			}
@@ -101,4 +101,72 @@ func eventApplies(n api.Node, e api.Event) bool {
 		return n.State == api.NodeQuiesced && n.Policy != api.PolicyQuiesce
 	}
 	return n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged
+}
+
+var AutomaticNodeEvents = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode}
+
+// AdvanceNode applies the transitions that move a node toward its policy, as far as
+// their preconditions allow. If its agent has completed a retire command, the node can
+// be decommissioned regardless of the target blueprint.
+func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error) {
+	m, err := t.LoadMachine(uuid)
+	if err != nil {
+		return false, err
+	}
+	h, err := store.FindRemovalBlockers(t, m)
+	if err != nil {
+		return false, err
+	}
+	shareOf, err := t.Store.TargetShares(t)
+	if err != nil {
+		return false, err
+	}
+	s := shareOf(m.Node.ID)
+	for _, e := range AutomaticNodeEvents {
+		if !s.AllowsTransition(m.Node, e) && !(retired && e == lifecycle.DecommissionNode) {
+			continue
+		}
+		if waits, err := store.AwaitsQuorum(t, &m.Node, e); err != nil {
+			return moved, err
+		} else if waits {
+			continue
+		}
+		f := lifecycle.Facts{Inventory: m.Registration.RefreshedAt != nil && !m.Registration.RefreshedAt.Before(m.Node.CreatedAt), KeepRecords: m.Node.KeepBootRecords}
+		h.SetFacts(e, &f)
+		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !retired {
+			if waits, err := store.AwaitsErasures(t, m.Node.ID); err != nil || waits {
+				return moved, err
+			}
+			if waits, err := awaitAgentRetirement(t, m, f); err != nil || waits {
+				return moved, err
+			}
+		}
+		prev := m.Node.State
+		if err := t.ApplyNodeEvent(m, e, f); err != nil && !api.IsCode(err, api.CodeConflict) {
+			return moved, err
+		}
+		moved = moved || m.Node.State != prev
+	}
+	return moved, nil
+}
+
+// awaitAgentRetirement reports whether a node's removal must wait for its agent to retire, and
+// queues the retire command. No blueprint removes a node's own resources, and an
+// agent without a key would enforce them forever. A delivered retire cannot be
+// canceled, so it is queued only when nothing else blocks the removal.
+func awaitAgentRetirement(t *store.Tx, m *store.Machine, f lifecycle.Facts) (bool, error) {
+	id := m.Node.ID
+	if o, err := store.FindCommand(t, id, api.CommandRetire); err != nil || o != nil {
+		return true, err
+	}
+	if _, removable, _ := m.TransitionNode(lifecycle.DecommissionNode, f); !removable {
+		return false, nil
+	}
+	if own, err := store.FindOwnDeclaration(t, id); err != nil || !own.Found {
+		return false, err
+	}
+	if linked, err := t.Get(store.EverLinkedQuery, []any{id}, new(int)); err != nil || !linked {
+		return false, err
+	}
+	return true, t.QueueCommand(id, api.CommandRetire, m.Node.Policy)
 }

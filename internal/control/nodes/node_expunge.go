@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/erasure"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -86,7 +87,7 @@ func (s *Service) SaveExpunge(ctx context.Context, now time.Time, by api.Caller,
 		if err != nil || !x.ConfirmOff {
 			return err
 		}
-		return t.Fence(m.Node, api.FenceOperator, x.Reason)
+		return power.Fence(t, m.Node, api.FenceOperator, x.Reason)
 	})
 	if err != nil {
 		return api.NodeDetail{}, err

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 )
 
@@ -80,7 +81,7 @@ func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() er
 	if !takesAway {
 		return change()
 	}
-	return t.GuardChange(confirm, change)
+	return planning.GuardChange(t, confirm, change)
 }
 
 // SetReservoir sets the node capacity that is withheld from the planner.

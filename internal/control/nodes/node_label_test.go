@@ -38,7 +38,7 @@ func TestLabels(t *testing.T) {
 		if len(disks) == 0 || !disks[0].Member || disks[0].NodeID != node {
 			t.Fatalf("disks: %+v", disks)
 		}
-		machines := Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{}))
+		machines := Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{}))
 		twice("labels", func() error {
 			_, err := s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r1", "row": "2"}, Remove: []string{"power"}})
 			return err

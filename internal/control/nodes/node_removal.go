@@ -6,6 +6,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/erasure"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -53,7 +54,7 @@ func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Overrid
 		if err := t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
 			return err
 		}
-		if err := t.KeepDrained(nodeID); err != nil {
+		if err := KeepDrained(t, nodeID); err != nil {
 			return err
 		}
 		err = applyOverride(t, m, o)
@@ -81,7 +82,7 @@ func applyOverride(t *store.Tx, m *store.Machine, o api.Override) error {
 	if err := t.UpdateOne(setForceReasonQuery, m.Node.ID, o.Reason); err != nil {
 		return err
 	}
-	_, err := t.Audit(store.ActionOverride, store.NodeSubject(m.Node.ID), db.Detail{"operation": m.Node.Policy, "reason": o.Reason})
+	_, err := t.Audit(planning.ActionOverride, store.NodeSubject(m.Node.ID), db.Detail{"operation": m.Node.Policy, "reason": o.Reason})
 	return err
 }
 
@@ -105,3 +106,11 @@ func setKeepBootRecords(t *store.Tx, m *store.Machine, keep bool) error {
 
 var acknowledgeForeignQuery = db.Define("foreign/acknowledge", `
 UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE server_uuid = $1 AND acknowledged_at IS NULL`)
+
+var keepDrainedQuery = db.Define("node-commands/keep-drained", `UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind = 'reboot_drained'`)
+
+// KeepDrained makes a node stay drained after its pending reboot, if it has one.
+func KeepDrained(t *store.Tx, nodeID string) error {
+	_, err := t.Exec(keepDrainedQuery, nodeID)
+	return err
+}

@@ -90,12 +90,12 @@ func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api
 	if err != nil {
 		return none, err
 	}
-	return op.SetTargetManually(ctx, op.Now(), op.by, &b, report, store.Override{Impacts: planner.RestoreImpacts(in, &b), Confirm: n.Confirm})
+	return op.SetTargetManually(ctx, op.Now(), op.by, &b, report, Override{Impacts: planner.RestoreImpacts(in, &b), Confirm: n.Confirm})
 }
 
 // SetTargetManually is like SetTarget, but requires planning to be stopped. Operators use
 // it to restore an older blueprint.
-func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, o store.Override) (e api.BlueprintEntry, err error) {
+func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, o Override) (e api.BlueprintEntry, err error) {
 	return s.setTarget(ctx, now, by, b, report, &o, false)
 }
 
@@ -106,9 +106,9 @@ func (s *Service) SetRevocationTarget(ctx context.Context, now time.Time, by api
 }
 
 // setTarget stores a planned blueprint if override is nil, and otherwise an operator's.
-func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, override *store.Override, revokes bool) (e api.BlueprintEntry, err error) {
+func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, override *Override, revokes bool) (e api.BlueprintEntry, err error) {
 	manual := override != nil
-	encoded, err := store.EncodeBlueprint(b, report)
+	encoded, err := EncodeBlueprint(b, report)
 	if err != nil {
 		return e, err
 	}
@@ -148,7 +148,7 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 			if err := t.Store.ControlPlane.GuardTarget(t, b); err != nil {
 				return err
 			}
-			err = t.RecordOverride(*override, "blueprint/"+b.ID, db.Detail{"operation": store.ActionSetTarget, "reason": b.Reason})
+			err = RecordOverride(t, *override, "blueprint/"+b.ID, db.Detail{"operation": ActionSetTarget, "reason": b.Reason})
 		} else { // a restored blueprint gets the newest value for a version that is gone
 			err = checkSecretVersionsExist(t, parent, b)
 		}
@@ -169,8 +169,8 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 
 // replaceTarget stores b as the successor of the target prev, whose blueprint is parent
 // or nil.
-func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b store.EncodedBlueprint) (api.BlueprintEntry, error) {
-	e, seq, err := t.PutTarget(prev, parent, b)
+func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b EncodedBlueprint) (api.BlueprintEntry, error) {
+	e, seq, err := PutTarget(t, prev, parent, b)
 	if err != nil {
 		return e, err
 	}
@@ -282,12 +282,10 @@ func (op Operations) Blueprint(ctx context.Context, ref string) (api.BlueprintDe
 }
 
 // LoadBlueprint returns a blueprint by ID, by number, or by the reference "target".
-func (s *Service) LoadBlueprint(ctx context.Context, ref string) (d api.BlueprintDetail, err error) {
-	err = s.Snapshot(ctx, "reading a blueprint", func(r *db.ReadTx) (err error) {
-		d, err = s.FindBlueprint(r, ref)
-		return err
+func (s *Service) LoadBlueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {
+	return db.Load(ctx, s.Snapshot, "reading a blueprint", func(r *db.ReadTx) (api.BlueprintDetail, error) {
+		return s.FindBlueprint(r, ref)
 	})
-	return d, err
 }
 
 // lastChangeSearchDepth is the number of recent blueprints searched for a subject's last change.
@@ -393,7 +391,7 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 		if err != nil {
 			return err
 		}
-		if pruned.Deleted, err = t.Exec(store.PruneBlueprintsQuery, target.Number-p.Keep); err != nil || pruned.Deleted == 0 {
+		if pruned.Deleted, err = t.Exec(PruneBlueprintsQuery, target.Number-p.Keep); err != nil || pruned.Deleted == 0 {
 			return err
 		}
 		_, err = t.Audit(ActionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": pruned.Deleted, "ancestors": p.Keep})
@@ -404,7 +402,7 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 
 // AbandonData records an operator's decisions to give up data.
 func (s *Service) AbandonData(ctx context.Context, now time.Time, by api.Caller, all []blueprint.Abandonment) error {
-	return s.Write(ctx, "giving up data", now, by, func(t *store.Tx) error { return t.AbandonData(all) })
+	return s.Write(ctx, "giving up data", now, by, func(t *store.Tx) error { return AbandonData(t, all) })
 }
 
 // HideValues returns a copy of a node's template variables without its own values, which

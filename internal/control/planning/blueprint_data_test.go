@@ -5,7 +5,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/planning"
 )
 
 // A blueprint that ends the only copy of some data is refused, whoever produced it.
@@ -20,7 +20,7 @@ func TestTargetKeepsData(t *testing.T) {
 		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, next, api.PlanReport{})), "gives up the data of web-p1")
 
 		Must[api.BlueprintTarget](t)(s.At(StartTime, Ada).SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: "manual change"}))
-		o := store.Override{Impacts: []api.Impact{{Module: "web", Ended: 1}}, Confirm: []string{"web"}}
+		o := planning.Override{Impacts: []api.Impact{{Module: "web", Ended: 1}}, Confirm: []string{"web"}}
 		WantErrorText(t, ErrorOf(s.Planning.SetTargetManually(ctx, StartTime, Ada, next, api.PlanReport{}, o)), "gives up the data of web-p1")
 		o.Impacts[0].AbandonsData = true
 		Must[api.BlueprintEntry](t)(s.Planning.SetTargetManually(ctx, StartTime, Ada, next, api.PlanReport{}, o))

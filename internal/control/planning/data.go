@@ -2,8 +2,13 @@ package planning
 
 import (
 	"context"
+	"slices"
+	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -25,4 +30,121 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 		result.Released = append(result.Released, a.PlacementData)
 	}
 	return result, op.AbandonData(ctx, op.Now(), op.by, all)
+}
+
+// ActionAbandonData is the audit action for an operator's decision to give up data.
+const ActionAbandonData = "abandon_data"
+
+// AbandonData records an operator's decisions in a new target blueprint, whether or not planning is enabled.
+func AbandonData(t *store.Tx, all []blueprint.Abandonment) error {
+	if len(all) == 0 {
+		return nil
+	}
+	prev, err := store.FindTarget(t)
+	if err != nil {
+		return err
+	}
+	parent, err := t.Store.FindBlueprint(t, prev.ID) // this transaction may have written it, so it must not be cached
+	if err != nil {
+		return err
+	}
+	id, err := t.Store.NewUUID(t.Now.UnixMilli())
+	if err != nil {
+		return err
+	}
+	b, report := blueprint.Abandon(&parent.Blueprint, id, t.Now, all)
+	if len(report.Done) < len(all) {
+		return api.Problemf(api.CodeConflict, "nothing was changed: the placements changed while their data was being given up; try again")
+	}
+	encoded, err := EncodeBlueprint(&b, report)
+	if err != nil {
+		return err
+	}
+	for _, a := range all {
+		encoded.Abandons = append(encoded.Abandons, a.Module)
+		detail := db.Detail{"module": a.Module, "name": a.Name, "node_id": a.Node, "ended": a.Ended, "blueprint_id": id}
+		if a.Path {
+			detail["path_only"] = true
+		}
+		if a.Version != 0 {
+			detail["for_version"] = a.Version
+		}
+		if _, err := t.Audit(ActionAbandonData, "placement/"+a.Placement, detail); err != nil {
+			return err
+		}
+	}
+	_, _, err = PutTarget(t, prev, &parent.Blueprint, encoded)
+	return err
+}
+
+var keptHardwareQuery = db.Define("impact/kept", `
+SELECT node_id FROM nodes WHERE state <> 'decommissioned' AND policy <> 'expunged' UNION ALL
+SELECT disk_id FROM disks WHERE state <> 'decommissioned' AND policy <> 'expunged'`)
+
+// findLostHardware returns a function that reports whether a node or disk is expunged or gone.
+func findLostHardware(t *store.Tx) (isLost func(id string) bool, err error) {
+	kept := map[string]bool{}
+	err = t.Each(keptHardwareQuery, nil, func(scan func(...any) error) error {
+		var id string
+		err := scan(&id)
+		kept[id] = true
+		return err
+	})
+	return func(id string) bool { return !kept[id] }, err
+}
+
+// CheckLoss refuses to treat nodes or disks as lost if one that still works has the last copy of a
+// module's data, unless abandon names that module. seen has the agents' evidence. The placements and
+// what is expunged are read again, so that concurrent requests cannot count on each other's copies.
+func CheckLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []string) (err error) {
+	if _, seen.Parent, err = t.Store.FindTargetBlueprint(t); err != nil || seen.Parent == nil {
+		return err
+	}
+	isLost, err := findLostHardware(t)
+	if err != nil {
+		return err
+	}
+	planner.AssumeExpunged(&seen, isLost)
+	impacts := slices.DeleteFunc(planner.LossImpacts(seen, nodeIDs, diskIDs), func(i api.Impact) bool { return !i.AbandonsData })
+	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
+		return nil
+	}
+	p := api.Unconfirmed(impacts)
+	p.Detail = strings.Replace(p.Detail, `"confirm"`, `"abandon_data"`, 1)
+	return p
+}
+
+// checkKeepsData refuses a blueprint that gives up data which no operator has named, or that
+// counts on a copy that was expunged while the blueprint was being planned.
+func checkKeepsData(t *store.Tx, parent *api.Blueprint, b EncodedBlueprint) error {
+	if copies := blueprint.CopiesCountedOn(parent, b.Blueprint); len(copies) > 0 {
+		isLost, err := findLostHardware(t)
+		if err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(copies, isLost); i >= 0 {
+			return api.Problemf(api.CodeConflict, "blueprint %s is stale: it counts on data on %s, which has been expunged; plan again",
+				b.ID, copies[i])
+		}
+	}
+	unnamed := slices.DeleteFunc(blueprint.DataGivenUp(parent, b.Blueprint), func(d api.PlacementData) bool {
+		return slices.Contains(b.Abandons, d.Module)
+	})
+	if len(unnamed) == 0 {
+		return nil
+	}
+	return api.Problemf(api.CodeInternal, "blueprint %s was discarded: it gives up the data of %s, which has no known copy and was not abandoned",
+		b.ID, api.ListData(unnamed))
+}
+
+// CheckNoData returns a conflict if the target blueprint protects data on a node, or on one of its
+// disks if disk is not "". operation completes the phrase "cannot".
+func CheckNoData(t *store.Tx, operation, nodeID, disk string) error {
+	_, b, err := t.Store.FindTargetBlueprint(t)
+	if held := blueprint.ProtectedData(b, nodeID, disk); err == nil && len(held) > 0 {
+		return api.Problemf(api.CodeConflict, "cannot %s: it has the data of %s; remove it first with graceful-remove "+
+			"(with --abandon-data %s if the data cannot move), or expunge it if it is dead",
+			operation, api.ListData(held), held[0].Module)
+	}
+	return err
 }

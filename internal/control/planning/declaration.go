@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/store"
 )
 
 // CheckDeclaration rejects a declaration that the control plane may not send to an
@@ -33,4 +34,17 @@ func CheckDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	}
 	d.SecretVersions, d.Parts, d.Revocations = pins, parts, revocations
 	return d, nil
+}
+
+// FindActiveNode returns a node, or the error of CheckNodeActive.
+func FindActiveNode(t *store.Tx, nodeID string) (api.Node, error) {
+	n, err := store.FindNodeByID(t, nodeID)
+	if err != nil || n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
+		return n, err
+	}
+	m, err := t.LoadMachineByNode(nodeID) // only the error needs the rest of the machine
+	if err != nil {
+		return n, err
+	}
+	return n, m.CheckNodeActive()
 }

@@ -60,10 +60,8 @@ func placedModules(b *api.Blueprint) map[string][]string {
 }
 
 // SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
-func (s *Service) SelectNodes(ctx context.Context, selector string) (selected map[string]bool, err error) {
-	err = s.Read(ctx, "selecting nodes", func(r *db.ReadTx) (err error) {
-		selected, err = store.SelectNodes(r, selector)
-		return err
+func (s *Service) SelectNodes(ctx context.Context, selector string) (map[string]bool, error) {
+	return db.Load(ctx, s.Read, "selecting nodes", func(r *db.ReadTx) (map[string]bool, error) {
+		return store.SelectNodes(r, selector)
 	})
-	return selected, err
 }

@@ -113,7 +113,7 @@ func isRemoved(versions []api.ModuleVersion) bool {
 
 // deployModule makes v the desired version at an operator's request, and sets its notes.
 func deployModule(t *store.Tx, v *api.ModuleVersion, wasRemoved bool, confirm []string) (err error) {
-	if err := t.GuardChange(confirm, func() error { return setDesiredModule(t, v) }); err != nil {
+	if err := GuardChange(t, confirm, func() error { return setDesiredModule(t, v) }); err != nil {
 		return err
 	}
 	v.Notes, err = deploymentNotes(t, v.Document, wasRemoved)
@@ -247,7 +247,7 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if v.Desired = true; from == v.Version {
 		return nil
 	}
-	if err := t.GenerateSecrets(v.Document.GenerateSecrets); err != nil {
+	if err := GenerateSecrets(t, v.Document.GenerateSecrets); err != nil {
 		return err
 	}
 	if err := store.CheckSecretsExist(t, v.Document.Secrets()); err != nil {
@@ -337,7 +337,7 @@ func moduleNotFound(name string) error {
 // placements. The versions are retained.
 func (op Operations) RemoveModule(ctx context.Context, name string, confirm ...string) error {
 	return op.Write(ctx, "removing a module", op.Now(), op.by, func(t *store.Tx) error {
-		return t.GuardChange(confirm, func() error { return removeModule(t, name) })
+		return GuardChange(t, confirm, func() error { return removeModule(t, name) })
 	})
 }
 

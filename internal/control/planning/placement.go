@@ -18,7 +18,7 @@ const (
 
 var (
 	placementList = db.DefineList(&db.List{Name: "placements/list", Key: []db.Key{db.TextKey("placement_id")},
-		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + `, ` + store.NodeHeldOf("placements.node_id") + `, ` + placementColumns + ` FROM placements`})
+		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + `, ` + NodeHeldOf("placements.node_id") + `, ` + placementColumns + ` FROM placements`})
 	placementByIDQuery  = db.Define("placements/by-id", selectPlacements+`WHERE placement_id = $1`)
 	placementsByIDQuery = db.DefineBatch("placements/some", func(n int) string {
 		return selectPlacements + `WHERE placement_id IN (` + store.Placeholders(1, n) + `)`
@@ -137,7 +137,7 @@ func (f *placementSync) diffNode(id string, prev, next []api.BlueprintPlacement)
 		}
 	}
 	for i := range prev {
-		if old := &prev[i]; !store.PlacementEnded(old.State) && placementInList(next, old.ID, i) == nil {
+		if old := &prev[i]; !PlacementEnded(old.State) && placementInList(next, old.ID, i) == nil {
 			removed := *old
 			removed.State = api.PlacementRemoved
 			f.changes = append(f.changes, placementChange{id, old, &removed})
@@ -204,17 +204,17 @@ type placementWrites struct {
 func (f *placementSync) bufferChange(w *placementWrites, c placementChange, row *api.PlacementRecord) error {
 	p := c.next
 	switch {
-	case c.prev == nil && store.PlacementEnded(p.State), c.prev != nil && row == nil:
+	case c.prev == nil && PlacementEnded(p.State), c.prev != nil && row == nil:
 		return nil
 	case row == nil:
 		return f.bufferInsert(w, c)
-	case c.prev != nil && store.PlacementEnded(row.State) && !store.PlacementEnded(c.prev.State):
-		if !store.PlacementEnded(p.State) {
+	case c.prev != nil && PlacementEnded(row.State) && !PlacementEnded(c.prev.State):
+		if !PlacementEnded(p.State) {
 			return f.stalePlanError("placement %s on node %s became %s during planning", p.Name, c.node, row.State)
 		}
 		f.endMove(w, p)
 		return nil
-	case store.PlacementEnded(row.State) && !store.PlacementEnded(p.State):
+	case PlacementEnded(row.State) && !PlacementEnded(p.State):
 		if accepts, err := f.Get(nodeAcceptsPlacementsQuery, []any{c.node}, new(int)); err != nil || !accepts {
 			return errors.Join(err, f.nodeUnavailableError(c.node, p))
 		}
@@ -345,7 +345,7 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	q := placementList.Page(f.Paging)
 	if f.State != api.PlacementAny {
 		db.EqualOneOf(q, "state", "state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
-		q.WhereIf(!store.PlacementEnded(f.State), "state IN ('reserved', 'placed', 'moving')")
+		q.WhereIf(!PlacementEnded(f.State), "state IN ('reserved', 'placed', 'moving')")
 	}
 	q.EqualReference("node_id", f.Node, store.NodeReference)
 	q.EqualReference("module", f.Module, store.ModuleReference)
@@ -355,7 +355,7 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 		var node string
 		var held api.RegistrationState
 		p, err := scanPlacement(store.WithColumns(scan, &node, &held))
-		if p.NodeName = node; !store.PlacementEnded(p.State) {
+		if p.NodeName = node; !PlacementEnded(p.State) {
 			p.NodeHeld = held
 		}
 		return p, err
@@ -371,9 +371,47 @@ func (s *Service) LoadPlacement(ctx context.Context, id string) (p api.Placement
 		} else if err != nil {
 			return err
 		}
-		held, err := store.FindHeldNodes(r)
+		held, err := FindHeldNodes(r)
 		p = held.Mark(*found)
 		return err
 	})
 	return p, err
+}
+
+var heldNodesQuery = db.Define("nodes/held", `SELECT nodes.node_id, r.state FROM registrations r JOIN nodes ON `+store.HeldCondition)
+
+// HeldNodes maps the ID of each node whose registration is pending or disabled to that
+// state. There are few, regardless of fleet size.
+type HeldNodes map[string]api.RegistrationState
+
+// FindHeldNodes returns the nodes whose registration is pending or disabled, with that
+// state.
+func FindHeldNodes(from db.Querier) (HeldNodes, error) {
+	all := HeldNodes{}
+	err := from.Each(heldNodesQuery, nil, func(scan func(...any) error) error {
+		var id string
+		var state api.RegistrationState
+		err := scan(&id, &state)
+		all[id] = state
+		return err
+	})
+	return all, err
+}
+
+// Mark sets NodeHeld on a placement that has not ended.
+func (h HeldNodes) Mark(p api.PlacementRecord) api.PlacementRecord {
+	if !PlacementEnded(p.State) {
+		p.NodeHeld = h[p.NodeID]
+	}
+	return p
+}
+
+// NodeHeldOf returns SQL for api.Node.Held of the node whose ID is in column.
+func NodeHeldOf(column string) string {
+	return `COALESCE((SELECT (SELECT r.state FROM registrations r WHERE ` + store.HeldCondition + `) FROM nodes WHERE nodes.node_id = ` + column + `), '')`
+}
+
+// PlacementEnded reports whether s is a final state.
+func PlacementEnded(s api.PlacementState) bool {
+	return s == api.PlacementRemoved || s == api.PlacementLost
 }

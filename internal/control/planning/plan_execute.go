@@ -14,6 +14,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -37,13 +38,8 @@ const (
 	DeliverySlowRetryInterval = time.Hour
 )
 
-func findDeliveryFailures(from db.Querier) (all []api.DeliveryFailure, err error) {
-	err = from.Each(listDeliveryFailuresQuery, nil, func(scan func(...any) error) error {
-		e, err := store.ScanDeliveryFailure(scan)
-		all = append(all, e)
-		return err
-	})
-	return all, err
+func findDeliveryFailures(from db.Querier) ([]api.DeliveryFailure, error) {
+	return db.Collect(from, listDeliveryFailuresQuery, nil, store.ScanDeliveryFailure)
 }
 
 // PublishDeclaration publishes a blueprint's declaration for a node, merged with the
@@ -82,7 +78,7 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		} else if target.ID != blueprintID {
 			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, describeTarget(target), store.NodeTitle(t, nodeID))
 		}
-		node, err := t.FindActiveNode(nodeID)
+		node, err := FindActiveNode(t, nodeID)
 		if err != nil {
 			return err
 		}
@@ -133,7 +129,7 @@ func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by a
 			return nil // another replica recorded a concurrent attempt
 		}
 		e.Generation, e.Error, e.Attempts = generation, failure.Error(), e.Attempts+1
-		pause := min(deliveryRetryDelay<<min(e.Attempts-1, 20), maxDeliveryRetryDelay)
+		pause := backoff.Delay(deliveryRetryDelay, maxDeliveryRetryDelay, e.Attempts-1)
 		if e.Attempts >= DeliveryRetryBudget {
 			pause = DeliverySlowRetryInterval
 		}
@@ -163,7 +159,7 @@ func (s *Service) DecommissionDisk(ctx context.Context, now time.Time, by api.Ca
 		}
 		old := m.State()
 		if d.Policy == api.DiskPolicyGracefulRemove { // an erasure may follow
-			if err := t.CheckNoData("decommission disk "+d.Title(), d.NodeID, diskID); err != nil {
+			if err := CheckNoData(t, "decommission disk "+d.Title(), d.NodeID, diskID); err != nil {
 				return err
 			}
 		}

@@ -15,6 +15,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/inventory"
@@ -46,7 +47,7 @@ type FleetState struct {
 	Secrets         map[string]int64 // the newest version of each secret
 	Budget          api.Budget
 	QuorumPolicy    api.QuorumPolicy
-	Quorums         []*store.Quorum                // the open ones; their nodes have no connection status
+	Quorums         []*quorums.Quorum              // the open ones; their nodes have no connection status
 	Booters         []api.BooterStatus             // read only while there is a reboot rollout
 	Seed            uint64                         // constant for the lifetime of the fleet
 	NextBlueprintID string                         // ID for a blueprint planned from this state
@@ -388,7 +389,7 @@ func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int
 	}); err != nil {
 		return err
 	}
-	claims, err := store.FindClaims(r, store.LiveClaimsQuery)
+	claims, err := store.FindClaims(r, LiveClaimsQuery)
 	if err != nil {
 		return err
 	}
@@ -474,3 +475,5 @@ func (f *FleetReader) loadDisks(r *db.ReadTx, all []FleetNode, at map[string]int
 	}
 	return nil
 }
+
+var LiveClaimsQuery = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)

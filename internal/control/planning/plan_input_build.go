@@ -8,7 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/membership"
 	"muster.internal/internal/domain/planner"
@@ -23,7 +23,7 @@ func BuildInput(state FleetState, r *blueprint.Renderer, now time.Time) planner.
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
 	for _, b := range state.Booters {
-		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: !b.Stopped && now.Sub(*b.LastSeen) < store.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
+		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: !b.Stopped && now.Sub(*b.LastSeen) < netboot.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
 	}
 	addresses := ResolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {

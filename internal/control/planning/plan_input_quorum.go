@@ -2,6 +2,7 @@ package planning
 
 import (
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
 )
 
@@ -10,12 +11,12 @@ func (f *FleetReader) loadQuorums(r *db.ReadTx, state *FleetState) (err error) {
 	if state.QuorumPolicy, err = store.FindQuorumPolicy(r); err != nil {
 		return err
 	}
-	cached := map[string]*store.Quorum{}
+	cached := map[string]*quorums.Quorum{}
 	for _, q := range f.last.Quorums {
 		cached[q.Name()] = q
 	}
 	var names []string
-	if err := r.Each(store.OpenQuorumsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(OpenQuorumsQuery, nil, func(scan func(...any) error) error {
 		var name string
 		var rev int64
 		err := scan(&name, &rev)
@@ -30,7 +31,7 @@ func (f *FleetReader) loadQuorums(r *db.ReadTx, state *FleetState) (err error) {
 	for _, name := range names {
 		q := cached[name]
 		if q == nil {
-			if q, err = store.FindQuorum(r, name); err != nil {
+			if q, err = quorums.FindQuorum(r, name); err != nil {
 				return err
 			}
 		}
@@ -38,3 +39,6 @@ func (f *FleetReader) loadQuorums(r *db.ReadTx, state *FleetState) (err error) {
 	}
 	return nil
 }
+
+// OpenQuorumsQuery lists the name and the revision of each quorum that is not closed.
+var OpenQuorumsQuery = db.Define("quorums/open", `SELECT name, rev FROM quorums WHERE NOT closed ORDER BY name`)

@@ -67,7 +67,7 @@ func (f *FleetReader) loadReports(r *db.ReadTx, all []FleetNode, at map[string]i
 		var digest []byte
 		err := scan(&id, &digest)
 		if _, exists := at[id]; exists {
-			changed(store.NewestReportSlot, &f.cacheFor(id).report, id, digest)
+			changed(NewestReportSlot, &f.cacheFor(id).report, id, digest)
 		}
 		return err
 	}); err != nil {
@@ -79,7 +79,7 @@ func (f *FleetReader) loadReports(r *db.ReadTx, all []FleetNode, at map[string]i
 		err := scan(&id, &kind, &digest)
 		if _, exists := at[id]; exists {
 			k := f.cacheFor(id)
-			if prev := map[string]*[]byte{store.OwnedMirror: &k.owned, store.ProfileMirror: &k.profile, store.HealthMirror: &k.health}[kind]; prev != nil {
+			if prev := map[string]*[]byte{store.OwnedMirror: &k.owned, store.ProfileMirror: &k.profile, HealthMirror: &k.health}[kind]; prev != nil {
 				changed(kind, prev, id, digest)
 			}
 		}
@@ -101,8 +101,8 @@ func (f *FleetReader) loadReports(r *db.ReadTx, all []FleetNode, at map[string]i
 // loadReport loads and decodes one kind of report for a node.
 func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 	reported := &f.cacheFor(node).reported
-	if kind == store.NewestReportSlot {
-		stored, err := store.FindReportOutline(r, node)
+	if kind == NewestReportSlot {
+		stored, err := FindReportOutline(r, node)
 		stored.Report.Lines = slices.Clone(stored.Report.Lines) // the decoder leaves spare capacity
 		reported.Report = new(stored.Report)
 		reported.noteReceived(stored.ReportedAt)
@@ -116,12 +116,12 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 	switch kind {
 	case store.OwnedMirror:
 		owned := make([]planner.Owned, 0, len(reported.Owned)) // the number rarely changes
-		err := json.Unmarshal(store.ReadOnlyBytes(document), &owned)
+		err := json.Unmarshal(ReadOnlyBytes(document), &owned)
 		if reported.Owned = owned; cap(owned) > len(owned) {
 			reported.Owned = slices.Clone(owned)
 		}
 		return err
-	case store.HealthMirror:
+	case HealthMirror:
 		reported.Health, reported.HealthAt = nil, db.FromMicros(reportedAt)
 		return json.Unmarshal([]byte(document), &reported.Health)
 	}

@@ -150,7 +150,7 @@ func checkRebootable(t *store.Tx, nodeID string, image api.Image) (n api.Node, e
 	if err != nil {
 		return n, err
 	}
-	if err := t.CheckCommandable(m); err != nil {
+	if err := CheckCommandable(t, m); err != nil {
 		return n, err
 	}
 	if _, _, err := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); err != nil || image.Digest == "" {
@@ -268,9 +268,9 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 			return err
 		}
 		if _, _, refused := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); drain && !drained && refused == nil {
-			err = t.QueueDrainedReboot(m)
+			err = QueueDrainedReboot(t, m)
 		} else if drained && !drain {
-			err = t.CancelDrainedReboot(m)
+			err = CancelDrainedReboot(t, m)
 		}
 		if err != nil {
 			return err
@@ -285,5 +285,5 @@ func assignExistingImage(t *store.Tx, m *store.Machine, image, replaces api.Imag
 	if exists, err := store.ImageExists(t, image.Digest); err != nil || !exists {
 		return err
 	}
-	return t.AssignImage(m, image, replaces)
+	return AssignImage(t, m, image, replaces)
 }

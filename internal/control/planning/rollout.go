@@ -290,10 +290,8 @@ func (s *Service) describeStarted(ctx context.Context, ref string) (d api.Rollou
 }
 
 // LoadRollout returns a rollout by ID, or a module's latest rollout by the module's name.
-func (s *Service) LoadRollout(ctx context.Context, ref string) (found api.Rollout, err error) {
-	err = s.Read(ctx, "reading a rollout", func(r *db.ReadTx) (err error) {
-		found, err = findRollout(r, ref)
-		return err
+func (s *Service) LoadRollout(ctx context.Context, ref string) (api.Rollout, error) {
+	return db.Load(ctx, s.Read, "reading a rollout", func(r *db.ReadTx) (api.Rollout, error) {
+		return findRollout(r, ref)
 	})
-	return found, err
 }

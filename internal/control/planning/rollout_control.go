@@ -46,11 +46,11 @@ func (s *Service) changeRollouts(ctx context.Context, now time.Time, by api.Call
 		if err := edit(t, &b); err != nil || reflect.DeepEqual(before, b.Rollouts) {
 			return err
 		}
-		encoded, err := store.EncodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
+		encoded, err := EncodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
 		if err != nil {
 			return err
 		}
-		return t.GuardChange(confirm, func() error {
+		return GuardChange(t, confirm, func() error {
 			_, err := replaceTarget(t, prev, parent, encoded)
 			return err
 		})
@@ -92,7 +92,7 @@ func (op Operations) ResumeRollout(ctx context.Context, ref string, r api.Resume
 func (s *Service) SaveResume(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest, impacts ...api.Impact) (api.Rollout, error) {
 	c := rolloutTransition{event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason, force: req.Force}
 	if req.Force {
-		c.past, c.override = "forced", store.Override{Impacts: impacts, Confirm: req.Confirm}
+		c.past, c.override = "forced", Override{Impacts: impacts, Confirm: req.Confirm}
 	}
 	return s.transitionRollout(ctx, now, by, ref, c)
 }
@@ -117,7 +117,7 @@ type rolloutTransition struct {
 	reason     string
 	confirm    []string // modules whose impact from an undo is accepted
 	force      bool
-	override   store.Override // the impact of force
+	override   Override // the impact of force
 }
 
 func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.Caller, ref string, c rolloutTransition) (r api.Rollout, err error) {
@@ -171,7 +171,7 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 			r.Reason, r.ResumedAt, r.Forced = "", t.Now, c.force
 		}
 		b.Rollouts[i], b.Reason = r, "the "+r.Title()+" was "+summary
-		return t.RecordOverride(c.override, "rollout/"+r.ID, db.Detail{"operation": c.event, "reason": c.reason})
+		return RecordOverride(t, c.override, "rollout/"+r.ID, db.Detail{"operation": c.event, "reason": c.reason})
 	})
 	return r, err
 }

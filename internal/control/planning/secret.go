@@ -1,8 +1,12 @@
 package planning
 
 import (
+	"crypto/rand"
+	"encoding/hex"
+
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/store"
 )
 
@@ -30,12 +34,28 @@ func checkSecretVersionsExist(from db.Querier, parent, b *api.Blueprint) error {
 		if before[v] {
 			continue
 		}
-		if sealed, err := store.FindSecretVersion(from, v); err != nil {
+		if sealed, err := secrets.FindSecretVersion(from, v); err != nil {
 			return err
 		} else if sealed == nil {
 			p := api.Problemf(api.CodeConflict, "version %d of secret %s was deleted while blueprint %s was being planned; it was discarded and nothing was changed; plan again", v.Version, v.Name, b.ID)
 			p.State = b.Parent
 			return p
+		}
+	}
+	return nil
+}
+
+// GenerateSecrets gives a random value to each of the named secrets that does not exist.
+func GenerateSecrets(t *store.Tx, names []string) error {
+	for _, name := range names {
+		x, _, err := store.FindSecret(t, name)
+		if err == nil && x.Version == 0 {
+			var value [32]byte
+			rand.Read(value[:]) // never fails
+			err = secrets.PutSecret(t, &x, hex.EncodeToString(value[:]))
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil

@@ -94,7 +94,7 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 		} else {
 			b.ServerUUID = p.id
 			// Otherwise the machine could escape fencing by registering in another way.
-			if _, err := t.Exec(store.PutOwnershipQuery, p.id, string(api.FleetOwned)); err != nil {
+			if _, err := t.Exec(PutOwnershipQuery, p.id, string(api.FleetOwned)); err != nil {
 				return err
 			}
 		}

@@ -69,7 +69,7 @@ func enforceFence(t *store.Tx, uuid string) error {
 		return err
 	}
 	for _, n := range w.seenOff {
-		if err := t.Fence(n, api.FencePowerOff, ""); err != nil {
+		if err := Fence(t, n, api.FencePowerOff, ""); err != nil {
 			return err
 		}
 	}
@@ -81,7 +81,7 @@ func enforceFence(t *store.Tx, uuid string) error {
 		}
 	}
 	if w.powerOff {
-		return t.RequestPowerOff(uuid, "the machine is expunged")
+		return RequestPowerOff(t, uuid, "the machine is expunged")
 	}
 	return nil
 }
@@ -125,4 +125,22 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 		w.powerOff = (unfenced || on) && now.Sub(o.FinishedAt) >= delay
 	}
 	return w, nil
+}
+
+var closeFenceQuery = db.Define("fences/close", `
+UPDATE nodes SET fence = $2, fenced_at = $3, fenced_by = $4, fence_reason = $5, seq = $6 WHERE node_id = $1 AND fence = 'pending'`)
+
+// ActionFence is the audit action that records the evidence of a fence.
+const ActionFence = "fence"
+
+// Fence records evidence that an expunged node has stopped, unless it already has some.
+func Fence(t *store.Tx, n api.Node, evidence api.FenceEvidence, reason string) error {
+	if !n.Unfenced() {
+		return nil
+	}
+	seq, err := t.Audit(ActionFence, store.NodeSubject(n.ID), db.Detail{"server_uuid": n.ServerUUID, "evidence": evidence, "reason": reason})
+	if err != nil {
+		return err
+	}
+	return t.UpdateOne(closeFenceQuery, n.ID, string(evidence), db.Micros(t.Now), t.Caller.String(), reason, seq)
 }

@@ -10,7 +10,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -185,7 +187,7 @@ func findStateRefusal(from db.Querier, b *store.BMC, fill store.LinkFiller) (str
 	}
 	if m := p.registered; err == nil && !force && o.Action.CutsPower() && m != nil && m.HasLiveNode() {
 		var impacts []api.Impact
-		if impacts, err = store.FindQuorumImpacts(from, []string{m.Node.ID}, fill); len(impacts) > 0 {
+		if impacts, err = FindQuorumImpacts(from, []string{m.Node.ID}, fill); len(impacts) > 0 {
 			err = quorumRefusal(impacts[0])
 		}
 	}
@@ -313,8 +315,7 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 
 // powerPollDelay returns the time until the next poll. It doubles with each failure after the first.
 func powerPollDelay(failures int) time.Duration {
-	doublings := min(max(failures-1, 0), 10)
-	return min(powerPollInterval<<doublings, maxPowerBackoff)
+	return backoff.Delay(powerPollInterval, maxPowerBackoff, failures-1)
 }
 
 // AbandonBMC ends a lease whose calls were interrupted, such as by musterd stopping. Its
@@ -327,4 +328,26 @@ func (s *Service) AbandonBMC(ctx context.Context, now time.Time, l BMCLease) err
 		}
 		return nil
 	})
+}
+
+// FindQuorumImpacts returns the impact of stopping nodes at once on their quorums.
+func FindQuorumImpacts(from db.Querier, nodeIDs []string, fill store.LinkFiller) (all []api.Impact, err error) {
+	seen := map[string]bool{"": true}
+	for _, id := range nodeIDs {
+		name, _, err := store.FindStanding(from, id)
+		if err != nil {
+			return nil, err
+		} else if seen[name] {
+			continue
+		}
+		q, err := quorums.FindQuorum(from, name)
+		if q == nil {
+			return nil, err
+		}
+		if err := quorums.LinkNodes(from, q.Nodes, fill); err != nil {
+			return nil, err
+		}
+		seen[name], all = true, append(all, q.Impacts(nodeIDs)...)
+	}
+	return all, nil
 }

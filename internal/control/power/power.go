@@ -77,7 +77,7 @@ func findRegisteredTarget(from db.Querier, id string) (p powerTarget, err error)
 		p.name, p.ownership = p.bmc.Name(), p.bmc.Ownership
 		return p, nil
 	}
-	p.ownership, err = store.FindOwnership(from, m.UUID)
+	p.ownership, err = FindOwnership(from, m.UUID)
 	return p, err
 }
 
@@ -129,13 +129,11 @@ func (s *Service) PowerStates(ctx context.Context, f api.PowerFilter) (api.Page[
 }
 
 // MachinePower returns the ownership, BMC and power state of one machine.
-func (s *Service) MachinePower(ctx context.Context, id string) (out api.MachinePower, err error) {
+func (s *Service) MachinePower(ctx context.Context, id string) (api.MachinePower, error) {
 	now := s.Now()
-	err = s.Snapshot(ctx, "reading a power state", func(r *db.ReadTx) error {
-		out, err = findMachinePower(r, now, id)
-		return err
+	return db.Load(ctx, s.Snapshot, "reading a power state", func(r *db.ReadTx) (api.MachinePower, error) {
+		return findMachinePower(r, now, id)
 	})
-	return out, err
 }
 
 // SetOwnership marks a registered machine as fleet-owned or shared.
@@ -161,11 +159,11 @@ func (op Operations) SetOwnership(ctx context.Context, machine string, r api.Own
 				return err
 			}
 		}
-		if _, err := t.Exec(store.PutOwnershipQuery, p.id, string(r.Ownership)); err != nil {
+		if _, err := t.Exec(PutOwnershipQuery, p.id, string(r.Ownership)); err != nil {
 			return err
 		}
 		if r.Ownership != p.ownership {
-			if _, err := t.Audit(store.ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": r.Ownership}); err != nil {
+			if _, err := t.Audit(ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": r.Ownership}); err != nil {
 				return err
 			}
 		}
@@ -243,7 +241,7 @@ func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
 		if err != nil {
 			return err
 		}
-		ownership, err := store.FindOwnership(from, uuid)
+		ownership, err := FindOwnership(from, uuid)
 		if err != nil {
 			return err
 		}
@@ -266,4 +264,70 @@ func (s *Service) KnownPower(ctx context.Context, uuid string) (api.MachinePower
 		return api.MachinePower{}, nil
 	}
 	return p, err
+}
+
+var (
+	ownershipQuery    = db.Define("ownership/get", `SELECT COALESCE(`+store.OwnershipOf("$1")+`, 'shared')`)
+	PutOwnershipQuery = db.Define("ownership/put", `
+INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLICT (server_uuid) DO UPDATE SET ownership = $2`)
+)
+
+const (
+	ActionSetOwnership = "set_ownership"
+	ActionRequestPower = "request_power"
+)
+
+// FindOwnership returns whether a machine is fleet-owned or shared. An unknown one is shared.
+func FindOwnership(from db.Querier, uuid string) (o api.Ownership, err error) {
+	_, err = from.Get(ownershipQuery, []any{uuid}, &o)
+	return o, err
+}
+
+// QueuePower makes o the BMC's pending operation, in place of any other, and audits it.
+func QueuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) error {
+	d := db.Detail{"operation_id": o.ID, "action": o.Action}
+	if o.Device != "" {
+		d["device"] = o.Device
+	}
+	if reason != "" {
+		d["reason"] = reason
+	}
+	if b.Operation.IsPending() {
+		d["replaces"] = b.Operation.ID
+	}
+	if _, err := t.Audit(ActionRequestPower, store.PowerSubject(b.MachineID()), d); err != nil {
+		return err
+	}
+	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending
+	b.Operation, b.DueAt = &o, o.StartAt
+	return t.PutBMC(b)
+}
+
+// QueueAutomaticPower queues an action that muster chose itself. It starts at once, regardless of
+// the disruption budget.
+func QueueAutomaticPower(t *store.Tx, b *store.BMC, action api.PowerAction, reason string) error {
+	id, err := t.Store.NewUUID(t.Now.UnixMilli())
+	if err != nil {
+		return err
+	}
+	return QueuePower(t, b, api.PowerOperation{ID: id, Action: action, Force: action.CutsPower(), StartAt: t.Now}, reason)
+}
+
+// powerOffRetryInterval keeps a caller that asks on every tick from hammering a broken BMC.
+const powerOffRetryInterval = time.Minute
+
+// RequestPowerOff queues a power-off regardless of the disruption budget, in place of any other
+// action. It does nothing if the machine has no BMC that muster may use, or if such a request is
+// pending or has just failed. BMC.OffSince reports the result. Check that first, because it is
+// false while a request is pending.
+func RequestPowerOff(t *store.Tx, uuid, reason string) error {
+	b, err := store.FindBMC(t, uuid)
+	if err != nil || !b.Controllable() {
+		return err
+	}
+	if o := b.Operation; o != nil && o.Action == api.PowerActionOff && o.Force &&
+		(o.IsPending() || o.Outcome == api.PowerFailed && t.Now.Sub(o.FinishedAt) < powerOffRetryInterval) {
+		return nil
+	}
+	return QueueAutomaticPower(t, b, api.PowerActionOff, reason)
 }

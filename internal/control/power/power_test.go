@@ -124,7 +124,7 @@ func TestPowerOffInterruptsCycle(t *testing.T) {
 	if cycle = LeaseBMCs(t, s, StartTime, 1)[0]; cycle.Run.OffAt.IsZero() {
 		t.Error("a resumed cycle would power the machine off again")
 	}
-	MustSucceed(t, s.Write(ctx, "fencing", StartTime, api.SystemCaller, func(tx *store.Tx) error { return tx.RequestPowerOff(uuid, "expunged") }))
+	MustSucceed(t, s.Write(ctx, "fencing", StartTime, api.SystemCaller, func(tx *store.Tx) error { return power.RequestPowerOff(tx, uuid, "expunged") }))
 	if Must[bool](t)(s.Power.SaveCycleOff(ctx, StartTime, cycle, off)) {
 		t.Error("the cycle would power the machine on after a request to power it off")
 	}

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/domain/status"
@@ -81,7 +82,7 @@ func (s *Service) QueueRequest(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		// A member of the quorum may have failed since the node was drained.
-		if out.Impacts, err = store.FindQuorumImpacts(t, stopped, fill); err != nil {
+		if out.Impacts, err = FindQuorumImpacts(t, stopped, fill); err != nil {
 			return err
 		}
 		overridden := interrupted
@@ -94,9 +95,9 @@ func (s *Service) QueueRequest(ctx context.Context, now time.Time, by api.Caller
 		if len(interrupted) > 0 {
 			out.Impacts = append(impactsOf(slices.Clone(interrupted)), out.Impacts...)
 		}
-		override := store.Override{Impacts: out.Impacts, Confirm: r.Confirm}
+		override := planning.Override{Impacts: out.Impacts, Confirm: r.Confirm}
 		for _, id := range overridden {
-			if _, err := t.Audit(store.ActionOverride, store.NodeSubject(id), db.Detail{"operation": "power_" + r.Action, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
+			if _, err := t.Audit(planning.ActionOverride, store.NodeSubject(id), db.Detail{"operation": "power_" + r.Action, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
 				return err
 			}
 		}
@@ -133,7 +134,7 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 		if err := applyPowerToErasure(t, p, r.Action); err != nil {
 			return nil, nil, err
 		}
-		if err := t.QueuePower(p.bmc, o, r.Reason); err != nil {
+		if err := QueuePower(t, p.bmc, o, r.Reason); err != nil {
 			return nil, nil, err
 		}
 		if r.Action.PowersOn() {

@@ -17,7 +17,7 @@ import (
 
 var (
 	dueQuery        = db.Define("quorums/due", `SELECT name FROM quorums WHERE due ORDER BY name`)
-	unassignedQuery = db.Define("quorum-members/unassigned", store.SelectQuorumNodes+`
+	unassignedQuery = db.Define("quorum-members/unassigned", SelectQuorumNodes+`
  WHERE node_id IN (SELECT node_id FROM quorum_members WHERE quorum = '' AND report <> '') AND state <> 'decommissioned' AND policy <> 'expunged'`)
 	assignNewQuery = db.Define("quorum-members/assign-new", `UPDATE quorum_members SET quorum = $2 WHERE node_id = $1 AND quorum = ''`)
 	markDueQuery   = db.Define("quorums/mark-due", `UPDATE quorums SET rev = rev + 1, due = TRUE WHERE name = $1 AND rev = $2`)
@@ -78,7 +78,7 @@ func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 		if err != nil {
 			return err
 		}
-		all, err := store.FindQuorumNodes(r, unassignedQuery)
+		all, err := FindQuorumNodes(r, unassignedQuery)
 		for i := range all {
 			n := &all[i]
 			d := destination{claim: n.Report.Claim()}
@@ -115,11 +115,11 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 	if err != nil {
 		return err
 	}
-	q, err := store.FindQuorum(t, name)
+	q, err := FindQuorum(t, name)
 	if err == nil && q == nil {
 		text, version := encode(&membership.Record{Group: quorum.Group{Quorum: name}})
 		if _, err = t.Exec(addQuorumQuery, name, cmp.Or(d.labelValue, membership.LabelValueOf(name)), text, version, d.claim != ""); err == nil {
-			q, err = store.FindQuorum(t, name)
+			q, err = FindQuorum(t, name)
 		}
 	}
 	if err != nil {
@@ -139,7 +139,7 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 		return nil
 	}
 	if d.claim != "" { // the entry wakes the polls, so that the members send their certificate
-		if _, err := t.Audit(membership.ActionCatchUp, store.QuorumSubject(name), db.Detail{"claimed_by": nodeIDs}); err != nil {
+		if _, err := t.Audit(membership.ActionCatchUp, QuorumSubject(name), db.Detail{"claimed_by": nodeIDs}); err != nil {
 			return err
 		}
 	}

@@ -40,14 +40,14 @@ var (
 // An edit is a quorum that is being changed.
 type edit struct {
 	membership.Stepper
-	row       *store.Quorum
+	row       *Quorum
 	before    membership.Record
 	standings []membership.Standing // of the nodes, before
 }
 
 // beginEdit returns nil if there is no such quorum.
 func (s *Service) beginEdit(from db.Querier, now time.Time, name string) (*edit, error) {
-	q, err := store.FindQuorum(from, name)
+	q, err := FindQuorum(from, name)
 	if q == nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func (s *Service) beginEdit(from db.Querier, now time.Time, name string) (*edit,
 	if e.Policy, err = store.FindQuorumPolicy(from); err != nil {
 		return nil, err
 	}
-	return e, store.LinkNodes(from, q.Nodes, s.MarkConnected)
+	return e, LinkNodes(from, q.Nodes, s.MarkConnected)
 }
 
 func (s *Service) publicKey() ed25519.PublicKey { return s.QuorumKey.Public().(ed25519.PublicKey) }
@@ -113,7 +113,7 @@ func (e *edit) save(t *store.Tx) error {
 		e.Events = []membership.Event{{Action: actionUpdatePeers, Detail: db.Detail{"peers": len(e.Peers)}}}
 	}
 	for _, event := range e.Events {
-		if _, err := t.Audit(event.Action, store.QuorumSubject(name), event.Detail); err != nil {
+		if _, err := t.Audit(event.Action, QuorumSubject(name), event.Detail); err != nil {
 			return err
 		}
 	}
@@ -124,12 +124,8 @@ func (e *edit) save(t *store.Tx) error {
 }
 
 // findStrings returns the first column of a query's rows.
-func findStrings(from db.Querier, q *db.Query, args ...any) (all []string, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		all = append(all, "")
-		return scan(&all[len(all)-1])
-	})
-	return all, err
+func findStrings(from db.Querier, q *db.Query, args ...any) ([]string, error) {
+	return db.Column[string](from, q, args)
 }
 
 // resolve returns the name of the quorum that has ref as its name or its label value.

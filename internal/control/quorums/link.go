@@ -19,7 +19,7 @@ var (
 	getReportQuery = db.Define("quorum-members/report", `SELECT quorum, standing, report FROM quorum_members WHERE node_id = $1`)
 	putReportQuery = db.Define("quorum-members/put-report", `
 INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, '', '', $2) ON CONFLICT (node_id) DO UPDATE SET report = $2`)
-	versionQuery = db.Define("quorum-members/version", `SELECT `+store.QuorumVersionSQL)
+	versionQuery = db.Define("quorum-members/version", `SELECT `+QuorumVersionSQL)
 	nodeIDsQuery = db.Define("quorum-members/ids", `SELECT node_id FROM quorum_members WHERE quorum = $1`)
 )
 
@@ -67,7 +67,7 @@ func (op Operations) LinkQuorum(ctx context.Context, r api.QuorumReport) (out ap
 		if len(in.Key) == 0 {                 // it stays the same member, but its share does not count
 			report = membership.Report{Member: prev.Member, Addresses: prev.Addresses, Quorum: prev.Quorum, Error: report.Error}
 		}
-		q, err := store.FindQuorumRecord(r, name)
+		q, err := FindQuorumRecord(r, name)
 		if err != nil {
 			return err
 		}
@@ -96,9 +96,9 @@ func (op Operations) LinkQuorum(ctx context.Context, r api.QuorumReport) (out ap
 }
 
 // newAssignment returns a node's assignment in q, which may be nil.
-func (s *Service) newAssignment(q *store.Quorum, n *membership.Node) (a api.QuorumAssignment, err error) {
+func (s *Service) newAssignment(q *Quorum, n *membership.Node) (a api.QuorumAssignment, err error) {
 	if q == nil {
-		return api.QuorumAssignment{Version: store.QuorumVersionNone}, nil
+		return api.QuorumAssignment{Version: QuorumVersionNone}, nil
 	}
 	a = api.QuorumAssignment{Version: q.Version}
 	if q.Instructs(n) {
@@ -118,21 +118,19 @@ func (s *Service) QuorumVersion(ctx context.Context, nodeID string) (version str
 }
 
 // QuorumNodeIDs returns the nodes that are assigned to a quorum.
-func (s *Service) QuorumNodeIDs(ctx context.Context, name string) (all []string, err error) {
-	err = s.Read(ctx, "listing a quorum's nodes", func(r *db.ReadTx) (err error) {
-		all, err = findStrings(r, nodeIDsQuery, name)
-		return err
+func (s *Service) QuorumNodeIDs(ctx context.Context, name string) ([]string, error) {
+	return db.Load(ctx, s.Read, "listing a quorum's nodes", func(r *db.ReadTx) ([]string, error) {
+		return findStrings(r, nodeIDsQuery, name)
 	})
-	return all, err
 }
 
 // wakeMembers wakes the polls that audit entries about quorums concern.
 func (s *Service) wakeMembers(ctx context.Context, entries []api.AuditEntry) {
 	for _, e := range entries {
-		if e.Subject == store.QuorumPolicySubject() { // it concerns every node
+		if e.Subject == QuorumPolicySubject() { // it concerns every node
 			s.Watcher.WakeAll()
 		}
-		name, isQuorum := strings.CutPrefix(e.Subject, store.QuorumSubject(""))
+		name, isQuorum := strings.CutPrefix(e.Subject, QuorumSubject(""))
 		if !isQuorum {
 			continue
 		}

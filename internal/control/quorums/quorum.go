@@ -4,18 +4,21 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/membership"
 	"muster.internal/internal/domain/quorum"
 )
 
-var waitingNodesQuery = db.Define("quorum-members/waiting", store.SelectQuorumNodes+`
- WHERE state <> 'decommissioned' AND ($1 OR `+store.HasEncryptedDisksSQL+`) AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.quorum <> '')
+var waitingNodesQuery = db.Define("quorum-members/waiting", SelectQuorumNodes+`
+ WHERE state <> 'decommissioned' AND ($1 OR `+HasEncryptedDisksSQL+`) AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.quorum <> '')
  AND `+store.CanJoinQuorumSQL)
 
 // QuorumStatus returns the policy, the quorums, and the nodes that wait for one.
@@ -36,11 +39,11 @@ func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter) (out api
 		}
 		full := map[string]bool{}
 		for _, name := range names {
-			q, err := store.FindQuorum(r, name)
+			q, err := FindQuorum(r, name)
 			if err != nil {
 				return err
 			}
-			if err := store.LinkNodes(r, q.Nodes, s.MarkConnected); err != nil {
+			if err := LinkNodes(r, q.Nodes, s.MarkConnected); err != nil {
 				return err
 			}
 			described, err := describe(r, out.Policy, &q.Quorum)
@@ -68,13 +71,13 @@ func describe(from db.Querier, p api.QuorumPolicy, q *membership.Quorum) (_ api.
 }
 
 func (s *Service) addWaiting(r *db.ReadTx, out *api.QuorumStatus, full map[string]bool) error {
-	all, err := store.FindQuorumNodes(r, waitingNodesQuery, out.Policy.Enabled)
+	all, err := FindQuorumNodes(r, waitingNodesQuery, out.Policy.Enabled)
 	if err != nil {
 		return err
 	}
 	all = slices.DeleteFunc(all, func(n membership.Node) bool { return !n.IsCovered(out.Policy) })
 	out.WaitingTotal, all = len(all), all[:min(len(all), api.MaxQuorumWaiting)]
-	err = store.LinkNodes(r, all, s.MarkConnected)
+	err = LinkNodes(r, all, s.MarkConnected)
 	for _, n := range all {
 		out.Waiting = append(out.Waiting, api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), State: api.MemberJoining,
 			Detail: membership.UnassignedReason(out.Policy, &n.Node, func(value string) bool { return full[value] })})
@@ -139,7 +142,7 @@ func (s *Service) QuorumCertificate(ctx context.Context, ref string) (out api.Qu
 		if err != nil {
 			return err
 		}
-		q, err := store.FindQuorumRecord(r, name)
+		q, err := FindQuorumRecord(r, name)
 		if err != nil {
 			return err
 		}
@@ -182,14 +185,14 @@ func (s *Service) NodeQuorum(ctx context.Context, n *api.Node) (member *api.Quor
 			}
 			return err
 		}
-		q, err := store.FindQuorum(r, name)
+		q, err := FindQuorum(r, name)
 		if q == nil {
 			return err
 		}
 		if n.Policy == api.PolicyExpunged && standing != membership.Candidate {
 			step = new(q.ExpungeStep(n.ID))
 		}
-		err = store.LinkNodes(r, q.Nodes, s.MarkConnected)
+		err = LinkNodes(r, q.Nodes, s.MarkConnected)
 		for _, m := range q.Describe(p, nil).Members {
 			if m.NodeID != n.ID {
 				continue
@@ -209,10 +212,152 @@ func describeUnassigned(from db.Querier, p api.QuorumPolicy, n *api.Node) (*api.
 		return nil, err
 	}
 	names, err := findStrings(from, byLabelQuery, membership.LabelValue(p, n.Labels))
-	var q *store.Quorum
+	var q *Quorum
 	if len(names) > 0 {
-		q, err = store.FindQuorum(from, names[0])
+		q, err = FindQuorum(from, names[0])
 	}
 	return &api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), State: api.MemberJoining,
 		Detail: membership.UnassignedReason(p, n, func(string) bool { return q != nil && q.IsFull() })}, err
+}
+
+// Versions of an assignment without an instruction. No response has QuorumVersionUnreported, so it
+// always makes the agent report.
+const (
+	QuorumVersionUnreported = "unreported"
+	QuorumVersionNone       = "none"
+)
+
+// QuorumVersionSQL is SQL for the version of the api.QuorumAssignment of node $1. It is empty if
+// the node needs no quorum and has never reported.
+const QuorumVersionSQL = `COALESCE((SELECT CASE WHEN m.report = '' THEN '` + QuorumVersionUnreported + `'
+ ELSE COALESCE((SELECT q.version FROM quorums q WHERE q.name = m.quorum), '` + QuorumVersionNone + `') END FROM quorum_members m WHERE m.node_id = $1),
+ (SELECT '` + QuorumVersionUnreported + `' FROM quorum_policy WHERE id = 1 AND enabled),
+ (SELECT '` + QuorumVersionUnreported + `' FROM disks WHERE node_id = $1 AND encrypted AND NOT member AND state = 'in_service' LIMIT 1), '')`
+
+// HeldByQuorumSQL returns SQL for membership.Standing.BlocksRemoval of the node whose ID is in column.
+func HeldByQuorumSQL(column string) string {
+	return `EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = ` + column + ` AND m.standing IN ('proposed', 'member', 'leaving'))`
+}
+
+// SelectQuorumNodes selects rows of nodes for FindQuorumNodes.
+const SelectQuorumNodes = `SELECT COALESCE((SELECT m.standing FROM quorum_members m WHERE m.node_id = nodes.node_id), ''),
+ COALESCE((SELECT m.report FROM quorum_members m WHERE m.node_id = nodes.node_id), ''), ` + HasEncryptedDisksSQL + `, ` + store.NodeColumns + ` FROM nodes`
+
+// HasEncryptedDisksSQL is the SQL condition that a row of nodes has an encrypted disk.
+const HasEncryptedDisksSQL = `EXISTS (SELECT 1 FROM disks d WHERE d.node_id = nodes.node_id AND d.encrypted AND NOT d.member AND d.state = 'in_service')`
+
+var (
+	getQuorumQuery   = db.Define("quorums/get", `SELECT label_value, record, version, closed, restored, due, rev FROM quorums WHERE name = $1`)
+	quorumNodesQuery = db.Define("quorum-members/of", SelectQuorumNodes+` WHERE node_id IN (SELECT node_id FROM quorum_members WHERE quorum = $1)`)
+	quorumNodeQuery  = db.Define("quorum-members/node", SelectQuorumNodes+` WHERE node_id = $1`)
+)
+
+// QuorumPolicySubject returns the audit subject of the policy.
+func QuorumPolicySubject() string { return "quorum-policy/fleet" }
+
+// QuorumSubject returns the audit subject of a quorum.
+func QuorumSubject(name string) string { return "quorum/" + name }
+
+// A Quorum is a row of the quorums table with its nodes.
+type Quorum struct {
+	membership.Quorum
+	Text    string // the stored JSON of its Record
+	Version string
+	Due     bool
+	Rev     int64
+}
+
+// FindQuorumRecord returns a quorum without its nodes, or nil.
+func FindQuorumRecord(from db.Querier, name string) (*Quorum, error) {
+	q := new(Quorum)
+	if found, err := from.Get(getQuorumQuery, []any{name}, &q.LabelValue, &q.Text, &q.Version, &q.Closed, &q.Restored, &q.Due, &q.Rev); err != nil || !found {
+		return nil, err
+	}
+	if err := json.Unmarshal([]byte(q.Text), &q.Record); err != nil {
+		return nil, fmt.Errorf("quorum %s: %w", name, err)
+	}
+	return q, nil
+}
+
+// FindQuorum returns a quorum, or nil. Its nodes have no Link; see LinkNodes.
+func FindQuorum(from db.Querier, name string) (*Quorum, error) {
+	q, err := FindQuorumRecord(from, name)
+	if q == nil {
+		return nil, err
+	}
+	if q.Nodes, err = FindQuorumNodes(from, quorumNodesQuery, name); err != nil {
+		return nil, err
+	}
+	for _, id := range q.Committed() { // after a restore, the certificate can list nodes that are not assigned
+		if q.Node(id.Node()) == nil {
+			found, err := FindQuorumNodes(from, quorumNodeQuery, id.Node())
+			if err != nil {
+				return nil, err
+			}
+			for _, n := range found {
+				n.Standing = membership.Candidate
+				q.Nodes = sortQuorumNodes(append(q.Nodes, n))
+			}
+		}
+	}
+	return q, nil
+}
+
+func sortQuorumNodes(all []membership.Node) []membership.Node {
+	slices.SortFunc(all, func(a, b membership.Node) int { return strings.Compare(a.ID, b.ID) })
+	return all
+}
+
+// FindQuorumNodes returns the nodes that a query with SelectQuorumNodes selects, sorted by ID.
+func FindQuorumNodes(from db.Querier, q *db.Query, args ...any) (all []membership.Node, err error) {
+	err = from.Each(q, args, func(scan func(...any) error) (err error) {
+		var n membership.Node
+		var report string
+		if n.Node, err = store.ScanNode(store.WithColumns(scan, &n.Standing, &report, &n.HasEncryptedDisks)); err == nil && report != "" {
+			err = json.Unmarshal([]byte(report), &n.Report)
+		}
+		all = append(all, n)
+		return err
+	})
+	return sortQuorumNodes(all), err
+}
+
+// LinkNodes sets the connection status of nodes.
+func LinkNodes(from db.Querier, all []membership.Node, fill store.LinkFiller) (err error) {
+	for i := range all {
+		if n := &all[i]; !n.IsGone() {
+			if n.Link, err = store.FindLink(from, n.ID); err != nil {
+				return err
+			}
+			fill(&n.Node)
+		}
+	}
+	return nil
+}
+
+// IsReadyToLeave reports whether only its quorum delays a node's graceful removal. Until then it
+// stays a member, so that it can still open its disks after a reboot.
+func (s *Service) IsReadyToLeave(from db.Querier, n *api.Node) (bool, error) {
+	if n.Policy != api.PolicyGracefulRemove || n.State == api.NodeDecommissioned {
+		return false, nil
+	}
+	shareOf, err := s.TargetShares(from)
+	if err != nil || !shareOf(n.ID).AllowsTransition(*n, lifecycle.DecommissionNode) {
+		return false, err
+	}
+	if waits, err := store.AwaitsErasures(from, n.ID); err != nil || waits {
+		return false, err
+	}
+	m, err := store.FindMachine(from, n.ServerUUID)
+	if err != nil {
+		return false, err
+	}
+	h, err := store.FindRemovalBlockers(from, m)
+	if err != nil {
+		return false, err
+	}
+	f := lifecycle.Facts{KeepRecords: n.KeepBootRecords}
+	h.SetFacts(lifecycle.DecommissionNode, &f)
+	_, removable, _ := m.TransitionNode(lifecycle.DecommissionNode, f)
+	return removable, nil
 }

@@ -3,6 +3,7 @@ package recovery
 import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 )
 
@@ -55,13 +56,13 @@ func markShared(c lostChange) (outcome, error) {
 	if detailOf[struct{ Ownership api.Ownership }](c).Ownership != api.SharedMachine {
 		return outcome{}, nil
 	}
-	if o, err := store.FindOwnership(c.Tx, c.name); err != nil || o == api.SharedMachine {
+	if o, err := power.FindOwnership(c.Tx, c.name); err != nil || o == api.SharedMachine {
 		return repeated(false, ""), err
 	}
-	if _, err := c.Exec(store.PutOwnershipQuery, c.name, string(api.SharedMachine)); err != nil {
+	if _, err := c.Exec(power.PutOwnershipQuery, c.name, string(api.SharedMachine)); err != nil {
 		return outcome{}, err
 	}
-	if _, err := c.Audit(store.ActionSetOwnership, store.PowerSubject(c.name), db.Detail{"ownership": api.SharedMachine}); err != nil {
+	if _, err := c.Audit(power.ActionSetOwnership, store.PowerSubject(c.name), db.Detail{"ownership": api.SharedMachine}); err != nil {
 		return outcome{}, err
 	}
 	_, err := removeBMC(c)

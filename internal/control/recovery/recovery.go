@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/history"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/proto/checkpoint"
 )
@@ -118,7 +119,7 @@ func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	if _, err := t.Audit(ActionEnter, "store", db.Detail{"cause": e.Cause, "restored_seq": st.RestoredSeq, "lost_seq": e.Checkpoint.Seq}); err != nil {
 		return err
 	}
-	if err := t.ClearReplicas(); err != nil {
+	if err := ClearReplicas(t); err != nil {
 		return err
 	}
 	// A declaration from after the database went back may have the generation of a lost one.
@@ -127,10 +128,10 @@ func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	if signed := e.Checkpoint.At.Add(time.Second); !e.Checkpoint.At.IsZero() && signed.Before(asOf) { // At is rounded down
 		asOf = signed
 	}
-	if err := t.HoldAllNodes(asOf); err != nil {
+	if err := HoldAllNodes(t, asOf); err != nil {
 		return err
 	}
-	if err := t.DistrustQuorums(); err != nil {
+	if err := DistrustQuorums(t); err != nil {
 		return err
 	}
 	if _, err := t.Exec(distrustGrantsQuery); err != nil {
@@ -213,4 +214,47 @@ func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err err
 	})
 	slices.Reverse(out.LostChanges)
 	return out, err
+}
+
+// A node with a pending command gets the baseline -1, which holds it whatever its generation.
+// An existing row keeps its lower baseline.
+var holdAllNodesQuery = db.Define("node-holds/add-all", `
+INSERT INTO node_holds (node_id, baseline, generation, restored, accepted)
+SELECT n.node_id, CASE WHEN EXISTS (SELECT 1 FROM node_commands c WHERE c.node_id = n.node_id) THEN -1
+ ELSE COALESCE((SELECT max(generation) FROM declarations d WHERE d.node_id = n.node_id AND d.declared_at <= $1), 0) END, -1, TRUE, FALSE
+FROM nodes n WHERE n.state <> 'decommissioned'
+ON CONFLICT (node_id) DO UPDATE SET restored = TRUE, accepted = FALSE, digests = NULL,
+ baseline = CASE WHEN excluded.baseline < node_holds.baseline THEN excluded.baseline ELSE node_holds.baseline END`)
+
+// HoldAllNodes records each node's generation as of a time. A node whose agent turns out to
+// have a higher one has a declaration that the database lost.
+func HoldAllNodes(t *store.Tx, asOf time.Time) error {
+	_, err := t.Exec(holdAllNodesQuery, db.Micros(asOf))
+	return err
+}
+
+var (
+	restoreQuorumsQuery = db.Define("quorums/restore", `UPDATE quorums SET restored = TRUE, due = TRUE, rev = rev + 1`)
+	clearReportsQuery   = db.Define("quorum-members/restore", `UPDATE quorum_members SET report = ''`)
+)
+
+// DistrustQuorums has every member report again, after the database went back in time.
+func DistrustQuorums(t *store.Tx) error {
+	if _, err := t.Exec(restoreQuorumsQuery); err != nil {
+		return err
+	}
+	_, err := t.Exec(clearReportsQuery)
+	return err
+}
+
+var clearReplicasQuery = db.Define("replicas/clear", `DELETE FROM replicas WHERE replica_id > ''`)
+
+// ClearReplicas deletes all replicas; the running ones report again within seconds. A restored
+// copy of a database must not send its clients to the replicas of the original.
+func ClearReplicas(t *store.Tx) error {
+	if _, err := t.Exec(selfhost.DetachReplicasQuery, ""); err != nil {
+		return err
+	}
+	_, err := t.Exec(clearReplicasQuery)
+	return err
 }

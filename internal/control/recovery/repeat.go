@@ -8,6 +8,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/control/secrets"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/audit"
 )
@@ -32,16 +35,16 @@ var repeaters = map[string]repeater{
 
 	"set_policy": restrictBootPolicy, "set_root_password": clearRootPassword, "clear_root_password": clearRootPassword,
 	store.ActionRevokeAccounts: revokeAccounts,
-	store.ActionRemoveBMC:      removeBMC, store.ActionSetOwnership: markShared,
-	store.ActionDenyReplica: denyMasterKey, store.ActionMasterKeyExposed: denyMasterKey,
+	store.ActionRemoveBMC:      removeBMC, power.ActionSetOwnership: markShared,
+	selfhost.ActionDenyReplica: denyMasterKey, selfhost.ActionMasterKeyExposed: denyMasterKey,
 	"revoke_grant": revokeGrant, "set_provider_roles": removeProviderRoles,
 	"remove": removeWebhook, "retire_ca": retireCA,
 
 	// The database has lost the new key or value of these, so only an admin can replace the old one.
-	store.ActionSetSecret: replaceSecret,
-	"rotate_master_key":   byHand("the old master key is in use; run muster master-key rotate"),
-	"adopt_master_key":    byHand("the old master key is in use; run muster master-key rotate"),
-	"revoke_member":       byHand("members report it when they connect; check muster quorum show, and repeat the expunge"),
+	secrets.ActionSetSecret: replaceSecret,
+	"rotate_master_key":     byHand("the old master key is in use; run muster master-key rotate"),
+	"adopt_master_key":      byHand("the old master key is in use; run muster master-key rotate"),
+	"revoke_member":         byHand("members report it when they connect; check muster quorum show, and repeat the expunge"),
 
 	"grant": restoreGrant, // gives access, which could otherwise never be revoked
 }

@@ -8,10 +8,13 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/grants"
+	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/control/webhooks"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -167,15 +170,15 @@ func revokeAccounts(c lostChange) (outcome, error) {
 		version, err := planning.RevokeModuleAccess(c.Tx, c.name, revoked)
 		return repeated(version > 0, fmt.Sprintf("the new version %d lacks %s", version, what)), err
 	}
-	changed, err := c.RevokeOwnAccess(c.name, revoked)
+	changed, err := RevokeOwnAccess(c.Tx, c.name, revoked)
 	return repeated(changed, "the node's declaration lacks "+what), err
 }
 
 // denyMasterKey leaves the revocation of the node's database login to the control plane's loop,
 // which waits until no replica runs there. This replica might.
 func denyMasterKey(c lostChange) (outcome, error) {
-	changed, err := c.DenyKeyHolder(c.name)
-	if !changed && c.entry.Action == store.ActionMasterKeyExposed {
+	changed, err := selfhost.DenyKeyHolder(c.Tx, c.name)
+	if !changed && c.entry.Action == selfhost.ActionMasterKeyExposed {
 		return notRepeated("the node is denied, but has had the master key; run muster master-key rotate"), err
 	}
 	return repeated(changed, "the node is denied the master key"), err
@@ -200,7 +203,7 @@ func retireCA(c lostChange) (outcome, error) {
 	generation := detailOf[struct {
 		Before int64 `json:"before_generation"`
 	}](c).Before
-	if found, err := c.RetireAuthoritiesBefore(generation); err != nil || !found {
+	if found, err := RetireAuthoritiesBefore(c.Tx, generation); err != nil || !found {
 		return notRepeated("the database lost the new CA, and trusts the old one; run muster ca rotate, then muster ca retire"), err
 	}
 	return repeated(true, "the old CA is retired"), nil
@@ -212,4 +215,31 @@ func replaceSecret(c lostChange) (outcome, error) {
 		return outcome{}, err
 	}
 	return notRepeated("the secret has its earlier value; run muster secret set %s", c.name), err
+}
+
+// RevokeOwnAccess takes access out of a node's own declaration, and reports whether it gave any.
+func RevokeOwnAccess(t *store.Tx, nodeID string, revoked []resource.Access) (changed bool, err error) {
+	own, err := store.FindOwnDeclaration(t, nodeID)
+	if err != nil || !own.Found {
+		return false, err
+	}
+	d, err := t.Store.OpenOwnInEffect(own)
+	if err != nil {
+		return false, err
+	}
+	if d.Resources, changed = blueprint.WithoutAccess(d.Resources, revoked); !changed {
+		return false, nil
+	}
+	return true, t.PutOwnDeclaration(own, d)
+}
+
+// RetireAuthoritiesBefore retires the generations of the CA that precede one. It reports false,
+// and does nothing, if that one does not exist.
+func RetireAuthoritiesBefore(t *store.Tx, generation int64) (bool, error) {
+	all, err := t.Store.ReadAuthorities(t)
+	if err != nil || int64(len(all)) < generation {
+		return false, err
+	}
+	_, err = t.Exec(keys.RetireAuthoritiesQuery, generation, db.Micros(t.Now))
+	return true, err
 }

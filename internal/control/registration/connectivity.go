@@ -2,11 +2,13 @@ package registration
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/setup"
@@ -20,10 +22,10 @@ WHERE r.session <> '' AND r.session_booter <> '' AND r.state IN ('awaiting_setup
 // EndSilentSessions ends the boot bus sessions of booters that have not reported for
 // BooterSilence. After startup, give booters time to report before calling it.
 func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost int, err error) {
-	since := db.Micros(now.Add(-store.BooterSilence))
-	silent := func(from db.Querier) (all []store.HeldSession, err error) {
+	since := db.Micros(now.Add(-netboot.BooterSilence))
+	silent := func(from db.Querier) (all []netboot.HeldSession, err error) {
 		err = from.Each(silentSessionsQuery, []any{since}, func(scan func(...any) error) error {
-			var h store.HeldSession
+			var h netboot.HeldSession
 			err := scan(&h.UUID, &h.Booter)
 			all = append(all, h)
 			return err
@@ -44,7 +46,7 @@ func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost in
 		}
 		lost = len(all)
 		for _, h := range all {
-			if err := t.EndBusSession(h.UUID, fmt.Sprintf("booter %s, which held its connection, has not reported for %s", h.Booter, store.BooterSilence)); err != nil {
+			if err := netboot.EndBusSession(t, h.UUID, fmt.Sprintf("booter %s, which held its connection, has not reported for %s", h.Booter, netboot.BooterSilence)); err != nil {
 				return err
 			}
 		}
@@ -84,4 +86,18 @@ func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, e
 		reason += ": " + c.Reason
 	}
 	return t.EndWithReason(m, lifecycle.Void, f, setup.CutReason(reason))
+}
+
+// ExplainUnreachable replaces the message of a rejected setup approval with the reason
+// and remedy if the machine is disconnected.
+func ExplainUnreachable(m *store.Machine, err error) error {
+	reason := m.Registration.UnreachableReason()
+	var p *api.Problem
+	if reason == "" || m.StoredState != api.AwaitingSetup || !errors.As(err, &p) || p.Code != api.CodeConflict {
+		return err
+	}
+	q := *p
+	q.Detail = fmt.Sprintf("machine %s is disconnected: %s. Nothing was approved. If it is powered on, it reconnects within a minute of its booter's return; otherwise restart it. "+
+		"When \"muster registration show\" reports it connected, plan again", m.UUID, reason)
+	return &q
 }

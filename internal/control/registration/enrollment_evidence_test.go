@@ -61,7 +61,7 @@ func testEnrollmentConflicts(t *testing.T, s *Fixture, method string) {
 			t.Errorf("%s: %v", name, err)
 		}
 		found := false
-		for _, m := range Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})) {
+		for _, m := range Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{State: api.MachineConflict})) {
 			found = found || m.BootMAC == c.b.MAC && m.Incumbent == c.of && m.ServerUUID == ""
 		}
 		if !found {
@@ -92,7 +92,7 @@ func testEnrollmentConflicts(t *testing.T, s *Fixture, method string) {
 	}
 	CheckStore(t, s)
 	// Resolving the conflict admits the machine.
-	for _, m := range Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})) {
+	for _, m := range Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{State: api.MachineConflict})) {
 		if m.BootMAC == nic.MAC && m.Incumbent == in.UUID && m.Serial == nic.Serial {
 			Must[api.Machine](t)(s.At(StartTime, Ada).TransitionMachine(ctx, m.ID, lifecycle.MoveNIC))
 			if err := TryEnroll(t, s, method, nic); err != nil {

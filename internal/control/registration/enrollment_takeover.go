@@ -2,9 +2,11 @@ package registration
 
 import (
 	"fmt"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -17,7 +19,7 @@ UPDATE nodes SET server_uuid = $2, state = $4, seq = $5 WHERE node_id = $1 AND s
 // takeOver enrolls different hardware as the node that its token names. The old machine
 // is removed in the same transaction, so the two are never both that node. A rejection
 // is returned separately from err when its side effects must be committed.
-func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.EnrollmentToken, q api.EnrollRequest, info store.Sysinfo) (reply api.EnrollReply, rejection, err error) {
+func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e EnrollmentToken, q api.EnrollRequest, info store.Sysinfo) (reply api.EnrollReply, rejection, err error) {
 	// Ignore conflicts with the replaced machine: a new board may carry all its NICs
 	// and disks.
 	existing, verdict, err := checkIdentity(t, m, sh, info, old.UUID)
@@ -33,7 +35,7 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.
 		if existing != nil && m.BlockedOnlyByEvidence(lifecycle.TakeOver, f) {
 			return reply, explainConflict(err, verdict), recordConflict(t, existing, m.UUID, info, verdict, bootMACOf(info), t.Caller.Source)
 		}
-		return reply, nil, m.ExplainTakeoverRefusal(e, old, err)
+		return reply, nil, ExplainTakeoverRefusal(m, e, old, err)
 	}
 	if err := checkOldMachineStopped(t, old, e); err != nil {
 		return reply, nil, err
@@ -65,7 +67,7 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.
 }
 
 // supersedeMachine detaches a node from its old machine and revokes that machine's access.
-func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by string, e store.EnrollmentToken, info store.Sysinfo) error {
+func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by string, e EnrollmentToken, info store.Sysinfo) error {
 	next, _, err := old.Transition(lifecycle.Supersede, f)
 	if err != nil {
 		return err
@@ -87,17 +89,17 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by str
 	if _, err := t.Exec(store.DeleteRootPasswordQuery, old.UUID); err != nil {
 		return err
 	}
-	if err := t.EndKeyHolder(old.Node.ID); err != nil { // the admin chose the old machine
+	if err := selfhost.EndKeyHolder(t, old.Node.ID); err != nil { // the admin chose the old machine
 		return err
 	}
 	keyID, nodeID := old.Registration.BoundKeyID, old.Node.ID
 	old.Node, old.Disks = api.Node{}, nil
 	old.Registration.NodeID, old.Registration.DiskLayout = "", nil
-	moved := old.ReleaseEvidence(info)
+	moved := ReleaseEvidence(old, info)
 	if err := t.SaveMachine(old, next, seq); err != nil {
 		return err
 	}
-	if err := t.MarkReplaced(keyID, nodeID); err != nil {
+	if err := MarkReplaced(t, keyID, nodeID); err != nil {
 		return err
 	}
 	for _, mac := range moved {
@@ -106,4 +108,31 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by str
 		}
 	}
 	return nil
+}
+
+// ReleaseEvidence removes the NICs and disks that the replacement hardware reports from
+// the old machine's identifiers, so that the two do not conflict later. It returns the
+// removed NICs.
+func ReleaseEvidence(m *store.Machine, info store.Sysinfo) (cards []string) {
+	for _, mac := range info.Facts.MACs {
+		if i := m.BootRecordIndex(mac); slices.Contains(m.Registration.MACs, mac) || i >= 0 && m.BootRecords[i].ServerUUID == m.UUID {
+			cards = append(cards, mac)
+		}
+	}
+	m.Registration.MACs = slices.DeleteFunc(slices.Clone(m.Registration.MACs), func(mac string) bool { return slices.Contains(cards, mac) })
+	moved := store.DiskIdentities(info.Facts.Disks)
+	m.Registration.Disks = slices.DeleteFunc(slices.Clone(m.Registration.Disks), func(d api.Disk) bool { return slices.Contains(moved, d.Identity()) })
+	return cards
+}
+
+// ExplainTakeoverRefusal explains why a machine that is already a live node cannot take
+// over another node with an enrollment token.
+func ExplainTakeoverRefusal(m *store.Machine, e EnrollmentToken, old *store.Machine, err error) error {
+	if m.Node.ID == "" || m.Node.State == api.NodeDecommissioned {
+		return err
+	}
+	p := api.Problemf(api.CodeConflict, "enrollment token %s is for node %s (machine %s), but this machine, %s, is already live node %s; decommission node %s first, or redeem a token for that node (muster token issue --as %s)",
+		e.ID, old.Node.Title(), old.UUID, m.UUID, m.Node.Title(), m.Node.Title(), m.Node.ID)
+	p.State = string(m.StoredState)
+	return p
 }

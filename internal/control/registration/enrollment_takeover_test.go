@@ -169,7 +169,7 @@ func TestTakeoverDetectsConflicts(t *testing.T) {
 		tok, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
 		_, err := s.Registration.RedeemToken(ctx, StartTime, Anonymous, b.EnrollRequest(tok, secret, 1))
 		WantCode(t, err, api.CodeConflict)
-		ms := Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict}))
+		ms := Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{State: api.MachineConflict}))
 		if len(ms) != 1 || ms[0].Incumbent != third.UUID || !strings.Contains(err.Error(), "move-nic") {
 			t.Fatalf("%+v, %v", ms, err)
 		}

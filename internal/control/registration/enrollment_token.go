@@ -4,11 +4,14 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -32,7 +35,7 @@ WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
 UPDATE enrollment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL`)
 )
 
-func scanToken(scan func(...any) error, now time.Time) (e store.EnrollmentToken, err error) {
+func scanToken(scan func(...any) error, now time.Time) (e EnrollmentToken, err error) {
 	var created, expires int64
 	var used, revoked *int64
 	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &created, &e.CreatedBy, &expires, &used, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &revoked, &e.RevokedBy)
@@ -50,7 +53,7 @@ func scanToken(scan func(...any) error, now time.Time) (e store.EnrollmentToken,
 	return e, err
 }
 
-func findToken(from db.Querier, id string, now time.Time) (e store.EnrollmentToken, found bool, err error) {
+func findToken(from db.Querier, id string, now time.Time) (e EnrollmentToken, found bool, err error) {
 	err = from.Each(getTokenQuery, []any{id}, func(scan func(...any) error) error {
 		found = true
 		e, err = scanToken(scan, now)
@@ -179,7 +182,7 @@ func loadTokenNode(t *store.Tx, node string) (*store.Machine, error) {
 // RevokeEnrollmentToken revokes an unused token. It is idempotent, and returns a
 // conflict for a used token.
 func (op Operations) RevokeEnrollmentToken(ctx context.Context, id string) error {
-	if !store.KeyIDPattern.MatchString(id) {
+	if !auth.KeyIDPattern.MatchString(id) {
 		return api.Invalid("id", "a token ID is 12 letters and digits; see muster token ls")
 	}
 	return op.Write(ctx, "revoking an enrollment token", op.Now(), op.by, func(t *store.Tx) error {
@@ -247,7 +250,7 @@ func (s *Service) RedeemToken(ctx context.Context, now time.Time, by api.Caller,
 }
 
 func checkEnrollRequest(q api.EnrollRequest) (secret []byte, err error) {
-	if !store.KeyIDPattern.MatchString(q.TokenID) {
+	if !auth.KeyIDPattern.MatchString(q.TokenID) {
 		return nil, api.Invalid("token_id", "a token ID is 12 letters and digits")
 	}
 	if secret, err = base64.RawURLEncoding.DecodeString(q.Secret); err != nil || len(secret) != 32 {
@@ -260,7 +263,7 @@ func checkEnrollRequest(q api.EnrollRequest) (secret []byte, err error) {
 }
 
 // authenticateToken returns the token that matches id and secret, whatever its state.
-func authenticateToken(from db.Querier, id string, secret []byte, now time.Time) (store.EnrollmentToken, error) {
+func authenticateToken(from db.Querier, id string, secret []byte, now time.Time) (EnrollmentToken, error) {
 	e, found, err := findToken(from, id, now)
 	if err == nil && (!store.ConstantTimeEqual(e.SecretHash, store.HashSecret(string(secret))) || !found) {
 		err = api.Problemf(api.CodeUnauthenticated, "this enrollment token is unknown; ask an operator to issue one (muster token issue)")
@@ -324,13 +327,13 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 		if existing != nil && m.InConflict(lifecycle.Redeem, f) {
 			return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
 		}
-		return reply, nil, m.SuggestReenrollment(err)
+		return reply, nil, SuggestReenrollment(m, err)
 	}
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}
 	if e.AsNode != "" {
-		if err := t.SuspendKeyHolder(e.AsNode); err != nil {
+		if err := SuspendKeyHolder(t, e.AsNode); err != nil {
 			return reply, nil, err
 		}
 	}
@@ -341,7 +344,7 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 // redemption holds a validated enrollment token and the enrollment that it authorizes.
 type redemption struct {
 	event    api.Event
-	token    store.EnrollmentToken
+	token    EnrollmentToken
 	request  api.EnrollRequest
 	info     store.Sysinfo
 	outcome  api.EnrollmentOutcome
@@ -356,7 +359,7 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	r := m.Registration
 	hostname, serial := r.Hostname, r.Serial
 	if r.ApplySysinfo(info); x.retry { // the first attempt has admitted the machine
-		if err := t.WithholdNames(m, hostname, serial); err != nil {
+		if err := WithholdNames(t, m, hostname, serial); err != nil {
 			return reply, err
 		}
 	}
@@ -398,4 +401,63 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	reply.ServerUUID, reply.State, reply.NodeID, reply.EnrollmentOutcome = m.UUID, r.State, r.NodeID, outcome
 	reply.EnrollmentOutcome.NodeID, reply.Warnings = m.Node.ID, r.Warnings
 	return reply, saveSysinfo(t, m, info)
+}
+
+// SuggestReenrollment adds the next steps to the rejection of a machine that tries to enroll
+// although muster already knows it.
+func SuggestReenrollment(m *store.Machine, err error) error {
+	var p *api.Problem
+	if !errors.As(err, &p) || p.Code != api.CodeConflict {
+		return err
+	}
+	switch m.StoredState {
+	case api.Approved:
+		p.Detail += ": " + m.EnrollmentOutcome(false).Reason
+	case api.AwaitingSetup:
+		p.Detail += ": it announced itself on the boot bus. To install it, run muster registration approve-setup " + m.UUID +
+			". To keep its disks, run muster registration rm " + m.UUID + ", which also stops its network boot, and enroll it again"
+	case api.SettingUp:
+		p.Detail += ": wait for its setup to end, or run muster registration cancel-setup " + m.UUID
+	}
+	return err
+}
+
+// EnrollmentToken is the row of an enrollment token.
+type EnrollmentToken struct {
+	api.EnrollmentToken
+	SecretHash, NonceHash []byte
+	AgentKeyID            string
+}
+
+// IsRetry reports whether this is a timely retry by the machine that redeemed the
+// token. The key in the lost response is then replaced.
+func (e *EnrollmentToken) IsRetry(m *store.Machine, nonce string, now time.Time) bool {
+	return e.State == api.TokenUsed && e.UsedBy == m.UUID && store.ConstantTimeEqual(e.NonceHash, store.HashSecret(nonce)) &&
+		now.Before(e.UsedAt.Add(api.EnrollmentRetryWindow)) && m.StoredState == api.Approved && m.Registration.BoundKeyID == e.AgentKeyID
+}
+
+// SpentError returns the error for a revoked, expired or used token, with the next step.
+func (e *EnrollmentToken) SpentError(m *store.Machine) error {
+	p := api.Problemf(api.CodeConflict, "enrollment token %s was revoked; ask an operator to issue another", e.ID)
+	switch e.State {
+	case api.TokenExpired:
+		p.Detail = fmt.Sprintf("enrollment token %s expired at %s; ask an operator to issue another", e.ID, e.ExpiresAt.Format(time.RFC3339))
+	case api.TokenUsed:
+		p.Detail = fmt.Sprintf("enrollment token %s was already used by machine %s; tokens are single-use, so ask an operator to issue another", e.ID, e.UsedBy)
+		if e.UsedBy == m.UUID && m.Node.ID != "" {
+			p.Detail = fmt.Sprintf("enrollment token %s was already used by this machine; if the response was lost, ask an operator to issue another for its node (muster token issue --as %s)", e.ID, m.Node.ID)
+		}
+	}
+	p.State = string(e.State)
+	return p
+}
+
+// SuspendKeyHolder denies an allowed node whose credential goes to whoever holds an enrollment
+// token. Its replica keeps running until it is replaced, or an admin allows the node again.
+func SuspendKeyHolder(t *store.Tx, nodeID string) error {
+	h, err := selfhost.FindKeyHolder(t, nodeID)
+	if err != nil || h.State != api.HolderAllowed {
+		return err
+	}
+	return selfhost.SetKeyHolderState(t, h, api.HolderLeaving, selfhost.ActionDenyReplica, db.Detail{"reason": "the node was enrolled again"})
 }

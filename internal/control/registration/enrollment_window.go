@@ -71,11 +71,9 @@ func (s *Service) Window(ctx context.Context, k api.WindowKind) (w api.Window, e
 	if err := checkWindowKind(k); err != nil {
 		return w, err
 	}
-	err = s.Read(ctx, "reading a window", func(r *db.ReadTx) error {
-		w, err = findWindow(r, k, now)
-		return err
+	return db.Load(ctx, s.Read, "reading a window", func(r *db.ReadTx) (api.Window, error) {
+		return findWindow(r, k, now)
 	})
-	return w, err
 }
 
 // OpenWindow opens an enrollment window, replacing any open window of that kind. The

@@ -30,7 +30,7 @@ func TestDuplicateUUIDIsSeparated(t *testing.T) {
 		if now.State != prev.State || now.Serial != prev.Serial || len(now.MACs) != len(prev.MACs) || len(now.Conflicts) != 1 {
 			t.Errorf("the registered machine changed to %+v", now)
 		}
-		ms := Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict}))
+		ms := Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{State: api.MachineConflict}))
 		if len(ms) != 1 || ms[0].Incumbent != a.UUID || ms[0].ServerUUID != "" {
 			t.Fatalf("%+v", ms)
 		}

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -14,7 +15,7 @@ import (
 // ConflictingMachines returns the conflicting machines that booted from a NIC, most recently seen
 // last.
 func (s *Service) ConflictingMachines(ctx context.Context, mac string) ([]api.Machine, error) {
-	mac, err := store.ParseMAC(mac)
+	mac, err := netboot.ParseMAC(mac)
 	if err != nil {
 		return nil, err
 	}
@@ -187,7 +188,7 @@ func resolveAnomaly(t *store.Tx, n *api.Machine, e api.Event, otherUUID string, 
 		if e == lifecycle.Forget {
 			n.Reason = "the anomaly is cleared; it is recorded again if the machine reports that hardware again"
 		}
-		return t.ResolvePendingSerial(n.ServerUUID, e == lifecycle.Accept, seq)
+		return ResolvePendingSerial(t, n.ServerUUID, e == lifecycle.Accept, seq)
 	}
 	switch e {
 	case lifecycle.Separate:
@@ -269,7 +270,7 @@ func checkMachineQuota(t *store.Tx, mac string) error {
 	if err != nil {
 		return err
 	}
-	if n >= store.MaxUnapprovedMachines {
+	if n >= netboot.MaxUnapprovedMachines {
 		p := api.Problemf(api.CodeTooMany, "%d machines are already waiting for approval, which is the limit; approve or delete some, or wait: inactive ones expire after %s", n, store.FormatDays(lifecycle.UnapprovedDeadline))
 		p.RetryAfter = 600
 		return p
@@ -277,7 +278,7 @@ func checkMachineQuota(t *store.Tx, mac string) error {
 	if mac == "" {
 		return nil
 	}
-	if _, err := t.Get(store.CountUnapprovedByMACQuery, []any{mac}, &n); err != nil || n < store.MaxUnapprovedPerMAC {
+	if _, err := t.Get(CountUnapprovedByMACQuery, []any{mac}, &n); err != nil || n < MaxUnapprovedPerMAC {
 		return err
 	}
 	p := api.Problemf(api.CodeTooMany, "%d machines that booted from NIC %s are already waiting for approval, which is the limit per NIC", n, mac)
@@ -285,6 +286,28 @@ func checkMachineQuota(t *store.Tx, mac string) error {
 	return p
 }
 
+const MaxUnapprovedPerMAC = 64 // such machines per boot NIC, as with a shared dongle
+
+// The state is not in the WHERE clause, where it could select an index that has every waiting machine.
+var CountUnapprovedByMACQuery = db.Define("unapproved/by-mac", `
+SELECT count(CASE WHEN state = 'awaiting_setup' THEN 1 END) FROM registrations WHERE boot_mac = $1 AND boot_mac <> ''`)
+
+var (
+	machineList = db.DefineList(&db.List{Name: "machines/list", Key: []db.Key{db.TextKey("machine_id")},
+		Select: `SELECT ` + store.HardwareColumns + `, note FROM machines`})
+)
+
+// Machines returns one page of registered and conflicting machines.
 func (s *Service) Machines(ctx context.Context, f api.MachineFilter) (api.Page[api.Machine], error) {
-	return s.Store.Machines(ctx, f)
+	q := machineList.Page(f.Paging)
+	if f.State == api.MachineConflict {
+		q.Where("state = 'conflict'") // a literal, for the partial index
+	} else {
+		db.EqualOneOf(q, "state", "state", f.State, api.MachineStates)
+	}
+	q.Search(f.Search, "machine_id", "server_uuid", "uuid", "serial", "product", "macs")
+	return db.QueryPage(ctx, s.DB, "listing machines", q, func(scan func(...any) error) (api.Machine, error) {
+		m, _, err := store.ScanHardware(scan)
+		return m, err
+	})
 }

@@ -111,7 +111,7 @@ func TestConflictResolutions(t *testing.T) {
 						t.Fatal(err)
 					}
 					CheckStore(t, s)
-					if ms := Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})); slices.ContainsFunc(ms, func(m api.Machine) bool { return m.ID == w.ID }) {
+					if ms := Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{State: api.MachineConflict})); slices.ContainsFunc(ms, func(m api.Machine) bool { return m.ID == w.ID }) {
 						t.Error("the conflict is still listed")
 					}
 					now = Must[api.Registration](t)(s.Registration.Registration(ctx, known.UUID))
@@ -166,7 +166,7 @@ func TestConflictResolutions(t *testing.T) {
 // conflictWith returns the only machine that conflicts with the given one.
 func conflictWith(t *testing.T, s *Fixture, uuid string) api.Machine {
 	t.Helper()
-	ms := Must[[]api.Machine](t)(api.All(t.Context(), s.Machines, api.MachineFilter{State: api.MachineConflict}))
+	ms := Must[[]api.Machine](t)(api.All(t.Context(), s.Registration.Machines, api.MachineFilter{State: api.MachineConflict}))
 	var found []api.Machine
 	for _, m := range ms {
 		if m.Incumbent == uuid {

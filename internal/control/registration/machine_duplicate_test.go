@@ -14,7 +14,7 @@ import (
 
 func machineOfUUID(t *testing.T, s *Fixture, uuid string) api.Machine {
 	t.Helper()
-	for _, m := range Must[[]api.Machine](t)(api.All(t.Context(), s.Machines, api.MachineFilter{State: api.MachineKnown})) {
+	for _, m := range Must[[]api.Machine](t)(api.All(t.Context(), s.Registration.Machines, api.MachineFilter{State: api.MachineKnown})) {
 		if m.ServerUUID == uuid {
 			return Must[api.Machine](t)(s.Registration.Machine(t.Context(), m.ID))
 		}
@@ -140,7 +140,7 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 			t.Errorf("the NIC's owner: %+v, %v", got, err)
 		}
 		n := 0
-		for _, m := range Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})) {
+		for _, m := range Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{State: api.MachineConflict})) {
 			if m.Case != string(inventory.NICTwice) || m.Incumbent != in.UUID {
 				t.Errorf("%+v", m)
 			}

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 )
@@ -108,7 +109,7 @@ func (op Operations) ImportMachines(ctx context.Context, i api.MachineImport) (o
 	err = op.Write(ctx, "importing machines", op.Now(), op.by, func(t *store.Tx) error {
 		out = api.ImportedMachines{DryRun: i.DryRun}
 		var steps []inventory.ImportStep
-		review, err := t.ReviewChange(func() (err error) {
+		review, err := planning.ReviewChange(t, func() (err error) {
 			steps, err = importMachines(t, i.Rows)
 			return err
 		})
@@ -116,7 +117,7 @@ func (op Operations) ImportMachines(ctx context.Context, i api.MachineImport) (o
 			out.Lines = append(out.Lines, steps[k].Line)
 		}
 		if err == nil && out.Refused() == 0 {
-			err = t.Accept(review, i.Confirm)
+			err = planning.Accept(t, review, i.Confirm)
 		}
 		if err == nil && (i.DryRun || out.Refused() > 0) {
 			err = errRollBackImport
@@ -251,7 +252,7 @@ func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) e
 		return err
 	}
 	if st.Old != nil && st.Old.Serial != x.Serial {
-		if err := t.DetachExpectedBMC(x.ID, "the imported serial number changed"); err != nil {
+		if err := DetachExpectedBMC(t, x.ID, "the imported serial number changed"); err != nil {
 			return err
 		}
 	}
@@ -287,7 +288,7 @@ func (op Operations) RemoveExpected(ctx context.Context, id string) error {
 }
 
 func removeExpected(t *store.Tx, x api.ExpectedMachine) error {
-	if err := t.DetachExpectedBMC(x.ID, "its expected machine was removed"); err != nil {
+	if err := DetachExpectedBMC(t, x.ID, "its expected machine was removed"); err != nil {
 		return err
 	}
 	for _, q := range []*db.Query{dropExpectedEvidenceQuery, store.DeleteSeparationsQuery, dropExpectedQuery} {
@@ -297,4 +298,18 @@ func removeExpected(t *store.Tx, x api.ExpectedMachine) error {
 	}
 	_, err := t.Audit(ActionRemoveExpected, store.ExpectedSubject(x.ID), db.Detail{"machine": x.ExpectedRow, "server_uuid": x.ServerUUID})
 	return err
+}
+
+// DetachExpectedBMC is called when an imported row is removed or describes another machine.
+// A machine that has appeared keeps its BMC.
+func DetachExpectedBMC(t *store.Tx, expectedID, reason string) error {
+	b, err := store.FindExpectedBMC(t, expectedID)
+	if err != nil || b == nil {
+		return err
+	}
+	if b.ServerUUID == "" {
+		return t.RemoveBMC(b, reason)
+	}
+	b.ExpectedID = ""
+	return t.PutBMC(b)
 }

@@ -190,7 +190,7 @@ func TestImportPartialMatch(t *testing.T) {
 				MustImport(t, s, api.ExpectedRow{Serial: b.Serial, MACs: []string{"52:54:00:aa:00:01"}, Hostname: "web1", Rack: "r1"},
 					api.ExpectedRow{Serial: "OTHER7", MACs: []string{b.MAC}, Hostname: "web2", Rack: "r2"})
 				AnnounceAndSurvey(t, s, b, StartTime)
-				ms := Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{}))
+				ms := Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{}))
 				if len(ms) != 1 || ms[0].Case != "import_differs" || ms[0].ServerUUID != b.UUID || len(ms[0].Actions) != 3 {
 					t.Fatalf("no anomaly: %+v", ms)
 				}

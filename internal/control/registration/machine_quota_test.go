@@ -7,7 +7,6 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/registration"
-	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -60,7 +59,7 @@ func TestConflictsPerNICAreBounded(t *testing.T) {
 			_, err := s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, liar.Announcement("s2"))
 			WantCode(t, err, api.CodeConflict)
 		}
-		ms := Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{}))
+		ms := Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{}))
 		if len(ms) != 1+registration.MaxConflictsPerMAC {
 			t.Errorf("%d machines", len(ms))
 		}
@@ -71,7 +70,7 @@ func TestConflictsPerNICAreBounded(t *testing.T) {
 		if _, err := s.Expiry.Expire(ctx, StartTime.Add(lifecycle.ConflictDeadline)); err != nil {
 			t.Fatal(err)
 		}
-		if ms := Must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{})); len(ms) != 1 {
+		if ms := Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{})); len(ms) != 1 {
 			t.Errorf("%d machines remain after the deadline", len(ms))
 		}
 		CheckStore(t, s)
@@ -91,7 +90,7 @@ func TestWaitingMachinesPerSharedNICAreBounded(t *testing.T) {
 			return err
 		}
 		AnnounceAndSurvey(t, s, MachineNo(0), StartTime)
-		for n := 1; n < store.MaxUnapprovedPerMAC; n++ {
+		for n := 1; n < registration.MaxUnapprovedPerMAC; n++ {
 			if err := announce(n); err != nil {
 				t.Fatal(err)
 			}

@@ -9,7 +9,8 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -92,7 +93,7 @@ func TestBooterStorageIsBounded(t *testing.T) {
 func TestTokensAndWindowsIgnoreWaitingMachines(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
-		ExecSQL(t, s, fmt.Sprint(`UPDATE audit_head SET waiting = `, store.MaxUnapprovedMachines))
+		ExecSQL(t, s, fmt.Sprint(`UPDATE audit_head SET waiting = `, netboot.MaxUnapprovedMachines))
 		_, err := s.Registration.SaveRegistration(ctx, StartTime, Anonymous, MachineNo(1).RegisterRequest())
 		WantCode(t, err, api.CodeTooMany)
 		token, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{})
@@ -125,10 +126,10 @@ func TestReportedPartsAreBounded(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if n := queryInt(t, s, `SELECT count(*) FROM disk_locations WHERE until IS NOT NULL`); n != store.MaxFormerDisks {
+		if n := queryInt(t, s, `SELECT count(*) FROM disk_locations WHERE until IS NOT NULL`); n != hardware.MaxFormerDisks {
 			t.Errorf("%d former disks", n)
 		}
-		if n := queryInt(t, s, `SELECT count(*) FROM foreign_workloads`); n != store.MaxForeignWorkloads {
+		if n := queryInt(t, s, `SELECT count(*) FROM foreign_workloads`); n != hardware.MaxForeignWorkloads {
 			t.Errorf("%d foreign workloads", n)
 		}
 	})

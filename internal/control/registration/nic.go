@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -117,11 +118,11 @@ func detachNICs(t *store.Tx, n *api.Machine, otherUUID string) error {
 // resetBootRecord resets a bound boot record to discovered by decommissioning and
 // reactivating it.
 func resetBootRecord(t *store.Tx, mac, otherUUID string) error {
-	m, i, err := t.LoadMachineByMAC(mac)
+	m, i, err := netboot.LoadMachineByMAC(t, mac)
 	if err != nil {
 		return err
 	}
-	c := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+	c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
 	if c.Record.StoredState == lifecycle.Unseen || c.Record.ServerUUID != otherUUID && c.Record.AssignedUUID != otherUUID {
 		return nil
 	}
@@ -148,9 +149,9 @@ func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 	if err != nil {
 		return err
 	}
-	image := m.BootImage()
+	image := BootImage(m)
 	for _, mac := range macs {
-		c := &store.BootRecordChange{Tx: t, Machine: m, Index: m.BootRecordIndex(mac), Record: m.BootRecords[m.BootRecordIndex(mac)]}
+		c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: m.BootRecordIndex(mac), Record: m.BootRecords[m.BootRecordIndex(mac)]}
 		if _, ok := sh.MAC(mac); ok || c.Record.StoredState == lifecycle.Unseen {
 			continue
 		}
@@ -227,7 +228,7 @@ func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
 	if err := t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts); err != nil {
 		return err
 	}
-	return t.RecordPendingSerial(m.Registration)
+	return RecordPendingSerial(t, m.Registration)
 }
 
 // findDuplicateNICOwner uses a registered machine's latest sysinfo to find the other
@@ -253,4 +254,15 @@ func findDuplicateNICOwner(t *store.Tx, n *api.Machine, sh *inventory.Shared) (*
 		h = empty
 	}
 	return h, macs, err
+}
+
+// BootImage returns the image that the machine boots: that of its enrolled boot records,
+// which an operator may have changed, or else the one pinned at setup.
+func BootImage(m *store.Machine) *api.ImageRef {
+	for _, r := range m.BootRecords {
+		if r.State == api.Enrolled && r.ServerUUID == m.UUID && r.AssignedImage != nil {
+			return r.AssignedImage
+		}
+	}
+	return m.Registration.AssignedImage
 }

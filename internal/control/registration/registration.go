@@ -8,6 +8,10 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -50,7 +54,7 @@ func (s *Service) Registration(ctx context.Context, serverUUID string) (api.Regi
 				return err
 			}
 		}
-		if found.RootPassword, err = store.FindRootPassword(r, m.UUID); err != nil {
+		if found.RootPassword, err = netboot.FindRootPassword(r, m.UUID); err != nil {
 			return err
 		}
 		var document string
@@ -163,13 +167,13 @@ func endMachine(t *store.Tx, m *store.Machine, next lifecycle.State, seq int64, 
 	if err := t.SaveMachine(m, next, seq); err != nil || n.ID == "" || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
 		return err
 	}
-	return t.CheckQuorumSurvives(verb, &n)
+	return CheckQuorumSurvives(t, verb, &n)
 }
 
 // endPlacements ends the placements of a machine's node without the planner, unless they have data.
 func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 	if n := &m.Node; n.Policy != api.PolicyExpunged && n.State != api.NodeDecommissioned {
-		if err := t.CheckNoData(verb+" node "+n.Title(), n.ID, ""); err != nil {
+		if err := planning.CheckNoData(t, verb+" node "+n.Title(), n.ID, ""); err != nil {
 			return err
 		}
 	}
@@ -231,7 +235,7 @@ func saveSysinfo(t *store.Tx, m *store.Machine, info store.Sysinfo) error {
 	if _, err := t.Exec(setSysinfoQuery, m.UUID, string(info.Redacted)); err != nil {
 		return err
 	}
-	return t.SaveCollection(m, api.SourceSysinfo, inventory.HardwareOf(info.Facts))
+	return hardware.SaveCollection(t, m, api.SourceSysinfo, inventory.HardwareOf(info.Facts))
 }
 
 // TicketKey is a key for signing access tickets, together with the UUID that its
@@ -279,4 +283,22 @@ func (op Operations) ApproveMachine(ctx context.Context, serverUUID, code string
 		return api.Registration{}, err
 	}
 	return op.approveClaimCode(ctx, uuid, code)
+}
+
+// CheckQuorumSurvives refuses a reset or a deletion that has just ended a node, if other nodes would
+// lose their disks. It comes last, when the quorum's row is locked. An expunge is never refused.
+func CheckQuorumSurvives(t *store.Tx, verb string, n *api.Node) error {
+	name, _, err := store.FindStanding(t, n.ID)
+	if name == "" {
+		return err
+	}
+	q, err := quorums.FindQuorum(t, name)
+	if q == nil {
+		return err
+	}
+	if names := q.StrandedBy(n.ID); len(names) > 0 {
+		return api.Problemf(api.CodeConflict, "cannot %s node %s: quorum %s would have fewer than %d shares, and after a restart only the recovery key would open the disks of %s; add a node and run muster quorum status --wait, or expunge the node if it is lost",
+			verb, n.Title(), name, q.Group.Committed.Threshold, api.JoinList(names))
+	}
+	return nil
 }

@@ -11,8 +11,10 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -118,7 +120,7 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 	// receives anything from the existing machine's setup, and it must not be able to
 	// end that setup: otherwise two machines with one UUID could never be set up.
 	if f.SameMachine || a.MAC == m.Registration.AnnouncedMAC {
-		if err := t.AuthorizeSession(m); err != nil {
+		if err := AuthorizeSession(t, m); err != nil {
 			return reply, nil, err
 		}
 		if err := voidOnOtherConnection(t, m, api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}, m.Registration.PreviousSessionEndReason(a)); err != nil {
@@ -304,7 +306,7 @@ func rebindSession(t *store.Tx, m *store.Machine, a api.Announcement) error {
 	if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
 		return err
 	}
-	return t.AppendSetupMessage(m, "the machine reconnected to the boot bus at booter "+a.Booter)
+	return netboot.AppendSetupMessage(t, m, "the machine reconnected to the boot bus at booter "+a.Booter)
 }
 
 func addConflictEntry(t *store.Tx, m *store.Machine, c api.Conflict) error {
@@ -380,7 +382,7 @@ func (s *Service) RecordSurvey(ctx context.Context, now time.Time, by api.Caller
 		if err := t.SaveMachine(m, next, seq); err != nil {
 			return err
 		}
-		if err := t.SaveSurvey(m, v.Disks); err != nil {
+		if err := SaveSurvey(t, m, v.Disks); err != nil {
 			return err
 		}
 		return t.ChargeWaitingMachine(m)
@@ -451,7 +453,7 @@ func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.C
 			return err
 		}
 		if m.StoredState == api.SettingUp && (c.Session != "" || c.Lost == "") {
-			if err := t.AuthorizeSession(m); err != nil {
+			if err := AuthorizeSession(t, m); err != nil {
 				return err
 			}
 			endReason := ""
@@ -466,6 +468,46 @@ func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.C
 			return nil
 		}
 		// A setup can be approved only while the machine is connected.
-		return t.RecordSessionLoss(m, c.Reason, db.Detail{"mac": c.MAC, "address": c.Source, "booter": m.Registration.Bus.Booter})
+		return netboot.RecordSessionLoss(t, m, c.Reason, db.Detail{"mac": c.MAC, "address": c.Source, "booter": m.Registration.Bus.Booter})
 	})
+}
+
+// AuthorizeSession returns a CodeForbidden problem if a machine that awaits or runs its setup is
+// connected to a booter with another key than the caller's. A machine that moves to another
+// booter is accepted there once the first has reported the end of its connection, or is silent.
+func AuthorizeSession(t *store.Tx, m *store.Machine) error {
+	r := m.Registration
+	if r.SessionID == "" || m.StoredState != api.AwaitingSetup && m.StoredState != api.SettingUp {
+		return nil
+	}
+	owner, err := netboot.FindBooterKey(t, r.Bus.Booter, t.Caller.Scope, t.Now)
+	if err != nil || owner == "" || owner == t.Caller.KeyID {
+		return err
+	}
+	return api.Problemf(api.CodeForbidden, "key %s cannot report a connection of machine %s: it is connected to booter %s, which uses key %s; if the machine has moved, it is accepted once that connection has ended",
+		t.Caller.KeyID, m.UUID, r.Bus.Booter, owner)
+}
+
+// SaveSurvey merges the surveyed disks into the machine's latest inventory.
+func SaveSurvey(t *store.Tx, m *store.Machine, disks []api.Disk) error {
+	last, err := store.FindLatestCollection(t, m.UUID)
+	if err != nil {
+		return err
+	}
+	h, err := last.Hardware()
+	if err != nil {
+		return fmt.Errorf("inventory of %s: %w", m.UUID, err)
+	}
+	firmware := map[[2]string]string{} // a disk survey does not report firmware
+	for _, d := range h.Disks {
+		firmware[[2]string{d.Path, d.Identity()}] = d.Firmware
+	}
+	h.Disks = nil
+	for _, d := range disks {
+		h.Disks = append(h.Disks, api.HardwareDisk{Disk: disklayout.AtRest(d), Firmware: firmware[[2]string{d.Path, d.Identity()}]})
+	}
+	if err := hardware.SaveCollection(t, m, api.SourceSurvey, h); err != nil {
+		return err
+	}
+	return hardware.SaveDiskLocations(t, m, h)
 }

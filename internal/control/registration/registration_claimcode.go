@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -54,7 +56,7 @@ func (s *Service) SaveRegistration(ctx context.Context, now time.Time, by api.Ca
 	if err := checkRegister(q); err != nil {
 		return reply, err
 	}
-	if _, err := store.ParseIPv4("admin_ip", q.AdminIP); q.AdminIP != "" && err != nil {
+	if _, err := netboot.ParseIPv4("admin_ip", q.AdminIP); q.AdminIP != "" && err != nil {
 		info.Facts.Warnings = append(info.Facts.Warnings, api.InventoryWarning{Field: "admin_ip", Message: fmt.Sprintf("%.64q is not an IPv4 address; it was ignored", q.AdminIP)})
 	}
 	var rejection error
@@ -108,7 +110,7 @@ func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info sto
 		return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
 	}
 	if err != nil {
-		return reply, nil, m.SuggestReenrollment(err)
+		return reply, nil, SuggestReenrollment(m, err)
 	}
 	if m.StoredState == lifecycle.NoRegistration && next.Registration == api.Pending {
 		if err := checkMachineQuota(t, ""); err != nil {
@@ -445,7 +447,7 @@ func deliverAgentKey(t *store.Tx, m *store.Machine) (status api.RegisterStatus, 
 // mintAgentKey generates the agent key's secret, for the key ID that was reserved at
 // approval.
 func mintAgentKey(t *store.Tx, m *store.Machine) (secret string, err error) {
-	return t.MintKey(api.APIKey{ID: m.Registration.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: m.UUID, CreatedAt: t.Now, CreatedBy: t.Caller.String()})
+	return auth.MintKey(t, api.APIKey{ID: m.Registration.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: m.UUID, CreatedAt: t.Now, CreatedBy: t.Caller.String()})
 }
 
 // RegisterStatus returns a registration's status, waiting up to wait for approval.

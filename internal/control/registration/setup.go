@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -147,7 +150,7 @@ func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api
 		if m.StoredState == lifecycle.NoRegistration {
 			return store.RegistrationNotFound(uuid)
 		}
-		macs = m.ExcludeForeignNICs(macs)
+		macs = ExcludeForeignNICs(m, macs)
 		m.Stdout, m.Stderr = o.Stdout, o.Stderr
 		f := lifecycle.Facts{
 			Epoch: o.Epoch == m.Registration.SetupEpoch,
@@ -274,7 +277,7 @@ func (op Operations) Refresh(ctx context.Context, q api.RefreshRequest) (api.Reg
 			return err
 		}
 		if m.StoredState == lifecycle.NoRegistration || m.Registration.BoundKeyID != op.by.KeyID || m.Registration.CredentialState != lifecycle.Live {
-			return store.Unauthenticated() // revoked since the request was authenticated
+			return auth.Unauthenticated() // revoked since the request was authenticated
 		}
 		if err := applyRefresh(t, m, q, info); err != nil {
 			return err
@@ -295,7 +298,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	}
 	r := m.Registration
 	if r.RefreshedAt == nil {
-		if err := t.CutOffReplaced(m); err != nil {
+		if err := CutOffReplaced(t, m); err != nil {
 			return err
 		}
 	}
@@ -305,7 +308,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	} else {
 		q.Warnings = inventory.MergeWarnings(r.ReportHostname(q.Hostname), q.Warnings)
 	}
-	if err := t.WithholdNames(m, hostname, serial); err != nil {
+	if err := WithholdNames(t, m, hostname, serial); err != nil {
 		return err
 	}
 	if len(q.Disks) > 0 {
@@ -334,7 +337,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	if err := saveSysinfo(t, m, info); err != nil {
 		return err
 	}
-	if err := t.SaveForeignWorkloads(m, inventory.HardwareOf(info.Facts)); err != nil {
+	if err := hardware.SaveForeignWorkloads(t, m, inventory.HardwareOf(info.Facts)); err != nil {
 		return err
 	}
 	return confirmNode(t, m, len(info.Redacted) > 0)
@@ -364,4 +367,25 @@ func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 		return err
 	}
 	return t.SaveMachine(m, next, seq)
+}
+
+// ExcludeForeignNICs drops the NICs of another machine that uses the same UUID. A NIC that was
+// seen booting, but that the machine did not report, counts as its own only if the
+// firmware sent the machine's serial number too.
+func ExcludeForeignNICs(m *store.Machine, macs []string) []string {
+	foreign := func(b *store.BootRecord) bool {
+		if b.ServerUUID == m.UUID || slices.Contains(m.Registration.MACs, b.MAC) {
+			return false
+		}
+		noted := slices.ContainsFunc(m.Registration.Conflicts, func(c api.Conflict) bool { return c.MAC == b.MAC })
+		return noted || m.Registration.Serial != "" && !strings.EqualFold(b.ServiceTag, m.Registration.Serial)
+	}
+	var others []string
+	for _, b := range m.BootRecords {
+		if foreign(b) {
+			others = append(others, b.MAC)
+		}
+	}
+	m.BootRecords = slices.DeleteFunc(m.BootRecords, foreign)
+	return slices.DeleteFunc(slices.Clone(macs), func(mac string) bool { return slices.Contains(others, mac) })
 }

@@ -3,6 +3,7 @@ package registration
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/setup"
@@ -80,7 +82,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot reactivate %[1]s", b.MAC))
 			}
 		}
-		if g.Reserved, err = store.FindReservedDisks(r, m); err != nil {
+		if g.Reserved, err = FindReservedDisks(r, m); err != nil {
 			return err
 		}
 		var sysinfo string
@@ -180,7 +182,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 		EnrollmentImage: image != nil,
 	})
 	if err != nil {
-		return grant, m.ExplainUnreachable(err)
+		return grant, ExplainUnreachable(m, err)
 	}
 	if err := assignHostname(t, r, a.Plan.Hostname); err != nil {
 		return grant, err
@@ -271,4 +273,22 @@ func isConfirmed(r api.Registration, reported string) bool {
 		return reported == r.Serial
 	}
 	return strings.EqualFold(reported, r.ServerUUID)
+}
+
+// FindReservedDisks returns the surveyed disks of a machine that its setup must not use,
+// because they belong to another node.
+func FindReservedDisks(r *db.ReadTx, m *store.Machine) (reserved []api.UnusedDisk, err error) {
+	fleet, err := store.FindDisksInService(r, m.Registration.Disks...)
+	for _, d := range m.Registration.Disks {
+		k, found := fleet.Elsewhere(d, m.Node.ID)
+		if !found || slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Stamp == m.UUID }) {
+			continue
+		}
+		// A node that is down reports no disk as missing, so the contents decide. Virtual
+		// machines may have equal serial numbers on different disks.
+		if k.MissingSince != nil || k.Member && (disklayout.HoldsPool(d) || disklayout.HoldsSeed(d)) || !k.Member && len(d.Contents) > 0 {
+			reserved = append(reserved, api.UnusedDisk{Disk: d, Reason: store.DescribeMisplaced(k)})
+		}
+	}
+	return reserved, err
 }

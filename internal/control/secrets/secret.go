@@ -78,7 +78,7 @@ func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretVal
 		if err := findSecretUses(t, allNodes, &x); err != nil {
 			return err
 		}
-		if prev, err := op.Vault.Open(sealed, store.SecretOwner(name)); err == nil { // a value under a lost master key is of no use
+		if prev, err := op.Vault.Open(sealed, SecretOwner(name)); err == nil { // a value under a lost master key is of no use
 			if store.ConstantTimeEqual(prev, []byte(v.Value)) {
 				return nil
 			}
@@ -86,7 +86,7 @@ func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretVal
 				return err
 			}
 		}
-		if err := t.PutSecret(&x, v.Value); err != nil {
+		if err := PutSecret(t, &x, v.Value); err != nil {
 			return err
 		}
 		for _, node := range x.Nodes {
@@ -236,11 +236,11 @@ func (s *Service) SecretValue(ctx context.Context, name string) (value string, e
 // version is 0 if the secret does not exist.
 func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none resource.SecretContent, err error) {
 	if use.Version > 0 {
-		sealed, err := store.FindSecretVersion(from, use)
+		sealed, err := FindSecretVersion(from, use)
 		if err != nil {
 			return none, err
 		}
-		if value, err := s.Vault.Open(sealed, store.SecretOwner(use.Name)); err == nil {
+		if value, err := s.Vault.Open(sealed, SecretOwner(use.Name)); err == nil {
 			return resource.SecretContent{Version: use.Version, Text: string(value)}, nil
 		}
 	}
@@ -248,7 +248,7 @@ func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none 
 	if err != nil || x.Version == 0 {
 		return none, err
 	}
-	value, err := s.Vault.Open(sealed, store.SecretOwner(use.Name))
+	value, err := s.Vault.Open(sealed, SecretOwner(use.Name))
 	if err != nil {
 		return none, fmt.Errorf("secret %s: %w (was the master key changed? Set it again)", use.Name, err)
 	}
@@ -276,4 +276,41 @@ func RedeclareNode(t *store.Tx, nodeID string) error {
 		return err
 	}
 	return nil
+}
+
+var (
+	putSecretQuery = db.Define("secrets/put", `
+INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
+
+	getSecretVersionQuery = db.Define("secret-versions/get", `
+SELECT sealed FROM secrets WHERE name = $1 AND version = $2 UNION ALL SELECT sealed FROM secret_versions WHERE name = $1 AND version = $2`)
+)
+
+// ActionSetSecret is the audit action for a new value of a secret. The entry does not even
+// hold a hash of the value, which would let a short secret be guessed.
+const ActionSetSecret = "set_secret"
+
+// SecretOwner returns the name that a secret's encrypted values are bound to.
+func SecretOwner(name string) string { return "secret " + name }
+
+// PutSecret stores value as the version after x, and updates x.
+func PutSecret(t *store.Tx, x *api.Secret, value string) error {
+	sealed, err := t.Seal([]byte(value), SecretOwner(x.Name))
+	if err != nil {
+		return err
+	}
+	x.Version, x.SetAt, x.SetBy = x.Version+1, t.Now, t.Caller.String()
+	if _, err := t.Exec(putSecretQuery, x.Name, x.Version, sealed, db.Micros(t.Now), x.SetBy); err != nil {
+		return err
+	}
+	_, err = t.Audit(ActionSetSecret, "secret/"+x.Name, db.Detail{"version": x.Version, "nodes": len(x.Nodes)})
+	return err
+}
+
+// FindSecretVersion returns the encrypted value of one version of a secret, or nil if it
+// is not stored.
+func FindSecretVersion(from db.Querier, v resource.SecretVersion) (sealed []byte, err error) {
+	_, err = from.Get(getSecretVersionQuery, []any{v.Name, v.Version}, &sealed)
+	return sealed, err
 }

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 )
 
@@ -80,10 +81,10 @@ func TestRestoredBlueprintRequiresItsSecrets(t *testing.T) {
 		ctx, b := t.Context(), ChildBlueprint(nil, "b1", TwoNodes(t, s))
 		b.Modules[0].Resources = DeclarationWithSecret("key").Resources
 		Must[api.BlueprintTarget](t)(s.At(StartTime, Ada).SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: "manual change"}))
-		_, err := s.Planning.SetTargetManually(ctx, StartTime, Ada, b, api.PlanReport{}, store.Override{})
+		_, err := s.Planning.SetTargetManually(ctx, StartTime, Ada, b, api.PlanReport{}, planning.Override{})
 		WantCode(t, err, api.CodeInvalid)
 		Must[api.Secret](t)(s.At(StartTime, Ada).SetSecret(ctx, "key", api.SecretValue{Value: "back"}))
-		Must[api.BlueprintEntry](t)(s.Planning.SetTargetManually(ctx, StartTime, Ada, b, api.PlanReport{}, store.Override{}))
+		Must[api.BlueprintEntry](t)(s.Planning.SetTargetManually(ctx, StartTime, Ada, b, api.PlanReport{}, planning.Override{}))
 	})
 }
 

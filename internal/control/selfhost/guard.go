@@ -54,7 +54,7 @@ func (Guard) GuardMachine(t *store.Tx, m *store.Machine, next lifecycle.State) e
 	if how == leavesGracefully || how == isDrained {
 		return nil
 	}
-	return t.EndKeyHolder(m.Node.ID)
+	return EndKeyHolder(t, m.Node.ID)
 }
 
 func endsNode(next lifecycle.State) bool {

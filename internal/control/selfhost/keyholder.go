@@ -35,7 +35,7 @@ func (s *Service) ChooseKeyHolder(ctx context.Context, now time.Time, by api.Cal
 		if err != nil {
 			return err
 		}
-		h, err := store.FindKeyHolder(t, nodeID)
+		h, err := FindKeyHolder(t, nodeID)
 		switch {
 		case err != nil:
 			return err
@@ -44,7 +44,7 @@ func (s *Service) ChooseKeyHolder(ctx context.Context, now time.Time, by api.Cal
 		case h.State == "":
 			return api.Problemf(api.CodeNotFound, "node %s does not have the master key; see muster master-key show", n.Title())
 		}
-		_, err = t.DenyKeyHolder(nodeID)
+		_, err = DenyKeyHolder(t, nodeID)
 		return err
 	})
 }
@@ -64,11 +64,11 @@ func allowKeyHolder(t *store.Tx, n api.Node, h store.KeyHolder) error {
 	case p.runsReplica(n.ID) && !p.hasPlacedReplica(n.ID):
 		return refuse("it runs a musterd that was installed by hand, which has the module's port; hand over to other nodes, and stop that musterd first")
 	}
-	return t.SetKeyHolderState(h, api.HolderAllowed, store.ActionAllowReplica, nil)
+	return SetKeyHolderState(t, h, api.HolderAllowed, ActionAllowReplica, nil)
 }
 
 func findAllowedHolder(from db.Querier, nodeID string) (store.KeyHolder, error) {
-	h, err := store.FindKeyHolder(from, nodeID)
+	h, err := FindKeyHolder(from, nodeID)
 	if err == nil && h.State != api.HolderAllowed {
 		err = api.Problemf(api.CodeForbidden, "this node may not run a replica of the control plane; an admin can allow it with muster master-key allow")
 	}
@@ -82,7 +82,7 @@ func (s *Service) RecordOwnNode(ctx context.Context, now time.Time) (nodeID stri
 	var certain bool
 	read := func(from db.Querier) (err error) {
 		if nodeID, certain, err = findOwnNode(s.Self, from); err == nil && certain {
-			h, err = store.FindKeyHolder(from, nodeID)
+			h, err = FindKeyHolder(from, nodeID)
 		}
 		return err
 	}
@@ -93,7 +93,7 @@ func (s *Service) RecordOwnNode(ctx context.Context, now time.Time) (nodeID stri
 		if err := read(t); err != nil || !certain {
 			return err
 		}
-		if _, err := t.Exec(store.DetachReplicasQuery, s.Self.ReplicaID); err != nil {
+		if _, err := t.Exec(DetachReplicasQuery, s.Self.ReplicaID); err != nil {
 			return err
 		}
 		if h.ReplicaID = s.Self.ReplicaID; h.State == "" {
@@ -102,7 +102,7 @@ func (s *Service) RecordOwnNode(ctx context.Context, now time.Time) (nodeID stri
 		if login := s.OwnLogin(); login != "" && (h.State == api.HolderInstalled || h.Login == "" && h.Holds()) {
 			h.Login = login
 		}
-		return t.PutKeyHolder(h)
+		return PutKeyHolder(t, h)
 	})
 	return nodeID, err
 }
@@ -125,7 +125,7 @@ func (s *Service) RevokeKeyHolders(ctx context.Context, now time.Time) error {
 // endDeniedKeyHolder calls EndKeyHolder for a denied node once its replica has gone.
 func (s *Service) endDeniedKeyHolder(ctx context.Context, now time.Time, nodeID string) error {
 	ready := func(from db.Querier) (bool, error) {
-		h, err := store.FindKeyHolder(from, nodeID)
+		h, err := FindKeyHolder(from, nodeID)
 		if err != nil {
 			return false, err
 		}
@@ -143,7 +143,7 @@ func (s *Service) endDeniedKeyHolder(ctx context.Context, now time.Time, nodeID 
 		if is, err := ready(t); err != nil || !is {
 			return err
 		}
-		return t.EndKeyHolder(nodeID)
+		return EndKeyHolder(t, nodeID)
 	})
 }
 
@@ -170,7 +170,7 @@ func (s *Service) releaseKeyHolder(ctx context.Context, now time.Time, nodeID, r
 		if _, err := t.Exec(dropNodeReplicasQuery, nodeID); err != nil || revoked == "" {
 			return err
 		}
-		_, err := t.Audit(store.ActionReplicaRevoked, store.NodeSubject(nodeID), db.Detail{"login": revoked})
+		_, err := t.Audit(ActionReplicaRevoked, store.NodeSubject(nodeID), db.Detail{"login": revoked})
 		return err
 	})
 }
@@ -216,4 +216,66 @@ func (s *Service) collectKeyHolders(ctx context.Context, scrape metrics.Scrape) 
 	}
 	delete(counts, string(api.HolderReleased))
 	metrics.AddCounts(scrape, keyHoldersGauge, counts, string(api.HolderAllowed), string(api.HolderInstalled), string(api.HolderLeaving), string(api.HolderRevoking), "exposed")
+}
+
+var (
+	getKeyHolderQuery = db.Define("key-holders/get", store.SelectKeyHolders+store.NodeNameOf("h.node_id")+` FROM key_holders h WHERE h.node_id = $1`)
+	putKeyHolderQuery = db.Define("key-holders/put", `
+INSERT INTO key_holders (node_id, state, changed_at, changed_by, replica_id, login, exposed_key) VALUES ($1, $2, $3, $4, $5, $6, '')
+ON CONFLICT (node_id) DO UPDATE SET state = $2, changed_at = $3, changed_by = $4, replica_id = $5, login = $6`)
+	// DetachReplicasQuery removes replica $1, or every replica for "", from its node's row.
+	DetachReplicasQuery = db.Define("key-holders/detach", `UPDATE key_holders SET replica_id = '' WHERE node_id > '' AND (replica_id = $1 OR $1 = '')`)
+)
+
+// Audit actions for key holders.
+const (
+	ActionAllowReplica     = "allow_replica"
+	ActionDenyReplica      = "deny_replica"
+	ActionDeliverMasterKey = "deliver_master_key"
+	ActionReplicaRevoked   = "replica_revoked"
+	ActionMasterKeyExposed = "master_key_exposed"
+)
+
+// FindKeyHolder returns a node's row. Its state is empty if there is none.
+func FindKeyHolder(from db.Querier, nodeID string) (store.KeyHolder, error) {
+	all, err := store.QueryKeyHolders(from, getKeyHolderQuery, nodeID)
+	if len(all) == 0 {
+		return store.KeyHolder{KeyHolder: api.KeyHolder{NodeID: nodeID}}, err
+	}
+	return all[0], err
+}
+
+// PutKeyHolder stores a node's row.
+func PutKeyHolder(t *store.Tx, h store.KeyHolder) error {
+	_, err := t.Exec(putKeyHolderQuery, h.NodeID, string(h.State), db.Micros(h.ChangedAt), h.ChangedBy, h.ReplicaID, h.Login)
+	return err
+}
+
+// SetKeyHolderState stores h with a new state, and audits that as action.
+func SetKeyHolderState(t *store.Tx, h store.KeyHolder, state api.HolderState, action string, d db.Detail) error {
+	h.State, h.ChangedAt, h.ChangedBy = state, t.Now, t.Caller.String()
+	if err := PutKeyHolder(t, h); err != nil {
+		return err
+	}
+	_, err := t.Audit(action, store.NodeSubject(h.NodeID), d)
+	return err
+}
+
+// DenyKeyHolder ends a node's permission to run a replica, and reports whether it had that.
+func DenyKeyHolder(t *store.Tx, nodeID string) (bool, error) {
+	h, err := FindKeyHolder(t, nodeID)
+	if err != nil || h.State != api.HolderAllowed && h.State != api.HolderInstalled {
+		return false, err
+	}
+	return true, SetKeyHolderState(t, h, api.HolderLeaving, ActionDenyReplica, nil)
+}
+
+// EndKeyHolder starts revoking the database access of a node that has the master key, and asks
+// for a rotation. It does nothing for any other node.
+func EndKeyHolder(t *store.Tx, nodeID string) error {
+	h, err := FindKeyHolder(t, nodeID)
+	if err != nil || h.State == "" || !h.Holds() {
+		return err
+	}
+	return SetKeyHolderState(t, h, api.HolderRevoking, ActionMasterKeyExposed, db.Detail{"next": "muster master-key rotate"})
 }

@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/replicas"
 	"muster.internal/internal/control/store"
 )
 
@@ -81,7 +82,7 @@ func findLayoutUnder(s *store.Store, from db.Querier, now time.Time, target *api
 	if !s.Shared() {
 		return p, nil
 	}
-	all, err := store.FindReplicas(from, now)
+	all, err := replicas.FindReplicas(from, now)
 	for _, r := range all {
 		if r.Status == api.ReplicaRunning && r.ID != s.Self.ReplicaID {
 			p.replicas = append(p.replicas, r.NodeID)
@@ -92,12 +93,10 @@ func findLayoutUnder(s *store.Store, from db.Querier, now time.Time, target *api
 }
 
 // readLayout returns the current layout, outside any write.
-func (s *Service) readLayout(ctx context.Context, now time.Time) (p layout, err error) {
-	err = s.Read(ctx, "finding the control plane's nodes", func(r *db.ReadTx) (err error) {
-		p, err = findLayout(s.Store, r, now)
-		return err
+func (s *Service) readLayout(ctx context.Context, now time.Time) (layout, error) {
+	return db.Load(ctx, s.Read, "finding the control plane's nodes", func(r *db.ReadTx) (layout, error) {
+		return findLayout(s.Store, r, now)
 	})
-	return p, err
 }
 
 // eachPlacement visits the declared placements of the module versions that match.

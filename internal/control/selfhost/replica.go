@@ -53,7 +53,7 @@ func replicaStays(t *store.Tx, p *layout, nodeID string) (stays bool, err error)
 	if err != nil || !staysInFleet(n) {
 		return false, err
 	}
-	h, err := store.FindKeyHolder(t, nodeID)
+	h, err := FindKeyHolder(t, nodeID)
 	if err != nil {
 		return false, err
 	}

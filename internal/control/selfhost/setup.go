@@ -102,10 +102,10 @@ func (s *Service) setReplicaLogin(ctx context.Context, now time.Time, by api.Cal
 		if h.Login == "" {
 			h.Login = newLogin
 		}
-		if err := t.PutKeyHolder(h); err != nil {
+		if err := PutKeyHolder(t, h); err != nil {
 			return err
 		}
-		if _, err := t.Audit(store.ActionDeliverMasterKey, store.NodeSubject(h.NodeID), db.Detail{"login": h.Login}); err != nil {
+		if _, err := t.Audit(ActionDeliverMasterKey, store.NodeSubject(h.NodeID), db.Detail{"login": h.Login}); err != nil {
 			return err
 		}
 		login = h.Login

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
-	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/domain/status"
@@ -53,7 +53,7 @@ func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDet
 // readSnapshot reads the whole fleet. The caller must hold s.building.
 func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error) {
 	c := s.service
-	f := status.Fleet{AsOf: c.Now().UTC(), BooterSilence: store.BooterSilence, ClockStep: c.Clock.Step()}
+	f := status.Fleet{AsOf: c.Now().UTC(), BooterSilence: netboot.BooterSilence, ClockStep: c.Clock.Step()}
 	if err := s.readPlannerState(ctx, &f); err != nil {
 		return nil, err
 	}

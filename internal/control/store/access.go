@@ -20,19 +20,3 @@ func (t *Tx) AuditRevokedAccess(subject string, before, after []resource.Resourc
 	_, err := t.Audit(ActionRevokeAccounts, subject, db.Detail{"access": revoked})
 	return err
 }
-
-// RevokeOwnAccess takes access out of a node's own declaration, and reports whether it gave any.
-func (t *Tx) RevokeOwnAccess(nodeID string, revoked []resource.Access) (changed bool, err error) {
-	own, err := FindOwnDeclaration(t, nodeID)
-	if err != nil || !own.Found {
-		return false, err
-	}
-	d, err := t.Store.OpenOwnInEffect(own)
-	if err != nil {
-		return false, err
-	}
-	if d.Resources, changed = blueprint.WithoutAccess(d.Resources, revoked); !changed {
-		return false, nil
-	}
-	return true, t.PutOwnDeclaration(own, d)
-}

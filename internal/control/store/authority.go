@@ -1,11 +1,9 @@
 package store
 
 import (
-	"context"
 	"fmt"
 	"time"
 
-	"muster.internal/api"
 	"muster.internal/internal/control/db"
 )
 
@@ -25,16 +23,7 @@ type Authority struct {
 
 func authorityOwner(generation int64) string { return fmt.Sprint("authority/", generation) }
 
-// Authorities returns every generation of the CA, oldest first.
-func (s *Store) Authorities(ctx context.Context) (all []Authority, err error) {
-	err = s.Read(ctx, "reading the CA", func(r *db.ReadTx) (err error) {
-		all, err = s.readAuthorities(r)
-		return err
-	})
-	return all, err
-}
-
-func (s *Store) readAuthorities(q db.Querier) (all []Authority, err error) {
+func (s *Store) ReadAuthorities(q db.Querier) (all []Authority, err error) {
 	err = q.Each(listAuthoritiesQuery, nil, func(scan func(...any) error) error {
 		var a Authority
 		var sealed []byte
@@ -51,18 +40,7 @@ func (s *Store) readAuthorities(q db.Querier) (all []Authority, err error) {
 	return all, err
 }
 
-// AddFirstAuthority stores the CA, unless the database has one. Of several replicas that start
-// together, the first wins. It is not audited.
-func (s *Store) AddFirstAuthority(ctx context.Context, now time.Time, a Authority) error {
-	return s.Write(ctx, "storing the CA", now, api.SystemCaller, func(t *Tx) error {
-		if all, err := s.readAuthorities(t); err != nil || len(all) > 0 {
-			return err
-		}
-		return t.addAuthority(a)
-	})
-}
-
-func (t *Tx) addAuthority(a Authority) error {
+func (t *Tx) AddAuthority(a Authority) error {
 	sealed, err := t.sealKey(a.Key, authorityOwner(a.Generation))
 	if err != nil {
 		return err
@@ -74,7 +52,7 @@ func (t *Tx) addAuthority(a Authority) error {
 // replaceLostAuthority adds a generation of the CA if the key of the newest cannot be
 // decrypted, and reports whether it did. The older generations stay trusted.
 func (t *Tx) replaceLostAuthority(create func(generation int64) (Authority, error)) (bool, error) {
-	all, err := t.Store.readAuthorities(t)
+	all, err := t.Store.ReadAuthorities(t)
 	if err != nil || len(all) == 0 || all[len(all)-1].Key != nil {
 		return false, err
 	}
@@ -82,5 +60,5 @@ func (t *Tx) replaceLostAuthority(create func(generation int64) (Authority, erro
 	if err != nil {
 		return false, err
 	}
-	return true, t.addAuthority(a)
+	return true, t.AddAuthority(a)
 }

@@ -8,12 +8,12 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-var allBootersQuery = db.Define("booters/list", `SELECT document, last_seen FROM booters ORDER BY name`)
+var AllBootersQuery = db.Define("booters/list", `SELECT document, last_seen FROM booters ORDER BY name`)
 
 // FindBooters returns the latest status of every booter, sorted by name.
 func FindBooters(from db.Querier) ([]api.BooterStatus, error) {
 	all := []api.BooterStatus{}
-	err := from.Each(allBootersQuery, nil, func(scan func(...any) error) error {
+	err := from.Each(AllBootersQuery, nil, func(scan func(...any) error) error {
 		var document string
 		var seen int64
 		var b api.BooterStatus

@@ -23,10 +23,6 @@ INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 25)+`
 UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase) = (`+Placeholders(2, 25)+`)
 WHERE mac = $1 AND state = $26 AND seq = $27`)
-	touchRecordQuery = db.Define("boot-records/seen", `
-UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1`)
-
-	reservedAddressesQuery = db.Define("boot-records/addresses", `SELECT address FROM boot_records WHERE address <> ''`)
 )
 
 // BootRecord is a boot record, or a placeholder with state lifecycle.Unseen for a NIC that
@@ -36,7 +32,7 @@ type BootRecord struct {
 	StoredState api.BootState // stored state; lifecycle.Unseen if there is no row
 	StoredSeq   int64
 	ProbeSince  *time.Time
-	origin      string // the booter that first saw the NIC
+	Origin      string // the booter that first saw the NIC
 	Touched     bool   // an operator created or modified the record
 }
 
@@ -44,9 +40,9 @@ func newRecord(mac string) *BootRecord {
 	return &BootRecord{BootRecord: api.BootRecord{MAC: mac, State: lifecycle.Unseen, Mode: api.NormalMode}}
 }
 
-// lifecycleState returns the boot record's lifecycle state relative to the machine with
+// LifecycleState returns the boot record's lifecycle state relative to the machine with
 // the given UUID.
-func (r *BootRecord) lifecycleState(uuid string) lifecycle.Boot {
+func (r *BootRecord) LifecycleState(uuid string) lifecycle.Boot {
 	b := lifecycle.Boot{State: r.State, Mode: r.Mode}
 	switch {
 	case r.ServerUUID == "":
@@ -98,7 +94,7 @@ func (r *BootRecord) rowValues() ([]any, error) {
 	return []any{
 		r.MAC, r.Seq, string(r.State), string(r.Mode), db.NullableMicros(r.RescueUntil), r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
 		string(list), db.NullableMicros(r.ProbeSince), r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, db.NullableMicros(r.FirstSeen), db.NullableMicros(r.LastSeen), r.Note,
-		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.origin, boolToInt(r.Touched), boolToInt(r.Erase),
+		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.Origin, boolToInt(r.Touched), boolToInt(r.Erase),
 	}, nil
 }
 
@@ -112,7 +108,7 @@ func ScanBootRecord(scan func(...any) error) (*BootRecord, error) {
 	err := scan(
 		&r.MAC, &r.Seq, &r.State, &r.Mode, &rescue, &r.ServerUUID, &r.Network, &r.Address, &networking, &piName, &piDigest,
 		&args, &probe, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance, &first, &last, &r.Note,
-		&r.AssignedUUID, &awaits, &r.origin, &touched, &erase,
+		&r.AssignedUUID, &awaits, &r.Origin, &touched, &erase,
 	)
 	if err != nil {
 		return nil, err
@@ -213,30 +209,4 @@ func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.Im
 	if next.Probe == lifecycle.ProbeOff {
 		r.ProbeSince = nil
 	}
-}
-
-// ParseMAC validates a MAC address and returns its canonical form.
-func ParseMAC(mac string) (string, error) {
-	c, err := api.ParseMAC(mac)
-	if err != nil {
-		return "", api.Invalid("mac", "%v", err)
-	}
-	return c, nil
-}
-
-// LoadMachineByMAC loads the machine that a boot record belongs to and returns the record's
-// index in it. The rules for a record's events may depend on its machine.
-func (t *Tx) LoadMachineByMAC(mac string) (*Machine, int, error) {
-	r, err := FindBootRecord(t, mac)
-	if err != nil {
-		return nil, 0, err
-	}
-	if r.ServerUUID == "" {
-		return &Machine{Registration: &Registration{}, BootRecords: []*BootRecord{r}}, 0, nil
-	}
-	m, err := t.LoadMachine(r.ServerUUID, mac)
-	if err != nil {
-		return nil, 0, err
-	}
-	return m, m.BootRecordIndex(mac), nil
 }

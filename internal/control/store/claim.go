@@ -13,7 +13,6 @@ const SelectClaims = `SELECT ` + ClaimColumns + ` FROM claims c`
 
 var (
 	setClaimQuery     = db.Define("claims/set", `UPDATE claims SET state = $2, since = $3, state_reason = $4, ended = $5 WHERE claim_id = $1 AND state = $6`)
-	LiveClaimsQuery   = db.Define("claims/live", SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
 	NodeClaimsQuery   = db.Define("claims/of", SelectClaims+` WHERE c.node_id = $1 ORDER BY c.created_at, c.claim_id`)
 	nodePolicyQuery   = db.Define("claims/node", `SELECT policy, state FROM nodes WHERE node_id = $1`)
 	diskPoliciesQuery = db.Define("claims/disks", `SELECT disk_id, policy, state FROM disks WHERE node_id = $1`)

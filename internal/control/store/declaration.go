@@ -164,19 +164,6 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, c ComposedDeclaration, o 
 	return out, err
 }
 
-// FindActiveNode returns a node, or the error of CheckNodeActive.
-func (t *Tx) FindActiveNode(nodeID string) (api.Node, error) {
-	n, err := FindNodeByID(t, nodeID)
-	if err != nil || n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
-		return n, err
-	}
-	m, err := t.LoadMachineByNode(nodeID) // only the error needs the rest of the machine
-	if err != nil {
-		return n, err
-	}
-	return n, m.CheckNodeActive()
-}
-
 // CheckNodeActive returns an error if the machine's node is expunged or decommissioned, and so can
 // no longer be configured.
 func (m *Machine) CheckNodeActive() error {

@@ -34,13 +34,8 @@ func ScanErasure(scan func(...any) error) (e api.Erasure, err error) {
 	return e, err
 }
 
-func findErasures(from db.Querier, q *db.Query, args ...any) (all []api.Erasure, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		e, err := ScanErasure(scan)
-		all = append(all, e)
-		return err
-	})
-	return all, err
+func findErasures(from db.Querier, q *db.Query, args ...any) ([]api.Erasure, error) {
+	return db.Collect(from, q, args, ScanErasure)
 }
 
 // FindErasure returns an erasure, or a not-found error.

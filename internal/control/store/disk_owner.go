@@ -2,11 +2,9 @@ package store
 
 import (
 	"fmt"
-	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/domain/disklayout"
 )
 
 var disksInServiceQuery = db.DefineLookup("disks/in-service", `SELECT `+NodeNameOf("disks.node_id")+`, `+DiskColumns+`
@@ -21,13 +19,8 @@ func ScanNamedDisk(scan func(...any) error) (api.NodeDisk, error) {
 }
 
 // FindNodeDisks returns a node's current and former disks, oldest first.
-func FindNodeDisks(from db.Querier, nodeID string) (all []api.NodeDisk, err error) {
-	err = from.Each(NodeDisksQuery, []any{nodeID}, func(scan func(...any) error) error {
-		d, err := ScanNodeDisk(scan)
-		all = append(all, d)
-		return err
-	})
-	return all, err
+func FindNodeDisks(from db.Querier, nodeID string) ([]api.NodeDisk, error) {
+	return db.Collect(from, NodeDisksQuery, []any{nodeID}, ScanNodeDisk)
 }
 
 // DisksInService holds disks that are in service anywhere in the fleet, by identity.
@@ -75,22 +68,4 @@ func DescribeMisplaced(k api.NodeDisk) string {
 		whose = fmt.Sprintf("it is the missing disk %s of node %s", k.Title(), node)
 	}
 	return whose + "; put it back, or expunge it there if its data is no longer needed"
-}
-
-// FindReservedDisks returns the surveyed disks of a machine that its setup must not use,
-// because they belong to another node.
-func FindReservedDisks(r *db.ReadTx, m *Machine) (reserved []api.UnusedDisk, err error) {
-	fleet, err := FindDisksInService(r, m.Registration.Disks...)
-	for _, d := range m.Registration.Disks {
-		k, found := fleet.Elsewhere(d, m.Node.ID)
-		if !found || slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Stamp == m.UUID }) {
-			continue
-		}
-		// A node that is down reports no disk as missing, so the contents decide. Virtual
-		// machines may have equal serial numbers on different disks.
-		if k.MissingSince != nil || k.Member && (disklayout.HoldsPool(d) || disklayout.HoldsSeed(d)) || !k.Member && len(d.Contents) > 0 {
-			reserved = append(reserved, api.UnusedDisk{Disk: d, Reason: DescribeMisplaced(k)})
-		}
-	}
-	return reserved, err
 }

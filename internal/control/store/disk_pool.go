@@ -8,17 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/domain/inventory"
 )
-
-// PoolFromProfile returns the pool in an agent's profile, or nil.
-func PoolFromProfile(profile api.Profile) *inventory.Pool {
-	var decoded inventory.Profile
-	if json.Unmarshal(profile.Profile, &decoded) != nil {
-		return nil
-	}
-	return decoded.Pool
-}
 
 // FindPoolMembers returns the current and former members of a node's pool.
 func FindPoolMembers(from db.Querier, nodeID string) (all []api.NodeDisk, err error) {

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"errors"
 	"fmt"
 
 	"muster.internal/api"
@@ -32,25 +31,6 @@ func (m *Machine) EnrollmentOutcome(named bool) api.EnrollmentOutcome {
 		}
 	}
 	return c
-}
-
-// SuggestReenrollment adds the next steps to the rejection of a machine that tries to enroll
-// although muster already knows it.
-func (m *Machine) SuggestReenrollment(err error) error {
-	var p *api.Problem
-	if !errors.As(err, &p) || p.Code != api.CodeConflict {
-		return err
-	}
-	switch m.StoredState {
-	case api.Approved:
-		p.Detail += ": " + m.EnrollmentOutcome(false).Reason
-	case api.AwaitingSetup:
-		p.Detail += ": it announced itself on the boot bus. To install it, run muster registration approve-setup " + m.UUID +
-			". To keep its disks, run muster registration rm " + m.UUID + ", which also stops its network boot, and enroll it again"
-	case api.SettingUp:
-		p.Detail += ": wait for its setup to end, or run muster registration cancel-setup " + m.UUID
-	}
-	return err
 }
 
 // CanEnroll reports whether the machine could enroll, meaning that it is neither approved nor

@@ -186,7 +186,7 @@ func fillAllTables(t testing.TB, s *Fixture) {
 	SetUpSite(t, s)
 	Must[bool](t)(s.Auth.CreateFirstOperator(ctx, StartTime, "ada", "correct horse battery"))
 	Must[api.Token](t)(s.Auth.LoginWithPassword(ctx, StartTime, "", api.Login{Name: "ada", Password: "correct horse battery"}))
-	MustSucceed(t, s.AddFirstAuthority(ctx, StartTime, store.Authority{Generation: 1, Certificate: []byte("a certificate"), Key: []byte("a key")}))
+	MustSucceed(t, s.Keys.AddFirstAuthority(ctx, StartTime, store.Authority{Generation: 1, Certificate: []byte("a certificate"), Key: []byte("a key")}))
 	key := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeBooter}))
 	if err := s.Netboot.AuthorizeBooter(ctx, StartTime, api.Caller{KeyID: key.ID, Scope: key.Scope}, "b1"); err != nil {
 		t.Fatal(err)
@@ -268,7 +268,7 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 	if err := s.Delivery.SaveLogExcerpts(ctx, StartTime, node, delivery.HealthExcerpts, delivery.LogExcerpts{"p1": {"db: out of memory"}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.SaveReplica(ctx, api.Replica{ID: "r1", Host: "cp1", URL: "https://cp1:8443", Version: "1", StartedAt: StartTime, LastSeen: StartTime}); err != nil {
+	if err := s.Replicas.SaveReplica(ctx, api.Replica{ID: "r1", Host: "cp1", URL: "https://cp1:8443", Version: "1", StartedAt: StartTime, LastSeen: StartTime}); err != nil {
 		t.Fatal(err)
 	}
 	ExecSQL(t, s, `INSERT INTO key_holders VALUES ('`+node+`', 'allowed', 1, 'operator:admin', '', '', '')`)

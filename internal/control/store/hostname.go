@@ -41,8 +41,8 @@ func (o *HostnameOwner) Describe() string {
 	return fmt.Sprintf("belongs to machine %s, which is being set up", o.ServerUUID)
 }
 
-// isRowOf reports whether the owner is an unclaimed imported row that describes the machine.
-func (o *HostnameOwner) isRowOf(r *Registration) bool {
+// IsRowOf reports whether the owner is an unclaimed imported row that describes the machine.
+func (o *HostnameOwner) IsRowOf(r *Registration) bool {
 	x := o.Expected
 	return x != nil && x.ServerUUID == "" && inventory.MatchExpected(x.ExpectedRow, inventory.Evidence{Serial: r.Serial, MACs: r.MACs}).Outcome != inventory.New
 }
@@ -51,7 +51,7 @@ func (o *HostnameOwner) isRowOf(r *Registration) bool {
 // ignored. The name that an unapproved machine reports does not count, because anyone on the
 // boot network can send one.
 func FindHostnameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
-	o, err := findNameOwner(from, hostname, uuid)
+	o, err := FindNameOwner(from, hostname, uuid)
 	if err != nil || o != nil {
 		return o, err
 	}
@@ -62,9 +62,9 @@ func FindHostnameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, 
 	return nil, nil
 }
 
-// findNameOwner is like FindHostnameOwner, but ignores serial numbers, which the blades of a
+// FindNameOwner is like FindHostnameOwner, but ignores serial numbers, which the blades of a
 // chassis may share.
-func findNameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
+func FindNameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
 	name, o := inventory.Hostname(hostname), new(HostnameOwner)
 	if name == "" {
 		return nil, nil
@@ -126,9 +126,9 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
 		return nil
 	}
 	if !m.HasLiveNode() { // a serial number selects a node too; its first refresh shows this one to an admin
-		if owner, err := findNameOwner(t, r.Serial, m.UUID); err != nil {
+		if owner, err := FindNameOwner(t, r.Serial, m.UUID); err != nil {
 			return err
-		} else if owner != nil && !owner.isRowOf(r) {
+		} else if owner != nil && !owner.IsRowOf(r) {
 			r.Serial = ""
 		}
 	}
@@ -141,7 +141,7 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
 		return err
 	}
 	// A machine is matched to its row only after its registration has been saved.
-	if !r.admitted && owner.isRowOf(r) {
+	if !r.admitted && owner.IsRowOf(r) {
 		return nil
 	}
 	for attempt := 0; current == ""; attempt++ {

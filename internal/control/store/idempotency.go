@@ -97,12 +97,10 @@ func (s *Store) findUse(r db.Querier, now time.Time, k *IdempotencyKey, keys []L
 }
 
 // IdempotencyKeyUse returns the use of a key, or nil if it is unused or has expired.
-func (s *Store) IdempotencyKeyUse(ctx context.Context, now time.Time, k *IdempotencyKey) (use *IdempotencyKeyUse, err error) {
-	err = s.Read(ctx, "looking up an idempotency key", func(r *db.ReadTx) error {
-		use, err = s.findUse(r, now, k, s.Vault.LookupKeys(now))
-		return err
+func (s *Store) IdempotencyKeyUse(ctx context.Context, now time.Time, k *IdempotencyKey) (*IdempotencyKeyUse, error) {
+	return db.Load(ctx, s.Read, "looking up an idempotency key", func(r *db.ReadTx) (*IdempotencyKeyUse, error) {
+		return s.findUse(r, now, k, s.Vault.LookupKeys(now))
 	})
-	return use, err
 }
 
 // writeOnce runs f and records the idempotency key that is bound to ctx, if any. Work that a

@@ -8,7 +8,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/image"
 )
 
 var (
@@ -127,18 +126,4 @@ func (m *Machine) CheckPoolImportable(field string, image api.Image) error {
 			image.Name, cmp.Or(m.Registration.Serial, m.UUID), reason)
 	}
 	return nil
-}
-
-// ImageBlobs returns the digests that manifests refer to, each with the name of one such
-// image. Superseded manifests count, because machines may still boot them.
-func ImageBlobs(from db.Querier) (map[string]string, error) {
-	used := map[string]string{}
-	err := from.Each(StoredImagesQuery, nil, func(scan func(...any) error) error {
-		i, err := ScanImage(scan)
-		for _, f := range image.Files(i) {
-			used[f.Digest] = i.Name
-		}
-		return err
-	})
-	return used, err
 }

@@ -33,12 +33,10 @@ func findMasterKeyRow(from db.Querier, q *db.Query) (row masterKeyRow, err error
 	return row, err
 }
 
-func (s *Store) readMasterKeyRow(ctx context.Context) (row masterKeyRow, err error) {
-	err = s.Read(ctx, "verifying the master key", func(r *db.ReadTx) (err error) {
-		row, err = findMasterKeyRow(r, getMasterKeyQuery)
-		return err
+func (s *Store) readMasterKeyRow(ctx context.Context) (masterKeyRow, error) {
+	return db.Load(ctx, s.Read, "verifying the master key", func(r *db.ReadTx) (masterKeyRow, error) {
+		return findMasterKeyRow(r, getMasterKeyQuery)
 	})
-	return row, err
 }
 
 // A replacedKey is what remains of a master key after a rotation. It decrypts no stored value.

@@ -126,7 +126,7 @@ func pagedLists(t testing.TB, s *Fixture) []pagedList {
 		{name: "unadopted machines", fetch: fetcher(t, s.Hardware.UnadoptedMachines, func(p paging) api.UnadoptedMachineFilter { return api.UnadoptedMachineFilter{Paging: p} }), sources: registrations},
 		{name: "unadopted machines in conflict", fetch: fetcher(t, s.Hardware.UnadoptedMachines, func(p paging) api.UnadoptedMachineFilter { return api.UnadoptedMachineFilter{Paging: p} }),
 			sources: one("machines", "state = 'known'", "machine_id", set{"state": "'conflict'", "server_uuid": "''", "incumbent": "id", "uuid_key": "id"})},
-		{name: "machines", fetch: fetcher(t, s.Machines, func(p paging) api.MachineFilter { return api.MachineFilter{Paging: p} }),
+		{name: "machines", fetch: fetcher(t, s.Registration.Machines, func(p paging) api.MachineFilter { return api.MachineFilter{Paging: p} }),
 			sources: one("machines", "state = 'known'", "machine_id", set{"server_uuid": "id"})},
 		{name: "expected machines", fetch: fetcher(t, s.Registration.ExpectedMachines, func(p paging) api.ExpectedMachineFilter { return api.ExpectedMachineFilter{Paging: p} }),
 			sources: append(one("expected_machines", "server_uuid = ''", "expected_id", set{"imported_at": "at"}), rowSource{"expected_evidence", "kind = 'mac'", "expected_id", set{"value": "id"}})},
@@ -340,7 +340,7 @@ func TestListFilters(t *testing.T) {
 		registrations(api.RegistrationFilter{Name: first}, "SER0001")
 		registrations(api.RegistrationFilter{State: api.Pending, Search: "standard"}, "SER0003")
 		wantListed(t, s.Hardware.UnadoptedMachines, func(m api.UnadoptedMachine) string { return m.Serial })(api.UnadoptedMachineFilter{Search: "ser000"}, "SER0002", "SER0003")
-		wantListed(t, s.Machines, func(m api.Machine) string { return m.Serial })(api.MachineFilter{State: api.MachineKnown, Search: "00:00:04"}, "SER0004")
+		wantListed(t, s.Registration.Machines, func(m api.Machine) string { return m.Serial })(api.MachineFilter{State: api.MachineKnown, Search: "00:00:04"}, "SER0004")
 
 		expected := wantListed(t, s.Registration.ExpectedMachines, func(x api.ExpectedMachine) string { return x.Hostname })
 		expected(api.ExpectedMachineFilter{Unmatched: true}, "web9")

@@ -119,7 +119,7 @@ func (m *Machine) State() lifecycle.State {
 		s.Image = lifecycle.Assigned
 	}
 	for _, r := range m.BootRecords {
-		s.Boots = append(s.Boots, r.lifecycleState(m.UUID))
+		s.Boots = append(s.Boots, r.LifecycleState(m.UUID))
 	}
 	for _, d := range m.Disks {
 		s.Disks = append(s.Disks, lifecycle.Disk{Policy: d.Policy, State: d.State, Planned: d.planned != nil})
@@ -302,4 +302,5 @@ func (t *Tx) DeleteCredentials(uuid string) error {
 }
 
 func RegistrationSubject(uuid string) string { return "registration/" + uuid }
-func BootRecordSubject(mac string) string    { return "boot-record/" + mac }
+
+func BootRecordSubject(mac string) string { return "boot-record/" + mac }

@@ -139,13 +139,8 @@ func FindExpectedByEvidence(from db.Querier, machineID string) ([]api.ExpectedMa
 }
 
 // FindExpected returns the expected machines that q selects.
-func FindExpected(from db.Querier, q *db.Query, args ...any) (all []api.ExpectedMachine, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		x, err := ScanExpected(scan)
-		all = append(all, x)
-		return err
-	})
-	return all, err
+func FindExpected(from db.Querier, q *db.Query, args ...any) ([]api.ExpectedMachine, error) {
+	return db.Collect(from, q, args, ScanExpected)
 }
 
 // ScanExpected reads a row of ExpectedColumns.

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -132,26 +131,6 @@ func FindHardware(from db.Querier, q *db.Query, args ...any) (*api.Machine, erro
 		return nil, err
 	}
 	return &ms[0], nil
-}
-
-var (
-	machineList = db.DefineList(&db.List{Name: "machines/list", Key: []db.Key{db.TextKey("machine_id")},
-		Select: `SELECT ` + HardwareColumns + `, note FROM machines`})
-)
-
-// Machines returns one page of registered and conflicting machines.
-func (s *Store) Machines(ctx context.Context, f api.MachineFilter) (api.Page[api.Machine], error) {
-	q := machineList.Page(f.Paging)
-	if f.State == api.MachineConflict {
-		q.Where("state = 'conflict'") // a literal, for the partial index
-	} else {
-		db.EqualOneOf(q, "state", "state", f.State, api.MachineStates)
-	}
-	q.Search(f.Search, "machine_id", "server_uuid", "uuid", "serial", "product", "macs")
-	return db.QueryPage(ctx, s.DB, "listing machines", q, func(scan func(...any) error) (api.Machine, error) {
-		m, _, err := ScanHardware(scan)
-		return m, err
-	})
 }
 
 func MachineNotFound(id string) error {

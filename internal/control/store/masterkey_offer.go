@@ -105,7 +105,7 @@ func (s *Store) AcceptMasterKey(ctx context.Context, identity *age.X25519Identit
 			}
 		}
 	}
-	return s.writeBookkeeping(ctx, "accepting a master key", setRecipientQuery, s.Self.ReplicaID, own, offer)
+	return s.WriteBookkeeping(ctx, "accepting a master key", setRecipientQuery, s.Self.ReplicaID, own, offer)
 }
 
 // NeededMasterKeys returns those of keys that the database uses or may come to use.

@@ -1,21 +1,9 @@
 package store
 
 import (
-	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/inventory"
 )
-
-// BootImage returns the image that the machine boots: that of its enrolled boot records,
-// which an operator may have changed, or else the one pinned at setup.
-func (m *Machine) BootImage() *api.ImageRef {
-	for _, r := range m.BootRecords {
-		if r.State == api.Enrolled && r.ServerUUID == m.UUID && r.AssignedImage != nil {
-			return r.AssignedImage
-		}
-	}
-	return m.Registration.AssignedImage
-}
 
 // RecordIdentityAnomaly stores a registered machine's identity anomaly. A duplicate NIC anomaly
 // clears when the machine stops reporting the NIC; other anomalies need an operator.

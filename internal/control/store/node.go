@@ -15,15 +15,14 @@ import (
 const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir, note,
  fence, fence_since, fenced_at, fenced_by, fence_reason,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
- COALESCE((SELECT r.state FROM registrations r WHERE ` + heldCondition + `), '')`
+ COALESCE((SELECT r.state FROM registrations r WHERE ` + HeldCondition + `), '')`
 
-// heldCondition is the SQL condition that joins a node to its registration r when that
+// HeldCondition is the SQL condition that joins a node to its registration r when that
 // registration is pending or disabled, which prevents the node from serving.
-const heldCondition = `r.server_uuid = nodes.server_uuid AND r.state IN ('pending', 'disabled') AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
+const HeldCondition = `r.server_uuid = nodes.server_uuid AND r.state IN ('pending', 'disabled') AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
 
 var (
 	nodesByMachineQuery = db.Define("nodes/machine", `SELECT `+NodeColumns+` FROM nodes WHERE server_uuid = $1 ORDER BY created_at`)
-	heldNodesQuery      = db.Define("nodes/held", `SELECT nodes.node_id, r.state FROM registrations r JOIN nodes ON `+heldCondition)
 	addNodeQuery        = db.Define("nodes/add", `
 INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 	setNodeQuery = db.Define("nodes/set", `
@@ -122,32 +121,6 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	return t.applyImportedLabels(n.ServerUUID)
 }
 
-// HeldNodes maps the ID of each node whose registration is pending or disabled to that
-// state. There are few, regardless of fleet size.
-type HeldNodes map[string]api.RegistrationState
-
-// FindHeldNodes returns the nodes whose registration is pending or disabled, with that
-// state.
-func FindHeldNodes(from db.Querier) (HeldNodes, error) {
-	all := HeldNodes{}
-	err := from.Each(heldNodesQuery, nil, func(scan func(...any) error) error {
-		var id string
-		var state api.RegistrationState
-		err := scan(&id, &state)
-		all[id] = state
-		return err
-	})
-	return all, err
-}
-
-// Mark sets NodeHeld on a placement that has not ended.
-func (h HeldNodes) Mark(p api.PlacementRecord) api.PlacementRecord {
-	if !PlacementEnded(p.State) {
-		p.NodeHeld = h[p.NodeID]
-	}
-	return p
-}
-
 func NodeSubject(id string) string { return "node/" + id }
 
 // LoadMachineByNode loads a node's machine. It fails if the machine has since become a different
@@ -232,11 +205,6 @@ var NodeByIDQuery = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WH
 func NodeNameOf(column string) string {
 	return `COALESCE((SELECT COALESCE(NULLIF(n.hostname, ''), (SELECT r.serial FROM registrations r WHERE r.server_uuid = n.server_uuid))
  FROM nodes n WHERE n.node_id = ` + column + `), '')`
-}
-
-// NodeHeldOf returns SQL for api.Node.Held of the node whose ID is in column.
-func NodeHeldOf(column string) string {
-	return `COALESCE((SELECT (SELECT r.state FROM registrations r WHERE ` + heldCondition + `) FROM nodes WHERE nodes.node_id = ` + column + `), '')`
 }
 
 // SwappedUUID returns SQL for api.SwapUUID of a column.

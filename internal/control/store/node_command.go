@@ -1,8 +1,6 @@
 package store
 
 import (
-	"time"
-
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 )
@@ -38,17 +36,14 @@ func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePo
 }
 
 // FindCommands returns the commands that q selects for a node.
-func FindCommands(from db.Querier, q *db.Query, nodeID string) (all []api.NodeCommand, err error) {
-	err = from.Each(q, []any{nodeID}, func(scan func(...any) error) error {
-		var o api.NodeCommand
+func FindCommands(from db.Querier, q *db.Query, nodeID string) ([]api.NodeCommand, error) {
+	return db.Collect(from, q, []any{nodeID}, func(scan func(...any) error) (o api.NodeCommand, err error) {
 		var requestedAt int64
 		var deliveredAt *int64
-		err := scan(&o.Kind, &requestedAt, &o.RequestedBy, &deliveredAt)
+		err = scan(&o.Kind, &requestedAt, &o.RequestedBy, &deliveredAt)
 		o.RequestedAt, o.DeliveredAt = db.FromMicros(requestedAt), db.FromNullableMicros(deliveredAt)
-		all = append(all, o)
-		return err
+		return o, err
 	})
-	return all, err
 }
 
 // FindCommand returns a node's queued command of the given kind, or nil.
@@ -60,30 +55,6 @@ func FindCommand(from db.Querier, nodeID string, kind api.CommandKind) (*api.Nod
 		}
 	}
 	return nil, err
-}
-
-// CheckResumable rejects resuming a node whose agent has already received a retire command.
-// Otherwise it cancels undelivered retire and drained reboot commands.
-func (t *Tx) CheckResumable(n api.Node) error {
-	nodeID := n.ID
-	if drain, err := FindCommand(t, nodeID, api.CommandRebootDrained); err != nil {
-		return err
-	} else if drain != nil && drain.DeliveredAt == nil {
-		if _, err := t.Exec(DeleteCommandQuery, nodeID, string(api.CommandRebootDrained)); err != nil {
-			return err
-		}
-	}
-	o, err := FindCommand(t, nodeID, api.CommandRetire)
-	if err != nil || o == nil {
-		return err
-	}
-	if o.DeliveredAt != nil {
-		p := api.Problemf(api.CodeConflict, "cannot resume node %s: its agent received the retire command at %s and cannot be stopped; after the removal, enroll its machine as a new node with a token", n.Title(), o.DeliveredAt.Format(time.RFC3339))
-		p.State = string(n.State)
-		return p
-	}
-	_, err = t.Exec(DeleteCommandQuery, nodeID, string(api.CommandRetire))
-	return err
 }
 
 // cancelObsoleteCommands cancels commands that no longer apply. For an expunged or decommissioned

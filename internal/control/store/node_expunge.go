@@ -25,7 +25,6 @@ INSERT INTO revoked_keys (id, secret_hash, server_uuid, revoked_at, expunged, no
 SELECT id, secret_hash, server_uuid, $2, FALSE, $3 FROM api_keys WHERE server_uuid = $1 AND server_uuid <> '' AND scope = 'agent'`)
 	markKeysExpungedQuery = db.Define("revoked-keys/expunge", `UPDATE revoked_keys SET expunged = TRUE WHERE server_uuid = $1`)
 	dropRevokedKeysQuery  = db.Define("revoked-keys/prune", `DELETE FROM revoked_keys WHERE server_uuid = $1 AND NOT expunged`)
-	getRevokedKeyQuery    = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged FROM revoked_keys WHERE id = $1`)
 	booterPositionsQuery  = db.Define("booters/followed", `SELECT name, feed_seq, last_seen FROM booters ORDER BY name`)
 )
 
@@ -113,25 +112,6 @@ func (t *Tx) Readmit(m *Machine) error {
 		return err
 	}
 	return t.SaveMachine(m, next, seq)
-}
-
-// CheckExpungedKey returns the error for an unknown key. If the key, or a certificate issued
-// for it, belonged to an expunged machine, the error reports that. Such a caller is not
-// guessing, and should stop retrying.
-func CheckExpungedKey(r db.Querier, id string, given []byte) error {
-	var hash []byte
-	var uuid string
-	var expunged bool
-	found, err := r.Get(getRevokedKeyQuery, []any{id}, &hash, &uuid, &expunged)
-	if err != nil {
-		return err
-	}
-	if given != nil && !ConstantTimeEqual(hash, given) || !found || !expunged {
-		return Unauthenticated()
-	}
-	p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; after an operator readmits the machine, register it again without the key", uuid)
-	p.Type = api.TypeExpunged
-	return p
 }
 
 // BooterConfirmations reports, for each booter, whether it has followed the change feed

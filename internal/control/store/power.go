@@ -12,15 +12,15 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// ownershipOf returns SQL for a machine's ownership, which is NULL if muster does not know it.
-func ownershipOf(uuid string) string {
+// OwnershipOf returns SQL for a machine's ownership, which is NULL if muster does not know it.
+func OwnershipOf(uuid string) string {
 	return `COALESCE((SELECT o.ownership FROM machine_ownership o WHERE o.server_uuid = ` + uuid + `),
  (SELECT CASE r.enrollment_method WHEN 'netboot' THEN 'fleet' ELSE 'shared' END FROM registrations r WHERE r.server_uuid = ` + uuid + `))`
 }
 
 // SelectBMCs reads the columns that ScanBMC expects.
 var SelectBMCs = `SELECT bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, due_at, leased_until,
- COALESCE(` + ownershipOf("bmcs.server_uuid") + `, 'fleet'),
+ COALESCE(` + OwnershipOf("bmcs.server_uuid") + `, 'fleet'),
  COALESCE((SELECT NULLIF(r.hostname, '') FROM registrations r WHERE r.server_uuid = bmcs.server_uuid),
   (SELECT x.hostname FROM expected_machines x WHERE x.expected_id = bmcs.expected_id), '')
 FROM bmcs`
@@ -33,28 +33,16 @@ INSERT INTO bmcs (bmc_id, server_uuid, expected_id, document, sealed, state, obs
 VALUES (`+Placeholders(1, 13)+`)
 ON CONFLICT (bmc_id) DO UPDATE SET server_uuid = $2, expected_id = $3, document = $4, state = $6, observed_at = $7, error = $8, failures = $9,
  operation = $10, pending = $11, due_at = $12, leased_until = $13`)
-	DeleteBMCQuery = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
-
-	ownershipQuery    = db.Define("ownership/get", `SELECT COALESCE(`+ownershipOf("$1")+`, 'shared')`)
-	PutOwnershipQuery = db.Define("ownership/put", `
-INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLICT (server_uuid) DO UPDATE SET ownership = $2`)
+	DeleteBMCQuery     = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
 	dropOwnershipQuery = db.Define("ownership/drop", `DELETE FROM machine_ownership WHERE server_uuid = $1`)
 )
 
 // Audit actions of power control.
 const (
-	ActionSetOwnership   = "set_ownership"
 	ActionRemoveBMC      = "remove_bmc"
-	ActionRequestPower   = "request_power"
 	ActionPowerSucceeded = "power_succeeded"
 	ActionPowerFailed    = "power_failed"
 )
-
-// FindOwnership returns whether a machine is fleet-owned or shared. An unknown one is shared.
-func FindOwnership(from db.Querier, uuid string) (o api.Ownership, err error) {
-	_, err = from.Get(ownershipQuery, []any{uuid}, &o)
-	return o, err
-}
 
 // A BMC is a machine's confirmed BMC, with the last observation and the latest operation.
 type BMC struct {
@@ -117,13 +105,8 @@ func ScanBMC(scan func(...any) error) (*BMC, error) {
 }
 
 // FindBMCs returns the BMCs that q selects with SelectBMCs.
-func FindBMCs(from db.Querier, q *db.Query, args ...any) (all []*BMC, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		b, err := ScanBMC(scan)
-		all = append(all, b)
-		return err
-	})
-	return all, err
+func FindBMCs(from db.Querier, q *db.Query, args ...any) ([]*BMC, error) {
+	return db.Collect(from, q, args, ScanBMC)
 }
 
 func findOneBMC(from db.Querier, q *db.Query, id string) (*BMC, error) {
@@ -170,36 +153,6 @@ func (t *Tx) RemoveBMC(b *BMC, reason string) error {
 	return t.UpdateOne(DeleteBMCQuery, b.ID)
 }
 
-// QueuePower makes o the BMC's pending operation, in place of any other, and audits it.
-func (t *Tx) QueuePower(b *BMC, o api.PowerOperation, reason string) error {
-	d := db.Detail{"operation_id": o.ID, "action": o.Action}
-	if o.Device != "" {
-		d["device"] = o.Device
-	}
-	if reason != "" {
-		d["reason"] = reason
-	}
-	if b.Operation.IsPending() {
-		d["replaces"] = b.Operation.ID
-	}
-	if _, err := t.Audit(ActionRequestPower, PowerSubject(b.MachineID()), d); err != nil {
-		return err
-	}
-	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending
-	b.Operation, b.DueAt = &o, o.StartAt
-	return t.PutBMC(b)
-}
-
-// QueueAutomaticPower queues an action that muster chose itself. It starts at once, regardless of
-// the disruption budget.
-func (t *Tx) QueueAutomaticPower(b *BMC, action api.PowerAction, reason string) error {
-	id, err := t.Store.NewUUID(t.Now.UnixMilli())
-	if err != nil {
-		return err
-	}
-	return t.QueuePower(b, api.PowerOperation{ID: id, Action: action, Force: action.CutsPower(), StartAt: t.Now}, reason)
-}
-
 // FinishPower ends the pending operation of b, which the caller saves. failure is empty if it succeeded.
 func (t *Tx) FinishPower(b *BMC, failure string) error {
 	o := b.Operation
@@ -210,25 +163,6 @@ func (t *Tx) FinishPower(b *BMC, failure string) error {
 	}
 	_, err := t.Audit(action, PowerSubject(b.MachineID()), d)
 	return err
-}
-
-// powerOffRetryInterval keeps a caller that asks on every tick from hammering a broken BMC.
-const powerOffRetryInterval = time.Minute
-
-// RequestPowerOff queues a power-off regardless of the disruption budget, in place of any other
-// action. It does nothing if the machine has no BMC that muster may use, or if such a request is
-// pending or has just failed. BMC.OffSince reports the result. Check that first, because it is
-// false while a request is pending.
-func (t *Tx) RequestPowerOff(uuid, reason string) error {
-	b, err := FindBMC(t, uuid)
-	if err != nil || !b.Controllable() {
-		return err
-	}
-	if o := b.Operation; o != nil && o.Action == api.PowerActionOff && o.Force &&
-		(o.IsPending() || o.Outcome == api.PowerFailed && t.Now.Sub(o.FinishedAt) < powerOffRetryInterval) {
-		return nil
-	}
-	return t.QueueAutomaticPower(b, api.PowerActionOff, reason)
 }
 
 // cancelFencingPowerOff cancels a pending power-off that no operator requested.
@@ -258,20 +192,6 @@ func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {
 		return cmp.Or(err, t.RemoveBMC(b, "its machine already has a BMC"))
 	}
 	b.ServerUUID = r.ServerUUID
-	return t.PutBMC(b)
-}
-
-// DetachExpectedBMC is called when an imported row is removed or describes another machine.
-// A machine that has appeared keeps its BMC.
-func (t *Tx) DetachExpectedBMC(expectedID, reason string) error {
-	b, err := FindExpectedBMC(t, expectedID)
-	if err != nil || b == nil {
-		return err
-	}
-	if b.ServerUUID == "" {
-		return t.RemoveBMC(b, reason)
-	}
-	b.ExpectedID = ""
 	return t.PutBMC(b)
 }
 

@@ -1,9 +1,6 @@
 package store
 
 import (
-	"crypto/rand"
-	"encoding/hex"
-
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
@@ -11,19 +8,13 @@ import (
 
 var (
 	getSecretQuery = db.Define("secrets/get", `SELECT version, set_at, set_by, sealed FROM secrets WHERE name = $1`)
-	putSecretQuery = db.Define("secrets/put", `
-INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
 
 	addSecretUseQuery   = db.Define("secret-uses/add", `INSERT INTO secret_uses (node_id, name) VALUES ($1, $2)`)
 	dropSecretUsesQuery = db.Define("secret-uses/drop", `DELETE FROM secret_uses WHERE node_id = $1`)
 
-	nodeSecretPinsQuery = db.Define("secret-pins/node", `SELECT name, version FROM secret_pins WHERE node_id = $1`)
-	addSecretPinQuery   = db.Define("secret-pins/add", `INSERT INTO secret_pins (node_id, name, version) VALUES ($1, $2, $3)`)
-	dropSecretPinQuery  = db.Define("secret-pins/drop", `DELETE FROM secret_pins WHERE node_id = $1 AND name = $2 AND version = $3`)
-
-	getSecretVersionQuery = db.Define("secret-versions/get", `
-SELECT sealed FROM secrets WHERE name = $1 AND version = $2 UNION ALL SELECT sealed FROM secret_versions WHERE name = $1 AND version = $2`)
+	nodeSecretPinsQuery         = db.Define("secret-pins/node", `SELECT name, version FROM secret_pins WHERE node_id = $1`)
+	addSecretPinQuery           = db.Define("secret-pins/add", `INSERT INTO secret_pins (node_id, name, version) VALUES ($1, $2, $3)`)
+	dropSecretPinQuery          = db.Define("secret-pins/drop", `DELETE FROM secret_pins WHERE node_id = $1 AND name = $2 AND version = $3`)
 	unpinnedSecretVersionsQuery = db.Define("secret-versions/unpinned", `
 SELECT v.name, v.version FROM secret_versions v WHERE NOT EXISTS (
  SELECT 1 FROM secret_pins p JOIN nodes n ON n.node_id = p.node_id
@@ -40,43 +31,6 @@ func FindSecret(from db.Querier, name string) (x api.Secret, sealed []byte, err 
 	return x, sealed, err
 }
 
-// ActionSetSecret is the audit action for a new value of a secret. The entry does not even
-// hold a hash of the value, which would let a short secret be guessed.
-const ActionSetSecret = "set_secret"
-
-// SecretOwner returns the name that a secret's encrypted values are bound to.
-func SecretOwner(name string) string { return "secret " + name }
-
-// PutSecret stores value as the version after x, and updates x.
-func (t *Tx) PutSecret(x *api.Secret, value string) error {
-	sealed, err := t.Seal([]byte(value), SecretOwner(x.Name))
-	if err != nil {
-		return err
-	}
-	x.Version, x.SetAt, x.SetBy = x.Version+1, t.Now, t.Caller.String()
-	if _, err := t.Exec(putSecretQuery, x.Name, x.Version, sealed, db.Micros(t.Now), x.SetBy); err != nil {
-		return err
-	}
-	_, err = t.Audit(ActionSetSecret, "secret/"+x.Name, db.Detail{"version": x.Version, "nodes": len(x.Nodes)})
-	return err
-}
-
-// GenerateSecrets gives a random value to each of the named secrets that does not exist.
-func (t *Tx) GenerateSecrets(names []string) error {
-	for _, name := range names {
-		x, _, err := FindSecret(t, name)
-		if err == nil && x.Version == 0 {
-			var value [32]byte
-			rand.Read(value[:]) // never fails
-			err = t.PutSecret(&x, hex.EncodeToString(value[:]))
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // CheckSecretsExist rejects references to secrets that do not exist, so that a typo is
 // reported to its author instead of failing across the fleet.
 func CheckSecretsExist(from db.Querier, names []string) error {
@@ -88,13 +42,6 @@ func CheckSecretsExist(from db.Querier, names []string) error {
 		}
 	}
 	return nil
-}
-
-// FindSecretVersion returns the encrypted value of one version of a secret, or nil if it
-// is not stored.
-func FindSecretVersion(from db.Querier, v resource.SecretVersion) (sealed []byte, err error) {
-	_, err = from.Get(getSecretVersionQuery, []any{v.Name, v.Version}, &sealed)
-	return sealed, err
 }
 
 // A SecretVersionSet is a set of versions of secrets.

@@ -38,9 +38,9 @@ func (t *Tx) UserData(m *Machine) ([]byte, error) {
 	return t.Store.Vault.Open(sealed, userDataOwner+m.UUID)
 }
 
-// checkAssignable returns an invalid problem for field if the machine's disks rule out
+// CheckAssignable returns an invalid problem for field if the machine's disks rule out
 // booting image.
-func (m *Machine) checkAssignable(field string, image api.Image) error {
+func (m *Machine) CheckAssignable(field string, image api.Image) error {
 	name := cmp.Or(m.Registration.Serial, m.UUID)
 	switch installed := m.Registration.Install() != nil; {
 	case installed && image.Digest != ImageRefOrZero(m.Registration.AssignedImage).Digest:

@@ -141,15 +141,11 @@ func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 
 // HookReceivers returns the health of the receivers of hook calls, each with the name of its module.
 // Failed counts the calls that were abandoned within Retention.
-func (s *Service) HookReceivers(ctx context.Context, now time.Time) (all []api.Webhook, err error) {
-	err = s.Read(ctx, "listing the receivers of hook calls", func(r *db.ReadTx) error {
-		all = nil
-		return r.Each(hookHealthQuery, []any{db.Micros(now.Add(-Retention))}, func(scan func(...any) error) error {
-			var w api.Webhook
-			err := scan(&w.Name, &w.Receiver, &w.Failures, &w.Error, &w.Pending, &w.Failed)
-			all = append(all, w)
-			return err
+func (s *Service) HookReceivers(ctx context.Context, now time.Time) ([]api.Webhook, error) {
+	return db.Load(ctx, s.Read, "listing the receivers of hook calls", func(r *db.ReadTx) ([]api.Webhook, error) {
+		return db.Collect(r, hookHealthQuery, []any{db.Micros(now.Add(-Retention))}, func(scan func(...any) error) (w api.Webhook, err error) {
+			err = scan(&w.Name, &w.Receiver, &w.Failures, &w.Error, &w.Pending, &w.Failed)
+			return w, err
 		})
 	})
-	return all, err
 }

@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/backoff"
 )
 
 // A failed attempt delays both its delivery and, for less time, the whole webhook. An event
@@ -39,11 +40,6 @@ UPDATE webhooks SET lease_until = 0, retry_at = $2, failures = $3, error = $4, d
 UPDATE webhook_deliveries SET state = $3, attempts = $4, retry_at = $5, attempted_at = $6, status = $7, duration_ms = $8, error = $9
 WHERE webhook = $1 AND number = $2`)
 )
-
-// backoff returns the delay after a number of failures, which doubles from first to longest.
-func backoff(failures int, first, longest time.Duration) time.Duration {
-	return min(first<<min(failures-1, 20), longest)
-}
 
 // isAhead reports whether a stored time is in the future. A time that is further ahead than
 // longest allows came from a wrong clock, and is ignored.
@@ -215,8 +211,8 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 			w.retryAt, w.Failures, w.Error, w.DeliveredAt = 0, 0, "", &t.Now
 		} else {
 			w.Failures, w.Error = w.Failures+1, api.OneLine(r.Err.Error())
-			w.retryAt = db.Micros(t.Now.Add(backoff(w.Failures, firstWebhookDelay, MaxWebhookDelay)))
-			d.RetryAt = new(t.Now.Add(backoff(d.Attempts, firstDeliveryDelay, MaxDeliveryDelay)))
+			w.retryAt = db.Micros(t.Now.Add(backoff.Delay(firstWebhookDelay, MaxWebhookDelay, w.Failures-1)))
+			d.RetryAt = new(t.Now.Add(backoff.Delay(firstDeliveryDelay, MaxDeliveryDelay, d.Attempts-1)))
 			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || d.Payload == nil && a.HookBody == nil {
 				d.State, d.RetryAt = api.DeliveryFailed, nil
 			}

@@ -49,19 +49,16 @@ type Endpoint struct {
 
 func subject(name string) string { return "webhook/" + name }
 
-func loadRows(r db.Querier, q *db.Query, args ...any) (all []row, err error) {
-	err = r.Each(q, args, func(scan func(...any) error) error {
-		var w row
+func loadRows(r db.Querier, q *db.Query, args ...any) ([]row, error) {
+	return db.Collect(r, q, args, func(scan func(...any) error) (w row, err error) {
 		var kinds string
 		var created int64
 		var delivered *int64
-		err := scan(&w.Name, &w.Receiver, &kinds, &created, &w.CreatedBy, &w.Failures, &w.Error, &delivered, &w.Pending, &w.Failed,
+		err = scan(&w.Name, &w.Receiver, &kinds, &created, &w.CreatedBy, &w.Failures, &w.Error, &delivered, &w.Pending, &w.Failed,
 			&w.sealed, &w.feedSeq, &w.lastNumber, &w.leaseUntil, &w.retryAt, &w.module)
 		w.Kinds, w.CreatedAt, w.DeliveredAt = strings.Fields(kinds), db.FromMicros(created), db.FromNullableMicros(delivered)
-		all = append(all, w)
-		return err
+		return w, err
 	})
-	return all, err
 }
 
 // loadRow returns a webhook, or a CodeNotFound problem.

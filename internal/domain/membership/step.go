@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/quorum"
 )
 
@@ -209,7 +210,7 @@ func (s *Stepper) decide(reports quorum.Reports) {
 	case quorum.Waiting:
 		s.Waiting = reason
 	case quorum.Aborted:
-		s.recordAbort(pending.Epoch, reason, min(retryDelay<<min(s.Failures, 10), AbortDelay))
+		s.recordAbort(pending.Epoch, reason, backoff.Delay(retryDelay, AbortDelay, s.Failures))
 	case quorum.Committed:
 		s.Failures, s.LastAbort, s.RetryAt = 0, "", time.Time{}
 		if s.Rotate == pending.Recipient && pending.Threshold == quorum.Threshold(len(pending.Members), s.Policy.AllowStandalone) {

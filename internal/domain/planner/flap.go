@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 )
 
 // A node can report any number of interruptions, and each would be a blueprint. So every one that
@@ -24,7 +25,7 @@ func flapDelay(f *api.Flaps) time.Duration {
 	if f == nil || f.Count < 2 {
 		return 0
 	}
-	return min(minFlapDelay<<min(f.Count-2, 8), maxFlapDelay)
+	return backoff.Delay(minFlapDelay, maxFlapDelay, f.Count-2)
 }
 
 // countFlap records an interruption of a placement.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -105,7 +106,7 @@ func (p *plan) updateForget(k *moduleState, r ref) {
 	n, pl := p.at(r)
 	f, survivors := *pl.Forget, p.usableSurvivors(k)
 	current := slices.IndexFunc(survivors, func(r ref) bool { _, s := p.at(r); return s.ID == f.Survivor })
-	turn := min(firstForgetTurn<<min(max(f.Attempts-1, 0), 8), maxForgetTurn)
+	turn := backoff.Delay(firstForgetTurn, maxForgetTurn, f.Attempts-1)
 	switch {
 	case len(survivors) == 0:
 	case current < 0 || len(survivors) > 1 && p.hasPassed(f.AskedAt.Add(turn)):

@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -103,7 +104,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		return n.isReachable() && n.currentState(source.at) == nil
 	}
 	if failures := len(g.FailedOn); failures > 0 && g.Migration != nil {
-		pause := min(minMigrationRetry<<min(failures-1, 10), maxMigrationRetry)
+		pause := backoff.Delay(minMigrationRetry, maxMigrationRetry, failures-1)
 		if n.isForced() && reason == nodeQuiesced {
 			return false
 		} else if !p.in.assumeVerified && !p.hasPassed(g.Migration.ProgressAt.Add(pause)) {

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/backoff"
 )
 
 // TriggerCutOff marks the apply that follows an expunge of this machine. That apply
@@ -68,7 +69,7 @@ func (n *node) confirmStop() {
 	if n.stop.delay == 0 {
 		n.link.Log("the workloads have stopped, but completing the expunge failed and will be retried: " + err.Error())
 	}
-	n.stop.delay = min(max(2*n.stop.delay, minConfirmDelay), maxConfirmDelay)
+	n.stop.delay = backoff.Next(n.stop.delay, minConfirmDelay, maxConfirmDelay)
 	n.stop.confirmAt = n.link.Moment().Up + n.stop.delay
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 )
 
 const (
@@ -56,10 +57,7 @@ func ScheduleHeartbeat(next int, err error, failures int, jitter float64) NextHe
 	if failures == 0 {
 		msg = fmt.Sprintf("request to the control plane failed, retrying: %v", err)
 	}
-	limit := maxBackoff
-	if failures < 5 {
-		limit = minBackoff << failures
-	}
+	limit := backoff.Delay(minBackoff, maxBackoff, failures)
 	return NextHeartbeat{minHeartbeat + time.Duration(jitter*float64(limit)), msg}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/backoff"
 )
 
 // Reasons for starting an apply, as named in the agent's reports.
@@ -395,7 +396,7 @@ func (n *node) scheduleRetry(r resource.Report) {
 		n.retryDelay = 0
 		return
 	}
-	n.retryDelay = min(max(2*n.retryDelay, workloadRetry), reconcileInterval)
+	n.retryDelay = backoff.Next(n.retryDelay, workloadRetry, reconcileInterval)
 	n.reconcileAt = min(n.reconcileAt, n.link.Moment().Up+n.retryDelay)
 }
 

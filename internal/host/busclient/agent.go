@@ -13,6 +13,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -112,7 +113,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		}
 		a.Log.Warn("boot bus: not connected; retrying", "error", err, "in", wait)
 		ctxtime.Sleep(ctx, wait)
-		wait = min(2*wait, late)
+		wait = backoff.Next(wait, 0, late)
 	}
 	cancel(nil)
 	a.work.Wait()

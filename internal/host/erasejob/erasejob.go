@@ -18,6 +18,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/sys/ctxtime"
@@ -292,7 +293,7 @@ func (r *Runner) deliver(ctx context.Context, report api.ErasureReport) error {
 
 // retry sends the reports that next returns until the control plane answers one.
 func (r *Runner) retry(ctx context.Context, next func() (api.ErasureReport, error)) error {
-	for delay := r.interval; ctx.Err() == nil; delay = min(2*delay, maxRetryDelay) {
+	for delay := r.interval; ctx.Err() == nil; delay = backoff.Next(delay, r.interval, maxRetryDelay) {
 		report, err := next()
 		if err != nil {
 			return err

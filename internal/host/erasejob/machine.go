@@ -15,6 +15,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/strictjson"
 	"muster.internal/client"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -102,7 +103,7 @@ func IsRejected(err error) bool {
 func (n Netboot) Erase(ctx context.Context, m Machine, uuid, serial string) (powerOff bool, _ error) {
 	p, lastLogged := &keyClient{key: rand.Text()}, ""
 	defer p.disconnect()
-	for delay := n.Interval; ctx.Err() == nil; delay = min(2*delay, 6*n.Interval) {
+	for delay := n.Interval; ctx.Err() == nil; delay = backoff.Next(delay, n.Interval, 6*n.Interval) {
 		powerOff, err := n.eraseWithKey(ctx, m, p, api.ErasingMachine{UUID: uuid, Serial: serial})
 		if err == nil || errors.Is(err, errNotDue) {
 			return powerOff, nil

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/quorum"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -109,7 +110,7 @@ func (p *Peer) reportChanges() {
 		if err == nil {
 			delay = 0
 		} else { // the link reports an unreachable control plane
-			delay = min(max(2*delay, time.Second), maxReportDelay)
+			delay = backoff.Next(delay, time.Second, maxReportDelay)
 			notify(p.reportNow)
 		}
 		if ctxtime.Sleep(p.ctx, max(delay, reportSpacing)) != nil {

@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/sim"
 )
@@ -121,7 +121,7 @@ func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 	b.trackDrains(w, e)
 	b.disks.onAuditEntry(w, e)
 	about := w.replaceIDs(e.Subject)
-	if e.Action == store.ActionSetTarget {
+	if e.Action == planning.ActionSetTarget {
 		b.checkTarget(w)
 		return
 	}

@@ -1,4 +1,4 @@
-package store
+package keys
 
 import (
 	"context"
@@ -7,25 +7,25 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
 )
 
 var (
-	retireAuthoritiesQuery = db.Define("authorities/retire", `UPDATE authorities SET retired_at = $2 WHERE generation < $1 AND retired_at IS NULL`)
-	setNodeAuthorityQuery  = db.Define("authorities/set-node", `UPDATE nodes SET ca_generation = $2 WHERE node_id = $1 AND ca_generation <> $2`)
+	RetireAuthoritiesQuery = db.Define("authorities/retire", `UPDATE authorities SET retired_at = $2 WHERE generation < $1 AND retired_at IS NULL`)
 	dependentNodesQuery    = db.Define("authorities/nodes", `
 SELECT node_id, hostname FROM nodes WHERE ca_generation < $1 AND state <> 'decommissioned' AND policy <> 'expunged' ORDER BY hostname, node_id`)
 	dependentTokensQuery = db.Define("authorities/tokens", `
 SELECT id, comment FROM enrollment_tokens WHERE created_at <= $1 AND expires_at > $2 AND used_at IS NULL AND revoked_at IS NULL ORDER BY created_at, id`)
 )
 
-func isRotating(all []Authority) bool {
+func isRotating(all []store.Authority) bool {
 	return len(all) > 1 && all[len(all)-2].RetiredAt == nil
 }
 
 // RotateAuthority adds a generation of the CA from create.
-func (s *Store) RotateAuthority(ctx context.Context, now time.Time, by api.Caller, create func(generation int64) (Authority, error)) error {
-	return s.Write(ctx, "rotating the CA", now, by, func(t *Tx) error {
-		all, err := s.readAuthorities(t)
+func (s *Service) RotateAuthority(ctx context.Context, now time.Time, by api.Caller, create func(generation int64) (store.Authority, error)) error {
+	return s.Write(ctx, "rotating the CA", now, by, func(t *store.Tx) error {
+		all, err := s.ReadAuthorities(t)
 		if err != nil {
 			return err
 		}
@@ -36,7 +36,7 @@ func (s *Store) RotateAuthority(ctx context.Context, now time.Time, by api.Calle
 		if err != nil {
 			return err
 		}
-		if err := t.addAuthority(a); err != nil {
+		if err := t.AddAuthority(a); err != nil {
 			return err
 		}
 		_, err = t.Audit("rotate_ca", "store", db.Detail{"generation": a.Generation})
@@ -45,8 +45,8 @@ func (s *Store) RotateAuthority(ctx context.Context, now time.Time, by api.Calle
 }
 
 // RetireAuthorities retires every generation of the CA but the newest.
-func (s *Store) RetireAuthorities(ctx context.Context, now time.Time, by api.Caller, force bool) error {
-	return s.Write(ctx, "retiring the old CA", now, by, func(t *Tx) error {
+func (s *Service) RetireAuthorities(ctx context.Context, now time.Time, by api.Caller, force bool) error {
+	return s.Write(ctx, "retiring the old CA", now, by, func(t *store.Tx) error {
 		all, status, err := s.findAuthorityStatus(t, t.Now)
 		if err != nil {
 			return err
@@ -58,7 +58,7 @@ func (s *Store) RetireAuthorities(ctx context.Context, now time.Time, by api.Cal
 			return api.Problemf(api.CodeConflict, "cannot retire the old CA: it is still needed by %s; see muster ca show, and wait for them or use --force", dependents)
 		}
 		newest := all[len(all)-1].Generation
-		if _, err := t.Exec(retireAuthoritiesQuery, newest, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(RetireAuthoritiesQuery, newest, db.Micros(t.Now)); err != nil {
 			return err
 		}
 		_, err = t.Audit("retire_ca", "store", db.Detail{"before_generation": newest, "dependents": status.DependentCounts})
@@ -66,19 +66,8 @@ func (s *Store) RetireAuthorities(ctx context.Context, now time.Time, by api.Cal
 	})
 }
 
-// RetireAuthoritiesBefore retires the generations of the CA that precede one. It reports false,
-// and does nothing, if that one does not exist.
-func (t *Tx) RetireAuthoritiesBefore(generation int64) (bool, error) {
-	all, err := t.Store.readAuthorities(t)
-	if err != nil || int64(len(all)) < generation {
-		return false, err
-	}
-	_, err = t.Exec(retireAuthoritiesQuery, generation, db.Micros(t.Now))
-	return true, err
-}
-
 // AuthorityStatus returns the generations of the CA, and its status without them.
-func (s *Store) AuthorityStatus(ctx context.Context, now time.Time) (all []Authority, status api.CAStatus, err error) {
+func (s *Service) AuthorityStatus(ctx context.Context, now time.Time) (all []store.Authority, status api.CAStatus, err error) {
 	err = s.Snapshot(ctx, "reading the CA's status", func(r *db.ReadTx) (err error) {
 		all, status, err = s.findAuthorityStatus(r, now)
 		return err
@@ -86,8 +75,8 @@ func (s *Store) AuthorityStatus(ctx context.Context, now time.Time) (all []Autho
 	return all, status, err
 }
 
-func (s *Store) findAuthorityStatus(from db.Querier, now time.Time) (all []Authority, status api.CAStatus, err error) {
-	if all, err = s.readAuthorities(from); err != nil || !isRotating(all) {
+func (s *Service) findAuthorityStatus(from db.Querier, now time.Time) (all []store.Authority, status api.CAStatus, err error) {
+	if all, err = s.ReadAuthorities(from); err != nil || !isRotating(all) {
 		return all, status, err
 	}
 	status = api.CAStatus{Rotating: true, DependentCounts: map[string]int{}}
@@ -108,7 +97,7 @@ func (s *Store) findAuthorityStatus(from db.Querier, now time.Time) (all []Autho
 	if err := addRows("node", dependentNodesQuery, newest.Generation); err != nil {
 		return nil, status, err
 	}
-	booters, err := FindBooters(from)
+	booters, err := store.FindBooters(from)
 	if err != nil {
 		return nil, status, err
 	}
@@ -125,11 +114,4 @@ func (s *Store) findAuthorityStatus(from db.Querier, now time.Time) (all []Autho
 	}
 	err = addRows("token", dependentTokensQuery, db.Micros(newest.CreatedAt), db.Micros(now))
 	return all, status, err
-}
-
-// SetNodeAuthority records the generation of the CA that signed a node's newest certificate, or 0
-// if the node has not confirmed that it trusts that CA.
-func (t *Tx) SetNodeAuthority(nodeID string, generation int64) error {
-	_, err := t.Exec(setNodeAuthorityQuery, nodeID, generation)
-	return err
 }

@@ -1,23 +1,22 @@
-package store
+package planning
 
 import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var (
-	undeliveredRebootQuery = db.Define("node-commands/undelivered-reboot", `SELECT policy FROM node_commands WHERE node_id = $1 AND kind = 'reboot_drained' AND delivered_at IS NULL`)
-	keepDrainedQuery       = db.Define("node-commands/keep-drained", `UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind = 'reboot_drained'`)
-)
+var undeliveredRebootQuery = db.Define("node-commands/undelivered-reboot", `SELECT policy FROM node_commands WHERE node_id = $1 AND kind = 'reboot_drained' AND delivered_at IS NULL`)
 
 // ActionOverride is the audit action for an emergency override of the disruption budget.
 const ActionOverride = "override_budget"
 
 // QueueDrainedReboot drains a node and has its agent reboot it afterwards. It does not
 // check the disruption budget; a reboot rollout does that.
-func (t *Tx) QueueDrainedReboot(m *Machine) error {
-	if o, err := FindCommand(t, m.Node.ID, api.CommandRebootDrained); err != nil || o != nil {
+func QueueDrainedReboot(t *store.Tx, m *store.Machine) error {
+	if o, err := store.FindCommand(t, m.Node.ID, api.CommandRebootDrained); err != nil || o != nil {
 		return err
 	}
 	before := m.Node.Policy
@@ -28,23 +27,23 @@ func (t *Tx) QueueDrainedReboot(m *Machine) error {
 }
 
 // CancelDrainedReboot cancels a node's drained reboot, unless its agent has received it.
-func (t *Tx) CancelDrainedReboot(m *Machine) error {
+func CancelDrainedReboot(t *store.Tx, m *store.Machine) error {
 	var before api.NodePolicy
 	if found, err := t.Get(undeliveredRebootQuery, []any{m.Node.ID}, &before); err != nil || !found {
 		return err
 	}
-	if _, err := t.Exec(DeleteCommandQuery, m.Node.ID, string(api.CommandRebootDrained)); err != nil {
+	if _, err := t.Exec(store.DeleteCommandQuery, m.Node.ID, string(api.CommandRebootDrained)); err != nil {
 		return err
 	}
-	if _, err := t.Audit(ActionCommandCanceled, NodeSubject(m.Node.ID), db.Detail{"verb": api.CommandRebootDrained, "told": false, "policy": m.Node.Policy}); err != nil {
+	if _, err := t.Audit(store.ActionCommandCanceled, store.NodeSubject(m.Node.ID), db.Detail{"verb": api.CommandRebootDrained, "told": false, "policy": m.Node.Policy}); err != nil {
 		return err
 	}
-	return t.EndRebootDrain(m, before)
+	return EndRebootDrain(t, m, before)
 }
 
 // EndRebootDrain returns a node that was drained for a reboot to the policy that it had
 // before, unless an operator has chosen another since.
-func (t *Tx) EndRebootDrain(m *Machine, before api.NodePolicy) error {
+func EndRebootDrain(t *store.Tx, m *store.Machine, before api.NodePolicy) error {
 	if before == api.PolicyQuiesce || m.Node.Policy != api.PolicyQuiesce {
 		return nil
 	}
@@ -54,21 +53,15 @@ func (t *Tx) EndRebootDrain(m *Machine, before api.NodePolicy) error {
 	return t.ApplyNodeEvent(m, lifecycle.NoProvision, lifecycle.Facts{})
 }
 
-// KeepDrained makes a node stay drained after its pending reboot, if it has one.
-func (t *Tx) KeepDrained(nodeID string) error {
-	_, err := t.Exec(keepDrainedQuery, nodeID)
-	return err
-}
-
 // AssignImage assigns an image to the machine's enrolled boot records. If replaces is not
 // zero, it changes only the records that have that image.
-func (t *Tx) AssignImage(m *Machine, image, replaces api.ImageRef) error {
+func AssignImage(t *store.Tx, m *store.Machine, image, replaces api.ImageRef) error {
 	for i, r := range m.BootRecords {
-		assigned := ImageRefOrZero(r.AssignedImage)
+		assigned := store.ImageRefOrZero(r.AssignedImage)
 		if r.ServerUUID != m.UUID || r.State != api.Enrolled || assigned == image || replaces.Digest != "" && assigned.Digest != replaces.Digest {
 			continue
 		}
-		c := &BootRecordChange{Tx: t, Machine: m, Index: i, Record: r}
+		c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: i, Record: r}
 		if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
 			return err
 		}
@@ -82,11 +75,11 @@ func (t *Tx) AssignImage(m *Machine, image, replaces api.ImageRef) error {
 
 // CheckCommandable returns a conflict unless the machine's node is active and its agent
 // has connected before.
-func (t *Tx) CheckCommandable(m *Machine) error {
+func CheckCommandable(t *store.Tx, m *store.Machine) error {
 	if err := m.CheckNodeActive(); err != nil {
 		return err
 	}
-	if linked, err := t.Get(EverLinkedQuery, []any{m.Node.ID}, new(int)); err != nil || linked {
+	if linked, err := t.Get(store.EverLinkedQuery, []any{m.Node.ID}, new(int)); err != nil || linked {
 		return err
 	}
 	p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; power-cycle the machine to restart it, or use graceful-remove to remove the node", m.Node.Title())

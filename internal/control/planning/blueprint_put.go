@@ -1,4 +1,4 @@
-package store
+package planning
 
 import (
 	"bytes"
@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
 )
 
 var (
@@ -48,7 +49,7 @@ func EncodeBlueprint(b *api.Blueprint, report api.PlanReport) (e EncodedBlueprin
 // PutTarget stores b as the successor of the target prev, whose blueprint is parent or nil. It is the
 // only way to replace the target, and checks again that no data is given up and nothing exclusive
 // starts twice, whoever produced b. seq is the sequence number of its audit entry.
-func (t *Tx) PutTarget(prev api.BlueprintTarget, parent *api.Blueprint, b EncodedBlueprint) (e api.BlueprintEntry, seq int64, err error) {
+func PutTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b EncodedBlueprint) (e api.BlueprintEntry, seq int64, err error) {
 	if err := checkKeepsData(t, parent, b); err != nil {
 		return e, 0, err
 	}

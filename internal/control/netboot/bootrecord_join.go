@@ -1,15 +1,16 @@
-package store
+package netboot
 
 import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
 // joinMachine lets a node boot from another of its NICs, such as the second member of a bond. The
 // machine's approval covers the NIC, so the boot policy is not asked. It reports whether r changed.
-func (a *Admission) joinMachine(r *BootRecord, v api.Sighting) (joined bool, err error) {
+func (a *Admission) joinMachine(r *store.BootRecord, v api.Sighting) (joined bool, err error) {
 	if r.ServerUUID != "" || r.State != api.Discovered && r.State != api.Enrolling {
 		return false, nil
 	}
@@ -23,7 +24,7 @@ func (a *Admission) joinMachine(r *BootRecord, v api.Sighting) (joined bool, err
 	}
 	// The firmware's UUID must agree too. Otherwise a NIC that was moved to a new machine, or
 	// one that a node merely claims to have, would make that machine boot as this node.
-	i := slices.IndexFunc(m.BootRecords, func(o *BootRecord) bool {
+	i := slices.IndexFunc(m.BootRecords, func(o *store.BootRecord) bool {
 		return o.ServerUUID == m.UUID && o.State == api.Enrolled && !o.Erase && r.SeenUUID != "" && (o.SeenUUID == r.SeenUUID || o.SeenUUID == api.SwapUUID(r.SeenUUID))
 	})
 	net := a.selectNetwork(v)
@@ -36,7 +37,7 @@ func (a *Admission) joinMachine(r *BootRecord, v api.Sighting) (joined bool, err
 		if err != nil || !free.IsValid() {
 			return false, err
 		}
-		next.reserveAddress(net, free)
+		next.ReserveAddress(net, free)
 	}
 	c := &BootRecordChange{Tx: a.Tx, Machine: m, Index: m.BootRecordIndex(r.MAC), Record: &next}
 	m.BootRecords[c.Index] = &next

@@ -1,4 +1,4 @@
-package store
+package netboot
 
 import (
 	"net/netip"
@@ -7,15 +7,16 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
 // BootRecordChange accumulates changes to one boot record.
 type BootRecordChange struct {
-	Tx      *Tx
-	Machine *Machine
+	Tx      *store.Tx
+	Machine *store.Machine
 	Index   int
-	Record  *BootRecord
+	Record  *store.BootRecord
 	Touched bool
 }
 
@@ -23,7 +24,7 @@ func (c *BootRecordChange) Transition(e api.Event, f lifecycle.Facts) (lifecycle
 	old := c.Machine.State()
 	next, err := lifecycle.Apply(old, e, c.Index, f)
 	if err != nil {
-		return lifecycle.Boot{}, RefusalProblem(err, "boot record "+c.Record.MAC)
+		return lifecycle.Boot{}, store.RefusalProblem(err, "boot record "+c.Record.MAC)
 	}
 	b := next.Boots[c.Index]
 	if b != old.Boots[c.Index] {
@@ -41,7 +42,7 @@ func (c *BootRecordChange) Save(e api.Event, d db.Detail) error {
 	if c.Tx.Caller != api.SystemCaller {
 		c.Record.Touched = true
 	}
-	seq, err := c.Tx.Audit(string(e), BootRecordSubject(c.Record.MAC), d)
+	seq, err := c.Tx.Audit(string(e), store.BootRecordSubject(c.Record.MAC), d)
 	if err != nil {
 		return err
 	}
@@ -51,7 +52,7 @@ func (c *BootRecordChange) Save(e api.Event, d db.Detail) error {
 // Enroll moves the boot record to enrolling, so that the NIC boots the enrollment
 // image. It reserves an address if the record has none.
 func (c *BootRecordChange) Enroll() error {
-	policy, err := FindBootPolicy(c.Tx)
+	policy, err := store.FindBootPolicy(c.Tx)
 	if err != nil {
 		return err
 	}
@@ -79,7 +80,7 @@ func (c *BootRecordChange) Enroll() error {
 		return err
 	}
 	if next.Address == lifecycle.AddressReserved && oldAddress == "" {
-		c.Record.reserveAddress(net, free)
+		c.Record.ReserveAddress(net, free)
 	}
 	if c.Touched {
 		c.Record.Note = ""
@@ -143,15 +144,15 @@ func (c *BootRecordChange) pinImage(name string) error {
 		_, err := c.Transition(lifecycle.Unpin, lifecycle.Facts{})
 		return err
 	}
-	pi, err := ResolveImage(c.Tx, "assigned_pi", &api.ImageRef{Name: name})
+	pi, err := store.ResolveImage(c.Tx, "assigned_pi", &api.ImageRef{Name: name})
 	if err != nil {
 		return err
 	}
-	image, _, err := FindImageByReference(c.Tx, pi.Digest)
+	image, _, err := store.FindImageByReference(c.Tx, pi.Digest)
 	if err != nil {
 		return err
 	}
-	if err := c.Machine.checkAssignable("assigned_pi", image); err != nil {
+	if err := c.Machine.CheckAssignable("assigned_pi", image); err != nil {
 		return err
 	}
 	if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
@@ -185,7 +186,7 @@ func (c *BootRecordChange) setNetworking(n api.Networking) error {
 // must be an unused host address in the record's network. The unique index on addresses
 // is the final safeguard.
 func (c *BootRecordChange) checkChosenAddress(want netip.Prefix) error {
-	policy, err := FindBootPolicy(c.Tx)
+	policy, err := store.FindBootPolicy(c.Tx)
 	if err != nil {
 		return err
 	}

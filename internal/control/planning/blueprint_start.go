@@ -1,14 +1,15 @@
-package store
+package planning
 
 import (
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 )
 
 // checkStarts returns an error if b, a child of parent, starts an exclusive placement while
 // another copy may be running.
-func checkStarts(t *Tx, parent, b *api.Blueprint) error {
+func checkStarts(t *store.Tx, parent, b *api.Blueprint) error {
 	starts := blueprint.ExclusiveStarts(parent, b)
 	if len(starts) == 0 {
 		return nil
@@ -28,7 +29,7 @@ func checkStarts(t *Tx, parent, b *api.Blueprint) error {
 		}
 		if id := strays.Blocker(s.Node, s.Placement, versions...); id != "" {
 			return api.Problemf(api.CodeConflict, "cannot start %s: it must not run twice, and since the database was restored, "+
-				"node %s may be running it; see muster recovery show", s.Placement.Name, NodeTitle(t, id))
+				"node %s may be running it; see muster recovery show", s.Placement.Name, store.NodeTitle(t, id))
 		}
 	}
 	return nil

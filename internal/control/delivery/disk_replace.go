@@ -1,0 +1,87 @@
+package delivery
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// FinishDiskReplacements records the disk replacements that the agent's pool report shows as
+// done.
+func FinishDiskReplacements(t *store.Tx, nodeID string, pool *inventory.Pool) error {
+	if pool == nil {
+		return nil
+	}
+	members, err := store.FindPoolMembers(t, nodeID)
+	if err != nil {
+		return err
+	}
+	for _, d := range members {
+		if d.Replaces == "" || d.Policy == api.DiskPolicyExpunged {
+			continue
+		}
+		old, err := store.FindDiskByID(t, d.Replaces)
+		if err != nil {
+			return err
+		}
+		if !pool.HasReplaced(d.Disk.Identity(), old.Disk.Identity()) {
+			continue
+		}
+		if err := recordReplacement(t, d, old, pool.IsSynced(d.Disk.Identity())); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// recordReplacement records that d has replaced old in the pool. The replacement stays open
+// until d has all its data, because the agent still has work to do.
+func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
+	m, err := t.LoadMachineByNode(d.NodeID)
+	if err != nil {
+		return err
+	}
+	if store.IsWithdrawnReplacement(d) {
+		if err := reinstateReplacement(t, m, d, old); err != nil {
+			return err
+		}
+	}
+	if synced {
+		seq, err := t.Audit(ActionReplaced, "disk/"+old.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ID})
+		if err != nil {
+			return err
+		}
+		if _, err := t.Exec(hardware.SetPoolMemberQuery, d.ID, "", seq); err != nil {
+			return err
+		}
+	}
+	return t.RedeclarePool(m)
+}
+
+// reinstateReplacement keeps a replacement disk whose cancellation came too late. The old disk is
+// removed after all, as is any disk chosen to replace it since.
+func reinstateReplacement(t *store.Tx, m *store.Machine, d, old api.NodeDisk) error {
+	if err := hardware.WithdrawReplacement(t, m, old); err != nil {
+		return err
+	}
+	seq, err := t.Audit(hardware.ActionReplaceDisk, "disk/"+old.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": old.Disk.Serial, "by": d.ID, "by_serial": d.Disk.Serial,
+		"reason": "the cancellation came too late: the pool had already replaced the disk"})
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(hardware.SetDiskReplacedQuery, old.ID, d.ID, seq); err != nil {
+		return err
+	}
+	if err := hardware.TransitionPoolMember(t, m, hardware.LiveDiskIndex(m, d.ID), lifecycle.KeepDisk); err != nil {
+		return err
+	}
+	if at := hardware.LiveDiskIndex(m, old.ID); at >= 0 && old.Policy == api.DiskPolicyInService {
+		return hardware.TransitionPoolMember(t, m, at, lifecycle.RemoveDisk)
+	}
+	return nil
+}
+
+const ActionReplaced = "disk_replaced"

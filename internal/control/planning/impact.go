@@ -1,0 +1,153 @@
+package planning
+
+import (
+	"encoding/json"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+)
+
+var diskLabelsQuery = db.Define("impact/disks", `SELECT disk_id, node_id, labels FROM disks WHERE state <> 'decommissioned'`)
+
+// A Review is the planner's judgment of a change to modules or labels.
+type Review struct {
+	Obstacles []planner.Obstacle
+	Impacts   []api.Impact
+
+	abandoned []blueprint.Abandonment
+}
+
+// ReviewChange runs change and judges its effect on placements. Every operator's change
+// to the desired modules, or to labels that they may select, must go through it. The
+// caller must fail the transaction if the review is not acceptable; see Accept.
+func ReviewChange(t *store.Tx, change func() error) (Review, error) {
+	before, err := loadPlacementRules(t)
+	if err != nil {
+		return Review{}, err
+	}
+	// The target is not read again, because change may replace it, and an uncommitted
+	// blueprint must not be cached.
+	if _, before.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
+		return Review{}, err
+	}
+	if err := change(); err != nil {
+		return Review{}, err
+	}
+	after, err := loadPlacementRules(t)
+	if err != nil {
+		return Review{}, err
+	}
+	impacts := planner.Impacts(before, after)
+	fatal, err := t.Store.ControlPlane.Obstacles(t, before, after, impacts)
+	return Review{append(fatal, planner.Obstacles(before, after)...), impacts, planner.Abandonments(before, after)}, err
+}
+
+// GuardChange runs change, and returns an error if it cannot take effect or has an
+// impact on a module that is not in confirm.
+func GuardChange(t *store.Tx, confirm []string, change func() error) error {
+	r, err := ReviewChange(t, change)
+	if err != nil {
+		return err
+	}
+	return Accept(t, r, confirm)
+}
+
+// Accept returns the error of r.Check, or else records the data that the reviewed change abandons.
+func Accept(t *store.Tx, r Review, confirm []string) error {
+	if err := r.Check(confirm); err != nil {
+		return err
+	}
+	return AbandonData(t, r.abandoned)
+}
+
+// Check returns a problem for the first obstacle, or else for the impacts unless confirm
+// names all their modules.
+func (r Review) Check(confirm []string) error {
+	if len(r.Obstacles) > 0 {
+		o := r.Obstacles[0]
+		if o.Field == "" {
+			return api.Problemf(api.CodeConflict, "cannot remove module %s: %s", o.Module, o.Reason)
+		}
+		p := api.Invalid(o.Field, "%s", o.Reason)
+		p.Detail = "module " + o.Module + " cannot be deployed"
+		return p
+	}
+	if slices.ContainsFunc(r.Impacts, func(i api.Impact) bool { return !slices.Contains(confirm, i.Module) }) {
+		return api.Unconfirmed(r.Impacts)
+	}
+	return nil
+}
+
+// An Override is a change that does not wait for the disruption budget.
+type Override struct {
+	Impacts []api.Impact
+	Confirm []string // modules whose impact the operator has accepted
+}
+
+// Check returns a problem unless all the impacts are confirmed.
+func (o Override) Check() error { return Review{Impacts: o.Impacts}.Check(o.Confirm) }
+
+// Abandons returns the modules whose data the operator has agreed to give up.
+func (o Override) Abandons() (modules []string) {
+	for _, i := range o.Impacts {
+		if i.AbandonsData && slices.Contains(o.Confirm, i.Module) {
+			modules = append(modules, i.Module)
+		}
+	}
+	return modules
+}
+
+// Describe returns one sentence for each impact.
+func (o Override) Describe() []string {
+	sentences := make([]string, len(o.Impacts))
+	for k, i := range o.Impacts {
+		sentences[k] = i.String()
+	}
+	return sentences
+}
+
+// RecordOverride audits an override that has impacts, and refuses it unless they are all
+// confirmed.
+func RecordOverride(t *store.Tx, o Override, subject string, d db.Detail) error {
+	if err := o.Check(); err != nil || len(o.Impacts) == 0 {
+		return err
+	}
+	d["impacts"] = o.Describe()
+	_, err := t.Audit(ActionOverride, subject, d)
+	return err
+}
+
+// loadPlacementRules returns the desired modules, and the nodes with their labels.
+func loadPlacementRules(t *store.Tx) (in *planner.Input, err error) {
+	in = new(planner.Input)
+	desired, err := store.FindModules(t, store.DesiredModulesQuery)
+	if err != nil {
+		return nil, err
+	}
+	for _, v := range desired {
+		in.Modules = append(in.Modules, *v.Document)
+	}
+	disks := map[string][]planner.Disk{}
+	if err := t.Each(diskLabelsQuery, nil, func(scan func(...any) error) error {
+		var d planner.Disk
+		var node, labels string
+		if err := scan(&d.ID, &node, &labels); err != nil {
+			return err
+		}
+		err := json.Unmarshal([]byte(labels), &d.Labels)
+		disks[node] = append(disks[node], d)
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	err = t.Each(store.LiveNodesQuery, nil, func(scan func(...any) error) error {
+		n, err := store.ScanNode(scan)
+		in.Nodes = append(in.Nodes, planner.Node{ID: n.ID, Hostname: n.Hostname, Serial: n.Serial, Policy: n.Policy, State: n.State, Labels: n.Labels, Disks: disks[n.ID]})
+		return err
+	})
+	return in, err
+}
